@@ -145,6 +145,25 @@ TEST(Sites, NeedNoDataAtTheServer) {
         "a worker at site worker-0 has 100 samples", Fault::kUsage}});
 }
 
+/// A site's connection, which breaks after some exchanges: the server has done its part of the next one, but the site
+/// does not learn of it.
+class Breaking final : public Communicator {
+ public:
+  Breaking(std::shared_ptr<Communicator> whole, int exchanges) : whole_(std::move(whole)), left_(exchanges) {}
+  std::string name() const override { return whole_->name(); }
+  int rank() const override { return whole_->rank(); }
+  int size() const override { return whole_->size(); }
+  void exchange(std::span<const Outgoing> out, std::span<const Incoming> in) override {
+    if (left_ >= 0) whole_->exchange(out, in);
+    if (--left_ < 0) throw FirstLost(Fault::kRun, "the server is lost");
+  }
+  void abandon(int exit_code) override { std::_Exit(exit_code); }
+
+ private:
+  std::shared_ptr<Communicator> whole_;
+  int left_;
+};
+
 /// A server and three sites, as threads that see their own data and their own folder for checkpoints only.
 class Apart {
  public:
@@ -163,13 +182,15 @@ class Apart {
   std::string as_one_process() const {
     return result_of(Trainer(settings_, at_sites(load_sites(folder_ / "data"), &to_score_)).run());
   }
-  std::string train(const std::vector<std::string>& overrides = {}, bool resumes = false) const {
+  std::string train(const std::vector<std::string>& overrides = {}, bool resumes = false,
+                    std::optional<int> breaks_after = {}) const {
     const std::vector<std::string> paths = {"", "b", "c.safetensors", "a.safetensors"};
     Settings settings = settings_;
     for (const std::string& assignment : overrides) settings.set(assignment);
     std::string result;
     run_as_processes(4, [&](std::shared_ptr<Communicator> processes) {
       const int rank = processes->rank();
+      if (breaks_after && rank == 2) processes = std::make_shared<Breaking>(processes, *breaks_after);
       Site own;
       if (rank > 0) own = load_site(folder_ / ("data/" + paths[rank]));
       const auto invitation = [&] {
@@ -228,6 +249,34 @@ TEST(Sites, KeepTheirPartsOfCheckpoints) {
   EXPECT_EQ(files(0), (std::set<std::string>{"iteration-000000008.safetensors", "iteration-000000010.safetensors"}));
   EXPECT_TRUE(files(2).contains("iteration-000000010.part-2-of-4.safetensors"));
   EXPECT_LE(files(2).size(), 3u);
+  EXPECT_EQ(run.train({}, /*resumes=*/true), run.as_one_process());
+}
+
+TEST(Sites, LoseNothingWheneverTheServerIsLost) {
+  const Settings settings = settings_of(kRing, {"run.iterations=4", "run.evaluate_every=0", "algorithm.batch=8"});
+  const std::string expected = Apart(settings).as_one_process();
+  int exchanges = 0;
+  for (bool broke = true; broke; ++exchanges) {
+    const Apart run(settings);
+    run.train({"run.iterations=1"});
+    try {
+      run.train({"run.iterations=2"}, /*resumes=*/true, exchanges);
+      broke = false;
+    } catch (const FirstLost&) {
+    }
+    EXPECT_EQ(run.train({}, /*resumes=*/true), expected) << "after " << exchanges << " exchanges";
+  }
+  EXPECT_GT(exchanges, 10);
+}
+
+/// The last checkpoint is written again after the last scores.
+TEST(Sites, KeepACheckpointThatCannotBeWrittenAgain) {
+  const Apart run(settings_of(kRing, {"run.iterations=4", "run.evaluate_every=4", "algorithm.batch=8"}));
+  run.train({"run.iterations=2"});
+  const std::string obstacle = run.folder() / "checkpoints-2/.iteration-000000002.part-2-of-4.safetensors.partial";
+  std::filesystem::create_directories(obstacle + "/in-the-way");
+  EXPECT_THROW(run.train({"run.iterations=2"}, /*resumes=*/true), Error);
+  std::filesystem::remove_all(obstacle);
   EXPECT_EQ(run.train({}, /*resumes=*/true), run.as_one_process());
 }
 

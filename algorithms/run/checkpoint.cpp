@@ -96,7 +96,7 @@ struct Report {
   char error[496] = "";    ///< why there is no part
 };
 
-/// Every process's report, at the first, and the first one's at all; if one has failed, all throw its sentence.
+/// Every process's report, at the first. All get the first one's, which has the error of any process that has failed.
 std::vector<Report> agree(Communicator& processes, const Report& mine) {
   std::vector<Report> all(processes.size());
   all.front() = mine;
@@ -121,10 +121,10 @@ std::vector<Report> agree(Communicator& processes, const Report& mine) {
         *c = '?';
     if (!*verdict.error) verdict = report;
   }
-  verdict.keeps_from = mine.keeps_from;
+  verdict.checksum = mine.checksum, verdict.keeps_from = mine.keeps_from;
   processes.exchange(verdicts, from_first);
-  if (*verdict.error) fail(Fault::kRun, "{}", verdict.error);
-  all.front().keeps_from = verdict.keeps_from;
+  verdict.error[sizeof(verdict.error) - 1] = '\0';  // whatever a server has sent
+  all.front() = verdict;
   return all;
 }
 
@@ -139,6 +139,8 @@ nlohmann::json write_parts(const std::string& path, Stage& stage, const std::str
     if (const auto good = list_checkpoints(fs::path(path).parent_path().string()); std::ssize(good) >= keep)
       report.keeps_from = iteration_of(good[good.size() - static_cast<size_t>(keep)]);
   processes.any(false);  // the server has tidied up after its last checkpoint, where it removes unfinished files
+  std::error_code ignored;
+  const bool is_new = !fs::exists(mine, ignored);  // or an earlier checkpoint of this iteration needs it
   if (!world.serves() && !world.here().empty()) try {
       make_folder(fs::path(path).parent_path());
       SafetensorsWriter writer;
@@ -151,16 +153,12 @@ nlohmann::json write_parts(const std::string& path, Stage& stage, const std::str
         fail(error.fault(), "{}; this site leaves the run, and may join it again", error.what());
       std::string(error.what()).copy(report.error, sizeof(report.error) - 1);
     }
-  std::vector<Report> reports;
-  try {
-    reports = agree(processes, report);
-  } catch (const ProcessLost&) {
-    throw;
-  } catch (const Error&) {
-    std::error_code ignored;
-    if (!world.serves()) fs::remove(mine, ignored);
+  // If the server is lost before it answers, the part stays: the server may have completed the checkpoint.
+  const std::vector<Report> reports = agree(processes, report);
+  if (*reports.front().error) {
+    if (!world.serves() && is_new) fs::remove(mine, ignored);
     processes.any(false);  // the first one ends the run only when all have tidied up
-    throw;
+    fail(Fault::kRun, "{}", reports.front().error);
   }
   if (!world.serves()) clean_up_parts(mine, reports.front().keeps_from, keep);
   std::map<int, std::vector<int64_t>> workers;
