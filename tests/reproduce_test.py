@@ -93,6 +93,11 @@ def test_verdicts(folder):
     assert verdict("alike", [91, 92, 93], [82, 82, 82], "fd") == "agrees"
     assert verdict("alike", [7.9, 7.91, 7.92], [8.2, 8.2, 8.2]) == "disagrees"  # of other scores the limit stays
 
+    verdict("better", [71, 73, 72], [81, 82, 83], "fd")
+    figure.figure["better"] = [["first", "second"], *2 * [["second", "first"]], *3 * [["first", "third"]]]
+    figure.planned = [{"name": f"{point}_seed-{seed}", "seed": seed, "seconds": 1} for point in ("first", "second", "third") for seed in range(3)]
+    assert "| [learns](#learns) | 6 of 9, **not finished** | 1 | 2 | 3 |" in module.overview([figure])
+
 
 def test_runs(folder):
     process, limit = start(folder, "learns"), time.monotonic() + 300
@@ -109,6 +114,7 @@ def test_runs(folder):
     with open(os.path.join(folder, "results", "figures.md"), encoding="utf-8") as file:
         page = file.read()
     assert "| `learning-rate-0.001` is better than `learning-rate-0.0` |" in page and "not run" not in page, page
+    assert "| [learns](#learns) | 6 |" in page, page
     assert os.path.getsize(os.path.join(folder, "results", "learns.png")) > 10000
 
     code, said = finish(start(folder, "twin"))  # has nothing of its own
