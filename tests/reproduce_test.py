@@ -157,6 +157,8 @@ def main():
         for name in ("bin", "lib"):
             os.symlink(os.path.join(os.path.abspath(sys.argv[1]), name), os.path.join(folder, "runs", "program", name))
         write_figure(folder, "learns", "0.0, 0.001", '["learning-rate-0.001", "learning-rate-0.0"]')
+        with open(os.path.join(folder, "sweeps", "learns.toml"), "a", encoding="utf-8") as file:
+            file.write('over = "generator.learning_rate"\n')  # its twin draws the same runs as curves
         write_figure(folder, "twin", "0.001")
         test_verdicts(folder)
         test_runs(folder)
