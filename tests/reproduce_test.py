@@ -99,6 +99,15 @@ def test_verdicts(folder):
     assert "| [learns](#learns) | 6 of 9, **not finished** | 1 | 2 | 3 |" in module.overview([figure])
 
 
+def test_places(folder):
+    """A point is drawn at the value that the sweep sets, or else at the preset's."""
+    figure = reproduce(folder).Figure(os.path.join(folder, "sweeps", "learns.toml"))
+    for over, values in (("generator.learning_rate", [0, 0.001]), ("algorithm.name", 2 * ["standalone"])):
+        figure.figure["over"] = over
+        figure.plan(os.path.join(folder, "runs", "program"))
+        assert list(figure.at.values()) == values, figure.at
+
+
 def test_runs(folder):
     process, limit = start(folder, "learns"), time.monotonic() + 300
     while not runs(folder, "learns") and process.poll() is None and time.monotonic() < limit:
@@ -157,9 +166,10 @@ def main():
         for name in ("bin", "lib"):
             os.symlink(os.path.join(os.path.abspath(sys.argv[1]), name), os.path.join(folder, "runs", "program", name))
         write_figure(folder, "learns", "0.0, 0.001", '["learning-rate-0.001", "learning-rate-0.0"]')
-        with open(os.path.join(folder, "sweeps", "learns.toml"), "a", encoding="utf-8") as file:
-            file.write('over = "generator.learning_rate"\n')  # its twin draws the same runs as curves
         write_figure(folder, "twin", "0.001")
+        with open(os.path.join(folder, "sweeps", "twin.toml"), "a", encoding="utf-8") as file:
+            file.write('over = "generator.learning_rate"\n')  # the same runs, drawn over a setting
+        test_places(folder)
         test_verdicts(folder)
         test_runs(folder)
     print("verdicts and figures are right")
