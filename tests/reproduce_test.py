@@ -106,6 +106,14 @@ def test_places(folder):
         figure.figure["over"] = over
         figure.plan(os.path.join(folder, "runs", "program"))
         assert list(figure.at.values()) == values, figure.at
+    for misspelt in ("generator.learning_rat", "iterations"):
+        figure.figure["over"] = misspelt
+        try:
+            figure.plan(os.path.join(folder, "runs", "program"))
+        except SystemExit as error:
+            assert f"the figure is drawn over {misspelt}" in str(error), error
+        else:
+            raise AssertionError(f"{misspelt} was accepted")
 
 
 def test_runs(folder):
