@@ -99,9 +99,10 @@ def test_verdicts(folder):
     assert "| [learns](#learns) | 6 of 9, **not finished** | 1 | 2 | 3 |" in module.overview([figure])
 
 
-def test_places(folder):
+def test_places(folder, planned):
     """A point is drawn at the value that the sweep sets, or else at the preset's."""
     figure = reproduce(folder).Figure(os.path.join(folder, "sweeps", "learns.toml"))
+    figure.figure["planned"] = planned
     for over, values in (("generator.learning_rate", [0, 0.001]), ("algorithm.name", 2 * ["standalone"])):
         figure.figure["over"] = over
         figure.plan(os.path.join(folder, "runs", "program"))
@@ -177,7 +178,8 @@ def main():
         write_figure(folder, "twin", "0.001")
         with open(os.path.join(folder, "sweeps", "twin.toml"), "a", encoding="utf-8") as file:
             file.write('over = "generator.learning_rate"\n')  # the same runs, drawn over a setting
-        test_places(folder)
+        test_places(folder, planned=None)
+        test_places(folder, planned="work")
         test_verdicts(folder)
         test_runs(folder)
     print("verdicts and figures are right")
