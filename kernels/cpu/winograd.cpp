@@ -142,12 +142,26 @@ struct Tiles {
   int64_t image, row, pixel;  // floats from one to the next
   int64_t first = 0;          // the float where they begin
   int64_t top = 0, left = 0, down = 0, across = 0;
+  int64_t full_down = 0, full_across = 0;  // tiles whose last row, and whose last column, belong to the result
 
   int64_t count() const { return batch * down * across; }
   /// As many tiles as cover a result of this size.
   Tiles& cover(int64_t rows, int64_t columns) {
     down = (rows + kTile - 1) / kTile, across = (columns + kTile - 1) / kTile;
+    full_down = rows / kTile, full_across = columns / kTile;
     return *this;
+  }
+  /// Tiles are numbered by kind: 0 lack their last column, 1 nothing, 2 their last row, 3 both. Returns the number of
+  /// each kind's first tile.
+  std::array<int64_t, 4> kinds() const {
+    const int64_t tall = batch * full_down * across;
+    return {0, tall - batch * full_down * full_across, tall, tall + batch * (down - full_down) * full_across};
+  }
+  /// The tiles [first, second) that need a point. The last point along an axis, infinity, reaches only the last pixel.
+  template <int kSide>
+  std::pair<int64_t, int64_t> needing(int point) const {
+    const bool last_row = point / kSide == kSide - 1, last_column = point % kSide == kSide - 1;
+    return {last_column ? kinds()[1] : 0, last_row ? kinds()[2] : last_column ? kinds()[3] : count()};
   }
   /// Calls visit(tile, the float where it begins, rows and columns [low, high) of its `size` that lie within the
   /// image).
@@ -155,11 +169,14 @@ struct Tiles {
   void each(int64_t size, const Visit& visit) const {
     const auto low = [](int64_t at) { return std::max<int64_t>(0, -at); };
     const auto high = [&](int64_t at, int64_t end) { return std::clamp<int64_t>(end - at, 0, size); };
-    for (int64_t t = 0; t < count(); ++t) {
-      const int64_t i = t / across % down * kTile - top, j = t % across * kTile - left;
-      visit(t, first + t / (down * across) * image + i * row + j * pixel, low(i), high(i, height), low(j),
-            high(j, width));
-    }
+    std::array<int64_t, 4> next = kinds();
+    for (int64_t b = 0; b < batch; ++b)
+      for (int64_t u = 0; u < down; ++u)
+        for (int64_t v = 0; v < across; ++v) {
+          const int64_t i = u * kTile - top, j = v * kTile - left;
+          const int kind = u < full_down ? (v < full_across ? 1 : 0) : (v < full_across ? 2 : 3);
+          visit(next[kind]++, first + b * image + i * row + j * pixel, low(i), high(i, height), low(j), high(j, width));
+        }
   }
   /// Transforms channels [begin, end) of all tiles of the images at `from`, and calls put(tile, channel, values).
   template <class Line, class Put>
@@ -340,18 +357,20 @@ class Panel {
 };
 
 /// sums (+)= values times the kernel's `depth` rows, at each point. Calls meanwhile(point) before.
-template <int kPoints, class Meanwhile>
-void multiply(const Values<kPoints>& values, int64_t tiles, int64_t depth, const Values<kPoints>& kernel,
+template <int kSide, int kPoints, class Meanwhile>
+void multiply(const Values<kPoints>& values, const Tiles& tiles, int64_t depth, const Values<kPoints>& kernel,
               int64_t vectors, const Values<kPoints>& sums, bool accumulate, const Meanwhile& meanwhile) {
   for (int p = 0; p < kPoints; ++p) {
     meanwhile(p);
+    const auto some = tiles.needing<kSide>(p);
     with_width(vectors, [&]<int N>() {
       constexpr int kMost = std::min(12, kTileSums / N);
-      each_part(tiles, kMost, [&](int64_t begin, int64_t end) {
+      each_part(some.second - some.first, kMost, [&](int64_t begin, int64_t end) {
         with_width<kMost>(end - begin, [&]<int M>() {
           const float* from[M];
           float* to[M];
-          for (int m = 0; m < M; ++m) from[m] = values.at(p, begin + m), to[m] = sums.at(p, begin + m);
+          for (int m = 0; m < M; ++m)
+            from[m] = values.at(p, some.first + begin + m), to[m] = sums.at(p, some.first + begin + m);
           window_tile<float, M, N>(from, 1, 0, depth, kernel.at(p, 0), 0, to, accumulate, lanes(kVector));
         });
       });
@@ -373,7 +392,7 @@ void correlate(const ConvShape& s, Columns columns, const std::vector<Source<kTa
     for (int64_t b = 0; b < panel.blocks(); ++b) {
       const int64_t rows = panel.rows(b);
       panel.transform_rows(rows, kernel);
-      multiply(values.block(b), to.count(), rows, kernel, vectors, sums, b > 0, [&](int p) {
+      multiply<P::kSide>(values.block(b), to, rows, kernel, vectors, sums, b > 0, [&](int p) {
         if (b + 1 < panel.blocks()) panel.read(w, b + 1, p);
       });
     }
@@ -425,12 +444,13 @@ void weight_grad(const ConvShape& s, Columns columns, const std::vector<Source<k
       const Values<P::kCount> block = values.block(b);
       for (int p = 0; p < P::kCount; ++p) {
         if (b > 0) panel.write(w, b - 1, p, accumulate);
+        const auto some = map.needing<P::kSide>(p);
         with_width(vectors, [&]<int N>() {
           constexpr int kMost = std::min(12, kTileSums / N);
           each_part(rows, kMost, [&](int64_t m, int64_t end) {
             with_width<kMost>(end - m, [&]<int M>() {
-              outer_tile<float, M, N>(block.at(p, 0) + m, places.data(), tiles, factors.at(p, 0), sums.at(p, m),
-                                      sums.width, false, lanes(kVector));
+              outer_tile<float, M, N>(block.at(p, 0) + m, places.data() + some.first, some.second - some.first,
+                                      factors.at(p, some.first), sums.at(p, m), sums.width, false, lanes(kVector));
             });
           });
         });
