@@ -3,7 +3,7 @@
 #include "kernels/cpu/few_rows.h"
 
 #include <algorithm>
-#include <vector>
+#include <utility>
 
 #include "kernels/cpu/amx.h"
 #include "kernels/cpu/conv_shape.h"
@@ -38,6 +38,86 @@ void each_strip(int64_t columns, const Strip& strip) {
     const int64_t vectors = std::min<int64_t>(kTileWidth, all - begin);
     with_width<kTileWidth>(
         vectors, [&]<int N>() { strip.template operator()<N>(begin * kVector, last_lanes(columns, begin, N)); });
+  }
+}
+
+/// to[i][c] (ld apart) (+)= sum over t < count of factor(t, i) * panel[t][c], with a panel [count, N kVector].
+/// Calls meanwhile.advance() for each t: the products leave the memory idle.
+template <int M, int N, class Factor, class Meanwhile>
+void panel_tile(Factor factor, const float* panel, int64_t count, float* to, int64_t ld, bool accumulate, Lanes last,
+                Meanwhile& meanwhile) {
+  Vector sum[M][N];
+  float* row[M];
+  AGON_UNROLL for (unsigned i = 0; i < M; ++i) row[i] = to + i * ld;
+  start(sum, row, accumulate, last);
+  Meanwhile own = meanwhile;  // in registers
+  for (int64_t t = 0; t < count; ++t, panel += N * kVector) {
+    own.advance();
+    add_outer<float>(sum, panel, [&](int i) { return splat(factor(t, i)); });
+  }
+  meanwhile = own;
+  store(sum, row, last);
+}
+
+/// Fetches a block of a matrix into the second-level cache, in the order in which it lies in memory.
+class Fetcher {
+ public:
+  /// The block has arrived after `calls` calls of advance().
+  Fetcher(const float* first, int64_t rows, int64_t columns, int64_t ld, int64_t calls)
+      : next_(first),
+        end_(first + columns),
+        rows_(rows),
+        columns_(columns),
+        ld_(ld),
+        lines_(parts(rows * parts(columns, kLine), calls)) {}
+
+  /// Inline, because GCC takes a function that only fetches for one that does nothing.
+  [[gnu::always_inline]] void advance() {
+    if (rows_ <= 0) return;
+    for (int64_t i = 0; i < lines_; ++i, next_ += kLine) _mm_prefetch(next_, _MM_HINT_T1);
+    if (next_ >= end_) end_ += ld_, next_ = end_ - columns_, --rows_;
+  }
+
+ private:
+  const float *next_, *end_;  // in the present row
+  int64_t rows_, columns_, ld_, lines_;
+};
+
+/// Whether a batch fills a tile of AVX-512, with a sample in each lane.
+bool fills_lanes(int64_t rows, bool accumulate) {
+  return AGON_TILES == 512 && rows % kVector == 0 && rows > kVector && rows <= kTileWidth * kVector && !accumulate;
+}
+
+/// Forward, or with kTransposed the input gradient, of such a batch: c^T = op(b)^T a^T. Each weight multiplies vectors
+/// of samples, so that b needs no copy and no alignment, and lanes need not be added up.
+template <bool kTransposed>
+void by_samples(const Product& p) {
+  constexpr int64_t kRows = 96, kColumns = 512;  // of a block of b, while the next one is fetched
+  constexpr int64_t kResults = kTransposed ? kRows : kColumns, kDepth = kTransposed ? kColumns : kRows;
+  const int64_t result_step = kTransposed ? p.ldb : 1, depth_step = kTransposed ? 1 : p.ldb;
+  const auto fetcher = [&](int64_t j, int64_t t, int64_t calls) {
+    const int64_t results = std::clamp<int64_t>(p.n - j, 0, kResults), depth = std::min(kDepth, p.k - t);
+    return Fetcher(p.b + j * result_step + t * depth_step, kTransposed ? results : depth, kTransposed ? depth : results,
+                   p.ldb, calls);
+  };
+  float* const samples = scratch(kScratchC, p.k * p.m);    // a^T
+  float* const sums = scratch(kScratchD, kResults * p.m);  // rows of c^T
+  transpose<float>(p.a, p.m, p.k, p.lda, samples, p.m);
+  for (int64_t j = 0; j < p.n; j += kResults) {
+    const int64_t results = std::min(kResults, p.n - j);
+    for (int64_t t = 0; t < p.k; t += kDepth) {
+      const int64_t depth = std::min(kDepth, p.k - t), calls = depth * parts(results, kTileRows);
+      Fetcher next = t + depth < p.k ? fetcher(j, t + depth, calls) : fetcher(j + results, 0, calls);
+      with_width<kTileWidth>(p.m / kVector, [&]<int N>() {
+        each_tile(results, [&]<int M>(int64_t i) {
+          const auto weight = [w = p.b + (j + i) * result_step + t * depth_step, ld = p.ldb](int64_t u, int l) {
+            return kTransposed ? w[l * ld + u] : w[u * ld + l];
+          };
+          panel_tile<M, N>(weight, samples + t * p.m, depth, sums + i * p.m, p.m, t > 0, lanes(kVector), next);
+        });
+      });
+    }
+    transpose<float>(sums, results, p.m, p.m, p.c + j, p.ldc);
   }
 }
 
@@ -104,34 +184,54 @@ void forward(const Product& p) {
   });
 }
 
-/// Weight gradient, a^T b: sums of outer products, a block of rows at a time. They go where to(first row) says, `ld`
-/// apart; then done(first row, rows) is called.
-template <class To, class Done>
-void outer_products(const Product& p, int64_t ld, const To& to, const Done& done) {
-  float* const strips = scratch(kScratchC, p.k * (p.n + kTileWidth * kVector));  // of b, [k, N kVector] each
-  each_strip(p.n, [&]<int N>(int64_t j, Lanes) { pack_panel<float>(p.b, p.k, p.n, p.ldb, j, N, strips + j * p.k); });
-  float* const block = scratch(kScratchD, p.k * kBlockRows);  // of a^T: its rows stand side by side
-  std::vector<int64_t> samples(p.k);
-  for (int64_t t = 0; t < p.k; ++t) samples[t] = t * kBlockRows;
-  for (int64_t first = 0; first < p.m; first += kBlockRows) {
-    const int64_t height = std::min(kBlockRows, p.m - first);
-    for (int64_t t = 0; t < p.k; ++t) std::copy_n(p.a + t * p.lda + first, height, block + samples[t]);
-    float *const sums = to(first), *const next = to(first + kBlockRows);  // which the processor does not foresee
-    each_strip(p.n, [&]<int N>(int64_t j, Lanes last) {
+/// Weight gradient, a^T b: sums of outer products, a block of rows at a time.
+class OuterProducts {
+ public:
+  explicit OuterProducts(const Product& p)
+      : p_(p),
+        strips_(scratch(kScratchC, p.k * (p.n + kTileWidth * kVector))),
+        factors_(scratch(kScratchD, p.k * kBlockRows)) {
+    each_strip(p.n, [&]<int N>(int64_t j, Lanes) { pack_panel<float>(p.b, p.k, p.n, p.ldb, j, N, strips_ + j * p.k); });
+  }
+
+  /// Of the block that begins with row `first`.
+  int64_t rows(int64_t first) const { return std::min(kBlockRows, p_.m - first); }
+  /// How often sum() calls meanwhile.advance().
+  int64_t calls(int64_t first) const {
+    return p_.k * parts(p_.n, kTileWidth * kVector) * parts(rows(first), kTileRows);
+  }
+
+  /// Writes a block to `to`, with rows that are ldc apart.
+  template <class Meanwhile>
+  void sum(int64_t first, float* to, Meanwhile& meanwhile) const {
+    const int64_t height = rows(first);
+    for (int64_t i = 0; i < height; i += kVector) {
+      const Lanes some = lanes(height - i);
+      for (int64_t t = 0; t < p_.k; ++t)
+        store(factors_ + t * kBlockRows + i, some, load(some, p_.a + t * p_.lda + first + i));
+    }
+    each_strip(p_.n, [&]<int N>(int64_t j, Lanes last) {
       each_tile(height, [&]<int M>(int64_t i) {
-        for (int l = 0; l < M; ++l) __builtin_prefetch(next + (i + l) * ld + j, 1);
-        outer_tile<float, M, N>(block + i, samples.data(), p.k, strips + j * p.k, sums + i * ld + j, ld, p.accumulate,
-                                last);
+        const auto factor = [a = factors_ + i](int64_t t, int l) { return a[t * kBlockRows + l]; };
+        panel_tile<M, N>(factor, strips_ + j * p_.k, p_.k, to + i * p_.ldc + j, p_.ldc, p_.accumulate, last, meanwhile);
       });
     });
-    done(first, height);
   }
-}
+
+ private:
+  const Product& p_;
+  float* strips_;   // of b, [k, N kVector] each
+  float* factors_;  // a block of a^T, [k, kBlockRows]
+};
 
 /// Weight gradient, c = a^T b.
 void weight_grad(const Product& p) {
-  outer_products(
-      p, p.ldc, [&](int64_t first) { return p.c + first * p.ldc; }, [](int64_t, int64_t) {});
+  const OuterProducts products(p);
+  for (int64_t first = 0; first < p.m; first += kBlockRows) {
+    float* const block = p.c + first * p.ldc;
+    Fetcher next(block + kBlockRows * p.ldc, products.rows(first + kBlockRows), p.n, p.ldc, products.calls(first));
+    products.sum(first, block, next);
+  }
 }
 
 /// A vector of words of the first `count` elements, zero beyond.
@@ -238,16 +338,19 @@ void multiply_pixels(const Product& p) {
 
 bool has_few_rows([[maybe_unused]] const ops::Gemm& op) {
 #if AGON_TILES
-  constexpr int64_t kMostRows = 64;    // of a batch: more of them pay for copying the weights
-  constexpr int64_t kMostAhead = 512;  // forwards, where only even more of them pay for it
-  constexpr int64_t kMostSums = 256;   // of outer products: longer ones pay for copying the operands
-  constexpr int64_t kLeastSum = 64;    // shorter ones do not pay for adding up the lanes
-  // AVX-512's registers hold so large tiles that oneDNN is as fast forwards; and only they multiply bf16.
+  constexpr int64_t kMostRows = 64;         // of a batch: more of them pay for copying the weights
+  constexpr int64_t kMostAhead = 512;       // forwards, where only even more of them pay for it
+  constexpr int64_t kMostSums = 256;        // of outer products: longer ones pay for copying the operands
+  constexpr int64_t kLeastSum = 64;         // shorter ones do not pay for adding up the lanes
+  constexpr int64_t kMostCached = 1 << 20;  // weights
+  // AVX-512's registers hold so large tiles that oneDNN is as fast forwards, if the weights are in a cache; and only
+  // they multiply bf16.
   const bool fp32 = op.precision == Precision::kFp32, outer_products = AGON_TILES == 256 && fp32;
   if (op.k == 0) return false;
   if (!fp32 && has_amx()) return !op.split && !op.accumulate && !(op.transpose_a && op.transpose_b);
   if (op.transpose_b) return !op.transpose_a && op.m <= kMostRows && op.k >= kLeastSum && (fp32 || has_fast_pairs());
   if (op.transpose_a) return fp32 && op.k <= kMostSums;
+  if (fp32 && fills_lanes(op.m, op.accumulate) && op.k * op.n > kMostCached) return true;
   // All columns of a narrow matrix would be copied.
   return outer_products && op.m <= kMostAhead && op.n >= kTileWidth * kVector;
 #else
@@ -258,13 +361,18 @@ bool has_few_rows([[maybe_unused]] const ops::Gemm& op) {
 void step_few_rows([[maybe_unused]] const Product& p, [[maybe_unused]] int64_t first,
                    [[maybe_unused]] const Stepper& stepper) {
 #if AGON_TILES
-  float* const gradient = scratch(kGradientSlot, kBlockRows * p.n);
-  const auto step = [&](int64_t row, int64_t rows) {
-    if (p.n == p.ldc) return stepper.step(first + row * p.ldc, rows * p.ldc, gradient);  // they follow each other
-    for (int64_t i = 0; i < rows; ++i) stepper.step(first + (row + i) * p.ldc, p.n, gradient + i * p.n);
-  };
-  outer_products(
-      p, p.n, [&](int64_t) { return gradient; }, step);
+  // While a block of the gradient is summed, the weights of the block before it change.
+  const OuterProducts products(p);
+  float *gradient = scratch(kGradientSlot, 2 * kBlockRows * p.n), *previous = gradient + kBlockRows * p.n;
+  int64_t count = 0;  // of the previous block's weights, which begin with `first`
+  for (int64_t row = 0; row < p.m; row += kBlockRows) {
+    GradualStep step(stepper, first, count, previous, products.calls(row));
+    products.sum(row, gradient, step);
+    step.finish();
+    first += std::exchange(count, products.rows(row) * p.n);
+    std::swap(gradient, previous);
+  }
+  stepper.step(first, count, previous);
 #endif
 }
 
@@ -272,6 +380,8 @@ void multiply_few_rows([[maybe_unused]] const Product& p, [[maybe_unused]] Preci
 #if AGON_TILES
   if (precision == Precision::kBf16 && has_amx()) return multiply_pixels(p);
   if (p.transpose_a) return weight_grad(p);
+  if (precision == Precision::kFp32 && fills_lanes(p.m, p.accumulate))
+    return p.transpose_b ? by_samples<true>(p) : by_samples<false>(p);
   if (!p.transpose_b) return forward(p);
 #if defined(__AVX512BF16__)
   if (precision == Precision::kBf16) return input_grad<Bfloat16>(p);

@@ -23,8 +23,8 @@ bool has_few_rows(const ops::Gemm& operation);
 void multiply_few_rows(const Product& product, Precision precision);
 
 /// Steps the block of a dense layer's weights that begins with weight `first`, with the weight gradient that `product`
-/// would write to c, a few rows at a time: they stay in the first-level cache. For the shapes in fp32 that
-/// has_few_rows() accepts.
+/// would write to c, a few rows at a time: they stay in the caches. For whole rows (n = ldc) of the shapes in fp32
+/// that has_few_rows() accepts.
 void step_few_rows(const Product& product, int64_t first, const Stepper& stepper);
 
 }  // namespace agon::cpu

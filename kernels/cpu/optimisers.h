@@ -14,6 +14,8 @@ class Stepper {
   void step(int64_t begin, int64_t count, const float* g) const;
 
  private:
+  friend class GradualStep;
+
   void change(int64_t begin, int64_t count, const float* g) const;
   void fetch(int64_t begin, int64_t count) const;
 
@@ -21,6 +23,37 @@ class Stepper {
   int64_t replica_;
   formulas::OptimiserStep formula_;
   float *w_, *m_, *v_;
+};
+
+/// Stepper::step() in small parts, for the inner loop of a product: a step waits for memory, roots and quotients, and a
+/// product for none of these. Only Adam without noise is made in parts; other steps are left to finish().
+class GradualStep {
+ public:
+  /// Nearly all weights have changed after `calls` calls of advance().
+  GradualStep(const Stepper& stepper, int64_t begin, int64_t count, const float* g, int64_t calls);
+
+  [[gnu::always_inline]] void advance() {
+    constexpr int64_t kAhead = 16 * kLine;
+    for (due_ += rate_; due_ >= kOne && done_ + kLine <= count_; due_ -= kOne, done_ += kLine) {
+      float* __restrict w = w_ + done_, * __restrict m = m_ + done_, * __restrict v = v_ + done_;
+      const float* __restrict g = g_ + done_;
+      __builtin_prefetch(w + kAhead), __builtin_prefetch(m + kAhead), __builtin_prefetch(v + kAhead);
+      const formulas::OptimiserStep formula = stepper_->formula_;
+#pragma omp simd
+      for (int i = 0; i < kLine; ++i) formula.change<ops::Optimiser::Kind::kAdam>(w[i], g[i], m[i], v[i]);
+    }
+  }
+  /// Changes the weights that are left.
+  void finish() const { stepper_->step(begin_ + done_, count_ - done_, g_ + done_); }
+
+ private:
+  static constexpr int64_t kLine = 64 / sizeof(float), kOne = 256;
+
+  const Stepper* stepper_;
+  const float* g_;
+  float *w_ = nullptr, *m_ = nullptr, *v_ = nullptr;  // from weight begin_ on
+  int64_t begin_, count_, done_ = 0;
+  int64_t rate_ = 0, due_ = 0;  // lines of the cache for each call, and that wait, times kOne
 };
 
 }  // namespace agon::cpu

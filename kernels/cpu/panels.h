@@ -9,11 +9,14 @@
 
 namespace agon::cpu {
 
+/// How many parts of at most `most` hold `count`.
+inline int64_t parts(int64_t count, int64_t most) { return (count + most - 1) / most; }
+
 /// Calls part(begin, end) for parts of 0 .. count - 1 of nearly the same size, at most `most`.
 template <class Part>
 void each_part(int64_t count, int64_t most, const Part& part) {
-  const int64_t parts = (count + most - 1) / most;
-  for (int64_t p = 0; p < parts; ++p) part(count * p / parts, count * (p + 1) / parts);
+  const int64_t all = parts(count, most);
+  for (int64_t p = 0; p < all; ++p) part(count * p / all, count * (p + 1) / all);
 }
 
 /// Calls panel(first vector, vectors) for panels of nearly the same width, at most kTileVectors.
