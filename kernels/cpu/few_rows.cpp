@@ -59,6 +59,10 @@ void panel_tile(Factor factor, const float* panel, int64_t count, float* to, int
   store(sum, row, last);
 }
 
+struct Idle {
+  void advance() {}
+};
+
 /// Fetches a block of a matrix into the second-level cache, in the order in which it lies in memory.
 class Fetcher {
  public:
@@ -343,8 +347,7 @@ bool has_few_rows([[maybe_unused]] const ops::Gemm& op) {
   constexpr int64_t kMostSums = 256;        // of outer products: longer ones pay for copying the operands
   constexpr int64_t kLeastSum = 64;         // shorter ones do not pay for adding up the lanes
   constexpr int64_t kMostCached = 1 << 20;  // weights
-  // AVX-512's registers hold so large tiles that oneDNN is as fast forwards, if the weights are in a cache; and only
-  // they multiply bf16.
+  // With AVX-512 oneDNN is as fast forwards, unless the weights are too many for the caches; only AVX-512 has bf16.
   const bool fp32 = op.precision == Precision::kFp32, outer_products = AGON_TILES == 256 && fp32;
   if (op.k == 0) return false;
   if (!fp32 && has_amx()) return !op.split && !op.accumulate && !(op.transpose_a && op.transpose_b);
@@ -361,9 +364,18 @@ bool has_few_rows([[maybe_unused]] const ops::Gemm& op) {
 void step_few_rows([[maybe_unused]] const Product& p, [[maybe_unused]] int64_t first,
                    [[maybe_unused]] const Stepper& stepper) {
 #if AGON_TILES
-  // While a block of the gradient is summed, the weights of the block before it change.
   const OuterProducts products(p);
-  float *gradient = scratch(kGradientSlot, 2 * kBlockRows * p.n), *previous = gradient + kBlockRows * p.n;
+  float* gradient = scratch(kGradientSlot, 2 * kBlockRows * p.n);
+  if (AGON_TILES == 256 || !GradualStep::takes(stepper)) {  // AVX2's tiles leave no registers for a step
+    for (int64_t row = 0; row < p.m; row += kBlockRows) {
+      Idle idle;
+      products.sum(row, gradient, idle);
+      stepper.step(first + row * p.n, products.rows(row) * p.n, gradient);
+    }
+    return;
+  }
+  // While a block of the gradient is summed, the weights of the block before it change.
+  float* previous = gradient + kBlockRows * p.n;
   int64_t count = 0;  // of the previous block's weights, which begin with `first`
   for (int64_t row = 0; row < p.m; row += kBlockRows) {
     GradualStep step(stepper, first, count, previous, products.calls(row));

@@ -82,12 +82,16 @@ void Stepper::change(int64_t begin, int64_t count, const float* __restrict g) co
 }
 
 GradualStep::GradualStep(const Stepper& stepper, int64_t begin, int64_t count, const float* g, int64_t calls)
-    : stepper_(&stepper), g_(g), begin_(begin), count_(count) {
-  if (stepper.optimiser_.kind != ops::Optimiser::Kind::kAdam || stepper.optimiser_.noise != 0.f) return;
-  w_ = stepper.w_ + begin, m_ = stepper.m_ + begin, v_ = stepper.v_ + begin;
-  done_ = std::min<int64_t>(count, -reinterpret_cast<uintptr_t>(w_) / sizeof(float) % kLine);  // up to a whole line
-  stepper.step(begin, done_, g);
-  rate_ = (count / kLine * kOne + calls - 1) / calls;
+    : stepper_(&stepper),
+      g_(g),
+      w_(stepper.w_ + begin),
+      m_(stepper.m_ + begin),
+      v_(stepper.v_ + begin),
+      begin_(begin),
+      count_(count),
+      done_(std::min<int64_t>(count, -reinterpret_cast<uintptr_t>(w_) / sizeof(float) % kLine)),
+      rate_((count / kLine * kOne + calls - 1) / calls) {
+  stepper.step(begin, done_, g);  // the weights before the first whole line
 }
 
 void enqueue(Stream& stream, const ops::Step& op) {

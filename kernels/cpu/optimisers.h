@@ -26,9 +26,13 @@ class Stepper {
 };
 
 /// Stepper::step() in small parts, for the inner loop of a product: a step waits for memory, roots and quotients, and a
-/// product for none of these. Only Adam without noise is made in parts; other steps are left to finish().
+/// product for none of these.
 class GradualStep {
  public:
+  /// Only Adam without noise is made in parts.
+  static bool takes(const Stepper& stepper) {
+    return stepper.optimiser_.kind == ops::Optimiser::Kind::kAdam && stepper.optimiser_.noise == 0.f;
+  }
   /// Nearly all weights have changed after `calls` calls of advance().
   GradualStep(const Stepper& stepper, int64_t begin, int64_t count, const float* g, int64_t calls);
 
@@ -51,9 +55,9 @@ class GradualStep {
 
   const Stepper* stepper_;
   const float* g_;
-  float *w_ = nullptr, *m_ = nullptr, *v_ = nullptr;  // from weight begin_ on
-  int64_t begin_, count_, done_ = 0;
-  int64_t rate_ = 0, due_ = 0;  // lines of the cache for each call, and that wait, times kOne
+  float *w_, *m_, *v_;  // from weight begin_ on
+  int64_t begin_, count_, done_;
+  int64_t rate_, due_ = 0;  // lines of the cache that each call adds, and that are due, in units of 1 / kOne
 };
 
 }  // namespace agon::cpu
