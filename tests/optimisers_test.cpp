@@ -163,47 +163,47 @@ TEST(DenseStep, EqualsGemmAndStep) {
   for (const DenseShape& s : kDense) {
     if (s.rows >= 256) continue;  // whose sums GPUs put together from several
     for (const Precision precision : {Precision::kFp32, Precision::kBf16})
-      for (const bool split : {false, true}) {
-        const Row& row = kRows[1];
-        const auto device = test_device(2);
-        const auto weights_after = [&](bool at_once) {
-          Operands make(s.R, 5);
-          std::vector<Buffer<float>> buffers;
-          std::vector<Floats> blocks;
-          for (const guarded::Operand& operand : dense_operands(s, make)) {
-            buffers.emplace_back(device, std::ssize(operand.values)).set(operand.values);
-            blocks.push_back({buffers.back().data(), std::ssize(operand.values) / s.R});
-          }
-          const Blocks b(blocks);
-          device->run(ops::Count{s.R, b.ints(4)});
-          ops::DenseStep op = dense_step(s, row, b, split);
-          op.precision = precision;
-          if (at_once) {
-            device->run(op);
+      for (const Row& row : {kRows[0], kRows[1]})
+        for (const bool split : {false, true}) {
+          const auto device = test_device(2);
+          const auto weights_after = [&](bool at_once) {
+            Operands make(s.R, 5);
+            std::vector<Buffer<float>> buffers;
+            std::vector<Floats> blocks;
+            for (const guarded::Operand& operand : dense_operands(s, make)) {
+              buffers.emplace_back(device, std::ssize(operand.values)).set(operand.values);
+              blocks.push_back({buffers.back().data(), std::ssize(operand.values) / s.R});
+            }
+            const Blocks b(blocks);
+            device->run(ops::Count{s.R, b.ints(4)});
+            ops::DenseStep op = dense_step(s, row, b, split);
+            op.precision = precision;
+            if (at_once) {
+              device->run(op);
+              return buffers[0].host();
+            }
+            const int64_t count = (s.in + s.bias) * s.out;
+            const Buffer<float> gradients(device, s.R * count);
+            const Floats g{gradients.data(), count};
+            device->run(ops::Gemm{.replicas = s.R,
+                                  .m = s.in,
+                                  .n = s.out,
+                                  .k = s.rows,
+                                  .transpose_a = true,
+                                  .a = op.x,
+                                  .b = op.dy,
+                                  .c = g,
+                                  .precision = precision,
+                                  .split = split});
+            if (s.bias) device->run(ops::Axpby{s.R, s.out, op.dbias, {g.data + s.in * s.out, count}, 0.f, 1.f});
+            device->run(ops::Step{s.R, count, g, op.optimiser, split});
             return buffers[0].host();
-          }
-          const int64_t count = (s.in + s.bias) * s.out;
-          const Buffer<float> gradients(device, s.R * count);
-          const Floats g{gradients.data(), count};
-          device->run(ops::Gemm{.replicas = s.R,
-                                .m = s.in,
-                                .n = s.out,
-                                .k = s.rows,
-                                .transpose_a = true,
-                                .a = op.x,
-                                .b = op.dy,
-                                .c = g,
-                                .precision = precision,
-                                .split = split});
-          if (s.bias) device->run(ops::Axpby{s.R, s.out, op.dbias, {g.data + s.in * s.out, count}, 0.f, 1.f});
-          device->run(ops::Step{s.R, count, g, op.optimiser, split});
-          return buffers[0].host();
-        };
-        const std::vector<float> expected = weights_after(false), found = weights_after(true);
-        for (size_t i = 0; i < expected.size(); ++i)
-          ASSERT_EQ(found[i], expected[i]) << s.in << " x " << s.out << ", precision " << static_cast<int>(precision)
-                                           << ", split " << split << ", weight " << i;
-      }
+          };
+          const std::vector<float> expected = weights_after(false), found = weights_after(true);
+          for (size_t i = 0; i < expected.size(); ++i)
+            ASSERT_EQ(found[i], expected[i]) << row.name << ", " << s.in << " x " << s.out << ", precision "
+                                             << static_cast<int>(precision) << ", split " << split << ", weight " << i;
+        }
   }
 }
 

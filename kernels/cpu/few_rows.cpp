@@ -42,7 +42,7 @@ void each_strip(int64_t columns, const Strip& strip) {
 }
 
 /// to[i][c] (ld apart) (+)= sum over t < count of factor(t, i) * panel[t][c], with a panel [count, N kVector].
-/// Calls meanwhile.advance() for each t: the products leave the memory idle.
+/// Calls meanwhile.advance() for each t, so that work which waits for memory overlaps with the products.
 template <int M, int N, class Factor, class Meanwhile>
 void panel_tile(Factor factor, const float* panel, int64_t count, float* to, int64_t ld, bool accumulate, Lanes last,
                 Meanwhile& meanwhile) {
@@ -66,7 +66,7 @@ struct Idle {
 /// Fetches a block of a matrix into the second-level cache, in the order in which it lies in memory.
 class Fetcher {
  public:
-  /// The block has arrived after `calls` calls of advance().
+  /// Spreads the block over about `calls` calls of advance(), each of which fetches a row at most.
   Fetcher(const float* first, int64_t rows, int64_t columns, int64_t ld, int64_t calls)
       : next_(first),
         end_(first + columns),
@@ -75,7 +75,7 @@ class Fetcher {
         ld_(ld),
         lines_(parts(rows * parts(columns, kLine), calls)) {}
 
-  /// Inline, because GCC takes a function that only fetches for one that does nothing.
+  /// Always inline, because GCC takes a function that only fetches for one that does nothing.
   [[gnu::always_inline]] void advance() {
     if (rows_ <= 0) return;
     for (int64_t i = 0; i < lines_; ++i, next_ += kLine) _mm_prefetch(next_, _MM_HINT_T1);
@@ -87,7 +87,7 @@ class Fetcher {
   int64_t rows_, columns_, ld_, lines_;
 };
 
-/// Whether a batch fills a tile of AVX-512, with a sample in each lane.
+/// Whether by_samples() takes a batch: it fills two to four vectors of AVX-512, and its result is overwritten.
 bool fills_lanes(int64_t rows, bool accumulate) {
   return AGON_TILES == 512 && rows % kVector == 0 && rows > kVector && rows <= kTileWidth * kVector && !accumulate;
 }
@@ -96,7 +96,7 @@ bool fills_lanes(int64_t rows, bool accumulate) {
 /// of samples, so that b needs no copy and no alignment, and lanes need not be added up.
 template <bool kTransposed>
 void by_samples(const Product& p) {
-  constexpr int64_t kRows = 96, kColumns = 512;  // of a block of b, while the next one is fetched
+  constexpr int64_t kRows = 96, kColumns = 512;  // of a block of b; the second-level cache holds two
   constexpr int64_t kResults = kTransposed ? kRows : kColumns, kDepth = kTransposed ? kColumns : kRows;
   const int64_t result_step = kTransposed ? p.ldb : 1, depth_step = kTransposed ? 1 : p.ldb;
   const auto fetcher = [&](int64_t j, int64_t t, int64_t calls) {
@@ -198,7 +198,7 @@ class OuterProducts {
     each_strip(p.n, [&]<int N>(int64_t j, Lanes) { pack_panel<float>(p.b, p.k, p.n, p.ldb, j, N, strips_ + j * p.k); });
   }
 
-  /// Of the block that begins with row `first`.
+  /// Returns the height of the block that begins with row `first`.
   int64_t rows(int64_t first) const { return std::min(kBlockRows, p_.m - first); }
   /// How often sum() calls meanwhile.advance().
   int64_t calls(int64_t first) const {
@@ -346,10 +346,10 @@ bool has_few_rows([[maybe_unused]] const ops::Gemm& op) {
   constexpr int64_t kMostAhead = 512;       // forwards, where only even more of them pay for it
   constexpr int64_t kMostSums = 256;        // of outer products: longer ones pay for copying the operands
   constexpr int64_t kLeastSum = 64;         // shorter ones do not pay for adding up the lanes
-  constexpr int64_t kMostCached = 1 << 20;  // weights
-  // With AVX-512 oneDNN is as fast forwards, unless the weights are too many for the caches; only AVX-512 has bf16.
+  constexpr int64_t kMostCached = 1 << 20;  // weights; oneDNN waits for memory while it copies more of them
+  // AVX-512's registers hold so large tiles that oneDNN is mostly as fast forwards; and only they multiply bf16.
   const bool fp32 = op.precision == Precision::kFp32, outer_products = AGON_TILES == 256 && fp32;
-  if (op.k == 0) return false;
+  if (op.k == 0 || op.n == 0) return false;
   if (!fp32 && has_amx()) return !op.split && !op.accumulate && !(op.transpose_a && op.transpose_b);
   if (op.transpose_b) return !op.transpose_a && op.m <= kMostRows && op.k >= kLeastSum && (fp32 || has_fast_pairs());
   if (op.transpose_a) return fp32 && op.k <= kMostSums;
@@ -392,6 +392,7 @@ void multiply_few_rows([[maybe_unused]] const Product& p, [[maybe_unused]] Preci
 #if AGON_TILES
   if (precision == Precision::kBf16 && has_amx()) return multiply_pixels(p);
   if (p.transpose_a) return weight_grad(p);
+  // The only cut of such a batch is from 64 rows into 32 and 32 (gemm.cpp), so that all its pieces come here.
   if (precision == Precision::kFp32 && fills_lanes(p.m, p.accumulate))
     return p.transpose_b ? by_samples<true>(p) : by_samples<false>(p);
   if (!p.transpose_b) return forward(p);

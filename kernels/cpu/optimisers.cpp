@@ -16,6 +16,10 @@ formulas::OptimiserStep formula_at(const ops::Optimiser& o, int64_t r) {
   return {o, formulas::adam_rate(rate, o.beta1, t), formulas::adam_correction(o.beta2, t)};
 }
 
+constexpr int64_t kLine = 64 / sizeof(float);  // of the cache
+
+int64_t place_in_line(const float* weight) { return reinterpret_cast<uintptr_t>(weight) / sizeof(float) % kLine; }
+
 }  // namespace
 
 Stepper::Stepper(const ops::Optimiser& o, int64_t r)
@@ -28,7 +32,6 @@ Stepper::Stepper(const ops::Optimiser& o, int64_t r)
 
 /// Into the first-level cache. Inline, because GCC takes a function that only fetches for one that does nothing.
 [[gnu::always_inline]] inline void Stepper::fetch(int64_t begin, int64_t count) const {
-  constexpr int64_t kLine = 64 / sizeof(float);
   for (const float* all : {w_, m_, v_})
     for (int64_t i = 0; all && i < count; i += kLine) __builtin_prefetch(all + begin + i, 1);
 }
@@ -36,10 +39,9 @@ Stepper::Stepper(const ops::Optimiser& o, int64_t r)
 void Stepper::step(int64_t begin, int64_t count, const float* g) const {
   // Replicas begin anywhere in a line of the cache. w, m and v begin at the same place of one, and most of their
   // vectors should not lie across two. Noise is made by fours.
-  constexpr int64_t kBlock = 128, kAhead = 4 * kBlock, kLine = 64 / sizeof(float);
+  constexpr int64_t kBlock = 128, kAhead = 4 * kBlock;
   const bool noisy = optimiser_.noise != 0.f;
-  const int64_t skew = noisy ? (optimiser_.first + begin) % 4
-                             : static_cast<int64_t>(reinterpret_cast<uintptr_t>(w_ + begin) / sizeof(float) % kLine);
+  const int64_t skew = noisy ? (optimiser_.first + begin) % 4 : place_in_line(w_ + begin);
   float* const sum = scratch(kNoiseSlot, kBlock);
   const RandomWords words(optimiser_.key, replica_);
   for (int64_t end = begin + count, some = kBlock - skew; begin < end; begin += some, g += some, some = kBlock) {
@@ -89,7 +91,7 @@ GradualStep::GradualStep(const Stepper& stepper, int64_t begin, int64_t count, c
       v_(stepper.v_ + begin),
       begin_(begin),
       count_(count),
-      done_(std::min<int64_t>(count, -reinterpret_cast<uintptr_t>(w_) / sizeof(float) % kLine)),
+      done_(std::min(count, (kLine - place_in_line(w_)) % kLine)),
       rate_((count / kLine * kOne + calls - 1) / calls) {
   stepper.step(begin, done_, g);  // the weights before the first whole line
 }

@@ -29,11 +29,11 @@ class Stepper {
 /// product for none of these.
 class GradualStep {
  public:
-  /// Only Adam without noise is made in parts.
+  /// Only Adam's steps without noise can be divided.
   static bool takes(const Stepper& stepper) {
     return stepper.optimiser_.kind == ops::Optimiser::Kind::kAdam && stepper.optimiser_.noise == 0.f;
   }
-  /// Nearly all weights have changed after `calls` calls of advance().
+  /// Begins the step. After `calls` calls of advance() nearly all weights have changed; finish() must follow.
   GradualStep(const Stepper& stepper, int64_t begin, int64_t count, const float* g, int64_t calls);
 
   [[gnu::always_inline]] void advance() {

@@ -1,4 +1,4 @@
-// Transposition: by squares in vector registers, where there are any.
+// Transposition, tile by tile, so that both sides are read and written in whole cache lines.
 #include "kernels/cpu/operations.h"
 #include "kernels/cpu/pack.h"
 #include "kernels/cpu/rows.h"
@@ -14,8 +14,11 @@ void enqueue(Stream& stream, const ops::Transpose& op) {
 #if AGON_TILES
       transpose<float>(x, op.rows, op.cols, op.cols, y, op.rows);
 #else
-      for (int64_t j = 0; j < op.cols; ++j)
-        for (int64_t i = 0; i < op.rows; ++i) y[j * op.rows + i] = x[i * op.cols + j];
+      constexpr int64_t kTile = 16;
+      for (int64_t i0 = 0; i0 < op.rows; i0 += kTile)
+        for (int64_t j0 = 0; j0 < op.cols; j0 += kTile)
+          for (int64_t j = j0; j < std::min(op.cols, j0 + kTile); ++j)
+            for (int64_t i = i0; i < std::min(op.rows, i0 + kTile); ++i) y[j * op.rows + i] = x[i * op.cols + j];
 #endif
     }
   });

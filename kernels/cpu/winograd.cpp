@@ -151,13 +151,14 @@ struct Tiles {
     full_down = rows / kTile, full_across = columns / kTile;
     return *this;
   }
-  /// Tiles are numbered by kind: 0 lack their last column, 1 nothing, 2 their last row, 3 both. Returns the number of
-  /// each kind's first tile.
+  /// Returns the number of the first tile of each kind: tiles without their last column, whole ones, those without
+  /// their last row, and those without both. In this order the tiles that need a point follow each other.
   std::array<int64_t, 4> kinds() const {
     const int64_t tall = batch * full_down * across;
     return {0, tall - batch * full_down * full_across, tall, tall + batch * (down - full_down) * full_across};
   }
-  /// The tiles [first, second) that need a point. The last point along an axis, infinity, reaches only the last pixel.
+  /// Returns begin and end of the tiles that need a point. The last point along an axis, infinity, reaches only the
+  /// last pixel; the other tiles' sums at this point may hold anything.
   template <int kSide>
   std::pair<int64_t, int64_t> needing(int point) const {
     const bool last_row = point / kSide == kSide - 1, last_column = point % kSide == kSide - 1;
