@@ -140,6 +140,7 @@ const GemmCase kGemmCases[] = {
     {"24 rows", 2, 24, 19, 300},
     {"97 rows", 2, 97, 47, 300, true},
     {"32 rows", 1, 32, 515, 2041},
+    {"48 rows of many weights", 2, 48, 1030, 1025},
     {"48 rows", 2, 48, 101, 530},
     {"64 rows", 2, 64, 33, 530},
     {"sums of 3", 2, 29, 37, 3},

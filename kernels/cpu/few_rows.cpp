@@ -17,7 +17,6 @@ namespace agon::cpu {
 #if AGON_TILES
 namespace {
 
-constexpr int64_t kLine = 64 / sizeof(float);  // of the cache
 constexpr int kTileRows = 6;
 constexpr int kTileWidth = kTileSums / kTileRows;  // in vectors: with AVX2 a line of the cache
 constexpr int64_t kBlockRows = 2 * kTileRows;      // of weight gradients
@@ -88,8 +87,10 @@ class Fetcher {
 };
 
 /// Whether by_samples() takes a batch: it fills two to four vectors of AVX-512, and its result is overwritten.
-bool fills_lanes(int64_t rows, bool accumulate) {
-  return AGON_TILES == 512 && rows % kVector == 0 && rows > kVector && rows <= kTileWidth * kVector && !accumulate;
+/// Pieces of it are whole vectors, too.
+bool fills_lanes(const ops::Gemm& op) {
+  return AGON_TILES == 512 && op.precision == Precision::kFp32 && !op.accumulate && op.m % kVector == 0 &&
+         op.m > kVector && op.m <= kTileWidth * kVector;
 }
 
 /// Forward, or with kTransposed the input gradient, of such a batch: c^T = op(b)^T a^T. Each weight multiplies vectors
@@ -353,7 +354,7 @@ bool has_few_rows([[maybe_unused]] const ops::Gemm& op) {
   if (!fp32 && has_amx()) return !op.split && !op.accumulate && !(op.transpose_a && op.transpose_b);
   if (op.transpose_b) return !op.transpose_a && op.m <= kMostRows && op.k >= kLeastSum && (fp32 || has_fast_pairs());
   if (op.transpose_a) return fp32 && op.k <= kMostSums;
-  if (fp32 && fills_lanes(op.m, op.accumulate) && op.k * op.n > kMostCached) return true;
+  if (fills_lanes(op) && op.k * op.n > kMostCached) return true;
   // All columns of a narrow matrix would be copied.
   return outer_products && op.m <= kMostAhead && op.n >= kTileWidth * kVector;
 #else
@@ -388,16 +389,14 @@ void step_few_rows([[maybe_unused]] const Product& p, [[maybe_unused]] int64_t f
 #endif
 }
 
-void multiply_few_rows([[maybe_unused]] const Product& p, [[maybe_unused]] Precision precision) {
+void multiply_few_rows([[maybe_unused]] const ops::Gemm& whole, [[maybe_unused]] const Product& p) {
 #if AGON_TILES
-  if (precision == Precision::kBf16 && has_amx()) return multiply_pixels(p);
+  if (whole.precision == Precision::kBf16 && has_amx()) return multiply_pixels(p);
   if (p.transpose_a) return weight_grad(p);
-  // The only cut of such a batch is from 64 rows into 32 and 32 (gemm.cpp), so that all its pieces come here.
-  if (precision == Precision::kFp32 && fills_lanes(p.m, p.accumulate))
-    return p.transpose_b ? by_samples<true>(p) : by_samples<false>(p);
+  if (fills_lanes(whole)) return p.transpose_b ? by_samples<true>(p) : by_samples<false>(p);
   if (!p.transpose_b) return forward(p);
 #if defined(__AVX512BF16__)
-  if (precision == Precision::kBf16) return input_grad<Bfloat16>(p);
+  if (whole.precision == Precision::kBf16) return input_grad<Bfloat16>(p);
 #endif
   input_grad<float>(p);
 #endif

@@ -20,7 +20,7 @@ struct Product {
 /// weight gradient (a). Whether they are, and this processor multiplies them faster in place than a general product
 /// does; the whole shape decides, and all pieces that it is cut into round alike.
 bool has_few_rows(const ops::Gemm& operation);
-void multiply_few_rows(const Product& product, Precision precision);
+void multiply_few_rows(const ops::Gemm& whole, const Product& piece);
 
 /// Steps the block of a dense layer's weights that begins with weight `first`, with the weight gradient that `product`
 /// would write to c, a few rows at a time: they stay in the caches. For whole rows (n = ldc) of the shapes in fp32

@@ -149,7 +149,7 @@ void multiply_bf16(Product p, const Bf16Matmul* recipe) {
 /// How the pieces of an operation are multiplied, which the whole shape decides.
 class Multiplier {
  public:
-  explicit Multiplier(const ops::Gemm& op) : cut_(op), precision_(op.precision), few_rows_(has_few_rows(op)) {
+  explicit Multiplier(const ops::Gemm& op) : whole_(op), cut_(op), few_rows_(has_few_rows(op)) {
     if (op.precision != Precision::kBf16 || few_rows_ || !multiplies_bf16()) return;
     for (int64_t chunk = 0; chunk < cut_.chunks; ++chunk) {
       const Block2 block = cut_.block(chunk);
@@ -163,16 +163,16 @@ class Multiplier {
 
   void run(int64_t chunk, const Product& product) const {
     if (few_rows_)
-      multiply_few_rows(product, precision_);
-    else if (precision_ == Precision::kFp32)
+      multiply_few_rows(whole_, product);
+    else if (whole_.precision == Precision::kFp32)
       multiply_fp32(product);
     else
       multiply_bf16(product, recipes_.empty() ? nullptr : recipes_[chunk].get());
   }
 
  private:
+  ops::Gemm whole_;
   Cut cut_;
-  Precision precision_;
   bool few_rows_;
   std::vector<std::shared_ptr<const Bf16Matmul>> recipes_;
 };

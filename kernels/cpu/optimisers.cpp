@@ -16,8 +16,6 @@ formulas::OptimiserStep formula_at(const ops::Optimiser& o, int64_t r) {
   return {o, formulas::adam_rate(rate, o.beta1, t), formulas::adam_correction(o.beta2, t)};
 }
 
-constexpr int64_t kLine = 64 / sizeof(float);  // of the cache
-
 int64_t place_in_line(const float* weight) { return reinterpret_cast<uintptr_t>(weight) / sizeof(float) % kLine; }
 
 }  // namespace

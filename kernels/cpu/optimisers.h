@@ -5,6 +5,8 @@
 
 namespace agon::cpu {
 
+constexpr int64_t kLine = 64 / sizeof(float);  // floats in a line of the cache
+
 /// An optimiser at one of its replicas.
 class Stepper {
  public:
@@ -51,7 +53,7 @@ class GradualStep {
   void finish() const { stepper_->step(begin_ + done_, count_ - done_, g_ + done_); }
 
  private:
-  static constexpr int64_t kLine = 64 / sizeof(float), kOne = 256;
+  static constexpr int64_t kOne = 256;
 
   const Stepper* stepper_;
   const float* g_;
