@@ -118,6 +118,8 @@ endif()
 add_test(NAME check_includes COMMAND ${PROJECT_SOURCE_DIR}/tools/check-includes ${PROJECT_SOURCE_DIR})
 add_test(NAME check_includes_catches COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/check_includes_test.sh)
 
-# Exit code 77: no Python with matplotlib and scipy.
-add_test(NAME reproduce_test COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/reproduce_test.py ${CMAKE_BINARY_DIR})
-set_tests_properties(reproduce_test PROPERTIES TIMEOUT 900 SKIP_RETURN_CODE 77)
+# Exit code 77: no Python here has the script's packages.
+foreach(name reproduce_test tensorboard_test)
+  add_test(NAME ${name} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/${name}.py ${CMAKE_BINARY_DIR})
+  set_tests_properties(${name} PROPERTIES TIMEOUT 900 SKIP_RETURN_CODE 77)
+endforeach()
