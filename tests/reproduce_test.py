@@ -3,6 +3,7 @@
 
     reproduce_test.py BUILD     a folder with bin/agon; exit code 77: no Python with matplotlib and scipy here
 """
+import filecmp
 import importlib.machinery
 import importlib.util
 import json
@@ -31,16 +32,17 @@ run.evaluate_every = 100
 run.evaluate_every = 200
 [figure]
 finding = "Who learns is better."
+shows = ["samples"]
 better = [{}]
 """
 
 
 def reproduce(folder):
-    """The script as a module, with the folder's sweeps and results in place of the project's."""
+    """The script as a module, with the folder's build, sweeps and results in place of the project's."""
     loader = importlib.machinery.SourceFileLoader("reproduce", os.path.join(ROOT, "tools", "reproduce"))
     module = importlib.util.module_from_spec(importlib.util.spec_from_loader("reproduce", loader))
     loader.exec_module(module)
-    module.SWEEPS, module.RESULTS = os.path.join(folder, "sweeps"), os.path.join(folder, "results")
+    module.BUILD, module.SWEEPS, module.RESULTS = (os.path.join(folder, name) for name in ("build", "sweeps", "results"))
     return module
 
 
@@ -99,18 +101,30 @@ def test_verdicts(folder):
     assert "| [learns](#learns) | 6 of 9, **not finished** | 1 | 2 | 3 |" in module.overview([figure])
 
 
+def test_machines(folder):
+    module = reproduce(folder)
+    figure = module.Figure(os.path.join(folder, "sweeps", "learns.toml"))
+    figure.figure["shows"] = ["machines"]
+    figure.runs = {"many": {1: {}, 2: {"machines": module.machines_of({"fd": 50.0, "fd_deviation": 12.0, "fd_best": 31.0})}},
+                   "one": {1: {"machines": module.machines_of({"fd": 40.0})}}, "old": {1: {}}}
+    text = module.machines(figure)
+    assert text[-2:] == ["| `many`, seed 2 | 50 ± 12 | 31 |", "| `one`, seed 1 | 40 ± 0 | 40 |"], text
+    assert "No run of `old` has kept them yet." in text[1], text
+    assert os.path.getsize(os.path.join(folder, "results", "learns-machines.png")) > 10000
+
+
 def test_places(folder, planned):
     """A point is drawn at the value that the sweep sets, or else at the preset's."""
     figure = reproduce(folder).Figure(os.path.join(folder, "sweeps", "learns.toml"))
     figure.figure["planned"] = planned
     for over, values in (("generator.learning_rate", [0, 0.001]), ("algorithm.name", 2 * ["standalone"])):
         figure.figure["over"] = over
-        figure.plan(os.path.join(folder, "runs", "program"))
+        figure.plan(os.path.join(folder, "build"))
         assert list(figure.at.values()) == values, figure.at
     for misspelt in ("generator.learning_rat", "iterations"):
         figure.figure["over"] = misspelt
         try:
-            figure.plan(os.path.join(folder, "runs", "program"))
+            figure.plan(os.path.join(folder, "build"))
         except SystemExit as error:
             assert f"the figure is drawn over {misspelt}" in str(error), error
         else:
@@ -126,6 +140,7 @@ def test_runs(folder):
     before = runs(folder, "learns")
     assert code == 1 and "stopped; the same command goes on" in said and 0 < len(before) < 6, said
 
+    os.remove(os.path.join(folder, "build"))  # from here on there is only the copy beside the runs
     code, said = finish(start(folder, "learns"))
     after = runs(folder, "learns")
     assert code == 0 and len(after) == 6 and all(after[key] == run for key, run in before.items()), said
@@ -134,6 +149,11 @@ def test_runs(folder):
     assert "| `learning-rate-0.001` is better than `learning-rate-0.0` |" in page and "not run" not in page, page
     assert "| [learns](#learns) | 6 |" in page, page
     assert os.path.getsize(os.path.join(folder, "results", "learns.png")) > 10000
+    pictures = {point: (seed, run["picture"]) for (point, seed), run in after.items() if "picture" in run}
+    assert len(pictures) == sum("picture" in run for run in after.values()) == 2, pictures
+    for point, (seed, picture) in pictures.items():
+        last = os.path.join(folder, "runs", "learns", f"{point}_seed-{seed}", "samples", "001000.png")
+        assert f"![{point}]({picture})" in page and filecmp.cmp(last, os.path.join(folder, "results", picture), shallow=False), page
 
     code, said = finish(start(folder, "twin"))  # has nothing of its own
     shared = runs(folder, "twin")
@@ -170,10 +190,9 @@ def main():
         sys.exit(77)
     interpreter.require("matplotlib", "scipy", "tomllib")
     with tempfile.TemporaryDirectory() as folder:
-        for name in ("sweeps", "results", "runs/program"):
+        for name in ("sweeps", "results"):
             os.makedirs(os.path.join(folder, name))
-        for name in ("bin", "lib"):
-            os.symlink(os.path.join(os.path.abspath(sys.argv[1]), name), os.path.join(folder, "runs", "program", name))
+        os.symlink(os.path.abspath(sys.argv[1]), os.path.join(folder, "build"))
         write_figure(folder, "learns", "0.0, 0.001", '["learning-rate-0.001", "learning-rate-0.0"]')
         write_figure(folder, "twin", "0.001")
         with open(os.path.join(folder, "sweeps", "twin.toml"), "a", encoding="utf-8") as file:
@@ -181,6 +200,7 @@ def main():
         test_places(folder, planned=None)
         test_places(folder, planned="work")
         test_verdicts(folder)
+        test_machines(folder)
         test_runs(folder)
     print("verdicts and figures are right")
     return None
