@@ -675,6 +675,19 @@ TEST_F(Cli, WhatIsLeftOfARunThatCouldNotStartIsNoObstacle) {
   }
 }
 
+TEST_F(Cli, TheMeanOfGeneratorsIsWhatARoundOfFlGanMakes) {
+  const std::string same = " --iterations 300 --set world.workers=2 --set run.evaluate_every=0 --quiet --out ";
+  ASSERT_EQ(run("agon train local-ring-mlp" + same + "local").code, 0);
+  ASSERT_EQ(run("agon train fl-gan-ring-mlp --set algorithm.round_iterations=300" + same + "averaged").code, 0);
+  const std::string eval = "agon eval --data ring --samples 20000 --json ",
+                    checkpoint = "local/checkpoints/iteration-000000300.safetensors";
+  const Outcome mean = run(eval + checkpoint + " --mean");
+  ASSERT_EQ(mean.code, 0) << mean.err;
+  EXPECT_EQ(mean.out, run(eval + "averaged").out);
+  EXPECT_NE(mean.out, run(eval + checkpoint).out);
+  expect_sentence(run(eval + "local --mean"), 2, "give a checkpoint");
+}
+
 TEST_F(Cli, AResumedRunNeedsNoSummaryAndRepeatsNoEvaluation) {
   const std::string start = "agon train " + kSmall + "--set run.evaluate_every=7 --set score.samples=50 --json ";
   const json whole = json::parse(run(start + "--iterations 40 --out whole").last_line());

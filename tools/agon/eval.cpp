@@ -25,7 +25,7 @@ struct EvalArguments {
   std::string source, data, scorer, device = "auto";
   int64_t samples = 0;
   uint64_t seed = 1;
-  bool json = false;
+  bool mean = false, json = false;
 };
 
 Settings score_settings(const EvalArguments& arguments) {
@@ -111,11 +111,12 @@ void evaluate(const EvalArguments& arguments) {
     fail(Fault::kUsage, "--scorer is for pictures, but {} holds points, which need no scorer", arguments.data);
   Progress progress;
   if (generated) {
+    if (arguments.mean) fail(Fault::kUsage, "--mean is for a checkpoint, but {} holds samples", arguments.source);
     generated = in_channels(*generated, data.train.channels());
     expect_comparable(data.train, *generated);
     return print(Evaluator(device, settings, data, progress.scorer_watch()).evaluate(*generated));
   }
-  Generator generator = open_generator(device, arguments.source);
+  Generator generator = open_generator(device, arguments.source, arguments.mean);
   expect_comparable(data.train, generator.spec());
   print(Evaluator(device, settings, data, progress.scorer_watch()).evaluate(generator, arguments.seed, 0));
 }
@@ -139,6 +140,8 @@ void add_eval(CLI::App& program) {
       ->type_name("FILE");
   add_number(*command, "--samples", arguments->samples, 2, "How many samples (default 500, as in the papers)")
       ->type_name("N");
+  command->add_flag("--mean", arguments->mean,
+                    "Of a checkpoint: averages the weights of all workers' generators first");
   add_seed(*command, arguments->seed, "Of the noise");
   add_plugins(*command);
   command->add_option("--device", arguments->device, "auto, cpu, cuda or cuda:K")->type_name("DEVICE");

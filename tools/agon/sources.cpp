@@ -222,13 +222,36 @@ void warn_of_others(const std::string& run) {
        (*scores)["generators"].dump());
 }
 
+/// Weights and running statistics are averaged over all generators, as by a round of FL-GAN.
+Generator mean_generator(Trainer& trainer) {
+  const int64_t count = trainer.algorithm().generators();
+  GeneratorWeights mean;
+  const auto add = [count](std::vector<float>& to, const std::vector<float>& values) {
+    to.resize(values.size());
+    for (size_t i = 0; i < values.size(); ++i) to[i] += values[i] / static_cast<float>(count);
+  };
+  for (int64_t i = 0; i < count; ++i) {
+    const GeneratorWeights one = trainer.algorithm().generator(i);
+    add(mean.weights, one.weights), add(mean.state, one.state);
+  }
+  Generator generator = trainer.generator();
+  generator.set(mean);
+  return generator;
+}
+
 }  // namespace
 
-Generator open_generator(std::shared_ptr<Device> device, const std::string& path) {
+Generator open_generator(std::shared_ptr<Device> device, const std::string& path, bool mean) {
   const std::string file = generator_file(path);
-  warn_of_others(path);
-  if (SafetensorsFile::open(file).metadata("kind").rfind("agon checkpoint", 0) != 0)
+  if (SafetensorsFile::open(file).metadata("kind").rfind("agon checkpoint", 0) != 0) {
+    if (mean)
+      fail(Fault::kUsage,
+           "--mean needs all workers' generators, which {} does not hold; give a checkpoint, "
+           "RUN/checkpoints/iteration-N.safetensors",
+           file);
+    warn_of_others(path);
     return Generator::open(std::move(device), file);
+  }
 
   // A checkpoint holds all that training needs, in its own order: the run that wrote it takes the generator out.
   const fs::path checkpoint = fs::absolute(file);
@@ -239,10 +262,10 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
   try {
     Trainer trainer(settings, open_data(settings));
     trainer.resume_from(file);
-    return trainer.generator();
+    return mean ? mean_generator(trainer) : trainer.generator();
   } catch (const Error& error) {
     const std::string latest = (run / "generator.safetensors").string();
-    if (error.fault() != Fault::kData || !fs::exists(latest)) throw;
+    if (mean || error.fault() != Fault::kData || !fs::exists(latest)) throw;
     fail(Fault::kData, "{}; {}, the run's latest generator, needs neither data nor sites", error.what(), latest);
   }
 }

@@ -64,8 +64,9 @@ std::optional<DataShape> known_shape(const std::string& name);
 /// tells it.
 DataShape data_shape(const Settings& settings);
 
-/// The generator of a run folder, of a checkpoint in a run folder, or in an exported file.
-Generator open_generator(std::shared_ptr<Device> device, const std::string& path);
+/// The generator of a run folder, of a checkpoint in a run folder, or in an exported file. With `mean`, the mean of
+/// all generators in a checkpoint.
+Generator open_generator(std::shared_ptr<Device> device, const std::string& path, bool mean = false);
 
 /// Error(kUsage) if a command would write over what it reads.
 void expect_another_file(const std::string& out, const std::string& source);
