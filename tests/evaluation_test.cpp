@@ -93,11 +93,7 @@ void expect_real_first(Scorer& scorer, const DataSource& data, Generator* genera
   if (generator) between["generator"] = evaluator.evaluate(*generator, 1, 0);
   for (const auto& [name, good] : between) {
     SCOPED_TRACE(name);
-    // Features of so few classes hardly tell a generator's X-rays from real ones: 0.35 ± 0.13 against 0.28 ± 0.17.
-    if (name == "generator" && reference.classes() > 0 && reference.classes() <= 3)
-      EXPECT_LT(*best.fd - error(best), *good.fd + error(good));
-    else
-      EXPECT_LT(*best.fd + error(best), *good.fd - error(good));
+    EXPECT_LT(*best.fd + error(best), *good.fd - error(good));
     EXPECT_LT(*good.fd + error(good), *blurs.fd - error(blurs));
     EXPECT_LT(*good.fd + error(good), *nothing.fd - error(nothing));
   }

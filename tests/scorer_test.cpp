@@ -190,6 +190,25 @@ TEST(Scorer, TakesPicturesOfAnySize) {
   }
 }
 
+TEST(Scorer, OfFewClassesHasLogitsForThemAlone) {
+  const Dataset& all = strokes().train;
+  std::vector<int32_t> chosen, labels;
+  for (int32_t i = 0; i < 400; ++i)
+    if (all.labels()[i] < 2) chosen.push_back(i), labels.push_back(all.labels()[i]);
+  const Dataset pictures = part(all, chosen);
+  const Dataset data({.name = "zeros and ones",
+                      .count = pictures.count(),
+                      .channels = 1,
+                      .height = 28,
+                      .width = 28,
+                      .images = pictures.images(),
+                      .labels = labels});
+  Scorer scorer = train_scorer(cpu(), {data}, {.epochs = 3, .batch = 10});
+  EXPECT_EQ(scorer.card().classes, 2);
+  EXPECT_FALSE(scorer.card().unlabelled);
+  EXPECT_GT(scorer.accuracy(data), 0.95);
+}
+
 TEST(Scorer, LearnsWithoutLabelsWhatWasDoneToPictures) {
   const auto transforms = [](const std::vector<uint8_t>& values, int64_t height) {
     const int64_t size = std::ssize(values);

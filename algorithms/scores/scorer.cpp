@@ -24,6 +24,7 @@ constexpr int64_t kMostSide = 1 << 14, kMostValues = 1 << 22;  // of a picture; 
 constexpr int64_t kMostEpochs = 1'000'000;
 constexpr int64_t kUsualSteps = 3000, kFewestSteps = 400, kStepsPerReport = 50;
 constexpr int64_t kMostTransformedBytes = 256 << 20, kMostLabelledBytes = 1 << 30, kMostLabelled = 100'000;
+constexpr int64_t kFewClasses = 4, kFewClassesSteps = 1000;
 constexpr float kScale = 1.f / 128, kShift = -1.f;  // (uint8 - 128) / 128
 
 /// Convolutions halve the picture until it is about 8 pixels wide: with a stride while it is larger than 32, by pooling
@@ -187,6 +188,27 @@ uint8_t softened(const uint8_t* plane, int64_t row, int64_t column, int64_t heig
   return static_cast<uint8_t>(sum / 16);
 }
 
+/// How long a scorer learns if nobody says. With few classes it has two things to learn: after 400 steps it recognises
+/// 78% of the X-rays' three, after 1,000 88%, as many as when it learns nothing else.
+int64_t usual_steps(int64_t per_epoch, int64_t classes) {
+  if (classes == 1) return kFewestSteps;
+  return std::max(std::clamp<int64_t>(kUsualSteps / per_epoch, 4, 40) * per_epoch,
+                  classes <= kFewClasses ? kFewClassesSteps : kFewestSteps);
+}
+
+/// The fleet's weights for a network that is the same but for having only the first logits.
+std::vector<float> cut_to(const Network& network, const Fleet& fleet) {
+  const std::vector<float> all = fleet.replica_weights(0);
+  const Network::Step &from = fleet.network().steps().back(), &to = network.steps().back();
+  const int64_t had = from.out.size(), kept = to.out.size();
+  std::vector<float> weights(network.parameters());
+  std::copy_n(all.begin(), to.offsets[0], weights.begin());
+  for (int64_t row = 0; row < to.in.size(); ++row)
+    std::copy_n(&all[from.offsets[0] + row * had], kept, &weights[to.offsets[0] + row * kept]);
+  std::copy_n(&all[from.offsets[1]], kept, &weights[to.offsets[1]]);
+  return weights;
+}
+
 }  // namespace
 
 std::shared_ptr<const Network> scorer_network(const ScorerCard& card) {
@@ -333,7 +355,7 @@ std::vector<uint8_t> pictures_of(const Dataset& data, std::span<const int32_t> i
   return pictures;
 }
 
-Dataset transformed(const Dataset& data) {
+Dataset transformed(const Dataset& data, int64_t classes) {
   const int64_t height = data.height(), width = data.width(), plane = height * width, size = data.values_per_item();
   const int64_t turns = height == width ? 4 : 2, ways = 2 * turns;
   // Every picture in all ways or, of a large set, each in the next ones.
@@ -341,15 +363,15 @@ Dataset transformed(const Dataset& data) {
   const auto pixels = std::make_shared<std::vector<uint8_t>>(count * size);
   std::vector<int32_t> labels;
   for (int64_t i = 0; i < count; ++i) {
-    const int64_t way = i % ways, quarters = way / 2 * 4 / turns;
-    const uint8_t* from = data.images() + i * data.count() / count * size;
+    const int64_t way = i % ways, quarters = way / 2 * 4 / turns, picture = i * data.count() / count;
+    const uint8_t* from = data.images() + picture * size;
     uint8_t* to = pixels->data() + i * size;
     for (int64_t c = 0; c < data.channels(); ++c, from += plane, to += plane)
       for (int64_t row = 0; row < height; ++row)
         for (int64_t column = 0; column < width; ++column)
           to[turned_place(row, column, height, width, quarters)] =
               way % 2 ? softened(from, row, column, height, width) : from[row * width + column];
-    labels.push_back(static_cast<int32_t>(way));
+    labels.push_back(static_cast<int32_t>(way * classes + (classes > 1 ? data.labels()[picture] : 0)));
   }
   return Dataset({.name = data.name(),
                   .count = count,
@@ -369,23 +391,21 @@ Scorer train_scorer(std::shared_ptr<Device> device, const DataSource& data, cons
          data.train.name());
   if (options.epochs > kMostEpochs)
     fail(Fault::kUsage, "expected at most {} epochs, got {}", kMostEpochs, options.epochs);
-  const bool unlabelled = data.train.classes() < 2;
-  const Dataset train = unlabelled ? transformed(data.train) : some_of(data.train);
+  const int64_t classes = std::max<int64_t>(1, data.train.classes());
+  const bool unlabelled = classes == 1, few = classes <= kFewClasses;
+  const Dataset train = few ? transformed(data.train, classes) : some_of(data.train);
   ScorerCard card{.input = {train.height(), train.width(), train.channels()},
                   .classes = train.classes(),
-                  .class_names = train.class_names(),
+                  .class_names = (unlabelled ? train : data.train).class_names(),
                   .unlabelled = unlabelled,
                   .source = utf8_text(train.name()),
                   .checksum = data.train.checksum()};
   for (std::string& name : card.class_names) name = utf8_text(name);
   card.layers = scorer_layers(card.input, card.classes).dump();
 
-  const int64_t batch = std::min(options.batch, train.count());
-  const int64_t per_epoch = train.count() / batch;
-  const int64_t epochs = options.epochs > 0 ? options.epochs : std::clamp<int64_t>(kUsualSteps / per_epoch, 4, 40);
-  const int64_t steps = options.epochs > 0 ? epochs * per_epoch
-                        : unlabelled       ? kFewestSteps
-                                           : std::max(epochs * per_epoch, kFewestSteps);
+  const int64_t pictures = std::min(train.count(), data.train.count()), batch = std::min(options.batch, pictures);
+  const int64_t steps =
+      options.epochs > 0 ? options.epochs * (train.count() / batch) : usual_steps(pictures / batch, classes);
 
   FleetOptions fleet_options{.split = true, .init = Init::kTorch, .seed = options.seed};
   fleet_options.optimiser = {.learning_rate = options.learning_rate, .beta1 = 0.9};
@@ -423,9 +443,11 @@ Scorer train_scorer(std::shared_ptr<Device> device, const DataSource& data, cons
   const Dataset exam = !tested ? train : unlabelled ? transformed(*data.test) : *data.test;
   card.tested = exam.count();
   card.tested_on = tested ? "test" : "train";
-  Scorer draft(device, card, fleet.replica_weights(0));
-  card.accuracy = draft.accuracy(exam);
-  return Scorer(std::move(device), std::move(card), fleet.replica_weights(0));
+  if (!unlabelled) card.classes = classes;  // the first logits are those of pictures to which nothing was done
+  card.layers = scorer_layers(card.input, card.classes).dump();
+  const std::vector<float> weights = cut_to(*scorer_network(card), fleet);
+  card.accuracy = Scorer(device, card, weights).accuracy(exam);
+  return Scorer(std::move(device), std::move(card), weights);
 }
 
 }  // namespace agon

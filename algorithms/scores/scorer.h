@@ -18,7 +18,7 @@ namespace agon {
 
 /// How a scorer is trained: Adam, learning rate falling to 0 along half a cosine, each epoch in a fresh order.
 struct ScorerOptions {
-  int64_t epochs = 0;  ///< 0: about 3,000 steps, but 4 to 40 epochs, and at least 400 steps
+  int64_t epochs = 0;  ///< 0: about 3,000 steps, but 4 to 40 epochs, and at least 400 or 1,000 steps
   int64_t batch = 100;
   double learning_rate = 1e-3;
   uint64_t seed = 1;
@@ -49,6 +49,7 @@ struct ScorerCard {
 /// The classifier behind MNIST score and Frechet distance: a small convolutional network that agon trains itself. It
 /// tells the classes of labelled pictures. Of others it tells by how many quarters they were turned, for which it must
 /// know what they show (Gidaris et al. 2018), and whether they were softened, for which it must know their texture.
+/// Up to four classes teach too few features: then it learns both, and keeps the logits of unchanged pictures.
 /// Pictures go in as (uint8 - 128) / 128, as in the script of MD-GAN's authors.
 /// Inception-v3, whose scores the literature quotes, takes its place with `agon data convert inception`.
 class Scorer {
@@ -99,8 +100,8 @@ void write_scorer(AtomicFile& file, const ScorerCard& card, const std::vector<To
 std::vector<uint8_t> pictures_of(const Dataset& data, std::span<const int32_t> indices);
 
 /// Pictures turned by 0 to 3 quarters, or 0 and 2 where they are not square, as sharp as they are and softened: what
-/// was done is the label.
-Dataset transformed(const Dataset& data);
+/// was done is the label. With several `classes` the label is that times `classes`, plus the picture's class.
+Dataset transformed(const Dataset& data, int64_t classes = 1);
 
 /// Trains a scorer on data.train and tests it on data.test. Error(kUsage) for data without images.
 Scorer train_scorer(std::shared_ptr<Device> device, const DataSource& data, const ScorerOptions& options = {},

@@ -17,9 +17,9 @@ namespace {
 
 namespace fs = std::filesystem;
 
-// To be raised when layers or training change, so that old files are not reused; mnist.safetensors is then trained
-// again.
-constexpr int kScorerVersion = 2;
+// To be raised when layers or training change, so that old files are not reused; if that concerns MNIST,
+// mnist.safetensors is trained again.
+constexpr int kScorerVersion = 3;
 constexpr uint64_t kMnist = 0xa6b47a3a8f955dc5;  // checksum of its training pictures, whatever their shape
 
 std::vector<std::string> cache_folders(const std::string& fallback) {
