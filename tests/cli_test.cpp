@@ -686,6 +686,8 @@ TEST_F(Cli, TheMeanOfGeneratorsIsWhatARoundOfFlGanMakes) {
   EXPECT_EQ(mean.out, run(eval + "averaged").out);
   EXPECT_NE(mean.out, run(eval + checkpoint).out);
   expect_sentence(run(eval + "local --mean"), 2, "give a checkpoint");
+  ASSERT_EQ(run("agon train lipizzaner-ring-mlp --iterations 1 --quiet --out cells").code, 0);
+  expect_sentence(run(eval + "cells/checkpoints/iteration-000000001.safetensors --mean"), 2, "a mixture");
 }
 
 TEST_F(Cli, AResumedRunNeedsNoSummaryAndRepeatsNoEvaluation) {

@@ -224,6 +224,8 @@ void warn_of_others(const std::string& run) {
 
 /// Weights and running statistics are averaged over all generators, as by a round of FL-GAN.
 Generator mean_generator(Trainer& trainer) {
+  if (!trainer.algorithm().mixtures().empty())
+    fail(Fault::kUsage, "--mean averages weights, but this run's result is a mixture of generators; leave --mean out");
   const int64_t count = trainer.algorithm().generators();
   GeneratorWeights mean;
   const auto add = [count](std::vector<float>& to, const std::vector<float>& values) {
