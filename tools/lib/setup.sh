@@ -17,9 +17,9 @@ packages_of() {
     bundle) echo patchelf pigz python3 ;;
     ci) echo git ccache clang-format debootstrap libopenblas0-pthread python3-pil ;;
     extra) echo clang libclang-rt-dev libomp-dev shellcheck python3-torch ;;
-    peer) echo python3-venv ;;  # PyTorch itself comes from PyPI
+    venv) echo python3-venv ;;  # for what comes from PyPI
     plots) echo python3-matplotlib python3-scipy ;;
-    *) echo "setup: unknown package group '$1'; the groups are build, test, bundle, ci, extra, peer, plots" >&2; return 2 ;;
+    *) echo "setup: unknown package group '$1'; the groups are build, test, bundle, ci, extra, venv, plots" >&2; return 2 ;;
   esac
 }
 
@@ -73,6 +73,19 @@ install_packages() {
       echo "setup: $package is not to be had here; what needs it is skipped"
   done
   rm -f "$log"
+}
+
+# Installs into a folder what judges exported models and curves and is no package of Debian's. NumPy keeps the major
+# version that the system's PyTorch and SciPy were built for.
+install_judges() {
+  [ -e "$1/installed" ] && return
+  echo "setup: installing onnx, onnxruntime and tensorboard into $1"
+  local major
+  major=$(/usr/bin/python3 -c 'import numpy; print(numpy.__version__.split(".")[0])') &&
+    /usr/bin/python3 -m venv --system-site-packages "$1" &&
+    "$1/bin/pip" install --quiet --disable-pip-version-check --retries 1 "numpy==$major.*" onnx onnxruntime tensorboard &&
+    touch "$1/installed" ||
+    echo "setup: they are not to be had here; what needs them is SKIPPED"
 }
 
 if [ "${BASH_SOURCE[0]}" = "$0" ]; then
