@@ -5,6 +5,31 @@
 #include <numeric>
 
 namespace agon {
+namespace {
+
+/// Checks the sizes and indices that ops::Gather relies on; the kernels do not check bounds.
+void check_partition(const Dataset& data, const Partition& partition,
+                     const std::vector<std::vector<int64_t>>& class_counts) {
+  constexpr const char* kAdvice = "compute the partition and the class counts from this dataset";
+  if (partition.shards.size() != class_counts.size())
+    fail(Fault::kData, "expected class counts for {} workers, got {} for dataset {}; {}", partition.shards.size(),
+         class_counts.size(), data.name(), kAdvice);
+  const std::vector<int64_t> sizes = sizes_of(class_counts);
+  for (size_t worker = 0; worker < sizes.size(); ++worker) {
+    const std::vector<int32_t>& shard = partition.shards[worker];
+    if (shard.empty()) continue;  // a remote worker; ops::Gather rejects an empty shard
+    if (sizes[worker] != std::ssize(shard) || std::ssize(class_counts[worker]) < data.classes())
+      fail(Fault::kData,
+           "expected {} samples in {} classes, got {} in {} in the class counts of worker {} of dataset {}; {}",
+           shard.size(), data.classes(), sizes[worker], class_counts[worker].size(), worker, data.name(), kAdvice);
+    for (const int32_t index : shard)
+      if (index < 0 || index >= data.count())
+        fail(Fault::kData, "expected sample indices in [0, {}), got {} in the shard of worker {} of dataset {}; {}",
+             data.count(), index, worker, data.name(), kAdvice);
+  }
+}
+
+}  // namespace
 
 std::vector<int64_t> sizes_of(const std::vector<std::vector<int64_t>>& class_counts) {
   std::vector<int64_t> sizes;
@@ -20,6 +45,7 @@ Shards::Shards(std::shared_ptr<Device> device, const Dataset& data, const Partit
       sample_{data.height(), data.width(), data.channels()},
       sizes_(sizes_of(class_counts)),
       class_counts_(std::move(class_counts)) {
+  check_partition(data, partition, class_counts_);
   const auto upload = [&](auto& buffer, const auto* values, int64_t count) {
     buffer = std::remove_reference_t<decltype(buffer)>(device_, count);
     buffer.set(std::span(values, static_cast<size_t>(count)));
@@ -58,6 +84,11 @@ void Shards::sample(const RandomKey& key, uint32_t draws, const Batch& to) const
 
 void Shards::read(const ConstInts& positions, const RandomKey& key, uint32_t draws, const Batch& to) const {
   if (to.x.replicas == 0) return;
+  if (to.x.shape.size() != sample_.size())
+    fail(Fault::kData,
+         "expected a batch buffer for samples of {}, got one for {} when reading dataset {}; allocate it "
+         "with the dataset's sample shape",
+         sample_.text(), to.x.shape.text(), data_.name());
   // Pixels 0..255 become -1..1, as the generators' tanh makes them.
   device_->run(ops::Gather{.replicas = to.x.replicas,
                            .batch = to.x.batch,

@@ -110,6 +110,17 @@ void add_workers(Holdings& all, const Holdings& more) {
   all.checksum = checksum64(both, sizeof(both));
 }
 
+/// Checks that a site's metadata describes its local datasets, if it has any.
+void check_metadata(const Site& site) {
+  if (site.data.empty()) return;
+  const Holdings& metadata = site.holdings;
+  if (site.data.size() != metadata.workers.size())
+    fail(Fault::kData, "expected {} workers, got {} in the metadata of site {}; create the site with load_site()",
+         site.data.size(), metadata.workers.size(), metadata.site);
+  for (const Dataset& data : site.data)
+    expect_alike(holdings_of(data), data.name(), metadata, "the metadata of site " + metadata.site);
+}
+
 }  // namespace
 
 std::string Holdings::to_json() const {
@@ -195,6 +206,7 @@ Sites::Sites(std::vector<Site> sites) {
   std::vector<Dataset> here;
   int32_t next = 0;
   for (const Site& site : sites) {
+    check_metadata(site);
     const Holdings& holdings = site.holdings;
     if (holdings_.empty()) {
       all_ = holdings;

@@ -145,6 +145,141 @@ TEST(Sites, NeedNoDataAtTheServer) {
         "a worker at site worker-0 has 100 samples", Fault::kUsage}});
 }
 
+/// A malicious server must not be able to change how a site indexes its own data.
+TEST(Sites, RejectForgedManifests) {
+  using nlohmann::json;
+  const ScratchFolder folder;
+  const Settings settings = settings_of(kRing, {});
+  const DataSource ring = data_of(settings, 600);
+  split(ring.train, folder / "b", 2, {});
+  const Site own = load_site(folder / "b");  // rank 2, workers 1 and 2
+  Holdings other = own.holdings;
+  other.site = "a", other.workers.resize(1), other.checksums = {1};
+  const json honest = json::parse(invitation_to({other, own.holdings}, settings, std::nullopt, false));
+
+  const auto join = [&](std::string manifest, int rank = 2) {
+    return [&own, manifest, rank] { shared_run(manifest, own, rank, "cpu"); };
+  };
+  const auto with_field = [&](const char* field, const json& value) {
+    json manifest = honest;
+    manifest[field] = value;
+    return join(manifest.dump());
+  };
+  const auto with_setting = [&](const char* assignment) {
+    Settings forged = shared_run(honest.dump(), std::nullopt).settings;
+    forged.set(assignment);
+    return with_field("settings", forged.to_toml());
+  };
+  const auto with_entries = [&](std::vector<size_t> entries, const std::function<void(Holdings&)>& forge) {
+    std::vector<Holdings> sites = {other, own.holdings};
+    for (const size_t entry : entries) forge(sites[entry]);
+    return with_field("sites", json::array({sites[0].to_json(), sites[1].to_json()}));
+  };
+  const auto receive = [&](std::string manifest) {
+    return [&own, manifest] {
+      run_as_processes(2, [&](std::shared_ptr<Communicator> processes) {
+        if (processes->rank() == 0)
+          processes->from_first(manifest);
+        else
+          shared_run(answer_server(*processes), own, 1, "cpu");
+      });
+    };
+  };
+  const auto shrink = [](Holdings& site) { site.channels = 1; };
+  const auto swap_classes = [](Holdings& site) { std::swap(site.classes[0], site.classes[1]); };
+  const auto drop_labels = [](Holdings& site) {
+    site.classes.clear();
+    for (std::vector<int64_t>& counts : site.workers) counts = {300};
+  };
+  const auto add_worker = [](Holdings& site) {
+    site.workers.push_back(site.workers[0]);
+    site.checksums.push_back(site.checksums[0]);
+  };
+
+  EXPECT_NO_THROW(join(honest.dump())());
+  expect_refused({
+      {"shape", with_entries({0, 1}, shrink), "expected shape = [2,1,1], got [1,1,1]"},
+      {"dtype", with_entries({0, 1}, [](Holdings& site) { site.points = false; }), "expected points = true, got false"},
+      {"count", with_entries({1}, [](Holdings& site) { site.workers[0][0] += 1000000; }), "expected workers ="},
+      {"extra worker", with_entries({1}, add_worker), "manifest for site b"},
+      {"class mapping", with_entries({0, 1}, swap_classes), "expected classes ="},
+      {"no labels", with_entries({0, 1}, drop_labels), "expected classes ="},
+      {"missing entry", with_entries({1}, [](Holdings& site) { site.site = "c"; }), "expected 1 entry, got 0"},
+      {"duplicate entry", with_entries({0}, [](Holdings& site) { site.site = "b"; }), "expected 1 entry, got 2"},
+      {"no entries", with_field("sites", json::array()), "expected 1 entry, got 0"},
+      {"shape of the first site", with_entries({0}, shrink), "points of 2 x 1 x 1 in site b"},
+      {"classes of the first site", with_entries({0}, swap_classes), "expected class 0"},
+      {"world size", with_setting("world.workers=4"), "expected world.workers = 3, got 4"},
+      {"no placement", with_setting("world.ranks=[]"), "expected 3 entries in world.ranks, got 0"},
+      {"foreign worker", with_setting("world.ranks=[2,2,2]"), "expected world.ranks[0] other than 2, got 2"},
+      {"own worker elsewhere", with_setting("world.ranks=[1,2,1]"), "expected world.ranks[2] = 2, got 1"},
+      {"rank of the server", join(honest.dump(), 0), "rank 0 is the server"},
+      {"invalid JSON", receive("{"), "malformed"},
+      {"not an object", receive("[]"), "malformed"},
+      {"invalid error", receive(R"({"error": 1})"), "malformed"},
+      {"invalid entry", with_field("sites", json::array({"{}"})), "malformed"},
+      {"type of sites", with_field("sites", 1), "malformed"},
+      {"type of settings", with_field("settings", 1), "malformed"},
+      {"type of resumes", with_field("resumes", "yes"), "malformed"},
+      {"generator of another shape",
+       [&] {
+         SharedRun run = shared_run(honest.dump(), own, 2, "cpu");
+         run.settings.set(R"(generator.layers=["dense 1"])");
+         Stage(run.settings, run.data);
+       },
+       "but the data are", Fault::kUsage},
+  });
+}
+
+TEST(Sites, CheckSizesBeforeIndexingData) {
+  const std::shared_ptr<Device> device = open_device("cpu");
+  const Dataset data = pictures(4).train;
+  using Counts = std::vector<std::vector<int64_t>>;
+  const auto shards = [&](std::vector<int32_t> indices, Counts counts) {
+    Partition partition;
+    partition.shards.push_back(std::move(indices));
+    return Shards(device, data, partition, std::move(counts));
+  };
+  const auto site = [&](int64_t side, Counts counts) {
+    const Holdings metadata{
+        .site = "a", .channels = 1, .height = side, .width = side, .classes = {"cat", "dog"}, .workers = counts};
+    at_sites({Site{metadata, {data}}}, nullptr);
+  };
+  const BatchBuffer small(device, 1, 2, {2, 2, 1}, /*labelled=*/true);
+  expect_refused({
+      {"workers",
+       [&] {
+         shards({0, 1}, {{1, 1}, {1, 1}});
+       },
+       "expected class counts for 1 workers, got 2"},
+      {"count",
+       [&] {
+         shards({0, 1}, {{1, 9}});
+       },
+       "expected 2 samples in 2 classes, got 10 in 2"},
+      {"index",
+       [&] {
+         shards({0, 4}, {{1, 1}});
+       },
+       "expected sample indices in [0, 4), got 4"},
+      {"buffer",
+       [&] {
+         shards({0, 1}, {{1, 1}}).sample({}, 1, small.view());
+       },
+       "expected a batch buffer"},
+      {"shape in metadata",
+       [&] {
+         site(2, {{2, 2}});
+       },
+       "1 x 2 x 2 in the metadata of site a"},
+      {"workers in metadata",
+       [&] {
+         site(4, {{2, 2}, {2, 2}});
+       },
+       "expected 1 workers, got 2"},
+  });
+}
+
 /// A site's connection, which breaks after some exchanges: the server has done its part of the next one, but the site
 /// does not learn of it.
 class Breaking final : public Communicator {
@@ -200,7 +335,7 @@ class Apart {
         return invitation_to(sites, settings, to_score_, resumes);
       };
       const SharedRun run = rank == 0 ? shared_run(invite_sites(*processes, invitation), to_score_)
-                                      : shared_run(answer_server(*processes), own, test_device_name());
+                                      : shared_run(answer_server(*processes), own, rank, test_device_name());
       int64_t samples = 0;
       for (const Dataset& data : own.data) samples += data.count();
       EXPECT_EQ(run.data.sites->here().count(), samples);

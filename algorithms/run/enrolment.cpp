@@ -2,6 +2,7 @@
 #include "algorithms/run/enrolment.h"
 
 #include <spdlog/spdlog.h>
+#include <algorithm>
 #include <nlohmann/json.hpp>
 
 #include "algorithms/parts/algorithm.h"
@@ -22,6 +23,53 @@ namespace {
 void expect_run(const Settings& settings, const DataSource& data) {
   Stage trial(settings, shape_of(data));
   algorithm_kind(settings.text("algorithm.name")).make(trial);
+}
+
+/// Throws Error(kData) for a run manifest that cannot be parsed.
+[[noreturn]] void fail_malformed_manifest(const std::string& reason) {
+  fail(Fault::kData,
+       "expected a valid run manifest from the server, got a malformed one ({}); check that the server runs the same "
+       "agon release",
+       utf8_text(reason.substr(0, 200)));
+}
+
+/// Throws Error(kData) for a run manifest that contradicts what the site knows about itself.
+[[noreturn]] void fail_manifest_mismatch(const Holdings& own, const std::string& expected, const std::string& got) {
+  fail(Fault::kData,
+       "expected {}, got {} in the server's run manifest for site {}; the server is faulty or has been modified, "
+       "contact its operator before joining again",
+       expected, got, own.site);
+}
+
+/// Checks that the manifest lists this site exactly once, with the metadata that the site computed from its dataset.
+void check_own_entry(const std::vector<Site>& sites, const Holdings& own) {
+  const auto is_own = [&](const Site& site) { return site.holdings.site == own.site; };
+  if (const auto entries = std::count_if(sites.begin(), sites.end(), is_own); entries != 1)
+    fail_manifest_mismatch(own, "1 entry", std::to_string(entries));
+  const nlohmann::json expected = nlohmann::json::parse(own.to_json());
+  const nlohmann::json got =
+      nlohmann::json::parse(std::find_if(sites.begin(), sites.end(), is_own)->holdings.to_json());
+  for (const auto& [field, value] : expected.items())
+    if (got.at(field) != value)
+      fail_manifest_mismatch(own, fmt::format("{} = {}", field, json_text(value)), json_text(got.at(field)));
+}
+
+/// Checks that the manifest places all of this site's workers, and no others, on this site's rank.
+void check_own_placement(const SharedRun& run, const Holdings& own, int rank) {
+  if (rank < 1) fail_manifest_mismatch(own, "a rank of at least 1 (rank 0 is the server)", std::to_string(rank));
+  const Sites& sites = *run.data.sites;
+  const int64_t workers = std::ssize(sites.all().workers);
+  if (const int64_t got = run.settings.integer("world.workers"); got != workers)
+    fail_manifest_mismatch(own, fmt::format("world.workers = {}", workers), std::to_string(got));
+  const nlohmann::json& ranks = run.settings.raw("world.ranks");
+  if (std::ssize(ranks) != workers)
+    fail_manifest_mismatch(own, fmt::format("{} entries in world.ranks", workers), std::to_string(ranks.size()));
+  for (int64_t worker = 0; worker < workers; ++worker) {
+    const bool is_own = sites.site_of(worker) == own.site;
+    if (!ranks[worker].is_number_integer() || (ranks[worker] == rank) != is_own)
+      fail_manifest_mismatch(own, fmt::format("world.ranks[{}] {} {}", worker, is_own ? "=" : "other than", rank),
+                             json_text(ranks[worker]));
+  }
 }
 
 }  // namespace
@@ -73,8 +121,12 @@ std::string invite_sites(Communicator& processes, const std::function<std::strin
 
 std::string answer_server(Communicator& processes) {
   const std::string told = processes.from_first(std::string());
-  const nlohmann::json json = nlohmann::json::parse(told);
+  // shared_run() reports invalid JSON.
+  const nlohmann::json json = nlohmann::json::parse(told, nullptr, /*allow_exceptions=*/false);
   if (json.contains("error")) {
+    if (!json.at("error").is_string() || !json.contains("fault") || !json.at("fault").is_number_integer() ||
+        json.at("fault") < 1 || json.at("fault") > 255)
+      fail_malformed_manifest("an error without a message or a nonzero exit code");
     spdlog::error("{}", json.at("error").get<std::string>());
     processes.any(false);
     try {
@@ -90,14 +142,27 @@ namespace {
 
 SharedRun run_of(const std::string& invitation, const std::vector<std::string>& overrides, const Site* own,
                  const DataSource* to_score) {
-  const nlohmann::json told = nlohmann::json::parse(invitation);
   std::vector<Site> sites;
-  for (const nlohmann::json& holdings : told.at("sites")) {
-    sites.push_back({Holdings::from_json(holdings.get<std::string>()), {}});
-    if (own && sites.back().holdings.site == own->holdings.site) sites.back().data = own->data;
+  std::string settings;
+  bool resumes = false;
+  try {
+    const nlohmann::json told = nlohmann::json::parse(invitation);
+    for (const std::string& holdings : told.at("sites").get<std::vector<std::string>>())
+      sites.push_back({Holdings::from_json(holdings), {}});
+    told.at("settings").get_to(settings);
+    told.at("resumes").get_to(resumes);
+  } catch (const nlohmann::json::exception& error) {
+    fail_malformed_manifest(error.what());
+  } catch (const Error&) {
+    fail_malformed_manifest("invalid dataset metadata");
   }
-  return {resolve_settings(told.at("settings").get<std::string>(), "what the server says", overrides),
-          at_sites(std::move(sites), to_score), told.at("resumes").get<bool>()};
+  if (own) {
+    // Buffer sizes and sample indices are derived from this entry. at_sites() checks the other entries against it.
+    check_own_entry(sites, own->holdings);
+    for (Site& site : sites)
+      if (site.holdings.site == own->holdings.site) site = *own;
+  }
+  return {resolve_settings(settings, "what the server says", overrides), at_sites(std::move(sites), to_score), resumes};
 }
 
 }  // namespace
@@ -106,8 +171,9 @@ SharedRun shared_run(const std::string& invitation, const std::optional<DataSour
   return run_of(invitation, {}, nullptr, to_score ? &*to_score : nullptr);
 }
 
-SharedRun shared_run(const std::string& invitation, const Site& own, const std::string& device) {
+SharedRun shared_run(const std::string& invitation, const Site& own, int rank, const std::string& device) {
   SharedRun run = run_of(invitation, {"run.device=" + device, "run.threads=0"}, &own, nullptr);
+  check_own_placement(run, own.holdings, rank);
   run.settings.set_text("data.path", "");
   if (run.settings.integer("run.keep_checkpoints") > 2)
     run.settings.set_integer("run.keep_checkpoints", 2);  // own disk

@@ -39,7 +39,8 @@ std::string answer_server(Communicator& processes);
 
 /// The run at the server.
 SharedRun shared_run(const std::string& invitation, const std::optional<DataSource>& to_score);
-/// The run at a site, on this device.
-SharedRun shared_run(const std::string& invitation, const Site& own, const std::string& device);
+/// Builds the run of the site `own`, which has `rank` and trains on `device`. The manifest (`invitation`) is untrusted.
+/// Throws Error(kData) if it is malformed, misstates the site's dataset or workers, or lists an incompatible dataset.
+SharedRun shared_run(const std::string& invitation, const Site& own, int rank, const std::string& device);
 
 }  // namespace agon

@@ -2,10 +2,19 @@
 
 #include <algorithm>
 
+#include "kernels/error.h"
+
 namespace agon {
 
 std::string Communicator::from_first(std::string text) {
-  text.resize(from_first(std::ssize(text)));
+  constexpr int64_t kMaxBytes = int64_t{1} << 28;
+  const int64_t bytes = from_first(std::ssize(text));
+  if (bytes < 0 || bytes > kMaxBytes)
+    fail(Fault::kData,
+         "expected a string of 0 to {} bytes in a broadcast from rank 0, got a length of {}; check that all processes "
+         "run the same agon release",
+         kMaxBytes, bytes);
+  text.resize(bytes);
   broadcast(text.data(), text.size());
   return text;
 }

@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include <CLI/CLI.hpp>
+#include <algorithm>
 #include <chrono>
 #include <csignal>
 #include <filesystem>
@@ -300,6 +301,30 @@ std::string own_folder(const std::string& folder, const std::string& run) {
   return path;
 }
 
+/// Parses the server's response to a join request. Throws Error(kData) if a field is missing or invalid.
+json parse_join_response(const std::string& text) {
+  json response = json::parse(text, nullptr, /*allow_exceptions=*/false);
+  const auto check = [](bool valid, const char* expected) {
+    if (!valid)
+      fail(Fault::kData,
+           "expected {} in the server's join response, got a malformed response; check that the server "
+           "runs the same agon release",
+           expected);
+  };
+  const auto has_string = [&](const char* key) { return response.contains(key) && response.at(key).is_string(); };
+  // Names are printed, and control characters could hide other output in a terminal.
+  const auto has_name = [&](const char* key) {
+    return has_string(key) && std::ranges::none_of(response.at(key).get<std::string>(),
+                                                   [](unsigned char c) { return c < ' ' || c == 0x7f; });
+  };
+  check(response.is_object(), "a JSON object");
+  check(has_name("run"), "a printable string \"run\"");
+  check(has_name("algorithm"), "a printable string \"algorithm\"");
+  check(response.contains("noise") && response.at("noise").is_number(), "a number \"noise\"");
+  check(!response.contains("invitation") || has_string("invitation"), "a string \"invitation\"");
+  return response;
+}
+
 /// What a run makes of a site's data.
 std::string purpose(const std::string& algorithm, double noise) {
   if (noise > 0) return fmt::format("{} with privacy.noise = {}", algorithm, noise);
@@ -316,12 +341,11 @@ std::string purpose_in(const Settings& settings) {
 /// Takes part until the run ends. False if the connection was lost before.
 bool take_part(const Welcome& welcome, const Site& own, const JoinArguments& arguments) {
   const bool returns = welcome.iteration >= 0;  // to a run that has begun
-  const json answer = json::parse(welcome.answer);
+  const json answer = parse_join_response(welcome.answer);
   const std::string folder = own_folder(arguments.out, answer.at("run").get<std::string>());
   try {
-    const SharedRun run =
-        shared_run(returns ? answer.at("invitation").get<std::string>() : answer_server(*welcome.processes), own,
-                   arguments.device);
+    const SharedRun run = shared_run(returns ? answer.value("invitation", "") : answer_server(*welcome.processes), own,
+                                     welcome.processes->rank(), arguments.device);
     if (purpose_in(run.settings) != purpose_in(answer))
       fail(Fault::kUsage, "this site has joined for {}, but the server begins {}", purpose_in(answer),
            purpose_in(run.settings));
@@ -380,7 +404,7 @@ void join(JoinArguments arguments) {
   Holdings::from_json(visitor.holdings);  // the name may be none
   if (!arguments.quiet) tell("agon: site {} with {}\n", own.holdings.site, described(own.holdings));
   if (arguments.check) {
-    const json answer = json::parse(join_server(address, visitor).answer);
+    const json answer = parse_join_response(join_server(address, visitor).answer);
     if (!arguments.quiet) tell("agon: the server can use these data, for {}\n", purpose_in(answer));
     if (arguments.json)
       fmt::print("{}\n", json_text({{"site", own.holdings.site},
@@ -396,7 +420,7 @@ void join(JoinArguments arguments) {
   std::optional<Clock::time_point> lost;
   const auto answered = [&](const std::string& text) {
     trouble.clear(), told.clear();
-    const json answer = json::parse(text);
+    const json answer = parse_join_response(text);
     const std::string now = purpose_in(answer);
     if (!purpose.empty() && now != purpose)
       fail(Fault::kUsage, "this site has joined for {}, but the server goes on with {}; join anew if you agree",
