@@ -5,6 +5,8 @@
 namespace agon::command_line {
 namespace {
 
+constexpr const char* kPrivacyWarning = "the server's operator can reconstruct this site's images";
+
 class Sites : public Cli {
  protected:
   void SetUp() override {
@@ -93,6 +95,7 @@ TEST_F(Sites, MakeTheResultOfOneProcess) {
   ASSERT_EQ(served.code, 0) << served.err;
   EXPECT_EQ(joined.code, 0) << joined.err;
   EXPECT_EQ(end(two, "two").code, 0);
+  EXPECT_NE(joined.err.find(kPrivacyWarning), std::string::npos) << joined.err;
   EXPECT_EQ(json::parse(joined.last_line())["iterations"], 60);
   const json summary = json::parse(served.last_line());
   EXPECT_EQ(summary["workers"], 3);
@@ -113,6 +116,7 @@ TEST_F(Sites, AreRefusedWithASentence) {
   };
   const std::vector<Row> rows = {
       {join("sites/site-1", with("site-1") + "--check"), 0, "can use these data, for md-gan without privacy.noise"},
+      {join("sites/site-1", with("site-1") + "--check --quiet"), 0, kPrivacyWarning},
       {join("other.safetensors", with("site-3")), 3, "expected labelled points of 2 x 1 x 1"},
       {join("other.safetensors", with("site-3") + "--check"), 3, "expected labelled points of 2 x 1 x 1"},
       {join("sites/site-1", with("site-1") + "--name site-2"), 2, "its certificate is that of \"site-1\""},
@@ -520,6 +524,7 @@ TEST_F(Sites, LeaveARunThatIsPrivateNoMore) {
     const Outcome outcome = end(child, name);
     EXPECT_EQ(outcome.code, 2) << name;
     EXPECT_NE(outcome.err.find("has joined for md-gan with privacy.noise = 1"), std::string::npos) << outcome.err;
+    EXPECT_EQ(outcome.err.find(kPrivacyWarning), std::string::npos) << outcome.err;
   }
 }
 

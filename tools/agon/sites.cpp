@@ -328,14 +328,21 @@ json parse_join_response(const std::string& text) {
 /// What a run makes of a site's data.
 std::string purpose(const std::string& algorithm, double noise) {
   if (noise > 0) return fmt::format("{} with privacy.noise = {}", algorithm, noise);
-  return fmt::format("{} without privacy.noise{}", algorithm,
-                     algorithm == "all-reduce" ? ": the server can compute pictures from what this site sends" : "");
+  return fmt::format("{} without privacy.noise", algorithm);
 }
 std::string purpose_in(const json& answer) {
   return purpose(answer.at("algorithm").get<std::string>(), answer.at("noise").get<double>());
 }
 std::string purpose_in(const Settings& settings) {
   return purpose(settings.text("algorithm.name"), settings.has("privacy.noise") ? settings.number("privacy.noise") : 0);
+}
+
+/// Prints a warning if the run does not use differential privacy. --quiet does not suppress it.
+void warn_if_not_private(const json& answer) {
+  if (answer.at("noise").get<double>() > 0) return;
+  tell(
+      "agon: warning: this run does not use differential privacy (privacy.noise = 0), so the server's operator can "
+      "reconstruct this site's images; take part only if you trust the operator with them\n");
 }
 
 /// Takes part until the run ends. False if the connection was lost before.
@@ -406,6 +413,7 @@ void join(JoinArguments arguments) {
   if (arguments.check) {
     const json answer = parse_join_response(join_server(address, visitor).answer);
     if (!arguments.quiet) tell("agon: the server can use these data, for {}\n", purpose_in(answer));
+    warn_if_not_private(answer);
     if (arguments.json)
       fmt::print("{}\n", json_text({{"site", own.holdings.site},
                                     {"fits", true},
@@ -427,6 +435,7 @@ void join(JoinArguments arguments) {
            purpose, now);
     if ((purpose.empty() || lost) && !arguments.quiet)
       tell("agon: taking part in {}{}\n", now, answer.contains("invitation") ? "" : ", when all sites are there");
+    if (purpose.empty()) warn_if_not_private(answer);
     purpose = now;
     json holdings = json::parse(own.holdings.to_json());
     holdings["run"] = answer.at("run");  // it comes back to this run alone
@@ -458,7 +467,7 @@ void join(JoinArguments arguments) {
 void add_serve(CLI::App& program) {
   const auto arguments = std::make_shared<ServeArguments>();
   CLI::App* command =
-      program.add_subcommand("serve", "Trains on data that stay at their sites, which join this server");
+      program.add_subcommand("serve", "Runs the server for federated training on the data of sites that join");
   add_training_options(*command, *arguments);
   command->get_option("--data")->description("Data used only for scores (default: the preset's, if they are found)");
   command->add_option("--sites", arguments->sites, "How many sites take part")->required()->type_name("K");
@@ -475,13 +484,15 @@ void add_serve(CLI::App& program) {
       "Example, with the files that agon certificates makes:\n"
       "  agon serve md-gan-xray-dcgan --sites 3 --listen 0.0.0.0:7000 --cert keys/server.crt --key keys/server.key\n"
       "    --ca keys/ca.crt\n"
-      "Each site types agon join. Without certificates all must be on this machine, unless all give --insecure.");
+      "Each site types agon join. Without certificates all must be on this machine, unless all give --insecure.\n"
+      "Without differential privacy (privacy.noise), the server's operator can reconstruct the sites' images.");
   command->callback([arguments] { serve(*arguments); });
 }
 
 void add_join(CLI::App& program) {
   const auto arguments = std::make_shared<JoinArguments>();
-  CLI::App* command = program.add_subcommand("join", "Takes part in a run of agon serve with data that stay here");
+  CLI::App* command =
+      program.add_subcommand("join", "Takes part in a run of agon serve, training on this site's local data");
   command->add_option("HOST:PORT", arguments->server, "The server; one outgoing connection is all")->required();
   command
       ->add_option("--data", arguments->data,
@@ -504,7 +515,9 @@ void add_join(CLI::App& program) {
   command->footer(
       "Example:\n"
       "  agon join server.example.org:7000 --data xrays.safetensors --cert site-1.crt --key site-1.key --ca ca.crt\n"
-      "Ctrl-C leaves the run, which goes on without this site.");
+      "Ctrl-C leaves the run, which goes on without this site.\n"
+      "Without differential privacy (privacy.noise), the server's operator can reconstruct this site's images.\n"
+      "--check shows whether the run uses it.");
   command->callback([arguments] { join(*arguments); });
 }
 
