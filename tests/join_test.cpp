@@ -542,18 +542,20 @@ TEST_F(Sites, KeepTheirModelsToThemselves) {
   EXPECT_GE(parts, 2) << "a folder for the run, with checkpoints";
 }
 
-/// An HTTP proxy for one connection: it must be asked for this port, and passes on whatever follows.
-void be_proxy(int listener, uint16_t port, std::string& asked) {
-  const int client = accept(listener, nullptr, nullptr), server = socket(AF_INET, SOCK_STREAM, 0);
-  for (char c; asked.find("\r\n\r\n") == std::string::npos && recv(client, &c, 1, 0) == 1;) asked += c;
+/// Relays between `client` and a local port until either side closes, then closes `client`. `rewrite` may modify each
+/// chunk that the client sends.
+void relay(int client, uint16_t port, const std::function<void(std::string&)>& rewrite = nullptr) {
+  const int server = socket(AF_INET, SOCK_STREAM, 0);
   sockaddr_in place{};
   place.sin_family = AF_INET, place.sin_addr.s_addr = htonl(INADDR_LOOPBACK), place.sin_port = htons(port);
   if (connect(server, reinterpret_cast<const sockaddr*>(&place), sizeof(place)) == 0) {
-    const std::string yes = "HTTP/1.1 200 OK\r\n\r\n";
-    send(client, yes.data(), yes.size(), MSG_NOSIGNAL);
-    const auto pump = [](int from, int to) {
+    const auto pump = [&](int from, int to) {
       char bytes[4096];
-      for (ssize_t got; (got = recv(from, bytes, sizeof(bytes), 0)) > 0;) send(to, bytes, got, MSG_NOSIGNAL);
+      for (ssize_t got; (got = recv(from, bytes, sizeof(bytes), 0)) > 0;) {
+        std::string chunk(bytes, got);
+        if (rewrite && from == client) rewrite(chunk);
+        send(to, chunk.data(), chunk.size(), MSG_NOSIGNAL);
+      }
       shutdown(to, SHUT_RDWR);
     };
     std::thread back(pump, server, client);
@@ -561,6 +563,42 @@ void be_proxy(int listener, uint16_t port, std::string& asked) {
     back.join();
   }
   close(client), close(server);
+}
+
+/// An HTTP proxy for one connection: it must be asked for this port, and passes on whatever follows.
+void be_proxy(int listener, uint16_t port, std::string& asked) {
+  const int client = accept(listener, nullptr, nullptr);
+  for (char c; asked.find("\r\n\r\n") == std::string::npos && recv(client, &c, 1, 0) == 1;) asked += c;
+  const std::string yes = "HTTP/1.1 200 OK\r\n\r\n";
+  send(client, yes.data(), yes.size(), MSG_NOSIGNAL);
+  relay(client, port);
+}
+
+TEST_F(Sites, AreRefusedWithAnotherProtocolVersion) {
+  const int listener = socket(AF_INET, SOCK_STREAM, 0);
+  sockaddr_in place{};
+  socklen_t length = sizeof(place);
+  place.sin_family = AF_INET, place.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+  ASSERT_EQ(bind(listener, reinterpret_cast<const sockaddr*>(&place), length) + listen(listener, 1), 0);
+  getsockname(listener, reinterpret_cast<sockaddr*>(&place), &length);
+  serve("");
+  ASSERT_TRUE(says("server", "waiting for 2 sites"));
+  const std::string check = "join 127.0.0.1:{} --data sites/site-1 --check";
+  ASSERT_EQ(end(begin("same", fmt::format(fmt::runtime(check), port_)), "same").code, 0);  // the port is open now
+  const pid_t site = begin("other", fmt::format(fmt::runtime(check), ntohs(place.sin_port)));
+  std::thread proxy([&] {
+    relay(accept(listener, nullptr, nullptr), static_cast<uint16_t>(port_), [](std::string& chunk) {
+      const std::string prefix = "protocol version ";
+      if (const size_t at = chunk.find(prefix); at != std::string::npos) chunk.replace(at + prefix.size(), 1, "0");
+    });
+  });
+  const Outcome refused = end(site, "other");
+  shutdown(listener, SHUT_RDWR);  // unblocks accept() if the site never connected
+  proxy.join();
+  close(listener);
+  EXPECT_EQ(refused.code, 2) << refused.err;
+  for (const char* part : {"uses protocol version 0", "expects protocol version ", "install the same agon release"})
+    EXPECT_NE(refused.err.find(part), std::string::npos) << refused.err;
 }
 
 TEST_F(Sites, PassThroughAProxy) {

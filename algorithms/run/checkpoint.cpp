@@ -95,6 +95,7 @@ struct Report {
   int64_t keeps_from = 0;  ///< the first one's: older checkpoints are not needed any more
   char error[496] = "";    ///< why there is no part
 };
+static_assert(sizeof(Report) == 512, "Report is sent as raw bytes: bump kProtocolVersion if its layout changes");
 
 /// Every process's report, at the first. All get the first one's, which has the error of any process that has failed.
 std::vector<Report> agree(Communicator& processes, const Report& mine) {

@@ -52,6 +52,7 @@ std::vector<WireEnd> gather_ends(Communicator& processes, const WireEnd& own) {
     bool able;
     char text[255];
   };
+  static_assert(sizeof(Message) == 256, "Message is sent as raw bytes: bump kProtocolVersion if its layout changes");
   std::vector<Message> all(processes.size());
   const auto at = [&](int rank) { return &all[rank]; };
   Message* const mine = at(processes.rank());

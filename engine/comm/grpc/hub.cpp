@@ -287,9 +287,11 @@ void Hub::receive(const std::shared_ptr<Guest>& guest, const Header& header, con
   if (!std::all_of(text.begin(), text.begin() + static_cast<std::ptrdiff_t>(name), speaks))
     return refuse(guest, "did not say its name in plain text");
   guest->name = visitor.name;
-  if (text.substr(0, abi) != AGON_PLUGIN_ABI)
-    return refuse(guest, fmt::format("is agon {}, but this is {}; build both from the same sources",
-                                     text.substr(0, abi), AGON_PLUGIN_ABI));
+  if (const std::string tag = text.substr(0, abi); tag != protocol_tag())
+    return refuse(guest,
+                  fmt::format("uses {} (the server expects {}; install the same agon release on both machines)",
+                              tag.starts_with(kProtocolTagPrefix) ? tag : "the unversioned protocol of agon " + tag,
+                              protocol_tag()));
   if (!open_ && !is_loopback(guest->place)) return refuse(guest, "came from another machine without a certificate");
   if (visitor.name.empty()) return refuse(guest, "did not say its name");
   if (certifies_ && guest->certified.empty())

@@ -8,7 +8,9 @@
 #include <grpcpp/support/status.h>
 
 #include <algorithm>
+#include <bit>
 #include <chrono>
+#include <cstddef>
 #include <cstdint>
 #include <cstring>
 #include <deque>
@@ -25,9 +27,19 @@ namespace agon {
 using Seconds = std::chrono::duration<double>;
 using Time = std::chrono::steady_clock;
 
+/// Version of the protocol between processes. The server refuses a peer with a different version.
+/// Bump it whenever the frames, the handshake or the run manifest change. This includes the settings keys in the
+/// manifest, and the layout and order of the messages that data frames carry.
+inline constexpr int kProtocolVersion = 1;
+inline constexpr const char* kProtocolTagPrefix = "protocol version ";
+
+/// Returns the first field of the kHello frame. Its format and position must stay the same in all versions, so that any
+/// two of them can report a mismatch.
+inline std::string protocol_tag() { return kProtocolTagPrefix + std::to_string(kProtocolVersion); }
+
 /// What a frame says, and what its `value` and its bytes are.
 enum class Word : int32_t {
-  kHello,   ///< a visitor's first; value: whether it stays; bytes: agon's ABI, its name and what it holds
+  kHello,   ///< a visitor's first; value: whether it stays; bytes: protocol_tag(), its name and what it holds
   kAnswer,  ///< to a visitor; bytes: the server's answer
   kBegin,   ///< all are there; to: the receiver's rank; from: how many ranks there are; value, bytes: see kBack, kLost
   kData,    ///< a part of the messages between two ranks, each of them after its length
@@ -53,6 +65,14 @@ struct Header {
   int32_t settled = 0;  ///< losses that the sender of data counts on
   int64_t value = 0;
 };
+
+// Headers are sent as raw bytes.
+static_assert(std::endian::native == std::endian::little, "the wire format is little-endian");
+static_assert(sizeof(Header) == 24 && offsetof(Header, from) == 4 && offsetof(Header, to) == 8 &&
+                  offsetof(Header, settled) == 12 && offsetof(Header, value) == 16,
+              "the frame header changed: bump kProtocolVersion");
+static_assert(static_cast<int>(Word::kHello) == 0 && static_cast<int>(Word::kWrong) == 17,
+              "the frame types changed: bump kProtocolVersion");
 
 inline constexpr size_t kPiece = size_t{1} << 18;  ///< bytes of a frame; messages go in several, between signs of life
 inline constexpr int kMostBytes = 4 << 20;         ///< of a frame that is let in

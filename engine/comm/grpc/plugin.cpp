@@ -143,7 +143,7 @@ class Other final : public Member {
            why_not(address));
     client_ = std::make_unique<Client>(*this, channel);
     tell(frame_of({.word = Word::kHello, .value = visitor.stays},
-                  std::string(AGON_PLUGIN_ABI) + '\0' + visitor.name + '\0' + visitor.holdings));
+                  protocol_tag() + '\0' + visitor.name + '\0' + visitor.holdings));
     pulse_ = std::thread([this] { pulse(); });
   }
   ~Other() override { leave(); }
