@@ -264,6 +264,45 @@ void Fleet::learn(const Tensor& dy, double grad_scale, const Noise& noise) {
 
 void Fleet::add_norms(const Tensor& dy, const Floats& squares) { backward(dy, Grads::kParams, nullptr, squares); }
 
+void Fleet::backward_clipped(const Tensor& dy, const Floats& squares, float max_norm) {
+  if (latest_) record_work(counted_->flops.backward[static_cast<int>(Grads::kParams)], 1);
+  if (replicas_ == 0) return;
+  expect_training_pass(Grads::kParams);
+  std::vector<std::pair<int64_t, int64_t>> dropped;  // (replica, sample)
+  for (int64_t r = 0; r < replicas_; ++r) {
+    std::vector<float> values = to_host<float>(*device_, squares.at(r), dy.batch);
+    for (int64_t b = 0; b < dy.batch; ++b) {
+      const bool finite = std::isfinite(values[b]);
+      if (!finite) dropped.emplace_back(r, b);
+      values[b] = finite ? std::max(1.f, std::sqrt(values[b]) / max_norm) : 1.f;
+    }
+    device_->upload(squares.at(r), values.data(), values.size() * sizeof(float));
+  }
+  const Floats sums = gradients();
+  passage().backward(dy, Grads::kParams, [&](const Network::Step& step, LayerCall& c) {
+    if (!step.parameters.empty()) {
+      // A factor of zero would not remove a sample: 0 * inf is NaN.
+      for (const auto& [r, b] : dropped)
+        for (const Tensor& t : {c.x, c.y, c.dy})
+          device_->run(ops::Fill{.replicas = 1, .count = t.row_size(), .y = {t.rows(b, 1).block().at(r), t.stride}});
+      for (const int64_t offset : step.offsets) c.gradients.push_back({sums.data + offset, sums.stride});
+      c.divisors = squares;
+      c.scratch = sample_gradients();
+    }
+    step.layer->backward(c);
+  });
+}
+
+Floats Fleet::sample_gradients() {
+  if (!sample_gradients_) {
+    int64_t largest = 1;
+    for (const Network::Step& step : network_->steps()) largest = std::max(largest, through_memory(step).size());
+    sample_gradients_ = Buffer<float>(device_, capacity_ * largest);
+  }
+  const int64_t stride = sample_gradients_.size() / capacity_;
+  return {sample_gradients_.data() + first_ * stride, stride};
+}
+
 Floats Fleet::gradients(int64_t count) {
   if (capacity_ * count > gradients_.size()) gradients_ = Buffer<float>(device_, capacity_ * count);
   const int64_t stride = capacity_ > 0 ? gradients_.size() / capacity_ : 0;
@@ -281,6 +320,7 @@ Tensor Fleet::backward(const Tensor& dy, Grads wanted, const ops::Optimiser* opt
   if (squares) way.common.batch = way.common.x.batch = dy.batch;
   return way.backward(dy, wanted, [&](const Network::Step& step, LayerCall& c) {
     c.squares = squares;
+    if (squares && !step.parameters.empty()) c.scratch = sample_gradients();
     const Range range = optimiser || squares ? through_memory(step) : Range{0, network_->parameters()};
     if (wanted != Grads::kInput) {
       const Floats memory = gradients(range.size());
@@ -515,7 +555,8 @@ Focus::~Focus() {
 
 Fleet::Memory Fleet::memory() const {
   const auto bytes = [](int64_t floats) { return floats * static_cast<int64_t>(sizeof(float)); };
-  return {bytes(weights_.size() + state_.size()), bytes(gradients_.size() + slope_gradients_.size()),
+  return {bytes(weights_.size() + state_.size()),
+          bytes(gradients_.size() + slope_gradients_.size() + sample_gradients_.size()),
           bytes(moment1_.size() + moment2_.size()), bytes(workspace_.size() + slopes_.size())};
 }
 

@@ -113,6 +113,13 @@ class Fleet {
   /// the squared norm over all weights. dy [R, B', output] is overwritten. All weights must be in layers that give
   /// norms.
   void add_norms(const Tensor& dy, const Floats& squares);
+  /// Overwrites gradients() with the sum of the per-sample gradients, each clipped to an L2 norm of at most `max_norm`.
+  /// Call it after add_norms(), with the same values in dy. Samples whose squared norm is not finite contribute zero.
+  /// Overwrites dy, `squares` and the input and activations of those samples. Synchronizes with the device.
+  ///
+  /// Each layer clips its own gradient. Scaling dy instead would not bound the result: in floating point the backward
+  /// pass is not linear in dy, and a network can amplify the difference without limit.
+  void backward_clipped(const Tensor& dy, const Floats& squares, float max_norm);
 
   /// Adds to gradients(), which backward(Grads::kParams) has written, those of a penalty: weight / 2 times the mean
   /// over x of (|slope| - target)^2, the slope that of the network's first output at x. Adds the penalty's value to
@@ -186,6 +193,8 @@ class Fleet {
   Passage passage() const;  ///< the latest
   /// Backpropagates; with an optimiser, also steps, layer by layer; with squares, computes norms in place of gradients.
   Tensor backward(const Tensor& dy, Grads wanted, const ops::Optimiser* optimiser, const Floats& squares = {});
+  /// Returns the scratch memory of layers that compute per-sample gradients.
+  Floats sample_gradients();
   /// Begins a step.
   ops::Optimiser begin_step(double grad_scale);
   /// Memory for `count` gradients of each replica, or more.
@@ -199,8 +208,9 @@ class Fleet {
   FleetOptions options_;
   int64_t first_ = 0, replicas_ = 0, capacity_ = 0;
   Buffer<float> weights_, gradients_, moment1_, moment2_, state_, workspace_;
-  Buffer<float> learning_rates_;  // [R]
-  Buffer<int32_t> step_counts_;   // [R]
+  Buffer<float> sample_gradients_;  // [R, parameters of one layer]
+  Buffer<float> learning_rates_;    // [R]
+  Buffer<int32_t> step_counts_;     // [R]
   // Of penalties: a pass through the derivative, its gradients [R][P], and the number 1.
   Buffer<float> slopes_, slope_gradients_, one_;
   std::vector<std::unique_ptr<Layout>> layouts_;

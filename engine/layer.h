@@ -71,6 +71,10 @@ struct LayerCall {
   /// If given, to a layer that gives norms, backward() adds the squared norm of each sample's gradient to it [R, B];
   /// the gradients' memory is then only for its own use.
   Floats squares = {};
+  /// If given [R, B], a layer that gives norms sums the per-sample gradients, each divided by its divisor. dx and the
+  /// undivided gradients must be bitwise identical to those of the call with `squares`. In both calls `scratch` has
+  /// room for the gradients that the layer would write to memory in Fleet::learn().
+  ConstFloats divisors = {};
 };
 
 class Network;

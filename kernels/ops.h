@@ -304,7 +304,9 @@ enum class GanLossKind { kNonSaturating, kMinimax, kLeastSquares, kHinge, kWasse
 enum class GanRole { kReal, kFake, kGenerator };  ///< loss of D on real data, of D on generated data, or of G
 
 /// squares [R, rows] += the squared norm of each row's own gradient of a dense layer, x^T dy and dy for the bias:
-/// (|x|^2 + 1) |dy|^2. With in = 0 there is no x, and it is |dy|^2.
+/// (|x|^2 + 1) |dy|^2. With in = 0 there is no x, and it is |dy|^2. Computed in double, where no square of a float
+/// underflows or overflows. The result is infinite if |x|^2 exceeds the range of float: such an x would amplify the
+/// rounding error of a denormal dy beyond the clipping bound.
 struct GradientNorms {
   int64_t replicas, rows, in, out;
   ConstFloats x, dy;  // [R, rows, in], [R, rows, out]

@@ -1,5 +1,6 @@
 // What a private step is made of: each sample's gradient norm against the gradient itself, what a sample can change in
 // their sum, noise and Poisson samples against their distributions.
+#include "algorithms/parts/players.h"
 #include "algorithms/parts/privacy.h"
 #include "tests/fleet_case.h"
 #include "tests/training.h"
@@ -50,7 +51,7 @@ class RealPass {
   }
 
   std::vector<float> norms() {
-    loss(0);
+    loss();
     squares_.set(std::vector<float>(squares_.size(), 0.f));
     fleet_.add_norms(fleet_.output_gradient(), squares());
     return squares_.host();
@@ -58,15 +59,15 @@ class RealPass {
   /// The sum of gradients clipped to `clip`, for each replica.
   std::vector<std::vector<float>> sum(const std::vector<float>& squared_norms, float clip) {
     squares_.set(squared_norms);
-    loss(clip);
-    fleet_.backward(Grads::kParams);
+    loss();
+    fleet_.backward_clipped(fleet_.output_gradient(), squares(), clip);
     const int64_t P = fleet_.network().parameters();
     return host(*device_, {fleet_.gradients().data, kReplicas, 1, {1, 1, P}, fleet_.gradients().stride});
   }
 
  private:
   Floats squares() const { return {squares_.data(), case_.row.batch}; }
-  void loss(float clip) {
+  void loss() {
     const Tensor logits = fleet_.forward(x_, {.key = {.seed = 5, .stream = 1}});
     device_->run(ops::GanLoss{.kind = ops::GanLossKind::kLeastSquares,
                               .role = ops::GanRole::kReal,
@@ -75,9 +76,7 @@ class RealPass {
                               .classes = kClasses,
                               .logits = logits.block(),
                               .labels = labels_.view().block(),
-                              .dlogits = fleet_.output_gradient().block(),
-                              .squares = clip > 0 ? squares() : Floats{},
-                              .clip = clip});
+                              .dlogits = fleet_.output_gradient().block()});
   }
 
   const Case case_;
@@ -110,6 +109,55 @@ TEST(PrivateStep, ASampleChangesTheSumByItsNormOrTheClip) {
             << "sample " << b << " of replica " << r << ", whose gradient has norm " << norm;
       }
     }
+  }
+}
+
+// A malicious server chooses the layers and the clipping norm. The generated samples are zero and no layer has a bias,
+// so the gradient of a step consists of the real samples' contributions and the noise.
+TEST(PrivateStep, ClipsUnderAdversarialScales) {
+  const struct {
+    const char* name;
+    const char* layers;  // {0} is a layer with weights
+    double clip;
+  } attacks[] = {
+      {"tiny gradient", R"({0}, "scale 1e-25")", 1e-12},
+      {"|dy|^2 underflows", R"("scale 1e18", {0}, "scale 1e-24")", 1e-9},
+      {"|x|^2 underflows", R"("scale 1e-24", {0}, "scale 1e18")", 1e-9},
+      {"|x|^2 overflows, |dy|^2 underflows", R"("scale 1e30", {0}, "scale 1e-25")", 1},
+      {"the norm overflows", R"("scale 1e15", {0}, "scale 1e15")", 1},
+      {"denormal dy", R"("scale 1e37", {0}, "scale 1e-44")", 1e-12},
+      {"infinite activations", R"("scale 1e30", "scale 1e30", {0})", 1},
+      {"NaN activations", R"("scale 1e30", "scale 1e30", {0}, "tanh", {0})", 1},
+  };
+  const auto settings_for = [](const std::string& layers, double clip, double noise) {
+    return training::settings_of(training::kRing, {"discriminator.layers=[" + layers + "]", "gan.loss=wasserstein",
+                                                   fmt::format("privacy.clip={:e}", clip),
+                                                   fmt::format("privacy.noise={:e}", noise), "privacy.delta=1e-5"});
+  };
+  const std::string dense = R"({layer = "dense", units = 1, bias = 0})",
+                    conv = R"({layer = "conv2d", filters = 1, kernel = 1, bias = 0})";
+  for (const std::string& layer : {dense, conv})
+    for (const auto& attack : attacks) {
+      SCOPED_TRACE(fmt::format("{}: {}", attack.name, layer));
+      const Settings settings = settings_for(fmt::format(fmt::runtime(attack.layers), layer), attack.clip, 1);
+      Stage stage(settings, training::data_of(settings));
+      Discriminators D(stage);
+      const Tensor fake = D.generated().x;
+      stage.device()->run(ops::Fill{fake.replicas, fake.size_per_replica(), fake.block()});
+      // The clipped sum and ten standard deviations of noise, divided by b.
+      const double bound = static_cast<double>(stage.privacy()->most_rows() + 10) * attack.clip / 5;
+      D.step(0, [&](Fleet& fleet) {
+        for (int64_t r = 0; r < fleet.replicas(); ++r) {
+          const double norm = std::sqrt(
+              squared_norm(to_host<float>(fleet.device(), fleet.gradients().at(r), fleet.network().parameters())));
+          EXPECT_LE(norm, bound);
+          EXPECT_GT(norm, 0);
+        }
+      });
+    }
+  for (const auto& [clip, noise] : {std::pair{1e-35, 10.0}, std::pair{1.0, 1e-35}}) {
+    const Settings settings = settings_for(dense + R"(, "scale 1e-25")", clip, noise);
+    EXPECT_THROW(Stage(settings, training::data_of(settings)), Error) << "the noise or the norms would underflow";
   }
 }
 

@@ -211,36 +211,42 @@ void Discriminators::private_step(int64_t l, const Share& share) {
   const auto here = stage_.world().here().begin() + first;
   const Privacy::Draw drawn = privacy.draw({here, here + R});
   const int64_t n = drawn.rows;
-  const Batch both = of_these(both_).rows(room_ - n, n + batch_), real = both.rows(0, n), fake = both.rows(n, batch_);
+  const Batch real = of_these(both_).rows(0, n), fake = generated();
   stage_.shards().pick(drawn.positions, key(RandomStream::kSamples, l), real);
-  const Tensor logits =
-      fleet_.forward(both.x, {.labels = both.y, .key = key(RandomStream::kDropout, l), .counted = 2 * batch_});
-  const Tensor gradient = fleet_.output_gradient(), real_gradient = gradient.rows(0, n);
-  ops::GanLoss clipped = loss(ops::GanRole::kReal, logits.rows(0, n), real_gradient, real.y);
-  clipped.loss = {};  // its value would tell of the samples
-  ops::GanLoss whole = clipped;
-  whole.scale = 1;
-  clipped.squares = drawn.squares, clipped.clip = privacy.clip();
-  if (R > 0) device.run(whole);
-  fleet_.add_norms(real_gradient, drawn.squares);
-  if (R > 0) {
-    device.run(clipped);
-    device.run(loss(ops::GanRole::kFake, logits.rows(n, batch_), gradient.rows(n, batch_), fake.y));
-  }
-  loss_.count_pass();
   const Fleet::Noise noise = privacy.noise();
-  if (!share) return fleet_.learn(gradient, 1.0, noise);
-  // What a worker shares has its own noise already.
-  fleet_.backward(gradient, Grads::kParams);
+  // Dropout and augmentation depend on a sample's row, which depends on the other samples: their key must be secret.
+  RandomKey secret = noise.key;
+  secret.stream = static_cast<uint32_t>(RandomStream::kDropout);
+  const Tensor real_logits = fleet_.forward(real.x, {.labels = real.y, .key = secret, .counted = batch_});
+  const Tensor real_gradient = fleet_.output_gradient();
+  ops::GanLoss per_sample = loss(ops::GanRole::kReal, real_logits, real_gradient, real.y);
+  per_sample.loss = {};  // the loss on real samples is not private
+  per_sample.scale = 1;
+  if (R > 0) device.run(per_sample);
+  fleet_.add_norms(real_gradient, drawn.squares);
+  if (R > 0) device.run(per_sample);
+  fleet_.backward_clipped(real_gradient, drawn.squares, privacy.clip());
+
+  // Add the noise before the unclipped gradient of the generated samples, which can be large enough to absorb the noise
+  // in rounding. Everything after that is post-processing.
+  const int64_t P = fleet_.network().parameters();
+  if (R > 0 && !noise_) noise_ = Buffer<float>(stage_.device(), fleet_.capacity() * P);
+  const Floats noisy_mean{noise_.data(), P};
   if (R > 0) {
-    const int64_t P = fleet_.network().parameters();
-    if (!noise_) noise_ = Buffer<float>(stage_.device(), fleet_.capacity() * P);
-    const Floats numbers{noise_.data(), P};
-    device.run(ops::RandomFill{
-        .replicas = R, .count = P, .y = numbers, .deviation = static_cast<float>(noise.deviation), .key = noise.key});
-    device.run(ops::Axpby{.replicas = R, .count = P, .x = numbers, .y = fleet_.gradients()});
+    device.run(ops::RandomFill{.replicas = R,
+                               .count = P,
+                               .y = noisy_mean,
+                               .deviation = static_cast<float>(noise.deviation),
+                               .key = noise.key});
+    device.run(ops::Axpby{
+        .replicas = R, .count = P, .x = fleet_.gradients(), .y = noisy_mean, .b = 1.f / static_cast<float>(batch_)});
   }
-  share(fleet_);
+  const Tensor fake_logits = fleet_.forward(fake.x, {.labels = fake.y, .key = key(RandomStream::kDropout, l)});
+  if (R > 0) device.run(loss(ops::GanRole::kFake, fake_logits, fleet_.output_gradient(), fake.y));
+  loss_.count_pass();
+  fleet_.backward(Grads::kParams);
+  if (R > 0) device.run(ops::Axpby{.replicas = R, .count = P, .x = noisy_mean, .y = fleet_.gradients()});
+  if (share) share(fleet_);
   fleet_.step();
 }
 

@@ -84,7 +84,7 @@ class Discriminators {
   TensorBuffer said_;         // [N, b]: F_n, where some are idle
   TensorBuffer real_logits_;  // [N, b], of a relativistic game
   TensorBuffer between_;      // [N, b], of a penalty between real and generated samples
-  Buffer<float> noise_;       // [N, P], for gradients that are shared
+  Buffer<float> noise_;       // [N, P]: the noisy mean of the clipped gradients, in DP-SGD
   MeanLoss &loss_, &generator_loss_;
 };
 

@@ -12,6 +12,10 @@
 namespace agon {
 namespace {
 
+// These keep the squared clipping norm and the noise far above the range where float underflows, and the noise above
+// the rounding error of the clipped sum.
+constexpr double kMinClip = 1e-12, kMinNoise = 1e-3;
+
 /// Random numbers that nobody can foretell.
 class SecretRandom {
  public:
@@ -47,6 +51,8 @@ bool Privacy::wanted(const Settings& settings, const Game& game) {
   for (const char* key : {"privacy.clip", "privacy.delta"})
     if (settings.number(key, 0, 1e6) == 0)
       fail(Fault::kUsage, "privacy.noise needs {}, which is 0; 1 and 1e-5 are usual for clip and delta", key);
+  settings.number("privacy.clip", kMinClip, 1e6);
+  settings.number("privacy.noise", kMinNoise, 1e6);
   const double delta = settings.number("privacy.delta", 0, 0.5);
   for (const int64_t samples : game.shard_sizes)
     if (delta * static_cast<double>(samples) >= 1)

@@ -33,7 +33,7 @@ class BiasedLayer : public Layer {
   }
   /// dy <- dy * f'(y), in place, and the bias's gradient if gradients are wanted.
   void begin_backward(const LayerCall& c) const {
-    const bool learn_bias = bias_ && !c.gradients.empty() && !c.squares;
+    const bool learn_bias = bias_ && !c.gradients.empty() && !c.squares && !c.divisors;
     if (!learn_bias && activation_ == Activation::kNone) return;
     c.device.run(ops::BiasActivationGrad{.replicas = c.replicas,
                                          .rows = c.batch * c.y.shape.height * c.y.shape.width,

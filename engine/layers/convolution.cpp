@@ -50,8 +50,8 @@ class ConvolutionBase : public BiasedLayer {
   }
 
   void backward(const LayerCall& c) const override {
-    if (c.squares) {
-      for (int64_t b = 0; b < c.batch; ++b) add_norm(c, b);
+    if (c.squares || c.divisors) {
+      for (int64_t b = 0; b < c.batch; ++b) add_sample(c, b);
     } else {
       begin_backward(c);
       if (!c.gradients.empty()) run(c, Direction::kWeightGrad, c.x, c.gradients[0], c.dy);
@@ -67,19 +67,27 @@ class ConvolutionBase : public BiasedLayer {
   virtual void run(const LayerCall& c, Direction direction, const Tensor& in, Floats w, const Tensor& out,
                    const Epilogue& epilogue = {}) const = 0;
 
-  /// Computes the gradient of sample b alone, weights and bias one after the other in memory, for its norm.
-  void add_norm(const LayerCall& c, int64_t b) const {
+  /// Computes the gradient of sample b (weights, then bias) in scratch memory, and adds its squared norm to c.squares
+  /// or its clipped value to c.gradients.
+  void add_sample(const LayerCall& c, int64_t b) const {
+    const int64_t weights = kernel_.area() * c.x.shape.channels * c.y.shape.channels / groups_;
+    const int64_t count = weights + (has_bias() ? filters_ : 0);
     LayerCall one = c;
     one.batch = 1, one.x = c.x.rows(b, 1), one.y = c.y.rows(b, 1), one.dy = c.dy.rows(b, 1), one.dx = {};
     one.squares = {};
+    one.divisors = {};
+    one.gradients = {c.scratch, {c.scratch.data + weights, c.scratch.stride}};
     backward(one);
-    const int64_t weights = kernel_.area() * c.x.shape.channels * c.y.shape.channels / groups_;
-    c.device.run(ops::GradientNorms{.replicas = c.replicas,
-                                    .rows = 1,
-                                    .in = 0,
-                                    .out = weights + (has_bias() ? filters_ : 0),
-                                    .dy = c.gradients[0],
-                                    .squares = {c.squares.data + b, c.squares.stride}});
+    if (c.squares)
+      return c.device.run(ops::GradientNorms{.replicas = c.replicas,
+                                             .rows = 1,
+                                             .in = 0,
+                                             .out = count,
+                                             .dy = c.scratch,
+                                             .squares = {c.squares.data + b, c.squares.stride}});
+    c.device.run(ops::Divide{c.replicas, count, c.scratch, {c.divisors.data + b, c.divisors.stride}, c.scratch});
+    c.device.run(ops::Axpby{
+        .replicas = c.replicas, .count = count, .x = c.scratch, .y = c.gradients[0], .a = b == 0 ? 0.f : 1.f});
   }
 
   void run_between(const LayerCall& c, Direction direction, const Tensor& image, Floats w, const Tensor& map,

@@ -53,6 +53,7 @@ class Dense final : public BiasedLayer {
                              .c = c.dx.block(),
                              .precision = c.precision,
                              .split = c.split});
+    if (c.divisors) clip_samples(c);
     if (c.squares)
       c.device.run(ops::GradientNorms{.replicas = c.replicas,
                                       .rows = c.batch,
@@ -89,6 +90,22 @@ class Dense final : public BiasedLayer {
   bool gives_norms() const override { return true; }
 
  private:
+  /// Divides each row of dy by its sample's divisor, and sums the rows into the bias gradient.
+  void clip_samples(const LayerCall& c) const {
+    for (int64_t b = 0; b < c.batch; ++b) {
+      const Floats row = c.dy.rows(b, 1).block();
+      c.device.run(ops::Divide{c.replicas, units_, row, {c.divisors.data + b, c.divisors.stride}, row});
+    }
+    if (has_bias())
+      c.device.run(ops::BiasActivationGrad{.replicas = c.replicas,
+                                           .rows = c.batch,
+                                           .cols = units_,
+                                           .dy = c.dy.block(),
+                                           .y = c.y.block(),
+                                           .dbias = c.gradients[1],
+                                           .split = c.split});
+  }
+
   int64_t units_;
   std::string where_;
 };

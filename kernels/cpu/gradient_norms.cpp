@@ -2,22 +2,21 @@
 #include "kernels/cpu/operations.h"
 
 #include <cmath>
+#include <limits>
 
 namespace agon::cpu {
 namespace {
 
-/// In float over short stretches, so that it vectorises, and in double over all.
+/// Sums in double, in independent lanes so that the loop vectorizes.
 double sum_of_squares(const float* x, int64_t count) {
-  constexpr int64_t kLanes = 16, kStretch = 64 * kLanes;
+  constexpr int64_t kLanes = 16;
+  double lanes[kLanes] = {};
+  const int64_t whole = count - count % kLanes;
+  for (int64_t i = 0; i < whole; i += kLanes)
+    for (int64_t lane = 0; lane < kLanes; ++lane) lanes[lane] += double{x[i + lane]} * x[i + lane];
+  for (int64_t i = whole; i < count; ++i) lanes[i - whole] += double{x[i]} * x[i];
   double total = 0;
-  for (int64_t begin = 0; begin < count; begin += kStretch) {
-    float lanes[kLanes] = {};
-    const int64_t end = std::min(count, begin + kStretch), whole = end - (end - begin) % kLanes;
-    for (int64_t i = begin; i < whole; i += kLanes)
-      for (int64_t lane = 0; lane < kLanes; ++lane) lanes[lane] = std::fma(x[i + lane], x[i + lane], lanes[lane]);
-    for (int64_t i = whole; i < end; ++i) lanes[i - whole] = std::fma(x[i], x[i], lanes[i - whole]);
-    for (const float lane : lanes) total += lane;
-  }
+  for (const double lane : lanes) total += lane;
   return total;
 }
 
@@ -28,7 +27,8 @@ void enqueue(Stream& stream, const ops::GradientNorms& op) {
                 for (int64_t row = 0; row < op.rows; ++row) {
                   const double x = op.in > 0 ? sum_of_squares(op.x.at(r) + row * op.in, op.in) : 0;
                   const double dy = sum_of_squares(op.dy.at(r) + row * op.out, op.out);
-                  op.squares.at(r)[row] += static_cast<float>((x + op.bias) * dy);
+                  op.squares.at(r)[row] +=
+                      x > std::numeric_limits<float>::max() ? INFINITY : static_cast<float>((x + op.bias) * dy);
                 }
               }});
 }

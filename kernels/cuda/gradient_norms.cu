@@ -1,4 +1,7 @@
 // How large the gradient of each sample is by itself. A block takes a sample.
+#include <cmath>
+#include <limits>
+
 #include "kernels/cuda/launch.cuh"
 
 namespace agon::cuda {
@@ -24,7 +27,9 @@ __global__ void __launch_bounds__(kThreads) gradient_norms(ops::GradientNorms op
   for (int64_t r = blockIdx.y; r < op.replicas; r += gridDim.y) {
     const double x = op.in > 0 ? sum_of_squares(op.x.at(r) + row * op.in, op.in) : 0;
     const double dy = sum_of_squares(op.dy.at(r) + row * op.out, op.out);
-    if (threadIdx.x == 0) op.squares.at(r)[row] += static_cast<float>((x + (op.bias ? 1 : 0)) * dy);
+    if (threadIdx.x == 0)
+      op.squares.at(r)[row] +=
+          x > std::numeric_limits<float>::max() ? INFINITY : static_cast<float>((x + (op.bias ? 1 : 0)) * dy);
   }
 }
 
