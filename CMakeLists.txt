@@ -1,12 +1,14 @@
 cmake_minimum_required(VERSION 3.22)
+# Releases use -O2; the CPU kernels set -O3 and the tests -Og, each on their own targets.
+set(CMAKE_CXX_FLAGS_RELEASE "-O2 -DNDEBUG" CACHE STRING "C++ flags of Release builds")
 project(agon VERSION 0.1.0 DESCRIPTION "Distributed GAN training" LANGUAGES CXX)
 
 option(AGON_TESTS "Build the tests" ${PROJECT_IS_TOP_LEVEL})
 option(AGON_FUZZ "Build the libFuzzer targets (needs clang)" OFF)
 option(AGON_SANITIZE "Build the library alone, with AddressSanitizer and UndefinedBehaviorSanitizer" OFF)
-option(AGON_CUDA "Build the CUDA plug-in where nvcc, cuBLAS and cuDNN are found" ON)
+option(AGON_CUDA "Build the CUDA plugin where nvcc, cuBLAS and cuDNN are found" ON)
 set(AGON_CPU_LEVELS baseline x86-64-v3 x86-64-v4 CACHE STRING "x86-64 levels that CPU kernels are compiled for")
-set(AGON_CUDA_ARCHITECTURES 80 90 CACHE STRING "GPU architectures that the plug-in is compiled for, the oldest first")
+set(AGON_CUDA_ARCHITECTURES 80 90 CACHE STRING "GPU architectures that the plugin is compiled for, the oldest first")
 
 set(CMAKE_CXX_STANDARD 20)
 set(CMAKE_CXX_STANDARD_REQUIRED ON)
@@ -27,6 +29,7 @@ set(CMAKE_INSTALL_RPATH "$ORIGIN;$ORIGIN/../lib;$ORIGIN/${libraries}")  # of lib
 list(REMOVE_DUPLICATES CMAKE_INSTALL_RPATH)
 
 add_compile_options("$<$<COMPILE_LANGUAGE:CXX>:-Wall;-Wextra;-Wno-missing-field-initializers;-Wno-psabi>")
+add_compile_options($<$<COMPILE_LANG_AND_ID:CXX,GNU>:-Wno-subobject-linkage>)  # a source in a unity build looks like a header
 if(AGON_SANITIZE)
   # Null pointers show as AddressSanitizer's faults anyway; checking for them costs a fifth of the compile time.
   add_compile_options(-fsanitize=address,undefined -fno-sanitize=null,vptr,object-size
@@ -59,66 +62,78 @@ find_package(nlohmann_json REQUIRED)
 find_library(DNNL_LIBRARY dnnl REQUIRED)
 find_path(DNNL_INCLUDE_DIR dnnl.hpp REQUIRED)
 
-# One shared library: layers, algorithms and data sets register themselves, and a static archive would drop them.
-file(GLOB_RECURSE AGON_SOURCES CONFIGURE_DEPENDS kernels/*.cpp engine/*.cpp datasets/*.cpp algorithms/*.cpp)
-list(FILTER AGON_SOURCES EXCLUDE REGEX "/kernels/(cpu|cuda)/|/engine/comm/(grpc|mpi|nccl)/")  # libraries of their own
-if(AGON_FUZZ)  # the parsers, and what they need
-  list(FILTER AGON_SOURCES INCLUDE REGEX "/datasets/|/engine/(checksum|files|random|safetensors|settings|text|toml)\\.cpp")
-endif()
-add_library(agon SHARED ${AGON_SOURCES})
+# libagon.so is a shared library because layers, algorithms and datasets register themselves, which a static archive
+# would drop.
+add_library(agon SHARED)
 add_library(agon::agon ALIAS agon)
 set_target_properties(agon PROPERTIES VERSION ${PROJECT_VERSION} SOVERSION 0)
 target_compile_features(agon PUBLIC cxx_std_20)
 target_include_directories(agon PUBLIC $<BUILD_INTERFACE:${PROJECT_SOURCE_DIR}>
                                        $<INSTALL_INTERFACE:${CMAKE_INSTALL_INCLUDEDIR}/agon>)
-target_link_libraries(agon PUBLIC fmt::fmt nlohmann_json::nlohmann_json
-                           PRIVATE Threads::Threads ZLIB::ZLIB JPEG::JPEG PNG::PNG spdlog::spdlog Eigen3::Eigen ${CMAKE_DL_LIBS})
-include(tools/cmake/plugin_abi.cmake)
-target_compile_definitions(agon PRIVATE AGON_VERSION="${PROJECT_VERSION}")
-set_source_files_properties(kernels/open_plugin.cpp PROPERTIES COMPILE_DEFINITIONS AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")
-include(tools/cmake/presets.cmake)
-# Most of the library only says what is to be computed: optimising that costs half of its compile time. Its headers,
-# compiled once, are another quarter.
-set(AGON_LIGHT_OPTIONS $<$<CONFIG:Release>:-Og>)
-set(AGON_COMPUTING_SOURCES ${AGON_SOURCES})
-list(FILTER AGON_COMPUTING_SOURCES INCLUDE REGEX "/engine/(checksum|compression|mixing|random|world_models)|/datasets/(decode|gaussians|image|strokes)|/scores/metrics")
-target_compile_options(agon PRIVATE ${AGON_LIGHT_OPTIONS})
-target_precompile_headers(agon PRIVATE <nlohmann/json.hpp> <fmt/format.h> <algorithm> <filesystem> <functional> <map> <memory>)
-set_source_files_properties(${AGON_COMPUTING_SOURCES} PROPERTIES SKIP_PRECOMPILE_HEADERS ON
-                            COMPILE_OPTIONS $<$<CONFIG:Release>:-O2>)
-# What is left is mostly templates of these headers, which each file instantiates anew: a folder's files are compiled
-# together, in a third of the time. Layers, algorithms and processes stay apart: theirs are alike, and use the same names.
-set_target_properties(agon PROPERTIES UNITY_BUILD ON UNITY_BUILD_MODE GROUP  # a source that is included looks like a header
-                      UNITY_BUILD_CODE_BEFORE_INCLUDE "#pragma GCC diagnostic ignored \"-Wsubobject-linkage\"")
-foreach(source ${AGON_SOURCES})
-  if(source MATCHES "/(kernels|engine|datasets|parts|run|scores)/[^/]*$")
-    set_source_files_properties(${source} PROPERTIES UNITY_GROUP ${CMAKE_MATCH_1})
-  endif()
-endforeach()
-set(scorer ${PROJECT_SOURCE_DIR}/algorithms/scores/mnist)  # apart, because compiler caches pass by who includes data
-set_source_files_properties(${scorer}_scorer.cpp PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON COMPILE_OPTIONS -Wa,-I${PROJECT_SOURCE_DIR}
-                            OBJECT_DEPENDS ${scorer}.safetensors)
+target_link_libraries(agon PUBLIC fmt::fmt nlohmann_json::nlohmann_json)
+include(tools/dev/cmake/public_headers.cmake)
+include(tools/dev/cmake/plugin_abi.cmake)
 
-if(AGON_FUZZ)  # nobody else needs what is left
+# agon_component(NAME [UNITY] FOLDERS folder...) adds the sources directly in these folders to libagon.so, as the object
+# library NAME. UNITY compiles them as one translation unit, which takes a third of the time; it requires that their
+# file-local names differ.
+function(agon_component name)
+  cmake_parse_arguments(PARSE_ARGV 1 arg UNITY "" FOLDERS)
+  list(TRANSFORM arg_FOLDERS APPEND /*.cpp)
+  file(GLOB sources CONFIGURE_DEPENDS ${arg_FOLDERS})
+  add_library(${name} OBJECT ${sources})
+  target_include_directories(${name} PRIVATE ${PROJECT_SOURCE_DIR})
+  target_compile_definitions(${name} PRIVATE AGON_VERSION="${PROJECT_VERSION}")
+  target_link_libraries(${name} PRIVATE fmt::fmt nlohmann_json::nlohmann_json Threads::Threads ZLIB::ZLIB JPEG::JPEG PNG::PNG
+                                        spdlog::spdlog Eigen3::Eigen ${CMAKE_DL_LIBS})
+  set_target_properties(${name} PROPERTIES UNITY_BUILD ${arg_UNITY} UNITY_BUILD_BATCH_SIZE 0)
+  if(name STREQUAL agon_io)  # the first component; the others reuse its precompiled header
+    target_precompile_headers(${name} PRIVATE <nlohmann/json.hpp> <fmt/format.h> <algorithm> <filesystem> <functional> <map> <memory>)
+  else()
+    target_precompile_headers(${name} REUSE_FROM agon_io)
+  endif()
+  target_link_libraries(agon PRIVATE ${name})
+endfunction()
+
+agon_component(agon_io UNITY FOLDERS engine engine/config engine/io)
+agon_component(agon_datasets UNITY FOLDERS datasets datasets/formats datasets/image datasets/partition datasets/synthetic)
+if(AGON_FUZZ)  # the fuzzers need only the parsers
   add_subdirectory(tests/fuzz)
   return()
 endif()
+agon_component(agon_runtime UNITY FOLDERS kernels/runtime)
+agon_component(agon_nn UNITY FOLDERS engine/nn)
+agon_component(agon_layers FOLDERS engine/nn/layers)
+agon_component(agon_comm FOLDERS engine/comm)
+agon_component(agon_distributed UNITY FOLDERS engine/distributed engine/sim)
+agon_component(agon_core UNITY FOLDERS algorithms/core algorithms/privacy)
+agon_component(agon_families UNITY FOLDERS algorithms/coevolution algorithms/federated algorithms/multi_discriminator)
+agon_component(agon_algorithms FOLDERS algorithms)
+agon_component(agon_metrics UNITY FOLDERS algorithms/metrics)
+agon_component(agon_train UNITY FOLDERS algorithms/presets algorithms/train)
+include(tools/dev/cmake/presets.cmake)
+# Compiled separately: the first changes with the plugin ABI, and compiler caches skip the second, which embeds a file.
+set_source_files_properties(kernels/runtime/open_plugin.cpp PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON
+                            COMPILE_DEFINITIONS AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")
+set_source_files_properties(algorithms/metrics/mnist_extractor.cpp PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON
+                            COMPILE_OPTIONS -Wa,-I${PROJECT_SOURCE_DIR}
+                            OBJECT_DEPENDS ${PROJECT_SOURCE_DIR}/algorithms/metrics/mnist.safetensors)
+
 add_subdirectory(kernels/cpu)
 target_link_libraries(agon PRIVATE agon_cpu)
-include(tools/cmake/grpc.cmake)
-if(AGON_SANITIZE)  # the tests of the ordinary build run with this library: tools/lib/sanitized
-  add_subdirectory(tests/cuda_emulation)
+include(tools/dev/cmake/grpc.cmake)
+if(AGON_SANITIZE)  # the tests of the ordinary build run with this library: tools/dev/lib/sanitized
+  add_subdirectory(tests/kernels/cuda_emulation)
   return()
 endif()
 if(AGON_CUDA)
-  include(tools/cmake/cuda.cmake)
-  include(tools/cmake/nccl.cmake)
+  include(tools/dev/cmake/cuda.cmake)
+  include(tools/dev/cmake/nccl.cmake)
 endif()
-include(tools/cmake/mpi.cmake)
-add_compile_options($<$<COMPILE_LANGUAGE:CXX>:${AGON_LIGHT_OPTIONS}>)
+include(tools/dev/cmake/mpi.cmake)
 add_subdirectory(tools)
 if(AGON_TESTS)
   enable_testing()
   add_subdirectory(tests)
 endif()
-include(tools/cmake/install.cmake)
+include(tools/dev/cmake/install.cmake)

@@ -1,26 +1,26 @@
 // Gossiping GANs (Hardy, Le Merrer & Sericola, DIDL 2018): every K iterations each machine sends its G and D to a
 // random other one, which averages them with its own. `gossip-ind` sends G and D to two different machines.
-#include "algorithms/parts/rounds.h"
+#include "algorithms/federated/rounds.h"
 
 namespace agon {
 namespace {
 
 class Gossip final : public Algorithm {
  public:
-  explicit Gossip(Stage& stage)
-      : Algorithm(stage),
-        independent_(stage.settings().text("algorithm.name") == "gossip-ind"),
-        gans_(stage, Route::kPeers) {}
+  explicit Gossip(TrainContext& context)
+      : Algorithm(context),
+        independent_(context.settings().text("algorithm.name") == "gossip-ind"),
+        gans_(context, Route::kPeers) {}
 
   void iterate() override {
-    if (!gans_.learn()) return;
+    if (!gans_.train_step()) return;
     HostRandom random = world().shared_random(RandomStream::kMixing);
     const std::vector<int64_t> of_G = gossip_targets(world().size(), random);
     const std::vector<int64_t> of_D = independent_ ? gossip_targets(world().size(), random, of_G) : of_G;
     gans_.mix(Mixing::gossip(of_G), Mixing::gossip(of_D));
   }
   /// Scores are means over all machines.
-  const Fleet& scored() const override { return gans_.generators(); }
+  const BatchedModel& scored() const override { return gans_.generators(); }
 
  private:
   const bool independent_;

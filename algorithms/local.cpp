@@ -1,16 +1,16 @@
 // GANs without any exchange: `standalone`, one GAN on all the data (as in Hardy et al. 2019), and `local`, one for each
 // worker on its own data (called stand-alone in Hardy et al. 2018).
-#include "algorithms/parts/players.h"
+#include "algorithms/core/gan.h"
 
 namespace agon {
 namespace {
 
 class Local : public Algorithm {
  public:
-  explicit Local(Stage& stage) : Algorithm(stage), gans_(stage) {}
+  explicit Local(TrainContext& context) : Algorithm(context), gans_(context) {}
 
-  void iterate() override { gans_.learn(); }
-  const Fleet& scored() const override { return gans_.generators(); }
+  void iterate() override { gans_.train_step(); }
+  const BatchedModel& scored() const override { return gans_.generators(); }
 
  private:
   LocalGans gans_;
@@ -18,12 +18,12 @@ class Local : public Algorithm {
 
 class Standalone final : public Local {
  public:
-  explicit Standalone(Stage& stage) : Local(stage) {
-    if (game().workers != 1)
-      fail(Fault::kUsage,
+  explicit Standalone(TrainContext& context) : Local(context) {
+    if (gan().workers != 1)
+      fail(ErrorCode::kUsage,
            "algorithm \"standalone\" is one GAN on all the data, but world.workers is {}; expected 1, or algorithm "
            "\"local\"",
-           game().workers);
+           gan().workers);
   }
 };
 

@@ -2,9 +2,9 @@
 #include <algorithm>
 #include <cmath>
 
-#include "algorithms/parts/feedback.h"
-#include "algorithms/parts/server_generator.h"
-#include "algorithms/parts/swaps.h"
+#include "algorithms/multi_discriminator/feedback.h"
+#include "algorithms/multi_discriminator/server_generator.h"
+#include "algorithms/multi_discriminator/swaps.h"
 
 namespace agon {
 namespace {
@@ -19,46 +19,46 @@ int64_t read_kappa(const Settings& settings, int64_t workers) {
   }
   const int64_t kappa = settings.integer(key, 1);
   if (kappa > workers)
-    fail(Fault::kUsage, "{} is {}, expected at most the number of discriminators, {}", key, kappa, workers);
+    fail(ErrorCode::kUsage, "{} is {}, expected at most the number of discriminators, {}", key, kappa, workers);
   return kappa;
 }
 
 class MdGan final : public Algorithm {
  public:
-  explicit MdGan(Stage& stage)
-      : Algorithm(stage),
-        swaps_(stage),
-        liars_(stage.settings(), game().workers, game().seed),
-        kappa_(read_kappa(stage.settings(), swaps_.discriminators())),
-        compression_(read_compression(stage.settings(), "algorithm.compress_batches")),
-        G_(stage, kappa_),
-        D_(stage, Place::kWorkers, {.replicas = swaps_.most_here(), .idle = liars_.free_riders()}),
-        feedback_(stage, liars_, D_, kappa_, /*judges=*/swaps_.discriminators() / kappa_) {}
+  explicit MdGan(TrainContext& context)
+      : Algorithm(context),
+        swaps_(context),
+        byzantine_(context.settings(), gan().workers, gan().seed),
+        kappa_(read_kappa(context.settings(), swaps_.discriminators())),
+        compression_(read_compression(context.settings(), "algorithm.compress_batches")),
+        G_(context, kappa_),
+        D_(context, Place::kWorkers, {.replicas = swaps_.max_local(), .idle = byzantine_.free_riders()}),
+        feedback_(context, byzantine_, D_, kappa_, /*judges=*/swaps_.discriminators() / kappa_) {}
 
   // Algorithm 1. Section VII suggests the options: compression, liars, fewer discriminators than workers.
   void iterate() override {
     // Server: kappa batches, but no more than there are discriminators. Worker n gets two, X_n^(d) and X_n^(g).
-    const int64_t k = std::min(kappa_, std::ssize(world().hosts()));
+    const int64_t k = std::min(kappa_, std::ssize(world().owners()));
     const Batch X = G_.generate(k);
     // X_n^(d) = X^((n + 1) mod k), X_n^(g) = X^(n mod k), workers counted from 1 and batches from 0.
-    world().deal(X, {{.shift = 1, .to = D_.generated()}, {.shift = 0, .to = D_.judged()}}, compression_);
+    world().scatter(X, {{.shift = 1, .to = D_.fake_batch()}, {.shift = 0, .to = D_.feedback_batch()}}, compression_);
     G_.generate_ahead();  // with algorithm.overlap: the next X, while the workers judge this one
 
     // Workers: L learning iterations on X^(d) and an X^(r) each (the paper keeps one for all L), then the error
     // feedback F_n on X^(g).
-    D_.learn();
+    D_.train_step();
     const Tensor F = D_.feedback();
 
     // Server: Delta w = 1/(N b) * sum over n and i of e_ni dx_i/dw, one backward pass for each batch, one Adam step.
-    G_.learn(feedback_.collect(F, k));
+    G_.train_step(feedback_.gather(F, k));
 
     if (swaps_.due()) swaps_.run(D_);  // SWAP(), every E epochs
   }
-  const Fleet& scored() const override { return G_.fleet(); }
+  const BatchedModel& scored() const override { return G_.model(); }
 
  private:
   Swaps swaps_;
-  const Liars liars_;
+  const ByzantineWorkers byzantine_;
   const int64_t kappa_;
   const Compression compression_;
   ServerGenerator G_;

@@ -1,49 +1,49 @@
 // Asynchronous MD-GAN (Hardy et al. 2019, section VII.1): the server applies each F_n when it arrives in simulated
 // time, and waits for nobody. The staleness of F_n is the number of updates since its batches were generated; it is
 // applied with the learning rate / (1 + staleness) (after Zhang et al. 2016).
-#include "algorithms/parts/swaps.h"
+#include "algorithms/multi_discriminator/swaps.h"
 
 namespace agon {
 namespace {
 
 class MdGanAsync final : public Algorithm {
  public:
-  explicit MdGanAsync(Stage& stage)
-      : Algorithm(stage),
-        swaps_(stage),
-        G_(stage, Place::kServer, {.batch = game().batch}),
-        D_(stage),
-        F_(stage.device(), D_.fleet().capacity(), game().batch, game().sample()),
-        turns_(static_cast<size_t>(game().workers)) {
-    stage.state().add("feedback", F_.view());
-    stage.state().add("turns", turns_);
+  explicit MdGanAsync(TrainContext& context)
+      : Algorithm(context),
+        swaps_(context),
+        G_(context, Place::kServer, {.batch = gan().batch}),
+        D_(context),
+        F_(context.device(), D_.model().capacity(), gan().batch, gan().sample()),
+        turns_(static_cast<size_t>(gan().workers)) {
+    context.state().add("feedback", F_.view());
+    context.state().add("turns", turns_);
   }
 
   void iterate() override {
     const int64_t i = world().iteration();
     std::vector<int64_t> idle;  // at first everybody, later those who have joined
-    for (const int64_t n : world().living())
+    for (const int64_t n : world().alive())
       if (turn_of(n).dealt == kNothing) idle.push_back(n);
     take_turns(idle, /*dealt=*/i - 1);
 
     // Server: the first F_n to arrive. G makes its X^(g) again, from the same random numbers but with the present
     // weights.
-    const int64_t n = world().first_to_arrive(world().living(), F_.view().size_per_replica() * kFloatBytes);
-    const Tensor F = world().collect_from(n, feedback_of(n));
+    const int64_t n = world().first_to_arrive(world().alive(), F_.view().size_per_replica() * kFloatBytes);
+    const Tensor F = world().receive_from(n, feedback_of(n));
     const int64_t dealt = turn_of(n).dealt;
     const double staleness = static_cast<double>(i - 1 - dealt),
-                 rate = game().generator_options.optimiser.rate(i) / (1 + staleness);
-    G_.fleet().set_learning_rates(std::vector<float>(G_.fleet().replicas(), static_cast<float>(rate)));
+                 rate = gan().generator_options.optimizer.rate(i) / (1 + staleness);
+    G_.model().set_learning_rates(std::vector<float>(G_.model().replicas(), static_cast<float>(rate)));
     world().with_iteration(dealt, [&] {
       G_.generate_as(n, kJudged);
-      G_.learn(F, 1.0 / static_cast<double>(game().batch));
+      G_.train_step(F, 1.0 / static_cast<double>(gan().batch));
     });
 
     if (swaps_.due(/*turns=*/world().size())) swaps_.run(D_);
     take_turns({n}, /*dealt=*/i);
   }
-  const Fleet& scored() const override { return G_.fleet(); }
-  void begin_anew(const std::vector<int64_t>& workers) override {
+  const BatchedModel& scored() const override { return G_.model(); }
+  void reset_workers(const std::vector<int64_t>& workers) override {
     for (const int64_t n : workers) turn_of(n).dealt = kNothing;
   }
 
@@ -64,20 +64,20 @@ class MdGanAsync final : public Algorithm {
   void take_turns(const std::vector<int64_t>& workers, int64_t dealt) {
     if (workers.empty()) return;
     const auto each = [&](auto work) {
-      for (const int64_t n : workers) stage().state().among({n}, [&] { work(n); });
+      for (const int64_t n : workers) context().state().for_workers({n}, [&] { work(n); });
     };
-    world().journal().at_once([&] {
+    world().trace().at_once([&] {
       world().with_iteration(dealt, [&] {
         each([&](int64_t n) {
-          world().deal_to(n, G_.generate_as(n, kJudged), game().conditional(), D_.judged());
-          world().deal_to(n, G_.generate_as(n, kLearnt), game().conditional(), D_.generated());
+          world().send_batch_to(n, G_.generate_as(n, kJudged), gan().conditional(), D_.feedback_batch());
+          world().send_batch_to(n, G_.generate_as(n, kLearnt), gan().conditional(), D_.fake_batch());
         });
       });
     });
     each([&](int64_t n) {
       turn_of(n).dealt = dealt;
       world().with_iteration(++turn_of(n).number, [&] {  // so that its data come in the same order however fast it is
-        D_.learn();
+        D_.train_step();
         copy(world().device(), {D_.feedback(), {}}, {feedback_of(n), {}});
       });
     });

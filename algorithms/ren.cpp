@@ -3,38 +3,38 @@
 // The paper writes plain SGD on log(1 - D); the presets have Adam, whose moments stay at their device, and -log D.
 #include <algorithm>
 
-#include "algorithms/parts/players.h"
-#include "algorithms/parts/scheduling.h"
+#include "algorithms/core/gan.h"
+#include "algorithms/federated/scheduling.h"
 
 namespace agon {
 namespace {
 
 /// M, the samples of the server in each of its steps.
-int64_t server_batch(const Stage& stage) {
-  const int64_t own = stage.settings().integer("algorithm.server_batch", 0, 1 << 20);
-  return own > 0 ? own : stage.game().batch;
+int64_t server_batch(const TrainContext& context) {
+  const int64_t own = context.settings().integer("algorithm.server_batch", 0, 1 << 20);
+  return own > 0 ? own : context.gan().batch;
 }
 
 class Ren final : public Algorithm {
  public:
-  explicit Ren(Stage& stage)
-      : Algorithm(stage),
-        serial_(stage.settings().text("algorithm.name") == "ren-serial"),
-        generator_steps_(stage.settings().integer("algorithm.generator_steps", 1, kMostSteps - game().local_steps)),
-        wire_(read_model_bits(stage.settings())),
-        schedule_(stage),
-        G_(stage, Place::kServer, {.batch = server_batch(stage)}),
-        D_(stage, Place::kServer),
-        device_G_(stage, Place::kWorkers, {.batch = game().batch, .trains = false}),
-        device_D_(stage) {
-    if (!stage.settings().flag("gan.same_start"))
-      fail(Fault::kUsage, "algorithm \"{}\" starts from one global GAN; gan.same_start must be true",
-           stage.settings().text("algorithm.name"));
-    if (game().relativistic)
-      fail(Fault::kUsage,
+  explicit Ren(TrainContext& context)
+      : Algorithm(context),
+        serial_(context.settings().text("algorithm.name") == "ren-serial"),
+        generator_steps_(context.settings().integer("algorithm.generator_steps", 1, kMaxSteps - gan().local_steps)),
+        wire_(read_model_bits(context.settings())),
+        schedule_(context),
+        G_(context, Place::kServer, {.batch = server_batch(context)}),
+        D_(context, Place::kServer),
+        device_G_(context, Place::kWorkers, {.batch = gan().batch, .trains = false}),
+        device_D_(context) {
+    if (!context.settings().flag("gan.shared_init"))
+      fail(ErrorCode::kUsage, "algorithm \"{}\" starts from one global GAN; gan.shared_init must be true",
+           context.settings().text("algorithm.name"));
+    if (gan().relativistic)
+      fail(ErrorCode::kUsage,
            "a relativistic loss compares with real samples, which the server of \"{}\" does not have; "
            "set another gan.loss",
-           stage.settings().text("algorithm.name"));
+           context.settings().text("algorithm.name"));
   }
 
   /// A communication round, in the steps of section III.A.
@@ -43,21 +43,21 @@ class Ren final : public Algorithm {
     const std::vector<int64_t> S = schedule_.devices(world());
 
     // Step 2: the scheduled devices update their discriminators; in the parallel schedule, the server updates G, too.
-    stage().state().among(S, [&] { update_devices(); });
+    context().state().for_workers(S, [&] { update_devices(); });
     if (!serial_) update_generator(S);  // against the previous average
 
     // Steps 3 to 5: upload, averaging, broadcast. The serial schedule updates the generator against the new average.
     average(S);
     if (serial_) update_generator(S);
-    world().broadcast(G_.fleet(), device_G_.fleet(), MessageKind::kGenerators, wire_);
+    world().broadcast(G_.model(), device_G_.model(), MessageKind::kGenerators, wire_);
   }
-  const Fleet& scored() const override { return G_.fleet(); }
+  const BatchedModel& scored() const override { return G_.model(); }
 
  private:
   /// Algorithm 1: n_d steps of each device's discriminator against the generator that was broadcast last.
   void update_devices() {
-    for (int64_t j = 0; j < game().local_steps; ++j) {
-      copy(world().device(), device_G_.generate(static_cast<uint32_t>(j)), device_D_.generated());
+    for (int64_t j = 0; j < gan().local_steps; ++j) {
+      copy(world().device(), device_G_.generate(static_cast<uint32_t>(j)), device_D_.fake_batch());
       device_D_.step(j);
     }
   }
@@ -65,17 +65,17 @@ class Ren final : public Algorithm {
   /// Algorithm 2: every device gets the mean over S, without late uploads (footnote 1). The weights are the mini-batch
   /// sizes m_k: b for every device, however much data it has.
   void average(const std::vector<int64_t>& S) {
-    const int64_t floats = device_D_.fleet().model_floats(/*with_moments=*/false);
-    const std::vector<int64_t> in_time = world().journal().in_time(S, floats * (wire_ == Precision::kBf16 ? 2 : 4));
+    const int64_t floats = device_D_.model().model_floats(/*with_optimizer_state=*/false);
+    const std::vector<int64_t> in_time = world().trace().in_time(S, floats * (wire_ == Precision::kBf16 ? 2 : 4));
     if (in_time.empty())  // phi stays what it was
-      return world().broadcast(D_.fleet(), device_D_.fleet(), MessageKind::kDiscriminators, wire_);
+      return world().broadcast(D_.model(), device_D_.model(), MessageKind::kDiscriminators, wire_);
     std::vector<double> weights;
-    const auto m_k = static_cast<double>(game().batch);
-    for (const int64_t k : world().living())
+    const auto m_k = static_cast<double>(gan().batch);
+    for (const int64_t k : world().alive())
       weights.push_back(std::binary_search(in_time.begin(), in_time.end(), k) ? m_k : 0);
-    world().mix(device_D_.fleet(), Mixing::average(world().size(), weights), MessageKind::kDiscriminators,
-                Route::kServer, Moments::kStay, wire_);
-    world().fetch(device_D_.fleet(), world().living().front(), D_.fleet());  // every device has the average now
+    world().mix(device_D_.model(), Mixing::average(world().size(), weights), MessageKind::kDiscriminators,
+                Route::kServer, OptimizerState::kKeep, wire_);
+    world().fetch(device_D_.model(), world().alive().front(), D_.model());  // every device has the average now
   }
 
   /// Algorithm 3: n_g steps of the generator against the global discriminator, on the noise of the scheduled devices in
@@ -83,7 +83,7 @@ class Ren final : public Algorithm {
   void update_generator(const std::vector<int64_t>& S) {
     for (int64_t j = 0; j < generator_steps_; ++j) {
       const Batch fake = G_.generate_as(S[j % std::ssize(S)], static_cast<uint32_t>(j));
-      G_.learn(D_.feedback(fake, j), 1.0 / static_cast<double>(fake.x.batch));
+      G_.train_step(D_.feedback(fake, j), 1.0 / static_cast<double>(fake.x.batch));
     }
   }
 
@@ -102,7 +102,7 @@ std::vector<Settings::Option> options() {
       {"algorithm.local_steps", "5", "n_d: discriminator steps of a device per round"},
       {"algorithm.generator_steps", "5", "n_g: generator steps of the server per round"},
       {"algorithm.server_batch", "0", "M: samples in a step of the server; 0: as many as a device's"},
-      {"network.deadline", "0.0", "seconds that a device has for a round; late ones are left out of it; 0: no limit"},
+      {"sim.deadline", "0.0", "seconds that a device has for a round; late ones are left out of it; 0: no limit"},
       model_bits_option()};
   for (Settings::Option& option : Schedule::options()) list.push_back(std::move(option));
   return list;

@@ -5,33 +5,33 @@
 #include <algorithm>
 #include <cmath>
 
-#include "algorithms/parts/feedback.h"
+#include "algorithms/multi_discriminator/feedback.h"
 
 namespace agon {
 namespace {
 
 class UaGan final : public Algorithm {
  public:
-  explicit UaGan(Stage& stage)
-      : Algorithm(stage),
-        G_(stage, Place::kServer, {.batch = game().batch}),
-        D_(stage, Place::kWorkers, {.objective = ops::GanLossKind::kWasserstein}),
-        feedback_(stage) {
-    if (game().loss.kind != ops::GanLossKind::kNonSaturating || game().relativistic)
-      fail(Fault::kUsage, "ua-gan is about odds, D / (1 - D): gan.loss is \"{}\", expected \"non-saturating\"",
-           stage.settings().text("gan.loss"));
+  explicit UaGan(TrainContext& context)
+      : Algorithm(context),
+        G_(context, Place::kServer, {.batch = gan().batch}),
+        D_(context, Place::kWorkers, {.objective = ops::GanLossKind::kWasserstein}),
+        feedback_(context) {
+    if (gan().loss.kind != ops::GanLossKind::kNonSaturating || gan().relativistic)
+      fail(ErrorCode::kUsage, "ua-gan is about odds, D / (1 - D): gan.loss is \"{}\", expected \"non-saturating\"",
+           context.settings().text("gan.loss"));
   }
 
   // Algorithm 1: all workers get the same batch X, learn from it, and then judge it.
   void iterate() override {
     const Batch X = G_.generate();
-    world().deal(X, {{.shift = 0, .to = D_.generated()}});
-    D_.learn();
-    const bool told = game().discriminator->takes_labels();
+    world().scatter(X, {{.shift = 0, .to = D_.fake_batch()}});
+    D_.train_step();
+    const bool told = gan().discriminator->takes_labels();
     const auto weigh = [&](const std::vector<double>& logits, int64_t y) { return weights(logits, told ? y : -1); };
-    G_.learn(feedback_.collect(D_, X.y, weigh), 1.0 / static_cast<double>(game().batch));
+    G_.train_step(feedback_.gather(D_, X.y, weigh), 1.0 / static_cast<double>(gan().batch));
   }
-  const Fleet& scored() const override { return G_.fleet(); }
+  const BatchedModel& scored() const override { return G_.model(); }
 
  private:
   /// G's objective is -log D_ua, with D_ua = O / (1 + O), O = sum over n of pi_n odds_n, odds_n = D_n / (1 - D_n) =
@@ -41,10 +41,10 @@ class UaGan final : public Algorithm {
   std::vector<double> weights(const std::vector<double>& logits, int64_t y) {
     std::vector<double> terms;  // log(pi_n odds_n)
     double total = 0, O = 0;
-    for (const int64_t n : world().hosts()) total += static_cast<double>(stage().shards().size(n, y));
+    for (const int64_t n : world().owners()) total += static_cast<double>(context().shards().size(n, y));
     if (total == 0) return std::vector<double>(logits.size(), 0.0);  // a class that nobody has any more
-    for (const int64_t n : world().hosts())
-      terms.push_back(logits[terms.size()] + std::log(static_cast<double>(stage().shards().size(n, y)) / total));
+    for (const int64_t n : world().owners())
+      terms.push_back(logits[terms.size()] + std::log(static_cast<double>(context().shards().size(n, y)) / total));
     const double largest = *std::max_element(terms.begin(), terms.end());
     for (const double term : terms) O += std::exp(term - largest);
     const double log_O = largest + std::log(O);
@@ -54,7 +54,7 @@ class UaGan final : public Algorithm {
 
   Generators G_;
   Discriminators D_;
-  WeighedFeedback feedback_;
+  WeightedFeedback feedback_;
 };
 
 const AlgorithmRegistration registration{

@@ -4,11 +4,11 @@
 #include <algorithm>
 #include <filesystem>
 
+#include "datasets/formats/packed.h"
 #include "datasets/held_out.h"
-#include "datasets/image.h"
-#include "datasets/packed.h"
-#include "datasets/scatter.h"
-#include "engine/files.h"
+#include "datasets/image/image.h"
+#include "datasets/image/scatter_plot.h"
+#include "engine/io/files.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -21,8 +21,8 @@ constexpr int64_t kMaxPreviewClasses = 64;
 /// Where the two splits go.
 std::string destination_for_test(const std::string& destination, const std::string& source, bool has_test) {
   if (!destination.ends_with(".safetensors"))
-    fail(Fault::kUsage, "expected a destination that ends in .safetensors, got {}", destination);
-  if (!has_test) expect_no_test_split(destination, source);
+    fail(ErrorCode::kUsage, "expected a destination that ends in .safetensors, got {}", destination);
+  if (!has_test) check_no_test_split(destination, source);
   return test_sibling(destination);
 }
 
@@ -55,21 +55,20 @@ std::string summary(const char* split, const Dataset& data) {
 
 /// The first items of each class, one row of pixels after the other; short classes leave the row's end white.
 void preview_classes(const Dataset& data, const std::string& path, int64_t per_class) {
-  if (const int64_t most = kMaxSheetSide / data.width(); per_class > most)
-    fail(Fault::kUsage, "expected 1 to {} pictures of each class, which fit side by side, got {}", most, per_class);
+  if (const int64_t max = kMaxSheetSide / data.width(); per_class > max)
+    fail(ErrorCode::kUsage, "expected 1 to {} images of each class, which fit side by side, got {}", max, per_class);
   const int64_t rows = std::min(data.classes(), kMaxPreviewClasses);
   const auto item = static_cast<size_t>(data.values_per_item());
-  std::vector<uint8_t> pictures(static_cast<size_t>(rows * per_class) * item, 255);
+  std::vector<uint8_t> images(static_cast<size_t>(rows * per_class) * item, 255);
   std::vector<int64_t> filled(data.classes());
   for (int64_t i = 0; i < data.count(); ++i) {
     const int64_t label = data.labels()[i];
     if (label >= rows || filled[label] == per_class) continue;
     const int64_t place = label * per_class + filled[label]++;
-    std::copy_n(data.images() + static_cast<size_t>(i) * item, item,
-                pictures.data() + static_cast<size_t>(place) * item);
+    std::copy_n(data.images() + static_cast<size_t>(i) * item, item, images.data() + static_cast<size_t>(place) * item);
   }
-  write_png(path, contact_sheet_planar(pictures.data(), rows * per_class, data.channels(), data.height(), data.width(),
-                                       {.columns = per_class}));
+  write_png(path, make_grid_planar(images.data(), rows * per_class, data.channels(), data.height(), data.width(),
+                                   {.columns = per_class}));
 }
 
 }  // namespace
@@ -77,16 +76,16 @@ void preview_classes(const Dataset& data, const std::string& path, int64_t per_c
 std::vector<std::string> convert(const std::string& kind, const std::string& source, const std::string& destination,
                                  const ReadOptions& options) {
   const Reader& format = reader(kind);
-  if (!fs::exists(source)) fail(Fault::kData, "there is no file or folder {}; expected {}", source, format.expects);
+  if (!fs::exists(source)) fail(ErrorCode::kData, "there is no file or folder {}; expected {}", source, format.expects);
   if (kind != "celeba" && !(options.attribute + options.attributes).empty())
-    fail(Fault::kUsage, "--attribute and --attributes are for celeba, but the format is {}; leave them out", kind);
+    fail(ErrorCode::kUsage, "--attribute and --attributes are for celeba, but the format is {}; leave them out", kind);
   const RawSource raw = hold_out(read_raw(format, source, options));
   return pack(destination, source, raw.train, raw.test);
 }
 
 std::vector<std::string> synth(const std::string& name, const std::string& destination,
                                const SyntheticOptions& options) {
-  const DataSource source = synthesise(name, options);
+  const DataSource source = synthesize(name, options);
   return pack(destination, name, source.train, source.test);
 }
 
@@ -108,18 +107,19 @@ std::string describe(const DataSource& source) {
 }
 
 void preview(const Dataset& data, const std::string& path, int64_t per_class) {
-  constexpr int64_t kUnlabelled = 256, kPoints = 2000;
-  if (per_class < 1) fail(Fault::kUsage, "expected at least one picture to preview");
-  if (!path.ends_with(".png")) fail(Fault::kUsage, "expected a preview's name to end in .png, got {}", path);
+  constexpr int64_t kUnlabeled = 256, kPoints = 2000;
+  if (per_class < 1) fail(ErrorCode::kUsage, "expected at least one image to preview");
+  if (!path.ends_with(".png")) fail(ErrorCode::kUsage, "expected a preview's name to end in .png, got {}", path);
   if (!data.is_points() && data.channels() != 1 && data.channels() != 3)
-    fail(Fault::kData, "expected pictures of 1 or 3 channels to preview, found {} in {}", data.channels(), data.name());
+    fail(ErrorCode::kData, "expected images of 1 or 3 channels to preview, found {} in {}", data.channels(),
+         data.name());
   if (data.is_points()) {
     write_png(path, scatter({data.points(), data.points() + 2 * std::min(data.count(), kPoints)}, data));
   } else if (data.classes() > 0) {
     preview_classes(data, path, per_class);
   } else {
-    write_png(path, contact_sheet_planar(data.images(), std::min(data.count(), kUnlabelled), data.channels(),
-                                         data.height(), data.width()));
+    write_png(path, make_grid_planar(data.images(), std::min(data.count(), kUnlabeled), data.channels(), data.height(),
+                                     data.width()));
   }
 }
 
@@ -142,7 +142,7 @@ std::string split(const Dataset& data, const std::string& folder, int64_t worker
   // A shard of an earlier split would be taken for one of this.
   std::error_code ignored;
   if (fs::exists(fs::path(folder) / name(workers), ignored))
-    fail(Fault::kUsage, "{} holds the shards of more than {} workers: remove them or choose another folder", folder,
+    fail(ErrorCode::kUsage, "{} holds the shards of more than {} workers: remove them or choose another folder", folder,
          workers);
   FolderDraft draft(folder);
   for (int64_t n = 0; n < workers; ++n)

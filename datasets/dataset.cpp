@@ -4,7 +4,7 @@
 #include <cmath>
 #include <numeric>
 
-#include "engine/checksum.h"
+#include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -20,7 +20,7 @@ uint64_t fingerprint(const DatasetContents& contents) {
   sum.add(contents.labels.data(), contents.labels.size() * sizeof(int32_t));
   if (contents.points != nullptr) {
     sum.add(contents.points, values * sizeof(float));
-    sum.add(contents.centres.data(), contents.centres.size() * sizeof(float));
+    sum.add(contents.centers.data(), contents.centers.size() * sizeof(float));
   } else {
     sum.add(contents.images, values);
   }
@@ -33,12 +33,12 @@ int64_t classes_of(const std::string& source, int64_t count, const std::vector<i
                    const std::vector<std::string>& names) {
   if (labels.empty()) return 0;
   if (static_cast<int64_t>(labels.size()) != count)
-    fail(Fault::kData, "expected {} labels in {}, found {}", count, source, labels.size());
+    fail(ErrorCode::kData, "expected {} labels in {}, found {}", count, source, labels.size());
   const auto [lowest, highest] = std::minmax_element(labels.begin(), labels.end());
   const auto named = static_cast<int64_t>(names.size());
   const int64_t limit = named > 0 ? named : std::clamp(count, kPlausibleClasses, kMaxClasses);
   if (*lowest < 0 || *highest >= limit)
-    fail(Fault::kData, "expected labels from 0 to {} in {}, found {}{}", limit - 1, source,
+    fail(ErrorCode::kData, "expected labels from 0 to {} in {}, found {}{}", limit - 1, source,
          *lowest < 0 ? *lowest : *highest,
          *lowest < 0 || named > 0 ? "" : "; more classes than items need class_names");
   return named > 0 ? named : *highest + 1;
@@ -46,15 +46,16 @@ int64_t classes_of(const std::string& source, int64_t count, const std::vector<i
 
 Dataset::Dataset(DatasetContents contents) : contents_(std::move(contents)) {
   const std::string& name = contents_.name;
-  if (count() < 1) fail(Fault::kData, "{} holds no images", name);
+  if (count() < 1) fail(ErrorCode::kData, "{} holds no images", name);
   if (channels() < 1 || height() < 1 || width() < 1)
-    fail(Fault::kData, "the images of {} have an impossible size of {} x {} x {}", name, channels(), height(), width());
+    fail(ErrorCode::kData, "the images of {} have an impossible size of {} x {} x {}", name, channels(), height(),
+         width());
   if (!contents_.images && !contents_.points)
-    fail(Fault::kData, "{} has neither .images nor .points; set one of them", name);
+    fail(ErrorCode::kData, "{} has neither .images nor .points; set one of them", name);
 
   const int64_t values = contents_.points ? count() * values_per_item() : 0;
   if (!std::all_of(contents_.points, contents_.points + values, [](float v) { return std::isfinite(v); }))
-    fail(Fault::kData, "expected finite points, found NaN or infinity in {}", name);
+    fail(ErrorCode::kData, "expected finite points, found NaN or infinity in {}", name);
 
   classes_ = classes_of(name, count(), contents_.labels, contents_.class_names);
   checksum_ = contents_.checksum ? *contents_.checksum : fingerprint(contents_);

@@ -14,9 +14,9 @@ struct DatasetContents {
   int64_t count = 0, channels = 0, height = 0, width = 0;
   const uint8_t* images = nullptr;       ///< [count, channels, height, width]
   const float* points = nullptr;         ///< [count, channels]; then height = width = 1
-  std::vector<int32_t> labels;           ///< [count], or empty when unlabelled
+  std::vector<int32_t> labels;           ///< [count], or empty when unlabeled
   std::vector<std::string> class_names;  ///< may be empty: classes are then counted from the labels
-  std::vector<float> centres;            ///< [modes, channels] of a synthetic mixture of Gaussians, else empty
+  std::vector<float> centers;            ///< [modes, channels] of a synthetic mixture of Gaussians, else empty
   double spread = 0;                     ///< standard deviation of each Gaussian
   std::shared_ptr<const void> storage;
   std::optional<uint64_t> checksum;  ///< when known already, so that a large mapped file need not be read
@@ -27,7 +27,7 @@ struct DatasetContents {
 int64_t classes_of(const std::string& source, int64_t count, const std::vector<int32_t>& labels,
                    const std::vector<std::string>& names);
 
-/// One split of a data set: U8 images [count, channels, height, width], or F32 points [count, channels, 1, 1], with
+/// One split of a dataset: U8 images [count, channels, height, width], or F32 points [count, channels, 1, 1], with
 /// optional labels 0..classes-1. The pixels are memory-mapped or owned; copies of a Dataset share them.
 class Dataset {
  public:
@@ -48,7 +48,7 @@ class Dataset {
   const uint8_t* images() const { return contents_.images; }  ///< nullptr for points
   const float* points() const { return contents_.points; }    ///< in [-1, 1]; nullptr for images
 
-  int64_t classes() const { return classes_; }  ///< 0: unlabelled
+  int64_t classes() const { return classes_; }  ///< 0: unlabeled
   const std::vector<int32_t>& labels() const { return contents_.labels; }
   const std::vector<std::string>& class_names() const { return contents_.class_names; }
   /// The name of a class, or its number when it has none.
@@ -62,10 +62,10 @@ class Dataset {
   std::vector<int64_t> class_counts_among(const std::vector<std::string>& names, int64_t classes) const;
 
   /// Modes of a synthetic mixture, for "modes covered": [modes, channels], and each Gaussian's standard deviation.
-  const std::vector<float>& centres() const { return contents_.centres; }
-  double spread() const { return contents_.spread; }
+  const std::vector<float>& centers() const { return contents_.centers; }
+  double is_distributed() const { return contents_.spread; }
 
-  /// XXH64 of labels (I32), items and centres: the same for the raw and the packed form of the same data.
+  /// XXH64 of labels (I32), items and centers: the same for the raw and the packed form of the same data.
   uint64_t checksum() const { return checksum_; }
 
  private:

@@ -7,38 +7,39 @@
 #include <vector>
 
 #include "datasets/dataset.h"
-#include "datasets/reader.h"
+#include "datasets/formats/reader.h"
 #include "kernels/error.h"
 
 namespace agon {
 
-/// load_data() for a run: pictures without a test split get one, as hold_out() makes it.
+/// load_data() for a run: images without a test split get one, as hold_out() makes it.
 DataSource load_with_test(const std::string& path_or_name, uint64_t seed);
 
-/// What a run would train with from this path, before any picture is decoded; none for points.
+/// What a run would train with from this path, before any image is decoded; none for points.
 std::optional<RawSplit> training_split(const std::string& path);
 
-/// Where there is no test split, a tenth of each class makes one, or of more than 100,000 pictures 10,000, drawn at
-/// random. Fewer than 20 pictures stay together.
+/// Where there is no test split, a tenth of each class makes one, or of more than 100,000 images 10,000, drawn at
+/// random. Fewer than 20 images stay together.
 RawSource hold_out(RawSource source);
 
 /// Error(kData) when the samples of a test split have another size than those to train with, or other classes. A Split
 /// is a Dataset or a RawSplit.
 template <class Split>
-void expect_alike(const Split& train, const std::string& train_name, const Split& test, const std::string& test_name) {
+void check_alike(const Split& train, const std::string& train_name, const Split& test, const std::string& test_name) {
   const auto size = [](const Split& split) {
     return fmt::format("{} x {} x {}", std::invoke(&Split::channels, split), std::invoke(&Split::height, split),
                        std::invoke(&Split::width, split));
   };
   if (size(train) != size(test))
-    fail(Fault::kData, "expected test samples of {} as in {}, found {} in {}", size(train), train_name, size(test),
+    fail(ErrorCode::kData, "expected test samples of {} as in {}, found {} in {}", size(train), train_name, size(test),
          test_name);
   const std::vector<std::string>&names = std::invoke(&Split::class_names, train),
         &test_names = std::invoke(&Split::class_names, test);
   if (names.empty() || test_names.empty() || names == test_names) return;
   const auto [one, other] = std::ranges::mismatch(names, test_names);
   const auto called = [](const auto& names, auto at) { return at == names.end() ? "none" : "\"" + *at + "\""; };
-  fail(Fault::kData, "expected class {} to be {} as in {}, found {} in {}; both need the same class_names in one order",
+  fail(ErrorCode::kData,
+       "expected class {} to be {} as in {}, found {} in {}; both need the same class_names in one order",
        one - names.begin(), called(names, one), train_name, called(test_names, other), test_name);
 }
 

@@ -1,4 +1,4 @@
-// What `--data` names: a built-in set, a packed file, or anything that a reader recognises.
+// What `--data` names: a built-in set, a packed file, or anything that a reader recognizes.
 #include <spdlog/spdlog.h>
 #include <algorithm>
 #include <cstring>
@@ -6,9 +6,9 @@
 #include <map>
 #include <numeric>
 
+#include "datasets/formats/packed.h"
 #include "datasets/held_out.h"
-#include "datasets/packed.h"
-#include "datasets/synthetic.h"
+#include "datasets/synthetic/synthetic.h"
 #include "engine/random.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -18,10 +18,10 @@ namespace {
 
 namespace fs = std::filesystem;
 
-constexpr int64_t kFewest = 20, kOneOf = 10, kMostHeldOut = 10'000;  // as the MD-GAN paper takes of CelebA
-constexpr int64_t kMostCopied = int64_t{4} << 30;                    // bytes of a packed set
+constexpr int64_t kFewest = 20, kOneOf = 10, kMaxHeldOut = 10'000;  // as the MD-GAN paper takes of CelebA
+constexpr int64_t kMaxCopied = int64_t{4} << 30;                    // bytes of a packed set
 
-/// Chooses pictures to hold out: of each class its share, but not its last one, and at random places, because the order
+/// Chooses images to hold out: of each class its share, but not its last one, and at random places, because the order
 /// may mean something.
 std::vector<bool> draw_held_out(const RawSplit& all, int64_t held) {
   std::vector<int64_t> order(all.count);
@@ -40,7 +40,7 @@ std::vector<bool> draw_held_out(const RawSplit& all, int64_t held) {
   return chosen;
 }
 
-/// The pictures of a split that were chosen, or all others.
+/// The images of a split that were chosen, or all others.
 RawSplit part_of_split(const RawSplit& all, const std::vector<bool>& chosen, bool held_out) {
   std::vector<int64_t> items;
   for (int64_t i = 0; i < all.count; ++i)
@@ -82,44 +82,44 @@ DataSource load_packed(const std::string& path, bool with_test) {
   const std::string sibling = test_sibling(path);
   if (!fs::exists(sibling)) {
     if (!with_test || source.train.is_points() || source.train.count() < kFewest) return source;
-    if (source.train.count() * source.train.values_per_item() <= kMostCopied)
+    if (source.train.count() * source.train.values_per_item() <= kMaxCopied)
       return in_memory(hold_out({.train = unpacked(source.train)}));
-    spdlog::warn("there is no {}, and {} is too large to hold pictures out: scores compare with pictures to train with",
+    spdlog::warn("there is no {}, and {} is too large to hold images out: scores compare with images to train with",
                  sibling, path);
     return source;
   }
   source.test = read_packed(sibling);
-  expect_alike(source.train, path, *source.test, sibling);
+  check_alike(source.train, path, *source.test, sibling);
   return source;
 }
 
-void expect_there(const std::string& path) {
+void check_there(const std::string& path) {
   const std::vector<std::string> names = synthetic_names();
   std::error_code ignored;
   if (!fs::exists(path, ignored))
-    fail(Fault::kData, "there is no file or folder {}, and of the built-in data sets ({}) the nearest is \"{}\"", path,
-         listed(names), nearest(path, names));
+    fail(ErrorCode::kData, "there is no file or folder {}, and of the built-in datasets ({}) the nearest is \"{}\"",
+         path, listed(names), nearest(path, names));
 }
 
 DataSource load(const std::string& path_or_name, uint64_t seed, bool with_test) {
   const std::vector<std::string> names = synthetic_names();
   if (std::find(names.begin(), names.end(), path_or_name) != names.end())
-    return synthesise(path_or_name, {.seed = seed});
-  expect_there(path_or_name);
+    return synthesize(path_or_name, {.seed = seed});
+  check_there(path_or_name);
   const fs::path path(path_or_name);
   if (path.extension() == ".safetensors") return load_packed(path, with_test);
-  RawSource raw = read_raw(recognised(path), path, {});
+  RawSource raw = read_raw(recognized(path), path, {});
   return in_memory(with_test ? hold_out(std::move(raw)) : raw);
 }
 
 }  // namespace
 
 std::optional<RawSplit> training_split(const std::string& path) {
-  expect_there(path);
-  if (!path.ends_with(".safetensors")) return hold_out(read_raw(recognised(path), path, {})).train;
+  check_there(path);
+  if (!path.ends_with(".safetensors")) return hold_out(read_raw(recognized(path), path, {})).train;
   const Dataset packed = read_packed(path);
   if (packed.is_points()) return std::nullopt;
-  const bool whole = fs::exists(test_sibling(path)) || packed.count() * packed.values_per_item() > kMostCopied;
+  const bool whole = fs::exists(test_sibling(path)) || packed.count() * packed.values_per_item() > kMaxCopied;
   return whole ? unpacked(packed) : hold_out({.train = unpacked(packed)}).train;
 }
 
@@ -132,7 +132,7 @@ RawSource hold_out(RawSource source) {
   // The highest classes may be in one part alone.
   const int64_t classes = classes_of(all.name, all.count, all.labels, all.class_names);
   for (int64_t c = std::ssize(all.class_names); c < classes; ++c) source.train.class_names.push_back(std::to_string(c));
-  const std::vector<bool> chosen = draw_held_out(all, std::min(all.count / kOneOf, kMostHeldOut));
+  const std::vector<bool> chosen = draw_held_out(all, std::min(all.count / kOneOf, kMaxHeldOut));
   if (std::ranges::count(chosen, true) < 2) return source;  // too few to score with
   return {.train = part_of_split(all, chosen, false), .test = part_of_split(all, chosen, true)};
 }

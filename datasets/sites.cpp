@@ -6,7 +6,7 @@
 #include <nlohmann/json.hpp>
 #include <numeric>
 
-#include "datasets/packed.h"
+#include "datasets/formats/packed.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -25,7 +25,7 @@ std::vector<std::string> data_in(const fs::path& folder) {
   std::error_code error;
   for (const auto& entry : fs::directory_iterator(folder, error))
     if (entry.path().filename().string().front() != '.') paths.push_back(entry.path().string());
-  if (error) fail(Fault::kData, "cannot read the folder {}: {}", folder.string(), error.message());
+  if (error) fail(ErrorCode::kData, "cannot read the folder {}: {}", folder.string(), error.message());
   std::vector<std::string> tests;
   for (const std::string& path : paths)
     if (is_packed(path)) tests.push_back(test_sibling(path));
@@ -40,7 +40,7 @@ std::string name_of(const std::string& path) {
   return utf8_text((is_packed(path) ? last.stem() : last).string());
 }
 
-/// Samples of several data sets, one after the other. Those of a single one are not copied.
+/// Samples of several datasets, one after the other. Those of a single one are not copied.
 Dataset joined(const std::vector<Dataset>& parts) {
   if (parts.size() == 1) return parts.front();
   const Dataset& first = parts.front();
@@ -69,39 +69,39 @@ Dataset joined(const std::vector<Dataset>& parts) {
   return Dataset(std::move(all));
 }
 
-std::string shape_text(const Holdings& site) {
-  return fmt::format("{}{} of {} x {} x {}", site.classes.empty() ? "unlabelled " : "labelled ",
+std::string shape_text(const DatasetMetadata& site) {
+  return fmt::format("{}{} of {} x {} x {}", site.classes.empty() ? "unlabeled " : "labeled ",
                      site.points ? "points" : "images", site.channels, site.height, site.width);
 }
 
 /// Error(kData) says in what samples differ so that nobody can train on both.
-void expect_alike(const Holdings& known, const std::string& known_place, const Holdings& found,
-                  const std::string& place) {
+void check_alike(const DatasetMetadata& known, const std::string& known_place, const DatasetMetadata& found,
+                 const std::string& place) {
   if (shape_text(found) != shape_text(known))
-    fail(Fault::kData, "expected {} as in {}, found {} in {}", shape_text(known), known_place, shape_text(found),
+    fail(ErrorCode::kData, "expected {} as in {}, found {} in {}", shape_text(known), known_place, shape_text(found),
          place);
   for (size_t label = 0; label < std::min(known.classes.size(), found.classes.size()); ++label)
     if (found.classes[label] != known.classes[label])
-      fail(Fault::kData,
-           "expected class {} to be \"{}\" as in {}, found \"{}\" in {}; who has no pictures of a class makes an empty "
+      fail(ErrorCode::kData,
+           "expected class {} to be \"{}\" as in {}, found \"{}\" in {}; who has no images of a class makes an empty "
            "folder for it",
            label, known.classes[label], known_place, found.classes[label], place);
 }
 
-Holdings holdings_of(const Dataset& data) {
-  Holdings one{.channels = data.channels(),
-               .height = data.height(),
-               .width = data.width(),
-               .points = data.is_points(),
-               .workers = {data.classes() > 0 ? data.class_counts() : std::vector{data.count()}},
-               .checksum = data.checksum(),
-               .checksums = {data.checksum()}};
+DatasetMetadata metadata_of(const Dataset& data) {
+  DatasetMetadata one{.channels = data.channels(),
+                      .height = data.height(),
+                      .width = data.width(),
+                      .points = data.is_points(),
+                      .workers = {data.classes() > 0 ? data.class_counts() : std::vector{data.count()}},
+                      .checksum = data.checksum(),
+                      .checksums = {data.checksum()}};
   for (int64_t label = 0; label < data.classes(); ++label) one.classes.push_back(utf8_text(data.class_name(label)));
   return one;
 }
 
 /// Adds the workers of `more`. All have as many classes as the one with most.
-void add_workers(Holdings& all, const Holdings& more) {
+void add_workers(DatasetMetadata& all, const DatasetMetadata& more) {
   if (more.classes.size() > all.classes.size()) all.classes = more.classes;
   all.workers.insert(all.workers.end(), more.workers.begin(), more.workers.end());
   all.checksums.insert(all.checksums.end(), more.checksums.begin(), more.checksums.end());
@@ -113,17 +113,17 @@ void add_workers(Holdings& all, const Holdings& more) {
 /// Checks that a site's metadata describes its local datasets, if it has any.
 void check_metadata(const Site& site) {
   if (site.data.empty()) return;
-  const Holdings& metadata = site.holdings;
+  const DatasetMetadata& metadata = site.metadata;
   if (site.data.size() != metadata.workers.size())
-    fail(Fault::kData, "expected {} workers, got {} in the metadata of site {}; create the site with load_site()",
+    fail(ErrorCode::kData, "expected {} workers, got {} in the metadata of site {}; create the site with load_site()",
          site.data.size(), metadata.workers.size(), metadata.site);
   for (const Dataset& data : site.data)
-    expect_alike(holdings_of(data), data.name(), metadata, "the metadata of site " + metadata.site);
+    check_alike(metadata_of(data), data.name(), metadata, "the metadata of site " + metadata.site);
 }
 
 }  // namespace
 
-std::string Holdings::to_json() const {
+std::string DatasetMetadata::to_json() const {
   return json_text({{"site", site},
                     {"shape", {channels, height, width}},
                     {"points", points},
@@ -133,11 +133,11 @@ std::string Holdings::to_json() const {
                     {"checksums", checksums}});
 }
 
-Holdings Holdings::from_json(const std::string& text) {
-  Holdings read;
+DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
+  DatasetMetadata read;
   int64_t total = 0;
   bool good = true;
-  const auto sane = [](int64_t number, int64_t least) { return number >= least && number <= INT32_MAX; };
+  const auto sane = [](int64_t number, int64_t min) { return number >= min && number <= INT32_MAX; };
   try {
     const nlohmann::json json = nlohmann::json::parse(text);
     json.at("site").get_to(read.site);
@@ -162,7 +162,7 @@ Holdings Holdings::from_json(const std::string& text) {
   good = good && !read.site.empty() && read.site.size() <= 100 && read.site.find('/') == std::string::npos &&
          printable(read.site) && std::all_of(read.classes.begin(), read.classes.end(), printable);
   if (!good || total == 0)
-    fail(Fault::kData, "a site does not say what data it has as this version of agon does; use the same version");
+    fail(ErrorCode::kData, "a site does not say what data it has as this version of agon does; use the same version");
   return read;
 }
 
@@ -174,51 +174,51 @@ Site load_site(const std::string& path, std::string name) {
     std::copy_if(all.begin(), all.end(), std::back_inserter(files), is_packed);
     for (const std::string& other : all)
       if (!files.empty() && fs::is_directory(other, ignored))
-        fail(Fault::kData, "expected packed files alone in {}, a worker's each, found the folder {} beside them", path,
-             fs::path(other).filename().string());
+        fail(ErrorCode::kData, "expected packed files alone in {}, a worker's each, found the folder {} beside them",
+             path, fs::path(other).filename().string());
   }
   if (files.empty()) files = {path};
   Site site;
   for (const std::string& file : files) {
     site.data.push_back(load_data(file, /*seed=*/1).train);
-    const Holdings worker = holdings_of(site.data.back());
+    const DatasetMetadata worker = metadata_of(site.data.back());
     if (site.data.size() == 1) {
-      site.holdings = worker;
+      site.metadata = worker;
     } else {
-      expect_alike(site.holdings, files.front(), worker, file);
-      add_workers(site.holdings, worker);
+      check_alike(site.metadata, files.front(), worker, file);
+      add_workers(site.metadata, worker);
     }
   }
-  site.holdings.site = name.empty() ? name_of(path) : name;
+  site.metadata.site = name.empty() ? name_of(path) : name;
   return site;
 }
 
 std::vector<Site> load_sites(const std::string& folder) {
   std::vector<Site> sites;
   for (const std::string& path : data_in(folder)) sites.push_back(load_site(path));
-  if (sites.empty()) fail(Fault::kData, "expected a file or folder for each site in {}, found none", folder);
+  if (sites.empty()) fail(ErrorCode::kData, "expected a file or folder for each site in {}, found none", folder);
   return sites;
 }
 
 Sites::Sites(std::vector<Site> sites) {
   std::sort(sites.begin(), sites.end(),
-            [](const Site& a, const Site& b) { return by_name(a.holdings.site, b.holdings.site); });
+            [](const Site& a, const Site& b) { return by_name(a.metadata.site, b.metadata.site); });
   std::vector<Dataset> here;
   int32_t next = 0;
   for (const Site& site : sites) {
     check_metadata(site);
-    const Holdings& holdings = site.holdings;
-    if (holdings_.empty()) {
-      all_ = holdings;
+    const DatasetMetadata& metadata = site.metadata;
+    if (metadata_.empty()) {
+      all_ = metadata;
     } else {
-      if (holdings_.back().site == holdings.site)
-        fail(Fault::kData, "two sites are called {}; expected a name of its own for each", holdings.site);
-      expect_alike(all_, holdings_.size() > 1 ? "the other sites" : "site " + holdings_.front().site, holdings,
-                   "site " + holdings.site);
-      add_workers(all_, holdings);
+      if (metadata_.back().site == metadata.site)
+        fail(ErrorCode::kData, "two sites are called {}; expected a name of its own for each", metadata.site);
+      check_alike(all_, metadata_.size() > 1 ? "the other sites" : "site " + metadata_.front().site, metadata,
+                  "site " + metadata.site);
+      add_workers(all_, metadata);
     }
-    holdings_.push_back(holdings);
-    for (size_t worker = 0; worker < holdings.workers.size(); ++worker) {
+    metadata_.push_back(metadata);
+    for (size_t worker = 0; worker < metadata.workers.size(); ++worker) {
       std::vector<int32_t>& shard = partition_.shards.emplace_back();
       if (site.data.empty()) continue;
       shard.resize(site.data[worker].count());
@@ -231,24 +231,24 @@ Sites::Sites(std::vector<Site> sites) {
 }
 
 const std::string& Sites::site_of(int64_t worker) const {
-  auto site = holdings_.begin();
+  auto site = metadata_.begin();
   for (; worker >= std::ssize(site->workers); ++site) worker -= std::ssize(site->workers);
   return site->site;
 }
 
 DataSource at_sites(std::vector<Site> sites, const DataSource* to_score) {
   const auto all = std::make_shared<const Sites>(std::move(sites));
-  const Holdings& common = all->all();
+  const DatasetMetadata& common = all->all();
   DataSource source;
   if (to_score) {
-    Holdings scored = holdings_of(to_score->train);
+    DatasetMetadata scored = metadata_of(to_score->train);
     if (scored.classes.empty() || common.classes.empty()) scored.classes = common.classes;  // samples can be compared
     const std::string place =
         fmt::format("the data to score with, {} (the server can do without: --set data.path=)", to_score->train.name());
-    expect_alike(scored, place, common, "site " + all->holdings().front().site);
+    check_alike(scored, place, common, "site " + all->metadata().front().site);
     source = *to_score;
   } else {
-    source.train = Dataset::none(fmt::format("{} sites", all->holdings().size()), common.channels, common.height,
+    source.train = Dataset::none(fmt::format("{} sites", all->metadata().size()), common.channels, common.height,
                                  common.width, common.points);
   }
   source.sites = all;

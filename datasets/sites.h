@@ -5,32 +5,32 @@
 #include <vector>
 
 #include "datasets/dataset.h"
-#include "datasets/partition.h"
+#include "datasets/partition/partition.h"
 
 namespace agon {
 
 /// What a site has to train on, as the server and the other sites may know it: numbers and names, no sample.
-struct Holdings {
+struct DatasetMetadata {
   std::string site;
   int64_t channels = 0, height = 0, width = 0;
   bool points = false;                        ///< F32 points; otherwise U8 images
-  std::vector<std::string> classes;           ///< their names; empty: unlabelled
+  std::vector<std::string> classes;           ///< their names; empty: unlabeled
   std::vector<std::vector<int64_t>> workers;  ///< samples of each class at each worker; without labels one number
   uint64_t checksum = 0;                      ///< of all its samples
   std::vector<uint64_t> checksums;            ///< of each worker's
 
   std::string to_json() const;
-  static Holdings from_json(const std::string& text);  ///< Error(kData) if it is none
+  static DatasetMetadata from_json(const std::string& text);  ///< Error(kData) if it is none
 };
 
-/// A place that owns data: one data set for each of its workers. Of a site that is elsewhere only the holdings are
+/// A place that owns data: one dataset for each of its workers. Of a site that is elsewhere only the holdings are
 /// here.
 struct Site {
-  Holdings holdings;
+  DatasetMetadata metadata;
   std::vector<Dataset> data;
 };
 
-/// The site at `path`: a data set for one worker, or a folder of packed ones, as `agon data split` writes it, for as
+/// The site at `path`: a dataset for one worker, or a folder of packed ones, as `agon data split` writes it, for as
 /// many workers. Without a name, it is that of the file or folder. Error(kData) as from load_data().
 Site load_site(const std::string& path, std::string name = "");
 
@@ -41,18 +41,18 @@ class Sites {
   /// Error(kData) if the data of two sites do not fit together.
   explicit Sites(std::vector<Site> sites);
 
-  const std::vector<Holdings>& holdings() const { return holdings_; }  ///< in that order
+  const std::vector<DatasetMetadata>& metadata() const { return metadata_; }  ///< in that order
   /// What all have in common; its classes are those of the site that has most, and its workers those of all sites.
-  const Holdings& all() const { return all_; }
+  const DatasetMetadata& all() const { return all_; }
   /// The name of a worker's site.
   const std::string& site_of(int64_t worker) const;
 
-  const Dataset& here() const { return here_; }              ///< the samples in this process
+  const Dataset& local_workers() const { return here_; }     ///< the samples in this process
   const Partition& partition() const { return partition_; }  ///< whose they are; workers elsewhere have none of them
 
  private:
-  std::vector<Holdings> holdings_;
-  Holdings all_;
+  std::vector<DatasetMetadata> metadata_;
+  DatasetMetadata all_;
   Dataset here_;
   Partition partition_;
 };

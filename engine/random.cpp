@@ -2,7 +2,7 @@
 
 #include <cmath>
 
-#include "kernels/philox.h"
+#include "kernels/common/philox.h"
 
 namespace agon {
 

@@ -17,10 +17,10 @@ enum class RandomStream : uint32_t {
   kMixing = 6,             ///< who swaps, gossips or is averaged with whom
   kPartition = 7,          ///< how data are dealt to workers
   kEvaluation = 8,         ///< noise of evaluations
-  kSampling = 9,           ///< noise of sample pictures and `agon sample`
+  kSampling = 9,           ///< noise of sample images and `agon sample`
   kFaults = 10,            ///< which worker crashes
   kAlgorithm = 11,         ///< choices an algorithm makes on the host
-  kSynthetic = 12,         ///< items of the built-in data sets
+  kSynthetic = 12,         ///< items of the built-in datasets
   kNetwork = 13,           ///< the simulated network: places, fading, stragglers
   kPenalty = 14,           ///< dropout masks where a penalty measures a discriminator's slope
   kPrivacy = 15,           ///< noise on gradients, never with run.seed

@@ -33,12 +33,12 @@ std::string nearest(std::string_view name, const std::vector<std::string>& candi
 }
 
 std::string listed(const std::vector<std::string>& items, std::string_view last_word) {
-  std::string sentence;
+  std::string message;
   for (size_t i = 0; i < items.size(); ++i) {
-    if (i > 0) sentence += i + 1 == items.size() ? " " + std::string(last_word) + " " : ", ";
-    sentence += items[i];
+    if (i > 0) message += i + 1 == items.size() ? " " + std::string(last_word) + " " : ", ";
+    message += items[i];
   }
-  return sentence;
+  return message;
 }
 
 std::string trimmed(std::string_view text) {

@@ -9,7 +9,7 @@
 
 namespace agon {
 
-/// Number of single-character insertions, deletions, replacements and neighbour swaps that turn `a` into `b`.
+/// Number of single-character insertions, deletions, replacements and neighbor swaps that turn `a` into `b`.
 int64_t edit_distance(std::string_view a, std::string_view b);
 
 /// The candidate that a user most likely meant by `name`; empty when there are no candidates.

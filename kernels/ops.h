@@ -3,14 +3,16 @@
 // Every operation a device must offer: one argument struct per operation, with the shapes in its comments.
 //
 // Conventions
-//   R         replicas of a fleet; every operand is a Block: replica r starts `stride` elements after replica r-1,
+//   R         replicas of a batched model; every operand is a Block: replica r starts `stride` elements after replica
+//   r-1,
 //             and stride 0 means that all replicas share one block.
 //   images    channels last, [R, B, H, W, C]; a fully connected layer sees [R, B, F].
 //   matrices  row-major.
-//   split     a network of one replica (a server's generator) may spread one operation over threads; a fleet of many
+//   split     a network of one replica (a server's generator) may spread one operation over threads; a batched model of
+//   many
 //             does not. It follows from the network's logical role, never from where it runs, so that rounding does
 //             not depend on placement.
-// An operation whose output is the input of the next needs no synchronisation: a device runs them in order.
+// An operation whose output is the input of the next needs no synchronization: a device runs them in order.
 
 // Two operations are equal when all their fields are. Matrices are compared by content, not by address.
 
@@ -29,29 +31,25 @@
 namespace agon {
 
 template <class T>
-struct Block {
+struct StridedPtr {
   T* data = nullptr;
   int64_t stride = 0;  ///< elements between replicas; 0: shared
 
   AGON_DEVICE_INLINE T* at(int64_t replica) const { return data + replica * stride; }
   AGON_DEVICE_INLINE explicit operator bool() const { return data != nullptr; }
-  AGON_DEVICE_INLINE operator Block<const T>() const requires(!std::is_const_v<T>) { return {data, stride}; }
-  bool operator==(const Block&) const = default;
+  AGON_DEVICE_INLINE operator StridedPtr<const T>() const requires(!std::is_const_v<T>) { return {data, stride}; }
+  bool operator==(const StridedPtr&) const = default;
 };
-using Floats = Block<float>;
-using ConstFloats = Block<const float>;
-using Ints = Block<int32_t>;
-using ConstInts = Block<const int32_t>;
 
 /// A height and a width; of one number, both.
-struct Extent {
+struct Size2d {
   int64_t height = 0, width = 0;
 
-  Extent() = default;
-  AGON_DEVICE_INLINE Extent(int64_t both) : height(both), width(both) {}
-  AGON_DEVICE_INLINE Extent(int64_t height, int64_t width) : height(height), width(width) {}
+  Size2d() = default;
+  AGON_DEVICE_INLINE Size2d(int64_t both) : height(both), width(both) {}
+  AGON_DEVICE_INLINE Size2d(int64_t height, int64_t width) : height(height), width(width) {}
   AGON_DEVICE_INLINE int64_t area() const { return height * width; }
-  auto operator<=>(const Extent&) const = default;
+  auto operator<=>(const Size2d&) const = default;
 };
 
 /// How products of dense and convolution layers round their operands: not at all, to 10 bits of mantissa where the
@@ -71,7 +69,7 @@ struct RandomKey {
 
 /// What a product does to an element of its result before it writes it: y = f(y + bias).
 struct Epilogue {
-  ConstFloats bias;  ///< [R, columns of the result]; null: none
+  StridedPtr<const float> bias;  ///< [R, columns of the result]; null: none
   Activation activation = Activation::kNone;
   float slope = 0.2f;  ///< of LeakyReLU below 0; alpha of ELU
   explicit operator bool() const { return bias || activation != Activation::kNone; }
@@ -85,8 +83,8 @@ namespace ops {
 struct Gemm {
   int64_t replicas, m, n, k;
   bool transpose_a = false, transpose_b = false;
-  ConstFloats a, b;
-  Floats c;
+  StridedPtr<const float> a, b;
+  StridedPtr<float> c;
   bool accumulate = false;
   Precision precision = Precision::kFp32;
   bool split = false;
@@ -106,10 +104,10 @@ struct Convolution {
   int64_t replicas, batch;
   int64_t height, width, in_channels;           // H, W, Cin
   int64_t out_height, out_width, out_channels;  // H', W', Cout
-  Extent kernel;
+  Size2d kernel;
   int64_t stride;
-  Extent pad;
-  Floats x, w, y;
+  Size2d pad;
+  StridedPtr<float> x, w, y;
   Precision precision = Precision::kFp32;
   bool split = false;
   Epilogue epilogue = {};
@@ -120,7 +118,7 @@ struct Convolution {
 /// An epilogue alone, in place over y [R, rows, cols]: for results of other operations than products.
 struct BiasActivation {
   int64_t replicas, rows, cols;
-  Floats y;
+  StridedPtr<float> y;
   Epilogue epilogue;
   bool split = false;
   bool operator==(const BiasActivation&) const = default;
@@ -129,16 +127,16 @@ struct BiasActivation {
 /// dy <- dy * f'(y) in place; dbias [R, cols] (null: not wanted) is overwritten with the sum over rows, in row order.
 struct BiasActivationGrad {
   int64_t replicas, rows, cols;
-  Floats dy;
-  ConstFloats y;  ///< the activation's output
-  Floats dbias;
+  StridedPtr<float> dy;
+  StridedPtr<const float> y;  ///< the activation's output
+  StridedPtr<float> dbias;
   Activation activation = Activation::kNone;
   float slope = 0.2f;
   bool split = false;
   bool operator==(const BiasActivationGrad&) const = default;
 };
 
-/// Batch normalisation over the rows of each group: x, y [R, groups, rows, cols] (rows = samples * H * W).
+/// Batch normalization over the rows of each group: x, y [R, groups, rows, cols] (rows = samples * H * W).
 /// gamma and beta may be null together: 1 and 0.
 ///   training   statistics of the batch; running mean and variance <- (1 - momentum) * running + momentum * batch
 ///              (unbiased variance, as PyTorch keeps it), updated by every group in turn
@@ -146,11 +144,11 @@ struct BiasActivationGrad {
 /// saved [R, groups, 2, cols] receives mean and 1/sqrt(var + epsilon), for the backward pass.
 struct BatchNorm {
   int64_t replicas, groups, rows, cols;
-  ConstFloats x;
-  Floats y;
-  ConstFloats gamma, beta;           // [R, cols]
-  Floats running_mean, running_var;  // [R, cols]
-  Floats saved;
+  StridedPtr<const float> x;
+  StridedPtr<float> y;
+  StridedPtr<const float> gamma, beta;          // [R, cols]
+  StridedPtr<float> running_mean, running_var;  // [R, cols]
+  StridedPtr<float> saved;
   float momentum = 0.1f, epsilon = 1e-5f;
   bool training = true;
   bool split = false;
@@ -160,28 +158,28 @@ struct BatchNorm {
 /// Backward of BatchNorm in training mode. dx may be null, dgamma and dbeta may be null together; both are overwritten.
 struct BatchNormGrad {
   int64_t replicas, groups, rows, cols;
-  ConstFloats x, dy;
-  ConstFloats gamma, saved;
-  Floats dx, dgamma, dbeta;
+  StridedPtr<const float> x, dy;
+  StridedPtr<const float> gamma, saved;
+  StridedPtr<float> dx, dgamma, dbeta;
   bool split = false;
   bool operator==(const BatchNormGrad&) const = default;
 };
 
-/// Layer normalisation of each row: x, y [R, rows, cols]; saved [R, rows, 2] mean and 1/sqrt(var + epsilon).
+/// Layer normalization of each row: x, y [R, rows, cols]; saved [R, rows, 2] mean and 1/sqrt(var + epsilon).
 struct LayerNorm {
   int64_t replicas, rows, cols;
-  ConstFloats x;
-  Floats y;
-  ConstFloats gamma, beta;  // [R, cols]
-  Floats saved;
+  StridedPtr<const float> x;
+  StridedPtr<float> y;
+  StridedPtr<const float> gamma, beta;  // [R, cols]
+  StridedPtr<float> saved;
   float epsilon = 1e-5f;
   bool split = false;
   bool operator==(const LayerNorm&) const = default;
 };
 struct LayerNormGrad {
   int64_t replicas, rows, cols;
-  ConstFloats x, dy, gamma, saved;
-  Floats dx, dgamma, dbeta;
+  StridedPtr<const float> x, dy, gamma, saved;
+  StridedPtr<float> dx, dgamma, dbeta;
   bool split = false;
   bool operator==(const LayerNormGrad&) const = default;
 };
@@ -189,8 +187,8 @@ struct LayerNormGrad {
 /// y = x * mask / (1 - rate), the mask a function of the key alone, so the backward pass is the same operation on dy.
 struct Dropout {
   int64_t replicas, count;  // elements per replica
-  ConstFloats x;
-  Floats y;  ///< may be x
+  StridedPtr<const float> x;
+  StridedPtr<float> y;  ///< may be x
   float rate;
   RandomKey key;
   bool split = false;
@@ -203,8 +201,8 @@ struct Pool {
   enum class Kind { kMax, kAverage };
   Kind kind;
   int64_t replicas, batch, height, width, channels, out_height, out_width, kernel, stride, pad;
-  ConstFloats x;
-  Floats y;
+  StridedPtr<const float> x;
+  StridedPtr<float> y;
   bool split = false;
   bool operator==(const Pool&) const = default;
 };
@@ -212,25 +210,25 @@ struct Pool {
 struct PoolGrad {
   Pool::Kind kind;
   int64_t replicas, batch, height, width, channels, out_height, out_width, kernel, stride, pad;
-  ConstFloats x, y, dy;
-  Floats dx;
+  StridedPtr<const float> x, y, dy;
+  StridedPtr<float> dx;
   bool split = false;
   bool operator==(const PoolGrad&) const = default;
 };
 
-/// Nearest-neighbour upsampling of x [R, B, H, W, C] to y [R, B, H f, W f, C].
+/// Nearest-neighbor upsampling of x [R, B, H, W, C] to y [R, B, H f, W f, C].
 struct Upsample {
   int64_t replicas, batch, height, width, channels, factor;
-  ConstFloats x;
-  Floats y;
+  StridedPtr<const float> x;
+  StridedPtr<float> y;
   bool split = false;
   bool operator==(const Upsample&) const = default;
 };
 /// dx [R, B, H, W, C] = sums of dy over each f x f block.
 struct UpsampleGrad {
   int64_t replicas, batch, height, width, channels, factor;
-  ConstFloats dy;
-  Floats dx;
+  StridedPtr<const float> dy;
+  StridedPtr<float> dx;
   bool split = false;
   bool operator==(const UpsampleGrad&) const = default;
 };
@@ -238,8 +236,8 @@ struct UpsampleGrad {
 /// y[r, b, j, i] = x[r, b, i, j]: between channels-last images and the flat feature order of PyTorch (channels first).
 struct Transpose {
   int64_t replicas, batch, rows, cols;  // x [R, B, rows, cols]
-  ConstFloats x;
-  Floats y;
+  StridedPtr<const float> x;
+  StridedPtr<float> y;
   bool split = false;
   bool operator==(const Transpose&) const = default;
 };
@@ -248,25 +246,25 @@ struct Transpose {
 /// table, shift [R, classes, cols]. Of images, `pixels` rows that follow each other have the same label.
 struct Embedding {
   int64_t replicas, batch, cols, classes;
-  ConstInts labels;  // [R, B / pixels]
-  ConstFloats table;
-  ConstFloats x;
-  Floats y;
+  StridedPtr<const int32_t> labels;  // [R, B / pixels]
+  StridedPtr<const float> table;
+  StridedPtr<const float> x;
+  StridedPtr<float> y;
   bool split = false;
   int64_t pixels = 1;
-  ConstFloats shift = {};
+  StridedPtr<const float> shift = {};
   bool operator==(const Embedding&) const = default;
 };
 /// dtable is overwritten: dtable[label] = sum over the samples of that label, in order, of dy * x. So is dshift
 /// (null: not wanted), with the sum of dy. dx (null: not wanted) = dy * table[label].
 struct EmbeddingGrad {
   int64_t replicas, batch, cols, classes;
-  ConstInts labels;
-  ConstFloats table, x, dy;
-  Floats dtable, dx;
+  StridedPtr<const int32_t> labels;
+  StridedPtr<const float> table, x, dy;
+  StridedPtr<float> dtable, dx;
   bool split = false;
   int64_t pixels = 1;
-  Floats dshift = {};
+  StridedPtr<float> dshift = {};
   bool operator==(const EmbeddingGrad&) const = default;
 };
 
@@ -275,8 +273,8 @@ struct EmbeddingGrad {
 /// Backwards, x is overwritten: these two get y[r, b], the others 0.
 struct Projection {
   int64_t replicas, batch, classes;
-  ConstInts labels;  // [R, B]
-  Floats x, y;
+  StridedPtr<const int32_t> labels;  // [R, B]
+  StridedPtr<float> x, y;
   bool backwards = false;
   bool operator==(const Projection&) const = default;
 };
@@ -286,16 +284,16 @@ struct Projection {
 /// y [R, G, B, features + kernels] = [x, o].
 struct MinibatchDiscrimination {
   int64_t replicas, groups, batch, features, kernels, dims;
-  ConstFloats x, m;
-  Floats y;
+  StridedPtr<const float> x, m;
+  StridedPtr<float> y;
   bool split = false;
   bool operator==(const MinibatchDiscrimination&) const = default;
 };
 /// dm is overwritten; dx (null: not wanted) is overwritten with the first `features` columns of dy.
 struct MinibatchDiscriminationGrad {
   int64_t replicas, groups, batch, features, kernels, dims;
-  ConstFloats m, y, dy;
-  Floats dm, dx;
+  StridedPtr<const float> m, y, dy;
+  StridedPtr<float> dm, dx;
   bool split = false;
   bool operator==(const MinibatchDiscriminationGrad&) const = default;
 };
@@ -309,9 +307,9 @@ enum class GanRole { kReal, kFake, kGenerator };  ///< loss of D on real data, o
 /// rounding error of a denormal dy beyond the clipping bound.
 struct GradientNorms {
   int64_t replicas, rows, in, out;
-  ConstFloats x, dy;  // [R, rows, in], [R, rows, out]
+  StridedPtr<const float> x, dy;  // [R, rows, in], [R, rows, out]
   bool bias = true;
-  Floats squares;
+  StridedPtr<float> squares;
   bool operator==(const GradientNorms&) const = default;
 };
 
@@ -333,13 +331,13 @@ struct GanLoss {
   GanLossKind kind;
   GanRole role;
   int64_t replicas, batch, classes;
-  ConstFloats logits;
-  ConstInts labels;
-  Floats dlogits;
-  Floats loss;
+  StridedPtr<const float> logits;
+  StridedPtr<const int32_t> labels;
+  StridedPtr<float> dlogits;
+  StridedPtr<float> loss;
   float scale = 1.f;
-  ConstFloats rivals = {};
-  ConstFloats squares = {};
+  StridedPtr<const float> rivals = {};
+  StridedPtr<const float> squares = {};
   float clip = 0.f;
   bool operator==(const GanLoss&) const = default;
 };
@@ -347,19 +345,19 @@ struct GanLoss {
 /// A penalty on a steep network: weight / 2 times the mean over B of (|g_b| - target)^2, g [R, B, cols] its gradient at
 /// each sample. slope [R, B, cols] is overwritten with the penalty's derivative with respect to g; value [R] += the
 /// penalty.
-struct SlopePenalty {
+struct GradientPenalty {
   int64_t replicas, batch, cols;
-  ConstFloats g;
-  Floats slope, value;
+  StridedPtr<const float> g;
+  StridedPtr<float> slope, value;
   float weight, target = 0.f;
-  bool operator==(const SlopePenalty&) const = default;
+  bool operator==(const GradientPenalty&) const = default;
 };
 
 /// y[r, b] = u x[r, b] + (1 - u) y[r, b], with a number u in [0, 1) for each sample b of `cols` values.
 struct Blend {
   int64_t replicas, batch, cols;
-  ConstFloats x;
-  Floats y;
+  StridedPtr<const float> x;
+  StridedPtr<float> y;
   RandomKey key;
   bool operator==(const Blend&) const = default;
 };
@@ -367,10 +365,10 @@ struct Blend {
 /// Softmax cross-entropy of logits [R, B, classes] with labels [R, B]; as GanLoss otherwise.
 struct SoftmaxLoss {
   int64_t replicas, batch, classes;
-  ConstFloats logits;
-  ConstInts labels;
-  Floats dlogits;
-  Floats loss;
+  StridedPtr<const float> logits;
+  StridedPtr<const int32_t> labels;
+  StridedPtr<float> dlogits;
+  StridedPtr<float> loss;
   float scale = 1.f;
   bool operator==(const SoftmaxLoss&) const = default;
 };
@@ -379,8 +377,8 @@ struct SoftmaxLoss {
 /// vector>.
 struct SingularVector {
   int64_t replicas, count;
-  ConstFloats x;
-  Floats vector, value;
+  StridedPtr<const float> x;
+  StridedPtr<float> vector, value;
   bool updates;
   bool operator==(const SingularVector&) const = default;
 };
@@ -388,8 +386,8 @@ struct SingularVector {
 /// y[r, i] = x[r, i] / divisor[r]; x itself where the divisor is 0, as before the first step of a power iteration.
 struct Divide {
   int64_t replicas, count;
-  ConstFloats x, divisor;
-  Floats y;
+  StridedPtr<const float> x, divisor;
+  StridedPtr<float> y;
   bool operator==(const Divide&) const = default;
 };
 
@@ -397,13 +395,13 @@ struct Divide {
 /// g <- (g - <g, y> v u^T) / sigma. u [R, cols], v [R, rows], sigma [R].
 struct SpectralGrad {
   int64_t replicas, rows, cols;
-  Floats g;
-  ConstFloats y, u, v, sigma;
+  StridedPtr<float> g;
+  StridedPtr<const float> y, u, v, sigma;
   bool operator==(const SpectralGrad&) const = default;
 };
 
 /// Differentiable augmentation of images (Zhao et al. 2020), x [R, B, H, W, C] -> y: brightness, saturation and
-/// contrast change by up to `colour` times the paper's range, the image moves by up to a share `translation` of its
+/// contrast change by up to `color` times the paper's range, the image moves by up to a share `translation` of its
 /// sides, and a hole with a share `cutout` of its sides becomes 0. What happens to a sample is a function of the key. y
 /// = A x + a:
 ///   kForward  that;   kLinear  A x alone;   kBackward  A^T x
@@ -411,46 +409,46 @@ struct Augment {
   enum class Direction { kForward, kLinear, kBackward };
   Direction direction;
   int64_t replicas, batch, height, width, channels;
-  float colour, translation, cutout;
-  ConstFloats x;
-  Floats y;
+  float color, translation, cutout;
+  StridedPtr<const float> x;
+  StridedPtr<float> y;
   RandomKey key;
   bool operator==(const Augment&) const = default;
 };
 
-/// How an optimiser changes weights w with their gradient g, in place:
+/// How an optimizer changes weights w with their gradient g, in place:
 ///   kAdam     m <- beta1 m + (1 - beta1) g; v <- beta2 v + (1 - beta2) g^2;
 ///             w <- w - rate m / (1 - beta1^t) / (sqrt(v / (1 - beta2^t)) + epsilon)    (Kingma & Ba 2014)
 ///   kSgd      m <- beta1 m + g; w <- w - rate m    (PyTorch's; without momentum beta1 is 0 and m null)
 ///   kRmsProp  v <- beta2 v + (1 - beta2) g^2; w <- w - rate g / (sqrt(v) + epsilon)
 /// and then, with clip > 0, w <- min(max(w, -clip), clip), the weight clipping of WGAN.
 /// g is scale times the gradient that the operation says, to which with noise > 0 normal numbers are added first.
-struct Optimiser {
+struct Optimizer {
   enum class Kind { kAdam, kSgd, kRmsProp };
   Kind kind = Kind::kAdam;
-  Floats w, m, v;             // [R, count]
-  ConstFloats learning_rate;  // [R]
-  ConstInts steps;            // [R], t: the number of this step, from 1 on (see Count)
+  StridedPtr<float> w, m, v;              // [R, count]
+  StridedPtr<const float> learning_rate;  // [R]
+  StridedPtr<const int32_t> steps;        // [R], t: the number of this step, from 1 on (see Count)
   float beta1 = 0.9f, beta2 = 0.999f, epsilon = 1e-8f, scale = 1.f, clip = 0.f;
   float noise = 0.f;  ///< standard deviation of the numbers that are drawn with `key`: number first + i for weight i
   RandomKey key = {};
   int64_t first = 0;
 
   /// The same for the weights from number `begin` on.
-  Optimiser from(int64_t begin) const {
-    Optimiser rest = *this;
-    for (Floats* all : {&rest.w, &rest.m, &rest.v})
+  Optimizer from(int64_t begin) const {
+    Optimizer rest = *this;
+    for (StridedPtr<float>* all : {&rest.w, &rest.m, &rest.v})
       if (*all) all->data += begin;
     rest.first += begin;
     return rest;
   }
-  bool operator==(const Optimiser&) const = default;
+  bool operator==(const Optimizer&) const = default;
 };
 /// One step with gradients g [R, count].
 struct Step {
   int64_t replicas, count;
-  ConstFloats g;
-  Optimiser optimiser;
+  StridedPtr<const float> g;
+  Optimizer optimizer;
   bool split = false;
   bool operator==(const Step&) const = default;
 };
@@ -459,8 +457,8 @@ struct Step {
 /// (null: none) the step also changes the `out` weights that follow w, whose gradient that is.
 struct DenseStep {
   int64_t replicas, rows, in, out;
-  ConstFloats x, dy, dbias;
-  Optimiser optimiser;
+  StridedPtr<const float> x, dy, dbias;
+  Optimizer optimizer;
   Precision precision = Precision::kFp32;
   bool split = false;
   bool operator==(const DenseStep&) const = default;
@@ -468,14 +466,14 @@ struct DenseStep {
 /// n[r] += 1: begins a step, which may take several operations.
 struct Count {
   int64_t replicas;
-  Ints n;
+  StridedPtr<int32_t> n;
   bool operator==(const Count&) const = default;
 };
 
 /// y[r, i] = value.
 struct Fill {
   int64_t replicas, count;
-  Floats y;
+  StridedPtr<float> y;
   float value = 0.f;
   bool operator==(const Fill&) const = default;
 };
@@ -483,15 +481,15 @@ struct Fill {
 /// y[r, i] is drawn with the key from the normal distribution around 0.
 struct RandomFill {
   int64_t replicas, count;
-  Floats y;
-  float deviation = 1.f;
+  StridedPtr<float> y;
+  float stddev = 1.f;
   RandomKey key;
   bool operator==(const RandomFill&) const = default;
 };
 /// y[r, i] uniform in 0..classes-1.
 struct RandomLabels {
   int64_t replicas, count, classes;
-  Ints y;
+  StridedPtr<int32_t> y;
   RandomKey key;
   bool operator==(const RandomLabels&) const = default;
 };
@@ -512,9 +510,9 @@ struct Gather {
   float scale = 1.f, shift = 0.f;
   uint32_t draws = 1;
   RandomKey key;
-  Floats x;
-  Ints y;  ///< [R, B] labels; null: not wanted
-  ConstInts positions = {};
+  StridedPtr<float> x;
+  StridedPtr<int32_t> y;  ///< [R, B] labels; null: not wanted
+  StridedPtr<const int32_t> positions = {};
   bool operator==(const Gather&) const = default;
 };
 
@@ -523,8 +521,8 @@ struct Gather {
 /// is.
 struct Mix {
   int64_t count;  // elements per row
-  ConstFloats in;
-  Floats out;
+  StridedPtr<const float> in;
+  StridedPtr<float> out;
   struct Rows {
     std::vector<int64_t> begin;   // [rows + 1]
     std::vector<int64_t> column;  // [entries]
@@ -541,8 +539,8 @@ struct Mix {
 /// The same for labels and other integers; every row selects one column.
 struct Select {
   int64_t count;
-  ConstInts in;
-  Ints out;
+  StridedPtr<const int32_t> in;
+  StridedPtr<int32_t> out;
   std::shared_ptr<const Mix::Rows> matrix;
   bool operator==(const Select& other) const {
     return count == other.count && in == other.in && out == other.out &&
@@ -561,8 +559,8 @@ struct RobustMix {
   enum class Rule { kMedian, kTrimmedMean, kKrum };
   Rule rule;
   int64_t count;
-  ConstFloats in;
-  Floats out;
+  StridedPtr<const float> in;
+  StridedPtr<float> out;
   std::shared_ptr<const Mix::Rows> matrix;
   int64_t tolerate = 0;
   bool operator==(const RobustMix& other) const {
@@ -573,16 +571,16 @@ struct RobustMix {
 
 /// Replaces x [R, rows, cols] with the values that arrive when each row is sent in fewer bits.
 ///   kBf16   every value rounded to bfloat16
-///   kBf16ByChance  the same, but to either neighbour, the nearer the likelier: small changes arrive, too, on average.
+///   kBf16Stochastic  the same, but to either neighbor, the nearer the likelier: small changes arrive, too, on average.
 ///           Values that bfloat16 has stay. Value i of a replica takes number first + i of the key, the same in all
 ///   kInt8   every value rounded to the nearest multiple of (largest magnitude of the row) / 127
 ///   kTopK   the `keep` values of largest magnitude, of equal ones the first; the others become 0
 /// With error [R, rows, cols] (null: not wanted) the row sent is x + error, and error becomes what was lost.
 struct Compress {
-  enum class Codec { kBf16, kBf16ByChance, kInt8, kTopK };
+  enum class Codec { kBf16, kBf16Stochastic, kInt8, kTopK };
   Codec codec;
   int64_t replicas, rows, cols;
-  Floats x, error;
+  StridedPtr<float> x, error;
   int64_t keep = 0;
   RandomKey key = {};
   int64_t first = 0;
@@ -592,8 +590,8 @@ struct Compress {
 /// y <- y * a + x * b, element-wise, for `count` elements of each of `rows` rows, which lie x_step and y_step apart.
 struct Axpby {
   int64_t replicas, count;
-  ConstFloats x;
-  Floats y;
+  StridedPtr<const float> x;
+  StridedPtr<float> y;
   float a = 1.f, b = 1.f;
   bool split = false;
   int64_t rows = 1, x_step = 0, y_step = 0;
@@ -614,7 +612,7 @@ struct Advance {
   X(Gemm) X(Convolution) X(BiasActivation) X(BiasActivationGrad) X(BatchNorm) X(BatchNormGrad) \
   X(LayerNorm) X(LayerNormGrad) X(Dropout) X(Pool) X(PoolGrad) X(Upsample) X(UpsampleGrad) \
   X(Transpose) X(Embedding) X(EmbeddingGrad) X(Projection) X(MinibatchDiscrimination) \
-  X(MinibatchDiscriminationGrad) X(GradientNorms) X(GanLoss) X(SlopePenalty) X(Blend) X(SoftmaxLoss) \
+  X(MinibatchDiscriminationGrad) X(GradientNorms) X(GanLoss) X(GradientPenalty) X(Blend) X(SoftmaxLoss) \
   X(SingularVector) X(Divide) X(SpectralGrad) X(Augment) X(Step) X(DenseStep) X(Count) X(Fill) \
   X(RandomFill) X(RandomLabels) X(Gather) X(Mix) X(Select) X(RobustMix) X(Compress) X(Axpby) \
   X(Advance)

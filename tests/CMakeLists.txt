@@ -1,19 +1,20 @@
-add_subdirectory(cuda_emulation)
+add_subdirectory(kernels/cuda_emulation)
+add_compile_options($<$<CONFIG:Release>:-Og>)  # tests compile in half the time; the code under test is optimized
 
-# Every tests/*_test.cpp is one GoogleTest executable, named after its file. Those about what runs on a device
-# (tests/devices.h) are run once for each: NAME on the CPU, NAME.cuda-emulated, and NAME.cuda, which skips where there is no
+# Every *_test.cpp is one GoogleTest executable, named after its file. Those about what runs on a device
+# (tests/support/devices.h) are run once for each: NAME on the CPU, NAME.cuda-emulated, and NAME.cuda, which skips where there is no
 # GPU (or fails, with AGON_REQUIRE_CUDA=1).
 find_package(GTest REQUIRED)
-file(CREATE_LINK ${PROJECT_SOURCE_DIR} ${CMAKE_BINARY_DIR}/source SYMBOLIC)  # tests/folders.h
+file(CREATE_LINK ${PROJECT_SOURCE_DIR} ${CMAKE_BINARY_DIR}/source SYMBOLIC)  # tests/support/folders.h
 include(GoogleTest)
 # These headers, compiled once, are a third of a test's compile time. Who reuses them must be compiled with the same
 # options, so all are position-independent by the compiler's default.
 set(CMAKE_POSITION_INDEPENDENT_CODE OFF)
-add_library(test_devices OBJECT devices.cpp)
+add_library(test_devices OBJECT support/devices.cpp)
 target_link_libraries(test_devices PRIVATE agon GTest::gtest)
 target_precompile_headers(test_devices PRIVATE <gtest/gtest.h> <nlohmann/json.hpp> <fmt/format.h> <filesystem> <fstream>
                                                <functional> <random> <thread>)
-file(GLOB AGON_TESTS_SOURCES CONFIGURE_DEPENDS *_test.cpp)
+file(GLOB_RECURSE AGON_TESTS_SOURCES CONFIGURE_DEPENDS *_test.cpp)
 foreach(source ${AGON_TESTS_SOURCES})
   get_filename_component(name ${source} NAME_WE)
   add_executable(${name} ${source} $<TARGET_OBJECTS:test_devices>)
@@ -22,7 +23,7 @@ foreach(source ${AGON_TESTS_SOURCES})
   add_dependencies(${name} agon_cuda_emulated agon_cuda_stale)
   add_test(NAME ${name} COMMAND ${name})
   set_tests_properties(${name} PROPERTIES TIMEOUT 900)
-  file(STRINGS ${source} on_devices REGEX "#include \"tests/(devices|guarded|fleet_case|training).h\"")
+  file(STRINGS ${source} on_devices REGEX "#include \"tests/.*/(devices|guarded|model_case|training).h\"")
   if(on_devices AND NOT name MATCHES "^(cuda|privacy|sites)_test$")
     foreach(device cuda-emulated cuda)
       # By agon's own kernels, which give a fleet's replica the bits of a fleet of one. Only the CPU has
@@ -33,13 +34,13 @@ foreach(source ${AGON_TESTS_SOURCES})
       endif()
       add_test(NAME ${name}.${device} COMMAND ${name} --gtest_filter=-${left_out})
       set_tests_properties(${name}.${device} PROPERTIES TIMEOUT 900 COST 100  # long ones first
-                           ENVIRONMENT "AGON_TEST_DEVICE=${device};AGON_CUDA_WAY=tiles")
+                           ENVIRONMENT "AGON_TEST_DEVICE=${device};AGON_CUDA_ALGO=tiles")
     endforeach()
   endif()
 endforeach()
 # Their loops in double precision take longer than compiling them well.
-set_source_files_properties(matrix_kernels_test.cpp layers_test.cpp PROPERTIES SKIP_PRECOMPILE_HEADERS ON COMPILE_OPTIONS -O3)
-target_sources(cuda_test PRIVATE ${PROJECT_SOURCE_DIR}/kernels/cuda/mixing_recipe.cpp)
+set_source_files_properties(kernels/matrix_kernels_test.cpp engine/nn/layers_test.cpp PROPERTIES SKIP_PRECOMPILE_HEADERS ON COMPILE_OPTIONS -O3)
+target_sources(cuda_test PRIVATE ${PROJECT_SOURCE_DIR}/kernels/cuda/mixing_plan.cpp)
 target_link_libraries(cuda_test PRIVATE spdlog::spdlog)
 add_dependencies(cuda_test agon_stand_in_driver agon_needy)
 
@@ -56,7 +57,7 @@ foreach(device cuda-emulated cuda)
   foreach(way cublas unfolded cudnn)
     set(name matrix_kernels_test.${device}.${way})
     add_test(NAME ${name} COMMAND matrix_kernels_test --gtest_filter=*EqualsLoops*)
-    set_tests_properties(${name} PROPERTIES TIMEOUT 900 ENVIRONMENT "AGON_TEST_DEVICE=${device};AGON_CUDA_WAY=${way}")
+    set_tests_properties(${name} PROPERTIES TIMEOUT 900 ENVIRONMENT "AGON_TEST_DEVICE=${device};AGON_CUDA_ALGO=${way}")
   endforeach()
 endforeach()
 
@@ -68,11 +69,11 @@ if(EXISTS /proc/cpuinfo)
 endif()
 if(options MATCHES "-mamx-bf16" AND processor MATCHES "avx512_bf16")
   set(emulated ${CMAKE_LIBRARY_OUTPUT_DIRECTORY}/amx-emulated)
-  add_library(agon_cpu_amx_emulated SHARED ${PROJECT_SOURCE_DIR}/kernels/cpu/amx.cpp
+  add_library(agon_cpu_amx_emulated SHARED ${PROJECT_SOURCE_DIR}/kernels/cpu/gemm/amx.cpp
                                            $<FILTER:$<TARGET_OBJECTS:agon_cpu>,EXCLUDE,/amx[.]cpp>)
   target_include_directories(agon_cpu_amx_emulated PRIVATE ${PROJECT_SOURCE_DIR})
   target_compile_options(agon_cpu_amx_emulated PRIVATE $<TARGET_PROPERTY:agon_cpu,COMPILE_OPTIONS>
-                                                       -include ${CMAKE_CURRENT_SOURCE_DIR}/amx_emulation.h)
+                                                       -include ${CMAKE_CURRENT_SOURCE_DIR}/kernels/amx_emulation.h)
   target_link_libraries(agon_cpu_amx_emulated PRIVATE fmt::fmt Threads::Threads OpenMP::OpenMP_CXX ${DNNL_LIBRARY})
   target_link_options(agon_cpu_amx_emulated PRIVATE -Wl,-Bsymbolic-functions)
   set_target_properties(agon_cpu_amx_emulated PROPERTIES OUTPUT_NAME agon_cpu SOVERSION 0
@@ -89,7 +90,7 @@ set_target_properties(md_gan_weighted PROPERTIES POSITION_INDEPENDENT_CODE ON)
 add_dependencies(plugin_test md_gan_weighted)
 
 # Makes a program's calls on files fail, by LD_PRELOAD.
-add_library(file_faults MODULE file_faults.cpp)
+add_library(file_faults MODULE tools/file_faults.cpp)
 target_link_libraries(file_faults PRIVATE ${CMAKE_DL_LIBS})
 set_target_properties(file_faults PROPERTIES POSITION_INDEPENDENT_CODE ON)
 add_dependencies(file_faults_test file_faults)
@@ -111,15 +112,15 @@ foreach(plugin agon_grpc agon_mpi agon_nccl_emulated)
   endif()
 endforeach()
 if(TARGET agon_nccl)
-  add_dependencies(carrier_test agon_nccl)
+  add_dependencies(transport_test agon_nccl)
 endif()
 
 # The direction of includes, and that the check itself catches what it should.
-add_test(NAME check_includes COMMAND ${PROJECT_SOURCE_DIR}/tools/check-includes ${PROJECT_SOURCE_DIR})
-add_test(NAME check_includes_catches COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/check_includes_test.sh)
+add_test(NAME check_includes COMMAND ${PROJECT_SOURCE_DIR}/tools/dev/check-includes ${PROJECT_SOURCE_DIR})
+add_test(NAME check_includes_catches COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/tools/check_includes_test.sh)
 
 # Exit code 77: no Python here has the script's packages.
 foreach(name reproduce_test tensorboard_test)
-  add_test(NAME ${name} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/${name}.py ${CMAKE_BINARY_DIR})
+  add_test(NAME ${name} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/tools/${name}.py ${CMAKE_BINARY_DIR})
   set_tests_properties(${name} PROPERTIES TIMEOUT 900 SKIP_RETURN_CODE 77)
 endforeach()

@@ -6,11 +6,11 @@
 
 namespace agon {
 
-std::string Communicator::from_first(std::string text) {
+std::string Communicator::broadcast(std::string text) {
   constexpr int64_t kMaxBytes = int64_t{1} << 28;
-  const int64_t bytes = from_first(std::ssize(text));
+  const int64_t bytes = broadcast(std::ssize(text));
   if (bytes < 0 || bytes > kMaxBytes)
-    fail(Fault::kData,
+    fail(ErrorCode::kData,
          "expected a string of 0 to {} bytes in a broadcast from rank 0, got a length of {}; check that all processes "
          "run the same agon release",
          kMaxBytes, bytes);
@@ -32,12 +32,12 @@ void Communicator::broadcast(void* data, size_t bytes) {
   exchange(out, in);
 }
 
-int64_t Communicator::from_first(int64_t value) {
+int64_t Communicator::broadcast(int64_t value) {
   broadcast(&value, sizeof(value));
   return value;
 }
 
-uint8_t Communicator::largest(uint8_t value) {
+uint8_t Communicator::all_reduce_max(uint8_t value) {
   std::vector<Outgoing> out;
   std::vector<Incoming> in;
   std::vector<uint8_t> theirs(size());
@@ -47,7 +47,7 @@ uint8_t Communicator::largest(uint8_t value) {
     for (int from = 1; from < size(); ++from)
       if (present(from)) in.push_back({from, &theirs[from], 1});
   if (size() > 1) exchange(out, in);
-  return static_cast<uint8_t>(from_first(std::max(value, *std::max_element(theirs.begin(), theirs.end()))));
+  return static_cast<uint8_t>(broadcast(std::max(value, *std::max_element(theirs.begin(), theirs.end()))));
 }
 
 }  // namespace agon

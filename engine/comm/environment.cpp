@@ -16,11 +16,11 @@ namespace {
 int number_of(const char* name, const char* otherwise, int lowest, int highest) {
   const char* used = std::getenv(name) ? name : otherwise;
   const char* value = used ? std::getenv(used) : nullptr;
-  if (!value) fail(Fault::kUsage, "MASTER_ADDR is set, but not {}; processes that share a run need both", name);
+  if (!value) fail(ErrorCode::kUsage, "MASTER_ADDR is set, but not {}; processes that share a run need both", name);
   char* end = nullptr;
   const long number = std::strtol(value, &end, 10);
   if (end == value || *end != '\0' || number < lowest || number > highest)
-    fail(Fault::kUsage, "{} is \"{}\", expected a number from {} to {}", used, value, lowest, highest);
+    fail(ErrorCode::kUsage, "{} is \"{}\", expected a number from {} to {}", used, value, lowest, highest);
   return static_cast<int>(number);
 }
 
@@ -46,38 +46,39 @@ bool report_exit_code(int exit_code) {
   return first;
 }
 
-std::optional<Meeting> meeting_of_environment() {
+std::optional<Rendezvous> rendezvous_of_environment() {
   const char* host = std::getenv("MASTER_ADDR");
   const bool by_mpi = processes_of_mpi() > 1;
   // Who only keeps the address for other programs does not name a rank.
   if (!host || (!by_mpi && !std::getenv("RANK") && !std::getenv("SLURM_PROCID"))) return std::nullopt;
-  constexpr int kMost = 1 << 16;
-  Meeting meeting;
-  meeting.size = by_mpi ? processes_of_mpi() : number_of("WORLD_SIZE", "SLURM_NTASKS", 1, kMost);
-  meeting.rank = by_mpi ? number_of("OMPI_COMM_WORLD_RANK", "PMI_RANK", 0, meeting.size - 1)
-                        : number_of("RANK", "SLURM_PROCID", 0, meeting.size - 1);
+  constexpr int kLimit = 1 << 16;
+  Rendezvous rendezvous;
+  rendezvous.size = by_mpi ? processes_of_mpi() : number_of("WORLD_SIZE", "SLURM_NTASKS", 1, kLimit);
+  rendezvous.rank = by_mpi ? number_of("OMPI_COMM_WORLD_RANK", "PMI_RANK", 0, rendezvous.size - 1)
+                           : number_of("RANK", "SLURM_PROCID", 0, rendezvous.size - 1);
   // At the port itself torchrun listens.
   const int port = number_of("MASTER_PORT", nullptr, 1, 65534) + (std::getenv("TORCHELASTIC_RUN_ID") ? 1 : 0);
-  meeting.address = {host, static_cast<uint16_t>(port), {.insecure = true}, /*launched=*/true};
+  rendezvous.address = {host, static_cast<uint16_t>(port), {.insecure = true}, /*launched=*/true};
   for (const char* name : {"AGON_RUN", "TORCHELASTIC_RUN_ID", "SLURM_JOB_ID"})
-    if (const char* job = std::getenv(name)) meeting.job += std::string(" ") + job;
-  return meeting;
+    if (const char* job = std::getenv(name)) rendezvous.job += std::string(" ") + job;
+  return rendezvous;
 }
 
-std::shared_ptr<Communicator> meet(const Meeting& meeting) {
-  const std::string run = fmt::format("{} processes{}", meeting.size, meeting.job);
+std::shared_ptr<Communicator> meet(const Rendezvous& rendezvous) {
+  const std::string run = fmt::format("{} processes{}", rendezvous.size, rendezvous.job);
   const auto name_of = [](int rank) { return fmt::format("process {:05}", rank); };  // in the order of ranks
-  if (meeting.rank > 0) return meeting_plugin().join(meeting.address, {name_of(meeting.rank), run}, nullptr).processes;
+  if (rendezvous.rank > 0)
+    return rendezvous_plugin().join(rendezvous.address, {name_of(rendezvous.rank), run}, nullptr).processes;
   std::set<std::string> expected;
-  for (int rank = 1; rank < meeting.size; ++rank) expected.insert(name_of(rank));
-  const auto receive = [run, expected](const Visitor& visitor) {
-    if (visitor.holdings != run || !expected.contains(visitor.name))
-      fail(Fault::kUsage, "another run meets here, of {}; choose another MASTER_PORT", run);
+  for (int rank = 1; rank < rendezvous.size; ++rank) expected.insert(name_of(rank));
+  const auto receive = [run, expected](const JoinRequest& request) {
+    if (request.metadata != run || !expected.contains(request.name))
+      fail(ErrorCode::kUsage, "another run meets here, of {}; choose another MASTER_PORT", run);
     return std::string();
   };
-  Address address = meeting.address;
+  Address address = rendezvous.address;
   if (!is_this_machine(address.host)) address.host = "[::]";  // others may know this machine by another name
-  return meeting_plugin().open(address, meeting.size - 1, receive, nullptr, 0, {});
+  return rendezvous_plugin().open(address, rendezvous.size - 1, receive, nullptr, 0, {});
 }
 
 }  // namespace agon

@@ -4,12 +4,12 @@
 #include <optional>
 #include <string>
 
-#include "engine/comm/meeting.h"
+#include "engine/comm/rendezvous.h"
 
 namespace agon {
 
 /// What a launcher tells each process of a run.
-struct Meeting {
+struct Rendezvous {
   Address address;  ///< of the first process
   int rank = 0, size = 1;
   std::string job;  ///< processes of other jobs are refused
@@ -18,10 +18,10 @@ struct Meeting {
 /// The meeting that environment variables describe, as torchrun, `agon launch` and users of SLURM set them:
 /// MASTER_ADDR, MASTER_PORT, WORLD_SIZE (or SLURM_NTASKS), RANK (or SLURM_PROCID); under mpirun the first two suffice.
 /// Nothing without MASTER_ADDR; Error(kUsage) if a number is missing or wrong.
-std::optional<Meeting> meeting_of_environment();
+std::optional<Rendezvous> rendezvous_of_environment();
 
-/// Connects the processes. Throws Error(kUsage) without the gRPC plug-in, Error(kRun) if the others do not come.
-std::shared_ptr<Communicator> meet(const Meeting& meeting);
+/// Connects the processes. Throws Error(kUsage) without the gRPC plugin, Error(kRun) if the others do not come.
+std::shared_ptr<Communicator> meet(const Rendezvous& rendezvous);
 
 /// Names the file in memory in which a run that `agon launch` started leaves its exit code.
 inline constexpr const char* kLaunchStatus = "AGON_LAUNCH_STATUS";

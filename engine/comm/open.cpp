@@ -4,7 +4,7 @@
 
 #include "engine/comm/environment.h"
 #include "kernels/error.h"
-#include "kernels/plugin.h"
+#include "kernels/runtime/plugin.h"
 
 namespace agon {
 namespace {
@@ -16,7 +16,7 @@ class Alone final : public Communicator {
   int rank() const override { return 0; }
   int size() const override { return 1; }
   void exchange(std::span<const Outgoing>, std::span<const Incoming>) override {}
-  void abandon(int exit_code) override { std::_Exit(exit_code); }
+  void abort(int exit_code) override { std::_Exit(exit_code); }
 };
 
 std::shared_ptr<Communicator> open_mpi(std::shared_ptr<Communicator> presence) {
@@ -24,13 +24,13 @@ std::shared_ptr<Communicator> open_mpi(std::shared_ptr<Communicator> presence) {
   // Global: what MPI opens by itself looks for the symbols of its libraries.
   const void* plugin = open_plugin("mpi", kCommunicatorPluginEntry, reason, PluginSymbols::kGlobal);
   if (!plugin)
-    fail(Fault::kUsage,
+    fail(ErrorCode::kUsage,
          "{} processes share this run, but {}; run one process, or build all of agon where MPI is: cmake --preset "
          "default && cmake --build --preset default",
          processes_of_mpi(), reason);
   if (!presence && std::getenv("OMPI_MCA_orte_enable_recovery"))
     fail(
-        Fault::kUsage,
+        ErrorCode::kUsage,
         "mpirun --enable-recovery leaves it to the processes to notice a loss, and they do not know where to meet; add "
         "-x MASTER_ADDR=HOST -x MASTER_PORT=PORT, or use agon launch");
   return static_cast<const CommunicatorPlugin*>(plugin)->open(std::move(presence));
@@ -48,8 +48,8 @@ struct Opened {
 };
 
 std::shared_ptr<Communicator> open_communicator() {
-  const std::optional<Meeting> meeting = meeting_of_environment();
-  std::shared_ptr<Communicator> met = meeting && meeting->size > 1 ? meet(*meeting) : nullptr;
+  const std::optional<Rendezvous> rendezvous = rendezvous_of_environment();
+  std::shared_ptr<Communicator> met = rendezvous && rendezvous->size > 1 ? meet(*rendezvous) : nullptr;
   if (processes_of_mpi() > 1) return open_mpi(std::move(met));
   return met ? met : alone();
 }

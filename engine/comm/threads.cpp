@@ -65,12 +65,13 @@ class ThreadCommunicator final : public Communicator {
     for (const Incoming& message : in) {
       const Letter letter = post_.receive(message.from, rank_);
       if (letter.size() != message.bytes)
-        fail(Fault::kUsage, "process {} expects {} bytes of process {}, which sends {}: not all processes do the same",
-             rank_, message.bytes, message.from, letter.size());
+        fail(ErrorCode::kUsage,
+             "process {} expects {} bytes of process {}, which sends {}: not all processes do the same", rank_,
+             message.bytes, message.from, letter.size());
       if (message.bytes > 0) std::memcpy(message.data, letter.data(), letter.size());
     }
   }
-  void abandon(int exit_code) override { std::_Exit(exit_code); }
+  void abort(int exit_code) override { std::_Exit(exit_code); }
 
  private:
   Post& post_;

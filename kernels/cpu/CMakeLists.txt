@@ -1,7 +1,7 @@
 # libagon_cpu.so, compiled once for each level of the x86-64 instruction set in AGON_CPU_LEVELS. The dynamic loader chooses: it
 # searches glibc-hwcaps/LEVEL of every library folder, from the highest level that the processor has downwards, and then the
 # folder itself, where the baseline is. The target agon_cpu is what this machine takes, and all that its own programs need.
-file(GLOB sources CONFIGURE_DEPENDS *.cpp)
+file(GLOB_RECURSE sources CONFIGURE_DEPENDS *.cpp)
 set(levels baseline)
 set(own baseline)
 if(CMAKE_SYSTEM_PROCESSOR STREQUAL x86_64)

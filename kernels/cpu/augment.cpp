@@ -1,7 +1,7 @@
 // Differentiable augmentation.
-#include "kernels/augmentation.h"
+#include "kernels/common/augmentation.h"
+#include "kernels/common/input_checks.h"
 #include "kernels/cpu/operations.h"
-#include "kernels/inputs.h"
 
 namespace agon::cpu {
 

@@ -1,8 +1,8 @@
 // Bias and activation in one pass, and their backward pass, which also sums the bias gradient.
+#include "kernels/common/formulas.h"
 #include "kernels/cpu/epilogue.h"
 #include "kernels/cpu/operations.h"
 #include "kernels/cpu/rows.h"
-#include "kernels/formulas.h"
 
 namespace agon::cpu {
 
@@ -42,7 +42,7 @@ void enqueue(Stream& stream, const ops::BiasActivationGrad& op) {
       each_row(stream, op.replicas, op.rows, op.cols, op.split, [op, f](int64_t r, int64_t begin, int64_t end) {
         float* __restrict dy = op.dy.at(r);
         const float* __restrict y = op.y.at(r);
-        const auto own = f;  // in registers, or the loop would not be vectorised
+        const auto own = f;  // in registers, or the loop would not be vectorized
         for (int64_t i = begin * op.cols; i < end * op.cols; ++i) dy[i] *= own.derivative(y[i]);
       });
       return;

@@ -3,11 +3,11 @@
 #include <cmath>
 #include <vector>
 
-#include "kernels/cpu/bfloat.h"
+#include "kernels/common/formulas.h"
+#include "kernels/common/philox.h"
+#include "kernels/common/top_k.h"
+#include "kernels/cpu/bfloat16.h"
 #include "kernels/cpu/operations.h"
-#include "kernels/formulas.h"
-#include "kernels/largest.h"
-#include "kernels/philox.h"
 
 namespace agon::cpu {
 namespace {
@@ -36,7 +36,7 @@ void round_by_chance(const RandomWords& words, int64_t first, float* x, int64_t 
   PhiloxBlock block{};
   for (int64_t i = first; i < first + count; ++i) {
     if (i == first || i % 8 == 0) block = words.block(static_cast<uint32_t>(i / 8));
-    x[i - first] = formulas::bfloat16_by_chance(x[i - first], block.word, i);
+    x[i - first] = formulas::bfloat16_stochastic(x[i - first], block.word, i);
   }
 }
 
@@ -45,7 +45,7 @@ void code(const ops::Compress& op, const float* from, float* to) {
     case Codec::kBf16:
       round_to_bfloat16(from, to, op.cols);
       break;
-    case Codec::kBf16ByChance:
+    case Codec::kBf16Stochastic:
       break;  // see enqueue()
     case Codec::kInt8:
       round_to_int8(from, to, op.cols);
@@ -59,7 +59,7 @@ void code(const ops::Compress& op, const float* from, float* to) {
 }  // namespace
 
 void enqueue(Stream& stream, const ops::Compress& op) {
-  if (op.codec == Codec::kBf16ByChance)
+  if (op.codec == Codec::kBf16Stochastic)
     return each_element(stream, op.replicas, op.rows * op.cols, /*split=*/true,
                         [op](int64_t r, int64_t begin, int64_t end) {
                           round_by_chance(RandomWords(op.key, 0), op.first + begin, op.x.at(r) + begin, end - begin);

@@ -11,7 +11,7 @@
 #include <fstream>
 #include <thread>
 
-#include "kernels/cpu/amx.h"
+#include "kernels/cpu/gemm/amx.h"
 #include "kernels/cpu/open.h"
 #include "kernels/cpu/operations.h"
 #include "kernels/cpu/stream.h"
@@ -84,7 +84,7 @@ class CpuDevice final : public Device {
     const size_t page = bytes < kHugePage ? kLine : kHugePage, whole = (skip + bytes + page - 1) / page * page;
     void* const begin = std::aligned_alloc(page, whole);
     if (!begin)
-      fail(Fault::kRun, "out of memory: {} bytes were needed; fewer workers or a smaller batch need less", bytes);
+      fail(ErrorCode::kRun, "out of memory: {} bytes were needed; fewer workers or a smaller batch need less", bytes);
 #ifdef MADV_HUGEPAGE
     if (page == kHugePage) madvise(begin, whole, MADV_HUGEPAGE);  // a wish, whose refusal costs time only
 #endif

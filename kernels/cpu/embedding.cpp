@@ -3,9 +3,9 @@
 #include <cmath>
 #include <vector>
 
+#include "kernels/common/input_checks.h"
 #include "kernels/cpu/operations.h"
 #include "kernels/cpu/rows.h"
-#include "kernels/inputs.h"
 
 namespace agon::cpu {
 namespace {

@@ -1,14 +1,14 @@
 // Batches of real samples, drawn from the workers' shards in an order that is new in each epoch.
 #include <cmath>
 
+#include "kernels/common/input_checks.h"
+#include "kernels/common/shuffle.h"
 #include "kernels/cpu/operations.h"
-#include "kernels/inputs.h"
-#include "kernels/shuffle.h"
 
 namespace agon::cpu {
 namespace {
 
-/// u8 [C, pixels] -> float [pixels, C]. The usual channel counts are compiled for, so that they vectorise.
+/// u8 [C, pixels] -> float [pixels, C]. The usual channel counts are compiled for, so that they vectorize.
 template <int64_t kChannels>
 void unpack(const uint8_t* from, float* __restrict to, int64_t pixels, int64_t any_channels, float scale, float shift) {
   const int64_t channels = kChannels ? kChannels : any_channels;

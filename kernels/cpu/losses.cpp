@@ -1,9 +1,9 @@
 // Losses: their values and gradients. A batch of logits is small, so each replica is one piece of work.
 #include <cmath>
 
+#include "kernels/common/formulas.h"
+#include "kernels/common/input_checks.h"
 #include "kernels/cpu/operations.h"
-#include "kernels/formulas.h"
-#include "kernels/inputs.h"
 
 namespace agon::cpu {
 namespace {
@@ -13,7 +13,7 @@ int32_t checked(int32_t label, int64_t classes) {
   return label;
 }
 
-void add_mean(const Floats& loss, int64_t replica, double total, int64_t batch) {
+void add_mean(const StridedPtr<float>& loss, int64_t replica, double total, int64_t batch) {
   if (loss) *loss.at(replica) += static_cast<float>(total / static_cast<double>(batch));
 }
 
@@ -40,7 +40,7 @@ void enqueue(Stream& stream, const ops::GanLoss& op) {
               }});
 }
 
-void enqueue(Stream& stream, const ops::SlopePenalty& op) {
+void enqueue(Stream& stream, const ops::GradientPenalty& op) {
   stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
                 double total = 0;
                 for (int64_t b = 0; b < op.batch; ++b) {
@@ -48,7 +48,7 @@ void enqueue(Stream& stream, const ops::SlopePenalty& op) {
                   float* slope = op.slope.at(r) + b * op.cols;
                   double squares = 0;
                   for (int64_t i = 0; i < op.cols; ++i) squares += double{g[i]} * g[i];
-                  const formulas::ValueAndSlope penalty = formulas::slope_penalty(op, std::sqrt(squares));
+                  const formulas::ValueAndSlope penalty = formulas::gradient_penalty(op, std::sqrt(squares));
                   for (int64_t i = 0; i < op.cols; ++i) slope[i] = penalty.slope * g[i];
                   total += penalty.value;
                 }

@@ -1,14 +1,14 @@
 // Mini-batch discrimination (Salimans et al. 2016, section 3.2): how close each sample is to the others of its batch.
 #include <cmath>
 
+#include "kernels/common/formulas.h"
 #include "kernels/cpu/operations.h"
 #include "kernels/cpu/slots.h"
-#include "kernels/formulas.h"
 
 namespace agon::cpu {
 namespace {
 
-/// One group's samples with the kernels innermost, [batch, dims, kernels], so that the loops over pairs vectorise;
+/// One group's samples with the kernels innermost, [batch, dims, kernels], so that the loops over pairs vectorize;
 /// with work space for the closeness of one pair, [kernels], and for `more` values per sample.
 class Samples {
  public:

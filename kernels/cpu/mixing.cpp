@@ -3,16 +3,16 @@
 #include <cmath>
 #include <memory>
 
+#include "kernels/common/mixing.h"
 #include "kernels/cpu/operations.h"
 #include "kernels/cpu/slots.h"
-#include "kernels/mixing.h"
 
 namespace agon::cpu {
 namespace {
 
 /// The rows that have work to do, and for each the row before it (or itself) that has the same terms: a sum that many
 /// rows ask for, as an average over all workers, is formed once.
-struct Recipe {
+struct Plan {
   struct Row {
     int64_t index;    ///< of the matrix
     int64_t same_as;  ///< position in `rows` of the first row with these terms
@@ -20,19 +20,20 @@ struct Recipe {
   std::vector<Row> rows;
 };
 
-Recipe make_recipe(const ops::Mix::Rows& matrix, bool in_place) {
-  Recipe recipe;
+Plan make_plan(const ops::Mix::Rows& matrix, bool in_place) {
+  Plan plan;
   for (int64_t i = 0; i < matrix.rows(); ++i) {
     if (keeps_row(matrix, i, in_place)) continue;
-    const auto same = std::find_if(recipe.rows.begin(), recipe.rows.end(),
-                                   [&](const Recipe::Row& row) { return same_terms(matrix, row.index, i); });
-    recipe.rows.push_back({i, same - recipe.rows.begin()});
+    const auto same = std::find_if(plan.rows.begin(), plan.rows.end(),
+                                   [&](const Plan::Row& row) { return same_terms(matrix, row.index, i); });
+    plan.rows.push_back({i, same - plan.rows.begin()});
   }
-  return recipe;
+  return plan;
 }
 
 /// to = the weighted sum of `row`'s terms over `count` elements that start `offset` into each column.
-void form(const ops::Mix::Rows& matrix, int64_t row, const ConstFloats& in, int64_t offset, int64_t count, float* out) {
+void form(const ops::Mix::Rows& matrix, int64_t row, const StridedPtr<const float>& in, int64_t offset, int64_t count,
+          float* out) {
   const int64_t first = matrix.begin[row], last = matrix.begin[row + 1];
   float* __restrict to = out;
   for (int64_t term = first; term < last; ++term) {
@@ -51,22 +52,22 @@ void form(const ops::Mix::Rows& matrix, int64_t row, const ConstFloats& in, int6
 /// Queues the product in blocks of columns. form(row, offset, count, to) writes one row's result. In place, a block of
 /// all rows is formed in scratch memory before any of it is written, because rows read each other.
 template <class T, class Form>
-void mix(Stream& stream, int64_t count, const Block<const T>& in, const Block<T>& out,
+void mix(Stream& stream, int64_t count, const StridedPtr<const T>& in, const StridedPtr<T>& out,
          const std::shared_ptr<const ops::Mix::Rows>& matrix, Form form) {
   static_assert(sizeof(T) == sizeof(float));
   const bool in_place = in.data == out.data;
-  const auto recipe = std::make_shared<const Recipe>(make_recipe(*matrix, in_place));
-  const int64_t rows = static_cast<int64_t>(recipe->rows.size());
+  const auto plan = std::make_shared<const Plan>(make_plan(*matrix, in_place));
+  const int64_t rows = static_cast<int64_t>(plan->rows.size());
   if (rows == 0) return;
   const int64_t block = std::clamp<int64_t>(65536 / rows / 64 * 64, 256, 4096);  // the block of all rows stays in cache
 
   stream.add({1, (count + block - 1) / block, true, [=](int64_t, int64_t chunk) {
                 const int64_t offset = chunk * block, size = std::min(block, count - offset);
-                const auto target = [&](int64_t i) { return out.at(recipe->rows[i].index) + offset; };
+                const auto target = [&](int64_t i) { return out.at(plan->rows[i].index) + offset; };
                 T* scratch_rows = in_place ? reinterpret_cast<T*>(scratch(kMixSlot, rows * block)) : nullptr;
                 const auto place = [&](int64_t i) { return in_place ? scratch_rows + i * block : target(i); };
                 for (int64_t i = 0; i < rows; ++i) {
-                  const auto [row, same_as] = recipe->rows[i];
+                  const auto [row, same_as] = plan->rows[i];
                   if (same_as == i) {
                     form(row, offset, size, place(i));
                   } else if (!in_place) {
@@ -74,7 +75,7 @@ void mix(Stream& stream, int64_t count, const Block<const T>& in, const Block<T>
                   }
                 }
                 if (!in_place) return;
-                for (int64_t i = 0; i < rows; ++i) std::copy_n(place(recipe->rows[i].same_as), size, target(i));
+                for (int64_t i = 0; i < rows; ++i) std::copy_n(place(plan->rows[i].same_as), size, target(i));
               }});
 }
 

@@ -1,7 +1,7 @@
 // Pooling and upsampling of channels-last images; the inner loops run over channels.
+#include "kernels/common/formulas.h"
 #include "kernels/cpu/operations.h"
 #include "kernels/cpu/rows.h"
-#include "kernels/formulas.h"
 
 namespace agon::cpu {
 namespace {

@@ -4,12 +4,12 @@
 #include <cmath>
 #include <cstring>
 
+#include "kernels/common/formulas.h"
+#include "kernels/common/input_checks.h"
+#include "kernels/common/philox.h"
 #include "kernels/cpu/operations.h"
 #include "kernels/cpu/slots.h"
 #include "kernels/cpu/vector.h"
-#include "kernels/formulas.h"
-#include "kernels/inputs.h"
-#include "kernels/philox.h"
 
 namespace agon::cpu {
 namespace {
@@ -107,7 +107,7 @@ struct MakeUniform {
 };
 
 struct MakeNormal {
-  float deviation;
+  float stddev;
   void operator()(const PhiloxBlock& block, float* to) const {
     write(formulas::normal_radius(block.word[0]), block.word[1], to);
     write(formulas::normal_radius(block.word[2]), block.word[3], to + 2);
@@ -121,7 +121,7 @@ struct MakeNormal {
     for (int pair : {0, 2})
       for (int j = 0; j < kTogether; ++j) {
         const formulas::NormalPair two = formulas::normal_pair_at(radius[pair][j], many[pair + 1][j]);
-        numbers[pair][j] = two.first * deviation, numbers[pair + 1][j] = two.second * deviation;
+        numbers[pair][j] = two.first * stddev, numbers[pair + 1][j] = two.second * stddev;
       }
     for (int j = 0; j < kTogether; ++j)
       for (int w = 0; w < 4; ++w) to[4 * j + w] = numbers[w][j];
@@ -131,14 +131,14 @@ struct MakeNormal {
  private:
   void write(float radius, uint32_t angle_bits, float* to) const {
     const formulas::NormalPair pair = formulas::normal_pair_at(radius, angle_bits);
-    to[0] = pair.first * deviation, to[1] = pair.second * deviation;
+    to[0] = pair.first * stddev, to[1] = pair.second * stddev;
   }
 };
 
 }  // namespace
 
-void draw_normal(const RandomWords& words, int64_t begin, int64_t count, float deviation, float* to) {
-  const MakeNormal make{deviation};
+void draw_normal(const RandomWords& words, int64_t begin, int64_t count, float stddev, float* to) {
+  const MakeNormal make{stddev};
   if (const int64_t skipped = begin % 4; skipped > 0) {  // numbers are made by fours
     float four[4];
     make(words.block(static_cast<uint32_t>(begin / 4)), four);
@@ -152,7 +152,7 @@ void draw_normal(const RandomWords& words, int64_t begin, int64_t count, float d
 void enqueue(Stream& stream, const ops::RandomFill& op) {
   check_key(op.key);
   each_element(stream, op.replicas, op.count, false, [op](int64_t r, int64_t begin, int64_t end) {
-    draw(RandomWords(op.key, r), begin, end, op.y.at(r) + begin, MakeNormal{op.deviation});
+    draw(RandomWords(op.key, r), begin, end, op.y.at(r) + begin, MakeNormal{op.stddev});
   });
 }
 

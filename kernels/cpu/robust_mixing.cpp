@@ -37,7 +37,7 @@ int64_t krum(const std::vector<const float*>& said, int64_t count, int64_t toler
   const auto n = static_cast<int64_t>(said.size());
   const int64_t near = std::max<int64_t>(1, n - tolerate - 2);
   int64_t best = 0;
-  double least = std::numeric_limits<double>::infinity();
+  double min = std::numeric_limits<double>::infinity();
   for (int64_t i = 0; i < n; ++i) {
     std::vector<double> distances;
     for (int64_t j = 0; j < n; ++j)
@@ -45,7 +45,7 @@ int64_t krum(const std::vector<const float*>& said, int64_t count, int64_t toler
     std::sort(distances.begin(), distances.end());
     double score = 0;
     for (int64_t j = 0; j < std::min(near, n - 1); ++j) score += distances[j];
-    if (score < least) least = score, best = i;
+    if (score < min) min = score, best = i;
   }
   return best;
 }
@@ -71,8 +71,8 @@ void enqueue(Stream& stream, const ops::RobustMix& op) {
                   for (int64_t i = 0; i < op.count; ++i) out[i] = scale * honest[i];
                   return;
                 }
-                const int64_t most = (static_cast<int64_t>(said.size()) - 1) / 2;
-                const int64_t drop = std::min(op.tolerate, most);
+                const int64_t max = (static_cast<int64_t>(said.size()) - 1) / 2;
+                const int64_t drop = std::min(op.tolerate, max);
                 std::vector<float> values(said.size());
                 for (int64_t i = chunk * kBlock; i < std::min(op.count, (chunk + 1) * kBlock); ++i) {
                   for (size_t n = 0; n < said.size(); ++n) values[n] = said[n][i];

@@ -1,4 +1,4 @@
-// Spectral normalisation: the largest singular value of a matrix by power iteration, and the gradient through it.
+// Spectral normalization: the largest singular value of a matrix by power iteration, and the gradient through it.
 #include <cmath>
 
 #include "kernels/cpu/operations.h"

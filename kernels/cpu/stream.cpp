@@ -46,8 +46,8 @@ class Undisturbed {
 class Spin {
  public:
   void wait() {
-    constexpr int kPatience = 2000;
-    if (++turns_ > kPatience) std::this_thread::yield();
+    constexpr int kTimeout = 2000;
+    if (++turns_ > kTimeout) std::this_thread::yield();
 #if defined(__x86_64__)
     else
       _mm_pause();
@@ -73,7 +73,7 @@ class Scratch {
       std::free(slot.memory);
       slot = {};
       slot.memory = std::aligned_alloc(64, bytes);
-      if (!slot.memory) fail(Fault::kRun, "out of memory: {} bytes of work space were needed", bytes);
+      if (!slot.memory) fail(ErrorCode::kRun, "out of memory: {} bytes of work space were needed", bytes);
       slot.bytes = bytes;
     }
     return static_cast<float*>(slot.memory);
@@ -186,15 +186,15 @@ class Stream::Pool {
   std::exception_ptr error_;
 };
 
-Stream::Stream(int threads, int alone) : most_threads_(alone), pool_(std::make_unique<Pool>(threads)) {}
+Stream::Stream(int threads, int alone) : max_threads_(alone), pool_(std::make_unique<Pool>(threads)) {}
 Stream::~Stream() = default;
 int Stream::threads() const { return pool_->threads(); }
 
 void Stream::set_alone(bool alone) {
-  if (most_threads_ == threads() || alone == alone_) return;
+  if (max_threads_ == threads() || alone == alone_) return;
   flush();
   alone_ = alone;
-  if (!larger_pool_) larger_pool_ = std::make_unique<Pool>(most_threads_);
+  if (!larger_pool_) larger_pool_ = std::make_unique<Pool>(max_threads_);
   if (!alone) larger_pool_->rest();
 }
 

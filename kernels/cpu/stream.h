@@ -35,7 +35,7 @@ class Stream {
 
  private:
   class Pool;
-  const int most_threads_;
+  const int max_threads_;
   std::unique_ptr<Pool> pool_, larger_pool_;  // the second once this process has computed alone
   bool alone_ = false;
   std::vector<Task> queue_;

@@ -1,6 +1,6 @@
 // Transposition, tile by tile, so that both sides are read and written in whole cache lines.
+#include "kernels/cpu/gemm/pack.h"
 #include "kernels/cpu/operations.h"
-#include "kernels/cpu/pack.h"
 #include "kernels/cpu/rows.h"
 
 namespace agon::cpu {

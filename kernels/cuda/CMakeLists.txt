@@ -1,6 +1,6 @@
 # libagon_cuda.so: kernels by nvcc, everything else by the host's compiler. Linked to the runtime, cuBLAS and cuDNN, never
 # to the driver's libcuda, which machines without a GPU lack.
-file(GLOB sources CONFIGURE_DEPENDS *.cpp *.cu)
+file(GLOB_RECURSE sources CONFIGURE_DEPENDS *.cpp *.cu)
 add_library(agon_cuda MODULE ${sources})
 target_include_directories(agon_cuda PRIVATE ${PROJECT_SOURCE_DIR} ${CUDNN_INCLUDE_DIR} ${CUDAToolkit_INCLUDE_DIRS})
 target_compile_definitions(agon_cuda PRIVATE AGON_CUDA_KIND="cuda")
@@ -15,4 +15,4 @@ list(JOIN code "," code)
 target_compile_options(agon_cuda PRIVATE
   "$<$<COMPILE_LANGUAGE:CUDA>:--generate-code=arch=compute_${oldest},code=[compute_${oldest},${code}];--fmad=false;--expt-relaxed-constexpr;--diag-suppress=554;-Xcompiler=-Wall,-Wextra,-Wno-missing-field-initializers>")
 target_link_libraries(agon_cuda PRIVATE fmt::fmt spdlog::spdlog CUDA::cublas ${CUDNN_LIBRARY} CUDA::cudart_static)
-set_source_files_properties(device.cpp PROPERTIES COMPILE_DEFINITIONS AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")
+set_source_files_properties(runtime/device.cpp PROPERTIES COMPILE_DEFINITIONS AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")

@@ -1,5 +1,5 @@
 // Differentiable augmentation. A block takes a sample.
-#include "kernels/augmentation.h"
+#include "kernels/common/augmentation.h"
 #include "kernels/cuda/block_sum.cuh"
 
 namespace agon::cuda {

@@ -1,7 +1,7 @@
 // Bias and activation in one pass; the backward pass also sums the bias gradient.
+#include "kernels/common/formulas.h"
 #include "kernels/cuda/elements.cuh"
 #include "kernels/cuda/rows.cuh"
-#include "kernels/formulas.h"
 
 namespace agon::cuda {
 namespace {
@@ -73,7 +73,7 @@ struct BackwardAndBias {
 };
 
 struct WriteBias {
-  Floats dbias;
+  StridedPtr<float> dbias;
   AGON_DEVICE_INLINE void operator()(int64_t r, int64_t col, const RowTotals<1>& totals) const {
     dbias.at(r)[col] = static_cast<float>(totals.of(0, col, 0));
   }

@@ -1,6 +1,6 @@
 #pragma once
 
-#include "kernels/cuda/context.h"
+#include "kernels/cuda/runtime/context.h"
 
 namespace agon::cuda {
 
@@ -11,7 +11,7 @@ struct BlasProduct {
   bool transpose_a, transpose_b;
   const void *a, *b;
   int64_t stride_a, stride_b;
-  Floats c;
+  StridedPtr<float> c;
   bool accumulate;
   Precision precision;
 };
@@ -20,6 +20,6 @@ struct BlasProduct {
 void multiply(Context& context, const BlasProduct& product);
 
 /// to [R][count] = from [R, count] rounded to nearest even, as bfloat16.
-void to_bfloat16(Context& context, int64_t replicas, int64_t count, const ConstFloats& from, void* to);
+void to_bfloat16(Context& context, int64_t replicas, int64_t count, const StridedPtr<const float>& from, void* to);
 
 }  // namespace agon::cuda

@@ -2,9 +2,9 @@
 #include <bit>
 #include <cmath>
 
+#include "kernels/common/formulas.h"
+#include "kernels/common/philox.h"
 #include "kernels/cuda/launch.cuh"
-#include "kernels/formulas.h"
-#include "kernels/philox.h"
 
 namespace agon::cuda {
 namespace {
@@ -123,21 +123,21 @@ struct CompressBf16 {
   }
 };
 
-struct CompressByChance {
+struct CompressStochastic {
   ops::Compress op;
   __device__ void operator()(int64_t r, uint32_t i) const {
     const int64_t number = op.first + i;
     const PhiloxBlock block = RandomWords(op.key, 0).block(static_cast<uint32_t>(number / 8));
     float& x = op.x.at(r)[i];
-    x = formulas::bfloat16_by_chance(x, block.word, number);
+    x = formulas::bfloat16_stochastic(x, block.word, number);
   }
 };
 
 }  // namespace
 
 void launch(Context& context, const ops::Compress& op) {
-  if (op.codec == ops::Compress::Codec::kBf16ByChance)
-    return start_each_index(context, op.replicas, op.rows * op.cols, CompressByChance{op});
+  if (op.codec == ops::Compress::Codec::kBf16Stochastic)
+    return start_each_index(context, op.replicas, op.rows * op.cols, CompressStochastic{op});
   if (op.codec == ops::Compress::Codec::kBf16)
     return start_each_index(context, op.replicas, op.rows * op.cols, CompressBf16{op});
   if (op.replicas * op.rows * op.cols == 0) return;

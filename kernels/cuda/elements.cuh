@@ -9,7 +9,7 @@
 
 namespace agon::cuda {
 
-/// kWidth neighbouring floats: one 16-byte access when there are four.
+/// kWidth neighboring floats: one 16-byte access when there are four.
 template <int kWidth>
 struct Pack {
   float value[kWidth];
@@ -37,7 +37,7 @@ struct Packed {
   const float* data;
   int64_t stride;
   template <class T>
-  Packed(const Block<T>& block) : data(block.data), stride(block.stride) {}
+  Packed(const StridedPtr<T>& block) : data(block.data), stride(block.stride) {}
 };
 
 /// True if all operands lie alike relative to 16 bytes, in every replica, so that packs of one are packs of all. (An
@@ -73,12 +73,12 @@ __global__ void __launch_bounds__(kThreads) each_element(int64_t replicas, int64
   }
 }
 
-/// Blocks in x that each_element is started with: a thread takes one pack, or up to kMostPacks once the GPU is full, so
+/// Blocks in x that each_element is started with: a thread takes one pack, or up to kMaxPacks once the GPU is full, so
 /// that what a block prepares for its replica is worth it.
 inline unsigned element_blocks(int64_t replicas, int64_t count, bool packed) {
-  constexpr int64_t kMostPacks = 4, kRoom = 1024;  // blocks of kThreads that run at a time
+  constexpr int64_t kMaxPacks = 4, kRoom = 1024;  // blocks of kThreads that run at a time
   const int64_t blocks = ceil_div(count, kThreads * (packed ? 4 : 1)), packs = ceil_div(blocks * replicas, kRoom);
-  return static_cast<unsigned>(ceil_div(blocks, packs < kMostPacks ? packs : kMostPacks));
+  return static_cast<unsigned>(ceil_div(blocks, packs < kMaxPacks ? packs : kMaxPacks));
 }
 
 template <class Body>

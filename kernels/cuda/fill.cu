@@ -91,8 +91,8 @@ void launch_copy(Context& context, void* to, const void* from, size_t bytes) {
   const auto words = [](const void* address) { return reinterpret_cast<uintptr_t>(address) % 4 == 0; };
   if (bytes % 4 == 0 && words(to) && words(from)) {
     const CopyWords body{static_cast<float*>(to), static_cast<const float*>(from)};
-    start_each_element(context, 1, static_cast<int64_t>(bytes / 4), {Floats{body.to, 0}, ConstFloats{body.from, 0}},
-                       body);
+    start_each_element(context, 1, static_cast<int64_t>(bytes / 4),
+                       {StridedPtr<float>{body.to, 0}, StridedPtr<const float>{body.from, 0}}, body);
   } else {
     start_each_index(context, 1, static_cast<int64_t>(bytes),
                      CopyBytes{static_cast<unsigned char*>(to), static_cast<const unsigned char*>(from)});

@@ -1,18 +1,18 @@
 // Batches of real samples, drawn from the workers' shards in an order that is new in each epoch. A block reads one
 // sample.
+#include "kernels/common/shuffle.h"
 #include "kernels/cuda/launch.cuh"
-#include "kernels/shuffle.h"
 
 namespace agon::cuda {
 namespace {
 
-/// Which sample of the data set is number i of replica r's batch; -1 for a worker without data.
-__device__ int64_t chosen(const ops::Gather& op, int64_t r, int64_t i, Complaint* complaint) {
+/// Which sample of the dataset is number i of replica r's batch; -1 for a worker without data.
+__device__ int64_t chosen(const ops::Gather& op, int64_t r, int64_t i, DeviceError* device_error) {
   const uint32_t worker = op.key.workers ? op.key.workers[r] : static_cast<uint32_t>(r);
   const uint64_t iteration = op.key.iteration ? *op.key.iteration : 0;
   const int64_t samples = op.begin[worker + 1] - op.begin[worker];
   if (samples <= 0) {
-    complain(complaint, Complaint::kEmptyShard, static_cast<int32_t>(worker), 0);
+    report_error(device_error, DeviceError::kEmptyShard, static_cast<int32_t>(worker), 0);
     return -1;
   }
   if (op.positions) return op.indices[op.begin[worker] + op.positions.at(r)[i]];
@@ -24,13 +24,13 @@ __device__ int64_t chosen(const ops::Gather& op, int64_t r, int64_t i, Complaint
   return op.indices[op.begin[worker] + order(static_cast<uint32_t>(position % count))];
 }
 
-__global__ void __launch_bounds__(kThreads) gather(ops::Gather op, Divisor channels, Complaint* complaint) {
+__global__ void __launch_bounds__(kThreads) gather(ops::Gather op, Divisor channels, DeviceError* device_error) {
   __shared__ int64_t sample;
   const int64_t i = blockIdx.x, pixels = op.height * op.width, size = op.channels * pixels;
   for (int64_t r = blockIdx.y; r < op.replicas; r += gridDim.y) {
     __syncthreads();  // the previous replica's sample has been read
     if (threadIdx.x == 0) {
-      sample = chosen(op, r, i, complaint);
+      sample = chosen(op, r, i, device_error);
       if (op.y && sample >= 0) op.y.at(r)[i] = op.labels ? op.labels[sample] : 0;
     }
     __syncthreads();
@@ -50,7 +50,7 @@ void launch(Context& context, const ops::Gather& op) {
   if (op.replicas == 0 || op.batch == 0) return;
   check_count(op.channels * op.height * op.width);
   start(context, gather, dim3(static_cast<unsigned>(op.batch), grid_rows(op.replicas)), dim3(kThreads), op,
-        Divisor(op.channels), context.complaint());
+        Divisor(op.channels), context.device_error());
 }
 
 }  // namespace agon::cuda

@@ -1,6 +1,6 @@
 // Matrix products of dense layers: cuBLAS, or tiles where batches are so small that it has no good code.
 #include "kernels/cuda/blas.h"
-#include "kernels/cuda/tile_product.cuh"
+#include "kernels/cuda/tile_gemm.cuh"
 
 #include <cuda_bf16.h>
 
@@ -53,8 +53,8 @@ void by_tiles(Context& context, const ops::Gemm& op) {
 
 void by_blas(Context& context, const ops::Gemm& op) {
   const int64_t a_count = op.m * op.k, b_count = op.k * op.n;
-  constexpr int64_t kMostRounded = int64_t{1} << 28;  // numbers, of all replicas that are rounded at a time
-  if (const int64_t most = kMostRounded / (a_count + b_count) + 1;
+  constexpr int64_t kMaxRounded = int64_t{1} << 28;  // numbers, of all replicas that are rounded at a time
+  if (const int64_t most = kMaxRounded / (a_count + b_count) + 1;
       op.precision == Precision::kBf16 && op.replicas > most) {
     for (int64_t first = 0; first < op.replicas; first += most) {
       ops::Gemm part = op;
@@ -77,7 +77,7 @@ void by_blas(Context& context, const ops::Gemm& op) {
 }
 
 struct Round {
-  ConstFloats from;
+  StridedPtr<const float> from;
   __nv_bfloat16* to;
   int64_t count;
   __device__ void operator()(int64_t r, uint32_t i) const { to[r * count + i] = __float2bfloat16_rn(from.at(r)[i]); }
@@ -92,20 +92,20 @@ std::string shape_of(const ops::Gemm& op) {
 
 }  // namespace
 
-void to_bfloat16(Context& context, int64_t replicas, int64_t count, const ConstFloats& from, void* to) {
+void to_bfloat16(Context& context, int64_t replicas, int64_t count, const StridedPtr<const float>& from, void* to) {
   start_each_index(context, replicas, count, Round{from, static_cast<__nv_bfloat16*>(to), count});
 }
 
 void launch(Context& context, const ops::Gemm& op) {
   const bool may_time = !context.capturing && !op.accumulate;  // to accumulate twice would be another result
-  context.choices().run(shape_of(op),
-                        {{"cublas",
-                          [&] {
-                            by_blas(context, op);
-                            launch(context, ops::BiasActivation{op.replicas, op.m, op.n, op.c, op.epilogue});
-                          }},
-                         {"tiles", [&] { by_tiles(context, op); }}},
-                        context, may_time);
+  context.autotuner().run(shape_of(op),
+                          {{"cublas",
+                            [&] {
+                              by_blas(context, op);
+                              launch(context, ops::BiasActivation{op.replicas, op.m, op.n, op.c, op.epilogue});
+                            }},
+                           {"tiles", [&] { by_tiles(context, op); }}},
+                          context, may_time);
 }
 
 }  // namespace agon::cuda

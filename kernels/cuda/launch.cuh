@@ -2,15 +2,15 @@
 
 // How kernels are started, and the arithmetic of indices.
 
-#include "kernels/cuda/context.h"
+#include "kernels/cuda/runtime/context.h"
 
 namespace agon::cuda {
 
-constexpr unsigned kThreads = 256;    // of a block, where nothing speaks for another number
-constexpr int64_t kMostRows = 65535;  // of a grid, in y and z: kernels loop over replicas beyond that
+constexpr unsigned kThreads = 256;   // of a block, where nothing speaks for another number
+constexpr int64_t kMaxRows = 65535;  // of a grid, in y and z: kernels loop over replicas beyond that
 
 inline int64_t ceil_div(int64_t a, int64_t b) { return (a + b - 1) / b; }
-inline unsigned grid_rows(int64_t rows) { return static_cast<unsigned>(rows < kMostRows ? rows : kMostRows); }
+inline unsigned grid_rows(int64_t rows) { return static_cast<unsigned>(rows < kMaxRows ? rows : kMaxRows); }
 
 template <class... Parameters, class... Arguments>
 void start(Context& context, void (*kernel)(Parameters...), dim3 grid, dim3 block, const Arguments&... arguments) {

@@ -1,4 +1,4 @@
-// Layer normalisation (Ba et al. 2016): a warp takes a row.
+// Layer normalization (Ba et al. 2016): a warp takes a row.
 #include "kernels/cuda/rows.cuh"
 
 namespace agon::cuda {
@@ -48,7 +48,7 @@ struct Forward {
   }
 };
 
-/// As batch normalisation, with the sums over a row.
+/// As batch normalization, with the sums over a row.
 struct InputGradient {
   ops::LayerNormGrad op;
   __device__ void operator()(int64_t r, int64_t row) const {

@@ -1,22 +1,22 @@
 // Losses: their values and gradients. A block takes a replica's batch, a thread its samples in turn; their values are
 // added up in double, thread by thread, as a tree.
+#include "kernels/common/formulas.h"
 #include "kernels/cuda/block_sum.cuh"
-#include "kernels/formulas.h"
 
 namespace agon::cuda {
 namespace {
 
-__device__ bool is_class(int32_t label, int64_t classes, Complaint* complaint) {
+__device__ bool is_class(int32_t label, int64_t classes, DeviceError* device_error) {
   if (label >= 0 && label < classes) return true;
-  complain(complaint, Complaint::kHeadLabel, label, classes);
+  report_error(device_error, DeviceError::kHeadLabel, label, classes);
   return false;
 }
 
-__device__ void add_mean(const Floats& loss, int64_t r, double total, int64_t batch) {
+__device__ void add_mean(const StridedPtr<float>& loss, int64_t r, double total, int64_t batch) {
   if (loss && threadIdx.x == 0) *loss.at(r) += static_cast<float>(total / static_cast<double>(batch));
 }
 
-__global__ void __launch_bounds__(kThreads) gan_loss(ops::GanLoss op, Complaint* complaint) {
+__global__ void __launch_bounds__(kThreads) gan_loss(ops::GanLoss op, DeviceError* device_error) {
   for (int64_t r = blockIdx.x; r < op.replicas; r += gridDim.x) {
     double total = 0;
     for (int64_t b = threadIdx.x; b < op.batch; b += blockDim.x) {
@@ -30,7 +30,7 @@ __global__ void __launch_bounds__(kThreads) gan_loss(ops::GanLoss op, Complaint*
       total += formulas::counted(op, source.value);
       if (op.classes == 0) continue;
       const int32_t label = op.labels.at(r)[b];
-      if (!is_class(label, op.classes, complaint)) continue;
+      if (!is_class(label, op.classes, device_error)) continue;
       total += formulas::softmax_cross_entropy(logits + 1, op.classes, label, scale, gradient + 1);
     }
     add_mean(op.loss, r, block_sum(total), op.batch);
@@ -38,7 +38,7 @@ __global__ void __launch_bounds__(kThreads) gan_loss(ops::GanLoss op, Complaint*
 }
 
 /// All threads of a block share each sample in turn.
-__global__ void __launch_bounds__(kThreads) slope_penalty(ops::SlopePenalty op) {
+__global__ void __launch_bounds__(kThreads) gradient_penalty(ops::GradientPenalty op) {
   for (int64_t r = blockIdx.x; r < op.replicas; r += gridDim.x) {
     double total = 0;
     for (int64_t b = 0; b < op.batch; ++b) {
@@ -46,7 +46,7 @@ __global__ void __launch_bounds__(kThreads) slope_penalty(ops::SlopePenalty op) 
       float* slope = op.slope.at(r) + b * op.cols;
       double squares = 0;
       for (int64_t i = threadIdx.x; i < op.cols; i += blockDim.x) squares += double{g[i]} * g[i];
-      const formulas::ValueAndSlope penalty = formulas::slope_penalty(op, std::sqrt(block_sum(squares)));
+      const formulas::ValueAndSlope penalty = formulas::gradient_penalty(op, std::sqrt(block_sum(squares)));
       for (int64_t i = threadIdx.x; i < op.cols; i += blockDim.x) slope[i] = penalty.slope * g[i];
       total += penalty.value;
     }
@@ -54,13 +54,13 @@ __global__ void __launch_bounds__(kThreads) slope_penalty(ops::SlopePenalty op) 
   }
 }
 
-__global__ void __launch_bounds__(kThreads) softmax_loss(ops::SoftmaxLoss op, Complaint* complaint) {
+__global__ void __launch_bounds__(kThreads) softmax_loss(ops::SoftmaxLoss op, DeviceError* device_error) {
   for (int64_t r = blockIdx.x; r < op.replicas; r += gridDim.x) {
     double total = 0;
     for (int64_t b = threadIdx.x; b < op.batch; b += blockDim.x) {
       const float* logits = op.logits.at(r) + b * op.classes;
       const int32_t label = op.labels.at(r)[b];
-      if (!is_class(label, op.classes, complaint)) continue;
+      if (!is_class(label, op.classes, device_error)) continue;
       total += formulas::softmax_cross_entropy(logits, op.classes, label, op.scale, op.dlogits.at(r) + b * op.classes);
     }
     add_mean(op.loss, r, block_sum(total), op.batch);
@@ -78,16 +78,16 @@ dim3 block_of(const Op& op) {
 }  // namespace
 
 void launch(Context& context, const ops::GanLoss& op) {
-  if (op.replicas > 0) start(context, gan_loss, dim3(grid_rows(op.replicas)), block_of(op), op, context.complaint());
+  if (op.replicas > 0) start(context, gan_loss, dim3(grid_rows(op.replicas)), block_of(op), op, context.device_error());
 }
 
-void launch(Context& context, const ops::SlopePenalty& op) {
-  if (op.replicas > 0) start(context, slope_penalty, dim3(grid_rows(op.replicas)), dim3(kThreads), op);
+void launch(Context& context, const ops::GradientPenalty& op) {
+  if (op.replicas > 0) start(context, gradient_penalty, dim3(grid_rows(op.replicas)), dim3(kThreads), op);
 }
 
 void launch(Context& context, const ops::SoftmaxLoss& op) {
   if (op.replicas > 0)
-    start(context, softmax_loss, dim3(grid_rows(op.replicas)), block_of(op), op, context.complaint());
+    start(context, softmax_loss, dim3(grid_rows(op.replicas)), block_of(op), op, context.device_error());
 }
 
 }  // namespace agon::cuda

@@ -1,7 +1,7 @@
 // Mini-batch discrimination (Salimans et al. 2016, section 3.2): how close each sample is to the others of its batch.
 // A thread makes one number and looks through its group in order; what it reads stays in cache.
+#include "kernels/common/formulas.h"
 #include "kernels/cuda/launch.cuh"
-#include "kernels/formulas.h"
 
 namespace agon::cuda {
 namespace {

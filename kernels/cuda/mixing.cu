@@ -1,14 +1,14 @@
 // The mixing primitive: models move between workers as out = M in, M a sparse matrix over the workers.
 #include "kernels/cuda/elements.cuh"
-#include "kernels/cuda/mixing_recipe.h"
+#include "kernels/cuda/mixing_plan.h"
 
 namespace agon::cuda {
 namespace {
 
 /// The sum over the terms [first, last) of elements i .. i + kWidth - 1, in their order.
 template <int kWidth>
-AGON_DEVICE_INLINE Pack<kWidth> sum_of(const DeviceMixing& m, const ConstFloats& in, int64_t first, int64_t last,
-                                       int64_t i) {
+AGON_DEVICE_INLINE Pack<kWidth> sum_of(const DeviceMixing& m, const StridedPtr<const float>& in, int64_t first,
+                                       int64_t last, int64_t i) {
   Pack<kWidth> sum{};
   for (int64_t term = first; term < last; ++term) {
     const Pack<kWidth> from = Pack<kWidth>::load(in.at(m.column[term]) + i);
@@ -24,13 +24,13 @@ AGON_DEVICE_INLINE Pack<kWidth> sum_of(const DeviceMixing& m, const ConstFloats&
 /// list.
 struct FormApart {
   DeviceMixing m;
-  ConstFloats in;
-  Floats out;
+  StridedPtr<const float> in;
+  StridedPtr<float> out;
   bool listed;  // `out` holds only the rows of the list
 
   struct Row {
     DeviceMixing m;
-    ConstFloats in;
+    StridedPtr<const float> in;
     float* to;
     int64_t first, last;
     template <int kWidth>
@@ -45,7 +45,7 @@ struct FormApart {
 
 struct CopyBack {
   DeviceMixing m;
-  Floats from, out;
+  StridedPtr<float> from, out;
   struct Row {
     const float* from;
     float* to;
@@ -61,7 +61,7 @@ struct CopyBack {
 /// One sum for all rows that change.
 struct Share {
   DeviceMixing m;
-  Floats x;
+  StridedPtr<float> x;
   template <int kWidth>
   AGON_DEVICE_INLINE void run(int64_t i) const {
     const Pack<kWidth> sum = sum_of<kWidth>(m, x, 0, m.terms, i);
@@ -74,10 +74,10 @@ struct Share {
 /// A cycle of a permutation: the first row is set aside, then each takes its successor's.
 struct Rotate {
   DeviceMixing m;
-  Floats x;
+  StridedPtr<float> x;
   struct Cycle {
     DeviceMixing m;
-    Floats x;
+    StridedPtr<float> x;
     int64_t first, last;
     template <int kWidth>
     AGON_DEVICE_INLINE void run(int64_t i) const {
@@ -99,14 +99,14 @@ struct Rotate {
 };
 
 template <class Body>
-void start_rows(Context& context, int64_t rows, int64_t count, const ConstFloats& in, const ConstFloats& out,
-                const Body& body) {
+void start_rows(Context& context, int64_t rows, int64_t count, const StridedPtr<const float>& in,
+                const StridedPtr<const float>& out, const Body& body) {
   // Rows read each other, so packs need strides that are whole packs.
   const bool packed = in.stride % 4 == 0 && out.stride % 4 == 0 && packs_match({in, out});
   start_each_element(context, rows, count, packed, body);
 }
 
-void mix(Context& context, int64_t count, const ConstFloats& in, const Floats& out) {
+void mix(Context& context, int64_t count, const StridedPtr<const float>& in, const StridedPtr<float>& out) {
   const DeviceMixing& m = context.mixing;
   switch (m.route) {
     case Route::kNothing:
@@ -121,11 +121,11 @@ void mix(Context& context, int64_t count, const ConstFloats& in, const Floats& o
       // Piece by piece, so that the work space stays small, and in the GPU's cache.
       constexpr int64_t kFloats = int64_t{1} << 22;
       const int64_t piece = ceil_div(std::min(count, std::max<int64_t>(1024, kFloats / m.rows)), 4) * 4;
-      const Floats formed{context.scratch_of<float>(m.rows * piece), piece};
+      const StridedPtr<float> formed{context.scratch_of<float>(m.rows * piece), piece};
       for (int64_t begin = 0; begin < count; begin += piece) {
         const int64_t some = std::min(piece, count - begin);
-        const ConstFloats from{in.data + begin, in.stride};
-        const Floats to{out.data + begin, out.stride};
+        const StridedPtr<const float> from{in.data + begin, in.stride};
+        const StridedPtr<float> to{out.data + begin, out.stride};
         start_rows(context, m.rows, some, from, formed, FormApart{m, from, formed, true});
         start_rows(context, m.rows, some, formed, to, CopyBack{m, formed, to});
       }

@@ -1,8 +1,8 @@
 // Random numbers: noise, labels and dropout masks, each a function of its key and its place alone. A thread makes the
 // four numbers of one block of random words.
+#include "kernels/common/formulas.h"
+#include "kernels/common/philox.h"
 #include "kernels/cuda/launch.cuh"
-#include "kernels/formulas.h"
-#include "kernels/philox.h"
 
 namespace agon::cuda {
 namespace {
@@ -22,7 +22,7 @@ struct RandomFill {
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t block) const {
     const Four numbers = normals(RandomWords(op.key, r).block(block));
     for (int64_t lane = 0, i = int64_t{block} * 4; lane < 4 && i < op.count; ++lane, ++i)
-      op.y.at(r)[i] = numbers.value[lane] * op.deviation;
+      op.y.at(r)[i] = numbers.value[lane] * op.stddev;
   }
 };
 

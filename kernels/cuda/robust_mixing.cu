@@ -26,8 +26,8 @@ __device__ float weight_of(const DeviceMixing& m, int64_t row) {
 /// The mean of an element's values without the smallest and the largest: each value counts those before it.
 struct Middle {
   ops::RobustMix::Rule rule;
-  ConstFloats in;
-  Floats out;
+  StridedPtr<const float> in;
+  StridedPtr<float> out;
   int64_t tolerate;
   DeviceMixing m;
 
@@ -52,7 +52,8 @@ __device__ int64_t row_of(const DeviceMixing& m, int64_t term) {
 }
 
 /// distances[e][f] = squared distance between what terms e and f of the same row say; a block takes an e.
-__global__ void __launch_bounds__(kThreads) measure(DeviceMixing m, ConstFloats in, int64_t count, double* distances) {
+__global__ void __launch_bounds__(kThreads)
+    measure(DeviceMixing m, StridedPtr<const float> in, int64_t count, double* distances) {
   __shared__ double shared[kThreads];
   const int64_t e = blockIdx.x, row = row_of(m, e);
   const float* a = in.at(m.column[e]);
@@ -111,8 +112,8 @@ struct Choose {
 };
 
 struct Repeat {
-  ConstFloats in;
-  Floats out;
+  StridedPtr<const float> in;
+  StridedPtr<float> out;
   DeviceMixing m;
   const int64_t* chosen;
 

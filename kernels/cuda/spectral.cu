@@ -1,4 +1,4 @@
-// Spectral normalisation: the largest singular value of a matrix by power iteration, and the gradient through it.
+// Spectral normalization: the largest singular value of a matrix by power iteration, and the gradient through it.
 #include "kernels/cuda/block_sum.cuh"
 #include "kernels/cuda/rows.cuh"
 

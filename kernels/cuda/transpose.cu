@@ -10,8 +10,9 @@ constexpr int64_t kTile = 32, kDepth = 8;
 
 /// blockIdx.x: tile of the matrix; blockIdx.y: sample; blockIdx.z: replica.
 __global__ void __launch_bounds__(kTile* kDepth)
-    transpose_tile(int64_t replicas, int64_t batch, int64_t rows, int64_t cols, ConstFloats x, Floats y) {
-  __shared__ float tile[kTile][kTile + 1];  // one column more: neighbours in a column lie in different banks
+    transpose_tile(int64_t replicas, int64_t batch, int64_t rows, int64_t cols, StridedPtr<const float> x,
+                   StridedPtr<float> y) {
+  __shared__ float tile[kTile][kTile + 1];  // one column more: neighbors in a column lie in different banks
   const int64_t across = (cols + kTile - 1) / kTile;
   const int64_t row = blockIdx.x / across * kTile, col = blockIdx.x % across * kTile;
   for (int64_t r = blockIdx.z; r < replicas; r += gridDim.z)
@@ -30,8 +31,8 @@ __global__ void __launch_bounds__(kTile* kDepth)
 
 }  // namespace
 
-void transpose(Context& context, int64_t replicas, int64_t batch, int64_t rows, int64_t cols, const ConstFloats& x,
-               const Floats& y) {
+void transpose(Context& context, int64_t replicas, int64_t batch, int64_t rows, int64_t cols,
+               const StridedPtr<const float>& x, const StridedPtr<float>& y) {
   if (replicas * batch * rows * cols == 0) return;
   const dim3 grid(static_cast<unsigned>(ceil_div(rows, kTile) * ceil_div(cols, kTile)), grid_rows(batch),
                   grid_rows(replicas));

@@ -2,9 +2,9 @@
 #include <cstddef>
 #include <cstdint>
 
-#include "datasets/archive.h"
-#include "datasets/cifar.h"
-#include "engine/checksum.h"
+#include "datasets/formats/archive.h"
+#include "datasets/formats/cifar.h"
+#include "engine/io/checksum.h"
 #include "kernels/error.h"
 
 namespace {

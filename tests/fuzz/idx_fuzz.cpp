@@ -2,9 +2,9 @@
 #include <cstddef>
 #include <cstdint>
 
-#include "datasets/archive.h"
-#include "datasets/idx.h"
-#include "engine/checksum.h"
+#include "datasets/formats/archive.h"
+#include "datasets/formats/idx.h"
+#include "engine/io/checksum.h"
 #include "kernels/error.h"
 
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {

@@ -1,9 +1,9 @@
-// libFuzzer target: any bytes as a PNG or JPEG picture, decoded as it is, as grey and as RGB.
+// libFuzzer target: any bytes as a PNG or JPEG image, decoded as it is, as gray and as RGB.
 #include <cstddef>
 #include <cstdint>
 #include <cstdlib>
 
-#include "datasets/image.h"
+#include "datasets/image/image.h"
 #include "kernels/error.h"
 
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {

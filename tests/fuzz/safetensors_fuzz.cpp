@@ -1,10 +1,10 @@
-// libFuzzer target: any bytes as a safetensors file, and as a packed data set. They are refused with an Error, or every
+// libFuzzer target: any bytes as a safetensors file, and as a packed dataset. They are refused with an Error, or every
 // tensor lies inside the bytes and can be read.
 #include <cstddef>
 #include <cstdint>
 
-#include "datasets/packed.h"
-#include "engine/safetensors.h"
+#include "datasets/formats/packed.h"
+#include "engine/io/safetensors.h"
 #include "kernels/error.h"
 
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {

@@ -7,9 +7,9 @@
 #include <vector>
 
 #include "datasets/commands.h"
-#include "datasets/image.h"
-#include "engine/files.h"
-#include "engine/safetensors.h"
+#include "datasets/image/image.h"
+#include "engine/io/files.h"
+#include "engine/io/safetensors.h"
 #include "kernels/error.h"
 
 #define STBI_WRITE_NO_STDIO
@@ -65,9 +65,9 @@ void write_seeds(const std::string& folder) {
   writer.metadata("class_names", "[\"a\", \"b\"]");
   writer.write(place("safetensors_fuzz", "images.safetensors"));
   const std::vector<uint8_t> pixels(12, 77);
-  agon::write_png(place("image_fuzz", "grey.png"), pixels.data(), 3, 4, 1);
+  agon::write_png(place("image_fuzz", "gray.png"), pixels.data(), 3, 4, 1);
   agon::write_png(place("image_fuzz", "rgb.png"), pixels.data(), 2, 2, 3);
-  agon::write_atomically(place("image_fuzz", "grey.jpg"), jpeg(9, 1, 50));
+  agon::write_atomically(place("image_fuzz", "gray.jpg"), jpeg(9, 1, 50));
   agon::write_atomically(place("image_fuzz", "rgb.jpg"), jpeg(17, 3, 95));
 }
 
@@ -75,7 +75,7 @@ void write_seeds(const std::string& folder) {
 
 int main(int count, char** arguments) {
   try {
-    if (count != 2) agon::fail(agon::Fault::kUsage, "usage: fuzz_seeds FOLDER");
+    if (count != 2) agon::fail(agon::ErrorCode::kUsage, "usage: fuzz_seeds FOLDER");
     write_seeds(arguments[1]);
   } catch (const agon::Error& error) {
     fmt::print(stderr, "{}\n", error.what());

@@ -7,7 +7,7 @@
 #include <string>
 #include <string_view>
 
-#include "engine/settings.h"
+#include "engine/config/settings.h"
 #include "kernels/error.h"
 
 namespace {

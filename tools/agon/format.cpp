@@ -58,15 +58,15 @@ std::string significant(double value) {
   return fmt::format("{:.3g}", value);
 }
 
-std::pair<std::string, std::string> rounded_alike(double mean, double deviation) {
-  const double digits = 1 - std::floor(std::log10(deviation));  // behind the point, if 2 of the deviation are shown
-  if (!(std::abs(mean) < 1e15 && digits <= 6)) return {significant(mean), significant(deviation)};
+std::pair<std::string, std::string> rounded_alike(double mean, double stddev) {
+  const double digits = 1 - std::floor(std::log10(stddev));  // behind the point, if 2 of the deviation are shown
+  if (!(std::abs(mean) < 1e15 && digits <= 6)) return {significant(mean), significant(stddev)};
   const auto rounded = [&](double value) {
     const std::string text = fmt::format("{:.{}f}", std::abs(value), std::max(0, static_cast<int>(digits)));
     const size_t point = std::min(text.find('.'), text.size());
     return (value < 0 ? "-" : "") + grouped(std::stoll(text.substr(0, point))) + text.substr(point);
   };
-  return {rounded(mean), rounded(deviation)};
+  return {rounded(mean), rounded(stddev)};
 }
 
 std::string count_of_flops(double flops) {

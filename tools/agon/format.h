@@ -14,8 +14,8 @@ namespace agon::cli {
 
 /// Prints to stderr. If nobody hears it, because the terminal is gone or a disk is full, the work goes on.
 template <class... Values>
-void tell(fmt::format_string<Values...> sentence, Values&&... values) {
-  std::fputs(fmt::format(sentence, std::forward<Values>(values)...).c_str(), stderr);
+void tell(fmt::format_string<Values...> message, Values&&... values) {
+  std::fputs(fmt::format(message, std::forward<Values>(values)...).c_str(), stderr);
 }
 
 std::string shell_word(const std::string& text);  ///< a b -> 'a b'
@@ -27,7 +27,7 @@ std::string clock_time(double seconds);  ///< 372 -> "6:12", 3723 -> "1:02:03"
 std::string mebibytes(double bytes);     ///< 241172 -> "0.23 MiB", 512 -> "512 B"
 std::string significant(double value);   ///< 3 to 4 significant digits: "0.0123", "8.91", "1,234"
 /// A mean and its deviation to the digits that the latter lets stand: 1721.83, 6.671 -> "1,721.8", "6.7"
-std::pair<std::string, std::string> rounded_alike(double mean, double deviation);
+std::pair<std::string, std::string> rounded_alike(double mean, double stddev);
 std::string count_of_flops(double flops);  ///< 2.1e9 -> "2.10 GFLOP"
 
 /// Rows of cells (UTF-8) as columns of equal width: the first one to the left, numbers to the right; a line below the

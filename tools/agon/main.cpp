@@ -27,7 +27,7 @@
 #include "engine/comm/environment.h"
 #include "engine/text.h"
 #include "kernels/error.h"
-#include "tools/agon/commands.h"
+#include "tools/agon/commands/commands.h"
 #include "tools/agon/format.h"
 
 namespace agon::cli {
@@ -102,7 +102,7 @@ void treat_values(CLI::App& command) {
   for (CLI::Option* option : command.get_options()) {
     if (!option->get_lnames().empty() && option->get_expected_max() == 1) option->take_last();
     option->check([name = option->get_name()](const std::string& value) {
-      if (value.empty()) fail(Fault::kUsage, "{} is empty, expected a value", name);
+      if (value.empty()) fail(ErrorCode::kUsage, "{} is empty, expected a value", name);
       return std::string();
     });
   }
@@ -144,12 +144,12 @@ int run(int count, char** values) {
       "  agon presets                                      what there is to train\n"
       "  agon train md-gan-ring-mlp                        a first run, without any data, in a minute\n"
       "  agon train md-gan-mnist-mlp --data mnist/         ten workers learn to write digits\n"
-      "  agon report runs/md-gan-mnist-mlp-1 --out r.html  its curves, pictures and traffic");
+      "  agon report runs/md-gan-mnist-mlp-1 --out r.html  its curves, images and traffic");
   program.require_subcommand(1);
   program.set_version_flag("--version", std::string("agon ") + AGON_VERSION);
   for (const auto add :
-       {add_train, add_plan, add_check, add_sample, add_export, add_eval, add_scorer, add_data, add_presets, add_report,
-        add_sweep, add_compare, add_launch, add_serve, add_join, add_certificates, add_layers, add_info})
+       {add_train, add_plan, add_check, add_sample, add_export, add_eval, add_extractor, add_data, add_presets,
+        add_report, add_sweep, add_compare, add_launch, add_serve, add_join, add_certificates, add_layers, add_info})
     add(program);
   treat_values(program);
   const std::vector<std::string> arguments = with_options_repeated({values + 1, values + count});
@@ -162,14 +162,14 @@ int run(int count, char** values) {
     return 0;
   } catch (const CLI::ParseError& error) {
     if (error.get_exit_code() == 0) return program.exit(error);  // --help, --version
-    fail(Fault::kUsage, "{}", explain(program, error, arguments));
+    fail(ErrorCode::kUsage, "{}", explain(program, error, arguments));
   }
 }
 
 /// As run(); results that do not get to where stdout leads are lost, and that is a failure.
 int run_and_print(int count, char** values) {
   const auto lost = [](int error) {
-    fail(Fault::kRun, "the results cannot be printed: {}; send stdout to a place that takes them",
+    fail(ErrorCode::kRun, "the results cannot be printed: {}; send stdout to a place that takes them",
          std::strerror(error));
   };
   int code = 0;
@@ -192,10 +192,10 @@ bool is_shared(int count, char** values) {
 }
 
 /// Waits until the process that speaks for all has printed its error, but no longer than `most`.
-void wait_for_first_error(std::chrono::seconds most) {
+void wait_for_first_error(std::chrono::seconds max) {
   using namespace std::chrono_literals;
   const char* path = std::getenv(kLaunchStatus);
-  for (auto waited = 0ms; waited < most; waited += 50ms) {
+  for (auto waited = 0ms; waited < max; waited += 50ms) {
     std::this_thread::sleep_for(50ms);
     struct stat file {};
     if (path && stat(path, &file) == 0 && file.st_size > 0) return std::this_thread::sleep_for(200ms);  // it speaks
@@ -203,7 +203,7 @@ void wait_for_first_error(std::chrono::seconds most) {
 }
 
 /// Says why the program ends, and ends the other processes of the run, too. What all of them found, one says.
-int leave(int exit_code, const std::string& sentence, bool all_know = false) {
+int leave(int exit_code, const std::string& message, bool all_know = false) {
   std::shared_ptr<Communicator> processes;
   bool met = true;
   try {
@@ -212,21 +212,21 @@ int leave(int exit_code, const std::string& sentence, bool all_know = false) {
     processes = alone(), met = false;
   }
   std::signal(SIGTERM, SIG_DFL);  // the first process may be ending this one already
-  if (!processes->speaks()) wait_for_first_error(std::chrono::seconds(all_know ? 3 : 10));
+  if (!processes->is_logging_rank()) wait_for_first_error(std::chrono::seconds(all_know ? 3 : 10));
   const bool first_word = report_exit_code(exit_code);
   const bool is_alone = first_word && (!all_know || std::getenv(kLaunchStatus));  // the first two may be gone
-  if ((met && processes->speaks()) || is_alone) tell("agon: {}\n", sentence);
-  if (processes->size() > 1) processes->abandon(exit_code);
+  if ((met && processes->is_logging_rank()) || is_alone) tell("agon: {}\n", message);
+  if (processes->size() > 1) processes->abort(exit_code);
   return exit_code;
 }
 
 /// Data are mapped into memory, and may be replaced by something shorter meanwhile.
 extern "C" void on_bus_error(int) {
-  constexpr char kSentence[] =
+  constexpr char kMessage[] =
       "agon: a file that is being read has become shorter, or its disk has failed; "
       "when it is whole again, a run goes on with --resume\n";
-  [[maybe_unused]] const ssize_t written = write(STDERR_FILENO, kSentence, sizeof(kSentence) - 1);
-  _exit(static_cast<int>(Fault::kData));
+  [[maybe_unused]] const ssize_t written = write(STDERR_FILENO, kMessage, sizeof(kMessage) - 1);
+  _exit(static_cast<int>(ErrorCode::kData));
 }
 
 }  // namespace
@@ -251,30 +251,30 @@ int main(int count, char** values) {
     const int code = agon::cli::run_and_print(count, values);
     std::signal(SIGTERM, SIG_IGN);  // of a launcher that finds the end of the run slow
     if (agon::communicator()->rank() == 0) agon::report_exit_code(code);
-    if (code == 0) agon::communicator()->wait_for_first();
+    if (code == 0) agon::communicator()->wait_for_root();
     return code;
-  } catch (const agon::Refused& error) {
+  } catch (const agon::Evicted& error) {
     agon::cli::tell("agon: {}\n", error.what());
-    agon::communicator()->abandon(error.exit_code());
-  } catch (const agon::FirstLost& error) {
+    agon::communicator()->abort(error.exit_code());
+  } catch (const agon::RootFailure& error) {
     return agon::cli::leave(error.exit_code(), error.what(), /*all_know=*/true);
   } catch (const agon::Error& error) {
     return agon::cli::leave(error.exit_code(), error.what());
   } catch (const std::filesystem::filesystem_error& error) {  // a folder without permission, mostly
-    return agon::cli::leave(static_cast<int>(agon::Fault::kData),
+    return agon::cli::leave(static_cast<int>(agon::ErrorCode::kData),
                             fmt::format("cannot use {}: {}", error.path1().string(), error.code().message()));
   } catch (const std::system_error& error) {
     const bool limited = error.code() == std::errc::resource_unavailable_try_again;
     return agon::cli::leave(
-        static_cast<int>(agon::Fault::kRun),
+        static_cast<int>(agon::ErrorCode::kRun),
         limited ? "the system allows no more threads here; `ulimit -u` and `ulimit -v` show its limits"
                 : fmt::format("stopped by an error that should not happen, please report it: {}", error.what()));
   } catch (const std::bad_alloc&) {
-    return agon::cli::leave(static_cast<int>(agon::Fault::kRun),
+    return agon::cli::leave(static_cast<int>(agon::ErrorCode::kRun),
                             "the memory of this machine does not suffice; `agon plan` tells what a run needs");
   } catch (const std::exception& error) {
     return agon::cli::leave(
-        static_cast<int>(agon::Fault::kRun),
+        static_cast<int>(agon::ErrorCode::kRun),
         fmt::format("stopped by an error that should not happen, please report it: {}", error.what()));
   }
 }

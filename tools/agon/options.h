@@ -15,19 +15,19 @@ namespace agon::cli {
 
 /// An option for a whole number that may not be less than `least`.
 template <class Number>
-CLI::Option* add_number(CLI::App& command, const std::string& name, Number& number, int64_t least,
-                        const std::string& meaning, int64_t most = INT64_MAX) {
-  const auto take = [&number, name, least, most](const std::string& text) {
+CLI::Option* add_number(CLI::App& command, const std::string& name, Number& number, int64_t min,
+                        const std::string& description, int64_t max = INT64_MAX) {
+  const auto take = [&number, name, min, max](const std::string& text) {
     int64_t value = 0;
     const auto [end, error] = std::from_chars(text.data(), text.data() + text.size(), value);
     if (end != text.data() + text.size() || error == std::errc::invalid_argument)
-      fail(Fault::kUsage, "{} expects a whole number, found {}", name, text);
-    if (error != std::errc()) fail(Fault::kUsage, "{} is {}, expected {} to {}", name, text, least, most);
-    if (value < least) fail(Fault::kUsage, "{} is {}, expected at least {}", name, value, least);
-    if (value > most) fail(Fault::kUsage, "{} is {}, expected at most {}", name, value, most);
+      fail(ErrorCode::kUsage, "{} expects a whole number, found {}", name, text);
+    if (error != std::errc()) fail(ErrorCode::kUsage, "{} is {}, expected {} to {}", name, text, min, max);
+    if (value < min) fail(ErrorCode::kUsage, "{} is {}, expected at least {}", name, value, min);
+    if (value > max) fail(ErrorCode::kUsage, "{} is {}, expected at most {}", name, value, max);
     number = static_cast<Number>(value);
   };
-  return command.add_option_function<std::string>(name, take, meaning);
+  return command.add_option_function<std::string>(name, take, description);
 }
 
 /// For options that name a file or folder to write: Error(kUsage) if it cannot be made, before the work whose result it
@@ -38,16 +38,17 @@ inline std::string can_be_written(const std::string& path) {
   std::filesystem::path folder = std::filesystem::absolute(path).parent_path();
   while (path.ends_with('/') && !std::filesystem::exists(folder, ignored)) folder = folder.parent_path();  // is made
   if (!std::filesystem::is_directory(folder, ignored))
-    fail(Fault::kUsage, "{} cannot be written: there is no folder {}; make it, or give another name", path,
+    fail(ErrorCode::kUsage, "{} cannot be written: there is no folder {}; make it, or give another name", path,
          folder.string());
   if (access(folder.c_str(), W_OK | X_OK) != 0)
-    fail(Fault::kUsage, "{} cannot be written: {}: {}; give another name", path, folder.string(), std::strerror(errno));
+    fail(ErrorCode::kUsage, "{} cannot be written: {}: {}; give another name", path, folder.string(),
+         std::strerror(errno));
   return "";
 }
 
 /// --seed, as run.seed.
-inline void add_seed(CLI::App& command, uint64_t& seed, const std::string& meaning) {
-  add_number(command, "--seed", seed, 0, meaning)->type_name("S");
+inline void add_seed(CLI::App& command, uint64_t& seed, const std::string& description) {
+  add_number(command, "--seed", seed, 0, description)->type_name("S");
 }
 
 }  // namespace agon::cli

@@ -8,7 +8,7 @@
 #include <cstdlib>
 #include <string_view>
 
-#include "algorithms/parts/stage.h"
+#include "algorithms/core/context.h"
 #include "tools/agon/format.h"
 
 namespace agon::cli {
@@ -21,7 +21,7 @@ int terminal_columns() {
   return ioctl(STDERR_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_col > 0 ? size.ws_col : 80;
 }
 
-std::string privacy_text(const std::optional<Privacy::Spent>& spent) {
+std::string privacy_text(const std::optional<DpSgd::Spent>& spent) {
   return spent ? fmt::format("  epsilon {}", significant(spent->epsilon)) : "";
 }
 
@@ -65,18 +65,18 @@ void Progress::show(const std::string& line, double share, bool at_once) {
 
 void Progress::started(const Trainer& trainer) {
   const Settings& settings = trainer.settings();
-  const Game& game = trainer.stage().game();
+  const GanConfig& gan = trainer.context().gan();
   clear();
   const DataSource& data = trainer.data();
   sites_ = data.sites;
   tell("{} on {}: {} {}, b = {}, {}\n", settings.text("algorithm.name"),
        !data.sites                          ? data.train.name()
-       : data.sites->holdings().size() == 1 ? "a site"
-                                            : fmt::format("{} sites", data.sites->holdings().size()),
-       game.workers, game.workers == 1 ? "worker" : "workers", game.batch, trainer.stage().device()->description());
+       : data.sites->metadata().size() == 1 ? "a site"
+                                            : fmt::format("{} sites", data.sites->metadata().size()),
+       gan.workers, gan.workers == 1 ? "worker" : "workers", gan.batch, trainer.context().device()->description());
   tell("generator {} parameters, discriminator {}; {} training samples of {}\n",
-       grouped(game.generator.network->parameters()), grouped(game.discriminator->parameters()),
-       grouped(shape_of(data).count), game.sample().text());
+       grouped(gan.generator.network->parameters()), grouped(gan.discriminator->parameters()),
+       grouped(shape_of(data).count), gan.sample().text());
   if (trainer.iteration() > 0) tell("going on after iteration {}\n", grouped(trainer.iteration()));
 }
 
@@ -93,7 +93,7 @@ void Progress::logged(const LogRecord& record) {
 
 void Progress::evaluated(int64_t iteration, double, const Scores& scores) {
   const auto is_shown = [&](const std::string& key) { return key == "fd" || key == scores.score_name; };
-  const bool matters = scores.withheld.empty() || scores.few() || std::ranges::any_of(scores.withheld, is_shown);
+  const bool matters = scores.unreliable.empty() || scores.few() || std::ranges::any_of(scores.unreliable, is_shown);
   if (const std::string remark = scores.remark(); matters && !remark.empty() && !note_said_) {
     clear();
     tell("{}\n", remark);
@@ -117,10 +117,10 @@ void Progress::finished(const Summary& summary, const Generator&) {
        scores_.empty() ? "" : "; " + scores_);
 }
 
-ScorerWatch Progress::scorer_watch() {
-  return [this](const ScorerProgress& progress) {
-    show(fmt::format("training the scorer, once for these data: step {}/{}  loss {:.3f}", grouped(progress.step),
-                     grouped(progress.steps), progress.loss),
+ExtractorWatch Progress::extractor_watch() {
+  return [this](const ExtractorProgress& progress) {
+    show(fmt::format("training the feature extractor, once for these data: step {}/{}  loss {:.3f}",
+                     grouped(progress.step), grouped(progress.steps), progress.loss),
          progress.steps > 0 ? static_cast<double>(progress.step) / static_cast<double>(progress.steps) : 0);
     if (progress.step == progress.steps) clear();
   };

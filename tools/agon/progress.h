@@ -3,7 +3,7 @@
 #include <chrono>
 #include <string>
 
-#include "algorithms/run/trainer.h"
+#include "algorithms/train/trainer.h"
 
 namespace agon::cli {
 
@@ -18,8 +18,8 @@ class Progress : public Observer {
   void happened(const Event& event) override;
   void finished(const Summary& summary, const Generator& generator) override;
 
-  /// For training a scorer, before the first scores.
-  ScorerWatch scorer_watch();
+  /// For training a feature extractor, before the first scores.
+  ExtractorWatch extractor_watch();
 
  private:
   void show(const std::string& line, double share, bool at_once = false);

@@ -6,16 +6,16 @@
 #include <filesystem>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/run/plugins.h"
-#include "algorithms/run/presets.h"
-#include "algorithms/run/run_folder.h"
+#include "algorithms/presets/presets.h"
+#include "algorithms/train/plugins.h"
+#include "algorithms/train/run_folder.h"
 #include "datasets/held_out.h"
 #include "datasets/sites.h"
-#include "datasets/synthetic.h"
-#include "engine/files.h"
-#include "engine/safetensors.h"
+#include "datasets/synthetic/synthetic.h"
+#include "engine/config/toml.h"
+#include "engine/io/files.h"
+#include "engine/io/safetensors.h"
 #include "engine/text.h"
-#include "engine/toml.h"
 #include "kernels/error.h"
 #include "tools/agon/format.h"
 
@@ -42,7 +42,7 @@ std::string find_data(const std::string& name) {
   return "";
 }
 
-/// Shapes of the papers' training sets, for plans where the data are not at hand. Of CelebA's 202,599 pictures the
+/// Shapes of the papers' training sets, for plans where the data are not at hand. Of CelebA's 202,599 images the
 /// MD-GAN paper takes 10,000 to test.
 struct KnownSet {
   std::string name;
@@ -85,11 +85,12 @@ SettingsSource settings_source(const std::string& name) {
   if (fs::is_directory(path, ignored)) {
     const std::string config = (path / "config.toml").string();
     if (!fs::exists(config, ignored))
-      fail(Fault::kUsage, "{} is a folder without config.toml; expected a preset, a TOML file or a run folder", name);
+      fail(ErrorCode::kUsage, "{} is a folder without config.toml; expected a preset, a TOML file or a run folder",
+           name);
     return {read_text(config), config, (fs::absolute(path) / "").lexically_normal().parent_path().filename().string()};
   }
   if (fs::exists(path, ignored)) return {read_text(name), name, path.stem().string()};
-  if (path.extension() == ".toml") fail(Fault::kUsage, "there is no settings file {}", name);
+  if (path.extension() == ".toml") fail(ErrorCode::kUsage, "there is no settings file {}", name);
   preset(name);  // says which is the nearest
   return {};
 }
@@ -113,7 +114,7 @@ json recorded_settings(const std::string& folder) {
   const std::string config = folder + "/config.toml", text = read_text(config);
   json table = parse_toml(text, config);
   if (const json seed = table.value("/run/seed"_json_pointer, json()); !seed.is_number_integer())
-    fail(Fault::kData, "run.seed is {} in {}, expected a whole number: the file is damaged, bring it back",
+    fail(ErrorCode::kData, "run.seed is {} in {}, expected a whole number: the file is damaged, bring it back",
          seed.is_null() ? "missing" : to_toml(seed), config);
   try {
     table = parse_toml(resolve_settings(text, config, {}).to_toml(), config);
@@ -138,12 +139,12 @@ void add_plugins(CLI::App& command) {
 /// Where the data are, or the name of a built-in set.
 std::string named_data(const std::string& name) {
   if (name.empty())
-    fail(Fault::kData, "no data were named; give a file or folder, or {}, with --data",
+    fail(ErrorCode::kData, "no data were named; give a file or folder, or {}, with --data",
          listed(synthetic_names(), "or"));
   if (is_synthetic(name) || is_path(name)) return name;
   const std::string found = find_data(name);
   if (found.empty())
-    fail(Fault::kData,
+    fail(ErrorCode::kData,
          "there are no data \"{}\" here, in ./data or in the folder $AGON_DATA; bring them there, say where they are "
          "with --data, or try the built-in {}",
          name, listed(synthetic_names(), "or"));
@@ -170,7 +171,7 @@ DataSource open_data(const Settings& settings) {
 
 void locate_data(Settings& settings) {
   for (const char* key : {"data.path", "data.sites"}) settings.set_text(key, located_data(settings.text(key)));
-  for (const char* key : {"generator.start", "score.scorer"})
+  for (const char* key : {"generator.init_from", "eval.extractor"})
     if (const std::string file = settings.text(key);
         file.find('/') != std::string::npos || file.ends_with(".safetensors"))
       settings.set_text(key, located_data(file));
@@ -187,7 +188,7 @@ DataShape data_shape(const Settings& settings) {
   const std::string name = settings.text("data.path");
   if (is_synthetic(name)) {
     if (settings.text("data.partition") != "iid") return shape_of(open_data(settings));  // classes decide who has what
-    DataShape shape = shape_of(synthesise(name, {.count = 1, .test_count = 1}));         // one item tells
+    DataShape shape = shape_of(synthesize(name, {.count = 1, .test_count = 1}));         // one item tells
     shape.count = synthetic_set(name).default_count;
     shape.labels.clear();
     return shape;
@@ -202,10 +203,10 @@ DataShape data_shape(const Settings& settings) {
           .labels = split->labels};
 }
 
-void expect_another_file(const std::string& out, const std::string& source) {
+void check_another_file(const std::string& out, const std::string& source) {
   std::error_code ignored;
   if (fs::equivalent(out, source, ignored))
-    fail(Fault::kUsage, "--out is {}, which this command reads; give another name", out);
+    fail(ErrorCode::kUsage, "--out is {}, which this command reads; give another name", out);
 }
 
 namespace {
@@ -225,7 +226,8 @@ void warn_of_others(const std::string& run) {
 /// Weights and running statistics are averaged over all generators, as by a round of FL-GAN.
 Generator mean_generator(Trainer& trainer) {
   if (!trainer.algorithm().mixtures().empty())
-    fail(Fault::kUsage, "--mean averages weights, but this run's result is a mixture of generators; leave --mean out");
+    fail(ErrorCode::kUsage,
+         "--mean averages weights, but this run's result is a mixture of generators; leave --mean out");
   const int64_t count = trainer.algorithm().generators();
   GeneratorWeights mean;
   const auto add = [count](std::vector<float>& to, const std::vector<float>& values) {
@@ -247,7 +249,7 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
   const std::string file = generator_file(path);
   if (SafetensorsFile::open(file).metadata("kind").rfind("agon checkpoint", 0) != 0) {
     if (mean)
-      fail(Fault::kUsage,
+      fail(ErrorCode::kUsage,
            "--mean needs all workers' generators, which {} does not hold; give a checkpoint, "
            "RUN/checkpoints/iteration-N.safetensors",
            file);
@@ -259,7 +261,7 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
   const fs::path checkpoint = fs::absolute(file);
   const fs::path run = checkpoint.parent_path().parent_path();
   if (!fs::exists(run / "config.toml"))
-    fail(Fault::kData, "{} is a checkpoint outside a run folder; expected config.toml in {}", path, run.string());
+    fail(ErrorCode::kData, "{} is a checkpoint outside a run folder; expected config.toml in {}", path, run.string());
   const Settings settings = settings_of_run(run.string(), {"run.device=" + device->name()});
   try {
     Trainer trainer(settings, open_data(settings));
@@ -267,8 +269,8 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
     return mean ? mean_generator(trainer) : trainer.generator();
   } catch (const Error& error) {
     const std::string latest = (run / "generator.safetensors").string();
-    if (mean || error.fault() != Fault::kData || !fs::exists(latest)) throw;
-    fail(Fault::kData, "{}; {}, the run's latest generator, needs neither data nor sites", error.what(), latest);
+    if (mean || error.code() != ErrorCode::kData || !fs::exists(latest)) throw;
+    fail(ErrorCode::kData, "{}; {}, the run's latest generator, needs neither data nor sites", error.what(), latest);
   }
 }
 

@@ -5,16 +5,16 @@
 #include <string>
 #include <vector>
 
-#include "algorithms/run/plan.h"
-#include "algorithms/run/trainer.h"
+#include "algorithms/train/plan.h"
+#include "algorithms/train/trainer.h"
 #include "datasets/dataset.h"
-#include "engine/generator.h"
+#include "engine/nn/generator.h"
 
 namespace CLI {
 class App;
 }
 
-// What the words on the command line stand for: presets, settings files, run folders, data sets, generators.
+// What the words on the command line stand for: presets, settings files, run folders, datasets, generators.
 
 namespace agon::cli {
 
@@ -31,7 +31,7 @@ Settings settings_of_run(const std::string& folder, const std::vector<std::strin
 Settings settings_of_config(const std::string& text, const std::string& config,
                             const std::vector<std::string>& overrides);
 
-/// The same for people to read, by section, with the defaults of what an older agon did not write. Without the plug-in
+/// The same for people to read, by section, with the defaults of what an older agon did not write. Without the plugin
 /// that a run needs, config.toml as it stands.
 nlohmann::json recorded_settings(const std::string& folder);
 
@@ -57,7 +57,7 @@ std::optional<DataSource> data_to_score(const Settings& settings);
 /// Makes data.path and data.sites absolute if they exist, so that a run's config.toml means the same in every folder.
 void locate_data(Settings& settings);
 
-/// The shape of the full data set of this name: "mnist", "cifar10", "celeba", "celeba64", "cifar10-64"; else nothing.
+/// The shape of the full dataset of this name: "mnist", "cifar10", "celeba", "celeba64", "cifar10-64"; else nothing.
 std::optional<DataShape> known_shape(const std::string& name);
 
 /// The shape of the run's data, on which its plan depends. If there are no such data on this machine, known_shape()
@@ -69,6 +69,6 @@ DataShape data_shape(const Settings& settings);
 Generator open_generator(std::shared_ptr<Device> device, const std::string& path, bool mean = false);
 
 /// Error(kUsage) if a command would write over what it reads.
-void expect_another_file(const std::string& out, const std::string& source);
+void check_another_file(const std::string& out, const std::string& source);
 
 }  // namespace agon::cli

@@ -12,10 +12,10 @@
 #include <mutex>
 #include <thread>
 
-#include "datasets/reader.h"
+#include "datasets/formats/reader.h"
 #include "engine/comm/communicator.h"
 #include "engine/comm/environment.h"
-#include "engine/files.h"
+#include "engine/io/files.h"
 #include "kernels/error.h"
 #include "tools/agon/progress.h"
 #include "tools/agon/stop_requests.h"
@@ -24,7 +24,7 @@ namespace agon::cli {
 namespace {
 
 /// From a signal, or from the last iteration or checkpoint that has ended since, until the next iteration is given up.
-constexpr std::chrono::milliseconds kPatience(3500);
+constexpr std::chrono::milliseconds kTimeout(3500);
 
 /// What a signal handler may touch: the flag that ends the run after its present iteration.
 std::atomic<bool>& stop_requested() {
@@ -45,7 +45,7 @@ std::atomic<int64_t>& progress() {
 }
 
 /// Of several processes, the first one.
-bool& speaks() {
+bool& is_logging_rank() {
   static bool flag = true;
   return flag;
 }
@@ -57,8 +57,8 @@ StopRequests& requests() {
 
 extern "C" void on_signal(int) {
   if (!requests().hear()) return;
-  if (stop_requested().exchange(true)) _exit(static_cast<int>(Fault::kRun));
-  if (!speaks()) return;
+  if (stop_requested().exchange(true)) _exit(static_cast<int>(ErrorCode::kRun));
+  if (!is_logging_rank()) return;
   const char message[] = "\nagon: stopping after this iteration, with a checkpoint; once more to quit at once\n";
   [[maybe_unused]] const ssize_t written = write(STDERR_FILENO, message, sizeof(message) - 1);
 }
@@ -69,14 +69,14 @@ void end_in_time(const std::string& go_on, const std::function<bool()>& give_res
   using namespace std::chrono_literals;
   while (!stop_requested()) std::this_thread::sleep_for(50ms);
   // The first process ends this one, if it got the signal, too.
-  const auto patience = speaks() ? kPatience : kPatience + 500ms;
+  const auto timeout = is_logging_rank() ? kTimeout : kTimeout + 500ms;
   int64_t before = progress();
-  for (auto waited = 0ms; waited < patience; waited += 50ms) {
+  for (auto waited = 0ms; waited < timeout; waited += 50ms) {
     std::this_thread::sleep_for(50ms);
     if (const int64_t now = progress(); now < 0 || now != before) before = now, waited = 0ms;
   }
   if (ended()) return;
-  int exit_code = static_cast<int>(Fault::kRun);
+  int exit_code = static_cast<int>(ErrorCode::kRun);
   std::string what_is_left = "and there was no checkpoint yet";
   try {
     if (give_result()) exit_code = 0, what_is_left = "back to the last checkpoint";
@@ -86,40 +86,41 @@ void end_in_time(const std::string& go_on, const std::function<bool()>& give_res
   report_exit_code(exit_code);
   tell("agon: this iteration, its evaluation or the start of the run takes long and is given up, {}; {}\n",
        what_is_left, go_on);
-  communicator()->abandon(exit_code);
+  communicator()->abort(exit_code);
 }
 
 /// Goes back to the newest checkpoint, or to the beginning if the run was ended before it had one.
-void resume(Trainer& trainer, const std::string& folder, bool speaks) {
+void resume(Trainer& trainer, const std::string& folder, bool is_logging_rank) {
   const int64_t iterations = trainer.settings().integer("run.iterations");
   if (trainer.resume()) {
     if (trainer.iteration() > iterations)
-      fail(Fault::kUsage,
+      fail(ErrorCode::kUsage,
            "the run in {} is at iteration {} already, but run.iterations is {}; give more with --iterations", folder,
            trainer.iteration(), iterations);
     return;
   }
   if (holds_results(folder))
-    fail(Fault::kData,
+    fail(ErrorCode::kData,
          "{0} holds the results of a run, but no checkpoint to go on from, expected {1}/iteration-*.safetensors; bring "
          "it back, or start anew in another folder with --out (a sweep keeps none of a run that has ended)",
          folder, RunFolder::checkpoints_of(folder));
-  if (speaks) tell("agon: no checkpoint was written yet in {}, so the run starts from the beginning\n", folder);
+  if (is_logging_rank)
+    tell("agon: no checkpoint was written yet in {}, so the run starts from the beginning\n", folder);
 }
 
 }  // namespace
 
-void expect_elsewhere(const std::string& folder, const std::string& data) {
+void check_elsewhere(const std::string& folder, const std::string& data) {
   std::error_code ignored;
-  if (!std::filesystem::is_directory(data, ignored) || recognised(data).kind != "folder") return;
+  if (!std::filesystem::is_directory(data, ignored) || recognized(data).kind != "folder") return;
   const std::filesystem::path within = std::filesystem::proximate(std::filesystem::absolute(folder), data, ignored);
   if (!within.is_absolute() && *within.begin() != "..")
-    fail(Fault::kUsage, "{} is inside the folder of pictures {}; give another one with --out", folder, data);
+    fail(ErrorCode::kUsage, "{} is inside the folder of images {}; give another one with --out", folder, data);
 }
 
 void catch_signals(const std::string& go_on, const std::function<bool()>& give_result) {
   stop_requested(), requests(), ended(), progress();  // there before a handler looks at them
-  speaks() = communicator()->rank() == 0;
+  is_logging_rank() = communicator()->rank() == 0;
   static std::once_flag watches;  // a server that begins anew comes here again
   std::call_once(watches, [&] { std::thread(end_in_time, go_on, give_result).detach(); });
   std::signal(SIGPIPE, SIG_IGN);  // who reads the progress may have heard enough
@@ -157,7 +158,7 @@ Summary train_into(const std::string& folder, const Settings& settings, const Da
   const struct AtEnd {
     ~AtEnd() { ended() = stop_was_requested(); }
   } at_end;
-  if (!resumes) expect_elsewhere(folder, settings.text("data.path"));
+  if (!resumes) check_elsewhere(folder, settings.text("data.path"));
   Trainer trainer(settings, data);
   trainer.open_named_files(resumes);               // before there is a folder
   const bool first = communicator()->rank() == 0;  // of several processes, the one that keeps the record
@@ -174,7 +175,7 @@ Summary train_into(const std::string& folder, const Settings& settings, const Da
   if (first && !quiet) {
     const auto progress = std::make_shared<Progress>();
     trainer.observe(progress);
-    trainer.watch_scorer(progress->scorer_watch());
+    trainer.watch_extractor(progress->extractor_watch());
   }
   return trainer.run(stop_requested());
 }

@@ -5,8 +5,8 @@
 #include <string>
 #include <vector>
 
-#include "algorithms/run/run_folder.h"
-#include "algorithms/run/trainer.h"
+#include "algorithms/train/run_folder.h"
+#include "algorithms/train/trainer.h"
 
 namespace CLI {
 class App;
@@ -25,8 +25,8 @@ bool stop_was_requested();
 /// Signals end the program again, until the next call of catch_signals().
 void leave_signals();
 
-/// Throws Error(kUsage) if a run in `folder` would draw pictures that are data the next time.
-void expect_elsewhere(const std::string& folder, const std::string& data);
+/// Throws Error(kUsage) if a run in `folder` would draw images that are data the next time.
+void check_elsewhere(const std::string& folder, const std::string& data);
 
 /// Trains in `folder`, from its newest checkpoint if `resumes`. Unless `quiet`, shows progress on stderr. `record` is
 /// the folder if it is open already.

@@ -5,7 +5,7 @@
 #include <random>
 #include <vector>
 
-#include "algorithms/run/trainer.h"
+#include "algorithms/train/trainer.h"
 #include "kernels/error.h"
 
 namespace {
@@ -26,9 +26,9 @@ agon::Dataset pentagon(int64_t count) {
   for (int64_t i = 0; i < 2 * count; ++i)
     points->push_back(corners[i % (2 * kCorners)] + static_cast<float>(noise(random)));
   agon::DatasetContents contents{.name = "pentagon", .count = count, .channels = 2, .height = 1, .width = 1};
-  contents.points = points->data();  // pictures would go to .images, classes to .labels
+  contents.points = points->data();  // images would go to .images, classes to .labels
   contents.storage = points;         // keeps them alive
-  contents.centres = corners;        // for the score: how many corners are generated
+  contents.centers = corners;        // for the score: how many corners are generated
   contents.spread = kSpread;
   return agon::Dataset(std::move(contents));
 }
@@ -37,8 +37,8 @@ agon::Dataset pentagon(int64_t count) {
 constexpr const char* kSettings = R"(
   run       = {iterations = 3000, evaluate_every = 1000, seed = 1}
   world     = {workers = 4}
-  algorithm = {name = "md-gan", batch = 32, kappa = 2, swap_epochs = 1}
-  gan       = {latent = 8}
+  algorithm = {name = "md-gan", batch_size = 32, kappa = 2, swap_epochs = 1}
+  gan       = {latent_dim = 8}
 
   [generator]
   layers = ["dense 96", "relu", "dense 96", "relu", "dense 2"]

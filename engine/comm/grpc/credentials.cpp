@@ -8,7 +8,7 @@
 #include <memory>
 #include <system_error>
 
-#include "engine/files.h"
+#include "engine/io/files.h"
 
 namespace agon {
 
@@ -34,9 +34,9 @@ std::string trouble_at(const Address& address, bool listens) {
     return fmt::format("{} ({})", gai_strerror(error), host);
   const std::unique_ptr<addrinfo, void (*)(addrinfo*)> place(first, freeaddrinfo);
   const int file = socket(place->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
-  const timeval patience{.tv_sec = 3, .tv_usec = 0};
+  const timeval timeout{.tv_sec = 3, .tv_usec = 0};
   const int reuse = 1;
-  setsockopt(file, SOL_SOCKET, SO_SNDTIMEO, &patience, sizeof(patience));
+  setsockopt(file, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof(timeout));
   setsockopt(file, SOL_SOCKET, SO_REUSEADDR, &reuse, sizeof(reuse));
   const int done = (listens ? bind : connect)(file, place->ai_addr, place->ai_addrlen), error = errno;
   close(file);

@@ -3,7 +3,7 @@
 #include <grpcpp/security/credentials.h>
 #include <grpcpp/security/server_credentials.h>
 
-#include "engine/comm/meeting.h"
+#include "engine/comm/rendezvous.h"
 
 namespace agon {
 

@@ -10,58 +10,58 @@
 #include <string_view>
 #include <thread>
 
+#include "engine/comm/grpc/client.h"
+#include "engine/comm/grpc/coordinator.h"
 #include "engine/comm/grpc/credentials.h"
-#include "engine/comm/grpc/hub.h"
-#include "engine/comm/grpc/member.h"
 
 namespace agon {
 namespace {
 
-class First final : public Member {
+class First final : public Client {
  public:
-  First(const Address& address, int sites, Reception reception, Farewell farewell, int late,
+  First(const Address& address, int sites, OnJoin on_join, OnLeave on_leave, int late,
         const std::vector<std::string>& known)
       : launched_(address.launched),
-        hub_(std::make_unique<Hub>(address, sites, std::move(reception), std::move(farewell), late, known,
-                                   std::make_shared<Own>(*this))) {
+        hub_(std::make_unique<Coordinator>(address, sites, std::move(on_join), std::move(on_leave), late, known,
+                                           std::make_shared<Own>(*this))) {
     beaten_ = Time::time_point::max();  // it has no pulse of its own: the hub watches itself
   }
 
   void watch(double deadline) override {
-    Member::watch(deadline);
+    Client::watch(deadline);
     hub_->watch(Seconds(deadline));
     check(/*suspicion=*/false);  // of who was lost before, only this process knows
   }
-  void wait_for_first() override {
-    tell(frame_of({Word::kDone}));
-    const auto patience = 2 * deadline_.load();  // with those who stay all the same
-    for (const auto done = Time::now(); !hub_->is_alone() && Time::now() - done < patience;)
+  void wait_for_root() override {
+    tell(frame_of({FrameType::kDone}));
+    const auto timeout = 2 * deadline_.load();  // with those who stay all the same
+    for (const auto done = Time::now(); !hub_->is_alone() && Time::now() - done < timeout;)
       std::this_thread::sleep_for(std::chrono::milliseconds(2));
     hub_.reset();  // while OpenSSL is there: it tidies up at the program's end, before static objects do
   }
 
  private:
-  struct Own final : Outlet {
-    explicit Own(Member& owner) : member(owner) {}
+  struct Own final : Sink {
+    explicit Own(Client& owner) : member(owner) {}
     void send(grpc::ByteBuffer frame, bool) override { member.hear(std::move(frame)); }
     void close(const grpc::Status& why) override { member.end(why); }
-    Member& member;
+    Client& member;
   };
   void tell(grpc::ByteBuffer frame, bool = false) override {
     if (hub_) hub_->hear(hub_->first(), std::move(frame));
   }
   /// A single site shall not end the run of the others.
-  void distrust(int rank, const std::string& sentence) override {
+  void distrust(int rank, const std::string& message) override {
     if (!launched_) {
-      spdlog::error("{}", sentence);
-      tell(frame_of({.word = Word::kWrong, .value = rank}));
+      spdlog::error("{}", message);
+      tell(frame_of({.word = FrameType::kWrong, .value = rank}));
       check(/*suspicion=*/true);  // throws when it is lost
     }
-    Member::distrust(rank, sentence);
+    Client::distrust(rank, message);
   }
 
   const bool launched_;
-  std::unique_ptr<Hub> hub_;
+  std::unique_ptr<Coordinator> hub_;
 };
 
 /// Why there is no connection, as far as it can be told from here.
@@ -77,15 +77,15 @@ std::string why_not(const Address& address) {
 }
 
 /// Another process's end of its stream.
-class Client final : public Line<grpc::ClientBidiReactor<grpc::ByteBuffer, grpc::ByteBuffer>> {
+class ClientCommunicator final : public Stream<grpc::ClientBidiReactor<grpc::ByteBuffer, grpc::ByteBuffer>> {
  public:
-  Client(Member& member, const std::shared_ptr<grpc::Channel>& channel) : member_(member), stub_(channel) {
+  ClientCommunicator(Client& member, const std::shared_ptr<grpc::Channel>& channel) : member_(member), stub_(channel) {
     stub_.PrepareBidiStreamingCall(&context_, "/agon/run", {}, this);
     AddHold();
     read();
     StartCall();
   }
-  ~Client() override {
+  ~ClientCommunicator() override {
     close(grpc::Status::OK);
     std::unique_lock lock(mutex_);
     news_.wait(lock, [&] { return done_; });
@@ -114,7 +114,7 @@ class Client final : public Line<grpc::ClientBidiReactor<grpc::ByteBuffer, grpc:
     news_.notify_all();
   }
 
-  Member& member_;
+  Client& member_;
   grpc::ClientContext context_;
   grpc::GenericStub stub_;
   std::mutex mutex_;
@@ -122,50 +122,52 @@ class Client final : public Line<grpc::ClientBidiReactor<grpc::ByteBuffer, grpc:
   bool done_ = false;
 };
 
-class Other final : public Member {
+class Other final : public Client {
  public:
-  Other(const Address& address, const Visitor& visitor) : launched_(address.launched) {
+  Other(const Address& address, const JoinRequest& request) : launched_(address.launched) {
     const Credentials& files = address.credentials;
     grpc::ChannelArguments arguments;
-    arguments.SetMaxReceiveMessageSize(kMostBytes);
+    arguments.SetMaxReceiveMessageSize(kMaxBytes);
     arguments.SetInt(GRPC_ARG_INITIAL_RECONNECT_BACKOFF_MS, 100);
     arguments.SetInt(GRPC_ARG_MAX_RECONNECT_BACKOFF_MS, 500);
-    arguments.SetInt(GRPC_ARG_HTTP2_STREAM_LOOKAHEAD_BYTES, kMostBytes);
+    arguments.SetInt(GRPC_ARG_HTTP2_STREAM_LOOKAHEAD_BYTES, kMaxBytes);
     arguments.SetInt(GRPC_ARG_USE_LOCAL_SUBCHANNEL_POOL, 1);
     arguments.SetInt(GRPC_ARG_ENABLE_HTTP_PROXY, files.certificate.empty() ? 0 : 1);
     if (!files.certificate.empty()) arguments.SetSslTargetNameOverride(kServerName);
     const std::string place = fmt::format("{}:{}", address.host, address.port);
-    const Seconds patience = patience_with(address);
+    const Seconds timeout = timeout_with(address);
     const auto channel = grpc::CreateCustomChannel(place, client_credentials(files), arguments);
     if (!channel->WaitForConnected(std::chrono::system_clock::now() +
-                                   std::chrono::duration_cast<std::chrono::milliseconds>(patience)))
-      fail(Fault::kRun, "no server of agon's answered at {} within {} s: {}", place, patience.count(),
+                                   std::chrono::duration_cast<std::chrono::milliseconds>(timeout)))
+      fail(ErrorCode::kRun, "no server of agon's answered at {} within {} s: {}", place, timeout.count(),
            why_not(address));
-    client_ = std::make_unique<Client>(*this, channel);
-    tell(frame_of({.word = Word::kHello, .value = visitor.stays},
-                  protocol_tag() + '\0' + visitor.name + '\0' + visitor.holdings));
+    client_ = std::make_unique<ClientCommunicator>(*this, channel);
+    tell(frame_of({.word = FrameType::kHello, .value = request.stays},
+                  protocol_tag() + '\0' + request.name + '\0' + request.metadata));
     pulse_ = std::thread([this] { pulse(); });
   }
   ~Other() override { leave(); }
 
-  bool speaks() const override { return !launched_ || Member::speaks(); }  // a site has a user of its own
+  bool is_logging_rank() const override {
+    return !launched_ || Client::is_logging_rank();
+  }  // a site has a user of its own
   bool outlives_run() const override { return !launched_; }
-  void wait_for_first() override {
+  void wait_for_root() override {
     wait_for_done();
     client_->leave();
     leave();
   }
-  void abandon(int exit_code) override {
-    if (launched_) Member::abandon(exit_code);
+  void abort(int exit_code) override {
+    if (launched_) Client::abort(exit_code);
     std::fflush(nullptr);
     std::_Exit(exit_code);  // the others go on without this site
   }
 
  private:
   /// A site tries again: another one may be wrong.
-  void distrust(int rank, const std::string& sentence) override {
-    if (!launched_) throw Refused(Fault::kRun, sentence);
-    Member::distrust(rank, sentence);
+  void distrust(int rank, const std::string& message) override {
+    if (!launched_) throw Evicted(ErrorCode::kRun, message);
+    Client::distrust(rank, message);
   }
   void tell(grpc::ByteBuffer frame, bool data = false) override { client_->send(std::move(frame), data); }
 
@@ -192,37 +194,37 @@ class Other final : public Member {
         heard_ = now;  // this process stood still: what the first one said is still to be read
       if (now - beaten > deadline_.load()) stood_still_ = true;
       beaten_ = now;
-      tell(frame_of({Word::kHere}));
+      tell(frame_of({FrameType::kHere}));
       if (now - heard_.load() > 2 * deadline_.load()) client_->close(grpc::Status::CANCELLED);
     }
   }
 
   const bool launched_;
-  std::unique_ptr<Client> client_;
+  std::unique_ptr<ClientCommunicator> client_;
   std::thread pulse_;
   bool leaves_ = false;
 };
 
-std::shared_ptr<Communicator> open_server(const Address& address, int sites, Reception reception, Farewell farewell,
-                                          int late, const std::vector<std::string>& known) {
-  auto first = std::make_shared<First>(address, sites, std::move(reception), std::move(farewell), late, known);
+std::shared_ptr<Communicator> open_server(const Address& address, int sites, OnJoin on_join, OnLeave on_leave, int late,
+                                          const std::vector<std::string>& known) {
+  auto first = std::make_shared<First>(address, sites, std::move(on_join), std::move(on_leave), late, known);
   first->wait_for_others();
   return first;
 }
 
-Welcome join_server(const Address& address, const Visitor& visitor, const Answered& answered) {
-  auto other = std::make_shared<Other>(address, visitor);
-  Welcome welcome{other->wait_for_answer(), nullptr};
-  if (!visitor.stays) return welcome;
-  if (answered) answered(welcome.answer);
+JoinResponse join_server(const Address& address, const JoinRequest& request, const Answered& answered) {
+  auto other = std::make_shared<Other>(address, request);
+  JoinResponse response{other->wait_for_answer(), nullptr};
+  if (!request.stays) return response;
+  if (answered) answered(response.answer);
   try {
-    welcome.iteration = other->wait_for_others();
+    response.iteration = other->wait_for_others();
   } catch (const Error& error) {
     if (address.launched) throw;
-    throw FirstLost(Fault::kRun, error.what());  // which had received this site: it may come again
+    throw RootFailure(ErrorCode::kRun, error.what());  // which had received this site: it may come again
   }
-  welcome.processes = std::move(other);
-  return welcome;
+  response.processes = std::move(other);
+  return response;
 }
 
 std::string libraries() { return "gRPC " + grpc::Version(); }
@@ -240,12 +242,12 @@ void listen_to_grpc(gpr_log_func_args* line) {
       said.substr(0, said.find(" {")));
 }
 
-const MeetingPlugin plugin{AGON_PLUGIN_ABI, open_server, join_server, libraries};
+const RendezvousPlugin plugin{AGON_PLUGIN_ABI, open_server, join_server, libraries};
 
 }  // namespace
 }  // namespace agon
 
-extern "C" const void* agon_meeting_plugin() {
+extern "C" const void* agon_rendezvous_plugin() {
   if (!std::getenv("GRPC_VERBOSITY")) {
     gpr_set_log_verbosity(GPR_LOG_SEVERITY_DEBUG);
     gpr_set_log_function(agon::listen_to_grpc);

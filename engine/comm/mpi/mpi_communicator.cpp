@@ -16,15 +16,15 @@
 namespace agon {
 namespace {
 
-constexpr size_t kMostBytes = size_t{1} << 30;  // of one message: MPI counts in int
-constexpr int kTags = 32767;                    // MPI promises as many
+constexpr size_t kMaxBytes = size_t{1} << 30;  // of one message: MPI counts in int
+constexpr int kTags = 32767;                   // MPI promises as many
 
 void must(int code, const char* what) {
   if (code == MPI_SUCCESS) return;
   char text[MPI_MAX_ERROR_STRING] = "";
   int length = 0;
   MPI_Error_string(code, text, &length);
-  fail(Fault::kRun, "MPI could not {}: {}", what, std::string(text, static_cast<size_t>(length)));
+  fail(ErrorCode::kRun, "MPI could not {}: {}", what, std::string(text, static_cast<size_t>(length)));
 }
 
 /// Messages go over MPI. Everything else is asked of `presence`, if there is one: who is there, when all end.
@@ -46,7 +46,7 @@ class MpiCommunicator final : public Communicator {
     MPI_Comm_set_errhandler(comm_, MPI_ERRORS_RETURN);
     MPI_Comm_rank(comm_, &rank_);
     MPI_Comm_size(comm_, &size_);
-    any(false);  // from here on nobody waits in MPI's collective calls, which a loss would block
+    barrier();  // from here on nobody waits in MPI's collective calls, which a loss would block
   }
 
   std::string name() const override { return "mpi"; }
@@ -54,17 +54,17 @@ class MpiCommunicator final : public Communicator {
   void exchange(std::span<const Outgoing> out, std::span<const Incoming> in) override {
     requests_.clear();
     // Who has not settled a loss yet, or never will, does not meet those who have: they use another tag.
-    const int tag = settled() % kTags;
+    const int tag = reconfigurations() % kTags;
     int code = MPI_SUCCESS;
     const auto note = [&](int now) { code = code == MPI_SUCCESS ? now : code; };
     // Large messages go in parts; of two ranks, they stay in order.
     for (const Incoming& message : in)
-      for (size_t begin = 0; begin < message.bytes; begin += kMostBytes)
+      for (size_t begin = 0; begin < message.bytes; begin += kMaxBytes)
         note(MPI_Irecv(static_cast<char*>(message.data) + begin, part(message.bytes, begin), MPI_BYTE, message.from,
                        tag, comm_, &requests_.emplace_back(MPI_REQUEST_NULL)));
     const size_t receives = requests_.size();
     for (const Outgoing& message : out)
-      for (size_t begin = 0; begin < message.bytes; begin += kMostBytes)
+      for (size_t begin = 0; begin < message.bytes; begin += kMaxBytes)
         note(MPI_Isend(static_cast<const char*>(message.data) + begin, part(message.bytes, begin), MPI_BYTE, message.to,
                        tag, comm_, &requests_.emplace_back(MPI_REQUEST_NULL)));
     wait(receives, code);
@@ -72,35 +72,35 @@ class MpiCommunicator final : public Communicator {
 
   int rank() const override { return rank_; }
   int size() const override { return size_; }
-  uint8_t consult(int64_t iteration, uint8_t wish) override {
-    return presence_ ? presence_->consult(iteration, wish) : Communicator::consult(iteration, wish);
+  uint8_t sync_control(int64_t iteration, uint8_t wish) override {
+    return presence_ ? presence_->sync_control(iteration, wish) : Communicator::sync_control(iteration, wish);
   }
   void finish() override { presence_ ? presence_->finish() : Communicator::finish(); }
   void watch(double deadline) override {
     if (presence_) presence_->watch(deadline);
   }
-  void settle() override { presence_->settle(); }
-  int settled() const override { return presence_ ? presence_->settled() : 0; }
+  void reconfigure() override { presence_->reconfigure(); }
+  int reconfigurations() const override { return presence_ ? presence_->reconfigurations() : 0; }
   bool present(int rank) const override { return !presence_ || presence_->present(rank); }
-  bool speaks() const override { return presence_ ? presence_->speaks() : rank_ == 0; }
+  bool is_logging_rank() const override { return presence_ ? presence_->is_logging_rank() : rank_ == 0; }
   void check(bool suspicion) override {
     if (presence_) presence_->check(suspicion);
   }
-  void abandon(int exit_code) override {
+  void abort(int exit_code) override {
     std::fflush(nullptr);
-    if (presence_) presence_->abandon(exit_code);
+    if (presence_) presence_->abort(exit_code);
     MPI_Abort(MPI_COMM_WORLD, exit_code);
     std::_Exit(exit_code);
   }
-  void wait_for_first() override {
-    if (presence_) presence_->wait_for_first();
+  void wait_for_root() override {
+    if (presence_) presence_->wait_for_root();
     std::fflush(nullptr);
     std::thread([] {  // MPI waits for everybody, even for those who are killed now
       std::this_thread::sleep_for(std::chrono::seconds(5));
       std::_Exit(0);
     })
         .detach();
-    if (settled() == 0) {
+    if (reconfigurations() == 0) {
       MPI_Finalize();
       return;
     }
@@ -109,7 +109,7 @@ class MpiCommunicator final : public Communicator {
   }
 
  private:
-  static int part(size_t bytes, size_t begin) { return static_cast<int>(std::min(kMostBytes, bytes - begin)); }
+  static int part(size_t bytes, size_t begin) { return static_cast<int>(std::min(kMaxBytes, bytes - begin)); }
 
   /// Until all is done, or somebody is lost. MPI's own errors are a hint that somebody is: `presence` knows who.
   void wait(size_t receives, int code) {

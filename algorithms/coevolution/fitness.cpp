@@ -1,0 +1,189 @@
+// Fitness games of spatial coevolution, and what they have in common with training.
+#include "algorithms/coevolution/fitness.h"
+
+#include <algorithm>
+
+namespace agon {
+
+/// Losses in every cell, of `players` against `opponents`.
+struct FitnessEvaluator::Sums {
+  int64_t players, opponents;
+  float *u, *v;    // [players][opponents][N]
+  float* v_real;   // [players][N]
+  float* unasked;  // [N]
+  static int64_t count(int64_t players, int64_t opponents) { return 2 * players * opponents + players + 1; }
+};
+
+FitnessEvaluator::FitnessEvaluator(TrainContext& context, const LipizzanerOptions& options)
+    : context_(context),
+      world_(context.world()),
+      gan_(context.gan()),
+      options_(options),
+      rival_u_(add_rivals("rival generators", gan_.generator.network, gan_.generator_options, false)),
+      rival_v_(add_rivals("rival discriminators", gan_.discriminator, gan_.discriminator_options, true)),
+      noise_(context.device(), cells(), gan_.batch, {1, 1, gan_.generator.latent}, gan_.conditional()),
+      real_(context.device(), cells(), gan_.batch, gan_.sample(), gan_.conditional()),
+      unused_(context.device(), cells(), gan_.batch, gan_.discriminator->output()),
+      sums_(context.device(), Sums::count(largest_neighborhood(), largest_neighborhood()) * cells()),
+      moment_(context.device(), 1),
+      batch_number_(context.device(), 1),
+      first_cell_(context.device(), cells()) {
+  if (gan_.penalty || gan_.relativistic || gan_.generator_options.optimizer.scheduled() ||
+      gan_.discriminator_options.optimizer.scheduled())
+    fail(ErrorCode::kUsage,
+         "spatial coevolution chooses losses and learning rates by itself; leave discriminator.penalty, the "
+         "relativistic "
+         "loss, schedules and warm-up out");
+}
+
+BatchedModel& FitnessEvaluator::add_rivals(const char* name, std::shared_ptr<const Network> network,
+                                           ModelOptions options, bool differentiable) {
+  options.trains = false, options.differentiable = differentiable;
+  return context_.add_model(name, std::move(network), options, Place::kWorkers, world_.local_workers(),
+                            StateRegistry::Lifetime::kIteration);
+}
+
+void FitnessEvaluator::begin_epoch(int64_t batches) {
+  neighborhoods_ = world_.replicas_of(options_.neighborhoods(world_.alive()));
+  now_ = static_cast<uint64_t>(world_.iteration()) << 24;
+  moment_.set(std::span<const uint64_t>(&now_, 1));
+  const auto before_first = static_cast<uint64_t>(world_.iteration() * batches - 1);
+  batch_number_.set(std::span<const uint64_t>(&before_first, 1));
+}
+
+void FitnessEvaluator::sample(const Batch& real) const {
+  RandomKey key = data_key(RandomStream::kSamples, 0);
+  key.iteration = batch_number_.data();
+  context_.shards().sample(key, 1, real);
+}
+
+void FitnessEvaluator::next_moment() {
+  ++now_;
+  run(ops::Advance{moment_.data()});
+}
+
+RandomKey FitnessEvaluator::key(RandomStream stream, uint32_t draw) const {
+  RandomKey key = world_.worker_key(stream, draw);
+  key.iteration = moment_.data();
+  return key;
+}
+
+RandomKey FitnessEvaluator::data_key(RandomStream stream, uint32_t draw) const {
+  RandomKey key = world_.worker_key(stream, draw);
+  if (options_.reference_impl) key.workers = first_cell_.data();
+  return key;
+}
+
+HostRandom FitnessEvaluator::host_random(int64_t replica, Draw draw) const {
+  return HostRandom(gan_.seed, RandomStream::kAlgorithm, static_cast<uint32_t>(world_.local_workers()[replica]), now_,
+                    static_cast<uint32_t>(draw));
+}
+
+Batch FitnessEvaluator::generate(BatchedModel& generators) {
+  const Batch z = noise_.view(cells());
+  draw_noise(world_.device(), z, gan_.generator.classes, [&](RandomStream stream) { return key(stream); });
+  return {generators.forward(z.x, {.labels = z.y, .key = key(RandomStream::kDropout, 0)}), z.y};
+}
+
+Tensor FitnessEvaluator::judge(BatchedModel& discriminators, const Batch& batch, int64_t groups) const {
+  return discriminators.forward(batch.x, {.groups = groups, .labels = batch.y, .key = key(RandomStream::kDropout, 1)});
+}
+
+void FitnessEvaluator::loss(ops::GanRole role, const Tensor& logits, const Labels& labels, float* sums,
+                            const Tensor& gradient, float scale, std::optional<ops::GanLossKind> kind) {
+  ops::GanLoss op = gan_.loss;
+  op.kind = kind.value_or(op.kind);
+  op.role = role, op.replicas = cells(), op.batch = logits.batch, op.scale = scale;
+  op.logits = logits.block(), op.labels = labels.block();
+  op.dlogits = gradient ? gradient.block() : unused_.view().block();
+  op.loss = {sums, 1};
+  run(op);
+}
+
+/// Plays one batch after the other of u against v, each on fresh noise, and adds up both sides' losses.
+void FitnessEvaluator::play(BatchedModel& u, BatchedModel& v, float* sums_u, float* sums_v) {
+  for (int64_t s = 0; s < options_.fitness_batches; ++s, next_moment()) {
+    const Batch fake = generate(u);
+    const Tensor logits = judge(v, fake);
+    loss(ops::GanRole::kGenerator, logits, fake.y, sums_u);
+    loss(ops::GanRole::kFake, logits, fake.y, sums_v);
+  }
+}
+
+/// Adds up v's losses on the sample S of this iteration.
+void FitnessEvaluator::play_real(BatchedModel& v, float* sums) {
+  const auto S = static_cast<uint32_t>(options_.fitness_batches);
+  const Batch real = real_.view(cells());
+  for (uint32_t s = 0; s < S; ++s, next_moment()) {
+    context_.shards().sample(data_key(RandomStream::kAlgorithm, s), S, real);
+    loss(ops::GanRole::kReal, judge(v, real), real.y, sums);
+  }
+}
+
+/// A row for each cell: the i-th member of its neighborhood; of a smaller neighborhood, itself.
+std::vector<int64_t> FitnessEvaluator::members(int64_t i) const {
+  std::vector<int64_t> rows;
+  for (const auto& all : neighborhoods_) rows.push_back(i < std::ssize(all) ? all[i] : all[0]);
+  return rows;
+}
+
+/// All 0, in the same place each time.
+FitnessEvaluator::Sums FitnessEvaluator::no_sums(int64_t players, int64_t opponents) {
+  const int64_t N = cells();
+  run(ops::Fill{1, Sums::count(players, opponents) * N, {sums_.data(), 0}, 0.f});
+  float *u = sums_.data(), *v = u + players * opponents * N, *real = v + players * opponents * N;
+  return {players, opponents, u, v, real, real + players * N};
+}
+
+FitnessEvaluator::Fitness FitnessEvaluator::of_neighborhoods(const BatchedModel& generators,
+                                                             const BatchedModel& discriminators) {
+  const int64_t n = largest_neighborhood(), N = cells();
+  const Sums sums = no_sums(n, n);
+  for (int64_t j = 0; j < n; ++j) {
+    world_.select(discriminators, rival_v_, members(j), false);
+    play_real(rival_v_, sums.v_real + j * N);
+    for (int64_t i = 0; i < n; ++i) {
+      world_.select(generators, rival_u_, members(i), false);
+      play(rival_u_, rival_v_, sums.u + (i * n + j) * N, sums.v + (j * n + i) * N);
+    }
+  }
+  return fitness(sums);
+}
+
+/// How the opponents do is not asked for.
+FitnessEvaluator::Fitness FitnessEvaluator::of_pairs(BatchedModel& u, BatchedModel& v, const BatchedModel& generators,
+                                                     const BatchedModel& discriminators) {
+  const int64_t n = largest_neighborhood(), N = cells();
+  const Sums sums = no_sums(1, n);
+  play_real(v, sums.v_real);
+  for (int64_t k = 0; k < n; ++k) {
+    world_.select(discriminators, rival_v_, members(k), false);
+    world_.select(generators, rival_u_, members(k), false);
+    play(u, rival_v_, sums.u + k * N, sums.unasked);
+    play(rival_u_, v, sums.unasked, sums.v + k * N);
+  }
+  return fitness(sums);
+}
+
+/// Means, over the opponents that a cell really has.
+FitnessEvaluator::Fitness FitnessEvaluator::fitness(const Sums& sums) const {
+  const std::vector<float> all = sums_.host();
+  const auto sum = [&](const float* block, size_t i) { return all[static_cast<size_t>(block - sums_.data()) + i]; };
+  const auto N = static_cast<size_t>(cells()), width = static_cast<size_t>(sums.opponents) * N;
+  const double batches = static_cast<double>(options_.fitness_batches);
+  Fitness result{Losses(N), Losses(N)};
+  for (size_t r = 0; r < N; ++r) {
+    const size_t opponents = neighborhoods_[r].size();
+    for (size_t i = 0; i < std::min(opponents, static_cast<size_t>(sums.players)); ++i) {
+      double sum_u = 0, sum_v = 0;
+      for (size_t k = 0; k < opponents; ++k)
+        sum_u += sum(sums.u, i * width + k * N + r), sum_v += sum(sums.v, i * width + k * N + r);
+      const double played = batches * static_cast<double>(opponents);
+      result.u[r].push_back(sum_u / played);
+      result.v[r].push_back(sum_v / played + sum(sums.v_real, i * N + r) / batches);
+    }
+  }
+  return result;
+}
+
+}  // namespace agon

@@ -1,0 +1,65 @@
+// Selection, mutation and replacement in the cells of a grid.
+#include "algorithms/coevolution/population.h"
+
+namespace agon {
+
+Population::Population(TrainContext& context, const LipizzanerOptions& options,
+                       const FitnessEvaluator& fitness_evaluator, Kind kind)
+    : world_(context.world()),
+      options_(options),
+      fitness_evaluator_(fitness_evaluator),
+      kind_(std::move(kind)),
+      members_(add_members(context)),
+      selected_(context.add_model("trained " + kind_.name, kind_.network, kind_.options, Place::kWorkers,
+                                  world_.local_workers(), StateRegistry::Lifetime::kIteration)) {}
+
+BatchedModel& Population::add_members(TrainContext& context) const {
+  std::vector<int64_t> cells = world_.local_workers();
+  for (const int64_t guest : world_.halo_workers(options_.neighborhoods(world_.alive()))) cells.push_back(guest);
+  ModelOptions options = kind_.options;
+  options.shared_init = options.shared_init || options_.reference_impl;
+  BatchedModel& members = context.add_model(kind_.name, kind_.network, options, Place::kWorkers, cells);
+  members.set_replicas(fitness_evaluator_.cells());
+  return members;
+}
+
+void Population::gather() { world_.update_halo(options_.neighborhoods(world_.alive()), members_); }
+
+void Population::select(const FitnessEvaluator::Losses& members) {
+  std::vector<int64_t> winners;
+  randoms_.clear();
+  for (int64_t r = 0; r < fitness_evaluator_.cells(); ++r) {
+    const auto cell = static_cast<size_t>(r);
+    HostRandom random = fitness_evaluator_.host_random(r, kind_.tournament);
+    const int64_t winner = tournament(members[cell], options_.tournament, random);
+    winners.push_back(fitness_evaluator_.neighborhoods()[cell][winner]);
+    randoms_.push_back(fitness_evaluator_.host_random(r, kind_.rates));
+  }
+  world_.select(members_, selected_, winners, /*with_optimizer_state=*/true);
+  const std::vector<float> rates = selected_.learning_rates();
+  rates_.assign(rates.begin(), rates.end());
+}
+
+void Population::mutate_learning_rates() {
+  if (options_.reference_impl) return;  // the authors' program loses mutations when it restores Adam's state
+  const double initial = kind_.options.optimizer.learning_rate;
+  for (size_t cell = 0; cell < randoms_.size(); ++cell)
+    rates_[cell] = mutated_rate(rates_[cell], initial, options_.rate_scale, options_.rate_probability, randoms_[cell]);
+}
+
+BatchedModel& Population::learners() {
+  selected_.set_learning_rates(std::vector<float>(rates_.begin(), rates_.end()));
+  return selected_;
+}
+
+void Population::replace(const FitnessEvaluator::Losses& members, const FitnessEvaluator::Losses& selected) {
+  constexpr int64_t kNobody = -1;
+  std::vector<int64_t> successors;
+  for (size_t cell = 0; cell < members.size(); ++cell) {
+    const bool better = members[cell].size() == 1 || selected[cell].front() < members[cell].front();
+    successors.push_back(better ? static_cast<int64_t>(cell) : kNobody);
+  }
+  world_.select(selected_, members_, successors, /*with_optimizer_state=*/true);
+}
+
+}  // namespace agon

@@ -1,0 +1,280 @@
+#include "algorithms/core/context.h"
+
+#include <algorithm>
+#include <map>
+#include <nlohmann/json.hpp>
+#include <numeric>
+
+#include "algorithms/core/options.h"
+#include "kernels/runtime/counting_device.h"
+
+namespace agon {
+namespace {
+
+/// R1 and R2 (Mescheder et al. 2018): half of the squared slope at real and at generated samples; WGAN-GP (Gulrajani et
+/// al. 2017): (|slope| - 1)^2 between them.
+Penalty read_penalty(const Settings& settings, const Network& discriminator) {
+  using At = Penalty::At;
+  const At at = settings.choice<At>("discriminator.penalty");
+  const bool gp = at == At::kBetween;
+  const int64_t every = settings.integer("discriminator.penalty_every", 1, 1 << 30);
+  const double weight = settings.number("discriminator.penalty_weight", 0, 1e9) * static_cast<double>(every);
+  const Penalty penalty{.at = at, .weight = (gp ? 2 : 1) * weight, .target = gp ? 1. : 0., .every = every};
+  if (const Network::Step* const layer = discriminator.curved_layer(); penalty && layer)
+    fail(ErrorCode::kUsage,
+         "discriminator.penalty \"{}\" needs the derivative of the discriminator's slope, which agon has for dense and "
+         "convolution layers, relu, leaky_relu, average pooling and dropout, but not for {}; leave that layer out, or "
+         "set discriminator.penalty to \"none\"",
+         settings.text("discriminator.penalty"), layer->where);
+  return penalty;
+}
+
+bool is_conditional(const Settings& settings, int64_t classes) {
+  const std::string choice = settings.text("gan.conditional");
+  if (choice == "yes" && classes == 0)
+    fail(ErrorCode::kUsage, "gan.conditional is \"yes\", but the data have no labels");
+  return choice == "yes" || (choice == "auto" && classes > 0);
+}
+
+}  // namespace
+
+Settings::Option model_bits_option() {
+  return {"algorithm.model_bits", "32",
+          "of each number of a model that is sent: 32, or 16 (bfloat16, rounded up or down by chance)"};
+}
+
+Precision read_model_bits(const Settings& settings) {
+  const int64_t bits = settings.integer("algorithm.model_bits");
+  if (bits != 16 && bits != 32) fail(ErrorCode::kUsage, "algorithm.model_bits is {}, expected 32 or 16", bits);
+  return bits == 16 ? Precision::kBf16 : Precision::kFp32;
+}
+
+GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t data_classes) {
+  const int64_t classes = is_conditional(settings, data_classes) ? data_classes : 0;
+  constexpr int64_t kLimit = 1 << 20;
+  GanConfig gan{.precision = settings.choice<Precision>("run.precision"),
+                .batch = settings.integer("algorithm.batch_size", 1, kLimit),
+                .local_steps = settings.integer("algorithm.local_steps", 1, kMaxSteps),
+                .workers = settings.integer("world.workers", 1, kLimit),
+                .seed = static_cast<uint64_t>(settings.integer("run.seed", 0))};
+  gan.relativistic = settings.text("gan.loss") == "relativistic";
+  gan.loss.kind = gan.relativistic ? ops::GanLossKind::kNonSaturating : settings.choice<ops::GanLossKind>("gan.loss");
+
+  nlohmann::json layers = layer_list(settings, "generator");
+  GeneratorSpec& spec = gan.generator;
+  spec.latent = settings.integer("gan.latent_dim", 1, kLimit);
+  spec.classes = classes;
+  const auto make_generator = [&] {
+    spec.network = std::make_shared<Network>("generator", Shape{1, 1, spec.latent},
+                                             parse_layers(layers, "generator", 1 + classes));
+  };
+  make_generator();
+  if (classes > 0 && !spec.network->takes_labels()) {  // then they enter with the noise
+    layers.insert(layers.begin(), nlohmann::json{{"layer", "class_embedding"}, {"classes", classes}});
+    make_generator();
+  }
+  spec.layers = layers.dump();
+  spec.sample = spec.network->output();
+  if (spec.sample != sample)
+    fail(ErrorCode::kUsage, "the generator makes {}, but the data are {}; {}", spec.sample.text(), sample.text(),
+         spec.sample.size() == sample.size()
+             ? fmt::format("end its layers with {{layer = \"reshape\", height = {}, width = {}, channels = {}}}",
+                           sample.height, sample.width, sample.channels)
+             : "choose generator.net (or its layers) for these data, or fit the images to it with the --size and "
+               "--channels of agon data convert");
+  const std::vector<LayerSpec> judging =
+      parse_layers(layer_list(settings, "discriminator"), "discriminator", 1 + classes);
+  if (judging.back().type == "sigmoid")
+    fail(ErrorCode::kUsage, "{}: the losses take logits, and apply it themselves; leave it out", judging.back().where);
+  gan.discriminator = std::make_shared<Network>("discriminator", sample, judging);
+  for (const Network* network : {spec.network.get(), gan.discriminator.get()}) {
+    const Network::Step* const lonely = network->find([](const Network::Step& step) {
+      return step.in.flat() && (step.kind == "batch_norm" || step.kind == "conditional_batch_norm");
+    });
+    if (lonely && gan.batch == 1)
+      fail(ErrorCode::kUsage,
+           "{} takes its mean over the batch, but algorithm.batch_size is 1; use a larger one, or layer_norm",
+           lonely->where);
+    const Network::Step* const other = network->find(
+        [&](const Network::Step& step) { return step.layer->classes() > 0 && step.layer->classes() != classes; });
+    if (other && classes > 0)
+      fail(ErrorCode::kUsage, "{} is for {} classes, but the data have {}", other->where, other->layer->classes(),
+           classes);
+    if (other)
+      fail(ErrorCode::kUsage, "{} takes class labels, but {}", other->where,
+           data_classes > 0 ? "gan.conditional is \"no\"" : "the data have none");
+  }
+  // One that knows the labels may judge a sample as one of its class; it then has no class head.
+  const bool judges_class = gan.discriminator->takes_labels() && gan.discriminator->output() == Shape{1, 1, 1};
+  gan.loss.classes = judges_class ? 0 : classes;
+  if (gan.discriminator->output() != Shape{1, 1, 1 + gan.loss.classes})
+    fail(ErrorCode::kUsage,
+         "the discriminator ends in {}, expected {} (real/fake{}); end its layers with \"dense heads\"",
+         gan.discriminator->output().text(), 1 + classes, classes ? fmt::format(" and {} classes", classes) : "");
+
+  gan.penalty = read_penalty(settings, *gan.discriminator);
+
+  const auto model_options = [&](const char* network, uint32_t stream) {
+    return ModelOptions{.precision = gan.precision,
+                        .optimizer = optimizer_options(settings, network),
+                        .init = settings.choice<Init>(std::string(network) + ".init"),
+                        .seed = gan.seed,
+                        .init_stream = stream,
+                        .shared_init = settings.flag("gan.shared_init")};
+  };
+  gan.generator_options = model_options("generator", 1);
+  gan.discriminator_options = model_options("discriminator", 2);
+  gan.network = std::make_shared<LinkSimulator>(sim_options(settings), gan.workers, gan.seed);
+  return gan;
+}
+
+std::vector<double> GanConfig::shares_of(const std::vector<int64_t>& list) const {
+  std::vector<double> shares;
+  for (int64_t worker : list) shares.push_back(static_cast<double>(shard_sizes[worker]));
+  return shares;
+}
+
+namespace {
+
+Placement placement_of(const Settings& settings, int64_t workers, int processes) {
+  std::vector<int64_t> ranks;
+  for (const nlohmann::json& rank : settings.raw("world.ranks")) {
+    if (!rank.is_number_integer())
+      fail(ErrorCode::kUsage, "world.ranks has {}, expected the numbers of processes, [0, 0, 1, 2, ...]", rank.dump());
+    ranks.push_back(rank.get<int64_t>());
+  }
+  return ranks.empty() ? place_evenly(workers, processes, settings.choice<ServerPlace>("world.server"))
+                       : place_listed(ranks, workers, processes);
+}
+
+/// With as many workers as the sites have.
+Settings settings_for(Settings settings, const DataShape& data) {
+  if (!data.workers.empty()) settings.set_integer("world.workers", std::ssize(data.workers));
+  return settings;
+}
+
+/// The samples of each class that each worker would have.
+std::vector<std::vector<int64_t>> metadata(const Settings& settings, const DataShape& data) {
+  if (!data.workers.empty()) return data.workers;
+  std::vector<int32_t> labels = data.labels;
+  if (labels.empty() && data.classes > 0)
+    for (int64_t i = 0; i < data.count; ++i) labels.push_back(static_cast<int32_t>(i % data.classes));
+  return partition(labels, data.count, data.classes, settings.integer("world.workers"), partition_options(settings))
+      .class_counts(labels, data.classes);
+}
+
+void check_batches(const GanConfig& gan) {
+  const int64_t smallest = *std::min_element(gan.shard_sizes.begin(), gan.shard_sizes.end());
+  if (smallest < gan.batch)
+    fail(ErrorCode::kUsage,
+         "algorithm.batch_size is {}, but the smallest of the {} shards has {} samples; use fewer workers or a smaller "
+         "batch",
+         gan.batch, gan.workers, smallest);
+}
+
+}  // namespace
+
+TrainContext::TrainContext(const Settings& settings, const DataSource& data, std::shared_ptr<Communicator> processes,
+                           std::shared_ptr<Device> device)
+    : settings_(settings_for(settings, shape_of(data))),
+      device_(device ? std::move(device)
+                     : open_device(settings.text("run.device"),
+                                   static_cast<int>(settings.integer("run.threads", 0, 4096)))),
+      gan_(make_gan_config(settings_, shape_of(data).sample, shape_of(data).classes)) {
+  if (gan_.conditional()) gan_.generator.class_names = shape_of(data).class_names;
+  Partition dealt;
+  if (data.sites) {
+    gan_.shard_sizes = sizes_of(data.sites->all().workers);
+    check_fit(settings, gan_, *data.sites);
+  } else {
+    const Dataset& train = data.train;
+    dealt = partition(train.labels(), train.count(), train.classes(), gan_.workers, partition_options(settings));
+    for (const auto& shard : dealt.shards) gan_.shard_sizes.push_back(std::ssize(shard));
+    check_batches(gan_);
+  }
+  world_ = std::make_unique<World>(device_, gan_.seed, processes,
+                                   placement_of(settings, gan_.workers, processes->size()), gan_.network);
+  processes->watch(settings.number("world.timeout", 0.1, 86400));
+  world_->set_transport(open_transport(settings.text("world.transport"), device_, processes));
+  if (data.sites) {
+    shards_ = std::make_unique<Shards>(device_, *data.sites);
+  } else {
+    std::vector<std::vector<int64_t>> held = dealt.class_counts(data.train.labels(), data.train.classes());
+    for (int64_t worker = 0; worker < gan_.workers; ++worker)  // nobody else can draw its samples, as at sites
+      if (world_->rank_of(worker) != processes->rank()) dealt.shards[worker].clear();
+    shards_ = std::make_unique<Shards>(device_, data.train, dealt, std::move(held));
+  }
+  state_ = std::make_unique<StateRegistry>(*world_);
+  protect_data();
+}
+
+void check_fit(const Settings& settings, const GanConfig& gan, const Sites& sites) {
+  const std::vector<int64_t> sizes = sizes_of(sites.all().workers);
+  for (int64_t worker = 0; worker < std::ssize(sizes); ++worker)
+    if (const int64_t size = sizes[worker]; size < gan.batch)
+      fail(ErrorCode::kUsage, "algorithm.batch_size is {}, but a worker at site {} has {} samples; use a smaller batch",
+           gan.batch, sites.site_of(worker), size);
+  std::map<uint64_t, int64_t> owners;
+  for (const uint64_t data : sites.all().checksums)
+    if (const auto [owner, only] = owners.emplace(data, std::ssize(owners)); !only && DpSgd::wanted(settings, gan))
+      fail(ErrorCode::kUsage,
+           "worker {} at {} has the same data as worker {} at {}, but privacy.noise_multiplier counts a sample at one "
+           "of them",
+           std::ssize(owners), sites.site_of(std::ssize(owners)), owner->second, sites.site_of(owner->second));
+}
+
+TrainContext::TrainContext(const Settings& settings, const DataShape& data)
+    : settings_(settings_for(settings, data)),
+      device_(std::make_shared<CountingDevice>()),
+      gan_(make_gan_config(settings_, data.sample, data.classes)) {
+  if (gan_.conditional()) gan_.generator.class_names = data.class_names;
+  const std::vector<std::vector<int64_t>> held = metadata(settings_, data);
+  gan_.shard_sizes = sizes_of(held);
+  check_batches(gan_);
+  world_ = std::make_unique<World>(device_, gan_.seed, alone(), placement_of(settings, gan_.workers, 1), gan_.network);
+  shards_ = std::make_unique<Shards>(device_, data.sample, held);
+  state_ = std::make_unique<StateRegistry>(*world_);
+  protect_data();
+}
+
+void TrainContext::protect_data() {
+  privacy_ = DpSgd::make(settings_, gan_, device_);
+  if (!privacy_) return;
+  shards_->seal();
+  state_->add("private steps", privacy_->steps());
+}
+
+BatchedModel& TrainContext::add_model(const std::string& name, std::shared_ptr<const Network> network,
+                                      ModelOptions options, Place place, std::vector<int64_t> workers,
+                                      StateRegistry::Lifetime lifetime) {
+  options.of_server = place == Place::kServer;
+  if (options.of_server) workers.assign(world_->is_server() ? 1 : 0, 0);
+  options.replicas = std::ssize(workers);
+  options.split = options.of_server || gan_.workers == 1;
+  options.trace = &world_->trace();
+  return state_->add(name, BatchedModel(device_, std::move(network), options, workers), lifetime);
+}
+
+DataShape shape_of(const DataSource& data) {
+  const Dataset& train = data.train;
+  DataShape shape{.sample = {train.height(), train.width(), train.channels()},
+                  .classes = train.classes(),
+                  .count = train.count(),
+                  .value_bytes = train.is_points() ? 4 : 1,
+                  .class_names = train.class_names(),
+                  .labels = train.labels()};
+  if (!data.sites) return shape;
+  const DatasetMetadata& all = data.sites->all();
+  const std::vector<int64_t> sizes = sizes_of(all.workers);
+  shape.classes = std::ssize(all.classes), shape.class_names = all.classes;
+  shape.count = std::accumulate(sizes.begin(), sizes.end(), int64_t{0});
+  shape.workers = all.workers;
+  return shape;
+}
+
+int64_t epoch_iterations(double mean_shard, double epochs, int64_t batch) {
+  if (epochs == 0) return 0;
+  return std::max<int64_t>(1, static_cast<int64_t>(mean_shard * epochs / static_cast<double>(batch)));
+}
+
+}  // namespace agon

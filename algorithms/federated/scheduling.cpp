@@ -1,0 +1,132 @@
+#include "algorithms/federated/scheduling.h"
+
+#include <algorithm>
+#include <cmath>
+
+namespace agon {
+
+namespace {
+
+/// That share of N devices, rounded, at least one.
+int64_t share_of(double ratio, int64_t N) {
+  return std::clamp<int64_t>(std::llround(ratio * static_cast<double>(N)), 1, std::max<int64_t>(1, N));
+}
+
+}  // namespace
+
+std::vector<int64_t> scheduled(ScheduleKind kind, double ratio, int64_t round, const std::vector<int64_t>& alive,
+                               const LinkSimulator& network) {
+  const auto N = static_cast<int64_t>(alive.size());
+  const int64_t count = share_of(ratio, N);
+  if (kind == ScheduleKind::kAll || count >= N) return alive;
+
+  // Fairness among channels that never change is taking turns.
+  if (kind == ScheduleKind::kProportionalFair && !(network.cell() && network.options().fading))
+    kind = ScheduleKind::kRoundRobin;
+  std::vector<int64_t> chosen;
+  if (kind == ScheduleKind::kRoundRobin) {
+    for (int64_t i = 0; i < count; ++i) chosen.push_back(alive[((round - 1) * count + i) % N]);
+  } else {
+    std::vector<std::pair<double, int64_t>> marks;  // the lowest comes first
+    for (int64_t worker : alive) {
+      constexpr auto kUp = LinkSimulator::Direction::kUp;
+      const double rate = network.rate(worker, round, kUp, count);
+      marks.emplace_back(kind == ScheduleKind::kBestChannels ? -rate : -rate / network.mean_rate(worker, kUp, count),
+                         worker);
+    }
+    std::stable_sort(marks.begin(), marks.end(), [](const auto& a, const auto& b) { return a.first < b.first; });
+    for (int64_t i = 0; i < count; ++i) chosen.push_back(marks[i].second);
+  }
+  std::sort(chosen.begin(), chosen.end());
+  return chosen;
+}
+
+std::vector<Settings::Option> Schedule::options() {
+  return {{"algorithm.schedule",
+           "\"all\"",
+           "which devices take part in a round, if ratio < 1; proportional-fair: in turn, unless sim.fading is on",
+           {"all", "round-robin", "proportional-fair", "best-channels"}},
+          {"algorithm.client_fraction", "1.0", "share of the devices that is scheduled"}};
+}
+
+Schedule::Schedule(const TrainContext& context)
+    : kind_(context.settings().choice<ScheduleKind>("algorithm.schedule")),
+      ratio_(context.settings().number("algorithm.client_fraction", 1e-6, 1)),
+      network_(*context.gan().network) {
+  if (kind_ == ScheduleKind::kAll && ratio_ < 1)
+    fail(ErrorCode::kUsage,
+         "algorithm.client_fraction is {}, but algorithm.schedule is \"all\"; set that to round-robin, "
+         "proportional-fair or "
+         "best-channels",
+         ratio_);
+  if (kind_ == ScheduleKind::kBestChannels && !network_.cell())
+    fail(ErrorCode::kUsage,
+         "algorithm.schedule is \"best-channels\", but all cables are alike; set sim.kind to \"cell\"");
+}
+
+std::vector<int64_t> Schedule::devices(World& world) const {
+  std::vector<int64_t> list = scheduled(kind_, ratio_, world.iteration(), world.alive(), network_);
+  if (list != world.alive()) world.trace().differs_at(world.iteration() + 1);
+  return list;
+}
+
+std::vector<int64_t> balanced(double ratio, const std::vector<int64_t>& alive,
+                              const std::vector<std::vector<int64_t>>& class_counts, std::vector<int64_t>& turns) {
+  std::vector<int64_t> seen(class_counts.front().size());  // samples of each class that rounds have trained on
+  const auto count = [&](int64_t device, int64_t times) {
+    for (size_t y = 0; y < seen.size(); ++y) seen[y] += times * class_counts[device][y];
+  };
+  for (int64_t i = 0; i < std::ssize(turns); ++i) count(i, turns[i]);
+  // First whoever has the class that was seen least, of several the one with the fewest turns.
+  const auto rank = [&](int64_t device) {
+    const auto at = static_cast<size_t>(device);
+    int64_t min = INT64_MAX;
+    for (size_t y = 0; y < seen.size(); ++y)
+      if (class_counts[at][y] > 0) min = std::min(min, seen[y]);
+    return std::pair(min, turns[at]);
+  };
+  std::vector<int64_t> rest = alive, chosen;
+  for (int64_t left = share_of(ratio, std::ssize(alive)); left > 0; --left) {
+    const auto next =
+        std::min_element(rest.begin(), rest.end(), [&](int64_t a, int64_t b) { return rank(a) < rank(b); });
+    chosen.push_back(*next);
+    count(*next, 1), ++turns[*next];
+    rest.erase(next);
+  }
+  std::sort(chosen.begin(), chosen.end());
+  return chosen;
+}
+
+BalancedSchedule::BalancedSchedule(TrainContext& context)
+    : context_(context),
+      ratio_(context.settings().number("algorithm.client_fraction", 1e-6, 1)),
+      turns_(static_cast<size_t>(context.gan().workers)) {
+  context.state().add("turns", turns_);
+  context.state().add("devices", devices_);
+  begin(next());
+}
+
+const std::vector<int64_t>& BalancedSchedule::devices() {
+  std::erase_if(devices_, [&](int64_t device) { return !context_.world().is_alive(device); });
+  return devices_;
+}
+
+std::vector<int64_t> BalancedSchedule::next() const {
+  std::vector<int64_t> turns = turns_;
+  return balanced(ratio_, context_.world().alive(), context_.shards().class_counts(), turns);
+}
+
+void BalancedSchedule::response(const std::vector<int64_t>& devices) {
+  int64_t min = INT64_MAX;  // turns of the others
+  for (const int64_t device : context_.world().alive())
+    if (std::find(devices.begin(), devices.end(), device) == devices.end()) min = std::min(min, turns_[device]);
+  if (min == INT64_MAX) return;
+  for (const int64_t device : devices) turns_[device] = std::max(turns_[device], min);
+}
+
+void BalancedSchedule::begin(std::vector<int64_t> devices) {
+  for (const int64_t device : devices) ++turns_[device];
+  devices_ = std::move(devices);
+}
+
+}  // namespace agon

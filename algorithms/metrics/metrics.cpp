@@ -1,0 +1,257 @@
+#include "algorithms/metrics/metrics.h"
+
+#include <Eigen/Cholesky>
+#include <Eigen/Eigenvalues>
+#include <algorithm>
+#include <cmath>
+#include <limits>
+#include <numeric>
+#include <string_view>
+
+#include "kernels/error.h"
+
+namespace agon {
+namespace {
+
+using Matrix = Eigen::MatrixXd;  // a column for each sample
+
+/// a^T b. Eigen's products are templates of many lines for each kind of operands: this is the only kind.
+Matrix product(const Matrix& a, const Matrix& b) { return a.transpose() * b; }
+
+/// The samples as a matrix of doubles, once their number and values are known to be sound.
+Matrix matrix(std::span<const float> values, int64_t count, int64_t width, int64_t min, std::string_view what) {
+  if (count < min || width < 1)
+    fail(ErrorCode::kUsage, "expected at least {} samples of {}, found {} of width {}", min, what, count, width);
+  if (static_cast<int64_t>(values.size()) != count * width)
+    fail(ErrorCode::kUsage, "expected {} x {} numbers of {}, found {}", count, width, what, values.size());
+  for (int64_t i = 0; i < count * width; ++i)
+    if (!std::isfinite(values[i]))
+      fail(ErrorCode::kRun,
+           "the {} of sample {} hold {}, which is no finite number: no score can be computed from them", what,
+           i / width, values[i]);
+  return Eigen::Map<const Eigen::MatrixXf>(values.data(), width, count).cast<double>();
+}
+
+/// Eigenvalues that are rounding noise around 0, relative to the largest, are 0: their square roots would not be small.
+Eigen::VectorXd root_of_spectrum(const Eigen::VectorXd& eigenvalues) {
+  const double noise = std::numeric_limits<double>::epsilon() * static_cast<double>(eigenvalues.size()) *
+                       eigenvalues.cwiseAbs().maxCoeff();
+  return eigenvalues.unaryExpr([noise](double value) { return value > noise ? std::sqrt(value) : 0.0; });
+}
+
+/// Squared distances of each sample in `a` from all in `b`. A product gives them all at once, but for a rounding error
+/// below `slack`; where that matters, exact() has the right one.
+struct Distances {
+  const Matrix &a, &b;
+  const Eigen::VectorXd a_squares = a.colwise().squaredNorm(), b_squares = b.colwise().squaredNorm();
+  const double slack = 1e-11 * (a_squares.maxCoeff() + b_squares.maxCoeff());
+
+  double exact(int64_t i, int64_t j) const { return (a.col(i) - b.col(j)).squaredNorm(); }
+  /// Calls visit(i, distances) for each i.
+  template <class Visit>
+  void for_each(Visit visit) const {
+    constexpr int64_t kBlock = 256;
+    Eigen::VectorXd distances;
+    for (int64_t first = 0; first < a.cols(); first += kBlock) {
+      const int64_t count = std::min(kBlock, a.cols() - first);
+      const Matrix products = product(b, a.middleCols(first, count));
+      for (int64_t i = 0; i < count; ++i) {
+        distances = b_squares.array() + a_squares[first + i] - 2 * products.col(i).array();
+        visit(first + i, distances);
+      }
+    }
+  }
+};
+
+/// Distance from each sample to its k-th nearest other sample, squared.
+std::vector<double> radii(const Matrix& points, int64_t k) {
+  std::vector<double> result(points.cols()), nearest;
+  const Distances distances{points, points};
+  // The sample itself, at distance 0, comes first, so the k-th neighbor is at position k.
+  const auto kth = [k](std::vector<double>& values) {
+    std::nth_element(values.begin(), values.begin() + k, values.end());
+    return values[k];
+  };
+  distances.for_each([&](int64_t i, const auto& all) {
+    nearest.assign(all.begin(), all.end());
+    const double max = kth(nearest) + 2 * distances.slack;
+    nearest.clear();
+    for (int64_t j = 0; j < points.cols(); ++j)
+      if (all[j] <= max) nearest.push_back(distances.exact(i, j));
+    result[i] = kth(nearest);
+  });
+  return result;
+}
+
+/// Sum over all pairs of the polynomial kernel (x.y / width + 1)^3.
+double kernel_sum(const Matrix& a, const Matrix& b) {
+  constexpr int64_t kBlock = 2048;  // all at once could take many GB
+  double sum = 0;
+  for (int64_t i = 0; i < a.cols(); i += kBlock)
+    for (int64_t j = 0; j < b.cols(); j += kBlock) {
+      const Matrix products =
+          product(a.middleCols(i, std::min(kBlock, a.cols() - i)), b.middleCols(j, std::min(kBlock, b.cols() - j)));
+      sum += (products.array() / static_cast<double>(a.rows()) + 1.0).cube().sum();
+    }
+  return sum;
+}
+
+/// Mean of the kernel over pairs of different samples.
+double kernel_mean_of_pairs(const Matrix& a) {
+  const auto n = static_cast<double>(a.cols());
+  const double self = (a.colwise().squaredNorm().array() / static_cast<double>(a.rows()) + 1.0).cube().sum();
+  return (kernel_sum(a, a) - self) / (n * (n - 1));
+}
+
+}  // namespace
+
+double mean_of(const std::vector<double>& values) {
+  double sum = 0;
+  for (const double value : values) sum += value - values.front();
+  return values.front() + sum / static_cast<double>(values.size());
+}
+
+double stddev_of(const std::vector<double>& values) {
+  double squares = 0;
+  const double mean = mean_of(values);
+  for (const double value : values) squares += (value - mean) * (value - mean);
+  return values.size() > 1 ? std::sqrt(squares / static_cast<double>(values.size() - 1)) : 0;
+}
+
+double inception_score(std::span<const float> logits, int64_t count, int64_t classes) {
+  const Matrix l = matrix(logits, count, classes, 1, "logits");
+  // log p through the log-sum-exp of each row, so that certain predictions give 0 * log 0 = 0.
+  Matrix log_p(l.rows(), l.cols());
+  for (int64_t i = 0; i < l.cols(); ++i) {
+    const double top = l.col(i).maxCoeff();
+    log_p.col(i) = (l.col(i).array() - top) - std::log((l.col(i).array() - top).exp().sum());
+  }
+  const Matrix p = log_p.array().exp();
+  const Eigen::VectorXd q = p.rowwise().mean();
+  double divergence = 0;
+  for (int64_t i = 0; i < p.cols(); ++i)
+    for (int64_t c = 0; c < p.rows(); ++c)
+      if (p(c, i) > 0) divergence += p(c, i) * (log_p(c, i) - std::log(q(c)));
+  return std::exp(divergence / static_cast<double>(p.cols()));
+}
+
+FeatureStatistics feature_statistics(std::span<const float> features, int64_t count, int64_t width) {
+  Matrix x = matrix(features, count, width, 2, "features");
+  const Eigen::VectorXd mean = x.rowwise().mean();
+  x.colwise() -= mean;
+  x /= std::sqrt(static_cast<double>(count - 1));
+  if (count > width) {  // Cholesky's factor takes a tenth of the root's time
+    x.transposeInPlace();
+    const Eigen::LDLT<Matrix> cholesky(product(x, x));
+    const Matrix lower = cholesky.matrixL();
+    x = cholesky.transpositionsP().transpose() * (lower * root_of_spectrum(cholesky.vectorD()).asDiagonal());
+  }
+  return {count, width, {mean.begin(), mean.end()}, {x.data(), x.data() + x.size()}};
+}
+
+double frechet_distance(const FeatureStatistics& a, const FeatureStatistics& b) {
+  if (a.width != b.width || a.width < 1)
+    fail(ErrorCode::kUsage, "expected statistics of features of one width, found widths {} and {}", a.width, b.width);
+  const Eigen::Map<const Eigen::VectorXd> mean_a(a.mean.data(), a.width), mean_b(b.mean.data(), b.width);
+  const Matrix factor_a = Eigen::Map<const Matrix>(a.factor.data(), a.width, std::min(a.count, a.width)),
+               factor_b = Eigen::Map<const Matrix>(b.factor.data(), b.width, std::min(b.count, b.width));
+  if (!mean_a.allFinite() || !mean_b.allFinite() || !factor_a.allFinite() || !factor_b.allFinite())
+    fail(ErrorCode::kRun, "the statistics for a Frechet distance hold numbers that are not finite");
+
+  // For any factors A A^T = S1 and B B^T = S2, the eigenvalues of S1^1/2 S2 S1^1/2 are those of (A^T B)^T (A^T B), and
+  // 0.
+  Matrix mixed = product(factor_a, factor_b);
+  if (mixed.rows() < mixed.cols()) mixed.transposeInPlace();
+  const Eigen::SelfAdjointEigenSolver<Matrix> cross(product(mixed, mixed), Eigen::EigenvaluesOnly);
+  const double distance = (mean_a - mean_b).squaredNorm() + factor_a.squaredNorm() + factor_b.squaredNorm() -
+                          2 * root_of_spectrum(cross.eigenvalues()).sum();
+  return std::max(0.0, distance);  // of equal sets it is 0 but for rounding, which may fall below
+}
+
+namespace {
+
+double total(std::span<const int64_t> counts) {
+  const auto sum = std::accumulate(counts.begin(), counts.end(), int64_t{0});
+  if (sum < 1) fail(ErrorCode::kUsage, "expected at least one sample to compare class counts, found none");
+  return static_cast<double>(sum);
+}
+
+}  // namespace
+
+double total_variation(std::span<const int64_t> counts, std::span<const int64_t> reference) {
+  if (counts.size() != reference.size() || counts.empty())
+    fail(ErrorCode::kUsage, "expected counts of the same classes, found {} and {} classes", counts.size(),
+         reference.size());
+  const double n = total(counts), m = total(reference);
+  double sum = 0;
+  for (size_t c = 0; c < counts.size(); ++c)
+    sum += std::abs(static_cast<double>(counts[c]) / n - static_cast<double>(reference[c]) / m);
+  return sum / 2;
+}
+
+double variation_error(std::span<const int64_t> counts, std::span<const int64_t> reference) {
+  const double n = total(counts), m = total(reference);
+  double mean = 0, square = 0;  // of the slope at a reference sample: half a sign
+  for (size_t c = 0; c < counts.size(); ++c) {
+    const double share = static_cast<double>(reference[c]) / m, excess = share - static_cast<double>(counts[c]) / n;
+    const double slope = excess == 0 ? 0 : std::copysign(0.5, excess);
+    mean += share * slope, square += share * slope * slope;
+  }
+  return std::sqrt((square - mean * mean) / m);
+}
+
+double kernel_distance(std::span<const float> a, int64_t count_a, std::span<const float> b, int64_t count_b,
+                       int64_t width) {
+  const Matrix x = matrix(a, count_a, width, 2, "features"), y = matrix(b, count_b, width, 2, "features");
+  const double mixed = kernel_sum(x, y) / (static_cast<double>(count_a) * static_cast<double>(count_b));
+  return kernel_mean_of_pairs(x) + kernel_mean_of_pairs(y) - 2 * mixed;
+}
+
+Overlap overlap(std::span<const float> real, int64_t count_real, std::span<const float> generated,
+                int64_t count_generated, int64_t width, int64_t k) {
+  if (k < 1) fail(ErrorCode::kUsage, "expected at least 1 nearest neighbor, found {}", k);
+  const Matrix x = matrix(real, count_real, width, k + 1, "features");
+  const Matrix y = matrix(generated, count_generated, width, k + 1, "features");
+  const std::vector<double> real_radii = radii(x, k), generated_radii = radii(y, k);
+  int64_t recalled = 0, covered = 0, balls = 0;
+  std::vector<bool> inside(count_generated);
+  const Distances distances{x, y};
+  distances.for_each([&](int64_t i, const auto& all) {
+    const auto within = [&](int64_t j, double radius) {
+      return all[j] <= radius + distances.slack &&
+             (all[j] < radius - distances.slack || distances.exact(i, j) <= radius);
+    };
+    bool held = false, reached = false;
+    for (int64_t j = 0; j < count_generated; ++j) {
+      reached = reached || within(j, generated_radii[j]);
+      if (!within(j, real_radii[i])) continue;
+      held = inside[j] = true;
+      ++balls;
+    }
+    covered += held;
+    recalled += reached;
+  });
+  const auto precise = std::count(inside.begin(), inside.end(), true);
+  const auto n = static_cast<double>(count_real), m = static_cast<double>(count_generated);
+  return {static_cast<double>(precise) / m, static_cast<double>(recalled) / n,
+          static_cast<double>(balls) / (static_cast<double>(k) * m), static_cast<double>(covered) / n};
+}
+
+ModeCoverage mode_coverage(std::span<const float> points, int64_t count, std::span<const float> centers, int64_t modes,
+                           int64_t width, double spread) {
+  const Matrix x = matrix(points, count, width, 1, "points"), c = matrix(centers, modes, width, 1, "centers");
+  if (!(spread > 0)) fail(ErrorCode::kUsage, "expected a positive standard deviation of the modes, found {}", spread);
+  std::vector<bool> covered(modes);
+  int64_t good = 0;
+  for (int64_t i = 0; i < count; ++i) {
+    Eigen::Index nearest = 0;
+    const double distance = (c.colwise() - x.col(i)).colwise().squaredNorm().minCoeff(&nearest);
+    if (distance > 9 * spread * spread) continue;
+    covered[nearest] = true;
+    ++good;
+  }
+  return {std::count(covered.begin(), covered.end(), true), modes,
+          static_cast<double>(good) / static_cast<double>(count)};
+}
+
+}  // namespace agon

@@ -1,0 +1,222 @@
+// Scores as JSON, as a line of text, and averaged over generators.
+#include <fmt/ranges.h>
+#include <algorithm>
+#include <cmath>
+#include <nlohmann/json.hpp>
+#include <numeric>
+#include <utility>
+
+#include "algorithms/metrics/evaluation.h"
+#include "algorithms/metrics/metrics.h"
+#include "kernels/error.h"
+
+namespace agon {
+namespace {
+
+/// A score that is a number, under its name in JSON; without a name it is called Scores::score_name.
+struct Number {
+  const char* name;
+  std::optional<double> Scores::*value;
+  bool higher_is_better = false;
+
+  std::string name_in(const Scores& s) const { return name ? name : s.score_name; }
+  const std::optional<double>& of(const Scores& s) const { return s.*value; }
+};
+constexpr Number kNumbers[] = {
+    {"fd", &Scores::fd},
+    {nullptr, &Scores::score, true},
+    {"fd_logits", &Scores::fd_logits},
+    {"tvd", &Scores::tvd},
+    {"kid", &Scores::kid},
+    {"precision", &Scores::precision, true},
+    {"recall", &Scores::recall, true},
+    {"density", &Scores::density, true},
+    {"coverage", &Scores::coverage, true},
+    {"high_quality", &Scores::high_quality, true},
+};
+
+std::optional<double> modes_of(const Scores& s) {
+  return s.modes ? std::optional(static_cast<double>(*s.modes)) : std::nullopt;
+}
+
+}  // namespace
+
+std::optional<std::pair<double, double>> Scores::selection_metric() const {
+  if (const auto& distance = fd_train ? fd_train : fd) return std::pair{-*distance, 0.0};
+  if (modes) return std::pair{static_cast<double>(*modes), high_quality.value_or(0)};
+  return std::nullopt;
+}
+
+void Scores::find_errors(const std::vector<Scores>& without, double share) {
+  const auto compare = [&](const std::string& name, const auto& value_of) {
+    std::vector<double> values;
+    for (const Scores& rest : without)
+      if (const std::optional<double> value = value_of(rest)) values.push_back(*value);
+    if (values.size() != without.size() || values.size() < 2) return;
+    // The deviation of a mean of k parts is theirs / sqrt(k), and leaving out one moves the mean k - 1 times less than
+    // it.
+    const auto k = static_cast<double>(values.size());
+    standard_error[name] = stddev_of(values) * (k - 1) / std::sqrt(k) * std::sqrt(share);
+  };
+  for (const Number& number : kNumbers) compare(number.name_in(*this), [&](const Scores& s) { return number.of(s); });
+  compare("modes", modes_of);
+}
+
+void Scores::mark_unreliable(const std::vector<std::string>& keys) {
+  unreliable = keys;
+  for (const Number& number : kNumbers) {
+    const std::string name = number.name_in(*this);
+    if (!number.of(*this) || std::find(keys.begin(), keys.end(), name) == keys.end()) continue;
+    unreliable_values[name] = *number.of(*this);
+    this->*number.value = std::nullopt;
+    if (name == "fd") fd_train = std::nullopt;
+    standard_error.erase(name);
+  }
+}
+
+std::vector<std::string> misleading(const Scores& real, const Scores& damaged, const std::vector<Scores>& bad) {
+  std::vector<std::string> names;
+  for (const Number& number : kNumbers) {
+    if (!number.of(real)) continue;
+    const std::string name = number.name_in(real);
+    // How far real samples are ahead of the others.
+    const auto lead = [&](const Scores& others) {
+      const double difference = *number.of(real) - number.of(others).value_or(0);
+      return number.higher_is_better ? difference : -difference;
+    };
+    const auto error = [&](const Scores& s) {
+      const auto found = s.standard_error.find(name);
+      return found == s.standard_error.end() ? 0 : found->second;
+    };
+    if (std::any_of(bad.begin(), bad.end(), [&](const Scores& others) { return !(lead(others) > 0); }) ||
+        lead(damaged) < -2 * std::hypot(error(real), error(damaged)))
+      names.push_back(name);
+  }
+  return names;
+}
+
+Scores mean_scores(const std::vector<Scores>& each) {
+  if (each.empty()) fail(ErrorCode::kUsage, "expected scores to average, found none");
+  Scores result = each.front();
+  const auto all = [&](std::optional<double> Scores::*value) {
+    std::vector<double> values;
+    for (const Scores& s : each)
+      if (s.*value) values.push_back(*(s.*value));
+    return values;
+  };
+  const auto average = [&](std::optional<double> Scores::*value) {
+    if (const std::vector<double> values = all(value); !values.empty()) result.*value = mean_of(values);
+  };
+  average(&Scores::fd_train);
+  for (const Number& number : kNumbers) average(number.value);
+  for (auto& [name, value] : result.unreliable_values) {
+    value = 0;
+    for (const Scores& s : each) value += s.unreliable_values.at(name) / static_cast<double>(each.size());
+  }
+  // All were scored with the same noise and against the same real samples, so that their errors do not cancel out.
+  for (auto& [name, error] : result.standard_error) {
+    error = 0;
+    for (const Scores& s : each)
+      if (const auto found = s.standard_error.find(name); found != s.standard_error.end())
+        error += found->second / static_cast<double>(each.size());
+  }
+  if (result.modes) {
+    std::vector<double> modes;
+    for (const Scores& s : each) modes.push_back(static_cast<double>(s.modes.value_or(0)));
+    result.modes = std::llround(mean_of(modes));
+  }
+  result.generators = static_cast<int64_t>(each.size());
+  if (each.size() == 1) return result;
+  if (const auto values = all(&Scores::score); !values.empty()) {
+    result.score_deviation = stddev_of(values);
+    result.score_best = *std::max_element(values.begin(), values.end());
+  }
+  if (const auto values = all(&Scores::fd); !values.empty()) {
+    result.fd_deviation = stddev_of(values);
+    result.fd_best = *std::min_element(values.begin(), values.end());
+  }
+  return result;
+}
+
+Scores ranked_scores(const std::vector<Scores>& each, std::span<const GeneratorMixture> mixtures) {
+  Scores result = mean_scores(each);
+  std::vector<size_t> order(each.size());
+  std::iota(order.begin(), order.end(), size_t{0});
+  std::stable_sort(order.begin(), order.end(),
+                   [&](size_t a, size_t b) { return each[a].selection_metric() > each[b].selection_metric(); });
+  for (const size_t i : order) {
+    const Scores& s = each[i];
+    result.ranking.push_back({mixtures[i].holder, s.fd, s.fd_train, s.score, s.fd_logits, s.tvd, s.high_quality,
+                              s.modes, s.selection_metric(), s.standard_error});
+  }
+  return result;
+}
+
+nlohmann::json Scores::to_json() const {
+  nlohmann::json json = nlohmann::json::object();
+  const auto add = [&](const std::string& name, const std::optional<double>& value) {
+    if (value) json[name] = *value;
+  };
+  for (const Number& number : kNumbers) add(number.name_in(*this), number.of(*this));
+  if (inception) add("fid", fd);
+  add("fd_train", fd_train);
+  add(score_name + "_deviation", score_deviation);
+  add(score_name + "_best", score_best);
+  add("fd_deviation", fd_deviation);
+  add("fd_best", fd_best);
+  if (modes) json["modes"] = *modes, json["modes_total"] = modes_total.value_or(0);
+  if (!standard_error.empty()) json["stderr"] = standard_error;
+  if (!unreliable.empty()) json["unreliable"] = unreliable;
+  json["samples"] = samples;
+  json["split"] = split;
+  if (real_samples > 0) json["real_samples"] = real_samples;
+  if (generators > 1) json["generators"] = generators;
+  for (const Ranked& r : ranking) {
+    nlohmann::json entry = {{"cell", r.holder}};
+    if (r.fd) entry["fd"] = *r.fd;
+    if (r.fd_train) entry["fd_train"] = *r.fd_train;
+    if (r.score) entry[score_name] = *r.score;
+    if (r.fd_logits) entry["fd_logits"] = *r.fd_logits;
+    if (r.tvd) entry["tvd"] = *r.tvd;
+    if (r.modes) entry["modes"] = *r.modes;
+    if (r.high_quality) entry["high_quality"] = *r.high_quality;
+    if (!r.standard_error.empty()) entry["stderr"] = r.standard_error;
+    json["ranking"].push_back(std::move(entry));
+  }
+  if (!extractor.empty()) json["scorer"] = extractor, json["scorer_hash"] = extractor_hash;
+  add("scorer_accuracy", extractor_accuracy);
+  if (!note.empty()) json["note"] = note;
+  return json;
+}
+
+nlohmann::json Scores::complete_json() const {
+  nlohmann::json json = to_json();
+  for (const auto& [name, value] : unreliable_values) json[name] = value;
+  return json;
+}
+
+std::string Scores::text() const {
+  std::vector<std::string> parts;
+  const auto add = [&](const char* title, const std::string& key, double value, int digits) {
+    const auto error = standard_error.find(key);
+    parts.push_back(fmt::format("{} {:.{}f}{}", title, value, digits,
+                                error == standard_error.end() ? "" : fmt::format(" ± {:.{}f}", error->second, digits)));
+  };
+  if (fd) add(inception ? "FID" : "FD", "fd", *fd, *fd < 10 ? 2 : 1);
+  if (score) add(score_name == "ms" ? "MS" : "IS", score_name, *score, 2);
+  if (modes) parts.push_back(fmt::format("modes {}/{}", *modes, modes_total.value_or(0)));
+  if (high_quality) parts.push_back(fmt::format("quality {:.0f}%", 100 * *high_quality));
+  return fmt::format("{}", fmt::join(parts, "  "));
+}
+
+std::string Scores::remark() const {
+  if (!note.empty()) return note;
+  if (fd && few())
+    return fmt::format("rough scores, and not all of them: that needs 40 real images to compare with, but there are {}",
+                       real_samples);
+  if (unreliable.empty()) return "";
+  return fmt::format("not shown, because on these data they do not put real images first: {}",
+                     fmt::join(unreliable, ", "));
+}
+
+}  // namespace agon

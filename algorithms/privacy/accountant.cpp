@@ -1,0 +1,92 @@
+#include "algorithms/privacy/accountant.h"
+
+#include <algorithm>
+#include <cmath>
+#include <limits>
+#include <numbers>
+
+namespace agon {
+namespace {
+
+constexpr double kInfinity = std::numeric_limits<double>::infinity();
+
+/// Orders of the Renyi divergence, of which epsilon takes the best.
+const std::vector<double>& renyi_orders() {
+  static const std::vector<double> all = [] {
+    std::vector<double> orders;
+    for (int tenths = 1; tenths < 100; ++tenths) orders.push_back(1 + tenths / 10.0);
+    for (int order = 11; order < 64; ++order) orders.push_back(order);
+    orders.insert(orders.end(), {128, 256, 512, 1024});
+    return orders;
+  }();
+  return all;
+}
+
+/// log(exp(a) + exp(b))
+double log_add(double a, double b) {
+  const double less = std::min(a, b), more = std::max(a, b);
+  return less == -kInfinity ? more : more + std::log1p(std::exp(less - more));
+}
+
+/// log |n over k|
+double log_choose(double n, double k) { return std::lgamma(n + 1) - std::lgamma(k + 1) - std::lgamma(n - k + 1); }
+
+double log_erfc(double x) {
+  if (x < 25) return std::log(std::erfc(x));
+  const double s = 1 / (x * x);  // where erfc is too small for a double, its asymptotic series
+  return -x * x - std::log(x * std::sqrt(std::numbers::pi)) + std::log1p(s * (-0.5 + s * (0.75 - 1.875 * s)));
+}
+
+/// The log of A_alpha, the alpha-th moment of the privacy loss (Mironov, Talwar & Zhang 2019, section 3.3).
+double log_moment(double q, double sigma, int alpha) {
+  double sum = -kInfinity;
+  for (int i = 0; i <= alpha; ++i)
+    sum = log_add(
+        sum, log_choose(alpha, i) + i * std::log(q) + (alpha - i) * std::log1p(-q) + (i * i - i) / (2 * sigma * sigma));
+  return sum;
+}
+
+/// The same for a fractional alpha, from two series; infinite if they do not converge.
+double log_moment(double q, double sigma, double alpha) {
+  constexpr int kMaxTerms = 1000;
+  const double z = sigma * sigma * std::log(1 / q - 1) + 0.5;
+  double sum = -kInfinity, last[2] = {-kInfinity, -kInfinity};
+  for (int i = 0; i < kMaxTerms; ++i) {
+    const double j = alpha - i, choose = log_choose(alpha, i);
+    const auto term = [&](double in, double out, double tail) {
+      return choose + in * std::log(q) + out * std::log1p(-q) + (in * in - in) / (2 * sigma * sigma) + std::log(0.5) +
+             log_erfc(tail / (std::numbers::sqrt2 * sigma));
+    };
+    const double terms[2] = {term(i, j, i - z), term(j, i, z - j)};
+    sum = log_add(sum, log_add(terms[0], terms[1]));
+    if (terms[0] < last[0] && terms[1] < last[1] && std::max(terms[0], terms[1]) < sum - 30) return sum;
+    std::copy_n(terms, 2, last);
+  }
+  return kInfinity;
+}
+
+double renyi_divergence(double q, double sigma, double order) {
+  if (q >= 1) return order / (2 * sigma * sigma);
+  const bool whole = order == std::floor(order);
+  return (whole ? log_moment(q, sigma, static_cast<int>(order)) : log_moment(q, sigma, order)) / (order - 1);
+}
+
+}  // namespace
+
+Accountant::Accountant(double rate, double noise) {
+  for (const double order : renyi_orders()) divergences_.push_back(renyi_divergence(rate, noise, order));
+}
+
+double Accountant::epsilon(int64_t steps, double delta) const {
+  if (steps == 0) return 0;
+  double min = kInfinity;
+  for (size_t i = 0; i < divergences_.size(); ++i) {
+    const double order = renyi_orders()[i], divergence = static_cast<double>(steps) * divergences_[i];
+    // delta <= sqrt(1 - exp(-KL)) by itself, or else Proposition 12 of Canonne, Kamath & Steinke (2020).
+    if (delta * delta + std::expm1(-divergence) > 0) return 0;
+    min = std::min(min, divergence + std::log1p(-1 / order) - std::log(delta * order) / (order - 1));
+  }
+  return std::max(0.0, min);
+}
+
+}  // namespace agon

@@ -1,0 +1,51 @@
+#include "algorithms/train/speed.h"
+
+#include <chrono>
+
+namespace agon {
+
+double best_seconds(Device& device, const std::function<void()>& run, int queued) {
+  using Clock = std::chrono::steady_clock;
+  double best = 0;
+  for (int i = 0; i < 6; ++i) {
+    device.synchronize();
+    const auto start = Clock::now();
+    for (int n = 0; n < queued; ++n) run();
+    device.synchronize();
+    const double seconds = std::chrono::duration<double>(Clock::now() - start).count() / queued;
+    if (i == 1 || (i > 1 && seconds < best)) best = seconds;  // the first one makes plans
+  }
+  return best;
+}
+
+Speed measure_speed(Device& device, Precision precision) {
+  const std::shared_ptr<Device> borrowed(&device, [](Device*) {});
+  // The products of a batched model, of operands that stay in the caches.
+  constexpr int64_t kReplicas = 8, kBatch = 64, kSide = 256;
+  const Buffer<float> x(borrowed, kReplicas * kBatch * kSide), w(borrowed, kReplicas * kSide * kSide),
+      y(borrowed, kReplicas * kBatch * kSide);
+  const ops::Gemm product{.replicas = kReplicas,
+                          .m = kBatch,
+                          .n = kSide,
+                          .k = kSide,
+                          .a = {x.data(), kBatch * kSide},
+                          .b = {w.data(), kSide * kSide},
+                          .c = {y.data(), kBatch * kSide},
+                          .precision = precision};
+  // More than the caches hold.
+  constexpr int64_t kMany = int64_t{1} << 21;
+  const Buffer<float> from(borrowed, kReplicas * kMany), to(borrowed, kReplicas * kMany);
+  const ops::Axpby copy{
+      .replicas = kReplicas, .count = kMany, .x = {from.data(), kMany}, .y = {to.data(), kMany}, .a = 0.f, .b = 1.f};
+  const ops::Fill nothing{.replicas = kReplicas, .count = 1, .y = {to.data(), 1}};
+
+  const double launch = best_seconds(
+      device, [&] { device.run(nothing); }, 500);
+  return {.flops = cost(product).flops / best_seconds(
+                                             device, [&] { device.run(product); }, 20),
+          .bytes = cost(copy).bytes / best_seconds(
+                                          device, [&] { device.run(copy); }, 1),
+          .launch = launch};
+}
+
+}  // namespace agon

@@ -1,0 +1,120 @@
+// CelebA (Liu et al. 2015): a folder of face photographs, cropped to the middle square and scaled, with one of the
+// forty attributes of list_attr_celeba.txt as an optional label.
+#include <algorithm>
+#include <map>
+#include <sstream>
+
+#include "datasets/formats/folder.h"
+#include "datasets/formats/reader.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+
+namespace agon {
+namespace {
+
+namespace fs = std::filesystem;
+
+constexpr int64_t kDefaultSize = 128;  // MD-GAN's CelebA experiment
+
+/// Labels by the images' names without extension, because some copies have PNG.
+/// The list as published has a count, the names, then "000001.jpg -1 1 ..."; a common copy has commas instead of
+/// blanks, no count, and mostly a name for the column of images, too.
+std::map<std::string, int32_t> read_attribute(const std::string& path, const std::string& attribute) {
+  std::istringstream lines(read_text(path));
+  std::string line;
+  std::getline(lines, line);
+  if (line.find_first_not_of("0123456789 \r") == std::string::npos) std::getline(lines, line);
+  const bool commas = line.find(',') != std::string::npos;
+  const auto fields_of = [&](std::string text) {
+    std::vector<std::string> fields;
+    std::istringstream parts(std::move(text));
+    for (std::string field; commas ? bool(std::getline(parts, field, ',')) : bool(parts >> field);)
+      fields.push_back(trimmed(field));
+    return fields;
+  };
+
+  std::vector<std::string> names = fields_of(line);
+  const auto rows = lines.tellg();
+  std::getline(lines, line);
+  const bool names_images =
+      commas ? names.size() + 1 != fields_of(line).size() : !names.empty() && names[0] == "image_id";
+  if (names_images) names.erase(names.begin());
+  lines.clear(), lines.seekg(rows);
+  const auto found = std::find(names.begin(), names.end(), attribute);
+  if (found == names.end())
+    fail(ErrorCode::kData, "there is no attribute \"{}\" in {}, the nearest is \"{}\"", attribute, path,
+         nearest(attribute, names));
+
+  const auto column = static_cast<size_t>(found - names.begin());
+  std::map<std::string, int32_t> labels;
+  while (std::getline(lines, line)) {
+    const std::vector<std::string> fields = fields_of(line);
+    if (fields.empty() || fields[0].empty()) continue;
+    const std::string value = column + 1 < fields.size() ? fields[column + 1] : "";
+    if (value != "1" && value != "-1" && value != "0")
+      fail(ErrorCode::kData, "expected 1 or -1 as {} of {} in {}", attribute, fields[0], path);
+    labels[fs::path(fields[0]).stem()] = value == "1" ? 1 : 0;
+  }
+  return labels;
+}
+
+fs::path image_folder(const fs::path& path) {
+  fs::path folder = path;
+  while (fs::is_directory(folder / "img_align_celeba")) folder /= "img_align_celeba";
+  return folder;
+}
+
+bool is_image_folder(const fs::path& path) {
+  return fs::absolute(path / "").lexically_normal().parent_path().filename() == "img_align_celeba";
+}
+
+/// The attribute list beside the images; empty when there is none.
+std::string attribute_list(const fs::path& path) {
+  for (const char* name : {"list_attr_celeba.txt", "list_attr_celeba.csv"})
+    if (fs::is_regular_file(path / name)) return path / name;
+  return {};
+}
+
+RawSource read_celeba(const fs::path& path, const ReadOptions& options) {
+  const fs::path folder = image_folder(path);
+  if (!fs::is_directory(folder))
+    fail(ErrorCode::kData, "expected a folder with CelebA's images, found none at {}", path.string());
+  std::vector<fs::path> files = images_in(folder);
+  if (files.empty())
+    fail(ErrorCode::kData, "expected CelebA's JPEG or PNG images in the folder {}, found none", folder.string());
+
+  std::vector<int32_t> labels;
+  std::vector<std::string> class_names;
+  const std::string list = options.attributes.empty() ? attribute_list(path) : options.attributes;
+  if (!options.attribute.empty()) {
+    if (list.empty())
+      fail(ErrorCode::kData, "expected list_attr_celeba.txt in {} to label by \"{}\", found none", path.string(),
+           options.attribute);
+    const auto values = read_attribute(list, options.attribute);
+    for (const fs::path& file : files) {
+      const auto value = values.find(file.stem());
+      if (value == values.end())
+        fail(ErrorCode::kData, "there is no line for {} in {}", file.filename().string(), list);
+      labels.push_back(value->second);
+    }
+    class_names = {"not " + options.attribute, options.attribute};
+  } else if (!options.attributes.empty()) {
+    fail(ErrorCode::kUsage, "the attribute file {} was given without the attribute to label by, e.g. Smiling", list);
+  }
+  return {.train = split_of_images(folder, std::move(files), std::move(labels), std::move(class_names),
+                                   options.size > 0 ? options.size : kDefaultSize)};
+}
+
+const RegisterReader kCeleba({.kind = "celeba",
+                              .expects = "a folder img_align_celeba, or the one above it with list_attr_celeba.txt",
+                              .recognizes =
+                                  [](const fs::path& path) {
+                                    return image_folder(path) != path || is_image_folder(path) ||
+                                           !attribute_list(path).empty();
+                                  },
+                              .read = read_celeba,
+                              .rank = 40});
+
+}  // namespace
+}  // namespace agon

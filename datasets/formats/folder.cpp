@@ -1,0 +1,241 @@
+// A folder of images: one class per sub-folder, or flat and unlabeled. Beside other classes an empty sub-folder is
+// one, too, of which there are no images here. Sub-folders "train" and "test" (or "val" and the like) are splits,
+// each of them such a folder.
+#include "datasets/formats/folder.h"
+
+#include <spdlog/spdlog.h>
+
+#include <algorithm>
+#include <fstream>
+#include <set>
+
+#include "datasets/image/image.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+
+namespace agon {
+namespace {
+
+namespace fs = std::filesystem;
+
+constexpr int64_t kMaxSide = 4096;
+using Names = std::vector<std::string>;
+const Names kTrain = {"train", "training", "trainval", "trainset"};
+const Names kHeldOut = {"test", "testing", "testset", "val", "valid", "validation"};
+
+std::string lower_case(std::string text) {
+  std::ranges::transform(text, text.begin(), [](unsigned char c) { return std::tolower(c); });
+  return text;
+}
+
+/// The extension, such as ".png". Files without one, as scanners export them, are known by their first bytes.
+std::string kind_of(const fs::path& path) {
+  const std::string extension = lower_case(path.extension());
+  const bool named = std::ranges::any_of(extension, [](unsigned char c) { return std::isalpha(c); });
+  if (named || !fs::is_regular_file(path)) return extension;
+  std::string start(132, '\0');
+  std::ifstream(path, std::ios::binary).read(start.data(), std::ssize(start));
+  if (start.starts_with("\x89PNG")) return ".png";
+  if (start.starts_with("\xff\xd8\xff")) return ".jpg";
+  return start.ends_with("DICM") ? ".dcm" : extension;
+}
+const std::set<std::string> kOthers = {".avif", ".bmp", ".dcm", ".dicom", ".gif", ".heic", ".heif",
+                                       ".jfif", ".jp2", ".jpe", ".jxl",   ".pbm", ".pgm",  ".pnm",
+                                       ".ppm",  ".tga", ".tif", ".tiff",  ".webp"};
+bool is_image(const fs::path& path) {
+  const std::string kind = kind_of(path);
+  return kind == ".png" || kind == ".jpg" || kind == ".jpeg";
+}
+
+/// Also what Windows leaves in folders.
+bool is_hidden(const fs::path& path) {
+  const std::string name = path.filename();
+  return name.starts_with(".") || name == "Thumbs.db" || name == "desktop.ini";
+}
+bool looks_empty(const fs::path& folder) {
+  return std::all_of(fs::directory_iterator(folder), {}, [](const auto& entry) { return is_hidden(entry.path()); });
+}
+
+std::vector<fs::path> folders_in(const fs::path& folder) {
+  std::vector<fs::path> folders;
+  for (const auto& entry : fs::directory_iterator(folder))
+    if (entry.is_directory() && !is_hidden(entry.path())) folders.push_back(entry.path());
+  std::sort(folders.begin(), folders.end());
+  return folders;
+}
+
+/// A folder may hold notes, but no images that would be passed over: of other kinds, behind broken links, or, in that
+/// of a class, deeper down.
+void check_no_others(const fs::path& folder, bool is_class) {
+  using Entries = fs::recursive_directory_iterator;
+  for (Entries entry(folder, fs::directory_options::skip_permission_denied); entry != Entries(); ++entry) {
+    const fs::path& path = entry->path();
+    if (!is_class || is_hidden(path)) entry.disable_recursion_pending();
+    if (is_class && entry->is_symlink() && entry->is_directory())
+      fail(ErrorCode::kData, "found a link to a folder, {}: expected all images of a class in its folder",
+           path.string());
+    if (is_hidden(path) || entry->is_directory()) continue;
+    if (kOthers.contains(kind_of(path)))
+      fail(ErrorCode::kData, "found {}: expected PNG or JPEG images; convert it, or move it away", path.string());
+    if (!entry->exists()) fail(ErrorCode::kData, "{} is a link to a file that is not here", path.string());
+    if (is_image(path) && entry.depth() > 0)
+      fail(ErrorCode::kData, "found {}: expected one sub-folder per class, and all of its images in it", path.string());
+  }
+}
+
+/// [height, width, channels] to [channels, height, width].
+void to_planar(const Image& image, uint8_t* planar) {
+  const int64_t pixels = image.height * image.width;
+  for (int64_t c = 0; c < image.channels; ++c)
+    for (int64_t p = 0; p < pixels; ++p) *planar++ = image.pixels[p * image.channels + c];
+}
+
+/// `classes` are the class names of the training split, so that the test split numbers its classes alike.
+RawSplit read_split(const fs::path& folder, int64_t size, const std::vector<std::string>* classes) {
+  std::vector<fs::path> files = images_in(folder);
+  std::vector<int32_t> labels;
+  std::vector<std::string> names = classes != nullptr ? *classes : std::vector<std::string>();
+  check_no_others(folder, /*is_class=*/false);
+  for (const fs::path& sub : folders_in(folder)) {
+    const std::vector<fs::path> members = images_in(sub);
+    check_no_others(sub, /*is_class=*/true);
+    if (members.empty() && (classes != nullptr || !looks_empty(sub))) continue;
+    if (!members.empty() && labels.size() != files.size())
+      fail(ErrorCode::kData,
+           "found images both in {} and in its sub-folder {}: expected one sub-folder per class, or none",
+           folder.string(), sub.filename().string());
+    auto found = std::find(names.begin(), names.end(), sub.filename());
+    if (found == names.end()) {
+      if (classes != nullptr)
+        fail(ErrorCode::kData, "class \"{}\" of {} is not among the classes to train on", sub.filename().string(),
+             folder.string());
+      found = names.insert(names.end(), sub.filename());
+    }
+    if (members.empty()) continue;
+    files.insert(files.end(), members.begin(), members.end());
+    labels.resize(files.size(), static_cast<int32_t>(found - names.begin()));
+  }
+  if (files.empty())
+    fail(ErrorCode::kData, "expected PNG or JPEG images in the folder {} or in its sub-folders, found none",
+         folder.string());
+  if (labels.empty()) names.clear();
+  return split_of_images(folder, std::move(files), std::move(labels), std::move(names), size);
+}
+
+/// Whether there are images of any kind: in the folder, in those of its splits or classes, or in a split's classes.
+bool holds_images(const fs::path& folder, int levels = 3) {
+  return std::any_of(fs::directory_iterator(folder, fs::directory_options::skip_permission_denied), {},
+                     [&](const fs::directory_entry& entry) {
+                       const fs::path& path = entry.path();
+                       if (is_hidden(path)) return false;
+                       if (entry.is_directory()) return levels > 1 && holds_images(path, levels - 1);
+                       return is_image(path) || kOthers.contains(kind_of(path));
+                     });
+}
+
+/// The sub-folder with the first of these names that there is, in small or capital letters; empty without one.
+fs::path split_in(const fs::path& path, const Names& names) {
+  for (const std::string& name : names)
+    for (const fs::path& folder : folders_in(path))
+      if (lower_case(folder.filename()) == name) return folder;
+  return {};
+}
+
+/// Sub-folders such as trainA and testA, or train and test1, would become classes.
+void check_no_other_splits(const fs::path& path) {
+  const auto like = [&](const Names& names) {
+    return [&](const fs::path& folder) {
+      const std::string name = folder.filename();
+      const auto begins_with = [&](const std::string& split) {
+        return lower_case(name).starts_with(split) && !std::islower(static_cast<unsigned char>(name[split.size()]));
+      };
+      return std::ranges::any_of(names, begins_with) && holds_images(folder);
+    };
+  };
+  const std::vector<fs::path> folders = folders_in(path);
+  const auto train = std::ranges::find_if(folders, like(kTrain)), test = std::ranges::find_if(folders, like(kHeldOut));
+  if (train != folders.end() && test != folders.end())
+    fail(ErrorCode::kData, "found {} and {} in {}: name splits train and test, and classes otherwise",
+         train->filename().string(), test->filename().string(), path.string());
+}
+
+/// Says which images lie beside the splits and are not read.
+void name_others(const fs::path& path, const std::vector<std::string>& splits) {
+  std::vector<std::string> others;
+  for (const fs::path& folder : folders_in(path))
+    if (std::ranges::find(splits, folder.filename().string()) == splits.end() && holds_images(folder))
+      others.push_back(folder.filename());
+  if (!images_in(path).empty()) others.push_back("the images beside them");
+  if (!others.empty())
+    spdlog::warn("{}: only {} {} read; passed over: {}", path.string(), listed(splits),
+                 splits.size() > 1 ? "are" : "is", listed(others));
+}
+
+RawSource read_folder(const fs::path& path, const ReadOptions& options) {
+  if (!fs::is_directory(path)) fail(ErrorCode::kData, "expected a folder of images, found none at {}", path.string());
+  // Beside classes, and without another split, "train" is one of them.
+  const fs::path train = split_in(path, kTrain), held_out = split_in(path, kHeldOut);
+  const auto is_class = [&](const fs::path& folder) { return folder != train && !images_in(folder).empty(); };
+  if (train.empty() || held_out.empty()) check_no_other_splits(path);
+  if (train.empty() || (held_out.empty() && std::ranges::any_of(folders_in(path), is_class)))
+    return {.train = read_split(path, options.size, nullptr)};
+
+  std::vector<std::string> splits = {train.filename()};
+  if (!held_out.empty()) splits.push_back(held_out.filename());
+  name_others(path, splits);
+  RawSource source{.train = read_split(train, options.size, nullptr)};
+  if (held_out.empty()) return source;
+  const bool labeled = !source.train.labels.empty();
+  source.test = read_split(held_out, options.size, labeled ? &source.train.class_names : nullptr);
+  return source;
+}
+
+const RegisterReader kFolder({.kind = "folder",
+                              .expects = "a folder of PNG or JPEG images (one sub-folder per class, or flat)",
+                              .recognizes =
+                                  [](const fs::path& path) { return fs::is_directory(path) && holds_images(path, 6); },
+                              .read = read_folder,
+                              .rank = 50});
+
+}  // namespace
+
+std::vector<fs::path> images_in(const fs::path& folder) {
+  std::vector<fs::path> files;
+  for (const auto& entry : fs::directory_iterator(folder))
+    if (entry.is_regular_file() && !is_hidden(entry.path()) && is_image(entry.path())) files.push_back(entry.path());
+  std::sort(files.begin(), files.end());
+  return files;
+}
+
+RawSplit split_of_images(const std::string& name, std::vector<fs::path> files, std::vector<int32_t> labels,
+                         std::vector<std::string> class_names, int64_t size) {
+  if (size < 0 || size > kMaxSide)
+    fail(ErrorCode::kUsage, "expected a size from 1 to {} pixels, got {}", kMaxSide, size);
+  RawSplit split{.name = name,
+                 .count = static_cast<int64_t>(files.size()),
+                 .channels = 1,
+                 .labels = std::move(labels),
+                 .class_names = std::move(class_names)};
+  for (const fs::path& path : files) {
+    const Image header = image_header(MappedFile(path).bytes(), path);
+    split.channels = std::max(split.channels, header.channels);
+    if (split.height == 0) {
+      split.height = header.height;
+      split.width = header.width;
+    }
+    if (size == 0 && (header.height != split.height || header.width != split.width))
+      fail(ErrorCode::kData,
+           "expected {} x {} pixels as in {}, found {} x {} in {}; scale all with agon data convert --size",
+           split.height, split.width, files[0].filename().string(), header.height, header.width, path.string());
+  }
+  if (size > 0) split.height = split.width = size;
+  split.image = [files = std::move(files), size, channels = split.channels](int64_t index, uint8_t* pixels) {
+    const MappedFile file(files[index]);
+    const Image image = decode_image(file.bytes(), file.path(), channels);
+    to_planar(size > 0 ? cropped_square(image, size) : image, pixels);
+  };
+  return split;
+}
+
+}  // namespace agon

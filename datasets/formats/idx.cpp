@@ -1,0 +1,200 @@
+// IDX files, gzipped or not: MNIST and the many sets that copied its format. http://yann.lecun.com/exdb/mnist
+#include "datasets/formats/idx.h"
+
+#include <fmt/ranges.h>
+#include <algorithm>
+#include <cstring>
+#include <filesystem>
+
+#include "datasets/formats/archive.h"
+#include "datasets/formats/reader.h"
+#include "kernels/error.h"
+
+namespace agon {
+namespace {
+
+namespace fs = std::filesystem;
+
+constexpr uint32_t kUnsignedByte = 0x08;
+
+uint32_t big_endian(std::span<const std::byte> bytes, size_t at) {
+  uint32_t value;
+  std::memcpy(&value, bytes.data() + at, sizeof value);
+  return __builtin_bswap32(value);
+}
+
+size_t header_bytes(size_t dimensions) { return 4 + 4 * dimensions; }
+
+/// The extents that the header states.
+std::vector<int64_t> read_extents(std::span<const std::byte> bytes, size_t dimensions, const std::string& path) {
+  if (bytes.size() < header_bytes(dimensions))
+    fail(ErrorCode::kData, "expected an IDX header of {} bytes, found {} bytes in all in {}: it is truncated",
+         header_bytes(dimensions), bytes.size(), path);
+  const uint32_t magic = big_endian(bytes, 0);
+  if (magic != (kUnsignedByte << 8 | dimensions))
+    fail(ErrorCode::kData, "expected the IDX number {:#010x} (bytes in {} dimensions), found {:#010x} in {}",
+         kUnsignedByte << 8 | dimensions, dimensions, magic, path);
+  std::vector<int64_t> extents;
+  for (size_t d = 0; d < dimensions; ++d) extents.push_back(big_endian(bytes, 4 + 4 * d));
+  return extents;
+}
+
+/// How many values an array of these extents has; 0 if that is absurd.
+uint64_t count_of(const std::vector<int64_t>& extents) {
+  uint64_t count = 1;
+  for (const int64_t extent : extents)
+    if (__builtin_mul_overflow(count, static_cast<uint64_t>(extent), &count)) return 0;
+  return count;
+}
+
+PromisedSize idx_size(size_t dimensions, const std::string& path) {
+  return [=](std::span<const std::byte> beginning) {
+    return header_bytes(dimensions) + count_of(read_extents(beginning, dimensions, path));
+  };
+}
+
+/// The name with the last `from` in it replaced by `to`; empty when there is none.
+std::string sibling(const std::string& name, const std::string& from, const std::string& to) {
+  const size_t at = name.rfind(from);
+  return at == std::string::npos ? "" : name.substr(0, at) + to + name.substr(at + from.size());
+}
+
+/// The labels' file that belongs to an images' file, packed or not; empty when there is none.
+fs::path labels_of(const fs::path& images) {
+  std::string name = sibling(images.filename(), "images", "labels");
+  if (const auto renamed = sibling(name, "idx3", "idx1"); !renamed.empty()) name = renamed;
+  if (name.empty()) return {};
+  const bool packed = images.extension() == ".gz";
+  const std::string plain = packed ? fs::path(name).stem().string() : name;
+  for (const std::string& candidate : {plain, plain + ".gz"})
+    if (fs::is_regular_file(images.parent_path() / candidate)) return images.parent_path() / candidate;
+  return {};
+}
+
+/// The files in the folder, in alphabetical order, that have `part` in their names and hold IDX images. torchvision
+/// puts them into a folder "raw".
+std::vector<fs::path> images_in(const fs::path& folder, const std::string& part) {
+  std::vector<fs::path> found;
+  std::error_code ignored;
+  for (const auto& entry : fs::directory_iterator(folder, ignored)) {
+    const std::string name = entry.path().filename();
+    const std::string plain = entry.path().extension() == ".gz" ? entry.path().stem() : entry.path().filename();
+    const bool fits = name.find(part) != std::string::npos && name.find("images") != std::string::npos &&
+                      (plain.ends_with("idx3-ubyte") || plain.ends_with("idx3")) && !name.starts_with(".") &&
+                      entry.is_regular_file(ignored);
+    if (fits) found.push_back(entry.path());
+  }
+  if (found.empty() && fs::is_directory(folder / "raw")) return images_in(folder / "raw", part);
+  std::ranges::sort(found);
+  return found;
+}
+
+/// What the name of a split's file says of its set: "lettersimagesidx3ubyte".
+std::string set_of(const fs::path& file) {
+  std::string name = file.extension() == ".gz" ? file.stem() : file.filename();
+  for (const char* split : {"train", "t10k", "test"})
+    if (const std::string set = sibling(name, split, ""); !set.empty()) {
+      name = set;
+      break;
+    }
+  std::erase_if(name, [](unsigned char c) { return !std::isalnum(c); });
+  return name;
+}
+
+RawSplit read_split(const fs::path& images_path) {
+  const auto file = std::make_shared<const FileContents>(images_path, idx_size(3, images_path));
+  const IdxArray images = parse_idx(file->bytes(), 3, images_path);
+  RawSplit split{.name = images_path,
+                 .count = images.shape[0],
+                 .channels = 1,
+                 .height = images.shape[1],
+                 .width = images.shape[2]};
+  const auto bytes = static_cast<size_t>(split.image_bytes());
+  split.image = [file, values = images.values, bytes](int64_t index, uint8_t* pixels) {
+    std::memcpy(pixels, values + static_cast<size_t>(index) * bytes, bytes);
+  };
+  const fs::path labels_path = labels_of(images_path);
+  if (labels_path.empty()) return split;
+
+  const FileContents labels_file(labels_path, idx_size(1, labels_path));
+  const IdxArray labels = parse_idx(labels_file.bytes(), 1, labels_path);
+  if (labels.shape[0] != split.count)
+    fail(ErrorCode::kData, "expected {} labels, one for each image, found {} in {}", split.count, labels.shape[0],
+         labels_path.string());
+  split.labels.assign(labels.values, labels.values + split.count);
+  return split;
+}
+
+RawSource read_idx(const fs::path& path, const ReadOptions&) {
+  if (fs::is_regular_file(path)) return {.train = read_split(path)};
+  std::vector<fs::path> test = images_in(path, "t10k"), train = images_in(path, "train");
+  if (test.empty()) test = images_in(path, "test");
+  if (train.empty()) {
+    train = images_in(path, "images");
+    std::erase_if(train, [&](const fs::path& file) { return std::ranges::find(test, file) != test.end(); });
+  }
+  if (train.empty())
+    fail(ErrorCode::kData,
+         "expected train-images-idx3-ubyte or images-idx3-ubyte (.gz or not) in the folder {}, found neither",
+         path.string());
+  for (const auto* files : {&train, &test})
+    for (const fs::path& file : *files)
+      if (set_of(file) != set_of(train[0]))
+        fail(ErrorCode::kData, "found {} and {} in {}, which are not of one set; give each set a folder of its own",
+             train[0].filename().string(), file.filename().string(), path.string());
+  RawSource source{.train = read_split(train[0])};
+  if (!test.empty()) source.test = read_split(test[0]);
+  return source;
+}
+
+/// MNIST is an IDX folder whose labels must be there and are digits.
+RawSource read_mnist(const fs::path& path, const ReadOptions& options) {
+  RawSource source = read_idx(path, options);
+  for (RawSplit* split : {&source.train, source.test ? &*source.test : nullptr}) {
+    if (split == nullptr) continue;
+    if (split->labels.empty())
+      fail(ErrorCode::kData, "expected a labels file beside {}, found none: convert it as \"idx\" if it has no labels",
+           split->name);
+    for (int digit = 0; digit < 10; ++digit) split->class_names.push_back(std::to_string(digit));
+  }
+  return source;
+}
+
+bool is_mnist(const fs::path& path) {
+  if (!fs::is_directory(path)) return false;
+  const std::vector<fs::path> images = images_in(path, "train");
+  return !images.empty() && images[0].filename().string().starts_with("train");
+}
+
+bool is_idx(const fs::path& path) {
+  if (fs::is_directory(path)) return !images_in(path, "images").empty();
+  return path.filename().string().find("idx3-ubyte") != std::string::npos;
+}
+
+const RegisterReader kMnist(
+    {.kind = "mnist",
+     .expects = "a folder with train-images-idx3-ubyte and train-labels-idx1-ubyte (.gz or not)",
+     .recognizes = is_mnist,
+     .read = read_mnist,
+     .rank = 10});
+const RegisterReader kIdx({.kind = "idx",
+                           .expects = "a file like NAME-images-idx3-ubyte (.gz or not), or a folder with one",
+                           .recognizes = is_idx,
+                           .read = read_idx,
+                           .rank = 20});
+
+}  // namespace
+
+IdxArray parse_idx(std::span<const std::byte> bytes, size_t dimensions, const std::string& path) {
+  const IdxArray array{.shape = read_extents(bytes, dimensions, path),
+                       .values = reinterpret_cast<const uint8_t*>(bytes.data() + header_bytes(dimensions))};
+  const size_t values = bytes.size() - header_bytes(dimensions);
+  if (!array.shape.empty() && array.shape.front() == 0 && values == 0)
+    fail(ErrorCode::kData, "expected images or labels in {}, found none: it is an IDX file of 0 items", path);
+  if (values == 0 || count_of(array.shape) != values)
+    fail(ErrorCode::kData, "the header of {} promises {} values, but {} follow: it is truncated or corrupt", path,
+         fmt::join(array.shape, " x "), values);
+  return array;
+}
+
+}  // namespace agon

@@ -1,0 +1,108 @@
+#include "engine/distributed/mixing.h"
+
+#include <numeric>
+
+#include "kernels/common/mixing.h"
+#include "kernels/error.h"
+
+namespace agon {
+
+Mixing Mixing::permutation(const std::vector<int64_t>& source) {
+  for (const int64_t worker : source)
+    if (worker < 0 || worker >= std::ssize(source))
+      fail(ErrorCode::kUsage, "one of {} workers is to receive the model of worker {}; they are numbered from 0 to {}",
+           source.size(), worker, source.size() - 1);
+  return Mixing(*selection(source));
+}
+
+Mixing Mixing::average(int64_t workers, const std::vector<double>& weights, const std::vector<bool>& receives) {
+  for (const auto given : {std::ssize(weights), std::ssize(receives)})
+    if (given > 0 && given != workers)
+      fail(ErrorCode::kUsage, "an average over {} workers was asked for, but {} numbers were given for them", workers,
+           given);
+  const auto weight = [&](int64_t j) { return weights.empty() ? 1.0 : weights[j]; };
+  double total = 0;
+  for (int64_t j = 0; j < workers; ++j) total += weight(j);
+  if (!(total > 0))
+    fail(ErrorCode::kUsage, "an average over {} workers was asked for in which nobody weighs more than 0", workers);
+  ops::Mix::Rows rows{.begin = {0}};
+  for (int64_t i = 0; i < workers; ++i) {
+    const bool changes = receives.empty() || receives[i];
+    for (int64_t j = 0; changes && j < workers; ++j)
+      if (weight(j) > 0) {
+        rows.column.push_back(j);
+        rows.weight.push_back(static_cast<float>(weight(j) / total));
+      }
+    rows.begin.push_back(static_cast<int64_t>(rows.column.size()));
+  }
+  return Mixing(std::move(rows));
+}
+
+Mixing Mixing::gossip(const std::vector<int64_t>& target) {
+  ops::Mix::Rows rows{.begin = {0}};
+  const auto workers = static_cast<int64_t>(target.size());
+  for (int64_t i = 0; i < workers; ++i) {
+    rows.column.push_back(i);
+    for (int64_t j = 0; j < workers; ++j)
+      if (j != i && target[j] == i) rows.column.push_back(j);
+    const auto end = static_cast<int64_t>(rows.column.size());
+    rows.weight.resize(rows.column.size(), 1.f / static_cast<float>(end - rows.begin.back()));
+    rows.begin.push_back(end);
+  }
+  return Mixing(std::move(rows));
+}
+
+Mixing Mixing::swap(const std::vector<int64_t>& target) {
+  std::vector<int64_t> source(target.size());
+  std::iota(source.begin(), source.end(), 0);
+  for (int64_t i = 0; i < std::ssize(target); ++i)
+    if (target[i] != i) source[target[i]] = i;
+  Mixing mixing = permutation(source);
+  for (int64_t i = 0; i < std::ssize(target); ++i)
+    if (target[i] != i && source[target[i]] != i) mixing.overwritten_.emplace_back(i, target[i]);
+  return mixing;
+}
+
+bool Mixing::identity_row(int64_t row) const { return keeps_row(*rows_, row, /*in_place=*/true); }
+
+std::vector<int64_t> gossip_targets(int64_t workers, HostRandom& random, const std::vector<int64_t>& taken) {
+  std::vector<int64_t> target;
+  for (int64_t i = 0; i < workers; ++i) {
+    std::vector<int64_t> excluded{i};
+    if (!taken.empty() && workers > 2) excluded.push_back(taken[i]);
+    std::sort(excluded.begin(), excluded.end());
+    int64_t other = workers < 2 ? 0 : random.below(workers - std::ssize(excluded));
+    for (const int64_t skipped : excluded) other += workers > 1 && other >= skipped ? 1 : 0;
+    target.push_back(other);
+  }
+  return target;
+}
+
+std::vector<int64_t> swap_targets(SwapKind kind, int64_t workers, HostRandom& random) {
+  std::vector<int64_t> target(workers), order(workers);
+  std::iota(target.begin(), target.end(), 0);
+  std::iota(order.begin(), order.end(), 0);
+  if (workers < 2) return target;
+  switch (kind) {
+    case SwapKind::kDerangement:  // one random cycle through all
+      random.shuffle(order);
+      for (int64_t i = 0; i < workers; ++i) target[order[i]] = order[(i + 1) % workers];
+      break;
+    case SwapKind::kPairwise:
+      random.shuffle(order);
+      for (int64_t i = 0; i + 1 < workers; i += 2) target[order[i]] = order[i + 1], target[order[i + 1]] = order[i];
+      break;
+    case SwapKind::kRing:
+      for (int64_t i = 0; i < workers; ++i) target[i] = (i + 1) % workers;
+      break;
+    case SwapKind::kUniform:
+      for (int64_t i = 0; i < workers; ++i) {
+        const int64_t other = random.below(workers - 1);  // anyone but itself
+        target[i] = other < i ? other : other + 1;
+      }
+      break;
+  }
+  return target;
+}
+
+}  // namespace agon

@@ -1,0 +1,122 @@
+// The few messages of onnx.proto that a feed-forward network needs, in the wire format of protocol buffers.
+#include "engine/io/onnx.h"
+
+#include "engine/io/files.h"
+#include "kernels/error.h"
+
+namespace agon {
+namespace {
+
+/// A message as it grows: every field is its number, its kind and its value.
+class Message {
+ public:
+  Message& number(uint32_t field, int64_t value) {
+    tag(field, 0), varint(static_cast<uint64_t>(value));
+    return *this;
+  }
+  Message& real(uint32_t field, float value) {
+    tag(field, 5), text_.append(reinterpret_cast<const char*>(&value), sizeof(value));
+    return *this;
+  }
+  Message& bytes(uint32_t field, const std::string& value) {
+    tag(field, 2), varint(value.size()), text_ += value;
+    return *this;
+  }
+  const std::string& text() const { return text_; }
+
+ private:
+  void tag(uint32_t field, uint32_t kind) { varint(field << 3 | kind); }
+  void varint(uint64_t value) {
+    for (; value > 127; value >>= 7) text_ += static_cast<char>(value | 128);
+    text_ += static_cast<char>(value);
+  }
+  std::string text_;
+};
+
+constexpr int64_t kFloats = 1, kIntegers = 7;  // TensorProto.DataType
+
+std::string tensor(const std::string& name, const std::vector<int64_t>& shape, int64_t type, const void* data,
+                   size_t bytes) {
+  Message message;
+  for (const int64_t side : shape) message.number(1, side);
+  return message.number(2, type).bytes(8, name).bytes(9, {static_cast<const char*>(data), bytes}).text();
+}
+
+/// The name and type of an input or output [n, shape].
+std::string value_info(const std::string& name, const std::vector<int64_t>& shape, int64_t type) {
+  Message sides;
+  sides.bytes(1, Message().bytes(2, "n").text());
+  for (const int64_t side : shape) sides.bytes(1, Message().number(1, side).text());
+  const std::string tensor = Message().number(1, type).bytes(2, sides.text()).text();
+  return Message().bytes(1, name).bytes(2, Message().bytes(1, tensor).text()).text();
+}
+
+}  // namespace
+
+void OnnxGraph::input(const std::string& name, const std::vector<int64_t>& shape, bool integers) {
+  inputs_ += Message().bytes(11, value_info(name, shape, integers ? kIntegers : kFloats)).text();
+}
+
+std::string OnnxGraph::constant(const std::string& name, const std::vector<int64_t>& shape,
+                                std::span<const float> values) {
+  constants_.push_back({name, shape, {values.begin(), values.end()}});
+  return name;
+}
+
+std::string OnnxGraph::constant(const std::string& name, const std::vector<int64_t>& values) {
+  const std::vector<int64_t> shape{std::ssize(values)};
+  body_ += Message().bytes(5, tensor(name, shape, kIntegers, values.data(), values.size() * sizeof(int64_t))).text();
+  return name;
+}
+
+std::span<const float> OnnxGraph::values(const std::string& constant) const {
+  for (const Constant& known : constants_)
+    if (known.name == constant) return known.values;
+  fail(ErrorCode::kRun, "an ONNX graph has no constant \"{}\"; please report it", constant);
+}
+
+std::string OnnxGraph::node(const std::string& operation, const std::vector<std::string>& inputs,
+                            const Attributes& attributes) {
+  enum Type { kReal = 1, kNumber = 2, kText = 3, kNumbers = 7 };  // AttributeProto.AttributeType
+  const std::string output = "value" + std::to_string(++nodes_);
+  Message node;
+  for (const std::string& input : inputs) node.bytes(1, input);
+  used_.insert(inputs.begin(), inputs.end());
+  node.bytes(2, output).bytes(4, operation);
+  for (const auto& [name, value] : attributes) {
+    Message attribute;
+    attribute.bytes(1, name);
+    if (const auto* number = std::get_if<int64_t>(&value)) attribute.number(3, *number).number(20, kNumber);
+    if (const auto* real = std::get_if<float>(&value)) attribute.real(2, *real).number(20, kReal);
+    if (const auto* text = std::get_if<std::string>(&value)) attribute.bytes(4, *text).number(20, kText);
+    if (const auto* numbers = std::get_if<std::vector<int64_t>>(&value)) {
+      for (const int64_t number : *numbers) attribute.number(8, number);
+      attribute.number(20, kNumbers);
+    }
+    node.bytes(5, attribute.text());
+  }
+  body_ += Message().bytes(1, node.text()).text();
+  return output;
+}
+
+std::string OnnxGraph::as_image(const std::string& vector, const std::string& prefix) {
+  return node("Unsqueeze", {vector, constant(prefix + "sides", {2, 3})});
+}
+
+void OnnxGraph::write(const std::string& path, const std::string& result, const std::vector<int64_t>& shape) {
+  for (const auto& [name, sides, values] : constants_)
+    if (used_.contains(name))
+      body_ += Message().bytes(5, tensor(name, sides, kFloats, values.data(), values.size() * sizeof(float))).text();
+  const std::string last = Message().bytes(1, result).bytes(2, "image").bytes(4, "Identity").text();
+  const std::string graph = Message().bytes(1, last).bytes(2, "agon").text() + inputs_ +
+                            Message().bytes(12, value_info("image", shape, kFloats)).text();
+  constexpr int64_t kFormat = 8, kOperators = 17;  // versions: onnx 1.12 and everything newer reads them
+  write_atomically(path, Message()
+                             .number(1, kFormat)
+                             .bytes(2, "agon")
+                             .bytes(7, body_ + graph)
+                             .bytes(8, Message().bytes(1, "").number(2, kOperators).text())
+                             .text());
+}
+
+}  // namespace agon

@@ -1,0 +1,195 @@
+// The papers' networks by name, as the layer lists that a TOML file could give instead.
+// "heads" is the discriminator's number of outputs: 1 real/fake, and one per class for an ACGAN.
+#include <nlohmann/json.hpp>
+
+#include "engine/nn/network.h"
+#include "engine/text.h"
+
+namespace agon {
+namespace {
+
+// Six 3x3 convolutions of 16 .. 512 filters with strides 2, 1, 2, 1, 2, 1: MD-GAN's discriminator for every dataset of
+// images (Hardy et al. 2019, section V.A.b). `before_head` is where its mini-batch discrimination goes.
+std::string md_gan_discriminator(const std::string& before_head = "") {
+  std::string layers = "[";
+  for (int filters = 16, stride = 2; filters <= 512; filters *= 2, stride = 3 - stride)
+    layers += fmt::format(R"({{"layer":"conv2d","filters":{},"kernel":3,"stride":{},"pad":1}},"leaky_relu 0.2",)",
+                          filters, stride);
+  return layers + R"("flatten",)" + before_head + R"("dense heads"])";
+}
+
+// A 5x5 transposed convolution that doubles the side.
+std::string up(int filters) {
+  return fmt::format(R"({{"layer":"conv_transpose2d","filters":{},"kernel":5,"stride":2,"pad":2,"output_pad":1}})",
+                     filters);
+}
+
+// DCGAN's blocks (Radford et al. 2016): no biases beside batch norm; `norm` is missing at the ends.
+std::string dcgan_up(int filters, int stride, int pad) {
+  return fmt::format(R"({{"layer":"conv_transpose2d","filters":{},"kernel":4,"stride":{},"pad":{},"bias":0}},)",
+                     filters, stride, pad);
+}
+std::string dcgan_down(int filters, bool norm = true) {
+  return fmt::format(R"({{"layer":"conv2d","filters":{},"kernel":4,"stride":2,"pad":1,"bias":0}},{}"leaky_relu 0.2",)",
+                     filters, norm ? R"("batch_norm",)" : "");
+}
+
+// 64x64 images of `channels` channels: with three, the 3,576,704 and 2,765,568 parameters of Ren et al. (2021).
+Architecture dcgan64(const std::string& name, const std::string& description, int channels) {
+  std::string G = "[", D = "[";
+  D += dcgan_down(64, false);
+  for (int filters = 512; filters >= 64; filters /= 2)
+    G += dcgan_up(filters, filters == 512 ? 1 : 2, filters == 512 ? 0 : 1) + R"("batch_norm","relu",)";
+  for (int filters = 128; filters <= 512; filters *= 2) D += dcgan_down(filters);
+  return {name, description, G + dcgan_up(channels, 2, 1) + R"("tanh"])",
+          D + R"("flatten",{"layer":"dense","units":"heads","bias":0}])"};
+}
+
+std::string conv(int filters, int kernel, bool spectral = false) {
+  return fmt::format(R"({{"layer":"conv2d","filters":{},"kernel":{},"pad":{},"spectral_norm":{}}})", filters, kernel,
+                     kernel / 2, spectral ? 1 : 0);
+}
+std::string residual(const std::string& body, const std::string& shortcut) {
+  return fmt::format(R"({{"layer":"residual","body":[{}],"shortcut":[{}]}},)", body, shortcut);
+}
+
+// The residual networks for 32x32 images of Miyato et al. (2018), Table 4.
+Architecture sngan32() {
+  const std::string up =
+      residual(R"("batch_norm","relu","upsample",)" + conv(256, 3) + R"(,"batch_norm","relu",)" + conv(256, 3),
+               R"("upsample",)" + conv(256, 1));
+  const std::string c3 = conv(128, 3, true), c1 = conv(128, 1, true);
+  const std::string body = R"("relu",)" + c3 + R"(,"relu",)" + c3;
+  return {"cifar10-sngan", "residual networks with spectral normalization for 32x32 images (Miyato et al. 2018)",
+          R"(["dense 4096",{"layer":"reshape","height":4,"width":4,"channels":256},)" + up + up + up +
+              R"("batch_norm","relu",)" + conv(3, 3) + R"(,"tanh"])",
+          "[" + residual(c3 + R"(,"relu",)" + c3 + R"(,"average_pool2d")", R"("average_pool2d",)" + c1) +
+              residual(body + R"(,"average_pool2d")", c1 + R"(,"average_pool2d")") + residual(body, "") +
+              residual(body, "") +
+              R"("relu",{"layer":"average_pool2d","kernel":8},"scale 64","flatten",
+                 {"layer":"dense","units":"heads","spectral_norm":1}])"};
+}
+
+// After R3GAN (Huang et al. 2024): no normalization, residual blocks of 1x1, 3x3 and 1x1 convolutions, resampling
+// between them. Small enough for processors: narrow, one block at each size, plain 3x3 convolutions in place of grouped
+// ones.
+Architecture r3gan_tiny() {
+  const auto block = [](int width) {
+    return residual(conv(width, 1) + R"(,"leaky_relu",)" + conv(width, 3) + R"(,"leaky_relu",)" + conv(width, 1) +
+                        R"(,"scale 0.3")",
+                    "");
+  };
+  std::string G = R"(["dense 1536",{"layer":"reshape","height":4,"width":4,"channels":96},)" + block(96),
+              D = "[" + conv(32, 1) + ",";
+  for (const int width : {96, 64, 32}) G += R"("upsample",)" + conv(width, 1) + "," + block(width);
+  for (const int width : {32, 64, 96})
+    D += block(width) + R"("average_pool2d",)" + conv(width == 96 ? 96 : width + 32, 1) + ",";
+  return {"cifar10-r3gan-tiny",
+          "small residual networks without normalization for 32x32 images (after Huang et al. 2024)",
+          G + conv(3, 1) + R"(,"tanh"])", D + block(96) + R"("flatten","dense heads"])"};
+}
+
+// R3GAN for 32x32 images as in its authors' code (Huang et al. 2024), but for the initial weights: residual blocks of
+// 1x1, grouped 3x3 and 1x1 convolutions, nothing normalized, images resampled with the filter [1, 3, 3, 1], here by
+// means of two pixels. (Beyond the border these see the last pixel, theirs sees 0.)
+Architecture r3gan32() {
+  constexpr int kWidth = 768;
+  const auto conv1 = [](int filters, int bias) {
+    return fmt::format(R"({{"layer":"conv2d","filters":{},"kernel":1,"bias":{}}})", filters, bias);
+  };
+  const std::string grouped = R"({"layer":"conv2d","filters":1536,"kernel":3,"pad":1,"groups":96})",
+                    block = residual(
+                        conv1(2 * kWidth, 1) + R"(,"leaky_relu",)" + grouped + R"(,"leaky_relu",)" + conv1(kWidth, 0),
+                        ""),
+                    smooth = R"({"layer":"average_pool2d","kernel":2,"stride":1,"pad":1},
+                                {"layer":"average_pool2d","kernel":2,"stride":1},)";
+  std::string G = R"([{"layer":"dense","units":768,"bias":0},{"layer":"reshape","height":1,"width":1,"channels":768},
+                      {"layer":"conv_transpose2d","filters":768,"kernel":4,"groups":768,"bias":0},)",
+              D = "[" + conv1(kWidth, 0) + ",";
+  for (int context = 0; context < 4; ++context) {
+    G += (context > 0 ? R"("upsample",)" + smooth : "") + block + block;
+    D += block + block + (context < 3 ? smooth + R"("average_pool2d",)" : "");
+  }
+  return {"cifar10-r3gan", "residual networks of grouped convolutions for 32x32 images (Huang et al. 2024)",
+          G + conv1(3, 0) + "]", D + R"({"layer":"conv2d","filters":768,"kernel":4,"groups":768,"bias":0},"flatten",
+                 {"layer":"dense","units":"heads","bias":0}])"};
+}
+
+std::vector<Architecture> make_models() {
+  const std::string mbd = R"({"layer":"minibatch_discrimination","kernels":50,"dims":5},)";
+  const std::string mnist_cnn = R"(["dense 6272","relu",{"layer":"reshape","height":7,"width":7,"channels":128},)" +
+                                up(32) + R"(,"relu",)" + up(1) + R"(,"tanh"])";
+  const std::string cifar = R"(["dense 6144","relu",{"layer":"reshape","height":4,"width":4,"channels":384},)" +
+                            up(192) + R"(,"relu",)" + up(96) + R"(,"relu",)" + up(3) + R"(,"tanh"])";
+  const std::string celeba = R"(["dense 16384","relu",{"layer":"reshape","height":32,"width":32,"channels":16},)" +
+                             up(128) + R"(,"relu",)" + up(3) + R"(,"tanh"])";
+  const auto up4 = [](int filters) { return dcgan_up(filters, 2, 1) + R"("batch_norm","relu",)"; };
+  const std::string tfgan_generator =
+      R"([{"layer":"dense","units":1024,"bias":0},"batch_norm","relu",{"layer":"dense","units":6272,"bias":0},
+          "batch_norm","relu",{"layer":"reshape","height":7,"width":7,"channels":128},)" +
+      up4(64) + up4(32) + R"({"layer":"conv2d","filters":1,"kernel":5,"pad":2},"tanh"])";
+  const std::string tfgan_discriminator =
+      R"([{"layer":"conv2d","filters":64,"kernel":4,"stride":2,"pad":1},"leaky_relu 0.01",
+          {"layer":"conv2d","filters":128,"kernel":4,"stride":2,"pad":1},"leaky_relu 0.01","flatten",
+          {"layer":"dense","units":1024,"bias":0},"layer_norm","leaky_relu 0.01","dense heads"])";
+  // Four layers each; the paper (Davoudi 2019) says no more, so that widths and kernels are DCGAN's for this size.
+  const std::string mnist_dcgan_generator =
+      R"([{"layer":"conv_transpose2d","filters":256,"kernel":7,"bias":0},"batch_norm","relu",)" + up4(128) + up4(64) +
+      R"({"layer":"conv2d","filters":1,"kernel":3,"pad":1},"tanh"])";
+  const std::string mnist_dcgan_discriminator =
+      std::string("[").append(dcgan_down(64, false)) + dcgan_down(128) +
+      R"({"layer":"conv2d","filters":256,"kernel":3,"stride":2,"pad":1,"bias":0},"batch_norm","leaky_relu 0.2",)" +
+      R"("flatten","dense heads"])";
+  return {
+      {"mnist-mlp", "MD-GAN's MLPs for 28x28 images: 716,560 and 670,219 parameters",
+       R"(["dense 512","leaky_relu 0.2","dense 512","leaky_relu 0.2","dense 784","tanh",
+           {"layer":"reshape","height":28,"width":28,"channels":1}])",
+       R"(["flatten","dense 512","leaky_relu 0.2","dense 512","leaky_relu 0.2","dense heads"])"},
+      {"mnist-cnn", "MD-GAN's CNNs for 28x28 images, without mini-batch discrimination", mnist_cnn,
+       md_gan_discriminator()},
+      {"mnist-cnn-mbd", "MD-GAN's CNNs for 28x28 images, with mini-batch discrimination", mnist_cnn,
+       md_gan_discriminator(mbd)},
+      {"cifar10-cnn", "MD-GAN's CNNs for 32x32 images: 2,932,035 and 1,662,891 parameters, as in Table IV", cifar,
+       md_gan_discriminator()},
+      {"cifar10-cnn-mbd", "MD-GAN's CNNs for 32x32 images, with mini-batch discrimination", cifar,
+       md_gan_discriminator(mbd)},
+      sngan32(),
+      r3gan32(),
+      r3gan_tiny(),
+      {"celeba-cnn", "MD-GAN's CNNs for 128x128 pictures", celeba, md_gan_discriminator()},
+      {"lipizzaner-mnist-mlp",
+       "Lipizzaner's MLPs for 28x28 images: 283,920 and 267,009 parameters with 64 latent numbers",
+       R"(["dense 256","leaky_relu 0.2","dense 256","leaky_relu 0.2","dense 784","tanh",
+           {"layer":"reshape","height":28,"width":28,"channels":1}])",
+       R"(["flatten","dense 256","leaky_relu 0.2","dense 256","leaky_relu 0.2","dense heads"])"},
+      {"mnist-tfgan",
+       "TF-GAN's networks for 28x28 images (Hardy et al. 2018); the last kernel is 5x5, there 4x4, and batch norm "
+       "is PyTorch's",
+       tfgan_generator, tfgan_discriminator},
+      {"mnist-dcgan", "DCGANs of four layers for 28x28 images (Davoudi 2019)", mnist_dcgan_generator,
+       mnist_dcgan_discriminator},
+      dcgan64("dcgan-64", "DCGANs for 64x64 color images: 3,576,704 and 2,765,568 parameters (Ren et al. 2021)", 3),
+      dcgan64("dcgan-64-gray", "the same for gray pictures", 1),
+      {"ring-mlp", "small MLPs for points in the plane (ring, grid)",
+       R"(["dense 128","relu","dense 128","relu","dense 2"])",
+       R"(["dense 128","leaky_relu 0.2","dense 128","leaky_relu 0.2","dense heads"])"},
+  };
+}
+
+}  // namespace
+
+const std::vector<Architecture>& architectures() {
+  static const std::vector<Architecture> list = make_models();
+  return list;
+}
+
+const Architecture& architecture(const std::string& name) {
+  std::vector<std::string> names;
+  for (const Architecture& candidate : architectures()) {
+    if (candidate.name == name) return candidate;
+    names.push_back(candidate.name);
+  }
+  fail(ErrorCode::kUsage, "unknown network \"{}\"; did you mean \"{}\"?", name, nearest(name, names));
+}
+
+}  // namespace agon

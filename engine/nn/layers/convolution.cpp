@@ -1,0 +1,217 @@
+// Convolution, and transposed convolution, the generator's upsampling layer. Both stand on one operation between an
+// image side and a map side: a convolution reads the image and writes the map, a transposed one goes the other way.
+//   conv2d            x [R, B, H, W, Cin]  w [R, Kh, Kw, Cin / groups, Cout]  y [R, B, H', W', Cout]
+//                     H' = (H + 2 pad - Kh) / stride + 1
+//   conv_transpose2d  x [R, B, H, W, Cin]  w [R, Kh, Kw, Cout / groups, Cin]  y [R, B, H', W', Cout]
+//                     H' = (H - 1) stride - 2 pad + Kh + output_pad
+#include "engine/nn/layers/biased_layer.h"
+#include "kernels/common/input_checks.h"
+
+namespace agon {
+namespace {
+
+using Direction = ops::Convolution::Direction;
+
+class ConvolutionBase : public BiasedLayer {
+ public:
+  explicit ConvolutionBase(const LayerSpec& spec)
+      : BiasedLayer(spec.number("bias", 1) != 0),
+        filters_(spec.integer("filters", 1)),
+        kernel_(spec.integer("kernel", 1)),
+        stride_(spec.integer("stride", 1, 1)),
+        pad_(spec.integer("pad", 0, 0)),
+        groups_(spec.integer("groups", 1, 1)),
+        where_(spec.where) {
+    kernel_.width = spec.integer("kernel_width", kernel_.height, 1);
+    pad_.width = spec.integer("pad_width", pad_.height, 0);
+    if (pad_.height >= kernel_.height || pad_.width >= kernel_.width)
+      fail(ErrorCode::kUsage, "{}: \"pad\" is {}, expected less than the kernel's {}", where_, text(pad_),
+           text(kernel_));
+    for (const int64_t channels : {spec.in.channels, filters_})
+      if (channels % groups_ != 0)
+        fail(ErrorCode::kUsage, "{}: {} channels cannot be cut into {} equal groups", where_, channels, groups_);
+  }
+
+  std::string add_to(OnnxGraph& graph, const std::string& x, const std::string& prefix,
+                     const Shape& in) const override {
+    std::vector<std::string> inputs{in.flat() ? graph.as_image(x, prefix) : x, prefix + "weight"};
+    if (has_bias()) inputs.push_back(prefix + "bias");
+    OnnxGraph::Attributes attributes{{"strides", std::vector<int64_t>{stride_, stride_}},
+                                     {"pads", std::vector<int64_t>{pad_.height, pad_.width, pad_.height, pad_.width}},
+                                     {"group", groups_}};
+    if (output_pad_ > 0) attributes.push_back({"output_padding", std::vector<int64_t>{output_pad_, output_pad_}});
+    const std::string y =
+        graph.node(forward_direction() == Direction::kForward ? "Conv" : "ConvTranspose", inputs, attributes);
+    return output(in).flat() ? graph.as_vector(y) : y;
+  }
+
+  void forward(const LayerContext& c) const override {
+    run(c, forward_direction(), c.x, c.parameters[0], c.y, epilogue(c));
+    end_forward(c);
+  }
+
+  void backward(const LayerContext& c) const override {
+    if (c.squares || c.divisors) {
+      for (int64_t b = 0; b < c.batch; ++b) add_sample(c, b);
+    } else {
+      begin_backward(c);
+      if (!c.gradients.empty()) run(c, Direction::kWeightGrad, c.x, c.gradients[0], c.dy);
+    }
+    if (c.dx) run(c, backward_direction(), c.dx, c.parameters[0], c.dy);
+  }
+  bool supports_per_sample_norms() const override { return true; }
+
+ protected:
+  virtual Direction forward_direction() const = 0;
+  virtual Direction backward_direction() const = 0;
+  /// The operation between the layer's input and output sides, whichever of them is the image.
+  virtual void run(const LayerContext& c, Direction direction, const Tensor& in, StridedPtr<float> w, const Tensor& out,
+                   const Epilogue& epilogue = {}) const = 0;
+
+  /// Computes the gradient of sample b (weights, then bias) in scratch memory, and adds its squared norm to c.squares
+  /// or its clipped value to c.gradients.
+  void add_sample(const LayerContext& c, int64_t b) const {
+    const int64_t weights = kernel_.area() * c.x.shape.channels * c.y.shape.channels / groups_;
+    const int64_t count = weights + (has_bias() ? filters_ : 0);
+    LayerContext one = c;
+    one.batch = 1, one.x = c.x.rows(b, 1), one.y = c.y.rows(b, 1), one.dy = c.dy.rows(b, 1), one.dx = {};
+    one.squares = {};
+    one.divisors = {};
+    one.gradients = {c.scratch, {c.scratch.data + weights, c.scratch.stride}};
+    backward(one);
+    if (c.squares)
+      return c.device.run(ops::GradientNorms{.replicas = c.replicas,
+                                             .rows = 1,
+                                             .in = 0,
+                                             .out = count,
+                                             .dy = c.scratch,
+                                             .squares = {c.squares.data + b, c.squares.stride}});
+    c.device.run(ops::Divide{c.replicas, count, c.scratch, {c.divisors.data + b, c.divisors.stride}, c.scratch});
+    c.device.run(ops::Axpby{
+        .replicas = c.replicas, .count = count, .x = c.scratch, .y = c.gradients[0], .a = b == 0 ? 0.f : 1.f});
+  }
+
+  void run_between(const LayerContext& c, Direction direction, const Tensor& image, StridedPtr<float> w,
+                   const Tensor& map, const Epilogue& epilogue) const {
+    c.device.run(ops::Convolution{.direction = direction,
+                                  .replicas = c.replicas,
+                                  .batch = c.batch,
+                                  .height = image.shape.height,
+                                  .width = image.shape.width,
+                                  .in_channels = image.shape.channels,
+                                  .out_height = map.shape.height,
+                                  .out_width = map.shape.width,
+                                  .out_channels = map.shape.channels,
+                                  .kernel = kernel_,
+                                  .stride = stride_,
+                                  .pad = pad_,
+                                  .x = image.block(),
+                                  .w = w,
+                                  .y = map.block(),
+                                  .precision = c.precision,
+                                  .split = c.split,
+                                  .epilogue = epilogue,
+                                  .groups = groups_});
+  }
+  std::vector<Parameter> weight_and_bias(int64_t image_channels, int64_t map_channels) const {
+    const int64_t of_group = image_channels / groups_;
+    const int64_t fan_in = kernel_.area() * of_group, fan_out = kernel_.area() * map_channels;
+    std::vector<Parameter> list{{"weight",
+                                 Parameter::Role::kWeight,
+                                 {kernel_.height, kernel_.width, of_group, map_channels},
+                                 {3, 2, 0, 1},
+                                 fan_in,
+                                 fan_out}};
+    if (has_bias()) list.push_back({"bias", Parameter::Role::kBias, {filters_}, {0}, fan_in, fan_out});
+    return list;
+  }
+
+  int64_t filters_;
+  Size2d kernel_;
+  int64_t stride_;
+  Size2d pad_;
+  int64_t groups_;
+  int64_t output_pad_ = 0;  // of a transposed one
+  std::string where_;
+};
+
+class Conv2d final : public ConvolutionBase {
+ public:
+  using ConvolutionBase::ConvolutionBase;
+
+  Shape output(const Shape& in) const override {
+    const int64_t h = in.height + 2 * pad_.height - kernel_.height, w = in.width + 2 * pad_.width - kernel_.width;
+    if (h < 0 || w < 0)
+      fail(ErrorCode::kUsage, "{}: a {}x{} kernel with pad {} does not fit into an input of {}", where_, kernel_.height,
+           kernel_.width, text(pad_), in.text());
+    return {h / stride_ + 1, w / stride_ + 1, filters_};
+  }
+  std::vector<Parameter> parameters(const Shape& in) const override { return weight_and_bias(in.channels, filters_); }
+
+ private:
+  Direction forward_direction() const override { return Direction::kForward; }
+  Direction backward_direction() const override { return Direction::kInputGrad; }
+  void run(const LayerContext& c, Direction direction, const Tensor& in, StridedPtr<float> w, const Tensor& out,
+           const Epilogue& epilogue) const override {
+    run_between(c, direction, shaped(in, c.x.shape), w, shaped(out, c.y.shape), epilogue);
+  }
+  static Tensor shaped(Tensor t, const Shape& shape) { return t.shape = shape, t; }
+};
+
+class ConvTranspose2d final : public ConvolutionBase {
+ public:
+  explicit ConvTranspose2d(const LayerSpec& spec) : ConvolutionBase(spec) {
+    output_pad_ = spec.integer("output_pad", 0, 0);
+    if (output_pad_ >= stride_)
+      fail(ErrorCode::kUsage, "{}: \"output_pad\" is {}, expected less than the stride's {}", where_, output_pad_,
+           stride_);
+  }
+  Shape output(const Shape& in) const override {
+    const int64_t h = side(in.height, kernel_.height, pad_.height), w = side(in.width, kernel_.width, pad_.width);
+    if (h < 1 || w < 1)
+      fail(ErrorCode::kUsage, "{}: nothing is left of an input of {} with pad {}", where_, in.text(), text(pad_));
+    return {h, w, filters_};
+  }
+  std::vector<Parameter> parameters(const Shape& in) const override { return weight_and_bias(filters_, in.channels); }
+
+ private:
+  int64_t side(int64_t in, int64_t kernel, int64_t pad) const {
+    return (in - 1) * stride_ - 2 * pad + kernel + output_pad_;
+  }
+  Direction forward_direction() const override { return Direction::kInputGrad; }
+  Direction backward_direction() const override { return Direction::kForward; }
+  void run(const LayerContext& c, Direction direction, const Tensor& in, StridedPtr<float> w, const Tensor& out,
+           const Epilogue& epilogue) const override {
+    Tensor image = out, map = in;
+    image.shape = c.y.shape, map.shape = c.x.shape;
+    run_between(c, direction, image, w, map, epilogue);
+  }
+};
+
+template <class Kind>
+std::unique_ptr<Layer> make(const LayerSpec& spec) {
+  if (spec.number("spectral_norm", 0) != 0) return spectrally_normalized(std::make_unique<Kind>(spec));
+  return std::make_unique<Kind>(spec);
+}
+
+const LayerRegistration convolution{
+    {"conv2d",
+     {"filters", "kernel", "stride", "pad", "groups", "kernel_width", "pad_width", "bias", "spectral_norm"},
+     "convolution: filters, kernel, stride = 1, pad = 0, groups = 1 (of channels), kernel_width = kernel, pad_width = "
+     "pad, bias = 1, spectral_norm = 0",
+     make<Conv2d>,
+     {},
+     R"({layer = "conv2d", filters = 16, kernel = 3, pad = 1})",
+     "nn.Conv2d(channels, 16, 3, padding=1)"}};
+const LayerRegistration transposed{
+    {"conv_transpose2d",
+     {"filters", "kernel", "stride", "pad", "output_pad", "groups", "kernel_width", "pad_width", "bias"},
+     "transposed convolution: filters, kernel, stride = 1, pad = 0, output_pad = 0, groups = 1 (of channels), "
+     "kernel_width = kernel, pad_width = pad, bias = 1",
+     make<ConvTranspose2d>,
+     {},
+     R"({layer = "conv_transpose2d", filters = 16, kernel = 4, stride = 2, pad = 1})",
+     "nn.ConvTranspose2d(channels, 16, 4, stride=2, padding=1)"}};
+
+}  // namespace
+}  // namespace agon

@@ -1,0 +1,128 @@
+// Fully connected layer: y = f(x W + bias).
+//   x [R, B, in]   W [R, in, out]   y [R, B, out]
+#include "engine/nn/layers/biased_layer.h"
+
+namespace agon {
+namespace {
+
+class Dense final : public BiasedLayer {
+ public:
+  Dense(int64_t units, bool bias, std::string where) : BiasedLayer(bias), units_(units), where_(std::move(where)) {}
+
+  Shape output(const Shape& in) const override {
+    if (!in.flat())
+      fail(ErrorCode::kUsage, "{}: expected a flat input, got {}; put \"flatten\" before it", where_, in.text());
+    return {1, 1, units_};
+  }
+  std::vector<Parameter> parameters(const Shape& in) const override {
+    std::vector<Parameter> list{{"weight", Parameter::Role::kWeight, {in.size(), units_}, {1, 0}, in.size(), units_}};
+    if (has_bias()) list.push_back({"bias", Parameter::Role::kBias, {units_}, {0}, in.size(), units_});
+    return list;
+  }
+
+  std::string add_to(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
+    std::vector<std::string> inputs{x, prefix + "weight"};
+    if (has_bias()) inputs.push_back(prefix + "bias");
+    return graph.node("Gemm", inputs, {{"transB", 1}});
+  }
+
+  void forward(const LayerContext& c) const override {
+    c.device.run(ops::Gemm{.replicas = c.replicas,
+                           .m = c.batch,
+                           .n = units_,
+                           .k = c.x.row_size(),
+                           .a = c.x.block(),
+                           .b = c.parameters[0],
+                           .c = c.y.block(),
+                           .precision = c.precision,
+                           .split = c.split,
+                           .epilogue = epilogue(c)});
+    end_forward(c);
+  }
+
+  void backward(const LayerContext& c) const override {
+    begin_backward(c);
+    if (c.dx)  // dx = dy W^T, by the weights before they change
+      c.device.run(ops::Gemm{.replicas = c.replicas,
+                             .m = c.batch,
+                             .n = c.x.row_size(),
+                             .k = units_,
+                             .transpose_b = true,
+                             .a = c.dy.block(),
+                             .b = c.parameters[0],
+                             .c = c.dx.block(),
+                             .precision = c.precision,
+                             .split = c.split});
+    if (c.divisors) clip_samples(c);
+    if (c.squares)
+      c.device.run(ops::GradientNorms{.replicas = c.replicas,
+                                      .rows = c.batch,
+                                      .in = c.x.row_size(),
+                                      .out = units_,
+                                      .x = c.x.block(),
+                                      .dy = c.dy.block(),
+                                      .bias = has_bias(),
+                                      .squares = c.squares});
+    else if (c.optimizer)
+      c.device.run(ops::DenseStep{.replicas = c.replicas,
+                                  .rows = c.batch,
+                                  .in = c.x.row_size(),
+                                  .out = units_,
+                                  .x = c.x.block(),
+                                  .dy = c.dy.block(),
+                                  .dbias = has_bias() ? c.gradients[1] : StridedPtr<float>{},
+                                  .optimizer = *c.optimizer,
+                                  .precision = c.precision,
+                                  .split = c.split});
+    else if (!c.gradients.empty())  // dW = x^T dy
+      c.device.run(ops::Gemm{.replicas = c.replicas,
+                             .m = c.x.row_size(),
+                             .n = units_,
+                             .k = c.batch,
+                             .transpose_a = true,
+                             .a = c.x.block(),
+                             .b = c.dy.block(),
+                             .c = c.gradients[0],
+                             .precision = c.precision,
+                             .split = c.split});
+  }
+  bool fuses_optimizer() const override { return true; }
+  bool supports_per_sample_norms() const override { return true; }
+
+ private:
+  /// Divides each row of dy by its sample's divisor, and sums the rows into the bias gradient.
+  void clip_samples(const LayerContext& c) const {
+    for (int64_t b = 0; b < c.batch; ++b) {
+      const StridedPtr<float> row = c.dy.rows(b, 1).block();
+      c.device.run(ops::Divide{c.replicas, units_, row, {c.divisors.data + b, c.divisors.stride}, row});
+    }
+    if (has_bias())
+      c.device.run(ops::BiasActivationGrad{.replicas = c.replicas,
+                                           .rows = c.batch,
+                                           .cols = units_,
+                                           .dy = c.dy.block(),
+                                           .y = c.y.block(),
+                                           .dbias = c.gradients[1],
+                                           .split = c.split});
+  }
+
+  int64_t units_;
+  std::string where_;
+};
+
+std::unique_ptr<Layer> make(const LayerSpec& spec) {
+  auto layer = std::make_unique<Dense>(spec.integer("units", 1), spec.number("bias", 1) != 0, spec.where);
+  if (spec.number("spectral_norm", 0) != 0) return spectrally_normalized(std::move(layer));
+  return layer;
+}
+
+const LayerRegistration registration{{"dense",
+                                      {"units", "bias", "spectral_norm"},
+                                      "fully connected: units, bias = 1, spectral_norm = 0",
+                                      make,
+                                      {},
+                                      R"("dense 512")",
+                                      "nn.Linear(features, 512)"}};
+
+}  // namespace
+}  // namespace agon

@@ -1,0 +1,126 @@
+// Spectral normalization (Miyato et al. 2018), as PyTorch's parametrization: a dense or convolution layer computes with
+// W / sigma, sigma = v^T W u the largest singular value of W [inputs, outputs] by one step of power iteration in each
+// training pass. u and v travel with the model.
+#include "engine/nn/layers/biased_layer.h"
+
+namespace agon {
+namespace {
+
+class SpectralNorm final : public Layer {
+ public:
+  explicit SpectralNorm(std::unique_ptr<Layer> layer) : layer_(std::move(layer)) {}
+
+  Shape output(const Shape& in) const override { return layer_->output(in); }
+  std::vector<Parameter> parameters(const Shape& in) const override {
+    std::vector<Parameter> list = layer_->parameters(in);
+    Parameter u = list.front(), v = u;
+    u.name = "parametrizations.weight.0._u", v.name = "parametrizations.weight.0._v";
+    u.role = Parameter::Role::kRunningMean, v.role = Parameter::Role::kFixedTable;  // zeros and random numbers
+    u.dims = {u.dims.back()}, u.to_torch = {0};
+    v.dims.pop_back(), v.to_torch.erase(v.to_torch.begin());
+    u.flat = v.flat = true;
+    list.front().name = "parametrizations.weight.original";
+    list.push_back(u), list.push_back(v);
+    return list;
+  }
+  int64_t saved_floats(const Shape& in, int64_t, int64_t) const override { return Matrix(in, *layer_).floats(); }
+
+  bool fuse(Activation activation, float slope) override { return layer_->fuse(activation, slope); }
+  bool keeps_output() const override { return layer_->keeps_output(); }
+  bool piecewise_linear() const override { return layer_->piecewise_linear(); }
+
+  std::string add_to(OnnxGraph& graph, const std::string& x, const std::string& prefix,
+                     const Shape& in) const override {
+    const std::string names = prefix + "parametrizations.weight.";
+    const std::span<const float> W = graph.values(names + "original"), u = graph.values(names + "0._u"),
+                                 v = graph.values(names + "0._v");
+    double sigma = 0;
+    for (size_t i = 0; i < u.size(); ++i)
+      for (size_t j = 0; j < v.size(); ++j) sigma += double{u[i]} * W[i * v.size() + j] * v[j];
+    std::vector<float> normalized(W.begin(), W.end());
+    for (float& weight : normalized) weight = static_cast<float>(weight / (sigma == 0 ? 1 : sigma));
+    const Parameter weight = layer_->parameters(in).front();
+    std::vector<int64_t> shape;
+    for (const int dimension : weight.to_torch) shape.push_back(weight.dims[dimension]);
+    graph.constant(prefix + "weight", shape, normalized);
+    return layer_->add_to(graph, x, prefix, in);
+  }
+
+  void forward(const LayerContext& c) const override {
+    if (!c.at) normalize(c);
+    layer_->forward(with_normalized_weights(c));
+  }
+
+  void backward(const LayerContext& c) const override {
+    layer_->backward(with_normalized_weights(c));
+    if (c.gradients.empty()) return;
+    const Matrix w(c.x.shape, *layer_);
+    const StridedPtr<float> saved = saved_in(c), u = c.parameters.end()[-2], v = c.parameters.back();
+    c.device.run(ops::SpectralGrad{.replicas = c.replicas,
+                                   .rows = w.rows,
+                                   .cols = w.cols,
+                                   .g = c.gradients.front(),
+                                   .y = saved,
+                                   .u = u,
+                                   .v = v,
+                                   .sigma = w.sigma(saved)});
+  }
+
+ private:
+  /// The weights [rows, cols], and what a pass keeps: W / sigma, sigma, and the products of power iteration.
+  struct Matrix {
+    Matrix(const Shape& in, const Layer& layer) {
+      const Parameter weight = layer.parameters(in).front();
+      cols = weight.dims.back(), rows = weight.size() / cols;
+    }
+    int64_t floats() const { return rows * cols + 1 + rows + cols; }
+    StridedPtr<float> sigma(const StridedPtr<float>& saved) const { return {saved.data + rows * cols, saved.stride}; }
+    StridedPtr<float> product(const StridedPtr<float>& saved) const {
+      return {saved.data + rows * cols + 1, saved.stride};
+    }
+    int64_t rows, cols;
+  };
+
+  /// In a pass through the derivative, the weights of the forward pass.
+  static StridedPtr<float> saved_in(const LayerContext& c) { return c.at ? c.at->saved : c.saved; }
+
+  LayerContext with_normalized_weights(const LayerContext& c) const {
+    LayerContext inner = c;
+    inner.parameters.front() = saved_in(c);
+    return inner;
+  }
+
+  void normalize(const LayerContext& c) const {
+    const Matrix w(c.x.shape, *layer_);
+    const StridedPtr<float> W = c.parameters.front(), u = c.parameters.end()[-2], v = c.parameters.back();
+    const StridedPtr<float> product = w.product(c.saved);
+    const auto multiply = [&](bool transposed, const StridedPtr<float>& vector) {
+      c.device.run(ops::Gemm{.replicas = c.replicas,
+                             .m = transposed ? w.cols : w.rows,
+                             .n = 1,
+                             .k = transposed ? w.rows : w.cols,
+                             .transpose_a = transposed,
+                             .a = W,
+                             .b = vector,
+                             .c = product,
+                             .split = c.split});
+    };
+    if (c.training) {
+      multiply(true, v);
+      c.device.run(ops::SingularVector{c.replicas, w.cols, product, u, {}, /*updates=*/true});
+    }
+    multiply(false, u);
+    c.device.run(ops::SingularVector{c.replicas, w.rows, product, v, w.sigma(c.saved), c.training});
+    c.device.run(ops::Divide{c.replicas, w.rows * w.cols, W, w.sigma(c.saved), c.saved});
+  }
+
+  const std::unique_ptr<Layer> layer_;
+};
+
+}  // namespace
+
+std::unique_ptr<Layer> spectrally_normalized(std::unique_ptr<Layer> layer) {
+  return std::make_unique<SpectralNorm>(std::move(layer));
+}
+
+}  // namespace agon

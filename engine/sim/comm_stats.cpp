@@ -1,0 +1,131 @@
+#include "engine/sim/comm_stats.h"
+
+#include <algorithm>
+#include <nlohmann/json.hpp>
+
+#include "kernels/error.h"
+
+namespace agon {
+
+std::string name(MessageKind kind) {
+  switch (kind) {
+    case MessageKind::kBatches:
+      return "batches";
+    case MessageKind::kLabels:
+      return "labels";
+    case MessageKind::kFeedback:
+      return "feedback";
+    case MessageKind::kDiscriminators:
+      return "discriminators";
+    case MessageKind::kGenerators:
+      return "generators";
+    case MessageKind::kControl:
+      return "control";
+    case MessageKind::kGradients:
+      return "gradients";
+  }
+  return "unknown";
+}
+
+void CommStats::record(const Transfer& transfer) {
+  const Traffic traffic{transfer.bytes, transfer.messages};
+  entries_[{transfer.kind, transfer.from}].sent += traffic;
+  entries_[{transfer.kind, transfer.to}].received += traffic;
+}
+
+void CommStats::add(const CommStats& other, int64_t times) {
+  for (const auto& [key, sides] : other.entries_) {
+    Sides& own = entries_[key];
+    own.sent += {sides.sent.bytes * times, sides.sent.messages * times};
+    own.received += {sides.received.bytes * times, sides.received.messages * times};
+  }
+  add_flops(other, static_cast<double>(times));
+}
+
+void CommStats::add_flops(const CommStats& other, double times) {
+  for (const auto& [key, flops] : other.flops_) flops_[key] += flops * times;
+}
+
+Traffic CommStats::total(MessageKind kind) const {
+  Traffic all;
+  for (const auto& [key, sides] : entries_)
+    if (key.first == kind) all += sides.sent;
+  return all;
+}
+Traffic CommStats::total() const {
+  Traffic all;
+  for (const auto& [key, sides] : entries_) all += sides.sent;
+  return all;
+}
+Traffic CommStats::received(MessageKind kind, int64_t by) const {
+  const auto entry = entries_.find({kind, by});
+  return entry == entries_.end() ? Traffic{} : entry->second.received;
+}
+Traffic CommStats::sent(MessageKind kind, int64_t by) const {
+  const auto entry = entries_.find({kind, by});
+  return entry == entries_.end() ? Traffic{} : entry->second.sent;
+}
+
+int64_t CommStats::busiest_worker_bytes() const {
+  std::map<int64_t, int64_t> moved;
+  for (const auto& [key, sides] : entries_) moved[key.second] += sides.sent.bytes + sides.received.bytes;
+  moved.erase(kServer);
+  int64_t max = 0;
+  for (const auto& [worker, bytes] : moved) max = std::max(max, bytes);
+  return max;
+}
+
+double CommStats::flops() const {
+  double sum = 0;
+  for (const auto& [key, flops] : flops_) sum += flops;
+  return sum;
+}
+
+double CommStats::flops(int64_t participant) const {
+  double sum = 0;
+  for (const auto& [key, flops] : flops_)
+    if (key.second == participant) sum += flops;
+  return sum;
+}
+
+double CommStats::busiest_worker_flops(const std::string& network) const {
+  std::map<int64_t, double> done;
+  for (const auto& [key, flops] : flops_)
+    if (key.second != kServer && (network.empty() || key.first == network)) done[key.second] += flops;
+  double max = 0;
+  for (const auto& [worker, flops] : done) max = std::max(max, flops);
+  return max;
+}
+
+nlohmann::json CommStats::to_json() const {
+  nlohmann::json json = nlohmann::json::object();
+  for (MessageKind kind : kMessageKinds)
+    if (const Traffic traffic = total(kind); traffic.messages > 0)
+      json[name(kind)] = {{"bytes", traffic.bytes}, {"messages", traffic.messages}};
+  return json;
+}
+
+nlohmann::json CommStats::entries_json() const {
+  nlohmann::json messages = nlohmann::json::array(), work = nlohmann::json::array();
+  for (const auto& [key, sides] : entries_)
+    messages.push_back({static_cast<int>(key.first), key.second, sides.sent.bytes, sides.sent.messages,
+                        sides.received.bytes, sides.received.messages});
+  for (const auto& [key, flops] : flops_) work.push_back({key.first, key.second, flops});
+  return {{"messages", messages}, {"work", work}};
+}
+
+void CommStats::restore(const nlohmann::json& entries) {
+  entries_.clear(), flops_.clear();
+  for (const auto& entry : entries.at("messages")) {
+    const auto numbers = entry.get<std::vector<int64_t>>();
+    const auto kind = static_cast<MessageKind>(numbers.at(0));
+    if (numbers.size() == 5)  // of earlier versions, which knew who had sent what to whom
+      record({kind, numbers[1], numbers[2], numbers[3], numbers[4]});
+    else
+      entries_[{kind, numbers.at(1)}] = {{numbers.at(2), numbers.at(3)}, {numbers.at(4), numbers.at(5)}};
+  }
+  for (const auto& entry : entries.at("work"))
+    flops_[{entry.at(0).get<std::string>(), entry.at(1).get<int64_t>()}] = entry.at(2).get<double>();
+}
+
+}  // namespace agon

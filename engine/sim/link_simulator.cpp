@@ -1,0 +1,84 @@
+// Simulated machines, cables and radio channels.
+#include "engine/sim/link_simulator.h"
+
+#include <algorithm>
+#include <cmath>
+#include <numbers>
+
+#include "engine/random.h"
+
+namespace agon {
+namespace {
+
+/// What a draw of the stream kNetwork is for.
+enum Draw : uint32_t { kPlace, kFading, kSpeed, kStraggler };
+
+double from_decibels(double decibels) { return std::pow(10.0, decibels / 10); }
+
+}  // namespace
+
+LinkSimulator::LinkSimulator(const Options& options, int64_t workers, uint64_t seed)
+    : options_(options), workers_(workers), seed_(seed) {}
+
+double LinkSimulator::compute_seconds(int64_t participant, int64_t iteration, double flops) const {
+  if (participant == kServer) return flops / options_.server_flops;
+  const auto worker = static_cast<uint32_t>(participant);
+  double speed = options_.worker_flops;
+  if (options_.spread > 0)
+    speed *= 1 + options_.spread * (2 * HostRandom(seed_, RandomStream::kNetwork, worker, 0, kSpeed).uniform() - 1);
+  if (options_.straggler_chance > 0 &&
+      HostRandom(seed_, RandomStream::kNetwork, worker, static_cast<uint64_t>(iteration), kStraggler).uniform() <
+          options_.straggler_chance)
+    speed /= options_.straggler_slowdown;
+  return flops / speed;
+}
+
+double LinkSimulator::distance(int64_t worker) const {
+  HostRandom random(seed_, RandomStream::kNetwork, static_cast<uint32_t>(worker), 0, kPlace);
+  return std::max(1.0, options_.cell_radius * std::sqrt(random.uniform()));  // the formula ends a meter from the mast
+}
+
+double LinkSimulator::path_gain(int64_t worker) const {
+  return from_decibels(-(128.1 + 37.6 * std::log10(distance(worker) / 1000)));
+}
+
+double LinkSimulator::gain(int64_t worker, int64_t iteration) const {
+  if (!options_.fading) return path_gain(worker);
+  HostRandom random(seed_, RandomStream::kNetwork, static_cast<uint32_t>(worker), static_cast<uint64_t>(iteration),
+                    kFading);
+  return path_gain(worker) *
+         -std::log(1 - random.uniform());  // the power of a Rayleigh amplitude is exponential, of mean 1
+}
+
+/// Shannon's, of an equal share of the band. A device puts all its power into its share, the server a share of its own.
+double LinkSimulator::capacity(double gain, Direction direction, int64_t sharers) const {
+  const double parts = static_cast<double>(std::max<int64_t>(1, sharers)), band = options_.cell_bandwidth / parts;
+  const double power =
+      direction == Direction::kUp ? from_decibels(options_.device_power) : from_decibels(options_.server_power) / parts;
+  const double signal = power * gain / (from_decibels(options_.noise_density) * band);
+  return band * std::log1p(signal) / std::numbers::ln2;  // above 0 however weak the signal is
+}
+
+double LinkSimulator::rate(int64_t worker, int64_t iteration, Direction direction, int64_t sharers) const {
+  if (cell()) return capacity(gain(worker, iteration), direction, sharers);
+  return std::min(options_.bandwidth, options_.server_bandwidth / static_cast<double>(std::max<int64_t>(1, sharers)));
+}
+
+double LinkSimulator::mean_rate(int64_t worker, Direction direction, int64_t sharers) const {
+  if (!cell() || !options_.fading) return rate(worker, 0, direction, sharers);
+  // Over the exponential distribution, at the middles of 64 equally probable parts.
+  constexpr int kParts = 64;
+  const double path = path_gain(worker);
+  double sum = 0;
+  for (int i = 0; i < kParts; ++i) sum += capacity(path * -std::log(1 - (i + 0.5) / kParts), direction, sharers);
+  return sum / kParts;
+}
+
+bool LinkSimulator::in_time(int64_t worker, int64_t iteration, double seconds, int64_t bytes, int64_t sharers) const {
+  if (options_.deadline <= 0) return true;
+  const double latency = cell() ? 0 : options_.latency;
+  return seconds + latency + 8.0 * static_cast<double>(bytes) / rate(worker, iteration, Direction::kUp, sharers) <=
+         options_.deadline;
+}
+
+}  // namespace agon

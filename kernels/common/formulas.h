@@ -1,0 +1,334 @@
+#pragma once
+
+// The element-wise formulas: one source for every device.
+//
+// They contain no branches and no calls to the C library, and every fused multiply-add is written out, so that a
+// compiler can vectorize any loop over them and a loop's vector body, its scalar tail and another thread's share of it
+// give the same bits.
+
+#include <bit>
+#include <cmath>
+#include <cstdint>
+#include <limits>
+
+#include "kernels/ops.h"
+
+namespace agon::formulas {
+
+AGON_DEVICE_INLINE float larger(float a, float b) { return a < b ? b : a; }  ///< a when a is NaN
+AGON_DEVICE_INLINE float smaller(float a, float b) { return b < a ? b : a; }
+AGON_DEVICE_INLINE float absolute(float x) { return std::fabs(x); }
+AGON_DEVICE_INLINE float sign(float x) { return (x > 0.f ? 1.f : 0.f) - (x < 0.f ? 1.f : 0.f); }
+
+/// exp(x) = 2^power (1 + rest): the parts from which exp and expm1 are put together. x in [-104, 89].
+struct ExpParts {
+  int32_t power;
+  float rest;  ///< expm1 of the reduced argument, |reduced| <= ln(2) / 2
+};
+AGON_DEVICE_INLINE ExpParts exp_parts(float x) {
+  constexpr float kRound = 12582912.f;  // 1.5 * 2^23: adding it leaves the rounded integer in the low bits
+  const float shifted = std::fma(x, 1.44269504f, kRound);
+  const float n = shifted - kRound;
+  const float r = std::fma(n, 2.12194440e-4f, std::fma(n, -0.693359375f, x));  // ln 2 in two parts
+  float p = 1.9875691500e-4f;
+  p = std::fma(p, r, 1.3981999507e-3f);
+  p = std::fma(p, r, 8.3334519073e-3f);
+  p = std::fma(p, r, 4.1665795894e-2f);
+  p = std::fma(p, r, 1.6666665459e-1f);
+  p = std::fma(p, r, 5.0000001201e-1f);
+  return {std::bit_cast<int32_t>(shifted) - std::bit_cast<int32_t>(kRound), std::fma(p, r * r, r)};
+}
+
+/// 2^n for -126 <= n <= 127.
+AGON_DEVICE_INLINE float power_of_two(int32_t n) { return std::bit_cast<float>(static_cast<uint32_t>(n + 127) << 23); }
+
+AGON_DEVICE_INLINE float exp(float x) {
+  const ExpParts e = exp_parts(smaller(larger(x, -104.f), 89.f));
+  const int32_t half = e.power >> 1;  // two steps, so that 2^128 and the denormals are reached
+  return (1.f + e.rest) * power_of_two(half) * power_of_two(e.power - half);
+}
+
+/// exp(x) - 1 without cancellation, for x <= 88.
+AGON_DEVICE_INLINE float expm1(float x) {
+  const ExpParts e = exp_parts(smaller(larger(x, -40.f), 88.f));
+  const float scale = power_of_two(e.power);
+  return std::fma(scale, e.rest, scale - 1.f);
+}
+
+/// Natural logarithm of a positive, normal number; NaN and infinity pass through.
+AGON_DEVICE_INLINE float log(float x) {
+  constexpr int32_t kRootHalf = 0x3f3504f3;  // sqrt(1/2): the mantissa is taken from [sqrt(1/2), sqrt(2))
+  const int32_t offset = std::bit_cast<int32_t>(x) - kRootHalf;
+  const float n = static_cast<float>(offset >> 23);
+  const float f = std::bit_cast<float>((offset & 0x7fffff) + kRootHalf) - 1.f;
+  float p = 7.0376836292e-2f;
+  p = std::fma(p, f, -1.1514610310e-1f);
+  p = std::fma(p, f, 1.1676998740e-1f);
+  p = std::fma(p, f, -1.2420140846e-1f);
+  p = std::fma(p, f, 1.4249322787e-1f);
+  p = std::fma(p, f, -1.6668057665e-1f);
+  p = std::fma(p, f, 2.0000714765e-1f);
+  p = std::fma(p, f, -2.4999993993e-1f);
+  p = std::fma(p, f, 3.3333331174e-1f);
+  const float square = f * f;
+  float y = std::fma(n, -2.12194440e-4f, p * f * square);
+  y = std::fma(-0.5f, square, y) + f;
+  return x < std::numeric_limits<float>::infinity() ? std::fma(n, 0.693359375f, y) : x;
+}
+
+/// log(1 + x) for x in [0, 1].
+AGON_DEVICE_INLINE float log1p(float x) {
+  const float u = 1.f + x;
+  return log(u) + (x - (u - 1.f)) / u;  // the second term gives back what rounding took from u
+}
+
+AGON_DEVICE_INLINE float sigmoid(float x) { return 1.f / (1.f + exp(-x)); }
+
+/// log(1 + exp(x)), also for |x| of thousands.
+AGON_DEVICE_INLINE float softplus(float x) { return larger(x, 0.f) + log1p(exp(-absolute(x))); }
+
+AGON_DEVICE_INLINE float tanh(float x) {
+  const float e = expm1(smaller(2.f * absolute(x), 40.f));
+  return std::copysign(e / (e + 2.f), x);
+}
+
+// Activations: f(x), and f'(x) as a function of y = f(x).
+
+struct Identity {
+  AGON_DEVICE_INLINE float operator()(float x) const { return x; }
+  AGON_DEVICE_INLINE float derivative(float) const { return 1.f; }
+};
+struct Relu {
+  AGON_DEVICE_INLINE float operator()(float x) const { return x < 0.f ? 0.f : x; }
+  AGON_DEVICE_INLINE float derivative(float y) const { return y > 0.f ? 1.f : 0.f; }
+};
+struct LeakyRelu {
+  float slope;
+  AGON_DEVICE_INLINE float operator()(float x) const { return x > 0.f ? x : slope * x; }
+  AGON_DEVICE_INLINE float derivative(float y) const { return y > 0.f ? 1.f : slope; }
+};
+struct Tanh {
+  AGON_DEVICE_INLINE float operator()(float x) const { return tanh(x); }
+  AGON_DEVICE_INLINE float derivative(float y) const { return std::fma(-y, y, 1.f); }
+};
+struct Sigmoid {
+  AGON_DEVICE_INLINE float operator()(float x) const { return sigmoid(x); }
+  AGON_DEVICE_INLINE float derivative(float y) const { return y * (1.f - y); }
+};
+struct Elu {
+  float alpha;
+  AGON_DEVICE_INLINE float operator()(float x) const { return x > 0.f ? x : alpha * expm1(smaller(x, 0.f)); }
+  AGON_DEVICE_INLINE float derivative(float y) const { return y > 0.f ? 1.f : y + alpha; }
+};
+
+/// Calls use(f) with the functor of an activation.
+template <class Use>
+void with_activation(Activation activation, float slope, Use use) {
+  switch (activation) {
+    case Activation::kNone:
+      return use(Identity{});
+    case Activation::kRelu:
+      return use(Relu{});
+    case Activation::kLeakyRelu:
+      return use(LeakyRelu{slope});
+    case Activation::kTanh:
+      return use(Tanh{});
+    case Activation::kSigmoid:
+      return use(Sigmoid{});
+    case Activation::kElu:
+      return use(Elu{slope});
+  }
+}
+
+/// f(x), for a device that takes elements one by one.
+AGON_DEVICE_INLINE float activate(Activation activation, float slope, float x) {
+  switch (activation) {
+    case Activation::kNone:
+      return x;
+    case Activation::kRelu:
+      return Relu{}(x);
+    case Activation::kLeakyRelu:
+      return LeakyRelu{slope}(x);
+    case Activation::kTanh:
+      return Tanh{}(x);
+    case Activation::kSigmoid:
+      return Sigmoid{}(x);
+    case Activation::kElu:
+      return Elu{slope}(x);
+  }
+  return x;
+}
+
+// Losses of one logit: the value and its derivative.
+
+struct ValueAndSlope {
+  float value, slope;
+};
+/// -log sigmoid(l): "this logit should say real".
+AGON_DEVICE_INLINE ValueAndSlope minus_log_real(float l) { return {softplus(-l), -sigmoid(-l)}; }
+/// -log(1 - sigmoid(l)): "this logit should say generated".
+AGON_DEVICE_INLINE ValueAndSlope minus_log_fake(float l) { return {softplus(l), sigmoid(l)}; }
+
+AGON_DEVICE_INLINE ValueAndSlope gan_loss(ops::GanLossKind kind, ops::GanRole role, float l) {
+  using ops::GanLossKind, ops::GanRole;
+  const bool fake = role == GanRole::kFake, generator = role == GanRole::kGenerator;
+  switch (kind) {
+    case GanLossKind::kMinimax:
+      if (generator) return {-softplus(l), -sigmoid(l)};
+      [[fallthrough]];
+    case GanLossKind::kNonSaturating:
+      return fake ? minus_log_fake(l) : minus_log_real(l);
+    case GanLossKind::kLeastSquares: {
+      const float miss = fake ? l : l - 1.f;
+      return {0.5f * miss * miss, miss};
+    }
+    case GanLossKind::kSquaredProbability: {
+      const float D = sigmoid(l), miss = fake ? D : D - 1.f;
+      return {miss * miss, 2.f * miss * D * (1.f - D)};
+    }
+    case GanLossKind::kHinge:
+      if (!generator) {
+        const float way = fake ? 1.f : -1.f;
+        const float miss = 1.f + way * l;
+        return {miss < 0.f ? 0.f : miss, miss <= 0.f ? 0.f : way};
+      }
+      [[fallthrough]];
+    case GanLossKind::kWasserstein:
+      return fake ? ValueAndSlope{l, 1.f} : ValueAndSlope{-l, -1.f};
+  }
+  return {};
+}
+
+/// What a sample adds to the loss. One and its rival are a pair, which D's loss meets twice.
+AGON_DEVICE_INLINE float counted(const ops::GanLoss& op, float value) {
+  return op.rivals && op.role != ops::GanRole::kGenerator ? value / 2 : value;
+}
+
+/// Of a sample whose gradient has this norm: the penalty, and what its derivative is times the gradient.
+AGON_DEVICE_INLINE ValueAndSlope gradient_penalty(const ops::GradientPenalty& op, double norm) {
+  const double over = norm - op.target, factor = op.target == 0.f ? 1 : norm > 0 ? over / norm : 0;
+  return {static_cast<float>(op.weight * over * over / 2),
+          static_cast<float>(op.weight * factor / static_cast<double>(op.batch))};
+}
+
+/// What a gradient is multiplied with, so that its norm is at most `clip`; 0 for an infinite one.
+AGON_DEVICE_INLINE float clip_factor(float squared_norm, float clip) {
+  return squared_norm <= clip * clip ? 1.f : clip / std::sqrt(squared_norm);
+}
+
+/// Cross-entropy of softmax(logits) with a label in 0 .. classes-1: returns -log p_label and writes
+/// gradient = scale * (p - onehot(label)).
+AGON_DEVICE_INLINE double softmax_cross_entropy(const float* logits, int64_t classes, int32_t label, float scale,
+                                                float* gradient) {
+  float largest = logits[0];
+  for (int64_t c = 1; c < classes; ++c) largest = larger(largest, logits[c]);
+  float sum = 0.f;
+  for (int64_t c = 0; c < classes; ++c) sum += gradient[c] = exp(logits[c] - largest);
+  for (int64_t c = 0; c < classes; ++c) gradient[c] = scale * (gradient[c] / sum - (c == label ? 1.f : 0.f));
+  return static_cast<double>(log(sum)) + largest - logits[label];
+}
+
+// Optimizers.
+
+/// One step of an optimizer for one replica: the update of one weight. m or v may be a dummy where the kind has none.
+struct OptimizerStep {
+  float beta1, beta2, epsilon, scale, bound;
+  float rate;        ///< of Adam: learning rate / (1 - beta1^t)
+  float correction;  ///< of Adam: 1 / sqrt(1 - beta2^t)
+
+  AGON_DEVICE_INLINE OptimizerStep(const ops::Optimizer& o, float rate, float correction)
+      : beta1(o.beta1),
+        beta2(o.beta2),
+        epsilon(o.epsilon),
+        scale(o.scale),
+        bound(o.clip > 0.f ? o.clip : std::numeric_limits<float>::infinity()),
+        rate(rate),
+        correction(correction) {}
+
+  template <ops::Optimizer::Kind kKind>
+  AGON_DEVICE_INLINE void change(float& w, float gradient, float& m, float& v) const {
+    using Kind = ops::Optimizer::Kind;
+    const float g = scale * gradient;
+    if constexpr (kKind == Kind::kAdam) {  // the bias corrections are folded into two factors of the whole step
+      m = std::fma(beta1, m, (1.f - beta1) * g);
+      v = std::fma(beta2, v, (1.f - beta2) * g * g);
+      w = std::fma(-rate, m / std::fma(std::sqrt(v), correction, epsilon), w);
+    } else if constexpr (kKind == Kind::kSgd) {
+      m = std::fma(beta1, m, g);
+      w = std::fma(-rate, m, w);
+    } else {
+      v = std::fma(beta2, v, (1.f - beta2) * g * g);
+      w = std::fma(-rate, g / (std::sqrt(v) + epsilon), w);
+    }
+    w = smaller(larger(w, -bound), bound);
+  }
+};
+/// learning rate / (1 - beta1^t)
+AGON_DEVICE_INLINE float adam_rate(float learning_rate, float beta1, int32_t t) {
+  return static_cast<float>(learning_rate / (1 - std::pow(static_cast<double>(beta1), static_cast<double>(t))));
+}
+/// 1 / sqrt(1 - beta2^t)
+AGON_DEVICE_INLINE float adam_correction(float beta2, int32_t t) {
+  return static_cast<float>(1 / std::sqrt(1 - std::pow(static_cast<double>(beta2), static_cast<double>(t))));
+}
+
+/// Calls use.operator()<kind>().
+template <class Use>
+AGON_DEVICE_INLINE void with_kind(ops::Optimizer::Kind kind, const Use& use) {
+  using Kind = ops::Optimizer::Kind;
+  switch (kind) {
+    case Kind::kAdam:
+      return use.template operator()<Kind::kAdam>();
+    case Kind::kSgd:
+      return use.template operator()<Kind::kSgd>();
+    case Kind::kRmsProp:
+      return use.template operator()<Kind::kRmsProp>();
+  }
+}
+
+// Random numbers from 32 random bits.
+
+/// Uniform in [0, 1), a multiple of 2^-24.
+AGON_DEVICE_INLINE float uniform(uint32_t bits) { return static_cast<float>(bits >> 8) * 0x1p-24f; }
+
+/// One of the two bfloat16 beside x: 16 random bits are added to what will be cut off. Four words have them for numbers
+/// 8 k to 8 k + 7.
+AGON_DEVICE_INLINE float bfloat16_stochastic(float x, const uint32_t (&words)[4], int64_t number) {
+  const uint32_t chance = words[number % 8 / 2] >> number % 2 * 16 & 0xffffu;
+  const uint32_t bits = std::bit_cast<uint32_t>(x), infinite = 0x7f800000u;  // or not a number
+  return std::bit_cast<float>(((bits & infinite) == infinite ? bits : bits + chance) & 0xffff0000u);
+}
+
+/// Uniform in 0 .. classes-1.
+AGON_DEVICE_INLINE int32_t uniform_label(uint32_t bits, int64_t classes) {
+  return static_cast<int32_t>((static_cast<uint64_t>(bits) * static_cast<uint64_t>(classes)) >> 32);
+}
+
+/// Two independent standard normal numbers (Box & Muller 1958).
+struct NormalPair {
+  float first, second;
+};
+AGON_DEVICE_INLINE float normal_radius(uint32_t bits) {
+  return std::sqrt(-2.f * log(std::fma(static_cast<float>(bits), 0x1p-32f, 0x1p-33f)));  // of a number in (0, 1]
+}
+AGON_DEVICE_INLINE NormalPair normal_pair_at(float radius, uint32_t angle_bits) {
+  // The angle is angle_bits / 2^32 of a turn: a quadrant, and up to an eighth of a turn to either side of its axis.
+  const uint32_t quadrant = (angle_bits + 0x20000000u) >> 30;
+  const float a = static_cast<float>(static_cast<int32_t>(angle_bits - (quadrant << 30))) * 1.46291807927e-9f;
+  const float z = a * a;
+  const float sine =
+      std::fma(std::fma(std::fma(-1.9515295891e-4f, z, 8.3321608736e-3f), z, -1.6666654611e-1f) * z, a, a);
+  const float cosine =
+      std::fma(std::fma(std::fma(std::fma(2.443315711809948e-5f, z, -1.388731625493765e-3f), z, 4.166664568298827e-2f),
+                        z, -0.5f),
+               z, 1.f);
+  const bool swapped = quadrant & 1;
+  const float c = swapped ? -sine : cosine, s = swapped ? cosine : sine;
+  const float half_turn = quadrant & 2 ? -radius : radius;
+  return {half_turn * c, half_turn * s};
+}
+AGON_DEVICE_INLINE NormalPair normal_pair(uint32_t radius_bits, uint32_t angle_bits) {
+  return normal_pair_at(normal_radius(radius_bits), angle_bits);
+}
+
+}  // namespace agon::formulas

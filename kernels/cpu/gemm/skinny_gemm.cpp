@@ -1,0 +1,405 @@
+// The products of dense layers with batches of few rows. The matrix of weights is read, and its gradient written, once
+// and in place: a general product copies its operands first, which takes about as long as multiplying by ten rows.
+#include "kernels/cpu/gemm/skinny_gemm.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "kernels/cpu/conv/conv_shape.h"
+#include "kernels/cpu/conv/panels.h"
+#include "kernels/cpu/conv/tile_conv.h"
+#include "kernels/cpu/gemm/amx.h"
+#include "kernels/cpu/slots.h"
+#include "kernels/cpu/stream.h"
+
+namespace agon::cpu {
+
+#if AGON_TILES
+namespace {
+
+constexpr int kTileRows = 6;
+constexpr int kTileWidth = kTileSums / kTileRows;  // in vectors: with AVX2 a line of the cache
+constexpr int64_t kBlockRows = 2 * kTileRows;      // of weight gradients
+
+/// Calls tile.operator()<M>(i) for rows i .. i + M - 1, in tiles of nearly the same height.
+template <class Tile>
+void each_tile(int64_t rows, const Tile& tile) {
+  each_part(rows, kTileRows, [&](int64_t begin, int64_t end) {
+    with_width<kTileRows>(end - begin, [&]<int M>() { tile.template operator()<M>(begin); });
+  });
+}
+
+/// Calls strip.operator()<N>(j, last lanes) for columns j .. j + N kVector - 1 of a matrix.
+template <class Strip>
+void each_strip(int64_t columns, const Strip& strip) {
+  const int64_t all = (columns + kVector - 1) / kVector;
+  for (int64_t begin = 0; begin < all; begin += kTileWidth) {
+    const int64_t vectors = std::min<int64_t>(kTileWidth, all - begin);
+    with_width<kTileWidth>(
+        vectors, [&]<int N>() { strip.template operator()<N>(begin * kVector, last_lanes(columns, begin, N)); });
+  }
+}
+
+/// to[i][c] (ld apart) (+)= sum over t < count of factor(t, i) * panel[t][c], with a panel [count, N kVector].
+/// Calls meanwhile.advance() for each t, so that work which waits for memory overlaps with the products.
+template <int M, int N, class Factor, class Meanwhile>
+void panel_tile(Factor factor, const float* panel, int64_t count, float* to, int64_t ld, bool accumulate, Lanes last,
+                Meanwhile& meanwhile) {
+  Vector sum[M][N];
+  float* row[M];
+  AGON_UNROLL for (unsigned i = 0; i < M; ++i) row[i] = to + i * ld;
+  start(sum, row, accumulate, last);
+  Meanwhile own = meanwhile;  // in registers
+  for (int64_t t = 0; t < count; ++t, panel += N * kVector) {
+    own.advance();
+    add_outer<float>(sum, panel, [&](int i) { return splat(factor(t, i)); });
+  }
+  meanwhile = own;
+  store(sum, row, last);
+}
+
+struct Idle {
+  void advance() {}
+};
+
+/// Fetches a block of a matrix into the second-level cache, in the order in which it lies in memory.
+class Fetcher {
+ public:
+  /// Spreads the block over about `calls` calls of advance(), each of which fetches a row at most.
+  Fetcher(const float* first, int64_t rows, int64_t columns, int64_t ld, int64_t calls)
+      : next_(first),
+        end_(first + columns),
+        rows_(rows),
+        columns_(columns),
+        ld_(ld),
+        lines_(parts(rows * parts(columns, kLine), calls)) {}
+
+  /// Always inline, because GCC takes a function that only fetches for one that does nothing.
+  [[gnu::always_inline]] void advance() {
+    if (rows_ <= 0) return;
+    for (int64_t i = 0; i < lines_; ++i, next_ += kLine) _mm_prefetch(next_, _MM_HINT_T1);
+    if (next_ >= end_) end_ += ld_, next_ = end_ - columns_, --rows_;
+  }
+
+ private:
+  const float *next_, *end_;  // in the present row
+  int64_t rows_, columns_, ld_, lines_;
+};
+
+/// Whether by_samples() takes a batch: it fills two to four vectors of AVX-512, and its result is overwritten.
+/// Pieces of it are whole vectors, too.
+bool fills_lanes(const ops::Gemm& op) {
+  return AGON_TILES == 512 && op.precision == Precision::kFp32 && !op.accumulate && op.m % kVector == 0 &&
+         op.m > kVector && op.m <= kTileWidth * kVector;
+}
+
+/// Forward, or with kTransposed the input gradient, of such a batch: c^T = op(b)^T a^T. Each weight multiplies vectors
+/// of samples, so that b needs no copy and no alignment, and lanes need not be added up.
+template <bool kTransposed>
+void by_samples(const Product& p) {
+  constexpr int64_t kRows = 96, kColumns = 512;  // of a block of b; the second-level cache holds two
+  constexpr int64_t kResults = kTransposed ? kRows : kColumns, kDepth = kTransposed ? kColumns : kRows;
+  const int64_t result_step = kTransposed ? p.ldb : 1, depth_step = kTransposed ? 1 : p.ldb;
+  const auto fetcher = [&](int64_t j, int64_t t, int64_t calls) {
+    const int64_t results = std::clamp<int64_t>(p.n - j, 0, kResults), depth = std::min(kDepth, p.k - t);
+    return Fetcher(p.b + j * result_step + t * depth_step, kTransposed ? results : depth, kTransposed ? depth : results,
+                   p.ldb, calls);
+  };
+  float* const samples = scratch(kScratchC, p.k * p.m);    // a^T
+  float* const sums = scratch(kScratchD, kResults * p.m);  // rows of c^T
+  transpose<float>(p.a, p.m, p.k, p.lda, samples, p.m);
+  for (int64_t j = 0; j < p.n; j += kResults) {
+    const int64_t results = std::min(kResults, p.n - j);
+    for (int64_t t = 0; t < p.k; t += kDepth) {
+      const int64_t depth = std::min(kDepth, p.k - t), calls = depth * parts(results, kTileRows);
+      Fetcher next = t + depth < p.k ? fetcher(j, t + depth, calls) : fetcher(j + results, 0, calls);
+      with_width<kTileWidth>(p.m / kVector, [&]<int N>() {
+        each_tile(results, [&]<int M>(int64_t i) {
+          const auto weight = [w = p.b + (j + i) * result_step + t * depth_step, ld = p.ldb](int64_t u, int l) {
+            return kTransposed ? w[l * ld + u] : w[u * ld + l];
+          };
+          panel_tile<M, N>(weight, samples + t * p.m, depth, sums + i * p.m, p.m, t > 0, lanes(kVector), next);
+        });
+      });
+    }
+    transpose<float>(sums, results, p.m, p.m, p.c + j, p.ldc);
+  }
+}
+
+/// Where a tile reads a strip of b's columns: its rows, `step` apart.
+struct Strip {
+  const float* rows;
+  int64_t step;
+};
+
+/// to[i][c] (ld apart) (+)= sum over t < count of a[t][i] * strip[t][c]. With each of the strip's rows one line is
+/// fetched of what comes next: from `ahead` on. With kCopies, the strip is written to `copy`, row after row.
+template <int M, int N, bool kCopies>
+void strip_tile(const float* a, int64_t count, Strip strip, float* copy, float* to, int64_t ld, bool accumulate,
+                Lanes last, Strip ahead) {
+  Vector sum[M][N];
+  float* row[M];
+  AGON_UNROLL for (unsigned i = 0; i < M; ++i) row[i] = to + i * ld;
+  start(sum, row, accumulate, last);
+  for (int64_t t = 0; t < count; ++t, a += M, strip.rows += strip.step, ahead.rows += ahead.step) {
+    _mm_prefetch(ahead.rows, _MM_HINT_T0);
+    Vector b[N];
+    AGON_UNROLL for (unsigned j = 0; j < N; ++j) b[j] = loaded(strip.rows + j * kVector);
+    if constexpr (kCopies) {
+      AGON_UNROLL for (unsigned j = 0; j < N; ++j, copy += kVector) store(copy, b[j]);
+    }
+    add_outer<float>(sum, b, [&](int i) { return splat(a[i]); });
+  }
+  store(sum, row, last);
+}
+
+/// Forward, c = a b: block by block of b's rows, each strip of its columns passes under all rows of a. The first tile
+/// leaves a copy for the others: b's rows often begin a power of two apart and fall on each other in the first-level
+/// cache.
+void forward(const Product& p) {
+  float* const woven = scratch(kScratchC, p.m * p.k);  // tiles of a, [k, M] each
+  each_tile(p.m, [&]<int M>(int64_t i) {
+    for (int64_t t = 0; t < p.k; ++t)
+      for (int l = 0; l < M; ++l) woven[i * p.k + t * M + l] = p.a[(i + l) * p.lda + t];
+  });
+  // Two blocks of whole rows fit into the second-level cache: while one is used, the next is fetched as it lies in
+  // memory. Of longer rows, of parts of rows, and where many rows of a make up for it, the next strip is fetched.
+  constexpr int64_t kMinDepth = 32, kMaxDepth = 256, kFew = 32;
+  const int64_t fitting = kCacheFloats / 2 / p.n;
+  const bool whole = p.n == p.ldb && p.m <= kFew && fitting >= kMinDepth;
+  float* const copy = scratch(kScratchD, kMaxDepth * kTileWidth * kVector);
+  each_part(p.k, whole ? std::min(fitting, kMaxDepth) : kMaxDepth, [&](int64_t begin, int64_t end) {
+    const int64_t depth = end - begin;
+    const float *block = p.b + begin * p.ldb, *next = p.b + end * p.ldb;
+    each_strip(p.n, [&]<int N>(int64_t j, Lanes last) {
+      constexpr int64_t kWidth = N * kVector;
+      const Strip ahead = whole ? Strip{next + j * depth, kLine} : Strip{block + j + kWidth, p.ldb};
+      const bool beyond = j + kWidth > p.n;  // whole vectors would reach beyond the last row's end
+      if (beyond) pack_panel<float>(block, depth, p.n, p.ldb, j, N, copy);
+      each_tile(p.m, [&]<int M>(int64_t i) {
+        const float* const a = woven + i * p.k + begin * M;
+        float* const to = p.c + i * p.ldc + j;
+        const bool accumulate = p.accumulate || begin > 0;
+        if (i == 0 && !beyond)
+          strip_tile<M, N, true>(a, depth, {block + j, p.ldb}, copy, to, p.ldc, accumulate, last, ahead);
+        else
+          strip_tile<M, N, false>(a, depth, {copy, kWidth}, nullptr, to, p.ldc, accumulate, last, ahead);
+      });
+    });
+  });
+}
+
+/// Weight gradient, a^T b: sums of outer products, a block of rows at a time.
+class OuterProducts {
+ public:
+  explicit OuterProducts(const Product& p)
+      : p_(p),
+        strips_(scratch(kScratchC, p.k * (p.n + kTileWidth * kVector))),
+        factors_(scratch(kScratchD, p.k * kBlockRows)) {
+    each_strip(p.n, [&]<int N>(int64_t j, Lanes) { pack_panel<float>(p.b, p.k, p.n, p.ldb, j, N, strips_ + j * p.k); });
+  }
+
+  /// Returns the height of the block that begins with row `first`.
+  int64_t rows(int64_t first) const { return std::min(kBlockRows, p_.m - first); }
+  /// How often sum() calls meanwhile.advance().
+  int64_t calls(int64_t first) const {
+    return p_.k * parts(p_.n, kTileWidth * kVector) * parts(rows(first), kTileRows);
+  }
+
+  /// Writes a block to `to`, with rows that are ldc apart.
+  template <class Meanwhile>
+  void sum(int64_t first, float* to, Meanwhile& meanwhile) const {
+    const int64_t height = rows(first);
+    for (int64_t i = 0; i < height; i += kVector) {
+      const Lanes some = lanes(height - i);
+      for (int64_t t = 0; t < p_.k; ++t)
+        store(factors_ + t * kBlockRows + i, some, load(some, p_.a + t * p_.lda + first + i));
+    }
+    each_strip(p_.n, [&]<int N>(int64_t j, Lanes last) {
+      each_tile(height, [&]<int M>(int64_t i) {
+        const auto factor = [a = factors_ + i](int64_t t, int l) { return a[t * kBlockRows + l]; };
+        panel_tile<M, N>(factor, strips_ + j * p_.k, p_.k, to + i * p_.ldc + j, p_.ldc, p_.accumulate, last, meanwhile);
+      });
+    });
+  }
+
+ private:
+  const Product& p_;
+  float* strips_;   // of b, [k, N kVector] each
+  float* factors_;  // a block of a^T, [k, kBlockRows]
+};
+
+/// Weight gradient, c = a^T b.
+void weight_grad(const Product& p) {
+  const OuterProducts products(p);
+  for (int64_t first = 0; first < p.m; first += kBlockRows) {
+    float* const block = p.c + first * p.ldc;
+    Fetcher next(block + kBlockRows * p.ldc, products.rows(first + kBlockRows), p.n, p.ldc, products.calls(first));
+    products.sum(first, block, next);
+  }
+}
+
+/// A vector of words of the first `count` elements, zero beyond.
+template <class T>
+Vector load_some_words(const float* from, int64_t count) {
+  const Vector low = load(lanes(count), from);
+#if defined(__AVX512BF16__)
+  if constexpr (kPerWord<T> == 2) {
+    const Vector high = load(lanes(std::max<int64_t>(0, count - kVector)), from + kVector);
+    return reinterpret_cast<__m512>(_mm512_cvtne2ps_pbh(high, low));
+  }
+#endif
+  return low;
+}
+
+/// The sums of the lanes of each of N vectors, N <= 4.
+template <int N>
+__m128 sums_of(const Vector (&v)[N]) {
+  __m128 part[4] = {};
+  AGON_UNROLL for (unsigned j = 0; j < N; ++j) part[j] = folded(v[j]);
+  _MM_TRANSPOSE4_PS(part[0], part[1], part[2], part[3]);
+  return _mm_add_ps(_mm_add_ps(part[0], part[1]), _mm_add_ps(part[2], part[3]));
+}
+
+/// Dot products of M rows of a, woven vector by vector and padded with zeros, with N rows of b, k long. Meanwhile as
+/// much is fetched of the rows `ahead` further on.
+template <class T, int M, int N>
+void dot_tile(const float* a, const float* const (&b)[N], int64_t k, int64_t ahead, __m128 (&result)[M]) {
+  constexpr int64_t kStep = kVector * kPerWord<T>;
+  Vector sum[M][N];
+  AGON_UNROLL for (unsigned i = 0; i < M; ++i) AGON_UNROLL for (unsigned j = 0; j < N; ++j) sum[i][j] = zero();
+  const auto add = [&](int64_t at, auto load) {
+    Vector factor[N];
+    AGON_UNROLL for (unsigned j = 0; j < N; ++j) {
+      AGON_UNROLL for (int64_t e = 0; e < kStep; e += kLine) _mm_prefetch(b[j] + ahead + at + e, _MM_HINT_T0);
+      factor[j] = load(b[j] + at);
+    }
+    AGON_UNROLL for (unsigned i = 0; i < M; ++i, a += kVector) {
+      const Vector row = loaded(a);
+      AGON_UNROLL for (unsigned j = 0; j < N; ++j) sum[i][j] = multiply_add<T>(sum[i][j], row, factor[j]);
+    }
+  };
+  int64_t at = 0;
+  for (; at + kStep <= k; at += kStep) add(at, [](const float* from) { return load_words<T>(from); });
+  if (at < k) add(at, [&](const float* from) { return load_some_words<T>(from, k - at); });
+  AGON_UNROLL for (unsigned i = 0; i < M; ++i) result[i] = sums_of(sum[i]);
+}
+
+/// Input gradient, c = a b^T: dot products of rows.
+template <class T>
+void input_grad(const Product& p) {
+  constexpr int64_t kStep = kVector * kPerWord<T>, kMaxDepth = 512;
+  const int64_t vectors = (p.k + kStep - 1) / kStep;
+  float* const woven = scratch(kScratchC, p.m * vectors * kVector);  // tiles of a, [vectors, M, kVector] words each
+  each_tile(p.m, [&]<int M>(int64_t i) {
+    float* to = woven + i * vectors * kVector;
+    for (int64_t at = 0; at < p.k; at += kStep)
+      for (int l = 0; l < M; ++l, to += kVector) store(to, load_some_words<T>(p.a + (i + l) * p.lda + at, p.k - at));
+  });
+  // Of long rows a part at a time: a tile of a stays in the first-level cache while a block of b, in the second-level
+  // one, passes by and the next block is fetched.
+  each_part(vectors, kMaxDepth / kStep, [&](int64_t first, int64_t end) {
+    const int64_t at = first * kStep, depth = std::min(end * kStep, p.k) - at;
+    const int64_t max = std::max<int64_t>(1, kCacheFloats / 2 / depth / kTileWidth) * kTileWidth;
+    const bool accumulate = p.accumulate || first > 0;
+    for (int64_t begin = 0; begin < p.n; begin += max)
+      each_tile(p.m, [&]<int M>(int64_t i) {
+        for (int64_t j = begin; j < std::min(begin + max, p.n); j += kTileWidth) {
+          const int64_t columns = std::min<int64_t>(kTileWidth, p.n - j);
+          const float* rows[kTileWidth];
+          for (int64_t l = 0; l < kTileWidth; ++l) rows[l] = p.b + (j + std::min(l, columns - 1)) * p.ldb + at;
+          __m128 result[M];
+          dot_tile<T>(woven + (i * vectors + first * M) * kVector, rows, depth, max * p.ldb, result);
+          for (int l = 0; l < M; ++l) {
+            float sums[4];
+            _mm_storeu_ps(sums, result[l]);
+            float* const to = p.c + (i + l) * p.ldc + j;
+            for (int64_t e = 0; e < columns; ++e) to[e] = accumulate ? to[e] + sums[e] : sums[e];
+          }
+        }
+      });
+  });
+}
+
+/// Any of the three in bf16 by the matrix registers: a dense layer is a convolution of images of one pixel.
+void multiply_pixels(const Product& p) {
+  using Direction = ops::Convolution::Direction;
+  const auto shape = [](Direction direction, int64_t batch, int64_t in, int64_t out) {
+    return ConvShape{direction, batch, 1, 1, in, 1, 1, out, 1, 1, 0, Precision::kBf16};
+  };
+  const auto run = [](const ConvShape& s, const float* x, const float* w, const float* y) {
+    tile_convolution(s, all_columns(s), const_cast<float*>(x), const_cast<float*>(w), const_cast<float*>(y));
+  };
+  if (p.transpose_a)
+    run(shape(Direction::kWeightGrad, p.k, p.m, p.n), p.a, p.c, p.b);
+  else if (p.transpose_b)
+    run(shape(Direction::kInputGrad, p.m, p.n, p.k), p.c, p.b, p.a);
+  else
+    run(shape(Direction::kForward, p.m, p.k, p.n), p.a, p.b, p.c);
+}
+
+}  // namespace
+#endif
+
+bool is_skinny([[maybe_unused]] const ops::Gemm& op) {
+#if AGON_TILES
+  constexpr int64_t kMaxRows = 64;         // of a batch: more of them pay for copying the weights
+  constexpr int64_t kMaxAhead = 512;       // forwards, where only even more of them pay for it
+  constexpr int64_t kMaxSums = 256;        // of outer products: longer ones pay for copying the operands
+  constexpr int64_t kMinSum = 64;          // shorter ones do not pay for adding up the lanes
+  constexpr int64_t kMaxCached = 1 << 20;  // weights; oneDNN waits for memory while it copies more of them
+  // AVX-512's registers hold so large tiles that oneDNN is mostly as fast forwards; and only they multiply bf16.
+  const bool fp32 = op.precision == Precision::kFp32, outer_products = AGON_TILES == 256 && fp32;
+  if (op.k == 0 || op.n == 0) return false;
+  if (!fp32 && has_amx()) return !op.split && !op.accumulate && !(op.transpose_a && op.transpose_b);
+  if (op.transpose_b) return !op.transpose_a && op.m <= kMaxRows && op.k >= kMinSum && (fp32 || has_fast_pairs());
+  if (op.transpose_a) return fp32 && op.k <= kMaxSums;
+  if (fills_lanes(op) && op.k * op.n > kMaxCached) return true;
+  // All columns of a narrow matrix would be copied.
+  return outer_products && op.m <= kMaxAhead && op.n >= kTileWidth * kVector;
+#else
+  return false;
+#endif
+}
+
+void skinny_gemm_step([[maybe_unused]] const Product& p, [[maybe_unused]] int64_t first,
+                      [[maybe_unused]] const Stepper& stepper) {
+#if AGON_TILES
+  const OuterProducts products(p);
+  float* gradient = scratch(kGradientSlot, 2 * kBlockRows * p.n);
+  if (AGON_TILES == 256 || !GradualStep::takes(stepper)) {  // AVX2's tiles leave no registers for a step
+    for (int64_t row = 0; row < p.m; row += kBlockRows) {
+      Idle idle;
+      products.sum(row, gradient, idle);
+      stepper.step(first + row * p.n, products.rows(row) * p.n, gradient);
+    }
+    return;
+  }
+  // While a block of the gradient is summed, the weights of the block before it change.
+  float* previous = gradient + kBlockRows * p.n;
+  int64_t count = 0;  // of the previous block's weights, which begin with `first`
+  for (int64_t row = 0; row < p.m; row += kBlockRows) {
+    GradualStep step(stepper, first, count, previous, products.calls(row));
+    products.sum(row, gradient, step);
+    step.finish();
+    first += std::exchange(count, products.rows(row) * p.n);
+    std::swap(gradient, previous);
+  }
+  stepper.step(first, count, previous);
+#endif
+}
+
+void skinny_gemm([[maybe_unused]] const ops::Gemm& whole, [[maybe_unused]] const Product& p) {
+#if AGON_TILES
+  if (whole.precision == Precision::kBf16 && has_amx()) return multiply_pixels(p);
+  if (p.transpose_a) return weight_grad(p);
+  if (fills_lanes(whole)) return p.transpose_b ? by_samples<true>(p) : by_samples<false>(p);
+  if (!p.transpose_b) return forward(p);
+#if defined(__AVX512BF16__)
+  if (whole.precision == Precision::kBf16) return input_grad<Bfloat16>(p);
+#endif
+  input_grad<float>(p);
+#endif
+}
+
+}  // namespace agon::cpu

@@ -1,0 +1,183 @@
+// A GPU as a device, and the plugin's entry.
+#include <fmt/format.h>
+
+#include <array>
+#include <utility>
+
+#include "kernels/common/input_checks.h"
+#include "kernels/cuda/runtime/event.h"
+#include "kernels/cuda/runtime/graph_cache.h"
+#include "kernels/error.h"
+#include "kernels/runtime/plugin.h"
+
+namespace agon::cuda {
+namespace {
+
+std::string description_of(int index) {
+  cudaDeviceProp properties{};
+  int runtime = 0;
+  check(cudaGetDeviceProperties(&properties, index), "asking for its properties");
+  check(cudaRuntimeGetVersion(&runtime), "asking for its version");
+  return fmt::format("{}, {:.0f} GiB, compute capability {}.{}, CUDA {}.{}", properties.name,
+                     static_cast<double>(properties.totalGlobalMem) / (1 << 30), properties.major, properties.minor,
+                     runtime / 1000, runtime / 10 % 100);
+}
+
+/// Operations are collected until somebody waits or flushes, and then run as one list: see Graphs.
+class CudaDevice final : public Device {
+ public:
+  explicit CudaDevice(int index)
+      : index_(index), name_(fmt::format("{}:{}", AGON_CUDA_KIND, index)), context_(index, name_), graphs_(context_) {}
+
+  ~CudaDevice() override { (void)cudaSetDevice(index_); }  // where its memory and streams are given back
+
+  std::string name() const override { return name_; }
+  std::string description() const override { return description_of(index_); }
+
+  void* allocate(size_t bytes) override {
+    flush();
+    void* memory = context_.memory().take(bytes);
+    check(cudaMemsetAsync(memory, 0, bytes, context_.stream()), "clearing memory");
+    return memory;
+  }
+  void release(void* memory) noexcept override {
+    try {
+      flush();       // queued operations may still use it
+    } catch (...) {  // a lost device says so where a result is asked for
+    }
+    context_.memory().give(memory);
+  }
+
+  void upload(void* to, const void* from_host, size_t bytes) override {
+    flush();
+    if (bytes == 0) return;
+    send(to, from_host, bytes, context_.stream());
+  }
+  void download(void* to_host, const void* from, size_t bytes) override {
+    flush();
+    if (bytes > 0)
+      check(cudaMemcpyAsync(to_host, from, bytes, cudaMemcpyDeviceToHost, context_.stream()), "reading a result");
+    wait();
+  }
+  void copy(void* to, const void* from, size_t bytes) override {
+    if (bytes > 0) queue_.emplace_back(Copy{to, from, bytes});
+  }
+
+  void flush() override {
+    check(cudaSetDevice(index_), "opening it");  // the calling thread may be another one, or have opened another GPU
+    if (queue_.empty()) return;
+    graphs_.run(std::exchange(queue_, {}));
+    keep_pace();
+  }
+  void synchronize() override {
+    flush();
+    wait();
+  }
+  size_t memory_bytes() const override { return context_.memory().held(); }
+  NativeQueue queue() const { return {index_, context_.stream()}; }
+
+#define AGON_DEFINE(Name) \
+  void run(const ops::Name& operation) override { add(operation); }
+  AGON_OPERATIONS(AGON_DEFINE)
+#undef AGON_DEFINE
+
+ private:
+  template <class Op>
+  void add(Op op) {
+    if constexpr (requires { op.key; }) check_key(op.key);
+    queue_.emplace_back(std::move(op));
+  }
+
+  /// The host queues a list in microseconds. It may be a few lists ahead of the GPU, but not minutes: a run that is
+  /// told to stop must do so soon.
+  void keep_pace() {
+    const Event& mark = marks_[lists_++ % std::size(marks_)];
+    check(cudaEventSynchronize(mark), "waiting for it");  // of the list that was the last to have this mark
+    check(cudaEventRecord(mark, context_.stream()), "marking a list");
+  }
+
+  void wait() {
+    check(cudaStreamSynchronize(context_.stream()), "waiting for it");
+    if (context_.device_error()->kind == DeviceError::kNone) return;
+    const DeviceError device_error = std::exchange(*context_.device_error(), DeviceError{});
+    switch (device_error.kind) {
+      case DeviceError::kHeadLabel:
+        fail_label("class head", device_error.value, device_error.limit);
+      case DeviceError::kEmbeddingLabel:
+        fail_label("embedding", device_error.value, device_error.limit);
+      default:
+        fail_empty_shard(device_error.value);
+    }
+  }
+
+  int index_;
+  std::string name_;
+  Context context_;
+  Graphs graphs_;
+  std::vector<Operation> queue_;
+  std::array<Event, 4> marks_{Event(cudaEventDisableTiming), Event(cudaEventDisableTiming),
+                              Event(cudaEventDisableTiming), Event(cudaEventDisableTiming)};
+  size_t lists_ = 0;
+};
+
+int count(std::string& reason) {
+  int devices = 0;
+  const cudaError_t error = cudaGetDeviceCount(&devices);
+  if (error == cudaSuccess && devices > 0) return devices;
+  int driver = 0, runtime = 0;
+  (void)cudaDriverGetVersion(&driver);
+  (void)cudaRuntimeGetVersion(&runtime);
+  (void)cudaGetLastError();
+  if (error == cudaErrorInsufficientDriver && driver == 0)
+    reason = "this machine has no NVIDIA driver";
+  else if (error == cudaErrorInsufficientDriver)
+    reason = fmt::format("the NVIDIA driver is for CUDA {}.{}, expected one for {}.0 or newer", driver / 1000,
+                         driver / 10 % 100, runtime / 1000);
+  else if (error == cudaSuccess || error == cudaErrorNoDevice)
+    reason = "there is no NVIDIA GPU in this machine, or none that this process may see";
+  else
+    reason = fmt::format("the NVIDIA driver says: {}", cudaGetErrorString(error));
+  return 0;
+}
+
+/// What keeps a GPU from being opened is a fault of the machine or of the choice, not of a run.
+std::shared_ptr<Device> open(int index) {
+  constexpr size_t kLeast = size_t{512} << 20;  // what the driver and the libraries take before a run has anything
+  size_t available = 0, total = 0;
+  cudaError_t error = cudaSetDevice(index);  // makes the driver's context, which takes memory
+  if (error == cudaSuccess) error = cudaMemGetInfo(&available, &total);
+  (void)cudaGetLastError();
+  if (error == cudaErrorMemoryAllocation || (error == cudaSuccess && available < kLeast))
+    fail(ErrorCode::kUsage,
+         "{}:{} is full: {} MiB of its memory are free, expected at least {}; nvidia-smi lists the programs that use "
+         "it; "
+         "another GPU or --device cpu can be used",
+         AGON_CUDA_KIND, index, available >> 20, kLeast >> 20);
+  if (error != cudaSuccess)
+    fail(ErrorCode::kUsage, "{}:{} cannot be opened: {} ({}); another GPU or --device cpu can be used", AGON_CUDA_KIND,
+         index, cudaGetErrorString(error), cudaGetErrorName(error));
+  auto device = std::make_shared<CudaDevice>(index);
+  const Buffer<float> one(device, 1);
+  device->run(ops::Fill{1, 1, {one.data(), 0}});  // fails where nothing was compiled for this GPU
+  device->flush();
+  return device;
+}
+
+std::string libraries() {
+  int runtime = 0;
+  (void)cudaRuntimeGetVersion(&runtime);
+  const size_t dnn = cudnnGetVersion();  // 9.1.2 is 90102
+  return fmt::format("CUDA {}.{}, cuDNN {}.{}.{}", runtime / 1000, runtime / 10 % 100, dnn / 10000, dnn / 100 % 100,
+                     dnn % 100);
+}
+
+NativeQueue queue(Device& device) { return static_cast<CudaDevice&>(device).queue(); }
+
+}  // namespace
+}  // namespace agon::cuda
+
+extern "C" __attribute__((visibility("default"))) const void* agon_device_plugin() {
+  static const agon::DevicePlugin plugin{AGON_PLUGIN_ABI,  agon::cuda::count, agon::cuda::description_of,
+                                         agon::cuda::open, agon::cuda::queue, agon::cuda::libraries};
+  return &plugin;
+}

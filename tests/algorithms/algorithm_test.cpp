@@ -1,0 +1,114 @@
+// The algorithms against their papers' text: the batched model-wise emulation must equal participants that act one by
+// one, each with a network of its own; and what they learn must be worth having.
+#include "tests/algorithms/sequential_reference.h"
+
+namespace agon {
+namespace {
+
+using namespace training;
+
+struct Row {
+  std::string name;
+  const std::string& base;
+  std::vector<std::string> overrides;
+  int64_t k = 1;
+  int64_t every = 0;  ///< iterations between swaps or averages
+  /// 0: bit by bit. With k > 1 the server's GEMM adds the samples of all batches in one go, the text batch by batch.
+  double tolerance = 0;
+  bool overlaps = false;
+};
+
+TEST(MdGan, EqualsAlgorithmOneStepByStep) {
+  const Row rows[] = {
+      {"ring, k = 1", kRing, {"algorithm.swap_epochs=0.25"}, 1, 2},
+      {"ring, L = 3", kRing, {"algorithm.local_steps=3", "gan.loss=minimax", "algorithm.swap_epochs=0.5"}, 1, 4},
+      {"ring, L = 2, each with a start of its own",
+       kRing,
+       {"algorithm.local_steps=2", "gan.shared_init=false", "algorithm.swap_epochs=0"}},
+      {"strokes, k = 1", kStrokes, {"algorithm.swap_epochs=0.13"}, 1, 2},
+      {"ring, k = 3",
+       kRing,
+       {"algorithm.kappa=3", "generator.optimizer=sgd", "algorithm.swap_epochs=0.25"},
+       3,
+       2,
+       1e-5},
+      {"ring, a batch ahead", kRing, {"algorithm.overlap=true", "algorithm.swap_epochs=0.25"}, 1, 2, 0, true},
+      {"strokes, a batch ahead", kStrokes, {"algorithm.overlap=true", "algorithm.swap_epochs=0"}, 1, 0, 0, true},
+      {"ring, k = N", kRing, {"algorithm.kappa=5", "generator.optimizer=sgd", "algorithm.swap_epochs=0.5"}, 5, 4, 1e-5},
+  };
+  for (const Row& row : rows) {
+    SCOPED_TRACE(row.name);
+    std::vector<std::string> overrides = row.overrides;
+    overrides.push_back("run.iterations=6");
+    const Settings s = settings_of(row.base, overrides);
+    Trainer trainer(s, data_of(s));
+    trainer.run();
+    OneByOne reference(s, data_of(s));
+    for (int i = 0; i < 6; ++i) reference.md_gan_iteration(row.k, row.every, row.overlaps);
+    const auto models = trainer.context().state().models();
+    expect_close(models.at("generator")->replica_weights(0), reference.G(0).replica_weights(0), row.tolerance, "G");
+    for (int64_t n = 0; n < s.integer("world.workers"); ++n)
+      expect_close(models.at("discriminators")->replica_weights(n),
+                   reference.D(static_cast<size_t>(n)).replica_weights(0), row.tolerance, fmt::format("D_{}", n + 1));
+  }
+}
+
+TEST(FlGan, EqualsWorkersOneByOne) {
+  const Row rows[] = {
+      {"no averages", kRing, {"algorithm.round_iterations=100", "gan.shared_init=false"}},
+      {"a round of 2", kRing, {"algorithm.round_iterations=2", "algorithm.local_steps=2"}, 1, 2},
+      {"an epoch", kRing, {"algorithm.swap_epochs=0.5"}, 1, 4},
+      {"strokes, a round of 4", kStrokes, {"algorithm.round_iterations=4"}, 1, 4},
+  };
+  for (const Row& row : rows) {
+    SCOPED_TRACE(row.name);
+    std::vector<std::string> overrides = row.overrides;
+    overrides.insert(overrides.end(), {"run.iterations=6", "algorithm.name=fl-gan"});
+    const Settings s = settings_of(row.base, overrides);
+    Trainer trainer(s, data_of(s));
+    trainer.run();
+    OneByOne reference(s, data_of(s));
+    for (int i = 0; i < 6; ++i) reference.fl_gan_iteration(row.every);
+    const auto models = trainer.context().state().models();
+    for (int64_t n = 0; n < s.integer("world.workers"); ++n) {
+      const auto at = static_cast<size_t>(n);
+      expect_close(models.at("generators")->replica_weights(n), reference.G(at).replica_weights(0), 0, "G_n");
+      expect_close(models.at("discriminators")->replica_weights(n), reference.D(at).replica_weights(0), 0, "D_n");
+    }
+  }
+}
+
+TEST(FlGan, ItsAverageHasStatisticsOfItsOwn) {
+  // Batch normalization comes last, so that samples have mean 0 and deviation 1.
+  const Settings s =
+      settings_of(kRing, {"algorithm.name=fl-gan", "run.iterations=5", "algorithm.round_iterations=5",
+                          "gan.shared_init=false", R"(generator.layers=["dense 16","relu","dense 2","batch_norm"])"});
+  Trainer trainer(s, data_of(s));
+  trainer.run();
+  Generator generator = trainer.generator();
+  constexpr int64_t kCount = 4000;
+  const Tensor x = generator.sample(std::vector<int32_t>(kCount, 0), 1, RandomStream::kSampling, 0);
+  const std::vector<float> points = to_host<float>(generator.device(), x.data, x.size_per_replica());
+  for (size_t axis : {0, 1}) {
+    double sum = 0, squares = 0;
+    for (size_t i = axis; i < points.size(); i += 2) sum += points[i], squares += points[i] * points[i];
+    EXPECT_NEAR(sum / kCount, 0, 0.15);
+    EXPECT_NEAR(squares / kCount, 1, 0.2);
+  }
+}
+
+TEST(Local, IsFlGanWithoutAverages) {
+  const Settings local = settings_of(kRing, {"algorithm.name=local"});
+  const Settings federated = settings_of(kRing, {"algorithm.name=fl-gan", "algorithm.round_iterations=100"});
+  Trainer a(local, data_of(local)), b(federated, data_of(federated));
+  a.run(), b.run();
+  for (const char* model : {"generators", "discriminators"})
+    for (int64_t n = 0; n < 5; ++n)
+      EXPECT_EQ(a.context().state().models().at(model)->replica_weights(n),
+                b.context().state().models().at(model)->replica_weights(n));
+  EXPECT_EQ(a.algorithm().generators(), 5);
+  EXPECT_EQ(b.algorithm().generators(), 1) << "the server's average is what scores are about";
+}
+
+}  // namespace
+}  // namespace agon

@@ -1,0 +1,367 @@
+// What passes between processes: no real image and no label of one, and hardly more than the ledger says. Processes
+// are threads here, and every message is looked into. With privacy.noise_multiplier, what can be learnt from it, and
+// epsilon.
+#include <fmt/ranges.h>
+#include <Eigen/Dense>
+#include <cmath>
+#include <cstring>
+#include <unordered_map>
+
+#include "algorithms/core/algorithm.h"
+#include "algorithms/core/context.h"
+#include "algorithms/train/checkpoint_files.h"
+#include "engine/comm/threads.h"
+#include "engine/io/files.h"
+#include "tests/support/training.h"
+
+namespace agon::training {
+namespace {
+
+using Bytes = std::vector<std::byte>;
+
+constexpr int64_t kImages = 60, kSide = 28, kPixels = kSide * kSide;
+constexpr int32_t kLabel = 7;
+
+/// Images of noise, of which any few pixels in a row are like no others, all of one class of ten.
+DataSource canaries() {
+  const auto pixels = std::make_shared<std::vector<uint8_t>>(kImages * kPixels);
+  HostRandom random(99, RandomStream::kSampling, 0, 0);
+  for (uint8_t& pixel : *pixels) pixel = static_cast<uint8_t>(random.below(256));
+  DatasetContents contents{.name = "canaries",
+                           .count = kImages,
+                           .channels = 1,
+                           .height = kSide,
+                           .width = kSide,
+                           .images = pixels->data(),
+                           .labels = std::vector<int32_t>(kImages, kLabel),
+                           .storage = pixels};
+  contents.labels.back() = 9;  // so that there are ten classes
+  return {.train = Dataset(std::move(contents))};
+}
+
+/// Finds pieces of the real data: eight pixels in a row, as bytes or as the floats that networks see, or ten labels in
+/// a row, of which generated ones differ.
+class Detector {
+ public:
+  explicit Detector(const Dataset& data) {
+    for (int64_t at = 0; at + kRow <= data.count() * kPixels; ++at) {
+      const uint8_t* const row = data.images() + at;
+      add(row, kRow);
+      add(as_floats(row, kRow).data(), kRow * sizeof(float));
+    }
+    add(std::vector<int32_t>(kLabels, kLabel).data(), kLabels * sizeof(int32_t));
+  }
+  static std::vector<float> as_floats(const uint8_t* pixels, int64_t count) {
+    std::vector<float> values;
+    for (int64_t i = 0; i < count; ++i) values.push_back(std::fma(static_cast<float>(pixels[i]), 2.f / 255.f, -1.f));
+    return values;
+  }
+  bool finds(const Bytes& message) const {
+    const std::string_view text(reinterpret_cast<const char*>(message.data()), message.size());
+    for (size_t at = 0; at + kHead <= text.size(); ++at) {
+      const auto [begin, end] = pieces_.equal_range(head(text.data() + at));
+      for (auto piece = begin; piece != end; ++piece)
+        if (text.substr(at).starts_with(piece->second)) return true;
+    }
+    return false;
+  }
+
+ private:
+  static constexpr int64_t kRow = 8, kLabels = 10;
+  static constexpr size_t kHead = sizeof(uint64_t);  // bytes by which pieces are looked up
+  static uint64_t head(const void* from) {
+    uint64_t word;
+    std::memcpy(&word, from, kHead);
+    return word;
+  }
+  void add(const void* from, size_t bytes) {
+    pieces_.emplace(head(from), std::string(static_cast<const char*>(from), bytes));
+  }
+
+  std::unordered_multimap<uint64_t, std::string> pieces_;
+};
+
+template <class T>
+Bytes bytes_of(const T* values, size_t count) {
+  const auto* const data = reinterpret_cast<const std::byte*>(values);
+  return Bytes(data, data + count * sizeof(T));
+}
+
+/// A run of three workers and a server, each in a thread of its own.
+Summary train_apart(const Settings& settings, const DataSource& data, std::vector<Bytes>& sent) {
+  Summary summary;
+  const auto train = [&](std::shared_ptr<Communicator> processes) {
+    Trainer trainer(settings, data, processes);
+    const Summary mine = trainer.run();
+    if (processes->rank() == 0) summary = mine;
+  };
+  run_as_processes(4, train, &sent);
+  return summary;
+}
+
+/// Whatever the algorithm exchanges besides batches and feedback, it does within eight iterations.
+Settings settings_for(const std::string& algorithm) {
+  Settings settings = settings_of(
+      kStrokes, {"algorithm.name=" + algorithm, "run.iterations=8", "algorithm.batch_size=10", "run.device=cpu"});
+  if (settings.has("algorithm.round_iterations")) settings.set_integer("algorithm.round_iterations", 3);
+  return settings;
+}
+
+TEST(DpSgd, TheDetectorFindsRealData) {
+  const DataSource data = canaries();
+  const Detector detector(data.train);
+  const uint8_t* const image = data.train.images() + 5 * kPixels;
+  const std::vector<float> values = Detector::as_floats(image, kPixels);
+  Bytes hidden(3 + 4 * 100);
+  std::memcpy(hidden.data() + 3, values.data() + 300, 4 * 100);
+  EXPECT_TRUE(detector.finds(hidden));
+  EXPECT_TRUE(detector.finds(bytes_of(image, kPixels)));
+  EXPECT_TRUE(detector.finds(bytes_of(data.train.labels().data(), 12)));
+  const std::vector<float> others(kPixels, 0.25f);
+  EXPECT_FALSE(detector.finds(bytes_of(others.data(), others.size())));
+  // What networks see is what is looked for: a batch that the engine drew.
+  TrainContext context(settings_for("local"), data);
+  BatchBuffer batch(context.device(), 3, 10, context.shards().shape(), true);
+  context.world().next_iteration();
+  context.shards().sample(context.world().worker_key(RandomStream::kSamples), 1, batch.view(3));
+  std::vector<float> drawn(kPixels * 30);
+  context.device()->download(drawn.data(), batch.view(3).x.data, drawn.size() * sizeof(float));
+  EXPECT_TRUE(detector.finds(bytes_of(drawn.data(), drawn.size())));
+}
+
+TEST(DpSgd, NoRealImageOrLabelEntersAMessage) {
+  const DataSource data = canaries();
+  const Detector detector(data.train);
+  int algorithms = 0;
+  for (const auto& [name, kind] : algorithm_kinds()) {
+    if (name == "standalone") continue;
+    SCOPED_TRACE(name);
+    ++algorithms;
+    std::vector<Bytes> sent;
+    const Summary summary = train_apart(settings_for(name), data, sent);
+    EXPECT_EQ(summary.iterations, 8);
+    EXPECT_FALSE(sent.empty());
+    for (const Bytes& message : sent) ASSERT_FALSE(detector.finds(message)) << message.size() << " bytes";
+    for (int64_t worker = 0; worker < 10;
+         ++worker)  // labels are those that the server drew for what its generator made
+      EXPECT_EQ(summary.comm_stats.sent(MessageKind::kLabels, worker), Traffic{});
+  }
+  EXPECT_GE(algorithms, 8);
+}
+
+Settings private_settings(const std::string& algorithm, std::vector<std::string> more = {}) {
+  for (const char* setting : {"discriminator.layers=[\"flatten\", \"dense 64\", \"leaky_relu 0.2\", \"dense heads\"]",
+                              "privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=1e-5"})
+    more.insert(more.begin(), setting);
+  Settings settings = settings_for(algorithm);
+  for (const std::string& setting : more) settings.set(setting);
+  return settings;
+}
+
+/// How far D is from telling real images would say something about them.
+TEST(DpSgd, TheLossOfRealImagesIsNotReported) {
+  struct Log : Observer {
+    void logged(const LogRecord& record) override { loss = record.losses.discriminator.value(); }
+    double loss = 0;
+  };
+  const DataSource data = canaries();
+  const std::vector<uint8_t> white(kImages * kPixels, 255);
+  const DataSource others{Dataset({.name = "white",
+                                   .count = kImages,
+                                   .channels = 1,
+                                   .height = kSide,
+                                   .width = kSide,
+                                   .images = white.data(),
+                                   .labels = data.train.labels()})};
+  const auto first_loss = [](const DataSource& of, const char* noise) {
+    Trainer trainer(private_settings("md-gan", {"run.iterations=1", noise}), of);
+    const auto log = std::make_shared<Log>();
+    trainer.observe(log);
+    trainer.run();
+    return log->loss;
+  };
+  EXPECT_NEAR(first_loss(data, "privacy.noise_multiplier=1"), first_loss(others, "privacy.noise_multiplier=1"), 1e-5);
+  EXPECT_GT(std::abs(first_loss(data, "privacy.noise_multiplier=0") - first_loss(others, "privacy.noise_multiplier=0")),
+            1e-3);
+}
+
+/// How many of the images were in the batch from which a gradient of D was computed. The gradient of the first
+/// layer's weights is a sum of products x_i delta_i^T, so every x_i lies in the space of its columns; other images do
+/// not.
+int64_t recognized(const Bytes& gradient, const Dataset& data) {
+  constexpr int64_t kUnits = 64;
+  using Matrix = Eigen::Matrix<float, Eigen::Dynamic, Eigen::Dynamic, Eigen::RowMajor>;
+  const Matrix weights = Eigen::Map<const Matrix>(reinterpret_cast<const float*>(gradient.data()), kPixels, kUnits);
+  Eigen::ColPivHouseholderQR<Eigen::MatrixXf> factors(weights);
+  factors.setThreshold(1e-4f);
+  const Eigen::MatrixXf columns =
+      factors.householderQ() * Eigen::MatrixXf::Identity(kPixels, std::max<int64_t>(1, factors.rank()));
+  int64_t count = 0;
+  for (int64_t i = 0; i < data.count(); ++i) {
+    const std::vector<float> values = Detector::as_floats(data.images() + i * kPixels, kPixels);
+    const Eigen::Map<const Eigen::VectorXf> x(values.data(), kPixels);
+    count += (columns.transpose() * x).squaredNorm() > 0.9f * x.squaredNorm();
+  }
+  return count;
+}
+
+TEST(DpSgd, NoiseHidesTheSamplesOfAGradient) {
+  const DataSource data = canaries();
+  for (const bool hidden : {false, true}) {
+    const Settings settings = private_settings(
+        "all-reduce", {"run.iterations=1", hidden ? "privacy.noise_multiplier=1" : "privacy.noise_multiplier=0"});
+    std::vector<Bytes> sent;
+    train_apart(settings, data, sent);
+    int64_t max = 0, gradients = 0;
+    for (const Bytes& message : sent) {
+      if (message.size() != (kPixels * 64 + 64 + 64 * 11 + 11) * sizeof(float)) continue;
+      ++gradients, max = std::max(max, recognized(message, data.train));
+    }
+    EXPECT_GE(gradients, 2);
+    if (hidden)
+      EXPECT_EQ(max, 0);
+    else
+      EXPECT_GE(max, 10) << "without noise the whole batch is known";
+  }
+}
+
+TEST(DpSgd, EveryAlgorithmIsChargedOrRefused) {
+  const DataSource data = canaries();
+  const std::string looks = "outside of the discriminators' steps";
+  const std::map<std::string, std::string> refused = {{"lipizzaner", looks}, {"fegan", looks}};
+  const Settings told = private_settings(
+      "ua-gan",
+      {"discriminator.layers=[\"flatten\", \"dense 64\", \"leaky_relu 0.2\", \"dense heads\", \"projection\"]"});
+  expect_refused({{"ua-gan, told the class", [&] { Trainer(told, data).run(); }, looks, ErrorCode::kUsage}});
+  for (const auto& [name, kind] : algorithm_kinds()) {
+    if (name == "standalone") continue;
+    SCOPED_TRACE(name);
+    const Settings settings = private_settings(name);
+    if (refused.contains(name)) {
+      expect_refused({{name, [&] { Trainer(settings, data); }, refused.at(name), ErrorCode::kUsage}});
+      continue;
+    }
+    const Summary summary = Trainer(settings, data).run();
+    EXPECT_EQ(plan(settings, shape_of(data))["privacy"]["epsilon"], summary.privacy->epsilon);
+    const int64_t m = kImages / settings.integer("world.workers");
+    ASSERT_TRUE(summary.privacy);
+    // Of asynchronous workers the fastest counts, and each has a turn more than it has sent feedback.
+    const Accountant accountant(10. / static_cast<double>(m), 1);
+    const int64_t L = settings.integer("algorithm.local_steps");
+    EXPECT_LE(summary.privacy->epsilon, accountant.epsilon(L * (name == "md-gan-async" ? 9 : 8), 1e-5));
+    EXPECT_GE(summary.privacy->epsilon, accountant.epsilon(L * (name == "md-gan-async" ? 3 : 8), 1e-5));
+    EXPECT_EQ(summary.to_json()["privacy"]["delta"], 1e-5);
+  }
+}
+
+TEST(DpSgd, IsPlannedForTheSmallestShard) {
+  const DataSource data = canaries();
+  double equal = 0;
+  for (const std::string kind : {"iid", "quantity", "dirichlet", "skew"}) {
+    SCOPED_TRACE(kind);
+    const Settings settings = private_settings("md-gan", {"data.partition=" + kind});
+    const double epsilon = plan(settings, shape_of(data))["privacy"]["epsilon"];
+    EXPECT_EQ(epsilon, Trainer(settings, data).run().privacy->epsilon);
+    if (kind == "iid") equal = epsilon;
+    EXPECT_GE(epsilon, kind == "quantity" ? 1.1 * equal : equal);
+  }
+}
+
+TEST(DpSgd, SaysWhatCannotBePrivate) {
+  const DataSource data = canaries();
+  std::vector<BadInput> bad;
+  const auto refuses = [&](const std::string& setting, const std::string& says) {
+    bad.push_back(
+        {setting, [=, &data] { Trainer(private_settings("md-gan", {setting}), data); }, says, ErrorCode::kUsage});
+  };
+  refuses("privacy.max_grad_norm=0", "privacy.noise_multiplier needs privacy.max_grad_norm");
+  refuses("privacy.delta=0", "privacy.noise_multiplier needs privacy.delta");
+  refuses("run.precision=bf16", "run.precision is \"bf16\"");
+  refuses("data.partition=diet", "gives a sample to several workers");
+  refuses("discriminator.layers=[\"flatten\", \"dense 8\", \"batch_norm\", \"dense heads\"]",
+          "discriminator.layers[2] \"batch_norm\" has weights");
+  refuses(
+      "discriminator.layers=[\"flatten\", {layer=\"minibatch_discrimination\", kernels=3, dims=2}, \"dense heads\"]",
+      "discriminator.layers[1] \"minibatch_discrimination\" has weights");
+  expect_refused(bad);
+}
+
+TEST(DpSgd, RepeatedIterationsAreChargedAgainWithOtherNoise) {
+  const DataSource data = canaries();
+  const ScratchFolder folder;
+  const Settings settings = private_settings("md-gan", {"run.checkpoint_every=3", "run.keep_checkpoints=9"});
+  const auto run = [&] {
+    Trainer trainer(settings, data);
+    trainer.set_checkpoint_folder(folder.path());
+    trainer.resume();
+    return trainer.run();
+  };
+  const Accountant accountant(0.5, 1);
+  const Summary whole = run();
+  EXPECT_EQ(whole.privacy->epsilon, accountant.epsilon(8, 1e-5));
+  EXPECT_EQ(run().privacy->epsilon, whole.privacy->epsilon) << "a run that had ended made no step";
+  for (const int64_t steps : {10, 12}) {  // as if it had been killed before the last checkpoint
+    std::filesystem::remove(list_checkpoints(folder.path()).back());
+    const Summary again = run();
+    EXPECT_EQ(again.privacy->epsilon, accountant.epsilon(steps, 1e-5));
+    EXPECT_NE(again.weights_hash, whole.weights_hash);
+  }
+  const std::string charged = folder / "charged-iterations";
+  for (const std::string& damaged : {std::string(), std::string(2, '\0'), std::string("7"), std::string("12x")}) {
+    write_atomically(charged, damaged);
+    expect_refused({{"'" + damaged + "'", run, "charged-iterations is damaged"}});
+  }
+  std::filesystem::remove(charged);
+  expect_refused({{"nothing", run, "charged-iterations is missing"}});
+}
+
+/// Epsilon counts what was done with the settings of then.
+TEST(DpSgd, IsNotResumedOnOtherTerms) {
+  const DataSource data = canaries();
+  const ScratchFolder folder;
+  const auto train = [&](const std::vector<std::string>& more, bool dies = false) {
+    std::vector<std::string> all = {"run.checkpoint_every=3"};
+    all.insert(all.end(), more.begin(), more.end());
+    Trainer trainer(private_settings("md-gan", all), data);
+    trainer.set_checkpoint_folder(folder.path());
+    trainer.resume();
+    const std::atomic<bool> stop{dies};
+    return trainer.run(stop);
+  };
+  train({"privacy.noise_multiplier=0.5"});
+  expect_refused({{"noise", [&] { train({"privacy.noise_multiplier=2"}); }, "privacy.noise_multiplier 0.5 in 1 steps",
+                   ErrorCode::kData},
+                  {"no noise", [&] { train({"privacy.noise_multiplier=0"}); },
+                   "this run has no privacy.noise_multiplier", ErrorCode::kData},
+                  {"steps",
+                   [&] {
+                     train({"privacy.noise_multiplier=0.5", "algorithm.local_steps=2"});
+                   },
+                   "in 2 steps", ErrorCode::kData}});
+  for (const std::string& path : list_checkpoints(folder.path())) std::filesystem::remove(path);  // killed before one
+  expect_refused({{"before a checkpoint", [&] { train({"privacy.noise_multiplier=2"}); },
+                   "charged-iterations with privacy.noise_multiplier 0.5", ErrorCode::kUsage}});
+}
+
+TEST(P2PBatch, CarriesWhatTheCommStatsSays) {
+  for (const std::vector<std::string>& options : std::vector<std::vector<std::string>>{
+           {},
+           {"algorithm.compress_batches=bf16", "algorithm.compress_feedback=bf16"},
+           {"algorithm.compress_batches=int8", "algorithm.compress_feedback=top-k"}}) {
+    SCOPED_TRACE(fmt::format("{}", fmt::join(options, " ")));
+    std::vector<Bytes> sent;
+    Settings settings = settings_for("md-gan");
+    settings.set("algorithm.kappa=2");  // a single batch would be sent once, and the ledger counts it twice
+    for (const std::string& option : options) settings.set(option);
+    const Summary summary = train_apart(settings, canaries(), sent);
+    EXPECT_GT(summary.comm_stats.total(MessageKind::kDiscriminators).bytes, 0);
+    const auto comm_stats = static_cast<double>(summary.comm_stats.total().bytes);
+    double bytes = 0;
+    for (const Bytes& message : sent) bytes += static_cast<double>(message.size());
+    EXPECT_GE(bytes, comm_stats);
+    EXPECT_LE(bytes, 1.02 * comm_stats);
+  }
+}
+
+}  // namespace
+}  // namespace agon::training

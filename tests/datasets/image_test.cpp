@@ -1,0 +1,179 @@
+// Pictures: PNG round trips, contact sheets, and refusal of damaged files.
+#include "datasets/image/image.h"
+
+#include <zlib.h>
+
+#include <array>
+#include <cstdio>  // jpeglib.h needs it first
+#include <cstdlib>
+#include <cstring>
+#include <map>
+
+#include <jpeglib.h>
+
+#include "engine/io/files.h"
+#include "tests/support/data_files.h"
+
+namespace agon {
+namespace {
+
+std::span<const std::byte> bytes_of(const std::string& text) { return std::as_bytes(std::span(text)); }
+
+TEST(Png, RoundTrip) {
+  const ScratchFolder folder;
+  for (const int64_t channels : {1, 3}) {
+    const std::string pixels = counting(static_cast<size_t>(5 * 7 * channels));
+    write_png(folder / "a.png", reinterpret_cast<const uint8_t*>(pixels.data()), 5, 7, channels);
+    const std::string file = read_text(folder / "a.png");
+    const Image header = image_header(bytes_of(file), "a.png");
+    EXPECT_EQ(header.channels, channels);
+    const Image image = decode_image(bytes_of(file), "a.png");
+    EXPECT_EQ(image.height, 5);
+    EXPECT_EQ(image.width, 7);
+    ASSERT_EQ(image.pixels.size(), pixels.size());
+    EXPECT_EQ(std::memcmp(image.pixels.data(), pixels.data(), pixels.size()), 0);
+    for (size_t n = 0; n < file.size() - 12; ++n)  // the last 12 bytes are the end marker
+      EXPECT_THROW(decode_image(bytes_of(file.substr(0, n)), "a.png"), Error) << n;
+  }
+}
+
+std::string png_chunk(const std::string& type, const std::string& content) {
+  const std::string body = type + content;
+  const auto check = crc32(0, reinterpret_cast<const Bytef*>(body.data()), static_cast<uInt>(body.size()));
+  return big_endian(static_cast<uint32_t>(content.size())) + body + big_endian(static_cast<uint32_t>(check));
+}
+
+/// What agon reads from a PNG file of three pixels; `type` is 0 for gray and 4 for gray with opacity.
+std::vector<uint8_t> three_pixels(char bits, char type, const std::string& values) {
+  const std::string row = '\0' + values;  // without a filter
+  std::string packed(100, '\0');
+  uLongf size = packed.size();
+  EXPECT_EQ(
+      compress(reinterpret_cast<Bytef*>(packed.data()), &size, reinterpret_cast<const Bytef*>(row.data()), row.size()),
+      Z_OK);
+  const std::string file = "\x89PNG\r\n\x1a\n" +
+                           png_chunk("IHDR", big_endian(3) + big_endian(1) + std::string{bits, type, 0, 0, 0}) +
+                           png_chunk("IDAT", packed.substr(0, size)) + png_chunk("IEND", "");
+  return decode_image(bytes_of(file), "a.png").pixels;
+}
+
+/// X-rays often have 16 bits. As 8 bits they are as bright.
+TEST(Png, SixteenBitsAreAsBrightAsEight) {
+  EXPECT_EQ(three_pixels(16, 0, "\x64\x64\x01\x01\xff\xff"), (std::vector<uint8_t>{100, 1, 255}));
+}
+
+TEST(Png, IsLaidOnWhiteWhereItIsTransparent) {
+  EXPECT_EQ(three_pixels(8, 4, std::string("\0\x80\x64\xff\x07\0", 6)), (std::vector<uint8_t>{127, 100, 255}));
+}
+
+TEST(Png, UnwritablePlaceIsARunError) {
+  const ScratchFolder folder;
+  const uint8_t pixel = 1;
+  expect_refused({{"no such folder", [&] { write_png(folder / "missing/a.png", &pixel, 1, 1, 1); }, "cannot write",
+                   ErrorCode::kRun}});
+}
+
+TEST(Jpeg, TruncatedImagesAreRefused) {
+  const std::string folder = real_data("celeba-part");
+  if (folder.empty()) GTEST_SKIP() << "no part of CelebA in ../shared/data or $AGON_DATA";
+  const std::string file = read_text(folder + "/201600.jpg");
+  const Image image = decode_image(bytes_of(file), "a.jpg");
+  EXPECT_EQ(image.height, 128);
+  EXPECT_EQ(image.channels, 3);
+  EXPECT_EQ(decode_image(bytes_of(file), "a.jpg", 1).pixels.size(), 128u * 128);
+  EXPECT_NO_THROW(decode_image(bytes_of(file + std::string(100, '\0')), "a.jpg"));
+  for (size_t n = 0; n + 2 < file.size(); n += 7)
+    EXPECT_THROW(decode_image(bytes_of(file.substr(0, n)), "a.jpg"), Error) << n;
+}
+
+/// An image for printers: 8 x 8 pixels of one mixture of cyan, magenta, yellow and black.
+std::string jpeg_of_inks(std::array<uint8_t, 4> inks, bool adobe) {
+  jpeg_compress_struct jpeg{};
+  jpeg_error_mgr errors{};
+  jpeg.err = jpeg_std_error(&errors);
+  jpeg_create_compress(&jpeg);
+  unsigned char* memory = nullptr;
+  unsigned long size = 0;
+  jpeg_mem_dest(&jpeg, &memory, &size);
+  jpeg.image_width = jpeg.image_height = 8, jpeg.input_components = 4, jpeg.in_color_space = JCS_CMYK;
+  jpeg_set_defaults(&jpeg);
+  jpeg_set_quality(&jpeg, 100, TRUE);
+  jpeg.write_Adobe_marker = adobe ? TRUE : FALSE;
+  jpeg_start_compress(&jpeg, TRUE);
+  std::vector<uint8_t> row;
+  for (int i = 0; i < 8; ++i)
+    for (const uint8_t ink : inks) row.push_back(adobe ? static_cast<uint8_t>(255 - ink) : ink);  // Adobe inverts
+  for (JSAMPROW start = row.data(); jpeg.next_scanline < 8;) jpeg_write_scanlines(&jpeg, &start, 1);
+  jpeg_finish_compress(&jpeg);
+  std::string file(reinterpret_cast<const char*>(memory), size);
+  jpeg_destroy_compress(&jpeg);
+  std::free(memory);
+  return file;
+}
+
+TEST(Jpeg, ImagesForPrintersAreMixed) {
+  for (const bool adobe : {false, true}) {
+    const std::string file = jpeg_of_inks({255, 102, 0, 51}, adobe);
+    EXPECT_EQ(image_header(bytes_of(file), "a.jpg").channels, 3);
+    const Image image = decode_image(bytes_of(file), "a.jpg");
+    ASSERT_EQ(image.pixels.size(), 8u * 8 * 3);
+    for (const size_t pixel : {0, 63})  // 255 less each ink, times the fifth less that is black
+      for (const auto& [c, expected] : std::map<size_t, int>{{0, 0}, {1, 122}, {2, 204}})
+        EXPECT_NEAR(image.pixels[3 * pixel + c], expected, 2) << adobe << " " << c;
+    const Image gray = decode_image(bytes_of(file), "a.jpg", 1);
+    ASSERT_EQ(gray.pixels.size(), 64u);
+    EXPECT_NEAR(gray.pixels[0], 0.587 * 122 + 0.114 * 204, 2);
+  }
+}
+
+TEST(Jpeg, OddNumbersOfCamerasChangeNothing) {
+  const std::string good = jpeg_of_inks({255, 102, 0, 51}, false);
+  std::string odd = good;
+  const size_t scan = odd.find("\xff\xda");
+  odd[scan + 14] = 0;  // the scan's last coefficient, which is 63 in any image that is not progressive
+  EXPECT_NE(odd, good);
+  EXPECT_EQ(decode_image(bytes_of(odd), "a.jpg").pixels, decode_image(bytes_of(good), "a.jpg").pixels);
+}
+
+TEST(ContactSheet, PlacesImagesInRows) {
+  // Three gray images of 1 x 2, two to a row, doubled, with a border of one.
+  const std::vector<uint8_t> images = {10, 20, 30, 40, 50, 60};
+  const Image sheet = make_grid(images.data(), 3, 1, 2, 1, {.columns = 2, .border = 1, .scale = 2});
+  const uint8_t w = 255;
+  ASSERT_EQ(sheet.height, 7);
+  ASSERT_EQ(sheet.width, 11);
+  EXPECT_EQ(sheet.pixels, (std::vector<uint8_t>{w, w,  w,  w,  w,  w, w,  w,  w,  w,  w,  //
+                                                w, 10, 10, 20, 20, w, 30, 30, 40, 40, w,  //
+                                                w, 10, 10, 20, 20, w, 30, 30, 40, 40, w,  //
+                                                w, w,  w,  w,  w,  w, w,  w,  w,  w,  w,  //
+                                                w, 50, 50, 60, 60, w, w,  w,  w,  w,  w,  //
+                                                w, 50, 50, 60, 60, w, w,  w,  w,  w,  w,  //
+                                                w, w,  w,  w,  w,  w, w,  w,  w,  w,  w}));
+}
+
+TEST(ContactSheet, WideImagesStandBelowEachOther) {
+  const std::vector<uint8_t> images(4 * 20000);
+  const Image sheet = make_grid(images.data(), 4, 1, 20000, 1);
+  EXPECT_EQ(sheet.width, 20004);
+  EXPECT_EQ(sheet.height, 4 * 3 + 2);
+}
+
+TEST(ContactSheet, PlanarAndInterleavedAgree) {
+  const std::vector<uint8_t> interleaved = {1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12};  // [2, 1, 2, 3]
+  const std::vector<uint8_t> planar = {1, 4, 2, 5, 3, 6, 7, 10, 8, 11, 9, 12};       // [2, 3, 1, 2]
+  EXPECT_EQ(make_grid(interleaved.data(), 2, 1, 2, 3).pixels, make_grid_planar(planar.data(), 2, 3, 1, 2).pixels);
+  expect_refused(
+      {{"two channels", [&] { make_grid(planar.data(), 1, 1, 1, 2); }, "1 or 3", ErrorCode::kUsage},
+       {"too many", [&] { make_grid(planar.data(), 1 << 30, 1, 1, 1); }, "ask for fewer", ErrorCode::kUsage}});
+}
+
+TEST(Crop, TakesTheMiddleSquare) {
+  const Image wide{.height = 2, .width = 4, .channels = 1, .pixels = {0, 1, 2, 3, 4, 5, 6, 7}};
+  EXPECT_EQ(cropped_square(wide, 2).pixels, (std::vector<uint8_t>{1, 2, 5, 6}));
+  const Image flat{.height = 6, .width = 3, .channels = 3, .pixels = std::vector<uint8_t>(54, 99)};
+  const Image small = cropped_square(flat, 2);
+  EXPECT_EQ(small.pixels, std::vector<uint8_t>(12, 99));
+}
+
+}  // namespace
+}  // namespace agon

@@ -1,0 +1,423 @@
+// Workers whose data belong to sites: numbers, sizes, and what does not fit together.
+#include "datasets/sites.h"
+
+#include "algorithms/train/registration.h"
+#include "datasets/commands.h"
+#include "datasets/formats/packed.h"
+#include "engine/comm/threads.h"
+#include "tests/support/training.h"
+
+namespace agon::training {
+namespace {
+
+/// A few rows per class of a packed set of 4 x 4 images.
+DataSource images(int64_t count, int64_t side = 4, std::vector<std::string> names = {"cat", "dog"}) {
+  const auto pixels = std::make_shared<std::string>(counting(static_cast<size_t>(count * side * side)));
+  DatasetContents contents{.name = "made",
+                           .count = count,
+                           .channels = 1,
+                           .height = side,
+                           .width = side,
+                           .images = reinterpret_cast<const uint8_t*>(pixels->data()),
+                           .class_names = names,
+                           .storage = pixels};
+  for (int64_t i = 0; i < count && !names.empty(); ++i) contents.labels.push_back(static_cast<int32_t>(i % 2));
+  return {.train = Dataset(std::move(contents))};
+}
+
+/// The split into shards that a run makes, and the same shards as the data of sites.
+TEST(Sites, TrainAsThePartitionThatTheyWereSplitBy) {
+  const ScratchFolder folder;
+  const Settings settings = settings_of(kRing, {"world.workers=12", "run.iterations=30", "data.partition=quantity"});
+  const DataSource all = data_of(settings, 2000);
+  split(all.train, folder.path(), 12, partition_options(settings));
+  const DataSource sites = at_sites(load_sites(folder.path()), &all);
+  EXPECT_EQ(sites.sites->metadata()[2].site, "worker-2");
+  EXPECT_EQ(sites.sites->site_of(11), "worker-11");
+
+  Trainer central(settings, all), apart(settings_of(kRing, {"run.iterations=30", "world.workers=3"}), sites);
+  EXPECT_EQ(apart.settings().integer("world.workers"), 12);
+  EXPECT_EQ(apart.context().gan().shard_sizes, central.context().gan().shard_sizes);
+  EXPECT_NE(apart.context().shards().size(0), apart.context().shards().size(1));
+  const Summary expected = central.run(), found = apart.run();
+  EXPECT_EQ(found.weights_hash, expected.weights_hash);
+  EXPECT_EQ(found.comm_stats.to_json(), expected.comm_stats.to_json());
+  EXPECT_EQ(plan(settings, shape_of(sites))["traffic"]["total"], expected.comm_stats.to_json());
+}
+
+TEST(Sites, HaveAWorkerForEachFile) {
+  const ScratchFolder folder;
+  split(images(40).train, folder / "b", 3, {});
+  split(images(10).train, folder / "a", 1, {});
+  write_packed(folder / "c.safetensors", images(7).train, "train");
+  write_packed(folder / "c-test.safetensors", images(5).train, "test");
+  const Sites sites(load_sites(folder.path()));
+  ASSERT_EQ(sites.metadata().size(), 3u);
+  std::vector<int64_t> sizes;
+  for (const std::vector<int64_t>& classes : sites.all().workers) sizes.push_back(classes.at(0) + classes.at(1));
+  EXPECT_EQ(sizes, (std::vector<int64_t>{10, 13, 13, 13, 7}));
+  EXPECT_EQ(sites.site_of(3), "b");
+  EXPECT_EQ(sites.local_workers().count(), 10 + 39 + 7);
+
+  // Who has no names may have more classes than who has some.
+  const uint8_t pixels[2] = {};
+  const auto labeled = [&](int32_t last, std::vector<std::string> names) {
+    return Dataset({.name = "made",
+                    .count = 2,
+                    .channels = 1,
+                    .height = 1,
+                    .width = 1,
+                    .images = pixels,
+                    .labels = {0, last},
+                    .class_names = std::move(names)});
+  };
+  std::filesystem::create_directory(folder / "few");
+  write_packed(folder / "few/a.safetensors", labeled(1, {"0", "1"}), "train");
+  write_packed(folder / "few/b.safetensors", labeled(3, {}), "train");
+  EXPECT_EQ(Sites(load_sites(folder / "few")).local_workers().classes(), 4);
+
+  // Where the data are elsewhere, the numbers are the same, and there are no samples.
+  std::vector<Site> told;
+  for (const DatasetMetadata& site : sites.metadata()) told.push_back({DatasetMetadata::from_json(site.to_json()), {}});
+  told[1] = load_site(folder / "b");
+  const Sites at_b(std::move(told));
+  EXPECT_EQ(at_b.all().to_json(), sites.all().to_json());
+  EXPECT_EQ(at_b.local_workers().count(), 39);
+  EXPECT_TRUE(at_b.partition().shards[0].empty());
+  EXPECT_EQ(at_b.partition().shards[1].size(), 13u);
+}
+
+TEST(Sites, SayWhatDoesNotFit) {
+  const ScratchFolder folder;
+  const auto both = [&](const char* name, const DataSource& other) {
+    return [path = folder / name, other] {
+      std::filesystem::create_directory(path);
+      write_packed(path + "/a.safetensors", images(20).train, "train");
+      write_packed(path + "/b.safetensors", other.train, "train");
+      at_sites(load_sites(path), nullptr);
+    };
+  };
+  const auto told = [](const char* text) { return [text] { DatasetMetadata::from_json(text); }; };
+  const auto twice = [&] {
+    std::filesystem::create_directories(folder / "twice/a");
+    for (const char* name : {"twice/a/0.safetensors", "twice/a/1.safetensors", "twice/b.safetensors"})
+      write_packed(folder / name, images(std::string(name) == "twice/a/0.safetensors" ? 30 : 20, 28).train, "train");
+    const Settings s =
+        settings_of(kStrokes, {"algorithm.batch_size=5", "discriminator.layers=[\"flatten\", \"dense heads\"]",
+                               "privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=0.001"});
+    TrainContext(s, at_sites(load_sites(folder / "twice"), nullptr));
+  };
+  expect_refused({
+      {"size", both("size", images(20, 5)),
+       "expected labeled images of 1 x 4 x 4 as in site a, found labeled images of 1 x 5 x 5 in site b"},
+      {"no labels", both("labels", images(20, 4, {})), "found unlabeled images"},
+      {"other classes", both("classes", images(20, 4, {"dog", "cat"})),
+       "expected class 0 to be \"cat\" as in site a, found \"dog\" in site b"},
+      {"scores of other data",
+       [&] {
+         const DataSource ring = data_of(settings_of(kRing, {}));
+         at_sites({load_site(folder / "size/a.safetensors")}, &ring);
+       },
+       "expected labeled points of 2 x 1 x 1 as in the data to score with"},
+      {"the same data twice", twice, "worker 2 at b has the same data as worker 1 at a", ErrorCode::kUsage},
+      {"nobody", [&] { load_sites(folder / "none"); }, "cannot read the folder"},
+      {"no JSON", told("{"), "use the same version"},
+      {"no samples", told(R"({"site":"a","shape":[1,4,4],"points":false,"classes":[],"workers":[],"checksum":1})"),
+       "use the same version"},
+      {"negative",
+       told(R"({"site":"a","shape":[1,4,4],"points":false,"classes":[],"workers":[[5],[-1]],"checksum":1})"),
+       "use the same version"},
+  });
+}
+
+TEST(Sites, NeedNoDataAtTheServer) {
+  const ScratchFolder folder;
+  const Settings settings = settings_of(kRing, {"run.iterations=4", "run.evaluate_every=4"});
+  split(data_of(settings).train, folder.path(), 2, {});
+  Trainer trainer(settings, at_sites(load_sites(folder.path()), nullptr));
+  const Summary summary = trainer.run();
+  ASSERT_TRUE(summary.scores);
+  EXPECT_NE(summary.scores->note.find("no data to score with"), std::string::npos);
+
+  expect_refused({{"a small site",
+                   [&] {
+                     Trainer(settings_of(kRing, {"algorithm.batch_size=150"}),
+                             at_sites(load_sites(folder.path()), nullptr));
+                   },
+                   "a worker at site worker-0 has 100 samples", ErrorCode::kUsage}});
+}
+
+/// A malicious server must not be able to change how a site indexes its own data.
+TEST(Sites, RejectForgedManifests) {
+  using nlohmann::json;
+  const ScratchFolder folder;
+  const Settings settings = settings_of(kRing, {});
+  const DataSource ring = data_of(settings, 600);
+  split(ring.train, folder / "b", 2, {});
+  const Site own = load_site(folder / "b");  // rank 2, workers 1 and 2
+  DatasetMetadata other = own.metadata;
+  other.site = "a", other.workers.resize(1), other.checksums = {1};
+  const json honest = json::parse(make_manifest({other, own.metadata}, settings, std::nullopt, false));
+
+  const auto join = [&](std::string manifest, int rank = 2) {
+    return [&own, manifest, rank] { shared_run(manifest, own, rank, "cpu"); };
+  };
+  const auto with_field = [&](const char* field, const json& value) {
+    json manifest = honest;
+    manifest[field] = value;
+    return join(manifest.dump());
+  };
+  const auto with_setting = [&](const char* assignment) {
+    Settings forged = shared_run(honest.dump(), std::nullopt).settings;
+    forged.set(assignment);
+    return with_field("settings", forged.to_toml());
+  };
+  const auto with_entries = [&](std::vector<size_t> entries, const std::function<void(DatasetMetadata&)>& forge) {
+    std::vector<DatasetMetadata> sites = {other, own.metadata};
+    for (const size_t entry : entries) forge(sites[entry]);
+    return with_field("sites", json::array({sites[0].to_json(), sites[1].to_json()}));
+  };
+  const auto receive = [&](std::string manifest) {
+    return [&own, manifest] {
+      run_as_processes(2, [&](std::shared_ptr<Communicator> processes) {
+        if (processes->rank() == 0)
+          processes->broadcast(manifest);
+        else
+          shared_run(receive_manifest(*processes), own, 1, "cpu");
+      });
+    };
+  };
+  const auto shrink = [](DatasetMetadata& site) { site.channels = 1; };
+  const auto swap_classes = [](DatasetMetadata& site) { std::swap(site.classes[0], site.classes[1]); };
+  const auto drop_labels = [](DatasetMetadata& site) {
+    site.classes.clear();
+    for (std::vector<int64_t>& counts : site.workers) counts = {300};
+  };
+  const auto add_worker = [](DatasetMetadata& site) {
+    site.workers.push_back(site.workers[0]);
+    site.checksums.push_back(site.checksums[0]);
+  };
+
+  EXPECT_NO_THROW(join(honest.dump())());
+  expect_refused({
+      {"shape", with_entries({0, 1}, shrink), "expected shape = [2,1,1], got [1,1,1]"},
+      {"dtype", with_entries({0, 1}, [](DatasetMetadata& site) { site.points = false; }),
+       "expected points = true, got false"},
+      {"count", with_entries({1}, [](DatasetMetadata& site) { site.workers[0][0] += 1000000; }), "expected workers ="},
+      {"extra worker", with_entries({1}, add_worker), "manifest for site b"},
+      {"class mapping", with_entries({0, 1}, swap_classes), "expected classes ="},
+      {"no labels", with_entries({0, 1}, drop_labels), "expected classes ="},
+      {"missing entry", with_entries({1}, [](DatasetMetadata& site) { site.site = "c"; }), "expected 1 entry, got 0"},
+      {"duplicate entry", with_entries({0}, [](DatasetMetadata& site) { site.site = "b"; }), "expected 1 entry, got 2"},
+      {"no entries", with_field("sites", json::array()), "expected 1 entry, got 0"},
+      {"shape of the first site", with_entries({0}, shrink), "points of 2 x 1 x 1 in site b"},
+      {"classes of the first site", with_entries({0}, swap_classes), "expected class 0"},
+      {"world size", with_setting("world.workers=4"), "expected world.workers = 3, got 4"},
+      {"no placement", with_setting("world.ranks=[]"), "expected 3 entries in world.ranks, got 0"},
+      {"foreign worker", with_setting("world.ranks=[2,2,2]"), "expected world.ranks[0] other than 2, got 2"},
+      {"own worker elsewhere", with_setting("world.ranks=[1,2,1]"), "expected world.ranks[2] = 2, got 1"},
+      {"rank of the server", join(honest.dump(), 0), "rank 0 is the server"},
+      {"invalid JSON", receive("{"), "malformed"},
+      {"not an object", receive("[]"), "malformed"},
+      {"invalid error", receive(R"({"error": 1})"), "malformed"},
+      {"invalid entry", with_field("sites", json::array({"{}"})), "malformed"},
+      {"type of sites", with_field("sites", 1), "malformed"},
+      {"type of settings", with_field("settings", 1), "malformed"},
+      {"type of resumes", with_field("resumes", "yes"), "malformed"},
+      {"generator of another shape",
+       [&] {
+         SharedRun run = shared_run(honest.dump(), own, 2, "cpu");
+         run.settings.set(R"(generator.layers=["dense 1"])");
+         TrainContext(run.settings, run.data);
+       },
+       "but the data are", ErrorCode::kUsage},
+  });
+}
+
+TEST(Sites, CheckSizesBeforeIndexingData) {
+  const std::shared_ptr<Device> device = open_device("cpu");
+  const Dataset data = images(4).train;
+  using Counts = std::vector<std::vector<int64_t>>;
+  const auto shards = [&](std::vector<int32_t> indices, Counts counts) {
+    Partition partition;
+    partition.shards.push_back(std::move(indices));
+    return Shards(device, data, partition, std::move(counts));
+  };
+  const auto site = [&](int64_t side, Counts counts) {
+    const DatasetMetadata metadata{
+        .site = "a", .channels = 1, .height = side, .width = side, .classes = {"cat", "dog"}, .workers = counts};
+    at_sites({Site{metadata, {data}}}, nullptr);
+  };
+  const BatchBuffer small(device, 1, 2, {2, 2, 1}, /*labeled=*/true);
+  expect_refused({
+      {"workers",
+       [&] {
+         shards({0, 1}, {{1, 1}, {1, 1}});
+       },
+       "expected class counts for 1 workers, got 2"},
+      {"count",
+       [&] {
+         shards({0, 1}, {{1, 9}});
+       },
+       "expected 2 samples in 2 classes, got 10 in 2"},
+      {"index",
+       [&] {
+         shards({0, 4}, {{1, 1}});
+       },
+       "expected sample indices in [0, 4), got 4"},
+      {"buffer",
+       [&] {
+         shards({0, 1}, {{1, 1}}).sample({}, 1, small.view());
+       },
+       "expected a batch buffer"},
+      {"shape in metadata",
+       [&] {
+         site(2, {{2, 2}});
+       },
+       "1 x 2 x 2 in the metadata of site a"},
+      {"workers in metadata",
+       [&] {
+         site(4, {{2, 2}, {2, 2}});
+       },
+       "expected 1 workers, got 2"},
+  });
+}
+
+/// A site's connection, which breaks after some exchanges: the server has done its part of the next one, but the site
+/// does not learn of it.
+class Breaking final : public Communicator {
+ public:
+  Breaking(std::shared_ptr<Communicator> whole, int exchanges) : whole_(std::move(whole)), left_(exchanges) {}
+  std::string name() const override { return whole_->name(); }
+  int rank() const override { return whole_->rank(); }
+  int size() const override { return whole_->size(); }
+  void exchange(std::span<const Outgoing> out, std::span<const Incoming> in) override {
+    if (left_ >= 0) whole_->exchange(out, in);
+    if (--left_ < 0) throw RootFailure(ErrorCode::kRun, "the server is lost");
+  }
+  void abort(int exit_code) override { std::_Exit(exit_code); }
+
+ private:
+  std::shared_ptr<Communicator> whole_;
+  int left_;
+};
+
+/// A server and three sites, as threads that see their own data and their own folder for checkpoints only.
+class Apart {
+ public:
+  explicit Apart(const Settings& settings) : settings_(settings) {
+    const DataSource all = data_of(settings, 600);
+    const Partition parts =
+        partition(all.train.labels(), 600, all.train.classes(), 4, {.kind = "quantity", .alpha = 5});
+    // Ranks are not in the order of names, and site b has two workers.
+    for (const auto& [name, worker] : std::map<std::string, size_t>{{"a", 0}, {"b/0", 1}, {"b/1", 2}, {"c", 3}}) {
+      const std::filesystem::path file = folder_ / ("data/" + name + ".safetensors");
+      std::filesystem::create_directories(file.parent_path());
+      write_packed(file, all.train, "train", &parts.shards[worker]);
+    }
+  }
+
+  std::string as_one_process() const {
+    return result_of(Trainer(settings_, at_sites(load_sites(folder_ / "data"), &to_score_)).run());
+  }
+  std::string train(const std::vector<std::string>& overrides = {}, bool resumes = false,
+                    std::optional<int> breaks_after = {}) const {
+    const std::vector<std::string> paths = {"", "b", "c.safetensors", "a.safetensors"};
+    Settings settings = settings_;
+    for (const std::string& assignment : overrides) settings.set(assignment);
+    std::string result;
+    run_as_processes(4, [&](std::shared_ptr<Communicator> processes) {
+      const int rank = processes->rank();
+      if (breaks_after && rank == 2) processes = std::make_shared<Breaking>(processes, *breaks_after);
+      Site own;
+      if (rank > 0) own = load_site(folder_ / ("data/" + paths[rank]));
+      const auto manifest = [&] {
+        std::vector<DatasetMetadata> sites;
+        for (size_t site = 1; site < paths.size(); ++site)
+          sites.push_back(load_site(folder_ / ("data/" + paths[site])).metadata);
+        return make_manifest(sites, settings, to_score_, resumes);
+      };
+      const SharedRun run = rank == 0 ? shared_run(broadcast_manifest(*processes, manifest), to_score_)
+                                      : shared_run(receive_manifest(*processes), own, rank, test_device_name());
+      int64_t samples = 0;
+      for (const Dataset& data : own.data) samples += data.count();
+      EXPECT_EQ(run.data.sites->local_workers().count(), samples);
+      Trainer trainer(run.settings, run.data, processes);
+      trainer.set_checkpoint_folder(folder_ / fmt::format("checkpoints-{}", rank));
+      EXPECT_EQ(run.resumes && trainer.resume(), resumes);
+      const Summary summary = trainer.run();
+      if (rank == 0) result = result_of(summary);
+    });
+    return result;
+  }
+
+  const ScratchFolder& folder() const { return folder_; }
+
+ private:
+  static std::string result_of(const Summary& summary) {
+    return summary.weights_hash + (summary.scores ? summary.scores->to_json().dump() : "");
+  }
+
+  const Settings settings_;
+  const DataSource to_score_ = data_of(settings_);  // at the server alone
+  const ScratchFolder folder_;
+};
+
+TEST(Sites, GiveTheBitsOfOneProcess) {
+  for (const auto& [name, kind] : algorithm_kinds()) {
+    if (name == "standalone") continue;
+    SCOPED_TRACE(name);
+    std::vector<std::string> few = kind.trial;
+    few.insert(few.end(),
+               {"algorithm.name=" + name, "run.iterations=6", "algorithm.batch_size=8", "run.evaluate_every=6"});
+    const Apart run(settings_of(kRing, few));
+    EXPECT_EQ(run.train(), run.as_one_process());
+  }
+}
+
+TEST(Sites, KeepTheirPartsOfCheckpoints) {
+  const Apart run(settings_of(kRing, {"run.iterations=20", "run.checkpoint_every=4", "run.evaluate_every=0",
+                                      "algorithm.batch_size=8", "algorithm.swap_epochs=0.1"}));
+  run.train({"run.iterations=10"});
+  const auto files = [&](int rank) {
+    std::set<std::string> names;
+    for (const auto& entry : std::filesystem::directory_iterator(run.folder() / fmt::format("checkpoints-{}", rank)))
+      names.insert(entry.path().filename());
+    return names;
+  };
+  EXPECT_EQ(files(0), (std::set<std::string>{"iteration-000000008.safetensors", "iteration-000000010.safetensors"}));
+  EXPECT_TRUE(files(2).contains("iteration-000000010.part-2-of-4.safetensors"));
+  EXPECT_LE(files(2).size(), 3u);
+  EXPECT_EQ(run.train({}, /*resumes=*/true), run.as_one_process());
+}
+
+TEST(Sites, LoseNothingWheneverTheServerIsLost) {
+  const Settings settings = settings_of(kRing, {"run.iterations=4", "run.evaluate_every=0", "algorithm.batch_size=8"});
+  const std::string expected = Apart(settings).as_one_process();
+  int exchanges = 0;
+  for (bool broke = true; broke; ++exchanges) {
+    const Apart run(settings);
+    run.train({"run.iterations=1"});
+    try {
+      run.train({"run.iterations=2"}, /*resumes=*/true, exchanges);
+      broke = false;
+    } catch (const RootFailure&) {
+    }
+    EXPECT_EQ(run.train({}, /*resumes=*/true), expected) << "after " << exchanges << " exchanges";
+  }
+  EXPECT_GT(exchanges, 10);
+}
+
+/// The last checkpoint is written again after the last scores.
+TEST(Sites, KeepACheckpointThatCannotBeWrittenAgain) {
+  const Apart run(settings_of(kRing, {"run.iterations=4", "run.evaluate_every=4", "algorithm.batch_size=8"}));
+  run.train({"run.iterations=2"});
+  const std::string obstacle = run.folder() / "checkpoints-2/.iteration-000000002.part-2-of-4.safetensors.partial";
+  std::filesystem::create_directories(obstacle + "/in-the-way");
+  EXPECT_THROW(run.train({"run.iterations=2"}, /*resumes=*/true), Error);
+  std::filesystem::remove_all(obstacle);
+  EXPECT_EQ(run.train({}, /*resumes=*/true), run.as_one_process());
+}
+
+}  // namespace
+}  // namespace agon::training

@@ -1,0 +1,526 @@
+// Processes that meet over gRPC: messages, who is let in, losses, and what all agree on. Real processes, made by fork.
+#include <gtest/gtest.h>
+#include <signal.h>
+#include <sys/mman.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include <atomic>
+#include <cerrno>
+#include <cstdio>
+#include <cstdlib>
+#include <filesystem>
+#include <functional>
+#include <thread>
+#include <vector>
+
+#include "engine/comm/environment.h"
+#include "tests/support/command_line.h"
+#include "tests/support/refused.h"
+
+namespace agon {
+namespace {
+
+using command_line::free_port;
+using Seconds = std::chrono::duration<double>;
+
+std::shared_ptr<Communicator> meet_at(uint16_t port, int rank, int size, const std::string& job = "") {
+  return meet({{"127.0.0.1", port, {}, /*launched=*/true}, rank, size, job});
+}
+
+class Rendezvous : public testing::Test {
+ protected:
+  void SetUp() override {
+    if (!std::filesystem::exists(build_folder() + "/lib/libagon_grpc.so"))
+      GTEST_SKIP() << "this build has no gRPC plug-in";
+  }
+};
+
+/// What processes 0 .. size - 1 do; each succeeds with true. Returns their pids.
+std::vector<pid_t> fork_all(int size, const std::function<bool(int rank)>& act) {
+  std::vector<pid_t> children;
+  for (int rank = 0; rank < size; ++rank) {
+    const pid_t child = fork();
+    if (child != 0) {
+      children.push_back(child);
+      continue;
+    }
+    alarm(60);
+    bool good = false;
+    try {
+      good = act(rank);
+    } catch (const Error& error) {
+      fmt::print(stderr, "process {}: {}\n", rank, error.what());
+    }
+    _exit(good ? 0 : 1);
+  }
+  return children;
+}
+
+void expect_good(const std::vector<pid_t>& children, int but = -1) {
+  for (int rank = 0; rank < static_cast<int>(children.size()); ++rank) {
+    int status = 0;
+    waitpid(children[rank], &status, 0);
+    if (rank == but) continue;
+    EXPECT_EQ(status, 0) << "process " << rank;
+  }
+}
+
+std::vector<char> message(int from, int to, size_t index, size_t bytes) {
+  std::vector<char> text(bytes);
+  for (size_t i = 0; i < bytes; ++i)
+    text[i] = static_cast<char>(i * 31 + i / 251 + index * 7 + static_cast<size_t>(from * 5 + to * 3));
+  return text;
+}
+
+/// Everybody sends messages of all `sizes` to everybody else who is there, and checks what it gets.
+bool all_to_all(Communicator& processes, const std::vector<size_t>& sizes) {
+  std::vector<std::vector<char>> sent, got;
+  std::vector<Communicator::Outgoing> out;
+  std::vector<Communicator::Incoming> in;
+  sent.reserve(static_cast<size_t>(processes.size()) * sizes.size()), got.reserve(sent.capacity());
+  for (int other = 0; other < processes.size(); ++other)
+    for (size_t i = 0; i < sizes.size() && other != processes.rank() && processes.present(other); ++i) {
+      out.push_back({other, sent.emplace_back(message(processes.rank(), other, i, sizes[i])).data(), sizes[i]});
+      in.push_back({other, got.emplace_back(sizes[i]).data(), sizes[i]});
+    }
+  processes.exchange(out, in);
+  for (size_t m = 0; m < in.size(); ++m)
+    if (got[m] != message(in[m].from, processes.rank(), m % sizes.size(), in[m].bytes)) return false;
+  return true;
+}
+
+TEST_F(Rendezvous, MessagesArriveWholeAndInOrder) {
+  const uint16_t port = free_port();
+  expect_good(fork_all(5, [&](int rank) {
+    const auto processes = meet_at(port, rank, 5);
+    bool good = processes->rank() == rank && processes->size() == 5;
+    for (int turn = 0; turn < 20; ++turn) good = good && all_to_all(*processes, {0, 1, 7, 4096, 100003, 3});
+    good = good && all_to_all(*processes, {5 << 20, 1, 3 << 20});  // more than sockets hold
+    good = good && processes->any(rank == 3) && !processes->barrier() && processes->broadcast(rank + 40) == 40;
+    processes->wait_for_root();
+    return good;
+  }));
+}
+
+TEST_F(Rendezvous, MessagesOfAnotherLengthAreAnError) {
+  const uint16_t port = free_port();
+  expect_good(fork_all(2, [&](int rank) {
+    const auto processes = meet_at(port, rank, 2);
+    int64_t numbers[2] = {1, 2};
+    try {
+      if (rank == 0)
+        processes->exchange({{{1, numbers, 8}}}, {});
+      else
+        processes->exchange({}, {{{0, numbers, 16}}});
+    } catch (const Error& error) {
+      const std::string says = error.what();
+      if (says.find("expects 16 bytes of process 0, which sends 8") == std::string::npos) return false;
+      processes->abort(0);
+    }
+    if (rank == 0) processes->wait_for_root();  // ended by the other one
+    return false;
+  }));
+}
+
+/// Who has nothing to wait for does not run ahead of the others: a loss would cost all that lies between them.
+TEST_F(Rendezvous, NobodyRunsAhead) {
+  using Counter = std::atomic<int64_t>;
+  auto* const begun = static_cast<Counter*>(
+      mmap(nullptr, 3 * sizeof(Counter), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0));
+  const uint16_t port = free_port();
+  expect_good(fork_all(3, [&](int rank) {
+    const auto processes = meet_at(port, rank, 3);
+    bool good = true;
+    for (int64_t iteration = 0; iteration < 300; ++iteration) {
+      begun[rank] = iteration;
+      processes->sync_control(iteration, 0);
+      for (int other = 0; other < 3; ++other) good = good && iteration - begun[other] <= Communicator::kLead;
+      if (rank == 2) std::this_thread::sleep_for(Seconds(1e-3));
+    }
+    processes->finish();
+    processes->wait_for_root();
+    return good;
+  }));
+  munmap(begun, 3 * sizeof(Counter));
+}
+
+/// Processes that count at their own speed stop after the same iteration, whoever wishes it.
+TEST_F(Rendezvous, WishesAreGrantedToAllAfterTheSameIteration) {
+  const uint16_t port = free_port();
+  expect_good(fork_all(4, [&](int rank) {
+    const auto processes = meet_at(port, rank, 4);
+    const auto run_until = [&](int64_t iteration, uint8_t wish, int64_t from) {
+      for (;; ++iteration) {
+        if (const uint8_t granted = processes->sync_control(iteration, iteration > from ? wish : 0); granted > 0)
+          return std::pair{iteration, granted};
+        std::this_thread::sleep_for(Seconds(1e-3 * (1 + rank)));
+      }
+    };
+    const auto saved = run_until(700, rank == 1 ? 1 : 0, 750);
+    const auto stopped = run_until(saved.first + 1, rank == 2 ? 2 : rank == 3 ? 1 : 0, saved.first + 5);
+    bool good = saved.second == 1 && stopped.second >= 1 && saved.first > 750;
+    for (const int64_t number : {saved.first, stopped.first, int64_t{stopped.second}})
+      good = good && !processes->any(processes->broadcast(number) != number);
+    processes->finish();
+    processes->wait_for_root();
+    return good;
+  }));
+}
+
+TEST_F(Rendezvous, SitesAreNumberedByTheirNames) {
+  const uint16_t port = free_port();
+  int refused[2];  // a pipe: the last one comes when Paris has gone
+  ASSERT_EQ(pipe(refused), 0);
+  expect_good(fork_all(5, [&](int number) {
+    const Address address{"127.0.0.1", port};
+    if (number == 0) {
+      std::vector<std::string> seen;
+      const auto processes = open_server(address, 3, [&](const JoinRequest& request) {
+        seen.push_back(request.name);
+        if (request.metadata == "cats") fail(ErrorCode::kData, "expected digits, \"{}\" has cats", request.name);
+        return "welcome " + request.name;
+      });
+      const bool good = processes->size() == 4 && seen.size() >= 3 && all_to_all(*processes, {10});
+      processes->wait_for_root();
+      return good;
+    }
+    const std::string names[] = {"", "Lyon", "Basel", "Aachen", "Paris"};
+    JoinRequest request{names[number], "digits"};
+    if (number == 4) {
+      request.metadata = "cats";
+      try {
+        join_server(address, request);
+      } catch (const Error& error) {
+        return write(refused[1], "", 1) == 1 && error.code() == ErrorCode::kData &&
+               error.what() == std::string("expected digits, \"Paris\" has cats");
+      }
+      return false;
+    }
+    if (number == 3) {  // asks first
+      request.stays = false;
+      const JoinResponse asked = join_server(address, request);
+      if (asked.answer != "welcome Aachen" || asked.processes) return false;
+      char gone = 0;
+      if (read(refused[0], &gone, 1) != 1) return false;
+      request.stays = true;
+    }
+    const JoinResponse response = join_server(address, request);
+    const bool good = response.answer == "welcome " + request.name && response.processes->rank() == 4 - number &&
+                      all_to_all(*response.processes, {10});
+    response.processes->wait_for_root();
+    return good;
+  }));
+}
+
+/// A connection to this port of this machine.
+int knock(uint16_t port) {
+  const int s = socket(AF_INET, SOCK_STREAM, 0);
+  sockaddr_in place{};
+  place.sin_family = AF_INET, place.sin_addr.s_addr = htonl(INADDR_LOOPBACK), place.sin_port = htons(port);
+  while (connect(s, reinterpret_cast<const sockaddr*>(&place), sizeof(place)) != 0)
+    std::this_thread::sleep_for(Seconds(0.01));
+  const timeval limit{10, 0};
+  setsockopt(s, SOL_SOCKET, SO_RCVTIMEO, &limit, sizeof(limit));
+  return s;
+}
+
+/// True if the other end closes the connection within the limit, whatever it says before.
+bool is_closed(int s) {
+  char bytes[4096];
+  ssize_t got = 0;
+  while ((got = recv(s, bytes, sizeof(bytes), 0)) > 0) continue;
+  const bool closed = got == 0 || errno == ECONNRESET;
+  close(s);
+  return closed;
+}
+
+/// Passes on one connection, and notes the first things that its client says.
+void overhear(int listener, uint16_t port, std::string& said) {
+  const int ends[2] = {accept(listener, nullptr, nullptr), knock(port)};
+  std::thread back([&] {
+    char bytes[4096];
+    for (ssize_t got; (got = recv(ends[1], bytes, sizeof(bytes), 0)) > 0;) send(ends[0], bytes, got, MSG_NOSIGNAL);
+    shutdown(ends[0], SHUT_RDWR);
+  });
+  char bytes[4096];
+  for (ssize_t got; (got = recv(ends[0], bytes, sizeof(bytes), 0)) > 0;) {
+    if (said.size() <= 4096) said.append(bytes, got);
+    send(ends[1], bytes, got, MSG_NOSIGNAL);
+  }
+  shutdown(ends[1], SHUT_RDWR);
+  back.join();
+}
+
+TEST_F(Rendezvous, StrangersAreRefusedAndTheRunGoesOn) {
+  const uint16_t port = free_port(), proxy = free_port();
+  const int listener = socket(AF_INET, SOCK_STREAM, 0);
+  sockaddr_in place{};
+  place.sin_family = AF_INET, place.sin_addr.s_addr = htonl(INADDR_LOOPBACK), place.sin_port = htons(proxy);
+  ASSERT_EQ(bind(listener, reinterpret_cast<const sockaddr*>(&place), sizeof(place)), 0);
+  ASSERT_EQ(listen(listener, 4), 0);
+  const std::string log = testing::TempDir() + "strangers-" + std::to_string(port);
+  const auto work = [](Communicator& processes) {
+    bool good = true;
+    for (const auto begin = std::chrono::steady_clock::now();
+         processes.broadcast(static_cast<int64_t>(std::chrono::steady_clock::now() - begin < Seconds(7)));)
+      good = good && all_to_all(processes, {100, 5000});
+    processes.finish();
+    processes.wait_for_root();
+    return good;
+  };
+  const auto children = fork_all(5, [&](int number) {
+    if (number == 0) {
+      if (!std::freopen(log.c_str(), "w", stdout)) return false;
+      std::setvbuf(stdout, nullptr, _IONBF, 0);
+      const auto processes = open_server({"127.0.0.1", port}, 2, [](const JoinRequest&) { return std::string(); });
+      processes->watch(2);
+      return work(*processes);
+    }
+    const JoinRequest request{number == 1 ? "Aachen" : "Basel", number == 3 ? std::string(5 << 20, 'x') : ""};
+    if (number <= 2) {
+      const JoinResponse response = join_server({"127.0.0.1", number == 1 ? proxy : port}, request);
+      response.processes->watch(2);
+      return work(*response.processes);
+    }
+    std::this_thread::sleep_for(Seconds(1));  // an impostor, and before it one who says too much
+    try {
+      join_server({"127.0.0.1", port}, request);
+    } catch (const Error& error) {
+      return number == 3 || std::string(error.what()).find("who is here already") != std::string::npos;
+    }
+    return false;
+  });
+  std::string said;
+  said.reserve(1 << 14);
+  std::thread listens([&] { overhear(listener, port, said); });
+  const int slow = knock(port);  // says one byte in a second of what every client says first
+  std::thread drips([&] {
+    for (const char c : std::string("PRI * HTTP/2.0")) {
+      if (send(slow, &c, 1, MSG_NOSIGNAL) != 1) return;
+      std::this_thread::sleep_for(Seconds(0.6));
+    }
+  });
+  const int noisy = knock(port);
+  send(noisy, std::string(1000, 'x').data(), 1000, MSG_NOSIGNAL);
+  EXPECT_TRUE(is_closed(noisy));
+  std::this_thread::sleep_for(Seconds(2));
+  const int replay = knock(port);
+  EXPECT_GT(send(replay, said.data(), said.size(), MSG_NOSIGNAL), 4096);
+  drips.join();
+  EXPECT_TRUE(is_closed(slow));
+  expect_good(children);
+  listens.join();
+  close(replay);
+  const std::string report = command_line::contents(log);
+  std::filesystem::remove(log);
+  for (const char* name : {"Aachen", "Basel"})  // a replay and an impostor
+    EXPECT_NE(report.find(fmt::format("came as \"{}\", who is here already", name)), std::string::npos) << report;
+}
+
+TEST_F(Rendezvous, CertificatesSayWhoIsWho) {
+  if (std::system("command -v openssl >/dev/null") != 0) GTEST_SKIP() << "there is no openssl program here";
+  std::string folder = testing::TempDir() + "keys-XXXXXX";
+  ASSERT_NE(mkdtemp(folder.data()), nullptr);
+  const auto certify = [&](const std::string& name, const std::string& by) {
+    const std::string file = folder + "/" + name, ca = folder + "/" + by;
+    return std::system(("openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=" +
+                        name + " -keyout " + file + ".key -out " + file + ".crt " +
+                        (by.empty() ? "" : "-CA " + ca + ".crt -CAkey " + ca + ".key") + " 2>/dev/null")
+                           .c_str());
+  };
+  for (const auto& [name, by] :
+       {std::pair{"ca", ""}, {"other", ""}, {"server", "ca"}, {"site-1", "ca"}, {"site-2", "ca"}})
+    ASSERT_EQ(certify(name, by), 0) << name;
+  const uint16_t port = free_port();
+  const auto address = [&](const std::string& name) {
+    const std::string file = folder + "/" + name;
+    return Address{"127.0.0.1", port, {file + ".crt", file + ".key", folder + "/ca.crt"}};
+  };
+  const auto refused = [](const Address& where, const std::string& name, const std::string& says) {
+    try {
+      join_server(where, {name, ""});
+    } catch (const Error& error) {
+      if (std::string(error.what()).find(says) != std::string::npos) return true;
+      fmt::print(stderr, "{}\n", error.what());
+    }
+    return false;
+  };
+  expect_good(fork_all(5, [&](int number) {
+    if (number == 0) {
+      const auto processes = open_server(address("server"), 2, [](const JoinRequest&) { return std::string(); });
+      const bool good = all_to_all(*processes, {10, 3 << 20});
+      processes->wait_for_root();
+      return good;
+    }
+    if (number == 3) return refused({"127.0.0.1", port}, "site-1", "no server of agon's answered");
+    if (number == 4) return refused(address("other"), "site-1", "no server of agon's answered");
+    if (number == 2 && !refused(address("site-2"), "site-1", "its certificate is that of \"site-2\"")) return false;
+    if (number == 2) std::this_thread::sleep_for(Seconds(3));
+    const std::string name = "site-" + std::to_string(number);
+    const JoinResponse response = join_server(address(name), {name, ""});
+    const bool good = response.processes->rank() == number && all_to_all(*response.processes, {10, 3 << 20});
+    response.processes->wait_for_root();
+    return good;
+  }));
+  std::filesystem::remove_all(folder);
+}
+
+/// Aachen is killed, comes back as another process, and all meet it after the same iteration.
+TEST_F(Rendezvous, ASiteComesBack) {
+  const uint16_t port = free_port();
+  const Address address{"127.0.0.1", port};
+  const auto work = [](Communicator& processes, int64_t iteration, bool dies) {
+    bool good = true;
+    for (bool met = false; !met || !processes.any(processes.rank() == 0 && iteration >= 2000); ++iteration) try {
+        if (iteration == 50 && dies) raise(SIGKILL);
+        processes.sync_control(iteration, 0);
+        if (processes.returned() == std::vector<int>{1}) met = true;
+        if (met) good = good && processes.present(1) && processes.broadcast(iteration) == iteration;
+        std::this_thread::sleep_for(Seconds(1e-4 * (1 + processes.rank())));
+      } catch (const ProcessFailure&) {
+        processes.reconfigure();
+        good = good && !processes.present(1) && processes.present(2);
+      }
+    processes.finish();
+    processes.wait_for_root();
+    return good;
+  };
+  const auto children = fork_all(4, [&](int number) {
+    if (number == 0) {
+      const auto processes = open_server(address, 2, [](const JoinRequest&) { return std::string(); });
+      processes->watch(0.5);
+      return work(*processes, 0, false);
+    }
+    if (number == 3) std::this_thread::sleep_for(Seconds(1));  // comes when the first Aachen is dead
+    const JoinResponse response = join_server(address, {number == 2 ? "Basel" : "Aachen", ""});
+    response.processes->watch(0.5);
+    if ((response.iteration >= 0) != (number == 3)) return false;
+    return work(*response.processes, std::max<int64_t>(0, response.iteration), number == 1);
+  });
+  expect_good(children, 1);
+}
+
+/// A process dies or stops while the others talk to it: they notice, agree, and go on.
+void lose_one(int signal) {
+  const uint16_t port = free_port();
+  constexpr int kSize = 4, kVictim = 2;
+  const auto children = fork_all(kSize, [&](int rank) {
+    const auto processes = meet_at(port, rank, kSize);
+    processes->watch(0.5);
+    try {
+      for (bool falls = rank == kVictim; all_to_all(*processes, {100, 200000}); falls = false)
+        if (falls) raise(signal);
+      return false;
+    } catch (const Evicted&) {  // a stopped process is not taken back
+      return rank == kVictim;
+    } catch (const ProcessFailure&) {
+    }
+    processes->reconfigure();
+    bool good = !processes->present(kVictim) && processes->present(3) && processes->is_logging_rank() == (rank == 0);
+    for (int turn = 0; turn < 5; ++turn) good = good && all_to_all(*processes, {100, 1 << 20});
+    processes->barrier();
+    processes->wait_for_root();
+    return good;
+  });
+  if (signal == SIGSTOP) {
+    std::this_thread::sleep_for(Seconds(2));
+    kill(children[kVictim], SIGCONT);
+  }
+  expect_good(children, signal == SIGKILL ? kVictim : -1);
+}
+
+TEST_F(Rendezvous, WhoDiesIsLeftBehind) { lose_one(SIGKILL); }
+TEST_F(Rendezvous, WhoStopsIsLeftBehindAndRefused) { lose_one(SIGSTOP); }
+
+TEST_F(Rendezvous, TheFirstOnesDeathIsKnownToAll) {
+  const uint16_t port = free_port();
+  expect_good(fork_all(3,
+                       [&](int rank) {
+                         const auto processes = meet_at(port, rank, 3);
+                         processes->watch(0.5);
+                         try {
+                           all_to_all(*processes, {10});
+                           if (rank == 0) raise(SIGKILL);
+                           while (true) all_to_all(*processes, {10});
+                         } catch (const RootFailure&) {
+                           return processes->is_logging_rank() == (rank == 1);
+                         }
+                       }),
+              0);
+}
+
+TEST_F(Rendezvous, WhoAbandonsEndsAllWithItsCode) {
+  for (const int who : {0, 2}) {
+    const uint16_t port = free_port();
+    const auto children = fork_all(3, [&](int rank) {
+      const auto processes = meet_at(port, rank, 3);
+      all_to_all(*processes, {10});
+      if (rank == who) processes->abort(3);
+      while (true) std::this_thread::sleep_for(Seconds(1));  // busy with something else
+      return false;
+    });
+    for (pid_t child : children) {
+      int status = 0;
+      waitpid(child, &status, 0);
+      EXPECT_TRUE(WIFEXITED(status) && WEXITSTATUS(status) == 3) << who;
+    }
+  }
+}
+
+TEST(Environment, SaysWhereToMeet) {
+  const std::vector<std::string> names = {
+      "MASTER_ADDR",          "MASTER_PORT",         "WORLD_SIZE",   "RANK",
+      "SLURM_NTASKS",         "SLURM_PROCID",        "SLURM_JOB_ID", "TORCHELASTIC_RUN_ID",
+      "OMPI_COMM_WORLD_SIZE", "OMPI_COMM_WORLD_RANK"};
+  const auto with = [&](const std::vector<std::pair<std::string, std::string>>& variables) {
+    for (const std::string& name : names) unsetenv(name.c_str());
+    for (const auto& [name, value] : variables) setenv(name.c_str(), value.c_str(), 1);
+    return rendezvous_of_environment();
+  };
+  EXPECT_FALSE(with({}));
+  EXPECT_FALSE(with({{"RANK", "1"}, {"WORLD_SIZE", "2"}}));
+  EXPECT_FALSE(with({{"MASTER_ADDR", "node1"}}));
+  const auto torchrun = with({{"MASTER_ADDR", "node1"}, {"MASTER_PORT", "29500"}, {"RANK", "1"}, {"WORLD_SIZE", "2"}});
+  ASSERT_TRUE(torchrun);
+  EXPECT_EQ(torchrun->address.host, "node1");
+  EXPECT_EQ(torchrun->address.port, 29500);
+  EXPECT_EQ(torchrun->rank, 1);
+  EXPECT_EQ(torchrun->size, 2);
+  EXPECT_EQ(with({{"MASTER_ADDR", "node1"},
+                  {"MASTER_PORT", "29500"},
+                  {"RANK", "1"},
+                  {"WORLD_SIZE", "2"},
+                  {"TORCHELASTIC_RUN_ID", "x"}})
+                ->address.port,
+            29501)
+      << "torchrun has the port itself";
+  const auto mpirun = with({{"MASTER_ADDR", "node1"},
+                            {"MASTER_PORT", "29500"},
+                            {"OMPI_COMM_WORLD_SIZE", "4"},
+                            {"OMPI_COMM_WORLD_RANK", "2"}});
+  ASSERT_TRUE(mpirun);
+  EXPECT_EQ(mpirun->rank, 2);
+  EXPECT_EQ(mpirun->size, 4);
+  const auto slurm = with({{"MASTER_ADDR", "node1"},
+                           {"MASTER_PORT", "29500"},
+                           {"SLURM_PROCID", "3"},
+                           {"SLURM_NTASKS", "4"},
+                           {"SLURM_JOB_ID", "77"}});
+  ASSERT_TRUE(slurm);
+  EXPECT_EQ(slurm->rank, 3);
+  EXPECT_EQ(slurm->size, 4);
+  EXPECT_NE(slurm->job.find("77"), std::string::npos);
+  const auto refused = [&](const std::vector<std::pair<std::string, std::string>>& variables, const char* says) {
+    expect_refused({{says, [&] { with(variables); }, says, ErrorCode::kUsage}});
+  };
+  refused({{"MASTER_ADDR", "node1"}, {"RANK", "0"}}, "not WORLD_SIZE");
+  refused({{"MASTER_ADDR", "node1"}, {"RANK", "0"}, {"WORLD_SIZE", "2"}}, "not MASTER_PORT");
+  refused({{"MASTER_ADDR", "node1"}, {"RANK", "2"}, {"WORLD_SIZE", "2"}},
+          "RANK is \"2\", expected a number from 0 to 1");
+  refused({{"MASTER_ADDR", "node1"}, {"RANK", "x"}, {"WORLD_SIZE", "2"}}, "RANK is \"x\"");
+  with({});
+}
+
+}  // namespace
+}  // namespace agon

@@ -1,0 +1,378 @@
+// Activations, copies: the operations that treat every element by itself.
+#include <gtest/gtest.h>
+
+#include "kernels/common/augmentation.h"
+#include "kernels/common/formulas.h"
+#include "tests/kernels/guarded.h"
+
+namespace agon {
+namespace {
+
+using namespace guarded;
+
+// The formulas, over their whole range.
+
+/// Largest error of `found` against `exact` over [low, high], in units of the last place of the exact value.
+template <class Found, class Exact>
+double largest_ulps(double low, double high, Found found, Exact exact) {
+  double largest = 0;
+  for (int i = 0; i <= 400000; ++i) {
+    const float x = static_cast<float>(low + (high - low) * i / 400000);
+    const double want = exact(static_cast<double>(x)), got = found(x);
+    const double ulp = std::ldexp(1., std::max(std::ilogb(want), -126) - 23);
+    EXPECT_TRUE(std::isfinite(got)) << "at " << x;
+    largest = std::max(largest, want == 0 ? std::abs(got) * 1e30 : std::abs(got - want) / ulp);
+  }
+  return largest;
+}
+
+TEST(Formulas, StayWithinTwoUnitsInTheLastPlace) {
+  using namespace formulas;
+  EXPECT_LE(largest_ulps(
+                -103, 88.7, [](float x) { return exp(x); }, [](double x) { return std::exp(x); }),
+            1.5);
+  EXPECT_LE(largest_ulps(
+                -2, 2, [](float x) { return exp(x); }, [](double x) { return std::exp(x); }),
+            1.5);
+  EXPECT_LE(largest_ulps(
+                -30, 20, [](float x) { return expm1(x); }, [](double x) { return std::expm1(x); }),
+            2);
+  EXPECT_LE(largest_ulps(
+                -1e-3, 1e-3, [](float x) { return expm1(x); }, [](double x) { return std::expm1(x); }),
+            2);
+  EXPECT_LE(largest_ulps(
+                1e-30, 1e-3, [](float x) { return log(x); }, [](double x) { return std::log(x); }),
+            1.5);
+  EXPECT_LE(largest_ulps(
+                1e-3, 4, [](float x) { return log(x); }, [](double x) { return std::log(x); }),
+            1.5);
+  EXPECT_LE(largest_ulps(
+                4, 1e30, [](float x) { return log(x); }, [](double x) { return std::log(x); }),
+            1.5);
+  EXPECT_LE(largest_ulps(
+                0, 1, [](float x) { return log1p(x); }, [](double x) { return std::log1p(x); }),
+            2);
+  EXPECT_LE(largest_ulps(
+                -12, 12, [](float x) { return tanh(x); }, [](double x) { return std::tanh(x); }),
+            3);
+  EXPECT_LE(largest_ulps(
+                -80, 40, [](float x) { return sigmoid(x); }, [](double x) { return 1 / (1 + std::exp(-x)); }),
+            3);
+  EXPECT_LE(largest_ulps(
+                -80, 1e4, [](float x) { return softplus(x); },
+                [](double x) { return x > 0 ? x + std::log1p(std::exp(-x)) : std::log1p(std::exp(x)); }),
+            3);
+}
+
+TEST(Formulas, ReachTheirLimits) {
+  constexpr float kInf = std::numeric_limits<float>::infinity(), kNan = std::numeric_limits<float>::quiet_NaN();
+  EXPECT_EQ(formulas::exp(-kInf), 0.f);
+  EXPECT_EQ(formulas::exp(-1e4f), 0.f);
+  EXPECT_EQ(formulas::exp(0.f), 1.f);
+  EXPECT_EQ(formulas::exp(kInf), kInf);
+  EXPECT_EQ(formulas::log(1.f), 0.f);
+  EXPECT_EQ(formulas::log(kInf), kInf);
+  EXPECT_EQ(formulas::tanh(kInf), 1.f);
+  EXPECT_EQ(formulas::tanh(-1e30f), -1.f);
+  EXPECT_EQ(formulas::tanh(0.f), 0.f);
+  EXPECT_EQ(formulas::sigmoid(1e30f), 1.f);
+  EXPECT_EQ(formulas::sigmoid(-1e30f), 0.f);
+  EXPECT_EQ(formulas::softplus(1e4f), 1e4f);
+  EXPECT_EQ(formulas::softplus(-1e4f), 0.f);
+  const auto elu = [](float x) { return formulas::Elu{1.f}(x); };
+  const auto relu = [](float x) { return formulas::Relu{}(x); };
+  for (float (*f)(float) :
+       {+[](float x) { return formulas::exp(x); }, +[](float x) { return formulas::log(x); },
+        +[](float x) { return formulas::tanh(x); }, +[](float x) { return formulas::sigmoid(x); },
+        +[](float x) { return formulas::expm1(x); }, +[](float x) { return formulas::softplus(x); }})
+    EXPECT_TRUE(std::isnan(f(kNan)));
+  EXPECT_TRUE(std::isnan(elu(kNan)));
+  EXPECT_TRUE(std::isnan(relu(kNan)));
+}
+
+// Bias and activation.
+
+struct ActivationRow {
+  const char* name;
+  Activation kind;
+  double (*f)(double x);
+  double (*slope)(double y);
+};
+constexpr double kSlope = static_cast<double>(0.2f);
+const ActivationRow kActivations[] = {
+    {"none", Activation::kNone, [](double x) { return x; }, [](double) { return 1.; }},
+    {"relu", Activation::kRelu, [](double x) { return std::max(x, 0.); }, [](double y) { return y > 0 ? 1. : 0.; }},
+    {"leaky relu", Activation::kLeakyRelu, [](double x) { return x > 0 ? x : kSlope * x; },
+     [](double y) { return y > 0 ? 1 : kSlope; }},
+    {"tanh", Activation::kTanh, [](double x) { return std::tanh(x); }, [](double y) { return 1 - y * y; }},
+    {"sigmoid", Activation::kSigmoid, [](double x) { return 1 / (1 + std::exp(-x)); },
+     [](double y) { return y * (1 - y); }},
+    {"elu", Activation::kElu, [](double x) { return x > 0 ? x : kSlope * std::expm1(x); },
+     [](double y) { return y > 0 ? 1 : y + kSlope; }},
+};
+struct MatrixShape {
+  int64_t R, rows, cols;
+};
+const MatrixShape kMatrices[] = {{3, 7, 5},   {1, 1, 1},     {2, 3000, 1}, {4, 1, 33},
+                                 {2, 777, 3}, {1, 2500, 16}, {5, 10, 512}};
+
+TEST(BiasActivation, EqualsItsFormula) {
+  for (const ActivationRow& a : kActivations)
+    for (const auto& [R, rows, cols] : kMatrices)
+      for (const bool biased : {true, false}) {
+        Operands make(R, 1);
+        run_check({.name = fmt::format("{} {}x{}x{} bias {}", a.name, R, rows, cols, biased),
+                   .replicas = R,
+                   .operands = {make.uniform(rows * cols, -3, 3), make.uniform(cols)},
+                   .run =
+                       [&](Device& device, const Blocks& b, bool split) {
+                         device.run(ops::BiasActivation{
+                             R,
+                             rows,
+                             cols,
+                             b[0],
+                             {biased ? b[1] : StridedPtr<float>{}, a.kind, static_cast<float>(kSlope)},
+                             split});
+                       },
+                   .reference =
+                       [&](Values& v, int64_t) {
+                         for (int64_t i = 0; i < rows * cols; ++i)
+                           v[0][i] = a.f(v[0][i] + (biased ? v[1][i % cols] : 0));
+                       }});
+      }
+}
+
+TEST(BiasActivationGrad, EqualsItsFormulaAndSumsTheBias) {
+  for (const ActivationRow& a : kActivations)
+    for (const auto& [R, rows, cols] : kMatrices)
+      for (const bool biased : {true, false}) {
+        Operands make(R, 2);
+        auto y = make.uniform(rows * cols, a.kind == Activation::kSigmoid ? 0 : -0.19f, 0.99f);
+        run_check({.name = fmt::format("{} {}x{}x{} bias {}", a.name, R, rows, cols, biased),
+                   .replicas = R,
+                   .operands = {make.uniform(rows * cols), y, biased ? make.output(cols) : make.uniform(cols)},
+                   .run =
+                       [&](Device& device, const Blocks& b, bool split) {
+                         device.run(ops::BiasActivationGrad{R, rows, cols, b[0], b[1],
+                                                            biased ? b[2] : StridedPtr<float>{}, a.kind,
+                                                            static_cast<float>(kSlope), split});
+                       },
+                   .reference =
+                       [&](Values& v, int64_t) {
+                         if (biased) v[2].assign(cols, 0.);
+                         for (int64_t i = 0; i < rows * cols; ++i) {
+                           v[0][i] *= a.slope(v[1][i]);
+                           if (biased) v[2][i % cols] += v[0][i];
+                         }
+                       }});
+      }
+}
+
+TEST(Activations, DerivativesAreThoseOfTheFormulas) {
+  for (const ActivationRow& a : kActivations)
+    for (double x = -2.95; x < 3; x += 0.1) {
+      const double h = 1e-5, numeric = (a.f(x + h) - a.f(x - h)) / (2 * h);
+      EXPECT_NEAR(a.slope(a.f(x)), numeric, 1e-9) << a.name << " at " << x;
+    }
+}
+
+constexpr int64_t kCounts[] = {1, 19, 40001};
+
+TEST(Fill, WritesTheValue) {
+  Operands make(3, 7);
+  run_check({.name = "fill",
+             .replicas = 3,
+             .operands = {make.output(77)},
+             .run =
+                 [&](Device& device, const Blocks& b, bool) {
+                   device.run(ops::Fill{3, 77, b[0], 1.5f});
+                 },
+             .reference = [](Values& v, int64_t) { v[0].assign(77, 1.5); },
+             .tolerance = 0});
+}
+
+TEST(Axpby, AddsAndReplaces) {
+  for (const int64_t count : kCounts)
+    for (const float a : {0.f, 1.f, -0.75f}) {
+      Operands make(3, 8);
+      run_check({.name = fmt::format("{} elements, a = {}", count, a),
+                 .replicas = 3,
+                 .operands = {make.uniform(count), a == 0.f ? make.output(count) : make.uniform(count)},
+                 .run =
+                     [&](Device& device, const Blocks& b, bool split) {
+                       device.run(ops::Axpby{3, count, b[0], b[1], a, 0.3f, split});
+                     },
+                 .reference =
+                     [&](Values& v, int64_t) {
+                       for (int64_t i = 0; i < count; ++i)
+                         v[1][i] = (a == 0.f ? 0 : a * v[1][i]) + static_cast<double>(0.3f) * v[0][i];
+                     }});
+    }
+}
+
+TEST(Axpby, AddsRowsWithGaps) {
+  for (const auto& [rows, count, x_step, y_step] :
+       {std::array<int64_t, 4>{5, 3, 3, 7}, {300, 33, 40, 33}, {2, 1, 2, 1}})
+    for (const float a : {0.f, 1.f}) {
+      Operands make(3, 9);
+      run_check({.name = fmt::format("{} rows of {}, a = {}", rows, count, a),
+                 .replicas = 3,
+                 .operands = {make.uniform(rows * x_step), make.uniform(rows * y_step)},
+                 .run =
+                     [&](Device& device, const Blocks& b, bool split) {
+                       device.run(ops::Axpby{3, count, b[0], b[1], a, 1.f, split, rows, x_step, y_step});
+                     },
+                 .reference =
+                     [&](Values& v, int64_t) {
+                       for (int64_t i = 0; i < rows; ++i)
+                         for (int64_t j = 0; j < count; ++j)
+                           v[1][i * y_step + j] = a * v[1][i * y_step + j] + v[0][i * x_step + j];
+                     }});
+    }
+}
+
+TEST(Blend, MixesEachSampleByItsOwnShare) {
+  constexpr int64_t R = 2, batch = 6, cols = 11;
+  const RandomKey key{.seed = 9, .stream = 3, .draw = 2};
+  Operands make(R, 10);
+  run_check({.name = "blend",
+             .replicas = R,
+             .operands = {make.uniform(batch * cols), make.uniform(batch * cols)},
+             .run =
+                 [&](Device& device, const Blocks& b, bool) {
+                   device.run(ops::Blend{R, batch, cols, b[0], b[1], key});
+                 },
+             .reference =
+                 [&](Values& v, int64_t r) {
+                   for (int64_t i = 0; i < batch * cols; ++i) {
+                     const auto b = static_cast<uint32_t>(i / cols);
+                     const double share = formulas::uniform(RandomWords(key, r).block(b / 4).word[b % 4]);
+                     v[1][i] = share * v[0][i] + (1 - share) * v[1][i];
+                   }
+                 }});
+}
+
+TEST(SpectralNorm, OperationsEqualTheirFormulas) {
+  constexpr int64_t R = 2;
+  for (const auto& [rows, cols] : {std::pair<int64_t, int64_t>{3, 5}, {70, 40}}) {
+    const auto dot = [](const std::vector<double>& a, const std::vector<double>& b) {
+      double sum = 0;
+      for (size_t i = 0; i < a.size(); ++i) sum += a[i] * b[i];
+      return sum;
+    };
+    Operands make(R, 11);
+    for (const bool updates : {false, true})
+      run_check({.name = fmt::format("vector of {}, updated: {}", rows, updates),
+                 .replicas = R,
+                 .operands = {make.uniform(rows), updates ? make.output(rows) : make.uniform(rows), make.output(1, 1)},
+                 .run =
+                     [&](Device& device, const Blocks& b, bool) {
+                       device.run(ops::SingularVector{R, rows, b[0], b[1], b[2], updates});
+                     },
+                 .reference =
+                     [&](Values& v, int64_t) {
+                       for (int64_t i = 0; i < rows && updates; ++i) v[1][i] = v[0][i] / std::sqrt(dot(v[0], v[0]));
+                       v[2][0] = dot(v[0], v[1]);
+                     }});
+    const int64_t count = rows * cols;
+    run_check({.name = "divide",
+               .replicas = R,
+               .operands = {make.uniform(count), make.uniform(1, 0.5f, 2.f), make.output(count)},
+               .run =
+                   [&](Device& device, const Blocks& b, bool) {
+                     device.run(ops::Divide{R, count, b[0], b[1], b[2]});
+                   },
+               .reference =
+                   [&](Values& v, int64_t) {
+                     for (int64_t i = 0; i < count; ++i) v[2][i] = v[0][i] / v[1][0];
+                   }});
+    run_check({.name = "gradient",
+               .replicas = R,
+               .operands = {make.uniform(count), make.uniform(count), make.uniform(cols), make.uniform(rows),
+                            make.uniform(1, 0.5f, 2.f)},
+               .run =
+                   [&](Device& device, const Blocks& b, bool) {
+                     device.run(ops::SpectralGrad{R, rows, cols, b[0], b[1], b[2], b[3], b[4]});
+                   },
+               .reference =
+                   [&](Values& v, int64_t) {
+                     const double along = dot(v[0], v[1]);
+                     for (int64_t i = 0; i < count; ++i)
+                       v[0][i] = (v[0][i] - along * v[3][i / cols] * v[2][i % cols]) / v[4][0];
+                   },
+               .tolerance = 5e-6});
+  }
+}
+
+/// The steps of the paper one after the other, on one sample.
+std::vector<double> augmented(const ops::Augment& op, const Augmentation& how, std::vector<double> x) {
+  const int64_t C = op.channels, pixels = op.height * op.width;
+  const auto mean = [](const double* begin, int64_t count) {
+    double sum = 0;
+    for (int64_t i = 0; i < count; ++i) sum += begin[i] / static_cast<double>(count);
+    return sum;
+  };
+  for (double& value : x) value += how.brightness;
+  for (int64_t p = 0; p < pixels; ++p) {
+    const double gray = mean(&x[p * C], C);
+    for (int64_t c = 0; c < C; ++c) x[p * C + c] = gray + how.saturation * (x[p * C + c] - gray);
+  }
+  const double all = mean(x.data(), pixels * C);
+  for (double& value : x) value = all + how.contrast * (value - all);
+  std::vector<double> moved(x.size());
+  for (int64_t p = 0; p < pixels; ++p) {
+    const int64_t row = p / op.width, col = p % op.width, i = row + how.down, j = col + how.right;
+    for (int64_t c = 0; c < C; ++c)
+      if (i >= 0 && i < op.height && j >= 0 && j < op.width && !how.cut(i, j))
+        moved[(i * op.width + j) * C + c] = x[p * C + c];
+  }
+  return moved;
+}
+
+TEST(Augment, EqualsItsStepsAndTheirTransposes) {
+  using Direction = ops::Augment::Direction;
+  constexpr int64_t R = 2, batch = 5, H = 5, W = 6, C = 2, size = H * W * C;
+  const RandomKey key{.seed = 4, .stream = 5, .draw = 6};
+  for (const Direction direction : {Direction::kForward, Direction::kLinear, Direction::kBackward}) {
+    const auto op = [&](const StridedPtr<const float>& x, const StridedPtr<float>& y) {
+      return ops::Augment{direction, R, batch, H, W, C, 1.f, 0.3f, 0.4f, x, y, key};
+    };
+    Operands make(R, 12);
+    run_check({.name = fmt::format("direction {}", static_cast<int>(direction)),
+               .replicas = R,
+               .operands = {make.uniform(batch * size), make.output(batch * size)},
+               .run = [&](Device& device, const Blocks& b, bool) { device.run(op(b[0], b[1])); },
+               .reference =
+                   [&](Values& v, int64_t r) {
+                     const ops::Augment shape = op({}, {});
+                     for (int64_t b = 0; b < batch; ++b) {
+                       const Augmentation how(shape, RandomWords(key, r), b);
+                       const std::vector<double> x(&v[0][b * size], &v[0][b * size] + size);
+                       const std::vector<double> shift = augmented(shape, how, std::vector<double>(size)),
+                                                 y = augmented(shape, how, x);
+                       for (int64_t i = 0; i < size; ++i) {
+                         if (direction != Direction::kBackward) {
+                           v[1][b * size + i] = y[i] - (direction == Direction::kLinear ? shift[i] : 0);
+                           continue;
+                         }
+                         std::vector<double> one(size);  // column i of A
+                         one[i] = 1;
+                         const std::vector<double> column = augmented(shape, how, one);
+                         v[1][b * size + i] = 0;
+                         for (int64_t j = 0; j < size; ++j) v[1][b * size + i] += (column[j] - shift[j]) * x[j];
+                       }
+                     }
+                   },
+               .tolerance = 5e-6});
+  }
+}
+
+TEST(Advance, CountsAfterEverythingBeforeIt) {
+  const auto device = test_device(2);
+  Buffer<uint64_t> counter(device, 1);
+  for (int i = 0; i < 5; ++i) device->run(ops::Advance{counter.data()});
+  EXPECT_EQ(counter.host().at(0), 5u);
+}
+
+}  // namespace
+}  // namespace agon

@@ -1,0 +1,162 @@
+#pragma once
+
+// The agon command as scripts and people use it: what the tests of the command line share.
+
+#include <fcntl.h>
+#include <gtest/gtest.h>
+#include <netinet/in.h>
+#include <signal.h>
+#include <sys/socket.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <chrono>
+#include <filesystem>
+#include <fstream>
+#include <functional>
+#include <nlohmann/json.hpp>
+#include <sstream>
+#include <string>
+#include <thread>
+#include <vector>
+
+#include "tests/support/folders.h"
+
+namespace agon::command_line {
+
+namespace fs = std::filesystem;
+using nlohmann::json;
+
+inline std::string contents(const fs::path& path) {
+  std::ifstream file(path, std::ios::binary);
+  std::ostringstream text;
+  text << file.rdbuf();
+  return text.str();
+}
+
+/// Iteration and losses of every log line of a run.
+inline std::vector<json> logged_losses(const fs::path& run) {
+  std::vector<json> lines;
+  std::istringstream metrics(contents(run / "metrics.jsonl"));
+  for (std::string line; std::getline(metrics, line);)
+    if (const json r = json::parse(line); r["kind"] == "log")
+      lines.push_back({r["iteration"], r.value("loss_discriminator", json()), r.value("loss_generator", json())});
+  return lines;
+}
+
+/// A port of this machine that nobody uses.
+inline uint16_t free_port() {
+  const int any = socket(AF_INET, SOCK_STREAM, 0);
+  sockaddr_in place{};
+  socklen_t length = sizeof(place);
+  place.sin_family = AF_INET, place.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+  EXPECT_EQ(bind(any, reinterpret_cast<sockaddr*>(&place), length), 0);
+  getsockname(any, reinterpret_cast<sockaddr*>(&place), &length);
+  close(any);
+  return ntohs(place.sin_port);
+}
+
+struct Outcome {
+  int code = -1;  ///< exit code, or 128 + signal
+  std::string out, err;
+
+  std::string last_line() const {
+    std::string text = out;
+    while (!text.empty() && text.back() == '\n') text.pop_back();
+    return text.substr(text.rfind('\n') + 1);
+  }
+};
+
+/// A folder of its own for each test, in which `agon` runs.
+class Cli : public testing::Test {
+ protected:
+  void SetUp() override {
+    std::string name = (fs::temp_directory_path() / "agon-cli-XXXXXX").string();
+    ASSERT_NE(mkdtemp(name.data()), nullptr);
+    folder_ = name;
+  }
+  void TearDown() override { fs::remove_all(folder_); }
+
+  /// Starts a shell command line in which `agon` is the program under test.
+  pid_t start(const std::string& command) {
+    const std::string script =
+        "cd '" + folder_.string() + "' && agon() { exec '" + build_folder() + "/bin/agon' \"$@\"; } && " + command;
+    const pid_t child = fork();
+    if (child != 0) return child;
+    for (const auto& [file, descriptor] : {std::pair{"stdout", STDOUT_FILENO}, {"stderr", STDERR_FILENO}}) {
+      const int target = open((folder_ / file).c_str(), O_WRONLY | O_CREAT | O_TRUNC, 0644);
+      dup2(target, descriptor);
+    }
+    unsetenv("AGON_DATA");
+    setenv("AGON_CACHE", (folder_ / "cache").c_str(), 1);
+    setenv("CUDA_VISIBLE_DEVICES", "", 1);  // so that all machines train alike
+    execl("/bin/sh", "sh", "-c", script.c_str(), nullptr);
+    _exit(127);
+  }
+  Outcome finish(pid_t child) {
+    int status = 0;
+    waitpid(child, &status, 0);
+    return {WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status), contents(folder_ / "stdout"),
+            contents(folder_ / "stderr")};
+  }
+  Outcome run(const std::string& command) { return finish(start(command)); }
+  struct Mistake {
+    std::string command;
+    int code;
+    std::vector<std::string> says;
+  };
+  /// Each must end with its code and one sentence that says all of its words.
+  void expect_messages(const std::vector<Mistake>& mistakes) {
+    for (const Mistake& mistake : mistakes) {
+      SCOPED_TRACE(mistake.command);
+      const Outcome outcome = run(mistake.command);
+      EXPECT_EQ(outcome.code, mistake.code) << outcome.err;
+      EXPECT_EQ(outcome.out, "");
+      EXPECT_EQ(outcome.err.rfind("agon: ", 0), 0u) << outcome.err;
+      EXPECT_EQ(std::count(outcome.err.begin(), outcome.err.end(), '\n'), 1) << outcome.err;
+      for (const std::string& words : mistake.says)
+        EXPECT_NE(outcome.err.find(words), std::string::npos) << outcome.err;
+    }
+  }
+  /// Whether finish() would return at once.
+  static bool has_ended(pid_t child) {
+    siginfo_t info{};
+    return waitid(P_PID, static_cast<id_t>(child), &info, WEXITED | WNOWAIT | WNOHANG) == 0 && info.si_pid == child;
+  }
+
+  /// Sends a signal to a process, upon which `child` must end within 20 seconds, of which it waits up to 4.
+  Outcome stop(pid_t child, pid_t to, int signal) {
+    kill(to, signal);
+    const auto start = std::chrono::steady_clock::now();
+    const Outcome outcome = finish(child);
+    EXPECT_LT(std::chrono::steady_clock::now() - start, std::chrono::seconds(20));
+    return outcome;
+  }
+
+  /// Waits until `ready`, for at most a minute.
+  static bool wait_for(const std::function<bool()>& ready) {
+    for (int i = 0; i < 60000; ++i) {
+      if (ready()) return true;
+      std::this_thread::sleep_for(std::chrono::milliseconds(1));
+    }
+    return false;
+  }
+
+  fs::path folder_;
+};
+
+/// A small world that trains hundreds of iterations in a second.
+inline const std::string kSmall =
+    "md-gan-ring-mlp --set run.threads=1 --set world.workers=3 --set algorithm.batch_size=8 --set run.evaluate_every=0 "
+    "--set run.sample_every=0 "
+    "--set generator.layers='[\"dense 16\", \"relu\", \"dense 2\"]' "
+    "--set discriminator.layers='[\"dense 16\", \"leaky_relu 0.2\", \"dense heads\"]' ";
+
+/// Epochs of Lipizzaner, which take a moment; the next one may be made to take minutes.
+inline const std::string kEpochs =
+    "lipizzaner-ring-mlp --set world.workers=4 --set data.fraction=0.02 --set run.evaluate_every=0 ";
+inline const std::string kForMinutes = "--set algorithm.fitness_batches=65536 ";
+inline const std::string kAgain = "--set algorithm.fitness_batches=10 ";
+
+}  // namespace agon::command_line

@@ -1,0 +1,37 @@
+#pragma once
+
+// Tables of bad inputs, each of which must fail with the right fault and a message of one line.
+
+#include <gtest/gtest.h>
+
+#include <functional>
+#include <string>
+#include <vector>
+
+#include "kernels/error.h"
+
+namespace agon {
+
+/// One row of a table of bad inputs: what must fail, and a part of the message.
+struct BadInput {
+  std::string name;
+  std::function<void()> use;
+  std::string says;
+  ErrorCode fault = ErrorCode::kData;
+};
+
+inline void expect_refused(const std::vector<BadInput>& cases) {
+  for (const BadInput& bad : cases) {
+    try {
+      bad.use();
+      ADD_FAILURE() << bad.name << ": accepted";
+    } catch (const Error& error) {
+      const std::string message = error.what();
+      EXPECT_EQ(error.code(), bad.fault) << bad.name << ": " << message;
+      EXPECT_NE(message.find(bad.says), std::string::npos) << bad.name << ": " << message;
+      EXPECT_EQ(message.find('\n'), std::string::npos) << bad.name << ": " << message;
+    }
+  }
+}
+
+}  // namespace agon

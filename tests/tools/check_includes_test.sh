@@ -1,0 +1,44 @@
+#!/usr/bin/env bash
+# The include check must catch each kind of violation and let a clean tree pass.
+set -euo pipefail
+check=$(cd "$(dirname "$(readlink -f "$0")")/../.." && pwd)/tools/dev/check-includes
+tree=$(mktemp -d)
+trap 'rm -rf "$tree"' EXIT
+failures=0
+
+# expect pass|fail FILE 'INCLUDE LINE' [TEXT]: a tree whose only file holds the line; a failure must name the file and TEXT.
+expect() {
+  local outcome=pass said
+  rm -rf "${tree:?}"/*
+  mkdir -p "$tree/$(dirname "$2")"
+  printf '#pragma once\n%s\n' "$3" >"$tree/$2"
+  said=$("$check" "$tree" 2>&1) || outcome=fail
+  if [ "$outcome" != "$1" ] || { [ "$1" = fail ] && [[ $said != *"$2:2:"*"$4"* ]]; }; then
+    echo "expected $1 for $3 in $2, got $outcome: $said"
+    failures=$((failures + 1))
+  fi
+}
+
+expect pass engine/nn/batched_model.h '#include "kernels/device.h"'
+expect pass tools/agon/main.cpp '#include "algorithms/core/algorithm.h"'
+expect pass kernels/cpu/gemm/gemm.cpp '#include <dnnl.hpp>'
+expect pass kernels/cuda/gemm.cu '#include <cublas_v2.h>'
+expect pass engine/comm/mpi/types.cpp '#include <mpi.h>'
+expect pass engine/comm/grpc/coordinator.cpp '#include "engine/comm/grpc/coordinator.h"'
+expect pass tools/bench/gemm.cpp '#include "kernels/cpu/baseline.h"'
+expect fail kernels/ops.h '#include "engine/nn/batched_model.h"' 'kernels must not include engine'
+expect fail engine/nn/batched_model.cpp '  #  include "datasets/dataset.h"' 'engine must not include datasets'
+expect fail datasets/split.h '#include <algorithms/core/algorithm.h>' 'datasets must not include algorithms'
+expect fail algorithms/md_gan.cpp '#include "tools/agon/cli.h"' 'algorithms must not include tools'
+expect fail engine/nn/batched_model.cpp '#include <oneapi/dnnl/dnnl.hpp>' 'private to kernels/cpu'
+expect fail kernels/cpu/device.cpp '#include <cuda_runtime.h>' 'private to kernels/cuda'
+expect fail engine/comm/open.cpp '#include <nccl.h>' 'private to engine/comm/nccl'
+expect fail engine/distributed/world.cpp '#include <grpcpp/server.h>' 'private to engine/comm/grpc'
+expect fail engine/comm/open.cpp '#include "engine/comm/grpc/coordinator.h"' 'private to engine/comm/grpc'
+expect fail engine/distributed/world.cpp '#include "kernels/cpu/stream.h"' 'private to kernels'
+expect fail tools/agon/commands/info.cpp '#include "kernels/cpu/stream.h"' 'private to kernels'
+expect fail engine/distributed/world.cpp '#include "../kernels/device.h"' 'relative to the root'
+
+rm -rf "${tree:?}"/*
+if "$check" "$tree" >/dev/null 2>&1; then echo "a folder without any room must not pass"; failures=$((failures + 1)); fi
+[ "$failures" -eq 0 ] && echo "all violations caught"

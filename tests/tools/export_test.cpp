@@ -1,0 +1,407 @@
+// PyTorch as the judge, in tests/tools/export_check.py: an exported generator is the same function there, and whole
+// training steps change a discriminator in the same way. The networks are those listed here and some of random layers;
+// or those of the settings files and presets in AGON_NETWORKS.
+#include <sys/wait.h>
+
+#include <algorithm>
+#include <cmath>
+#include <cstdlib>
+#include <nlohmann/json.hpp>
+#include <regex>
+#include <sstream>
+
+#include "algorithms/core/context.h"
+#include "algorithms/core/options.h"
+#include "algorithms/presets/presets.h"
+#include "engine/io/safetensors.h"
+#include "engine/nn/generator.h"
+#include "engine/nn/torch_layout.h"
+#include "tests/support/data_files.h"
+
+namespace agon {
+namespace {
+
+constexpr int64_t kClasses = 3;  // where nothing else is said
+
+struct ExportCase {
+  std::string name;
+  std::string layers;  ///< JSON
+  int64_t classes = 0;
+  int64_t latent = 13;
+  double others = 0;  ///< share of the samples that a second generator makes: of a mixture
+};
+
+const ExportCase kCases[] = {
+    {"dense", R"(["dense 32", "leaky_relu 0.2", "dense 35", "tanh",
+                  {"layer": "reshape", "height": 5, "width": 7, "channels": 1}])"},
+    {"conditional-transposed",
+     R"([{"layer": "class_embedding", "classes": 10, "learned": 1}, "dense 96", "relu",
+         {"layer": "reshape", "height": 3, "width": 4, "channels": 8},
+         {"layer": "conv_transpose2d", "filters": 6, "kernel": 5, "stride": 2, "pad": 2, "output_pad": 1},
+         "relu", {"layer": "conv_transpose2d", "filters": 3, "kernel": 4, "stride": 2, "pad": 1}, "tanh"])",
+     10},
+    {"batch-norm-upsampling",
+     R"(["dense 60", "batch_norm", "elu", {"layer": "reshape", "height": 3, "width": 5, "channels": 4},
+         "upsample", {"layer": "conv2d", "filters": 5, "kernel": 3, "pad": 1, "bias": 0}, "batch_norm",
+         "relu", {"layer": "conv2d", "filters": 2, "kernel": 3, "stride": 2, "pad": 1}, "sigmoid"])"},
+    {"conditional-batch-norm",
+     R"(["dense 60", {"layer": "conditional_batch_norm", "classes": 4}, {"layer": "reshape", "height": 3, "width": 5, "channels": 4},
+         {"layer": "conditional_batch_norm", "classes": 4}, "relu",
+         {"layer": "conv2d", "filters": 4, "kernel": 3, "kernel_width": 1, "pad": 1, "pad_width": 0, "groups": 2},
+         {"layer": "conv_transpose2d", "filters": 6, "kernel": 4, "stride": 2, "pad": 1, "groups": 2}, "tanh"])",
+     4},
+    {"projection", R"(["dense 7", "tanh", "dense 5", "projection"])", 4},
+    {"images-of-one-pixel",
+     R"([{"layer": "conditional_batch_norm", "classes": 4}, {"layer": "conv_transpose2d", "filters": 6, "kernel": 4}, "relu",
+         {"layer": "conv2d", "filters": 5, "kernel": 4}, "layer_norm", "dense 8", {"layer": "reshape", "height": 1, "width": 1, "channels": 8},
+         {"layer": "class_embedding", "classes": 4}, "upsample 3", "average_pool2d 3", "upsample 3", {"layer": "conv2d", "filters": 2, "kernel": 2}])",
+     4},
+    {"mixture", R"(["dense 35", "tanh", {"layer": "reshape", "height": 5, "width": 7, "channels": 1}])", 0, 13, 0.4},
+    {"mixture-of-points", R"(["dense 8", {"layer": "class_embedding", "classes": 3}, "elu", "dense 2"])", 3, 2, 0.7},
+};
+
+/// Writes a generator with random weights as agon exports it, and what it makes of noise z and labels.
+void write_case(const ExportCase& c, const std::string& folder) {
+  constexpr int64_t kBatch = 20;
+  GeneratorSpec spec;
+  spec.layers = c.layers, spec.latent = c.latent, spec.classes = c.classes;
+  const auto layers = parse_layers(nlohmann::json::parse(c.layers), "generator", 1);
+  spec.network = std::make_shared<Network>("generator", Shape{1, 1, c.latent}, layers);
+  spec.sample = spec.network->output();
+
+  const auto device = open_device("cpu", 1);
+  BatchedModel model(device, spec.network, {.init = Init::kTorch, .seed = 3, .trains = false});
+  HostRandom random(5, RandomStream::kInit);
+  std::vector<float> state = model.replica_state(0);
+  for (float& value : state) value = static_cast<float>(0.02 + 0.3 * random.uniform());  // means and variances
+  model.set_replica(0, model.replica_weights(0), state);
+  model.find_singular_vectors();
+  state = model.replica_state(0);
+
+  std::vector<float> z(kBatch * c.latent);
+  for (float& value : z) value = static_cast<float>(random.normal());
+  std::vector<int32_t> labels(kBatch, 0);
+  if (c.classes > 0)
+    for (int32_t& label : labels) label = static_cast<int32_t>(random.below(c.classes));
+  TensorBuffer noise(device, 1, kBatch, {1, 1, c.latent});
+  LabelBuffer classes(device, 1, kBatch);
+  noise.set(z), classes.set(labels);
+  const auto made = [&] {
+    const Tensor y = model.forward(noise, {.training = false, .labels = classes});
+    return to_host<float>(*device, y.data, y.size_per_replica());
+  };
+  std::vector<float> y = made();
+  std::vector<GeneratorShare> mixture{{{model.replica_weights(0), state}, 1 - c.others}};
+  if (c.others > 0) {
+    std::vector<float> weights = model.replica_weights(0);
+    std::ranges::reverse(weights);
+    model.set_replica(0, weights, state);
+    mixture.push_back({{weights, state}, c.others});
+    const std::vector<float> others = made();
+    const int64_t size = spec.sample.size();
+    for (int64_t i = 0; i < kBatch; ++i) {
+      const float digits = 4096 * z[i * c.latent];
+      if (digits - std::floor(digits) >= static_cast<float>(1 - c.others))
+        std::copy_n(others.begin() + i * size, size, y.begin() + i * size);
+    }
+  }
+  Generator generator(device, spec);
+  generator.set(mixture);
+  generator.save(folder + "/generator.safetensors");
+  generator.save_onnx(folder + "/generator.onnx");
+  SafetensorsWriter expected;
+  expected.metadata("of", c.name);
+  expected.add("z", "F32", {kBatch, c.latent}, z.data());
+  expected.add("labels", "I32", {kBatch}, labels.data());
+  expected.add("y", "F32", {kBatch, spec.sample.height, spec.sample.width, spec.sample.channels}, y.data());
+  expected.write(folder + "/expected.safetensors");
+}
+
+struct TrainingCase {
+  std::string name;
+  std::string layers;  ///< JSON, of a discriminator
+  Shape input;
+  double penalty_weight = 0, penalty_target = 0;
+  bool relativistic = false;
+  int64_t classes = kClasses;  ///< of the samples
+  double epsilon = 1e-8;       ///< Adam's
+  double tolerance = 1e-3;     ///< of the weights behind ten steps, in learning rates
+};
+
+/// Otherwise Adam's first steps are as long for a slope that is a rounding error as for any other: some biases change
+/// nothing, and among a million weights some have next to no slope.
+constexpr double kLargeEpsilon = 1e-3;
+
+const char* const kResidualDiscriminator =
+    R"([{"layer": "conv2d", "filters": 6, "kernel": 3, "pad": 1},
+        {"layer": "residual", "body": ["leaky_relu", {"layer": "conv2d", "filters": 8, "kernel": 3, "pad": 1}, "leaky_relu",
+                                       {"layer": "conv2d", "filters": 8, "kernel": 3, "pad": 1}, "average_pool2d"],
+                              "shortcut": ["average_pool2d", {"layer": "conv2d", "filters": 8, "kernel": 1}]},
+        {"layer": "concatenate", "branches": [[], [{"layer": "conv2d", "filters": 3, "kernel": 1}, "leaky_relu"]]},
+        "leaky_relu", "flatten", "dense 1"])";
+
+// Where a bias changes nothing it is left out: Adam would make steps of its rounding errors.
+const TrainingCase kTraining[] = {
+    {"plain", R"(["flatten", "dense 20", "leaky_relu", "dense 1"])", {4, 5, 1}},
+    {"statistics",
+     R"([{"layer": "conv2d", "filters": 4, "kernel": 3, "pad": 1, "bias": 0}, "batch_norm", "leaky_relu", "flatten", "dense 1"])",
+     {4, 5, 2}},
+    {"residual", kResidualDiscriminator, {6, 8, 3}},
+    {"residual-r1", kResidualDiscriminator, {6, 8, 3}, 5.0},
+    {"residual-gp", kResidualDiscriminator, {6, 8, 3}, 20.0, 1.0},
+    {"relativistic-r1",
+     R"(["flatten", "dense 20", "leaky_relu", {"layer": "dense", "units": 1, "bias": 0}])",
+     {4, 5, 1},
+     2.0,
+     0.0,
+     true},
+    {"spectral",
+     R"([{"layer": "conv2d", "filters": 6, "kernel": 3, "pad": 1, "spectral_norm": 1}, "leaky_relu", "flatten",
+         {"layer": "dense", "units": 9, "spectral_norm": 1}, "relu", {"layer": "dense", "units": 1, "spectral_norm": 1}])",
+     {4, 6, 2},
+     3.0},
+    {"groups-and-rectangles",
+     R"([{"layer": "conv2d", "filters": 6, "kernel": 1, "kernel_width": 7, "pad_width": 3, "spectral_norm": 1}, "leaky_relu",
+         {"layer": "conv2d", "filters": 6, "kernel": 3, "pad": 1, "groups": 3}, "leaky_relu",
+         {"layer": "conv2d", "filters": 4, "kernel": 3, "kernel_width": 1, "stride": 2, "groups": 2}, "flatten", "dense 1"])",
+     {6, 8, 2},
+     3.0},
+    {"class-head", R"(["flatten", "dense 20", "leaky_relu", "dense 4"])", {4, 5, 1}},
+    {"projection-r1",
+     R"([{"layer": "conv2d", "filters": 4, "kernel": 3, "pad": 1}, "leaky_relu", "flatten", "dense 4", "projection"])",
+     {4, 5, 1},
+     2.0},
+    {"conditional-statistics",
+     R"([{"layer": "conv2d", "filters": 4, "kernel": 3, "bias": 0}, {"layer": "conditional_batch_norm", "classes": 3},
+         "leaky_relu", "flatten", "dense 1"])",
+     {4, 5, 2}},
+};
+
+/// Trains a discriminator for some steps on the same samples, and writes its weights before and after.
+void write_case(const TrainingCase& c, const std::string& folder) {
+  constexpr int64_t kBatch = 6, kSteps = 10;
+  constexpr double kRate = 2e-3;
+  const auto device = open_device("cpu", 1);
+  const auto network = std::make_shared<Network>("discriminator", c.input,
+                                                 parse_layers(nlohmann::json::parse(c.layers), "discriminator", 1));
+  BatchedModel model(device, network,
+                     {.optimizer = {.learning_rate = kRate, .beta1 = 0.5, .beta2 = 0.999, .epsilon = c.epsilon},
+                      .init = Init::kTorch,
+                      .seed = 3});
+  HostRandom random(6, RandomStream::kInit);
+  std::vector<float> samples(2 * kBatch * c.input.size());
+  for (float& value : samples) value = static_cast<float>(random.normal());
+  TensorBuffer both(device, 1, 2 * kBatch, c.input);
+  both.set(samples);
+  std::vector<int32_t> classes(2 * kBatch);
+  for (int32_t& label : classes) label = static_cast<int32_t>(random.below(c.classes));
+  const LabelBuffer labels = [&] {
+    LabelBuffer buffer(device, 1, 2 * kBatch);
+    buffer.set(classes);
+    return buffer;
+  }();
+
+  const auto write = [&](const std::string& name) {
+    SafetensorsWriter file;
+    file.metadata("about", nlohmann::json{{"layers", nlohmann::json::parse(c.layers)},
+                                          {"learning_rate", kRate},
+                                          {"steps", kSteps},
+                                          {"epsilon", c.epsilon},
+                                          {"tolerance", c.tolerance},
+                                          {"penalty_weight", c.penalty_weight},
+                                          {"penalty_target", c.penalty_target},
+                                          {"relativistic", c.relativistic}}
+                               .dump());
+    const std::vector<TorchArray> arrays = to_torch(*network, model.replica_weights(0), model.replica_state(0));
+    for (const TorchArray& array : arrays) file.add(array.name, "F32", array.shape, array.values.data());
+    std::vector<float> channels_first;
+    const Shape& s = c.input;
+    for (int64_t b = 0; b < 2 * kBatch; ++b)
+      for (int64_t channel = 0; channel < s.channels; ++channel)
+        for (int64_t i = 0; i < s.height * s.width; ++i)
+          channels_first.push_back(samples[(b * s.height * s.width + i) * s.channels + channel]);
+    const std::vector<int64_t> shape{kBatch, s.channels, s.height, s.width};
+    file.add("real", "F32", shape, channels_first.data());
+    file.add("fake", "F32", shape, channels_first.data() + kBatch * s.size());
+    file.add("labels", "I32", {2 * kBatch}, classes.data());
+    file.write(folder + "/" + name);
+  };
+  write("before.safetensors");
+  Buffer<float> penalty(device, 1);
+  for (int64_t step = 0; step < kSteps; ++step) {
+    const Tensor logits = model.forward(both, {.groups = 2, .labels = labels}), slope = model.output_gradient();
+    for (const auto& [role, begin] : {std::pair{ops::GanRole::kReal, int64_t{0}}, {ops::GanRole::kFake, kBatch}})
+      device->run(
+          ops::GanLoss{.kind = ops::GanLossKind::kNonSaturating,
+                       .role = role,
+                       .replicas = 1,
+                       .batch = kBatch,
+                       .classes = network->output().size() - 1,
+                       .logits = logits.rows(begin, kBatch).block(),
+                       .labels = labels.view().rows(begin, kBatch).block(),
+                       .dlogits = slope.rows(begin, kBatch).block(),
+                       .scale = 1.f / kBatch,
+                       .rivals = c.relativistic ? logits.rows(kBatch - begin, kBatch).block() : StridedPtr<float>{}});
+    model.backward(Grads::kParams);
+    if (c.penalty_weight > 0)
+      model.penalize(both.view().rows(0, kBatch), {.labels = labels}, c.penalty_weight, c.penalty_target,
+                     {penalty.data(), 0});
+    model.step();
+  }
+  write("after.safetensors");
+}
+
+/// Layers drawn from the registry, with numbers for all their keys; numbers that do not fit are drawn again.
+class RandomLayers {
+ public:
+  explicit RandomLayers(uint64_t seed) : random_(seed, RandomStream::kInit) {}
+
+  int64_t from(int64_t min, int64_t max) { return min + random_.below(max - min + 1); }
+
+  /// `length` layers for samples of this shape, which becomes that behind them.
+  nlohmann::json row(Shape& shape, int64_t length, int depth = 0) {
+    nlohmann::json list = nlohmann::json::array();
+    while (std::ssize(list) < length) {
+      auto kind = layer_kinds().begin();
+      std::advance(kind, random_.below(std::ssize(layer_kinds())));
+      if (kind->second.torch.starts_with("none") || (depth > 1 && !kind->second.rows.empty())) continue;
+      bool fits = false;
+      for (int i = 0; i < 50 && !fits; ++i) {
+        const nlohmann::json layer = draw(kind->second, shape, depth);
+        if ((fits = append(kind->first, layer, shape))) list.push_back(layer);
+      }
+    }
+    return list;
+  }
+
+ private:
+  static bool append(const std::string& kind, const nlohmann::json& layer, Shape& shape) try {
+    const Shape out = Network("random", shape, parse_layers(nlohmann::json::array({layer}), "random", 1)).output();
+    if (!suits(kind, shape, out)) return false;
+    shape = out;
+    return true;
+  } catch (const Error&) {
+    return false;
+  }
+
+  nlohmann::json draw(const LayerKind& kind, const Shape& shape, int depth) {
+    // Epsilon keeps what a norm does to rounding errors small. A fixed table is a learnt one in PyTorch.
+    static const std::map<std::string, std::vector<double>> kValues = {
+        {"bias", {0, 1}},      {"spectral_norm", {0, 1}}, {"learned", {1}},   {"classes", {kClasses}}, {"rate", {0}},
+        {"slope", {0.1, .3}},  {"momentum", {0.1, 0.4}},  {"epsilon", {0.1}}, {"factor", {1, 2}},      {"pad", {0, 1}},
+        {"pad_width", {0, 1}}, {"output_pad", {0, 1}},    {"stride", {1, 2}}};
+    nlohmann::json layer{{"layer", kind.name}};
+    for (const std::string& key : kind.numbers) {
+      const auto values = kValues.find(key);
+      layer[key] = values == kValues.end() ? static_cast<double>(from(1, 6))
+                                           : values->second[random_.below(std::ssize(values->second))];
+    }
+    if (kind.rows.empty()) return layer;
+    Shape behind = shape;  // the same layers on all ways through, so that their results fit together
+    const nlohmann::json inner = row(behind, from(1, 3), depth + 1);
+    for (const std::string& key : kind.rows) layer[key] = key == "branches" ? nlohmann::json{inner, inner} : inner;
+    return layer;
+  }
+
+  /// Without images of one pixel, which norms and pools leave little of.
+  static bool suits(const std::string& kind, const Shape& in, const Shape& out) {
+    const bool for_images = kind.ends_with("2d") || kind == "upsample";
+    if (in.flat() ? for_images : out.flat() && kind != "flatten") return false;
+    if (kind == "projection" && in.channels <= kClasses) return false;
+    if (kind == "layer_norm" && in.channels < 3) return false;  // little is left of a sample
+    return out.size() <= 300;
+  }
+
+  HostRandom random_;
+};
+
+/// Their names are seeds: one that fails can be drawn by itself.
+void add_random(std::vector<ExportCase>& generators, std::vector<TrainingCase>& discriminators) {
+  for (uint64_t seed = 1; seed <= 20; ++seed) {
+    RandomLayers random(seed);
+    const Shape image{random.from(2, 7), random.from(2, 7), random.from(1, 6)};
+    Shape shape = image;
+    nlohmann::json layers = random.row(shape, 5);
+    nlohmann::json made{
+        {{"layer", "dense"}, {"units", image.size()}},
+        {{"layer", "reshape"}, {"height", image.height}, {"width", image.width}, {"channels", image.channels}}};
+    made.insert(made.end(), layers.begin(), layers.end());
+    generators.push_back({fmt::format("random-generator-{}", seed), made.dump(), kClasses});
+    if (!shape.flat()) layers.push_back("flatten");
+    layers.push_back("dense 1");
+    TrainingCase& last =
+        discriminators.emplace_back(TrainingCase{fmt::format("random-discriminator-{}", seed), layers.dump(), image});
+    last.epsilon = kLargeEpsilon;
+  }
+}
+
+/// The networks of a settings file or a preset. Of a million activations some are so close to relu's kink that a
+/// rounding error decides on the slope. So the discriminator is trained with elu in its place, which has none; and once
+/// more if it has a penalty, which is exact only with kinks, with slopes of 1 and 0.99: there it matters little.
+void add_networks(const std::string& name, std::vector<ExportCase>& generators,
+                  std::vector<TrainingCase>& discriminators) {
+  std::ostringstream text;
+  if (std::filesystem::exists(name))
+    text << std::ifstream(name).rdbuf();
+  else
+    text << preset(name).toml;
+  const Settings settings = resolve_settings(text.str(), name, {});
+  const int64_t latent = settings.integer("gan.latent_dim", 1),
+                classes = settings.text("gan.conditional") == "no" ? 0 : 10;
+  const Shape sample =
+      Network("generator", {1, 1, latent}, parse_layers(layer_list(settings, "generator"), "generator", 1 + classes))
+          .output();
+  const GanConfig gan = make_gan_config(settings, sample, classes);
+  const std::string short_name = std::filesystem::path(name).stem();
+  generators.push_back({short_name + "-generator", gan.generator.layers, classes, latent});
+  const auto replaced = [](const std::string& text, const char* what, const std::string& by) {
+    return std::regex_replace(text, std::regex(what), by);
+  };
+  const std::string layers =
+      replaced(layer_list(settings, "discriminator").dump(), "\"heads\"|heads", std::to_string(1 + classes));
+  TrainingCase smooth{short_name + "-discriminator", layers, sample};
+  smooth.relativistic = gan.relativistic, smooth.classes = std::max<int64_t>(1, classes);
+  smooth.epsilon = kLargeEpsilon, smooth.tolerance = 1e-2;  // many layers
+  TrainingCase penalized = smooth;
+  smooth.layers =
+      replaced(replaced(layers, R"("(leaky_)?relu[^"]*")", R"("elu")"), R"("slope":[^,}]*)", R"("slope":1)");
+  discriminators.push_back(smooth);
+  if (!gan.penalty) return;
+  penalized.name += "-penalized";
+  penalized.layers = replaced(replaced(layers, R"("(leaky_)?relu[^"]*")", R"("leaky_relu 0.99")"), R"("slope":[^,}]*)",
+                              R"("slope":0.99)");
+  penalized.penalty_weight = gan.penalty.weight, penalized.penalty_target = gan.penalty.target;
+  discriminators.push_back(penalized);
+}
+
+TEST(PyTorch, ComputesTheSame) {
+  std::vector<ExportCase> generators;
+  std::vector<TrainingCase> discriminators;
+  if (const char* names = std::getenv("AGON_NETWORKS")) {
+    std::istringstream list(names);
+    for (std::string name; list >> name;) add_networks(name, generators, discriminators);
+  } else {
+    generators.assign(std::begin(kCases), std::end(kCases));
+    discriminators.assign(std::begin(kTraining), std::end(kTraining));
+    add_random(generators, discriminators);
+  }
+  const ScratchFolder scratch;
+  std::string command = fmt::format("python3 '{}/tests/tools/export_check.py'", source_folder());
+  const auto add = [&](const auto& cases) {
+    for (const auto& c : cases) {
+      SCOPED_TRACE(c.name + ": " + c.layers);
+      const std::string folder = scratch / c.name;
+      std::filesystem::create_directory(folder);
+      write_case(c, folder);
+      command += fmt::format(" '{}'", folder);
+    }
+  };
+  add(generators), add(discriminators);
+  const int status = std::system(command.c_str());
+  ASSERT_TRUE(WIFEXITED(status));
+  if (WEXITSTATUS(status) == 77 || WEXITSTATUS(status) == 127) GTEST_SKIP() << "no Python with PyTorch here";
+  EXPECT_EQ(WEXITSTATUS(status), 0);
+}
+
+}  // namespace
+}  // namespace agon

@@ -1,0 +1,39 @@
+// agon export: a trained generator for other programs.
+#include <CLI/CLI.hpp>
+#include <filesystem>
+#include <memory>
+
+#include "kernels/error.h"
+#include "tools/agon/commands/commands.h"
+#include "tools/agon/options.h"
+#include "tools/agon/sources.h"
+
+namespace agon::cli {
+namespace {
+
+void export_generator(const std::string& source, const std::string& out) {
+  if (std::filesystem::path(out).extension() != ".onnx")
+    fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .onnx", out);
+  check_another_file(out, source);
+  open_generator(open_device("cpu"), source).save_onnx(out);
+}
+
+}  // namespace
+
+void add_export(CLI::App& program) {
+  const auto source = std::make_shared<std::string>(), out = std::make_shared<std::string>();
+  CLI::App* command = program.add_subcommand("export", "Writes a trained generator as an ONNX model");
+  command->add_option("RUN|CHECKPOINT", *source, "A run folder, a checkpoint in one, or a generator file")->required();
+  command->add_option("--out", *out, "The model's file (.onnx)")->check(can_be_written)->required();
+  add_plugins(*command);
+  command->footer(
+      "The model's inputs are noise [n, latent], normal numbers, and label [n] if it was trained with classes; its "
+      "output is\n"
+      "image [n, channels, height, width] in [-1, 1], or [n, values] for points.\n"
+      "Of a mixture of generators, the last digits of noise[:, 0] choose one: do not round the noise.\n"
+      "Example:\n"
+      "  agon export runs/md-gan-mnist-mlp-1 --out digits.onnx");
+  command->callback([source, out] { export_generator(*source, *out); });
+}
+
+}  // namespace agon::cli

@@ -1,0 +1,173 @@
+#include "tools/agon/report/record.h"
+
+#include <fmt/ranges.h>
+#include <algorithm>
+#include <cmath>
+#include <filesystem>
+#include <map>
+#include <nlohmann/json.hpp>
+#include <set>
+
+#include "algorithms/metrics/metrics.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+#include "tools/agon/format.h"
+#include "tools/agon/report/scores.h"
+
+namespace agon::cli {
+namespace {
+
+using nlohmann::json;
+
+struct Kind {
+  const char* name;
+  bool (json::*fits)() const noexcept;
+};
+constexpr Kind kText{"a text", &json::is_string}, kNumber{"a number", &json::is_number},
+    kInteger{"an integer", &json::is_number_integer}, kFlag{"true or false", &json::is_boolean},
+    kTable{"an object", &json::is_object}, kList{"a list", &json::is_array};
+
+/// A key may be missing.
+void expect(const json& object, const std::string& key, const Kind& kind, const std::string& where) {
+  const auto found = object.find(key);
+  if (found == object.end() || ((*found).*kind.fits)()) return;
+  const std::string text = json_text(*found);
+  fail(ErrorCode::kData, "{}: {} is {}, expected {}", where, key, text.size() > 60 ? found->type_name() : text,
+       kind.name);
+}
+
+void check_scores(const json& scores, const std::string& where) {
+  for (const char* count : {"modes", "modes_total", "samples", "real_samples", "generators"})
+    expect(scores, count, kInteger, where);
+  for (const ScoreKind& score : kScores) expect(scores, score.key, kNumber, where);
+  expect(scores, "scorer_accuracy", kNumber, where);
+  expect(scores, "unreliable", kList, where);
+  for (const json& name : scores.value("unreliable", json::array()))
+    if (!name.is_string()) fail(ErrorCode::kData, "{}: withheld holds {}, expected texts", where, name.type_name());
+  expect(scores, "stderr", kTable, where);
+  if (const auto errors = scores.find("stderr"); errors != scores.end())
+    for (const auto& [score, error] : errors->items()) expect(*errors, score, kNumber, where + ": uncertainty");
+  for (const char* text : {"split", "scorer", "scorer_hash"}) expect(scores, text, kText, where);
+  const auto ranking = scores.find("ranking");
+  if (ranking == scores.end()) return;
+  expect(scores, "ranking", kList, where);
+  if (ranking->empty()) fail(ErrorCode::kData, "{}: ranking is empty, expected at least one cell", where);
+  for (const json& cell : *ranking) {
+    if (!cell.is_object() || !cell.contains("cell"))
+      fail(ErrorCode::kData, "{}: ranking holds {}, expected objects with a cell", where, cell.type_name());
+    expect(cell, "cell", kInteger, where + ": ranking");
+    check_scores(cell, where + ": ranking");
+  }
+}
+
+void check_summary(const json& summary, const std::string& file) {
+  if (!summary.is_object()) fail(ErrorCode::kData, "expected a JSON object in {}, found something else", file);
+  expect(summary, "iterations", kInteger, file);
+  expect(summary, "interrupted", kFlag, file);
+  expect(summary, "weights_hash", kText, file);
+  for (const char* seconds : {"seconds_training", "seconds_evaluating", "seconds_simulated", "worker_bytes"})
+    expect(summary, seconds, kNumber, file);
+  for (const char* table : {"scores", "best", "traffic", "flops", "privacy"}) expect(summary, table, kTable, file);
+  if (const auto scores = summary.find("scores"); scores != summary.end()) check_scores(*scores, file + ": scores");
+  if (const auto best = summary.find("best"); best != summary.end()) {
+    expect(*best, "iteration", kInteger, file + ": best");
+    expect(*best, "scores", kTable, file + ": best");
+    check_scores(best->value("scores", json::object()), file + ": best");
+  }
+  if (const auto flops = summary.find("flops"); flops != summary.end())
+    expect(*flops, "generator_at_worker_per_iteration", kNumber, file + ": flops");
+  if (const auto traffic = summary.find("traffic"); traffic != summary.end())
+    for (const auto& [kind, entry] : traffic->items()) {
+      expect(*traffic, kind, kTable, file + ": traffic");
+      for (const char* count : {"bytes", "messages"}) expect(entry, count, kInteger, file + ": traffic: " + kind);
+    }
+}
+
+void check_metrics(const json& line, const std::string& file) {
+  const std::string where = fmt::format("{}: iteration {}", file, line["iteration"].dump());
+  for (const char* text : {"kind", "event"}) expect(line, text, kText, where);
+  expect(line, "worker", kInteger, where);
+  check_scores(line, where);
+}
+
+/// Without the scores that only programs may see.
+json as_shown(json summary) {
+  if (const auto scores = summary.find("scores"); scores != summary.end())
+    for (const json& name : scores->value("unreliable", json::array())) scores->erase(name.get<std::string>());
+  return summary;
+}
+
+std::string summary_file(const std::string& folder) { return folder + "/summary.json"; }
+
+}  // namespace
+
+RunRecord read_record(const std::string& folder) {
+  RunRecord run = read_run(folder);
+  if (run.summary) {
+    check_summary(*run.summary, summary_file(folder));
+    *run.summary = as_shown(std::move(*run.summary));
+  }
+  for (const json& line : run.metrics) check_metrics(line, folder + "/metrics.jsonl");
+  return run;
+}
+
+json read_summary(const std::string& folder) {
+  json summary = json::parse(read_text(summary_file(folder)), nullptr, /*allow_exceptions=*/false);
+  check_summary(summary, summary_file(folder));
+  return as_shown(std::move(summary));
+}
+
+json scores_of_result(json scores) {
+  if (!scores.contains("ranking")) return scores;
+  json first = scores["ranking"][0];
+  first.erase("cell");
+  if (scores.contains("fid") && first.contains("fd")) first["fid"] = first["fd"];
+  for (const auto& [name, value] : first.items())  // these are about all mixtures
+    for (const std::string& about : {name + "_deviation", name + "_best"}) scores.erase(about);
+  scores.erase("stderr");
+  scores.update(first);
+  return scores;
+}
+
+json with_mean_scores(json summary, const std::vector<json>& metrics) {
+  const auto end = summary.value("iterations", int64_t{0});
+  std::map<std::string, std::vector<double>> values;
+  std::vector<double> places;
+  for (const json& line : metrics) {
+    if (line.value("kind", "") != "evaluation" || 5 * line["iteration"].get<int64_t>() < 4 * end) continue;
+    places.push_back(line["iteration"].get<double>() / static_cast<double>(end));
+    const json scores = scores_of_result(line);
+    for (const ScoreKind& score : kScores)
+      if (scores.contains(score.key)) values[score.key].push_back(scores[score.key].get<double>());
+  }
+  for (const auto& [name, all] : values)
+    if (summary.value("scores", json::object()).contains(name)) summary["scores"][name] = mean_of(all);
+  if (!places.empty()) summary["scores"]["averaged_at"] = std::round(10 * mean_of(places)) / 10;
+  return summary;
+}
+
+std::string why_incomparable(const std::vector<json>& scores) {
+  std::set<std::string> extractors;
+  std::set<int64_t> counts;
+  for (const json& one : scores) {
+    if (const std::string extractor = one.value("scorer_hash", ""); !extractor.empty()) extractors.insert(extractor);
+    if (one.contains("samples")) counts.insert(one["samples"].get<int64_t>());
+  }
+  if (extractors.size() > 1)
+    return fmt::format("these runs were scored by {} different feature extractors ({}): their scores do not compare",
+                       extractors.size(), fmt::join(extractors, ", "));
+  if (counts.size() > 1)
+    return fmt::format("these runs were scored on {} to {} samples: their scores do not compare",
+                       grouped(*counts.begin()), grouped(*counts.rbegin()));
+  return "";
+}
+
+void check_summary(const std::string& folder) {
+  std::error_code ignored;
+  if (!std::filesystem::is_regular_file(summary_file(folder), ignored)) return;
+  const json summary = json::parse(read_text(summary_file(folder)), nullptr, /*allow_exceptions=*/false);
+  if (summary.is_object()) check_summary(summary, summary_file(folder));
+}
+
+}  // namespace agon::cli

@@ -1,0 +1,518 @@
+// What came out of a sweep: means, deviations and what they prove, as a table, CSV, LaTeX, JSON and a page with charts.
+#include <fmt/ranges.h>
+#include <algorithm>
+#include <cmath>
+#include <map>
+#include <numbers>
+#include <set>
+
+#include "algorithms/metrics/metrics.h"
+#include "engine/config/toml.h"
+#include "engine/io/files.h"
+#include "kernels/error.h"
+#include "tools/agon/format.h"
+#include "tools/agon/report/chart.h"
+#include "tools/agon/report/costs.h"
+#include "tools/agon/report/report_page.h"
+#include "tools/agon/report/scores.h"
+#include "tools/agon/sweep/sweep.h"
+
+namespace agon::cli {
+namespace {
+
+using nlohmann::json;
+
+std::map<std::string, double> values_of(const json& summary) {
+  std::map<std::string, double> values;
+  const json scores = summary.value("scores", json::object());
+  for (const ScoreKind& score : kScores)
+    if (scores.contains(score.key)) values[score.key] = scores[score.key].get<double>();
+  for (const char* name : kCosts)
+    if (const auto cost = cost_of(summary, name)) values[name] = *cost;
+  return values;
+}
+
+std::string shown(const json& value) {
+  if (value.is_null()) return "–";  // another algorithm's setting
+  return value.is_string() ? value.get<std::string>() : to_toml(value);
+}
+
+/// The point without the plot's x: which line it is on.
+std::string line_of(const SweepPoint& point, const std::string& x) {
+  std::string name;
+  for (const auto& [key, value] : point.at)
+    if (key != x)
+      name += (name.empty() ? "" : ", ") + (key == "base" || key == "algorithm.name" ? "" : key + " = ") + shown(value);
+  return name;
+}
+
+const json* x_of(const SweepPoint& point, const std::string& x) {
+  for (const auto& [key, value] : point.at)
+    if (key == x) return &value;
+  return nullptr;
+}
+
+/// The lines that the points are on.
+std::vector<std::string> lines_of(const Sweep& sweep, const std::vector<SweepPoint>& points) {
+  std::vector<std::string> names;
+  for (const SweepPoint& point : points)
+    if (const std::string line = line_of(point, sweep.x); std::ranges::find(names, line) == names.end())
+      names.push_back(line);
+  return names;
+}
+
+std::string csv_field(const std::string& text) {
+  if (text.find_first_of(",\"\n") == std::string::npos) return text;
+  std::string quoted = "\"";
+  for (const char c : text) quoted += c == '"' ? "\"\"" : std::string(1, c);
+  return quoted + "\"";
+}
+
+constexpr double kSignificant = 0.05;
+
+/// How probable a mean at least as far from 0 is, if the true one is 0: Student's t-test. [Abramowitz and Stegun, 26.7]
+std::optional<double> chance(const std::vector<double>& differences) {
+  const auto count = static_cast<double>(differences.size());
+  const double mean = mean_of(differences), stddev = stddev_of(differences);
+  if (!(stddev > 1e-9 * std::abs(mean))) return mean == 0 ? std::optional(1.) : std::nullopt;  // but for rounding
+  const auto freedom = std::ssize(differences) - 1;
+  const double angle = std::atan(std::abs(mean) / stddev * std::sqrt(count / static_cast<double>(freedom)));
+  const bool odd = freedom % 2 == 1;
+  double term = odd ? std::cos(angle) : 1, sum = 0;
+  for (int64_t i = odd ? 2 : 1; i < freedom; i += 2) {
+    sum += term;
+    term *= std::cos(angle) * std::cos(angle) * static_cast<double>(i) / static_cast<double>(i + 1);
+  }
+  const double within = odd ? 2 / std::numbers::pi * (angle + std::sin(angle) * sum) : std::sin(angle) * sum;
+  return std::max(0., 1 - within);
+}
+
+/// What the scores of a run depend on besides its generator.
+std::string judge_of(const SweepRun& run, const json& summary) {
+  const json scores = summary.value("scores", json::object());
+  std::string judge;
+  for (const char* name : {"scorer_hash", "modes_total", "samples", "averaged_at"})
+    judge += scores.value(name, json()).dump() + " ";
+  for (const auto& [key, value] : run.at)
+    if (key == "data.path") judge += shown(value);
+  return judge;
+}
+
+using BySeed = std::map<int64_t, std::string>;
+
+/// Whether some seed had another judge in the other point; without common seeds, whether the first ones had.
+bool differ(const BySeed& a, const BySeed& b) {
+  bool common = false;
+  for (const auto& [seed, judge] : a)
+    if (const auto other = b.find(seed); other != b.end()) {
+      if (other->second != judge) return true;
+      common = true;
+    }
+  return !common && a.begin()->second != b.begin()->second;
+}
+
+/// Numbers the judges of the points. Data may depend on the seed, and then each seed has its own. `judges` are those of
+/// each point's runs with scores.
+void name_judges(const std::vector<BySeed>& judges, std::vector<SweepPoint>& points) {
+  std::map<BySeed, std::string> names;
+  for (size_t p = 0; p < points.size(); ++p) {
+    const auto fits = [&](const std::string& name) {
+      for (size_t other = 0; other < p; ++other)
+        if (points[other].judge == name && differ(judges[p], judges[other])) return false;
+      return true;
+    };
+    if (judges[p].empty()) continue;
+    std::string& name = names[judges[p]];
+    for (int number = 1; name.empty(); ++number)
+      if (fits(std::to_string(number))) name = std::to_string(number);
+    points[p].judge = name;
+  }
+}
+
+/// The point of each judge where a score is best. One or two seeds are not best where others have three.
+std::map<std::string, const SweepPoint*> best_by(const ScoreKind& score, const std::vector<SweepPoint>& points) {
+  std::map<std::string, size_t> enough;
+  for (const SweepPoint& point : points)
+    if (const SweepPoint::Value* value = point.find(score.key)) {
+      size_t& seeds = enough[point.judge];
+      seeds = std::clamp<size_t>(value->by_seed.size(), std::max<size_t>(seeds, 1), 3);
+    }
+  std::map<std::string, const SweepPoint*> all;
+  for (const SweepPoint& point : points) {
+    const SweepPoint::Value* value = point.find(score.key);
+    if (!value || value->by_seed.size() < enough[point.judge]) continue;
+    const SweepPoint*& best = all[point.judge];
+    const double ahead = best ? value->mean - best->find(score.key)->mean : 0;
+    if (!best || (score.higher ? ahead > 0 : ahead < 0)) best = &point;
+  }
+  return all;
+}
+
+/// The best points of each score: one for each judge.
+std::vector<std::pair<ScoreKind, const SweepPoint*>> leaders(const std::vector<SweepPoint>& points) {
+  std::vector<std::pair<ScoreKind, const SweepPoint*>> list;
+  for (const ScoreKind& score : kScores)
+    for (const auto& [judge, point] : best_by(score, points)) list.emplace_back(score, point);
+  return list;
+}
+
+/// Compares every point with the best one of the same judge.
+void test(const ScoreKind& score, std::vector<SweepPoint>& points) {
+  const auto best_of = best_by(score, points);
+  for (SweepPoint& point : points)
+    for (SweepPoint::Value& value : point.values) {
+      if (value.name != score.key) continue;
+      const auto best = best_of.find(point.judge);
+      if (best == best_of.end() || &point == best->second) continue;
+      const std::map<int64_t, double>& leader = best->second->find(score.key)->by_seed;
+      std::vector<double> differences;
+      for (const auto& [seed, own] : value.by_seed)
+        if (const auto other = leader.find(seed); other != leader.end()) differences.push_back(own - other->second);
+      if (differences.size() < 3) continue;
+      const double ahead = mean_of(differences);
+      if (score.higher ? ahead <= 0 : ahead >= 0) value.p = chance(differences), value.tested = differences.size();
+    }
+}
+
+/// Names of all values that any point has, in order.
+std::vector<std::string> value_names(const std::vector<SweepPoint>& points) {
+  std::vector<std::string> names;
+  for (const SweepPoint& point : points)
+    for (const auto& value : point.values)
+      if (std::find(names.begin(), names.end(), value.name) == names.end()) names.push_back(value.name);
+  return names;
+}
+
+}  // namespace
+
+const SweepPoint::Value* SweepPoint::find(const std::string& name) const {
+  const auto found = std::find_if(values.begin(), values.end(), [&](const Value& v) { return v.name == name; });
+  return found == values.end() ? nullptr : &*found;
+}
+
+std::vector<SweepPoint> sweep_points(const Sweep& sweep, const std::vector<json>& summaries) {
+  std::vector<SweepPoint> points;
+  std::vector<std::map<std::string, std::map<int64_t, double>>> values;
+  std::vector<BySeed> judges;
+  for (size_t i = 0; i < sweep.runs.size(); ++i) {
+    if (points.empty() || points.back().at != sweep.runs[i].at) {
+      points.push_back({.at = sweep.runs[i].at, .values = {}});
+      values.emplace_back();
+      judges.emplace_back();
+    }
+    ++(summaries[i].is_null() ? points.back().failed : points.back().runs);
+    if (summaries[i].is_null()) continue;
+    const int64_t seed = sweep.runs[i].seed;
+    for (const auto& [name, value] : values_of(summaries[i])) values.back()[name][seed] = value;
+    if (std::ranges::any_of(kScores, [&](const ScoreKind& score) { return values.back()[score.key].contains(seed); }))
+      judges.back()[seed] = judge_of(sweep.runs[i], summaries[i]);
+  }
+  name_judges(judges, points);
+  std::vector<std::string> names;
+  for (const ScoreKind& score : kScores) names.push_back(score.key);
+  names.insert(names.end(), std::begin(kCosts), std::end(kCosts));
+  for (size_t p = 0; p < points.size(); ++p)
+    for (const std::string& name : names) {
+      std::vector<double> all;
+      for (const auto& [seed, value] : values[p][name]) all.push_back(value);
+      if (!all.empty())
+        points[p].values.push_back(
+            {.name = name, .by_seed = values[p][name], .mean = mean_of(all), .stddev = stddev_of(all), .p = {}});
+    }
+  for (const ScoreKind& score : kScores) test(score, points);
+  return points;
+}
+
+std::string sweep_table(const Sweep& sweep, const std::vector<SweepPoint>& points) {
+  std::vector<std::vector<std::string>> rows(1);
+  for (const auto& [key, value] : points.front().at) rows[0].push_back(key);
+  rows[0].push_back("runs");
+  const bool failures = std::any_of(points.begin(), points.end(), [](const auto& point) { return point.failed > 0; });
+  if (failures) rows[0].push_back("failed");
+  std::vector<std::string> names = value_names(points);
+  for (const ScoreKind& score : kScores)
+    if (score.detail && score.key != sweep.score) std::erase(names, score.key);
+  rows[0].insert(rows[0].end(), names.begin(), names.end());
+  for (const SweepPoint& point : points) {
+    rows.emplace_back();
+    for (const auto& [key, value] : point.at) rows.back().push_back(shown(value));
+    rows.back().push_back(std::to_string(point.runs));
+    if (failures) rows.back().push_back(std::to_string(point.failed));
+    for (const std::string& name : names) {
+      const SweepPoint::Value* value = point.find(name);
+      rows.back().push_back(!value                      ? "-"
+                            : value->by_seed.size() > 1 ? shown_mean(name, value->mean, value->stddev)
+                                                        : shown_cost(name, value->mean));
+    }
+  }
+  return aligned_table(rows);
+}
+
+std::vector<std::string> verdicts(const Sweep& sweep, const std::vector<SweepPoint>& points) {
+  std::vector<std::string> messages;
+  bool several = false, ranked_apart = false;
+  for (const auto& [score, best] : leaders(points)) {
+    if (score.detail && score.key != sweep.score) continue;
+    std::vector<std::string> equals, untested, all;
+    bool apart = false;
+    size_t tested = 0, min = SIZE_MAX, max = 0;
+    for (const SweepPoint& point : points) {
+      const SweepPoint::Value* value = point.find(score.key);
+      if (value && point.judge != best->judge) apart = true;
+      if (!value || point.judge != best->judge) continue;
+      all.push_back(line_of(point, ""));
+      if (&point == best) continue;
+      if (!value->p) {
+        untested.push_back(line_of(point, ""));
+        continue;
+      }
+      ++tested, min = std::min(min, value->tested), max = std::max(max, value->tested);
+      if (*value->p >= kSignificant) equals.push_back(line_of(point, ""));
+    }
+    ranked_apart = ranked_apart || apart;
+    if (tested == 0) continue;
+    several = several || tested > 1;
+    messages.push_back(fmt::format(
+        "{} is best with {}{}; a paired t-test over {}{} seeds {}{}", score.key, line_of(*best, ""),
+        apart ? fmt::format(" among {}", fmt::join(all, "; ")) : "", min < max ? fmt::format("{} to ", min) : "", max,
+        equals.empty() ? fmt::format("tells it from the others (p < {:g})", kSignificant)
+        : equals.size() == tested
+            ? fmt::format("tells it from none of the others (p >= {:g})", kSignificant)
+            : fmt::format("cannot tell it from {} (p >= {:g})", fmt::join(equals, "; "), kSignificant),
+        untested.empty() ? "" : fmt::format(", but says nothing of {}", fmt::join(untested, "; "))));
+  }
+  if (ranked_apart)
+    messages.emplace_back(
+        "points with other data, feature extractors, numbers of samples or intervals between scores are not compared");
+  if (several)
+    messages.emplace_back("the tests are not corrected for their number: of many equals some are told apart");
+  return messages;
+}
+
+json sweep_json(const std::vector<SweepPoint>& points) {
+  json list = json::array();
+  for (const SweepPoint& point : points) {
+    json entry = {{"runs", point.runs}, {"failed", point.failed}, {"at", json::object()}};
+    for (const auto& [key, value] : point.at) entry["at"][key] = value;
+    for (const auto& value : point.values) {
+      entry[value.name] = {{"mean", value.mean}};
+      if (value.by_seed.size() > 1) entry[value.name]["deviation"] = value.stddev;
+      if (value.p) entry[value.name]["p"] = *value.p;
+    }
+    list.push_back(std::move(entry));
+  }
+  return list;
+}
+
+std::vector<std::string> failure_points(const Sweep& sweep, const std::vector<SweepPoint>& points) {
+  std::vector<std::string> messages;
+  if (sweep.x.empty() || sweep.fails_below == 0) return messages;
+  for (const std::string& line : lines_of(sweep, points)) {
+    const SweepPoint *begin = nullptr, *failed = nullptr, *last = nullptr;
+    const std::string who = line.empty() ? "" : line + ": ";
+    const auto x = [&](const SweepPoint* point) { return shown(*x_of(*point, sweep.x)); };
+    for (const SweepPoint& point : points) {
+      const SweepPoint::Value* value = point.find(sweep.score);
+      if (line_of(point, sweep.x) != line || (!value && point.failed == 0)) continue;
+      if (!begin) begin = &point;
+      last = &point;
+      const SweepPoint::Value* first = begin->find(sweep.score);
+      if (first && !failed && (!value || value->mean < sweep.fails_below * first->mean)) failed = &point;
+      if (value && point.failed > 0)
+        messages.push_back(fmt::format("{}{} of {} runs failed at {} = {}", who, point.failed,
+                                       point.runs + point.failed, sweep.x, x(&point)));
+    }
+    const double percent = 100 * sweep.fails_below;
+    if (!begin)
+      messages.push_back(who + "no " + sweep.score);
+    else if (!begin->find(sweep.score))
+      messages.push_back(fmt::format("{}no first {} to compare with: the runs at {} = {} failed", who, sweep.score,
+                                     sweep.x, x(begin)));
+    else if (failed && !failed->find(sweep.score))
+      messages.push_back(
+          fmt::format("{}no {} at {} = {}: the runs there failed", who, sweep.score, sweep.x, x(failed)));
+    else if (failed)
+      messages.push_back(fmt::format("{}{} falls below {:g}% of its first value at {} = {}", who, sweep.score, percent,
+                                     sweep.x, x(failed)));
+    else
+      messages.push_back(fmt::format("{}{} stays above {:g}% of its first value up to {} = {}", who, sweep.score,
+                                     percent, sweep.x, x(last)));
+  }
+  return messages;
+}
+
+namespace {
+
+std::string csv(const std::vector<SweepPoint>& points) {
+  const std::vector<std::string> names = value_names(points);
+  std::string text;
+  for (const auto& [key, value] : points.front().at) text += csv_field(key) + ",";
+  text += "runs,failed";
+  std::set<std::string> tested;
+  for (const SweepPoint& point : points)
+    for (const SweepPoint::Value& value : point.values)
+      if (value.p) tested.insert(value.name);
+  for (const std::string& name : names)
+    text += fmt::format(",{0},{0}_deviation{1}", name, tested.contains(name) ? "," + name + "_p" : "");
+  for (const SweepPoint& point : points) {
+    text += "\n";
+    for (const auto& [key, value] : point.at) text += (value.is_null() ? "" : csv_field(shown(value))) + ",";
+    text += fmt::format("{},{}", point.runs, point.failed);
+    for (const std::string& name : names) {
+      const SweepPoint::Value* value = point.find(name);
+      text += value ? fmt::format(",{},", value->mean) : ",,";
+      if (value && value->by_seed.size() > 1) text += fmt::format("{}", value->stddev);
+      if (tested.contains(name)) text += value && value->p ? fmt::format(",{}", *value->p) : ",";
+    }
+  }
+  return text + "\n";
+}
+
+std::string latex_text(const std::string& text) {
+  std::string safe = text.starts_with("[") || text.starts_with("*") ? "{}" : "";  // or it belongs to the line before
+  static const std::map<char, std::string> names = {{'\\', "\\textbackslash{}"}, {'^', "\\textasciicircum{}"},
+                                                    {'~', "\\textasciitilde{}"}, {'|', "\\textbar{}"},
+                                                    {'<', "\\textless{}"},       {'>', "\\textgreater{}"}};
+  for (const char c : text) {
+    if (const auto name = names.find(c); name != names.end())
+      safe += name->second;
+    else
+      safe += std::string("_%&#${}").find(c) == std::string::npos ? std::string(1, c) : "\\" + std::string(1, c);
+  }
+  return safe;
+}
+
+/// A number as people read it, for mathematical mode.
+std::string latex_number(std::string text) {
+  for (size_t comma = 0; (comma = text.find(',', comma)) != std::string::npos; comma += 3)
+    text.replace(comma, 1, "{,}");
+  if (const size_t e = text.find('e'); e != std::string::npos)
+    text = fmt::format("{} \\cdot 10^{{{}}}", text.substr(0, e), std::stoi(text.substr(e + 1)));
+  return text;
+}
+
+/// For booktabs.
+std::string latex(const std::vector<SweepPoint>& points) {
+  std::vector<ScoreKind> scores;
+  for (const ScoreKind& score : kScores)
+    if (!score.detail && std::ranges::any_of(points, [&](const SweepPoint& point) { return point.find(score.key); }))
+      scores.push_back(score);
+  if (scores.empty()) return "% No run has scores.\n";
+  std::map<std::string, std::map<std::string, const SweepPoint*>> leading;  // by score and judge
+  for (const ScoreKind& score : scores) leading[score.key] = best_by(score, points);
+  const size_t keys = points.front().at.size();
+  const bool unequal = std::ranges::any_of(
+      points, [&](const SweepPoint& point) { return point.failed > 0 || point.runs != points.front().runs; });
+  std::string text = unequal ? "% Means and standard deviations over runs that differ in their seeds.\n"
+                             : fmt::format("% Means and standard deviations over {} runs that differ in their seeds.\n",
+                                           points.front().runs);
+  text +=
+      "% Bold: the best of each score among those scored alike, and what a paired t-test over seeds cannot tell from "
+      "it.\n"
+      "% The tests are not corrected for their number: of many equals some are told apart.\n"
+      "% Dagger: the test says nothing, mostly because there are too few common seeds.\n";
+  text += fmt::format("\\begin{{tabular}}{{{}{}}}\n\\toprule\n", std::string(keys, 'l'),
+                      std::string(scores.size() + (unequal ? 1 : 0), 'r'));
+  std::vector<std::string> cells;
+  const auto end_row = [&] { text += fmt::format("{} \\\\\n", fmt::join(cells, " & ")), cells.clear(); };
+  for (const auto& [key, value] : points.front().at) cells.push_back(latex_text(key));
+  if (unequal) cells.emplace_back("runs");
+  for (const ScoreKind& score : scores)
+    cells.push_back(latex_text(score.key) + (score.higher ? " $\\uparrow$" : " $\\downarrow$"));
+  end_row();
+  text += "\\midrule\n";
+  for (const SweepPoint& point : points) {
+    for (const auto& [key, value] : point.at) cells.push_back(latex_text(shown(value)));
+    if (unequal)
+      cells.push_back(fmt::format("{}{}", point.runs, point.failed ? fmt::format(" ({} failed)", point.failed) : ""));
+    for (const ScoreKind& score : scores) {
+      const SweepPoint::Value* value = point.find(score.key);
+      std::string number = value ? latex_number(significant(value->mean)) : "--";
+      if (value && value->by_seed.size() > 1) {
+        const auto [mean, stddev] = rounded_alike(value->mean, value->stddev);
+        number = fmt::format("{} \\pm {}", latex_number(mean), latex_number(stddev));
+      }
+      const SweepPoint* const best = leading[score.key][point.judge];
+      const bool leads =
+          value && best && (value->mean == best->find(score.key)->mean || value->p.value_or(0) >= kSignificant);
+      cells.push_back(!value  ? number
+                      : leads ? fmt::format("$\\mathbf{{{}}}$", number)
+                              : fmt::format("${}{}$", number, value->p ? "" : "{}^\\dagger"));
+    }
+    end_row();
+  }
+  return text + "\\bottomrule\n\\end{tabular}\n";
+}
+
+bool has_numeric_x(const Sweep& sweep, const std::vector<SweepPoint>& points) {
+  return std::ranges::all_of(points, [&](const SweepPoint& point) {
+    const json* x = x_of(point, sweep.x);
+    return x && x->is_number();
+  });
+}
+
+/// Over the plot's x if that is a number, and a row for each point if not.
+std::string chart(const Sweep& sweep, const std::vector<SweepPoint>& points, const std::string& name) {
+  const auto* score =
+      std::find_if(std::begin(kScores), std::end(kScores), [&](const auto& kind) { return name == kind.key; });
+  ChartOptions options{.title = name,
+                       .note = score == std::end(kScores) ? "mean and deviation over seeds" : score->note,
+                       .x_title = sweep.x};
+  const bool over_x = has_numeric_x(sweep, points);
+  (over_x ? options.y_bytes : options.bytes) = name.ends_with("bytes");
+  if (!over_x) {
+    std::vector<Spread> rows;
+    for (const SweepPoint& point : points) {
+      const SweepPoint::Value* value = point.find(name);
+      if (!value) continue;
+      rows.push_back({line_of(point, ""), {}, value->mean, value->stddev});
+      for (const auto& [seed, one] : value->by_seed) rows.back().values.push_back(one);
+    }
+    return spread_chart(rows, options);
+  }
+  std::vector<Series> series;
+  for (const std::string& line : lines_of(sweep, points))
+    series.push_back({.name = line, .points = {}, .color = static_cast<int>(series.size()), .stddevs = {}});
+  for (const SweepPoint& point : points) {
+    Series& at = *std::ranges::find(series, line_of(point, sweep.x), &Series::name);
+    const SweepPoint::Value* value = point.find(name);
+    if (!value) continue;
+    const std::pair here(x_of(point, sweep.x)->get<double>(), value->mean);
+    const auto place = std::ranges::upper_bound(at.points, here) - at.points.begin();
+    at.points.insert(at.points.begin() + place, here);
+    at.stddevs.insert(at.stddevs.begin() + place, value->stddev);
+  }
+  for (size_t i = 0, lines = series.size(); i < lines && name == sweep.score && sweep.fails_below > 0; ++i) {
+    if (series[i].points.empty()) continue;
+    const auto [first, last] = std::pair(series[i].points.front(), series[i].points.back());
+    const double limit = sweep.fails_below * first.second;
+    series.push_back({.name = "failure",
+                      .points = {{first.first, limit}, {last.first, limit}},
+                      .color = series[i].color,
+                      .dashed = true,
+                      .stddevs = {}});
+  }
+  return line_chart(series, options);
+}
+
+std::string page(const Sweep& sweep, const std::vector<SweepPoint>& points) {
+  std::string body = sweep.about.empty() ? "" : "<p>" + escaped(sweep.about) + "</p>\n", charts;
+  if (points.size() > 1)
+    for (const std::string& name : value_names(points)) charts += chart(sweep, points, name);
+  if (const auto lines = lines_of(sweep, points); lines.size() > 1 && has_numeric_x(sweep, points))
+    body += legend(lines);
+  if (!charts.empty()) body += "<div class=charts>\n" + charts + "</div>\n";
+  for (const auto& messages : {failure_points(sweep, points), verdicts(sweep, points)})
+    for (const std::string& message : messages) body += "<p>" + escaped(message) + ".</p>\n";
+  return html_page(sweep.name, body + "<pre>" + escaped(sweep_table(sweep, points)) + "</pre>\n");
+}
+
+}  // namespace
+
+void write_results(const std::string& path, const Sweep& sweep, const std::vector<SweepPoint>& points) {
+  write_atomically(path + ".csv", csv(points));
+  write_atomically(path + ".tex", latex(points));
+  write_atomically(path + ".html", page(sweep, points));
+}
+
+}  // namespace agon::cli

@@ -1,0 +1,26 @@
+# What a plugin and the program must have in common: the version, and the headers that both were compiled with.
+function(agon_abi result)
+  set(text "")
+  foreach(header ${ARGN})
+    file(READ ${header} contents)
+    string(APPEND text "${contents}")
+  endforeach()
+  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${ARGN})
+  string(SHA256 hash "${text}")
+  string(SUBSTRING ${hash} 0 12 hash)
+  set(${result} ${hash} PARENT_SCOPE)
+endfunction()
+
+# Back ends, which the program asks for their ABI.
+agon_abi(backend_abi kernels/device.h kernels/error.h kernels/ops.h kernels/runtime/plugin.h kernels/runtime/gpu_assignment.h
+                     engine/comm/transport.h engine/comm/communicator.h engine/comm/rendezvous.h)
+set(AGON_PLUGIN_ABI "${PROJECT_VERSION} (${backend_abi})")
+
+# Algorithms of one's own (agon --plugin), which may see all headers: AlgorithmRegistration's constructor has a symbol
+# version, so that the loader refuses a library that was linked with another one before any of its code runs.
+agon_abi(algorithm_abi ${AGON_PUBLIC_HEADERS})
+set(version_script ${PROJECT_BINARY_DIR}/generated/agon.version)
+file(CONFIGURE OUTPUT ${version_script}
+     CONTENT "AGON_ALGORITHMS_${PROJECT_VERSION}_${algorithm_abi} { global: _ZN4agon21AlgorithmRegistrationC*; };\n")
+target_link_options(agon PRIVATE -Wl,--version-script=${version_script})
+set_property(TARGET agon APPEND PROPERTY LINK_DEPENDS ${version_script})

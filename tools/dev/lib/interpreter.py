@@ -1,0 +1,31 @@
+"""Finds a Python that has the modules a script needs; distributions and version managers keep several side by side."""
+import os
+import shutil
+import subprocess
+import sys
+
+CACHE = os.environ.get("AGON_CACHE") or os.path.join(
+    os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "agon")
+PYTORCH = os.path.join(CACHE, "pytorch", "bin", "python")  # installed by tools/dev/compare-pytorch
+
+
+def with_modules(*modules):
+    """Path of the first interpreter that has all the modules, or None."""
+    for python in (sys.executable, shutil.which("python3"), "/usr/bin/python3", PYTORCH):
+        if python and os.path.exists(python):
+            python = os.path.abspath(python)
+            # Finding a module is much faster than importing it. A folder of its name, here, is none.
+            code = f"import importlib.util as u, sys; sys.exit(not all(map(u.find_spec, {modules!r})))"
+            if subprocess.run([python, "-c", code], capture_output=True, cwd="/").returncode == 0:
+                return python
+    return None
+
+
+def require(*modules):
+    """Goes on under an interpreter that has the modules (restarting the script), or ends with a sentence."""
+    python = with_modules(*modules)
+    if python is None:
+        sys.exit(f"{os.path.basename(sys.argv[0])}: no Python here has {', '.join(modules)}; install "
+                 f"{' '.join('python3-' + m for m in modules)}")
+    if python != sys.executable:
+        os.execv(python, [python] + sys.argv)
