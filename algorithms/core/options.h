@@ -10,11 +10,6 @@ namespace agon {
 /// Every key that all algorithms share, with defaults and meanings.
 std::vector<Settings::Option> run_options();
 
-/// Settings with every key that a run of the algorithm named in `toml` (or by `overrides`) knows, resolved in the order
-/// defaults, TOML text, overrides ("key=value"). The two origins appear in error messages.
-Settings resolve_settings(const std::string& toml, const std::string& origin, const std::vector<std::string>& overrides,
-                          const std::string& origin_of_overrides = "--set");
-
 /// run.iterations; at most nine digits, as the names of checkpoints have.
 int64_t iterations_of(const Settings& settings);
 

@@ -11,6 +11,7 @@
 #include "algorithms/core/options.h"
 #include "algorithms/metrics/evaluation.h"
 #include "algorithms/train/faults.h"
+#include "algorithms/train/resolve_settings.h"
 #include "datasets/dataset.h"
 #include "engine/comm/communicator.h"
 #include "engine/config/settings.h"

@@ -1,0 +1,54 @@
+#include "algorithms/train/resolve_settings.h"
+
+#include <nlohmann/json.hpp>
+
+#include "algorithms/core/algorithm.h"
+#include "algorithms/core/options.h"
+#include "algorithms/metrics/evaluation.h"
+#include "algorithms/presets/presets.h"
+#include "algorithms/train/plugins.h"
+#include "engine/config/toml.h"
+
+namespace agon {
+namespace {
+
+/// A settings file may be somebody else's, so it cannot open the plugins that it names, which are programs.
+void check_plugins(const nlohmann::json& named, const std::string& origin) {
+  if (named.empty() || !opened_algorithms().empty()) return;
+  std::string flags;
+  for (const nlohmann::json& file : named)
+    flags += " --plugin " + (file.is_string() ? file.get<std::string>() : file.dump());
+  fail(ErrorCode::kUsage, "{} uses a plugin, which is opened only if you ask for it; if you trust it, add{}", origin,
+       flags);
+}
+
+}  // namespace
+
+Settings resolve_settings(const std::string& toml, const std::string& origin, const std::vector<std::string>& overrides,
+                          const std::string& origin_of_overrides) {
+  const std::vector<TomlText> texts = with_bases(toml, origin);
+  Settings settings;
+  settings.declare(run_options());
+  settings.declare(evaluation_options());
+  // Which keys there are depends on the algorithm, and it may be a plugin's, so these two are looked up first.
+  Settings naming = settings;
+  for (const TomlText& text : texts) {
+    const nlohmann::json table = parse_toml(text.text, text.origin);
+    for (const auto& [section, key] : {std::pair{"run", "plugins"}, {"algorithm", "name"}})
+      if (const auto found = table.find(section); found != table.end() && found->is_object() && found->contains(key))
+        naming.read_toml(fmt::format("{}.{} = {}", section, key, to_toml((*found)[key])), text.origin);
+  }
+  for (const std::string& assignment : overrides)
+    if (assignment.starts_with("algorithm.name") || assignment.starts_with("run.plugins"))
+      naming.set(assignment, origin_of_overrides);
+  check_plugins(naming.raw("run.plugins"), origin);
+  settings.declare(algorithm_kind(naming.text("algorithm.name")).options);
+  // Other algorithms' keys are no mistakes: comparisons give them to all (--set algorithm.kappa=2 to FL-GAN, too).
+  for (const auto& [name, kind] : algorithm_kinds()) settings.declare_ignored(kind.options);
+  for (const TomlText& text : texts) settings.read_toml(text.text, text.origin, /*inherited=*/&text != &texts.back());
+  for (const std::string& assignment : overrides) settings.set(assignment, origin_of_overrides);
+  if (!opened_algorithms().empty()) settings.set("run.plugins=" + to_toml(opened_algorithms()));
+  return settings;
+}
+
+}  // namespace agon
