@@ -13,10 +13,10 @@ class AllReduce final : public Algorithm {
   }
 
   void iterate() override {
-    gans_.train_step([&](BatchedModel& model) { world().all_reduce_gradients(model); });
+    gans_.train_step([&](BatchedModel& model) { world().all_reduce(model.gradients()); });
   }
-  const BatchedModel& scored() const override { return gans_.generators(); }
-  int64_t generators() const override { return 1; }  // all are the same
+  const BatchedModel& eval_generators() const override { return gans_.generators(); }
+  int64_t num_generators() const override { return 1; }  // all are the same
 
  private:
   LocalGans gans_;

@@ -31,7 +31,7 @@ class F2u final : public Algorithm {
     });
     G_.train_step(F, 1.0 / static_cast<double>(gan().batch));
   }
-  const BatchedModel& scored() const override { return G_.model(); }
+  const BatchedModel& eval_generators() const override { return G_.model(); }
 
  private:
   Generators G_;

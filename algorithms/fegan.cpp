@@ -17,20 +17,20 @@ class FeGan final : public Algorithm {
         gans_(context, Route::kServer),
         average_(context, Place::kServer, {.batch = 1, .trains = false, .name = "average"}),
         average_D_(context.add_model("average discriminator", gan().discriminator, {.trains = false}, Place::kServer,
-                                     world().local_workers())) {
+                                     workers().local_workers())) {
     if (context.settings().integer("algorithm.workers_per_chunk") > 0)
       fail(ErrorCode::kUsage, "fegan does not train in waves");
-    if (!gans_.meet())
+    if (!gans_.has_rounds())
       fail(ErrorCode::kUsage,
            "fegan chooses devices in rounds; set algorithm.round_iterations or algorithm.swap_epochs");
-    keep_average(world().alive().front());
+    keep_average(workers().alive().front());
   }
 
   void iterate() override {
     if (schedule_.devices().empty()) {  // all are lost: others go on from the last averages
-      gans_.go_on_from(average_.model(), average_D_);
+      gans_.restart_from(average_.model(), average_D_);
       schedule_.begin(schedule_.next());
-      world().trace().differs_at(world().iteration() + 1);
+      trace().mark_change_at(world().iteration() + 1);
     }
     // The devices of this round: one iteration of their own GAN on their own data.
     const std::vector<int64_t> S = schedule_.devices();
@@ -42,18 +42,18 @@ class FeGan final : public Algorithm {
     const std::vector<int64_t> next = schedule_.next();
     std::vector<double> weights;
     std::vector<bool> receives;
-    for (const int64_t i : world().alive()) {
+    for (const int64_t i : workers().alive()) {
       const bool trained = std::binary_search(S.begin(), S.end(), i);
-      weights.push_back(trained ? std::exp(context().shards().divergence(i, world().alive())) : 0);
+      weights.push_back(trained ? std::exp(context().shards().divergence(i, workers().alive())) : 0);
       receives.push_back(std::binary_search(next.begin(), next.end(), i));
     }
-    const Mixing average = Mixing::average(world().size(), weights, receives);
+    const Mixing average = Mixing::average(workers().size(), weights, receives);
     gans_.mix(average, average);
     schedule_.begin(next);
     keep_average(next.front());  // any of the next devices has it now
   }
-  void reset_workers(const std::vector<int64_t>& workers) override { schedule_.response(workers); }
-  const BatchedModel& scored() const override { return average_.model(); }
+  void reset_workers(const std::vector<int64_t>& workers) override { schedule_.add_devices(workers); }
+  const BatchedModel& eval_generators() const override { return average_.model(); }
 
  private:
   /// At the server, from a device that has the averages.

@@ -12,7 +12,7 @@ class FlGan final : public Algorithm {
         by_data_(context.settings().text("algorithm.name") == "fedgan"),
         gans_(context, Route::kServer),
         average_(context, Place::kServer, {.batch = 1, .trains = false, .name = "average"}) {
-    world().fetch(gans_.generators(), world().alive().front(), average_.model());
+    world().fetch(gans_.generators(), workers().alive().front(), average_.model());
   }
 
   void iterate() override {
@@ -20,12 +20,14 @@ class FlGan final : public Algorithm {
     if (!gans_.train_step()) return;
     // Every E epochs, or K iterations, the server averages all G and all D, and sends the averages back.
     const Mixing average =
-        Mixing::average(world().size(), by_data_ ? gan().shares_of(world().alive()) : std::vector<double>{});
+        Mixing::average(workers().size(), by_data_ ? gan().sample_counts(workers().alive()) : std::vector<double>{});
     gans_.mix(average, average);
-    world().fetch(gans_.generators(), world().alive().front(), average_.model());  // everybody has the average now
+    world().fetch(gans_.generators(), workers().alive().front(), average_.model());  // everybody has the average now
   }
   /// The average of the last round; without any, the workers' own models.
-  const BatchedModel& scored() const override { return gans_.meet() ? average_.model() : gans_.generators(); }
+  const BatchedModel& eval_generators() const override {
+    return gans_.has_rounds() ? average_.model() : gans_.generators();
+  }
 
  private:
   const bool by_data_;

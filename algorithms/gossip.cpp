@@ -14,13 +14,13 @@ class Gossip final : public Algorithm {
 
   void iterate() override {
     if (!gans_.train_step()) return;
-    HostRandom random = world().shared_random(RandomStream::kMixing);
-    const std::vector<int64_t> of_G = gossip_targets(world().size(), random);
-    const std::vector<int64_t> of_D = independent_ ? gossip_targets(world().size(), random, of_G) : of_G;
+    HostRandom random = rng().shared_random(RandomStream::kMixing);
+    const std::vector<int64_t> of_G = gossip_targets(workers().size(), random);
+    const std::vector<int64_t> of_D = independent_ ? gossip_targets(workers().size(), random, of_G) : of_G;
     gans_.mix(Mixing::gossip(of_G), Mixing::gossip(of_D));
   }
   /// Scores are means over all machines.
-  const BatchedModel& scored() const override { return gans_.generators(); }
+  const BatchedModel& eval_generators() const override { return gans_.generators(); }
 
  private:
   const bool independent_;

@@ -21,7 +21,7 @@ class Lipizzaner final : public Algorithm {
         V_(context, options_, fitness_evaluator_,
            {"discriminators", gan().discriminator, gan().discriminator_options, Draw::kTournamentD, Draw::kRatesD}),
         loss_u_(context, options_, fitness_evaluator_, U_.members()),
-        loss_v_(context.state().add_loss(MeanLoss::Of::kDiscriminator, V_.members())),
+        loss_v_(context.state().add_loss(MeanLoss::Role::kDiscriminator, V_.members())),
         samples_(context.device(), fitness_evaluator_.cells(), 2 * gan().batch, gan().sample(), gan().conditional()),
         mixtures_(context, options_, U_.members()) {}
 
@@ -34,7 +34,7 @@ class Lipizzaner final : public Algorithm {
     U_.gather(), V_.gather();
 
     // Step 2: in each neighborhood every generator plays against every discriminator.
-    const FitnessEvaluator::Fitness members = fitness_evaluator_.of_neighborhoods(U_.members(), V_.members());
+    const FitnessEvaluator::Fitness members = fitness_evaluator_.evaluate_neighborhoods(U_.members(), V_.members());
 
     // Step 3: tournaments select u and v. They learn against each other, with learning rates that mutate.
     U_.select(members.u), V_.select(members.v);
@@ -47,7 +47,7 @@ class Lipizzaner final : public Algorithm {
       train_discriminators();
     }
     const FitnessEvaluator::Fitness trained =
-        fitness_evaluator_.of_pairs(U_.selected(), V_.selected(), U_.members(), V_.members());
+        fitness_evaluator_.evaluate_pairs(U_.selected(), V_.selected(), U_.members(), V_.members());
     U_.replace(members.u, trained.u), V_.replace(members.v, trained.v);
     send_to_neighbors();
 
@@ -55,49 +55,49 @@ class Lipizzaner final : public Algorithm {
     mixtures_.evolve(fitness_evaluator_.now(),
                      [&](int64_t r) { return fitness_evaluator_.host_random(r, Draw::kMixture); });
   }
-  const BatchedModel& scored() const override { return U_.members(); }
+  const BatchedModel& eval_generators() const override { return U_.members(); }
   std::vector<GeneratorMixture> mixtures() const override { return mixtures_.all(); }
-  bool judges() const override { return true; }
-  void judge_with(Evaluator& evaluator) override { mixtures_.judge_with(evaluator); }
+  bool needs_evaluator() const override { return true; }
+  void set_evaluator(Evaluator& evaluator) override { mixtures_.set_evaluator(evaluator); }
 
  private:
   /// A step of every u against its cell's v. v plays as a copy, because batch norm keeps what it sees.
   void train_generators() {
-    BatchedModel &u = U_.learners(), &v = fitness_evaluator_.rival_discriminators();
+    BatchedModel &u = U_.prepare_step(), &v = fitness_evaluator_.opponent_discriminators();
     v.copy_from(V_.selected(), 0, fitness_evaluator_.cells());
     const Batch fake = fitness_evaluator_.generate(u);
-    const Tensor logits = fitness_evaluator_.judge(v, fake);
+    const Tensor logits = fitness_evaluator_.discriminate(v, fake);
     loss_u_(logits, fake.y, v.output_gradient());
     u.train_step(v.backward(Grads::kInput), 1.0 / static_cast<double>(gan().batch));
-    fitness_evaluator_.next_moment();
+    fitness_evaluator_.advance_tick();
   }
 
   /// A step of every v on its cell's data and on samples of u, which plays as a copy.
   void train_discriminators() {
-    BatchedModel &v = V_.learners(), &u = fitness_evaluator_.rival_generators();
+    BatchedModel &v = V_.prepare_step(), &u = fitness_evaluator_.opponent_generators();
     const int64_t b = gan().batch;
     const Batch all = samples_.view(fitness_evaluator_.cells()), real = all.rows(0, b), fake = all.rows(b, b);
     u.copy_from(U_.selected(), 0, fitness_evaluator_.cells());
     copy(world().device(), fitness_evaluator_.generate(u), fake);
     fitness_evaluator_.sample(real);
-    const Tensor logits = fitness_evaluator_.judge(v, all, /*groups=*/2), gradient = v.output_gradient();
+    const Tensor logits = fitness_evaluator_.discriminate(v, all, /*groups=*/2), gradient = v.output_gradient();
     float* const sums = loss_v_.sums().data;
     const float mean = 1.f / static_cast<float>(b);
     fitness_evaluator_.loss(ops::GanRole::kReal, logits.rows(0, b), real.y, sums, gradient.rows(0, b), mean);
     fitness_evaluator_.loss(ops::GanRole::kFake, logits.rows(b, b), fake.y, sums, gradient.rows(b, b), mean);
     loss_v_.count_pass();
     v.train_step();
-    fitness_evaluator_.next_moment();
+    fitness_evaluator_.advance_tick();
   }
 
   /// Every cell sends its pair to its neighbors, with optimizers, step counts and learning rates.
   void send_to_neighbors() {
     constexpr int64_t kControlBytes = 4 * 4;
-    const World::Neighbors all = options_.neighborhoods(world().alive());
-    world().trace().at_once([&] {
-      world().exchange(U_.members(), all, MessageKind::kGenerators);
-      world().exchange(V_.members(), all, MessageKind::kDiscriminators);
-      world().send_to(all, kControlBytes, MessageKind::kControl);
+    const Neighbors all = options_.neighborhoods(workers().alive());
+    trace().concurrently([&] {
+      world().accounting().record_neighbor_exchange(U_.members(), all, MessageKind::kGenerators);
+      world().accounting().record_neighbor_exchange(V_.members(), all, MessageKind::kDiscriminators);
+      world().accounting().record_neighbor_exchange(all, kControlBytes, MessageKind::kControl);
     });
   }
 
@@ -115,7 +115,7 @@ const AlgorithmRegistration registration{
     {"lipizzaner",
      "spatial coevolution: a GAN in every cell of a torus, that learns from its neighbors (Schmiedlechner et al. "
      "2018)",
-     LipizzanerOptions::list(),
+     LipizzanerOptions::options(),
      make<Lipizzaner>,
      {"world.workers=4", "gan.shared_init=false", "data.partition=diet", "data.fraction=0.07", "run.iterations=800",
       "run.evaluate_every=25", "algorithm.skip_discriminator=0", "algorithm.fitness_batches=1"}}};

@@ -10,7 +10,7 @@ class Local : public Algorithm {
   explicit Local(TrainContext& context) : Algorithm(context), gans_(context) {}
 
   void iterate() override { gans_.train_step(); }
-  const BatchedModel& scored() const override { return gans_.generators(); }
+  const BatchedModel& eval_generators() const override { return gans_.generators(); }
 
  private:
   LocalGans gans_;

@@ -38,7 +38,7 @@ class MdGan final : public Algorithm {
   // Algorithm 1. Section VII suggests the options: compression, liars, fewer discriminators than workers.
   void iterate() override {
     // Server: kappa batches, but no more than there are discriminators. Worker n gets two, X_n^(d) and X_n^(g).
-    const int64_t k = std::min(kappa_, std::ssize(world().owners()));
+    const int64_t k = std::min(kappa_, std::ssize(workers().owners()));
     const Batch X = G_.generate(k);
     // X_n^(d) = X^((n + 1) mod k), X_n^(g) = X^(n mod k), workers counted from 1 and batches from 0.
     world().scatter(X, {{.shift = 1, .to = D_.fake_batch()}, {.shift = 0, .to = D_.feedback_batch()}}, compression_);
@@ -52,9 +52,9 @@ class MdGan final : public Algorithm {
     // Server: Delta w = 1/(N b) * sum over n and i of e_ni dx_i/dw, one backward pass for each batch, one Adam step.
     G_.train_step(feedback_.gather(F, k));
 
-    if (swaps_.due()) swaps_.run(D_);  // SWAP(), every E epochs
+    if (swaps_.due()) swaps_.exchange(D_);  // SWAP(), every E epochs
   }
-  const BatchedModel& scored() const override { return G_.model(); }
+  const BatchedModel& eval_generators() const override { return G_.model(); }
 
  private:
   Swaps swaps_;
@@ -77,7 +77,7 @@ std::vector<Settings::Option> options() {
        "how generated batches are sent: as floats, or in fewer bits",
        {"none", "bf16", "int8"}},
       ServerGenerator::option(),
-      Swaps::roaming_option()};
+      Swaps::count_option()};
   for (const std::vector<Settings::Option>& part : {Swaps::options(), Feedback::options()})
     list.insert(list.end(), part.begin(), part.end());
   return list;

@@ -22,27 +22,28 @@ class MdGanAsync final : public Algorithm {
   void iterate() override {
     const int64_t i = world().iteration();
     std::vector<int64_t> idle;  // at first everybody, later those who have joined
-    for (const int64_t n : world().alive())
+    for (const int64_t n : workers().alive())
       if (turn_of(n).dealt == kNothing) idle.push_back(n);
     take_turns(idle, /*dealt=*/i - 1);
 
     // Server: the first F_n to arrive. G makes its X^(g) again, from the same random numbers but with the present
     // weights.
-    const int64_t n = world().first_to_arrive(world().alive(), F_.view().size_per_replica() * kFloatBytes);
-    const Tensor F = world().receive_from(n, feedback_of(n));
+    const int64_t n =
+        world().accounting().first_to_arrive(workers().alive(), F_.view().size_per_replica() * kFloatBytes);
+    const Tensor F = world().recv(n, feedback_of(n));
     const int64_t dealt = turn_of(n).dealt;
     const double staleness = static_cast<double>(i - 1 - dealt),
                  rate = gan().generator_options.optimizer.rate(i) / (1 + staleness);
     G_.model().set_learning_rates(std::vector<float>(G_.model().replicas(), static_cast<float>(rate)));
-    world().with_iteration(dealt, [&] {
+    rng().with_iteration(dealt, [&] {
       G_.generate_as(n, kJudged);
       G_.train_step(F, 1.0 / static_cast<double>(gan().batch));
     });
 
-    if (swaps_.due(/*turns=*/world().size())) swaps_.run(D_);
+    if (swaps_.due(/*turns=*/workers().size())) swaps_.exchange(D_);
     take_turns({n}, /*dealt=*/i);
   }
-  const BatchedModel& scored() const override { return G_.model(); }
+  const BatchedModel& eval_generators() const override { return G_.model(); }
   void reset_workers(const std::vector<int64_t>& workers) override {
     for (const int64_t n : workers) turn_of(n).dealt = kNothing;
   }
@@ -66,17 +67,17 @@ class MdGanAsync final : public Algorithm {
     const auto each = [&](auto work) {
       for (const int64_t n : workers) context().state().for_workers({n}, [&] { work(n); });
     };
-    world().trace().at_once([&] {
-      world().with_iteration(dealt, [&] {
+    trace().concurrently([&] {
+      rng().with_iteration(dealt, [&] {
         each([&](int64_t n) {
-          world().send_batch_to(n, G_.generate_as(n, kJudged), gan().conditional(), D_.feedback_batch());
-          world().send_batch_to(n, G_.generate_as(n, kLearnt), gan().conditional(), D_.fake_batch());
+          world().send(n, G_.generate_as(n, kJudged), gan().conditional(), D_.feedback_batch());
+          world().send(n, G_.generate_as(n, kLearnt), gan().conditional(), D_.fake_batch());
         });
       });
     });
     each([&](int64_t n) {
       turn_of(n).dealt = dealt;
-      world().with_iteration(++turn_of(n).number, [&] {  // so that its data come in the same order however fast it is
+      rng().with_iteration(++turn_of(n).number, [&] {  // so that its data come in the same order however fast it is
         D_.train_step();
         copy(world().device(), {D_.feedback(), {}}, {feedback_of(n), {}});
       });
@@ -85,7 +86,7 @@ class MdGanAsync final : public Algorithm {
 
   /// F_n, on its way; empty where worker n is not.
   Tensor feedback_of(int64_t n) const {
-    const Replica replica = world().replica_of(n);
+    const Replica replica = workers().replica_of(n);
     return Batch{F_.view(), {}}.replicas(replica ? replica.index : 0, replica ? 1 : 0).x;
   }
 

@@ -51,7 +51,7 @@ class Ren final : public Algorithm {
     if (serial_) update_generator(S);
     world().broadcast(G_.model(), device_G_.model(), MessageKind::kGenerators, wire_);
   }
-  const BatchedModel& scored() const override { return G_.model(); }
+  const BatchedModel& eval_generators() const override { return G_.model(); }
 
  private:
   /// Algorithm 1: n_d steps of each device's discriminator against the generator that was broadcast last.
@@ -66,16 +66,16 @@ class Ren final : public Algorithm {
   /// sizes m_k: b for every device, however much data it has.
   void average(const std::vector<int64_t>& S) {
     const int64_t floats = device_D_.model().model_floats(/*with_optimizer_state=*/false);
-    const std::vector<int64_t> in_time = world().trace().in_time(S, floats * (wire_ == Precision::kBf16 ? 2 : 4));
+    const std::vector<int64_t> in_time = trace().enforce_deadline(S, floats * (wire_ == Precision::kBf16 ? 2 : 4));
     if (in_time.empty())  // phi stays what it was
       return world().broadcast(D_.model(), device_D_.model(), MessageKind::kDiscriminators, wire_);
     std::vector<double> weights;
     const auto m_k = static_cast<double>(gan().batch);
-    for (const int64_t k : world().alive())
+    for (const int64_t k : workers().alive())
       weights.push_back(std::binary_search(in_time.begin(), in_time.end(), k) ? m_k : 0);
-    world().mix(device_D_.model(), Mixing::average(world().size(), weights), MessageKind::kDiscriminators,
+    world().mix(device_D_.model(), Mixing::average(workers().size(), weights), MessageKind::kDiscriminators,
                 Route::kServer, OptimizerState::kKeep, wire_);
-    world().fetch(device_D_.model(), world().alive().front(), D_.model());  // every device has the average now
+    world().fetch(device_D_.model(), workers().alive().front(), D_.model());  // every device has the average now
   }
 
   /// Algorithm 3: n_g steps of the generator against the global discriminator, on the noise of the scheduled devices in

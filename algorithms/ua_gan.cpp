@@ -31,7 +31,7 @@ class UaGan final : public Algorithm {
     const auto weigh = [&](const std::vector<double>& logits, int64_t y) { return weights(logits, told ? y : -1); };
     G_.train_step(feedback_.gather(D_, X.y, weigh), 1.0 / static_cast<double>(gan().batch));
   }
-  const BatchedModel& scored() const override { return G_.model(); }
+  const BatchedModel& eval_generators() const override { return G_.model(); }
 
  private:
   /// G's objective is -log D_ua, with D_ua = O / (1 + O), O = sum over n of pi_n odds_n, odds_n = D_n / (1 - D_n) =
@@ -41,9 +41,9 @@ class UaGan final : public Algorithm {
   std::vector<double> weights(const std::vector<double>& logits, int64_t y) {
     std::vector<double> terms;  // log(pi_n odds_n)
     double total = 0, O = 0;
-    for (const int64_t n : world().owners()) total += static_cast<double>(context().shards().size(n, y));
+    for (const int64_t n : workers().owners()) total += static_cast<double>(context().shards().size(n, y));
     if (total == 0) return std::vector<double>(logits.size(), 0.0);  // a class that nobody has any more
-    for (const int64_t n : world().owners())
+    for (const int64_t n : workers().owners())
       terms.push_back(logits[terms.size()] + std::log(static_cast<double>(context().shards().size(n, y)) / total));
     const double largest = *std::max_element(terms.begin(), terms.end());
     for (const double term : terms) O += std::exp(term - largest);

@@ -66,15 +66,4 @@ GeneratorMixture with_members(const GeneratorMixture& mixture, const std::vector
   return changed;
 }
 
-std::vector<size_t> sampled_members(const GeneratorMixture& mixture, int64_t count, HostRandom random) {
-  std::vector<double> reach(mixture.weights.size());
-  std::partial_sum(mixture.weights.begin(), mixture.weights.end(), reach.begin());
-  std::vector<size_t> picks;
-  for (int64_t i = 0; i < count; ++i) {
-    const auto found = std::upper_bound(reach.begin(), reach.end(), random.uniform() * reach.back());
-    picks.push_back(static_cast<size_t>(std::min(found, reach.end() - 1) - reach.begin()));
-  }
-  return picks;
-}
-
 }  // namespace agon

@@ -42,8 +42,4 @@ std::vector<double> mutated_weights(const std::vector<double>& weights, double s
 /// equal if none stays), and all weights are renormalized.
 GeneratorMixture with_members(const GeneratorMixture& mixture, const std::vector<int64_t>& members);
 
-/// The member that each of `count` samples comes from, in proportion to the weights, as indices into members. Sample i
-/// depends on the i-th number of `random` alone, so that two mixtures with common members also have samples in common.
-std::vector<size_t> sampled_members(const GeneratorMixture& mixture, int64_t count, HostRandom random);
-
 }  // namespace agon

@@ -19,13 +19,13 @@ FitnessEvaluator::FitnessEvaluator(TrainContext& context, const LipizzanerOption
       world_(context.world()),
       gan_(context.gan()),
       options_(options),
-      rival_u_(add_rivals("rival generators", gan_.generator.network, gan_.generator_options, false)),
-      rival_v_(add_rivals("rival discriminators", gan_.discriminator, gan_.discriminator_options, true)),
+      opponent_u_(add_opponents("rival generators", gan_.generator.network, gan_.generator_options, false)),
+      opponent_v_(add_opponents("rival discriminators", gan_.discriminator, gan_.discriminator_options, true)),
       noise_(context.device(), cells(), gan_.batch, {1, 1, gan_.generator.latent}, gan_.conditional()),
       real_(context.device(), cells(), gan_.batch, gan_.sample(), gan_.conditional()),
       unused_(context.device(), cells(), gan_.batch, gan_.discriminator->output()),
       sums_(context.device(), Sums::count(largest_neighborhood(), largest_neighborhood()) * cells()),
-      moment_(context.device(), 1),
+      tick_(context.device(), 1),
       batch_number_(context.device(), 1),
       first_cell_(context.device(), cells()) {
   if (gan_.penalty || gan_.relativistic || gan_.generator_options.optimizer.scheduled() ||
@@ -36,17 +36,17 @@ FitnessEvaluator::FitnessEvaluator(TrainContext& context, const LipizzanerOption
          "loss, schedules and warm-up out");
 }
 
-BatchedModel& FitnessEvaluator::add_rivals(const char* name, std::shared_ptr<const Network> network,
-                                           ModelOptions options, bool differentiable) {
+BatchedModel& FitnessEvaluator::add_opponents(const char* name, std::shared_ptr<const Network> network,
+                                              ModelOptions options, bool differentiable) {
   options.trains = false, options.differentiable = differentiable;
-  return context_.add_model(name, std::move(network), options, Place::kWorkers, world_.local_workers(),
+  return context_.add_model(name, std::move(network), options, Place::kWorkers, world_.membership().local_workers(),
                             StateRegistry::Lifetime::kIteration);
 }
 
 void FitnessEvaluator::begin_epoch(int64_t batches) {
-  neighborhoods_ = world_.replicas_of(options_.neighborhoods(world_.alive()));
+  neighborhoods_ = world_.membership().replicas_of(options_.neighborhoods(world_.membership().alive()));
   now_ = static_cast<uint64_t>(world_.iteration()) << 24;
-  moment_.set(std::span<const uint64_t>(&now_, 1));
+  tick_.set(std::span<const uint64_t>(&now_, 1));
   const auto before_first = static_cast<uint64_t>(world_.iteration() * batches - 1);
   batch_number_.set(std::span<const uint64_t>(&before_first, 1));
 }
@@ -57,35 +57,36 @@ void FitnessEvaluator::sample(const Batch& real) const {
   context_.shards().sample(key, 1, real);
 }
 
-void FitnessEvaluator::next_moment() {
+void FitnessEvaluator::advance_tick() {
   ++now_;
-  run(ops::Advance{moment_.data()});
+  run(ops::Advance{tick_.data()});
 }
 
 RandomKey FitnessEvaluator::key(RandomStream stream, uint32_t draw) const {
-  RandomKey key = world_.worker_key(stream, draw);
-  key.iteration = moment_.data();
+  RandomKey key = world_.rng().worker_key(stream, draw);
+  key.iteration = tick_.data();
   return key;
 }
 
 RandomKey FitnessEvaluator::data_key(RandomStream stream, uint32_t draw) const {
-  RandomKey key = world_.worker_key(stream, draw);
+  RandomKey key = world_.rng().worker_key(stream, draw);
   if (options_.reference_impl) key.workers = first_cell_.data();
   return key;
 }
 
 HostRandom FitnessEvaluator::host_random(int64_t replica, Draw draw) const {
-  return HostRandom(gan_.seed, RandomStream::kAlgorithm, static_cast<uint32_t>(world_.local_workers()[replica]), now_,
+  return HostRandom(gan_.seed, RandomStream::kAlgorithm,
+                    static_cast<uint32_t>(world_.membership().local_workers()[replica]), now_,
                     static_cast<uint32_t>(draw));
 }
 
 Batch FitnessEvaluator::generate(BatchedModel& generators) {
   const Batch z = noise_.view(cells());
-  draw_noise(world_.device(), z, gan_.generator.classes, [&](RandomStream stream) { return key(stream); });
+  sample_latents(world_.device(), z, gan_.generator.classes, [&](RandomStream stream) { return key(stream); });
   return {generators.forward(z.x, {.labels = z.y, .key = key(RandomStream::kDropout, 0)}), z.y};
 }
 
-Tensor FitnessEvaluator::judge(BatchedModel& discriminators, const Batch& batch, int64_t groups) const {
+Tensor FitnessEvaluator::discriminate(BatchedModel& discriminators, const Batch& batch, int64_t groups) const {
   return discriminators.forward(batch.x, {.groups = groups, .labels = batch.y, .key = key(RandomStream::kDropout, 1)});
 }
 
@@ -102,9 +103,9 @@ void FitnessEvaluator::loss(ops::GanRole role, const Tensor& logits, const Label
 
 /// Plays one batch after the other of u against v, each on fresh noise, and adds up both sides' losses.
 void FitnessEvaluator::play(BatchedModel& u, BatchedModel& v, float* sums_u, float* sums_v) {
-  for (int64_t s = 0; s < options_.fitness_batches; ++s, next_moment()) {
+  for (int64_t s = 0; s < options_.fitness_batches; ++s, advance_tick()) {
     const Batch fake = generate(u);
-    const Tensor logits = judge(v, fake);
+    const Tensor logits = discriminate(v, fake);
     loss(ops::GanRole::kGenerator, logits, fake.y, sums_u);
     loss(ops::GanRole::kFake, logits, fake.y, sums_v);
   }
@@ -114,9 +115,9 @@ void FitnessEvaluator::play(BatchedModel& u, BatchedModel& v, float* sums_u, flo
 void FitnessEvaluator::play_real(BatchedModel& v, float* sums) {
   const auto S = static_cast<uint32_t>(options_.fitness_batches);
   const Batch real = real_.view(cells());
-  for (uint32_t s = 0; s < S; ++s, next_moment()) {
+  for (uint32_t s = 0; s < S; ++s, advance_tick()) {
     context_.shards().sample(data_key(RandomStream::kAlgorithm, s), S, real);
-    loss(ops::GanRole::kReal, judge(v, real), real.y, sums);
+    loss(ops::GanRole::kReal, discriminate(v, real), real.y, sums);
   }
 }
 
@@ -135,32 +136,33 @@ FitnessEvaluator::Sums FitnessEvaluator::no_sums(int64_t players, int64_t oppone
   return {players, opponents, u, v, real, real + players * N};
 }
 
-FitnessEvaluator::Fitness FitnessEvaluator::of_neighborhoods(const BatchedModel& generators,
-                                                             const BatchedModel& discriminators) {
+FitnessEvaluator::Fitness FitnessEvaluator::evaluate_neighborhoods(const BatchedModel& generators,
+                                                                   const BatchedModel& discriminators) {
   const int64_t n = largest_neighborhood(), N = cells();
   const Sums sums = no_sums(n, n);
   for (int64_t j = 0; j < n; ++j) {
-    world_.select(discriminators, rival_v_, members(j), false);
-    play_real(rival_v_, sums.v_real + j * N);
+    copy_replicas(discriminators, opponent_v_, members(j), false);
+    play_real(opponent_v_, sums.v_real + j * N);
     for (int64_t i = 0; i < n; ++i) {
-      world_.select(generators, rival_u_, members(i), false);
-      play(rival_u_, rival_v_, sums.u + (i * n + j) * N, sums.v + (j * n + i) * N);
+      copy_replicas(generators, opponent_u_, members(i), false);
+      play(opponent_u_, opponent_v_, sums.u + (i * n + j) * N, sums.v + (j * n + i) * N);
     }
   }
   return fitness(sums);
 }
 
 /// How the opponents do is not asked for.
-FitnessEvaluator::Fitness FitnessEvaluator::of_pairs(BatchedModel& u, BatchedModel& v, const BatchedModel& generators,
-                                                     const BatchedModel& discriminators) {
+FitnessEvaluator::Fitness FitnessEvaluator::evaluate_pairs(BatchedModel& u, BatchedModel& v,
+                                                           const BatchedModel& generators,
+                                                           const BatchedModel& discriminators) {
   const int64_t n = largest_neighborhood(), N = cells();
   const Sums sums = no_sums(1, n);
   play_real(v, sums.v_real);
   for (int64_t k = 0; k < n; ++k) {
-    world_.select(discriminators, rival_v_, members(k), false);
-    world_.select(generators, rival_u_, members(k), false);
-    play(u, rival_v_, sums.u + k * N, sums.unasked);
-    play(rival_u_, v, sums.unasked, sums.v + k * N);
+    copy_replicas(discriminators, opponent_v_, members(k), false);
+    copy_replicas(generators, opponent_u_, members(k), false);
+    play(u, opponent_v_, sums.u + k * N, sums.unasked);
+    play(opponent_u_, v, sums.unasked, sums.v + k * N);
   }
   return fitness(sums);
 }

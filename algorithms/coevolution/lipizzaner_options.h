@@ -11,7 +11,7 @@ namespace agon {
 /// The keys algorithm.* of Lipizzaner, checked.
 struct LipizzanerOptions {
   /// Them, and other defaults for an algorithm whose iterations are epochs.
-  static std::vector<Settings::Option> list() {
+  static std::vector<Settings::Option> options() {
     return {
         {"run.iterations", "200", "epochs of every cell's data"},
         {"run.evaluate_every", "10", "epochs between scores; 0: never, and the first cell's mixture is the result"},
@@ -63,8 +63,8 @@ struct LipizzanerOptions {
   }
 
   /// Neighborhoods of the living cells, as numbers among them: members[r] begins with r itself.
-  World::Neighbors neighborhoods(const std::vector<int64_t>& alive) const {
-    World::Neighbors all;
+  Neighbors neighborhoods(const std::vector<int64_t>& alive) const {
+    Neighbors all;
     for (int64_t cell : alive) {
       all.push_back(torus.neighborhood(cell, alive, reference_impl));
       for (int64_t& member : all.back()) member = std::lower_bound(alive.begin(), alive.end(), member) - alive.begin();

@@ -3,30 +3,32 @@
 #include <algorithm>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/metrics/mixture_sampling.h"
+
 namespace agon {
 
 Mixtures::Mixtures(TrainContext& context, const LipizzanerOptions& options, const BatchedModel& generators)
     : world_(context.world()), gan_(context.gan()), options_(options), generators_(generators) {
-  if (!world_.local_workers().empty()) exhibit_.emplace(context.device(), gan_.generator);
+  if (!world_.membership().local_workers().empty()) exhibit_.emplace(context.device(), gan_.generator);
   context.state().add(
       "mixtures", [this] { return save(); }, [this](const nlohmann::json& saved) { restore(saved); });
 }
 
-void Mixtures::judge_with(Evaluator& evaluator) {
+void Mixtures::set_evaluator(Evaluator& evaluator) {
   evaluator_ = evaluator.calibration_momentum() ? &evaluator : nullptr;
 }
 
 /// Every generator's samples are drawn once, where it is; a mixture takes from each in proportion to its weight.
-void Mixtures::evolve(uint64_t moment, const std::function<HostRandom(int64_t r)>& draws) {
-  std::erase_if(of_cells_, [&](const auto& cell) { return !world_.is_alive(cell.first); });
+void Mixtures::evolve(uint64_t tick, const std::function<HostRandom(int64_t r)>& draws) {
+  std::erase_if(of_cells_, [&](const auto& cell) { return !world_.membership().is_alive(cell.first); });
   if (!evaluator_) return;
-  const std::vector<int64_t>& here = world_.local_workers();
+  const std::vector<int64_t>& here = world_.membership().local_workers();
   const Evaluator::Rows blank = evaluator_->blank();
   std::vector<float> samples;  // [cell][count][width]
   samples.reserve(here.size() * static_cast<size_t>(blank.count * blank.width));
   for (int64_t r = 0; r < std::ssize(here); ++r) {
     exhibit_->set(exhibit_->with_own_statistics({generators_.replica_weights(r), generators_.replica_state(r)}));
-    const Evaluator::Rows rows = evaluator_->look(*exhibit_, gan_.seed, moment);
+    const Evaluator::Rows rows = evaluator_->look(*exhibit_, gan_.seed, tick);
     samples.insert(samples.end(), rows.values.begin(), rows.values.end());
   }
   samples = world_.all_gather(std::move(samples), blank.count * blank.width);
@@ -34,9 +36,9 @@ void Mixtures::evolve(uint64_t moment, const std::function<HostRandom(int64_t r)
   std::vector<Weights> weights;
   for (int64_t r = 0; r < std::ssize(here); ++r) weights.push_back(evolved(of(here[r]), samples, draws(r)));
   weights = world_.all_gather(std::move(weights));
-  for (int64_t cell : world_.alive()) {
+  for (int64_t cell : world_.membership().alive()) {
     GeneratorMixture& now = of_cells_[cell] = of(cell);
-    std::copy_n(weights[world_.owner_index(cell)].begin(), now.weights.size(), now.weights.begin());
+    std::copy_n(weights[world_.membership().owner_index(cell)].begin(), now.weights.size(), now.weights.begin());
   }
 }
 
@@ -50,7 +52,7 @@ Mixtures::Weights Mixtures::evolved(const GeneratorMixture& parent, const std::v
     Evaluator::Rows rows = evaluator_->blank();
     const std::vector<size_t> from = sampled_members(mixture, rows.count, random);
     for (int64_t i = 0; i < rows.count; ++i) {
-      const int64_t source = world_.owner_index(mixture.members[from[i]]);
+      const int64_t source = world_.membership().owner_index(mixture.members[from[i]]);
       const auto begin = samples.begin() + (source * rows.count + i) * rows.width;
       rows.values.insert(rows.values.end(), begin, begin + rows.width);
     }
@@ -64,16 +66,17 @@ Mixtures::Weights Mixtures::evolved(const GeneratorMixture& parent, const std::v
 
 /// Of cells, not replicas; who has joined or was lost since the last epoch is taken in or out.
 GeneratorMixture Mixtures::of(int64_t cell) const {
-  const std::vector<int64_t> members = options_.torus.neighborhood(cell, world_.alive(), options_.reference_impl);
+  const std::vector<int64_t> members =
+      options_.torus.neighborhood(cell, world_.membership().alive(), options_.reference_impl);
   const auto known = of_cells_.find(cell);
   return with_members(known == of_cells_.end() ? GeneratorMixture{{}, {}, cell} : known->second, members);
 }
 
 std::vector<GeneratorMixture> Mixtures::all() const {
   std::vector<GeneratorMixture> list;
-  for (int64_t cell : world_.alive()) {
+  for (int64_t cell : world_.membership().alive()) {
     list.push_back(of(cell));
-    for (int64_t& member : list.back().members) member = world_.owner_index(member);
+    for (int64_t& member : list.back().members) member = world_.membership().owner_index(member);
   }
   return list;
 }

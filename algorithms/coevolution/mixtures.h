@@ -23,10 +23,10 @@ class Mixtures {
 
   /// Sets the evaluator that compares mixtures. Without one that calibration_momentum(), the mixtures' weights do not
   /// change.
-  void judge_with(Evaluator& evaluator);
+  void set_evaluator(Evaluator& evaluator);
   /// Makes one child of every cell's mixture, and keeps the better of the two. `draws` are the random numbers of the
-  /// r-th cell here; samples are keyed by `moment`. Called in all processes.
-  void evolve(uint64_t moment, const std::function<HostRandom(int64_t r)>& draws);
+  /// r-th cell here; samples are keyed by `tick`. Called in all processes.
+  void evolve(uint64_t tick, const std::function<HostRandom(int64_t r)>& draws);
   /// The mixture of each living cell; its members are indices into the list of living cells.
   std::vector<GeneratorMixture> all() const;
 

@@ -13,7 +13,7 @@ constexpr ops::GanLossKind kLosses[] = {ops::GanLossKind::kMinimax, ops::GanLoss
 
 GeneratorLoss::GeneratorLoss(TrainContext& context, const LipizzanerOptions& options,
                              FitnessEvaluator& fitness_evaluator, const BatchedModel& generators)
-    : fitness_evaluator_(fitness_evaluator), mean_(context.state().add_loss(MeanLoss::Of::kGenerator, generators)) {
+    : fitness_evaluator_(fitness_evaluator), mean_(context.state().add_loss(MeanLoss::Role::kGenerator, generators)) {
   if (options.mustangs)
     gradients_ = TensorBuffer(context.device(), std::ssize(kLosses) * fitness_evaluator.cells(), context.gan().batch,
                               context.gan().discriminator->output());

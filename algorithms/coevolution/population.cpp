@@ -11,11 +11,12 @@ Population::Population(TrainContext& context, const LipizzanerOptions& options,
       kind_(std::move(kind)),
       members_(add_members(context)),
       selected_(context.add_model("trained " + kind_.name, kind_.network, kind_.options, Place::kWorkers,
-                                  world_.local_workers(), StateRegistry::Lifetime::kIteration)) {}
+                                  world_.membership().local_workers(), StateRegistry::Lifetime::kIteration)) {}
 
 BatchedModel& Population::add_members(TrainContext& context) const {
-  std::vector<int64_t> cells = world_.local_workers();
-  for (const int64_t guest : world_.halo_workers(options_.neighborhoods(world_.alive()))) cells.push_back(guest);
+  std::vector<int64_t> cells = world_.membership().local_workers();
+  for (const int64_t guest : world_.membership().halo_workers(options_.neighborhoods(world_.membership().alive())))
+    cells.push_back(guest);
   ModelOptions options = kind_.options;
   options.shared_init = options.shared_init || options_.reference_impl;
   BatchedModel& members = context.add_model(kind_.name, kind_.network, options, Place::kWorkers, cells);
@@ -23,7 +24,7 @@ BatchedModel& Population::add_members(TrainContext& context) const {
   return members;
 }
 
-void Population::gather() { world_.update_halo(options_.neighborhoods(world_.alive()), members_); }
+void Population::gather() { world_.update_halo(options_.neighborhoods(world_.membership().alive()), members_); }
 
 void Population::select(const FitnessEvaluator::Losses& members) {
   std::vector<int64_t> winners;
@@ -35,7 +36,7 @@ void Population::select(const FitnessEvaluator::Losses& members) {
     winners.push_back(fitness_evaluator_.neighborhoods()[cell][winner]);
     randoms_.push_back(fitness_evaluator_.host_random(r, kind_.rates));
   }
-  world_.select(members_, selected_, winners, /*with_optimizer_state=*/true);
+  copy_replicas(members_, selected_, winners, /*with_optimizer_state=*/true);
   const std::vector<float> rates = selected_.learning_rates();
   rates_.assign(rates.begin(), rates.end());
 }
@@ -47,7 +48,7 @@ void Population::mutate_learning_rates() {
     rates_[cell] = mutated_rate(rates_[cell], initial, options_.rate_scale, options_.rate_probability, randoms_[cell]);
 }
 
-BatchedModel& Population::learners() {
+BatchedModel& Population::prepare_step() {
   selected_.set_learning_rates(std::vector<float>(rates_.begin(), rates_.end()));
   return selected_;
 }
@@ -59,7 +60,7 @@ void Population::replace(const FitnessEvaluator::Losses& members, const FitnessE
     const bool better = members[cell].size() == 1 || selected[cell].front() < members[cell].front();
     successors.push_back(better ? static_cast<int64_t>(cell) : kNobody);
   }
-  world_.select(selected_, members_, successors, /*with_optimizer_state=*/true);
+  copy_replicas(selected_, members_, successors, /*with_optimizer_state=*/true);
 }
 
 }  // namespace agon

@@ -33,7 +33,7 @@ class Population {
   /// Gaussian mutation of the selected ones' learning rates, which count from the next step on.
   void mutate_learning_rates();
   /// The selected ones, with their present learning rates, for a step.
-  BatchedModel& learners();
+  BatchedModel& prepare_step();
   /// The selected ones that have a lower loss than their cell's member replace it. In a cell without neighbors they
   /// always do: it has a plain GAN.
   void replace(const FitnessEvaluator::Losses& members, const FitnessEvaluator::Losses& selected);

@@ -30,30 +30,30 @@ std::unique_ptr<Algorithm> make_algorithm(TrainContext& context) {
   } catch (...) {
     fail(ErrorCode::kRun, "algorithm \"{}\": its constructor throws what is no std::exception", name);
   }
-  algorithm->begin_average();
+  algorithm->init_ema();
   return algorithm;
 }
 
-void Algorithm::begin_average() {
-  decay_ = context_.settings().number("generator.ema_decay", 0, 1 - 1e-9);
-  if (decay_ == 0) return;
+void Algorithm::init_ema() {
+  ema_decay_ = context_.settings().number("generator.ema_decay", 0, 1 - 1e-9);
+  if (ema_decay_ == 0) return;
   if (!mixtures().empty())
-    fail(ErrorCode::kUsage, "generator.ema_decay is {}, but {} makes mixtures of generators; set it to 0", decay_,
+    fail(ErrorCode::kUsage, "generator.ema_decay is {}, but {} makes mixtures of generators; set it to 0", ema_decay_,
          context_.settings().text("algorithm.name"));
-  const BatchedModel& original = scored();
-  average_ = &context_.add_model("average of generators", original.shared_network(), {.trains = false},
-                                 original.of_server() ? Place::kServer : Place::kWorkers, world().local_workers());
-  average_->ema_update(original, 0);
+  const BatchedModel& original = eval_generators();
+  ema_ = &context_.add_model("average of generators", original.shared_network(), {.trains = false},
+                             original.of_server() ? Place::kServer : Place::kWorkers, workers().local_workers());
+  ema_->ema_update(original, 0);
 }
 
 GeneratorWeights Algorithm::generator(int64_t index) const {
-  const BatchedModel& model = average_ ? *average_ : scored();
-  if (!model.of_server()) return world().fetch(model, world().owners()[index]);
+  const BatchedModel& model = ema_ ? *ema_ : eval_generators();
+  if (!model.of_server()) return world().fetch(model, workers().owners()[index]);
   if (!world().is_server()) return {};
   return {model.replica_weights(0), model.replica_state(0)};
 }
 
-void Algorithm::iterate_checked() {
+void Algorithm::run_iteration() {
   const auto blame = [&](ErrorCode fault, const std::string& reason) {
     fail(fault, "algorithm \"{}\", iterate() at iteration {}: {}", context_.settings().text("algorithm.name"),
          world().iteration(), reason);
@@ -61,9 +61,9 @@ void Algorithm::iterate_checked() {
   try {
     for (const auto& [name, model] : context_.state().models()) model->follow_schedule(world().iteration());
     iterate();
-    if (average_) {  // young averages forget faster; in steps, so that iterations stay alike
+    if (ema_) {  // young averages forget faster; in steps, so that iterations stay alike
       const double age = std::exp2(std::floor(std::log2(static_cast<double>(world().iteration()))));
-      average_->ema_update(scored(), std::min(decay_, (1 + age) / (10 + age)));
+      ema_->ema_update(eval_generators(), std::min(ema_decay_, (1 + age) / (10 + age)));
     }
   } catch (const Evicted&) {
     throw;
@@ -77,7 +77,7 @@ void Algorithm::iterate_checked() {
   } catch (...) {
     blame(ErrorCode::kRun, "it throws what is no std::exception");
   }
-  if (world().left_feedback())
+  if (world().accounting().feedback_pending())
     blame(ErrorCode::kUsage,
           "the workers compute feedback(), but the server does not gather() it; nobody would learn from it. "
           "Generators at the workers learn from feedback(X)");

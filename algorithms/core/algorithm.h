@@ -31,25 +31,25 @@ class Algorithm {
   virtual void iterate() = 0;
   /// Calls iterate(), and names the algorithm in the error if it makes a mistake (kUsage) or throws another exception
   /// (kRun).
-  void iterate_checked();
+  void run_iteration();
   /// The generators that are scored: MD-GAN's one, FL-GAN's average on the server, or every worker's.
-  virtual const BatchedModel& scored() const = 0;
+  virtual const BatchedModel& eval_generators() const = 0;
   /// How many of them differ.
-  virtual int64_t generators() const { return scored().of_server() ? 1 : std::ssize(world().owners()); }
+  virtual int64_t num_generators() const { return eval_generators().of_server() ? 1 : std::ssize(workers().owners()); }
   /// One of them, or its running average if generator.ema_decay asks for one, in the server's process; empty in others.
   /// There is no function for all, because a hundred copies would fill the memory.
   GeneratorWeights generator(int64_t index) const;
 
   /// Mixtures of these generators. If there are any, they are scored instead, and ranked by their scores.
   virtual std::vector<GeneratorMixture> mixtures() const { return {}; }
-  /// True if iterate() asks for scores: then judge_with() is called before the first.
-  virtual bool judges() const { return false; }
-  virtual void judge_with(Evaluator& evaluator) { (void)evaluator; }
+  /// True if iterate() asks for scores: then set_evaluator() is called before the first.
+  virtual bool needs_evaluator() const { return false; }
+  virtual void set_evaluator(Evaluator& evaluator) { (void)evaluator; }
 
   /// Removes a lost worker, with its data; adds a worker that joins, with a copy of the models of `like`.
   void remove_worker(int64_t worker) { context_.state().remove_worker(worker); }
-  void join(int64_t worker, int64_t like) {
-    context_.state().join(worker, like);
+  void add_worker(int64_t worker, int64_t like) {
+    context_.state().add_worker(worker, like);
     reset_workers({worker});
   }
   /// Discards the unfinished work of these workers: they have just joined, or an iteration was interrupted.
@@ -59,15 +59,21 @@ class Algorithm {
   TrainContext& context() { return context_; }
   World& world() { return context_.world(); }
   const World& world() const { return context_.world(); }
+  /// Returns which workers are alive and which of them own a model.
+  const Membership& workers() const { return context_.membership(); }
+  /// Returns the random keys of the current iteration.
+  IterationRng& rng() { return context_.rng(); }
+  /// Returns the trace of computation and communication.
+  CostTrace& trace() { return context_.trace(); }
   const GanConfig& gan() const { return context_.gan(); }
 
  private:
   friend std::unique_ptr<Algorithm> make_algorithm(TrainContext& context);
-  void begin_average();
+  void init_ema();
 
   TrainContext& context_;
-  BatchedModel* average_ = nullptr;  // of scored(), if there is one
-  double decay_ = 0;
+  BatchedModel* ema_ = nullptr;  // of eval_generators(), if there is one
+  double ema_decay_ = 0;
 };
 
 /// How an algorithm registers itself, in its own file: const AlgorithmRegistration registration{{"md-gan", ...}}.
@@ -76,7 +82,7 @@ struct AlgorithmKind {
   std::string description;
   std::vector<Settings::Option> options;  ///< its own keys, all "algorithm.*", and other defaults of shared ones
   std::unique_ptr<Algorithm> (*make)(TrainContext& context);  ///< throws Error(kUsage) for settings that do not fit
-  std::vector<std::string> trial = {};  ///< key=value, with which `agon check` tries it in small runs
+  std::vector<std::string> check_overrides = {};  ///< key=value, with which `agon check` tries it in small runs
 };
 template <class Kind>
 std::unique_ptr<Algorithm> make(TrainContext& context) {

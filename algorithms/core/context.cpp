@@ -124,11 +124,11 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
   };
   gan.generator_options = model_options("generator", 1);
   gan.discriminator_options = model_options("discriminator", 2);
-  gan.network = std::make_shared<LinkSimulator>(sim_options(settings), gan.workers, gan.seed);
+  gan.links = std::make_shared<LinkSimulator>(sim_options(settings), gan.workers, gan.seed);
   return gan;
 }
 
-std::vector<double> GanConfig::shares_of(const std::vector<int64_t>& list) const {
+std::vector<double> GanConfig::sample_counts(const std::vector<int64_t>& list) const {
   std::vector<double> shares;
   for (int64_t worker : list) shares.push_back(static_cast<double>(shard_sizes[worker]));
   return shares;
@@ -143,7 +143,7 @@ Placement placement_of(const Settings& settings, int64_t workers, int processes)
       fail(ErrorCode::kUsage, "world.ranks has {}, expected the numbers of processes, [0, 0, 1, 2, ...]", rank.dump());
     ranks.push_back(rank.get<int64_t>());
   }
-  return ranks.empty() ? place_evenly(workers, processes, settings.choice<ServerPlace>("world.server"))
+  return ranks.empty() ? place_evenly(workers, processes, settings.choice<ServerPlacement>("world.server"))
                        : place_listed(ranks, workers, processes);
 }
 
@@ -185,7 +185,7 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
   Partition dealt;
   if (data.sites) {
     gan_.shard_sizes = sizes_of(data.sites->all().workers);
-    check_fit(settings, gan_, *data.sites);
+    check_site_shards(settings, gan_, *data.sites);
   } else {
     const Dataset& train = data.train;
     dealt = partition(train.labels(), train.count(), train.classes(), gan_.workers, partition_options(settings));
@@ -193,22 +193,22 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
     check_batches(gan_);
   }
   world_ = std::make_unique<World>(device_, gan_.seed, processes,
-                                   placement_of(settings, gan_.workers, processes->size()), gan_.network);
-  processes->watch(settings.number("world.timeout", 0.1, 86400));
+                                   placement_of(settings, gan_.workers, processes->size()), gan_.links);
+  processes->enable_fault_tolerance(settings.number("world.timeout", 0.1, 86400));
   world_->set_transport(open_transport(settings.text("world.transport"), device_, processes));
   if (data.sites) {
     shards_ = std::make_unique<Shards>(device_, *data.sites);
   } else {
     std::vector<std::vector<int64_t>> held = dealt.class_counts(data.train.labels(), data.train.classes());
     for (int64_t worker = 0; worker < gan_.workers; ++worker)  // nobody else can draw its samples, as at sites
-      if (world_->rank_of(worker) != processes->rank()) dealt.shards[worker].clear();
+      if (world_->membership().rank_of(worker) != processes->rank()) dealt.shards[worker].clear();
     shards_ = std::make_unique<Shards>(device_, data.train, dealt, std::move(held));
   }
   state_ = std::make_unique<StateRegistry>(*world_);
-  protect_data();
+  init_dp_sgd();
 }
 
-void check_fit(const Settings& settings, const GanConfig& gan, const Sites& sites) {
+void check_site_shards(const Settings& settings, const GanConfig& gan, const Sites& sites) {
   const std::vector<int64_t> sizes = sizes_of(sites.all().workers);
   for (int64_t worker = 0; worker < std::ssize(sizes); ++worker)
     if (const int64_t size = sizes[worker]; size < gan.batch)
@@ -216,7 +216,7 @@ void check_fit(const Settings& settings, const GanConfig& gan, const Sites& site
            gan.batch, sites.site_of(worker), size);
   std::map<uint64_t, int64_t> owners;
   for (const uint64_t data : sites.all().checksums)
-    if (const auto [owner, only] = owners.emplace(data, std::ssize(owners)); !only && DpSgd::wanted(settings, gan))
+    if (const auto [owner, only] = owners.emplace(data, std::ssize(owners)); !only && DpSgd::enabled(settings, gan))
       fail(ErrorCode::kUsage,
            "worker {} at {} has the same data as worker {} at {}, but privacy.noise_multiplier counts a sample at one "
            "of them",
@@ -231,13 +231,14 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data)
   const std::vector<std::vector<int64_t>> held = metadata(settings_, data);
   gan_.shard_sizes = sizes_of(held);
   check_batches(gan_);
-  world_ = std::make_unique<World>(device_, gan_.seed, alone(), placement_of(settings, gan_.workers, 1), gan_.network);
+  world_ = std::make_unique<World>(device_, gan_.seed, local_communicator(), placement_of(settings, gan_.workers, 1),
+                                   gan_.links);
   shards_ = std::make_unique<Shards>(device_, data.sample, held);
   state_ = std::make_unique<StateRegistry>(*world_);
-  protect_data();
+  init_dp_sgd();
 }
 
-void TrainContext::protect_data() {
+void TrainContext::init_dp_sgd() {
   privacy_ = DpSgd::make(settings_, gan_, device_);
   if (!privacy_) return;
   shards_->seal();

@@ -52,13 +52,13 @@ struct GanConfig {
   int64_t workers;      ///< N
   uint64_t seed;
   ModelOptions generator_options, discriminator_options;  ///< for one replica
-  std::shared_ptr<const LinkSimulator> network;           ///< machines and links of simulated time
+  std::shared_ptr<const LinkSimulator> links;             ///< machines and links of simulated time
   std::vector<int64_t> shard_sizes;                       ///< samples of each worker
 
   bool conditional() const { return generator.classes > 0; }
   const Shape& sample() const { return generator.sample; }
   /// The weight of each of `workers` by its number of samples; only ratios matter.
-  std::vector<double> shares_of(const std::vector<int64_t>& workers) const;
+  std::vector<double> sample_counts(const std::vector<int64_t>& workers) const;
 };
 
 /// algorithm.model_bits: how models are sent.
@@ -69,7 +69,7 @@ Precision read_model_bits(const Settings& settings);
 GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t classes);
 
 /// Throws Error(kUsage) if a worker at a site has fewer samples than a batch or, in private training, those of another.
-void check_fit(const Settings& settings, const GanConfig& gan, const Sites& sites);
+void check_site_shards(const Settings& settings, const GanConfig& gan, const Sites& sites);
 
 /// How often a network learns in one iteration, at most: each time it draws random numbers of its own, and their keys
 /// have room for 2^16 / Network::kMaxLayers times.
@@ -94,6 +94,13 @@ class TrainContext {
   const GanConfig& gan() const { return gan_; }
   World& world() { return *world_; }
   const World& world() const { return *world_; }
+  /// Returns which workers are alive and where they are.
+  const Membership& membership() const { return world_->membership(); }
+  /// Returns the iteration counter and its random keys.
+  IterationRng& rng() { return world_->rng(); }
+  const IterationRng& rng() const { return world_->rng(); }
+  /// Returns the trace of computation and communication.
+  CostTrace& trace() { return world_->trace(); }
   const Shards& shards() const { return *shards_; }
   std::shared_ptr<Device> device() const { return device_; }
   StateRegistry& state() { return *state_; }
@@ -107,7 +114,7 @@ class TrainContext {
                           StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun);
 
  private:
-  void protect_data();
+  void init_dp_sgd();
 
   Settings settings_;
   std::shared_ptr<Device> device_;

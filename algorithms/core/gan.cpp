@@ -11,7 +11,7 @@ namespace {
 
 /// Who begins in this process; `most` 0: all.
 std::vector<int64_t> first_here(const World& world, int64_t max) {
-  std::vector<int64_t> workers = world.local_workers();
+  std::vector<int64_t> workers = world.membership().local_workers();
   if (max > 0) workers.resize(max);
   return workers;
 }
@@ -50,8 +50,8 @@ void copy(Device& device, const Batch& from, const Batch& to) {
   device.run(ops::Select{from.y.batch, from.y.block(), to.y.block(), selection(all)});
 }
 
-void draw_noise(Device& device, const Batch& input, int64_t classes,
-                const std::function<RandomKey(RandomStream)>& key) {
+void sample_latents(Device& device, const Batch& input, int64_t classes,
+                    const std::function<RandomKey(RandomStream)>& key) {
   if (input.x.replicas == 0) return;
   device.run(ops::RandomFill{.replicas = input.x.replicas,
                              .count = input.x.size_per_replica(),
@@ -65,7 +65,7 @@ void draw_noise(Device& device, const Batch& input, int64_t classes,
                                  .key = key(RandomStream::kLabels)});
 }
 
-std::vector<float> numbers(Device& device, const Tensor& x) {
+std::vector<float> to_host(Device& device, const Tensor& x) {
   const int64_t each = x.size_per_replica();
   std::vector<float> values(x.replicas * each);
   for (int64_t r = 0; r < x.replicas; ++r)
@@ -87,18 +87,18 @@ Discriminators::Discriminators(TrainContext& context, Place place, const Options
                                begun_apart(context.gan().discriminator_options, options.name), place,
                                first_here(context.world(), options.replicas), options.lifetime)),
       both_(context.device(), model_.capacity(), room_ + batch_, context.gan().sample(), context.gan().conditional()),
-      loss_(context.state().add_loss(MeanLoss::Of::kDiscriminator, model_)),
-      generator_loss_(context.state().add_loss(MeanLoss::Of::kGenerator, model_)) {
+      loss_(context.state().add_loss(MeanLoss::Role::kDiscriminator, model_)),
+      generator_loss_(context.state().add_loss(MeanLoss::Role::kGenerator, model_)) {
   if (!idle_.empty()) said_ = TensorBuffer(context.device(), model_.capacity(), batch_, context.gan().sample());
   if (place == Place::kWorkers)
-    model_.set_replicas(std::min(model_.capacity(), std::ssize(context.world().local_workers())));
+    model_.set_replicas(std::min(model_.capacity(), std::ssize(context.membership().local_workers())));
 }
 
 RandomKey Discriminators::key(RandomStream stream, int64_t draw) const {
   const World& world = context_.world();
   const auto number = static_cast<uint32_t>(draw);
-  return place_ == Place::kServer ? world.server_key(stream, number)
-                                  : world.worker_key(stream, number, first_worker_ + model_.first());
+  return place_ == Place::kServer ? world.rng().server_key(stream, number)
+                                  : world.rng().worker_key(stream, number, first_worker_ + model_.first());
 }
 
 Batch Discriminators::feedback_batch() {
@@ -109,7 +109,7 @@ Batch Discriminators::feedback_batch() {
 }
 
 std::vector<int64_t> Discriminators::busy() const {
-  std::vector<int64_t> list = context_.world().owners();
+  std::vector<int64_t> list = context_.membership().owners();
   std::erase_if(list, [&](int64_t worker) { return std::binary_search(idle_.begin(), idle_.end(), worker); });
   return list;
 }
@@ -128,7 +128,7 @@ bool Discriminators::is_penalized() const {
   const Penalty& penalty = context_.gan().penalty;
   if (!penalty || penalty.every == 1) return static_cast<bool>(penalty);
   World& world = context_.world();
-  world.trace().differs_every(penalty.every);
+  world.trace().mark_change_every(penalty.every);
   return world.iteration() % penalty.every == 0;  // in md-gan-async, where workers count their own turns
 }
 
@@ -208,10 +208,10 @@ ops::GanLoss Discriminators::loss(ops::GanRole role, const Tensor& logits, const
 void Discriminators::private_step(int64_t l, const GradHook& grad_hook) {
   Device& device = *context_.device();
   DpSgd& privacy = *context_.privacy();
-  privacy.account(context_.world().trace().active_workers(), context_.world().iteration());
+  privacy.account(context_.trace().active_workers(), context_.world().iteration());
   const int64_t first = first_worker_ + model_.first(), R = model_.replicas();
-  const auto here = context_.world().local_workers().begin() + first;
-  const DpSgd::Draw drawn = privacy.draw({here, here + R});
+  const auto here = context_.membership().local_workers().begin() + first;
+  const DpSgd::PoissonBatch drawn = privacy.sample({here, here + R});
   const int64_t n = drawn.rows;
   const Batch real = of_these(both_).rows(0, n), fake = fake_batch();
   context_.shards().pick(drawn.positions, key(RandomStream::kSamples, l), real);
@@ -225,9 +225,9 @@ void Discriminators::private_step(int64_t l, const GradHook& grad_hook) {
   per_sample.loss = {};  // the loss on real samples is not private
   per_sample.scale = 1;
   if (R > 0) device.run(per_sample);
-  model_.add_norms(real_gradient, drawn.squares);
+  model_.add_norms(real_gradient, drawn.sq_norms);
   if (R > 0) device.run(per_sample);
-  model_.backward_clipped(real_gradient, drawn.squares, privacy.clip());
+  model_.backward_clipped(real_gradient, drawn.sq_norms, privacy.max_grad_norm());
 
   // Add the noise before the unclipped gradient of the generated samples, which can be large enough to absorb the noise
   // in rounding. Everything after that is post-processing.
@@ -269,7 +269,7 @@ Tensor Discriminators::feedback(const Batch& fake, int64_t draw, const uint32_t*
 }
 
 Tensor Discriminators::feedback() {
-  context_.world().expect_collection();
+  context_.world().accounting().expect_feedback();
   if (idle_.empty()) return feedback(feedback_batch());
   context_.state().for_workers(busy(), [&] {
     const Batch all{said_.view(), {}};
@@ -300,18 +300,18 @@ Generators::Generators(TrainContext& context, Place place, const Options& option
 Batch Generators::generate(uint32_t draw) {
   return generate([&](RandomStream stream) {
     const World& world = context_.world();
-    return place_ == Place::kServer ? world.server_key(stream, draw)
-                                    : world.worker_key(stream, draw, first_worker_ + model_.first());
+    return place_ == Place::kServer ? world.rng().server_key(stream, draw)
+                                    : world.rng().worker_key(stream, draw, first_worker_ + model_.first());
   });
 }
 
 Batch Generators::generate_as(int64_t worker, uint32_t draw) {
-  return generate([&](RandomStream stream) { return context_.world().key_of(worker, stream, draw); });
+  return generate([&](RandomStream stream) { return context_.rng().key_for_worker(worker, stream, draw); });
 }
 
 Batch Generators::generate(const std::function<RandomKey(RandomStream)>& key) {
   const Batch noise = noise_.view(model_.replicas());
-  draw_noise(*context_.device(), noise, context_.gan().generator.classes, key);
+  sample_latents(*context_.device(), noise, context_.gan().generator.classes, key);
   const BatchedModel::Pass pass{.groups = groups_, .labels = noise.y, .key = key(RandomStream::kGeneratorDropout)};
   return {model_.forward(noise.x, pass), noise.y};
 }

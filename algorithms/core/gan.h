@@ -91,7 +91,8 @@ class Discriminators {
 };
 
 /// Fills a generator's input with noise and, if it has `classes`, class labels. `key` gives the random numbers of each.
-void draw_noise(Device& device, const Batch& input, int64_t classes, const std::function<RandomKey(RandomStream)>& key);
+void sample_latents(Device& device, const Batch& input, int64_t classes,
+                    const std::function<RandomKey(RandomStream)>& key);
 
 /// One generator (a server's) or one for each worker.
 class Generators {
@@ -133,7 +134,7 @@ class Generators {
 /// Copies samples and labels to a place of the same shape.
 void copy(Device& device, const Batch& from, const Batch& to);
 /// The numbers of a tensor [R, b, ...] on the host, for what an algorithm computes by itself. Zeros in a forecast.
-std::vector<float> numbers(Device& device, const Tensor& x);
+std::vector<float> to_host(Device& device, const Tensor& x);
 
 /// One whole GAN for each worker, trained on its shard alone: what standalone, local, FL-GAN and gossip have in common.
 class LocalGans {

@@ -46,11 +46,11 @@ BatchedModel& StateRegistry::add(const std::string& name, BatchedModel model, Li
 }
 
 void StateRegistry::add(const std::string& name, const Tensor& rows) {
-  if (rows.replicas < std::ssize(world_.local_workers()))
+  if (rows.replicas < std::ssize(world_.membership().local_workers()))
     fail(ErrorCode::kUsage,
          "\"{}\" has samples of {} workers, but here are {}; if they are the server's, announce the buffer itself, not "
          "its view()",
-         name, rows.replicas, world_.local_workers().size());
+         name, rows.replicas, world_.membership().local_workers().size());
   rows_.push_back({name, rows});
 }
 
@@ -74,10 +74,11 @@ void StateRegistry::add(const std::string& name, std::function<nlohmann::json()>
     fail(ErrorCode::kUsage, "two parts of the state are called \"{}\"; give one of them another name", name);
 }
 
-MeanLoss& StateRegistry::add_loss(MeanLoss::Of of, const BatchedModel& model) {
+MeanLoss& StateRegistry::add_loss(MeanLoss::Role of, const BatchedModel& model) {
   MeanLoss& loss = losses_.emplace_back();
   loss.of_ = of, loss.model_ = &model;
-  loss.sums_ = Buffer<float>(world_.shared_device(), std::max(model.capacity(), std::ssize(world_.local_workers())));
+  loss.sums_ = Buffer<float>(world_.shared_device(),
+                             std::max(model.capacity(), std::ssize(world_.membership().local_workers())));
   return loss;
 }
 
@@ -96,7 +97,7 @@ nlohmann::json StateRegistry::values() const {
 
 void StateRegistry::restore(const nlohmann::json& values) {
   for (const auto& [name, value] : values_) value.restore(with_infinity(values.at(name)));
-  follow(world_.local_workers());
+  follow(world_.membership().local_workers());
 }
 
 BatchedModel::Memory StateRegistry::memory() const {
@@ -113,7 +114,7 @@ BatchedModel::Memory StateRegistry::memory() const {
 std::vector<std::pair<int64_t, int64_t>> StateRegistry::runs_of(const std::vector<int64_t>& workers) const {
   std::vector<std::pair<int64_t, int64_t>> runs;
   for (const int64_t worker : workers) {
-    const Replica replica = world_.replica_of(worker);
+    const Replica replica = world_.membership().replica_of(worker);
     if (!replica) continue;
     if (!runs.empty() && replica.index == runs.back().first + runs.back().second)
       ++runs.back().second;
@@ -129,7 +130,7 @@ std::vector<std::pair<int64_t, int64_t>> StateRegistry::runs_of(const std::vecto
 StateRegistry::Sums StateRegistry::sums_of(const MeanLoss& loss) const {
   Sums sums{loss.sums_.host(), loss.passes_};
   if (loss.model_->of_server() || !world_.is_distributed()) return sums;
-  const size_t here = world_.local_workers().size();
+  const size_t here = world_.membership().local_workers().size();
   sums.values.resize(here);
   std::vector<int64_t> passes(here, 0);
   if (here > 0) passes[0] = sums.passes;
@@ -145,7 +146,7 @@ void StateRegistry::drain(MeanLoss& loss) {
   loss.passes_ = 0;
 }
 
-void StateRegistry::settle_losses() {
+void StateRegistry::flush_losses() {
   for (MeanLoss& loss : losses_) drain(loss);
 }
 
@@ -157,11 +158,11 @@ StateRegistry::Losses StateRegistry::take_losses() {
     totals[static_cast<int>(loss.of_)] += std::exchange(loss.total_, 0.0);
     counts[static_cast<int>(loss.of_)] += std::exchange(loss.count_, 0);
   }
-  const auto mean = [&](MeanLoss::Of of) {
+  const auto mean = [&](MeanLoss::Role of) {
     const int i = static_cast<int>(of);
     return counts[i] ? std::optional(totals[i] / static_cast<double>(counts[i])) : std::nullopt;
   };
-  return {mean(MeanLoss::Of::kDiscriminator), mean(MeanLoss::Of::kGenerator)};
+  return {mean(MeanLoss::Role::kDiscriminator), mean(MeanLoss::Role::kGenerator)};
 }
 
 nlohmann::json StateRegistry::losses() {
@@ -184,20 +185,21 @@ void StateRegistry::restore_losses(const nlohmann::json& saved) {
 
 void StateRegistry::restore_sums(MeanLoss& loss, const nlohmann::json& values, int64_t passes) {
   const bool of_server = loss.model_->of_server();
-  const std::vector<int64_t>& here = world_.local_workers();
+  const std::vector<int64_t>& here = world_.membership().local_workers();
   std::vector<float> sums(loss.sums_.size(), 0.f);
   for (size_t r = 0; r < (of_server ? sums.size() : std::min(sums.size(), here.size())); ++r)
-    if (const auto host = of_server ? r : static_cast<size_t>(world_.owner_index(here[r])); host < values.size())
+    if (const auto host = of_server ? r : static_cast<size_t>(world_.membership().owner_index(here[r]));
+        host < values.size())
       sums[r] = values[host].is_null() ? NAN : values[host].get<float>();
   loss.sums_.set(sums);
-  loss.passes_ = of_server || (!here.empty() && world_.owner_index(here.front()) == 0) ? passes : 0;
+  loss.passes_ = of_server || (!here.empty() && world_.membership().owner_index(here.front()) == 0) ? passes : 0;
 }
 
 // ---- Leaving and joining --------------------------------------------------------------------------------------------
 
 /// Workers' rows go to where their workers are now, and batched models that do not last have as many replicas.
 void StateRegistry::follow(const std::vector<int64_t>& local_before) {
-  const std::vector<int64_t>& here = world_.local_workers();
+  const std::vector<int64_t>& here = world_.membership().local_workers();
   for (Entry& entry : models_)
     if (entry.lifetime == Lifetime::kIteration && !entry.model.of_server())
       entry.model.set_replicas(std::min(entry.model.capacity(), std::ssize(here)));
@@ -217,32 +219,32 @@ void StateRegistry::follow(const std::vector<int64_t>& local_before) {
 }
 
 void StateRegistry::remove_worker(int64_t worker) {
-  std::vector<int64_t> alive = world_.alive();
+  std::vector<int64_t> alive = world_.membership().alive();
   std::erase(alive, worker);
   if (alive.empty()) return world_.set_alive({});
-  if (world_.owners() == std::vector<int64_t>{worker})
+  if (world_.membership().owners() == std::vector<int64_t>{worker})
     fail(ErrorCode::kRun,
          "the last discriminator was lost with worker {}; go on from the last checkpoint with --resume", worker);
-  if (const Replica gone = world_.replica_of(worker))
+  if (const Replica gone = world_.membership().replica_of(worker))
     for (const auto& [name, model] : models()) {
       if (!model->of_server()) take_out(*model, gone.index);
     }
-  const std::vector<int64_t> here = world_.local_workers();
+  const std::vector<int64_t> here = world_.membership().local_workers();
   world_.set_alive(std::move(alive));
   follow(here);
 }
 
-void StateRegistry::join(int64_t worker, int64_t like) {
-  std::vector<int64_t> alive = world_.alive();
+void StateRegistry::add_worker(int64_t worker, int64_t like) {
+  std::vector<int64_t> alive = world_.membership().alive();
   alive.insert(std::lower_bound(alive.begin(), alive.end(), worker), worker);
-  const std::vector<int64_t> here = world_.local_workers();
-  const bool is_here = world_.rank_of(worker) == world_.processes().rank();
+  const std::vector<int64_t> here = world_.membership().local_workers();
+  const bool is_here = world_.membership().rank_of(worker) == world_.processes().rank();
   const Replica own{is_here ? std::lower_bound(here.begin(), here.end(), worker) - here.begin() : -1};
   std::vector<Transfer> copies;
   std::vector<BatchedModel*> larger;
   for (const auto& [name, model] : models()) try {
       if (model->of_server()) continue;
-      Replica source = world_.replica_of(like);
+      Replica source = world_.membership().replica_of(like);
       if (own) {
         larger.push_back(model);
         model->set_replicas(model->replicas() + 1);
@@ -257,14 +259,14 @@ void StateRegistry::join(int64_t worker, int64_t like) {
       for (BatchedModel* grown : larger) take_out(*grown, own.index);
       throw;
     }
-  world_.trace().send(std::move(copies));
+  world_.trace().record_send(std::move(copies));
   world_.set_alive(std::move(alive));
   follow(here);
 }
 
 void StateRegistry::migrate(BatchedModel& model, std::vector<int64_t> owners, bool with_optimizer_state) {
-  settle_losses();
-  const std::vector<int64_t> here = world_.local_workers();
+  flush_losses();
+  const std::vector<int64_t> here = world_.membership().local_workers();
   world_.migrate(model, std::move(owners), with_optimizer_state);
   follow(here);
 }

@@ -16,7 +16,7 @@ namespace agon {
 /// The mean of a loss over workers and passes, for the progress line.
 class MeanLoss {
  public:
-  enum class Of { kDiscriminator, kGenerator };
+  enum class Role { kDiscriminator, kGenerator };
 
   /// On the device, for each replica of `batched model`: a pass adds its mean over the batch.
   StridedPtr<float> sums() const { return {sums_.data() + first_worker_ + model_->first(), 1}; }
@@ -27,7 +27,7 @@ class MeanLoss {
 
  private:
   friend class StateRegistry;
-  Of of_;
+  Role of_;
   const BatchedModel* model_;
   int64_t first_worker_ = 0;
   Buffer<float> sums_;  // [workers here], since the last drain
@@ -62,13 +62,13 @@ class StateRegistry {
   }
   void add(const std::string& name, std::function<nlohmann::json()> save,
            std::function<void(const nlohmann::json&)> restore);
-  MeanLoss& add_loss(MeanLoss::Of of, const BatchedModel& model);
+  MeanLoss& add_loss(MeanLoss::Role of, const BatchedModel& model);
 
   /// Calls `work` so that only these workers compute: meanwhile workers' batched models have only their replicas. Calls
   /// it once for each group of consecutive replicas in this process, and at least once unless `workers` is empty.
   template <class Work>
   void for_workers(const std::vector<int64_t>& workers, Work work) {
-    if (workers == world_.owners()) return work();
+    if (workers == world_.membership().owners()) return work();
     if (workers.empty()) return;
     world_.trace().set_active_workers(workers);
     bool again = false;
@@ -80,13 +80,13 @@ class StateRegistry {
       work();
     }
     world_.trace().pause(false);
-    world_.trace().set_active_workers(world_.owners());
+    world_.trace().set_active_workers(world_.membership().owners());
   }
 
   /// Removes a lost worker, with its data. The last worker's models are kept for inspection.
   void remove_worker(int64_t worker);
   /// A worker joins with a copy of the models of `like`, which are sent to it.
-  void join(int64_t worker, int64_t like);
+  void add_worker(int64_t worker, int64_t like);
   /// Moves the models of a batched model to other hosts, see World::migrate().
   void migrate(BatchedModel& model, std::vector<int64_t> owners, bool with_optimizer_state);
 
@@ -96,7 +96,7 @@ class StateRegistry {
   };
   Losses take_losses();
   /// To be called by all processes before workers go or come: their sums count.
-  void settle_losses();
+  void flush_losses();
   /// The sums since then, for checkpoints: losses() leaves them as they are, so that saving changes no digit. Called by
   /// all processes.
   nlohmann::json losses();

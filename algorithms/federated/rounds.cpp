@@ -59,13 +59,13 @@ RoundGans::RoundGans(TrainContext& context, Route route)
       round_(read_round(context)),
       wave_(read_wave(context)),
       last_iteration_(iterations_of(context.settings())),
-      gans_(context, std::min(wave_, std::ssize(context.world().local_workers())),
+      gans_(context, std::min(wave_, std::ssize(context.membership().local_workers())),
             wave_ > 0 ? StateRegistry::Lifetime::kIteration : StateRegistry::Lifetime::kRun) {
   if (wave_ == 0) return;
   const auto at_rest = [&](const char* name, std::shared_ptr<const Network> network,
                            ModelOptions options) -> BatchedModel& {
     options.trains = false;
-    return context.add_model(name, std::move(network), options, Place::kWorkers, context.world().local_workers());
+    return context.add_model(name, std::move(network), options, Place::kWorkers, context.membership().local_workers());
   };
   const GanConfig& gan = context.gan();
   rest_.emplace(Rest{at_rest("generators at rest", gan.generator.network, gan.generator_options),
@@ -80,7 +80,7 @@ bool RoundGans::train_step() {
     gans_.train_step();
   } else {
     if (due || last) train_in_waves();
-    if (!last) world.trace().differs_at(last_iteration_);
+    if (!last) world.trace().mark_change_at(last_iteration_);
   }
   return due;
 }
@@ -88,7 +88,7 @@ bool RoundGans::train_step() {
 /// The iterations since the last round, one wave of workers after the other.
 void RoundGans::train_in_waves() {
   World& world = context_.world();
-  const int64_t now = world.iteration(), N = std::ssize(world.local_workers());
+  const int64_t now = world.iteration(), N = std::ssize(world.membership().local_workers());
   for (int64_t first = 0; first < std::max<int64_t>(1, N); first += wave_) {
     const int64_t count = std::min(wave_, N - first);
     BatchedModel &G = gans_.generators(), &D = gans_.discriminators();
@@ -98,7 +98,7 @@ void RoundGans::train_in_waves() {
     gans_.set_worker_offset(first);
     world.trace().pause(first > 0);  // all waves do the same
     for (int64_t i = trained_ + 1; i <= now; ++i) {
-      world.set_iteration(i);
+      world.rng().set_iteration(i);
       G.follow_schedule(i), D.follow_schedule(i);
       gans_.train_step();
     }
@@ -115,14 +115,14 @@ void RoundGans::mix(const Mixing& generators, const Mixing& discriminators) {
     world.mix(model, matrix, kind, route_, reset ? OptimizerState::kKeep : moments_, wire_);
     if (reset && !rest_) model.reset_optimizers();  // everybody's, also of those who received nothing
   };
-  world.trace().at_once([&] {
+  world.trace().concurrently([&] {
     mix(rest_ ? rest_->generators : gans_.generators(), generators, MessageKind::kGenerators);
     mix(rest_ ? rest_->discriminators : gans_.discriminators(), discriminators, MessageKind::kDiscriminators);
   });
 }
 
-void RoundGans::go_on_from(const BatchedModel& generator, const BatchedModel& discriminator) {
-  context_.world().trace().at_once([&] {
+void RoundGans::restart_from(const BatchedModel& generator, const BatchedModel& discriminator) {
+  context_.trace().concurrently([&] {
     context_.world().broadcast(generator, gans_.generators(), MessageKind::kGenerators, wire_);
     context_.world().broadcast(discriminator, gans_.discriminators(), MessageKind::kDiscriminators, wire_);
   });

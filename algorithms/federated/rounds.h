@@ -29,13 +29,13 @@ class RoundGans {
   void mix(const Mixing& generators, const Mixing& discriminators);
 
   /// Everybody gets copies of these models of the server's.
-  void go_on_from(const BatchedModel& generator, const BatchedModel& discriminator);
+  void restart_from(const BatchedModel& generator, const BatchedModel& discriminator);
 
   const BatchedModel& generators() const {
     return rest_ ? rest_->generators : gans_.generators();
   }  ///< of all workers here
   const BatchedModel& discriminators() const { return rest_ ? rest_->discriminators : gans_.discriminators(); }
-  bool meet() const { return round_ > 0; }  ///< whether there are rounds
+  bool has_rounds() const { return round_ > 0; }  ///< whether there are rounds
 
  private:
   void train_in_waves();

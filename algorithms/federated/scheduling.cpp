@@ -14,8 +14,8 @@ int64_t share_of(double ratio, int64_t N) {
 
 }  // namespace
 
-std::vector<int64_t> scheduled(ScheduleKind kind, double ratio, int64_t round, const std::vector<int64_t>& alive,
-                               const LinkSimulator& network) {
+std::vector<int64_t> select_devices(ScheduleKind kind, double ratio, int64_t round, const std::vector<int64_t>& alive,
+                                    const LinkSimulator& network) {
   const auto N = static_cast<int64_t>(alive.size());
   const int64_t count = share_of(ratio, N);
   if (kind == ScheduleKind::kAll || count >= N) return alive;
@@ -52,7 +52,7 @@ std::vector<Settings::Option> Schedule::options() {
 Schedule::Schedule(const TrainContext& context)
     : kind_(context.settings().choice<ScheduleKind>("algorithm.schedule")),
       ratio_(context.settings().number("algorithm.client_fraction", 1e-6, 1)),
-      network_(*context.gan().network) {
+      network_(*context.gan().links) {
   if (kind_ == ScheduleKind::kAll && ratio_ < 1)
     fail(ErrorCode::kUsage,
          "algorithm.client_fraction is {}, but algorithm.schedule is \"all\"; set that to round-robin, "
@@ -65,13 +65,14 @@ Schedule::Schedule(const TrainContext& context)
 }
 
 std::vector<int64_t> Schedule::devices(World& world) const {
-  std::vector<int64_t> list = scheduled(kind_, ratio_, world.iteration(), world.alive(), network_);
-  if (list != world.alive()) world.trace().differs_at(world.iteration() + 1);
+  std::vector<int64_t> list = select_devices(kind_, ratio_, world.iteration(), world.membership().alive(), network_);
+  if (list != world.membership().alive()) world.trace().mark_change_at(world.iteration() + 1);
   return list;
 }
 
-std::vector<int64_t> balanced(double ratio, const std::vector<int64_t>& alive,
-                              const std::vector<std::vector<int64_t>>& class_counts, std::vector<int64_t>& turns) {
+std::vector<int64_t> balanced_sample(double ratio, const std::vector<int64_t>& alive,
+                                     const std::vector<std::vector<int64_t>>& class_counts,
+                                     std::vector<int64_t>& turns) {
   std::vector<int64_t> seen(class_counts.front().size());  // samples of each class that rounds have trained on
   const auto count = [&](int64_t device, int64_t times) {
     for (size_t y = 0; y < seen.size(); ++y) seen[y] += times * class_counts[device][y];
@@ -107,18 +108,18 @@ BalancedSchedule::BalancedSchedule(TrainContext& context)
 }
 
 const std::vector<int64_t>& BalancedSchedule::devices() {
-  std::erase_if(devices_, [&](int64_t device) { return !context_.world().is_alive(device); });
+  std::erase_if(devices_, [&](int64_t device) { return !context_.membership().is_alive(device); });
   return devices_;
 }
 
 std::vector<int64_t> BalancedSchedule::next() const {
   std::vector<int64_t> turns = turns_;
-  return balanced(ratio_, context_.world().alive(), context_.shards().class_counts(), turns);
+  return balanced_sample(ratio_, context_.membership().alive(), context_.shards().class_counts(), turns);
 }
 
-void BalancedSchedule::response(const std::vector<int64_t>& devices) {
+void BalancedSchedule::add_devices(const std::vector<int64_t>& devices) {
   int64_t min = INT64_MAX;  // turns of the others
-  for (const int64_t device : context_.world().alive())
+  for (const int64_t device : context_.membership().alive())
     if (std::find(devices.begin(), devices.end(), device) == devices.end()) min = std::min(min, turns_[device]);
   if (min == INT64_MAX) return;
   for (const int64_t device : devices) turns_[device] = std::max(turns_[device], min);

@@ -17,8 +17,8 @@ enum class ScheduleKind {
 
 /// The scheduled devices of a round, ascending: a pure function of the round, so that a resumed run schedules alike.
 /// `ratio` in (0, 1] of the living are scheduled, rounded, at least one.
-std::vector<int64_t> scheduled(ScheduleKind kind, double ratio, int64_t round, const std::vector<int64_t>& alive,
-                               const LinkSimulator& network);
+std::vector<int64_t> select_devices(ScheduleKind kind, double ratio, int64_t round, const std::vector<int64_t>& alive,
+                                    const LinkSimulator& network);
 
 /// The schedule that algorithm.schedule and algorithm.client_fraction set.
 class Schedule {
@@ -37,8 +37,9 @@ class Schedule {
 
 /// Balanced sampling (Guirguis et al. 2020): the devices of a round are chosen one after the other, so that all classes
 /// are trained on alike. `turns` [N] counts the rounds that each device has trained, including this one.
-std::vector<int64_t> balanced(double ratio, const std::vector<int64_t>& alive,
-                              const std::vector<std::vector<int64_t>>& class_counts, std::vector<int64_t>& turns);
+std::vector<int64_t> balanced_sample(double ratio, const std::vector<int64_t>& alive,
+                                     const std::vector<std::vector<int64_t>>& class_counts,
+                                     std::vector<int64_t>& turns);
 
 /// Balanced sampling from round to round, of the share algorithm.client_fraction of the devices.
 class BalancedSchedule {
@@ -51,7 +52,7 @@ class BalancedSchedule {
   /// Begins a round with these.
   void begin(std::vector<int64_t> devices);
   /// Who has just joined takes turns with the others, and does not make up for those that it has missed.
-  void response(const std::vector<int64_t>& devices);
+  void add_devices(const std::vector<int64_t>& devices);
 
  private:
   TrainContext& context_;

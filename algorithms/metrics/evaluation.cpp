@@ -5,8 +5,8 @@
 #include <nlohmann/json.hpp>
 #include <numeric>
 
-#include "algorithms/coevolution/coevolution.h"
 #include "algorithms/metrics/metrics.h"
+#include "algorithms/metrics/mixture_sampling.h"
 #include "engine/random.h"
 #include "kernels/error.h"
 

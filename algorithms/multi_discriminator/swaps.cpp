@@ -13,7 +13,7 @@ std::vector<Settings::Option> Swaps::options() {
           {"algorithm.swap_optimizer_state", "\"keep\"", "Adam's moments on a swap", {"keep", "transfer", "reset"}}};
 }
 
-Settings::Option Swaps::roaming_option() {
+Settings::Option Swaps::count_option() {
   return {"algorithm.discriminators", "0", "how many discriminators move among the workers; 0: one at each"};
 }
 
@@ -48,31 +48,31 @@ Swaps::Swaps(TrainContext& context)
       moments_(context.settings().choice<OptimizerState>("algorithm.swap_optimizer_state")),
       discriminators_(read_discriminators(context.settings(), context.gan().workers)) {
   if (discriminators_ == context.gan().workers) return;
-  max_local_ = std::min(discriminators_, std::ssize(context.world().local_workers()));
+  max_local_ = std::min(discriminators_, std::ssize(context.membership().local_workers()));
   context.world().set_owners(owners(discriminators_));
 }
 
 /// Random ones of the living.
 std::vector<int64_t> Swaps::owners(int64_t count) const {
-  std::vector<int64_t> order = context_.world().alive();
-  context_.world().shared_random(RandomStream::kMixing).shuffle(order);
+  std::vector<int64_t> order = context_.membership().alive();
+  context_.rng().shared_random(RandomStream::kMixing).shuffle(order);
   order.resize(std::min(count, std::ssize(order)));
   return order;
 }
 
 bool Swaps::due(int64_t turns) const {
-  return context_.world().trace().due(turns * every_) && context_.world().size() > 1;
+  return context_.trace().due(turns * every_) && context_.membership().size() > 1;
 }
 
-void Swaps::run(Discriminators& D) {
+void Swaps::exchange(Discriminators& D) {
   World& world = context_.world();
-  const int64_t count = std::ssize(world.owners());
+  const int64_t count = std::ssize(world.membership().owners());
   if (discriminators_ < context_.gan().workers) {
     context_.state().migrate(D.model(), owners(count), moments_ == OptimizerState::kTransfer);
     if (moments_ == OptimizerState::kReset) D.model().reset_optimizers();
     return;
   }
-  HostRandom random = world.shared_random(RandomStream::kMixing);
+  HostRandom random = world.rng().shared_random(RandomStream::kMixing);
   world.mix(D.model(), Mixing::swap(swap_targets(kind_, count, random)), MessageKind::kDiscriminators, Route::kPeers,
             moments_);
 }

@@ -14,7 +14,7 @@ class Swaps {
   /// If there are fewer discriminators than workers, chooses the first workers that host them.
   explicit Swaps(TrainContext& context);
   static std::vector<Settings::Option> options();
-  static Settings::Option roaming_option();
+  static Settings::Option count_option();
 
   /// n_D, the number of discriminators when all workers are living; and the most that this process has room for, 0: as
   /// many as workers.
@@ -23,7 +23,7 @@ class Swaps {
 
   /// Whether everybody has trained for E epochs again; a worker trains in one of `turns` iterations.
   bool due(int64_t turns = 1) const;
-  void run(Discriminators& D);
+  void exchange(Discriminators& D);
 
  private:
   std::vector<int64_t> owners(int64_t count) const;

@@ -48,7 +48,7 @@ std::vector<Settings::Option> DpSgd::options() {
           {"privacy.delta", "0.0", "the probability with which epsilon may be exceeded; less than 1 / samples"}};
 }
 
-bool DpSgd::wanted(const Settings& settings, const GanConfig& gan) {
+bool DpSgd::enabled(const Settings& settings, const GanConfig& gan) {
   if (settings.number("privacy.noise_multiplier", 0, 1e6) == 0) return false;
   for (const char* key : {"privacy.max_grad_norm", "privacy.delta"})
     if (settings.number(key, 0, 1e6) == 0)
@@ -83,7 +83,7 @@ bool DpSgd::wanted(const Settings& settings, const GanConfig& gan) {
 }
 
 std::unique_ptr<DpSgd> DpSgd::make(const Settings& settings, const GanConfig& gan, std::shared_ptr<Device> device) {
-  return wanted(settings, gan) ? std::unique_ptr<DpSgd>(new DpSgd(settings, gan, std::move(device))) : nullptr;
+  return enabled(settings, gan) ? std::unique_ptr<DpSgd>(new DpSgd(settings, gan, std::move(device))) : nullptr;
 }
 
 DpSgd::DpSgd(const Settings& settings, const GanConfig& gan, std::shared_ptr<Device> device)
@@ -100,14 +100,14 @@ DpSgd::DpSgd(const Settings& settings, const GanConfig& gan, std::shared_ptr<Dev
                   noise_),
       device_(std::move(device)),
       positions_(device_, gan.workers * max_rows_),
-      squares_(device_, gan.workers * max_rows_),
+      sq_norms_(device_, gan.workers * max_rows_),
       draws_(device_, 1),
       steps_(shard_sizes_.size()),
       max_steps_(local_steps_) {
   draws_.set(std::vector<uint64_t>{SecretRandom().bits() >> 18});  // a secret, too; there is room for 2^48
 }
 
-DpSgd::Draw DpSgd::draw(const std::vector<int64_t>& workers) {
+DpSgd::PoissonBatch DpSgd::sample(const std::vector<int64_t>& workers) {
   SecretRandom random;
   std::vector<std::vector<int32_t>> drawn;
   int64_t rows = 1;
@@ -124,16 +124,16 @@ DpSgd::Draw DpSgd::draw(const std::vector<int64_t>& workers) {
     rows = std::max(rows, std::ssize(positions));
   }
   std::vector<int32_t> positions;
-  std::vector<float> squares;
+  std::vector<float> sq_norms;
   for (std::vector<int32_t>& own : drawn) {
-    squares.resize(squares.size() + own.size(), 0.f);
+    sq_norms.resize(sq_norms.size() + own.size(), 0.f);
     own.resize(rows, 0);
     positions.insert(positions.end(), own.begin(), own.end());
-    squares.resize(positions.size(), std::numeric_limits<float>::infinity());
+    sq_norms.resize(positions.size(), std::numeric_limits<float>::infinity());
   }
   device_->upload(positions_.data(), positions.data(), positions.size() * sizeof(int32_t));
-  device_->upload(squares_.data(), squares.data(), squares.size() * sizeof(float));
-  return {rows, {positions_.data(), rows}, {squares_.data(), rows}};
+  device_->upload(sq_norms_.data(), sq_norms.data(), sq_norms.size() * sizeof(float));
+  return {rows, {positions_.data(), rows}, {sq_norms_.data(), rows}};
 }
 
 BatchedModel::Noise DpSgd::noise() {
@@ -147,7 +147,7 @@ void DpSgd::account(const std::vector<int64_t>& workers, int64_t iteration) {
   for (const int64_t worker : workers) max_steps_ = std::max(max_steps_, ++steps_[worker] - steps_before_[worker]);
 }
 
-std::string DpSgd::terms() const {
+std::string DpSgd::fingerprint() const {
   return fmt::format("privacy.noise_multiplier {} in {} steps of {} from {} samples", noise_, local_steps_, batch_,
                      *std::min_element(shard_sizes_.begin(), shard_sizes_.end()));
 }

@@ -29,7 +29,7 @@ DataSource data_of(const Settings& settings, int64_t count = 200) {
 Settings small_run(const std::string& toml, const Assignments& given, const Assignments& trial = {}) {
   const Settings named = resolve_settings(toml, "agon check", given);
   const AlgorithmKind& kind = algorithm_kind(named.text("algorithm.name"));
-  Assignments all = kind.trial;
+  Assignments all = kind.check_overrides;
   all.insert(all.end(), trial.begin(), trial.end());
   all.insert(all.end(), given.begin(), given.end());
   return resolve_settings(toml, "agon check", all);
@@ -48,7 +48,7 @@ constexpr int64_t kLongestPeriod = 200;
 
 /// How long a trial has to be to show everything that happens in this algorithm, at least 4.
 int64_t period_of(const Settings& settings) {
-  const int64_t period = try_some(settings, shape_of(data_of(settings)), kLongestPeriod);
+  const int64_t period = dry_run(settings, shape_of(data_of(settings)), kLongestPeriod);
   if (period > kLongestPeriod)
     fail(ErrorCode::kUsage,
          "something happens every {} iterations, which is too late for small runs; put settings with which it happens "
@@ -77,13 +77,13 @@ State state_of(TrainContext& context) {
     parts[name] ^= checksum64(rates.data(), count * sizeof(float)) ^ checksum64(steps.data(), count * sizeof(int32_t));
   }
   for (const auto& rows : context.state().rows())
-    add(rows.name, rows.values.data, std::ssize(context.world().local_workers()) * rows.count());
+    add(rows.name, rows.values.data, std::ssize(context.membership().local_workers()) * rows.count());
   const json values = context.state().values();
   for (const auto& [name, value] : values.items()) {
     const std::string text = value.dump();
     parts[name] = checksum64(text.data(), text.size());
   }
-  const std::string trace = context.world().trace().to_json().dump();
+  const std::string trace = context.trace().to_json().dump();
   parts["messages and simulated time"] = checksum64(trace.data(), trace.size());
   return parts;
 }
@@ -107,15 +107,15 @@ std::string differs_from_plan(const Settings& settings) {
   if (skipping["traffic"]["total"] != whole["traffic"]["total"] && !skipping.contains("estimated"))
     return fmt::format(
         "agon plan says that {} iterations send {}, but they send {}; it makes one of several equal iterations, so ask "
-        "world().journal().due(K) for what happens every K iterations, and call differs_at(K) before what begins at K",
+        "trace().due(K) for what happens every K iterations, and call mark_change_at(K) before what begins at K",
         kMany, skipping["traffic"]["total"].dump(), whole["traffic"]["total"].dump());
   const json planned = plan(settings, shape_of(data));
   Trainer trainer(settings, data);
-  const Summary summary = trainer.run();
+  const Summary summary = trainer.fit();
   const char* const why =
       "; agon plan runs the same iterate() on a device whose numbers are all 0, so what is computed and sent may "
       "depend on settings, iteration and shared_random(), but not on what was learnt; if it is drawn, "
-      "world().journal().differs_at(world().iteration() + 1) tells the plan that the next iteration is not like this "
+      "trace().mark_change_at(world().iteration() + 1) tells the plan that the next iteration is not like this "
       "one";
   if (const json sent = summary.comm_stats.to_json(); sent != planned["traffic"]["total"])
     return fmt::format("a run sends {}, but the plan says {}{}", sent.dump(), planned["traffic"]["total"].dump(), why);
@@ -144,7 +144,7 @@ std::string differs_from_plan(const Settings& settings) {
 
 State state_after(const Settings& settings) {
   Trainer trainer(settings, data_of(settings));
-  trainer.run();
+  trainer.fit();
   return state_of(trainer.context());
 }
 
@@ -165,10 +165,10 @@ std::string depends_on_threads(const Settings& settings) {
 /// Fingerprints of all workers' models at the end of a run, in the server's process.
 struct Models : Observer {
   explicit Models(Trainer& trainer) : trainer(trainer) {}
-  void logged(const LogRecord& record) override {
+  void on_log(const LogRecord& record) override {
     const World& world = trainer.context().world();
     for (const auto& [name, model] : trainer.context().state().models())
-      for (const int64_t worker : world.owners()) {
+      for (const int64_t worker : world.membership().owners()) {
         if (record.iteration < record.iterations || model->of_server()) break;
         const GeneratorWeights weights = world.fetch(*model, worker);
         if (world.is_server()) hashes.push_back(weights_hash(weights));
@@ -186,8 +186,8 @@ std::string depends_on_processes(const Settings& given) {
   const auto run = [&](std::shared_ptr<Communicator> mine, std::vector<std::string>& hashes) {
     Trainer trainer(settings, data, mine);
     const auto models = std::make_shared<Models>(trainer);
-    trainer.observe(models);
-    const Summary summary = trainer.run();
+    trainer.add_observer(models);
+    const Summary summary = trainer.fit();
     if (trainer.context().world().is_server()) hashes = models->hashes;
     return summary;
   };
@@ -212,7 +212,7 @@ std::string depends_on_processes(const Settings& given) {
     if (what)
       return fmt::format(
           "{} processes give {} than one; each process holds only the models of its own workers, "
-          "world().local_workers(), so "
+          "world().membership().local_workers(), so "
           "that everything that passes between participants has to go through world()",
           processes, what);
   }
@@ -240,7 +240,7 @@ class TemporaryFolder {
 /// Keeps the state after each iteration, and ends a run after `last`.
 struct Witness : Observer {
   explicit Witness(Trainer& trainer, int64_t last = INT64_MAX) : trainer(trainer), last(last) {}
-  void logged(const LogRecord& record) override {
+  void on_log(const LogRecord& record) override {
     states[record.iteration] = state_of(trainer.context());
     stop = record.iteration >= last;
   }
@@ -261,16 +261,16 @@ std::string forgets(const Settings& given) {
   Trainer whole(settings, data);
   whole.set_checkpoint_folder(folder.path());
   const auto all = std::make_shared<Witness>(whole);
-  whole.observe(all);
-  whole.run();
+  whole.add_observer(all);
+  whole.fit();
   for (const std::string& checkpoint : list_checkpoints(folder.path())) {
     Trainer next(settings, data);
     next.resume_from(checkpoint);
     const int64_t made = next.iteration();
     if (made >= settings.integer("run.iterations")) break;
     const auto one = std::make_shared<Witness>(next, made + 1);
-    next.observe(one);
-    next.run(one->stop);
+    next.add_observer(one);
+    next.fit(one->stop);
     if (const std::string parts = differing(all->states[made + 1], one->states[made + 1]); !parts.empty())
       return fmt::format(
           "iteration {} gives other bits in {} when a new instance makes it from the checkpoint of iteration {}; the "
@@ -321,7 +321,7 @@ struct Goal : Observer {
   std::atomic<bool> reached{false};
   std::string best;
   int64_t max = -1;
-  void evaluated(int64_t, double, const Scores& scores) override {
+  void on_evaluate(int64_t, double, const Scores& scores) override {
     if (scores.modes.value_or(0) > max) max = *scores.modes, best = scores.text();
     if (scores.modes.value_or(0) >= 7 && scores.high_quality.value_or(0) >= 0.2) reached = true;
   }
@@ -342,8 +342,8 @@ std::string does_not_learn(const Assignments& given) {
   const Settings settings = small_run(ring, given);
   Trainer trainer(settings, data_of(settings, 6000));
   const auto goal = std::make_shared<Goal>();
-  trainer.observe(goal);
-  const Summary summary = trainer.run(goal->reached);
+  trainer.add_observer(goal);
+  const Summary summary = trainer.fit(goal->reached);
   if (goal->reached) return "";
   return fmt::format(
       "after {} iterations it has not generated seven of the ring's eight Gaussians; the best evaluation was {}",

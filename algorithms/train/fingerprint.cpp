@@ -53,7 +53,7 @@ std::string shown(const std::vector<std::string>& section, size_t place) {
 }  // namespace
 
 std::string run_fingerprint(const Settings& settings, const TrainContext& context, const DataSource& data) {
-  const std::string noise = context.privacy() ? ", " + context.privacy()->terms() : "";
+  const std::string noise = context.privacy() ? ", " + context.privacy()->fingerprint() : "";
   return fmt::format("{} with {} workers, batch {}, seed {}{}; generator {}; discriminator {}; data {:016x}",
                      settings.text("algorithm.name"), context.gan().workers, context.gan().batch, context.gan().seed,
                      noise, context.gan().generator.network->fingerprint(), context.gan().discriminator->fingerprint(),

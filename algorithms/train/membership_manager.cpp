@@ -18,7 +18,7 @@ MembershipManager::MembershipManager(const Settings& settings, TrainContext& con
   const std::vector<int64_t> present = schedule_.alive(1);
   for (int64_t worker = 0; worker < context.gan().workers; ++worker)
     if (!std::binary_search(present.begin(), present.end(), worker) ||
-        !context.world().processes().present(context.world().rank_of(worker)))
+        !context.world().processes().is_connected(context.membership().rank_of(worker)))
       algorithm.remove_worker(worker);
 }
 
@@ -30,16 +30,17 @@ void MembershipManager::announce(const Event& event) {
 void MembershipManager::apply_schedule() {
   World& world = context_.world();
   const auto events = schedule_.at(world.iteration());
-  if (!events.empty()) context_.state().settle_losses();
+  if (!events.empty()) context_.state().flush_losses();
   for (const Event& event : events) {
     // Those who were lost with their process had no part in the schedule.
-    const std::vector<int64_t>& alive = world.alive();
-    const bool joins = event.kind == "joined", there = world.is_alive(event.worker);
+    const std::vector<int64_t>& alive = world.membership().alive();
+    const bool joins = event.kind == "joined", there = world.membership().is_alive(event.worker);
     if (joins && there && world.is_server())
       spdlog::warn("world.join: worker {} is there already in iteration {}", event.worker, world.iteration());
-    if (joins == there || alive.empty() || !world.processes().present(world.rank_of(event.worker))) continue;
+    if (joins == there || alive.empty() || !world.processes().is_connected(world.membership().rank_of(event.worker)))
+      continue;
     if (joins)
-      algorithm_.join(event.worker, world.is_alive(event.like) ? event.like : alive.front());
+      algorithm_.add_worker(event.worker, world.membership().is_alive(event.like) ? event.like : alive.front());
     else
       algorithm_.remove_worker(event.worker);
     announce(event);
@@ -54,14 +55,14 @@ std::vector<int64_t> MembershipManager::agree(const std::string& advice) {
   while (true) {
     try {
       processes.reconfigure();
-      world.set_iteration(processes.broadcast(world.iteration()));
+      world.rng().set_iteration(processes.broadcast(world.iteration()));
       std::vector<int64_t> removed;
       for (int64_t worker = 0; worker < context_.gan().workers; ++worker)
-        if (processes.any(!world.is_alive(worker))) removed.push_back(worker);
-      const auto owners =
-          world.roaming()
-              ? static_cast<int64_t>(checksum64(world.owners().data(), world.owners().size() * sizeof(int64_t)))
-              : 0;
+        if (processes.any(!world.membership().is_alive(worker))) removed.push_back(worker);
+      const auto owners = world.membership().roaming()
+                              ? static_cast<int64_t>(checksum64(world.membership().owners().data(),
+                                                                world.membership().owners().size() * sizeof(int64_t)))
+                              : 0;
       const bool scattered = processes.any(processes.broadcast(owners) != owners);
       const std::string known =
           processes.broadcast(nlohmann::json{world.trace().to_json(), context_.state().values()}.dump());
@@ -78,12 +79,13 @@ std::vector<int64_t> MembershipManager::agree(const std::string& advice) {
 
 void MembershipManager::drop_lost_workers(const std::string& advice) {
   World& world = context_.world();
-  const std::vector<int64_t> removed = agree(advice), alive = world.alive();
+  const std::vector<int64_t> removed = agree(advice), alive = world.membership().alive();
   algorithm_.reset_workers(alive);  // nobody knows what has arrived
   for (const int64_t worker : alive) {
-    if (world.processes().present(world.rank_of(worker)) && !std::binary_search(removed.begin(), removed.end(), worker))
+    if (world.processes().is_connected(world.membership().rank_of(worker)) &&
+        !std::binary_search(removed.begin(), removed.end(), worker))
       continue;
-    if (world.size() == 1)
+    if (world.membership().size() == 1)
       throw AllWorkersFailed(ErrorCode::kRun, fmt::format("the last worker's process was lost at iteration {}{}",
                                                           world.iteration(), advice));
     algorithm_.remove_worker(worker);
@@ -93,7 +95,8 @@ void MembershipManager::drop_lost_workers(const std::string& advice) {
 
 void MembershipManager::compare_records() const {
   World& world = context_.world();
-  const std::string record = nlohmann::json{world.iteration(), world.alive(), world.comm_stats().to_json()}.dump();
+  const std::string record =
+      nlohmann::json{world.iteration(), world.membership().alive(), world.comm_stats().to_json()}.dump();
   const auto sum = static_cast<int64_t>(checksum64(record.data(), record.size()));
   if (world.processes().broadcast(sum) != sum)
     fail(ErrorCode::kRun,
@@ -103,11 +106,12 @@ void MembershipManager::compare_records() const {
 
 void MembershipManager::admit(const std::vector<int>& ranks) {
   World& world = context_.world();
-  world.set_iteration(world.processes().broadcast(world.iteration()));
+  world.rng().set_iteration(world.processes().broadcast(world.iteration()));
   const nlohmann::json known = nlohmann::json::parse(world.processes().broadcast(
-      nlohmann::json{world.alive(), world.trace().to_json(), context_.state().values()}.dump()));
+      nlohmann::json{world.membership().alive(), world.trace().to_json(), context_.state().values()}.dump()));
   const auto alive = known.at(0).get<std::vector<int64_t>>();
-  for (const int64_t worker : std::vector<int64_t>(world.alive()))  // of those who are back, who began with all
+  for (const int64_t worker :
+       std::vector<int64_t>(world.membership().alive()))  // of those who are back, who began with all
     if (!std::binary_search(alive.begin(), alive.end(), worker)) algorithm_.remove_worker(worker);
   world.set_alive(alive);  // and others have joined since then
   world.trace().restore(known.at(1));
@@ -118,23 +122,23 @@ void MembershipManager::admit(const std::vector<int>& ranks) {
 
 void MembershipManager::join_again(const std::function<bool(int rank)>& is_back) {
   World& world = context_.world();
-  const int64_t like = world.alive().front();
+  const int64_t like = world.membership().alive().front();
   for (const int64_t worker : schedule_.alive(world.iteration() + 1)) {
-    if (world.is_alive(worker) || !is_back(world.rank_of(worker))) continue;
-    algorithm_.join(worker, like);
+    if (world.membership().is_alive(worker) || !is_back(world.membership().rank_of(worker))) continue;
+    algorithm_.add_worker(worker, like);
     announce({world.iteration(), worker, "joined", like});
   }
 }
 
 void MembershipManager::resume(const std::vector<int64_t>& bare, bool copies) {
   World& world = context_.world();
-  const auto is_here = [&](int rank) { return world.processes().present(rank); };
-  for (const int64_t worker : std::vector<int64_t>(world.alive())) {
-    if (is_here(world.rank_of(worker)) && std::count(bare.begin(), bare.end(), worker) == 0) continue;
+  const auto is_here = [&](int rank) { return world.processes().is_connected(rank); };
+  for (const int64_t worker : std::vector<int64_t>(world.membership().alive())) {
+    if (is_here(world.membership().rank_of(worker)) && std::count(bare.begin(), bare.end(), worker) == 0) continue;
     algorithm_.remove_worker(worker);
     announce({world.iteration(), worker, "lost"});
   }
-  if (copies && !world.alive().empty()) join_again(is_here);
+  if (copies && !world.membership().alive().empty()) join_again(is_here);
 }
 
 }  // namespace agon

@@ -90,13 +90,13 @@ class Estimate {
     // From one fault to the next.
     const std::vector<Event>& events = faults.events();
     size_t next = 0;
-    for (int64_t begin = 1; begin <= iterations && world().size() > 0;) {
+    for (int64_t begin = 1; begin <= iterations && world().membership().size() > 0;) {
       const int64_t last = next < events.size() ? events[next].iteration : iterations;
       run_through(begin, last, kMaxEffort / static_cast<double>(events.size() + 1));
       made = last;
       for (; next < events.size() && events[next].iteration == last; ++next)
         if (events[next].kind == "joined")
-          algorithm->join(events[next].worker, events[next].like);
+          algorithm->add_worker(events[next].worker, events[next].source);
         else
           algorithm->remove_worker(events[next].worker);
       book(1);
@@ -125,12 +125,12 @@ class Estimate {
   const Cost& counted() const { return static_cast<const CountingDevice&>(*context.device()).total(); }
 
   /// Enters what the journal has counted since the last time.
-  void book(double times) { total.add(world().trace().take_sums(), times); }
+  void book(double times) { total.add(world().trace().take_comm_stats(), times); }
 
   /// Iterations `begin` to `last`, among the same workers. After `most` of effort the rest is taken to be like them.
   void run_through(int64_t begin, int64_t last, double max) {
     const double seconds_before = world().trace().clock().seconds();
-    const std::vector<int64_t> alive = world().alive();
+    const std::vector<int64_t> alive = world().membership().alive();
     Cost cost_here;
     double effort = 0;
     std::vector<int64_t> none;
@@ -140,19 +140,19 @@ class Estimate {
     while (i <= last && (effort < max || !world().trace().ends_period())) {
       const Cost before = counted();
       const std::vector<int64_t> latest_steps = steps;
-      world().set_iteration(i - 1);
+      world().rng().set_iteration(i - 1);
       world().next_iteration();
-      algorithm->iterate_checked();
-      Trace& trace = world().trace();
+      algorithm->run_iteration();
+      CostTrace& trace = world().trace();
       trace.finish(alive);
       const Cost step = counted() - before;
       const int64_t messages = remember(trace.entries());
       // Like the one before: then all are, until something is due.
       int64_t alike = 1, timed = 1;
       if (trace.entries() == latest_ && !all_) {
-        alike = std::min(trace.alike_until() - 1, last) - i + 1;
+        alike = std::min(trace.next_change() - 1, last) - i + 1;
         timed += trace.repeat(alike - 1, alive);
-      } else if (trace.alike_until() > i + 1) {
+      } else if (trace.next_change() > i + 1) {
         latest_ = trace.entries();
       }
       effort += kOperation * static_cast<double>(step.launches) + kMessage * static_cast<double>(messages) +
@@ -171,27 +171,28 @@ class Estimate {
   }
 
   /// Keeps the messages of an iteration if it is the least or the most; returns how many there are.
-  int64_t remember(const std::vector<Trace::Entry>& entries) {
+  int64_t remember(const std::vector<CostTrace::Entry>& entries) {
     int64_t messages = 0;
     double bytes = 0;
-    for (const Trace::Entry& entry : entries)
+    for (const CostTrace::Entry& entry : entries)
       if (const auto* sent = std::get_if<Exchange>(&entry))
         for (const Transfer& transfer : sent->messages) ++messages, bytes += static_cast<double>(transfer.bytes);
     if (bytes * static_cast<double>(iterations) > 0x1p62)
       fail(ErrorCode::kUsage, "run.iterations is {}, and such a run sends more bytes than can be counted; give fewer",
            iterations);
-    bytes /= static_cast<double>(world().size());
+    bytes /= static_cast<double>(world().membership().size());
     const auto keep = [&](CommStats& comm_stats, double& record) {
       record = bytes, comm_stats = {};
-      for (const Trace::Entry& entry : entries) std::visit([&](const auto& deed) { comm_stats.record(deed); }, entry);
+      for (const CostTrace::Entry& entry : entries)
+        std::visit([&](const auto& deed) { comm_stats.record(deed); }, entry);
     };
     if (bytes < least_) keep(ordinary, least_);
     if (bytes > most_) keep(exchange, most_);
     return messages;
   }
 
-  const bool all_;                    // makes every iteration
-  std::vector<Trace::Entry> latest_;  // of an ordinary iteration
+  const bool all_;                        // makes every iteration
+  std::vector<CostTrace::Entry> latest_;  // of an ordinary iteration
   double least_ = INFINITY, most_ = -1;
 };
 
@@ -204,7 +205,7 @@ json memory_json(const TrainContext& context, const DataShape& data) {
           {"activations", sum.activations}, {"data", resident},           {"total", sum.total() + resident}};
 }
 
-json work_json(const CommStats& comm_stats, int64_t iterations) {
+json flops_json(const CommStats& comm_stats, int64_t iterations) {
   const auto mean = [&](double flops) {
     return std::llround(flops / static_cast<double>(std::max<int64_t>(1, iterations)));
   };
@@ -216,13 +217,13 @@ json work_json(const CommStats& comm_stats, int64_t iterations) {
 
 void check(const Settings& settings, const DataShape& data) { Estimate(settings, data); }
 
-int64_t try_some(const Settings& settings, const DataShape& data, int64_t iterations) {
+int64_t dry_run(const Settings& settings, const DataShape& data, int64_t iterations) {
   Estimate estimate(settings, data);
   World& world = estimate.context.world();
   int64_t longest = 0;
   for (int64_t i = 0; i < iterations; ++i) {
     world.next_iteration();
-    estimate.algorithm->iterate_checked();
+    estimate.algorithm->run_iteration();
     longest = std::max(longest, world.trace().longest_period());
   }
   return longest;
@@ -230,7 +231,7 @@ int64_t try_some(const Settings& settings, const DataShape& data, int64_t iterat
 
 void check(const Settings& settings, const DataSource& data) {
   const Estimate estimate(settings, shape_of(data));
-  if (data.sites) check_fit(settings, estimate.context.gan(), *data.sites);
+  if (data.sites) check_site_shards(settings, estimate.context.gan(), *data.sites);
   if (const std::string start = settings.text("generator.init_from"); !start.empty())
     read_generator(start, estimate.context.gan().generator);
 }
@@ -250,7 +251,7 @@ json plan(const Settings& settings, const DataShape& data, bool all) {
   result["parameters"] = {{"generator", gan.generator.network->parameters() - tables},
                           {"embedding", tables},
                           {"discriminator", gan.discriminator->parameters()}};
-  result["flops"] = work_json(run.total.flops(), run.made);
+  result["flops"] = flops_json(run.total.flops(), run.made);
   result["flops"]["generator"] = std::llround(count_flops(gan.generator.network).forward);
   result["flops"]["discriminator"] = std::llround(count_flops(gan.discriminator).forward);
   const Cost each = run.cost * (1 / static_cast<double>(run.made));

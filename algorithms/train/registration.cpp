@@ -7,11 +7,12 @@
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "algorithms/train/resolve_settings.h"
 #include "engine/text.h"
 
 namespace agon {
 
-std::vector<Site> elsewhere(const std::vector<DatasetMetadata>& all) {
+std::vector<Site> remote_sites(const std::vector<DatasetMetadata>& all) {
   std::vector<Site> sites;
   for (const DatasetMetadata& metadata : all) sites.push_back({metadata, {}});
   return sites;
@@ -56,7 +57,7 @@ void check_own_entry(const std::vector<Site>& sites, const DatasetMetadata& own)
 }
 
 /// Checks that the manifest places all of this site's workers, and no others, on this site's rank.
-void check_own_placement(const SharedRun& run, const DatasetMetadata& own, int rank) {
+void check_own_placement(const RunSetup& run, const DatasetMetadata& own, int rank) {
   if (rank < 1) fail_manifest_mismatch(own, "a rank of at least 1 (rank 0 is the server)", std::to_string(rank));
   const Sites& sites = *run.data.sites;
   const int64_t workers = std::ssize(sites.all().workers);
@@ -77,11 +78,11 @@ void check_own_placement(const SharedRun& run, const DatasetMetadata& own, int r
 
 void check_usable(const Settings& settings, const std::vector<DatasetMetadata>& sites,
                   const std::optional<DataSource>& to_score) {
-  const DataSource data = at_sites(elsewhere(sites), to_score ? &*to_score : nullptr);
+  const DataSource data = sites_data_source(remote_sites(sites), to_score ? &*to_score : nullptr);
   try {
     const DataShape shape = shape_of(data);
     const GanConfig gan = make_gan_config(settings, shape.sample, shape.classes);
-    check_fit(settings, gan, *data.sites);
+    check_site_shards(settings, gan, *data.sites);
   } catch (const Error& error) {
     throw Error(ErrorCode::kData, error.what());
   }
@@ -91,7 +92,7 @@ std::string make_manifest(const std::vector<DatasetMetadata>& sites, const Setti
                           const std::optional<DataSource>& to_score, bool resumes) {
   std::map<std::string, int64_t> ranks;
   for (const DatasetMetadata& site : sites) ranks[site.site] = std::ssize(ranks) + 1;
-  const DataSource data = at_sites(elsewhere(sites), to_score ? &*to_score : nullptr);
+  const DataSource data = sites_data_source(remote_sites(sites), to_score ? &*to_score : nullptr);
   nlohmann::json manifest;
   std::vector<int64_t> places;
   for (const DatasetMetadata& site : data.sites->metadata()) {
@@ -122,7 +123,7 @@ std::string broadcast_manifest(Communicator& processes, const std::function<std:
 
 std::string receive_manifest(Communicator& processes) {
   const std::string told = processes.broadcast(std::string());
-  // shared_run() reports invalid JSON.
+  // make_run_setup() reports invalid JSON.
   const nlohmann::json json = nlohmann::json::parse(told, nullptr, /*allow_exceptions=*/false);
   if (json.contains("error")) {
     if (!json.at("error").is_string() || !json.contains("fault") || !json.at("fault").is_number_integer() ||
@@ -141,8 +142,8 @@ std::string receive_manifest(Communicator& processes) {
 
 namespace {
 
-SharedRun run_of(const std::string& manifest, const std::vector<std::string>& overrides, const Site* own,
-                 const DataSource* to_score) {
+RunSetup run_of(const std::string& manifest, const std::vector<std::string>& overrides, const Site* own,
+                const DataSource* to_score) {
   std::vector<Site> sites;
   std::string settings;
   bool resumes = false;
@@ -158,22 +159,24 @@ SharedRun run_of(const std::string& manifest, const std::vector<std::string>& ov
     fail_malformed_manifest("invalid dataset metadata");
   }
   if (own) {
-    // Buffer sizes and sample indices are derived from this entry. at_sites() checks the other entries against it.
+    // Buffer sizes and sample indices are derived from this entry. sites_data_source() checks the other entries against
+    // it.
     check_own_entry(sites, own->metadata);
     for (Site& site : sites)
       if (site.metadata.site == own->metadata.site) site = *own;
   }
-  return {resolve_settings(settings, "what the server says", overrides), at_sites(std::move(sites), to_score), resumes};
+  return {resolve_settings(settings, "what the server says", overrides), sites_data_source(std::move(sites), to_score),
+          resumes};
 }
 
 }  // namespace
 
-SharedRun shared_run(const std::string& manifest, const std::optional<DataSource>& to_score) {
+RunSetup make_run_setup(const std::string& manifest, const std::optional<DataSource>& to_score) {
   return run_of(manifest, {}, nullptr, to_score ? &*to_score : nullptr);
 }
 
-SharedRun shared_run(const std::string& manifest, const Site& own, int rank, const std::string& device) {
-  SharedRun run = run_of(manifest, {"run.device=" + device, "run.threads=0"}, &own, nullptr);
+RunSetup make_run_setup(const std::string& manifest, const Site& own, int rank, const std::string& device) {
+  RunSetup run = run_of(manifest, {"run.device=" + device, "run.threads=0"}, &own, nullptr);
   check_own_placement(run, own.metadata, rank);
   run.settings.set_text("data.path", "");
   if (run.settings.integer("run.keep_checkpoints") > 2)

@@ -25,7 +25,7 @@ std::vector<GeneratorShare> RunEvaluator::made() {
                                  [&](const GeneratorMixture& mixture) { return mixture.holder == ranked_first; });
   const GeneratorMixture& mixture = best == mixtures.end() ? mixtures.front() : *best;
   std::vector<GeneratorShare> shares(mixture.members.size());
-  for (int64_t i = 0; i < algorithm_.generators(); ++i) {
+  for (int64_t i = 0; i < algorithm_.num_generators(); ++i) {
     const GeneratorWeights weights = algorithm_.generator(i);
     for (size_t j = 0; j < shares.size(); ++j)
       if (mixture.members[j] == i) shares[j] = {measured(weights), mixture.weights[j]};
@@ -53,7 +53,7 @@ std::optional<Scores> RunEvaluator::evaluate(const std::vector<std::shared_ptr<O
   std::vector<GeneratorShare> champion;                       // that one, or a mixture
   if (mixtures.empty()) {
     std::vector<Scores> each;
-    for (int64_t i = 0; i < algorithm_.generators(); ++i) {
+    for (int64_t i = 0; i < algorithm_.num_generators(); ++i) {
       GeneratorWeights weights = measured(algorithm_.generator(i));
       if (!is_server) continue;
       exhibit_->set(weights);
@@ -65,8 +65,8 @@ std::optional<Scores> RunEvaluator::evaluate(const std::vector<std::shared_ptr<O
   } else {
     const auto weights = [&](int64_t i) { return measured(algorithm_.generator(i)); };
     if (is_server)
-      scores = evaluator().evaluate(*exhibit_, algorithm_.generators(), weights, mixtures, seed, iteration);
-    for (int64_t i = 0; !is_server && i < algorithm_.generators(); ++i) weights(i);
+      scores = evaluator().evaluate(*exhibit_, algorithm_.num_generators(), weights, mixtures, seed, iteration);
+    for (int64_t i = 0; !is_server && i < algorithm_.num_generators(); ++i) weights(i);
     if (!scores.ranking.empty())
       ranked_first = scores.ranking.front().holder, selection_metric = scores.ranking.front().selection_metric;
     champion = made();

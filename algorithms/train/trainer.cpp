@@ -51,7 +51,7 @@ nlohmann::json Summary::to_json() const {
                           {{"generator", generator_parameters},
                            {"embedding", embedding_parameters},
                            {"discriminator", discriminator_parameters}}},
-                         {"flops", work_json(comm_stats, iterations)},
+                         {"flops", flops_json(comm_stats, iterations)},
                          {"traffic", comm_stats.to_json()},
                          {"worker_bytes", comm_stats.busiest_worker_bytes()},
                          {"scores", scores_json ? *scores_json : nlohmann::json::object()},
@@ -88,7 +88,7 @@ struct Trainer::Impl {
       fail(ErrorCode::kData, "process {} does not see the same data and settings as the first one: {}",
            world().processes().rank(), fingerprint_difference(first, fingerprint));
     check_same_settings();
-    if (context.privacy()) try_some(settings, shape_of(data));
+    if (context.privacy()) dry_run(settings, shape_of(data));
   }
 
   /// All processes decide by these, but for what belongs to a machine.
@@ -119,7 +119,7 @@ struct Trainer::Impl {
       membership.drop_lost_workers(
           last_checkpoint.empty() ? "" : "; go on from the last checkpoint with --resume: " + last_checkpoint);
       if (DpSgd* privacy = context.privacy()) {  // some may have been ahead, and make steps again
-        privacy->set_repeated(privacy->repeated() + Communicator::kLead);
+        privacy->set_replayed_iterations(privacy->replayed_iterations() + Communicator::kMaxLead);
         account(charged);
       }
       saved = sampled = false, last_evaluation = -1;  // or some would do again what others had begun
@@ -159,7 +159,7 @@ struct Trainer::Impl {
   }
 
   void begin() {
-    show_progress(world().iteration());
+    set_progress_counter(world().iteration());
     if (!resumed && world().iteration() == 0) begin_from_start();
     if (resumed) membership.resume(bare, can_get_copies());
     logged_seconds = seconds, logged_iteration = world().iteration();
@@ -167,13 +167,13 @@ struct Trainer::Impl {
     if (DpSgd* privacy = context.privacy()) {
       const std::string file = charged_file();
       const int64_t made = world().iteration();
-      const int64_t count = file.empty() ? made : read_charged(file, made, privacy->terms());
-      privacy->set_repeated(world().processes().broadcast(count - made));
+      const int64_t count = file.empty() ? made : read_charged(file, made, privacy->fingerprint());
+      privacy->set_replayed_iterations(world().processes().broadcast(count - made));
     }
     // Training data decide, and those of sites are not here.
-    if (algorithm->judges() && !data.sites) {
+    if (algorithm->needs_evaluator() && !data.sites) {
       const Stopwatch watch(seconds_evaluating);
-      algorithm->judge_with(run_evaluator.evaluator());
+      algorithm->set_evaluator(run_evaluator.evaluator());
     }
     training.emplace(seconds);
   }
@@ -185,11 +185,11 @@ struct Trainer::Impl {
         enum Wish : uint8_t { kGoOn, kSave, kStop };  // the largest wish of all processes counts
         const uint8_t own = stop ? kStop : checkpoint_is_overdue() ? kSave : kGoOn;
         uint8_t wish = world().processes().sync_control(world().iteration(), own);
-        if (const std::vector<int> back = world().processes().returned(); !back.empty())
+        if (const std::vector<int> back = world().processes().rejoined_ranks(); !back.empty())
           apart([&] {
             membership.admit(back);
             if (DpSgd* privacy = context.privacy())
-              privacy->set_repeated(world().processes().broadcast(privacy->repeated()));
+              privacy->set_replayed_iterations(world().processes().broadcast(privacy->replayed_iterations()));
             wish = static_cast<uint8_t>(world().processes().broadcast(wish));
             saved = sampled = false;
           });
@@ -201,21 +201,21 @@ struct Trainer::Impl {
       apart([&] {
         conclude();
         account(world().iteration());
-        show_progress(-1);  // a large generator is written once more
+        set_progress_counter(-1);  // a large generator is written once more
         result = present_result();
         membership.compare_records();
-        world().processes().finish();
+        world().processes().final_barrier();
       });
       training.reset();
       return true;
     } catch (const ProcessFailure&) {
       training.reset();
-      show_progress(world().iteration());
+      set_progress_counter(world().iteration());
       return false;
     }
   }
 
-  bool unfinished() { return world().iteration() < iterations && world().size() > 0; }
+  bool unfinished() { return world().iteration() < iterations && world().membership().size() > 0; }
   bool due(int64_t every) { return every > 0 && world().iteration() % every == 0; }
 
   /// Does something that is no training, while the clock of training stands still.
@@ -260,12 +260,13 @@ struct Trainer::Impl {
     const std::string file = charged_file();
     if (file.empty()) return;
     make_folder(checkpoint_folder);
-    write_atomically(file, fmt::format("{} {}", until + context.privacy()->repeated(), context.privacy()->terms()));
+    write_atomically(
+        file, fmt::format("{} {}", until + context.privacy()->replayed_iterations(), context.privacy()->fingerprint()));
   }
 
   void iterate() {
     const int64_t until =
-        world().iteration() + (world().is_distributed() ? Communicator::kLead + 2 : 0);  // of who is ahead
+        world().iteration() + (world().is_distributed() ? Communicator::kMaxLead + 2 : 0);  // of who is ahead
     if (context.privacy() && until >= charged)
       apart([&] {
         constexpr double kSeconds = 10, kLimit = 100;
@@ -273,12 +274,12 @@ struct Trainer::Impl {
         account(until + static_cast<int64_t>(std::clamp(kSeconds * made / (seconds + 1e-3), 1.0, kLimit)));
       });
     world().next_iteration();
-    algorithm->iterate_checked();
+    algorithm->run_iteration();
     context.device()->flush();
-    world().trace().finish(world().alive());
+    world().trace().finish(world().membership().alive());
     membership.apply_schedule();
     saved = sampled = false;
-    show_progress(world().iteration());
+    set_progress_counter(world().iteration());
   }
 
   /// Whatever is due after this iteration.
@@ -347,14 +348,14 @@ struct Trainer::Impl {
            seconds_since(last_saved) > std::max(60.0, 30 * seconds_saving);
   }
 
-  void show_progress(int64_t made) {
+  void set_progress_counter(int64_t made) {
     if (progress) *progress = made;
   }
 
   void checkpoint() {
     saved = true;
     if (checkpoint_folder.empty()) return;
-    show_progress(-1);
+    set_progress_counter(-1);
     if (world().is_distributed())
       world().processes().barrier();  // a server without workers may be some iterations ahead
     const Clock::time_point start = Clock::now();
@@ -383,7 +384,7 @@ struct Trainer::Impl {
       last_saved = Clock::now(), seconds_saving = seconds_since(start);
     }
     if (world().is_distributed()) world().processes().barrier();  // the others know that it is written
-    show_progress(world().iteration());
+    set_progress_counter(world().iteration());
   }
 
   /// What a checkpoint is read into.
@@ -449,7 +450,7 @@ struct Trainer::Impl {
   /// If nobody has sent anything: when workers will, other than alone.
   int64_t first_exchange() {
     const int64_t period = world().trace().longest_period();
-    const bool silent = world().comm_stats().busiest_worker_bytes() == 0 && world().size() > 1;
+    const bool silent = world().comm_stats().busiest_worker_bytes() == 0 && world().membership().size() > 1;
     return silent ? period : 0;
   }
 
@@ -491,8 +492,8 @@ Trainer::~Trainer() = default;
 void Trainer::set_checkpoint_folder(const std::string& folder) {
   impl_->checkpoint_folder = impl_->run_evaluator.extractor_folder = folder;
 }
-void Trainer::watch_extractor(ExtractorWatch watch) { impl_->run_evaluator.extractor_watch = std::move(watch); }
-void Trainer::open_named_files(bool resumes) {
+void Trainer::set_extractor_callback(ExtractorWatch watch) { impl_->run_evaluator.extractor_watch = std::move(watch); }
+void Trainer::open_input_files(bool resumes) {
   if (impl_->evaluate_every > 0 && impl_->world().is_server()) {
     check_scorable(impl_->settings, impl_->data);
     const std::string choice = impl_->settings.text("eval.extractor");
@@ -500,11 +501,11 @@ void Trainer::open_named_files(bool resumes) {
   }
   if (!resumes) impl_->open_start();
 }
-void Trainer::show_progress(std::atomic<int64_t>& progress) { impl_->progress = &progress; }
-void Trainer::observe(std::shared_ptr<Observer> observer) { impl_->observers.push_back(std::move(observer)); }
+void Trainer::set_progress_counter(std::atomic<int64_t>& progress) { impl_->progress = &progress; }
+void Trainer::add_observer(std::shared_ptr<Observer> observer) { impl_->observers.push_back(std::move(observer)); }
 
-void Trainer::come_back_at(int64_t iteration) {
-  impl_->world().set_iteration(iteration);
+void Trainer::rejoin_at(int64_t iteration) {
+  impl_->world().rng().set_iteration(iteration);
   impl_->came = iteration;
 }
 

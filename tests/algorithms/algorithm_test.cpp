@@ -42,7 +42,7 @@ TEST(MdGan, EqualsAlgorithmOneStepByStep) {
     overrides.push_back("run.iterations=6");
     const Settings s = settings_of(row.base, overrides);
     Trainer trainer(s, data_of(s));
-    trainer.run();
+    trainer.fit();
     OneByOne reference(s, data_of(s));
     for (int i = 0; i < 6; ++i) reference.md_gan_iteration(row.k, row.every, row.overlaps);
     const auto models = trainer.context().state().models();
@@ -66,7 +66,7 @@ TEST(FlGan, EqualsWorkersOneByOne) {
     overrides.insert(overrides.end(), {"run.iterations=6", "algorithm.name=fl-gan"});
     const Settings s = settings_of(row.base, overrides);
     Trainer trainer(s, data_of(s));
-    trainer.run();
+    trainer.fit();
     OneByOne reference(s, data_of(s));
     for (int i = 0; i < 6; ++i) reference.fl_gan_iteration(row.every);
     const auto models = trainer.context().state().models();
@@ -84,7 +84,7 @@ TEST(FlGan, ItsAverageHasStatisticsOfItsOwn) {
       settings_of(kRing, {"algorithm.name=fl-gan", "run.iterations=5", "algorithm.round_iterations=5",
                           "gan.shared_init=false", R"(generator.layers=["dense 16","relu","dense 2","batch_norm"])"});
   Trainer trainer(s, data_of(s));
-  trainer.run();
+  trainer.fit();
   Generator generator = trainer.generator();
   constexpr int64_t kCount = 4000;
   const Tensor x = generator.sample(std::vector<int32_t>(kCount, 0), 1, RandomStream::kSampling, 0);
@@ -101,13 +101,13 @@ TEST(Local, IsFlGanWithoutAverages) {
   const Settings local = settings_of(kRing, {"algorithm.name=local"});
   const Settings federated = settings_of(kRing, {"algorithm.name=fl-gan", "algorithm.round_iterations=100"});
   Trainer a(local, data_of(local)), b(federated, data_of(federated));
-  a.run(), b.run();
+  a.fit(), b.fit();
   for (const char* model : {"generators", "discriminators"})
     for (int64_t n = 0; n < 5; ++n)
       EXPECT_EQ(a.context().state().models().at(model)->replica_weights(n),
                 b.context().state().models().at(model)->replica_weights(n));
-  EXPECT_EQ(a.algorithm().generators(), 5);
-  EXPECT_EQ(b.algorithm().generators(), 1) << "the server's average is what scores are about";
+  EXPECT_EQ(a.algorithm().num_generators(), 5);
+  EXPECT_EQ(b.algorithm().num_generators(), 1) << "the server's average is what scores are about";
 }
 
 }  // namespace

@@ -25,7 +25,7 @@ void expect_same(const Row& row, const std::function<void(OneByOne&)>& iteration
   overrides.push_back("run.iterations=6");
   const Settings s = settings_of(row.base, overrides);
   Trainer trainer(s, data_of(s));
-  trainer.run();
+  trainer.fit();
   OneByOne reference(s, data_of(s));
   for (int i = 0; i < 6; ++i) iteration(reference);
   const auto models = trainer.context().state().models();
@@ -42,7 +42,7 @@ TEST(FedGan, WeighsByData) {
                 {"algorithm.name=fedgan", "algorithm.round_iterations=2", "data.partition=skew", "data.skew=80"}};
   const Settings s = settings_of(row.base, row.overrides);
   const TrainContext context(s, data_of(s));
-  const std::vector<double> shares = context.gan().shares_of({0, 1, 2});
+  const std::vector<double> shares = context.gan().sample_counts({0, 1, 2});
   ASSERT_NE(shares[0], shares[1]) << "the case must have unequal shards";
   for (int64_t n = 0; n < 3; ++n) EXPECT_EQ(shares[n], static_cast<double>(context.shards().size(n)));
   expect_same(
@@ -57,9 +57,9 @@ TEST(FlGan, WithoutRoundsIsEverybodysOwnGan) {
   const Settings alone = settings_of(kRing, {"algorithm.name=local"});
   const Settings fl = settings_of(kRing, {"algorithm.name=fl-gan", "algorithm.swap_epochs=0"});
   Trainer own(alone, data_of(alone)), never(fl, data_of(fl));
-  own.run(), never.run();
-  ASSERT_EQ(never.algorithm().generators(), own.algorithm().generators());
-  for (int64_t i = 0; i < own.algorithm().generators(); ++i)
+  own.fit(), never.fit();
+  ASSERT_EQ(never.algorithm().num_generators(), own.algorithm().num_generators());
+  for (int64_t i = 0; i < own.algorithm().num_generators(); ++i)
     EXPECT_EQ(never.algorithm().generator(i).weights, own.algorithm().generator(i).weights);
 }
 
@@ -91,7 +91,7 @@ TEST(Gossip, MatricesByHand) {
   BatchedModel models(device, network, {.replicas = 4});
   world.mix(models, M, MessageKind::kGenerators, Route::kPeers, OptimizerState::kKeep);
   std::set<std::pair<int64_t, int64_t>> who;
-  for (const Trace::Entry& entry : world.trace().entries())
+  for (const CostTrace::Entry& entry : world.trace().entries())
     for (const Transfer& transfer : std::get<Exchange>(entry).messages) {
       who.emplace(transfer.from, transfer.to);
       EXPECT_EQ(transfer, (Transfer{MessageKind::kGenerators, transfer.from, transfer.to, 40}));
@@ -105,8 +105,8 @@ TEST(Gossip, MatricesByHand) {
 TEST(Gossip, ScoresAreMeansOverMachines) {
   const Settings s = settings_of(kRing, {"algorithm.name=gossip", "algorithm.round_iterations=2"});
   Trainer trainer(s, data_of(s));
-  trainer.run();
-  EXPECT_EQ(trainer.algorithm().generators(), 5);
+  trainer.fit();
+  EXPECT_EQ(trainer.algorithm().num_generators(), 5);
   EXPECT_NE(trainer.algorithm().generator(0).weights, trainer.algorithm().generator(1).weights);
 }
 
@@ -126,9 +126,9 @@ TEST(Rounds, WavesDoNotChangeABit) {
         list.push_back(fmt::format("algorithm.workers_per_chunk={}", wave));
         const Settings s = settings_of(base, list);
         Trainer trainer(s, data_of(s));
-        trainer.run();
+        trainer.fit();
         std::vector<float> all;
-        for (int64_t i = 0; i < trainer.algorithm().generators(); ++i) {
+        for (int64_t i = 0; i < trainer.algorithm().num_generators(); ++i) {
           const GeneratorWeights g = trainer.algorithm().generator(i);
           all.insert(all.end(), g.weights.begin(), g.weights.end());
           all.insert(all.end(), g.state.begin(), g.state.end());
@@ -155,7 +155,7 @@ TEST(Rounds, WavesThatEndedWithinARoundGoOn) {
     Trainer trainer(s, data_of(s));
     trainer.set_checkpoint_folder(folder.path());
     EXPECT_EQ(trainer.resume(), until > 4);
-    const Summary summary = trainer.run();
+    const Summary summary = trainer.fit();
     if (until == 20) {
       EXPECT_EQ(summary.weights_hash, whole);
     }
@@ -188,9 +188,9 @@ TEST(FedGan, SendsItsAveragesOnceToAllDevices) {
   const Settings s = settings_of(
       kRing, {"algorithm.name=fedgan", "algorithm.round_iterations=2", "run.iterations=2", "data.partition=quantity"});
   Trainer trainer(s, data_of(s));
-  trainer.run();
+  trainer.fit();
   int rounds = 0;
-  for (const Trace::Entry& entry : trainer.context().world().trace().entries())
+  for (const CostTrace::Entry& entry : trainer.context().trace().entries())
     if (const auto* exchange = std::get_if<Exchange>(&entry); exchange && exchange->messages.front().from == kServer) {
       EXPECT_TRUE(exchange->broadcast);
       ++rounds;
@@ -208,7 +208,7 @@ TEST(AllReduce, EqualsWorkersOneByOne) {
 TEST(AllReduce, EverybodyHoldsTheSame) {
   const Settings s = settings_of(kRing, {"algorithm.name=all-reduce"});
   Trainer trainer(s, data_of(s));
-  const Summary summary = trainer.run();
+  const Summary summary = trainer.fit();
   for (const auto& [name, model] : trainer.context().state().models())
     for (int64_t n = 1; n < 5; ++n) EXPECT_EQ(model->replica_weights(n), model->replica_weights(0)) << name;
   // A ring all-reduce of P floats: everybody passes on 2 (N - 1) / N of them; here 5 parts, P not a multiple of 5.
@@ -247,10 +247,10 @@ TEST(Ren, EqualsTheThreeAlgorithms) {
     expect_same(
         ren.row,
         [&](OneByOne& r) {
-          const int64_t round = r.world().iteration() + 1, N = r.world().size();
+          const int64_t round = r.world().iteration() + 1, N = r.world().membership().size();
           const auto kind = ren.ratio < 1 ? ScheduleKind::kRoundRobin : ScheduleKind::kAll;
           r.ren_round(ren.serial, ren.generator_steps,
-                      scheduled(kind, ren.ratio, round, r.world().alive(), LinkSimulator({}, N, 1)));
+                      select_devices(kind, ren.ratio, round, r.world().membership().alive(), LinkSimulator({}, N, 1)));
         },
         "generators", "discriminators");
 }
@@ -265,7 +265,7 @@ TEST(Ren, TheRoundsOrderTellsTheSchedulesApart) {
 TEST(Ren, LateDevicesGoOnWithTheGlobalDiscriminator) {
   const Settings s = settings_of(kRing, {"algorithm.name=ren-serial", "sim.deadline=1e-9"});  // all are late
   Trainer trainer(s, data_of(s)), fresh(s, data_of(s));
-  trainer.run();
+  trainer.fit();
   const std::vector<float> phi = fresh.context().state().models().at("discriminator")->replica_weights(0);
   const auto models = trainer.context().state().models();
   EXPECT_EQ(models.at("discriminator")->replica_weights(0), phi);
@@ -302,7 +302,7 @@ TEST(WeightedFeedback, FollowsThePapersObjectives) {
       const Settings s = settings_of(row.base, overrides);
       const DataSource data = data_of(s);
       Trainer trainer(s, data);
-      trainer.run();
+      trainer.fit();
       OneByOne reference(s, data);
       const auto N = static_cast<size_t>(s.integer("world.workers"));
       const std::vector<std::vector<int64_t>>& counts = trainer.context().shards().class_counts();
@@ -345,7 +345,7 @@ TEST(WeightedFeedback, IsMdGansWhereDiscriminatorsAgree) {
     const Settings s = settings_of(kRing, {fmt::format("algorithm.name={}", name), "run.iterations=1",
                                            "world.workers=1", "algorithm.swap_epochs=0"});
     Trainer trainer(s, data_of(s));
-    trainer.run();
+    trainer.fit();
     return trainer.context().state().models().at("generator")->replica_weights(0);
   };
   expect_close(G("ua-gan"), G("md-gan"), 1e-6, "ua-gan");
@@ -375,7 +375,7 @@ TEST(UaGan, NoSampleOutweighsTheBatch) {
   const Settings s = settings_of(kRing, {"algorithm.name=ua-gan", "gan.conditional=yes", "data.partition=dirichlet",
                                          "data.alpha=0.1", "discriminator.learning_rate=0.3", "run.iterations=100"});
   Trainer trainer(s, data_of(s));
-  EXPECT_NO_THROW(trainer.run());  // or it would have diverged
+  EXPECT_NO_THROW(trainer.fit());  // or it would have diverged
 }
 
 TEST(FeGan, EqualsDevicesOneByOne) {
@@ -391,7 +391,7 @@ TEST(FeGan, EqualsDevicesOneByOne) {
     const Settings s = settings_of(row.base, overrides);
     const DataSource data = data_of(s);
     Trainer trainer(s, data);
-    trainer.run();
+    trainer.fit();
     OneByOne reference(s, data);
     const std::vector<std::vector<int64_t>>& counts = trainer.context().shards().class_counts();
     // softmax(w_i), w_i = KL(p_i || p) n_i / n.
@@ -410,7 +410,8 @@ TEST(FeGan, EqualsDevicesOneByOne) {
     }
     std::vector<int64_t> turns(counts.size());
     const auto choose = [&] {
-      return balanced(s.number("algorithm.client_fraction"), reference.world().alive(), counts, turns);
+      return balanced_sample(s.number("algorithm.client_fraction"), reference.world().membership().alive(), counts,
+                             turns);
     };
     std::vector<int64_t> now = choose();
     for (int round = 0; round < 4; ++round) {
@@ -433,7 +434,7 @@ TEST(FeGan, WhoJoinsTakesTurnsWithTheOthers) {
   const Settings s = settings_of(kRing, {"algorithm.name=fegan", "algorithm.client_fraction=0.4",
                                          "algorithm.round_iterations=1", "run.iterations=60", "world.join=[\"40:4\"]"});
   Trainer trainer(s, data_of(s, 20000));
-  trainer.run();
+  trainer.fit();
   const auto turns = trainer.context().state().values().at("turns").get<std::vector<int64_t>>();
   EXPECT_LE(*std::max_element(turns.begin(), turns.end()) - *std::min_element(turns.begin(), turns.end()), 2);
 }
@@ -442,7 +443,7 @@ TEST(FeGan, SendsModelsToThoseWhoTrainAlone) {
   const Settings s =
       settings_of(kRing, {"algorithm.name=fegan", "algorithm.client_fraction=0.4", "algorithm.round_iterations=4"});
   Trainer trainer(s, data_of(s));
-  const Summary summary = trainer.run();
+  const Summary summary = trainer.fit();
   // In 6 rounds two of five send their models, and two get the average.
   const int64_t PG = trainer.context().gan().generator.network->parameters();
   EXPECT_EQ(summary.comm_stats.total(MessageKind::kGenerators), (Traffic{6 * 4 * 4 * PG, 6 * 4}));
@@ -455,7 +456,7 @@ TEST(FeGan, GoesOnFromTheAverageWhenARoundIsLost) {
         kRing, {"algorithm.name=fegan", "world.workers=3", "algorithm.client_fraction=0.2",
                 "algorithm.round_iterations=5", fmt::format("world.crash=[\"7:{}\"]", lost), "run.iterations=8"});
     Trainer trainer(s, data_of(s));
-    trainer.run();
+    trainer.fit();
     const auto& models = trainer.context().state().models();
     for (const auto& [of_devices, average] :
          {std::pair{"generators", "average"}, {"discriminators", "average discriminator"}}) {
@@ -479,23 +480,26 @@ TEST(Schedule, BalancedByHand) {
   const std::vector<std::vector<int64_t>> counts{{10, 0, 0}, {10, 0, 0}, {5, 5, 0}, {0, 0, 40}};
   const std::vector<int64_t> all{0, 1, 2, 3};
   std::vector<int64_t> turns(4);
-  EXPECT_EQ(balanced(0.5, all, counts, turns), (std::vector<int64_t>{0, 2})) << "class 0, then 1; 2 ties with it";
-  EXPECT_EQ(balanced(0.5, all, counts, turns), (std::vector<int64_t>{2, 3})) << "class 2 has not been seen, then 1";
-  EXPECT_EQ(balanced(0.25, all, counts, turns), (std::vector<int64_t>{2})) << "class 1 again";
+  EXPECT_EQ(balanced_sample(0.5, all, counts, turns), (std::vector<int64_t>{0, 2}))
+      << "class 0, then 1; 2 ties with it";
+  EXPECT_EQ(balanced_sample(0.5, all, counts, turns), (std::vector<int64_t>{2, 3}))
+      << "class 2 has not been seen, then 1";
+  EXPECT_EQ(balanced_sample(0.25, all, counts, turns), (std::vector<int64_t>{2})) << "class 1 again";
   EXPECT_EQ(turns, (std::vector<int64_t>{1, 0, 3, 1}));
-  EXPECT_EQ(balanced(0.5, {0, 1, 3}, counts, turns), (std::vector<int64_t>{0, 1}))
+  EXPECT_EQ(balanced_sample(0.5, {0, 1, 3}, counts, turns), (std::vector<int64_t>{0, 1}))
       << "without device 2 nobody has class 1";
-  EXPECT_EQ(balanced(0.01, {3}, counts, turns), (std::vector<int64_t>{3})) << "at least one";
+  EXPECT_EQ(balanced_sample(0.01, {3}, counts, turns), (std::vector<int64_t>{3})) << "at least one";
 }
 
 TEST(Schedule, ByHand) {
   const LinkSimulator cables({}, 5, 1);
   const std::vector<int64_t> alive{0, 2, 3, 7, 9};
-  EXPECT_EQ(scheduled(ScheduleKind::kAll, 0.2, 1, alive, cables), alive);
-  EXPECT_EQ(scheduled(ScheduleKind::kRoundRobin, 0.4, 1, alive, cables), (std::vector<int64_t>{0, 2}));
-  EXPECT_EQ(scheduled(ScheduleKind::kRoundRobin, 0.4, 2, alive, cables), (std::vector<int64_t>{3, 7}));
-  EXPECT_EQ(scheduled(ScheduleKind::kRoundRobin, 0.4, 3, alive, cables), (std::vector<int64_t>{0, 9}));
-  EXPECT_EQ(scheduled(ScheduleKind::kRoundRobin, 0.01, 3, alive, cables), (std::vector<int64_t>{3})) << "at least one";
+  EXPECT_EQ(select_devices(ScheduleKind::kAll, 0.2, 1, alive, cables), alive);
+  EXPECT_EQ(select_devices(ScheduleKind::kRoundRobin, 0.4, 1, alive, cables), (std::vector<int64_t>{0, 2}));
+  EXPECT_EQ(select_devices(ScheduleKind::kRoundRobin, 0.4, 2, alive, cables), (std::vector<int64_t>{3, 7}));
+  EXPECT_EQ(select_devices(ScheduleKind::kRoundRobin, 0.4, 3, alive, cables), (std::vector<int64_t>{0, 9}));
+  EXPECT_EQ(select_devices(ScheduleKind::kRoundRobin, 0.01, 3, alive, cables), (std::vector<int64_t>{3}))
+      << "at least one";
 }
 
 TEST(Schedule, ChannelsAndFairness) {
@@ -508,14 +512,15 @@ TEST(Schedule, ChannelsAndFairness) {
   std::sort(nearest.begin(), nearest.end(), [&](int64_t a, int64_t b) { return calm.distance(a) < calm.distance(b); });
   nearest.resize(2);
   std::sort(nearest.begin(), nearest.end());
-  for (int64_t round : {1, 2, 3}) EXPECT_EQ(scheduled(ScheduleKind::kBestChannels, 0.2, round, all, calm), nearest);
+  for (int64_t round : {1, 2, 3})
+    EXPECT_EQ(select_devices(ScheduleKind::kBestChannels, 0.2, round, all, calm), nearest);
 
   options.fading = true;
   const LinkSimulator fading(options, 10, 3);
   std::vector<int> turns(10, 0), best(10, 0);
   for (int64_t round = 1; round <= 2000; ++round) {
-    for (int64_t k : scheduled(ScheduleKind::kProportionalFair, 0.2, round, all, fading)) ++turns[k];
-    for (int64_t k : scheduled(ScheduleKind::kBestChannels, 0.2, round, all, fading)) ++best[k];
+    for (int64_t k : select_devices(ScheduleKind::kProportionalFair, 0.2, round, all, fading)) ++turns[k];
+    for (int64_t k : select_devices(ScheduleKind::kBestChannels, 0.2, round, all, fading)) ++best[k];
   }
   for (int k = 0; k < 10; ++k) EXPECT_GT(turns[k], 100) << "device " << k << " is starved";
   EXPECT_LT(*std::min_element(best.begin(), best.end()), 100) << "the best channels starve somebody";

@@ -31,7 +31,7 @@ TEST(Sites, TrainAsThePartitionThatTheyWereSplitBy) {
   const Settings settings = settings_of(kRing, {"world.workers=12", "run.iterations=30", "data.partition=quantity"});
   const DataSource all = data_of(settings, 2000);
   split(all.train, folder.path(), 12, partition_options(settings));
-  const DataSource sites = at_sites(load_sites(folder.path()), &all);
+  const DataSource sites = sites_data_source(load_sites(folder.path()), &all);
   EXPECT_EQ(sites.sites->metadata()[2].site, "worker-2");
   EXPECT_EQ(sites.sites->site_of(11), "worker-11");
 
@@ -39,7 +39,7 @@ TEST(Sites, TrainAsThePartitionThatTheyWereSplitBy) {
   EXPECT_EQ(apart.settings().integer("world.workers"), 12);
   EXPECT_EQ(apart.context().gan().shard_sizes, central.context().gan().shard_sizes);
   EXPECT_NE(apart.context().shards().size(0), apart.context().shards().size(1));
-  const Summary expected = central.run(), found = apart.run();
+  const Summary expected = central.fit(), found = apart.fit();
   EXPECT_EQ(found.weights_hash, expected.weights_hash);
   EXPECT_EQ(found.comm_stats.to_json(), expected.comm_stats.to_json());
   EXPECT_EQ(plan(settings, shape_of(sites))["traffic"]["total"], expected.comm_stats.to_json());
@@ -57,7 +57,7 @@ TEST(Sites, HaveAWorkerForEachFile) {
   for (const std::vector<int64_t>& classes : sites.all().workers) sizes.push_back(classes.at(0) + classes.at(1));
   EXPECT_EQ(sizes, (std::vector<int64_t>{10, 13, 13, 13, 7}));
   EXPECT_EQ(sites.site_of(3), "b");
-  EXPECT_EQ(sites.local_workers().count(), 10 + 39 + 7);
+  EXPECT_EQ(sites.local_dataset().count(), 10 + 39 + 7);
 
   // Who has no names may have more classes than who has some.
   const uint8_t pixels[2] = {};
@@ -74,7 +74,7 @@ TEST(Sites, HaveAWorkerForEachFile) {
   std::filesystem::create_directory(folder / "few");
   write_packed(folder / "few/a.safetensors", labeled(1, {"0", "1"}), "train");
   write_packed(folder / "few/b.safetensors", labeled(3, {}), "train");
-  EXPECT_EQ(Sites(load_sites(folder / "few")).local_workers().classes(), 4);
+  EXPECT_EQ(Sites(load_sites(folder / "few")).local_dataset().classes(), 4);
 
   // Where the data are elsewhere, the numbers are the same, and there are no samples.
   std::vector<Site> told;
@@ -82,7 +82,7 @@ TEST(Sites, HaveAWorkerForEachFile) {
   told[1] = load_site(folder / "b");
   const Sites at_b(std::move(told));
   EXPECT_EQ(at_b.all().to_json(), sites.all().to_json());
-  EXPECT_EQ(at_b.local_workers().count(), 39);
+  EXPECT_EQ(at_b.local_dataset().count(), 39);
   EXPECT_TRUE(at_b.partition().shards[0].empty());
   EXPECT_EQ(at_b.partition().shards[1].size(), 13u);
 }
@@ -94,7 +94,7 @@ TEST(Sites, SayWhatDoesNotFit) {
       std::filesystem::create_directory(path);
       write_packed(path + "/a.safetensors", images(20).train, "train");
       write_packed(path + "/b.safetensors", other.train, "train");
-      at_sites(load_sites(path), nullptr);
+      sites_data_source(load_sites(path), nullptr);
     };
   };
   const auto told = [](const char* text) { return [text] { DatasetMetadata::from_json(text); }; };
@@ -105,7 +105,7 @@ TEST(Sites, SayWhatDoesNotFit) {
     const Settings s =
         settings_of(kStrokes, {"algorithm.batch_size=5", "discriminator.layers=[\"flatten\", \"dense heads\"]",
                                "privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=0.001"});
-    TrainContext(s, at_sites(load_sites(folder / "twice"), nullptr));
+    TrainContext(s, sites_data_source(load_sites(folder / "twice"), nullptr));
   };
   expect_refused({
       {"size", both("size", images(20, 5)),
@@ -116,7 +116,7 @@ TEST(Sites, SayWhatDoesNotFit) {
       {"scores of other data",
        [&] {
          const DataSource ring = data_of(settings_of(kRing, {}));
-         at_sites({load_site(folder / "size/a.safetensors")}, &ring);
+         sites_data_source({load_site(folder / "size/a.safetensors")}, &ring);
        },
        "expected labeled points of 2 x 1 x 1 as in the data to score with"},
       {"the same data twice", twice, "worker 2 at b has the same data as worker 1 at a", ErrorCode::kUsage},
@@ -134,15 +134,15 @@ TEST(Sites, NeedNoDataAtTheServer) {
   const ScratchFolder folder;
   const Settings settings = settings_of(kRing, {"run.iterations=4", "run.evaluate_every=4"});
   split(data_of(settings).train, folder.path(), 2, {});
-  Trainer trainer(settings, at_sites(load_sites(folder.path()), nullptr));
-  const Summary summary = trainer.run();
+  Trainer trainer(settings, sites_data_source(load_sites(folder.path()), nullptr));
+  const Summary summary = trainer.fit();
   ASSERT_TRUE(summary.scores);
   EXPECT_NE(summary.scores->note.find("no data to score with"), std::string::npos);
 
   expect_refused({{"a small site",
                    [&] {
                      Trainer(settings_of(kRing, {"algorithm.batch_size=150"}),
-                             at_sites(load_sites(folder.path()), nullptr));
+                             sites_data_source(load_sites(folder.path()), nullptr));
                    },
                    "a worker at site worker-0 has 100 samples", ErrorCode::kUsage}});
 }
@@ -160,7 +160,7 @@ TEST(Sites, RejectForgedManifests) {
   const json honest = json::parse(make_manifest({other, own.metadata}, settings, std::nullopt, false));
 
   const auto join = [&](std::string manifest, int rank = 2) {
-    return [&own, manifest, rank] { shared_run(manifest, own, rank, "cpu"); };
+    return [&own, manifest, rank] { make_run_setup(manifest, own, rank, "cpu"); };
   };
   const auto with_field = [&](const char* field, const json& value) {
     json manifest = honest;
@@ -168,7 +168,7 @@ TEST(Sites, RejectForgedManifests) {
     return join(manifest.dump());
   };
   const auto with_setting = [&](const char* assignment) {
-    Settings forged = shared_run(honest.dump(), std::nullopt).settings;
+    Settings forged = make_run_setup(honest.dump(), std::nullopt).settings;
     forged.set(assignment);
     return with_field("settings", forged.to_toml());
   };
@@ -183,7 +183,7 @@ TEST(Sites, RejectForgedManifests) {
         if (processes->rank() == 0)
           processes->broadcast(manifest);
         else
-          shared_run(receive_manifest(*processes), own, 1, "cpu");
+          make_run_setup(receive_manifest(*processes), own, 1, "cpu");
       });
     };
   };
@@ -226,7 +226,7 @@ TEST(Sites, RejectForgedManifests) {
       {"type of resumes", with_field("resumes", "yes"), "malformed"},
       {"generator of another shape",
        [&] {
-         SharedRun run = shared_run(honest.dump(), own, 2, "cpu");
+         RunSetup run = make_run_setup(honest.dump(), own, 2, "cpu");
          run.settings.set(R"(generator.layers=["dense 1"])");
          TrainContext(run.settings, run.data);
        },
@@ -246,7 +246,7 @@ TEST(Sites, CheckSizesBeforeIndexingData) {
   const auto site = [&](int64_t side, Counts counts) {
     const DatasetMetadata metadata{
         .site = "a", .channels = 1, .height = side, .width = side, .classes = {"cat", "dog"}, .workers = counts};
-    at_sites({Site{metadata, {data}}}, nullptr);
+    sites_data_source({Site{metadata, {data}}}, nullptr);
   };
   const BatchBuffer small(device, 1, 2, {2, 2, 1}, /*labeled=*/true);
   expect_refused({
@@ -318,7 +318,7 @@ class Apart {
   }
 
   std::string as_one_process() const {
-    return result_of(Trainer(settings_, at_sites(load_sites(folder_ / "data"), &to_score_)).run());
+    return result_of(Trainer(settings_, sites_data_source(load_sites(folder_ / "data"), &to_score_)).fit());
   }
   std::string train(const std::vector<std::string>& overrides = {}, bool resumes = false,
                     std::optional<int> breaks_after = {}) const {
@@ -337,15 +337,15 @@ class Apart {
           sites.push_back(load_site(folder_ / ("data/" + paths[site])).metadata);
         return make_manifest(sites, settings, to_score_, resumes);
       };
-      const SharedRun run = rank == 0 ? shared_run(broadcast_manifest(*processes, manifest), to_score_)
-                                      : shared_run(receive_manifest(*processes), own, rank, test_device_name());
+      const RunSetup run = rank == 0 ? make_run_setup(broadcast_manifest(*processes, manifest), to_score_)
+                                     : make_run_setup(receive_manifest(*processes), own, rank, test_device_name());
       int64_t samples = 0;
       for (const Dataset& data : own.data) samples += data.count();
-      EXPECT_EQ(run.data.sites->local_workers().count(), samples);
+      EXPECT_EQ(run.data.sites->local_dataset().count(), samples);
       Trainer trainer(run.settings, run.data, processes);
       trainer.set_checkpoint_folder(folder_ / fmt::format("checkpoints-{}", rank));
       EXPECT_EQ(run.resumes && trainer.resume(), resumes);
-      const Summary summary = trainer.run();
+      const Summary summary = trainer.fit();
       if (rank == 0) result = result_of(summary);
     });
     return result;
@@ -367,7 +367,7 @@ TEST(Sites, GiveTheBitsOfOneProcess) {
   for (const auto& [name, kind] : algorithm_kinds()) {
     if (name == "standalone") continue;
     SCOPED_TRACE(name);
-    std::vector<std::string> few = kind.trial;
+    std::vector<std::string> few = kind.check_overrides;
     few.insert(few.end(),
                {"algorithm.name=" + name, "run.iterations=6", "algorithm.batch_size=8", "run.evaluate_every=6"});
     const Apart run(settings_of(kRing, few));

@@ -166,7 +166,7 @@ DataSource open_data(const Settings& settings) {
   if (!settings.has("data.sites") || settings.text("data.sites").empty())
     return open_named(settings.text("data.path"), static_cast<uint64_t>(settings.integer("run.seed", 0)));
   const std::optional<DataSource> to_score = data_to_score(settings);
-  return at_sites(load_sites(settings.text("data.sites")), to_score ? &*to_score : nullptr);
+  return sites_data_source(load_sites(settings.text("data.sites")), to_score ? &*to_score : nullptr);
 }
 
 void locate_data(Settings& settings) {
@@ -228,7 +228,7 @@ Generator mean_generator(Trainer& trainer) {
   if (!trainer.algorithm().mixtures().empty())
     fail(ErrorCode::kUsage,
          "--mean averages weights, but this run's result is a mixture of generators; leave --mean out");
-  const int64_t count = trainer.algorithm().generators();
+  const int64_t count = trainer.algorithm().num_generators();
   GeneratorWeights mean;
   const auto add = [count](std::vector<float>& to, const std::vector<float>& values) {
     to.resize(values.size());

@@ -4,6 +4,7 @@
 #include <cmath>
 #include <numeric>
 
+#include "algorithms/metrics/mixture_sampling.h"
 #include "tests/support/refused.h"
 
 namespace agon {

@@ -3,6 +3,7 @@
 #include "algorithms/coevolution/mixtures.h"
 #include "algorithms/core/context.h"
 #include "algorithms/metrics/evaluation.h"
+#include "algorithms/metrics/mixture_sampling.h"
 #include "tests/support/training.h"
 
 namespace agon {
@@ -94,7 +95,7 @@ class CellByCell {
         u->set_learning_rates({static_cast<float>(rate_G)});
         const Model rival = copy_of(*v);
         const Samples fake = generate(*u);
-        const Tensor logits = judge(*rival, fake.x, 1);
+        const Tensor logits = discriminate(*rival, fake.x, 1);
         ops::GanLoss op = loss(ops::GanRole::kGenerator, logits, fake.y, rival->output_gradient());
         const ops::GanLossKind kinds[] = {ops::GanLossKind::kMinimax, ops::GanLossKind::kSquaredProbability,
                                           ops::GanLossKind::kNonSaturating};
@@ -102,7 +103,7 @@ class CellByCell {
         device_->run(op);
         u->backward(rival->backward(Grads::kInput), Grads::kParams);
         u->step(1.0 / static_cast<double>(b_));
-        next_moment();
+        advance_tick();
       }
       if (t % (skip + 1) != 0) continue;
       rate_D = mutated(rate_D, gan_.discriminator_options, rates_D);
@@ -118,10 +119,10 @@ class CellByCell {
         const std::vector<int32_t> y = labels_.host();
         device_->upload(made.y.data, y.data(), y.size() * sizeof(int32_t));
       }
-      RandomKey data = context_.world().worker_key(RandomStream::kSamples, static_cast<uint32_t>(t));
+      RandomKey data = context_.rng().worker_key(RandomStream::kSamples, static_cast<uint32_t>(t));
       data.workers += cell_;
       context_.shards().sample(data, static_cast<uint32_t>(batches), real);
-      const Tensor logits = judge(*v, batch.x, 2), slope = v->output_gradient();
+      const Tensor logits = discriminate(*v, batch.x, 2), slope = v->output_gradient();
       for (const auto& [role, first, y] :
            {std::tuple{ops::GanRole::kReal, int64_t{0}, real.y}, std::tuple{ops::GanRole::kFake, b_, made.y}}) {
         ops::GanLoss op = loss(role, logits.rows(first, b_), y, slope.rows(first, b_));
@@ -130,7 +131,7 @@ class CellByCell {
       }
       v->backward(Grads::kParams);
       v->step();
-      next_moment();
+      advance_tick();
     }
 
     // Replacement.
@@ -179,7 +180,7 @@ class CellByCell {
     return mutated_rate(rate, options.optimizer.learning_rate, settings_.number("algorithm.rate_mutation"),
                         settings_.number("algorithm.rate_probability"), random);
   }
-  void next_moment() { ++now_; }
+  void advance_tick() { ++now_; }
   RandomKey key(RandomStream stream, uint32_t draw) {
     moment_.set(std::span<const uint64_t>(&now_, 1));
     return {gan_.seed, static_cast<uint32_t>(stream), draw, who_.data(), moment_.data()};
@@ -201,7 +202,7 @@ class CellByCell {
                                      .key = key(RandomStream::kLabels, 0)});
     return {G.forward(z_, {.labels = y, .key = key(RandomStream::kDropout, 0)}), y};
   }
-  Tensor judge(BatchedModel& D, const Tensor& x, int64_t groups) {
+  Tensor discriminate(BatchedModel& D, const Tensor& x, int64_t groups) {
     return D.forward(x, {.groups = groups, .key = key(RandomStream::kDropout, 1)});
   }
   ops::GanLoss loss(ops::GanRole role, const Tensor& logits, const Labels& labels, const Tensor& slope) {
@@ -213,9 +214,9 @@ class CellByCell {
   /// Sums over F batches of both sides' losses, as the device adds them up.
   std::pair<double, double> gan(BatchedModel& G, BatchedModel& D) {
     Buffer<float> g(device_, 1), d(device_, 1);
-    for (int64_t f = 0; f < F_; ++f, next_moment()) {
+    for (int64_t f = 0; f < F_; ++f, advance_tick()) {
       const Samples fake = generate(G);
-      const Tensor logits = judge(D, fake.x, 1);
+      const Tensor logits = discriminate(D, fake.x, 1);
       TensorBuffer unused(device_, 1, b_, gan_.discriminator->output());
       for (auto* sum : {&g, &d}) {
         ops::GanLoss op =
@@ -229,14 +230,14 @@ class CellByCell {
   }
   double on_real(BatchedModel& D) {
     Buffer<float> sum(device_, 1);
-    for (int64_t f = 0; f < F_; ++f, next_moment()) {
+    for (int64_t f = 0; f < F_; ++f, advance_tick()) {
       BatchBuffer buffer(device_, 1, b_, gan_.sample(), gan_.conditional());
       const Batch real = buffer.view(1);
-      RandomKey data = context_.world().worker_key(RandomStream::kAlgorithm, static_cast<uint32_t>(f));
+      RandomKey data = context_.rng().worker_key(RandomStream::kAlgorithm, static_cast<uint32_t>(f));
       data.workers += cell_;
       context_.shards().sample(data, static_cast<uint32_t>(F_), real);
       TensorBuffer unused(device_, 1, b_, gan_.discriminator->output());
-      ops::GanLoss op = loss(ops::GanRole::kReal, judge(D, real.x, 1), real.y, unused.view());
+      ops::GanLoss op = loss(ops::GanRole::kReal, discriminate(D, real.x, 1), real.y, unused.view());
       op.loss = {sum.data(), 1};
       device_->run(op);
       device_->synchronize();
@@ -288,7 +289,7 @@ TEST(Lipizzaner, EqualsCellsThatActOneByOne) {
     SCOPED_TRACE(row.name);
     const Settings s = grid(row.base, row.overrides);
     Trainer trainer(s, data_of(s));
-    trainer.run();
+    trainer.fit();
     CellByCell reference(s, data_of(s));
     for (int i = 0; i < 3; ++i) reference.iterate();
     const auto models = trainer.context().state().models();
@@ -312,7 +313,7 @@ TEST(Lipizzaner, MixturesStayWhenNothingIsBetter) {
   const Settings s = grid(kRing, {"world.workers=9", "generator.learning_rate=0", "gan.shared_init=true",
                                   "algorithm.mixture_sigma=0.5", "algorithm.rate_mutation=0"});
   Trainer trainer(s, data_of(s));
-  trainer.run();
+  trainer.fit();
   for (const GeneratorMixture& mixture : trainer.algorithm().mixtures())
     for (double w : mixture.weights) EXPECT_DOUBLE_EQ(w, 0.2);
 }
@@ -325,11 +326,11 @@ TEST(Learning, MixturesComeCloserToTheData) {
   TrainContext context(s, data);
   const GeneratorSpec& spec = context.gan().generator;
   const BatchedModel& generators = context.add_model("generators", spec.network, context.gan().generator_options,
-                                                     Place::kWorkers, context.world().local_workers());
+                                                     Place::kWorkers, context.membership().local_workers());
   const LipizzanerOptions options(s, 9);
   Mixtures mixtures(context, options, generators);
   Evaluator evaluator(context.device(), s, data);
-  mixtures.judge_with(evaluator);
+  mixtures.set_evaluator(evaluator);
   for (uint64_t epoch = 0; epoch < 60; ++epoch)
     mixtures.evolve(
         epoch, [&](int64_t r) { return HostRandom(3, RandomStream::kAlgorithm, static_cast<uint32_t>(r), epoch); });
@@ -367,7 +368,7 @@ std::vector<float> points_of(Generator generator, int64_t count) {
 TEST(Lipizzaner, ARunMakesTheMixtureThatWasRankedFirst) {
   const Settings s = grid(kRing, {"world.workers=6", "run.evaluate_every=3", "gan.shared_init=false"});
   Trainer trainer(s, data_of(s));
-  const Summary summary = trainer.run();
+  const Summary summary = trainer.fit();
   const int64_t first = summary.scores->ranking.front().holder;
   const std::vector<GeneratorMixture> mixtures = trainer.algorithm().mixtures();
   const GeneratorMixture& best =

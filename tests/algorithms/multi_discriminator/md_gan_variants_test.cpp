@@ -14,7 +14,7 @@ TEST(MdGanAsync, EqualsWorkersOneByOne) {
     const Settings s =
         settings_of(base, {"algorithm.name=md-gan-async", "run.iterations=11", "algorithm.swap_epochs=0"});
     Trainer trainer(s, data_of(s));
-    trainer.run();
+    trainer.fit();
     OneByOne reference(s, data_of(s));
     for (int i = 0; i < 11; ++i) reference.async_iteration();
     const auto models = trainer.context().state().models();
@@ -30,8 +30,8 @@ TEST(MdGanAsync, FastWorkersAreHeardMoreOften) {
   const Settings s = settings_of(kRing, {"algorithm.name=md-gan-async", "run.iterations=400", "sim.spread=0.6",
                                          "sim.worker_flops=1e4", "sim.latency=0", "algorithm.swap_epochs=0"});
   Trainer trainer(s, data_of(s));
-  const Summary summary = trainer.run();
-  const LinkSimulator& network = *trainer.context().gan().network;
+  const Summary summary = trainer.fit();
+  const LinkSimulator& network = *trainer.context().gan().links;
   int64_t heard = 0;
   double speeds = 0;
   for (int64_t n = 0; n < 5; ++n) speeds += 1 / network.compute_seconds(n, 1, 1);
@@ -102,10 +102,10 @@ TEST(Compression, WhatItLostIsKeptWhenSomebodyElseIsLost) {
     all.push_back(crash);
     const Settings s = settings_of(kStrokes, all);
     Trainer trainer(s, data_of(s));
-    trainer.run();
+    trainer.fit();
     const StateRegistry::Rows& rows = trainer.context().state().rows().front();
     std::vector<std::vector<float>> workers;
-    for (int64_t r = 0; r < std::ssize(trainer.context().world().local_workers()); ++r) {
+    for (int64_t r = 0; r < std::ssize(trainer.context().membership().local_workers()); ++r) {
       std::vector<float>& values = workers.emplace_back(static_cast<size_t>(rows.count()));
       trainer.context().device()->download(values.data(), rows.values.data + r * rows.count(),
                                            values.size() * sizeof(float));
@@ -170,7 +170,7 @@ TEST(ByzantineWorkers, FreeRidersDoNothing) {
   const Settings s = settings_of(kRing, {"algorithm.byzantine_workers=2", "algorithm.attack=free-rider",
                                          "algorithm.swap_epochs=0", "run.iterations=6"});
   Trainer trainer(s, data_of(s));
-  const Summary summary = trainer.run();
+  const Summary summary = trainer.fit();
   const std::vector<int64_t> idle = ByzantineWorkers(s, 5, 3).free_riders();
   ASSERT_EQ(idle.size(), 2u);
   BatchedModel& D = *trainer.context().state().models().at("discriminators");
@@ -218,7 +218,7 @@ TEST(Roaming, DiscriminatorsTravelAmongWorkers) {
   const Settings s = settings_of(kRing, {"algorithm.discriminators=2", "algorithm.swap_optimizer_state=transfer",
                                          "algorithm.swap_epochs=0.25", "run.iterations=40"});
   Trainer trainer(s, data_of(s));
-  const Summary summary = trainer.run();
+  const Summary summary = trainer.fit();
   BatchedModel& model = *trainer.context().state().models().at("discriminators");
   EXPECT_EQ(model.replicas(), 2);
   int64_t received = 0;

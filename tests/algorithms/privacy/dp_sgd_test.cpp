@@ -203,11 +203,11 @@ TEST(PrivateStep, DrawsEverySampleWithTheSameChance) {
   std::vector<int> times(40);
   double squares = 0;
   for (int draw = 0; draw < kDraws; ++draw) {
-    const DpSgd::Draw drawn = context.privacy()->draw({1, 3});
+    const DpSgd::PoissonBatch drawn = context.privacy()->sample({1, 3});
     std::vector<int32_t> positions(2 * drawn.rows);
     std::vector<float> norms(positions.size());
     context.device()->download(positions.data(), drawn.positions.data, positions.size() * sizeof(int32_t));
-    context.device()->download(norms.data(), drawn.squares.data, norms.size() * sizeof(float));
+    context.device()->download(norms.data(), drawn.sq_norms.data, norms.size() * sizeof(float));
     int count = 0;
     for (int64_t i = drawn.rows; i < 2 * drawn.rows; ++i)
       if (norms[i] == 0) ++times.at(positions[i]), ++count;

@@ -48,7 +48,7 @@ class Bad final : public Algorithm {
     if (wrong_.collects) world().reduce(F, 0, 1.f, F_.view(), 1);
     G_.train_step(F_.view(), wrong_.step(world(), G_.model()));
   }
-  const BatchedModel& scored() const override { return G_.model(); }
+  const BatchedModel& eval_generators() const override { return G_.model(); }
 
  private:
   Wrong wrong_;
@@ -60,20 +60,20 @@ class Bad final : public Algorithm {
 struct SendsToItself {
   static constexpr bool collects = true;
   static double step(World& world, const BatchedModel&) {
-    world.trace().send({{MessageKind::kControl, 2, 2, 100}});
+    world.trace().record_send({{MessageKind::kControl, 2, 2, 100}});
     return 1;
   }
 };
 struct SendsToNobody {
   static constexpr bool collects = true;
   static double step(World& world, const BatchedModel&) {
-    world.trace().send({{MessageKind::kControl, 2, 99, 100}});
+    world.trace().record_send({{MessageKind::kControl, 2, 99, 100}});
     return 1;
   }
 };
 struct AsksNobody {
   static constexpr bool collects = true;
-  static double step(World& world, const BatchedModel&) { return world.rank_of(99); }
+  static double step(World& world, const BatchedModel&) { return world.membership().rank_of(99); }
 };
 struct ThrowsANumber {
   static constexpr bool collects = true;
@@ -100,20 +100,23 @@ struct ForgetsRounds {  // how many there were
 struct CountsRoundsByItself {
   static constexpr bool collects = true;
   static double step(World& world, const BatchedModel&) {
-    if (world.iteration() % 40 == 0) world.trace().send({{MessageKind::kControl, 1, 2, 100}});
+    if (world.iteration() % 40 == 0) world.trace().record_send({{MessageKind::kControl, 1, 2, 100}});
     return 1;
   }
 };
 struct SendsWhatWasLearnt {
   static constexpr bool collects = true;
   static double step(World& world, const BatchedModel& G) {
-    if (G.replicas() > 0 && G.replica_weights(0)[0] != 0) world.trace().send({{MessageKind::kControl, 1, 2, 100}});
+    if (G.replicas() > 0 && G.replica_weights(0)[0] != 0)
+      world.trace().record_send({{MessageKind::kControl, 1, 2, 100}});
     return 1;
   }
 };
 struct DependsOnProcess {
   static constexpr bool collects = true;
-  static double step(World& world, const BatchedModel&) { return static_cast<double>(world.local_workers().size()); }
+  static double step(World& world, const BatchedModel&) {
+    return static_cast<double>(world.membership().local_workers().size());
+  }
 };
 
 const AlgorithmRegistration bad[] = {
@@ -146,7 +149,7 @@ TEST(BadAlgorithms, AreToldWhatIsWrong) {
         Row{"bad-throws", "plan", "algorithm \"bad-throws\", iterate() at iteration 3: it throws \"vector"},
         Row{"bad-forgets", "checkpoints", "iteration 2 gives other bits in \"generator\""},
         Row{"bad-forgets-rounds", "checkpoints", "iteration 41 gives other bits in \"generator\""},
-        Row{"bad-counts-rounds", "plan", "so ask world().journal().due(K) for what happens every K iterations"},
+        Row{"bad-counts-rounds", "plan", "so ask trace().due(K) for what happens every K iterations"},
         Row{"bad-twice", "plan", "two algorithms are called \"bad-twice\""},
         Row{"bad-sends-what-was-learnt", "plan", "but not on what was learnt"},
         Row{"bad-depends-on-process", "processes", "processes give other weights than one"}}) {
@@ -154,7 +157,7 @@ TEST(BadAlgorithms, AreToldWhatIsWrong) {
     for (const Requirement& requirement : requirements()) {
       if (requirement.name != row.requirement) continue;
       const std::string finding =
-          requirement.finding({"algorithm.name=" + row.algorithm, "run.device=" + test_device_name()});
+          requirement.check({"algorithm.name=" + row.algorithm, "run.device=" + test_device_name()});
       EXPECT_NE(finding.find(row.says), std::string::npos) << finding;
     }
   }
@@ -179,16 +182,16 @@ TEST(Parts, RefuseWhatAnAlgorithmCannotMean) {
           Mixing::permutation({1, 2, 3});
         },
         "numbered from 0 to 2", ErrorCode::kUsage},
-       {"other workers", [&] { mix(Mixing::average(world.size() - 1)); }, "which world().size() says",
-        ErrorCode::kUsage},
+       {"other workers", [&] { mix(Mixing::average(world.membership().size() - 1)); },
+        "which world().membership().size() says", ErrorCode::kUsage},
        {"too few weights",
         [&] {
-          Mixing::average(world.size(), {1, 2});
+          Mixing::average(world.membership().size(), {1, 2});
         },
         "2 numbers were given", ErrorCode::kUsage},
        {"a model of the server's",
         [&] {
-          world.mix(G.model(), Mixing::average(world.size()), MessageKind::kGenerators, Route::kPeers,
+          world.mix(G.model(), Mixing::average(world.membership().size()), MessageKind::kGenerators, Route::kPeers,
                     OptimizerState::kKeep);
         },
         "is the server's", ErrorCode::kUsage},

@@ -198,7 +198,7 @@ TEST_P(TrainingRun, EqualsItsPlanAndItselfWhenResumed) {
   const Settings s = settings({"run.keep_checkpoints=1"});
   const nlohmann::json planned = plan(s, shape_of(data_of(s)));
   Trainer whole(s, data_of(s));
-  const Summary expected = whole.run();
+  const Summary expected = whole.fit();
   expect_planned(planned, whole, expected);
   const std::vector<float> expected_state = everything(whole.context());
   const int64_t last = s.integer("run.iterations");
@@ -212,23 +212,23 @@ TEST_P(TrainingRun, EqualsItsPlanAndItselfWhenResumed) {
     /// Sets the flag that Ctrl-C sets, when the checkpoint is written.
     struct Interrupt : Observer {
       std::atomic<bool> stop{false};
-      void checkpointed(const Summary&, const Generator&) override { stop = true; }
+      void on_checkpoint(const Summary&, const Generator&) override { stop = true; }
     };
     const auto interrupt = std::make_shared<Interrupt>();
     Settings with_checkpoints = s;
     with_checkpoints.set_integer("run.checkpoint_every", stop);
     Trainer first(with_checkpoints, data_of(s));
     first.set_checkpoint_folder(folder.path());
-    first.observe(interrupt);
-    const Summary half = first.run(interrupt->stop);
+    first.add_observer(interrupt);
+    const Summary half = first.fit(interrupt->stop);
     ASSERT_EQ(half.iterations, stop);
-    ASSERT_TRUE(half.interrupted || first.context().world().size() == 0);
+    ASSERT_TRUE(half.interrupted || first.context().membership().size() == 0);
 
     Trainer second(s, data_of(s));
     second.set_checkpoint_folder(folder.path());
     ASSERT_TRUE(second.resume());
     EXPECT_EQ(second.iteration(), stop);
-    const Summary summary = second.run();
+    const Summary summary = second.fit();
     EXPECT_EQ(summary.weights_hash, expected.weights_hash) << "interrupted after " << stop;
     EXPECT_EQ(summary.comm_stats.entries(), expected.comm_stats.entries());
     EXPECT_EQ(summary.seconds_simulated, expected.seconds_simulated);
@@ -241,10 +241,10 @@ TEST_P(TrainingRun, EqualsItsPlanAndItselfWhenResumed) {
 TEST(BestGenerator, IsKeptAndSurvivesAResume) {
   struct Watch : Observer {
     explicit Watch(std::string path) : file(std::move(path)) {}
-    void evaluated(int64_t now, double, const Scores& scores) override {
+    void on_evaluate(int64_t now, double, const Scores& scores) override {
       if (scores.selection_metric() > selection_metric) selection_metric = scores.selection_metric(), iteration = now;
     }
-    void improved(const Generator& generator) override { generator.save(file); }
+    void on_best_generator(const Generator& generator) override { generator.save(file); }
 
     const std::string file;
     int64_t iteration = 0;
@@ -259,8 +259,8 @@ TEST(BestGenerator, IsKeptAndSurvivesAResume) {
     Trainer trainer(s, data_of(s));
     trainer.set_checkpoint_folder(folder / name);
     trainer.resume();
-    trainer.observe(watch);
-    return trainer.run().to_json()["best"];
+    trainer.add_observer(watch);
+    return trainer.fit().to_json()["best"];
   };
   const auto whole = std::make_shared<Watch>(folder / "whole.safetensors"),
              parts = std::make_shared<Watch>(folder / "parts.safetensors");
@@ -281,7 +281,7 @@ TEST(Graphs, ReplayedEqualLaunchedOneByOne) {
       // An operation is launched, then captured, then replayed. Lipizzaner's iterations are epochs.
       const std::string iterations = name == "lipizzaner" ? "run.iterations=3" : "run.iterations=5";
       const Settings settings =
-          settings_of(base, plus(kind.trial, {"algorithm.name=" + name, iterations, "run.evaluate_every=0"}));
+          settings_of(base, plus(kind.check_overrides, {"algorithm.name=" + name, iterations, "run.evaluate_every=0"}));
       std::string hashes[2];
       for (const int graphs : {0, 1}) {
         setenv("AGON_CUDA_GRAPHS", std::to_string(graphs).c_str(), 1);  // read when a device is opened
@@ -421,7 +421,7 @@ TEST(Faults, EndsWhenNobodyIsLeft) {
     Trainer again(s, data_of(s));
     again.set_checkpoint_folder(folder.path());
     ASSERT_TRUE(again.resume());
-    EXPECT_EQ(again.run().weights_hash, summary.weights_hash);
+    EXPECT_EQ(again.fit().weights_hash, summary.weights_hash);
   }
 }
 
@@ -442,17 +442,17 @@ TEST(Faults, WhoJoinsIsACopy) {
   const Settings s = settings_of(kRing, {"world.crash=[\"3:1\"]", "world.join=[\"8:1\"]", "run.iterations=8",
                                          "gan.shared_init=false", "algorithm.swap_epochs=0"});
   Trainer trainer(s, data_of(s));
-  trainer.run();
+  trainer.fit();
   const std::vector<Event> events = FaultSchedule(s, 5, 8, 3).events();
   ASSERT_EQ(events.size(), 2u);
   ASSERT_EQ(events[1].kind, "joined");
-  const int64_t like = events[1].like;
+  const int64_t like = events[1].source;
   ASSERT_NE(like, 1);
   BatchedModel& model = *trainer.context().state().models().at("discriminators");
   ASSERT_EQ(model.replicas(), 5);
   EXPECT_EQ(model.replica_weights(1), model.replica_weights(like));
   for (int64_t other : {0, 2, 3, 4}) EXPECT_EQ(model.replica_weights(1) == model.replica_weights(other), other == like);
-  EXPECT_EQ(trainer.context().world().alive(), (std::vector<int64_t>{0, 1, 2, 3, 4}));
+  EXPECT_EQ(trainer.context().membership().alive(), (std::vector<int64_t>{0, 1, 2, 3, 4}));
   EXPECT_EQ(trainer.context().world().comm_stats().received(MessageKind::kDiscriminators, 1).messages, 1);
 }
 
@@ -539,7 +539,7 @@ TEST(Checkpoint, DamagedOnesArePassedOver) {
     trainer.set_checkpoint_folder(folder.path());
     ASSERT_TRUE(trainer.resume());
     EXPECT_EQ(trainer.iteration(), 16);
-    EXPECT_EQ(trainer.run().weights_hash, expected);
+    EXPECT_EQ(trainer.fit().weights_hash, expected);
 
     row.damage(list_checkpoints(folder.path()).front());
     row.damage(list_checkpoints(folder.path()).back());
@@ -609,7 +609,7 @@ TEST(Checkpoint, ARunMayGoOnWithAnotherOptimizer) {
     return trainer;
   };
   const auto generator = [](const std::unique_ptr<Trainer>& trainer) -> const BatchedModel& {
-    return trainer->algorithm().scored();
+    return trainer->algorithm().eval_generators();
   };
   const auto same = resumed({}), slower = resumed({"generator.learning_rate=1e-5"}),
              other = resumed({"generator.optimizer=rmsprop", "run.iterations=30"});
@@ -617,7 +617,7 @@ TEST(Checkpoint, ARunMayGoOnWithAnotherOptimizer) {
   EXPECT_EQ(generator(slower).steps(), generator(same).steps());
   EXPECT_GT(generator(same).steps().front(), 0);
   EXPECT_EQ(generator(other).steps().front(), 0) << "Adam's moments say nothing to RMSprop";
-  other->run();
+  other->fit();
   for (const float value : everything(other->context())) ASSERT_TRUE(std::isfinite(value));
   expect_refused({{"average", [&] { resumed({"generator.ema_decay=0.9"}); }, "has no average of generators"}});
 }
@@ -637,12 +637,12 @@ TEST(Training, StartsFromATrainedGeneratorButOnce) {
   const std::string file = folder / "trained.safetensors";
   const Settings first = settings_of(kRing, {"run.iterations=3"});
   Trainer trained(first, data_of(first));
-  trained.run();
+  trained.fit();
   trained.generator().save(file);
   const std::string start = "generator.init_from=" + file;
   const Settings still = settings_of(kRing, {"run.iterations=3", start, "generator.learning_rate=0"});
   Trainer next(still, data_of(still));
-  next.run();
+  next.fit();
   EXPECT_EQ(next.algorithm().generator(0).weights, trained.algorithm().generator(0).weights);
   const Settings s = settings_of(kRing, {"run.iterations=3", start});
   const std::string hash = train(s, folder / "checkpoints").weights_hash;
@@ -650,7 +650,7 @@ TEST(Training, StartsFromATrainedGeneratorButOnce) {
   Trainer resumed(s, data_of(s));
   resumed.set_checkpoint_folder(folder / "checkpoints");
   ASSERT_TRUE(resumed.resume());
-  EXPECT_EQ(resumed.run().weights_hash, hash);
+  EXPECT_EQ(resumed.fit().weights_hash, hash);
   expect_refused({{"no file", [&] { train(s); }, "trained.safetensors", ErrorCode::kData}});
 }
 
@@ -671,13 +671,13 @@ TEST(Training, StartsFromAGeneratorOfTheSameClasses) {
   };
   const std::vector<std::string> names = {"a", "b", "c", "d", "e", "f", "g", "h", "i", "j"};
   const auto first = trainer(names, "run.log_every=0");
-  first->run();
+  first->fit();
   first->generator().save(folder / "g.safetensors");
   const std::string start = "generator.init_from=" + folder / "g.safetensors";
-  trainer(names, start)->open_named_files(false);
+  trainer(names, start)->open_input_files(false);
   expect_refused({{"order",
                    [&] {
-                     trainer({names.rbegin(), names.rend()}, start)->open_named_files(false);
+                     trainer({names.rbegin(), names.rend()}, start)->open_input_files(false);
                    },
                    "in another order: j, i", ErrorCode::kData}});
 }
@@ -687,7 +687,7 @@ TEST(Training, RefusesAtOnceWhatCannotBeScored) {
     return [=] {
       const Settings s = settings_of(kStrokes, {"world.workers=1", "algorithm.batch_size=1", "run.evaluate_every=9",
                                                 "eval.extractor=auto", setting});
-      Trainer(s, DataSource{data_of(s, images).train}).open_named_files(false);
+      Trainer(s, DataSource{data_of(s, images).train}).open_input_files(false);
     };
   };
   expect_refused({{"samples", opens("eval.samples=1", 20), "eval.samples", ErrorCode::kUsage},

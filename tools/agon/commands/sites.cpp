@@ -185,7 +185,7 @@ void allow_many_files(const std::string& host) {
   if (getrlimit(RLIMIT_NOFILE, &limit) != 0) return;
   limit.rlim_cur = limit.rlim_max;
   setrlimit(RLIMIT_NOFILE, &limit);
-  if (constexpr rlim_t kEnough = 1 << 16; !is_this_machine(host) && limit.rlim_max < kEnough)
+  if (constexpr rlim_t kEnough = 1 << 16; !is_localhost(host) && limit.rlim_max < kEnough)
     tell(
         "agon: this process may open only {} files, which strangers could use up by connections; raise the limit "
         "(ulimit -Hn), or let only the sites' addresses through the firewall\n",
@@ -213,7 +213,7 @@ void serve(ServeArguments arguments) {
     const std::optional<DataSource> to_score = arguments.data.empty() ? data_to_score(settings) : open_data(settings);
     if (to_score) {
       const DataShape shape = shape_of(*to_score);
-      DpSgd::wanted(settings, make_gan_config(settings, shape.sample, shape.classes));
+      DpSgd::enabled(settings, make_gan_config(settings, shape.sample, shape.classes));
     }
     std::vector<DatasetMetadata> before;  // of a run that goes on, perhaps without some of them
     std::vector<std::string> names;
@@ -225,8 +225,8 @@ void serve(ServeArguments arguments) {
       if (std::ssize(before) != arguments.sites)
         fail(ErrorCode::kUsage, "--sites is {}, but this run began with {}: {}; with --late it does not wait for all",
              arguments.sites, before.size(), listed(names));
-      const Sites all(elsewhere(before));
-      const std::vector<std::string> checkpoints = list_checkpoints(RunFolder::checkpoints_of(arguments.out));
+      const Sites all(remote_sites(before));
+      const std::vector<std::string> checkpoints = list_checkpoints(RunFolder::checkpoint_folder(arguments.out));
       for (const int64_t worker : workers_in_parts(checkpoints)) keepers.insert(all.site_of(worker));
       if (!checkpoints.empty())
         for (const int64_t worker : workers_in_parts({checkpoints.back()})) latest.insert(all.site_of(worker));
@@ -236,7 +236,7 @@ void serve(ServeArguments arguments) {
       late = std::max(late, arguments.sites - static_cast<int>(latest.size()));
       keepers = std::move(latest);
     }
-    const auto list = std::make_shared<SiteList>(settings, folder.identity(), to_score, resumes, before,
+    const auto list = std::make_shared<SiteList>(settings, folder.run_id(), to_score, resumes, before,
                                                  std::move(keepers), late, arguments.quiet);
     if (!arguments.quiet)
       tell("agon: waiting for {} at {}\n", arguments.sites == 1 ? "a site" : fmt::format("{} sites", arguments.sites),
@@ -247,8 +247,8 @@ void serve(ServeArguments arguments) {
         address, arguments.sites, [list](const JoinRequest& request) { return list->receive(request); },
         [list](const std::string& name) { return list->leave(name); }, late, names);
     const std::string manifest = broadcast_manifest(*processes, [&] { return list->manifest(); });
-    if (before.empty()) folder.keep_sites(json_text(json::parse(manifest).at("sites")));
-    SharedRun run = shared_run(manifest, to_score);
+    if (before.empty()) folder.save_sites(json_text(json::parse(manifest).at("sites")));
+    RunSetup run = make_run_setup(manifest, to_score);
     settings = std::move(run.settings);
     return run.data;
   };
@@ -263,8 +263,8 @@ void serve(ServeArguments arguments) {
       if (stop_was_requested()) throw;
       tell("agon: a site was lost before the run had begun; waiting for all of them again\n");
     }
-    leave_signals();  // there is nothing to save while it waits
-    share(alone());   // closes the port
+    leave_signals();                         // there is nothing to save while it waits
+    set_communicator(local_communicator());  // closes the port
     arguments.resume = true;
   }
 }
@@ -284,7 +284,7 @@ std::string default_name(const Address& address, const std::string& data) {
     return utf8_text(std::filesystem::path(certificate).stem().string());
   char host[65] = "";
   gethostname(host, sizeof(host) - 1);
-  return utf8_text(is_this_machine(address.host) ? fmt::format("{}-{}", host, data) : host);
+  return utf8_text(is_localhost(address.host) ? fmt::format("{}-{}", host, data) : host);
 }
 
 /// Where a site keeps its workers' models of all runs.
@@ -356,25 +356,26 @@ bool take_part(const JoinResponse& response, const Site& own, const JoinArgument
   const json answer = parse_join_response(response.answer);
   const std::string folder = own_folder(arguments.out, answer.at("run").get<std::string>());
   try {
-    const SharedRun run = shared_run(returns ? answer.value("invitation", "") : receive_manifest(*response.processes),
-                                     own, response.processes->rank(), arguments.device);
+    const RunSetup run =
+        make_run_setup(returns ? answer.value("invitation", "") : receive_manifest(*response.processes), own,
+                       response.processes->rank(), arguments.device);
     if (purpose_in(run.settings) != purpose_in(answer))
       fail(ErrorCode::kUsage, "this site has joined for {}, but the server begins {}", purpose_in(answer),
            purpose_in(run.settings));
     Trainer trainer(run.settings, run.data, response.processes);
     trainer.set_checkpoint_folder(folder);
     if (returns)
-      trainer.come_back_at(response.iteration);
+      trainer.rejoin_at(response.iteration);
     else if (run.resumes)
       trainer.resume();
     if (!arguments.quiet) {
       tell("agon: models of this site are kept in {}, so that the run can go on; they can be removed after it\n",
            folder);
-      trainer.observe(std::make_shared<Progress>());
+      trainer.add_observer(std::make_shared<Progress>());
     }
-    const Summary summary = trainer.run();
+    const Summary summary = trainer.fit();
     response.processes->wait_for_root();  // it may fail to write the results, and go on later
-    share(alone());
+    set_communicator(local_communicator());
     if (!arguments.quiet)
       tell("agon: the server has {} the run after {} iterations{}\n", summary.interrupted ? "interrupted" : "finished",
            grouped(summary.iterations),
@@ -404,7 +405,7 @@ void join(JoinArguments arguments) {
   using Clock = std::chrono::steady_clock;
   constexpr std::chrono::hours kTimeout(24);
   const Address address = address_of(arguments.server, arguments.credentials);
-  if (arguments.credentials.certificate.empty() && !arguments.credentials.insecure && !is_this_machine(address.host))
+  if (arguments.credentials.certificate.empty() && !arguments.credentials.insecure && !is_localhost(address.host))
     fail(ErrorCode::kUsage,
          "{} is another machine; give --cert, --key and --ca, or --insecure to send everything without encryption",
          address.host);
@@ -460,7 +461,7 @@ void join(JoinArguments arguments) {
     }
     if (response) {
       if (take_part(*response, own, arguments)) return;
-      share(alone());  // the server must see that the old connection is closed
+      set_communicator(local_communicator());  // the server must see that the old connection is closed
     }
     lost = Clock::now();
     tell("agon: the connection to the server is lost; trying to come back, Ctrl-C to give up\n");

@@ -21,12 +21,13 @@ class MdGanWeighted final : public Algorithm {
     D_.train_step();
     const Tensor F_n = D_.feedback();
     // Server: F = 1/b sum over n of m_n/m F_n, where worker n has m_n of all m samples; one step of G.
-    const float scale = 1.f / static_cast<float>(world().size() * gan().batch);
-    world().reduce(F_n, /*shift=*/0, scale, F_.view(), /*batches=*/1, {.weights = gan().shares_of(world().alive())});
+    const float scale = 1.f / static_cast<float>(workers().size() * gan().batch);
+    world().reduce(F_n, /*shift=*/0, scale, F_.view(), /*batches=*/1,
+                   {.weights = gan().sample_counts(workers().alive())});
     G_.train_step(F_.view());
-    if (swaps_.due()) swaps_.run(D_);
+    if (swaps_.due()) swaps_.exchange(D_);
   }
-  const BatchedModel& scored() const override { return G_.model(); }
+  const BatchedModel& eval_generators() const override { return G_.model(); }
 
  private:
   Generators G_;
