@@ -12,7 +12,7 @@
 namespace agon {
 
 int64_t Compression::kept(int64_t values) const {
-  return std::clamp<int64_t>(std::llround(share * static_cast<double>(values)), 1, values);
+  return std::clamp<int64_t>(std::llround(fraction * static_cast<double>(values)), 1, values);
 }
 
 int64_t Compression::bytes(int64_t samples, int64_t values) const {
@@ -29,7 +29,7 @@ int64_t Compression::bytes(int64_t samples, int64_t values) const {
   return 0;
 }
 
-void Compression::send(Device& device, const Tensor& x, const StridedPtr<float>& error) const {
+void Compression::round_trip(Device& device, const Tensor& x, const StridedPtr<float>& error) const {
   using Codec = ops::Compress::Codec;
   if (kind == Kind::kNone) return;
   device.run(ops::Compress{.codec = kind == Kind::kBf16   ? Codec::kBf16
@@ -45,7 +45,7 @@ void Compression::send(Device& device, const Tensor& x, const StridedPtr<float>&
 
 namespace {
 
-/// A message that grows, or is read from its beginning.
+/// Appends values to a message.
 class Writer {
  public:
   explicit Writer(int64_t bytes) { message_.reserve(bytes); }
@@ -60,11 +60,12 @@ class Writer {
   std::vector<std::byte> message_;
 };
 
+/// Reads values from a message in order.
 class Reader {
  public:
   explicit Reader(std::span<const std::byte> message) : next_(message.data()) {}
   template <class T>
-  T take() {
+  T get() {
     T value;
     std::memcpy(&value, next_, sizeof(T));
     next_ += sizeof(T);
@@ -81,18 +82,20 @@ float largest_magnitude(const float* x, int64_t cols) {
   return largest;
 }
 
-float steps_of(float x, float step) { return step > 0 && std::isfinite(step) ? std::nearbyint(x / step) + 0.f : 0.f; }
+float quantize(float x, float scale) {
+  return scale > 0 && std::isfinite(scale) ? std::nearbyint(x / scale) + 0.f : 0.f;
+}
 
-/// How wide the 127 steps to the largest magnitude are.
-float step_of(const float* x, int64_t cols) { return largest_magnitude(x, cols) / 127.f; }
+/// Returns the scale of symmetric int8 quantization, which maps the largest magnitude to 127.
+float int8_scale(const float* x, int64_t cols) { return largest_magnitude(x, cols) / 127.f; }
 
-/// The same of values that are whole steps already: as 127 times a step is rounded, it may be one of the neighbors.
-float step_of_sent(const float* x, int64_t cols) {
-  const float about = step_of(x, cols), infinity = std::numeric_limits<float>::infinity();
-  const float below = std::nextafter(about, 0.f), above = std::nextafter(about, infinity);
-  for (const float step : {about, below, above, std::nextafter(below, 0.f), std::nextafter(above, infinity)})
-    if (std::all_of(x, x + cols, [&](float value) { return steps_of(value, step) * step == value; })) return step;
-  return about;  // no numbers
+/// Returns the scale with which `x` was quantized. Because 127 * scale was rounded, int8_scale() may be off by 2 ulp.
+float recover_int8_scale(const float* x, int64_t cols) {
+  const float estimate = int8_scale(x, cols), infinity = std::numeric_limits<float>::infinity();
+  const float below = std::nextafter(estimate, 0.f), above = std::nextafter(estimate, infinity);
+  for (const float scale : {estimate, below, above, std::nextafter(below, 0.f), std::nextafter(above, infinity)})
+    if (std::all_of(x, x + cols, [&](float value) { return quantize(value, scale) * scale == value; })) return scale;
+  return estimate;  // x is not finite
 }
 
 }  // namespace
@@ -107,13 +110,16 @@ std::vector<std::byte> Compression::pack(const float* x, int64_t rows, int64_t c
         for (int64_t i = 0; i < cols; ++i) message.put(to_bfloat16(x[i]));
         break;
       case Kind::kInt8: {
-        const float step = values == Values::kSent ? step_of_sent(x, cols) : step_of(x, cols);
-        message.put(step);
-        for (int64_t i = 0; i < cols; ++i) message.put(static_cast<int8_t>(steps_of(x[i], step)));
+        const float scale = values == Values::kRoundTripped ? recover_int8_scale(x, cols) : int8_scale(x, cols);
+        message.put(scale);
+        for (int64_t i = 0; i < cols; ++i) message.put(static_cast<int8_t>(quantize(x[i], scale)));
         break;
       }
       case Kind::kTopK:
-        for (const int32_t i : places_of_largest(x, cols, kept(cols))) message.put(i), message.put(x[i]);
+        for (const int32_t i : top_k_indices(x, cols, kept(cols))) {
+          message.put(i);
+          message.put(x[i]);
+        }
         break;
     }
   return std::move(message).message();
@@ -123,21 +129,21 @@ void Compression::unpack(std::span<const std::byte> message, int64_t rows, int64
   Reader from(message);
   for (int64_t row = 0; row < rows; ++row, x += cols) switch (kind) {
       case Kind::kNone:
-        for (int64_t i = 0; i < cols; ++i) x[i] = from.take<float>();
+        for (int64_t i = 0; i < cols; ++i) x[i] = from.get<float>();
         break;
       case Kind::kBf16:
-        for (int64_t i = 0; i < cols; ++i) x[i] = to_float(from.take<Bfloat16>());
+        for (int64_t i = 0; i < cols; ++i) x[i] = to_float(from.get<Bfloat16>());
         break;
       case Kind::kInt8: {
-        const auto step = from.take<float>();
-        for (int64_t i = 0; i < cols; ++i) x[i] = static_cast<float>(from.take<int8_t>()) * step;
+        const auto scale = from.get<float>();
+        for (int64_t i = 0; i < cols; ++i) x[i] = static_cast<float>(from.get<int8_t>()) * scale;
         break;
       }
       case Kind::kTopK:
         std::fill_n(x, cols, 0.f);
         for (int64_t i = 0; i < kept(cols); ++i) {
-          const auto place = from.take<int32_t>();
-          x[std::clamp<int64_t>(place, 0, cols - 1)] = from.take<float>();
+          const auto index = from.get<int32_t>();
+          x[std::clamp<int64_t>(index, 0, cols - 1)] = from.get<float>();
         }
         break;
     }

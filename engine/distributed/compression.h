@@ -10,31 +10,35 @@
 
 namespace agon {
 
-/// How the floats of generated batches and of feedback are sent: as they are, or in fewer bits. Receivers get the less
-/// exact values, also when all participants are in one process.
+/// Describes the lossy compression of generated batches and feedback. Receivers see the lossy values even in a single
+/// process, so results do not depend on the placement of workers.
 struct Compression {
+  /// Selects the codec.
   enum class Kind {
-    kNone,
-    kBf16,  ///< 2 bytes a value
-    kInt8,  ///< 1 byte a value, and 4 bytes a sample for its scale
-    kTopK,  ///< the values of largest magnitude in each sample, 4 bytes each and 4 for their place; the others become 0
+    kNone,  ///< 4 bytes per value
+    kBf16,  ///< 2 bytes per value
+    kInt8,  ///< 1 byte per value, plus a 4-byte scale per sample
+    kTopK,  ///< the largest magnitudes of each sample, 8 bytes each (index and value); the rest become 0
   };
+  /// Says whether the input of pack() has already been through round_trip().
+  enum class Values { kOriginal, kRoundTripped };
+
   Kind kind = Kind::kNone;
-  double share = 1;  ///< kTopK: the share of a sample's values that is sent
+  double fraction = 1;  ///< fraction of each sample's values that kTopK keeps
 
-  /// Bytes of a message of `samples` samples of `values` floats each.
+  /// Returns the size in bytes of a message with `samples` samples of `values` floats each.
   int64_t bytes(int64_t samples, int64_t values) const;
-  /// Replaces x [R, B, ...] with the values that arrive. `error` [R, B, ...], if given, keeps what the compression
-  /// loses, and the next call adds it to x.
-  void send(Device& device, const Tensor& x, const StridedPtr<float>& error = {}) const;
-
-  /// Packs x [rows, cols] in host memory into a message of bytes(rows, cols); unpack() gives the same bits that send()
-  /// leaves (with kInt8 a row that holds a NaN becomes all NaN). kSent: x has been through send() already.
-  enum class Values { kAsTheyAre, kSent };
-  std::vector<std::byte> pack(const float* x, int64_t rows, int64_t cols, Values values = Values::kAsTheyAre) const;
+  /// Compresses and decompresses x [R, B, ...] in place. If `error` [R, B, ...] is given, applies error feedback: adds
+  /// it to x first, then stores the new residual in it.
+  void round_trip(Device& device, const Tensor& x, const StridedPtr<float>& error = {}) const;
+  /// Compresses x [rows, cols] in host memory into a message of bytes(rows, cols) bytes.
+  std::vector<std::byte> pack(const float* x, int64_t rows, int64_t cols, Values values = Values::kOriginal) const;
+  /// Decompresses `message` into x [rows, cols] in host memory. The result is bitwise identical to that of
+  /// round_trip(), except that with kInt8 a row that contains a NaN becomes all NaN.
   void unpack(std::span<const std::byte> message, int64_t rows, int64_t cols, float* x) const;
 
  private:
+  /// Returns how many of a sample's `values` kTopK keeps: at least 1.
   int64_t kept(int64_t values) const;
 };
 

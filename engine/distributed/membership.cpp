@@ -15,7 +15,7 @@ void Membership::set_alive(std::vector<int64_t> alive) {
   std::vector<int64_t> owners = alive;
   if (roaming()) {
     owners = owners_;
-    std::erase_if(owners, [&](int64_t host) { return !std::binary_search(alive.begin(), alive.end(), host); });
+    std::erase_if(owners, [&](int64_t worker) { return !std::binary_search(alive.begin(), alive.end(), worker); });
   }
   alive_ = std::move(alive);
   if (!alive_.empty()) set_owners(std::move(owners));
@@ -24,14 +24,38 @@ void Membership::set_alive(std::vector<int64_t> alive) {
 void Membership::set_owners(std::vector<int64_t> owners) {
   owners_ = std::move(owners);
   local_workers_.clear();
-  owner_index_.assign(placement_.worker.size(), -1), replica_of_.assign(placement_.worker.size(), {});
-  for (size_t number = 0; number < owners_.size(); ++number) {
-    const int64_t worker = owners_[number];
-    owner_index_[worker] = static_cast<int64_t>(number);
+  owner_index_.assign(placement_.worker.size(), -1);
+  replica_of_.assign(placement_.worker.size(), {});
+  for (size_t index = 0; index < owners_.size(); ++index) {
+    const int64_t worker = owners_[index];
+    owner_index_[worker] = static_cast<int64_t>(index);
     if (rank_of(worker) != rank_) continue;
     replica_of_[worker] = {std::ssize(local_workers_)};
     local_workers_.push_back(worker);
   }
+}
+
+std::vector<int64_t> Membership::halo_workers(const Neighbors& neighbors, int rank) const {
+  std::vector<int64_t> list;
+  for (size_t r = 0; r < owners().size(); ++r)
+    if (rank_of(owners()[r]) == rank)
+      for (int64_t other : neighbors[r])
+        if (owner_rank(other) != rank) list.push_back(owners()[other]);
+  std::sort(list.begin(), list.end());
+  list.erase(std::unique(list.begin(), list.end()), list.end());
+  return list;
+}
+
+Neighbors Membership::replicas_of(const Neighbors& neighbors) const {
+  std::vector<int64_t> by_replica = local_workers();
+  for (const int64_t worker : halo_workers(neighbors)) by_replica.push_back(worker);
+  Neighbors local;
+  for (const int64_t worker : local_workers()) {
+    std::vector<int64_t>& list = local.emplace_back(neighbors[owner_index(worker)]);
+    for (int64_t& other : list)
+      other = std::find(by_replica.begin(), by_replica.end(), owners()[other]) - by_replica.begin();
+  }
+  return local;
 }
 
 }  // namespace agon

@@ -9,59 +9,91 @@
 
 namespace agon {
 
-/// Which replica a worker's model is in the batched models of this process. It is a type of its own, so that it cannot
-/// be confused with the worker's number, which is the same in all processes.
+/// Identifies a replica within this process's batched models. A distinct type, so that it cannot be confused with a
+/// worker ID, which is the same on every rank.
 struct Replica {
-  int64_t index = -1;
-  explicit operator bool() const { return index >= 0; }  ///< false: the model is not in this process
+  int64_t index = -1;  ///< -1 if the model is not in this process
+
+  /// Returns true if the model is in this process.
+  explicit operator bool() const { return index >= 0; }
   bool operator==(const Replica&) const = default;
 };
 
-/// Which workers take part, and in which process each one is. Workers have numbers 0 .. N - 1 for the whole run.
-/// Workers that take part are living; others are lost, or have not joined yet. Hosts are the workers that hold a model:
-/// all living ones or, when models roam, some of them. A process has a replica for each of its hosts, in the same
-/// order. Algorithms name workers by their numbers alone; matrices and lists for all hosts are in the order of
-/// owners().
+/// Describes a communication graph: element i lists the neighbors of the i-th model owner, starting with i itself.
+/// All values are indices into Membership::owners().
+using Neighbors = std::vector<std::vector<int64_t>>;
+
+/// Tracks which workers take part in a run and on which rank each one runs.
+///
+/// Workers keep their IDs 0 .. N - 1 for the whole run. A worker is *alive* unless it has failed or not yet joined. An
+/// *owner* is an alive worker that holds a model: all of them, unless there are fewer models than workers. Each rank
+/// holds one replica per local owner. Mixing matrices and other per-model lists follow the order of owners().
+/// Functions that take a worker ID throw Error(kUsage) if it is out of range, except is_alive().
 class Membership {
  public:
-  /// As process `rank` of `processes` sees it.
+  /// Creates the view of rank `rank` out of `processes`, with every worker alive.
   Membership(Placement placement, int rank, int processes);
 
-  int64_t workers() const { return std::ssize(placement_.worker); }  ///< N at the start, living or not
+  /// Returns N, the number of workers, alive or not.
+  int64_t workers() const { return std::ssize(placement_.worker); }
+  /// Returns the number of alive workers.
   int64_t size() const { return std::ssize(alive_); }
+  /// Returns the IDs of the alive workers in ascending order.
   const std::vector<int64_t>& alive() const { return alive_; }
+  /// Returns true if `worker` is alive.
   bool is_alive(int64_t worker) const { return std::binary_search(alive_.begin(), alive_.end(), worker); }
+
+  /// Returns the IDs of the workers that hold a model.
   const std::vector<int64_t>& owners() const { return owners_; }
+  /// Returns true if there are fewer models than alive workers, so that models migrate between workers.
   bool roaming() const { return owners_.size() < alive_.size(); }
-  /// The index of a worker in owners(); -1 if it is no host.
-  int64_t owner_index(int64_t worker) const { return owner_index_[known(worker)]; }
+  /// Returns the index of `worker` in owners(), or -1 if it holds no model.
+  int64_t owner_index(int64_t worker) const { return owner_index_[checked(worker)]; }
 
-  /// The hosts in this process: replica r of a worker batched model belongs to worker local_workers()[r].
+  /// Returns the owners on this rank. Replica r of a batched model belongs to local_workers()[r].
   const std::vector<int64_t>& local_workers() const { return local_workers_; }
-  /// The replica of a worker in this process.
-  Replica replica_of(int64_t worker) const { return replica_of_[known(worker)]; }
+  /// Returns the local replica of `worker`, which converts to false if there is none.
+  Replica replica_of(int64_t worker) const { return replica_of_[checked(worker)]; }
+  /// Returns the rank on which `worker` runs.
+  int rank_of(int64_t worker) const { return placement_.worker[checked(worker)]; }
+  /// Returns the rank on which owners()[index] runs.
+  int owner_rank(int64_t index) const { return rank_of(owners_[index]); }
+  /// Returns the rank on which the server runs.
   static constexpr int server_rank() { return 0; }
-  bool is_server() const { return rank_ == server_rank(); }  ///< the server is in this process
+  /// Returns true if the server runs on this rank.
+  bool is_server() const { return rank_ == server_rank(); }
+  /// Returns true if the run has more than one process.
   bool is_distributed() const { return processes_ > 1; }
-  /// The process of a worker.
-  int rank_of(int64_t worker) const { return placement_.worker[known(worker)]; }
 
-  /// Lost workers stop being hosts. When nobody is left, the last worker stays a host, so that its models can be
-  /// inspected.
+  /// Returns the halo of this rank: the sorted IDs of the remote workers that are neighbors of local ones. Copies of
+  /// their models (halo replicas) follow the replicas of local_workers(). Empty in a single process.
+  std::vector<int64_t> halo_workers(const Neighbors& neighbors) const { return halo_workers(neighbors, rank_); }
+  /// Returns the halo of `rank`.
+  std::vector<int64_t> halo_workers(const Neighbors& neighbors, int rank) const;
+  /// Returns the neighbors of each local worker as replica indices into a batched model with halo replicas.
+  Neighbors replicas_of(const Neighbors& neighbors) const;
+
+  /// Sets the alive workers (sorted) and removes the others from owners(). If `alive` is empty, owners() is unchanged,
+  /// so that the last models can still be inspected.
   void set_alive(std::vector<int64_t> alive);
+  /// Sets the workers that hold a model.
   void set_owners(std::vector<int64_t> owners);
 
  private:
-  /// The number, if there is such a worker; else an algorithm has made a mistake: Error(kUsage).
-  int64_t known(int64_t worker) const {
-    if (worker < 0 || worker >= workers()) fail(ErrorCode::kUsage, "there is no worker {}, only {}", worker, workers());
+  /// Returns `worker`. Throws Error(kUsage) if it is out of range.
+  int64_t checked(int64_t worker) const {
+    if (worker < 0 || worker >= workers())
+      fail(ErrorCode::kUsage, "expected a worker ID from 0 to {}, got {}", workers() - 1, worker);
     return worker;
   }
 
   Placement placement_;
-  int rank_, processes_;
-  std::vector<int64_t> alive_, owners_, local_workers_;
-  std::vector<int64_t> owner_index_;  // [N]; -1: no host
+  int rank_;
+  int processes_;
+  std::vector<int64_t> alive_;
+  std::vector<int64_t> owners_;
+  std::vector<int64_t> local_workers_;
+  std::vector<int64_t> owner_index_;  // [N]; -1 for workers without a model
   std::vector<Replica> replica_of_;   // [N]
 };
 

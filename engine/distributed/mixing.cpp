@@ -1,5 +1,6 @@
 #include "engine/distributed/mixing.h"
 
+#include <algorithm>
 #include <numeric>
 
 #include "kernels/common/mixing.h"
@@ -10,21 +11,20 @@ namespace agon {
 Mixing Mixing::permutation(const std::vector<int64_t>& source) {
   for (const int64_t worker : source)
     if (worker < 0 || worker >= std::ssize(source))
-      fail(ErrorCode::kUsage, "one of {} workers is to receive the model of worker {}; they are numbered from 0 to {}",
-           source.size(), worker, source.size() - 1);
+      fail(ErrorCode::kUsage, "Mixing::permutation() expected sources from 0 to {}, got {}", source.size() - 1, worker);
   return Mixing(*selection(source));
 }
 
 Mixing Mixing::average(int64_t workers, const std::vector<double>& weights, const std::vector<bool>& receives) {
   for (const auto given : {std::ssize(weights), std::ssize(receives)})
     if (given > 0 && given != workers)
-      fail(ErrorCode::kUsage, "an average over {} workers was asked for, but {} numbers were given for them", workers,
-           given);
+      fail(ErrorCode::kUsage, "Mixing::average() expected one entry for each of {} workers, got {}", workers, given);
   const auto weight = [&](int64_t j) { return weights.empty() ? 1.0 : weights[j]; };
   double total = 0;
   for (int64_t j = 0; j < workers; ++j) total += weight(j);
   if (!(total > 0))
-    fail(ErrorCode::kUsage, "an average over {} workers was asked for in which nobody weighs more than 0", workers);
+    fail(ErrorCode::kUsage, "Mixing::average() expected the weights of the {} workers to have a positive sum, got {}",
+         workers, total);
   ops::Mix::Rows rows{.begin = {0}};
   for (int64_t i = 0; i < workers; ++i) {
     const bool changes = receives.empty() || receives[i];
@@ -84,20 +84,23 @@ std::vector<int64_t> swap_targets(SwapKind kind, int64_t workers, HostRandom& ra
   std::iota(order.begin(), order.end(), 0);
   if (workers < 2) return target;
   switch (kind) {
-    case SwapKind::kDerangement:  // one random cycle through all
+    case SwapKind::kDerangement:  // a single random cycle
       random.shuffle(order);
       for (int64_t i = 0; i < workers; ++i) target[order[i]] = order[(i + 1) % workers];
       break;
     case SwapKind::kPairwise:
       random.shuffle(order);
-      for (int64_t i = 0; i + 1 < workers; i += 2) target[order[i]] = order[i + 1], target[order[i + 1]] = order[i];
+      for (int64_t i = 0; i + 1 < workers; i += 2) {
+        target[order[i]] = order[i + 1];
+        target[order[i + 1]] = order[i];
+      }
       break;
     case SwapKind::kRing:
       for (int64_t i = 0; i < workers; ++i) target[i] = (i + 1) % workers;
       break;
     case SwapKind::kUniform:
       for (int64_t i = 0; i < workers; ++i) {
-        const int64_t other = random.below(workers - 1);  // anyone but itself
+        const int64_t other = random.below(workers - 1);  // any other worker
         target[i] = other < i ? other : other + 1;
       }
       break;

@@ -10,46 +10,57 @@
 
 namespace agon {
 
-/// The sparse matrix M of theta' = M theta, by which all models move between the living workers. Row i says what worker
-/// i holds afterwards. Rows of the identity cost nothing.
+/// Holds the sparse mixing matrix M of theta' = M theta (see World::mix()). Row i gives the model of worker i
+/// afterwards: a swap is a permutation, FedAvg has equal rows, gossip is sparse. Rows of the identity cost nothing.
+/// Workers are indices into Membership::owners().
 class Mixing {
  public:
-  /// Worker i receives from source[i].
+  /// Returns the matrix in which worker i gets the model of source[i]. Throws Error(kUsage) for an index out of range.
   static Mixing permutation(const std::vector<int64_t>& source);
-  /// Every worker gets the weighted mean of all models. Weights are normalized; empty means equal ones. A worker of
-  /// weight 0 contributes nothing, but gets the mean, unless `receives` says otherwise: then it keeps its own model.
+  /// Returns the FedAvg matrix, in which every worker gets the weighted mean of all models.
+  ///   weights [workers], normalized here; empty for equal weights. A worker with weight 0 still receives the mean.
+  ///   receives [workers], false for a worker that keeps its own model; empty for all true.
+  /// Throws Error(kUsage) if a list has the wrong length or the weights do not have a positive sum.
   static Mixing average(int64_t workers, const std::vector<double>& weights = {},
                         const std::vector<bool>& receives = {});
-  /// Worker i sends its model to target[i], or to nobody if that is i. A receiver takes the mean of its own model and
-  /// those that it got (Hardy et al. 2018, section 2.1).
+  /// Returns the matrix in which worker i sends its model to target[i], unless that is i, and every worker averages
+  /// its own model with those it receives (Hardy et al. 2018, section 2.1).
   static Mixing gossip(const std::vector<int64_t>& target);
-  /// Worker i sends its model to target[i], or keeps it if that is i. A receiver keeps the last that arrives.
+  /// Returns the matrix in which worker i sends its model to target[i], unless that is i. A worker that receives
+  /// several models keeps that of the last sender.
   static Mixing swap(const std::vector<int64_t>& target);
 
+  /// Returns the number of rows.
   int64_t workers() const { return rows_->rows(); }
+  /// Returns true if worker `row` keeps its model unchanged.
   bool identity_row(int64_t row) const;
+  /// Returns the matrix in compressed sparse row (CSR) form.
   const ops::Mix::Rows& rows() const { return *rows_; }
+  /// Returns rows() with shared ownership, for ops::Mix.
   std::shared_ptr<const ops::Mix::Rows> shared_rows() const { return rows_; }
-  /// Models that are sent although their receivers keep others: from whom, to whom.
+  /// Returns the (sender, receiver) pairs of models that swap() sends but the receiver discards. They count as traffic.
   const std::vector<std::pair<int64_t, int64_t>>& overwritten() const { return overwritten_; }
 
  private:
   explicit Mixing(ops::Mix::Rows rows) : rows_(std::make_shared<const ops::Mix::Rows>(std::move(rows))) {}
+
   std::shared_ptr<const ops::Mix::Rows> rows_;
   std::vector<std::pair<int64_t, int64_t>> overwritten_;
 };
 
-/// To whom MD-GAN's workers send their discriminators: ways to read 'a random worker' in line 18 of Algorithm 1.
+/// Selects how MD-GAN interprets "a random worker" when swapping discriminators (Algorithm 1, line 18).
 enum class SwapKind {
-  kDerangement,  ///< a random cyclic permutation: no worker keeps its own; for 2 or more workers
-  kPairwise,     ///< random pairs exchange; with an odd number one keeps its own
+  kDerangement,  ///< a random cyclic permutation, so no worker keeps its own model (for 2 or more workers)
+  kPairwise,     ///< random pairs exchange models; with an odd number of workers, one keeps its own
   kRing,         ///< worker n sends to n + 1
-  kUniform,      ///< the literal text: each draws a target and keeps the last model to arrive, or its own if none does
+  kUniform,      ///< the literal text: each worker draws a target independently, so models may be lost or duplicated
 };
-/// target[i]: a random other worker for each; several may choose the same. Nobody chooses the one that it has `taken`
-/// already, unless there is no other.
+
+/// Draws for each worker another worker to send its model to; several may draw the same. Worker i does not draw
+/// taken[i], if given, unless there is no alternative.
 std::vector<int64_t> gossip_targets(int64_t workers, HostRandom& random, const std::vector<int64_t>& taken = {});
-/// target[i]: to whom worker i sends its discriminator; i if it keeps it.
+
+/// Draws for each worker i the receiver of its discriminator, or i if it sends none.
 std::vector<int64_t> swap_targets(SwapKind kind, int64_t workers, HostRandom& random);
 
 }  // namespace agon

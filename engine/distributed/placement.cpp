@@ -6,13 +6,14 @@
 
 namespace agon {
 
-Placement place_evenly(int64_t workers, int processes, ServerPlace server) {
+Placement place_evenly(int64_t workers, int processes, ServerPlacement server) {
   const bool alone =
-      processes > 1 && (server == ServerPlace::kAlone || (server == ServerPlace::kAuto && processes > workers));
+      processes > 1 && (server == ServerPlacement::kAlone || (server == ServerPlacement::kAuto && processes > workers));
   const int first = alone ? 1 : 0;
   if (processes - first > workers)
-    fail(ErrorCode::kUsage, "{} processes share this run, but it has only a server and {} worker{}; start at most {}",
-         processes, workers, workers == 1 ? "" : "s", workers + (server == ServerPlace::kShared ? 0 : 1));
+    fail(ErrorCode::kUsage,
+         "the run has {} processes, but only a server and {} worker{}; start at most {} or increase world.workers",
+         processes, workers, workers == 1 ? "" : "s", workers + (server == ServerPlacement::kShared ? 0 : 1));
   Placement placement;
   for (int64_t n = 0; n < workers; ++n)
     placement.worker.push_back(first + static_cast<int>(n * (processes - first) / workers));
@@ -27,13 +28,13 @@ Placement place_listed(const std::vector<int64_t>& ranks, int64_t workers, int p
   Placement placement;
   for (int64_t rank : ranks) {
     if (rank < 0 || rank >= processes)
-      fail(ErrorCode::kUsage, "world.ranks has rank {}, but {} processes share this run: 0 to {}", rank, processes,
-           processes - 1);
+      fail(ErrorCode::kUsage, "world.ranks has rank {}, but {} processes run; expected a rank from 0 to {}", rank,
+           processes, processes - 1);
     placement.worker.push_back(static_cast<int>(rank));
   }
-  for (int rank = 1; rank < processes; ++rank)  // the first has the server
+  for (int rank = 1; rank < processes; ++rank)  // rank 0 runs the server
     if (std::find(ranks.begin(), ranks.end(), rank) == ranks.end())
-      fail(ErrorCode::kUsage, "no worker is at rank {} in world.ranks; start fewer processes", rank);
+      fail(ErrorCode::kUsage, "world.ranks assigns no worker to rank {}; assign one or start fewer processes", rank);
   return placement;
 }
 

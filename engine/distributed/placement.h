@@ -1,24 +1,27 @@
 #pragma once
 
 #include <cstdint>
-#include <string>
 #include <vector>
 
 namespace agon {
 
-/// The process of each participant. The server is at rank 0.
+/// Maps workers to ranks. The server always runs on rank 0.
 struct Placement {
-  std::vector<int> worker;  ///< [N], ranks
+  std::vector<int> worker;  ///< [N], the rank of each worker
 };
 
-/// Where a user wants the server: with workers, or in a process of its own; kAuto: alone if there are N + 1 processes.
-enum class ServerPlace { kAuto, kShared, kAlone };
+/// Selects whether the server shares rank 0 with workers (`world.server`).
+enum class ServerPlacement {
+  kAuto,    ///< kAlone if there are N + 1 processes, otherwise kShared
+  kShared,  ///< rank 0 runs the server and some workers
+  kAlone,   ///< rank 0 runs only the server, unless it is the only rank
+};
 
-/// Spreads the workers evenly, in order. Throws Error(kUsage) if there are more processes than participants.
-Placement place_evenly(int64_t workers, int processes, ServerPlace server);
+/// Assigns contiguous, equally sized groups of workers to the ranks. Throws Error(kUsage) if a rank would be idle.
+Placement place_evenly(int64_t workers, int processes, ServerPlacement server);
 
-/// Places each worker at the rank that a user lists for it. Throws Error(kUsage) if a rank does not exist, a worker has
-/// none, or a process has no participant. With a single process the list is ignored.
+/// Assigns worker n to ranks[n] (`world.ranks`); a single process runs all workers regardless. Throws Error(kUsage) if
+/// the list has the wrong length, names a rank that does not exist, or leaves a rank idle.
 Placement place_listed(const std::vector<int64_t>& ranks, int64_t workers, int processes);
 
 }  // namespace agon

@@ -1,245 +1,207 @@
-// Models on their way: mixed, averaged, copied, brought to the server.
+// World's collectives on models: mix, broadcast, all-reduce, migration and the halo exchange.
 #include "engine/distributed/world.h"
 
 #include <algorithm>
-#include <cstring>
 
+#include "engine/distributed/compressed_p2p_batch.h"
 #include "kernels/common/mixing.h"
 
 namespace agon {
 namespace {
 
-int64_t bytes_of(int64_t floats, Precision wire) { return floats * (wire == Precision::kBf16 ? 2 : 4); }
+Compression compression_of(Precision precision) {
+  return {precision == Precision::kBf16 ? Compression::Kind::kBf16 : Compression::Kind::kNone};
+}
 
-Compression compression_of(Precision wire) {
-  return {wire == Precision::kBf16 ? Compression::Kind::kBf16 : Compression::Kind::kNone};
+/// Adds to `p2p` the copy of a model and its optimizer state from replica `source` on rank `from` to replica `target`
+/// on rank `to`.
+void add_model_copy(P2PBatch& p2p, BatchedModel& models, int from, Replica source, int to, Replica target) {
+  const auto add = [&](auto* data, int64_t count) {
+    p2p.add(from, source ? data + source.index * count : nullptr, to, target ? data + target.index * count : nullptr,
+            static_cast<size_t>(count) * sizeof(*data));
+  };
+  for (const BatchedModel::Arena& arena : models.arenas()) add(arena.data, arena.count);
+  if (!models.trains()) return;
+  add(models.optimizer().step_counts_ptr().data, 1);
+  add(models.optimizer().learning_rates_ptr().data, 1);
 }
 
 }  // namespace
 
-void World::round_to(Precision wire, Journey journey, float* models, int64_t replicas, int64_t count, int64_t first) {
-  if (wire != Precision::kBf16 || replicas == 0) return;
+void World::round_to(Precision precision, Leg leg, float* models, int64_t replicas, int64_t count, int64_t first) {
+  if (precision != Precision::kBf16 || replicas == 0) return;
   device_->run(ops::Compress{.codec = ops::Compress::Codec::kBf16Stochastic,
                              .replicas = replicas,
                              .rows = 1,
                              .cols = count,
                              .x = {models, count},
-                             .key = server_key(RandomStream::kRounding, static_cast<uint32_t>(journey)),
+                             .key = rng_.server_key(RandomStream::kRounding, static_cast<uint32_t>(leg)),
                              .first = first});
 }
 
-float* World::at(int64_t host, float* base, int64_t stride) const {
-  const Replica replica = replica_of(owners()[host]);
-  return replica ? base + replica.index * stride : nullptr;
-}
-
-void World::mix_array(float* data, int64_t count, const Mixing& matrix, int former_rank, Precision precision) {
+void World::mix_array(float* data, int64_t count, const Mixing& matrix, std::optional<int> root, Precision precision) {
   if (!is_distributed()) {
     device_->run(ops::Mix{count, {data, count}, {data, count}, matrix.shared_rows()});
     return;
   }
-  // Rows are formed from the columns that are brought there; in pieces, so that no process holds more than a part of
-  // the others' models.
+  // Each row is computed on one rank, which first receives the columns that the row needs. Models travel in chunks, so
+  // that no rank holds more than a part of the others' models.
   const ops::Mix::Rows& rows = matrix.rows();
-  const int here = processes_->rank();
-  const auto former = [&](int64_t row) { return former_rank == kEach ? owner_rank(row) : former_rank; };
-  std::vector<std::vector<int64_t>> columns(processes_->size());  // wanted at each process
-  std::vector<int64_t> mine, changed, arriving;  // rows formed here, at all, and whose workers are here
+  const int rank = processes_->rank();
+  const auto computing_rank = [&](int64_t row) { return root ? *root : membership_.owner_rank(row); };
+  std::vector<std::vector<int64_t>> columns(processes_->size());  // needed by each rank
+  std::vector<int64_t> changed;                                   // rows other than those of the identity
+  std::vector<int64_t> computed;                                  // changed rows that this rank computes
+  std::vector<int64_t> arriving;                                  // changed rows of local workers
   for (int64_t i = 0; i < matrix.workers(); ++i) {
     if (matrix.identity_row(i)) continue;
     changed.push_back(i);
-    if (former(i) == here) mine.push_back(i);
-    if (owner_rank(i) == here) arriving.push_back(i);
-    auto& wanted = columns[former(i)];
-    wanted.insert(wanted.end(), rows.column.begin() + rows.begin[i], rows.column.begin() + rows.begin[i + 1]);
+    if (computing_rank(i) == rank) computed.push_back(i);
+    if (membership_.owner_rank(i) == rank) arriving.push_back(i);
+    auto& needed = columns[computing_rank(i)];
+    needed.insert(needed.end(), rows.column.begin() + rows.begin[i], rows.column.begin() + rows.begin[i + 1]);
   }
-  for (auto& wanted : columns) {
-    std::sort(wanted.begin(), wanted.end());
-    wanted.erase(std::unique(wanted.begin(), wanted.end()), wanted.end());
+  for (auto& needed : columns) {
+    std::sort(needed.begin(), needed.end());
+    needed.erase(std::unique(needed.begin(), needed.end()), needed.end());
   }
-  const auto& wanted_here = columns[here];
-  auto own = std::make_shared<ops::Mix::Rows>();  // the rows formed here, over the columns brought here
-  for (int64_t row : mine) {
+  const auto& local_columns = columns[rank];
+  auto own = std::make_shared<ops::Mix::Rows>();  // the submatrix that this rank computes
+  for (int64_t row : computed) {
     own->begin.push_back(std::ssize(own->column));
     for (int64_t e = rows.begin[row]; e < rows.begin[row + 1]; ++e) {
-      const auto place = std::lower_bound(wanted_here.begin(), wanted_here.end(), rows.column[e]);
-      own->column.push_back(place - wanted_here.begin());
+      const auto slot = std::lower_bound(local_columns.begin(), local_columns.end(), rows.column[e]);
+      own->column.push_back(slot - local_columns.begin());
       own->weight.push_back(rows.weight[e]);
     }
   }
   own->begin.push_back(std::ssize(own->column));
 
-  // Every piece goes there and back: between distant sites a few large ones are much faster.
-  constexpr int64_t kFloatsAtOnce = 1 << 24;
+  // Every chunk costs a round trip, so a few large chunks are much faster between distant sites.
+  constexpr int64_t kMaxStagedFloats = 1 << 24;
   size_t max_columns = 1;
-  for (const auto& wanted : columns) max_columns = std::max(max_columns, wanted.size());
-  const int64_t max = std::min(count, std::max<int64_t>(1 << 18, kFloatsAtOnce / static_cast<int64_t>(max_columns)));
-  if (staging_.size() < std::ssize(wanted_here) * max) staging_ = Buffer<float>(device_, std::ssize(wanted_here) * max);
-  if (formed_.size() < std::ssize(mine) * max) formed_ = Buffer<float>(device_, std::ssize(mine) * max);
-  // A model changes at once, when all of its pieces are there: a process may be lost on the way.
-  if (arrived_.size() < std::ssize(arriving) * count) arrived_ = Buffer<float>(device_, std::ssize(arriving) * count);
-  const auto arrived = [&](int64_t row) -> float* {
-    const auto place = std::lower_bound(arriving.begin(), arriving.end(), row);
-    return place == arriving.end() || *place != row ? nullptr : arrived_.data() + (place - arriving.begin()) * count;
+  for (const auto& needed : columns) max_columns = std::max(max_columns, needed.size());
+  const int64_t chunk =
+      std::min(count, std::max<int64_t>(1 << 18, kMaxStagedFloats / static_cast<int64_t>(max_columns)));
+  if (staging_.size() < std::ssize(local_columns) * chunk)
+    staging_ = Buffer<float>(device_, std::ssize(local_columns) * chunk);
+  if (mixed_.size() < std::ssize(computed) * chunk) mixed_ = Buffer<float>(device_, std::ssize(computed) * chunk);
+  // Replace a model only when all of its chunks have arrived: a rank may fail in between.
+  if (pending_.size() < std::ssize(arriving) * count) pending_ = Buffer<float>(device_, std::ssize(arriving) * count);
+  const auto pending = [&](int64_t row) -> float* {
+    const auto slot = std::lower_bound(arriving.begin(), arriving.end(), row);
+    return slot == arriving.end() || *slot != row ? nullptr : pending_.data() + (slot - arriving.begin()) * count;
   };
-  for (int64_t begin = 0; begin < count; begin += max) {
-    const int64_t size = std::min(max, count - begin);
-    const auto piece = [&](int64_t host) -> float* {
-      float* const model = at(host, data, count);
+  for (int64_t begin = 0; begin < count; begin += chunk) {
+    const int64_t size = std::min(chunk, count - begin);
+    const auto chunk_of = [&](int64_t owner) -> float* {
+      float* const model = local_row(owner, data, count);
       return model ? model + begin : nullptr;
     };
-    CompressedP2PBatch wire(*device_, *processes_, *transport_, compression_of(precision));
+    CompressedP2PBatch p2p(*device_, *processes_, *transport_, compression_of(precision));
     for (int to = 0; to < processes_->size(); ++to)
-      for (int64_t place = 0; const int64_t column : columns[to]) {
-        float* const target = to == here ? staging_.data() + place++ * size : nullptr;
-        wire.move(owner_rank(column), piece(column), to, target, 1, size);
+      for (int64_t slot = 0; const int64_t column : columns[to]) {
+        float* const target = to == rank ? staging_.data() + slot++ * size : nullptr;
+        p2p.add(membership_.owner_rank(column), chunk_of(column), to, target, 1, size);
       }
-    wire.run();
-    if (!mine.empty()) device_->run(ops::Mix{size, {staging_.data(), size}, {formed_.data(), size}, own});
-    round_to(precision, Journey::kFromServer, formed_.data(), std::ssize(mine), size, begin);
+    p2p.run();
+    if (!computed.empty()) device_->run(ops::Mix{size, {staging_.data(), size}, {mixed_.data(), size}, own});
+    round_to(precision, Leg::kDownload, mixed_.data(), std::ssize(computed), size, begin);
     for (int64_t row : changed) {
-      const auto place = std::lower_bound(mine.begin(), mine.end(), row) - mine.begin();
-      const float* const source = former(row) == here ? formed_.data() + place * size : nullptr;
-      float* const target = arrived(row);
-      wire.move(former(row), source, owner_rank(row), target ? target + begin : nullptr, 1, size);
+      const auto slot = std::lower_bound(computed.begin(), computed.end(), row) - computed.begin();
+      const float* const source = computing_rank(row) == rank ? mixed_.data() + slot * size : nullptr;
+      float* const target = pending(row);
+      p2p.add(computing_rank(row), source, membership_.owner_rank(row), target ? target + begin : nullptr, 1, size);
     }
-    wire.run();
+    p2p.run();
   }
   for (int64_t row : arriving)
-    device_->copy(at(row, data, count), arrived(row), static_cast<size_t>(count) * sizeof(float));
+    device_->copy(local_row(row, data, count), pending(row), static_cast<size_t>(count) * sizeof(float));
 }
 
-void World::all_gather(const void* values, void* all, size_t bytes) const {
-  std::vector<Communicator::Outgoing> out;
-  std::vector<Communicator::Incoming> in;
-  auto* const target = static_cast<std::byte*>(all);
-  for (int64_t r = 0, mine = 0; r < std::ssize(owners()); ++r) {
-    std::byte* const place = target + static_cast<size_t>(r) * bytes;
-    if (owner_rank(r) != processes_->rank()) {
-      in.push_back({owner_rank(r), place, bytes});
-      continue;
-    }
-    std::memcpy(place, static_cast<const std::byte*>(values) + static_cast<size_t>(mine++) * bytes, bytes);
-    for (int to = 0; to < processes_->size(); ++to)
-      if (to != processes_->rank() && processes_->present(to)) out.push_back({to, place, bytes});
-  }
-  processes_->exchange(out, in);
-}
-
-void World::mix(BatchedModel& models, const Mixing& matrix, MessageKind kind, Route route, OptimizerState moments,
-                Precision wire) {
-  if (models.of_server())
-    fail(ErrorCode::kUsage, "mix() is for models of the workers, but this {} is the server's", models.network().name());
-  if (matrix.workers() != std::ssize(owners()))
-    fail(ErrorCode::kUsage, "a mixing matrix for {} workers was given, but {} are there now, which world().size() says",
-         matrix.workers(), owners().size());
+void World::mix(BatchedModel& models, const Mixing& matrix, MessageKind kind, Route route,
+                OptimizerState optimizer_state, Precision precision) {
+  if (models.on_server())
+    fail(ErrorCode::kUsage, "mix() expected a model of the workers, got the server's {}", models.network().name());
+  if (matrix.workers() != std::ssize(membership_.owners()))
+    fail(ErrorCode::kUsage,
+         "mix() expected a matrix for the {} workers that hold a model now, got one for {}; size it with "
+         "workers().owners()",
+         membership_.owners().size(), matrix.workers());
+  std::optional<int> root;
+  if (route == Route::kServer) root = Membership::server_rank();
   int64_t model_floats = 0;
   for (const BatchedModel::Arena& arena : models.arenas()) {
-    if (!arena.moment || moments == OptimizerState::kTransfer) {
-      round_to(wire, Journey::kToServer, arena.data, models.replicas(), arena.count);
-      mix_array(arena.data, arena.count, matrix, route == Route::kServer ? server_rank() : kEach, wire);
-      round_to(wire, Journey::kFromServer, arena.data, models.replicas(), arena.count);
+    if (!arena.moment || optimizer_state == OptimizerState::kTransfer) {
+      round_to(precision, Leg::kUpload, arena.data, models.replicas(), arena.count);
+      mix_array(arena.data, arena.count, matrix, root, precision);
+      round_to(precision, Leg::kDownload, arena.data, models.replicas(), arena.count);
       model_floats += arena.count;
-    } else if (moments == OptimizerState::kReset) {
+    } else if (optimizer_state == OptimizerState::kReset) {
       for (int64_t i = 0; i < matrix.workers(); ++i)
-        if (float* const replica = at(i, arena.data, arena.count); replica && !matrix.identity_row(i))
+        if (float* const replica = local_row(i, arena.data, arena.count); replica && !matrix.identity_row(i))
           device_->run(ops::Fill{.replicas = 1, .count = arena.count, .y = {replica, arena.count}});
     }
   }
   const std::vector<int64_t>& begin = matrix.rows().begin;
   if (std::adjacent_find(begin.begin(), begin.end(), [](int64_t a, int64_t b) { return b - a > 1; }) != begin.end())
     models.find_singular_vectors();
-  // The step count of Adam's bias correction belongs to the moments: a selection row takes its source's.
-  if (moments != OptimizerState::kKeep) {
-    std::vector<int32_t> own = models.steps();
+  // Adam's step count (for bias correction) follows the moments. Each row takes the count of its first source.
+  if (optimizer_state != OptimizerState::kKeep) {
+    std::vector<int32_t> own = models.optimizer().step_counts();
     const std::vector<int32_t> before = all_gather(own);
     const ops::Mix::Rows& rows = matrix.rows();
     for (int64_t i = 0; i < matrix.workers(); ++i) {
-      const Replica replica = replica_of(owners()[i]);
+      const Replica replica = membership_.replica_of(membership_.owners()[i]);
       if (!replica || matrix.identity_row(i)) continue;
       const auto source = static_cast<size_t>(rows.column[rows.begin[i]]);
-      own[replica.index] = moments == OptimizerState::kReset ? 0 : before[source];
+      own[replica.index] = optimizer_state == OptimizerState::kReset ? 0 : before[source];
     }
-    models.set_steps(own);
+    models.optimizer().set_step_counts(own);
   }
-  send_mixed(matrix, model_floats, kind, route, wire);
+  accounting_.record_mix(matrix, model_floats, precision, kind, route);
 }
 
-void World::broadcast(const BatchedModel& server, BatchedModel& models, MessageKind kind, Precision wire) {
+void World::broadcast(const BatchedModel& server, BatchedModel& models, MessageKind kind, Precision precision) {
   const auto copies = selection(std::vector<int64_t>(models.replicas(), 0));
   const std::vector<BatchedModel::Arena> from = server.arenas(), to = models.arenas();
   int64_t model_floats = 0;
-  CompressedP2PBatch wires(*device_, *processes_, *transport_, compression_of(wire));
+  CompressedP2PBatch p2p(*device_, *processes_, *transport_, compression_of(precision));
   for (size_t i = 0; i < from.size() && i < to.size(); ++i) {
     if (from[i].moment || from[i].name != to[i].name) continue;
     const int64_t count = from[i].count;
     float* source = from[i].data;
-    if (is_server() && is_distributed() && wire == Precision::kBf16) {  // the server's own model stays as it is
+    if (is_server() && is_distributed() && precision == Precision::kBf16) {  // round a copy, not the server's model
       if (staging_.size() < count) staging_ = Buffer<float>(device_, count);
       device_->copy(staging_.data(), source, static_cast<size_t>(count) * sizeof(float));
       source = staging_.data();
-      round_to(wire, Journey::kFromServer, source, 1, count);
+      round_to(precision, Leg::kDownload, source, 1, count);
     }
     if (is_server() && models.replicas() > 0)
       device_->run(ops::Mix{count, {source, count}, {to[i].data, count}, copies});
-    for (int64_t r = 0; r < std::ssize(owners()); ++r)
-      if (owner_rank(r) != server_rank())
-        wires.move(server_rank(), source, owner_rank(r), at(r, to[i].data, count), 1, count);
-    wires.run();
-    round_to(wire, Journey::kFromServer, to[i].data, models.replicas(), count);
+    for (int64_t r = 0; r < std::ssize(membership_.owners()); ++r)
+      if (membership_.owner_rank(r) != membership_.server_rank())
+        p2p.add(membership_.server_rank(), source, membership_.owner_rank(r), local_row(r, to[i].data, count), 1,
+                count);
+    p2p.run();
+    round_to(precision, Leg::kDownload, to[i].data, models.replicas(), count);
     model_floats += count;
   }
-  std::vector<Transfer> sent;
-  for (const int64_t worker : owners()) sent.push_back({kind, kServer, worker, bytes_of(model_floats, wire)});
-  trace_.send(std::move(sent), /*broadcast=*/true);
+  accounting_.record_broadcast(model_floats, precision, kind);
 }
 
-void World::all_reduce_gradients(BatchedModel& models) {
+void World::all_reduce(BatchedModel& models) {
   const int64_t P = models.network().parameters();
-  mix_array(models.gradients().data, P, Mixing::average(std::ssize(owners())), owner_rank(0));
-  const int64_t N = std::ssize(owners());
-  if (N < 2) return;
-  const auto part = [&](int64_t n) { return P / N + (n % N < P % N ? 1 : 0); };
-  std::vector<Transfer> sent;
-  for (int64_t n = 0; n < N; ++n)  // all parts but n + 1 on their way to be summed, all but n + 2 when they come back
-    sent.push_back({MessageKind::kGradients, owners()[n], owners()[(n + 1) % N],
-                    bytes_of(2 * P - part(n + 1) - part(n + 2), Precision::kFp32), 2 * (N - 1)});
-  trace_.send(std::move(sent));
-}
-
-/// The models that a matrix moves. What the server says is the same to all if all rows are.
-void World::send_mixed(const Mixing& matrix, int64_t model_floats, MessageKind kind, Route route, Precision wire) {
-  const ops::Mix::Rows& rows = matrix.rows();
-  const int64_t bytes = bytes_of(model_floats, wire);
-  const auto worker = [&](int64_t host) { return owners()[host]; };
-  std::vector<Transfer> sent;
-  std::vector<bool> sends(owners().size(), false);
-  int64_t first = -1;
-  bool alike = true;
-  for (int64_t i = 0; i < matrix.workers(); ++i) {
-    const bool receives = rows.begin[i + 1] > rows.begin[i];  // its own model, too, if it was sent to the server
-    if (route == Route::kServer ? !receives : matrix.identity_row(i)) continue;
-    if (first < 0) first = i;
-    alike = alike && same_terms(rows, first, i);
-    for (int64_t e = rows.begin[i]; e < rows.begin[i + 1]; ++e) {
-      const int64_t j = rows.column[e];
-      if (route == Route::kPeers && j != i) sent.push_back({kind, worker(j), worker(i), bytes});
-      sends[j] = true;
-    }
-    if (route == Route::kServer) sent.push_back({kind, kServer, worker(i), bytes});
-  }
-  for (const auto& [from, to] : matrix.overwritten()) sent.push_back({kind, worker(from), worker(to), bytes});
-  for (int64_t j = 0; route == Route::kServer && j < std::ssize(owners()); ++j)
-    if (sends[j]) sent.push_back({kind, worker(j), kServer, bytes});
-  trace_.send(std::move(sent), alike && route == Route::kServer);
+  mix_array(models.gradients().data, P, Mixing::average(std::ssize(membership_.owners())), membership_.owner_rank(0));
+  accounting_.record_all_reduce(P);
 }
 
 GeneratorWeights World::fetch(const BatchedModel& models, int64_t worker) const {
-  const Replica replica = replica_of(worker);
+  const Replica replica = membership_.replica_of(worker);
   GeneratorWeights weights;
   if (replica) weights = {models.replica_weights(replica.index), models.replica_state(replica.index)};
-  const int rank = rank_of(worker);
-  if (rank == server_rank()) return is_server() ? weights : GeneratorWeights{};
+  const int rank = membership_.rank_of(worker);
+  if (rank == membership_.server_rank()) return is_server() ? weights : GeneratorWeights{};
   std::vector<Communicator::Outgoing> out;
   std::vector<Communicator::Incoming> in;
   for (std::vector<float>* values : {&weights.weights, &weights.state}) {
@@ -248,7 +210,7 @@ GeneratorWeights World::fetch(const BatchedModel& models, int64_t worker) const 
           static_cast<size_t>(values == &weights.weights ? models.network().parameters() : models.network().state()));
       in.push_back({rank, values->data(), values->size() * sizeof(float)});
     } else if (replica) {
-      out.push_back({server_rank(), values->data(), values->size() * sizeof(float)});
+      out.push_back({membership_.server_rank(), values->data(), values->size() * sizeof(float)});
     }
   }
   processes_->exchange(out, in);
@@ -257,141 +219,74 @@ GeneratorWeights World::fetch(const BatchedModel& models, int64_t worker) const 
 
 void World::fetch(const BatchedModel& models, int64_t worker, BatchedModel& server) {
   const std::vector<BatchedModel::Arena> from = models.arenas(), to = server.arenas();
-  P2PBatch wire(*device_, *processes_, *transport_);
-  for (size_t i = 0; i < from.size() && i < to.size(); ++i)  // weights, then state if there is any
+  P2PBatch p2p(*device_, *processes_, *transport_);
+  for (size_t i = 0; i < from.size() && i < to.size(); ++i)  // weights, then buffers if there are any
     if (!from[i].moment && from[i].name == to[i].name)
-      wire.move(rank_of(worker), at(owner_index(worker), from[i].data, from[i].count), server_rank(), to[i].data,
-                static_cast<size_t>(from[i].count) * sizeof(float));
-  wire.run();
+      p2p.add(membership_.rank_of(worker), local_row(membership_.owner_index(worker), from[i].data, from[i].count),
+              membership_.server_rank(), to[i].data, static_cast<size_t>(from[i].count) * sizeof(float));
+  p2p.run();
 }
 
 void World::copy_model(BatchedModel& models, int64_t from, Replica source, int64_t to, Replica target) const {
-  P2PBatch wire(*device_, *processes_, *transport_);
-  move_model(wire, models, rank_of(from), source, rank_of(to), target);
-  wire.run();
+  P2PBatch p2p(*device_, *processes_, *transport_);
+  add_model_copy(p2p, models, membership_.rank_of(from), source, membership_.rank_of(to), target);
+  p2p.run();
 }
 
-void World::migrate(BatchedModel& models, std::vector<int64_t> owners, bool with_optimizer_state) {
-  std::vector<Transfer> sent;
-  const int64_t bytes = bytes_of(models.model_floats(with_optimizer_state), Precision::kFp32);
-  for (size_t d = 0; d < owners.size(); ++d)
-    if (this->owners()[d] != owners[d])
-      sent.push_back({MessageKind::kDiscriminators, this->owners()[d], owners[d], bytes});
-  if (!is_distributed()) {  // replicas stay where they are
-    trace_.send(std::move(sent));
-    return set_owners(std::move(owners));
+void World::migrate(BatchedModel& models, std::vector<int64_t> new_owners, bool with_optimizer_state) {
+  if (!is_distributed()) {  // only the owners change
+    accounting_.record_migration(new_owners, models.model_floats(with_optimizer_state));
+    return set_owners(std::move(new_owners));
   }
   const int rank = processes_->rank();
-  const int64_t arriving =
-      std::count_if(owners.begin(), owners.end(), [&](int64_t host) { return rank_of(host) == rank; });
+  const int64_t arriving = std::count_if(new_owners.begin(), new_owners.end(),
+                                         [&](int64_t worker) { return membership_.rank_of(worker) == rank; });
   std::vector<BatchedModel::Arena> arenas = models.arenas();
   if (!with_optimizer_state) std::erase_if(arenas, [](const BatchedModel::Arena& arena) { return arena.moment; });
   int64_t floats = 0;
   for (const BatchedModel::Arena& arena : arenas) floats += arriving * arena.count;
-  if (arrived_.size() < floats) arrived_ = Buffer<float>(device_, floats);
-  float* place = arrived_.data();
+  if (pending_.size() < floats) pending_ = Buffer<float>(device_, floats);
+  float* next = pending_.data();
   for (const BatchedModel::Arena& arena : arenas) {
     const size_t bytes = static_cast<size_t>(arena.count) * sizeof(float);
-    P2PBatch wire(*device_, *processes_, *transport_);
-    for (int64_t d = 0; d < std::ssize(owners); ++d) {
-      const int to = rank_of(owners[d]);
-      wire.move(owner_rank(d), at(d, arena.data, arena.count), to, to == rank ? place : nullptr, bytes);
-      if (to == rank) place += arena.count;
+    P2PBatch p2p(*device_, *processes_, *transport_);
+    for (int64_t d = 0; d < std::ssize(new_owners); ++d) {
+      const int to = membership_.rank_of(new_owners[d]);
+      p2p.add(membership_.owner_rank(d), local_row(d, arena.data, arena.count), to, to == rank ? next : nullptr, bytes);
+      if (to == rank) next += arena.count;
     }
-    wire.run();
+    p2p.run();
   }
-  const std::vector<int32_t> all_steps = all_gather(models.steps());
-  const std::vector<float> all_rates = all_gather(models.learning_rates());
-  // Nobody gives a model away before all are where they go to: a process may be lost on the way.
+  const std::vector<int32_t> all_steps = all_gather(models.optimizer().step_counts());
+  const std::vector<float> all_rates = all_gather(models.optimizer().learning_rates());
+  // Overwrite no model until all have arrived: a rank may fail in between.
   processes_->barrier();
-  trace_.send(std::move(sent));
-  const float* from = arrived_.data();
+  accounting_.record_migration(new_owners, models.model_floats(with_optimizer_state));
+  const float* from = pending_.data();
   for (const BatchedModel::Arena& arena : arenas) {
     if (arriving > 0) device_->copy(arena.data, from, static_cast<size_t>(arriving * arena.count) * sizeof(float));
     from += arriving * arena.count;
   }
-  set_owners(std::move(owners));
+  set_owners(std::move(new_owners));
   models.set_replicas(arriving);
-  std::vector<int32_t> steps = models.steps();
-  std::vector<float> rates = models.learning_rates();
+  std::vector<int32_t> steps = models.optimizer().step_counts();
+  std::vector<float> rates = models.optimizer().learning_rates();
   for (int64_t r = 0; r < arriving; ++r) {
-    const auto d = static_cast<size_t>(owner_index(local_workers()[r]));
-    steps[r] = all_steps[d], rates[r] = all_rates[d];
+    const auto d = static_cast<size_t>(membership_.owner_index(membership_.local_workers()[r]));
+    steps[r] = all_steps[d];
+    rates[r] = all_rates[d];
   }
-  models.set_steps(steps);
-  models.set_learning_rates(rates);
-}
-
-void World::move_model(P2PBatch& wire, BatchedModel& models, int from, Replica source, int to, Replica target) {
-  const auto move = [&](auto* data, int64_t count) {
-    wire.move(from, source ? data + source.index * count : nullptr, to, target ? data + target.index * count : nullptr,
-              static_cast<size_t>(count) * sizeof(*data));
-  };
-  for (const BatchedModel::Arena& arena : models.arenas()) move(arena.data, arena.count);
-  if (models.trains()) move(models.step_block().data, 1), move(models.learning_rate_block().data, 1);
-}
-
-std::vector<int64_t> World::halo_workers(const Neighbors& neighbors, int rank) const {
-  std::vector<int64_t> list;
-  for (size_t r = 0; r < owners().size(); ++r)
-    if (rank_of(owners()[r]) == rank)
-      for (int64_t other : neighbors[r])
-        if (owner_rank(other) != rank) list.push_back(owners()[other]);
-  std::sort(list.begin(), list.end());
-  list.erase(std::unique(list.begin(), list.end()), list.end());
-  return list;
+  models.optimizer().set_step_counts(steps);
+  models.optimizer().set_learning_rates(rates);
 }
 
 void World::update_halo(const Neighbors& neighbors, BatchedModel& models) const {
-  P2PBatch wire(*device_, *processes_, *transport_);
+  P2PBatch p2p(*device_, *processes_, *transport_);
   for (int to = 0; to < processes_->size(); ++to)
-    for (int64_t place = std::ssize(local_workers()); const int64_t guest : halo_workers(neighbors, to))
-      move_model(wire, models, rank_of(guest), replica_of(guest), to, {place++});
-  wire.run();
-}
-
-World::Neighbors World::replicas_of(const Neighbors& neighbors) const {
-  std::vector<int64_t> known = local_workers();
-  for (const int64_t guest : halo_workers(neighbors)) known.push_back(guest);
-  Neighbors own;
-  for (const int64_t worker : local_workers()) {
-    std::vector<int64_t>& list = own.emplace_back(neighbors[owner_index(worker)]);
-    for (int64_t& other : list) other = std::find(known.begin(), known.end(), owners()[other]) - known.begin();
-  }
-  return own;
-}
-
-void World::exchange(const BatchedModel& models, const Neighbors& neighbors, MessageKind kind) {
-  send_to(neighbors, bytes_of(models.model_floats(/*with_optimizer_state=*/true), Precision::kFp32), kind);
-}
-
-void World::send_to(const Neighbors& neighbors, int64_t bytes, MessageKind kind) {
-  std::vector<Transfer> sent;
-  for (size_t r = 0; r < owners().size(); ++r)
-    for (const int64_t other : neighbors[r])
-      if (other != static_cast<int64_t>(r)) sent.push_back({kind, owners()[other], owners()[r], bytes});
-  trace_.send(std::move(sent));
-}
-
-void World::select(const BatchedModel& from, BatchedModel& to, const std::vector<int64_t>& source,
-                   bool with_optimizer_state) {
-  if (source.empty()) return;
-  const auto rows = selection(source);
-  const std::vector<BatchedModel::Arena> sources = from.arenas();
-  for (const BatchedModel::Arena& arena : to.arenas()) {
-    const auto same = std::find_if(sources.begin(), sources.end(), [&](const auto& a) { return a.name == arena.name; });
-    if (arena.moment && !with_optimizer_state) continue;
-    device_->run(ops::Mix{arena.count, {same->data, same->count}, {arena.data, arena.count}, rows});
-  }
-  if (with_optimizer_state) {
-    const auto selected = [&](const auto& values, auto result) {
-      for (size_t r = 0; r < source.size(); ++r)
-        if (source[r] >= 0) result[r] = values[source[r]];
-      return result;
-    };
-    to.set_steps(selected(from.steps(), to.steps()));
-    to.set_learning_rates(selected(from.learning_rates(), to.learning_rates()));
-  }
+    for (int64_t slot = std::ssize(membership_.local_workers());
+         const int64_t worker : membership_.halo_workers(neighbors, to))
+      add_model_copy(p2p, models, membership_.rank_of(worker), membership_.replica_of(worker), to, {slot++});
+  p2p.run();
 }
 
 }  // namespace agon

@@ -34,10 +34,10 @@ void CommStats::record(const Transfer& transfer) {
 }
 
 void CommStats::add(const CommStats& other, int64_t times) {
-  for (const auto& [key, sides] : other.entries_) {
-    Sides& own = entries_[key];
-    own.sent += {sides.sent.bytes * times, sides.sent.messages * times};
-    own.received += {sides.received.bytes * times, sides.received.messages * times};
+  for (const auto& [key, counters] : other.entries_) {
+    Counters& own = entries_[key];
+    own.sent += {counters.sent.bytes * times, counters.sent.messages * times};
+    own.received += {counters.received.bytes * times, counters.received.messages * times};
   }
   add_flops(other, static_cast<double>(times));
 }
@@ -48,27 +48,27 @@ void CommStats::add_flops(const CommStats& other, double times) {
 
 Traffic CommStats::total(MessageKind kind) const {
   Traffic all;
-  for (const auto& [key, sides] : entries_)
-    if (key.first == kind) all += sides.sent;
+  for (const auto& [key, counters] : entries_)
+    if (key.first == kind) all += counters.sent;
   return all;
 }
 Traffic CommStats::total() const {
   Traffic all;
-  for (const auto& [key, sides] : entries_) all += sides.sent;
+  for (const auto& [key, counters] : entries_) all += counters.sent;
   return all;
 }
-Traffic CommStats::received(MessageKind kind, int64_t by) const {
-  const auto entry = entries_.find({kind, by});
+Traffic CommStats::received(MessageKind kind, int64_t participant) const {
+  const auto entry = entries_.find({kind, participant});
   return entry == entries_.end() ? Traffic{} : entry->second.received;
 }
-Traffic CommStats::sent(MessageKind kind, int64_t by) const {
-  const auto entry = entries_.find({kind, by});
+Traffic CommStats::sent(MessageKind kind, int64_t participant) const {
+  const auto entry = entries_.find({kind, participant});
   return entry == entries_.end() ? Traffic{} : entry->second.sent;
 }
 
 int64_t CommStats::busiest_worker_bytes() const {
   std::map<int64_t, int64_t> moved;
-  for (const auto& [key, sides] : entries_) moved[key.second] += sides.sent.bytes + sides.received.bytes;
+  for (const auto& [key, counters] : entries_) moved[key.second] += counters.sent.bytes + counters.received.bytes;
   moved.erase(kServer);
   int64_t max = 0;
   for (const auto& [worker, bytes] : moved) max = std::max(max, bytes);
@@ -107,19 +107,20 @@ nlohmann::json CommStats::to_json() const {
 
 nlohmann::json CommStats::entries_json() const {
   nlohmann::json messages = nlohmann::json::array(), work = nlohmann::json::array();
-  for (const auto& [key, sides] : entries_)
-    messages.push_back({static_cast<int>(key.first), key.second, sides.sent.bytes, sides.sent.messages,
-                        sides.received.bytes, sides.received.messages});
+  for (const auto& [key, counters] : entries_)
+    messages.push_back({static_cast<int>(key.first), key.second, counters.sent.bytes, counters.sent.messages,
+                        counters.received.bytes, counters.received.messages});
   for (const auto& [key, flops] : flops_) work.push_back({key.first, key.second, flops});
   return {{"messages", messages}, {"work", work}};
 }
 
 void CommStats::restore(const nlohmann::json& entries) {
-  entries_.clear(), flops_.clear();
+  entries_.clear();
+  flops_.clear();
   for (const auto& entry : entries.at("messages")) {
     const auto numbers = entry.get<std::vector<int64_t>>();
     const auto kind = static_cast<MessageKind>(numbers.at(0));
-    if (numbers.size() == 5)  // of earlier versions, which knew who had sent what to whom
+    if (numbers.size() == 5)  // older checkpoints store [kind, from, to, bytes, messages]
       record({kind, numbers[1], numbers[2], numbers[3], numbers[4]});
     else
       entries_[{kind, numbers.at(1)}] = {{numbers.at(2), numbers.at(3)}, {numbers.at(4), numbers.at(5)}};

@@ -12,96 +12,125 @@
 
 namespace agon {
 
+/// Classifies messages by payload. The values are stored in checkpoints, so new kinds go at the end.
 enum class MessageKind { kBatches, kLabels, kFeedback, kDiscriminators, kGenerators, kControl, kGradients };
+/// Lists every MessageKind.
 inline constexpr std::array kMessageKinds = {
     MessageKind::kBatches,    MessageKind::kLabels,  MessageKind::kFeedback, MessageKind::kDiscriminators,
     MessageKind::kGenerators, MessageKind::kControl, MessageKind::kGradients};
-std::string name(MessageKind kind);  ///< "batches", "labels", "feedback", ...
+/// Returns the name used in reports: "batches", "labels", "feedback", ...
+std::string name(MessageKind kind);
 
-/// A participant: worker 0 .. N-1 or the server.
+/// Identifies the server wherever a participant is expected. Workers are 0 .. N - 1.
 constexpr int64_t kServer = -1;
 
-/// What was sent: `messages` messages of `bytes` in all.
+/// Counts messages and their total size.
 struct Traffic {
-  int64_t bytes = 0, messages = 0;
+  int64_t bytes = 0;
+  int64_t messages = 0;
+
+  /// Adds the counts of `other`.
   Traffic& operator+=(const Traffic& other) {
-    bytes += other.bytes, messages += other.messages;
+    bytes += other.bytes;
+    messages += other.messages;
     return *this;
   }
   bool operator==(const Traffic&) const = default;
 };
 
-/// A transfer: `messages` equal messages of bytes / messages each.
+/// Describes one or more messages from one participant to another.
 struct Transfer {
   MessageKind kind;
-  int64_t from, to;
-  int64_t bytes;
-  int64_t messages = 1;
+  int64_t from;          ///< worker ID or kServer
+  int64_t to;            ///< worker ID or kServer
+  int64_t bytes;         ///< total over all messages
+  int64_t messages = 1;  ///< each pays the link latency
+
   bool operator==(const Transfer&) const = default;
 };
 
-/// Messages that are sent at the same time.
+/// Holds transfers that are sent concurrently.
 struct Exchange {
   std::vector<Transfer> messages;
-  bool broadcast = false;  ///< the server sends the same to all, so one transmission can reach them
+  bool broadcast = false;  ///< the server sends the same payload to all, so one radio transmission suffices
+
   bool operator==(const Exchange&) const = default;
 };
 
-/// A computation of the server, or of some workers that all compute the same amount.
+/// Describes a computation by the server, or by workers that each do the same amount of work.
 struct ComputeEvent {
-  std::shared_ptr<const std::vector<int64_t>> who;  ///< kServer, or workers
-  std::string network;                              ///< the network that is computed: "generator", "discriminator"
-  double flops = 0;                                 ///< of each
-  double model_bytes = 0;  ///< of each: weights, gradients and moments that it reads and writes at least
+  std::shared_ptr<const std::vector<int64_t>> participants;  ///< {kServer} or worker IDs
+  std::string network;                                       ///< "generator" or "discriminator"
+  double flops = 0;                                          ///< per participant
+  double model_bytes = 0;  ///< minimum memory traffic per participant for weights, gradients and optimizer state
+
   bool operator==(const ComputeEvent& other) const {
-    return *who == *other.who && network == other.network && flops == other.flops && model_bytes == other.model_bytes;
+    return *participants == *other.participants && network == other.network && flops == other.flops &&
+           model_bytes == other.model_bytes;
   }
 };
 
-/// The sums of what participants sent, received and computed, but not between whom: of thousands of workers that would
-/// be millions. A run has the same ledger in one process and in several.
+/// Accumulates the bytes, messages and FLOPs of each participant. Keeps no totals per pair of participants, which would
+/// take O(N^2) memory. The totals do not depend on the number of processes.
 class CommStats {
  public:
+  /// Identifies the traffic of one kind at one participant.
+  using Key = std::pair<MessageKind, int64_t>;
+  /// Holds the traffic in both directions.
+  struct Counters {
+    Traffic sent;
+    Traffic received;
+
+    bool operator==(const Counters&) const = default;
+  };
+
+  /// Counts one message of `bytes` bytes.
   void record(MessageKind kind, int64_t from, int64_t to, int64_t bytes) { record({kind, from, to, bytes}); }
+  /// Counts a transfer at its sender and its receiver.
   void record(const Transfer& transfer);
+  /// Counts several transfers.
   void record(const std::vector<Transfer>& transfers) {
     for (const Transfer& transfer : transfers) record(transfer);
   }
-
+  /// Counts the transfers of an exchange. A broadcast counts once per receiver.
   void record(const Exchange& exchange) { record(exchange.messages); }
-  void record(const ComputeEvent& work) {
-    for (const int64_t who : *work.who) flops_[{work.network, who}] += work.flops;
+  /// Counts the FLOPs of `event` for each of its participants.
+  void record(const ComputeEvent& event) {
+    for (const int64_t participant : *event.participants) flops_[{event.network, participant}] += event.flops;
   }
-  /// Adds everything in another ledger, `times` times. add_flops() adds only its operations, also fractions of them.
+  /// Adds the traffic and FLOPs of `other`, multiplied by `times`.
   void add(const CommStats& other, int64_t times);
+  /// Adds only the FLOPs of `other`, multiplied by `times`.
   void add_flops(const CommStats& other, double times);
 
+  /// Returns all traffic of one kind.
   Traffic total(MessageKind kind) const;
+  /// Returns all traffic.
   Traffic total() const;
-  /// What a participant received, or sent, of one kind.
-  Traffic received(MessageKind kind, int64_t by) const;
-  Traffic sent(MessageKind kind, int64_t by) const;
-  /// The bytes that the busiest worker received and sent.
+  /// Returns the traffic of one kind that `participant` received.
+  Traffic received(MessageKind kind, int64_t participant) const;
+  /// Returns the traffic of one kind that `participant` sent.
+  Traffic sent(MessageKind kind, int64_t participant) const;
+  /// Returns the maximum over workers of bytes sent plus bytes received.
   int64_t busiest_worker_bytes() const;
-  /// Floating-point operations: of all participants; of one.
+  /// Returns the FLOPs of all participants together.
   double flops() const;
+  /// Returns the FLOPs of one participant.
   double flops(int64_t participant) const;
-  /// Operations of the worker that computed most, for one network or all.
+  /// Returns the maximum over workers of the FLOPs spent on `network`, or on all networks if it is empty.
   double busiest_worker_flops(const std::string& network = "") const;
+  /// Returns the traffic by kind and participant.
+  const std::map<Key, Counters>& entries() const { return entries_; }
 
-  struct Sides {
-    Traffic sent, received;
-    bool operator==(const Sides&) const = default;
-  };
-  using Key = std::pair<MessageKind, int64_t>;  // of a participant
-  const std::map<Key, Sides>& entries() const { return entries_; }
-
-  nlohmann::json to_json() const;       ///< {kind: {"bytes": .., "messages": ..}}, kinds that occurred
-  nlohmann::json entries_json() const;  ///< complete, for checkpoints
+  /// Returns {kind: {"bytes": ..., "messages": ...}} for the kinds that occurred, as in summary.json.
+  nlohmann::json to_json() const;
+  /// Serializes all counters for a checkpoint.
+  nlohmann::json entries_json() const;
+  /// Replaces all counters with the output of entries_json().
   void restore(const nlohmann::json& entries);
 
  private:
-  std::map<Key, Sides> entries_;
+  std::map<Key, Counters> entries_;
   std::map<std::pair<std::string, int64_t>, double> flops_;  // by network and participant
 };
 

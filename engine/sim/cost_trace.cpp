@@ -7,117 +7,134 @@
 
 namespace agon {
 
-void Trace::begin(int64_t iteration) {
-  settle();
-  entries_.clear(), settled_ = 0, pool_.reset();  // the latter if the last one was given up
-  iteration_ = iteration, alike_until_ = INT64_MAX, period_ = 0, paused_ = due_ = false, waits_ = true;
+void CostTrace::begin(int64_t iteration) {
+  flush();
+  entries_.clear();
+  flushed_ = 0;
+  group_.reset();  // still set if the previous iteration was aborted
+  iteration_ = iteration;
+  next_change_ = INT64_MAX;
+  period_ = 0;
+  paused_ = false;
+  due_ = false;
+  synchronous_ = true;
 }
 
-void Trace::finish(const std::vector<int64_t>& workers) {
-  settle();
-  clock_.finish(waits_ ? workers : std::vector<int64_t>{});
+void CostTrace::finish(const std::vector<int64_t>& workers) {
+  flush();
+  clock_.finish(synchronous_ ? workers : std::vector<int64_t>{});
 }
 
-int64_t Trace::repeat(int64_t times, const std::vector<int64_t>& workers) {
+int64_t CostTrace::repeat(int64_t times, const std::vector<int64_t>& workers) {
   CommStats one;
-  for (const Entry& entry : entries_) std::visit([&](const auto& deed) { one.record(deed); }, entry);
+  for (const Entry& entry : entries_) std::visit([&](const auto& event) { one.record(event); }, entry);
   comm_stats_.add(one, times);
-  // After a few iterations nobody catches up with anybody any more; chance needs some more.
+  // The clocks reach a steady state after a few iterations. Random stragglers and fading need a longer average.
   const LinkSimulator::Options& network = clock_.network().options();
-  const int64_t settling = network.straggler_chance > 0 || network.fading ? 400 : 40;
-  const int64_t done = std::min(times, 2 * settling);
-  std::optional<SimulatedClock> settled;
-  for (int64_t i = 1; i <= done; ++i) {
+  const int64_t warmup = network.straggler_chance > 0 || network.fading ? 400 : 40;
+  const int64_t simulated = std::min(times, 2 * warmup);
+  std::optional<SimulatedClock> warm;
+  for (int64_t i = 1; i <= simulated; ++i) {
     for (const Entry& entry : entries_)
-      std::visit([&](const auto& deed) { clock_.advance(deed, iteration_ + i); }, entry);
-    clock_.finish(waits_ ? workers : std::vector<int64_t>{});
-    if (i == settling && times > done) settled = clock_;
+      std::visit([&](const auto& event) { clock_.advance(event, iteration_ + i); }, entry);
+    clock_.finish(synchronous_ ? workers : std::vector<int64_t>{});
+    if (i == warmup && times > simulated) warm = clock_;
   }
-  if (settled) clock_.go_on(*settled, static_cast<double>(times - done) / static_cast<double>(done - settling));
+  if (warm) clock_.extrapolate(*warm, static_cast<double>(times - simulated) / static_cast<double>(simulated - warmup));
   iteration_ += times;
-  return done;
+  return simulated;
 }
 
-/// Work becomes final with the next exchange: until then it may grow.
-void Trace::settle() {
-  for (; settled_ < entries_.size(); ++settled_)
-    std::visit([&](const auto& entry) { comm_stats_.record(entry), clock_.advance(entry, iteration_); },
-               entries_[settled_]);
+void CostTrace::flush() {
+  for (; flushed_ < entries_.size(); ++flushed_)
+    std::visit(
+        [&](const auto& entry) {
+          comm_stats_.record(entry);
+          clock_.advance(entry, iteration_);
+        },
+        entries_[flushed_]);
 }
 
-void Trace::set_active_workers(std::vector<int64_t> workers) {
+void CostTrace::set_active_workers(std::vector<int64_t> workers) {
   active_workers_ = std::make_shared<const std::vector<int64_t>>(std::move(workers));
 }
 
-void Trace::compute(bool by_server, const std::string& network, double flops, double model_bytes) {
+void CostTrace::record_compute(bool by_server, const std::string& network, double flops, double model_bytes) {
   static const auto server = std::make_shared<const std::vector<int64_t>>(std::vector<int64_t>{kServer});
-  const auto& who = by_server ? server : active_workers_;
-  if (paused_ || who->empty()) return;
-  for (size_t i = entries_.size(); i-- > settled_;) {
-    ComputeEvent& work = std::get<ComputeEvent>(entries_[i]);
-    if (work.who != who || work.network != network) continue;
-    work.flops += flops, work.model_bytes += model_bytes;
+  const auto& participants = by_server ? server : active_workers_;
+  if (paused_ || participants->empty()) return;
+  for (size_t i = entries_.size(); i-- > flushed_;) {
+    ComputeEvent& event = std::get<ComputeEvent>(entries_[i]);
+    if (event.participants != participants || event.network != network) continue;
+    event.flops += flops;
+    event.model_bytes += model_bytes;
     return;
   }
-  entries_.push_back(ComputeEvent{who, network, flops, model_bytes});
+  entries_.push_back(ComputeEvent{participants, network, flops, model_bytes});
 }
 
-void Trace::send(std::vector<Transfer> messages, bool broadcast) {
+void CostTrace::record_send(std::vector<Transfer> messages, bool broadcast) {
   const int64_t workers = clock_.network().workers();
   for (const Transfer& message : messages) {
-    for (const int64_t who : {message.from, message.to})
-      if (who != kServer && (who < 0 || who >= workers))
-        fail(ErrorCode::kUsage, "{} goes to or comes from worker {}, but the last one is {}", name(message.kind), who,
-             workers - 1);
+    for (const int64_t participant : {message.from, message.to})
+      if (participant != kServer && (participant < 0 || participant >= workers))
+        fail(ErrorCode::kUsage, "a {} message names worker {}; expected kServer or a worker ID from 0 to {}",
+             name(message.kind), participant, workers - 1);
     if (message.from == message.to)
-      fail(ErrorCode::kUsage, "{} sends {} to itself",
+      fail(ErrorCode::kUsage, "{} sends a {} message to itself; expected different sender and receiver",
            message.from == kServer ? "the server" : fmt::format("worker {}", message.from), name(message.kind));
   }
-  if (pool_) {
-    pool_->messages.insert(pool_->messages.end(), messages.begin(), messages.end());
-    pool_->broadcast &= broadcast;
+  if (group_) {
+    group_->messages.insert(group_->messages.end(), messages.begin(), messages.end());
+    group_->broadcast &= broadcast;
     return;
   }
   const auto down =
       std::stable_partition(messages.begin(), messages.end(), [](const Transfer& m) { return m.to == kServer; });
   if (down != messages.begin()) entries_.push_back(Exchange{{messages.begin(), down}, false});
   if (down != messages.end()) entries_.push_back(Exchange{{down, messages.end()}, broadcast});
-  settle();
+  flush();
 }
 
-bool Trace::due(int64_t every) {
+bool CostTrace::due(int64_t every) {
   if (every == 0) return false;
   const bool now = iteration_ % every == 0;
-  period_ = std::max(period_, every), due_ = due_ || now;
-  differs_every(every);
+  period_ = std::max(period_, every);
+  due_ = due_ || now;
+  mark_change_every(every);
   return now;
 }
 
-double Trace::arrival(int64_t worker, int64_t bytes) {
-  settle();
-  waits_ = false;
+double CostTrace::arrival_time(int64_t worker, int64_t bytes) {
+  flush();
+  synchronous_ = false;
   const double rate = clock_.network().rate(worker, iteration_, LinkSimulator::Direction::kUp, 1);
   return clock_.ready(worker) + 8.0 * static_cast<double>(bytes) / rate;
 }
 
-std::vector<int64_t> Trace::in_time(const std::vector<int64_t>& workers, int64_t bytes) {
+std::vector<int64_t> CostTrace::enforce_deadline(const std::vector<int64_t>& workers, int64_t bytes) {
   const LinkSimulator& network = clock_.network();
   if (network.options().deadline <= 0) return workers;
-  settle();
-  differs_at(iteration_ + 1);  // others may be late then
-  std::vector<int64_t> in_time, late;
+  flush();
+  mark_change_at(iteration_ + 1);  // other workers may be late then
+  std::vector<int64_t> on_time, late;
   for (const int64_t worker : workers) {
-    const bool arrives = network.in_time(worker, iteration_, clock_.computed(worker), bytes, std::ssize(workers));
-    (arrives ? in_time : late).push_back(worker);
+    const bool arrives =
+        network.meets_deadline(worker, iteration_, clock_.computed(worker), bytes, std::ssize(workers));
+    (arrives ? on_time : late).push_back(worker);
   }
   clock_.wait_until_deadline(late);
-  return in_time;
+  return on_time;
 }
 
-nlohmann::json Trace::to_json() const { return {{"ledger", comm_stats_.entries_json()}, {"clock", clock_.to_json()}}; }
+// The JSON keys are part of the checkpoint format.
+nlohmann::json CostTrace::to_json() const {
+  return {{"ledger", comm_stats_.entries_json()}, {"clock", clock_.to_json()}};
+}
 
-void Trace::restore(const nlohmann::json& state) {
-  entries_.clear(), settled_ = 0;
+void CostTrace::restore(const nlohmann::json& state) {
+  entries_.clear();
+  flushed_ = 0;
   comm_stats_.restore(state.at("ledger"));
   clock_.restore(state.at("clock"));
 }

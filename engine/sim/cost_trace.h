@@ -1,5 +1,7 @@
 #pragma once
 
+#include <algorithm>
+#include <cstdint>
 #include <memory>
 #include <optional>
 #include <string>
@@ -14,86 +16,104 @@
 
 namespace agon {
 
-/// Records what the participants compute and send: the entries of the present iteration in order, sums since the
-/// beginning of the run, and simulated time. All processes have the same journal, whichever participants they hold.
-class Trace {
+/// Records what the participants compute and send: the events of the current iteration in order, the totals since the
+/// start of the run, and the simulated time. Every rank holds the same trace, whichever participants it runs.
+class CostTrace {
  public:
-  explicit Trace(std::shared_ptr<const LinkSimulator> network) : clock_(std::move(network)) {}
+  /// Holds one event of an iteration.
+  using Entry = std::variant<ComputeEvent, Exchange>;
 
-  /// Begins an iteration, with an empty list of entries.
+  /// Creates an empty trace whose clock runs on `network`.
+  explicit CostTrace(std::shared_ptr<const LinkSimulator> network) : clock_(std::move(network)) {}
+
+  /// Starts `iteration` and clears entries().
   void begin(int64_t iteration);
-  /// Ends the iteration when the server and all `workers` are done or, if arrival() was called in it, when the server
-  /// is.
+  /// Ends the iteration at the simulated time when the server and all `workers` are done. An asynchronous iteration
+  /// (one that called arrival_time()) waits only for the server.
   void finish(const std::vector<int64_t>& workers);
+  /// Returns the iteration being recorded.
+  int64_t iteration() const { return iteration_; }
 
-  /// Adds `times` more iterations like this one. The clock simulates some of them and assumes the same speed for the
-  /// rest; returns how many it simulates.
-  int64_t repeat(int64_t times, const std::vector<int64_t>& workers);
-
-  /// Records a pass or a step of the server, or of every worker in the crew. Batched models call this.
-  void compute(bool by_server, const std::string& network, double flops, double model_bytes);
-  /// Sets the crew: the workers who compute from now on.
+  /// Records a forward pass, backward pass or optimizer step of the server or of each active worker. `flops` and
+  /// `model_bytes` are per participant. Called by BatchedModel.
+  void record_compute(bool by_server, const std::string& network, double flops, double model_bytes);
+  /// Sets the workers that record_compute() charges from now on.
   void set_active_workers(std::vector<int64_t> workers);
-  /// While paused, compute() records nothing: a process may need several passes for what is one pass of the whole crew.
+  /// Returns the workers that record_compute() charges; empty while paused.
+  std::vector<int64_t> active_workers() const { return paused_ ? std::vector<int64_t>{} : *active_workers_; }
+  /// Pauses or resumes record_compute(), for a rank that splits one logical pass of all workers into several.
   void pause(bool paused) { paused_ = paused; }
 
-  /// The workers whose work compute() records now.
-  std::vector<int64_t> active_workers() const { return paused_ ? std::vector<int64_t>{} : *active_workers_; }
-
-  /// Records messages that are sent at the same time: first those to the server, then all others. `broadcast` as in
-  /// Exchange.
-  void send(std::vector<Transfer> messages, bool broadcast = false);
-  /// Calls `work`, and records all messages that it sends as sent at the same time.
-  template <class Send>
-  void at_once(Send work) {
-    pool_ = Exchange{.broadcast = true};
-    work();
-    const Exchange all = *std::exchange(pool_, std::nullopt);
-    send(all.messages, all.broadcast);
+  /// Records concurrent messages as up to two exchanges: those to the server, then all others. `broadcast` is as in
+  /// Exchange. Throws Error(kUsage) for an unknown worker or a message to its own sender.
+  void record_send(std::vector<Transfer> messages, bool broadcast = false);
+  /// Calls `body` and records all messages that it sends as concurrent, like an NCCL group call.
+  template <class Body>
+  void concurrently(Body body) {
+    group_ = Exchange{.broadcast = true};
+    body();
+    const Exchange all = *std::exchange(group_, std::nullopt);
+    record_send(all.messages, all.broadcast);
   }
 
-  /// The time at which `bytes` from `worker` would reach the server if nobody else sent anything.
-  double arrival(int64_t worker, int64_t bytes);
-  /// Those of `workers` whose `bytes` would reach the server before the iteration's deadline if all sent at the same
-  /// time. The server waits until then for the others, who give up.
-  std::vector<int64_t> in_time(const std::vector<int64_t>& workers, int64_t bytes);
+  /// Returns the simulated time in seconds at which `bytes` from `worker` would reach the server over an idle network.
+  /// Marks the iteration as asynchronous.
+  double arrival_time(int64_t worker, int64_t bytes);
+  /// Returns the `workers` whose concurrent uploads of `bytes` meet `sim.deadline`. If any miss it, they drop out and
+  /// the server waits until the deadline.
+  std::vector<int64_t> enforce_deadline(const std::vector<int64_t>& workers, int64_t bytes);
 
-  /// True if something that happens every `every` iterations (0: never) happens in this one.
+  // `agon plan` runs only one of each series of identical iterations. These functions tell it where a series ends.
+
+  /// Returns true if the iteration is a multiple of `every` (never if `every` is 0), and registers that period.
   bool due(int64_t every);
-  /// Announces that computations or messages may change at `iteration` for a reason that due() does not know.
-  void differs_at(int64_t iteration) { alike_until_ = std::min(alike_until_, iteration); }
-  /// The same for one that comes every `every` iterations, but is no part of the algorithm's period.
-  void differs_every(int64_t every) {
+  /// Declares that computation or traffic may change at `iteration`, for a reason that due() does not cover.
+  void mark_change_at(int64_t iteration) { next_change_ = std::min(next_change_, iteration); }
+  /// Declares that every `every`-th iteration differs, without registering a period of the algorithm.
+  void mark_change_every(int64_t every) {
     const int64_t since = iteration_ % every;
-    differs_at(since == 0 ? iteration_ + 1 : iteration_ + every - since);
+    mark_change_at(since == 0 ? iteration_ + 1 : iteration_ + every - since);
   }
-  /// The next iteration that may differ from this one; those before it do not.
-  int64_t alike_until() const { return alike_until_; }
-  /// The longest of these intervals that due() was asked for in this iteration; 0: none.
+  /// Returns the first later iteration that may differ from this one.
+  int64_t next_change() const { return next_change_; }
+  /// Returns the longest period passed to due() in this iteration, or 0 if there was none.
   int64_t longest_period() const { return period_; }
-  /// True if something was due in this iteration, or if nothing is ever due.
+  /// Returns true if due() returned true in this iteration, or if no period was registered.
   bool ends_period() const { return period_ == 0 || due_; }
+  /// Records `times` further copies of this iteration. Simulates the clock for the first few and extrapolates the
+  /// rest. Returns the number simulated.
+  int64_t repeat(int64_t times, const std::vector<int64_t>& workers);
 
-  using Entry = std::variant<ComputeEvent, Exchange>;
+  /// Returns the events of the current iteration in order.
   const std::vector<Entry>& entries() const { return entries_; }
+  /// Returns the totals since the start of the run or the last take_comm_stats().
   const CommStats& comm_stats() const { return comm_stats_; }
-  CommStats take_sums() { return std::exchange(comm_stats_, {}); }  ///< and starts new ones
+  /// Returns the totals and resets them to zero.
+  CommStats take_comm_stats() { return std::exchange(comm_stats_, {}); }
+  /// Returns the simulated clock.
   const SimulatedClock& clock() const { return clock_; }
 
-  nlohmann::json to_json() const;  ///< sums and time, for checkpoints
+  /// Serializes the totals and the clock for a checkpoint.
+  nlohmann::json to_json() const;
+  /// Restores the output of to_json() and clears entries().
   void restore(const nlohmann::json& state);
 
  private:
-  void settle();
+  /// Applies pending entries to the totals and the clock. A compute event may still grow until then.
+  void flush();
 
   std::vector<Entry> entries_;
-  size_t settled_ = 0;  // how many entries are in the sums and in the clock
+  size_t flushed_ = 0;  // number of entries already applied
   CommStats comm_stats_;
   SimulatedClock clock_;
-  int64_t iteration_ = 0, alike_until_ = 0, period_ = 0;
+  int64_t iteration_ = 0;
+  int64_t next_change_ = 0;
+  int64_t period_ = 0;
   std::shared_ptr<const std::vector<int64_t>> active_workers_ = std::make_shared<const std::vector<int64_t>>();
-  std::optional<Exchange> pool_;
-  bool paused_ = false, waits_ = true, due_ = false;
+  std::optional<Exchange> group_;  // collects messages inside concurrently()
+  bool paused_ = false;
+  bool synchronous_ = true;
+  bool due_ = false;
 };
 
 }  // namespace agon

@@ -1,4 +1,3 @@
-// Simulated machines, cables and radio channels.
 #include "engine/sim/link_simulator.h"
 
 #include <algorithm>
@@ -10,8 +9,8 @@
 namespace agon {
 namespace {
 
-/// What a draw of the stream kNetwork is for.
-enum Draw : uint32_t { kPlace, kFading, kSpeed, kStraggler };
+/// Identifies the draws within RandomStream::kNetwork.
+enum Draw : uint32_t { kPosition, kFading, kSpeed, kStraggler };
 
 double from_decibels(double decibels) { return std::pow(10.0, decibels / 10); }
 
@@ -34,8 +33,8 @@ double LinkSimulator::compute_seconds(int64_t participant, int64_t iteration, do
 }
 
 double LinkSimulator::distance(int64_t worker) const {
-  HostRandom random(seed_, RandomStream::kNetwork, static_cast<uint32_t>(worker), 0, kPlace);
-  return std::max(1.0, options_.cell_radius * std::sqrt(random.uniform()));  // the formula ends a meter from the mast
+  HostRandom random(seed_, RandomStream::kNetwork, static_cast<uint32_t>(worker), 0, kPosition);
+  return std::max(1.0, options_.cell_radius * std::sqrt(random.uniform()));  // the path loss model needs d >= 1 m
 }
 
 double LinkSimulator::path_gain(int64_t worker) const {
@@ -46,38 +45,38 @@ double LinkSimulator::gain(int64_t worker, int64_t iteration) const {
   if (!options_.fading) return path_gain(worker);
   HostRandom random(seed_, RandomStream::kNetwork, static_cast<uint32_t>(worker), static_cast<uint64_t>(iteration),
                     kFading);
-  return path_gain(worker) *
-         -std::log(1 - random.uniform());  // the power of a Rayleigh amplitude is exponential, of mean 1
+  return path_gain(worker) * -std::log(1 - random.uniform());  // Rayleigh fading: the power is exponential with mean 1
 }
 
-/// Shannon's, of an equal share of the band. A device puts all its power into its share, the server a share of its own.
-double LinkSimulator::capacity(double gain, Direction direction, int64_t sharers) const {
-  const double parts = static_cast<double>(std::max<int64_t>(1, sharers)), band = options_.cell_bandwidth / parts;
+double LinkSimulator::capacity(double gain, Direction direction, int64_t concurrent) const {
+  const double parts = static_cast<double>(std::max<int64_t>(1, concurrent)), band = options_.cell_bandwidth / parts;
   const double power =
       direction == Direction::kUp ? from_decibels(options_.device_power) : from_decibels(options_.server_power) / parts;
   const double signal = power * gain / (from_decibels(options_.noise_density) * band);
-  return band * std::log1p(signal) / std::numbers::ln2;  // above 0 however weak the signal is
+  return band * std::log1p(signal) / std::numbers::ln2;  // log1p keeps very weak signals above 0
 }
 
-double LinkSimulator::rate(int64_t worker, int64_t iteration, Direction direction, int64_t sharers) const {
-  if (cell()) return capacity(gain(worker, iteration), direction, sharers);
-  return std::min(options_.bandwidth, options_.server_bandwidth / static_cast<double>(std::max<int64_t>(1, sharers)));
+double LinkSimulator::rate(int64_t worker, int64_t iteration, Direction direction, int64_t concurrent) const {
+  if (cell()) return capacity(gain(worker, iteration), direction, concurrent);
+  return std::min(options_.bandwidth,
+                  options_.server_bandwidth / static_cast<double>(std::max<int64_t>(1, concurrent)));
 }
 
-double LinkSimulator::mean_rate(int64_t worker, Direction direction, int64_t sharers) const {
-  if (!cell() || !options_.fading) return rate(worker, 0, direction, sharers);
-  // Over the exponential distribution, at the middles of 64 equally probable parts.
+double LinkSimulator::mean_rate(int64_t worker, Direction direction, int64_t concurrent) const {
+  if (!cell() || !options_.fading) return rate(worker, 0, direction, concurrent);
+  // Integrate over the exponential distribution with the midpoint rule on 64 quantiles.
   constexpr int kParts = 64;
   const double path = path_gain(worker);
   double sum = 0;
-  for (int i = 0; i < kParts; ++i) sum += capacity(path * -std::log(1 - (i + 0.5) / kParts), direction, sharers);
+  for (int i = 0; i < kParts; ++i) sum += capacity(path * -std::log(1 - (i + 0.5) / kParts), direction, concurrent);
   return sum / kParts;
 }
 
-bool LinkSimulator::in_time(int64_t worker, int64_t iteration, double seconds, int64_t bytes, int64_t sharers) const {
+bool LinkSimulator::meets_deadline(int64_t worker, int64_t iteration, double seconds, int64_t bytes,
+                                   int64_t concurrent) const {
   if (options_.deadline <= 0) return true;
   const double latency = cell() ? 0 : options_.latency;
-  return seconds + latency + 8.0 * static_cast<double>(bytes) / rate(worker, iteration, Direction::kUp, sharers) <=
+  return seconds + latency + 8.0 * static_cast<double>(bytes) / rate(worker, iteration, Direction::kUp, concurrent) <=
          options_.deadline;
 }
 

@@ -6,57 +6,70 @@
 
 namespace agon {
 
-/// The machines and links of a simulated deployment: how long a computation or a message takes there. A pure function
-/// of the options, the seed, the worker and the iteration, so that the plan, a resumed run and every rank agree.
+/// Models how long a computation or a message takes in a simulated deployment (the `sim.*` keys). Every result is a
+/// pure function of the options, seed, worker and iteration, so `agon plan`, a resumed run and all ranks agree.
 class LinkSimulator {
  public:
-  /// kLinks: each participant has its own cable into a network without other bottlenecks. kCell: devices share the
-  /// radio channel of a server in their middle (Ren et al. 2021, section IV, whose numbers the defaults are).
-  enum class Kind { kLinks, kCell };
+  /// Selects the network topology.
+  enum class Kind {
+    kLinks,  ///< each participant has its own full-duplex link to a network without other bottlenecks
+    kCell,   ///< workers share the radio channel of a base station, the server (Ren et al. 2021, section IV)
+  };
+  /// Selects the uplink (worker to server) or the downlink.
+  enum class Direction { kUp, kDown };
+
+  /// Describes the machines and the network. The defaults for the cell are those of Ren et al.
   struct Options {
     Kind kind = Kind::kLinks;
-    double worker_flops = 1e11, server_flops = 1e12;  ///< floating-point operations per second
-    double spread = 0;               ///< worker n is faster or slower by up to this share, for the whole run
-    double straggler_chance = 0;     ///< probability that a worker is slow in an iteration
-    double straggler_slowdown = 10;  ///< how many times slower it is then
-    double deadline = 0;             ///< seconds from the start of a round to the end of an upload; 0: none
+    double worker_flops = 1e11;      ///< FLOP/s
+    double server_flops = 1e12;      ///< FLOP/s
+    double spread = 0;               ///< each worker's speed is scaled by a fixed factor in [1 - spread, 1 + spread]
+    double straggler_chance = 0;     ///< probability that a worker is a straggler in an iteration
+    double straggler_slowdown = 10;  ///< factor by which a straggler is slower
+    double deadline = 0;             ///< seconds from the start of a round to the end of an upload; 0 for none
 
-    double bandwidth = 100e6, server_bandwidth = 1e9;  ///< of cables, bit/s in each direction
-    double latency = 5e-3;                             ///< of a message, s
+    double bandwidth = 100e6;       ///< bit/s of a worker's link, in each direction
+    double server_bandwidth = 1e9;  ///< bit/s of the server's link, in each direction
+    double latency = 5e-3;          ///< seconds per message
 
-    double cell_radius = 300;      ///< m; devices are spread evenly over the disc
-    double cell_bandwidth = 10e6;  ///< Hz, shared equally by participants that send at the same time
+    double cell_radius = 300;      ///< meters; workers are distributed uniformly over the disk
+    double cell_bandwidth = 10e6;  ///< Hz, split equally among concurrent transmissions
     double noise_density = -174;   ///< dBm/Hz
-    double device_power = 24;      ///< dBm
-    double server_power = 46;      ///< dBm
-    bool fading = false;           ///< Rayleigh: the gain varies from iteration to iteration
+    double device_power = 24;      ///< transmit power of a worker, dBm
+    double server_power = 46;      ///< transmit power of the server, dBm
+    bool fading = false;           ///< Rayleigh fading, redrawn every iteration
   };
+
+  /// Creates a deployment with one server and `workers` workers.
   LinkSimulator(const Options& options, int64_t workers, uint64_t seed);
 
+  /// Returns the options given to the constructor.
   const Options& options() const { return options_; }
+  /// Returns the number of workers.
   int64_t workers() const { return workers_; }
+  /// Returns true if the network is a radio cell.
   bool cell() const { return options_.kind == Kind::kCell; }
 
-  /// Seconds for `flops` operations of a worker, or of kServer, in an iteration.
+  /// Returns the seconds that `participant` (a worker ID or kServer) needs for `flops` FLOPs in `iteration`.
   double compute_seconds(int64_t participant, int64_t iteration, double flops) const;
-
-  double distance(int64_t worker) const;  ///< from the cell's server, m
-  /// Power gain of the channel, as a factor: path loss 128.1 + 37.6 log10(d / km) dB, times the fading.
+  /// Returns the distance in meters between `worker` and the base station.
+  double distance(int64_t worker) const;
+  /// Returns the linear power gain of the channel: a path loss of 128.1 + 37.6 log10(d / km) dB, times the fading.
   double gain(int64_t worker, int64_t iteration) const;
-  enum class Direction { kUp, kDown };
-  /// bit/s between a worker and the server while `sharers` transmit at the same time: the capacity of its share of the
-  /// cell's band, or of its cable.
-  double rate(int64_t worker, int64_t iteration, Direction direction, int64_t sharers) const;
-  /// The mean of rate() over the fading.
-  double mean_rate(int64_t worker, Direction direction, int64_t sharers) const;
-
-  /// True if a worker that computes for `seconds` and then sends `bytes` to the server, as one of `sharers`, is done
-  /// before the deadline.
-  bool in_time(int64_t worker, int64_t iteration, double seconds, int64_t bytes, int64_t sharers) const;
+  /// Returns the bit/s between `worker` and the server while `concurrent` workers transmit at the same time.
+  double rate(int64_t worker, int64_t iteration, Direction direction, int64_t concurrent) const;
+  /// Returns the expectation of rate() over the fading.
+  double mean_rate(int64_t worker, Direction direction, int64_t concurrent) const;
+  /// Returns true if `worker` meets the deadline when it computes for `seconds` and then uploads `bytes` as one of
+  /// `concurrent` senders.
+  bool meets_deadline(int64_t worker, int64_t iteration, double seconds, int64_t bytes, int64_t concurrent) const;
 
  private:
+  /// Returns gain() without fading.
   double path_gain(int64_t worker) const;
-  double capacity(double gain, Direction direction, int64_t sharers) const;
+  /// Returns the Shannon capacity in bit/s of 1 / `concurrent` of the band. A worker puts all its power into its
+  /// sub-band, whereas the server splits its power.
+  double capacity(double gain, Direction direction, int64_t concurrent) const;
 
   Options options_;
   int64_t workers_;

@@ -1,4 +1,3 @@
-// Simulated time.
 #include "engine/sim/simulated_clock.h"
 
 #include <algorithm>
@@ -9,17 +8,18 @@ namespace {
 
 using Direction = LinkSimulator::Direction;
 
-/// How many devices send at the same time, and how many are sent to by the server: they share the band.
-struct Sharers {
-  explicit Sharers(const std::vector<Transfer>& messages) {
+/// Counts the workers that share the uplink and the downlink during an exchange.
+struct Concurrency {
+  explicit Concurrency(const std::vector<Transfer>& messages) {
     std::vector<int64_t> senders, receivers;
     for (const Transfer& message : messages) {
       if (message.from != kServer) senders.push_back(message.from);
       if (message.to != kServer) receivers.push_back(message.to);
     }
-    up = different(senders), down = different(receivers);
+    up = count_distinct(senders);
+    down = count_distinct(receivers);
   }
-  static int64_t different(std::vector<int64_t>& list) {
+  static int64_t count_distinct(std::vector<int64_t>& list) {
     std::sort(list.begin(), list.end());
     return std::unique(list.begin(), list.end()) - list.begin();
   }
@@ -31,11 +31,12 @@ struct Sharers {
 SimulatedClock::SimulatedClock(std::shared_ptr<const LinkSimulator> network)
     : network_(std::move(network)), times_(static_cast<size_t>(network_->workers() + 1)) {}
 
-void SimulatedClock::advance(const ComputeEvent& work, int64_t iteration) {
-  if (work.flops == 0) return;
-  for (const int64_t who : *work.who) {
-    const double seconds = network_->compute_seconds(who, iteration, work.flops);
-    of(who).ready += seconds, of(who).computed += seconds;
+void SimulatedClock::advance(const ComputeEvent& event, int64_t iteration) {
+  if (event.flops == 0) return;
+  for (const int64_t participant : *event.participants) {
+    const double seconds = network_->compute_seconds(participant, iteration, event.flops);
+    times_of(participant).ready += seconds;
+    times_of(participant).computed += seconds;
   }
 }
 
@@ -43,10 +44,11 @@ void SimulatedClock::advance(const Exchange& exchange, int64_t iteration) {
   const LinkSimulator& network = *network_;
   std::vector<const Transfer*> messages;
   for (const Transfer& message : exchange.messages) messages.push_back(&message);
-  std::stable_sort(messages.begin(), messages.end(),
-                   [&](const Transfer* a, const Transfer* b) { return of(a->from).ready < of(b->from).ready; });
-  const Sharers sharers(network.cell() ? exchange.messages : std::vector<Transfer>{});
-  double slowest = 0;  // receiver of a broadcast, bit/s
+  std::stable_sort(messages.begin(), messages.end(), [&](const Transfer* a, const Transfer* b) {
+    return times_of(a->from).ready < times_of(b->from).ready;
+  });
+  const Concurrency concurrent(network.cell() ? exchange.messages : std::vector<Transfer>{});
+  double slowest = 0;  // bit/s of the slowest receiver of a broadcast
   if (network.cell() && exchange.broadcast)
     for (const Transfer* message : messages) {
       const double rate = network.rate(message->to, iteration, Direction::kDown, 1);
@@ -55,54 +57,55 @@ void SimulatedClock::advance(const Exchange& exchange, int64_t iteration) {
 
   std::vector<std::pair<int64_t, double>> arrivals;
   for (const Transfer* message : messages) {
-    Times &from = of(message->from), &to = of(message->to);
+    Times &from = times_of(message->from), &to = times_of(message->to);
     const double bits = 8.0 * static_cast<double>(message->bytes);
     double begin = from.ready, seconds = 0;
     if (network.cell()) {
       if (message->from != kServer)
-        seconds += bits / network.rate(message->from, iteration, Direction::kUp, sharers.up);
+        seconds += bits / network.rate(message->from, iteration, Direction::kUp, concurrent.up);
       if (message->to != kServer)
         seconds +=
-            bits / (slowest > 0 ? slowest : network.rate(message->to, iteration, Direction::kDown, sharers.down));
-      // Each device has its share of the band to itself: whichever end of the message it is.
+            bits / (slowest > 0 ? slowest : network.rate(message->to, iteration, Direction::kDown, concurrent.down));
+      // Each worker has its own sub-band, so messages queue at the worker, whether it sends or receives.
       double& busy = message->from == kServer ? to.receives : from.sends;
       begin = std::max(begin, busy);
       busy = begin + seconds;
     } else {
       const LinkSimulator::Options& o = network.options();
-      const auto carry = [&](double& busy, int64_t whose) {
-        busy = std::max(busy, from.ready) + bits / (whose == kServer ? o.server_bandwidth : o.bandwidth);
+      const auto occupy = [&](double& busy, int64_t participant) {
+        busy = std::max(busy, from.ready) + bits / (participant == kServer ? o.server_bandwidth : o.bandwidth);
       };
-      carry(from.sends, message->from), carry(to.receives, message->to);
+      occupy(from.sends, message->from);
+      occupy(to.receives, message->to);
       begin = std::max(from.sends, to.receives);
       seconds = o.latency * static_cast<double>(message->messages);
     }
     arrivals.emplace_back(message->to, begin + seconds);
   }
-  // Everybody has sent before anybody waits.
-  for (const auto& [to, arrival] : arrivals) of(to).ready = std::max(of(to).ready, arrival);
+  // Apply arrivals last: all sends of an exchange start before any receiver waits.
+  for (const auto& [to, arrival] : arrivals) times_of(to).ready = std::max(times_of(to).ready, arrival);
 }
 
 void SimulatedClock::wait_until_deadline(const std::vector<int64_t>& late) {
   if (late.empty()) return;
   const double deadline = seconds_ + network_->options().deadline;
-  for (const int64_t worker : late) of(worker).ready = deadline;
-  of(kServer).ready = std::max(of(kServer).ready, deadline);
+  for (const int64_t worker : late) times_of(worker).ready = deadline;
+  times_of(kServer).ready = std::max(times_of(kServer).ready, deadline);
 }
 
 void SimulatedClock::finish(const std::vector<int64_t>& awaited) {
-  seconds_ = std::max(seconds_, of(kServer).ready);
-  for (const int64_t worker : awaited) seconds_ = std::max(seconds_, of(worker).ready);
+  seconds_ = std::max(seconds_, times_of(kServer).ready);
+  for (const int64_t worker : awaited) seconds_ = std::max(seconds_, times_of(worker).ready);
   for (Times& times : times_) times.computed = 0;
 }
 
-void SimulatedClock::go_on(const SimulatedClock& then, double times) {
-  const auto go_on = [&](double& now, double before) { now += times * (now - before); };
-  go_on(seconds_, then.seconds_);
+void SimulatedClock::extrapolate(const SimulatedClock& earlier, double factor) {
+  const auto extrapolate = [&](double& now, double before) { now += factor * (now - before); };
+  extrapolate(seconds_, earlier.seconds_);
   for (size_t i = 0; i < times_.size(); ++i) {
-    go_on(times_[i].ready, then.times_[i].ready);
-    go_on(times_[i].sends, then.times_[i].sends);
-    go_on(times_[i].receives, then.times_[i].receives);
+    extrapolate(times_[i].ready, earlier.times_[i].ready);
+    extrapolate(times_[i].sends, earlier.times_[i].sends);
+    extrapolate(times_[i].receives, earlier.times_[i].receives);
   }
 }
 

@@ -10,49 +10,55 @@
 
 namespace agon {
 
-/// Simulated time: when each participant finishes its work, on the machines and links of a LinkSimulator. Each
-/// participant has a clock, and waits only for messages that it receives.
-///   links   the cable at each end of a message carries one after the other at its full speed; a message has arrived
-///           when both have carried it
-///   cell    participants that send at once share the band; a broadcast is one transmission, as slow as the worst
-///           receiver; messages between devices go up and down
+/// Tracks simulated time on the machines and links of a LinkSimulator. Each participant has its own clock and waits
+/// only for the messages that it receives.
+///   links  The link at each end carries messages one after another at full speed. A message arrives when both links
+///          have carried it, plus the latency.
+///   cell   Concurrent senders share the band. A broadcast is one transmission at the rate of the slowest receiver.
+///          Messages between workers use the uplink and then the downlink.
 class SimulatedClock {
  public:
+  /// Starts all clocks at 0.
   explicit SimulatedClock(std::shared_ptr<const LinkSimulator> network);
 
+  /// Returns the simulated deployment.
   const LinkSimulator& network() const { return *network_; }
-  /// Adds a computation, or messages, of this iteration.
-  void advance(const ComputeEvent& work, int64_t iteration);
+  /// Advances the clocks of the participants in `event` by its duration.
+  void advance(const ComputeEvent& event, int64_t iteration);
+  /// Advances the clock of each receiver to the arrival of its last message.
   void advance(const Exchange& exchange, int64_t iteration);
-  /// The server waits for `late` workers until the iteration's deadline, when they give up.
+  /// Makes the server wait until the iteration's deadline, at which the `late` workers give up. No-op if none is late.
   void wait_until_deadline(const std::vector<int64_t>& late);
-  /// Ends the iteration at the time when the server and all of `awaited` are done.
+  /// Ends the iteration at the time when the server and all `awaited` workers are done.
   void finish(const std::vector<int64_t>& awaited);
+  /// Advances every clock by `factor` times its progress since `earlier`, a previous copy of this object.
+  void extrapolate(const SimulatedClock& earlier, double factor);
 
-  /// Advances every clock by `times` times the time that has passed since `then`, an earlier copy of this object.
-  void go_on(const SimulatedClock& then, double times);
-
-  /// The time at which the latest iteration ended.
+  /// Returns the time in seconds at which the last iteration ended.
   double seconds() const { return seconds_; }
-  /// The time at which a participant finishes everything so far, and how long it has computed since the latest
-  /// iteration ended.
+  /// Returns the time in seconds at which `participant` completes everything recorded so far.
   double ready(int64_t participant) const { return times_[participant + 1].ready; }
+  /// Returns the seconds that `participant` has spent computing since the last iteration ended.
   double computed(int64_t participant) const { return times_[participant + 1].computed; }
 
+  /// Serializes the clocks for a checkpoint.
   nlohmann::json to_json() const;
+  /// Restores the output of to_json().
   void restore(const nlohmann::json& state);
 
  private:
-  /// For the server (0) and the workers (1 .. N): the time in seconds until which it computes or waits, sends, and
-  /// receives.
+  /// Holds the clocks of one participant, in seconds.
   struct Times {
-    double ready = 0, sends = 0, receives = 0;
-    double computed = 0;  // in this iteration
+    double ready = 0;     ///< end of its computing and waiting
+    double sends = 0;     ///< time until which its outgoing link is busy
+    double receives = 0;  ///< time until which its incoming link is busy
+    double computed = 0;  ///< compute time in this iteration
   };
-  Times& of(int64_t participant) { return times_[participant + 1]; }
+  /// Returns the clocks of a worker or of kServer.
+  Times& times_of(int64_t participant) { return times_[participant + 1]; }
 
   std::shared_ptr<const LinkSimulator> network_;
-  std::vector<Times> times_;
+  std::vector<Times> times_;  // [1 + N], the server first
   double seconds_ = 0;
 };
 

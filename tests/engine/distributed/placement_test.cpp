@@ -1,4 +1,4 @@
-// Which process each participant lives in.
+// Tests the assignment of workers to ranks.
 #include "engine/distributed/placement.h"
 
 #include <gtest/gtest.h>
@@ -11,12 +11,12 @@ namespace {
 struct Row {
   int64_t workers;
   int processes;
-  ServerPlace server;
-  std::vector<int> worker;  ///< by hand
+  ServerPlacement server;
+  std::vector<int> worker;  ///< expected rank of each worker
 };
 
-TEST(Placement, IsEvenByHand) {
-  using enum ServerPlace;
+TEST(Placement, SpreadsWorkersEvenly) {
+  using enum ServerPlacement;
   for (const Row& row : std::vector<Row>{{3, 1, kAuto, {0, 0, 0}},
                                          {3, 1, kAlone, {0, 0, 0}},
                                          {5, 2, kAuto, {0, 0, 0, 1, 1}},
@@ -31,9 +31,10 @@ TEST(Placement, IsEvenByHand) {
   }
 }
 
-TEST(Placement, IsAsListed) {
+TEST(Placement, FollowsTheListedRanks) {
   EXPECT_EQ(place_listed({2, 0, 1, 2}, 4, 3).worker, (std::vector<int>{2, 0, 1, 2}));
-  EXPECT_EQ(place_listed({2, 0, 1, 2}, 4, 1).worker, (std::vector<int>{0, 0, 0, 0})) << "one process has all";
+  EXPECT_EQ(place_listed({2, 0, 1, 2}, 4, 1).worker, (std::vector<int>{0, 0, 0, 0}))
+      << "a single process runs all workers";
   expect_refused({{"too few",
                    [] {
                      place_listed({0, 1}, 3, 2);
@@ -53,11 +54,11 @@ TEST(Placement, IsAsListed) {
                    [] {
                      place_listed({0, 2, 2}, 3, 3);
                    },
-                   "no worker is at rank 1", ErrorCode::kUsage}});
+                   "assigns no worker to rank 1", ErrorCode::kUsage}});
 }
 
-TEST(Placement, RefusesIdleProcesses) {
-  using enum ServerPlace;
+TEST(Placement, RejectsIdleProcesses) {
+  using enum ServerPlacement;
   expect_refused(
       {{"more processes than participants", [] { place_evenly(5, 7, kAuto); }, "at most 6", ErrorCode::kUsage},
        {"a server that must share", [] { place_evenly(5, 6, kShared); }, "at most 5", ErrorCode::kUsage}});

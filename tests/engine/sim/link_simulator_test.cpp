@@ -1,4 +1,4 @@
-// Simulated time by hand: cables, the radio cell of Ren et al. (2021), stragglers, and clocks that wait.
+// Tests simulated time against values computed by hand: links, the radio cell of Ren et al. (2021) and stragglers.
 #include "engine/sim/link_simulator.h"
 
 #include <gtest/gtest.h>
@@ -28,30 +28,30 @@ TEST(LinkSimulator, CellOfRenEtAl) {
     const double loss = 128.1 + 37.6 * std::log10(d / 1000);
     EXPECT_NEAR(-10 * std::log10(model.gain(k, 1)), loss, 1e-9);
     EXPECT_EQ(model.gain(k, 1), model.gain(k, 2)) << "without fading";
-    // All ten share the band: 1 MHz each, in dB: power - loss - noise.
+    // Ten workers get 1 MHz each. The SNR in dB is power - loss - noise.
     const double up = 24 - loss - (-174 + 10 * std::log10(1e6));
     EXPECT_NEAR(model.rate(k, 1, Direction::kUp, 10), 1e6 * std::log2(1 + std::pow(10, up / 10)), 1);
     const double down = 46 - 10 - loss - (-174 + 10 * std::log10(1e6));
     EXPECT_NEAR(model.rate(k, 1, Direction::kDown, 10), 1e6 * std::log2(1 + std::pow(10, down / 10)), 1);
   }
   EXPECT_GT(inner, 0);
-  EXPECT_LT(inner, 10) << "even over the disc: half of them in the inner half of its area";
-  // At the edge, 29.6 dB: a discriminator of 2,765,568 numbers of 16 bits is on its way for 4.5 s at most.
+  EXPECT_LT(inner, 10) << "uniform over the disk: about half lie in the inner half of its area";
+  // The SNR at the edge is 29.6 dB, so uploading 2,765,568 parameters of 16 bits takes at most 4.5 s.
   for (int64_t k = 0; k < 10; ++k) EXPECT_LT(16.0 * 2765568 / model.rate(k, 1, Direction::kUp, 10), 4.6);
 }
 
-TEST(LinkSimulator, WeakSignalsTakeLongNotForEver) {
-  const LinkSimulator model({.kind = LinkSimulator::Kind::kCell, .noise_density = 174}, 1, 7);  // for -174
+TEST(LinkSimulator, WeakSignalsHaveAPositiveRate) {
+  const LinkSimulator model({.kind = LinkSimulator::Kind::kCell, .noise_density = 174}, 1, 7);  // sign error for -174
   EXPECT_GT(model.rate(0, 1, Direction::kUp, 1), 0);
 }
 
 TEST(LinkSimulator, FadingHasMeanOne) {
-  const LinkSimulator calm({.kind = LinkSimulator::Kind::kCell}, 2, 7),
+  const LinkSimulator no_fading({.kind = LinkSimulator::Kind::kCell}, 2, 7),
       fading({.kind = LinkSimulator::Kind::kCell, .fading = true}, 2, 7);
   double sum = 0, rates = 0;
   constexpr int64_t kRounds = 20000;
   for (int64_t i = 1; i <= kRounds; ++i) {
-    sum += fading.gain(0, i) / calm.gain(0, i);
+    sum += fading.gain(0, i) / no_fading.gain(0, i);
     rates += fading.rate(0, i, Direction::kUp, 1);
   }
   EXPECT_NEAR(sum / kRounds, 1, 0.03);
@@ -64,9 +64,9 @@ TEST(LinkSimulator, StragglersAndSpread) {
   int slow = 0;
   for (int64_t i = 1; i <= 4000; ++i) {
     const double seconds = model.compute_seconds(3, i, 1e9);
-    const double usual = std::min(seconds, seconds > 2.1 ? seconds / 8 : seconds);
-    EXPECT_GE(usual, 1 / 1.5);
-    EXPECT_LE(usual, 1 / 0.5);
+    const double normal = std::min(seconds, seconds > 2.1 ? seconds / 8 : seconds);
+    EXPECT_GE(normal, 1 / 1.5);
+    EXPECT_LE(normal, 1 / 0.5);
     slow += seconds > 2.1 ? 1 : 0;
   }
   EXPECT_NEAR(slow / 4000.0, 0.25, 0.03);
@@ -76,13 +76,13 @@ TEST(LinkSimulator, StragglersAndSpread) {
 
 TEST(LinkSimulator, Deadline) {
   const LinkSimulator model({.deadline = 2, .bandwidth = 8e6, .server_bandwidth = 8e9, .latency = 0.25}, 4, 1);
-  EXPECT_TRUE(model.in_time(0, 1, 0.7, 1'000'000, 4)) << "0.7 s of work, 0.25 s and 1 s on the way";
-  EXPECT_FALSE(model.in_time(0, 1, 0.8, 1'000'000, 4));
-  EXPECT_TRUE(LinkSimulator({}, 4, 1).in_time(0, 1, 1e9, 1'000'000'000, 4)) << "no limit";
+  EXPECT_TRUE(model.meets_deadline(0, 1, 0.7, 1'000'000, 4)) << "0.7 s of compute, 0.25 s of latency, 1 s of transfer";
+  EXPECT_FALSE(model.meets_deadline(0, 1, 0.8, 1'000'000, 4));
+  EXPECT_TRUE(LinkSimulator({}, 4, 1).meets_deadline(0, 1, 1e9, 1'000'000'000, 4)) << "no deadline";
 }
 
-ComputeEvent computed(std::vector<int64_t> who, double flops) {
-  return {std::make_shared<const std::vector<int64_t>>(std::move(who)), "generator", flops};
+ComputeEvent computed(std::vector<int64_t> participants, double flops) {
+  return {std::make_shared<const std::vector<int64_t>>(std::move(participants)), "generator", flops};
 }
 
 TEST(SimulatedClock, WaitsForMessagesOnly) {
@@ -92,36 +92,42 @@ TEST(SimulatedClock, WaitsForMessagesOnly) {
       3, 1);
   SimulatedClock clock(model);
   const std::vector<int64_t> all{0, 1, 2};
-  // The server computes for 0.1 s, then sends 1 MB to everybody. Each worker's cable carries that in a second, the
-  // server's in half of one, so that it delays only the third message. All are on the way for half a second more.
+  // The server computes for 0.1 s, then sends 1 MB to each worker. A message takes 1 s on a worker's link and 0.5 s on
+  // the server's, which therefore delays only the third. Latency adds 0.5 s.
   const auto scatter = [&](SimulatedClock& clock, int64_t iteration) {
     Exchange batches;
     for (int64_t n : all) batches.messages.push_back({MessageKind::kBatches, kServer, n, 1'000'000});
-    clock.advance(computed({kServer}, 1e6), iteration), clock.advance(batches, iteration), clock.finish(all);
+    clock.advance(computed({kServer}, 1e6), iteration);
+    clock.advance(batches, iteration);
+    clock.finish(all);
   };
   scatter(clock, 1);
-  EXPECT_NEAR(clock.ready(kServer), 0.1, 1e-9) << "sending does not keep it from computing";
+  EXPECT_NEAR(clock.ready(kServer), 0.1, 1e-9) << "sends do not block the sender";
   for (int64_t n : all) EXPECT_NEAR(clock.ready(n), 0.1 + (n < 2 ? 1 : 1.5) + 0.5, 1e-9);
   EXPECT_NEAR(clock.seconds(), 2.1, 1e-9);
-  // Worker 0 computes for two seconds, the others rest; it and worker 1 answer.
-  const auto answer = [&](SimulatedClock& clock, int64_t iteration) {
+  // Worker 0 computes for 2 s while the others are idle. Then workers 0 and 1 reply.
+  const auto reply = [&](SimulatedClock& clock, int64_t iteration) {
     Exchange feedback;
     for (int64_t n : {0, 1}) feedback.messages.push_back({MessageKind::kFeedback, n, kServer, 1'000'000});
     clock.advance(computed({0}, 2e6), iteration);
     EXPECT_NEAR(clock.computed(0), 2, 1e-9);
-    clock.advance(feedback, iteration), clock.finish(all);
+    clock.advance(feedback, iteration);
+    clock.finish(all);
   };
-  answer(clock, 2);
+  reply(clock, 2);
   EXPECT_NEAR(clock.ready(0), 3.6, 1e-9);
   EXPECT_NEAR(clock.ready(kServer), 3.6 + 1 + 0.5, 1e-9);
-  // A state that is written down comes back.
-  SimulatedClock again(model);
-  again.restore(clock.to_json());
-  for (SimulatedClock* one : {&clock, &again}) scatter(*one, 3), answer(*one, 3);
-  EXPECT_EQ(clock.seconds(), again.seconds());
+  // A restored clock continues identically.
+  SimulatedClock restored(model);
+  restored.restore(clock.to_json());
+  for (SimulatedClock* one : {&clock, &restored}) {
+    scatter(*one, 3);
+    reply(*one, 3);
+  }
+  EXPECT_EQ(clock.seconds(), restored.seconds());
 }
 
-TEST(SimulatedClock, ACellSharesItsBandAndBroadcastsOnce) {
+TEST(SimulatedClock, CellSharesItsBandAndBroadcastsOnce) {
   const auto model = std::make_shared<LinkSimulator>(LinkSimulator::Options{.kind = LinkSimulator::Kind::kCell}, 3, 1);
   Exchange up, down{.broadcast = true};
   for (int64_t n : {0, 1, 2}) {
@@ -134,36 +140,38 @@ TEST(SimulatedClock, ACellSharesItsBandAndBroadcastsOnce) {
     slowest_down = std::max(slowest_down, 8000 / model->rate(n, 1, Direction::kDown, 1));
   }
   SimulatedClock clock(model);
-  clock.advance(up, 1), clock.finish({0, 1, 2});
-  EXPECT_NEAR(clock.seconds(), slowest_up, 1e-12) << "all at the same time";
-  clock.advance(down, 1), clock.finish({0, 1, 2});
+  clock.advance(up, 1);
+  clock.finish({0, 1, 2});
+  EXPECT_NEAR(clock.seconds(), slowest_up, 1e-12) << "the uploads are concurrent";
+  clock.advance(down, 1);
+  clock.finish({0, 1, 2});
   EXPECT_NEAR(clock.seconds(), slowest_up + slowest_down, 1e-12);
 }
 
-TEST(Trace, KnowsWhoDidWhat) {
-  Trace trace(std::make_shared<LinkSimulator>(
+TEST(CostTrace, RecordsComputeAndMessagesPerParticipant) {
+  CostTrace trace(std::make_shared<LinkSimulator>(
       LinkSimulator::Options{.worker_flops = 1e3, .server_flops = 1e3, .deadline = 4, .latency = 0}, 3, 1));
   trace.set_active_workers({0, 1, 2});
   trace.begin(1);
-  trace.compute(/*by_server=*/true, "generator", 1000, 0);
-  trace.compute(false, "discriminator", 1500, 0);
-  trace.compute(false, "discriminator", 500, 0);
-  trace.at_once([&] {
-    trace.send({{MessageKind::kGenerators, kServer, 2, 8}});
-    trace.send({{MessageKind::kFeedback, 0, kServer, 4}, {MessageKind::kFeedback, 1, kServer, 4}});
+  trace.record_compute(/*by_server=*/true, "generator", 1000, 0);
+  trace.record_compute(false, "discriminator", 1500, 0);
+  trace.record_compute(false, "discriminator", 500, 0);
+  trace.concurrently([&] {
+    trace.record_send({{MessageKind::kGenerators, kServer, 2, 8}});
+    trace.record_send({{MessageKind::kFeedback, 0, kServer, 4}, {MessageKind::kFeedback, 1, kServer, 4}});
   });
-  ASSERT_EQ(trace.entries().size(), 4u) << "two computations, what goes to the server, what comes from it";
+  ASSERT_EQ(trace.entries().size(), 4u) << "two compute events, one upload and one download";
   EXPECT_EQ(std::get<ComputeEvent>(trace.entries()[1]).flops, 2000);
   EXPECT_EQ(std::get<Exchange>(trace.entries()[2]).messages.size(), 2u);
   trace.set_active_workers({1});
-  trace.compute(false, "discriminator", 3000, 0);
-  EXPECT_EQ(trace.in_time({0, 1}, 1), std::vector<int64_t>{0}) << "2 and 5 of 4 seconds";
+  trace.record_compute(false, "discriminator", 3000, 0);
+  EXPECT_EQ(trace.enforce_deadline({0, 1}, 1), std::vector<int64_t>{0}) << "they need 2 s and 5 s; the deadline is 4 s";
   trace.finish({0, 1, 2});
   EXPECT_EQ(trace.comm_stats().flops(kServer), 1000);
   EXPECT_EQ(trace.comm_stats().flops(1), 5000);
   EXPECT_EQ(trace.comm_stats().flops(), 1000 + 2000 + 5000 + 2000);
   EXPECT_EQ(trace.comm_stats().total(MessageKind::kFeedback), (Traffic{8, 2}));
-  EXPECT_NEAR(trace.clock().seconds(), 4, 1e-3) << "nobody waits for the late one any longer";
+  EXPECT_NEAR(trace.clock().seconds(), 4, 1e-3) << "the iteration ends at the deadline";
 }
 
 TEST(LinkSimulator, FromSettings) {

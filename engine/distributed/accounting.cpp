@@ -1,0 +1,118 @@
+#include "engine/distributed/accounting.h"
+
+#include <algorithm>
+
+#include "kernels/common/mixing.h"
+
+namespace agon {
+namespace {
+
+int64_t message_bytes(int64_t floats, Precision precision = Precision::kFp32) {
+  return floats * (precision == Precision::kBf16 ? 2 : 4);
+}
+
+}  // namespace
+
+void Accounting::begin_iteration(int64_t iteration) {
+  feedback_computed_ = false;
+  feedback_sent_ = false;
+  trace_.begin(iteration);
+}
+
+void Accounting::record_scatter(const std::vector<int64_t>& workers, const Tensor& batch, bool labeled,
+                                const Compression& compression) {
+  std::vector<Transfer> sent;
+  for (const int64_t worker : workers) {
+    sent.push_back({MessageKind::kBatches, kServer, worker, compression.bytes(batch.batch, batch.row_size())});
+    if (labeled) sent.push_back({MessageKind::kLabels, kServer, worker, batch.batch * int64_t{sizeof(int32_t)}});
+  }
+  trace_.record_send(std::move(sent));
+}
+
+void Accounting::record_gather(const std::vector<int64_t>& workers, const Tensor& feedback,
+                               const Compression& compression) {
+  feedback_sent_ = true;
+  std::vector<Transfer> sent;
+  for (const int64_t worker : workers)
+    sent.push_back({MessageKind::kFeedback, worker, kServer, compression.bytes(feedback.batch, feedback.row_size())});
+  trace_.record_send(std::move(sent));
+}
+
+void Accounting::record_broadcast(int64_t floats, Precision precision, MessageKind kind) {
+  std::vector<Transfer> sent;
+  for (const int64_t worker : membership_.owners())
+    sent.push_back({kind, kServer, worker, message_bytes(floats, precision)});
+  trace_.record_send(std::move(sent), /*broadcast=*/true);
+}
+
+void Accounting::record_all_reduce(int64_t floats) {
+  const std::vector<int64_t>& owners = membership_.owners();
+  const int64_t N = std::ssize(owners);
+  if (N < 2) return;
+  const auto chunk = [&](int64_t n) { return floats / N + (n % N < floats % N ? 1 : 0); };
+  std::vector<Transfer> sent;
+  // Worker n sends every chunk but n + 1 in the reduce-scatter phase, and every chunk but n + 2 in the all-gather
+  // phase.
+  for (int64_t n = 0; n < N; ++n)
+    sent.push_back({MessageKind::kGradients, owners[n], owners[(n + 1) % N],
+                    message_bytes(2 * floats - chunk(n + 1) - chunk(n + 2)), 2 * (N - 1)});
+  trace_.record_send(std::move(sent));
+}
+
+void Accounting::record_mix(const Mixing& matrix, int64_t floats, Precision precision, MessageKind kind, Route route) {
+  const std::vector<int64_t>& owners = membership_.owners();
+  const ops::Mix::Rows& rows = matrix.rows();
+  const int64_t bytes = message_bytes(floats, precision);
+  std::vector<Transfer> sent;
+  std::vector<bool> sends(owners.size(), false);
+  int64_t first = -1;
+  bool equal_rows = true;
+  for (int64_t i = 0; i < matrix.workers(); ++i) {
+    // Via the server, even a worker that gets its own model back receives a message.
+    const bool receives = route == Route::kServer ? rows.begin[i + 1] > rows.begin[i] : !matrix.identity_row(i);
+    if (!receives) continue;
+    if (first < 0) first = i;
+    equal_rows = equal_rows && same_terms(rows, first, i);
+    for (int64_t e = rows.begin[i]; e < rows.begin[i + 1]; ++e) {
+      const int64_t j = rows.column[e];
+      if (route == Route::kPeers && j != i) sent.push_back({kind, owners[j], owners[i], bytes});
+      sends[j] = true;
+    }
+    if (route == Route::kServer) sent.push_back({kind, kServer, owners[i], bytes});
+  }
+  for (const auto& [from, to] : matrix.overwritten()) sent.push_back({kind, owners[from], owners[to], bytes});
+  for (int64_t j = 0; route == Route::kServer && j < std::ssize(owners); ++j)
+    if (sends[j]) sent.push_back({kind, owners[j], kServer, bytes});
+  trace_.record_send(std::move(sent), /*broadcast=*/equal_rows && route == Route::kServer);
+}
+
+void Accounting::record_migration(const std::vector<int64_t>& new_owners, int64_t floats) {
+  const std::vector<int64_t>& owners = membership_.owners();
+  std::vector<Transfer> sent;
+  for (size_t d = 0; d < new_owners.size(); ++d)
+    if (owners[d] != new_owners[d])
+      sent.push_back({MessageKind::kDiscriminators, owners[d], new_owners[d], message_bytes(floats)});
+  trace_.record_send(std::move(sent));
+}
+
+void Accounting::record_neighbor_exchange(const Neighbors& neighbors, int64_t bytes, MessageKind kind) {
+  const std::vector<int64_t>& owners = membership_.owners();
+  std::vector<Transfer> sent;
+  for (int64_t r = 0; r < std::ssize(owners); ++r)
+    for (const int64_t other : neighbors[r])
+      if (other != r) sent.push_back({kind, owners[other], owners[r], bytes});
+  trace_.record_send(std::move(sent));
+}
+
+void Accounting::record_neighbor_exchange(const BatchedModel& models, const Neighbors& neighbors, MessageKind kind) {
+  record_neighbor_exchange(neighbors, message_bytes(models.model_floats(/*with_optimizer_state=*/true)), kind);
+}
+
+int64_t Accounting::first_to_arrive(const std::vector<int64_t>& workers, int64_t bytes) {
+  trace_.mark_change_at(trace_.iteration() + 1);
+  return *std::min_element(workers.begin(), workers.end(), [&](int64_t a, int64_t b) {
+    return trace_.arrival_time(a, bytes) < trace_.arrival_time(b, bytes);
+  });
+}
+
+}  // namespace agon

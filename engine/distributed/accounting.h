@@ -1,0 +1,73 @@
+#pragma once
+
+#include <cstdint>
+#include <memory>
+#include <vector>
+
+#include "engine/distributed/compression.h"
+#include "engine/distributed/membership.h"
+#include "engine/distributed/mixing.h"
+#include "engine/nn/batched_model.h"
+#include "engine/sim/cost_trace.h"
+
+namespace agon {
+
+/// Selects how models travel between workers.
+enum class Route {
+  kPeers,   ///< directly from worker to worker, as in gossip
+  kServer,  ///< up to the server and back down, as in FedAvg
+};
+
+/// Translates each collective of World into the messages it would take if every participant had its own machine, and
+/// records them in a CostTrace. Moves no data. Every rank makes the same calls, so the counts do not depend on the
+/// placement of workers.
+class Accounting {
+ public:
+  /// Creates an empty trace whose clock runs on `network`. `membership` must outlive this object.
+  Accounting(const Membership& membership, std::shared_ptr<const LinkSimulator> network)
+      : membership_(membership), trace_(std::move(network)) {}
+
+  /// Returns the trace that the messages are recorded in.
+  CostTrace& trace() { return trace_; }
+  const CostTrace& trace() const { return trace_; }
+  /// Starts the trace of `iteration` and clears feedback_pending().
+  void begin_iteration(int64_t iteration);
+
+  /// Records one batch with the shape of a replica of `batch` from the server to each of `workers`, plus its labels.
+  void record_scatter(const std::vector<int64_t>& workers, const Tensor& batch, bool labeled,
+                      const Compression& compression);
+  /// Records one message with the shape of a replica of `feedback` from each of `workers` to the server.
+  void record_gather(const std::vector<int64_t>& workers, const Tensor& feedback, const Compression& compression);
+  /// Records one broadcast of `floats` values at `precision` from the server to all model owners.
+  void record_broadcast(int64_t floats, Precision precision, MessageKind kind);
+  /// Records a ring all-reduce of `floats` gradients: each of the N model owners sends 2 (N - 1) chunks to the next
+  /// (Patarasuk & Yuan 2009).
+  void record_all_reduce(int64_t floats);
+  /// Records the models of `floats` values each that `matrix` moves along `route`. The server's reply counts as a
+  /// broadcast if all receivers get the same model.
+  void record_mix(const Mixing& matrix, int64_t floats, Precision precision, MessageKind kind, Route route);
+  /// Records a discriminator of `floats` values from each current owner to the new owner at its index, if they differ.
+  void record_migration(const std::vector<int64_t>& new_owners, int64_t floats);
+  /// Records `bytes` to every model owner from each of its neighbors.
+  void record_neighbor_exchange(const Neighbors& neighbors, int64_t bytes, MessageKind kind);
+  /// Records a model with its optimizer state to every model owner from each of its neighbors. World::update_halo()
+  /// makes the copies.
+  void record_neighbor_exchange(const BatchedModel& models, const Neighbors& neighbors, MessageKind kind);
+
+  /// Returns the worker whose upload of `bytes` would reach the server first in simulated time. Ties go to the earliest
+  /// in `workers`, which must not be empty.
+  int64_t first_to_arrive(const std::vector<int64_t>& workers, int64_t bytes);
+
+  /// Notes that workers have computed feedback in this iteration, which the algorithm must send to the server.
+  void expect_feedback() { feedback_computed_ = true; }
+  /// Returns true if feedback was computed in this iteration but none was sent, which is a bug in the algorithm.
+  bool feedback_pending() const { return feedback_computed_ && !feedback_sent_; }
+
+ private:
+  const Membership& membership_;
+  CostTrace trace_;
+  bool feedback_computed_ = false;
+  bool feedback_sent_ = false;
+};
+
+}  // namespace agon

@@ -1,0 +1,52 @@
+#include "engine/distributed/iteration_rng.h"
+
+#include <numeric>
+#include <span>
+
+namespace agon {
+
+IterationRng::IterationRng(std::shared_ptr<Device> device, uint64_t seed, int64_t workers)
+    : device_(std::move(device)),
+      seed_(seed),
+      device_iteration_(device_, 1),
+      local_ids_(device_, workers),
+      all_ids_(device_, workers),
+      server_id_(device_, 1) {
+  server_id_.set(std::span<const uint32_t>(&kServerRandomId, 1));
+  std::vector<uint32_t> ids(static_cast<size_t>(workers));
+  std::iota(ids.begin(), ids.end(), 0u);
+  all_ids_.set(ids);
+}
+
+void IterationRng::advance() {
+  ++iteration_;
+  device_->run(ops::Advance{device_iteration_.data()});
+}
+
+void IterationRng::set_iteration(int64_t iteration) {
+  iteration_ = iteration;
+  const uint64_t value = static_cast<uint64_t>(iteration);
+  device_iteration_.set(std::span<const uint64_t>(&value, 1));
+}
+
+RandomKey IterationRng::server_key(RandomStream stream, uint32_t draw) const {
+  return {seed_, static_cast<uint32_t>(stream), draw, server_id_.data(), device_iteration_.data()};
+}
+
+RandomKey IterationRng::worker_key(RandomStream stream, uint32_t draw, int64_t first) const {
+  return {seed_, static_cast<uint32_t>(stream), draw, local_ids_.data() + first, device_iteration_.data()};
+}
+
+RandomKey IterationRng::key_for_worker(int64_t worker, RandomStream stream, uint32_t draw) const {
+  return {seed_, static_cast<uint32_t>(stream), draw, all_ids_.data() + worker, device_iteration_.data()};
+}
+
+HostRandom IterationRng::shared_random(RandomStream stream) const {
+  return HostRandom(seed_, stream, kServerRandomId, static_cast<uint64_t>(iteration_));
+}
+
+void IterationRng::set_local_workers(const std::vector<int64_t>& workers) {
+  local_ids_.set(std::vector<uint32_t>(workers.begin(), workers.end()));
+}
+
+}  // namespace agon

@@ -1,0 +1,67 @@
+#pragma once
+
+#include <cstdint>
+#include <memory>
+#include <vector>
+
+#include "engine/comm/communicator.h"
+#include "engine/nn/tensor.h"
+#include "engine/random.h"
+
+namespace agon {
+
+/// Holds the global iteration counter and derives keys for the counter-based random number generator from it.
+///
+/// A random number is a pure function of (seed, stream, draw, participant, iteration, element), so it depends neither
+/// on the placement of workers nor on whether the run was resumed. `draw` distinguishes several uses of one stream
+/// within an iteration. Keys point to a copy of the counter in device memory, so they stay valid across iterations and
+/// in a captured CUDA graph.
+class IterationRng {
+ public:
+  /// Starts at iteration 0, for a server and `workers` workers.
+  IterationRng(std::shared_ptr<Device> device, uint64_t seed, int64_t workers);
+
+  /// Returns the current iteration, counted from 1; 0 before the first.
+  int64_t iteration() const { return iteration_; }
+  /// Increments the counter on the host and on the device. Called by World::next_iteration().
+  void advance();
+  /// Sets the counter, e.g. when resuming from a checkpoint.
+  void set_iteration(int64_t iteration);
+  /// Calls `body` with the counter, and hence the random numbers, of another iteration, then restores the counter.
+  template <class Body>
+  void with_iteration(int64_t iteration, Body body) {
+    const int64_t current = iteration_;
+    if (iteration == current) return body();
+    set_iteration(iteration);
+    try {
+      body();
+    } catch (const ProcessFailure&) {  // training continues after this error, and after no other
+      set_iteration(current);
+      throw;
+    }
+    set_iteration(current);
+  }
+
+  /// Returns the key for the server's draws.
+  RandomKey server_key(RandomStream stream, uint32_t draw = 0) const;
+  /// Returns the key for a batched model in which replica r belongs to Membership::local_workers()[first + r].
+  RandomKey worker_key(RandomStream stream, uint32_t draw = 0, int64_t first = 0) const;
+  /// Returns the key for the draws of one worker, which need not be local.
+  RandomKey key_for_worker(int64_t worker, RandomStream stream, uint32_t draw = 0) const;
+  /// Returns a host generator that yields the same sequence on every rank in the current iteration.
+  HostRandom shared_random(RandomStream stream) const;
+
+  /// Sets the workers that worker_key() refers to. Called by World when the membership changes.
+  void set_local_workers(const std::vector<int64_t>& workers);
+
+ private:
+  std::shared_ptr<Device> device_;
+  uint64_t seed_;
+  int64_t iteration_ = 0;
+  Buffer<uint64_t> device_iteration_;  // [1]
+  Buffer<uint32_t> local_ids_;         // [N], begins with the IDs of the local workers
+  Buffer<uint32_t> all_ids_;           // [N], 0 .. N - 1
+  Buffer<uint32_t> server_id_;         // [1]
+};
+
+}  // namespace agon
