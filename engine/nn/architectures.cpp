@@ -1,4 +1,4 @@
-// The papers' networks by name, as the layer lists that a TOML file could give instead.
+// Built-in architectures from the papers, as the same layer lists that a TOML file can give.
 // "heads" is the discriminator's number of outputs: 1 real/fake, and one per class for an ACGAN.
 #include <nlohmann/json.hpp>
 
@@ -8,8 +8,8 @@
 namespace agon {
 namespace {
 
-// Six 3x3 convolutions of 16 .. 512 filters with strides 2, 1, 2, 1, 2, 1: MD-GAN's discriminator for every dataset of
-// images (Hardy et al. 2019, section V.A.b). `before_head` is where its mini-batch discrimination goes.
+// Six 3x3 convolutions of 16 .. 512 filters with strides 2, 1, 2, 1, 2, 1: MD-GAN's discriminator for all image
+// datasets (Hardy et al. 2019, section V.A.b). `before_head` optionally inserts mini-batch discrimination.
 std::string md_gan_discriminator(const std::string& before_head = "") {
   std::string layers = "[";
   for (int filters = 16, stride = 2; filters <= 512; filters *= 2, stride = 3 - stride)
@@ -18,13 +18,13 @@ std::string md_gan_discriminator(const std::string& before_head = "") {
   return layers + R"("flatten",)" + before_head + R"("dense heads"])";
 }
 
-// A 5x5 transposed convolution that doubles the side.
+// A 5x5 transposed convolution that doubles height and width.
 std::string up(int filters) {
   return fmt::format(R"({{"layer":"conv_transpose2d","filters":{},"kernel":5,"stride":2,"pad":2,"output_pad":1}})",
                      filters);
 }
 
-// DCGAN's blocks (Radford et al. 2016): no biases beside batch norm; `norm` is missing at the ends.
+// DCGAN's blocks (Radford et al. 2016): no biases, and no batch norm in the layers next to the image.
 std::string dcgan_up(int filters, int stride, int pad) {
   return fmt::format(R"({{"layer":"conv_transpose2d","filters":{},"kernel":4,"stride":{},"pad":{},"bias":0}},)",
                      filters, stride, pad);
@@ -34,7 +34,7 @@ std::string dcgan_down(int filters, bool norm = true) {
                      filters, norm ? R"("batch_norm",)" : "");
 }
 
-// 64x64 images of `channels` channels: with three, the 3,576,704 and 2,765,568 parameters of Ren et al. (2021).
+// DCGAN for 64x64 images. With three channels it has the 3,576,704 and 2,765,568 parameters of Ren et al. (2021).
 Architecture dcgan64(const std::string& name, const std::string& description, int channels) {
   std::string G = "[", D = "[";
   D += dcgan_down(64, false);
@@ -71,8 +71,7 @@ Architecture sngan32() {
 }
 
 // After R3GAN (Huang et al. 2024): no normalization, residual blocks of 1x1, 3x3 and 1x1 convolutions, resampling
-// between them. Small enough for processors: narrow, one block at each size, plain 3x3 convolutions in place of grouped
-// ones.
+// between them. Scaled down for CPUs: narrow, one block per resolution, plain instead of grouped 3x3 convolutions.
 Architecture r3gan_tiny() {
   const auto block = [](int width) {
     return residual(conv(width, 1) + R"(,"leaky_relu",)" + conv(width, 3) + R"(,"leaky_relu",)" + conv(width, 1) +
@@ -89,9 +88,9 @@ Architecture r3gan_tiny() {
           G + conv(3, 1) + R"(,"tanh"])", D + block(96) + R"("flatten","dense heads"])"};
 }
 
-// R3GAN for 32x32 images as in its authors' code (Huang et al. 2024), but for the initial weights: residual blocks of
-// 1x1, grouped 3x3 and 1x1 convolutions, nothing normalized, images resampled with the filter [1, 3, 3, 1], here by
-// means of two pixels. (Beyond the border these see the last pixel, theirs sees 0.)
+// R3GAN for 32x32 images as in its authors' code (Huang et al. 2024), except for the initialization: residual blocks
+// of 1x1, grouped 3x3 and 1x1 convolutions without normalization. The resampling filter [1, 3, 3, 1] is built from 2x2
+// average pooling, which replicates the border where the authors pad with zeros.
 Architecture r3gan32() {
   constexpr int kWidth = 768;
   const auto conv1 = [](int filters, int bias) {
@@ -106,16 +105,16 @@ Architecture r3gan32() {
   std::string G = R"([{"layer":"dense","units":768,"bias":0},{"layer":"reshape","height":1,"width":1,"channels":768},
                       {"layer":"conv_transpose2d","filters":768,"kernel":4,"groups":768,"bias":0},)",
               D = "[" + conv1(kWidth, 0) + ",";
-  for (int context = 0; context < 4; ++context) {
-    G += (context > 0 ? R"("upsample",)" + smooth : "") + block + block;
-    D += block + block + (context < 3 ? smooth + R"("average_pool2d",)" : "");
+  for (int stage = 0; stage < 4; ++stage) {
+    G += (stage > 0 ? R"("upsample",)" + smooth : "") + block + block;
+    D += block + block + (stage < 3 ? smooth + R"("average_pool2d",)" : "");
   }
   return {"cifar10-r3gan", "residual networks of grouped convolutions for 32x32 images (Huang et al. 2024)",
           G + conv1(3, 0) + "]", D + R"({"layer":"conv2d","filters":768,"kernel":4,"groups":768,"bias":0},"flatten",
                  {"layer":"dense","units":"heads","bias":0}])"};
 }
 
-std::vector<Architecture> make_models() {
+std::vector<Architecture> make_architectures() {
   const std::string mbd = R"({"layer":"minibatch_discrimination","kernels":50,"dims":5},)";
   const std::string mnist_cnn = R"(["dense 6272","relu",{"layer":"reshape","height":7,"width":7,"channels":128},)" +
                                 up(32) + R"(,"relu",)" + up(1) + R"(,"tanh"])";
@@ -132,7 +131,7 @@ std::vector<Architecture> make_models() {
       R"([{"layer":"conv2d","filters":64,"kernel":4,"stride":2,"pad":1},"leaky_relu 0.01",
           {"layer":"conv2d","filters":128,"kernel":4,"stride":2,"pad":1},"leaky_relu 0.01","flatten",
           {"layer":"dense","units":1024,"bias":0},"layer_norm","leaky_relu 0.01","dense heads"])";
-  // Four layers each; the paper (Davoudi 2019) says no more, so that widths and kernels are DCGAN's for this size.
+  // Davoudi (2019) only specifies four layers each; widths and kernels follow DCGAN at this resolution.
   const std::string mnist_dcgan_generator =
       R"([{"layer":"conv_transpose2d","filters":256,"kernel":7,"bias":0},"batch_norm","relu",)" + up4(128) + up4(64) +
       R"({"layer":"conv2d","filters":1,"kernel":3,"pad":1},"tanh"])";
@@ -156,21 +155,21 @@ std::vector<Architecture> make_models() {
       sngan32(),
       r3gan32(),
       r3gan_tiny(),
-      {"celeba-cnn", "MD-GAN's CNNs for 128x128 pictures", celeba, md_gan_discriminator()},
+      {"celeba-cnn", "MD-GAN's CNNs for 128x128 images", celeba, md_gan_discriminator()},
       {"lipizzaner-mnist-mlp",
-       "Lipizzaner's MLPs for 28x28 images: 283,920 and 267,009 parameters with 64 latent numbers",
+       "Lipizzaner's MLPs for 28x28 images: 283,920 and 267,009 parameters with a latent dimension of 64",
        R"(["dense 256","leaky_relu 0.2","dense 256","leaky_relu 0.2","dense 784","tanh",
            {"layer":"reshape","height":28,"width":28,"channels":1}])",
        R"(["flatten","dense 256","leaky_relu 0.2","dense 256","leaky_relu 0.2","dense heads"])"},
       {"mnist-tfgan",
-       "TF-GAN's networks for 28x28 images (Hardy et al. 2018); the last kernel is 5x5, there 4x4, and batch norm "
-       "is PyTorch's",
+       "TF-GAN's networks for 28x28 images (Hardy et al. 2018), with a last kernel of 5x5 instead of 4x4 and "
+       "PyTorch's batch norm",
        tfgan_generator, tfgan_discriminator},
       {"mnist-dcgan", "DCGANs of four layers for 28x28 images (Davoudi 2019)", mnist_dcgan_generator,
        mnist_dcgan_discriminator},
       dcgan64("dcgan-64", "DCGANs for 64x64 color images: 3,576,704 and 2,765,568 parameters (Ren et al. 2021)", 3),
-      dcgan64("dcgan-64-gray", "the same for gray pictures", 1),
-      {"ring-mlp", "small MLPs for points in the plane (ring, grid)",
+      dcgan64("dcgan-64-gray", "DCGANs for 64x64 grayscale images", 1),
+      {"ring-mlp", "small MLPs for the 2D toy datasets (ring, grid)",
        R"(["dense 128","relu","dense 128","relu","dense 2"])",
        R"(["dense 128","leaky_relu 0.2","dense 128","leaky_relu 0.2","dense heads"])"},
   };
@@ -179,7 +178,7 @@ std::vector<Architecture> make_models() {
 }  // namespace
 
 const std::vector<Architecture>& architectures() {
-  static const std::vector<Architecture> list = make_models();
+  static const std::vector<Architecture> list = make_architectures();
   return list;
 }
 

@@ -6,238 +6,231 @@
 #include <vector>
 
 #include "engine/nn/executor.h"
+#include "engine/nn/init.h"
+#include "engine/nn/optimizer.h"
 #include "engine/random.h"
 
 namespace agon {
 
-struct OptimizerOptions {
-  std::string kind = "adam";  ///< adam, sgd, rmsprop; none: another batched model steps with the gradients
-  double learning_rate = 2e-4;
-  double beta1 = 0.5, beta2 = 0.999, epsilon = 1e-8;
-  double momentum = 0.0;  ///< of sgd
-  double clip = 0.0;      ///< > 0: weights are clipped to +-clip after each step (WGAN)
+class CostTrace;
 
-  /// How the learning rate goes on: it rises for `warmup` iterations, and then falls to 0 at `last`, or stays.
-  enum class Schedule { kConstant, kLinear, kCosine };
-  Schedule schedule = Schedule::kConstant;
-  int64_t warmup = 0, last = 0;
-  bool scheduled() const { return schedule != Schedule::kConstant || warmup > 0; }
-  double rate(int64_t iteration) const;
-
-  /// The numbers that the optimizer keeps for each weight.
-  int moments() const {
-    if (kind == "none") return 0;
-    return kind == "adam" ? 2 : kind == "rmsprop" || momentum != 0 ? 1 : 0;
-  }
-};
-
-class Trace;
-
+/// Configures a BatchedModel.
 struct ModelOptions {
-  int64_t replicas = 1;
-  bool split = false;  ///< one logical replica: operations may be spread over threads
-  Precision precision = Precision::kFp32;
+  int64_t replicas = 1;  ///< R, in this process; may be 0
+  bool split = false;    ///< parallelize within each operation; for models that have one replica in the whole run
+  Precision precision = Precision::kFp32;  ///< GEMM and convolution precision; weights are always stored in fp32
   OptimizerOptions optimizer;
   Init init = Init::kGlorot;
-  uint64_t seed = 0;
-  uint32_t init_stream = 0;  ///< keeps the initial weights of different networks apart
-  bool shared_init = true;   ///< all replicas start from the same weights
-  bool trains = true;        ///< false: no gradients and moments (evaluation only)
-  /// With trains = false: input gradients can be computed nevertheless (for opponents whose weights are fixed).
-  bool differentiable = false;
-  bool of_server = false;  ///< belongs to the server: only the server's process has a replica
-  Trace* trace = nullptr;  ///< if given, records all passes and steps, also in processes without a replica
+  uint64_t seed = 0;            ///< seeds the initial weights
+  uint32_t init_stream = 0;     ///< gives different networks independent initial weights
+  bool shared_init = true;      ///< all replicas start from the same weights
+  bool trains = true;           ///< false: evaluation only, without gradients or optimizer state
+  bool differentiable = false;  ///< allows input gradients although `trains` is false (a frozen opponent)
+  bool on_server = false;       ///< the server's model: only the server's process has a replica
+  CostTrace* trace = nullptr;   ///< if set, records every pass and step, even in a process without replicas
 };
 
-/// Floating-point operations of passes through one replica, counted where they are issued.
+/// Holds the FLOPs of one replica's passes.
 struct PassFlops {
   double forward = 0;
-  double backward[3] = {};  ///< by Grads
+  double backward[3] = {};  ///< indexed by Grads
 };
+
+/// Counts the FLOPs of passes over `batch` samples by running them on the counting device.
 PassFlops count_flops(std::shared_ptr<const Network> network, int64_t batch = 1, int64_t groups = 1);
 
-/// R replicas of one network on a device. A process whose participants have no such network has 0 replicas, and passes
-/// do nothing there. Every kind of number lives in one arena:
-///   weights [R][P]   moments: Adam's m and v [R][P] each   state [R][S] (running statistics)
-///   gradients [R][P] where they are asked for; train_step() needs at most those of one layer at a time
-/// A pass of the batched model is one queued operation per layer for all replicas.
+/// Holds R replicas of one network on a device, like torch.func.stack_module_state. A pass queues each layer's
+/// operations once for all replicas. With zero replicas, passes compute nothing, so every process can run the same
+/// code.
+///
+/// Each kind of value lives in one contiguous arena:
+///   weights [R, P]   state [R, S] (PyTorch's buffers)   gradients [R, P] (allocated on demand)
+///
+/// Training is done by separate parts: Optimizer, Ema, GradientPenalty and PerSampleClipping.
 class BatchedModel {
  public:
+  /// Allocates and initializes the replicas. Without options.shared_init, replica r is seeded by replica_ids[r]
+  /// (default: r), so that a worker's weights do not depend on its process.
   BatchedModel(std::shared_ptr<Device> device, std::shared_ptr<const Network> network, const ModelOptions& options,
                const std::vector<int64_t>& replica_ids = {});
   ~BatchedModel();
-  BatchedModel(BatchedModel&&) noexcept;
+  /// Moves the model together with its optimizer.
+  BatchedModel(BatchedModel&& other) noexcept;
 
+  /// Returns the architecture.
   const Network& network() const { return *network_; }
+  /// Returns the architecture, for building another model.
   std::shared_ptr<const Network> shared_network() const { return network_; }
-  int64_t replicas() const { return replicas_; }
+  /// Returns the device.
   Device& device() const { return *device_; }
-
-  struct Pass {
-    int64_t groups = 1;
-    bool training = true;
-    float calibration_momentum = 0;  ///< LayerContext::measures
-    Labels labels = {};
-    RandomKey key = {};
-    int64_t counted = 0;  ///< samples for the journal if each process has another number of them; 0: B
-  };
-  /// x [R or 1, B, input] -> [R, B, output], in the batched model's workspace until the next forward pass.
-  /// Throws Error(kUsage) when shapes do not fit.
-  Tensor forward(const Tensor& x, const Pass& pass);
-  Tensor forward(const Tensor& x) { return forward(x, Pass{}); }
-  /// The output of a step of the latest forward pass, [R, B, shape]: features of an inner layer. A layer that works in
-  /// place, or a fused activation, has already changed it.
-  Tensor step_output(size_t step) const;
-  /// Where the loss writes d(loss)/d(output) for the latest forward pass.
-  Tensor output_gradient();
-  /// Backpropagates output_gradient() (or dy) through the latest forward pass, which must have been a training one.
-  /// Gradients are overwritten, and so is dy.
-  /// Returns dx [R, B, input] (null with Grads::kParams).
-  Tensor backward(Grads wanted);
-  Tensor backward(const Tensor& dy, Grads wanted);
-  /// One optimizer step with the gradients times grad_scale.
-  void step(double grad_scale = 1.0) { step_with(gradients(), grad_scale); }
-  /// One optimizer step with the gradients of another batched model of the same network.
-  void step_with(const StridedPtr<float>& gradients, double grad_scale = 1.0);
-  /// backward(Grads::kParams) and step() at once, for who does not ask for the gradients: those of dense layers do not
-  /// pass through memory, and the others only need room for one layer. The weights get the same bits.
-  void train_step(double grad_scale = 1.0) { train_step(output_gradient(), grad_scale); }
-  void train_step(const Tensor& dy, double grad_scale = 1.0) { train_step(dy, grad_scale, {}); }
-  /// Normal numbers that are added to the gradients before they are scaled.
-  struct Noise {
-    double stddev = 0;
-    RandomKey key = {};
-  };
-  void train_step(const Tensor& dy, double grad_scale, const Noise& noise);
-  /// Adds to squares [R, B'] how large the gradient of each of the first B' samples of the latest forward pass is, as
-  /// the squared norm over all weights. dy [R, B', output] is overwritten. All weights must be in layers that give
-  /// norms.
-  void add_norms(const Tensor& dy, const StridedPtr<float>& squares);
-  /// Overwrites gradients() with the sum of the per-sample gradients, each clipped to an L2 norm of at most `max_norm`.
-  /// Call it after add_norms(), with the same values in dy. Samples whose squared norm is not finite contribute zero.
-  /// Overwrites dy, `squares` and the input and activations of those samples. Synchronizes with the device.
-  ///
-  /// Each layer clips its own gradient. Scaling dy instead would not bound the result: in floating point the backward
-  /// pass is not linear in dy, and a network can amplify the difference without limit.
-  void backward_clipped(const Tensor& dy, const StridedPtr<float>& squares, float max_norm);
-
-  /// Adds to gradients(), which backward(Grads::kParams) has written, those of a penalty: weight / 2 times the mean
-  /// over x of (|slope| - target)^2, the slope that of the network's first output at x. Adds the penalty's value to
-  /// `value` [R]. Needs a network without a curved_layer(): then the derivative of the slope is one more pass forward
-  /// and back.
-  void penalize(const Tensor& x, const Pass& pass, double weight, double target, const StridedPtr<float>& value);
-
-  StridedPtr<float> weights() const {
-    return {weights_.data() + first_ * network_->parameters(), network_->parameters()};
-  }
-  /// Memory is taken when they are first asked for.
-  StridedPtr<float> gradients() { return gradients(network_->parameters()); }
-  /// Every array that describes replica r, for mixing, checkpoints and faults: name, floats per replica, memory.
-  struct Arena {
-    std::string name;  ///< "weights", "state", "moment1", "moment2"
-    int64_t count;     ///< floats per replica
-    float* data;
-    bool moment;
-  };
-  std::vector<Arena> arenas() const;
-  std::vector<int32_t> steps() const { return step_counts_.host(); }
-  void set_steps(const std::vector<int32_t>& steps) { step_counts_.set(steps); }
-  /// Sets the learning rate of this iteration if the optimizer has a schedule.
-  void follow_schedule(int64_t iteration);
-  const OptimizerOptions& optimizer() const { return options_.optimizer; }
-  std::vector<float> learning_rates() const { return learning_rates_.host(); }
-  void set_learning_rates(const std::vector<float>& rates) { learning_rates_.set(rates); }
-  StridedPtr<float> learning_rate_block() const { return {learning_rates_.data() + first_, 1}; }
-  StridedPtr<int32_t> step_block() const { return {step_counts_.data() + first_, 1}; }
-
-  std::vector<float> replica_weights(int64_t replica) const;  ///< [P], downloaded
-  std::vector<float> replica_state(int64_t replica) const;
-  void set_replica(int64_t replica, std::span<const float> weights, std::span<const float> state);
-  /// Copies weights and running statistics from another batched model of the same network: its replicas `first`,
-  /// `first` + 1,
-  /// ... (`count` of them) to this batched model's replicas `to`, `to` + 1, ...
-  void copy_from(const BatchedModel& other, int64_t first, int64_t count, int64_t to = 0);
-  /// weights <- decay weights + (1 - decay) other's, and copies its running statistics: a running average of a batched
-  /// model with as many replicas.
-  void ema_update(const BatchedModel& other, double decay);
-  /// Copies the running statistics of another batched model that has as many replicas.
-  void copy_running_stats(const BatchedModel& other);
-  /// Finds the singular vectors of spectrally normalized layers anew: the mean of several models' is not that of their
-  /// mean weights.
-  void find_singular_vectors();
-  /// Restarts all optimizers: sets the moments and step counts of every replica to 0.
-  void reset_optimizers();
-  /// Copies weights, state, moments and step count of replica `from` to replica `to`, when a worker is lost or joins.
-  void copy_replica(int64_t from, int64_t to);
-  /// Uses only the first `replicas` replicas from now on; at most capacity(), the number that the batched model was
-  /// made with.
-  void set_replicas(int64_t replicas);
-  int64_t capacity() const { return capacity_; }
-  /// The first replica in focus, 0 without a ReplicaSlice.
-  int64_t first() const { return first_; }
+  /// Returns the device, for allocating buffers.
+  const std::shared_ptr<Device>& shared_device() const { return device_; }
+  /// Returns the attached optimizer.
+  Optimizer& optimizer() { return *optimizer_; }
+  /// Returns the attached optimizer, read-only.
+  const Optimizer& optimizer() const { return *optimizer_; }
+  /// Returns ModelOptions::trains.
   bool trains() const { return options_.trains; }
-  bool of_server() const { return options_.of_server; }
+  /// Returns ModelOptions::on_server.
+  bool on_server() const { return options_.on_server; }
+  /// Returns ModelOptions::split.
+  bool split() const { return options_.split; }
 
-  /// Bytes held: weights, gradients, moments, and the activations of the largest pass so far.
+  // Forward and backward.
+
+  /// Configures one forward pass.
+  struct Pass {
+    int64_t groups = 1;              ///< equal parts of the batch with separate batch statistics
+    bool training = true;            ///< false: PyTorch's eval() mode
+    float calibration_momentum = 0;  ///< see LayerContext::calibration_momentum
+    Labels labels = {};              ///< [R, B]; required if the network takes labels
+    RandomKey key = {};              ///< for dropout and augmentation
+    int64_t traced_batch = 0;        ///< batch size for the cost trace, if B differs between processes; 0: B
+  };
+  /// Runs a forward pass. A single input is broadcast to all replicas. The result is valid until the next forward pass.
+  ///   x [R or 1, B, input] -> [R, B, output]
+  /// Throws Error(kUsage) if the shapes do not match or labels are missing.
+  Tensor forward(const Tensor& x, const Pass& pass);
+  /// Runs a forward pass in training mode, without labels.
+  Tensor forward(const Tensor& x) { return forward(x, Pass{}); }
+  /// Returns the output [R, B, ...] of network().nodes()[index] in the latest forward pass. A fused activation or an
+  /// in-place layer that follows the node has already been applied to it.
+  Tensor node_output(size_t index) const;
+  /// Returns the buffer [R, B, output] into which a loss writes d(loss)/d(output) for the latest forward pass.
+  Tensor output_gradient();
+  /// Backpropagates `dy` through the latest forward pass. Overwrites dy and, unlike PyTorch, also gradients().
+  ///   dy [R, B, output] -> dx [R, B, input], null for Grads::kParams
+  /// Throws Error(kUsage) unless that pass was in training mode.
+  Tensor backward(const Tensor& dy, Grads wanted);
+  /// Backpropagates output_gradient().
+  Tensor backward(Grads wanted) { return backward(output_gradient(), wanted); }
+
+  // Parameters and buffers.
+
+  /// Returns the weights [R, P] of the active replicas.
+  StridedPtr<float> weights() const;
+  /// Returns the gradients [R, P] of the active replicas, allocating them on first use.
+  StridedPtr<float> gradients() { return gradients(network_->parameters()); }
+
+  /// Describes one per-replica array, for mixing, checkpoints and migration.
+  struct Arena {
+    std::string name;  ///< "weights", "state", "moment1" or "moment2"; stored in checkpoints
+    int64_t count;     ///< floats per replica
+    float* data;       ///< [capacity, count]
+    bool moment;       ///< true for optimizer state
+  };
+  /// Returns the weights, then the state and the optimizer's moments where they exist.
+  std::vector<Arena> arenas() const;
+  /// Returns the number of floats needed to send one replica.
+  int64_t model_floats(bool with_optimizer_state) const;
+
+  /// Downloads one replica's weights [P].
+  std::vector<float> replica_weights(int64_t replica) const;
+  /// Downloads one replica's state [S].
+  std::vector<float> replica_state(int64_t replica) const;
+  /// Uploads one replica's weights [P] and state [S]. Throws Error(kData) if the sizes are wrong.
+  void set_replica(int64_t replica, std::span<const float> weights, std::span<const float> state);
+  /// Copies the weights and state of replicas [first, first + count) of `other`, which has the same network, to
+  /// replicas [to, to + count).
+  void copy_from(const BatchedModel& other, int64_t first, int64_t count, int64_t to = 0);
+  /// Copies the state of `other`, which has the same network and number of replicas.
+  void copy_running_stats(const BatchedModel& other);
+  /// Recomputes the singular vectors of spectrally normalized layers. Call it after averaging models: the mean of their
+  /// singular vectors is not the singular vector of their mean weights.
+  void find_singular_vectors();
+
+  // Replicas.
+
+  /// Returns R, the number of active replicas.
+  int64_t replicas() const { return replicas_; }
+  /// Returns the number of allocated replicas.
+  int64_t capacity() const { return capacity_; }
+  /// Returns the index of the first active replica, which is 0 outside a ReplicaSlice.
+  int64_t first() const { return first_; }
+  /// Activates only the first `replicas` replicas. Throws Error(kUsage) if that exceeds capacity().
+  void set_replicas(int64_t replicas);
+  /// Copies replica `from` over replica `to`, including its optimizer state.
+  void copy_replica(int64_t from, int64_t to);
+
+  /// Holds device memory use, in bytes.
   struct Memory {
-    int64_t weights, gradients, moments, activations;
+    int64_t weights;      ///< including the state
+    int64_t gradients;    ///< including the buffers of gradient penalties and per-sample clipping
+    int64_t moments;      ///< optimizer state
+    int64_t activations;  ///< for the largest pass so far
+    /// Returns the sum.
     int64_t total() const { return weights + gradients + moments + activations; }
   };
-  Memory memory() const;
-  /// Floats that are sent when one replica's model is sent, with or without its optimizer's moments.
-  int64_t model_floats(bool with_optimizer_state) const;
+  /// Returns the memory allocated so far by the model and its training parts.
+  Memory memory() const { return memory_; }
+
+  // Building blocks for parts that run their own backward pass (see optimizer.cpp).
+
+  /// Returns an executor for the latest forward pass. Requires at least one replica.
+  Executor executor() const;
+  /// Records a backward pass in the cost trace and calls check_training_pass(). Returns false if there are no replicas.
+  bool begin_backward(Grads wanted);
+  /// Throws Error(kUsage) unless the latest forward pass allows computing these gradients.
+  void check_training_pass(Grads wanted) const;
+  /// Throws Error(kUsage) unless `dy` covers every sample of the latest forward pass.
+  void check_output_gradient(const Tensor& dy) const;
+  /// Returns gradient memory for at least `count` floats per replica.
+  StridedPtr<float> gradients(int64_t count);
+  /// Grows `buffer` to at least `count` floats per replica, counts it in memory() under `category`, and returns
+  /// active_rows(buffer). Growing replaces the contents with zeros.
+  StridedPtr<float> reserve(Buffer<float>& buffer, int64_t count, int64_t Memory::*category);
+  /// Returns the active replicas' rows of a `buffer` [capacity, ...], or null if it is empty.
+  StridedPtr<float> active_rows(const Buffer<float>& buffer) const;
+  /// Returns the FLOPs of the latest forward pass and its backward passes; zero without a cost trace.
+  const PassFlops& pass_flops() const;
+  /// Records per-replica work in the cost trace: `flops`, and `floats_per_weight` * P floats of memory traffic.
+  void record_compute(double flops, int64_t floats_per_weight) const;
 
  private:
   friend class ReplicaSlice;
   struct Layout;
+
+  BatchedModel& operator=(BatchedModel&&) noexcept;
+  /// Returns the cached memory layout for a batch size.
   const Layout& layout(int64_t batch, int64_t groups);
-  /// Equal for all layouts: a thread may take one replica through passes of different sizes before another thread has
-  /// begun with the next replica, so these must not overlap.
-  int64_t workspace_stride() const { return workspace_.size() / capacity_; }
-  Executor executor() const;  ///< the latest
-  /// Backpropagates; with an optimizer, also steps, layer by layer; with squares, computes norms in place of gradients.
-  Tensor backward(const Tensor& dy, Grads wanted, const ops::Optimizer* optimizer,
-                  const StridedPtr<float>& squares = {});
-  /// Returns the scratch memory of layers that compute per-sample gradients.
-  StridedPtr<float> sample_gradients();
-  /// Begins a step.
-  ops::Optimizer begin_step(double grad_scale);
-  /// Memory for `count` gradients of each replica, or more.
-  StridedPtr<float> gradients(int64_t count);
-  void check_training_pass(Grads wanted) const;
-  /// Records operations in the journal, whether this process or another one computes them.
-  void record_work(double flops, int64_t floats_a_weight) const;
 
   std::shared_ptr<Device> device_;
   std::shared_ptr<const Network> network_;
   ModelOptions options_;
-  int64_t first_ = 0, replicas_ = 0, capacity_ = 0;
-  Buffer<float> weights_, gradients_, moment1_, moment2_, state_, workspace_;
-  Buffer<float> sample_gradients_;  // [R, parameters of one layer]
-  Buffer<float> learning_rates_;    // [R]
-  Buffer<int32_t> step_counts_;     // [R]
-  // Of penalties: a pass through the derivative, its gradients [R][P], and the number 1.
-  Buffer<float> slopes_, slope_gradients_, one_;
+  int64_t first_ = 0;
+  int64_t replicas_ = 0;
+  int64_t capacity_ = 0;
+  Memory memory_ = {};
+  Buffer<float> weights_;    // [capacity, P]
+  Buffer<float> state_;      // [capacity, S]
+  Buffer<float> gradients_;  // [capacity, at most P]
+  // [capacity, activations + scratch]. All batch sizes use the same stride: a thread may run several passes for one
+  // replica before another thread starts on the next replica, so replicas must never overlap.
+  Buffer<float> workspace_;
+  std::unique_ptr<Optimizer> optimizer_;
   std::vector<std::unique_ptr<Layout>> layouts_;
   const Layout* latest_ = nullptr;
-  const Layout* counted_ = nullptr;  // what the journal is told of the latest pass
+  const Layout* traced_ = nullptr;  // the latest pass at Pass::traced_batch
   Tensor latest_input_;
   Pass latest_pass_;
 };
 
-/// Restricts passes and steps of a batched model to `count` replicas from `first` on, as long as this object lives:
-/// fleet.replicas() is `count`, and the other replicas do not change. Replica numbers stay as they are. It costs
-/// nothing, and does not change the bits of any replica.
+/// Restricts a model's passes and optimizer steps to replicas [first, first + count) for the lifetime of this object.
+/// model.replicas() is then `count`; replica indices keep their meaning. Copies nothing, and each replica's results are
+/// bitwise identical to those without a slice.
 class ReplicaSlice {
  public:
+  /// Activates the slice. Throws Error(kUsage) if it exceeds the active replicas.
   ReplicaSlice(BatchedModel& model, int64_t first, int64_t count);
+  /// Restores the previously active replicas.
   ~ReplicaSlice();
   ReplicaSlice(const ReplicaSlice&) = delete;
   ReplicaSlice& operator=(const ReplicaSlice&) = delete;
 
  private:
   BatchedModel& model_;
-  const int64_t first_before_, replicas_before_;
+  const int64_t previous_first_;
+  const int64_t previous_replicas_;
 };
 
 }  // namespace agon

@@ -8,47 +8,57 @@
 
 namespace agon {
 
-/// Where everything of a pass lies in a replica's memory, in floats.
+/// Plans one replica's memory for a pass of a given batch size. All offsets and sizes are in floats.
 struct PassLayout {
+  /// Plans a forward pass and, if `backward` is true, its backward pass.
   PassLayout(const Network& network, int64_t batch, int64_t groups, bool backward);
 
-  struct Place {
-    int64_t y;      ///< output; of a view, its input's place (-1: the network's input)
-    int64_t saved;  ///< what the layer keeps for its backward pass
-    bool in_place;
+  /// Locates one node's values within the activations.
+  struct Slot {
+    int64_t y;      ///< offset of the output; a view shares its input's offset (-1: the network's input)
+    int64_t saved;  ///< offset of the values saved for the backward pass
+    bool in_place;  ///< the output overwrites the input
   };
-  int64_t batch, groups;
-  std::vector<Place> places;  ///< by step
-  int64_t activations = 0;    ///< outputs and saved values, which the backward pass needs
-  int64_t gradient = 0;       ///< size of each of the two gradient buffers, with which the scratch memory begins
-  int64_t scratch = 0;        ///< for the backward pass alone
+
+  int64_t batch;            ///< samples per replica
+  int64_t groups;           ///< see LayerContext::groups
+  std::vector<Slot> slots;  ///< one per node
+  int64_t activations = 0;  ///< size of all outputs and saved values
+  int64_t gradient = 0;     ///< size of each of the two alternating gradient buffers at the start of the scratch memory
+  int64_t scratch = 0;      ///< size of the memory that only the backward pass uses
 };
 
-/// A pass of all replicas through the layers of a network, one call after the other. Batched models make it through
-/// their network, and layers that contain networks through theirs.
+/// Runs a network's layers in order, for all replicas at once. Owns no memory. Used by BatchedModel and by layers that
+/// contain subnetworks.
 struct Executor {
   const Network& network;
   const PassLayout& layout;
-  LayerContext common;                     ///< what all layers get; its x is the network's input
-  StridedPtr<float> weights, state;        ///< of the network
-  StridedPtr<float> activations, scratch;  ///< as large as the layout says
-  /// Set in a pass through the network's derivative: the pass that says at which x. Both have the same layout.
-  const Executor* at = nullptr;
+  LayerContext common;            ///< fields shared by all layers; common.x is the network's input
+  StridedPtr<float> weights;      ///< [R, P]
+  StridedPtr<float> state;        ///< [R, S]
+  StridedPtr<float> activations;  ///< [R, layout.activations]
+  StridedPtr<float> scratch;      ///< [R, layout.scratch]
+  /// If set, this pass computes a Jacobian-vector product at the input of `primal`, which has the same layout.
+  const Executor* primal = nullptr;
 
+  /// Runs the forward pass.
   void forward() const;
-  Tensor output(size_t step) const;
-  Tensor output() const { return output(network.steps().size() - 1); }
-  /// Where a loss may write d(loss)/d(output).
+  /// Returns the output [R, B, ...] of node `index`.
+  Tensor output(size_t index) const;
+  /// Returns the network's output [R, B, output].
+  Tensor output() const { return output(network.nodes().size() - 1); }
+  /// Returns a buffer [R, B, output] into which a loss can write d(loss)/d(output).
   Tensor output_gradient() const;
 
-  /// Calls one layer's backward pass, and gives it memory for gradients of its parameters.
-  using Backward = std::function<void(const Network::Step&, LayerContext&)>;
-  /// Returns dx (null with Grads::kParams), in the workspace. Overwrites dy.
+  /// Provides memory for a node's parameter gradients and calls its Layer::backward().
+  using Backward = std::function<void(const Network::Node&, LayerContext&)>;
+  /// Calls `run` for the nodes in reverse order. Overwrites dy.
+  ///   dy [R, B, output] -> dx [R, B, input], null for Grads::kParams
   Tensor backward(const Tensor& dy, Grads wanted, const Backward& run) const;
 
  private:
-  LayerContext call(size_t step) const;
-  std::optional<LayerContext> call_at(size_t step) const;
+  LayerContext context(size_t index) const;
+  std::optional<LayerContext> primal_context(size_t index) const;
   Tensor tensor(const StridedPtr<float>& memory, int64_t offset, const Shape& shape) const;
 };
 

@@ -15,31 +15,32 @@ namespace {
 
 constexpr const char* kFileKind = "agon generator";
 
-int64_t number(const SafetensorsFile& file, const std::string& key, int64_t min, int64_t max) {
+int64_t metadata_integer(const SafetensorsFile& file, const std::string& key, int64_t min, int64_t max) {
   const std::string text = file.metadata(key);
   char* end = nullptr;
   const long long value = std::strtoll(text.c_str(), &end, 10);
   if (text.empty() || *end != '\0' || value < min || value > max)
-    fail(ErrorCode::kData, "{} says {} = \"{}\", expected a whole number from {} to {}", file.path(), key, text, min,
-         max);
+    fail(ErrorCode::kData, "{} says {} = \"{}\", expected an integer from {} to {}", file.path(), key, text, min, max);
   return value;
 }
 
-/// The shares of a mixture's generators; of a file that holds one generator, that.
-std::vector<double> shares_in(const SafetensorsFile& file) {
+/// Returns the file's mixture weights, or {1} if it holds a single generator.
+std::vector<double> read_mixture_weights(const SafetensorsFile& file) {
   const std::string text = file.metadata("mixture");
   if (text.empty()) return {1};
   try {
-    const auto shares = nlohmann::json::parse(text).get<std::vector<double>>();
-    const auto sound = [](double share) { return share >= 0 && std::isfinite(share); };
-    if (std::all_of(shares.begin(), shares.end(), sound) && std::accumulate(shares.begin(), shares.end(), 0.0) > 0)
-      return shares;
-  } catch (const nlohmann::json::exception&) {  // the same sentence
+    const auto mixture_weights = nlohmann::json::parse(text).get<std::vector<double>>();
+    const auto valid = [](double weight) { return weight >= 0 && std::isfinite(weight); };
+    if (std::all_of(mixture_weights.begin(), mixture_weights.end(), valid) &&
+        std::accumulate(mixture_weights.begin(), mixture_weights.end(), 0.0) > 0)
+      return mixture_weights;
+  } catch (const nlohmann::json::exception&) {  // reported below
   }
-  fail(ErrorCode::kData, "{} says mixture = \"{}\", expected the shares of its generators", file.path(), text);
+  fail(ErrorCode::kData, "{} says mixture = \"{}\", expected a list of non-negative mixture weights", file.path(),
+       text);
 }
 
-/// Where a member's arrays are.
+/// Returns the prefix of a mixture member's tensor names.
 std::string prefix_of(size_t member, size_t members) { return members == 1 ? "" : fmt::format("members.{}.", member); }
 
 }  // namespace
@@ -50,9 +51,9 @@ Generator::Generator(std::shared_ptr<Device> device, GeneratorSpec spec)
                                           ModelOptions{.replicas = 1, .split = true, .trains = false});
 }
 
-void Generator::set(const GeneratorWeights& weights) { set(std::vector<GeneratorShare>{{weights}}); }
+void Generator::set(const GeneratorWeights& weights) { set(std::vector<MixtureComponent>{{weights}}); }
 
-void Generator::set(std::vector<GeneratorShare> mixture) {
+void Generator::set(std::vector<MixtureComponent> mixture) {
   if (mixture.empty()) fail(ErrorCode::kUsage, "expected at least one generator of a mixture, found none");
   mixture_ = std::move(mixture);
   load(mixture_.front().generator);
@@ -60,21 +61,19 @@ void Generator::set(std::vector<GeneratorShare> mixture) {
 
 void Generator::load(const GeneratorWeights& weights) { model_->set_replica(0, weights.weights, weights.state); }
 
-GeneratorWeights Generator::with_own_statistics(GeneratorWeights weights) {
+GeneratorWeights Generator::recalibrate(GeneratorWeights weights) {
   if (weights.state.empty()) return weights;
   load(weights);
   model_->find_singular_vectors();
   constexpr int32_t kPasses = 8, kBatch = 64;
-  const bool normalizes = spec_.network->find([](const Network::Step& step) {
-    return std::ranges::any_of(step.parameters,
-                               [](const Parameter& p) { return p.role == Parameter::Role::kRunningVar; });
-  });
-  for (int32_t pass = 0; normalizes && pass < kPasses; ++pass) {
+  const bool has_batch_norm =
+      spec_.network->find([](const Network::Node& node) { return node.layer->uses_batch_statistics(); });
+  for (int32_t pass = 0; has_batch_norm && pass < kPasses; ++pass) {
     std::vector<int32_t> labels(kBatch, 0);
     for (int32_t i = 0; i < kBatch && spec_.classes > 0; ++i)
       labels[i] = static_cast<int32_t>((pass * kBatch + i) % spec_.classes);
     draw(labels, 0, RandomStream::kEvaluation, 0, pass * kBatch);
-    forward(/*calibration_momentum=*/1.f / static_cast<float>(pass + 1));  // the mean of all passes
+    forward(/*calibration_momentum=*/1.f / static_cast<float>(pass + 1));  // cumulative mean over the passes
   }
   weights.state = model_->replica_state(0);
   if (!mixture_.empty()) load(mixture_.front().generator);
@@ -84,27 +83,27 @@ GeneratorWeights Generator::with_own_statistics(GeneratorWeights weights) {
 Generator Generator::open(std::shared_ptr<Device> device, const std::string& path) {
   const SafetensorsFile file = SafetensorsFile::open(path);
   if (file.metadata("kind") != kFileKind)
-    fail(ErrorCode::kData, "{} is not a generator of agon's; expected the generator.safetensors of a run", path);
+    fail(ErrorCode::kData, "{} is not an agon generator file; expected the generator.safetensors of a run", path);
   file.verify();
   GeneratorSpec spec;
-  spec.latent = number(file, "latent", 1, 1 << 24);
-  spec.classes = number(file, "classes", 0, 1 << 24);
+  spec.latent = metadata_integer(file, "latent", 1, 1 << 24);
+  spec.classes = metadata_integer(file, "classes", 0, 1 << 24);
   spec.layers = file.metadata("layers");
   spec.class_names = file.names("class_names");
   try {
     const auto layers = parse_layers(file.metadata_json("layers"), "generator", 1 + spec.classes);
     spec.network = std::make_shared<Network>("generator", Shape{1, 1, spec.latent}, layers);
   } catch (const nlohmann::json::exception& error) {
-    fail(ErrorCode::kData, "{}: its description cannot be read ({})", path, error.what());
+    fail(ErrorCode::kData, "{}: cannot parse the layer list in its metadata ({})", path, error.what());
   } catch (const Error& error) {
     fail(ErrorCode::kData, "{}: {}", path, error.what());
   }
   spec.sample = spec.network->output();
-  std::vector<GeneratorShare> mixture;
-  const std::vector<double> shares = shares_in(file);
-  for (size_t i = 0; i < shares.size(); ++i) {
-    GeneratorWeights& generator = mixture.emplace_back(GeneratorShare{{}, shares[i]}).generator;
-    from_torch(*spec.network, file, generator.weights, generator.state, prefix_of(i, shares.size()));
+  std::vector<MixtureComponent> mixture;
+  const std::vector<double> mixture_weights = read_mixture_weights(file);
+  for (size_t i = 0; i < mixture_weights.size(); ++i) {
+    GeneratorWeights& generator = mixture.emplace_back(MixtureComponent{{}, mixture_weights[i]}).generator;
+    from_torch(*spec.network, file, generator.weights, generator.state, prefix_of(i, mixture_weights.size()));
   }
   Generator generator(std::move(device), std::move(spec));
   generator.set(std::move(mixture));
@@ -114,15 +113,15 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
 GeneratorWeights read_generator(const std::string& path, const GeneratorSpec& spec) {
   const SafetensorsFile file = SafetensorsFile::open(path);
   if (file.metadata("kind") != kFileKind)
-    fail(ErrorCode::kData, "{} is no generator of agon's; expected the generator.safetensors of a run", path);
-  if (const size_t generators = shares_in(file).size(); generators != 1)
+    fail(ErrorCode::kData, "{} is not an agon generator file; expected the generator.safetensors of a run", path);
+  if (const size_t generators = read_mixture_weights(file).size(); generators != 1)
     fail(ErrorCode::kData, "{} is a mixture of {} generators, expected one generator", path, generators);
   file.verify();
   if (const std::vector<std::string> names = file.names("class_names");
       names != spec.class_names && std::ranges::is_permutation(names, spec.class_names))
     fail(ErrorCode::kData,
-         "{} has learnt the classes {}, but these data have them in another order: {}; expected the same", path,
-         listed(names), listed(spec.class_names));
+         "{} was trained on the classes {}, but this dataset has them in another order: {}; expected the same order",
+         path, listed(names), listed(spec.class_names));
   GeneratorWeights read;
   from_torch(*spec.network, file, read.weights, read.state);
   return read;
@@ -133,28 +132,29 @@ void Generator::save_onnx(const std::string& path) const {
   graph.input("noise", {spec_.latent});
   if (spec_.classes > 0) graph.input("label", {}, /*integers=*/true);
   const Shape& shape = spec_.sample;
-  // Digits of the noise that are too far behind the point to change an image choose one of a mixture's generators.
+  // The graph has no random numbers of its own. A mixture selects its member by frac(4096 * noise[0]), which is nearly
+  // uniform and too fine to have a visible effect on the image.
   const auto fraction = [&] {
     const std::string first = graph.node("Gather", {"noise", graph.constant("first", {0})}, {{"axis", int64_t{1}}});
     const std::string digits = graph.node("Mul", {first, graph.constant("shift", {1}, std::vector<float>{4096})});
-    const std::string chance = graph.node("Sub", {digits, graph.node("Floor", {digits})});
-    return shape.flat() ? chance : graph.as_image(chance, "chance.");
+    const std::string u = graph.node("Sub", {digits, graph.node("Floor", {digits})});
+    return shape.flat() ? u : graph.as_image(u, "chance.");
   };
-  const std::string chance = mixture_.size() > 1 ? fraction() : "";
+  const std::string u = mixture_.size() > 1 ? fraction() : "";
   double all = 0, before = 0;
-  for (const GeneratorShare& member : mixture_) all += member.share;
+  for (const MixtureComponent& member : mixture_) all += member.weight;
   std::string image;
   for (size_t i = 0; i < mixture_.size(); ++i) {
-    const auto& [generator, share] = mixture_[i];
+    const auto& [generator, weight] = mixture_[i];
     const std::string prefix = prefix_of(i, mixture_.size());
     for (const TorchArray& array : to_torch(*spec_.network, generator.weights, generator.state))
       graph.constant(prefix + array.name, array.shape, array.values);
-    const std::string made = spec_.network->add_to(graph, "noise", prefix);
+    const std::string generated = spec_.network->to_onnx(graph, "noise", prefix);
     const std::vector<float> from{static_cast<float>(before / all)};
-    image = i == 0 ? made
-                   : graph.node("Where", {graph.node("Less", {chance, graph.constant(prefix + "from", {1}, from)}),
-                                          image, made});
-    before += share;
+    image = i == 0 ? generated
+                   : graph.node("Where", {graph.node("Less", {u, graph.constant(prefix + "from", {1}, from)}), image,
+                                          generated});
+    before += weight;
   }
   graph.write(path, image,
               shape.flat() ? std::vector<int64_t>{shape.channels}
@@ -168,17 +168,17 @@ void Generator::save(const std::string& path) const {
   writer.metadata("latent", std::to_string(spec_.latent));
   writer.metadata("classes", std::to_string(spec_.classes));
   writer.metadata("class_names", json_text(spec_.class_names));
-  std::vector<double> shares;
+  std::vector<double> mixture_weights;
   std::vector<TorchArray> arrays;
   for (size_t i = 0; i < mixture_.size(); ++i) {
-    const auto& [generator, share] = mixture_[i];
-    shares.push_back(share);
+    const auto& [generator, weight] = mixture_[i];
+    mixture_weights.push_back(weight);
     for (TorchArray& array : to_torch(*spec_.network, generator.weights, generator.state)) {
       array.name = prefix_of(i, mixture_.size()) + array.name;
       arrays.push_back(std::move(array));
     }
   }
-  if (shares.size() > 1) writer.metadata("mixture", nlohmann::json(shares).dump());
+  if (mixture_weights.size() > 1) writer.metadata("mixture", nlohmann::json(mixture_weights).dump());
   for (const TorchArray& array : arrays) writer.add(array.name, "F32", array.shape, array.values.data());
   writer.write(path);
 }
@@ -189,13 +189,13 @@ void Generator::draw(const std::vector<int32_t>& labels, uint64_t seed, RandomSt
   if (noise_.view().batch != count) {
     noise_ = TensorBuffer(device_, 1, count, {1, 1, spec_.latent});
     labels_ = LabelBuffer(device_, 1, count);
-    numbers_ = Buffer<uint32_t>(device_, count);
+    sample_ids_ = Buffer<uint32_t>(device_, count);
     iteration_ = Buffer<uint64_t>(device_, 1);
   }
-  // Every sample draws under its own number, so that it does not depend on the others.
-  std::vector<uint32_t> numbers(count);
-  std::iota(numbers.begin(), numbers.end(), static_cast<uint32_t>(first));
-  numbers_.set(numbers);
+  // Each sample's index takes the place of the worker in the random key, making it independent of the other samples.
+  std::vector<uint32_t> ids(count);
+  std::iota(ids.begin(), ids.end(), static_cast<uint32_t>(first));
+  sample_ids_.set(ids);
   iteration_.set(std::span<const uint64_t>(&iteration, 1));
   labels_.set(labels);
   device_->run(ops::RandomFill{.replicas = count,
@@ -203,7 +203,7 @@ void Generator::draw(const std::vector<int32_t>& labels, uint64_t seed, RandomSt
                                .y = {noise_.view().data, spec_.latent},
                                .key = {.seed = seed,
                                        .stream = static_cast<uint32_t>(stream),
-                                       .workers = numbers_.data(),
+                                       .workers = sample_ids_.data(),
                                        .iteration = iteration_.data()}});
 }
 
@@ -214,18 +214,19 @@ Tensor Generator::sample(const std::vector<int32_t>& labels, uint64_t seed, Rand
   if (spec_.classes > 0)
     for (int32_t label : labels)
       if (label < 0 || label >= spec_.classes)
-        fail(ErrorCode::kUsage, "class {} was asked for, but the generator knows 0 to {}", label, spec_.classes - 1);
+        fail(ErrorCode::kUsage, "class {} is out of range; the generator has classes 0 to {}", label,
+             spec_.classes - 1);
   draw(labels, seed, stream, iteration, first);
   if (mixture_.size() == 1) return forward();
 
-  // Each of the mixture's generators makes all the samples, and gives those that chance asks of it.
+  // Assign each sample to a member at random. Each member generates the whole batch, and its own samples are kept.
   double total = 0;
-  for (const GeneratorShare& member : mixture_) total += member.share;
+  for (const MixtureComponent& member : mixture_) total += member.weight;
   std::vector<size_t> from;
   for (int64_t i = first; i < first + count; ++i) {
-    double chance = HostRandom(seed, stream, static_cast<uint32_t>(i), iteration, /*draw=*/1).uniform() * total;
+    double u = HostRandom(seed, stream, static_cast<uint32_t>(i), iteration, /*draw=*/1).uniform() * total;
     size_t member = 0;
-    while (member + 1 < mixture_.size() && chance >= mixture_[member].share) chance -= mixture_[member++].share;
+    while (member + 1 < mixture_.size() && u >= mixture_[member].weight) u -= mixture_[member++].weight;
     from.push_back(member);
   }
   mixed_ = TensorBuffer(device_, 1, count, spec_.sample);
@@ -233,9 +234,10 @@ Tensor Generator::sample(const std::vector<int32_t>& labels, uint64_t seed, Rand
   for (size_t member = 0; member < mixture_.size(); ++member) {
     if (std::find(from.begin(), from.end(), member) == from.end()) continue;
     load(mixture_[member].generator);
-    const Tensor made = forward();
+    const Tensor generated = forward();
     for (size_t i = 0; i < from.size(); ++i)
-      if (from[i] == member) device_->copy(mixed_.view().data + i * size, made.data + i * size, size * sizeof(float));
+      if (from[i] == member)
+        device_->copy(mixed_.view().data + i * size, generated.data + i * size, size * sizeof(float));
   }
   return mixed_;
 }
@@ -257,7 +259,7 @@ std::vector<uint8_t> Generator::images(const std::vector<int32_t>& labels, uint6
     const Tensor x = sample(chunk, seed, stream, iteration, static_cast<int64_t>(begin));
     for (const float v : to_host<float>(*device_, x.data, x.size_per_replica())) {
       if (!std::isfinite(v))
-        fail(ErrorCode::kRun, "the generator makes pixels that are not numbers: its training has diverged");
+        fail(ErrorCode::kRun, "the generator outputs NaN or infinite pixels: its training has diverged");
       images.push_back(static_cast<uint8_t>(std::clamp(std::lround((v + 1.f) * 127.5f), 0L, 255L)));
     }
   }

@@ -6,96 +6,98 @@
 #include <vector>
 
 #include "engine/nn/batched_model.h"
+#include "engine/nn/weights.h"
 
 namespace agon {
 
-/// What a generator needs besides its weights: its architecture, its input and its output.
+/// Describes a generator apart from its weights.
 struct GeneratorSpec {
-  std::shared_ptr<const Network> network;  ///< input: the latent vector; takes labels if conditional
-  std::string layers;                      ///< the layer list as JSON, to rebuild the network from a file
-  int64_t latent = 100;
-  int64_t classes = 0;  ///< 0: unconditional
-  std::vector<std::string> class_names;
-  Shape sample;  ///< shape of a generated sample
+  std::shared_ptr<const Network> network;  ///< maps a latent vector, and a label if conditional, to a sample
+  std::string layers;                      ///< layer list as JSON, saved so that the network can be rebuilt
+  int64_t latent = 100;                    ///< latent dimension
+  int64_t classes = 0;                     ///< 0: unconditional
+  std::vector<std::string> class_names;    ///< indexed by label
+  Shape sample;                            ///< shape of one generated sample
 };
 
-/// A generator's numbers, on the host.
-struct GeneratorWeights {
-  std::vector<float> weights, state;
-};
-
-/// A mixture of generators: a sample comes from members[i] with probability weights[i].
+/// Describes a mixture of a run's generators: a sample comes from members[i] with probability weights[i].
 struct GeneratorMixture {
-  std::vector<int64_t> members;
-  std::vector<double> weights;
-  int64_t holder = 0;  ///< number of the worker that the mixture belongs to
+  std::vector<int64_t> members;  ///< generator indices
+  std::vector<double> weights;   ///< one per member
+  int64_t holder = 0;            ///< the worker that the mixture belongs to
 };
 
-/// A generator of a mixture, and the probability that a sample comes from it.
-struct GeneratorShare {
+/// Holds one generator of a mixture.
+struct MixtureComponent {
   GeneratorWeights generator;
-  double share = 1;
+  double weight = 1;  ///< relative probability that a sample comes from this generator
 };
 
-/// A generator, or a mixture of several, that makes samples but is not trained: one replica, no gradients.
+/// Samples from, saves and exports a trained generator or a mixture of generators. Inference only.
 class Generator {
  public:
-  /// set() gives it weights.
+  /// Creates a generator; call set() before using it.
   Generator(std::shared_ptr<Device> device, GeneratorSpec spec);
-  /// Opens generator.safetensors. Throws Error(kData) when it is not one, or does not fit its own description.
+  /// Loads a generator.safetensors. Throws Error(kData) if the file is of another kind, corrupt or inconsistent.
   static Generator open(std::shared_ptr<Device> device, const std::string& path);
-  /// Writes weights under PyTorch's names and in PyTorch's layout (nn.Sequential of the same layers), atomically. A
-  /// mixture's generators are called "members.0.", "members.1.", ... and their shares are in the metadata as "mixture".
-  void save(const std::string& path) const;
 
-  /// Writes the same function in ONNX's format, atomically: `noise` [n, latent] and, if conditional, `label` [n]
-  /// (int64) to `image` [n, C, H, W] in [-1, 1]. Throws Error(kUsage) for a layer that ONNX does not have.
+  /// Atomically writes a safetensors file with the state_dict of the equivalent torch.nn.Sequential. The keys of a
+  /// mixture start with "members.0.", "members.1.", ..., and its weights are in the metadata entry "mixture".
+  void save(const std::string& path) const;
+  /// Atomically writes an ONNX model. Throws Error(kUsage) if a layer cannot be exported.
+  ///   `noise` [n, latent] and, if conditional, `label` [n] (int64) -> `image` [n, C, H, W] in [-1, 1]
   void save_onnx(const std::string& path) const;
 
+  /// Returns the description.
   const GeneratorSpec& spec() const { return spec_; }
+  /// Returns the device.
+  Device& device() const { return *device_; }
+  /// Returns the number of generators in the mixture, 1 for a single generator.
+  int64_t members() const { return std::ssize(mixture_); }
+  /// Replaces the weights. Throws Error(kData) if the sizes are wrong.
   void set(const GeneratorWeights& weights);
-  /// Replaces the weights by a mixture of at least one generator. No share is negative, and at least one is positive.
-  void set(std::vector<GeneratorShare> mixture);
-  int64_t members() const { return std::ssize(mixture_); }  ///< generators in the mixture; 1 if it is a single one
+  /// Replaces the weights by a non-empty mixture, whose mixture weights must be non-negative and not all zero.
+  void set(std::vector<MixtureComponent> mixture);
 
-  /// `labels` [count] (ignored if unconditional) and noise keyed by (seed, stream, iteration) -> samples
-  /// [1, count, H, W, C], images in [-1, 1]; on the device, valid until the next call. Sample i depends on i alone:
-  /// `first` is the number of the first one, so that chunks join to the same samples.
+  /// Generates one sample per label; the values of the labels are ignored if unconditional. The noise of sample i
+  /// depends only on (seed, stream, iteration, first + i), so the result does not depend on how a request is split into
+  /// chunks.
+  ///   labels [count] -> [1, count, H, W, C], images in [-1, 1], on the device and valid until the next call
+  /// Throws Error(kUsage) if `labels` is empty or a label is out of range.
   Tensor sample(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream, uint64_t iteration,
                 int64_t first = 0);
-  /// The same samples as images, U8 [count, H, W, C] on the host.
+  /// Returns the same samples as 8-bit images [count, H, W, C] on the host. Throws Error(kRun) if a pixel is not
+  /// finite.
   std::vector<uint8_t> images(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream,
                               uint64_t iteration);
 
-  /// The same weights; batch normalization has the statistics of their own samples instead of those that it kept in
-  /// training ("standing statistics", Brock et al. 2019). These lag behind, and the mean of several models' is not that
-  /// of their average, which may make black images with it. Singular vectors of spectral normalization are computed
-  /// from these weights, too. Does not change this generator.
-  GeneratorWeights with_own_statistics(GeneratorWeights weights);
-
-  Device& device() const { return *device_; }
+  /// Returns `weights` with batch norm statistics recomputed from fresh samples ("standing statistics", Brock et al.
+  /// 2019) and recomputed spectral norm vectors. Running statistics lag behind training, and after FedAvg or EMA they
+  /// do not match the averaged weights, which can give black images. Does not change this generator.
+  GeneratorWeights recalibrate(GeneratorWeights weights);
 
  private:
   void load(const GeneratorWeights& weights);
-  /// Noise and labels for the next pass.
+  /// Prepares the noise and labels of the next pass.
   void draw(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream, uint64_t iteration, int64_t first);
   Tensor forward(float calibration_momentum = 0);
 
   std::shared_ptr<Device> device_;
   GeneratorSpec spec_;
   std::unique_ptr<BatchedModel> model_;
-  std::vector<GeneratorShare> mixture_;
-  TensorBuffer noise_, mixed_;
-  LabelBuffer labels_;
-  Buffer<uint32_t> numbers_;
-  Buffer<uint64_t> iteration_;
+  std::vector<MixtureComponent> mixture_;
+  TensorBuffer noise_;           // [1, count, latent]
+  TensorBuffer mixed_;           // [1, count, H, W, C]: the samples of a mixture
+  LabelBuffer labels_;           // [1, count]
+  Buffer<uint32_t> sample_ids_;  // [count]
+  Buffer<uint64_t> iteration_;   // [1]
 };
 
-/// The weights in generator.safetensors, for one that goes on learning from there. Throws Error(kData) if they are
-/// those of another network or of a mixture, or if the same classes have another order there.
+/// Reads the weights of a generator.safetensors to continue training from them. Throws Error(kData) if the file holds
+/// another architecture or a mixture, or has the same classes in another order.
 GeneratorWeights read_generator(const std::string& path, const GeneratorSpec& spec);
 
-/// XXH64 of the weights, as 16 hex digits.
+/// Returns the XXH64 hash of the weights and state, as 16 hex digits.
 std::string weights_hash(const GeneratorWeights& weights);
 
 }  // namespace agon

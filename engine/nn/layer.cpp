@@ -20,13 +20,13 @@ bool piecewise_linear(Activation activation) {
   return activation == Activation::kNone || activation == Activation::kRelu || activation == Activation::kLeakyRelu;
 }
 
-void multiply_by_slope(const LayerContext& c, const Tensor& dy, Activation activation, float slope) {
+void multiply_by_derivative(const LayerContext& c, const Tensor& tangent, Activation activation, float slope) {
   if (activation == Activation::kNone) return;
   c.device.run(ops::BiasActivationGrad{.replicas = c.replicas,
                                        .rows = c.batch,
-                                       .cols = dy.row_size(),
-                                       .dy = dy.block(),
-                                       .y = c.at->y.block(),
+                                       .cols = tangent.row_size(),
+                                       .dy = tangent.block(),
+                                       .y = c.primal->y.block(),
                                        .activation = activation,
                                        .slope = slope,
                                        .split = c.split});
@@ -38,9 +38,9 @@ double LayerSpec::number(const std::string& key) const {
   return found->second;
 }
 
-double LayerSpec::number(const std::string& key, double otherwise) const {
+double LayerSpec::number(const std::string& key, double fallback) const {
   const auto found = numbers.find(key);
-  return found == numbers.end() ? otherwise : found->second;
+  return found == numbers.end() ? fallback : found->second;
 }
 
 int64_t LayerSpec::integer(const std::string& key, int64_t min) const {
@@ -48,35 +48,35 @@ int64_t LayerSpec::integer(const std::string& key, int64_t min) const {
   const double value = number(key);
   if (value > kLimit) fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected at most {}", where, key, value, kLimit);
   if (value != std::floor(value) || value < static_cast<double>(min))
-    fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected a whole number of at least {}", where, key, value, min);
+    fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected an integer of at least {}", where, key, value, min);
   return static_cast<int64_t>(value);
 }
 
-int64_t LayerSpec::integer(const std::string& key, std::optional<int64_t> otherwise, int64_t min) const {
-  return otherwise && !numbers.contains(key) ? *otherwise : integer(key, min);
+int64_t LayerSpec::integer(const std::string& key, std::optional<int64_t> fallback, int64_t min) const {
+  return fallback && !numbers.contains(key) ? *fallback : integer(key, min);
 }
 
 LayerRegistration::LayerRegistration(LayerKind kind) {
   const auto [entry, is_new] = registry().emplace(kind.name, kind);
-  if (!is_new) entry->second.make = nullptr;  // there are two
+  if (!is_new) entry->second.make = nullptr;  // marks a duplicate name, which make_layer() reports
 }
 
 const std::map<std::string, LayerKind>& layer_kinds() { return registry(); }
 
 namespace {
 
-/// What somebody meant who has given a name that there is not: first, what PyTorch calls so.
-std::string meant(const std::string& name, const std::vector<std::string>& candidates) {
-  static const std::map<std::string, std::string> of_torch = {{"linear", "dense"},
-                                                              {"Linear", "dense"},
-                                                              {"out_features", "units"},
-                                                              {"out_channels", "filters"},
-                                                              {"kernel_size", "kernel"},
-                                                              {"negative_slope", "slope"},
-                                                              {"p", "rate"}};
-  const auto known = of_torch.find(name);
-  return known != of_torch.end() && std::ranges::count(candidates, known->second) ? known->second
-                                                                                  : nearest(name, candidates);
+/// Suggests a candidate for an unknown name: agon's equivalent if it is a PyTorch name, otherwise the closest spelling.
+std::string suggest_name(const std::string& name, const std::vector<std::string>& candidates) {
+  static const std::map<std::string, std::string> torch_names = {{"linear", "dense"},
+                                                                 {"Linear", "dense"},
+                                                                 {"out_features", "units"},
+                                                                 {"out_channels", "filters"},
+                                                                 {"kernel_size", "kernel"},
+                                                                 {"negative_slope", "slope"},
+                                                                 {"p", "rate"}};
+  const auto known = torch_names.find(name);
+  return known != torch_names.end() && std::ranges::count(candidates, known->second) ? known->second
+                                                                                     : nearest(name, candidates);
 }
 
 }  // namespace
@@ -87,23 +87,23 @@ std::unique_ptr<Layer> make_layer(const LayerSpec& spec) {
     std::vector<std::string> names;
     for (const auto& [name, kind] : registry()) names.push_back(name);
     fail(ErrorCode::kUsage, "{}: unknown layer \"{}\"; did you mean \"{}\"?", spec.where, spec.type,
-         meant(spec.type, names));
+         suggest_name(spec.type, names));
   }
   const LayerKind& kind = found->second;
   if (!kind.make)
-    fail(ErrorCode::kUsage, "{}: two layers are called \"{}\"; give yours another name", spec.where, spec.type);
+    fail(ErrorCode::kUsage, "{}: two layers are registered as \"{}\"; rename yours", spec.where, spec.type);
   for (const auto& [key, value] : spec.numbers)
     if (std::find(kind.numbers.begin(), kind.numbers.end(), key) == kind.numbers.end()) {
       if (kind.numbers.empty())
         fail(ErrorCode::kUsage, "{}: \"{}\" is not a setting of {}, which has none", spec.where, key, spec.type);
       fail(ErrorCode::kUsage, "{}: unknown setting \"{}\"; did you mean \"{}\"?", spec.where, key,
-           meant(key, kind.numbers));
+           suggest_name(key, kind.numbers));
     }
-  for (const auto& [name, row] : spec.rows)
+  for (const auto& [name, row] : spec.lists)
     if (const std::string key = name.substr(0, name.find('.'));
-        std::find(kind.rows.begin(), kind.rows.end(), key) == kind.rows.end())
+        std::find(kind.list_keys.begin(), kind.list_keys.end(), key) == kind.list_keys.end())
       fail(ErrorCode::kUsage, "{}: \"{}\" is a list of layers, but {} takes {}", spec.where, key, spec.type,
-           kind.rows.empty() ? "none" : listed(kind.rows));
+           kind.list_keys.empty() ? "none" : listed(kind.list_keys));
   return kind.make(spec);
 }
 

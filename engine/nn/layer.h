@@ -4,6 +4,7 @@
 #include <memory>
 #include <optional>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "engine/io/onnx.h"
@@ -11,175 +12,217 @@
 
 namespace agon {
 
-/// Which gradients a backward pass computes. The feedback F_n to a generator needs no weight gradients of D, and D's
-/// own step needs no input gradient of its first layer.
+/// Selects the gradients of a backward pass. A discriminator's feedback needs only kInput, its own update only kParams.
 enum class Grads { kInput, kParams, kBoth };
 
-/// One array of weights (or of running statistics) that a layer owns in its batched model's arena.
+/// Describes one parameter or buffer of a layer. The values live in the arenas of a BatchedModel.
 struct Parameter {
-  /// kShift: a bias that begins at 0, whatever the initialization.
-  enum class Role { kWeight, kBias, kGain, kShift, kTable, kFixedTable, kRunningMean, kRunningVar };
+  /// Determines how a parameter is initialized and whether it is trained.
+  enum class Role {
+    kWeight,       ///< initialized as Init says
+    kBias,         ///< initialized as Init says
+    kGain,         ///< normalization scale; starts at 1
+    kShift,        ///< normalization bias; starts at 0
+    kTable,        ///< embedding; standard normal
+    kFixedTable,   ///< frozen embedding; standard normal
+    kRunningMean,  ///< batch norm buffer; starts at 0
+    kRunningVar,   ///< batch norm buffer; starts at 1
+    kSingularU,    ///< spectral norm buffer u, for the nearest kWeight before it
+    kSingularV,    ///< spectral norm buffer v; directly follows kSingularU
+  };
 
-  std::string name;  ///< PyTorch's: "weight", "bias", "running_mean"
+  std::string name;  ///< as in PyTorch's state_dict: "weight", "bias", "running_mean"
   Role role;
-  std::vector<int64_t> dims;        ///< in the arena, slowest first
-  std::vector<int> to_torch = {};   ///< PyTorch's dimension i is the arena's dimension to_torch[i]; {}: the same
-  int64_t fan_in = 1, fan_out = 1;  ///< inputs and outputs that a weight of role kWeight connects, for initial values
-  bool flat = false;                ///< PyTorch has it as a vector
+  std::vector<int64_t> dims;       ///< shape in the arena, row-major
+  std::vector<int> to_torch = {};  ///< PyTorch's dimension i is dims[to_torch[i]]; empty: the same order
+  int64_t fan_in = 1;              ///< for initialization
+  int64_t fan_out = 1;             ///< for initialization
+  bool flat = false;               ///< PyTorch stores it flattened
 
+  /// Returns the number of elements.
   int64_t size() const {
     int64_t n = 1;
     for (int64_t d : dims) n *= d;
     return n;
   }
-  /// Running statistics and fixed tables are state: they travel with the model, but no optimizer touches them.
-  bool trained() const { return role != Role::kFixedTable && role != Role::kRunningMean && role != Role::kRunningVar; }
-  /// True if it only adds to the output, whose slope does not depend on it.
-  bool shifts() const { return role == Role::kBias || role == Role::kShift; }
+  /// Returns false for buffers. They live in the model's state and are sent and saved with it, but are not optimized.
+  bool trained() const { return role == Role::kWeight || role == Role::kGain || role == Role::kTable || is_additive(); }
+  /// Returns true if it is only added to the output, so that the layer's Jacobian does not depend on it.
+  bool is_additive() const { return role == Role::kBias || role == Role::kShift; }
 };
 
-/// Everything that one call of a layer needs, for all replicas of a batched model at once.
+/// Holds the arguments of one forward or backward call of a layer, for all replicas at once.
 struct LayerContext {
   Device& device;
-  int64_t replicas;
-  int64_t batch;       ///< samples per replica
-  int64_t groups = 1;  ///< equal parts of the batch with statistics of their own (real, generated)
-  bool training = true;
-  /// > 0: a pass that only takes running statistics, of samples as evaluation makes them: no dropout, no augmentation.
-  /// The batch's count this much in them.
+  int64_t replicas;      ///< R
+  int64_t batch;         ///< B, samples per replica
+  int64_t groups = 1;    ///< equal parts of the batch with separate batch statistics (real, generated)
+  bool training = true;  ///< false: PyTorch's eval() mode
+  /// If positive, this is a calibration pass: batch norm updates its running statistics with this momentum, and dropout
+  /// and augmentation are off.
   float calibration_momentum = 0;
-  bool split = false;
-  Precision precision = Precision::kFp32;
+  bool split = false;                      ///< see ModelOptions::split
+  Precision precision = Precision::kFp32;  ///< for GEMMs and convolutions
 
-  Tensor x, y;
-  std::vector<StridedPtr<float>> parameters;  ///< one block for each of parameters(), in that order
-  StridedPtr<float> saved;                    ///< saved_floats() per replica, kept from forward to backward
-  StridedPtr<float> scratch;                  ///< scratch_floats() per replica, for this backward pass
+  Tensor x;                                   ///< input [R, B, in]
+  Tensor y;                                   ///< output [R, B, out]
+  std::vector<StridedPtr<float>> parameters;  ///< in the order of Layer::parameters()
+  StridedPtr<float> saved;                    ///< [R, saved_floats()], kept from forward to backward
+  StridedPtr<float> scratch;                  ///< [R, scratch_floats()], valid during one backward call
   StridedPtr<const int32_t> labels;           ///< [R, B] or null
-  RandomKey key;
+  RandomKey key;                              ///< unique to this layer and pass
 
-  /// Set in a pass through the network's derivative (Layer::piecewise_linear()): the same call in the forward pass.
-  const LayerContext* at = nullptr;
+  /// If set, this call belongs to a Jacobian-vector product (see Layer::piecewise_linear()), and `primal` is the same
+  /// layer's call in the ordinary forward pass.
+  const LayerContext* primal = nullptr;
 
   // Backward only.
-  Tensor dy;  ///< may be overwritten
-  Tensor dx;  ///< null: not wanted
-  /// One block per trained parameter (null for the others, and for biases if there is `at`); empty: not wanted.
+
+  Tensor dy;  ///< [R, B, out]; the layer may overwrite it
+  Tensor dx;  ///< [R, B, in]; null if not needed
+  /// One output per parameter, to be overwritten; empty if none is needed. Null for buffers, and for biases if `primal`
+  /// is set.
   std::vector<StridedPtr<float>> gradients;
-  /// If given, to a layer that steps itself, backward() changes the layer's weights, and gradients[0] is null.
+  /// If set, backward() applies this update to the layer's weights, and gradients[0] is null. Requires
+  /// Layer::fuses_optimizer().
   std::optional<ops::Optimizer> optimizer;
-  /// If given, to a layer that gives norms, backward() adds the squared norm of each sample's gradient to it [R, B];
-  /// the gradients' memory is then only for its own use.
-  StridedPtr<float> squares = {};
-  /// If given [R, B], a layer that gives norms sums the per-sample gradients, each divided by its divisor. dx and the
-  /// undivided gradients must be bitwise identical to those of the call with `squares`. In both calls `scratch` has
-  /// room for the gradients that the layer would write to memory in BatchedModel::train_step().
-  StridedPtr<const float> divisors = {};
+  /// [R, B]. If set, backward() adds the squared norm of each sample's gradient to it, and `gradients` is only scratch
+  /// memory. Requires Layer::supports_per_sample_norms().
+  StridedPtr<float> per_sample_sq_norms = {};
+  /// [R, B]. If set, backward() sums the per-sample gradients, each divided by its divisor. dx and the undivided
+  /// gradients must be bitwise identical to those of the call with `per_sample_sq_norms`. In both calls `scratch` has
+  /// room for Network::Node::unfused_weights().
+  StridedPtr<const float> clip_divisors = {};
+};
+
+/// Describes the GEMM or convolution that a layer computes, for tools such as benchmarks.
+struct LayerGeometry {
+  /// Selects the operation.
+  enum class Kind { kDense, kConv, kConvTranspose };
+
+  Kind kind = Kind::kDense;
+  Size2d kernel = 1;   ///< pixels
+  int64_t stride = 1;  ///< pixels
+  Size2d pad = 0;      ///< pixels
 };
 
 class Network;
 
-/// A layer: shapes, weights and the operations of its passes. It holds no weights and no activations itself, so that
-/// one layer object serves all replicas and all batch sizes.
+/// Defines a layer's shapes, parameters and passes. Unlike torch.nn.Module it holds no weights or activations, so one
+/// object serves all replicas and batch sizes. Only output(), forward() and backward() must be overridden.
 class Layer {
  public:
   virtual ~Layer() = default;
 
-  virtual Shape output(const Shape& in) const = 0;  ///< throws Error(kUsage) when `in` does not fit
-  virtual std::vector<Parameter> parameters(const Shape& in) const {
-    (void)in;
-    return {};
-  }
-  virtual int64_t saved_floats(const Shape& in, int64_t batch, int64_t groups) const {
-    (void)in, (void)batch, (void)groups;
-    return 0;
-  }
+  /// Returns the output shape for input shape `in`. Throws Error(kUsage) if the layer cannot take that input.
+  virtual Shape output(const Shape& in) const = 0;
+  /// Returns the parameters and buffers for input shape `in`.
+  virtual std::vector<Parameter> parameters(const Shape& /*in*/) const { return {}; }
+  /// Returns the size of LayerContext::saved, in floats per replica.
+  virtual int64_t saved_floats(const Shape& /*in*/, int64_t /*batch*/, int64_t /*groups*/) const { return 0; }
+  /// Returns the size of LayerContext::scratch, in floats per replica.
+  virtual int64_t scratch_floats(int64_t /*batch*/, int64_t /*groups*/) const { return 0; }
 
-  virtual int64_t scratch_floats(int64_t batch, int64_t groups) const {
-    (void)batch, (void)groups;
-    return 0;
-  }
+  /// Queues the operations that compute c.y from c.x.
+  virtual void forward(const LayerContext& c) const = 0;
+  /// Queues the operations that compute c.dx and c.gradients, where requested, from c.dy.
+  virtual void backward(const LayerContext& c) const = 0;
 
-  /// Adds what the layer computes in evaluation to an ONNX graph, in PyTorch's layout (channels first; an image of one
-  /// pixel is a vector), and returns the name of its output. The graph has the layer's parameters under `prefix` and
-  /// their names.
-  virtual std::string add_to(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape& in) const {
-    (void)graph, (void)x, (void)prefix, (void)in;
+  /// Appends the layer's evaluation-mode computation on value `x` to an ONNX graph. Returns the name of the output, or
+  /// "" if the layer cannot be exported. Values are NCHW, except that 1x1 images are [N, C]. The graph already holds
+  /// each parameter as `prefix` + its name.
+  virtual std::string to_onnx(OnnxGraph& /*graph*/, const std::string& /*x*/, const std::string& /*prefix*/,
+                              const Shape& /*in*/) const {
     return "";
   }
 
-  virtual void forward(const LayerContext& call) const = 0;
-  virtual void backward(const LayerContext& call) const = 0;
+  // Optimizations.
 
-  /// True when the output is the input's memory, re-read with another shape (flatten of a vector): nothing is computed.
-  virtual bool is_view(const Shape& in) const {
-    (void)in;
-    return false;
-  }
-  /// Returns true if this layer can compute the activation that follows along with its own output, and does so from now
-  /// on.
-  virtual bool fuse(Activation activation, float slope) {
-    (void)activation, (void)slope;
-    return false;
-  }
-  /// The activation, if this layer is one.
+  /// Returns true if the output is just a view of the input with another shape. The layer is then never called.
+  virtual bool is_view(const Shape& /*in*/) const { return false; }
+  /// Tries to fuse the following activation into this layer. Returns true if the layer now computes it.
+  virtual bool fuse(Activation /*activation*/, float /*slope*/) { return false; }
+  /// Returns the function and its slope parameter if this layer is an activation.
   virtual std::optional<std::pair<Activation, float>> activation() const { return std::nullopt; }
-  /// True if it may write its output over its input, and dx over dy.
+  /// Returns true if y may alias x, and dx may alias dy.
   virtual bool in_place() const { return false; }
-  /// True if the backward pass reads y, so that the next layer must not write over it.
+  /// Returns true if backward() reads y, so that the next layer must not overwrite it.
   virtual bool keeps_output() const { return false; }
-  /// The number of classes whose labels it takes; 0: it takes none.
-  virtual int64_t classes() const { return 0; }
-  /// True if the derivative of y with respect to x depends on signs alone, and forward() multiplies x by it when a call
-  /// says `at` which x. A second derivative of the network is then never needed (see BatchedModel::penalize).
-  virtual bool piecewise_linear() const { return false; }
-  /// Networks that this layer consists of, if any.
-  virtual std::vector<std::shared_ptr<const Network>> inside() const { return {}; }
-  /// True if backward() can make the optimizer's step, so that the gradient of the first parameter needs no memory.
+  /// Returns true if backward() supports LayerContext::optimizer, which avoids storing the first parameter's gradient.
   virtual bool fuses_optimizer() const { return false; }
-  /// True if backward() can tell how large each sample's gradient is.
+
+  // Properties.
+
+  /// Returns the number of classes if the layer takes labels, otherwise 0.
+  virtual int64_t classes() const { return 0; }
+  /// Returns true if the Jacobian dy/dx is piecewise constant in x, and forward() multiplies x by that Jacobian when
+  /// LayerContext::primal is set. GradientPenalty requires this of every layer.
+  virtual bool piecewise_linear() const { return false; }
+  /// Returns true if backward() supports LayerContext::per_sample_sq_norms and clip_divisors. DP-SGD requires this of
+  /// every layer with parameters.
   virtual bool supports_per_sample_norms() const { return false; }
+  /// Returns true if the layer normalizes over the batch in training and keeps running statistics.
+  virtual bool uses_batch_statistics() const { return false; }
+  /// Returns true if the layer, when first in a network, is exported as "embedding", outside the numbered layers.
+  virtual bool is_input_embedding() const { return false; }
+  /// Returns the geometry if this is a dense or convolution layer.
+  virtual std::optional<LayerGeometry> geometry() const { return std::nullopt; }
+  /// Returns the networks nested in this layer.
+  virtual std::vector<std::shared_ptr<const Network>> subnetworks() const { return {}; }
 };
 
+/// Returns true for the identity, ReLU and leaky ReLU.
 bool piecewise_linear(Activation activation);
-/// dy <- dy * f'(y), y the output in the forward pass that the call is `at`.
-void multiply_by_slope(const LayerContext& call, const Tensor& dy, Activation activation, float slope);
 
-/// One entry of a network's layer list: the layer's name and its numbers, e.g. {"conv2d", {filters: 16, kernel: 3}},
-/// and the layer lists inside it.
+/// Multiplies `tangent` [R, B, out] in place by the activation's derivative at the output of c.primal.
+void multiply_by_derivative(const LayerContext& c, const Tensor& tangent, Activation activation, float slope);
+
+/// Holds one parsed entry of a layer list, such as {layer = "conv2d", filters = 16, kernel = 3}.
 class LayerSpec {
  public:
+  /// Creates a spec without nested layer lists.
   LayerSpec(std::string type, std::map<std::string, double> numbers, std::string where)
       : type(std::move(type)), numbers(std::move(numbers)), where(std::move(where)) {}
 
-  std::string type;
-  std::map<std::string, double> numbers;
-  std::string where;  ///< its place in the file, `generator.layers[3] "conv2d"`, for error messages
-  std::map<std::string, std::vector<LayerSpec>> rows;  ///< "body", "shortcut"; of a list of lists, "branches.0", ...
-  Shape in;                                            ///< what the layer gets; set by the network
+  std::string type;                       ///< registered name, such as "conv2d"
+  std::map<std::string, double> numbers;  ///< numeric options; booleans are 0 or 1
+  std::string where;                      ///< location for error messages: generator.layers[3] "conv2d"
+  /// Nested layer lists by key: "body", "shortcut". A list of lists is stored as "branches.0", "branches.1", ...
+  std::map<std::string, std::vector<LayerSpec>> lists;
+  Shape in;  ///< input shape, set by Network
 
-  double number(const std::string& key) const;  ///< required
-  double number(const std::string& key, double otherwise) const;
+  /// Returns a required option. Throws Error(kUsage) if it is missing.
+  double number(const std::string& key) const;
+  /// Returns an option, or `fallback` if it is missing.
+  double number(const std::string& key, double fallback) const;
+  /// Returns a required integer option. Throws Error(kUsage) if it is missing or not an integer in [min, 2^24].
   int64_t integer(const std::string& key, int64_t min = 0) const;
-  int64_t integer(const std::string& key, std::optional<int64_t> otherwise, int64_t min) const;
+  /// Returns an integer option, checked in the same way, or `fallback` if it is missing.
+  int64_t integer(const std::string& key, std::optional<int64_t> fallback, int64_t min) const;
 };
 
-/// How a layer registers itself: a line in its own file,
-///   const LayerRegistration registration{{"dense", {"units", "bias"}, "fully connected: units", make_dense}};
+/// Describes a type of layer for the parser, `agon layers` and the generated reference.
 struct LayerKind {
-  std::string name;
-  std::vector<std::string> numbers;  ///< keys that it understands
-  std::string description;
-  std::unique_ptr<Layer> (*make)(const LayerSpec& spec);
-  std::vector<std::string> rows = {};  ///< keys of its layer lists
-  std::string example = "";            ///< as it stands in a TOML list
-  std::string torch = "";              ///< what the example is in PyTorch
+  std::string name;                  ///< as written in layer lists
+  std::vector<std::string> numbers;  ///< keys of the numeric options; the short form "dense 512" sets the first one
+  std::string description;           ///< what the layer does, with its options and their defaults
+  std::unique_ptr<Layer> (*make)(const LayerSpec& spec);  ///< factory
+  std::vector<std::string> list_keys = {};                ///< keys of the options that are layer lists
+  std::string example = "";                               ///< an entry of a TOML layer list
+  std::string torch = "";                                 ///< the example's PyTorch equivalent
 };
+
+/// Registers a layer type at startup. Define one in the layer's source file:
+///   const LayerRegistration registration{{"dense", {"units", "bias"}, "Applies a linear map. ...", make_dense}};
 struct LayerRegistration {
+  /// Adds `kind` to the registry. A duplicate name is reported when that layer is used.
   explicit LayerRegistration(LayerKind kind);
 };
+
+/// Returns the registered layer types by name.
 const std::map<std::string, LayerKind>& layer_kinds();
-/// Throws Error(kUsage) naming the nearest kind or key when the spec's is unknown.
+
+/// Creates a layer. Throws Error(kUsage), suggesting the closest match, if its type or an option is unknown.
 std::unique_ptr<Layer> make_layer(const LayerSpec& spec);
 
 }  // namespace agon

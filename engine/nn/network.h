@@ -11,77 +11,107 @@
 
 namespace agon {
 
-/// Initial weights. kGlorot: uniform +-sqrt(6 / (fan_in + fan_out)), biases 0 (Keras, what MD-GAN's authors used);
-/// kTorch: uniform +-1/sqrt(fan_in), biases too (PyTorch); kNormal: N(0, 0.02), biases 0 (DCGAN).
-enum class Init { kGlorot, kTorch, kNormal };
+/// Describes the half-open range [begin, end) of a replica's weights.
+struct WeightRange {
+  int64_t begin = 0;
+  int64_t end = 0;
 
-/// An architecture: a checked list of layers with their shapes and the place of every weight. Immutable; holds no
-/// weights.
+  /// Returns the number of weights.
+  int64_t size() const { return end - begin; }
+};
+
+/// Describes an architecture: a validated sequence of layers with their shapes and parameter offsets. It is immutable
+/// and holds no weights; those belong to a BatchedModel.
 class Network {
  public:
-  /// The most layers that a network may have, inner ones included, because a pass numbers its layers' random draws.
+  /// Limits the number of layers, nested ones included: each pass reserves this many random draws, one per layer.
   static constexpr uint32_t kMaxLayers = 256;
 
-  struct Step {
+  /// Holds one layer together with its position in the network.
+  struct Node {
     std::shared_ptr<Layer> layer;
-    std::string kind;
-    std::string where;  ///< LayerSpec::where
-    int64_t index;      ///< in the list of layers: PyTorch's name in nn.Sequential
-    uint32_t number;    ///< in a pass, where the layers inside a layer follow it
-    Shape in, out;
-    std::vector<Parameter> parameters;
-    std::vector<int64_t> offsets;  ///< of each parameter within its arena (weights or state)
-    bool view;                     ///< nothing to compute
+    std::string kind;                   ///< LayerSpec::type
+    std::string where;                  ///< LayerSpec::where
+    int64_t index;                      ///< index in PyTorch's nn.Sequential; -1 for a leading class embedding
+    uint32_t number;                    ///< depth-first index, nested layers included; selects the random draw
+    Shape in;                           ///< input shape of one sample
+    Shape out;                          ///< output shape of one sample
+    std::vector<Parameter> parameters;  ///< including those of nested layers
+    std::vector<int64_t> offsets;       ///< start of each parameter in its arena (weights or state), in floats
+    bool view;                          ///< computes nothing: a reshape, or an activation fused into the previous layer
 
-    /// "3.weight": as PyTorch calls it.
+    /// Returns the parameter's key in PyTorch's state_dict, such as "3.weight".
     std::string name_of(const Parameter& parameter) const;
+    /// Returns the weights whose gradients are stored during Optimizer::backward_and_step(): all of the layer's, except
+    /// the first parameter if Layer::fuses_optimizer().
+    WeightRange unfused_weights() const;
+    /// Returns LayerContext::gradients for `memory` [R, range.size()]. Parameters outside `range` get null.
+    std::vector<StridedPtr<float>> gradient_views(const StridedPtr<float>& memory, const WeightRange& range) const;
   };
 
-  /// Builds from layer specs; `name` appears in error messages ("generator").
+  /// Builds the layers and infers their shapes. `name`, such as "generator", appears in error messages. Throws
+  /// Error(kUsage) if a layer is invalid or does not fit its input.
   Network(std::string name, const Shape& input, const std::vector<LayerSpec>& layers);
 
+  /// Returns the name.
   const std::string& name() const { return name_; }
+  /// Returns the input shape of one sample.
   const Shape& input() const { return input_; }
+  /// Returns the output shape of one sample.
   const Shape& output() const;
-  const std::vector<Step>& steps() const { return steps_; }
-  int64_t parameters() const { return parameters_; }  ///< P, floats per replica
-  int64_t state() const { return state_; }            ///< running statistics, floats per replica
-  int64_t table_parameters() const;                   ///< the part of P in the class embedding, reported apart
-  /// The first layer of which this is true, or null; those inside a layer come before it.
-  const Step* find(const std::function<bool(const Step&)>& is) const;
+  /// Returns the top-level layers, in order.
+  const std::vector<Node>& nodes() const { return nodes_; }
+  /// Returns the number of layers, nested ones included.
+  uint32_t layers() const { return layers_; }
+  /// Returns P, the number of trainable floats per replica.
+  int64_t parameters() const { return parameters_; }
+  /// Returns S, the number of floats per replica in buffers such as running statistics.
+  int64_t state() const { return state_; }
+  /// Returns how many of the P parameters belong to class embeddings, which are reported separately.
+  int64_t table_parameters() const;
+  /// Returns the size of the largest Node::unfused_weights().
+  int64_t max_unfused_weights() const;
+  /// Returns true if a forward pass needs class labels.
   bool takes_labels() const { return takes_labels_; }
-  const Step* curved_layer() const;  ///< the first that is not piecewise linear, or null
-  /// Adds all layers to an ONNX graph that has their parameters under `prefix`. Error(kUsage) naming a layer that has
-  /// no counterpart there.
-  std::string add_to(OnnxGraph& graph, std::string x, const std::string& prefix = "") const;
-  uint32_t layers() const { return layers_; }  ///< inner ones included
-  /// Identity of the architecture, for checkpoints: same layers, same shapes.
+
+  /// Returns the first node that satisfies `predicate`, or null. Nested nodes are visited before their parent.
+  const Node* find(const std::function<bool(const Node&)>& predicate) const;
+  /// Returns the first node that is not Layer::piecewise_linear(), or null.
+  const Node* find_not_piecewise_linear() const;
+
+  /// Appends all layers, applied to value `x`, to an ONNX graph that holds their parameters under `prefix`. Returns the
+  /// name of the output. Throws Error(kUsage) if a layer cannot be exported.
+  std::string to_onnx(OnnxGraph& graph, std::string x, const std::string& prefix = "") const;
+  /// Returns a text that identifies the layer types and shapes. Checkpoints store it to detect a changed architecture.
   std::string fingerprint(const std::string& separator = "; ") const;
 
  private:
   std::string name_;
   Shape input_;
-  std::vector<Step> steps_;
-  int64_t parameters_ = 0, state_ = 0;
+  std::vector<Node> nodes_;
+  int64_t parameters_ = 0;
+  int64_t state_ = 0;
   uint32_t layers_ = 0;
   bool takes_labels_ = false;
 };
 
-/// Reads a layer list as it stands in TOML: strings ("tanh", "leaky_relu 0.2", "dense 512") or tables
-/// ({layer = "conv2d", filters = 16, kernel = 3, stride = 2, pad = 1}), which may have such lists in them. `heads` is
-/// what `units = "heads"` stands for.
+/// Parses a layer list from the configuration. Entries are strings ("tanh", "dense 512") or tables ({layer = "conv2d",
+/// filters = 16, kernel = 3}), which may contain nested lists. The word "heads" stands for the number `heads`, and
+/// `network` names the list in error messages. Throws Error(kUsage) if an entry is malformed.
 std::vector<LayerSpec> parse_layers(const nlohmann::json& list, const std::string& network, int64_t heads);
 
-/// A pair of networks by name (engine/nn/architectures.cpp): "mnist-mlp", "mnist-cnn", "cifar10-cnn", "celeba-cnn",
-/// "ring-mlp",
-/// ...
+/// Describes a built-in pair of generator and discriminator (engine/nn/architectures.cpp).
 struct Architecture {
-  std::string name;
-  std::string description;
-  std::string generator;  ///< its layers, as a JSON list
-  std::string discriminator;
+  std::string name;           ///< such as "mnist-mlp"
+  std::string description;    ///< one line, with the source
+  std::string generator;      ///< layer list as JSON
+  std::string discriminator;  ///< layer list as JSON
 };
+
+/// Returns all built-in architectures.
 const std::vector<Architecture>& architectures();
-const Architecture& architecture(const std::string& name);  ///< throws Error(kUsage) naming the nearest
+
+/// Returns a built-in architecture. Throws Error(kUsage), suggesting the closest name, if there is none.
+const Architecture& architecture(const std::string& name);
 
 }  // namespace agon

@@ -8,57 +8,75 @@
 
 namespace agon {
 
-/// The shape of one sample, channels last. A feature vector is 1 x 1 x features.
+/// Describes the shape of one sample, channels last (HWC). A feature vector is 1 x 1 x features.
 struct Shape {
-  int64_t height = 1, width = 1, channels = 1;
+  int64_t height = 1;
+  int64_t width = 1;
+  int64_t channels = 1;
 
+  /// Returns the number of values.
   int64_t size() const { return height * width * channels; }
+  /// Returns true for a feature vector.
   bool flat() const { return height == 1 && width == 1; }
   bool operator==(const Shape&) const = default;
+  /// Formats the shape for messages: "28x28x1" or "100 features".
   std::string text() const {
     return flat() ? fmt::format("{} features", channels) : fmt::format("{}x{}x{}", height, width, channels);
   }
 };
 
-/// A view of samples on a device, [R, B, H, W, C]: `batch` samples for each replica, replicas `stride` floats apart.
-/// Does not own its memory.
+/// Refers to fp32 samples [R, B, H, W, C] on a device, without owning them. Each replica's samples are contiguous.
 struct Tensor {
   float* data = nullptr;
-  int64_t replicas = 0, batch = 0;
-  Shape shape;
-  int64_t stride = 0;
+  int64_t replicas = 0;  ///< R
+  int64_t batch = 0;     ///< B, samples per replica
+  Shape shape;           ///< H, W, C
+  int64_t stride = 0;    ///< floats from one replica to the next; 0 broadcasts one batch
 
+  /// Returns the number of floats per sample.
   int64_t row_size() const { return shape.size(); }
+  /// Returns the number of floats per replica.
   int64_t size_per_replica() const { return batch * shape.size(); }
+  /// Returns true unless the tensor is null.
   explicit operator bool() const { return data != nullptr; }
+  /// Returns the pointer and stride, as operations take them.
   StridedPtr<float> block() const { return {data, stride}; }
-  /// Samples begin .. begin+count-1 of each replica.
+  /// Returns a view of samples [begin, begin + count) of each replica.
   Tensor rows(int64_t begin, int64_t count) const {
     return {data + begin * shape.size(), replicas, count, shape, stride};
   }
 };
 
-/// Class labels of samples on a device, [R, B].
+/// Refers to class labels [R, B] on a device, without owning them.
 struct Labels {
   int32_t* data = nullptr;
-  int64_t replicas = 0, batch = 0;
-  int64_t stride = 0;
+  int64_t replicas = 0;  ///< R
+  int64_t batch = 0;     ///< B, labels per replica
+  int64_t stride = 0;    ///< labels from one replica to the next
 
+  /// Returns true if there are labels.
   explicit operator bool() const { return data != nullptr; }
+  /// Returns the pointer and stride, as operations take them.
   StridedPtr<int32_t> block() const { return {data, stride}; }
+  /// Returns a view of labels [begin, begin + count) of each replica.
   Labels rows(int64_t begin, int64_t count) const { return {data + begin, replicas, count, stride}; }
 };
 
-/// Device memory for a Tensor.
+/// Owns the device memory of a contiguous Tensor.
 class TensorBuffer {
  public:
   TensorBuffer() = default;
+  /// Allocates zeroed memory [replicas, batch, shape].
   TensorBuffer(std::shared_ptr<Device> device, int64_t replicas, int64_t batch, Shape shape)
       : buffer_(std::move(device), replicas * batch * shape.size()),
         view_{buffer_.data(), replicas, batch, shape, batch * shape.size()} {}
+  /// Returns a view of the whole buffer.
   const Tensor& view() const { return view_; }
+  /// Converts to view().
   operator Tensor() const { return view_; }
+  /// Downloads all values.
   std::vector<float> host() const { return buffer_.host(); }
+  /// Uploads `values` to the start of the buffer.
   void set(std::span<const float> values) { buffer_.set(values); }
 
  private:
@@ -66,15 +84,20 @@ class TensorBuffer {
   Tensor view_;
 };
 
-/// Device memory for Labels.
+/// Owns the device memory of contiguous Labels.
 class LabelBuffer {
  public:
   LabelBuffer() = default;
+  /// Allocates zeroed memory [replicas, batch].
   LabelBuffer(std::shared_ptr<Device> device, int64_t replicas, int64_t batch)
       : buffer_(std::move(device), replicas * batch), view_{buffer_.data(), replicas, batch, batch} {}
+  /// Returns a view of the whole buffer.
   const Labels& view() const { return view_; }
+  /// Converts to view().
   operator Labels() const { return view_; }
+  /// Downloads all labels.
   std::vector<int32_t> host() const { return buffer_.host(); }
+  /// Uploads `values` to the start of the buffer.
   void set(std::span<const int32_t> values) { buffer_.set(values); }
 
  private:

@@ -15,7 +15,7 @@ std::vector<int64_t> shape_in_file(const Parameter& p) {
   return p.flat ? std::vector<int64_t>{p.size()} : torch_shape(p);
 }
 
-/// Visits the elements in PyTorch's order: visit(torch position, arena position).
+/// Calls visit(offset in PyTorch's tensor, offset in the arena) for each element, in PyTorch's order.
 template <class Visit>
 void each_element(const Parameter& p, Visit visit) {
   const size_t rank = p.dims.size();
@@ -26,7 +26,7 @@ void each_element(const Parameter& p, Visit visit) {
   int64_t arena = 0;
   for (int64_t position = 0, size = p.size(); position < size; ++position) {
     visit(static_cast<size_t>(position), static_cast<size_t>(arena));
-    for (size_t d = rank; d-- > 0;) {  // the next index, fastest dimension last
+    for (size_t d = rank; d-- > 0;) {  // increment the row-major index
       const int64_t stride = arena_stride[p.to_torch[d]];
       arena += stride;
       if (++index[d] < shape[d]) break;
@@ -38,18 +38,18 @@ void each_element(const Parameter& p, Visit visit) {
 
 template <class Visit>
 void each_parameter(const Network& network, Visit visit) {
-  for (const Network::Step& step : network.steps())
-    for (size_t i = 0; i < step.parameters.size(); ++i)
-      visit(step, step.parameters[i], static_cast<size_t>(step.offsets[i]));
+  for (const Network::Node& node : network.nodes())
+    for (size_t i = 0; i < node.parameters.size(); ++i)
+      visit(node, node.parameters[i], static_cast<size_t>(node.offsets[i]));
 }
 
 }  // namespace
 
 std::vector<TorchArray> to_torch(const Network& network, std::span<const float> weights, std::span<const float> state) {
   std::vector<TorchArray> arrays;
-  each_parameter(network, [&](const Network::Step& step, const Parameter& p, size_t offset) {
+  each_parameter(network, [&](const Network::Node& node, const Parameter& p, size_t offset) {
     const float* from = (p.trained() ? weights : state).data() + offset;
-    TorchArray array{step.name_of(p), shape_in_file(p), std::vector<float>(p.size())};
+    TorchArray array{node.name_of(p), shape_in_file(p), std::vector<float>(p.size())};
     each_element(p, [&](size_t torch, size_t arena) { array.values[torch] = from[arena]; });
     arrays.push_back(std::move(array));
   });
@@ -60,8 +60,8 @@ void from_torch(const Network& network, const SafetensorsFile& file, std::vector
                 std::vector<float>& state, const std::string& prefix) {
   weights.assign(network.parameters(), 0.f);
   state.assign(network.state(), 0.f);
-  each_parameter(network, [&](const Network::Step& step, const Parameter& p, size_t offset) {
-    const SafeTensor& tensor = file.at(prefix + step.name_of(p), "F32", shape_in_file(p));
+  each_parameter(network, [&](const Network::Node& node, const Parameter& p, size_t offset) {
+    const SafeTensor& tensor = file.at(prefix + node.name_of(p), "F32", shape_in_file(p));
     float* to = (p.trained() ? weights : state).data() + offset;
     each_element(p, [&](size_t torch, size_t arena) {
       std::memcpy(to + arena, tensor.data + torch * sizeof(float), sizeof(float));

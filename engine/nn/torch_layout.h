@@ -9,18 +9,18 @@
 
 namespace agon {
 
-/// A weight array as PyTorch's nn.Sequential of the same layers names and lays it out.
+/// Holds one entry of the state_dict of the equivalent torch.nn.Sequential.
 struct TorchArray {
   std::string name;  ///< "0.weight", "embedding.weight"
   std::vector<int64_t> shape;
-  std::vector<float> values;
+  std::vector<float> values;  ///< row-major
 };
 
-/// One replica's weights [P] and running statistics [S] as PyTorch keeps them.
+/// Converts one replica's `weights` [P] and `state` [S] to PyTorch's names and layouts.
 std::vector<TorchArray> to_torch(const Network& network, std::span<const float> weights, std::span<const float> state);
 
-/// Reads weights and running statistics from a file with those names, each after `prefix`, and those shapes. Throws
-/// Error(kData) naming the array that does not fit.
+/// Reads `weights` [P] and `state` [S] from a state_dict whose keys start with `prefix`; the inverse of to_torch().
+/// Throws Error(kData) naming a tensor that is missing or has the wrong shape.
 void from_torch(const Network& network, const SafetensorsFile& file, std::vector<float>& weights,
                 std::vector<float>& state, const std::string& prefix = "");
 

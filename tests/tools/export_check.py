@@ -2,12 +2,12 @@
 """Compares agon with PyTorch, which computes in double precision. Exit code 77: no Python with PyTorch here.
 
     export_check.py my.toml md-gan-mnist-cnn    the networks of these settings or presets, by build/bin/export_test
-    export_check.py FOLDER...                   what export_test has written, which calls this script
+    export_check.py FOLDER...                   the cases that export_test has written (it calls this script)
 
-A folder has either generator.safetensors, as exported, and expected.safetensors (noise z, class labels, and what agon made of
-them, y); or before.safetensors, a discriminator with its data, and after.safetensors, what some steps of agon's made of it.
+A folder holds either an exported generator.safetensors and expected.safetensors (noise z, labels and agon's output y),
+or before.safetensors (a discriminator and its data) and after.safetensors (its weights after some steps in agon).
 
-`module` is also how to use an exported generator: an nn.Sequential of the layers that the file names.
+`module` also shows how to load any exported generator into an nn.Sequential (docs/how-to/export.md).
 """
 import json
 import os
@@ -29,7 +29,7 @@ from torch import nn  # noqa: E402
 
 
 def read(path):
-    """{name: tensor} and the metadata of a safetensors file."""
+    """Returns {name: tensor} and the metadata of a safetensors file."""
     data = open(path, "rb").read()
     begin = 8 + int.from_bytes(data[:8], "little")
     arrays = json.loads(data[8:begin])
@@ -44,7 +44,7 @@ def read(path):
 
 
 class Label:
-    """The classes of the samples that are on their way through a network."""
+    """Holds the labels of the current batch, because nn.Sequential passes only one argument."""
     now = None
 
 
@@ -59,7 +59,7 @@ class Projection(nn.Module):
 
 
 class BatchNorm(nn.modules.batchnorm._BatchNorm):
-    """Real and generated samples, the two halves of a batch, have statistics of their own."""
+    """Normalizes the real and the generated half of a training batch separately."""
 
     def _check_input_dim(self, x):
         pass
@@ -110,7 +110,7 @@ class Concatenate(nn.Module):
 
 
 def like_agon(module, kind):
-    """agon takes an image of one pixel for a vector."""
+    """Makes a module treat 1x1 images and vectors as interchangeable, as agon does."""
     if kind.endswith("2d") or kind == "upsample":
         module.register_forward_pre_hook(lambda _, x: x[0][:, :, None, None] if x[0].dim() == 2 else None)
     module.register_forward_hook(lambda _, x, y: y.flatten(1) if y.dim() == 4 and y.shape[2:] == (1, 1) else None)
@@ -118,7 +118,7 @@ def like_agon(module, kind):
 
 
 def sequence(specs, shape):
-    """An nn.Sequential of a layer list; `shape` is that of a sample before it. A class embedding in front has no number."""
+    """Builds an nn.Sequential for inputs of `shape`. A leading class embedding is named "embedding", not numbered."""
     net, x, Label.now = nn.Sequential(), torch.zeros(2, *shape), torch.zeros(2, dtype=torch.long)
     for spec in specs:
         added = layer(spec, x.shape[1:]).eval()
@@ -130,14 +130,14 @@ def sequence(specs, shape):
 
 
 def layer(spec, shape):
-    """The module for one entry of the layer list; `shape` is that of a sample before it."""
+    """Builds the module for one entry of a layer list, for inputs of `shape`."""
     if isinstance(spec, str):
         kind, *numbers = spec.split()
         first = {"dense": "units", "dropout": "rate", "average_pool2d": "kernel", "max_pool2d": "kernel", "upsample": "factor",
                  "scale": "factor", "class_embedding": "classes", "conditional_batch_norm": "classes"}
         spec = {"layer": kind, **dict(zip([first.get(kind, "slope")], map(float, numbers)))}
     kind = spec["layer"]
-    get = lambda key, otherwise=None: int(spec.get(key, otherwise))  # noqa: E731
+    get = lambda key, default=None: int(spec.get(key, default))  # noqa: E731
     normalized = nn.utils.parametrizations.spectral_norm if spec.get("spectral_norm") else lambda module: module
     norm = {"eps": spec.get("epsilon", 1e-5)}
 
@@ -176,12 +176,12 @@ def layer(spec, shape):
         "sigmoid": nn.Sigmoid,
     }
     if kind not in makers:
-        sys.exit(f'export_check.py: layer "{kind}" has no counterpart in PyTorch')
+        sys.exit(f'export_check.py: layer "{kind}" has no PyTorch equivalent here; add one to `makers`')
     return like_agon(makers[kind](), kind)
 
 
 def module(tensors, metadata):
-    """The generator as an nn.Sequential in evaluation mode. If it is conditional, Label.now says which classes it makes."""
+    """Returns the generator as an nn.Sequential in evaluation mode. If it is conditional, set Label.now before a call."""
     net = sequence(json.loads(metadata["layers"]), (int(metadata["latent"]),)).eval()
     load(net, tensors)
     return net
@@ -194,7 +194,7 @@ def load(net, tensors):
 
 
 def check_training(folder):
-    """Whether the same steps of Adam change a discriminator's weights in the same way."""
+    """Returns whether the same Adam steps give the same discriminator weights in PyTorch."""
     before, about = read(os.path.join(folder, "before.safetensors"))
     after, _ = read(os.path.join(folder, "after.safetensors"))
     about = json.loads(about["about"])
@@ -203,7 +203,7 @@ def check_training(folder):
         real, fake = real.flatten(1), fake.flatten(1)
     net = sequence(about["layers"], real.shape[1:]).train()
     if any(isinstance(part, nn.Dropout) and part.p > 0 for part in net.modules()):
-        sys.exit("export_check.py: dropout draws other numbers in PyTorch; set its rate to 0")
+        sys.exit("export_check.py: PyTorch's dropout masks differ from agon's; set its rate to 0")
     load(net, before)
     optimizer = torch.optim.Adam(net.parameters(), lr=about["learning_rate"], betas=(0.5, 0.999), eps=about["epsilon"])
     softplus = nn.functional.softplus
@@ -219,8 +219,8 @@ def check_training(folder):
             loss = loss + 2 * nn.functional.cross_entropy(logits[:, 1:], labels)
         if about["penalty_weight"] > 0:
             x, Label.now = real.clone().requires_grad_(), labels[:len(real)]
-            slope, = torch.autograd.grad(net(x)[:, 0].sum(), x, create_graph=True)
-            distance = slope.flatten(1).norm(dim=1) - about["penalty_target"]
+            input_grad, = torch.autograd.grad(net(x)[:, 0].sum(), x, create_graph=True)
+            distance = input_grad.flatten(1).norm(dim=1) - about["penalty_target"]
             loss = loss + about["penalty_weight"] / 2 * (distance ** 2).mean()
         optimizer.zero_grad()
         loss.backward()
@@ -234,21 +234,21 @@ def check_training(folder):
 
 
 def check(folder):
-    """Whether PyTorch makes the expected samples of the expected noise."""
+    """Returns whether PyTorch reproduces agon's results for the case in `folder`."""
     if os.path.exists(os.path.join(folder, "before.safetensors")):
         return check_training(folder)
     tensors, metadata = read(os.path.join(folder, "generator.safetensors"))
     expected, _ = read(os.path.join(folder, "expected.safetensors"))
     z, left = expected["z"], 1
-    for i, share in enumerate(json.loads(metadata.get("mixture", "[1]"))):  # the last digits of z choose a member
+    for i, weight in enumerate(json.loads(metadata.get("mixture", "[1]"))):  # frac(4096 z[0]) selects the member
         begin = f"members.{i}."
         net = module({k.removeprefix(begin): v for k, v in tensors.items() if k.startswith(begin) or "mixture" not in metadata}, metadata)
         Label.now = expected["labels"]
         with torch.no_grad():
-            made = net(z)
+            generated = net(z)
         chosen = 4096 * z[:, 0] % 1 >= 1 - left
-        y = torch.where(chosen.view(-1, *[1] * (made.dim() - 1)), made, y) if i else made
-        left -= share
+        y = torch.where(chosen.view(-1, *[1] * (generated.dim() - 1)), generated, y) if i else generated
+        left -= weight
     y = y.numpy()
     wanted = expected["y"].numpy()
     if y.ndim == 4:
@@ -261,7 +261,7 @@ def check(folder):
 
 
 def onnx_error(folder, expected, wanted):
-    """The same for the ONNX model, where its checker and runtime are installed."""
+    """Returns the largest error of the ONNX model, or {} if onnx or onnxruntime is not installed."""
     try:
         import onnx
         import onnxruntime
@@ -271,8 +271,8 @@ def onnx_error(folder, expected, wanted):
     onnx.checker.check_model(onnx.load(path), full_check=True)
     session = onnxruntime.InferenceSession(path)
     inputs = {"noise": expected["z"].numpy().astype(np.float32), "label": expected["labels"].numpy()}
-    made, = session.run(["image"], {entry.name: inputs[entry.name] for entry in session.get_inputs()})
-    return {"onnxruntime": np.abs(made - wanted).max()}
+    generated, = session.run(["image"], {entry.name: inputs[entry.name] for entry in session.get_inputs()})
+    return {"onnxruntime": np.abs(generated - wanted).max()}
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-// PyTorch as the judge, in tests/tools/export_check.py: an exported generator is the same function there, and whole
-// training steps change a discriminator in the same way. The networks are those listed here and some of random layers;
-// or those of the settings files and presets in AGON_NETWORKS.
+// Compares agon with PyTorch through tests/tools/export_check.py: exported generators must give the same samples, and
+// training steps the same discriminator weights. Tests the networks listed here and random ones or, if AGON_NETWORKS is
+// set, those of the configuration files and presets that it names.
 #include <sys/wait.h>
 
 #include <algorithm>
@@ -13,22 +13,24 @@
 #include "algorithms/core/context.h"
 #include "algorithms/core/options.h"
 #include "algorithms/presets/presets.h"
+#include "algorithms/train/resolve_settings.h"
 #include "engine/io/safetensors.h"
 #include "engine/nn/generator.h"
+#include "engine/nn/gradient_penalty.h"
 #include "engine/nn/torch_layout.h"
 #include "tests/support/data_files.h"
 
 namespace agon {
 namespace {
 
-constexpr int64_t kClasses = 3;  // where nothing else is said
+constexpr int64_t kClasses = 3;  // default
 
 struct ExportCase {
   std::string name;
   std::string layers;  ///< JSON
   int64_t classes = 0;
   int64_t latent = 13;
-  double others = 0;  ///< share of the samples that a second generator makes: of a mixture
+  double second = 0;  ///< mixture weight of a second generator; 0: no mixture
 };
 
 const ExportCase kCases[] = {
@@ -60,11 +62,13 @@ const ExportCase kCases[] = {
     {"mixture-of-points", R"(["dense 8", {"layer": "class_embedding", "classes": 3}, "elu", "dense 2"])", 3, 2, 0.7},
 };
 
-/// Writes a generator with random weights as agon exports it, and what it makes of noise z and labels.
+/// Exports a generator with random weights, and writes its outputs for fixed noise and labels.
 void write_case(const ExportCase& c, const std::string& folder) {
   constexpr int64_t kBatch = 20;
   GeneratorSpec spec;
-  spec.layers = c.layers, spec.latent = c.latent, spec.classes = c.classes;
+  spec.layers = c.layers;
+  spec.latent = c.latent;
+  spec.classes = c.classes;
   const auto layers = parse_layers(nlohmann::json::parse(c.layers), "generator", 1);
   spec.network = std::make_shared<Network>("generator", Shape{1, 1, c.latent}, layers);
   spec.sample = spec.network->output();
@@ -86,23 +90,23 @@ void write_case(const ExportCase& c, const std::string& folder) {
   TensorBuffer noise(device, 1, kBatch, {1, 1, c.latent});
   LabelBuffer classes(device, 1, kBatch);
   noise.set(z), classes.set(labels);
-  const auto made = [&] {
+  const auto generate = [&] {
     const Tensor y = model.forward(noise, {.training = false, .labels = classes});
     return to_host<float>(*device, y.data, y.size_per_replica());
   };
-  std::vector<float> y = made();
-  std::vector<GeneratorShare> mixture{{{model.replica_weights(0), state}, 1 - c.others}};
-  if (c.others > 0) {
+  std::vector<float> y = generate();
+  std::vector<MixtureComponent> mixture{{{model.replica_weights(0), state}, 1 - c.second}};
+  if (c.second > 0) {
     std::vector<float> weights = model.replica_weights(0);
     std::ranges::reverse(weights);
     model.set_replica(0, weights, state);
-    mixture.push_back({{weights, state}, c.others});
-    const std::vector<float> others = made();
+    mixture.push_back({{weights, state}, c.second});
+    const std::vector<float> second = generate();
     const int64_t size = spec.sample.size();
     for (int64_t i = 0; i < kBatch; ++i) {
       const float digits = 4096 * z[i * c.latent];
-      if (digits - std::floor(digits) >= static_cast<float>(1 - c.others))
-        std::copy_n(others.begin() + i * size, size, y.begin() + i * size);
+      if (digits - std::floor(digits) >= static_cast<float>(1 - c.second))
+        std::copy_n(second.begin() + i * size, size, y.begin() + i * size);
     }
   }
   Generator generator(device, spec);
@@ -119,17 +123,17 @@ void write_case(const ExportCase& c, const std::string& folder) {
 
 struct TrainingCase {
   std::string name;
-  std::string layers;  ///< JSON, of a discriminator
+  std::string layers;  ///< the discriminator's layers as JSON
   Shape input;
   double penalty_weight = 0, penalty_target = 0;
   bool relativistic = false;
-  int64_t classes = kClasses;  ///< of the samples
+  int64_t classes = kClasses;  ///< number of classes in the labels
   double epsilon = 1e-8;       ///< Adam's
-  double tolerance = 1e-3;     ///< of the weights behind ten steps, in learning rates
+  double tolerance = 1e-3;     ///< largest weight error after ten steps, as a multiple of the learning rate
 };
 
-/// Otherwise Adam's first steps are as long for a slope that is a rounding error as for any other: some biases change
-/// nothing, and among a million weights some have next to no slope.
+/// Keeps Adam from normalizing pure rounding errors into full-size steps: some biases have no effect, and among a
+/// million weights some have a gradient near zero.
 constexpr double kLargeEpsilon = 1e-3;
 
 const char* const kResidualDiscriminator =
@@ -140,7 +144,7 @@ const char* const kResidualDiscriminator =
         {"layer": "concatenate", "branches": [[], [{"layer": "conv2d", "filters": 3, "kernel": 1}, "leaky_relu"]]},
         "leaky_relu", "flatten", "dense 1"])";
 
-// Where a bias changes nothing it is left out: Adam would make steps of its rounding errors.
+// Biases without effect are left out, because Adam would amplify the rounding errors in their gradients.
 const TrainingCase kTraining[] = {
     {"plain", R"(["flatten", "dense 20", "leaky_relu", "dense 1"])", {4, 5, 1}},
     {"statistics",
@@ -228,43 +232,44 @@ void write_case(const TrainingCase& c, const std::string& folder) {
   };
   write("before.safetensors");
   Buffer<float> penalty(device, 1);
+  GradientPenalty gradient_penalty(model);
   for (int64_t step = 0; step < kSteps; ++step) {
-    const Tensor logits = model.forward(both, {.groups = 2, .labels = labels}), slope = model.output_gradient();
+    const Tensor logits = model.forward(both, {.groups = 2, .labels = labels}), dlogits = model.output_gradient();
     for (const auto& [role, begin] : {std::pair{ops::GanRole::kReal, int64_t{0}}, {ops::GanRole::kFake, kBatch}})
-      device->run(
-          ops::GanLoss{.kind = ops::GanLossKind::kNonSaturating,
-                       .role = role,
-                       .replicas = 1,
-                       .batch = kBatch,
-                       .classes = network->output().size() - 1,
-                       .logits = logits.rows(begin, kBatch).block(),
-                       .labels = labels.view().rows(begin, kBatch).block(),
-                       .dlogits = slope.rows(begin, kBatch).block(),
-                       .scale = 1.f / kBatch,
-                       .rivals = c.relativistic ? logits.rows(kBatch - begin, kBatch).block() : StridedPtr<float>{}});
+      device->run(ops::GanLoss{
+          .kind = ops::GanLossKind::kNonSaturating,
+          .role = role,
+          .replicas = 1,
+          .batch = kBatch,
+          .classes = network->output().size() - 1,
+          .logits = logits.rows(begin, kBatch).block(),
+          .labels = labels.view().rows(begin, kBatch).block(),
+          .dlogits = dlogits.rows(begin, kBatch).block(),
+          .scale = 1.f / kBatch,
+          .paired_logits = c.relativistic ? logits.rows(kBatch - begin, kBatch).block() : StridedPtr<float>{}});
     model.backward(Grads::kParams);
     if (c.penalty_weight > 0)
-      model.penalize(both.view().rows(0, kBatch), {.labels = labels}, c.penalty_weight, c.penalty_target,
-                     {penalty.data(), 0});
-    model.step();
+      gradient_penalty.accumulate(both.view().rows(0, kBatch), {.labels = labels}, c.penalty_weight, c.penalty_target,
+                                  {penalty.data(), 0});
+    model.optimizer().step();
   }
   write("after.safetensors");
 }
 
-/// Layers drawn from the registry, with numbers for all their keys; numbers that do not fit are drawn again.
+/// Draws random layers from the registry with random values for all options, and retries those that do not fit.
 class RandomLayers {
  public:
   explicit RandomLayers(uint64_t seed) : random_(seed, RandomStream::kInit) {}
 
   int64_t from(int64_t min, int64_t max) { return min + random_.below(max - min + 1); }
 
-  /// `length` layers for samples of this shape, which becomes that behind them.
-  nlohmann::json row(Shape& shape, int64_t length, int depth = 0) {
+  /// Returns `length` layers for inputs of `shape`, and sets `shape` to their output shape.
+  nlohmann::json layer_list_for(Shape& shape, int64_t length, int depth = 0) {
     nlohmann::json list = nlohmann::json::array();
     while (std::ssize(list) < length) {
       auto kind = layer_kinds().begin();
       std::advance(kind, random_.below(std::ssize(layer_kinds())));
-      if (kind->second.torch.starts_with("none") || (depth > 1 && !kind->second.rows.empty())) continue;
+      if (kind->second.torch.starts_with("none") || (depth > 1 && !kind->second.list_keys.empty())) continue;
       bool fits = false;
       for (int i = 0; i < 50 && !fits; ++i) {
         const nlohmann::json layer = draw(kind->second, shape, depth);
@@ -285,7 +290,7 @@ class RandomLayers {
   }
 
   nlohmann::json draw(const LayerKind& kind, const Shape& shape, int depth) {
-    // Epsilon keeps what a norm does to rounding errors small. A fixed table is a learnt one in PyTorch.
+    // A large epsilon keeps normalization from amplifying rounding errors. export_check.py has no frozen embeddings.
     static const std::map<std::string, std::vector<double>> kValues = {
         {"bias", {0, 1}},      {"spectral_norm", {0, 1}}, {"learned", {1}},   {"classes", {kClasses}}, {"rate", {0}},
         {"slope", {0.1, .3}},  {"momentum", {0.1, 0.4}},  {"epsilon", {0.1}}, {"factor", {1, 2}},      {"pad", {0, 1}},
@@ -296,37 +301,37 @@ class RandomLayers {
       layer[key] = values == kValues.end() ? static_cast<double>(from(1, 6))
                                            : values->second[random_.below(std::ssize(values->second))];
     }
-    if (kind.rows.empty()) return layer;
-    Shape behind = shape;  // the same layers on all ways through, so that their results fit together
-    const nlohmann::json inner = row(behind, from(1, 3), depth + 1);
-    for (const std::string& key : kind.rows) layer[key] = key == "branches" ? nlohmann::json{inner, inner} : inner;
+    if (kind.list_keys.empty()) return layer;
+    Shape inner_output = shape;  // all branches get the same layers, so that their output shapes match
+    const nlohmann::json inner = layer_list_for(inner_output, from(1, 3), depth + 1);
+    for (const std::string& key : kind.list_keys) layer[key] = key == "branches" ? nlohmann::json{inner, inner} : inner;
     return layer;
   }
 
-  /// Without images of one pixel, which norms and pools leave little of.
+  /// Rejects degenerate cases, such as 1x1 images, in which normalization or pooling would erase the input.
   static bool suits(const std::string& kind, const Shape& in, const Shape& out) {
     const bool for_images = kind.ends_with("2d") || kind == "upsample";
     if (in.flat() ? for_images : out.flat() && kind != "flatten") return false;
     if (kind == "projection" && in.channels <= kClasses) return false;
-    if (kind == "layer_norm" && in.channels < 3) return false;  // little is left of a sample
+    if (kind == "layer_norm" && in.channels < 3) return false;  // would be almost constant
     return out.size() <= 300;
   }
 
   HostRandom random_;
 };
 
-/// Their names are seeds: one that fails can be drawn by itself.
+/// Adds random networks, named by their seeds so that a failure can be reproduced.
 void add_random(std::vector<ExportCase>& generators, std::vector<TrainingCase>& discriminators) {
   for (uint64_t seed = 1; seed <= 20; ++seed) {
     RandomLayers random(seed);
     const Shape image{random.from(2, 7), random.from(2, 7), random.from(1, 6)};
     Shape shape = image;
-    nlohmann::json layers = random.row(shape, 5);
-    nlohmann::json made{
+    nlohmann::json layers = random.layer_list_for(shape, 5);
+    nlohmann::json generated{
         {{"layer", "dense"}, {"units", image.size()}},
         {{"layer", "reshape"}, {"height", image.height}, {"width", image.width}, {"channels", image.channels}}};
-    made.insert(made.end(), layers.begin(), layers.end());
-    generators.push_back({fmt::format("random-generator-{}", seed), made.dump(), kClasses});
+    generated.insert(generated.end(), layers.begin(), layers.end());
+    generators.push_back({fmt::format("random-generator-{}", seed), generated.dump(), kClasses});
     if (!shape.flat()) layers.push_back("flatten");
     layers.push_back("dense 1");
     TrainingCase& last =
@@ -335,9 +340,9 @@ void add_random(std::vector<ExportCase>& generators, std::vector<TrainingCase>& 
   }
 }
 
-/// The networks of a settings file or a preset. Of a million activations some are so close to relu's kink that a
-/// rounding error decides on the slope. So the discriminator is trained with elu in its place, which has none; and once
-/// more if it has a penalty, which is exact only with kinks, with slopes of 1 and 0.99: there it matters little.
+/// Adds the networks of a configuration file or preset. Among a million activations some are so close to ReLU's kink
+/// that rounding decides their derivative, so the discriminator is trained with the smooth ELU instead. A gradient
+/// penalty needs piecewise linear layers; it is tested with leaky ReLUs of slope 0.99, whose kink matters little.
 void add_networks(const std::string& name, std::vector<ExportCase>& generators,
                   std::vector<TrainingCase>& discriminators) {
   std::ostringstream text;
@@ -360,8 +365,10 @@ void add_networks(const std::string& name, std::vector<ExportCase>& generators,
   const std::string layers =
       replaced(layer_list(settings, "discriminator").dump(), "\"heads\"|heads", std::to_string(1 + classes));
   TrainingCase smooth{short_name + "-discriminator", layers, sample};
-  smooth.relativistic = gan.relativistic, smooth.classes = std::max<int64_t>(1, classes);
-  smooth.epsilon = kLargeEpsilon, smooth.tolerance = 1e-2;  // many layers
+  smooth.relativistic = gan.relativistic;
+  smooth.classes = std::max<int64_t>(1, classes);
+  smooth.epsilon = kLargeEpsilon;
+  smooth.tolerance = 1e-2;  // many layers
   TrainingCase penalized = smooth;
   smooth.layers =
       replaced(replaced(layers, R"("(leaky_)?relu[^"]*")", R"("elu")"), R"("slope":[^,}]*)", R"("slope":1)");
@@ -370,7 +377,8 @@ void add_networks(const std::string& name, std::vector<ExportCase>& generators,
   penalized.name += "-penalized";
   penalized.layers = replaced(replaced(layers, R"("(leaky_)?relu[^"]*")", R"("leaky_relu 0.99")"), R"("slope":[^,}]*)",
                               R"("slope":0.99)");
-  penalized.penalty_weight = gan.penalty.weight, penalized.penalty_target = gan.penalty.target;
+  penalized.penalty_weight = gan.penalty.weight;
+  penalized.penalty_target = gan.penalty.target;
   discriminators.push_back(penalized);
 }
 

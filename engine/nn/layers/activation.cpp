@@ -1,4 +1,4 @@
-// Activations, element by element: y = f(x). After a dense or convolution layer they are computed by that layer.
+// Element-wise activations, y = f(x). One that follows a dense or convolution layer is fused into that layer.
 #include "engine/nn/layer.h"
 
 namespace agon {
@@ -14,7 +14,7 @@ class ActivationLayer final : public Layer {
   bool keeps_output() const override { return true; }
   bool piecewise_linear() const override { return agon::piecewise_linear(kind_); }
 
-  std::string add_to(OnnxGraph& graph, const std::string& x, const std::string&, const Shape&) const override {
+  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string&, const Shape&) const override {
     switch (kind_) {
       case Activation::kLeakyRelu:
         return graph.node("LeakyRelu", {x}, {{"alpha", slope_}});
@@ -27,7 +27,7 @@ class ActivationLayer final : public Layer {
 
   void forward(const LayerContext& c) const override {
     copy_unless_same(c, c.x, c.y);
-    if (c.at) return multiply_by_slope(c, c.y, kind_, slope_);
+    if (c.primal) return multiply_by_derivative(c, c.y, kind_, slope_);
     c.device.run(ops::BiasActivation{.replicas = c.replicas,
                                      .rows = c.batch,
                                      .cols = c.x.row_size(),
@@ -68,26 +68,38 @@ template <Activation kind>
 std::unique_ptr<Layer> make(const LayerSpec& spec) {
   constexpr float kSlope = kind == Activation::kElu ? 1.0f : 0.2f;
   const double slope = spec.number("slope", kSlope);
-  // The derivative is read off the output, whose sign must be the input's.
+  // The backward pass derives f' from the output, which must therefore have the sign of the input.
   if (!(slope >= 0 && slope < 1e6))
     fail(ErrorCode::kUsage, "{}: \"slope\" is {}, expected 0 or more", spec.where, slope);
   return std::make_unique<ActivationLayer>(kind, static_cast<float>(slope));
 }
 
-const LayerRegistration relu{{"relu", {}, "max(x, 0)", make<Activation::kRelu>, {}, R"("relu")", "nn.ReLU()"}};
+const LayerRegistration relu{{"relu",
+                              {},
+                              "Applies the rectified linear unit, max(x, 0).",
+                              make<Activation::kRelu>,
+                              {},
+                              R"("relu")",
+                              "nn.ReLU()"}};
 const LayerRegistration leaky{{"leaky_relu",
                                {"slope"},
-                               "x, or slope x below 0: slope = 0.2",
+                               "Applies the leaky ReLU: x if x > 0, otherwise slope * x. Options: slope = 0.2.",
                                make<Activation::kLeakyRelu>,
                                {},
                                R"("leaky_relu 0.2")",
                                "nn.LeakyReLU(0.2)"}};
-const LayerRegistration tanh{{"tanh", {}, "hyperbolic tangent", make<Activation::kTanh>, {}, R"("tanh")", "nn.Tanh()"}};
-const LayerRegistration sigmoid{
-    {"sigmoid", {}, "1 / (1 + exp(-x))", make<Activation::kSigmoid>, {}, R"("sigmoid")", "nn.Sigmoid()"}};
+const LayerRegistration tanh{
+    {"tanh", {}, "Applies the hyperbolic tangent.", make<Activation::kTanh>, {}, R"("tanh")", "nn.Tanh()"}};
+const LayerRegistration sigmoid{{"sigmoid",
+                                 {},
+                                 "Applies the sigmoid, 1 / (1 + exp(-x)).",
+                                 make<Activation::kSigmoid>,
+                                 {},
+                                 R"("sigmoid")",
+                                 "nn.Sigmoid()"}};
 const LayerRegistration elu{{"elu",
                              {"slope"},
-                             "x, or slope (exp(x) - 1) below 0: slope = 1",
+                             "Applies the ELU: x if x > 0, otherwise slope * (exp(x) - 1). Options: slope = 1.",
                              make<Activation::kElu>,
                              {},
                              R"("elu")",

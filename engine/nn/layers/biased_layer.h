@@ -4,11 +4,11 @@
 
 namespace agon {
 
-/// The same layer, its weights divided by their largest singular value (spectral_norm.cpp).
+/// Wraps a dense or convolution layer in spectral normalization (spectral_norm.cpp).
 std::unique_ptr<Layer> spectrally_normalized(std::unique_ptr<Layer> layer);
 
-/// What dense and convolution layers share: their product with the weights adds a bias per channel and computes an
-/// activation, which is that of the layer behind it if there is one.
+/// Implements the epilogue shared by dense and convolution layers: a per-channel bias and the fused activation of the
+/// following layer, if there is one.
 ///   y = f(y + bias)   y [R, B, H, W, channels]   bias [R, channels], the second parameter
 class BiasedLayer : public Layer {
  public:
@@ -17,30 +17,31 @@ class BiasedLayer : public Layer {
     return true;
   }
   bool keeps_output() const override { return activation_ != Activation::kNone; }
-  bool piecewise_linear() const override { return true; }  // the activation answers for itself
+  bool piecewise_linear() const override { return true; }  // a fused activation is still checked as its own node
 
  protected:
   explicit BiasedLayer(bool bias) : bias_(bias) {}
 
+  /// Returns true if the layer has a bias.
   bool has_bias() const { return bias_; }
-  /// Of the forward product.
+  /// Returns the epilogue of the forward GEMM or convolution; empty in a Jacobian-vector product.
   Epilogue epilogue(const LayerContext& c) const {
-    return c.at ? Epilogue{} : Epilogue{bias_ ? c.parameters[1] : StridedPtr<float>{}, activation_, slope_};
+    return c.primal ? Epilogue{} : Epilogue{bias_ ? c.parameters[1] : StridedPtr<float>{}, activation_, slope_};
   }
-  /// Behind the forward product: what a derivative has in place of the epilogue.
+  /// Applies the activation's derivative in place of the epilogue, if this is a Jacobian-vector product.
   void end_forward(const LayerContext& c) const {
-    if (c.at) multiply_by_slope(c, c.y, activation_, slope_);
+    if (c.primal) multiply_by_derivative(c, c.y, activation_, slope_);
   }
-  /// dy <- dy * f'(y), in place, and the bias's gradient if gradients are wanted.
+  /// Multiplies dy by f'(y) in place, and computes the bias gradient if it is needed.
   void begin_backward(const LayerContext& c) const {
-    const bool learn_bias = bias_ && !c.gradients.empty() && !c.squares && !c.divisors;
-    if (!learn_bias && activation_ == Activation::kNone) return;
+    const bool bias_grad = bias_ && !c.gradients.empty() && !c.per_sample_sq_norms && !c.clip_divisors;
+    if (!bias_grad && activation_ == Activation::kNone) return;
     c.device.run(ops::BiasActivationGrad{.replicas = c.replicas,
                                          .rows = c.batch * c.y.shape.height * c.y.shape.width,
                                          .cols = c.y.shape.channels,
                                          .dy = c.dy.block(),
                                          .y = c.y.block(),
-                                         .dbias = learn_bias ? c.gradients[1] : StridedPtr<float>{},
+                                         .dbias = bias_grad ? c.gradients[1] : StridedPtr<float>{},
                                          .activation = activation_,
                                          .slope = slope_,
                                          .split = c.split});

@@ -1,7 +1,7 @@
-// Layers that send their input through several networks, and join what comes out:
+// Layers that apply several subnetworks to their input and combine the results:
 //   residual      y = body(x) + shortcut(x)
-//   concatenate   y = branches 1(x), 2(x), ...: their channels beside each other
-// x [R, B, H, W, C]   y [R, B, H', W', C']   A network without layers is the input itself.
+//   concatenate   y = [branch_0(x), branch_1(x), ...] along the channels
+// x [R, B, H, W, C]   y [R, B, H', W', C']   An empty branch is the identity.
 #include <algorithm>
 
 #include "engine/nn/executor.h"
@@ -10,12 +10,15 @@ namespace agon {
 namespace {
 
 struct Branch {
-  std::string name;                        ///< "body", "branches.0": as a PyTorch module would call it
-  std::shared_ptr<const Network> network;  ///< null: the input itself
+  std::string name;                        ///< PyTorch module name: "body", "branches.0"
+  std::shared_ptr<const Network> network;  ///< null: the identity
   Shape out;
-  // Where this branch's begin among the layer's: floats of weights and state, channels, parameters, numbers of layers.
-  int64_t weights = 0, state = 0, channel = 0, parameter = 0;
-  uint32_t number = 1;
+  // Offsets of this branch within the layer.
+  int64_t weights = 0;    ///< floats
+  int64_t state = 0;      ///< floats
+  int64_t channel = 0;    ///< first output channel
+  int64_t parameter = 0;  ///< index into parameters()
+  uint32_t number = 1;    ///< added to Network::Node::number
 };
 
 class Branches final : public Layer {
@@ -23,21 +26,24 @@ class Branches final : public Layer {
   Branches(const LayerSpec& spec, const std::vector<std::string>& names, bool sums) : sums_(sums), where_(spec.where) {
     Branch next;
     for (const std::string& name : names) {
-      next.name = name, next.network = nullptr, next.out = spec.in;
-      const auto layers = spec.rows.find(name);
-      if (layers != spec.rows.end() && !layers->second.empty()) {
+      next.name = name;
+      next.network = nullptr;
+      next.out = spec.in;
+      const auto layers = spec.lists.find(name);
+      if (layers != spec.lists.end() && !layers->second.empty()) {
         next.network = std::make_shared<const Network>(name + " of " + spec.where, spec.in, layers->second);
         next.out = next.network->output();
-        for (const Network::Step& step : next.network->steps())
-          for (Parameter parameter : step.parameters) {
-            parameter.name = name + "." + step.name_of(parameter);
+        for (const Network::Node& node : next.network->nodes())
+          for (Parameter parameter : node.parameters) {
+            parameter.name = name + "." + node.name_of(parameter);
             parameters_.push_back(std::move(parameter));
           }
       }
       branches_.push_back(next);
       if (!sums) next.channel += next.out.channels;
       if (!next.network) continue;
-      next.weights += next.network->parameters(), next.state += next.network->state();
+      next.weights += next.network->parameters();
+      next.state += next.network->state();
       next.parameter = std::ssize(parameters_);
       next.number += next.network->layers();
     }
@@ -52,28 +58,29 @@ class Branches final : public Layer {
     return {first.out.height, first.out.width, last.channel + last.out.channels};
   }
   std::vector<Parameter> parameters(const Shape&) const override { return parameters_; }
-  std::vector<std::shared_ptr<const Network>> inside() const override {
+  std::vector<std::shared_ptr<const Network>> subnetworks() const override {
     std::vector<std::shared_ptr<const Network>> networks;
     for (const Branch& branch : branches_)
       if (branch.network) networks.push_back(branch.network);
     return networks;
   }
-  bool piecewise_linear() const override { return true; }  // the layers inside answer for themselves
+  bool piecewise_linear() const override { return true; }  // nested layers are checked separately
   int64_t saved_floats(const Shape&, int64_t batch, int64_t groups) const override {
     int64_t floats = 0;
-    for (const auto& network : inside()) floats += PassLayout(*network, batch, groups, false).activations;
+    for (const auto& network : subnetworks()) floats += PassLayout(*network, batch, groups, false).activations;
     return floats;
   }
-  int64_t scratch_floats(int64_t batch, int64_t groups) const override {  // one branch after the other
+  int64_t scratch_floats(int64_t batch, int64_t groups) const override {  // shared by the branches
     int64_t floats = 0;
-    for (const auto& network : inside()) floats = std::max(floats, PassLayout(*network, batch, groups, true).scratch);
+    for (const auto& network : subnetworks())
+      floats = std::max(floats, PassLayout(*network, batch, groups, true).scratch);
     return floats;
   }
 
-  std::string add_to(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
+  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
     std::vector<std::string> results;
     for (const Branch& branch : branches_)
-      results.push_back(branch.network ? branch.network->add_to(graph, x, prefix + branch.name + ".") : x);
+      results.push_back(branch.network ? branch.network->to_onnx(graph, x, prefix + branch.name + ".") : x);
     return sums_ ? graph.node("Add", results) : graph.node("Concat", results, {{"axis", 1}});
   }
 
@@ -82,10 +89,10 @@ class Branches final : public Layer {
     for (const Branch& branch : branches_) {
       Tensor result = c.x;
       if (branch.network) {
-        const Work work(*this, branch, c, begin);
-        work.executor.forward();
-        result = work.executor.output();
-        begin += work.layout.activations;
+        const BranchPass pass(*this, branch, c, begin);
+        pass.executor.forward();
+        result = pass.executor.output();
+        begin += pass.layout.activations;
       }
       write(c, result, 0, c.y, branch.channel, sums_ && &branch != &branches_.front());
     }
@@ -93,7 +100,7 @@ class Branches final : public Layer {
 
   void backward(const LayerContext& c) const override {
     int64_t end = saved_floats({}, c.batch, c.groups);
-    bool sum = false;  // the last branch first: the first one may overwrite dy
+    bool sum = false;  // in reverse order, so that the first branch may overwrite dy
     for (auto branch = branches_.rbegin(); branch != branches_.rend(); ++branch) {
       if (!branch->network) {
         if (c.dx) write(c, c.dy, branch->channel, c.dx, 0, sum);
@@ -101,34 +108,29 @@ class Branches final : public Layer {
         continue;
       }
       end -= PassLayout(*branch->network, c.batch, c.groups, false).activations;
-      const bool learns = !c.gradients.empty() && branch->network->parameters() > 0;
-      if (!learns && !c.dx) continue;
-      const Work work(*this, *branch, c, end);
+      const bool param_grads = !c.gradients.empty() && branch->network->parameters() > 0;
+      if (!param_grads && !c.dx) continue;
+      const BranchPass pass(*this, *branch, c, end);
       Tensor dy = c.dy;
       if (!sums_ || &*branch != &branches_.front()) {
-        dy = work.executor.output_gradient();
+        dy = pass.executor.output_gradient();
         write(c, c.dy, branch->channel, dy, 0, false);
       }
-      const Tensor dx = work.executor.backward(dy,
-                                               !learns ? Grads::kInput
-                                               : c.dx  ? Grads::kBoth
-                                                       : Grads::kParams,
-                                               [&](const Network::Step& step, LayerContext& call) {
-                                                 auto first = c.gradients.begin() + branch->parameter;
-                                                 for (const Network::Step* before = branch->network->steps().data();
-                                                      before != &step && learns; ++before)
-                                                   first += std::ssize(before->parameters);
-                                                 if (learns)
-                                                   call.gradients.assign(first, first + std::ssize(step.parameters));
-                                                 step.layer->backward(call);
-                                               });
+      const Grads wanted = !param_grads ? Grads::kInput : c.dx ? Grads::kBoth : Grads::kParams;
+      const Tensor dx = pass.executor.backward(dy, wanted, [&](const Network::Node& node, LayerContext& call) {
+        auto first = c.gradients.begin() + branch->parameter;
+        for (const Network::Node* before = branch->network->nodes().data(); before != &node && param_grads; ++before)
+          first += std::ssize(before->parameters);
+        if (param_grads) call.gradients.assign(first, first + std::ssize(node.parameters));
+        node.layer->backward(call);
+      });
       if (c.dx) write(c, dx, 0, c.dx, 0, sum);
       sum = true;
     }
   }
 
  private:
-  /// The block of the first parameter that is trained, or that is not: the others of its kind follow it in memory.
+  /// Returns the start of the layer's weights (`trained`) or state; each is contiguous in its arena.
   StridedPtr<float> first_of(const LayerContext& c, bool trained) const {
     for (size_t i = 0; i < parameters_.size(); ++i)
       if (parameters_[i].trained() == trained) return c.parameters[i];
@@ -158,21 +160,20 @@ class Branches final : public Layer {
             .scratch = c.scratch};
   }
 
-  /// A pass through a branch whose activations begin so far behind the layer's.
-  struct Work {
-    Work(const Branches& layer, const Branch& branch, const LayerContext& c, int64_t begin)
+  /// Holds the executor of one branch, with its activations `begin` floats into LayerContext::saved.
+  struct BranchPass {
+    BranchPass(const Branches& layer, const Branch& branch, const LayerContext& c, int64_t begin)
         : layout(*branch.network, c.batch, c.groups, true), executor(layer.executor_of(branch, layout, c, begin)) {
-      if (c.at) executor.at = &at.emplace(layer.executor_of(branch, layout, *c.at, begin));
+      if (c.primal) executor.primal = &primal.emplace(layer.executor_of(branch, layout, *c.primal, begin));
     }
-    Work(const Work&) = delete;
+    BranchPass(const BranchPass&) = delete;
 
     const PassLayout layout;
-    std::optional<Executor> at;
+    std::optional<Executor> primal;
     Executor executor;
   };
 
-  /// Copies, or adds, the channels that two tensors share: those behind `from_channel` of one and `to_channel` of the
-  /// other.
+  /// Copies or adds as many channels as the narrower tensor has, starting at `from_channel` and `to_channel`.
   static void write(const LayerContext& c, const Tensor& from, int64_t from_channel, const Tensor& to,
                     int64_t to_channel, bool adds) {
     const Shape &x = from.shape, &y = to.shape;
@@ -197,34 +198,38 @@ class Branches final : public Layer {
 };
 
 std::unique_ptr<Layer> make_residual(const LayerSpec& spec) {
-  if (const auto body = spec.rows.find("body"); body == spec.rows.end() || body->second.empty())
+  if (const auto body = spec.lists.find("body"); body == spec.lists.end() || body->second.empty())
     fail(ErrorCode::kUsage, "{} needs \"body\", a list of layers", spec.where);
   return std::make_unique<Branches>(spec, std::vector<std::string>{"body", "shortcut"}, /*sums=*/true);
 }
 
 std::unique_ptr<Layer> make_concatenate(const LayerSpec& spec) {
   std::vector<std::string> names;
-  while (spec.rows.contains(fmt::format("branches.{}", names.size())))
+  while (spec.lists.contains(fmt::format("branches.{}", names.size())))
     names.push_back(fmt::format("branches.{}", names.size()));
   if (names.size() < 2)
     fail(ErrorCode::kUsage, "{} needs \"branches\", a list of at least two lists of layers", spec.where);
   return std::make_unique<Branches>(spec, names, /*sums=*/false);
 }
 
-const LayerRegistration residual{{"residual",
-                                  {},
-                                  "body(x) + shortcut(x): lists of layers; without a shortcut, x",
-                                  make_residual,
-                                  {"body", "shortcut"},
-                                  R"({layer = "residual", body = ["relu", "dense 64"]})",
-                                  "lambda x: body(x) + shortcut(x)"}};
-const LayerRegistration concatenate{{"concatenate",
-                                     {},
-                                     "the channels of all branches, which are lists of layers; an empty one is x",
-                                     make_concatenate,
-                                     {"branches"},
-                                     R"({layer = "concatenate", branches = [[], ["dense 16", "relu"]]})",
-                                     "torch.cat([branch(x) for branch in branches], dim=1)"}};
+const LayerRegistration residual{
+    {"residual",
+     {},
+     "Computes the residual block body(x) + shortcut(x). Options: body (a list of layers, required), "
+     "shortcut = [] (a list of layers; empty is the identity).",
+     make_residual,
+     {"body", "shortcut"},
+     R"({layer = "residual", body = ["relu", "dense 64"]})",
+     "lambda x: body(x) + shortcut(x)"}};
+const LayerRegistration concatenate{
+    {"concatenate",
+     {},
+     "Applies several branches to the input and concatenates their outputs along the channels. Options: "
+     "branches (at least two lists of layers, required; an empty list is the identity).",
+     make_concatenate,
+     {"branches"},
+     R"({layer = "concatenate", branches = [[], ["dense 16", "relu"]]})",
+     "torch.cat([branch(x) for branch in branches], dim=1)"}};
 
 }  // namespace
 }  // namespace agon

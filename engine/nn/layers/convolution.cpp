@@ -1,5 +1,5 @@
-// Convolution, and transposed convolution, the generator's upsampling layer. Both stand on one operation between an
-// image side and a map side: a convolution reads the image and writes the map, a transposed one goes the other way.
+// Convolution and transposed convolution. Both use ops::Convolution, which relates an image to a feature map: conv2d
+// reads the image and writes the map; conv_transpose2d is its input gradient and goes the other way.
 //   conv2d            x [R, B, H, W, Cin]  w [R, Kh, Kw, Cin / groups, Cout]  y [R, B, H', W', Cout]
 //                     H' = (H + 2 pad - Kh) / stride + 1
 //   conv_transpose2d  x [R, B, H, W, Cin]  w [R, Kh, Kw, Cout / groups, Cin]  y [R, B, H', W', Cout]
@@ -29,11 +29,11 @@ class ConvolutionBase : public BiasedLayer {
            text(kernel_));
     for (const int64_t channels : {spec.in.channels, filters_})
       if (channels % groups_ != 0)
-        fail(ErrorCode::kUsage, "{}: {} channels cannot be cut into {} equal groups", where_, channels, groups_);
+        fail(ErrorCode::kUsage, "{}: {} channels are not divisible into {} groups", where_, channels, groups_);
   }
 
-  std::string add_to(OnnxGraph& graph, const std::string& x, const std::string& prefix,
-                     const Shape& in) const override {
+  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix,
+                      const Shape& in) const override {
     std::vector<std::string> inputs{in.flat() ? graph.as_image(x, prefix) : x, prefix + "weight"};
     if (has_bias()) inputs.push_back(prefix + "bias");
     OnnxGraph::Attributes attributes{{"strides", std::vector<int64_t>{stride_, stride_}},
@@ -51,7 +51,7 @@ class ConvolutionBase : public BiasedLayer {
   }
 
   void backward(const LayerContext& c) const override {
-    if (c.squares || c.divisors) {
+    if (c.per_sample_sq_norms || c.clip_divisors) {
       for (int64_t b = 0; b < c.batch; ++b) add_sample(c, b);
     } else {
       begin_backward(c);
@@ -60,33 +60,46 @@ class ConvolutionBase : public BiasedLayer {
     if (c.dx) run(c, backward_direction(), c.dx, c.parameters[0], c.dy);
   }
   bool supports_per_sample_norms() const override { return true; }
+  std::optional<LayerGeometry> geometry() const override {
+    using Kind = LayerGeometry::Kind;
+    return LayerGeometry{.kind = forward_direction() == Direction::kForward ? Kind::kConv : Kind::kConvTranspose,
+                         .kernel = kernel_,
+                         .stride = stride_,
+                         .pad = pad_};
+  }
 
  protected:
   virtual Direction forward_direction() const = 0;
   virtual Direction backward_direction() const = 0;
-  /// The operation between the layer's input and output sides, whichever of them is the image.
+  /// Runs ops::Convolution on the layer's input and output, assigning them to image and feature map.
   virtual void run(const LayerContext& c, Direction direction, const Tensor& in, StridedPtr<float> w, const Tensor& out,
                    const Epilogue& epilogue = {}) const = 0;
 
-  /// Computes the gradient of sample b (weights, then bias) in scratch memory, and adds its squared norm to c.squares
-  /// or its clipped value to c.gradients.
+  /// Computes the gradient of sample b (weights, then bias) in scratch memory, and adds its squared norm to
+  /// c.per_sample_sq_norms or its clipped value to c.gradients.
   void add_sample(const LayerContext& c, int64_t b) const {
     const int64_t weights = kernel_.area() * c.x.shape.channels * c.y.shape.channels / groups_;
     const int64_t count = weights + (has_bias() ? filters_ : 0);
     LayerContext one = c;
-    one.batch = 1, one.x = c.x.rows(b, 1), one.y = c.y.rows(b, 1), one.dy = c.dy.rows(b, 1), one.dx = {};
-    one.squares = {};
-    one.divisors = {};
+    one.batch = 1;
+    one.x = c.x.rows(b, 1);
+    one.y = c.y.rows(b, 1);
+    one.dy = c.dy.rows(b, 1);
+    one.dx = {};
+    one.per_sample_sq_norms = {};
+    one.clip_divisors = {};
     one.gradients = {c.scratch, {c.scratch.data + weights, c.scratch.stride}};
     backward(one);
-    if (c.squares)
-      return c.device.run(ops::GradientNorms{.replicas = c.replicas,
-                                             .rows = 1,
-                                             .in = 0,
-                                             .out = count,
-                                             .dy = c.scratch,
-                                             .squares = {c.squares.data + b, c.squares.stride}});
-    c.device.run(ops::Divide{c.replicas, count, c.scratch, {c.divisors.data + b, c.divisors.stride}, c.scratch});
+    if (c.per_sample_sq_norms)
+      return c.device.run(
+          ops::GradientNorms{.replicas = c.replicas,
+                             .rows = 1,
+                             .in = 0,
+                             .out = count,
+                             .dy = c.scratch,
+                             .per_sample_sq_norm = {c.per_sample_sq_norms.data + b, c.per_sample_sq_norms.stride}});
+    c.device.run(
+        ops::Divide{c.replicas, count, c.scratch, {c.clip_divisors.data + b, c.clip_divisors.stride}, c.scratch});
     c.device.run(ops::Axpby{
         .replicas = c.replicas, .count = count, .x = c.scratch, .y = c.gradients[0], .a = b == 0 ? 0.f : 1.f});
   }
@@ -114,11 +127,11 @@ class ConvolutionBase : public BiasedLayer {
                                   .groups = groups_});
   }
   std::vector<Parameter> weight_and_bias(int64_t image_channels, int64_t map_channels) const {
-    const int64_t of_group = image_channels / groups_;
-    const int64_t fan_in = kernel_.area() * of_group, fan_out = kernel_.area() * map_channels;
+    const int64_t group_channels = image_channels / groups_;
+    const int64_t fan_in = kernel_.area() * group_channels, fan_out = kernel_.area() * map_channels;
     std::vector<Parameter> list{{"weight",
                                  Parameter::Role::kWeight,
-                                 {kernel_.height, kernel_.width, of_group, map_channels},
+                                 {kernel_.height, kernel_.width, group_channels, map_channels},
                                  {3, 2, 0, 1},
                                  fan_in,
                                  fan_out}};
@@ -131,7 +144,7 @@ class ConvolutionBase : public BiasedLayer {
   int64_t stride_;
   Size2d pad_;
   int64_t groups_;
-  int64_t output_pad_ = 0;  // of a transposed one
+  int64_t output_pad_ = 0;  // conv_transpose2d only
   std::string where_;
 };
 
@@ -155,7 +168,10 @@ class Conv2d final : public ConvolutionBase {
            const Epilogue& epilogue) const override {
     run_between(c, direction, shaped(in, c.x.shape), w, shaped(out, c.y.shape), epilogue);
   }
-  static Tensor shaped(Tensor t, const Shape& shape) { return t.shape = shape, t; }
+  static Tensor shaped(Tensor t, const Shape& shape) {
+    t.shape = shape;
+    return t;
+  }
 };
 
 class ConvTranspose2d final : public ConvolutionBase {
@@ -169,7 +185,8 @@ class ConvTranspose2d final : public ConvolutionBase {
   Shape output(const Shape& in) const override {
     const int64_t h = side(in.height, kernel_.height, pad_.height), w = side(in.width, kernel_.width, pad_.width);
     if (h < 1 || w < 1)
-      fail(ErrorCode::kUsage, "{}: nothing is left of an input of {} with pad {}", where_, in.text(), text(pad_));
+      fail(ErrorCode::kUsage, "{}: the output is empty for an input of {} with pad {}; use less padding", where_,
+           in.text(), text(pad_));
     return {h, w, filters_};
   }
   std::vector<Parameter> parameters(const Shape& in) const override { return weight_and_bias(filters_, in.channels); }
@@ -183,7 +200,8 @@ class ConvTranspose2d final : public ConvolutionBase {
   void run(const LayerContext& c, Direction direction, const Tensor& in, StridedPtr<float> w, const Tensor& out,
            const Epilogue& epilogue) const override {
     Tensor image = out, map = in;
-    image.shape = c.y.shape, map.shape = c.x.shape;
+    image.shape = c.y.shape;
+    map.shape = c.x.shape;
     run_between(c, direction, image, w, map, epilogue);
   }
 };
@@ -197,8 +215,8 @@ std::unique_ptr<Layer> make(const LayerSpec& spec) {
 const LayerRegistration convolution{
     {"conv2d",
      {"filters", "kernel", "stride", "pad", "groups", "kernel_width", "pad_width", "bias", "spectral_norm"},
-     "convolution: filters, kernel, stride = 1, pad = 0, groups = 1 (of channels), kernel_width = kernel, pad_width = "
-     "pad, bias = 1, spectral_norm = 0",
+     "Applies a 2D convolution. Options: filters (output channels, required), kernel (pixels, required), stride = 1, "
+     "pad = 0, groups = 1, kernel_width = kernel, pad_width = pad, bias = true, spectral_norm = false.",
      make<Conv2d>,
      {},
      R"({layer = "conv2d", filters = 16, kernel = 3, pad = 1})",
@@ -206,8 +224,8 @@ const LayerRegistration convolution{
 const LayerRegistration transposed{
     {"conv_transpose2d",
      {"filters", "kernel", "stride", "pad", "output_pad", "groups", "kernel_width", "pad_width", "bias"},
-     "transposed convolution: filters, kernel, stride = 1, pad = 0, output_pad = 0, groups = 1 (of channels), "
-     "kernel_width = kernel, pad_width = pad, bias = 1",
+     "Applies a 2D transposed convolution. Options: filters (output channels, required), kernel (pixels, required), "
+     "stride = 1, pad = 0, output_pad = 0, groups = 1, kernel_width = kernel, pad_width = pad, bias = true.",
      make<ConvTranspose2d>,
      {},
      R"({layer = "conv_transpose2d", filters = 16, kernel = 4, stride = 2, pad = 1})",

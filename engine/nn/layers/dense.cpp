@@ -20,7 +20,7 @@ class Dense final : public BiasedLayer {
     return list;
   }
 
-  std::string add_to(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
+  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
     std::vector<std::string> inputs{x, prefix + "weight"};
     if (has_bias()) inputs.push_back(prefix + "bias");
     return graph.node("Gemm", inputs, {{"transB", 1}});
@@ -42,7 +42,7 @@ class Dense final : public BiasedLayer {
 
   void backward(const LayerContext& c) const override {
     begin_backward(c);
-    if (c.dx)  // dx = dy W^T, by the weights before they change
+    if (c.dx)  // dx = dy W^T, before a fused step changes W
       c.device.run(ops::Gemm{.replicas = c.replicas,
                              .m = c.batch,
                              .n = c.x.row_size(),
@@ -53,8 +53,8 @@ class Dense final : public BiasedLayer {
                              .c = c.dx.block(),
                              .precision = c.precision,
                              .split = c.split});
-    if (c.divisors) clip_samples(c);
-    if (c.squares)
+    if (c.clip_divisors) clip_samples(c);
+    if (c.per_sample_sq_norms)
       c.device.run(ops::GradientNorms{.replicas = c.replicas,
                                       .rows = c.batch,
                                       .in = c.x.row_size(),
@@ -62,7 +62,7 @@ class Dense final : public BiasedLayer {
                                       .x = c.x.block(),
                                       .dy = c.dy.block(),
                                       .bias = has_bias(),
-                                      .squares = c.squares});
+                                      .per_sample_sq_norm = c.per_sample_sq_norms});
     else if (c.optimizer)
       c.device.run(ops::DenseStep{.replicas = c.replicas,
                                   .rows = c.batch,
@@ -88,13 +88,14 @@ class Dense final : public BiasedLayer {
   }
   bool fuses_optimizer() const override { return true; }
   bool supports_per_sample_norms() const override { return true; }
+  std::optional<LayerGeometry> geometry() const override { return LayerGeometry{}; }
 
  private:
   /// Divides each row of dy by its sample's divisor, and sums the rows into the bias gradient.
   void clip_samples(const LayerContext& c) const {
     for (int64_t b = 0; b < c.batch; ++b) {
       const StridedPtr<float> row = c.dy.rows(b, 1).block();
-      c.device.run(ops::Divide{c.replicas, units_, row, {c.divisors.data + b, c.divisors.stride}, row});
+      c.device.run(ops::Divide{c.replicas, units_, row, {c.clip_divisors.data + b, c.clip_divisors.stride}, row});
     }
     if (has_bias())
       c.device.run(ops::BiasActivationGrad{.replicas = c.replicas,
@@ -116,13 +117,15 @@ std::unique_ptr<Layer> make(const LayerSpec& spec) {
   return layer;
 }
 
-const LayerRegistration registration{{"dense",
-                                      {"units", "bias", "spectral_norm"},
-                                      "fully connected: units, bias = 1, spectral_norm = 0",
-                                      make,
-                                      {},
-                                      R"("dense 512")",
-                                      "nn.Linear(features, 512)"}};
+const LayerRegistration registration{
+    {"dense",
+     {"units", "bias", "spectral_norm"},
+     "Applies a fully connected layer to a flat input. Options: units (output features, required), "
+     "bias = true, spectral_norm = false.",
+     make,
+     {},
+     R"("dense 512")",
+     "nn.Linear(features, 512)"}};
 
 }  // namespace
 }  // namespace agon

@@ -11,7 +11,7 @@ class Dropout final : public Layer {
   Shape output(const Shape& in) const override { return in; }
   bool in_place() const override { return true; }
   bool piecewise_linear() const override { return true; }
-  std::string add_to(OnnxGraph&, const std::string& x, const std::string&, const Shape&) const override { return x; }
+  std::string to_onnx(OnnxGraph&, const std::string& x, const std::string&, const Shape&) const override { return x; }
   void forward(const LayerContext& c) const override { run(c, c.x, c.y); }
   void backward(const LayerContext& c) const override {
     if (c.dx) run(c, c.dy, c.dx);
@@ -32,19 +32,20 @@ class Dropout final : public Layer {
   float rate_;
 };
 
-const LayerRegistration registration{{"dropout",
-                                      {"rate"},
-                                      "zeroes a share of the values in training: rate = 0.5",
-                                      [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
-                                        const double rate = spec.number("rate", 0.5);
-                                        if (!(rate >= 0 && rate < 1))
-                                          fail(ErrorCode::kUsage, "{}: \"rate\" is {}, expected 0 or more and below 1",
-                                               spec.where, rate);
-                                        return std::make_unique<Dropout>(static_cast<float>(rate));
-                                      },
-                                      {},
-                                      R"("dropout 0.5")",
-                                      "nn.Dropout(0.5)"}};
+const LayerRegistration registration{
+    {"dropout",
+     {"rate"},
+     "Zeroes each value with probability rate during training, and scales the others by 1 / (1 - rate). "
+     "Options: rate = 0.5.",
+     [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
+       const double rate = spec.number("rate", 0.5);
+       if (!(rate >= 0 && rate < 1))
+         fail(ErrorCode::kUsage, "{}: \"rate\" is {}, expected 0 or more and below 1", spec.where, rate);
+       return std::make_unique<Dropout>(static_cast<float>(rate));
+     },
+     {},
+     R"("dropout 0.5")",
+     "nn.Dropout(0.5)"}};
 
 }  // namespace
 }  // namespace agon

@@ -1,4 +1,4 @@
-// Class embedding: how a label enters a generator. y = table[label] * x, element by element, so that a conditional
+// Class embedding, which conditions a generator on a label. y = table[label] * x is element-wise, so a conditional
 // generator keeps the shape of its latent vector (ACGAN; Odena et al. 2017).
 //   x [R, B, F]   labels [R, B]   table [R, classes, F]   y [R, B, F]
 #include "engine/nn/layer.h"
@@ -13,12 +13,12 @@ class ClassEmbedding final : public Layer {
 
   Shape output(const Shape& in) const override {
     if (!in.flat())
-      fail(ErrorCode::kUsage, "{}: expected a flat input, got {}; images take \"conditional_batch_norm\"", where_,
+      fail(ErrorCode::kUsage, "{}: expected a flat input, got {}; for images use \"conditional_batch_norm\"", where_,
            in.text());
     return in;
   }
   std::vector<Parameter> parameters(const Shape& in) const override {
-    // A fixed table is state: it travels with the model, but no optimizer touches it.
+    // A fixed table is a buffer: it is sent and saved with the model, but not optimized.
     return {{"weight",
              learned_ ? Parameter::Role::kTable : Parameter::Role::kFixedTable,
              {classes_, in.size()},
@@ -27,8 +27,9 @@ class ClassEmbedding final : public Layer {
              in.size()}};
   }
   int64_t classes() const override { return classes_; }
+  bool is_input_embedding() const override { return true; }
 
-  std::string add_to(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
+  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
     return graph.node("Mul", {x, graph.node("Gather", {prefix + "weight", "label"})});
   }
 
@@ -44,8 +45,8 @@ class ClassEmbedding final : public Layer {
                                 .split = c.split});
   }
   void backward(const LayerContext& c) const override {
-    const bool train_step = !c.gradients.empty() && learned_;
-    if (!train_step && !c.dx) return;
+    const bool param_grads = !c.gradients.empty() && learned_;
+    if (!param_grads && !c.dx) return;
     c.device.run(ops::EmbeddingGrad{.replicas = c.replicas,
                                     .batch = c.batch,
                                     .cols = c.x.row_size(),
@@ -54,7 +55,7 @@ class ClassEmbedding final : public Layer {
                                     .table = c.parameters[0],
                                     .x = c.x.block(),
                                     .dy = c.dy.block(),
-                                    .dtable = train_step ? c.gradients[0] : StridedPtr<float>{},
+                                    .dtable = param_grads ? c.gradients[0] : StridedPtr<float>{},
                                     .dx = c.dx.block(),
                                     .split = c.split});
   }
@@ -65,16 +66,17 @@ class ClassEmbedding final : public Layer {
   std::string where_;
 };
 
-const LayerRegistration registration{{"class_embedding",
-                                      {"classes", "learned"},
-                                      "the input times its class's vector: classes, learned = 1",
-                                      [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
-                                        return std::make_unique<ClassEmbedding>(
-                                            spec.integer("classes", 1), spec.number("learned", 1) != 0, spec.where);
-                                      },
-                                      {},
-                                      R"({layer = "class_embedding", classes = 10})",
-                                      "x * nn.Embedding(10, features)(label)"}};
+const LayerRegistration registration{
+    {"class_embedding",
+     {"classes", "learned"},
+     "Multiplies a flat input element-wise by the embedding of its class label. Options: classes (required), "
+     "learned = true (false freezes the embedding).",
+     [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
+       return std::make_unique<ClassEmbedding>(spec.integer("classes", 1), spec.number("learned", 1) != 0, spec.where);
+     },
+     {},
+     R"({layer = "class_embedding", classes = 10})",
+     "x * nn.Embedding(10, features)(label)"}};
 
 }  // namespace
 }  // namespace agon

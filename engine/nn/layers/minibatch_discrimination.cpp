@@ -1,5 +1,5 @@
-// Mini-batch discrimination (Salimans et al. 2016, section 3.2): features that tell how close a sample is to the others
-// of its batch, against mode collapse. Real and generated samples are groups of their own.
+// Mini-batch discrimination (Salimans et al. 2016, section 3.2): appends features that measure a sample's similarity to
+// the rest of its batch, to counter mode collapse. Real and generated samples are compared within separate groups.
 //   x [R, B, F]   T [R, F, kernels * dims]   y [R, B, F + kernels] = [x, o(x)]
 #include "engine/nn/layer.h"
 
@@ -19,7 +19,7 @@ class MinibatchDiscrimination final : public Layer {
   std::vector<Parameter> parameters(const Shape& in) const override {
     return {{"weight", Parameter::Role::kWeight, {in.size(), kernels_ * dims_}, {0, 1}, in.size(), kernels_ * dims_}};
   }
-  /// The projection m of every sample, and its gradient.
+  /// Reserves the projection m = x T of every sample, and its gradient.
   int64_t saved_floats(const Shape&, int64_t batch, int64_t) const override { return 2 * batch * kernels_ * dims_; }
   bool keeps_output() const override { return true; }
 
@@ -90,16 +90,18 @@ class MinibatchDiscrimination final : public Layer {
   std::string where_;
 };
 
-const LayerRegistration registration{{"minibatch_discrimination",
-                                      {"kernels", "dims"},
-                                      "closeness to the rest of the batch: kernels = 50, dims = 5",
-                                      [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
-                                        return std::make_unique<MinibatchDiscrimination>(
-                                            spec.integer("kernels", 50, 1), spec.integer("dims", 5, 1), spec.where);
-                                      },
-                                      {},
-                                      R"({layer = "minibatch_discrimination", kernels = 50, dims = 5})",
-                                      "none: Salimans et al. 2016"}};
+const LayerRegistration registration{
+    {"minibatch_discrimination",
+     {"kernels", "dims"},
+     "Appends features that measure each sample's similarity to the rest of its batch (Salimans et al. 2016). "
+     "Options: kernels = 50 (features added), dims = 5 (dimensions per kernel).",
+     [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
+       return std::make_unique<MinibatchDiscrimination>(spec.integer("kernels", 50, 1), spec.integer("dims", 5, 1),
+                                                        spec.where);
+     },
+     {},
+     R"({layer = "minibatch_discrimination", kernels = 50, dims = 5})",
+     "none; see Salimans et al. 2016"}};
 
 }  // namespace
 }  // namespace agon

@@ -1,5 +1,5 @@
-// Batch normalization (statistics per replica, and per group of the batch), also with a gain and a shift for each
-// class, and layer normalization.
+// Batch normalization, conditional batch normalization and layer normalization. Batch statistics are computed per
+// replica and per group of the batch.
 #include "engine/nn/layer.h"
 
 namespace agon {
@@ -18,8 +18,9 @@ class BatchNorm : public Layer {
             {"running_var", Parameter::Role::kRunningVar, {c}, {0}, c, c}};
   }
   int64_t saved_floats(const Shape& in, int64_t, int64_t groups) const override { return groups * 2 * in.channels; }
+  bool uses_batch_statistics() const override { return true; }
 
-  std::string add_to(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
+  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
     return graph.node("BatchNormalization",
                       {x, prefix + "weight", prefix + "bias", prefix + "running_mean", prefix + "running_var"},
                       {{"epsilon", epsilon_}});
@@ -27,10 +28,10 @@ class BatchNorm : public Layer {
 
   void forward(const LayerContext& c) const override { normalize(c, c.y.block(), c.parameters[0], c.parameters[1]); }
   void backward(const LayerContext& c) const override {
-    const bool train_step = !c.gradients.empty();
-    if (train_step || c.dx)
-      differentiate(c, c.dy.block(), c.parameters[0], train_step ? c.gradients[0] : StridedPtr<float>{},
-                    train_step ? c.gradients[1] : StridedPtr<float>{});
+    const bool param_grads = !c.gradients.empty();
+    if (param_grads || c.dx)
+      differentiate(c, c.dy.block(), c.parameters[0], param_grads ? c.gradients[0] : StridedPtr<float>{},
+                    param_grads ? c.gradients[1] : StridedPtr<float>{});
   }
 
  protected:
@@ -75,7 +76,8 @@ class BatchNorm : public Layer {
   float momentum_, epsilon_;
 };
 
-/// y = norm(x) * gain[label] + shift[label]   x, y [R, B, H, W, C]   gain, shift [R, classes, C]
+/// Computes y = norm(x) * gain[label] + shift[label].
+///   x, y [R, B, H, W, C]   gain, shift [R, classes, C]
 class ConditionalBatchNorm final : public BatchNorm {
  public:
   ConditionalBatchNorm(int64_t classes, float momentum, float epsilon)
@@ -83,23 +85,27 @@ class ConditionalBatchNorm final : public BatchNorm {
 
   std::vector<Parameter> parameters(const Shape& in) const override {
     std::vector<Parameter> list = BatchNorm::parameters(in);
-    list[0].name = "gain.weight", list[1].name = "shift.weight";
-    for (size_t i : {0, 1}) list[i].dims = {classes_, in.channels}, list[i].to_torch = {0, 1};
+    list[0].name = "gain.weight";
+    list[1].name = "shift.weight";
+    for (size_t i : {0, 1}) {
+      list[i].dims = {classes_, in.channels};
+      list[i].to_torch = {0, 1};
+    }
     for (size_t i : {2, 3}) list[i].name = "norm." + list[i].name;
     return list;
   }
   int64_t classes() const override { return classes_; }
-  /// The statistics, and norm(x).
+  /// Reserves the batch statistics and norm(x).
   int64_t saved_floats(const Shape& in, int64_t batch, int64_t groups) const override {
     return BatchNorm::saved_floats(in, batch, groups) + batch * in.size();
   }
 
-  std::string add_to(OnnxGraph& graph, const std::string& x, const std::string& prefix,
-                     const Shape& in) const override {
+  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix,
+                      const Shape& in) const override {
     const std::vector<float> ones(in.channels, 1.f), zeros(ones.size());
     const std::string shape = graph.constant(prefix + "shape", in.flat() ? std::vector<int64_t>{-1, in.channels}
                                                                          : std::vector<int64_t>{-1, in.channels, 1, 1});
-    const auto of_label = [&](const char* table) {
+    const auto lookup = [&](const char* table) {
       return graph.node("Reshape", {graph.node("Gather", {prefix + table, "label"}), shape});
     };
     const std::string normalized = graph.node("BatchNormalization",
@@ -107,7 +113,7 @@ class ConditionalBatchNorm final : public BatchNorm {
                                                graph.constant(prefix + "zeros", {in.channels}, zeros),
                                                prefix + "norm.running_mean", prefix + "norm.running_var"},
                                               {{"epsilon", epsilon_}});
-    return graph.node("Add", {graph.node("Mul", {normalized, of_label("gain.weight")}), of_label("shift.weight")});
+    return graph.node("Add", {graph.node("Mul", {normalized, lookup("gain.weight")}), lookup("shift.weight")});
   }
 
   void forward(const LayerContext& c) const override {
@@ -125,8 +131,8 @@ class ConditionalBatchNorm final : public BatchNorm {
                                 .shift = c.parameters[1]});
   }
   void backward(const LayerContext& c) const override {
-    const bool train_step = !c.gradients.empty();
-    if (!train_step && !c.dx) return;
+    const bool param_grads = !c.gradients.empty();
+    if (!param_grads && !c.dx) return;
     c.device.run(ops::EmbeddingGrad{.replicas = c.replicas,
                                     .batch = rows(c, 1),
                                     .cols = c.x.shape.channels,
@@ -135,11 +141,11 @@ class ConditionalBatchNorm final : public BatchNorm {
                                     .table = c.parameters[0],
                                     .x = normalized(c),
                                     .dy = c.dy.block(),
-                                    .dtable = train_step ? c.gradients[0] : StridedPtr<float>{},
+                                    .dtable = param_grads ? c.gradients[0] : StridedPtr<float>{},
                                     .dx = c.dx.block(),
                                     .split = c.split,
                                     .pixels = rows(c, c.batch),
-                                    .dshift = train_step ? c.gradients[1] : StridedPtr<float>{}});
+                                    .dshift = param_grads ? c.gradients[1] : StridedPtr<float>{}});
     if (c.dx) differentiate(c, c.dx.block(), {}, {}, {});
   }
 
@@ -163,14 +169,14 @@ class LayerNorm final : public Layer {
   int64_t saved_floats(const Shape& in, int64_t batch, int64_t) const override {
     return 2 * batch * in.height * in.width;
   }
-  std::string add_to(OnnxGraph& graph, const std::string& x, const std::string& prefix,
-                     const Shape& in) const override {
-    const auto moved = [&](const std::string& from, const std::vector<int64_t>& order) {  // channels last, and back
+  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix,
+                      const Shape& in) const override {
+    const auto permute = [&](const std::string& from, const std::vector<int64_t>& order) {  // NCHW <-> NHWC
       return in.flat() ? from : graph.node("Transpose", {from}, {{"perm", order}});
     };
-    return moved(graph.node("LayerNormalization", {moved(x, {0, 2, 3, 1}), prefix + "weight", prefix + "bias"},
-                            {{"axis", -1}, {"epsilon", epsilon_}}),
-                 {0, 3, 1, 2});
+    return permute(graph.node("LayerNormalization", {permute(x, {0, 2, 3, 1}), prefix + "weight", prefix + "bias"},
+                              {{"axis", -1}, {"epsilon", epsilon_}}),
+                   {0, 3, 1, 2});
   }
   void forward(const LayerContext& c) const override {
     c.device.run(ops::LayerNorm{.replicas = c.replicas,
@@ -185,8 +191,8 @@ class LayerNorm final : public Layer {
                                 .split = c.split});
   }
   void backward(const LayerContext& c) const override {
-    const bool train_step = !c.gradients.empty();
-    if (!train_step && !c.dx) return;
+    const bool param_grads = !c.gradients.empty();
+    if (!param_grads && !c.dx) return;
     c.device.run(ops::LayerNormGrad{.replicas = c.replicas,
                                     .rows = rows(c),
                                     .cols = c.x.shape.channels,
@@ -195,8 +201,8 @@ class LayerNorm final : public Layer {
                                     .gamma = c.parameters[0],
                                     .saved = c.saved,
                                     .dx = c.dx.block(),
-                                    .dgamma = train_step ? c.gradients[0] : StridedPtr<float>{},
-                                    .dbeta = train_step ? c.gradients[1] : StridedPtr<float>{},
+                                    .dgamma = param_grads ? c.gradients[0] : StridedPtr<float>{},
+                                    .dbeta = param_grads ? c.gradients[1] : StridedPtr<float>{},
                                     .split = c.split});
   }
 
@@ -218,30 +224,33 @@ float momentum(const LayerSpec& spec) {
   return static_cast<float>(value);
 }
 
-const LayerRegistration batch_norm{{"batch_norm",
-                                    {"momentum", "epsilon"},
-                                    "batch normalization: momentum = 0.1, epsilon = 1e-5",
-                                    [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
-                                      return std::make_unique<BatchNorm>(momentum(spec), epsilon(spec));
-                                    },
-                                    {},
-                                    R"("batch_norm")",
-                                    "nn.BatchNorm2d(channels)"}};
+const LayerRegistration batch_norm{
+    {"batch_norm",
+     {"momentum", "epsilon"},
+     "Applies batch normalization per channel; real and generated samples have separate batch statistics. "
+     "Options: momentum = 0.1, epsilon = 1e-5.",
+     [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
+       return std::make_unique<BatchNorm>(momentum(spec), epsilon(spec));
+     },
+     {},
+     R"("batch_norm")",
+     "nn.BatchNorm2d(channels)"}};
 const LayerRegistration conditional_batch_norm{
     {"conditional_batch_norm",
      {"classes", "momentum", "epsilon"},
-     "batch normalization with a gain and a shift for each class: classes, momentum = 0.1, epsilon = 1e-5",
+     "Applies batch normalization with a learned gain and shift for each class. Options: classes (required), "
+     "momentum = 0.1, epsilon = 1e-5.",
      [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
        return std::make_unique<ConditionalBatchNorm>(spec.integer("classes", 1), momentum(spec), epsilon(spec));
      },
      {},
      R"("conditional_batch_norm 10")",
      "norm(x) * gain(label) + shift(label): nn.BatchNorm2d(channels, affine=False), nn.Embedding(10, channels); "
-     "gains begin as 1, shifts as 0"}};
+     "gains start at 1, shifts at 0"}};
 const LayerRegistration layer_norm{
     {"layer_norm",
      {"epsilon"},
-     "layer normalization over the channels: epsilon = 1e-5",
+     "Applies layer normalization over the channels of each pixel. Options: epsilon = 1e-5.",
      [](const LayerSpec& spec) -> std::unique_ptr<Layer> { return std::make_unique<LayerNorm>(epsilon(spec)); },
      {},
      R"("layer_norm")",

@@ -27,8 +27,8 @@ class Pooling final : public Layer {
   bool keeps_output() const override { return kind_ == Kind::kMax; }
   bool piecewise_linear() const override { return kind_ == Kind::kAverage; }
 
-  std::string add_to(OnnxGraph& graph, const std::string& x, const std::string& prefix,
-                     const Shape& in) const override {
+  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix,
+                      const Shape& in) const override {
     const std::string y =
         graph.node(kind_ == Kind::kMax ? "MaxPool" : "AveragePool", {in.flat() ? graph.as_image(x, prefix) : x},
                    {{"kernel_shape", std::vector<int64_t>{kernel_, kernel_}},
@@ -88,18 +88,20 @@ std::unique_ptr<Layer> make(const LayerSpec& spec) {
 
 const LayerRegistration maximum{{"max_pool2d",
                                  {"kernel", "stride", "pad"},
-                                 "maximum of windows: kernel = 2, stride = kernel, pad = 0",
+                                 "Applies 2D max pooling. Options, in pixels: kernel = 2, stride = kernel, pad = 0.",
                                  make<Kind::kMax>,
                                  {},
                                  R"("max_pool2d 2")",
                                  "nn.MaxPool2d(2)"}};
-const LayerRegistration average{{"average_pool2d",
-                                 {"kernel", "stride", "pad"},
-                                 "mean of windows: kernel = 2, stride = kernel, pad = 0",
-                                 make<Kind::kAverage>,
-                                 {},
-                                 R"("average_pool2d 2")",
-                                 "nn.AvgPool2d(2, count_include_pad=False)"}};
+const LayerRegistration average{
+    {"average_pool2d",
+     {"kernel", "stride", "pad"},
+     "Applies 2D average pooling; padding does not count in the mean. Options, in pixels: kernel = 2, "
+     "stride = kernel, pad = 0.",
+     make<Kind::kAverage>,
+     {},
+     R"("average_pool2d 2")",
+     "nn.AvgPool2d(2, count_include_pad=False)"}};
 
 }  // namespace
 }  // namespace agon

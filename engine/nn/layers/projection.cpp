@@ -1,5 +1,5 @@
-// The end of a projection discriminator (Miyato & Koyama 2018), behind a dense layer with a unit for all samples and
-// one for each class ("dense heads"): the sum of the first and of the one of the sample's class.
+// Output layer of a projection discriminator (Miyato & Koyama 2018): y = x[0] + x[1 + label]. It follows "dense heads",
+// which has one unconditional unit and one unit per class.
 //   x [R, B, 1 + classes]   labels [R, B]   y [R, B, 1]
 #include "engine/nn/layer.h"
 
@@ -13,14 +13,14 @@ class Projection final : public Layer {
   Shape output(const Shape& in) const override {
     if (!in.flat() || in.channels < 2)
       fail(ErrorCode::kUsage,
-           "{}: expected a feature for all samples and one for each class, got {}; it needs data with labels, and "
+           "{}: expected 1 + classes input features, got {}; it needs data with labels, and "
            "\"dense heads\" before it",
            where_, in.text());
     return {1, 1, 1};
   }
   int64_t classes() const override { return classes_; }
   bool piecewise_linear() const override { return true; }
-  std::string add_to(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
+  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
     const auto constant = [&](const char* name, std::vector<int64_t> values) {
       return graph.constant(prefix + name, values);
     };
@@ -52,7 +52,9 @@ class Projection final : public Layer {
 const LayerRegistration registration{
     {"projection",
      {},
-     "behind \"dense heads\", the discriminator's logit for a sample of its class, in place of a class head",
+     "Ends a projection discriminator (Miyato & Koyama 2018): adds the unconditional output of the preceding \"dense "
+     "heads\" "
+     "to the output for the sample's class. Replaces the auxiliary classifier.",
      [](const LayerSpec& spec) -> std::unique_ptr<Layer> { return std::make_unique<Projection>(spec); },
      {},
      R"("projection")",

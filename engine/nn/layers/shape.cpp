@@ -1,6 +1,6 @@
-// Layers that only change the shape: flatten, reshape, nearest-neighbor upsampling; and one that changes the scale.
+// Flatten, reshape, nearest-neighbor upsampling and multiplication by a constant.
 // Flat features are in PyTorch's order (channel, row, column), images in memory are channels last; where the two orders
-// differ the samples are transposed, so that exported weights mean the same there.
+// differ the samples are transposed, so that exported weights work unchanged in PyTorch.
 #include "engine/nn/layer.h"
 
 namespace agon {
@@ -21,7 +21,7 @@ class Flatten final : public Layer {
   Shape output(const Shape& in) const override { return {1, 1, in.size()}; }
   bool is_view(const Shape& in) const override { return in.channels == 1 || in.flat(); }
   bool piecewise_linear() const override { return true; }
-  std::string add_to(OnnxGraph& graph, const std::string& x, const std::string&, const Shape&) const override {
+  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string&, const Shape&) const override {
     return graph.node("Flatten", {x});
   }
   void forward(const LayerContext& c) const override {
@@ -39,15 +39,15 @@ class Reshape final : public Layer {
   Shape output(const Shape& in) const override {
     if (!in.flat())
       fail(ErrorCode::kUsage, "{}: expected a flat input, got {}; put \"flatten\" before it", where_, in.text());
-    // Side by side first: absurd sides must not overflow the product.
+    // Check each dimension first, so that the product cannot overflow.
     const int64_t max = in.size();
     if (shape_.height > max || shape_.width > max || shape_.channels > max || shape_.size() != max)
-      fail(ErrorCode::kUsage, "{}: {} cannot be made of an input of {}", where_, shape_.text(), in.text());
+      fail(ErrorCode::kUsage, "{}: cannot reshape {} to {}", where_, in.text(), shape_.text());
     return shape_;
   }
   bool is_view(const Shape&) const override { return shape_.channels == 1 || shape_.flat(); }
   bool piecewise_linear() const override { return true; }
-  std::string add_to(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
+  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
     if (shape_.flat()) return x;
     const std::vector<int64_t> sides{-1, shape_.channels, shape_.height, shape_.width};
     return graph.node("Reshape", {x, graph.constant(prefix + "shape", sides)});
@@ -70,8 +70,8 @@ class Upsample final : public Layer {
 
   Shape output(const Shape& in) const override { return {in.height * factor_, in.width * factor_, in.channels}; }
   bool piecewise_linear() const override { return true; }
-  std::string add_to(OnnxGraph& graph, const std::string& x, const std::string& prefix,
-                     const Shape& in) const override {
+  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix,
+                      const Shape& in) const override {
     if (factor_ == 1) return x;
     const auto factor = static_cast<float>(factor_);
     const std::vector<float> factors{1.f, 1.f, factor, factor};
@@ -116,7 +116,7 @@ class Scale final : public Layer {
   Shape output(const Shape& in) const override { return in; }
   bool in_place() const override { return true; }
   bool piecewise_linear() const override { return true; }
-  std::string add_to(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
+  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
     return graph.node("Mul", {x, graph.constant(prefix + "factor", {}, std::vector<float>{factor_})});
   }
   void forward(const LayerContext& c) const override { run(c, c.x, c.y); }
@@ -140,7 +140,7 @@ class Scale final : public Layer {
 
 const LayerRegistration flatten{{"flatten",
                                  {},
-                                 "an image as a vector",
+                                 "Flattens an image to a vector, in PyTorch's order (channel, row, column).",
                                  [](const LayerSpec&) -> std::unique_ptr<Layer> { return std::make_unique<Flatten>(); },
                                  {},
                                  R"("flatten")",
@@ -148,7 +148,7 @@ const LayerRegistration flatten{{"flatten",
 const LayerRegistration reshape{
     {"reshape",
      {"height", "width", "channels"},
-     "a vector as an image: height, width, channels",
+     "Reshapes a vector to an image, in PyTorch's order. Options: height, width, channels (all required).",
      [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
        return std::make_unique<Reshape>(
            Shape{spec.integer("height", 1), spec.integer("width", 1), spec.integer("channels", 1)}, spec.where);
@@ -156,19 +156,20 @@ const LayerRegistration reshape{
      {},
      R"({layer = "reshape", height = 7, width = 7, channels = 128})",
      "nn.Unflatten(1, (128, 7, 7))"}};
-const LayerRegistration upsample{{"upsample",
-                                  {"factor"},
-                                  "nearest neighbor: factor = 2",
-                                  [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
-                                    return std::make_unique<Upsample>(spec.integer("factor", 2, 1));
-                                  },
-                                  {},
-                                  R"("upsample 2")",
-                                  "nn.Upsample(scale_factor=2)"}};
+const LayerRegistration upsample{
+    {"upsample",
+     {"factor"},
+     "Upsamples an image by nearest-neighbor interpolation. Options: factor = 2 (an integer).",
+     [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
+       return std::make_unique<Upsample>(spec.integer("factor", 2, 1));
+     },
+     {},
+     R"("upsample 2")",
+     "nn.Upsample(scale_factor=2)"}};
 
 const LayerRegistration scale{{"scale",
                                {"factor"},
-                               "x times a number: factor",
+                               "Multiplies the input by a constant. Options: factor (required).",
                                [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
                                  return std::make_unique<Scale>(static_cast<float>(spec.number("factor")));
                                },

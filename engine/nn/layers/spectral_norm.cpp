@@ -1,6 +1,6 @@
-// Spectral normalization (Miyato et al. 2018), as PyTorch's parametrization: a dense or convolution layer computes with
-// W / sigma, sigma = v^T W u the largest singular value of W [inputs, outputs] by one step of power iteration in each
-// training pass. u and v travel with the model.
+// Spectral normalization (Miyato et al. 2018), like torch.nn.utils.parametrizations.spectral_norm. The wrapped layer
+// uses W / sigma, where sigma = v^T W u estimates the largest singular value of W [inputs, outputs]. Each training pass
+// updates the buffers u and v by one power iteration.
 #include "engine/nn/layers/biased_layer.h"
 
 namespace agon {
@@ -14,13 +14,18 @@ class SpectralNorm final : public Layer {
   std::vector<Parameter> parameters(const Shape& in) const override {
     std::vector<Parameter> list = layer_->parameters(in);
     Parameter u = list.front(), v = u;
-    u.name = "parametrizations.weight.0._u", v.name = "parametrizations.weight.0._v";
-    u.role = Parameter::Role::kRunningMean, v.role = Parameter::Role::kFixedTable;  // zeros and random numbers
-    u.dims = {u.dims.back()}, u.to_torch = {0};
-    v.dims.pop_back(), v.to_torch.erase(v.to_torch.begin());
+    u.name = "parametrizations.weight.0._u";
+    u.role = Parameter::Role::kSingularU;
+    u.dims = {u.dims.back()};
+    u.to_torch = {0};
+    v.name = "parametrizations.weight.0._v";
+    v.role = Parameter::Role::kSingularV;
+    v.dims.pop_back();
+    v.to_torch.erase(v.to_torch.begin());
     u.flat = v.flat = true;
     list.front().name = "parametrizations.weight.original";
-    list.push_back(u), list.push_back(v);
+    list.push_back(u);
+    list.push_back(v);
     return list;
   }
   int64_t saved_floats(const Shape& in, int64_t, int64_t) const override { return Matrix(in, *layer_).floats(); }
@@ -28,9 +33,10 @@ class SpectralNorm final : public Layer {
   bool fuse(Activation activation, float slope) override { return layer_->fuse(activation, slope); }
   bool keeps_output() const override { return layer_->keeps_output(); }
   bool piecewise_linear() const override { return layer_->piecewise_linear(); }
+  std::optional<LayerGeometry> geometry() const override { return layer_->geometry(); }
 
-  std::string add_to(OnnxGraph& graph, const std::string& x, const std::string& prefix,
-                     const Shape& in) const override {
+  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix,
+                      const Shape& in) const override {
     const std::string names = prefix + "parametrizations.weight.";
     const std::span<const float> W = graph.values(names + "original"), u = graph.values(names + "0._u"),
                                  v = graph.values(names + "0._v");
@@ -43,11 +49,11 @@ class SpectralNorm final : public Layer {
     std::vector<int64_t> shape;
     for (const int dimension : weight.to_torch) shape.push_back(weight.dims[dimension]);
     graph.constant(prefix + "weight", shape, normalized);
-    return layer_->add_to(graph, x, prefix, in);
+    return layer_->to_onnx(graph, x, prefix, in);
   }
 
   void forward(const LayerContext& c) const override {
-    if (!c.at) normalize(c);
+    if (!c.primal) normalize(c);
     layer_->forward(with_normalized_weights(c));
   }
 
@@ -67,11 +73,12 @@ class SpectralNorm final : public Layer {
   }
 
  private:
-  /// The weights [rows, cols], and what a pass keeps: W / sigma, sigma, and the products of power iteration.
+  /// Describes W [rows, cols] and the layout of LayerContext::saved: W / sigma, sigma, one matrix-vector product.
   struct Matrix {
     Matrix(const Shape& in, const Layer& layer) {
       const Parameter weight = layer.parameters(in).front();
-      cols = weight.dims.back(), rows = weight.size() / cols;
+      cols = weight.dims.back();
+      rows = weight.size() / cols;
     }
     int64_t floats() const { return rows * cols + 1 + rows + cols; }
     StridedPtr<float> sigma(const StridedPtr<float>& saved) const { return {saved.data + rows * cols, saved.stride}; }
@@ -81,8 +88,8 @@ class SpectralNorm final : public Layer {
     int64_t rows, cols;
   };
 
-  /// In a pass through the derivative, the weights of the forward pass.
-  static StridedPtr<float> saved_in(const LayerContext& c) { return c.at ? c.at->saved : c.saved; }
+  /// Returns the normalized weights. A Jacobian-vector product reuses those of the primal pass.
+  static StridedPtr<float> saved_in(const LayerContext& c) { return c.primal ? c.primal->saved : c.saved; }
 
   LayerContext with_normalized_weights(const LayerContext& c) const {
     LayerContext inner = c;

@@ -1,4 +1,5 @@
-// Fleets: memory, starting weights, steps, inputs and gradients of several kinds, replicas that come and go.
+// BatchedModel and its optimizer and EMA: memory, initialization, steps, broadcast inputs, adding and removing
+// replicas.
 #include "engine/nn/batched_model.h"
 
 #include <signal.h>
@@ -6,6 +7,7 @@
 
 #include <atomic>
 
+#include "engine/nn/ema.h"
 #include "kernels/runtime/counting_device.h"
 #include "tests/engine/nn/model_case.h"
 #include "tests/support/refused.h"
@@ -15,16 +17,18 @@ namespace {
 
 using namespace models;
 
-TEST(BatchedModel, HoldsAsMuchMemoryAsItNeeds) {
+TEST(BatchedModel, AllocatesOnlyWhatItNeeds) {
   const Case c({"net", R"(["dense 5","batch_norm","relu","dense 3"])", {1, 1, 7}, 4, 2}, 3);
   const int64_t P = (7 * 5 + 5) + 2 * 5 + (5 * 3 + 3), S = 2 * 5, of_three = 3 * sizeof(float);
   for (const std::string optimizer : {"adam", "sgd", "momentum", "rmsprop"})
     for (const bool trains : {true, false}) {
       ModelOptions options{.replicas = 3, .trains = trains};
-      options.optimizer.kind = optimizer == "momentum" ? "sgd" : optimizer;
+      options.optimizer.kind = optimizer == "adam"      ? OptimizerKind::kAdam
+                               : optimizer == "rmsprop" ? OptimizerKind::kRmsProp
+                                                        : OptimizerKind::kSgd;
       options.optimizer.momentum = optimizer == "momentum" ? 0.9 : 0;
       const int64_t moments = !trains || optimizer == "sgd" ? 0 : optimizer == "adam" ? 2 : 1;
-      std::vector<int64_t> activations;  // on a device that only counts as well
+      std::vector<int64_t> activations;  // must be the same on the counting device
       for (const std::shared_ptr<Device>& device :
            {test_device(1), std::static_pointer_cast<Device>(std::make_shared<CountingDevice>())}) {
         BatchedModel model(device, c.network, options);
@@ -35,8 +39,8 @@ TEST(BatchedModel, HoldsAsMuchMemoryAsItNeeds) {
         EXPECT_EQ(model.memory().moments, of_three * moments * P) << optimizer;
         activations.push_back(model.memory().activations);
         if (!trains) continue;
-        model.train_step();
-        EXPECT_EQ(model.memory().gradients, of_three * 2 * 5) << "of the largest layer, without weights of dense ones";
+        model.optimizer().backward_and_step();
+        EXPECT_EQ(model.memory().gradients, of_three * 2 * 5) << "one layer's gradients, excluding dense weights";
         model.gradients();
         EXPECT_EQ(model.memory().gradients, of_three * P);
       }
@@ -45,7 +49,7 @@ TEST(BatchedModel, HoldsAsMuchMemoryAsItNeeds) {
     }
 }
 
-/// Signals come all the time, each with a handler.
+/// Delivers SIGALRM to a handler every 50 microseconds.
 class SignalStorm {
  public:
   SignalStorm() {
@@ -70,11 +74,11 @@ class SignalStorm {
   struct sigaction before_ {};
 };
 
-// oneDNN's products keep data where the stack pointer points: a handler that ran then would write over them.
-TEST(BatchedModel, SignalsDoNotDisturbIt) {
+// oneDNN's GEMM kernels keep data at the stack pointer, where a signal handler would overwrite it.
+TEST(BatchedModel, IsUnaffectedBySignals) {
   const Case c({"net", R"(["dense 128","relu","dense 128","relu","dense 2"])", {1, 1, 96}, 200}, 4);
   const auto device = test_device(2);
-  if (device->name() != "cpu") GTEST_SKIP() << "its products are computed elsewhere";
+  if (device->name() != "cpu") GTEST_SKIP() << "only the CPU backend uses oneDNN";
   BatchedModel model = make_model(c, device, false);
   TensorBuffer x(device, 4, 200, c.row.input);
   x.set(c.x);
@@ -90,7 +94,7 @@ TEST(BatchedModel, SignalsDoNotDisturbIt) {
   EXPECT_GT(SignalStorm::count(), 100);
 }
 
-TEST(BatchedModel, OneInputForAllReplicas) {
+TEST(BatchedModel, BroadcastsOneInputToAllReplicas) {
   Case c({"net", R"([{"layer":"conv2d","filters":2,"kernel":3,"pad":1},"relu","flatten","dense 2"])", {5, 7, 2}, 2}, 3);
   const std::vector<float> first(c.x.begin(), c.x.begin() + static_cast<std::ptrdiff_t>(c.x.size() / 3));
   c.x.clear();
@@ -99,7 +103,8 @@ TEST(BatchedModel, OneInputForAllReplicas) {
   const auto device = test_device(2);
   BatchedModel model = make_model(c, device, false);
   TensorBuffer x(device, 1, 2, c.row.input), dy(device, 3, 2, c.network->output());
-  x.set(first), dy.set(c.dy);
+  x.set(first);
+  dy.set(c.dy);
   const auto y = host(*device, model.forward(x));
   const auto dx = host(*device, model.backward(dy, Grads::kBoth));
   ASSERT_EQ(y.size(), 3u);
@@ -109,17 +114,17 @@ TEST(BatchedModel, OneInputForAllReplicas) {
   }
 }
 
-TEST(BatchedModel, TheAverageOfEqualWeightsStays) {
+TEST(BatchedModel, EmaOfEqualWeightsDoesNotDrift) {
   const Case c({"net", R"(["dense 2"])", {1, 1, 3}}, 2);
   const auto device = test_device(1);
   const BatchedModel model = make_model(c, device, false);
   BatchedModel average = make_model(c, device, false);
-  for (int i = 0; i < 20'000; ++i) average.ema_update(model, 0.9999);
+  for (int i = 0; i < 20'000; ++i) ema_update(average, model, 0.9999);
   const std::vector<float> weights = average.replica_weights(1);
   for (size_t i = 0; i < weights.size(); ++i) EXPECT_NEAR(weights[i] / c.weights[1][i], 1, 2e-5);
 }
 
-TEST(BatchedModel, GradientBufferEqualsAnOutsideOne) {
+TEST(BatchedModel, OutputGradientMatchesExternalBuffer) {
   const Case c({"net", R"(["dense 6","tanh","dense 3"])", {1, 1, 5}, 4}, 2);
   const Outcome expected = run(c);
   const auto device = test_device(1);
@@ -133,7 +138,7 @@ TEST(BatchedModel, GradientBufferEqualsAnOutsideOne) {
   for (size_t r = 0; r < 2; ++r) expect_same_bits(dx[r], expected.dx[r], "dx");
 }
 
-TEST(BatchedModel, DropoutMasksBackwardAsForward) {
+TEST(BatchedModel, DropoutReusesItsMaskInBackward) {
   const auto network =
       std::make_shared<Network>("network", Shape{1, 1, 1000},
                                 parse_layers(nlohmann::json::parse(R"(["dropout 0.25","dropout 0.5"])"), "network", 1));
@@ -165,23 +170,23 @@ TEST(BatchedModel, EachReplicaStepsAtItsOwnRate) {
   const Case c({"net", R"(["dense 2"])", {1, 1, 3}, 2}, 3);
   const auto device = test_device(2);
   ModelOptions options{.replicas = 3};
-  options.optimizer = {.kind = "sgd", .learning_rate = 0.5};
+  options.optimizer = {.kind = OptimizerKind::kSgd, .learning_rate = 0.5};
   BatchedModel model(device, c.network, options);
   for (int64_t r = 0; r < 3; ++r) model.set_replica(r, c.weights[r], {});
-  EXPECT_EQ(model.learning_rates(), std::vector<float>(3, 0.5f));
-  model.set_learning_rates({0.f, 0.25f, 1.f});
+  EXPECT_EQ(model.optimizer().learning_rates(), std::vector<float>(3, 0.5f));
+  model.optimizer().set_learning_rates({0.f, 0.25f, 1.f});
   const Outcome outcome = pass(model, device, c, Grads::kParams);
-  model.step(2.0);
-  EXPECT_EQ(model.steps(), std::vector<int32_t>(3, 1));
+  model.optimizer().step(2.0);
+  EXPECT_EQ(model.optimizer().step_counts(), std::vector<int32_t>(3, 1));
   for (size_t r = 0; r < 3; ++r) {
     const std::vector<float> after = model.replica_weights(static_cast<int64_t>(r));
-    const float rate = model.learning_rates()[r];
+    const float rate = model.optimizer().learning_rates()[r];
     for (size_t i = 0; i < after.size(); ++i)
       EXPECT_NEAR(after[i], c.weights[r][i] - rate * 2 * outcome.gradients[r][i], 1e-6);
   }
 }
 
-TEST(BatchedModel, LearnsAsByBackwardAndStep) {
+TEST(BatchedModel, FusedStepMatchesBackwardThenStep) {
   const std::string layers[] = {
       R"(["dense 40","leaky_relu 0.2","dense 17","layer_norm",{"layer":"dense","units":9,"bias":0},"tanh","dense 3"])",
       R"([{"layer":"conv2d","filters":4,"kernel":3,"pad":1},"batch_norm","relu","flatten","dense 5"])",
@@ -190,21 +195,23 @@ TEST(BatchedModel, LearnsAsByBackwardAndStep) {
     for (const Precision precision : {Precision::kFp32, Precision::kBf16}) {
       const Case c({"net", list, list[1] == '{' ? Shape{5, 7, 2} : Shape{1, 1, 70}, 6}, 3);
       const auto device = test_device(2);
-      const auto after = [&](bool at_once) {
+      const auto after = [&](bool fused) {
         ModelOptions options{.replicas = 3, .precision = precision};
-        options.optimizer.clip = 0.5;
+        options.optimizer.weight_clip = 0.5;
         BatchedModel model(device, c.network, options);
         TensorBuffer x(device, 3, 6, c.row.input), dy(device, 3, 6, c.network->output());
         x.set(c.x);
         for (int step = 0; step < 3; ++step) {
           model.forward(x);
           dy.set(c.dy);
-          if (at_once)
-            model.train_step(dy, 0.5);
-          else
-            model.backward(dy, Grads::kParams), model.step(0.5);
+          if (fused) {
+            model.optimizer().backward_and_step(dy, 0.5);
+          } else {
+            model.backward(dy, Grads::kParams);
+            model.optimizer().step(0.5);
+          }
         }
-        EXPECT_EQ(model.steps(), std::vector<int32_t>(3, 3));
+        EXPECT_EQ(model.optimizer().step_counts(), std::vector<int32_t>(3, 3));
         std::vector<float> all;
         for (const BatchedModel::Arena& arena : model.arenas()) {
           std::vector<float> values(3 * arena.count);
@@ -217,7 +224,7 @@ TEST(BatchedModel, LearnsAsByBackwardAndStep) {
     }
 }
 
-TEST(BatchedModel, StartsAlikeOrApart) {
+TEST(BatchedModel, InitializesSharedOrIndependentWeights) {
   const auto device = test_device(1);
   const auto network = std::make_shared<Network>(
       "network", Shape{1, 1, 8}, parse_layers(nlohmann::json::parse(R"(["dense 4","batch_norm"])"), "network", 1));
@@ -230,7 +237,7 @@ TEST(BatchedModel, StartsAlikeOrApart) {
   EXPECT_NE(weights({.seed = 3}, 0), weights({.seed = 3, .init_stream = 1}, 0));
   const ModelOptions apart{.seed = 3, .shared_init = false};
   EXPECT_NE(weights(apart, 0), weights(apart, 1));
-  EXPECT_EQ(weights(apart, 1), weights(apart, 2, {0, 5, 1})) << "replicas start by their ids";
+  EXPECT_EQ(weights(apart, 1), weights(apart, 2, {0, 5, 1})) << "replica ids seed the initial weights";
   const std::vector<float> glorot = weights({.seed = 3}, 0);
   const double bound = std::sqrt(6.0 / 12);
   for (size_t i = 0; i < 32; ++i) EXPECT_LE(std::abs(glorot[i]), bound);
@@ -241,14 +248,14 @@ TEST(BatchedModel, StartsAlikeOrApart) {
   for (size_t i = 40; i < 44; ++i) EXPECT_EQ(torch[i], 0.f) << "shift of batch_norm";
 }
 
-TEST(BatchedModel, ReplicasMoveAndLeave) {
+TEST(BatchedModel, CopiesAndRemovesReplicas) {
   const Case c({"net", R"(["dense 3","batch_norm"])", {1, 1, 4}, 4}, 3);
   const auto device = test_device(2);
   BatchedModel model = make_model(c, device, false);
   pass(model, device, c, Grads::kBoth);
-  model.step();
-  model.set_steps({7, 8, 9});
-  model.set_learning_rates({1.f, 2.f, 3.f});
+  model.optimizer().step();
+  model.optimizer().set_step_counts({7, 8, 9});
+  model.optimizer().set_learning_rates({1.f, 2.f, 3.f});
   const auto arenas = [&](int64_t r) {
     std::vector<float> all;
     for (const BatchedModel::Arena& arena : model.arenas()) {
@@ -262,8 +269,8 @@ TEST(BatchedModel, ReplicasMoveAndLeave) {
   ASSERT_NE(last, arenas(0));
   model.copy_replica(2, 0);
   EXPECT_EQ(arenas(0), last);
-  EXPECT_EQ(model.steps(), (std::vector<int32_t>{9, 8, 9}));
-  EXPECT_EQ(model.learning_rates(), (std::vector<float>{3.f, 2.f, 3.f}));
+  EXPECT_EQ(model.optimizer().step_counts(), (std::vector<int32_t>{9, 8, 9}));
+  EXPECT_EQ(model.optimizer().learning_rates(), (std::vector<float>{3.f, 2.f, 3.f}));
   model.set_replicas(1);
   EXPECT_EQ(model.replicas(), 1);
   EXPECT_EQ(model.capacity(), 3);
@@ -272,25 +279,28 @@ TEST(BatchedModel, ReplicasMoveAndLeave) {
   EXPECT_THROW(model.set_replicas(4), Error);
 }
 
-TEST(BatchedModel, RefusesWhatDoesNotFit) {
+TEST(BatchedModel, RejectsInvalidArguments) {
   const auto device = test_device(1);
   const auto network = std::make_shared<Network>(
       "generator", Shape{1, 1, 8},
       parse_layers(nlohmann::json::parse(R"([{"layer":"class_embedding","classes":3},"dense 4"])"), "generator", 1));
   BatchedModel model(device, network, {.replicas = 2});
-  const auto says = [](const std::function<void()>& use, const std::string& part, ErrorCode fault = ErrorCode::kUsage) {
-    expect_refused({{part, use, part, fault}});
+  const auto expect_error = [](const std::function<void()>& use, const std::string& part,
+                               ErrorCode code = ErrorCode::kUsage) {
+    expect_refused({{part, use, part, code}});
   };
   TensorBuffer narrow(device, 2, 4, {1, 1, 7}), three(device, 3, 4, {1, 1, 8}), good(device, 2, 4, {1, 1, 8});
-  says([&] { model.forward(narrow); }, "expected [2, B, 8 features] as input of the generator, got [2, 4, 7 features]");
-  says([&] { model.forward(three); }, "got [3, 4, 8 features]");
-  says([&] { model.forward(good); }, "the generator needs class labels");
+  expect_error([&] { model.forward(narrow); },
+               "expected [2, B, 8 features] as input of the generator, got [2, 4, 7 features]");
+  expect_error([&] { model.forward(three); }, "got [3, 4, 8 features]");
+  expect_error([&] { model.forward(good); }, "the generator needs class labels");
   LabelBuffer labels(device, 2, 4);
-  says([&] { model.forward(good, {.groups = 3, .labels = labels}); }, "4 samples do not make 3 groups");
-  says([&] { model.set_replica(0, std::vector<float>(3), {}); }, "weights", ErrorCode::kData);
-  says([&] { model.backward(Grads::kBoth); }, "without a forward pass in training mode");
+  expect_error([&] { model.forward(good, {.groups = 3, .labels = labels}); },
+               "a batch of 4 samples into 3 equal groups");
+  expect_error([&] { model.set_replica(0, std::vector<float>(3), {}); }, "weights", ErrorCode::kData);
+  expect_error([&] { model.backward(Grads::kBoth); }, "without a forward pass in training mode");
   model.forward(good, {.training = false, .labels = labels});
-  says([&] { model.backward(Grads::kBoth); }, "without a forward pass in training mode");
+  expect_error([&] { model.backward(Grads::kBoth); }, "without a forward pass in training mode");
 }
 
 }  // namespace

@@ -1,8 +1,8 @@
-// Every layer and small networks as batched models: values and both gradients against double precision, and what a
-// batched model promises whatever its layers: replicas that do not touch each other, the same bits on any number of
-// threads.
+// Checks every layer and some small networks: outputs and both gradients against a double-precision reference,
+// independence of replicas, and bitwise identical results on any number of threads.
 #include <limits>
 
+#include "engine/nn/gradient_penalty.h"
 #include "tests/engine/nn/model_case.h"
 
 namespace agon {
@@ -186,7 +186,7 @@ TEST_P(ModelRow, EqualsDoublePrecision) {
     if (c.network->state()) {
       ASSERT_NO_FATAL_FAILURE(expect_near(found.state[at], replica.state, 2e-6, "state"));
     }
-    if (!row.training || r > 0) continue;  // the others' gradients are those of single runs, see below
+    if (!row.training || r > 0) continue;  // MatchesSingleReplicaRuns covers the other replicas' gradients
     const auto gradient = [&](Doubles reference::Replica::*values) {
       return reference::gradient(c.layers, *c.network, pass, before, values, doubles(one.dy));
     };
@@ -198,7 +198,7 @@ TEST_P(ModelRow, EqualsDoublePrecision) {
   }
 }
 
-TEST_P(ModelRow, ComputesWhatIsWanted) {
+TEST_P(ModelRow, ComputesOnlyRequestedGradients) {
   const Case c(GetParam(), 3);
   if (!c.row.training) return;
   const Outcome both = run(c), input = run(c, Grads::kInput), params = run(c, Grads::kParams);
@@ -211,14 +211,14 @@ TEST_P(ModelRow, ComputesWhatIsWanted) {
   }
 }
 
-TEST_P(ModelRow, EqualsSingleRunsBitByBit) {
+TEST_P(ModelRow, MatchesSingleReplicaRuns) {
   const Case c(GetParam(), 3);
   const Outcome model = run(c);
   for (int64_t r = 0; r < c.replicas; ++r)
     expect_same_bits(model, static_cast<size_t>(r), run(c.single(r)), 0, fmt::format("replica {}", r));
 }
 
-TEST_P(ModelRow, SameBitsOnAnyNumberOfThreads) {
+TEST_P(ModelRow, IsBitwiseIdenticalOnAnyNumberOfThreads) {
   for (const int64_t replicas : {1, 3}) {
     const Case c(GetParam(), replicas);
     const Outcome one = run(c, Grads::kBoth, 1, replicas == 1);
@@ -232,11 +232,11 @@ TEST_P(ModelRow, SameBitsOnAnyNumberOfThreads) {
 
 TEST_P(ModelRow, NanStaysInItsReplica) {
   const Case good(GetParam(), 3);
-  Case spoilt = good;
-  std::fill(spoilt.weights[1].begin(), spoilt.weights[1].end(), kNan);
-  const auto third = static_cast<std::ptrdiff_t>(spoilt.x.size() / 3);
-  std::fill(spoilt.x.begin() + third, spoilt.x.begin() + 2 * third, kNan);
-  const Outcome a = run(good), b = run(spoilt);
+  Case corrupted = good;
+  std::fill(corrupted.weights[1].begin(), corrupted.weights[1].end(), kNan);
+  const auto third = static_cast<std::ptrdiff_t>(corrupted.x.size() / 3);
+  std::fill(corrupted.x.begin() + third, corrupted.x.begin() + 2 * third, kNan);
+  const Outcome a = run(good), b = run(corrupted);
   EXPECT_TRUE(std::isnan(b.y[1].back()) || GetParam().name.find("relu") != std::string::npos);
   for (size_t r : {size_t{0}, size_t{2}}) expect_same_bits(a, r, b, r, "beside NaN");
 }
@@ -262,11 +262,11 @@ TEST_P(ModelRow, FollowsTheBatchSize) {
   }
   BatchedModel once = make_model(large, device, false);
   pass(once, device, large, Grads::kBoth);
-  EXPECT_EQ(model.memory().activations, once.memory().activations) << "of the largest pass";
+  EXPECT_EQ(model.memory().activations, once.memory().activations) << "the workspace is sized for the largest pass";
 }
 
-/// Networks whose second derivatives are 0 almost everywhere. The reference is a difference of differences, and
-/// export_test asks PyTorch about larger ones.
+/// Lists piecewise linear networks. They are tiny because the reference uses nested finite differences; export_test
+/// checks larger ones against PyTorch.
 const Row kPenalized[] = {
     {"dense", R"(["dense 5","leaky_relu","dense 4","relu","dense 2"])", {1, 1, 3}, 2},
     {"residual convolutions",
@@ -289,7 +289,8 @@ TEST(Penalty, GradientEqualsDoublePrecision) {
       x.set(c.x);
       const std::vector<float> zeros(2 * c.network->parameters());
       device->upload(model.gradients().data, zeros.data(), zeros.size() * sizeof(float));
-      model.penalize(x, {}, kWeight, target, {value.data(), 1});
+      GradientPenalty gradient_penalty(model);
+      gradient_penalty.accumulate(x, {}, kWeight, target, {value.data(), 1});
       for (int64_t r = 0; r < 2; ++r) {
         const Case one = c.single(r);
         const auto doubles = [](const std::vector<float>& v) { return Doubles(v.begin(), v.end()); };

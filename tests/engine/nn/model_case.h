@@ -1,7 +1,6 @@
 #pragma once
 
-// What the tests of batched models share: a list of layers made concrete with weights, inputs and output gradients, one
-// call that runs it as a batched model, and the comparisons.
+// Shared by the tests of batched models: test cases with random data, helpers that run them, and comparisons.
 
 #include <gtest/gtest.h>
 
@@ -18,16 +17,18 @@ namespace agon::models {
 
 using reference::Doubles;
 
+/// Describes one test network and its batch.
 struct Row {
   std::string name;
   std::string layers;  ///< JSON
   Shape input;
-  int64_t batch = 4, groups = 1;
-  double tolerance = 2e-6;
+  int64_t batch = 4;
+  int64_t groups = 1;
+  double tolerance = 2e-6;  ///< relative
   bool training = true;
 };
 
-/// A row made concrete: networks, weights, inputs and output gradients for R replicas.
+/// Holds a row's network with random weights, inputs and output gradients for R replicas.
 struct Case {
   Case(const Row& row, int64_t replicas) : row(row), replicas(replicas) {
     layers = parse_layers(nlohmann::json::parse(row.layers), "network", 4);
@@ -39,10 +40,10 @@ struct Case {
     for (int64_t r = 0; r < replicas; ++r) {
       std::vector<float>& w = weights.emplace_back(network->parameters());
       std::vector<float>& s = state.emplace_back(network->state());
-      for (const Network::Step& step : network->steps())
-        for (size_t i = 0; i < step.parameters.size(); ++i) {
-          const Parameter& p = step.parameters[i];
-          float* values = (p.trained() ? w : s).data() + step.offsets[i];
+      for (const Network::Node& node : network->nodes())
+        for (size_t i = 0; i < node.parameters.size(); ++i) {
+          const Parameter& p = node.parameters[i];
+          float* values = (p.trained() ? w : s).data() + node.offsets[i];
           const double bound = 1.5 / std::sqrt(static_cast<double>(p.fan_in));
           for (int64_t j = 0; j < p.size(); ++j)
             values[j] = p.role == Parameter::Role::kWeight ? uniform(-bound, bound)
@@ -54,17 +55,18 @@ struct Case {
     for (int64_t i = 0; i < replicas * row.batch * network->output().size(); ++i) dy.push_back(uniform(-1, 1));
     for (size_t i = 0; i < layers.size(); ++i) {
       if (layers[i].numbers.contains("classes")) classes = static_cast<int32_t>(layers[i].number("classes"));
-      if (layers[i].type == "projection") classes = static_cast<int32_t>(network->steps()[i].in.size()) - 1;
+      if (layers[i].type == "projection") classes = static_cast<int32_t>(network->nodes()[i].in.size()) - 1;
     }
     for (int64_t i = 0; i < replicas * row.batch; ++i)
       labels.push_back(std::uniform_int_distribution<int32_t>(0, classes - 1)(random));
   }
 
-  /// Replica r alone.
+  /// Returns the case reduced to replica r.
   Case single(int64_t r) const {
     Case one = *this;
     one.replicas = 1;
-    one.weights = {weights[r]}, one.state = {state[r]};
+    one.weights = {weights[r]};
+    one.state = {state[r]};
     const auto cut = [&](auto& values) {
       const auto size = static_cast<int64_t>(values.size()) / replicas;
       values = {values.begin() + r * size, values.begin() + (r + 1) * size};
@@ -83,11 +85,12 @@ struct Case {
   std::vector<int32_t> labels;                     // [R, B]
 };
 
-/// What a batched model computed, for each replica.
+/// Holds the results of a forward and backward pass, per replica.
 struct Outcome {
   std::vector<std::vector<float>> y, dx, gradients, state;
 };
 
+/// Downloads a tensor, one vector per replica.
 inline std::vector<std::vector<float>> host(Device& device, const Tensor& t) {
   std::vector<std::vector<float>> replicas;
   for (int64_t r = 0; t && r < t.replicas; ++r) {
@@ -97,9 +100,10 @@ inline std::vector<std::vector<float>> host(Device& device, const Tensor& t) {
   return replicas;
 }
 
+/// Marks gradients that no pass has written.
 inline constexpr float kUntouched = -1234.5f;
 
-/// A batched model of the case's weights, its gradients filled with kUntouched.
+/// Returns a model with the case's weights, and gradients filled with kUntouched.
 inline BatchedModel make_model(const Case& c, std::shared_ptr<Device> device, bool split) {
   BatchedModel model(device, c.network, {.replicas = c.replicas, .split = split});
   for (int64_t r = 0; r < c.replicas; ++r) model.set_replica(r, c.weights[r], c.state[r]);
@@ -108,11 +112,14 @@ inline BatchedModel make_model(const Case& c, std::shared_ptr<Device> device, bo
   return model;
 }
 
+/// Runs a forward pass and, in training mode, a backward pass.
 inline Outcome pass(BatchedModel& model, std::shared_ptr<Device> device, const Case& c, Grads grads) {
   TensorBuffer x(device, c.replicas, c.row.batch, c.row.input),
       dy(device, c.replicas, c.row.batch, c.network->output());
   LabelBuffer labels(device, c.replicas, c.row.batch);
-  x.set(c.x), dy.set(c.dy), labels.set(c.labels);
+  x.set(c.x);
+  dy.set(c.dy);
+  labels.set(c.labels);
   Outcome outcome;
   outcome.y = host(*device, model.forward(x, {.groups = c.row.groups, .training = c.row.training, .labels = labels}));
   if (c.row.training) outcome.dx = host(*device, model.backward(dy, grads));
@@ -125,12 +132,14 @@ inline Outcome pass(BatchedModel& model, std::shared_ptr<Device> device, const C
   return outcome;
 }
 
+/// Runs the case on a new model.
 inline Outcome run(const Case& c, Grads grads = Grads::kBoth, int threads = 1, bool split = false) {
   const auto device = test_device(threads);
   BatchedModel model = make_model(c, device, split);
   return pass(model, device, c, grads);
 }
 
+/// Checks that each error is at most tolerance * (|expected value| + RMS of `expected`).
 inline void expect_near(const std::vector<float>& found, const Doubles& expected, double tolerance,
                         const std::string& what) {
   ASSERT_FALSE(expected.empty()) << what;
@@ -145,6 +154,7 @@ inline void expect_near(const std::vector<float>& found, const Doubles& expected
   }
 }
 
+/// Checks that two vectors are bitwise identical.
 inline void expect_same_bits(const std::vector<float>& a, const std::vector<float>& b, const std::string& what) {
   ASSERT_EQ(a.size(), b.size()) << what;
   for (size_t i = 0; i < a.size(); ++i)
@@ -152,7 +162,7 @@ inline void expect_same_bits(const std::vector<float>& a, const std::vector<floa
         << what << " " << i << ": " << a[i] << " and " << b[i];
 }
 
-/// Replica `r` of one outcome is replica `s` of the other.
+/// Checks that replica `r` of `a` and replica `s` of `b` are bitwise identical.
 inline void expect_same_bits(const Outcome& a, size_t r, const Outcome& b, size_t s, const std::string& when) {
   ASSERT_NO_FATAL_FAILURE(expect_same_bits(a.y[r], b.y[s], when + ": y"));
   ASSERT_EQ(a.dx.size() > r, b.dx.size() > s);

@@ -1,4 +1,4 @@
-// Layer lists: how they are read, every sentence that refuses one, and the parameter counts of the papers' networks.
+// Layer lists: parsing, every error message, and the parameter counts of the papers' networks.
 #include "engine/nn/network.h"
 
 #include <gtest/gtest.h>
@@ -8,6 +8,7 @@
 #include "algorithms/core/context.h"
 #include "algorithms/core/options.h"
 #include "algorithms/train/conformance.h"
+#include "algorithms/train/resolve_settings.h"
 #include "engine/config/toml.h"
 #include "engine/nn/batched_model.h"
 #include "tests/support/refused.h"
@@ -33,10 +34,10 @@ TEST(Layers, ShortAndLongFormsAreTheSame) {
             network_of(R"([{"layer":"dense","units":5,"bias":false}])", {1, 1, 3}).fingerprint());
 }
 
-TEST(Layers, EveryRefusalIsAMessage) {
+TEST(Layers, InvalidListsGiveErrorMessages) {
   struct Row {
     std::string layers;
-    std::string says;
+    std::string message;
     Shape input = {4, 6, 3};
   };
   const Row rows[] = {
@@ -51,8 +52,8 @@ TEST(Layers, EveryRefusalIsAMessage) {
       {R"(["dense 1e999"])", "is not a number"},
       {R"(["dense"])", "needs \"units\""},
       {R"(["dense 5"])", "expected a flat input, got 4x6x3; put \"flatten\" before it"},
-      {R"(["flatten","dense 2.5"])", "\"units\" is 2.5, expected a whole number of at least 1"},
-      {R"(["flatten","dense 0"])", "\"units\" is 0, expected a whole number of at least 1"},
+      {R"(["flatten","dense 2.5"])", "\"units\" is 2.5, expected an integer of at least 1"},
+      {R"(["flatten","dense 0"])", "\"units\" is 0, expected an integer of at least 1"},
       {R"(["flatten","dense -3"])", "\"units\" is -3"},
       {R"(["flatten","dense 99999999999"])", "\"units\" is 99999999999, expected at most 16777216"},
       {R"([{"units":5}])", "expected {layer = \"dense\", units = 512}, found {\"units\":5}"},
@@ -65,9 +66,9 @@ TEST(Layers, EveryRefusalIsAMessage) {
       {R"([{"layer":"conv2d","filters":5,"kernel":3,"stride":0}])", "\"stride\" is 0"},
       {R"([{"layer":"conv2d","filters":6,"kernel":1,"kernel_width":3,"pad_width":3}])",
        "\"pad\" is 0x3, expected less than the kernel's 1x3"},
-      {R"([{"layer":"conv2d","filters":6,"kernel":1,"groups":2}])", "3 channels cannot be cut into 2 equal groups"},
+      {R"([{"layer":"conv2d","filters":6,"kernel":1,"groups":2}])", "3 channels are not divisible into 2 groups"},
       {R"([{"layer":"conv_transpose2d","filters":5,"kernel":1,"groups":3}])",
-       "5 channels cannot be cut into 3 equal groups"},
+       "5 channels are not divisible into 3 groups"},
       {R"([{"layer":"residual","body":["relu",{"layer":"residual","body":["max_pool2d 5"]}]}])",
        "generator.layers[0].body[1].body[0] \"max_pool2d\": a 5x5 window does not fit"},
       {R"(["relu",{"layer":"concatenate","branches":[[],["tanh","dense 2"]]}])",
@@ -77,18 +78,16 @@ TEST(Layers, EveryRefusalIsAMessage) {
        "generator.layers[0] \"residual\": body ends with 2x3x3, but shortcut with 4x6x3; expected the same shape"},
       {R"([{"layer":"concatenate","branches":[[],["flatten"]]}])",
        "branches.0 ends with 4x6x3, but branches.1 with 72 features; expected the same height and width"},
-      {R"(["projection"])", "expected a feature for all samples and one for each class, got 4x6x3"},
+      {R"(["projection"])", "expected 1 + classes input features, got 4x6x3"},
       {R"(["class_embedding 10"])", "expected a flat input, got 4x6x3"},
       {R"([{"layer":"conv_transpose2d","filters":5,"kernel":3,"stride":2,"output_pad":2}])",
        "\"output_pad\" is 2, expected less than the stride's 2"},
-      {R"([{"layer":"conv_transpose2d","filters":5,"kernel":5,"pad":4}])", "nothing is left of an input of 4x6x3"},
+      {R"([{"layer":"conv_transpose2d","filters":5,"kernel":5,"pad":4}])", "the output is empty for an input of 4x6x3"},
       {R"([{"layer":"max_pool2d","kernel":5}])", "a 5x5 window does not fit into an input of 4x6x3"},
       {R"([{"layer":"max_pool2d","kernel":3,"pad":2}])", "\"pad\" is 2, expected at most half of the kernel's 3"},
-      {R"(["flatten",{"layer":"reshape","height":5,"width":5,"channels":3}])",
-       "5x5x3 cannot be made of an input of 72 features"},
+      {R"(["flatten",{"layer":"reshape","height":5,"width":5,"channels":3}])", "cannot reshape 72 features to 5x5x3"},
       {R"([{"layer":"reshape","height":6,"width":4,"channels":3}])", "expected a flat input, got 4x6x3"},
-      {R"(["flatten",{"layer":"reshape","height":16777216,"width":16777216,"channels":16777216}])",
-       "cannot be made of"},
+      {R"(["flatten",{"layer":"reshape","height":16777216,"width":16777216,"channels":16777216}])", "cannot reshape"},
       {R"(["flatten","minibatch_discrimination 0"])", "\"kernels\" is 0"},
       {R"(["minibatch_discrimination"])", "put \"flatten\" before it"},
       {R"(["dropout 1"])", "\"rate\" is 1, expected 0 or more and below 1"},
@@ -102,7 +101,7 @@ TEST(Layers, EveryRefusalIsAMessage) {
       {R"([{"layer":"conv2d","filters":16777216,"kernel":16777216,"pad":16777215}])", "too"},
   };
   for (const Row& row : rows)
-    expect_refused({{row.layers, [&] { network_of(row.layers, row.input); }, row.says, ErrorCode::kUsage}});
+    expect_refused({{row.layers, [&] { network_of(row.layers, row.input); }, row.message, ErrorCode::kUsage}});
   nlohmann::json many = nlohmann::json::array();
   for (uint32_t i = 0; i <= Network::kMaxLayers; ++i) many.push_back("relu");
   expect_refused({{"too many layers",
@@ -113,11 +112,11 @@ TEST(Layers, EveryRefusalIsAMessage) {
                   {"model", [] { architecture("mnist-mpl"); }, "did you mean \"mnist-mlp\"?", ErrorCode::kUsage}});
 }
 
-TEST(Layers, ThoseThatDoNotSuitTheDataAreNamed) {
+TEST(Layers, ErrorsNameTheLayerThatDoesNotFitTheData) {
   struct Row {
     std::vector<std::string> settings;
-    int64_t classes;  ///< of the data
-    std::string says;
+    int64_t classes;  ///< in the dataset
+    std::string message;
   };
   const std::string normalized = R"(generator.layers=["dense 9",{layer="residual",body=["conditional_batch_norm 10"]},
                                      "dense 784",{layer="reshape",height=28,width=28,channels=1}])";
@@ -129,7 +128,7 @@ TEST(Layers, ThoseThatDoNotSuitTheDataAreNamed) {
       {{normalized}, 3, "\"conditional_batch_norm\" is for 10 classes, but the data have 3"},
       {{R"(discriminator.layers=["flatten","dense heads","projection"])"},
        0,
-       "discriminator.layers[2] \"projection\": expected a feature for all samples and one for each class, got 1 "
+       "discriminator.layers[2] \"projection\": expected 1 + classes input features, got 1 "
        "feature"},
       {{R"(discriminator.layers=["flatten","dense 7","projection"])"}, 10, "is for 6 classes, but the data have 10"},
       {{R"(discriminator.layers=["flatten","dense heads","sigmoid"])"},
@@ -144,14 +143,14 @@ TEST(Layers, ThoseThatDoNotSuitTheDataAreNamed) {
        "but not for discriminator.layers[1] \"batch_norm\"; leave that layer out"},
   };
   for (const Row& row : rows)
-    expect_refused({{row.says,
+    expect_refused({{row.message,
                      [&] {
                        make_gan_config(resolve_settings(kSmallStrokes, "test", row.settings), {28, 28, 1}, row.classes);
                      },
-                     row.says, ErrorCode::kUsage}});
+                     row.message, ErrorCode::kUsage}});
 }
 
-TEST(Layers, ArchitecturesHaveSignaturesOfTheirOwn) {
+TEST(Layers, ArchitecturesHaveDistinctFingerprints) {
   const Shape input{8, 8, 4};
   const std::string base = network_of(R"(["flatten","dense 4","relu"])", input).fingerprint();
   for (const char* other : {R"(["flatten","dense 5","relu"])", R"(["flatten","dense 4","tanh"])",
@@ -217,8 +216,8 @@ TEST(Network, CountsTablesAndOperations) {
   EXPECT_EQ(conditional.parameters(), 1000 + 707);
   EXPECT_TRUE(conditional.takes_labels());
   EXPECT_EQ(flops(conditional).forward, 2 * 100 * 7);
-  EXPECT_EQ(conditional.steps()[0].index, -1);
-  EXPECT_EQ(conditional.steps()[1].index, 0) << "the embedding is a module of its own in PyTorch";
+  EXPECT_EQ(conditional.nodes()[0].index, -1);
+  EXPECT_EQ(conditional.nodes()[1].index, 0) << "the embedding is a module of its own in PyTorch";
   const Network fixed =
       network_of(R"([{"layer":"class_embedding","classes":10,"learned":false},"dense 7"])", {1, 1, 100});
   EXPECT_EQ(fixed.table_parameters(), 0);
@@ -233,8 +232,7 @@ TEST(Network, CountsTablesAndOperations) {
   const Network back = network_of(R"([{"layer":"conv_transpose2d","filters":4,"kernel":3,"stride":2}])", {5, 7, 2});
   EXPECT_EQ(back.output(), (Shape{11, 15, 4}));
   EXPECT_EQ(flops(back).forward, 2 * (5 * 7 * 2) * (3 * 3 * 4));
-  // Of a batch: the way back costs as much for each gradient, but nobody asks for the first layer's input gradient when
-  // only weights learn.
+  // Each of the two gradients costs as much as the forward pass; Grads::kParams skips the first layer's input gradient.
   const auto two = std::make_shared<Network>(network_of(R"(["dense 7","relu","dense 3"])", {1, 1, 5}));
   const PassFlops of_two = count_flops(two, 4);
   const double first = 4 * 2 * 5 * 7, second = 4 * 2 * 7 * 3;

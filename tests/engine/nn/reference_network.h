@@ -1,7 +1,7 @@
 #pragma once
 
-// A network in double precision, one replica, written for the eye: plain loops over the layers' definitions. Its
-// gradients are central differences in double precision, so they share no code with the backward passes they judge.
+// Double-precision reference for one replica of a network, as plain loops over the layers' definitions. Gradients are
+// central differences, so they share no code with the backward passes under test.
 
 #include <algorithm>
 #include <cmath>
@@ -15,7 +15,7 @@ namespace agon::reference {
 
 using Doubles = std::vector<double>;
 
-/// What a replica holds and gets, in the order of the batched model's arenas.
+/// Holds one replica's parameters and inputs, laid out as in a BatchedModel.
 struct Replica {
   Doubles weights;  // [P]
   Doubles state;    // [S]
@@ -28,23 +28,23 @@ struct Pass {
   bool training = true;
 };
 
-/// Where the parameters of a network inside a layer begin.
+/// Holds the offsets of a nested network's parameters.
 struct Begin {
   int64_t weights = 0, state = 0;
 };
 
-/// One layer at work.
+/// Holds the arguments of one layer's forward pass.
 struct LayerWork {
   const LayerSpec& spec;
-  const Network::Step& step;
+  const Network::Node& node;
   const Pass& pass;
   Replica& replica;
   Begin begin;
 
-  /// The i-th parameter of the layer, element j.
+  /// Returns element j of the layer's i-th parameter.
   double& parameter(size_t i, int64_t j) const {
-    Doubles& arena = step.parameters[i].trained() ? replica.weights : replica.state;
-    return arena[(step.parameters[i].trained() ? begin.weights : begin.state) + step.offsets[i] + j];
+    Doubles& arena = node.parameters[i].trained() ? replica.weights : replica.state;
+    return arena[(node.parameters[i].trained() ? begin.weights : begin.state) + node.offsets[i] + j];
   }
   double number(const char* key, double otherwise) const { return spec.number(key, otherwise); }
   int64_t integer(const char* key, int64_t otherwise) const {
@@ -57,7 +57,7 @@ inline int64_t at(const Shape& s, int64_t b, int64_t i, int64_t j, int64_t c) {
 }
 
 inline Doubles dense(const LayerWork& w, const Doubles& x) {
-  const int64_t in = w.step.in.size(), out = w.step.out.size();
+  const int64_t in = w.node.in.size(), out = w.node.out.size();
   const bool bias = w.integer("bias", 1) != 0;
   Doubles y(w.pass.batch * out);
   for (int64_t b = 0; b < w.pass.batch; ++b)
@@ -69,7 +69,7 @@ inline Doubles dense(const LayerWork& w, const Doubles& x) {
   return y;
 }
 
-/// Visits every product of a convolution between an image and a map: visit(image, map, weight element) of one sample.
+/// Calls visit(image index, map index, weight index) for every multiply-add of one sample's convolution.
 inline void each_product(const LayerWork& w, const Shape& image, const Shape& map, auto visit) {
   const int64_t K = w.integer("kernel", 0), stride = w.integer("stride", 1), pad = w.integer("pad", 0);
   const int64_t across = w.integer("kernel_width", K), side = w.integer("pad_width", pad);
@@ -88,7 +88,7 @@ inline void each_product(const LayerWork& w, const Shape& image, const Shape& ma
 }
 
 inline Doubles convolution(const LayerWork& w, const Doubles& x, bool transposed) {
-  const Shape &in = w.step.in, &out = w.step.out;
+  const Shape &in = w.node.in, &out = w.node.out;
   Doubles y(w.pass.batch * out.size());
   const bool bias = w.integer("bias", 1) != 0;
   for (int64_t i = 0; i < static_cast<int64_t>(y.size()); ++i) y[i] = bias ? w.parameter(1, i % out.channels) : 0;
@@ -120,7 +120,7 @@ inline Doubles activation(const LayerWork& w, const Doubles& x) {
 }
 
 inline Doubles batch_norm(const LayerWork& w, const Doubles& x) {
-  const int64_t C = w.step.in.channels, groups = w.pass.training ? w.pass.groups : 1;
+  const int64_t C = w.node.in.channels, groups = w.pass.training ? w.pass.groups : 1;
   const int64_t rows = static_cast<int64_t>(x.size()) / C / groups;
   const double momentum = w.number("momentum", 0.1), epsilon = w.number("epsilon", 1e-5);
   const bool conditional = w.spec.type == "conditional_batch_norm";
@@ -138,7 +138,7 @@ inline Doubles batch_norm(const LayerWork& w, const Doubles& x) {
         w.parameter(3, c) = (1 - momentum) * w.parameter(3, c) + momentum * unbiased;
       }
       for (int64_t i = 0; i < rows; ++i) {
-        const int64_t sample = element(i) / w.step.in.size();
+        const int64_t sample = element(i) / w.node.in.size();
         const int64_t entry = conditional ? w.replica.labels[sample] * C + c : c;
         y[element(i)] =
             (x[element(i)] - mean) / std::sqrt(variance + epsilon) * w.parameter(0, entry) + w.parameter(1, entry);
@@ -148,7 +148,7 @@ inline Doubles batch_norm(const LayerWork& w, const Doubles& x) {
 }
 
 inline Doubles layer_norm(const LayerWork& w, const Doubles& x) {
-  const int64_t C = w.step.in.channels;
+  const int64_t C = w.node.in.channels;
   Doubles y(x.size());
   for (size_t first = 0; first < x.size(); first += C) {
     double mean = 0, variance = 0;
@@ -162,7 +162,7 @@ inline Doubles layer_norm(const LayerWork& w, const Doubles& x) {
 }
 
 inline Doubles pool(const LayerWork& w, const Doubles& x) {
-  const Shape &in = w.step.in, &out = w.step.out;
+  const Shape &in = w.node.in, &out = w.node.out;
   const int64_t K = w.integer("kernel", 2), stride = w.integer("stride", K), pad = w.integer("pad", 0);
   const bool maximum = w.spec.type == "max_pool2d";
   Doubles y(w.pass.batch * out.size());
@@ -184,7 +184,7 @@ inline Doubles pool(const LayerWork& w, const Doubles& x) {
   return y;
 }
 
-/// Between channels-last images and PyTorch's flat order (channel, row, column).
+/// Converts between channels-last images and PyTorch's flat order (channel, row, column).
 inline Doubles reorder(const LayerWork& w, const Doubles& x, const Shape& image, bool to_flat) {
   Doubles y(x.size());
   for (int64_t b = 0; b < w.pass.batch; ++b)
@@ -200,7 +200,7 @@ inline Doubles reorder(const LayerWork& w, const Doubles& x, const Shape& image,
 
 inline Doubles upsample(const LayerWork& w, const Doubles& x) {
   const int64_t f = w.integer("factor", 2);
-  const Shape &in = w.step.in, &out = w.step.out;
+  const Shape &in = w.node.in, &out = w.node.out;
   Doubles y(w.pass.batch * out.size());
   for (int64_t b = 0; b < w.pass.batch; ++b)
     for (int64_t i = 0; i < out.height; ++i)
@@ -210,16 +210,16 @@ inline Doubles upsample(const LayerWork& w, const Doubles& x) {
 }
 
 inline Doubles class_embedding(const LayerWork& w, const Doubles& x) {
-  const int64_t F = w.step.in.size();
+  const int64_t F = w.node.in.size();
   Doubles y = x;
   for (int64_t b = 0; b < w.pass.batch; ++b)
     for (int64_t i = 0; i < F; ++i) y[b * F + i] *= w.parameter(0, w.replica.labels[b] * F + i);
   return y;
 }
 
-/// Salimans et al. 2016, section 3.2.
+/// Computes mini-batch discrimination (Salimans et al. 2016, section 3.2).
 inline Doubles minibatch_discrimination(const LayerWork& w, const Doubles& x) {
-  const int64_t F = w.step.in.size(), kernels = w.integer("kernels", 50), dims = w.integer("dims", 5);
+  const int64_t F = w.node.in.size(), kernels = w.integer("kernels", 50), dims = w.integer("dims", 5);
   const int64_t out = F + kernels, group = w.pass.batch / w.pass.groups;
   const auto projection = [&](int64_t b, int64_t k, int64_t d) {
     double sum = 0;
@@ -242,7 +242,7 @@ inline Doubles minibatch_discrimination(const LayerWork& w, const Doubles& x) {
 inline Doubles projection(const LayerWork& w, const Doubles& x) {
   Doubles y;
   for (int64_t b = 0; b < w.pass.batch; ++b) {
-    const int64_t first = b * w.step.in.size();
+    const int64_t first = b * w.node.in.size();
     y.push_back(x[first] + x[first + 1 + w.replica.labels[b]]);
   }
   return y;
@@ -251,30 +251,30 @@ inline Doubles projection(const LayerWork& w, const Doubles& x) {
 inline Doubles forward(const std::vector<LayerSpec>& layers, const Network& network, const Pass& pass, Replica& replica,
                        Doubles values, Begin begin);
 
-/// Sums or joins what the networks inside a layer make of x.
+/// Sums or concatenates the outputs of a layer's subnetworks.
 inline Doubles branches(const LayerWork& w, const Doubles& x) {
   const bool sums = w.spec.type == "residual";
   Begin begin = w.begin;
-  for (size_t i = w.step.parameters.size(); i-- > 0;)  // the first of each kind counts
-    (w.step.parameters[i].trained() ? begin.weights : begin.state) =
-        (w.step.parameters[i].trained() ? w.begin.weights : w.begin.state) + w.step.offsets[i];
-  const auto networks = w.step.layer->inside();
+  for (size_t i = w.node.parameters.size(); i-- > 0;)  // in reverse, to end with the first offset in each arena
+    (w.node.parameters[i].trained() ? begin.weights : begin.state) =
+        (w.node.parameters[i].trained() ? w.begin.weights : w.begin.state) + w.node.offsets[i];
+  const auto networks = w.node.layer->subnetworks();
   size_t network = 0;
-  Doubles y(w.pass.batch * w.step.out.size());
+  Doubles y(w.pass.batch * w.node.out.size());
   int64_t channel = 0;
-  for (const auto& [name, layers] : w.spec.rows) {
+  for (const auto& [name, layers] : w.spec.lists) {
     Doubles result = x;
-    Shape out = w.step.in;
+    Shape out = w.node.in;
     if (!layers.empty()) {
       const Network& inner = *networks[network++];
       result = forward(layers, inner, w.pass, w.replica, x, begin);
       begin.weights += inner.parameters(), begin.state += inner.state(), out = inner.output();
     }
     for (size_t i = 0; i < result.size(); ++i)
-      y[i / out.channels * w.step.out.channels + channel + i % out.channels] += result[i];
+      y[i / out.channels * w.node.out.channels + channel + i % out.channels] += result[i];
     if (!sums) channel += out.channels;
   }
-  if (sums && !w.spec.rows.contains("shortcut"))
+  if (sums && !w.spec.lists.contains("shortcut"))
     for (size_t i = 0; i < x.size(); ++i) y[i] += x[i];
   return y;
 }
@@ -288,8 +288,8 @@ inline Doubles apply(const LayerWork& w, const Doubles& x) {
   if (kind == "projection") return projection(w, x);
   if (kind == "layer_norm") return layer_norm(w, x);
   if (kind == "max_pool2d" || kind == "average_pool2d") return pool(w, x);
-  if (kind == "flatten") return reorder(w, x, w.step.in, true);
-  if (kind == "reshape") return reorder(w, x, w.step.out, false);
+  if (kind == "flatten") return reorder(w, x, w.node.in, true);
+  if (kind == "reshape") return reorder(w, x, w.node.out, false);
   if (kind == "upsample") return upsample(w, x);
   if (kind == "class_embedding") return class_embedding(w, x);
   if (kind == "minibatch_discrimination") return minibatch_discrimination(w, x);
@@ -299,11 +299,11 @@ inline Doubles apply(const LayerWork& w, const Doubles& x) {
   fail(ErrorCode::kUsage, "the reference knows no layer \"{}\"", kind);
 }
 
-/// What a network makes of `values`; running statistics in `replica.state` follow.
+/// Applies a network to `values`, and updates the running statistics in `replica.state`.
 inline Doubles forward(const std::vector<LayerSpec>& layers, const Network& network, const Pass& pass, Replica& replica,
                        Doubles values, Begin begin) {
   for (size_t i = 0; i < layers.size(); ++i)
-    values = apply({layers[i], network.steps()[i], pass, replica, begin}, values);
+    values = apply({layers[i], network.nodes()[i], pass, replica, begin}, values);
   return values;
 }
 inline Doubles forward(const std::vector<LayerSpec>& layers, const Network& network, const Pass& pass,
@@ -311,9 +311,9 @@ inline Doubles forward(const std::vector<LayerSpec>& layers, const Network& netw
   return forward(layers, network, pass, replica, replica.x, {});
 }
 
-/// d/d(value) of a smooth f at `value`, which f reads by reference: central differences of fourth order. Where a kink
-/// (ReLU, maximum, absolute value) lies within the step, a shorter one gives another result, and is taken; but the
-/// shorter it is, the more f's rounding errors count. So the step that agrees best with a shorter one decides.
+/// Returns df/d(value) by fourth-order central differences; f reads `value` by reference. A large step may cross a kink
+/// (ReLU, maximum, absolute value) and a small one amplifies rounding errors, so this uses the step size that agrees
+/// best with the next smaller one.
 inline double derivative(double& value, const std::function<double()>& f) {
   const double here = value;
   const auto slope = [&](double h) {
@@ -335,7 +335,7 @@ inline double derivative(double& value, const std::function<double()>& f) {
   return best;
 }
 
-/// Gradients of sum(dy * y) with respect to `values`, a member of `replica`.
+/// Returns the gradient of sum(dy * y) with respect to `values`, a member of `replica`.
 inline Doubles gradient(const std::vector<LayerSpec>& layers, const Network& network, const Pass& pass, Replica replica,
                         Doubles Replica::*values, const Doubles& dy) {
   const Doubles state = replica.state;
