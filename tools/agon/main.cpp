@@ -28,7 +28,7 @@
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/format.h"
+#include "tools/agon/common/format.h"
 
 namespace agon::cli {
 
@@ -188,7 +188,7 @@ int run_and_print(int count, char** values) {
 /// commands.
 bool is_shared(int count, char** values) {
   const std::string command = count > 1 ? values[1] : "";
-  return command == "train" || std::getenv(kLaunchStatus) || processes_of_mpi() > 1;
+  return command == "train" || std::getenv(kLaunchStatus) || mpi_world_size() > 1;
 }
 
 /// Waits until the process that speaks for all has printed its error, but no longer than `most`.
@@ -209,13 +209,13 @@ int leave(int exit_code, const std::string& message, bool all_know = false) {
   try {
     processes = communicator();
   } catch (const Error&) {
-    processes = alone(), met = false;
+    processes = local_communicator(), met = false;
   }
   std::signal(SIGTERM, SIG_DFL);  // the first process may be ending this one already
   if (!processes->is_logging_rank()) wait_for_first_error(std::chrono::seconds(all_know ? 3 : 10));
   const bool first_word = report_exit_code(exit_code);
   const bool is_alone = first_word && (!all_know || std::getenv(kLaunchStatus));  // the first two may be gone
-  if ((met && processes->is_logging_rank()) || is_alone) tell("agon: {}\n", message);
+  if ((met && processes->is_logging_rank()) || is_alone) print_stderr("agon: {}\n", message);
   if (processes->size() > 1) processes->abort(exit_code);
   return exit_code;
 }
@@ -246,7 +246,7 @@ int main(int count, char** values) {
   spdlog::set_default_logger(spdlog::stderr_color_mt("agon"));
   spdlog::set_pattern("agon: %v");
   try {
-    if (!agon::cli::is_shared(count, values)) agon::share(agon::alone());
+    if (!agon::cli::is_shared(count, values)) agon::set_communicator(agon::local_communicator());
     if (agon::communicator()->rank() != 0) spdlog::set_level(spdlog::level::off);  // the first process speaks for all
     const int code = agon::cli::run_and_print(count, values);
     std::signal(SIGTERM, SIG_IGN);  // of a launcher that finds the end of the run slow
@@ -254,7 +254,7 @@ int main(int count, char** values) {
     if (code == 0) agon::communicator()->wait_for_root();
     return code;
   } catch (const agon::Evicted& error) {
-    agon::cli::tell("agon: {}\n", error.what());
+    agon::cli::print_stderr("agon: {}\n", error.what());
     agon::communicator()->abort(error.exit_code());
   } catch (const agon::RootFailure& error) {
     return agon::cli::leave(error.exit_code(), error.what(), /*all_know=*/true);

@@ -12,7 +12,7 @@
 #include "algorithms/core/context.h"
 #include "algorithms/train/plan.h"
 #include "algorithms/train/trainer.h"
-#include "tools/agon/sources.h"
+#include "tools/agon/common/sources.h"
 #include "tools/bench/bench.h"
 
 namespace agon::bench {
@@ -56,10 +56,10 @@ int64_t memory_of_process(const std::string& name) {
 /// its way forwards, and once more backwards.
 Work least_work(TrainContext& context) {
   Work min{.precision = context.gan().precision};
-  for (const Trace::Entry& entry : context.world().trace().entries())
+  for (const CostTrace::Entry& entry : context.trace().entries())
     if (const auto* work = std::get_if<agon::Work>(&entry)) {
-      min.flops += work->flops * static_cast<double>(work->who->size());
-      min.bytes += work->model_bytes * static_cast<double>(work->who->size());
+      min.flops += work->flops * static_cast<double>(work->participants->size());
+      min.bytes += work->model_bytes * static_cast<double>(work->participants->size());
     }
   return min;
 }

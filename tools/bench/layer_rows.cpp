@@ -175,7 +175,7 @@ void add_techniques(const Bench& bench, int64_t R) {
                               .out = kWidth,
                               .x = a.floats(R, kSize),
                               .dy = a.floats(R, kSize),
-                              .squares = a.floats(R, kBatch)};
+                              .per_sample_sq_norm = a.floats(R, kBatch)};
   });
   add_operation(bench, with_replicas("slope penalty", R), R * kSize, [=](Arena& a) {
     return ops::GradientPenalty{

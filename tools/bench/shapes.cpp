@@ -8,7 +8,7 @@
 #include "algorithms/core/context.h"
 #include "algorithms/core/options.h"
 #include "algorithms/train/trainer.h"
-#include "tools/agon/sources.h"
+#include "tools/agon/common/sources.h"
 
 namespace agon::bench {
 namespace {
@@ -32,18 +32,19 @@ void add_new(std::vector<Shape>& list, const Shape& shape) {
 }
 
 /// Layers of a kind are numbered from 1: "mnist D1", "mnist D2".
-void add_layers(Shapes& shapes, const std::string& name, const Network& network, const std::vector<LayerSpec>& layers) {
+void add_layers(Shapes& shapes, const std::string& name, const Network& network) {
   int dense = 0, convolutions = 0;
-  for (const Network::Step& step : network.steps()) {
-    const bool transposed = step.kind == "conv_transpose2d";
-    if (step.kind == "dense") {
-      add_new<DenseShape>(shapes.dense, {name + std::to_string(++dense), step.in.size(), step.out.size()});
-    } else if (transposed || step.kind == "conv2d") {
-      const LayerSpec& layer = layers[step.index];
-      const Shape &image = transposed ? step.out : step.in, &map = transposed ? step.in : step.out;
-      add_new<ConvolutionShape>(
-          shapes.convolutions, {name + std::to_string(++convolutions), image.height, image.channels, map.channels,
-                                layer.integer("kernel", 1), layer.integer("stride", 1, 1), layer.integer("pad", 0, 0)});
+  for (const Network::Node& node : network.nodes()) {
+    const std::optional<LayerGeometry> geometry = node.layer->geometry();
+    if (!geometry) continue;
+    if (geometry->kind == LayerGeometry::Kind::kDense) {
+      add_new<DenseShape>(shapes.dense, {name + std::to_string(++dense), node.in.size(), node.out.size()});
+    } else {
+      const bool transposed = geometry->kind == LayerGeometry::Kind::kConvTranspose;
+      const Shape &image = transposed ? node.out : node.in, &map = transposed ? node.in : node.out;
+      add_new<ConvolutionShape>(shapes.convolutions,
+                                {name + std::to_string(++convolutions), image.height, image.channels, map.channels,
+                                 geometry->kernel.height, geometry->stride, geometry->pad.height});
     }
   }
 }
@@ -55,11 +56,8 @@ Shapes make_shapes() {
     const Settings settings = resolve_settings(source.text, source.origin, {});
     const DataShape data = cli::known_shape(settings.text("data.path")).value();
     const GanConfig gan = make_gan_config(settings, data.sample, data.classes);
-    const auto layers = [&](const char* network) {
-      return parse_layers(layer_list(settings, network), network, 1 + gan.generator.classes);
-    };
-    add_layers(shapes, std::string(paper.name) + " D", *gan.discriminator, layers("discriminator"));
-    add_layers(shapes, std::string(paper.name) + " G", *gan.generator.network, layers("generator"));
+    add_layers(shapes, std::string(paper.name) + " D", *gan.discriminator);
+    add_layers(shapes, std::string(paper.name) + " G", *gan.generator.network);
   }
   return shapes;
 }

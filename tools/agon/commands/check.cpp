@@ -10,7 +10,7 @@
 #include "algorithms/train/trainer.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/sources.h"
+#include "tools/agon/common/sources.h"
 
 namespace agon::cli {
 namespace {
@@ -34,7 +34,7 @@ void check_algorithm(const std::string& name, std::vector<std::string> assignmen
         "FAILED  {}: the algorithm crashed; it may use an index that is too large, or divide by the number of workers "
         "in this process, which can be 0\n",
         requirement.description);
-    const std::string finding = requirement.finding(assignments);
+    const std::string finding = requirement.check(assignments);
     failed += !finding.empty();
     fmt::print("{}  {}{}{}\n", finding.empty() ? "ok    " : "FAILED", requirement.description,
                finding.empty() ? "" : ": ", finding);
@@ -58,7 +58,7 @@ void add_check(CLI::App& program) {
   command->add_option("--set", arguments->assignments, "Sets one key of all trials; repeatable")
       ->allow_extra_args(false)
       ->type_name("KEY=VALUE");
-  add_plugins(*command);
+  add_plugin_option(*command);
   command->footer(
       "Examples:\n"
       "  agon check md-gan\n"

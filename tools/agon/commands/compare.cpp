@@ -11,13 +11,13 @@
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/format.h"
-#include "tools/agon/options.h"
+#include "tools/agon/common/format.h"
+#include "tools/agon/common/options.h"
+#include "tools/agon/common/sources.h"
 #include "tools/agon/report/costs.h"
 #include "tools/agon/report/record.h"
 #include "tools/agon/report/report_page.h"
 #include "tools/agon/report/scores.h"
-#include "tools/agon/sources.h"
 #include "tools/agon/sweep/sweep.h"
 
 namespace agon::cli {
@@ -50,7 +50,7 @@ std::vector<ComparedRun> read_compared(const std::vector<std::string>& paths) {
   std::vector<json> scores;
   for (const std::string& path : paths) {
     if (!has_ended(path)) {
-      tell("left out: {} holds no summary.json, so it is no run, or one that has not ended\n", path);
+      print_stderr("left out: {} holds no summary.json, so it is no run, or one that has not ended\n", path);
       continue;
     }
     const RunRecord record = read_record(path);
@@ -64,13 +64,13 @@ std::vector<ComparedRun> read_compared(const std::vector<std::string>& paths) {
             fmt::format("{}: {}", line["iteration"].dump(), line.value("event", "")));
     if (json& last = runs.back().summary; last.contains("scores")) last["scores"] = scores_of_result(last["scores"]);
     if (failed)
-      tell("{} has failed: {}\n", path, record.failure);
+      print_stderr("{} has failed: {}\n", path, record.failure);
     else if (runs.back().interrupted())
-      tell("{} has not ended: these are its results until iteration {}, which count in no mean\n", path,
-           grouped(summary.value("iterations", int64_t{0})));
+      print_stderr("{} has not ended: these are its results until iteration {}, which count in no mean\n", path,
+                   format_count(summary.value("iterations", int64_t{0})));
     scores.push_back(summary.value("scores", json::object()));
   }
-  if (const std::string reason = why_incomparable(scores); !reason.empty()) tell("{}\n", reason);
+  if (const std::string reason = why_incomparable(scores); !reason.empty()) print_stderr("{}\n", reason);
   return runs;
 }
 
@@ -119,7 +119,7 @@ std::vector<std::pair<std::string, std::vector<json>>> results(const std::vector
 }
 
 std::string shown(const std::string& name, const json& value) {
-  if (value.is_number_integer()) return grouped(value.get<int64_t>());
+  if (value.is_number_integer()) return format_count(value.get<int64_t>());
   if (value.is_number()) return shown_cost(name, value.get<double>());
   return value.is_string() ? value.get<std::string>() : "–";
 }
@@ -149,7 +149,7 @@ std::pair<Sweep, std::vector<json>> as_sweep(const std::vector<ComparedRun>& com
       continue;
     }
     if (same->failed() && !run.failed()) std::swap(*same, run);
-    tell("left out: {} is the same experiment as {}, with the same seed\n", run.label, same->label);
+    print_stderr("left out: {} is the same experiment as {}, with the same seed\n", run.label, same->label);
   }
   std::vector<json> settings;
   for (const ComparedRun& run : runs) settings.push_back(run.settings);
@@ -157,8 +157,7 @@ std::pair<Sweep, std::vector<json>> as_sweep(const std::vector<ComparedRun>& com
   std::erase_if(differing, [](const auto& row) { return row.first == "run.seed"; });
   std::stable_partition(differing.begin(), differing.end(),
                         [](const auto& row) { return row.first == "algorithm.name"; });
-  std::stable_partition(differing.begin(), differing.end(),
-                        [](const auto& row) { return !changes_nothing(row.first); });
+  std::stable_partition(differing.begin(), differing.end(), [](const auto& row) { return affects_results(row.first); });
 
   std::vector<std::vector<std::string>> points(runs.size());
   std::vector<std::string> keys;
@@ -169,7 +168,7 @@ std::pair<Sweep, std::vector<json>> as_sweep(const std::vector<ComparedRun>& com
     return seen.size() == runs.size();
   };
   for (const auto& [key, row] : differing) {
-    if (changes_nothing(key) && told_apart()) break;
+    if (!affects_results(key) && told_apart()) break;
     auto finer = points;
     for (size_t i = 0; i < runs.size(); ++i) finer[i].push_back(row[i]);
     if (count(finer) > count(points) || key == "data.path") points = std::move(finer), keys.push_back(key);
@@ -177,7 +176,7 @@ std::pair<Sweep, std::vector<json>> as_sweep(const std::vector<ComparedRun>& com
 
   std::vector<std::string> others;
   for (const auto& [key, row] : differing)
-    if (!changes_nothing(key) && std::ranges::find(keys, key) == keys.end()) others.push_back(key);
+    if (affects_results(key) && std::ranges::find(keys, key) == keys.end()) others.push_back(key);
   const std::string about = others.empty() ? "" : fmt::format("They also differ in {}.", listed(others));
   Sweep sweep{.name = "Runs compared", .origin = {}, .about = about, .runs = {}, .x = {}, .score = {}};
   std::vector<json> summaries;
@@ -214,7 +213,7 @@ void compare(const std::vector<std::string>& paths, bool as_json, std::string ou
       fail(ErrorCode::kData, "none of these runs has ended, so there is no mean for --out");
     const auto [sweep, summaries] = as_sweep(ended);
     write_results(out, sweep, sweep_points(sweep, summaries));
-    tell("written {}.html, .csv and .tex\n", out);
+    print_stderr("written {}.html, .csv and .tex\n", out);
   }
   if (as_json) {
     json list = json::array();
@@ -233,16 +232,16 @@ void compare(const std::vector<std::string>& paths, bool as_json, std::string ou
   for (const auto& [key, row] : differing) {
     rows.push_back({key});
     std::set<std::string> all, brief;
-    for (const std::string& value : row) all.insert(value), brief.insert(shortened(value));
+    for (const std::string& value : row) all.insert(value), brief.insert(elide_middle(value));
     const bool fits =
         all.size() > brief.size() || std::ranges::all_of(row, [](const auto& v) { return v.size() <= 60; });
-    for (const std::string& value : row) rows.back().push_back(fits ? value : shortened(value));
+    for (const std::string& value : row) rows.back().push_back(fits ? value : elide_middle(value));
   }
   for (const auto& [name, row] : values) {
     rows.push_back({name});
     for (const json& value : row) rows.back().push_back(shown(name, value));
   }
-  fmt::print("{}", aligned_table(rows));
+  fmt::print("{}", format_table(rows));
 }
 
 }  // namespace
@@ -257,13 +256,13 @@ void add_compare(CLI::App& program) {
   CLI::App* command = program.add_subcommand("compare", "Settings that differ, scores, traffic and seconds of runs");
   command->add_option("RUN", arguments->runs, "Run folders")->required();
   command->add_flag("--json", arguments->json, "As JSON on one line");
-  add_plugins(*command);
+  add_plugin_option(*command);
   command
       ->add_option(
           "--out", arguments->out,
           "Also write NAME.html, .csv and .tex: means and deviations over seeds of the scores in the last fifth of "
           "the runs, and a t-test")
-      ->check(can_be_written)
+      ->check(check_writable)
       ->type_name("NAME");
   command->footer(
       "Examples:\n"

@@ -7,8 +7,8 @@
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/options.h"
-#include "tools/agon/sources.h"
+#include "tools/agon/common/options.h"
+#include "tools/agon/common/sources.h"
 
 namespace agon::cli {
 namespace {
@@ -38,10 +38,11 @@ void add_convert(CLI::App& data) {
   command
       ->add_option("DST", arguments->destination,
                    "The file to write, DST.safetensors; a test split goes to DST-test.safetensors")
-      ->check(can_be_written)
+      ->check(check_writable)
       ->required();
-  add_number(*command, "--size", arguments->options.size, 1, "Side that the middle squares of the images are scaled to",
-             /*max=*/4096)
+  add_integer_option(*command, "--size", arguments->options.size, 1,
+                     "Side that the middle squares of the images are scaled to",
+                     /*max=*/4096)
       ->type_name("PIXELS");
   command->add_option("--channels", arguments->options.channels, "1: gray, 3: color; default: color if some are")
       ->check(CLI::IsMember({1, 3}))
@@ -72,7 +73,7 @@ void add_look(CLI::App& data) {
   const auto source = std::make_shared<std::string>();
   CLI::App* info = data.add_subcommand("info", "Size, classes and checksum of a data set");
   info->add_option("DATA", *source, "A file, a folder, or strokes, ring, grid")->required();
-  info->callback([source] { fmt::print("{}", describe(open_named(*source))); });
+  info->callback([source] { fmt::print("{}", describe(open_dataset(*source))); });
 
   struct Arguments {
     std::string source, out, split = "train";
@@ -82,12 +83,12 @@ void add_look(CLI::App& data) {
   CLI::App* look = data.add_subcommand("preview", "A PNG with a row of images for each class");
   look->add_option("DATA", arguments->source, "A file, a folder, or strokes, ring, grid")->required();
   look->add_option("OUT,--out", arguments->out, "The PNG to write, here or with --out")
-      ->check(can_be_written)
+      ->check(check_writable)
       ->required();
   look->add_option("--split", arguments->split, "train or test")->type_name("SPLIT");
-  add_number(*look, "--per-class", arguments->per_class, 1, "Images of each class")->type_name("N");
+  add_integer_option(*look, "--per-class", arguments->per_class, 1, "Images of each class")->type_name("N");
   look->callback([arguments] {
-    preview(chosen_split(open_named(arguments->source), arguments->split), arguments->out, arguments->per_class);
+    preview(chosen_split(open_dataset(arguments->source), arguments->split), arguments->out, arguments->per_class);
   });
 }
 
@@ -100,11 +101,11 @@ void add_synth(CLI::App& data) {
   CLI::App* command = data.add_subcommand("synth", "Writes a built-in data set");
   command->add_option("NAME", arguments->name, listed(synthetic_names(), "or"))->required();
   command->add_option("DST,--out", arguments->destination, "The file to write, .safetensors, here or with --out")
-      ->check(can_be_written)
+      ->check(check_writable)
       ->required();
-  add_number(*command, "--count", arguments->options.count, 1, "Items to train on")->type_name("N");
-  add_number(*command, "--test-count", arguments->options.test_count, 1, "Items to test on")->type_name("N");
-  add_seed(*command, arguments->options.seed, "Of everything random in them");
+  add_integer_option(*command, "--count", arguments->options.count, 1, "Items to train on")->type_name("N");
+  add_integer_option(*command, "--test-count", arguments->options.test_count, 1, "Items to test on")->type_name("N");
+  add_seed_option(*command, arguments->options.seed, "Of everything random in them");
   command->footer("Example:\n  agon data synth strokes strokes.safetensors --count 60000");
   command->callback([arguments] { print_files(synth(arguments->name, arguments->destination, arguments->options)); });
 }
@@ -121,7 +122,7 @@ void add_split(CLI::App& data) {
   command->add_option("DATA", arguments->source, "A file, a folder, or strokes, ring, grid")->required();
   command->add_option("FOLDER,--out", arguments->folder, "Where worker-0.safetensors and so on are written");
   command->add_flag("--preview", arguments->preview, "Only print who would get what");
-  add_number(*command, "--workers", arguments->workers, 1, "How many workers")->type_name("N");
+  add_integer_option(*command, "--workers", arguments->workers, 1, "How many workers")->type_name("N");
   command->add_option("--partition", arguments->options.kind, listed(partition_kinds(), "or"))->type_name("KIND");
   command->add_option("--skew", arguments->options.skew, "Of partition skew, percent")->type_name("PERCENT");
   command->add_option("--alpha", arguments->options.alpha, "Of dirichlet and quantity: small is uneven")
@@ -129,8 +130,8 @@ void add_split(CLI::App& data) {
   command->add_option("--smallest-shard", arguments->options.smallest_shard, "Of dirichlet and quantity: least items")
       ->type_name("N");
   command->add_option("--shards-per-worker", arguments->options.shards_per_worker, "Of shards")->type_name("N");
-  command->add_option("--fraction", arguments->options.share, "Of diet, from 0 to 1")->type_name("SHARE");
-  add_seed(*command, arguments->options.seed, "Of the deal; a run's is run.seed");
+  command->add_option("--fraction", arguments->options.fraction, "Of diet, from 0 to 1")->type_name("SHARE");
+  add_seed_option(*command, arguments->options.seed, "Of the deal; a run's is run.seed");
   command->footer(
       "Examples:\n"
       "  agon data split mnist/ shards/ --workers 3 --partition skew --skew 60\n"
@@ -140,7 +141,7 @@ void add_split(CLI::App& data) {
       fail(ErrorCode::kUsage, "agon data split expects either a folder to write to or --preview, {}",
            arguments->preview ? "and got both" : "and got neither");
     fmt::print("{}",
-               split(open_named(arguments->source).train, arguments->folder, arguments->workers, arguments->options));
+               split(open_dataset(arguments->source).train, arguments->folder, arguments->workers, arguments->options));
   });
 }
 

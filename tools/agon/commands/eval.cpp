@@ -12,11 +12,11 @@
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/format.h"
-#include "tools/agon/options.h"
-#include "tools/agon/progress.h"
+#include "tools/agon/common/format.h"
+#include "tools/agon/common/options.h"
+#include "tools/agon/common/progress.h"
+#include "tools/agon/common/sources.h"
 #include "tools/agon/report/scores.h"
-#include "tools/agon/sources.h"
 
 namespace agon::cli {
 namespace {
@@ -41,10 +41,10 @@ Settings score_settings(const EvalArguments& arguments) {
 
 void print_scores(const Scores& scores) {
   if (scores.real_samples > 0)
-    fmt::print("{} samples against {} real ones ({}); compare only with scores of as many\n", grouped(scores.samples),
-               grouped(scores.real_samples), scores.split);
+    fmt::print("{} samples against {} real ones ({}); compare only with scores of as many\n",
+               format_count(scores.samples), format_count(scores.real_samples), scores.split);
   else if (scores.samples > 0)
-    fmt::print("{} samples\n", grouped(scores.samples));
+    fmt::print("{} samples\n", format_count(scores.samples));
   if (!scores.extractor.empty())
     fmt::print(
         "feature extractor trained on {}, {}{}\n", scores.extractor,
@@ -56,10 +56,11 @@ void print_scores(const Scores& scores) {
     if (!values.contains(score.key)) continue;
     const std::string value = std::string_view(score.key) == "modes"
                                   ? fmt::format("{}/{}", *scores.modes, scores.modes_total.value_or(0))
-                                  : significant(values[score.key].get<double>());
+                                  : format_number(values[score.key].get<double>());
     const auto error = scores.standard_error.find(score.key);
     fmt::print("  {:<14}{:>10} {:<10}   {}, {}\n", score.key, value,
-               error == scores.standard_error.end() ? "" : "± " + significant(error->second), score.title, score.note);
+               error == scores.standard_error.end() ? "" : "± " + format_number(error->second), score.title,
+               score.note);
   }
 }
 
@@ -137,12 +138,12 @@ void add_eval(CLI::App& program) {
           "--extractor", arguments->extractor,
           "A file of `agon extractor` or `agon data convert inception` (default: trained once for the data, cached)")
       ->type_name("FILE");
-  add_number(*command, "--samples", arguments->samples, 2, "How many samples (default 500, as in the papers)")
+  add_integer_option(*command, "--samples", arguments->samples, 2, "How many samples (default 500, as in the papers)")
       ->type_name("N");
   command->add_flag("--mean", arguments->mean,
                     "Of a checkpoint: averages the weights of all workers' generators first");
-  add_seed(*command, arguments->seed, "Of the noise");
-  add_plugins(*command);
+  add_seed_option(*command, arguments->seed, "Of the noise");
+  add_plugin_option(*command);
   command->add_option("--device", arguments->device, "auto, cpu, cuda or cuda:K")->type_name("DEVICE");
   command->add_flag("--json", arguments->json, "As JSON on one line");
   command->footer(

@@ -5,8 +5,8 @@
 
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/options.h"
-#include "tools/agon/sources.h"
+#include "tools/agon/common/options.h"
+#include "tools/agon/common/sources.h"
 
 namespace agon::cli {
 namespace {
@@ -14,7 +14,7 @@ namespace {
 void export_generator(const std::string& source, const std::string& out) {
   if (std::filesystem::path(out).extension() != ".onnx")
     fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .onnx", out);
-  check_another_file(out, source);
+  check_not_overwriting(out, source);
   open_generator(open_device("cpu"), source).save_onnx(out);
 }
 
@@ -24,8 +24,8 @@ void add_export(CLI::App& program) {
   const auto source = std::make_shared<std::string>(), out = std::make_shared<std::string>();
   CLI::App* command = program.add_subcommand("export", "Writes a trained generator as an ONNX model");
   command->add_option("RUN|CHECKPOINT", *source, "A run folder, a checkpoint in one, or a generator file")->required();
-  command->add_option("--out", *out, "The model's file (.onnx)")->check(can_be_written)->required();
-  add_plugins(*command);
+  command->add_option("--out", *out, "The model's file (.onnx)")->check(check_writable)->required();
+  add_plugin_option(*command);
   command->footer(
       "The model's inputs are noise [n, latent], normal numbers, and label [n] if it was trained with classes; its "
       "output is\n"

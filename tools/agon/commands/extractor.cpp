@@ -8,10 +8,10 @@
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/format.h"
-#include "tools/agon/options.h"
-#include "tools/agon/progress.h"
-#include "tools/agon/sources.h"
+#include "tools/agon/common/format.h"
+#include "tools/agon/common/options.h"
+#include "tools/agon/common/progress.h"
+#include "tools/agon/common/sources.h"
 
 namespace agon::cli {
 
@@ -26,12 +26,12 @@ void add_extractor(CLI::App& program) {
   CLI::App* command = program.add_subcommand("scorer", "Trains the classifier that ms and fd use, prints its accuracy");
   command->add_option("--data", arguments->data, "Images, best with labels")->type_name("PATH|NAME")->required();
   command->add_option("--out", arguments->out, "The file to write, .safetensors")
-      ->check(can_be_written)
+      ->check(check_writable)
       ->type_name("FILE")
       ->required();
-  add_number(*command, "--epochs", arguments->epochs, 1, "Passes over the data (default: about 3,000 steps)")
+  add_integer_option(*command, "--epochs", arguments->epochs, 1, "Passes over the data (default: about 3,000 steps)")
       ->type_name("N");
-  add_seed(*command, arguments->seed, "Of initial weights and order");
+  add_seed_option(*command, arguments->seed, "Of initial weights and order");
   command->add_option("--device", arguments->device, "auto, cpu, cuda or cuda:K")->type_name("DEVICE");
   command->add_flag("--json", arguments->json, "Print accuracy and hash as JSON on one line");
   command->add_flag("--quiet", arguments->quiet, "No progress");
@@ -42,8 +42,8 @@ void add_extractor(CLI::App& program) {
   command->callback([arguments] {
     if (!arguments->out.ends_with(".safetensors"))
       fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .safetensors", arguments->out);
-    check_another_file(arguments->out, arguments->data);
-    const DataSource data = open_named(arguments->data);
+    check_not_overwriting(arguments->out, arguments->data);
+    const DataSource data = open_dataset(arguments->data);
     AtomicFile file(arguments->out);  // before the training, which would be in vain
     Progress progress;
     const FeatureExtractor extractor =
@@ -59,7 +59,7 @@ void add_extractor(CLI::App& program) {
       fmt::print("{}\n", json_text(result));
     } else {
       fmt::print("{:.2f}% of {} {} images recognized; {} classes, weights {}; written to {}\n", 100 * card.accuracy,
-                 grouped(card.tested), card.tested_on, card.classes, extractor.hash(), arguments->out);
+                 format_count(card.tested), card.tested_on, card.classes, extractor.hash(), arguments->out);
     }
   });
 }

@@ -27,8 +27,8 @@
 #include "kernels/error.h"
 #include "kernels/runtime/plugin.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/format.h"
-#include "tools/agon/stop_requests.h"
+#include "tools/agon/common/format.h"
+#include "tools/agon/common/stop_requests.h"
 
 namespace agon::cli {
 namespace {
@@ -74,8 +74,8 @@ Variables variables_of_rank(int rank, int ranks) {
 
 std::string shell_line(const Variables& variables, const std::vector<std::string>& words) {
   std::string line;
-  for (const auto& [name, value] : variables) line += name + "=" + shell_word(value) + " ";
-  for (const std::string& word : words) line += shell_word(word) + " ";
+  for (const auto& [name, value] : variables) line += name + "=" + shell_quote(value) + " ";
+  for (const std::string& word : words) line += shell_quote(word) + " ";
   line.pop_back();
   return line;
 }
@@ -113,8 +113,8 @@ void start(std::vector<std::string> words, const Variables& variables, int error
     dup2(errors, STDERR_FILENO);
     for (const auto& [name, value] : variables) setenv(name.c_str(), value.c_str(), /*overwrite=*/1);
     execvp(pointers[0], pointers.data());
-    tell("agon: {} cannot be started: {}; install Open MPI (openmpi-bin), or launch with --over grpc\n", words[0],
-         std::strerror(errno));
+    print_stderr("agon: {} cannot be started: {}; install Open MPI (openmpi-bin), or launch with --over grpc\n",
+                 words[0], std::strerror(errno));
     _exit(static_cast<int>(ErrorCode::kUsage));
   }
   if (child < 0) fail(ErrorCode::kRun, "no process can be started: {}", std::strerror(errno));
@@ -162,7 +162,7 @@ class Errors {
 /// Returns the first one's exit code, or -1.
 int wait_for_children(int status, bool by_mpirun, Errors& errors) {
   const auto pass_on = [](int) {  // as SIGUSR1, since at others mpirun kills all processes within a second
-    if (stops.hear()) signal_children(SIGUSR1);
+    if (stops.record_signal()) signal_children(SIGUSR1);
   };
   for (int signal : {SIGTERM, SIGINT, SIGHUP, SIGTSTP})
     if (std::signal(signal, signal == SIGTSTP ? pause : +pass_on) == SIG_IGN) std::signal(signal, SIG_IGN);  // nohup
@@ -261,7 +261,7 @@ void launch(const LaunchArguments& arguments) {
       variables.front().insert(variables.front().end(), rendezvous.begin(), rendezvous.end());
       variables.front().emplace_back("OMPI_MCA_orte_enable_recovery", "1");  // Open MPI 5 does not say so itself
     } catch (const Error& reason) {
-      tell("agon: if a process is lost, all end: {}\n", reason.what());
+      print_stderr("agon: if a process is lost, all end: {}\n", reason.what());
     }
     line.insert(line.begin(), mpirun.begin(), mpirun.end());
   } else {

@@ -9,10 +9,10 @@
 #include "algorithms/train/trainer.h"
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/format.h"
-#include "tools/agon/options.h"
+#include "tools/agon/common/format.h"
+#include "tools/agon/common/options.h"
+#include "tools/agon/common/sources.h"
 #include "tools/agon/report/costs.h"
-#include "tools/agon/sources.h"
 
 namespace agon::cli {
 namespace {
@@ -25,8 +25,8 @@ int64_t integer(const json& object, const std::string& key) { return object.valu
 std::string sides(const json& traffic, const std::string& who, const std::string& when, const std::string& kind) {
   const json entry = traffic.value(json::json_pointer("/" + who + "/" + when + "/" + kind), json::object());
   if (entry.empty()) return "-";
-  return fmt::format("{} in, {} out", mebibytes(static_cast<double>(integer(entry, "received_bytes"))),
-                     mebibytes(static_cast<double>(integer(entry, "sent_bytes"))));
+  return fmt::format("{} in, {} out", format_bytes(static_cast<double>(integer(entry, "received_bytes"))),
+                     format_bytes(static_cast<double>(integer(entry, "sent_bytes"))));
 }
 
 void print_traffic(const json& traffic, const std::string& title, const std::string& when) {
@@ -47,21 +47,22 @@ void print_plan(const json& plan, const Settings& settings) {
   const int64_t iterations = integer(plan, "iterations");
   const int64_t workers = integer(plan, "workers");
   fmt::print("{}, {} worker{}, b = {}, {} iterations\n", plan.value("algorithm", ""), workers, workers == 1 ? "" : "s",
-             integer(plan, "batch"), grouped(iterations));
+             integer(plan, "batch"), format_count(iterations));
 
   fmt::print("\n{:<28}{:>14}{:>14}{:>22}\n", "network", "parameters", "float32", "FLOP/sample forward");
   for (const std::string name : {"generator", "embedding", "discriminator"}) {
     const int64_t count = integer(parameters, name);
     if (count == 0) continue;
-    fmt::print("  {:<26}{:>14}{:>14}{:>22}\n", name == "embedding" ? "class embedding of it" : name, grouped(count),
-               mebibytes(4.0 * static_cast<double>(count)),
-               flops.contains(name) ? count_of_flops(static_cast<double>(integer(flops, name))) : "");
+    fmt::print("  {:<26}{:>14}{:>14}{:>22}\n", name == "embedding" ? "class embedding of it" : name,
+               format_count(count), format_bytes(4.0 * static_cast<double>(count)),
+               flops.contains(name) ? format_flops(static_cast<double>(integer(flops, name))) : "");
   }
   if (const int64_t each = integer(flops, "per_iteration"))
-    fmt::print("\ncomputation                 {} an iteration, {} in all\n", count_of_flops(static_cast<double>(each)),
-               count_of_flops(static_cast<double>(each) * static_cast<double>(iterations)));
+    fmt::print("\ncomputation                 {} an iteration, {} in all\n", format_flops(static_cast<double>(each)),
+               format_flops(static_cast<double>(each) * static_cast<double>(iterations)));
 
-  fmt::print("time of training            about {} on this machine\n", clock_time(training_seconds(plan, settings)));
+  fmt::print("time of training            about {} on this machine\n",
+             format_duration(training_seconds(plan, settings)));
 
   if (plan.contains("privacy"))
     fmt::print("privacy                     epsilon {:.3g} at delta {:g}\n", plan["privacy"]["epsilon"].get<double>(),
@@ -70,7 +71,7 @@ void print_plan(const json& plan, const Settings& settings) {
   fmt::print("\nmemory\n");
   for (const std::string name : {"weights", "gradients", "moments", "activations", "data", "total"})
     if (memory.contains(name))
-      fmt::print("  {:<26}{:>14}\n", name, mebibytes(static_cast<double>(integer(memory, name))));
+      fmt::print("  {:<26}{:>14}\n", name, format_bytes(static_cast<double>(integer(memory, name))));
 
   const auto same = [&](const std::string& who) {
     return traffic[who].value("per_iteration", json()) == traffic[who].value("per_exchange", json());
@@ -80,8 +81,8 @@ void print_plan(const json& plan, const Settings& settings) {
   print_traffic(traffic, "in the whole run", "total");
   fmt::print("\n{:<28}{:>14}{:>17}{:>22}\n", "traffic in total", "", "messages", "bytes");
   for (const auto& [kind, total] : traffic["total"].items())
-    fmt::print("  {:<26}{:>14}{:>17}{:>22}\n", kind, mebibytes(static_cast<double>(integer(total, "bytes"))),
-               grouped(integer(total, "messages")), grouped(integer(total, "bytes")));
+    fmt::print("  {:<26}{:>14}{:>17}{:>22}\n", kind, format_bytes(static_cast<double>(integer(total, "bytes"))),
+               format_count(integer(total, "messages")), format_count(integer(total, "bytes")));
   if (traffic["total"].empty()) fmt::print("  none\n");
   if (plan.contains("estimated")) fmt::print("\nTotals are estimates: of so long a run only parts are gone through.\n");
 }
@@ -102,10 +103,11 @@ void add_plan(CLI::App& program) {
   command->add_option("--set", arguments->assignments, "Sets one key, e.g. --set algorithm.batch_size=100; repeatable")
       ->allow_extra_args(false)
       ->type_name("KEY=VALUE");
-  add_plugins(*command);
+  add_plugin_option(*command);
   command->add_option("--data", arguments->data, "The data; the papers' sets are known by name")
       ->type_name("PATH|NAME");
-  add_number(*command, "--iterations", arguments->iterations, 1, "The same as --set run.iterations=N")->type_name("N");
+  add_integer_option(*command, "--iterations", arguments->iterations, 1, "The same as --set run.iterations=N")
+      ->type_name("N");
   command->add_flag("--json", arguments->json, "As JSON on one line");
   command->footer(
       "Examples:\n"

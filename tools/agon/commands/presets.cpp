@@ -1,24 +1,42 @@
-// agon presets: the built-in settings files.
+// agon presets: lists the built-in settings, or prints one preset.
 #include "algorithms/presets/presets.h"
+
+#include <fmt/format.h>
+#include <fmt/ranges.h>
 
 #include <CLI/CLI.hpp>
 #include <algorithm>
 #include <memory>
 
-#include "algorithms/train/trainer.h"
+#include "algorithms/train/resolve_settings.h"
 #include "tools/agon/commands/commands.h"
 
 namespace agon::cli {
 namespace {
 
-void list_presets() {
+void print_preset_parts() {
+  const PresetParts parts = preset_parts();
+  const auto print = [](const char* heading, const std::vector<PresetPart>& list) {
+    fmt::print("{}\n", heading);
+    for (const PresetPart& part : list)
+      fmt::print("  {:<14}{}{}{}\n", part.name, part.about, part.data.empty() ? "" : "; for ",
+                 fmt::join(part.data, ", "));
+  };
+  fmt::print(
+      "Presets are named ALGORITHM-DATA-NET, such as md-gan-mnist-mlp or fl-gan-ring-mlp. Start with quickstart.\n\n");
+  print("ALGORITHM", parts.algorithms);
+  print("DATA", parts.data);
+  print("NET", parts.networks);
+  fmt::print(
+      "\n`agon presets NAME` prints a preset as TOML, to save and edit.\n"
+      "`agon presets --all` lists every name, including the papers' variants such as md-gan-mnist-mlp-b100.\n");
+}
+
+void print_all_presets() {
   size_t width = 0;
   for (const Preset& preset : presets()) width = std::max(width, preset.name.size());
   for (const Preset& preset : presets()) fmt::print("{:<{}}  {}\n", preset.name, width, preset.about);
-  fmt::print(
-      "\nN workers, b samples in a batch, k generated batches in an iteration; models move every E epochs or K "
-      "iterations.\n`agon presets NAME` prints one, to save and edit; `agon presets NAME --all` prints every key there "
-      "is.\n");
+  fmt::print("\nN is the number of workers and b the batch size.\n");
 }
 
 }  // namespace
@@ -29,16 +47,18 @@ void add_presets(CLI::App& program) {
     bool all = false;
   };
   const auto arguments = std::make_shared<Arguments>();
-  CLI::App* command = program.add_subcommand("presets", "Lists the presets; with a name, prints its TOML");
-  command->add_option("NAME", arguments->name, "A preset to print");
-  command->add_flag("--all", arguments->all, "Every key with its meaning, not only what the preset sets");
+  CLI::App* command = program.add_subcommand("presets", "List the presets, or print one as TOML");
+  command->add_option("NAME", arguments->name, "Preset to print");
+  command->add_flag("--all", arguments->all,
+                    "Without NAME, list every preset; with NAME, also print the default keys, with descriptions");
   command->footer(
+      "A settings file can start with `extends = \"md-gan-mnist-mlp\"` and contain only the keys that differ.\n\n"
       "Examples:\n"
-      "  agon presets md-gan-mnist-mlp > mine.toml\n"
-      "A settings file may begin with  extends = \"md-gan-mnist-mlp\"  and hold only what differs.");
+      "  agon presets --all\n"
+      "  agon presets md-gan-mnist-mlp > mine.toml");
   command->callback([arguments] {
-    if (arguments->name.empty()) return list_presets();
-    const Preset& chosen = preset(arguments->name);
+    if (arguments->name.empty()) return arguments->all ? print_all_presets() : print_preset_parts();
+    const Preset chosen = preset(arguments->name);
     const std::string origin = "preset " + chosen.name;
     fmt::print("{}", arguments->all ? resolve_settings(chosen.toml, origin, {}).to_toml(/*with_descriptions=*/true)
                                     : merged_toml(with_bases(chosen.toml, origin)));

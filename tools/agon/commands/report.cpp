@@ -15,10 +15,10 @@
 #include "engine/io/files.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/options.h"
+#include "tools/agon/common/options.h"
+#include "tools/agon/common/sources.h"
 #include "tools/agon/report/record.h"
 #include "tools/agon/report/report_page.h"
-#include "tools/agon/sources.h"
 
 namespace agon::cli {
 namespace {
@@ -96,12 +96,12 @@ void add_report(CLI::App& program) {
   CLI::App* command = program.add_subcommand("report", "A web page with curves, images and traffic of runs");
   command->add_option("RUN", arguments->runs, "Run folders; several are compared")->required();
   command->add_option("--out", arguments->out, "The page to write, self-contained")
-      ->check(can_be_written)
+      ->check(check_writable)
       ->type_name("FILE.html")
       ->required();
   command->add_flag("--follow", arguments->follow,
                     "Write it anew every few seconds until the runs have ended; browsers reload it");
-  add_plugins(*command);
+  add_plugin_option(*command);
   command->footer("Example:\n  agon report runs/md-gan-mnist-mlp-1 runs/fl-gan-mnist-mlp-1 --out compared.html");
   command->callback([arguments] {
     if (!arguments->out.ends_with(".html") && !arguments->out.ends_with(".htm"))

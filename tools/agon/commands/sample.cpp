@@ -15,9 +15,9 @@
 #include "engine/random.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/format.h"
-#include "tools/agon/options.h"
-#include "tools/agon/sources.h"
+#include "tools/agon/common/format.h"
+#include "tools/agon/common/options.h"
+#include "tools/agon/common/sources.h"
 
 namespace agon::cli {
 namespace {
@@ -35,7 +35,7 @@ constexpr int64_t kMaxSamples = 10'000'000;
 std::vector<int32_t> labels_of(const SampleArguments& arguments, const GeneratorSpec& spec) {
   std::vector<int32_t> labels(arguments.count, 0);
   if (spec.classes == 0) {
-    if (arguments.labels != "cycle" && !find_named(arguments.labels))
+    if (arguments.labels != "cycle" && !find_dataset(arguments.labels))
       fail(ErrorCode::kUsage, "--labels {} asks for a class, but this generator was trained without classes",
            arguments.labels);
     return labels;
@@ -49,14 +49,14 @@ std::vector<int32_t> labels_of(const SampleArguments& arguments, const Generator
     if (spec.class_names[i] == arguments.labels) wanted = static_cast<int32_t>(i);
   const char* end = arguments.labels.data() + arguments.labels.size();
   if (wanted < 0 && std::from_chars(arguments.labels.data(), end, wanted).ptr != end) wanted = -1;
-  if (const std::optional<DataSource> source = wanted < 0 ? find_named(arguments.labels) : std::nullopt) {
+  if (const std::optional<DataSource> source = wanted < 0 ? find_dataset(arguments.labels) : std::nullopt) {
     const Dataset& data = source->train;
     const std::vector<int32_t> numbers = data.numbers_among(spec.class_names, spec.classes);
     if (numbers.empty())
       fail(ErrorCode::kUsage, "--labels is {}, which has {} classes, but the generator has {}", arguments.labels,
            data.classes() == spec.classes ? "other" : std::to_string(data.classes()),
            spec.class_names.empty() ? std::to_string(spec.classes) : listed(spec.class_names));
-    HostRandom random(arguments.seed, RandomStream::kSampling, kServerDraws);
+    HostRandom random(arguments.seed, RandomStream::kSampling, kServerRandomId);
     for (int32_t& label : labels) label = numbers[data.labels()[random.below(data.count())]];
     return labels;
   }
@@ -112,7 +112,7 @@ void write_folder(const std::string& folder, const std::vector<uint8_t>& images,
     draft.write(fmt::format("{:07}.png", i),
                 png_of(images.data() + i * shape.size(), shape.height, shape.width, shape.channels));
     if (const auto now = std::chrono::steady_clock::now(); now - told > std::chrono::seconds(5))
-      tell("agon: {} of {} images\n", grouped(i + 1), grouped(count)), told = now;
+      print_stderr("agon: {} of {} images\n", format_count(i + 1), format_count(count)), told = now;
   }
   draft.commit();
 }
@@ -125,18 +125,18 @@ void sample(const SampleArguments& arguments) {
          "--out is {}, expected a name that ends in .png, .safetensors, .npz or, for a folder of images, /",
          arguments.out);
   if (arguments.count < 1 || arguments.count > kMaxSamples)
-    fail(ErrorCode::kUsage, "--count is {}, expected 1 to {}", arguments.count, grouped(kMaxSamples));
+    fail(ErrorCode::kUsage, "--count is {}, expected 1 to {}", arguments.count, format_count(kMaxSamples));
   if (ending == ".safetensors") check_no_test_split(arguments.out, "a set of samples");
   if (ending == "/" && std::filesystem::is_directory(arguments.out) && !images_in(arguments.out).empty())
     fail(ErrorCode::kUsage, "{} holds images already, among which the new ones would be lost; give another folder",
          arguments.out);
-  check_another_file(arguments.out, generator_file(arguments.source));
+  check_not_overwriting(arguments.out, generator_file(arguments.source));
   Generator generator = open_generator(open_device(arguments.device), arguments.source);
   const GeneratorSpec& spec = generator.spec();
   const bool plane = spec.sample.flat() && spec.sample.channels == 2;
   if (ending == ".png" && !plane && arguments.count > kMaxOnSheet)
     fail(ErrorCode::kUsage, "--count is {}, but a PNG holds at most {}; write a .safetensors file", arguments.count,
-         grouped(kMaxOnSheet));
+         format_count(kMaxOnSheet));
   const std::vector<int32_t> labels = labels_of(arguments, spec);
 
   DatasetContents contents{.name = "samples of " + arguments.source, .count = arguments.count};
@@ -188,10 +188,10 @@ void add_sample(CLI::App& program) {
           "--out", arguments->out,
           "A contact sheet (.png), a packed dataset (.safetensors), or for other programs an array (.npz) or a "
           "folder of images (a name that ends in /)")
-      ->check(can_be_written)
+      ->check(check_writable)
       ->required();
-  add_seed(*command, arguments->seed, "Of the noise");
-  add_plugins(*command);
+  add_seed_option(*command, arguments->seed, "Of the noise");
+  add_plugin_option(*command);
   command->add_option("--device", arguments->device, "auto, cpu, cuda or cuda:K")->type_name("DEVICE");
   command->footer(
       "Examples:\n"

@@ -26,10 +26,10 @@
 #include "engine/text.h"
 #include "kernels/runtime/cache_folder.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/format.h"
-#include "tools/agon/progress.h"
-#include "tools/agon/sources.h"
-#include "tools/agon/training.h"
+#include "tools/agon/common/format.h"
+#include "tools/agon/common/progress.h"
+#include "tools/agon/common/sources.h"
+#include "tools/agon/common/training.h"
 
 namespace agon::cli {
 namespace {
@@ -68,8 +68,8 @@ std::string described(const DatasetMetadata& site) {
   int64_t samples = 0;
   for (const auto& counts : site.workers)
     for (const int64_t count : counts) samples += count;
-  return fmt::format("{} {} of {} x {} x {}{} for {} worker{}", grouped(samples), site.points ? "points" : "images",
-                     site.channels, site.height, site.width,
+  return fmt::format("{} {} of {} x {} x {}{} for {} worker{}", format_count(samples),
+                     site.points ? "points" : "images", site.channels, site.height, site.width,
                      site.classes.empty() ? "" : fmt::format(" in {} classes", site.classes.size()),
                      site.workers.size(), site.workers.size() == 1 ? "" : "s");
 }
@@ -156,7 +156,7 @@ class SiteList {
     return invitation_ = make_manifest(sites, settings_, to_score_, resumes_);
   }
   void say(const std::string& what) const {
-    if (!quiet_) tell("agon: {}\n", utf8_text(what));
+    if (!quiet_) print_stderr("agon: {}\n", utf8_text(what));
   }
 
   const Settings settings_;
@@ -186,7 +186,7 @@ void allow_many_files(const std::string& host) {
   limit.rlim_cur = limit.rlim_max;
   setrlimit(RLIMIT_NOFILE, &limit);
   if (constexpr rlim_t kEnough = 1 << 16; !is_localhost(host) && limit.rlim_max < kEnough)
-    tell(
+    print_stderr(
         "agon: this process may open only {} files, which strangers could use up by connections; raise the limit "
         "(ulimit -Hn), or let only the sites' addresses through the firewall\n",
         limit.rlim_max);
@@ -210,7 +210,7 @@ void serve(ServeArguments arguments) {
     open_device(settings.text("run.device"));
     if (const std::string start = settings.text("generator.init_from"); !start.empty() && !resumes)
       SafetensorsFile::open(start);
-    const std::optional<DataSource> to_score = arguments.data.empty() ? data_to_score(settings) : open_data(settings);
+    const std::optional<DataSource> to_score = arguments.data.empty() ? evaluation_data(settings) : open_data(settings);
     if (to_score) {
       const DataShape shape = shape_of(*to_score);
       DpSgd::enabled(settings, make_gan_config(settings, shape.sample, shape.classes));
@@ -239,10 +239,10 @@ void serve(ServeArguments arguments) {
     const auto list = std::make_shared<SiteList>(settings, folder.run_id(), to_score, resumes, before,
                                                  std::move(keepers), late, arguments.quiet);
     if (!arguments.quiet)
-      tell("agon: waiting for {} at {}\n", arguments.sites == 1 ? "a site" : fmt::format("{} sites", arguments.sites),
-           arguments.listen);
+      print_stderr("agon: waiting for {} at {}\n",
+                   arguments.sites == 1 ? "a site" : fmt::format("{} sites", arguments.sites), arguments.listen);
     if (arguments.credentials.certificate.empty() && !arguments.credentials.insecure)
-      tell("agon: without certificates only sites on this machine can join\n");
+      print_stderr("agon: without certificates only sites on this machine can join\n");
     const auto processes = open_server(
         address, arguments.sites, [list](const JoinRequest& request) { return list->receive(request); },
         [list](const std::string& name) { return list->leave(name); }, late, names);
@@ -258,12 +258,12 @@ void serve(ServeArguments arguments) {
     } catch (const AllWorkersFailed&) {  // perhaps it is this machine's own cable that was cut
       if (stop_was_requested()) throw;
       lost_all = true;
-      tell("agon: all sites are lost; the run goes on from its last checkpoint when they are back\n");
+      print_stderr("agon: all sites are lost; the run goes on from its last checkpoint when they are back\n");
     } catch (const ProcessFailure&) {
       if (stop_was_requested()) throw;
-      tell("agon: a site was lost before the run had begun; waiting for all of them again\n");
+      print_stderr("agon: a site was lost before the run had begun; waiting for all of them again\n");
     }
-    leave_signals();                         // there is nothing to save while it waits
+    reset_stop_handlers();                   // there is nothing to save while it waits
     set_communicator(local_communicator());  // closes the port
     arguments.resume = true;
   }
@@ -344,7 +344,7 @@ std::string purpose_in(const Settings& settings) {
 /// Prints a warning if the run does not use differential privacy. --quiet does not suppress it.
 void warn_if_not_private(const json& answer) {
   if (answer.at("noise").get<double>() > 0) return;
-  tell(
+  print_stderr(
       "agon: warning: this run does not use differential privacy (privacy.noise_multiplier = 0), so the server's "
       "operator can "
       "reconstruct this site's images; take part only if you trust the operator with them\n");
@@ -369,17 +369,18 @@ bool take_part(const JoinResponse& response, const Site& own, const JoinArgument
     else if (run.resumes)
       trainer.resume();
     if (!arguments.quiet) {
-      tell("agon: models of this site are kept in {}, so that the run can go on; they can be removed after it\n",
-           folder);
+      print_stderr(
+          "agon: models of this site are kept in {}, so that the run can go on; they can be removed after it\n",
+          folder);
       trainer.add_observer(std::make_shared<Progress>());
     }
     const Summary summary = trainer.fit();
     response.processes->wait_for_root();  // it may fail to write the results, and go on later
     set_communicator(local_communicator());
     if (!arguments.quiet)
-      tell("agon: the server has {} the run after {} iterations{}\n", summary.interrupted ? "interrupted" : "finished",
-           grouped(summary.iterations),
-           summary.interrupted ? "" : fmt::format("; {} can be removed, unless it is to be prolonged", folder));
+      print_stderr("agon: the server has {} the run after {} iterations{}\n",
+                   summary.interrupted ? "interrupted" : "finished", format_count(summary.iterations),
+                   summary.interrupted ? "" : fmt::format("; {} can be removed, unless it is to be prolonged", folder));
     if (arguments.json)
       fmt::print("{}\n", json_text({{"site", own.metadata.site},
                                     {"iterations", summary.iterations},
@@ -415,10 +416,10 @@ void join(JoinArguments arguments) {
   if (arguments.name.empty()) own.metadata.site = default_name(address, own.metadata.site);
   JoinRequest request{own.metadata.site, own.metadata.to_json(), /*stays=*/!arguments.check};
   DatasetMetadata::from_json(request.metadata);  // the name may be none
-  if (!arguments.quiet) tell("agon: site {} with {}\n", own.metadata.site, described(own.metadata));
+  if (!arguments.quiet) print_stderr("agon: site {} with {}\n", own.metadata.site, described(own.metadata));
   if (arguments.check) {
     const json answer = parse_join_response(join_server(address, request).answer);
-    if (!arguments.quiet) tell("agon: the server can use these data, for {}\n", purpose_in(answer));
+    if (!arguments.quiet) print_stderr("agon: the server can use these data, for {}\n", purpose_in(answer));
     warn_if_not_private(answer);
     if (arguments.json)
       fmt::print("{}\n", json_text({{"site", own.metadata.site},
@@ -440,7 +441,8 @@ void join(JoinArguments arguments) {
       fail(ErrorCode::kUsage, "this site has joined for {}, but the server goes on with {}; join anew if you agree",
            purpose, now);
     if ((purpose.empty() || lost) && !arguments.quiet)
-      tell("agon: taking part in {}{}\n", now, answer.contains("invitation") ? "" : ", when all sites are there");
+      print_stderr("agon: taking part in {}{}\n", now,
+                   answer.contains("invitation") ? "" : ", when all sites are there");
     if (purpose.empty()) warn_if_not_private(answer);
     purpose = now;
     json metadata = json::parse(own.metadata.to_json());
@@ -454,7 +456,7 @@ void join(JoinArguments arguments) {
     } catch (const RootFailure&) {  // while it waited for the other sites
     } catch (const Error& error) {
       if (!lost || error.code() != ErrorCode::kRun || Clock::now() - *lost > kTimeout) throw;
-      if (trouble == error.what() && told != trouble) tell("agon: {}\n", told = trouble);
+      if (trouble == error.what() && told != trouble) print_stderr("agon: {}\n", told = trouble);
       trouble = error.what();  // what comes only once may be the end of a cut
       std::this_thread::sleep_for(std::chrono::seconds(1));
       continue;
@@ -464,7 +466,7 @@ void join(JoinArguments arguments) {
       set_communicator(local_communicator());  // the server must see that the old connection is closed
     }
     lost = Clock::now();
-    tell("agon: the connection to the server is lost; trying to come back, Ctrl-C to give up\n");
+    print_stderr("agon: the connection to the server is lost; trying to come back, Ctrl-C to give up\n");
   }
 }
 
@@ -512,7 +514,7 @@ void add_join(CLI::App& program) {
                    "The site's name (default: the certificate's, or the machine's and the data's)")
       ->type_name("NAME");
   command->add_flag("--check", arguments->check, "Only ask whether the server can use these data");
-  add_plugins(*command);
+  add_plugin_option(*command);
   command->add_option("--device", arguments->device, "auto, cpu, cuda or cuda:K")->type_name("DEVICE");
   command
       ->add_option("--out", arguments->out, "Where this site keeps its part of checkpoints (default: a cache folder)")

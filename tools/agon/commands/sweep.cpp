@@ -18,11 +18,11 @@
 #include "kernels/error.h"
 #include "kernels/runtime/cache_folder.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/format.h"
+#include "tools/agon/common/format.h"
+#include "tools/agon/common/sources.h"
+#include "tools/agon/common/training.h"
 #include "tools/agon/report/costs.h"
 #include "tools/agon/report/record.h"
-#include "tools/agon/sources.h"
-#include "tools/agon/training.h"
 
 namespace agon::cli {
 namespace {
@@ -93,10 +93,10 @@ void for_run(const Sweep& sweep, const SweepRun& run, Work&& work) {
 /// Checks a run as far as that can be done before it starts. A plan does with the shape of the data, or without.
 void check_run(const Settings& settings, SharedData& data, bool plan) {
   try {
-    check(settings, data.like(settings));
+    check_settings(settings, data.like(settings));
   } catch (const Error& error) {
     if (!plan || error.code() != ErrorCode::kData) throw;
-    if (const auto shape = known_shape(settings.text("data.path"))) check(settings, *shape);
+    if (const auto shape = known_shape(settings.text("data.path"))) check_settings(settings, *shape);
   }
 }
 
@@ -147,10 +147,10 @@ bool train_all(const Sweep& sweep, std::vector<SweptRun>& runs, SharedData& data
     SweptRun& swept = runs[i];
     if (!swept.asked) continue;
     if (!quiet)
-      tell("run {} of {}: {}{}\n", i + 1, runs.size(), swept.run.name,
-           swept.summary   ? ", done before"
-           : swept.failure ? ", failed before"
-                           : "");
+      print_stderr("run {} of {}: {}{}\n", i + 1, runs.size(), swept.run.name,
+                   swept.summary   ? ", done before"
+                   : swept.failure ? ", failed before"
+                                   : "");
     if (!swept.to_do()) continue;
     bool interrupted = false;
     try {
@@ -160,7 +160,7 @@ bool train_all(const Sweep& sweep, std::vector<SweptRun>& runs, SharedData& data
         const Summary result = train_into(swept.folder, swept.settings, data.of(swept.settings), resumes, quiet);
         interrupted = result.interrupted;
         swept.summary = read_summary(swept.folder);
-        if (!interrupted) fs::remove_all(RunFolder::checkpoints_of(swept.folder));  // many would fill the disk
+        if (!interrupted) fs::remove_all(RunFolder::checkpoint_folder(swept.folder));  // many would fill the disk
       });
     } catch (const Error& error) {
       const bool disk_is_full = std::ranges::any_of(std::array{ENOSPC, EDQUOT}, [&](int full) {
@@ -168,8 +168,8 @@ bool train_all(const Sweep& sweep, std::vector<SweptRun>& runs, SharedData& data
       });
       if (error.code() != ErrorCode::kRun || disk_is_full) throw;
       swept.failure = error.what();
-      keep_failure(swept.folder, *swept.failure);
-      if (!quiet) tell("{}\n", *swept.failure);
+      record_failure(swept.folder, *swept.failure);
+      if (!quiet) print_stderr("{}\n", *swept.failure);
     }
     if (interrupted) return false;
   }
@@ -193,7 +193,7 @@ void conclude(Sweep sweep, const std::vector<SweptRun>& runs, const SweepArgumen
   sweep.runs = std::move(ended);
   const std::vector<SweepPoint> points = sweep_points(sweep, summaries);
   write_results(arguments.out + "/sweep", sweep, points);
-  if (!arguments.quiet) tell("written {}/sweep.html, .csv and .tex\n", arguments.out);
+  if (!arguments.quiet) print_stderr("written {}/sweep.html, .csv and .tex\n", arguments.out);
   if (arguments.json) {
     fmt::print("{}\n", json_text({{"points", sweep_json(points)}, {"failures", failure_points(sweep, points)}}));
   } else {
@@ -226,11 +226,11 @@ void print_plan(const std::vector<SweptRun>& runs, bool as_json) {
   if (as_json)
     fmt::print("{}\n", json_text({{"runs", list}, {"seconds", seconds}}));
   else
-    tell("about {} of training on this machine\n", clock_time(seconds));
+    print_stderr("about {} of training on this machine\n", format_duration(seconds));
 }
 
 void sweep(SweepArguments arguments) {
-  const auto number = [](const char* name) { return std::atoi(variable(name).c_str()); };
+  const auto number = [](const char* name) { return std::atoi(env_var(name).c_str()); };
   if (communicator()->size() > 1 || (arguments.only.empty() && (number("RANK") > 0 || number("SLURM_PROCID") > 0)))
     fail(ErrorCode::kUsage,
          "a sweep runs in one process; start others with --only RUN, on as many machines as there are");
@@ -256,9 +256,9 @@ void sweep(SweepArguments arguments) {
   for (const SweptRun& swept : runs)
     if (swept.to_do()) for_run(sweep, swept.run, [&] { check_run(swept.settings, data, arguments.plan); });
   if (arguments.plan) return print_plan(runs, arguments.json);
-  catch_signals(kGoOn, [] { return true; });  // the runs that have ended
+  install_stop_handlers(kGoOn, [] { return true; });  // the runs that have ended
   if (train_all(sweep, runs, data, arguments.quiet)) return conclude(sweep, runs, arguments);
-  tell("interrupted with a checkpoint; {}\n", kGoOn);
+  print_stderr("interrupted with a checkpoint; {}\n", kGoOn);
 }
 
 }  // namespace
@@ -272,7 +272,7 @@ void add_sweep(CLI::App& program) {
   command->add_option("--set", arguments->assignments, "Sets one key of all runs; repeatable")
       ->allow_extra_args(false)
       ->type_name("KEY=VALUE");
-  add_plugins(*command);
+  add_plugin_option(*command);
   command->add_option("--data", arguments->data, "The data of all runs")->type_name("PATH|NAME");
   command->add_option("--out", arguments->out, "Folder of the run folders (default: runs/<sweep>)")->type_name("DIR");
   command->add_option("--seeds", arguments->seeds, "In place of the file's, as 4,5")

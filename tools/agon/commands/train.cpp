@@ -16,9 +16,9 @@
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/format.h"
-#include "tools/agon/sources.h"
-#include "tools/agon/training.h"
+#include "tools/agon/common/format.h"
+#include "tools/agon/common/sources.h"
+#include "tools/agon/common/training.h"
 
 namespace agon::cli {
 namespace {
@@ -85,8 +85,8 @@ Settings settings_to_resume(const TrainArguments& arguments, const std::string& 
     const std::string& key = option.key;
     if (settled.contains(key)) continue;
     if (named.has(key) && named.raw(key) != settings.raw(key))
-      tell("agon: {} stays {}, though {} says {}\n", key, settings.raw(key).dump(), source.origin,
-           named.raw(key).dump());
+      print_stderr("agon: {} stays {}, though {} says {}\n", key, settings.raw(key).dump(), source.origin,
+                   named.raw(key).dump());
   }
   return settings;
 }
@@ -126,17 +126,18 @@ void train(TrainArguments arguments, const Gather& gather) {
 
   if (resumes && first && !arguments.quiet && !arguments.assignments.empty() &&
       settings_of_run(arguments.out).to_toml() != settings.to_toml())
-    tell("agon: from here on with {}\n", listed(arguments.assignments));
+    print_stderr("agon: from here on with {}\n", listed(arguments.assignments));
   std::optional<DataSource> data;
   std::shared_ptr<RunFolder> record;
   if (gather) {  // others come to this run, and need not hear that its folder cannot be used
-    if (!resumes) check_elsewhere(arguments.out, settings.text("data.path"));
+    if (!resumes) check_outside_dataset(arguments.out, settings.text("data.path"));
     record = std::make_shared<RunFolder>(arguments.out, resumes);
     data = gather(settings, resumes, *record);
   }
-  const std::string go_on = gather ? "go on with the same command and --resume"
-                                   : fmt::format("go on with: agon train --resume --out {}", shell_word(arguments.out));
-  catch_signals(go_on, [folder = arguments.out, prints = arguments.json && first] {
+  const std::string go_on = gather
+                                ? "go on with the same command and --resume"
+                                : fmt::format("go on with: agon train --resume --out {}", shell_quote(arguments.out));
+  install_stop_handlers(go_on, [folder = arguments.out, prints = arguments.json && first] {
     const std::string summary = folder + "/summary.json";
     if (!std::filesystem::exists(summary)) return false;
     if (prints) fmt::print("{}\n", json_text(nlohmann::json::parse(read_text(summary))));
@@ -152,21 +153,21 @@ void train(TrainArguments arguments, const Gather& gather) {
     } catch (const AllWorkersFailed&) {
       throw;
     } catch (const Error& error) {
-      if (first && error.code() == ErrorCode::kRun) keep_failure(arguments.out, error.what());
+      if (first && error.code() == ErrorCode::kRun) record_failure(arguments.out, error.what());
       throw;
     }
   }();
   if (!first) return;
   if (!arguments.quiet) {
     if (summary.interrupted)
-      tell("interrupted with a checkpoint; {}\n", go_on);
+      print_stderr("interrupted with a checkpoint; {}\n", go_on);
     else
-      tell("written to {}\n", arguments.out);
+      print_stderr("written to {}\n", arguments.out);
     if (const int64_t wanted = settings.integer("run.iterations"); !summary.interrupted && summary.iterations < wanted)
-      tell("no worker was left after iteration {} of {}\n", summary.iterations, wanted);
+      print_stderr("no worker was left after iteration {} of {}\n", summary.iterations, wanted);
     if (summary.first_exchange > summary.iterations)
-      tell("what the workers have learnt is with them only: they exchange models from iteration {} on\n",
-           summary.first_exchange);
+      print_stderr("what the workers have learnt is with them only: they exchange models from iteration {} on\n",
+                   summary.first_exchange);
   }
   if (arguments.json) fmt::print("{}\n", json_text(summary.to_json()));
 }
@@ -176,7 +177,7 @@ void add_training_options(CLI::App& command, TrainArguments& arguments) {
   command.add_option("--set", arguments.assignments, "Sets one key, e.g. --set algorithm.kappa=log; repeatable")
       ->allow_extra_args(false)
       ->type_name("KEY=VALUE");
-  add_plugins(command);
+  add_plugin_option(command);
   command.add_option("--data", arguments.data, "A data file or folder, or strokes, ring, grid")->type_name("PATH|NAME");
   command.add_option("--out", arguments.out, "Run folder (default: runs/<preset>-<seed>)")->type_name("DIR");
   command.add_option("--device", arguments.device, "auto, cpu, cuda or cuda:K")->type_name("DEVICE");

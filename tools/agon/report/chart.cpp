@@ -7,7 +7,7 @@
 #include <set>
 
 #include "engine/text.h"
-#include "tools/agon/format.h"
+#include "tools/agon/common/format.h"
 
 namespace agon::cli {
 namespace {
@@ -44,7 +44,8 @@ struct Axis {
   std::string text(double value) const {
     if (std::abs(value) < step * 1e-6) return "0";
     const int digits = std::max(0, static_cast<int>(-std::floor(std::log10(step / unit) + 1e-9)));
-    return (digits ? fmt::format("{:.{}f}", value / unit, digits) : grouped(std::llround(value / unit))) + unit_name;
+    return (digits ? fmt::format("{:.{}f}", value / unit, digits) : format_count(std::llround(value / unit))) +
+           unit_name;
   }
 };
 
@@ -119,10 +120,10 @@ std::string line_chart(const std::vector<Series>& series, const ChartOptions& op
       path += fmt::format("{}{:.1f} {:.1f}", path.empty() ? "M" : "L", px(x), py(y));
       if (line.points.size() <= 120)
         dots += fmt::format("<circle cx=\"{:.1f}\" cy=\"{:.1f}\" r=\"{}\"><title>{}: {} at {}</title></circle>", px(x),
-                            py(y), line.points.size() == 1 ? 4 : 2, escaped(line.name), significant(y),
-                            options.bytes        ? mebibytes(x)
-                            : x == std::round(x) ? grouped(std::llround(x))
-                                                 : significant(x));
+                            py(y), line.points.size() == 1 ? 4 : 2, escaped(line.name), format_number(y),
+                            options.bytes        ? format_bytes(x)
+                            : x == std::round(x) ? format_count(std::llround(x))
+                                                 : format_number(x));
     }
     if (path.empty()) continue;
     svg +=
@@ -141,9 +142,9 @@ std::string legend(const std::vector<std::string>& names) {
 std::string spread_chart(const std::vector<Spread>& rows, const ChartOptions& options) {
   constexpr double kRow = 24, kLetter = 6.5, kPlot = 324;
   std::set<std::string> short_names;
-  for (const Spread& row : rows) short_names.insert(shortened(row.name));
+  for (const Spread& row : rows) short_names.insert(elide_middle(row.name));
   const auto name_of = [&](const Spread& row) {
-    return short_names.size() == rows.size() ? shortened(row.name) : row.name;
+    return short_names.size() == rows.size() ? elide_middle(row.name) : row.name;
   };
   size_t longest = 0;
   double min = 1e300, max = -1e300;
@@ -176,7 +177,7 @@ std::string spread_chart(const std::vector<Spread>& rows, const ChartOptions& op
                        px(row.mean - row.stddev), y, px(row.mean + row.stddev), px(row.mean), y - 5);
     for (const double value : row.values)
       svg += fmt::format("<circle cx=\"{:.1f}\" cy=\"{:.1f}\" r=\"2.5\"><title>{}</title></circle>", px(value), y,
-                         significant(value));
+                         format_number(value));
     svg += "</g>\n";
   }
   return svg + "</svg></figure>\n";

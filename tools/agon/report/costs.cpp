@@ -5,9 +5,10 @@
 #include <map>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/core/choices.h"
 #include "algorithms/train/speed.h"
 #include "algorithms/train/trainer.h"
-#include "tools/agon/format.h"
+#include "tools/agon/common/format.h"
 
 namespace agon::cli {
 
@@ -19,7 +20,8 @@ double training_seconds(const json& plan, const Settings& settings) {
   const int64_t threads = settings.integer("run.threads", 0, 4096);
   Speed& speed = known[fmt::format("{} {} {}", device, threads, precision)];
   if (speed.flops == 0)
-    speed = measure_speed(*open_device(device, static_cast<int>(threads)), settings.choice<Precision>("run.precision"));
+    speed = measure_speed(*open_device(device, static_cast<int>(threads)),
+                          settings.choice("run.precision", kPrecisionChoices));
   const json& each = plan["device"];
   return speed.seconds({each["flops"], each["bytes"], each["launches"]}) * plan["iterations"].get<double>();
 }
@@ -47,13 +49,13 @@ bool has_unit(const std::string& name) { return name.ends_with("bytes") || name.
 }  // namespace
 
 std::string shown_cost(const std::string& name, double value) {
-  if (!has_unit(name)) return significant(value);
-  return name.ends_with("bytes") ? mebibytes(value) : count_of_flops(value);
+  if (!has_unit(name)) return format_number(value);
+  return name.ends_with("bytes") ? format_bytes(value) : format_flops(value);
 }
 
 std::string shown_mean(const std::string& name, double mean, double stddev) {
   if (has_unit(name)) return fmt::format("{} ± {}", shown_cost(name, mean), shown_cost(name, stddev));
-  const auto [rounded, error] = rounded_alike(mean, stddev);
+  const auto [rounded, error] = format_mean_stddev(mean, stddev);
   return fmt::format("{} ± {}", rounded, error);
 }
 

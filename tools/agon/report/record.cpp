@@ -12,7 +12,7 @@
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
-#include "tools/agon/format.h"
+#include "tools/agon/common/format.h"
 #include "tools/agon/report/scores.h"
 
 namespace agon::cli {
@@ -159,7 +159,7 @@ std::string why_incomparable(const std::vector<json>& scores) {
                        extractors.size(), fmt::join(extractors, ", "));
   if (counts.size() > 1)
     return fmt::format("these runs were scored on {} to {} samples: their scores do not compare",
-                       grouped(*counts.begin()), grouped(*counts.rbegin()));
+                       format_count(*counts.begin()), format_count(*counts.rbegin()));
   return "";
 }
 

@@ -9,7 +9,7 @@
 #include "algorithms/coevolution/coevolution.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
-#include "tools/agon/format.h"
+#include "tools/agon/common/format.h"
 #include "tools/agon/report/chart.h"
 #include "tools/agon/report/costs.h"
 #include "tools/agon/report/record.h"
@@ -150,8 +150,8 @@ std::string loss_charts(const std::vector<ReportedRun>& runs) {
 
 std::string cell(const json& object, const std::string& key) {
   const json value = object.value(key, json());
-  if (value.is_number_integer()) return grouped(value.get<int64_t>());
-  return value.is_number() ? significant(value.get<double>()) : "–";
+  if (value.is_number_integer()) return format_count(value.get<int64_t>());
+  return value.is_number() ? format_number(value.get<double>()) : "–";
 }
 
 /// A score and how certain it is.
@@ -213,7 +213,7 @@ std::string result_table(const std::vector<ReportedRun>& runs) {
   html += "<th>it/s<th>training<th>scoring<th>bytes sent<th>generator\n";
   for (const ReportedRun& run : runs) {
     const json summary = latest_summary(run.record), scores = last_scores(run);
-    html += fmt::format("<tr><td>{}<td>{}{}", escaped(run.label), grouped(summary.value("iterations", int64_t{0})),
+    html += fmt::format("<tr><td>{}<td>{}{}", escaped(run.label), format_count(summary.value("iterations", int64_t{0})),
                         !run.record.failure.empty()                         ? " (failed)"
                         : summary.value("interrupted", !run.record.summary) ? " (unfinished)"
                                                                             : "");
@@ -221,9 +221,9 @@ std::string result_table(const std::vector<ReportedRun>& runs) {
     const json spent = summary.value("privacy", json::object());
     if (any_private) html += "<td>" + cell(spent, "epsilon") + "<td>" + cell(spent, "delta");
     html += fmt::format("<td>{}<td>{}<td>{}<td>{}<td><code>{}</code>\n", cell(summary, "iterations_per_second"),
-                        clock_time(summary.value("seconds_training", -1.0)),
-                        clock_time(summary.value("seconds_evaluating", -1.0)),
-                        summary.contains("bytes") ? mebibytes(summary["bytes"].get<double>()) : "–",
+                        format_duration(summary.value("seconds_training", -1.0)),
+                        format_duration(summary.value("seconds_evaluating", -1.0)),
+                        summary.contains("bytes") ? format_bytes(summary["bytes"].get<double>()) : "–",
                         escaped(summary.value("weights_hash", "–")));
   }
   html += "</table></div>\n";
@@ -235,10 +235,10 @@ std::string result_table(const std::vector<ReportedRun>& runs) {
     if (!run.record.failure.empty()) html += "<p class=bad>" + escaped(run.record.failure) + ".</p>\n";
     const json scores = last_scores(run);
     if (!scores.contains("samples")) continue;
-    html += fmt::format("<p>{}: {} samples", escaped(run.label), grouped(scores.value("samples", int64_t{0})));
+    html += fmt::format("<p>{}: {} samples", escaped(run.label), format_count(scores.value("samples", int64_t{0})));
     if (scores.contains("scorer"))
       html += fmt::format(" against {} images of the {} split, seen by the feature extractor {} that learnt from {}",
-                          grouped(scores.value("real_samples", int64_t{0})), escaped(scores.value("split", "?")),
+                          format_count(scores.value("real_samples", int64_t{0})), escaped(scores.value("split", "?")),
                           escaped(scores.value("scorer_hash", "")), escaped(scores.value("scorer", "?")));
     if (const auto unreliable = scores.value("unreliable", std::vector<std::string>{}); !unreliable.empty())
       html += "; not shown, because misleading or not tested on these data: " + escaped(listed(unreliable));
@@ -300,9 +300,9 @@ std::string traffic(const ReportedRun& run) {
   for (const std::string& kind : kinds) {
     const json made = comm_stats.value(kind, json::object()), plan = planned.value(kind, json::object());
     const auto bytes = made.value("bytes", int64_t{0}), expected = plan.value("bytes", int64_t{0});
-    html += fmt::format("<tr><td>{}<td>{}<td>{}<td>{}<td>{}<td>{}\n", kind, grouped(made.value("messages", int64_t{0})),
-                        grouped(bytes), mebibytes(static_cast<double>(bytes)),
-                        run.plan.is_object() ? grouped(expected) : "–",
+    html += fmt::format("<tr><td>{}<td>{}<td>{}<td>{}<td>{}<td>{}\n", kind,
+                        format_count(made.value("messages", int64_t{0})), format_count(bytes),
+                        format_bytes(static_cast<double>(bytes)), run.plan.is_object() ? format_count(expected) : "–",
                         !run.plan.is_object()            ? ""
                         : run.plan.contains("estimated") ? "estimate"
                         : bytes == expected              ? "<span class=good>equal</span>"
@@ -315,7 +315,7 @@ std::string events(const ReportedRun& run) {
   std::string html;
   for (const json& line : run.record.metrics)
     if (line.contains("event"))
-      html += fmt::format("<tr><td>{}<td>{}<td>{}\n", grouped(line.value("iteration", int64_t{0})),
+      html += fmt::format("<tr><td>{}<td>{}<td>{}\n", format_count(line.value("iteration", int64_t{0})),
                           line.contains("worker") ? line["worker"].dump() : "", escaped(line["event"]));
   if (html.empty()) return "";
   return fmt::format("<h3>{}</h3><table><tr><th>iteration<th>worker<th>what\n{}</table>\n", escaped(run.label), html);
@@ -335,7 +335,7 @@ std::string grid(const ReportedRun& run) {
     const auto number = cell.at("cell").get<int64_t>();
     if (number < 0 || number >= cells) continue;  // of another grid
     const std::string value =
-        cell.contains("fd") ? significant(cell["fd"].get<double>()) : fmt::format("{} modes", cell.value("modes", 0));
+        cell.contains("fd") ? format_number(cell["fd"].get<double>()) : fmt::format("{} modes", cell.value("modes", 0));
     entries[number] =
         fmt::format("<td style=\"background: color-mix(in srgb, var(--c2) {}%, transparent)\">{}<small>{}</small>",
                     75 * (ranking.size() - rank) / ranking.size(), value, number);

@@ -10,7 +10,7 @@
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "kernels/error.h"
-#include "tools/agon/format.h"
+#include "tools/agon/common/format.h"
 #include "tools/agon/report/chart.h"
 #include "tools/agon/report/costs.h"
 #include "tools/agon/report/report_page.h"
@@ -245,7 +245,7 @@ std::string sweep_table(const Sweep& sweep, const std::vector<SweepPoint>& point
                                                         : shown_cost(name, value->mean));
     }
   }
-  return aligned_table(rows);
+  return format_table(rows);
 }
 
 std::vector<std::string> verdicts(const Sweep& sweep, const std::vector<SweepPoint>& points) {
@@ -427,9 +427,9 @@ std::string latex(const std::vector<SweepPoint>& points) {
       cells.push_back(fmt::format("{}{}", point.runs, point.failed ? fmt::format(" ({} failed)", point.failed) : ""));
     for (const ScoreKind& score : scores) {
       const SweepPoint::Value* value = point.find(score.key);
-      std::string number = value ? latex_number(significant(value->mean)) : "--";
+      std::string number = value ? latex_number(format_number(value->mean)) : "--";
       if (value && value->by_seed.size() > 1) {
-        const auto [mean, stddev] = rounded_alike(value->mean, value->stddev);
+        const auto [mean, stddev] = format_mean_stddev(value->mean, value->stddev);
         number = fmt::format("{} \\pm {}", latex_number(mean), latex_number(stddev));
       }
       const SweepPoint* const best = leading[score.key][point.judge];

@@ -12,7 +12,7 @@ namespace agon::cli {
 class StopRequests {
  public:
   /// For each signal. False if it belongs to the request before it.
-  bool hear() {
+  bool record_signal() {
     const int64_t now = std::chrono::steady_clock::now().time_since_epoch() / std::chrono::milliseconds(1);
     int64_t began = began_;
     if (now - began < kSameRequest || !began_.compare_exchange_strong(began, now)) return false;

@@ -1,4 +1,4 @@
-#include "tools/agon/sources.h"
+#include "tools/agon/common/sources.h"
 
 #include <CLI/CLI.hpp>
 #include <algorithm>
@@ -6,8 +6,8 @@
 #include <filesystem>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/core/plugins.h"
 #include "algorithms/presets/presets.h"
-#include "algorithms/train/plugins.h"
 #include "algorithms/train/run_folder.h"
 #include "datasets/held_out.h"
 #include "datasets/sites.h"
@@ -17,7 +17,7 @@
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
 #include "kernels/error.h"
-#include "tools/agon/format.h"
+#include "tools/agon/common/format.h"
 
 namespace agon::cli {
 
@@ -80,8 +80,7 @@ std::string located_data(const std::string& name) {
 SettingsSource settings_source(const std::string& name) {
   std::error_code ignored;
   const fs::path path(name);
-  const auto built_in = std::ranges::find(presets(), name, &Preset::name);  // ./NAME is the folder that is called so
-  if (built_in != presets().end()) return {built_in->toml, "preset " + name, name};
+  if (has_preset(name)) return {preset(name).toml, "preset " + name, name};  // Use ./NAME for a folder of that name.
   if (fs::is_directory(path, ignored)) {
     const std::string config = (path / "config.toml").string();
     if (!fs::exists(config, ignored))
@@ -125,7 +124,7 @@ json recorded_settings(const std::string& folder) {
   return table;
 }
 
-void add_plugins(CLI::App& command) {
+void add_plugin_option(CLI::App& command) {
   const auto open = [](const std::vector<std::string>& files) {
     for (const std::string& file : files) open_algorithms(file);
   };
@@ -151,21 +150,21 @@ std::string named_data(const std::string& name) {
   return found;
 }
 
-DataSource open_named(const std::string& name, uint64_t seed) { return load_with_test(named_data(name), seed); }
+DataSource open_dataset(const std::string& name, uint64_t seed) { return load_with_test(named_data(name), seed); }
 
-std::optional<DataSource> find_named(const std::string& name, uint64_t seed) {
+std::optional<DataSource> find_dataset(const std::string& name, uint64_t seed) {
   if (name.empty() || (!is_synthetic(name) && !is_path(name) && find_data(name).empty())) return std::nullopt;
-  return open_named(name, seed);
+  return open_dataset(name, seed);
 }
 
-std::optional<DataSource> data_to_score(const Settings& settings) {
-  return find_named(settings.text("data.path"), static_cast<uint64_t>(settings.integer("run.seed", 0)));
+std::optional<DataSource> evaluation_data(const Settings& settings) {
+  return find_dataset(settings.text("data.path"), static_cast<uint64_t>(settings.integer("run.seed", 0)));
 }
 
 DataSource open_data(const Settings& settings) {
   if (!settings.has("data.sites") || settings.text("data.sites").empty())
-    return open_named(settings.text("data.path"), static_cast<uint64_t>(settings.integer("run.seed", 0)));
-  const std::optional<DataSource> to_score = data_to_score(settings);
+    return open_dataset(settings.text("data.path"), static_cast<uint64_t>(settings.integer("run.seed", 0)));
+  const std::optional<DataSource> to_score = evaluation_data(settings);
   return sites_data_source(load_sites(settings.text("data.sites")), to_score ? &*to_score : nullptr);
 }
 
@@ -203,7 +202,7 @@ DataShape data_shape(const Settings& settings) {
           .labels = split->labels};
 }
 
-void check_another_file(const std::string& out, const std::string& source) {
+void check_not_overwriting(const std::string& out, const std::string& source) {
   std::error_code ignored;
   if (fs::equivalent(out, source, ignored))
     fail(ErrorCode::kUsage, "--out is {}, which this command reads; give another name", out);
@@ -219,8 +218,8 @@ void warn_of_others(const std::string& run) {
   if (scores == summary.end() || !scores->contains("generators") || scores->contains("ranking") ||
       (*scores)["generators"] == 1 || (scores->contains("fd_deviation") && (*scores)["fd_deviation"] == 0))
     return;
-  tell("agon: this is the first of {} workers' generators; generator-best.safetensors is the best of all\n",
-       (*scores)["generators"].dump());
+  print_stderr("agon: this is the first of {} workers' generators; generator-best.safetensors is the best of all\n",
+               (*scores)["generators"].dump());
 }
 
 /// Weights and running statistics are averaged over all generators, as by a round of FL-GAN.

@@ -12,11 +12,11 @@ class Progress : public Observer {
  public:
   Progress();
 
-  void started(const Trainer& trainer) override;
-  void logged(const LogRecord& record) override;
-  void evaluated(int64_t iteration, double seconds_training, const Scores& scores) override;
-  void happened(const Event& event) override;
-  void finished(const Summary& summary, const Generator& generator) override;
+  void on_train_begin(const Trainer& trainer) override;
+  void on_log(const LogRecord& record) override;
+  void on_evaluate(int64_t iteration, double seconds_training, const Scores& scores) override;
+  void on_event(const Event& event) override;
+  void on_train_end(const Summary& summary, const Generator& generator) override;
 
   /// For training a feature extractor, before the first scores.
   ExtractorWatch extractor_watch();

@@ -15,8 +15,8 @@ namespace agon::cli {
 
 /// An option for a whole number that may not be less than `least`.
 template <class Number>
-CLI::Option* add_number(CLI::App& command, const std::string& name, Number& number, int64_t min,
-                        const std::string& description, int64_t max = INT64_MAX) {
+CLI::Option* add_integer_option(CLI::App& command, const std::string& name, Number& number, int64_t min,
+                                const std::string& description, int64_t max = INT64_MAX) {
   const auto take = [&number, name, min, max](const std::string& text) {
     int64_t value = 0;
     const auto [end, error] = std::from_chars(text.data(), text.data() + text.size(), value);
@@ -32,7 +32,7 @@ CLI::Option* add_number(CLI::App& command, const std::string& name, Number& numb
 
 /// For options that name a file or folder to write: Error(kUsage) if it cannot be made, before the work whose result it
 /// gets.
-inline std::string can_be_written(const std::string& path) {
+inline std::string check_writable(const std::string& path) {
   std::error_code ignored;
   if (path.empty() || std::filesystem::is_symlink(path, ignored)) return "";  // is seen to later
   std::filesystem::path folder = std::filesystem::absolute(path).parent_path();
@@ -47,8 +47,8 @@ inline std::string can_be_written(const std::string& path) {
 }
 
 /// --seed, as run.seed.
-inline void add_seed(CLI::App& command, uint64_t& seed, const std::string& description) {
-  add_number(command, "--seed", seed, 0, description)->type_name("S");
+inline void add_seed_option(CLI::App& command, uint64_t& seed, const std::string& description) {
+  add_integer_option(command, "--seed", seed, 0, description)->type_name("S");
 }
 
 }  // namespace agon::cli

@@ -36,23 +36,23 @@ Settings settings_of_config(const std::string& text, const std::string& config,
 nlohmann::json recorded_settings(const std::string& folder);
 
 /// The flag --plugin, which opens a library with algorithms.
-void add_plugins(CLI::App& command);
+void add_plugin_option(CLI::App& command);
 
 /// Whether a name is that of a built-in set, which is made from the seed.
 bool is_synthetic(const std::string& name);
 
 /// Data by name: a path, a built-in set, which the seed makes, or a name such as "mnist" that is looked up in ./data
 /// and $AGON_DATA.
-DataSource open_named(const std::string& name, uint64_t seed = 1);
+DataSource open_dataset(const std::string& name, uint64_t seed = 1);
 /// The same, or nothing if there are no such data.
-std::optional<DataSource> find_named(const std::string& name, uint64_t seed = 1);
+std::optional<DataSource> find_dataset(const std::string& name, uint64_t seed = 1);
 
 /// The data of data.sites, or those of data.path.
 DataSource open_data(const Settings& settings);
 
 /// Data for the scores of a run whose workers have data of their own: data.path, unless it is only a name, as in a
 /// preset, and there are no such data here.
-std::optional<DataSource> data_to_score(const Settings& settings);
+std::optional<DataSource> evaluation_data(const Settings& settings);
 
 /// Makes data.path and data.sites absolute if they exist, so that a run's config.toml means the same in every folder.
 void locate_data(Settings& settings);
@@ -69,6 +69,6 @@ DataShape data_shape(const Settings& settings);
 Generator open_generator(std::shared_ptr<Device> device, const std::string& path, bool mean = false);
 
 /// Error(kUsage) if a command would write over what it reads.
-void check_another_file(const std::string& out, const std::string& source);
+void check_not_overwriting(const std::string& out, const std::string& source);
 
 }  // namespace agon::cli

@@ -1,4 +1,4 @@
-#include "tools/agon/progress.h"
+#include "tools/agon/common/progress.h"
 
 #include <fmt/format.h>
 #include <sys/ioctl.h>
@@ -9,7 +9,7 @@
 #include <string_view>
 
 #include "algorithms/core/context.h"
-#include "tools/agon/format.h"
+#include "tools/agon/common/format.h"
 
 namespace agon::cli {
 namespace {
@@ -22,7 +22,7 @@ int terminal_columns() {
 }
 
 std::string privacy_text(const std::optional<DpSgd::Spent>& spent) {
-  return spent ? fmt::format("  epsilon {}", significant(spent->epsilon)) : "";
+  return spent ? fmt::format("  epsilon {}", format_number(spent->epsilon)) : "";
 }
 
 /// One that can clear a line.
@@ -36,7 +36,7 @@ bool is_terminal() {
 Progress::Progress() : terminal_(is_terminal()), last_shown_(Clock::now() - std::chrono::hours(1)) {}
 
 void Progress::clear() {
-  if (bar_shown_) tell("\r\x1b[K");
+  if (bar_shown_) print_stderr("\r\x1b[K");
   bar_shown_ = false;
 }
 
@@ -46,7 +46,7 @@ void Progress::show(const std::string& line, double share, bool at_once) {
     return;
   last_shown_ = now;
   if (!terminal_) {
-    tell("{}\n", line);
+    print_stderr("{}\n", line);
     return;
   }
   const auto columns = static_cast<size_t>(terminal_columns());
@@ -58,69 +58,71 @@ void Progress::show(const std::string& line, double share, bool at_once) {
     for (size_t i = 0; i < width; ++i) bar += i < full ? "━" : "╌";
     text = bar + "  " + text;
   }
-  tell("\r\x1b[K{}", text);
+  print_stderr("\r\x1b[K{}", text);
   fflush(stderr);
   bar_shown_ = true;
 }
 
-void Progress::started(const Trainer& trainer) {
+void Progress::on_train_begin(const Trainer& trainer) {
   const Settings& settings = trainer.settings();
   const GanConfig& gan = trainer.context().gan();
   clear();
   const DataSource& data = trainer.data();
   sites_ = data.sites;
-  tell("{} on {}: {} {}, b = {}, {}\n", settings.text("algorithm.name"),
-       !data.sites                          ? data.train.name()
-       : data.sites->metadata().size() == 1 ? "a site"
-                                            : fmt::format("{} sites", data.sites->metadata().size()),
-       gan.workers, gan.workers == 1 ? "worker" : "workers", gan.batch, trainer.context().device()->description());
-  tell("generator {} parameters, discriminator {}; {} training samples of {}\n",
-       grouped(gan.generator.network->parameters()), grouped(gan.discriminator->parameters()),
-       grouped(shape_of(data).count), gan.sample().text());
-  if (trainer.iteration() > 0) tell("going on after iteration {}\n", grouped(trainer.iteration()));
+  print_stderr("{} on {}: {} {}, b = {}, {}\n", settings.text("algorithm.name"),
+               !data.sites                          ? data.train.name()
+               : data.sites->metadata().size() == 1 ? "a site"
+                                                    : fmt::format("{} sites", data.sites->metadata().size()),
+               gan.workers, gan.workers == 1 ? "worker" : "workers", gan.batch,
+               trainer.context().device()->description());
+  print_stderr("generator {} parameters, discriminator {}; {} training samples of {}\n",
+               format_count(gan.generator.network->parameters()), format_count(gan.discriminator->parameters()),
+               format_count(shape_of(data).count), gan.sample().text());
+  if (trainer.iteration() > 0) print_stderr("going on after iteration {}\n", format_count(trainer.iteration()));
 }
 
-void Progress::logged(const LogRecord& record) {
+void Progress::on_log(const LogRecord& record) {
   const double share =
       record.iterations > 0 ? static_cast<double>(record.iteration) / static_cast<double>(record.iterations) : 0;
   const auto loss = [](const std::optional<double>& mean) { return mean ? fmt::format("{:.3f}", *mean) : "-"; };
-  show(fmt::format(
-           "{}/{}  {} it/s  loss D {} G {}{}  {} left", grouped(record.iteration), grouped(record.iterations),
-           significant(record.iterations_per_second), loss(record.losses.discriminator), loss(record.losses.generator),
-           privacy_text(record.privacy) + (scores_.empty() ? "" : "  " + scores_), clock_time(record.seconds_left)),
+  show(fmt::format("{}/{}  {} it/s  loss D {} G {}{}  {} left", format_count(record.iteration),
+                   format_count(record.iterations), format_number(record.iterations_per_second),
+                   loss(record.losses.discriminator), loss(record.losses.generator),
+                   privacy_text(record.privacy) + (scores_.empty() ? "" : "  " + scores_),
+                   format_duration(record.seconds_left)),
        share, record.iteration == record.iterations);
 }
 
-void Progress::evaluated(int64_t iteration, double, const Scores& scores) {
+void Progress::on_evaluate(int64_t iteration, double, const Scores& scores) {
   const auto is_shown = [&](const std::string& key) { return key == "fd" || key == scores.score_name; };
   const bool matters = scores.unreliable.empty() || scores.few() || std::ranges::any_of(scores.unreliable, is_shown);
   if (const std::string remark = scores.remark(); matters && !remark.empty() && !note_said_) {
     clear();
-    tell("{}\n", remark);
+    print_stderr("{}\n", remark);
     note_said_ = true;
   }
   scores_ = scores.text();
-  if (!scores_.empty()) scores_ += fmt::format(" at {}", grouped(iteration));
+  if (!scores_.empty()) scores_ += fmt::format(" at {}", format_count(iteration));
 }
 
-void Progress::happened(const Event& event) {
+void Progress::on_event(const Event& event) {
   clear();
-  tell("worker {} {} at iteration {}{}\n", event.worker, event.kind, grouped(event.iteration),
-       sites_ ? fmt::format(" ({})", sites_->site_of(event.worker)) : "");
+  print_stderr("worker {} {} at iteration {}{}\n", event.worker, event.kind, format_count(event.iteration),
+               sites_ ? fmt::format(" ({})", sites_->site_of(event.worker)) : "");
 }
 
-void Progress::finished(const Summary& summary, const Generator&) {
+void Progress::on_train_end(const Summary& summary, const Generator&) {
   clear();
   if (summary.scores) scores_ = summary.scores->text();
-  tell("{} iterations, {} of training, {} it/s{}{}\n", grouped(summary.iterations),
-       clock_time(summary.seconds_training), significant(summary.iterations_per_second), privacy_text(summary.privacy),
-       scores_.empty() ? "" : "; " + scores_);
+  print_stderr("{} iterations, {} of training, {} it/s{}{}\n", format_count(summary.iterations),
+               format_duration(summary.seconds_training), format_number(summary.iterations_per_second),
+               privacy_text(summary.privacy), scores_.empty() ? "" : "; " + scores_);
 }
 
 ExtractorWatch Progress::extractor_watch() {
   return [this](const ExtractorProgress& progress) {
     show(fmt::format("training the feature extractor, once for these data: step {}/{}  loss {:.3f}",
-                     grouped(progress.step), grouped(progress.steps), progress.loss),
+                     format_count(progress.step), format_count(progress.steps), progress.loss),
          progress.steps > 0 ? static_cast<double>(progress.step) / static_cast<double>(progress.steps) : 0);
     if (progress.step == progress.steps) clear();
   };

@@ -20,13 +20,13 @@ namespace agon::cli {
 /// a few seconds, the program gives the iteration up and ends: the run goes on from its last checkpoint. `go_on` tells
 /// people how. `give_result` then gives the result as of that checkpoint; if it returns false because there is none,
 /// the exit code is that of a run that failed. A second signal ends the program at once.
-void catch_signals(const std::string& go_on, const std::function<bool()>& give_result);
+void install_stop_handlers(const std::string& go_on, const std::function<bool()>& give_result);
 bool stop_was_requested();
 /// Signals end the program again, until the next call of catch_signals().
-void leave_signals();
+void reset_stop_handlers();
 
 /// Throws Error(kUsage) if a run in `folder` would draw images that are data the next time.
-void check_elsewhere(const std::string& folder, const std::string& data);
+void check_outside_dataset(const std::string& folder, const std::string& data);
 
 /// Trains in `folder`, from its newest checkpoint if `resumes`. Unless `quiet`, shows progress on stderr. `record` is
 /// the folder if it is open already.
@@ -45,7 +45,7 @@ void add_training_options(CLI::App& command, TrainArguments& arguments);
 using Gather = std::function<DataSource(Settings& settings, bool resumes, const RunFolder& folder)>;
 void train(TrainArguments arguments, const Gather& gather = {});
 /// Keeps in a run's folder why it did not end: for `agon report`, and so that a sweep does not try it again and again.
-void keep_failure(const std::string& folder, const std::string& reason);
+void record_failure(const std::string& folder, const std::string& reason);
 std::string failure_file(const std::string& folder);
 
 }  // namespace agon::cli

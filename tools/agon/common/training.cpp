@@ -1,5 +1,5 @@
-#include "tools/agon/training.h"
-#include "tools/agon/format.h"
+#include "tools/agon/common/training.h"
+#include "tools/agon/common/format.h"
 
 #include <unistd.h>
 #include <csignal>
@@ -17,8 +17,8 @@
 #include "engine/comm/environment.h"
 #include "engine/io/files.h"
 #include "kernels/error.h"
-#include "tools/agon/progress.h"
-#include "tools/agon/stop_requests.h"
+#include "tools/agon/common/progress.h"
+#include "tools/agon/common/stop_requests.h"
 
 namespace agon::cli {
 namespace {
@@ -38,7 +38,7 @@ std::atomic<bool>& ended() {
   return flag;
 }
 
-/// See Trainer::show_progress(). Checkpoints of large models take many seconds, and are waited for.
+/// See Trainer::set_progress_counter(). Checkpoints of large models take many seconds, and are waited for.
 std::atomic<int64_t>& progress() {
   static std::atomic<int64_t> number{0};
   return number;
@@ -56,7 +56,7 @@ StopRequests& requests() {
 }
 
 extern "C" void on_signal(int) {
-  if (!requests().hear()) return;
+  if (!requests().record_signal()) return;
   if (stop_requested().exchange(true)) _exit(static_cast<int>(ErrorCode::kRun));
   if (!is_logging_rank()) return;
   const char message[] = "\nagon: stopping after this iteration, with a checkpoint; once more to quit at once\n";
@@ -84,8 +84,8 @@ void end_in_time(const std::string& go_on, const std::function<bool()>& give_res
     what_is_left = fmt::format("and the last checkpoint's result cannot be given: {}", error.what());
   }
   report_exit_code(exit_code);
-  tell("agon: this iteration, its evaluation or the start of the run takes long and is given up, {}; {}\n",
-       what_is_left, go_on);
+  print_stderr("agon: this iteration, its evaluation or the start of the run takes long and is given up, {}; {}\n",
+               what_is_left, go_on);
   communicator()->abort(exit_code);
 }
 
@@ -99,18 +99,18 @@ void resume(Trainer& trainer, const std::string& folder, bool is_logging_rank) {
            trainer.iteration(), iterations);
     return;
   }
-  if (holds_results(folder))
+  if (has_results(folder))
     fail(ErrorCode::kData,
          "{0} holds the results of a run, but no checkpoint to go on from, expected {1}/iteration-*.safetensors; bring "
          "it back, or start anew in another folder with --out (a sweep keeps none of a run that has ended)",
-         folder, RunFolder::checkpoints_of(folder));
+         folder, RunFolder::checkpoint_folder(folder));
   if (is_logging_rank)
-    tell("agon: no checkpoint was written yet in {}, so the run starts from the beginning\n", folder);
+    print_stderr("agon: no checkpoint was written yet in {}, so the run starts from the beginning\n", folder);
 }
 
 }  // namespace
 
-void check_elsewhere(const std::string& folder, const std::string& data) {
+void check_outside_dataset(const std::string& folder, const std::string& data) {
   std::error_code ignored;
   if (!std::filesystem::is_directory(data, ignored) || recognized(data).kind != "folder") return;
   const std::filesystem::path within = std::filesystem::proximate(std::filesystem::absolute(folder), data, ignored);
@@ -118,7 +118,7 @@ void check_elsewhere(const std::string& folder, const std::string& data) {
     fail(ErrorCode::kUsage, "{} is inside the folder of images {}; give another one with --out", folder, data);
 }
 
-void catch_signals(const std::string& go_on, const std::function<bool()>& give_result) {
+void install_stop_handlers(const std::string& go_on, const std::function<bool()>& give_result) {
   stop_requested(), requests(), ended(), progress();  // there before a handler looks at them
   is_logging_rank() = communicator()->rank() == 0;
   static std::once_flag watches;  // a server that begins anew comes here again
@@ -135,7 +135,7 @@ void catch_signals(const std::string& go_on, const std::function<bool()>& give_r
   }
 }
 
-void leave_signals() {
+void reset_stop_handlers() {
   for (int signal : {SIGINT, SIGTERM, SIGHUP, SIGUSR1}) {
     struct sigaction now {};
     sigaction(signal, nullptr, &now);
@@ -147,7 +147,7 @@ bool stop_was_requested() { return stop_requested(); }
 
 std::string failure_file(const std::string& folder) { return folder + "/failure.txt"; }
 
-void keep_failure(const std::string& folder, const std::string& reason) try {
+void record_failure(const std::string& folder, const std::string& reason) try {
   if (folder_state(folder) == FolderState::kUnfinished) write_atomically(failure_file(folder), reason);
 } catch (const Error&) {  // the disk may be full, which is the reason then
 }
@@ -158,26 +158,26 @@ Summary train_into(const std::string& folder, const Settings& settings, const Da
   const struct AtEnd {
     ~AtEnd() { ended() = stop_was_requested(); }
   } at_end;
-  if (!resumes) check_elsewhere(folder, settings.text("data.path"));
+  if (!resumes) check_outside_dataset(folder, settings.text("data.path"));
   Trainer trainer(settings, data);
-  trainer.open_named_files(resumes);               // before there is a folder
+  trainer.open_input_files(resumes);               // before there is a folder
   const bool first = communicator()->rank() == 0;  // of several processes, the one that keeps the record
   if (first && !record) record = std::make_shared<RunFolder>(folder, resumes);
-  trainer.set_checkpoint_folder(RunFolder::checkpoints_of(folder));
-  trainer.show_progress(progress());
+  trainer.set_checkpoint_folder(RunFolder::checkpoint_folder(folder));
+  trainer.set_progress_counter(progress());
   if (resumes) resume(trainer, folder, first && !quiet);
   if (first && !quiet && communicator()->name() == "mpi" && std::getenv("OMPI_COMM_WORLD_SIZE") &&
       !std::getenv("OMPI_MCA_orte_enable_recovery"))
-    tell(
+    print_stderr(
         "agon: mpirun will end the run if a process dies; with mpirun --enable-recovery, or agon launch, "
         "the others go on\n");
-  if (first) trainer.observe(record);
+  if (first) trainer.add_observer(record);
   if (first && !quiet) {
     const auto progress = std::make_shared<Progress>();
-    trainer.observe(progress);
-    trainer.watch_extractor(progress->extractor_watch());
+    trainer.add_observer(progress);
+    trainer.set_extractor_callback(progress->extractor_watch());
   }
-  return trainer.run(stop_requested());
+  return trainer.fit(stop_requested());
 }
 
 }  // namespace agon::cli
