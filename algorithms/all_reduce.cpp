@@ -1,5 +1,4 @@
-// Synchronous data parallelism, as users of Horovod train a GAN: every worker holds the same G and the same D, and all
-// gradients are averaged before each step. This is one GAN with batches of N b samples, but batch norm sees only b.
+// Synchronous data parallelism, as in PyTorch DDP or Horovod: every worker holds the same G and D, and an all-reduce averages the gradients before each step. Equivalent to one GAN with batch size N b, except that batch norm sees b samples.
 #include "algorithms/core/gan.h"
 
 namespace agon {
@@ -9,21 +8,21 @@ class AllReduce final : public Algorithm {
  public:
   explicit AllReduce(TrainContext& context) : Algorithm(context), gans_(context) {
     if (!context.settings().flag("gan.shared_init"))
-      fail(ErrorCode::kUsage, "algorithm \"all-reduce\" keeps one GAN at all workers; gan.shared_init must be true");
+      fail(ErrorCode::kUsage, "algorithm \"all-reduce\" needs identical models on all workers; set gan.shared_init to true");
   }
 
   void iterate() override {
-    gans_.train_step([&](BatchedModel& model) { world().all_reduce(model.gradients()); });
+    gans_.train_step([&](BatchedModel& model) { world().all_reduce(model); });
   }
   const BatchedModel& eval_generators() const override { return gans_.generators(); }
-  int64_t num_generators() const override { return 1; }  // all are the same
+  int64_t num_generators() const override { return 1; }  // all replicas are identical
 
  private:
   LocalGans gans_;
 };
 
 const AlgorithmRegistration registration{
-    {"all-reduce", "synchronous data parallelism: one GAN, gradients averaged over the workers", {}, make<AllReduce>}};
+    {"all-reduce", "synchronous data parallelism: one GAN, with gradients averaged over the workers by all-reduce", {}, make<AllReduce>}};
 
 }  // namespace
 }  // namespace agon

@@ -1,5 +1,4 @@
-// F2U, forgiver-first update (Yonetani et al. 2019): for each sample the generator learns only from the discriminator
-// that finds it most real. Workers that lack a class then do not drive the generator away from it.
+// F2U, forgiver-first update for non-IID data (Yonetani et al. 2019): for each sample, the generator uses only the feedback of the discriminator with the highest logit, so workers that lack a class do not push it away from that class.
 #include <algorithm>
 
 #include "algorithms/multi_discriminator/feedback.h"
@@ -14,16 +13,16 @@ class F2u final : public Algorithm {
     if (gan().loss.kind == ops::GanLossKind::kWasserstein || gan().relativistic)
       fail(
           ErrorCode::kUsage,
-          "f2u compares what discriminators say, but with gan.loss = \"{}\" each has a zero of its own; choose another",
+          "f2u compares logits across discriminators, but with gan.loss = \"{}\" each has an arbitrary offset; choose another loss",
           context.settings().text("gan.loss"));
   }
 
   void iterate() override {
-    // Workers: D_n learns to tell X from the worker's real data, and then judges X.
+    // Workers: train D_n on X and the local real data.
     const Batch X = G_.generate();
     world().scatter(X, {{.shift = 0, .to = D_.fake_batch()}});
     D_.train_step();
-    // Server: for each x of X, G learns from the F_n of n = argmax_n D_n(x) alone.
+    // Server: for each sample x of X, use only the F_n of n = argmax_n D_n(x).
     const Tensor F = feedback_.gather(D_, X.y, [](const std::vector<double>& logits, int64_t) {
       std::vector<double> weights(logits.size(), 0.0);
       weights[std::max_element(logits.begin(), logits.end()) - logits.begin()] = 1;
@@ -41,7 +40,7 @@ class F2u final : public Algorithm {
 
 const AlgorithmRegistration registration{
     {"f2u",
-     "a generator that follows each sample's most forgiving discriminator (Yonetani et al. 2019)",
+     "F2U: for each sample, the generator follows the most forgiving discriminator (Yonetani et al. 2019)",
      {},
      make<F2u>}};
 

@@ -1,5 +1,4 @@
-// FeGAN (Guirguis et al. 2020): federated averaging of whole GANs over unequal data. In each round only some devices
-// train, chosen so that all classes are covered. A device weighs more if its classes differ more from the whole.
+// FeGAN (Guirguis et al. 2020): FedAvg for non-IID data. Each round trains a subset of the devices, chosen to balance the classes, and weights a device by the KL divergence of its class distribution from the global one.
 #include <algorithm>
 #include <cmath>
 
@@ -19,26 +18,25 @@ class FeGan final : public Algorithm {
         average_D_(context.add_model("average discriminator", gan().discriminator, {.trains = false}, Place::kServer,
                                      workers().local_workers())) {
     if (context.settings().integer("algorithm.workers_per_chunk") > 0)
-      fail(ErrorCode::kUsage, "fegan does not train in waves");
+      fail(ErrorCode::kUsage, "fegan does not support algorithm.workers_per_chunk; set it to 0");
     if (!gans_.has_rounds())
       fail(ErrorCode::kUsage,
-           "fegan chooses devices in rounds; set algorithm.round_iterations or algorithm.swap_epochs");
-    keep_average(workers().alive().front());
+           "fegan needs communication rounds; set algorithm.round_iterations or algorithm.swap_epochs above 0");
+    fetch_average(workers().alive().front());
   }
 
   void iterate() override {
-    if (schedule_.devices().empty()) {  // all are lost: others go on from the last averages
+    if (schedule_.devices().empty()) {  // all selected devices failed: others restart from the last average
       gans_.restart_from(average_.model(), average_D_);
       schedule_.begin(schedule_.next());
       trace().mark_change_at(world().iteration() + 1);
     }
-    // The devices of this round: one iteration of their own GAN on their own data.
+    // Selected devices: one local GAN iteration.
     const std::vector<int64_t> S = schedule_.devices();
     bool due = false;
     context().state().for_workers(S, [&] { due = gans_.train_step(); });
     if (!due) return;
-    // Every K iterations the next devices get averages, weighted by exp(w_i), w_i = KL(classes of i || of all) n_i/n;
-    // the sign is that of the authors' code.
+    // Server, every K iterations: send the next round's devices the average weighted by exp(w_i), where w_i = KL(classes of i || classes of all) n_i/n. The sign of w_i follows the authors' code.
     const std::vector<int64_t> next = schedule_.next();
     std::vector<double> weights;
     std::vector<bool> receives;
@@ -50,14 +48,14 @@ class FeGan final : public Algorithm {
     const Mixing average = Mixing::average(workers().size(), weights, receives);
     gans_.mix(average, average);
     schedule_.begin(next);
-    keep_average(next.front());  // any of the next devices has it now
+    fetch_average(next.front());  // any device of the next round has the average now
   }
   void reset_workers(const std::vector<int64_t>& workers) override { schedule_.add_devices(workers); }
   const BatchedModel& eval_generators() const override { return average_.model(); }
 
  private:
-  /// At the server, from a device that has the averages.
-  void keep_average(int64_t device) {
+  /// Copies the averaged G and D from `device` to the server.
+  void fetch_average(int64_t device) {
     world().fetch(gans_.generators(), device, average_.model());
     world().fetch(gans_.discriminators(), device, average_D_);
   }
@@ -70,14 +68,14 @@ class FeGan final : public Algorithm {
 
 std::vector<Settings::Option> options() {
   std::vector<Settings::Option> list = RoundGans::options(Route::kServer, "30", "0.0");
-  list.push_back({"algorithm.client_fraction", "0.2", "C: share of the devices that train in a round"});
+  list.push_back({"algorithm.client_fraction", "0.2", "Fraction C of the workers that train in each round."});
   return list;
 }
 
-const std::vector<std::string> trial = {"algorithm.client_fraction=0.67",
-                                        "data.partition=skew"};  // classes alike everywhere
+const std::vector<std::string> check_overrides = {"algorithm.client_fraction=0.67",
+                                        "data.partition=skew"};  // skew 0: balanced classes
 const AlgorithmRegistration registration{
-    {"fegan", "averages of some devices' GANs (Guirguis et al. 2020)", options(), make<FeGan>, trial}};
+    {"fegan", "FeGAN: FedAvg with class-balanced client sampling and KL weighting (Guirguis et al. 2020)", options(), make<FeGan>, check_overrides}};
 
 }  // namespace
 }  // namespace agon

@@ -1,5 +1,4 @@
-// Federated averaging of whole GANs: FL-GAN, where every worker weighs the same (Hardy et al. 2019, section III.c;
-// McMahan et al. 2016), and FedGAN, where it weighs as much as it has data (Rasouli et al. 2020).
+// FedAvg (McMahan et al. 2016) of both generator and discriminator. FL-GAN weights all workers equally (Hardy et al. 2019, section III.c); FedGAN weights them by shard size (Rasouli et al. 2020).
 #include "algorithms/federated/rounds.h"
 
 namespace agon {
@@ -9,36 +8,36 @@ class FlGan final : public Algorithm {
  public:
   explicit FlGan(TrainContext& context)
       : Algorithm(context),
-        by_data_(context.settings().text("algorithm.name") == "fedgan"),
+        weight_by_samples_(context.settings().text("algorithm.name") == "fedgan"),
         gans_(context, Route::kServer),
         average_(context, Place::kServer, {.batch = 1, .trains = false, .name = "average"}) {
     world().fetch(gans_.generators(), workers().alive().front(), average_.model());
   }
 
   void iterate() override {
-    // Workers: one iteration of their own GAN on their own data.
+    // Workers: one local GAN iteration.
     if (!gans_.train_step()) return;
-    // Every E epochs, or K iterations, the server averages all G and all D, and sends the averages back.
+    // Server, every E epochs or K iterations: average all G and all D, and broadcast the averages.
     const Mixing average =
-        Mixing::average(workers().size(), by_data_ ? gan().sample_counts(workers().alive()) : std::vector<double>{});
+        Mixing::average(workers().size(), weight_by_samples_ ? gan().sample_counts(workers().alive()) : std::vector<double>{});
     gans_.mix(average, average);
-    world().fetch(gans_.generators(), workers().alive().front(), average_.model());  // everybody has the average now
+    world().fetch(gans_.generators(), workers().alive().front(), average_.model());  // any worker has the average now
   }
-  /// The average of the last round; without any, the workers' own models.
+  /// Returns the average of the last round, or the workers' generators if rounds are disabled.
   const BatchedModel& eval_generators() const override {
     return gans_.has_rounds() ? average_.model() : gans_.generators();
   }
 
  private:
-  const bool by_data_;
+  const bool weight_by_samples_;
   RoundGans gans_;
   Generators average_;
 };
 
-const AlgorithmRegistration fl_gan{{"fl-gan", "federated averaging of whole GANs (Hardy et al. 2019, section III.c)",
+const AlgorithmRegistration fl_gan{{"fl-gan", "FL-GAN: FedAvg of generator and discriminator with equal weights (Hardy et al. 2019, section III.c)",
                                     RoundGans::options(Route::kServer, "0", "1.0"), make<FlGan>}};
 const AlgorithmRegistration fedgan{{"fedgan",
-                                    "federated averaging of whole GANs, weighted by data (Rasouli et al. 2020)",
+                                    "FedGAN: FedAvg of generator and discriminator, weighted by shard size (Rasouli et al. 2020)",
                                     RoundGans::options(Route::kServer, "20", "1.0"), make<FlGan>}};
 
 }  // namespace

@@ -1,5 +1,4 @@
-// Gossiping GANs (Hardy, Le Merrer & Sericola, DIDL 2018): every K iterations each machine sends its G and D to a
-// random other one, which averages them with its own. `gossip-ind` sends G and D to two different machines.
+// Gossiping GANs (Hardy, Le Merrer & Sericola, DIDL 2018): every K iterations, each worker sends its G and D to a random peer, which averages them with its own. `gossip-ind` sends G and D to two different peers.
 #include "algorithms/federated/rounds.h"
 
 namespace agon {
@@ -15,11 +14,11 @@ class Gossip final : public Algorithm {
   void iterate() override {
     if (!gans_.train_step()) return;
     HostRandom random = rng().shared_random(RandomStream::kMixing);
-    const std::vector<int64_t> of_G = gossip_targets(workers().size(), random);
-    const std::vector<int64_t> of_D = independent_ ? gossip_targets(workers().size(), random, of_G) : of_G;
-    gans_.mix(Mixing::gossip(of_G), Mixing::gossip(of_D));
+    const std::vector<int64_t> G_targets = gossip_targets(workers().size(), random);
+    const std::vector<int64_t> D_targets = independent_ ? gossip_targets(workers().size(), random, G_targets) : G_targets;
+    gans_.mix(Mixing::gossip(G_targets), Mixing::gossip(D_targets));
   }
-  /// Scores are means over all machines.
+  /// Returns all workers' generators; scores are averaged over them.
   const BatchedModel& eval_generators() const override { return gans_.generators(); }
 
  private:
@@ -28,12 +27,12 @@ class Gossip final : public Algorithm {
 };
 
 const AlgorithmRegistration gossip{{"gossip",
-                                    "each machine sends its GAN to a random other one (Hardy et al. 2018)",
+                                    "gossip averaging: each worker sends its GAN to a random peer (Hardy et al. 2018)",
                                     RoundGans::options(Route::kPeers, "200", "0.0"),
                                     make<Gossip>,
                                     {"algorithm.round_iterations=50"}}};
 const AlgorithmRegistration gossip_ind{{"gossip-ind",
-                                        "gossip of generators and discriminators to different machines",
+                                        "gossip averaging with different peers for generator and discriminator (Hardy et al. 2018)",
                                         RoundGans::options(Route::kPeers, "200", "0.0"),
                                         make<Gossip>,
                                         {"algorithm.round_iterations=50"}}};

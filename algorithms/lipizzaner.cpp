@@ -1,7 +1,6 @@
-// Lipizzaner: spatial coevolution of GANs on a torus of cells (Schmiedlechner, Ng, Al-Dujaili, Hemberg & O'Reilly 2018;
-// Al-Dujaili, Schmiedlechner, Hemberg & O'Reilly 2018).
+// Lipizzaner: spatial coevolution of GANs on a toroidal grid (Schmiedlechner, Ng, Al-Dujaili, Hemberg & O'Reilly 2018; Al-Dujaili, Schmiedlechner, Hemberg & O'Reilly 2018).
 //
-// A cell is a worker with a generator and a discriminator of its own. An iteration is one epoch of every cell.
+// Each cell is a worker with its own generator u and discriminator v. One iteration is one epoch of every cell.
 #include "algorithms/coevolution/mixtures.h"
 #include "algorithms/coevolution/mustangs.h"
 #include "algorithms/coevolution/population.h"
@@ -15,31 +14,32 @@ class Lipizzaner final : public Algorithm {
       : Algorithm(context),
         options_(context.settings(), gan().workers),
         batches_(epoch_iterations(context.shards().mean_size(), 1, gan().batch)),
-        fitness_evaluator_(context, options_),
-        U_(context, options_, fitness_evaluator_,
+        fitness_(context, options_),
+        U_(context, options_, fitness_,
            {"generators", gan().generator.network, gan().generator_options, Draw::kTournamentG, Draw::kRatesG}),
-        V_(context, options_, fitness_evaluator_,
+        V_(context, options_, fitness_,
            {"discriminators", gan().discriminator, gan().discriminator_options, Draw::kTournamentD, Draw::kRatesD}),
-        loss_u_(context, options_, fitness_evaluator_, U_.members()),
+        loss_u_(context, options_, fitness_, U_.members()),
         loss_v_(context.state().add_loss(MeanLoss::Role::kDiscriminator, V_.members())),
-        samples_(context.device(), fitness_evaluator_.cells(), 2 * gan().batch, gan().sample(), gan().conditional()),
+        samples_(context.device(), fitness_.cells(), 2 * gan().batch, gan().sample(), gan().conditional()),
         mixtures_(context, options_, U_.members()) {}
 
-  /// The steps of section 3.
+  /// Runs steps 1 to 4 of section 3.
   void iterate() override {
-    // Step 1: a cell knows the generators and discriminators of its neighborhood: the first ones follow from the
-    // seed, the others were sent after the last epoch.
-    fitness_evaluator_.begin_epoch(batches_);
+    // Step 1: each cell gathers the generators and discriminators of its neighborhood. The initial ones follow from the seed; later ones were sent at the end of the previous epoch.
+    fitness_.begin_epoch(batches_);
     loss_u_.begin_epoch();
-    U_.gather(), V_.gather();
+    U_.gather();
+V_.gather();
 
-    // Step 2: in each neighborhood every generator plays against every discriminator.
-    const FitnessEvaluator::Fitness members = fitness_evaluator_.evaluate_neighborhoods(U_.members(), V_.members());
+    // Step 2: evaluate every generator against every discriminator of each neighborhood.
+    const FitnessEvaluator::Fitness members = fitness_.evaluate_neighborhoods(U_.members(), V_.members());
 
-    // Step 3: tournaments select u and v. They learn against each other, with learning rates that mutate.
-    U_.select(members.u), V_.select(members.v);
+    // Step 3: select u and v by tournament, and train them against each other with mutating learning rates.
+    U_.select(members.u);
+V_.select(members.v);
     for (int64_t t = 0; t < batches_; ++t) {
-      fitness_evaluator_.next_batch();
+      fitness_.next_batch();
       U_.mutate_learning_rates();
       train_generators();
       if (t % (options_.skip + 1) != 0) continue;
@@ -47,13 +47,14 @@ class Lipizzaner final : public Algorithm {
       train_discriminators();
     }
     const FitnessEvaluator::Fitness trained =
-        fitness_evaluator_.evaluate_pairs(U_.selected(), V_.selected(), U_.members(), V_.members());
-    U_.replace(members.u, trained.u), V_.replace(members.v, trained.v);
+        fitness_.evaluate_pairs(U_.selected(), V_.selected(), U_.members(), V_.members());
+    U_.replace(members.u, trained.u);
+V_.replace(members.v, trained.v);
     send_to_neighbors();
 
-    // Step 4: the weights of each neighborhood's mixture of generators evolve.
-    mixtures_.evolve(fitness_evaluator_.now(),
-                     [&](int64_t r) { return fitness_evaluator_.host_random(r, Draw::kMixture); });
+    // Step 4: evolve the weights of each neighborhood's generator mixture.
+    mixtures_.evolve(fitness_.now(),
+                     [&](int64_t r) { return fitness_.host_random(r, Draw::kMixture); });
   }
   const BatchedModel& eval_generators() const override { return U_.members(); }
   std::vector<GeneratorMixture> mixtures() const override { return mixtures_.all(); }
@@ -61,36 +62,36 @@ class Lipizzaner final : public Algorithm {
   void set_evaluator(Evaluator& evaluator) override { mixtures_.set_evaluator(evaluator); }
 
  private:
-  /// A step of every u against its cell's v. v plays as a copy, because batch norm keeps what it sees.
+  /// Takes one step of every u against a copy of its cell's v; the copy protects v's batch norm statistics.
   void train_generators() {
-    BatchedModel &u = U_.prepare_step(), &v = fitness_evaluator_.opponent_discriminators();
-    v.copy_from(V_.selected(), 0, fitness_evaluator_.cells());
-    const Batch fake = fitness_evaluator_.generate(u);
-    const Tensor logits = fitness_evaluator_.discriminate(v, fake);
+    BatchedModel &u = U_.prepare_step(), &v = fitness_.opponent_discriminators();
+    v.copy_from(V_.selected(), 0, fitness_.cells());
+    const Batch fake = fitness_.generate(u);
+    const Tensor logits = fitness_.discriminate(v, fake);
     loss_u_(logits, fake.y, v.output_gradient());
-    u.train_step(v.backward(Grads::kInput), 1.0 / static_cast<double>(gan().batch));
-    fitness_evaluator_.advance_tick();
+    u.optimizer().backward_and_step(v.backward(Grads::kInput), 1.0 / static_cast<double>(gan().batch));
+    fitness_.advance_tick();
   }
 
-  /// A step of every v on its cell's data and on samples of u, which plays as a copy.
+  /// Takes one step of every v on its cell's data and on samples from a copy of u.
   void train_discriminators() {
-    BatchedModel &v = V_.prepare_step(), &u = fitness_evaluator_.opponent_generators();
+    BatchedModel &v = V_.prepare_step(), &u = fitness_.opponent_generators();
     const int64_t b = gan().batch;
-    const Batch all = samples_.view(fitness_evaluator_.cells()), real = all.rows(0, b), fake = all.rows(b, b);
-    u.copy_from(U_.selected(), 0, fitness_evaluator_.cells());
-    copy(world().device(), fitness_evaluator_.generate(u), fake);
-    fitness_evaluator_.sample(real);
-    const Tensor logits = fitness_evaluator_.discriminate(v, all, /*groups=*/2), gradient = v.output_gradient();
+    const Batch all = samples_.view(fitness_.cells()), real = all.rows(0, b), fake = all.rows(b, b);
+    u.copy_from(U_.selected(), 0, fitness_.cells());
+    copy(world().device(), fitness_.generate(u), fake);
+    fitness_.sample(real);
+    const Tensor logits = fitness_.discriminate(v, all, /*groups=*/2), gradient = v.output_gradient();
     float* const sums = loss_v_.sums().data;
     const float mean = 1.f / static_cast<float>(b);
-    fitness_evaluator_.loss(ops::GanRole::kReal, logits.rows(0, b), real.y, sums, gradient.rows(0, b), mean);
-    fitness_evaluator_.loss(ops::GanRole::kFake, logits.rows(b, b), fake.y, sums, gradient.rows(b, b), mean);
+    fitness_.loss(ops::GanRole::kReal, logits.rows(0, b), real.y, sums, gradient.rows(0, b), mean);
+    fitness_.loss(ops::GanRole::kFake, logits.rows(b, b), fake.y, sums, gradient.rows(b, b), mean);
     loss_v_.count_pass();
     v.train_step();
-    fitness_evaluator_.advance_tick();
+    fitness_.advance_tick();
   }
 
-  /// Every cell sends its pair to its neighbors, with optimizers, step counts and learning rates.
+  /// Sends each cell's u and v to its neighbors, with optimizer state, step counts and learning rates.
   void send_to_neighbors() {
     constexpr int64_t kControlBytes = 4 * 4;
     const Neighbors all = options_.neighborhoods(workers().alive());
@@ -102,8 +103,8 @@ class Lipizzaner final : public Algorithm {
   }
 
   const LipizzanerOptions options_;
-  const int64_t batches_;  // in an epoch
-  FitnessEvaluator fitness_evaluator_;
+  const int64_t batches_;  // per epoch
+  FitnessEvaluator fitness_;
   Population U_, V_;  // generators and discriminators
   GeneratorLoss loss_u_;
   MeanLoss& loss_v_;
@@ -113,8 +114,7 @@ class Lipizzaner final : public Algorithm {
 
 const AlgorithmRegistration registration{
     {"lipizzaner",
-     "spatial coevolution: a GAN in every cell of a torus, that learns from its neighbors (Schmiedlechner et al. "
-     "2018)",
+     "Lipizzaner: spatial coevolution of GANs on a toroidal grid (Schmiedlechner et al. 2018)",
      LipizzanerOptions::options(),
      make<Lipizzaner>,
      {"world.workers=4", "gan.shared_init=false", "data.partition=diet", "data.fraction=0.07", "run.iterations=800",

@@ -1,5 +1,4 @@
-// GANs without any exchange: `standalone`, one GAN on all the data (as in Hardy et al. 2019), and `local`, one for each
-// worker on its own data (called stand-alone in Hardy et al. 2018).
+// Baselines without communication: `standalone` trains one GAN on all data (as in Hardy et al. 2019), and `local` trains one GAN per worker on its shard (called stand-alone in Hardy et al. 2018).
 #include "algorithms/core/gan.h"
 
 namespace agon {
@@ -21,17 +20,16 @@ class Standalone final : public Local {
   explicit Standalone(TrainContext& context) : Local(context) {
     if (gan().workers != 1)
       fail(ErrorCode::kUsage,
-           "algorithm \"standalone\" is one GAN on all the data, but world.workers is {}; expected 1, or algorithm "
-           "\"local\"",
+           "algorithm \"standalone\" trains one GAN on all data, but world.workers is {}; set it to 1, or use algorithm \"local\"",
            gan().workers);
   }
 };
 
 const AlgorithmRegistration local{
-    {"local", "one GAN for each worker, no exchange", {}, make<Local>, {"algorithm.local_steps=2"}}};
+    {"local", "baseline: one GAN per worker, without communication", {}, make<Local>, {"algorithm.local_steps=2"}}};
 const AlgorithmRegistration standalone{{"standalone",
-                                        "one GAN that sees all the data",
-                                        {{"world.workers", "1", "N; a standalone GAN is alone"}},
+                                        "baseline: one GAN trained on all data",
+                                        {{"world.workers", "1", "Number of workers N, which must be 1 for a standalone GAN."}},
                                         make<Standalone>,
                                         {"world.workers=1"}}};
 

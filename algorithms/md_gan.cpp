@@ -1,4 +1,4 @@
-// MD-GAN: one generator on the server, N discriminators on workers that swap (Hardy, Le Merrer & Sericola, IPDPS 2019).
+// MD-GAN: one generator on the server, N discriminators that the workers swap (Hardy, Le Merrer & Sericola, IPDPS 2019, Algorithm 1). Compression, Byzantine workers and fewer discriminators than workers follow its section VII.
 #include <algorithm>
 #include <cmath>
 
@@ -9,8 +9,7 @@
 namespace agon {
 namespace {
 
-/// kappa: a number of batches, or floor(log N), at least 1: "log" is the natural one, "log2" that of the paper's
-/// section II.
+/// Returns kappa, the number of batches per iteration: an integer, or max(1, floor(log N)) with the natural logarithm ("log") or that of the paper's section II ("log2").
 int64_t read_kappa(const Settings& settings, int64_t workers) {
   const char* const key = "algorithm.kappa";
   if (settings.is_text(key)) {
@@ -33,23 +32,21 @@ class MdGan final : public Algorithm {
         compression_(read_compression(context.settings(), "algorithm.compress_batches")),
         G_(context, kappa_),
         D_(context, Place::kWorkers, {.replicas = swaps_.max_local(), .idle = byzantine_.free_riders()}),
-        feedback_(context, byzantine_, D_, kappa_, /*judges=*/swaps_.discriminators() / kappa_) {}
+        feedback_(context, byzantine_, D_, kappa_, /*workers_per_batch=*/swaps_.discriminators() / kappa_) {}
 
-  // Algorithm 1. Section VII suggests the options: compression, liars, fewer discriminators than workers.
   void iterate() override {
-    // Server: kappa batches, but no more than there are discriminators. Worker n gets two, X_n^(d) and X_n^(g).
+    // Server: generate k batches, at most one per discriminator, and send two of them to each worker.
     const int64_t k = std::min(kappa_, std::ssize(workers().owners()));
     const Batch X = G_.generate(k);
-    // X_n^(d) = X^((n + 1) mod k), X_n^(g) = X^(n mod k), workers counted from 1 and batches from 0.
+    // X_n^(d) = X^((n + 1) mod k) and X_n^(g) = X^(n mod k), with workers numbered from 1 and batches from 0.
     world().scatter(X, {{.shift = 1, .to = D_.fake_batch()}, {.shift = 0, .to = D_.feedback_batch()}}, compression_);
-    G_.generate_ahead();  // with algorithm.overlap: the next X, while the workers judge this one
+    G_.generate_ahead();  // with algorithm.overlap: the next X, while the workers process this one
 
-    // Workers: L learning iterations on X^(d) and an X^(r) each (the paper keeps one for all L), then the error
-    // feedback F_n on X^(g).
+    // Workers: L steps on X^(d) and a fresh X^(r) each (the paper reuses one X^(r)), then the feedback F_n on X^(g).
     D_.train_step();
     const Tensor F = D_.feedback();
 
-    // Server: Delta w = 1/(N b) * sum over n and i of e_ni dx_i/dw, one backward pass for each batch, one Adam step.
+    // Server: Delta w = 1/(N b) * sum over n and i of e_ni dx_i/dw, then one optimizer step.
     G_.train_step(feedback_.gather(F, k));
 
     if (swaps_.due()) swaps_.exchange(D_);  // SWAP(), every E epochs
@@ -70,11 +67,11 @@ std::vector<Settings::Option> options() {
   std::vector<Settings::Option> list = {
       {"algorithm.kappa",
        "1",
-       "k: generated batches per iteration; \"log\": floor(ln N), \"log2\": floor(log2 N), N discriminators",
+       "Number of distinct batches k that the server generates per iteration, at most the number of discriminators N; \"log\" means floor(ln N) and \"log2\" means floor(log2 N).",
        {"log", "log2"}},
       {"algorithm.compress_batches",
        "\"none\"",
-       "how generated batches are sent: as floats, or in fewer bits",
+       "Compression of the generated batches that the server sends: none (float32), bfloat16, or int8 with one scale per sample.",
        {"none", "bf16", "int8"}},
       ServerGenerator::option(),
       Swaps::count_option()};
@@ -84,7 +81,7 @@ std::vector<Settings::Option> options() {
 }
 
 const AlgorithmRegistration registration{
-    {"md-gan", "one generator on the server, a discriminator on every worker that swaps (Hardy et al. 2019)", options(),
+    {"md-gan", "MD-GAN: one generator on the server, one discriminator per worker, swapped periodically (Hardy et al. 2019)", options(),
      make<MdGan>}};
 
 }  // namespace

@@ -1,6 +1,6 @@
-// The framework of Ren, Liu, Yu & Guo (2021): devices train discriminators, which the server averages; the server
-// trains the generator against the average. Both train in turn (`ren-serial`) or at once (`ren-parallel`).
-// The paper writes plain SGD on log(1 - D); the presets have Adam, whose moments stay at their device, and -log D.
+// The framework of Ren, Liu, Yu & Guo (2021): devices train discriminators, the server averages them (FedAvg) and trains the generator against the average, either afterwards (`ren-serial`) or concurrently (`ren-parallel`).
+//
+// The paper uses plain SGD on log(1 - D). The presets use -log D and Adam, with optimizer state that stays on each device.
 #include <algorithm>
 
 #include "algorithms/core/gan.h"
@@ -9,10 +9,10 @@
 namespace agon {
 namespace {
 
-/// M, the samples of the server in each of its steps.
+/// Returns M, the batch size of the server's generator steps.
 int64_t server_batch(const TrainContext& context) {
-  const int64_t own = context.settings().integer("algorithm.server_batch", 0, 1 << 20);
-  return own > 0 ? own : context.gan().batch;
+  const int64_t configured = context.settings().integer("algorithm.server_batch", 0, 1 << 20);
+  return configured > 0 ? configured : context.gan().batch;
 }
 
 class Ren final : public Algorithm {
@@ -21,23 +21,22 @@ class Ren final : public Algorithm {
       : Algorithm(context),
         serial_(context.settings().text("algorithm.name") == "ren-serial"),
         generator_steps_(context.settings().integer("algorithm.generator_steps", 1, kMaxSteps - gan().local_steps)),
-        wire_(read_model_bits(context.settings())),
+        model_precision_(read_model_bits(context.settings())),
         schedule_(context),
         G_(context, Place::kServer, {.batch = server_batch(context)}),
         D_(context, Place::kServer),
         device_G_(context, Place::kWorkers, {.batch = gan().batch, .trains = false}),
         device_D_(context) {
     if (!context.settings().flag("gan.shared_init"))
-      fail(ErrorCode::kUsage, "algorithm \"{}\" starts from one global GAN; gan.shared_init must be true",
+      fail(ErrorCode::kUsage, "algorithm \"{}\" starts from one global GAN; set gan.shared_init to true",
            context.settings().text("algorithm.name"));
     if (gan().relativistic)
       fail(ErrorCode::kUsage,
-           "a relativistic loss compares with real samples, which the server of \"{}\" does not have; "
-           "set another gan.loss",
+           "the relativistic loss needs real samples, which the server of \"{}\" does not have; choose another gan.loss",
            context.settings().text("algorithm.name"));
   }
 
-  /// A communication round, in the steps of section III.A.
+  /// Runs one communication round (section III.A).
   void iterate() override {
     // Step 1: device scheduling.
     const std::vector<int64_t> S = schedule_.devices(world());
@@ -49,12 +48,12 @@ class Ren final : public Algorithm {
     // Steps 3 to 5: upload, averaging, broadcast. The serial schedule updates the generator against the new average.
     average(S);
     if (serial_) update_generator(S);
-    world().broadcast(G_.model(), device_G_.model(), MessageKind::kGenerators, wire_);
+    world().broadcast(G_.model(), device_G_.model(), MessageKind::kGenerators, model_precision_);
   }
   const BatchedModel& eval_generators() const override { return G_.model(); }
 
  private:
-  /// Algorithm 1: n_d steps of each device's discriminator against the generator that was broadcast last.
+  /// Runs n_d discriminator steps on each device against the last broadcast generator (Algorithm 1).
   void update_devices() {
     for (int64_t j = 0; j < gan().local_steps; ++j) {
       copy(world().device(), device_G_.generate(static_cast<uint32_t>(j)), device_D_.fake_batch());
@@ -62,24 +61,22 @@ class Ren final : public Algorithm {
     }
   }
 
-  /// Algorithm 2: every device gets the mean over S, without late uploads (footnote 1). The weights are the mini-batch
-  /// sizes m_k: b for every device, however much data it has.
+  /// Averages the discriminators of S, without late uploads (footnote 1), and broadcasts the result (Algorithm 2). The weights are the batch sizes m_k, which are b for every device regardless of its shard size.
   void average(const std::vector<int64_t>& S) {
     const int64_t floats = device_D_.model().model_floats(/*with_optimizer_state=*/false);
-    const std::vector<int64_t> in_time = trace().enforce_deadline(S, floats * (wire_ == Precision::kBf16 ? 2 : 4));
-    if (in_time.empty())  // phi stays what it was
-      return world().broadcast(D_.model(), device_D_.model(), MessageKind::kDiscriminators, wire_);
+    const std::vector<int64_t> in_time = trace().enforce_deadline(S, floats * (model_precision_ == Precision::kBf16 ? 2 : 4));
+    if (in_time.empty())  // phi is unchanged
+      return world().broadcast(D_.model(), device_D_.model(), MessageKind::kDiscriminators, model_precision_);
     std::vector<double> weights;
     const auto m_k = static_cast<double>(gan().batch);
     for (const int64_t k : workers().alive())
       weights.push_back(std::binary_search(in_time.begin(), in_time.end(), k) ? m_k : 0);
     world().mix(device_D_.model(), Mixing::average(workers().size(), weights), MessageKind::kDiscriminators,
-                Route::kServer, OptimizerState::kKeep, wire_);
+                Route::kServer, OptimizerState::kKeep, model_precision_);
     world().fetch(device_D_.model(), workers().alive().front(), D_.model());  // every device has the average now
   }
 
-  /// Algorithm 3: n_g steps of the generator against the global discriminator, on the noise of the scheduled devices in
-  /// turn, whose seeds the server knows (section III.A).
+  /// Runs n_g generator steps against the global discriminator (Algorithm 3). Reuses the noise of the scheduled devices in turn; the server knows their seeds (section III.A).
   void update_generator(const std::vector<int64_t>& S) {
     for (int64_t j = 0; j < generator_steps_; ++j) {
       const Batch fake = G_.generate_as(S[j % std::ssize(S)], static_cast<uint32_t>(j));
@@ -89,7 +86,7 @@ class Ren final : public Algorithm {
 
   const bool serial_;
   const int64_t generator_steps_;  // n_g
-  const Precision wire_;           // of models that are sent
+  const Precision model_precision_;           // of transmitted models
   const Schedule schedule_;
   Generators G_;             // theta
   Discriminators D_;         // phi, at the server
@@ -99,22 +96,22 @@ class Ren final : public Algorithm {
 
 std::vector<Settings::Option> options() {
   std::vector<Settings::Option> list = {
-      {"algorithm.local_steps", "5", "n_d: discriminator steps of a device per round"},
-      {"algorithm.generator_steps", "5", "n_g: generator steps of the server per round"},
-      {"algorithm.server_batch", "0", "M: samples in a step of the server; 0: as many as a device's"},
-      {"sim.deadline", "0.0", "seconds that a device has for a round; late ones are left out of it; 0: no limit"},
+      {"algorithm.local_steps", "5", "Number of discriminator steps n_d that each scheduled worker takes per round."},
+      {"algorithm.generator_steps", "5", "Number of generator steps n_g that the server takes per round."},
+      {"algorithm.server_batch", "0", "Batch size M of the server's generator steps, in samples; 0 uses algorithm.batch_size."},
+      {"sim.deadline", "0.0", "Time limit of a round in simulated seconds; uploads that miss it are left out of the average, and 0 means no limit."},
       model_bits_option()};
   for (Settings::Option& option : Schedule::options()) list.push_back(std::move(option));
   return list;
 }
 
 const AlgorithmRegistration serial{{"ren-serial",
-                                    "devices train discriminators, then the server the generator (Ren et al. 2021)",
+                                    "FedAvg of discriminators, then generator steps on the server (Ren et al. 2021)",
                                     options(),
                                     make<Ren>,
                                     {"algorithm.local_steps=1", "algorithm.generator_steps=1"}}};
 const AlgorithmRegistration parallel{{"ren-parallel",
-                                      "devices and server train at the same time (Ren et al. 2021)",
+                                      "FedAvg of discriminators, concurrent with generator steps on the server (Ren et al. 2021)",
                                       options(),
                                       make<Ren>,
                                       {"algorithm.local_steps=2", "algorithm.generator_steps=1"}}};

@@ -55,13 +55,20 @@ std::vector<double> mutated_weights(const std::vector<double>& weights, double s
 GeneratorMixture with_members(const GeneratorMixture& mixture, const std::vector<int64_t>& members) {
   if (members == mixture.members) return mixture;
   GeneratorMixture changed{members, std::vector<double>(members.size(), -1.0), mixture.holder};
-  double kept = 0, staying = 0;
+  double kept = 0, remaining = 0;
   for (size_t i = 0; i < members.size(); ++i)
     for (size_t j = 0; j < mixture.members.size(); ++j)
-      if (members[i] == mixture.members[j]) kept += changed.weights[i] = mixture.weights[j], ++staying;
-  const double newcomers = kept > 0 ? kept / staying : 1.0;
+      if (members[i] == mixture.members[j]) {
+changed.weights[i] = mixture.weights[j];
+kept += mixture.weights[j];
+++remaining;
+}
+  const double new_weight = kept > 0 ? kept / remaining : 1.0;
   double total = 0;
-  for (double& w : changed.weights) total += w = w < 0 || kept == 0 ? newcomers : w;
+  for (double& w : changed.weights) {
+if (w < 0 || kept == 0) w = new_weight;
+total += w;
+}
   for (double& w : changed.weights) w /= total;
   return changed;
 }

@@ -1,17 +1,17 @@
-// Fitness games of spatial coevolution, and what they have in common with training.
+// Fitness evaluation for spatial coevolution, and the forward passes that it shares with training.
 #include "algorithms/coevolution/fitness.h"
 
 #include <algorithm>
 
 namespace agon {
 
-/// Losses in every cell, of `players` against `opponents`.
+/// Points to the device's loss sums of `candidates` against `opponents` in every cell.
 struct FitnessEvaluator::Sums {
-  int64_t players, opponents;
-  float *u, *v;    // [players][opponents][N]
-  float* v_real;   // [players][N]
-  float* unasked;  // [N]
-  static int64_t count(int64_t players, int64_t opponents) { return 2 * players * opponents + players + 1; }
+  int64_t candidates, opponents;
+  float *u, *v;    // [candidates][opponents][N]
+  float* v_real;   // [candidates][N]
+  float* discarded;  // [N]
+  static int64_t count(int64_t candidates, int64_t opponents) { return 2 * candidates * opponents + candidates + 1; }
 };
 
 FitnessEvaluator::FitnessEvaluator(TrainContext& context, const LipizzanerOptions& options)
@@ -23,17 +23,15 @@ FitnessEvaluator::FitnessEvaluator(TrainContext& context, const LipizzanerOption
       opponent_v_(add_opponents("rival discriminators", gan_.discriminator, gan_.discriminator_options, true)),
       noise_(context.device(), cells(), gan_.batch, {1, 1, gan_.generator.latent}, gan_.conditional()),
       real_(context.device(), cells(), gan_.batch, gan_.sample(), gan_.conditional()),
-      unused_(context.device(), cells(), gan_.batch, gan_.discriminator->output()),
+      scratch_gradient_(context.device(), cells(), gan_.batch, gan_.discriminator->output()),
       sums_(context.device(), Sums::count(largest_neighborhood(), largest_neighborhood()) * cells()),
       tick_(context.device(), 1),
       batch_number_(context.device(), 1),
       first_cell_(context.device(), cells()) {
-  if (gan_.penalty || gan_.relativistic || gan_.generator_options.optimizer.scheduled() ||
-      gan_.discriminator_options.optimizer.scheduled())
+  if (gan_.penalty || gan_.relativistic || gan_.generator_options.optimizer.schedule.varies() ||
+      gan_.discriminator_options.optimizer.schedule.varies())
     fail(ErrorCode::kUsage,
-         "spatial coevolution chooses losses and learning rates by itself; leave discriminator.penalty, the "
-         "relativistic "
-         "loss, schedules and warm-up out");
+         "lipizzaner evolves its own losses and learning rates, and does not support discriminator.penalty, the relativistic loss, learning rate schedules or warmup; remove them");
 }
 
 BatchedModel& FitnessEvaluator::add_opponents(const char* name, std::shared_ptr<const Network> network,
@@ -94,15 +92,19 @@ void FitnessEvaluator::loss(ops::GanRole role, const Tensor& logits, const Label
                             const Tensor& gradient, float scale, std::optional<ops::GanLossKind> kind) {
   ops::GanLoss op = gan_.loss;
   op.kind = kind.value_or(op.kind);
-  op.role = role, op.replicas = cells(), op.batch = logits.batch, op.scale = scale;
-  op.logits = logits.block(), op.labels = labels.block();
-  op.dlogits = gradient ? gradient.block() : unused_.view().block();
+  op.role = role;
+op.replicas = cells();
+op.batch = logits.batch;
+op.scale = scale;
+  op.logits = logits.block();
+op.labels = labels.block();
+  op.dlogits = gradient ? gradient.block() : scratch_gradient_.view().block();
   op.loss = {sums, 1};
   run(op);
 }
 
-/// Plays one batch after the other of u against v, each on fresh noise, and adds up both sides' losses.
-void FitnessEvaluator::play(BatchedModel& u, BatchedModel& v, float* sums_u, float* sums_v) {
+/// Accumulates the losses of u and of v on algorithm.fitness_batches generated batches, each from fresh noise.
+void FitnessEvaluator::accumulate_fake_losses(BatchedModel& u, BatchedModel& v, float* sums_u, float* sums_v) {
   for (int64_t s = 0; s < options_.fitness_batches; ++s, advance_tick()) {
     const Batch fake = generate(u);
     const Tensor logits = discriminate(v, fake);
@@ -111,8 +113,8 @@ void FitnessEvaluator::play(BatchedModel& u, BatchedModel& v, float* sums_u, flo
   }
 }
 
-/// Adds up v's losses on the sample S of this iteration.
-void FitnessEvaluator::play_real(BatchedModel& v, float* sums) {
+/// Accumulates the loss of v on this iteration's real sample S.
+void FitnessEvaluator::accumulate_real_losses(BatchedModel& v, float* sums) {
   const auto S = static_cast<uint32_t>(options_.fitness_batches);
   const Batch real = real_.view(cells());
   for (uint32_t s = 0; s < S; ++s, advance_tick()) {
@@ -121,53 +123,52 @@ void FitnessEvaluator::play_real(BatchedModel& v, float* sums) {
   }
 }
 
-/// A row for each cell: the i-th member of its neighborhood; of a smaller neighborhood, itself.
+/// Returns the replica index of member i of each cell's neighborhood; smaller neighborhoods are padded with the cell itself.
 std::vector<int64_t> FitnessEvaluator::members(int64_t i) const {
   std::vector<int64_t> rows;
   for (const auto& all : neighborhoods_) rows.push_back(i < std::ssize(all) ? all[i] : all[0]);
   return rows;
 }
 
-/// All 0, in the same place each time.
-FitnessEvaluator::Sums FitnessEvaluator::no_sums(int64_t players, int64_t opponents) {
+/// Returns zeroed sums, at the same device address in every call.
+FitnessEvaluator::Sums FitnessEvaluator::zeroed_sums(int64_t candidates, int64_t opponents) {
   const int64_t N = cells();
-  run(ops::Fill{1, Sums::count(players, opponents) * N, {sums_.data(), 0}, 0.f});
-  float *u = sums_.data(), *v = u + players * opponents * N, *real = v + players * opponents * N;
-  return {players, opponents, u, v, real, real + players * N};
+  run(ops::Fill{1, Sums::count(candidates, opponents) * N, {sums_.data(), 0}, 0.f});
+  float *u = sums_.data(), *v = u + candidates * opponents * N, *real = v + candidates * opponents * N;
+  return {candidates, opponents, u, v, real, real + candidates * N};
 }
 
 FitnessEvaluator::Fitness FitnessEvaluator::evaluate_neighborhoods(const BatchedModel& generators,
                                                                    const BatchedModel& discriminators) {
   const int64_t n = largest_neighborhood(), N = cells();
-  const Sums sums = no_sums(n, n);
+  const Sums sums = zeroed_sums(n, n);
   for (int64_t j = 0; j < n; ++j) {
     copy_replicas(discriminators, opponent_v_, members(j), false);
-    play_real(opponent_v_, sums.v_real + j * N);
+    accumulate_real_losses(opponent_v_, sums.v_real + j * N);
     for (int64_t i = 0; i < n; ++i) {
       copy_replicas(generators, opponent_u_, members(i), false);
-      play(opponent_u_, opponent_v_, sums.u + (i * n + j) * N, sums.v + (j * n + i) * N);
+      accumulate_fake_losses(opponent_u_, opponent_v_, sums.u + (i * n + j) * N, sums.v + (j * n + i) * N);
     }
   }
   return fitness(sums);
 }
 
-/// How the opponents do is not asked for.
 FitnessEvaluator::Fitness FitnessEvaluator::evaluate_pairs(BatchedModel& u, BatchedModel& v,
                                                            const BatchedModel& generators,
                                                            const BatchedModel& discriminators) {
   const int64_t n = largest_neighborhood(), N = cells();
-  const Sums sums = no_sums(1, n);
-  play_real(v, sums.v_real);
+  const Sums sums = zeroed_sums(1, n);
+  accumulate_real_losses(v, sums.v_real);
   for (int64_t k = 0; k < n; ++k) {
     copy_replicas(discriminators, opponent_v_, members(k), false);
     copy_replicas(generators, opponent_u_, members(k), false);
-    play(u, opponent_v_, sums.u + k * N, sums.unasked);
-    play(opponent_u_, v, sums.unasked, sums.v + k * N);
+    accumulate_fake_losses(u, opponent_v_, sums.u + k * N, sums.discarded);
+    accumulate_fake_losses(opponent_u_, v, sums.discarded, sums.v + k * N);
   }
   return fitness(sums);
 }
 
-/// Means, over the opponents that a cell really has.
+/// Returns the mean losses over each cell's actual opponents, ignoring the padding.
 FitnessEvaluator::Fitness FitnessEvaluator::fitness(const Sums& sums) const {
   const std::vector<float> all = sums_.host();
   const auto sum = [&](const float* block, size_t i) { return all[static_cast<size_t>(block - sums_.data()) + i]; };
@@ -176,13 +177,15 @@ FitnessEvaluator::Fitness FitnessEvaluator::fitness(const Sums& sums) const {
   Fitness result{Losses(N), Losses(N)};
   for (size_t r = 0; r < N; ++r) {
     const size_t opponents = neighborhoods_[r].size();
-    for (size_t i = 0; i < std::min(opponents, static_cast<size_t>(sums.players)); ++i) {
+    for (size_t i = 0; i < std::min(opponents, static_cast<size_t>(sums.candidates)); ++i) {
       double sum_u = 0, sum_v = 0;
-      for (size_t k = 0; k < opponents; ++k)
-        sum_u += sum(sums.u, i * width + k * N + r), sum_v += sum(sums.v, i * width + k * N + r);
-      const double played = batches * static_cast<double>(opponents);
-      result.u[r].push_back(sum_u / played);
-      result.v[r].push_back(sum_v / played + sum(sums.v_real, i * N + r) / batches);
+      for (size_t k = 0; k < opponents; ++k) {
+sum_u += sum(sums.u, i * width + k * N + r);
+sum_v += sum(sums.v, i * width + k * N + r);
+}
+      const double passes = batches * static_cast<double>(opponents);
+      result.u[r].push_back(sum_u / passes);
+      result.v[r].push_back(sum_v / passes + sum(sums.v_real, i * N + r) / batches);
     }
   }
   return result;

@@ -8,69 +8,76 @@
 
 namespace agon {
 
-/// What a cell draws random numbers for, on the host: each purpose has numbers of its own.
+/// Names the independent host random streams of a cell.
 enum class Draw : uint32_t { kTournamentG, kTournamentD, kMixture, kLoss, kRatesG, kRatesD };
 
-/// The games in the cells of a grid, for all cells of this process at once: generators make samples, discriminators
-/// judge them, and the losses of both sides are their fitness (Schmiedlechner et al. 2018). An epoch draws many times,
-/// so this class counts moments, and random numbers are keyed by the tick at which they are drawn.
+/// Evaluates generators against discriminators for all N local cells at once; their losses are their fitness (Schmiedlechner et al. 2018). An epoch has many forward passes, so random numbers are keyed by a tick counter instead of the iteration.
 class FitnessEvaluator {
  public:
+  /// Allocates the opponents and buffers. Throws Error(kUsage) for gradient penalties, the relativistic loss and learning rate schedules.
   FitnessEvaluator(TrainContext& context, const LipizzanerOptions& options);
 
-  /// A new epoch, in which the cells train with so many batches.
+  /// Starts an epoch of `batches` training batches per cell.
   void begin_epoch(int64_t batches);
-  /// For each cell here its neighborhood, itself first, as replicas of a Population's members.
+  /// Returns each local cell's neighborhood (itself first) as replica indices into Population::members().
   const Neighbors& neighborhoods() const { return neighborhoods_; }
-  int64_t cells() const { return std::ssize(world_.membership().local_workers()); }  ///< N, here
-  /// Goes on to the next batch of the cells' data; sample() copies it to `real` [N, b].
+  /// Returns N, the number of local cells.
+  int64_t cells() const { return std::ssize(world_.membership().local_workers()); }  
+  /// Advances to the next batch of the cells' data.
   void next_batch() { run(ops::Advance{batch_number_.data()}); }
+  /// Copies the current batch of each cell's data to `real` [N, b, ...].
   void sample(const Batch& real) const;
 
+  /// Returns the current tick.
   uint64_t now() const { return now_; }
+  /// Advances the tick, so that the next pass draws fresh random numbers.
   void advance_tick();
-  /// Random numbers of the cells at this tick: on the device, and on the host.
+  /// Returns the cells' device random key at the current tick.
   RandomKey key(RandomStream stream, uint32_t draw = 0) const;
+  /// Returns the host random stream `draw` of local cell `replica` at the current tick.
   HostRandom host_random(int64_t replica, Draw draw) const;
 
-  /// G(z) of every cell, on fresh noise.
+  /// Returns G(z) [N, b, ...] for the noise of the current tick.
   Batch generate(BatchedModel& generators);
+  /// Returns the logits of `batch`, which consists of `groups` parts with separate batch norm statistics.
   Tensor discriminate(BatchedModel& discriminators, const Batch& batch, int64_t groups = 1) const;
-  /// Adds losses to `sums`, of the game's kind or of `kind`. Writes `scale` times their gradients with respect to the
-  /// logits to `gradient`, if given.
+  /// Adds each cell's loss (`kind`, or gan.loss by default) to `sums` [N] on the device. If `gradient` is given, writes `scale` times the gradient with respect to `logits` to it.
   void loss(ops::GanRole role, const Tensor& logits, const Labels& labels, float* sums, const Tensor& gradient = {},
             float scale = 1, std::optional<ops::GanLossKind> kind = {});
-  /// For all cells here, if there are any.
+  /// Runs `operation` on the device, unless this process has no cells.
   template <class Operation>
   void run(const Operation& operation) const {
     if (cells() > 0) world_.device().run(operation);
   }
 
-  using Losses = std::vector<std::vector<double>>;  // [cell here][member of its neighborhood], lower is better
-  /// Mean losses of generators u and discriminators v.
+  /// Holds losses as [local cell][neighborhood member]; lower is better.
+  using Losses = std::vector<std::vector<double>>;  
+  /// Holds the mean losses of both populations.
   struct Fitness {
-    Losses u, v;
+    Losses u;  ///< generators
+Losses v;  ///< discriminators
   };
-  /// Plays each generator of a neighborhood against each of its discriminators.
+  /// Evaluates every generator of each neighborhood against every discriminator of it.
   Fitness evaluate_neighborhoods(const BatchedModel& generators, const BatchedModel& discriminators);
-  /// Plays a pair of each cell, u and v, against the same opponents on the same real sample.
+  /// Evaluates each cell's trained `u` and `v` against the same opponents and real samples as evaluate_neighborhoods().
   Fitness evaluate_pairs(BatchedModel& u, BatchedModel& v, const BatchedModel& generators,
                          const BatchedModel& discriminators);
 
-  /// [N] an opponent for each cell, which does not learn.
+  /// Returns N frozen scratch generators, to be overwritten with each cell's opponent.
   BatchedModel& opponent_generators() { return opponent_u_; }
+  /// Returns N frozen scratch discriminators, which can backpropagate to their input.
   BatchedModel& opponent_discriminators() { return opponent_v_; }
 
  private:
   BatchedModel& add_opponents(const char* name, std::shared_ptr<const Network> network, ModelOptions options,
                               bool differentiable);
-  /// For real data, which are the same in all cells with algorithm.reference_impl.
+  /// Returns the key for sampling real data; all cells share it with algorithm.reference_impl.
   RandomKey data_key(RandomStream stream, uint32_t draw) const;
   struct Sums;
-  Sums no_sums(int64_t players, int64_t opponents);
+  Sums zeroed_sums(int64_t candidates, int64_t opponents);
   Fitness fitness(const Sums& sums) const;
-  void play(BatchedModel& u, BatchedModel& v, float* sums_u, float* sums_v);
-  void play_real(BatchedModel& v, float* sums);
+  void accumulate_fake_losses(BatchedModel& u, BatchedModel& v, float* sums_u, float* sums_v);
+  void accumulate_real_losses(BatchedModel& v, float* sums);
   std::vector<int64_t> members(int64_t i) const;
   int64_t largest_neighborhood() const { return options_.largest_neighborhood(world_.membership().alive()); }
 
@@ -78,12 +85,13 @@ class FitnessEvaluator {
   World& world_;
   const GanConfig& gan_;
   const LipizzanerOptions& options_;
-  BatchedModel &opponent_u_, &opponent_v_;
+  BatchedModel& opponent_u_;
+BatchedModel& opponent_v_;
   BatchBuffer noise_, real_;  // [N, b]
-  TensorBuffer unused_;       // [N, b], of losses that nothing learns from
+  TensorBuffer scratch_gradient_;       // [N, b]: receives loss gradients that are not needed
   Buffer<float> sums_;        // see Sums
   Buffer<uint64_t> tick_;     // [1]
-  /// [1] since the start of the run. The device counts, so that every batch of an epoch is the same program.
+  /// [1] batches since the start of the run. Counted on the device, so that every batch runs the same operations.
   Buffer<uint64_t> batch_number_;
   Buffer<uint32_t> first_cell_;  // [N] zeros
   uint64_t now_ = 0;

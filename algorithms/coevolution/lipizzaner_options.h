@@ -8,31 +8,31 @@
 
 namespace agon {
 
-/// The keys algorithm.* of Lipizzaner, checked.
+/// Holds Lipizzaner's validated algorithm.* keys.
 struct LipizzanerOptions {
-  /// Them, and other defaults for an algorithm whose iterations are epochs.
+  /// Returns Lipizzaner's keys, and defaults of shared keys that suit iterations of one epoch each.
   static std::vector<Settings::Option> options() {
     return {
-        {"run.iterations", "200", "epochs of every cell's data"},
-        {"run.evaluate_every", "10", "epochs between scores; 0: never, and the first cell's mixture is the result"},
-        {"run.log_every", "1", "epochs between log lines; losses are checked for NaN there; 0: never"},
-        {"run.sample_every", "10", "epochs between sample images; 0: only at the end"},
+        {"run.iterations", "200", "Number of iterations, each of which is one epoch of every cell."},
+        {"run.evaluate_every", "10", "Epochs between evaluations; 0 disables evaluation, and the result is then the first cell's mixture."},
+        {"run.log_every", "1", "Epochs between log lines, at which losses are also checked for NaN; 0 disables logging."},
+        {"run.sample_every", "10", "Epochs between sample images; 0 writes samples only at the end."},
         {"run.checkpoint_every", "10",
-         "epochs between checkpoints; there is also one about every minute (large ones: less often), and at the end"},
-        {"world.workers", "9", "N: cells of the grid"},
-        {"algorithm.rows", "0", "rows of the grid of world.workers cells; 0: the most square grid"},
-        {"algorithm.tournament", "2", "members of a tournament, which picks whom a cell trains"},
-        {"algorithm.fitness_batches", "10", "fitness is a mean over so many batches"},
-        {"algorithm.skip_discriminator", "1", "batches that D skips after each of its steps"},
-        {"algorithm.rate_mutation", "1e-4", "learning rates: scale of their Gaussian mutation, in units of the first"},
-        {"algorithm.rate_probability", "0.5", "learning rates: how probable a mutation is, each batch"},
-        {"algorithm.mixture_sigma", "0.01", "mixture weights: standard deviation of their mutation; needs a scorer"},
-        {"algorithm.mustangs", "false", "each epoch a cell draws G's loss: minimax, least squares or non-saturating"},
+         "Epochs between checkpoints; one is also written about every minute (less often for large models) and at the end."},
+        {"world.workers", "9", "Number of cells N in the grid, each of which is one worker."},
+        {"algorithm.rows", "0", "Number of rows of the grid, which must divide world.workers; 0 makes the grid as square as possible."},
+        {"algorithm.tournament", "2", "Number of neighborhood members in the tournament that selects which generator and discriminator a cell trains."},
+        {"algorithm.fitness_batches", "10", "Number of batches over which fitness is averaged."},
+        {"algorithm.skip_discriminator", "1", "Number of batches that the discriminator skips after each of its steps."},
+        {"algorithm.rate_mutation", "1e-4", "Standard deviation of the Gaussian mutation of learning rates, as a multiple of the initial learning rate."},
+        {"algorithm.rate_probability", "0.5", "Probability that a learning rate mutates before a step."},
+        {"algorithm.mixture_sigma", "0.01", "Standard deviation of the Gaussian mutation of mixture weights; for images, the weights evolve only if there is a feature extractor."},
+        {"algorithm.mustangs", "false", "Whether each cell draws its generator loss every epoch from minimax, least squares and non-saturating (Mustangs, Toutouh et al. 2019)."},
         {"algorithm.reference_impl", "false",
-         "as the authors' program: mirrored neighbors, one start and one data order for all, learning rates that "
-         "keep"}};
+         "Whether to follow the authors' code where it differs from the paper: transposed neighborhoods, the same initial weights and data order in all cells, and constant learning rates."}};
   }
 
+  /// Reads the keys for a grid of `cells` cells. Throws Error(kUsage) for unsupported combinations.
   explicit LipizzanerOptions(const Settings& settings, int64_t cells)
       : torus(cells, settings.integer("algorithm.rows", 0)),
         reference_impl(settings.flag("algorithm.reference_impl")),
@@ -45,24 +45,22 @@ struct LipizzanerOptions {
         rate_probability(settings.number("algorithm.rate_probability", 0, 1)) {
     if (const int64_t steps = settings.integer("algorithm.local_steps", 1); steps > 1)
       fail(ErrorCode::kUsage,
-           "algorithm.local_steps is {}, but Lipizzaner makes at most one step of D for each of G; see "
-           "algorithm.skip_discriminator",
+           "algorithm.local_steps is {}, but Lipizzaner takes at most one discriminator step per generator step; set it to 1, and see algorithm.skip_discriminator",
            steps);
     if (!reference_impl) return;
     if (!settings.text("data.sites").empty())
       fail(ErrorCode::kUsage,
-           "algorithm.reference_impl has one data order for all, so workers cannot have data of their own; "
-           "leave it out, or data.sites");
+           "algorithm.reference_impl uses the same data order in all cells, so workers cannot have their own data; remove it or data.sites");
     if (torus.rows() != torus.columns())
       fail(ErrorCode::kUsage,
-           "algorithm.reference_impl mirrors the grid at its diagonal, but it has {} rows and {} columns", torus.rows(),
+           "algorithm.reference_impl needs a square grid, but it has {} rows and {} columns; change world.workers or algorithm.rows", torus.rows(),
            torus.columns());
     if (settings.text("data.partition") != "diet" || settings.number("data.fraction") != 1)
       fail(ErrorCode::kUsage,
-           "algorithm.reference_impl has no data partition; expected data.partition = \"diet\" and data.fraction = 1");
+           "algorithm.reference_impl uses no data partition (every cell has all data); set data.partition = \"diet\" and data.fraction = 1");
   }
 
-  /// Neighborhoods of the living cells, as numbers among them: members[r] begins with r itself.
+  /// Returns the neighborhood of each alive cell as indices into `alive`; neighborhood r starts with r itself.
   Neighbors neighborhoods(const std::vector<int64_t>& alive) const {
     Neighbors all;
     for (int64_t cell : alive) {
@@ -72,7 +70,7 @@ struct LipizzanerOptions {
     return all;
   }
 
-  /// The number of members of the largest neighborhood. The games of all cells are batched for that many.
+  /// Returns the size of the largest neighborhood, to which batched fitness evaluation pads all others.
   int64_t largest_neighborhood(const std::vector<int64_t>& alive) const {
     size_t largest = 0;
     for (const auto& members : neighborhoods(alive)) largest = std::max(largest, members.size());
@@ -80,10 +78,14 @@ struct LipizzanerOptions {
   }
 
   const Torus torus;
-  const bool reference_impl, mustangs;
-  const int64_t tournament, skip;
-  const int64_t fitness_batches;
-  const double mixture_sigma, rate_scale, rate_probability;
+  const bool reference_impl;  ///< follow the authors' code instead of the paper
+const bool mustangs;  ///< draw the generator loss every epoch
+const int64_t tournament;  ///< members per tournament
+const int64_t skip;  ///< batches that D skips after each step
+const int64_t fitness_batches;  ///< batches per fitness evaluation
+const double mixture_sigma;  ///< standard deviation of mixture weight mutations
+const double rate_scale;  ///< scale of learning rate mutations, relative to the initial rate
+const double rate_probability;  ///< probability of a learning rate mutation per step
 };
 
 }  // namespace agon

@@ -9,7 +9,7 @@ namespace agon {
 
 Mixtures::Mixtures(TrainContext& context, const LipizzanerOptions& options, const BatchedModel& generators)
     : world_(context.world()), gan_(context.gan()), options_(options), generators_(generators) {
-  if (!world_.membership().local_workers().empty()) exhibit_.emplace(context.device(), gan_.generator);
+  if (!world_.membership().local_workers().empty()) sampler_.emplace(context.device(), gan_.generator);
   context.state().add(
       "mixtures", [this] { return save(); }, [this](const nlohmann::json& saved) { restore(saved); });
 }
@@ -18,32 +18,31 @@ void Mixtures::set_evaluator(Evaluator& evaluator) {
   evaluator_ = evaluator.calibration_momentum() ? &evaluator : nullptr;
 }
 
-/// Every generator's samples are drawn once, where it is; a mixture takes from each in proportion to its weight.
+// Each generator is sampled once, in its own process; mixtures draw from these samples in proportion to their weights.
 void Mixtures::evolve(uint64_t tick, const std::function<HostRandom(int64_t r)>& draws) {
-  std::erase_if(of_cells_, [&](const auto& cell) { return !world_.membership().is_alive(cell.first); });
+  std::erase_if(by_cell_, [&](const auto& cell) { return !world_.membership().is_alive(cell.first); });
   if (!evaluator_) return;
-  const std::vector<int64_t>& here = world_.membership().local_workers();
+  const std::vector<int64_t>& local = world_.membership().local_workers();
   const Evaluator::Rows blank = evaluator_->blank();
   std::vector<float> samples;  // [cell][count][width]
-  samples.reserve(here.size() * static_cast<size_t>(blank.count * blank.width));
-  for (int64_t r = 0; r < std::ssize(here); ++r) {
-    exhibit_->set(exhibit_->with_own_statistics({generators_.replica_weights(r), generators_.replica_state(r)}));
-    const Evaluator::Rows rows = evaluator_->look(*exhibit_, gan_.seed, tick);
+  samples.reserve(local.size() * static_cast<size_t>(blank.count * blank.width));
+  for (int64_t r = 0; r < std::ssize(local); ++r) {
+    sampler_->set(sampler_->recalibrate({generators_.replica_weights(r), generators_.replica_state(r)}));
+    const Evaluator::Rows rows = evaluator_->look(*sampler_, gan_.seed, tick);
     samples.insert(samples.end(), rows.values.begin(), rows.values.end());
   }
   samples = world_.all_gather(std::move(samples), blank.count * blank.width);
 
   std::vector<Weights> weights;
-  for (int64_t r = 0; r < std::ssize(here); ++r) weights.push_back(evolved(of(here[r]), samples, draws(r)));
+  for (int64_t r = 0; r < std::ssize(local); ++r) weights.push_back(evolved(mixture_of(local[r]), samples, draws(r)));
   weights = world_.all_gather(std::move(weights));
   for (int64_t cell : world_.membership().alive()) {
-    GeneratorMixture& now = of_cells_[cell] = of(cell);
+    GeneratorMixture& now = by_cell_[cell] = mixture_of(cell);
     std::copy_n(weights[world_.membership().owner_index(cell)].begin(), now.weights.size(), now.weights.begin());
   }
 }
 
-/// A (1+1) evolution strategy: the child of a cell's weights takes their place if its samples are strictly closer to
-/// real data.
+/// Runs one (1+1) generation: returns the child's weights if its samples are strictly closer to the real data, else the parent's.
 Mixtures::Weights Mixtures::evolved(const GeneratorMixture& parent, const std::vector<float>& samples,
                                     HostRandom random) const {
   GeneratorMixture child = parent;
@@ -64,18 +63,18 @@ Mixtures::Weights Mixtures::evolved(const GeneratorMixture& parent, const std::v
   return weights;
 }
 
-/// Of cells, not replicas; who has joined or was lost since the last epoch is taken in or out.
-GeneratorMixture Mixtures::of(int64_t cell) const {
+/// Returns the mixture of `cell` with cell ids as members, updated for joins and failures since the last epoch.
+GeneratorMixture Mixtures::mixture_of(int64_t cell) const {
   const std::vector<int64_t> members =
       options_.torus.neighborhood(cell, world_.membership().alive(), options_.reference_impl);
-  const auto known = of_cells_.find(cell);
-  return with_members(known == of_cells_.end() ? GeneratorMixture{{}, {}, cell} : known->second, members);
+  const auto known = by_cell_.find(cell);
+  return with_members(known == by_cell_.end() ? GeneratorMixture{{}, {}, cell} : known->second, members);
 }
 
 std::vector<GeneratorMixture> Mixtures::all() const {
   std::vector<GeneratorMixture> list;
   for (int64_t cell : world_.membership().alive()) {
-    list.push_back(of(cell));
+    list.push_back(mixture_of(cell));
     for (int64_t& member : list.back().members) member = world_.membership().owner_index(member);
   }
   return list;
@@ -83,15 +82,15 @@ std::vector<GeneratorMixture> Mixtures::all() const {
 
 nlohmann::json Mixtures::save() const {
   nlohmann::json list = nlohmann::json::array();
-  for (const auto& [cell, mixture] : of_cells_) list.push_back({cell, mixture.members, mixture.weights});
+  for (const auto& [cell, mixture] : by_cell_) list.push_back({cell, mixture.members, mixture.weights});
   return list;
 }
 
 void Mixtures::restore(const nlohmann::json& saved) {
-  of_cells_.clear();
+  by_cell_.clear();
   for (const auto& entry : saved) {
     const auto cell = entry.at(0).get<int64_t>();
-    of_cells_[cell] = {entry.at(1).get<std::vector<int64_t>>(), entry.at(2).get<std::vector<double>>(), cell};
+    by_cell_[cell] = {entry.at(1).get<std::vector<int64_t>>(), entry.at(2).get<std::vector<double>>(), cell};
   }
 }
 

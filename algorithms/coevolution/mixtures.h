@@ -14,37 +14,34 @@
 
 namespace agon {
 
-/// The results of Lipizzaner's cells: each cell has a mixture of its neighborhood's generators, whose weights a (1+1)
-/// evolution strategy finds (Schmiedlechner et al. 2018, section 3).
+/// Holds Lipizzaner's result: for each cell, a mixture of its neighborhood's generators, with weights optimized by a (1+1) evolution strategy (Schmiedlechner et al. 2018, section 3).
 class Mixtures {
  public:
-  /// `generators` has a replica for each cell here; it must outlive this.
+  /// Registers the mixtures as state. `generators` has one replica per local cell, and must outlive this object.
   Mixtures(TrainContext& context, const LipizzanerOptions& options, const BatchedModel& generators);
 
-  /// Sets the evaluator that compares mixtures. Without one that calibration_momentum(), the mixtures' weights do not
-  /// change.
+  /// Sets the evaluator that compares mixtures. If it cannot compute distances, the mixture weights stay constant.
   void set_evaluator(Evaluator& evaluator);
-  /// Makes one child of every cell's mixture, and keeps the better of the two. `draws` are the random numbers of the
-  /// r-th cell here; samples are keyed by `tick`. Called in all processes.
+  /// Mutates every cell's mixture once, and keeps the better of parent and child. `draws(r)` returns the random stream of local cell r; samples are keyed by `tick`. Collective.
   void evolve(uint64_t tick, const std::function<HostRandom(int64_t r)>& draws);
-  /// The mixture of each living cell; its members are indices into the list of living cells.
+  /// Returns the mixture of each alive cell; members are indices into the list of alive cells.
   std::vector<GeneratorMixture> all() const;
 
  private:
-  using Weights = std::array<double, 5>;  // of a neighborhood
+  using Weights = std::array<double, 5>;  // one per neighborhood member
 
   nlohmann::json save() const;
   void restore(const nlohmann::json& saved);
-  GeneratorMixture of(int64_t cell) const;
+  GeneratorMixture mixture_of(int64_t cell) const;
   Weights evolved(const GeneratorMixture& parent, const std::vector<float>& samples, HostRandom random) const;
 
   const World& world_;
   const GanConfig& gan_;
   const LipizzanerOptions& options_;
   const BatchedModel& generators_;
-  std::optional<Generator> exhibit_;  // where there are cells
+  std::optional<Generator> sampler_;  // empty in a process without cells
   Evaluator* evaluator_ = nullptr;
-  std::map<int64_t, GeneratorMixture> of_cells_;
+  std::map<int64_t, GeneratorMixture> by_cell_;
 };
 
 }  // namespace agon

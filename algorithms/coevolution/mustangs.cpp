@@ -1,4 +1,4 @@
-// Mustangs: losses that cells draw (Toutouh et al. 2019).
+// Mustangs: each cell draws its generator loss at random (Toutouh et al. 2019).
 #include "algorithms/coevolution/mustangs.h"
 
 #include "kernels/common/mixing.h"
@@ -28,17 +28,17 @@ void GeneratorLoss::begin_epoch() {
   drawn_ = selection(drawn);
 }
 
-/// With Mustangs all three losses are computed for every cell, so that every epoch is the same program.
+// Mustangs computes all three losses for every cell and then selects one, so that every epoch runs the same operations.
 void GeneratorLoss::operator()(const Tensor& logits, const Labels& labels, const Tensor& gradient) {
   if (!gradients_.view()) {
     fitness_evaluator_.loss(ops::GanRole::kGenerator, logits, labels, mean_.sums().data, gradient);
     return mean_.count_pass();
   }
-  Tensor of_all = gradients_.view();
+  Tensor slot = gradients_.view();
   for (const ops::GanLossKind kind : kLosses) {
-    fitness_evaluator_.loss(ops::GanRole::kGenerator, logits, labels, mean_.sums().data, of_all, 1, kind);
+    fitness_evaluator_.loss(ops::GanRole::kGenerator, logits, labels, mean_.sums().data, slot, 1, kind);
     mean_.count_pass();
-    of_all.data += fitness_evaluator_.cells() * of_all.stride;
+    slot.data += fitness_evaluator_.cells() * slot.stride;
   }
   fitness_evaluator_.run(ops::Mix{gradient.size_per_replica(), gradients_.view().block(), gradient.block(), drawn_});
 }

@@ -7,21 +7,21 @@
 
 namespace agon {
 
-/// What the generators of Lipizzaner's cells learn from: gan.loss or, with algorithm.mustangs, one of three losses that
-/// each cell draws anew for every epoch (Toutouh, Hemberg & O'Reilly 2019).
+/// Computes the generator loss of Lipizzaner's cells: gan.loss or, with algorithm.mustangs, one of three losses that each cell draws every epoch (Toutouh, Hemberg & O'Reilly 2019).
 class GeneratorLoss {
  public:
-  /// `generators` have a replica for each cell here.
+  /// Registers the loss for logging. `generators` has one replica per local cell.
   GeneratorLoss(TrainContext& context, const LipizzanerOptions& options, FitnessEvaluator& fitness_evaluator,
                 const BatchedModel& generators);
 
+  /// Draws each cell's loss for this epoch, with algorithm.mustangs.
   void begin_epoch();
-  /// Writes the gradient of each cell's loss with respect to the logits of one batch.
+  /// Writes the gradient of each cell's loss with respect to `logits` [N, b, heads] to `gradient` (same shape).
   void operator()(const Tensor& logits, const Labels& labels, const Tensor& gradient);
 
  private:
   FitnessEvaluator& fitness_evaluator_;
-  MeanLoss& mean_;          // of all three
+  MeanLoss& mean_;          // with Mustangs, over all three losses
   TensorBuffer gradients_;  // [3 N, b], with Mustangs
   std::shared_ptr<const ops::Mix::Rows> drawn_;
 };

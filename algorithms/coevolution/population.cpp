@@ -15,8 +15,8 @@ Population::Population(TrainContext& context, const LipizzanerOptions& options,
 
 BatchedModel& Population::add_members(TrainContext& context) const {
   std::vector<int64_t> cells = world_.membership().local_workers();
-  for (const int64_t guest : world_.membership().halo_workers(options_.neighborhoods(world_.membership().alive())))
-    cells.push_back(guest);
+  for (const int64_t neighbor : world_.membership().halo_workers(options_.neighborhoods(world_.membership().alive())))
+    cells.push_back(neighbor);
   ModelOptions options = kind_.options;
   options.shared_init = options.shared_init || options_.reference_impl;
   BatchedModel& members = context.add_model(kind_.name, kind_.network, options, Place::kWorkers, cells);
@@ -37,28 +37,28 @@ void Population::select(const FitnessEvaluator::Losses& members) {
     randoms_.push_back(fitness_evaluator_.host_random(r, kind_.rates));
   }
   copy_replicas(members_, selected_, winners, /*with_optimizer_state=*/true);
-  const std::vector<float> rates = selected_.learning_rates();
+  const std::vector<float> rates = selected_.optimizer().learning_rates();
   rates_.assign(rates.begin(), rates.end());
 }
 
 void Population::mutate_learning_rates() {
-  if (options_.reference_impl) return;  // the authors' program loses mutations when it restores Adam's state
+  if (options_.reference_impl) return;  // the authors' code discards mutations when it restores Adam's state
   const double initial = kind_.options.optimizer.learning_rate;
   for (size_t cell = 0; cell < randoms_.size(); ++cell)
     rates_[cell] = mutated_rate(rates_[cell], initial, options_.rate_scale, options_.rate_probability, randoms_[cell]);
 }
 
 BatchedModel& Population::prepare_step() {
-  selected_.set_learning_rates(std::vector<float>(rates_.begin(), rates_.end()));
+  selected_.optimizer().set_learning_rates(std::vector<float>(rates_.begin(), rates_.end()));
   return selected_;
 }
 
 void Population::replace(const FitnessEvaluator::Losses& members, const FitnessEvaluator::Losses& selected) {
-  constexpr int64_t kNobody = -1;
+  constexpr int64_t kKeepMember = -1;
   std::vector<int64_t> successors;
   for (size_t cell = 0; cell < members.size(); ++cell) {
     const bool better = members[cell].size() == 1 || selected[cell].front() < members[cell].front();
-    successors.push_back(better ? static_cast<int64_t>(cell) : kNobody);
+    successors.push_back(better ? static_cast<int64_t>(cell) : kKeepMember);
   }
   copy_replicas(selected_, members_, successors, /*with_optimizer_state=*/true);
 }

@@ -7,35 +7,35 @@
 
 namespace agon {
 
-/// The generators of Lipizzaner's cells, or their discriminators. Each cell has a member, which its neighbors play
-/// against, and trains another one, a copy of the neighborhood's member that won a tournament. At the end of an epoch
-/// the better of the two is the cell's member (Schmiedlechner et al. 2018, section 3, step 3).
+/// Holds the generators, or the discriminators, of Lipizzaner's cells. Each cell has one member, which its neighbors see, and trains a copy of its neighborhood's tournament winner. At the end of an epoch, the better of the two becomes the member (Schmiedlechner et al. 2018, section 3, step 3).
 class Population {
  public:
+  /// Describes the networks of a population.
   struct Kind {
-    std::string name;
+    std::string name;  ///< in the StateRegistry
     std::shared_ptr<const Network> network;
     ModelOptions options;
-    Draw tournament, rates;  ///< the random numbers of its tournaments and of its learning rates
+    Draw tournament;  ///< random stream of the tournaments
+Draw rates;  ///< random stream of the learning rate mutations
   };
+  /// Creates and registers the members and the trained copies of the N local cells.
   Population(TrainContext& context, const LipizzanerOptions& options, const FitnessEvaluator& fitness_evaluator,
              Kind kind);
 
-  /// Of the cells here; behind them are copies of their neighbors from other processes.
+  /// Returns the local cells' members. Halo replicas of neighbors in other processes are stored after them.
   const BatchedModel& members() const { return members_; }
-  /// [N] the ones that the cells here train.
+  /// Returns the N models that the local cells train.
   BatchedModel& selected() { return selected_; }
 
-  /// Brings copies of neighbors from other processes.
+  /// Updates the halo replicas of neighbors in other processes. Collective.
   void gather();
-  /// Selects by a tournament in each neighborhood, from the losses of its members.
+  /// Runs a tournament on the losses of each neighborhood's `members`, and copies the winners to selected().
   void select(const FitnessEvaluator::Losses& members);
-  /// Gaussian mutation of the selected ones' learning rates, which count from the next step on.
+  /// Applies Gaussian mutation to the selected models' learning rates; takes effect at the next prepare_step().
   void mutate_learning_rates();
-  /// The selected ones, with their present learning rates, for a step.
+  /// Applies the current learning rates and returns selected().
   BatchedModel& prepare_step();
-  /// The selected ones that have a lower loss than their cell's member replace it. In a cell without neighbors they
-  /// always do: it has a plain GAN.
+  /// Replaces each member by the trained model if that has a lower loss. A cell without neighbors always replaces it, and so trains a plain GAN.
   void replace(const FitnessEvaluator::Losses& members, const FitnessEvaluator::Losses& selected);
 
  private:
@@ -45,8 +45,9 @@ class Population {
   const LipizzanerOptions& options_;
   const FitnessEvaluator& fitness_evaluator_;
   const Kind kind_;
-  BatchedModel &members_, &selected_;
-  std::vector<double> rates_;        // [N] the present learning rates
+  BatchedModel& members_;
+BatchedModel& selected_;
+  std::vector<double> rates_;        // [N] current learning rates
   std::vector<HostRandom> randoms_;  // [N] for their next mutations
 };
 

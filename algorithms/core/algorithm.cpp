@@ -1,7 +1,5 @@
-// The list of algorithms, and what all of them share.
+// The algorithm registry, and the code around every iterate().
 #include "algorithms/core/algorithm.h"
-
-#include <cmath>
 
 #include "engine/comm/communicator.h"
 #include "engine/text.h"
@@ -26,66 +24,62 @@ std::unique_ptr<Algorithm> make_algorithm(TrainContext& context) {
   } catch (const std::bad_alloc&) {
     throw;
   } catch (const std::exception& error) {
-    fail(ErrorCode::kRun, "algorithm \"{}\": its constructor throws \"{}\"", name, error.what());
+    fail(ErrorCode::kRun, "algorithm \"{}\": its constructor threw \"{}\"", name, error.what());
   } catch (...) {
-    fail(ErrorCode::kRun, "algorithm \"{}\": its constructor throws what is no std::exception", name);
+    fail(ErrorCode::kRun, "algorithm \"{}\": its constructor threw an exception not derived from std::exception", name);
   }
   algorithm->init_ema();
   return algorithm;
 }
 
 void Algorithm::init_ema() {
-  ema_decay_ = context_.settings().number("generator.ema_decay", 0, 1 - 1e-9);
-  if (ema_decay_ == 0) return;
+  const double decay = context_.settings().number("generator.ema_decay", 0, 1 - 1e-9);
+  if (decay == 0) return;
   if (!mixtures().empty())
-    fail(ErrorCode::kUsage, "generator.ema_decay is {}, but {} makes mixtures of generators; set it to 0", ema_decay_,
+    fail(ErrorCode::kUsage, "generator.ema_decay is {}, but {} produces mixtures of generators, which have no EMA; set it to 0", decay,
          context_.settings().text("algorithm.name"));
   const BatchedModel& original = eval_generators();
-  ema_ = &context_.add_model("average of generators", original.shared_network(), {.trains = false},
-                             original.of_server() ? Place::kServer : Place::kWorkers, workers().local_workers());
-  ema_->ema_update(original, 0);
+  BatchedModel& average = context_.add_model("average of generators", original.shared_network(), {.trains = false},
+                             original.on_server() ? Place::kServer : Place::kWorkers, workers().local_workers());
+  ema_.emplace(average, original, decay);
 }
 
 GeneratorWeights Algorithm::generator(int64_t index) const {
-  const BatchedModel& model = ema_ ? *ema_ : eval_generators();
-  if (!model.of_server()) return world().fetch(model, workers().owners()[index]);
+  const BatchedModel& model = ema_ ? ema_->average() : eval_generators();
+  if (!model.on_server()) return world().fetch(model, workers().owners()[index]);
   if (!world().is_server()) return {};
   return {model.replica_weights(0), model.replica_state(0)};
 }
 
 void Algorithm::run_iteration() {
-  const auto blame = [&](ErrorCode fault, const std::string& reason) {
-    fail(fault, "algorithm \"{}\", iterate() at iteration {}: {}", context_.settings().text("algorithm.name"),
+  const auto fail_in_iterate = [&](ErrorCode code, const std::string& reason) {
+    fail(code, "algorithm \"{}\", iterate() at iteration {}: {}", context_.settings().text("algorithm.name"),
          world().iteration(), reason);
   };
   try {
-    for (const auto& [name, model] : context_.state().models()) model->follow_schedule(world().iteration());
+    for (const auto& [name, model] : context_.state().models()) model->optimizer().follow_schedule(world().iteration());
     iterate();
-    if (ema_) {  // young averages forget faster; in steps, so that iterations stay alike
-      const double age = std::exp2(std::floor(std::log2(static_cast<double>(world().iteration()))));
-      ema_->ema_update(eval_generators(), std::min(ema_decay_, (1 + age) / (10 + age)));
-    }
+    if (ema_) ema_->update(eval_generators(), world().iteration());
   } catch (const Evicted&) {
     throw;
   } catch (const Error& error) {
     if (error.code() != ErrorCode::kUsage) throw;
-    blame(ErrorCode::kUsage, error.what());
+    fail_in_iterate(ErrorCode::kUsage, error.what());
   } catch (const std::bad_alloc&) {
     throw;
   } catch (const std::exception& error) {
-    blame(ErrorCode::kRun, fmt::format("it throws \"{}\"", error.what()));
+    fail_in_iterate(ErrorCode::kRun, fmt::format("threw \"{}\"", error.what()));
   } catch (...) {
-    blame(ErrorCode::kRun, "it throws what is no std::exception");
+    fail_in_iterate(ErrorCode::kRun, "threw an exception not derived from std::exception");
   }
   if (world().accounting().feedback_pending())
-    blame(ErrorCode::kUsage,
-          "the workers compute feedback(), but the server does not gather() it; nobody would learn from it. "
-          "Generators at the workers learn from feedback(X)");
+    fail_in_iterate(ErrorCode::kUsage,
+          "the workers computed feedback(), but the server did not gather() or reduce() it; for generators on the workers, call feedback(X) instead");
 }
 
 AlgorithmRegistration::AlgorithmRegistration(AlgorithmKind kind) {
   const auto [entry, is_new] = registry().emplace(kind.name, kind);
-  if (!is_new) entry->second.make = nullptr;  // there are two
+  if (!is_new) entry->second.make = nullptr;  // duplicate name: algorithm_kind() reports it
 }
 
 const std::map<std::string, AlgorithmKind>& algorithm_kinds() { return registry(); }
@@ -93,12 +87,12 @@ const std::map<std::string, AlgorithmKind>& algorithm_kinds() { return registry(
 const AlgorithmKind& algorithm_kind(const std::string& name) {
   const auto found = registry().find(name);
   if (found != registry().end()) {
-    if (!found->second.make) fail(ErrorCode::kUsage, "two algorithms are called \"{}\"; give yours another name", name);
+    if (!found->second.make) fail(ErrorCode::kUsage, "two algorithms are named \"{}\"; rename yours", name);
     return found->second;
   }
   std::vector<std::string> names;
   for (const auto& [known, kind] : registry()) names.push_back(known);
-  fail(ErrorCode::kUsage, "unknown algorithm \"{}\"; did you mean \"{}\"? There are {}", name, nearest(name, names),
+  fail(ErrorCode::kUsage, "unknown algorithm \"{}\"; did you mean \"{}\"? Available: {}", name, nearest(name, names),
        listed(names));
 }
 

@@ -2,11 +2,13 @@
 
 #include <map>
 #include <memory>
+#include <optional>
 #include <string>
 #include <vector>
 
 #include "algorithms/core/context.h"
 #include "engine/config/settings.h"
+#include "engine/nn/ema.h"
 #include "engine/nn/generator.h"
 
 namespace agon {
@@ -14,49 +16,50 @@ namespace agon {
 class Evaluator;
 class Algorithm;
 
-/// Makes the algorithm that the stage's settings name.
+/// Creates the algorithm named by algorithm.name. Throws Error(kUsage) for an unknown name or unsupported settings.
 std::unique_ptr<Algorithm> make_algorithm(TrainContext& context);
 
-/// A way to train GANs over distributed data. Each algorithm is one file that follows its paper. It uses a
-/// TrainContext, and contains no devices, ranks or files. A BatchedModel holds a network's replicas: one for each
-/// worker, or the server's. Only iterate() says who computes what, and who sends what to whom; a forecast runs it on a
-/// device that only counts. The parts of an algorithm announce to stage.state() whatever lasts from one iteration to
-/// the next.
+/// Defines the interface of a distributed GAN training algorithm.
+///
+/// An algorithm is one file that follows its paper, and contains no device, rank or file handling. iterate() alone defines who computes and who sends what; `agon plan` estimates costs by running it on the counting device. Anything that must survive from one iteration to the next is registered with context.state().
 class Algorithm {
  public:
+  /// Keeps a reference to `context`, which must outlive the algorithm.
   explicit Algorithm(TrainContext& context) : context_(context) {}
   virtual ~Algorithm() = default;
 
-  /// One global learning iteration.
+  /// Runs one global training iteration. Called in every process.
   virtual void iterate() = 0;
-  /// Calls iterate(), and names the algorithm in the error if it makes a mistake (kUsage) or throws another exception
-  /// (kRun).
+  /// Updates the learning rates, calls iterate(), and updates the generator's EMA. Adds the algorithm's name and the iteration to usage errors (kUsage), and converts foreign exceptions to Error(kRun).
   void run_iteration();
-  /// The generators that are scored: MD-GAN's one, FL-GAN's average on the server, or every worker's.
+  /// Returns the generators to evaluate, sample and save: the server's (MD-GAN's, FL-GAN's average) or one per worker.
   virtual const BatchedModel& eval_generators() const = 0;
-  /// How many of them differ.
-  virtual int64_t num_generators() const { return eval_generators().of_server() ? 1 : std::ssize(workers().owners()); }
-  /// One of them, or its running average if generator.ema_decay asks for one, in the server's process; empty in others.
-  /// There is no function for all, because a hundred copies would fill the memory.
+  /// Returns the number of distinct generators in eval_generators(), over all processes.
+  virtual int64_t num_generators() const { return eval_generators().on_server() ? 1 : std::ssize(workers().owners()); }
+  /// Returns the weights of generator `index` (its EMA, if generator.ema_decay is set) in the server's process, and empty weights elsewhere. Collective. Generators are fetched one at a time to bound memory.
   GeneratorWeights generator(int64_t index) const;
 
-  /// Mixtures of these generators. If there are any, they are scored instead, and ranked by their scores.
+  /// Returns mixtures of eval_generators(). If there are any, they are evaluated and ranked instead of the generators.
   virtual std::vector<GeneratorMixture> mixtures() const { return {}; }
-  /// True if iterate() asks for scores: then set_evaluator() is called before the first.
+  /// Returns whether iterate() computes scores, in which case set_evaluator() is called before the first iteration.
   virtual bool needs_evaluator() const { return false; }
+  /// Receives the run's evaluator, which outlives the training loop.
   virtual void set_evaluator(Evaluator& evaluator) { (void)evaluator; }
 
-  /// Removes a lost worker, with its data; adds a worker that joins, with a copy of the models of `like`.
+  /// Removes a failed worker, with its models and data.
   void remove_worker(int64_t worker) { context_.state().remove_worker(worker); }
-  void add_worker(int64_t worker, int64_t like) {
-    context_.state().add_worker(worker, like);
+  /// Adds a joining worker, with a copy of the models of worker `source`.
+  void add_worker(int64_t worker, int64_t source) {
+    context_.state().add_worker(worker, source);
     reset_workers({worker});
   }
-  /// Discards the unfinished work of these workers: they have just joined, or an iteration was interrupted.
+  /// Discards the in-flight work of `workers`, after they joined or an iteration was interrupted.
   virtual void reset_workers(const std::vector<int64_t>& workers) { (void)workers; }
 
  protected:
+  /// Returns the settings, data and state registry.
   TrainContext& context() { return context_; }
+  /// Returns the collectives and the iteration counter.
   World& world() { return context_.world(); }
   const World& world() const { return context_.world(); }
   /// Returns which workers are alive and which of them own a model.
@@ -65,6 +68,7 @@ class Algorithm {
   IterationRng& rng() { return context_.rng(); }
   /// Returns the trace of computation and communication.
   CostTrace& trace() { return context_.trace(); }
+  /// Returns the networks, the loss and the shared hyperparameters.
   const GanConfig& gan() const { return context_.gan(); }
 
  private:
@@ -72,27 +76,29 @@ class Algorithm {
   void init_ema();
 
   TrainContext& context_;
-  BatchedModel* ema_ = nullptr;  // of eval_generators(), if there is one
-  double ema_decay_ = 0;
+  std::optional<Ema> ema_;  // tracks eval_generators() if generator.ema_decay > 0
 };
 
-/// How an algorithm registers itself, in its own file: const AlgorithmRegistration registration{{"md-gan", ...}}.
+/// Describes an algorithm to the registry.
 struct AlgorithmKind {
-  std::string name;
-  std::string description;
-  std::vector<Settings::Option> options;  ///< its own keys, all "algorithm.*", and other defaults of shared ones
-  std::unique_ptr<Algorithm> (*make)(TrainContext& context);  ///< throws Error(kUsage) for settings that do not fit
-  std::vector<std::string> check_overrides = {};  ///< key=value, with which `agon check` tries it in small runs
+  std::string name;  ///< value of algorithm.name
+std::string description;  ///< one line, for `agon info`
+  std::vector<Settings::Option> options;  ///< its own keys, and its defaults for shared keys
+  std::unique_ptr<Algorithm> (*make)(TrainContext& context);  ///< throws Error(kUsage) for unsupported settings
+  std::vector<std::string> check_overrides = {};  ///< key=value overrides for the short runs of `agon check`
 };
+/// Constructs a `Kind`; use `make<MyAlgorithm>` as AlgorithmKind::make.
 template <class Kind>
 std::unique_ptr<Algorithm> make(TrainContext& context) {
   return std::make_unique<Kind>(context);
 }
+/// Registers an algorithm when the program or plugin loads: `const AlgorithmRegistration registration{{"md-gan", ...}};`.
 struct AlgorithmRegistration {
   explicit AlgorithmRegistration(AlgorithmKind kind);
 };
+/// Returns all registered algorithms by name.
 const std::map<std::string, AlgorithmKind>& algorithm_kinds();
-/// Throws Error(kUsage) naming the nearest.
+/// Returns the algorithm called `name`. Throws Error(kUsage), suggesting the closest name, if there is none.
 const AlgorithmKind& algorithm_kind(const std::string& name);
 
 }  // namespace agon

@@ -5,26 +5,24 @@
 #include <nlohmann/json.hpp>
 #include <numeric>
 
+#include "algorithms/core/choices.h"
 #include "algorithms/core/options.h"
 #include "kernels/runtime/counting_device.h"
 
 namespace agon {
 namespace {
 
-/// R1 and R2 (Mescheder et al. 2018): half of the squared slope at real and at generated samples; WGAN-GP (Gulrajani et
-/// al. 2017): (|slope| - 1)^2 between them.
+/// Reads the gradient penalty. R1 and R2 (Mescheder et al. 2018) are |grad_x D|^2 / 2 at real and generated samples; WGAN-GP (Gulrajani et al. 2017) is (|grad_x D| - 1)^2 at interpolates.
 Penalty read_penalty(const Settings& settings, const Network& discriminator) {
   using At = Penalty::At;
-  const At at = settings.choice<At>("discriminator.penalty");
+  const At at = settings.choice("discriminator.penalty", kPenaltyChoices);
   const bool gp = at == At::kBetween;
   const int64_t every = settings.integer("discriminator.penalty_every", 1, 1 << 30);
   const double weight = settings.number("discriminator.penalty_weight", 0, 1e9) * static_cast<double>(every);
   const Penalty penalty{.at = at, .weight = (gp ? 2 : 1) * weight, .target = gp ? 1. : 0., .every = every};
-  if (const Network::Step* const layer = discriminator.curved_layer(); penalty && layer)
+  if (const Network::Node* const layer = discriminator.find_not_piecewise_linear(); penalty && layer)
     fail(ErrorCode::kUsage,
-         "discriminator.penalty \"{}\" needs the derivative of the discriminator's slope, which agon has for dense and "
-         "convolution layers, relu, leaky_relu, average pooling and dropout, but not for {}; leave that layer out, or "
-         "set discriminator.penalty to \"none\"",
+         "discriminator.penalty \"{}\" needs double backward, which is implemented for dense and convolution layers, relu, leaky_relu, average pooling and dropout, but not for {}; remove that layer, or set discriminator.penalty to \"none\"",
          settings.text("discriminator.penalty"), layer->where);
   return penalty;
 }
@@ -32,7 +30,7 @@ Penalty read_penalty(const Settings& settings, const Network& discriminator) {
 bool is_conditional(const Settings& settings, int64_t classes) {
   const std::string choice = settings.text("gan.conditional");
   if (choice == "yes" && classes == 0)
-    fail(ErrorCode::kUsage, "gan.conditional is \"yes\", but the data have no labels");
+    fail(ErrorCode::kUsage, "gan.conditional is \"yes\", but the data have no labels; use labeled data, or set it to \"no\"");
   return choice == "yes" || (choice == "auto" && classes > 0);
 }
 
@@ -40,7 +38,7 @@ bool is_conditional(const Settings& settings, int64_t classes) {
 
 Settings::Option model_bits_option() {
   return {"algorithm.model_bits", "32",
-          "of each number of a model that is sent: 32, or 16 (bfloat16, rounded up or down by chance)"};
+          "Bits per parameter when models are sent: 32 (float32) or 16 (bfloat16 with stochastic rounding)."};
 }
 
 Precision read_model_bits(const Settings& settings) {
@@ -52,13 +50,13 @@ Precision read_model_bits(const Settings& settings) {
 GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t data_classes) {
   const int64_t classes = is_conditional(settings, data_classes) ? data_classes : 0;
   constexpr int64_t kLimit = 1 << 20;
-  GanConfig gan{.precision = settings.choice<Precision>("run.precision"),
+  GanConfig gan{.precision = settings.choice("run.precision", kPrecisionChoices),
                 .batch = settings.integer("algorithm.batch_size", 1, kLimit),
                 .local_steps = settings.integer("algorithm.local_steps", 1, kMaxSteps),
                 .workers = settings.integer("world.workers", 1, kLimit),
                 .seed = static_cast<uint64_t>(settings.integer("run.seed", 0))};
   gan.relativistic = settings.text("gan.loss") == "relativistic";
-  gan.loss.kind = gan.relativistic ? ops::GanLossKind::kNonSaturating : settings.choice<ops::GanLossKind>("gan.loss");
+  gan.loss.kind = settings.choice("gan.loss", kLossChoices);
 
   nlohmann::json layers = layer_list(settings, "generator");
   GeneratorSpec& spec = gan.generator;
@@ -69,47 +67,47 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
                                              parse_layers(layers, "generator", 1 + classes));
   };
   make_generator();
-  if (classes > 0 && !spec.network->takes_labels()) {  // then they enter with the noise
+  if (classes > 0 && !spec.network->takes_labels()) {  // condition it through the latent vector
     layers.insert(layers.begin(), nlohmann::json{{"layer", "class_embedding"}, {"classes", classes}});
     make_generator();
   }
   spec.layers = layers.dump();
   spec.sample = spec.network->output();
   if (spec.sample != sample)
-    fail(ErrorCode::kUsage, "the generator makes {}, but the data are {}; {}", spec.sample.text(), sample.text(),
+    fail(ErrorCode::kUsage, "the generator outputs {}, but the data are {}; {}", spec.sample.text(), sample.text(),
          spec.sample.size() == sample.size()
              ? fmt::format("end its layers with {{layer = \"reshape\", height = {}, width = {}, channels = {}}}",
                            sample.height, sample.width, sample.channels)
-             : "choose generator.net (or its layers) for these data, or fit the images to it with the --size and "
-               "--channels of agon data convert");
-  const std::vector<LayerSpec> judging =
+             : "choose a generator.net (or generator.layers) for this shape, or resize the images with agon data convert --size and --channels");
+  const std::vector<LayerSpec> discriminator_layers =
       parse_layers(layer_list(settings, "discriminator"), "discriminator", 1 + classes);
-  if (judging.back().type == "sigmoid")
-    fail(ErrorCode::kUsage, "{}: the losses take logits, and apply it themselves; leave it out", judging.back().where);
-  gan.discriminator = std::make_shared<Network>("discriminator", sample, judging);
+  gan.discriminator = std::make_shared<Network>("discriminator", sample, discriminator_layers);
+  const Network::Node& last = gan.discriminator->nodes().back();
+  if (const auto activation = last.layer->activation(); activation && activation->first == Activation::kSigmoid)
+    fail(ErrorCode::kUsage, "{}: the losses take logits and apply the sigmoid themselves; remove this layer", last.where);
   for (const Network* network : {spec.network.get(), gan.discriminator.get()}) {
-    const Network::Step* const lonely = network->find([](const Network::Step& step) {
-      return step.in.flat() && (step.kind == "batch_norm" || step.kind == "conditional_batch_norm");
+    const Network::Node* const flat_batch_norm = network->find([](const Network::Node& node) {
+      return node.in.flat() && node.layer->uses_batch_statistics();
     });
-    if (lonely && gan.batch == 1)
+    if (flat_batch_norm && gan.batch == 1)
       fail(ErrorCode::kUsage,
-           "{} takes its mean over the batch, but algorithm.batch_size is 1; use a larger one, or layer_norm",
-           lonely->where);
-    const Network::Step* const other = network->find(
-        [&](const Network::Step& step) { return step.layer->classes() > 0 && step.layer->classes() != classes; });
-    if (other && classes > 0)
-      fail(ErrorCode::kUsage, "{} is for {} classes, but the data have {}", other->where, other->layer->classes(),
+           "{} normalizes over the batch, but algorithm.batch_size is 1; use a larger batch, or layer_norm",
+           flat_batch_norm->where);
+    const Network::Node* const mismatched = network->find(
+        [&](const Network::Node& node) { return node.layer->classes() > 0 && node.layer->classes() != classes; });
+    if (mismatched && classes > 0)
+      fail(ErrorCode::kUsage, "{} is for {} classes, but the data have {}", mismatched->where, mismatched->layer->classes(),
            classes);
-    if (other)
-      fail(ErrorCode::kUsage, "{} takes class labels, but {}", other->where,
+    if (mismatched)
+      fail(ErrorCode::kUsage, "{} takes class labels, but {}", mismatched->where,
            data_classes > 0 ? "gan.conditional is \"no\"" : "the data have none");
   }
-  // One that knows the labels may judge a sample as one of its class; it then has no class head.
-  const bool judges_class = gan.discriminator->takes_labels() && gan.discriminator->output() == Shape{1, 1, 1};
-  gan.loss.classes = judges_class ? 0 : classes;
+  // A discriminator that takes labels and has a single output (projection) needs no class head.
+  const bool is_projection = gan.discriminator->takes_labels() && gan.discriminator->output() == Shape{1, 1, 1};
+  gan.loss.classes = is_projection ? 0 : classes;
   if (gan.discriminator->output() != Shape{1, 1, 1 + gan.loss.classes})
     fail(ErrorCode::kUsage,
-         "the discriminator ends in {}, expected {} (real/fake{}); end its layers with \"dense heads\"",
+         "the discriminator outputs {}, expected {} (real/fake{}); end its layers with \"dense heads\"",
          gan.discriminator->output().text(), 1 + classes, classes ? fmt::format(" and {} classes", classes) : "");
 
   gan.penalty = read_penalty(settings, *gan.discriminator);
@@ -117,7 +115,7 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
   const auto model_options = [&](const char* network, uint32_t stream) {
     return ModelOptions{.precision = gan.precision,
                         .optimizer = optimizer_options(settings, network),
-                        .init = settings.choice<Init>(std::string(network) + ".init"),
+                        .init = settings.choice(std::string(network) + ".init", kInitChoices),
                         .seed = gan.seed,
                         .init_stream = stream,
                         .shared_init = settings.flag("gan.shared_init")};
@@ -129,9 +127,13 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
 }
 
 std::vector<double> GanConfig::sample_counts(const std::vector<int64_t>& list) const {
-  std::vector<double> shares;
-  for (int64_t worker : list) shares.push_back(static_cast<double>(shard_sizes[worker]));
-  return shares;
+  std::vector<double> counts;
+for (int64_t worker : list) counts.push_back(static_cast<double>(shard_sizes[worker]));
+return counts;
+}
+
+DpSgd::Setup GanConfig::dp_sgd_setup() const {
+return {.discriminator = discriminator, .shard_sizes = shard_sizes, .batch = batch, .local_steps = local_steps, .precision = precision, .has_penalty = static_cast<bool>(penalty), .relativistic = relativistic};
 }
 
 namespace {
@@ -140,21 +142,21 @@ Placement placement_of(const Settings& settings, int64_t workers, int processes)
   std::vector<int64_t> ranks;
   for (const nlohmann::json& rank : settings.raw("world.ranks")) {
     if (!rank.is_number_integer())
-      fail(ErrorCode::kUsage, "world.ranks has {}, expected the numbers of processes, [0, 0, 1, 2, ...]", rank.dump());
+      fail(ErrorCode::kUsage, "world.ranks contains {}, expected integer ranks such as [0, 0, 1, 2]", rank.dump());
     ranks.push_back(rank.get<int64_t>());
   }
-  return ranks.empty() ? place_evenly(workers, processes, settings.choice<ServerPlacement>("world.server"))
+  return ranks.empty() ? place_evenly(workers, processes, settings.choice("world.server", kServerChoices))
                        : place_listed(ranks, workers, processes);
 }
 
-/// With as many workers as the sites have.
-Settings settings_for(Settings settings, const DataShape& data) {
+/// Returns `settings` with world.workers set to the sites' total, if the data are at sites.
+Settings with_site_workers(Settings settings, const DataShape& data) {
   if (!data.workers.empty()) settings.set_integer("world.workers", std::ssize(data.workers));
   return settings;
 }
 
-/// The samples of each class that each worker would have.
-std::vector<std::vector<int64_t>> metadata(const Settings& settings, const DataShape& data) {
+/// Returns the sample counts [worker][class] that partitioning would give.
+std::vector<std::vector<int64_t>> worker_class_counts(const Settings& settings, const DataShape& data) {
   if (!data.workers.empty()) return data.workers;
   std::vector<int32_t> labels = data.labels;
   if (labels.empty() && data.classes > 0)
@@ -176,20 +178,20 @@ void check_batches(const GanConfig& gan) {
 
 TrainContext::TrainContext(const Settings& settings, const DataSource& data, std::shared_ptr<Communicator> processes,
                            std::shared_ptr<Device> device)
-    : settings_(settings_for(settings, shape_of(data))),
+    : settings_(with_site_workers(settings, shape_of(data))),
       device_(device ? std::move(device)
                      : open_device(settings.text("run.device"),
                                    static_cast<int>(settings.integer("run.threads", 0, 4096)))),
       gan_(make_gan_config(settings_, shape_of(data).sample, shape_of(data).classes)) {
   if (gan_.conditional()) gan_.generator.class_names = shape_of(data).class_names;
-  Partition dealt;
+  Partition split;
   if (data.sites) {
     gan_.shard_sizes = sizes_of(data.sites->all().workers);
     check_site_shards(settings, gan_, *data.sites);
   } else {
     const Dataset& train = data.train;
-    dealt = partition(train.labels(), train.count(), train.classes(), gan_.workers, partition_options(settings));
-    for (const auto& shard : dealt.shards) gan_.shard_sizes.push_back(std::ssize(shard));
+    split = partition(train.labels(), train.count(), train.classes(), gan_.workers, partition_options(settings));
+    for (const auto& shard : split.shards) gan_.shard_sizes.push_back(std::ssize(shard));
     check_batches(gan_);
   }
   world_ = std::make_unique<World>(device_, gan_.seed, processes,
@@ -199,10 +201,10 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
   if (data.sites) {
     shards_ = std::make_unique<Shards>(device_, *data.sites);
   } else {
-    std::vector<std::vector<int64_t>> held = dealt.class_counts(data.train.labels(), data.train.classes());
-    for (int64_t worker = 0; worker < gan_.workers; ++worker)  // nobody else can draw its samples, as at sites
-      if (world_->membership().rank_of(worker) != processes->rank()) dealt.shards[worker].clear();
-    shards_ = std::make_unique<Shards>(device_, data.train, dealt, std::move(held));
+    std::vector<std::vector<int64_t>> class_counts = split.class_counts(data.train.labels(), data.train.classes());
+    for (int64_t worker = 0; worker < gan_.workers; ++worker)  // as at sites, a process has only its own shards
+      if (world_->membership().rank_of(worker) != processes->rank()) split.shards[worker].clear();
+    shards_ = std::make_unique<Shards>(device_, data.train, split, std::move(class_counts));
   }
   state_ = std::make_unique<StateRegistry>(*world_);
   init_dp_sgd();
@@ -216,30 +218,29 @@ void check_site_shards(const Settings& settings, const GanConfig& gan, const Sit
            gan.batch, sites.site_of(worker), size);
   std::map<uint64_t, int64_t> owners;
   for (const uint64_t data : sites.all().checksums)
-    if (const auto [owner, only] = owners.emplace(data, std::ssize(owners)); !only && DpSgd::enabled(settings, gan))
+    if (const auto [owner, is_new] = owners.emplace(data, std::ssize(owners)); !is_new && DpSgd::enabled(settings, gan.dp_sgd_setup()))
       fail(ErrorCode::kUsage,
-           "worker {} at {} has the same data as worker {} at {}, but privacy.noise_multiplier counts a sample at one "
-           "of them",
+           "worker {} at {} has the same data as worker {} at {}, but DP-SGD accounting assumes that each sample is at one worker; remove the duplicate",
            std::ssize(owners), sites.site_of(std::ssize(owners)), owner->second, sites.site_of(owner->second));
 }
 
 TrainContext::TrainContext(const Settings& settings, const DataShape& data)
-    : settings_(settings_for(settings, data)),
+    : settings_(with_site_workers(settings, data)),
       device_(std::make_shared<CountingDevice>()),
       gan_(make_gan_config(settings_, data.sample, data.classes)) {
   if (gan_.conditional()) gan_.generator.class_names = data.class_names;
-  const std::vector<std::vector<int64_t>> held = metadata(settings_, data);
-  gan_.shard_sizes = sizes_of(held);
+  const std::vector<std::vector<int64_t>> class_counts = worker_class_counts(settings_, data);
+  gan_.shard_sizes = sizes_of(class_counts);
   check_batches(gan_);
   world_ = std::make_unique<World>(device_, gan_.seed, local_communicator(), placement_of(settings, gan_.workers, 1),
                                    gan_.links);
-  shards_ = std::make_unique<Shards>(device_, data.sample, held);
+  shards_ = std::make_unique<Shards>(device_, data.sample, class_counts);
   state_ = std::make_unique<StateRegistry>(*world_);
   init_dp_sgd();
 }
 
 void TrainContext::init_dp_sgd() {
-  privacy_ = DpSgd::make(settings_, gan_, device_);
+  privacy_ = DpSgd::make(settings_, gan_.dp_sgd_setup(), device_);
   if (!privacy_) return;
   shards_->seal();
   state_->add("private steps", privacy_->steps());
@@ -248,10 +249,10 @@ void TrainContext::init_dp_sgd() {
 BatchedModel& TrainContext::add_model(const std::string& name, std::shared_ptr<const Network> network,
                                       ModelOptions options, Place place, std::vector<int64_t> workers,
                                       StateRegistry::Lifetime lifetime) {
-  options.of_server = place == Place::kServer;
-  if (options.of_server) workers.assign(world_->is_server() ? 1 : 0, 0);
+  options.on_server = place == Place::kServer;
+  if (options.on_server) workers.assign(world_->is_server() ? 1 : 0, 0);
   options.replicas = std::ssize(workers);
-  options.split = options.of_server || gan_.workers == 1;
+  options.split = options.on_server || gan_.workers == 1;
   options.trace = &world_->trace();
   return state_->add(name, BatchedModel(device_, std::move(network), options, workers), lifetime);
 }
@@ -267,7 +268,8 @@ DataShape shape_of(const DataSource& data) {
   if (!data.sites) return shape;
   const DatasetMetadata& all = data.sites->all();
   const std::vector<int64_t> sizes = sizes_of(all.workers);
-  shape.classes = std::ssize(all.classes), shape.class_names = all.classes;
+  shape.classes = std::ssize(all.classes);
+shape.class_names = all.classes;
   shape.count = std::accumulate(sizes.begin(), sizes.end(), int64_t{0});
   shape.workers = all.workers;
   return shape;

@@ -14,84 +14,91 @@
 
 namespace agon {
 
-/// The properties of a dataset that a forecast depends on.
+/// Describes a dataset without its samples, which is enough for a dry run.
 struct DataShape {
-  Shape sample;
-  int64_t classes = 0;
-  int64_t count = 0;        ///< |B|, samples to train on
-  int64_t value_bytes = 1;  ///< of a pixel; 4 of a point's coordinate
+  Shape sample;  ///< of one sample
+int64_t classes = 0;  ///< 0: unlabeled
+  int64_t count = 0;        ///< |B|, the number of training samples
+  int64_t value_bytes = 1;  ///< bytes per value: 1 for pixels, 4 for point coordinates
   std::vector<std::string> class_names = {};
-  std::vector<int32_t> labels = {};  ///< of each sample; empty: unknown, as many of each class
-  /// Of data at sites, the samples of each class that each worker has; empty: the settings say how data are dealt.
+  std::vector<int32_t> labels = {};  ///< [count]; empty: assume balanced classes
+  /// Holds the sample counts [worker][class] of data at sites. Empty: data.partition decides.
   std::vector<std::vector<int64_t>> workers = {};
 };
+/// Returns the shape of the training data, over all sites if there are any.
 DataShape shape_of(const DataSource& data);
 
-/// A penalty on steep discriminators.
+/// Describes the discriminator's gradient penalty, weight / 2 * (|grad_x D(x)| - target)^2.
 struct Penalty {
+  /// Lists the samples at which the penalty is evaluated: none, real (R1), generated (R2), both, or interpolates (WGAN-GP).
   enum class At { kNowhere, kReal, kGenerated, kBoth, kBetween };
   At at = At::kNowhere;
-  double weight = 0;  ///< of the squared slope's half
-  double target = 0;  ///< the slope without a penalty
-  int64_t every = 1;  ///< iterations from one to the next
+  double weight = 0;  ///< includes the factor `every` (lazy regularization)
+  double target = 0;  ///< gradient norm at which the penalty is zero
+  int64_t every = 1;  ///< iterations between applications
 
+  /// Returns whether there is a penalty.
   explicit operator bool() const { return at != At::kNowhere; }
 };
 
-/// The two networks of a run, their loss, and the numbers that all algorithms share, from the settings and the shape of
-/// the data.
+/// Holds the networks, the loss and the hyperparameters that all algorithms share.
 struct GanConfig {
   GeneratorSpec generator;
   std::shared_ptr<const Network> discriminator;
-  ops::GanLoss loss;          ///< kind and classes
-  bool relativistic = false;  ///< logits count by their difference to those of the other kind
+  ops::GanLoss loss;          ///< only `kind` and `classes` are set
+  bool relativistic = false;  ///< the loss takes differences of real and generated logits
   Penalty penalty;
   Precision precision;
-  int64_t batch;        ///< b
-  int64_t local_steps;  ///< L
+  int64_t batch;        ///< b, samples per batch
+  int64_t local_steps;  ///< L, discriminator steps per iteration
   int64_t workers;      ///< N
   uint64_t seed;
-  ModelOptions generator_options, discriminator_options;  ///< for one replica
-  std::shared_ptr<const LinkSimulator> links;             ///< machines and links of simulated time
-  std::vector<int64_t> shard_sizes;                       ///< samples of each worker
+  ModelOptions generator_options;  ///< for a single replica
+ModelOptions discriminator_options;  ///< for a single replica
+  std::shared_ptr<const LinkSimulator> links;             ///< simulated machines and links
+  std::vector<int64_t> shard_sizes;                       ///< [N] samples per worker
 
+  /// Returns whether the generator takes class labels.
   bool conditional() const { return generator.classes > 0; }
+  /// Returns the shape of one sample.
   const Shape& sample() const { return generator.sample; }
-  /// The weight of each of `workers` by its number of samples; only ratios matter.
+  /// Returns the shard size of each of `workers`, for use as unnormalized FedAvg weights.
   std::vector<double> sample_counts(const std::vector<int64_t>& workers) const;
+/// Returns the part of this configuration that DP-SGD depends on.
+DpSgd::Setup dp_sgd_setup() const;
 };
 
-/// algorithm.model_bits: how models are sent.
+/// Returns the key algorithm.model_bits, for algorithms that send models through the server.
 Settings::Option model_bits_option();
+/// Returns the precision in which models are sent. Throws Error(kUsage) unless algorithm.model_bits is 16 or 32.
 Precision read_model_bits(const Settings& settings);
 
-/// Checks that generator, discriminator and data fit together. `classes` 0: unlabeled data. Throws Error(kUsage).
+/// Builds the networks for data of shape `sample` with `classes` classes (0: unlabeled). Leaves shard_sizes empty. Throws Error(kUsage) if generator, discriminator and data do not fit together.
 GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t classes);
 
-/// Throws Error(kUsage) if a worker at a site has fewer samples than a batch or, in private training, those of another.
+/// Throws Error(kUsage) if a worker at a site has fewer samples than a batch or, with DP-SGD, the same data as another worker.
 void check_site_shards(const Settings& settings, const GanConfig& gan, const Sites& sites);
 
-/// How often a network learns in one iteration, at most: each time it draws random numbers of its own, and their keys
-/// have room for 2^16 / Network::kMaxLayers times.
+/// Limits the optimizer steps per network and iteration: each step needs its own random keys, and a key can encode 2^16 / Network::kMaxLayers of them.
 inline constexpr int64_t kMaxSteps = 250;
 
-/// Whose networks: one of a server, or one for each worker.
+/// Says where a model lives: one replica on the server, or one on each worker.
 enum class Place { kServer, kWorkers };
 
-/// Everything that an algorithm uses: the settings, the world of workers, their data, the architectures, and the state
-/// that its parts announce.
+/// Owns everything that an algorithm uses: settings, networks, data shards, the World and the state registry.
 class TrainContext {
  public:
-  /// Uses `device` or, without one, the device that the settings name.
+  /// Partitions `data` and sets up the World over `processes`, on `device` (null: run.device). Throws Error(kUsage) for invalid settings.
   TrainContext(const Settings& settings, const DataSource& data,
                std::shared_ptr<Communicator> processes = communicator(), std::shared_ptr<Device> device = nullptr);
-  /// For a forecast: all participants are in this process, on a device that only counts, with data of which only the
-  /// shape is known. Throws Error(kUsage) for settings that do not fit.
+  /// Sets up a dry run: all participants in this process, on the counting device, without samples. Throws Error(kUsage) for invalid settings.
   TrainContext(const Settings& settings, const DataShape& data);
 
-  /// As given; if the data are at sites, world.workers is the number of their workers.
+  /// Returns the settings. With data at sites, world.workers is the sites' total number of workers.
   const Settings& settings() const { return settings_; }
+  /// Returns the networks, the loss and the shared hyperparameters.
   const GanConfig& gan() const { return gan_; }
+  /// Returns the collectives.
   World& world() { return *world_; }
   const World& world() const { return *world_; }
   /// Returns which workers are alive and where they are.
@@ -101,14 +108,17 @@ class TrainContext {
   const IterationRng& rng() const { return world_->rng(); }
   /// Returns the trace of computation and communication.
   CostTrace& trace() { return world_->trace(); }
+  /// Returns the workers' training data.
   const Shards& shards() const { return *shards_; }
+  /// Returns the device of this process.
   std::shared_ptr<Device> device() const { return device_; }
+  /// Returns the registry of everything that is checkpointed.
   StateRegistry& state() { return *state_; }
   const StateRegistry& state() const { return *state_; }
-  DpSgd* privacy() const { return privacy_.get(); }  ///< null without privacy.noise_multiplier
+  /// Returns the DP-SGD state, or null if privacy.noise_multiplier is 0.
+  DpSgd* privacy() const { return privacy_.get(); }  
 
-  /// Makes a batched model and announces it. It has a replica for the server, or for each of `workers` in this process.
-  /// If workers start from different weights, each replica gets its worker's. `options` are those of one replica.
+  /// Creates a batched model and registers it under `name`. It has one replica on the server, or one for each of the local `workers`; without shared initialization, each replica gets its worker's initial weights. `options` describe a single replica.
   BatchedModel& add_model(const std::string& name, std::shared_ptr<const Network> network, ModelOptions options,
                           Place place, std::vector<int64_t> workers,
                           StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun);
@@ -125,7 +135,7 @@ class TrainContext {
   std::unique_ptr<DpSgd> privacy_;
 };
 
-/// E epochs over shards of m samples in iterations: floor(m E / b), at least 1; 0 for E = 0 (never).
+/// Converts E `epochs` over shards of m = `mean_shard` samples to iterations: max(1, floor(m E / b)), or 0 (never) for E = 0.
 int64_t epoch_iterations(double mean_shard, double epochs, int64_t batch);
 
 }  // namespace agon

@@ -7,22 +7,22 @@
 
 namespace agon {
 
-/// Every key that all algorithms share, with defaults and meanings.
+/// Returns the keys that all algorithms share, with their defaults and descriptions.
 std::vector<Settings::Option> run_options();
 
-/// run.iterations; at most nine digits, as the names of checkpoints have.
+/// Returns run.iterations. Throws Error(kUsage) above nine digits, the width of checkpoint file names.
 int64_t iterations_of(const Settings& settings);
 
-/// How the data are dealt to workers: the keys data.* and run.seed.
+/// Returns how the data are partitioned among workers (data.* and run.seed). Throws Error(kUsage) for overlapping shards with DP-SGD.
 PartitionOptions partition_options(const Settings& settings);
 
-/// The optimizer of "generator" or "discriminator".
+/// Returns the optimizer settings of `network`, which is "generator" or "discriminator".
 OptimizerOptions optimizer_options(const Settings& settings, const std::string& network);
 
-/// The machines and links of the keys network.*.
+/// Returns the simulated machines and links (sim.*).
 LinkSimulator::Options sim_options(const Settings& settings);
 
-/// The layer list of "generator" or "discriminator", from its own `layers` or the named network.
+/// Returns the layers of `network` ("generator" or "discriminator"): its `layers` key or, if that is empty, those of its `net`.
 nlohmann::json layer_list(const Settings& settings, const std::string& network);
 
 }  // namespace agon

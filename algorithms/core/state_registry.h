@@ -13,107 +13,117 @@
 
 namespace agon {
 
-/// The mean of a loss over workers and passes, for the progress line.
+/// Accumulates a loss over workers and passes, for logging.
 class MeanLoss {
  public:
+  /// Says which network the loss belongs to.
   enum class Role { kDiscriminator, kGenerator };
 
-  /// On the device, for each replica of `batched model`: a pass adds its mean over the batch.
+  /// Returns the device accumulators, one per replica of the model; each pass adds its batch mean.
   StridedPtr<float> sums() const { return {sums_.data() + first_worker_ + model_->first(), 1}; }
-  /// From now on the first replica stands for this one of the workers here.
+  /// Maps replica 0 to local worker number `first`.
   void set_worker_offset(int64_t first) { first_worker_ = first; }
-  /// Call this for each pass of the replicas here.
+  /// Counts one pass of every local replica; call it whenever a pass adds to sums().
   void count_pass() { passes_ += model_->replicas(); }
 
  private:
   friend class StateRegistry;
-  Role of_;
+  Role role_;
   const BatchedModel* model_;
   int64_t first_worker_ = 0;
-  Buffer<float> sums_;  // [workers here], since the last drain
-  int64_t passes_ = 0;  // how many losses they sum up
-  double total_ = 0;    // of all processes, until the last drain
-  int64_t count_ = 0;   // how many losses
+  Buffer<float> sums_;  // [local workers], since the last drain
+  int64_t passes_ = 0;  // number of terms in sums_
+  double total_ = 0;    // over all processes, up to the last drain
+  int64_t count_ = 0;   // number of terms in total_
 };
 
-/// All that an algorithm keeps. Its parts announce here what they make, so that checkpoints, memory, losses, leaving
-/// and joining are written once for all algorithms.
+/// Holds all state of an algorithm. Its parts register their models, tensors and values here, so that checkpoints, memory estimates, loss logging, worker failures and joins work for every algorithm.
+///
+/// Registered names are stored in checkpoints. Names of models, and names of values, must be unique (Error(kUsage)).
 class StateRegistry {
  public:
+  /// Keeps a reference to `world`, which must outlive the registry.
   explicit StateRegistry(World& world) : world_(world) {}
   StateRegistry(const StateRegistry&) = delete;
 
-  /// How long a batched model's numbers matter: to the end of the run, or only until they are overwritten in the next
-  /// iteration.
+  /// Says whether a model lasts for the whole run and is checkpointed, or is scratch space that each iteration overwrites.
   enum class Lifetime { kRun, kIteration };
-  /// A batched model with replicas of the workers here, or of the server. The replica of a lost worker is removed; a
-  /// worker that joins gets a copy of another worker's.
+  /// Takes ownership of a model with one replica per local worker, or one on the server. A failed worker's replica is removed; a joining worker gets a copy of another worker's.
   BatchedModel& add(const std::string& name, BatchedModel model, Lifetime lifetime = Lifetime::kRun);
-  /// Samples of each worker here. They move with their worker; a worker that joins begins with zeros.
+  /// Registers a tensor [local workers, ...]. Its rows stay with their workers; a joining worker starts with zeros.
   void add(const std::string& name, const Tensor& rows);
-  /// Samples of the server.
+  /// Registers a tensor of the server.
   void add(const std::string& name, TensorBuffer& buffer);
-  /// A value on the host, which must outlive this. The same in all processes.
+  /// Registers a JSON-serializable host value, which must be identical in all processes and outlive the registry.
   template <class T>
   void add(const std::string& name, T& value) {
     add(
         name, [&value] { return nlohmann::json(value); },
         [&value](const nlohmann::json& saved) { value = saved.get<T>(); });
   }
+  /// Registers host state with custom serialization.
   void add(const std::string& name, std::function<nlohmann::json()> save,
            std::function<void(const nlohmann::json&)> restore);
-  MeanLoss& add_loss(MeanLoss::Role of, const BatchedModel& model);
+  /// Returns a new loss accumulator for the replicas of `model`.
+  MeanLoss& add_loss(MeanLoss::Role role, const BatchedModel& model);
 
-  /// Calls `work` so that only these workers compute: meanwhile workers' batched models have only their replicas. Calls
-  /// it once for each group of consecutive replicas in this process, and at least once unless `workers` is empty.
-  template <class Work>
-  void for_workers(const std::vector<int64_t>& workers, Work work) {
-    if (workers == world_.membership().owners()) return work();
+  /// Runs `fn` on `workers` only, by slicing all worker models to their replicas. Calls `fn` once per range of consecutive local replicas, and at least once unless `workers` is empty.
+  template <class Fn>
+  void for_workers(const std::vector<int64_t>& workers, Fn fn) {
+    if (workers == world_.membership().owners()) return fn();
     if (workers.empty()) return;
     world_.trace().set_active_workers(workers);
-    bool again = false;
-    for (const auto& [first, count] : runs_of(workers)) {
+    bool is_repeat = false;
+    for (const auto& [first, count] : replica_ranges(workers)) {
       std::deque<ReplicaSlice> slices;
       for (Entry& entry : models_)
-        if (!entry.model.of_server()) slices.emplace_back(entry.model, first, count);
-      world_.trace().pause(std::exchange(again, true));
-      work();
+        if (!entry.model.on_server()) slices.emplace_back(entry.model, first, count);
+      world_.trace().pause(std::exchange(is_repeat, true));
+      fn();
     }
     world_.trace().pause(false);
     world_.trace().set_active_workers(world_.membership().owners());
   }
 
-  /// Removes a lost worker, with its data. The last worker's models are kept for inspection.
+  /// Removes a failed worker's replicas and rows. The last worker's models are kept for inspection. Throws Error(kRun) if other workers remain but the only discriminator was on this one.
   void remove_worker(int64_t worker);
-  /// A worker joins with a copy of the models of `like`, which are sent to it.
-  void add_worker(int64_t worker, int64_t like);
-  /// Moves the models of a batched model to other hosts, see World::migrate().
+  /// Adds `worker`, and sends it a copy of the models of worker `source`. Collective.
+  void add_worker(int64_t worker, int64_t source);
+  /// Moves the replicas of `model` to new `owners` (see World::migrate()). Collective.
   void migrate(BatchedModel& model, std::vector<int64_t> owners, bool with_optimizer_state);
 
-  /// Means since the last call, if anybody has learnt since. Called by all processes.
+  /// Holds mean losses; each is empty if no pass was counted.
   struct Losses {
-    std::optional<double> discriminator, generator;
+    std::optional<double> discriminator;
+std::optional<double> generator;
   };
+  /// Returns the mean losses since the last call, and resets them. Collective.
   Losses take_losses();
-  /// To be called by all processes before workers go or come: their sums count.
+  /// Adds the device sums to the totals; call it before workers leave or join. Collective.
   void flush_losses();
-  /// The sums since then, for checkpoints: losses() leaves them as they are, so that saving changes no digit. Called by
-  /// all processes.
+  /// Returns the loss accumulators for a checkpoint without flushing them, so that saving changes no logged value. Collective.
   nlohmann::json losses();
+  /// Restores the result of losses().
   void restore_losses(const nlohmann::json& saved);
 
-  /// For checkpoints: what lasts, by name.
+  /// Returns the models with Lifetime::kRun, by name.
   std::map<std::string, BatchedModel*> models();
+  /// Describes a registered per-worker tensor.
   struct Rows {
     std::string name;
-    Tensor values;  ///< [workers here, ...]
+    Tensor values;  ///< [local workers, ...]
+    /// Returns the number of floats per worker.
     int64_t count() const { return values.size_per_replica(); }
   };
+  /// Returns the registered per-worker tensors.
   const std::vector<Rows>& rows() const { return rows_; }
+  /// Returns the registered host values and server tensors, by name.
   nlohmann::json values() const;
+  /// Restores the result of values().
   void restore(const nlohmann::json& values);
 
-  BatchedModel::Memory memory() const;  ///< of all batched models
+  /// Returns the memory use of all registered models.
+  BatchedModel::Memory memory() const;  
 
  private:
   struct Entry {
@@ -125,15 +135,17 @@ class StateRegistry {
     std::function<nlohmann::json()> save;
     std::function<void(const nlohmann::json&)> restore;
   };
-  std::vector<std::pair<int64_t, int64_t>> runs_of(const std::vector<int64_t>& workers) const;
+  /// Returns the local replicas of `workers` as (first, count) ranges, or one empty range if there are none.
+  std::vector<std::pair<int64_t, int64_t>> replica_ranges(const std::vector<int64_t>& workers) const;
   struct Sums {
-    std::vector<float> values;  ///< of all hosts, or of the server
+    std::vector<float> values;  ///< per model owner, or the server's
     int64_t passes;
   };
   Sums sums_of(const MeanLoss& loss) const;
   void restore_sums(MeanLoss& loss, const nlohmann::json& values, int64_t passes);
   void drain(MeanLoss& loss);
-  void follow(const std::vector<int64_t>& local_before);
+  /// Moves the per-worker rows to their workers' current local indices, and resizes the scratch models to match.
+  void realign_rows(const std::vector<int64_t>& local_before);
 
   World& world_;
   std::deque<Entry> models_;

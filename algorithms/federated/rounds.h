@@ -6,53 +6,53 @@
 
 namespace agon {
 
-/// What FL-GAN, FedGAN and gossip have in common: every worker trains a GAN of its own, and every K iterations a round
-/// of mixing theta' = M theta follows. K is algorithm.round_iterations or, if that is 0, E = algorithm.swap_epochs
-/// epochs.
+/// Trains one GAN per worker and mixes the models (theta' = M theta) every K iterations: the common part of FedAvg and gossip. K is algorithm.round_iterations or, if that is 0, algorithm.swap_epochs epochs.
 ///
-/// With algorithm.workers_per_chunk = W, only W workers train at a time, each through a whole round, and then the next
-/// W. Gradients and moments need memory for W workers (in each process), weights for all. Nothing else changes: what a
-/// worker draws depends on its number and on the iteration, so the bits are those of all workers at once. Scores are
-/// about the models after the last round. A run that ends in the middle of a round trains up to its last iteration; if
-/// it is continued with more iterations, its optimizers restart there.
+/// With algorithm.workers_per_chunk = W, each process trains W workers at a time through a whole round, so gradients and optimizer state are allocated for only W workers. Results are bitwise identical, because random numbers depend only on worker and iteration. Scores then refer to the last completed round. A run that ends mid-round trains up to its last iteration; if it is extended, its optimizers restart there.
 class RoundGans {
  public:
-  /// `route`: which way models take. Throws Error(kUsage) for settings that waves do not allow.
+  /// Creates the GANs; `route` selects mixing through the server or between peers. Throws Error(kUsage) for settings that chunked training does not support.
   RoundGans(TrainContext& context, Route route);
-  /// Its keys, with defaults for K and E.
+  /// Returns the keys, with the given defaults (in TOML syntax) for K and E.
   static std::vector<Settings::Option> options(Route route, const std::string& round_iterations,
                                                const std::string& swap_epochs);
 
-  /// An iteration of every worker. True if a round is due.
+  /// Runs one local iteration on every worker. Returns true if a round ends, in which case the caller calls mix().
   bool train_step();
-  /// The round: M for generators and for discriminators, over the living workers.
+  /// Applies one mixing matrix over the alive workers to the generators, and one to the discriminators. Collective.
   void mix(const Mixing& generators, const Mixing& discriminators);
 
-  /// Everybody gets copies of these models of the server's.
+  /// Broadcasts the server's `generator` and `discriminator` to all workers. Collective.
   void restart_from(const BatchedModel& generator, const BatchedModel& discriminator);
 
+  /// Returns the generators of all local workers.
   const BatchedModel& generators() const {
-    return rest_ ? rest_->generators : gans_.generators();
-  }  ///< of all workers here
-  const BatchedModel& discriminators() const { return rest_ ? rest_->discriminators : gans_.discriminators(); }
-  bool has_rounds() const { return round_ > 0; }  ///< whether there are rounds
+    return stored_ ? stored_->generators : gans_.generators();
+  }  
+  /// Returns the discriminators of all local workers.
+  const BatchedModel& discriminators() const { return stored_ ? stored_->discriminators : gans_.discriminators(); }
+  /// Returns whether models are ever mixed.
+  bool has_rounds() const { return round_length_ > 0; }  
 
  private:
-  void train_in_waves();
+  /// Runs the iterations since the last round, one chunk of workers after another.
+  void train_in_chunks();
 
   TrainContext& context_;
   const Route route_;
-  const OptimizerState moments_;
-  const Precision wire_;
-  const int64_t round_, wave_;  // K (0: never), W (0: all)
+  const OptimizerState optimizer_state_;
+  const Precision model_precision_;
+  const int64_t round_length_;  // K; 0: no rounds
+const int64_t chunk_size_;  // W; 0: all workers at once
   const int64_t last_iteration_;
-  LocalGans gans_;  // of all workers, or of a wave
-  /// With waves: the models of all workers between rounds.
-  struct Rest {
-    BatchedModel &generators, &discriminators;
+  LocalGans gans_;  // of all local workers, or of one chunk
+  /// Holds the weights of all local workers between rounds, in chunked training.
+  struct Stored {
+    BatchedModel& generators;
+BatchedModel& discriminators;
   };
-  std::optional<Rest> rest_;
-  int64_t trained_ = 0;  // with waves: the iteration up to which all workers have trained
+  std::optional<Stored> stored_;
+  int64_t trained_until_ = 0;  // chunked training: last iteration that all workers have run
 };
 
 }  // namespace agon

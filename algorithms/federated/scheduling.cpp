@@ -7,35 +7,35 @@ namespace agon {
 
 namespace {
 
-/// That share of N devices, rounded, at least one.
-int64_t share_of(double ratio, int64_t N) {
-  return std::clamp<int64_t>(std::llround(ratio * static_cast<double>(N)), 1, std::max<int64_t>(1, N));
+/// Returns `fraction` of N devices, rounded, at least one.
+int64_t selected_count(double fraction, int64_t N) {
+  return std::clamp<int64_t>(std::llround(fraction * static_cast<double>(N)), 1, std::max<int64_t>(1, N));
 }
 
 }  // namespace
 
-std::vector<int64_t> select_devices(ScheduleKind kind, double ratio, int64_t round, const std::vector<int64_t>& alive,
-                                    const LinkSimulator& network) {
+std::vector<int64_t> select_devices(ScheduleKind kind, double fraction, int64_t round, const std::vector<int64_t>& alive,
+                                    const LinkSimulator& links) {
   const auto N = static_cast<int64_t>(alive.size());
-  const int64_t count = share_of(ratio, N);
+  const int64_t count = selected_count(fraction, N);
   if (kind == ScheduleKind::kAll || count >= N) return alive;
 
-  // Fairness among channels that never change is taking turns.
-  if (kind == ScheduleKind::kProportionalFair && !(network.cell() && network.options().fading))
+  // With constant channels, proportional fairness reduces to round robin.
+  if (kind == ScheduleKind::kProportionalFair && !(links.cell() && links.options().fading))
     kind = ScheduleKind::kRoundRobin;
   std::vector<int64_t> chosen;
   if (kind == ScheduleKind::kRoundRobin) {
     for (int64_t i = 0; i < count; ++i) chosen.push_back(alive[((round - 1) * count + i) % N]);
   } else {
-    std::vector<std::pair<double, int64_t>> marks;  // the lowest comes first
+    std::vector<std::pair<double, int64_t>> priorities;  // lowest first
     for (int64_t worker : alive) {
       constexpr auto kUp = LinkSimulator::Direction::kUp;
-      const double rate = network.rate(worker, round, kUp, count);
-      marks.emplace_back(kind == ScheduleKind::kBestChannels ? -rate : -rate / network.mean_rate(worker, kUp, count),
+      const double rate = links.rate(worker, round, kUp, count);
+      priorities.emplace_back(kind == ScheduleKind::kBestChannels ? -rate : -rate / links.mean_rate(worker, kUp, count),
                          worker);
     }
-    std::stable_sort(marks.begin(), marks.end(), [](const auto& a, const auto& b) { return a.first < b.first; });
-    for (int64_t i = 0; i < count; ++i) chosen.push_back(marks[i].second);
+    std::stable_sort(priorities.begin(), priorities.end(), [](const auto& a, const auto& b) { return a.first < b.first; });
+    for (int64_t i = 0; i < count; ++i) chosen.push_back(priorities[i].second);
   }
   std::sort(chosen.begin(), chosen.end());
   return chosen;
@@ -44,55 +44,54 @@ std::vector<int64_t> select_devices(ScheduleKind kind, double ratio, int64_t rou
 std::vector<Settings::Option> Schedule::options() {
   return {{"algorithm.schedule",
            "\"all\"",
-           "which devices take part in a round, if ratio < 1; proportional-fair: in turn, unless sim.fading is on",
-           {"all", "round-robin", "proportional-fair", "best-channels"}},
-          {"algorithm.client_fraction", "1.0", "share of the devices that is scheduled"}};
+           "Policy that selects the workers of a round if algorithm.client_fraction is below 1; proportional-fair equals round-robin unless sim.fading is on, and best-channels requires sim.kind = \"cell\".",
+           choice_names(kScheduleChoices)},
+          {"algorithm.client_fraction", "1.0", "Fraction of the workers that algorithm.schedule selects in each round."}};
 }
 
 Schedule::Schedule(const TrainContext& context)
-    : kind_(context.settings().choice<ScheduleKind>("algorithm.schedule")),
-      ratio_(context.settings().number("algorithm.client_fraction", 1e-6, 1)),
-      network_(*context.gan().links) {
-  if (kind_ == ScheduleKind::kAll && ratio_ < 1)
+    : kind_(context.settings().choice("algorithm.schedule", kScheduleChoices)),
+      fraction_(context.settings().number("algorithm.client_fraction", 1e-6, 1)),
+      links_(*context.gan().links) {
+  if (kind_ == ScheduleKind::kAll && fraction_ < 1)
     fail(ErrorCode::kUsage,
-         "algorithm.client_fraction is {}, but algorithm.schedule is \"all\"; set that to round-robin, "
-         "proportional-fair or "
-         "best-channels",
-         ratio_);
-  if (kind_ == ScheduleKind::kBestChannels && !network_.cell())
+         "algorithm.client_fraction is {}, but algorithm.schedule is \"all\"; set it to \"round-robin\", \"proportional-fair\" or \"best-channels\"",
+         fraction_);
+  if (kind_ == ScheduleKind::kBestChannels && !links_.cell())
     fail(ErrorCode::kUsage,
-         "algorithm.schedule is \"best-channels\", but all cables are alike; set sim.kind to \"cell\"");
+         "algorithm.schedule is \"best-channels\", but all wired links have the same rate; set sim.kind to \"cell\"");
 }
 
 std::vector<int64_t> Schedule::devices(World& world) const {
-  std::vector<int64_t> list = select_devices(kind_, ratio_, world.iteration(), world.membership().alive(), network_);
+  std::vector<int64_t> list = select_devices(kind_, fraction_, world.iteration(), world.membership().alive(), links_);
   if (list != world.membership().alive()) world.trace().mark_change_at(world.iteration() + 1);
   return list;
 }
 
-std::vector<int64_t> balanced_sample(double ratio, const std::vector<int64_t>& alive,
+std::vector<int64_t> balanced_sample(double fraction, const std::vector<int64_t>& alive,
                                      const std::vector<std::vector<int64_t>>& class_counts,
                                      std::vector<int64_t>& turns) {
-  std::vector<int64_t> seen(class_counts.front().size());  // samples of each class that rounds have trained on
+  std::vector<int64_t> seen(class_counts.front().size());  // samples trained on so far, per class
   const auto count = [&](int64_t device, int64_t times) {
     for (size_t y = 0; y < seen.size(); ++y) seen[y] += times * class_counts[device][y];
   };
   for (int64_t i = 0; i < std::ssize(turns); ++i) count(i, turns[i]);
-  // First whoever has the class that was seen least, of several the one with the fewest turns.
-  const auto rank = [&](int64_t device) {
+  // Prefer a device that has the least-seen class; break ties by fewest turns.
+  const auto priority = [&](int64_t device) {
     const auto at = static_cast<size_t>(device);
     int64_t min = INT64_MAX;
     for (size_t y = 0; y < seen.size(); ++y)
       if (class_counts[at][y] > 0) min = std::min(min, seen[y]);
     return std::pair(min, turns[at]);
   };
-  std::vector<int64_t> rest = alive, chosen;
-  for (int64_t left = share_of(ratio, std::ssize(alive)); left > 0; --left) {
+  std::vector<int64_t> candidates = alive, chosen;
+  for (int64_t left = selected_count(fraction, std::ssize(alive)); left > 0; --left) {
     const auto next =
-        std::min_element(rest.begin(), rest.end(), [&](int64_t a, int64_t b) { return rank(a) < rank(b); });
+        std::min_element(candidates.begin(), candidates.end(), [&](int64_t a, int64_t b) { return priority(a) < priority(b); });
     chosen.push_back(*next);
-    count(*next, 1), ++turns[*next];
-    rest.erase(next);
+    count(*next, 1);
+++turns[*next];
+    candidates.erase(next);
   }
   std::sort(chosen.begin(), chosen.end());
   return chosen;
@@ -100,7 +99,7 @@ std::vector<int64_t> balanced_sample(double ratio, const std::vector<int64_t>& a
 
 BalancedSchedule::BalancedSchedule(TrainContext& context)
     : context_(context),
-      ratio_(context.settings().number("algorithm.client_fraction", 1e-6, 1)),
+      fraction_(context.settings().number("algorithm.client_fraction", 1e-6, 1)),
       turns_(static_cast<size_t>(context.gan().workers)) {
   context.state().add("turns", turns_);
   context.state().add("devices", devices_);
@@ -114,11 +113,11 @@ const std::vector<int64_t>& BalancedSchedule::devices() {
 
 std::vector<int64_t> BalancedSchedule::next() const {
   std::vector<int64_t> turns = turns_;
-  return balanced_sample(ratio_, context_.membership().alive(), context_.shards().class_counts(), turns);
+  return balanced_sample(fraction_, context_.membership().alive(), context_.shards().class_counts(), turns);
 }
 
 void BalancedSchedule::add_devices(const std::vector<int64_t>& devices) {
-  int64_t min = INT64_MAX;  // turns of the others
+  int64_t min = INT64_MAX;  // fewest turns among the other devices
   for (const int64_t device : context_.membership().alive())
     if (std::find(devices.begin(), devices.end(), device) == devices.end()) min = std::min(min, turns_[device]);
   if (min == INT64_MAX) return;

@@ -7,57 +7,62 @@
 
 namespace agon {
 
-/// Which devices take part in a round (Ren et al. 2021, section II.B and Figure 6).
+/// Lists the client selection policies of Ren et al. 2021 (section II.B and Figure 6).
 enum class ScheduleKind {
-  kAll,
-  kRoundRobin,        ///< one group after the other
-  kProportionalFair,  ///< channels that are best compared with their own mean: each device gets its turn
-  kBestChannels,      ///< the best channels
+  kAll,  ///< every device
+  kRoundRobin,        ///< consecutive groups in turn
+  kProportionalFair,  ///< highest uplink rate relative to the device's own mean
+  kBestChannels,      ///< highest uplink rate
 };
 
-/// The scheduled devices of a round, ascending: a pure function of the round, so that a resumed run schedules alike.
-/// `ratio` in (0, 1] of the living are scheduled, rounded, at least one.
-std::vector<int64_t> select_devices(ScheduleKind kind, double ratio, int64_t round, const std::vector<int64_t>& alive,
-                                    const LinkSimulator& network);
+/// Lists the values of algorithm.schedule.
+inline constexpr Choice<ScheduleKind> kScheduleChoices[] = {{"all", ScheduleKind::kAll}, {"round-robin", ScheduleKind::kRoundRobin}, {"proportional-fair", ScheduleKind::kProportionalFair}, {"best-channels", ScheduleKind::kBestChannels}};
 
-/// The schedule that algorithm.schedule and algorithm.client_fraction set.
+/// Returns the devices selected for `round`, in ascending order: `fraction` (0, 1] of `alive`, rounded, at least one. A pure function, so that a resumed run selects the same devices.
+std::vector<int64_t> select_devices(ScheduleKind kind, double fraction, int64_t round, const std::vector<int64_t>& alive,
+                                    const LinkSimulator& links);
+
+/// Selects devices according to algorithm.schedule and algorithm.client_fraction.
 class Schedule {
  public:
+  /// Reads the keys. Throws Error(kUsage) if they contradict each other or sim.kind.
   explicit Schedule(const TrainContext& context);
+  /// Returns the keys algorithm.schedule and algorithm.client_fraction.
   static std::vector<Settings::Option> options();
 
-  /// The scheduled devices of the present round.
+  /// Returns the devices selected for the current iteration, in ascending order.
   std::vector<int64_t> devices(World& world) const;
 
  private:
   const ScheduleKind kind_;
-  const double ratio_;
-  const LinkSimulator& network_;
+  const double fraction_;
+  const LinkSimulator& links_;
 };
 
-/// Balanced sampling (Guirguis et al. 2020): the devices of a round are chosen one after the other, so that all classes
-/// are trained on alike. `turns` [N] counts the rounds that each device has trained, including this one.
-std::vector<int64_t> balanced_sample(double ratio, const std::vector<int64_t>& alive,
+/// Returns `fraction` of `alive` in ascending order, picked greedily so that all classes are trained on equally (balanced sampling, Guirguis et al. 2020). `class_counts` is [N][classes]. `turns` [N] counts the rounds in which each device has trained, and is incremented for the selected ones.
+std::vector<int64_t> balanced_sample(double fraction, const std::vector<int64_t>& alive,
                                      const std::vector<std::vector<int64_t>>& class_counts,
                                      std::vector<int64_t>& turns);
 
-/// Balanced sampling from round to round, of the share algorithm.client_fraction of the devices.
+/// Tracks balanced sampling of algorithm.client_fraction of the devices across rounds.
 class BalancedSchedule {
  public:
+  /// Registers its state and begins the first round.
   explicit BalancedSchedule(TrainContext& context);
-  /// The devices of the present round that are still living.
+  /// Returns the devices of the current round that are still alive.
   const std::vector<int64_t>& devices();
-  /// Those that the next round should have.
+  /// Returns the devices for the next round, without beginning it.
   std::vector<int64_t> next() const;
-  /// Begins a round with these.
+  /// Begins a round with `devices`.
   void begin(std::vector<int64_t> devices);
-  /// Who has just joined takes turns with the others, and does not make up for those that it has missed.
+  /// Raises the turn counts of newly joined `devices` to the minimum of the others, so that they do not catch up on missed rounds.
   void add_devices(const std::vector<int64_t>& devices);
 
  private:
   TrainContext& context_;
-  const double ratio_;
-  std::vector<int64_t> turns_, devices_;
+  const double fraction_;
+  std::vector<int64_t> turns_;  // [N] rounds trained
+std::vector<int64_t> devices_;  // of the current round
 };
 
 }  // namespace agon

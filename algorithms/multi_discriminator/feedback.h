@@ -7,22 +7,24 @@
 
 namespace agon {
 
-/// Workers that lie about their feedback: the same ones for the whole run, drawn from the seed. They train their
-/// discriminators as others do (except free riders), but send false feedback.
+/// Simulates Byzantine workers, which send corrupted feedback. They are drawn once from the seed, and train their discriminators normally (except for free riders).
 class ByzantineWorkers {
  public:
+  /// Lists what a Byzantine worker sends instead of F_n.
   enum class Attack {
     kSignFlip,   ///< -scale F_n
     kRandom,     ///< scale N(0, 1)
-    kConstant,   ///< scale, everywhere
-    kFreeRider,  ///< 0: neither trains nor judges
+    kConstant,   ///< scale in every element
+    kFreeRider,  ///< zeros, without training or computing feedback
   };
-  /// Reads algorithm.byzantine_workers, algorithm.attack and algorithm.attack_scale.
+  /// Reads algorithm.byzantine_workers, algorithm.attack and algorithm.attack_scale, and picks the attackers among `workers`.
   ByzantineWorkers(const Settings& settings, int64_t workers, uint64_t seed);
 
+  /// Returns whether `worker` is an attacker.
   bool is_byzantine(int64_t worker) const;
+  /// Returns the workers that compute nothing, in ascending order.
   std::vector<int64_t> free_riders() const { return kind_ == Attack::kFreeRider ? byzantine_ : std::vector<int64_t>{}; }
-  /// Replaces the liars' part of the feedback F [N, b, ...].
+  /// Overwrites the attackers' rows of `feedback` [local workers, b, ...].
   void apply_attack(const World& world, const Tensor& feedback) const;
 
  private:
@@ -31,17 +33,19 @@ class ByzantineWorkers {
   float scale_;
 };
 
-/// Sends the workers' feedback F_n to the server and merges it there. Its options are compression (with error
-/// feedback), liars, and aggregation rules that tolerate liars.
+/// Lists the values of algorithm.attack.
+inline constexpr Choice<ByzantineWorkers::Attack> kAttackChoices[] = {{"sign-flip", ByzantineWorkers::Attack::kSignFlip}, {"random", ByzantineWorkers::Attack::kRandom}, {"constant", ByzantineWorkers::Attack::kConstant}, {"free-rider", ByzantineWorkers::Attack::kFreeRider}};
+
+/// Sends the workers' feedback F_n to the server and aggregates it, with optional compression (and error feedback), Byzantine attacks, and Byzantine-robust aggregation rules.
 class Feedback {
  public:
-  /// For at most `batches` generated batches, each judged by at least `judges` discriminators of `D`.
+  /// Allocates for at most `batches` generated batches, each of which goes to at least `workers_per_batch` workers. Throws Error(kUsage) if these are too few for the aggregation rule.
   Feedback(TrainContext& context, const ByzantineWorkers& byzantine, const Discriminators& D, int64_t batches,
-           int64_t judges);
+           int64_t workers_per_batch);
+  /// Returns the keys for compression, attacks and aggregation.
   static std::vector<Settings::Option> options();
 
-  /// 1/(N b) times the sum of F_n over the workers who judged a batch, for each of the `batches` that were dealt
-  /// [batches, b, ...]: at the server.
+  /// Returns [batches, b, ...] on the server: for each batch, 1/(N b) times the sum (or robust aggregate) of F_n over the workers that received it. May overwrite `F` [local workers, b, ...]. Collective.
   Tensor gather(const Tensor& F, int64_t batches);
 
  private:
@@ -49,38 +53,37 @@ class Feedback {
   const ByzantineWorkers byzantine_;
   const Compression compression_;
   const Aggregation aggregation_;
-  TensorBuffer merged_;     // [k, b]
-  TensorBuffer lost_;       // [N, b]: what compression has lost; empty without algorithm.error_feedback
-  bool is_unsafe_ = false;  // too many workers were lost to see through the liars
+  TensorBuffer aggregate_;     // [k, b]
+  TensorBuffer residual_;       // [N, b]: compression error; empty without algorithm.error_feedback
+  bool warned_ = false;  // about having too few workers left for robust aggregation
 };
 
-/// Feedback for a server that trusts some discriminators more than others, sample by sample. All judge the same batch;
-/// with F_n a worker sends the logit that D_n gives each sample.
+/// Aggregates feedback with a weight per worker and sample (UA-GAN, F2U). All workers receive the same batch, and send their logits along with F_n.
 class WeightedFeedback {
  public:
+  /// Allocates the buffers for all workers of `context`.
   explicit WeightedFeedback(TrainContext& context);
 
-  /// Returns the weight of F_n for one sample, for each of the world's owners(), from the logits that their
-  /// discriminators give the sample and from its label (-1: none).
-  using Weigh = std::function<std::vector<double>(const std::vector<double>& logits, int64_t label)>;
-  /// For each sample that `D` has just learnt from, with the labels `y` at the server: the sum over n of weight_n F_n,
-  /// [1, b, ...] at the server.
-  Tensor gather(Discriminators& D, const Labels& y, const Weigh& weigh);
+  /// Maps the logits of one sample (one per model owner) and its label (-1: none) to the weight of each F_n.
+  using WeightFn = std::function<std::vector<double>(const std::vector<double>& logits, int64_t label)>;
+  /// Computes the feedback on D.fake_batch() and returns the sum over n of weight_n F_n, [1, b, ...] on the server. `y` holds the batch's labels on the server. Collective.
+  Tensor gather(Discriminators& D, const Labels& y, const WeightFn& weight_fn);
 
  private:
-  std::vector<float> weights(const Labels& labels, const Weigh& weigh) const;
+  /// Returns the weights [b, N] for the gathered logits.
+  std::vector<float> weights(const Labels& labels, const WeightFn& weight_fn) const;
 
   World& world_;
   const int64_t batch_;             // b
-  Buffer<uint32_t> alike_;          // [N] zeros: all augment and drop alike, so that their logits can be compared
-  TensorBuffer heads_;              // [workers here, heads, b]: what D_n gives, its logits first
+  Buffer<uint32_t> shared_rng_ids_;          // [N] zeros: same augmentation and dropout, for comparable logits
+  TensorBuffer heads_;              // [local workers, heads, b]: outputs of D_n, logits first
   TensorBuffer feedback_, logits_;  // [N, b], at the server
-  TensorBuffer by_sample_;          // [b, N]: the feedback in another order
-  TensorBuffer merged_;             // [1, b]
+  TensorBuffer by_sample_;          // [b, N]: the feedback, transposed
+  TensorBuffer aggregate_;             // [1, b]
   Buffer<float> weights_;           // [b, N]
 };
 
-/// The compression that this key sets.
+/// Returns the compression selected by `key`, with algorithm.topk_fraction.
 Compression read_compression(const Settings& settings, const std::string& key);
 
 }  // namespace agon

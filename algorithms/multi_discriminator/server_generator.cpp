@@ -6,21 +6,21 @@ namespace agon {
 
 Settings::Option ServerGenerator::option() {
   return {"algorithm.overlap", "false",
-          "the next batches are generated while feedback is under way, one update behind"};
+          "Whether the server generates the next batches while the workers process the current ones, which makes the feedback one update stale."};
 }
 
 ServerGenerator::ServerGenerator(TrainContext& context, int64_t batches)
     : world_(context.world()),
       batches_(batches),
-      newest_(context, Place::kServer, {.batch = batches * context.gan().batch, .groups = batches}) {
+      latest_(context, Place::kServer, {.batch = batches * context.gan().batch, .groups = batches}) {
   if (!context.settings().flag("algorithm.overlap")) return;
-  // What draws or changes in each pass would not be the same a step later. The signature has layers and weights.
+  // These layers are random or stateful, so a stashed pass could not be reproduced after a resume. The fingerprint lists all layers and parameters, including nested ones.
   for (const auto& [part, layer] :
        {std::pair{"dropout ", "dropout"}, {"augment ", "augment"}, {"parametrizations", "spectral_norm"}})
     if (context.gan().generator.network->fingerprint().find(part) != std::string::npos)
-      fail(ErrorCode::kUsage, "algorithm.overlap does not go with {} in the generator", layer);
-  for (size_t i = 0; i < ahead_.size(); ++i)
-    ahead_[i] = std::make_unique<Generators>(context, Place::kServer,
+      fail(ErrorCode::kUsage, "algorithm.overlap does not support {} in the generator; remove it, or set algorithm.overlap to false", layer);
+  for (size_t i = 0; i < stashes_.size(); ++i)
+    stashes_[i] = std::make_unique<Generators>(context, Place::kServer,
                                              Generators::Options{.batch = batches * context.gan().batch,
                                                                  .groups = batches,
                                                                  .optimizes = false,
@@ -29,40 +29,39 @@ ServerGenerator::ServerGenerator(TrainContext& context, int64_t batches)
 }
 
 Batch ServerGenerator::generate(int64_t k) {
-  if (!ahead_[0]) return newest_.generate().as_replicas(batches_).replicas(0, k);
-  if (!made_) made_ = generate_late();
+  if (!stashes_[0]) return latest_.generate().as_replicas(batches_).replicas(0, k);
+  if (!prefetched_) prefetched_ = regenerate();
   next_ = 1 - next_;
-  return std::exchange(made_, std::nullopt)->as_replicas(batches_).replicas(0, k);
+  return std::exchange(prefetched_, std::nullopt)->as_replicas(batches_).replicas(0, k);
 }
 
-/// The batches as they were, or would have been, made an iteration ago, with the weights of then.
-Batch ServerGenerator::generate_late() {
-  Generators& stash = *ahead_[next_];
-  const bool here = stash.model().replicas() > 0;
-  const std::vector<float> statistics = here ? stash.model().replica_state(0) : std::vector<float>{};
+Batch ServerGenerator::regenerate() {
+  Generators& stash = *stashes_[next_];
+  const bool is_local = stash.model().replicas() > 0;
+  const std::vector<float> statistics = is_local ? stash.model().replica_state(0) : std::vector<float>{};
   const int64_t now = world_.iteration();
   Batch batches;
-  world_.trace().pause(now > 1);  // what was done before a restart has been written down
-  world_.with_iteration(now - 1, [&] { batches = stash.generate(); });
+  world_.trace().pause(now > 1);  // already recorded before the resume
+  world_.rng().with_iteration(now - 1, [&] { batches = stash.generate(); });
   world_.trace().pause(false);
-  if (here) stash.model().set_replica(0, stash.model().replica_weights(0), statistics);
+  if (is_local) stash.model().set_replica(0, stash.model().replica_weights(0), statistics);
   return batches;
 }
 
 void ServerGenerator::generate_ahead() {
-  if (!ahead_[0]) return;
-  BatchedModel &stash = ahead_[next_]->model(), &newest = newest_.model();
-  stash.copy_from(newest, 0, newest.replicas());
-  made_ = ahead_[next_]->generate();
-  newest.copy_running_stats(stash);
-  if (world_.is_distributed()) world_.device().flush();  // to be under way while others are waited for
+  if (!stashes_[0]) return;
+  BatchedModel &stash = stashes_[next_]->model(), &latest = latest_.model();
+  stash.copy_from(latest, 0, latest.replicas());
+  prefetched_ = stashes_[next_]->generate();
+  latest.copy_running_stats(stash);
+  if (world_.is_distributed()) world_.device().flush();  // start the work before blocking on other ranks
 }
 
 void ServerGenerator::train_step(const Tensor& feedback) {
-  if (!ahead_[0]) return newest_.train_step(feedback);
-  BatchedModel& stash = ahead_[1 - next_]->model();
+  if (!stashes_[0]) return latest_.model().optimizer().backward_and_step(feedback);
+  BatchedModel& stash = stashes_[1 - next_]->model();
   stash.backward(feedback, Grads::kParams);
-  newest_.model().step_with(stash.gradients());
+  latest_.model().optimizer().step_with(stash.gradients());
 }
 
 }  // namespace agon

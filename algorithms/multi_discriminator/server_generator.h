@@ -8,35 +8,36 @@
 
 namespace agon {
 
-/// MD-GAN's generator. With algorithm.overlap, its batches are made one iteration ahead, while the workers still judge
-/// the present ones: a batch is then one update old. Its gradient is computed with the weights that made it, which are
-/// kept until its feedback arrives (weight stashing: Narayanan et al. 2019, PipeDream), and applied to the newest
-/// weights. Two batched models take turns: the batches of one are with the workers while those of the other are made.
+/// Holds MD-GAN's generator.
+///
+/// With algorithm.overlap, batches are generated one iteration ahead, while the workers process the current ones, and are thus one update stale. Their gradient is computed with the weights that generated them and applied to the latest weights (weight stashing: Narayanan et al. 2019, PipeDream). Two stashes alternate.
 class ServerGenerator {
  public:
-  /// Makes at most `batches` batches in an iteration.
+  /// Allocates for at most `batches` batches per iteration. Throws Error(kUsage) if algorithm.overlap is set and the generator has dropout, augmentation or spectral normalization.
   ServerGenerator(TrainContext& context, int64_t batches);
+  /// Returns the key algorithm.overlap.
   static Settings::Option option();
 
-  /// The batches of this iteration, [k, b, ...].
+  /// Returns this iteration's batches [k, b, ...] on the server.
   Batch generate(int64_t k);
-  /// With algorithm.overlap, makes the batches of the next iteration. Call it after everything that workers wait for
-  /// has been sent.
+  /// Generates the next iteration's batches if algorithm.overlap is set. Call it after sending everything that the workers wait for.
   void generate_ahead();
-  /// An Adam step with the gradient sum over the samples of generate() of feedback_i dx_i/dw.
+  /// Backpropagates `feedback`, the loss gradient with respect to the output of generate(), and takes an optimizer step.
   void train_step(const Tensor& feedback);
 
-  const BatchedModel& model() const { return newest_.model(); }
+  /// Returns the generator with the latest weights.
+  const BatchedModel& model() const { return latest_.model(); }
 
  private:
-  Batch generate_late();
+  /// Recomputes the batches that generate_ahead() would have produced in the previous iteration.
+  Batch regenerate();
 
   World& world_;
   const int64_t batches_;
-  Generators newest_;
-  std::array<std::unique_ptr<Generators>, 2> ahead_;  // or none
-  int64_t next_ = 0;                                  // whose batches are, or will be, those of the next generate()
-  std::optional<Batch> made_;                         // by it; nothing at first, after a restart, and after a loss
+  Generators latest_;
+  std::array<std::unique_ptr<Generators>, 2> stashes_;  // null without algorithm.overlap
+  int64_t next_ = 0;                                  // the stash that serves the next generate()
+  std::optional<Batch> prefetched_;                         // empty at the start, after a resume and after a failure
 };
 
 }  // namespace agon

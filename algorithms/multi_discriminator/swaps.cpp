@@ -2,19 +2,21 @@
 
 #include <algorithm>
 
+#include "algorithms/core/choices.h"
+
 namespace agon {
 
 std::vector<Settings::Option> Swaps::options() {
-  return {{"algorithm.swap_epochs", "1.0", "E: local epochs between swaps, of one batch an iteration; 0: never"},
+  return {{"algorithm.swap_epochs", "1.0", "Number of local epochs E between discriminator swaps, counting one batch per iteration; 0 disables swaps."},
           {"algorithm.swap",
            "\"derangement\"",
-           "whom a discriminator goes to, if every worker has one",
-           {"derangement", "pairwise", "ring", "uniform"}},
-          {"algorithm.swap_optimizer_state", "\"keep\"", "Adam's moments on a swap", {"keep", "transfer", "reset"}}};
+           "Where discriminators go in a swap if every worker has one: along a random cycle (derangement), within random pairs, to the next worker (ring), or to independently drawn workers (uniform).",
+           choice_names(kSwapChoices)},
+          {"algorithm.swap_optimizer_state", "\"keep\"", "What happens to a discriminator's optimizer state in a swap: the worker keeps it, it is transferred with the weights, or it is reset.", choice_names(kSwapOptimizerStateChoices)}};
 }
 
 Settings::Option Swaps::count_option() {
-  return {"algorithm.discriminators", "0", "how many discriminators move among the workers; 0: one at each"};
+  return {"algorithm.discriminators", "0", "Number of discriminators, which move to random workers at each swap if there are fewer than workers; 0 means one per worker."};
 }
 
 namespace {
@@ -26,14 +28,12 @@ int64_t read_discriminators(const Settings& settings, int64_t workers) {
   if (settings.text("algorithm.swap_optimizer_state") == "keep")
     fail(
         ErrorCode::kUsage,
-        "algorithm.discriminators is {}, fewer than the {} workers, so that a discriminator's next host has no moments "
-        "for it; set algorithm.swap_optimizer_state to \"travel\" or \"reset\"",
+        "algorithm.discriminators is {}, fewer than the {} workers, so a discriminator's next owner has no optimizer state for it; set algorithm.swap_optimizer_state to \"transfer\" or \"reset\"",
         count, workers);
   if (!settings.raw("world.crash").empty() || !settings.raw("world.join").empty() ||
       settings.is_text("world.crash_every") || settings.integer("world.crash_every", 0) > 0)
     fail(ErrorCode::kUsage,
-         "algorithm.discriminators is {}, fewer than the {} workers, and such runs know no faults by schedule; leave "
-         "world.crash, crash_every and join out",
+         "algorithm.discriminators is {}, fewer than the {} workers, which does not support scheduled failures or joins; remove world.crash, world.crash_every and world.join",
          count, workers);
   return count;
 }
@@ -42,39 +42,38 @@ int64_t read_discriminators(const Settings& settings, int64_t workers) {
 
 Swaps::Swaps(TrainContext& context)
     : context_(context),
-      every_(epoch_iterations(context.shards().mean_size(), context.settings().number("algorithm.swap_epochs", 0, 1e9),
+      period_(epoch_iterations(context.shards().mean_size(), context.settings().number("algorithm.swap_epochs", 0, 1e9),
                               context.gan().batch)),
-      kind_(context.settings().choice<SwapKind>("algorithm.swap")),
-      moments_(context.settings().choice<OptimizerState>("algorithm.swap_optimizer_state")),
+      kind_(context.settings().choice("algorithm.swap", kSwapChoices)),
+      optimizer_state_(context.settings().choice("algorithm.swap_optimizer_state", kSwapOptimizerStateChoices)),
       discriminators_(read_discriminators(context.settings(), context.gan().workers)) {
   if (discriminators_ == context.gan().workers) return;
   max_local_ = std::min(discriminators_, std::ssize(context.membership().local_workers()));
-  context.world().set_owners(owners(discriminators_));
+  context.world().set_owners(sample_owners(discriminators_));
 }
 
-/// Random ones of the living.
-std::vector<int64_t> Swaps::owners(int64_t count) const {
+std::vector<int64_t> Swaps::sample_owners(int64_t count) const {
   std::vector<int64_t> order = context_.membership().alive();
   context_.rng().shared_random(RandomStream::kMixing).shuffle(order);
   order.resize(std::min(count, std::ssize(order)));
   return order;
 }
 
-bool Swaps::due(int64_t turns) const {
-  return context_.trace().due(turns * every_) && context_.membership().size() > 1;
+bool Swaps::due(int64_t iterations_per_step) const {
+  return context_.trace().due(iterations_per_step * period_) && context_.membership().size() > 1;
 }
 
 void Swaps::exchange(Discriminators& D) {
   World& world = context_.world();
   const int64_t count = std::ssize(world.membership().owners());
   if (discriminators_ < context_.gan().workers) {
-    context_.state().migrate(D.model(), owners(count), moments_ == OptimizerState::kTransfer);
-    if (moments_ == OptimizerState::kReset) D.model().reset_optimizers();
+    context_.state().migrate(D.model(), sample_owners(count), optimizer_state_ == OptimizerState::kTransfer);
+    if (optimizer_state_ == OptimizerState::kReset) D.model().optimizer().reset();
     return;
   }
   HostRandom random = world.rng().shared_random(RandomStream::kMixing);
   world.mix(D.model(), Mixing::swap(swap_targets(kind_, count, random)), MessageKind::kDiscriminators, Route::kPeers,
-            moments_);
+            optimizer_state_);
 }
 
 }  // namespace agon

@@ -6,33 +6,36 @@
 
 namespace agon {
 
-/// SWAP() of Hardy et al. 2019, Algorithm 1: when discriminators move, to whom, and what becomes of Adam's moments, as
-/// the keys algorithm.swap_epochs, swap and swap_moments say. With algorithm.discriminators there are fewer of them
-/// than workers: each swap moves them to workers chosen at random.
+/// Moves discriminators between workers: SWAP() in Algorithm 1 of Hardy et al. 2019, configured by algorithm.swap_epochs, algorithm.swap and algorithm.swap_optimizer_state. If algorithm.discriminators is less than the number of workers, each swap moves the discriminators to a random subset of the workers.
 class Swaps {
  public:
-  /// If there are fewer discriminators than workers, chooses the first workers that host them.
+  /// Reads the keys and, with fewer discriminators than workers, picks their initial owners. Throws Error(kUsage).
   explicit Swaps(TrainContext& context);
+  /// Returns the algorithm.swap* keys.
   static std::vector<Settings::Option> options();
+  /// Returns the key algorithm.discriminators, for algorithms that support it.
   static Settings::Option count_option();
 
-  /// n_D, the number of discriminators when all workers are living; and the most that this process has room for, 0: as
-  /// many as workers.
+  /// Returns the number of discriminators n_D before any failure.
   int64_t discriminators() const { return discriminators_; }
+  /// Returns the maximum number of discriminators in this process, or 0 for one per local worker.
   int64_t max_local() const { return max_local_; }
 
-  /// Whether everybody has trained for E epochs again; a worker trains in one of `turns` iterations.
-  bool due(int64_t turns = 1) const;
+  /// Returns whether another E epochs have passed, given that a worker trains once every `iterations_per_step` iterations.
+  bool due(int64_t iterations_per_step = 1) const;
+  /// Sends every discriminator to its next owner. Collective.
   void exchange(Discriminators& D);
 
  private:
-  std::vector<int64_t> owners(int64_t count) const;
+  /// Returns `count` random alive workers.
+  std::vector<int64_t> sample_owners(int64_t count) const;
 
   TrainContext& context_;
-  int64_t every_;  // iterations; 0: never
+  int64_t period_;  // iterations; 0: never
   SwapKind kind_;
-  OptimizerState moments_;
-  int64_t discriminators_, max_local_ = 0;
+  OptimizerState optimizer_state_;
+  int64_t discriminators_;
+int64_t max_local_ = 0;
 };
 
 }  // namespace agon

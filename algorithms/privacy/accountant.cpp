@@ -10,7 +10,7 @@ namespace {
 
 constexpr double kInfinity = std::numeric_limits<double>::infinity();
 
-/// Orders of the Renyi divergence, of which epsilon takes the best.
+/// Returns the RDP orders over which epsilon is minimized.
 const std::vector<double>& renyi_orders() {
   static const std::vector<double> all = [] {
     std::vector<double> orders;
@@ -22,22 +22,22 @@ const std::vector<double>& renyi_orders() {
   return all;
 }
 
-/// log(exp(a) + exp(b))
+/// Returns log(exp(a) + exp(b)).
 double log_add(double a, double b) {
-  const double less = std::min(a, b), more = std::max(a, b);
-  return less == -kInfinity ? more : more + std::log1p(std::exp(less - more));
+  const double smaller = std::min(a, b), larger = std::max(a, b);
+  return smaller == -kInfinity ? larger : larger + std::log1p(std::exp(smaller - larger));
 }
 
-/// log |n over k|
+/// Returns the log of the absolute binomial coefficient (n choose k).
 double log_choose(double n, double k) { return std::lgamma(n + 1) - std::lgamma(k + 1) - std::lgamma(n - k + 1); }
 
 double log_erfc(double x) {
   if (x < 25) return std::log(std::erfc(x));
-  const double s = 1 / (x * x);  // where erfc is too small for a double, its asymptotic series
+  const double s = 1 / (x * x);  // erfc underflows: use its asymptotic series
   return -x * x - std::log(x * std::sqrt(std::numbers::pi)) + std::log1p(s * (-0.5 + s * (0.75 - 1.875 * s)));
 }
 
-/// The log of A_alpha, the alpha-th moment of the privacy loss (Mironov, Talwar & Zhang 2019, section 3.3).
+/// Returns log A_alpha, the log of the alpha-th moment of the privacy loss (Mironov, Talwar & Zhang 2019, section 3.3).
 double log_moment(double q, double sigma, int alpha) {
   double sum = -kInfinity;
   for (int i = 0; i <= alpha; ++i)
@@ -46,7 +46,7 @@ double log_moment(double q, double sigma, int alpha) {
   return sum;
 }
 
-/// The same for a fractional alpha, from two series; infinite if they do not converge.
+/// Returns log A_alpha for a fractional alpha from two series, or infinity if they do not converge.
 double log_moment(double q, double sigma, double alpha) {
   constexpr int kMaxTerms = 1000;
   const double z = sigma * sigma * std::log(1 / q - 1) + 0.5;
@@ -67,14 +67,14 @@ double log_moment(double q, double sigma, double alpha) {
 
 double renyi_divergence(double q, double sigma, double order) {
   if (q >= 1) return order / (2 * sigma * sigma);
-  const bool whole = order == std::floor(order);
-  return (whole ? log_moment(q, sigma, static_cast<int>(order)) : log_moment(q, sigma, order)) / (order - 1);
+  const bool is_integer = order == std::floor(order);
+  return (is_integer ? log_moment(q, sigma, static_cast<int>(order)) : log_moment(q, sigma, order)) / (order - 1);
 }
 
 }  // namespace
 
-Accountant::Accountant(double rate, double noise) {
-  for (const double order : renyi_orders()) divergences_.push_back(renyi_divergence(rate, noise, order));
+Accountant::Accountant(double sample_rate, double noise_multiplier) {
+  for (const double order : renyi_orders()) divergences_.push_back(renyi_divergence(sample_rate, noise_multiplier, order));
 }
 
 double Accountant::epsilon(int64_t steps, double delta) const {
@@ -82,7 +82,7 @@ double Accountant::epsilon(int64_t steps, double delta) const {
   double min = kInfinity;
   for (size_t i = 0; i < divergences_.size(); ++i) {
     const double order = renyi_orders()[i], divergence = static_cast<double>(steps) * divergences_[i];
-    // delta <= sqrt(1 - exp(-KL)) by itself, or else Proposition 12 of Canonne, Kamath & Steinke (2020).
+    // Epsilon is 0 if the bound sqrt(1 - exp(-KL)) is already below delta. Otherwise use Proposition 12 of Canonne, Kamath & Steinke (2020).
     if (delta * delta + std::expm1(-divergence) > 0) return 0;
     min = std::min(min, divergence + std::log1p(-1 / order) - std::log(delta * order) / (order - 1));
   }

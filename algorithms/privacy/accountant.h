@@ -5,20 +5,17 @@
 
 namespace agon {
 
-/// How much steps on Poisson samples with Gaussian noise can tell about a sample, by Renyi differential privacy. The
-/// results equal those of Google's dp-accounting.
+/// Computes epsilon for the Poisson-subsampled Gaussian mechanism by Renyi differential privacy (RDP; Mironov, Talwar & Zhang 2019). Matches the RdpAccountant of Google's dp-accounting.
 class Accountant {
  public:
-  /// Each sample takes part in a step with probability `rate`. The noise's standard deviation is `noise` times the most
-  /// that a sample can change.
-  Accountant(double rate, double noise);
+  /// Describes a step that includes each sample with probability `sample_rate`, and adds Gaussian noise with a standard deviation of `noise_multiplier` times the L2 sensitivity.
+  Accountant(double sample_rate, double noise_multiplier);
 
-  /// The smallest epsilon for which `steps` steps are (epsilon, delta)-differentially private when a sample is added or
-  /// left out.
+  /// Returns the smallest epsilon, over the RDP orders, for which `steps` steps are (epsilon, delta)-differentially private under adding or removing one sample.
   double epsilon(int64_t steps, double delta) const;
 
  private:
-  std::vector<double> divergences_;  // of one step, for each order
+  std::vector<double> divergences_;  // RDP of one step, per order
 };
 
 }  // namespace agon

@@ -11,68 +11,94 @@
 
 namespace agon {
 
-struct GanConfig;
 
-/// Private training of discriminators (Abadi et al. 2016): each sample of a shard takes part in a step with probability
-/// b/m, its gradient is clipped, and noise is added to the sum. Samples and noise are drawn with random numbers of the
-/// operating system, because everybody knows run.seed.
+
+/// Holds the sampling, noise and privacy accounting of DP-SGD for the discriminators (Abadi et al. 2016).
+///
+/// Each sample of a shard of m samples joins a step with probability b/m (Poisson sampling), its gradient is clipped, and Gaussian noise is added to the sum. Sampling and noise use the operating system's entropy, because run.seed is public. The step itself is Discriminators::dp_sgd_step().
 class DpSgd {
  public:
-  static std::vector<Settings::Option> options();
+  /// Describes the Gaussian noise of one step.
+  struct Noise {
+    double stddev = 0;   ///< per weight, for gradients that are means over the batch
+    RandomKey key = {};  ///< secret
+  };
 
-  /// Whether there is privacy.noise_multiplier. Throws Error(kUsage) for settings with which the guarantee would not
-  /// hold.
-  static bool enabled(const Settings& settings, const GanConfig& gan);
-  /// Null if it is not wanted.
-  static std::unique_ptr<DpSgd> make(const Settings& settings, const GanConfig& gan, std::shared_ptr<Device> device);
+  /// Describes the training run that DP-SGD is applied to.
+struct Setup {
+std::shared_ptr<const Network> discriminator;
+std::vector<int64_t> shard_sizes;  ///< [N] samples per worker
+int64_t batch;  ///< b, the expected batch size
+int64_t local_steps;  ///< L, discriminator steps per iteration
+Precision precision;  ///< must be fp32
+bool has_penalty;  ///< gradient penalties are not supported
+bool relativistic;  ///< the relativistic loss is not supported
+};
 
-  /// The real samples of one step, for some workers' replicas.
+/// Returns the privacy.* keys.
+static std::vector<Settings::Option> options();
+
+  /// Returns whether privacy.noise_multiplier is set. Throws Error(kUsage) if it is, but the guarantee would not hold.
+  static bool enabled(const Settings& settings, const Setup& setup);
+  /// Returns the DP-SGD state of a run, or null if it is not enabled().
+  static std::unique_ptr<DpSgd> make(const Settings& settings, const Setup& setup, std::shared_ptr<Device> device);
+
+  /// Describes the Poisson-sampled real batches of R workers, padded to a common size.
   struct PoissonBatch {
-    int64_t rows;                         ///< as many as the worker has that drew most
-    StridedPtr<const int32_t> positions;  ///< [R, rows] in the shards
+    int64_t rows;                         ///< size of the largest batch, at least 1
+    StridedPtr<const int32_t> positions;  ///< [R, rows] indices into the shards
     StridedPtr<float>
-        sq_norms;  ///< [R, rows]: 0, or infinite for a row that is not used; the gradients' squared norms are added
+        sq_norms;  ///< [R, rows] squared gradient norms: initially 0, infinite for padding
   };
+  /// Draws one batch for each of `workers`. The result is valid until the next call.
   PoissonBatch sample(const std::vector<int64_t>& workers);
-  /// More samples than these are drawn with a probability below 1e-20, which no epsilon or delta shows; they would be
-  /// left out.
+  /// Returns the maximum batch size. Larger draws are truncated; their probability is below 1e-20, negligible next to delta.
   int64_t max_rows() const { return max_rows_; }
-  float max_grad_norm() const { return clip_; }
-  /// New noise for gradients that are means over b samples.
-  BatchedModel::Noise noise();
+  /// Returns the L2 norm to which each sample's gradient is clipped.
+  float max_grad_norm() const { return max_grad_norm_; }
+  /// Returns fresh noise for a gradient that is a mean over b samples.
+  Noise noise();
 
-  /// Counts one step of each of these workers in an iteration.
+  /// Accounts one step to each of `workers` in `iteration`.
   void account(const std::vector<int64_t>& workers, int64_t iteration);
-  /// What epsilon depends on beside the number of iterations, for records.
+  /// Returns the parameters that determine epsilon, except the step count. Stored in checkpoints: do not reword it.
   std::string fingerprint() const;
-  /// Sets how many iterations were made before, and are made again, because the run was killed.
-  void set_replayed_iterations(int64_t iterations) { repeated_ = iterations; }
-  int64_t replayed_iterations() const { return repeated_; }
-  std::vector<int64_t>& steps() { return steps_; }  ///< [N], for checkpoints
+  /// Sets the number of iterations that ran before an interruption and will run again; they count twice toward epsilon.
+  void set_replayed_iterations(int64_t iterations) { replayed_ = iterations; }
+  /// Returns the value of set_replayed_iterations().
+  int64_t replayed_iterations() const { return replayed_; }
+  /// Returns the step counts [N] of the workers, for checkpoints.
+  std::vector<int64_t>& steps() { return steps_; }  
 
+  /// Holds a spent privacy budget.
   struct Spent {
-    double epsilon, delta;
+    double epsilon;
+double delta;
   };
-  /// What all steps so far may have told about any one sample of any worker. If shards are unequal or workers do not
-  /// make the same steps, this is the most steps on the smallest shard.
+  /// Returns the budget spent so far, which holds for any one sample of any worker: it combines the largest step count with the smallest shard.
   Spent spent() const;
 
  private:
-  DpSgd(const Settings& settings, const GanConfig& gan, std::shared_ptr<Device> device);
+  DpSgd(const Settings& settings, const Setup& setup, std::shared_ptr<Device> device);
 
   const std::vector<int64_t> shard_sizes_;
-  const int64_t batch_, local_steps_, max_rows_;
-  const double noise_, delta_;
-  const float clip_;
+  const int64_t batch_;
+const int64_t local_steps_;
+const int64_t max_rows_;
+  const double noise_multiplier_;
+const double delta_;
+  const float max_grad_norm_;
   const uint64_t secret_;
   const Accountant accountant_;
   std::shared_ptr<Device> device_;
   Buffer<int32_t> positions_;                  // [N, max_rows]
   Buffer<float> sq_norms_;                     // [N, max_rows]
-  Buffer<uint64_t> draws_;                     // [1], of noise
-  std::vector<int64_t> steps_, steps_before_;  // of each worker, and before the latest iteration
-  int64_t latest_ = -1, max_steps_;            // that iteration; the most steps of a worker in one
-  int64_t repeated_ = 0;
+  Buffer<uint64_t> noise_counter_;                     // [1], advanced for every noise draw
+  std::vector<int64_t> steps_;  // [N]
+std::vector<int64_t> steps_before_;  // [N], before last_iteration_
+  int64_t last_iteration_ = -1;
+int64_t max_steps_;            // most steps of any worker in one iteration
+  int64_t replayed_ = 0;
 };
 
 }  // namespace agon

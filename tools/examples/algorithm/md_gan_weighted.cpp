@@ -1,4 +1,4 @@
-// MD-GAN whose generator listens to a worker the more, the more data it has: an algorithm in a library of its own.
+// Example plugin: MD-GAN with each worker's feedback weighted by its number of samples. See docs/how-to/own-algorithm.md.
 #include "algorithms/multi_discriminator/swaps.h"
 
 namespace {
@@ -14,7 +14,7 @@ class MdGanWeighted final : public Algorithm {
         swaps_(context) {}
 
   void iterate() override {
-    // Server: every worker gets the same generated batch, to learn from (X_d) and to judge (X_g).
+    // Server: send the same generated batch to every worker, to train on (X_d) and to give feedback on (X_g).
     const Batch X = G_.generate();
     world().scatter(X, {{.shift = 0, .to = D_.fake_batch()}, {.shift = 0, .to = D_.feedback_batch()}});
     // Workers: L steps of D on real samples and X_d, then F_n, the gradient of G's loss with respect to X_g.
@@ -37,5 +37,5 @@ class MdGanWeighted final : public Algorithm {
 };
 
 const AlgorithmRegistration registration{
-    {"md-gan-weighted", "MD-GAN with feedback weighted by data", Swaps::options(), make<MdGanWeighted>}};
+    {"md-gan-weighted", "MD-GAN with feedback weighted by shard size", Swaps::options(), make<MdGanWeighted>}};
 }  // namespace

@@ -1,4 +1,4 @@
-#include "algorithms/train/plugins.h"
+#include "algorithms/core/plugins.h"
 
 #include <dlfcn.h>
 
@@ -14,7 +14,7 @@ namespace {
 
 constexpr const char* kVersionPrefix = "AGON_ALGORITHMS_";  // tools/dev/cmake/plugin_abi.cmake
 
-/// The version of agon that a library was linked with, as its file says it: "0.1.0_0123456789ab"; empty if none.
+/// Returns the agon version that the library at `path` was linked against ("0.1.0_0123456789ab"), or "" if none.
 std::string version_needed(const std::string& path) {
   const std::string bytes = read_text(path), prefix = std::string(1, '\0') + kVersionPrefix;
   const size_t found = bytes.find(prefix);
@@ -33,14 +33,13 @@ const std::vector<std::string>& opened_algorithms() { return opened(); }
 void open_algorithms(const std::string& file) {
   std::error_code ignored;
   if (!std::filesystem::is_regular_file(file, ignored))
-    fail(ErrorCode::kUsage, "there is no plugin {}; say where it is with --plugin FILE.so", file);
+    fail(ErrorCode::kUsage, "plugin {} does not exist; pass its path with --plugin FILE.so", file);
   const std::string path = std::filesystem::canonical(file).string();
-  if (!is_utf8(path)) fail(ErrorCode::kUsage, "the plugin's path {} is not UTF-8; give it another name", file);
+  if (!is_utf8(path)) fail(ErrorCode::kUsage, "the plugin path {} is not valid UTF-8; rename the file", file);
   const std::string version = version_needed(path);
   if (version.empty())
     fail(ErrorCode::kUsage,
-         "{} holds no algorithm for agon; expected a shared library that has an AlgorithmRegistration and is linked to "
-         "agon::agon",
+         "{} is not an agon plugin; expected a shared library that defines an AlgorithmRegistration and links to agon::agon",
          file);
   if (std::find(opened().begin(), opened().end(), path) != opened().end()) return;
   const size_t before = algorithm_kinds().size();
@@ -49,16 +48,15 @@ void open_algorithms(const std::string& file) {
     const std::string reason = dlerror();
     if (reason.find(kVersionPrefix + version) != std::string::npos)
       fail(ErrorCode::kUsage,
-           "{} was built for another agon ({}, a version and a hash of its headers); build it again with this one's "
-           "package",
+           "{} was built for another agon version ({}: version and header hash); rebuild it against this installation",
            file, version);
     if (reason.find("failed to map segment") != std::string::npos)
       fail(ErrorCode::kUsage,
-           "the plugin {} is on a file system from which nothing may be run (noexec); copy it elsewhere", file);
-    fail(ErrorCode::kUsage, "the plugin {} cannot be opened: {}", file, reason);
+           "the plugin {} is on a file system mounted noexec; copy it elsewhere", file);
+    fail(ErrorCode::kUsage, "cannot load the plugin {}: {}", file, reason);
   }
   if (algorithm_kinds().size() == before)
-    fail(ErrorCode::kUsage, "{} adds no algorithm: the names that it registers are taken; choose others", file);
+    fail(ErrorCode::kUsage, "{} adds no algorithm: the names that it registers are already taken; choose other names", file);
   opened().push_back(path);
 }
 

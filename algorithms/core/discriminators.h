@@ -1,0 +1,97 @@
+#pragma once
+
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "algorithms/core/context.h"
+#include "algorithms/core/model_utils.h"
+#include "engine/nn/gradient_penalty.h"
+#include "engine/nn/per_sample_clipping.h"
+
+namespace agon {
+
+/// Holds one discriminator D_n per worker, which trains on that worker's shard, or a single one on the server, which has no data (Hardy et al. 2019, section II). In shapes, N is the number of local replicas and b the batch size.
+class Discriminators {
+ public:
+/// Configures the optional behavior.
+  struct Options {
+    int64_t replicas = 0;  ///< maximum in this process; 0: one per local worker
+std::vector<int64_t> idle = {};  ///< workers that compute nothing, ascending
+    StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun;
+    std::string name = "";  ///< state name of an additional set, which gets its own initial weights
+    std::optional<ops::GanLossKind> objective = {};  ///< generator loss in feedback(); default: gan.loss
+  };
+  /// Creates the discriminators and registers them with the context's state.
+  explicit Discriminators(TrainContext& context, Place place = Place::kWorkers)
+      : Discriminators(context, place, Options{}) {}
+  Discriminators(TrainContext& context, Place place, const Options& options);
+
+  /// Returns the buffer [N, b, ...] for the generated batch X^(d); fill it before train_step().
+  Batch fake_batch() const { return active_slice(input_).rows(real_rows_, batch_); }
+  /// Returns the buffer [N, b, ...] for the generated batch X^(g); fill it before feedback().
+  Batch feedback_batch();
+  /// Returns the real batch X^(r) [N, b, ...] of the last step. Throws Error(kUsage) under DP-SGD.
+  Batch real() const {
+    context_.shards().check_open();
+    return active_slice(input_).rows(0, batch_);
+  }
+
+  /// Takes L optimizer steps on J_disc(X^(r), X^(d)), each with a fresh X^(r) (DISCLEARNINGSTEP in the paper). A second call in the same iteration draws the same real batches.
+  void train_step();
+  /// Takes step `l` of the L steps, with DP-SGD if it is enabled. Throws Error(kUsage) on the server.
+  void step(int64_t l, const GradHook& grad_hook = {});
+  /// Returns the feedback F_n [N, b, ...]: the gradient of the generator's loss with respect to each sample of `fake`, not divided by b. Computes no weight gradients. The result is valid until the model's next pass.
+  ///   draw     distinguishes the random numbers of several calls in one iteration
+  ///   rng_ids  [N] on the device: the worker ids that key dropout and augmentation; null: each worker's own
+  Tensor feedback(const Batch& fake, int64_t draw = 0, const uint32_t* rng_ids = nullptr);
+  /// Returns the feedback on feedback_batch(), which the server must then gather or reduce. Skips idle workers.
+  Tensor feedback();
+
+/// Returns the underlying model.
+BatchedModel& model() { return model_; }
+  const BatchedModel& model() const { return model_; }
+  /// Maps replica 0 to local worker number `first` (its data and random numbers), for a model that holds a chunk of the workers.
+  void set_worker_offset(int64_t first) {
+    first_worker_ = first;
+    for (MeanLoss* loss : {&loss_, &generator_loss_}) loss->set_worker_offset(first);
+  }
+
+ private:
+  RandomKey key(RandomStream stream, int64_t draw) const;
+  /// Returns whether the gradient penalty applies in this iteration.
+  bool is_penalized() const;
+  /// Adds the gradient penalty's weight gradients to those of the loss.
+  void penalize(int64_t l);
+  /// Stores the logits of the last real batch, for the relativistic loss.
+  void discriminate_real(const BatchedModel::Pass& pass);
+  /// Returns the rows of `all` that belong to the model's current replica slice.
+  Batch active_slice(const BatchBuffer& all) const { return all.view().replicas(model_.first(), model_.replicas()); }
+  /// Returns the model owners that are not idle.
+  std::vector<int64_t> active_workers() const;
+  /// Takes step `l` with DP-SGD: Poisson-samples X^(r), clips its per-sample gradients, and adds noise to their sum.
+  void dp_sgd_step(int64_t l, const GradHook& grad_hook);
+  /// Returns the op that computes the loss of `logits` and writes its `gradient`.
+  ops::GanLoss loss(ops::GanRole role, const Tensor& logits, const Tensor& gradient, const Labels& labels) const;
+
+  TrainContext& context_;
+  Place place_;
+  const int64_t batch_;  // b
+  const int64_t real_rows_;   // rows reserved for real samples: b, or more under DP-SGD
+  const std::vector<int64_t> idle_;
+  const std::optional<ops::GanLossKind> objective_;
+  BatchedModel& model_;
+  int64_t first_worker_ = 0;
+  BatchBuffer input_;          // [N, real_rows_ + b]: X^(r), then X^(d)
+  BatchBuffer feedback_batch_;        // [N, b]: X^(g); allocated on first use
+  TensorBuffer feedback_;         // [N, b]: F_n; only if some workers are idle
+  TensorBuffer real_logits_;  // [N, b]; only for the relativistic loss
+  TensorBuffer interpolates_;      // [N, b]; only for WGAN-GP
+  Buffer<float> noise_;       // [N, P]: the noisy mean of the clipped gradients, in DP-SGD
+  GradientPenalty penalty_{model_};
+  PerSampleClipping clipping_{model_};
+  MeanLoss& loss_;
+MeanLoss& generator_loss_;
+};
+
+}  // namespace agon

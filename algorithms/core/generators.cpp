@@ -1,0 +1,65 @@
+#include "algorithms/core/generators.h"
+
+namespace agon {
+
+void sample_latents(Device& device, const Batch& input, int64_t classes,
+                    const std::function<RandomKey(RandomStream)>& key) {
+  if (input.x.replicas == 0) return;
+  device.run(ops::RandomFill{.replicas = input.x.replicas,
+                             .count = input.x.size_per_replica(),
+                             .y = input.x.block(),
+                             .key = key(RandomStream::kNoise)});
+  if (input.y)
+    device.run(ops::RandomLabels{.replicas = input.y.replicas,
+                                 .count = input.y.batch,
+                                 .classes = classes,
+                                 .y = input.y.block(),
+                                 .key = key(RandomStream::kLabels)});
+}
+
+Generators::Generators(TrainContext& context, Place place, const Options& options)
+    : context_(context),
+      place_(place),
+      groups_(options.groups),
+      model_(context.add_model(
+          !options.name.empty()     ? options.name
+          : place == Place::kServer ? "generator"
+                                    : "generators",
+          context.gan().generator.network,
+          [&] {
+            ModelOptions model = context.gan().generator_options;
+            model.trains = options.trains;
+            if (!options.optimizes) model.optimizer.kind = OptimizerKind::kNone;
+            return with_distinct_init(model, options.name);
+          }(),
+          place, initial_workers(context.world(), options.replicas), options.lifetime)),
+      noise_(context.device(), model_.capacity(), options.batch, {1, 1, context.gan().generator.latent},
+             context.gan().conditional()) {}
+
+Batch Generators::generate(uint32_t draw) {
+  return generate([&](RandomStream stream) {
+    const World& world = context_.world();
+    return place_ == Place::kServer ? world.rng().server_key(stream, draw)
+                                    : world.rng().worker_key(stream, draw, first_worker_ + model_.first());
+  });
+}
+
+Batch Generators::generate_as(int64_t worker, uint32_t draw) {
+  return generate([&](RandomStream stream) { return context_.rng().key_for_worker(worker, stream, draw); });
+}
+
+Batch Generators::generate(const std::function<RandomKey(RandomStream)>& key) {
+  const Batch noise = noise_.view(model_.replicas());
+  sample_latents(*context_.device(), noise, context_.gan().generator.classes, key);
+  const BatchedModel::Pass pass{.groups = groups_, .labels = noise.y, .key = key(RandomStream::kGeneratorDropout)};
+  return {model_.forward(noise.x, pass), noise.y};
+}
+
+void Generators::train_step(const Tensor& feedback, double scale, const GradHook& grad_hook) {
+  if (!grad_hook) return model_.optimizer().backward_and_step(feedback, scale);
+model_.backward(feedback, Grads::kParams);
+grad_hook(model_);
+model_.optimizer().step(scale);
+}
+
+}  // namespace agon
