@@ -1,4 +1,6 @@
-// Synchronous data parallelism, as in PyTorch DDP or Horovod: every worker holds the same G and D, and an all-reduce averages the gradients before each step. Equivalent to one GAN with batch size N b, except that batch norm sees b samples.
+// Synchronous data parallelism, as in PyTorch DDP or Horovod: every worker holds the same G and D, and an all-reduce
+// averages the gradients before each step. Equivalent to one GAN with batch size N b, except that batch norm sees b
+// samples.
 #include "algorithms/core/gan.h"
 
 namespace agon {
@@ -8,7 +10,8 @@ class AllReduce final : public Algorithm {
  public:
   explicit AllReduce(TrainContext& context) : Algorithm(context), gans_(context) {
     if (!context.settings().flag("gan.shared_init"))
-      fail(ErrorCode::kUsage, "algorithm \"all-reduce\" needs identical models on all workers; set gan.shared_init to true");
+      fail(ErrorCode::kUsage,
+           "algorithm \"all-reduce\" needs identical models on all workers; set gan.shared_init to true");
   }
 
   void iterate() override {
@@ -22,7 +25,10 @@ class AllReduce final : public Algorithm {
 };
 
 const AlgorithmRegistration registration{
-    {"all-reduce", "synchronous data parallelism: one GAN, with gradients averaged over the workers by all-reduce", {}, make<AllReduce>}};
+    {"all-reduce",
+     "synchronous data parallelism: one GAN, with gradients averaged over the workers by all-reduce",
+     {},
+     make<AllReduce>}};
 
 }  // namespace
 }  // namespace agon

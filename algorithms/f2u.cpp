@@ -1,4 +1,6 @@
-// F2U, forgiver-first update for non-IID data (Yonetani et al. 2019): for each sample, the generator uses only the feedback of the discriminator with the highest logit, so workers that lack a class do not push it away from that class.
+// F2U, forgiver-first update for non-IID data (Yonetani et al. 2019): for each sample, the generator uses only the
+// feedback of the discriminator with the highest logit, so workers that lack a class do not push it away from that
+// class.
 #include <algorithm>
 
 #include "algorithms/multi_discriminator/feedback.h"
@@ -11,10 +13,10 @@ class F2u final : public Algorithm {
   explicit F2u(TrainContext& context)
       : Algorithm(context), G_(context, Place::kServer, {.batch = gan().batch}), D_(context), feedback_(context) {
     if (gan().loss.kind == ops::GanLossKind::kWasserstein || gan().relativistic)
-      fail(
-          ErrorCode::kUsage,
-          "f2u compares logits across discriminators, but with gan.loss = \"{}\" each has an arbitrary offset; choose another loss",
-          context.settings().text("gan.loss"));
+      fail(ErrorCode::kUsage,
+           "f2u compares logits across discriminators, but with gan.loss = \"{}\" each has an arbitrary offset; choose "
+           "another loss",
+           context.settings().text("gan.loss"));
   }
 
   void iterate() override {

@@ -1,4 +1,5 @@
-// FeGAN (Guirguis et al. 2020): FedAvg for non-IID data. Each round trains a subset of the devices, chosen to balance the classes, and weights a device by the KL divergence of its class distribution from the global one.
+// FeGAN (Guirguis et al. 2020): FedAvg for non-IID data. Each round trains a subset of the devices, chosen to balance
+// the classes, and weights a device by the KL divergence of its class distribution from the global one.
 #include <algorithm>
 #include <cmath>
 
@@ -36,7 +37,8 @@ class FeGan final : public Algorithm {
     bool due = false;
     context().state().for_workers(S, [&] { due = gans_.train_step(); });
     if (!due) return;
-    // Server, every K iterations: send the next round's devices the average weighted by exp(w_i), where w_i = KL(classes of i || classes of all) n_i/n. The sign of w_i follows the authors' code.
+    // Server, every K iterations: send the next round's devices the average weighted by exp(w_i), where w_i =
+    // KL(classes of i || classes of all) n_i/n. The sign of w_i follows the authors' code.
     const std::vector<int64_t> next = schedule_.next();
     std::vector<double> weights;
     std::vector<bool> receives;
@@ -73,9 +75,10 @@ std::vector<Settings::Option> options() {
 }
 
 const std::vector<std::string> check_overrides = {"algorithm.client_fraction=0.67",
-                                        "data.partition=skew"};  // skew 0: balanced classes
+                                                  "data.partition=skew"};  // skew 0: balanced classes
 const AlgorithmRegistration registration{
-    {"fegan", "FeGAN: FedAvg with class-balanced client sampling and KL weighting (Guirguis et al. 2020)", options(), make<FeGan>, check_overrides}};
+    {"fegan", "FeGAN: FedAvg with class-balanced client sampling and KL weighting (Guirguis et al. 2020)", options(),
+     make<FeGan>, check_overrides}};
 
 }  // namespace
 }  // namespace agon

@@ -1,4 +1,5 @@
-// FedAvg (McMahan et al. 2016) of both generator and discriminator. FL-GAN weights all workers equally (Hardy et al. 2019, section III.c); FedGAN weights them by shard size (Rasouli et al. 2020).
+// FedAvg (McMahan et al. 2016) of both generator and discriminator. FL-GAN weights all workers equally (Hardy et al.
+// 2019, section III.c); FedGAN weights them by shard size (Rasouli et al. 2020).
 #include "algorithms/federated/rounds.h"
 
 namespace agon {
@@ -18,8 +19,8 @@ class FlGan final : public Algorithm {
     // Workers: one local GAN iteration.
     if (!gans_.train_step()) return;
     // Server, every E epochs or K iterations: average all G and all D, and broadcast the averages.
-    const Mixing average =
-        Mixing::average(workers().size(), weight_by_samples_ ? gan().sample_counts(workers().alive()) : std::vector<double>{});
+    const Mixing average = Mixing::average(
+        workers().size(), weight_by_samples_ ? gan().sample_counts(workers().alive()) : std::vector<double>{});
     gans_.mix(average, average);
     world().fetch(gans_.generators(), workers().alive().front(), average_.model());  // any worker has the average now
   }
@@ -34,11 +35,12 @@ class FlGan final : public Algorithm {
   Generators average_;
 };
 
-const AlgorithmRegistration fl_gan{{"fl-gan", "FL-GAN: FedAvg of generator and discriminator with equal weights (Hardy et al. 2019, section III.c)",
-                                    RoundGans::options(Route::kServer, "0", "1.0"), make<FlGan>}};
-const AlgorithmRegistration fedgan{{"fedgan",
-                                    "FedGAN: FedAvg of generator and discriminator, weighted by shard size (Rasouli et al. 2020)",
-                                    RoundGans::options(Route::kServer, "20", "1.0"), make<FlGan>}};
+const AlgorithmRegistration fl_gan{
+    {"fl-gan", "FL-GAN: FedAvg of generator and discriminator with equal weights (Hardy et al. 2019, section III.c)",
+     RoundGans::options(Route::kServer, "0", "1.0"), make<FlGan>}};
+const AlgorithmRegistration fedgan{
+    {"fedgan", "FedGAN: FedAvg of generator and discriminator, weighted by shard size (Rasouli et al. 2020)",
+     RoundGans::options(Route::kServer, "20", "1.0"), make<FlGan>}};
 
 }  // namespace
 }  // namespace agon

@@ -1,4 +1,5 @@
-// Gossiping GANs (Hardy, Le Merrer & Sericola, DIDL 2018): every K iterations, each worker sends its G and D to a random peer, which averages them with its own. `gossip-ind` sends G and D to two different peers.
+// Gossiping GANs (Hardy, Le Merrer & Sericola, DIDL 2018): every K iterations, each worker sends its G and D to a
+// random peer, which averages them with its own. `gossip-ind` sends G and D to two different peers.
 #include "algorithms/federated/rounds.h"
 
 namespace agon {
@@ -15,7 +16,8 @@ class Gossip final : public Algorithm {
     if (!gans_.train_step()) return;
     HostRandom random = rng().shared_random(RandomStream::kMixing);
     const std::vector<int64_t> G_targets = gossip_targets(workers().size(), random);
-    const std::vector<int64_t> D_targets = independent_ ? gossip_targets(workers().size(), random, G_targets) : G_targets;
+    const std::vector<int64_t> D_targets =
+        independent_ ? gossip_targets(workers().size(), random, G_targets) : G_targets;
     gans_.mix(Mixing::gossip(G_targets), Mixing::gossip(D_targets));
   }
   /// Returns all workers' generators; scores are averaged over them.
@@ -31,11 +33,12 @@ const AlgorithmRegistration gossip{{"gossip",
                                     RoundGans::options(Route::kPeers, "200", "0.0"),
                                     make<Gossip>,
                                     {"algorithm.round_iterations=50"}}};
-const AlgorithmRegistration gossip_ind{{"gossip-ind",
-                                        "gossip averaging with different peers for generator and discriminator (Hardy et al. 2018)",
-                                        RoundGans::options(Route::kPeers, "200", "0.0"),
-                                        make<Gossip>,
-                                        {"algorithm.round_iterations=50"}}};
+const AlgorithmRegistration gossip_ind{
+    {"gossip-ind",
+     "gossip averaging with different peers for generator and discriminator (Hardy et al. 2018)",
+     RoundGans::options(Route::kPeers, "200", "0.0"),
+     make<Gossip>,
+     {"algorithm.round_iterations=50"}}};
 
 }  // namespace
 }  // namespace agon

@@ -1,4 +1,5 @@
-// Lipizzaner: spatial coevolution of GANs on a toroidal grid (Schmiedlechner, Ng, Al-Dujaili, Hemberg & O'Reilly 2018; Al-Dujaili, Schmiedlechner, Hemberg & O'Reilly 2018).
+// Lipizzaner: spatial coevolution of GANs on a toroidal grid (Schmiedlechner, Ng, Al-Dujaili, Hemberg & O'Reilly 2018;
+// Al-Dujaili, Schmiedlechner, Hemberg & O'Reilly 2018).
 //
 // Each cell is a worker with its own generator u and discriminator v. One iteration is one epoch of every cell.
 #include "algorithms/coevolution/mixtures.h"
@@ -26,18 +27,19 @@ class Lipizzaner final : public Algorithm {
 
   /// Runs steps 1 to 4 of section 3.
   void iterate() override {
-    // Step 1: each cell gathers the generators and discriminators of its neighborhood. The initial ones follow from the seed; later ones were sent at the end of the previous epoch.
+    // Step 1: each cell gathers the generators and discriminators of its neighborhood. The initial ones follow from the
+    // seed; later ones were sent at the end of the previous epoch.
     fitness_.begin_epoch(batches_);
     loss_u_.begin_epoch();
     U_.gather();
-V_.gather();
+    V_.gather();
 
     // Step 2: evaluate every generator against every discriminator of each neighborhood.
     const FitnessEvaluator::Fitness members = fitness_.evaluate_neighborhoods(U_.members(), V_.members());
 
     // Step 3: select u and v by tournament, and train them against each other with mutating learning rates.
     U_.select(members.u);
-V_.select(members.v);
+    V_.select(members.v);
     for (int64_t t = 0; t < batches_; ++t) {
       fitness_.next_batch();
       U_.mutate_learning_rates();
@@ -49,12 +51,11 @@ V_.select(members.v);
     const FitnessEvaluator::Fitness trained =
         fitness_.evaluate_pairs(U_.selected(), V_.selected(), U_.members(), V_.members());
     U_.replace(members.u, trained.u);
-V_.replace(members.v, trained.v);
+    V_.replace(members.v, trained.v);
     send_to_neighbors();
 
     // Step 4: evolve the weights of each neighborhood's generator mixture.
-    mixtures_.evolve(fitness_.now(),
-                     [&](int64_t r) { return fitness_.host_random(r, Draw::kMixture); });
+    mixtures_.evolve(fitness_.now(), [&](int64_t r) { return fitness_.host_random(r, Draw::kMixture); });
   }
   const BatchedModel& eval_generators() const override { return U_.members(); }
   std::vector<GeneratorMixture> mixtures() const override { return mixtures_.all(); }
@@ -87,7 +88,7 @@ V_.replace(members.v, trained.v);
     fitness_.loss(ops::GanRole::kReal, logits.rows(0, b), real.y, sums, gradient.rows(0, b), mean);
     fitness_.loss(ops::GanRole::kFake, logits.rows(b, b), fake.y, sums, gradient.rows(b, b), mean);
     loss_v_.count_pass();
-    v.train_step();
+    v.optimizer().backward_and_step();
     fitness_.advance_tick();
   }
 

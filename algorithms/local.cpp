@@ -1,4 +1,5 @@
-// Baselines without communication: `standalone` trains one GAN on all data (as in Hardy et al. 2019), and `local` trains one GAN per worker on its shard (called stand-alone in Hardy et al. 2018).
+// Baselines without communication: `standalone` trains one GAN on all data (as in Hardy et al. 2019), and `local`
+// trains one GAN per worker on its shard (called stand-alone in Hardy et al. 2018).
 #include "algorithms/core/gan.h"
 
 namespace agon {
@@ -20,18 +21,20 @@ class Standalone final : public Local {
   explicit Standalone(TrainContext& context) : Local(context) {
     if (gan().workers != 1)
       fail(ErrorCode::kUsage,
-           "algorithm \"standalone\" trains one GAN on all data, but world.workers is {}; set it to 1, or use algorithm \"local\"",
+           "algorithm \"standalone\" trains one GAN on all data, but world.workers is {}; set it to 1, or use "
+           "algorithm \"local\"",
            gan().workers);
   }
 };
 
 const AlgorithmRegistration local{
     {"local", "baseline: one GAN per worker, without communication", {}, make<Local>, {"algorithm.local_steps=2"}}};
-const AlgorithmRegistration standalone{{"standalone",
-                                        "baseline: one GAN trained on all data",
-                                        {{"world.workers", "1", "Number of workers N, which must be 1 for a standalone GAN."}},
-                                        make<Standalone>,
-                                        {"world.workers=1"}}};
+const AlgorithmRegistration standalone{
+    {"standalone",
+     "baseline: one GAN trained on all data",
+     {{"world.workers", "1", "Number of workers N, which must be 1 for a standalone GAN."}},
+     make<Standalone>,
+     {"world.workers=1"}}};
 
 }  // namespace
 }  // namespace agon

@@ -1,4 +1,5 @@
-// MD-GAN: one generator on the server, N discriminators that the workers swap (Hardy, Le Merrer & Sericola, IPDPS 2019, Algorithm 1). Compression, Byzantine workers and fewer discriminators than workers follow its section VII.
+// MD-GAN: one generator on the server, N discriminators that the workers swap (Hardy, Le Merrer & Sericola, IPDPS 2019,
+// Algorithm 1). Compression, Byzantine workers and fewer discriminators than workers follow its section VII.
 #include <algorithm>
 #include <cmath>
 
@@ -9,7 +10,8 @@
 namespace agon {
 namespace {
 
-/// Returns kappa, the number of batches per iteration: an integer, or max(1, floor(log N)) with the natural logarithm ("log") or that of the paper's section II ("log2").
+/// Returns kappa, the number of batches per iteration: an integer, or max(1, floor(log N)) with the natural logarithm
+/// ("log") or that of the paper's section II ("log2").
 int64_t read_kappa(const Settings& settings, int64_t workers) {
   const char* const key = "algorithm.kappa";
   if (settings.is_text(key)) {
@@ -67,11 +69,13 @@ std::vector<Settings::Option> options() {
   std::vector<Settings::Option> list = {
       {"algorithm.kappa",
        "1",
-       "Number of distinct batches k that the server generates per iteration, at most the number of discriminators N; \"log\" means floor(ln N) and \"log2\" means floor(log2 N).",
+       "Number of distinct batches k that the server generates per iteration, at most the number of discriminators N; "
+       "\"log\" means floor(ln N) and \"log2\" means floor(log2 N).",
        {"log", "log2"}},
       {"algorithm.compress_batches",
        "\"none\"",
-       "Compression of the generated batches that the server sends: none (float32), bfloat16, or int8 with one scale per sample.",
+       "Compression of the generated batches that the server sends: none (float32), bfloat16, or int8 with one scale "
+       "per sample.",
        {"none", "bf16", "int8"}},
       ServerGenerator::option(),
       Swaps::count_option()};
@@ -81,8 +85,9 @@ std::vector<Settings::Option> options() {
 }
 
 const AlgorithmRegistration registration{
-    {"md-gan", "MD-GAN: one generator on the server, one discriminator per worker, swapped periodically (Hardy et al. 2019)", options(),
-     make<MdGan>}};
+    {"md-gan",
+     "MD-GAN: one generator on the server, one discriminator per worker, swapped periodically (Hardy et al. 2019)",
+     options(), make<MdGan>}};
 
 }  // namespace
 }  // namespace agon

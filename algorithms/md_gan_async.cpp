@@ -1,4 +1,6 @@
-// Asynchronous MD-GAN (Hardy et al. 2019, section VII.1): the server applies each feedback F_n as it arrives in simulated time, without waiting for the other workers. The learning rate is divided by 1 + staleness, the number of generator updates since the batches of F_n were generated (after Zhang et al. 2016).
+// Asynchronous MD-GAN (Hardy et al. 2019, section VII.1): the server applies each feedback F_n as it arrives in
+// simulated time, without waiting for the other workers. The learning rate is divided by 1 + staleness, the number of
+// generator updates since the batches of F_n were generated (after Zhang et al. 2016).
 #include "algorithms/multi_discriminator/swaps.h"
 
 namespace agon {
@@ -30,7 +32,7 @@ class MdGanAsync final : public Algorithm {
     const Tensor F = world().recv(n, feedback_of(n));
     const int64_t version = turn_of(n).version;
     const double staleness = static_cast<double>(i - 1 - version);
-const double rate = gan().generator_options.optimizer.learning_rate_at(i) / (1 + staleness);
+    const double rate = gan().generator_options.optimizer.learning_rate_at(i) / (1 + staleness);
     G_.model().optimizer().set_learning_rates(std::vector<float>(G_.model().replicas(), static_cast<float>(rate)));
     rng().with_iteration(version, [&] {
       G_.generate_as(n, kFeedbackDraw);
@@ -47,25 +49,28 @@ const double rate = gan().generator_options.optimizer.learning_rate_at(i) / (1 +
 
  private:
   static constexpr uint32_t kFeedbackDraw = 0;  // random draw of X^(g)
-static constexpr uint32_t kFakeDraw = 1;  // random draw of X^(d)
+  static constexpr uint32_t kFakeDraw = 1;      // random draw of X^(d)
   static constexpr int64_t kIdle = -1;
-static constexpr int64_t kFloatBytes = sizeof(float);
+  static constexpr int64_t kFloatBytes = sizeof(float);
 
   /// Describes a worker's current turn, in which it receives two batches, trains, and sends F_n.
   struct Turn {
     int64_t version = kIdle;  // iteration after which its batches were generated
-    int64_t number = 0;        // turns of this worker so far, including this one
-    
-// The JSON keys are part of the checkpoint format.
-friend void to_json(nlohmann::json& json, const Turn& turn) { json = {{"dealt", turn.version}, {"number", turn.number}}; }
-friend void from_json(const nlohmann::json& json, Turn& turn) {
-json.at("dealt").get_to(turn.version);
-json.at("number").get_to(turn.number);
-}
+    int64_t number = 0;       // turns of this worker so far, including this one
+
+    // The JSON keys are part of the checkpoint format.
+    friend void to_json(nlohmann::json& json, const Turn& turn) {
+      json = {{"dealt", turn.version}, {"number", turn.number}};
+    }
+    friend void from_json(const nlohmann::json& json, Turn& turn) {
+      json.at("dealt").get_to(turn.version);
+      json.at("number").get_to(turn.number);
+    }
   };
   Turn& turn_of(int64_t n) { return turns_[n]; }
 
-  /// Starts the next turn of `workers`: sends them X^(g) and X^(d) from the generator after iteration `version`, runs L discriminator steps, and leaves F_n in flight to the server.
+  /// Starts the next turn of `workers`: sends them X^(g) and X^(d) from the generator after iteration `version`, runs L
+  /// discriminator steps, and leaves F_n in flight to the server.
   void start_turns(const std::vector<int64_t>& workers, int64_t version) {
     if (workers.empty()) return;
     const auto for_each_worker = [&](auto work) {

@@ -1,6 +1,8 @@
-// The framework of Ren, Liu, Yu & Guo (2021): devices train discriminators, the server averages them (FedAvg) and trains the generator against the average, either afterwards (`ren-serial`) or concurrently (`ren-parallel`).
+// The framework of Ren, Liu, Yu & Guo (2021): devices train discriminators, the server averages them (FedAvg) and
+// trains the generator against the average, either afterwards (`ren-serial`) or concurrently (`ren-parallel`).
 //
-// The paper uses plain SGD on log(1 - D). The presets use -log D and Adam, with optimizer state that stays on each device.
+// The paper uses plain SGD on log(1 - D). The presets use -log D and Adam, with optimizer state that stays on each
+// device.
 #include <algorithm>
 
 #include "algorithms/core/gan.h"
@@ -31,9 +33,10 @@ class Ren final : public Algorithm {
       fail(ErrorCode::kUsage, "algorithm \"{}\" starts from one global GAN; set gan.shared_init to true",
            context.settings().text("algorithm.name"));
     if (gan().relativistic)
-      fail(ErrorCode::kUsage,
-           "the relativistic loss needs real samples, which the server of \"{}\" does not have; choose another gan.loss",
-           context.settings().text("algorithm.name"));
+      fail(
+          ErrorCode::kUsage,
+          "the relativistic loss needs real samples, which the server of \"{}\" does not have; choose another gan.loss",
+          context.settings().text("algorithm.name"));
   }
 
   /// Runs one communication round (section III.A).
@@ -61,10 +64,12 @@ class Ren final : public Algorithm {
     }
   }
 
-  /// Averages the discriminators of S, without late uploads (footnote 1), and broadcasts the result (Algorithm 2). The weights are the batch sizes m_k, which are b for every device regardless of its shard size.
+  /// Averages the discriminators of S, without late uploads (footnote 1), and broadcasts the result (Algorithm 2). The
+  /// weights are the batch sizes m_k, which are b for every device regardless of its shard size.
   void average(const std::vector<int64_t>& S) {
     const int64_t floats = device_D_.model().model_floats(/*with_optimizer_state=*/false);
-    const std::vector<int64_t> in_time = trace().enforce_deadline(S, floats * (model_precision_ == Precision::kBf16 ? 2 : 4));
+    const std::vector<int64_t> in_time =
+        trace().enforce_deadline(S, floats * (model_precision_ == Precision::kBf16 ? 2 : 4));
     if (in_time.empty())  // phi is unchanged
       return world().broadcast(D_.model(), device_D_.model(), MessageKind::kDiscriminators, model_precision_);
     std::vector<double> weights;
@@ -76,7 +81,8 @@ class Ren final : public Algorithm {
     world().fetch(device_D_.model(), workers().alive().front(), D_.model());  // every device has the average now
   }
 
-  /// Runs n_g generator steps against the global discriminator (Algorithm 3). Reuses the noise of the scheduled devices in turn; the server knows their seeds (section III.A).
+  /// Runs n_g generator steps against the global discriminator (Algorithm 3). Reuses the noise of the scheduled devices
+  /// in turn; the server knows their seeds (section III.A).
   void update_generator(const std::vector<int64_t>& S) {
     for (int64_t j = 0; j < generator_steps_; ++j) {
       const Batch fake = G_.generate_as(S[j % std::ssize(S)], static_cast<uint32_t>(j));
@@ -85,8 +91,8 @@ class Ren final : public Algorithm {
   }
 
   const bool serial_;
-  const int64_t generator_steps_;  // n_g
-  const Precision model_precision_;           // of transmitted models
+  const int64_t generator_steps_;    // n_g
+  const Precision model_precision_;  // of transmitted models
   const Schedule schedule_;
   Generators G_;             // theta
   Discriminators D_;         // phi, at the server
@@ -98,8 +104,11 @@ std::vector<Settings::Option> options() {
   std::vector<Settings::Option> list = {
       {"algorithm.local_steps", "5", "Number of discriminator steps n_d that each scheduled worker takes per round."},
       {"algorithm.generator_steps", "5", "Number of generator steps n_g that the server takes per round."},
-      {"algorithm.server_batch", "0", "Batch size M of the server's generator steps, in samples; 0 uses algorithm.batch_size."},
-      {"sim.deadline", "0.0", "Time limit of a round in simulated seconds; uploads that miss it are left out of the average, and 0 means no limit."},
+      {"algorithm.server_batch", "0",
+       "Batch size M of the server's generator steps, in samples; 0 uses algorithm.batch_size."},
+      {"sim.deadline", "0.0",
+       "Time limit of a round in simulated seconds; uploads that miss it are left out of the average, and 0 means no "
+       "limit."},
       model_bits_option()};
   for (Settings::Option& option : Schedule::options()) list.push_back(std::move(option));
   return list;
@@ -110,11 +119,12 @@ const AlgorithmRegistration serial{{"ren-serial",
                                     options(),
                                     make<Ren>,
                                     {"algorithm.local_steps=1", "algorithm.generator_steps=1"}}};
-const AlgorithmRegistration parallel{{"ren-parallel",
-                                      "FedAvg of discriminators, concurrent with generator steps on the server (Ren et al. 2021)",
-                                      options(),
-                                      make<Ren>,
-                                      {"algorithm.local_steps=2", "algorithm.generator_steps=1"}}};
+const AlgorithmRegistration parallel{
+    {"ren-parallel",
+     "FedAvg of discriminators, concurrent with generator steps on the server (Ren et al. 2021)",
+     options(),
+     make<Ren>,
+     {"algorithm.local_steps=2", "algorithm.generator_steps=1"}}};
 
 }  // namespace
 }  // namespace agon

@@ -1,6 +1,10 @@
-// UA-GAN, universal aggregation for non-IID data (Zhang et al. 2021): G trains against a virtual discriminator D_ua with odds D / (1 - D) equal to the mean of the workers' odds, weighted by each worker's fraction of the sample's class.
+// UA-GAN, universal aggregation for non-IID data (Zhang et al. 2021): G trains against a virtual discriminator D_ua
+// with odds D / (1 - D) equal to the mean of the workers' odds, weighted by each worker's fraction of the sample's
+// class.
 //
-// The paper's D takes the class as an input ("projection"). With a class head instead, as in the presets, D is not conditioned on the class, so the weights are the workers' fractions of all data. The paper also uses an R1 penalty (discriminator.penalty).
+// The paper's D takes the class as an input ("projection"). With a class head instead, as in the presets, D is not
+// conditioned on the class, so the weights are the workers' fractions of all data. The paper also uses an R1 penalty
+// (discriminator.penalty).
 #include <algorithm>
 #include <cmath>
 
@@ -27,7 +31,9 @@ class UaGan final : public Algorithm {
     world().scatter(X, {{.shift = 0, .to = D_.fake_batch()}});
     D_.train_step();
     const bool per_class = gan().discriminator->takes_labels();
-    const auto weigh = [&](const std::vector<double>& logits, int64_t y) { return weights(logits, per_class ? y : -1); };
+    const auto weigh = [&](const std::vector<double>& logits, int64_t y) {
+      return weights(logits, per_class ? y : -1);
+    };
     G_.train_step(feedback_.gather(D_, X.y, weigh), 1.0 / static_cast<double>(gan().batch));
   }
   const BatchedModel& eval_generators() const override { return G_.model(); }
@@ -35,7 +41,9 @@ class UaGan final : public Algorithm {
  private:
   /// Returns the weight of each F_n for one sample of class y (-1: unconditional).
   ///
-  /// G minimizes -log D_ua, where D_ua = O / (1 + O), O = sum over n of pi_n odds_n, odds_n = exp(logit_n), and pi_n is worker n's fraction of class y (or of all data). F_n is the gradient of -logit_n, so by the chain rule its weight is (1 - D_ua) pi_n odds_n / O. With a class head, the same weight also multiplies the gradient of the class loss.
+  /// G minimizes -log D_ua, where D_ua = O / (1 + O), O = sum over n of pi_n odds_n, odds_n = exp(logit_n), and pi_n is
+  /// worker n's fraction of class y (or of all data). F_n is the gradient of -logit_n, so by the chain rule its weight
+  /// is (1 - D_ua) pi_n odds_n / O. With a class head, the same weight also multiplies the gradient of the class loss.
   std::vector<double> weights(const std::vector<double>& logits, int64_t y) {
     std::vector<double> terms;  // log(pi_n odds_n)
     double total = 0, O = 0;

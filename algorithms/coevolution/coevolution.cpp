@@ -59,16 +59,16 @@ GeneratorMixture with_members(const GeneratorMixture& mixture, const std::vector
   for (size_t i = 0; i < members.size(); ++i)
     for (size_t j = 0; j < mixture.members.size(); ++j)
       if (members[i] == mixture.members[j]) {
-changed.weights[i] = mixture.weights[j];
-kept += mixture.weights[j];
-++remaining;
-}
+        changed.weights[i] = mixture.weights[j];
+        kept += mixture.weights[j];
+        ++remaining;
+      }
   const double new_weight = kept > 0 ? kept / remaining : 1.0;
   double total = 0;
   for (double& w : changed.weights) {
-if (w < 0 || kept == 0) w = new_weight;
-total += w;
-}
+    if (w < 0 || kept == 0) w = new_weight;
+    total += w;
+  }
   for (double& w : changed.weights) w /= total;
   return changed;
 }

@@ -8,8 +8,8 @@ namespace agon {
 /// Points to the device's loss sums of `candidates` against `opponents` in every cell.
 struct FitnessEvaluator::Sums {
   int64_t candidates, opponents;
-  float *u, *v;    // [candidates][opponents][N]
-  float* v_real;   // [candidates][N]
+  float *u, *v;      // [candidates][opponents][N]
+  float* v_real;     // [candidates][N]
   float* discarded;  // [N]
   static int64_t count(int64_t candidates, int64_t opponents) { return 2 * candidates * opponents + candidates + 1; }
 };
@@ -31,7 +31,8 @@ FitnessEvaluator::FitnessEvaluator(TrainContext& context, const LipizzanerOption
   if (gan_.penalty || gan_.relativistic || gan_.generator_options.optimizer.schedule.varies() ||
       gan_.discriminator_options.optimizer.schedule.varies())
     fail(ErrorCode::kUsage,
-         "lipizzaner evolves its own losses and learning rates, and does not support discriminator.penalty, the relativistic loss, learning rate schedules or warmup; remove them");
+         "lipizzaner evolves its own losses and learning rates, and does not support discriminator.penalty, the "
+         "relativistic loss, learning rate schedules or warmup; remove them");
 }
 
 BatchedModel& FitnessEvaluator::add_opponents(const char* name, std::shared_ptr<const Network> network,
@@ -93,11 +94,11 @@ void FitnessEvaluator::loss(ops::GanRole role, const Tensor& logits, const Label
   ops::GanLoss op = gan_.loss;
   op.kind = kind.value_or(op.kind);
   op.role = role;
-op.replicas = cells();
-op.batch = logits.batch;
-op.scale = scale;
+  op.replicas = cells();
+  op.batch = logits.batch;
+  op.scale = scale;
   op.logits = logits.block();
-op.labels = labels.block();
+  op.labels = labels.block();
   op.dlogits = gradient ? gradient.block() : scratch_gradient_.view().block();
   op.loss = {sums, 1};
   run(op);
@@ -123,7 +124,8 @@ void FitnessEvaluator::accumulate_real_losses(BatchedModel& v, float* sums) {
   }
 }
 
-/// Returns the replica index of member i of each cell's neighborhood; smaller neighborhoods are padded with the cell itself.
+/// Returns the replica index of member i of each cell's neighborhood; smaller neighborhoods are padded with the cell
+/// itself.
 std::vector<int64_t> FitnessEvaluator::members(int64_t i) const {
   std::vector<int64_t> rows;
   for (const auto& all : neighborhoods_) rows.push_back(i < std::ssize(all) ? all[i] : all[0]);
@@ -180,9 +182,9 @@ FitnessEvaluator::Fitness FitnessEvaluator::fitness(const Sums& sums) const {
     for (size_t i = 0; i < std::min(opponents, static_cast<size_t>(sums.candidates)); ++i) {
       double sum_u = 0, sum_v = 0;
       for (size_t k = 0; k < opponents; ++k) {
-sum_u += sum(sums.u, i * width + k * N + r);
-sum_v += sum(sums.v, i * width + k * N + r);
-}
+        sum_u += sum(sums.u, i * width + k * N + r);
+        sum_v += sum(sums.v, i * width + k * N + r);
+      }
       const double passes = batches * static_cast<double>(opponents);
       result.u[r].push_back(sum_u / passes);
       result.v[r].push_back(sum_v / passes + sum(sums.v_real, i * N + r) / batches);

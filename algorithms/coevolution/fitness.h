@@ -11,10 +11,13 @@ namespace agon {
 /// Names the independent host random streams of a cell.
 enum class Draw : uint32_t { kTournamentG, kTournamentD, kMixture, kLoss, kRatesG, kRatesD };
 
-/// Evaluates generators against discriminators for all N local cells at once; their losses are their fitness (Schmiedlechner et al. 2018). An epoch has many forward passes, so random numbers are keyed by a tick counter instead of the iteration.
+/// Evaluates generators against discriminators for all N local cells at once; their losses are their fitness
+/// (Schmiedlechner et al. 2018). An epoch has many forward passes, so random numbers are keyed by a tick counter
+/// instead of the iteration.
 class FitnessEvaluator {
  public:
-  /// Allocates the opponents and buffers. Throws Error(kUsage) for gradient penalties, the relativistic loss and learning rate schedules.
+  /// Allocates the opponents and buffers. Throws Error(kUsage) for gradient penalties, the relativistic loss and
+  /// learning rate schedules.
   FitnessEvaluator(TrainContext& context, const LipizzanerOptions& options);
 
   /// Starts an epoch of `batches` training batches per cell.
@@ -22,7 +25,7 @@ class FitnessEvaluator {
   /// Returns each local cell's neighborhood (itself first) as replica indices into Population::members().
   const Neighbors& neighborhoods() const { return neighborhoods_; }
   /// Returns N, the number of local cells.
-  int64_t cells() const { return std::ssize(world_.membership().local_workers()); }  
+  int64_t cells() const { return std::ssize(world_.membership().local_workers()); }
   /// Advances to the next batch of the cells' data.
   void next_batch() { run(ops::Advance{batch_number_.data()}); }
   /// Copies the current batch of each cell's data to `real` [N, b, ...].
@@ -41,7 +44,8 @@ class FitnessEvaluator {
   Batch generate(BatchedModel& generators);
   /// Returns the logits of `batch`, which consists of `groups` parts with separate batch norm statistics.
   Tensor discriminate(BatchedModel& discriminators, const Batch& batch, int64_t groups = 1) const;
-  /// Adds each cell's loss (`kind`, or gan.loss by default) to `sums` [N] on the device. If `gradient` is given, writes `scale` times the gradient with respect to `logits` to it.
+  /// Adds each cell's loss (`kind`, or gan.loss by default) to `sums` [N] on the device. If `gradient` is given, writes
+  /// `scale` times the gradient with respect to `logits` to it.
   void loss(ops::GanRole role, const Tensor& logits, const Labels& labels, float* sums, const Tensor& gradient = {},
             float scale = 1, std::optional<ops::GanLossKind> kind = {});
   /// Runs `operation` on the device, unless this process has no cells.
@@ -51,11 +55,11 @@ class FitnessEvaluator {
   }
 
   /// Holds losses as [local cell][neighborhood member]; lower is better.
-  using Losses = std::vector<std::vector<double>>;  
+  using Losses = std::vector<std::vector<double>>;
   /// Holds the mean losses of both populations.
   struct Fitness {
     Losses u;  ///< generators
-Losses v;  ///< discriminators
+    Losses v;  ///< discriminators
   };
   /// Evaluates every generator of each neighborhood against every discriminator of it.
   Fitness evaluate_neighborhoods(const BatchedModel& generators, const BatchedModel& discriminators);
@@ -86,11 +90,11 @@ Losses v;  ///< discriminators
   const GanConfig& gan_;
   const LipizzanerOptions& options_;
   BatchedModel& opponent_u_;
-BatchedModel& opponent_v_;
-  BatchBuffer noise_, real_;  // [N, b]
-  TensorBuffer scratch_gradient_;       // [N, b]: receives loss gradients that are not needed
-  Buffer<float> sums_;        // see Sums
-  Buffer<uint64_t> tick_;     // [1]
+  BatchedModel& opponent_v_;
+  BatchBuffer noise_, real_;       // [N, b]
+  TensorBuffer scratch_gradient_;  // [N, b]: receives loss gradients that are not needed
+  Buffer<float> sums_;             // see Sums
+  Buffer<uint64_t> tick_;          // [1]
   /// [1] batches since the start of the run. Counted on the device, so that every batch runs the same operations.
   Buffer<uint64_t> batch_number_;
   Buffer<uint32_t> first_cell_;  // [N] zeros

@@ -42,7 +42,8 @@ void Mixtures::evolve(uint64_t tick, const std::function<HostRandom(int64_t r)>&
   }
 }
 
-/// Runs one (1+1) generation: returns the child's weights if its samples are strictly closer to the real data, else the parent's.
+/// Runs one (1+1) generation: returns the child's weights if its samples are strictly closer to the real data, else the
+/// parent's.
 Mixtures::Weights Mixtures::evolved(const GeneratorMixture& parent, const std::vector<float>& samples,
                                     HostRandom random) const {
   GeneratorMixture child = parent;

@@ -14,7 +14,8 @@
 
 namespace agon {
 
-/// Holds Lipizzaner's result: for each cell, a mixture of its neighborhood's generators, with weights optimized by a (1+1) evolution strategy (Schmiedlechner et al. 2018, section 3).
+/// Holds Lipizzaner's result: for each cell, a mixture of its neighborhood's generators, with weights optimized by a
+/// (1+1) evolution strategy (Schmiedlechner et al. 2018, section 3).
 class Mixtures {
  public:
   /// Registers the mixtures as state. `generators` has one replica per local cell, and must outlive this object.
@@ -22,7 +23,8 @@ class Mixtures {
 
   /// Sets the evaluator that compares mixtures. If it cannot compute distances, the mixture weights stay constant.
   void set_evaluator(Evaluator& evaluator);
-  /// Mutates every cell's mixture once, and keeps the better of parent and child. `draws(r)` returns the random stream of local cell r; samples are keyed by `tick`. Collective.
+  /// Mutates every cell's mixture once, and keeps the better of parent and child. `draws(r)` returns the random stream
+  /// of local cell r; samples are keyed by `tick`. Collective.
   void evolve(uint64_t tick, const std::function<HostRandom(int64_t r)>& draws);
   /// Returns the mixture of each alive cell; members are indices into the list of alive cells.
   std::vector<GeneratorMixture> all() const;

@@ -7,7 +7,8 @@
 
 namespace agon {
 
-/// Computes the generator loss of Lipizzaner's cells: gan.loss or, with algorithm.mustangs, one of three losses that each cell draws every epoch (Toutouh, Hemberg & O'Reilly 2019).
+/// Computes the generator loss of Lipizzaner's cells: gan.loss or, with algorithm.mustangs, one of three losses that
+/// each cell draws every epoch (Toutouh, Hemberg & O'Reilly 2019).
 class GeneratorLoss {
  public:
   /// Registers the loss for logging. `generators` has one replica per local cell.

@@ -7,7 +7,9 @@
 
 namespace agon {
 
-/// Holds the generators, or the discriminators, of Lipizzaner's cells. Each cell has one member, which its neighbors see, and trains a copy of its neighborhood's tournament winner. At the end of an epoch, the better of the two becomes the member (Schmiedlechner et al. 2018, section 3, step 3).
+/// Holds the generators, or the discriminators, of Lipizzaner's cells. Each cell has one member, which its neighbors
+/// see, and trains a copy of its neighborhood's tournament winner. At the end of an epoch, the better of the two
+/// becomes the member (Schmiedlechner et al. 2018, section 3, step 3).
 class Population {
  public:
   /// Describes the networks of a population.
@@ -16,7 +18,7 @@ class Population {
     std::shared_ptr<const Network> network;
     ModelOptions options;
     Draw tournament;  ///< random stream of the tournaments
-Draw rates;  ///< random stream of the learning rate mutations
+    Draw rates;       ///< random stream of the learning rate mutations
   };
   /// Creates and registers the members and the trained copies of the N local cells.
   Population(TrainContext& context, const LipizzanerOptions& options, const FitnessEvaluator& fitness_evaluator,
@@ -35,7 +37,8 @@ Draw rates;  ///< random stream of the learning rate mutations
   void mutate_learning_rates();
   /// Applies the current learning rates and returns selected().
   BatchedModel& prepare_step();
-  /// Replaces each member by the trained model if that has a lower loss. A cell without neighbors always replaces it, and so trains a plain GAN.
+  /// Replaces each member by the trained model if that has a lower loss. A cell without neighbors always replaces it,
+  /// and so trains a plain GAN.
   void replace(const FitnessEvaluator::Losses& members, const FitnessEvaluator::Losses& selected);
 
  private:
@@ -46,7 +49,7 @@ Draw rates;  ///< random stream of the learning rate mutations
   const FitnessEvaluator& fitness_evaluator_;
   const Kind kind_;
   BatchedModel& members_;
-BatchedModel& selected_;
+  BatchedModel& selected_;
   std::vector<double> rates_;        // [N] current learning rates
   std::vector<HostRandom> randoms_;  // [N] for their next mutations
 };

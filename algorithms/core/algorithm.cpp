@@ -36,11 +36,13 @@ void Algorithm::init_ema() {
   const double decay = context_.settings().number("generator.ema_decay", 0, 1 - 1e-9);
   if (decay == 0) return;
   if (!mixtures().empty())
-    fail(ErrorCode::kUsage, "generator.ema_decay is {}, but {} produces mixtures of generators, which have no EMA; set it to 0", decay,
+    fail(ErrorCode::kUsage,
+         "generator.ema_decay is {}, but {} produces mixtures of generators, which have no EMA; set it to 0", decay,
          context_.settings().text("algorithm.name"));
   const BatchedModel& original = eval_generators();
-  BatchedModel& average = context_.add_model("average of generators", original.shared_network(), {.trains = false},
-                             original.on_server() ? Place::kServer : Place::kWorkers, workers().local_workers());
+  BatchedModel& average =
+      context_.add_model("average of generators", original.shared_network(), {.trains = false},
+                         original.on_server() ? Place::kServer : Place::kWorkers, workers().local_workers());
   ema_.emplace(average, original, decay);
 }
 
@@ -74,7 +76,8 @@ void Algorithm::run_iteration() {
   }
   if (world().accounting().feedback_pending())
     fail_in_iterate(ErrorCode::kUsage,
-          "the workers computed feedback(), but the server did not gather() or reduce() it; for generators on the workers, call feedback(X) instead");
+                    "the workers computed feedback(), but the server did not gather() or reduce() it; for generators "
+                    "on the workers, call feedback(X) instead");
 }
 
 AlgorithmRegistration::AlgorithmRegistration(AlgorithmKind kind) {

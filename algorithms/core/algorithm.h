@@ -21,7 +21,9 @@ std::unique_ptr<Algorithm> make_algorithm(TrainContext& context);
 
 /// Defines the interface of a distributed GAN training algorithm.
 ///
-/// An algorithm is one file that follows its paper, and contains no device, rank or file handling. iterate() alone defines who computes and who sends what; `agon plan` estimates costs by running it on the counting device. Anything that must survive from one iteration to the next is registered with context.state().
+/// An algorithm is one file that follows its paper, and contains no device, rank or file handling. iterate() alone
+/// defines who computes and who sends what; `agon plan` estimates costs by running it on the counting device. Anything
+/// that must survive from one iteration to the next is registered with context.state().
 class Algorithm {
  public:
   /// Keeps a reference to `context`, which must outlive the algorithm.
@@ -30,13 +32,15 @@ class Algorithm {
 
   /// Runs one global training iteration. Called in every process.
   virtual void iterate() = 0;
-  /// Updates the learning rates, calls iterate(), and updates the generator's EMA. Adds the algorithm's name and the iteration to usage errors (kUsage), and converts foreign exceptions to Error(kRun).
+  /// Updates the learning rates, calls iterate(), and updates the generator's EMA. Adds the algorithm's name and the
+  /// iteration to usage errors (kUsage), and converts foreign exceptions to Error(kRun).
   void run_iteration();
   /// Returns the generators to evaluate, sample and save: the server's (MD-GAN's, FL-GAN's average) or one per worker.
   virtual const BatchedModel& eval_generators() const = 0;
   /// Returns the number of distinct generators in eval_generators(), over all processes.
   virtual int64_t num_generators() const { return eval_generators().on_server() ? 1 : std::ssize(workers().owners()); }
-  /// Returns the weights of generator `index` (its EMA, if generator.ema_decay is set) in the server's process, and empty weights elsewhere. Collective. Generators are fetched one at a time to bound memory.
+  /// Returns the weights of generator `index` (its EMA, if generator.ema_decay is set) in the server's process, and
+  /// empty weights elsewhere. Collective. Generators are fetched one at a time to bound memory.
   GeneratorWeights generator(int64_t index) const;
 
   /// Returns mixtures of eval_generators(). If there are any, they are evaluated and ranked instead of the generators.
@@ -81,9 +85,9 @@ class Algorithm {
 
 /// Describes an algorithm to the registry.
 struct AlgorithmKind {
-  std::string name;  ///< value of algorithm.name
-std::string description;  ///< one line, for `agon info`
-  std::vector<Settings::Option> options;  ///< its own keys, and its defaults for shared keys
+  std::string name;                                           ///< value of algorithm.name
+  std::string description;                                    ///< one line, for `agon info`
+  std::vector<Settings::Option> options;                      ///< its own keys, and its defaults for shared keys
   std::unique_ptr<Algorithm> (*make)(TrainContext& context);  ///< throws Error(kUsage) for unsupported settings
   std::vector<std::string> check_overrides = {};  ///< key=value overrides for the short runs of `agon check`
 };
@@ -92,7 +96,8 @@ template <class Kind>
 std::unique_ptr<Algorithm> make(TrainContext& context) {
   return std::make_unique<Kind>(context);
 }
-/// Registers an algorithm when the program or plugin loads: `const AlgorithmRegistration registration{{"md-gan", ...}};`.
+/// Registers an algorithm when the program or plugin loads: `const AlgorithmRegistration registration{{"md-gan",
+/// ...}};`.
 struct AlgorithmRegistration {
   explicit AlgorithmRegistration(AlgorithmKind kind);
 };

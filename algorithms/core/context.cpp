@@ -12,7 +12,8 @@
 namespace agon {
 namespace {
 
-/// Reads the gradient penalty. R1 and R2 (Mescheder et al. 2018) are |grad_x D|^2 / 2 at real and generated samples; WGAN-GP (Gulrajani et al. 2017) is (|grad_x D| - 1)^2 at interpolates.
+/// Reads the gradient penalty. R1 and R2 (Mescheder et al. 2018) are |grad_x D|^2 / 2 at real and generated samples;
+/// WGAN-GP (Gulrajani et al. 2017) is (|grad_x D| - 1)^2 at interpolates.
 Penalty read_penalty(const Settings& settings, const Network& discriminator) {
   using At = Penalty::At;
   const At at = settings.choice("discriminator.penalty", kPenaltyChoices);
@@ -22,7 +23,9 @@ Penalty read_penalty(const Settings& settings, const Network& discriminator) {
   const Penalty penalty{.at = at, .weight = (gp ? 2 : 1) * weight, .target = gp ? 1. : 0., .every = every};
   if (const Network::Node* const layer = discriminator.find_not_piecewise_linear(); penalty && layer)
     fail(ErrorCode::kUsage,
-         "discriminator.penalty \"{}\" needs double backward, which is implemented for dense and convolution layers, relu, leaky_relu, average pooling and dropout, but not for {}; remove that layer, or set discriminator.penalty to \"none\"",
+         "discriminator.penalty \"{}\" needs double backward, which is implemented for dense and convolution layers, "
+         "relu, leaky_relu, average pooling and dropout, but not for {}; remove that layer, or set "
+         "discriminator.penalty to \"none\"",
          settings.text("discriminator.penalty"), layer->where);
   return penalty;
 }
@@ -30,7 +33,8 @@ Penalty read_penalty(const Settings& settings, const Network& discriminator) {
 bool is_conditional(const Settings& settings, int64_t classes) {
   const std::string choice = settings.text("gan.conditional");
   if (choice == "yes" && classes == 0)
-    fail(ErrorCode::kUsage, "gan.conditional is \"yes\", but the data have no labels; use labeled data, or set it to \"no\"");
+    fail(ErrorCode::kUsage,
+         "gan.conditional is \"yes\", but the data have no labels; use labeled data, or set it to \"no\"");
   return choice == "yes" || (choice == "auto" && classes > 0);
 }
 
@@ -78,17 +82,18 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
          spec.sample.size() == sample.size()
              ? fmt::format("end its layers with {{layer = \"reshape\", height = {}, width = {}, channels = {}}}",
                            sample.height, sample.width, sample.channels)
-             : "choose a generator.net (or generator.layers) for this shape, or resize the images with agon data convert --size and --channels");
+             : "choose a generator.net (or generator.layers) for this shape, or resize the images with agon data "
+               "convert --size and --channels");
   const std::vector<LayerSpec> discriminator_layers =
       parse_layers(layer_list(settings, "discriminator"), "discriminator", 1 + classes);
   gan.discriminator = std::make_shared<Network>("discriminator", sample, discriminator_layers);
   const Network::Node& last = gan.discriminator->nodes().back();
   if (const auto activation = last.layer->activation(); activation && activation->first == Activation::kSigmoid)
-    fail(ErrorCode::kUsage, "{}: the losses take logits and apply the sigmoid themselves; remove this layer", last.where);
+    fail(ErrorCode::kUsage, "{}: the losses take logits and apply the sigmoid themselves; remove this layer",
+         last.where);
   for (const Network* network : {spec.network.get(), gan.discriminator.get()}) {
-    const Network::Node* const flat_batch_norm = network->find([](const Network::Node& node) {
-      return node.in.flat() && node.layer->uses_batch_statistics();
-    });
+    const Network::Node* const flat_batch_norm =
+        network->find([](const Network::Node& node) { return node.in.flat() && node.layer->uses_batch_statistics(); });
     if (flat_batch_norm && gan.batch == 1)
       fail(ErrorCode::kUsage,
            "{} normalizes over the batch, but algorithm.batch_size is 1; use a larger batch, or layer_norm",
@@ -96,8 +101,8 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
     const Network::Node* const mismatched = network->find(
         [&](const Network::Node& node) { return node.layer->classes() > 0 && node.layer->classes() != classes; });
     if (mismatched && classes > 0)
-      fail(ErrorCode::kUsage, "{} is for {} classes, but the data have {}", mismatched->where, mismatched->layer->classes(),
-           classes);
+      fail(ErrorCode::kUsage, "{} is for {} classes, but the data have {}", mismatched->where,
+           mismatched->layer->classes(), classes);
     if (mismatched)
       fail(ErrorCode::kUsage, "{} takes class labels, but {}", mismatched->where,
            data_classes > 0 ? "gan.conditional is \"no\"" : "the data have none");
@@ -128,12 +133,18 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
 
 std::vector<double> GanConfig::sample_counts(const std::vector<int64_t>& list) const {
   std::vector<double> counts;
-for (int64_t worker : list) counts.push_back(static_cast<double>(shard_sizes[worker]));
-return counts;
+  for (int64_t worker : list) counts.push_back(static_cast<double>(shard_sizes[worker]));
+  return counts;
 }
 
 DpSgd::Setup GanConfig::dp_sgd_setup() const {
-return {.discriminator = discriminator, .shard_sizes = shard_sizes, .batch = batch, .local_steps = local_steps, .precision = precision, .has_penalty = static_cast<bool>(penalty), .relativistic = relativistic};
+  return {.discriminator = discriminator,
+          .shard_sizes = shard_sizes,
+          .batch = batch,
+          .local_steps = local_steps,
+          .precision = precision,
+          .has_penalty = static_cast<bool>(penalty),
+          .relativistic = relativistic};
 }
 
 namespace {
@@ -218,9 +229,11 @@ void check_site_shards(const Settings& settings, const GanConfig& gan, const Sit
            gan.batch, sites.site_of(worker), size);
   std::map<uint64_t, int64_t> owners;
   for (const uint64_t data : sites.all().checksums)
-    if (const auto [owner, is_new] = owners.emplace(data, std::ssize(owners)); !is_new && DpSgd::enabled(settings, gan.dp_sgd_setup()))
+    if (const auto [owner, is_new] = owners.emplace(data, std::ssize(owners));
+        !is_new && DpSgd::enabled(settings, gan.dp_sgd_setup()))
       fail(ErrorCode::kUsage,
-           "worker {} at {} has the same data as worker {} at {}, but DP-SGD accounting assumes that each sample is at one worker; remove the duplicate",
+           "worker {} at {} has the same data as worker {} at {}, but DP-SGD accounting assumes that each sample is at "
+           "one worker; remove the duplicate",
            std::ssize(owners), sites.site_of(std::ssize(owners)), owner->second, sites.site_of(owner->second));
 }
 
@@ -269,7 +282,7 @@ DataShape shape_of(const DataSource& data) {
   const DatasetMetadata& all = data.sites->all();
   const std::vector<int64_t> sizes = sizes_of(all.workers);
   shape.classes = std::ssize(all.classes);
-shape.class_names = all.classes;
+  shape.class_names = all.classes;
   shape.count = std::accumulate(sizes.begin(), sizes.end(), int64_t{0});
   shape.workers = all.workers;
   return shape;

@@ -16,8 +16,8 @@ namespace agon {
 
 /// Describes a dataset without its samples, which is enough for a dry run.
 struct DataShape {
-  Shape sample;  ///< of one sample
-int64_t classes = 0;  ///< 0: unlabeled
+  Shape sample;             ///< of one sample
+  int64_t classes = 0;      ///< 0: unlabeled
   int64_t count = 0;        ///< |B|, the number of training samples
   int64_t value_bytes = 1;  ///< bytes per value: 1 for pixels, 4 for point coordinates
   std::vector<std::string> class_names = {};
@@ -30,7 +30,8 @@ DataShape shape_of(const DataSource& data);
 
 /// Describes the discriminator's gradient penalty, weight / 2 * (|grad_x D(x)| - target)^2.
 struct Penalty {
-  /// Lists the samples at which the penalty is evaluated: none, real (R1), generated (R2), both, or interpolates (WGAN-GP).
+  /// Lists the samples at which the penalty is evaluated: none, real (R1), generated (R2), both, or interpolates
+  /// (WGAN-GP).
   enum class At { kNowhere, kReal, kGenerated, kBoth, kBetween };
   At at = At::kNowhere;
   double weight = 0;  ///< includes the factor `every` (lazy regularization)
@@ -53,10 +54,10 @@ struct GanConfig {
   int64_t local_steps;  ///< L, discriminator steps per iteration
   int64_t workers;      ///< N
   uint64_t seed;
-  ModelOptions generator_options;  ///< for a single replica
-ModelOptions discriminator_options;  ///< for a single replica
-  std::shared_ptr<const LinkSimulator> links;             ///< simulated machines and links
-  std::vector<int64_t> shard_sizes;                       ///< [N] samples per worker
+  ModelOptions generator_options;              ///< for a single replica
+  ModelOptions discriminator_options;          ///< for a single replica
+  std::shared_ptr<const LinkSimulator> links;  ///< simulated machines and links
+  std::vector<int64_t> shard_sizes;            ///< [N] samples per worker
 
   /// Returns whether the generator takes class labels.
   bool conditional() const { return generator.classes > 0; }
@@ -64,8 +65,8 @@ ModelOptions discriminator_options;  ///< for a single replica
   const Shape& sample() const { return generator.sample; }
   /// Returns the shard size of each of `workers`, for use as unnormalized FedAvg weights.
   std::vector<double> sample_counts(const std::vector<int64_t>& workers) const;
-/// Returns the part of this configuration that DP-SGD depends on.
-DpSgd::Setup dp_sgd_setup() const;
+  /// Returns the part of this configuration that DP-SGD depends on.
+  DpSgd::Setup dp_sgd_setup() const;
 };
 
 /// Returns the key algorithm.model_bits, for algorithms that send models through the server.
@@ -73,13 +74,16 @@ Settings::Option model_bits_option();
 /// Returns the precision in which models are sent. Throws Error(kUsage) unless algorithm.model_bits is 16 or 32.
 Precision read_model_bits(const Settings& settings);
 
-/// Builds the networks for data of shape `sample` with `classes` classes (0: unlabeled). Leaves shard_sizes empty. Throws Error(kUsage) if generator, discriminator and data do not fit together.
+/// Builds the networks for data of shape `sample` with `classes` classes (0: unlabeled). Leaves shard_sizes empty.
+/// Throws Error(kUsage) if generator, discriminator and data do not fit together.
 GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t classes);
 
-/// Throws Error(kUsage) if a worker at a site has fewer samples than a batch or, with DP-SGD, the same data as another worker.
+/// Throws Error(kUsage) if a worker at a site has fewer samples than a batch or, with DP-SGD, the same data as another
+/// worker.
 void check_site_shards(const Settings& settings, const GanConfig& gan, const Sites& sites);
 
-/// Limits the optimizer steps per network and iteration: each step needs its own random keys, and a key can encode 2^16 / Network::kMaxLayers of them.
+/// Limits the optimizer steps per network and iteration: each step needs its own random keys, and a key can encode 2^16
+/// / Network::kMaxLayers of them.
 inline constexpr int64_t kMaxSteps = 250;
 
 /// Says where a model lives: one replica on the server, or one on each worker.
@@ -88,10 +92,12 @@ enum class Place { kServer, kWorkers };
 /// Owns everything that an algorithm uses: settings, networks, data shards, the World and the state registry.
 class TrainContext {
  public:
-  /// Partitions `data` and sets up the World over `processes`, on `device` (null: run.device). Throws Error(kUsage) for invalid settings.
+  /// Partitions `data` and sets up the World over `processes`, on `device` (null: run.device). Throws Error(kUsage) for
+  /// invalid settings.
   TrainContext(const Settings& settings, const DataSource& data,
                std::shared_ptr<Communicator> processes = communicator(), std::shared_ptr<Device> device = nullptr);
-  /// Sets up a dry run: all participants in this process, on the counting device, without samples. Throws Error(kUsage) for invalid settings.
+  /// Sets up a dry run: all participants in this process, on the counting device, without samples. Throws Error(kUsage)
+  /// for invalid settings.
   TrainContext(const Settings& settings, const DataShape& data);
 
   /// Returns the settings. With data at sites, world.workers is the sites' total number of workers.
@@ -116,9 +122,11 @@ class TrainContext {
   StateRegistry& state() { return *state_; }
   const StateRegistry& state() const { return *state_; }
   /// Returns the DP-SGD state, or null if privacy.noise_multiplier is 0.
-  DpSgd* privacy() const { return privacy_.get(); }  
+  DpSgd* privacy() const { return privacy_.get(); }
 
-  /// Creates a batched model and registers it under `name`. It has one replica on the server, or one for each of the local `workers`; without shared initialization, each replica gets its worker's initial weights. `options` describe a single replica.
+  /// Creates a batched model and registers it under `name`. It has one replica on the server, or one for each of the
+  /// local `workers`; without shared initialization, each replica gets its worker's initial weights. `options` describe
+  /// a single replica.
   BatchedModel& add_model(const std::string& name, std::shared_ptr<const Network> network, ModelOptions options,
                           Place place, std::vector<int64_t> workers,
                           StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun);
@@ -135,7 +143,8 @@ class TrainContext {
   std::unique_ptr<DpSgd> privacy_;
 };
 
-/// Converts E `epochs` over shards of m = `mean_shard` samples to iterations: max(1, floor(m E / b)), or 0 (never) for E = 0.
+/// Converts E `epochs` over shards of m = `mean_shard` samples to iterations: max(1, floor(m E / b)), or 0 (never) for
+/// E = 0.
 int64_t epoch_iterations(double mean_shard, double epochs, int64_t batch);
 
 }  // namespace agon

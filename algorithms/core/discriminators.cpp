@@ -17,7 +17,8 @@ Discriminators::Discriminators(TrainContext& context, Place place, const Options
                                context.gan().discriminator,
                                with_distinct_init(context.gan().discriminator_options, options.name), place,
                                initial_workers(context.world(), options.replicas), options.lifetime)),
-      input_(context.device(), model_.capacity(), real_rows_ + batch_, context.gan().sample(), context.gan().conditional()),
+      input_(context.device(), model_.capacity(), real_rows_ + batch_, context.gan().sample(),
+             context.gan().conditional()),
       loss_(context.state().add_loss(MeanLoss::Role::kDiscriminator, model_)),
       generator_loss_(context.state().add_loss(MeanLoss::Role::kGenerator, model_)) {
   if (!idle_.empty()) feedback_ = TensorBuffer(context.device(), model_.capacity(), batch_, context.gan().sample());
@@ -35,7 +36,7 @@ RandomKey Discriminators::key(RandomStream stream, int64_t draw) const {
 Batch Discriminators::feedback_batch() {
   if (feedback_batch_.view().x.batch == 0)
     feedback_batch_ = BatchBuffer(context_.device(), model_.capacity(), batch_, context_.gan().sample(),
-                          context_.gan().conditional());
+                                  context_.gan().conditional());
   return active_slice(feedback_batch_);
 }
 
@@ -82,14 +83,15 @@ void Discriminators::penalize(int64_t l) {
   }
   // The mean over both batches is half of R1 + R2.
   const double factor = penalty.at == Penalty::At::kBoth ? 2 : 1;
-  penalty_.accumulate(at.x, {.labels = at.y, .key = key(RandomStream::kPenalty, l)}, factor * penalty.weight, penalty.target,
-                  loss_.sums());
+  penalty_.accumulate(at.x, {.labels = at.y, .key = key(RandomStream::kPenalty, l)}, factor * penalty.weight,
+                      penalty.target, loss_.sums());
 }
 
 void Discriminators::step(int64_t l, const GradHook& grad_hook) {
   if (place_ == Place::kServer)
     fail(ErrorCode::kUsage,
-         "the server's discriminator cannot be trained, because the server has no data; train the workers' discriminators and average them, as algorithms/ren.cpp does");
+         "the server's discriminator cannot be trained, because the server has no data; train the workers' "
+         "discriminators and average them, as algorithms/ren.cpp does");
   if (context_.privacy()) return dp_sgd_step(l, grad_hook);
   const GanConfig& gan = context_.gan();
   const Batch both = active_slice(input_), real = both.rows(0, batch_), fake = both.rows(batch_, batch_);
@@ -99,22 +101,22 @@ void Discriminators::step(int64_t l, const GradHook& grad_hook) {
   if (model_.replicas() > 0) {
     const Tensor real_logits = logits.rows(0, batch_), fake_logits = logits.rows(batch_, batch_);
     ops::GanLoss real_loss = loss(ops::GanRole::kReal, real_logits, gradient.rows(0, batch_), real.y);
-ops::GanLoss fake_loss = loss(ops::GanRole::kFake, fake_logits, gradient.rows(batch_, batch_), fake.y);
+    ops::GanLoss fake_loss = loss(ops::GanRole::kFake, fake_logits, gradient.rows(batch_, batch_), fake.y);
     if (gan.relativistic) {
-real_loss.paired_logits = fake_logits.block();
-fake_loss.paired_logits = real_logits.block();
-}
+      real_loss.paired_logits = fake_logits.block();
+      fake_loss.paired_logits = real_logits.block();
+    }
     context_.device()->run(real_loss);
     context_.device()->run(fake_loss);
   }
   loss_.count_pass();
   const bool penalized = is_penalized();
-// The fused path needs no gradient buffer, but leaves no chance to modify the gradients.
-if (!penalized && !grad_hook) return model_.optimizer().backward_and_step(model_.output_gradient(), 1.0);
-model_.backward(model_.output_gradient(), Grads::kParams);
-if (penalized) penalize(l);
-if (grad_hook) grad_hook(model_);
-model_.optimizer().step(1.0);
+  // The fused path needs no gradient buffer, but leaves no chance to modify the gradients.
+  if (!penalized && !grad_hook) return model_.optimizer().backward_and_step(model_.output_gradient(), 1.0);
+  model_.backward(model_.output_gradient(), Grads::kParams);
+  if (penalized) penalize(l);
+  if (grad_hook) grad_hook(model_);
+  model_.optimizer().step(1.0);
 }
 
 void Discriminators::discriminate_real(const BatchedModel::Pass& pass) {
@@ -130,8 +132,8 @@ ops::GanLoss Discriminators::loss(ops::GanRole role, const Tensor& logits, const
                                   const Labels& labels) const {
   ops::GanLoss op = context_.gan().loss;
   op.role = role;
-op.replicas = model_.replicas();
-op.batch = logits.batch;
+  op.replicas = model_.replicas();
+  op.batch = logits.batch;
   op.logits = logits.block();
   op.labels = labels.block();
   op.dlogits = gradient.block();
@@ -193,7 +195,7 @@ Tensor Discriminators::feedback(const Batch& fake, int64_t draw, const uint32_t*
   if (model_.replicas() > 0) {
     ops::GanLoss op = loss(ops::GanRole::kGenerator, logits, model_.output_gradient(), fake.y);
     op.loss = generator_loss_.sums();
-op.scale = 1.f;
+    op.scale = 1.f;
     op.kind = objective_.value_or(op.kind);
     if (gan.relativistic) op.paired_logits = real_logits_.view().block();
     context_.device()->run(op);

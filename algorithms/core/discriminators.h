@@ -11,13 +11,14 @@
 
 namespace agon {
 
-/// Holds one discriminator D_n per worker, which trains on that worker's shard, or a single one on the server, which has no data (Hardy et al. 2019, section II). In shapes, N is the number of local replicas and b the batch size.
+/// Holds one discriminator D_n per worker, which trains on that worker's shard, or a single one on the server, which
+/// has no data (Hardy et al. 2019, section II). In shapes, N is the number of local replicas and b the batch size.
 class Discriminators {
  public:
-/// Configures the optional behavior.
+  /// Configures the optional behavior.
   struct Options {
-    int64_t replicas = 0;  ///< maximum in this process; 0: one per local worker
-std::vector<int64_t> idle = {};  ///< workers that compute nothing, ascending
+    int64_t replicas = 0;            ///< maximum in this process; 0: one per local worker
+    std::vector<int64_t> idle = {};  ///< workers that compute nothing, ascending
     StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun;
     std::string name = "";  ///< state name of an additional set, which gets its own initial weights
     std::optional<ops::GanLossKind> objective = {};  ///< generator loss in feedback(); default: gan.loss
@@ -37,21 +38,24 @@ std::vector<int64_t> idle = {};  ///< workers that compute nothing, ascending
     return active_slice(input_).rows(0, batch_);
   }
 
-  /// Takes L optimizer steps on J_disc(X^(r), X^(d)), each with a fresh X^(r) (DISCLEARNINGSTEP in the paper). A second call in the same iteration draws the same real batches.
+  /// Takes L optimizer steps on J_disc(X^(r), X^(d)), each with a fresh X^(r) (DISCLEARNINGSTEP in the paper). A second
+  /// call in the same iteration draws the same real batches.
   void train_step();
   /// Takes step `l` of the L steps, with DP-SGD if it is enabled. Throws Error(kUsage) on the server.
   void step(int64_t l, const GradHook& grad_hook = {});
-  /// Returns the feedback F_n [N, b, ...]: the gradient of the generator's loss with respect to each sample of `fake`, not divided by b. Computes no weight gradients. The result is valid until the model's next pass.
+  /// Returns the feedback F_n [N, b, ...]: the gradient of the generator's loss with respect to each sample of `fake`,
+  /// not divided by b. Computes no weight gradients. The result is valid until the model's next pass.
   ///   draw     distinguishes the random numbers of several calls in one iteration
   ///   rng_ids  [N] on the device: the worker ids that key dropout and augmentation; null: each worker's own
   Tensor feedback(const Batch& fake, int64_t draw = 0, const uint32_t* rng_ids = nullptr);
   /// Returns the feedback on feedback_batch(), which the server must then gather or reduce. Skips idle workers.
   Tensor feedback();
 
-/// Returns the underlying model.
-BatchedModel& model() { return model_; }
+  /// Returns the underlying model.
+  BatchedModel& model() { return model_; }
   const BatchedModel& model() const { return model_; }
-  /// Maps replica 0 to local worker number `first` (its data and random numbers), for a model that holds a chunk of the workers.
+  /// Maps replica 0 to local worker number `first` (its data and random numbers), for a model that holds a chunk of the
+  /// workers.
   void set_worker_offset(int64_t first) {
     first_worker_ = first;
     for (MeanLoss* loss : {&loss_, &generator_loss_}) loss->set_worker_offset(first);
@@ -76,22 +80,22 @@ BatchedModel& model() { return model_; }
 
   TrainContext& context_;
   Place place_;
-  const int64_t batch_;  // b
-  const int64_t real_rows_;   // rows reserved for real samples: b, or more under DP-SGD
+  const int64_t batch_;      // b
+  const int64_t real_rows_;  // rows reserved for real samples: b, or more under DP-SGD
   const std::vector<int64_t> idle_;
   const std::optional<ops::GanLossKind> objective_;
   BatchedModel& model_;
   int64_t first_worker_ = 0;
-  BatchBuffer input_;          // [N, real_rows_ + b]: X^(r), then X^(d)
-  BatchBuffer feedback_batch_;        // [N, b]: X^(g); allocated on first use
-  TensorBuffer feedback_;         // [N, b]: F_n; only if some workers are idle
-  TensorBuffer real_logits_;  // [N, b]; only for the relativistic loss
-  TensorBuffer interpolates_;      // [N, b]; only for WGAN-GP
-  Buffer<float> noise_;       // [N, P]: the noisy mean of the clipped gradients, in DP-SGD
+  BatchBuffer input_;           // [N, real_rows_ + b]: X^(r), then X^(d)
+  BatchBuffer feedback_batch_;  // [N, b]: X^(g); allocated on first use
+  TensorBuffer feedback_;       // [N, b]: F_n; only if some workers are idle
+  TensorBuffer real_logits_;    // [N, b]; only for the relativistic loss
+  TensorBuffer interpolates_;   // [N, b]; only for WGAN-GP
+  Buffer<float> noise_;         // [N, P]: the noisy mean of the clipped gradients, in DP-SGD
   GradientPenalty penalty_{model_};
   PerSampleClipping clipping_{model_};
   MeanLoss& loss_;
-MeanLoss& generator_loss_;
+  MeanLoss& generator_loss_;
 };
 
 }  // namespace agon

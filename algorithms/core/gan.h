@@ -7,14 +7,16 @@
 
 namespace agon {
 
-/// Holds one GAN per worker, trained on its own shard: the local part of standalone, local, all-reduce, FedAvg and gossip.
+/// Holds one GAN per worker, trained on its own shard: the local part of standalone, local, all-reduce, FedAvg and
+/// gossip.
 class LocalGans {
  public:
   /// Creates one GAN per local worker.
   explicit LocalGans(TrainContext& context) : LocalGans(context, 0, StateRegistry::Lifetime::kRun) {}
   /// Creates at most `replicas` GANs in this process (0: one per local worker).
   LocalGans(TrainContext& context, int64_t replicas, StateRegistry::Lifetime lifetime);
-  /// Takes L discriminator steps and one generator step on every worker, each with a fresh generated batch. Calls `grad_hook` before every optimizer step.
+  /// Takes L discriminator steps and one generator step on every worker, each with a fresh generated batch. Calls
+  /// `grad_hook` before every optimizer step.
   void train_step(const GradHook& grad_hook = {});
 
   /// Returns the workers' generators.

@@ -57,9 +57,9 @@ Batch Generators::generate(const std::function<RandomKey(RandomStream)>& key) {
 
 void Generators::train_step(const Tensor& feedback, double scale, const GradHook& grad_hook) {
   if (!grad_hook) return model_.optimizer().backward_and_step(feedback, scale);
-model_.backward(feedback, Grads::kParams);
-grad_hook(model_);
-model_.optimizer().step(scale);
+  model_.backward(feedback, Grads::kParams);
+  grad_hook(model_);
+  model_.optimizer().step(scale);
 }
 
 }  // namespace agon

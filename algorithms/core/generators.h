@@ -8,19 +8,20 @@
 
 namespace agon {
 
-/// Fills `input` [R, b, latent] with standard normal noise, and its labels, if any, uniformly from `classes` classes. `key` returns the random key of a stream.
+/// Fills `input` [R, b, latent] with standard normal noise, and its labels, if any, uniformly from `classes` classes.
+/// `key` returns the random key of a stream.
 void sample_latents(Device& device, const Batch& input, int64_t classes,
                     const std::function<RandomKey(RandomStream)>& key);
 
 /// Holds one generator on the server, or one per worker. In shapes, R is the number of local replicas.
 class Generators {
  public:
-/// Configures the batch size and the optional behavior.
+  /// Configures the batch size and the optional behavior.
   struct Options {
-    int64_t batch;         ///< samples per replica in a training pass
-    int64_t groups = 1;    ///< parts of the batch with separate batch norm statistics
-    int64_t replicas = 0;  ///< maximum in this process; 0: one per local worker
-    bool trains = true;  ///< false: forward passes only
+    int64_t batch;          ///< samples per replica in a training pass
+    int64_t groups = 1;     ///< parts of the batch with separate batch norm statistics
+    int64_t replicas = 0;   ///< maximum in this process; 0: one per local worker
+    bool trains = true;     ///< false: forward passes only
     bool optimizes = true;  ///< false: no optimizer; another model applies the gradients
     StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun;
     std::string name = "";  ///< state name of an additional set; if it optimizes, it gets its own initial weights
@@ -28,15 +29,17 @@ class Generators {
   /// Creates the generators and registers them with the context's state.
   Generators(TrainContext& context, Place place, const Options& options);
 
-  /// Returns G(z) [R, batch, ...] for latents and labels keyed by (iteration, `draw`). The result is valid until the next call.
+  /// Returns G(z) [R, batch, ...] for latents and labels keyed by (iteration, `draw`). The result is valid until the
+  /// next call.
   Batch generate(uint32_t draw = 0);
   /// Returns G(z) for the latents that `worker` would draw; for a server that knows the worker's seed.
   Batch generate_as(int64_t worker, uint32_t draw);
-  /// Backpropagates `feedback` [R, batch, ...], the loss gradient with respect to the last generate(), and takes an optimizer step with the summed gradient times `scale`. Overwrites `feedback`.
+  /// Backpropagates `feedback` [R, batch, ...], the loss gradient with respect to the last generate(), and takes an
+  /// optimizer step with the summed gradient times `scale`. Overwrites `feedback`.
   void train_step(const Tensor& feedback, double scale = 1.0, const GradHook& grad_hook = {});
 
-/// Returns the underlying model.
-BatchedModel& model() { return model_; }
+  /// Returns the underlying model.
+  BatchedModel& model() { return model_; }
   const BatchedModel& model() const { return model_; }
   /// Maps replica 0 to local worker number `first`, for a model that holds a chunk of the workers.
   void set_worker_offset(int64_t first) { first_worker_ = first; }

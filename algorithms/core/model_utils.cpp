@@ -28,7 +28,8 @@ std::vector<float> to_host(Device& device, const Tensor& x) {
   const int64_t per_replica = x.size_per_replica();
   std::vector<float> values(x.replicas * per_replica);
   for (int64_t r = 0; r < x.replicas; ++r)
-    device.download(values.data() + r * per_replica, x.data + r * x.stride, static_cast<size_t>(per_replica) * sizeof(float));
+    device.download(values.data() + r * per_replica, x.data + r * x.stride,
+                    static_cast<size_t>(per_replica) * sizeof(float));
   return values;
 }
 

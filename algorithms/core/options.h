@@ -13,7 +13,8 @@ std::vector<Settings::Option> run_options();
 /// Returns run.iterations. Throws Error(kUsage) above nine digits, the width of checkpoint file names.
 int64_t iterations_of(const Settings& settings);
 
-/// Returns how the data are partitioned among workers (data.* and run.seed). Throws Error(kUsage) for overlapping shards with DP-SGD.
+/// Returns how the data are partitioned among workers (data.* and run.seed). Throws Error(kUsage) for overlapping
+/// shards with DP-SGD.
 PartitionOptions partition_options(const Settings& settings);
 
 /// Returns the optimizer settings of `network`, which is "generator" or "discriminator".
@@ -22,7 +23,8 @@ OptimizerOptions optimizer_options(const Settings& settings, const std::string& 
 /// Returns the simulated machines and links (sim.*).
 LinkSimulator::Options sim_options(const Settings& settings);
 
-/// Returns the layers of `network` ("generator" or "discriminator"): its `layers` key or, if that is empty, those of its `net`.
+/// Returns the layers of `network` ("generator" or "discriminator"): its `layers` key or, if that is empty, those of
+/// its `net`.
 nlohmann::json layer_list(const Settings& settings, const std::string& network);
 
 }  // namespace agon

@@ -39,7 +39,8 @@ void open_algorithms(const std::string& file) {
   const std::string version = version_needed(path);
   if (version.empty())
     fail(ErrorCode::kUsage,
-         "{} is not an agon plugin; expected a shared library that defines an AlgorithmRegistration and links to agon::agon",
+         "{} is not an agon plugin; expected a shared library that defines an AlgorithmRegistration and links to "
+         "agon::agon",
          file);
   if (std::find(opened().begin(), opened().end(), path) != opened().end()) return;
   const size_t before = algorithm_kinds().size();
@@ -51,12 +52,12 @@ void open_algorithms(const std::string& file) {
            "{} was built for another agon version ({}: version and header hash); rebuild it against this installation",
            file, version);
     if (reason.find("failed to map segment") != std::string::npos)
-      fail(ErrorCode::kUsage,
-           "the plugin {} is on a file system mounted noexec; copy it elsewhere", file);
+      fail(ErrorCode::kUsage, "the plugin {} is on a file system mounted noexec; copy it elsewhere", file);
     fail(ErrorCode::kUsage, "cannot load the plugin {}: {}", file, reason);
   }
   if (algorithm_kinds().size() == before)
-    fail(ErrorCode::kUsage, "{} adds no algorithm: the names that it registers are already taken; choose other names", file);
+    fail(ErrorCode::kUsage, "{} adds no algorithm: the names that it registers are already taken; choose other names",
+         file);
   opened().push_back(path);
 }
 

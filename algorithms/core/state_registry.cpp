@@ -40,15 +40,15 @@ nlohmann::json decode_non_finite(nlohmann::json value) {
 
 BatchedModel& StateRegistry::add(const std::string& name, BatchedModel model, Lifetime lifetime) {
   for (const Entry& entry : models_)
-    if (entry.name == name)
-      fail(ErrorCode::kUsage, "two models are registered as \"{}\"; rename one of them", name);
+    if (entry.name == name) fail(ErrorCode::kUsage, "two models are registered as \"{}\"; rename one of them", name);
   return models_.emplace_back(Entry{name, std::move(model), lifetime}).model;
 }
 
 void StateRegistry::add(const std::string& name, const Tensor& rows) {
   if (rows.replicas < std::ssize(world_.membership().local_workers()))
     fail(ErrorCode::kUsage,
-         "state \"{}\" has rows for {} workers, but this process has {}; for a tensor of the server, register the buffer itself instead of its view()",
+         "state \"{}\" has rows for {} workers, but this process has {}; for a tensor of the server, register the "
+         "buffer itself instead of its view()",
          name, rows.replicas, world_.membership().local_workers().size());
   rows_.push_back({name, rows});
 }
@@ -60,7 +60,8 @@ void StateRegistry::add(const std::string& name, TensorBuffer& buffer) {
         const auto values = saved.get<std::vector<float>>();
         if (const int64_t size = buffer.view().size_per_replica() * buffer.view().replicas; std::ssize(values) != size)
           fail(ErrorCode::kUsage,
-               "the checkpoint has {} values for state \"{}\", but the current settings need {}; resume with the run's original settings",
+               "the checkpoint has {} values for state \"{}\", but the current settings need {}; resume with the run's "
+               "original settings",
                values.size(), name, size);
         buffer.set(values);
       });
@@ -75,7 +76,7 @@ void StateRegistry::add(const std::string& name, std::function<nlohmann::json()>
 MeanLoss& StateRegistry::add_loss(MeanLoss::Role role, const BatchedModel& model) {
   MeanLoss& loss = losses_.emplace_back();
   loss.role_ = role;
-loss.model_ = &model;
+  loss.model_ = &model;
   loss.sums_ = Buffer<float>(world_.shared_device(),
                              std::max(model.capacity(), std::ssize(world_.membership().local_workers())));
   return loss;
@@ -104,9 +105,9 @@ BatchedModel::Memory StateRegistry::memory() const {
   for (const Entry& entry : models_) {
     const BatchedModel::Memory part = entry.model.memory();
     sum.weights += part.weights;
-sum.gradients += part.gradients;
+    sum.gradients += part.gradients;
     sum.moments += part.moments;
-sum.activations += part.activations;
+    sum.activations += part.activations;
   }
   return sum;
 }
@@ -223,7 +224,8 @@ void StateRegistry::remove_worker(int64_t worker) {
   if (alive.empty()) return world_.set_alive({});
   if (world_.membership().owners() == std::vector<int64_t>{worker})
     fail(ErrorCode::kRun,
-         "the last discriminator was lost when worker {} failed; resume from the last checkpoint with --resume", worker);
+         "the last discriminator was lost when worker {} failed; resume from the last checkpoint with --resume",
+         worker);
   if (const Replica failed = world_.membership().replica_of(worker))
     for (const auto& [name, model] : models()) {
       if (!model->on_server()) erase_replica(*model, failed.index);

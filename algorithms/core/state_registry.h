@@ -37,7 +37,8 @@ class MeanLoss {
   int64_t count_ = 0;   // number of terms in total_
 };
 
-/// Holds all state of an algorithm. Its parts register their models, tensors and values here, so that checkpoints, memory estimates, loss logging, worker failures and joins work for every algorithm.
+/// Holds all state of an algorithm. Its parts register their models, tensors and values here, so that checkpoints,
+/// memory estimates, loss logging, worker failures and joins work for every algorithm.
 ///
 /// Registered names are stored in checkpoints. Names of models, and names of values, must be unique (Error(kUsage)).
 class StateRegistry {
@@ -46,9 +47,11 @@ class StateRegistry {
   explicit StateRegistry(World& world) : world_(world) {}
   StateRegistry(const StateRegistry&) = delete;
 
-  /// Says whether a model lasts for the whole run and is checkpointed, or is scratch space that each iteration overwrites.
+  /// Says whether a model lasts for the whole run and is checkpointed, or is scratch space that each iteration
+  /// overwrites.
   enum class Lifetime { kRun, kIteration };
-  /// Takes ownership of a model with one replica per local worker, or one on the server. A failed worker's replica is removed; a joining worker gets a copy of another worker's.
+  /// Takes ownership of a model with one replica per local worker, or one on the server. A failed worker's replica is
+  /// removed; a joining worker gets a copy of another worker's.
   BatchedModel& add(const std::string& name, BatchedModel model, Lifetime lifetime = Lifetime::kRun);
   /// Registers a tensor [local workers, ...]. Its rows stay with their workers; a joining worker starts with zeros.
   void add(const std::string& name, const Tensor& rows);
@@ -67,7 +70,8 @@ class StateRegistry {
   /// Returns a new loss accumulator for the replicas of `model`.
   MeanLoss& add_loss(MeanLoss::Role role, const BatchedModel& model);
 
-  /// Runs `fn` on `workers` only, by slicing all worker models to their replicas. Calls `fn` once per range of consecutive local replicas, and at least once unless `workers` is empty.
+  /// Runs `fn` on `workers` only, by slicing all worker models to their replicas. Calls `fn` once per range of
+  /// consecutive local replicas, and at least once unless `workers` is empty.
   template <class Fn>
   void for_workers(const std::vector<int64_t>& workers, Fn fn) {
     if (workers == world_.membership().owners()) return fn();
@@ -85,7 +89,8 @@ class StateRegistry {
     world_.trace().set_active_workers(world_.membership().owners());
   }
 
-  /// Removes a failed worker's replicas and rows. The last worker's models are kept for inspection. Throws Error(kRun) if other workers remain but the only discriminator was on this one.
+  /// Removes a failed worker's replicas and rows. The last worker's models are kept for inspection. Throws Error(kRun)
+  /// if other workers remain but the only discriminator was on this one.
   void remove_worker(int64_t worker);
   /// Adds `worker`, and sends it a copy of the models of worker `source`. Collective.
   void add_worker(int64_t worker, int64_t source);
@@ -95,13 +100,14 @@ class StateRegistry {
   /// Holds mean losses; each is empty if no pass was counted.
   struct Losses {
     std::optional<double> discriminator;
-std::optional<double> generator;
+    std::optional<double> generator;
   };
   /// Returns the mean losses since the last call, and resets them. Collective.
   Losses take_losses();
   /// Adds the device sums to the totals; call it before workers leave or join. Collective.
   void flush_losses();
-  /// Returns the loss accumulators for a checkpoint without flushing them, so that saving changes no logged value. Collective.
+  /// Returns the loss accumulators for a checkpoint without flushing them, so that saving changes no logged value.
+  /// Collective.
   nlohmann::json losses();
   /// Restores the result of losses().
   void restore_losses(const nlohmann::json& saved);
@@ -123,7 +129,7 @@ std::optional<double> generator;
   void restore(const nlohmann::json& values);
 
   /// Returns the memory use of all registered models.
-  BatchedModel::Memory memory() const;  
+  BatchedModel::Memory memory() const;
 
  private:
   struct Entry {

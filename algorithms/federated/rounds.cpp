@@ -12,12 +12,19 @@ std::vector<Settings::Option> RoundGans::options(Route route, const std::string&
                                                  const std::string& swap_epochs) {
   std::vector<Settings::Option> list = {
       {"algorithm.swap_epochs", swap_epochs,
-       "Number of local epochs E per communication round, counting one batch per iteration; used only if algorithm.round_iterations is 0, and 0 then disables rounds."},
+       "Number of local epochs E per communication round, counting one batch per iteration; used only if "
+       "algorithm.round_iterations is 0, and 0 then disables rounds."},
       {"algorithm.round_iterations", round_iterations,
        "Number of local iterations K per communication round; 0 uses algorithm.swap_epochs instead."},
-      {"algorithm.optimizer_state", "\"keep\"", "What happens to the optimizer state when models are averaged: each worker keeps its own, it is averaged too, or it is reset.", choice_names(kRoundOptimizerStateChoices)},
+      {"algorithm.optimizer_state", "\"keep\"",
+       "What happens to the optimizer state when models are averaged: each worker keeps its own, it is averaged too, "
+       "or it is reset.",
+       choice_names(kRoundOptimizerStateChoices)},
       {"algorithm.workers_per_chunk", "0",
-       "Number of workers that a process trains at a time, to save memory; 0 trains all at once. Requires algorithm.optimizer_state = \"reset\". Weights are bitwise identical unless a worker fails mid-round or a run that ended mid-round is extended; scores and samples are those of the last round, and stragglers are slow for whole rounds."}};
+       "Number of workers that a process trains at a time, to save memory; 0 trains all at once. Requires "
+       "algorithm.optimizer_state = \"reset\". Weights are bitwise identical unless a worker fails mid-round or a run "
+       "that ended mid-round is extended; scores and samples are those of the last round, and stragglers are slow for "
+       "whole rounds."}};
   if (route == Route::kServer) list.push_back(model_bits_option());
   return list;
 }
@@ -35,7 +42,8 @@ int64_t read_chunk_size(const TrainContext& context) {
   const int64_t chunk_size = settings.integer("algorithm.workers_per_chunk", 0);
   if (chunk_size >= context.gan().workers || chunk_size == 0) return 0;
   const auto reject = [&](const std::string& reason) {
-    fail(ErrorCode::kUsage, "algorithm.workers_per_chunk is {}, which trains chunks of workers for a whole round at a time, but {}",
+    fail(ErrorCode::kUsage,
+         "algorithm.workers_per_chunk is {}, which trains chunks of workers for a whole round at a time, but {}",
          chunk_size, reason);
   };
   if (settings.text("algorithm.optimizer_state") != "reset") reject("algorithm.optimizer_state is not \"reset\"");
@@ -62,13 +70,13 @@ RoundGans::RoundGans(TrainContext& context, Route route)
             chunk_size_ > 0 ? StateRegistry::Lifetime::kIteration : StateRegistry::Lifetime::kRun) {
   if (chunk_size_ == 0) return;
   const auto add_stored = [&](const char* name, std::shared_ptr<const Network> network,
-                           ModelOptions options) -> BatchedModel& {
+                              ModelOptions options) -> BatchedModel& {
     options.trains = false;
     return context.add_model(name, std::move(network), options, Place::kWorkers, context.membership().local_workers());
   };
   const GanConfig& gan = context.gan();
   stored_.emplace(Stored{add_stored("generators at rest", gan.generator.network, gan.generator_options),
-                     add_stored("discriminators at rest", gan.discriminator, gan.discriminator_options)});
+                         add_stored("discriminators at rest", gan.discriminator, gan.discriminator_options)});
   context.state().add("trained until", trained_until_);
 }
 
@@ -92,19 +100,19 @@ void RoundGans::train_in_chunks() {
     BatchedModel &G = gans_.generators(), &D = gans_.discriminators();
     const ReplicaSlice only_g(G, 0, count), only_d(D, 0, count);
     G.copy_from(stored_->generators, first, count);
-D.copy_from(stored_->discriminators, first, count);
+    D.copy_from(stored_->discriminators, first, count);
     G.optimizer().reset();
-D.optimizer().reset();
+    D.optimizer().reset();
     gans_.set_worker_offset(first);
     world.trace().pause(first > 0);  // the first chunk's trace stands for all
     for (int64_t i = trained_until_ + 1; i <= now; ++i) {
       world.rng().set_iteration(i);
       G.optimizer().follow_schedule(i);
-D.optimizer().follow_schedule(i);
+      D.optimizer().follow_schedule(i);
       gans_.train_step();
     }
     stored_->generators.copy_from(G, 0, count, first);
-stored_->discriminators.copy_from(D, 0, count, first);
+    stored_->discriminators.copy_from(D, 0, count, first);
   }
   world.trace().pause(false);
   trained_until_ = now;

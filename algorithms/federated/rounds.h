@@ -6,12 +6,17 @@
 
 namespace agon {
 
-/// Trains one GAN per worker and mixes the models (theta' = M theta) every K iterations: the common part of FedAvg and gossip. K is algorithm.round_iterations or, if that is 0, algorithm.swap_epochs epochs.
+/// Trains one GAN per worker and mixes the models (theta' = M theta) every K iterations: the common part of FedAvg and
+/// gossip. K is algorithm.round_iterations or, if that is 0, algorithm.swap_epochs epochs.
 ///
-/// With algorithm.workers_per_chunk = W, each process trains W workers at a time through a whole round, so gradients and optimizer state are allocated for only W workers. Results are bitwise identical, because random numbers depend only on worker and iteration. Scores then refer to the last completed round. A run that ends mid-round trains up to its last iteration; if it is extended, its optimizers restart there.
+/// With algorithm.workers_per_chunk = W, each process trains W workers at a time through a whole round, so gradients
+/// and optimizer state are allocated for only W workers. Results are bitwise identical, because random numbers depend
+/// only on worker and iteration. Scores then refer to the last completed round. A run that ends mid-round trains up to
+/// its last iteration; if it is extended, its optimizers restart there.
 class RoundGans {
  public:
-  /// Creates the GANs; `route` selects mixing through the server or between peers. Throws Error(kUsage) for settings that chunked training does not support.
+  /// Creates the GANs; `route` selects mixing through the server or between peers. Throws Error(kUsage) for settings
+  /// that chunked training does not support.
   RoundGans(TrainContext& context, Route route);
   /// Returns the keys, with the given defaults (in TOML syntax) for K and E.
   static std::vector<Settings::Option> options(Route route, const std::string& round_iterations,
@@ -26,13 +31,11 @@ class RoundGans {
   void restart_from(const BatchedModel& generator, const BatchedModel& discriminator);
 
   /// Returns the generators of all local workers.
-  const BatchedModel& generators() const {
-    return stored_ ? stored_->generators : gans_.generators();
-  }  
+  const BatchedModel& generators() const { return stored_ ? stored_->generators : gans_.generators(); }
   /// Returns the discriminators of all local workers.
   const BatchedModel& discriminators() const { return stored_ ? stored_->discriminators : gans_.discriminators(); }
   /// Returns whether models are ever mixed.
-  bool has_rounds() const { return round_length_ > 0; }  
+  bool has_rounds() const { return round_length_ > 0; }
 
  private:
   /// Runs the iterations since the last round, one chunk of workers after another.
@@ -43,13 +46,13 @@ class RoundGans {
   const OptimizerState optimizer_state_;
   const Precision model_precision_;
   const int64_t round_length_;  // K; 0: no rounds
-const int64_t chunk_size_;  // W; 0: all workers at once
+  const int64_t chunk_size_;    // W; 0: all workers at once
   const int64_t last_iteration_;
   LocalGans gans_;  // of all local workers, or of one chunk
   /// Holds the weights of all local workers between rounds, in chunked training.
   struct Stored {
     BatchedModel& generators;
-BatchedModel& discriminators;
+    BatchedModel& discriminators;
   };
   std::optional<Stored> stored_;
   int64_t trained_until_ = 0;  // chunked training: last iteration that all workers have run

@@ -14,8 +14,8 @@ int64_t selected_count(double fraction, int64_t N) {
 
 }  // namespace
 
-std::vector<int64_t> select_devices(ScheduleKind kind, double fraction, int64_t round, const std::vector<int64_t>& alive,
-                                    const LinkSimulator& links) {
+std::vector<int64_t> select_devices(ScheduleKind kind, double fraction, int64_t round,
+                                    const std::vector<int64_t>& alive, const LinkSimulator& links) {
   const auto N = static_cast<int64_t>(alive.size());
   const int64_t count = selected_count(fraction, N);
   if (kind == ScheduleKind::kAll || count >= N) return alive;
@@ -32,9 +32,10 @@ std::vector<int64_t> select_devices(ScheduleKind kind, double fraction, int64_t 
       constexpr auto kUp = LinkSimulator::Direction::kUp;
       const double rate = links.rate(worker, round, kUp, count);
       priorities.emplace_back(kind == ScheduleKind::kBestChannels ? -rate : -rate / links.mean_rate(worker, kUp, count),
-                         worker);
+                              worker);
     }
-    std::stable_sort(priorities.begin(), priorities.end(), [](const auto& a, const auto& b) { return a.first < b.first; });
+    std::stable_sort(priorities.begin(), priorities.end(),
+                     [](const auto& a, const auto& b) { return a.first < b.first; });
     for (int64_t i = 0; i < count; ++i) chosen.push_back(priorities[i].second);
   }
   std::sort(chosen.begin(), chosen.end());
@@ -42,11 +43,12 @@ std::vector<int64_t> select_devices(ScheduleKind kind, double fraction, int64_t 
 }
 
 std::vector<Settings::Option> Schedule::options() {
-  return {{"algorithm.schedule",
-           "\"all\"",
-           "Policy that selects the workers of a round if algorithm.client_fraction is below 1; proportional-fair equals round-robin unless sim.fading is on, and best-channels requires sim.kind = \"cell\".",
-           choice_names(kScheduleChoices)},
-          {"algorithm.client_fraction", "1.0", "Fraction of the workers that algorithm.schedule selects in each round."}};
+  return {
+      {"algorithm.schedule", "\"all\"",
+       "Policy that selects the workers of a round if algorithm.client_fraction is below 1; proportional-fair equals "
+       "round-robin unless sim.fading is on, and best-channels requires sim.kind = \"cell\".",
+       choice_names(kScheduleChoices)},
+      {"algorithm.client_fraction", "1.0", "Fraction of the workers that algorithm.schedule selects in each round."}};
 }
 
 Schedule::Schedule(const TrainContext& context)
@@ -55,7 +57,8 @@ Schedule::Schedule(const TrainContext& context)
       links_(*context.gan().links) {
   if (kind_ == ScheduleKind::kAll && fraction_ < 1)
     fail(ErrorCode::kUsage,
-         "algorithm.client_fraction is {}, but algorithm.schedule is \"all\"; set it to \"round-robin\", \"proportional-fair\" or \"best-channels\"",
+         "algorithm.client_fraction is {}, but algorithm.schedule is \"all\"; set it to \"round-robin\", "
+         "\"proportional-fair\" or \"best-channels\"",
          fraction_);
   if (kind_ == ScheduleKind::kBestChannels && !links_.cell())
     fail(ErrorCode::kUsage,
@@ -86,11 +89,11 @@ std::vector<int64_t> balanced_sample(double fraction, const std::vector<int64_t>
   };
   std::vector<int64_t> candidates = alive, chosen;
   for (int64_t left = selected_count(fraction, std::ssize(alive)); left > 0; --left) {
-    const auto next =
-        std::min_element(candidates.begin(), candidates.end(), [&](int64_t a, int64_t b) { return priority(a) < priority(b); });
+    const auto next = std::min_element(candidates.begin(), candidates.end(),
+                                       [&](int64_t a, int64_t b) { return priority(a) < priority(b); });
     chosen.push_back(*next);
     count(*next, 1);
-++turns[*next];
+    ++turns[*next];
     candidates.erase(next);
   }
   std::sort(chosen.begin(), chosen.end());

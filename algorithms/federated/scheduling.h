@@ -9,18 +9,22 @@ namespace agon {
 
 /// Lists the client selection policies of Ren et al. 2021 (section II.B and Figure 6).
 enum class ScheduleKind {
-  kAll,  ///< every device
+  kAll,               ///< every device
   kRoundRobin,        ///< consecutive groups in turn
   kProportionalFair,  ///< highest uplink rate relative to the device's own mean
   kBestChannels,      ///< highest uplink rate
 };
 
 /// Lists the values of algorithm.schedule.
-inline constexpr Choice<ScheduleKind> kScheduleChoices[] = {{"all", ScheduleKind::kAll}, {"round-robin", ScheduleKind::kRoundRobin}, {"proportional-fair", ScheduleKind::kProportionalFair}, {"best-channels", ScheduleKind::kBestChannels}};
+inline constexpr Choice<ScheduleKind> kScheduleChoices[] = {{"all", ScheduleKind::kAll},
+                                                            {"round-robin", ScheduleKind::kRoundRobin},
+                                                            {"proportional-fair", ScheduleKind::kProportionalFair},
+                                                            {"best-channels", ScheduleKind::kBestChannels}};
 
-/// Returns the devices selected for `round`, in ascending order: `fraction` (0, 1] of `alive`, rounded, at least one. A pure function, so that a resumed run selects the same devices.
-std::vector<int64_t> select_devices(ScheduleKind kind, double fraction, int64_t round, const std::vector<int64_t>& alive,
-                                    const LinkSimulator& links);
+/// Returns the devices selected for `round`, in ascending order: `fraction` (0, 1] of `alive`, rounded, at least one. A
+/// pure function, so that a resumed run selects the same devices.
+std::vector<int64_t> select_devices(ScheduleKind kind, double fraction, int64_t round,
+                                    const std::vector<int64_t>& alive, const LinkSimulator& links);
 
 /// Selects devices according to algorithm.schedule and algorithm.client_fraction.
 class Schedule {
@@ -39,7 +43,9 @@ class Schedule {
   const LinkSimulator& links_;
 };
 
-/// Returns `fraction` of `alive` in ascending order, picked greedily so that all classes are trained on equally (balanced sampling, Guirguis et al. 2020). `class_counts` is [N][classes]. `turns` [N] counts the rounds in which each device has trained, and is incremented for the selected ones.
+/// Returns `fraction` of `alive` in ascending order, picked greedily so that all classes are trained on equally
+/// (balanced sampling, Guirguis et al. 2020). `class_counts` is [N][classes]. `turns` [N] counts the rounds in which
+/// each device has trained, and is incremented for the selected ones.
 std::vector<int64_t> balanced_sample(double fraction, const std::vector<int64_t>& alive,
                                      const std::vector<std::vector<int64_t>>& class_counts,
                                      std::vector<int64_t>& turns);
@@ -55,14 +61,15 @@ class BalancedSchedule {
   std::vector<int64_t> next() const;
   /// Begins a round with `devices`.
   void begin(std::vector<int64_t> devices);
-  /// Raises the turn counts of newly joined `devices` to the minimum of the others, so that they do not catch up on missed rounds.
+  /// Raises the turn counts of newly joined `devices` to the minimum of the others, so that they do not catch up on
+  /// missed rounds.
   void add_devices(const std::vector<int64_t>& devices);
 
  private:
   TrainContext& context_;
   const double fraction_;
-  std::vector<int64_t> turns_;  // [N] rounds trained
-std::vector<int64_t> devices_;  // of the current round
+  std::vector<int64_t> turns_;    // [N] rounds trained
+  std::vector<int64_t> devices_;  // of the current round
 };
 
 }  // namespace agon

@@ -59,17 +59,19 @@ int64_t min_workers_per_batch(const Aggregation& aggregation) {
   using Rule = Aggregation::Rule;
   return aggregation.rule == Rule::kMean   ? 1
          : aggregation.rule == Rule::kKrum ? 2 * aggregation.tolerate + 3
-                                      : 2 * aggregation.tolerate + 1;
+                                           : 2 * aggregation.tolerate + 1;
 }
 
-/// Reads the aggregation rule. The server knows the number of Byzantine workers, but not their identities. Throws Error(kUsage) if `workers_per_batch` is too small to tolerate them.
+/// Reads the aggregation rule. The server knows the number of Byzantine workers, but not their identities. Throws
+/// Error(kUsage) if `workers_per_batch` is too small to tolerate them.
 Aggregation read_aggregation(const Settings& settings, int64_t workers_per_batch) {
   const Aggregation aggregation{settings.choice("algorithm.aggregation", kAggregationChoices),
-                           settings.integer("algorithm.byzantine_workers")};
+                                settings.integer("algorithm.byzantine_workers")};
   const int64_t min = min_workers_per_batch(aggregation);
   if (workers_per_batch < min)
     fail(ErrorCode::kUsage,
-         "algorithm.aggregation \"{}\" with algorithm.byzantine_workers = {} needs {} workers per batch, but some batches have {}; use more workers, a smaller algorithm.kappa or fewer Byzantine workers",
+         "algorithm.aggregation \"{}\" with algorithm.byzantine_workers = {} needs {} workers per batch, but some "
+         "batches have {}; use more workers, a smaller algorithm.kappa or fewer Byzantine workers",
          settings.text("algorithm.aggregation"), aggregation.tolerate, min, workers_per_batch);
   return aggregation;
 }
@@ -81,18 +83,25 @@ Compression read_compression(const Settings& settings, const std::string& key) {
 }
 
 std::vector<Settings::Option> Feedback::options() {
-  return {{"algorithm.compress_feedback", "\"none\"", "Compression of the feedback that workers send: none (float32), bfloat16, int8 with one scale per sample, or top-k sparsification.", choice_names(kCompressionChoices)},
+  return {{"algorithm.compress_feedback", "\"none\"",
+           "Compression of the feedback that workers send: none (float32), bfloat16, int8 with one scale per sample, "
+           "or top-k sparsification.",
+           choice_names(kCompressionChoices)},
           {"algorithm.topk_fraction", "0.1", "Fraction of each sample's feedback values that top-k compression keeps."},
-          {"algorithm.error_feedback", "false", "Whether each worker adds the compression error of its feedback to its next message (error feedback)."},
-          {"algorithm.byzantine_workers", "0", "Number of Byzantine workers, which are drawn from the seed and send corrupted feedback; robust aggregation tolerates this many."},
-          {"algorithm.attack",
-           "\"sign-flip\"",
-           "What Byzantine workers send, with s = algorithm.attack_scale: -s times their feedback, Gaussian noise with standard deviation s, the constant s, or zeros without training (free-rider).",
+          {"algorithm.error_feedback", "false",
+           "Whether each worker adds the compression error of its feedback to its next message (error feedback)."},
+          {"algorithm.byzantine_workers", "0",
+           "Number of Byzantine workers, which are drawn from the seed and send corrupted feedback; robust aggregation "
+           "tolerates this many."},
+          {"algorithm.attack", "\"sign-flip\"",
+           "What Byzantine workers send, with s = algorithm.attack_scale: -s times their feedback, Gaussian noise with "
+           "standard deviation s, the constant s, or zeros without training (free-rider).",
            choice_names(kAttackChoices)},
-          {"algorithm.attack_scale", "1.0", "Scale s of the corrupted feedback that Byzantine workers send (see algorithm.attack)."},
-          {"algorithm.aggregation",
-           "\"mean\"",
-           "Rule by which the server aggregates the feedback on one batch: the mean, or the Byzantine-robust coordinate-wise median, trimmed mean or Krum.",
+          {"algorithm.attack_scale", "1.0",
+           "Scale s of the corrupted feedback that Byzantine workers send (see algorithm.attack)."},
+          {"algorithm.aggregation", "\"mean\"",
+           "Rule by which the server aggregates the feedback on one batch: the mean, or the Byzantine-robust "
+           "coordinate-wise median, trimmed mean or Krum.",
            choice_names(kAggregationChoices)}};
 }
 
@@ -106,10 +115,10 @@ Feedback::Feedback(TrainContext& context, const ByzantineWorkers& byzantine, con
   using Rule = Aggregation::Rule;
   if (compression_.kind == Compression::Kind::kTopK && compression_.fraction <= 0.5 &&
       (aggregation_.rule == Rule::kMedian || aggregation_.rule == Rule::kTrimmedMean))
-    fail(
-        ErrorCode::kUsage,
-        "algorithm.compress_feedback \"top-k\" zeroes most values, so algorithm.aggregation \"{}\" would return mostly zeros; change one of them, or raise algorithm.topk_fraction above 0.5",
-        context.settings().text("algorithm.aggregation"));
+    fail(ErrorCode::kUsage,
+         "algorithm.compress_feedback \"top-k\" zeroes most values, so algorithm.aggregation \"{}\" would return "
+         "mostly zeros; change one of them, or raise algorithm.topk_fraction above 0.5",
+         context.settings().text("algorithm.aggregation"));
   if (!context.settings().flag("algorithm.error_feedback") || compression_.kind == Compression::Kind::kNone) return;
   residual_ = TensorBuffer(context.device(), D.model().capacity(), context.gan().batch, context.gan().sample());
   context.state().add("lost feedback", residual_.view());
@@ -122,7 +131,8 @@ Tensor Feedback::gather(const Tensor& F, int64_t batches) {
     warned_ = true;
     if (world_.is_server())
       spdlog::warn(
-          "iteration {}: a batch has {} workers left, but robust aggregation needs {} for algorithm.byzantine_workers = {}; attacks can now affect the generator",
+          "iteration {}: a batch has {} workers left, but robust aggregation needs {} for algorithm.byzantine_workers "
+          "= {}; attacks can now affect the generator",
           world_.iteration(), workers_per_batch, min, aggregation_.tolerate);
   }
   byzantine_.apply_attack(world_, F);
@@ -136,8 +146,8 @@ WeightedFeedback::WeightedFeedback(TrainContext& context)
     : world_(context.world()),
       batch_(context.gan().batch),
       shared_rng_ids_(context.device(), std::ssize(world_.membership().local_workers())),
-      heads_(context.device(), std::ssize(world_.membership().local_workers()), context.gan().discriminator->output().size(),
-             {1, 1, batch_}),
+      heads_(context.device(), std::ssize(world_.membership().local_workers()),
+             context.gan().discriminator->output().size(), {1, 1, batch_}),
       feedback_(context.device(), world_.membership().workers(), batch_, context.gan().sample()),
       logits_(context.device(), world_.membership().workers(), batch_, {}),
       by_sample_(context.device(), batch_, world_.membership().workers(), context.gan().sample()),

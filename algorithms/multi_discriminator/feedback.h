@@ -7,7 +7,8 @@
 
 namespace agon {
 
-/// Simulates Byzantine workers, which send corrupted feedback. They are drawn once from the seed, and train their discriminators normally (except for free riders).
+/// Simulates Byzantine workers, which send corrupted feedback. They are drawn once from the seed, and train their
+/// discriminators normally (except for free riders).
 class ByzantineWorkers {
  public:
   /// Lists what a Byzantine worker sends instead of F_n.
@@ -17,7 +18,8 @@ class ByzantineWorkers {
     kConstant,   ///< scale in every element
     kFreeRider,  ///< zeros, without training or computing feedback
   };
-  /// Reads algorithm.byzantine_workers, algorithm.attack and algorithm.attack_scale, and picks the attackers among `workers`.
+  /// Reads algorithm.byzantine_workers, algorithm.attack and algorithm.attack_scale, and picks the attackers among
+  /// `workers`.
   ByzantineWorkers(const Settings& settings, int64_t workers, uint64_t seed);
 
   /// Returns whether `worker` is an attacker.
@@ -34,18 +36,25 @@ class ByzantineWorkers {
 };
 
 /// Lists the values of algorithm.attack.
-inline constexpr Choice<ByzantineWorkers::Attack> kAttackChoices[] = {{"sign-flip", ByzantineWorkers::Attack::kSignFlip}, {"random", ByzantineWorkers::Attack::kRandom}, {"constant", ByzantineWorkers::Attack::kConstant}, {"free-rider", ByzantineWorkers::Attack::kFreeRider}};
+inline constexpr Choice<ByzantineWorkers::Attack> kAttackChoices[] = {
+    {"sign-flip", ByzantineWorkers::Attack::kSignFlip},
+    {"random", ByzantineWorkers::Attack::kRandom},
+    {"constant", ByzantineWorkers::Attack::kConstant},
+    {"free-rider", ByzantineWorkers::Attack::kFreeRider}};
 
-/// Sends the workers' feedback F_n to the server and aggregates it, with optional compression (and error feedback), Byzantine attacks, and Byzantine-robust aggregation rules.
+/// Sends the workers' feedback F_n to the server and aggregates it, with optional compression (and error feedback),
+/// Byzantine attacks, and Byzantine-robust aggregation rules.
 class Feedback {
  public:
-  /// Allocates for at most `batches` generated batches, each of which goes to at least `workers_per_batch` workers. Throws Error(kUsage) if these are too few for the aggregation rule.
+  /// Allocates for at most `batches` generated batches, each of which goes to at least `workers_per_batch` workers.
+  /// Throws Error(kUsage) if these are too few for the aggregation rule.
   Feedback(TrainContext& context, const ByzantineWorkers& byzantine, const Discriminators& D, int64_t batches,
            int64_t workers_per_batch);
   /// Returns the keys for compression, attacks and aggregation.
   static std::vector<Settings::Option> options();
 
-  /// Returns [batches, b, ...] on the server: for each batch, 1/(N b) times the sum (or robust aggregate) of F_n over the workers that received it. May overwrite `F` [local workers, b, ...]. Collective.
+  /// Returns [batches, b, ...] on the server: for each batch, 1/(N b) times the sum (or robust aggregate) of F_n over
+  /// the workers that received it. May overwrite `F` [local workers, b, ...]. Collective.
   Tensor gather(const Tensor& F, int64_t batches);
 
  private:
@@ -53,12 +62,13 @@ class Feedback {
   const ByzantineWorkers byzantine_;
   const Compression compression_;
   const Aggregation aggregation_;
-  TensorBuffer aggregate_;     // [k, b]
-  TensorBuffer residual_;       // [N, b]: compression error; empty without algorithm.error_feedback
-  bool warned_ = false;  // about having too few workers left for robust aggregation
+  TensorBuffer aggregate_;  // [k, b]
+  TensorBuffer residual_;   // [N, b]: compression error; empty without algorithm.error_feedback
+  bool warned_ = false;     // about having too few workers left for robust aggregation
 };
 
-/// Aggregates feedback with a weight per worker and sample (UA-GAN, F2U). All workers receive the same batch, and send their logits along with F_n.
+/// Aggregates feedback with a weight per worker and sample (UA-GAN, F2U). All workers receive the same batch, and send
+/// their logits along with F_n.
 class WeightedFeedback {
  public:
   /// Allocates the buffers for all workers of `context`.
@@ -66,7 +76,8 @@ class WeightedFeedback {
 
   /// Maps the logits of one sample (one per model owner) and its label (-1: none) to the weight of each F_n.
   using WeightFn = std::function<std::vector<double>(const std::vector<double>& logits, int64_t label)>;
-  /// Computes the feedback on D.fake_batch() and returns the sum over n of weight_n F_n, [1, b, ...] on the server. `y` holds the batch's labels on the server. Collective.
+  /// Computes the feedback on D.fake_batch() and returns the sum over n of weight_n F_n, [1, b, ...] on the server. `y`
+  /// holds the batch's labels on the server. Collective.
   Tensor gather(Discriminators& D, const Labels& y, const WeightFn& weight_fn);
 
  private:
@@ -74,13 +85,13 @@ class WeightedFeedback {
   std::vector<float> weights(const Labels& labels, const WeightFn& weight_fn) const;
 
   World& world_;
-  const int64_t batch_;             // b
-  Buffer<uint32_t> shared_rng_ids_;          // [N] zeros: same augmentation and dropout, for comparable logits
-  TensorBuffer heads_;              // [local workers, heads, b]: outputs of D_n, logits first
-  TensorBuffer feedback_, logits_;  // [N, b], at the server
-  TensorBuffer by_sample_;          // [b, N]: the feedback, transposed
-  TensorBuffer aggregate_;             // [1, b]
-  Buffer<float> weights_;           // [b, N]
+  const int64_t batch_;              // b
+  Buffer<uint32_t> shared_rng_ids_;  // [N] zeros: same augmentation and dropout, for comparable logits
+  TensorBuffer heads_;               // [local workers, heads, b]: outputs of D_n, logits first
+  TensorBuffer feedback_, logits_;   // [N, b], at the server
+  TensorBuffer by_sample_;           // [b, N]: the feedback, transposed
+  TensorBuffer aggregate_;           // [1, b]
+  Buffer<float> weights_;            // [b, N]
 };
 
 /// Returns the compression selected by `key`, with algorithm.topk_fraction.

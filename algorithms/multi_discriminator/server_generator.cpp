@@ -6,7 +6,8 @@ namespace agon {
 
 Settings::Option ServerGenerator::option() {
   return {"algorithm.overlap", "false",
-          "Whether the server generates the next batches while the workers process the current ones, which makes the feedback one update stale."};
+          "Whether the server generates the next batches while the workers process the current ones, which makes the "
+          "feedback one update stale."};
 }
 
 ServerGenerator::ServerGenerator(TrainContext& context, int64_t batches)
@@ -14,17 +15,20 @@ ServerGenerator::ServerGenerator(TrainContext& context, int64_t batches)
       batches_(batches),
       latest_(context, Place::kServer, {.batch = batches * context.gan().batch, .groups = batches}) {
   if (!context.settings().flag("algorithm.overlap")) return;
-  // These layers are random or stateful, so a stashed pass could not be reproduced after a resume. The fingerprint lists all layers and parameters, including nested ones.
+  // These layers are random or stateful, so a stashed pass could not be reproduced after a resume. The fingerprint
+  // lists all layers and parameters, including nested ones.
   for (const auto& [part, layer] :
        {std::pair{"dropout ", "dropout"}, {"augment ", "augment"}, {"parametrizations", "spectral_norm"}})
     if (context.gan().generator.network->fingerprint().find(part) != std::string::npos)
-      fail(ErrorCode::kUsage, "algorithm.overlap does not support {} in the generator; remove it, or set algorithm.overlap to false", layer);
+      fail(ErrorCode::kUsage,
+           "algorithm.overlap does not support {} in the generator; remove it, or set algorithm.overlap to false",
+           layer);
   for (size_t i = 0; i < stashes_.size(); ++i)
     stashes_[i] = std::make_unique<Generators>(context, Place::kServer,
-                                             Generators::Options{.batch = batches * context.gan().batch,
-                                                                 .groups = batches,
-                                                                 .optimizes = false,
-                                                                 .name = fmt::format("generator ahead {}", i)});
+                                               Generators::Options{.batch = batches * context.gan().batch,
+                                                                   .groups = batches,
+                                                                   .optimizes = false,
+                                                                   .name = fmt::format("generator ahead {}", i)});
   context.state().add("next generator ahead", next_);
 }
 

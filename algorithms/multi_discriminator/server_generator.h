@@ -10,19 +10,24 @@ namespace agon {
 
 /// Holds MD-GAN's generator.
 ///
-/// With algorithm.overlap, batches are generated one iteration ahead, while the workers process the current ones, and are thus one update stale. Their gradient is computed with the weights that generated them and applied to the latest weights (weight stashing: Narayanan et al. 2019, PipeDream). Two stashes alternate.
+/// With algorithm.overlap, batches are generated one iteration ahead, while the workers process the current ones, and
+/// are thus one update stale. Their gradient is computed with the weights that generated them and applied to the latest
+/// weights (weight stashing: Narayanan et al. 2019, PipeDream). Two stashes alternate.
 class ServerGenerator {
  public:
-  /// Allocates for at most `batches` batches per iteration. Throws Error(kUsage) if algorithm.overlap is set and the generator has dropout, augmentation or spectral normalization.
+  /// Allocates for at most `batches` batches per iteration. Throws Error(kUsage) if algorithm.overlap is set and the
+  /// generator has dropout, augmentation or spectral normalization.
   ServerGenerator(TrainContext& context, int64_t batches);
   /// Returns the key algorithm.overlap.
   static Settings::Option option();
 
   /// Returns this iteration's batches [k, b, ...] on the server.
   Batch generate(int64_t k);
-  /// Generates the next iteration's batches if algorithm.overlap is set. Call it after sending everything that the workers wait for.
+  /// Generates the next iteration's batches if algorithm.overlap is set. Call it after sending everything that the
+  /// workers wait for.
   void generate_ahead();
-  /// Backpropagates `feedback`, the loss gradient with respect to the output of generate(), and takes an optimizer step.
+  /// Backpropagates `feedback`, the loss gradient with respect to the output of generate(), and takes an optimizer
+  /// step.
   void train_step(const Tensor& feedback);
 
   /// Returns the generator with the latest weights.
@@ -36,8 +41,8 @@ class ServerGenerator {
   const int64_t batches_;
   Generators latest_;
   std::array<std::unique_ptr<Generators>, 2> stashes_;  // null without algorithm.overlap
-  int64_t next_ = 0;                                  // the stash that serves the next generate()
-  std::optional<Batch> prefetched_;                         // empty at the start, after a resume and after a failure
+  int64_t next_ = 0;                                    // the stash that serves the next generate()
+  std::optional<Batch> prefetched_;                     // empty at the start, after a resume and after a failure
 };
 
 }  // namespace agon

@@ -7,16 +7,22 @@
 namespace agon {
 
 std::vector<Settings::Option> Swaps::options() {
-  return {{"algorithm.swap_epochs", "1.0", "Number of local epochs E between discriminator swaps, counting one batch per iteration; 0 disables swaps."},
-          {"algorithm.swap",
-           "\"derangement\"",
-           "Where discriminators go in a swap if every worker has one: along a random cycle (derangement), within random pairs, to the next worker (ring), or to independently drawn workers (uniform).",
+  return {{"algorithm.swap_epochs", "1.0",
+           "Number of local epochs E between discriminator swaps, counting one batch per iteration; 0 disables swaps."},
+          {"algorithm.swap", "\"derangement\"",
+           "Where discriminators go in a swap if every worker has one: along a random cycle (derangement), within "
+           "random pairs, to the next worker (ring), or to independently drawn workers (uniform).",
            choice_names(kSwapChoices)},
-          {"algorithm.swap_optimizer_state", "\"keep\"", "What happens to a discriminator's optimizer state in a swap: the worker keeps it, it is transferred with the weights, or it is reset.", choice_names(kSwapOptimizerStateChoices)}};
+          {"algorithm.swap_optimizer_state", "\"keep\"",
+           "What happens to a discriminator's optimizer state in a swap: the worker keeps it, it is transferred with "
+           "the weights, or it is reset.",
+           choice_names(kSwapOptimizerStateChoices)}};
 }
 
 Settings::Option Swaps::count_option() {
-  return {"algorithm.discriminators", "0", "Number of discriminators, which move to random workers at each swap if there are fewer than workers; 0 means one per worker."};
+  return {"algorithm.discriminators", "0",
+          "Number of discriminators, which move to random workers at each swap if there are fewer than workers; 0 "
+          "means one per worker."};
 }
 
 namespace {
@@ -26,14 +32,15 @@ int64_t read_discriminators(const Settings& settings, int64_t workers) {
   const int64_t count = settings.has(key) ? settings.integer(key, 0, workers) : 0;
   if (count == 0 || count == workers) return workers;
   if (settings.text("algorithm.swap_optimizer_state") == "keep")
-    fail(
-        ErrorCode::kUsage,
-        "algorithm.discriminators is {}, fewer than the {} workers, so a discriminator's next owner has no optimizer state for it; set algorithm.swap_optimizer_state to \"transfer\" or \"reset\"",
-        count, workers);
+    fail(ErrorCode::kUsage,
+         "algorithm.discriminators is {}, fewer than the {} workers, so a discriminator's next owner has no optimizer "
+         "state for it; set algorithm.swap_optimizer_state to \"transfer\" or \"reset\"",
+         count, workers);
   if (!settings.raw("world.crash").empty() || !settings.raw("world.join").empty() ||
       settings.is_text("world.crash_every") || settings.integer("world.crash_every", 0) > 0)
     fail(ErrorCode::kUsage,
-         "algorithm.discriminators is {}, fewer than the {} workers, which does not support scheduled failures or joins; remove world.crash, world.crash_every and world.join",
+         "algorithm.discriminators is {}, fewer than the {} workers, which does not support scheduled failures or "
+         "joins; remove world.crash, world.crash_every and world.join",
          count, workers);
   return count;
 }
@@ -43,7 +50,7 @@ int64_t read_discriminators(const Settings& settings, int64_t workers) {
 Swaps::Swaps(TrainContext& context)
     : context_(context),
       period_(epoch_iterations(context.shards().mean_size(), context.settings().number("algorithm.swap_epochs", 0, 1e9),
-                              context.gan().batch)),
+                               context.gan().batch)),
       kind_(context.settings().choice("algorithm.swap", kSwapChoices)),
       optimizer_state_(context.settings().choice("algorithm.swap_optimizer_state", kSwapOptimizerStateChoices)),
       discriminators_(read_discriminators(context.settings(), context.gan().workers)) {

@@ -6,7 +6,9 @@
 
 namespace agon {
 
-/// Moves discriminators between workers: SWAP() in Algorithm 1 of Hardy et al. 2019, configured by algorithm.swap_epochs, algorithm.swap and algorithm.swap_optimizer_state. If algorithm.discriminators is less than the number of workers, each swap moves the discriminators to a random subset of the workers.
+/// Moves discriminators between workers: SWAP() in Algorithm 1 of Hardy et al. 2019, configured by
+/// algorithm.swap_epochs, algorithm.swap and algorithm.swap_optimizer_state. If algorithm.discriminators is less than
+/// the number of workers, each swap moves the discriminators to a random subset of the workers.
 class Swaps {
  public:
   /// Reads the keys and, with fewer discriminators than workers, picks their initial owners. Throws Error(kUsage).
@@ -21,7 +23,8 @@ class Swaps {
   /// Returns the maximum number of discriminators in this process, or 0 for one per local worker.
   int64_t max_local() const { return max_local_; }
 
-  /// Returns whether another E epochs have passed, given that a worker trains once every `iterations_per_step` iterations.
+  /// Returns whether another E epochs have passed, given that a worker trains once every `iterations_per_step`
+  /// iterations.
   bool due(int64_t iterations_per_step = 1) const;
   /// Sends every discriminator to its next owner. Collective.
   void exchange(Discriminators& D);
@@ -35,7 +38,7 @@ class Swaps {
   SwapKind kind_;
   OptimizerState optimizer_state_;
   int64_t discriminators_;
-int64_t max_local_ = 0;
+  int64_t max_local_ = 0;
 };
 
 }  // namespace agon

@@ -74,7 +74,8 @@ double renyi_divergence(double q, double sigma, double order) {
 }  // namespace
 
 Accountant::Accountant(double sample_rate, double noise_multiplier) {
-  for (const double order : renyi_orders()) divergences_.push_back(renyi_divergence(sample_rate, noise_multiplier, order));
+  for (const double order : renyi_orders())
+    divergences_.push_back(renyi_divergence(sample_rate, noise_multiplier, order));
 }
 
 double Accountant::epsilon(int64_t steps, double delta) const {
@@ -82,7 +83,8 @@ double Accountant::epsilon(int64_t steps, double delta) const {
   double min = kInfinity;
   for (size_t i = 0; i < divergences_.size(); ++i) {
     const double order = renyi_orders()[i], divergence = static_cast<double>(steps) * divergences_[i];
-    // Epsilon is 0 if the bound sqrt(1 - exp(-KL)) is already below delta. Otherwise use Proposition 12 of Canonne, Kamath & Steinke (2020).
+    // Epsilon is 0 if the bound sqrt(1 - exp(-KL)) is already below delta. Otherwise use Proposition 12 of Canonne,
+    // Kamath & Steinke (2020).
     if (delta * delta + std::expm1(-divergence) > 0) return 0;
     min = std::min(min, divergence + std::log1p(-1 / order) - std::log(delta * order) / (order - 1));
   }

@@ -7,8 +7,6 @@
 #include <limits>
 #include <utility>
 
-
-
 namespace agon {
 namespace {
 
@@ -21,7 +19,8 @@ class SecretRandom {
  public:
   uint64_t bits() {
     if (next_ == std::size(words_)) {
-      if (getentropy(words_, sizeof(words_)) != 0) fail(ErrorCode::kRun, "getentropy() failed; DP-SGD needs random numbers from the operating system");
+      if (getentropy(words_, sizeof(words_)) != 0)
+        fail(ErrorCode::kRun, "getentropy() failed; DP-SGD needs random numbers from the operating system");
       next_ = 0;
     }
     return words_[next_++];
@@ -41,18 +40,24 @@ int64_t max_batch_size(int64_t batch) {
 }  // namespace
 
 std::vector<Settings::Option> DpSgd::options() {
-  return {{"privacy.noise_multiplier", "0.0",
-           "Standard deviation of the Gaussian noise of DP-SGD, as a multiple of privacy.max_grad_norm; 0 disables differential privacy."},
-          {"privacy.max_grad_norm", "0.0",
-           "L2 norm to which DP-SGD clips the gradient of each real sample; required if privacy.noise_multiplier is set."},
-          {"privacy.delta", "0.0", "Delta of the (epsilon, delta) guarantee; required if privacy.noise_multiplier is set, and must be less than 1 / (samples of the largest shard)."}};
+  return {
+      {"privacy.noise_multiplier", "0.0",
+       "Standard deviation of the Gaussian noise of DP-SGD, as a multiple of privacy.max_grad_norm; 0 disables "
+       "differential privacy."},
+      {"privacy.max_grad_norm", "0.0",
+       "L2 norm to which DP-SGD clips the gradient of each real sample; required if privacy.noise_multiplier is set."},
+      {"privacy.delta", "0.0",
+       "Delta of the (epsilon, delta) guarantee; required if privacy.noise_multiplier is set, and must be less than 1 "
+       "/ (samples of the largest shard)."}};
 }
 
 bool DpSgd::enabled(const Settings& settings, const Setup& setup) {
   if (settings.number("privacy.noise_multiplier", 0, 1e6) == 0) return false;
   for (const char* key : {"privacy.max_grad_norm", "privacy.delta"})
     if (settings.number(key, 0, 1e6) == 0)
-      fail(ErrorCode::kUsage, "privacy.noise_multiplier needs {}, which is 0; typical values are privacy.max_grad_norm = 1 and privacy.delta = 1e-5",
+      fail(ErrorCode::kUsage,
+           "privacy.noise_multiplier needs {}, which is 0; typical values are privacy.max_grad_norm = 1 and "
+           "privacy.delta = 1e-5",
            key);
   settings.number("privacy.max_grad_norm", kMinClip, 1e6);
   settings.number("privacy.noise_multiplier", kMinNoise, 1e6);
@@ -60,19 +65,22 @@ bool DpSgd::enabled(const Settings& settings, const Setup& setup) {
   for (const int64_t samples : setup.shard_sizes)
     if (delta * static_cast<double>(samples) >= 1)
       fail(ErrorCode::kUsage,
-           "privacy.delta is {}, expected less than 1 / {} (a worker's sample count); a larger delta allows a whole sample to leak", delta,
-           samples);
+           "privacy.delta is {}, expected less than 1 / {} (a worker's sample count); a larger delta allows a whole "
+           "sample to leak",
+           delta, samples);
   if (setup.precision != Precision::kFp32)
     fail(ErrorCode::kUsage,
          "run.precision is \"{}\", but DP-SGD needs \"fp32\": rounding errors could exceed privacy.max_grad_norm",
          settings.text("run.precision"));
   if (setup.has_penalty || setup.relativistic)
     fail(ErrorCode::kUsage,
-         "DP-SGD (privacy.noise_multiplier) does not support gradient penalties or the relativistic loss, which use real samples outside the clipped per-sample gradients; change discriminator.penalty or gan.loss");
+         "DP-SGD (privacy.noise_multiplier) does not support gradient penalties or the relativistic loss, which use "
+         "real samples outside the clipped per-sample gradients; change discriminator.penalty or gan.loss");
   for (const Network::Node& node : setup.discriminator->nodes())
     if (!node.parameters.empty() && !node.layer->supports_per_sample_norms())
       fail(ErrorCode::kUsage,
-           "{} has weights, but DP-SGD (privacy.noise_multiplier) needs per-sample gradients, which only dense and convolution layers without spectral_norm provide; remove that layer",
+           "{} has weights, but DP-SGD (privacy.noise_multiplier) needs per-sample gradients, which only dense and "
+           "convolution layers without spectral_norm provide; remove that layer",
            node.where);
   return true;
 }
@@ -99,7 +107,8 @@ DpSgd::DpSgd(const Settings& settings, const Setup& setup, std::shared_ptr<Devic
       noise_counter_(device_, 1),
       steps_(shard_sizes_.size()),
       max_steps_(local_steps_) {
-  noise_counter_.set(std::vector<uint64_t>{SecretRandom().bits() >> 18});  // secret start value; the counter has 48 bits
+  noise_counter_.set(
+      std::vector<uint64_t>{SecretRandom().bits() >> 18});  // secret start value; the counter has 48 bits
 }
 
 DpSgd::PoissonBatch DpSgd::sample(const std::vector<int64_t>& workers) {
@@ -133,8 +142,9 @@ DpSgd::PoissonBatch DpSgd::sample(const std::vector<int64_t>& workers) {
 
 DpSgd::Noise DpSgd::noise() {
   device_->run(ops::Advance{noise_counter_.data()});
-  return {noise_multiplier_ * max_grad_norm_ / static_cast<double>(batch_),
-          {.seed = secret_, .stream = static_cast<uint32_t>(RandomStream::kPrivacy), .iteration = noise_counter_.data()}};
+  return {
+      noise_multiplier_ * max_grad_norm_ / static_cast<double>(batch_),
+      {.seed = secret_, .stream = static_cast<uint32_t>(RandomStream::kPrivacy), .iteration = noise_counter_.data()}};
 }
 
 void DpSgd::account(const std::vector<int64_t>& workers, int64_t iteration) {
@@ -143,8 +153,8 @@ void DpSgd::account(const std::vector<int64_t>& workers, int64_t iteration) {
 }
 
 std::string DpSgd::fingerprint() const {
-  return fmt::format("privacy.noise_multiplier {} in {} steps of {} from {} samples", noise_multiplier_, local_steps_, batch_,
-                     *std::min_element(shard_sizes_.begin(), shard_sizes_.end()));
+  return fmt::format("privacy.noise_multiplier {} in {} steps of {} from {} samples", noise_multiplier_, local_steps_,
+                     batch_, *std::min_element(shard_sizes_.begin(), shard_sizes_.end()));
 }
 
 DpSgd::Spent DpSgd::spent() const {

@@ -11,11 +11,11 @@
 
 namespace agon {
 
-
-
 /// Holds the sampling, noise and privacy accounting of DP-SGD for the discriminators (Abadi et al. 2016).
 ///
-/// Each sample of a shard of m samples joins a step with probability b/m (Poisson sampling), its gradient is clipped, and Gaussian noise is added to the sum. Sampling and noise use the operating system's entropy, because run.seed is public. The step itself is Discriminators::dp_sgd_step().
+/// Each sample of a shard of m samples joins a step with probability b/m (Poisson sampling), its gradient is clipped,
+/// and Gaussian noise is added to the sum. Sampling and noise use the operating system's entropy, because run.seed is
+/// public. The step itself is Discriminators::dp_sgd_step().
 class DpSgd {
  public:
   /// Describes the Gaussian noise of one step.
@@ -25,18 +25,18 @@ class DpSgd {
   };
 
   /// Describes the training run that DP-SGD is applied to.
-struct Setup {
-std::shared_ptr<const Network> discriminator;
-std::vector<int64_t> shard_sizes;  ///< [N] samples per worker
-int64_t batch;  ///< b, the expected batch size
-int64_t local_steps;  ///< L, discriminator steps per iteration
-Precision precision;  ///< must be fp32
-bool has_penalty;  ///< gradient penalties are not supported
-bool relativistic;  ///< the relativistic loss is not supported
-};
+  struct Setup {
+    std::shared_ptr<const Network> discriminator;
+    std::vector<int64_t> shard_sizes;  ///< [N] samples per worker
+    int64_t batch;                     ///< b, the expected batch size
+    int64_t local_steps;               ///< L, discriminator steps per iteration
+    Precision precision;               ///< must be fp32
+    bool has_penalty;                  ///< gradient penalties are not supported
+    bool relativistic;                 ///< the relativistic loss is not supported
+  };
 
-/// Returns the privacy.* keys.
-static std::vector<Settings::Option> options();
+  /// Returns the privacy.* keys.
+  static std::vector<Settings::Option> options();
 
   /// Returns whether privacy.noise_multiplier is set. Throws Error(kUsage) if it is, but the guarantee would not hold.
   static bool enabled(const Settings& settings, const Setup& setup);
@@ -47,12 +47,12 @@ static std::vector<Settings::Option> options();
   struct PoissonBatch {
     int64_t rows;                         ///< size of the largest batch, at least 1
     StridedPtr<const int32_t> positions;  ///< [R, rows] indices into the shards
-    StridedPtr<float>
-        sq_norms;  ///< [R, rows] squared gradient norms: initially 0, infinite for padding
+    StridedPtr<float> sq_norms;           ///< [R, rows] squared gradient norms: initially 0, infinite for padding
   };
   /// Draws one batch for each of `workers`. The result is valid until the next call.
   PoissonBatch sample(const std::vector<int64_t>& workers);
-  /// Returns the maximum batch size. Larger draws are truncated; their probability is below 1e-20, negligible next to delta.
+  /// Returns the maximum batch size. Larger draws are truncated; their probability is below 1e-20, negligible next to
+  /// delta.
   int64_t max_rows() const { return max_rows_; }
   /// Returns the L2 norm to which each sample's gradient is clipped.
   float max_grad_norm() const { return max_grad_norm_; }
@@ -68,14 +68,15 @@ static std::vector<Settings::Option> options();
   /// Returns the value of set_replayed_iterations().
   int64_t replayed_iterations() const { return replayed_; }
   /// Returns the step counts [N] of the workers, for checkpoints.
-  std::vector<int64_t>& steps() { return steps_; }  
+  std::vector<int64_t>& steps() { return steps_; }
 
   /// Holds a spent privacy budget.
   struct Spent {
     double epsilon;
-double delta;
+    double delta;
   };
-  /// Returns the budget spent so far, which holds for any one sample of any worker: it combines the largest step count with the smallest shard.
+  /// Returns the budget spent so far, which holds for any one sample of any worker: it combines the largest step count
+  /// with the smallest shard.
   Spent spent() const;
 
  private:
@@ -83,21 +84,21 @@ double delta;
 
   const std::vector<int64_t> shard_sizes_;
   const int64_t batch_;
-const int64_t local_steps_;
-const int64_t max_rows_;
+  const int64_t local_steps_;
+  const int64_t max_rows_;
   const double noise_multiplier_;
-const double delta_;
+  const double delta_;
   const float max_grad_norm_;
   const uint64_t secret_;
   const Accountant accountant_;
   std::shared_ptr<Device> device_;
-  Buffer<int32_t> positions_;                  // [N, max_rows]
-  Buffer<float> sq_norms_;                     // [N, max_rows]
-  Buffer<uint64_t> noise_counter_;                     // [1], advanced for every noise draw
-  std::vector<int64_t> steps_;  // [N]
-std::vector<int64_t> steps_before_;  // [N], before last_iteration_
+  Buffer<int32_t> positions_;          // [N, max_rows]
+  Buffer<float> sq_norms_;             // [N, max_rows]
+  Buffer<uint64_t> noise_counter_;     // [1], advanced for every noise draw
+  std::vector<int64_t> steps_;         // [N]
+  std::vector<int64_t> steps_before_;  // [N], before last_iteration_
   int64_t last_iteration_ = -1;
-int64_t max_steps_;            // most steps of any worker in one iteration
+  int64_t max_steps_;  // most steps of any worker in one iteration
   int64_t replayed_ = 0;
 };
 

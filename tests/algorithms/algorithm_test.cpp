@@ -1,5 +1,4 @@
-// The algorithms against their papers' text: the batched model-wise emulation must equal participants that act one by
-// one, each with a network of its own; and what they learn must be worth having.
+// MD-GAN, FL-GAN and local training: the batched implementation must match the sequential reference.
 #include "tests/algorithms/sequential_reference.h"
 
 namespace agon {
@@ -13,16 +12,17 @@ struct Row {
   std::vector<std::string> overrides;
   int64_t k = 1;
   int64_t every = 0;  ///< iterations between swaps or averages
-  /// 0: bit by bit. With k > 1 the server's GEMM adds the samples of all batches in one go, the text batch by batch.
+  /// 0 means bitwise identical. With k > 1, the server's GEMM sums all batches at once and the reference batch by
+  /// batch.
   double tolerance = 0;
-  bool overlaps = false;
+  bool overlap = false;
 };
 
 TEST(MdGan, EqualsAlgorithmOneStepByStep) {
   const Row rows[] = {
       {"ring, k = 1", kRing, {"algorithm.swap_epochs=0.25"}, 1, 2},
       {"ring, L = 3", kRing, {"algorithm.local_steps=3", "gan.loss=minimax", "algorithm.swap_epochs=0.5"}, 1, 4},
-      {"ring, L = 2, each with a start of its own",
+      {"ring, L = 2, independent initialization",
        kRing,
        {"algorithm.local_steps=2", "gan.shared_init=false", "algorithm.swap_epochs=0"}},
       {"strokes, k = 1", kStrokes, {"algorithm.swap_epochs=0.13"}, 1, 2},
@@ -32,8 +32,8 @@ TEST(MdGan, EqualsAlgorithmOneStepByStep) {
        3,
        2,
        1e-5},
-      {"ring, a batch ahead", kRing, {"algorithm.overlap=true", "algorithm.swap_epochs=0.25"}, 1, 2, 0, true},
-      {"strokes, a batch ahead", kStrokes, {"algorithm.overlap=true", "algorithm.swap_epochs=0"}, 1, 0, 0, true},
+      {"ring, overlap", kRing, {"algorithm.overlap=true", "algorithm.swap_epochs=0.25"}, 1, 2, 0, true},
+      {"strokes, overlap", kStrokes, {"algorithm.overlap=true", "algorithm.swap_epochs=0"}, 1, 0, 0, true},
       {"ring, k = N", kRing, {"algorithm.kappa=5", "generator.optimizer=sgd", "algorithm.swap_epochs=0.5"}, 5, 4, 1e-5},
   };
   for (const Row& row : rows) {
@@ -43,8 +43,8 @@ TEST(MdGan, EqualsAlgorithmOneStepByStep) {
     const Settings s = settings_of(row.base, overrides);
     Trainer trainer(s, data_of(s));
     trainer.fit();
-    OneByOne reference(s, data_of(s));
-    for (int i = 0; i < 6; ++i) reference.md_gan_iteration(row.k, row.every, row.overlaps);
+    SequentialReference reference(s, data_of(s));
+    for (int i = 0; i < 6; ++i) reference.md_gan_iteration(row.k, row.every, row.overlap);
     const auto models = trainer.context().state().models();
     expect_close(models.at("generator")->replica_weights(0), reference.G(0).replica_weights(0), row.tolerance, "G");
     for (int64_t n = 0; n < s.integer("world.workers"); ++n)
@@ -53,7 +53,7 @@ TEST(MdGan, EqualsAlgorithmOneStepByStep) {
   }
 }
 
-TEST(FlGan, EqualsWorkersOneByOne) {
+TEST(FlGan, MatchesSequentialReference) {
   const Row rows[] = {
       {"no averages", kRing, {"algorithm.round_iterations=100", "gan.shared_init=false"}},
       {"a round of 2", kRing, {"algorithm.round_iterations=2", "algorithm.local_steps=2"}, 1, 2},
@@ -67,7 +67,7 @@ TEST(FlGan, EqualsWorkersOneByOne) {
     const Settings s = settings_of(row.base, overrides);
     Trainer trainer(s, data_of(s));
     trainer.fit();
-    OneByOne reference(s, data_of(s));
+    SequentialReference reference(s, data_of(s));
     for (int i = 0; i < 6; ++i) reference.fl_gan_iteration(row.every);
     const auto models = trainer.context().state().models();
     for (int64_t n = 0; n < s.integer("world.workers"); ++n) {
@@ -78,8 +78,8 @@ TEST(FlGan, EqualsWorkersOneByOne) {
   }
 }
 
-TEST(FlGan, ItsAverageHasStatisticsOfItsOwn) {
-  // Batch normalization comes last, so that samples have mean 0 and deviation 1.
+TEST(FlGan, RecalibratesBatchNormOfTheAverage) {
+  // The last layer is batch norm, so samples must have mean 0 and standard deviation 1.
   const Settings s =
       settings_of(kRing, {"algorithm.name=fl-gan", "run.iterations=5", "algorithm.round_iterations=5",
                           "gan.shared_init=false", R"(generator.layers=["dense 16","relu","dense 2","batch_norm"])"});
@@ -107,7 +107,7 @@ TEST(Local, IsFlGanWithoutAverages) {
       EXPECT_EQ(a.context().state().models().at(model)->replica_weights(n),
                 b.context().state().models().at(model)->replica_weights(n));
   EXPECT_EQ(a.algorithm().num_generators(), 5);
-  EXPECT_EQ(b.algorithm().num_generators(), 1) << "the server's average is what scores are about";
+  EXPECT_EQ(b.algorithm().num_generators(), 1) << "only the server's average is evaluated";
 }
 
 }  // namespace

@@ -1,5 +1,5 @@
-// The rivals against their papers' text: batched models against participants that act one by one, mixing matrices by
-// hand, what waves and schedules do, and that each learns.
+// MD-GAN's rivals against the sequential reference, and mixing matrices, chunked training and client selection against
+// hand-computed values.
 #include <set>
 
 #include "algorithms/federated/scheduling.h"
@@ -17,16 +17,16 @@ struct Row {
   std::vector<std::string> overrides;
 };
 
-/// Runs six iterations both ways and compares every worker's G and D, bit by bit.
-void expect_same(const Row& row, const std::function<void(OneByOne&)>& iteration, const std::string& generators,
-                 const std::string& discriminators) {
+/// Runs six iterations batched and sequentially, and expects every worker's G and D to be bitwise identical.
+void expect_same(const Row& row, const std::function<void(SequentialReference&)>& iteration,
+                 const std::string& generators, const std::string& discriminators) {
   SCOPED_TRACE(row.name);
   std::vector<std::string> overrides = row.overrides;
   overrides.push_back("run.iterations=6");
   const Settings s = settings_of(row.base, overrides);
   Trainer trainer(s, data_of(s));
   trainer.fit();
-  OneByOne reference(s, data_of(s));
+  SequentialReference reference(s, data_of(s));
   for (int i = 0; i < 6; ++i) iteration(reference);
   const auto models = trainer.context().state().models();
   for (int64_t n = 0; n < s.integer("world.workers"); ++n) {
@@ -36,24 +36,24 @@ void expect_same(const Row& row, const std::function<void(OneByOne&)>& iteration
   }
 }
 
-TEST(FedGan, WeighsByData) {
+TEST(FedGan, WeightsByShardSize) {
   const Row row{"skewed strokes",
                 kStrokes,
                 {"algorithm.name=fedgan", "algorithm.round_iterations=2", "data.partition=skew", "data.skew=80"}};
   const Settings s = settings_of(row.base, row.overrides);
   const TrainContext context(s, data_of(s));
-  const std::vector<double> shares = context.gan().sample_counts({0, 1, 2});
-  ASSERT_NE(shares[0], shares[1]) << "the case must have unequal shards";
-  for (int64_t n = 0; n < 3; ++n) EXPECT_EQ(shares[n], static_cast<double>(context.shards().size(n)));
+  const std::vector<double> sample_counts = context.gan().sample_counts({0, 1, 2});
+  ASSERT_NE(sample_counts[0], sample_counts[1]) << "the case must have unequal shards";
+  for (int64_t n = 0; n < 3; ++n) EXPECT_EQ(sample_counts[n], static_cast<double>(context.shards().size(n)));
   expect_same(
-      row, [&](OneByOne& r) { r.fl_gan_iteration(2, shares); }, "generators", "discriminators");
-  // Equal shards make FL-GAN of it.
+      row, [&](SequentialReference& r) { r.fl_gan_iteration(2, sample_counts); }, "generators", "discriminators");
+  // With equal shards, FedGAN equals FL-GAN.
   const Settings equal = settings_of(kRing, {"algorithm.name=fedgan", "algorithm.round_iterations=3"});
   const Settings fl = settings_of(kRing, {"algorithm.name=fl-gan", "algorithm.round_iterations=3"});
   EXPECT_EQ(train(equal).weights_hash, train(fl).weights_hash);
 }
 
-TEST(FlGan, WithoutRoundsIsEverybodysOwnGan) {
+TEST(FlGan, EqualsLocalWithoutRounds) {
   const Settings alone = settings_of(kRing, {"algorithm.name=local"});
   const Settings fl = settings_of(kRing, {"algorithm.name=fl-gan", "algorithm.swap_epochs=0"});
   Trainer own(alone, data_of(alone)), never(fl, data_of(fl));
@@ -63,10 +63,10 @@ TEST(FlGan, WithoutRoundsIsEverybodysOwnGan) {
     EXPECT_EQ(never.algorithm().generator(i).weights, own.algorithm().generator(i).weights);
 }
 
-TEST(Gossip, EqualsMachinesOneByOne) {
+TEST(Gossip, MatchesSequentialReference) {
   for (const bool independent : {false, true}) {
     const std::string name = independent ? "gossip-ind" : "gossip";
-    const auto iteration = [&](OneByOne& r) { r.gossip_iteration(2, independent); };
+    const auto iteration = [&](SequentialReference& r) { r.gossip_iteration(2, independent); };
     expect_same({name, kRing, {"algorithm.name=" + name, "algorithm.round_iterations=2", "gan.shared_init=false"}},
                 iteration, "generators", "discriminators");
     expect_same({name + ", strokes", kStrokes, {"algorithm.name=" + name, "algorithm.round_iterations=2"}}, iteration,
@@ -75,14 +75,14 @@ TEST(Gossip, EqualsMachinesOneByOne) {
 }
 
 TEST(Gossip, MatricesByHand) {
-  // 0 -> 2, 1 -> 2, 2 -> 0, 3 -> 1: machine 2 receives two, 3 none.
+  // 0 -> 2, 1 -> 2, 2 -> 0, 3 -> 1: worker 2 receives two models, worker 3 none.
   const Mixing M = Mixing::gossip({2, 2, 0, 1});
   const ops::Mix::Rows& rows = M.rows();
   EXPECT_EQ(rows.begin, (std::vector<int64_t>{0, 2, 4, 7, 8}));
   EXPECT_EQ(rows.column, (std::vector<int64_t>{0, 2, 1, 3, 2, 0, 1, 3}));
   const float third = 1.f / 3;
   EXPECT_EQ(rows.weight, (std::vector<float>{.5f, .5f, .5f, .5f, third, third, third, 1.f}));
-  EXPECT_TRUE(M.identity_row(3)) << "who receives nothing keeps its own, and nothing is copied";
+  EXPECT_TRUE(M.identity_row(3)) << "a worker that receives nothing keeps its model without a copy";
   const auto device = std::make_shared<CountingDevice>();
   World world(device, 6, 1);
   world.set_alive({0, 1, 2, 5});
@@ -90,19 +90,19 @@ TEST(Gossip, MatricesByHand) {
                                                  parse_layers(nlohmann::json::parse(R"(["dense 2"])"), "generator", 1));
   BatchedModel models(device, network, {.replicas = 4});
   world.mix(models, M, MessageKind::kGenerators, Route::kPeers, OptimizerState::kKeep);
-  std::set<std::pair<int64_t, int64_t>> who;
+  std::set<std::pair<int64_t, int64_t>> pairs;
   for (const CostTrace::Entry& entry : world.trace().entries())
     for (const Transfer& transfer : std::get<Exchange>(entry).messages) {
-      who.emplace(transfer.from, transfer.to);
+      pairs.emplace(transfer.from, transfer.to);
       EXPECT_EQ(transfer, (Transfer{MessageKind::kGenerators, transfer.from, transfer.to, 40}));
     }
-  EXPECT_EQ(who, (std::set<std::pair<int64_t, int64_t>>{{2, 0}, {5, 1}, {0, 2}, {1, 2}}));
+  EXPECT_EQ(pairs, (std::set<std::pair<int64_t, int64_t>>{{2, 0}, {5, 1}, {0, 2}, {1, 2}}));
   HostRandom random(1, RandomStream::kMixing);
   EXPECT_EQ(gossip_targets(1, random), std::vector<int64_t>{0});
-  EXPECT_EQ(gossip_targets(2, random), (std::vector<int64_t>{1, 0})) << "with two machines gossip is an average";
+  EXPECT_EQ(gossip_targets(2, random), (std::vector<int64_t>{1, 0})) << "with two workers, gossip is an average";
 }
 
-TEST(Gossip, ScoresAreMeansOverMachines) {
+TEST(Gossip, EvaluatesEveryWorker) {
   const Settings s = settings_of(kRing, {"algorithm.name=gossip", "algorithm.round_iterations=2"});
   Trainer trainer(s, data_of(s));
   trainer.fit();
@@ -110,7 +110,7 @@ TEST(Gossip, ScoresAreMeansOverMachines) {
   EXPECT_NE(trainer.algorithm().generator(0).weights, trainer.algorithm().generator(1).weights);
 }
 
-TEST(Rounds, WavesDoNotChangeABit) {
+TEST(Rounds, ChunkingIsBitwiseIdentical) {
   for (const char* name : {"gossip", "gossip-ind", "fl-gan", "fedgan"})
     for (const std::string& base : {kRing, kStrokes}) {
       SCOPED_TRACE(name);
@@ -121,9 +121,9 @@ TEST(Rounds, WavesDoNotChangeABit) {
                                                "run.iterations=14",
                                                "generator.schedule=linear",
                                                "discriminator.warmup=5"};
-      const auto run = [&](int wave) {
+      const auto run = [&](int chunk_size) {
         std::vector<std::string> list = overrides;
-        list.push_back(fmt::format("algorithm.workers_per_chunk={}", wave));
+        list.push_back(fmt::format("algorithm.workers_per_chunk={}", chunk_size));
         const Settings s = settings_of(base, list);
         Trainer trainer(s, data_of(s));
         trainer.fit();
@@ -135,12 +135,12 @@ TEST(Rounds, WavesDoNotChangeABit) {
         }
         return all;
       };
-      const std::vector<float> at_once = run(0);
-      for (int wave : {1, 2}) EXPECT_EQ(run(wave), at_once) << "waves of " << wave;
+      const std::vector<float> unchunked = run(0);
+      for (int chunk_size : {1, 2}) EXPECT_EQ(run(chunk_size), unchunked) << "chunks of " << chunk_size;
     }
 }
 
-TEST(Rounds, WavesThatEndedWithinARoundGoOn) {
+TEST(Rounds, ChunkedRunsResumeMidRound) {
   const auto settings = [](int64_t iterations) {
     return settings_of(kRing,
                        {"algorithm.name=gossip", "algorithm.round_iterations=6", "algorithm.optimizer_state=reset",
@@ -162,21 +162,21 @@ TEST(Rounds, WavesThatEndedWithinARoundGoOn) {
   }
 }
 
-TEST(Rounds, RefuseWavesThatCannotBe) {
-  const auto start_waves = [](std::vector<std::string> overrides) {
+TEST(Rounds, RejectsUnsupportedChunking) {
+  const auto start_chunked = [](std::vector<std::string> overrides) {
     overrides.insert(overrides.begin(), {"algorithm.name=gossip", "algorithm.workers_per_chunk=2",
                                          "algorithm.round_iterations=6", "algorithm.optimizer_state=reset"});
     return start(kRing, overrides);
   };
-  EXPECT_NO_THROW(start_waves({})());
+  EXPECT_NO_THROW(start_chunked({})());
   expect_refused(
-      {{"moments", start_waves({"algorithm.optimizer_state=keep"}), "algorithm.optimizer_state is not \"reset\"",
-        ErrorCode::kUsage},
-       {"no rounds", start_waves({"algorithm.round_iterations=0"}), "there are no rounds", ErrorCode::kUsage},
-       {"joining", start_waves({"world.join=[\"3:1\"]"}), "world.join", ErrorCode::kUsage},
-       {"an average", start_waves({"generator.ema_decay=0.9"}), "generator.ema_decay", ErrorCode::kUsage},
-       {"penalties now and then", start_waves({"discriminator.penalty=r1", "discriminator.penalty_every=2"}),
-        "penalty_every", ErrorCode::kUsage}});
+      {{"optimizer state", start_chunked({"algorithm.optimizer_state=keep"}),
+        "algorithm.optimizer_state is not \"reset\"", ErrorCode::kUsage},
+       {"no rounds", start_chunked({"algorithm.round_iterations=0"}), "there are no rounds", ErrorCode::kUsage},
+       {"joining", start_chunked({"world.join=[\"3:1\"]"}), "world.join", ErrorCode::kUsage},
+       {"EMA", start_chunked({"generator.ema_decay=0.9"}), "generator.ema_decay", ErrorCode::kUsage},
+       {"lazy penalty", start_chunked({"discriminator.penalty=r1", "discriminator.penalty_every=2"}), "penalty_every",
+        ErrorCode::kUsage}});
 }
 
 TEST(Ren, RefusesALossThatNeedsRealSamplesAtTheServer) {
@@ -198,20 +198,20 @@ TEST(FedGan, SendsItsAveragesOnceToAllDevices) {
   EXPECT_EQ(rounds, 1);
 }
 
-TEST(AllReduce, EqualsWorkersOneByOne) {
-  const auto iteration = [](OneByOne& r) { r.all_reduce_iteration(); };
+TEST(AllReduce, MatchesSequentialReference) {
+  const auto iteration = [](SequentialReference& r) { r.all_reduce_iteration(); };
   expect_same({"ring", kRing, {"algorithm.name=all-reduce", "algorithm.local_steps=2"}}, iteration, "generators",
               "discriminators");
   expect_same({"strokes", kStrokes, {"algorithm.name=all-reduce"}}, iteration, "generators", "discriminators");
 }
 
-TEST(AllReduce, EverybodyHoldsTheSame) {
+TEST(AllReduce, KeepsReplicasIdentical) {
   const Settings s = settings_of(kRing, {"algorithm.name=all-reduce"});
   Trainer trainer(s, data_of(s));
   const Summary summary = trainer.fit();
   for (const auto& [name, model] : trainer.context().state().models())
     for (int64_t n = 1; n < 5; ++n) EXPECT_EQ(model->replica_weights(n), model->replica_weights(0)) << name;
-  // A ring all-reduce of P floats: everybody passes on 2 (N - 1) / N of them; here 5 parts, P not a multiple of 5.
+  // In a ring all-reduce of P floats, each worker sends 2 (N - 1) / N of them. Here N = 5 does not divide P.
   const int64_t PG = trainer.context().gan().generator.network->parameters();
   const int64_t PD = trainer.context().gan().discriminator->parameters();
   ASSERT_NE(PG % 5, 0);
@@ -228,8 +228,8 @@ TEST(Ren, EqualsTheThreeAlgorithms) {
   };
   for (const RenRow& ren : std::vector<RenRow>{
            {{"serial", kRing, {"algorithm.name=ren-serial"}}, true, 5, 1},
-           {{"unequal data", kRing, {"algorithm.name=ren-serial", "data.partition=quantity"}}, true, 5, 1},
-           {{"the server's own M", kRing, {"algorithm.name=ren-serial", "algorithm.server_batch=50"}}, true, 5, 1},
+           {{"unequal shards", kRing, {"algorithm.name=ren-serial", "data.partition=quantity"}}, true, 5, 1},
+           {{"server batch size M", kRing, {"algorithm.name=ren-serial", "algorithm.server_batch=50"}}, true, 5, 1},
            {{"parallel", kRing, {"algorithm.name=ren-parallel", "algorithm.local_steps=2"}}, false, 5, 1},
            {{"round robin",
              kRing,
@@ -246,7 +246,7 @@ TEST(Ren, EqualsTheThreeAlgorithms) {
             1}})
     expect_same(
         ren.row,
-        [&](OneByOne& r) {
+        [&](SequentialReference& r) {
           const int64_t round = r.world().iteration() + 1, N = r.world().membership().size();
           const auto kind = ren.ratio < 1 ? ScheduleKind::kRoundRobin : ScheduleKind::kAll;
           r.ren_round(ren.serial, ren.generator_steps,
@@ -255,14 +255,14 @@ TEST(Ren, EqualsTheThreeAlgorithms) {
         "generators", "discriminators");
 }
 
-TEST(Ren, TheRoundsOrderTellsTheSchedulesApart) {
+TEST(Ren, SerialAndParallelDiffer) {
   const auto hash = [](const char* name) {
     return train(settings_of(kRing, {fmt::format("algorithm.name={}", name)})).weights_hash;
   };
   EXPECT_NE(hash("ren-serial"), hash("ren-parallel"));
 }
 
-TEST(Ren, LateDevicesGoOnWithTheGlobalDiscriminator) {
+TEST(Ren, LateDevicesReceiveTheGlobalDiscriminator) {
   const Settings s = settings_of(kRing, {"algorithm.name=ren-serial", "sim.deadline=1e-9"});  // all are late
   Trainer trainer(s, data_of(s)), fresh(s, data_of(s));
   trainer.fit();
@@ -273,8 +273,8 @@ TEST(Ren, LateDevicesGoOnWithTheGlobalDiscriminator) {
     EXPECT_EQ(models.at("discriminators")->replica_weights(k), phi) << k;
 }
 
-/// UA-GAN and F2U against the objectives that their papers give the generator. Its step is long enough to tell them
-/// apart.
+/// Checks UA-GAN and F2U against their papers' generator objectives, with a learning rate large enough to distinguish
+/// them.
 TEST(WeightedFeedback, FollowsThePapersObjectives) {
   const auto odds = [](double logit) {
     const double D = 1 / (1 + std::exp(-logit));
@@ -284,26 +284,26 @@ TEST(WeightedFeedback, FollowsThePapersObjectives) {
            {"ring", kRing, {}},
            {"ring, unequal shards", kRing, {"data.partition=quantity", "algorithm.local_steps=2"}},
            {"strokes, skewed", kStrokes, {"data.partition=skew", "data.skew=80"}},
-           {"strokes, told the class",
+           {"strokes, projection discriminator",
             kStrokes,
             {"data.partition=skew", "data.skew=80",
              "discriminator.layers=[\"flatten\",\"dense 16\",\"leaky_relu 0.2\",\"dense heads\",\"projection\"]"}},
-           {"strokes, a class at one worker alone",
+           {"strokes, each class on one worker",
             kStrokes,
             {"data.partition=skew", "data.skew=100", "gan.shared_init=false"}},
            {"strokes, augmented",
             kStrokes,
             {"discriminator.layers=[\"augment\",\"flatten\",\"dense 16\",\"leaky_relu 0.2\",\"dense heads\"]"}}})
-    for (const bool forgiving : {false, true}) {
-      SCOPED_TRACE(row.name + (forgiving ? ", f2u" : ", ua-gan"));
+    for (const bool is_f2u : {false, true}) {
+      SCOPED_TRACE(row.name + (is_f2u ? ", f2u" : ", ua-gan"));
       std::vector<std::string> overrides = row.overrides;
-      overrides.insert(overrides.end(), {forgiving ? "algorithm.name=f2u" : "algorithm.name=ua-gan", "run.iterations=4",
+      overrides.insert(overrides.end(), {is_f2u ? "algorithm.name=f2u" : "algorithm.name=ua-gan", "run.iterations=4",
                                          "generator.optimizer=sgd", "generator.learning_rate=0.2"});
       const Settings s = settings_of(row.base, overrides);
       const DataSource data = data_of(s);
       Trainer trainer(s, data);
       trainer.fit();
-      OneByOne reference(s, data);
+      SequentialReference reference(s, data);
       const auto N = static_cast<size_t>(s.integer("world.workers"));
       const std::vector<std::vector<int64_t>>& counts = trainer.context().shards().class_counts();
       const auto pi = [&](size_t n, int64_t y) {
@@ -316,17 +316,17 @@ TEST(WeightedFeedback, FollowsThePapersObjectives) {
             }
         return own / all;
       };
-      const OneByOne::Objective ua = [&](const std::vector<double>& l, int64_t y) {
+      const SequentialReference::Objective ua = [&](const std::vector<double>& l, int64_t y) {
         double O = 0;
         for (size_t n = 0; n < N; ++n)
           O += pi(n, trainer.context().gan().discriminator->takes_labels() ? y : -1) * odds(l[n]);
         return -std::log(O / (1 + O));
       };
-      const OneByOne::Objective f2u = [&](const std::vector<double>& l, int64_t) {
+      const SequentialReference::Objective f2u = [&](const std::vector<double>& l, int64_t) {
         return std::log1p(std::exp(-*std::max_element(l.begin(), l.end())));
       };
       const std::vector<float> before = reference.G(0).replica_weights(0);
-      for (int i = 0; i < 4; ++i) reference.objective_iteration(forgiving ? f2u : ua, /*of_logits=*/!forgiving);
+      for (int i = 0; i < 4; ++i) reference.objective_iteration(is_f2u ? f2u : ua, /*wrt_logits=*/!is_f2u);
       const std::vector<float> expected = reference.G(0).replica_weights(0);
       double moved = 0;
       for (size_t i = 0; i < before.size(); ++i) moved = std::max<double>(moved, std::abs(expected[i] - before[i]));
@@ -339,8 +339,8 @@ TEST(WeightedFeedback, FollowsThePapersObjectives) {
     }
 }
 
-TEST(WeightedFeedback, IsMdGansWhereDiscriminatorsAgree) {
-  // With all data at everybody and one start, D_n are the same at first: any weights that sum to 1 give their mean.
+TEST(WeightedFeedback, EqualsMdGanWithOneDiscriminator) {
+  // With a single worker, any weighting of the feedback reduces to MD-GAN.
   const auto G = [](const char* name) {
     const Settings s = settings_of(kRing, {fmt::format("algorithm.name={}", name), "run.iterations=1",
                                            "world.workers=1", "algorithm.swap_epochs=0"});
@@ -352,7 +352,7 @@ TEST(WeightedFeedback, IsMdGansWhereDiscriminatorsAgree) {
   expect_close(G("f2u"), G("md-gan"), 1e-6, "f2u");
 }
 
-TEST(WeightedFeedback, SendsOneFloatASampleBesides) {
+TEST(WeightedFeedback, SendsOneExtraFloatPerSample) {
   for (const char* name : {"ua-gan", "f2u"}) {
     const Settings s = settings_of(kStrokes, {fmt::format("algorithm.name={}", name)});
     const Summary summary = train(s);
@@ -363,22 +363,22 @@ TEST(WeightedFeedback, SendsOneFloatASampleBesides) {
   }
 }
 
-TEST(WeightedFeedback, RefusesLossesThatDoNotCompare) {
+TEST(WeightedFeedback, RejectsIncomparableLogits) {
   expect_refused(
       {{"hinge", start(kRing, {"algorithm.name=ua-gan", "gan.loss=hinge"}), "gan.loss is \"hinge\"", ErrorCode::kUsage},
-       {"wasserstein", start(kRing, {"algorithm.name=f2u", "gan.loss=wasserstein"}), "a zero of its own",
+       {"wasserstein", start(kRing, {"algorithm.name=f2u", "gan.loss=wasserstein"}), "an arbitrary offset",
         ErrorCode::kUsage}});
 }
 
-/// However sure a discriminator is, and however few samples of a class its worker has.
+/// Must hold even for a very confident discriminator on a worker with few samples of a class.
 TEST(UaGan, NoSampleOutweighsTheBatch) {
   const Settings s = settings_of(kRing, {"algorithm.name=ua-gan", "gan.conditional=yes", "data.partition=dirichlet",
                                          "data.alpha=0.1", "discriminator.learning_rate=0.3", "run.iterations=100"});
   Trainer trainer(s, data_of(s));
-  EXPECT_NO_THROW(trainer.fit());  // or it would have diverged
+  EXPECT_NO_THROW(trainer.fit());  // divergence would throw
 }
 
-TEST(FeGan, EqualsDevicesOneByOne) {
+TEST(FeGan, MatchesSequentialReference) {
   for (const Row& row : std::vector<Row>{
            {"ring", kRing, {"algorithm.client_fraction=0.4"}},
            {"strokes, skewed", kStrokes, {"algorithm.client_fraction=0.67", "data.partition=skew", "data.skew=80"}},
@@ -392,7 +392,7 @@ TEST(FeGan, EqualsDevicesOneByOne) {
     const DataSource data = data_of(s);
     Trainer trainer(s, data);
     trainer.fit();
-    OneByOne reference(s, data);
+    SequentialReference reference(s, data);
     const std::vector<std::vector<int64_t>>& counts = trainer.context().shards().class_counts();
     // softmax(w_i), w_i = KL(p_i || p) n_i / n.
     const auto n = static_cast<double>(data.train.count());
@@ -430,7 +430,7 @@ TEST(FeGan, EqualsDevicesOneByOne) {
   }
 }
 
-TEST(FeGan, WhoJoinsTakesTurnsWithTheOthers) {
+TEST(FeGan, JoiningDeviceDoesNotCatchUp) {
   const Settings s = settings_of(kRing, {"algorithm.name=fegan", "algorithm.client_fraction=0.4",
                                          "algorithm.round_iterations=1", "run.iterations=60", "world.join=[\"40:4\"]"});
   Trainer trainer(s, data_of(s, 20000));
@@ -439,18 +439,18 @@ TEST(FeGan, WhoJoinsTakesTurnsWithTheOthers) {
   EXPECT_LE(*std::max_element(turns.begin(), turns.end()) - *std::min_element(turns.begin(), turns.end()), 2);
 }
 
-TEST(FeGan, SendsModelsToThoseWhoTrainAlone) {
+TEST(FeGan, SendsModelsOnlyToSelectedDevices) {
   const Settings s =
       settings_of(kRing, {"algorithm.name=fegan", "algorithm.client_fraction=0.4", "algorithm.round_iterations=4"});
   Trainer trainer(s, data_of(s));
   const Summary summary = trainer.fit();
-  // In 6 rounds two of five send their models, and two get the average.
+  // In each of 6 rounds, two of five devices send their models and two receive the average.
   const int64_t PG = trainer.context().gan().generator.network->parameters();
   EXPECT_EQ(summary.comm_stats.total(MessageKind::kGenerators), (Traffic{6 * 4 * 4 * PG, 6 * 4}));
 }
 
-TEST(FeGan, GoesOnFromTheAverageWhenARoundIsLost) {
-  int64_t found = 0;  // the one device that trains is lost in one of these runs
+TEST(FeGan, RestartsFromTheAverageIfAllSelectedDevicesFail) {
+  int64_t found = 0;  // the single selected device fails in one of these runs
   for (int64_t lost = 0; lost < 3; ++lost) {
     const Settings s = settings_of(
         kRing, {"algorithm.name=fegan", "world.workers=3", "algorithm.client_fraction=0.2",
@@ -458,25 +458,25 @@ TEST(FeGan, GoesOnFromTheAverageWhenARoundIsLost) {
     Trainer trainer(s, data_of(s));
     trainer.fit();
     const auto& models = trainer.context().state().models();
-    for (const auto& [of_devices, average] :
+    for (const auto& [device_models, average] :
          {std::pair{"generators", "average"}, {"discriminators", "average discriminator"}}) {
       const std::vector<float> start = models.at(average)->replica_weights(0);
       double farthest = 0;
       for (int64_t r = 0; r < 2; ++r) {
-        const std::vector<float> weights = models.at(of_devices)->replica_weights(r);
+        const std::vector<float> weights = models.at(device_models)->replica_weights(r);
         for (size_t i = 0; i < start.size(); ++i)
           farthest = std::max(farthest, std::abs(static_cast<double>(weights[i]) - start[i]));
       }
       const double rate = s.number(std::string(average) == "average" ? "generator.learning_rate"  //
                                                                      : "discriminator.learning_rate");
-      found += farthest < 1.5 * rate;  // a step
+      found += farthest < 1.5 * rate;  // within one optimizer step
     }
   }
   EXPECT_EQ(found, 2);
 }
 
 TEST(Schedule, BalancedByHand) {
-  // Devices 0 and 1 have class 0, 2 classes 0 and 1, 3 class 2 and much of it.
+  // Devices 0 and 1 have class 0, device 2 has classes 0 and 1, and device 3 has many samples of class 2.
   const std::vector<std::vector<int64_t>> counts{{10, 0, 0}, {10, 0, 0}, {5, 5, 0}, {0, 0, 40}};
   const std::vector<int64_t> all{0, 1, 2, 3};
   std::vector<int64_t> turns(4);
@@ -487,18 +487,18 @@ TEST(Schedule, BalancedByHand) {
   EXPECT_EQ(balanced_sample(0.25, all, counts, turns), (std::vector<int64_t>{2})) << "class 1 again";
   EXPECT_EQ(turns, (std::vector<int64_t>{1, 0, 3, 1}));
   EXPECT_EQ(balanced_sample(0.5, {0, 1, 3}, counts, turns), (std::vector<int64_t>{0, 1}))
-      << "without device 2 nobody has class 1";
+      << "only device 2 has class 1";
   EXPECT_EQ(balanced_sample(0.01, {3}, counts, turns), (std::vector<int64_t>{3})) << "at least one";
 }
 
 TEST(Schedule, ByHand) {
-  const LinkSimulator cables({}, 5, 1);
+  const LinkSimulator wired({}, 5, 1);
   const std::vector<int64_t> alive{0, 2, 3, 7, 9};
-  EXPECT_EQ(select_devices(ScheduleKind::kAll, 0.2, 1, alive, cables), alive);
-  EXPECT_EQ(select_devices(ScheduleKind::kRoundRobin, 0.4, 1, alive, cables), (std::vector<int64_t>{0, 2}));
-  EXPECT_EQ(select_devices(ScheduleKind::kRoundRobin, 0.4, 2, alive, cables), (std::vector<int64_t>{3, 7}));
-  EXPECT_EQ(select_devices(ScheduleKind::kRoundRobin, 0.4, 3, alive, cables), (std::vector<int64_t>{0, 9}));
-  EXPECT_EQ(select_devices(ScheduleKind::kRoundRobin, 0.01, 3, alive, cables), (std::vector<int64_t>{3}))
+  EXPECT_EQ(select_devices(ScheduleKind::kAll, 0.2, 1, alive, wired), alive);
+  EXPECT_EQ(select_devices(ScheduleKind::kRoundRobin, 0.4, 1, alive, wired), (std::vector<int64_t>{0, 2}));
+  EXPECT_EQ(select_devices(ScheduleKind::kRoundRobin, 0.4, 2, alive, wired), (std::vector<int64_t>{3, 7}));
+  EXPECT_EQ(select_devices(ScheduleKind::kRoundRobin, 0.4, 3, alive, wired), (std::vector<int64_t>{0, 9}));
+  EXPECT_EQ(select_devices(ScheduleKind::kRoundRobin, 0.01, 3, alive, wired), (std::vector<int64_t>{3}))
       << "at least one";
 }
 
@@ -506,14 +506,15 @@ TEST(Schedule, ChannelsAndFairness) {
   LinkSimulator::Options options{.kind = LinkSimulator::Kind::kCell};
   std::vector<int64_t> all(10);
   std::iota(all.begin(), all.end(), 0);
-  const LinkSimulator calm(options, 10, 3);
+  const LinkSimulator no_fading(options, 10, 3);
   // Without fading the best channels are the nearest devices, always.
   std::vector<int64_t> nearest = all;
-  std::sort(nearest.begin(), nearest.end(), [&](int64_t a, int64_t b) { return calm.distance(a) < calm.distance(b); });
+  std::sort(nearest.begin(), nearest.end(),
+            [&](int64_t a, int64_t b) { return no_fading.distance(a) < no_fading.distance(b); });
   nearest.resize(2);
   std::sort(nearest.begin(), nearest.end());
   for (int64_t round : {1, 2, 3})
-    EXPECT_EQ(select_devices(ScheduleKind::kBestChannels, 0.2, round, all, calm), nearest);
+    EXPECT_EQ(select_devices(ScheduleKind::kBestChannels, 0.2, round, all, no_fading), nearest);
 
   options.fading = true;
   const LinkSimulator fading(options, 10, 3);
@@ -523,7 +524,7 @@ TEST(Schedule, ChannelsAndFairness) {
     for (int64_t k : select_devices(ScheduleKind::kBestChannels, 0.2, round, all, fading)) ++best[k];
   }
   for (int k = 0; k < 10; ++k) EXPECT_GT(turns[k], 100) << "device " << k << " is starved";
-  EXPECT_LT(*std::min_element(best.begin(), best.end()), 100) << "the best channels starve somebody";
+  EXPECT_LT(*std::min_element(best.begin(), best.end()), 100) << "best-channels should starve some device";
 }
 
 }  // namespace

@@ -1,6 +1,7 @@
 #pragma once
 
-// The algorithms as their papers' text has them: participants that act one by one, each with a network of its own.
+// Sequential reference implementations of the algorithms: each participant has its own unbatched model, and they run
+// one after another.
 
 #include <optional>
 
@@ -9,29 +10,29 @@
 
 namespace agon::training {
 
-/// One participant's network.
-using Player = std::unique_ptr<BatchedModel>;
+/// Holds one participant's model (a single replica).
+using ModelPtr = std::unique_ptr<BatchedModel>;
 
-/// Worker after worker, batch after batch, in the papers' order. A server's networks are G(0) and D(0) where it has
-/// any.
-class OneByOne {
+/// Runs the algorithms worker by worker and batch by batch, in the papers' order. The server's models, if any, are G(0)
+/// and D(0).
+class SequentialReference {
  public:
-  OneByOne(const Settings& settings, const DataSource& data)
+  SequentialReference(const Settings& settings, const DataSource& data)
       : context_(settings, data), gan_(context_.gan()), device_(context_.device()), N_(gan_.workers), b_(gan_.batch) {
-    for (int64_t n = 0; n < N_; ++n) G_.push_back(player(gan_.generator.network, gan_.generator_options, n));
-    for (int64_t n = 0; n < N_; ++n) D_.push_back(player(gan_.discriminator, gan_.discriminator_options, n));
+    for (int64_t n = 0; n < N_; ++n) G_.push_back(make_model(gan_.generator.network, gan_.generator_options, n));
+    for (int64_t n = 0; n < N_; ++n) D_.push_back(make_model(gan_.discriminator, gan_.discriminator_options, n));
   }
 
-  /// With `overlaps` the batches, and their gradients, are of the generator before its latest step.
-  void md_gan_iteration(int64_t k, int64_t swap_every, bool overlaps = false) {
+  /// Runs one MD-GAN iteration. With `overlap`, batches and gradients come from the generator before its last step.
+  void md_gan_iteration(int64_t k, int64_t swap_every, bool overlap = false) {
     context_.world().next_iteration();
     const int64_t i = context_.world().iteration();
-    if (overlaps && !earlier_G_) earlier_G_ = player(gan_.generator.network, gan_.generator_options, 0);
-    BatchedModel& G = overlaps ? *earlier_G_ : *G_[0];
+    if (overlap && !stale_G_) stale_G_ = make_model(gan_.generator.network, gan_.generator_options, 0);
+    BatchedModel& G = overlap ? *stale_G_ : *G_[0];
     // Server: K = {X^(1) .. X^(k)}.
-    if (overlaps) context_.world().set_iteration(i - 1);
-    const Batch z = noise(kServerDraws, k * b_, 0);
-    context_.world().set_iteration(i);
+    if (overlap) context_.rng().set_iteration(i - 1);
+    const Batch z = noise(kServerRandomId, k * b_, 0);
+    context_.rng().set_iteration(i);
     std::vector<Samples> X;
     for (int64_t j = 0; j < k; ++j) X.push_back(generate(G, z.rows(j * b_, b_)));
 
@@ -39,7 +40,7 @@ class OneByOne {
     for (int64_t n = 1; n <= N_; ++n) {
       train_step(n - 1, X[(n + 1) % k]);
       const std::vector<float> F = feedback(n - 1, X[n % k]);
-      // Delta w has the factor 1/(N b); summed in the order in which the workers are numbered.
+      // Delta w has the factor 1/(N b). Sum in worker order, as the engine does.
       const float scale = 1.f / static_cast<float>(N_ * b_);
       std::vector<float>& sum = sums[n % k];
       const bool first = sum.empty();
@@ -47,54 +48,54 @@ class OneByOne {
       for (size_t i = 0; i < F.size(); ++i) sum[i] = first ? scale * F[i] : std::fma(scale, F[i], sum[i]);
     }
 
-    // Server: the gradients of the k batches add up, then one step.
+    // Server: sum the gradients of the k batches, then take one step.
     std::vector<float> total(gan_.generator.network->parameters(), 0.f);
     for (int64_t j = 0; j < k; ++j) {
       const std::vector<float> part = gradient(G, z.rows(j * b_, b_), sums[j]);
       for (size_t i = 0; i < total.size(); ++i) total[i] += part[i];
     }
-    if (overlaps) earlier_G_->set_replica(0, G_[0]->replica_weights(0), G_[0]->replica_state(0));
+    if (overlap) stale_G_->set_replica(0, G_[0]->replica_weights(0), G_[0]->replica_state(0));
     step(*G_[0], total, 1.0);
 
     if (swap_every == 0 || i % swap_every != 0) return;
-    HostRandom random(gan_.seed, RandomStream::kMixing, kServerDraws, static_cast<uint64_t>(i));
+    HostRandom random(gan_.seed, RandomStream::kMixing, kServerRandomId, static_cast<uint64_t>(i));
     const std::vector<int64_t> target = swap_targets(SwapKind::kDerangement, N_, random);
     std::vector<GeneratorWeights> theta;
-    for (const Player& D : D_) theta.push_back({D->replica_weights(0), D->replica_state(0)});
+    for (const ModelPtr& D : D_) theta.push_back({D->replica_weights(0), D->replica_state(0)});
     for (int64_t n = 0; n < N_; ++n) D_[target[n]]->set_replica(0, theta[n].weights, theta[n].state);
   }
 
-  /// What a server's generator makes smaller for a sample of class y (-1: none), from everybody's logits.
+  /// Returns the generator's loss for a sample of class y (-1: none), given all workers' logits.
   using Objective = std::function<double(const std::vector<double>& logits, int64_t y)>;
-  /// UA-GAN and F2U: all judge one batch, and `objective` is differentiated numerically. F_n is the gradient of
-  /// -log D_n or, with `of_logits`, of -logit_n.
-  void objective_iteration(const Objective& objective, bool of_logits) {
-    if (of_logits) judged_as_ = ops::GanLossKind::kWasserstein;
+  /// Runs one iteration of UA-GAN or F2U, differentiating `objective` numerically. F_n is the gradient of -log D_n or,
+  /// with `wrt_logits`, of -logit_n.
+  void objective_iteration(const Objective& objective, bool wrt_logits) {
+    if (wrt_logits) generator_loss_ = ops::GanLossKind::kWasserstein;
     context_.world().next_iteration();
-    const Batch z = noise(kServerDraws, b_, 0);
+    const Batch z = noise(kServerRandomId, b_, 0);
     const Samples X = generate(*G_[0], z);
     std::vector<std::vector<float>> F, logits;
     for (int64_t n = 0; n < N_; ++n) {
       train_step(n, X);
-      F.push_back(judge(*D_[n], X, 0, 0));  // all augment it alike
+      F.push_back(input_gradient(*D_[n], X, 0, 0));  // same augmentation on all workers
       logits.push_back(latest_logits_);
     }
-    // What F_n counts is the objective's slope over that of which it is the gradient.
+    // Chain rule: the weight of F_n is d objective / d (the loss that F_n is the gradient of).
     constexpr double kStep = 1e-7;  // smaller than the difference between two workers
     std::vector<float> sum(F[0].size());
     const size_t d = F[0].size() / static_cast<size_t>(b_), heads = logits[0].size() / static_cast<size_t>(b_);
     for (size_t i = 0; i < static_cast<size_t>(b_); ++i) {
-      std::vector<double> said;
-      for (const auto& own : logits) said.push_back(own[i * heads]);
+      std::vector<double> sample_logits;
+      for (const auto& own : logits) sample_logits.push_back(own[i * heads]);
       std::vector<double> total(d);
       for (size_t n = 0; n < F.size(); ++n) {
         const auto change = [&](auto f) {
-          std::vector<double> more = said, less = said;
+          std::vector<double> more = sample_logits, less = sample_logits;
           more[n] += kStep, less[n] -= kStep;
           return f(more) - f(less);
         };
         const double weight = change([&](const auto& l) { return objective(l, X.y.empty() ? -1 : X.y[i]); }) /
-                              change([&](const auto& l) { return of_logits ? -l[n] : std::log1p(std::exp(-l[n])); });
+                              change([&](const auto& l) { return wrt_logits ? -l[n] : std::log1p(std::exp(-l[n])); });
         for (size_t e = 0; e < d; ++e) total[e] += weight * F[n][i * d + e];
       }
       std::copy(total.begin(), total.end(), sum.begin() + static_cast<std::ptrdiff_t>(i * d));
@@ -102,27 +103,27 @@ class OneByOne {
     step(*G_[0], gradient(*G_[0], z, sum), 1.0 / static_cast<double>(b_));
   }
 
-  /// One iteration of everybody's own GAN.
+  /// Runs one local GAN iteration on every worker.
   void local_iteration() {
-    std::vector<int64_t> everybody(N_);
-    std::iota(everybody.begin(), everybody.end(), 0);
-    local_iteration(everybody);
+    std::vector<int64_t> all_workers(N_);
+    std::iota(all_workers.begin(), all_workers.end(), 0);
+    local_iteration(all_workers);
   }
   void local_iteration(const std::vector<int64_t>& devices) {
     context_.world().next_iteration();
     for (const int64_t n : devices) {
       BatchedModel& G = *G_[n];
-      const auto who = static_cast<uint32_t>(n), L = static_cast<uint32_t>(gan_.local_steps);
+      const auto id = static_cast<uint32_t>(n), L = static_cast<uint32_t>(gan_.local_steps);
       for (uint32_t l = 0; l < L; ++l) {
-        learning_gradient(n, generate(G, noise(who, b_, l)), l);
-        D_[n]->step();
+        discriminator_gradient(n, generate(G, noise(id, b_, l)), l);
+        D_[n]->optimizer().step();
       }
-      const Batch z = noise(who, b_, L);
+      const Batch z = noise(id, b_, L);
       step(G, gradient(G, z, feedback(n, generate(G, z))), 1.0 / static_cast<double>(b_));
     }
   }
 
-  /// Hardy et al. 2019, section III.c, with what everybody weighs.
+  /// Runs one FedAvg iteration with the workers' `weights` (empty: equal; Hardy et al. 2019, section III.c).
   void fl_gan_iteration(int64_t round, const std::vector<double>& weights = {}) {
     local_iteration();
     if (round == 0 || context_.world().iteration() % round != 0) return;
@@ -134,7 +135,7 @@ class OneByOne {
     mix(G_, M), mix(D_, M);
   }
 
-  /// A round of Guirguis et al. 2020: `now` train for K iterations, and `next` get the average.
+  /// Runs one FeGAN round (Guirguis et al. 2020): `now` train for K iterations, and `next` receive the average.
   void fegan_round(int64_t K, const std::vector<int64_t>& now, const std::vector<double>& weights,
                    const std::vector<int64_t>& next) {
     for (int64_t i = 0; i < K; ++i) local_iteration(now);
@@ -149,40 +150,40 @@ class OneByOne {
     mix(G_, M), mix(D_, M);
   }
 
-  /// theta' = M theta, dense; what weighs nothing is left out.
-  void mix(std::vector<Player>& players, const std::vector<std::vector<float>>& M) {
-    std::vector<GeneratorWeights> mixed(players.size());
-    for (size_t i = 0; i < players.size(); ++i) {
+  /// Applies theta' = M theta with a dense M, skipping zero entries.
+  void mix(std::vector<ModelPtr>& models, const std::vector<std::vector<float>>& M) {
+    std::vector<GeneratorWeights> mixed(models.size());
+    for (size_t i = 0; i < models.size(); ++i) {
       const auto add = [](float weight, std::vector<float>& sum, const std::vector<float>& one) {
         const bool first = sum.empty();
         sum.resize(one.size());
         for (size_t e = 0; e < one.size(); ++e) sum[e] = first ? weight * one[e] : std::fma(weight, one[e], sum[e]);
       };
-      // A machine's own models come first, then what it received.
+      // Gossip sums a worker's own model first, then the received ones.
       std::vector<size_t> order{i};
-      for (size_t j = 0; j < players.size(); ++j)
+      for (size_t j = 0; j < models.size(); ++j)
         if (j != i) order.push_back(j);
-      if (own_first_ == false) std::sort(order.begin(), order.end());
+      if (!own_first_) std::sort(order.begin(), order.end());
       for (size_t j : order)
         if (M[i][j] > 0) {
-          add(M[i][j], mixed[i].weights, players[j]->replica_weights(0));
-          add(M[i][j], mixed[i].state, players[j]->replica_state(0));
+          add(M[i][j], mixed[i].weights, models[j]->replica_weights(0));
+          add(M[i][j], mixed[i].state, models[j]->replica_state(0));
         }
     }
-    for (size_t i = 0; i < players.size(); ++i) players[i]->set_replica(0, mixed[i].weights, mixed[i].state);
+    for (size_t i = 0; i < models.size(); ++i) models[i]->set_replica(0, mixed[i].weights, mixed[i].state);
   }
 
-  /// Hardy et al. 2018, section 2.1 (iii): machine i sends to target[i]; (iv): its discriminator to another.
+  /// Runs one gossip iteration (Hardy et al. 2018, section 2.1, variant iii or, if `independent`, iv).
   void gossip_iteration(int64_t round, bool independent) {
     local_iteration();
     const int64_t i = context_.world().iteration();
     if (i % round != 0) return;
     own_first_ = true;
-    HostRandom random(gan_.seed, RandomStream::kMixing, kServerDraws, static_cast<uint64_t>(i));
+    HostRandom random(gan_.seed, RandomStream::kMixing, kServerRandomId, static_cast<uint64_t>(i));
     const auto matrix = [&](const std::vector<int64_t>& target) {
       std::vector<std::vector<float>> M(N_, std::vector<float>(N_, 0.f));
       for (size_t n = 0; n < target.size(); ++n) {
-        EXPECT_NE(target[n], static_cast<int64_t>(n)) << "nobody sends to itself";
+        EXPECT_NE(target[n], static_cast<int64_t>(n)) << "a worker must not send to itself";
         M[target[n]][n] = 1.f;
       }
       for (size_t n = 0; n < M.size(); ++n) {
@@ -192,14 +193,15 @@ class OneByOne {
       }
       return M;
     };
-    const std::vector<int64_t> of_G = gossip_targets(N_, random);
-    const std::vector<int64_t> of_D = independent ? gossip_targets(N_, random, of_G) : of_G;
-    for (size_t n = 0; independent && N_ > 2 && n < of_G.size(); ++n) EXPECT_NE(of_G[n], of_D[n]) << "two machines";
-    mix(G_, matrix(of_G));
-    mix(D_, matrix(of_D));
+    const std::vector<int64_t> G_targets = gossip_targets(N_, random);
+    const std::vector<int64_t> D_targets = independent ? gossip_targets(N_, random, G_targets) : G_targets;
+    for (size_t n = 0; independent && N_ > 2 && n < G_targets.size(); ++n)
+      EXPECT_NE(G_targets[n], D_targets[n]) << "G and D must go to different peers";
+    mix(G_, matrix(G_targets));
+    mix(D_, matrix(D_targets));
   }
 
-  /// Gradients are averaged over all workers before each step.
+  /// Runs one iteration in which gradients are averaged over all workers before each step.
   void all_reduce_iteration() {
     context_.world().next_iteration();
     const auto mean = [&](const std::vector<std::vector<float>>& all) {
@@ -214,11 +216,11 @@ class OneByOne {
     for (uint32_t l = 0; l < L; ++l) {
       std::vector<std::vector<float>> all;
       for (int64_t n = 0; n < N_; ++n) {
-        learning_gradient(n, generate(*G_[n], noise(static_cast<uint32_t>(n), b_, l)), l);
+        discriminator_gradient(n, generate(*G_[n], noise(static_cast<uint32_t>(n), b_, l)), l);
         all.push_back(host_gradients(*D_[n]));
       }
       const std::vector<float> shared = mean(all);
-      for (const Player& D : D_) step(*D, shared, 1.0);
+      for (const ModelPtr& D : D_) step(*D, shared, 1.0);
     }
     std::vector<std::vector<float>> all;
     for (int64_t n = 0; n < N_; ++n) {
@@ -227,29 +229,30 @@ class OneByOne {
       all.push_back(gradient(G, z, feedback(n, generate(G, z))));
     }
     const std::vector<float> shared = mean(all);
-    for (const Player& G : G_) step(*G, shared, 1.0 / static_cast<double>(b_));
+    for (const ModelPtr& G : G_) step(*G, shared, 1.0 / static_cast<double>(b_));
   }
 
-  /// A round of Ren et al. 2021 with all devices, Algorithms 1 to 3. Device k has G(k) and D(k) as they were broadcast;
-  /// the server's are those of an additional player.
+  /// Runs one round of Ren et al. 2021, Algorithms 1 to 3, on the devices S. G(k) and D(k) are device k's models; the
+  /// server has separate ones.
   void ren_round(bool serial, int64_t generator_steps, const std::vector<int64_t>& S) {
     const int64_t own = context_.settings().integer("algorithm.server_batch"), M = own > 0 ? own : b_;
     if (!server_G_) {
-      server_G_ = player(gan_.generator.network, gan_.generator_options, 0);
-      server_D_ = player(gan_.discriminator, gan_.discriminator_options, 0);
+      server_G_ = make_model(gan_.generator.network, gan_.generator_options, 0);
+      server_D_ = make_model(gan_.discriminator, gan_.discriminator_options, 0);
     }
     context_.world().next_iteration();
     for (int64_t k : S)
       for (int64_t j = 0; j < gan_.local_steps; ++j) {
         const auto draw = static_cast<uint32_t>(j);
-        learning_gradient(k, generate(*G_[k], noise(static_cast<uint32_t>(k), b_, draw)), draw);
-        D_[k]->step();
+        discriminator_gradient(k, generate(*G_[k], noise(static_cast<uint32_t>(k), b_, draw)), draw);
+        D_[k]->optimizer().step();
       }
     const auto update_generator = [&] {
       for (int64_t j = 0; j < generator_steps; ++j) {
-        const auto who = static_cast<uint32_t>(S[j % std::ssize(S)]);
-        const Batch z = noise(who, M, static_cast<uint32_t>(j));
-        const std::vector<float> e = judge(*server_D_, generate(*server_G_, z), kServerDraws, static_cast<uint32_t>(j));
+        const auto id = static_cast<uint32_t>(S[j % std::ssize(S)]);
+        const Batch z = noise(id, M, static_cast<uint32_t>(j));
+        const std::vector<float> e =
+            input_gradient(*server_D_, generate(*server_G_, z), kServerRandomId, static_cast<uint32_t>(j));
         step(*server_G_, gradient(*server_G_, z, e), 1.0 / static_cast<double>(M));
       }
     };
@@ -260,35 +263,35 @@ class OneByOne {
     mix(D_, average);
     server_D_->set_replica(0, D_[0]->replica_weights(0), D_[0]->replica_state(0));
     if (serial) update_generator();
-    for (const Player& G : G_) G->set_replica(0, server_G_->replica_weights(0), server_G_->replica_state(0));
+    for (const ModelPtr& G : G_) G->set_replica(0, server_G_->replica_weights(0), server_G_->replica_state(0));
   }
-  /// An update of asynchronous MD-GAN among equally fast workers, whose feedback arrives in turn. A worker learns and
-  /// judges as soon as it has its batches.
+  /// Runs one update of asynchronous MD-GAN with equally fast workers, whose feedback arrives in round-robin order. A
+  /// worker trains and computes its feedback as soon as it has its batches.
   void async_iteration() {
     World& world = context_.world();
     world.next_iteration();
-    const int64_t i = world.iteration(), n = (i - 1) % N_, dealt = i <= N_ ? 0 : i - N_, turn = (i - 1) / N_ + 1;
+    const int64_t i = world.iteration(), n = (i - 1) % N_, version = i <= N_ ? 0 : i - N_, turn = (i - 1) / N_ + 1;
     BatchedModel& G = *G_[0];
-    const auto begin = [&](int64_t to, int64_t its_turn) {
-      const auto who = static_cast<uint32_t>(to);
-      const Samples feedback_batch = generate(G, noise(who, b_, 0)), learnt = generate(G, noise(who, b_, 1));
+    const auto begin = [&](int64_t to, int64_t worker_turn) {
+      const auto id = static_cast<uint32_t>(to);
+      const Samples feedback_batch = generate(G, noise(id, b_, 0)), fake = generate(G, noise(id, b_, 1));
       const int64_t now = world.iteration();
-      world.set_iteration(its_turn);
-      train_step(to, learnt);
-      under_way_[who] = feedback(to, feedback_batch);
-      world.set_iteration(now);
+      world.rng().set_iteration(worker_turn);
+      train_step(to, fake);
+      in_flight_[id] = feedback(to, feedback_batch);
+      world.rng().set_iteration(now);
     };
     if (i == 1) {
-      under_way_.resize(N_);
-      world.set_iteration(0);
+      in_flight_.resize(N_);
+      world.rng().set_iteration(0);
       for (int64_t to = 0; to < N_; ++to) begin(to, 1);
     }
-    world.set_iteration(dealt);
-    const std::vector<float> change = gradient(G, noise(static_cast<uint32_t>(n), b_, 0), under_way_[n]);
+    world.rng().set_iteration(version);
+    const std::vector<float> change = gradient(G, noise(static_cast<uint32_t>(n), b_, 0), in_flight_[n]);
     const double rate = gan_.generator_options.optimizer.learning_rate;
-    G.set_learning_rates({static_cast<float>(rate / (1.0 + static_cast<double>(i - 1 - dealt)))});
+    G.optimizer().set_learning_rates({static_cast<float>(rate / (1.0 + static_cast<double>(i - 1 - version)))});
     step(G, change, 1.0 / static_cast<double>(b_));
-    world.set_iteration(i);
+    world.rng().set_iteration(i);
     begin(n, turn + 1);
   }
 
@@ -303,32 +306,32 @@ class OneByOne {
     std::vector<int32_t> y;
   };
 
-  Player player(std::shared_ptr<const Network> network, ModelOptions options, int64_t id) {
+  ModelPtr make_model(std::shared_ptr<const Network> network, ModelOptions options, int64_t id) {
     options.replicas = 1;
     return std::make_unique<BatchedModel>(device_, std::move(network), options, std::vector<int64_t>{id});
   }
 
-  /// The numbers that participant `who` draws in this iteration.
-  RandomKey key(uint32_t who, RandomStream stream, uint32_t draw) {
-    if (who == kServerDraws) return context_.world().server_key(stream, draw);
-    RandomKey key = context_.world().worker_key(stream, draw);
-    key.workers += who;
+  /// Returns the random key of participant `id` in this iteration.
+  RandomKey key(uint32_t id, RandomStream stream, uint32_t draw) {
+    if (id == kServerRandomId) return context_.rng().server_key(stream, draw);
+    RandomKey key = context_.rng().worker_key(stream, draw);
+    key.workers += id;
     return key;
   }
 
-  Batch noise(uint32_t who, int64_t count, uint32_t draw) {
+  Batch noise(uint32_t id, int64_t count, uint32_t draw) {
     z_ = BatchBuffer(device_, 1, count, {1, 1, gan_.generator.latent}, gan_.conditional());
     const Batch z = z_.view(1);
     device_->run(ops::RandomFill{.replicas = 1,
                                  .count = count * gan_.generator.latent,
                                  .y = z.x.block(),
-                                 .key = key(who, RandomStream::kNoise, draw)});
+                                 .key = key(id, RandomStream::kNoise, draw)});
     if (z.y)
       device_->run(ops::RandomLabels{.replicas = 1,
                                      .count = count,
                                      .classes = gan_.generator.classes,
                                      .y = z.y.block(),
-                                     .key = key(who, RandomStream::kLabels, draw)});
+                                     .key = key(id, RandomStream::kLabels, draw)});
     return z;
   }
 
@@ -354,31 +357,34 @@ class OneByOne {
 
   void loss(ops::GanRole role, const Tensor& logits, const Tensor& gradient, const Labels& labels, float scale) {
     ops::GanLoss op = gan_.loss;
-    if (role == ops::GanRole::kGenerator) op.kind = judged_as_.value_or(op.kind);
-    op.role = role, op.replicas = 1, op.batch = logits.batch;
-    op.logits = logits.block(), op.labels = labels.block(), op.dlogits = gradient.block();
+    if (role == ops::GanRole::kGenerator) op.kind = generator_loss_.value_or(op.kind);
+    op.role = role;
+    op.replicas = 1;
+    op.batch = logits.batch;
+    op.logits = logits.block();
+    op.labels = labels.block();
+    op.dlogits = gradient.block();
     op.scale = scale;
     device_->run(op);
   }
 
-  /// DISCLEARNINGSTEP of worker n, L times.
+  /// Runs DISCLEARNINGSTEP L times on worker n.
   void train_step(int64_t n, const Samples& fake) {
     for (uint32_t l = 0; l < static_cast<uint32_t>(gan_.local_steps); ++l) {
-      learning_gradient(n, fake, l);
-      D_[n]->step();
+      discriminator_gradient(n, fake, l);
+      D_[n]->optimizer().step();
     }
   }
 
-  /// The l-th of these steps, but for the optimizer.
-  void learning_gradient(int64_t n, const Samples& fake, uint32_t l) {
+  /// Computes the gradient of step l, without the optimizer step.
+  void discriminator_gradient(int64_t n, const Samples& fake, uint32_t l) {
     BatchedModel& D = *D_[n];
     const BatchBuffer buffer(device_, 1, 2 * b_, gan_.sample(), gan_.conditional());
     const Batch both = buffer.view(1), real = both.rows(0, b_), generated = both.rows(b_, b_);
     put(fake, generated);
-    const auto L = static_cast<uint32_t>(gan_.local_steps), who = static_cast<uint32_t>(n);
-    context_.shards().sample(key(who, RandomStream::kSamples, l), L, real);
-    const Tensor logits =
-        D.forward(both.x, {.groups = 2, .labels = both.y, .key = key(who, RandomStream::kDropout, l)});
+    const auto L = static_cast<uint32_t>(gan_.local_steps), id = static_cast<uint32_t>(n);
+    context_.shards().sample(key(id, RandomStream::kSamples, l), L, real);
+    const Tensor logits = D.forward(both.x, {.groups = 2, .labels = both.y, .key = key(id, RandomStream::kDropout, l)});
     const Tensor gradient = D.output_gradient();
     const float scale = 1.f / static_cast<float>(b_);
     loss(ops::GanRole::kReal, logits.rows(0, b_), gradient.rows(0, b_), real.y, scale);
@@ -393,22 +399,22 @@ class OneByOne {
     return result;
   }
 
-  /// F_n: per sample, not divided by b.
+  /// Returns F_n, per sample and not divided by b.
   std::vector<float> feedback(int64_t n, const Samples& fake) {
-    return judge(*D_[n], fake, static_cast<uint32_t>(n), 0);
+    return input_gradient(*D_[n], fake, static_cast<uint32_t>(n), 0);
   }
-  std::vector<float> judge(BatchedModel& D, const Samples& fake, uint32_t who, uint32_t turn) {
+  std::vector<float> input_gradient(BatchedModel& D, const Samples& fake, uint32_t id, uint32_t turn) {
     const BatchBuffer buffer(device_, 1, std::ssize(fake.x) / gan_.sample().size(), gan_.sample(), gan_.conditional());
     const Batch batch = buffer.view(1);
     put(fake, batch);
     const auto draw = static_cast<uint32_t>(gan_.local_steps) + turn;
-    const Tensor logits = D.forward(batch.x, {.labels = batch.y, .key = key(who, RandomStream::kDropout, draw)});
+    const Tensor logits = D.forward(batch.x, {.labels = batch.y, .key = key(id, RandomStream::kDropout, draw)});
     latest_logits_ = host(logits);
     loss(ops::GanRole::kGenerator, logits, D.output_gradient(), batch.y, 1.f);
     return host(D.backward(Grads::kInput));
   }
 
-  /// sum over the batch of e_i dx_i/dw. The forward pass is made again, and its running statistics taken back.
+  /// Returns the sum over the batch of e_i dx_i/dw. Repeats the forward pass, and restores the running statistics.
   std::vector<float> gradient(BatchedModel& G, const Batch& z, const std::vector<float>& e) {
     const std::vector<float> weights = G.replica_weights(0), state = G.replica_state(0);
     const Tensor x = G.forward(z.x, {.labels = z.y});
@@ -423,18 +429,18 @@ class OneByOne {
 
   void step(BatchedModel& G, const std::vector<float>& gradient, double scale) {
     device_->upload(G.gradients().data, gradient.data(), gradient.size() * sizeof(float));
-    G.step(scale);
+    G.optimizer().step(scale);
   }
 
   TrainContext context_;
   const GanConfig& gan_;
   std::shared_ptr<Device> device_;
   const int64_t N_, b_;
-  std::vector<Player> G_, D_;
-  Player server_G_, server_D_, earlier_G_;
-  std::vector<std::vector<float>> under_way_;  // feedback of asynchronous workers
-  std::optional<ops::GanLossKind> judged_as_;
-  std::vector<float> latest_logits_;  // of judge(), with the class heads
+  std::vector<ModelPtr> G_, D_;
+  ModelPtr server_G_, server_D_, stale_G_;
+  std::vector<std::vector<float>> in_flight_;  // feedback of asynchronous workers
+  std::optional<ops::GanLossKind> generator_loss_;
+  std::vector<float> latest_logits_;  // of input_gradient(), including class heads
   bool own_first_ = false;
   BatchBuffer z_;
 };

@@ -1,4 +1,4 @@
-// Algorithms in libraries of their own, as users add them: the template of tools/examples/algorithm.
+// Algorithm plugins, tested with the template in tools/examples/algorithm.
 #include "tests/support/command_line.h"
 
 namespace agon::command_line {
@@ -15,17 +15,17 @@ class Plugin : public Cli {
     EXPECT_EQ(outcome.code, 0) << outcome.err;
     return outcome.code == 0 ? json::parse(outcome.last_line()) : json();
   }
-  void expect_refused(const std::string& arguments, const std::string& says) {
+  void expect_refused(const std::string& arguments, const std::string& expected) {
     const Outcome outcome = run("agon " + arguments);
     EXPECT_EQ(outcome.code, 2) << outcome.err;
-    EXPECT_NE(outcome.err.find(says), std::string::npos) << outcome.err;
+    EXPECT_NE(outcome.err.find(expected), std::string::npos) << outcome.err;
     EXPECT_EQ(std::count(outcome.err.begin(), outcome.err.end(), '\n'), 1) << outcome.err;
   }
 };
 
 const std::string kMine = kSmall + "--set algorithm.name=md-gan-weighted --set data.partition=quantity ";
 
-TEST_F(Plugin, RunsRecordIt) {
+TEST_F(Plugin, IsRecordedInTheRun) {
   const json whole = trained("train " + kMine + "--iterations 20 --plugin mine.so --out whole");
   EXPECT_NE(trained("train " + kSmall + "--set data.partition=quantity --iterations 20 --out md-gan")["weights_hash"],
             whole["weights_hash"]);
@@ -39,8 +39,7 @@ TEST_F(Plugin, RunsRecordIt) {
                     "--iterations 20 --plugin mine.so --out two")["weights_hash"],
             whole["weights_hash"]);
 
-  // What is made of a run does without; to go on it is needed, wherever it is now. Only the command line opens it: a
-  // folder may be somebody else's.
+  // Only resuming and planning need the plugin, and only --plugin loads it, because a run folder may be untrusted.
   const std::string flag = "add --plugin " + (fs::canonical(folder_) / "mine.so").string();
   for (const char* command : {"train --resume --out parts --iterations 30", "plan parts/config.toml"})
     expect_refused(command, flag);
@@ -53,7 +52,7 @@ TEST_F(Plugin, RunsRecordIt) {
   EXPECT_EQ(trained("train --resume --out parts --iterations 30 --plugin moved.so")["iterations"], 30);
 }
 
-TEST_F(Plugin, IsMdGanWhereAllHaveAsMuchData) {
+TEST_F(Plugin, EqualsMdGanWithEqualShards) {
   const std::string equal = kSmall + "--set world.workers=4 --iterations 20 ";
   const json mine = trained("train " + equal + "--set algorithm.name=md-gan-weighted --plugin mine.so --out mine");
   EXPECT_EQ(mine["weights_hash"], trained("train " + equal + "--out md-gan")["weights_hash"]);
@@ -64,7 +63,8 @@ TEST_F(Plugin, Sweeps) {
                                          "set = {run.iterations = 3, run.evaluate_every = 0}\n"
                                          "grid = {algorithm.name = [\"md-gan\", \"md-gan-weighted\"]}\n";
   EXPECT_EQ(trained("sweep two.toml --plugin mine.so --out two")["points"].size(), 2u);
-  EXPECT_EQ(trained("sweep two.toml --plugin mine.so --out two")["points"].size(), 2u) << "what is there already";
+  EXPECT_EQ(trained("sweep two.toml --plugin mine.so --out two")["points"].size(), 2u)
+      << "a second sweep reuses the finished runs";
 }
 
 TEST_F(Plugin, AnotherVersionIsRefusedBeforeItsCodeRuns) {
@@ -74,13 +74,13 @@ TEST_F(Plugin, AnotherVersionIsRefusedBeforeItsCodeRuns) {
   at = bytes.find('\0', at + 1) - 1;
   bytes[at] = bytes[at] == '0' ? '1' : '0';  // the last digit of the headers' hash
   std::ofstream(folder_ / "other.so", std::ios::binary) << bytes;
-  expect_refused("plan " + kMine + "--plugin other.so", "other.so was built for another agon (0.1.0_");
+  expect_refused("plan " + kMine + "--plugin other.so", "other.so was built for another agon version (0.1.0_");
 }
 
-TEST_F(Plugin, BadOnesAreRefusedInAMessage) {
+TEST_F(Plugin, InvalidFilesAreRejected) {
   std::ofstream(folder_ / "text.so") << "not a library";
-  expect_refused("plan " + kMine + "--plugin nowhere.so", "there is no plugin nowhere.so");
-  expect_refused("plan " + kMine + "--plugin text.so", "text.so holds no algorithm for agon");
+  expect_refused("plan " + kMine + "--plugin nowhere.so", "plugin nowhere.so does not exist");
+  expect_refused("plan " + kMine + "--plugin text.so", "text.so is not an agon plugin");
   expect_refused("plan " + kMine + "--plugin '" + build_folder() + "/lib/libagon.so'", "adds no algorithm");
   expect_refused("check md-gan-wighted --plugin mine.so", "did you mean \"md-gan-weighted\"?");
 }
@@ -88,10 +88,10 @@ TEST_F(Plugin, BadOnesAreRefusedInAMessage) {
 TEST_F(Plugin, TheTemplatePassesTheCheck) {
   const Outcome outcome = run("agon check md-gan-weighted --plugin mine.so --set algorithm.swap_epochs=0.5");
   EXPECT_EQ(outcome.code, 0) << outcome.out;
-  EXPECT_EQ(std::count(outcome.out.begin(), outcome.out.end(), '\n'), 6) << "a line for each thing";
+  EXPECT_EQ(std::count(outcome.out.begin(), outcome.out.end(), '\n'), 6) << "one line per requirement";
 }
 
-TEST_F(Plugin, ACrashIsNamedAfterItsTrial) {
+TEST_F(Plugin, ReportsACrashDuringCheck) {
   const pid_t child = start("agon check md-gan-weighted --plugin mine.so");
   ASSERT_TRUE(wait_for([&] { return contents(folder_ / "stdout").find("ok") != std::string::npos; }));
   kill(child, SIGSEGV);

@@ -1,4 +1,5 @@
-// The parts of spatial coevolution by hand: neighborhoods, tournaments, mutations, mixtures.
+// The host-side operators of spatial coevolution against hand-computed values: neighborhoods, tournaments, mutations,
+// mixtures.
 #include "algorithms/coevolution/coevolution.h"
 
 #include <cmath>
@@ -49,11 +50,14 @@ TEST(Torus, UnreachableNeighborsAreSkipped) {
   EXPECT_EQ(Torus(9, 3).neighborhood(4, {4}), Cells{4});
 }
 
-TEST(Torus, MirroredAsTheAuthorsProgram) {
-  EXPECT_EQ(Torus(9, 3).neighborhood(1, all_of(9), true), (Cells{1, 0, 6, 5, 4})) << "cell 3's, for cell 1";
-  EXPECT_EQ(Torus(9, 3).neighborhood(4, all_of(9), true), (Cells{4, 1, 7, 3, 5})) << "right on the diagonal";
+TEST(Torus, TransposedAsInTheAuthorsCode) {
+  EXPECT_EQ(Torus(9, 3).neighborhood(1, all_of(9), true), (Cells{1, 0, 6, 5, 4}))
+      << "cell 1 gets the neighbors of cell 3";
+  EXPECT_EQ(Torus(9, 3).neighborhood(4, all_of(9), true), (Cells{4, 1, 7, 3, 5}))
+      << "cells on the diagonal are unaffected";
   for (int64_t cell = 0; cell < 4; ++cell)
-    EXPECT_EQ(Torus(4, 2).neighborhood(cell, all_of(4), true).size(), 3u) << "and on 2 x 2";
+    EXPECT_EQ(Torus(4, 2).neighborhood(cell, all_of(4), true).size(), 3u)
+        << "a 2 x 2 grid has three members per neighborhood";
 }
 
 TEST(Torus, TheMostSquareGridOrTheRowsAskedFor) {
@@ -64,7 +68,7 @@ TEST(Torus, TheMostSquareGridOrTheRowsAskedFor) {
       {{"rows that do not fit", [] { Torus(6, 4); }, "a divisor of the number of cells", ErrorCode::kUsage}});
 }
 
-TEST(Tournament, TheBestOfTwoDifferentOnes) {
+TEST(Tournament, PicksTheBestOfTwoDistinctMembers) {
   std::vector<int> wins(4);
   constexpr int kRounds = 12000;
   for (int i = 0; i < kRounds; ++i) {
@@ -77,11 +81,11 @@ TEST(Tournament, TheBestOfTwoDifferentOnes) {
   EXPECT_NEAR(wins[0], kRounds / 6, 300);
   EXPECT_EQ(wins[2], 0);
   HostRandom random(1, RandomStream::kAlgorithm);
-  EXPECT_EQ(tournament({0.3, 0.1, 0.4}, 9, random), 1) << "more than there are: all";
+  EXPECT_EQ(tournament({0.3, 0.1, 0.4}, 9, random), 1) << "a tournament larger than the population includes everyone";
   EXPECT_EQ(tournament({0.3}, 2, random), 0);
 }
 
-TEST(Mutation, OfLearningRates) {
+TEST(Mutation, PerturbsLearningRates) {
   double sum = 0, square = 0, kept = 0;
   constexpr int kDraws = 40000;
   HostRandom random(2, RandomStream::kAlgorithm);
@@ -98,7 +102,7 @@ TEST(Mutation, OfLearningRates) {
   EXPECT_EQ(mutated_rate(2e-4, 1e-3, 1e-3, 0, random), 2e-4);
 }
 
-TEST(Mutation, OfMixtureWeights) {
+TEST(Mutation, PerturbsMixtureWeights) {
   HostRandom random(3, RandomStream::kAlgorithm);
   bool clipped = false;
   for (int i = 0; i < 1000; ++i) {
@@ -136,12 +140,12 @@ TEST(Mixture, SamplesComeInProportion) {
     const auto n = static_cast<int64_t>(weights.size());
     return sampled_members({all_of(n), weights, 0}, kCount, HostRandom(4, RandomStream::kAlgorithm));
   };
-  std::vector<double> share(3);
-  for (size_t m : picks({0.2, 0.0, 0.8})) share[m] += 1.0 / kCount;
-  EXPECT_NEAR(share[0], 0.2, 0.02);
-  EXPECT_EQ(share[1], 0);
-  EXPECT_NEAR(share[2], 0.8, 0.02);
-  // A small change of the weights changes few samples only.
+  std::vector<double> fraction(3);
+  for (size_t m : picks({0.2, 0.0, 0.8})) fraction[m] += 1.0 / kCount;
+  EXPECT_NEAR(fraction[0], 0.2, 0.02);
+  EXPECT_EQ(fraction[1], 0);
+  EXPECT_NEAR(fraction[2], 0.8, 0.02);
+  // A small change of the weights changes only a few samples.
   const auto a = picks({0.50, 0.50}), b = picks({0.51, 0.49});
   int64_t different = 0;
   for (size_t i = 0; i < a.size(); ++i) different += a[i] != b[i];

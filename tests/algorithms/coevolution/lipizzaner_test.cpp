@@ -1,5 +1,5 @@
-// Lipizzaner against its paper: the batched grid must equal cells that act one after the other, each with networks of
-// its own and real copies of its neighbors'; mixtures accept only what is better; the ring is learnt.
+// Lipizzaner: the batched grid must match a sequential reference in which each cell has its own models and real copies
+// of its neighbors'. Also tests the evolution and ranking of mixtures.
 #include "algorithms/coevolution/mixtures.h"
 #include "algorithms/core/context.h"
 #include "algorithms/metrics/evaluation.h"
@@ -11,12 +11,12 @@ namespace {
 
 using namespace training;
 
-/// A network of one participant, with everything that travels with it.
+/// Holds one participant's model, with its optimizer state.
 using Model = std::unique_ptr<BatchedModel>;
 
-class CellByCell {
+class SequentialLipizzaner {
  public:
-  CellByCell(const Settings& settings, const DataSource& data)
+  SequentialLipizzaner(const Settings& settings, const DataSource& data)
       : settings_(settings),
         context_(settings, data),
         gan_(context_.gan()),
@@ -24,8 +24,8 @@ class CellByCell {
         torus_(gan_.workers, settings.integer("algorithm.rows")),
         b_(gan_.batch),
         F_(settings.integer("algorithm.fitness_batches")),
-        moment_(device_, 1),
-        who_(device_, 1) {
+        tick_(device_, 1),
+        cell_id_(device_, 1) {
     for (int64_t c = 0; c < gan_.workers; ++c) {
       G_.push_back(model(gan_.generator.network, gan_.generator_options, c));
       D_.push_back(model(gan_.discriminator, gan_.discriminator_options, c));
@@ -46,7 +46,7 @@ class CellByCell {
   void epoch(int64_t cell, std::vector<Model>& next_G, std::vector<Model>& next_D) {
     cell_ = cell;
     const auto number = static_cast<uint32_t>(cell);
-    who_.set(std::span<const uint32_t>(&number, 1));
+    cell_id_.set(std::span<const uint32_t>(&number, 1));
     now_ = static_cast<uint64_t>(context_.world().iteration()) << 24;
     std::vector<int64_t> alive;
     for (int64_t c = 0; c < gan_.workers; ++c) alive.push_back(c);
@@ -58,15 +58,15 @@ class CellByCell {
     const size_t s = Gs.size();
     const int64_t loss_kind = settings_.flag("algorithm.mustangs") ? random(3).below(3) : -1;
 
-    // Each against each. A game is played by copies, because batch norm keeps what it sees.
+    // All-pairs fitness, computed on copies because forward passes update the batch norm statistics.
     std::vector<double> fit_G(s, 0), fit_D(s, 0);
     std::vector<std::vector<double>> fakes(s, std::vector<double>(s));
     for (size_t j = 0; j < s; ++j) {
-      const Model judge = copy_of(*Ds[j]);
-      fit_D[j] = on_real(*judge);
+      const Model discriminator = copy_of(*Ds[j]);
+      fit_D[j] = on_real(*discriminator);
       for (size_t i = 0; i < s; ++i) {
-        const Model player = copy_of(*Gs[i]);
-        const auto [g, d] = gan(*player, *judge);
+        const Model generator = copy_of(*Gs[i]);
+        const auto [g, d] = fake_losses(*generator, *discriminator);
         fit_G[i] += g, fakes[j][i] = d;
       }
     }
@@ -84,53 +84,53 @@ class CellByCell {
     const auto pick_D = static_cast<size_t>(tournament(fit_D, size, for_D));
     Model u = copy_of(*Gs[pick_G]), v = copy_of(*Ds[pick_D]);
 
-    // Training, against each other.
+    // Training.
     const int64_t batches = epoch_iterations(context_.shards().mean_size(), 1, b_),
                   skip = settings_.integer("algorithm.skip_discriminator");
     HostRandom rates_G = random(4), rates_D = random(5);
-    double rate_G = u->learning_rates()[0], rate_D = v->learning_rates()[0];
+    double rate_G = u->optimizer().learning_rates()[0], rate_D = v->optimizer().learning_rates()[0];
     for (int64_t t = 0; t < batches; ++t) {
       rate_G = mutated(rate_G, gan_.generator_options, rates_G);
       {
-        u->set_learning_rates({static_cast<float>(rate_G)});
-        const Model rival = copy_of(*v);
+        u->optimizer().set_learning_rates({static_cast<float>(rate_G)});
+        const Model opponent = copy_of(*v);
         const Samples fake = generate(*u);
-        const Tensor logits = discriminate(*rival, fake.x, 1);
-        ops::GanLoss op = loss(ops::GanRole::kGenerator, logits, fake.y, rival->output_gradient());
+        const Tensor logits = discriminate(*opponent, fake.x, 1);
+        ops::GanLoss op = loss(ops::GanRole::kGenerator, logits, fake.y, opponent->output_gradient());
         const ops::GanLossKind kinds[] = {ops::GanLossKind::kMinimax, ops::GanLossKind::kSquaredProbability,
                                           ops::GanLossKind::kNonSaturating};
         if (loss_kind >= 0) op.kind = kinds[loss_kind];
         device_->run(op);
-        u->backward(rival->backward(Grads::kInput), Grads::kParams);
-        u->step(1.0 / static_cast<double>(b_));
+        u->backward(opponent->backward(Grads::kInput), Grads::kParams);
+        u->optimizer().step(1.0 / static_cast<double>(b_));
         advance_tick();
       }
       if (t % (skip + 1) != 0) continue;
       rate_D = mutated(rate_D, gan_.discriminator_options, rates_D);
-      v->set_learning_rates({static_cast<float>(rate_D)});
-      const Model rival = copy_of(*u);
+      v->optimizer().set_learning_rates({static_cast<float>(rate_D)});
+      const Model opponent = copy_of(*u);
       BatchBuffer both(device_, 1, 2 * b_, gan_.sample(), gan_.conditional());
-      const Batch batch = both.view(1), real = batch.rows(0, b_), made = batch.rows(b_, b_);
-      const Samples fake = generate(*rival);
+      const Batch batch = both.view(1), real = batch.rows(0, b_), generated = batch.rows(b_, b_);
+      const Samples fake = generate(*opponent);
       std::vector<float> x(fake.x.size_per_replica());
       device_->download(x.data(), fake.x.data, x.size() * sizeof(float));
-      device_->upload(made.x.data, x.data(), x.size() * sizeof(float));
-      if (made.y) {
+      device_->upload(generated.x.data, x.data(), x.size() * sizeof(float));
+      if (generated.y) {
         const std::vector<int32_t> y = labels_.host();
-        device_->upload(made.y.data, y.data(), y.size() * sizeof(int32_t));
+        device_->upload(generated.y.data, y.data(), y.size() * sizeof(int32_t));
       }
       RandomKey data = context_.rng().worker_key(RandomStream::kSamples, static_cast<uint32_t>(t));
       data.workers += cell_;
       context_.shards().sample(data, static_cast<uint32_t>(batches), real);
-      const Tensor logits = discriminate(*v, batch.x, 2), slope = v->output_gradient();
+      const Tensor logits = discriminate(*v, batch.x, 2), dlogits = v->output_gradient();
       for (const auto& [role, first, y] :
-           {std::tuple{ops::GanRole::kReal, int64_t{0}, real.y}, std::tuple{ops::GanRole::kFake, b_, made.y}}) {
-        ops::GanLoss op = loss(role, logits.rows(first, b_), y, slope.rows(first, b_));
+           {std::tuple{ops::GanRole::kReal, int64_t{0}, real.y}, std::tuple{ops::GanRole::kFake, b_, generated.y}}) {
+        ops::GanLoss op = loss(role, logits.rows(first, b_), y, dlogits.rows(first, b_));
         op.scale = 1.f / static_cast<float>(b_);
         device_->run(op);
       }
       v->backward(Grads::kParams);
-      v->step();
+      v->optimizer().step();
       advance_tick();
     }
 
@@ -138,13 +138,13 @@ class CellByCell {
     const double real_v = on_real(*v);
     double sum_u = 0, sum_v = 0;
     for (size_t k = 0; k < s; ++k) {
-      const Model judge = copy_of(*Ds[k]), player = copy_of(*Gs[k]);
-      sum_u += gan(*u, *judge).first;
-      sum_v += gan(*player, *v).second;
+      const Model discriminator = copy_of(*Ds[k]), generator = copy_of(*Gs[k]);
+      sum_u += fake_losses(*u, *discriminator).first;
+      sum_v += fake_losses(*generator, *v).second;
     }
-    const double fitness_evaluator = static_cast<double>(F_ * static_cast<int64_t>(s));
-    const bool takes_u = s == 1 || sum_u / fitness_evaluator < fit_G[0];
-    const bool takes_v = s == 1 || sum_v / fitness_evaluator + real_v / static_cast<double>(F_) < fit_D[0];
+    const double passes = static_cast<double>(F_ * static_cast<int64_t>(s));
+    const bool takes_u = s == 1 || sum_u / passes < fit_G[0];
+    const bool takes_v = s == 1 || sum_v / passes + real_v / static_cast<double>(F_) < fit_D[0];
     replaced_ += (takes_u ? 1 : 0) + (takes_v ? 1 : 0), kept_ += (takes_u ? 0 : 1) + (takes_v ? 0 : 1);
     next_G.push_back(takes_u ? std::move(u) : copy_of(*G_[cell]));
     next_D.push_back(takes_v ? std::move(v) : copy_of(*D_[cell]));
@@ -168,8 +168,8 @@ class CellByCell {
       device_->download(values.data(), source[a].data, values.size() * sizeof(float));
       device_->upload(target[a].data, values.data(), values.size() * sizeof(float));
     }
-    to->set_steps(from.steps());
-    to->set_learning_rates(from.learning_rates());
+    to->optimizer().set_step_counts(from.optimizer().step_counts());
+    to->optimizer().set_learning_rates(from.optimizer().learning_rates());
     return to;
   }
 
@@ -182,8 +182,8 @@ class CellByCell {
   }
   void advance_tick() { ++now_; }
   RandomKey key(RandomStream stream, uint32_t draw) {
-    moment_.set(std::span<const uint64_t>(&now_, 1));
-    return {gan_.seed, static_cast<uint32_t>(stream), draw, who_.data(), moment_.data()};
+    tick_.set(std::span<const uint64_t>(&now_, 1));
+    return {gan_.seed, static_cast<uint32_t>(stream), draw, cell_id_.data(), tick_.data()};
   }
 
   Samples generate(BatchedModel& G) {
@@ -205,14 +205,18 @@ class CellByCell {
   Tensor discriminate(BatchedModel& D, const Tensor& x, int64_t groups) {
     return D.forward(x, {.groups = groups, .key = key(RandomStream::kDropout, 1)});
   }
-  ops::GanLoss loss(ops::GanRole role, const Tensor& logits, const Labels& labels, const Tensor& slope) {
+  ops::GanLoss loss(ops::GanRole role, const Tensor& logits, const Labels& labels, const Tensor& dlogits) {
     ops::GanLoss op = gan_.loss;
-    op.role = role, op.replicas = 1, op.batch = logits.batch;
-    op.logits = logits.block(), op.labels = labels.block(), op.dlogits = slope.block();
+    op.role = role;
+    op.replicas = 1;
+    op.batch = logits.batch;
+    op.logits = logits.block();
+    op.labels = labels.block();
+    op.dlogits = dlogits.block();
     return op;
   }
-  /// Sums over F batches of both sides' losses, as the device adds them up.
-  std::pair<double, double> gan(BatchedModel& G, BatchedModel& D) {
+  /// Returns the generator's and the discriminator's loss, each summed over F batches on the device.
+  std::pair<double, double> fake_losses(BatchedModel& G, BatchedModel& D) {
     Buffer<float> g(device_, 1), d(device_, 1);
     for (int64_t f = 0; f < F_; ++f, advance_tick()) {
       const Samples fake = generate(G);
@@ -252,8 +256,8 @@ class CellByCell {
   const Torus torus_;
   const int64_t b_, F_;
   std::vector<Model> G_, D_;
-  Buffer<uint64_t> moment_;
-  Buffer<uint32_t> who_;
+  Buffer<uint64_t> tick_;
+  Buffer<uint32_t> cell_id_;
   TensorBuffer z_;
   LabelBuffer labels_;
   int64_t cell_ = 0;
@@ -284,13 +288,13 @@ TEST(Lipizzaner, EqualsCellsThatActOneByOne) {
            {"2 x 2, Mustangs", kRing, {"world.workers=4", "algorithm.mustangs=true"}},
            {"1 x 3, all in a tournament", kRing, {"world.workers=3", "algorithm.rows=1", "algorithm.tournament=3"}},
            {"2 x 3, D each batch", kRing, {"world.workers=6", "algorithm.skip_discriminator=0"}},
-           {"rates too large to be good", kRing, {"world.workers=4", "generator.learning_rate=0.5"}},
+           {"diverging learning rate", kRing, {"world.workers=4", "generator.learning_rate=0.5"}},
            {"labels, batch norm and dropout", kStrokes, {"world.workers=4", "gan.loss=least-squares"}}}) {
     SCOPED_TRACE(row.name);
     const Settings s = grid(row.base, row.overrides);
     Trainer trainer(s, data_of(s));
     trainer.fit();
-    CellByCell reference(s, data_of(s));
+    SequentialLipizzaner reference(s, data_of(s));
     for (int i = 0; i < 3; ++i) reference.iterate();
     const auto models = trainer.context().state().models();
     for (int64_t c = 0; c < s.integer("world.workers"); ++c) {
@@ -298,18 +302,21 @@ TEST(Lipizzaner, EqualsCellsThatActOneByOne) {
       EXPECT_EQ(models.at("generators")->replica_weights(c), reference.G(c).replica_weights(0)) << "u of " << c;
       EXPECT_EQ(models.at("discriminators")->replica_weights(c), reference.D(c).replica_weights(0)) << "v of " << c;
       EXPECT_EQ(models.at("generators")->replica_state(c), reference.G(c).replica_state(0));
-      EXPECT_EQ(models.at("generators")->learning_rates()[at], reference.G(c).learning_rates()[0]);
-      EXPECT_EQ(models.at("discriminators")->learning_rates()[at], reference.D(c).learning_rates()[0]);
-      EXPECT_EQ(models.at("discriminators")->steps()[at], reference.D(c).steps()[0]);
+      EXPECT_EQ(models.at("generators")->optimizer().learning_rates()[at],
+                reference.G(c).optimizer().learning_rates()[0]);
+      EXPECT_EQ(models.at("discriminators")->optimizer().learning_rates()[at],
+                reference.D(c).optimizer().learning_rates()[0]);
+      EXPECT_EQ(models.at("discriminators")->optimizer().step_counts()[at],
+                reference.D(c).optimizer().step_counts()[0]);
     }
     replaced += reference.replaced_, kept += reference.kept_;
   }
-  EXPECT_GT(replaced, 0) << "the rows must see both ends of a comparison";
+  EXPECT_GT(replaced, 0) << "the cases must cover both replacing and keeping a member";
   EXPECT_GT(kept, 0);
 }
 
-TEST(Lipizzaner, MixturesStayWhenNothingIsBetter) {
-  // Equal generators: any mixture makes the same samples, and none is strictly better than the first.
+TEST(Lipizzaner, MixturesChangeOnlyOnImprovement) {
+  // With identical generators, all mixtures produce the same samples, so no child is strictly better.
   const Settings s = grid(kRing, {"world.workers=9", "generator.learning_rate=0", "gan.shared_init=true",
                                   "algorithm.mixture_sigma=0.5", "algorithm.rate_mutation=0"});
   Trainer trainer(s, data_of(s));
@@ -319,7 +326,7 @@ TEST(Lipizzaner, MixturesStayWhenNothingIsBetter) {
 }
 
 TEST(Learning, MixturesComeCloserToTheData) {
-  // Generators that never learn, but differ: only the weights can improve.
+  // The generators differ but are frozen, so only the mixture weights can improve.
   const Settings s =
       grid(kRing, {"world.workers=9", "algorithm.mixture_sigma=0.2", "generator.init=torch", "eval.samples=2000"});
   const DataSource data = data_of(s, 2000);
@@ -357,7 +364,7 @@ TEST(Learning, MixturesComeCloserToTheData) {
   }
 }
 
-/// Points [count, 2] of a generator or a mixture.
+/// Returns points [count, 2] sampled from a generator or a mixture.
 std::vector<float> points_of(Generator generator, int64_t count) {
   const Tensor x = generator.sample(std::vector<int32_t>(count), 5, RandomStream::kSampling, 0);
   std::vector<float> points(x.size_per_replica());
@@ -365,7 +372,7 @@ std::vector<float> points_of(Generator generator, int64_t count) {
   return points;
 }
 
-TEST(Lipizzaner, ARunMakesTheMixtureThatWasRankedFirst) {
+TEST(Lipizzaner, OutputsTheTopRankedMixture) {
   const Settings s = grid(kRing, {"world.workers=6", "run.evaluate_every=3", "gan.shared_init=false"});
   Trainer trainer(s, data_of(s));
   const Summary summary = trainer.fit();
@@ -374,7 +381,7 @@ TEST(Lipizzaner, ARunMakesTheMixtureThatWasRankedFirst) {
   const GeneratorMixture& best =
       *std::find_if(mixtures.begin(), mixtures.end(), [&](const GeneratorMixture& m) { return m.holder == first; });
 
-  // Each sample is one of the members' own, and each member is asked as often as its weight says.
+  // Each sample comes from one member, and members are drawn in proportion to their weights.
   constexpr int64_t kCount = 4000;
   const std::vector<float> mixed = points_of(trainer.generator(), kCount);
   std::vector<int64_t> given(best.members.size());
@@ -388,7 +395,7 @@ TEST(Lipizzaner, ARunMakesTheMixtureThatWasRankedFirst) {
   for (size_t m = 0; m < given.size(); ++m)
     EXPECT_NEAR(static_cast<double>(given[m]) / kCount, best.weights[m], 0.03) << "member " << m;
 
-  // The file holds all of them.
+  // The saved file contains all members.
   const ScratchFolder folder;
   const std::string path = folder.path() + "/generator.safetensors";
   trainer.generator().save(path);
@@ -412,16 +419,16 @@ TEST(Lipizzaner, RanksTheMixturesOfAllCells) {
   EXPECT_EQ(summary.scores->to_json()["ranking"].size(), 6u);
 }
 
-TEST(Lipizzaner, RefusesWhatDoesNotFit) {
+TEST(Lipizzaner, RejectsInvalidSettings) {
   const auto start_grid = [](std::vector<std::string> overrides) {
     overrides.insert(overrides.begin(), kGrid.begin(), kGrid.end());
     return start(kRing, overrides);
   };
   expect_refused(
       {{"rows", start_grid({"world.workers=6", "algorithm.rows=4"}), "algorithm.rows is 4", ErrorCode::kUsage},
-       {"as shipped, not square", start_grid({"world.workers=6", "algorithm.reference_impl=true"}),
+       {"reference_impl, not square", start_grid({"world.workers=6", "algorithm.reference_impl=true"}),
         "2 rows and 3 columns", ErrorCode::kUsage},
-       {"as shipped, with a partition", start_grid({"world.workers=4", "algorithm.reference_impl=true"}),
+       {"reference_impl, with a partition", start_grid({"world.workers=4", "algorithm.reference_impl=true"}),
         "no data partition", ErrorCode::kUsage},
        {"tournament", start_grid({"algorithm.tournament=0"}), "algorithm.tournament", ErrorCode::kUsage}});
 }

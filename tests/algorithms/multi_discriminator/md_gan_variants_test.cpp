@@ -1,4 +1,5 @@
-// What MD-GAN's paper leaves open (section VII): asynchronous updates, compression, liars, fewer discriminators.
+// The MD-GAN variants of the paper's section VII: asynchronous updates, compression, Byzantine workers, fewer
+// discriminators.
 #include <set>
 
 #include "algorithms/multi_discriminator/feedback.h"
@@ -9,13 +10,13 @@ namespace {
 
 using namespace training;
 
-TEST(MdGanAsync, EqualsWorkersOneByOne) {
+TEST(MdGanAsync, MatchesSequentialReference) {
   for (const std::string& base : {kRing, kStrokes}) {
     const Settings s =
         settings_of(base, {"algorithm.name=md-gan-async", "run.iterations=11", "algorithm.swap_epochs=0"});
     Trainer trainer(s, data_of(s));
     trainer.fit();
-    OneByOne reference(s, data_of(s));
+    SequentialReference reference(s, data_of(s));
     for (int i = 0; i < 11; ++i) reference.async_iteration();
     const auto models = trainer.context().state().models();
     expect_close(models.at("generator")->replica_weights(0), reference.G(0).replica_weights(0), 0, "G");
@@ -25,26 +26,26 @@ TEST(MdGanAsync, EqualsWorkersOneByOne) {
   }
 }
 
-TEST(MdGanAsync, FastWorkersAreHeardMoreOften) {
-  // Computing takes all the time here: 1e4 operations a second.
+TEST(MdGanAsync, FastWorkersSendMoreFeedback) {
+  // At 1e4 FLOP/s, computation dominates the simulated time.
   const Settings s = settings_of(kRing, {"algorithm.name=md-gan-async", "run.iterations=400", "sim.spread=0.6",
                                          "sim.worker_flops=1e4", "sim.latency=0", "algorithm.swap_epochs=0"});
   Trainer trainer(s, data_of(s));
   const Summary summary = trainer.fit();
   const LinkSimulator& network = *trainer.context().gan().links;
-  int64_t heard = 0;
+  int64_t received = 0;
   double speeds = 0;
   for (int64_t n = 0; n < 5; ++n) speeds += 1 / network.compute_seconds(n, 1, 1);
   for (int64_t n = 0; n < 5; ++n) {
     const Traffic sent = summary.comm_stats.sent(MessageKind::kFeedback, n);
-    heard += sent.messages;
+    received += sent.messages;
     EXPECT_NEAR(static_cast<double>(sent.messages), 400 / network.compute_seconds(n, 1, 1) / speeds, 3) << n;
     EXPECT_EQ(summary.comm_stats.received(MessageKind::kBatches, n).messages, 2 * (1 + sent.messages));
   }
-  EXPECT_EQ(heard, 400);
+  EXPECT_EQ(received, 400);
 }
 
-TEST(MdGanAsync, StragglersHoldNobodyUp) {
+TEST(MdGanAsync, DoesNotWaitForStragglers) {
   const std::vector<std::string> slow{"sim.straggler_chance=0.1", "sim.straggler_slowdown=50",
                                       "sim.worker_flops=1e6",     "sim.latency=0",
                                       "algorithm.swap_epochs=0",  "run.iterations=200"};
@@ -53,11 +54,11 @@ TEST(MdGanAsync, StragglersHoldNobodyUp) {
     overrides.push_back(fmt::format("algorithm.name={}", name));
     return train(settings_of(kRing, overrides)).seconds_simulated;
   };
-  // MD-GAN hears five workers in each iteration, so that as many feedbacks take a fifth of its iterations.
+  // Synchronous MD-GAN applies five feedbacks per iteration, so it needs a fifth of the iterations for the same number.
   EXPECT_LT(seconds("md-gan-async"), seconds("md-gan") / 5) << "synchronous MD-GAN waits for the slowest";
 }
 
-TEST(Overlap, HidesWhatTheServerGenerates) {
+TEST(Overlap, HidesGenerationTime) {
   const auto planned = [](const char* overlap, const char* worker_flops) {
     const Settings s = settings_of(
         kRing, {"run.iterations=100", "sim.kind=links", "sim.latency=0", "sim.bandwidth=1e15",
@@ -65,16 +66,16 @@ TEST(Overlap, HidesWhatTheServerGenerates) {
     return plan(s, shape_of(data_of(s)));
   };
   for (const char* worker_flops : {"sim.worker_flops=1e5", "sim.worker_flops=1e9"}) {
-    const nlohmann::json apart = planned("algorithm.overlap=false", worker_flops);
-    const nlohmann::json together = planned("algorithm.overlap=true", worker_flops);
+    const nlohmann::json sequential = planned("algorithm.overlap=false", worker_flops);
+    const nlohmann::json overlapped = planned("algorithm.overlap=true", worker_flops);
     const double rate = std::strtod(std::strchr(worker_flops, '=') + 1, nullptr);
-    const double server = apart["flops"]["server_per_iteration"].get<double>() / 1e6;
-    const double worker = apart["flops"]["worker_per_iteration"].get<double>() / rate;
-    const double generating = apart["flops"]["generator"].get<double>() * 5 / 1e6;
-    EXPECT_NEAR(apart["seconds_simulated"].get<double>(), 100 * (server + worker), 1e-3 * 100 * (server + worker));
+    const double server = sequential["flops"]["server_per_iteration"].get<double>() / 1e6;
+    const double worker = sequential["flops"]["worker_per_iteration"].get<double>() / rate;
+    const double generating = sequential["flops"]["generator"].get<double>() * 5 / 1e6;
+    EXPECT_NEAR(sequential["seconds_simulated"].get<double>(), 100 * (server + worker), 1e-3 * 100 * (server + worker));
     const double hidden = generating + 100 * (std::max(generating, worker) + server - generating);
-    EXPECT_NEAR(together["seconds_simulated"].get<double>(), hidden, 1e-3 * hidden);
-    EXPECT_EQ(together["traffic"], apart["traffic"]);
+    EXPECT_NEAR(overlapped["seconds_simulated"].get<double>(), hidden, 1e-3 * hidden);
+    EXPECT_EQ(overlapped["traffic"], sequential["traffic"]);
   }
 }
 
@@ -94,10 +95,10 @@ TEST(Compression, BytesByHand) {
   EXPECT_EQ(bytes({"algorithm.compress_feedback=bf16"})["feedback"], 4 * 784 * 2);
 }
 
-TEST(Compression, WhatItLostIsKeptWhenSomebodyElseIsLost) {
+TEST(Compression, ResidualsSurviveAWorkerFailure) {
   const std::vector<std::string> settings{"algorithm.compress_feedback=top-k", "algorithm.error_feedback=true",
                                           "run.iterations=3", "algorithm.swap_epochs=0"};
-  const auto lost = [&](const char* crash) {
+  const auto residuals = [&](const char* crash) {
     std::vector<std::string> all = settings;
     all.push_back(crash);
     const Settings s = settings_of(kStrokes, all);
@@ -112,13 +113,13 @@ TEST(Compression, WhatItLostIsKeptWhenSomebodyElseIsLost) {
     }
     return workers;
   };
-  const auto all = lost("world.crash=[]"), left = lost("world.crash=[\"3:0\"]");
+  const auto all = residuals("world.crash=[]"), left = residuals("world.crash=[\"3:0\"]");
   ASSERT_EQ(all.size(), 3u);
   EXPECT_NE(all[1], all[2]);
-  EXPECT_EQ(left, (std::vector<std::vector<float>>{all[1], all[2]})) << "each follows its worker";
+  EXPECT_EQ(left, (std::vector<std::vector<float>>{all[1], all[2]})) << "each residual stays with its worker";
 }
 
-TEST(Compression, ChangesWhatIsLearnt) {
+TEST(Compression, ChangesTheResult) {
   const std::string plain = train(settings_of(kStrokes, {})).weights_hash;
   std::set<std::string> hashes{plain};
   for (const char* key : {"algorithm.compress_batches=int8", "algorithm.compress_feedback=int8",
@@ -130,35 +131,35 @@ TEST(Compression, ChangesWhatIsLearnt) {
       train(settings_of(kStrokes, {"algorithm.compress_feedback=top-k"})).weights_hash);
 }
 
-TEST(ByzantineWorkers, SayWhatTheyAreToldTo) {
+TEST(ByzantineWorkers, ApplyTheConfiguredAttack) {
   const auto device = open_device("cpu", 1);
   const World world(device, 6, 3);
-  for (const char* lie : {"sign-flip", "random", "constant", "free-rider"}) {
-    SCOPED_TRACE(lie);
+  for (const char* attack : {"sign-flip", "random", "constant", "free-rider"}) {
+    SCOPED_TRACE(attack);
     const ByzantineWorkers byzantine(
-        settings_of(kRing, {"algorithm.byzantine_workers=2", fmt::format("algorithm.attack={}", lie),
+        settings_of(kRing, {"algorithm.byzantine_workers=2", fmt::format("algorithm.attack={}", attack),
                             "algorithm.attack_scale=3"}),
         6, 3);
     TensorBuffer feedback(device, 6, 50, {1, 1, 2});
-    std::vector<float> said(600);
-    for (size_t i = 0; i < said.size(); ++i) said[i] = static_cast<float>(1 + i);
-    feedback.set(said);
+    std::vector<float> sent_values(600);
+    for (size_t i = 0; i < sent_values.size(); ++i) sent_values[i] = static_cast<float>(1 + i);
+    feedback.set(sent_values);
     byzantine.apply_attack(world, feedback);
-    const std::vector<float> heard = feedback.host();
+    const std::vector<float> received = feedback.host();
     int64_t count = 0;
     for (int64_t n = 0; n < 6; ++n) {
       count += byzantine.is_byzantine(n) ? 1 : 0;
       double squares = 0;
       for (size_t i = static_cast<size_t>(100 * n); i < static_cast<size_t>(100 * (n + 1)); ++i) {
-        squares += static_cast<double>(heard[i]) * static_cast<double>(heard[i]) / 100;
-        const std::string kind = byzantine.is_byzantine(n) ? lie : "truth";
+        squares += static_cast<double>(received[i]) * static_cast<double>(received[i]) / 100;
+        const std::string kind = byzantine.is_byzantine(n) ? attack : "truth";
         if (kind == "random") continue;
-        EXPECT_EQ(heard[i], kind == "truth"       ? said[i]
-                            : kind == "sign-flip" ? -3 * said[i]
-                            : kind == "constant"  ? 3.f
-                                                  : 0.f);
+        EXPECT_EQ(received[i], kind == "truth"       ? sent_values[i]
+                               : kind == "sign-flip" ? -3 * sent_values[i]
+                               : kind == "constant"  ? 3.f
+                                                     : 0.f);
       }
-      if (byzantine.is_byzantine(n) && std::string(lie) == "random") {
+      if (byzantine.is_byzantine(n) && std::string(attack) == "random") {
         EXPECT_NEAR(std::sqrt(squares), 3, 0.8);
       }
     }
@@ -177,13 +178,13 @@ TEST(ByzantineWorkers, FreeRidersDoNothing) {
   for (int64_t n = 0; n < 5; ++n) {
     const bool works = !std::binary_search(idle.begin(), idle.end(), n);
     EXPECT_EQ(summary.comm_stats.flops(n) > 0, works);
-    EXPECT_EQ(D.steps()[n], works ? 6 : 0) << "worker " << n;
-    EXPECT_EQ(summary.comm_stats.sent(MessageKind::kFeedback, n).messages, 6) << "of zeros";
+    EXPECT_EQ(D.optimizer().step_counts()[n], works ? 6 : 0) << "worker " << n;
+    EXPECT_EQ(summary.comm_stats.sent(MessageKind::kFeedback, n).messages, 6) << "free riders send zeros";
   }
 }
 
-TEST(ByzantineWorkers, AreOutvoted) {
-  // Five workers, one batch: the honest say 1, 2, 3, 4; the liar shouts.
+TEST(ByzantineWorkers, RobustAggregationIgnoresThem) {
+  // Five workers, one batch: the honest ones send 1, 2, 3, 4, and the Byzantine one sends -1e6.
   const auto device = open_device("cpu", 1);
   World world(device, 5, 1);
   TensorBuffer feedback(device, 5, 1, {1, 1, 1}), sum(device, 1, 1, {1, 1, 1});
@@ -200,20 +201,20 @@ TEST(ByzantineWorkers, AreOutvoted) {
       {{"too few for krum",
         start(kRing, {"algorithm.aggregation=krum", "algorithm.kappa=2", "algorithm.byzantine_workers=1"}),
         "needs 5 workers", ErrorCode::kUsage},
-       {"dropout made ahead",
+       {"overlap with dropout",
         start(kRing, {"algorithm.overlap=true", "generator.layers=[\"dropout 0.5\", \"dense 2\"]"}),
-        "does not go with dropout", ErrorCode::kUsage},
-       {"spectral norm made ahead",
+        "does not support dropout", ErrorCode::kUsage},
+       {"overlap with spectral norm",
         start(kRing,
               {"algorithm.overlap=true", "generator.layers=[{layer = \"dense\", units = 2, spectral_norm = 1}]"}),
-        "does not go with spectral_norm", ErrorCode::kUsage},
+        "does not support spectral_norm", ErrorCode::kUsage},
        {"too few to trim", start(kRing, {"algorithm.aggregation=trimmed-mean", "algorithm.byzantine_workers=3"}),
         "needs 7 workers", ErrorCode::kUsage},
-       {"more liars than workers", start(kRing, {"algorithm.byzantine_workers=6"}), "algorithm.byzantine_workers",
+       {"more attackers than workers", start(kRing, {"algorithm.byzantine_workers=6"}), "algorithm.byzantine_workers",
         ErrorCode::kUsage}});
 }
 
-TEST(Roaming, DiscriminatorsTravelAmongWorkers) {
+TEST(Swaps, FewerDiscriminatorsVisitAllWorkers) {
   // Two discriminators among five workers, a swap every 2 iterations.
   const Settings s = settings_of(kRing, {"algorithm.discriminators=2", "algorithm.swap_optimizer_state=transfer",
                                          "algorithm.swap_epochs=0.25", "run.iterations=40"});
@@ -224,25 +225,26 @@ TEST(Roaming, DiscriminatorsTravelAmongWorkers) {
   int64_t received = 0;
   for (int64_t n = 0; n < 5; ++n) {
     const int64_t batches = summary.comm_stats.received(MessageKind::kBatches, n).messages;
-    EXPECT_GT(batches, 0) << "everybody's data are seen";
+    EXPECT_GT(batches, 0) << "every shard is used";
     received += batches;
   }
-  EXPECT_EQ(received, 40 * 2 * 2) << "two hosts get two batches in each iteration";
+  EXPECT_EQ(received, 40 * 2 * 2) << "two owners receive two batches per iteration";
   const Traffic moved = summary.comm_stats.total(MessageKind::kDiscriminators);
   EXPECT_GT(moved.messages, 20);
   EXPECT_LE(moved.messages, 40);
   EXPECT_EQ(moved.bytes, moved.messages * 4 * model.model_floats(/*with_optimizer_state=*/true));
   expect_refused(
-      {{"moments stay", start(kRing, {"algorithm.discriminators=2"}), "swap_moments", ErrorCode::kUsage},
+      {{"optimizer state is kept", start(kRing, {"algorithm.discriminators=2"}), "algorithm.swap_optimizer_state",
+        ErrorCode::kUsage},
        {"faults",
         start(kRing, {"algorithm.discriminators=2", "algorithm.swap_optimizer_state=reset", "world.crash_every=4"}),
-        "no faults", ErrorCode::kUsage},
+        "does not support scheduled failures", ErrorCode::kUsage},
        {"k > n_D",
         start(kRing, {"algorithm.discriminators=2", "algorithm.swap_optimizer_state=reset", "algorithm.kappa=3"}),
         "at most", ErrorCode::kUsage}});
 }
 
-TEST(Learning, OpenQuestionsCoverTheRing) {
+TEST(Learning, MdGanVariantsCoverTheRing) {
   for (const std::vector<std::string>& overrides : std::vector<std::vector<std::string>>{
            {"algorithm.compress_batches=int8", "algorithm.compress_feedback=int8"},
            {"algorithm.byzantine_workers=1", "algorithm.attack_scale=10", "algorithm.aggregation=median",

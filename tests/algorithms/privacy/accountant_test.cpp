@@ -1,4 +1,4 @@
-// Epsilon against Google's dp-accounting 0.6.0 (RdpAccountant with its own orders).
+// Epsilon against Google's dp-accounting 0.6.0 (RdpAccountant with its default orders).
 #include <gtest/gtest.h>
 
 #include "algorithms/privacy/accountant.h"
@@ -34,7 +34,7 @@ TEST(Accountant, EqualsDpAccounting) {
         << "rate " << row.rate << ", noise " << row.noise << ", " << row.steps << " steps, delta " << row.delta;
 }
 
-TEST(Accountant, ChargesNothingForNoStep) { EXPECT_EQ(Accountant(0.01, 1).epsilon(0, 1e-5), 0); }
+TEST(Accountant, IsZeroWithoutSteps) { EXPECT_EQ(Accountant(0.01, 1).epsilon(0, 1e-5), 0); }
 
 }  // namespace
 }  // namespace agon

@@ -1,5 +1,5 @@
-// What a private step is made of: each sample's gradient norm against the gradient itself, what a sample can change in
-// their sum, noise and Poisson samples against their distributions.
+// The parts of a DP-SGD step: per-sample gradient norms, the sensitivity of the clipped sum, and the distributions of
+// the noise and of Poisson sampling.
 #include "algorithms/privacy/dp_sgd.h"
 #include "algorithms/core/gan.h"
 #include "tests/engine/nn/model_case.h"
@@ -36,7 +36,7 @@ double squared_norm(const std::vector<float>& values) {
   return sum;
 }
 
-/// A discriminator's pass over real samples, each of which counts as much as its `squares` say.
+/// Runs a discriminator on real samples, and clips their gradients according to given squared norms.
 class RealPass {
  public:
   explicit RealPass(const Row& row)
@@ -45,29 +45,29 @@ class RealPass {
         model_(make_model(case_, device_, false)),
         x_(device_, kReplicas, row.batch, row.input),
         labels_(device_, kReplicas, row.batch),
-        squares_(device_, kReplicas * row.batch) {
-    x_.set(case_.x);
+        sq_norms_(device_, kReplicas * row.batch) {
     labels_.set(std::vector<int32_t>(kReplicas * row.batch, 1));
   }
 
   std::vector<float> norms() {
     loss();
-    squares_.set(std::vector<float>(squares_.size(), 0.f));
-    model_.add_norms(model_.output_gradient(), squares());
-    return squares_.host();
+    sq_norms_.set(std::vector<float>(sq_norms_.size(), 0.f));
+    clipping_.add_sq_norms(model_.output_gradient(), sq_norms());
+    return sq_norms_.host();
   }
-  /// The sum of gradients clipped to `clip`, for each replica.
+  /// Returns each replica's sum of per-sample gradients, clipped to `clip`.
   std::vector<std::vector<float>> sum(const std::vector<float>& squared_norms, float clip) {
-    squares_.set(squared_norms);
+    sq_norms_.set(squared_norms);
     loss();
-    model_.backward_clipped(model_.output_gradient(), squares(), clip);
+    clipping_.backward_clipped(model_.output_gradient(), sq_norms(), clip);
     const int64_t P = model_.network().parameters();
     return host(*device_, {model_.gradients().data, kReplicas, 1, {1, 1, P}, model_.gradients().stride});
   }
 
  private:
-  StridedPtr<float> squares() const { return {squares_.data(), case_.row.batch}; }
+  StridedPtr<float> sq_norms() const { return {sq_norms_.data(), case_.row.batch}; }
   void loss() {
+    x_.set(case_.x);  // backward_clipped() zeroes the input of dropped samples
     const Tensor logits = model_.forward(x_, {.key = {.seed = 5, .stream = 1}});
     device_->run(ops::GanLoss{.kind = ops::GanLossKind::kLeastSquares,
                               .role = ops::GanRole::kReal,
@@ -82,28 +82,29 @@ class RealPass {
   const Case case_;
   std::shared_ptr<Device> device_;
   BatchedModel model_;
+  PerSampleClipping clipping_{model_};
   TensorBuffer x_;
   LabelBuffer labels_;
-  Buffer<float> squares_;
+  Buffer<float> sq_norms_;
 };
 
-TEST(PrivateStep, ASampleChangesTheSumByItsNormOrTheClip) {
+TEST(DpSgdStep, ASampleChangesTheSumByItsNormOrTheClip) {
   for (const Row& row : kRows) {
     SCOPED_TRACE(row.name);
     RealPass pass(row);
-    const std::vector<float> squares = pass.norms();
-    std::vector<float> sorted = squares;
+    const std::vector<float> sq_norms = pass.norms();
+    std::vector<float> sorted = sq_norms;
     std::nth_element(sorted.begin(), sorted.begin() + std::ssize(sorted) / 2, sorted.end());
     const float clip = std::sqrt(sorted[sorted.size() / 2]);  // half of the samples are clipped
-    const auto with_all = pass.sum(squares, clip);
+    const auto with_all = pass.sum(sq_norms, clip);
     for (int64_t b = 0; b < row.batch; ++b) {
-      std::vector<float> others = squares;
+      std::vector<float> others = sq_norms;
       for (int64_t r = 0; r < kReplicas; ++r) others[r * row.batch + b] = INFINITY;
       const auto without = pass.sum(others, clip);
       for (int64_t r = 0; r < kReplicas; ++r) {
         std::vector<float> change = with_all[r];
         for (size_t i = 0; i < change.size(); ++i) change[i] -= without[r][i];
-        const double norm = std::sqrt(squares[r * row.batch + b]);
+        const double norm = std::sqrt(sq_norms[r * row.batch + b]);
         EXPECT_GT(norm, 0);
         EXPECT_NEAR(std::sqrt(squared_norm(change)), std::min<double>(norm, clip), 2e-5 * clip)
             << "sample " << b << " of replica " << r << ", whose gradient has norm " << norm;
@@ -114,7 +115,7 @@ TEST(PrivateStep, ASampleChangesTheSumByItsNormOrTheClip) {
 
 // A malicious server chooses the layers and the clipping norm. The generated samples are zero and no layer has a bias,
 // so the gradient of a step consists of the real samples' contributions and the noise.
-TEST(PrivateStep, ClipsUnderAdversarialScales) {
+TEST(DpSgdStep, ClipsUnderAdversarialScales) {
   const struct {
     const char* name;
     const char* layers;  // {0} is a layer with weights
@@ -163,45 +164,45 @@ TEST(PrivateStep, ClipsUnderAdversarialScales) {
   }
 }
 
-TEST(PrivateStep, AddsNewNoiseToEveryWeight) {
-  const Row row{"", R"([{"layer": "conv2d", "filters": 20, "kernel": 5}, "flatten", "dense 30"])", {9, 9, 8}, 2};
-  const Case c(row, 2);
-  const auto device = test_device(1);
-  BatchedModel model(device, c.network, {.replicas = 2, .optimizer = {.kind = "sgd", .learning_rate = 1}});
-  const TensorBuffer x(device, 2, row.batch, row.input);
-  const Buffer<uint64_t> draws(device, 1);
+// The noise has a standard deviation of noise_multiplier * max_grad_norm / b = 0.5. "scale 0" makes all gradients zero,
+// so a step of SGD at rate 1 subtracts the noise.
+TEST(DpSgdStep, AddsNewNoiseToEveryWeight) {
+  const Settings settings = training::settings_of(
+      training::kRing,
+      {R"(discriminator.layers=["dense 200", {layer = "conv2d", filters = 90, kernel = 1}, "dense heads", "scale 0"])",
+       "discriminator.optimizer=sgd", "discriminator.learning_rate=1", "privacy.noise_multiplier=2.5",
+       "privacy.max_grad_norm=1", "privacy.delta=1e-5"});
+  TrainContext context(settings, training::data_of(settings));
+  Discriminators D(context);
+  const BatchedModel& model = D.model();
   std::vector<std::vector<float>> noise;
   for (int step = 0; step < 2; ++step) {
     const std::vector<float> before[] = {model.replica_weights(0), model.replica_weights(1)};
-    model.forward(x);
-    const Tensor dy = model.output_gradient();
-    device->run(ops::Fill{2, dy.size_per_replica(), dy.block()});
-    device->run(ops::Advance{draws.data()});
-    model.train_step(dy, 1.0, {0.5, {.seed = 7, .stream = 14, .iteration = draws.data()}});
+    D.step(0);
     for (int r = 0; r < 2; ++r) {
       noise.push_back(model.replica_weights(r));
       for (size_t i = 0; i < noise.back().size(); ++i) noise.back()[i] -= before[r][i];
     }
   }
-  const auto P = static_cast<double>(c.network->parameters());
+  const auto P = static_cast<double>(model.network().parameters());
   for (size_t a = 0; a < noise.size(); ++a) {
     EXPECT_NEAR(squared_norm(noise[a]) / P, 0.25, 0.25 * 5 * std::sqrt(2 / P));
     for (size_t b = 0; b < a; ++b) {
       double product = 0;
       for (size_t i = 0; i < noise[a].size(); ++i) product += static_cast<double>(noise[a][i]) * noise[b][i];
-      EXPECT_NEAR(product / P, 0, 0.25 * 5 / std::sqrt(P)) << a << " and " << b << " are alike";
+      EXPECT_NEAR(product / P, 0, 0.25 * 5 / std::sqrt(P)) << a << " and " << b << " are correlated";
     }
   }
 }
 
-TEST(PrivateStep, DrawsEverySampleWithTheSameChance) {
+TEST(DpSgdStep, PoissonSamplingIsUniformAndIndependent) {
   const Settings settings = training::settings_of(
       training::kRing, {"privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=1e-5"});
   TrainContext context(settings, training::data_of(settings));  // 5 workers, of 40 samples each, b = 5
   constexpr int kDraws = 4000;
   constexpr double kRate = 5. / 40;
   std::vector<int> times(40);
-  double squares = 0;
+  double squared_deviations = 0;
   for (int draw = 0; draw < kDraws; ++draw) {
     const DpSgd::PoissonBatch drawn = context.privacy()->sample({1, 3});
     std::vector<int32_t> positions(2 * drawn.rows);
@@ -211,10 +212,11 @@ TEST(PrivateStep, DrawsEverySampleWithTheSameChance) {
     int count = 0;
     for (int64_t i = drawn.rows; i < 2 * drawn.rows; ++i)
       if (norms[i] == 0) ++times.at(positions[i]), ++count;
-    squares += (count - 5.) * (count - 5.);
+    squared_deviations += (count - 5.) * (count - 5.);
   }
   for (const int count : times) EXPECT_NEAR(count, kDraws * kRate, 5 * std::sqrt(kDraws * kRate * (1 - kRate)));
-  EXPECT_NEAR(squares / kDraws, 40 * kRate * (1 - kRate), 0.6) << "they are not drawn apart from each other";
+  EXPECT_NEAR(squared_deviations / kDraws, 40 * kRate * (1 - kRate), 0.6)
+      << "the variance of the batch size implies dependent draws";
 }
 
 }  // namespace

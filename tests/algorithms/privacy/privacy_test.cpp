@@ -1,6 +1,5 @@
-// What passes between processes: no real image and no label of one, and hardly more than the ledger says. Processes
-// are threads here, and every message is looked into. With privacy.noise_multiplier, what can be learnt from it, and
-// epsilon.
+// Inspects every message between processes (threads, here): none may contain real images or labels, and their size must
+// match CommStats. Also tests what DP-SGD hides, and its accounting.
 #include <fmt/ranges.h>
 #include <Eigen/Dense>
 #include <cmath>
@@ -22,7 +21,7 @@ using Bytes = std::vector<std::byte>;
 constexpr int64_t kImages = 60, kSide = 28, kPixels = kSide * kSide;
 constexpr int32_t kLabel = 7;
 
-/// Images of noise, of which any few pixels in a row are like no others, all of one class of ten.
+/// Returns noise images in which every short run of pixels is unique, nearly all with the same label.
 DataSource canaries() {
   const auto pixels = std::make_shared<std::vector<uint8_t>>(kImages * kPixels);
   HostRandom random(99, RandomStream::kSampling, 0, 0);
@@ -39,8 +38,8 @@ DataSource canaries() {
   return {.train = Dataset(std::move(contents))};
 }
 
-/// Finds pieces of the real data: eight pixels in a row, as bytes or as the floats that networks see, or ten labels in
-/// a row, of which generated ones differ.
+/// Detects real data in a message: eight consecutive pixels, as bytes or as normalized floats, or ten consecutive real
+/// labels (generated labels vary).
 class Detector {
  public:
   explicit Detector(const Dataset& data) {
@@ -68,7 +67,7 @@ class Detector {
 
  private:
   static constexpr int64_t kRow = 8, kLabels = 10;
-  static constexpr size_t kHead = sizeof(uint64_t);  // bytes by which pieces are looked up
+  static constexpr size_t kHead = sizeof(uint64_t);  // length of the lookup key
   static uint64_t head(const void* from) {
     uint64_t word;
     std::memcpy(&word, from, kHead);
@@ -87,19 +86,19 @@ Bytes bytes_of(const T* values, size_t count) {
   return Bytes(data, data + count * sizeof(T));
 }
 
-/// A run of three workers and a server, each in a thread of its own.
-Summary train_apart(const Settings& settings, const DataSource& data, std::vector<Bytes>& sent) {
+/// Trains with three workers and a server, each in its own thread, and records all messages in `sent`.
+Summary train_distributed(const Settings& settings, const DataSource& data, std::vector<Bytes>& sent) {
   Summary summary;
   const auto train = [&](std::shared_ptr<Communicator> processes) {
     Trainer trainer(settings, data, processes);
-    const Summary mine = trainer.run();
+    const Summary mine = trainer.fit();
     if (processes->rank() == 0) summary = mine;
   };
   run_as_processes(4, train, &sent);
   return summary;
 }
 
-/// Whatever the algorithm exchanges besides batches and feedback, it does within eight iterations.
+/// Returns settings under which `algorithm` sends every kind of message within eight iterations.
 Settings settings_for(const std::string& algorithm) {
   Settings settings = settings_of(
       kStrokes, {"algorithm.name=" + algorithm, "run.iterations=8", "algorithm.batch_size=10", "run.device=cpu"});
@@ -119,11 +118,11 @@ TEST(DpSgd, TheDetectorFindsRealData) {
   EXPECT_TRUE(detector.finds(bytes_of(data.train.labels().data(), 12)));
   const std::vector<float> others(kPixels, 0.25f);
   EXPECT_FALSE(detector.finds(bytes_of(others.data(), others.size())));
-  // What networks see is what is looked for: a batch that the engine drew.
+  // The detector must also recognize a batch as the engine samples it.
   TrainContext context(settings_for("local"), data);
   BatchBuffer batch(context.device(), 3, 10, context.shards().shape(), true);
   context.world().next_iteration();
-  context.shards().sample(context.world().worker_key(RandomStream::kSamples), 1, batch.view(3));
+  context.shards().sample(context.rng().worker_key(RandomStream::kSamples), 1, batch.view(3));
   std::vector<float> drawn(kPixels * 30);
   context.device()->download(drawn.data(), batch.view(3).x.data, drawn.size() * sizeof(float));
   EXPECT_TRUE(detector.finds(bytes_of(drawn.data(), drawn.size())));
@@ -138,12 +137,12 @@ TEST(DpSgd, NoRealImageOrLabelEntersAMessage) {
     SCOPED_TRACE(name);
     ++algorithms;
     std::vector<Bytes> sent;
-    const Summary summary = train_apart(settings_for(name), data, sent);
+    const Summary summary = train_distributed(settings_for(name), data, sent);
     EXPECT_EQ(summary.iterations, 8);
     EXPECT_FALSE(sent.empty());
     for (const Bytes& message : sent) ASSERT_FALSE(detector.finds(message)) << message.size() << " bytes";
-    for (int64_t worker = 0; worker < 10;
-         ++worker)  // labels are those that the server drew for what its generator made
+    // Only the server sends labels: those of its generated samples.
+    for (int64_t worker = 0; worker < 10; ++worker)
       EXPECT_EQ(summary.comm_stats.sent(MessageKind::kLabels, worker), Traffic{});
   }
   EXPECT_GE(algorithms, 8);
@@ -158,10 +157,10 @@ Settings private_settings(const std::string& algorithm, std::vector<std::string>
   return settings;
 }
 
-/// How far D is from telling real images would say something about them.
-TEST(DpSgd, TheLossOfRealImagesIsNotReported) {
+/// The discriminator's loss on real images would leak information about them.
+TEST(DpSgd, DoesNotLogTheLossOnRealImages) {
   struct Log : Observer {
-    void logged(const LogRecord& record) override { loss = record.losses.discriminator.value(); }
+    void on_log(const LogRecord& record) override { loss = record.losses.discriminator.value(); }
     double loss = 0;
   };
   const DataSource data = canaries();
@@ -176,8 +175,8 @@ TEST(DpSgd, TheLossOfRealImagesIsNotReported) {
   const auto first_loss = [](const DataSource& of, const char* noise) {
     Trainer trainer(private_settings("md-gan", {"run.iterations=1", noise}), of);
     const auto log = std::make_shared<Log>();
-    trainer.observe(log);
-    trainer.run();
+    trainer.add_observer(log);
+    trainer.fit();
     return log->loss;
   };
   EXPECT_NEAR(first_loss(data, "privacy.noise_multiplier=1"), first_loss(others, "privacy.noise_multiplier=1"), 1e-5);
@@ -185,9 +184,8 @@ TEST(DpSgd, TheLossOfRealImagesIsNotReported) {
             1e-3);
 }
 
-/// How many of the images were in the batch from which a gradient of D was computed. The gradient of the first
-/// layer's weights is a sum of products x_i delta_i^T, so every x_i lies in the space of its columns; other images do
-/// not.
+/// Returns how many images a discriminator gradient reveals. The first layer's weight gradient is a sum of outer
+/// products x_i delta_i^T, so its column space contains the images of the batch and no others.
 int64_t recognized(const Bytes& gradient, const Dataset& data) {
   constexpr int64_t kUnits = 64;
   using Matrix = Eigen::Matrix<float, Eigen::Dynamic, Eigen::Dynamic, Eigen::RowMajor>;
@@ -211,7 +209,7 @@ TEST(DpSgd, NoiseHidesTheSamplesOfAGradient) {
     const Settings settings = private_settings(
         "all-reduce", {"run.iterations=1", hidden ? "privacy.noise_multiplier=1" : "privacy.noise_multiplier=0"});
     std::vector<Bytes> sent;
-    train_apart(settings, data, sent);
+    train_distributed(settings, data, sent);
     int64_t max = 0, gradients = 0;
     for (const Bytes& message : sent) {
       if (message.size() != (kPixels * 64 + 64 + 64 * 11 + 11) * sizeof(float)) continue;
@@ -221,18 +219,19 @@ TEST(DpSgd, NoiseHidesTheSamplesOfAGradient) {
     if (hidden)
       EXPECT_EQ(max, 0);
     else
-      EXPECT_GE(max, 10) << "without noise the whole batch is known";
+      EXPECT_GE(max, 10) << "without noise, the whole batch can be recovered";
   }
 }
 
-TEST(DpSgd, EveryAlgorithmIsChargedOrRefused) {
+TEST(DpSgd, EveryAlgorithmIsAccountedOrRejected) {
   const DataSource data = canaries();
-  const std::string looks = "outside of the discriminators' steps";
-  const std::map<std::string, std::string> refused = {{"lipizzaner", looks}, {"fegan", looks}};
-  const Settings told = private_settings(
+  const std::string message_part = "outside of the discriminators' steps";
+  const std::map<std::string, std::string> refused = {{"lipizzaner", message_part}, {"fegan", message_part}};
+  const Settings projection = private_settings(
       "ua-gan",
       {"discriminator.layers=[\"flatten\", \"dense 64\", \"leaky_relu 0.2\", \"dense heads\", \"projection\"]"});
-  expect_refused({{"ua-gan, told the class", [&] { Trainer(told, data).run(); }, looks, ErrorCode::kUsage}});
+  expect_refused({{"ua-gan with a projection discriminator", [&] { Trainer(projection, data).fit(); }, message_part,
+                   ErrorCode::kUsage}});
   for (const auto& [name, kind] : algorithm_kinds()) {
     if (name == "standalone") continue;
     SCOPED_TRACE(name);
@@ -241,11 +240,11 @@ TEST(DpSgd, EveryAlgorithmIsChargedOrRefused) {
       expect_refused({{name, [&] { Trainer(settings, data); }, refused.at(name), ErrorCode::kUsage}});
       continue;
     }
-    const Summary summary = Trainer(settings, data).run();
+    const Summary summary = Trainer(settings, data).fit();
     EXPECT_EQ(plan(settings, shape_of(data))["privacy"]["epsilon"], summary.privacy->epsilon);
     const int64_t m = kImages / settings.integer("world.workers");
     ASSERT_TRUE(summary.privacy);
-    // Of asynchronous workers the fastest counts, and each has a turn more than it has sent feedback.
+    // In md-gan-async the fastest worker counts, and each has started one more turn than it has sent feedback.
     const Accountant accountant(10. / static_cast<double>(m), 1);
     const int64_t L = settings.integer("algorithm.local_steps");
     EXPECT_LE(summary.privacy->epsilon, accountant.epsilon(L * (name == "md-gan-async" ? 9 : 8), 1e-5));
@@ -261,32 +260,32 @@ TEST(DpSgd, IsPlannedForTheSmallestShard) {
     SCOPED_TRACE(kind);
     const Settings settings = private_settings("md-gan", {"data.partition=" + kind});
     const double epsilon = plan(settings, shape_of(data))["privacy"]["epsilon"];
-    EXPECT_EQ(epsilon, Trainer(settings, data).run().privacy->epsilon);
+    EXPECT_EQ(epsilon, Trainer(settings, data).fit().privacy->epsilon);
     if (kind == "iid") equal = epsilon;
     EXPECT_GE(epsilon, kind == "quantity" ? 1.1 * equal : equal);
   }
 }
 
-TEST(DpSgd, SaysWhatCannotBePrivate) {
+TEST(DpSgd, RejectsUnsupportedSettings) {
   const DataSource data = canaries();
   std::vector<BadInput> bad;
-  const auto refuses = [&](const std::string& setting, const std::string& says) {
+  const auto rejects = [&](const std::string& setting, const std::string& expected) {
     bad.push_back(
-        {setting, [=, &data] { Trainer(private_settings("md-gan", {setting}), data); }, says, ErrorCode::kUsage});
+        {setting, [=, &data] { Trainer(private_settings("md-gan", {setting}), data); }, expected, ErrorCode::kUsage});
   };
-  refuses("privacy.max_grad_norm=0", "privacy.noise_multiplier needs privacy.max_grad_norm");
-  refuses("privacy.delta=0", "privacy.noise_multiplier needs privacy.delta");
-  refuses("run.precision=bf16", "run.precision is \"bf16\"");
-  refuses("data.partition=diet", "gives a sample to several workers");
-  refuses("discriminator.layers=[\"flatten\", \"dense 8\", \"batch_norm\", \"dense heads\"]",
+  rejects("privacy.max_grad_norm=0", "privacy.noise_multiplier needs privacy.max_grad_norm");
+  rejects("privacy.delta=0", "privacy.noise_multiplier needs privacy.delta");
+  rejects("run.precision=bf16", "run.precision is \"bf16\"");
+  rejects("data.partition=diet", "gives a sample to several workers");
+  rejects("discriminator.layers=[\"flatten\", \"dense 8\", \"batch_norm\", \"dense heads\"]",
           "discriminator.layers[2] \"batch_norm\" has weights");
-  refuses(
+  rejects(
       "discriminator.layers=[\"flatten\", {layer=\"minibatch_discrimination\", kernels=3, dims=2}, \"dense heads\"]",
       "discriminator.layers[1] \"minibatch_discrimination\" has weights");
   expect_refused(bad);
 }
 
-TEST(DpSgd, RepeatedIterationsAreChargedAgainWithOtherNoise) {
+TEST(DpSgd, ReplayedIterationsCountAgainWithFreshNoise) {
   const DataSource data = canaries();
   const ScratchFolder folder;
   const Settings settings = private_settings("md-gan", {"run.checkpoint_every=3", "run.keep_checkpoints=9"});
@@ -294,13 +293,13 @@ TEST(DpSgd, RepeatedIterationsAreChargedAgainWithOtherNoise) {
     Trainer trainer(settings, data);
     trainer.set_checkpoint_folder(folder.path());
     trainer.resume();
-    return trainer.run();
+    return trainer.fit();
   };
   const Accountant accountant(0.5, 1);
   const Summary whole = run();
   EXPECT_EQ(whole.privacy->epsilon, accountant.epsilon(8, 1e-5));
-  EXPECT_EQ(run().privacy->epsilon, whole.privacy->epsilon) << "a run that had ended made no step";
-  for (const int64_t steps : {10, 12}) {  // as if it had been killed before the last checkpoint
+  EXPECT_EQ(run().privacy->epsilon, whole.privacy->epsilon) << "resuming a finished run takes no steps";
+  for (const int64_t steps : {10, 12}) {  // simulates a kill before the last checkpoint
     std::filesystem::remove(list_checkpoints(folder.path()).back());
     const Summary again = run();
     EXPECT_EQ(again.privacy->epsilon, accountant.epsilon(steps, 1e-5));
@@ -315,8 +314,8 @@ TEST(DpSgd, RepeatedIterationsAreChargedAgainWithOtherNoise) {
   expect_refused({{"nothing", run, "charged-iterations is missing"}});
 }
 
-/// Epsilon counts what was done with the settings of then.
-TEST(DpSgd, IsNotResumedOnOtherTerms) {
+/// The spent budget is valid only for the parameters with which it was spent.
+TEST(DpSgd, RejectsResumeWithOtherParameters) {
   const DataSource data = canaries();
   const ScratchFolder folder;
   const auto train = [&](const std::vector<std::string>& more, bool dies = false) {
@@ -326,7 +325,7 @@ TEST(DpSgd, IsNotResumedOnOtherTerms) {
     trainer.set_checkpoint_folder(folder.path());
     trainer.resume();
     const std::atomic<bool> stop{dies};
-    return trainer.run(stop);
+    return trainer.fit(stop);
   };
   train({"privacy.noise_multiplier=0.5"});
   expect_refused({{"noise", [&] { train({"privacy.noise_multiplier=2"}); }, "privacy.noise_multiplier 0.5 in 1 steps",
@@ -338,12 +337,13 @@ TEST(DpSgd, IsNotResumedOnOtherTerms) {
                      train({"privacy.noise_multiplier=0.5", "algorithm.local_steps=2"});
                    },
                    "in 2 steps", ErrorCode::kData}});
-  for (const std::string& path : list_checkpoints(folder.path())) std::filesystem::remove(path);  // killed before one
+  for (const std::string& path : list_checkpoints(folder.path()))
+    std::filesystem::remove(path);  // simulates a kill before the first checkpoint
   expect_refused({{"before a checkpoint", [&] { train({"privacy.noise_multiplier=2"}); },
                    "charged-iterations with privacy.noise_multiplier 0.5", ErrorCode::kUsage}});
 }
 
-TEST(P2PBatch, CarriesWhatTheCommStatsSays) {
+TEST(P2PBatch, SendsTheBytesThatCommStatsCounts) {
   for (const std::vector<std::string>& options : std::vector<std::vector<std::string>>{
            {},
            {"algorithm.compress_batches=bf16", "algorithm.compress_feedback=bf16"},
@@ -351,9 +351,9 @@ TEST(P2PBatch, CarriesWhatTheCommStatsSays) {
     SCOPED_TRACE(fmt::format("{}", fmt::join(options, " ")));
     std::vector<Bytes> sent;
     Settings settings = settings_for("md-gan");
-    settings.set("algorithm.kappa=2");  // a single batch would be sent once, and the ledger counts it twice
+    settings.set("algorithm.kappa=2");  // a single batch would be sent once but counted twice
     for (const std::string& option : options) settings.set(option);
-    const Summary summary = train_apart(settings, canaries(), sent);
+    const Summary summary = train_distributed(settings, canaries(), sent);
     EXPECT_GT(summary.comm_stats.total(MessageKind::kDiscriminators).bytes, 0);
     const auto comm_stats = static_cast<double>(summary.comm_stats.total().bytes);
     double bytes = 0;

@@ -1,4 +1,4 @@
-# An algorithm in a library of its own, for agon --plugin:
+# Builds an algorithm as a plugin, for agon --plugin:
 #   cmake -B build -DCMAKE_PREFIX_PATH=~/agon && cmake --build build
 cmake_minimum_required(VERSION 3.22)
 project(md_gan_weighted LANGUAGES CXX)
