@@ -21,20 +21,20 @@ endif()
 include(GNUInstallDirs)
 set(CMAKE_RUNTIME_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR}/bin)
 set(CMAKE_LIBRARY_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR}/lib)
-# A build can be moved, and run on other processors, like what is installed.
+# The build tree is relocatable, like an installation.
 set(CMAKE_BUILD_WITH_INSTALL_RPATH ON)
-set(CMAKE_INSTALL_RPATH_USE_LINK_PATH ON)  # for CUDA, MPI and others that are not where the system's libraries are
+set(CMAKE_INSTALL_RPATH_USE_LINK_PATH ON)  # for CUDA, MPI and other libraries outside the system's folders
 file(RELATIVE_PATH libraries ${CMAKE_INSTALL_FULL_BINDIR} ${CMAKE_INSTALL_FULL_LIBDIR})
-set(CMAKE_INSTALL_RPATH "$ORIGIN;$ORIGIN/../lib;$ORIGIN/${libraries}")  # of libraries; of programs, built and installed
+set(CMAKE_INSTALL_RPATH "$ORIGIN;$ORIGIN/../lib;$ORIGIN/${libraries}")  # for libraries, built programs, installed programs
 list(REMOVE_DUPLICATES CMAKE_INSTALL_RPATH)
 
 add_compile_options("$<$<COMPILE_LANGUAGE:CXX>:-Wall;-Wextra;-Wno-missing-field-initializers;-Wno-psabi>")
 add_compile_options($<$<COMPILE_LANG_AND_ID:CXX,GNU>:-Wno-subobject-linkage>)  # a source in a unity build looks like a header
 if(AGON_SANITIZE)
-  # Null pointers show as AddressSanitizer's faults anyway; checking for them costs a fifth of the compile time.
+  # AddressSanitizer reports null dereferences anyway, and UBSan's check for them costs a fifth of the compile time.
   add_compile_options(-fsanitize=address,undefined -fno-sanitize=null,vptr,object-size
                       -fno-sanitize-recover=undefined -fno-omit-frame-pointer)
-  # Its functions call its own inline functions, and not the programs' without checks.
+  # Bind to the library's own instrumented inline functions, not to a program's uninstrumented copies.
   add_link_options(-fsanitize=address,undefined -Wl,-Bsymbolic-functions)
 endif()
 if(AGON_FUZZ)
@@ -43,7 +43,7 @@ if(AGON_FUZZ)
 endif()
 
 string(REPLACE ":" ";" folders "$ENV{PATH}")
-foreach(folder ${folders})  # conda's libraries do not go with the system's
+foreach(folder ${folders})  # conda's libraries are incompatible with the system's
   get_filename_component(prefix "${folder}" DIRECTORY)
   if(EXISTS "${prefix}/conda-meta" AND NOT prefix IN_LIST CMAKE_PREFIX_PATH)
     list(APPEND CMAKE_IGNORE_PREFIX_PATH "${prefix}")
@@ -54,6 +54,8 @@ find_package(OpenMP REQUIRED COMPONENTS CXX)
 find_package(ZLIB REQUIRED)
 find_package(JPEG REQUIRED)
 find_package(PNG REQUIRED)
+find_package(LibArchive REQUIRED)
+find_library(XXHASH_LIBRARY xxhash REQUIRED)
 find_package(fmt REQUIRED)
 find_package(spdlog REQUIRED)
 find_package(Eigen3 REQUIRED NO_MODULE)
@@ -85,7 +87,7 @@ function(agon_component name)
   target_include_directories(${name} PRIVATE ${PROJECT_SOURCE_DIR})
   target_compile_definitions(${name} PRIVATE AGON_VERSION="${PROJECT_VERSION}")
   target_link_libraries(${name} PRIVATE fmt::fmt nlohmann_json::nlohmann_json Threads::Threads ZLIB::ZLIB JPEG::JPEG PNG::PNG
-                                        spdlog::spdlog Eigen3::Eigen ${CMAKE_DL_LIBS})
+                                        LibArchive::LibArchive ${XXHASH_LIBRARY} spdlog::spdlog Eigen3::Eigen ${CMAKE_DL_LIBS})
   set_target_properties(${name} PROPERTIES UNITY_BUILD ${arg_UNITY} UNITY_BUILD_BATCH_SIZE 0)
   if(name STREQUAL agon_io)  # the first component; the others reuse its precompiled header
     target_precompile_headers(${name} PRIVATE <nlohmann/json.hpp> <fmt/format.h> <algorithm> <filesystem> <functional> <map> <memory>)

@@ -11,24 +11,26 @@
 
 namespace agon {
 
-/// The most that one compressed file may unpack to; more is refused as absurd.
+/// Limits the decompressed size of one file, in bytes.
 constexpr uint64_t kMaxUnpacked = uint64_t{8} << 30;
 
+/// Returns true if `bytes` starts with the gzip magic number.
 bool is_gzip(std::span<const std::byte> bytes);
 
-/// The most bytes that a file can unpack to, by the headers in the part that is unpacked already. Later headers may
-/// raise it. Throws Error(kData) when a header is damaged.
-using PromisedSize = std::function<uint64_t(std::span<const std::byte> beginning)>;
+/// Returns an upper bound on a file's decompressed size, from the headers in the `prefix` decompressed so far. A longer
+/// prefix may raise the bound. Throws Error(kData) if a header is malformed.
+using DeclaredSize = std::function<uint64_t(std::span<const std::byte> prefix)>;
 
-/// Unpacks gzip, and stops as soon as there is more than was promised. Memory grows with the data that really arrive,
-/// whatever a header promises. Error(kData) when the stream is truncated or corrupt, has data after its end, or unpacks
-/// to more than promised. `path` is for messages.
-std::vector<std::byte> gunzip(std::span<const std::byte> bytes, const std::string& path, const PromisedSize& promised);
+/// Decompresses gzip data. To defuse decompression bombs, memory grows only with the actual output, and decompression
+/// stops once that exceeds `declared_size`. Throws Error(kData), naming `path`, in that case and if the stream is
+/// truncated, corrupt or followed by other data.
+std::vector<std::byte> gunzip(std::span<const std::byte> bytes, const std::string& path,
+                              const DeclaredSize& declared_size);
 
-/// The bytes of a file, unpacked when they are gzip; a plain file stays memory-mapped.
+/// Holds the contents of a file: decompressed with gunzip() if it is gzip, otherwise memory-mapped.
 class FileContents {
  public:
-  FileContents(const std::string& path, const PromisedSize& promised);
+  FileContents(const std::string& path, const DeclaredSize& declared_size);
   std::span<const std::byte> bytes() const { return bytes_; }
   const std::string& path() const { return mapping_.path(); }
 
@@ -38,16 +40,17 @@ class FileContents {
   std::span<const std::byte> bytes_;
 };
 
+/// Describes one regular file in a tar archive.
 struct TarMember {
   std::string name;  ///< path inside the archive
   std::span<const std::byte> bytes;
 };
 
-/// The regular files of a tar archive (ustar, GNU or pax; names over 100 characters only in ustar's prefix field).
-/// Error(kData) when a header's checksum or size does not fit, or the block of zeros at the end is missing.
-std::vector<TarMember> tar_members(std::span<const std::byte> archive, const std::string& path);
+/// Lists the regular files of an uncompressed tar archive; their contents point into `bytes`. Throws Error(kData),
+/// naming `path`, if the archive is corrupt or truncated, including a missing end-of-archive marker.
+std::vector<TarMember> tar_members(std::span<const std::byte> bytes, const std::string& path);
 
-/// The PromisedSize of a tar archive: it goes on to the end of the last member whose header is there, and one header.
-uint64_t promised_tar_size(std::span<const std::byte> beginning, const std::string& path);
+/// Implements DeclaredSize for tar: returns the end of the last member whose header is in `prefix`, plus 1 MiB.
+uint64_t declared_tar_size(std::span<const std::byte> prefix, const std::string& path);
 
 }  // namespace agon

@@ -20,7 +20,7 @@ namespace fs = std::filesystem;
 constexpr int64_t kCifarSide = 32;
 constexpr int64_t kImageBytes = 3 * kCifarSide * kCifarSide;
 
-/// What distinguishes the two sets.
+/// Describes the differences between CIFAR-10 and CIFAR-100.
 struct Flavor {
   std::string kind, folder, archive, class_names_file, python_folder;
   CifarLayout layout;
@@ -53,13 +53,13 @@ const Flavor& cifar100() {
   return flavor;
 }
 
-/// One file of the set, wherever it lies.
+/// Describes one file of the dataset, in a folder or an archive.
 struct Part {
   std::string name, path;
   std::span<const std::byte> bytes;
 };
 
-/// All files of the set, by name, and what keeps their bytes alive.
+/// Holds all files of the dataset and the storage of their bytes.
 struct Parts {
   std::vector<Part> files;
   std::vector<std::shared_ptr<const void>> storage;
@@ -76,7 +76,7 @@ struct Parts {
 
   void add_archive(const fs::path& archive) {
     const auto file = std::make_shared<const FileContents>(
-        archive, [&](std::span<const std::byte> beginning) { return promised_tar_size(beginning, archive); });
+        archive, [&](std::span<const std::byte> prefix) { return declared_tar_size(prefix, archive); });
     for (const TarMember& member : tar_members(file->bytes(), archive))
       files.push_back({fs::path(member.name).filename(), archive.string() + ":" + member.name, member.bytes});
     storage.push_back(file);
@@ -87,7 +87,7 @@ bool is_archive(const std::string& file) {
   return file.ends_with(".tar.gz") || file.ends_with(".tgz") || file.ends_with(".tar");
 }
 
-/// The folder or archive to read when `path` may be one level above it; empty when it holds neither.
+/// Returns the folder or archive to read, which is `path` or a child of it; empty if there is none.
 fs::path locate(const fs::path& path, const Flavor& flavor) {
   if (!fs::is_directory(path)) return is_archive(path.filename()) ? path : fs::path();
   if (fs::is_directory(path / flavor.folder)) return path / flavor.folder;
@@ -130,7 +130,7 @@ std::vector<std::string> class_names(const Parts& parts, const Flavor& flavor) {
   return numbers;
 }
 
-/// The chosen files one after the other, in order of their names. nullopt when there are none.
+/// Concatenates the files for which `chosen` is true, in order of their names. Returns nullopt if there are none.
 std::optional<RawSplit> join(const std::shared_ptr<const Parts>& parts, const Flavor& flavor, const std::string& name,
                              const std::function<bool(const std::string&)>& chosen) {
   RawSplit split{.name = name, .channels = 3, .height = kCifarSide, .width = kCifarSide};
@@ -179,7 +179,7 @@ const RegisterReader kCifar10({.kind = "cifar10",
                                .read = [](const fs::path& path,
                                           const ReadOptions&) { return read_cifar(path, cifar10()); },
                                .rank = 31});
-// Asked before CIFAR-10, which takes any archive.
+// Ranked before CIFAR-10, whose reader accepts any archive.
 const RegisterReader kCifar100(
     {.kind = "cifar100",
      .expects = "cifar-100-binary.tar.gz or its folder cifar-100-binary",
@@ -200,8 +200,9 @@ const RegisterReader kCifar100(
 int64_t check_cifar_records(std::span<const std::byte> bytes, const CifarLayout& layout, const std::string& path) {
   const auto record = static_cast<size_t>(layout.record_bytes());
   if (bytes.empty() || bytes.size() % record != 0)
-    fail(ErrorCode::kData, "expected records of {} bytes, found {} bytes in {}: it is truncated or no such file",
-         record, bytes.size(), path);
+    fail(ErrorCode::kData,
+         "expected records of {} bytes, found {} bytes in {}: it is truncated or not a CIFAR batch file", record,
+         bytes.size(), path);
   const auto count = static_cast<int64_t>(bytes.size() / record);
   for (int64_t i = 0; i < count; ++i) {
     const auto label = std::to_integer<int64_t>(bytes[static_cast<size_t>(i) * record + layout.labels - 1]);

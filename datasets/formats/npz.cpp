@@ -1,8 +1,12 @@
-// NumPy's .npz: a zip archive, here with one stored array.
+// Writes NumPy's .npz format, a zip archive of .npy files, with libarchive.
 #include "datasets/formats/npz.h"
 
+#include <archive.h>
+#include <archive_entry.h>
 #include <fmt/ranges.h>
-#include <zlib.h>
+
+#include <exception>
+#include <memory>
 
 #include "engine/io/files.h"
 #include "kernels/error.h"
@@ -10,57 +14,61 @@
 namespace agon {
 namespace {
 
-/// Numbers in little-endian order, each with its width in bytes.
-std::string little_endian(std::initializer_list<std::pair<uint64_t, int>> numbers) {
-  std::string text;
-  for (auto [number, width] : numbers)
-    for (; width > 0; --width, number >>= 8) text += static_cast<char>(number);
-  return text;
-}
-
-/// What an .npy file begins with; it ends at a multiple of 64 bytes.
-std::string array_header(const std::vector<int64_t>& shape) {
+/// Returns the header of an .npy file (version 1.0) of uint8 values, padded to a multiple of 64 bytes.
+std::string npy_header(const std::vector<int64_t>& shape) {
   std::string text =
       fmt::format("{{'descr': '|u1', 'fortran_order': False, 'shape': ({},), }}", fmt::join(shape, ", "));
-  constexpr size_t kMagic = 10;
-  text.append(63 - (kMagic + text.size()) % 64, ' ');
+  constexpr size_t kPrefixBytes = 10;  // magic string, version, header length
+  text.append(63 - (kPrefixBytes + text.size()) % 64, ' ');
   text += '\n';
-  return "\x93NUMPY" + std::string("\x01\x00", 2) + little_endian({{text.size(), 2}}) + text;
+  return "\x93NUMPY" + std::string{1, 0, static_cast<char>(text.size()), static_cast<char>(text.size() >> 8)} + text;
 }
+
+/// Forwards libarchive's output to a file. Exceptions cannot pass through libarchive, so the first one is stored.
+struct ZipOutput {
+  AtomicFile file;
+  std::exception_ptr error = nullptr;
+
+  static la_ssize_t write(archive*, void* self, const void* data, size_t bytes) {
+    auto& output = *static_cast<ZipOutput*>(self);
+    try {
+      if (!output.error) output.file.write(data, bytes);
+    } catch (...) {
+      output.error = std::current_exception();
+    }
+    return static_cast<la_ssize_t>(bytes);
+  }
+};
 
 }  // namespace
 
 void write_npz(const std::string& path, const std::string& name, const std::vector<uint8_t>& values,
                const std::vector<int64_t>& shape) {
-  const std::string header = array_header(shape), file = name + ".npy";
-  const uint64_t size = header.size() + values.size();
-  if (size >> 32 != 0)
-    fail(ErrorCode::kUsage,
-         "{} would have {:.1f} GB, and .npz files end at 4; write fewer samples, or a folder of pictures", path,
-         static_cast<double>(size) / 1e9);
-  uLong checksum = crc32_z(0, reinterpret_cast<const Bytef*>(header.data()), header.size());
-  checksum = crc32_z(checksum, values.data(), values.size());
-  constexpr uint64_t kVersion = 20, kDate = 0x21;  // 1 January 1980: the same samples make the same file
-  const std::string about = little_endian({{kVersion, 2},
-                                           {0, 2},
-                                           {0, 2},
-                                           {0, 2},
-                                           {kDate, 2},
-                                           {checksum, 4},
-                                           {size, 4},
-                                           {size, 4},
-                                           {file.size(), 2},
-                                           {0, 2}});
-  const std::string local = little_endian({{0x04034b50, 4}}) + about + file;
-  const std::string listed = little_endian({{0x02014b50, 4}, {kVersion, 2}}) + about +
-                             little_endian({{0, 2}, {0, 2}, {0, 2}, {0, 4}, {0, 4}}) + file;
-  const std::string end = little_endian(
-      {{0x06054b50, 4}, {0, 2}, {0, 2}, {1, 2}, {1, 2}, {listed.size(), 4}, {local.size() + size, 4}, {0, 2}});
-  write_atomically(path, [&](AtomicFile& out) {
-    out.write(local.data(), local.size()), out.write(header.data(), header.size());
-    out.write(values.data(), values.size());
-    out.write(listed.data(), listed.size()), out.write(end.data(), end.size());
-  });
+  const std::string header = npy_header(shape);
+  ZipOutput output{AtomicFile(path)};
+  const std::unique_ptr<archive, decltype(&archive_write_free)> zip(archive_write_new(), archive_write_free);
+  const std::unique_ptr<archive_entry, decltype(&archive_entry_free)> entry(archive_entry_new(), archive_entry_free);
+  const auto check = [&](la_ssize_t status) {
+    if (output.error) std::rethrow_exception(output.error);
+    if (status < 0) fail(ErrorCode::kRun, "cannot write {}: libarchive failed with status {}", path, status);
+  };
+  // The entry has no timestamp, so the same samples give the same file.
+  archive_entry_set_pathname(entry.get(), (name + ".npy").c_str());
+  archive_entry_set_mode(entry.get(), AE_IFREG | 0644);
+  archive_entry_set_size(entry.get(), std::ssize(header) + std::ssize(values));
+  check(archive_write_set_format_zip(zip.get()));
+  check(archive_write_zip_set_compression_store(zip.get()));
+  check(archive_write_set_bytes_per_block(zip.get(), 0));
+  check(archive_write_open(zip.get(), &output, nullptr, ZipOutput::write, nullptr));
+  check(archive_write_header(zip.get(), entry.get()));
+  check(archive_write_data(zip.get(), header.data(), header.size()));
+  for (size_t done = 0; done < values.size();) {  // one call takes at most 2 GiB
+    const la_ssize_t written = archive_write_data(zip.get(), values.data() + done, values.size() - done);
+    check(written > 0 ? written : ARCHIVE_FATAL);
+    done += static_cast<size_t>(written);
+  }
+  check(archive_write_close(zip.get()));
+  output.file.commit();
 }
 
 }  // namespace agon

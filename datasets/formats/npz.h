@@ -6,8 +6,7 @@
 
 namespace agon {
 
-/// Writes one array of bytes as numpy.savez does, atomically. Throws Error(kUsage) above 4 GB, which the format's plain
-/// form cannot hold.
+/// Writes one uint8 array called `name` atomically, in the format of numpy.savez. Throws Error(kRun) on failure.
 void write_npz(const std::string& path, const std::string& name, const std::vector<uint8_t>& values,
                const std::vector<int64_t>& shape);
 

@@ -1,25 +1,26 @@
-# Set-up shared by tools/quickstart, tools/test and .ci/run: which packages agon needs, and how to get them.
+# Installs the packages that agon needs. Shared by tools/quickstart, tools/test and .ci/run.
 # Source it, then call `install_packages GROUP...`; or run it: bash tools/dev/lib/setup.sh GROUP...
 # shellcheck shell=bash
 
-# Compilers take up to a GB each; ninja would start two more than there are cores.
-jobs=$(awk -v most="$(($(nproc) + 2))" '/^MemAvailable/ { n = int($2 / 1e6); print(n < 1 ? 1 : n < most ? n : most) }' /proc/meminfo)
+# A compiler process needs up to 1 GB, so the available memory limits ninja's default of cores + 2 jobs.
+jobs=$(awk -v max="$(($(nproc) + 2))" '/^MemAvailable/ { n = int($2 / 1e6); print(n < 1 ? 1 : n < max ? n : max) }' /proc/meminfo)
 export CMAKE_BUILD_PARALLEL_LEVEL=${CMAKE_BUILD_PARALLEL_LEVEL:-$jobs}
 
-# A new dependency is one more word here. Required groups stop the script when they cannot be had; the packages of
-# `extra` serve checks that skip themselves without them.
+# Prints the packages of a group; add new dependencies here. All groups are required except `extra`, whose packages
+# are used by checks that are skipped without them.
 packages_of() {
   case "$1" in
     build) echo cmake ninja-build g++ libdnnl-dev libeigen3-dev libcli11-dev libtomlplusplus-dev nlohmann-json3-dev \
-      libfmt-dev libspdlog-dev libstb-dev zlib1g-dev libjpeg-dev libpng-dev libbenchmark-dev libopenmpi-dev openmpi-bin \
-      libgrpc++-dev openssl ;;
-    test) echo libgtest-dev ;;
+      libfmt-dev libspdlog-dev libstb-dev zlib1g-dev libjpeg-dev libpng-dev libarchive-dev libxxhash-dev \
+      libbenchmark-dev libopenmpi-dev openmpi-bin libgrpc++-dev openssl ;;
+    test) echo libgtest-dev python3 ;;
+    docs) echo mkdocs mkdocs-material ;;
     bundle) echo patchelf pigz python3 ;;
     ci) echo git ccache clang-format debootstrap libopenblas0-pthread python3-pil ;;
     extra) echo clang libclang-rt-dev libomp-dev shellcheck python3-torch ;;
     venv) echo python3-venv ;;  # for what comes from PyPI
     plots) echo python3-matplotlib python3-scipy ;;
-    *) echo "setup: unknown package group '$1'; the groups are build, test, bundle, ci, extra, venv, plots" >&2; return 2 ;;
+    *) echo "setup: unknown package group '$1'; the groups are build, test, docs, bundle, ci, extra, venv, plots" >&2; return 2 ;;
   esac
 }
 
@@ -27,7 +28,7 @@ package_installed() {
   [[ $(dpkg-query -W -f='${db:Status-Status}' "$1" 2>/dev/null) == installed* ]]  # once for each architecture
 }
 
-# Runs apt-get as root without questions, after another one that may be at work.
+# Runs apt-get non-interactively as root, waiting for the lock if another instance holds it.
 apt_get() {
   local as_root=()
   [ "$(id -u)" -eq 0 ] || as_root=(sudo)
@@ -35,7 +36,7 @@ apt_get() {
     ${https_proxy:+"https_proxy=$https_proxy"} ${no_proxy:+"no_proxy=$no_proxy"} apt-get -q -o DPkg::Lock::Timeout=300 "$@" </dev/null
 }
 
-# Installs what the groups name and this machine lacks; touches neither apt nor the network when nothing is missing.
+# Installs the missing packages of the given groups. Uses neither apt nor the network if none is missing.
 install_packages() {
   local group package packages missing=() optional=()
   for group in "$@"; do
@@ -70,14 +71,14 @@ install_packages() {
   fi
   for package in "${optional[@]}"; do
     apt_get install -y --no-install-recommends "$package" >"$log" 2>&1 ||
-      echo "setup: $package is not to be had here; what needs it is skipped"
+      echo "setup: could not install $package; the checks that need it will be skipped"
   done
   rm -f "$log"
 }
 
-# Installs into a folder what judges exported models and curves and is no package of Debian's. NumPy keeps the major
-# version that the system's PyTorch and SciPy were built for.
-install_judges() {
+# Creates a virtual environment in the given folder with the reference implementations that tests compare against and
+# Debian lacks. NumPy keeps the major version that the system's PyTorch and SciPy were built for.
+install_references() {
   [ -e "$1/installed" ] && return
   echo "setup: installing onnx, onnxruntime and tensorboard into $1"
   local major
@@ -85,7 +86,7 @@ install_judges() {
     /usr/bin/python3 -m venv --system-site-packages "$1" &&
     "$1/bin/pip" install --quiet --disable-pip-version-check --retries 1 "numpy==$major.*" onnx onnxruntime tensorboard &&
     touch "$1/installed" ||
-    echo "setup: they are not to be had here; what needs them is SKIPPED"
+    echo "setup: could not install them; the tests that need them will be SKIPPED"
 }
 
 if [ "${BASH_SOURCE[0]}" = "$0" ]; then
