@@ -18,7 +18,7 @@ namespace fs = std::filesystem;
 
 constexpr int64_t kMaxPreviewClasses = 64;
 
-/// Where the two splits go.
+/// Validates `destination` and returns the path of its test split.
 std::string destination_for_test(const std::string& destination, const std::string& source, bool has_test) {
   if (!destination.ends_with(".safetensors"))
     fail(ErrorCode::kUsage, "expected a destination that ends in .safetensors, got {}", destination);
@@ -26,8 +26,8 @@ std::string destination_for_test(const std::string& destination, const std::stri
   return test_sibling(destination);
 }
 
-/// Both splits are complete before either appears, the test split first: a training file never stands there without it,
-/// nor beside that of another conversion.
+/// Writes both splits completely and then commits the test split first, so that a training file never exists without
+/// its own test split.
 template <class Split>
 std::vector<std::string> pack(const std::string& destination, const std::string& source, const Split& train,
                               const std::optional<Split>& test) {
@@ -41,7 +41,7 @@ std::vector<std::string> pack(const std::string& destination, const std::string&
   AtomicFile test_file(test_path);
   write_packed(test_file, *test, "test");
   train_file.sync(), test_file.sync();
-  std::error_code ignored;  // what cannot be removed cannot be replaced either, which is said then
+  std::error_code ignored;  // if this fails, commit() fails too and reports it
   fs::remove(train_file.path(), ignored);
   test_file.commit(), train_file.commit();
   return {destination, test_path};
@@ -53,9 +53,9 @@ std::string summary(const char* split, const Dataset& data) {
                      data.is_points() ? "F32" : "U8", checksum_text(data.checksum()));
 }
 
-/// The first items of each class, one row of pixels after the other; short classes leave the row's end white.
+/// Writes a grid with one row per class. Rows of small classes are padded with white.
 void preview_classes(const Dataset& data, const std::string& path, int64_t per_class) {
-  if (const int64_t max = kMaxSheetSide / data.width(); per_class > max)
+  if (const int64_t max = kMaxGridSide / data.width(); per_class > max)
     fail(ErrorCode::kUsage, "expected 1 to {} images of each class, which fit side by side, got {}", max, per_class);
   const int64_t rows = std::min(data.classes(), kMaxPreviewClasses);
   const auto item = static_cast<size_t>(data.values_per_item());
@@ -123,9 +123,9 @@ void preview(const Dataset& data, const std::string& path, int64_t per_class) {
   }
 }
 
-/// How many items of each class each worker holds.
+/// Formats each worker's class counts as a table.
 static std::string class_table(const Dataset& data, const Partition& partition) {
-  std::string text = fmt::format("{:>8} {:>8}", "worker", "items");
+  std::string text = fmt::format("{:>8} {:>8}", "worker", "samples");
   for (int64_t c = 0; c < data.classes(); ++c) text += fmt::format(" {:>8.8}", data.class_name(c));
   const auto counts = partition.class_counts(data.labels(), data.classes());
   for (size_t n = 0; n < partition.shards.size(); ++n) {
@@ -139,7 +139,7 @@ std::string split(const Dataset& data, const std::string& folder, int64_t worker
   const Partition parts = partition(data.labels(), data.count(), data.classes(), workers, options);
   if (folder.empty()) return class_table(data, parts);
   const auto name = [](int64_t worker) { return fmt::format("worker-{}.safetensors", worker); };
-  // A shard of an earlier split would be taken for one of this.
+  // A leftover shard of an earlier, larger split would be mistaken for part of this one.
   std::error_code ignored;
   if (fs::exists(fs::path(folder) / name(workers), ignored))
     fail(ErrorCode::kUsage, "{} holds the shards of more than {} workers: remove them or choose another folder", folder,

@@ -8,29 +8,29 @@
 #include "datasets/partition/partition.h"
 #include "datasets/synthetic/synthetic.h"
 
-// What `agon data ...` does, apart from the command line.
+// Implements the `agon data` commands, without argument parsing.
 
 namespace agon {
 
-/// Packs the dataset at `source`, of format `kind`, into `destination` (a .safetensors path), and its test split, if
-/// it has one, into the "-test" sibling. Returns the files written. Error(kData) for bad data, (kUsage) for an unknown
-/// kind, (kRun) when it cannot write; nothing half-written stays.
+/// Converts the dataset at `source`, in the format `kind`, to the packed file `destination` (.safetensors) and its
+/// "-test" sibling. Returns the paths written. Throws Error(kData) for bad data, Error(kUsage) for an unknown format,
+/// and Error(kRun) if writing fails; no partial file is left behind.
 std::vector<std::string> convert(const std::string& kind, const std::string& source, const std::string& destination,
                                  const ReadOptions& options = {});
 
-/// Writes a built-in dataset as convert() does. Returns the files written.
+/// Writes the built-in dataset `name` as packed files, like convert(). Returns the paths written.
 std::vector<std::string> synth(const std::string& name, const std::string& destination,
                                const SyntheticOptions& options = {});
 
-/// For people: size, classes, how many items each has, checksum.
+/// Returns a readable summary: sizes, classes with their counts, and checksums.
 std::string describe(const DataSource& source);
 
-/// Writes a PNG: a contact sheet with a row of `per_class` images for each class (of at most 64), or the points over
-/// their modes.
+/// Writes a PNG grid with a row of `per_class` images for each of the first 64 classes, or a scatter plot of points.
+/// Throws Error(kUsage) for invalid arguments.
 void preview(const Dataset& data, const std::string& path, int64_t per_class = 16);
 
-/// Deals the data to workers and writes one packed file for each, worker-0.safetensors and so on, into `folder`; none
-/// for an empty `folder`. Returns how many items of each class each worker holds, as text.
+/// Partitions the data and writes one packed file per worker (worker-0.safetensors, ...) into `folder`, unless it is
+/// empty. Returns a table of each worker's class counts. Throws like partition().
 std::string split(const Dataset& data, const std::string& folder, int64_t workers, const PartitionOptions& options);
 
 }  // namespace agon

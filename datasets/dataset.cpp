@@ -11,7 +11,7 @@
 namespace agon {
 namespace {
 
-// Of labels without names: as many as there are items, or as few items of a large set may have.
+// Without class names, labels must be below the number of samples, clamped to these bounds.
 constexpr int64_t kMaxClasses = 1'000'000, kPlausibleClasses = 65'536;
 
 uint64_t fingerprint(const DatasetContents& contents) {
@@ -40,7 +40,7 @@ int64_t classes_of(const std::string& source, int64_t count, const std::vector<i
   if (*lowest < 0 || *highest >= limit)
     fail(ErrorCode::kData, "expected labels from 0 to {} in {}, found {}{}", limit - 1, source,
          *lowest < 0 ? *lowest : *highest,
-         *lowest < 0 || named > 0 ? "" : "; more classes than items need class_names");
+         *lowest < 0 || named > 0 ? "" : "; provide class_names if there are more classes than samples");
   return named > 0 ? named : *highest + 1;
 }
 
@@ -79,7 +79,7 @@ std::vector<int32_t> Dataset::numbers_among(const std::vector<std::string>& name
   std::vector<int32_t> numbers(classes);
   std::iota(numbers.begin(), numbers.end(), 0);
   if (names.empty() || contents_.class_names.empty() || names == contents_.class_names) return numbers;
-  std::vector<std::string> known;  // a generator keeps them as valid UTF-8
+  std::vector<std::string> known;  // generator files store names as valid UTF-8
   for (const std::string& name : names) known.push_back(utf8_text(name));
   for (int32_t& number : numbers) {
     const auto found = std::find(known.begin(), known.end(), utf8_text(contents_.class_names[number]));

@@ -8,64 +8,77 @@
 
 namespace agon {
 
-/// What a reader hands over to make a Dataset. Either `images` or `points` is set; `storage` keeps their memory alive.
+/// Holds the arguments from which a Dataset is constructed. Set either `images` or `points`.
 struct DatasetContents {
-  std::string name;  ///< where the data come from, for people
-  int64_t count = 0, channels = 0, height = 0, width = 0;
+  std::string name;   ///< the source, for messages
+  int64_t count = 0;  ///< number of samples
+  int64_t channels = 0;
+  int64_t height = 0;                    ///< pixels
+  int64_t width = 0;                     ///< pixels
   const uint8_t* images = nullptr;       ///< [count, channels, height, width]
   const float* points = nullptr;         ///< [count, channels]; then height = width = 1
   std::vector<int32_t> labels;           ///< [count], or empty when unlabeled
   std::vector<std::string> class_names;  ///< may be empty: classes are then counted from the labels
   std::vector<float> centers;            ///< [modes, channels] of a synthetic mixture of Gaussians, else empty
   double spread = 0;                     ///< standard deviation of each Gaussian
-  std::shared_ptr<const void> storage;
-  std::optional<uint64_t> checksum;  ///< when known already, so that a large mapped file need not be read
+  std::shared_ptr<const void> storage;   ///< keeps the memory of `images` or `points` alive
+  std::optional<uint64_t> checksum;      ///< if known; avoids reading a large memory-mapped file
 };
 
-/// The number of classes: that of `names` or, without names, the highest label + 1; 0 without labels. Error(kData) when
-/// a label is no class, or when there is not one label for each of the `count` items.
+/// Returns the number of classes: the size of `names`, or else the highest label + 1, or 0 without labels. Throws
+/// Error(kData), naming `source`, if a label is out of range or there are not `count` labels.
 int64_t classes_of(const std::string& source, int64_t count, const std::vector<int32_t>& labels,
                    const std::vector<std::string>& names);
 
-/// One split of a dataset: U8 images [count, channels, height, width], or F32 points [count, channels, 1, 1], with
-/// optional labels 0..classes-1. The pixels are memory-mapped or owned; copies of a Dataset share them.
+/// Holds one split of a dataset: uint8 images [count, channels, height, width] or float32 points [count, channels, 1,
+/// 1], with optional labels in [0, classes). Copies share the underlying memory.
 class Dataset {
  public:
   Dataset() = default;
-  /// Checks sizes and labels (Error kData).
+  /// Validates `contents`. Throws Error(kData) for an empty dataset, invalid sizes or labels, or non-finite points.
   explicit Dataset(DatasetContents contents);
-  /// A set of this shape without any item, where the data are elsewhere.
+  /// Returns a dataset with this sample shape and no samples, as a placeholder for data held by other sites.
   static Dataset none(const std::string& name, int64_t channels, int64_t height, int64_t width, bool points);
 
+  /// Returns the dataset's source, for messages.
   const std::string& name() const { return contents_.name; }
+  /// Returns the number of samples.
   int64_t count() const { return contents_.count; }
+  /// Return the sample shape, and the number of values in one sample.
   int64_t channels() const { return contents_.channels; }
   int64_t height() const { return contents_.height; }
   int64_t width() const { return contents_.width; }
   int64_t values_per_item() const { return channels() * height() * width(); }
 
+  /// Returns true if the samples are points, not images.
   bool is_points() const { return contents_.points != nullptr; }
-  const uint8_t* images() const { return contents_.images; }  ///< nullptr for points
-  const float* points() const { return contents_.points; }    ///< in [-1, 1]; nullptr for images
+  /// Returns the images [count, channels, height, width], or null for points.
+  const uint8_t* images() const { return contents_.images; }
+  /// Returns the points [count, channels] in [-1, 1], or null for images.
+  const float* points() const { return contents_.points; }
 
-  int64_t classes() const { return classes_; }  ///< 0: unlabeled
+  /// Returns the number of classes; 0 for unlabeled data.
+  int64_t classes() const { return classes_; }
+  /// Returns the labels [count]; empty for unlabeled data.
   const std::vector<int32_t>& labels() const { return contents_.labels; }
+  /// Returns the class names [classes]; empty if the classes have none.
   const std::vector<std::string>& class_names() const { return contents_.class_names; }
-  /// The name of a class, or its number when it has none.
+  /// Returns the name of a class, or its index as text if it has none.
   std::string class_name(int64_t label) const;
-  /// The number of each class among `classes` that are called `names`; its own where one side has no names. Empty if
-  /// these are other classes.
+  /// Maps each of this dataset's labels to its index in another list of `classes` classes called `names`. Returns the
+  /// identity if either side has no names, and an empty vector if the classes differ.
   std::vector<int32_t> numbers_among(const std::vector<std::string>& names, int64_t classes) const;
-  /// Items of each class [classes].
+  /// Returns the number of samples in each class [classes].
   std::vector<int64_t> class_counts() const;
-  /// The same in the order of `names`, as numbers_among() has it.
+  /// Returns the class counts in the order of `names` (see numbers_among()); empty if the classes differ.
   std::vector<int64_t> class_counts_among(const std::vector<std::string>& names, int64_t classes) const;
 
-  /// Modes of a synthetic mixture, for "modes covered": [modes, channels], and each Gaussian's standard deviation.
+  /// Returns the means [modes, channels] of a synthetic Gaussian mixture; empty for other data.
   const std::vector<float>& centers() const { return contents_.centers; }
-  double is_distributed() const { return contents_.spread; }
+  /// Returns the standard deviation of each component of a synthetic Gaussian mixture.
+  double spread() const { return contents_.spread; }
 
-  /// XXH64 of labels (I32), items and centers: the same for the raw and the packed form of the same data.
+  /// Returns the XXH64 hash of labels, samples and centers, which is the same for the raw and the packed form.
   uint64_t checksum() const { return checksum_; }
 
  private:
@@ -76,17 +89,17 @@ class Dataset {
 
 class Sites;  // datasets/sites.h
 
-/// What a run uses. If workers have data of their own, at `sites`, the others are only to score with; there may be
-/// none.
+/// Holds the data of a run. If `sites` is set, workers train on their sites' data, and `train` and `test`, which may
+/// then be empty, are used only for evaluation.
 struct DataSource {
   Dataset train;
   std::optional<Dataset> test;
   std::shared_ptr<const Sites> sites = nullptr;
 };
 
-/// Loads what `--data` names: a packed .safetensors file (and its "-test" sibling), a folder with raw MNIST files, an
-/// IDX file, a CIFAR-10/100 archive or folder, CelebA, a folder of images; or a built-in set: strokes, ring, grid.
-/// `seed` matters for built-in sets only. Error(kData) says what is wrong with which file.
+/// Loads the dataset that `--data` names: a packed .safetensors file (with its "-test" sibling), MNIST or other IDX
+/// files, CIFAR-10/100, CelebA, a folder of images, or a built-in dataset (strokes, ring, grid). `seed` affects only
+/// built-in datasets. Throws Error(kData), naming the file, if the data are missing or malformed.
 DataSource load_data(const std::string& path_or_name, uint64_t seed);
 
 }  // namespace agon

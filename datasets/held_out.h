@@ -12,18 +12,17 @@
 
 namespace agon {
 
-/// load_data() for a run: images without a test split get one, as hold_out() makes it.
+/// Loads data like load_data(), and applies hold_out() to images that have no test split.
 DataSource load_with_test(const std::string& path_or_name, uint64_t seed);
 
-/// What a run would train with from this path, before any image is decoded; none for points.
+/// Returns the training split that load_with_test() would produce, without decoding images; nullopt for points.
 std::optional<RawSplit> training_split(const std::string& path);
 
-/// Where there is no test split, a tenth of each class makes one, or of more than 100,000 images 10,000, drawn at
-/// random. Fewer than 20 images stay together.
+/// Creates a stratified test split if there is none: a tenth of each class, at most 10,000 images, drawn with a fixed
+/// seed. Datasets of fewer than 20 images are not split.
 RawSource hold_out(RawSource source);
 
-/// Error(kData) when the samples of a test split have another size than those to train with, or other classes. A Split
-/// is a Dataset or a RawSplit.
+/// Throws Error(kData) if the two splits differ in sample shape or class names. `Split` is Dataset or RawSplit.
 template <class Split>
 void check_alike(const Split& train, const std::string& train_name, const Split& test, const std::string& test_name) {
   const auto size = [](const Split& split) {

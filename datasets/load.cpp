@@ -1,4 +1,4 @@
-// What `--data` names: a built-in set, a packed file, or anything that a reader recognizes.
+// Loads a built-in dataset, a packed file, or any format that a reader recognizes.
 #include <spdlog/spdlog.h>
 #include <algorithm>
 #include <cstring>
@@ -18,17 +18,18 @@ namespace {
 
 namespace fs = std::filesystem;
 
-constexpr int64_t kFewest = 20, kOneOf = 10, kMaxHeldOut = 10'000;  // as the MD-GAN paper takes of CelebA
-constexpr int64_t kMaxCopied = int64_t{4} << 30;                    // bytes of a packed set
+constexpr int64_t kMinImagesToSplit = 20, kHeldOutDivisor = 10,
+                  kMaxHeldOut = 10'000;           // the MD-GAN paper holds out 10,000 of CelebA
+constexpr int64_t kMaxCopied = int64_t{4} << 30;  // bytes; larger packed files are not copied to be split
 
-/// Chooses images to hold out: of each class its share, but not its last one, and at random places, because the order
-/// may mean something.
+/// Selects `held` images by stratified sampling, never the last image of a class. Positions are random because the
+/// order of a dataset may be meaningful.
 std::vector<bool> draw_held_out(const RawSplit& all, int64_t held) {
   std::vector<int64_t> order(all.count);
   std::iota(order.begin(), order.end(), 0);
   if (!all.labels.empty())
     std::stable_sort(order.begin(), order.end(), [&](int64_t a, int64_t b) { return all.labels[a] < all.labels[b]; });
-  std::map<int32_t, int64_t> left;  // of each class
+  std::map<int32_t, int64_t> left;  // remaining images per class
   for (const int32_t label : all.labels) ++left[label];
   std::vector<bool> chosen(order.size());
   HostRandom random(0, RandomStream::kPartition);
@@ -40,7 +41,7 @@ std::vector<bool> draw_held_out(const RawSplit& all, int64_t held) {
   return chosen;
 }
 
-/// The images of a split that were chosen, or all others.
+/// Returns the chosen images if `held_out` is true, and all others if it is false.
 RawSplit part_of_split(const RawSplit& all, const std::vector<bool>& chosen, bool held_out) {
   std::vector<int64_t> items;
   for (int64_t i = 0; i < all.count; ++i)
@@ -62,7 +63,7 @@ DataSource in_memory(const RawSource& raw) {
   return source;
 }
 
-/// A packed set as a reader would give it.
+/// Wraps a packed dataset as a RawSplit.
 RawSplit unpacked(const Dataset& data) {
   const auto bytes = static_cast<size_t>(data.values_per_item());
   return {.name = data.name(),
@@ -81,10 +82,10 @@ DataSource load_packed(const std::string& path, bool with_test) {
   DataSource source{.train = read_packed(path)};
   const std::string sibling = test_sibling(path);
   if (!fs::exists(sibling)) {
-    if (!with_test || source.train.is_points() || source.train.count() < kFewest) return source;
+    if (!with_test || source.train.is_points() || source.train.count() < kMinImagesToSplit) return source;
     if (source.train.count() * source.train.values_per_item() <= kMaxCopied)
       return in_memory(hold_out({.train = unpacked(source.train)}));
-    spdlog::warn("there is no {}, and {} is too large to hold images out: scores compare with images to train with",
+    spdlog::warn("there is no {}, and {} is too large to split automatically: scores are computed on training images",
                  sibling, path);
     return source;
   }
@@ -93,7 +94,7 @@ DataSource load_packed(const std::string& path, bool with_test) {
   return source;
 }
 
-void check_there(const std::string& path) {
+void check_exists(const std::string& path) {
   const std::vector<std::string> names = synthetic_names();
   std::error_code ignored;
   if (!fs::exists(path, ignored))
@@ -105,7 +106,7 @@ DataSource load(const std::string& path_or_name, uint64_t seed, bool with_test) 
   const std::vector<std::string> names = synthetic_names();
   if (std::find(names.begin(), names.end(), path_or_name) != names.end())
     return synthesize(path_or_name, {.seed = seed});
-  check_there(path_or_name);
+  check_exists(path_or_name);
   const fs::path path(path_or_name);
   if (path.extension() == ".safetensors") return load_packed(path, with_test);
   RawSource raw = read_raw(recognized(path), path, {});
@@ -115,7 +116,7 @@ DataSource load(const std::string& path_or_name, uint64_t seed, bool with_test) 
 }  // namespace
 
 std::optional<RawSplit> training_split(const std::string& path) {
-  check_there(path);
+  check_exists(path);
   if (!path.ends_with(".safetensors")) return hold_out(read_raw(recognized(path), path, {})).train;
   const Dataset packed = read_packed(path);
   if (packed.is_points()) return std::nullopt;
@@ -128,12 +129,12 @@ DataSource load_with_test(const std::string& path_or_name, uint64_t seed) { retu
 
 RawSource hold_out(RawSource source) {
   const RawSplit& all = source.train;
-  if (source.test || all.count < kFewest) return source;
-  // The highest classes may be in one part alone.
+  if (source.test || all.count < kMinImagesToSplit) return source;
+  // Name all classes now, because the highest label may end up in only one of the splits.
   const int64_t classes = classes_of(all.name, all.count, all.labels, all.class_names);
   for (int64_t c = std::ssize(all.class_names); c < classes; ++c) source.train.class_names.push_back(std::to_string(c));
-  const std::vector<bool> chosen = draw_held_out(all, std::min(all.count / kOneOf, kMaxHeldOut));
-  if (std::ranges::count(chosen, true) < 2) return source;  // too few to score with
+  const std::vector<bool> chosen = draw_held_out(all, std::min(all.count / kHeldOutDivisor, kMaxHeldOut));
+  if (std::ranges::count(chosen, true) < 2) return source;  // too few to evaluate on
   return {.train = part_of_split(all, chosen, false), .test = part_of_split(all, chosen, true)};
 }
 

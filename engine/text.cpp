@@ -1,4 +1,4 @@
-// Small helpers for the sentences that agon says to its users.
+// String helpers for messages and JSON.
 #include "engine/text.h"
 
 #include <algorithm>
@@ -9,7 +9,7 @@
 namespace agon {
 
 int64_t edit_distance(std::string_view a, std::string_view b) {
-  // Damerau's distance with adjacent swaps; only the last three rows of its table are alive at any time.
+  // Optimal string alignment distance. Only the last three rows of the table are kept.
   std::vector<int64_t> two_above(b.size() + 1), above(b.size() + 1), row(b.size() + 1);
   for (size_t j = 0; j <= b.size(); ++j) row[j] = static_cast<int64_t>(j);
   for (size_t i = 1; i <= a.size(); ++i) {

@@ -1,5 +1,5 @@
-// CelebA (Liu et al. 2015): a folder of face photographs, cropped to the middle square and scaled, with one of the
-// forty attributes of list_attr_celeba.txt as an optional label.
+// CelebA (Liu et al. 2015): face images, center-cropped and resized, optionally labeled by one of the 40 attributes in
+// list_attr_celeba.txt.
 #include <algorithm>
 #include <map>
 #include <sstream>
@@ -17,9 +17,9 @@ namespace fs = std::filesystem;
 
 constexpr int64_t kDefaultSize = 128;  // MD-GAN's CelebA experiment
 
-/// Labels by the images' names without extension, because some copies have PNG.
-/// The list as published has a count, the names, then "000001.jpg -1 1 ..."; a common copy has commas instead of
-/// blanks, no count, and mostly a name for the column of images, too.
+/// Returns one attribute by file name without extension, since some copies of the dataset use PNG.
+/// The official list has a count, the column names, and then rows like "000001.jpg -1 1 ...". A common CSV copy has no
+/// count and usually names the image column.
 std::map<std::string, int32_t> read_attribute(const std::string& path, const std::string& attribute) {
   std::istringstream lines(read_text(path));
   std::string line;
@@ -69,7 +69,7 @@ bool is_image_folder(const fs::path& path) {
   return fs::absolute(path / "").lexically_normal().parent_path().filename() == "img_align_celeba";
 }
 
-/// The attribute list beside the images; empty when there is none.
+/// Returns the attribute list in `path`; empty if there is none.
 std::string attribute_list(const fs::path& path) {
   for (const char* name : {"list_attr_celeba.txt", "list_attr_celeba.csv"})
     if (fs::is_regular_file(path / name)) return path / name;

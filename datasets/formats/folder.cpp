@@ -1,6 +1,6 @@
-// A folder of images: one class per sub-folder, or flat and unlabeled. Beside other classes an empty sub-folder is
-// one, too, of which there are no images here. Sub-folders "train" and "test" (or "val" and the like) are splits,
-// each of them such a folder.
+// A folder of images, as in torchvision's ImageFolder: one sub-folder per class, or flat and unlabeled. An empty
+// sub-folder is a class without local images. Sub-folders called "train" and "test" (or "val" etc.) are splits with the
+// same layout.
 #include "datasets/formats/folder.h"
 
 #include <spdlog/spdlog.h>
@@ -29,7 +29,7 @@ std::string lower_case(std::string text) {
   return text;
 }
 
-/// The extension, such as ".png". Files without one, as scanners export them, are known by their first bytes.
+/// Returns the lowercase extension, such as ".png". Files without one are identified by their magic number.
 std::string kind_of(const fs::path& path) {
   const std::string extension = lower_case(path.extension());
   const bool named = std::ranges::any_of(extension, [](unsigned char c) { return std::isalpha(c); });
@@ -48,7 +48,7 @@ bool is_image(const fs::path& path) {
   return kind == ".png" || kind == ".jpg" || kind == ".jpeg";
 }
 
-/// Also what Windows leaves in folders.
+/// Returns true for dotfiles and the metadata files that Windows creates.
 bool is_hidden(const fs::path& path) {
   const std::string name = path.filename();
   return name.starts_with(".") || name == "Thumbs.db" || name == "desktop.ini";
@@ -65,8 +65,8 @@ std::vector<fs::path> folders_in(const fs::path& folder) {
   return folders;
 }
 
-/// A folder may hold notes, but no images that would be passed over: of other kinds, behind broken links, or, in that
-/// of a class, deeper down.
+/// Rejects images that would otherwise be skipped silently: unsupported formats, broken links, and images nested below
+/// a class folder. Other files are allowed.
 void check_no_others(const fs::path& folder, bool is_class) {
   using Entries = fs::recursive_directory_iterator;
   for (Entries entry(folder, fs::directory_options::skip_permission_denied); entry != Entries(); ++entry) {
@@ -77,21 +77,21 @@ void check_no_others(const fs::path& folder, bool is_class) {
            path.string());
     if (is_hidden(path) || entry->is_directory()) continue;
     if (kOthers.contains(kind_of(path)))
-      fail(ErrorCode::kData, "found {}: expected PNG or JPEG images; convert it, or move it away", path.string());
-    if (!entry->exists()) fail(ErrorCode::kData, "{} is a link to a file that is not here", path.string());
+      fail(ErrorCode::kData, "found {}: expected PNG or JPEG images; convert or remove it", path.string());
+    if (!entry->exists()) fail(ErrorCode::kData, "{} is a broken link; fix or remove it", path.string());
     if (is_image(path) && entry.depth() > 0)
       fail(ErrorCode::kData, "found {}: expected one sub-folder per class, and all of its images in it", path.string());
   }
 }
 
-/// [height, width, channels] to [channels, height, width].
+/// Converts [height, width, channels] to [channels, height, width].
 void to_planar(const Image& image, uint8_t* planar) {
   const int64_t pixels = image.height * image.width;
   for (int64_t c = 0; c < image.channels; ++c)
     for (int64_t p = 0; p < pixels; ++p) *planar++ = image.pixels[p * image.channels + c];
 }
 
-/// `classes` are the class names of the training split, so that the test split numbers its classes alike.
+/// Reads one split. For the test split, `classes` gives the training split's class names, so that labels agree.
 RawSplit read_split(const fs::path& folder, int64_t size, const std::vector<std::string>* classes) {
   std::vector<fs::path> files = images_in(folder);
   std::vector<int32_t> labels;
@@ -123,7 +123,7 @@ RawSplit read_split(const fs::path& folder, int64_t size, const std::vector<std:
   return split_of_images(folder, std::move(files), std::move(labels), std::move(names), size);
 }
 
-/// Whether there are images of any kind: in the folder, in those of its splits or classes, or in a split's classes.
+/// Returns true if there is an image of any format at most `levels` levels below `folder`.
 bool holds_images(const fs::path& folder, int levels = 3) {
   return std::any_of(fs::directory_iterator(folder, fs::directory_options::skip_permission_denied), {},
                      [&](const fs::directory_entry& entry) {
@@ -134,7 +134,7 @@ bool holds_images(const fs::path& folder, int levels = 3) {
                      });
 }
 
-/// The sub-folder with the first of these names that there is, in small or capital letters; empty without one.
+/// Returns the sub-folder that matches the first possible of `names`, ignoring case; empty if there is none.
 fs::path split_in(const fs::path& path, const Names& names) {
   for (const std::string& name : names)
     for (const fs::path& folder : folders_in(path))
@@ -142,7 +142,7 @@ fs::path split_in(const fs::path& path, const Names& names) {
   return {};
 }
 
-/// Sub-folders such as trainA and testA, or train and test1, would become classes.
+/// Rejects sub-folders such as trainA and testA, or train and test1, which would be mistaken for classes.
 void check_no_other_splits(const fs::path& path) {
   const auto like = [&](const Names& names) {
     return [&](const fs::path& folder) {
@@ -156,25 +156,27 @@ void check_no_other_splits(const fs::path& path) {
   const std::vector<fs::path> folders = folders_in(path);
   const auto train = std::ranges::find_if(folders, like(kTrain)), test = std::ranges::find_if(folders, like(kHeldOut));
   if (train != folders.end() && test != folders.end())
-    fail(ErrorCode::kData, "found {} and {} in {}: name splits train and test, and classes otherwise",
+    fail(ErrorCode::kData,
+         "found {} and {} in {}: if they are splits, rename them to train and test; if they are classes, give them "
+         "other names",
          train->filename().string(), test->filename().string(), path.string());
 }
 
-/// Says which images lie beside the splits and are not read.
-void name_others(const fs::path& path, const std::vector<std::string>& splits) {
+/// Warns about images next to the splits, which are not read.
+void warn_about_ignored(const fs::path& path, const std::vector<std::string>& splits) {
   std::vector<std::string> others;
   for (const fs::path& folder : folders_in(path))
     if (std::ranges::find(splits, folder.filename().string()) == splits.end() && holds_images(folder))
       others.push_back(folder.filename());
   if (!images_in(path).empty()) others.push_back("the images beside them");
   if (!others.empty())
-    spdlog::warn("{}: only {} {} read; passed over: {}", path.string(), listed(splits),
-                 splits.size() > 1 ? "are" : "is", listed(others));
+    spdlog::warn("{}: only {} {} read; ignored: {}", path.string(), listed(splits), splits.size() > 1 ? "are" : "is",
+                 listed(others));
 }
 
 RawSource read_folder(const fs::path& path, const ReadOptions& options) {
   if (!fs::is_directory(path)) fail(ErrorCode::kData, "expected a folder of images, found none at {}", path.string());
-  // Beside classes, and without another split, "train" is one of them.
+  // Next to class folders and without a test split, "train" is a class name.
   const fs::path train = split_in(path, kTrain), held_out = split_in(path, kHeldOut);
   const auto is_class = [&](const fs::path& folder) { return folder != train && !images_in(folder).empty(); };
   if (train.empty() || held_out.empty()) check_no_other_splits(path);
@@ -183,7 +185,7 @@ RawSource read_folder(const fs::path& path, const ReadOptions& options) {
 
   std::vector<std::string> splits = {train.filename()};
   if (!held_out.empty()) splits.push_back(held_out.filename());
-  name_others(path, splits);
+  warn_about_ignored(path, splits);
   RawSource source{.train = read_split(train, options.size, nullptr)};
   if (held_out.empty()) return source;
   const bool labeled = !source.train.labels.empty();

@@ -8,12 +8,12 @@
 
 namespace agon {
 
-/// PNG and JPEG files directly in a folder, in alphabetical order; hidden ones are left out.
+/// Returns the PNG and JPEG files directly in `folder`, sorted, without hidden files.
 std::vector<std::filesystem::path> images_in(const std::filesystem::path& folder);
 
-/// A split of image files. With `size` 0 all must be of one size, otherwise each becomes a center square of that
-/// side. It is gray when all files are, else RGB. Only headers are read here; pixels when they are asked for.
-/// Error(kData) names the file that is broken or differs.
+/// Creates a split from image files, reading only their headers. If `size` is 0, all images must have the same size;
+/// otherwise they are center-cropped and resized to size x size. The split is gray if all files are, else RGB. Throws
+/// Error(kData), naming the file, if one is corrupt or has a different size.
 RawSplit split_of_images(const std::string& name, std::vector<std::filesystem::path> files, std::vector<int32_t> labels,
                          std::vector<std::string> class_names, int64_t size);
 

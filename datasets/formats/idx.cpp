@@ -25,7 +25,7 @@ uint32_t big_endian(std::span<const std::byte> bytes, size_t at) {
 
 size_t header_bytes(size_t dimensions) { return 4 + 4 * dimensions; }
 
-/// The extents that the header states.
+/// Returns the shape that the header declares.
 std::vector<int64_t> read_extents(std::span<const std::byte> bytes, size_t dimensions, const std::string& path) {
   if (bytes.size() < header_bytes(dimensions))
     fail(ErrorCode::kData, "expected an IDX header of {} bytes, found {} bytes in all in {}: it is truncated",
@@ -39,7 +39,7 @@ std::vector<int64_t> read_extents(std::span<const std::byte> bytes, size_t dimen
   return extents;
 }
 
-/// How many values an array of these extents has; 0 if that is absurd.
+/// Returns the number of elements of a shape, or 0 on overflow.
 uint64_t count_of(const std::vector<int64_t>& extents) {
   uint64_t count = 1;
   for (const int64_t extent : extents)
@@ -47,19 +47,19 @@ uint64_t count_of(const std::vector<int64_t>& extents) {
   return count;
 }
 
-PromisedSize idx_size(size_t dimensions, const std::string& path) {
-  return [=](std::span<const std::byte> beginning) {
-    return header_bytes(dimensions) + count_of(read_extents(beginning, dimensions, path));
+DeclaredSize idx_size(size_t dimensions, const std::string& path) {
+  return [=](std::span<const std::byte> prefix) {
+    return header_bytes(dimensions) + count_of(read_extents(prefix, dimensions, path));
   };
 }
 
-/// The name with the last `from` in it replaced by `to`; empty when there is none.
+/// Replaces the last occurrence of `from` in `name` with `to`. Returns "" if there is none.
 std::string sibling(const std::string& name, const std::string& from, const std::string& to) {
   const size_t at = name.rfind(from);
   return at == std::string::npos ? "" : name.substr(0, at) + to + name.substr(at + from.size());
 }
 
-/// The labels' file that belongs to an images' file, packed or not; empty when there is none.
+/// Returns the label file, gzipped or not, that belongs to an image file; empty if there is none.
 fs::path labels_of(const fs::path& images) {
   std::string name = sibling(images.filename(), "images", "labels");
   if (const auto renamed = sibling(name, "idx3", "idx1"); !renamed.empty()) name = renamed;
@@ -71,9 +71,8 @@ fs::path labels_of(const fs::path& images) {
   return {};
 }
 
-/// The files in the folder, in alphabetical order, that have `part` in their names and hold IDX images. torchvision
-/// puts them into a folder "raw".
-std::vector<fs::path> images_in(const fs::path& folder, const std::string& part) {
+/// Returns the IDX image files whose names contain `part`, sorted. Also looks in "raw", where torchvision stores them.
+std::vector<fs::path> idx_image_files(const fs::path& folder, const std::string& part) {
   std::vector<fs::path> found;
   std::error_code ignored;
   for (const auto& entry : fs::directory_iterator(folder, ignored)) {
@@ -84,12 +83,12 @@ std::vector<fs::path> images_in(const fs::path& folder, const std::string& part)
                       entry.is_regular_file(ignored);
     if (fits) found.push_back(entry.path());
   }
-  if (found.empty() && fs::is_directory(folder / "raw")) return images_in(folder / "raw", part);
+  if (found.empty() && fs::is_directory(folder / "raw")) return idx_image_files(folder / "raw", part);
   std::ranges::sort(found);
   return found;
 }
 
-/// What the name of a split's file says of its set: "lettersimagesidx3ubyte".
+/// Returns a file's name without its split and punctuation, which identifies the dataset: "lettersimagesidx3ubyte".
 std::string set_of(const fs::path& file) {
   std::string name = file.extension() == ".gz" ? file.stem() : file.filename();
   for (const char* split : {"train", "t10k", "test"})
@@ -127,10 +126,10 @@ RawSplit read_split(const fs::path& images_path) {
 
 RawSource read_idx(const fs::path& path, const ReadOptions&) {
   if (fs::is_regular_file(path)) return {.train = read_split(path)};
-  std::vector<fs::path> test = images_in(path, "t10k"), train = images_in(path, "train");
-  if (test.empty()) test = images_in(path, "test");
+  std::vector<fs::path> test = idx_image_files(path, "t10k"), train = idx_image_files(path, "train");
+  if (test.empty()) test = idx_image_files(path, "test");
   if (train.empty()) {
-    train = images_in(path, "images");
+    train = idx_image_files(path, "images");
     std::erase_if(train, [&](const fs::path& file) { return std::ranges::find(test, file) != test.end(); });
   }
   if (train.empty())
@@ -147,7 +146,7 @@ RawSource read_idx(const fs::path& path, const ReadOptions&) {
   return source;
 }
 
-/// MNIST is an IDX folder whose labels must be there and are digits.
+/// Reads an IDX folder whose labels are required and are digits.
 RawSource read_mnist(const fs::path& path, const ReadOptions& options) {
   RawSource source = read_idx(path, options);
   for (RawSplit* split : {&source.train, source.test ? &*source.test : nullptr}) {
@@ -162,12 +161,12 @@ RawSource read_mnist(const fs::path& path, const ReadOptions& options) {
 
 bool is_mnist(const fs::path& path) {
   if (!fs::is_directory(path)) return false;
-  const std::vector<fs::path> images = images_in(path, "train");
+  const std::vector<fs::path> images = idx_image_files(path, "train");
   return !images.empty() && images[0].filename().string().starts_with("train");
 }
 
 bool is_idx(const fs::path& path) {
-  if (fs::is_directory(path)) return !images_in(path, "images").empty();
+  if (fs::is_directory(path)) return !idx_image_files(path, "images").empty();
   return path.filename().string().find("idx3-ubyte") != std::string::npos;
 }
 
@@ -192,7 +191,7 @@ IdxArray parse_idx(std::span<const std::byte> bytes, size_t dimensions, const st
   if (!array.shape.empty() && array.shape.front() == 0 && values == 0)
     fail(ErrorCode::kData, "expected images or labels in {}, found none: it is an IDX file of 0 items", path);
   if (values == 0 || count_of(array.shape) != values)
-    fail(ErrorCode::kData, "the header of {} promises {} values, but {} follow: it is truncated or corrupt", path,
+    fail(ErrorCode::kData, "the header of {} declares {} values, but {} follow: it is truncated or corrupt", path,
          fmt::join(array.shape, " x "), values);
   return array;
 }

@@ -8,14 +8,14 @@
 
 namespace agon {
 
-/// An IDX file (the format of MNIST): U8 values and their extents. `values` points into the bytes that were parsed.
+/// Describes the uint8 array of an IDX file, the format of MNIST. `values` points into the parsed bytes.
 struct IdxArray {
   std::vector<int64_t> shape;
   const uint8_t* values = nullptr;
 };
 
-/// Parses uncompressed IDX bytes of `dimensions` dimensions. Error(kData) when the magic number, the extents or the
-/// length do not fit; `path` is for messages.
+/// Parses an uncompressed IDX file with `dimensions` dimensions. Throws Error(kData), naming `path`, if the magic
+/// number, shape or length is invalid.
 IdxArray parse_idx(std::span<const std::byte> bytes, size_t dimensions, const std::string& path);
 
 }  // namespace agon

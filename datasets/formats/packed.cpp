@@ -1,4 +1,4 @@
-// Packed datasets: one safetensors file a split.
+// The packed dataset format: one safetensors file per split.
 #include "datasets/formats/packed.h"
 
 #include <fmt/ranges.h>
@@ -14,7 +14,7 @@ namespace agon {
 namespace {
 
 constexpr const char* kFormat = "agon dataset 1";
-constexpr size_t kMaxVerified = size_t{1} << 30;  // a tenth of a second, or two from a slow disk
+constexpr size_t kMaxVerified = size_t{1} << 30;  // bytes; verifying larger files would delay startup
 
 template <class T>
 std::vector<int32_t> widened(const SafeTensor& tensor, const std::string& path) {
@@ -23,7 +23,7 @@ std::vector<int32_t> widened(const SafeTensor& tensor, const std::string& path) 
   for (const T label : tensor.values<T>()) {
     const auto narrow = static_cast<int32_t>(label);
     if (static_cast<T>(narrow) != label)
-      fail(ErrorCode::kData, "label {} of image {} in {} is absurd", label, labels.size(), path);
+      fail(ErrorCode::kData, "label {} of image {} in {} is out of range", label, labels.size(), path);
     labels.push_back(narrow);
   }
   return labels;
@@ -40,7 +40,7 @@ std::vector<int32_t> read_labels(const SafetensorsFile& file) {
        fmt::join(tensor.shape, ", "), file.path());
 }
 
-/// What both ways of packing write besides the images.
+/// Adds the labels and the metadata.
 void add_description(SafetensorsWriter& writer, const std::string& source, const std::vector<std::string>& class_names,
                      const std::string& split, const std::vector<int32_t>& labels) {
   if (!labels.empty()) writer.add("labels", "I32", {static_cast<int64_t>(labels.size())}, labels.data());
@@ -96,7 +96,7 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
   } else {
     contents.images = reinterpret_cast<const uint8_t*>(images.data);
   }
-  // agon's own files carry the dataset's checksum as the checksum of all tensor bytes; others are read through once.
+  // In agon's own files, the checksum of the tensor data is the dataset's checksum. For others, Dataset computes it.
   const std::string known = file.metadata("format") == kFormat ? file.metadata("checksum") : "";
   if (known.size() == 16 && known.find_first_not_of("0123456789abcdef") == std::string::npos)
     contents.checksum = std::stoull(known, nullptr, 16);
@@ -136,7 +136,7 @@ void write_packed(AtomicFile& file, const Dataset& data, const std::string& spli
   if (!data.centers().empty()) {
     const auto modes = static_cast<int64_t>(data.centers().size()) / data.channels();
     writer.add("centers", "F32", {modes, data.channels()}, data.centers().data());
-    writer.metadata("spread", fmt::format("{}", data.is_distributed()));
+    writer.metadata("spread", fmt::format("{}", data.spread()));
   }
   writer.write(file);
 }

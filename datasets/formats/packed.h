@@ -9,26 +9,26 @@
 
 namespace agon {
 
-/// The packed form of one split, a .safetensors file: `images` U8 [N, C, H, W] (or F32 [N, 2, 1, 1] points), `labels`
-/// I32 [N] when labeled, `centers` F32 [modes, 2] for mixtures; metadata format, source, class_names, split, checksum.
-/// It is memory-mapped. A checksum is verified when the file has at most 1 GiB; larger ones are not read through. Files
-/// by other programs need only `images`; their labels may also be U8 or I64.
+/// Memory-maps one split in the packed format, a .safetensors file with `images` U8 [N, C, H, W] (or F32 points [N, 2,
+/// 1, 1]), optional `labels` [N] (I32, U8 or I64), and optional `centers` F32 [modes, 2]. Checksums are verified if the
+/// images have at most 1 GiB. Throws Error(kData) if the file is malformed.
 Dataset read_packed(const std::string& path);
-/// The same from a file that is open already, e.g. in memory, which `storage` keeps alive.
+/// Reads a packed split from an open file, without verifying checksums. `storage` must keep the file's memory alive.
 Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> storage);
 
-/// Packs a dataset, or only the items listed in `subset`, in their order. `split` is a word such as "train".
+/// Writes a dataset atomically in the packed format; with `subset`, only those samples, in that order. `split` is a
+/// description such as "train". Throws Error(kRun) on failure.
 void write_packed(const std::string& path, const Dataset& data, const std::string& split,
                   const std::vector<int32_t>* subset = nullptr);
-/// The same into a file that is open already and is committed by the caller.
+/// Writes a dataset into an open file, which the caller commits.
 void write_packed(AtomicFile& file, const Dataset& data, const std::string& split,
                   const std::vector<int32_t>* subset = nullptr);
-/// Packs while decoding, so that the set need not fit into memory.
+/// Decodes and writes a split block by block, so it need not fit into memory.
 void write_packed(AtomicFile& file, const RawSplit& data, const std::string& split);
 
-/// Where the test split of a packed training set lies: mnist.safetensors -> mnist-test.safetensors.
+/// Returns the path of a packed file's test split: mnist.safetensors -> mnist-test.safetensors.
 std::string test_sibling(const std::string& path);
-/// Error(kUsage) if one lies there, of other data: it would be taken for that of `source`, which has none.
+/// Throws Error(kUsage) if test_sibling(path) exists, because it would be mistaken for the test split of `source`.
 void check_no_test_split(const std::string& path, const std::string& source);
 
 }  // namespace agon

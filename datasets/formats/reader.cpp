@@ -1,4 +1,4 @@
-// The list of readers, and the parallel decoding that all of them share.
+// The registry of readers, and parallel decoding.
 #include "datasets/formats/reader.h"
 
 #include <fmt/ranges.h>
@@ -24,7 +24,7 @@ std::vector<Reader>& reader_registry() {
   return readers;
 }
 
-/// What the file system refuses, such as a folder without permission, is bad data to a reader.
+/// Calls `use` and converts file system errors, such as a missing permission, to Error(kData).
 template <class Use>
 auto readable(const Use& use) {
   try {
@@ -34,7 +34,7 @@ auto readable(const Use& use) {
   }
 }
 
-/// Decodes images first .. first+count-1 by as many threads as there are processors; the first error is thrown again.
+/// Decodes images [first, first + count) in parallel, and rethrows the first error.
 void decode(const RawSplit& split, int64_t first, int64_t count, uint8_t* pixels) {
   std::atomic<int64_t> next = 0;
   std::mutex guard;
@@ -56,7 +56,7 @@ void decode(const RawSplit& split, int64_t first, int64_t count, uint8_t* pixels
   if (error) std::rethrow_exception(error);
 }
 
-/// The middle squares of a split's images, scaled to side x side; as they are if they have that size.
+/// Center-crops and resizes the images of a split to side x side.
 RawSplit scaled(RawSplit split, int64_t side) {
   if (split.height == side && split.width == side) return split;
   const int64_t height = split.height, width = split.width, channels = split.channels;
@@ -72,7 +72,7 @@ RawSplit scaled(RawSplit split, int64_t side) {
   return split;
 }
 
-/// The split in gray (1 channel) or in color (3).
+/// Converts a split to gray (1 channel) or RGB (3).
 RawSplit in_channels(RawSplit split, int64_t channels) {
   const int64_t from = split.channels, pixels = split.height * split.width;
   if (from == channels || (from != 1 && from != 3)) return split;

@@ -10,58 +10,67 @@
 
 namespace agon {
 
-/// Options of `agon data convert` and of readers.
+/// Holds the options of `agon data convert` and of readers.
 struct ReadOptions {
-  int64_t size = 0;        ///< side that images are resized to after a center crop; 0: as they are (celeba: 128)
-  int64_t channels = 0;    ///< 1: gray, 3: color; 0: as they are, in color if some are
+  int64_t size = 0;        ///< center-crop and resize to size x size pixels; 0: keep (celeba: 128)
+  int64_t channels = 0;    ///< 1: gray, 3: RGB; 0: RGB if any image is in color, else gray
   std::string attributes;  ///< celeba: the file list_attr_celeba.txt
   std::string attribute;   ///< celeba: the column that becomes the label, e.g. Smiling
 };
 
-/// One split as a reader found it: everything but the pixels, and a way to get these image by image, so that a set
-/// larger than memory can be packed.
+/// Describes one split whose images are decoded lazily, so that a dataset larger than memory can be converted.
 struct RawSplit {
   std::string name;
-  int64_t count = 0, channels = 0, height = 0, width = 0;
-  std::vector<int32_t> labels;
+  int64_t count = 0;  ///< number of images
+  int64_t channels = 0;
+  int64_t height = 0;           ///< pixels
+  int64_t width = 0;            ///< pixels
+  std::vector<int32_t> labels;  ///< [count], or empty for unlabeled data
   std::vector<std::string> class_names;
   std::function<void(int64_t index, uint8_t* pixels)> image;  ///< writes [channels, height, width]; thread-safe
 
+  /// Returns the size of one decoded image.
   int64_t image_bytes() const { return channels * height * width; }
 };
 
+/// Holds the splits that a reader found.
 struct RawSource {
   RawSplit train;
   std::optional<RawSplit> test;
 };
 
-/// A format that agon converts. A new one is one new file with a file-scope `const RegisterReader`.
+/// Describes an input format. To add one, define a file-scope `const RegisterReader` in a new file.
 struct Reader {
   std::string kind;     ///< as in `agon data convert KIND`
-  std::string expects;  ///< what the source must be, for error messages and help
-  /// Whether a path looks like this format, judged by names alone. The first reader in order of `rank` takes it.
+  std::string expects;  ///< description of a valid source, for error messages and help
+  /// Returns true if a path looks like this format, judging by file names.
   std::function<bool(const std::filesystem::path&)> recognizes;
+  /// Reads the metadata of the dataset at a path. Throws Error(kData) if it is malformed.
   std::function<RawSource(const std::filesystem::path&, const ReadOptions&)> read;
-  int rank = 0;
+  int rank = 0;  ///< formats are tried in ascending order of rank
 };
 
+/// Registers a Reader during static initialization.
 struct RegisterReader {
   explicit RegisterReader(Reader reader);
 };
 
-const std::vector<Reader>& readers();           ///< in order of rank
-const Reader& reader(const std::string& kind);  ///< Error(kUsage) names the nearest kind
+/// Returns all registered readers, in order of rank.
+const std::vector<Reader>& readers();
+/// Returns the reader of a format. Throws Error(kUsage), suggesting the closest name, if it is unknown.
+const Reader& reader(const std::string& kind);
 
-/// The reader for the data at a path. If there is none, Error(kData) lists the formats that agon reads.
+/// Returns the first reader that recognizes `path`. Throws Error(kData), listing the supported formats, if none does.
 const Reader& recognized(const std::filesystem::path& path);
 
-/// Runs a reader. Errors of the file system, and labels that are no classes, become Error(kData).
+/// Reads a dataset and applies `options`. Throws Error(kData) for file system errors, invalid labels, or splits that do
+/// not match.
 RawSource read_raw(const Reader& reader, const std::filesystem::path& path, const ReadOptions& options);
 
-/// Decodes all images of a split, by several threads, and hands them over in order, a block at a time.
+/// Decodes all images in parallel and passes them to `take` in order, in blocks of about 8 MiB.
 void for_each_block(const RawSplit& split, const std::function<void(const uint8_t* pixels, int64_t images)>& take);
 
-/// The split with its pixels in memory.
+/// Decodes all images into an in-memory Dataset.
 Dataset in_memory(const RawSplit& split);
 
 }  // namespace agon

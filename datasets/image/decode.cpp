@@ -1,4 +1,4 @@
-// Decoding images with libjpeg-turbo and libpng: both are hardened against damaged files and tell when one is.
+// Decodes images with libjpeg-turbo and libpng, which are hardened against corrupt files and report them.
 #include <csetjmp>
 #include <cstdio>  // jpeglib.h needs it first
 
@@ -15,10 +15,10 @@
 namespace agon {
 namespace {
 
-constexpr int64_t kMaxPixels = 1 << 26;  // of one image: 8192 x 8192
-// The most that the formats can pack, with room to spare: a header that claims more lies.
+constexpr int64_t kMaxPixels = 1 << 26;  // per image: 8192 x 8192
+// Generous bounds on each format's compression ratio. A header that exceeds them is corrupt or malicious.
 constexpr int64_t kMaxPngPixelsPerByte = 8192, kMaxJpegPixelsPerByte = 1024;
-constexpr int kMaxScans = 200;  // of a progressive JPEG; real ones have about ten
+constexpr int kMaxScans = 200;  // real progressive JPEGs have about ten
 constexpr long kMaxJpegMemory = 1L << 30;
 
 using Bytes = std::span<const std::byte>;
@@ -32,15 +32,15 @@ bool is_jpeg(Bytes file) { return starts_with(file, "\xff\xd8\xff"); }
 void check_size(int64_t height, int64_t width, int64_t pixels_per_byte, Bytes file, const std::string& path) {
   const bool sane = height > 0 && width > 0 && height <= kMaxPixels && width <= kMaxPixels;
   if (!sane || height * width > pixels_per_byte * static_cast<int64_t>(file.size()))
-    fail(ErrorCode::kData, "{} claims to be {} x {} pixels in {} bytes, which is absurd", path, width, height,
-         file.size());
+    fail(ErrorCode::kData, "{} claims to be {} x {} pixels in {} bytes, which is impossible: the file is corrupt", path,
+         width, height, file.size());
   if (height * width > kMaxPixels)
     fail(ErrorCode::kData, "{} has {} x {} pixels, expected at most {} in all: scale it down first", path, width,
          height, kMaxPixels);
 }
 
-/// Drops the last channel, opacity. Values are mixed as they are in the file, like browsers do.
-void lay_on_white(Image& image) {
+/// Composites the image on white and drops the alpha channel. Blends without gamma correction, as browsers do.
+void composite_on_white(Image& image) {
   const uint8_t* from = image.pixels.data();
   uint8_t* to = image.pixels.data();
   for (int64_t p = 0; p < image.height * image.width; ++p, from += image.channels + 1)
@@ -49,7 +49,7 @@ void lay_on_white(Image& image) {
   image.pixels.resize(image.height * image.width * image.channels);
 }
 
-/// Image header, and with `decode` also the pixels. libpng's simplified interface, which never jumps.
+/// Reads a PNG's header and, with `decode`, its pixels. Uses libpng's simplified API, which does not longjmp.
 Image read_png(Bytes file, const std::string& path, bool decode, int64_t channels) {
   png_image png{};
   png.version = PNG_IMAGE_VERSION;
@@ -65,36 +65,36 @@ Image read_png(Bytes file, const std::string& path, bool decode, int64_t channel
   const bool transparent = (png.format & PNG_FORMAT_FLAG_ALPHA) != 0;
   png.format = image.channels == 3 ? PNG_FORMAT_RGB : PNG_FORMAT_GRAY;
   if (transparent) png.format |= PNG_FORMAT_FLAG_ALPHA;
-  png.flags |= PNG_IMAGE_FLAG_16BIT_sRGB;  // as of 8 bits: a file that names no gamma is not linear
+  png.flags |= PNG_IMAGE_FLAG_16BIT_sRGB;  // without a gamma chunk, treat 16-bit data as sRGB too
   image.pixels.resize(PNG_IMAGE_SIZE(png));
   if (png_image_finish_read(&png, nullptr, image.pixels.data(), 0, nullptr) == 0)
     fail(ErrorCode::kData, "the image {} is truncated or corrupt ({})", path, png.message);
-  if (transparent) lay_on_white(image);
+  if (transparent) composite_on_white(image);
   return image;
 }
 
-/// libjpeg reports through callbacks, and errors must not return: they jump back into read_jpeg().
+/// Holds libjpeg's error state. Its error callback must not return, so it jumps back into JpegReader.
 struct JpegErrors {
-  jpeg_error_mgr callbacks;  // first, so that libjpeg's pointer to it is one to this
+  jpeg_error_mgr callbacks;  // must be first: libjpeg's pointer to it is cast to JpegErrors*
   std::jmp_buf exit;
   char message[JMSG_LENGTH_MAX] = "";
 };
 
-[[noreturn]] void leave(j_common_ptr jpeg) {
+[[noreturn]] void on_jpeg_error(j_common_ptr jpeg) {
   auto* errors = reinterpret_cast<JpegErrors*>(jpeg->err);
   errors->callbacks.format_message(jpeg, errors->message);
   std::longjmp(errors->exit, 1);
 }
 
-/// Warnings (level -1) mean that data are missing or damaged and were made up. Harmless are stray bytes between
-/// markers, and odd numbers that some cameras write into headers.
-void judge_message(j_common_ptr jpeg, int level) {
+/// Turns warnings (level -1) about missing or corrupt data into errors. Stray bytes between markers and the nonstandard
+/// header values of some cameras are harmless.
+void on_jpeg_message(j_common_ptr jpeg, int level) {
   const int code = jpeg->err->msg_code;
   const bool harmless = code == JWRN_EXTRANEOUS_DATA || code == JWRN_NOT_SEQUENTIAL || code == JWRN_JFIF_MAJOR;
-  if (level < 0 && !harmless) leave(jpeg);
+  if (level < 0 && !harmless) on_jpeg_error(jpeg);
 }
 
-/// A small file can ask for thousands of passes over a large image.
+/// Limits progressive scans: a small file can request thousands of passes over a large image.
 void limit_scans(j_common_ptr jpeg) {
   if (jpeg->is_decompressor && reinterpret_cast<j_decompress_ptr>(jpeg)->input_scan_number > kMaxScans) {
     std::snprintf(reinterpret_cast<JpegErrors*>(jpeg->err)->message, JMSG_LENGTH_MAX, "more than %d scans", kMaxScans);
@@ -102,20 +102,20 @@ void limit_scans(j_common_ptr jpeg) {
   }
 }
 
-/// One decompression. It owns everything that a jump out of libjpeg would leave behind.
+/// Decodes one JPEG file. Owns all resources that a longjmp out of libjpeg would leak.
 class JpegReader {
  public:
   JpegReader() {
     jpeg_.err = jpeg_std_error(&errors_.callbacks);
-    errors_.callbacks.error_exit = leave;
-    errors_.callbacks.emit_message = judge_message;
+    errors_.callbacks.error_exit = on_jpeg_error;
+    errors_.callbacks.emit_message = on_jpeg_message;
     progress_.progress_monitor = limit_scans;
   }
   ~JpegReader() { jpeg_destroy_decompress(&jpeg_); }
   JpegReader(const JpegReader&) = delete;
   JpegReader& operator=(const JpegReader&) = delete;
 
-  /// False when the file is damaged; message() then says how. No object with a destructor lives in these frames.
+  /// Returns false if the file is corrupt; see message(). Because of longjmp, no local object may have a destructor.
   bool read_header(Bytes file, Image* image) {
     if (setjmp(errors_.exit) != 0) return false;
     jpeg_create_decompress(&jpeg_);
@@ -129,14 +129,14 @@ class JpegReader {
     return true;
   }
 
-  /// Images for printers have four channels, which libjpeg does not convert.
-  bool has_inks() const { return jpeg_.num_components == 4; }
-  bool inks_are_inverted() const { return jpeg_.saw_Adobe_marker != 0; }
+  /// Returns true for CMYK images, which libjpeg does not convert to RGB.
+  bool is_cmyk() const { return jpeg_.num_components == 4; }
+  bool is_cmyk_inverted() const { return jpeg_.saw_Adobe_marker != 0; }
 
   /// Fills image->pixels, which must have its size already.
   bool read_pixels(Image* image) {
     if (setjmp(errors_.exit) != 0) return false;
-    jpeg_.out_color_space = has_inks() ? JCS_CMYK : image->channels == 3 ? JCS_RGB : JCS_GRAYSCALE;
+    jpeg_.out_color_space = is_cmyk() ? JCS_CMYK : image->channels == 3 ? JCS_RGB : JCS_GRAYSCALE;
     jpeg_start_decompress(&jpeg_);
     while (jpeg_.output_scanline < jpeg_.output_height) {
       JSAMPROW row = image->pixels.data() + int64_t{jpeg_.output_scanline} * image->width * image->channels;
@@ -154,8 +154,8 @@ class JpegReader {
   jpeg_decompress_struct jpeg_{};
 };
 
-/// Cyan, magenta, yellow and black to red, green and blue, or to the brightness of these.
-void mix_inks(Image& image, int64_t channels, bool inverted) {
+/// Converts CMYK to RGB or gray.
+void convert_cmyk(Image& image, int64_t channels, bool inverted) {
   uint8_t* to = image.pixels.data();
   for (size_t i = 0; i < image.pixels.size(); i += 4) {
     int light[4];
@@ -177,11 +177,11 @@ Image read_jpeg(Bytes file, const std::string& path, bool decode, int64_t channe
   if (!decode) return image;
   if (channels != 0) image.channels = channels;
   const int64_t wanted = image.channels;
-  if (reader.has_inks()) image.channels = 4;
+  if (reader.is_cmyk()) image.channels = 4;
   image.pixels.resize(image.height * image.width * image.channels);
   if (!reader.read_pixels(&image))
     fail(ErrorCode::kData, "the image {} is truncated or corrupt ({})", path, reader.message());
-  if (reader.has_inks()) mix_inks(image, wanted, reader.inks_are_inverted());
+  if (reader.is_cmyk()) convert_cmyk(image, wanted, reader.is_cmyk_inverted());
   return image;
 }
 

@@ -1,4 +1,4 @@
-// Drawing contact sheets, writing PNG, scaling; the last two through the stb libraries.
+// Image grids, PNG encoding and resizing.
 #include "datasets/image/image.h"
 
 #include <algorithm>
@@ -24,10 +24,10 @@
 namespace agon {
 namespace {
 
-constexpr int64_t kReadableHeight = 64;  // an image is enlarged to about this
-constexpr uint8_t kGround = 255;
+constexpr int64_t kReadableHeight = 64;  // pixels; small images are magnified to about this height
+constexpr uint8_t kBackground = 255;
 
-/// Reads one image's value at (y, x, channel) whichever way the images are laid out.
+/// Maps (y, x, channel) to an offset, for channels-first and channels-last images.
 struct ImageLayout {
   int64_t height, width, channels;
   bool planar;
@@ -44,21 +44,20 @@ Image lay_out(const uint8_t* images, int64_t count, const ImageLayout& from, con
   int64_t columns =
       std::min(count, options.columns > 0 ? options.columns : static_cast<int64_t>(std::ceil(std::sqrt(count))));
   int64_t scale = options.scale > 0 ? options.scale : std::max<int64_t>(1, kReadableHeight / height);
-  const int64_t border = std::max<int64_t>(0, options.border), max = kMaxSheetSide - border;
-  // Of wide images, smaller ones, then fewer beside each other.
+  const int64_t border = std::max<int64_t>(0, options.border), max = kMaxGridSide - border;
+  // If a row is too wide, reduce the magnification first and then the number of columns.
   scale = std::clamp<int64_t>((max / columns - border) / width, 1, scale);
   columns = std::clamp<int64_t>(max / (width * scale + border), 1, columns);
   const int64_t rows = (count + columns - 1) / columns;
-  Image sheet{.height = rows * (height * scale + border) + border,
-              .width = columns * (width * scale + border) + border,
-              .channels = channels};
-  constexpr int64_t kMaxBytes = 1 << 30;  // stb counts them in an int
-  if (sheet.height > kMaxSheetSide || sheet.width > kMaxSheetSide ||
-      sheet.height * (sheet.width * channels + 1) > kMaxBytes)
-    fail(ErrorCode::kUsage, "a sheet of {} x {} images would be {} x {} pixels: ask for fewer", rows, columns,
-         sheet.height, sheet.width);
+  Image grid{.height = rows * (height * scale + border) + border,
+             .width = columns * (width * scale + border) + border,
+             .channels = channels};
+  constexpr int64_t kMaxBytes = 1 << 30;  // stb uses int for sizes
+  if (grid.height > kMaxGridSide || grid.width > kMaxGridSide || grid.height * (grid.width * channels + 1) > kMaxBytes)
+    fail(ErrorCode::kUsage, "a grid of {} x {} images would be {} x {} pixels: request fewer images", rows, columns,
+         grid.height, grid.width);
 
-  sheet.pixels.assign(sheet.height * sheet.width * channels, kGround);
+  grid.pixels.assign(grid.height * grid.width * channels, kBackground);
   for (int64_t i = 0; i < count; ++i) {
     const uint8_t* image = images + i * height * width * channels;
     const int64_t top = border + i / columns * (height * scale + border);
@@ -66,20 +65,19 @@ Image lay_out(const uint8_t* images, int64_t count, const ImageLayout& from, con
     for (int64_t y = 0; y < height * scale; ++y)
       for (int64_t x = 0; x < width * scale; ++x)
         for (int64_t c = 0; c < channels; ++c)
-          sheet.pixels[((top + y) * sheet.width + left + x) * channels + c] = image[from.at(y / scale, x / scale, c)];
+          grid.pixels[((top + y) * grid.width + left + x) * channels + c] = image[from.at(y / scale, x / scale, c)];
   }
-  return sheet;
+  return grid;
 }
 
-/// The cubic convolution kernel with a = -1/2 (Keys 1981).
+/// Evaluates the cubic convolution kernel with a = -1/2 (Keys 1981).
 double cubic(double x) {
   x = std::abs(x);
   if (x < 1) return (1.5 * x - 2.5) * x * x + 1;
   return x < 2 ? ((-0.5 * x + 2.5) * x - 4) * x + 2 : 0;
 }
 
-/// Scales lines of `from` values to lines of `to` values. A value is an array of `channels` numbers, and there are
-/// `count` lines: x [count, from, channels], y [count, to, channels].
+/// Resizes along one axis: x [count, from, channels] -> y [count, to, channels].
 template <class T>
 void resize_lines(const T* x, int64_t count, int64_t from, int64_t channels, float* y, int64_t to) {
   const double step = static_cast<double>(from) / static_cast<double>(to), scale = std::max(step, 1.0);

@@ -1,4 +1,4 @@
-// Points drawn over the modes that they should hit.
+// Scatter plots of generated 2-D points.
 #include "datasets/image/scatter_plot.h"
 
 #include <algorithm>
@@ -17,7 +17,7 @@ Image scatter(const std::vector<float>& points, const Dataset& real) {
     uint8_t* at = &image.pixels[(y * side + x) * 3];
     for (int c = 0; c < 3; ++c) at[c] = static_cast<uint8_t>(std::lround(at[c] + strength * (color[c] - at[c])));
   };
-  /// A filled circle, its edge softened over one pixel; the y axis points up.
+  /// Draws an antialiased disc; the y axis points up.
   const auto disc = [&](double x, double y, double radius, const uint8_t(&color)[3], double strength) {
     if (!(std::abs(x) <= 2 && std::abs(y) <= 2)) return;
     const double column = pixel(x), row = pixel(-y);
@@ -32,8 +32,7 @@ Image scatter(const std::vector<float>& points, const Dataset& real) {
   const uint8_t mode_color[3] = {120, 190, 240}, point_color[3] = {30, 30, 60};
   const double pixels_per_unit = static_cast<double>(side) / (2 * extent);
   for (size_t i = 0; i + 1 < real.centers().size(); i += 2)
-    disc(real.centers()[i], real.centers()[i + 1], std::max(3.0, 3 * real.is_distributed() * pixels_per_unit),
-         mode_color, 0.6);
+    disc(real.centers()[i], real.centers()[i + 1], std::max(3.0, 3 * real.spread() * pixels_per_unit), mode_color, 0.6);
   for (size_t i = 0; i + 1 < points.size(); i += 2) disc(points[i], points[i + 1], 1.5, point_color, 0.55);
   return image;
 }

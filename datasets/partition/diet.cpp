@@ -1,5 +1,5 @@
-// "diet": data dieting (Toutouh et al. 2020). Every worker gets a random share of all data, drawn without regard to the
-// others': shards overlap. With share 1 everybody has everything, as in Lipizzaner's experiments.
+// "diet": data dieting (Toutouh et al. 2020). Each worker draws a random fraction of the data independently, so shards
+// overlap. With fraction 1 every worker has all data, as in Lipizzaner's experiments.
 #include <cmath>
 
 #include "datasets/partition/partition.h"
@@ -8,20 +8,21 @@
 namespace agon {
 namespace {
 
-Partition deal_diet(const PartitionTask& task) {
-  const double share = task.options.share;
-  if (!(share > 0 && share <= 1)) fail(ErrorCode::kUsage, "expected a share above 0 and of at most 1, got {}", share);
-  const int64_t size = std::max<int64_t>(1, std::llround(share * static_cast<double>(task.count)));
+Partition partition_diet(const PartitionTask& task) {
+  const double fraction = task.options.fraction;
+  if (!(fraction > 0 && fraction <= 1))
+    fail(ErrorCode::kUsage, "expected a fraction in (0, 1] for partition \"diet\", got {}", fraction);
+  const int64_t size = std::max<int64_t>(1, std::llround(fraction * static_cast<double>(task.count)));
   Partition result;
-  std::vector<int32_t> deck = shuffled_deck(task);
+  std::vector<int32_t> indices = shuffled_indices(task);
   for (int64_t n = 0; n < task.workers; ++n) {
-    HostRandom(task.options.seed, RandomStream::kPartition, static_cast<uint32_t>(n), /*iteration=*/1).shuffle(deck);
-    result.shards.emplace_back(deck.begin(), deck.begin() + size);
+    HostRandom(task.options.seed, RandomStream::kPartition, static_cast<uint32_t>(n), /*iteration=*/1).shuffle(indices);
+    result.shards.emplace_back(indices.begin(), indices.begin() + size);
   }
   return result;
 }
 
-const RegisterPartitioner kDiet("diet", /*needs_labels=*/false, deal_diet);
+const RegisterPartitioner kDiet("diet", /*needs_labels=*/false, partition_diet);
 
 }  // namespace
 }  // namespace agon

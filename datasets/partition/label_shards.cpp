@@ -1,6 +1,6 @@
-// "shards": the data sorted by class are cut into N * shards_per_worker shards of one size, and every worker gets
-// shards_per_worker of them at random (McMahan et al. 2017, section 3): with 2, most workers see two classes. All
-// samples are used; sizes differ by the odd ones.
+// "shards": the pathological non-IID split of FedAvg (McMahan et al. 2017, section 3). The data are sorted by class and
+// cut into N * shards_per_worker equal pieces, which are assigned at random; with 2, most workers see two classes. All
+// samples are used.
 #include <algorithm>
 #include <numeric>
 
@@ -10,7 +10,7 @@
 namespace agon {
 namespace {
 
-Partition deal_shards(const PartitionTask& task) {
+Partition partition_shards(const PartitionTask& task) {
   const int64_t each = task.options.shards_per_worker;
   if (each < 1 || each > task.count / task.workers)
     fail(ErrorCode::kUsage, "expected 1 to {} shards per worker ({} samples for {} workers), got {}",
@@ -20,7 +20,7 @@ Partition deal_shards(const PartitionTask& task) {
   for (const auto& members : shuffled_by_class(task)) sorted.insert(sorted.end(), members.begin(), members.end());
   const auto shards = static_cast<size_t>(task.workers * each);
   Partition cut;
-  deal_in_parts(cut, sorted, apportioned(task.count, std::vector<double>(shards, 1.0 / static_cast<double>(shards))));
+  assign_parts(cut, sorted, apportioned(task.count, std::vector<double>(shards, 1.0 / static_cast<double>(shards))));
 
   std::vector<size_t> order(shards);
   std::iota(order.begin(), order.end(), size_t{0});
@@ -34,7 +34,7 @@ Partition deal_shards(const PartitionTask& task) {
   return result;
 }
 
-const RegisterPartitioner kShards("shards", /*needs_labels=*/true, deal_shards);
+const RegisterPartitioner kShards("shards", /*needs_labels=*/true, partition_shards);
 
 }  // namespace
 }  // namespace agon

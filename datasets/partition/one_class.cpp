@@ -1,13 +1,12 @@
-// "one-class": every worker holds samples of one class only, worker n of class n mod C, as in the one-digit-per-machine
-// case of Hardy et al. (2018). Workers of the same class share it evenly. All samples are used. Classes without samples
-// do not count.
+// "one-class": the extreme non-IID split. Worker n holds only class n mod C, as in the one-digit-per-machine experiment
+// of Hardy et al. (2018). Workers of the same class divide it evenly; empty classes are skipped. All samples are used.
 #include "datasets/partition/partition.h"
 #include "kernels/error.h"
 
 namespace agon {
 namespace {
 
-Partition deal_one_class(const PartitionTask& task) {
+Partition partition_one_class(const PartitionTask& task) {
   std::vector<std::vector<int32_t>> members = shuffled_by_class(task);
   std::erase(members, std::vector<int32_t>());
   const int64_t classes = std::ssize(members);
@@ -19,15 +18,15 @@ Partition deal_one_class(const PartitionTask& task) {
         task.workers, classes, classes);
   Partition result;
   for (size_t c = 0; c < members.size(); ++c) {
-    std::vector<double> shares(task.workers, 0.0);
+    std::vector<double> fractions(task.workers, 0.0);
     const int64_t mine = (task.workers - 1 - static_cast<int64_t>(c)) / classes + 1;
-    for (size_t n = c; n < shares.size(); n += members.size()) shares[n] = 1.0 / static_cast<double>(mine);
-    deal_in_parts(result, members[c], apportioned(std::ssize(members[c]), shares, c));
+    for (size_t n = c; n < fractions.size(); n += members.size()) fractions[n] = 1.0 / static_cast<double>(mine);
+    assign_parts(result, members[c], apportioned(std::ssize(members[c]), fractions, c));
   }
   return result;
 }
 
-const RegisterPartitioner kOneClass("one-class", /*needs_labels=*/true, deal_one_class);
+const RegisterPartitioner kOneClass("one-class", /*needs_labels=*/true, partition_one_class);
 
 }  // namespace
 }  // namespace agon

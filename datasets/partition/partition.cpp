@@ -1,4 +1,4 @@
-// Dealing a dataset to workers: the list of partitioners and what they share.
+// The registry of partitioners (IID and non-IID splits), and their shared helpers.
 #include "datasets/partition/partition.h"
 
 #include <algorithm>
@@ -15,7 +15,7 @@ namespace {
 struct Partitioner {
   std::string kind;
   bool needs_labels;
-  std::function<Partition(const PartitionTask&)> deal;
+  std::function<Partition(const PartitionTask&)> split;
 };
 
 std::vector<Partitioner>& partitioners() {
@@ -35,8 +35,8 @@ const Partitioner& partitioner(const std::string& kind) {
 }  // namespace
 
 RegisterPartitioner::RegisterPartitioner(const std::string& kind, bool needs_labels,
-                                         std::function<Partition(const PartitionTask&)> deal) {
-  partitioners().push_back({kind, needs_labels, std::move(deal)});
+                                         std::function<Partition(const PartitionTask&)> split) {
+  partitioners().push_back({kind, needs_labels, std::move(split)});
 }
 
 std::vector<std::string> partition_kinds() {
@@ -48,24 +48,23 @@ std::vector<std::string> partition_kinds() {
 
 Partition partition(const std::vector<int32_t>& labels, int64_t count, int64_t classes, int64_t workers,
                     const PartitionOptions& options) {
-  const Partitioner& dealer = partitioner(options.kind);
+  const Partitioner& method = partitioner(options.kind);
   if (options.skew != 0 && options.kind != "skew")
     fail(ErrorCode::kUsage, "the skew is {}, but the partition is \"{}\"; expected \"skew\"", options.skew,
          options.kind);
-  if (workers < 1) fail(ErrorCode::kUsage, "expected at least one worker to deal data to, got {}", workers);
+  if (workers < 1) fail(ErrorCode::kUsage, "expected at least one worker to partition the data over, got {}", workers);
   if (workers > count)
     fail(ErrorCode::kUsage, "{} workers cannot share {} samples: each needs at least one", workers, count);
   if (count > std::numeric_limits<int32_t>::max())
     fail(ErrorCode::kUsage, "expected at most {} samples, got {}", std::numeric_limits<int32_t>::max(), count);
-  if (dealer.needs_labels && (classes < 1 || static_cast<int64_t>(labels.size()) != count))
+  if (method.needs_labels && (classes < 1 || static_cast<int64_t>(labels.size()) != count))
     fail(ErrorCode::kUsage,
-         "partition \"{}\" deals class by class, but the data have no labels; \"iid\", without a skew, needs none",
-         options.kind);
+         "partition \"{}\" splits by class, but the data have no labels; use \"iid\" for unlabeled data", options.kind);
 
-  Partition result = dealer.deal({labels, count, classes, workers, options});
+  Partition result = method.split({labels, count, classes, workers, options});
   if (std::ssize(result.shards) != workers)
-    fail(ErrorCode::kUsage, "partition \"{}\" deals to {} workers, expected {}", options.kind, result.shards.size(),
-         workers);
+    fail(ErrorCode::kUsage, "partition \"{}\" returned shards for {} workers, expected {}", options.kind,
+         result.shards.size(), workers);
   for (int64_t n = 0; n < workers; ++n) {
     const std::vector<int32_t>& shard = result.shards[n];
     if (shard.empty())
@@ -73,17 +72,17 @@ Partition partition(const std::vector<int32_t>& labels, int64_t count, int64_t c
            options.kind, n, workers);
     for (const int32_t sample : shard)
       if (sample < 0 || sample >= count)
-        fail(ErrorCode::kUsage, "partition \"{}\" deals sample {} to worker {}, but they are numbered from 0 to {}",
+        fail(ErrorCode::kUsage, "partition \"{}\" assigned sample {} to worker {}, expected an index from 0 to {}",
              options.kind, sample, n, count - 1);
   }
   return result;
 }
 
-std::vector<int32_t> shuffled_deck(const PartitionTask& task) {
-  std::vector<int32_t> deck(task.count);
-  std::iota(deck.begin(), deck.end(), 0);
-  HostRandom(task.options.seed, RandomStream::kPartition).shuffle(deck);
-  return deck;
+std::vector<int32_t> shuffled_indices(const PartitionTask& task) {
+  std::vector<int32_t> indices(task.count);
+  std::iota(indices.begin(), indices.end(), 0);
+  HostRandom(task.options.seed, RandomStream::kPartition).shuffle(indices);
+  return indices;
 }
 
 std::vector<std::vector<int32_t>> shuffled_by_class(const PartitionTask& task) {
@@ -94,21 +93,21 @@ std::vector<std::vector<int32_t>> shuffled_by_class(const PartitionTask& task) {
   return members;
 }
 
-std::vector<int64_t> apportioned(int64_t total, const std::vector<double>& shares, size_t first) {
-  std::vector<int64_t> parts(shares.size());
+std::vector<int64_t> apportioned(int64_t total, const std::vector<double>& fractions, size_t first) {
+  std::vector<int64_t> parts(fractions.size());
   double wanted = 0;
   int64_t given = 0;
-  for (size_t i = 0; i < shares.size(); ++i) {
-    const size_t worker = (first + i) % shares.size();
-    wanted += shares[worker] * static_cast<double>(total);
-    const bool last = i + 1 == shares.size();
+  for (size_t i = 0; i < fractions.size(); ++i) {
+    const size_t worker = (first + i) % fractions.size();
+    wanted += fractions[worker] * static_cast<double>(total);
+    const bool last = i + 1 == fractions.size();
     parts[worker] = last ? total - given : std::min<int64_t>(total, std::llround(wanted)) - given;
     given += parts[worker];
   }
   return parts;
 }
 
-void deal_in_parts(Partition& result, const std::vector<int32_t>& items, const std::vector<int64_t>& parts) {
+void assign_parts(Partition& result, const std::vector<int32_t>& items, const std::vector<int64_t>& parts) {
   result.shards.resize(parts.size());
   auto next = items.begin();
   for (size_t n = 0; n < parts.size(); ++n) {
@@ -119,8 +118,8 @@ void deal_in_parts(Partition& result, const std::vector<int32_t>& items, const s
 
 namespace {
 
-/// log of a draw from Gamma(shape, 1), by Marsaglia & Tsang (2000). Below shape 1, Gamma(shape) is Gamma(shape + 1)
-/// times U^(1 / shape), which may be smaller than any double: hence the logarithm.
+/// Returns the logarithm of a Gamma(shape, 1) sample (Marsaglia & Tsang 2000). For shape < 1, Gamma(shape) =
+/// Gamma(shape + 1) U^(1 / shape), which can underflow a double; hence the logarithm.
 double log_gamma_draw(HostRandom& random, double shape) {
   if (shape < 1) return log_gamma_draw(random, shape + 1) + std::log(1 - random.uniform()) / shape;
   const double d = shape - 1.0 / 3, c = 1 / std::sqrt(9 * d);
@@ -132,17 +131,17 @@ double log_gamma_draw(HostRandom& random, double shape) {
 
 }  // namespace
 
-std::vector<double> dirichlet_shares(HostRandom& random, double alpha, int64_t count) {
-  std::vector<double> shares(count);
-  for (double& share : shares) share = log_gamma_draw(random, alpha);
-  const double largest = *std::max_element(shares.begin(), shares.end());
-  for (double& share : shares) share = std::exp(share - largest);
-  const double total = std::accumulate(shares.begin(), shares.end(), 0.0);
-  for (double& share : shares) share /= total;
-  return shares;
+std::vector<double> sample_dirichlet(HostRandom& random, double alpha, int64_t count) {
+  std::vector<double> fractions(count);
+  for (double& fraction : fractions) fraction = log_gamma_draw(random, alpha);
+  const double largest = *std::max_element(fractions.begin(), fractions.end());
+  for (double& fraction : fractions) fraction = std::exp(fraction - largest);
+  const double total = std::accumulate(fractions.begin(), fractions.end(), 0.0);
+  for (double& fraction : fractions) fraction /= total;
+  return fractions;
 }
 
-Partition deal_by_dirichlet(const PartitionTask& task, const std::function<Partition(HostRandom&)>& deal) {
+Partition retry_until_large_enough(const PartitionTask& task, const std::function<Partition(HostRandom&)>& split) {
   constexpr uint64_t kTries = 1000;
   const PartitionOptions& options = task.options;
   if (!(options.alpha > 0 && options.alpha <= 1e6))
@@ -152,14 +151,13 @@ Partition deal_by_dirichlet(const PartitionTask& task, const std::function<Parti
          task.count / task.workers, task.count, task.workers, options.smallest_shard);
   for (uint64_t i = 0; i < kTries; ++i) {
     HostRandom random(options.seed, RandomStream::kPartition, /*worker=*/1, /*iteration=*/i);
-    Partition result = deal(random);
+    Partition result = split(random);
     if (result.smallest() >= options.smallest_shard) return result;
   }
-  fail(
-      ErrorCode::kUsage,
-      "partition \"{}\" with alpha {} left a worker below {} samples in {} tries; use a larger alpha, fewer workers or "
-      "a smaller smallest shard",
-      options.kind, options.alpha, options.smallest_shard, kTries);
+  fail(ErrorCode::kUsage,
+       "partition \"{}\" with alpha {} left a worker below {} samples in {} tries; use a larger alpha, fewer workers "
+       "or a lower data.smallest_shard",
+       options.kind, options.alpha, options.smallest_shard, kTries);
 }
 
 int64_t Partition::smallest() const {

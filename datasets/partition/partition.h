@@ -9,62 +9,65 @@
 
 namespace agon {
 
+/// Selects how a dataset is split over workers: IID, or one of the non-IID schemes.
 struct PartitionOptions {
-  std::string kind = "iid";
-  double skew = 0;     ///< of kind "skew", in percent: 0 = balanced, 100 = all of a class at one worker
-  double alpha = 0.5;  ///< of "dirichlet" and "quantity": concentration, the smaller, the less alike the workers
-  int64_t smallest_shard = 10;    ///< of "dirichlet" and "quantity": samples that every worker gets at least
-  int64_t shards_per_worker = 2;  ///< of "shards"
-  double share = 1;               ///< of "diet": of all data, for every worker
+  std::string kind = "iid";       ///< one of partition_kinds()
+  double skew = 0;                ///< "skew": percent; 0 is balanced, 100 puts each class on one worker
+  double alpha = 0.5;             ///< "dirichlet", "quantity": concentration; smaller is more skewed
+  int64_t smallest_shard = 10;    ///< "dirichlet", "quantity": minimum samples per worker
+  int64_t shards_per_worker = 2;  ///< "shards": pieces of the sorted data per worker
+  double fraction = 1;            ///< "diet": fraction of the data that each worker draws
   uint64_t seed = 0;
 };
 
-/// The samples of each worker: shards[n] lists indices into the dataset. Only "diet" deals a sample to several
-/// workers.
+/// Holds each worker's samples as indices into the dataset. Shards are disjoint, except with "diet".
 struct Partition {
-  std::vector<std::vector<int32_t>> shards;
+  std::vector<std::vector<int32_t>> shards;  ///< [workers][shard size]
 
+  /// Returns the number of workers.
   int64_t workers() const { return static_cast<int64_t>(shards.size()); }
-  int64_t smallest() const;  ///< size of the smallest shard; bounds the batch
-  /// How many samples of each class each worker holds [workers][classes]; without classes there is one for all.
+  /// Returns the size of the smallest shard.
+  int64_t smallest() const;
+  /// Returns each worker's class counts [workers][classes]. Unlabeled data count as one class.
   std::vector<std::vector<int64_t>> class_counts(const std::vector<int32_t>& labels, int64_t classes) const;
 };
 
-/// Deals `count` samples of `classes` classes (labels empty when unlabeled) to `workers` workers: the same on every
-/// machine for the same seed. Error(kUsage) for an unknown kind (naming the nearest), more workers than samples, or a
-/// kind that needs labels where there are none.
+/// Splits `count` samples with `labels` [count] (empty if unlabeled) over `workers` workers. The result depends only on
+/// the arguments. Throws Error(kUsage) for an unknown kind, invalid options, more workers than samples, or a kind that
+/// needs labels when there are none.
 Partition partition(const std::vector<int32_t>& labels, int64_t count, int64_t classes, int64_t workers,
                     const PartitionOptions& options);
 
+/// Returns the names of all registered partitioners, sorted.
 std::vector<std::string> partition_kinds();
 
-/// The input of a partitioner. `labels` is empty for unlabeled data.
+/// Holds the arguments of a partitioner; see partition().
 struct PartitionTask {
   const std::vector<int32_t>& labels;
   int64_t count, classes, workers;
   const PartitionOptions& options;
 };
 
-/// A partitioner registers itself with a file-scope `const RegisterPartitioner`: one new file, no list to edit.
+/// Registers a partitioner during static initialization. Define one at file scope in a new file.
 struct RegisterPartitioner {
-  RegisterPartitioner(const std::string& kind, bool needs_labels, std::function<Partition(const PartitionTask&)> deal);
+  RegisterPartitioner(const std::string& kind, bool needs_labels, std::function<Partition(const PartitionTask&)> split);
 };
 
-// What partitioners share.
+// Helpers for partitioners.
 
-/// All indices, shuffled.
-std::vector<int32_t> shuffled_deck(const PartitionTask& task);
-/// The indices of each class [classes], shuffled; for partitioners that deal class by class.
+/// Returns a random permutation of all sample indices.
+std::vector<int32_t> shuffled_indices(const PartitionTask& task);
+/// Returns the shuffled sample indices of each class [classes][class size].
 std::vector<std::vector<int32_t>> shuffled_by_class(const PartitionTask& task);
-/// Divides `total` samples in proportion to `shares` (which sum to 1) by cumulative rounding, so that every sample has
-/// one owner. The odd ones begin at worker `first`, which differs from class to class so that nobody gets all of them.
-std::vector<int64_t> apportioned(int64_t total, const std::vector<double>& shares, size_t first = 0);
-/// Gives worker n the next parts[n] of `items`.
-void deal_in_parts(Partition& result, const std::vector<int32_t>& items, const std::vector<int64_t>& parts);
-/// The first of up to 1,000 tries, each with random numbers of its own, in which every worker gets smallest_shard
-/// samples; checks alpha, too. Error(kUsage) when there is none.
-Partition deal_by_dirichlet(const PartitionTask& task, const std::function<Partition(HostRandom&)>& deal);
-/// One draw of the symmetric Dirichlet distribution Dir(alpha, ..., alpha): `count` shares that sum to 1.
-std::vector<double> dirichlet_shares(HostRandom& random, double alpha, int64_t count);
+/// Divides `total` in proportion to `fractions`, which sum to 1, by cumulative rounding. Rounding starts at index
+/// `first`; varying it per class spreads the remainders over the workers.
+std::vector<int64_t> apportioned(int64_t total, const std::vector<double>& fractions, size_t first = 0);
+/// Appends the next parts[n] of `items` to the shard of each worker n.
+void assign_parts(Partition& result, const std::vector<int32_t>& items, const std::vector<int64_t>& parts);
+/// Calls `split` with fresh random numbers until every worker has smallest_shard samples. Throws Error(kUsage) after
+/// 1,000 attempts, or if alpha or smallest_shard is out of range.
+Partition retry_until_large_enough(const PartitionTask& task, const std::function<Partition(HostRandom&)>& split);
+/// Samples `count` fractions that sum to 1 from the symmetric Dirichlet distribution Dir(alpha).
+std::vector<double> sample_dirichlet(HostRandom& random, double alpha, int64_t count);
 
 }  // namespace agon

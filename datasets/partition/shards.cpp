@@ -72,10 +72,8 @@ Shards::Shards(std::shared_ptr<Device> device, const Dataset& data, const Partit
 void Shards::check_open() const {
   if (sealed_)
     fail(ErrorCode::kUsage,
-         "the algorithm looks at the workers' data outside of the discriminators' steps, where "
-         "privacy.noise_multiplier does not "
-         "protect "
-         "them; set privacy.noise_multiplier to 0, or take another algorithm");
+         "the algorithm reads the workers' data outside of the discriminators' steps, where DP-SGD does not protect "
+         "them; set privacy.noise_multiplier to 0, or use another algorithm");
 }
 
 void Shards::sample(const RandomKey& key, uint32_t draws, const Batch& to) const {
@@ -91,7 +89,7 @@ void Shards::read(const StridedPtr<const int32_t>& positions, const RandomKey& k
          "expected a batch buffer for samples of {}, got one for {} when reading dataset {}; allocate it "
          "with the dataset's sample shape",
          sample_.text(), to.x.shape.text(), data_.name());
-  // Pixels 0..255 become -1..1, as the generators' tanh makes them.
+  // Scale pixels from [0, 255] to [-1, 1], the range of the generators' tanh.
   device_->run(ops::Gather{.replicas = to.x.replicas,
                            .batch = to.x.batch,
                            .channels = sample_.channels,
@@ -111,10 +109,10 @@ void Shards::read(const StridedPtr<const int32_t>& positions, const RandomKey& k
                            .positions = positions});
 }
 
-double Shards::divergence(int64_t worker, const std::vector<int64_t>& for_workers) const {
+double Shards::divergence(int64_t worker, const std::vector<int64_t>& workers) const {
   const std::vector<int64_t>& own = class_counts()[worker];
   std::vector<double> all(own.size());
-  for (const int64_t other : for_workers)
+  for (const int64_t other : workers)
     for (size_t y = 0; y < all.size(); ++y) all[y] += static_cast<double>(class_counts()[other][y]);
   const double m = std::accumulate(own.begin(), own.end(), 0.0), total = std::accumulate(all.begin(), all.end(), 0.0);
   double sum = 0;

@@ -10,48 +10,54 @@
 
 namespace agon {
 
-/// How many samples each worker has, from how many of each class.
+/// Returns each worker's number of samples, given `class_counts` [workers][classes].
 std::vector<int64_t> sizes_of(const std::vector<std::vector<int64_t>>& class_counts);
 
-/// A dataset on a device, dealt to workers: images stay U8 there and become floats in [-1, 1] as batches are drawn.
+/// Holds a partitioned dataset on a device and samples batches from it. Images are stored as uint8 and converted to
+/// floats in [-1, 1] when sampled.
 class Shards {
  public:
-  /// `partition` may lack the samples of workers elsewhere, `class_counts` has those of all.
+  /// Uploads `data`. `partition` may have empty shards for remote workers; `class_counts` [workers][classes] covers
+  /// all. Throws Error(kData) if the three are inconsistent.
   Shards(std::shared_ptr<Device> device, const Dataset& data, const Partition& partition,
          std::vector<std::vector<int64_t>> class_counts);
-  /// Each worker has the data of its site. Of those elsewhere only the numbers are known, and no sample can be drawn.
+  /// Uploads the local sites' data. For workers at remote sites only the class counts are known.
   Shards(std::shared_ptr<Device> device, const Sites& sites)
-      : Shards(std::move(device), sites.local_workers(), sites.partition(), sites.all().workers) {}
-  /// For a device that only counts.
+      : Shards(std::move(device), sites.local_dataset(), sites.partition(), sites.all().workers) {}
+  /// Creates shards without data, for dry runs.
   Shards(std::shared_ptr<Device> device, Shape sample, std::vector<std::vector<int64_t>> class_counts)
       : device_(std::move(device)),
         sample_(sample),
         sizes_(sizes_of(class_counts)),
         class_counts_(std::move(class_counts)) {}
 
-  /// Draws the next batch of every worker into `to` [N, b, H, W, C]: its shard in a fresh random order each epoch, so
-  /// that every sample is seen once per epoch. The position follows from (iteration, draw): `draws` batches per
-  /// iteration.
+  /// Samples each worker's next batch into `to` [N, b, H, W, C], without replacement within an epoch. The position is a
+  /// function of the key's iteration and draw, with `draws` batches per iteration. Throws Error(kUsage) after seal().
   void sample(const RandomKey& key, uint32_t draws, const Batch& to) const;
-  /// The samples at `positions` [N, b] of the workers' shards; `key` says whose.
+  /// Reads the samples at `positions` [N, b] of the shards of the key's workers into `to` [N, b, H, W, C].
   void pick(const StridedPtr<const int32_t>& positions, const RandomKey& key, const Batch& to) const {
     read(positions, key, 1, to);
   }
-  /// From now on only pick() and the shards' sizes tell of the data; everything else throws Error(kUsage).
+  /// Restricts access for DP-SGD: afterwards only pick() and the shard sizes are available.
   void seal() { sealed_ = true; }
+  /// Throws Error(kUsage) after seal().
   void check_open() const;
 
-  int64_t size(int64_t worker) const { return sizes_[worker]; }  ///< m_n
-  /// The samples of one class; -1: of all.
+  /// Returns the number of samples m_n of a worker.
+  int64_t size(int64_t worker) const { return sizes_[worker]; }
+  /// Returns a worker's number of samples of class `label`, or of all classes if `label` is negative.
   int64_t size(int64_t worker, int64_t label) const { return label < 0 ? size(worker) : class_counts()[worker][label]; }
-  /// How many samples of each class every worker has [workers][classes]; without labels there is one class.
+  /// Returns the class counts [workers][classes]; unlabeled data count as one class. Throws Error(kUsage) after seal().
   const std::vector<std::vector<int64_t>>& class_counts() const {
     check_open();
     return class_counts_;
   }
-  /// KL(classes of this worker || classes of these) m_n / |B|: how far its classes differ, and how much of all it has.
-  double divergence(int64_t worker, const std::vector<int64_t>& for_workers) const;
-  double mean_size() const;  ///< m = floor(|B| / N)
+  /// Returns the KL divergence of `worker`'s class distribution from the pooled one of `workers`, weighted by its
+  /// fraction m_n / |B| of their samples (FeGAN's score; Guirguis et al. 2020).
+  double divergence(int64_t worker, const std::vector<int64_t>& workers) const;
+  /// Returns the mean shard size m = floor(|B| / N).
+  double mean_size() const;
+  /// Returns the shape of one sample.
   Shape shape() const { return sample_; }
 
  private:
@@ -59,11 +65,11 @@ class Shards {
 
   bool sealed_ = false;
   std::shared_ptr<Device> device_;
-  Dataset data_;  // keeps its memory alive where the device reads that
+  Dataset data_;  // keeps the memory alive for devices that read host memory
   Shape sample_;
   std::vector<int64_t> sizes_;
   std::vector<std::vector<int64_t>> class_counts_;  // [workers][classes]
-  const uint8_t* images_ = nullptr;  // in the buffer, or the dataset's own where the device can read that
+  const uint8_t* images_ = nullptr;                 // image_buffer_, or the dataset's own memory
   const float* points_ = nullptr;
   Buffer<uint8_t> image_buffer_;
   Buffer<float> point_buffer_;

@@ -24,7 +24,7 @@ struct Point {
 };
 using Stroke = std::vector<Point>;       // control points of a smooth curve, pen down
 using Skeleton = std::vector<Stroke>;    // strokes that start where another ends make a sharp corner
-using Variants = std::vector<Skeleton>;  // the ways in which people write one digit
+using Variants = std::vector<Skeleton>;  // alternative ways to write one digit
 
 // x runs right, y down, in a box of one unit.
 const std::array<Variants, 10>& skeletons() {
@@ -132,7 +132,7 @@ const std::array<Variants, 10>& skeletons() {
   return table;
 }
 
-/// Catmull-Rom spline through the control points, as a chain of short straight pieces.
+/// Returns the Catmull-Rom spline through the control points, as a polyline.
 Stroke smooth(const Stroke& control) {
   const auto last = static_cast<int>(control.size()) - 1;
   const auto at = [&](int i) { return control[std::clamp(i, 0, last)]; };
@@ -241,7 +241,7 @@ void draw_piece(std::array<double, kPixels>& canvas, Point a, Point b, double pe
     }
 }
 
-/// Glyph number `item` of the endless set of this seed; returns its class.
+/// Draws glyph number `item` for this seed and returns its class.
 int32_t draw_glyph(uint64_t seed, int64_t item, uint8_t* pixels) {
   HostRandom random(seed, RandomStream::kSynthetic, kSetId, static_cast<uint64_t>(item));
   const auto digit = static_cast<int32_t>(random.below(10));

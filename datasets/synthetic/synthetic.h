@@ -9,31 +9,35 @@
 
 namespace agon {
 
+/// Holds the options of synthesize().
 struct SyntheticOptions {
-  int64_t count = 0;       ///< items to train on; 0: the set's own default
-  int64_t test_count = 0;  ///< items to test on; 0: a sixth of count
+  int64_t count = 0;       ///< training samples; 0: the dataset's default
+  int64_t test_count = 0;  ///< test samples; 0: count / 6
   uint64_t seed = 0;
 };
 
-/// A dataset that is computed, not downloaded: the same items for the same seed on every machine, item i whatever
-/// the count. A new one is one new file with a file-scope `const RegisterSynthetic`.
+/// Describes a built-in dataset whose sample i is a pure function of the seed and i. To add one, define a file-scope
+/// `const RegisterSynthetic` in a new file.
 struct SyntheticSet {
   std::string name;
   std::string description;
   int64_t default_count;
-  /// Items first .. first+count-1 of the endless set of this seed.
+  /// Generates samples [first, first + count).
   std::function<Dataset(uint64_t seed, int64_t first, int64_t count)> items;
 };
 
+/// Registers a SyntheticSet during static initialization.
 struct RegisterSynthetic {
   explicit RegisterSynthetic(SyntheticSet set);
 };
 
+/// Returns the names of the built-in datasets, sorted.
 std::vector<std::string> synthetic_names();
-const SyntheticSet& synthetic_set(const std::string& name);  ///< Error(kUsage) names the nearest
+/// Returns a built-in dataset. Throws Error(kUsage), suggesting the closest name, if it is unknown.
+const SyntheticSet& synthetic_set(const std::string& name);
 
-/// Training items first, then test items, which are the next ones of the same endless set. Error(kUsage) for unknown
-/// names and absurd counts.
+/// Generates a training split and, from the following indices, a test split. Throws Error(kUsage) for an unknown name
+/// or a count out of range.
 DataSource synthesize(const std::string& name, const SyntheticOptions& options);
 
 }  // namespace agon

@@ -1,4 +1,4 @@
-// Reading files by memory map and replacing them atomically.
+// Memory-mapped reads, atomic writes and file locks.
 #include "engine/io/files.h"
 
 #include <fcntl.h>
@@ -22,7 +22,7 @@ std::filesystem::path folder_of(const std::filesystem::path& path) {
   return path.has_parent_path() ? path.parent_path() : std::filesystem::path(".");
 }
 
-/// Why a file cannot be made, and what to do about it.
+/// Explains why `path` cannot be created and what to do about it.
 std::string remedy(const std::filesystem::path& path, int error) {
   std::error_code ignored;
   const std::filesystem::path folder = folder_of(path);
@@ -41,14 +41,14 @@ void check_replaceable(const std::string& path) {
          std::filesystem::is_directory(found) ? "folder" : "device");
 }
 
-/// Locks an open file or folder; errno, or 0. Some network file systems have no locks: there nobody waits for anybody.
+/// Locks an open file or folder. Returns errno, or 0 on success and on file systems without locks.
 int lock(int file, int how = LOCK_EX) {
   while (flock(file, how) != 0)
     if (errno != EINTR) return errno == ENOSYS || errno == ENOLCK || errno == EOPNOTSUPP ? 0 : errno;
   return 0;
 }
 
-/// Writes all bytes at the file's position; errno, or 0.
+/// Writes all bytes at the file's position. Returns errno, or 0 on success.
 int write_all(int file, const void* data, size_t bytes) {
   const auto* next = static_cast<const std::byte*>(data);
   while (bytes > 0) {
@@ -61,7 +61,7 @@ int write_all(int file, const void* data, size_t bytes) {
   return 0;
 }
 
-/// True when the path still names the file behind the descriptor, i.e. nobody renamed it while we waited for the lock.
+/// Returns true if `path` still refers to the open file, which may have been renamed while waiting for the lock.
 bool still_names(const std::string& path, int file) {
   struct stat by_path, by_descriptor;
   return stat(path.c_str(), &by_path) == 0 && fstat(file, &by_descriptor) == 0 &&
@@ -71,7 +71,7 @@ bool still_names(const std::string& path, int file) {
 }  // namespace
 
 MappedFile::MappedFile(const std::string& path) : path_(path) {
-  const int file = open(path.c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK);  // a pipe would wait for its writer
+  const int file = open(path.c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK);  // O_NONBLOCK: opening a pipe would block
   if (file < 0) fail(ErrorCode::kData, "cannot read {}: {}", path, reason(errno));
   struct stat status;
   const int error = fstat(file, &status) == 0 ? 0 : errno;
@@ -98,20 +98,20 @@ MappedFile::~MappedFile() {
 AtomicFile::AtomicFile(const std::string& path) : path_(path) {
   check_replaceable(path);
   std::error_code ignored;
-  if (std::filesystem::is_symlink(path, ignored))  // the file it leads to, which may not be there yet
+  if (std::filesystem::is_symlink(path, ignored))  // replace the link's target, which may not exist yet
     path_ = std::filesystem::weakly_canonical(folder_of(path) / std::filesystem::read_symlink(path)).string();
-  // One fixed temporary name per file, so that what a killed process left behind is reused and not hoarded.
+  // The temporary name is fixed, so the leftover of a killed process is reused instead of accumulating.
   const std::filesystem::path target(path_);
   temporary_ = folder_of(target) / ("." + target.filename().string() + ".partial");
   do {
     if (file_ >= 0) close(file_);
     file_ = open(temporary_.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0666);
     if (file_ < 0) fail(ErrorCode::kRun, "cannot write {}: {}", path, remedy(target, errno));
-    if (const int error = lock(file_)) give_up(error);
+    if (const int error = lock(file_)) abort(error);
   } while (!still_names(temporary_, file_));
-  struct stat before {};  // whoever may not read the old file may not read the new one
+  struct stat before {};  // preserve the permissions of the file being replaced
   if (stat(path_.c_str(), &before) == 0) (void)!fchmod(file_, (before.st_mode & 0777) | S_IWUSR);
-  if (ftruncate(file_, 0) != 0) give_up(errno);
+  if (ftruncate(file_, 0) != 0) abort(errno);
 }
 
 AtomicFile::~AtomicFile() { discard(); }
@@ -123,13 +123,13 @@ void AtomicFile::discard() noexcept {
   file_ = -1;
 }
 
-void AtomicFile::give_up(int error) {
+void AtomicFile::abort(int error) {
   discard();
   fail(ErrorCode::kRun, "cannot write {}: {}; nothing was changed", path_, reason(error));
 }
 
 void AtomicFile::write(const void* data, size_t bytes) {
-  if (const int error = write_all(file_, data, bytes)) give_up(error);
+  if (const int error = write_all(file_, data, bytes)) abort(error);
 }
 
 void AtomicFile::rewrite(uint64_t offset, const void* data, size_t bytes) {
@@ -137,7 +137,7 @@ void AtomicFile::rewrite(uint64_t offset, const void* data, size_t bytes) {
   while (bytes > 0) {
     const ssize_t written = pwrite(file_, next, bytes, static_cast<off_t>(offset));
     if (written < 0 && errno == EINTR) continue;
-    if (written < 0) give_up(errno);
+    if (written < 0) abort(errno);
     next += written;
     offset += static_cast<uint64_t>(written);
     bytes -= static_cast<size_t>(written);
@@ -145,15 +145,15 @@ void AtomicFile::rewrite(uint64_t offset, const void* data, size_t bytes) {
 }
 
 void AtomicFile::sync() {
-  if (fsync(file_) != 0) give_up(errno);
+  if (fsync(file_) != 0) abort(errno);
 }
 
 void AtomicFile::commit() {
   sync();
-  if (rename(temporary_.c_str(), path_.c_str()) != 0) give_up(errno);
+  if (rename(temporary_.c_str(), path_.c_str()) != 0) abort(errno);
   close(file_);
   file_ = -1;
-  // The new name is on disk only when the folder is; file systems that cannot sync folders have nothing to lose.
+  // The rename is durable only after the folder is synced. Ignore file systems that cannot sync folders.
   const int folder = open(folder_of(path_).c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
   if (folder >= 0) {
     fsync(folder);
@@ -203,7 +203,7 @@ FolderDraft::FolderDraft(const std::string& folder) : folder_(folder), hidden_(f
   lock_ = open(folder.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
   const int error = lock_ < 0 ? errno : lock(lock_);
   std::error_code failure(error, std::generic_category());
-  if (!failure) std::filesystem::remove_all(hidden_, failure);  // what a killed process left behind
+  if (!failure) std::filesystem::remove_all(hidden_, failure);  // leftover of a killed process
   if (!failure) std::filesystem::create_directory(hidden_, failure);
   if (!failure) return;
   if (lock_ >= 0) close(lock_);

@@ -13,14 +13,16 @@
 
 namespace agon {
 
-/// Read-only memory map of a whole file. Throws Error(kData) when the file is missing, unreadable or no regular file.
+/// Maps a whole file into memory, read-only.
 class MappedFile {
  public:
+  /// Throws Error(kData) if the file is missing, unreadable or not a regular file.
   explicit MappedFile(const std::string& path);
   ~MappedFile();
   MappedFile(const MappedFile&) = delete;
   MappedFile& operator=(const MappedFile&) = delete;
 
+  /// Returns the contents, which are valid as long as this object.
   std::span<const std::byte> bytes() const { return {data_, size_}; }
   const std::string& path() const { return path_; }
 
@@ -30,10 +32,9 @@ class MappedFile {
   size_t size_ = 0;
 };
 
-/// A file that appears under its name only when it is complete: bytes go to a hidden temporary file in the same folder,
-/// which commit() syncs to disk and renames. Without commit(), or when anything fails (full disk, unwritable folder),
-/// the temporary file is removed and a file that was there before stays as it was. Two writers of one file take turns.
-/// Failures are Error(kRun).
+/// Writes a file atomically. Data go to a hidden temporary file in the same folder, which commit() syncs and renames.
+/// Without commit(), or after an error such as a full disk, the temporary file is removed and an existing file is left
+/// unchanged. Concurrent writers of the same path are serialized. All methods throw Error(kRun) on failure.
 class AtomicFile {
  public:
   explicit AtomicFile(const std::string& path);
@@ -41,75 +42,82 @@ class AtomicFile {
   AtomicFile(const AtomicFile&) = delete;
   AtomicFile& operator=(const AtomicFile&) = delete;
 
+  /// Appends `bytes` bytes.
   void write(const void* data, size_t bytes);
-  /// Overwrites bytes written before, e.g. a checksum in a header.
+  /// Overwrites previously written bytes at `offset`, such as a checksum in a header.
   void rewrite(uint64_t offset, const void* data, size_t bytes);
-  /// Syncs to disk, still under the temporary name.
-  /// For files that belong together: sync() all of them, then commit() each.
+  /// Flushes the temporary file to disk. For files that belong together, sync() all of them before the first commit().
   void sync();
+  /// Flushes the file to disk and gives it its final name.
   void commit();
 
   const std::string& path() const { return path_; }
 
  private:
-  [[noreturn]] void give_up(int error);
+  [[noreturn]] void abort(int error);
   void discard() noexcept;
 
   std::string path_, temporary_;
   int file_ = -1;
 };
 
-/// An exclusive lock on a file, which is made if it does not exist. It ends with the object or with the process,
-/// however that ends.
+/// Holds an exclusive lock (flock) on a file until the object is destroyed or the process ends.
 class FileLock {
  public:
-  enum class IfTaken { kWait, kGiveUp };
+  /// Selects whether to block if another process holds the lock.
+  enum class IfTaken { kWait, kFail };
+  /// Creates the file if needed and tries to lock it. Does not throw; check error().
   FileLock(const std::string& path, IfTaken if_taken);
   ~FileLock();
   FileLock(const FileLock&) = delete;
   FileLock& operator=(const FileLock&) = delete;
 
-  /// Why there is no lock: errno; EWOULDBLOCK if another process has it; 0 if this one has.
+  /// Returns 0 if the lock is held, EWOULDBLOCK if another process holds it, or another errno.
   int error() const { return error_; }
-  /// Whether the file at `path` is the locked one: it may have been moved or removed.
+  /// Returns true if `path` still refers to the locked file, which may have been moved or removed.
   bool is_at(const std::string& path) const;
 
  private:
   int file_, error_ = 0;
 };
 
-/// Whether a process has a FileLock there; also true on file systems without locks, where nobody can tell.
+/// Returns true if some process holds a FileLock on `path`, and always on file systems without locks.
 bool is_locked(const std::string& path);
 
-/// A text file that grows by whole lines: one that does not fit on the disk is removed again. Failures are Error(kRun).
+/// Appends whole lines to a text file; a partially written line is removed. All methods throw Error(kRun) on failure.
 class LineFile {
  public:
-  explicit LineFile(const std::string& path);  ///< of a file that exists
+  /// Opens an existing file for appending.
+  explicit LineFile(const std::string& path);
   ~LineFile();
   LineFile(const LineFile&) = delete;
   LineFile& operator=(const LineFile&) = delete;
 
-  void append(std::string line);  ///< without its end
-  void sync();                    ///< to disk
+  /// Appends `line` and a newline.
+  void append(std::string line);
+  /// Flushes the file to disk.
+  void sync();
 
  private:
   std::string path_;
   int file_;
 };
 
-/// Files that belong together and appear together. Each is written into a hidden sub-folder. When all are complete,
-/// commit() removes the earlier files of those names and moves the new ones into the folder, so that old and new are
-/// never mixed. The file that was named first is removed first and moved last: if it is there, all are, even after a
-/// crash. Without commit() the new ones are removed. Two drafts of one folder take turns.
+/// Writes a group of files that must never be mixed with older versions. They are staged in a hidden sub-folder;
+/// commit() removes the old files and moves the new ones into place. The first file staged is removed first and moved
+/// last, so its presence implies that the group is complete, even after a crash. Without commit(), the staged files are
+/// removed. Concurrent drafts of one folder are serialized. All methods throw Error(kRun) on failure.
 class FolderDraft {
  public:
-  explicit FolderDraft(const std::string& folder);  ///< created if it does not exist
+  /// Creates `folder` if it does not exist.
+  explicit FolderDraft(const std::string& folder);
   ~FolderDraft();
   FolderDraft(const FolderDraft&) = delete;
   FolderDraft& operator=(const FolderDraft&) = delete;
 
-  /// The path at which to write the file `name`.
+  /// Adds the file `name` to the group and returns the staging path that the caller must write.
   std::string path(const std::string& name);
+  /// Adds the file `name` with the given contents to the group.
   void write(const std::string& name, std::string_view contents);
   void commit();
 
@@ -119,14 +127,15 @@ class FolderDraft {
   int lock_ = -1;
 };
 
+/// Writes a whole file through an AtomicFile, from bytes, text or a callback. Throws Error(kRun) on failure.
 void write_atomically(const std::string& path, std::span<const std::byte> bytes);
 void write_atomically(const std::string& path, std::string_view text);
 void write_atomically(const std::string& path, const std::function<void(AtomicFile&)>& write_contents);
 
-/// The whole file as text. Error(kData) when it cannot be read.
+/// Returns the contents of a file. Throws Error(kData) if it cannot be read.
 std::string read_text(const std::string& path);
 
-/// Creates the folder and its parents, unless they exist. Error(kRun) when that fails.
+/// Creates a folder and its parents if they do not exist. Throws Error(kRun) on failure.
 void make_folder(const std::string& path);
 
 }  // namespace agon

@@ -1,4 +1,4 @@
-// The few messages of onnx.proto that a feed-forward network needs, in the wire format of protocol buffers.
+// Serializes the subset of onnx.proto that a feed-forward network needs, in the protobuf wire format.
 #include "engine/io/onnx.h"
 
 #include "engine/io/files.h"
@@ -7,7 +7,7 @@
 namespace agon {
 namespace {
 
-/// A message as it grows: every field is its number, its kind and its value.
+/// Builds a protobuf message field by field.
 class Message {
  public:
   Message& number(uint32_t field, int64_t value) {
@@ -42,7 +42,7 @@ std::string tensor(const std::string& name, const std::vector<int64_t>& shape, i
   return message.number(2, type).bytes(8, name).bytes(9, {static_cast<const char*>(data), bytes}).text();
 }
 
-/// The name and type of an input or output [n, shape].
+/// Serializes the ValueInfoProto of an input or output of shape [n, shape...].
 std::string value_info(const std::string& name, const std::vector<int64_t>& shape, int64_t type) {
   Message sides;
   sides.bytes(1, Message().bytes(2, "n").text());

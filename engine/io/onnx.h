@@ -10,27 +10,30 @@
 
 namespace agon {
 
-/// A model in ONNX's format (onnx.ai, operator set 17) as layers add themselves to it. Values have names.
+/// Builds an ONNX model (opset 17) node by node. Values are identified by their names.
 class OnnxGraph {
  public:
   using Attribute = std::variant<int64_t, float, std::vector<int64_t>, std::string>;
   using Attributes = std::vector<std::pair<std::string, Attribute>>;
 
-  /// An input [n, ...] of floats or of int64 numbers; `shape` is without n.
+  /// Adds a graph input of shape [n, shape...] with a dynamic batch size n, of type float32 or, with `integers`, int64.
   void input(const std::string& name, const std::vector<int64_t>& shape, bool integers = false);
-  /// An array that the model contains if a node uses it; returns its name.
+  /// Adds a float32 initializer, which is written only if a node uses it. Returns `name`.
   std::string constant(const std::string& name, const std::vector<int64_t>& shape, std::span<const float> values);
+  /// Adds a one-dimensional int64 initializer. Returns `name`.
   std::string constant(const std::string& name, const std::vector<int64_t>& values);
-  /// Adds an operation with one output, and returns the output's name.
+  /// Adds a node with one output and returns the output's name.
   std::string node(const std::string& operation, const std::vector<std::string>& inputs,
                    const Attributes& attributes = {});
-  /// A vector [n, C] as an image [n, C, 1, 1], for operations on images, and back. `prefix` is the layer's.
+  /// Reshapes [n, C] to [n, C, 1, 1] and returns the result's name. `prefix` is the layer's unique name prefix.
   std::string as_image(const std::string& vector, const std::string& prefix);
+  /// Flattens [n, C, H, W] to [n, C H W] and returns the result's name.
   std::string as_vector(const std::string& image) { return node("Flatten", {image}); }
-  /// The values of a constant that was added before.
+  /// Returns the values of a float32 initializer. Throws Error(kRun) if there is none of that name.
   std::span<const float> values(const std::string& constant) const;
 
-  /// Writes the model, whose result [n, shape] is called `output`, atomically.
+  /// Writes the model atomically, with the value `result` [n, shape...] as its output "image". Throws Error(kRun) on
+  /// failure.
   void write(const std::string& path, const std::string& result, const std::vector<int64_t>& shape);
 
  private:
@@ -41,7 +44,7 @@ class OnnxGraph {
   };
   std::vector<Constant> constants_;
   std::set<std::string> used_;  // inputs of nodes
-  std::string body_;            // of the graph, as protocol buffers write it
+  std::string body_;            // serialized nodes and initializers
   std::string inputs_;
   int64_t nodes_ = 0;
 };

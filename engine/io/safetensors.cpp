@@ -17,7 +17,7 @@ namespace {
 using nlohmann::json;
 
 constexpr uint64_t kMaxHeader = 100'000'000;  // the limit of the Python package
-constexpr size_t kAlignment = 64;             // of the first tensor byte; the format asks for 8
+constexpr size_t kAlignment = 64;             // alignment of the tensor data; the format requires only 8
 constexpr size_t kMaxDimensions = 32;
 constexpr const char* kChecksumKey = "checksum";
 constexpr const char* kHeaderChecksumKey = "header_checksum";
@@ -42,7 +42,7 @@ constexpr std::array<DtypeSize, 15> kDtypes = {{{"BOOL", 1},
                                                 {"U64", 8},
                                                 {"F64", 8}}};
 
-/// Elements times element size, or false when a dimension is negative or the product overflows.
+/// Computes a tensor's size in bytes. Returns false if a dimension is negative or the size overflows.
 bool tensor_bytes(const std::vector<int64_t>& shape, size_t element, uint64_t* bytes) {
   *bytes = element;
   for (int64_t extent : shape)
@@ -56,13 +56,13 @@ bool is_index(const json& value) {
   return value.is_number_unsigned() && value.get<uint64_t>() <= static_cast<uint64_t>(INT64_MAX);
 }
 
-/// For json::parse: nobody else works on values in values in values without end.
+/// Limits the nesting depth in json::parse, because later recursion over the value could overflow the stack.
 template <int kLimit>
 bool is_shallow(int depth, json::parse_event_t, json&) {
   return depth < kLimit;
 }
 
-/// Parses the header and refuses what nlohmann/json would let pass: two tensors of one name.
+/// Parses the header. Rejects duplicate tensor names, which nlohmann/json would accept.
 json parse_header(std::span<const std::byte> text, const std::string& path) {
   std::set<std::string> names;
   std::string duplicate;
@@ -77,10 +77,11 @@ json parse_header(std::span<const std::byte> text, const std::string& path) {
     header = json::parse(first, first + text.size(), watch_names);
   } catch (const json::parse_error& error) {
     fail(ErrorCode::kData,
-         "the header of {} is no valid JSON from its byte {} on: the file is corrupt or no safetensors file", path,
+         "the header of {} is not valid JSON at byte {}: the file is corrupt or not a safetensors file", path,
          error.byte);
   } catch (const json::exception&) {  // a number that no double can hold
-    fail(ErrorCode::kData, "the header of {} holds an absurd number: the file is corrupt or no safetensors file", path);
+    fail(ErrorCode::kData,
+         "the header of {} contains a number out of range: the file is corrupt or not a safetensors file", path);
   }
   if (!header.is_object())
     fail(ErrorCode::kData, "expected a JSON object as the header of {}, found another value", path);
@@ -88,14 +89,14 @@ json parse_header(std::span<const std::byte> text, const std::string& path) {
   return header;
 }
 
-/// Of what a header says, its two checksums aside, however it is written.
+/// Returns the checksum of a header's content, excluding the checksum fields and independent of formatting.
 std::string checksum_of(json header) {
   for (const char* key : {kChecksumKey, kHeaderChecksumKey}) header["__metadata__"].erase(key);
   const std::string text = header.dump();
   return checksum_text(checksum64(text.data(), text.size()));
 }
 
-/// One entry of the header: `{"dtype": "F32", "shape": [2, 3], "data_offsets": [0, 24]}`.
+/// Parses one entry of the header, such as `{"dtype": "F32", "shape": [2, 3], "data_offsets": [0, 24]}`.
 SafeTensor parse_tensor(const std::string& name, const json& entry, std::span<const std::byte> payload,
                         const std::string& path) {
   const auto field = [&](const char* key) -> const json& {
@@ -156,7 +157,7 @@ SafetensorsFile SafetensorsFile::parse(std::span<const std::byte> bytes, const s
   bytes = bytes.subspan(sizeof header_bytes);
   if (header_bytes > std::min<uint64_t>(kMaxHeader, bytes.size()))
     fail(ErrorCode::kData,
-         "the header of {} claims {} bytes, but the file has {}: it is truncated or no safetensors file", path,
+         "the header of {} claims {} bytes, but the file has {}: it is truncated or not a safetensors file", path,
          header_bytes, bytes.size());
 
   SafetensorsFile file;
@@ -205,7 +206,7 @@ std::vector<std::string> SafetensorsFile::names(const std::string& key) const {
   try {
     return json::parse(text).get<std::vector<std::string>>();
   } catch (const json::exception&) {
-    fail(ErrorCode::kData, "{} says {} = \"{}\", expected a list of texts", path_, key, text);
+    fail(ErrorCode::kData, "{} has the metadata {} = \"{}\", expected a JSON list of strings", path_, key, text);
   }
 }
 
@@ -219,8 +220,7 @@ const SafeTensor& SafetensorsFile::at(const std::string& name) const {
   std::vector<std::string> names;
   for (const SafeTensor& tensor : tensors_) names.push_back(tensor.name);
   if (names.empty()) fail(ErrorCode::kData, "expected a tensor \"{}\" in {}, which has none at all", name, path_);
-  fail(ErrorCode::kData, "expected a tensor \"{}\" in {}, the nearest there is \"{}\"", name, path_,
-       nearest(name, names));
+  fail(ErrorCode::kData, "expected a tensor \"{}\" in {}, the nearest is \"{}\"", name, path_, nearest(name, names));
 }
 
 const SafeTensor& SafetensorsFile::at(const std::string& name, const std::string& dtype,
@@ -281,7 +281,7 @@ uint64_t SafetensorsWriter::write(AtomicFile& file) const {
   std::stable_sort(order.begin(), order.end(),
                    [](const Entry* a, const Entry* b) { return dtype_bytes(a->dtype) > dtype_bytes(b->dtype); });
 
-  // The checksum is known only after the tensors went by: its place in the header is kept free by 16 zeros.
+  // The checksum is known only after the tensors are written, so reserve its place in the header with 16 zeros.
   const std::string placeholder = checksum_text(0);
   nlohmann::ordered_json header;
   header["__metadata__"] = metadata_;
@@ -312,8 +312,8 @@ uint64_t SafetensorsWriter::write(AtomicFile& file) const {
       file.write(data, bytes);
     });
     if (produced != entry->bytes)
-      fail(ErrorCode::kRun, "tensor \"{}\" of {} was to have {} bytes, got {}", entry->name, file.path(), entry->bytes,
-           produced);
+      fail(ErrorCode::kRun, "tensor \"{}\" of {} has the wrong size: expected {} bytes, got {}", entry->name,
+           file.path(), entry->bytes, produced);
   }
   file.rewrite(checksum_at, checksum_text(sum.value()).data(), placeholder.size());
   return sum.value();

@@ -16,8 +16,8 @@
 
 namespace agon {
 
-/// One tensor of a safetensors file. `data` is row-major, little-endian, lives as long as the file object, and in files
-/// written by other programs may be unaligned: take values() unless dtype is a byte.
+/// Describes one tensor of a SafetensorsFile. `data` is row-major, little-endian and valid as long as the file object.
+/// It may be unaligned in files from other programs, so use values() unless the elements are bytes.
 struct SafeTensor {
   std::string name;
   std::string dtype;           ///< as in the file: BOOL U8 I8 I16 U16 F16 BF16 I32 U32 F32 I64 U64 F64
@@ -25,7 +25,7 @@ struct SafeTensor {
   const std::byte* data = nullptr;
   size_t bytes = 0;
 
-  /// A copy of its elements, which the caller knows to be of type T.
+  /// Returns a copy of the elements. The caller must have checked that `dtype` matches T.
   template <class T>
   std::vector<T> values() const {
     std::vector<T> copy(bytes / sizeof(T));
@@ -34,34 +34,41 @@ struct SafeTensor {
   }
 };
 
-/// Bytes per element of a safetensors dtype; 0 for an unknown name.
+/// Returns the size of one element of a safetensors dtype in bytes, or 0 for an unknown dtype.
 size_t dtype_bytes(const std::string& dtype);
 
-/// A safetensors file, memory-mapped, with every field of its header checked before it is believed: lengths against
-/// the file's size, shapes against overflow and dtype, offsets against each other. A file that fails a check is
-/// Error(kData).
+/// Reads a memory-mapped safetensors file. The header is treated as untrusted: lengths, shapes and offsets are
+/// validated against the file and each other.
 class SafetensorsFile {
  public:
+  /// Opens the file at `path`. Throws Error(kData) if it is missing or malformed.
   static SafetensorsFile open(const std::string& path);
-  /// The same from memory, which must outlive the object; `path` is for error messages.
+  /// Parses a file from `bytes`, which must outlive the result. `path` is used only in error messages.
   static SafetensorsFile parse(std::span<const std::byte> bytes, const std::string& path);
 
   const std::string& path() const { return path_; }
-  const std::vector<SafeTensor>& tensors() const { return tensors_; }  ///< in the order of their bytes in the file
+  /// Returns all tensors, ordered by their offset in the file.
+  const std::vector<SafeTensor>& tensors() const { return tensors_; }
+  /// Returns the metadata value for `key`, or `otherwise` if there is none.
   std::string metadata(const std::string& key, const std::string& otherwise = "") const;
-  /// The same as JSON. What is nested too deep for any file of agon's is left out. Throws nlohmann::json::exception.
+  /// Parses the metadata value for `key` as JSON, dropping values nested more than 64 levels deep. Throws
+  /// nlohmann::json::exception if it is missing or invalid.
   nlohmann::json metadata_json(const std::string& key) const;
-  /// A JSON list of texts in the metadata; empty if there is none.
+  /// Parses the metadata value for `key` as a JSON list of strings; empty if it is missing. Throws Error(kData) if
+  /// invalid.
   std::vector<std::string> names(const std::string& key) const;
 
+  /// Returns true if the file has a tensor called `name`.
   bool contains(const std::string& name) const { return find(name) != nullptr; }
+  /// Returns the tensor called `name`, or null.
   const SafeTensor* find(const std::string& name) const;
+  /// Returns the tensor called `name`. Throws Error(kData) if there is none.
   const SafeTensor& at(const std::string& name) const;
-  /// As at(), and Error(kData) when the tensor has another dtype or shape.
+  /// Returns the tensor called `name`. Throws Error(kData) if there is none or if its dtype or shape differs.
   const SafeTensor& at(const std::string& name, const std::string& dtype, const std::vector<int64_t>& shape) const;
 
-  /// Compares the tensors' bytes and what the header says with the checksums that agon's writer keeps in the metadata;
-  /// Error(kData) when they differ. Files without a checksum pass.
+  /// Verifies the tensor data and the header against the checksums in the metadata. Throws Error(kData) on a mismatch.
+  /// Files without checksums pass.
   void verify() const;
 
  private:
@@ -70,26 +77,29 @@ class SafetensorsFile {
   std::span<const std::byte> payload_;
   std::vector<SafeTensor> tensors_;
   std::map<std::string, std::string> metadata_;
-  std::string header_checksum_;  // found, if one is expected
+  std::string header_checksum_;  // computed only if the metadata has one to compare with
 };
 
-/// Writes a safetensors file atomically in one pass, without holding a copy of any tensor. Tensors are laid out by
-/// element size, largest first (otherwise in order of add), so that all are aligned; the metadata gets "checksum", the
-/// XXH64 of all tensor bytes in that order, and "header_checksum" of everything else.
+/// Writes a safetensors file atomically in one pass, without copying tensors. Tensors are ordered by decreasing element
+/// size, then by insertion, so that all are aligned. Adds the metadata "checksum" (XXH64 of all tensor data) and
+/// "header_checksum".
 class SafetensorsWriter {
  public:
-  /// Takes the next bytes of a tensor.
+  /// Receives the next chunk of a streamed tensor.
   using Sink = std::function<void(const void* data, size_t bytes)>;
 
-  /// `data` must stay valid until write().
+  /// Adds a row-major tensor. `data` must stay valid until write(). Throws Error(kRun) for a duplicate name or an
+  /// invalid dtype or shape.
   void add(const std::string& name, const std::string& dtype, const std::vector<int64_t>& shape, const void* data);
-  /// A tensor whose bytes are produced, in order, only when the file is written.
+  /// Adds a tensor whose data `produce` passes to the sink, in order, during write().
   void add_streamed(const std::string& name, const std::string& dtype, const std::vector<int64_t>& shape,
                     std::function<void(const Sink&)> produce);
+  /// Sets a metadata value.
   void metadata(const std::string& key, const std::string& value);
-  /// Returns the checksum. Error(kRun) when the file cannot be written; an older file of that name then stays.
+  /// Writes the file and returns the checksum of its data. Throws Error(kRun) on failure, leaving an existing file
+  /// unchanged.
   uint64_t write(const std::string& path) const;
-  /// The same into a file that is open already and is committed by the caller.
+  /// Writes into an open file, which the caller commits, and returns the checksum of the data.
   uint64_t write(AtomicFile& file) const;
 
  private:

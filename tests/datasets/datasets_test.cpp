@@ -1,4 +1,4 @@
-// Data sets: what readers make of good files, and what they say about bad ones.
+// Tests dataset readers on valid files, and their error messages on invalid ones.
 #include "datasets/commands.h"
 #include "datasets/dataset.h"
 #include "datasets/formats/archive.h"
@@ -122,15 +122,15 @@ TEST(Idx, BadFilesAreRefused) {
   expect_refused({
       {"empty", parse(""), "truncated"},
       {"header cut", parse(good.substr(0, 15)), "truncated"},
-      {"one byte short", parse(good.substr(0, good.size() - 1)), "promises 2 x 3 x 5"},
-      {"one byte long", parse(good + "x"), "promises 2 x 3 x 5"},
+      {"one byte short", parse(good.substr(0, good.size() - 1)), "declares 2 x 3 x 5"},
+      {"one byte long", parse(good + "x"), "declares 2 x 3 x 5"},
       {"labels, not images", parse(idx_labels(30, counting(30))), "0x00000801"},
       {"floats", parse(big_endian(0xd03) + good.substr(4)), "0x00000d03"},
       {"not IDX at all", parse("<!DOCTYPE html><html>"), "IDX number"},
-      {"absurd extents", parse(idx_images(0xffffffffu, 0xffffffffu, 0xffffffffu, "")), "promises"},
-      {"extents whose product wraps to 0", parse(idx_images(1u << 31, 1u << 31, 4, "")), "promises"},
+      {"absurd extents", parse(idx_images(0xffffffffu, 0xffffffffu, 0xffffffffu, "")), "declares"},
+      {"extents whose product wraps to 0", parse(idx_images(1u << 31, 1u << 31, 4, "")), "declares"},
       {"no images", parse(idx_images(0, 3, 5, "")), "found none"},
-      {"images without pixels", parse(idx_images(2, 0, 5, "")), "promises"},
+      {"images without pixels", parse(idx_images(2, 0, 5, "")), "declares"},
   });
 }
 
@@ -188,9 +188,9 @@ TEST(Gzip, ABombEndsAtTheSizeThatItsHeaderPromises) {
       {"images", load("images-idx3-ubyte.gz", header + zeros), "more than the 120016 bytes"},
       {"no header", load("none-images-idx3-ubyte.gz", zeros), "IDX number"},
       {"behind an archive", load("1.tar.gz", member + zeros), "more than the 1049600 bytes"},
-      {"no archive", load("2.tar.gz", std::string(1 << 20, 'x')), "checksum of member 1"},
+      {"no archive", load("2.tar.gz", std::string(1 << 20, 'x')), "no valid header"},
   });
-  // What keeps its promise to the byte is whole, also where that fills a buffer.
+  // A file of exactly the declared size is accepted, also when it exactly fills a buffer.
   for (const auto& [height, width] : {std::pair{1u, 1u}, {240u, 273u}, {512u, 512u}}) {
     const std::string good = idx_images(1, height, width, std::string(height * width, 'x'));
     EXPECT_EQ(load_data(folder.put("good-images-idx3-ubyte.gz", gzip(good)), 1).train.width(), width);
@@ -284,10 +284,11 @@ TEST(Cifar, BadFilesAreRefused) {
       {"a byte long", [&] { check_cifar_records(bytes_of(good + "x"), kCifar10Layout, "x"); }, "records of 3073"},
       {"empty", [&] { check_cifar_records({}, kCifar10Layout, "x"); }, "records of 3073"},
       {"label 10", [&] { check_cifar_records(bytes_of(bad_label), kCifar10Layout, "x"); }, "found 10 at image 1"},
-      {"tar: wrong checksum", load("2.tar", bad_sum), "checksum of member 1"},
-      {"tar: absurd size", load("3.tar", bad_size), "checksum of member 1"},
+      {"tar: wrong checksum", load("2.tar", bad_sum), "no valid header"},
+      {"tar: wrong checksum in a later header", load("b.tar", member + bad_sum), "has a wrong checksum"},
+      {"tar: absurd size", load("3.tar", bad_size), "no valid header"},
       {"tar: cut in a member", load("4.tar", member.substr(0, 700)), "ends outside"},
-      {"tar: cut in a header", load("5.tar", member.substr(0, 300)), "without any file"},
+      {"tar: cut in a header", load("5.tar", member.substr(0, 300)), "no valid header"},
       {"tar: no batch in it", load("6.tar", tar_member("readme.bin", "x") + std::string(1024, '\0')),
        "no training batch"},
       {"Python version", load("7.tar", tar_member("cifar-10-batches-py/data_batch_1", "x") + std::string(512, '\0')),
@@ -313,7 +314,7 @@ TEST(Folder, SubFoldersAreClassesAndSplits) {
   put_image(folder / "train/cat/2.PNG", 4, 6, {40, 50, 60});
   put_image(folder / "train/dog/1.png", 4, 6, {70});
   put_image(folder / "test/dog/1.png", 4, 6, {1, 2, 3});
-  folder.put("train/cat/notes.txt", "not an picture");
+  folder.put("train/cat/notes.txt", "not an image");
   folder.put("train/cat/.hidden.png", "not an image either");
   const DataSource data = load_data(folder.path(), 1);
   EXPECT_EQ(data.train.count(), 3);
@@ -389,7 +390,7 @@ TEST(Folder, BadFoldersAreRefused) {
   put_image(folder / "both/class/a.png", 4, 4, {1});
   put_image(folder / "stranger/train/cat/a.png", 4, 4, {1});
   put_image(folder / "stranger/test/cow/a.png", 4, 4, {1});
-  folder.put("text/a.png", "this is no picture");
+  folder.put("text/a.png", "this is no image");
   for (const char* name : {"deep/cat/1.png", "deep/dog/puppies/1.png", "web/cat/1.png"})
     put_image(folder / name, 4, 4, {1});
   folder.put("web/dog/1.WebP", "RIFF");
@@ -422,13 +423,13 @@ TEST(Folder, BadFoldersAreRefused) {
       {"an image that is not read among others", load("mixed"), "found " + (folder / "mixed/2.tif")},
       {"images deeper than others of their class", load("partly"), "found " + (folder / "partly/cat/more/1.png")},
       {"a broken link", load("linked"), (folder / "linked/2.png") + " is a link"},
-      {"a link to more pictures", load("joined"), "found a link to a folder, " + (folder / "joined/cat/more")},
+      {"a link to more images", load("joined"), "found a link to a folder, " + (folder / "joined/cat/more")},
       {"splits with other names", load("cycle"), "found trainA and testA"},
       {"a split with another name", load("kaggle"), "found train and test1"},
       {"a scan without extension", load("scans"), "found " + (folder / "scans/IM0001")},
       {"text named png", load("text"), folder / "text/a.png"},
-      {"a truncated picture", load("cut"), folder / "cut/a.png"},
-      {"a huge image in 41 bytes", load("bomb"), "absurd"},
+      {"a truncated image", load("cut"), folder / "cut/a.png"},
+      {"a huge image in 41 bytes", load("bomb"), "impossible"},
       {"an absurd size", [&] { convert("folder", folder / "sizes", folder / "o.safetensors", {.size = 1 << 20}); },
        "size from 1 to", ErrorCode::kUsage},
   });
@@ -472,7 +473,7 @@ TEST(Celeba, AttributesBecomeLabels) {
 TEST(Convert, RefusesWhatWouldSurpriseLater) {
   const ScratchFolder folder;
   put_mnist(folder, gzip, ".gz");
-  put_image(folder / "pictures/a.png", 4, 4, {1});
+  put_image(folder / "images/a.png", 4, 4, {1});
   convert("mnist", folder.path(), folder / "m.safetensors");
   for (const char* image : {"cut/train/cat/a.png", "cut/test/cat/a.png"}) put_image(folder / image, 40, 40, {1, 2, 3});
   fs::resize_file(folder / "cut/train/cat/a.png", fs::file_size(folder / "cut/train/cat/a.png") - 30);
@@ -492,7 +493,7 @@ TEST(Convert, RefusesWhatWouldSurpriseLater) {
       {"no source", [&] { convert("mnist", folder / "absent", folder / "x.safetensors"); }, "no file or folder"},
       {"no destination", [&] { convert("mnist", folder.path(), folder / "no/x.safetensors"); }, "cannot write",
        ErrorCode::kRun},
-      {"an older test split", [&] { convert("folder", folder / "pictures", folder / "m.safetensors"); },
+      {"an older test split", [&] { convert("folder", folder / "images", folder / "m.safetensors"); },
        "m-test.safetensors", ErrorCode::kUsage},
   });
   EXPECT_FALSE(fs::exists(folder / "x.safetensors") || fs::exists(folder / "x-test.safetensors"));
@@ -516,7 +517,7 @@ TEST(HeldOut, IsATenthOfWhatHasNoTestSplit) {
   std::sort(seen.begin(), seen.end());
   for (int i = 0; i < 42; ++i) EXPECT_EQ(seen[i], i) << "each image is in one part";
 
-  // Packed, it is the same, whoever has packed it.
+  // The split is the same for packed files, whichever program wrote them.
   convert("folder", folder.path(), folder / "ours.safetensors");
   write_packed(folder / "theirs.safetensors", load_data(folder.path(), 1).train, "train");
   for (const char* name : {"ours.safetensors", "theirs.safetensors"}) {
@@ -589,9 +590,9 @@ TEST(Commands, DescribePreviewAndSplit) {
 
   preview(data.train, folder / "p.png", 2);
   const MappedFile png(folder / "p.png");
-  const Image sheet = decode_image(png.bytes(), "p.png");
-  EXPECT_EQ(sheet.height, 10 * (3 * 21 + 2) + 2);  // ten classes, each a row, enlarged 21 times
-  EXPECT_EQ(sheet.width, 2 * (5 * 21 + 2) + 2);
+  const Image grid = decode_image(png.bytes(), "p.png");
+  EXPECT_EQ(grid.height, 10 * (3 * 21 + 2) + 2);  // ten classes, each a row, enlarged 21 times
+  EXPECT_EQ(grid.width, 2 * (5 * 21 + 2) + 2);
   preview(synthesize("ring", {.count = 100}).train, folder / "r.png");
   EXPECT_GT(fs::file_size(folder / "r.png"), 100u);
 
@@ -617,19 +618,19 @@ TEST(Commands, WhatCannotBeDoneLeavesNothing) {
   const Dataset data = load_data(folder.path(), 1).train;
   const std::vector<uint8_t> pixels(5 * 4);
   const Dataset odd({.name = "odd", .count = 1, .channels = 5, .height = 2, .width = 2, .images = pixels.data()});
-  const auto scatter = [&](const std::string& where, int64_t workers) {
+  const auto split_into = [&](const std::string& where, int64_t workers) {
     return [&, where, workers] { split(data, folder / where, workers, {.kind = "iid", .seed = 4}); };
   };
-  scatter("four", 4)();
-  scatter("four", 4)();  // again is fine
+  split_into("four", 4)();
+  split_into("four", 4)();  // again is fine
   fs::create_directories(folder / "blocked/worker-1.safetensors");
   expect_refused({
       {"more images than fit into memory", [&] { preview(data, folder / "p.png", int64_t{1} << 62); },
        "fit side by side", ErrorCode::kUsage},
       {"an image's name", [&] { preview(data, folder / "p.jpg"); }, "end in .png", ErrorCode::kUsage},
       {"five channels", [&] { preview(odd, folder / "p.png"); }, "found 5 in odd"},
-      {"shards of more workers", scatter("four", 2), "the shards of more than 2 workers", ErrorCode::kUsage},
-      {"a shard's name is taken", scatter("blocked", 2), "a folder of that name is in the way", ErrorCode::kRun},
+      {"shards of more workers", split_into("four", 2), "the shards of more than 2 workers", ErrorCode::kUsage},
+      {"a shard's name is taken", split_into("blocked", 2), "a folder of that name is in the way", ErrorCode::kRun},
   });
   EXPECT_EQ(std::distance(fs::directory_iterator(folder / "four"), {}), 4);
   EXPECT_EQ(std::distance(fs::directory_iterator(folder / "blocked"), {}), 1);

@@ -1,4 +1,4 @@
-// Pictures: PNG round trips, contact sheets, and refusal of damaged files.
+// Tests PNG round trips, image grids, and the rejection of corrupt files.
 #include "datasets/image/image.h"
 
 #include <zlib.h>
@@ -62,7 +62,7 @@ TEST(Png, SixteenBitsAreAsBrightAsEight) {
   EXPECT_EQ(three_pixels(16, 0, "\x64\x64\x01\x01\xff\xff"), (std::vector<uint8_t>{100, 1, 255}));
 }
 
-TEST(Png, IsLaidOnWhiteWhereItIsTransparent) {
+TEST(Png, TransparencyIsCompositedOnWhite) {
   EXPECT_EQ(three_pixels(8, 4, std::string("\0\x80\x64\xff\x07\0", 6)), (std::vector<uint8_t>{127, 100, 255}));
 }
 
@@ -86,7 +86,7 @@ TEST(Jpeg, TruncatedImagesAreRefused) {
     EXPECT_THROW(decode_image(bytes_of(file.substr(0, n)), "a.jpg"), Error) << n;
 }
 
-/// An image for printers: 8 x 8 pixels of one mixture of cyan, magenta, yellow and black.
+/// Returns a CMYK JPEG of 8 x 8 pixels in one color.
 std::string jpeg_of_inks(std::array<uint8_t, 4> inks, bool adobe) {
   jpeg_compress_struct jpeg{};
   jpeg_error_mgr errors{};
@@ -111,7 +111,7 @@ std::string jpeg_of_inks(std::array<uint8_t, 4> inks, bool adobe) {
   return file;
 }
 
-TEST(Jpeg, ImagesForPrintersAreMixed) {
+TEST(Jpeg, CmykIsConvertedToRgb) {
   for (const bool adobe : {false, true}) {
     const std::string file = jpeg_of_inks({255, 102, 0, 51}, adobe);
     EXPECT_EQ(image_header(bytes_of(file), "a.jpg").channels, 3);
@@ -126,7 +126,7 @@ TEST(Jpeg, ImagesForPrintersAreMixed) {
   }
 }
 
-TEST(Jpeg, OddNumbersOfCamerasChangeNothing) {
+TEST(Jpeg, NonstandardHeaderValuesAreTolerated) {
   const std::string good = jpeg_of_inks({255, 102, 0, 51}, false);
   std::string odd = good;
   const size_t scan = odd.find("\xff\xda");
@@ -135,36 +135,36 @@ TEST(Jpeg, OddNumbersOfCamerasChangeNothing) {
   EXPECT_EQ(decode_image(bytes_of(odd), "a.jpg").pixels, decode_image(bytes_of(good), "a.jpg").pixels);
 }
 
-TEST(ContactSheet, PlacesImagesInRows) {
+TEST(MakeGrid, PlacesImagesInRows) {
   // Three gray images of 1 x 2, two to a row, doubled, with a border of one.
   const std::vector<uint8_t> images = {10, 20, 30, 40, 50, 60};
-  const Image sheet = make_grid(images.data(), 3, 1, 2, 1, {.columns = 2, .border = 1, .scale = 2});
+  const Image grid = make_grid(images.data(), 3, 1, 2, 1, {.columns = 2, .border = 1, .scale = 2});
   const uint8_t w = 255;
-  ASSERT_EQ(sheet.height, 7);
-  ASSERT_EQ(sheet.width, 11);
-  EXPECT_EQ(sheet.pixels, (std::vector<uint8_t>{w, w,  w,  w,  w,  w, w,  w,  w,  w,  w,  //
-                                                w, 10, 10, 20, 20, w, 30, 30, 40, 40, w,  //
-                                                w, 10, 10, 20, 20, w, 30, 30, 40, 40, w,  //
-                                                w, w,  w,  w,  w,  w, w,  w,  w,  w,  w,  //
-                                                w, 50, 50, 60, 60, w, w,  w,  w,  w,  w,  //
-                                                w, 50, 50, 60, 60, w, w,  w,  w,  w,  w,  //
-                                                w, w,  w,  w,  w,  w, w,  w,  w,  w,  w}));
+  ASSERT_EQ(grid.height, 7);
+  ASSERT_EQ(grid.width, 11);
+  EXPECT_EQ(grid.pixels, (std::vector<uint8_t>{w, w,  w,  w,  w,  w, w,  w,  w,  w,  w,  //
+                                               w, 10, 10, 20, 20, w, 30, 30, 40, 40, w,  //
+                                               w, 10, 10, 20, 20, w, 30, 30, 40, 40, w,  //
+                                               w, w,  w,  w,  w,  w, w,  w,  w,  w,  w,  //
+                                               w, 50, 50, 60, 60, w, w,  w,  w,  w,  w,  //
+                                               w, 50, 50, 60, 60, w, w,  w,  w,  w,  w,  //
+                                               w, w,  w,  w,  w,  w, w,  w,  w,  w,  w}));
 }
 
-TEST(ContactSheet, WideImagesStandBelowEachOther) {
+TEST(MakeGrid, WideImagesStandBelowEachOther) {
   const std::vector<uint8_t> images(4 * 20000);
-  const Image sheet = make_grid(images.data(), 4, 1, 20000, 1);
-  EXPECT_EQ(sheet.width, 20004);
-  EXPECT_EQ(sheet.height, 4 * 3 + 2);
+  const Image grid = make_grid(images.data(), 4, 1, 20000, 1);
+  EXPECT_EQ(grid.width, 20004);
+  EXPECT_EQ(grid.height, 4 * 3 + 2);
 }
 
-TEST(ContactSheet, PlanarAndInterleavedAgree) {
+TEST(MakeGrid, PlanarAndInterleavedAgree) {
   const std::vector<uint8_t> interleaved = {1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12};  // [2, 1, 2, 3]
   const std::vector<uint8_t> planar = {1, 4, 2, 5, 3, 6, 7, 10, 8, 11, 9, 12};       // [2, 3, 1, 2]
   EXPECT_EQ(make_grid(interleaved.data(), 2, 1, 2, 3).pixels, make_grid_planar(planar.data(), 2, 3, 1, 2).pixels);
   expect_refused(
       {{"two channels", [&] { make_grid(planar.data(), 1, 1, 1, 2); }, "1 or 3", ErrorCode::kUsage},
-       {"too many", [&] { make_grid(planar.data(), 1 << 30, 1, 1, 1); }, "ask for fewer", ErrorCode::kUsage}});
+       {"too many", [&] { make_grid(planar.data(), 1 << 30, 1, 1, 1); }, "request fewer", ErrorCode::kUsage}});
 }
 
 TEST(Crop, TakesTheMiddleSquare) {

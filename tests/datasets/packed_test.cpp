@@ -1,4 +1,4 @@
-// The packed form of datasets: files of other programs, and what is said about bad ones.
+// Tests the packed dataset format: files from other programs, and error messages for invalid ones.
 #include "datasets/formats/packed.h"
 #include "datasets/commands.h"
 #include "datasets/dataset.h"
@@ -44,7 +44,7 @@ TEST(Packed, BadFilesAreRefused) {
   };
   const std::vector<float> not_numbers = {0.5f, NAN};
   expect_refused({
-      {"no images", load([&](auto& w) { w.add("pictures", "U8", {48}, pixels.data()); }), "tensor \"images\""},
+      {"no images", load([&](auto& w) { w.add("images", "U8", {48}, pixels.data()); }), "tensor \"images\""},
       {"images of three dimensions", load([&](auto& w) {
          with(w, "U8", {3, 4, 4});
        }),
@@ -96,7 +96,7 @@ TEST(Packed, BadFilesAreRefused) {
          with(w, "U8", {1, 3, 4, 4});
          w.add("labels", "I64", {1}, labels.data() + 1);
        }),
-       "absurd"},
+       "out of range"},
       {"float labels", load([&](auto& w) {
          with(w, "U8", {1, 3, 4, 4});
          w.add("labels", "F32", {1}, labels.data());

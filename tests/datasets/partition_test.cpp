@@ -1,4 +1,4 @@
-// Partitioners: who gets which samples, whatever the numbers of workers and classes.
+// Tests the IID and non-IID partitioners for various numbers of workers and classes.
 #include "datasets/partition/partition.h"
 
 #include <algorithm>
@@ -17,17 +17,17 @@ std::vector<int32_t> labels_of(int64_t classes, int64_t per_class) {
   return labels;
 }
 
-/// All samples that were dealt, sorted; fails when one was dealt twice or does not exist.
+/// Returns all assigned samples, sorted. Fails if one is assigned twice or does not exist.
 std::vector<int32_t> dealt(const Partition& parts, int64_t count) {
   std::vector<int32_t> all;
   for (const auto& shard : parts.shards) all.insert(all.end(), shard.begin(), shard.end());
   std::sort(all.begin(), all.end());
-  EXPECT_EQ(std::adjacent_find(all.begin(), all.end()), all.end()) << "a sample was dealt twice";
+  EXPECT_EQ(std::adjacent_find(all.begin(), all.end()), all.end()) << "a sample was assigned twice";
   EXPECT_TRUE(all.empty() || (all.front() >= 0 && all.back() < count));
   return all;
 }
 
-TEST(Iid, EqualSharesOfAShuffledDeck) {
+TEST(Iid, MakesEqualRandomShards) {
   const auto labels = labels_of(10, 100);
   for (const int64_t workers : {1, 3, 10, 999, 1000}) {
     const Partition parts = partition(labels, 1000, 10, workers, {.kind = "iid", .seed = 7});
@@ -43,9 +43,9 @@ TEST(Iid, EqualSharesOfAShuffledDeck) {
 }
 
 TEST(Iid, DependsOnTheSeedOnlyAndNeedsNoLabels) {
-  const auto deal = [](uint64_t seed) { return partition({}, 500, 0, 4, {.kind = "iid", .seed = seed}).shards; };
-  EXPECT_EQ(deal(1), deal(1));
-  EXPECT_NE(deal(1), deal(2));
+  const auto split = [](uint64_t seed) { return partition({}, 500, 0, 4, {.kind = "iid", .seed = seed}).shards; };
+  EXPECT_EQ(split(1), split(1));
+  EXPECT_NE(split(1), split(2));
 }
 
 struct SkewCase {
@@ -70,10 +70,10 @@ TEST(Skew, OneWorkerPerClassHoldsMore) {
     const double even = 1.0 / static_cast<double>(c.workers);
     for (int64_t k = 0; k < c.classes; ++k)
       for (int64_t n = 0; n < c.workers; ++n) {
-        const bool balanced = k == c.classes - 1, favorite = k % c.workers == n;
+        const bool balanced = k == c.classes - 1, preferred = k % c.workers == n;
         const double extra = c.skew / 100 * (1 - even);
-        const double share = balanced ? even : favorite ? even + extra : even * (1 - c.skew / 100);
-        EXPECT_NEAR(static_cast<double>(held[n][k]), share * static_cast<double>(c.per_class), 1.0)
+        const double fraction = balanced ? even : preferred ? even + extra : even * (1 - c.skew / 100);
+        EXPECT_NEAR(static_cast<double>(held[n][k]), fraction * static_cast<double>(c.per_class), 1.0)
             << "class " << k << " at worker " << n << " of " << c.workers << ", skew " << c.skew;
       }
   }
@@ -87,7 +87,7 @@ TEST(Skew, ExtremesAreExact) {
   for (size_t n = 0; n < 3; ++n) EXPECT_EQ(held[n][9], 100);
 }
 
-/// Share of a worker's samples that are of its most frequent class, averaged over workers.
+/// Returns the mean fraction of a worker's samples that belong to its most frequent class.
 double mean_largest_share(const Partition& parts, const std::vector<int32_t>& labels, int64_t classes) {
   double sum = 0;
   for (const auto& counts : parts.class_counts(labels, classes)) {
@@ -105,11 +105,11 @@ TEST(Dirichlet, SharesHaveTheMomentsOfTheDistribution) {
     HostRandom random(5, RandomStream::kPartition);
     std::vector<double> mean(kWorkers), square(kWorkers);
     for (int i = 0; i < kDraws; ++i) {
-      const std::vector<double> shares = dirichlet_shares(random, alpha, kWorkers);
+      const std::vector<double> fractions = sample_dirichlet(random, alpha, kWorkers);
       double total = 0;
       for (size_t n = 0; n < kWorkers; ++n) {
-        EXPECT_GE(shares[n], 0);
-        mean[n] += shares[n] / kDraws, square[n] += shares[n] * shares[n] / kDraws, total += shares[n];
+        EXPECT_GE(fractions[n], 0);
+        mean[n] += fractions[n] / kDraws, square[n] += fractions[n] * fractions[n] / kDraws, total += fractions[n];
       }
       EXPECT_NEAR(total, 1, 1e-12);
     }
@@ -136,9 +136,9 @@ TEST(Dirichlet, UsesAllSamplesAndKeepsTheSmallestShard) {
   const auto even = partition(labels, 5000, 10, 5, {.kind = "dirichlet", .alpha = 1e6, .seed = 2});
   for (const auto& counts : even.class_counts(labels, 10))
     for (int64_t n : counts) EXPECT_NEAR(static_cast<double>(n), 100, 3);
-  const auto deal = [&](uint64_t seed) { return partition(labels, 5000, 10, 7, {.kind = "dirichlet", .seed = seed}); };
-  EXPECT_EQ(deal(1).shards, deal(1).shards);
-  EXPECT_NE(deal(1).shards, deal(2).shards);
+  const auto split = [&](uint64_t seed) { return partition(labels, 5000, 10, 7, {.kind = "dirichlet", .seed = seed}); };
+  EXPECT_EQ(split(1).shards, split(1).shards);
+  EXPECT_NE(split(1).shards, split(2).shards);
 }
 
 TEST(Quantity, SizesDifferButNotTheClasses) {
@@ -189,8 +189,8 @@ TEST(OneClass, OneDigitPerMachine) {
   for (const auto& shard : partition(odd, 300, 10, 5, {.kind = "one-class"}).shards) EXPECT_EQ(shard.size(), 60u);
 }
 
-TEST(Diet, EverybodyGetsARandomShare) {
-  const Partition parts = partition({}, 1000, 0, 5, {.kind = "diet", .share = 0.25, .seed = 6});
+TEST(Diet, EachWorkerDrawsARandomFraction) {
+  const Partition parts = partition({}, 1000, 0, 5, {.kind = "diet", .fraction = 0.25, .seed = 6});
   std::set<int32_t> all;
   for (const auto& shard : parts.shards) {
     EXPECT_EQ(std::set<int32_t>(shard.begin(), shard.end()).size(), 250u) << "nothing twice at one worker";
@@ -202,31 +202,31 @@ TEST(Diet, EverybodyGetsARandomShare) {
 
 TEST(Partition, BadRequestsAreRefused) {
   const auto labels = labels_of(10, 3);
-  const auto deal = [&](int64_t workers, const PartitionOptions& options) {
+  const auto split = [&](int64_t workers, const PartitionOptions& options) {
     return [&labels, workers, options] { partition(labels, 30, 10, workers, options); };
   };
   expect_refused({
-      {"a slip", deal(3, {.kind = "idd"}), "\"iid\"", ErrorCode::kUsage},
-      {"another slip", deal(3, {.kind = "skewed"}), "\"skew\"", ErrorCode::kUsage},
-      {"no worker", deal(0, {}), "at least one worker", ErrorCode::kUsage},
-      {"more workers than samples", deal(31, {}), "31 workers cannot share 30", ErrorCode::kUsage},
-      {"negative skew", deal(3, {.kind = "skew", .skew = -1}), "from 0 to 100", ErrorCode::kUsage},
-      {"skew beyond 100", deal(3, {.kind = "skew", .skew = 101}), "from 0 to 100", ErrorCode::kUsage},
-      {"skew that is no number", deal(3, {.kind = "skew", .skew = NAN}), "from 0 to 100", ErrorCode::kUsage},
-      {"a worker that gets nothing", deal(20, {.kind = "skew", .skew = 100}), "without any sample", ErrorCode::kUsage},
-      {"alpha 0", deal(3, {.kind = "dirichlet", .alpha = 0}), "an alpha above 0", ErrorCode::kUsage},
-      {"alpha that is no number", deal(3, {.kind = "quantity", .alpha = NAN}), "an alpha above 0", ErrorCode::kUsage},
-      {"a smallest shard beyond an even share", deal(4, {.kind = "dirichlet", .smallest_shard = 8}), "1 to 7 samples",
+      {"a typo", split(3, {.kind = "idd"}), "\"iid\"", ErrorCode::kUsage},
+      {"another typo", split(3, {.kind = "skewed"}), "\"skew\"", ErrorCode::kUsage},
+      {"no worker", split(0, {}), "at least one worker", ErrorCode::kUsage},
+      {"more workers than samples", split(31, {}), "31 workers cannot share 30", ErrorCode::kUsage},
+      {"negative skew", split(3, {.kind = "skew", .skew = -1}), "from 0 to 100", ErrorCode::kUsage},
+      {"skew beyond 100", split(3, {.kind = "skew", .skew = 101}), "from 0 to 100", ErrorCode::kUsage},
+      {"skew that is no number", split(3, {.kind = "skew", .skew = NAN}), "from 0 to 100", ErrorCode::kUsage},
+      {"a worker that gets nothing", split(20, {.kind = "skew", .skew = 100}), "without any sample", ErrorCode::kUsage},
+      {"alpha 0", split(3, {.kind = "dirichlet", .alpha = 0}), "an alpha above 0", ErrorCode::kUsage},
+      {"alpha that is no number", split(3, {.kind = "quantity", .alpha = NAN}), "an alpha above 0", ErrorCode::kUsage},
+      {"a smallest shard beyond an even share", split(4, {.kind = "dirichlet", .smallest_shard = 8}), "1 to 7 samples",
        ErrorCode::kUsage},
-      {"a smallest shard that chance does not give", deal(5, {.kind = "quantity", .alpha = 1e-3, .smallest_shard = 6}),
+      {"a smallest shard that chance does not give", split(5, {.kind = "quantity", .alpha = 1e-3, .smallest_shard = 6}),
        "left a worker below 6 samples", ErrorCode::kUsage},
-      {"no shards", deal(3, {.kind = "shards", .shards_per_worker = 0}), "1 to 10 shards per worker",
+      {"no shards", split(3, {.kind = "shards", .shards_per_worker = 0}), "1 to 10 shards per worker",
        ErrorCode::kUsage},
-      {"more shards than samples", deal(3, {.kind = "shards", .shards_per_worker = 11}), "1 to 10 shards per worker",
+      {"more shards than samples", split(3, {.kind = "shards", .shards_per_worker = 11}), "1 to 10 shards per worker",
        ErrorCode::kUsage},
-      {"more classes than workers", deal(9, {.kind = "one-class"}), "at least 10 workers", ErrorCode::kUsage},
-      {"a share of nothing", deal(3, {.kind = "diet", .share = 0}), "a share above 0", ErrorCode::kUsage},
-      {"a share beyond all", deal(3, {.kind = "diet", .share = 1.5}), "at most 1", ErrorCode::kUsage},
+      {"more classes than workers", split(9, {.kind = "one-class"}), "at least 10 workers", ErrorCode::kUsage},
+      {"fraction 0", split(3, {.kind = "diet", .fraction = 0}), "a fraction in (0, 1]", ErrorCode::kUsage},
+      {"fraction above 1", split(3, {.kind = "diet", .fraction = 1.5}), "a fraction in (0, 1]", ErrorCode::kUsage},
       {"one-class without labels", [] { partition({}, 30, 0, 3, {.kind = "one-class"}); }, "no labels",
        ErrorCode::kUsage},
       {"skew without labels", [] { partition({}, 30, 0, 3, {.kind = "skew"}); }, "no labels", ErrorCode::kUsage},

@@ -38,10 +38,9 @@ TEST(Synthetic, PointsLieAroundTheirCenters) {
       const double offset = data.points()[i] - data.centers()[center];
       squares += offset * offset;
       ASSERT_LT(std::abs(data.points()[i]), 1.0f);
-      ASSERT_LT(std::abs(offset), 6 * data.is_distributed());
+      ASSERT_LT(std::abs(offset), 6 * data.spread());
     }
-    EXPECT_NEAR(std::sqrt(squares / (2.0 * static_cast<double>(data.count()))) / data.is_distributed(), 1.0, 0.02)
-        << name;
+    EXPECT_NEAR(std::sqrt(squares / (2.0 * static_cast<double>(data.count()))) / data.spread(), 1.0, 0.02) << name;
   }
 }
 
@@ -52,7 +51,7 @@ TEST(Synthetic, PointsSurvivePacking) {
                    made = synthesize("grid", {.count = 500, .seed = 2});
   EXPECT_EQ(packed.train.checksum(), made.train.checksum());
   EXPECT_EQ(packed.train.centers(), made.train.centers());
-  EXPECT_EQ(packed.train.is_distributed(), made.train.is_distributed());
+  EXPECT_EQ(packed.train.spread(), made.train.spread());
   EXPECT_EQ(std::memcmp(packed.train.points(), made.train.points(), 500 * 2 * sizeof(float)), 0);
   EXPECT_TRUE(packed.test.has_value());
 }

@@ -1,6 +1,6 @@
 #pragma once
 
-// What the tests of datasets share: a scratch folder, files of the raw formats made by hand, and real data if present.
+// Helpers for dataset tests: a scratch folder, hand-built files in the raw formats, and paths of real data.
 
 #include <fmt/format.h>
 #include <gtest/gtest.h>
@@ -102,7 +102,7 @@ inline std::string cifar10_records(int count) {
   return bytes;
 }
 
-/// Where a real dataset lies; empty when this machine has none.
+/// Returns the path of a real dataset; empty if it is not available.
 inline std::string real_data(const std::string& name) {
   const char* chosen = std::getenv("AGON_DATA");
   for (const auto& root : {std::filesystem::path(source_folder()).parent_path() / "shared" / "data",

@@ -1,6 +1,6 @@
 #pragma once
 
-// Tables of bad inputs, each of which must fail with the right fault and a message of one line.
+// Tables of bad inputs, each of which must fail with the right error code and a one-line message.
 
 #include <gtest/gtest.h>
 

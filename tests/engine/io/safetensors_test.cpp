@@ -1,4 +1,4 @@
-// Safetensors files, atomic writes, checksums: what is written comes back, what is corrupt is refused in one sentence.
+// Tests safetensors round trips, atomic writes, checksums, and the rejection of corrupt files.
 #include "engine/io/safetensors.h"
 
 #include <gtest/gtest.h>
@@ -133,7 +133,7 @@ TEST_F(SafetensorsTest, AbsentTensorNamesTheNearest) {
 struct BadFile {
   const char* name;
   std::string bytes;
-  const char* says;  // part of the sentence
+  const char* says;  // part of the error message
 };
 
 TEST_F(SafetensorsTest, BadFilesAreRefusedInOneMessage) {
@@ -142,9 +142,9 @@ TEST_F(SafetensorsTest, BadFilesAreRefusedInOneMessage) {
       {"empty", "", "only 0 bytes"},
       {"seven bytes", "1234567", "only 7 bytes"},
       {"header longer than the file", huge_length, "claims"},
-      {"not JSON", image("{\"a\":", 0), "no valid JSON"},
-      {"not UTF-8", image("{\"\xff\":1}", 0), "no valid JSON"},
-      {"a number beyond all doubles", image("{\"a\":1e99999}", 0), "absurd number"},
+      {"not JSON", image("{\"a\":", 0), "not valid JSON"},
+      {"not UTF-8", image("{\"\xff\":1}", 0), "not valid JSON"},
+      {"a number beyond all doubles", image("{\"a\":1e99999}", 0), "out of range"},
       {"a list", image("[]", 0), "JSON object"},
       {"tensor is a number", image("{\"a\":3}", 0), "no \"dtype\""},
       {"no shape", image(R"({"a":{"dtype":"U8","data_offsets":[0,1]}})", 1), "no \"shape\""},
