@@ -40,5 +40,12 @@ expect fail tools/agon/commands/info.cpp '#include "kernels/cpu/stream.h"' 'priv
 expect fail engine/distributed/world.cpp '#include "../kernels/device.h"' 'relative to the root'
 
 rm -rf "${tree:?}"/*
-if "$check" "$tree" >/dev/null 2>&1; then echo "a folder without any room must not pass"; failures=$((failures + 1)); fi
+mkdir -p "$tree"/algorithms/{core,train}
+echo '#include "algorithms/core/algorithm.h"' >"$tree/algorithms/train/trainer.h"
+"$check" "$tree" >/dev/null || { echo "an include between sub-folders must pass"; failures=$((failures + 1)); }
+echo '#include "algorithms/train/trainer.h"' >"$tree/algorithms/core/options.cpp"
+[[ $("$check" "$tree") == *"core/options.cpp:1:"*"part of the cycle"* ]] || { echo "a cycle must fail"; failures=$((failures + 1)); }
+
+rm -rf "${tree:?}"/*
+if "$check" "$tree" >/dev/null 2>&1; then echo "a folder without sources must not pass"; failures=$((failures + 1)); fi
 [ "$failures" -eq 0 ] && echo "all violations caught"
