@@ -1,14 +1,14 @@
 add_subdirectory(kernels/cuda_emulation)
 add_compile_options($<$<CONFIG:Release>:-Og>)  # tests compile in half the time; the code under test is optimized
 
-# Every *_test.cpp is one GoogleTest executable, named after its file. Those about what runs on a device
+# Every *_test.cpp is one GoogleTest executable, named after its file. Tests of device code
 # (tests/support/devices.h) are run once for each: NAME on the CPU, NAME.cuda-emulated, and NAME.cuda, which skips where there is no
 # GPU (or fails, with AGON_REQUIRE_CUDA=1).
 find_package(GTest REQUIRED)
 file(CREATE_LINK ${PROJECT_SOURCE_DIR} ${CMAKE_BINARY_DIR}/source SYMBOLIC)  # tests/support/folders.h
 include(GoogleTest)
-# These headers, compiled once, are a third of a test's compile time. Who reuses them must be compiled with the same
-# options, so all are position-independent by the compiler's default.
+# Precompiling these headers saves a third of a test's compile time. Targets that reuse them need identical options, so
+# all use the compiler's default for position-independent code.
 set(CMAKE_POSITION_INDEPENDENT_CODE OFF)
 add_library(test_devices OBJECT support/devices.cpp)
 target_link_libraries(test_devices PRIVATE agon GTest::gtest)
@@ -26,11 +26,11 @@ foreach(source ${AGON_TESTS_SOURCES})
   file(STRINGS ${source} on_devices REGEX "#include \"tests/.*/(devices|guarded|model_case|training).h\"")
   if(on_devices AND NOT name MATCHES "^(cuda|privacy|sites)_test$")
     foreach(device cuda-emulated cuda)
-      # By agon's own kernels, which give a fleet's replica the bits of a fleet of one. Only the CPU has
-      # threads, and so it alone has the processes that are threads.
+      # Use agon's own kernels, whose results do not depend on the number of replicas. Tests of threads, and of ranks
+      # that are simulated by threads, apply to the CPU only.
       set(left_out "*AnyNumberOfThreads*:*_threads:*_processes")
       if(device STREQUAL "cuda-emulated")
-        string(APPEND left_out ":Learning.*:*_learning:*_faults:*_checkpoints:*DoesNotDepend*/many_images*:Lipizzaner.EqualsCells*:Plan.*")  # right, but minutes on the emulated one, or without a device; training_test resumes all algorithms there
+        string(APPEND left_out ":Learning.*:*_learning:*_faults:*_checkpoints:*DoesNotDepend*/many_images*:Lipizzaner.EqualsCells*:Plan.*")  # too slow in emulation, or independent of the device
       endif()
       add_test(NAME ${name}.${device} COMMAND ${name} --gtest_filter=-${left_out})
       set_tests_properties(${name}.${device} PROPERTIES TIMEOUT 900 COST 100  # long ones first
@@ -38,7 +38,7 @@ foreach(source ${AGON_TESTS_SOURCES})
     endforeach()
   endif()
 endforeach()
-# Their loops in double precision take longer than compiling them well.
+# Their double-precision references take longer to run than to optimize.
 set_source_files_properties(kernels/matrix_kernels_test.cpp engine/nn/layers_test.cpp PROPERTIES SKIP_PRECOMPILE_HEADERS ON COMPILE_OPTIONS -O3)
 target_sources(cuda_test PRIVATE ${PROJECT_SOURCE_DIR}/kernels/cuda/mixing_plan.cpp)
 target_link_libraries(cuda_test PRIVATE spdlog::spdlog)
@@ -52,7 +52,7 @@ set_tests_properties(processes_test PROPERTIES COST 200 ENVIRONMENT "GTEST_TOTAL
 add_test(NAME processes_test.more COMMAND processes_test)
 set_tests_properties(processes_test.more PROPERTIES TIMEOUT 900 COST 200 ENVIRONMENT "GTEST_TOTAL_SHARDS=2;GTEST_SHARD_INDEX=1")
 
-# The other ways to multiply and convolve, against the same references.
+# The other GEMM and convolution algorithms, against the same references.
 foreach(device cuda-emulated cuda)
   foreach(way cublas unfolded cudnn)
     set(name matrix_kernels_test.${device}.${way})
@@ -61,8 +61,7 @@ foreach(device cuda-emulated cuda)
   endforeach()
 endforeach()
 
-# The CPU library for AVX-512 with its matrix registers in plain C++, against the same references, on processors that have
-# all the rest.
+# The AMX kernels with emulated tile instructions, on processors that have AVX512-BF16.
 get_target_property(options agon_cpu COMPILE_OPTIONS)
 if(EXISTS /proc/cpuinfo)
   file(READ /proc/cpuinfo processor)
@@ -83,13 +82,13 @@ if(options MATCHES "-mamx-bf16" AND processor MATCHES "avx512_bf16")
   set_tests_properties(matrix_kernels_test.amx-emulated PROPERTIES TIMEOUT 900 ENVIRONMENT LD_LIBRARY_PATH=${emulated})
 endif()
 
-# An algorithm as users add it.
+# The example of an algorithm plugin.
 add_library(md_gan_weighted MODULE ${PROJECT_SOURCE_DIR}/tools/examples/algorithm/md_gan_weighted.cpp)
 target_link_libraries(md_gan_weighted PRIVATE agon)
 set_target_properties(md_gan_weighted PROPERTIES POSITION_INDEPENDENT_CODE ON)
 add_dependencies(plugin_test md_gan_weighted)
 
-# Makes a program's calls on files fail, by LD_PRELOAD.
+# Injects faults into a program's file system calls, through LD_PRELOAD.
 add_library(file_faults MODULE tools/file_faults.cpp)
 target_link_libraries(file_faults PRIVATE ${CMAKE_DL_LIBS})
 set_target_properties(file_faults PROPERTIES POSITION_INDEPENDENT_CODE ON)
@@ -115,7 +114,11 @@ if(TARGET agon_nccl)
   add_dependencies(transport_test agon_nccl)
 endif()
 
-# The direction of includes, and that the check itself catches what it should.
+# The commands in the documentation.
+add_test(NAME docs_test COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/docs/docs_test.py ${CMAKE_BINARY_DIR})
+set_tests_properties(docs_test PROPERTIES TIMEOUT 900 COST 150)
+
+# The direction of includes, and a test of that check.
 add_test(NAME check_includes COMMAND ${PROJECT_SOURCE_DIR}/tools/dev/check-includes ${PROJECT_SOURCE_DIR})
 add_test(NAME check_includes_catches COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/tools/check_includes_test.sh)
 

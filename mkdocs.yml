@@ -1,0 +1,55 @@
+site_name: agon
+site_description: Distributed GAN training in C++ and CUDA
+site_dir: build/site
+use_directory_urls: false
+
+theme:
+  name: material
+  font: false
+  features: [navigation.sections]
+
+markdown_extensions:
+  - admonition
+  - toc: {permalink: true}
+  - pymdownx.highlight
+  - pymdownx.superfences:
+      custom_fences:
+        - {name: mermaid, class: mermaid, format: !!python/name:pymdownx.superfences.fence_code_format ""}
+
+nav:
+  - Home: index.md
+  - Tutorial: tutorial.md
+  - How-to guides:
+      - how-to/install.md
+      - how-to/own-data.md
+      - how-to/own-networks.md
+      - how-to/evaluate.md
+      - how-to/export.md
+      - how-to/sweeps.md
+      - how-to/multi-gpu.md
+      - how-to/sites.md
+      - how-to/differential-privacy.md
+      - how-to/own-algorithm.md
+      - how-to/own-binary.md
+      - how-to/microbenchmarks.md
+  - Concepts:
+      - concepts/architecture.md
+      - concepts/algorithms.md
+      - concepts/fault-tolerance.md
+      - concepts/security.md
+      - concepts/metrics.md
+      - concepts/cost-model.md
+      - concepts/cpu-backend.md
+      - concepts/cuda-backend.md
+  - Results:
+      - results/index.md
+  - Reference:
+      - reference/commands.md
+      - reference/keys.md
+      - reference/layers.md
+      - reference/presets.md
+      - reference/data-formats.md
+      - reference/run-folder.md
+  - Development:
+      - developer/testing.md
+      - changelog.md
