@@ -40,8 +40,8 @@ def expect_shown(run, logs, iterations):
         shown, written = board.Scalars(tag), [record[tag.split("/")[1]] for record in records if record["kind"] == kind]
         assert [event.step for event in shown] == iterations, shown
         assert all(math.isclose(event.value, value, rel_tol=1e-6) for event, value in zip(shown, written, strict=True)), (shown, written)
-    pictures = {event.step: event.encoded_image_string for event in board.Images("samples")}
-    assert pictures == {i: (run / "samples" / f"{i:06}.png").read_bytes() for i in iterations}, list(pictures)
+    images = {event.step: event.encoded_image_string for event in board.Images("samples")}
+    assert images == {i: (run / "samples" / f"{i:06}.png").read_bytes() for i in iterations}, list(images)
 
 
 with tempfile.TemporaryDirectory() as name:

@@ -4,13 +4,12 @@ include(CMakePackageConfigHelpers)
 install(TARGETS agon EXPORT agonTargets)
 foreach(program agon_cli agon_bench agon_cuda agon_grpc agon_mpi agon_nccl)
   if(TARGET ${program})
-    # If it was built (`cmake --build --preset agon` makes only what this machine can use). Plug-ins go beside libagon.so,
-    # where they are looked for.
+    # OPTIONAL, because `cmake --build --preset agon` builds only some targets. Plugins are loaded from libagon.so's folder.
     install(TARGETS ${program} OPTIONAL LIBRARY DESTINATION ${CMAKE_INSTALL_LIBDIR})
   endif()
 endforeach()
 
-# Headers keep their rooms, so "engine/nn/batched_model.h" means the same inside and outside; a back end's own stay home.
+# Headers keep their paths, so includes are the same inside and outside the project.
 foreach(header ${AGON_PUBLIC_HEADERS})
   get_filename_component(folder ${header} DIRECTORY)
   install(FILES ${PROJECT_SOURCE_DIR}/${header} DESTINATION ${CMAKE_INSTALL_INCLUDEDIR}/agon/${folder})

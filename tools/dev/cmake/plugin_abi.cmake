@@ -1,4 +1,5 @@
-# What a plugin and the program must have in common: the version, and the headers that both were compiled with.
+# A plugin is loaded only if it was compiled for the same version and against the same headers as libagon.so. This concerns
+# one installation; processes on different machines compare kProtocolVersion instead.
 function(agon_abi result)
   set(text "")
   foreach(header ${ARGN})
@@ -11,13 +12,13 @@ function(agon_abi result)
   set(${result} ${hash} PARENT_SCOPE)
 endfunction()
 
-# Back ends, which the program asks for their ABI.
+# Device and transport plugins report this ABI string when they are loaded.
 agon_abi(backend_abi kernels/device.h kernels/error.h kernels/ops.h kernels/runtime/plugin.h kernels/runtime/gpu_assignment.h
                      engine/comm/transport.h engine/comm/communicator.h engine/comm/rendezvous.h)
 set(AGON_PLUGIN_ABI "${PROJECT_VERSION} (${backend_abi})")
 
-# Algorithms of one's own (agon --plugin), which may see all headers: AlgorithmRegistration's constructor has a symbol
-# version, so that the loader refuses a library that was linked with another one before any of its code runs.
+# Algorithm plugins (agon --plugin) use the public headers. AlgorithmRegistration's constructor has a symbol version, so the
+# dynamic loader rejects an incompatible library before any of its code runs.
 agon_abi(algorithm_abi ${AGON_PUBLIC_HEADERS})
 set(version_script ${PROJECT_BINARY_DIR}/generated/agon.version)
 file(CONFIGURE OUTPUT ${version_script}

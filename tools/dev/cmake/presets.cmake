@@ -1,19 +1,15 @@
-# Compiles algorithms/presets/*.toml and algorithms/sweeps/*.toml into the library, so that one binary is enough. A new
-# file is a new preset, or a new sweep.
-function(agon_toml_rows folder rows)
-  file(GLOB files CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/algorithms/${folder}/*.toml)
-  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${files})
-  set(text "")
-  foreach(file ${files})
-    get_filename_component(name ${file} NAME_WLE)
-    file(READ ${file} toml)
-    string(APPEND text "    {\"${name}\", R\"toml(${toml})toml\"},\n")
-  endforeach()
-  set(${rows} "${text}" PARENT_SCOPE)
-endfunction()
-agon_toml_rows(presets preset_rows)
-agon_toml_rows(sweeps sweep_rows)
-# Written through a copy, which leaves an unchanged file (and its object) alone.
+# Compiles the TOML files under algorithms/presets and algorithms/experiments into the library, so that agon needs no
+# files at run time. New files are picked up automatically.
+file(GLOB_RECURSE preset_files CONFIGURE_DEPENDS RELATIVE ${PROJECT_SOURCE_DIR}/algorithms
+     ${PROJECT_SOURCE_DIR}/algorithms/presets/*.toml ${PROJECT_SOURCE_DIR}/algorithms/experiments/*.toml)
+set(preset_rows "")
+foreach(file ${preset_files})
+  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/algorithms/${file})
+  file(READ ${PROJECT_SOURCE_DIR}/algorithms/${file} toml)
+  string(REGEX REPLACE "\\.toml$" "" path ${file})
+  string(APPEND preset_rows "    {\"${path}\", R\"toml(${toml})toml\"},\n")
+endforeach()
+# configure_file() leaves the output untouched if its content is unchanged, which avoids a rebuild.
 file(WRITE ${PROJECT_BINARY_DIR}/generated/preset_files.cpp.new
 "#include \"algorithms/presets/preset_files.h\"
 
@@ -21,11 +17,8 @@ namespace agon {
 namespace {
 constexpr PresetFile kFiles[] = {
 ${preset_rows}};
-constexpr PresetFile kSweeps[] = {
-${sweep_rows}};
 }  // namespace
 std::span<const PresetFile> preset_files() { return kFiles; }
-std::span<const PresetFile> sweep_files() { return kSweeps; }
 }  // namespace agon
 ")
 configure_file(${PROJECT_BINARY_DIR}/generated/preset_files.cpp.new ${PROJECT_BINARY_DIR}/generated/preset_files.cpp COPYONLY)

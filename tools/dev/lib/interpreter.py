@@ -10,11 +10,11 @@ PYTORCH = os.path.join(CACHE, "pytorch", "bin", "python")  # installed by tools/
 
 
 def with_modules(*modules):
-    """Path of the first interpreter that has all the modules, or None."""
+    """Returns the path of the first interpreter that has all the modules, or None."""
     for python in (sys.executable, shutil.which("python3"), "/usr/bin/python3", PYTORCH):
         if python and os.path.exists(python):
             python = os.path.abspath(python)
-            # Finding a module is much faster than importing it. A folder of its name, here, is none.
+            # Finding a module is much faster than importing it. Run in / so that a local folder is not mistaken for a module.
             code = f"import importlib.util as u, sys; sys.exit(not all(map(u.find_spec, {modules!r})))"
             if subprocess.run([python, "-c", code], capture_output=True, cwd="/").returncode == 0:
                 return python
@@ -22,7 +22,7 @@ def with_modules(*modules):
 
 
 def require(*modules):
-    """Goes on under an interpreter that has the modules (restarting the script), or ends with a sentence."""
+    """Restarts the script under an interpreter that has the modules if this one lacks them. Exits if there is none."""
     python = with_modules(*modules)
     if python is None:
         sys.exit(f"{os.path.basename(sys.argv[0])}: no Python here has {', '.join(modules)}; install "

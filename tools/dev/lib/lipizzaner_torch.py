@@ -21,7 +21,7 @@ parser.add_argument("--rows", type=int, default=4)
 parser.add_argument("--columns", type=int, default=4)
 parser.add_argument("--batch", type=int, default=100)
 parser.add_argument("--epochs", type=int, default=1)
-parser.add_argument("--share", type=float, default=1.0, help="of the data, for each cell")
+parser.add_argument("--fraction", type=float, default=1.0, help="of the data, for each cell")
 parser.add_argument("--fitness-batches", type=int, default=10)
 parser.add_argument("--skip", type=int, default=1)
 parser.add_argument("--threads", type=int, default=0)
@@ -126,7 +126,7 @@ def main():
         data = torch.rand(60000, 784) * 2 - 1
     R, C = options.rows, options.columns
     cells = R * C
-    own = [data[torch.randperm(len(data))[:round(options.share * len(data))]] if options.share < 1 else data
+    own = [data[torch.randperm(len(data))[:round(options.fraction * len(data))]] if options.fraction < 1 else data
            for _ in range(cells)]
     G = [Player(nn.Sequential(*leaky(Z, 256, 256, 784), nn.Tanh())) for _ in range(cells)]
     D = [Player(nn.Sequential(*leaky(784, 256, 256, 1))) for _ in range(cells)]
@@ -142,7 +142,7 @@ def main():
             now_D.append(new_D)
         G, D = now_G, now_D
     seconds = (time.perf_counter() - start) / options.epochs
-    print(json.dumps({"peer": "pytorch-" + torch.__version__, "rows": R, "columns": C, "share": options.share,
+    print(json.dumps({"peer": "pytorch-" + torch.__version__, "rows": R, "columns": C, "fraction": options.fraction,
                       "threads": torch.get_num_threads(), "seconds_per_epoch": round(seconds, 3),
                       "epochs_per_s": 1 / seconds}))
 

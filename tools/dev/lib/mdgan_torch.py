@@ -82,7 +82,7 @@ def acgan_loss(logits, is_real, labels):
 
 
 def with_penalty(D, x, count):
-    """D(x), and half of its squared slope at the first `count` of these pictures, by one pass: R1 at real ones, R2 at generated ones
+    """D(x), and half of its squared slope at the first `count` of these images, by one pass: R1 at real ones, R2 at generated ones
     (Mescheder et al. 2018)."""
     def judge(x):
         logits = D(x)
@@ -92,7 +92,7 @@ def with_penalty(D, x, count):
 
 
 def learn_loss(D, x, labels, fake, fake_labels):
-    """What a discriminator minimizes. One pass is for both kinds of pictures."""
+    """What a discriminator minimizes. One pass is for both kinds of images."""
     both, penalty = torch.cat((x, fake)), 0
     if options.network == "cifar10-r3gan-tiny":
         logits, penalty = with_penalty(D, both, len(both))
@@ -107,7 +107,7 @@ def learn_loss(D, x, labels, fake, fake_labels):
 
 
 def judge_loss(D, fake, labels, x):
-    """What the generator minimizes at a worker, whose own pictures are x."""
+    """What the generator minimizes at a worker, whose own images are x."""
     if options.network == "cifar10-r3gan-tiny":
         of_real, of_fake = D(torch.cat((x, fake))).chunk(2)
         return F.softplus(of_real - of_fake).mean()
@@ -130,7 +130,7 @@ class Separate:
             optimizer.step()
 
     def feedback(self, judged):
-        """Gradients of the generator's loss by the pictures that each worker judges."""
+        """Gradients of the generator's loss by the images that each worker judges."""
         gradients = []
         for (D, _), fake, labels, x in zip(self.players, *judged):
             fake.requires_grad_()
@@ -216,7 +216,7 @@ def adam(parameters):
     return torch.optim.Adam(parameters, lr=2e-4, betas=(0.5, 0.999), fused=options.mode != "eager" or None, capturable=on_graph)
 
 
-N, b, k, picture = options.workers, options.batch, options.kappa, PICTURES[options.network]
+N, b, k, image = options.workers, options.batch, options.kappa, PICTURES[options.network]
 layout = torch.channels_last if options.channels_last else torch.contiguous_format
 compile_ = torch.compile if options.mode.endswith("compiled") else lambda function: function
 G = generator(options.network).to(device, memory_format=layout)
@@ -227,7 +227,7 @@ workers = (Stacked if options.mode.startswith("vmap") else Separate)(
 G = compile_(G)
 
 SHARD = 600
-shards, shard_labels = torch.rand(N, SHARD, *picture, device=device) * 2 - 1, torch.randint(CLASSES, (N, SHARD), device=device)
+shards, shard_labels = torch.rand(N, SHARD, *image, device=device) * 2 - 1, torch.randint(CLASSES, (N, SHARD), device=device)
 worker = torch.arange(N, device=device)
 judged, learnt = worker % k, (worker + 1) % k  # X^(g) and X^(d) of each worker
 
@@ -236,7 +236,7 @@ def iteration():
     labels = torch.randint(CLASSES, (k, b), device=device)
     noise = torch.randn(k, b, LATENT, device=device) * class_vectors[labels]
     with autocast():
-        X = G(noise.view(k * b, LATENT)).view(k, b, *picture)
+        X = G(noise.view(k * b, LATENT)).view(k, b, *image)
     batches = X.detach().float()
     own = torch.randint(SHARD, (N, b), device=device)
     real = shards[worker[:, None], own]
