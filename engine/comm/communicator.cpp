@@ -19,7 +19,6 @@ std::string Communicator::broadcast(std::string text) {
   return text;
 }
 
-/// Copies what rank 0 has there to the same place at all ranks.
 void Communicator::broadcast(void* data, size_t bytes) {
   if (size() == 1) return;
   std::vector<Outgoing> out;
@@ -28,7 +27,7 @@ void Communicator::broadcast(void* data, size_t bytes) {
     in.push_back({0, data, bytes});
   else
     for (int to = 1; to < size(); ++to)
-      if (present(to)) out.push_back({to, data, bytes});
+      if (is_connected(to)) out.push_back({to, data, bytes});
   exchange(out, in);
 }
 
@@ -40,14 +39,14 @@ int64_t Communicator::broadcast(int64_t value) {
 uint8_t Communicator::all_reduce_max(uint8_t value) {
   std::vector<Outgoing> out;
   std::vector<Incoming> in;
-  std::vector<uint8_t> theirs(size());
+  std::vector<uint8_t> received(size());
   if (rank() != 0)
     out.push_back({0, &value, 1});
   else
     for (int from = 1; from < size(); ++from)
-      if (present(from)) in.push_back({from, &theirs[from], 1});
+      if (is_connected(from)) in.push_back({from, &received[from], 1});
   if (size() > 1) exchange(out, in);
-  return static_cast<uint8_t>(broadcast(std::max(value, *std::max_element(theirs.begin(), theirs.end()))));
+  return static_cast<uint8_t>(broadcast(std::max(value, *std::max_element(received.begin(), received.end()))));
 }
 
 }  // namespace agon

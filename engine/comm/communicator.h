@@ -11,111 +11,124 @@
 
 namespace agon {
 
-/// A process of this run was lost, so the exchange that was under way cannot be finished.
+/// Signals that a rank other than 0 failed, so the pending exchange cannot complete. Call reconfigure() to continue.
 class ProcessFailure : public Error {
  public:
-  ProcessFailure() : Error(ErrorCode::kRun, "a process of this run was lost") {}
+  ProcessFailure() : Error(ErrorCode::kRun, "a process of this run failed or timed out") {}
 };
 
-/// The first process was lost, which has the server: the run is over for all processes.
+/// Signals that rank 0, which runs the server, failed. This ends the run on all ranks.
 class RootFailure : public Error {
  public:
   using Error::Error;
 };
 
-/// This process did not answer in time, and the others went on without it.
+/// Signals that this process was removed from the run, usually after a heartbeat timeout. The other ranks continue.
 class Evicted : public Error {
  public:
   using Error::Error;
 };
 
-/// Sends messages in host memory between the processes of a run, ranks 0 .. size - 1.
+/// Sends host-memory messages between the ranks 0 .. size() - 1 of a run, like a process group in torch.distributed.
+/// "Collective" means that every connected rank must make the call. Collectives throw what exchange() throws.
 class Communicator {
  public:
   virtual ~Communicator() = default;
-  virtual std::string name() const = 0;  ///< "local", "mpi", "grpc"
+
+  /// Returns the name of the backend: "local", "threads", "mpi" or "grpc".
+  virtual std::string name() const = 0;
+  /// Returns the rank of this process.
   virtual int rank() const = 0;
+  /// Returns the number of ranks, including those that have failed.
   virtual int size() const = 0;
 
+  /// Describes one send.
   struct Outgoing {
-    int to;
-    const void* data;
-    size_t bytes;
+    int to;            ///< destination rank
+    const void* data;  ///< host memory
+    size_t bytes;      ///< size of `data`
   };
+  /// Describes one receive.
   struct Incoming {
-    int from;
-    void* data;
-    size_t bytes;
+    int from;      ///< source rank
+    void* data;    ///< host memory, overwritten
+    size_t bytes;  ///< must equal the size of the matching send
   };
-  /// Makes all these sends and receives at the same time and returns when all are complete. Messages from one rank to
-  /// another arrive in the order of the lists. Throws ProcessFailure if a process was lost since the last
-  /// reconfigure(), RootFailure if it was the first one, Refused if the others went on without this one.
+  /// Performs all sends and receives concurrently and blocks until they complete. Messages between two ranks match in
+  /// list order. Throws ProcessFailure if a rank has failed since the last reconfigure(), RootFailure if rank 0 has
+  /// failed, and Evicted if this rank was removed from the run.
   virtual void exchange(std::span<const Outgoing> out, std::span<const Incoming> in) = 0;
-  /// The largest value of all ranks, at all ranks.
+
+  /// Returns the maximum of `value` over all ranks (all-reduce). Collective.
   uint8_t all_reduce_max(uint8_t value);
-  /// True at all ranks if `flag` is true at any.
+  /// Returns whether `flag` is true on any rank. Collective.
   bool any(bool flag) { return all_reduce_max(flag ? 1 : 0) != 0; }
-  /// Blocks until every rank has called it.
+  /// Blocks until every rank has called it. Collective.
   void barrier() { any(false); }
-  /// Rank 0's number, at all ranks.
+  /// Returns rank 0's `value` on every rank. Collective.
   int64_t broadcast(int64_t value);
+  /// Returns rank 0's `text` on every rank. Collective. Throws Error(kData) if it exceeds 256 MiB.
   std::string broadcast(std::string text);
 
-  /// No process is more iterations ahead of another: after a loss all go on from the first one's.
-  static constexpr int64_t kLead = 10;
-  /// Called by all before each iteration, with the number of those that are done. Returns the same at all ranks: mostly
-  /// 0, and before one of the next iterations the largest wish that any of them has had.
-  virtual uint8_t sync_control(int64_t iteration, uint8_t wish) { return (void)iteration, all_reduce_max(wish); }
-  /// The sites that take part again from the last sync_control() on; the same at all ranks, theirs included.
-  virtual std::vector<int> returned() const { return {}; }
-  /// Called by all when everything is done. Either returns at all ranks, and nobody is missed any more, or throws at
-  /// all.
-  virtual void finish() { barrier(); }
+  /// Bounds how many iterations a rank may run ahead of another. After a failure, all continue from rank 0's iteration.
+  static constexpr int64_t kMaxLead = 10;
+  /// Returns the highest-priority control request (save, stop) of any rank, in the same iteration on every rank, and 0
+  /// otherwise. Delivery may take a few iterations. Collective: call it before each iteration.
+  ///   iteration: number of completed iterations;  request: this rank's ControlRequest, 0 for none; the largest wins
+  virtual uint8_t sync_control([[maybe_unused]] int64_t iteration, uint8_t request) { return all_reduce_max(request); }
+  /// Returns the ranks of the sites that rejoined at the last sync_control(). All ranks get the same list.
+  virtual std::vector<int> rejoined_ranks() const { return {}; }
+  /// Blocks until all ranks have finished training; later failures of peers are ignored. Collective: either returns on
+  /// all ranks or throws on all.
+  virtual void final_barrier() { barrier(); }
 
-  /// From now on a process that dies, or does not answer for `deadline` seconds, counts as lost. Called by all. If that
-  /// happens earlier, the run ends; one of agon serve waits for all its sites again.
-  virtual void watch(double deadline) { (void)deadline; }
-  /// All remaining processes call this after ProcessFailure: from now on nobody waits for the lost ones.
+  /// Lets the run survive ranks that exit or send no heartbeat for `timeout` seconds. Collective. A failure before this
+  /// call ends the run, except that `agon serve` waits for all its sites again.
+  virtual void enable_fault_tolerance([[maybe_unused]] double timeout) {}
+  /// Excludes the failed ranks from further communication. Every surviving rank must call it after ProcessFailure.
   virtual void reconfigure() {}
-  virtual int reconfigurations() const { return 0; }  ///< how many losses this process has settled
-  virtual bool present(int rank) const { return rank >= 0; }
+  /// Returns the number of failures that reconfigure() has handled on this rank.
+  virtual int reconfigurations() const { return 0; }
+  /// Returns whether `rank` takes part in the run, as of the last reconfigure() or sync_control().
+  virtual bool is_connected(int rank) const { return rank >= 0; }
+  /// Throws what exchange() would throw if a rank has failed. Call it in loops that wait outside exchange(). Set `wait`
+  /// if a failure is suspected: the call then blocks for up to three timeouts until the failure is confirmed.
+  virtual void check_failures([[maybe_unused]] bool wait = false) {}
 
-  /// True in the one process that reports to the user: the first one or, after its loss, the next.
+  /// Returns whether this process reports to the user: rank 0 or, after its failure, the lowest surviving rank.
   virtual bool is_logging_rank() const { return rank() == 0; }
 
-  /// Ends all remaining processes of the run with this exit code; a process that was refused, or that has lost the
-  /// first one, ends only itself. May be called from any thread.
+  /// Terminates all ranks with `exit_code`. A site, an evicted rank or one that has lost rank 0 terminates only itself.
+  /// Thread-safe.
   [[noreturn]] virtual void abort(int exit_code) = 0;
-  /// Call before this process ends normally. Waits until the first process does, so that nobody reports success when
-  /// there is no result. Throws RootFailure.
+  /// Blocks until rank 0 has finished, so that no rank reports success before the results are written. Call it before a
+  /// normal exit. Throws RootFailure.
   virtual void wait_for_root() {}
 
-  /// For loops that wait outside exchange(): throws what exchange() throws if a process was lost since the last
-  /// reconfigure(). `suspicion` says that one probably was; then this waits until that is certain, which may take
-  /// seconds.
-  virtual void check(bool suspicion = false) { (void)suspicion; }
-
  private:
+  /// Overwrites `data` on every rank with rank 0's bytes.
   void broadcast(void* data, size_t bytes);
 };
 
-/// A process without others.
-std::shared_ptr<Communicator> alone();
+/// Returns a communicator for a single-process run.
+std::shared_ptr<Communicator> local_communicator();
 
-/// This process's communicator, opened by the first call: MPI if mpirun started several processes, gRPC if environment
-/// variables say where to meet (environment.h), otherwise alone(). Throws Error(kUsage) if its plugin is missing,
-/// Error(kRun) if the others do not come.
+/// Returns this process's default communicator, which the first call opens: MPI under mpirun, gRPC if the environment
+/// describes a rendezvous (environment.h), otherwise local_communicator(). Throws Error(kUsage) if the backend's plugin
+/// is missing, and Error(kRun) if the rendezvous times out.
 std::shared_ptr<Communicator> communicator();
-/// From now on communicator() is this one. Returns it.
-std::shared_ptr<Communicator> share(std::shared_ptr<Communicator> processes);
+/// Replaces the default communicator with `processes` and returns it.
+std::shared_ptr<Communicator> set_communicator(std::shared_ptr<Communicator> processes);
 
-/// What a communicator's plugin exports: libagon_mpi.so beside libagon.so, opened where there are several processes.
+/// Holds the entry points of a communicator plugin (libagon_mpi.so), which is loaded only for multi-process runs.
 struct CommunicatorPlugin {
-  const char* abi;  ///< as of a device's plugin
-  /// `presence` knows who is there, and carries no data; without it no process may be lost.
-  std::shared_ptr<Communicator> (*open)(std::shared_ptr<Communicator> presence);
-  std::string (*libraries)();  ///< as of a device's plugin
+  const char* abi;  ///< AGON_PLUGIN_ABI of the plugin's build
+  /// Opens the communicator. `control` detects failures and carries no data; without it, any failure ends the run.
+  std::shared_ptr<Communicator> (*open)(std::shared_ptr<Communicator> control);
+  /// Returns the names and versions of the libraries that the plugin uses.
+  std::string (*libraries)();
 };
+/// Names the exported function that returns the CommunicatorPlugin.
 inline constexpr const char* kCommunicatorPluginEntry = "agon_communicator_plugin";
 
 }  // namespace agon

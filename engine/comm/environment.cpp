@@ -1,4 +1,4 @@
-// What launchers leave in the environment.
+// Rendezvous through the environment variables that launchers set.
 #include "engine/comm/environment.h"
 
 #include <fcntl.h>
@@ -12,11 +12,13 @@
 namespace agon {
 namespace {
 
-/// The number in the first of two variables that is set.
-int number_of(const char* name, const char* otherwise, int lowest, int highest) {
-  const char* used = std::getenv(name) ? name : otherwise;
+/// Parses the variable `name`, or `fallback` if `name` is unset. Throws Error(kUsage) if it is missing or out of range.
+int env_int(const char* name, const char* fallback, int lowest, int highest) {
+  const char* used = std::getenv(name) ? name : fallback;
   const char* value = used ? std::getenv(used) : nullptr;
-  if (!value) fail(ErrorCode::kUsage, "MASTER_ADDR is set, but not {}; processes that share a run need both", name);
+  if (!value)
+    fail(ErrorCode::kUsage, "MASTER_ADDR is set, but not {}; set both for a multi-process run, or unset MASTER_ADDR",
+         name);
   char* end = nullptr;
   const long number = std::strtol(value, &end, 10);
   if (end == value || *end != '\0' || number < lowest || number > highest)
@@ -26,7 +28,7 @@ int number_of(const char* name, const char* otherwise, int lowest, int highest) 
 
 }  // namespace
 
-int processes_of_mpi() {
+int mpi_world_size() {
   for (const char* name : {"OMPI_COMM_WORLD_SIZE", "PMI_SIZE"})
     if (const char* value = std::getenv(name)) return std::max(1, std::atoi(value));
   return 1;
@@ -46,39 +48,39 @@ bool report_exit_code(int exit_code) {
   return first;
 }
 
-std::optional<Rendezvous> rendezvous_of_environment() {
+std::optional<Rendezvous> rendezvous_from_env() {
   const char* host = std::getenv("MASTER_ADDR");
-  const bool by_mpi = processes_of_mpi() > 1;
-  // Who only keeps the address for other programs does not name a rank.
+  const bool by_mpi = mpi_world_size() > 1;
+  // Without a rank, MASTER_ADDR is probably meant for another program.
   if (!host || (!by_mpi && !std::getenv("RANK") && !std::getenv("SLURM_PROCID"))) return std::nullopt;
   constexpr int kLimit = 1 << 16;
   Rendezvous rendezvous;
-  rendezvous.size = by_mpi ? processes_of_mpi() : number_of("WORLD_SIZE", "SLURM_NTASKS", 1, kLimit);
-  rendezvous.rank = by_mpi ? number_of("OMPI_COMM_WORLD_RANK", "PMI_RANK", 0, rendezvous.size - 1)
-                           : number_of("RANK", "SLURM_PROCID", 0, rendezvous.size - 1);
-  // At the port itself torchrun listens.
-  const int port = number_of("MASTER_PORT", nullptr, 1, 65534) + (std::getenv("TORCHELASTIC_RUN_ID") ? 1 : 0);
+  rendezvous.size = by_mpi ? mpi_world_size() : env_int("WORLD_SIZE", "SLURM_NTASKS", 1, kLimit);
+  rendezvous.rank = by_mpi ? env_int("OMPI_COMM_WORLD_RANK", "PMI_RANK", 0, rendezvous.size - 1)
+                           : env_int("RANK", "SLURM_PROCID", 0, rendezvous.size - 1);
+  // torchrun's own store listens at MASTER_PORT, so use the next port.
+  const int port = env_int("MASTER_PORT", nullptr, 1, 65534) + (std::getenv("TORCHELASTIC_RUN_ID") ? 1 : 0);
   rendezvous.address = {host, static_cast<uint16_t>(port), {.insecure = true}, /*launched=*/true};
   for (const char* name : {"AGON_RUN", "TORCHELASTIC_RUN_ID", "SLURM_JOB_ID"})
     if (const char* job = std::getenv(name)) rendezvous.job += std::string(" ") + job;
   return rendezvous;
 }
 
-std::shared_ptr<Communicator> meet(const Rendezvous& rendezvous) {
+std::shared_ptr<Communicator> connect_ranks(const Rendezvous& rendezvous) {
   const std::string run = fmt::format("{} processes{}", rendezvous.size, rendezvous.job);
-  const auto name_of = [](int rank) { return fmt::format("process {:05}", rank); };  // in the order of ranks
+  const auto name_of = [](int rank) { return fmt::format("rank {:05}", rank); };  // zero-padded to sort in rank order
   if (rendezvous.rank > 0)
     return rendezvous_plugin().join(rendezvous.address, {name_of(rendezvous.rank), run}, nullptr).processes;
   std::set<std::string> expected;
   for (int rank = 1; rank < rendezvous.size; ++rank) expected.insert(name_of(rank));
-  const auto receive = [run, expected](const JoinRequest& request) {
+  const auto on_join = [run, expected](const JoinRequest& request) {
     if (request.metadata != run || !expected.contains(request.name))
-      fail(ErrorCode::kUsage, "another run meets here, of {}; choose another MASTER_PORT", run);
+      fail(ErrorCode::kUsage, "the rendezvous port is in use by another run ({}); choose a different MASTER_PORT", run);
     return std::string();
   };
   Address address = rendezvous.address;
-  if (!is_this_machine(address.host)) address.host = "[::]";  // others may know this machine by another name
-  return rendezvous_plugin().open(address, rendezvous.size - 1, receive, nullptr, 0, {});
+  if (!is_localhost(address.host)) address.host = "[::]";  // MASTER_ADDR may resolve differently on other machines
+  return rendezvous_plugin().open(address, rendezvous.size - 1, on_join, nullptr, 0, {});
 }
 
 }  // namespace agon

@@ -8,27 +8,30 @@
 
 namespace agon {
 
-/// What a launcher tells each process of a run.
+/// Describes how the processes that a launcher has started find each other.
 struct Rendezvous {
-  Address address;  ///< of the first process
-  int rank = 0, size = 1;
-  std::string job;  ///< processes of other jobs are refused
+  Address address;  ///< where rank 0 listens
+  int rank = 0;     ///< rank of this process
+  int size = 1;     ///< number of processes
+  std::string job;  ///< job ID; rank 0 rejects processes with another one
 };
 
-/// The meeting that environment variables describe, as torchrun, `agon launch` and users of SLURM set them:
-/// MASTER_ADDR, MASTER_PORT, WORLD_SIZE (or SLURM_NTASKS), RANK (or SLURM_PROCID); under mpirun the first two suffice.
-/// Nothing without MASTER_ADDR; Error(kUsage) if a number is missing or wrong.
-std::optional<Rendezvous> rendezvous_of_environment();
+/// Reads the rendezvous from MASTER_ADDR, MASTER_PORT, WORLD_SIZE (or SLURM_NTASKS) and RANK (or SLURM_PROCID), like
+/// torch.distributed's env:// method. Under mpirun the first two suffice. Returns nullopt without MASTER_ADDR or a
+/// rank. Throws Error(kUsage) if another variable is missing or out of range.
+std::optional<Rendezvous> rendezvous_from_env();
 
-/// Connects the processes. Throws Error(kUsage) without the gRPC plugin, Error(kRun) if the others do not come.
-std::shared_ptr<Communicator> meet(const Rendezvous& rendezvous);
+/// Connects all ranks over gRPC and blocks until they have joined. Throws Error(kUsage) if the gRPC plugin is missing,
+/// and Error(kRun) on timeout.
+std::shared_ptr<Communicator> connect_ranks(const Rendezvous& rendezvous);
 
-/// Names the file in memory in which a run that `agon launch` started leaves its exit code.
+/// Names the environment variable with the path of the in-memory file from which `agon launch` reads the exit code.
 inline constexpr const char* kLaunchStatus = "AGON_LAUNCH_STATUS";
-/// Writes it there, if `agon launch` waits for it. The first word counts; false if it was another process's.
+/// Reports the run's exit code to `agon launch`, if that started this process. Only the first report counts. Returns
+/// false if another process reported first or the launcher is gone.
 bool report_exit_code(int exit_code);
 
-/// How many processes mpirun, or another launcher that speaks PMI, has started.
-int processes_of_mpi();
+/// Returns the number of processes that mpirun or another PMI launcher has started, or 1 without such a launcher.
+int mpi_world_size();
 
 }  // namespace agon

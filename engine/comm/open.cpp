@@ -1,4 +1,4 @@
-// Which processes share this run, and how they talk.
+// Selects and opens the default communicator.
 #include <cstdlib>
 #include <exception>
 
@@ -9,8 +9,8 @@
 namespace agon {
 namespace {
 
-/// One process for all participants.
-class Alone final : public Communicator {
+/// Implements the communicator of a single-process run.
+class LocalCommunicator final : public Communicator {
  public:
   std::string name() const override { return "local"; }
   int rank() const override { return 0; }
@@ -19,60 +19,59 @@ class Alone final : public Communicator {
   void abort(int exit_code) override { std::_Exit(exit_code); }
 };
 
-std::shared_ptr<Communicator> open_mpi(std::shared_ptr<Communicator> presence) {
+std::shared_ptr<Communicator> open_mpi(std::shared_ptr<Communicator> control) {
   std::string reason;
-  // Global: what MPI opens by itself looks for the symbols of its libraries.
+  // MPI's own plugins resolve libmpi's symbols in the global namespace.
   const void* plugin = open_plugin("mpi", kCommunicatorPluginEntry, reason, PluginSymbols::kGlobal);
   if (!plugin)
     fail(ErrorCode::kUsage,
-         "{} processes share this run, but {}; run one process, or build all of agon where MPI is: cmake --preset "
+         "MPI started {} processes, but {}; run a single process, or install MPI and rebuild agon: cmake --preset "
          "default && cmake --build --preset default",
-         processes_of_mpi(), reason);
-  if (!presence && std::getenv("OMPI_MCA_orte_enable_recovery"))
-    fail(
-        ErrorCode::kUsage,
-        "mpirun --enable-recovery leaves it to the processes to notice a loss, and they do not know where to meet; add "
-        "-x MASTER_ADDR=HOST -x MASTER_PORT=PORT, or use agon launch");
-  return static_cast<const CommunicatorPlugin*>(plugin)->open(std::move(presence));
+         mpi_world_size(), reason);
+  if (!control && std::getenv("OMPI_MCA_orte_enable_recovery"))
+    fail(ErrorCode::kUsage,
+         "mpirun --enable-recovery needs a rendezvous address for failure detection, but MASTER_ADDR is not set; add "
+         "-x MASTER_ADDR=HOST -x MASTER_PORT=PORT, or use agon launch");
+  return static_cast<const CommunicatorPlugin*>(plugin)->open(std::move(control));
 }
 
-/// This process's communicator, or why it could not be opened, for whoever asks again.
-struct Opened {
+/// Caches the default communicator, or the error from opening it.
+struct DefaultCommunicator {
   std::shared_ptr<Communicator> processes;
   std::exception_ptr error;
 
-  static Opened& now() {
-    static Opened opened;
-    return opened;
+  static DefaultCommunicator& instance() {
+    static DefaultCommunicator state;
+    return state;
   }
 };
 
 std::shared_ptr<Communicator> open_communicator() {
-  const std::optional<Rendezvous> rendezvous = rendezvous_of_environment();
-  std::shared_ptr<Communicator> met = rendezvous && rendezvous->size > 1 ? meet(*rendezvous) : nullptr;
-  if (processes_of_mpi() > 1) return open_mpi(std::move(met));
-  return met ? met : alone();
+  const std::optional<Rendezvous> rendezvous = rendezvous_from_env();
+  std::shared_ptr<Communicator> grpc = rendezvous && rendezvous->size > 1 ? connect_ranks(*rendezvous) : nullptr;
+  if (mpi_world_size() > 1) return open_mpi(std::move(grpc));
+  return grpc ? grpc : local_communicator();
 }
 
 }  // namespace
 
-std::shared_ptr<Communicator> alone() { return std::make_shared<Alone>(); }
+std::shared_ptr<Communicator> local_communicator() { return std::make_shared<LocalCommunicator>(); }
 
 std::shared_ptr<Communicator> communicator() {
-  if (Opened& opened = Opened::now(); opened.processes || opened.error) {
-    if (opened.error) std::rethrow_exception(opened.error);
-    return opened.processes;
+  if (DefaultCommunicator& state = DefaultCommunicator::instance(); state.processes || state.error) {
+    if (state.error) std::rethrow_exception(state.error);
+    return state.processes;
   }
   try {
-    return share(open_communicator());
+    return set_communicator(open_communicator());
   } catch (const Error&) {
-    Opened::now().error = std::current_exception();
+    DefaultCommunicator::instance().error = std::current_exception();
     throw;
   }
 }
 
-std::shared_ptr<Communicator> share(std::shared_ptr<Communicator> processes) {
-  return Opened::now().processes = std::move(processes);
+std::shared_ptr<Communicator> set_communicator(std::shared_ptr<Communicator> processes) {
+  return DefaultCommunicator::instance().processes = std::move(processes);
 }
 
 }  // namespace agon

@@ -2,17 +2,17 @@
 
 namespace agon {
 
-void P2PBatch::move(int from, const void* source, int to, void* target, size_t bytes) {
+void P2PBatch::add(int from, const void* source, int to, void* target, size_t bytes) {
   if (bytes == 0) return;
   if (from != to)
-    moves_.push_back({from, source, to, target, bytes});
-  else if (from == here_ && source != target)
+    ops_.push_back({from, source, to, target, bytes});
+  else if (from == rank_ && source != target)
     device_.copy(target, source, bytes);
 }
 
 void P2PBatch::run() {
-  if (!moves_.empty()) transport_.carry(moves_);
-  moves_.clear();
+  if (!ops_.empty()) transport_.batch_send_recv(ops_);
+  ops_.clear();
 }
 
 }  // namespace agon

@@ -6,22 +6,25 @@
 
 namespace agon {
 
-/// Copies device memory between processes. All processes list the same copies in the same order, each with its own
-/// pointers (those of other processes are ignored); run() makes them all at once.
+/// Collects point-to-point copies of device memory and runs them together, like torch.distributed.batch_isend_irecv.
+/// Every rank must add the same copies in the same order. Pointers that belong to other ranks are ignored.
 class P2PBatch {
  public:
+  /// Creates an empty batch. `device` and `transport` must outlive it.
   P2PBatch(Device& device, const Communicator& processes, Transport& transport)
-      : device_(device), here_(processes.rank()), transport_(transport) {}
+      : device_(device), rank_(processes.rank()), transport_(transport) {}
 
-  /// Copies `source` on process `from` to `target` on process `to`.
-  void move(int from, const void* source, int to, void* target, size_t bytes);
+  /// Adds a copy from `source` on rank `from` to `target` on rank `to`. A copy within one rank is queued on the device
+  /// immediately.
+  void add(int from, const void* source, int to, void* target, size_t bytes);
+  /// Runs the copies and empties the batch. Collective. Throws what Communicator::exchange() throws.
   void run();
 
  private:
   Device& device_;
-  int here_;
+  int rank_;
   Transport& transport_;
-  std::vector<P2POp> moves_;
+  std::vector<P2POp> ops_;
 };
 
 }  // namespace agon

@@ -9,7 +9,7 @@ const RendezvousPlugin& rendezvous_plugin() {
   const void* plugin = open_plugin("grpc", kRendezvousPluginEntry, reason);
   if (!plugin)
     fail(ErrorCode::kUsage,
-         "processes without MPI talk over gRPC, but {}; install libgrpc++-dev and build all of agon: cmake --preset "
+         "multi-process runs without MPI need gRPC, but {}; install libgrpc++-dev and rebuild agon: cmake --preset "
          "default && cmake --build --preset default",
          reason);
   return *static_cast<const RendezvousPlugin*>(plugin);
@@ -17,12 +17,13 @@ const RendezvousPlugin& rendezvous_plugin() {
 
 std::shared_ptr<Communicator> open_server(const Address& address, int sites, OnJoin on_join, OnLeave on_leave, int late,
                                           const std::vector<std::string>& known) {
-  return share(rendezvous_plugin().open(address, sites, std::move(on_join), std::move(on_leave), late, known));
+  return set_communicator(
+      rendezvous_plugin().open(address, sites, std::move(on_join), std::move(on_leave), late, known));
 }
 
-JoinResponse join_server(const Address& address, const JoinRequest& request, const Answered& answered) {
-  JoinResponse response = rendezvous_plugin().join(address, request, answered);
-  if (response.processes) share(response.processes);
+JoinResponse join_server(const Address& address, const JoinRequest& request, const OnAccepted& on_accepted) {
+  JoinResponse response = rendezvous_plugin().join(address, request, on_accepted);
+  if (response.processes) set_communicator(response.processes);
   return response;
 }
 

@@ -10,74 +10,85 @@
 
 namespace agon {
 
-/// Files in PEM form, all three or none. Without them only processes of the same machine may connect, unless
-/// `insecure`.
+/// Holds the paths of the PEM files for mutual TLS: all three or none. Without them, only local peers may connect.
 struct Credentials {
-  std::string certificate, key, authority;
-  bool insecure = false;
+  std::string certificate;  ///< this side's certificate
+  std::string key;          ///< its private key
+  std::string authority;    ///< the CA certificate that signed both sides' certificates
+  bool insecure = false;    ///< allow unencrypted, unauthenticated connections from other machines
 };
 
-/// True for a name of this machine itself. IPv6 addresses stand in brackets.
-inline bool is_this_machine(const std::string& host) {
+/// Returns whether `host` is a loopback name or address. IPv6 addresses must be in brackets.
+inline bool is_localhost(const std::string& host) {
   return host == "localhost" || host == "[::1]" || host.starts_with("127.");
 }
 
-/// Where the first process listens for the others.
+/// Describes where rank 0 listens and how to connect to it.
 struct Address {
-  std::string host;
-  uint16_t port = 0;
-  Credentials credentials;
-  /// All were started together, by one user (environment.h): they do not wait long, and one speaks.
+  std::string host;         ///< host name or IP address
+  uint16_t port = 0;        ///< TCP port
+  Credentials credentials;  ///< of this process
+  /// Marks ranks that one launcher started (environment.h), as opposed to independent sites. Their rendezvous times
+  /// out, any of them may stop the run, and only one logs.
   bool launched = false;
 };
 
-/// What a site says of itself when it comes to the server.
+/// Holds what a site sends to the server when it connects.
 struct JoinRequest {
-  std::string name;
-  std::string metadata;  ///< what data it has, as JSON; the transport does not read it
-  bool stays = true;     ///< false: it only asks whether it could take part
-  bool begun = false;    ///< as the server sees it: the run has begun without this visitor
+  std::string name;          ///< site name; must equal the common name in its certificate
+  std::string metadata;      ///< JSON description of its dataset; opaque to the communicator
+  bool participates = true;  ///< false: only checks whether it could join (agon join --check)
+  bool run_started = false;  ///< set by the server: the request arrived after the run started
 };
 
-/// The server's answer to a visitor: a text that travels back to it. Throws Error to refuse it; that sentence travels
-/// back instead, and the visitor throws it. Called from a thread of the transport, one visitor at a time.
+/// Handles a join request on the server and returns the payload of the response. To reject the site, throw Error: the
+/// site then throws the same message and code. Runs on the coordinator's thread, one request at a time.
 using OnJoin = std::function<std::string(const JoinRequest&)>;
 
-/// Told, in the same thread, of visitors that were received but left before all were there. Returns whether this one
-/// may still take part, and come later.
+/// Handles an accepted site that disconnects before the run starts. Returns whether to keep its slot so that it can
+/// join late. Runs on the same thread as OnJoin.
 using OnLeave = std::function<bool(const std::string& name)>;
 
-/// The server of a run over sites: returns when `sites` visitors that stay have been received. It has rank 0, and the
-/// sites have ranks 1 .. sites in the order of their names. A site that was lost may come back under its name. `late`
-/// of the sites need not stay yet, only have asked, or be among the `known`, who took part before: they count as lost
-/// until they come. From now on communicator() is the same.
+/// Listens at `address`, blocks until `sites` sites have joined, and sets the default communicator(). The server is
+/// rank 0; the sites get ranks 1 .. sites in name order. A disconnected site may rejoin under its name.
+///   late: how many sites may be absent at the start; they count as failed until they join. Each must have sent a check
+///         request or be in `known`
+///   known: names of the sites that took part before a resume
+/// Throws Error(kUsage) if the port cannot be opened.
 std::shared_ptr<Communicator> open_server(const Address& address, int sites, OnJoin on_join, OnLeave on_leave = nullptr,
                                           int late = 0, const std::vector<std::string>& known = {});
 
-/// Called with the server's answer, before a site waits for the others. It may throw, and the site leaves.
-using Answered = std::function<void(const std::string& answer)>;
+/// Inspects the server's payload before the site waits for the other sites. If it throws, the site disconnects.
+using OnAccepted = std::function<void(const std::string& payload)>;
 
-/// A site: what the server answered, and the way to the others (empty for a visitor that does not stay). Returns when
-/// all sites are there. From now on communicator() is the same. May be called again when the connection is lost.
+/// Holds the result of joining a server.
 struct JoinResponse {
-  std::string answer;
-  std::shared_ptr<Communicator> processes;
-  /// Of a site that comes back: the iteration with which it calls sync_control() first, together with the others. Until
-  /// then exchange() does nothing: the others have made those of the beginning long ago.
+  std::string payload;                      ///< what the server's OnJoin returned
+  std::shared_ptr<Communicator> processes;  ///< null if the request was only a check
+  /// Gives the iteration at which a rejoining site must first call sync_control(), or -1 at the start of a run. Until
+  /// that call exchange() is a no-op, because the other ranks are long past the setup collectives.
   int64_t iteration = -1;
 };
-JoinResponse join_server(const Address& address, const JoinRequest& request, const Answered& answered = nullptr);
 
-/// What libagon_grpc.so exports: these functions.
+/// Joins the server at `address`, blocks until the run starts, and sets the default communicator(). A check request
+/// returns as soon as the server responds. Call it again to reconnect. Throws Error if the server is unreachable or
+/// rejects the site, and RootFailure if the connection breaks after the site was accepted.
+JoinResponse join_server(const Address& address, const JoinRequest& request, const OnAccepted& on_accepted = nullptr);
+
+/// Holds the entry points of the gRPC plugin (libagon_grpc.so).
 struct RendezvousPlugin {
-  const char* abi;  ///< as of a device's plugin
+  const char* abi;  ///< AGON_PLUGIN_ABI of the plugin's build
+  /// Implements open_server().
   std::shared_ptr<Communicator> (*open)(const Address& address, int sites, OnJoin on_join, OnLeave on_leave, int late,
                                         const std::vector<std::string>& known);
-  JoinResponse (*join)(const Address& address, const JoinRequest& request, const Answered& answered);
-  std::string (*libraries)();  ///< as of a device's plugin
+  /// Implements join_server().
+  JoinResponse (*join)(const Address& address, const JoinRequest& request, const OnAccepted& on_accepted);
+  /// Returns the names and versions of the libraries that the plugin uses.
+  std::string (*libraries)();
 };
-inline constexpr const char* kRendezvousPluginEntry = "agon_meeting_plugin";
-/// Opens it. Throws Error(kUsage) if this build has none.
+/// Names the exported function that returns the RendezvousPlugin.
+inline constexpr const char* kRendezvousPluginEntry = "agon_rendezvous_plugin";
+/// Loads the gRPC plugin. Throws Error(kUsage) if this build has none.
 const RendezvousPlugin& rendezvous_plugin();
 
 }  // namespace agon

@@ -9,9 +9,9 @@
 
 namespace agon {
 
-/// Runs `work` in `count` threads that stand for the processes of a run, each with its own communicator. When one
-/// throws, all end, and this function throws the same exception. `seen` gets a copy of every message.
+/// Runs `work` in `count` threads that simulate the ranks of a run, each with its own communicator. If a thread throws,
+/// the others stop and the first exception is rethrown. Appends a copy of every message to `log`, if given.
 void run_as_processes(int count, const std::function<void(std::shared_ptr<Communicator>)>& work,
-                      std::vector<std::vector<std::byte>>* seen = nullptr);
+                      std::vector<std::vector<std::byte>>* log = nullptr);
 
 }  // namespace agon

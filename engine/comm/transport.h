@@ -10,66 +10,73 @@
 
 namespace agon {
 
-/// A copy of device memory: from `source` on process `from` to `target` on process `to`.
+/// Describes a point-to-point copy of device memory.
 struct P2POp {
-  int from;
-  const void* source;
-  int to;
-  void* target;
-  size_t bytes;
+  int from;            ///< source rank
+  const void* source;  ///< valid only on rank `from`
+  int to;              ///< destination rank
+  void* target;        ///< valid only on rank `to`
+  size_t bytes;        ///< size of both buffers
 };
 
-/// Copies device memory between processes.
+/// Copies device memory between ranks.
 class Transport {
  public:
   virtual ~Transport() = default;
 
-  /// All processes call this with the same moves in the same order, each with its own pointers. No move is empty or
-  /// stays in its process. The copies are made after all work queued on the device. Returns when the data for this
-  /// process have arrived and its sources may be overwritten. Throws what Communicator::exchange() throws.
-  virtual void carry(std::span<const P2POp> moves) = 0;
+  /// Runs `ops` after all work that is queued on the device. Blocks until this rank's data has arrived and its source
+  /// buffers may be reused. Collective: every rank passes the same ops in the same order. Each op must be non-empty and
+  /// connect two different ranks. Throws what Communicator::exchange() throws.
+  virtual void batch_send_recv(std::span<const P2POp> ops) = 0;
 };
 
-/// Copies through host memory, as messages of the communicator. Works everywhere.
+/// Returns a transport that stages data in host memory and sends it through `processes`. It works with every device.
 std::shared_ptr<Transport> host_transport(std::shared_ptr<Device> device, std::shared_ptr<Communicator> processes);
 
-/// The carrier that `wire` (world.transport) names: "host", "nccl" or "auto", which takes NCCL if every process has a
-/// GPU of its own. All processes call this together. Throws Error(kUsage) if "nccl" cannot be used.
-std::shared_ptr<Transport> open_transport(const std::string& wire, std::shared_ptr<Device> device,
+/// Opens the transport named by `kind` (world.transport): "host", "nccl", or "auto", which selects NCCL if every rank
+/// has its own GPU. Collective. Throws Error(kUsage) if "nccl" is requested but unavailable.
+std::shared_ptr<Transport> open_transport(const std::string& kind, std::shared_ptr<Device> device,
                                           std::shared_ptr<Communicator> processes);
 
-/// Whether a process can use NCCL. `text` names its GPU, the same for all processes that share it, or says why not.
+/// Describes whether one rank can use NCCL.
 struct NcclStatus {
-  bool able;
-  std::string text;
+  bool available;    ///< the rank has a GPU and the NCCL plugin
+  std::string text;  ///< if available, an ID of the GPU that is equal on all ranks sharing it; otherwise the reason
 };
-/// Whether device memory travels by NCCL, given world.transport and the ends of all processes.
-bool uses_nccl(const std::string& wire, std::span<const NcclStatus> ends);
+/// Returns whether to use NCCL, given `kind` (world.transport) and the status of every rank. Throws Error(kUsage) if
+/// "nccl" is requested but unavailable.
+bool uses_nccl(const std::string& kind, std::span<const NcclStatus> statuses);
 
-/// The remaining processes, ascending.
-std::vector<int> members_of(const Communicator& processes);
+/// Returns the ranks that have not failed, in ascending order.
+std::vector<int> connected_ranks(const Communicator& processes);
 
-/// One process's side of a move: a send to, or a receive from, the member with the number `peer`.
-struct Post {
-  bool sends;
-  int peer;
-  void* data;  ///< which is only read if it sends
-  size_t bytes;
+/// Describes one rank's side of a P2POp: the arguments of one ncclSend or ncclRecv.
+struct SendRecv {
+  bool is_send;  ///< false: a receive
+  int peer;      ///< index of the other side among the connected ranks
+  void* data;    ///< device memory; a send only reads it
+  size_t bytes;  ///< size of `data`
 };
-/// The posts of process `here`, in groups that are made one after the other. All members cut their groups at
-/// the same moves, so that no group waits for a later one of another member. Within a group everything happens at once;
-/// sends and receives between two members match in this order.
-std::vector<std::vector<Post>> posts_of(std::span<const P2POp> moves, int here, const std::vector<int>& members);
-inline constexpr size_t kMaxOpsPerGroup = 1024;  // NCCL takes 2,048 calls in a group
+/// Returns the sends and receives of `rank`, split into groups that run in sequence. All ranks split at the same ops,
+/// so the groups cannot deadlock. Within a group all calls run concurrently and match in list order.
+///   ranks: the connected ranks, ascending
+/// Throws Error(kRun) if a peer is not in `ranks`.
+std::vector<std::vector<SendRecv>> group_ops(std::span<const P2POp> ops, int rank, const std::vector<int>& ranks);
+/// Limits the ops in a group. NCCL allows 2,048 calls per group.
+inline constexpr size_t kMaxOpsPerGroup = 1024;
 
-/// What the plugin libagon_nccl.so offers; the first member as of a device's plugin.
+/// Holds the entry points of the NCCL plugin (libagon_nccl.so).
 struct TransportPlugin {
-  const char* abi;
-  std::string (*gpu)(int index);  ///< the text of a NcclStatus
+  const char* abi;  ///< AGON_PLUGIN_ABI of the plugin's build
+  /// Returns the ID of the local GPU `index` for NcclStatus::text.
+  std::string (*gpu_id)(int index);
+  /// Opens the transport on the device's stream. Collective.
   std::shared_ptr<Transport> (*open)(std::shared_ptr<Device> device, std::shared_ptr<Communicator> processes,
                                      const NativeQueue& queue);
+  /// Returns the names and versions of the libraries that the plugin uses.
   std::string (*libraries)();
 };
-inline constexpr const char* kTransportPluginEntry = "agon_carrier_plugin";
+/// Names the exported function that returns the TransportPlugin.
+inline constexpr const char* kTransportPluginEntry = "agon_transport_plugin";
 
 }  // namespace agon

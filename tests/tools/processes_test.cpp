@@ -1,4 +1,4 @@
-// Runs whose participants live in several processes, under mpirun or without MPI: the same bits as in one.
+// Multi-process runs over MPI, gRPC and NCCL: bitwise identical results, checkpoints and fault tolerance.
 #include <array>
 #include <random>
 
@@ -11,20 +11,20 @@ class Processes : public Cli {
  protected:
   void SetUp() override {
     Cli::SetUp();
-    if (!fs::exists(build_folder() + "/lib/libagon_grpc.so")) GTEST_SKIP() << "this build has no gRPC plug-in";
+    if (!fs::exists(build_folder() + "/lib/libagon_grpc.so")) GTEST_SKIP() << "this build has no gRPC plugin";
     if (!needs_mpi()) return;
-    if (!fs::exists(build_folder() + "/lib/libagon_mpi.so")) GTEST_SKIP() << "this build has no MPI plug-in";
+    if (!fs::exists(build_folder() + "/lib/libagon_mpi.so")) GTEST_SKIP() << "this build has no MPI plugin";
     if (std::system("command -v mpirun >/dev/null") != 0) GTEST_SKIP() << "there is no mpirun here";
     for (const char* name :
          {"OMPI_ALLOW_RUN_AS_ROOT", "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", "OMPI_MCA_rmaps_base_oversubscribe",
           "OMPI_MCA_orte_execute_quiet", "OMPI_MCA_mpi_yield_when_idle"})
       setenv(name, "1", 1);
     setenv("PRTE_MCA_rmaps_default_mapping_policy", ":oversubscribe", 1);
-    if (const char* options = std::getenv("ASAN_OPTIONS"))  // what MPI leaks is not ours
+    if (const char* options = std::getenv("ASAN_OPTIONS"))  // ignore MPI's own leaks
       setenv("ASAN_OPTIONS", (options + std::string(":detect_leaks=0")).c_str(), 1);
   }
   virtual bool needs_mpi() const { return true; }
-  /// `agon ARGUMENTS` in as many processes, by mpirun or over gRPC; one: as it is. Ended by force if it hangs.
+  /// Runs `agon ARGUMENTS` directly, or in several processes over MPI or gRPC with a time limit.
   Outcome agon(int processes, const std::string& arguments, const std::string& over = "mpi") {
     const std::string program = "'" + build_folder() + "/bin/agon' ", many = std::to_string(processes);
     const std::string by = over == "mpi" ? "mpirun --bind-to none -n " + many + " " + program
@@ -38,12 +38,12 @@ class Processes : public Cli {
     EXPECT_EQ(std::count(outcome.out.begin(), outcome.out.end(), '\n'), 1) << "only the server's process prints";
     return json::parse(outcome.last_line());
   }
-  /// `agon launch` in three processes; a signal reaches one of them when the run is under way.
-  Outcome remove_worker(int rank, int signal, const std::string& over, const std::string& settings) {
+  /// Launches three ranks and sends `signal` to `rank` once training has started.
+  Outcome run_with_failure(int rank, int signal, const std::string& over, const std::string& settings) {
     const pid_t launcher = start("agon launch --ranks 3 --over " + over +
                                  " -- train md-gan-ring-mlp --set world.timeout=1 --out run --json " + settings);
     pid_t victim = -1;
-    for (int looks = 0; looks < 3000 && victim < 0 && !has_ended(launcher); ++looks) {
+    for (int polls = 0; polls < 3000 && victim < 0 && !has_ended(launcher); ++polls) {
       std::this_thread::sleep_for(std::chrono::milliseconds(10));
       if (contents(folder_ / "run/metrics.jsonl").find("\"log\"") != std::string::npos) victim = process(rank);
     }
@@ -51,7 +51,7 @@ class Processes : public Cli {
     if (victim > 0) kill(victim, signal);
     return finish(launcher);
   }
-  /// The process of a rank that writes to this test's folder.
+  /// Returns the PID of `rank` in this test's run, or -1.
   pid_t process(int rank) {
     const std::string mine = "AGON_CACHE=" + (folder_ / "cache").string();
     const std::string name_of_rank = needs_mpi() ? "OMPI_COMM_WORLD_RANK" : "RANK";
@@ -70,17 +70,17 @@ class Processes : public Cli {
 
 const std::string kSmall = "--set run.evaluate_every=6 --set eval.samples=200 --set run.log_every=3 ";
 
-/// Over gRPC, which starts sooner; the others by mpirun.
+/// Rows with kFew run over gRPC, which starts faster. All others use mpirun.
 const std::vector<int> kFew = {3};
 const std::vector<int> kMany = {3, 6};
 
 struct Row {
   const char* preset;
   std::string settings;
-  std::vector<int> processes = kFew;  ///< besides one
+  std::vector<int> processes = kFew;  ///< world sizes to compare with a single process
 };
 
-TEST_F(Processes, GiveTheBitsOfOne) {
+TEST_F(Processes, MatchSingleProcessBitwise) {
   ASSERT_EQ(run("agon data synth strokes small.safetensors --count 600 --test-count 20").code, 0);
   const std::string images = "--data small.safetensors --set run.evaluate_every=0 ";
   const std::string grid = "--set algorithm.fitness_batches=2 --set data.fraction=0.02 ";
@@ -151,7 +151,7 @@ TEST_F(Processes, GiveTheBitsOfOne) {
   }
 }
 
-TEST_F(Processes, GoOnInAnotherNumberOfProcesses) {
+TEST_F(Processes, ResumeWithDifferentWorldSize) {
   for (const char* preset :
        {"md-gan-ring-mlp --set algorithm.swap_epochs=0.04", "md-gan-async-ring-mlp",
         "md-gan-ring-mlp --set algorithm.compress_feedback=int8 --set algorithm.error_feedback=true",
@@ -175,7 +175,7 @@ class WithoutMpi : public Processes {
   bool needs_mpi() const override { return false; }
 };
 
-TEST_F(WithoutMpi, ProcessesGiveTheBitsOfOneAndOneMessage) {
+TEST_F(WithoutMpi, MatchesSingleProcessAndLogsErrorsOnce) {
   const std::string start =
       "md-gan-ring-mlp --iterations 12 --set world.workers=5 --set algorithm.swap_epochs=0.04 " + kSmall;
   const json one = trained(1, start + "--out one");
@@ -185,17 +185,17 @@ TEST_F(WithoutMpi, ProcessesGiveTheBitsOfOneAndOneMessage) {
       EXPECT_EQ(several[same], one[same]) << processes << " processes: " << same;
     fs::remove_all(folder_ / "several");
   }
-  for (const auto& [arguments, code, says] :
+  for (const auto& [arguments, code, message] :
        {std::tuple{"md-gan-ring-mlp --set algorithm.batch_size=0", 2, "algorithm.batch_size"},
         {"md-gan-ring-mlp --data nowhere", 3, "nowhere"}}) {
     const Outcome outcome = agon(3, std::string("train --quiet ") + arguments, "grpc");
     EXPECT_EQ(outcome.code, code) << outcome.err;
-    EXPECT_NE(outcome.err.find(says), std::string::npos) << outcome.err;
-    EXPECT_EQ(outcome.err.find("agon: "), outcome.err.rfind("agon: ")) << "one sentence: " << outcome.err;
+    EXPECT_NE(outcome.err.find(message), std::string::npos) << outcome.err;
+    EXPECT_EQ(outcome.err.find("agon: "), outcome.err.rfind("agon: ")) << "expected one message:  " << outcome.err;
   }
 }
 
-TEST_F(WithoutMpi, CheckpointsArePartsThatCountTogether) {
+TEST_F(WithoutMpi, ShardedCheckpointsAreAtomic) {
   const std::string start = "md-gan-ring-mlp --set world.workers=5 --set run.checkpoint_every=4 " + kSmall;
   const std::string expected = trained(1, start + "--iterations 12 --out whole")["weights_hash"];
   const auto files = [&] {
@@ -206,7 +206,7 @@ TEST_F(WithoutMpi, CheckpointsArePartsThatCountTogether) {
     std::sort(names.begin(), names.end());
     return names;
   };
-  /// The files of checkpoints, "ITERATION of PROCESSES" each.
+  // Returns the file names for checkpoints given as (iteration, number of ranks).
   const auto of = [](const std::vector<std::pair<int, int>>& checkpoints) {
     std::vector<std::string> names;
     for (const auto& [iteration, processes] : checkpoints) {
@@ -236,7 +236,7 @@ TEST_F(WithoutMpi, CheckpointsArePartsThatCountTogether) {
     fs::remove_all(folder_ / "run");
     trained(3, start + "--iterations 8 --out run", "grpc");
     ASSERT_EQ(files(), of({{4, 3}, {8, 3}}));
-    // What a run leaves that was killed while it wrote its next one.
+    // Simulate the leftovers of a run that was killed while writing its next checkpoint.
     fs::copy_file(checkpoints / victim, checkpoints / "iteration-000000009.part-2-of-3.safetensors");
     fs::copy_file(checkpoints / victim, checkpoints / ("." + victim + ".partial"));
     row.damage(checkpoints / victim);
@@ -248,7 +248,7 @@ TEST_F(WithoutMpi, CheckpointsArePartsThatCountTogether) {
     EXPECT_EQ(files(), of({{8, whole ? 3 : 2}, {12, 2}}));
   }
 
-  // A part that cannot be written: one sentence, exit code 4, nothing of it is left, and the earlier one is good.
+  // If a part cannot be written: one message, exit code 4, no partial files, and the previous checkpoint stays valid.
   fs::remove_all(folder_ / "run");
   trained(3, start + "--iterations 4 --out run", "grpc");
   fs::create_directories(checkpoints / victim / "in the way");
@@ -261,10 +261,10 @@ TEST_F(WithoutMpi, CheckpointsArePartsThatCountTogether) {
   EXPECT_EQ(trained(1, "--resume --out run --iterations 12")["weights_hash"], expected);
 }
 
-TEST_F(WithoutMpi, ACheckpointInPartsShowsItsGenerator) {
+TEST_F(WithoutMpi, SamplesFromShardedCheckpoint) {
   for (const std::string preset :
        {"md-gan-ring-mlp", "local-ring-mlp",
-        "lipizzaner-ring-mlp --set data.fraction=0.02"}) {  // the server's, a worker's, a mixture
+        "lipizzaner-ring-mlp --set data.fraction=0.02"}) {  // server generator, worker generator, mixture
     SCOPED_TRACE(preset);
     trained(3, preset + " --set world.workers=5 --iterations 8 --out run " + kSmall, "grpc");
     const std::string stem = "run/checkpoints/iteration-000000008.";
@@ -283,19 +283,19 @@ TEST_F(WithoutMpi, ACheckpointInPartsShowsItsGenerator) {
   }
 }
 
-/// Device memory by NCCL, which is emulated as the GPU is: each process has one of its own.
-class ByNccl : public WithoutMpi {
+/// Runs over emulated NCCL, with one emulated GPU per rank.
+class OverNccl : public WithoutMpi {
  protected:
   void SetUp() override {
     Cli::SetUp();
-    setenv("TMPDIR", folder_.c_str(), 1);  // where the emulated messages are
-    setenv("AGON_CUDA_ALGO", "tiles", 1);  // the same bits for any number of replicas
+    setenv("TMPDIR", folder_.c_str(), 1);  // holds the emulated messages
+    setenv("AGON_CUDA_ALGO", "tiles", 1);  // bitwise identical for any number of replicas
   }
   void TearDown() override {
     for (const char* name : {"TMPDIR", "AGON_CUDA_ALGO", "AGON_EMULATED_SHARED_GPU"}) unsetenv(name);
     Cli::TearDown();
   }
-  /// How often processes were connected by NCCL.
+  /// Returns the number of NCCL communicators created so far.
   int64_t connections() const {
     int64_t count = 0;
     for (const auto& entry : fs::directory_iterator(folder_))
@@ -309,7 +309,7 @@ const std::string kTiny =
     "--set generator.layers='[\"dense 8\", \"relu\", \"dense 2\"]' "
     "--set discriminator.layers='[\"dense 8\", \"leaky_relu 0.2\", \"dense heads\"]' ";
 
-TEST_F(ByNccl, ProcessesGiveTheBitsOfOne) {
+TEST_F(OverNccl, MatchesSingleProcessBitwise) {
   for (const char* row :
        {"md-gan-ring-mlp --iterations 6 --set algorithm.swap_epochs=0.002 --set "
         "algorithm.swap_optimizer_state=transfer",
@@ -332,32 +332,32 @@ TEST_F(ByNccl, ProcessesGiveTheBitsOfOne) {
   }
 }
 
-TEST_F(ByNccl, OnlyWhereEveryProcessHasAGpu) {
+TEST_F(OverNccl, RequiresOneGpuPerRank) {
   const std::string start = "md-gan-ring-mlp --iterations 2 --set run.evaluate_every=0 " + kTiny;
   trained(2, start + "--out run", "grpc");
-  EXPECT_EQ(connections(), 1) << "auto takes it";
+  EXPECT_EQ(connections(), 1) << "auto selects NCCL";
   setenv("AGON_EMULATED_SHARED_GPU", "1", 1);
-  for (const char* wire : {"auto", "host"})
-    trained(2, start + "--out " + wire + " --set world.transport=" + wire, "grpc");
-  EXPECT_EQ(connections(), 1) << "auto does not for processes that share a GPU";
-  for (const auto& [processes, more, says] : {std::tuple{2, "", "processes 0 and 1 share a GPU"},
-                                              {2, "--set run.device=cpu", "process 0 computes on the"},
-                                              {1, "--set run.device=cpu", "process 0 computes on the"}}) {
+  for (const char* transport : {"auto", "host"})
+    trained(2, start + "--out " + transport + " --set world.transport=" + transport, "grpc");
+  EXPECT_EQ(connections(), 1) << "auto avoids NCCL on a shared GPU";
+  for (const auto& [processes, more, message] : {std::tuple{2, "", "ranks 0 and 1 share a GPU"},
+                                                 {2, "--set run.device=cpu", "rank 0 runs on the"},
+                                                 {1, "--set run.device=cpu", "rank 0 runs on the"}}) {
     const Outcome outcome =
         agon(processes, "train --quiet --out bad --set world.transport=nccl " + start + more, "grpc");
     EXPECT_EQ(outcome.code, 2) << outcome.err;
     EXPECT_NE(outcome.err.find("world.transport is \"nccl\", but "), std::string::npos) << outcome.err;
-    EXPECT_NE(outcome.err.find(says), std::string::npos) << outcome.err;
-    EXPECT_EQ(outcome.err.find("agon: "), outcome.err.rfind("agon: ")) << "one sentence: " << outcome.err;
+    EXPECT_NE(outcome.err.find(message), std::string::npos) << outcome.err;
+    EXPECT_EQ(outcome.err.find("agon: "), outcome.err.rfind("agon: ")) << "expected one message:  " << outcome.err;
   }
 }
 
-TEST_F(ByNccl, WhoIsLeftConnectsAnew) {
+TEST_F(OverNccl, ReconnectsAfterFailure) {
   for (const int signal : {SIGKILL, SIGSTOP}) {
     SCOPED_TRACE(signal);
     fs::remove_all(folder_ / "run");
     const int64_t before = connections();
-    const Outcome outcome = remove_worker(
+    const Outcome outcome = run_with_failure(
         1, signal, "grpc",
         "--set world.transport=nccl --set world.timeout=4 --set run.log_every=2 --iterations 300 " + kTiny);
     ASSERT_EQ(outcome.code, 0) << outcome.err;
@@ -369,20 +369,20 @@ TEST_F(ByNccl, WhoIsLeftConnectsAnew) {
   }
 }
 
-/// Runs that lose processes in their midst, over MPI and over gRPC.
-class Losses : public Processes, public testing::WithParamInterface<const char*> {
+/// Tests process failures during training, over MPI and gRPC.
+class Failures : public Processes, public testing::WithParamInterface<const char*> {
  protected:
   bool needs_mpi() const override { return GetParam() == std::string("mpi"); }
-  Outcome lose_six(int rank, int signal, const std::string& settings) {
-    return remove_worker(rank, signal, GetParam(), "--set world.workers=6 --set run.log_every=50 " + settings);
+  Outcome fail_with_six_workers(int rank, int signal, const std::string& settings) {
+    return run_with_failure(rank, signal, GetParam(), "--set world.workers=6 --set run.log_every=50 " + settings);
   }
 };
 
-TEST_P(Losses, WorkersThatDieOrStopAreDropped) {
+TEST_P(Failures, RemoveKilledOrSuspendedWorkers) {
   for (const int signal : {SIGKILL, SIGSTOP}) {
     SCOPED_TRACE(signal);
     fs::remove_all(folder_ / "run");
-    const Outcome outcome = lose_six(1, signal, "--iterations 800 --set run.evaluate_every=400");
+    const Outcome outcome = fail_with_six_workers(1, signal, "--iterations 800 --set run.evaluate_every=400");
     ASSERT_EQ(outcome.code, 0) << outcome.err;
     const json summary = json::parse(outcome.last_line());
     EXPECT_EQ(summary["iterations"], 800);
@@ -399,7 +399,7 @@ TEST_P(Losses, WorkersThatDieOrStopAreDropped) {
   }
 }
 
-TEST_F(WithoutMpi, ALossCostsNoSecondsOfTraining) {
+TEST_F(WithoutMpi, FailureKeepsTrainingTime) {
   const pid_t launcher = start(
       "agon launch --ranks 3 --over grpc -- train md-gan-ring-mlp --out run --json --iterations 10000000 "
       "--set run.log_every=0 --set run.evaluate_every=0 --set run.sample_every=0 --set run.checkpoint_every=0");
@@ -413,20 +413,20 @@ TEST_F(WithoutMpi, ALossCostsNoSecondsOfTraining) {
   EXPECT_GT(json::parse(outcome.last_line())["seconds_training"], 1.5);
 }
 
-TEST_F(WithoutMpi, RunsWithAHistoryGoOnWithoutTheLost) {
+TEST_F(WithoutMpi, StatefulAlgorithmsSurviveFailure) {
   for (const char* settings : {"--set algorithm.name=md-gan-async --set algorithm.swap_epochs=0.01 ",
                                "--set algorithm.discriminators=4 --set algorithm.swap_optimizer_state=transfer --set "
                                "algorithm.swap_epochs=0.004 "}) {
     SCOPED_TRACE(settings);
     for (const char* run : {"run", "copy"}) fs::remove_all(folder_ / run);
-    const Outcome outcome = remove_worker(
+    const Outcome outcome = run_with_failure(
         1, SIGKILL, "grpc", settings + std::string("--set world.workers=6 --set run.log_every=50 --iterations 1000"));
     ASSERT_EQ(outcome.code, 0) << outcome.err;
     const json summary = json::parse(outcome.last_line());
     EXPECT_EQ(summary["iterations"], 1000);
     ASSERT_EQ(summary["events"].size(), 2u) << outcome.err;
     for (const int i : {0, 1}) EXPECT_EQ(summary["events"][i]["worker"], 2 + i);
-    // Its checkpoint knows who is left, and whose batches they have.
+    // The checkpoint records the surviving workers and their pending batches.
     fs::copy(folder_ / "run", folder_ / "copy", fs::copy_options::recursive);
     const json one = trained(1, "--resume --out run --iterations 1050");
     const json three = trained(3, "--resume --out copy --iterations 1050", "grpc");
@@ -436,9 +436,9 @@ TEST_F(WithoutMpi, RunsWithAHistoryGoOnWithoutTheLost) {
   }
 }
 
-TEST_P(Losses, LongIterationsAreGivenUpWhereverTheSignalArrives) {
+TEST_P(Failures, SignalOnAnyRankAbortsLongIteration) {
   const json whole = trained(1, kEpochs + "--iterations 3 --out whole");
-  for (const int rank : {-1, 2}) {  // -1: the launcher, which passes it on to all
+  for (const int rank : {-1, 2}) {  // -1: the launcher, which forwards the signal to all ranks
     SCOPED_TRACE(rank);
     fs::remove_all(folder_ / "run");
     trained(1, kEpochs + "--iterations 2 --out run");
@@ -451,12 +451,12 @@ TEST_P(Losses, LongIterationsAreGivenUpWhereverTheSignalArrives) {
     EXPECT_NE(outcome.err.find("is given up"), std::string::npos) << outcome.err;
     const json resumed = trained(1, "--resume --out run --iterations 3 " + kAgain);
     EXPECT_EQ(resumed["weights_hash"], whole["weights_hash"]);
-    EXPECT_EQ(resumed["events"], json::array()) << "nobody was lost";
+    EXPECT_EQ(resumed["events"], json::array()) << "no rank failed";
   }
 }
 
-/// Ctrl-Z and fg, unless the system passes over them here; nobody counts as lost, though all stand still for long.
-TEST_P(Losses, NobodyIsLostInAPause) {
+/// Ctrl-Z and fg suspend all ranks for longer than the timeout. The kernel ignores them in an orphaned process group.
+TEST_P(Failures, SuspendingAllRanksIsNoFailure) {
   const std::string settings = "md-gan-ring-mlp --set world.workers=4 --set run.log_every=50 --iterations 1000 ";
   const pid_t launcher = start("agon launch --ranks 3 --over " + std::string(GetParam()) + " -- train " + settings +
                                "--set world.timeout=0.5 --out run --json");
@@ -469,41 +469,41 @@ TEST_P(Losses, NobodyIsLostInAPause) {
   EXPECT_EQ(json::parse(outcome.last_line())["events"], json::array()) << outcome.err;
 }
 
-TEST_P(Losses, TheServersDeathLeavesAGoodCheckpoint) {
-  const Outcome outcome = lose_six(0, SIGKILL, "--iterations 3000 --set run.checkpoint_every=20");
+TEST_P(Failures, ServerFailureLeavesValidCheckpoint) {
+  const Outcome outcome = fail_with_six_workers(0, SIGKILL, "--iterations 3000 --set run.checkpoint_every=20");
   EXPECT_EQ(outcome.code, 4) << outcome.err;
-  EXPECT_NE(outcome.err.find("agon: the server is lost"), std::string::npos) << outcome.err;
+  EXPECT_NE(outcome.err.find("agon: lost the connection to the server (rank 0)"), std::string::npos) << outcome.err;
   const json resumed = trained(needs_mpi() ? 2 : 1, "--resume --out run --iterations 300");
   const json whole = trained(1, "md-gan-ring-mlp --set world.workers=6 --iterations 300 --out whole");
   EXPECT_EQ(resumed["weights_hash"], whole["weights_hash"]);
   EXPECT_EQ(resumed["traffic"], whole["traffic"]);
 }
 
-INSTANTIATE_TEST_SUITE_P(Over, Losses, testing::Values("mpi", "grpc"), [](const auto& info) { return info.param; });
+INSTANTIATE_TEST_SUITE_P(Over, Failures, testing::Values("mpi", "grpc"), [](const auto& info) { return info.param; });
 
-/// Runs that are disturbed at any moment, start and end included. Whatever happens, they end within a limit.
-class Disturbed : public Losses {
+/// Injects faults at any moment, including startup and shutdown. Every run must end within a time limit.
+class FaultInjection : public Failures {
  protected:
   void SetUp() override {
-    Losses::SetUp();
+    Failures::SetUp();
     fs::create_directory(folder_ / "tmp");
     setenv("TMPDIR", (folder_ / "tmp").c_str(), 1);
   }
   void TearDown() override {
     unsetenv("TMPDIR");
-    Losses::TearDown();
+    Failures::TearDown();
   }
 
   enum class Kind { kKill, kStop, kPause };
-  struct Disturbance {
+  struct InjectedFault {
     Kind kind;
     int rank;
-    std::function<bool()> due;  ///< looked at every millisecond, from the moment on when the process is there
+    std::function<bool()> due;  ///< polled every millisecond once the process exists
     double pause = 0;           ///< seconds
   };
 
-  /// Three processes. Checks that they end in time, that none is left and that nothing is left in the temporary folder.
-  Outcome disturb(const Disturbance& what, const std::string& settings = "") {
+  /// Runs three ranks with a fault. Checks that all exit in time and leave no temporary files.
+  Outcome inject(const InjectedFault& what, const std::string& settings = "") {
     fs::remove_all(folder_ / "run");
     const pid_t launcher = start(std::string("agon launch --ranks 3 --over ") + GetParam() + " -- train " + kRun +
                                  "--set world.timeout=1 --out run --json --quiet " + settings);
@@ -529,9 +529,9 @@ class Disturbed : public Losses {
     EXPECT_TRUE(wait_for([&] { return fs::is_empty(folder_ / "tmp"); }));
     return outcome;
   }
-  /// A result, or exit code 4 and a sentence. A run without losses has the bits of one process, and so has one that was
-  /// resumed.
-  void expect_sense(const Outcome& outcome) {
+  /// Expects a result, or exit code 4 with a message and a resumable run. If no worker failed, the weights must be
+  /// bitwise identical to a single-process run.
+  void expect_consistent(const Outcome& outcome) {
     const fs::path file = folder_ / "run/summary.json";
     json summary;
     if (outcome.code == 0) {
@@ -546,10 +546,10 @@ class Disturbed : public Losses {
     }
     EXPECT_EQ(summary["iterations"], 150);
     if (summary["events"].empty()) {
-      EXPECT_EQ(summary["weights_hash"], undisturbed()) << outcome.err;
+      EXPECT_EQ(summary["weights_hash"], reference_hash()) << outcome.err;
     }
   }
-  std::string undisturbed() {
+  std::string reference_hash() {
     static const std::string hash = trained(1, kRun + "--out undisturbed")["weights_hash"];
     return hash;
   }
@@ -558,14 +558,14 @@ class Disturbed : public Losses {
       command_line::kSmall + "--iterations 150 --set run.evaluate_every=150 --set eval.samples=500 ";
 };
 
-TEST_P(Disturbed, AtAnyMoment) {
+TEST_P(FaultInjection, AtAnyMoment) {
   const char* wanted = std::getenv("AGON_DISTURBANCES");
   const int count = wanted ? std::atoi(wanted) : 10;
   const char* seed = std::getenv("AGON_DISTURBANCES_SEED");
   std::mt19937 random(seed ? std::atoi(seed) : 1);
   const auto uniform = [&](double max) { return std::uniform_real_distribution(0., max)(random); };
   const auto begin = std::chrono::steady_clock::now();
-  expect_sense(disturb({Kind::kPause, 0, [] { return true; }}));
+  expect_consistent(inject({Kind::kPause, 0, [] { return true; }}));
   const std::chrono::duration<double> whole = std::chrono::steady_clock::now() - begin;
   for (int i = 0; i < count && !HasFailure(); ++i) {
     const auto kind = static_cast<Kind>(random() % 3);
@@ -577,28 +577,28 @@ TEST_P(Disturbed, AtAnyMoment) {
     const auto due = [after, start = std::chrono::steady_clock::now()] {
       return std::chrono::steady_clock::now() - start > std::chrono::duration<double>(after);
     };
-    expect_sense(disturb({kind, rank, due, pause}));
+    expect_consistent(inject({kind, rank, due, pause}));
   }
 }
 
-TEST_P(Disturbed, WhenItHurts) {
+TEST_P(FaultInjection, AtCriticalMoments) {
   const auto at_once = [] { return true; };
   const auto at_the_end = [&] {  // the last evaluation is under way
     return contents(folder_ / "run/metrics.jsonl").find("\"iteration\":150") != std::string::npos;
   };
   const std::string long_end = "--set eval.samples=10000";
-  for (const int rank : {0, 1}) expect_sense(disturb({Kind::kKill, rank, at_the_end}, long_end));
-  expect_sense(disturb({Kind::kKill, 2, at_once}));
-  expect_sense(disturb({Kind::kPause, 0, at_once, 4}));
-  expect_sense(disturb({Kind::kStop, 0, at_once}));
+  for (const int rank : {0, 1}) expect_consistent(inject({Kind::kKill, rank, at_the_end}, long_end));
+  expect_consistent(inject({Kind::kKill, 2, at_once}));
+  expect_consistent(inject({Kind::kPause, 0, at_once, 4}));
+  expect_consistent(inject({Kind::kStop, 0, at_once}));
   if (!needs_mpi()) return;
   const auto in_mpi = [&] {
     return contents(fmt::format("/proc/{}/maps", process(0))).find("libagon_mpi") != std::string::npos;
   };
-  expect_sense(disturb({Kind::kStop, 0, in_mpi}));
+  expect_consistent(inject({Kind::kStop, 0, in_mpi}));
 }
 
-TEST_P(Disturbed, TheLauncherTakesAllWithIt) {
+TEST_P(FaultInjection, LauncherExitTerminatesAllRanks) {
   for (const int signal : {SIGTERM, SIGHUP, SIGKILL}) {
     SCOPED_TRACE(signal);
     fs::remove_all(folder_ / "run");
@@ -606,7 +606,7 @@ TEST_P(Disturbed, TheLauncherTakesAllWithIt) {
         start(std::string("agon launch --ranks 3 --over ") + GetParam() + " -- train " + command_line::kSmall +
               "--set world.timeout=1 --set run.log_every=10 --iterations 10000000 --out run");
     ASSERT_TRUE(wait_for([&] { return contents(folder_ / "run/metrics.jsonl").find("\"log\"") != std::string::npos; }));
-    kill(process(1), SIGSTOP);  // it takes part no more
+    kill(process(1), SIGSTOP);  // rank 1 hangs
     const Outcome outcome = stop(launcher, launcher, signal);
     EXPECT_EQ(outcome.code, signal == SIGKILL ? 128 + SIGKILL : 0) << outcome.err;
     EXPECT_TRUE(wait_for([&] { return process(0) < 0 && process(1) < 0 && process(2) < 0; }));
@@ -614,8 +614,8 @@ TEST_P(Disturbed, TheLauncherTakesAllWithIt) {
   }
 }
 
-/// Processes that their user has started one by one.
-TEST_F(WithoutMpi, OnlyProcessesOfTheSameRunMeet) {
+/// Starts the ranks manually, without a launcher.
+TEST_F(WithoutMpi, RendezvousRejectsMismatchedProcesses) {
   const auto by_hand = [&](const std::string& first, const std::string& then) {
     return run("export MASTER_ADDR=127.0.0.1 MASTER_PORT=" + std::to_string(free_port()) +
                " WORLD_SIZE=2; (RANK=0 agon train " + command_line::kSmall +
@@ -632,18 +632,18 @@ TEST_F(WithoutMpi, OnlyProcessesOfTheSameRunMeet) {
   EXPECT_NE(faster.err.find("discriminator.learning_rate is 0.05 in process 1, but 0.001"), std::string::npos)
       << faster.err;
   fs::remove_all(folder_ / "run");
-  const Outcome alone = by_hand("", "");
-  EXPECT_NE(alone.code, 0);
-  EXPECT_NE(alone.err.find("other processes have come"), std::string::npos) << alone.err;
+  const Outcome missing_rank = by_hand("", "");
+  EXPECT_NE(missing_rank.code, 0);
+  EXPECT_NE(missing_rank.err.find("rendezvous timed out"), std::string::npos) << missing_rank.err;
   fs::remove_all(folder_ / "run");
-  const Outcome impostor = by_hand("", "(export AGON_RUN=another; " + other + ")); " + other + "); ");
-  EXPECT_EQ(impostor.code, 0) << impostor.err;
-  EXPECT_NE(impostor.err.find("another run meets here"), std::string::npos) << impostor.err;
-  EXPECT_EQ(json::parse(impostor.last_line())["weights_hash"],
+  const Outcome foreign = by_hand("", "(export AGON_RUN=another; " + other + ")); " + other + "); ");
+  EXPECT_EQ(foreign.code, 0) << foreign.err;
+  EXPECT_NE(foreign.err.find("in use by another run"), std::string::npos) << foreign.err;
+  EXPECT_EQ(json::parse(foreign.last_line())["weights_hash"],
             trained(1, command_line::kSmall + "--iterations 20 --out one")["weights_hash"]);
 }
 
-TEST_F(WithoutMpi, RunsGoOnWithoutASharedFolder) {
+TEST_F(WithoutMpi, ResumesWithoutSharedFilesystem) {
   const auto train = [&](const std::string& arguments) {
     const std::string command = " agon train --quiet --json --out run " + arguments;
     return run("export MASTER_ADDR=127.0.0.1 MASTER_PORT=" + std::to_string(free_port()) + " WORLD_SIZE=2; " +
@@ -657,19 +657,20 @@ TEST_F(WithoutMpi, RunsGoOnWithoutASharedFolder) {
             trained(1, command_line::kSmall + "--iterations 20 --out one")["weights_hash"]);
 }
 
-INSTANTIATE_TEST_SUITE_P(Over, Disturbed, testing::Values("mpi", "grpc"), [](const auto& info) { return info.param; });
+INSTANTIATE_TEST_SUITE_P(Over, FaultInjection, testing::Values("mpi", "grpc"),
+                         [](const auto& info) { return info.param; });
 
-TEST_F(Processes, LaunchRefusesWhatItCannotDo) {
-  for (const auto& [words, says] : {std::pair{"--ranks 0 -- train md-gan-ring-mlp", "--ranks is 0"},
-                                    {"--ranks 2 -- plan md-gan-ring-mlp", "only agon train"},
-                                    {"--ranks 2 --over air -- train md-gan-ring-mlp", "expected mpi or grpc"}}) {
+TEST_F(Processes, LaunchRejectsBadArguments) {
+  for (const auto& [words, message] : {std::pair{"--ranks 0 -- train md-gan-ring-mlp", "--ranks is 0"},
+                                       {"--ranks 2 -- plan md-gan-ring-mlp", "only agon train"},
+                                       {"--ranks 2 --over air -- train md-gan-ring-mlp", "expected mpi or grpc"}}) {
     const Outcome outcome = run(std::string("agon launch ") + words);
     EXPECT_EQ(outcome.code, 2) << outcome.err;
-    EXPECT_NE(outcome.err.find(says), std::string::npos) << outcome.err;
+    EXPECT_NE(outcome.err.find(message), std::string::npos) << outcome.err;
   }
   const Outcome crowded = run("agon launch --ranks 4 -- train md-gan-ring-mlp --set world.workers=2");
   EXPECT_EQ(crowded.code, 2) << crowded.err;
-  EXPECT_EQ(crowded.err.find("agon: 4 processes share this run"), 0u) << "nothing of PMIX: " << crowded.err;
+  EXPECT_EQ(crowded.err.find("agon: 4 processes share this run"), 0u) << "no PMIx noise:  " << crowded.err;
   EXPECT_EQ(std::count(crowded.err.begin(), crowded.err.end(), '\n'), 1) << crowded.err;
   const Outcome shown = run("agon launch --ranks 3 --print -- train md-gan-ring-mlp");
   EXPECT_EQ(shown.code, 0) << shown.err;
@@ -677,12 +678,12 @@ TEST_F(Processes, LaunchRefusesWhatItCannotDo) {
   EXPECT_NE(shown.out.find("-n 3 "), std::string::npos) << shown.out;
 }
 
-TEST_F(Processes, BadInputIsOneMessage) {
+TEST_F(Processes, LogBadInputOnce) {
   struct Refusal {
     int processes;
     const char* command;
     int code;
-    const char* says;
+    const char* message;
   };
   for (const Refusal& row :
        {Refusal{4, "train md-gan-ring-mlp --set world.workers=2", 2, "at most 3"},
@@ -696,7 +697,7 @@ TEST_F(Processes, BadInputIsOneMessage) {
     SCOPED_TRACE(row.command);
     const Outcome outcome = agon(row.processes, std::string(row.command) + " --quiet --out bad");
     EXPECT_EQ(outcome.code, row.code) << outcome.err;
-    EXPECT_NE(outcome.err.find(row.says), std::string::npos) << outcome.err;
+    EXPECT_NE(outcome.err.find(row.message), std::string::npos) << outcome.err;
     size_t messages = 0;
     for (size_t at = outcome.err.find("agon: "); at != std::string::npos; at = outcome.err.find("agon: ", at + 1))
       ++messages;

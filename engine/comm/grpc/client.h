@@ -2,7 +2,9 @@
 
 #include <atomic>
 #include <condition_variable>
+#include <deque>
 #include <map>
+#include <mutex>
 #include <optional>
 #include <set>
 
@@ -11,92 +13,106 @@
 
 namespace agon {
 
-/// A process as the hub sees it: what both ends of the streams to the hub have in common, and the first process's own.
+/// Implements one rank's side of the coordinator protocol. Subclasses deliver the frames: by function call on rank 0,
+/// over a gRPC stream on the other ranks.
 class Client : public Communicator {
  public:
+  // Communicator interface.
   std::string name() const override { return "grpc"; }
   int rank() const override { return rank_; }
   int size() const override { return size_; }
   void exchange(std::span<const Outgoing> out, std::span<const Incoming> in) override;
-  uint8_t sync_control(int64_t iteration, uint8_t wish) override;
-  void finish() override;
-  void watch(double deadline) override { deadline_ = Seconds(deadline); }
+  uint8_t sync_control(int64_t iteration, uint8_t request) override;
+  void final_barrier() override;
+  void enable_fault_tolerance(double timeout) override { timeout_ = Seconds(timeout); }
   void reconfigure() override;
-  int reconfigurations() const override { return settled_; }
-  bool present(int rank) const override { return rank >= 0 && !absent_.contains(rank); }
-  std::vector<int> returned() const override { return returned_; }
+  int reconfigurations() const override { return generation_; }
+  bool is_connected(int rank) const override { return rank >= 0 && !absent_.contains(rank); }
+  std::vector<int> rejoined_ranks() const override { return rejoined_; }
   bool is_logging_rank() const override;
   void abort(int exit_code) override;
-  void check(bool suspicion) override;
+  void check_failures(bool wait) override;
 
-  /// Waits for the server's answer, and until all are there. Throw Error if the server refuses this process, or if the
-  /// others do not come. The latter returns JoinResponse::iteration.
-  std::string wait_for_answer();
-  int64_t wait_for_others();
+  /// Blocks until the server responds to the join request, and returns the payload. Throws Error on rejection.
+  std::string wait_for_response();
+  /// Blocks until the run starts, and returns JoinResponse::iteration. Throws Error(kRun) if the connection ends first.
+  int64_t wait_for_start();
 
-  /// What comes from the hub. May be called from any thread.
-  void hear(grpc::ByteBuffer frame);
-  void end(const grpc::Status& why);
+  /// Handles a frame from the coordinator. Thread-safe.
+  void on_frame(grpc::ByteBuffer frame);
+  /// Handles the end of the connection to the coordinator. Thread-safe.
+  void on_close(const grpc::Status& status);
 
  protected:
-  /// Whether this process goes on when the first one gives up the run: a site waits for it to begin again.
-  virtual bool outlives_run() const { return false; }
-  /// A rank has sent another message than expected. Throws.
-  [[noreturn]] virtual void distrust(int rank, const std::string& message);
-  virtual void tell(grpc::ByteBuffer frame, bool data = false) = 0;
-  /// Until `ready`; throws what exchange() throws if that will not come.
+  /// Returns whether this process survives an abort by rank 0. A site does, and waits for the server to restart.
+  virtual bool survives_abort() const { return false; }
+  /// Handles a message of unexpected size from `rank`. Always throws.
+  [[noreturn]] virtual void on_protocol_error(int rank, const std::string& message);
+  /// Sends a frame to the coordinator; see Sink::send().
+  virtual void send_frame(grpc::ByteBuffer frame, bool data = false) = 0;
+  /// Blocks until `ready` returns true. Throws what exchange() throws if a rank fails first.
   template <class Ready>
   void wait(std::unique_lock<std::mutex>& lock, Ready ready);
-
-  /// Until the first process has written what the run has made.
+  /// Blocks until rank 0 has written the results. Throws RootFailure.
   void wait_for_done();
 
-  std::atomic<Seconds> deadline_{Seconds(10)};  // until the run says another one
-  std::atomic<Time::time_point> heard_ = Time::now(), beaten_ = Time::now();
-  std::atomic<bool> stood_still_ = false;  // for longer than the others wait
+  std::atomic<Seconds> timeout_{Seconds(10)};                   ///< heartbeat timeout; default until the run sets it
+  std::atomic<Time::time_point> last_received_ = Time::now();   ///< last frame from the coordinator
+  std::atomic<Time::time_point> last_heartbeat_ = Time::now();  ///< last heartbeat that this process sent
+  std::atomic<bool> stalled_ = false;                           ///< this process was suspended beyond the timeout
   mutable std::mutex mutex_;
-  std::condition_variable news_;
+  std::condition_variable changed_;
 
  private:
-  enum class ConnectionState { kHolds, kBroken, kRefused };
-  struct Part {
-    int settled;
+  enum class ConnectionState { kConnected, kBroken, kEvicted };
+  /// Holds received bytes until exchange() consumes them.
+  struct Fragment {
+    int generation;  ///< see Header::generation
     grpc::Slice bytes;
   };
-
-  void confirm_returned();
-  void take(int from, void* data, size_t bytes);
-  void send(std::span<const Outgoing> out);
-  bool disturbed() const { return losses_ != settled_ || bond_ != ConnectionState::kHolds; }
-  [[noreturn]] void give_up() const;
-
-  int rank_ = 0, size_ = 0;
-  std::vector<std::deque<Part>> inboxes_;  // by rank
-  std::set<int> lost_;
-  std::atomic<int> losses_ = 0;
-  std::atomic<ConnectionState> bond_ = ConnectionState::kHolds;
-  std::string reason_;  // of a bond that does not hold
-  ErrorCode fault_ = ErrorCode::kUsage;
-  std::optional<std::string> answer_;
-  bool all_ready_ = false, done_ = false;
-  // Of sync_control().
-  bool held_ = false;
-  int64_t begun_ = -1, slowest_ = 0;  // where the slowest process was
-  struct Grant {
-    uint8_t wish = 0;
-    std::vector<int> returned;
+  /// Holds what the coordinator has scheduled for one iteration.
+  struct Decision {
+    uint8_t request = 0;
+    std::vector<int> rejoined;
   };
-  Grant next_;
-  std::map<int64_t, Grant> granted_;  // by iteration
 
-  bool back_ = false;  // came back, and has not called sync_control() yet
+  /// Tells the coordinator, on rank 0, that all ranks now know of the sites that rejoined at the last sync_control().
+  void confirm_rejoined();
+  /// Copies the next `bytes` bytes from rank `from` to `data`. Blocks until they have arrived.
+  void receive(int from, void* data, size_t bytes);
+  /// Splits the messages into data frames and queues them.
+  void send(std::span<const Outgoing> out);
+  /// Returns whether a failure is unhandled or the connection has ended.
+  bool has_failure() const { return failures_ != generation_ || state_ != ConnectionState::kConnected; }
+  /// Throws Evicted, RootFailure or ProcessFailure, depending on the connection state.
+  [[noreturn]] void throw_failure() const;
 
-  // Of the process's main thread.
-  int settled_ = 0;
-  std::set<int> absent_;
-  uint8_t wished_ = 0;
-  int64_t pace_ = -kLead;  // the iteration that the others have heard of
-  std::vector<int> returned_;
+  int rank_ = 0;
+  int size_ = 0;
+  std::vector<std::deque<Fragment>> inboxes_;  ///< indexed by source rank
+  std::set<int> failed_;                       ///< latest list from the coordinator
+  std::atomic<int> failures_ = 0;              ///< number of failure notifications
+  std::atomic<ConnectionState> state_ = ConnectionState::kConnected;
+  std::string close_reason_;
+  ErrorCode close_code_ = ErrorCode::kUsage;
+  std::optional<std::string> payload_;  ///< from the join response
+  bool all_ready_ = false;
+  bool done_ = false;
+
+  // State of sync_control().
+  bool awaiting_decision_ = false;  ///< between kQueryIteration and kDecision
+  int64_t iteration_ = -1;          ///< what this rank reports in kIteration
+  int64_t slowest_ = 0;             ///< last known iteration of the slowest rank
+  Decision next_;
+  std::map<int64_t, Decision> decisions_;  ///< by iteration
+  bool rejoining_ = false;                 ///< has rejoined, but not yet called sync_control()
+
+  // Used by the main thread.
+  int generation_ = 0;                     ///< value of failures_ at the last reconfigure()
+  std::set<int> absent_;                   ///< value of failed_ at the last reconfigure()
+  uint8_t pending_request_ = 0;            ///< highest request sent since the last decision
+  int64_t reported_progress_ = -kMaxLead;  ///< iteration in the last kProgress sent
+  std::vector<int> rejoined_;
 };
 
 }  // namespace agon

@@ -25,7 +25,7 @@ std::shared_ptr<grpc::ChannelCredentials> client_credentials(const Credentials& 
   return grpc::SslCredentials({read_text(files.authority), read_text(files.key), read_text(files.certificate)});
 }
 
-std::string trouble_at(const Address& address, bool listens) {
+std::string probe_address(const Address& address, bool listen) {
   std::string host = address.host;
   if (host.starts_with('[') && host.ends_with(']')) host = host.substr(1, host.size() - 2);
   addrinfo hints{}, *first = nullptr;
@@ -38,9 +38,9 @@ std::string trouble_at(const Address& address, bool listens) {
   const int reuse = 1;
   setsockopt(file, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof(timeout));
   setsockopt(file, SOL_SOCKET, SO_REUSEADDR, &reuse, sizeof(reuse));
-  const int done = (listens ? bind : connect)(file, place->ai_addr, place->ai_addrlen), error = errno;
+  const int done = (listen ? bind : connect)(file, place->ai_addr, place->ai_addrlen), error = errno;
   close(file);
-  return done == 0 ? "" : error == EINPROGRESS ? "no answer" : std::generic_category().message(error);
+  return done == 0 ? "" : error == EINPROGRESS ? "connection timed out" : std::generic_category().message(error);
 }
 
 }  // namespace agon

@@ -7,14 +7,18 @@
 
 namespace agon {
 
-/// The name that a server's certificate must have.
+/// Gives the DNS name that the server's certificate must carry, regardless of its host name.
 inline constexpr const char* kServerName = "server";
 
-/// With certificates both ends must have one of the same authority. Throw Error for files that cannot be used.
+/// Returns the server's mutual TLS credentials, or insecure ones if no files are given. Throws Error if one is
+/// unreadable.
 std::shared_ptr<grpc::ServerCredentials> server_credentials(const Credentials& files);
+/// Returns a client's mutual TLS credentials, or insecure ones if no files are given. Throws Error if one is
+/// unreadable.
 std::shared_ptr<grpc::ChannelCredentials> client_credentials(const Credentials& files);
 
-/// What the system says of listening at an address, or of connecting to it, by itself; "" if nothing is wrong.
-std::string trouble_at(const Address& address, bool listens);
+/// Tries to bind (`listen`) or connect a plain TCP socket to `address`. Returns the system's error text, or "" on
+/// success.
+std::string probe_address(const Address& address, bool listen);
 
 }  // namespace agon

@@ -1,4 +1,4 @@
-// Processes that meet at the first one's port: its own end of the hub, and the other processes' streams to it.
+// The gRPC plugin: the client of rank 0, which owns the coordinator, and the clients that connect to it.
 #include <grpc/support/log.h>
 #include <grpcpp/create_channel.h>
 #include <grpcpp/generic/generic_stub.h>
@@ -17,229 +17,231 @@
 namespace agon {
 namespace {
 
-class First final : public Client {
+/// Implements rank 0, which exchanges frames with its in-process coordinator by function calls.
+class RootClient final : public Client {
  public:
-  First(const Address& address, int sites, OnJoin on_join, OnLeave on_leave, int late,
-        const std::vector<std::string>& known)
+  RootClient(const Address& address, int sites, OnJoin on_join, OnLeave on_leave, int late,
+             const std::vector<std::string>& known)
       : launched_(address.launched),
-        hub_(std::make_unique<Coordinator>(address, sites, std::move(on_join), std::move(on_leave), late, known,
-                                           std::make_shared<Own>(*this))) {
-    beaten_ = Time::time_point::max();  // it has no pulse of its own: the hub watches itself
+        coordinator_(std::make_unique<Coordinator>(address, sites, std::move(on_join), std::move(on_leave), late, known,
+                                                   std::make_shared<LocalSink>(*this))) {
+    last_heartbeat_ = Time::time_point::max();  // rank 0 sends no heartbeats; the coordinator detects its stalls
   }
 
-  void watch(double deadline) override {
-    Client::watch(deadline);
-    hub_->watch(Seconds(deadline));
-    check(/*suspicion=*/false);  // of who was lost before, only this process knows
+  void enable_fault_tolerance(double timeout) override {
+    Client::enable_fault_tolerance(timeout);
+    coordinator_->enable_fault_tolerance(Seconds(timeout));
+    check_failures(/*wait=*/false);  // only rank 0 is told of earlier failures
   }
   void wait_for_root() override {
-    tell(frame_of({FrameType::kDone}));
-    const auto timeout = 2 * deadline_.load();  // with those who stay all the same
-    for (const auto done = Time::now(); !hub_->is_alone() && Time::now() - done < timeout;)
+    send_frame(make_frame({FrameType::kDone}));
+    const auto timeout = 2 * timeout_.load();  // for peers that do not disconnect
+    for (const auto done = Time::now(); !coordinator_->all_disconnected() && Time::now() - done < timeout;)
       std::this_thread::sleep_for(std::chrono::milliseconds(2));
-    hub_.reset();  // while OpenSSL is there: it tidies up at the program's end, before static objects do
+    coordinator_.reset();  // now, because OpenSSL cleans up at exit before static destructors run
   }
 
  private:
-  struct Own final : Sink {
-    explicit Own(Client& owner) : member(owner) {}
-    void send(grpc::ByteBuffer frame, bool) override { member.hear(std::move(frame)); }
-    void close(const grpc::Status& why) override { member.end(why); }
-    Client& member;
+  struct LocalSink final : Sink {
+    explicit LocalSink(Client& owner) : client(owner) {}
+    void send(grpc::ByteBuffer frame, bool) override { client.on_frame(std::move(frame)); }
+    void close(const grpc::Status& status) override { client.on_close(status); }
+    Client& client;
   };
-  void tell(grpc::ByteBuffer frame, bool = false) override {
-    if (hub_) hub_->hear(hub_->first(), std::move(frame));
+  void send_frame(grpc::ByteBuffer frame, bool = false) override {
+    if (coordinator_) coordinator_->on_frame(coordinator_->root(), std::move(frame));
   }
-  /// A single site shall not end the run of the others.
-  void distrust(int rank, const std::string& message) override {
+  /// Evicts a faulty site instead of ending the run.
+  void on_protocol_error(int rank, const std::string& message) override {
     if (!launched_) {
       spdlog::error("{}", message);
-      tell(frame_of({.word = FrameType::kWrong, .value = rank}));
-      check(/*suspicion=*/true);  // throws when it is lost
+      send_frame(make_frame({.type = FrameType::kEvict, .value = rank}));
+      check_failures(/*wait=*/true);  // throws once the site is evicted
     }
-    Client::distrust(rank, message);
+    Client::on_protocol_error(rank, message);
   }
 
   const bool launched_;
-  std::unique_ptr<Coordinator> hub_;
+  std::unique_ptr<Coordinator> coordinator_;
 };
 
-/// Why there is no connection, as far as it can be told from here.
-std::string why_not(const Address& address) {
-  const bool certified = !address.credentials.certificate.empty();
+/// Returns the most likely reason why connecting to `address` failed.
+std::string diagnose_connection(const Address& address) {
+  const bool uses_tls = !address.credentials.certificate.empty();
   for (const char* proxy : {"grpc_proxy", "https_proxy", "http_proxy"})
-    if (const char* value = std::getenv(proxy); value && *value && certified)
-      return fmt::format("does the proxy of ${} let it pass?", proxy);  // its address may hold a password
-  if (const std::string trouble = trouble_at(address, /*listens=*/false); !trouble.empty()) return trouble;
-  return certified ? "somebody is there; do both sides' certificates come from the same authority, are they valid "
-                     "today, and is the key that of the certificate?"
-                   : "somebody is there; does it expect certificates?";
+    if (const char* value = std::getenv(proxy); value && *value && uses_tls)
+      return fmt::format("check that the proxy in ${} allows the connection", proxy);  // its URL may contain a password
+  if (const std::string problem = probe_address(address, /*listen=*/false); !problem.empty()) return problem;
+  return uses_tls ? "the port is open, but the TLS handshake failed; check that both certificates are signed by the "
+                    "same CA and have not expired, and that --key matches --cert"
+                  : "the port is open, but the handshake failed; if the server uses TLS, pass --cert, --key and --ca";
 }
 
-/// Another process's end of its stream.
-class ClientCommunicator final : public Stream<grpc::ClientBidiReactor<grpc::ByteBuffer, grpc::ByteBuffer>> {
+/// Implements the client's end of the stream to the coordinator.
+class ClientStream final : public Stream<grpc::ClientBidiReactor<grpc::ByteBuffer, grpc::ByteBuffer>> {
  public:
-  ClientCommunicator(Client& member, const std::shared_ptr<grpc::Channel>& channel) : member_(member), stub_(channel) {
+  ClientStream(Client& client, const std::shared_ptr<grpc::Channel>& channel) : client_(client), stub_(channel) {
     stub_.PrepareBidiStreamingCall(&context_, "/agon/run", {}, this);
     AddHold();
     read();
     StartCall();
   }
-  ~ClientCommunicator() override {
+  ~ClientStream() override {
     close(grpc::Status::OK);
     std::unique_lock lock(mutex_);
-    news_.wait(lock, [&] { return done_; });
+    changed_.wait(lock, [&] { return done_; });
   }
-  /// Closes when all that was sent has arrived.
+  /// Flushes the queued frames and closes the stream gracefully.
   void leave() {
     while (!idle()) std::this_thread::sleep_for(std::chrono::milliseconds(1));
     end_writing([&] { StartWritesDone(); });
     std::unique_lock lock(mutex_);
-    news_.wait_for(lock, std::chrono::seconds(10), [&] { return done_; });
+    changed_.wait_for(lock, std::chrono::seconds(10), [&] { return done_; });
   }
   void close(const grpc::Status&) override {
     context_.TryCancel();
-    stop();
+    on_end();
   }
 
  private:
-  void hear(grpc::ByteBuffer frame) override { member_.hear(std::move(frame)); }
-  void stop() override {
-    shut([&] { RemoveHold(); });
+  void on_frame(grpc::ByteBuffer frame) override { client_.on_frame(std::move(frame)); }
+  void on_end() override {
+    close_once([&] { RemoveHold(); });
   }
   void OnDone(const grpc::Status& status) override {
-    member_.end(status);
+    client_.on_close(status);
     const std::lock_guard lock(mutex_);
     done_ = true;
-    news_.notify_all();
+    changed_.notify_all();
   }
 
-  Client& member_;
+  Client& client_;
   grpc::ClientContext context_;
   grpc::GenericStub stub_;
   std::mutex mutex_;
-  std::condition_variable news_;
+  std::condition_variable changed_;
   bool done_ = false;
 };
 
-class Other final : public Client {
+/// Implements every rank other than 0: a site, or a process that a launcher started.
+class RemoteClient final : public Client {
  public:
-  Other(const Address& address, const JoinRequest& request) : launched_(address.launched) {
+  RemoteClient(const Address& address, const JoinRequest& request) : launched_(address.launched) {
     const Credentials& files = address.credentials;
     grpc::ChannelArguments arguments;
-    arguments.SetMaxReceiveMessageSize(kMaxBytes);
+    arguments.SetMaxReceiveMessageSize(kMaxFrameBytes);
     arguments.SetInt(GRPC_ARG_INITIAL_RECONNECT_BACKOFF_MS, 100);
     arguments.SetInt(GRPC_ARG_MAX_RECONNECT_BACKOFF_MS, 500);
-    arguments.SetInt(GRPC_ARG_HTTP2_STREAM_LOOKAHEAD_BYTES, kMaxBytes);
+    arguments.SetInt(GRPC_ARG_HTTP2_STREAM_LOOKAHEAD_BYTES, kMaxFrameBytes);
     arguments.SetInt(GRPC_ARG_USE_LOCAL_SUBCHANNEL_POOL, 1);
     arguments.SetInt(GRPC_ARG_ENABLE_HTTP_PROXY, files.certificate.empty() ? 0 : 1);
     if (!files.certificate.empty()) arguments.SetSslTargetNameOverride(kServerName);
-    const std::string place = fmt::format("{}:{}", address.host, address.port);
-    const Seconds timeout = timeout_with(address);
-    const auto channel = grpc::CreateCustomChannel(place, client_credentials(files), arguments);
+    const std::string endpoint = fmt::format("{}:{}", address.host, address.port);
+    const Seconds timeout = rendezvous_timeout(address);
+    const auto channel = grpc::CreateCustomChannel(endpoint, client_credentials(files), arguments);
     if (!channel->WaitForConnected(std::chrono::system_clock::now() +
                                    std::chrono::duration_cast<std::chrono::milliseconds>(timeout)))
-      fail(ErrorCode::kRun, "no server of agon's answered at {} within {} s: {}", place, timeout.count(),
-           why_not(address));
-    client_ = std::make_unique<ClientCommunicator>(*this, channel);
-    tell(frame_of({.word = FrameType::kHello, .value = request.stays},
-                  protocol_tag() + '\0' + request.name + '\0' + request.metadata));
-    pulse_ = std::thread([this] { pulse(); });
+      fail(ErrorCode::kRun, "cannot connect to an agon server at {} within {} s: {}", endpoint, timeout.count(),
+           diagnose_connection(address));
+    stream_ = std::make_unique<ClientStream>(*this, channel);
+    send_frame(make_frame({.type = FrameType::kJoinRequest, .value = request.participates},
+                          protocol_tag() + '\0' + request.name + '\0' + request.metadata));
+    heartbeat_thread_ = std::thread([this] { heartbeat_loop(); });
   }
-  ~Other() override { leave(); }
+  ~RemoteClient() override { leave(); }
 
   bool is_logging_rank() const override {
-    return !launched_ || Client::is_logging_rank();
-  }  // a site has a user of its own
-  bool outlives_run() const override { return !launched_; }
+    return !launched_ || Client::is_logging_rank();  // every site has its own user
+  }
+  bool survives_abort() const override { return !launched_; }
   void wait_for_root() override {
     wait_for_done();
-    client_->leave();
+    stream_->leave();
     leave();
   }
   void abort(int exit_code) override {
     if (launched_) Client::abort(exit_code);
     std::fflush(nullptr);
-    std::_Exit(exit_code);  // the others go on without this site
+    std::_Exit(exit_code);  // the run continues without this site
   }
 
  private:
-  /// A site tries again: another one may be wrong.
-  void distrust(int rank, const std::string& message) override {
+  /// Makes a site reconnect, because the fault may lie with the sender.
+  void on_protocol_error(int rank, const std::string& message) override {
     if (!launched_) throw Evicted(ErrorCode::kRun, message);
-    Client::distrust(rank, message);
+    Client::on_protocol_error(rank, message);
   }
-  void tell(grpc::ByteBuffer frame, bool data = false) override { client_->send(std::move(frame), data); }
+  void send_frame(grpc::ByteBuffer frame, bool data = false) override { stream_->send(std::move(frame), data); }
 
   void leave() {
     {
       const std::lock_guard lock(mutex_);
-      leaves_ = true;
-      news_.notify_all();
+      leaving_ = true;
+      changed_.notify_all();
     }
-    if (pulse_.joinable()) pulse_.join();
-    client_.reset();
+    if (heartbeat_thread_.joinable()) heartbeat_thread_.join();
+    stream_.reset();
   }
 
-  /// Says that this process is there, and notices when the first one is not.
-  void pulse() {
-    constexpr std::chrono::milliseconds kBeat(100);
+  /// Sends heartbeats, and closes the stream if the coordinator is silent for twice the timeout.
+  void heartbeat_loop() {
+    constexpr std::chrono::milliseconds kHeartbeatInterval(100);
     while (true) {
       {
         std::unique_lock lock(mutex_);
-        if (news_.wait_until(lock, beaten_.load() + kBeat, [&] { return leaves_; })) return;
+        if (changed_.wait_until(lock, last_heartbeat_.load() + kHeartbeatInterval, [&] { return leaving_; })) return;
       }
-      const auto now = Time::now(), beaten = beaten_.load();
-      if (now - beaten > 3 * kBeat)
-        heard_ = now;  // this process stood still: what the first one said is still to be read
-      if (now - beaten > deadline_.load()) stood_still_ = true;
-      beaten_ = now;
-      tell(frame_of({FrameType::kHere}));
-      if (now - heard_.load() > 2 * deadline_.load()) client_->close(grpc::Status::CANCELLED);
+      const auto now = Time::now(), last_heartbeat = last_heartbeat_.load();
+      if (now - last_heartbeat > 3 * kHeartbeatInterval)
+        last_received_ = now;  // this process was suspended, so incoming frames may still be unread
+      if (now - last_heartbeat > timeout_.load()) stalled_ = true;
+      last_heartbeat_ = now;
+      send_frame(make_frame({FrameType::kHeartbeat}));
+      if (now - last_received_.load() > 2 * timeout_.load()) stream_->close(grpc::Status::CANCELLED);
     }
   }
 
   const bool launched_;
-  std::unique_ptr<ClientCommunicator> client_;
-  std::thread pulse_;
-  bool leaves_ = false;
+  std::unique_ptr<ClientStream> stream_;
+  std::thread heartbeat_thread_;
+  bool leaving_ = false;
 };
 
 std::shared_ptr<Communicator> open_server(const Address& address, int sites, OnJoin on_join, OnLeave on_leave, int late,
                                           const std::vector<std::string>& known) {
-  auto first = std::make_shared<First>(address, sites, std::move(on_join), std::move(on_leave), late, known);
-  first->wait_for_others();
-  return first;
+  auto root = std::make_shared<RootClient>(address, sites, std::move(on_join), std::move(on_leave), late, known);
+  root->wait_for_start();
+  return root;
 }
 
-JoinResponse join_server(const Address& address, const JoinRequest& request, const Answered& answered) {
-  auto other = std::make_shared<Other>(address, request);
-  JoinResponse response{other->wait_for_answer(), nullptr};
-  if (!request.stays) return response;
-  if (answered) answered(response.answer);
+JoinResponse join_server(const Address& address, const JoinRequest& request, const OnAccepted& on_accepted) {
+  auto client = std::make_shared<RemoteClient>(address, request);
+  JoinResponse response{client->wait_for_response(), nullptr};
+  if (!request.participates) return response;
+  if (on_accepted) on_accepted(response.payload);
   try {
-    response.iteration = other->wait_for_others();
+    response.iteration = client->wait_for_start();
   } catch (const Error& error) {
     if (address.launched) throw;
-    throw RootFailure(ErrorCode::kRun, error.what());  // which had received this site: it may come again
+    throw RootFailure(ErrorCode::kRun, error.what());  // the site was accepted, so it may retry
   }
-  response.processes = std::move(other);
+  response.processes = std::move(client);
   return response;
 }
 
 std::string libraries() { return "gRPC " + grpc::Version(); }
 
-/// gRPC's own log: only of connections that never became one of agon's, which nobody else hears of. Who is refused
-/// tries again, so some of them must do.
-void listen_to_grpc(gpr_log_func_args* line) {
+/// Filters gRPC's log down to failed handshakes, which the coordinator never sees. Logs at most one every 10 seconds,
+/// because rejected peers retry.
+void log_failed_handshakes(gpr_log_func_args* line) {
   static std::atomic<Time::time_point> quiet_until{Time::time_point::min()};
-  const std::string_view said = line->message;
-  if (!said.starts_with("Handshaking failed") || Time::now() < quiet_until.load()) return;
+  const std::string_view text = line->message;
+  if (!text.starts_with("Handshaking failed") || Time::now() < quiet_until.load()) return;
   quiet_until = Time::now() + std::chrono::seconds(10);
   spdlog::warn(
-      "somebody was refused who does not talk as agon does, has no certificate of the same authority, or was cut off: "
+      "rejected an unauthenticated peer (not an agon client, no certificate from this CA, or disconnected): "
       "{}",
-      said.substr(0, said.find(" {")));
+      text.substr(0, text.find(" {")));
 }
 
 const RendezvousPlugin plugin{AGON_PLUGIN_ABI, open_server, join_server, libraries};
@@ -250,7 +252,7 @@ const RendezvousPlugin plugin{AGON_PLUGIN_ABI, open_server, join_server, librari
 extern "C" const void* agon_rendezvous_plugin() {
   if (!std::getenv("GRPC_VERBOSITY")) {
     gpr_set_log_verbosity(GPR_LOG_SEVERITY_DEBUG);
-    gpr_set_log_function(agon::listen_to_grpc);
+    gpr_set_log_function(agon::log_failed_handshakes);
   }
   return &agon::plugin;
 }

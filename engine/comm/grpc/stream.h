@@ -1,6 +1,6 @@
 #pragma once
 
-// Frames, and how they travel: the messages of a gRPC stream, as either end of it sees them.
+// The wire format (frames) and the bidirectional gRPC stream that carries it.
 
 #include <grpcpp/impl/call_op_set.h>
 #include <grpcpp/support/byte_buffer.h>
@@ -27,75 +27,81 @@ namespace agon {
 using Seconds = std::chrono::duration<double>;
 using Time = std::chrono::steady_clock;
 
-/// Version of the protocol between processes. The server refuses a peer with a different version.
+/// Identifies the protocol between processes. The server rejects a peer with a different version.
 /// Bump it whenever the frames, the handshake or the run manifest change. This includes the settings keys in the
 /// manifest, and the layout and order of the messages that data frames carry.
-inline constexpr int kProtocolVersion = 1;
+inline constexpr int kProtocolVersion = 2;
+/// Precedes the version number in protocol_tag().
 inline constexpr const char* kProtocolTagPrefix = "protocol version ";
 
-/// Returns the first field of the kHello frame. Its format and position must stay the same in all versions, so that any
-/// two of them can report a mismatch.
+/// Returns the first field of the kJoinRequest frame. Its format and position must stay the same in all versions, so
+/// that any two of them can report a mismatch.
 inline std::string protocol_tag() { return kProtocolTagPrefix + std::to_string(kProtocolVersion); }
 
-/// What a frame says, and what its `value` and its bytes are.
+/// Identifies a frame, and defines its Header::value and its payload.
 enum class FrameType : int32_t {
-  kHello,   ///< a visitor's first; value: whether it stays; bytes: protocol_tag(), its name and what it holds
-  kAnswer,  ///< to a visitor; bytes: the server's answer
-  kBegin,   ///< all are there; to: the receiver's rank; from: how many ranks there are; value, bytes: see kBack, kLost
-  kData,    ///< a part of the messages between two ranks, each of them after its length
-  kHere,    ///< a sign of life
-  kLost,    ///< bytes: all ranks that are absent now
-  kReady,   ///< everything is done; value: the losses that the sender has settled
-  kAllReady,  ///< from now on nobody is missed
-  kWish,      ///< value: the wish
-  kWhere,     ///< asks all for the iteration that they began last; they begin no other before kAgreed
-  kAt,        ///< value: that iteration
-  kBack,      ///< value: a rank that takes part again after the iteration of the next kAgreed
-  kAgreed,    ///< value: the iteration after which the wish `to` is granted
-  kMet,       ///< of the first: those who came back take part
-  kDone,      ///< the run has ended well
-  kAbandon,   ///< all end at once; value: the exit code
-  kPace,      ///< value: the iteration that the sender begins; of the hub: the least of these
-  kWrong,     ///< of the first: value: a rank that did not send what it should
+  kJoinRequest,   ///< value: JoinRequest::participates; payload: protocol_tag(), name and metadata, NUL-separated
+  kJoinResponse,  ///< payload: JoinResponse::payload
+  kStart,  ///< to: the receiver's rank; from: number of ranks; value: JoinResponse::iteration; payload: absent ranks
+  kData,   ///< payload: a chunk of the messages between two ranks, each prefixed with its int64 length
+  kHeartbeat,        ///< sent in both directions ten times a second
+  kFailure,          ///< a rank has failed; payload: all absent ranks
+  kReady,            ///< the sender has entered the final barrier; value: its generation
+  kAllReady,         ///< releases the final barrier; later failures are ignored
+  kControlRequest,   ///< value: the request passed to sync_control()
+  kQueryIteration,   ///< asks every rank for its current iteration; none starts another before kDecision
+  kIteration,        ///< value: the reply to kQueryIteration
+  kRejoin,           ///< value: a rank that rejoins at the iteration of the next kDecision
+  kDecision,         ///< to: the winning control request; value: the iteration after which it takes effect
+  kRejoinConfirmed,  ///< from rank 0: all ranks know of the rejoined sites
+  kDone,             ///< the run has finished successfully
+  kAbort,            ///< terminates all ranks; value: the exit code
+  kProgress,         ///< value: the sender's iteration or, from the coordinator, the minimum over all ranks
+  kEvict,            ///< from rank 0; value: a rank that sent a message of the wrong size
 };
 
+/// Holds the first 24 bytes of every frame.
 struct Header {
-  FrameType word;
-  int32_t from = 0, to = 0;
-  int32_t settled = 0;  ///< losses that the sender of data counts on
-  int64_t value = 0;
+  FrameType type;          ///< determines the meaning of the other fields
+  int32_t from = 0;        ///< source rank of kData
+  int32_t to = 0;          ///< destination rank of kData
+  int32_t generation = 0;  ///< failures that the sender has handled; receivers discard data of older generations
+  int64_t value = 0;       ///< see FrameType
 };
 
 // Headers are sent as raw bytes.
 static_assert(std::endian::native == std::endian::little, "the wire format is little-endian");
 static_assert(sizeof(Header) == 24 && offsetof(Header, from) == 4 && offsetof(Header, to) == 8 &&
-                  offsetof(Header, settled) == 12 && offsetof(Header, value) == 16,
+                  offsetof(Header, generation) == 12 && offsetof(Header, value) == 16,
               "the frame header changed: bump kProtocolVersion");
-static_assert(static_cast<int>(FrameType::kHello) == 0 && static_cast<int>(FrameType::kWrong) == 17,
+static_assert(static_cast<int>(FrameType::kJoinRequest) == 0 && static_cast<int>(FrameType::kEvict) == 17,
               "the frame types changed: bump kProtocolVersion");
 
-inline constexpr size_t kPiece = size_t{1} << 18;  ///< bytes of a frame; messages go in several, between signs of life
-inline constexpr int kMaxBytes = 4 << 20;          ///< of a frame that is let in
+/// Limits the message bytes in a data frame. Long messages are split so that heartbeats can pass between the chunks.
+inline constexpr size_t kChunkBytes = size_t{1} << 18;
+/// Limits the size of an incoming frame.
+inline constexpr int kMaxFrameBytes = 4 << 20;
 
-/// How long a process looks for the first one, and the first one waits for the next of those that were launched with
-/// it: other machines may take long to start them.
-inline Seconds timeout_with(const Address& address) {
-  return Seconds(address.launched && !is_this_machine(address.host) ? 60 : 10);
+/// Returns how long a process tries to reach rank 0, and how long rank 0 waits for the next launched rank. Launches on
+/// several machines get longer, because they start slowly.
+inline Seconds rendezvous_timeout(const Address& address) {
+  return Seconds(address.launched && !is_localhost(address.host) ? 60 : 10);
 }
 
 using Slices = std::vector<grpc::Slice>;
 
-/// A frame with these bytes; `slices` has room for the header in front.
-inline grpc::ByteBuffer frame_of(const Header& header, Slices slices = Slices(1)) {
+/// Builds a frame. `slices` holds a placeholder for the header, followed by the payload.
+inline grpc::ByteBuffer make_frame(const Header& header, Slices slices = Slices(1)) {
   slices.front() = grpc::Slice(&header, sizeof(header));
   return {slices.data(), slices.size()};
 }
-inline grpc::ByteBuffer frame_of(const Header& header, const std::string& text) {
-  return frame_of(header, Slices{grpc::Slice(), grpc::Slice(text)});
+/// Builds a frame with a text payload.
+inline grpc::ByteBuffer make_frame(const Header& header, const std::string& text) {
+  return make_frame(header, Slices{grpc::Slice(), grpc::Slice(text)});
 }
 
-/// Takes the header from a frame and leaves the rest in `slices`. False if the frame is too short.
-inline bool open_frame(const grpc::ByteBuffer& frame, Header& header, Slices& slices) {
+/// Splits a frame into its header and its payload (`slices`). Returns false if the frame is too short.
+inline bool parse_frame(const grpc::ByteBuffer& frame, Header& header, Slices& slices) {
   if (frame.Length() < sizeof(Header) || !frame.Dump(&slices).ok()) return false;
   size_t got = 0;
   for (grpc::Slice& slice : slices) {
@@ -106,103 +112,121 @@ inline bool open_frame(const grpc::ByteBuffer& frame, Header& header, Slices& sl
   }
   return true;
 }
-inline grpc::ByteBuffer frame_of(const Header& header, const std::vector<int32_t>& ranks) {
-  return frame_of(header, Slices{grpc::Slice(), grpc::Slice(ranks.data(), ranks.size() * sizeof(int32_t))});
+/// Builds a frame with a list of ranks as its payload.
+inline grpc::ByteBuffer make_frame(const Header& header, const std::vector<int32_t>& ranks) {
+  return make_frame(header, Slices{grpc::Slice(), grpc::Slice(ranks.data(), ranks.size() * sizeof(int32_t))});
 }
-inline std::string text_of(const Slices& slices) {
+/// Returns a payload as one string.
+inline std::string payload_text(const Slices& slices) {
   std::string text;
   for (const grpc::Slice& slice : slices) text.append(slice.begin(), slice.end());
   return text;
 }
 
-inline std::set<int> ranks_of(const Slices& slices) {
-  const std::string text = text_of(slices);
+/// Returns the ranks that a payload lists.
+inline std::set<int> payload_ranks(const Slices& slices) {
+  const std::string text = payload_text(slices);
   std::vector<int32_t> ranks(text.size() / sizeof(int32_t));
   text.copy(reinterpret_cast<char*>(ranks.data()), ranks.size() * sizeof(int32_t));
   return {ranks.begin(), ranks.end()};
 }
 
-/// Where frames go.
+/// Accepts outgoing frames.
 class Sink {
  public:
   virtual ~Sink() = default;
-  /// Frames other than data overtake these.
+  /// Queues a frame. Control frames (`data` = false) overtake queued data frames.
   virtual void send(grpc::ByteBuffer frame, bool data = false) = 0;
-  /// The other end hears why. Nothing is sent any more.
-  virtual void close(const grpc::Status& why) = 0;
+  /// Closes the connection with `status`. Later frames are dropped.
+  virtual void close(const grpc::Status& status) = 0;
 };
 
-/// One end of a stream: the reactor of a call's client or server.
+/// Implements one end of a bidirectional stream on top of a gRPC client or server reactor.
 template <class Reactor>
 class Stream : public Reactor, public Sink {
  public:
   void send(grpc::ByteBuffer frame, bool data = false) override {
     const std::lock_guard lock(mutex_);
-    if (closed_ || mute_) return;
-    (data ? data_ : words_).emplace_back().Swap(&frame);
+    if (closed_ || writes_ended_) return;
+    (data ? data_ : control_).emplace_back().Swap(&frame);
     if (!writing_) write();
   }
-  bool idle() {  ///< everything was written
+  /// Returns whether all queued frames have been written.
+  bool idle() {
     const std::lock_guard lock(mutex_);
     return !writing_;
   }
 
  protected:
-  virtual void hear(grpc::ByteBuffer frame) = 0;  ///< called for one frame after the other
-  virtual void stop() = 0;                        ///< called once, when no more frames come
+  /// Handles an incoming frame. Calls never overlap.
+  virtual void on_frame(grpc::ByteBuffer frame) = 0;
+  /// Handles the end of the incoming frames.
+  virtual void on_end() = 0;
 
+  /// Starts reading the next frame.
   void read() {
     const std::lock_guard lock(mutex_);
     if (!closed_) this->StartRead(&read_);
   }
-  /// Runs `last` after the last write, unless the stream is broken.
+  /// Stops accepting frames and runs `last`, unless writing has already ended.
   template <class Last>
   void end_writing(Last last) {
     const std::lock_guard lock(mutex_);
-    if (closed_ || mute_) return;
-    mute_ = true;
+    if (closed_ || writes_ended_) return;
+    writes_ended_ = true;
     last();
   }
-  /// Runs `last` unless that was done before: no operation begins after it.
+  /// Drops the queued frames and runs `last`, on the first call only. No read or write starts afterwards.
   template <class Last>
-  void shut(Last last) {
+  void close_once(Last last) {
     const std::lock_guard lock(mutex_);
     if (closed_) return;
-    closed_ = true, words_.clear(), data_.clear();
+    closed_ = true;
+    control_.clear();
+    data_.clear();
     last();
   }
 
   void OnReadDone(bool ok) override {
-    if (!ok) return stop();
+    if (!ok) return on_end();
     grpc::ByteBuffer frame;
     frame.Swap(&read_);
-    hear(std::move(frame));
+    on_frame(std::move(frame));
     read();
   }
   void OnWriteDone(bool ok) override {
     const std::lock_guard lock(mutex_);
     written_.Clear();
     writing_ = false;
-    if (!ok) mute_ = true, words_.clear(), data_.clear();
+    if (!ok) {
+      writes_ended_ = true;
+      control_.clear();
+      data_.clear();
+    }
     if (ok && !closed_) write();
   }
 
  private:
+  /// Starts writing the next queued frame, control frames first.
   void write() {
-    const bool data = words_.empty();
-    std::deque<grpc::ByteBuffer>& queue = data ? data_ : words_;
+    const bool data = control_.empty();
+    std::deque<grpc::ByteBuffer>& queue = data ? data_ : control_;
     if (queue.empty()) return;
     written_.Swap(&queue.front());
     queue.pop_front();
     writing_ = true;
-    // Words count as written when the system has them, data as soon as gRPC can take more.
+    // A control frame completes when the kernel has it, a data frame as soon as gRPC can accept more.
     this->StartWrite(&written_, data ? grpc::WriteOptions() : grpc::WriteOptions().set_write_through());
   }
 
-  std::recursive_mutex mutex_;  // gRPC may call back at once
-  std::deque<grpc::ByteBuffer> words_, data_;
-  grpc::ByteBuffer read_, written_;
-  bool writing_ = false, mute_ = false, closed_ = false;
+  std::recursive_mutex mutex_;  // recursive, because gRPC may run callbacks inline
+  std::deque<grpc::ByteBuffer> control_;
+  std::deque<grpc::ByteBuffer> data_;
+  grpc::ByteBuffer read_;
+  grpc::ByteBuffer written_;
+  bool writing_ = false;
+  bool writes_ended_ = false;
+  bool closed_ = false;
 };
 
 }  // namespace agon

@@ -1,4 +1,4 @@
-// Processes that mpirun started.
+// MPI backend, for processes that mpirun started.
 #include <mpi.h>
 
 #include <algorithm>
@@ -16,10 +16,10 @@
 namespace agon {
 namespace {
 
-constexpr size_t kMaxBytes = size_t{1} << 30;  // of one message: MPI counts in int
-constexpr int kTags = 32767;                   // MPI promises as many
+constexpr size_t kMaxBytes = size_t{1} << 30;  // per MPI message, because counts are ints
+constexpr int kTags = 32767;                   // the minimum MPI_TAG_UB that the standard guarantees
 
-void must(int code, const char* what) {
+void check_mpi(int code, const char* what) {
   if (code == MPI_SUCCESS) return;
   char text[MPI_MAX_ERROR_STRING] = "";
   int length = 0;
@@ -27,75 +27,76 @@ void must(int code, const char* what) {
   fail(ErrorCode::kRun, "MPI could not {}: {}", what, std::string(text, static_cast<size_t>(length)));
 }
 
-/// Messages go over MPI. Everything else is asked of `presence`, if there is one: who is there, when all end.
+/// Sends messages over MPI. Delegates failure detection, control requests and shutdown to `control`, if there is one.
 class MpiCommunicator final : public Communicator {
  public:
-  explicit MpiCommunicator(std::shared_ptr<Communicator> presence) : presence_(std::move(presence)) {
-    // MPI's collective calls would wait for a lost process for ever.
-    const std::jthread guard([this](const std::stop_token& through) {
+  explicit MpiCommunicator(std::shared_ptr<Communicator> control) : control_(std::move(control)) {
+    // MPI's startup collectives would hang forever if a rank fails, so a watchdog exits the process instead.
+    const std::jthread watchdog([this](const std::stop_token& stop) {
       try {
-        for (; !through.stop_requested(); std::this_thread::sleep_for(std::chrono::milliseconds(20))) check(false);
+        for (; !stop.stop_requested(); std::this_thread::sleep_for(std::chrono::milliseconds(20)))
+          check_failures(false);
       } catch (const Error& error) {
         if (report_exit_code(error.exit_code())) std::fprintf(stderr, "agon: %s\n", error.what());
         std::_Exit(error.exit_code());
       }
     });
     int provided = 0;
-    must(MPI_Init_thread(nullptr, nullptr, MPI_THREAD_FUNNELED, &provided), "start");
+    check_mpi(MPI_Init_thread(nullptr, nullptr, MPI_THREAD_FUNNELED, &provided), "initialize");
     MPI_Comm_dup(MPI_COMM_WORLD, &comm_);
     MPI_Comm_set_errhandler(comm_, MPI_ERRORS_RETURN);
     MPI_Comm_rank(comm_, &rank_);
     MPI_Comm_size(comm_, &size_);
-    barrier();  // from here on nobody waits in MPI's collective calls, which a loss would block
+    barrier();  // all ranks have now left MPI's collectives; only point-to-point calls follow
   }
 
   std::string name() const override { return "mpi"; }
 
   void exchange(std::span<const Outgoing> out, std::span<const Incoming> in) override {
     requests_.clear();
-    // Who has not settled a loss yet, or never will, does not meet those who have: they use another tag.
+    // The tag changes with every reconfigure(), so messages from before a failure never match later ones.
     const int tag = reconfigurations() % kTags;
     int code = MPI_SUCCESS;
-    const auto note = [&](int now) { code = code == MPI_SUCCESS ? now : code; };
-    // Large messages go in parts; of two ranks, they stay in order.
+    const auto keep_first_error = [&](int now) { code = code == MPI_SUCCESS ? now : code; };
+    // Large messages are split into chunks. MPI preserves their order between two ranks.
     for (const Incoming& message : in)
       for (size_t begin = 0; begin < message.bytes; begin += kMaxBytes)
-        note(MPI_Irecv(static_cast<char*>(message.data) + begin, part(message.bytes, begin), MPI_BYTE, message.from,
-                       tag, comm_, &requests_.emplace_back(MPI_REQUEST_NULL)));
+        keep_first_error(MPI_Irecv(static_cast<char*>(message.data) + begin, chunk_bytes(message.bytes, begin),
+                                   MPI_BYTE, message.from, tag, comm_, &requests_.emplace_back(MPI_REQUEST_NULL)));
     const size_t receives = requests_.size();
     for (const Outgoing& message : out)
       for (size_t begin = 0; begin < message.bytes; begin += kMaxBytes)
-        note(MPI_Isend(static_cast<const char*>(message.data) + begin, part(message.bytes, begin), MPI_BYTE, message.to,
-                       tag, comm_, &requests_.emplace_back(MPI_REQUEST_NULL)));
+        keep_first_error(MPI_Isend(static_cast<const char*>(message.data) + begin, chunk_bytes(message.bytes, begin),
+                                   MPI_BYTE, message.to, tag, comm_, &requests_.emplace_back(MPI_REQUEST_NULL)));
     wait(receives, code);
   }
 
   int rank() const override { return rank_; }
   int size() const override { return size_; }
-  uint8_t sync_control(int64_t iteration, uint8_t wish) override {
-    return presence_ ? presence_->sync_control(iteration, wish) : Communicator::sync_control(iteration, wish);
+  uint8_t sync_control(int64_t iteration, uint8_t request) override {
+    return control_ ? control_->sync_control(iteration, request) : Communicator::sync_control(iteration, request);
   }
-  void finish() override { presence_ ? presence_->finish() : Communicator::finish(); }
-  void watch(double deadline) override {
-    if (presence_) presence_->watch(deadline);
+  void final_barrier() override { control_ ? control_->final_barrier() : Communicator::final_barrier(); }
+  void enable_fault_tolerance(double timeout) override {
+    if (control_) control_->enable_fault_tolerance(timeout);
   }
-  void reconfigure() override { presence_->reconfigure(); }
-  int reconfigurations() const override { return presence_ ? presence_->reconfigurations() : 0; }
-  bool present(int rank) const override { return !presence_ || presence_->present(rank); }
-  bool is_logging_rank() const override { return presence_ ? presence_->is_logging_rank() : rank_ == 0; }
-  void check(bool suspicion) override {
-    if (presence_) presence_->check(suspicion);
+  void reconfigure() override { control_->reconfigure(); }
+  int reconfigurations() const override { return control_ ? control_->reconfigurations() : 0; }
+  bool is_connected(int rank) const override { return !control_ || control_->is_connected(rank); }
+  bool is_logging_rank() const override { return control_ ? control_->is_logging_rank() : rank_ == 0; }
+  void check_failures(bool suspect_failure) override {
+    if (control_) control_->check_failures(suspect_failure);
   }
   void abort(int exit_code) override {
     std::fflush(nullptr);
-    if (presence_) presence_->abort(exit_code);
+    if (control_) control_->abort(exit_code);
     MPI_Abort(MPI_COMM_WORLD, exit_code);
     std::_Exit(exit_code);
   }
   void wait_for_root() override {
-    if (presence_) presence_->wait_for_root();
+    if (control_) control_->wait_for_root();
     std::fflush(nullptr);
-    std::thread([] {  // MPI waits for everybody, even for those who are killed now
+    std::thread([] {  // MPI_Finalize hangs if a rank is killed at this point
       std::this_thread::sleep_for(std::chrono::seconds(5));
       std::_Exit(0);
     })
@@ -104,61 +105,62 @@ class MpiCommunicator final : public Communicator {
       MPI_Finalize();
       return;
     }
-    if (rank_ == 0) MPI_Abort(MPI_COMM_WORLD, 0);  // takes a stopped process with it
+    if (rank_ == 0) MPI_Abort(MPI_COMM_WORLD, 0);  // also kills suspended ranks
     std::_Exit(0);
   }
 
  private:
-  static int part(size_t bytes, size_t begin) { return static_cast<int>(std::min(kMaxBytes, bytes - begin)); }
+  static int chunk_bytes(size_t bytes, size_t begin) { return static_cast<int>(std::min(kMaxBytes, bytes - begin)); }
 
-  /// Until all is done, or somebody is lost. MPI's own errors are a hint that somebody is: `presence` knows who.
+  /// Polls until all requests complete or a rank fails. An MPI error suggests a failure, which `control_` then
+  /// confirms.
   void wait(size_t receives, int code) {
-    // Looks before others may have the core, a part of a millisecond: the process waited for may compute there, too.
-    constexpr int kBusy = 2'000, kPolite = 64;
+    // Spin for less than a millisecond, then sleep: the peer may be running on the same core.
+    constexpr int kSpinPolls = 2'000, kYieldEvery = 64;
     try {
-      for (int looks = 0;; ++looks) {
+      for (int polls = 0;; ++polls) {
         int done = 0;
         if (code == MPI_SUCCESS)
           code = MPI_Testall(static_cast<int>(requests_.size()), requests_.data(), &done, MPI_STATUSES_IGNORE);
-        check(/*suspicion=*/code != MPI_SUCCESS);
-        must(code, "exchange messages");
+        check_failures(/*suspect_failure=*/code != MPI_SUCCESS);
+        check_mpi(code, "exchange messages");
         if (done) return;
-        if (looks > kBusy)
+        if (polls > kSpinPolls)
           std::this_thread::sleep_for(std::chrono::microseconds(20));
-        else if (looks % kPolite == 0)
+        else if (polls % kYieldEvery == 0)
           std::this_thread::yield();
       }
     } catch (const Error&) {
-      drop_requests(receives);
+      cancel_requests(receives);
       throw;
     }
   }
 
-  /// Nothing arrives any more in memory that is needed for something else.
-  void drop_requests(size_t receives) {
+  /// Cancels the pending receives, so that their buffers can be reused, and frees the remaining requests.
+  void cancel_requests(size_t receives) {
     for (size_t i = 0; i < requests_.size(); ++i) {
       MPI_Request& request = requests_[i];
       if (request == MPI_REQUEST_NULL) continue;
       int done = 0;
       if (i < receives) {
         MPI_Cancel(&request);
-        for (int looks = 0; looks < 1000 && !done; ++looks) MPI_Test(&request, &done, MPI_STATUS_IGNORE);
+        for (int polls = 0; polls < 1000 && !done; ++polls) MPI_Test(&request, &done, MPI_STATUS_IGNORE);
       }
       if (!done) MPI_Request_free(&request);
     }
   }
 
-  const std::shared_ptr<Communicator> presence_;
+  const std::shared_ptr<Communicator> control_;
   MPI_Comm comm_ = MPI_COMM_NULL;
   int rank_ = 0, size_ = 1;
   std::vector<MPI_Request> requests_;
 };
 
-std::shared_ptr<Communicator> open(std::shared_ptr<Communicator> presence) {
-  return std::make_shared<MpiCommunicator>(std::move(presence));
+std::shared_ptr<Communicator> open(std::shared_ptr<Communicator> control) {
+  return std::make_shared<MpiCommunicator>(std::move(control));
 }
 
-/// "Open MPI v4.1.4": what comes first in a text that says much more.
+/// Returns the first field of the library's version string, such as "Open MPI v4.1.4".
 std::string libraries() {
   char text[MPI_MAX_LIBRARY_VERSION_STRING] = "";
   int length = 0;

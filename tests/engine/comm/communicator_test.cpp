@@ -1,4 +1,4 @@
-// Processes that meet over gRPC: messages, who is let in, losses, and what all agree on. Real processes, made by fork.
+// The gRPC communicator, in forked processes: messages, authentication, failures and control requests.
 #include <gtest/gtest.h>
 #include <signal.h>
 #include <sys/mman.h>
@@ -24,19 +24,19 @@ namespace {
 using command_line::free_port;
 using Seconds = std::chrono::duration<double>;
 
-std::shared_ptr<Communicator> meet_at(uint16_t port, int rank, int size, const std::string& job = "") {
-  return meet({{"127.0.0.1", port, {}, /*launched=*/true}, rank, size, job});
+std::shared_ptr<Communicator> connect_at(uint16_t port, int rank, int size, const std::string& job = "") {
+  return connect_ranks({{"127.0.0.1", port, {}, /*launched=*/true}, rank, size, job});
 }
 
-class Rendezvous : public testing::Test {
+class GrpcCommunicator : public testing::Test {
  protected:
   void SetUp() override {
     if (!std::filesystem::exists(build_folder() + "/lib/libagon_grpc.so"))
-      GTEST_SKIP() << "this build has no gRPC plug-in";
+      GTEST_SKIP() << "this build has no gRPC plugin";
   }
 };
 
-/// What processes 0 .. size - 1 do; each succeeds with true. Returns their pids.
+/// Forks ranks 0 .. size - 1, which exit with 0 if `act` returns true. Returns their PIDs.
 std::vector<pid_t> fork_all(int size, const std::function<bool(int rank)>& act) {
   std::vector<pid_t> children;
   for (int rank = 0; rank < size; ++rank) {
@@ -46,22 +46,22 @@ std::vector<pid_t> fork_all(int size, const std::function<bool(int rank)>& act) 
       continue;
     }
     alarm(60);
-    bool good = false;
+    bool ok = false;
     try {
-      good = act(rank);
+      ok = act(rank);
     } catch (const Error& error) {
       fmt::print(stderr, "process {}: {}\n", rank, error.what());
     }
-    _exit(good ? 0 : 1);
+    _exit(ok ? 0 : 1);
   }
   return children;
 }
 
-void expect_good(const std::vector<pid_t>& children, int but = -1) {
+void expect_success(const std::vector<pid_t>& children, int except = -1) {
   for (int rank = 0; rank < static_cast<int>(children.size()); ++rank) {
     int status = 0;
     waitpid(children[rank], &status, 0);
-    if (rank == but) continue;
+    if (rank == except) continue;
     EXPECT_EQ(status, 0) << "process " << rank;
   }
 }
@@ -73,14 +73,15 @@ std::vector<char> message(int from, int to, size_t index, size_t bytes) {
   return text;
 }
 
-/// Everybody sends messages of all `sizes` to everybody else who is there, and checks what it gets.
+/// Exchanges messages of all `sizes` between all connected ranks. Returns whether they arrived intact.
 bool all_to_all(Communicator& processes, const std::vector<size_t>& sizes) {
   std::vector<std::vector<char>> sent, got;
   std::vector<Communicator::Outgoing> out;
   std::vector<Communicator::Incoming> in;
-  sent.reserve(static_cast<size_t>(processes.size()) * sizes.size()), got.reserve(sent.capacity());
+  sent.reserve(static_cast<size_t>(processes.size()) * sizes.size());
+  got.reserve(sent.capacity());
   for (int other = 0; other < processes.size(); ++other)
-    for (size_t i = 0; i < sizes.size() && other != processes.rank() && processes.present(other); ++i) {
+    for (size_t i = 0; i < sizes.size() && other != processes.rank() && processes.is_connected(other); ++i) {
       out.push_back({other, sent.emplace_back(message(processes.rank(), other, i, sizes[i])).data(), sizes[i]});
       in.push_back({other, got.emplace_back(sizes[i]).data(), sizes[i]});
     }
@@ -90,23 +91,23 @@ bool all_to_all(Communicator& processes, const std::vector<size_t>& sizes) {
   return true;
 }
 
-TEST_F(Rendezvous, MessagesArriveWholeAndInOrder) {
+TEST_F(GrpcCommunicator, MessagesArriveWholeAndInOrder) {
   const uint16_t port = free_port();
-  expect_good(fork_all(5, [&](int rank) {
-    const auto processes = meet_at(port, rank, 5);
-    bool good = processes->rank() == rank && processes->size() == 5;
-    for (int turn = 0; turn < 20; ++turn) good = good && all_to_all(*processes, {0, 1, 7, 4096, 100003, 3});
-    good = good && all_to_all(*processes, {5 << 20, 1, 3 << 20});  // more than sockets hold
-    good = good && processes->any(rank == 3) && !processes->barrier() && processes->broadcast(rank + 40) == 40;
+  expect_success(fork_all(5, [&](int rank) {
+    const auto processes = connect_at(port, rank, 5);
+    bool ok = processes->rank() == rank && processes->size() == 5;
+    for (int turn = 0; turn < 20; ++turn) ok = ok && all_to_all(*processes, {0, 1, 7, 4096, 100003, 3});
+    ok = ok && all_to_all(*processes, {5 << 20, 1, 3 << 20});  // exceeds the socket buffers
+    ok = ok && processes->any(rank == 3) && !processes->any(false) && processes->broadcast(rank + 40) == 40;
     processes->wait_for_root();
-    return good;
+    return ok;
   }));
 }
 
-TEST_F(Rendezvous, MessagesOfAnotherLengthAreAnError) {
+TEST_F(GrpcCommunicator, MessageSizeMismatchThrows) {
   const uint16_t port = free_port();
-  expect_good(fork_all(2, [&](int rank) {
-    const auto processes = meet_at(port, rank, 2);
+  expect_success(fork_all(2, [&](int rank) {
+    const auto processes = connect_at(port, rank, 2);
     int64_t numbers[2] = {1, 2};
     try {
       if (rank == 0)
@@ -114,65 +115,65 @@ TEST_F(Rendezvous, MessagesOfAnotherLengthAreAnError) {
       else
         processes->exchange({}, {{{0, numbers, 16}}});
     } catch (const Error& error) {
-      const std::string says = error.what();
-      if (says.find("expects 16 bytes of process 0, which sends 8") == std::string::npos) return false;
+      const std::string expected = error.what();
+      if (expected.find("expected 16 bytes from rank 0, got 8") == std::string::npos) return false;
       processes->abort(0);
     }
-    if (rank == 0) processes->wait_for_root();  // ended by the other one
+    if (rank == 0) processes->wait_for_root();  // terminated by the abort of rank 1
     return false;
   }));
 }
 
-/// Who has nothing to wait for does not run ahead of the others: a loss would cost all that lies between them.
-TEST_F(Rendezvous, NobodyRunsAhead) {
+/// A rank that receives no messages must not run ahead, because a failure discards the iterations in between.
+TEST_F(GrpcCommunicator, BoundsIterationLead) {
   using Counter = std::atomic<int64_t>;
-  auto* const begun = static_cast<Counter*>(
+  auto* const started = static_cast<Counter*>(
       mmap(nullptr, 3 * sizeof(Counter), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0));
   const uint16_t port = free_port();
-  expect_good(fork_all(3, [&](int rank) {
-    const auto processes = meet_at(port, rank, 3);
-    bool good = true;
+  expect_success(fork_all(3, [&](int rank) {
+    const auto processes = connect_at(port, rank, 3);
+    bool ok = true;
     for (int64_t iteration = 0; iteration < 300; ++iteration) {
-      begun[rank] = iteration;
+      started[rank] = iteration;
       processes->sync_control(iteration, 0);
-      for (int other = 0; other < 3; ++other) good = good && iteration - begun[other] <= Communicator::kLead;
+      for (int other = 0; other < 3; ++other) ok = ok && iteration - started[other] <= Communicator::kMaxLead;
       if (rank == 2) std::this_thread::sleep_for(Seconds(1e-3));
     }
-    processes->finish();
+    processes->final_barrier();
     processes->wait_for_root();
-    return good;
+    return ok;
   }));
-  munmap(begun, 3 * sizeof(Counter));
+  munmap(started, 3 * sizeof(Counter));
 }
 
-/// Processes that count at their own speed stop after the same iteration, whoever wishes it.
-TEST_F(Rendezvous, WishesAreGrantedToAllAfterTheSameIteration) {
+/// Ranks that run at different speeds act after the same iteration, whichever rank made the request.
+TEST_F(GrpcCommunicator, ControlRequestsTakeEffectInTheSameIteration) {
   const uint16_t port = free_port();
-  expect_good(fork_all(4, [&](int rank) {
-    const auto processes = meet_at(port, rank, 4);
-    const auto run_until = [&](int64_t iteration, uint8_t wish, int64_t from) {
+  expect_success(fork_all(4, [&](int rank) {
+    const auto processes = connect_at(port, rank, 4);
+    const auto run_until = [&](int64_t iteration, uint8_t request, int64_t from) {
       for (;; ++iteration) {
-        if (const uint8_t granted = processes->sync_control(iteration, iteration > from ? wish : 0); granted > 0)
-          return std::pair{iteration, granted};
+        if (const uint8_t decided = processes->sync_control(iteration, iteration > from ? request : 0); decided > 0)
+          return std::pair{iteration, decided};
         std::this_thread::sleep_for(Seconds(1e-3 * (1 + rank)));
       }
     };
     const auto saved = run_until(700, rank == 1 ? 1 : 0, 750);
     const auto stopped = run_until(saved.first + 1, rank == 2 ? 2 : rank == 3 ? 1 : 0, saved.first + 5);
-    bool good = saved.second == 1 && stopped.second >= 1 && saved.first > 750;
+    bool ok = saved.second == 1 && stopped.second >= 1 && saved.first > 750;
     for (const int64_t number : {saved.first, stopped.first, int64_t{stopped.second}})
-      good = good && !processes->any(processes->broadcast(number) != number);
-    processes->finish();
+      ok = ok && !processes->any(processes->broadcast(number) != number);
+    processes->final_barrier();
     processes->wait_for_root();
-    return good;
+    return ok;
   }));
 }
 
-TEST_F(Rendezvous, SitesAreNumberedByTheirNames) {
+TEST_F(GrpcCommunicator, AssignsRanksInNameOrder) {
   const uint16_t port = free_port();
-  int refused[2];  // a pipe: the last one comes when Paris has gone
+  int refused[2];  // pipe: the last site joins after Paris has been rejected
   ASSERT_EQ(pipe(refused), 0);
-  expect_good(fork_all(5, [&](int number) {
+  expect_success(fork_all(5, [&](int number) {
     const Address address{"127.0.0.1", port};
     if (number == 0) {
       std::vector<std::string> seen;
@@ -181,9 +182,9 @@ TEST_F(Rendezvous, SitesAreNumberedByTheirNames) {
         if (request.metadata == "cats") fail(ErrorCode::kData, "expected digits, \"{}\" has cats", request.name);
         return "welcome " + request.name;
       });
-      const bool good = processes->size() == 4 && seen.size() >= 3 && all_to_all(*processes, {10});
+      const bool ok = processes->size() == 4 && seen.size() >= 3 && all_to_all(*processes, {10});
       processes->wait_for_root();
-      return good;
+      return ok;
     }
     const std::string names[] = {"", "Lyon", "Basel", "Aachen", "Paris"};
     JoinRequest request{names[number], "digits"};
@@ -197,35 +198,37 @@ TEST_F(Rendezvous, SitesAreNumberedByTheirNames) {
       }
       return false;
     }
-    if (number == 3) {  // asks first
-      request.stays = false;
+    if (number == 3) {  // sends a check request first
+      request.participates = false;
       const JoinResponse asked = join_server(address, request);
-      if (asked.answer != "welcome Aachen" || asked.processes) return false;
+      if (asked.payload != "welcome Aachen" || asked.processes) return false;
       char gone = 0;
       if (read(refused[0], &gone, 1) != 1) return false;
-      request.stays = true;
+      request.participates = true;
     }
     const JoinResponse response = join_server(address, request);
-    const bool good = response.answer == "welcome " + request.name && response.processes->rank() == 4 - number &&
-                      all_to_all(*response.processes, {10});
+    const bool ok = response.payload == "welcome " + request.name && response.processes->rank() == 4 - number &&
+                    all_to_all(*response.processes, {10});
     response.processes->wait_for_root();
-    return good;
+    return ok;
   }));
 }
 
-/// A connection to this port of this machine.
-int knock(uint16_t port) {
+/// Opens a plain TCP connection to a local port.
+int connect_raw(uint16_t port) {
   const int s = socket(AF_INET, SOCK_STREAM, 0);
-  sockaddr_in place{};
-  place.sin_family = AF_INET, place.sin_addr.s_addr = htonl(INADDR_LOOPBACK), place.sin_port = htons(port);
-  while (connect(s, reinterpret_cast<const sockaddr*>(&place), sizeof(place)) != 0)
+  sockaddr_in endpoint{};
+  endpoint.sin_family = AF_INET;
+  endpoint.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+  endpoint.sin_port = htons(port);
+  while (connect(s, reinterpret_cast<const sockaddr*>(&endpoint), sizeof(endpoint)) != 0)
     std::this_thread::sleep_for(Seconds(0.01));
   const timeval limit{10, 0};
   setsockopt(s, SOL_SOCKET, SO_RCVTIMEO, &limit, sizeof(limit));
   return s;
 }
 
-/// True if the other end closes the connection within the limit, whatever it says before.
+/// Returns whether the peer closes the connection before the receive timeout. Discards incoming data.
 bool is_closed(int s) {
   char bytes[4096];
   ssize_t got = 0;
@@ -235,9 +238,9 @@ bool is_closed(int s) {
   return closed;
 }
 
-/// Passes on one connection, and notes the first things that its client says.
-void overhear(int listener, uint16_t port, std::string& said) {
-  const int ends[2] = {accept(listener, nullptr, nullptr), knock(port)};
+/// Proxies one connection and records the first bytes that its client sends.
+void record_connection(int listener, uint16_t port, std::string& recorded) {
+  const int ends[2] = {accept(listener, nullptr, nullptr), connect_raw(port)};
   std::thread back([&] {
     char bytes[4096];
     for (ssize_t got; (got = recv(ends[1], bytes, sizeof(bytes), 0)) > 0;) send(ends[0], bytes, got, MSG_NOSIGNAL);
@@ -245,80 +248,83 @@ void overhear(int listener, uint16_t port, std::string& said) {
   });
   char bytes[4096];
   for (ssize_t got; (got = recv(ends[0], bytes, sizeof(bytes), 0)) > 0;) {
-    if (said.size() <= 4096) said.append(bytes, got);
+    if (recorded.size() <= 4096) recorded.append(bytes, got);
     send(ends[1], bytes, got, MSG_NOSIGNAL);
   }
   shutdown(ends[1], SHUT_RDWR);
   back.join();
 }
 
-TEST_F(Rendezvous, StrangersAreRefusedAndTheRunGoesOn) {
+TEST_F(GrpcCommunicator, RejectsUnauthenticatedPeers) {
   const uint16_t port = free_port(), proxy = free_port();
   const int listener = socket(AF_INET, SOCK_STREAM, 0);
-  sockaddr_in place{};
-  place.sin_family = AF_INET, place.sin_addr.s_addr = htonl(INADDR_LOOPBACK), place.sin_port = htons(proxy);
-  ASSERT_EQ(bind(listener, reinterpret_cast<const sockaddr*>(&place), sizeof(place)), 0);
+  sockaddr_in endpoint{};
+  endpoint.sin_family = AF_INET;
+  endpoint.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+  endpoint.sin_port = htons(proxy);
+  ASSERT_EQ(bind(listener, reinterpret_cast<const sockaddr*>(&endpoint), sizeof(endpoint)), 0);
   ASSERT_EQ(listen(listener, 4), 0);
-  const std::string log = testing::TempDir() + "strangers-" + std::to_string(port);
+  const std::string log = testing::TempDir() + "rejected-peers-" + std::to_string(port);
   const auto work = [](Communicator& processes) {
-    bool good = true;
+    bool ok = true;
     for (const auto begin = std::chrono::steady_clock::now();
          processes.broadcast(static_cast<int64_t>(std::chrono::steady_clock::now() - begin < Seconds(7)));)
-      good = good && all_to_all(processes, {100, 5000});
-    processes.finish();
+      ok = ok && all_to_all(processes, {100, 5000});
+    processes.final_barrier();
     processes.wait_for_root();
-    return good;
+    return ok;
   };
   const auto children = fork_all(5, [&](int number) {
     if (number == 0) {
       if (!std::freopen(log.c_str(), "w", stdout)) return false;
       std::setvbuf(stdout, nullptr, _IONBF, 0);
       const auto processes = open_server({"127.0.0.1", port}, 2, [](const JoinRequest&) { return std::string(); });
-      processes->watch(2);
+      processes->enable_fault_tolerance(2);
       return work(*processes);
     }
     const JoinRequest request{number == 1 ? "Aachen" : "Basel", number == 3 ? std::string(5 << 20, 'x') : ""};
     if (number <= 2) {
       const JoinResponse response = join_server({"127.0.0.1", number == 1 ? proxy : port}, request);
-      response.processes->watch(2);
+      response.processes->enable_fault_tolerance(2);
       return work(*response.processes);
     }
-    std::this_thread::sleep_for(Seconds(1));  // an impostor, and before it one who says too much
+    std::this_thread::sleep_for(Seconds(1));  // 3 sends an oversized request, 4 a duplicate name
     try {
       join_server({"127.0.0.1", port}, request);
     } catch (const Error& error) {
-      return number == 3 || std::string(error.what()).find("who is here already") != std::string::npos;
+      return number == 3 || std::string(error.what()).find("which is already connected") != std::string::npos;
     }
     return false;
   });
-  std::string said;
-  said.reserve(1 << 14);
-  std::thread listens([&] { overhear(listener, port, said); });
-  const int slow = knock(port);  // says one byte in a second of what every client says first
-  std::thread drips([&] {
+  std::string recorded;
+  recorded.reserve(1 << 14);
+  std::thread recorder([&] { record_connection(listener, port, recorded); });
+  const int slow = connect_raw(port);  // sends the HTTP/2 preface one byte at a time
+  std::thread slow_sender([&] {
     for (const char c : std::string("PRI * HTTP/2.0")) {
       if (send(slow, &c, 1, MSG_NOSIGNAL) != 1) return;
       std::this_thread::sleep_for(Seconds(0.6));
     }
   });
-  const int noisy = knock(port);
+  const int noisy = connect_raw(port);
   send(noisy, std::string(1000, 'x').data(), 1000, MSG_NOSIGNAL);
   EXPECT_TRUE(is_closed(noisy));
   std::this_thread::sleep_for(Seconds(2));
-  const int replay = knock(port);
-  EXPECT_GT(send(replay, said.data(), said.size(), MSG_NOSIGNAL), 4096);
-  drips.join();
+  const int replay = connect_raw(port);
+  EXPECT_GT(send(replay, recorded.data(), recorded.size(), MSG_NOSIGNAL), 4096);
+  slow_sender.join();
   EXPECT_TRUE(is_closed(slow));
-  expect_good(children);
-  listens.join();
+  expect_success(children);
+  recorder.join();
   close(replay);
   const std::string report = command_line::contents(log);
   std::filesystem::remove(log);
-  for (const char* name : {"Aachen", "Basel"})  // a replay and an impostor
-    EXPECT_NE(report.find(fmt::format("came as \"{}\", who is here already", name)), std::string::npos) << report;
+  for (const char* name : {"Aachen", "Basel"})  // the replay and the duplicate name
+    EXPECT_NE(report.find(fmt::format("tried to join as \"{}\", which is already connected", name)), std::string::npos)
+        << report;
 }
 
-TEST_F(Rendezvous, CertificatesSayWhoIsWho) {
+TEST_F(GrpcCommunicator, AuthenticatesSitesByCertificate) {
   if (std::system("command -v openssl >/dev/null") != 0) GTEST_SKIP() << "there is no openssl program here";
   std::string folder = testing::TempDir() + "keys-XXXXXX";
   ASSERT_NE(mkdtemp(folder.data()), nullptr);
@@ -337,138 +343,140 @@ TEST_F(Rendezvous, CertificatesSayWhoIsWho) {
     const std::string file = folder + "/" + name;
     return Address{"127.0.0.1", port, {file + ".crt", file + ".key", folder + "/ca.crt"}};
   };
-  const auto refused = [](const Address& where, const std::string& name, const std::string& says) {
+  const auto refused = [](const Address& where, const std::string& name, const std::string& expected) {
     try {
       join_server(where, {name, ""});
     } catch (const Error& error) {
-      if (std::string(error.what()).find(says) != std::string::npos) return true;
+      if (std::string(error.what()).find(expected) != std::string::npos) return true;
       fmt::print(stderr, "{}\n", error.what());
     }
     return false;
   };
-  expect_good(fork_all(5, [&](int number) {
+  expect_success(fork_all(5, [&](int number) {
     if (number == 0) {
       const auto processes = open_server(address("server"), 2, [](const JoinRequest&) { return std::string(); });
-      const bool good = all_to_all(*processes, {10, 3 << 20});
+      const bool ok = all_to_all(*processes, {10, 3 << 20});
       processes->wait_for_root();
-      return good;
+      return ok;
     }
-    if (number == 3) return refused({"127.0.0.1", port}, "site-1", "no server of agon's answered");
-    if (number == 4) return refused(address("other"), "site-1", "no server of agon's answered");
-    if (number == 2 && !refused(address("site-2"), "site-1", "its certificate is that of \"site-2\"")) return false;
+    if (number == 3) return refused({"127.0.0.1", port}, "site-1", "cannot connect to an agon server");
+    if (number == 4) return refused(address("other"), "site-1", "cannot connect to an agon server");
+    if (number == 2 && !refused(address("site-2"), "site-1", "its certificate was issued to \"site-2\"")) return false;
     if (number == 2) std::this_thread::sleep_for(Seconds(3));
     const std::string name = "site-" + std::to_string(number);
     const JoinResponse response = join_server(address(name), {name, ""});
-    const bool good = response.processes->rank() == number && all_to_all(*response.processes, {10, 3 << 20});
+    const bool ok = response.processes->rank() == number && all_to_all(*response.processes, {10, 3 << 20});
     response.processes->wait_for_root();
-    return good;
+    return ok;
   }));
   std::filesystem::remove_all(folder);
 }
 
-/// Aachen is killed, comes back as another process, and all meet it after the same iteration.
-TEST_F(Rendezvous, ASiteComesBack) {
+/// Aachen is killed and rejoins as a new process. All ranks see it rejoin in the same iteration.
+TEST_F(GrpcCommunicator, SiteRejoinsAfterFailure) {
   const uint16_t port = free_port();
   const Address address{"127.0.0.1", port};
   const auto work = [](Communicator& processes, int64_t iteration, bool dies) {
-    bool good = true;
-    for (bool met = false; !met || !processes.any(processes.rank() == 0 && iteration >= 2000); ++iteration) try {
+    bool ok = true;
+    for (bool rejoined = false; !rejoined || !processes.any(processes.rank() == 0 && iteration >= 2000); ++iteration)
+      try {
         if (iteration == 50 && dies) raise(SIGKILL);
         processes.sync_control(iteration, 0);
-        if (processes.returned() == std::vector<int>{1}) met = true;
-        if (met) good = good && processes.present(1) && processes.broadcast(iteration) == iteration;
+        if (processes.rejoined_ranks() == std::vector<int>{1}) rejoined = true;
+        if (rejoined) ok = ok && processes.is_connected(1) && processes.broadcast(iteration) == iteration;
         std::this_thread::sleep_for(Seconds(1e-4 * (1 + processes.rank())));
       } catch (const ProcessFailure&) {
         processes.reconfigure();
-        good = good && !processes.present(1) && processes.present(2);
+        ok = ok && !processes.is_connected(1) && processes.is_connected(2);
       }
-    processes.finish();
+    processes.final_barrier();
     processes.wait_for_root();
-    return good;
+    return ok;
   };
   const auto children = fork_all(4, [&](int number) {
     if (number == 0) {
       const auto processes = open_server(address, 2, [](const JoinRequest&) { return std::string(); });
-      processes->watch(0.5);
+      processes->enable_fault_tolerance(0.5);
       return work(*processes, 0, false);
     }
-    if (number == 3) std::this_thread::sleep_for(Seconds(1));  // comes when the first Aachen is dead
+    if (number == 3) std::this_thread::sleep_for(Seconds(1));  // joins after the first Aachen has died
     const JoinResponse response = join_server(address, {number == 2 ? "Basel" : "Aachen", ""});
-    response.processes->watch(0.5);
+    response.processes->enable_fault_tolerance(0.5);
     if ((response.iteration >= 0) != (number == 3)) return false;
     return work(*response.processes, std::max<int64_t>(0, response.iteration), number == 1);
   });
-  expect_good(children, 1);
+  expect_success(children, 1);
 }
 
-/// A process dies or stops while the others talk to it: they notice, agree, and go on.
-void lose_one(int signal) {
+/// Kills or suspends one rank during an exchange. The others must detect it, reconfigure and continue.
+void fail_one_rank(int signal) {
   const uint16_t port = free_port();
   constexpr int kSize = 4, kVictim = 2;
   const auto children = fork_all(kSize, [&](int rank) {
-    const auto processes = meet_at(port, rank, kSize);
-    processes->watch(0.5);
+    const auto processes = connect_at(port, rank, kSize);
+    processes->enable_fault_tolerance(0.5);
     try {
-      for (bool falls = rank == kVictim; all_to_all(*processes, {100, 200000}); falls = false)
-        if (falls) raise(signal);
+      for (bool fails = rank == kVictim; all_to_all(*processes, {100, 200000}); fails = false)
+        if (fails) raise(signal);
       return false;
-    } catch (const Evicted&) {  // a stopped process is not taken back
+    } catch (const Evicted&) {  // a launched rank cannot rejoin
       return rank == kVictim;
     } catch (const ProcessFailure&) {
     }
     processes->reconfigure();
-    bool good = !processes->present(kVictim) && processes->present(3) && processes->is_logging_rank() == (rank == 0);
-    for (int turn = 0; turn < 5; ++turn) good = good && all_to_all(*processes, {100, 1 << 20});
+    bool ok =
+        !processes->is_connected(kVictim) && processes->is_connected(3) && processes->is_logging_rank() == (rank == 0);
+    for (int turn = 0; turn < 5; ++turn) ok = ok && all_to_all(*processes, {100, 1 << 20});
     processes->barrier();
     processes->wait_for_root();
-    return good;
+    return ok;
   });
   if (signal == SIGSTOP) {
     std::this_thread::sleep_for(Seconds(2));
     kill(children[kVictim], SIGCONT);
   }
-  expect_good(children, signal == SIGKILL ? kVictim : -1);
+  expect_success(children, signal == SIGKILL ? kVictim : -1);
 }
 
-TEST_F(Rendezvous, WhoDiesIsLeftBehind) { lose_one(SIGKILL); }
-TEST_F(Rendezvous, WhoStopsIsLeftBehindAndRefused) { lose_one(SIGSTOP); }
+TEST_F(GrpcCommunicator, SurvivesKilledRank) { fail_one_rank(SIGKILL); }
+TEST_F(GrpcCommunicator, EvictsSuspendedRank) { fail_one_rank(SIGSTOP); }
 
-TEST_F(Rendezvous, TheFirstOnesDeathIsKnownToAll) {
+TEST_F(GrpcCommunicator, RootFailureReachesAllRanks) {
   const uint16_t port = free_port();
-  expect_good(fork_all(3,
-                       [&](int rank) {
-                         const auto processes = meet_at(port, rank, 3);
-                         processes->watch(0.5);
-                         try {
-                           all_to_all(*processes, {10});
-                           if (rank == 0) raise(SIGKILL);
-                           while (true) all_to_all(*processes, {10});
-                         } catch (const RootFailure&) {
-                           return processes->is_logging_rank() == (rank == 1);
-                         }
-                       }),
-              0);
+  expect_success(fork_all(3,
+                          [&](int rank) {
+                            const auto processes = connect_at(port, rank, 3);
+                            processes->enable_fault_tolerance(0.5);
+                            try {
+                              all_to_all(*processes, {10});
+                              if (rank == 0) raise(SIGKILL);
+                              while (true) all_to_all(*processes, {10});
+                            } catch (const RootFailure&) {
+                              return processes->is_logging_rank() == (rank == 1);
+                            }
+                          }),
+                 0);
 }
 
-TEST_F(Rendezvous, WhoAbandonsEndsAllWithItsCode) {
-  for (const int who : {0, 2}) {
+TEST_F(GrpcCommunicator, AbortPropagatesExitCode) {
+  for (const int aborting : {0, 2}) {
     const uint16_t port = free_port();
     const auto children = fork_all(3, [&](int rank) {
-      const auto processes = meet_at(port, rank, 3);
+      const auto processes = connect_at(port, rank, 3);
       all_to_all(*processes, {10});
-      if (rank == who) processes->abort(3);
+      if (rank == aborting) processes->abort(3);
       while (true) std::this_thread::sleep_for(Seconds(1));  // busy with something else
       return false;
     });
     for (pid_t child : children) {
       int status = 0;
       waitpid(child, &status, 0);
-      EXPECT_TRUE(WIFEXITED(status) && WEXITSTATUS(status) == 3) << who;
+      EXPECT_TRUE(WIFEXITED(status) && WEXITSTATUS(status) == 3) << aborting;
     }
   }
 }
 
-TEST(Environment, SaysWhereToMeet) {
+TEST(Environment, ParsesRendezvous) {
   const std::vector<std::string> names = {
       "MASTER_ADDR",          "MASTER_PORT",         "WORLD_SIZE",   "RANK",
       "SLURM_NTASKS",         "SLURM_PROCID",        "SLURM_JOB_ID", "TORCHELASTIC_RUN_ID",
@@ -476,7 +484,7 @@ TEST(Environment, SaysWhereToMeet) {
   const auto with = [&](const std::vector<std::pair<std::string, std::string>>& variables) {
     for (const std::string& name : names) unsetenv(name.c_str());
     for (const auto& [name, value] : variables) setenv(name.c_str(), value.c_str(), 1);
-    return rendezvous_of_environment();
+    return rendezvous_from_env();
   };
   EXPECT_FALSE(with({}));
   EXPECT_FALSE(with({{"RANK", "1"}, {"WORLD_SIZE", "2"}}));
@@ -494,7 +502,7 @@ TEST(Environment, SaysWhereToMeet) {
                   {"TORCHELASTIC_RUN_ID", "x"}})
                 ->address.port,
             29501)
-      << "torchrun has the port itself";
+      << "torchrun itself listens at MASTER_PORT";
   const auto mpirun = with({{"MASTER_ADDR", "node1"},
                             {"MASTER_PORT", "29500"},
                             {"OMPI_COMM_WORLD_SIZE", "4"},
@@ -511,8 +519,8 @@ TEST(Environment, SaysWhereToMeet) {
   EXPECT_EQ(slurm->rank, 3);
   EXPECT_EQ(slurm->size, 4);
   EXPECT_NE(slurm->job.find("77"), std::string::npos);
-  const auto refused = [&](const std::vector<std::pair<std::string, std::string>>& variables, const char* says) {
-    expect_refused({{says, [&] { with(variables); }, says, ErrorCode::kUsage}});
+  const auto refused = [&](const std::vector<std::pair<std::string, std::string>>& variables, const char* expected) {
+    expect_refused({{expected, [&] { with(variables); }, expected, ErrorCode::kUsage}});
   };
   refused({{"MASTER_ADDR", "node1"}, {"RANK", "0"}}, "not WORLD_SIZE");
   refused({{"MASTER_ADDR", "node1"}, {"RANK", "0"}, {"WORLD_SIZE", "2"}}, "not MASTER_PORT");
