@@ -1,4 +1,4 @@
-// Data that stay at their sites: what each has, whether they fit together, and whose samples are in this process.
+// Datasets that belong to sites: loading, metadata, and compatibility checks.
 #include "datasets/sites.h"
 
 #include <algorithm>
@@ -15,12 +15,12 @@ namespace {
 
 namespace fs = std::filesystem;
 
-bool by_name(const std::string& a, const std::string& b) { return strverscmp(a.c_str(), b.c_str()) < 0; }
+bool natural_less(const std::string& a, const std::string& b) { return strverscmp(a.c_str(), b.c_str()) < 0; }
 
 bool is_packed(const std::string& path) { return path.ends_with(".safetensors"); }
 
-/// What is in a folder of data, but for hidden files and the test splits beside packed training sets.
-std::vector<std::string> data_in(const fs::path& folder) {
+/// Lists `folder` in natural order, without hidden files and the test splits of packed datasets.
+std::vector<std::string> list_data_paths(const fs::path& folder) {
   std::vector<std::string> paths;
   std::error_code error;
   for (const auto& entry : fs::directory_iterator(folder, error))
@@ -30,7 +30,7 @@ std::vector<std::string> data_in(const fs::path& folder) {
   for (const std::string& path : paths)
     if (is_packed(path)) tests.push_back(test_sibling(path));
   std::erase_if(paths, [&](const std::string& path) { return std::count(tests.begin(), tests.end(), path) > 0; });
-  std::sort(paths.begin(), paths.end(), by_name);
+  std::sort(paths.begin(), paths.end(), natural_less);
   return paths;
 }
 
@@ -40,15 +40,15 @@ std::string name_of(const std::string& path) {
   return utf8_text((is_packed(path) ? last.stem() : last).string());
 }
 
-/// Samples of several datasets, one after the other. Those of a single one are not copied.
-Dataset joined(const std::vector<Dataset>& parts) {
+/// Concatenates datasets. A single dataset is returned without copying.
+Dataset concatenate(const std::vector<Dataset>& parts) {
   if (parts.size() == 1) return parts.front();
   const Dataset& first = parts.front();
   DatasetContents all{.name = first.name(),
                       .channels = first.channels(),
                       .height = first.height(),
                       .width = first.width(),
-                      .checksum = 0};  // Holdings have those of the parts
+                      .checksum = 0};  // DatasetMetadata keeps the checksums of the parts
   for (const Dataset& part : parts) {
     all.count += part.count();
     all.labels.insert(all.labels.end(), part.labels().begin(), part.labels().end());
@@ -60,7 +60,8 @@ Dataset joined(const std::vector<Dataset>& parts) {
     memory->reserve(all.count * first.values_per_item());
     for (const Dataset& part : parts)
       memory->insert(memory->end(), values_of(part), values_of(part) + part.count() * part.values_per_item());
-    all_values = memory->data(), all.storage = memory;
+    all_values = memory->data();
+    all.storage = memory;
   };
   if (first.is_points())
     append(all.points, [](const Dataset& part) { return part.points(); });
@@ -74,8 +75,8 @@ std::string shape_text(const DatasetMetadata& site) {
                      site.points ? "points" : "images", site.channels, site.height, site.width);
 }
 
-/// Error(kData) says in what samples differ so that nobody can train on both.
-void check_alike(const DatasetMetadata& known, const std::string& known_place, const DatasetMetadata& found,
+/// Throws Error(kData) if two datasets differ in sample shape, type or class names.
+void check_compatible(const DatasetMetadata& known, const std::string& known_place, const DatasetMetadata& found,
                  const std::string& place) {
   if (shape_text(found) != shape_text(known))
     fail(ErrorCode::kData, "expected {} as in {}, found {} in {}", shape_text(known), known_place, shape_text(found),
@@ -83,8 +84,7 @@ void check_alike(const DatasetMetadata& known, const std::string& known_place, c
   for (size_t label = 0; label < std::min(known.classes.size(), found.classes.size()); ++label)
     if (found.classes[label] != known.classes[label])
       fail(ErrorCode::kData,
-           "expected class {} to be \"{}\" as in {}, found \"{}\" in {}; who has no images of a class makes an empty "
-           "folder for it",
+           "expected class {} to be \"{}\" as in {}, found \"{}\" in {}; all sites need the same class folders, so add an empty folder for each class without images",
            label, known.classes[label], known_place, found.classes[label], place);
 }
 
@@ -100,7 +100,7 @@ DatasetMetadata metadata_of(const Dataset& data) {
   return one;
 }
 
-/// Adds the workers of `more`. All have as many classes as the one with most.
+/// Appends the workers of `more`, and pads all class counts to the longest class list.
 void add_workers(DatasetMetadata& all, const DatasetMetadata& more) {
   if (more.classes.size() > all.classes.size()) all.classes = more.classes;
   all.workers.insert(all.workers.end(), more.workers.begin(), more.workers.end());
@@ -118,7 +118,7 @@ void check_metadata(const Site& site) {
     fail(ErrorCode::kData, "expected {} workers, got {} in the metadata of site {}; create the site with load_site()",
          site.data.size(), metadata.workers.size(), metadata.site);
   for (const Dataset& data : site.data)
-    check_alike(metadata_of(data), data.name(), metadata, "the metadata of site " + metadata.site);
+    check_compatible(metadata_of(data), data.name(), metadata, "the metadata of site " + metadata.site);
 }
 
 }  // namespace
@@ -134,47 +134,49 @@ std::string DatasetMetadata::to_json() const {
 }
 
 DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
-  DatasetMetadata read;
+  DatasetMetadata parsed;
   int64_t total = 0;
-  bool good = true;
-  const auto sane = [](int64_t number, int64_t min) { return number >= min && number <= INT32_MAX; };
+  bool valid = true;
+  const auto in_range = [](int64_t number, int64_t min) { return number >= min && number <= INT32_MAX; };
   try {
     const nlohmann::json json = nlohmann::json::parse(text);
-    json.at("site").get_to(read.site);
+    json.at("site").get_to(parsed.site);
     const auto shape = json.at("shape").get<std::array<int64_t, 3>>();
-    read.channels = shape[0], read.height = shape[1], read.width = shape[2];
-    json.at("points").get_to(read.points);
-    json.at("classes").get_to(read.classes);
-    json.at("workers").get_to(read.workers);
-    json.at("checksum").get_to(read.checksum);
-    json.at("checksums").get_to(read.checksums);
-    good = read.checksums.size() == read.workers.size();
-    for (const int64_t side : shape) good = good && sane(side, 1);
+    parsed.channels = shape[0];
+    parsed.height = shape[1];
+    parsed.width = shape[2];
+    json.at("points").get_to(parsed.points);
+    json.at("classes").get_to(parsed.classes);
+    json.at("workers").get_to(parsed.workers);
+    json.at("checksum").get_to(parsed.checksum);
+    json.at("checksums").get_to(parsed.checksums);
+    valid = parsed.checksums.size() == parsed.workers.size();
+    for (const int64_t side : shape) valid = valid && in_range(side, 1);
   } catch (const nlohmann::json::exception&) {
-    good = false;
+    valid = false;
   }
-  for (const std::vector<int64_t>& counts : read.workers) {
-    good = good && counts.size() == std::max<size_t>(1, read.classes.size());
-    for (const int64_t count : counts) good = good && sane(count, 0) && sane(total += count, 0);
+  for (const std::vector<int64_t>& counts : parsed.workers) {
+    valid = valid && counts.size() == std::max<size_t>(1, parsed.classes.size());
+    for (const int64_t count : counts) valid = valid && in_range(count, 0) && in_range(total += count, 0);
   }
-  // Names appear in sentences and in names of files.
+  // Names end up in messages and file names.
   const auto printable = [](const std::string& name) { return name.find_first_of("\n\r\x1b") == std::string::npos; };
-  good = good && !read.site.empty() && read.site.size() <= 100 && read.site.find('/') == std::string::npos &&
-         printable(read.site) && std::all_of(read.classes.begin(), read.classes.end(), printable);
-  if (!good || total == 0)
-    fail(ErrorCode::kData, "a site does not say what data it has as this version of agon does; use the same version");
-  return read;
+  valid = valid && !parsed.site.empty() && parsed.site.size() <= 100 && parsed.site.find('/') == std::string::npos &&
+         printable(parsed.site) && std::all_of(parsed.classes.begin(), parsed.classes.end(), printable);
+  if (!valid || total == 0)
+    fail(ErrorCode::kData, "invalid dataset metadata for a site: expected at least one sample, printable class names, and a site name of 1 to 100 characters without \"/\"; check the names, and that all machines run the same agon release");
+  return parsed;
 }
 
 Site load_site(const std::string& path, std::string name) {
   std::error_code ignored;
   std::vector<std::string> files;
   if (fs::is_directory(path, ignored)) {
-    const std::vector<std::string> all = data_in(path);
+    const std::vector<std::string> all = list_data_paths(path);
     std::copy_if(all.begin(), all.end(), std::back_inserter(files), is_packed);
     for (const std::string& other : all)
       if (!files.empty() && fs::is_directory(other, ignored))
-        fail(ErrorCode::kData, "expected packed files alone in {}, a worker's each, found the folder {} beside them",
+        fail(ErrorCode::kData, "expected only packed files (one per worker) in {}, found the folder {} as well; move it out",
              path, fs::path(other).filename().string());
   }
   if (files.empty()) files = {path};
@@ -185,7 +187,7 @@ Site load_site(const std::string& path, std::string name) {
     if (site.data.size() == 1) {
       site.metadata = worker;
     } else {
-      check_alike(site.metadata, files.front(), worker, file);
+      check_compatible(site.metadata, files.front(), worker, file);
       add_workers(site.metadata, worker);
     }
   }
@@ -195,15 +197,15 @@ Site load_site(const std::string& path, std::string name) {
 
 std::vector<Site> load_sites(const std::string& folder) {
   std::vector<Site> sites;
-  for (const std::string& path : data_in(folder)) sites.push_back(load_site(path));
+  for (const std::string& path : list_data_paths(folder)) sites.push_back(load_site(path));
   if (sites.empty()) fail(ErrorCode::kData, "expected a file or folder for each site in {}, found none", folder);
   return sites;
 }
 
 Sites::Sites(std::vector<Site> sites) {
   std::sort(sites.begin(), sites.end(),
-            [](const Site& a, const Site& b) { return by_name(a.metadata.site, b.metadata.site); });
-  std::vector<Dataset> here;
+            [](const Site& a, const Site& b) { return natural_less(a.metadata.site, b.metadata.site); });
+  std::vector<Dataset> local;
   int32_t next = 0;
   for (const Site& site : sites) {
     check_metadata(site);
@@ -212,8 +214,8 @@ Sites::Sites(std::vector<Site> sites) {
       all_ = metadata;
     } else {
       if (metadata_.back().site == metadata.site)
-        fail(ErrorCode::kData, "two sites are called {}; expected a name of its own for each", metadata.site);
-      check_alike(all_, metadata_.size() > 1 ? "the other sites" : "site " + metadata_.front().site, metadata,
+        fail(ErrorCode::kData, "two sites are named {}; give each site a unique name", metadata.site);
+      check_compatible(all_, metadata_.size() > 1 ? "the other sites" : "site " + metadata_.front().site, metadata,
                   "site " + metadata.site);
       add_workers(all_, metadata);
     }
@@ -225,9 +227,9 @@ Sites::Sites(std::vector<Site> sites) {
       std::iota(shard.begin(), shard.end(), next);
       next += static_cast<int32_t>(shard.size());
     }
-    here.insert(here.end(), site.data.begin(), site.data.end());
+    local.insert(local.end(), site.data.begin(), site.data.end());
   }
-  if (!here.empty()) here_ = joined(here);
+  if (!local.empty()) local_dataset_ = concatenate(local);
 }
 
 const std::string& Sites::site_of(int64_t worker) const {
@@ -236,17 +238,17 @@ const std::string& Sites::site_of(int64_t worker) const {
   return site->site;
 }
 
-DataSource at_sites(std::vector<Site> sites, const DataSource* to_score) {
+DataSource sites_data_source(std::vector<Site> sites, const DataSource* eval_data) {
   const auto all = std::make_shared<const Sites>(std::move(sites));
   const DatasetMetadata& common = all->all();
   DataSource source;
-  if (to_score) {
-    DatasetMetadata scored = metadata_of(to_score->train);
-    if (scored.classes.empty() || common.classes.empty()) scored.classes = common.classes;  // samples can be compared
+  if (eval_data) {
+    DatasetMetadata evaluation = metadata_of(eval_data->train);
+    if (evaluation.classes.empty() || common.classes.empty()) evaluation.classes = common.classes;  // evaluation needs no labels
     const std::string place =
-        fmt::format("the data to score with, {} (the server can do without: --set data.path=)", to_score->train.name());
-    check_alike(scored, place, common, "site " + all->metadata().front().site);
-    source = *to_score;
+        fmt::format("the evaluation data {} (--set data.path= on the server disables evaluation)", eval_data->train.name());
+    check_compatible(evaluation, place, common, "site " + all->metadata().front().site);
+    source = *eval_data;
   } else {
     source.train = Dataset::none(fmt::format("{} sites", all->metadata().size()), common.channels, common.height,
                                  common.width, common.points);

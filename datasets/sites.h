@@ -9,59 +9,64 @@
 
 namespace agon {
 
-/// What a site has to train on, as the server and the other sites may know it: numbers and names, no sample.
+/// Describes a site's dataset to the server and the other sites: shapes, names, counts and checksums, but no samples.
 struct DatasetMetadata {
-  std::string site;
-  int64_t channels = 0, height = 0, width = 0;
-  bool points = false;                        ///< F32 points; otherwise U8 images
-  std::vector<std::string> classes;           ///< their names; empty: unlabeled
-  std::vector<std::vector<int64_t>> workers;  ///< samples of each class at each worker; without labels one number
-  uint64_t checksum = 0;                      ///< of all its samples
-  std::vector<uint64_t> checksums;            ///< of each worker's
+  std::string site;                           ///< site name
+  int64_t channels = 0;                       ///< C of a sample [C, H, W]
+  int64_t height = 0;                         ///< H
+  int64_t width = 0;                          ///< W
+  bool points = false;                        ///< true: F32 points; false: U8 images
+  std::vector<std::string> classes;           ///< class names; empty if unlabeled
+  std::vector<std::vector<int64_t>> workers;  ///< sample counts [workers][classes], or [workers][1] if unlabeled
+  uint64_t checksum = 0;                      ///< checksum of all samples
+  std::vector<uint64_t> checksums;            ///< [workers], checksum of each worker's samples
 
+  /// Serializes the metadata for a join request or a run manifest.
   std::string to_json() const;
-  static DatasetMetadata from_json(const std::string& text);  ///< Error(kData) if it is none
+  /// Parses and validates untrusted output of to_json(). Throws Error(kData) if it is invalid.
+  static DatasetMetadata from_json(const std::string& text);
 };
 
-/// A place that owns data: one dataset for each of its workers. Of a site that is elsewhere only the holdings are
-/// here.
+/// Holds the data of one site (a client, in federated learning terms).
 struct Site {
-  DatasetMetadata metadata;
-  std::vector<Dataset> data;
+  DatasetMetadata metadata;   ///< known to all processes
+  std::vector<Dataset> data;  ///< one dataset per worker; empty if the site is in another process
 };
 
-/// The site at `path`: a dataset for one worker, or a folder of packed ones, as `agon data split` writes it, for as
-/// many workers. Without a name, it is that of the file or folder. Error(kData) as from load_data().
+/// Loads the site at `path`: a dataset for one worker, or a folder with one packed file per worker, as `agon data split`
+/// writes it. `name` defaults to the name of the file or folder. Throws Error(kData) like load_data().
 Site load_site(const std::string& path, std::string name = "");
 
-/// Data that belong to sites. Workers are numbered by the names of the sites, then by those of their files; numbers in
-/// names count as numbers.
+/// Loads one site from each file or subfolder in `folder`, all into this process. Throws Error(kData) if there is none.
+std::vector<Site> load_sites(const std::string& folder);
+
+/// Combines the sites of a run. Workers are numbered by site name, then by file name, in natural order (2 before 10).
 class Sites {
  public:
-  /// Error(kData) if the data of two sites do not fit together.
+  /// Sorts and merges `sites`. Throws Error(kData) if they differ in sample shape or classes, or share a name.
   explicit Sites(std::vector<Site> sites);
 
-  const std::vector<DatasetMetadata>& metadata() const { return metadata_; }  ///< in that order
-  /// What all have in common; its classes are those of the site that has most, and its workers those of all sites.
+  /// Returns the metadata of each site, in worker order.
+  const std::vector<DatasetMetadata>& metadata() const { return metadata_; }
+  /// Returns the merged metadata: the common shape, the longest class list, and the workers of all sites.
   const DatasetMetadata& all() const { return all_; }
-  /// The name of a worker's site.
+  /// Returns the name of the site that owns `worker`.
   const std::string& site_of(int64_t worker) const;
 
-  const Dataset& local_workers() const { return here_; }     ///< the samples in this process
-  const Partition& partition() const { return partition_; }  ///< whose they are; workers elsewhere have none of them
+  /// Returns the concatenated samples of the workers in this process.
+  const Dataset& local_dataset() const { return local_dataset_; }
+  /// Returns each worker's indices into local_dataset(). The shards of remote workers are empty.
+  const Partition& partition() const { return partition_; }
 
  private:
   std::vector<DatasetMetadata> metadata_;
   DatasetMetadata all_;
-  Dataset here_;
+  Dataset local_dataset_;
   Partition partition_;
 };
 
-/// A run's data: those of the sites, and data to score with, if there are any. Error(kData) if they do not fit
-/// together.
-DataSource at_sites(std::vector<Site> sites, const DataSource* to_score);
-
-/// The sites in `folder`, one for each file or folder there, all in this process.
-std::vector<Site> load_sites(const std::string& folder);
+/// Builds the data source of a run that trains on `sites` and evaluates on `eval_data`, which may be null. Throws
+/// Error(kData) if they are incompatible.
+DataSource sites_data_source(std::vector<Site> sites, const DataSource* eval_data);
 
 }  // namespace agon

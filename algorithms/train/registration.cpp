@@ -1,4 +1,4 @@
-// How a server and its sites come to the same settings, which depend on numbers that only the sites know.
+// Site registration: the server resolves the settings from the sites' metadata and sends them in a run manifest.
 #include "algorithms/train/registration.h"
 
 #include <spdlog/spdlog.h>
@@ -20,7 +20,7 @@ std::vector<Site> remote_sites(const std::vector<DatasetMetadata>& all) {
 
 namespace {
 
-/// Throws what does not fit, as the run would later.
+/// Constructs the algorithm without data, to raise configuration errors before the run starts.
 void check_run(const Settings& settings, const DataSource& data) {
   TrainContext trial(settings, shape_of(data));
   algorithm_kind(settings.text("algorithm.name")).make(trial);
@@ -77,8 +77,8 @@ void check_own_placement(const RunSetup& run, const DatasetMetadata& own, int ra
 }  // namespace
 
 void check_usable(const Settings& settings, const std::vector<DatasetMetadata>& sites,
-                  const std::optional<DataSource>& to_score) {
-  const DataSource data = sites_data_source(remote_sites(sites), to_score ? &*to_score : nullptr);
+                  const std::optional<DataSource>& eval_data) {
+  const DataSource data = sites_data_source(remote_sites(sites), eval_data ? &*eval_data : nullptr);
   try {
     const DataShape shape = shape_of(data);
     const GanConfig gan = make_gan_config(settings, shape.sample, shape.classes);
@@ -88,76 +88,80 @@ void check_usable(const Settings& settings, const std::vector<DatasetMetadata>& 
   }
 }
 
-std::string make_manifest(const std::vector<DatasetMetadata>& sites, const Settings& settings,
-                          const std::optional<DataSource>& to_score, bool resumes) {
-  std::map<std::string, int64_t> ranks;
-  for (const DatasetMetadata& site : sites) ranks[site.site] = std::ssize(ranks) + 1;
-  const DataSource data = sites_data_source(remote_sites(sites), to_score ? &*to_score : nullptr);
-  nlohmann::json manifest;
-  std::vector<int64_t> places;
-  for (const DatasetMetadata& site : data.sites->metadata()) {
-    places.insert(places.end(), site.workers.size(), ranks[site.site]);
-    manifest["sites"].push_back(site.to_json());
-  }
-  Settings settled = settings;
-  settled.set_integer("world.workers", std::ssize(places));
-  settled.set_text("world.transport", "host");  // NCCL has connections of its own, which nobody encrypts
-  settled.set("world.ranks=" + nlohmann::json(places).dump());
-  check_run(settled, data);
-  manifest["settings"] = settled.to_toml();
-  manifest["resumes"] = resumes;
-  return json_text(manifest);
+std::string RunManifest::to_json() const {
+  std::vector<std::string> entries;
+  for (const DatasetMetadata& site : sites) entries.push_back(site.to_json());
+  return json_text({{"sites", entries}, {"settings", settings}, {"resumes", resumes}});
 }
 
-std::string broadcast_manifest(Communicator& processes, const std::function<std::string()>& manifest) {
-  std::string text;
+RunManifest RunManifest::from_json(const std::string& text) {
+  RunManifest manifest;
   try {
-    text = manifest();
-  } catch (const Error& error) {
-    processes.broadcast(json_text({{"error", error.what()}, {"fault", error.exit_code()}}));
-    processes.barrier();  // all have said it
-    throw;
-  }
-  return processes.broadcast(text);
-}
-
-std::string receive_manifest(Communicator& processes) {
-  const std::string told = processes.broadcast(std::string());
-  // make_run_setup() reports invalid JSON.
-  const nlohmann::json json = nlohmann::json::parse(told, nullptr, /*allow_exceptions=*/false);
-  if (json.contains("error")) {
-    if (!json.at("error").is_string() || !json.contains("fault") || !json.at("fault").is_number_integer() ||
-        json.at("fault") < 1 || json.at("fault") > 255)
-      fail_malformed_manifest("an error without a message or a nonzero exit code");
-    spdlog::error("{}", json.at("error").get<std::string>());
-    processes.barrier();
-    try {
-      processes.barrier();  // nobody leaves before the server ends all processes
-    } catch (const Error&) {
-    }
-    processes.abort(json.at("fault").get<int>());
-  }
-  return told;
-}
-
-namespace {
-
-RunSetup run_of(const std::string& manifest, const std::vector<std::string>& overrides, const Site* own,
-                const DataSource* to_score) {
-  std::vector<Site> sites;
-  std::string settings;
-  bool resumes = false;
-  try {
-    const nlohmann::json told = nlohmann::json::parse(manifest);
-    for (const std::string& metadata : told.at("sites").get<std::vector<std::string>>())
-      sites.push_back({DatasetMetadata::from_json(metadata), {}});
-    told.at("settings").get_to(settings);
-    told.at("resumes").get_to(resumes);
+    const nlohmann::json json = nlohmann::json::parse(text);
+    for (const std::string& entry : json.at("sites").get<std::vector<std::string>>())
+      manifest.sites.push_back(DatasetMetadata::from_json(entry));
+    json.at("settings").get_to(manifest.settings);
+    json.at("resumes").get_to(manifest.resumes);
   } catch (const nlohmann::json::exception& error) {
     fail_malformed_manifest(error.what());
   } catch (const Error&) {
     fail_malformed_manifest("invalid dataset metadata");
   }
+  return manifest;
+}
+
+RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Settings& settings,
+                          const std::optional<DataSource>& eval_data, bool resumes) {
+  std::map<std::string, int64_t> ranks;
+  for (const DatasetMetadata& site : sites) ranks[site.site] = std::ssize(ranks) + 1;
+  const DataSource data = sites_data_source(remote_sites(sites), eval_data ? &*eval_data : nullptr);
+  std::vector<int64_t> worker_ranks;
+  for (const DatasetMetadata& site : data.sites->metadata())
+    worker_ranks.insert(worker_ranks.end(), site.workers.size(), ranks[site.site]);
+  Settings resolved = settings;
+  resolved.set_integer("world.workers", std::ssize(worker_ranks));
+  resolved.set_text("world.transport", "host");  // NCCL would open its own, unencrypted connections
+  resolved.set("world.ranks=" + nlohmann::json(worker_ranks).dump());
+  check_run(resolved, data);
+  return {data.sites->metadata(), resolved.to_toml(), resumes};
+}
+
+RunManifest broadcast_manifest(Communicator& processes, const std::function<RunManifest()>& make) {
+  std::string text;
+  try {
+    text = make().to_json();
+  } catch (const Error& error) {
+    processes.broadcast(json_text({{"error", error.what()}, {"exit_code", error.exit_code()}}));
+    processes.barrier();  // every site has logged the error
+    throw;
+  }
+  return RunManifest::from_json(processes.broadcast(text));
+}
+
+RunManifest receive_manifest(Communicator& processes) {
+  const std::string message = processes.broadcast(std::string());
+  // RunManifest::from_json() reports invalid JSON.
+  const nlohmann::json json = nlohmann::json::parse(message, nullptr, /*allow_exceptions=*/false);
+  if (json.contains("error")) {
+    if (!json.at("error").is_string() || !json.contains("exit_code") || !json.at("exit_code").is_number_integer() ||
+        json.at("exit_code") < 1 || json.at("exit_code") > 255)
+      fail_malformed_manifest("an error without a message or a nonzero exit code");
+    spdlog::error("{}", json.at("error").get<std::string>());
+    processes.barrier();
+    try {
+      processes.barrier();  // never completes: waits until the server aborts the run
+    } catch (const Error&) {
+    }
+    processes.abort(json.at("exit_code").get<int>());
+  }
+  return RunManifest::from_json(message);
+}
+
+namespace {
+
+RunSetup setup_from(const RunManifest& manifest, const std::vector<std::string>& overrides, const Site* own,
+                const DataSource* eval_data) {
+  std::vector<Site> sites = remote_sites(manifest.sites);
   if (own) {
     // Buffer sizes and sample indices are derived from this entry. sites_data_source() checks the other entries against
     // it.
@@ -165,22 +169,22 @@ RunSetup run_of(const std::string& manifest, const std::vector<std::string>& ove
     for (Site& site : sites)
       if (site.metadata.site == own->metadata.site) site = *own;
   }
-  return {resolve_settings(settings, "what the server says", overrides), sites_data_source(std::move(sites), to_score),
-          resumes};
+  return {resolve_settings(manifest.settings, "the server's run manifest", overrides), sites_data_source(std::move(sites), eval_data),
+          manifest.resumes};
 }
 
 }  // namespace
 
-RunSetup make_run_setup(const std::string& manifest, const std::optional<DataSource>& to_score) {
-  return run_of(manifest, {}, nullptr, to_score ? &*to_score : nullptr);
+RunSetup make_run_setup(const RunManifest& manifest, const std::optional<DataSource>& eval_data) {
+  return setup_from(manifest, {}, nullptr, eval_data ? &*eval_data : nullptr);
 }
 
-RunSetup make_run_setup(const std::string& manifest, const Site& own, int rank, const std::string& device) {
-  RunSetup run = run_of(manifest, {"run.device=" + device, "run.threads=0"}, &own, nullptr);
+RunSetup make_run_setup(const RunManifest& manifest, const Site& own, int rank, const std::string& device) {
+  RunSetup run = setup_from(manifest, {"run.device=" + device, "run.threads=0"}, &own, nullptr);
   check_own_placement(run, own.metadata, rank);
   run.settings.set_text("data.path", "");
   if (run.settings.integer("run.keep_checkpoints") > 2)
-    run.settings.set_integer("run.keep_checkpoints", 2);  // own disk
+    run.settings.set_integer("run.keep_checkpoints", 2);  // bounds the site's disk usage
   return run;
 }
 

@@ -11,36 +11,49 @@
 
 namespace agon {
 
-/// Sites of which only the holdings are known here.
-std::vector<Site> elsewhere(const std::vector<DatasetMetadata>& all);
+/// Returns sites that have the given metadata and no local data.
+std::vector<Site> remote_sites(const std::vector<DatasetMetadata>& all);
 
-/// Error(kData) if a run with these settings cannot use the data that these sites have: they differ from each other's
-/// or from those to score with, or the networks are not made for them.
+/// Checks that a run with `settings` can train on `sites`. Throws Error(kData) if their datasets are incompatible with
+/// each other, with `eval_data` or with the networks.
 void check_usable(const Settings& settings, const std::vector<DatasetMetadata>& sites,
-                  const std::optional<DataSource>& to_score);
+                  const std::optional<DataSource>& eval_data);
 
-/// What a run over sites is made from at each of its processes.
-struct SharedRun {
-  Settings settings;
-  DataSource data;
-  bool resumes = false;  ///< from the newest checkpoint
+/// Holds what the server sends to every site. A site can set up the run from it at any time, also when it rejoins.
+struct RunManifest {
+  std::vector<DatasetMetadata> sites;  ///< all sites, in worker order
+  std::string settings;                ///< resolved settings as TOML; world.ranks places each worker on its site
+  bool resumes = false;                ///< resume from the latest checkpoint
+
+  /// Serializes the manifest. Bump kProtocolVersion (engine/comm/grpc/stream.h) if the format changes.
+  std::string to_json() const;
+  /// Parses untrusted output of to_json(). Throws Error(kData) if it is malformed.
+  static RunManifest from_json(const std::string& text);
 };
 
-/// What the server tells the sites: its settings, in which workers are at their sites, and everybody's holdings. A site
-/// can make its SharedRun from it at any time. `sites` are in the order of their ranks, from 1. Throws Error if there
-/// can be no such run.
-std::string make_manifest(const std::vector<DatasetMetadata>& sites, const Settings& settings,
-                          const std::optional<DataSource>& to_score, bool resumes);
+/// Builds the manifest for `sites`, which are listed in rank order from rank 1. Throws Error if the algorithm cannot run
+/// with these settings and data.
+RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Settings& settings,
+                          const std::optional<DataSource>& eval_data, bool resumes);
 
-/// Called by all at the same time, and the invitation at all. If making it throws, the server throws that Error, and
-/// the sites say the same and end.
-std::string broadcast_manifest(Communicator& processes, const std::function<std::string()>& manifest);
-std::string receive_manifest(Communicator& processes);
+/// Broadcasts the result of `make` from the server and returns it. Collective: the sites call receive_manifest(). If
+/// `make` throws, broadcasts the error instead and rethrows it.
+RunManifest broadcast_manifest(Communicator& processes, const std::function<RunManifest()>& make);
+/// Receives the manifest on a site. If the server sends an error instead, logs it and exits with its code. Throws
+/// Error(kData) if the message is malformed.
+RunManifest receive_manifest(Communicator& processes);
 
-/// The run at the server.
-SharedRun shared_run(const std::string& manifest, const std::optional<DataSource>& to_score);
-/// Builds the run of the site `own`, which has `rank` and trains on `device`. The manifest (`invitation`) is untrusted.
-/// Throws Error(kData) if it is malformed, misstates the site's dataset or workers, or lists an incompatible dataset.
-SharedRun shared_run(const std::string& manifest, const Site& own, int rank, const std::string& device);
+/// Holds what one process needs to construct its Trainer in a run over sites.
+struct RunSetup {
+  Settings settings;     ///< the server's settings, with this process's overrides
+  DataSource data;       ///< metadata of all sites, and the samples in this process
+  bool resumes = false;  ///< resume from the latest checkpoint
+};
+
+/// Builds the server's setup.
+RunSetup make_run_setup(const RunManifest& manifest, const std::optional<DataSource>& eval_data);
+/// Builds the setup of the site `own`, which has `rank` and trains on `device`. The manifest is untrusted. Throws
+/// Error(kData) if it misstates the site's dataset or workers, or lists an incompatible dataset.
+RunSetup make_run_setup(const RunManifest& manifest, const Site& own, int rank, const std::string& device);
 
 }  // namespace agon

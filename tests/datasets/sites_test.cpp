@@ -1,4 +1,4 @@
-// Workers whose data belong to sites: numbers, sizes, and what does not fit together.
+// Site datasets: worker numbering, compatibility checks, run manifests and checkpoint parts.
 #include "datasets/sites.h"
 
 #include "algorithms/train/registration.h"
@@ -10,7 +10,7 @@
 namespace agon::training {
 namespace {
 
-/// A few rows per class of a packed set of 4 x 4 images.
+/// Returns `count` gray images of side x side pixels with alternating labels.
 DataSource images(int64_t count, int64_t side = 4, std::vector<std::string> names = {"cat", "dog"}) {
   const auto pixels = std::make_shared<std::string>(counting(static_cast<size_t>(count * side * side)));
   DatasetContents contents{.name = "made",
@@ -25,8 +25,8 @@ DataSource images(int64_t count, int64_t side = 4, std::vector<std::string> name
   return {.train = Dataset(std::move(contents))};
 }
 
-/// The split into shards that a run makes, and the same shards as the data of sites.
-TEST(Sites, TrainAsThePartitionThatTheyWereSplitBy) {
+/// A run that partitions a dataset equals a run over sites that hold the same shards.
+TEST(Sites, MatchEquivalentPartition) {
   const ScratchFolder folder;
   const Settings settings = settings_of(kRing, {"world.workers=12", "run.iterations=30", "data.partition=quantity"});
   const DataSource all = data_of(settings, 2000);
@@ -35,17 +35,17 @@ TEST(Sites, TrainAsThePartitionThatTheyWereSplitBy) {
   EXPECT_EQ(sites.sites->metadata()[2].site, "worker-2");
   EXPECT_EQ(sites.sites->site_of(11), "worker-11");
 
-  Trainer central(settings, all), apart(settings_of(kRing, {"run.iterations=30", "world.workers=3"}), sites);
-  EXPECT_EQ(apart.settings().integer("world.workers"), 12);
-  EXPECT_EQ(apart.context().gan().shard_sizes, central.context().gan().shard_sizes);
-  EXPECT_NE(apart.context().shards().size(0), apart.context().shards().size(1));
-  const Summary expected = central.fit(), found = apart.fit();
+  Trainer central(settings, all), federated(settings_of(kRing, {"run.iterations=30", "world.workers=3"}), sites);
+  EXPECT_EQ(federated.settings().integer("world.workers"), 12);
+  EXPECT_EQ(federated.context().gan().shard_sizes, central.context().gan().shard_sizes);
+  EXPECT_NE(federated.context().shards().size(0), federated.context().shards().size(1));
+  const Summary expected = central.fit(), found = federated.fit();
   EXPECT_EQ(found.weights_hash, expected.weights_hash);
   EXPECT_EQ(found.comm_stats.to_json(), expected.comm_stats.to_json());
   EXPECT_EQ(plan(settings, shape_of(sites))["traffic"]["total"], expected.comm_stats.to_json());
 }
 
-TEST(Sites, HaveAWorkerForEachFile) {
+TEST(Sites, HaveOneWorkerPerFile) {
   const ScratchFolder folder;
   split(images(40).train, folder / "b", 3, {});
   split(images(10).train, folder / "a", 1, {});
@@ -59,7 +59,7 @@ TEST(Sites, HaveAWorkerForEachFile) {
   EXPECT_EQ(sites.site_of(3), "b");
   EXPECT_EQ(sites.local_dataset().count(), 10 + 39 + 7);
 
-  // Who has no names may have more classes than who has some.
+  // A dataset without class names may have more classes than one with names.
   const uint8_t pixels[2] = {};
   const auto labeled = [&](int32_t last, std::vector<std::string> names) {
     return Dataset({.name = "made",
@@ -76,18 +76,18 @@ TEST(Sites, HaveAWorkerForEachFile) {
   write_packed(folder / "few/b.safetensors", labeled(3, {}), "train");
   EXPECT_EQ(Sites(load_sites(folder / "few")).local_dataset().classes(), 4);
 
-  // Where the data are elsewhere, the numbers are the same, and there are no samples.
-  std::vector<Site> told;
-  for (const DatasetMetadata& site : sites.metadata()) told.push_back({DatasetMetadata::from_json(site.to_json()), {}});
-  told[1] = load_site(folder / "b");
-  const Sites at_b(std::move(told));
+  // Remote sites contribute the same metadata, but no samples.
+  std::vector<Site> remote;
+  for (const DatasetMetadata& site : sites.metadata()) remote.push_back({DatasetMetadata::from_json(site.to_json()), {}});
+  remote[1] = load_site(folder / "b");
+  const Sites at_b(std::move(remote));
   EXPECT_EQ(at_b.all().to_json(), sites.all().to_json());
   EXPECT_EQ(at_b.local_dataset().count(), 39);
   EXPECT_TRUE(at_b.partition().shards[0].empty());
   EXPECT_EQ(at_b.partition().shards[1].size(), 13u);
 }
 
-TEST(Sites, SayWhatDoesNotFit) {
+TEST(Sites, RejectIncompatibleData) {
   const ScratchFolder folder;
   const auto both = [&](const char* name, const DataSource& other) {
     return [path = folder / name, other] {
@@ -97,7 +97,7 @@ TEST(Sites, SayWhatDoesNotFit) {
       sites_data_source(load_sites(path), nullptr);
     };
   };
-  const auto told = [](const char* text) { return [text] { DatasetMetadata::from_json(text); }; };
+  const auto parse = [](const char* text) { return [text] { DatasetMetadata::from_json(text); }; };
   const auto twice = [&] {
     std::filesystem::create_directories(folder / "twice/a");
     for (const char* name : {"twice/a/0.safetensors", "twice/a/1.safetensors", "twice/b.safetensors"})
@@ -113,20 +113,20 @@ TEST(Sites, SayWhatDoesNotFit) {
       {"no labels", both("labels", images(20, 4, {})), "found unlabeled images"},
       {"other classes", both("classes", images(20, 4, {"dog", "cat"})),
        "expected class 0 to be \"cat\" as in site a, found \"dog\" in site b"},
-      {"scores of other data",
+      {"other evaluation data",
        [&] {
          const DataSource ring = data_of(settings_of(kRing, {}));
          sites_data_source({load_site(folder / "size/a.safetensors")}, &ring);
        },
-       "expected labeled points of 2 x 1 x 1 as in the data to score with"},
+       "expected labeled points of 2 x 1 x 1 as in the evaluation data"},
       {"the same data twice", twice, "worker 2 at b has the same data as worker 1 at a", ErrorCode::kUsage},
-      {"nobody", [&] { load_sites(folder / "none"); }, "cannot read the folder"},
-      {"no JSON", told("{"), "use the same version"},
-      {"no samples", told(R"({"site":"a","shape":[1,4,4],"points":false,"classes":[],"workers":[],"checksum":1})"),
-       "use the same version"},
+      {"missing folder", [&] { load_sites(folder / "none"); }, "cannot read the folder"},
+      {"no JSON", parse("{"), "invalid dataset metadata"},
+      {"no samples", parse(R"({"site":"a","shape":[1,4,4],"points":false,"classes":[],"workers":[],"checksum":1})"),
+       "invalid dataset metadata"},
       {"negative",
-       told(R"({"site":"a","shape":[1,4,4],"points":false,"classes":[],"workers":[[5],[-1]],"checksum":1})"),
-       "use the same version"},
+       parse(R"({"site":"a","shape":[1,4,4],"points":false,"classes":[],"workers":[[5],[-1]],"checksum":1})"),
+       "invalid dataset metadata"},
   });
 }
 
@@ -157,10 +157,10 @@ TEST(Sites, RejectForgedManifests) {
   const Site own = load_site(folder / "b");  // rank 2, workers 1 and 2
   DatasetMetadata other = own.metadata;
   other.site = "a", other.workers.resize(1), other.checksums = {1};
-  const json honest = json::parse(make_manifest({other, own.metadata}, settings, std::nullopt, false));
+  const json honest = json::parse(make_manifest({other, own.metadata}, settings, std::nullopt, false).to_json());
 
   const auto join = [&](std::string manifest, int rank = 2) {
-    return [&own, manifest, rank] { make_run_setup(manifest, own, rank, "cpu"); };
+    return [&own, manifest, rank] { make_run_setup(RunManifest::from_json(manifest), own, rank, "cpu"); };
   };
   const auto with_field = [&](const char* field, const json& value) {
     json manifest = honest;
@@ -168,7 +168,7 @@ TEST(Sites, RejectForgedManifests) {
     return join(manifest.dump());
   };
   const auto with_setting = [&](const char* assignment) {
-    Settings forged = make_run_setup(honest.dump(), std::nullopt).settings;
+    Settings forged = make_run_setup(RunManifest::from_json(honest.dump()), std::nullopt).settings;
     forged.set(assignment);
     return with_field("settings", forged.to_toml());
   };
@@ -226,7 +226,7 @@ TEST(Sites, RejectForgedManifests) {
       {"type of resumes", with_field("resumes", "yes"), "malformed"},
       {"generator of another shape",
        [&] {
-         RunSetup run = make_run_setup(honest.dump(), own, 2, "cpu");
+         RunSetup run = make_run_setup(RunManifest::from_json(honest.dump()), own, 2, "cpu");
          run.settings.set(R"(generator.layers=["dense 1"])");
          TrainContext(run.settings, run.data);
        },
@@ -283,33 +283,33 @@ TEST(Sites, CheckSizesBeforeIndexingData) {
   });
 }
 
-/// A site's connection, which breaks after some exchanges: the server has done its part of the next one, but the site
-/// does not learn of it.
-class Breaking final : public Communicator {
+/// Simulates a site's connection that breaks after `exchanges` exchanges. The server completes the next exchange, but
+/// the site sees it fail.
+class BreakingCommunicator final : public Communicator {
  public:
-  Breaking(std::shared_ptr<Communicator> whole, int exchanges) : whole_(std::move(whole)), left_(exchanges) {}
-  std::string name() const override { return whole_->name(); }
-  int rank() const override { return whole_->rank(); }
-  int size() const override { return whole_->size(); }
+  BreakingCommunicator(std::shared_ptr<Communicator> inner, int exchanges) : inner_(std::move(inner)), remaining_(exchanges) {}
+  std::string name() const override { return inner_->name(); }
+  int rank() const override { return inner_->rank(); }
+  int size() const override { return inner_->size(); }
   void exchange(std::span<const Outgoing> out, std::span<const Incoming> in) override {
-    if (left_ >= 0) whole_->exchange(out, in);
-    if (--left_ < 0) throw RootFailure(ErrorCode::kRun, "the server is lost");
+    if (remaining_ >= 0) inner_->exchange(out, in);
+    if (--remaining_ < 0) throw RootFailure(ErrorCode::kRun, "lost the connection to the server");
   }
   void abort(int exit_code) override { std::_Exit(exit_code); }
 
  private:
-  std::shared_ptr<Communicator> whole_;
-  int left_;
+  std::shared_ptr<Communicator> inner_;
+  int remaining_;
 };
 
-/// A server and three sites, as threads that see their own data and their own folder for checkpoints only.
-class Apart {
+/// Runs a server and three sites as threads, each with its own data and checkpoint folder.
+class ThreadedSites {
  public:
-  explicit Apart(const Settings& settings) : settings_(settings) {
+  explicit ThreadedSites(const Settings& settings) : settings_(settings) {
     const DataSource all = data_of(settings, 600);
     const Partition parts =
         partition(all.train.labels(), 600, all.train.classes(), 4, {.kind = "quantity", .alpha = 5});
-    // Ranks are not in the order of names, and site b has two workers.
+    // Ranks are not in name order, and site b has two workers.
     for (const auto& [name, worker] : std::map<std::string, size_t>{{"a", 0}, {"b/0", 1}, {"b/1", 2}, {"c", 3}}) {
       const std::filesystem::path file = folder_ / ("data/" + name + ".safetensors");
       std::filesystem::create_directories(file.parent_path());
@@ -318,7 +318,7 @@ class Apart {
   }
 
   std::string as_one_process() const {
-    return result_of(Trainer(settings_, sites_data_source(load_sites(folder_ / "data"), &to_score_)).fit());
+    return result_of(Trainer(settings_, sites_data_source(load_sites(folder_ / "data"), &eval_data_)).fit());
   }
   std::string train(const std::vector<std::string>& overrides = {}, bool resumes = false,
                     std::optional<int> breaks_after = {}) const {
@@ -328,16 +328,16 @@ class Apart {
     std::string result;
     run_as_processes(4, [&](std::shared_ptr<Communicator> processes) {
       const int rank = processes->rank();
-      if (breaks_after && rank == 2) processes = std::make_shared<Breaking>(processes, *breaks_after);
+      if (breaks_after && rank == 2) processes = std::make_shared<BreakingCommunicator>(processes, *breaks_after);
       Site own;
       if (rank > 0) own = load_site(folder_ / ("data/" + paths[rank]));
       const auto manifest = [&] {
         std::vector<DatasetMetadata> sites;
         for (size_t site = 1; site < paths.size(); ++site)
           sites.push_back(load_site(folder_ / ("data/" + paths[site])).metadata);
-        return make_manifest(sites, settings, to_score_, resumes);
+        return make_manifest(sites, settings, eval_data_, resumes);
       };
-      const RunSetup run = rank == 0 ? make_run_setup(broadcast_manifest(*processes, manifest), to_score_)
+      const RunSetup run = rank == 0 ? make_run_setup(broadcast_manifest(*processes, manifest), eval_data_)
                                      : make_run_setup(receive_manifest(*processes), own, rank, test_device_name());
       int64_t samples = 0;
       for (const Dataset& data : own.data) samples += data.count();
@@ -359,24 +359,24 @@ class Apart {
   }
 
   const Settings settings_;
-  const DataSource to_score_ = data_of(settings_);  // at the server alone
+  const DataSource eval_data_ = data_of(settings_);  // only on the server
   const ScratchFolder folder_;
 };
 
-TEST(Sites, GiveTheBitsOfOneProcess) {
+TEST(Sites, MatchSingleProcessBitwise) {
   for (const auto& [name, kind] : algorithm_kinds()) {
     if (name == "standalone") continue;
     SCOPED_TRACE(name);
-    std::vector<std::string> few = kind.check_overrides;
-    few.insert(few.end(),
+    std::vector<std::string> overrides = kind.check_overrides;
+    overrides.insert(overrides.end(),
                {"algorithm.name=" + name, "run.iterations=6", "algorithm.batch_size=8", "run.evaluate_every=6"});
-    const Apart run(settings_of(kRing, few));
+    const ThreadedSites run(settings_of(kRing, overrides));
     EXPECT_EQ(run.train(), run.as_one_process());
   }
 }
 
-TEST(Sites, KeepTheirPartsOfCheckpoints) {
-  const Apart run(settings_of(kRing, {"run.iterations=20", "run.checkpoint_every=4", "run.evaluate_every=0",
+TEST(Sites, StoreTheirOwnCheckpointParts) {
+  const ThreadedSites run(settings_of(kRing, {"run.iterations=20", "run.checkpoint_every=4", "run.evaluate_every=0",
                                       "algorithm.batch_size=8", "algorithm.swap_epochs=0.1"}));
   run.train({"run.iterations=10"});
   const auto files = [&](int rank) {
@@ -391,12 +391,12 @@ TEST(Sites, KeepTheirPartsOfCheckpoints) {
   EXPECT_EQ(run.train({}, /*resumes=*/true), run.as_one_process());
 }
 
-TEST(Sites, LoseNothingWheneverTheServerIsLost) {
+TEST(Sites, ResumeAfterServerFailureAtAnyExchange) {
   const Settings settings = settings_of(kRing, {"run.iterations=4", "run.evaluate_every=0", "algorithm.batch_size=8"});
-  const std::string expected = Apart(settings).as_one_process();
+  const std::string expected = ThreadedSites(settings).as_one_process();
   int exchanges = 0;
   for (bool broke = true; broke; ++exchanges) {
-    const Apart run(settings);
+    const ThreadedSites run(settings);
     run.train({"run.iterations=1"});
     try {
       run.train({"run.iterations=2"}, /*resumes=*/true, exchanges);
@@ -408,9 +408,9 @@ TEST(Sites, LoseNothingWheneverTheServerIsLost) {
   EXPECT_GT(exchanges, 10);
 }
 
-/// The last checkpoint is written again after the last scores.
-TEST(Sites, KeepACheckpointThatCannotBeWrittenAgain) {
-  const Apart run(settings_of(kRing, {"run.iterations=4", "run.evaluate_every=4", "algorithm.batch_size=8"}));
+/// The last checkpoint is rewritten after the final evaluation.
+TEST(Sites, KeepCheckpointIfRewriteFails) {
+  const ThreadedSites run(settings_of(kRing, {"run.iterations=4", "run.evaluate_every=4", "algorithm.batch_size=8"}));
   run.train({"run.iterations=2"});
   const std::string obstacle = run.folder() / "checkpoints-2/.iteration-000000002.part-2-of-4.safetensors.partial";
   std::filesystem::create_directories(obstacle + "/in-the-way");

@@ -1,4 +1,4 @@
-// agon serve and agon join on this machine: the result, who may take part, and what happens when a site is lost.
+// agon serve and agon join on this machine: results, admission of sites, and fault tolerance.
 #include "algorithms/train/checkpoint_files.h"
 #include "tests/support/command_line.h"
 
@@ -11,11 +11,11 @@ class Sites : public Cli {
  protected:
   void SetUp() override {
     Cli::SetUp();
-    if (!fs::exists(build_folder() + "/lib/libagon_grpc.so")) GTEST_SKIP() << "this build has no gRPC plug-in";
-    // When processes with gRPC end, LeakSanitizer reports 904 bytes of OpenSSL's, or crashes itself.
+    if (!fs::exists(build_folder() + "/lib/libagon_grpc.so")) GTEST_SKIP() << "this build has no gRPC plugin";
+    // When a process that uses gRPC exits, LeakSanitizer reports 904 bytes of OpenSSL's, or crashes itself.
     const char* options = getenv("ASAN_OPTIONS");
     setenv("ASAN_OPTIONS", fmt::format("{}:detect_leaks=0", options ? options : "").c_str(), 1);
-    // Site 1 has two workers, site 2 one; those of site 3 have other images.
+    // Site 1 has two workers and site 2 has one. other.safetensors is incompatible with both.
     const Outcome made =
         run("(agon data synth ring ring.safetensors --count 600) && (agon data split ring.safetensors shards --workers "
             "3 --partition quantity --alpha 5) && (agon data synth strokes other.safetensors --count 50) && "
@@ -31,51 +31,52 @@ class Sites : public Cli {
     Cli::TearDown();
   }
 
-  static std::string with(const std::string& who, const std::string& folder = "keys") {
+  static std::string tls_flags(const std::string& who, const std::string& folder = "keys") {
     return fmt::format(" --cert {0}/{1}.crt --key {0}/{1}.key --ca {0}/ca.crt ", folder, who);
   }
-  /// Starts a command whose output goes to files of its own.
-  pid_t begin(const std::string& name, const std::string& command) {
+  /// Starts a command with its output in NAME.out and NAME.err.
+  pid_t spawn(const std::string& name, const std::string& command) {
     children_.push_back(start(fmt::format("agon {0} >{1}.out 2>{1}.err", command, name)));
     return children_.back();
   }
   pid_t serve(const std::string& more) {
-    return begin("server",
+    return spawn("server",
                  fmt::format("serve {} --sites 2 --listen 127.0.0.1:{} --out run --json {}", kSmall, port_, more));
   }
   std::string join(const std::string& data, const std::string& more) const {
     return fmt::format("join 127.0.0.1:{} --data {} --out {}-parts {}", port_, data, fs::path(data).stem().string(),
                        more);
   }
-  /// Waits until it has ended, or has said nothing for half a minute.
-  Outcome end(pid_t child, const std::string& name) {
+  /// Waits for a child to exit. Fails if it logs nothing for 30 seconds.
+  Outcome wait_exit(pid_t child, const std::string& name) {
     using namespace std::chrono_literals;
-    size_t said = 0;
+    size_t log = 0;
     for (auto silent = 0ms; !has_ended(child) && silent < 30s; silent += 5ms) {
       std::this_thread::sleep_for(5ms);
-      if (const size_t now = contents(folder_ / (name + ".err")).size(); now != said) said = now, silent = 0ms;
+      if (const size_t now = contents(folder_ / (name + ".err")).size(); now != log) { log = now; silent = 0ms; }
     }
     EXPECT_TRUE(has_ended(child)) << name << " hangs: " << contents(folder_ / (name + ".err"));
     if (!has_ended(child)) kill(child, SIGKILL);
     Outcome outcome = finish(child);
     std::erase(children_, child);
-    outcome.out = contents(folder_ / (name + ".out")), outcome.err = contents(folder_ / (name + ".err"));
+    outcome.out = contents(folder_ / (name + ".out"));
+ outcome.err = contents(folder_ / (name + ".err"));
     return outcome;
   }
-  /// Waits until a process has said `text` so many times.
-  testing::AssertionResult says(const std::string& name, const std::string& text, int times = 1) {
-    const auto said = [&] { return contents(folder_ / (name + ".err")); };
-    const auto often = [&] {
+  /// Waits until the process `name` has logged `text` at least `times` times.
+  testing::AssertionResult logs(const std::string& name, const std::string& text, int times = 1) {
+    const auto log = [&] { return contents(folder_ / (name + ".err")); };
+    const auto found = [&] {
       size_t at = 0;
-      for (int i = 0; i < times && at != std::string::npos; ++i) at = said().find(text, at + (i > 0));
+      for (int i = 0; i < times && at != std::string::npos; ++i) at = log().find(text, at + (i > 0));
       return at != std::string::npos;
     };
-    for (int i = 0; i < 3000 && !often(); ++i) std::this_thread::sleep_for(std::chrono::milliseconds(10));
-    return often() ? testing::AssertionSuccess() : testing::AssertionFailure() << name << " says: " << said();
+    for (int i = 0; i < 3000 && !found(); ++i) std::this_thread::sleep_for(std::chrono::milliseconds(10));
+    return found() ? testing::AssertionSuccess() : testing::AssertionFailure() << name << " says: " << log();
   }
 
   /// Waits for a checkpoint of this iteration or a later one: a run keeps only its two newest.
-  bool reaches(int64_t iteration) const {
+  bool wait_for_checkpoint(int64_t iteration) const {
     return wait_for([&] {
       const std::vector<std::string> all = list_checkpoints((folder_ / "run/checkpoints").string());
       return !all.empty() && fs::path(all.back()).filename() >= fmt::format("iteration-{:09}.safetensors", iteration);
@@ -86,105 +87,105 @@ class Sites : public Cli {
   std::vector<pid_t> children_;
 };
 
-TEST_F(Sites, MakeTheResultOfOneProcess) {
-  const std::string run_of = "--set run.iterations=60 --set run.checkpoint_every=20 --set run.log_every=20 ";
-  const pid_t server = serve(run_of + with("server")),
-              one = begin("one", join("sites/site-1", with("site-1") + "--json"));
-  const pid_t two = begin("two", join("sites/site-2.safetensors", with("site-2")));
-  const Outcome served = end(server, "server"), joined = end(one, "one");
+TEST_F(Sites, MatchSingleProcess) {
+  const std::string flags = "--set run.iterations=60 --set run.checkpoint_every=20 --set run.log_every=20 ";
+  const pid_t server = serve(flags + tls_flags("server")),
+              one = spawn("one", join("sites/site-1", tls_flags("site-1") + "--json"));
+  const pid_t two = spawn("two", join("sites/site-2.safetensors", tls_flags("site-2")));
+  const Outcome served = wait_exit(server, "server"), joined = wait_exit(one, "one");
   ASSERT_EQ(served.code, 0) << served.err;
   EXPECT_EQ(joined.code, 0) << joined.err;
-  EXPECT_EQ(end(two, "two").code, 0);
+  EXPECT_EQ(wait_exit(two, "two").code, 0);
   EXPECT_NE(joined.err.find(kPrivacyWarning), std::string::npos) << joined.err;
   EXPECT_EQ(json::parse(joined.last_line())["iterations"], 60);
   const json summary = json::parse(served.last_line());
   EXPECT_EQ(summary["workers"], 3);
   EXPECT_TRUE(summary["events"].empty());
 
-  const Outcome alone = run("agon train " + kSmall + run_of + "--set data.sites=sites --out alone --json");
-  ASSERT_EQ(alone.code, 0) << alone.err;
-  EXPECT_EQ(summary["weights_hash"], json::parse(alone.last_line())["weights_hash"]);
+  const Outcome single = run("agon train " + kSmall + flags + "--set data.sites=sites --out alone --json");
+  ASSERT_EQ(single.code, 0) << single.err;
+  EXPECT_EQ(summary["weights_hash"], json::parse(single.last_line())["weights_hash"]);
 }
 
-TEST_F(Sites, AreRefusedWithAMessage) {
-  const pid_t server = serve("--set run.iterations=10 " + with("server"));
-  ASSERT_TRUE(says("server", "waiting for 2 sites"));
+TEST_F(Sites, AreRejectedWithAMessage) {
+  const pid_t server = serve("--set run.iterations=10 " + tls_flags("server"));
+  ASSERT_TRUE(logs("server", "waiting for 2 sites"));
   struct Row {
     std::string command;
     int code;
-    std::string says;
+    std::string message;
   };
   const std::vector<Row> rows = {
-      {join("sites/site-1", with("site-1") + "--check"), 0,
-       "can use these data, for md-gan without privacy.noise_multiplier"},
-      {join("sites/site-1", with("site-1") + "--check --quiet"), 0, kPrivacyWarning},
-      {join("other.safetensors", with("site-3")), 3, "expected labeled points of 2 x 1 x 1"},
-      {join("other.safetensors", with("site-3") + "--check"), 3, "expected labeled points of 2 x 1 x 1"},
-      {join("sites/site-1", with("site-1") + "--name site-2"), 2, "its certificate is that of \"site-1\""},
-      {join("sites/site-1", "--cert keys/site-1.crt"), 2, "belong together"},
+      {join("sites/site-1", tls_flags("site-1") + "--check"), 0,
+       "accepts this dataset for md-gan without privacy.noise_multiplier"},
+      {join("sites/site-1", tls_flags("site-1") + "--check --quiet"), 0, kPrivacyWarning},
+      {join("other.safetensors", tls_flags("site-3")), 3, "expected labeled points of 2 x 1 x 1"},
+      {join("other.safetensors", tls_flags("site-3") + "--check"), 3, "expected labeled points of 2 x 1 x 1"},
+      {join("sites/site-1", tls_flags("site-1") + "--name site-2"), 2, "its certificate was issued to \"site-1\""},
+      {join("sites/site-1", "--cert keys/site-1.crt"), 2, "expected all of --cert, --key and --ca"},
       {"join 127.0.0.1 --data ring", 2, "expected HOST:PORT"},
       {"join 192.0.2.1:7000 --data ring", 2, "192.0.2.1 is another machine"},
   };
   for (const Row& row : rows) {
-    const Outcome outcome = end(begin("visitor", row.command), "visitor");
+    const Outcome outcome = wait_exit(spawn("client", row.command), "client");
     EXPECT_EQ(outcome.code, row.code) << row.command << "\n" << outcome.err;
-    EXPECT_NE(outcome.err.find(row.says), std::string::npos) << row.command << "\n" << outcome.err;
+    EXPECT_NE(outcome.err.find(row.message), std::string::npos) << row.command << "\n" << outcome.err;
   }
-  EXPECT_TRUE(says("server", "\"site-3\" was refused: expected labeled points"));
-  // The run does not notice.
-  const pid_t one = begin("one", join("sites/site-1", with("site-1"))),
-              two = begin("two", join("sites/site-2.safetensors", with("site-2")));
-  EXPECT_EQ(end(server, "server").code, 0);
-  EXPECT_EQ(end(one, "one").code + end(two, "two").code, 0);
+  EXPECT_TRUE(logs("server", "rejected \"site-3\": expected labeled points"));
+  // The rejected requests do not affect the run.
+  const pid_t one = spawn("one", join("sites/site-1", tls_flags("site-1"))),
+              two = spawn("two", join("sites/site-2.safetensors", tls_flags("site-2")));
+  EXPECT_EQ(wait_exit(server, "server").code, 0);
+  EXPECT_EQ(wait_exit(one, "one").code + wait_exit(two, "two").code, 0);
 }
 
-TEST_F(Sites, HearWhyThereCanBeNoRun) {
+TEST_F(Sites, ReceiveConfigurationErrors) {
   const pid_t server = serve("--set algorithm.name=standalone");
-  const pid_t one = begin("one", join("sites/site-1", "")), two = begin("two", join("sites/site-2.safetensors", ""));
+  const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
   for (const auto& [child, name] : {std::pair{server, "server"}, {one, "one"}, {two, "two"}}) {
-    const Outcome outcome = end(child, name);
+    const Outcome outcome = wait_exit(child, name);
     EXPECT_EQ(outcome.code, 2) << name;
-    EXPECT_NE(outcome.err.find("one GAN on all the data, but world.workers is 3"), std::string::npos) << outcome.err;
+    EXPECT_NE(outcome.err.find("one GAN on all data, but world.workers is 3"), std::string::npos) << outcome.err;
   }
 }
 
-TEST_F(Sites, MayBeLost) {
-  const pid_t server = serve("--set run.iterations=1500 --set run.log_every=100 " + with("server"));
-  const pid_t one = begin("one", join("sites/site-1", with("site-1")));
-  const pid_t two = begin("two", join("sites/site-2.safetensors", with("site-2")));
-  begin("stranger", join("sites/site-1", with("site-1", "strange")));  // the run does not notice
+TEST_F(Sites, MayFailWithoutEndingTheRun) {
+  const pid_t server = serve("--set run.iterations=1500 --set run.log_every=100 " + tls_flags("server"));
+  const pid_t one = spawn("one", join("sites/site-1", tls_flags("site-1")));
+  const pid_t two = spawn("two", join("sites/site-2.safetensors", tls_flags("site-2")));
+  spawn("unauthenticated", join("sites/site-1", tls_flags("site-1", "strange")));  // signed by another CA
   ASSERT_TRUE(wait_for([&] { return contents(folder_ / "run/metrics.jsonl").size() > 100; }));
   kill(two, SIGKILL);
-  const Outcome served = end(server, "server");
+  const Outcome served = wait_exit(server, "server");
   ASSERT_EQ(served.code, 0) << served.err;
-  EXPECT_EQ(end(one, "one").code, 0);
+  EXPECT_EQ(wait_exit(one, "one").code, 0);
   const json events = json::parse(served.last_line())["events"];
   ASSERT_EQ(events.size(), 1u);
   EXPECT_EQ(events[0]["worker"], 2);
   EXPECT_EQ(events[0]["kind"], "lost");
-  EXPECT_NE(served.err.find("somebody was refused"), std::string::npos) << "the stranger: " << served.err;
+  EXPECT_NE(served.err.find("rejected an unauthenticated peer"), std::string::npos)  << served.err;
 }
 
-TEST_F(Sites, ComeBackToTheRun) {
+TEST_F(Sites, RejoinAfterFailure) {
   const pid_t server = serve("--set run.iterations=100000000 --set run.log_every=100 --set world.timeout=0.5");
-  const pid_t one = begin("one", join("sites/site-1", "")), two = begin("two", join("sites/site-2.safetensors", ""));
-  // A cut of the cable, as the server sees it, and then a new process.
-  ASSERT_TRUE(says("server", "100/"));
+  const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
+  // Simulate a network outage at one site, then restart the other.
+  ASSERT_TRUE(logs("server", "100/"));
   kill(two, SIGSTOP);
-  ASSERT_TRUE(says("server", "worker 2 lost"));
+  ASSERT_TRUE(logs("server", "worker 2 lost"));
   kill(two, SIGCONT);
-  ASSERT_TRUE(says("server", "worker 2 joined"));
+  ASSERT_TRUE(logs("server", "worker 2 joined"));
   const auto logged = [&] { return fs::file_size(folder_ / "run/metrics.jsonl"); };
   ASSERT_TRUE(wait_for([&, before = logged()] { return logged() > before + 1000; }));  // it takes part
   kill(one, SIGKILL);
-  ASSERT_TRUE(says("server", "worker 1 lost"));
-  const pid_t again = begin("again", join("sites/site-1", ""));
-  ASSERT_TRUE(says("server", "worker 1 joined"));
+  ASSERT_TRUE(logs("server", "worker 1 lost"));
+  const pid_t again = spawn("again", join("sites/site-1", ""));
+  ASSERT_TRUE(logs("server", "worker 1 joined"));
   kill(server, SIGTERM);
-  const Outcome served = end(server, "server");
+  const Outcome served = wait_exit(server, "server");
   ASSERT_EQ(served.code, 0) << served.err;
-  EXPECT_EQ(end(again, "again").code, 0);
-  EXPECT_EQ(end(two, "two").code, 0);
+  EXPECT_EQ(wait_exit(again, "again").code, 0);
+  EXPECT_EQ(wait_exit(two, "two").code, 0);
   std::vector<std::string> events;
   const json summary = json::parse(served.last_line());
   for (const json& event : summary["events"])
@@ -192,352 +193,359 @@ TEST_F(Sites, ComeBackToTheRun) {
   EXPECT_EQ(events, (std::vector<std::string>{"2 lost", "2 joined", "0 lost", "1 lost", "0 joined", "1 joined"}));
 }
 
-TEST_F(Sites, ComeAgainIfTheyAreLostBeforeTheRunBegins) {
+TEST_F(Sites, ReconnectBeforeTheStart) {
   const pid_t server = serve("--set run.iterations=60");
-  const pid_t two = begin("two", join("sites/site-2.safetensors", ""));
-  ASSERT_TRUE(says("server", "site-2 is here"));
-  kill(two, SIGSTOP);  // as if its cable were cut
-  ASSERT_TRUE(says("server", "site-2 has left before the run began"));
+  const pid_t two = spawn("two", join("sites/site-2.safetensors", ""));
+  ASSERT_TRUE(logs("server", "site-2 connected"));
+  kill(two, SIGSTOP);  // simulates a network outage
+  ASSERT_TRUE(logs("server", "site-2 disconnected before the run started"));
   kill(two, SIGCONT);
-  ASSERT_TRUE(says("server", "site-2 is here", 2));
-  const pid_t one = begin("one", join("sites/site-1", ""));
-  const Outcome served = end(server, "server");
+  ASSERT_TRUE(logs("server", "site-2 connected", 2));
+  const pid_t one = spawn("one", join("sites/site-1", ""));
+  const Outcome served = wait_exit(server, "server");
   ASSERT_EQ(served.code, 0) << served.err;
-  EXPECT_EQ(end(one, "one").code + end(two, "two").code, 0);
+  EXPECT_EQ(wait_exit(one, "one").code + wait_exit(two, "two").code, 0);
 }
 
-TEST_F(Sites, ComeBackToTheirOwnRunAlone) {
-  const std::string run_of = "--set run.checkpoint_every=20 --set world.timeout=0.5 ";
-  const pid_t server = serve(run_of + "--set run.iterations=100000000");
-  const pid_t one = begin("one", join("sites/site-1", "")), two = begin("two", join("sites/site-2.safetensors", ""));
-  ASSERT_TRUE(reaches(40));
+TEST_F(Sites, RejoinOnlyTheirOwnRun) {
+  const std::string flags = "--set run.checkpoint_every=20 --set world.timeout=0.5 ";
+  const pid_t server = serve(flags + "--set run.iterations=100000000");
+  const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
+  ASSERT_TRUE(wait_for_checkpoint(40));
   kill(two, SIGSTOP);
-  ASSERT_TRUE(says("server", "worker 2 lost"));
+  ASSERT_TRUE(logs("server", "worker 2 lost"));
   kill(server, SIGTERM);
-  EXPECT_EQ(end(server, "server").code, 0);
-  EXPECT_EQ(end(one, "one").code, 0);
-  // Another run takes the port. It leaves the parts of the first one's checkpoints alone.
+  EXPECT_EQ(wait_exit(server, "server").code, 0);
+  EXPECT_EQ(wait_exit(one, "one").code, 0);
+  // A second run takes over the port. It must not touch the first run's checkpoint parts.
   const auto parts = [&] { return std::distance(fs::directory_iterator(folder_ / "site-1-parts"), {}); };
   EXPECT_EQ(parts(), 1);
-  const pid_t other = begin("other", fmt::format("serve {} --set run.iterations=60 --sites 1 --listen 127.0.0.1:{} "
+  const pid_t other = spawn("other", fmt::format("serve {} --set run.iterations=60 --sites 1 --listen 127.0.0.1:{} "
                                                  "--out other {}",
-                                                 kSmall, port_, run_of));
-  ASSERT_TRUE(says("other", "waiting for a site"));
+                                                 kSmall, port_, flags));
+  ASSERT_TRUE(logs("other", "waiting for 1 site"));
   kill(two, SIGCONT);
-  const Outcome refused = end(two, "two");
+  const Outcome refused = wait_exit(two, "two");
   EXPECT_EQ(refused.code, 2) << refused.err;
-  EXPECT_NE(refused.err.find("took part is over"), std::string::npos) << refused.err;
-  const pid_t anew = begin("anew", join("sites/site-1", ""));
-  EXPECT_EQ(end(other, "other").code, 0);
-  EXPECT_EQ(end(anew, "anew").code, 0);
+  EXPECT_NE(refused.err.find("tried to rejoin its earlier run"), std::string::npos) << refused.err;
+  const pid_t fresh = spawn("anew", join("sites/site-1", ""));
+  EXPECT_EQ(wait_exit(other, "other").code, 0);
+  EXPECT_EQ(wait_exit(fresh, "anew").code, 0);
   EXPECT_EQ(parts(), 2);
 }
 
-TEST_F(Sites, MayComeLater) {
+TEST_F(Sites, MayJoinLate) {
   const pid_t server = serve("--late 1 --set run.iterations=100000000 --set run.log_every=100");
-  const pid_t two = begin("two", join("sites/site-2.safetensors", "--name second"));
-  ASSERT_TRUE(says("server", "second is here"));
-  // A question changes nothing for who is here.
-  EXPECT_EQ(end(begin("same", join("sites/site-1", "--name second --check")), "same").code, 0);
-  EXPECT_EQ(end(begin("asks", join("sites/site-1", "--check")), "asks").code, 0);
-  ASSERT_TRUE(says("server", "100/"));
-  const Outcome unknown = end(begin("unknown", join("sites/site-1", "--name third")), "unknown");
+  const pid_t two = spawn("two", join("sites/site-2.safetensors", "--name second"));
+  ASSERT_TRUE(logs("server", "second connected"));
+  // A check request does not affect a connected site of the same name.
+  EXPECT_EQ(wait_exit(spawn("same", join("sites/site-1", "--name second --check")), "same").code, 0);
+  EXPECT_EQ(wait_exit(spawn("asks", join("sites/site-1", "--check")), "asks").code, 0);
+  ASSERT_TRUE(logs("server", "100/"));
+  const Outcome unknown = wait_exit(spawn("unknown", join("sites/site-1", "--name third")), "unknown");
   EXPECT_EQ(unknown.code, 2) << unknown.err;
-  EXPECT_NE(unknown.err.find("came as \"third\" after the run had begun"), std::string::npos) << unknown.err;
-  const Outcome asks = end(begin("unknown", join("sites/site-1", "--name third --check")), "unknown");
+  EXPECT_NE(unknown.err.find("tried to join as \"third\" after the run had started"), std::string::npos) << unknown.err;
+  const Outcome asks = wait_exit(spawn("unknown", join("sites/site-1", "--name third --check")), "unknown");
   EXPECT_EQ(asks.code, 2) << asks.err;
-  EXPECT_NE(asks.err.find("the run has begun without third"), std::string::npos) << asks.err;
-  const pid_t one = begin("one", join("sites/site-1", ""));
-  ASSERT_TRUE(says("server", "worker 1 joined"));
+  EXPECT_NE(asks.err.find("the run has started without site third"), std::string::npos) << asks.err;
+  const pid_t one = spawn("one", join("sites/site-1", ""));
+  ASSERT_TRUE(logs("server", "worker 1 joined"));
   kill(server, SIGTERM);
-  const Outcome served = end(server, "server");
+  const Outcome served = wait_exit(server, "server");
   ASSERT_EQ(served.code, 0) << served.err;
-  EXPECT_EQ(end(one, "one").code + end(two, "two").code, 0);
-  EXPECT_EQ(json::parse(served.last_line())["events"].size(), 2u) << "they joined, and nobody was lost";
+  EXPECT_EQ(wait_exit(one, "one").code + wait_exit(two, "two").code, 0);
+  EXPECT_EQ(json::parse(served.last_line())["events"].size(), 2u) << "two joins and no failure";
 }
 
-TEST_F(Sites, AreForgottenWhenTheyLeaveBeforeTheRun) {
+TEST_F(Sites, FreeTheirSlotIfTheyLeaveBeforeTheStart) {
   const pid_t server = serve("--late 1 --set run.iterations=20");
-  ASSERT_TRUE(says("server", "waiting for 2 sites"));
-  const pid_t gone = begin("gone", join("sites/site-1", "--name ghost"));
-  ASSERT_TRUE(says("server", "ghost is here"));
-  EXPECT_EQ(end(begin("asks", join("sites/site-1", "--name ghost --check")), "asks").code, 0);
-  kill(gone, SIGKILL), end(gone, "gone");
-  ASSERT_TRUE(says("server", "ghost has left"));
-  const pid_t one = begin("one", join("sites/site-1", "--name one")),
-              two = begin("two", join("sites/site-2.safetensors", "--name two"));
-  const Outcome served = end(server, "server");
+  ASSERT_TRUE(logs("server", "waiting for 2 sites"));
+  const pid_t gone = spawn("gone", join("sites/site-1", "--name ghost"));
+  ASSERT_TRUE(logs("server", "ghost connected"));
+  EXPECT_EQ(wait_exit(spawn("asks", join("sites/site-1", "--name ghost --check")), "asks").code, 0);
+  kill(gone, SIGKILL);
+  wait_exit(gone, "gone");
+  ASSERT_TRUE(logs("server", "ghost disconnected"));
+  const pid_t one = spawn("one", join("sites/site-1", "--name one")),
+              two = spawn("two", join("sites/site-2.safetensors", "--name two"));
+  const Outcome served = wait_exit(server, "server");
   ASSERT_EQ(served.code, 0) << served.err;
   EXPECT_EQ(json::parse(served.last_line())["workers"], 3);
-  EXPECT_EQ(end(one, "one").code + end(two, "two").code, 0);
+  EXPECT_EQ(wait_exit(one, "one").code + wait_exit(two, "two").code, 0);
 }
 
-TEST_F(Sites, AreWaitedForWhenAllAreLost) {
+TEST_F(Sites, ReconnectAfterTotalOutage) {
   const pid_t server = serve("--set run.iterations=2000 --set run.checkpoint_every=50 --set world.timeout=0.5");
-  const pid_t one = begin("one", join("sites/site-1", "")), two = begin("two", join("sites/site-2.safetensors", ""));
-  ASSERT_TRUE(reaches(150));
+  const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
+  ASSERT_TRUE(wait_for_checkpoint(150));
   for (const pid_t site : {one, two}) kill(site, SIGSTOP);
-  ASSERT_TRUE(says("server", "all sites are lost"));
+  ASSERT_TRUE(logs("server", "lost all sites"));
   for (const pid_t site : {one, two}) kill(site, SIGCONT);
-  ASSERT_TRUE(says("server", "going on after"));
-  kill(server, SIGSTOP);  // now it is the server's machine that was asleep
-  for (const char* site : {"one", "two"}) ASSERT_TRUE(says(site, "the connection to the server is lost", 2));
+  ASSERT_TRUE(logs("server", "going on after"));
+  kill(server, SIGSTOP);  // now suspend the server
+  for (const char* site : {"one", "two"}) ASSERT_TRUE(logs(site, "lost the connection to the server", 2));
   kill(server, SIGCONT);
-  const Outcome served = end(server, "server");
+  const Outcome served = wait_exit(server, "server");
   ASSERT_EQ(served.code, 0) << served.err;
-  EXPECT_EQ(end(one, "one").code + end(two, "two").code, 0);
+  EXPECT_EQ(wait_exit(one, "one").code + wait_exit(two, "two").code, 0);
   EXPECT_EQ(json::parse(served.last_line())["iterations"], 2000);
 }
 
-TEST_F(Sites, WaitForOneThatHasTheLastCheckpoint) {
+TEST_F(Sites, WaitForASiteWithTheLastCheckpoint) {
   const pid_t server = serve("--late 1 --set run.iterations=100000000 --set run.checkpoint_every=50");
-  ASSERT_EQ(end(begin("two", join("sites/site-2.safetensors", "--check")), "two").code, 0);
-  const pid_t lost = begin("one", join("sites/site-1", ""));
-  ASSERT_TRUE(reaches(150));
-  kill(lost, SIGKILL), end(lost, "one");
-  ASSERT_TRUE(says("server", "waiting for 2 sites", 2));
-  const Outcome early = end(begin("two", join("sites/site-2.safetensors", "")), "two");
+  ASSERT_EQ(wait_exit(spawn("two", join("sites/site-2.safetensors", "--check")), "two").code, 0);
+  const pid_t lost = spawn("one", join("sites/site-1", ""));
+  ASSERT_TRUE(wait_for_checkpoint(150));
+  kill(lost, SIGKILL);
+  wait_exit(lost, "one");
+  ASSERT_TRUE(logs("server", "waiting for 2 sites", 2));
+  const Outcome early = wait_exit(spawn("two", join("sites/site-2.safetensors", "")), "two");
   EXPECT_EQ(early.code, 4);
-  EXPECT_NE(early.err.find("has none; join when such a site is back"), std::string::npos) << early.err;
-  const pid_t one = begin("one", join("sites/site-1", ""));
-  ASSERT_TRUE(says("server", "going on after"));
-  const pid_t two = begin("two", join("sites/site-2.safetensors", ""));
-  ASSERT_TRUE(says("server", "worker 2 joined"));
+  EXPECT_NE(early.err.find("has none; join after one of those sites has connected"), std::string::npos) << early.err;
+  const pid_t one = spawn("one", join("sites/site-1", ""));
+  ASSERT_TRUE(logs("server", "going on after"));
+  const pid_t two = spawn("two", join("sites/site-2.safetensors", ""));
+  ASSERT_TRUE(logs("server", "worker 2 joined"));
   kill(server, SIGTERM);
-  EXPECT_EQ(end(server, "server").code, 0);
-  EXPECT_EQ(end(one, "one").code + end(two, "two").code, 0);
+  EXPECT_EQ(wait_exit(server, "server").code, 0);
+  EXPECT_EQ(wait_exit(one, "one").code + wait_exit(two, "two").code, 0);
 }
 
-TEST_F(Sites, GoOnFromTheLastCheckpoint) {
-  const std::string run_of = "--set run.iterations=1000 --set run.checkpoint_every=50 ";
-  const pid_t server = serve(run_of);
-  const pid_t one = begin("one", join("sites/site-1", "")), two = begin("two", join("sites/site-2.safetensors", ""));
-  ASSERT_TRUE(reaches(150));
+TEST_F(Sites, ResumeFromTheLastCheckpoint) {
+  const std::string flags = "--set run.iterations=1000 --set run.checkpoint_every=50 ";
+  const pid_t server = serve(flags);
+  const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
+  ASSERT_TRUE(wait_for_checkpoint(150));
   kill(server, SIGKILL);
-  EXPECT_EQ(end(server, "server").code, 128 + SIGKILL);
+  EXPECT_EQ(wait_exit(server, "server").code, 128 + SIGKILL);
   EXPECT_FALSE(fs::exists(folder_ / "run/checkpoints/iteration-000001000.safetensors"));
-  // The sites come back by themselves, each with its own part.
-  const Outcome served = end(
-      begin("again", fmt::format("serve --resume --out run --sites 2 --listen 127.0.0.1:{} --json", port_)), "again");
+  // The sites reconnect automatically and load their own checkpoint parts.
+  const Outcome served = wait_exit(
+      spawn("again", fmt::format("serve --resume --out run --sites 2 --listen 127.0.0.1:{} --json", port_)), "again");
   ASSERT_EQ(served.code, 0) << served.err;
   EXPECT_NE(served.err.find("going on after iteration"), std::string::npos) << served.err;
-  EXPECT_EQ(end(one, "one").code, 0);
-  EXPECT_EQ(end(two, "two").code, 0);
-  const Outcome alone = run("agon train " + kSmall + run_of + "--set data.sites=sites --out alone --json");
-  EXPECT_EQ(json::parse(served.last_line())["weights_hash"], json::parse(alone.last_line())["weights_hash"]);
+  EXPECT_EQ(wait_exit(one, "one").code, 0);
+  EXPECT_EQ(wait_exit(two, "two").code, 0);
+  const Outcome single = run("agon train " + kSmall + flags + "--set data.sites=sites --out alone --json");
+  EXPECT_EQ(json::parse(served.last_line())["weights_hash"], json::parse(single.last_line())["weights_hash"]);
 }
 
-TEST_F(Sites, AreTheSameWhenARunGoesOn) {
+TEST_F(Sites, MustBeUnchangedOnResume) {
   const pid_t server = serve("--set run.iterations=20 --set run.checkpoint_every=10");
   const auto site = [&](const std::string& name, const std::string& data) {
-    return begin(name, join("sites/" + data, "--name " + name));
+    return spawn(name, join("sites/" + data, "--name " + name));
   };
   const pid_t one = site("one", "site-1"), two = site("two", "site-2.safetensors");
-  ASSERT_EQ(end(server, "server").code, 0);
-  EXPECT_EQ(end(one, "one").code + end(two, "two").code, 0);
+  ASSERT_EQ(wait_exit(server, "server").code, 0);
+  EXPECT_EQ(wait_exit(one, "one").code + wait_exit(two, "two").code, 0);
   const auto resume = [&](const std::string& name, int sites) {
-    return begin(
+    return spawn(
         name, fmt::format("serve --resume --out run --iterations 30 --listen 127.0.0.1:{} --sites {}", port_, sites));
   };
-  const Outcome fewer = end(resume("fewer", 1), "fewer");
+  const Outcome fewer = wait_exit(resume("fewer", 1), "fewer");
   EXPECT_EQ(fewer.code, 2);
-  EXPECT_NE(fewer.err.find("this run began with 2: one and two"), std::string::npos) << fewer.err;
+  EXPECT_NE(fewer.err.find("this run started with 2 (one and two)"), std::string::npos) << fewer.err;
 
   const pid_t again = resume("again", 2);
-  ASSERT_TRUE(says("again", "waiting for 2 sites"));
-  const Outcome other = end(site("two", "site-1"), "two");
+  ASSERT_TRUE(logs("again", "waiting for 2 sites"));
+  const Outcome other = wait_exit(site("two", "site-1"), "two");
   EXPECT_EQ(other.code, 3);
-  EXPECT_NE(other.err.find("comes with other data"), std::string::npos) << other.err;
+  EXPECT_NE(other.err.find("has changed since the run started"), std::string::npos) << other.err;
   const pid_t gone = site("two", "site-2.safetensors");
-  ASSERT_TRUE(says("again", "site two is here"));
-  kill(gone, SIGKILL), end(gone, "two");
-  ASSERT_TRUE(says("again", "site two has left"));
-  EXPECT_EQ(end(site("three", "site-2.safetensors"), "three").code, 2);
+  ASSERT_TRUE(logs("again", "site two connected"));
+  kill(gone, SIGKILL);
+  wait_exit(gone, "two");
+  ASSERT_TRUE(logs("again", "site two disconnected"));
+  EXPECT_EQ(wait_exit(site("three", "site-2.safetensors"), "three").code, 2);
   const pid_t first = site("one", "site-1"), second = site("two", "site-2.safetensors");
-  EXPECT_EQ(end(again, "again").code, 0);
-  EXPECT_EQ(end(first, "one").code + end(second, "two").code, 0);
+  EXPECT_EQ(wait_exit(again, "again").code, 0);
+  EXPECT_EQ(wait_exit(first, "one").code + wait_exit(second, "two").code, 0);
 }
 
-TEST_F(Sites, TakePartInNothingElseThanTheyHaveJoinedFor) {
+TEST_F(Sites, LeaveIfTheAlgorithmChanges) {
   const pid_t server = serve("--set run.iterations=100000000");
-  const pid_t one = begin("one", join("sites/site-1", "")), two = begin("two", join("sites/site-2.safetensors", ""));
+  const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
   for (const char* site : {"one", "two"})
-    ASSERT_TRUE(says(site, "taking part in md-gan without privacy.noise_multiplier"));
+    ASSERT_TRUE(logs(site, "taking part in md-gan without privacy.noise_multiplier"));
   ASSERT_TRUE(wait_for([&] { return fs::exists(folder_ / "run/metrics.jsonl"); }));
   kill(server, SIGKILL);
-  end(server, "server");
+  wait_exit(server, "server");
   std::string config = contents(folder_ / "run/config.toml");
   config.replace(config.find("\"md-gan\""), 8, "\"all-reduce\"");
   std::ofstream(folder_ / "run/config.toml") << config;
-  begin("other", fmt::format("serve --resume --sites 2 --listen 127.0.0.1:{} --out run", port_));
+  spawn("other", fmt::format("serve --resume --sites 2 --listen 127.0.0.1:{} --out run", port_));
   for (const auto& [child, name] : {std::pair{one, "one"}, {two, "two"}}) {
-    const Outcome outcome = end(child, name);
+    const Outcome outcome = wait_exit(child, name);
     EXPECT_EQ(outcome.code, 2) << name;
-    EXPECT_NE(outcome.err.find("has joined for md-gan"), std::string::npos) << outcome.err;
+    EXPECT_NE(outcome.err.find("agreed to md-gan"), std::string::npos) << outcome.err;
   }
 }
 
-TEST_F(Sites, WaitForTheRunThatHasReceivedThem) {
+TEST_F(Sites, LeaveIfTheRunChangesBeforeTheStart) {
   const pid_t server = serve("");
-  const pid_t one = begin("one", join("sites/site-1", ""));
-  ASSERT_TRUE(says("one", "taking part in md-gan without privacy.noise_multiplier, when all sites are there"));
-  kill(server, SIGKILL), end(server, "server");
-  begin("other", fmt::format("serve {} --set algorithm.name=all-reduce --sites 2 --listen 127.0.0.1:{} --out other",
+  const pid_t one = spawn("one", join("sites/site-1", ""));
+  ASSERT_TRUE(logs("one", "taking part in md-gan without privacy.noise_multiplier; waiting for the other sites"));
+  kill(server, SIGKILL);
+  wait_exit(server, "server");
+  spawn("other", fmt::format("serve {} --set algorithm.name=all-reduce --sites 2 --listen 127.0.0.1:{} --out other",
                              kSmall, port_));
-  const Outcome outcome = end(one, "one");
+  const Outcome outcome = wait_exit(one, "one");
   EXPECT_EQ(outcome.code, 2);
-  EXPECT_NE(outcome.err.find("this is another one, which it may join anew"), std::string::npos) << outcome.err;
+  EXPECT_NE(outcome.err.find("the server has started a different one"), std::string::npos) << outcome.err;
 }
 
-TEST_F(Sites, StayAwayWhenTheOthersAreBack) {
+TEST_F(Sites, AreNotAwaitedIfTheyLeftBeforeAnOutage) {
   const pid_t server = serve("--set run.iterations=100000000 --set run.log_every=100 --set world.timeout=0.5");
-  const pid_t one = begin("one", join("sites/site-1", "")), two = begin("two", join("sites/site-2.safetensors", ""));
-  ASSERT_TRUE(says("server", "100/"));
-  kill(two, SIGINT), end(two, "two");
-  ASSERT_TRUE(says("server", "worker 2 lost"));
+  const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
+  ASSERT_TRUE(logs("server", "100/"));
+  kill(two, SIGINT);
+  wait_exit(two, "two");
+  ASSERT_TRUE(logs("server", "worker 2 lost"));
   const auto saved = [&] { return list_checkpoints((folder_ / "run/checkpoints").string()).size(); };
-  ASSERT_TRUE(wait_for([&] { return saved() == 1; })) << "only because of the loss";
+  ASSERT_TRUE(wait_for([&] { return saved() == 1; })) << "the failure triggers a checkpoint";
   kill(one, SIGSTOP);
-  ASSERT_TRUE(says("server", "all sites are lost"));
+  ASSERT_TRUE(logs("server", "lost all sites"));
   kill(one, SIGCONT);
-  ASSERT_TRUE(says("server", "going on after"));
+  ASSERT_TRUE(logs("server", "going on after"));
   const auto logged = [&] { return fs::file_size(folder_ / "run/metrics.jsonl"); };
   ASSERT_TRUE(wait_for([&, before = logged()] { return logged() > before + 1000; }));
   kill(server, SIGTERM);
-  EXPECT_EQ(end(server, "server").code, 0);
-  EXPECT_EQ(end(one, "one").code, 0);
+  EXPECT_EQ(wait_exit(server, "server").code, 0);
+  EXPECT_EQ(wait_exit(one, "one").code, 0);
 }
 
-/// A site that has lost its part of the checkpoint, and one that comes only later.
-TEST_F(Sites, GoOnWithoutTheirPartOfACheckpoint) {
-  const std::string run_of = "--set run.iterations=100000000 --set run.checkpoint_every=50 --set run.log_every=100 ";
-  const pid_t server = serve(run_of);
-  const pid_t one = begin("one", join("sites/site-1", "")), two = begin("two", join("sites/site-2.safetensors", ""));
-  ASSERT_TRUE(reaches(150));
+/// Covers a site whose checkpoint part is missing, and a site that joins late.
+TEST_F(Sites, ResumeWithoutTheirCheckpointPart) {
+  const std::string flags = "--set run.iterations=100000000 --set run.checkpoint_every=50 --set run.log_every=100 ";
+  const pid_t server = serve(flags);
+  const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
+  ASSERT_TRUE(wait_for_checkpoint(150));
   for (const auto& [child, name] : {std::pair{server, "server"}, {one, "one"}, {two, "two"}})
-    kill(child, SIGKILL), end(child, name);
+    kill(child, SIGKILL), wait_exit(child, name);
   fs::remove_all(folder_ / "site-2-parts");
-  // Nobody has a part of the newest one.
+  // Damage the only remaining part of the latest checkpoint.
   const std::string newest = list_checkpoints((folder_ / "run/checkpoints").string()).back();
   for (const auto& part : fs::recursive_directory_iterator(folder_ / "site-1-parts"))
     if (part.path().filename().string().starts_with(fs::path(newest).stem().string())) fs::resize_file(part, 100);
   for (const bool late : {false, true}) {
     const std::string name = late ? "late" : "again";
-    const pid_t again = begin(name, fmt::format("serve --resume --out run --sites 2 --listen 127.0.0.1:{} --json {}",
+    const pid_t again = spawn(name, fmt::format("serve --resume --out run --sites 2 --listen 127.0.0.1:{} --json {}",
                                                 port_, late ? "--late 1" : ""));
-    ASSERT_TRUE(says(name, "waiting for 2 sites"));
-    const pid_t second = begin("two", join("sites/site-2.safetensors", ""));
+    ASSERT_TRUE(logs(name, "waiting for 2 sites"));
+    const pid_t second = spawn("two", join("sites/site-2.safetensors", ""));
     if (late) {
-      ASSERT_TRUE(says(name, "worker 0 lost"));
+      ASSERT_TRUE(logs(name, "worker 0 lost"));
     }
-    const pid_t first = begin("one", join("sites/site-1", ""));
-    ASSERT_TRUE(says(name, late ? "worker 1 joined" : "worker 2 joined"));
+    const pid_t first = spawn("one", join("sites/site-1", ""));
+    ASSERT_TRUE(logs(name, late ? "worker 1 joined" : "worker 2 joined"));
     const auto logged = [&] { return fs::file_size(folder_ / "run/metrics.jsonl"); };
     ASSERT_TRUE(wait_for([&, before = logged()] { return logged() > before + 1000; }));
     kill(again, SIGTERM);
-    const Outcome served = end(again, name);
+    const Outcome served = wait_exit(again, name);
     EXPECT_EQ(served.code, 0) << served.err;
     EXPECT_EQ(served.err.find("passed over a damaged checkpoint") != std::string::npos, !late) << served.err;
-    EXPECT_EQ(end(first, "one").code + end(second, "two").code, 0);
+    EXPECT_EQ(wait_exit(first, "one").code + wait_exit(second, "two").code, 0);
   }
 }
 
-/// With fewer discriminators than workers nobody can join.
-TEST_F(Sites, StayLostWithoutADiscriminatorToCopy) {
+/// Workers cannot join a run that has fewer discriminators than workers.
+TEST_F(Sites, StayRemovedWithoutADiscriminatorToCopy) {
   const pid_t server = serve(
       "--set run.iterations=100000000 --set run.checkpoint_every=50 --set run.log_every=100 --set "
       "algorithm.discriminators=2 "
       "--set algorithm.swap_optimizer_state=transfer");
-  const pid_t one = begin("one", join("sites/site-1", "")), two = begin("two", join("sites/site-2.safetensors", ""));
-  ASSERT_TRUE(says("server", "100/"));
-  kill(two, SIGKILL), end(two, "two");
-  ASSERT_TRUE(says("server", "worker 2 lost"));
+  const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
+  ASSERT_TRUE(logs("server", "100/"));
+  kill(two, SIGKILL);
+  wait_exit(two, "two");
+  ASSERT_TRUE(logs("server", "worker 2 lost"));
   const auto saved = [&] { return list_checkpoints((folder_ / "run/checkpoints").string()); };
   ASSERT_TRUE(wait_for([&, before = saved()] { return saved() != before; }));
-  kill(server, SIGKILL), end(server, "server");
-  const pid_t again = begin("again", fmt::format("serve --resume --out run --sites 2 --listen 127.0.0.1:{}", port_));
-  ASSERT_TRUE(says("again", "site-1 is here")) << "which has the models";
-  const pid_t back = begin("back", join("sites/site-2.safetensors", ""));
-  ASSERT_TRUE(says("again", "going on after"));
+  kill(server, SIGKILL);
+  wait_exit(server, "server");
+  const pid_t again = spawn("again", fmt::format("serve --resume --out run --sites 2 --listen 127.0.0.1:{}", port_));
+  ASSERT_TRUE(logs("again", "site-1 connected")) << "site 1 has the checkpoint parts";
+  const pid_t back = spawn("back", join("sites/site-2.safetensors", ""));
+  ASSERT_TRUE(logs("again", "going on after"));
   ASSERT_TRUE(wait_for([&, before = saved()] { return saved() != before; }));
   kill(again, SIGTERM);
-  EXPECT_EQ(end(again, "again").code, 0);
-  EXPECT_EQ(end(one, "one").code + end(back, "back").code, 0);
+  EXPECT_EQ(wait_exit(again, "again").code, 0);
+  EXPECT_EQ(wait_exit(one, "one").code + wait_exit(back, "back").code, 0);
 }
 
-TEST_F(Sites, HearThatTheRunHasDiverged) {
+TEST_F(Sites, ReportDivergence) {
   const pid_t server = serve(
       "--set run.iterations=100000 --set run.checkpoint_every=50 --set run.log_every=0 --set gan.loss=wasserstein "
       "--set generator.learning_rate=1000 --set discriminator.learning_rate=1000 --set generator.optimizer=sgd "
       "--set discriminator.optimizer=sgd");
-  const pid_t one = begin("one", join("sites/site-1", "")), two = begin("two", join("sites/site-2.safetensors", ""));
+  const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
   for (const auto& [child, name] : {std::pair{server, "server"}, {one, "one"}, {two, "two"}}) {
-    const Outcome outcome = end(child, name);
+    const Outcome outcome = wait_exit(child, name);
     EXPECT_EQ(outcome.code, 4) << name;
     EXPECT_NE(outcome.err.find("not a number"), std::string::npos) << name << ": " << outcome.err;
   }
 }
 
-TEST_F(Sites, LeaveAloneWhenTheyCannotWrite) {
+TEST_F(Sites, LeaveIfTheyCannotWriteCheckpoints) {
   const pid_t server = serve("--set run.iterations=100000000 --set run.checkpoint_every=50");
-  const pid_t one = begin("one", join("sites/site-1", "")), two = begin("two", join("sites/site-2.safetensors", ""));
-  ASSERT_TRUE(reaches(50));
+  const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
+  ASSERT_TRUE(wait_for_checkpoint(50));
   const fs::path parts = fs::directory_iterator(folder_ / "site-2-parts")->path();
-  ASSERT_TRUE(wait_for([&] {  // the site may make its folder anew meanwhile
+  ASSERT_TRUE(wait_for([&] {  // the site may recreate the folder concurrently
     fs::remove_all(parts);
     std::ofstream(parts) << "a file, where no folder can be made";
     return fs::is_regular_file(parts);
   }));
-  const Outcome left = end(two, "two");
+  const Outcome left = wait_exit(two, "two");
   EXPECT_EQ(left.code, 4);
   EXPECT_NE(left.err.find("this site leaves the run"), std::string::npos) << left.err;
-  ASSERT_TRUE(says("server", "worker 2 lost"));
+  ASSERT_TRUE(logs("server", "worker 2 lost"));
   kill(server, SIGTERM);
-  EXPECT_EQ(end(server, "server").code, 0);
-  EXPECT_EQ(end(one, "one").code, 0);
+  EXPECT_EQ(wait_exit(server, "server").code, 0);
+  EXPECT_EQ(wait_exit(one, "one").code, 0);
 }
 
 TEST_F(Sites, MayStopTogetherWithTheServer) {
   const pid_t server = serve("--set run.iterations=100000000 --set run.log_every=100");
-  const pid_t one = begin("one", join("sites/site-1", "")), two = begin("two", join("sites/site-2.safetensors", ""));
-  ASSERT_TRUE(says("server", "100/"));
+  const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
+  ASSERT_TRUE(logs("server", "100/"));
   for (const pid_t process : {one, two, server}) kill(process, SIGTERM);
   for (const auto& [child, name] : {std::pair{server, "server"}, {one, "one"}, {two, "two"}}) {
-    const Outcome outcome = end(child, name);
+    const Outcome outcome = wait_exit(child, name);
     EXPECT_TRUE(outcome.code == 0 || outcome.code == 4 || outcome.code == 128 + SIGTERM) << name << ": " << outcome.err;
   }
 }
 
-TEST_F(Sites, LeaveARunThatIsPrivateNoMore) {
+TEST_F(Sites, LeaveIfDpSgdIsDisabled) {
   const pid_t server = serve(
       "--set run.iterations=100000000 --set privacy.noise_multiplier=1 --set privacy.max_grad_norm=1 --set "
       "privacy.delta=1e-5");
-  const pid_t one = begin("one", join("sites/site-1", "")), two = begin("two", join("sites/site-2.safetensors", ""));
+  const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
   for (const char* site : {"one", "two"})
-    ASSERT_TRUE(says(site, "taking part in md-gan with privacy.noise_multiplier = 1"));
+    ASSERT_TRUE(logs(site, "taking part in md-gan with privacy.noise_multiplier = 1"));
   ASSERT_TRUE(wait_for([&] { return fs::exists(folder_ / "run/metrics.jsonl"); }));
   kill(server, SIGKILL);
-  end(server, "server");
+  wait_exit(server, "server");
   std::string config = contents(folder_ / "run/config.toml");
-  const std::string noise = "\nnoise = ";
+  const std::string noise = "\nnoise_multiplier = ";
   ASSERT_EQ(config.at(config.find(noise) + noise.size()), '1');
   config[config.find(noise) + noise.size()] = '0';
   std::ofstream(folder_ / "run/config.toml") << config;
-  begin("other", fmt::format("serve --resume --sites 2 --listen 127.0.0.1:{} --out run", port_));
+  spawn("other", fmt::format("serve --resume --sites 2 --listen 127.0.0.1:{} --out run", port_));
   for (const auto& [child, name] : {std::pair{one, "one"}, {two, "two"}}) {
-    const Outcome outcome = end(child, name);
+    const Outcome outcome = wait_exit(child, name);
     EXPECT_EQ(outcome.code, 2) << name;
-    EXPECT_NE(outcome.err.find("has joined for md-gan with privacy.noise_multiplier = 1"), std::string::npos)
+    EXPECT_NE(outcome.err.find("agreed to md-gan with privacy.noise_multiplier = 1"), std::string::npos)
         << outcome.err;
     EXPECT_EQ(outcome.err.find(kPrivacyWarning), std::string::npos) << outcome.err;
   }
 }
 
-TEST_F(Sites, KeepTheirModelsToThemselves) {
+TEST_F(Sites, WritePrivateCheckpointFiles) {
   const pid_t server = serve("--set run.iterations=20 --set run.checkpoint_every=10");
-  const pid_t one = begin("one", join("sites/site-1", "")), two = begin("two", join("sites/site-2.safetensors", ""));
-  EXPECT_EQ(end(server, "server").code, 0);
-  EXPECT_EQ(end(one, "one").code + end(two, "two").code, 0);
+  const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
+  EXPECT_EQ(wait_exit(server, "server").code, 0);
+  EXPECT_EQ(wait_exit(one, "one").code + wait_exit(two, "two").code, 0);
   int parts = 0;
   for (const auto& part : fs::recursive_directory_iterator(folder_ / "site-1-parts")) {
     ++parts;
@@ -551,9 +559,11 @@ TEST_F(Sites, KeepTheirModelsToThemselves) {
 /// chunk that the client sends.
 void relay(int client, uint16_t port, const std::function<void(std::string&)>& rewrite = nullptr) {
   const int server = socket(AF_INET, SOCK_STREAM, 0);
-  sockaddr_in place{};
-  place.sin_family = AF_INET, place.sin_addr.s_addr = htonl(INADDR_LOOPBACK), place.sin_port = htons(port);
-  if (connect(server, reinterpret_cast<const sockaddr*>(&place), sizeof(place)) == 0) {
+  sockaddr_in endpoint{};
+  endpoint.sin_family = AF_INET;
+  endpoint.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+  endpoint.sin_port = htons(port);
+  if (connect(server, reinterpret_cast<const sockaddr*>(&endpoint), sizeof(endpoint)) == 0) {
     const auto pump = [&](int from, int to) {
       char bytes[4096];
       for (ssize_t got; (got = recv(from, bytes, sizeof(bytes), 0)) > 0;) {
@@ -567,37 +577,39 @@ void relay(int client, uint16_t port, const std::function<void(std::string&)>& r
     pump(client, server);
     back.join();
   }
-  close(client), close(server);
+  close(client);
+  close(server);
 }
 
-/// An HTTP proxy for one connection: it must be asked for this port, and passes on whatever follows.
-void be_proxy(int listener, uint16_t port, std::string& asked) {
+/// Serves one HTTP CONNECT request, stores it in `request`, and relays the connection to `port`.
+void run_http_proxy(int listener, uint16_t port, std::string& request) {
   const int client = accept(listener, nullptr, nullptr);
-  for (char c; asked.find("\r\n\r\n") == std::string::npos && recv(client, &c, 1, 0) == 1;) asked += c;
+  for (char c; request.find("\r\n\r\n") == std::string::npos && recv(client, &c, 1, 0) == 1;) request += c;
   const std::string yes = "HTTP/1.1 200 OK\r\n\r\n";
   send(client, yes.data(), yes.size(), MSG_NOSIGNAL);
   relay(client, port);
 }
 
-TEST_F(Sites, AreRefusedWithAnotherProtocolVersion) {
+TEST_F(Sites, AreRejectedWithAnotherProtocolVersion) {
   const int listener = socket(AF_INET, SOCK_STREAM, 0);
-  sockaddr_in place{};
-  socklen_t length = sizeof(place);
-  place.sin_family = AF_INET, place.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
-  ASSERT_EQ(bind(listener, reinterpret_cast<const sockaddr*>(&place), length) + listen(listener, 1), 0);
-  getsockname(listener, reinterpret_cast<sockaddr*>(&place), &length);
+  sockaddr_in endpoint{};
+  socklen_t length = sizeof(endpoint);
+  endpoint.sin_family = AF_INET;
+  endpoint.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+  ASSERT_EQ(bind(listener, reinterpret_cast<const sockaddr*>(&endpoint), length) + listen(listener, 1), 0);
+  getsockname(listener, reinterpret_cast<sockaddr*>(&endpoint), &length);
   serve("");
-  ASSERT_TRUE(says("server", "waiting for 2 sites"));
+  ASSERT_TRUE(logs("server", "waiting for 2 sites"));
   const std::string check = "join 127.0.0.1:{} --data sites/site-1 --check";
-  ASSERT_EQ(end(begin("same", fmt::format(fmt::runtime(check), port_)), "same").code, 0);  // the port is open now
-  const pid_t site = begin("other", fmt::format(fmt::runtime(check), ntohs(place.sin_port)));
+  ASSERT_EQ(wait_exit(spawn("same", fmt::format(fmt::runtime(check), port_)), "same").code, 0);  // the port is open now
+  const pid_t site = spawn("other", fmt::format(fmt::runtime(check), ntohs(endpoint.sin_port)));
   std::thread proxy([&] {
     relay(accept(listener, nullptr, nullptr), static_cast<uint16_t>(port_), [](std::string& chunk) {
       const std::string prefix = "protocol version ";
       if (const size_t at = chunk.find(prefix); at != std::string::npos) chunk.replace(at + prefix.size(), 1, "0");
     });
   });
-  const Outcome refused = end(site, "other");
+  const Outcome refused = wait_exit(site, "other");
   shutdown(listener, SHUT_RDWR);  // unblocks accept() if the site never connected
   proxy.join();
   close(listener);
@@ -608,26 +620,27 @@ TEST_F(Sites, AreRefusedWithAnotherProtocolVersion) {
 
 TEST_F(Sites, PassThroughAProxy) {
   const int listener = socket(AF_INET, SOCK_STREAM, 0);
-  sockaddr_in place{};
-  socklen_t length = sizeof(place);
-  place.sin_family = AF_INET, place.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
-  ASSERT_EQ(bind(listener, reinterpret_cast<const sockaddr*>(&place), length) + listen(listener, 1), 0);
-  getsockname(listener, reinterpret_cast<sockaddr*>(&place), &length);
-  const pid_t server = serve("--set run.iterations=20 " + with("server"));
-  ASSERT_TRUE(says("server", "waiting for 2 sites"));
-  const pid_t two = begin("two", join("sites/site-2.safetensors", with("site-2")));
-  setenv("https_proxy", fmt::format("http://127.0.0.1:{}", ntohs(place.sin_port)).c_str(), 1);
-  const pid_t one = begin("one", join("sites/site-1", with("site-1")));
+  sockaddr_in endpoint{};
+  socklen_t length = sizeof(endpoint);
+  endpoint.sin_family = AF_INET;
+  endpoint.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+  ASSERT_EQ(bind(listener, reinterpret_cast<const sockaddr*>(&endpoint), length) + listen(listener, 1), 0);
+  getsockname(listener, reinterpret_cast<sockaddr*>(&endpoint), &length);
+  const pid_t server = serve("--set run.iterations=20 " + tls_flags("server"));
+  ASSERT_TRUE(logs("server", "waiting for 2 sites"));
+  const pid_t two = spawn("two", join("sites/site-2.safetensors", tls_flags("site-2")));
+  setenv("https_proxy", fmt::format("http://127.0.0.1:{}", ntohs(endpoint.sin_port)).c_str(), 1);
+  const pid_t one = spawn("one", join("sites/site-1", tls_flags("site-1")));
   unsetenv("https_proxy");
-  std::string asked;
-  std::thread proxy(be_proxy, listener, static_cast<uint16_t>(port_), std::ref(asked));
-  const Outcome joined = end(one, "one");
-  shutdown(listener, SHUT_RDWR);  // if nobody came
+  std::string request;
+  std::thread proxy(run_http_proxy, listener, static_cast<uint16_t>(port_), std::ref(request));
+  const Outcome joined = wait_exit(one, "one");
+  shutdown(listener, SHUT_RDWR);  // unblocks accept() if the site never connected
   proxy.join();
   close(listener);
   EXPECT_EQ(joined.code, 0) << joined.err;
-  EXPECT_EQ(asked.find(fmt::format("CONNECT 127.0.0.1:{} ", port_)), 0u) << asked;
-  EXPECT_EQ(end(server, "server").code + end(two, "two").code, 0);
+  EXPECT_EQ(request.find(fmt::format("CONNECT 127.0.0.1:{} ", port_)), 0u) << request;
+  EXPECT_EQ(wait_exit(server, "server").code + wait_exit(two, "two").code, 0);
 }
 
 }  // namespace

@@ -1,0 +1,259 @@
+// agon serve: the server of a federated run. It owns the settings and writes the results; the data stays at the sites.
+#include <sys/resource.h>
+
+#include <CLI/CLI.hpp>
+#include <algorithm>
+#include <map>
+#include <memory>
+#include <mutex>
+#include <nlohmann/json.hpp>
+#include <optional>
+#include <set>
+#include <tuple>
+
+#include "algorithms/train/checkpoint.h"
+#include "algorithms/train/checkpoint_files.h"
+#include "algorithms/train/membership_manager.h"
+#include "algorithms/train/registration.h"
+#include "engine/comm/rendezvous.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "tools/agon/commands/commands.h"
+#include "tools/agon/commands/site_options.h"
+#include "tools/agon/common/format.h"
+#include "tools/agon/common/sources.h"
+#include "tools/agon/common/training.h"
+
+namespace agon::cli {
+namespace {
+
+using nlohmann::json;
+
+/// Tracks the sites of a run and decides on their join requests. Thread-safe.
+class SiteRegistry {
+ public:
+  /// Creates the registry. On resume, `previous` lists the run's sites, and `part_holders` those with checkpoint parts.
+  SiteRegistry(Settings settings, std::string run_id, std::optional<DataSource> eval_data, bool resumes,
+           const std::vector<DatasetMetadata>& previous, std::set<std::string> part_holders, int late, bool quiet)
+      : settings_(std::move(settings)),
+        run_id_(std::move(run_id)),
+        eval_data_(std::move(eval_data)),
+        resumes_(resumes),
+        part_holders_(std::move(part_holders)),
+        late_(late),
+        quiet_(quiet) {
+    for (const DatasetMetadata& site : previous) {
+      previous_[site.site] = site;
+      may_join_late_.insert(site.site);
+    }
+    known_ = previous_;
+  }
+
+  /// Returns the payload of the join response, or throws Error to reject the site.
+  std::string on_join(const JoinRequest& request) {
+    const std::lock_guard lock(mutex_);
+    const DatasetMetadata site = DatasetMetadata::from_json(request.metadata);
+    if (site.site != request.name) fail(ErrorCode::kData, "expected the site name {} in the dataset metadata, got {}", request.name, site.site);
+    if (const json metadata = json::parse(request.metadata); metadata.contains("run") && metadata["run"] != run_id_)
+      fail(ErrorCode::kUsage, "site {} tried to rejoin its earlier run, but the server has started a different one; run agon join again to take part in it",
+           request.name);
+    std::vector<DatasetMetadata> all = {site};
+    for (const auto& [name, other] : known_)
+      if (name != request.name) all.push_back(other);
+    check_usable(settings_, all, eval_data_);
+    if (request.run_started && !known_.contains(request.name))
+      fail(ErrorCode::kUsage, "the run has started without site {}, and new sites cannot be added to it", request.name);
+    const auto& pinned = request.run_started ? known_ : previous_;
+    if (const auto own = pinned.find(request.name);
+        own != pinned.end() &&
+        std::tie(own->second.checksum, own->second.workers) != std::tie(site.checksum, site.workers))
+      fail(ErrorCode::kData, "the dataset of site {} has changed since the run started; join with the original --data", request.name);
+    const auto is_available = [&](const std::string& name) { return name == request.name || connected_.contains(name); };
+    if (request.participates && !request.run_started && !part_holders_.empty() && std::none_of(part_holders_.begin(), part_holders_.end(), is_available))
+      fail(ErrorCode::kRun,
+           "the run resumes from a checkpoint with parts at {}, and site {} has none; join after one of those sites has connected",
+           listed({part_holders_.begin(), part_holders_.end()}), request.name);
+    if (request.participates) connected_.insert(request.name);
+    const bool joins_late = !request.participates && !request.run_started && late_ > 0 && !connected_.contains(request.name);
+    if (const char* key = "algorithm.discriminators";
+        request.run_started && request.participates && settings_.has(key) && settings_.integer(key) > 0)
+      fail(ErrorCode::kUsage, "site {} cannot join after the start, because the run sets {}", request.name,
+           key);
+    if (request.participates || joins_late) known_[request.name] = site;
+    if (joins_late) may_join_late_.insert(request.name);
+    log(fmt::format("site {} {}: {}", request.name,
+                    request.participates ? "connected"
+                    : joins_late ? "may join late"
+                                  : "passed the check",
+                    describe_site(site)));
+    json payload = {{"run", run_id_}, {"algorithm", settings_.text("algorithm.name")}};
+    payload["noise"] = settings_.has("privacy.noise_multiplier") ? settings_.number("privacy.noise_multiplier") : 0;
+    if (request.run_started && request.participates) payload["manifest"] = cached_manifest().to_json();
+    return json_text(payload);
+  }
+  /// Handles a site that disconnects before the run starts. Returns whether it may still join late.
+  bool on_leave(const std::string& name) {
+    const std::lock_guard lock(mutex_);
+    if (connected_.erase(name)) log(fmt::format("site {} disconnected before the run started", name));
+    if (may_join_late_.contains(name)) return true;
+    known_.erase(name);
+    return false;
+  }
+  /// Returns the run manifest. Call it only after the run has started.
+  RunManifest manifest() {
+    const std::lock_guard lock(mutex_);
+    return cached_manifest();
+  }
+
+ private:
+  const RunManifest& cached_manifest() {
+    if (manifest_) return *manifest_;
+    std::vector<DatasetMetadata> sites;  // name order is rank order
+    for (const auto& [name, site] : known_) sites.push_back(site);
+    return manifest_.emplace(make_manifest(sites, settings_, eval_data_, resumes_));
+  }
+  void log(const std::string& what) const {
+    if (!quiet_) print_stderr("agon: {}\n", utf8_text(what));
+  }
+
+  const Settings settings_;
+  const std::string run_id_;
+  const std::optional<DataSource> eval_data_;
+  const bool resumes_;
+  const std::set<std::string> part_holders_;
+  const int late_;
+  const bool quiet_;
+  std::mutex mutex_;
+  std::map<std::string, DatasetMetadata> previous_;  // the sites before a resume, by name
+  std::map<std::string, DatasetMetadata> known_;  // the sites that hold a slot, by name
+  std::set<std::string> connected_;     // excludes sites that only sent a check request
+  std::set<std::string> may_join_late_;  // took part before a resume, or sent a check request
+  std::optional<RunManifest> manifest_;
+};
+
+struct ServeArguments : TrainArguments {
+  int sites = 0;
+  int late = 0;
+  std::string listen;
+  Credentials credentials;
+};
+
+/// Raises the file descriptor limit, so that unauthenticated connections cannot stop the run from writing its files.
+void raise_file_limit(const std::string& host) {
+  rlimit limit{};
+  if (getrlimit(RLIMIT_NOFILE, &limit) != 0) return;
+  limit.rlim_cur = limit.rlim_max;
+  setrlimit(RLIMIT_NOFILE, &limit);
+  if (constexpr rlim_t kRecommended = 1 << 16; !is_localhost(host) && limit.rlim_max < kRecommended)
+    print_stderr(
+        "agon: warning: the limit of {} open files could be exhausted by unauthenticated connections; raise it (ulimit -Hn), or allow only the sites' addresses in the firewall\n",
+        limit.rlim_max);
+}
+
+void serve(ServeArguments arguments) {
+  if (arguments.sites < 1) fail(ErrorCode::kUsage, "--sites is {}, expected at least 1", arguments.sites);
+  if (arguments.late < 0 || arguments.late >= arguments.sites)
+    fail(ErrorCode::kUsage, "--late is {}, expected at least 0 and less than --sites ({}), because one site must be present at the start", arguments.late,
+         arguments.sites);
+  const Address address = parse_address(arguments.listen, arguments.credentials);
+  raise_file_limit(address.host);
+  bool all_disconnected = false;
+  const auto wait_for_sites = [&](Settings& settings, bool resumes, const RunFolder& folder) {
+    if (!settings.text("data.sites").empty())
+      fail(ErrorCode::kUsage, "data.sites cannot be used with agon serve, where each site loads its own data; remove it, or use agon train");
+    if (settings.text("world.transport") == "nccl")
+      fail(ErrorCode::kUsage,
+           "world.transport is \"nccl\", but sites connect only to the server; set it to \"auto\" or \"host\"");
+    // Fail early on everything that can be checked without the sites.
+    open_device(settings.text("run.device"));
+    if (const std::string start = settings.text("generator.init_from"); !start.empty() && !resumes)
+      SafetensorsFile::open(start);
+    const std::optional<DataSource> eval_data = arguments.data.empty() ? evaluation_data(settings) : open_data(settings);
+    if (eval_data) {
+      const DataShape shape = shape_of(*eval_data);
+      DpSgd::enabled(settings, make_gan_config(settings, shape.sample, shape.classes).dp_sgd_setup());
+    }
+    std::vector<DatasetMetadata> previous;  // the sites of the run being resumed
+    std::vector<std::string> names;
+    if (const std::string text = folder.sites(); resumes && !text.empty())
+      for (const json& site : json::parse(text))
+        names.push_back(previous.emplace_back(DatasetMetadata::from_json(site.get<std::string>())).site);
+    std::set<std::string> part_holders;  // sites with a part of any checkpoint
+    std::set<std::string> latest;  // sites with a part of the latest checkpoint
+    if (!previous.empty()) {
+      if (std::ssize(previous) != arguments.sites)
+        fail(ErrorCode::kUsage, "--sites is {}, but this run started with {} ({}); keep that number, and use --late to resume without some of them",
+             arguments.sites, previous.size(), listed(names));
+      const Sites all(remote_sites(previous));
+      const std::vector<std::string> checkpoints = list_checkpoints(RunFolder::checkpoint_folder(arguments.out));
+      for (const int64_t worker : workers_in_parts(checkpoints)) part_holders.insert(all.site_of(worker));
+      if (!checkpoints.empty())
+        for (const int64_t worker : workers_in_parts({checkpoints.back()})) latest.insert(all.site_of(worker));
+    }
+    int late = arguments.late;
+    if (all_disconnected && !latest.empty()) {  // do not wait for sites that had already left before the outage
+      late = std::max(late, arguments.sites - static_cast<int>(latest.size()));
+      part_holders = std::move(latest);
+    }
+    const auto registry = std::make_shared<SiteRegistry>(settings, folder.run_id(), eval_data, resumes, previous,
+                                                 std::move(part_holders), late, arguments.quiet);
+    if (!arguments.quiet)
+      print_stderr("agon: waiting for {} at {}\n",
+                   arguments.sites == 1 ? "1 site" : fmt::format("{} sites", arguments.sites), arguments.listen);
+    if (arguments.credentials.certificate.empty() && !arguments.credentials.insecure)
+      print_stderr("agon: no certificates given, so only sites on this machine can join\n");
+    const auto processes = open_server(
+        address, arguments.sites, [registry](const JoinRequest& request) { return registry->on_join(request); },
+        [registry](const std::string& name) { return registry->on_leave(name); }, late, names);
+    const RunManifest manifest = broadcast_manifest(*processes, [&] { return registry->manifest(); });
+    if (previous.empty()) folder.save_sites(json_text(json::parse(manifest.to_json()).at("sites")));
+    RunSetup run = make_run_setup(manifest, eval_data);
+    settings = std::move(run.settings);
+    return run.data;
+  };
+  while (true) {
+    try {
+      return train(arguments, wait_for_sites);
+    } catch (const AllWorkersFailed&) {  // the server's own network may be down
+      if (stop_was_requested()) throw;
+      all_disconnected = true;
+      print_stderr("agon: lost all sites; the run will resume from its last checkpoint when they reconnect\n");
+    } catch (const ProcessFailure&) {
+      if (stop_was_requested()) throw;
+      print_stderr("agon: lost a site before training started; waiting for all sites to join again\n");
+    }
+    reset_stop_handlers();                   // nothing to save while waiting
+    set_communicator(local_communicator());  // closes the port
+    arguments.resume = true;
+  }
+}
+
+}  // namespace
+
+void add_serve(CLI::App& program) {
+  const auto arguments = std::make_shared<ServeArguments>();
+  CLI::App* command =
+      program.add_subcommand("serve", "Run the server for federated training; sites connect with agon join");
+  add_training_options(*command, *arguments);
+  command->get_option("--data")->description("Dataset used only for evaluation (default: the preset's dataset, if it is found)");
+  command->add_option("--sites", arguments->sites, "Number of sites in the run")->required()->type_name("K");
+  command
+      ->add_option(
+          "--late", arguments->late,
+          "Number of sites that may join after the start; each must first register with agon join --check")
+      ->type_name("L");
+  command->add_option("--listen", arguments->listen, "Address to listen on; use 0.0.0.0:PORT for all interfaces")
+      ->required()
+      ->type_name("HOST:PORT");
+  add_tls_options(*command, arguments->credentials);
+  command->footer(
+      "Without DP-SGD (privacy.noise_multiplier), the server's operator can reconstruct the sites' images.\n"
+      "Create the TLS files with agon certificates. Without them, all sites must run on this machine,\n"
+      "unless the server and all sites pass --insecure.\n\n"
+      "Examples:\n"
+      "  agon serve md-gan-xray-dcgan --sites 3 --listen 0.0.0.0:7000 \\\n"
+      "    --cert keys/server.crt --key keys/server.key --ca keys/ca.crt");
+  command->callback([arguments] { serve(*arguments); });
+}
+
+}  // namespace agon::cli

@@ -1,0 +1,47 @@
+#include "tools/agon/commands/site_options.h"
+
+#include <CLI/CLI.hpp>
+
+#include "kernels/error.h"
+#include "tools/agon/common/format.h"
+
+namespace agon::cli {
+
+void add_tls_options(CLI::App& command, Credentials& files) {
+  command.add_option("--cert", files.certificate, "TLS certificate of this machine (PEM)")->type_name("FILE");
+  command.add_option("--key", files.key, "Private key for --cert (PEM)")->type_name("FILE");
+  command.add_option("--ca", files.authority, "Certificate of the CA that signed the server's and the sites' certificates")
+      ->type_name("FILE");
+  command.add_flag("--insecure", files.insecure,
+                   "Connect between machines without encryption or authentication; use only on a trusted network");
+}
+
+Address parse_address(const std::string& text, const Credentials& files) {
+  const size_t colon = text.rfind(':');
+  const std::string digits = colon == std::string::npos ? "" : text.substr(colon + 1);
+  const bool is_number =
+      !digits.empty() && digits.size() <= 5 && digits.find_first_not_of("0123456789") == std::string::npos;
+  const int port = is_number ? std::stoi(digits) : 0;
+  if (colon == 0 || port < 1 || port > 65535)
+    fail(ErrorCode::kUsage, "expected HOST:PORT, such as server.example.org:7000, got {}", text);
+  const int given = !files.certificate.empty() + !files.key.empty() + !files.authority.empty();
+  if (given != 0 && given != 3)
+    fail(ErrorCode::kUsage, "expected all of --cert, --key and --ca, got {} of them; pass all three, or none for a run on one machine", given);
+  if (given != 0 && files.insecure)
+    fail(ErrorCode::kUsage, "--insecure cannot be combined with --cert, --key and --ca; remove --insecure");
+  Address address{.host = text.substr(0, colon), .port = static_cast<uint16_t>(port)};
+  address.credentials = files;
+  return address;
+}
+
+std::string describe_site(const DatasetMetadata& site) {
+  int64_t samples = 0;
+  for (const auto& counts : site.workers)
+    for (const int64_t count : counts) samples += count;
+  return fmt::format("{} {} of {} x {} x {}{} for {} worker{}", format_count(samples), site.points ? "points" : "images",
+                     site.channels, site.height, site.width,
+                     site.classes.empty() ? "" : fmt::format(" in {} classes", site.classes.size()),
+                     site.workers.size(), site.workers.size() == 1 ? "" : "s");
+}
+
+}  // namespace agon::cli

@@ -1,0 +1,26 @@
+#pragma once
+
+// Helpers that agon serve and agon join share.
+
+#include <string>
+
+#include "datasets/sites.h"
+#include "engine/comm/rendezvous.h"
+
+namespace CLI {
+class App;
+}
+
+namespace agon::cli {
+
+/// Adds --cert, --key, --ca and --insecure to `command`.
+void add_tls_options(CLI::App& command, Credentials& files);
+
+/// Parses HOST:PORT, with an IPv6 address in brackets. Throws Error(kUsage) if it is malformed or the TLS flags are
+/// inconsistent.
+Address parse_address(const std::string& text, const Credentials& files);
+
+/// Returns a summary such as "1,200 images of 1 x 28 x 28 in 10 classes for 2 workers".
+std::string describe_site(const DatasetMetadata& site);
+
+}  // namespace agon::cli
