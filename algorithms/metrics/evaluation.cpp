@@ -14,19 +14,18 @@ namespace agon {
 namespace {
 
 constexpr int64_t kNeighbors = 5;           // k of precision, recall, density and coverage
-constexpr int64_t kInceptionNeighbors = 3;  // of Kynkaanniemi et al. (2019)
-// As in the literature, an inception score of many images is a mean over groups of 5,000, and KID over groups of
-// 1,000.
+constexpr int64_t kInceptionNeighbors = 3;  // as in Kynkaanniemi et al. (2019)
+// As in the literature, the Inception score is averaged over splits of 5,000 images and KID over subsets of 1,000.
 constexpr int64_t kInceptionGroup = 5000, kKernelGroup = 1000;
 constexpr int64_t kMaxModes = 1000;
-constexpr int64_t kParts = 10;  // of the samples, which are left out in turn to see how far they move a score
-constexpr int64_t kFew = 500;   // enough to see it of a score that takes the square of their number
+constexpr int64_t kFolds = 10;                 // for the jackknife
+constexpr int64_t kMaxQuadraticSamples = 500;  // samples in the jackknife of scores with quadratic cost
 
-/// Up to `wanted` items in random order. The same for every run, whatever its seed, so that scores can be compared.
-std::vector<int32_t> some_of(const Dataset& data, int64_t wanted) {
+/// Returns up to `wanted` random indices. They do not depend on the run's seed, which keeps scores comparable.
+std::vector<int32_t> sample_indices(const Dataset& data, int64_t wanted) {
   std::vector<int32_t> indices(data.count());
   std::iota(indices.begin(), indices.end(), 0);
-  HostRandom random(0, RandomStream::kEvaluation, kServerDraws);
+  HostRandom random(0, RandomStream::kEvaluation, kServerRandomId);
   random.shuffle(indices);
   indices.resize(std::min(wanted, data.count()));
   return indices;
@@ -34,7 +33,7 @@ std::vector<int32_t> some_of(const Dataset& data, int64_t wanted) {
 
 Shape shape_of(const Dataset& data) { return {data.height(), data.width(), data.channels()}; }
 
-/// Points `indices` of a dataset of points [indices, channels].
+/// Returns the points at `indices` as [indices, channels].
 std::vector<float> points_of(const Dataset& data, const std::vector<int32_t>& indices) {
   std::vector<float> points;
   for (int32_t index : indices)
@@ -42,7 +41,7 @@ std::vector<float> points_of(const Dataset& data, const std::vector<int32_t>& in
   return points;
 }
 
-/// Appends row `i` of `width` values, if there are any rows.
+/// Appends row `i` of `rows` [n, width] to `to`, unless `rows` is empty.
 template <class T>
 void append_row(std::vector<T>& to, const std::vector<T>& rows, size_t i, int64_t width) {
   if (rows.empty()) return;
@@ -50,37 +49,37 @@ void append_row(std::vector<T>& to, const std::vector<T>& rows, size_t i, int64_
   to.insert(to.end(), begin, begin + width);
 }
 
-/// Every row whose number leaves this remainder, or all others.
-struct Part {
-  int64_t remainder, of = kParts;
-  bool left_out = false;
+/// Selects the rows whose index modulo `folds` is `remainder` or, if `complement`, all other rows.
+struct Fold {
+  int64_t remainder, folds = kFolds;
+  bool complement = false;
 
-  bool has(int64_t row) const { return (row % of == remainder) != left_out; }
+  bool has(int64_t row) const { return (row % folds == remainder) != complement; }
 };
 
-FeatureExtractor::View rows_of(const FeatureExtractor::View& view, const Part& part) {
-  FeatureExtractor::View rows{.classes = view.classes, .width = view.width};
-  for (int64_t i = 0; i < view.count; ++i) {
-    if (!part.has(i)) continue;
-    append_row(rows.logits, view.logits, static_cast<size_t>(i), view.classes);
-    append_row(rows.features, view.features, static_cast<size_t>(i), view.width);
+FeatureExtractor::Output rows_of(const FeatureExtractor::Output& output, const Fold& fold) {
+  FeatureExtractor::Output rows{.classes = output.classes, .width = output.width};
+  for (int64_t i = 0; i < output.count; ++i) {
+    if (!fold.has(i)) continue;
+    append_row(rows.logits, output.logits, static_cast<size_t>(i), output.classes);
+    append_row(rows.features, output.features, static_cast<size_t>(i), output.width);
     ++rows.count;
   }
   return rows;
 }
 
-/// At most kFew rows, as far from each other as can be.
-FeatureExtractor::View some_rows(const FeatureExtractor::View& view) {
-  return rows_of(view, {.remainder = 0, .of = (view.count + kFew - 1) / kFew});
+/// Returns at most kMaxQuadraticSamples evenly spaced rows.
+FeatureExtractor::Output subsample_rows(const FeatureExtractor::Output& output) {
+  return rows_of(output, {.remainder = 0, .folds = (output.count + kMaxQuadraticSamples - 1) / kMaxQuadraticSamples});
 }
 
-/// Rows [count, width] of group g, when they are dealt to so many.
+/// Returns group g when `rows` [count, width] is split into `groups` contiguous groups.
 std::span<const float> group_of(const std::vector<float>& rows, int64_t width, int64_t g, int64_t groups) {
   const int64_t count = std::ssize(rows) / width, first = g * count / groups;
   return std::span(rows).subspan(first * width, ((g + 1) * count / groups - first) * width);
 }
 
-/// The mean of score(g, groups) over groups of at least `least` of `count` images.
+/// Splits `count` images into groups of at least `min` and returns the mean of score(g, groups).
 template <class Score>
 double mean_over_groups(int64_t count, int64_t min, Score score) {
   const int64_t groups = std::max<int64_t>(1, count / min);
@@ -89,32 +88,34 @@ double mean_over_groups(int64_t count, int64_t min, Score score) {
   return sum / static_cast<double>(groups);
 }
 
-/// What scores need to know of images that a feature extractor has seen.
+/// Holds the sufficient statistics of a feature extractor's output.
 struct Statistics {
-  explicit Statistics(const FeatureExtractor::View& view)
-      : features(feature_statistics(view.features, view.count, view.width)),
-        logits(feature_statistics(view.logits, view.count, view.classes)),
-        classes(view.class_counts()) {}
+  explicit Statistics(const FeatureExtractor::Output& output)
+      : features(feature_statistics(output.features, output.count, output.width)),
+        logits(feature_statistics(output.logits, output.count, output.classes)),
+        classes(output.class_counts()) {}
 
   FeatureStatistics features, logits;
-  std::vector<int64_t> classes;  // how many are recognized as each
+  std::vector<int64_t> classes;  // [classes], histogram of the predictions
 };
 
-/// Real images: all of them, and all without each part.
+/// Holds the statistics of the real images: for all of them, and with each jackknife fold left out.
 struct Reference {
   Reference() = default;
-  Reference(FeatureExtractor::View seen, bool parts) : view(std::move(seen)), all(Statistics(view)) {
-    if (!parts || view.count < 2 * kParts) return;
-    for (int64_t g = 0; g < kParts; ++g) without.emplace_back(rows_of(view, {.remainder = g, .left_out = true}));
+  Reference(FeatureExtractor::Output extracted, bool jackknife)
+      : output(std::move(extracted)), all(Statistics(output)) {
+    if (!jackknife || output.count < 2 * kFolds) return;
+    for (int64_t g = 0; g < kFolds; ++g)
+      leave_one_out.emplace_back(rows_of(output, {.remainder = g, .complement = true}));
   }
 
-  FeatureExtractor::View view;
+  FeatureExtractor::Output output;
   std::optional<Statistics> all;
-  std::vector<Statistics> without;
+  std::vector<Statistics> leave_one_out;
 };
 
-/// Images that are averages of each one, `times` over, and the `others` that follow it.
-std::vector<uint8_t> averaged(std::span<const uint8_t> images, int64_t count, int times, int others) {
+/// Blends each image, with weight `times`, with the `others` images that follow it, with weight 1 each.
+std::vector<uint8_t> blend_images(std::span<const uint8_t> images, int64_t count, int times, int others) {
   const size_t size = images.size() / static_cast<size_t>(count);
   std::vector<uint8_t> result(images.size());
   for (size_t i = 0; i < result.size(); ++i) {
@@ -130,244 +131,262 @@ std::vector<uint8_t> averaged(std::span<const uint8_t> images, int64_t count, in
 
 std::vector<Settings::Option> evaluation_options() {
   return {
-      {"eval.samples", "500", "generated samples per evaluation, against as many real ones"},
+      {"eval.samples", "500",
+       "Number of generated samples per evaluation. They are compared with up to as many real samples."},
       {"eval.extractor", "\"auto\"",
-       "classifier behind the scores: a file of `agon extractor` or Inception-v3's, auto (trained once, cached) or "
-       "none"},
-      {"eval.extended", "true", "also kid, precision, recall, density and coverage; slow for many samples"},
+       "Feature extractor for image scores: a file written by `agon extractor` or `agon data convert inception`, "
+       "`auto` to train one on the dataset and cache it, or `none` to disable image scores."},
+      {"eval.extended", "true",
+       "Whether to also compute KID, precision, recall, density and coverage. The cost of the last four grows "
+       "quadratically with the number of samples."},
   };
 }
 
 void check_comparable(const Dataset& real, const Dataset& generated) {
   if (generated.is_points() != real.is_points() || shape_of(generated) != shape_of(real))
-    fail(ErrorCode::kUsage, "expected {} of {} as in {}, found {} of {} in {}",
-         real.is_points() ? "points" : "pictures", shape_of(real).text(), real.name(),
-         generated.is_points() ? "points" : "pictures", shape_of(generated).text(), generated.name());
+    fail(ErrorCode::kUsage, "expected {} of shape {} as in {}, got {} of shape {} in {}",
+         real.is_points() ? "points" : "images", shape_of(real).text(), real.name(),
+         generated.is_points() ? "points" : "images", shape_of(generated).text(), generated.name());
   if (generated.count() < 2)
-    fail(ErrorCode::kData, "expected at least 2 samples in {} to score, found {}", generated.name(), generated.count());
+    fail(ErrorCode::kData, "expected at least 2 samples in {} to score, got {}", generated.name(), generated.count());
 }
 
 void check_comparable(const Dataset& real, const GeneratorSpec& generator) {
   if (generator.sample != shape_of(real))
-    fail(ErrorCode::kUsage, "the generator makes samples of {}, but those of {} are {}", generator.sample.text(),
-         real.name(), shape_of(real).text());
+    fail(ErrorCode::kUsage,
+         "the generator produces samples of shape {}, but those of {} have shape {}; pass the dataset that it was "
+         "trained on",
+         generator.sample.text(), real.name(), shape_of(real).text());
 }
 
 struct Evaluator::Impl {
   std::shared_ptr<Device> device;
   int64_t samples;
   bool extended;
-  Shape shape;   // of a sample
-  Scores blank;  // what all scores of this evaluator say: split, feature extractor, note
+  Shape shape;  // shape of one sample
+  Scores base;  // fields common to all results: split, feature extractor, note
   std::optional<FeatureExtractor> extractor;
 
-  // The real side.
+  // Real data.
   Dataset real;
   Reference reference;                // at most `samples` images
-  std::vector<int64_t> real_classes;  // [classes] how many of each class; empty: the reference tells
+  std::vector<int64_t> real_classes;  // [classes], label histogram; if empty, predictions are used
   FeatureStatistics training;         // features of training images, or training points themselves
-  Dataset learnt;                     // the training data
+  Dataset train_data;                 // the training data
 
-  void look_at_real_images(const Dataset& train);
-  std::vector<std::string> misleading_scores(std::span<const uint8_t> images);
-  void choose_extractor(const std::string& choice, const DataSource& data, const ExtractorWatch& watch,
+  void prepare_reference(const Dataset& train);
+  std::vector<std::string> run_sanity_check(std::span<const uint8_t> images);
+  void choose_extractor(const std::string& choice, const DataSource& data, const ExtractorCallback& on_progress,
                         const std::string& folder);
-  Scores compare(const FeatureExtractor::View& view, const Statistics& statistics,
+  Scores compare(const FeatureExtractor::Output& output, const Statistics& statistics,
                  const Statistics& real_statistics) const;
-  Scores overlap_with(const FeatureExtractor::View& view, const FeatureExtractor::View& real_view) const;
-  Scores score(const FeatureExtractor::View& view, const Reference& against) const;
+  Scores overlap_with(const FeatureExtractor::Output& output, const FeatureExtractor::Output& real_output) const;
+  Scores score(const FeatureExtractor::Output& output, const Reference& target) const;
   Scores score_images(std::span<const uint8_t> images, int64_t count);
   Scores score_points(std::span<const float> points, int64_t count) const;
-  /// What a generator makes: images, or points.
+  /// Holds generated images or points.
   struct Samples {
     std::vector<uint8_t> images;
     std::vector<float> points;
   };
   Samples generate(Generator& generator, uint64_t seed, uint64_t iteration);
-  Scores score(const Samples& made);
+  Scores score(const Samples& generated);
   Scores score(Generator& generator, uint64_t seed, uint64_t iteration);
 };
 
-void Evaluator::Impl::choose_extractor(const std::string& choice, const DataSource& data, const ExtractorWatch& watch,
-                                       const std::string& folder) {
+void Evaluator::Impl::choose_extractor(const std::string& choice, const DataSource& data,
+                                       const ExtractorCallback& on_progress, const std::string& folder) {
   if (choice == "none") {
-    blank.note = "no scores: eval.extractor is \"none\"";
+    base.note = "no scores: eval.extractor is \"none\"";
   } else if (choice != "auto") {
     extractor = FeatureExtractor::open(device, choice);
-    extractor->expect(shape);
+    extractor->set_image_shape(shape);
   } else {
-    extractor = cached_extractor(device, data, watch, folder);
+    extractor = cached_extractor(device, data, on_progress, folder);
   }
 }
 
-void Evaluator::Impl::look_at_real_images(const Dataset& train) {
+void Evaluator::Impl::prepare_reference(const Dataset& train) {
   std::vector<uint8_t> images;
-  const auto look = [&](const Dataset& data) {
-    const std::vector<int32_t> chosen = some_of(data, samples);
+  const auto extract_from = [&](const Dataset& data) {
+    const std::vector<int32_t> chosen = sample_indices(data, samples);
     images = images_of(data, chosen);
-    return extractor->look(images, static_cast<int64_t>(chosen.size()));
+    return extractor->extract(images, static_cast<int64_t>(chosen.size()));
   };
-  FeatureExtractor::View view = look(train);
-  training = feature_statistics(view.features, view.count, view.width);
-  if (blank.split == "test") view = look(real);
-  // Inception-v3's scores are taken as the literature has them, and their errors would take long.
+  FeatureExtractor::Output output = extract_from(train);
+  training = feature_statistics(output.features, output.count, output.width);
+  if (base.split == "test") output = extract_from(real);
+  // Inception-v3's scores are reported as in the literature, without sanity check or (slow) standard errors.
   const bool inception = extractor->card().inception;
-  reference = Reference(std::move(view), /*parts=*/!inception);
+  reference = Reference(std::move(output), /*jackknife=*/!inception);
   if (inception) return;
-  // A feature extractor of other classes than the data's says itself what the real images are.
+  // If the extractor's classes differ from the dataset's, real_classes stays empty and its predictions are used.
   if (const ExtractorCard& card = extractor->card(); !card.unlabeled) {
-    const bool own = card.checksum == learnt.checksum();  // whatever they were called then
-    real_classes = real.class_counts_among(own ? std::vector<std::string>() : card.class_names, card.classes);
+    const bool same_data = card.checksum == train_data.checksum();  // same data: match classes by index
+    real_classes = real.class_counts_among(same_data ? std::vector<std::string>() : card.class_names, card.classes);
   }
-  blank.unreliable = misleading_scores(images);
+  base.unreliable = run_sanity_check(images);
 }
 
-/// Scores are tried on images of known quality: half of the real ones, the same slightly damaged, blurs and noise,
-/// all against the other half.
-std::vector<std::string> Evaluator::Impl::misleading_scores(std::span<const uint8_t> images) {
-  const int64_t half = reference.view.count / 2, bytes = half * shape.size();
-  if (half < 2 * kParts) return {"precision", "recall", "density", "coverage"};  // untried, blurs often mislead them
-  const Reference others(rows_of(reference.view, {.remainder = 1, .of = 2}), /*parts=*/true);
+/// Runs the sanity check. Scores four sets of known quality against one half of the real images: the other half, the
+/// same lightly blended, the same heavily blended, and noise.
+std::vector<std::string> Evaluator::Impl::run_sanity_check(std::span<const uint8_t> images) {
+  const int64_t half = reference.output.count / 2, bytes = half * shape.size();
+  // With too few images for the check, distrust the scores that blurred images often fool.
+  if (half < 2 * kFolds) return {"precision", "recall", "density", "coverage"};
+  const Reference others(rows_of(reference.output, {.remainder = 1, .folds = 2}), /*jackknife=*/true);
   std::vector<uint8_t> even, noise(static_cast<size_t>(bytes));
   for (int64_t i = 0; i < half; ++i) {
     const auto begin = images.begin() + 2 * i * shape.size();
     even.insert(even.end(), begin, begin + shape.size());
   }
-  HostRandom random(0, RandomStream::kEvaluation, kServerDraws);
+  HostRandom random(0, RandomStream::kEvaluation, kServerRandomId);
   for (uint8_t& value : noise) value = static_cast<uint8_t>(random.below(256));
-  const auto score_of = [&](std::span<const uint8_t> made) { return score(extractor->look(made, half), others); };
-  return misleading(score_of(even), score_of(averaged(even, half, 3, 1)),
-                    {score_of(averaged(even, half, 1, 7)), score_of(noise)});
+  const auto score_of = [&](std::span<const uint8_t> generated) {
+    return score(extractor->extract(generated, half), others);
+  };
+  return find_unreliable(score_of(even), score_of(blend_images(even, half, 3, 1)),
+                         {score_of(blend_images(even, half, 1, 7)), score_of(noise)});
 }
 
-Scores Evaluator::Impl::compare(const FeatureExtractor::View& view, const Statistics& statistics,
+Scores Evaluator::Impl::compare(const FeatureExtractor::Output& output, const Statistics& statistics,
                                 const Statistics& real_statistics) const {
-  Scores s = blank;
+  Scores s = base;
   s.fd = frechet_distance(statistics.features, real_statistics.features);
-  if (extractor->card().unlabeled) return s;  // its classes are not those of the images
-  const int64_t group = extractor->card().inception ? kInceptionGroup : view.count;
-  s.score = mean_over_groups(view.count, group, [&](int64_t g, int64_t groups) {
-    const auto logits = group_of(view.logits, view.classes, g, groups);
-    return inception_score(logits, std::ssize(logits) / view.classes, view.classes);
+  if (extractor->card().unlabeled) return s;  // its classes are transforms, not image classes
+  const int64_t group = extractor->card().inception ? kInceptionGroup : output.count;
+  s.score = mean_over_groups(output.count, group, [&](int64_t g, int64_t groups) {
+    const auto logits = group_of(output.logits, output.classes, g, groups);
+    return inception_score(logits, std::ssize(logits) / output.classes, output.classes);
   });
   s.fd_logits = frechet_distance(statistics.logits, real_statistics.logits);
   s.tvd = total_variation(statistics.classes, real_classes.empty() ? real_statistics.classes : real_classes);
   return s;
 }
 
-Scores Evaluator::Impl::overlap_with(const FeatureExtractor::View& view,
-                                     const FeatureExtractor::View& real_view) const {
-  Scores s = blank;
-  s.kid = mean_over_groups(std::min(view.count, real_view.count), kKernelGroup, [&](int64_t g, int64_t groups) {
-    const auto x = group_of(real_view.features, view.width, g, groups),
-               y = group_of(view.features, view.width, g, groups);
-    return kernel_distance(x, std::ssize(x) / view.width, y, std::ssize(y) / view.width, view.width);
+Scores Evaluator::Impl::overlap_with(const FeatureExtractor::Output& output,
+                                     const FeatureExtractor::Output& real_output) const {
+  Scores s = base;
+  s.kid = mean_over_groups(std::min(output.count, real_output.count), kKernelGroup, [&](int64_t g, int64_t groups) {
+    const auto x = group_of(real_output.features, output.width, g, groups),
+               y = group_of(output.features, output.width, g, groups);
+    return kernel_distance(x, std::ssize(x) / output.width, y, std::ssize(y) / output.width, output.width);
   });
   const int64_t neighbors = extractor->card().inception ? kInceptionNeighbors : kNeighbors;
-  if (std::min(view.count, real_view.count) <= neighbors) return s;
-  const Overlap o = overlap(real_view.features, real_view.count, view.features, view.count, view.width, neighbors);
-  s.precision = o.precision, s.recall = o.recall, s.density = o.density, s.coverage = o.coverage;
+  if (std::min(output.count, real_output.count) <= neighbors) return s;
+  const Overlap o =
+      overlap(real_output.features, real_output.count, output.features, output.count, output.width, neighbors);
+  s.precision = o.precision;
+  s.recall = o.recall;
+  s.density = o.density;
+  s.coverage = o.coverage;
   return s;
 }
 
-Scores Evaluator::Impl::score(const FeatureExtractor::View& view, const Reference& against) const {
-  Scores s = extended ? overlap_with(view, against.view) : blank;
-  const Statistics all(view);
-  const Scores main = compare(view, all, *against.all);
-  s.fd = main.fd, s.score = main.score, s.fd_logits = main.fd_logits, s.tvd = main.tvd;
-  if (blank.split == "test") s.fd_train = frechet_distance(all.features, training);
-  s.samples = view.count, s.real_samples = against.view.count;
-  if (view.count < 2 * kParts || against.without.empty()) return s;
-  std::vector<Scores> without, overlaps;
-  const FeatureExtractor::View some = some_rows(view), some_real = some_rows(against.view);
-  for (int64_t g = 0; g < kParts; ++g) {
-    const Part others{.remainder = g, .left_out = true};
-    const FeatureExtractor::View rest = rows_of(view, others);
-    without.push_back(compare(rest, Statistics(rest), against.without[g]));
-    if (extended) overlaps.push_back(overlap_with(rows_of(some, others), rows_of(some_real, others)));
+Scores Evaluator::Impl::score(const FeatureExtractor::Output& output, const Reference& target) const {
+  Scores s = extended ? overlap_with(output, target.output) : base;
+  const Statistics all(output);
+  const Scores main = compare(output, all, *target.all);
+  s.fd = main.fd;
+  s.score = main.score;
+  s.fd_logits = main.fd_logits;
+  s.tvd = main.tvd;
+  if (base.split == "test") s.fd_train = frechet_distance(all.features, training);
+  s.samples = output.count;
+  s.real_samples = target.output.count;
+  if (output.count < 2 * kFolds || target.leave_one_out.empty()) return s;
+  std::vector<Scores> leave_one_out, overlaps;
+  const FeatureExtractor::Output subset = subsample_rows(output), real_subset = subsample_rows(target.output);
+  for (int64_t g = 0; g < kFolds; ++g) {
+    const Fold kept{.remainder = g, .complement = true};
+    const FeatureExtractor::Output rest = rows_of(output, kept);
+    leave_one_out.push_back(compare(rest, Statistics(rest), target.leave_one_out[g]));
+    if (extended) overlaps.push_back(overlap_with(rows_of(subset, kept), rows_of(real_subset, kept)));
   }
-  s.find_errors(without);
-  s.find_errors(overlaps, static_cast<double>(some.count) / static_cast<double>(view.count));
-  s.standard_error.erase("precision");  // one real image far from others can decide it, so that parts tell nothing
+  s.estimate_standard_errors(leave_one_out);
+  s.estimate_standard_errors(overlaps, static_cast<double>(subset.count) / static_cast<double>(output.count));
+  s.standard_error.erase("precision");  // a single real outlier can dominate it, which breaks the jackknife
   if (const auto error = s.standard_error.find("tvd"); error != s.standard_error.end() && !real_classes.empty())
-    error->second = std::hypot(error->second, variation_error(all.classes, real_classes));
+    error->second = std::hypot(error->second, total_variation_stderr(all.classes, real_classes));
   return s;
 }
 
 Scores Evaluator::Impl::score_images(std::span<const uint8_t> images, int64_t count) {
-  Scores s = score(extractor->look(images, count), reference);
-  s.mark_unreliable(blank.unreliable);
+  Scores s = score(extractor->extract(images, count), reference);
+  s.mark_unreliable(base.unreliable);
   return s;
 }
 
 Scores Evaluator::Impl::score_points(std::span<const float> points, int64_t count) const {
   const int64_t width = shape.channels, modes = std::ssize(real.centers()) / width;
-  const auto covered = [&](std::span<const float> some) {
-    Scores s = blank;
+  const auto covered = [&](std::span<const float> subset) {
+    Scores s = base;
     const ModeCoverage m =
-        mode_coverage(some, std::ssize(some) / width, real.centers(), modes, width, real.is_distributed());
-    s.modes = m.covered, s.modes_total = m.modes, s.high_quality = m.high_quality;
+        mode_coverage(subset, std::ssize(subset) / width, real.centers(), modes, width, real.spread());
+    s.modes = m.covered;
+    s.modes_total = m.modes;
+    s.high_quality = m.high_quality;
     return s;
   };
   Scores s = covered(points);
   s.samples = count;
-  if (count < 2 * kParts) return s;
-  std::vector<Scores> without;
-  for (int64_t g = 0; g < kParts; ++g) {
-    const Part rest{.remainder = g, .left_out = true};
-    std::vector<float> some;
+  if (count < 2 * kFolds) return s;
+  std::vector<Scores> leave_one_out;
+  for (int64_t g = 0; g < kFolds; ++g) {
+    const Fold rest{.remainder = g, .complement = true};
+    std::vector<float> subset;
     for (int64_t i = 0; i < count; ++i)
-      if (rest.has(i)) some.insert(some.end(), points.begin() + i * width, points.begin() + (i + 1) * width);
-    without.push_back(covered(some));
+      if (rest.has(i)) subset.insert(subset.end(), points.begin() + i * width, points.begin() + (i + 1) * width);
+    leave_one_out.push_back(covered(subset));
   }
-  s.find_errors(without);
+  s.estimate_standard_errors(leave_one_out);
   return s;
 }
 
 Evaluator::Impl::Samples Evaluator::Impl::generate(Generator& generator, uint64_t seed, uint64_t iteration) {
   const GeneratorSpec& spec = generator.spec();
   check_comparable(real, spec);
-  // Random classes, as often as they are in the training data; the samples' noise is drawn apart from them.
+  // Draw labels with the class frequencies of the training data, independently of the noise.
   std::vector<int32_t> labels(samples);
-  HostRandom random(seed, RandomStream::kEvaluation, kServerDraws, iteration);
-  std::vector<int64_t> wanted = learnt.class_counts_among(spec.class_names, spec.classes);
+  HostRandom random(seed, RandomStream::kEvaluation, kServerRandomId, iteration);
+  std::vector<int64_t> wanted = train_data.class_counts_among(spec.class_names, spec.classes);
   if (wanted.empty()) wanted.assign(spec.classes, 1);
   const int64_t all = std::accumulate(wanted.begin(), wanted.end(), int64_t{0});
   if (spec.classes > 0)
     for (int32_t& label : labels)
       for (int64_t at = random.below(all); at >= wanted[label]; ++label) at -= wanted[label];
 
-  Samples made;
+  Samples generated;
   if (!real.is_points()) {
-    made.images = generator.images(labels, seed, RandomStream::kEvaluation, iteration);
+    generated.images = generator.images(labels, seed, RandomStream::kEvaluation, iteration);
   } else {
     const Tensor x = generator.sample(labels, seed, RandomStream::kEvaluation, iteration);
-    made.points = to_host<float>(generator.device(), x.data, x.size_per_replica());
+    generated.points = to_host<float>(generator.device(), x.data, x.size_per_replica());
   }
-  return made;
+  return generated;
 }
 
-Scores Evaluator::Impl::score(const Samples& made) {
-  return real.is_points() ? score_points(made.points, samples) : score_images(made.images, samples);
+Scores Evaluator::Impl::score(const Samples& generated) {
+  return real.is_points() ? score_points(generated.points, samples) : score_images(generated.images, samples);
 }
 
 Scores Evaluator::Impl::score(Generator& generator, uint64_t seed, uint64_t iteration) {
-  if (!blank.note.empty() && generator.spec().sample == shape) return blank;
+  if (!base.note.empty() && generator.spec().sample == shape) return base;
   return score(generate(generator, seed, iteration));
 }
 
 void check_scorable(const Settings& settings, const DataSource& data) {
   settings.integer("eval.samples", 2, 1'000'000);
   const Dataset& real = data.test ? *data.test : data.train;
-  const bool points = real.is_points();  // whose training data are looked at, too
+  const bool points = real.is_points();  // point scores also use the training split
   if ((real.count() == 1 || (points && data.train.count() == 1)) &&
       (points || settings.text("eval.extractor") != "none"))
-    fail(ErrorCode::kData, "expected at least 2 real {} in {} to score against, found 1",
-         points ? "points" : "pictures", (real.count() == 1 ? real : data.train).name());
+    fail(ErrorCode::kData, "expected at least 2 real {} in {} to score against, got 1", points ? "points" : "images",
+         (real.count() == 1 ? real : data.train).name());
 }
 
 Evaluator::Evaluator(std::shared_ptr<Device> device, const Settings& settings, const DataSource& data,
-                     const ExtractorWatch& watch, const std::string& fallback_folder)
+                     const ExtractorCallback& on_progress, const std::string& fallback_folder)
     : impl_(std::make_unique<Impl>()) {
   check_scorable(settings, data);
   Impl& e = *impl_;
@@ -376,32 +395,34 @@ Evaluator::Evaluator(std::shared_ptr<Device> device, const Settings& settings, c
   e.extended = settings.flag("eval.extended");
   const bool test = data.test.has_value();
   e.real = test ? *data.test : data.train;
-  e.blank.split = test ? "test" : "train";
+  e.base.split = test ? "test" : "train";
   e.shape = shape_of(e.real);
-  e.learnt = data.train;
-  if (e.real.count() == 0) {  // they are at sites
-    e.blank.note = "no scores: there are no data to score with; give some with --data";
+  e.train_data = data.train;
+  if (e.real.count() == 0) {  // all data are at the sites
+    e.base.note = "no scores: the server has no evaluation data; pass some with --data";
     return;
   }
   if (e.real.is_points()) {
     const auto modes = static_cast<int64_t>(e.real.centers().size()) / e.shape.channels;
-    if (modes < 1) e.blank.note = fmt::format("no scores: {} holds points without known centers", e.real.name());
+    if (modes < 1) e.base.note = fmt::format("no scores: {} holds points without known centers", e.real.name());
     if (modes > kMaxModes)
-      fail(ErrorCode::kData, "expected at most {} modes in {}, found {}", kMaxModes, e.real.name(), modes);
-    e.training = feature_statistics(points_of(data.train, some_of(data.train, e.samples)),
+      fail(ErrorCode::kData, "expected at most {} modes in {}, got {}", kMaxModes, e.real.name(), modes);
+    e.training = feature_statistics(points_of(data.train, sample_indices(data.train, e.samples)),
                                     std::min(e.samples, data.train.count()), e.shape.channels);
     return;
   }
-  e.blank.score_name = e.shape == Shape{28, 28, 1} && data.train.classes() == 10 ? "ms" : "is";
-  e.choose_extractor(settings.text("eval.extractor"), data, watch, fallback_folder);
+  e.base.score_name = e.shape == Shape{28, 28, 1} && data.train.classes() == 10 ? "ms" : "is";
+  e.choose_extractor(settings.text("eval.extractor"), data, on_progress, fallback_folder);
   if (!e.extractor) return;
-  e.blank.extractor = e.extractor->card().source;
-  e.blank.extractor_hash = e.extractor->hash();
-  if (e.extractor->card().inception)
-    e.blank.inception = true, e.blank.score_name = "is";
-  else
-    e.blank.extractor_accuracy = e.extractor->card().accuracy;
-  e.look_at_real_images(data.train);
+  e.base.extractor = e.extractor->card().source;
+  e.base.extractor_hash = e.extractor->hash();
+  if (e.extractor->card().inception) {
+    e.base.inception = true;
+    e.base.score_name = "is";
+  } else {
+    e.base.extractor_accuracy = e.extractor->card().accuracy;
+  }
+  e.prepare_reference(data.train);
 }
 
 Evaluator::~Evaluator() = default;
@@ -416,19 +437,19 @@ Scores Evaluator::evaluate(Generator& generator, int64_t count,
                            const std::function<GeneratorWeights(int64_t index)>& weights,
                            std::span<const GeneratorMixture> mixtures, uint64_t seed, uint64_t iteration) {
   Impl& e = *impl_;
-  std::vector<Impl::Samples> made;
+  std::vector<Impl::Samples> generated;
   for (int64_t i = 0; i < count; ++i) {
-    generator.set(weights(i));  // even if there are no scores: it may come from another process
-    if (e.blank.note.empty()) made.push_back(e.generate(generator, seed, iteration));
+    generator.set(weights(i));  // weights() may be a collective, so call it even without scores
+    if (e.base.note.empty()) generated.push_back(e.generate(generator, seed, iteration));
   }
-  if (!e.blank.note.empty()) return e.blank;
+  if (!e.base.note.empty()) return e.base;
   std::vector<Scores> each;
   for (const GeneratorMixture& mixture : mixtures) {
-    const HostRandom random(seed, RandomStream::kEvaluation, kServerDraws, iteration, /*draw=*/1);
+    const HostRandom random(seed, RandomStream::kEvaluation, kServerRandomId, iteration, /*draw=*/1);
     const std::vector<size_t> from = sampled_members(mixture, e.samples, random);
     Impl::Samples mixed;
     for (size_t i = 0; i < from.size(); ++i) {
-      const Impl::Samples& source = made[mixture.members[from[i]]];
+      const Impl::Samples& source = generated[mixture.members[from[i]]];
       append_row(mixed.images, source.images, i, e.shape.size());
       append_row(mixed.points, source.points, i, e.shape.size());
     }
@@ -437,27 +458,27 @@ Scores Evaluator::evaluate(Generator& generator, int64_t count,
   return ranked_scores(each, mixtures);
 }
 
-bool Evaluator::calibration_momentum() const {
-  const Scores& blank = impl_->blank;
-  if (impl_->real.is_points()) return blank.note.empty();
-  return impl_->extractor && std::ranges::find(blank.unreliable, "fd") == blank.unreliable.end();
+bool Evaluator::has_train_distance() const {
+  const Scores& base = impl_->base;
+  if (impl_->real.is_points()) return base.note.empty();
+  return impl_->extractor && std::ranges::find(base.unreliable, "fd") == base.unreliable.end();
 }
 
-Evaluator::Rows Evaluator::look(Generator& generator, uint64_t seed, uint64_t iteration) {
+Evaluator::Features Evaluator::features(Generator& generator, uint64_t seed, uint64_t iteration) {
   Impl& e = *impl_;
-  Impl::Samples made = e.generate(generator, seed, iteration);
-  Rows rows = blank();
-  rows.values =
-      e.real.is_points() ? std::move(made.points) : std::move(e.extractor->look(made.images, e.samples).features);
+  Impl::Samples generated = e.generate(generator, seed, iteration);
+  Features rows = empty_features();
+  rows.values = e.real.is_points() ? std::move(generated.points)
+                                   : std::move(e.extractor->extract(generated.images, e.samples).features);
   return rows;
 }
 
-Evaluator::Rows Evaluator::blank() const {
+Evaluator::Features Evaluator::empty_features() const {
   const Impl& e = *impl_;
-  return {e.samples, e.real.is_points() ? e.shape.size() : e.reference.view.width, {}};
+  return {e.samples, e.real.is_points() ? e.shape.size() : e.reference.output.width, {}};
 }
 
-double Evaluator::distance(const Rows& rows) const {
+double Evaluator::train_distance(const Features& rows) const {
   if (std::any_of(rows.values.begin(), rows.values.end(), [](float v) { return !std::isfinite(v); })) return NAN;
   return frechet_distance(feature_statistics(rows.values, rows.count, rows.width), impl_->training);
 }
@@ -465,8 +486,8 @@ double Evaluator::distance(const Rows& rows) const {
 Scores Evaluator::evaluate(const Dataset& generated) {
   Impl& e = *impl_;
   check_comparable(e.real, generated);
-  if (!e.blank.note.empty()) return e.blank;
-  const std::vector<int32_t> chosen = some_of(generated, e.samples);
+  if (!e.base.note.empty()) return e.base;
+  const std::vector<int32_t> chosen = sample_indices(generated, e.samples);
   const auto count = static_cast<int64_t>(chosen.size());
   if (!generated.is_points()) return e.score_images(images_of(generated, chosen), count);
   return e.score_points(points_of(generated, chosen), count);

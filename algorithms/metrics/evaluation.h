@@ -18,126 +18,138 @@
 
 namespace agon {
 
-/// How good a generator is. Every score is optional (not every dataset allows it); `note` says in a sentence why there
-/// is none. Lower is better for fd, fd_logits, tvd and kid; higher for the others.
+/// Holds the scores of one evaluation (see docs/concepts/metrics.md). A score is absent if the data do not support it
+/// or if it is unreliable. Lower is better for fd, fd_train, fd_logits, tvd and kid; higher for the others.
 struct Scores {
-  std::optional<double> fd;        ///< Frechet distance on the feature extractor's features: the score to trust
-  std::optional<double> fd_train;  ///< the same from training data, by which generators are chosen
-  std::string score_name = "ms";   ///< of `score`: "ms" for 28x28 gray images of 10 classes (MNIST score), else "is"
-  std::optional<double> score;     ///< exp of the mean KL(p||q) on the feature extractor's classes
-  std::optional<double>
-      fd_logits;  ///< Frechet distance on the feature extractor's raw logits, as MD-GAN's authors computed it
-  std::optional<double> tvd;  ///< total variation distance of the recognized classes from the real shares
-  std::optional<double> kid;  ///< kernel distance on the features
-  std::optional<double> precision, recall, density, coverage;  ///< on the features; k = 5, or 3 for Inception-v3
-  std::optional<int64_t> modes, modes_total;                   ///< ring, grid: Gaussians that were hit
-  std::optional<double> high_quality;  ///< share of points within 3 standard deviations of a center
-
-  /// Standard errors of the scores above, by their keys in JSON: how far other samples, generated and real ones, would
-  /// have moved them.
-  std::map<std::string, double> standard_error;
-  /// Keys of scores that are not shown, because they do not rank real images first on these data; and their values.
-  std::vector<std::string> unreliable;
-  std::map<std::string, double> unreliable_values;
-
-  int64_t samples = 0, real_samples = 0;
-  std::string split;                      ///< of the real samples: "test" or "train"
-  std::string extractor, extractor_hash;  ///< data that the feature extractor learnt from; hash of its weights
-  std::optional<double> extractor_accuracy;
-  bool inception = false;  ///< the feature extractor is Inception-v3, and so `fd` is what the literature calls FID
-  std::string note;        ///< why there are no scores; empty when there are
-
-  /// Scores of several generators (FL-GAN's workers, gossip): the fields above are means, these the rest.
-  int64_t generators = 1;
-  std::optional<double> fd_deviation, fd_best, score_deviation, score_best;
-
-  /// Mixtures, the best first, each with some of the scores above.
+  /// Holds the main scores of one mixture of generators. Fields mean the same as in Scores.
   struct Ranked {
-    int64_t holder = 0;
-    std::optional<double> fd, fd_train, score, fd_logits, tvd, high_quality;
+    int64_t holder = 0;  ///< the worker that owns the mixture
+    std::optional<double> fd;
+    std::optional<double> fd_train;
+    std::optional<double> score;
+    std::optional<double> fd_logits;
+    std::optional<double> tvd;
+    std::optional<double> high_quality;
     std::optional<int64_t> modes;
     std::optional<std::pair<double, double>> selection_metric;
     std::map<std::string, double> standard_error;
   };
-  std::vector<Ranked> ranking;
 
-  /// {"fd": 40.1, "ms": 8.9, "fd_logits": 4.2, "tvd": 0.1, "samples": 500, ...}; absent scores are left out.
+  std::optional<double> fd;            ///< Frechet distance of the extractor's features; the primary score
+  std::optional<double> fd_train;      ///< fd against training data, for model selection
+  std::string score_name = "ms";       ///< key of `score`: "ms" (MNIST score) for 28x28x1 in 10 classes, else "is"
+  std::optional<double> score;         ///< Inception score, computed with the extractor's classes
+  std::optional<double> fd_logits;     ///< Frechet distance of the raw logits, as in the MD-GAN paper
+  std::optional<double> tvd;           ///< total variation distance between predicted and real class frequencies
+  std::optional<double> kid;           ///< kernel distance (KID) of the features
+  std::optional<double> precision;     ///< see Overlap; k = 5, or 3 with Inception-v3
+  std::optional<double> recall;        ///< see Overlap
+  std::optional<double> density;       ///< see Overlap
+  std::optional<double> coverage;      ///< see Overlap
+  std::optional<int64_t> modes;        ///< point data: number of modes covered
+  std::optional<int64_t> modes_total;  ///< point data: number of modes
+  std::optional<double> high_quality;  ///< point data: fraction within 3 standard deviations of a mode
+
+  std::map<std::string, double> standard_error;     ///< sampling error by JSON key; "stderr" in JSON
+  std::vector<std::string> unreliable;              ///< keys of scores that failed or skipped the sanity check
+  std::map<std::string, double> unreliable_values;  ///< values of those scores
+
+  int64_t samples = 0;                       ///< number of generated samples
+  int64_t real_samples = 0;                  ///< number of real images
+  std::string split;                         ///< source of the real samples: "test" or "train"
+  std::string extractor;                     ///< name of the data that the feature extractor was trained on
+  std::string extractor_hash;                ///< hash of its weights
+  std::optional<double> extractor_accuracy;  ///< in [0, 1]
+  bool inception = false;                    ///< the extractor is Inception-v3, so `fd` is the FID
+  std::string note;                          ///< why there are no scores; empty if there are
+
+  int64_t generators = 1;                 ///< if more than 1 (local, gossip), the scores above are means
+  std::optional<double> fd_deviation;     ///< standard deviation of fd over the generators
+  std::optional<double> fd_best;          ///< lowest fd of any generator
+  std::optional<double> score_deviation;  ///< standard deviation of `score` over the generators
+  std::optional<double> score_best;       ///< highest `score` of any generator
+  std::vector<Ranked> ranking;            ///< mixtures, best first
+
+  /// Returns {"fd": 40.1, "ms": 8.9, "fd_logits": 4.2, "tvd": 0.1, "samples": 500, ...}, omitting absent scores.
   nlohmann::json to_json() const;
-  /// With the withheld scores, for programs that look for them.
+  /// Returns to_json() plus the values of unreliable scores.
   nlohmann::json complete_json() const;
-  /// For a progress line: "FD 40.1 ± 1.2  MS 8.91 ± 0.04", "modes 7/8  quality 93%"; empty without scores.
+  /// Formats the main scores for a progress line: "FD 40.1 ± 1.2  MS 8.91 ± 0.04" or "modes 7/8  quality 93%".
   std::string text() const;
-  /// Too few real images to try scores on, and to say how far they are off.
-  bool few() const { return real_samples > 0 && real_samples < 40; }
-  /// Why there are no scores, or only rough ones, or which are withheld, as a sentence; empty if there is nothing to
-  /// say.
+  /// Returns true if there are too few real images for the sanity check.
+  bool too_few_real_samples() const { return real_samples > 0 && real_samples < 40; }
+  /// Returns a message that explains missing, approximate or unreliable scores, or an empty string.
   std::string remark() const;
-  /// What chooses between generators, the higher the better: of images the distance from training data, of points
-  /// the modes covered and then their quality. Nothing without scores.
+  /// Returns the key for model selection, higher being better: (-fd_train, 0) for images, (modes, high_quality) for
+  /// points, or nullopt without scores.
   std::optional<std::pair<double, double>> selection_metric() const;
 
-  /// Sets the uncertainty of each score that these have, too: the scores without each of several equal parts of the
-  /// samples (a jackknife), or of a `share` of them.
-  void find_errors(const std::vector<Scores>& without, double share = 1);
-  /// Takes back the scores of these keys.
+  /// Sets the jackknife standard error of each score present in all of `leave_one_out`, the scores obtained by omitting
+  /// each of several equal folds in turn. `fraction` is the fraction of the samples that the folds cover.
+  void estimate_standard_errors(const std::vector<Scores>& leave_one_out, double fraction = 1);
+  /// Moves the scores named by `keys` to unreliable_values.
   void mark_unreliable(const std::vector<std::string>& keys);
 };
 
-/// Keys of the scores that do not put real samples before all of these `bad` ones, or put slightly `damaged` ones
-/// before real ones by more than their uncertainties explain.
-std::vector<std::string> misleading(const Scores& real, const Scores& damaged, const std::vector<Scores>& bad);
+/// Returns the keys of the scores that fail the sanity check: they do not rank `real` above every one of `bad`, or they
+/// rank the slightly `damaged` images above `real` by more than two standard errors.
+std::vector<std::string> find_unreliable(const Scores& real, const Scores& damaged, const std::vector<Scores>& bad);
 
-/// Means of the scores of several generators, with the deviation (unbiased) and the best of fd and score.
+/// Averages the scores of several generators, and adds the sample standard deviation and best value of fd and score.
+/// Throws Error(kUsage) if `each` is empty.
 Scores mean_scores(const std::vector<Scores>& each);
 
-/// Means of the scores of several mixtures, with their ranking by selection_metric().
+/// Averages the scores of several mixtures and ranks the mixtures by selection_metric().
 Scores ranked_scores(const std::vector<Scores>& each, std::span<const GeneratorMixture> mixtures);
 
-/// The keys score.* of a run.
+/// Returns the declarations of the `eval.*` keys.
 std::vector<Settings::Option> evaluation_options();
 
-/// Throws Error if no run can be scored by these settings and data.
+/// Throws Error(kUsage) if `eval.samples` is out of range, and Error(kData) if there is only one real sample.
 void check_scorable(const Settings& settings, const DataSource& data);
-/// Throws Error unless samples from elsewhere, or those of a generator, can be scored against the real ones.
+/// Throws Error(kUsage) if `generated` and `real` differ in shape, and Error(kData) for fewer than 2 generated samples.
 void check_comparable(const Dataset& real, const Dataset& generated);
+/// Throws Error(kUsage) if the generator's samples and `real` differ in shape.
 void check_comparable(const Dataset& real, const GeneratorSpec& generator);
 
-/// Scores generators against real data, the same way for every algorithm: held-out data if there are any; what chooses
-/// generators looks at training data alone. Made once per run: the feature extractor is opened (or trained, or taken
-/// from the cache), and the real side's statistics are computed, when it is constructed. Scores that would put noise,
-/// blurs or damaged images before real ones are found then, too, and left out.
+/// Scores generators against real data, in the same way for every algorithm. Reported scores use the held-out split if
+/// there is one; model selection uses only training data.
 class Evaluator {
  public:
-  /// Reads eval.samples, eval.extractor and eval.extended. `watch` is called while a feature extractor is trained;
-  /// `fallback_folder` is where it is kept if no cache folder can be written.
+  /// Holds one feature vector per sample: the extractor's features for images, the coordinates for points.
+  struct Features {
+    int64_t count = 0;
+    int64_t width = 0;
+    std::vector<float> values;  ///< [count, width]
+  };
+
+  /// Reads the `eval.*` keys, loads or trains the feature extractor, computes the statistics of the real data and runs
+  /// the sanity check of find_unreliable(). This is slow: construct one per run. `on_progress` and `fallback_folder`
+  /// are as in cached_extractor().
   Evaluator(std::shared_ptr<Device> device, const Settings& settings, const DataSource& data,
-            const ExtractorWatch& watch = {}, const std::string& fallback_folder = "");
+            const ExtractorCallback& on_progress = {}, const std::string& fallback_folder = "");
   ~Evaluator();
 
-  /// eval.samples generated images (8 bits a channel) or points. Noise and, if conditional, labels, as frequent as
-  /// in the training data, are keyed by (seed, kEvaluation, iteration).
+  /// Scores `eval.samples` generated images (quantized to 8 bits) or points. Noise and labels depend only on `seed` and
+  /// `iteration`; labels follow the class frequencies of the training data.
   Scores evaluate(Generator& generator, uint64_t seed, uint64_t iteration);
-  /// Means over mixtures of `count` generators of the same architecture, and their ranking. Each generator's samples
-  /// are made once, with the same noise; mixtures share them. `generator` provides the network.
+  /// Scores mixtures of `count` generators and returns ranked_scores(). Loads weights(i) into `generator` and samples
+  /// it once, with the same noise for every i; the mixtures share these samples.
   Scores evaluate(Generator& generator, int64_t count, const std::function<GeneratorWeights(int64_t index)>& weights,
                   std::span<const GeneratorMixture> mixtures, uint64_t seed, uint64_t iteration);
-
-  /// What decides between mixtures while they evolve: rows of numbers for eval.samples samples of a generator (the
-  /// feature extractor's features, or the points themselves), and the Frechet distance of such rows from training data
-  /// (NaN where it cannot be computed, because samples have diverged). Only if calibration_momentum().
-  bool calibration_momentum() const;
-  struct Rows {
-    int64_t count = 0, width = 0;
-    std::vector<float> values;
-  };
-  Rows look(Generator& generator, uint64_t seed, uint64_t iteration);
-  Rows blank() const;  ///< count and width of all such rows, without values
-  double distance(const Rows& rows) const;
-
-  /// Scores images (or points) that came from elsewhere: the first eval.samples of them, in a fixed random order.
+  /// Scores up to `eval.samples` items of an existing dataset, chosen in a fixed random order.
   Scores evaluate(const Dataset& generated);
 
-  /// Null when there is none: points, or eval.extractor = "none".
+  /// Returns true if train_distance() is available and reliable. The next three functions require it.
+  bool has_train_distance() const;
+  /// Returns the features of `eval.samples` samples, drawn as in evaluate().
+  Features features(Generator& generator, uint64_t seed, uint64_t iteration);
+  /// Returns the count and width of features(), without values.
+  Features empty_features() const;
+  /// Returns the Frechet distance between `features` and the training data, or NaN if a value is not finite.
+  double train_distance(const Features& features) const;
+
+  /// Returns the feature extractor, or null for point data and for eval.extractor = "none".
   const FeatureExtractor* extractor() const;
 
  private:

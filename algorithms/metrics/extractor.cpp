@@ -17,18 +17,20 @@
 namespace agon {
 namespace {
 
-constexpr const char* kFileKind = "agon extractor";
-// Images per forward pass: one layout for all uses, little memory.
+// These two strings are part of the file format: existing files, including mnist.safetensors, contain them.
+constexpr const char* kFileKind = "agon scorer";
+constexpr const char* kUnlabeledKey = "unlabelled";
+// Images per forward pass. A fixed size needs only one plan and little memory.
 constexpr int64_t kChunk = 100, kInceptionChunk = 8;
-constexpr int64_t kMaxSide = 1 << 14, kMaxValues = 1 << 22;  // of an image; a file that claims more is damaged
+constexpr int64_t kMaxSide = 1 << 14, kMaxValues = 1 << 22;  // per image; more means a corrupt file
 constexpr int64_t kMaxEpochs = 1'000'000;
-constexpr int64_t kUsualSteps = 3000, kFewestSteps = 400, kStepsPerReport = 50;
+constexpr int64_t kTargetSteps = 3000, kMinSteps = 400, kStepsPerReport = 50;
 constexpr int64_t kMaxTransformedBytes = 256 << 20, kMaxLabeledBytes = 1 << 30, kMaxLabeled = 100'000;
 constexpr int64_t kFewClasses = 4, kFewClassesSteps = 1000;
 constexpr float kScale = 1.f / 128, kShift = -1.f;  // (uint8 - 128) / 128
 
-/// Convolutions halve the image until it is about 8 pixels wide: with a stride while it is larger than 32, by pooling
-/// below. Then one hidden layer, whose activations are the features.
+/// Returns the CNN's layer list. It halves the image down to about 8 pixels, with strided convolutions above 32 pixels
+/// and max pooling below. One hidden dense layer then produces the features.
 nlohmann::json extractor_layers(const Shape& image, int64_t classes) {
   nlohmann::json layers = nlohmann::json::array();
   const auto side = [](int64_t s) { return (s + 1) / 2; };
@@ -42,7 +44,8 @@ nlohmann::json extractor_layers(const Shape& image, int64_t classes) {
     layers.push_back("relu");
     if (std::min(height, width) >= 4) {
       layers.push_back({{"layer", "max_pool2d"}, {"kernel", 2}});
-      height /= 2, width /= 2;
+      height /= 2;
+      width /= 2;
     }
     filters = std::min<int64_t>(2 * filters, 128);
   } while (std::max(height, width) > 8 && std::min(height, width) >= 4);
@@ -54,12 +57,12 @@ nlohmann::json extractor_layers(const Shape& image, int64_t classes) {
   return layers;
 }
 
-/// The training images on the device, drawn in a fresh order each epoch by the engine's own gather operation.
-class Lessons {
+/// Holds the training set on the device and draws batches from it, reshuffling every epoch.
+class BatchLoader {
  public:
-  Lessons(const std::shared_ptr<Device>& device, const Dataset& data, int64_t batch, uint64_t seed)
+  BatchLoader(const std::shared_ptr<Device>& device, const Dataset& data, int64_t batch, uint64_t seed)
       : device_(device),
-        images_(device, data.count() * data.values_per_item()),
+        pixels_(device, data.count() * data.values_per_item()),
         all_labels_(device, data.count()),
         indices_(device, data.count()),
         begin_(device, 2),
@@ -67,7 +70,7 @@ class Lessons {
         x_(device, 1, batch, {data.height(), data.width(), data.channels()}),
         y_(device, 1, batch),
         seed_(seed) {
-    images_.set({data.images(), static_cast<size_t>(images_.size())});
+    pixels_.set({data.images(), static_cast<size_t>(pixels_.size())});
     all_labels_.set(data.labels());
     std::vector<int32_t> indices(data.count());
     std::iota(indices.begin(), indices.end(), 0);
@@ -75,14 +78,14 @@ class Lessons {
     begin_.set(std::vector<int64_t>{0, data.count()});
   }
 
-  /// Queues the drawing of the next batch into x and y.
+  /// Enqueues loading the next batch into x() and y().
   void next() {
     device_->run(ops::Gather{.replicas = 1,
                              .batch = x().batch,
                              .channels = x().shape.channels,
                              .height = x().shape.height,
                              .width = x().shape.width,
-                             .images = images_.data(),
+                             .images = pixels_.data(),
                              .labels = all_labels_.data(),
                              .indices = indices_.data(),
                              .begin = begin_.data(),
@@ -102,7 +105,7 @@ class Lessons {
 
  private:
   std::shared_ptr<Device> device_;
-  Buffer<uint8_t> images_;
+  Buffer<uint8_t> pixels_;
   Buffer<int32_t> all_labels_, indices_;
   Buffer<int64_t> begin_;
   Buffer<uint64_t> iteration_;
@@ -111,8 +114,8 @@ class Lessons {
   uint64_t seed_;
 };
 
-/// As many labeled images as a feature extractor has time for, from all parts of a large set.
-Dataset some_of(const Dataset& data) {
+/// Returns `data`, or an evenly spaced subset if it exceeds kMaxLabeled images or kMaxLabeledBytes.
+Dataset subsample_labeled(const Dataset& data) {
   const int64_t size = data.values_per_item();
   const int64_t count = std::min({data.count(), kMaxLabeled, std::max<int64_t>(1, kMaxLabeledBytes / size)});
   if (count == data.count()) return data;
@@ -123,7 +126,7 @@ Dataset some_of(const Dataset& data) {
     std::copy_n(data.images() + from * size, size, pixels->data() + i * size);
     labels.push_back(data.labels()[from]);
   }
-  std::vector<std::string> names;  // the highest classes may be missing
+  std::vector<std::string> names;  // preserves the number of classes even if the subset lacks some
   for (int64_t c = 0; c < data.classes(); ++c) names.push_back(data.class_name(c));
   return Dataset({.name = data.name(),
                   .count = count,
@@ -137,14 +140,14 @@ Dataset some_of(const Dataset& data) {
                   .checksum = 0});
 }
 
-/// Where the value at (row, column) of a plane goes when it is turned by so many quarters.
-int64_t turned_place(int64_t row, int64_t column, int64_t height, int64_t width, int64_t quarters) {
+/// Returns the index of pixel (row, column) after a clockwise rotation by `quarters` * 90 degrees.
+int64_t rotated_index(int64_t row, int64_t column, int64_t height, int64_t width, int64_t quarters) {
   const int64_t below = height - 1 - row, right = width - 1 - column;
   const int64_t to[4][2] = {{row, column}, {column, below}, {below, right}, {right, row}};
   return to[quarters][0] * width + to[quarters][1];
 }
 
-/// Resizes an image for Inception-v3; a gray one gets three equal channels.
+/// Resizes an image for Inception-v3, replicating a gray channel three times.
 void resize(const uint8_t* image, const Shape& from, float* to, const Shape& size) {
   resize_cubic(image, from.height, from.width, from.channels, to, size.height, size.width);
   for (int64_t i = size.height * size.width; i-- > 0 && from.channels == 1;) {
@@ -156,19 +159,19 @@ void resize(const uint8_t* image, const Shape& from, float* to, const Shape& siz
 nlohmann::json to_json(const ExtractorCard& card) {
   return {{"height", card.input.height},     {"width", card.input.width},
           {"channels", card.input.channels}, {"classes", card.classes},
-          {"unlabeled", card.unlabeled},     {"layers", card.layers},
+          {kUnlabeledKey, card.unlabeled},   {"layers", card.layers},
           {"source", card.source},           {"data_checksum", checksum_text(card.checksum)},
           {"accuracy", card.accuracy},       {"tested", card.tested},
           {"tested_on", card.tested_on},     {"inception", card.inception},
           {"class_names", card.class_names}};
 }
 
-/// Throws nlohmann's exceptions for what is missing or of another type.
-ExtractorCard card_of(const nlohmann::json& json) {
+/// Parses a card. Throws nlohmann::json::exception if a field is missing or has the wrong type.
+ExtractorCard card_from_json(const nlohmann::json& json) {
   return {.input = {json.at("height"), json.at("width"), json.at("channels")},
           .classes = json.at("classes"),
           .class_names = json.value("class_names", std::vector<std::string>()),
-          .unlabeled = json.value("unlabeled", false),
+          .unlabeled = json.value(kUnlabeledKey, false),
           .layers = json.at("layers"),
           .source = json.at("source"),
           .checksum = std::strtoull(json.at("data_checksum").get<std::string>().c_str(), nullptr, 16),
@@ -178,9 +181,9 @@ ExtractorCard card_of(const nlohmann::json& json) {
           .inception = json.value("inception", false)};
 }
 
-/// The mean of a value and its neighbors, with weights 1, 2, 1 in both directions.
-uint8_t softened(const uint8_t* plane, int64_t row, int64_t column, int64_t height, int64_t width) {
-  int sum = 8;  // rounds
+/// Returns pixel (row, column) after a 3x3 binomial blur.
+uint8_t blurred(const uint8_t* plane, int64_t row, int64_t column, int64_t height, int64_t width) {
+  int sum = 8;  // rounds to nearest
   for (int64_t i = -1; i <= 1; ++i)
     for (int64_t j = -1; j <= 1; ++j)
       sum += (i ? 1 : 2) * (j ? 1 : 2) *
@@ -188,38 +191,38 @@ uint8_t softened(const uint8_t* plane, int64_t row, int64_t column, int64_t heig
   return static_cast<uint8_t>(sum / 16);
 }
 
-/// How long a feature extractor learns if nobody says. With few classes it has two things to learn: after 400 steps it
-/// recognizes 78% of the X-rays' three, after 1,000 88%, as many as when it learns nothing else.
-int64_t usual_steps(int64_t per_epoch, int64_t classes) {
-  if (classes == 1) return kFewestSteps;
-  return std::max(std::clamp<int64_t>(kUsualSteps / per_epoch, 4, 40) * per_epoch,
-                  classes <= kFewClasses ? kFewClassesSteps : kFewestSteps);
+/// Returns the default number of training steps. With few classes there are two tasks to learn, which takes longer: on
+/// three classes of X-rays, accuracy is 78% after 400 steps and reaches the single-task 88% after 1,000.
+int64_t default_steps(int64_t per_epoch, int64_t classes) {
+  if (classes == 1) return kMinSteps;
+  return std::max(std::clamp<int64_t>(kTargetSteps / per_epoch, 4, 40) * per_epoch,
+                  classes <= kFewClasses ? kFewClassesSteps : kMinSteps);
 }
 
-/// The batched model's weights for a network that is the same but for having only the first logits.
-std::vector<float> cut_to(const Network& network, const BatchedModel& model) {
+/// Returns the weights of `model` for `network`, which differs only in keeping just the first logits.
+std::vector<float> truncate_logits(const Network& network, const BatchedModel& model) {
   const std::vector<float> all = model.replica_weights(0);
-  const Network::Step &from = model.network().steps().back(), &to = network.steps().back();
-  const int64_t had = from.out.size(), kept = to.out.size();
+  const Network::Node &from = model.network().nodes().back(), &to = network.nodes().back();
+  const int64_t old_classes = from.out.size(), new_classes = to.out.size();
   std::vector<float> weights(network.parameters());
   std::copy_n(all.begin(), to.offsets[0], weights.begin());
   for (int64_t row = 0; row < to.in.size(); ++row)
-    std::copy_n(&all[from.offsets[0] + row * had], kept, &weights[to.offsets[0] + row * kept]);
-  std::copy_n(&all[from.offsets[1]], kept, &weights[to.offsets[1]]);
+    std::copy_n(&all[from.offsets[0] + row * old_classes], new_classes, &weights[to.offsets[0] + row * new_classes]);
+  std::copy_n(&all[from.offsets[1]], new_classes, &weights[to.offsets[1]]);
   return weights;
 }
 
 }  // namespace
 
 std::shared_ptr<const Network> extractor_network(const ExtractorCard& card) {
-  return std::make_shared<Network>("scorer", card.input,
-                                   parse_layers(nlohmann::json::parse(card.layers), "scorer", card.classes));
+  return std::make_shared<Network>("feature extractor", card.input,
+                                   parse_layers(nlohmann::json::parse(card.layers), "feature extractor", card.classes));
 }
 
 FeatureExtractor::FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard card, std::span<const float> weights)
     : device_(std::move(device)),
       card_(std::move(card)),
-      images_(card_.input),
+      image_shape_(card_.input),
       model_(std::make_unique<BatchedModel>(device_, extractor_network(card_),
                                             ModelOptions{.split = true, .trains = false})),
       input_(device_, 1, card_.inception ? kInceptionChunk : kChunk, card_.input) {
@@ -234,27 +237,26 @@ FeatureExtractor FeatureExtractor::read(std::shared_ptr<Device> device, const Sa
   const std::string& path = file.path();
   if (file.metadata("kind") != kFileKind)
     fail(ErrorCode::kData,
-         "{} is not a feature extractor of agon's; expected a file that \"agon extractor\" or \"agon data convert "
-         "inception\" wrote",
+         "{} is not a feature extractor; expected a file written by `agon extractor` or `agon data convert inception`",
          path);
   file.verify();
   ExtractorCard card;
   std::vector<float> weights, state;
   try {
-    card = card_of(nlohmann::json::parse(file.metadata("card")));
-    const auto possible = [](int64_t side) { return side >= 1 && side <= kMaxSide; };
-    if (!possible(card.input.height) || !possible(card.input.width) || !possible(card.input.channels) ||
+    card = card_from_json(nlohmann::json::parse(file.metadata("card")));
+    const auto is_valid = [](int64_t side) { return side >= 1 && side <= kMaxSide; };
+    if (!is_valid(card.input.height) || !is_valid(card.input.width) || !is_valid(card.input.channels) ||
         card.input.size() > kMaxValues || card.classes < 1 || (card.inception && card.input.channels != 3))
-      fail(ErrorCode::kData, "it claims images of {} in {} classes", card.input.text(), card.classes);
+      fail(ErrorCode::kData, "its metadata declares images of shape {} in {} classes", card.input.text(), card.classes);
     const auto network = extractor_network(card);
-    if (network->output() != Shape{1, 1, card.classes} || network->steps().size() < 2 || network->state() != 0)
-      fail(ErrorCode::kData, "its layers give {}, expected a logit for each of {} classes", network->output().text(),
-           card.classes);
+    if (network->output() != Shape{1, 1, card.classes} || network->nodes().size() < 2 || network->state() != 0)
+      fail(ErrorCode::kData, "its network outputs {}, expected one logit for each of {} classes",
+           network->output().text(), card.classes);
     from_torch(*network, file, weights, state);
   } catch (const nlohmann::json::exception& error) {
-    fail(ErrorCode::kData, "the description in the feature extractor file {} cannot be read ({})", path, error.what());
+    fail(ErrorCode::kData, "cannot parse the metadata of the feature extractor file {}: {}", path, error.what());
   } catch (const Error& error) {
-    fail(ErrorCode::kData, "the feature extractor file {} is damaged: {}", path, error.what());
+    fail(ErrorCode::kData, "the feature extractor file {} is corrupt: {}", path, error.what());
   }
   return FeatureExtractor(std::move(device), std::move(card), weights);
 }
@@ -275,12 +277,14 @@ void write_extractor(AtomicFile& file, const ExtractorCard& card, const std::vec
   writer.write(file);
 }
 
-void FeatureExtractor::expect(const Shape& images) {
+void FeatureExtractor::set_image_shape(const Shape& images) {
   const bool fits = card_.inception ? images.channels == 1 || images.channels == 3 : images == card_.input;
   if (!fits)
-    fail(ErrorCode::kUsage, "the feature extractor of {} looks at images of {}, but these are {}", card_.source,
-         card_.inception ? "1 or 3 channels" : card_.input.text(), images.text());
-  images_ = images;
+    fail(ErrorCode::kUsage,
+         "the feature extractor trained on {} expects images of {}, got {}; use one trained on this dataset, or set "
+         "eval.extractor to \"auto\"",
+         card_.source, card_.inception ? "1 or 3 channels" : card_.input.text(), images.text());
+  image_shape_ = images;
 }
 
 std::string FeatureExtractor::hash() const {
@@ -288,60 +292,61 @@ std::string FeatureExtractor::hash() const {
   return checksum_text(checksum64(weights.data(), weights.size() * sizeof(float)));
 }
 
-std::vector<int64_t> FeatureExtractor::View::class_counts() const {
+std::vector<int64_t> FeatureExtractor::Output::class_counts() const {
   std::vector<int64_t> counts(classes);
-  for (int64_t i = 0; i < count; ++i) ++counts[recognized(i)];
+  for (int64_t i = 0; i < count; ++i) ++counts[predicted_class(i)];
   return counts;
 }
 
-int64_t FeatureExtractor::View::recognized(int64_t i) const {
+int64_t FeatureExtractor::Output::predicted_class(int64_t i) const {
   const auto row = logits.begin() + i * classes;
   return std::max_element(row, row + classes) - row;
 }
 
-FeatureExtractor::View FeatureExtractor::look(std::span<const uint8_t> images, int64_t count) {
-  const int64_t size = images_.size(), input = card_.input.size(), max = input_.view().batch;
+FeatureExtractor::Output FeatureExtractor::extract(std::span<const uint8_t> images, int64_t count) {
+  const int64_t size = image_shape_.size(), input = card_.input.size(), max = input_.view().batch;
   if (static_cast<int64_t>(images.size()) != count * size)
-    fail(ErrorCode::kUsage, "expected {} images of {} for the feature extractor of {}, found {} bytes", count,
-         images_.text(), card_.source, images.size());
-  const size_t features_step = model_->network().steps().size() - 2;
-  View view{.count = count, .classes = card_.classes, .width = model_->network().steps()[features_step].out.size()};
-  view.logits.resize(count * view.classes);
-  view.features.resize(count * view.width);
+    fail(ErrorCode::kUsage, "expected {} images of {} for the feature extractor trained on {}, got {} bytes", count,
+         image_shape_.text(), card_.source, images.size());
+  const size_t features_node = model_->network().nodes().size() - 2;
+  Output output{.count = count, .classes = card_.classes, .width = model_->network().nodes()[features_node].out.size()};
+  output.logits.resize(count * output.classes);
+  output.features.resize(count * output.width);
   std::vector<float> chunk;
   for (int64_t first = 0; first < count; first += max) {
     const int64_t n = std::min(max, count - first);
     chunk.resize(n * input);
     if (card_.inception)
       for (int64_t i = 0; i < n; ++i)
-        resize(images.data() + (first + i) * size, images_, chunk.data() + i * input, card_.input);
+        resize(images.data() + (first + i) * size, image_shape_, chunk.data() + i * input, card_.input);
     else
       std::copy_n(images.begin() + first * size, n * size, chunk.begin());
     for (float& value : chunk) value = value * kScale + kShift;
     input_.set(chunk);
-    // A last chunk that is not full carries old images along, which are not read back.
+    // A partial last chunk is padded with stale images, whose outputs are ignored.
     const Tensor logits = model_->forward(input_, {.training = false});
-    const Tensor features = model_->step_output(features_step);
-    device_->download(&view.logits[first * view.classes], logits.data,
-                      static_cast<size_t>(n * view.classes) * sizeof(float));
-    device_->download(&view.features[first * view.width], features.data,
-                      static_cast<size_t>(n * view.width) * sizeof(float));
+    const Tensor features = model_->node_output(features_node);
+    device_->download(&output.logits[first * output.classes], logits.data,
+                      static_cast<size_t>(n * output.classes) * sizeof(float));
+    device_->download(&output.features[first * output.width], features.data,
+                      static_cast<size_t>(n * output.width) * sizeof(float));
   }
-  return view;
+  return output;
 }
 
 double FeatureExtractor::accuracy(const Dataset& data) {
-  if (data.labels().empty()) fail(ErrorCode::kUsage, "{} has no labels to test a feature extractor on", data.name());
+  if (data.labels().empty())
+    fail(ErrorCode::kUsage, "cannot measure the feature extractor's accuracy on {}: it has no labels", data.name());
   constexpr int64_t kImages = 10 * kChunk;
-  int64_t right = 0;
+  int64_t correct = 0;
   std::vector<int32_t> indices;
   for (int64_t first = 0; first < data.count(); first += kImages) {
     indices.resize(std::min(kImages, data.count() - first));
     std::iota(indices.begin(), indices.end(), static_cast<int32_t>(first));
-    const View view = look(images_of(data, indices), static_cast<int64_t>(indices.size()));
-    for (int64_t i = 0; i < view.count; ++i) right += view.recognized(i) == data.labels()[first + i];
+    const Output output = extract(images_of(data, indices), static_cast<int64_t>(indices.size()));
+    for (int64_t i = 0; i < output.count; ++i) correct += output.predicted_class(i) == data.labels()[first + i];
   }
-  return static_cast<double>(right) / static_cast<double>(data.count());
+  return static_cast<double>(correct) / static_cast<double>(data.count());
 }
 
 std::vector<uint8_t> images_of(const Dataset& data, std::span<const int32_t> indices) {
@@ -357,23 +362,24 @@ std::vector<uint8_t> images_of(const Dataset& data, std::span<const int32_t> ind
   return images;
 }
 
-Dataset transformed(const Dataset& data, int64_t classes) {
+Dataset make_pretext_dataset(const Dataset& data, int64_t classes) {
   const int64_t height = data.height(), width = data.width(), plane = height * width, size = data.values_per_item();
-  const int64_t turns = height == width ? 4 : 2, ways = 2 * turns;
-  // Every image in all ways or, of a large set, each in the next ones.
-  const int64_t count = std::min(data.count() * ways, std::max<int64_t>(ways, kMaxTransformedBytes / size));
+  const int64_t rotations = height == width ? 4 : 2, transforms = 2 * rotations;
+  // Apply every transform to every image. If that is too large, cycle through the transforms instead.
+  const int64_t count = std::min(data.count() * transforms, std::max<int64_t>(transforms, kMaxTransformedBytes / size));
   const auto pixels = std::make_shared<std::vector<uint8_t>>(count * size);
   std::vector<int32_t> labels;
   for (int64_t i = 0; i < count; ++i) {
-    const int64_t way = i % ways, quarters = way / 2 * 4 / turns, image = i * data.count() / count;
+    const int64_t transform = i % transforms, quarters = transform / 2 * 4 / rotations,
+                  image = i * data.count() / count;
     const uint8_t* from = data.images() + image * size;
     uint8_t* to = pixels->data() + i * size;
     for (int64_t c = 0; c < data.channels(); ++c, from += plane, to += plane)
       for (int64_t row = 0; row < height; ++row)
         for (int64_t column = 0; column < width; ++column)
-          to[turned_place(row, column, height, width, quarters)] =
-              way % 2 ? softened(from, row, column, height, width) : from[row * width + column];
-    labels.push_back(static_cast<int32_t>(way * classes + (classes > 1 ? data.labels()[image] : 0)));
+          to[rotated_index(row, column, height, width, quarters)] =
+              transform % 2 ? blurred(from, row, column, height, width) : from[row * width + column];
+    labels.push_back(static_cast<int32_t>(transform * classes + (classes > 1 ? data.labels()[image] : 0)));
   }
   return Dataset({.name = data.name(),
                   .count = count,
@@ -387,16 +393,17 @@ Dataset transformed(const Dataset& data, int64_t classes) {
 }
 
 FeatureExtractor train_extractor(std::shared_ptr<Device> device, const DataSource& data,
-                                 const ExtractorOptions& options, const ExtractorWatch& watch) {
+                                 const ExtractorOptions& options, const ExtractorCallback& on_progress) {
   if (data.train.is_points())
     fail(ErrorCode::kUsage,
-         "a feature extractor looks at images, but {} holds points; their score is the number of modes covered",
+         "expected images to train a feature extractor on, but {} holds points, which are scored by mode coverage "
+         "instead",
          data.train.name());
   if (options.epochs > kMaxEpochs)
     fail(ErrorCode::kUsage, "expected at most {} epochs, got {}", kMaxEpochs, options.epochs);
   const int64_t classes = std::max<int64_t>(1, data.train.classes());
-  const bool unlabeled = classes == 1, few = classes <= kFewClasses;
-  const Dataset train = few ? transformed(data.train, classes) : some_of(data.train);
+  const bool unlabeled = classes == 1, few_classes = classes <= kFewClasses;
+  const Dataset train = few_classes ? make_pretext_dataset(data.train, classes) : subsample_labeled(data.train);
   ExtractorCard card{.input = {train.height(), train.width(), train.channels()},
                      .classes = train.classes(),
                      .class_names = (unlabeled ? train : data.train).class_names(),
@@ -408,48 +415,48 @@ FeatureExtractor train_extractor(std::shared_ptr<Device> device, const DataSourc
 
   const int64_t images = std::min(train.count(), data.train.count()), batch = std::min(options.batch, images);
   const int64_t steps =
-      options.epochs > 0 ? options.epochs * (train.count() / batch) : usual_steps(images / batch, classes);
+      options.epochs > 0 ? options.epochs * (train.count() / batch) : default_steps(images / batch, classes);
 
   ModelOptions model_options{.split = true, .init = Init::kTorch, .seed = options.seed};
   model_options.optimizer = {.learning_rate = options.learning_rate, .beta1 = 0.9};
   BatchedModel model(device, extractor_network(card), model_options);
-  Lessons lessons(device, train, batch, options.seed);
+  BatchLoader loader(device, train, batch, options.seed);
   Buffer<float> loss(device, 1);
 
   int64_t reported = 0;
   for (int64_t step = 0; step < steps; ++step) {
-    const double falling =
-        (1 + std::cos(std::numbers::pi * static_cast<double>(step) / static_cast<double>(steps))) / 2;
-    model.set_learning_rates({static_cast<float>(options.learning_rate * falling)});
-    lessons.next();
-    const Tensor logits = model.forward(lessons.x(), {.key = lessons.key(RandomStream::kDropout)});
+    const double decay = (1 + std::cos(std::numbers::pi * static_cast<double>(step) / static_cast<double>(steps))) / 2;
+    model.optimizer().set_learning_rates({static_cast<float>(options.learning_rate * decay)});
+    loader.next();
+    const Tensor logits = model.forward(loader.x(), {.key = loader.key(RandomStream::kDropout)});
     device->run(ops::SoftmaxLoss{.replicas = 1,
                                  .batch = batch,
                                  .classes = card.classes,
                                  .logits = logits.block(),
-                                 .labels = lessons.y().block(),
+                                 .labels = loader.y().block(),
                                  .dlogits = model.output_gradient().block(),
                                  .loss = {loss.data(), 0},
                                  .scale = 1.f / static_cast<float>(batch)});
-    model.train_step();
-    lessons.advance();
+    model.optimizer().backward_and_step();
+    loader.advance();
     if (step + 1 - reported < kStepsPerReport && step + 1 < steps) continue;
     const double mean = loss.host().front() / static_cast<double>(step + 1 - reported);
     if (!std::isfinite(mean))
-      fail(ErrorCode::kRun, "the feature extractor's loss on {} became {} at step {}", train.name(), mean, step);
+      fail(ErrorCode::kRun, "training the feature extractor on {} diverged: the loss is {} at step {}", train.name(),
+           mean, step);
     loss.set(std::vector<float>{0});
     reported = step + 1;
-    if (watch) watch({reported, steps, mean});
+    if (on_progress) on_progress({reported, steps, mean});
   }
 
   const bool tested = data.test && (unlabeled || data.test->classes() > 0);
-  const Dataset exam = !tested ? train : unlabeled ? transformed(*data.test) : *data.test;
-  card.tested = exam.count();
+  const Dataset test_set = !tested ? train : unlabeled ? make_pretext_dataset(*data.test) : *data.test;
+  card.tested = test_set.count();
   card.tested_on = tested ? "test" : "train";
-  if (!unlabeled) card.classes = classes;  // the first logits are those of images to which nothing was done
+  if (!unlabeled) card.classes = classes;  // keep only the logits of untransformed images
   card.layers = extractor_layers(card.input, card.classes).dump();
-  const std::vector<float> weights = cut_to(*extractor_network(card), model);
-  card.accuracy = FeatureExtractor(device, card, weights).accuracy(exam);
+  const std::vector<float> weights = truncate_logits(*extractor_network(card), model);
+  card.accuracy = FeatureExtractor(device, card, weights).accuracy(test_set);
   return FeatureExtractor(std::move(device), std::move(card), weights);
 }
 

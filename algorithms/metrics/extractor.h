@@ -16,106 +16,116 @@
 
 namespace agon {
 
-/// How a feature extractor is trained: Adam, learning rate falling to 0 along half a cosine, each epoch in a fresh
-/// order.
+/// Configures the training of a feature extractor: Adam with cosine decay to 0, reshuffling every epoch.
 struct ExtractorOptions {
-  int64_t epochs = 0;  ///< 0: about 3,000 steps, but 4 to 40 epochs, and at least 400 or 1,000 steps
-  int64_t batch = 100;
-  double learning_rate = 1e-3;
-  uint64_t seed = 1;
+  int64_t epochs = 0;           ///< 0: about 3,000 steps, within 4 to 40 epochs; 400 steps without labels
+  int64_t batch = 100;          ///< images per step
+  double learning_rate = 1e-3;  ///< initial value
+  uint64_t seed = 1;            ///< for the initial weights, data order and dropout
 };
 
+/// Describes the progress of train_extractor().
 struct ExtractorProgress {
-  int64_t step = 0, steps = 0;
-  double loss = 0;  ///< mean cross-entropy since the last report
+  int64_t step = 0;   ///< steps done
+  int64_t steps = 0;  ///< steps in total
+  double loss = 0;    ///< mean cross-entropy since the last report
 };
-using ExtractorWatch = std::function<void(const ExtractorProgress&)>;
+/// Receives a progress report every 50 steps and after the last.
+using ExtractorCallback = std::function<void(const ExtractorProgress&)>;
 
-/// What a feature extractor was trained on and how good it is; every score states it.
+/// Describes a feature extractor (its model card): architecture, training data and accuracy. Stored in its file.
 struct ExtractorCard {
-  Shape input;
-  int64_t classes = 0;
+  Shape input;                                ///< [H, W, C] of the network's input
+  int64_t classes = 0;                        ///< number of logits
   std::vector<std::string> class_names = {};  ///< [classes], or empty
-  bool unlabeled = false;                     ///< it learnt without labels: its classes tell what was done to an image
-  std::string layers;                         ///< as JSON, to rebuild the network
+  bool unlabeled = false;                     ///< self-supervised: the classes are those of make_pretext_dataset()
+  std::string layers;                         ///< the layer list as JSON
   std::string source;                         ///< name of the training data
-  uint64_t checksum = 0;                      ///< of the training data
-  double accuracy = 0;                        ///< share of `tested` images recognized
-  int64_t tested = 0;
-  std::string tested_on;  ///< "test" or, where there is no test split, "train"
-  /// It is Inception-v3 with FID's weights, and looks at images of any size, which are resized to `input`.
-  bool inception = false;
+  uint64_t checksum = 0;                      ///< checksum of the training data
+  double accuracy = 0;                        ///< top-1 accuracy in [0, 1]
+  int64_t tested = 0;                         ///< number of images behind `accuracy`
+  std::string tested_on;                      ///< "test", or "train" if there is no test split
+  bool inception = false;                     ///< Inception-v3 with the FID weights; resizes images to `input`
 };
 
-/// The classifier behind MNIST score and Frechet distance: a small convolutional network that agon trains itself. It
-/// tells the classes of labeled images. Of others it tells by how many quarters they were turned, for which it must
-/// know what they show (Gidaris et al. 2018), and whether they were softened, for which it must know their texture.
-/// Up to four classes teach too few features: then it learns both, and keeps the logits of unchanged images.
-/// Images go in as (uint8 - 128) / 128, as in the script of MD-GAN's authors.
-/// Inception-v3, whose scores the literature quotes, takes its place with `agon data convert inception`.
+/// Computes the features and logits that the scores are based on, with a small CNN from train_extractor() or with
+/// Inception-v3 from convert_inception(). Normalizes pixels as (uint8 - 128) / 128, as the MD-GAN authors' script does.
 class FeatureExtractor {
  public:
+  /// Holds the activations for a batch of images, on the host.
+  struct Output {
+    int64_t count = 0;            ///< number of images
+    int64_t classes = 0;          ///< logits per image
+    int64_t width = 0;            ///< features per image
+    std::vector<float> logits;    ///< [count, classes]
+    std::vector<float> features;  ///< [count, width], the input of the last layer
+
+    /// Returns the argmax of image i's logits.
+    int64_t predicted_class(int64_t i) const;
+    /// Returns how often each class is predicted, [classes].
+    std::vector<int64_t> class_counts() const;
+  };
+
+  /// Builds the network of `card` with `weights` [Network::parameters()].
   FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard card, std::span<const float> weights);
-  /// Opens a file that save() wrote. Error(kData) when it is no feature extractor, or damaged.
+  /// Loads a file written by save(). Throws Error(kData) if it is corrupt or not a feature extractor.
   static FeatureExtractor open(std::shared_ptr<Device> device, const std::string& path);
+  /// Loads an already opened file, like open().
   static FeatureExtractor read(std::shared_ptr<Device> device, const SafetensorsFile& file);
-  /// Writes a safetensors file (weights under PyTorch's names and in its layout, nn.Sequential), atomically.
+  /// Atomically writes a safetensors file with the names and layout of the equivalent torch.nn.Sequential.
   void save(const std::string& path) const;
-  /// The same into a file that is open already and is committed by the caller.
+  /// Writes to an open file, which the caller must commit.
   void save(AtomicFile& file) const;
 
+  /// Returns the model card.
   const ExtractorCard& card() const { return card_; }
-  /// Says which shape the images for look() have, if it is not card().input. Error(kUsage) when it does not fit.
-  void expect(const Shape& images);
-  /// XXH64 of the weights, 16 hex digits.
+  /// Returns the XXH64 of the weights as 16 hex digits.
   std::string hash() const;
+  /// Sets the shape of the images passed to extract(); the default is card().input. Throws Error(kUsage) if the network
+  /// cannot accept it.
+  void set_image_shape(const Shape& images);
 
-  /// The feature extractor's view of n images, on the host.
-  struct View {
-    int64_t count = 0, classes = 0, width = 0;
-    std::vector<float> logits;    ///< [count, classes], raw
-    std::vector<float> features;  ///< [count, width]: the layer before the logits, after its activation
-
-    int64_t recognized(int64_t i) const;        ///< the class of image i's largest logit
-    std::vector<int64_t> class_counts() const;  ///< how many are recognized as each class [classes]
-  };
-  /// `images` U8 [count, H, W, C], channels last. Error(kUsage) when the size does not fit.
-  View look(std::span<const uint8_t> images, int64_t count);
-  /// Share of the images of `data` whose label is recognized.
+  /// Runs the network on `images`, uint8 [count, H, W, C]. Throws Error(kUsage) if their size is wrong.
+  Output extract(std::span<const uint8_t> images, int64_t count);
+  /// Returns the top-1 accuracy on `data`. Throws Error(kUsage) if it has no labels.
   double accuracy(const Dataset& data);
 
  private:
   std::shared_ptr<Device> device_;
   ExtractorCard card_;
-  Shape images_;  // of look()
+  Shape image_shape_;
   std::unique_ptr<BatchedModel> model_;
-  TensorBuffer input_;
+  TensorBuffer input_;  // [1, chunk, H, W, C]
 };
 
-/// The network that the card describes.
+/// Builds the network that `card` describes.
 std::shared_ptr<const Network> extractor_network(const ExtractorCard& card);
-/// Writes what FeatureExtractor::open() reads.
+
+/// Writes a card and weights in the format that FeatureExtractor::open() reads.
 void write_extractor(AtomicFile& file, const ExtractorCard& card, const std::vector<TorchArray>& weights);
 
-/// Images `indices` of an image dataset, U8 [indices, H, W, C] channels last.
+/// Returns the images at `indices` as uint8 [indices, H, W, C]. Throws Error(kUsage) for point data.
 std::vector<uint8_t> images_of(const Dataset& data, std::span<const int32_t> indices);
 
-/// Images turned by 0 to 3 quarters, or 0 and 2 where they are not square, as sharp as they are and softened: what
-/// was done is the label. With several `classes` the label is that times `classes`, plus the image's class.
-Dataset transformed(const Dataset& data, int64_t classes = 1);
+/// Builds the dataset of the self-supervised pretext task: each image rotated by 0, 90, 180 and 270 degrees (Gidaris et
+/// al. 2018; only 0 and 180 if it is not square), both sharp and blurred, up to 256 MiB in total. The label is the
+/// index of the transform or, if `classes` > 1, transform * classes + class.
+Dataset make_pretext_dataset(const Dataset& data, int64_t classes = 1);
 
-/// Trains a feature extractor on data.train and tests it on data.test. Error(kUsage) for data without images.
+/// Trains a CNN on data.train and measures its accuracy on data.test. It learns the class labels or, without labels,
+/// the pretext task. Two to four classes yield too few features, so it then learns both and keeps only the logits of
+/// untransformed images. Throws Error(kUsage) for point data, and Error(kRun) if the loss diverges.
 FeatureExtractor train_extractor(std::shared_ptr<Device> device, const DataSource& data,
-                                 const ExtractorOptions& options = {}, const ExtractorWatch& watch = {});
+                                 const ExtractorOptions& options = {}, const ExtractorCallback& on_progress = {});
 
-/// The feature extractor of MNIST, a safetensors file that comes with agon. Training is exact, but rounds differently
-/// on other processors and GPUs, and scores compare only if the feature extractor is the same.
+/// Returns the bundled MNIST feature extractor as the bytes of a safetensors file. It is bundled because training
+/// rounds differently on different hardware, and scores are comparable only under the same extractor.
 std::span<const std::byte> mnist_extractor();
 
-/// The feature extractor of a dataset: MNIST's own, or from the cache folder ($AGON_CACHE, $XDG_CACHE_HOME/agon or
-/// ~/.cache/agon; `fallback_folder` when none can be written), or trained now and put there. Keyed by the data's
-/// checksum and the feature extractor's version; concurrent runs may share the folder.
+/// Returns the feature extractor for `data`: the bundled one for MNIST, otherwise a cached one, trained first if
+/// necessary. The cache is in $AGON_CACHE, $XDG_CACHE_HOME/agon or ~/.cache/agon, or in `fallback_folder` if that is
+/// not writable. It is keyed by the data's checksum and the extractor version, and is safe for concurrent runs.
 FeatureExtractor cached_extractor(std::shared_ptr<Device> device, const DataSource& data,
-                                  const ExtractorWatch& watch = {}, const std::string& fallback_folder = "");
+                                  const ExtractorCallback& on_progress = {}, const std::string& fallback_folder = "");
 
 }  // namespace agon

@@ -1,5 +1,4 @@
-// Feature extractors that were trained once are kept in the user's cache folder, so that runs on the same data share
-// one.
+// Caches trained feature extractors on disk, so that runs on the same data share one.
 #include <spdlog/spdlog.h>
 #include <unistd.h>
 
@@ -18,10 +17,10 @@ namespace {
 
 namespace fs = std::filesystem;
 
-// To be raised when layers or training change, so that old files are not reused; if that concerns MNIST,
-// mnist.safetensors is trained again.
+// Increment when the architecture or the training changes, to invalidate cached files. If the change affects MNIST,
+// also retrain mnist.safetensors.
 constexpr int kExtractorVersion = 3;
-constexpr uint64_t kMnist = 0xa6b47a3a8f955dc5;  // checksum of its training images, whatever their shape
+constexpr uint64_t kMnistChecksum = 0xa6b47a3a8f955dc5;  // covers the training set's values, not its shape
 
 std::vector<std::string> cache_folders(const std::string& fallback) {
   std::vector<std::string> folders = {cache_folder(), fallback};
@@ -29,8 +28,8 @@ std::vector<std::string> cache_folders(const std::string& fallback) {
   return folders;
 }
 
-/// The first folder of the list that exists or can be made, and written to; empty if none.
-std::string writable(const std::vector<std::string>& folders) {
+/// Returns the first folder that is writable, creating it if necessary, or "" if there is none.
+std::string first_writable(const std::vector<std::string>& folders) {
   for (const std::string& folder : folders) {
     std::error_code error;
     fs::create_directories(folder, error);
@@ -41,47 +40,49 @@ std::string writable(const std::vector<std::string>& folders) {
 
 }  // namespace
 
-FeatureExtractor cached_extractor(std::shared_ptr<Device> device, const DataSource& data, const ExtractorWatch& watch,
-                                  const std::string& fallback_folder) {
+FeatureExtractor cached_extractor(std::shared_ptr<Device> device, const DataSource& data,
+                                  const ExtractorCallback& on_progress, const std::string& fallback_folder) {
   const Dataset& train = data.train;
   const std::string shape = fmt::format("{}x{}x{}", train.height(), train.width(), train.channels());
-  if (train.checksum() == kMnist && shape == "28x28x1")
+  if (train.checksum() == kMnistChecksum && shape == "28x28x1")
     return FeatureExtractor::read(std::move(device),
-                                  SafetensorsFile::parse(mnist_extractor(), "agon's feature extractor of MNIST"));
+                                  SafetensorsFile::parse(mnist_extractor(), "the bundled MNIST feature extractor"));
 
-  // The card tells the accuracy on the test split, so that split is part of the key.
+  // The card records the test accuracy, so the test split is part of the key. The prefix "scorer" keeps existing
+  // caches valid.
   const std::string test = data.test ? checksum_text(data.test->checksum()) : "none";
   const std::string kind = device->name().substr(0, device->name().find(':'));
   const std::string name = fmt::format("/scorer-v{}-{}-{}-{}-{}.safetensors", kExtractorVersion, kind, shape,
                                        checksum_text(train.checksum()), test);
   const std::vector<std::string> folders = cache_folders(fallback_folder);
-  const auto kept = [&]() -> std::optional<FeatureExtractor> {
+  const auto load_cached = [&]() -> std::optional<FeatureExtractor> {
     for (const std::string& folder : folders)
       if (std::error_code ignored; fs::exists(folder + name, ignored)) try {
           return FeatureExtractor::open(device, folder + name);
         } catch (const Error& error) {
-          spdlog::warn("{}; it is trained again", error.what());
+          spdlog::warn("{}; retraining the feature extractor", error.what());
         }
     return std::nullopt;
   };
-  if (std::optional<FeatureExtractor> extractor = kept()) return std::move(*extractor);
-  const std::string folder = writable(folders);
-  if (folder.empty()) return train_extractor(std::move(device), data, {}, watch);
+  if (std::optional<FeatureExtractor> extractor = load_cached()) return std::move(*extractor);
+  const std::string folder = first_writable(folders);
+  if (folder.empty()) return train_extractor(std::move(device), data, {}, on_progress);
 
-  // One process at a time trains it; the others wait and then find it. Where files cannot be locked, several train the
-  // same feature extractor: slow, not wrong.
+  // One process trains while the others wait and then load its result. Without file locking each process trains its
+  // own copy, which is slower but correct.
   const std::string path = folder + name, lock = path + ".lock";
-  std::optional<FileLock> turn(std::in_place, lock, FileLock::IfTaken::kGiveUp);
-  if (turn->error() == EWOULDBLOCK) {
-    spdlog::warn("waiting for another agon, which trains the feature extractor of these data and holds {}", lock);
-    turn.emplace(lock, FileLock::IfTaken::kWait);
-    if (std::optional<FeatureExtractor> extractor = kept()) return std::move(*extractor);
+  std::optional<FileLock> file_lock(std::in_place, lock, FileLock::IfTaken::kFail);
+  if (file_lock->error() == EWOULDBLOCK) {
+    spdlog::warn("waiting for another agon process to train the feature extractor for this dataset (lock file {})",
+                 lock);
+    file_lock.emplace(lock, FileLock::IfTaken::kWait);
+    if (std::optional<FeatureExtractor> extractor = load_cached()) return std::move(*extractor);
   }
-  FeatureExtractor extractor = train_extractor(std::move(device), data, {}, watch);
+  FeatureExtractor extractor = train_extractor(std::move(device), data, {}, on_progress);
   try {
     extractor.save(path);
   } catch (const Error& error) {
-    spdlog::warn("the feature extractor could not be kept for later runs: {}", error.what());
+    spdlog::warn("cannot cache the feature extractor, so the next run will retrain it: {}", error.what());
   }
   return extractor;
 }

@@ -1,5 +1,5 @@
-// Inception-v3 (Szegedy et al. 2016) as FID uses it: the network of 2015, whose average pools leave out the padding and
-// whose last block pools by maximum.
+// Inception-v3 (Szegedy et al. 2016) as used for FID: the 2015 network, in which average pooling excludes the padding
+// and the last block uses max pooling.
 #include "algorithms/metrics/inception.h"
 
 #include <cmath>
@@ -15,15 +15,15 @@ namespace {
 using Json = nlohmann::json;
 
 constexpr int64_t kSide = 299, kClasses = 1008;
-constexpr double kEpsilon = 1e-3;  // of its batch norms
+constexpr double kEpsilon = 1e-3;  // BatchNorm epsilon
 
-/// The layers, and what pytorch-fid calls the convolutions, in the same order.
+/// Builds the layer list, and lists pytorch-fid's names of the convolutions in the same order.
 struct Inception {
   std::vector<std::string> names;
-  std::string block;  // that is being made
+  std::string block;  // name prefix of the current block
   Json layers = Json::array();
 
-  /// A convolution, into which its batch norm is folded, and a ReLU. Without a stride the image keeps its size.
+  /// Returns a convolution (with BatchNorm folded in) and a ReLU. Stride 1 implies "same" padding.
   Json conv(const std::string& name, int64_t filters, int64_t height = 1, int64_t width = 1, int64_t stride = 1) {
     return conv(name, filters, height, width, stride, stride == 1);
   }
@@ -41,12 +41,12 @@ struct Inception {
   static Json pool(const char* kind, int64_t stride) {
     return Json::array({{{"layer", kind}, {"kernel", 3}, {"stride", stride}, {"pad", stride == 1 ? 1 : 0}}});
   }
-  static Json row(std::initializer_list<Json> parts) {
-    Json row = Json::array();
-    for (const Json& part : parts) row.insert(row.end(), part.begin(), part.end());
-    return row;
+  static Json sequential(std::initializer_list<Json> parts) {
+    Json list = Json::array();
+    for (const Json& part : parts) list.insert(list.end(), part.begin(), part.end());
+    return list;
   }
-  static Json beside(std::initializer_list<Json> branches) {
+  static Json concatenate(std::initializer_list<Json> branches) {
     return Json::array({{{"layer", "concatenate"}, {"branches", Json(std::vector<Json>(branches))}}});
   }
   void add(const Json& part) { layers.insert(layers.end(), part.begin(), part.end()); }
@@ -63,44 +63,47 @@ struct Inception {
 
 void Inception::block_a(const std::string& name, int64_t pooled) {
   block = name + ".";
-  add(beside({conv("branch1x1", 64), row({conv("branch5x5_1", 48), conv("branch5x5_2", 64, 5, 5)}),
-              row({conv("branch3x3dbl_1", 64), conv("branch3x3dbl_2", 96, 3, 3), conv("branch3x3dbl_3", 96, 3, 3)}),
-              row({pool("average_pool2d", 1), conv("branch_pool", pooled)})}));
+  add(concatenate(
+      {conv("branch1x1", 64), sequential({conv("branch5x5_1", 48), conv("branch5x5_2", 64, 5, 5)}),
+       sequential({conv("branch3x3dbl_1", 64), conv("branch3x3dbl_2", 96, 3, 3), conv("branch3x3dbl_3", 96, 3, 3)}),
+       sequential({pool("average_pool2d", 1), conv("branch_pool", pooled)})}));
 }
 
 void Inception::block_b(const std::string& name) {
   block = name + ".";
-  add(beside({conv("branch3x3", 384, 3, 3, 2),
-              row({conv("branch3x3dbl_1", 64), conv("branch3x3dbl_2", 96, 3, 3), conv("branch3x3dbl_3", 96, 3, 3, 2)}),
-              pool("max_pool2d", 2)}));
+  add(concatenate(
+      {conv("branch3x3", 384, 3, 3, 2),
+       sequential({conv("branch3x3dbl_1", 64), conv("branch3x3dbl_2", 96, 3, 3), conv("branch3x3dbl_3", 96, 3, 3, 2)}),
+       pool("max_pool2d", 2)}));
 }
 
 void Inception::block_c(const std::string& name, int64_t filters) {
   block = name + ".";
-  add(beside({conv("branch1x1", 192),
-              row({conv("branch7x7_1", filters), conv("branch7x7_2", filters, 1, 7), conv("branch7x7_3", 192, 7, 1)}),
-              row({conv("branch7x7dbl_1", filters), conv("branch7x7dbl_2", filters, 7, 1),
+  add(concatenate(
+      {conv("branch1x1", 192),
+       sequential({conv("branch7x7_1", filters), conv("branch7x7_2", filters, 1, 7), conv("branch7x7_3", 192, 7, 1)}),
+       sequential({conv("branch7x7dbl_1", filters), conv("branch7x7dbl_2", filters, 7, 1),
                    conv("branch7x7dbl_3", filters, 1, 7), conv("branch7x7dbl_4", filters, 7, 1),
                    conv("branch7x7dbl_5", 192, 1, 7)}),
-              row({pool("average_pool2d", 1), conv("branch_pool", 192)})}));
+       sequential({pool("average_pool2d", 1), conv("branch_pool", 192)})}));
 }
 
 void Inception::block_d(const std::string& name) {
   block = name + ".";
-  add(beside({row({conv("branch3x3_1", 192), conv("branch3x3_2", 320, 3, 3, 2)}),
-              row({conv("branch7x7x3_1", 192), conv("branch7x7x3_2", 192, 1, 7), conv("branch7x7x3_3", 192, 7, 1),
-                   conv("branch7x7x3_4", 192, 3, 3, 2)}),
-              pool("max_pool2d", 2)}));
+  add(concatenate({sequential({conv("branch3x3_1", 192), conv("branch3x3_2", 320, 3, 3, 2)}),
+                   sequential({conv("branch7x7x3_1", 192), conv("branch7x7x3_2", 192, 1, 7),
+                               conv("branch7x7x3_3", 192, 7, 1), conv("branch7x7x3_4", 192, 3, 3, 2)}),
+                   pool("max_pool2d", 2)}));
 }
 
 void Inception::block_e(const std::string& name, const char* pool_kind) {
   block = name + ".";
-  add(beside(
-      {conv("branch1x1", 320),
-       row({conv("branch3x3_1", 384), beside({conv("branch3x3_2a", 384, 1, 3), conv("branch3x3_2b", 384, 3, 1)})}),
-       row({conv("branch3x3dbl_1", 448), conv("branch3x3dbl_2", 384, 3, 3),
-            beside({conv("branch3x3dbl_3a", 384, 1, 3), conv("branch3x3dbl_3b", 384, 3, 1)})}),
-       row({pool(pool_kind, 1), conv("branch_pool", 192)})}));
+  add(concatenate({conv("branch1x1", 320),
+                   sequential({conv("branch3x3_1", 384),
+                               concatenate({conv("branch3x3_2a", 384, 1, 3), conv("branch3x3_2b", 384, 3, 1)})}),
+                   sequential({conv("branch3x3dbl_1", 448), conv("branch3x3dbl_2", 384, 3, 3),
+                               concatenate({conv("branch3x3dbl_3a", 384, 1, 3), conv("branch3x3dbl_3b", 384, 3, 1)})}),
+                   sequential({pool(pool_kind, 1), conv("branch_pool", 192)})}));
 }
 
 Inception::Inception() {
@@ -111,17 +114,23 @@ Inception::Inception() {
   add(conv("Conv2d_3b_1x1", 80));
   add(conv("Conv2d_4a_3x3", 192, 3, 3, 1, /*pads=*/false));
   add(pool("max_pool2d", 2));
-  block_a("Mixed_5b", 32), block_a("Mixed_5c", 64), block_a("Mixed_5d", 64);
+  block_a("Mixed_5b", 32);
+  block_a("Mixed_5c", 64);
+  block_a("Mixed_5d", 64);
   block_b("Mixed_6a");
-  block_c("Mixed_6b", 128), block_c("Mixed_6c", 160), block_c("Mixed_6d", 160), block_c("Mixed_6e", 192);
+  block_c("Mixed_6b", 128);
+  block_c("Mixed_6c", 160);
+  block_c("Mixed_6d", 160);
+  block_c("Mixed_6e", 192);
   block_d("Mixed_7a");
-  block_e("Mixed_7b", "average_pool2d"), block_e("Mixed_7c", "max_pool2d");
+  block_e("Mixed_7b", "average_pool2d");
+  block_e("Mixed_7c", "max_pool2d");
   layers.push_back({{"layer", "average_pool2d"}, {"kernel", 8}});
-  // The inception score of the literature is that of logits without their bias.
+  // The standard Inception score uses the logits without their bias.
   layers.push_back({{"layer", "dense"}, {"units", kClasses}, {"bias", 0}});
 }
 
-/// Copies a convolution's weights, scaled by the batch norm that follows it, whose shift becomes the bias.
+/// Reads the convolution `name` and folds the following BatchNorm into its weight and bias.
 void fold(const SafetensorsFile& file, const std::string& name, TorchArray& weight, TorchArray& bias) {
   const auto read = [&](const char* array, const std::vector<int64_t>& shape) {
     return file.at(name + array, "F32", shape).values<float>();
@@ -142,8 +151,8 @@ void fold(const SafetensorsFile& file, const std::string& name, TorchArray& weig
 void convert_inception(const std::string& weights, const std::string& destination) {
   if (!weights.ends_with(".safetensors"))
     fail(ErrorCode::kUsage,
-         "expected weights as .safetensors, got {0}; to save them so: python3 -c \"import torch, safetensors.torch as "
-         "s; "
+         "expected weights as .safetensors, got {0}; convert them with: python3 -c \"import torch, safetensors.torch "
+         "as s; "
          "s.save_file({{k: v.contiguous() for k, v in torch.load('{0}').items()}}, 'weights.safetensors')\"",
          weights);
   if (!destination.ends_with(".safetensors"))
@@ -163,7 +172,7 @@ void convert_inception(const std::string& weights, const std::string& destinatio
       fold(file, inception.names[i], arrays[2 * i], arrays[2 * i + 1]);
     arrays.back().values = file.at("fc.weight", "F32", arrays.back().shape).values<float>();
   } catch (const Error& error) {
-    fail(ErrorCode::kData, "these are not the weights of pytorch-fid's Inception-v3: {}", error.what());
+    fail(ErrorCode::kData, "expected the weights of pytorch-fid's Inception-v3: {}", error.what());
   }
   write_atomically(destination, [&](AtomicFile& to) { write_extractor(to, card, arrays); });
 }

@@ -4,9 +4,8 @@
 
 namespace agon {
 
-/// Makes a feature extractor of Inception-v3 with the weights that Frechet inception distance is defined by:
-/// pytorch-fid's, saved as safetensors under the names they have there. Error(kData) names the first tensor that is
-/// missing or does not fit.
+/// Converts pytorch-fid's Inception-v3 `weights`, which define the FID, into a feature extractor file. Both paths must
+/// end in .safetensors. Throws Error(kData) naming the first tensor that is missing or has the wrong shape.
 void convert_inception(const std::string& weights, const std::string& destination);
 
 }  // namespace agon

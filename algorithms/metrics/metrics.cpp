@@ -13,34 +13,35 @@
 namespace agon {
 namespace {
 
-using Matrix = Eigen::MatrixXd;  // a column for each sample
+using Matrix = Eigen::MatrixXd;  // one column per sample
 
-/// a^T b. Eigen's products are templates of many lines for each kind of operands: this is the only kind.
+/// Returns a^T b. All products go through this function, since each Eigen instantiation is slow to compile.
 Matrix product(const Matrix& a, const Matrix& b) { return a.transpose() * b; }
 
-/// The samples as a matrix of doubles, once their number and values are known to be sound.
+/// Validates `values` [count, width] and converts them to a matrix of doubles.
 Matrix matrix(std::span<const float> values, int64_t count, int64_t width, int64_t min, std::string_view what) {
   if (count < min || width < 1)
-    fail(ErrorCode::kUsage, "expected at least {} samples of {}, found {} of width {}", min, what, count, width);
+    fail(ErrorCode::kUsage, "expected at least {} samples of {}, got {} of width {}", min, what, count, width);
   if (static_cast<int64_t>(values.size()) != count * width)
-    fail(ErrorCode::kUsage, "expected {} x {} numbers of {}, found {}", count, width, what, values.size());
+    fail(ErrorCode::kUsage, "expected {} x {} values of {}, got {}", count, width, what, values.size());
   for (int64_t i = 0; i < count * width; ++i)
     if (!std::isfinite(values[i]))
       fail(ErrorCode::kRun,
-           "the {} of sample {} hold {}, which is no finite number: no score can be computed from them", what,
+           "cannot compute scores: expected finite {} for sample {}, got {}; the generator may have diverged", what,
            i / width, values[i]);
   return Eigen::Map<const Eigen::MatrixXf>(values.data(), width, count).cast<double>();
 }
 
-/// Eigenvalues that are rounding noise around 0, relative to the largest, are 0: their square roots would not be small.
+/// Returns the square roots of `eigenvalues`. Zeroes those at the level of rounding error, which the root would
+/// amplify.
 Eigen::VectorXd root_of_spectrum(const Eigen::VectorXd& eigenvalues) {
   const double noise = std::numeric_limits<double>::epsilon() * static_cast<double>(eigenvalues.size()) *
                        eigenvalues.cwiseAbs().maxCoeff();
   return eigenvalues.unaryExpr([noise](double value) { return value > noise ? std::sqrt(value) : 0.0; });
 }
 
-/// Squared distances of each sample in `a` from all in `b`. A product gives them all at once, but for a rounding error
-/// below `slack`; where that matters, exact() has the right one.
+/// Computes pairwise squared distances between `a` and `b` with a GEMM. Its rounding error is below `slack`; use
+/// exact() where that matters.
 struct Distances {
   const Matrix &a, &b;
   const Eigen::VectorXd a_squares = a.colwise().squaredNorm(), b_squares = b.colwise().squaredNorm();
@@ -63,7 +64,7 @@ struct Distances {
   }
 };
 
-/// Distance from each sample to its k-th nearest other sample, squared.
+/// Returns the squared distance from each sample to its k-th nearest neighbor.
 std::vector<double> radii(const Matrix& points, int64_t k) {
   std::vector<double> result(points.cols()), nearest;
   const Distances distances{points, points};
@@ -83,9 +84,9 @@ std::vector<double> radii(const Matrix& points, int64_t k) {
   return result;
 }
 
-/// Sum over all pairs of the polynomial kernel (x.y / width + 1)^3.
+/// Returns the sum over all pairs of the polynomial kernel (x.y / width + 1)^3.
 double kernel_sum(const Matrix& a, const Matrix& b) {
-  constexpr int64_t kBlock = 2048;  // all at once could take many GB
+  constexpr int64_t kBlock = 2048;  // the full kernel matrix could take many GB
   double sum = 0;
   for (int64_t i = 0; i < a.cols(); i += kBlock)
     for (int64_t j = 0; j < b.cols(); j += kBlock) {
@@ -96,7 +97,7 @@ double kernel_sum(const Matrix& a, const Matrix& b) {
   return sum;
 }
 
-/// Mean of the kernel over pairs of different samples.
+/// Returns the mean of the kernel over pairs of distinct samples.
 double kernel_mean_of_pairs(const Matrix& a) {
   const auto n = static_cast<double>(a.cols());
   const double self = (a.colwise().squaredNorm().array() / static_cast<double>(a.rows()) + 1.0).cube().sum();
@@ -120,7 +121,7 @@ double stddev_of(const std::vector<double>& values) {
 
 double inception_score(std::span<const float> logits, int64_t count, int64_t classes) {
   const Matrix l = matrix(logits, count, classes, 1, "logits");
-  // log p through the log-sum-exp of each row, so that certain predictions give 0 * log 0 = 0.
+  // Compute log p with log-sum-exp, so that confident predictions give 0 * log 0 = 0.
   Matrix log_p(l.rows(), l.cols());
   for (int64_t i = 0; i < l.cols(); ++i) {
     const double top = l.col(i).maxCoeff();
@@ -140,7 +141,7 @@ FeatureStatistics feature_statistics(std::span<const float> features, int64_t co
   const Eigen::VectorXd mean = x.rowwise().mean();
   x.colwise() -= mean;
   x /= std::sqrt(static_cast<double>(count - 1));
-  if (count > width) {  // Cholesky's factor takes a tenth of the root's time
+  if (count > width) {  // a Cholesky factor is 10x faster than a matrix square root
     x.transposeInPlace();
     const Eigen::LDLT<Matrix> cholesky(product(x, x));
     const Matrix lower = cholesky.matrixL();
@@ -151,28 +152,28 @@ FeatureStatistics feature_statistics(std::span<const float> features, int64_t co
 
 double frechet_distance(const FeatureStatistics& a, const FeatureStatistics& b) {
   if (a.width != b.width || a.width < 1)
-    fail(ErrorCode::kUsage, "expected statistics of features of one width, found widths {} and {}", a.width, b.width);
+    fail(ErrorCode::kUsage, "expected feature statistics of equal width, got widths {} and {}", a.width, b.width);
   const Eigen::Map<const Eigen::VectorXd> mean_a(a.mean.data(), a.width), mean_b(b.mean.data(), b.width);
   const Matrix factor_a = Eigen::Map<const Matrix>(a.factor.data(), a.width, std::min(a.count, a.width)),
                factor_b = Eigen::Map<const Matrix>(b.factor.data(), b.width, std::min(b.count, b.width));
   if (!mean_a.allFinite() || !mean_b.allFinite() || !factor_a.allFinite() || !factor_b.allFinite())
-    fail(ErrorCode::kRun, "the statistics for a Frechet distance hold numbers that are not finite");
+    fail(ErrorCode::kRun, "cannot compute the Frechet distance: the feature statistics contain NaN or infinity");
 
-  // For any factors A A^T = S1 and B B^T = S2, the eigenvalues of S1^1/2 S2 S1^1/2 are those of (A^T B)^T (A^T B), and
-  // 0.
+  // For any factors A A^T = S1 and B B^T = S2, the eigenvalues of S1^1/2 S2 S1^1/2 equal those of (A^T B)^T (A^T B),
+  // apart from zeros.
   Matrix mixed = product(factor_a, factor_b);
   if (mixed.rows() < mixed.cols()) mixed.transposeInPlace();
   const Eigen::SelfAdjointEigenSolver<Matrix> cross(product(mixed, mixed), Eigen::EigenvaluesOnly);
   const double distance = (mean_a - mean_b).squaredNorm() + factor_a.squaredNorm() + factor_b.squaredNorm() -
                           2 * root_of_spectrum(cross.eigenvalues()).sum();
-  return std::max(0.0, distance);  // of equal sets it is 0 but for rounding, which may fall below
+  return std::max(0.0, distance);  // rounding can make it slightly negative for equal sets
 }
 
 namespace {
 
 double total(std::span<const int64_t> counts) {
   const auto sum = std::accumulate(counts.begin(), counts.end(), int64_t{0});
-  if (sum < 1) fail(ErrorCode::kUsage, "expected at least one sample to compare class counts, found none");
+  if (sum < 1) fail(ErrorCode::kUsage, "expected at least one sample to compare class counts, got none");
   return static_cast<double>(sum);
 }
 
@@ -180,7 +181,7 @@ double total(std::span<const int64_t> counts) {
 
 double total_variation(std::span<const int64_t> counts, std::span<const int64_t> reference) {
   if (counts.size() != reference.size() || counts.empty())
-    fail(ErrorCode::kUsage, "expected counts of the same classes, found {} and {} classes", counts.size(),
+    fail(ErrorCode::kUsage, "expected histograms over the same classes, got {} and {} classes", counts.size(),
          reference.size());
   const double n = total(counts), m = total(reference);
   double sum = 0;
@@ -189,13 +190,15 @@ double total_variation(std::span<const int64_t> counts, std::span<const int64_t>
   return sum / 2;
 }
 
-double variation_error(std::span<const int64_t> counts, std::span<const int64_t> reference) {
+double total_variation_stderr(std::span<const int64_t> counts, std::span<const int64_t> reference) {
   const double n = total(counts), m = total(reference);
-  double mean = 0, square = 0;  // of the slope at a reference sample: half a sign
+  double mean = 0, square = 0;  // moments of the derivative with respect to a reference sample, +-1/2
   for (size_t c = 0; c < counts.size(); ++c) {
-    const double share = static_cast<double>(reference[c]) / m, excess = share - static_cast<double>(counts[c]) / n;
-    const double slope = excess == 0 ? 0 : std::copysign(0.5, excess);
-    mean += share * slope, square += share * slope * slope;
+    const double frequency = static_cast<double>(reference[c]) / m,
+                 excess = frequency - static_cast<double>(counts[c]) / n;
+    const double derivative = excess == 0 ? 0 : std::copysign(0.5, excess);
+    mean += frequency * derivative;
+    square += frequency * derivative * derivative;
   }
   return std::sqrt((square - mean * mean) / m);
 }
@@ -209,7 +212,7 @@ double kernel_distance(std::span<const float> a, int64_t count_a, std::span<cons
 
 Overlap overlap(std::span<const float> real, int64_t count_real, std::span<const float> generated,
                 int64_t count_generated, int64_t width, int64_t k) {
-  if (k < 1) fail(ErrorCode::kUsage, "expected at least 1 nearest neighbor, found {}", k);
+  if (k < 1) fail(ErrorCode::kUsage, "expected at least 1 nearest neighbor, got {}", k);
   const Matrix x = matrix(real, count_real, width, k + 1, "features");
   const Matrix y = matrix(generated, count_generated, width, k + 1, "features");
   const std::vector<double> real_radii = radii(x, k), generated_radii = radii(y, k);
@@ -240,7 +243,7 @@ Overlap overlap(std::span<const float> real, int64_t count_real, std::span<const
 ModeCoverage mode_coverage(std::span<const float> points, int64_t count, std::span<const float> centers, int64_t modes,
                            int64_t width, double spread) {
   const Matrix x = matrix(points, count, width, 1, "points"), c = matrix(centers, modes, width, 1, "centers");
-  if (!(spread > 0)) fail(ErrorCode::kUsage, "expected a positive standard deviation of the modes, found {}", spread);
+  if (!(spread > 0)) fail(ErrorCode::kUsage, "expected a positive standard deviation of the modes, got {}", spread);
   std::vector<bool> covered(modes);
   int64_t good = 0;
   for (int64_t i = 0; i < count; ++i) {

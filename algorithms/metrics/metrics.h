@@ -1,8 +1,7 @@
 #pragma once
 
-// Scores of generated samples as functions of numbers on the host, computed in double precision. Matrices are
-// row-major, one row per sample. Sizes that do not fit are Error(kUsage); infinite or undefined numbers are
-// Error(kRun).
+// GAN metrics as pure functions of host arrays, computed in double precision. Matrices are row-major with one row per
+// sample. The functions throw Error(kUsage) for mismatched sizes and Error(kRun) for NaN or infinite input.
 
 #include <cstdint>
 #include <span>
@@ -10,55 +9,60 @@
 
 namespace agon {
 
-/// Of equal values exactly that value, so that they have no deviation.
+/// Returns the mean of at least one value. Exact if all values are equal, so that their stddev_of() is 0.
 double mean_of(const std::vector<double>& values);
-/// Square root of the unbiased variance; 0 of a single value.
+/// Returns the sample standard deviation (divisor n - 1), or 0 for a single value.
 double stddev_of(const std::vector<double>& values);
 
-/// Inception score (Salimans et al. 2016, section 4) of raw logits [count, classes], in one group:
-/// exp(mean over samples of KL(p || q)), p = softmax(logits), q = mean of p. From 1 (one class, or no certainty) to
-/// `classes` (certain, all equally frequent). With an MNIST classifier it is the "MNIST score".
+/// Computes the Inception score (Salimans et al. 2016, section 4) of `logits` [count, classes] in a single split:
+/// exp(mean KL(p || q)), where p = softmax(logits) and q is the mean of p. Ranges from 1 to `classes` (confident
+/// predictions, all classes equally frequent). With an MNIST classifier it is called the MNIST score.
 double inception_score(std::span<const float> logits, int64_t count, int64_t classes);
 
-/// First two moments of samples [count, width].
+/// Holds the mean and covariance of a set of feature vectors.
 struct FeatureStatistics {
-  int64_t count = 0, width = 0;
-  std::vector<double> mean;    // [width]
-  std::vector<double> factor;  // [min(count, width), width]: factor^T factor is the covariance, divided by count - 1
+  int64_t count = 0;           ///< number of samples
+  int64_t width = 0;           ///< features per sample
+  std::vector<double> mean;    ///< [width]
+  std::vector<double> factor;  ///< [min(count, width), width]; factor^T factor is the covariance (divisor count - 1)
 };
+/// Computes the statistics of `features` [count, width], with count >= 2.
 FeatureStatistics feature_statistics(std::span<const float> features, int64_t count, int64_t width);
 
-/// Frechet distance of two Gaussians (Heusel et al. 2017, equation 6):
-/// |m1 - m2|^2 + tr(S1 + S2 - 2 (S1^1/2 S2 S1^1/2)^1/2). Covariances may be rank-deficient.
+/// Computes the Frechet distance between two Gaussians, as in FID (Heusel et al. 2017, equation 6):
+/// |m1 - m2|^2 + tr(S1 + S2 - 2 (S1^1/2 S2 S1^1/2)^1/2). The covariances may be rank-deficient.
 double frechet_distance(const FeatureStatistics& a, const FeatureStatistics& b);
 
-/// Half the sum of absolute differences of the two shares of each class: 0 (same shares) to 1 (nothing in common).
+/// Computes the total variation distance between two class histograms [classes], from 0 (equal frequencies) to 1.
 double total_variation(std::span<const int64_t> counts, std::span<const int64_t> reference);
-/// How much it would differ for other reference samples, as many of them: the standard deviation, to first order.
-double variation_error(std::span<const int64_t> counts, std::span<const int64_t> reference);
+/// Estimates the standard error of total_variation() due to the sampling of `reference`, by the delta method.
+double total_variation_stderr(std::span<const int64_t> counts, std::span<const int64_t> reference);
 
-/// Kernel distance (KID, Binkowski et al. 2018): unbiased squared maximum mean discrepancy under the kernel
-/// (x.y / width + 1)^3, over the whole sets. Around 0, also slightly negative, for sets of the same distribution.
+/// Computes the KID (Binkowski et al. 2018) of `a` [count_a, width] and `b` [count_b, width]: the unbiased squared MMD
+/// with the kernel (x.y / width + 1)^3. Near 0, and possibly negative, for samples of the same distribution.
 double kernel_distance(std::span<const float> a, int64_t count_a, std::span<const float> b, int64_t count_b,
                        int64_t width);
 
-/// How two sets of samples overlap, each approximated by balls that reach to every sample's k-th nearest neighbor.
+/// Holds precision and recall (Kynkaanniemi et al. 2019), and density and coverage (Naeem et al. 2020). Each set's
+/// manifold is approximated by balls that reach from every sample to its k-th nearest neighbor.
 struct Overlap {
-  double precision = 0;  ///< share of generated samples inside the real balls (Kynkaanniemi et al. 2019)
-  double recall = 0;     ///< share of real samples inside the generated balls
-  double density = 0;    ///< real balls around a generated sample, divided by k (Naeem et al. 2020); may exceed 1
-  double coverage = 0;   ///< share of real balls that hold a generated sample
+  double precision = 0;  ///< fraction of generated samples inside a real ball
+  double recall = 0;     ///< fraction of real samples inside a generated ball
+  double density = 0;    ///< mean number of real balls that contain a generated sample, divided by k; may exceed 1
+  double coverage = 0;   ///< fraction of real balls that contain a generated sample
 };
+/// Computes the Overlap of `real` [count_real, width] and `generated` [count_generated, width], with counts > k.
 Overlap overlap(std::span<const float> real, int64_t count_real, std::span<const float> generated,
                 int64_t count_generated, int64_t width, int64_t k = 5);
 
-/// Modes of a mixture of Gaussians that samples hit, as VEEGAN counts them (Srivastava et al. 2017, section 5.1): a
-/// sample within 3 standard deviations of its nearest center is of high quality, and one such sample covers that
-/// center's mode.
+/// Describes how well samples cover a mixture of Gaussians, as in VEEGAN (Srivastava et al. 2017, section 5.1). A
+/// sample within 3 standard deviations of its nearest center is of high quality and covers that mode.
 struct ModeCoverage {
-  int64_t covered = 0, modes = 0;
-  double high_quality = 0;  ///< share of the samples
+  int64_t covered = 0;      ///< number of modes covered
+  int64_t modes = 0;        ///< number of modes
+  double high_quality = 0;  ///< fraction of the samples
 };
+/// Computes the coverage by `points` [count, width] of `centers` [modes, width] with standard deviation `spread`.
 ModeCoverage mode_coverage(std::span<const float> points, int64_t count, std::span<const float> centers, int64_t modes,
                            int64_t width, double spread);
 

@@ -1,12 +1,12 @@
-// The feature extractor of MNIST, compiled into the library. `agon extractor --data data/mnist` has made it.
+// Embeds the MNIST feature extractor in the library. The file was trained with `agon extractor --data data/mnist`.
 #include "algorithms/metrics/extractor.h"
 
 asm(R"(
   .section .rodata
   .balign 64
-agon_mnist_scorer:
+agon_mnist_extractor:
   .incbin "algorithms/metrics/mnist.safetensors"
-agon_mnist_scorer_end:
+agon_mnist_extractor_end:
   .previous
 )");
 extern "C" __attribute__((visibility("hidden"))) const std::byte agon_mnist_extractor[], agon_mnist_extractor_end[];

@@ -1,4 +1,4 @@
-// Scores as JSON, as a line of text, and averaged over generators.
+// Serializes, formats and averages Scores.
 #include <fmt/ranges.h>
 #include <algorithm>
 #include <cmath>
@@ -13,8 +13,8 @@
 namespace agon {
 namespace {
 
-/// A score that is a number, under its name in JSON; without a name it is called Scores::score_name.
-struct Number {
+/// Describes a real-valued field of Scores and its JSON key. A null name stands for Scores::score_name.
+struct ScoreField {
   const char* name;
   std::optional<double> Scores::*value;
   bool higher_is_better = false;
@@ -22,7 +22,7 @@ struct Number {
   std::string name_in(const Scores& s) const { return name ? name : s.score_name; }
   const std::optional<double>& of(const Scores& s) const { return s.*value; }
 };
-constexpr Number kNumbers[] = {
+constexpr ScoreField kScoreFields[] = {
     {"fd", &Scores::fd},
     {nullptr, &Scores::score, true},
     {"fd_logits", &Scores::fd_logits},
@@ -47,42 +47,42 @@ std::optional<std::pair<double, double>> Scores::selection_metric() const {
   return std::nullopt;
 }
 
-void Scores::find_errors(const std::vector<Scores>& without, double share) {
+void Scores::estimate_standard_errors(const std::vector<Scores>& leave_one_out, double fraction) {
   const auto compare = [&](const std::string& name, const auto& value_of) {
     std::vector<double> values;
-    for (const Scores& rest : without)
+    for (const Scores& rest : leave_one_out)
       if (const std::optional<double> value = value_of(rest)) values.push_back(*value);
-    if (values.size() != without.size() || values.size() < 2) return;
-    // The deviation of a mean of k parts is theirs / sqrt(k), and leaving out one moves the mean k - 1 times less than
-    // it.
+    if (values.size() != leave_one_out.size() || values.size() < 2) return;
+    // Jackknife over k folds: stderr = stddev * (k - 1) / sqrt(k).
     const auto k = static_cast<double>(values.size());
-    standard_error[name] = stddev_of(values) * (k - 1) / std::sqrt(k) * std::sqrt(share);
+    standard_error[name] = stddev_of(values) * (k - 1) / std::sqrt(k) * std::sqrt(fraction);
   };
-  for (const Number& number : kNumbers) compare(number.name_in(*this), [&](const Scores& s) { return number.of(s); });
+  for (const ScoreField& field : kScoreFields)
+    compare(field.name_in(*this), [&](const Scores& s) { return field.of(s); });
   compare("modes", modes_of);
 }
 
 void Scores::mark_unreliable(const std::vector<std::string>& keys) {
   unreliable = keys;
-  for (const Number& number : kNumbers) {
-    const std::string name = number.name_in(*this);
-    if (!number.of(*this) || std::find(keys.begin(), keys.end(), name) == keys.end()) continue;
-    unreliable_values[name] = *number.of(*this);
-    this->*number.value = std::nullopt;
+  for (const ScoreField& field : kScoreFields) {
+    const std::string name = field.name_in(*this);
+    if (!field.of(*this) || std::find(keys.begin(), keys.end(), name) == keys.end()) continue;
+    unreliable_values[name] = *field.of(*this);
+    this->*field.value = std::nullopt;
     if (name == "fd") fd_train = std::nullopt;
     standard_error.erase(name);
   }
 }
 
-std::vector<std::string> misleading(const Scores& real, const Scores& damaged, const std::vector<Scores>& bad) {
+std::vector<std::string> find_unreliable(const Scores& real, const Scores& damaged, const std::vector<Scores>& bad) {
   std::vector<std::string> names;
-  for (const Number& number : kNumbers) {
-    if (!number.of(real)) continue;
-    const std::string name = number.name_in(real);
-    // How far real samples are ahead of the others.
+  for (const ScoreField& field : kScoreFields) {
+    if (!field.of(real)) continue;
+    const std::string name = field.name_in(real);
+    // The margin by which real samples score better than `others`.
     const auto lead = [&](const Scores& others) {
-      const double difference = *number.of(real) - number.of(others).value_or(0);
-      return number.higher_is_better ? difference : -difference;
+      const double difference = *field.of(real) - field.of(others).value_or(0);
+      return field.higher_is_better ? difference : -difference;
     };
     const auto error = [&](const Scores& s) {
       const auto found = s.standard_error.find(name);
@@ -96,7 +96,7 @@ std::vector<std::string> misleading(const Scores& real, const Scores& damaged, c
 }
 
 Scores mean_scores(const std::vector<Scores>& each) {
-  if (each.empty()) fail(ErrorCode::kUsage, "expected scores to average, found none");
+  if (each.empty()) fail(ErrorCode::kUsage, "expected at least one set of scores to average, got none");
   Scores result = each.front();
   const auto all = [&](std::optional<double> Scores::*value) {
     std::vector<double> values;
@@ -108,12 +108,12 @@ Scores mean_scores(const std::vector<Scores>& each) {
     if (const std::vector<double> values = all(value); !values.empty()) result.*value = mean_of(values);
   };
   average(&Scores::fd_train);
-  for (const Number& number : kNumbers) average(number.value);
+  for (const ScoreField& field : kScoreFields) average(field.value);
   for (auto& [name, value] : result.unreliable_values) {
     value = 0;
     for (const Scores& s : each) value += s.unreliable_values.at(name) / static_cast<double>(each.size());
   }
-  // All were scored with the same noise and against the same real samples, so that their errors do not cancel out.
+  // All generators share the noise and the real samples, so their errors are correlated: average them.
   for (auto& [name, error] : result.standard_error) {
     error = 0;
     for (const Scores& s : each)
@@ -157,14 +157,17 @@ nlohmann::json Scores::to_json() const {
   const auto add = [&](const std::string& name, const std::optional<double>& value) {
     if (value) json[name] = *value;
   };
-  for (const Number& number : kNumbers) add(number.name_in(*this), number.of(*this));
+  for (const ScoreField& field : kScoreFields) add(field.name_in(*this), field.of(*this));
   if (inception) add("fid", fd);
   add("fd_train", fd_train);
   add(score_name + "_deviation", score_deviation);
   add(score_name + "_best", score_best);
   add("fd_deviation", fd_deviation);
   add("fd_best", fd_best);
-  if (modes) json["modes"] = *modes, json["modes_total"] = modes_total.value_or(0);
+  if (modes) {
+    json["modes"] = *modes;
+    json["modes_total"] = modes_total.value_or(0);
+  }
   if (!standard_error.empty()) json["stderr"] = standard_error;
   if (!unreliable.empty()) json["unreliable"] = unreliable;
   json["samples"] = samples;
@@ -183,8 +186,11 @@ nlohmann::json Scores::to_json() const {
     if (!r.standard_error.empty()) entry["stderr"] = r.standard_error;
     json["ranking"].push_back(std::move(entry));
   }
-  if (!extractor.empty()) json["scorer"] = extractor, json["scorer_hash"] = extractor_hash;
-  add("scorer_accuracy", extractor_accuracy);
+  if (!extractor.empty()) {
+    json["extractor"] = extractor;
+    json["extractor_hash"] = extractor_hash;
+  }
+  add("extractor_accuracy", extractor_accuracy);
   if (!note.empty()) json["note"] = note;
   return json;
 }
@@ -211,11 +217,12 @@ std::string Scores::text() const {
 
 std::string Scores::remark() const {
   if (!note.empty()) return note;
-  if (fd && few())
-    return fmt::format("rough scores, and not all of them: that needs 40 real images to compare with, but there are {}",
-                       real_samples);
+  if (fd && too_few_real_samples())
+    return fmt::format(
+        "scores are approximate and some are omitted: expected at least 40 real images to compare with, got {}",
+        real_samples);
   if (unreliable.empty()) return "";
-  return fmt::format("not shown, because on these data they do not put real images first: {}",
+  return fmt::format("unreliable scores omitted (on this dataset they do not rank real images above degraded ones): {}",
                      fmt::join(unreliable, ", "));
 }
 

@@ -83,7 +83,7 @@ class Membership {
   /// Returns `worker`. Throws Error(kUsage) if it is out of range.
   int64_t checked(int64_t worker) const {
     if (worker < 0 || worker >= workers())
-      fail(ErrorCode::kUsage, "expected a worker ID from 0 to {}, got {}", workers() - 1, worker);
+      fail(ErrorCode::kUsage, "got worker ID {}, expected one from 0 to {}", worker, workers() - 1);
     return worker;
   }
 

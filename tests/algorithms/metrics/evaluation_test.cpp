@@ -1,9 +1,10 @@
-// The evaluation of generators and of images.
+// Tests the evaluation of generators and of image datasets.
 #include "algorithms/metrics/evaluation.h"
 
 #include <gtest/gtest.h>
 
 #include <algorithm>
+#include <array>
 #include <cmath>
 #include <map>
 #include <nlohmann/json.hpp>
@@ -24,8 +25,8 @@ Settings settings(const std::vector<std::string>& assignments) {
   return s;
 }
 
-/// Images i, each mixed with the `others` that follow it in proportion `own` to 1.
-Dataset mixed(const Dataset& data, int64_t count, int own, int others) {
+/// Returns `count` images, each blended (weight `own`) with the `others` that follow it (weight 1 each).
+Dataset blended(const Dataset& data, int64_t count, int own, int others) {
   const int64_t size = data.values_per_item();
   const auto pixels = std::make_shared<std::vector<uint8_t>>(count * size);
   for (int64_t i = 0; i < count * size; ++i) {
@@ -45,13 +46,13 @@ Dataset mixed(const Dataset& data, int64_t count, int own, int others) {
 Evaluator evaluator_with(FeatureExtractor& extractor, const DataSource& data,
                          const std::vector<std::string>& assignments = {}) {
   const ScratchFolder folder;
-  extractor.save(folder / "scorer.safetensors");
+  extractor.save(folder / "extractor.safetensors");
   Settings s = settings(assignments);
-  s.set_text("eval.extractor", folder / "scorer.safetensors");
+  s.set_text("eval.extractor", folder / "extractor.safetensors");
   return Evaluator(cpu(), s, data);
 }
 
-/// A generator that has learnt from these images, without their labels, for some seconds.
+/// Trains an unconditional generator on `images` for a few seconds.
 Generator trained_on(const Dataset& images) {
   constexpr const char* kGan = R"(
     run = {{iterations = 3000, device = "cpu", evaluate_every = 0}}
@@ -71,26 +72,26 @@ Generator trained_on(const Dataset& images) {
   const std::string toml =
       fmt::format(kGan, images.values_per_item(), images.height(), images.width(), images.channels());
   Trainer trainer(resolve_settings(toml, "test", {}), {images});
-  trainer.run();
+  trainer.fit();
   return trainer.generator();
 }
 
-/// The score to trust ranks real images that neither training nor the evaluator has seen first. The same with a ghost
-/// in each come next, as do a generator's if there is one, and then blurs and noise; and it is certain of it.
+/// Expects fd to rank unseen real images first, lightly blended images and those of `generator` next, and heavily
+/// blended images and noise last, each by more than the standard errors.
 void expect_real_first(FeatureExtractor& extractor, const DataSource& data, Generator* generator = nullptr) {
   const auto half = static_cast<int32_t>(data.test->count() / 2);
-  std::vector<int32_t> order = numbers(0, 2 * half);
+  std::vector<int32_t> order = index_range(0, 2 * half);
   HostRandom random(5, RandomStream::kSynthetic);
   random.shuffle(order);
   const Dataset real = part(*data.test, {order.begin(), order.begin() + half}, false);
   const Dataset reference = part(*data.test, {order.begin() + half, order.end()}, data.test->classes() > 0);
   Evaluator evaluator = evaluator_with(extractor, {data.train, reference});
   const int64_t count = std::min<int64_t>(500, half);
-  const Scores best = evaluator.evaluate(real), blurs = evaluator.evaluate(mixed(real, count, 1, 7)),
+  const Scores best = evaluator.evaluate(real), blurs = evaluator.evaluate(blended(real, count, 1, 7)),
                nothing = evaluator.evaluate(noise({real.height(), real.width(), real.channels()}, count));
   ASSERT_TRUE(best.fd.has_value()) << best.to_json();
   const auto error = [](const Scores& s) { return s.standard_error.at("fd"); };
-  std::map<std::string, Scores> between{{"ghosts", evaluator.evaluate(mixed(real, count, 3, 1))}};
+  std::map<std::string, Scores> between{{"lightly blended", evaluator.evaluate(blended(real, count, 3, 1))}};
   if (generator) between["generator"] = evaluator.evaluate(*generator, 1, 0);
   for (const auto& [name, good] : between) {
     SCOPED_TRACE(name);
@@ -100,13 +101,13 @@ void expect_real_first(FeatureExtractor& extractor, const DataSource& data, Gene
   }
 }
 
-/// An evaluator of strokes with the common feature extractor.
+/// Returns an evaluator that uses the shared feature extractor of strokes.
 Evaluator evaluator(const std::vector<std::string>& assignments = {}, const DataSource& data = strokes()) {
   return evaluator_with(strokes_extractor(), data, assignments);
 }
 
 TEST(Evaluation, GivesRealImagesGoodScores) {
-  const Scores s = evaluator().evaluate(part(strokes().train, numbers(0, 2000)));
+  const Scores s = evaluator().evaluate(part(strokes().train, index_range(0, 2000)));
   EXPECT_EQ(s.score_name, "ms");
   EXPECT_GT(*s.score, 9.0);
   EXPECT_LT(*s.score, 10.0);
@@ -122,7 +123,7 @@ TEST(Evaluation, GivesRealImagesGoodScores) {
   EXPECT_GT(*bad.tvd, 0.5);
 }
 
-TEST(Evaluation, OfTheRealImagesThemselvesIsPerfect) {
+TEST(Evaluation, GivesTheReferenceImagesPerfectScores) {
   Evaluator e = evaluator({"eval.samples=1000"});
   const Scores s = e.evaluate(*strokes().test), bad = e.evaluate(noise({28, 28, 1}, 500));
   EXPECT_NEAR(*s.fd, 0, 1e-6);
@@ -131,7 +132,7 @@ TEST(Evaluation, OfTheRealImagesThemselvesIsPerfect) {
   EXPECT_EQ(*s.precision, 1);
   EXPECT_EQ(*s.recall, 1);
   EXPECT_EQ(*s.coverage, 1);
-  EXPECT_LT(*s.kid, 0) << "unbiased between independent sets, so below 0 for the same one";
+  EXPECT_LT(*s.kid, 0) << "the estimator is unbiased for independent sets, hence negative for identical ones";
   EXPECT_GT(*bad.kid, 50 * std::abs(*s.kid));
   EXPECT_LT(*bad.coverage, 0.2);
 }
@@ -149,19 +150,19 @@ TEST(Evaluation, FindsClassesByTheirNames) {
     for (int i = 0; i < 10; ++i) contents.class_names.push_back(fmt::format("stroke {}", backwards ? 9 - i : i));
     return Dataset(std::move(contents));
   };
-  std::vector<int32_t> uneven;  // few of the low classes
+  std::vector<int32_t> uneven;  // classes 0 to 4 are rare
   const Dataset& all = strokes().train;
   for (int32_t i = 0; i < 2000; ++i)
     if (all.labels()[i] >= 5 || i % 10 == 0) uneven.push_back(i);
   const Dataset some = part(all, uneven);
-  FeatureExtractor extractor = train_extractor(cpu(), {named(part(all, numbers(0, 2000)), false)}, {.epochs = 2});
+  FeatureExtractor extractor = train_extractor(cpu(), {named(part(all, index_range(0, 2000)), false)}, {.epochs = 2});
   for (const bool backwards : {false, true}) {
     const DataSource real = {named(some, backwards)};
     EXPECT_LT(*evaluator_with(extractor, real).evaluate(real.train).tvd, 0.15) << backwards;
   }
 }
 
-TEST(Evaluation, SeesThatOneClassIsNotEnough) {
+TEST(Evaluation, DetectsCollapseToOneClass) {
   std::vector<int32_t> threes;
   for (int32_t i = 0; i < strokes().train.count(); ++i)
     if (strokes().train.labels()[i] == 3) threes.push_back(i);
@@ -185,7 +186,7 @@ Generator small_generator(uint64_t seed) {
   return generator;
 }
 
-TEST(Evaluation, OfAGeneratorDependsOnSeedAndIterationAlone) {
+TEST(Evaluation, DependsOnlyOnSeedAndIteration) {
   Evaluator e = evaluator();
   Generator g = small_generator(1);
   const double fd = *e.evaluate(g, 5, 100).fd;
@@ -194,14 +195,15 @@ TEST(Evaluation, OfAGeneratorDependsOnSeedAndIterationAlone) {
   EXPECT_NE(*e.evaluate(g, 5, 200).fd, fd);
 }
 
-TEST(Evaluation, OfSeveralGeneratorsIsTheirMean) {
+TEST(Evaluation, AveragesOverGenerators) {
   Evaluator e = evaluator();
   std::vector<Scores> each;
   std::vector<double> fd, score;
   for (const uint64_t seed : {1, 2}) {
     Generator g = small_generator(seed);
     each.push_back(e.evaluate(g, 5, 100));
-    fd.push_back(*each.back().fd), score.push_back(*each.back().score);
+    fd.push_back(*each.back().fd);
+    score.push_back(*each.back().score);
   }
   ASSERT_NE(fd[0], fd[1]);
   const Scores s = mean_scores(each);
@@ -218,14 +220,14 @@ TEST(Evaluation, RanksRealImagesFirstWithAndWithoutLabels) {
   expect_real_first(strokes_extractor(), strokes());
   expect_real_first(unlabeled_extractor(), strokes());
   const Scores s = evaluator_with(unlabeled_extractor(), strokes()).evaluate(strokes().train);
-  EXPECT_FALSE(s.score || s.fd_logits || s.tvd) << "it knows no classes";
+  EXPECT_FALSE(s.score || s.fd_logits || s.tvd) << "these scores need labels";
 }
 
 TEST(RealData, IsRankedFirstWithAndWithoutLabels) {
   int sets = 0;
   struct Row {
     std::string name, kind;
-    int64_t size;  // the feature extractors of real runs learn longer, and from more and larger images
+    int64_t size;  // reduced for speed, as are the number of images and the epochs
   };
   for (const auto& [name, kind, size] : std::vector<Row>{{"mnist", "mnist", 28},
                                                          {"cifar10-part", "cifar10", 16},
@@ -235,7 +237,7 @@ TEST(RealData, IsRankedFirstWithAndWithoutLabels) {
     if (path.empty()) continue;
     ++sets;
     const Dataset all = in_memory(read_raw(reader(kind), path, {.size = size}).train);
-    std::vector<int32_t> order = numbers(0, static_cast<int32_t>(all.count()));
+    std::vector<int32_t> order = index_range(0, static_cast<int32_t>(all.count()));
     HostRandom random(6, RandomStream::kSynthetic);
     random.shuffle(order);
     const auto half = static_cast<std::ptrdiff_t>(std::min<int64_t>(1000, all.count() / 2));
@@ -249,17 +251,19 @@ TEST(RealData, IsRankedFirstWithAndWithoutLabels) {
       expect_real_first(extractor, data, &generator);
     }
   }
-  if (sets == 0) GTEST_SKIP() << "no real images in ../shared/data or $AGON_DATA";
+  if (sets == 0) GTEST_SKIP() << "no real datasets found; set AGON_DATA";
 }
 
-TEST(Evaluation, KnowsHowFarOtherSamplesWouldMoveAScore) {
+TEST(Evaluation, StandardErrorsMatchResampling) {
   Evaluator e = evaluator({"eval.samples=250"});
   std::map<std::string, std::vector<double>> values, errors;
   for (int32_t set = 0; set < 10; ++set) {
-    const Scores s = e.evaluate(mixed(part(strokes().train, numbers(250 * set, 250)), 250, 3, 1));
+    const Scores s = e.evaluate(blended(part(strokes().train, index_range(250 * set, 250)), 250, 3, 1));
     const nlohmann::json json = s.to_json();
-    for (const char* key : {"fd", "ms", "fd_logits", "tvd", "kid", "recall", "density", "coverage"})
-      values[key].push_back(json[key]), errors[key].push_back(json["stderr"][key]);
+    for (const char* key : {"fd", "ms", "fd_logits", "tvd", "kid", "recall", "density", "coverage"}) {
+      values[key].push_back(json[key]);
+      errors[key].push_back(json["stderr"][key]);
+    }
   }
   for (const auto& [key, list] : values) {
     const auto mean = [](const std::vector<double>& v) { return std::accumulate(v.begin(), v.end(), 0.0) / 10; };
@@ -267,23 +271,23 @@ TEST(Evaluation, KnowsHowFarOtherSamplesWouldMoveAScore) {
     for (double v : list) squares += (v - mean(list)) * (v - mean(list));
     const double ratio = mean(errors[key]) / std::sqrt(squares / 9);
     EXPECT_GT(ratio, 0.6) << key;
-    EXPECT_LT(ratio, 3) << key;  // the real images, which do not change here, add to it
+    EXPECT_LT(ratio, 3) << key;  // stderr also covers the real images, which are fixed here
   }
 }
 
-TEST(Evaluation, ChoosesByTrainingDataAlone) {
+TEST(Evaluation, SelectsOnTrainingDataOnly) {
   DataSource other = strokes();
-  other.test = part(strokes().train, numbers(0, 600));
+  other.test = part(strokes().train, index_range(0, 600));
   Evaluator a = evaluator(), b = evaluator({}, other);
   Generator g = small_generator(1);
-  const Scores of_a = a.evaluate(g, 5, 100), of_b = b.evaluate(g, 5, 100);
-  EXPECT_NE(*of_a.fd, *of_b.fd);
-  EXPECT_EQ(of_a.selection_metric(), of_b.selection_metric());
-  EXPECT_EQ(a.distance(a.look(g, 5, 100)), b.distance(b.look(g, 5, 100)));
-  EXPECT_EQ(a.distance(a.look(g, 5, 100)), *of_a.fd_train);
+  const Scores scores_a = a.evaluate(g, 5, 100), scores_b = b.evaluate(g, 5, 100);
+  EXPECT_NE(*scores_a.fd, *scores_b.fd);
+  EXPECT_EQ(scores_a.selection_metric(), scores_b.selection_metric());
+  EXPECT_EQ(a.train_distance(a.features(g, 5, 100)), b.train_distance(b.features(g, 5, 100)));
+  EXPECT_EQ(a.train_distance(a.features(g, 5, 100)), *scores_a.fd_train);
 }
 
-TEST(Evaluation, RefusesImagesOfAnotherSize) {
+TEST(Evaluation, RejectsImagesOfAnotherSize) {
   Evaluator e = evaluator();
   expect_refused({{"size", [&] { e.evaluate(noise({32, 32, 3}, 10)); }, "32x32x3", ErrorCode::kUsage}});
 }
@@ -295,12 +299,12 @@ TEST(EvaluationOfPoints, CountsModes) {
   const Scores s = e.evaluate(ring.train);
   EXPECT_EQ(*s.modes, 8);
   EXPECT_EQ(*s.modes_total, 8);
-  EXPECT_NEAR(*s.high_quality, 1 - std::exp(-4.5), 0.02);  // of a Gaussian in the plane within 3 deviations
+  EXPECT_NEAR(*s.high_quality, 1 - std::exp(-4.5), 0.02);  // mass of a 2-D Gaussian within 3 sigma
   EXPECT_FALSE(s.score.has_value());
   EXPECT_NE(s.text().find("modes 8/8"), std::string::npos) << s.text();
 }
 
-TEST(EvaluationWithoutScores, SaysWhy) {
+TEST(EvaluationWithoutScores, ExplainsWhy) {
   Evaluator none(cpu(), settings({"eval.extractor=none"}), strokes());
   Generator g = small_generator(1);
   const Scores s = none.evaluate(g, 1, 1);
@@ -311,28 +315,42 @@ TEST(EvaluationWithoutScores, SaysWhy) {
   EXPECT_FALSE(s.selection_metric().has_value());
 }
 
-TEST(Scores, ThatMisleadAreLeftOut) {
+TEST(Scores, UnreliableOnesAreOmitted) {
   Scores real, damaged, blurs, noise;
-  real.fd = 2, damaged.fd = 3, blurs.fd = 9, noise.fd = 40;
-  real.score = 2, damaged.score = 1.5, blurs.score = 2.1, noise.score = 1;              // blurs come first
-  real.tvd = 0.2, damaged.tvd = 0.19, blurs.tvd = 0.5, noise.tvd = 0.9;                 // as good, within the errors
-  real.fd_logits = 5, damaged.fd_logits = 4, blurs.fd_logits = 9, noise.fd_logits = 9;  // damaged ones come first
+  const auto set = [&](std::optional<double> Scores::*score, std::array<double, 4> values) {
+    real.*score = values[0];
+    damaged.*score = values[1];
+    blurs.*score = values[2];
+    noise.*score = values[3];
+  };
+  set(&Scores::fd, {2, 3, 9, 40});
+  set(&Scores::score, {2, 1.5, 2.1, 1});     // blurs win
+  set(&Scores::tvd, {0.2, 0.19, 0.5, 0.9});  // a tie within the standard error
+  set(&Scores::fd_logits, {5, 4, 9, 9});     // damaged images win
   real.standard_error = {{"tvd", 0.01}, {"fd_logits", 0.1}};
-  const std::vector<std::string> wrong = misleading(real, damaged, {blurs, noise});
+  const std::vector<std::string> wrong = find_unreliable(real, damaged, {blurs, noise});
   EXPECT_EQ(wrong, (std::vector<std::string>{"ms", "fd_logits"}));
   real.mark_unreliable(wrong);
-  EXPECT_EQ(real.to_json(), nlohmann::json::parse(R"({"fd": 2, "tvd": 0.2, "uncertainty": {"tvd": 0.01},
-      "withheld": ["ms", "fd_logits"], "samples": 0, "split": ""})"));
+  EXPECT_EQ(real.to_json(), nlohmann::json::parse(R"({"fd": 2, "tvd": 0.2, "stderr": {"tvd": 0.01},
+      "unreliable": ["ms", "fd_logits"], "samples": 0, "split": ""})"));
   EXPECT_EQ(real.complete_json()["ms"], 2);
   EXPECT_NE(real.remark().find("ms, fd_logits"), std::string::npos) << real.remark();
 }
 
 TEST(Scores, AsJsonAndText) {
   Scores s;
-  s.fd = 40.25, s.score = 8.914, s.fd_logits = 4.25, s.tvd = 0.125, s.samples = 500, s.real_samples = 400;
-  s.split = "test", s.extractor = "mnist", s.extractor_hash = "00ff", s.extractor_accuracy = 0.992;
+  s.fd = 40.25;
+  s.score = 8.914;
+  s.fd_logits = 4.25;
+  s.tvd = 0.125;
+  s.samples = 500;
+  s.real_samples = 400;
+  s.split = "test";
+  s.extractor = "mnist";
+  s.extractor_hash = "00ff";
+  s.extractor_accuracy = 0.992;
   EXPECT_EQ(s.to_json(), nlohmann::json::parse(R"({"fd": 40.25, "ms": 8.914, "fd_logits": 4.25, "tvd": 0.125,
-      "samples": 500, "real_samples": 400, "split": "test", "scorer": "mnist", "scorer_hash": "00ff", "scorer_accuracy": 0.992})"));
+      "samples": 500, "real_samples": 400, "split": "test", "extractor": "mnist", "extractor_hash": "00ff", "extractor_accuracy": 0.992})"));
   EXPECT_EQ(s.text(), "FD 40.2  MS 8.91");
   s.standard_error["fd"] = 1.52;
   EXPECT_EQ(s.text(), "FD 40.2 ± 1.5  MS 8.91");
@@ -341,12 +359,12 @@ TEST(Scores, AsJsonAndText) {
   EXPECT_FALSE(s.to_json().contains("ms"));
 }
 
-TEST(RealMnist, IsRecognizedAndScoresWell) {
+TEST(RealMnist, IsClassifiedAndScoresWell) {
   const std::string path = real_data("mnist");
-  if (path.empty()) GTEST_SKIP() << "no MNIST in ../shared/data or $AGON_DATA";
+  if (path.empty()) GTEST_SKIP() << "MNIST not found; set AGON_DATA";
   const DataSource mnist = load_data(path, 1);
   Evaluator e(cpu(), settings({}), mnist,
-              [](const ExtractorProgress&) { FAIL() << "MNIST's feature extractor is not trained anew"; });
+              [](const ExtractorProgress&) { FAIL() << "the MNIST feature extractor must not be retrained"; });
   ASSERT_NE(e.extractor(), nullptr);
   EXPECT_GE(e.extractor()->card().accuracy, 0.99);
   EXPECT_EQ(e.extractor()->card().tested, 10'000);

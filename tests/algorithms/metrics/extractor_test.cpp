@@ -1,4 +1,4 @@
-// The feature extractor and its cache.
+// Tests the feature extractor and its cache.
 #include "algorithms/metrics/extractor.h"
 
 #include <gtest/gtest.h>
@@ -19,16 +19,19 @@
 namespace agon {
 namespace {
 
-/// Sets an environment variable for the length of a test.
-class Variable {
+/// Sets an environment variable for the lifetime of this object.
+class ScopedEnv {
  public:
-  Variable(const char* name, const std::string& value) : name_(name) {
-    if (const char* old = std::getenv(name)) old_ = old, had_ = true;
+  ScopedEnv(const char* name, const std::string& value) : name_(name) {
+    if (const char* old = std::getenv(name)) {
+      old_ = old;
+      had_ = true;
+    }
     setenv(name, value.c_str(), 1);
   }
-  ~Variable() { had_ ? setenv(name_, old_.c_str(), 1) : unsetenv(name_); }
-  Variable(const Variable&) = delete;
-  Variable& operator=(const Variable&) = delete;
+  ~ScopedEnv() { had_ ? setenv(name_, old_.c_str(), 1) : unsetenv(name_); }
+  ScopedEnv(const ScopedEnv&) = delete;
+  ScopedEnv& operator=(const ScopedEnv&) = delete;
 
  private:
   const char* name_;
@@ -36,11 +39,13 @@ class Variable {
   bool had_ = false;
 };
 
-DataSource few_strokes() { return {part(strokes().train, numbers(0, 100)), part(*strokes().test, numbers(0, 100))}; }
+DataSource few_strokes() {
+  return {part(strokes().train, index_range(0, 100)), part(*strokes().test, index_range(0, 100))};
+}
 
-/// Learnt in a moment.
+/// Returns a dataset of 8x8 images, on which training is fast.
 DataSource tiny_images() {
-  const Dataset all = part(strokes().train, numbers(0, 100));
+  const Dataset all = part(strokes().train, index_range(0, 100));
   return {Dataset({.name = "tiny",
                    .count = all.count(),
                    .channels = 1,
@@ -51,13 +56,13 @@ DataSource tiny_images() {
           std::nullopt};
 }
 
-/// One that has hardly learnt.
+/// Returns a barely trained feature extractor.
 FeatureExtractor& small_extractor() {
   static FeatureExtractor extractor = train_extractor(cpu(), few_strokes(), {.epochs = 1, .batch = 10});
   return extractor;
 }
 
-TEST(Learning, OfStrokes) {
+TEST(Learning, ExtractorClassifiesStrokes) {
   const ExtractorCard& card = strokes_extractor().card();
   EXPECT_GT(card.accuracy, 0.97);
   EXPECT_EQ(card.tested, 1000);
@@ -67,8 +72,8 @@ TEST(Learning, OfStrokes) {
   EXPECT_DOUBLE_EQ(strokes_extractor().accuracy(*strokes().test), card.accuracy);
 }
 
-TEST(FeatureExtractor, ReportsProgressAndLearnsTheSameEachTime) {
-  const DataSource few{part(strokes().train, numbers(0, 100)), std::nullopt};
+TEST(FeatureExtractor, ReportsProgressAndTrainsDeterministically) {
+  const DataSource few{part(strokes().train, index_range(0, 100)), std::nullopt};
   std::vector<ExtractorProgress> reports;
   const FeatureExtractor first = train_extractor(cpu(), few, {.epochs = 10, .batch = 10},
                                                  [&](const ExtractorProgress& p) { reports.push_back(p); });
@@ -84,39 +89,39 @@ TEST(FeatureExtractor, ReportsProgressAndLearnsTheSameEachTime) {
   EXPECT_NE(train_extractor(cpu(), few, {.epochs = 10, .batch = 10, .seed = 2}).hash(), first.hash());
 }
 
-TEST(FeatureExtractor, SavedAndOpenedSeesTheSame) {
+TEST(FeatureExtractor, SurvivesSaveAndOpen) {
   const ScratchFolder folder;
   FeatureExtractor& extractor = small_extractor();
-  extractor.save(folder / "scorer.safetensors");
-  FeatureExtractor opened = FeatureExtractor::open(cpu(), folder / "scorer.safetensors");
+  extractor.save(folder / "extractor.safetensors");
+  FeatureExtractor opened = FeatureExtractor::open(cpu(), folder / "extractor.safetensors");
   EXPECT_EQ(opened.hash(), extractor.hash());
   EXPECT_EQ(opened.card().accuracy, extractor.card().accuracy);
   EXPECT_EQ(opened.card().source, extractor.card().source);
   EXPECT_EQ(opened.card().checksum, extractor.card().checksum);
   EXPECT_EQ(opened.card().tested, extractor.card().tested);
-  const auto images = images_of(*strokes().test, numbers(0, 250));
-  const FeatureExtractor::View a = extractor.look(images, 250), b = opened.look(images, 250);
+  const auto images = images_of(*strokes().test, index_range(0, 250));
+  const FeatureExtractor::Output a = extractor.extract(images, 250), b = opened.extract(images, 250);
   EXPECT_EQ(a.logits, b.logits);
   EXPECT_EQ(a.features, b.features);
 }
 
-TEST(FeatureExtractor, SeesAImageAlikeWhateverItsCompany) {
+TEST(FeatureExtractor, OutputDoesNotDependOnTheBatch) {
   FeatureExtractor& extractor = small_extractor();
-  const FeatureExtractor::View many = extractor.look(images_of(*strokes().test, numbers(0, 130)), 130);
-  const FeatureExtractor::View one = extractor.look(images_of(*strokes().test, numbers(129, 1)), 1);
+  const FeatureExtractor::Output many = extractor.extract(images_of(*strokes().test, index_range(0, 130)), 130);
+  const FeatureExtractor::Output one = extractor.extract(images_of(*strokes().test, index_range(129, 1)), 1);
   for (int64_t c = 0; c < one.classes; ++c) EXPECT_NEAR(one.logits[c], many.logits[129 * many.classes + c], 1e-4);
 }
 
-TEST(FeatureExtractor, FeaturesAreWhatTheLastLayerReads) {
-  // The logits again, from the features and the last layer as the file describes it to PyTorch: weight [out, in].
+TEST(FeatureExtractor, FeaturesAreTheInputOfTheLastLayer) {
+  // Recompute the logits from the features and the saved last layer, in PyTorch's layout [out, in].
   const ScratchFolder folder;
   FeatureExtractor& extractor = small_extractor();
-  extractor.save(folder / "scorer.safetensors");
-  const SafetensorsFile file = SafetensorsFile::open(folder / "scorer.safetensors");
+  extractor.save(folder / "extractor.safetensors");
+  const SafetensorsFile file = SafetensorsFile::open(folder / "extractor.safetensors");
   const auto layers = nlohmann::json::parse(nlohmann::json::parse(file.metadata("card"))["layers"].get<std::string>());
   const std::string last = std::to_string(layers.size() - 1);
-  const FeatureExtractor::View view = extractor.look(images_of(*strokes().test, numbers(0, 20)), 20);
-  const auto& weight = file.at(last + ".weight", "F32", {10, view.width});
+  const FeatureExtractor::Output output = extractor.extract(images_of(*strokes().test, index_range(0, 20)), 20);
+  const auto& weight = file.at(last + ".weight", "F32", {10, output.width});
   const auto& bias = file.at(last + ".bias", "F32", {10});
   const auto value = [](const SafeTensor& tensor, int64_t i) {
     float v;
@@ -126,13 +131,13 @@ TEST(FeatureExtractor, FeaturesAreWhatTheLastLayerReads) {
   for (int64_t i = 0; i < 20; ++i)
     for (int64_t c = 0; c < 10; ++c) {
       double logit = value(bias, c);
-      for (int64_t f = 0; f < view.width; ++f)
-        logit += value(weight, c * view.width + f) * view.features[i * view.width + f];
-      EXPECT_NEAR(view.logits[i * 10 + c], logit, 1e-4) << "image " << i << ", class " << c;
+      for (int64_t f = 0; f < output.width; ++f)
+        logit += value(weight, c * output.width + f) * output.features[i * output.width + f];
+      EXPECT_NEAR(output.logits[i * 10 + c], logit, 1e-4) << "image " << i << ", class " << c;
     }
 }
 
-TEST(FeatureExtractor, RefusesFilesThatAreNone) {
+TEST(FeatureExtractor, RejectsInvalidFiles) {
   const ScratchFolder folder;
   const std::string good = folder / "good.safetensors";
   small_extractor().save(good);
@@ -146,13 +151,13 @@ TEST(FeatureExtractor, RefusesFilesThatAreNone) {
   other.write(folder / "other.safetensors");
   SafetensorsWriter strange;
   strange.add("0.weight", "F32", {1}, &number);
-  strange.metadata("kind", "agon extractor");
+  strange.metadata("kind", "agon scorer");
   strange.metadata("card", R"({"height": -3})");
   strange.write(folder / "strange.safetensors");
 
   SafetensorsWriter huge;
   huge.add("0.weight", "F32", {1}, &number);
-  huge.metadata("kind", "agon extractor");
+  huge.metadata("kind", "agon scorer");
   huge.metadata("card", R"({"height": 4000000000000, "width": 4000000000000, "channels": 1, "classes": 2,
       "layers": "[\"flatten\", \"dense 2\"]", "source": "", "data_checksum": "", "accuracy": 1, "tested": 1, "tested_on": "test"})");
   huge.write(folder / "huge.safetensors");
@@ -162,15 +167,15 @@ TEST(FeatureExtractor, RefusesFilesThatAreNone) {
   };
   folder.put("flipped.safetensors", flipped);
   folder.put("short.safetensors", bytes.substr(0, bytes.size() / 2));
-  folder.put("text.safetensors", "this is no scorer");
+  folder.put("text.safetensors", "plain text");
   expect_refused({
       {"flipped bit", open("flipped.safetensors"), "flipped.safetensors"},
       {"half of it", open("short.safetensors"), "short.safetensors"},
       {"text", open("text.safetensors"), "text.safetensors"},
       {"none", open("none.safetensors"), "none.safetensors"},
-      {"a generator", open("other.safetensors"), "not a scorer"},
-      {"no card", open("strange.safetensors"), "cannot be read"},
-      {"a huge picture", open("huge.safetensors"), "images of"},
+      {"a generator", open("other.safetensors"), "not a feature extractor"},
+      {"no card", open("strange.safetensors"), "cannot parse the metadata"},
+      {"a huge image", open("huge.safetensors"), "images of"},
   });
 }
 
@@ -185,18 +190,21 @@ TEST(FeatureExtractor, TakesImagesOfAnySize) {
                            .images = images.images(),
                            .labels = {0, 1, 2, 0, 1, 2}});
     FeatureExtractor extractor = train_extractor(cpu(), {labeled, std::nullopt}, {.epochs = 1, .batch = 3});
-    const FeatureExtractor::View view = extractor.look(images_of(labeled, numbers(0, 6)), 6);
-    EXPECT_EQ(view.classes, 3);
-    ASSERT_EQ(view.logits.size(), 18u);
-    for (float logit : view.logits) EXPECT_TRUE(std::isfinite(logit)) << shape.text();
+    const FeatureExtractor::Output output = extractor.extract(images_of(labeled, index_range(0, 6)), 6);
+    EXPECT_EQ(output.classes, 3);
+    ASSERT_EQ(output.logits.size(), 18u);
+    for (float logit : output.logits) EXPECT_TRUE(std::isfinite(logit)) << shape.text();
   }
 }
 
-TEST(FeatureExtractor, OfFewClassesHasLogitsForThemAlone) {
+TEST(FeatureExtractor, DropsPretextLogitsWithFewClasses) {
   const Dataset& all = strokes().train;
   std::vector<int32_t> chosen, labels;
   for (int32_t i = 0; i < 400; ++i)
-    if (all.labels()[i] < 2) chosen.push_back(i), labels.push_back(all.labels()[i]);
+    if (all.labels()[i] < 2) {
+      chosen.push_back(i);
+      labels.push_back(all.labels()[i]);
+    }
   const Dataset images = part(all, chosen);
   const Dataset data({.name = "zeros and ones",
                       .count = images.count(),
@@ -211,10 +219,10 @@ TEST(FeatureExtractor, OfFewClassesHasLogitsForThemAlone) {
   EXPECT_GT(extractor.accuracy(data), 0.95);
 }
 
-TEST(FeatureExtractor, LearnsWithoutLabelsWhatWasDoneToImages) {
+TEST(FeatureExtractor, LearnsThePretextTaskWithoutLabels) {
   const auto transforms = [](const std::vector<uint8_t>& values, int64_t height) {
     const int64_t size = std::ssize(values);
-    const Dataset all = transformed(Dataset(
+    const Dataset all = make_pretext_dataset(Dataset(
         {.name = "one", .count = 1, .channels = 1, .height = height, .width = size / height, .images = values.data()}));
     std::vector<std::vector<int>> images;
     for (int64_t i = 0; i < all.count(); ++i) {
@@ -236,42 +244,45 @@ TEST(FeatureExtractor, LearnsWithoutLabelsWhatWasDoneToImages) {
   EXPECT_EQ(dot[1], (Image{10, 20, 10, 20, 40, 20, 10, 20, 10}));
 
   const ScratchFolder folder;
-  unlabeled_extractor().save(folder / "scorer.safetensors");
-  const ExtractorCard card = FeatureExtractor::open(cpu(), folder / "scorer.safetensors").card();
+  unlabeled_extractor().save(folder / "extractor.safetensors");
+  const ExtractorCard card = FeatureExtractor::open(cpu(), folder / "extractor.safetensors").card();
   EXPECT_TRUE(card.unlabeled);
+  const SafetensorsFile file = SafetensorsFile::open(folder / "extractor.safetensors");
+  EXPECT_EQ(nlohmann::json::parse(file.metadata("card")).at("unlabelled"), true)
+      << "the key is part of the file format";
   EXPECT_EQ(card.classes, 8);
   EXPECT_EQ(card.tested, 8000);
   EXPECT_GT(card.accuracy, 0.6);
 }
 
-TEST(FeatureExtractor, RefusesWhatItCannotLearnFrom) {
+TEST(FeatureExtractor, RejectsPointsAndWrongSizes) {
   expect_refused({
       {"points", [] { train_extractor(cpu(), synthesize("ring", {.count = 100, .test_count = 10})); }, "points",
        ErrorCode::kUsage},
-      {"wrong size", [] { small_extractor().look(std::vector<uint8_t>(100), 1); }, "28x28x1", ErrorCode::kUsage},
+      {"wrong size", [] { small_extractor().extract(std::vector<uint8_t>(100), 1); }, "28x28x1", ErrorCode::kUsage},
   });
 }
 
-TEST(FeatureExtractor, OfMnistComesWithAgon) {
+TEST(FeatureExtractor, IsBundledForMnist) {
   const FeatureExtractor mnist = FeatureExtractor::read(cpu(), SafetensorsFile::parse(mnist_extractor(), "mnist"));
   EXPECT_GE(mnist.card().accuracy, 0.99);
   EXPECT_EQ(mnist.card().tested, 10'000);
   EXPECT_EQ(mnist.card().layers, small_extractor().card().layers)
-      << "feature extractors have other layers now: train it again";
+      << "the architecture has changed: retrain mnist.safetensors";
 }
 
-TEST(ExtractorCache, TrainsOnceAndMendsADamagedFile) {
+TEST(ExtractorCache, TrainsOnceAndReplacesACorruptFile) {
   const ScratchFolder folder;
-  const Variable cache("AGON_CACHE", folder / "cache");
+  const ScopedEnv cache("AGON_CACHE", folder / "cache");
   const DataSource few = tiny_images();
   int reports = 0;
-  const ExtractorWatch watch = [&](const ExtractorProgress&) { ++reports; };
-  const std::string hash = cached_extractor(cpu(), few, watch).hash();
+  const ExtractorCallback on_progress = [&](const ExtractorProgress&) { ++reports; };
+  const std::string hash = cached_extractor(cpu(), few, on_progress).hash();
   EXPECT_GT(reports, 0);
 
   reports = 0;
-  EXPECT_EQ(cached_extractor(cpu(), few, watch).hash(), hash);
-  EXPECT_EQ(reports, 0) << "trained again, though it was in the cache";
+  EXPECT_EQ(cached_extractor(cpu(), few, on_progress).hash(), hash);
+  EXPECT_EQ(reports, 0) << "retrained despite the cached file";
 
   int files = 0;
   for (const auto& entry : std::filesystem::directory_iterator(folder / "cache"))
@@ -280,13 +291,13 @@ TEST(ExtractorCache, TrainsOnceAndMendsADamagedFile) {
       std::filesystem::resize_file(entry.path(), 100);
     }
   EXPECT_EQ(files, 1);
-  EXPECT_EQ(cached_extractor(cpu(), few, watch).hash(), hash);
-  EXPECT_GT(reports, 0) << "the damaged file was taken";
+  EXPECT_EQ(cached_extractor(cpu(), few, on_progress).hash(), hash);
+  EXPECT_GT(reports, 0) << "the corrupt file was used";
 }
 
-TEST(ExtractorCache, TellsTheSamePixelsInAnotherShapeApart) {
+TEST(ExtractorCache, IsKeyedByShape) {
   const ScratchFolder folder;
-  const Variable cache("AGON_CACHE", folder / "cache");
+  const ScopedEnv cache("AGON_CACHE", folder / "cache");
   const DataSource few = tiny_images();
   const auto shaped = [&](int64_t height, int64_t width) {
     return Dataset({.name = "shaped",
@@ -301,9 +312,9 @@ TEST(ExtractorCache, TellsTheSamePixelsInAnotherShapeApart) {
     EXPECT_EQ(cached_extractor(cpu(), {shaped(height, width)}).card().input, (Shape{height, width, 1}));
 }
 
-TEST(ExtractorCache, LetsOneRunTrainForAll) {
+TEST(ExtractorCache, TrainsOnceForConcurrentRuns) {
   const ScratchFolder folder;
-  const Variable cache("AGON_CACHE", folder / "cache");
+  const ScopedEnv cache("AGON_CACHE", folder / "cache");
   const DataSource few = tiny_images();
   std::atomic<int> trainings = 0;
   std::vector<std::string> hashes(3);
@@ -323,7 +334,7 @@ TEST(ExtractorCache, LetsOneRunTrainForAll) {
 TEST(ExtractorCache, FallsBackToAnotherFolder) {
   const ScratchFolder folder;
   const std::string file = folder.put("file", "in the way");
-  const Variable cache("AGON_CACHE", file + "/cache");
+  const ScopedEnv cache("AGON_CACHE", file + "/cache");
   const DataSource few = tiny_images();
   int reports = 0;
   cached_extractor(cpu(), few, {}, folder / "run");

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Writes what PyTorch, PIL and numpy make of Inception-v3 with random weights, for tests/algorithms/metrics/inception_test.cpp. Exit code 77: they
-are not here.
+"""Computes reference outputs of Inception-v3 with random weights for inception_test.cpp.
 
-    inception_check.py FOLDER    weights.safetensors as pytorch-fid names them, and expected.safetensors
+Exits with code 77 if PyTorch, PIL or NumPy is missing.
+
+    inception_check.py FOLDER    writes weights.safetensors (with pytorch-fid's names) and expected.safetensors
 """
 import json
 import os
@@ -14,7 +15,7 @@ sys.path.insert(0, os.path.join(ROOT, "tools", "dev", "lib"))
 import interpreter  # noqa: E402
 
 if not interpreter.with_modules("torch", "numpy", "PIL"):
-    print("no Python here has torch, numpy and PIL (Debian's python3-torch and python3-pil)")
+    print("found no Python with torch, numpy and PIL (on Debian, install python3-torch and python3-pil)")
     sys.exit(77)
 interpreter.require("torch", "numpy", "PIL")
 import numpy as np  # noqa: E402
@@ -22,7 +23,7 @@ import torch  # noqa: E402
 import torch.nn.functional as F  # noqa: E402
 from PIL import Image  # noqa: E402
 
-weights = {}  # drawn when they are first asked for
+weights = {}  # initialized on first use
 
 
 def parameter(name, draw):
@@ -32,7 +33,7 @@ def parameter(name, draw):
 
 
 def conv(x, name, filters, size=(1, 1), stride=1, padding=None):
-    """Convolution, batch norm and ReLU."""
+    """Applies convolution, batch norm and ReLU."""
     shape = (filters, x.shape[1], *size)
     uniform = lambda low, high: lambda: torch.rand(filters) * (high - low) + low  # noqa: E731
     w = parameter(name + ".conv.weight", lambda: torch.randn(shape) * (2 / np.prod(shape[1:])) ** 0.5)
@@ -86,7 +87,7 @@ def block_e(x, name, pooled):
 
 
 def inception(x):
-    """Features [n, 2048] and logits [n, 1008] of pictures [n, 3, 299, 299]."""
+    """Returns features [n, 2048] and logits [n, 1008] of images [n, 3, 299, 299]."""
     x = conv(conv(x, "Conv2d_1a_3x3", 32, (3, 3), 2, 0), "Conv2d_2a_3x3", 32, (3, 3), 1, 0)
     x = F.max_pool2d(conv(x, "Conv2d_2b_3x3", 64, (3, 3)), 3, 2)
     x = F.max_pool2d(conv(conv(x, "Conv2d_3b_1x1", 80), "Conv2d_4a_3x3", 192, (3, 3), 1, 0), 3, 2)
@@ -100,18 +101,18 @@ def inception(x):
     x = block_e(x, "Mixed_7c", F.max_pool2d(x, 3, 1, 1))
     x = x.mean((2, 3))
     w = parameter("fc.weight", lambda: torch.randn(1008, 2048) * 0.05)
-    parameter("fc.bias", lambda: torch.randn(1008))  # is in the file, but the inception score does without
+    parameter("fc.bias", lambda: torch.randn(1008))  # stored, but not used by the Inception score
     return x, x @ w.T
 
 
-def resized(picture):
-    """clean-fid's: each channel [H, W, C] by itself, as floats."""
-    channels = [Image.fromarray(channel, mode="F") for channel in picture.astype(np.float32).transpose(2, 0, 1)]
+def resized(image):
+    """Resizes an image [H, W, C] as clean-fid does: each channel separately, in floating point."""
+    channels = [Image.fromarray(channel, mode="F") for channel in image.astype(np.float32).transpose(2, 0, 1)]
     return np.stack([np.asarray(channel.resize((299, 299), Image.BICUBIC)).clip(0, 255) for channel in channels], 2)
 
 
 def frechet(a, b):
-    """With the covariances as they are, in the space that the samples span: elsewhere both are 0."""
+    """Computes the Frechet distance in the span of the samples, outside of which both covariances are 0."""
     basis = np.linalg.qr(np.concatenate([a - a.mean(0), b - b.mean(0)]).T)[0]
     s, t = np.cov(a @ basis, rowvar=False), np.cov(b @ basis, rowvar=False)
     roots = np.sqrt(np.maximum(np.linalg.eigvals(s @ t).real, 0))
@@ -120,8 +121,8 @@ def frechet(a, b):
 
 def kernel(a, b):
     k = lambda x, y: (x @ y.T / x.shape[1] + 1) ** 3  # noqa: E731
-    among = lambda x: (k(x, x).sum() - np.trace(k(x, x))) / (len(x) * (len(x) - 1))  # noqa: E731
-    return among(a) + among(b) - 2 * k(a, b).mean()
+    within = lambda x: (k(x, x).sum() - np.trace(k(x, x))) / (len(x) * (len(x) - 1))  # noqa: E731
+    return within(a) + within(b) - 2 * k(a, b).mean()
 
 
 def write(path, arrays):
@@ -145,21 +146,21 @@ if __name__ == "__main__":
     for name, size in ("wide", (20, 33, 3)), ("large", (310, 640, 1)):
         out[name] = random.integers(0, 256, size, dtype=np.uint8)
         out[name + "_resized"] = resized(out[name])
-    # Blots of color: the second set is darker and grayer. Channels first, as in data sets.
-    blots = random.integers(0, 256, (2, 4, 4, 5, 3), dtype=np.uint8)
-    blots[1] = blots[1] // 2 + blots[1].mean(3, keepdims=True).astype(np.uint8) // 4
-    pictures = blots.repeat(8, 2).repeat(8, 3)
-    seen = []
+    # Colored blocks; the second set is darker and less saturated. Stored channels-first, like datasets.
+    blocks = random.integers(0, 256, (2, 4, 4, 5, 3), dtype=np.uint8)
+    blocks[1] = blocks[1] // 2 + blocks[1].mean(3, keepdims=True).astype(np.uint8) // 4
+    images = blocks.repeat(8, 2).repeat(8, 3)
+    outputs = []
     with torch.no_grad():
-        for name, some in zip(("real", "made"), pictures):
-            x = np.stack([resized(picture) for picture in some]).transpose(0, 3, 1, 2)
-            seen.append([y.numpy() for y in inception(torch.from_numpy((x - 128) / 128))])
+        for name, some in zip(("real", "generated"), images):
+            x = np.stack([resized(image) for image in some]).transpose(0, 3, 1, 2)
+            outputs.append([y.numpy() for y in inception(torch.from_numpy((x - 128) / 128))])
             out[name] = some.transpose(0, 3, 1, 2)
-    out["features"], out["logits"] = seen[1]
-    (real, _), (made, logits) = [[y.astype(np.float64) for y in s] for s in seen]
+    out["features"], out["logits"] = outputs[1]
+    (real, _), (generated, logits) = [[y.astype(np.float64) for y in s] for s in outputs]
     p = np.exp(logits - logits.max(1, keepdims=True))
     p /= p.sum(1, keepdims=True)
     score = np.exp((p * np.log(p / p.mean(0))).sum(1).mean())
-    out["scores"] = np.array([frechet(real, made), score, kernel(real, made)])
+    out["scores"] = np.array([frechet(real, generated), score, kernel(real, generated)])
     write(os.path.join(folder, "weights.safetensors"), {name: w.numpy() for name, w in weights.items()})
     write(os.path.join(folder, "expected.safetensors"), out)

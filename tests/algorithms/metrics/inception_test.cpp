@@ -1,4 +1,4 @@
-// Inception-v3 and its scores against PyTorch, PIL and numpy, which tests/algorithms/metrics/inception_check.py asks.
+// Compares Inception-v3 and its scores with PyTorch, PIL and NumPy, as computed by inception_check.py.
 #include "algorithms/metrics/inception.h"
 
 #include <sys/wait.h>
@@ -16,7 +16,7 @@
 namespace agon {
 namespace {
 
-/// Compares with what PyTorch computed, whose samples must differ among each other by far more than the tolerance.
+/// Compares `found` with PyTorch's result, and checks that its samples differ by far more than the tolerance.
 void expect_near(const std::vector<float>& found, const SafeTensor& expected, double tolerance) {
   const std::vector<float> wanted = expected.values<float>();
   ASSERT_EQ(found.size(), wanted.size());
@@ -61,22 +61,22 @@ TEST(Inception, EqualsPyTorch) {
 
   const std::string file = folder / "inception.safetensors";
   convert_inception(folder / "weights.safetensors", file);
-  const Dataset real = dataset_of(expected.at("real")), made = dataset_of(expected.at("made"));
+  const Dataset real = dataset_of(expected.at("real")), generated = dataset_of(expected.at("generated"));
   const std::shared_ptr<Device> device = open_device("cpu");
   {
     FeatureExtractor extractor = FeatureExtractor::open(device, file);
-    extractor.expect({made.height(), made.width(), made.channels()});
-    std::vector<int32_t> all(made.count());
+    extractor.set_image_shape({generated.height(), generated.width(), generated.channels()});
+    std::vector<int32_t> all(generated.count());
     std::iota(all.begin(), all.end(), 0);
-    const FeatureExtractor::View view = extractor.look(images_of(made, all), made.count());
-    expect_near(view.features, expected.at("features"), 1e-4);
-    expect_near(view.logits, expected.at("logits"), 1e-4);
+    const FeatureExtractor::Output output = extractor.extract(images_of(generated, all), generated.count());
+    expect_near(output.features, expected.at("features"), 1e-4);
+    expect_near(output.logits, expected.at("logits"), 1e-4);
   }
 
   Settings settings;
   settings.declare(evaluation_options());
   settings.set_text("eval.extractor", file);
-  const nlohmann::json scores = Evaluator(device, settings, {real, std::nullopt}).evaluate(made).to_json();
+  const nlohmann::json scores = Evaluator(device, settings, {real, std::nullopt}).evaluate(generated).to_json();
   const std::vector<double> wanted = expected.at("scores").values<double>();
   const char* const names[] = {"fid", "is", "kid"};
   for (size_t i = 0; i < wanted.size(); ++i) {
@@ -85,14 +85,14 @@ TEST(Inception, EqualsPyTorch) {
   }
 }
 
-TEST(Inception, NamesWhatIsWrongWithOtherWeights) {
+TEST(Inception, NamesTheInvalidTensor) {
   const ScratchFolder folder;
   const auto convert = [&](const std::vector<int64_t>& shape) {
     const std::vector<float> zeros(10'000);
     SafetensorsWriter writer;
     writer.add("Conv2d_1a_3x3.conv.weight", "F32", shape, zeros.data());
     writer.write(folder / "weights.safetensors");
-    convert_inception(folder / "weights.safetensors", folder / "scorer.safetensors");
+    convert_inception(folder / "weights.safetensors", folder / "extractor.safetensors");
   };
   expect_refused({
       {"another shape",
@@ -105,7 +105,7 @@ TEST(Inception, NamesWhatIsWrongWithOtherWeights) {
          convert({32, 3, 3, 3});
        },
        "\"Conv2d_1a_3x3.bn.weight\""},
-      {"a pickle", [&] { convert_inception("inception.pth", "scorer.safetensors"); }, "inception.pth",
+      {"a pickle", [&] { convert_inception("inception.pth", "extractor.safetensors"); }, "inception.pth",
        ErrorCode::kUsage},
   });
 }

@@ -15,7 +15,7 @@ namespace {
 
 constexpr float kNan = std::numeric_limits<float>::quiet_NaN();
 
-/// Samples that any language can rebuild exactly: quarters between -2 and 2, scaled and shifted.
+/// Returns samples that NumPy can reproduce exactly: multiples of 1/4 in [-2, 2], scaled and shifted.
 std::vector<float> lattice(int64_t count, int64_t width, int64_t seed, float scale = 1, float shift = 0) {
   std::vector<float> result;
   for (int64_t i = 0; i < count; ++i)
@@ -31,7 +31,7 @@ double frechet(const std::vector<float>& a, const std::vector<float>& b, int64_t
   return frechet_distance(feature_statistics(a, rows(a), width), feature_statistics(b, rows(b), width));
 }
 
-ErrorCode fault_of(const std::function<void()>& action) {
+ErrorCode error_code_of(const std::function<void()>& action) {
   try {
     action();
   } catch (const Error& error) {
@@ -41,30 +41,31 @@ ErrorCode fault_of(const std::function<void()>& action) {
   return ErrorCode::kUsage;
 }
 
-/// Logits that put all certainty on one class each.
-std::vector<float> certain(const std::vector<int>& classes_of_samples, int64_t classes) {
+/// Returns logits that give each sample's class probability 1.
+std::vector<float> one_hot_logits(const std::vector<int>& classes_of_samples, int64_t classes) {
   std::vector<float> logits(classes_of_samples.size() * static_cast<size_t>(classes));
   for (size_t i = 0; i < classes_of_samples.size(); ++i)
     logits[i * static_cast<size_t>(classes) + static_cast<size_t>(classes_of_samples[i])] = 1000;
   return logits;
 }
 
-TEST(InceptionScore, IsOneForASingleCertainClass) {
-  EXPECT_NEAR(inception_score(certain({3, 3, 3, 3}, 10), 4, 10), 1.0, 1e-12);
+TEST(InceptionScore, IsOneForASingleClass) {
+  EXPECT_NEAR(inception_score(one_hot_logits({3, 3, 3, 3}, 10), 4, 10), 1.0, 1e-12);
 }
 
-TEST(InceptionScore, IsOneForAnUndecidedExtractor) {
+TEST(InceptionScore, IsOneForUniformPredictions) {
   EXPECT_NEAR(inception_score(std::vector<float>(50, 2.5f), 5, 10), 1.0, 1e-12);
 }
 
-TEST(InceptionScore, IsTheNumberOfCertainClassesOfEqualFrequency) {
-  EXPECT_NEAR(inception_score(certain({0, 1, 2, 0, 1, 2}, 10), 6, 10), 3.0, 1e-12);
-  EXPECT_NEAR(inception_score(certain({0, 1, 2, 3, 4, 5, 6, 7, 8, 9}, 10), 10, 10), 10.0, 1e-12);
+TEST(InceptionScore, IsTheNumberOfEquallyFrequentClasses) {
+  EXPECT_NEAR(inception_score(one_hot_logits({0, 1, 2, 0, 1, 2}, 10), 6, 10), 3.0, 1e-12);
+  EXPECT_NEAR(inception_score(one_hot_logits({0, 1, 2, 3, 4, 5, 6, 7, 8, 9}, 10), 10, 10), 10.0, 1e-12);
 }
 
-TEST(InceptionScore, IsTheExponentialOfTheEntropyOfCertainClasses) {
-  // Shares 3/4 and 1/4: exp(-(3/4 log 3/4 + 1/4 log 1/4)).
-  EXPECT_NEAR(inception_score(certain({0, 0, 0, 1}, 2), 4, 2), std::pow(0.75, -0.75) * std::pow(0.25, -0.25), 1e-12);
+TEST(InceptionScore, IsTheExponentialOfTheClassEntropy) {
+  // Frequencies 3/4 and 1/4: exp(-(3/4 log 3/4 + 1/4 log 1/4)).
+  EXPECT_NEAR(inception_score(one_hot_logits({0, 0, 0, 1}, 2), 4, 2), std::pow(0.75, -0.75) * std::pow(0.25, -0.25),
+              1e-12);
 }
 
 TEST(InceptionScore, DoesNotDependOnAnOffsetOfTheLogits) {
@@ -77,7 +78,7 @@ TEST(InceptionScore, DoesNotDependOnAnOffsetOfTheLogits) {
 TEST(InceptionScore, EqualsNumpy) { EXPECT_NEAR(inception_score(lattice(40, 6, 1), 40, 6), 1.49757347551631, 1e-12); }
 
 TEST(FeatureStatistics, DividesByOneLessThanTheCount) {
-  const std::vector<float> few{1, 0, 3, 4}, many{1, 0, 3, 4, 1, 0, 3, 4, 2, 2};  // as many as numbers each, and more
+  const std::vector<float> few{1, 0, 3, 4}, many{1, 0, 3, 4, 1, 0, 3, 4, 2, 2};  // count == width, count > width
   for (const std::vector<float>& samples : {few, many}) {
     const auto s = feature_statistics(samples, std::ssize(samples) / 2, 2);
     EXPECT_EQ(s.mean, (std::vector<double>{2, 2}));
@@ -94,12 +95,12 @@ TEST(FrechetDistance, IsZeroForIdenticalSets) {
   EXPECT_NEAR(frechet(lattice(4, 6, 1), lattice(4, 6, 1), 6), 0, 1e-10) << "rank-deficient covariance";
 }
 
-TEST(FrechetDistance, OfOneDimensionIsThatOfMeansAndDeviations) {
+TEST(FrechetDistance, MatchesTheClosedFormInOneDimension) {
   const double stddev = std::numbers::sqrt2;  // of {-1, 1}
   EXPECT_NEAR(frechet({-1, 1}, {2, 8}, 1), 25 + std::pow(3 * stddev - stddev, 2), 1e-12);
 }
 
-TEST(FrechetDistance, OfIndependentDirectionsIsTheSumOfVariances) {
+TEST(FrechetDistance, SumsVariancesOfOrthogonalSets) {
   // One set varies along x only, the other along y only: the roots' product vanishes.
   EXPECT_NEAR(frechet({-1, 0, 1, 0}, {0, -2, 0, 2}, 2), 2 + 8, 1e-12);
 }
@@ -110,42 +111,43 @@ TEST(FrechetDistance, EqualsScipy) {
   EXPECT_NEAR(frechet(y, x, 6), 7.83801753917572, 1e-10) << "symmetric";
 }
 
-TEST(FrechetDistance, OfRankDeficientCovariancesEqualsNumpy) {
+TEST(FrechetDistance, EqualsNumpyForRankDeficientCovariances) {
   EXPECT_NEAR(frechet(lattice(4, 6, 1), lattice(4, 6, 5, 1.25f, 1), 6), 17.8727086637021, 1e-9);
 }
 
-TEST(TotalVariation, IsHalfTheAbsoluteDifferenceOfShares) {
+TEST(TotalVariation, IsHalfTheL1DistanceOfFrequencies) {
   using Counts = std::vector<int64_t>;
   EXPECT_EQ(total_variation(Counts{5, 5}, Counts{50, 50}), 0);
   EXPECT_EQ(total_variation(Counts{7, 0}, Counts{0, 3}), 1);
   EXPECT_DOUBLE_EQ(total_variation(Counts{10, 0, 0, 0}, Counts{1, 1, 1, 1}), 0.75);
 }
 
-TEST(TotalVariation, IsAsUncertainAsTheReferencesShares) {
+TEST(TotalVariation, StandardErrorMatchesResampling) {
   using Counts = std::vector<int64_t>;
-  EXPECT_DOUBLE_EQ(variation_error(Counts{7, 3}, Counts{50, 50}), 0.05);  // |0.7 - n / 100|, n binomial: 5 / 100
-  EXPECT_DOUBLE_EQ(variation_error(Counts{7, 3}, Counts{100, 0}), 0);
-  // Against the spread of many other references.
-  const Counts made{300, 250, 250, 200};
+  EXPECT_DOUBLE_EQ(total_variation_stderr(Counts{7, 3}, Counts{50, 50}), 0.05);  // |0.7 - n / 100|, n binomial: 5 / 100
+  EXPECT_DOUBLE_EQ(total_variation_stderr(Counts{7, 3}, Counts{100, 0}), 0);
+  // Compare with the standard deviation over many resampled references.
+  const Counts generated{300, 250, 250, 200};
   std::mt19937 random(1);
-  std::discrete_distribution<int> shares({0.4, 0.1, 0.35, 0.15});
+  std::discrete_distribution<int> frequencies({0.4, 0.1, 0.35, 0.15});
   double sum = 0, squares = 0;
   constexpr int kTimes = 4000;
   for (int i = 0; i < kTimes; ++i) {
     Counts reference(4);
-    for (int sample = 0; sample < 500; ++sample) ++reference[shares(random)];
-    const double distance = total_variation(made, reference);
-    sum += distance, squares += distance * distance;
+    for (int sample = 0; sample < 500; ++sample) ++reference[frequencies(random)];
+    const double distance = total_variation(generated, reference);
+    sum += distance;
+    squares += distance * distance;
   }
   const double stddev = std::sqrt(squares / kTimes - sum * sum / kTimes / kTimes);
-  EXPECT_NEAR(variation_error(made, Counts{200, 50, 175, 75}), stddev, 0.05 * stddev);
+  EXPECT_NEAR(total_variation_stderr(generated, Counts{200, 50, 175, 75}), stddev, 0.05 * stddev);
 }
 
 TEST(KernelDistance, EqualsNumpy) {
   EXPECT_NEAR(kernel_distance(lattice(40, 6, 1), 40, lattice(30, 6, 5, 1.25f, 1), 30, 6), 11.6937937448401, 1e-10);
 }
 
-TEST(KernelDistance, OfPointMassesIsThatOfTheirKernels) {
+TEST(KernelDistance, MatchesTheClosedFormForPointMasses) {
   // k(1,1) = 8, k(2,2) = 125, k(1,2) = 27.
   EXPECT_NEAR(kernel_distance(std::vector<float>{1, 1}, 2, std::vector<float>{2, 2, 2}, 3, 1), 8 + 125 - 54, 1e-12);
 }
@@ -171,7 +173,7 @@ TEST(Overlap, IsCompleteForIdenticalSetsAndNoneForDistantOnes) {
   EXPECT_EQ(none.coverage, 0);
 }
 
-TEST(ModeCoverage, CountsModesHitWithinThreeDeviations) {
+TEST(ModeCoverage, CountsModesWithinThreeSigma) {
   const std::vector<float> centers = {0, 0, 1, 0, 0, 1};
   // Two at the first center, one just inside and one just outside of the second's circle, none near the third.
   const std::vector<float> points = {0, 0, 0.1f, 0, 1, 0.29f, 1, 0.31f};
@@ -181,39 +183,40 @@ TEST(ModeCoverage, CountsModesHitWithinThreeDeviations) {
   EXPECT_DOUBLE_EQ(m.high_quality, 0.75);
 }
 
-TEST(Metrics, RejectUndefinedNumbers) {
+TEST(Metrics, RejectNonFiniteInput) {
   auto bad = lattice(8, 2, 1);
   bad[5] = kNan;
   const auto good = lattice(8, 2, 1);
-  EXPECT_EQ(fault_of([&] { inception_score(bad, 8, 2); }), ErrorCode::kRun);
-  EXPECT_EQ(fault_of([&] { feature_statistics(bad, 8, 2); }), ErrorCode::kRun);
-  EXPECT_EQ(fault_of([&] { kernel_distance(good, 8, bad, 8, 2); }), ErrorCode::kRun);
-  EXPECT_EQ(fault_of([&] { overlap(good, 8, bad, 8, 2); }), ErrorCode::kRun);
-  EXPECT_EQ(fault_of([&] { mode_coverage(bad, 8, std::vector<float>{0, 0}, 1, 2, 0.1); }), ErrorCode::kRun);
+  EXPECT_EQ(error_code_of([&] { inception_score(bad, 8, 2); }), ErrorCode::kRun);
+  EXPECT_EQ(error_code_of([&] { feature_statistics(bad, 8, 2); }), ErrorCode::kRun);
+  EXPECT_EQ(error_code_of([&] { kernel_distance(good, 8, bad, 8, 2); }), ErrorCode::kRun);
+  EXPECT_EQ(error_code_of([&] { overlap(good, 8, bad, 8, 2); }), ErrorCode::kRun);
+  EXPECT_EQ(error_code_of([&] { mode_coverage(bad, 8, std::vector<float>{0, 0}, 1, 2, 0.1); }), ErrorCode::kRun);
   bad[5] = std::numeric_limits<float>::infinity();
-  EXPECT_EQ(fault_of([&] { inception_score(bad, 8, 2); }), ErrorCode::kRun);
+  EXPECT_EQ(error_code_of([&] { inception_score(bad, 8, 2); }), ErrorCode::kRun);
   auto statistics = feature_statistics(good, 8, 2);
   statistics.factor[1] = kNan;
-  EXPECT_EQ(fault_of([&] { frechet_distance(statistics, feature_statistics(good, 8, 2)); }), ErrorCode::kRun);
+  EXPECT_EQ(error_code_of([&] { frechet_distance(statistics, feature_statistics(good, 8, 2)); }), ErrorCode::kRun);
 }
 
 TEST(Metrics, RejectEmptyAndMismatchedInput) {
   const auto x = lattice(8, 2, 1);
-  EXPECT_EQ(fault_of([&] { inception_score({}, 0, 10); }), ErrorCode::kUsage);
-  EXPECT_EQ(fault_of([&] { inception_score(x, 8, 3); }), ErrorCode::kUsage);
-  EXPECT_EQ(fault_of([&] { feature_statistics(std::span(x).first(2), 1, 2); }), ErrorCode::kUsage)
-      << "no covariance of one";
-  EXPECT_EQ(fault_of([&] { frechet_distance({}, {}); }), ErrorCode::kUsage);
-  EXPECT_EQ(fault_of([&] { frechet_distance(feature_statistics(x, 8, 2), feature_statistics(x, 4, 4)); }),
+  EXPECT_EQ(error_code_of([&] { inception_score({}, 0, 10); }), ErrorCode::kUsage);
+  EXPECT_EQ(error_code_of([&] { inception_score(x, 8, 3); }), ErrorCode::kUsage);
+  EXPECT_EQ(error_code_of([&] { feature_statistics(std::span(x).first(2), 1, 2); }), ErrorCode::kUsage)
+      << "a covariance needs two samples";
+  EXPECT_EQ(error_code_of([&] { frechet_distance({}, {}); }), ErrorCode::kUsage);
+  EXPECT_EQ(error_code_of([&] { frechet_distance(feature_statistics(x, 8, 2), feature_statistics(x, 4, 4)); }),
             ErrorCode::kUsage);
-  EXPECT_EQ(fault_of([&] { total_variation({}, {}); }), ErrorCode::kUsage);
-  EXPECT_EQ(fault_of([&] {
+  EXPECT_EQ(error_code_of([&] { total_variation({}, {}); }), ErrorCode::kUsage);
+  EXPECT_EQ(error_code_of([&] {
               total_variation(std::vector<int64_t>{0, 0}, std::vector<int64_t>{1, 1});
             }),
             ErrorCode::kUsage);
-  EXPECT_EQ(fault_of([&] { kernel_distance(x, 8, std::span(x).first(2), 1, 2); }), ErrorCode::kUsage);
-  EXPECT_EQ(fault_of([&] { overlap(x, 8, std::span(x).first(10), 5, 2); }), ErrorCode::kUsage) << "fewer than k + 1";
-  EXPECT_EQ(fault_of([&] { mode_coverage(x, 8, std::vector<float>{0, 0}, 1, 2, 0); }), ErrorCode::kUsage);
+  EXPECT_EQ(error_code_of([&] { kernel_distance(x, 8, std::span(x).first(2), 1, 2); }), ErrorCode::kUsage);
+  EXPECT_EQ(error_code_of([&] { overlap(x, 8, std::span(x).first(10), 5, 2); }), ErrorCode::kUsage)
+      << "fewer than k + 1";
+  EXPECT_EQ(error_code_of([&] { mode_coverage(x, 8, std::vector<float>{0, 0}, 1, 2, 0); }), ErrorCode::kUsage);
 }
 
 }  // namespace

@@ -1,7 +1,6 @@
 #pragma once
 
-// What the tests of feature extractors and of evaluations share: drawn digits, a feature extractor of them, and images
-// of nothing.
+// Fixtures for the extractor and evaluation tests: synthetic digits ("strokes"), their feature extractors, and noise.
 
 #include <memory>
 #include <numeric>
@@ -13,23 +12,25 @@
 
 namespace agon {
 
+/// Returns the shared CPU device.
 inline std::shared_ptr<Device> cpu() {
   static const std::shared_ptr<Device> device = open_device("cpu");
   return device;
 }
 
+/// Returns 2,500 training and 1,000 test images of synthetic digits.
 inline const DataSource& strokes() {
   static const DataSource data = synthesize("strokes", {.count = 2500, .test_count = 1000, .seed = 7});
   return data;
 }
 
-/// A feature extractor of strokes, trained once for all tests.
+/// Returns a feature extractor trained on strokes(), shared by all tests.
 inline FeatureExtractor& strokes_extractor() {
   static FeatureExtractor extractor = train_extractor(cpu(), strokes(), {.epochs = 4, .batch = 20});
   return extractor;
 }
 
-/// Items first .. first+count-1 of an image dataset, as a set of their own.
+/// Copies the images at `indices` into a new dataset.
 inline Dataset part(const Dataset& data, const std::vector<int32_t>& indices, bool labeled = true) {
   const auto size = static_cast<size_t>(data.values_per_item());
   auto pixels = std::make_shared<std::vector<uint8_t>>();
@@ -49,21 +50,22 @@ inline Dataset part(const Dataset& data, const std::vector<int32_t>& indices, bo
   return Dataset(std::move(contents));
 }
 
-inline std::vector<int32_t> numbers(int32_t first, int32_t count) {
+/// Returns first, first + 1, ..., first + count - 1.
+inline std::vector<int32_t> index_range(int32_t first, int32_t count) {
   std::vector<int32_t> indices(count);
   std::iota(indices.begin(), indices.end(), first);
   return indices;
 }
 
-/// One that has not seen the labels of strokes.
+/// Returns a feature extractor trained on strokes() without labels.
 inline FeatureExtractor& unlabeled_extractor() {
   static FeatureExtractor extractor = train_extractor(
-      cpu(), {part(strokes().train, numbers(0, 2500), false), part(*strokes().test, numbers(0, 1000), false)},
+      cpu(), {part(strokes().train, index_range(0, 2500), false), part(*strokes().test, index_range(0, 1000), false)},
       {.epochs = 1, .batch = 40});
   return extractor;
 }
 
-/// Every image the same noise process: nothing that a feature extractor has seen.
+/// Returns `count` images of uniform noise.
 inline Dataset noise(const Shape& shape, int64_t count) {
   auto pixels = std::make_shared<std::vector<uint8_t>>(shape.size() * count);
   HostRandom random(3, RandomStream::kSynthetic);
