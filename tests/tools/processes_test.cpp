@@ -191,7 +191,7 @@ TEST_F(WithoutMpi, MatchesSingleProcessAndLogsErrorsOnce) {
     const Outcome outcome = agon(3, std::string("train --quiet ") + arguments, "grpc");
     EXPECT_EQ(outcome.code, code) << outcome.err;
     EXPECT_NE(outcome.err.find(message), std::string::npos) << outcome.err;
-    EXPECT_EQ(outcome.err.find("agon: "), outcome.err.rfind("agon: ")) << "expected one message:  " << outcome.err;
+    EXPECT_EQ(outcome.err.find("agon: "), outcome.err.rfind("agon: ")) << "expected one message: " << outcome.err;
   }
 }
 
@@ -348,7 +348,7 @@ TEST_F(OverNccl, RequiresOneGpuPerRank) {
     EXPECT_EQ(outcome.code, 2) << outcome.err;
     EXPECT_NE(outcome.err.find("world.transport is \"nccl\", but "), std::string::npos) << outcome.err;
     EXPECT_NE(outcome.err.find(message), std::string::npos) << outcome.err;
-    EXPECT_EQ(outcome.err.find("agon: "), outcome.err.rfind("agon: ")) << "expected one message:  " << outcome.err;
+    EXPECT_EQ(outcome.err.find("agon: "), outcome.err.rfind("agon: ")) << "expected one message: " << outcome.err;
   }
 }
 
@@ -670,7 +670,7 @@ TEST_F(Processes, LaunchRejectsBadArguments) {
   }
   const Outcome crowded = run("agon launch --ranks 4 -- train md-gan-ring-mlp --set world.workers=2");
   EXPECT_EQ(crowded.code, 2) << crowded.err;
-  EXPECT_EQ(crowded.err.find("agon: 4 processes share this run"), 0u) << "no PMIx noise:  " << crowded.err;
+  EXPECT_EQ(crowded.err.find("agon: the run has 4 processes"), 0u) << "no PMIx noise: " << crowded.err;
   EXPECT_EQ(std::count(crowded.err.begin(), crowded.err.end(), '\n'), 1) << crowded.err;
   const Outcome shown = run("agon launch --ranks 3 --print -- train md-gan-ring-mlp");
   EXPECT_EQ(shown.code, 0) << shown.err;
