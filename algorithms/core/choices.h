@@ -35,11 +35,11 @@ inline constexpr Choice<LrSchedule::Kind> kLrScheduleChoices[] = {{"constant", L
                                                                   {"cosine", LrSchedule::Kind::kCosine}};
 
 /// Lists the values of discriminator.penalty.
-inline constexpr Choice<Penalty::At> kPenaltyChoices[] = {{"none", Penalty::At::kNowhere},
+inline constexpr Choice<Penalty::At> kPenaltyChoices[] = {{"none", Penalty::At::kNone},
                                                           {"r1", Penalty::At::kReal},
                                                           {"r2", Penalty::At::kGenerated},
                                                           {"r1r2", Penalty::At::kBoth},
-                                                          {"wgan-gp", Penalty::At::kBetween}};
+                                                          {"wgan-gp", Penalty::At::kInterpolated}};
 
 /// Lists the values of sim.kind.
 inline constexpr Choice<LinkSimulator::Kind> kSimChoices[] = {{"links", LinkSimulator::Kind::kLinks},

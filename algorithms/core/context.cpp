@@ -17,7 +17,7 @@ namespace {
 Penalty read_penalty(const Settings& settings, const Network& discriminator) {
   using At = Penalty::At;
   const At at = settings.choice("discriminator.penalty", kPenaltyChoices);
-  const bool gp = at == At::kBetween;
+  const bool gp = at == At::kInterpolated;
   const int64_t every = settings.integer("discriminator.penalty_every", 1, 1 << 30);
   const double weight = settings.number("discriminator.penalty_weight", 0, 1e9) * static_cast<double>(every);
   const Penalty penalty{.at = at, .weight = (gp ? 2 : 1) * weight, .target = gp ? 1. : 0., .every = every};

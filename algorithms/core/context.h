@@ -32,14 +32,14 @@ DataShape shape_of(const DataSource& data);
 struct Penalty {
   /// Lists the samples at which the penalty is evaluated: none, real (R1), generated (R2), both, or interpolates
   /// (WGAN-GP).
-  enum class At { kNowhere, kReal, kGenerated, kBoth, kBetween };
-  At at = At::kNowhere;
+  enum class At { kNone, kReal, kGenerated, kBoth, kInterpolated };
+  At at = At::kNone;
   double weight = 0;  ///< includes the factor `every` (lazy regularization)
   double target = 0;  ///< gradient norm at which the penalty is zero
   int64_t every = 1;  ///< iterations between applications
 
   /// Returns whether there is a penalty.
-  explicit operator bool() const { return at != At::kNowhere; }
+  explicit operator bool() const { return at != At::kNone; }
 };
 
 /// Holds the networks, the loss and the hyperparameters that all algorithms share.
@@ -82,8 +82,8 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
 /// worker.
 void check_site_shards(const Settings& settings, const GanConfig& gan, const Sites& sites);
 
-/// Limits the optimizer steps per network and iteration: each step needs its own random keys, and a key can encode 2^16
-/// / Network::kMaxLayers of them.
+/// Limits the optimizer steps per network and iteration, because each needs its own random keys. A key has room for
+/// 2^16 / Network::kMaxLayers steps.
 inline constexpr int64_t kMaxSteps = 250;
 
 /// Says where a model lives: one replica on the server, or one on each worker.

@@ -68,7 +68,7 @@ void Discriminators::penalize(int64_t l) {
   const Penalty& penalty = context_.gan().penalty;
   const Batch both = active_slice(input_), real = both.rows(0, batch_), fake = both.rows(batch_, batch_);
   Batch at = penalty.at == Penalty::At::kReal ? real : penalty.at == Penalty::At::kBoth ? both : fake;
-  if (penalty.at == Penalty::At::kBetween) {
+  if (penalty.at == Penalty::At::kInterpolated) {
     if (interpolates_.view().batch == 0)
       interpolates_ = TensorBuffer(context_.device(), model_.capacity(), batch_, context_.gan().sample());
     at.x = Batch{interpolates_.view(), {}}.replicas(0, model_.replicas()).x;
