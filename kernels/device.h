@@ -10,51 +10,69 @@
 
 namespace agon {
 
-/// Where networks run. Operations are queued in order and may run later; `download` and `synchronize` wait for them.
+/// Executes operations (kernels/ops.h) on the CPU or on a GPU. Operations are queued and run in order, possibly later;
+/// download() and synchronize() wait for them and throw their errors.
 class Device {
  public:
   virtual ~Device() = default;
 
-  virtual std::string name() const = 0;         ///< "cpu", "cuda:0"
-  virtual std::string description() const = 0;  ///< processor, threads, instruction set
-  /// True while all other processes of the run wait for this one: on the CPU it may then use their cores.
-  virtual void set_alone(bool alone) { (void)alone; }
+  /// Returns the name that open_device() accepts, such as "cpu" or "cuda:0".
+  virtual std::string name() const = 0;
+  /// Returns a human-readable description of the hardware.
+  virtual std::string description() const = 0;
+  /// Tells the device whether all other ranks are waiting for this one. The CPU then borrows their cores.
+  virtual void set_exclusive(bool /*exclusive*/) {}
 
-  /// Zeroed, 64-byte aligned memory. Throws Error(kRun) naming the bytes asked for when there is none.
+  /// Allocates zeroed, 64-byte aligned memory. Throws Error(kRun) with the requested size if memory is exhausted.
   virtual void* allocate(size_t bytes) = 0;
+  /// Frees memory from allocate(). Queued operations that use it still run correctly.
   virtual void release(void* memory) noexcept = 0;
 
+  /// Copies from the host to the device, after the queued operations. The source can be reused on return.
   virtual void upload(void* to, const void* from_host, size_t bytes) = 0;
+  /// Copies from the device to the host. Blocks until the queued operations have run.
   virtual void download(void* to_host, const void* from, size_t bytes) = 0;
-  virtual void copy(void* to, const void* from, size_t bytes) = 0;  ///< within the device, queued
-  /// True if operations can read host memory as it is, so that a dataset need not be copied.
+  /// Queues a copy within the device.
+  virtual void copy(void* to, const void* from, size_t bytes) = 0;
+  /// Returns true if operations can read host memory directly, so that a dataset need not be copied.
   virtual bool reads_host_memory() const { return false; }
+  /// Returns false if memory has no contents, as on PyTorch's "meta" device: uploads are discarded and downloads return
+  /// zeros, so callers can skip computing values on the host.
+  virtual bool holds_data() const { return true; }
 
-  virtual void flush() = 0;        ///< start what is queued
-  virtual void synchronize() = 0;  ///< start it, and wait until it has run
+  /// Submits the queued operations, without necessarily waiting for them.
+  virtual void flush() = 0;
+  /// Submits the queued operations and waits until they have run.
+  virtual void synchronize() = 0;
 
-  /// Bytes taken from the device's own memory, in use or kept for reuse, with work space and the libraries' share; 0
-  /// for a device that uses the process's memory.
+  /// Returns the bytes of device memory reserved, including cached blocks and workspaces (as
+  /// torch.cuda.memory_reserved). Returns 0 for a device that uses host memory.
   virtual size_t memory_bytes() const { return 0; }
 
+// Queues an operation; there is one overload for each struct in kernels/ops.h.
 #define AGON_DECLARE(Operation) virtual void run(const ops::Operation& operation) = 0;
   AGON_OPERATIONS(AGON_DECLARE)
 #undef AGON_DECLARE
 };
 
-/// Opens "cpu", "cuda" (the first GPU or, with several processes on a machine, the GPU of the local rank), "cuda:K", or
-/// "auto": the same GPU as "cuda" if it opens, else the CPU, with a warning that says why if there is an NVIDIA driver.
-/// `threads` is for the CPU; 0: this process's share of the cores. Throws Error(kUsage) saying what is missing.
+/// Opens a device by name. Throws Error(kUsage) if the name is invalid or the device is unavailable.
+///   "cpu"     uses `threads` threads; 0 divides the cores among the ranks on this machine
+///   "cuda"    the GPU of the local rank, or the first GPU without a launcher
+///   "cuda:K"  GPU number K
+///   "auto"    "cuda" if it opens, else "cpu", with a warning if an NVIDIA driver is installed
 std::shared_ptr<Device> open_device(const std::string& name, int threads = 0);
 
-/// What `open_device` could open on this machine, the CPU first; a kind without a device says why.
+/// Describes an entry of list_devices().
 struct DeviceInfo {
-  std::string name, description;
-  bool usable;
+  std::string name;         ///< as open_device() accepts it
+  std::string description;  ///< the hardware, or the reason why the device is unusable
+  bool usable;              ///< false for a backend without devices
 };
+
+/// Lists the devices of this machine, the CPU first. A backend without devices has one unusable entry.
 std::vector<DeviceInfo> list_devices();
 
-/// Numbers of a device on the host.
+/// Downloads `count` elements into a vector. Blocks until the queued operations have run.
 template <class T>
 std::vector<T> to_host(Device& device, const T* from, int64_t count) {
   std::vector<T> values(count);
@@ -62,11 +80,12 @@ std::vector<T> to_host(Device& device, const T* from, int64_t count) {
   return values;
 }
 
-/// Typed device memory that frees itself.
+/// Owns an array of T in device memory. Move-only.
 template <class T>
 class Buffer {
  public:
   Buffer() = default;
+  /// Allocates `count` zeroed elements. Throws Error(kRun) if memory is exhausted.
   Buffer(std::shared_ptr<Device> device, int64_t count)
       : device_(std::move(device)),
         data_(count > 0 ? static_cast<T*>(device_->allocate(static_cast<size_t>(count) * sizeof(T))) : nullptr),
@@ -82,11 +101,16 @@ class Buffer {
     if (data_) device_->release(data_);
   }
 
+  /// Returns the device address, or null for an empty buffer.
   T* data() const { return data_; }
+  /// Returns the number of elements.
   int64_t size() const { return count_; }
+  /// Returns true unless the buffer is empty.
   explicit operator bool() const { return data_ != nullptr; }
 
+  /// Uploads at most size() elements to the start of the buffer.
   void set(std::span<const T> host) { device_->upload(data_, host.data(), host.size_bytes()); }
+  /// Downloads all elements. Blocks until the queued operations have run.
   std::vector<T> host() const { return count_ > 0 ? to_host<T>(*device_, data_, count_) : std::vector<T>(); }
 
  private:

@@ -1,20 +1,17 @@
 #pragma once
 
-// Every operation a device must offer: one argument struct per operation, with the shapes in its comments.
+// The operations that every device implements, one argument struct each.
 //
 // Conventions
-//   R         replicas of a batched model; every operand is a Block: replica r starts `stride` elements after replica
-//   r-1,
-//             and stride 0 means that all replicas share one block.
-//   images    channels last, [R, B, H, W, C]; a fully connected layer sees [R, B, F].
-//   matrices  row-major.
-//   split     a network of one replica (a server's generator) may spread one operation over threads; a batched model of
-//   many
-//             does not. It follows from the network's logical role, never from where it runs, so that rounding does
-//             not depend on placement.
-// An operation whose output is the input of the next needs no synchronization: a device runs them in order.
-
-// Two operations are equal when all their fields are. Matrices are compared by content, not by address.
+//   replicas  An operation processes the R replicas of a batched model at once. Operands are StridedPtrs.
+//   layout    Images are channels last, [R, B, H, W, C]. Matrices are row-major, without padding between rows.
+//   optional  An operand marked "optional" may be null. Outputs are overwritten unless their comment says otherwise.
+//   split     Enables intra-op parallelism on the CPU. It is set for a single network, such as the server's generator,
+//             and not for a batched model of many. It depends on the network's logical role and never on where the
+//             network runs, so rounding is independent of placement.
+//   order     A device runs operations in order, so consecutive operations need no synchronization.
+//   equality  Operations are equal if all their fields are; the CUDA graph cache relies on this. Mixing matrices are
+//             compared by content, other operands by address.
 
 #include <compare>
 #include <cstdint>
@@ -30,583 +27,779 @@
 
 namespace agon {
 
+/// Points to one contiguous block of device memory per replica.
 template <class T>
 struct StridedPtr {
-  T* data = nullptr;
-  int64_t stride = 0;  ///< elements between replicas; 0: shared
+  T* data = nullptr;   ///< block of replica 0
+  int64_t stride = 0;  ///< elements between replicas; 0 broadcasts one block to all
 
+  /// Returns the block of a replica.
   AGON_DEVICE_INLINE T* at(int64_t replica) const { return data + replica * stride; }
+  /// Returns true unless the pointer is null.
   AGON_DEVICE_INLINE explicit operator bool() const { return data != nullptr; }
+  /// Converts to a read-only pointer.
   AGON_DEVICE_INLINE operator StridedPtr<const T>() const requires(!std::is_const_v<T>) { return {data, stride}; }
   bool operator==(const StridedPtr&) const = default;
 };
 
-/// A height and a width; of one number, both.
+/// Holds the height and width of a kernel or its padding. A single number converts to a square.
 struct Size2d {
-  int64_t height = 0, width = 0;
+  int64_t height = 0;  ///< pixels
+  int64_t width = 0;   ///< pixels
 
   Size2d() = default;
   AGON_DEVICE_INLINE Size2d(int64_t both) : height(both), width(both) {}
   AGON_DEVICE_INLINE Size2d(int64_t height, int64_t width) : height(height), width(width) {}
+  /// Returns height * width.
   AGON_DEVICE_INLINE int64_t area() const { return height * width; }
   auto operator<=>(const Size2d&) const = default;
 };
 
-/// How products of dense and convolution layers round their operands: not at all, to 10 bits of mantissa where the
-/// device has units for that (others compute in fp32), or to bfloat16. Sums and everything else are fp32.
-enum class Precision { kFp32, kTf32, kBf16 };
+/// Selects how GEMMs and convolutions round their operands. Accumulation and all other operations use fp32.
+enum class Precision {
+  kFp32,  ///< no rounding
+  kTf32,  ///< 10 mantissa bits on tensor cores; fp32 elsewhere
+  kBf16,  ///< bfloat16, round to nearest even
+};
+
+/// Selects an element-wise activation function (see kernels/common/formulas.h).
 enum class Activation { kNone, kRelu, kLeakyRelu, kTanh, kSigmoid, kElu };
 
-/// The key of random numbers: they are a pure function of (seed, stream, worker, iteration, draw, element).
+/// Identifies a sequence of counter-based random numbers. Each number is a pure function of (seed, stream, worker,
+/// iteration, draw, element); see kernels/common/philox.h.
 struct RandomKey {
-  uint64_t seed = 0;
-  uint32_t stream = 0;                  ///< what the numbers are for (see engine/random.h)
-  uint32_t draw = 0;                    ///< which draw of this stream within the iteration
-  const uint32_t* workers = nullptr;    ///< [R] worker number of each replica; null: replica number
-  const uint64_t* iteration = nullptr;  ///< device-resident iteration counter; null: 0
+  uint64_t seed = 0;                    ///< seed of the run
+  uint32_t stream = 0;                  ///< purpose of the numbers, such as latents or dropout; at most 255
+  uint32_t draw = 0;                    ///< index of the draw within this stream and iteration; at most 65534
+  const uint32_t* workers = nullptr;    ///< [R] worker id of each replica, on the device; null uses the replica index
+  const uint64_t* iteration = nullptr;  ///< iteration counter on the device; null means 0
   bool operator==(const RandomKey&) const = default;
 };
 
-/// What a product does to an element of its result before it writes it: y = f(y + bias).
+/// Describes the bias and activation that are fused into a GEMM or convolution: y <- f(y + bias).
 struct Epilogue {
-  StridedPtr<const float> bias;  ///< [R, columns of the result]; null: none
-  Activation activation = Activation::kNone;
-  float slope = 0.2f;  ///< of LeakyReLU below 0; alpha of ELU
+  StridedPtr<const float> bias;               ///< [R, output columns], optional
+  Activation activation = Activation::kNone;  ///< f
+  float slope = 0.2f;                         ///< negative slope of LeakyReLU, or alpha of ELU
+
+  /// Returns true unless the epilogue is the identity.
   explicit operator bool() const { return bias || activation != Activation::kNone; }
   bool operator==(const Epilogue&) const = default;
 };
 
 namespace ops {
 
-/// c[r] = f(a[r] * b[r] (+ c[r]) + bias[r]); op(a) is [m, k], op(b) is [k, n], c is [m, n]. A transposed operand is
-/// stored the other way round: a [k, m] when transpose_a, b [n, k] when transpose_b. Dense (no padding between rows).
+/// Computes a batched matrix product (GEMM): c = f(op(a) op(b) + bias), where op optionally transposes.
 struct Gemm {
-  int64_t replicas, m, n, k;
-  bool transpose_a = false, transpose_b = false;
-  StridedPtr<const float> a, b;
-  StridedPtr<float> c;
-  bool accumulate = false;
-  Precision precision = Precision::kFp32;
-  bool split = false;
-  Epilogue epilogue = {};
+  int64_t replicas;                        ///< R
+  int64_t m;                               ///< rows of c
+  int64_t n;                               ///< columns of c
+  int64_t k;                               ///< length of the reduction
+  bool transpose_a = false;                ///< op(a) = a^T
+  bool transpose_b = false;                ///< op(b) = b^T
+  StridedPtr<const float> a;               ///< [R, m, k], or [R, k, m] if transpose_a
+  StridedPtr<const float> b;               ///< [R, k, n], or [R, n, k] if transpose_b
+  StridedPtr<float> c;                     ///< [R, m, n] output
+  bool accumulate = false;                 ///< adds the previous c before the epilogue
+  Precision precision = Precision::kFp32;  ///< rounding of the operands
+  bool split = false;                      ///< intra-op parallelism
+  Epilogue epilogue = {};                  ///< bias [R, n] and activation f
   bool operator==(const Gemm&) const = default;
 };
 
-/// 2-D cross-correlation between an image side x [R, B, H, W, Cin] and a map side y [R, B, H', W', Cout], with
-/// w [R, Kh, Kw, Cin / groups, Cout], H' = (H + 2 pad - Kh) / stride + 1. Each of `groups` equal parts of the map's
-/// channels depends on the same part of the image's alone.
-///   kForward        y = f(x * w + bias)     (reads x, w; overwrites y)
-///   kInputGrad      x = f(y * w^T + bias)   (reads y, w; overwrites x): also the forward pass of a transposed one
-///   kWeightGrad     w = sum over B, H', W' of x (x) y   (reads x, y; overwrites w; has no epilogue)
+/// Computes a 2-D convolution (cross-correlation, as torch.nn.functional.conv2d) or one of its gradients.
+/// Throws Error(kRun) unless H' = (H + 2 pad - Kh) / stride + 1, and likewise for W'.
 struct Convolution {
-  enum class Direction { kForward, kInputGrad, kWeightGrad };
-  Direction direction;
-  int64_t replicas, batch;
-  int64_t height, width, in_channels;           // H, W, Cin
-  int64_t out_height, out_width, out_channels;  // H', W', Cout
-  Size2d kernel;
-  int64_t stride;
-  Size2d pad;
-  StridedPtr<float> x, w, y;
-  Precision precision = Precision::kFp32;
-  bool split = false;
-  Epilogue epilogue = {};
-  int64_t groups = 1;
+  /// Selects which of x, w and y is the output. The other two are inputs.
+  enum class Direction {
+    kForward,     ///< y = f(x * w + bias)
+    kInputGrad,   ///< x = f(y * w^T + bias); also the forward pass of a transposed convolution
+    kWeightGrad,  ///< w = sum over B, H', W' of the outer products of x and y; no epilogue
+  };
+  Direction direction;                     ///< pass to compute
+  int64_t replicas;                        ///< R
+  int64_t batch;                           ///< B
+  int64_t height;                          ///< H
+  int64_t width;                           ///< W
+  int64_t in_channels;                     ///< Cin
+  int64_t out_height;                      ///< H'
+  int64_t out_width;                       ///< W'
+  int64_t out_channels;                    ///< Cout
+  Size2d kernel;                           ///< Kh, Kw
+  int64_t stride;                          ///< pixels, along both axes
+  Size2d pad;                              ///< pixels of zero padding on each side
+  StridedPtr<float> x;                     ///< [R, B, H, W, Cin] image, or its gradient
+  StridedPtr<float> w;                     ///< [R, Kh, Kw, Cin / groups, Cout] weights, or their gradient
+  StridedPtr<float> y;                     ///< [R, B, H', W', Cout] feature map, or its gradient
+  Precision precision = Precision::kFp32;  ///< rounding of the operands
+  bool split = false;                      ///< intra-op parallelism
+  Epilogue epilogue = {};                  ///< bias [R, channels of the output] and activation f
+  int64_t groups = 1;                      ///< independent groups of channels; divides Cin and Cout
   bool operator==(const Convolution&) const = default;
 };
 
-/// An epilogue alone, in place over y [R, rows, cols]: for results of other operations than products.
+/// Applies an epilogue in place, y <- f(y + bias), where it cannot be fused into a GEMM or convolution.
 struct BiasActivation {
-  int64_t replicas, rows, cols;
-  StridedPtr<float> y;
-  Epilogue epilogue;
-  bool split = false;
+  int64_t replicas;     ///< R
+  int64_t rows;         ///< samples, or samples * H * W
+  int64_t cols;         ///< features or channels
+  StridedPtr<float> y;  ///< [R, rows, cols], updated in place
+  Epilogue epilogue;    ///< bias [R, cols] and activation f
+  bool split = false;   ///< intra-op parallelism
   bool operator==(const BiasActivation&) const = default;
 };
 
-/// dy <- dy * f'(y) in place; dbias [R, cols] (null: not wanted) is overwritten with the sum over rows, in row order.
+/// Backpropagates through an epilogue: dy <- dy f'(y), and dbias = the sum of the new dy over rows, in a fixed order.
 struct BiasActivationGrad {
-  int64_t replicas, rows, cols;
-  StridedPtr<float> dy;
-  StridedPtr<const float> y;  ///< the activation's output
-  StridedPtr<float> dbias;
-  Activation activation = Activation::kNone;
-  float slope = 0.2f;
-  bool split = false;
+  int64_t replicas;           ///< R
+  int64_t rows;               ///< samples, or samples * H * W
+  int64_t cols;               ///< features or channels
+  StridedPtr<float> dy;       ///< [R, rows, cols], updated in place
+  StridedPtr<const float> y;  ///< [R, rows, cols] output of the activation; optional with Activation::kNone
+  StridedPtr<float> dbias;    ///< [R, cols] output, optional
+  Activation activation = Activation::kNone;  ///< f
+  float slope = 0.2f;                         ///< negative slope of LeakyReLU, or alpha of ELU
+  bool split = false;                         ///< intra-op parallelism
   bool operator==(const BiasActivationGrad&) const = default;
 };
 
-/// Batch normalization over the rows of each group: x, y [R, groups, rows, cols] (rows = samples * H * W).
-/// gamma and beta may be null together: 1 and 0.
-///   training   statistics of the batch; running mean and variance <- (1 - momentum) * running + momentum * batch
-///              (unbiased variance, as PyTorch keeps it), updated by every group in turn
-///   otherwise  the running statistics
-/// saved [R, groups, 2, cols] receives mean and 1/sqrt(var + epsilon), for the backward pass.
+/// Applies batch normalization (Ioffe & Szegedy 2015) to each group of rows:
+///   y = gamma (x - mean) / sqrt(var + epsilon) + beta
+/// In training, mean and var are those of the group, and each group in turn updates the running statistics:
+///   running <- (1 - momentum) running + momentum batch    (with the unbiased variance, as in PyTorch)
 struct BatchNorm {
-  int64_t replicas, groups, rows, cols;
-  StridedPtr<const float> x;
-  StridedPtr<float> y;
-  StridedPtr<const float> gamma, beta;          // [R, cols]
-  StridedPtr<float> running_mean, running_var;  // [R, cols]
-  StridedPtr<float> saved;
-  float momentum = 0.1f, epsilon = 1e-5f;
-  bool training = true;
-  bool split = false;
+  int64_t replicas;                ///< R
+  int64_t groups;                  ///< sub-batches that are normalized separately
+  int64_t rows;                    ///< samples * H * W of one group
+  int64_t cols;                    ///< channels
+  StridedPtr<const float> x;       ///< [R, groups, rows, cols]
+  StridedPtr<float> y;             ///< [R, groups, rows, cols] output; may alias x
+  StridedPtr<const float> gamma;   ///< [R, cols], optional (default 1)
+  StridedPtr<const float> beta;    ///< [R, cols], null exactly if gamma is (default 0)
+  StridedPtr<float> running_mean;  ///< [R, cols], updated in training
+  StridedPtr<float> running_var;   ///< [R, cols], updated in training
+  StridedPtr<float> saved;  ///< [R, groups, 2, cols] output: mean, 1 / sqrt(var + epsilon); optional in evaluation
+  float momentum = 0.1f;    ///< weight of the batch statistics in the running ones
+  float epsilon = 1e-5f;    ///< added to the variance
+  bool training = true;     ///< false normalizes with the running statistics
+  bool split = false;       ///< intra-op parallelism
   bool operator==(const BatchNorm&) const = default;
 };
 
-/// Backward of BatchNorm in training mode. dx may be null, dgamma and dbeta may be null together; both are overwritten.
+/// Computes the gradients of BatchNorm in training mode. With h the normalized input and means over a group's rows:
+///   dbeta = sum dy,  dgamma = sum dy h,  dx = gamma (dy - mean(dy) - h mean(dy h)) / sqrt(var + epsilon)
 struct BatchNormGrad {
-  int64_t replicas, groups, rows, cols;
-  StridedPtr<const float> x, dy;
-  StridedPtr<const float> gamma, saved;
-  StridedPtr<float> dx, dgamma, dbeta;
-  bool split = false;
+  int64_t replicas;               ///< R
+  int64_t groups;                 ///< sub-batches that were normalized separately
+  int64_t rows;                   ///< samples * H * W of one group
+  int64_t cols;                   ///< channels
+  StridedPtr<const float> x;      ///< [R, groups, rows, cols] input of the forward pass
+  StridedPtr<const float> dy;     ///< [R, groups, rows, cols]
+  StridedPtr<const float> gamma;  ///< [R, cols], optional (default 1)
+  StridedPtr<const float> saved;  ///< [R, groups, 2, cols] from the forward pass
+  StridedPtr<float> dx;           ///< [R, groups, rows, cols] output, optional
+  StridedPtr<float> dgamma;       ///< [R, cols] output, optional
+  StridedPtr<float> dbeta;        ///< [R, cols] output, null exactly if dgamma is
+  bool split = false;             ///< intra-op parallelism
   bool operator==(const BatchNormGrad&) const = default;
 };
 
-/// Layer normalization of each row: x, y [R, rows, cols]; saved [R, rows, 2] mean and 1/sqrt(var + epsilon).
+/// Applies layer normalization (Ba et al. 2016) to each row: y = gamma (x - mean) / sqrt(var + epsilon) + beta.
 struct LayerNorm {
-  int64_t replicas, rows, cols;
-  StridedPtr<const float> x;
-  StridedPtr<float> y;
-  StridedPtr<const float> gamma, beta;  // [R, cols]
-  StridedPtr<float> saved;
-  float epsilon = 1e-5f;
-  bool split = false;
+  int64_t replicas;               ///< R
+  int64_t rows;                   ///< vectors that are normalized separately
+  int64_t cols;                   ///< features
+  StridedPtr<const float> x;      ///< [R, rows, cols]
+  StridedPtr<float> y;            ///< [R, rows, cols] output
+  StridedPtr<const float> gamma;  ///< [R, cols]
+  StridedPtr<const float> beta;   ///< [R, cols]
+  StridedPtr<float> saved;        ///< [R, rows, 2] output: mean, 1 / sqrt(var + epsilon)
+  float epsilon = 1e-5f;          ///< added to the variance
+  bool split = false;             ///< intra-op parallelism
   bool operator==(const LayerNorm&) const = default;
 };
+
+/// Computes the gradients of LayerNorm. With h the normalized input, dh = gamma dy and means over a row:
+///   dbeta = sum dy,  dgamma = sum dy h,  dx = (dh - mean(dh) - h mean(dh h)) / sqrt(var + epsilon)
 struct LayerNormGrad {
-  int64_t replicas, rows, cols;
-  StridedPtr<const float> x, dy, gamma, saved;
-  StridedPtr<float> dx, dgamma, dbeta;
-  bool split = false;
+  int64_t replicas;               ///< R
+  int64_t rows;                   ///< vectors that were normalized separately
+  int64_t cols;                   ///< features
+  StridedPtr<const float> x;      ///< [R, rows, cols] input of the forward pass
+  StridedPtr<const float> dy;     ///< [R, rows, cols]
+  StridedPtr<const float> gamma;  ///< [R, cols]
+  StridedPtr<const float> saved;  ///< [R, rows, 2] from the forward pass
+  StridedPtr<float> dx;           ///< [R, rows, cols] output, optional
+  StridedPtr<float> dgamma;       ///< [R, cols] output, optional
+  StridedPtr<float> dbeta;        ///< [R, cols] output, null exactly if dgamma is
+  bool split = false;             ///< intra-op parallelism
   bool operator==(const LayerNormGrad&) const = default;
 };
 
-/// y = x * mask / (1 - rate), the mask a function of the key alone, so the backward pass is the same operation on dy.
+/// Applies inverted dropout (Srivastava et al. 2014): y = x mask / (1 - rate). The mask depends only on the key, so the
+/// backward pass is the same operation applied to dy.
 struct Dropout {
-  int64_t replicas, count;  // elements per replica
-  StridedPtr<const float> x;
-  StridedPtr<float> y;  ///< may be x
-  float rate;
-  RandomKey key;
-  bool split = false;
+  int64_t replicas;           ///< R
+  int64_t count;              ///< elements per replica
+  StridedPtr<const float> x;  ///< [R, count]
+  StridedPtr<float> y;        ///< [R, count] output; may alias x
+  float rate;                 ///< probability of zeroing an element, in [0, 1)
+  RandomKey key;              ///< determines the mask
+  bool split = false;         ///< intra-op parallelism
   bool operator==(const Dropout&) const = default;
 };
 
-/// Pooling of x [R, B, H, W, C] to y [R, B, H', W', C], H' = (H + 2 pad - K) / stride + 1 (windows clipped at the
-/// edges; an average counts only the elements inside).
+/// Applies 2-D max or average pooling. Padding is ignored, as with count_include_pad=False in PyTorch.
 struct Pool {
+  /// Selects the reduction over a window.
   enum class Kind { kMax, kAverage };
-  Kind kind;
-  int64_t replicas, batch, height, width, channels, out_height, out_width, kernel, stride, pad;
-  StridedPtr<const float> x;
-  StridedPtr<float> y;
-  bool split = false;
+  Kind kind;                  ///< reduction
+  int64_t replicas;           ///< R
+  int64_t batch;              ///< B
+  int64_t height;             ///< H
+  int64_t width;              ///< W
+  int64_t channels;           ///< C
+  int64_t out_height;         ///< H' = (H + 2 pad - kernel) / stride + 1
+  int64_t out_width;          ///< W', likewise
+  int64_t kernel;             ///< side of the window, in pixels
+  int64_t stride;             ///< pixels, along both axes
+  int64_t pad;                ///< pixels on each side
+  StridedPtr<const float> x;  ///< [R, B, H, W, C]
+  StridedPtr<float> y;        ///< [R, B, H', W', C] output
+  bool split = false;         ///< intra-op parallelism
   bool operator==(const Pool&) const = default;
 };
-/// dx is overwritten. A maximum passes its gradient to the first element that attains it.
+
+/// Computes the input gradient of Pool. With ties, max pooling routes the gradient to the first maximum of the window.
 struct PoolGrad {
-  Pool::Kind kind;
-  int64_t replicas, batch, height, width, channels, out_height, out_width, kernel, stride, pad;
-  StridedPtr<const float> x, y, dy;
-  StridedPtr<float> dx;
-  bool split = false;
+  Pool::Kind kind;             ///< reduction
+  int64_t replicas;            ///< R
+  int64_t batch;               ///< B
+  int64_t height;              ///< H
+  int64_t width;               ///< W
+  int64_t channels;            ///< C
+  int64_t out_height;          ///< H'
+  int64_t out_width;           ///< W'
+  int64_t kernel;              ///< side of the window, in pixels
+  int64_t stride;              ///< pixels, along both axes
+  int64_t pad;                 ///< pixels on each side
+  StridedPtr<const float> x;   ///< [R, B, H, W, C] input of the forward pass
+  StridedPtr<const float> y;   ///< [R, B, H', W', C] output of the forward pass
+  StridedPtr<const float> dy;  ///< [R, B, H', W', C]
+  StridedPtr<float> dx;        ///< [R, B, H, W, C] output
+  bool split = false;          ///< intra-op parallelism
   bool operator==(const PoolGrad&) const = default;
 };
 
-/// Nearest-neighbor upsampling of x [R, B, H, W, C] to y [R, B, H f, W f, C].
+/// Upsamples images by nearest-neighbor interpolation: y[i, j] = x[i / f, j / f].
 struct Upsample {
-  int64_t replicas, batch, height, width, channels, factor;
-  StridedPtr<const float> x;
-  StridedPtr<float> y;
-  bool split = false;
+  int64_t replicas;           ///< R
+  int64_t batch;              ///< B
+  int64_t height;             ///< H
+  int64_t width;              ///< W
+  int64_t channels;           ///< C
+  int64_t factor;             ///< f
+  StridedPtr<const float> x;  ///< [R, B, H, W, C]
+  StridedPtr<float> y;        ///< [R, B, H f, W f, C] output
+  bool split = false;         ///< intra-op parallelism
   bool operator==(const Upsample&) const = default;
 };
-/// dx [R, B, H, W, C] = sums of dy over each f x f block.
+
+/// Computes the input gradient of Upsample: dx is the sum of dy over each f x f block.
 struct UpsampleGrad {
-  int64_t replicas, batch, height, width, channels, factor;
-  StridedPtr<const float> dy;
-  StridedPtr<float> dx;
-  bool split = false;
+  int64_t replicas;            ///< R
+  int64_t batch;               ///< B
+  int64_t height;              ///< H
+  int64_t width;               ///< W
+  int64_t channels;            ///< C
+  int64_t factor;              ///< f
+  StridedPtr<const float> dy;  ///< [R, B, H f, W f, C]
+  StridedPtr<float> dx;        ///< [R, B, H, W, C] output
+  bool split = false;          ///< intra-op parallelism
   bool operator==(const UpsampleGrad&) const = default;
 };
 
-/// y[r, b, j, i] = x[r, b, i, j]: between channels-last images and the flat feature order of PyTorch (channels first).
+/// Transposes the last two axes: y[r, b, j, i] = x[r, b, i, j]. Converts between channels-last images and PyTorch's
+/// channels-first order of flattened features.
 struct Transpose {
-  int64_t replicas, batch, rows, cols;  // x [R, B, rows, cols]
-  StridedPtr<const float> x;
-  StridedPtr<float> y;
-  bool split = false;
+  int64_t replicas;           ///< R
+  int64_t batch;              ///< B
+  int64_t rows;               ///< rows of x
+  int64_t cols;               ///< columns of x
+  StridedPtr<const float> x;  ///< [R, B, rows, cols]
+  StridedPtr<float> y;        ///< [R, B, cols, rows] output
+  bool split = false;         ///< intra-op parallelism
   bool operator==(const Transpose&) const = default;
 };
 
-/// y[r, b, :] = table[label] * x[r, b, :] (+ shift[label]): a class label enters a network.
-/// table, shift [R, classes, cols]. Of images, `pixels` rows that follow each other have the same label.
+/// Conditions on a class label by multiplying with its embedding: y[b] = table[label] x[b] + shift[label],
+/// element-wise. A label outside 0 .. classes - 1 raises Error(kData), at the latest on the next synchronization.
 struct Embedding {
-  int64_t replicas, batch, cols, classes;
-  StridedPtr<const int32_t> labels;  // [R, B / pixels]
-  StridedPtr<const float> table;
-  StridedPtr<const float> x;
-  StridedPtr<float> y;
-  bool split = false;
-  int64_t pixels = 1;
-  StridedPtr<const float> shift = {};
+  int64_t replicas;                    ///< R
+  int64_t batch;                       ///< B = samples * pixels
+  int64_t cols;                        ///< features or channels
+  int64_t classes;                     ///< rows of the table
+  StridedPtr<const int32_t> labels;    ///< [R, B / pixels]
+  StridedPtr<const float> table;       ///< [R, classes, cols]
+  StridedPtr<const float> x;           ///< [R, B, cols]
+  StridedPtr<float> y;                 ///< [R, B, cols] output
+  bool split = false;                  ///< intra-op parallelism
+  int64_t pixels = 1;                  ///< consecutive rows that share a label
+  StridedPtr<const float> shift = {};  ///< [R, classes, cols], optional
   bool operator==(const Embedding&) const = default;
 };
-/// dtable is overwritten: dtable[label] = sum over the samples of that label, in order, of dy * x. So is dshift
-/// (null: not wanted), with the sum of dy. dx (null: not wanted) = dy * table[label].
+
+/// Computes the gradients of Embedding, with sums over the rows that have the label, in order:
+///   dtable[label] = sum dy x,  dshift[label] = sum dy,  dx = dy table[label]
 struct EmbeddingGrad {
-  int64_t replicas, batch, cols, classes;
-  StridedPtr<const int32_t> labels;
-  StridedPtr<const float> table, x, dy;
-  StridedPtr<float> dtable, dx;
-  bool split = false;
-  int64_t pixels = 1;
-  StridedPtr<float> dshift = {};
+  int64_t replicas;                  ///< R
+  int64_t batch;                     ///< B = samples * pixels
+  int64_t cols;                      ///< features or channels
+  int64_t classes;                   ///< rows of the table
+  StridedPtr<const int32_t> labels;  ///< [R, B / pixels]
+  StridedPtr<const float> table;     ///< [R, classes, cols]
+  StridedPtr<const float> x;         ///< [R, B, cols] input of the forward pass
+  StridedPtr<const float> dy;        ///< [R, B, cols]
+  StridedPtr<float> dtable;          ///< [R, classes, cols] output, optional
+  StridedPtr<float> dx;              ///< [R, B, cols] output, optional
+  bool split = false;                ///< intra-op parallelism
+  int64_t pixels = 1;                ///< consecutive rows that share a label
+  StridedPtr<float> dshift = {};     ///< [R, classes, cols] output, optional; requires dtable
   bool operator==(const EmbeddingGrad&) const = default;
 };
 
-/// A number for each sample from one for all and one for its class (Miyato & Koyama 2018), x [R, B, 1 + classes]:
-///   y[r, b] = x[r, b, 0] + x[r, b, 1 + label]
-/// Backwards, x is overwritten: these two get y[r, b], the others 0.
+/// Computes the logit of a projection discriminator (Miyato & Koyama 2018): y[b] = x[b, 0] + x[b, 1 + label].
+/// The backward pass overwrites x with the gradient: y[b] in these two columns and 0 in the others.
 struct Projection {
-  int64_t replicas, batch, classes;
-  StridedPtr<const int32_t> labels;  // [R, B]
-  StridedPtr<float> x, y;
-  bool backwards = false;
+  int64_t replicas;                  ///< R
+  int64_t batch;                     ///< B
+  int64_t classes;                   ///< number of classes
+  StridedPtr<const int32_t> labels;  ///< [R, B]
+  StridedPtr<float> x;               ///< [R, B, 1 + classes] unconditional logit, then one logit per class
+  StridedPtr<float> y;               ///< [R, B]
+  bool backwards = false;            ///< computes x from y instead of y from x
   bool operator==(const Projection&) const = default;
 };
 
-/// Mini-batch discrimination (Salimans et al. 2016, section 3.2), its pairwise part. m [R, G, B, kernels, dims] is the
-/// projection x T of every sample of a group; o_ik = sum over j != i in the group of exp(-|m_ik - m_jk|_1).
-/// y [R, G, B, features + kernels] = [x, o].
+/// Computes the pairwise part of minibatch discrimination (Salimans et al. 2016, section 3.2):
+///   y = concat(x, o),  o_ik = sum over j != i in the same group of exp(-|m_ik - m_jk|_1)
 struct MinibatchDiscrimination {
-  int64_t replicas, groups, batch, features, kernels, dims;
-  StridedPtr<const float> x, m;
-  StridedPtr<float> y;
-  bool split = false;
+  int64_t replicas;           ///< R
+  int64_t groups;             ///< G, sub-batches that do not interact
+  int64_t batch;              ///< B, samples per group
+  int64_t features;           ///< input features
+  int64_t kernels;            ///< appended features
+  int64_t dims;               ///< length of each m_ik
+  StridedPtr<const float> x;  ///< [R, G, B, features]
+  StridedPtr<const float> m;  ///< [R, G, B, kernels, dims], the projection x T
+  StridedPtr<float> y;        ///< [R, G, B, features + kernels] output
+  bool split = false;         ///< intra-op parallelism
   bool operator==(const MinibatchDiscrimination&) const = default;
 };
-/// dm is overwritten; dx (null: not wanted) is overwritten with the first `features` columns of dy.
+
+/// Computes the gradients of MinibatchDiscrimination. With do the last `kernels` columns of dy:
+///   dm_ikd = -sum over j of (do_ik + do_jk) exp(-|m_ik - m_jk|_1) sign(m_ikd - m_jkd)
 struct MinibatchDiscriminationGrad {
-  int64_t replicas, groups, batch, features, kernels, dims;
-  StridedPtr<const float> m, y, dy;
-  StridedPtr<float> dm, dx;
-  bool split = false;
+  int64_t replicas;            ///< R
+  int64_t groups;              ///< G, sub-batches that do not interact
+  int64_t batch;               ///< B, samples per group
+  int64_t features;            ///< input features
+  int64_t kernels;             ///< appended features
+  int64_t dims;                ///< length of each m_ik
+  StridedPtr<const float> m;   ///< [R, G, B, kernels, dims]
+  StridedPtr<const float> y;   ///< [R, G, B, features + kernels] output of the forward pass
+  StridedPtr<const float> dy;  ///< [R, G, B, features + kernels]
+  StridedPtr<float> dm;        ///< [R, G, B, kernels, dims] output
+  StridedPtr<float> dx;        ///< [R, G, B, features] output, optional: the first columns of dy
+  bool split = false;          ///< intra-op parallelism
   bool operator==(const MinibatchDiscriminationGrad&) const = default;
 };
 
-enum class GanLossKind { kNonSaturating, kMinimax, kLeastSquares, kHinge, kWasserstein, kSquaredProbability };
-enum class GanRole { kReal, kFake, kGenerator };  ///< loss of D on real data, of D on generated data, or of G
-
-/// squares [R, rows] += the squared norm of each row's own gradient of a dense layer, x^T dy and dy for the bias:
-/// (|x|^2 + 1) |dy|^2. With in = 0 there is no x, and it is |dy|^2. Computed in double, where no square of a float
-/// underflows or overflows. The result is infinite if |x|^2 exceeds the range of float: such an x would amplify the
-/// rounding error of a denormal dy beyond the clipping bound.
+/// Accumulates the squared norms of a dense layer's per-sample gradients for DP-SGD, without materializing them
+/// (Goodfellow 2015): per_sample_sq_norm += (|x|^2 + bias) |dy|^2.
+/// Computes in double, where no square of a float underflows or overflows. The result is infinite if |x|^2 exceeds the
+/// range of float: such an x would amplify the rounding error of a denormal dy beyond the clipping bound.
 struct GradientNorms {
-  int64_t replicas, rows, in, out;
-  StridedPtr<const float> x, dy;  // [R, rows, in], [R, rows, out]
-  bool bias = true;
-  StridedPtr<float> squares;
+  int64_t replicas;                      ///< R
+  int64_t rows;                          ///< samples
+  int64_t in;                            ///< input features; with 0, x is not read and the bias term |dy|^2 remains
+  int64_t out;                           ///< output features
+  StridedPtr<const float> x;             ///< [R, rows, in]
+  StridedPtr<const float> dy;            ///< [R, rows, out]
+  bool bias = true;                      ///< includes the gradient of the bias
+  StridedPtr<float> per_sample_sq_norm;  ///< [R, rows], accumulated
   bool operator==(const GradientNorms&) const = default;
 };
 
-/// Value and gradient of a GAN loss on logits [R, B, 1 + classes]: column 0 is real/fake, the others are the class head
-/// of an ACGAN (classes 0: none), trained with softmax cross-entropy on `labels` [R, B].
-///   kMinimax        D: -log D(x), -log(1 - D(x))   G: log(1 - D(x))       (Goodfellow 2014; D = sigmoid(logit))
-///   kNonSaturating  D: the same                     G: -log D(x)
-///   kLeastSquares   D: (l - 1)^2 / 2, l^2 / 2        G: (l - 1)^2 / 2      (Mao 2017; l the logit)
-///   kSquaredProbability  D: (1 - D(x))^2, D(x)^2   G: (1 - D(x))^2        (Toutouh 2019)
-///   kHinge          D: max(0, 1 - l), max(0, 1 + l)  G: -l
-///   kWasserstein    D: -l, l                         G: -l
-/// With `rivals` [R, B, 1 + classes], l is the difference to the logit of a sample of the other kind (relativistic:
-/// Jolicoeur-Martineau 2018). D's loss of such a pair is counted half with each of the two.
-/// dlogits [R, B, 1 + classes] is overwritten with `scale` times the per-sample gradient (scale 1/B: gradient of the
-/// mean). loss [R] (null: not wanted) += the mean over B of the samples' losses, in order. With squares [R, B] (null:
-/// none), the squared norms of the samples' gradients, each sample's gradient is scaled down to a norm of at most
-/// `clip`; an infinite one counts nothing.
+/// Selects the adversarial loss. With l the logit and D = sigmoid(l), the losses on real data, on generated data and of
+/// the generator are:
+enum class GanLossKind {
+  kNonSaturating,       ///< -log D,  -log(1 - D),  -log D (Goodfellow et al. 2014)
+  kMinimax,             ///< -log D,  -log(1 - D),  log(1 - D) (Goodfellow et al. 2014)
+  kLeastSquares,        ///< (l - 1)^2 / 2,  l^2 / 2,  (l - 1)^2 / 2 (Mao et al. 2017)
+  kHinge,               ///< max(0, 1 - l),  max(0, 1 + l),  -l (Lim & Ye 2017)
+  kWasserstein,         ///< -l,  l,  -l (Arjovsky et al. 2017)
+  kSquaredProbability,  ///< (1 - D)^2,  D^2,  (1 - D)^2 (Toutouh et al. 2019)
+};
+
+/// Selects a term of the GAN objective.
+enum class GanRole {
+  kReal,       ///< discriminator's loss on real data
+  kFake,       ///< discriminator's loss on generated data
+  kGenerator,  ///< generator's loss
+};
+
+/// Computes a GAN loss and its gradient. Column 0 of the logits is the real/fake logit. The other columns are the
+/// auxiliary classifier of an ACGAN (Odena et al. 2017), which adds softmax cross-entropy.
+/// With `paired_logits` the loss is relativistic (Jolicoeur-Martineau 2018): l is the difference between the two logits
+/// of a real/fake pair, and each of the two samples contributes half of the discriminator's loss.
+/// A label outside 0 .. classes - 1 raises Error(kData), at the latest on the next synchronization.
 struct GanLoss {
-  GanLossKind kind;
-  GanRole role;
-  int64_t replicas, batch, classes;
-  StridedPtr<const float> logits;
-  StridedPtr<const int32_t> labels;
-  StridedPtr<float> dlogits;
-  StridedPtr<float> loss;
-  float scale = 1.f;
-  StridedPtr<const float> rivals = {};
-  StridedPtr<const float> squares = {};
-  float clip = 0.f;
+  GanLossKind kind;                            ///< adversarial loss
+  GanRole role;                                ///< term of the objective
+  int64_t replicas;                            ///< R
+  int64_t batch;                               ///< B
+  int64_t classes;                             ///< 0 without an auxiliary classifier
+  StridedPtr<const float> logits;              ///< [R, B, 1 + classes]
+  StridedPtr<const int32_t> labels;            ///< [R, B]; optional if classes is 0
+  StridedPtr<float> dlogits;                   ///< [R, B, 1 + classes] output: scale times the per-sample gradient
+  StridedPtr<float> loss;                      ///< [R], optional: the mean loss over B is added to it
+  float scale = 1.f;                           ///< 1 / B gives the gradient of the mean
+  StridedPtr<const float> paired_logits = {};  ///< [R, B, 1 + classes], optional
   bool operator==(const GanLoss&) const = default;
 };
 
-/// A penalty on a steep network: weight / 2 times the mean over B of (|g_b| - target)^2, g [R, B, cols] its gradient at
-/// each sample. slope [R, B, cols] is overwritten with the penalty's derivative with respect to g; value [R] += the
-/// penalty.
+/// Computes a gradient penalty and its derivative: weight / 2 * mean over B of (|g_b| - target)^2.
+/// Target 1 gives WGAN-GP (Gulrajani et al. 2017), and target 0 gives R1 and R2 (Mescheder et al. 2018).
 struct GradientPenalty {
-  int64_t replicas, batch, cols;
-  StridedPtr<const float> g;
-  StridedPtr<float> slope, value;
-  float weight, target = 0.f;
+  int64_t replicas;           ///< R
+  int64_t batch;              ///< B
+  int64_t cols;               ///< elements per sample
+  StridedPtr<const float> g;  ///< [R, B, cols] the discriminator's input gradient at each sample
+  StridedPtr<float> dg;       ///< [R, B, cols] output: derivative of the penalty with respect to g
+  StridedPtr<float> value;    ///< [R], optional: the penalty is added to it
+  float weight;               ///< coefficient of the penalty
+  float target = 0.f;         ///< norm at which the penalty vanishes
   bool operator==(const GradientPenalty&) const = default;
 };
 
-/// y[r, b] = u x[r, b] + (1 - u) y[r, b], with a number u in [0, 1) for each sample b of `cols` values.
+/// Interpolates between two batches, as WGAN-GP does: y[b] <- u_b x[b] + (1 - u_b) y[b], with u_b uniform in [0, 1).
 struct Blend {
-  int64_t replicas, batch, cols;
-  StridedPtr<const float> x;
-  StridedPtr<float> y;
-  RandomKey key;
+  int64_t replicas;           ///< R
+  int64_t batch;              ///< B
+  int64_t cols;               ///< elements per sample
+  StridedPtr<const float> x;  ///< [R, B, cols]
+  StridedPtr<float> y;        ///< [R, B, cols], updated in place
+  RandomKey key;              ///< determines u
   bool operator==(const Blend&) const = default;
 };
 
-/// Softmax cross-entropy of logits [R, B, classes] with labels [R, B]; as GanLoss otherwise.
+/// Computes softmax cross-entropy, -log softmax(logits)[label], and its gradient. Checks labels as GanLoss does.
 struct SoftmaxLoss {
-  int64_t replicas, batch, classes;
-  StridedPtr<const float> logits;
-  StridedPtr<const int32_t> labels;
-  StridedPtr<float> dlogits;
-  StridedPtr<float> loss;
-  float scale = 1.f;
+  int64_t replicas;                  ///< R
+  int64_t batch;                     ///< B
+  int64_t classes;                   ///< number of classes
+  StridedPtr<const float> logits;    ///< [R, B, classes]
+  StridedPtr<const int32_t> labels;  ///< [R, B]
+  StridedPtr<float> dlogits;         ///< [R, B, classes] output: scale times the per-sample gradient
+  StridedPtr<float> loss;            ///< [R], optional: the mean loss over B is added to it
+  float scale = 1.f;                 ///< 1 / B gives the gradient of the mean
   bool operator==(const SoftmaxLoss&) const = default;
 };
 
-/// A step of power iteration: with `updates`, vector [R, count] becomes x / |x|. value [R] (null: not wanted) = <x,
-/// vector>.
+/// Completes a power iteration step of spectral normalization (Miyato et al. 2018):
+///   vector <- x / |x| if `updates`, then value = <x, vector>
 struct SingularVector {
-  int64_t replicas, count;
-  StridedPtr<const float> x;
-  StridedPtr<float> vector, value;
-  bool updates;
+  int64_t replicas;           ///< R
+  int64_t count;              ///< length of the vector
+  StridedPtr<const float> x;  ///< [R, count] the weight matrix times the other singular vector
+  StridedPtr<float> vector;   ///< [R, count] estimate of the singular vector
+  StridedPtr<float> value;    ///< [R] output, optional: estimate of the largest singular value
+  bool updates;               ///< false leaves `vector` unchanged
   bool operator==(const SingularVector&) const = default;
 };
 
-/// y[r, i] = x[r, i] / divisor[r]; x itself where the divisor is 0, as before the first step of a power iteration.
+/// Divides each replica by a scalar: y = x / divisor. A divisor of 0, as before the first power iteration, copies x.
 struct Divide {
-  int64_t replicas, count;
-  StridedPtr<const float> x, divisor;
-  StridedPtr<float> y;
+  int64_t replicas;                 ///< R
+  int64_t count;                    ///< elements per replica
+  StridedPtr<const float> x;        ///< [R, count]
+  StridedPtr<const float> divisor;  ///< [R]
+  StridedPtr<float> y;              ///< [R, count] output
   bool operator==(const Divide&) const = default;
 };
 
-/// The gradient g [R, rows, cols] with respect to y = w / sigma becomes that with respect to w, sigma = v^T w u:
-/// g <- (g - <g, y> v u^T) / sigma. u [R, cols], v [R, rows], sigma [R].
+/// Backpropagates through spectral normalization y = w / sigma, sigma = v^T w u (Miyato et al. 2018):
+///   g <- (g - <g, y> v u^T) / sigma
 struct SpectralGrad {
-  int64_t replicas, rows, cols;
-  StridedPtr<float> g;
-  StridedPtr<const float> y, u, v, sigma;
+  int64_t replicas;               ///< R
+  int64_t rows;                   ///< rows of w
+  int64_t cols;                   ///< columns of w
+  StridedPtr<float> g;            ///< [R, rows, cols] gradient with respect to y on entry, to w on exit
+  StridedPtr<const float> y;      ///< [R, rows, cols] normalized weights
+  StridedPtr<const float> u;      ///< [R, cols] singular vector
+  StridedPtr<const float> v;      ///< [R, rows] singular vector
+  StridedPtr<const float> sigma;  ///< [R] largest singular value
   bool operator==(const SpectralGrad&) const = default;
 };
 
-/// Differentiable augmentation of images (Zhao et al. 2020), x [R, B, H, W, C] -> y: brightness, saturation and
-/// contrast change by up to `color` times the paper's range, the image moves by up to a share `translation` of its
-/// sides, and a hole with a share `cutout` of its sides becomes 0. What happens to a sample is a function of the key. y
-/// = A x + a:
-///   kForward  that;   kLinear  A x alone;   kBackward  A^T x
+/// Applies differentiable augmentation (DiffAugment, Zhao et al. 2020): color jitter, translation and cutout. For a
+/// given key, each sample undergoes an affine map x -> A x + a.
 struct Augment {
-  enum class Direction { kForward, kLinear, kBackward };
-  Direction direction;
-  int64_t replicas, batch, height, width, channels;
-  float color, translation, cutout;
-  StridedPtr<const float> x;
-  StridedPtr<float> y;
-  RandomKey key;
+  /// Selects the part of the map to apply.
+  enum class Direction {
+    kForward,   ///< y = A x + a
+    kLinear,    ///< y = A x, the Jacobian-vector product
+    kBackward,  ///< y = A^T x, the input gradient
+  };
+  Direction direction;        ///< pass to compute
+  int64_t replicas;           ///< R
+  int64_t batch;              ///< B
+  int64_t height;             ///< H
+  int64_t width;              ///< W
+  int64_t channels;           ///< C
+  float color;                ///< strength of brightness, saturation and contrast jitter; 1 is the paper's range
+  float translation;          ///< maximum shift, as a fraction of the image side
+  float cutout;               ///< side of the zeroed rectangle, as a fraction of the image side
+  StridedPtr<const float> x;  ///< [R, B, H, W, C]
+  StridedPtr<float> y;        ///< [R, B, H, W, C] output
+  RandomKey key;              ///< determines A and a
   bool operator==(const Augment&) const = default;
 };
 
-/// How an optimizer changes weights w with their gradient g, in place:
-///   kAdam     m <- beta1 m + (1 - beta1) g; v <- beta2 v + (1 - beta2) g^2;
-///             w <- w - rate m / (1 - beta1^t) / (sqrt(v / (1 - beta2^t)) + epsilon)    (Kingma & Ba 2014)
-///   kSgd      m <- beta1 m + g; w <- w - rate m    (PyTorch's; without momentum beta1 is 0 and m null)
-///   kRmsProp  v <- beta2 v + (1 - beta2) g^2; w <- w - rate g / (sqrt(v) + epsilon)
-/// and then, with clip > 0, w <- min(max(w, -clip), clip), the weight clipping of WGAN.
-/// g is scale times the gradient that the operation says, to which with noise > 0 normal numbers are added first.
+/// Describes an optimizer's update rule and state, for Step and DenseStep. With g = scale * gradient:
+///   kAdam     m <- beta1 m + (1 - beta1) g;  v <- beta2 v + (1 - beta2) g^2;
+///             w <- w - lr m / (1 - beta1^t) / (sqrt(v / (1 - beta2^t)) + epsilon)    (Kingma & Ba 2014)
+///   kSgd      m <- beta1 m + g;  w <- w - lr m    (as torch.optim.SGD)
+///   kRmsProp  v <- beta2 v + (1 - beta2) g^2;  w <- w - lr g / (sqrt(v) + epsilon)
 struct Optimizer {
+  /// Selects the update rule.
   enum class Kind { kAdam, kSgd, kRmsProp };
-  Kind kind = Kind::kAdam;
-  StridedPtr<float> w, m, v;              // [R, count]
-  StridedPtr<const float> learning_rate;  // [R]
-  StridedPtr<const int32_t> steps;        // [R], t: the number of this step, from 1 on (see Count)
-  float beta1 = 0.9f, beta2 = 0.999f, epsilon = 1e-8f, scale = 1.f, clip = 0.f;
-  float noise = 0.f;  ///< standard deviation of the numbers that are drawn with `key`: number first + i for weight i
-  RandomKey key = {};
-  int64_t first = 0;
+  Kind kind = Kind::kAdam;                ///< update rule
+  StridedPtr<float> w;                    ///< [R, count] weights, updated in place
+  StridedPtr<float> m;                    ///< [R, count] first moment; null for RMSProp and for SGD without momentum
+  StridedPtr<float> v;                    ///< [R, count] second moment; null for SGD
+  StridedPtr<const float> learning_rate;  ///< [R] lr
+  StridedPtr<const int32_t> steps;        ///< [R] t, the number of this step, starting at 1 (see Count)
+  float beta1 = 0.9f;                     ///< decay of m, or SGD's momentum
+  float beta2 = 0.999f;                   ///< decay of v
+  float epsilon = 1e-8f;                  ///< added to the denominator
+  float scale = 1.f;                      ///< multiplies the gradient
+  float clip = 0.f;                       ///< if positive, clamps w to [-clip, clip] afterwards (WGAN weight clipping)
 
-  /// The same for the weights from number `begin` on.
+  /// Returns the optimizer for the weights from index `begin` on.
   Optimizer from(int64_t begin) const {
     Optimizer rest = *this;
     for (StridedPtr<float>* all : {&rest.w, &rest.m, &rest.v})
       if (*all) all->data += begin;
-    rest.first += begin;
     return rest;
   }
   bool operator==(const Optimizer&) const = default;
 };
-/// One step with gradients g [R, count].
+
+/// Performs one optimizer step with gradients that are in memory.
 struct Step {
-  int64_t replicas, count;
-  StridedPtr<const float> g;
-  Optimizer optimizer;
-  bool split = false;
+  int64_t replicas;           ///< R
+  int64_t count;              ///< weights per replica
+  StridedPtr<const float> g;  ///< [R, count] gradients
+  Optimizer optimizer;        ///< update rule, weights and state
+  bool split = false;         ///< intra-op parallelism
   bool operator==(const Step&) const = default;
 };
-/// One step of a dense layer's weights w [R, in, out], whose gradient x^T dy, with x [R, rows, in] and dy [R, rows,
-/// out], does not pass through memory. With less than 256 rows it has the bits of Gemm and Step. With dbias [R, out]
-/// (null: none) the step also changes the `out` weights that follow w, whose gradient that is.
+
+/// Fuses a dense layer's weight gradient x^T dy with the optimizer step, so that the gradient is never materialized.
+/// With fewer than 256 rows, the result is bitwise identical to Gemm followed by Step.
 struct DenseStep {
-  int64_t replicas, rows, in, out;
-  StridedPtr<const float> x, dy, dbias;
-  Optimizer optimizer;
-  Precision precision = Precision::kFp32;
-  bool split = false;
+  int64_t replicas;                        ///< R
+  int64_t rows;                            ///< samples
+  int64_t in;                              ///< input features
+  int64_t out;                             ///< output features
+  StridedPtr<const float> x;               ///< [R, rows, in]
+  StridedPtr<const float> dy;              ///< [R, rows, out]
+  StridedPtr<const float> dbias;           ///< [R, out], optional: gradient of the biases, which are then updated too
+  Optimizer optimizer;                     ///< its w is [R, in, out], followed by the `out` biases
+  Precision precision = Precision::kFp32;  ///< rounding of the operands
+  bool split = false;                      ///< intra-op parallelism
   bool operator==(const DenseStep&) const = default;
 };
-/// n[r] += 1: begins a step, which may take several operations.
+
+/// Increments the optimizer's step counts. Runs once before each step, which may consist of several operations.
 struct Count {
-  int64_t replicas;
-  StridedPtr<int32_t> n;
+  int64_t replicas;       ///< R
+  StridedPtr<int32_t> n;  ///< [R], updated in place
   bool operator==(const Count&) const = default;
 };
 
-/// y[r, i] = value.
+/// Fills memory with a constant.
 struct Fill {
-  int64_t replicas, count;
-  StridedPtr<float> y;
-  float value = 0.f;
+  int64_t replicas;     ///< R
+  int64_t count;        ///< elements per replica
+  StridedPtr<float> y;  ///< [R, count] output
+  float value = 0.f;    ///< the constant
   bool operator==(const Fill&) const = default;
 };
 
-/// y[r, i] is drawn with the key from the normal distribution around 0.
+/// Samples from the normal distribution N(0, stddev^2).
 struct RandomFill {
-  int64_t replicas, count;
-  StridedPtr<float> y;
-  float stddev = 1.f;
-  RandomKey key;
+  int64_t replicas;     ///< R
+  int64_t count;        ///< elements per replica
+  StridedPtr<float> y;  ///< [R, count] output
+  float stddev = 1.f;   ///< standard deviation
+  RandomKey key;        ///< determines the samples
   bool operator==(const RandomFill&) const = default;
 };
-/// y[r, i] uniform in 0..classes-1.
+
+/// Samples labels uniformly from 0 .. classes - 1.
 struct RandomLabels {
-  int64_t replicas, count, classes;
-  StridedPtr<int32_t> y;
-  RandomKey key;
+  int64_t replicas;       ///< R
+  int64_t count;          ///< labels per replica
+  int64_t classes;        ///< number of classes
+  StridedPtr<int32_t> y;  ///< [R, count] output
+  RandomKey key;          ///< determines the labels
   bool operator==(const RandomLabels&) const = default;
 };
 
-/// A batch of real samples for each replica, read from data resident on the device.
-/// Worker n's shard is indices[begin[n] .. begin[n + 1]) (m of them). Its position runs on by `batch` per draw,
-/// position = (iteration * draws + draw) * batch + i; within each epoch (position / m) the shard is read in a fresh
-/// pseudo-random order, a bijection keyed by (seed, stream, worker, epoch), so every sample is seen once per epoch.
-/// With positions [R, B] (null: none) those are read instead.
-/// Images are U8 [count, C, H, W] -> x [R, B, H, W, C] = u8 * scale + shift; points are F32 [count, C, H, W], copied.
+/// Loads a batch of real samples for each replica from a dataset of N samples that is resident on the device.
+/// The shard of worker n is indices[begin[n] .. begin[n + 1]), of size m. Sample i of the batch has the position
+/// (iteration * draws + draw) * B + i and belongs to epoch position / m. Each epoch is shuffled by a permutation keyed
+/// by (seed, stream, worker, epoch), so it visits every sample once.
+/// An empty shard raises Error(kData), at the latest on the next synchronization.
 struct Gather {
-  int64_t replicas, batch, channels, height, width;
-  const uint8_t* images = nullptr;
-  const float* points = nullptr;
-  const int32_t* labels = nullptr;   ///< [count] or null
-  const int32_t* indices = nullptr;  ///< all shards, one after the other
-  const int64_t* begin = nullptr;    ///< [workers + 1]
-  float scale = 1.f, shift = 0.f;
-  uint32_t draws = 1;
-  RandomKey key;
-  StridedPtr<float> x;
-  StridedPtr<int32_t> y;  ///< [R, B] labels; null: not wanted
-  StridedPtr<const int32_t> positions = {};
+  int64_t replicas;                          ///< R
+  int64_t batch;                             ///< B
+  int64_t channels;                          ///< C
+  int64_t height;                            ///< H
+  int64_t width;                             ///< W
+  const uint8_t* images = nullptr;           ///< [N, C, H, W], converted as image * scale + shift
+  const float* points = nullptr;             ///< [N, C, H, W], copied unchanged; replaces `images`
+  const int32_t* labels = nullptr;           ///< [N], optional (default 0)
+  const int32_t* indices = nullptr;          ///< sample indices of all shards, concatenated
+  const int64_t* begin = nullptr;            ///< [workers + 1] offsets into `indices`
+  float scale = 1.f;                         ///< multiplies 8-bit pixels
+  float shift = 0.f;                         ///< added after scaling
+  uint32_t draws = 1;                        ///< batches per iteration
+  RandomKey key;                             ///< determines the workers, positions and shuffles
+  StridedPtr<float> x;                       ///< [R, B, H, W, C] output
+  StridedPtr<int32_t> y;                     ///< [R, B] output labels, optional
+  StridedPtr<const int32_t> positions = {};  ///< [R, B], optional: reads these positions of the shard, unshuffled
   bool operator==(const Gather&) const = default;
 };
 
-/// The mixing primitive: out[i] = sum over j of M[i][j] * in[j], rows in CSR form, terms in the order listed; `count`
-/// elements each. out may be in: the product is then formed block by block. A row with no entries leaves out[i] as it
-/// is.
+/// Applies a sparse mixing matrix M: out[i] = sum over j of M[i][j] in[j], with terms added in the order listed.
+/// A swap is a permutation matrix, FedAvg has equal rows, and gossip is sparse. An empty row leaves out[i] unchanged.
 struct Mix {
-  int64_t count;  // elements per row
-  StridedPtr<const float> in;
-  StridedPtr<float> out;
+  int64_t count;               ///< elements per vector
+  StridedPtr<const float> in;  ///< [columns of M, count]
+  StridedPtr<float> out;       ///< [rows of M, count] output; may alias `in`
+
+  /// Holds a sparse matrix in CSR format, on the host.
   struct Rows {
-    std::vector<int64_t> begin;   // [rows + 1]
-    std::vector<int64_t> column;  // [entries]
-    std::vector<float> weight;    // [entries]
+    std::vector<int64_t> begin;   ///< [rows + 1] offsets into `column` and `weight`
+    std::vector<int64_t> column;  ///< [entries]
+    std::vector<float> weight;    ///< [entries]
+
+    /// Returns the number of rows.
     int64_t rows() const { return static_cast<int64_t>(begin.size()) - 1; }
     bool operator==(const Rows&) const = default;
   };
-  std::shared_ptr<const Rows> matrix;
+  std::shared_ptr<const Rows> matrix;  ///< M
+
   bool operator==(const Mix& other) const {
     return count == other.count && in == other.in && out == other.out &&
            (matrix == other.matrix || *matrix == *other.matrix);
   }
 };
-/// The same for labels and other integers; every row selects one column.
+
+/// Copies vectors of integers, such as labels, between replicas: Mix for a matrix that selects one column per row.
 struct Select {
-  int64_t count;
-  StridedPtr<const int32_t> in;
-  StridedPtr<int32_t> out;
-  std::shared_ptr<const Mix::Rows> matrix;
+  int64_t count;                            ///< elements per vector
+  StridedPtr<const int32_t> in;             ///< [columns of M, count]
+  StridedPtr<int32_t> out;                  ///< [rows of M, count] output; may alias `in`
+  std::shared_ptr<const Mix::Rows> matrix;  ///< M; each row is empty or has one entry of weight 1
+
   bool operator==(const Select& other) const {
     return count == other.count && in == other.in && out == other.out &&
            (matrix == other.matrix || *matrix == *other.matrix);
   }
 };
 
-/// Mixing that tolerates liars: out[i] = (sum of row i's weights) times a robust average of its columns, element by
-/// element except with kKrum; `count` elements each. NaN counts as the largest value. A row with no entries leaves
-/// out[i] as it is.
-///   kMedian        the middle value, or the mean of the middle two
-///   kTrimmedMean   the mean without the `tolerate` smallest and largest values (fewer where a row is too short)
-///   kKrum          the column whose n - tolerate - 2 nearest others (at least one) are nearest in squared
-///                  distance; of equal ones the first (Blanchard et al. 2017)
+/// Performs Byzantine-robust aggregation: out[i] is the sum of row i's weights times a robust average of the n vectors
+/// that the row refers to. NaN counts as the largest value. An empty row leaves out[i] unchanged.
 struct RobustMix {
-  enum class Rule { kMedian, kTrimmedMean, kKrum };
-  Rule rule;
-  int64_t count;
-  StridedPtr<const float> in;
-  StridedPtr<float> out;
-  std::shared_ptr<const Mix::Rows> matrix;
-  int64_t tolerate = 0;
+  /// Selects the aggregation rule.
+  enum class Rule {
+    /// Coordinate-wise median (Yin et al. 2018); the mean of the middle two for even n.
+    kMedian,
+    /// Coordinate-wise mean without the min(f, (n - 1) / 2) smallest and largest values (Yin et al. 2018).
+    kTrimmedMean,
+    /// The vector with the smallest sum of squared distances to its max(1, n - f - 2) nearest neighbors; the first one
+    /// on ties (Blanchard et al. 2017).
+    kKrum,
+  };
+  Rule rule;                                ///< aggregation rule
+  int64_t count;                            ///< elements per vector
+  StridedPtr<const float> in;               ///< [columns of M, count]
+  StridedPtr<float> out;                    ///< [rows of M, count] output
+  std::shared_ptr<const Mix::Rows> matrix;  ///< M
+  int64_t tolerate = 0;                     ///< f, the number of Byzantine inputs to tolerate
+
   bool operator==(const RobustMix& other) const {
     return rule == other.rule && count == other.count && in == other.in && out == other.out &&
            tolerate == other.tolerate && (matrix == other.matrix || *matrix == *other.matrix);
   }
 };
 
-/// Replaces x [R, rows, cols] with the values that arrive when each row is sent in fewer bits.
-///   kBf16   every value rounded to bfloat16
-///   kBf16Stochastic  the same, but to either neighbor, the nearer the likelier: small changes arrive, too, on average.
-///           Values that bfloat16 has stay. Value i of a replica takes number first + i of the key, the same in all
-///   kInt8   every value rounded to the nearest multiple of (largest magnitude of the row) / 127
-///   kTopK   the `keep` values of largest magnitude, of equal ones the first; the others become 0
-/// With error [R, rows, cols] (null: not wanted) the row sent is x + error, and error becomes what was lost.
+/// Applies lossy compression in place, row by row: x <- decode(encode(x)).
+/// With error feedback (Seide et al. 2014), x + error is compressed instead and `error` becomes the residual.
 struct Compress {
-  enum class Codec { kBf16, kBf16Stochastic, kInt8, kTopK };
-  Codec codec;
-  int64_t replicas, rows, cols;
-  StridedPtr<float> x, error;
-  int64_t keep = 0;
-  RandomKey key = {};
-  int64_t first = 0;
+  /// Selects the compression scheme.
+  enum class Codec {
+    /// Rounds to the nearest bfloat16.
+    kBf16,
+    /// Uses stochastic rounding to bfloat16, which is unbiased, so small updates survive on average. Representable
+    /// values are unchanged. All replicas use the same random numbers, and `error` is ignored.
+    kBf16Stochastic,
+    /// Quantizes symmetrically to multiples of max |row| / 127.
+    kInt8,
+    /// Keeps the `keep` values of largest magnitude, the first ones on ties, and zeroes the rest.
+    kTopK,
+  };
+  Codec codec;              ///< compression scheme
+  int64_t replicas;         ///< R
+  int64_t rows;             ///< vectors that are compressed separately
+  int64_t cols;             ///< elements per vector
+  StridedPtr<float> x;      ///< [R, rows, cols], updated in place
+  StridedPtr<float> error;  ///< [R, rows, cols], optional, updated in place
+  int64_t keep = 0;         ///< k of kTopK
+  RandomKey key = {};       ///< determines the rounding of kBf16Stochastic
+  int64_t first = 0;        ///< element i of a replica uses random number first + i
   bool operator==(const Compress&) const = default;
 };
 
-/// y <- y * a + x * b, element-wise, for `count` elements of each of `rows` rows, which lie x_step and y_step apart.
+/// Computes y <- a y + b x element-wise, optionally over strided rows. With a = 0, y is not read.
 struct Axpby {
-  int64_t replicas, count;
-  StridedPtr<const float> x;
-  StridedPtr<float> y;
-  float a = 1.f, b = 1.f;
-  bool split = false;
-  int64_t rows = 1, x_step = 0, y_step = 0;
+  int64_t replicas;           ///< R
+  int64_t count;              ///< elements per row
+  StridedPtr<const float> x;  ///< [R, rows, count]
+  StridedPtr<float> y;        ///< [R, rows, count], updated in place
+  float a = 1.f;              ///< multiplies y
+  float b = 1.f;              ///< multiplies x
+  bool split = false;         ///< intra-op parallelism
+  int64_t rows = 1;           ///< rows per replica
+  int64_t x_step = 0;         ///< elements between rows of x
+  int64_t y_step = 0;         ///< elements between rows of y
   bool operator==(const Axpby&) const = default;
 };
 
-/// Advances a device-resident counter by one.
+/// Increments a counter on the device, such as RandomKey::iteration.
 struct Advance {
-  uint64_t* counter;
+  uint64_t* counter;  ///< [1], updated in place
   bool operator==(const Advance&) const = default;
 };
 
 }  // namespace ops
 
-/// The list of all operations; devices declare and define one `run` for each.
+/// Expands X(Name) for every operation. Devices use it to declare and define one `run` overload each.
 // clang-format off
 #define AGON_OPERATIONS(X) \
   X(Gemm) X(Convolution) X(BiasActivation) X(BiasActivationGrad) X(BatchNorm) X(BatchNormGrad) \

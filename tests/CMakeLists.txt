@@ -54,10 +54,10 @@ set_tests_properties(processes_test.more PROPERTIES TIMEOUT 900 COST 200 ENVIRON
 
 # The other GEMM and convolution algorithms, against the same references.
 foreach(device cuda-emulated cuda)
-  foreach(way cublas unfolded cudnn)
-    set(name matrix_kernels_test.${device}.${way})
+  foreach(algo cublas im2col cudnn)
+    set(name matrix_kernels_test.${device}.${algo})
     add_test(NAME ${name} COMMAND matrix_kernels_test --gtest_filter=*EqualsLoops*)
-    set_tests_properties(${name} PROPERTIES TIMEOUT 900 ENVIRONMENT "AGON_TEST_DEVICE=${device};AGON_CUDA_ALGO=${way}")
+    set_tests_properties(${name} PROPERTIES TIMEOUT 900 ENVIRONMENT "AGON_TEST_DEVICE=${device};AGON_CUDA_ALGO=${algo}")
   endforeach()
 endforeach()
 

@@ -5,11 +5,12 @@
 
 namespace agon {
 
-/// The upper half of a float; converted by rounding to nearest, ties to even.
+/// Holds the upper 16 bits of a float.
 struct Bfloat16 {
-  uint16_t bits;
+  uint16_t bits;  ///< sign, 8 exponent bits, 7 mantissa bits
 };
 
+/// Rounds to the nearest bfloat16, ties to even.
 inline Bfloat16 to_bfloat16(float value) {
   uint32_t bits;
   std::memcpy(&bits, &value, sizeof bits);
@@ -17,6 +18,7 @@ inline Bfloat16 to_bfloat16(float value) {
   return {static_cast<uint16_t>((bits + 0x7fff + (bits >> 16 & 1)) >> 16)};
 }
 
+/// Converts to float exactly.
 inline float to_float(Bfloat16 value) {
   const uint32_t bits = static_cast<uint32_t>(value.bits) << 16;
   float result;

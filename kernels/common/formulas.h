@@ -1,10 +1,9 @@
 #pragma once
 
-// The element-wise formulas: one source for every device.
+// Element-wise formulas, shared by all devices.
 //
-// They contain no branches and no calls to the C library, and every fused multiply-add is written out, so that a
-// compiler can vectorize any loop over them and a loop's vector body, its scalar tail and another thread's share of it
-// give the same bits.
+// They avoid branches and calls to the C library, and every fused multiply-add is explicit. Loops over them therefore
+// vectorize, and the vector body, the scalar tail and any split across threads give bitwise identical results.
 
 #include <bit>
 #include <cmath>
@@ -15,16 +14,22 @@
 
 namespace agon::formulas {
 
-AGON_DEVICE_INLINE float larger(float a, float b) { return a < b ? b : a; }  ///< a when a is NaN
+/// Returns the maximum; returns a if either is NaN.
+AGON_DEVICE_INLINE float larger(float a, float b) { return a < b ? b : a; }
+/// Returns the minimum; returns a if either is NaN.
 AGON_DEVICE_INLINE float smaller(float a, float b) { return b < a ? b : a; }
+/// Returns |x|.
 AGON_DEVICE_INLINE float absolute(float x) { return std::fabs(x); }
+/// Returns -1, 0 or 1.
 AGON_DEVICE_INLINE float sign(float x) { return (x > 0.f ? 1.f : 0.f) - (x < 0.f ? 1.f : 0.f); }
 
-/// exp(x) = 2^power (1 + rest): the parts from which exp and expm1 are put together. x in [-104, 89].
+/// Holds the range reduction exp(x) = 2^power (1 + rest), which exp and expm1 share.
 struct ExpParts {
-  int32_t power;
-  float rest;  ///< expm1 of the reduced argument, |reduced| <= ln(2) / 2
+  int32_t power;  ///< round(x / ln 2)
+  float rest;     ///< expm1 of the reduced argument, |reduced| <= ln(2) / 2
 };
+
+/// Performs the range reduction for x in [-104, 89].
 AGON_DEVICE_INLINE ExpParts exp_parts(float x) {
   constexpr float kRound = 12582912.f;  // 1.5 * 2^23: adding it leaves the rounded integer in the low bits
   const float shifted = std::fma(x, 1.44269504f, kRound);
@@ -39,23 +44,24 @@ AGON_DEVICE_INLINE ExpParts exp_parts(float x) {
   return {std::bit_cast<int32_t>(shifted) - std::bit_cast<int32_t>(kRound), std::fma(p, r * r, r)};
 }
 
-/// 2^n for -126 <= n <= 127.
+/// Returns 2^n for -126 <= n <= 127.
 AGON_DEVICE_INLINE float power_of_two(int32_t n) { return std::bit_cast<float>(static_cast<uint32_t>(n + 127) << 23); }
 
+/// Returns e^x.
 AGON_DEVICE_INLINE float exp(float x) {
   const ExpParts e = exp_parts(smaller(larger(x, -104.f), 89.f));
-  const int32_t half = e.power >> 1;  // two steps, so that 2^128 and the denormals are reached
+  const int32_t half = e.power >> 1;  // two factors, to reach both 2^128 and the denormals
   return (1.f + e.rest) * power_of_two(half) * power_of_two(e.power - half);
 }
 
-/// exp(x) - 1 without cancellation, for x <= 88.
+/// Returns exp(x) - 1 without cancellation, for x <= 88.
 AGON_DEVICE_INLINE float expm1(float x) {
   const ExpParts e = exp_parts(smaller(larger(x, -40.f), 88.f));
   const float scale = power_of_two(e.power);
   return std::fma(scale, e.rest, scale - 1.f);
 }
 
-/// Natural logarithm of a positive, normal number; NaN and infinity pass through.
+/// Returns the natural logarithm of a positive, normal number. NaN and infinity pass through.
 AGON_DEVICE_INLINE float log(float x) {
   constexpr int32_t kRootHalf = 0x3f3504f3;  // sqrt(1/2): the mantissa is taken from [sqrt(1/2), sqrt(2))
   const int32_t offset = std::bit_cast<int32_t>(x) - kRootHalf;
@@ -76,45 +82,53 @@ AGON_DEVICE_INLINE float log(float x) {
   return x < std::numeric_limits<float>::infinity() ? std::fma(n, 0.693359375f, y) : x;
 }
 
-/// log(1 + x) for x in [0, 1].
+/// Returns log(1 + x) for x in [0, 1].
 AGON_DEVICE_INLINE float log1p(float x) {
   const float u = 1.f + x;
-  return log(u) + (x - (u - 1.f)) / u;  // the second term gives back what rounding took from u
+  return log(u) + (x - (u - 1.f)) / u;  // the second term corrects the rounding error of u
 }
 
+/// Returns 1 / (1 + exp(-x)).
 AGON_DEVICE_INLINE float sigmoid(float x) { return 1.f / (1.f + exp(-x)); }
 
-/// log(1 + exp(x)), also for |x| of thousands.
+/// Returns log(1 + exp(x)) without overflow for large |x|.
 AGON_DEVICE_INLINE float softplus(float x) { return larger(x, 0.f) + log1p(exp(-absolute(x))); }
 
+/// Returns the hyperbolic tangent.
 AGON_DEVICE_INLINE float tanh(float x) {
   const float e = expm1(smaller(2.f * absolute(x), 40.f));
   return std::copysign(e / (e + 2.f), x);
 }
 
-// Activations: f(x), and f'(x) as a function of y = f(x).
+// Activation functors: operator() returns y = f(x), and derivative() returns f'(x) as a function of y.
 
+/// Computes x.
 struct Identity {
   AGON_DEVICE_INLINE float operator()(float x) const { return x; }
   AGON_DEVICE_INLINE float derivative(float) const { return 1.f; }
 };
+/// Computes max(x, 0).
 struct Relu {
   AGON_DEVICE_INLINE float operator()(float x) const { return x < 0.f ? 0.f : x; }
   AGON_DEVICE_INLINE float derivative(float y) const { return y > 0.f ? 1.f : 0.f; }
 };
+/// Computes x for x > 0, else slope * x.
 struct LeakyRelu {
   float slope;
   AGON_DEVICE_INLINE float operator()(float x) const { return x > 0.f ? x : slope * x; }
   AGON_DEVICE_INLINE float derivative(float y) const { return y > 0.f ? 1.f : slope; }
 };
+/// Computes tanh(x).
 struct Tanh {
   AGON_DEVICE_INLINE float operator()(float x) const { return tanh(x); }
   AGON_DEVICE_INLINE float derivative(float y) const { return std::fma(-y, y, 1.f); }
 };
+/// Computes 1 / (1 + exp(-x)).
 struct Sigmoid {
   AGON_DEVICE_INLINE float operator()(float x) const { return sigmoid(x); }
   AGON_DEVICE_INLINE float derivative(float y) const { return y * (1.f - y); }
 };
+/// Computes x for x > 0, else alpha (exp(x) - 1).
 struct Elu {
   float alpha;
   AGON_DEVICE_INLINE float operator()(float x) const { return x > 0.f ? x : alpha * expm1(smaller(x, 0.f)); }
@@ -140,7 +154,7 @@ void with_activation(Activation activation, float slope, Use use) {
   }
 }
 
-/// f(x), for a device that takes elements one by one.
+/// Returns f(x), dispatching per element; for GPU epilogues.
 AGON_DEVICE_INLINE float activate(Activation activation, float slope, float x) {
   switch (activation) {
     case Activation::kNone:
@@ -159,17 +173,21 @@ AGON_DEVICE_INLINE float activate(Activation activation, float slope, float x) {
   return x;
 }
 
-// Losses of one logit: the value and its derivative.
+// Losses.
 
-struct ValueAndSlope {
-  float value, slope;
+/// Holds a function's value and derivative at one point.
+struct ValueAndGrad {
+  float value;  ///< f(x)
+  float grad;   ///< f'(x)
 };
-/// -log sigmoid(l): "this logit should say real".
-AGON_DEVICE_INLINE ValueAndSlope minus_log_real(float l) { return {softplus(-l), -sigmoid(-l)}; }
-/// -log(1 - sigmoid(l)): "this logit should say generated".
-AGON_DEVICE_INLINE ValueAndSlope minus_log_fake(float l) { return {softplus(l), sigmoid(l)}; }
 
-AGON_DEVICE_INLINE ValueAndSlope gan_loss(ops::GanLossKind kind, ops::GanRole role, float l) {
+/// Returns -log sigmoid(l), the binary cross-entropy with target "real".
+AGON_DEVICE_INLINE ValueAndGrad minus_log_real(float l) { return {softplus(-l), -sigmoid(-l)}; }
+/// Returns -log(1 - sigmoid(l)), the binary cross-entropy with target "fake".
+AGON_DEVICE_INLINE ValueAndGrad minus_log_fake(float l) { return {softplus(l), sigmoid(l)}; }
+
+/// Returns the adversarial loss of the logit l (see ops::GanLossKind).
+AGON_DEVICE_INLINE ValueAndGrad gan_loss(ops::GanLossKind kind, ops::GanRole role, float l) {
   using ops::GanLossKind, ops::GanRole;
   const bool fake = role == GanRole::kFake, generator = role == GanRole::kGenerator;
   switch (kind) {
@@ -179,45 +197,42 @@ AGON_DEVICE_INLINE ValueAndSlope gan_loss(ops::GanLossKind kind, ops::GanRole ro
     case GanLossKind::kNonSaturating:
       return fake ? minus_log_fake(l) : minus_log_real(l);
     case GanLossKind::kLeastSquares: {
-      const float miss = fake ? l : l - 1.f;
-      return {0.5f * miss * miss, miss};
+      const float residual = fake ? l : l - 1.f;
+      return {0.5f * residual * residual, residual};
     }
     case GanLossKind::kSquaredProbability: {
-      const float D = sigmoid(l), miss = fake ? D : D - 1.f;
-      return {miss * miss, 2.f * miss * D * (1.f - D)};
+      const float D = sigmoid(l), residual = fake ? D : D - 1.f;
+      return {residual * residual, 2.f * residual * D * (1.f - D)};
     }
     case GanLossKind::kHinge:
       if (!generator) {
-        const float way = fake ? 1.f : -1.f;
-        const float miss = 1.f + way * l;
-        return {miss < 0.f ? 0.f : miss, miss <= 0.f ? 0.f : way};
+        const float direction = fake ? 1.f : -1.f;
+        const float residual = 1.f + direction * l;
+        return {residual < 0.f ? 0.f : residual, residual <= 0.f ? 0.f : direction};
       }
       [[fallthrough]];
     case GanLossKind::kWasserstein:
-      return fake ? ValueAndSlope{l, 1.f} : ValueAndSlope{-l, -1.f};
+      return fake ? ValueAndGrad{l, 1.f} : ValueAndGrad{-l, -1.f};
   }
   return {};
 }
 
-/// What a sample adds to the loss. One and its rival are a pair, which D's loss meets twice.
-AGON_DEVICE_INLINE float counted(const ops::GanLoss& op, float value) {
-  return op.rivals && op.role != ops::GanRole::kGenerator ? value / 2 : value;
+/// Returns a sample's contribution to the loss. A relativistic discriminator loss visits each pair twice, so it is
+/// halved.
+AGON_DEVICE_INLINE float pair_weighted(const ops::GanLoss& op, float value) {
+  return op.paired_logits && op.role != ops::GanRole::kGenerator ? value / 2 : value;
 }
 
-/// Of a sample whose gradient has this norm: the penalty, and what its derivative is times the gradient.
-AGON_DEVICE_INLINE ValueAndSlope gradient_penalty(const ops::GradientPenalty& op, double norm) {
-  const double over = norm - op.target, factor = op.target == 0.f ? 1 : norm > 0 ? over / norm : 0;
-  return {static_cast<float>(op.weight * over * over / 2),
+/// Returns the penalty of a sample whose input gradient g has this norm. The derivative of the batch mean with respect
+/// to g is `grad` times g.
+AGON_DEVICE_INLINE ValueAndGrad gradient_penalty(const ops::GradientPenalty& op, double norm) {
+  const double excess = norm - op.target, factor = op.target == 0.f ? 1 : norm > 0 ? excess / norm : 0;
+  return {static_cast<float>(op.weight * excess * excess / 2),
           static_cast<float>(op.weight * factor / static_cast<double>(op.batch))};
 }
 
-/// What a gradient is multiplied with, so that its norm is at most `clip`; 0 for an infinite one.
-AGON_DEVICE_INLINE float clip_factor(float squared_norm, float clip) {
-  return squared_norm <= clip * clip ? 1.f : clip / std::sqrt(squared_norm);
-}
-
-/// Cross-entropy of softmax(logits) with a label in 0 .. classes-1: returns -log p_label and writes
-/// gradient = scale * (p - onehot(label)).
+/// Returns the cross-entropy -log p[label] with p = softmax(logits), and writes gradient = scale (p - onehot(label)).
+/// The label must be in 0 .. classes - 1.
 AGON_DEVICE_INLINE double softmax_cross_entropy(const float* logits, int64_t classes, int32_t label, float scale,
                                                 float* gradient) {
   float largest = logits[0];
@@ -230,11 +245,15 @@ AGON_DEVICE_INLINE double softmax_cross_entropy(const float* logits, int64_t cla
 
 // Optimizers.
 
-/// One step of an optimizer for one replica: the update of one weight. m or v may be a dummy where the kind has none.
+/// Holds the scalars of one optimizer step for one replica (see ops::Optimizer).
 struct OptimizerStep {
-  float beta1, beta2, epsilon, scale, bound;
-  float rate;        ///< of Adam: learning rate / (1 - beta1^t)
-  float correction;  ///< of Adam: 1 / sqrt(1 - beta2^t)
+  float beta1;       ///< decay of m
+  float beta2;       ///< decay of v
+  float epsilon;     ///< added to the denominator
+  float scale;       ///< multiplies the gradient
+  float bound;       ///< weight clipping bound; infinite without clipping
+  float rate;        ///< learning rate; for Adam divided by 1 - beta1^t
+  float correction;  ///< 1 / sqrt(1 - beta2^t) for Adam
 
   AGON_DEVICE_INLINE OptimizerStep(const ops::Optimizer& o, float rate, float correction)
       : beta1(o.beta1),
@@ -245,11 +264,12 @@ struct OptimizerStep {
         rate(rate),
         correction(correction) {}
 
+  /// Updates one weight and its moments. Pass a dummy for a moment that the optimizer does not have.
   template <ops::Optimizer::Kind kKind>
-  AGON_DEVICE_INLINE void change(float& w, float gradient, float& m, float& v) const {
+  AGON_DEVICE_INLINE void update(float& w, float gradient, float& m, float& v) const {
     using Kind = ops::Optimizer::Kind;
     const float g = scale * gradient;
-    if constexpr (kKind == Kind::kAdam) {  // the bias corrections are folded into two factors of the whole step
+    if constexpr (kKind == Kind::kAdam) {  // bias correction is folded into rate and correction
       m = std::fma(beta1, m, (1.f - beta1) * g);
       v = std::fma(beta2, v, (1.f - beta2) * g * g);
       w = std::fma(-rate, m / std::fma(std::sqrt(v), correction, epsilon), w);
@@ -263,11 +283,12 @@ struct OptimizerStep {
     w = smaller(larger(w, -bound), bound);
   }
 };
-/// learning rate / (1 - beta1^t)
+
+/// Returns Adam's bias-corrected learning rate, learning_rate / (1 - beta1^t).
 AGON_DEVICE_INLINE float adam_rate(float learning_rate, float beta1, int32_t t) {
   return static_cast<float>(learning_rate / (1 - std::pow(static_cast<double>(beta1), static_cast<double>(t))));
 }
-/// 1 / sqrt(1 - beta2^t)
+/// Returns the bias correction of Adam's second moment, 1 / sqrt(1 - beta2^t).
 AGON_DEVICE_INLINE float adam_correction(float beta2, int32_t t) {
   return static_cast<float>(1 / std::sqrt(1 - std::pow(static_cast<double>(beta2), static_cast<double>(t))));
 }
@@ -288,31 +309,35 @@ AGON_DEVICE_INLINE void with_kind(ops::Optimizer::Kind kind, const Use& use) {
 
 // Random numbers from 32 random bits.
 
-/// Uniform in [0, 1), a multiple of 2^-24.
+/// Returns a uniform number in [0, 1), a multiple of 2^-24.
 AGON_DEVICE_INLINE float uniform(uint32_t bits) { return static_cast<float>(bits >> 8) * 0x1p-24f; }
 
-/// One of the two bfloat16 beside x: 16 random bits are added to what will be cut off. Four words have them for numbers
-/// 8 k to 8 k + 7.
+/// Rounds x to bfloat16 with stochastic rounding: adds 16 random bits below the result, then truncates. `words` is the
+/// Philox block number / 8, which serves eight elements.
 AGON_DEVICE_INLINE float bfloat16_stochastic(float x, const uint32_t (&words)[4], int64_t number) {
-  const uint32_t chance = words[number % 8 / 2] >> number % 2 * 16 & 0xffffu;
-  const uint32_t bits = std::bit_cast<uint32_t>(x), infinite = 0x7f800000u;  // or not a number
-  return std::bit_cast<float>(((bits & infinite) == infinite ? bits : bits + chance) & 0xffff0000u);
+  const uint32_t random_bits = words[number % 8 / 2] >> number % 2 * 16 & 0xffffu;
+  const uint32_t bits = std::bit_cast<uint32_t>(x), infinite = 0x7f800000u;  // exponent of inf and NaN
+  return std::bit_cast<float>(((bits & infinite) == infinite ? bits : bits + random_bits) & 0xffff0000u);
 }
 
-/// Uniform in 0 .. classes-1.
+/// Returns a uniform label in 0 .. classes - 1.
 AGON_DEVICE_INLINE int32_t uniform_label(uint32_t bits, int64_t classes) {
   return static_cast<int32_t>((static_cast<uint64_t>(bits) * static_cast<uint64_t>(classes)) >> 32);
 }
 
-/// Two independent standard normal numbers (Box & Muller 1958).
+/// Holds two independent standard normal numbers.
 struct NormalPair {
-  float first, second;
+  float first;   ///< radius * cos(angle)
+  float second;  ///< radius * sin(angle)
 };
+
+/// Returns the radius sqrt(-2 log u) of the Box-Muller transform, for a uniform u in (0, 1].
 AGON_DEVICE_INLINE float normal_radius(uint32_t bits) {
-  return std::sqrt(-2.f * log(std::fma(static_cast<float>(bits), 0x1p-32f, 0x1p-33f)));  // of a number in (0, 1]
+  return std::sqrt(-2.f * log(std::fma(static_cast<float>(bits), 0x1p-32f, 0x1p-33f)));
 }
+/// Completes the Box-Muller transform for a given radius.
 AGON_DEVICE_INLINE NormalPair normal_pair_at(float radius, uint32_t angle_bits) {
-  // The angle is angle_bits / 2^32 of a turn: a quadrant, and up to an eighth of a turn to either side of its axis.
+  // The angle is angle_bits / 2^32 turns, reduced to a quadrant and at most an eighth of a turn from its axis.
   const uint32_t quadrant = (angle_bits + 0x20000000u) >> 30;
   const float a = static_cast<float>(static_cast<int32_t>(angle_bits - (quadrant << 30))) * 1.46291807927e-9f;
   const float z = a * a;
@@ -327,6 +352,7 @@ AGON_DEVICE_INLINE NormalPair normal_pair_at(float radius, uint32_t angle_bits) 
   const float half_turn = quadrant & 2 ? -radius : radius;
   return {half_turn * c, half_turn * s};
 }
+/// Returns two standard normal numbers (Box & Muller 1958).
 AGON_DEVICE_INLINE NormalPair normal_pair(uint32_t radius_bits, uint32_t angle_bits) {
   return normal_pair_at(normal_radius(radius_bits), angle_bits);
 }

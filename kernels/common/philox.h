@@ -1,7 +1,7 @@
 #pragma once
 
-// Counter-based random numbers: Philox4x32-10 of Salmon, Moraes, Dror & Shaw, "Parallel random numbers: as easy as
-// 1, 2, 3" (SC 2011). A number is a pure function of what it is for, so it does not matter who computes it, or when.
+// Counter-based random numbers: Philox4x32-10 (Salmon et al., "Parallel random numbers: as easy as 1, 2, 3", SC 2011).
+// Each number is a pure function of its key and counter, independent of where and when it is computed.
 
 #include <cstdint>
 
@@ -9,14 +9,17 @@
 
 namespace agon {
 
-/// 128 bits: a counter that goes in, or the random words that come out.
+/// Holds 128 bits: the input counter or the output of Philox.
 struct PhiloxBlock {
   uint32_t word[4];
 };
 
-inline constexpr uint32_t kPhiloxFactorA = 0xD2511F53u, kPhiloxFactorC = 0xCD9E8D57u;   // of words 0 and 2
-inline constexpr uint32_t kPhiloxStepLow = 0x9E3779B9u, kPhiloxStepHigh = 0xBB67AE85u;  // of the key, in each round
+inline constexpr uint32_t kPhiloxFactorA = 0xD2511F53u;   ///< multiplier of word 0
+inline constexpr uint32_t kPhiloxFactorC = 0xCD9E8D57u;   ///< multiplier of word 2
+inline constexpr uint32_t kPhiloxStepLow = 0x9E3779B9u;   ///< per-round increment of the low key word
+inline constexpr uint32_t kPhiloxStepHigh = 0xBB67AE85u;  ///< per-round increment of the high key word
 
+/// Returns four random words for a counter and a 64-bit key.
 AGON_DEVICE_INLINE PhiloxBlock philox(PhiloxBlock counter, uint32_t key_low, uint32_t key_high) {
   uint32_t a = counter.word[0], b = counter.word[1], c = counter.word[2], d = counter.word[3];
 #ifndef __CUDACC__  // nvcc unrolls by itself
@@ -36,28 +39,28 @@ AGON_DEVICE_INLINE PhiloxBlock philox(PhiloxBlock counter, uint32_t key_low, uin
   return {{a, b, c, d}};
 }
 
-/// The random words of one (seed, stream, worker, iteration, draw). Element e of the draw is word e % 4 of block e / 4.
+/// Generates the random words of one (seed, stream, worker, iteration, draw). Element e is word e % 4 of block e / 4.
 ///
-/// The Philox key is the seed. The counter holds, so that no two draws can meet,
+/// The Philox key is the seed. The counter is laid out so that no two draws collide:
 ///   word 0  block                                    elements   < 2^34
 ///   word 1  iteration, low 32 bits
 ///   word 2  worker (24 bits), stream (8 bits)        workers    < 2^24, streams < 2^8
 ///   word 3  iteration, high 16 bits, draw (16 bits)  iterations < 2^48, draws   < 2^16
 struct RandomWords {
-  uint64_t seed;
-  uint32_t words[3];
+  uint64_t seed;      ///< Philox key
+  uint32_t words[3];  ///< words 1 to 3 of the counter
 
   AGON_DEVICE_INLINE RandomWords(uint64_t seed, uint32_t stream, uint32_t worker, uint64_t iteration, uint32_t draw)
       : seed(seed),
         words{static_cast<uint32_t>(iteration), worker << 8 | stream,
               static_cast<uint32_t>(iteration >> 32) << 16 | draw} {}
 
-  /// The words that an operation with this key draws for one of its replicas. Reads device memory: call it when the
-  /// operation runs.
+  /// Selects the sequence of one replica. Reads device memory, so it must be called when the operation runs.
   AGON_DEVICE_INLINE RandomWords(const RandomKey& key, int64_t replica)
       : RandomWords(key.seed, key.stream, key.workers ? key.workers[replica] : static_cast<uint32_t>(replica),
                     key.iteration ? *key.iteration : 0, key.draw) {}
 
+  /// Returns the words of elements 4 index .. 4 index + 3.
   AGON_DEVICE_INLINE PhiloxBlock block(uint32_t index) const {
     return philox({{index, words[0], words[1], words[2]}}, static_cast<uint32_t>(seed),
                   static_cast<uint32_t>(seed >> 32));

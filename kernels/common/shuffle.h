@@ -1,5 +1,7 @@
 #pragma once
 
+// Stateless shuffling of a worker's shard, shared by all devices.
+
 #include <bit>
 #include <cstdint>
 
@@ -7,14 +9,14 @@
 
 namespace agon {
 
-/// A pseudo-random order of 0 .. count-1 that needs no memory: a Feistel network on the smallest power of two that
-/// holds `count`, applied again whenever it leaves the range ("cycle walking", Black & Rogaway 2002). Each round
-/// changes one half by a keyed hash of the other, so it can be undone, so the whole is a bijection.
+/// Computes a pseudo-random permutation of 0 .. count - 1 in constant memory. It is a Feistel network on the next power
+/// of two, reapplied while the result is out of range (cycle walking, Black & Rogaway 2002). Each round is invertible,
+/// so the whole is a bijection.
 class Shuffle {
  public:
-  static constexpr int kRounds = 24;  // with 16, the 5040 orders of seven elements are not yet equally frequent
+  static constexpr int kRounds = 24;  // 16 rounds are measurably non-uniform for seven elements
 
-  /// `keys`: the draw that the round keys are taken from.
+  /// Takes the round keys from `keys`.
   AGON_DEVICE_INLINE Shuffle(const RandomWords& keys, uint32_t count) : count_(count) {
     const int bits = std::bit_width(count - 1);
     low_bits_ = (bits + 1) / 2;
@@ -26,7 +28,7 @@ class Shuffle {
     }
   }
 
-  /// The element at `position` (< count).
+  /// Returns the element at `position`, which must be less than `count`.
   AGON_DEVICE_INLINE uint32_t operator()(uint32_t position) const {
     do {
       uint32_t low = position & low_mask_, high = position >> low_bits_;
@@ -40,7 +42,7 @@ class Shuffle {
   }
 
  private:
-  /// An integer hash in which every input bit reaches every output bit (Wellons' "lowbias32").
+  /// Hashes an integer with full avalanche (Wellons' "lowbias32").
   static AGON_DEVICE_INLINE uint32_t hash(uint32_t x) {
     x = (x ^ x >> 16) * 0x7feb352du;
     x = (x ^ x >> 15) * 0x846ca68bu;
@@ -52,10 +54,10 @@ class Shuffle {
   uint32_t keys_[kRounds];
 };
 
-/// The draw number reserved for the round keys of an epoch's order: the order belongs to the epoch, not to a draw.
+/// Reserves a draw index for the round keys, since a shuffle belongs to an epoch and not to a draw.
 inline constexpr uint32_t kShuffleDraw = 0xffff;
 
-/// The order in which `worker` reads its `count` samples during an epoch.
+/// Returns the order in which `worker` reads its `count` samples during an epoch.
 AGON_DEVICE_INLINE Shuffle epoch_order(uint64_t seed, uint32_t stream, uint32_t worker, uint64_t epoch,
                                        uint32_t count) {
   return Shuffle(RandomWords(seed, stream, worker, epoch, kShuffleDraw), count);

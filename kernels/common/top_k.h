@@ -1,5 +1,7 @@
 #pragma once
 
+// Top-k selection on the host, for gradient sparsification.
+
 #include <algorithm>
 #include <cmath>
 #include <cstdint>
@@ -9,11 +11,11 @@
 
 namespace agon {
 
-/// The indices, in no particular order, of the `keep` values of largest magnitude among `count`; of equal ones the
-/// first. NaN counts as infinite, so that it is kept and noticed.
-inline std::vector<int32_t> places_of_largest(const float* values, int64_t count, int64_t keep) {
-  std::vector<int32_t> places(count);
-  std::iota(places.begin(), places.end(), 0);
+/// Returns the indices of the `keep` values of largest magnitude, unsorted; on ties the first ones win. NaN counts as
+/// infinite, so that divergence is not hidden.
+inline std::vector<int32_t> top_k_indices(const float* values, int64_t count, int64_t keep) {
+  std::vector<int32_t> indices(count);
+  std::iota(indices.begin(), indices.end(), 0);
   const auto magnitude = [&](int32_t i) {
     return std::isnan(values[i]) ? std::numeric_limits<float>::infinity() : std::abs(values[i]);
   };
@@ -22,9 +24,9 @@ inline std::vector<int32_t> places_of_largest(const float* values, int64_t count
     return x > y || (x == y && a < b);
   };
   keep = std::clamp<int64_t>(keep, 0, count);
-  std::nth_element(places.begin(), places.begin() + keep, places.end(), before);
-  places.resize(keep);
-  return places;
+  std::nth_element(indices.begin(), indices.begin() + keep, indices.end(), before);
+  indices.resize(keep);
+  return indices;
 }
 
 }  // namespace agon

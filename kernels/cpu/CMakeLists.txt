@@ -1,6 +1,6 @@
-# libagon_cpu.so, compiled once for each level of the x86-64 instruction set in AGON_CPU_LEVELS. The dynamic loader chooses: it
-# searches glibc-hwcaps/LEVEL of every library folder, from the highest level that the processor has downwards, and then the
-# folder itself, where the baseline is. The target agon_cpu is what this machine takes, and all that its own programs need.
+# Builds libagon_cpu.so once for each x86-64 level in AGON_CPU_LEVELS. The dynamic loader searches glibc-hwcaps/LEVEL
+# from the highest supported level downwards, then the library folder itself, which holds the baseline. The target
+# agon_cpu is the level that this machine loads.
 file(GLOB_RECURSE sources CONFIGURE_DEPENDS *.cpp)
 set(levels baseline)
 set(own baseline)
@@ -14,13 +14,13 @@ if(CMAKE_SYSTEM_PROCESSOR STREQUAL x86_64)
     endif()
   endforeach()
   if(NOT own)
-    message(FATAL_ERROR "AGON_CPU_LEVELS is ${AGON_CPU_LEVELS}, of which this machine has none")
+    message(FATAL_ERROR "this machine supports none of AGON_CPU_LEVELS (${AGON_CPU_LEVELS}); add the level baseline")
   endif()
 endif()
-# Fused multiply-adds are written out in the formulas, so that every loop, tail and device rounds alike.
+# Fused multiply-adds are explicit in the formulas, so that all loops and devices round identically.
 set(options -ffp-contract=off -fno-math-errno -fno-trapping-math)
 if(AGON_SANITIZE)
-  # Vectors live in registers, and not in memory whose every block begins and ends with a mark for the sanitizer: half the time.
+  # Without use-after-scope checks, vectors stay in registers, which halves the run time.
   list(APPEND options -O2 -fno-sanitize-address-use-after-scope)
 else()
   list(APPEND options -O3)
@@ -38,14 +38,14 @@ foreach(level ${levels})
     set(instructions -march=${level})
   endif()
   if(level STREQUAL x86-64-v4)
-    # Products of bfloat16 are intrinsics behind a look at the processor (amx.h, bfloat.h): the compiler makes none by itself.
+    # bf16 and AMX intrinsics are guarded by run-time checks (gemm/amx.h, bfloat16.h); the compiler emits none itself.
     list(APPEND instructions -mavx512bf16 -mamx-tile -mamx-bf16 -mprefer-vector-width=512)
   endif()
   add_library(${library} SHARED ${sources})
   target_include_directories(${library} PRIVATE ${PROJECT_SOURCE_DIR} ${DNNL_INCLUDE_DIR})
   target_compile_options(${library} PRIVATE ${options} ${instructions})
   target_link_libraries(${library} PRIVATE fmt::fmt Threads::Threads OpenMP::OpenMP_CXX ${DNNL_LIBRARY})
-  # Its own inline functions are compiled for its instructions; those of libagon.so are not.
+  # Bind to this library's copies of inline functions, which use its instruction set, not to those of libagon.so.
   target_link_options(${library} PRIVATE -Wl,-Bsymbolic-functions)
   target_precompile_headers(${library} PRIVATE <fmt/format.h> <algorithm> <functional> <memory> <vector>)
   set_target_properties(${library} PROPERTIES OUTPUT_NAME agon_cpu VERSION ${PROJECT_VERSION} SOVERSION 0

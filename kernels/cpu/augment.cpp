@@ -1,4 +1,4 @@
-// Differentiable augmentation.
+// Differentiable augmentation (DiffAugment), one task item per sample.
 #include "kernels/common/augmentation.h"
 #include "kernels/common/input_checks.h"
 #include "kernels/cpu/operations.h"
@@ -9,8 +9,8 @@ void enqueue(Stream& stream, const ops::Augment& op) {
   check_key(op.key);
   stream.add({op.replicas, op.batch, false, [op](int64_t r, int64_t b) {
                 const int64_t size = op.height * op.width * op.channels;
-                const Augmentation how(op, RandomWords(op.key, r), b);
-                const AugmentedPixel pixel{op, how, op.x.at(r) + b * size};
+                const Augmentation params(op, RandomWords(op.key, r), b);
+                const AugmentedPixel pixel{op, params, op.x.at(r) + b * size};
                 const bool back = op.direction == ops::Augment::Direction::kBackward;
                 double sum = 0;
                 for (int64_t i = 0; i < op.height; ++i)

@@ -1,4 +1,4 @@
-// Bias and activation in one pass, and their backward pass, which also sums the bias gradient.
+// Fused bias and activation, and their backward pass, which also computes the bias gradient.
 #include "kernels/common/formulas.h"
 #include "kernels/cpu/epilogue.h"
 #include "kernels/cpu/operations.h"
@@ -6,7 +6,7 @@
 
 namespace agon::cpu {
 
-void Finish::row(float* y, int64_t first, int64_t count) const {
+void ReplicaEpilogue::row(float* y, int64_t first, int64_t count) const {
   formulas::with_activation(activation_, slope_, [&](auto f) {
     float* __restrict out = y;
     if (!bias_) {
@@ -18,10 +18,10 @@ void Finish::row(float* y, int64_t first, int64_t count) const {
   });
 }
 
-void Finish::rows(float* y, int64_t rows, int64_t cols) const {
+void ReplicaEpilogue::rows(float* y, int64_t rows, int64_t cols) const {
   if (!*this) return;
   if (!bias_) return row(y, 0, rows * cols);
-  Finish strip = *this;
+  ReplicaEpilogue strip = *this;
   float* const bias = scratch(kParameterSlot, strip_width(cols));
   fill_strip(bias, bias_, cols);
   strip.bias_ = bias;
@@ -31,7 +31,7 @@ void Finish::rows(float* y, int64_t rows, int64_t cols) const {
 void enqueue(Stream& stream, const ops::BiasActivation& op) {
   if (!op.epilogue) return;
   each_row(stream, op.replicas, op.rows, op.cols, op.split, [op](int64_t r, int64_t begin, int64_t end) {
-    Finish(op.epilogue, r).rows(op.y.at(r) + begin * op.cols, end - begin, op.cols);
+    ReplicaEpilogue(op.epilogue, r).rows(op.y.at(r) + begin * op.cols, end - begin, op.cols);
   });
 }
 
@@ -42,8 +42,8 @@ void enqueue(Stream& stream, const ops::BiasActivationGrad& op) {
       each_row(stream, op.replicas, op.rows, op.cols, op.split, [op, f](int64_t r, int64_t begin, int64_t end) {
         float* __restrict dy = op.dy.at(r);
         const float* __restrict y = op.y.at(r);
-        const auto own = f;  // in registers, or the loop would not be vectorized
-        for (int64_t i = begin * op.cols; i < end * op.cols; ++i) dy[i] *= own.derivative(y[i]);
+        const auto local = f;  // a local copy stays in registers, so the loop vectorizes
+        for (int64_t i = begin * op.cols; i < end * op.cols; ++i) dy[i] *= local.derivative(y[i]);
       });
       return;
     }
@@ -57,7 +57,7 @@ void enqueue(Stream& stream, const ops::BiasActivationGrad& op) {
         const float* __restrict y = output + first;
         for (int64_t i = 0; i < n; ++i) {
           float d = dy[i];
-          if constexpr (kActive) dy[i] = d *= f.derivative(y[i]);  // else there may be no y
+          if constexpr (kActive) dy[i] = d *= f.derivative(y[i]);  // y may be null for the identity
           sum[i] += d;
         }
       });

@@ -1,4 +1,4 @@
-// The CPU as a device: memory, the queue, and one line for each operation.
+// The CPU backend's implementation of Device: memory allocation and dispatch of operations to the task queue.
 #include "kernels/device.h"
 
 #include <sched.h>
@@ -20,15 +20,15 @@
 namespace agon {
 namespace {
 
-/// Cores that this process may use, which in a container are fewer than the machine has.
+/// Returns the number of cores in this process's affinity mask, which may be fewer than the machine has.
 int usable_cores() {
   cpu_set_t set;
   if (sched_getaffinity(0, sizeof set, &set) == 0) return std::max(1, CPU_COUNT(&set));
   return std::max(1u, std::thread::hardware_concurrency());
 }
 
-/// How many processes of this run a launcher has started on this machine.
-int processes_here() {
+/// Returns the number of ranks that the launcher started on this machine.
+int local_world_size() {
   for (const char* name : {"OMPI_COMM_WORLD_LOCAL_SIZE", "LOCAL_WORLD_SIZE"})
     if (const char* number = std::getenv(name)) return std::max(1, std::atoi(number));
   return 1;
@@ -55,7 +55,7 @@ std::string instruction_sets() {
   return sets.empty() ? "baseline" : sets;
 }
 
-/// The operation as the CPU does it: there are no units for tf32, so that is computed in fp32.
+/// Replaces tf32, which the CPU does not support, with fp32.
 template <class Op>
 Op as_computed(Op op) {
   if constexpr (requires { op.precision; })
@@ -65,7 +65,7 @@ Op as_computed(Op op) {
 
 class CpuDevice final : public Device {
  public:
-  CpuDevice(int threads, int alone) : stream_(threads, alone) {}
+  CpuDevice(int threads, int max_threads) : stream_(threads, max_threads) {}
   ~CpuDevice() override { stream_.flush(); }
 
   std::string name() const override { return "cpu"; }
@@ -73,20 +73,21 @@ class CpuDevice final : public Device {
     const int threads = stream_.threads();
     return fmt::format("{} ({}), {} thread{}", processor_name(), instruction_sets(), threads, threads == 1 ? "" : "s");
   }
-  void set_alone(bool alone) override { stream_.set_alone(alone); }
+  void set_exclusive(bool exclusive) override { stream_.set_exclusive(exclusive); }
 
   void* allocate(size_t bytes) override {
-    // Large blocks lie on huge pages where the system has them: weights are read in strides of whole rows.
+    // Large blocks use huge pages where available, because weights are read with strides of whole rows.
     constexpr size_t kLine = 64, kPage = 4096, kHugePage = 2 << 20;
-    // Blocks begin at different places of a page. A load from the same place as an earlier store waits for it:
-    // processors compare the last twelve bits of the addresses first. Steps of Adam took more than twice as long.
+    // Blocks start at different page offsets to avoid 4K aliasing, where a load stalls behind a store whose address has
+    // the same low twelve bits. This matters for the optimizers, which stream through several arrays.
     const size_t skip = kLine + blocks_++ * 17 * kLine % kPage;
     const size_t page = bytes < kHugePage ? kLine : kHugePage, whole = (skip + bytes + page - 1) / page * page;
     void* const begin = std::aligned_alloc(page, whole);
     if (!begin)
-      fail(ErrorCode::kRun, "out of memory: {} bytes were needed; fewer workers or a smaller batch need less", bytes);
+      fail(ErrorCode::kRun, "out of memory: cannot allocate {} bytes; reduce world.workers or algorithm.batch_size",
+           bytes);
 #ifdef MADV_HUGEPAGE
-    if (page == kHugePage) madvise(begin, whole, MADV_HUGEPAGE);  // a wish, whose refusal costs time only
+    if (page == kHugePage) madvise(begin, whole, MADV_HUGEPAGE);  // only a hint; failure is harmless
 #endif
     std::memset(begin, 0, whole);
     void* const memory = static_cast<std::byte*>(begin) + skip;
@@ -96,18 +97,18 @@ class CpuDevice final : public Device {
   void release(void* memory) noexcept override {
     try {
       stream_.flush();  // queued operations may still use it
-    } catch (...) {     // the failure was, or will be, reported where the result is asked for
+    } catch (...) {     // errors are reported where a result is requested
     }
     if (memory) std::free(static_cast<void**>(memory)[-1]);
   }
 
   void upload(void* to, const void* from, size_t bytes) override {
     stream_.flush();
-    if (bytes > 0) std::memcpy(to, from, bytes);  // an empty array may have no address
+    if (bytes > 0) std::memcpy(to, from, bytes);  // an empty array may be null
   }
   void download(void* to, const void* from, size_t bytes) override {
     stream_.flush();
-    if (bytes > 0) std::memcpy(to, from, bytes);  // an empty array may have no address
+    if (bytes > 0) std::memcpy(to, from, bytes);  // an empty array may be null
   }
   void copy(void* to, const void* from, size_t bytes) override {
     stream_.add({1, 1, true, [=](int64_t, int64_t) {
@@ -125,7 +126,7 @@ class CpuDevice final : public Device {
 
  private:
   cpu::Stream stream_;
-  size_t blocks_ = 0;  // that were allocated
+  size_t blocks_ = 0;  // allocations so far
 };
 
 }  // namespace
@@ -134,10 +135,10 @@ namespace cpu {
 
 std::shared_ptr<Device> open(int threads) {
   const int cores = usable_cores();
-  const bool own_cores = cores < sysconf(_SC_NPROCESSORS_ONLN);
-  const int sharers = own_cores ? 1 : processes_here();
-  if (threads == 0) threads = std::max(1, cores / sharers);
-  return std::make_shared<CpuDevice>(threads, std::min(cores, threads * sharers));
+  const bool pinned = cores < sysconf(_SC_NPROCESSORS_ONLN);
+  const int processes = pinned ? 1 : local_world_size();
+  if (threads == 0) threads = std::max(1, cores / processes);
+  return std::make_shared<CpuDevice>(threads, std::min(cores, threads * processes));
 }
 
 }  // namespace cpu

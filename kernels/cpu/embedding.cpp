@@ -1,4 +1,4 @@
-// Class labels enter a network: the input times rows of a learnt table.
+// Class conditioning: label embeddings and the projection discriminator's logit.
 #include <algorithm>
 #include <cmath>
 #include <vector>
@@ -10,9 +10,9 @@
 namespace agon::cpu {
 namespace {
 
-constexpr int64_t kFewRows = 256;
+constexpr int64_t kFloatSumRows = 256;
 
-/// The label of sample b of replica r; it selects a row of the table, so it must be one.
+/// Returns the label of sample b of replica r. Throws Error(kData) if it is out of range.
 template <class Op>
 int64_t label_of(const Op& op, int64_t r, int64_t b) {
   const int32_t label = op.labels.at(r)[b];
@@ -39,8 +39,8 @@ void enqueue(Stream& stream, const ops::Embedding& op) {
   });
 }
 
-/// Samples may share a row of the table, so a replica is one piece of work. With conditional_batch_norm a sample has
-/// many pixels, of which few are added up in float, and their sums in double.
+/// Processes each replica on one thread, because samples share rows of the table. With conditional_batch_norm a sample
+/// has many pixels, so short runs are summed in float and their sums in double.
 void enqueue(Stream& stream, const ops::EmbeddingGrad& op) {
   stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
                 const int64_t size = op.classes * op.cols;
@@ -48,7 +48,7 @@ void enqueue(Stream& stream, const ops::EmbeddingGrad& op) {
                 std::vector<float> gain(op.cols), shift(op.cols);
                 for (int64_t begin = 0, end; begin < op.batch; begin = end) {
                   const int64_t sample = begin / op.pixels, row = label_of(op, r, sample) * op.cols;
-                  end = std::min((sample + 1) * op.pixels, begin + kFewRows);
+                  end = std::min((sample + 1) * op.pixels, begin + kFloatSumRows);
                   std::ranges::fill(gain, 0.f), std::ranges::fill(shift, 0.f);
                   for (int64_t b = begin; b < end; ++b) {
                     const float* dy = op.dy.at(r) + b * op.cols;
@@ -76,13 +76,13 @@ void enqueue(Stream& stream, const ops::Projection& op) {
   stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
                 for (int64_t b = 0; b < op.batch; ++b) {
                   float *x = op.x.at(r) + b * (1 + op.classes), *y = op.y.at(r) + b;
-                  float& own = x[1 + label_of(op, r, b)];
+                  float& class_logit = x[1 + label_of(op, r, b)];
                   if (!op.backwards) {
-                    *y = x[0] + own;
+                    *y = x[0] + class_logit;
                     continue;
                   }
                   std::fill_n(x, 1 + op.classes, 0.f);
-                  x[0] = own = *y;
+                  x[0] = class_logit = *y;
                 }
               }});
 }

@@ -1,22 +1,25 @@
 #pragma once
 
+// The bias and activation that GEMM and convolution kernels apply to their output.
+
 #include "kernels/ops.h"
 
 namespace agon::cpu {
 
-/// The epilogue of one replica's product: y <- f(y + bias), for what the product has just written.
-class Finish {
+/// Applies one replica's epilogue, y <- f(y + bias), to output that was just written.
+class ReplicaEpilogue {
  public:
-  Finish() = default;
-  Finish(const Epilogue& epilogue, int64_t replica)
+  ReplicaEpilogue() = default;
+  ReplicaEpilogue(const Epilogue& epilogue, int64_t replica)
       : bias_(epilogue.bias ? epilogue.bias.at(replica) : nullptr),
         activation_(epilogue.activation),
         slope_(epilogue.slope) {}
+  /// Returns true unless the epilogue is the identity.
   explicit operator bool() const { return bias_ || activation_ != Activation::kNone; }
 
-  /// Columns first .. first + count - 1 of one row, which begin at y.
+  /// Processes columns first .. first + count - 1 of one row; y points to column `first`.
   void row(float* y, int64_t first, int64_t count) const;
-  /// All columns of rows that follow each other.
+  /// Processes a contiguous matrix y [rows, cols].
   void rows(float* y, int64_t rows, int64_t cols) const;
 
  private:

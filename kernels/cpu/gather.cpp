@@ -1,4 +1,4 @@
-// Batches of real samples, drawn from the workers' shards in an order that is new in each epoch.
+// Loads batches of real samples from the workers' shards, reshuffled every epoch.
 #include <cmath>
 
 #include "kernels/common/input_checks.h"
@@ -8,7 +8,7 @@
 namespace agon::cpu {
 namespace {
 
-/// u8 [C, pixels] -> float [pixels, C]. The usual channel counts are compiled for, so that they vectorize.
+/// Converts uint8 [C, pixels] to float [pixels, C]. Common channel counts are specialized so that the loop vectorizes.
 template <int64_t kChannels>
 void unpack(const uint8_t* from, float* __restrict to, int64_t pixels, int64_t any_channels, float scale, float shift) {
   const int64_t channels = kChannels ? kChannels : any_channels;

@@ -1,4 +1,4 @@
-// How large the gradient of each sample is by itself.
+// Squared norms of per-sample gradients, for DP-SGD.
 #include "kernels/cpu/operations.h"
 
 #include <cmath>
@@ -27,7 +27,7 @@ void enqueue(Stream& stream, const ops::GradientNorms& op) {
                 for (int64_t row = 0; row < op.rows; ++row) {
                   const double x = op.in > 0 ? sum_of_squares(op.x.at(r) + row * op.in, op.in) : 0;
                   const double dy = sum_of_squares(op.dy.at(r) + row * op.out, op.out);
-                  op.squares.at(r)[row] +=
+                  op.per_sample_sq_norm.at(r)[row] +=
                       x > std::numeric_limits<float>::max() ? INFINITY : static_cast<float>((x + op.bias) * dy);
                 }
               }});

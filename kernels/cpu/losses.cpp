@@ -1,4 +1,4 @@
-// Losses: their values and gradients. A batch of logits is small, so each replica is one piece of work.
+// Losses and their gradients. A batch of logits is small, so each replica runs on one thread.
 #include <cmath>
 
 #include "kernels/common/formulas.h"
@@ -26,15 +26,13 @@ void enqueue(Stream& stream, const ops::GanLoss& op) {
                   const int64_t row = b * (1 + op.classes);
                   const float* logits = op.logits.at(r) + row;
                   float* gradient = op.dlogits.at(r) + row;
-                  const float rival = op.rivals ? op.rivals.at(r)[row] : 0.f;
-                  const formulas::ValueAndSlope source = formulas::gan_loss(op.kind, op.role, logits[0] - rival);
-                  const float scale =
-                      op.squares ? op.scale * formulas::clip_factor(op.squares.at(r)[b], op.clip) : op.scale;
-                  gradient[0] = scale * source.slope;
-                  total += formulas::counted(op, source.value);
+                  const float paired = op.paired_logits ? op.paired_logits.at(r)[row] : 0.f;
+                  const formulas::ValueAndGrad adversarial = formulas::gan_loss(op.kind, op.role, logits[0] - paired);
+                  gradient[0] = op.scale * adversarial.grad;
+                  total += formulas::pair_weighted(op, adversarial.value);
                   if (op.classes == 0) continue;
                   const int32_t label = checked(op.labels.at(r)[b], op.classes);
-                  total += formulas::softmax_cross_entropy(logits + 1, op.classes, label, scale, gradient + 1);
+                  total += formulas::softmax_cross_entropy(logits + 1, op.classes, label, op.scale, gradient + 1);
                 }
                 add_mean(op.loss, r, total, op.batch);
               }});
@@ -45,11 +43,11 @@ void enqueue(Stream& stream, const ops::GradientPenalty& op) {
                 double total = 0;
                 for (int64_t b = 0; b < op.batch; ++b) {
                   const float* g = op.g.at(r) + b * op.cols;
-                  float* slope = op.slope.at(r) + b * op.cols;
+                  float* dg = op.dg.at(r) + b * op.cols;
                   double squares = 0;
                   for (int64_t i = 0; i < op.cols; ++i) squares += double{g[i]} * g[i];
-                  const formulas::ValueAndSlope penalty = formulas::gradient_penalty(op, std::sqrt(squares));
-                  for (int64_t i = 0; i < op.cols; ++i) slope[i] = penalty.slope * g[i];
+                  const formulas::ValueAndGrad penalty = formulas::gradient_penalty(op, std::sqrt(squares));
+                  for (int64_t i = 0; i < op.cols; ++i) dg[i] = penalty.grad * g[i];
                   total += penalty.value;
                 }
                 add_mean(op.value, r, total, op.batch);

@@ -1,4 +1,4 @@
-// Filling, adding, counting.
+// Fill, Axpby and the counter increment.
 #include <cmath>
 
 #include "kernels/cpu/operations.h"
@@ -12,7 +12,7 @@ void enqueue(Stream& stream, const ops::Fill& op) {
 
 void enqueue(Stream& stream, const ops::Axpby& op) {
   const auto run = [a = op.a, b = op.b](const float* x, float* y, int64_t begin, int64_t end) {
-    if (a == 0.f) {  // whatever y holds, even NaN, is replaced
+    if (a == 0.f) {  // y is not read, so NaN in it does not propagate
       for (int64_t i = begin; i < end; ++i) y[i] = b * x[i];
     } else {
       for (int64_t i = begin; i < end; ++i) y[i] = std::fma(a, y[i], b * x[i]);

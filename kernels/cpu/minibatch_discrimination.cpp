@@ -1,4 +1,4 @@
-// Mini-batch discrimination (Salimans et al. 2016, section 3.2): how close each sample is to the others of its batch.
+// Minibatch discrimination (Salimans et al. 2016, section 3.2): the similarity of each sample to the rest of its batch.
 #include <cmath>
 
 #include "kernels/common/formulas.h"
@@ -8,8 +8,8 @@
 namespace agon::cpu {
 namespace {
 
-/// One group's samples with the kernels innermost, [batch, dims, kernels], so that the loops over pairs vectorize;
-/// with work space for the closeness of one pair, [kernels], and for `more` values per sample.
+/// Holds one group's projections as [batch, dims, kernels], so that the loops over pairs vectorize, with scratch memory
+/// for one pair's similarities [kernels] and for `more` values per sample.
 class Samples {
  public:
   template <class Op>
@@ -18,8 +18,8 @@ class Samples {
         dims_(op.dims),
         size_(op.kernels * op.dims),
         data_(scratch(kPairSlot, op.batch * size_ + op.kernels + op.batch * more)),
-        closeness_(data_ + op.batch * size_),
-        more_(closeness_ + op.kernels) {
+        similarity_(data_ + op.batch * size_),
+        more_(similarity_ + op.kernels) {
     const float* m = op.m.at(r) + g * op.batch * size_;
     for (int64_t i = 0; i < op.batch; ++i)
       for (int64_t k = 0; k < kernels_; ++k)
@@ -28,9 +28,9 @@ class Samples {
   const float* operator[](int64_t i) const { return data_ + i * size_; }
   float* more() const { return more_; }
 
-  /// exp(-|m_ik - m_jk|_1) for every kernel k.
-  const float* closeness(int64_t i, int64_t j) const {
-    float* __restrict c = closeness_;
+  /// Returns exp(-|m_ik - m_jk|_1) for every kernel k.
+  const float* similarity(int64_t i, int64_t j) const {
+    float* __restrict c = similarity_;
     std::fill_n(c, kernels_, 0.f);
     for (int64_t d = 0; d < dims_; ++d) {
       const float* __restrict a = (*this)[i] + d * kernels_, * __restrict b = (*this)[j] + d * kernels_;
@@ -42,16 +42,16 @@ class Samples {
 
  private:
   int64_t kernels_, dims_, size_;
-  float *data_, *closeness_, *more_;
+  float *data_, *similarity_, *more_;
 };
 
-/// What the closeness c of samples a and b adds to their gradients da and db, for one dimension of all kernels.
+/// Accumulates the gradients da and db of a pair with similarities c, for one dimension of all kernels.
 void add_pair(const float* a, const float* b, const float* c, const float* doa, const float* dob, float* __restrict da,
               float* __restrict db, int64_t kernels) {
   for (int64_t k = 0; k < kernels; ++k) {
-    const float slope = (doa[k] + dob[k]) * c[k] * formulas::sign(a[k] - b[k]);
-    da[k] -= slope;
-    db[k] += slope;
+    const float grad = (doa[k] + dob[k]) * c[k] * formulas::sign(a[k] - b[k]);
+    da[k] -= grad;
+    db[k] += grad;
   }
 }
 
@@ -69,7 +69,7 @@ void enqueue(Stream& stream, const ops::MinibatchDiscrimination& op) {
     }
     for (int64_t i = 0; i < op.batch; ++i)
       for (int64_t j = i + 1; j < op.batch; ++j) {
-        const float* __restrict c = samples.closeness(i, j);
+        const float* __restrict c = samples.similarity(i, j);
         float* __restrict oi = y + i * cols + op.features, * __restrict oj = y + j * cols + op.features;
         for (int64_t k = 0; k < op.kernels; ++k) {
           oi[k] += c[k];
@@ -92,7 +92,7 @@ void enqueue(Stream& stream, const ops::MinibatchDiscriminationGrad& op) {
     std::fill_n(gradient, op.batch * size, 0.f);
     for (int64_t i = 0; i < op.batch; ++i)
       for (int64_t j = i + 1; j < op.batch; ++j) {
-        const float* c = samples.closeness(i, j);
+        const float* c = samples.similarity(i, j);
         const float *doi = dy + i * cols + op.features, *doj = dy + j * cols + op.features;
         for (int64_t d = 0; d < op.dims; ++d) {
           const int64_t at_i = i * size + d * op.kernels, at_j = j * size + d * op.kernels;

@@ -1,4 +1,4 @@
-// The mixing primitive: models move between workers as out = M in, M a sparse matrix over the workers.
+// Sparse mixing of models between workers, out = M in: swaps, FedAvg and gossip.
 #include <algorithm>
 #include <cmath>
 #include <memory>
@@ -10,11 +10,10 @@
 namespace agon::cpu {
 namespace {
 
-/// The rows that have work to do, and for each the row before it (or itself) that has the same terms: a sum that many
-/// rows ask for, as an average over all workers, is formed once.
+/// Lists the rows that change. Identical rows, as in an average over all workers, are computed once.
 struct Plan {
   struct Row {
-    int64_t index;    ///< of the matrix
+    int64_t index;    ///< row of the matrix
     int64_t same_as;  ///< position in `rows` of the first row with these terms
   };
   std::vector<Row> rows;
@@ -31,9 +30,9 @@ Plan make_plan(const ops::Mix::Rows& matrix, bool in_place) {
   return plan;
 }
 
-/// to = the weighted sum of `row`'s terms over `count` elements that start `offset` into each column.
-void form(const ops::Mix::Rows& matrix, int64_t row, const StridedPtr<const float>& in, int64_t offset, int64_t count,
-          float* out) {
+/// Computes elements offset .. offset + count - 1 of one row of M in.
+void compute_row(const ops::Mix::Rows& matrix, int64_t row, const StridedPtr<const float>& in, int64_t offset,
+                 int64_t count, float* out) {
   const int64_t first = matrix.begin[row], last = matrix.begin[row + 1];
   float* __restrict to = out;
   for (int64_t term = first; term < last; ++term) {
@@ -49,33 +48,33 @@ void form(const ops::Mix::Rows& matrix, int64_t row, const StridedPtr<const floa
   }
 }
 
-/// Queues the product in blocks of columns. form(row, offset, count, to) writes one row's result. In place, a block of
-/// all rows is formed in scratch memory before any of it is written, because rows read each other.
-template <class T, class Form>
+/// Queues the mixing in blocks of elements; compute_row(row, offset, count, to) writes one row's block. In place, the
+/// blocks of all rows go through scratch memory first, because rows read each other.
+template <class T, class ComputeRow>
 void mix(Stream& stream, int64_t count, const StridedPtr<const T>& in, const StridedPtr<T>& out,
-         const std::shared_ptr<const ops::Mix::Rows>& matrix, Form form) {
+         const std::shared_ptr<const ops::Mix::Rows>& matrix, ComputeRow compute_row) {
   static_assert(sizeof(T) == sizeof(float));
   const bool in_place = in.data == out.data;
   const auto plan = std::make_shared<const Plan>(make_plan(*matrix, in_place));
   const int64_t rows = static_cast<int64_t>(plan->rows.size());
   if (rows == 0) return;
-  const int64_t block = std::clamp<int64_t>(65536 / rows / 64 * 64, 256, 4096);  // the block of all rows stays in cache
+  const int64_t block = std::clamp<int64_t>(65536 / rows / 64 * 64, 256, 4096);  // all rows' blocks fit in cache
 
   stream.add({1, (count + block - 1) / block, true, [=](int64_t, int64_t chunk) {
                 const int64_t offset = chunk * block, size = std::min(block, count - offset);
                 const auto target = [&](int64_t i) { return out.at(plan->rows[i].index) + offset; };
                 T* scratch_rows = in_place ? reinterpret_cast<T*>(scratch(kMixSlot, rows * block)) : nullptr;
-                const auto place = [&](int64_t i) { return in_place ? scratch_rows + i * block : target(i); };
+                const auto destination = [&](int64_t i) { return in_place ? scratch_rows + i * block : target(i); };
                 for (int64_t i = 0; i < rows; ++i) {
                   const auto [row, same_as] = plan->rows[i];
                   if (same_as == i) {
-                    form(row, offset, size, place(i));
+                    compute_row(row, offset, size, destination(i));
                   } else if (!in_place) {
                     std::copy_n(target(same_as), size, target(i));
                   }
                 }
                 if (!in_place) return;
-                for (int64_t i = 0; i < rows; ++i) std::copy_n(place(plan->rows[i].same_as), size, target(i));
+                for (int64_t i = 0; i < rows; ++i) std::copy_n(destination(plan->rows[i].same_as), size, target(i));
               }});
 }
 
@@ -84,7 +83,7 @@ void mix(Stream& stream, int64_t count, const StridedPtr<const T>& in, const Str
 void enqueue(Stream& stream, const ops::Mix& op) {
   mix(stream, op.count, op.in, op.out, op.matrix,
       [in = op.in, matrix = op.matrix](int64_t row, int64_t offset, int64_t count, float* to) {
-        form(*matrix, row, in, offset, count, to);
+        compute_row(*matrix, row, in, offset, count, to);
       });
 }
 

@@ -7,14 +7,14 @@
 namespace agon::cpu {
 namespace {
 
-/// Strips of per-column parameters: `n` rows of strip_width(cols) floats in this thread's scratch memory.
+/// Holds per-column parameters as `n` strips of strip_width(cols) floats in this thread's scratch memory.
 class Strips {
  public:
   Strips(int64_t n, int64_t cols)
       : cols_(cols), width_(strip_width(cols)), data_(scratch(kParameterSlot, n * width_)) {}
   const float* operator[](int64_t n) const { return data_ + n * width_; }
 
-  /// Row n from value(column).
+  /// Fills strip n with value(column).
   template <class Value>
   void set(int64_t n, Value value) {
     float* row = data_ + n * width_;
@@ -27,20 +27,20 @@ class Strips {
   float* data_;
 };
 
-/// Group g of replica r of a [R, groups, rows, cols] block.
+/// Returns group g of replica r of a tensor [R, groups, rows, cols].
 template <class T, class Op>
 T* group_of(const StridedPtr<T>& block, const Op& op, int64_t r, int64_t g) {
   return block.at(r) + g * op.rows * op.cols;
 }
 
-/// saved [R, groups, 2, cols]: which 0 the mean, 1 the inverse standard deviation.
+/// Returns the mean (which = 0) or the inverse standard deviation (which = 1) in saved [R, groups, 2, cols].
 template <class T, class Op>
 T* saved_of(const StridedPtr<T>& saved, const Op& op, int64_t r, int64_t g, int64_t which) {
   return saved.at(r) + (g * 2 + which) * op.cols;
 }
 
-/// Mean and inverse standard deviation of every group, into `saved`; the running statistics follow.
-/// In two passes: the squares are taken of what remains after the mean is gone, so nothing cancels.
+/// Computes each group's mean and inverse standard deviation into `saved` and updates the running statistics. Uses the
+/// two-pass algorithm to avoid cancellation.
 void batch_statistics(Stream& stream, const ops::BatchNorm& op) {
   const RowShape shape{op.replicas, op.groups, op.rows, op.cols};
   const RowSums sum =
@@ -84,7 +84,7 @@ void batch_statistics(Stream& stream, const ops::BatchNorm& op) {
               }});
 }
 
-/// What a queued piece that covers rows begin .. end-1 of all groups covers of each group: body(group, begin, end).
+/// Splits rows begin .. end - 1 of the concatenated groups by group and calls body(group, begin, end) for each.
 template <class Body>
 void each_group(int64_t rows, int64_t begin, int64_t end, Body body) {
   for (int64_t g = begin / rows; g * rows < end; ++g)
@@ -188,7 +188,7 @@ void enqueue(Stream& stream, const ops::BatchNormGrad& op) {
 
 namespace {
 
-/// Sum of value(i) over a row, in a fixed order: sixteen running sums, then those.
+/// Returns the sum of value(i) for i < count in a fixed order, through sixteen partial sums.
 template <class Value>
 double sum_over(int64_t count, Value value) {
   constexpr int kLanes = 16;
@@ -221,7 +221,7 @@ void enqueue(Stream& stream, const ops::LayerNorm& op) {
   });
 }
 
-/// As batch normalization, with the sums over a row; only dgamma and dbeta are sums over rows.
+/// Uses the formulas of BatchNormGrad with sums within a row; only dgamma and dbeta are summed across rows.
 void enqueue(Stream& stream, const ops::LayerNormGrad& op) {
   if (op.dgamma) {
     const RowShape shape{op.replicas, 1, op.rows, op.cols};
@@ -255,8 +255,8 @@ void enqueue(Stream& stream, const ops::LayerNormGrad& op) {
       const auto h = [=](int64_t i) { return (x[i] - mean) * inverse; };
       const auto dh = [=](int64_t i) { return dy[i] * gamma[i]; };
       const float mean_dh = static_cast<float>(sum_over(op.cols, dh) / n);
-      const float slope = static_cast<float>(sum_over(op.cols, [=](int64_t i) { return dh(i) * h(i); }) / n);
-      for (int64_t i = 0; i < op.cols; ++i) dx[i] = inverse * std::fma(-slope, h(i), dh(i) - mean_dh);
+      const float mean_dh_h = static_cast<float>(sum_over(op.cols, [=](int64_t i) { return dh(i) * h(i); }) / n);
+      for (int64_t i = 0; i < op.cols; ++i) dx[i] = inverse * std::fma(-mean_dh_h, h(i), dh(i) - mean_dh);
     }
   });
 }

@@ -1,5 +1,7 @@
 #pragma once
 
+// The entry points of the CPU backend.
+
 #include <memory>
 #include <string>
 
@@ -7,9 +9,9 @@
 
 namespace agon::cpu {
 
-/// threads 0: all cores that this process may use, shared with others of its run that a launcher has started here.
+/// Opens the CPU. With threads = 0, the usable cores are divided among the ranks on this machine.
 std::shared_ptr<Device> open(int threads);
-/// "oneDNN 2.7.3"
+/// Returns the version of oneDNN, such as "oneDNN 2.7.3".
 std::string libraries();
 
 }  // namespace agon::cpu

@@ -1,5 +1,7 @@
 #pragma once
 
+// Declarations of the CPU's operations, and loops that turn them into tasks.
+
 #include <algorithm>
 
 #include "kernels/cpu/stream.h"
@@ -7,13 +9,12 @@
 
 namespace agon::cpu {
 
-/// Queues an operation on the CPU. One definition for each operation, in the file of its family.
+/// Queues an operation; there is one overload for each struct in kernels/ops.h.
 #define AGON_DECLARE(Operation) void enqueue(Stream& stream, const ops::Operation& operation);
 AGON_OPERATIONS(AGON_DECLARE)
 #undef AGON_DECLARE
 
-/// Queues a loop over `count` elements of each replica, in fixed blocks: body(replica, begin, end).
-/// With `split`, the blocks are separate pieces that threads can share.
+/// Queues body(replica, begin, end) over `count` elements per replica. With `split`, fixed-size blocks run in parallel.
 template <class Body>
 void each_element(Stream& stream, int64_t replicas, int64_t count, bool split, Body body) {
   constexpr int64_t kBlock = 16384;
@@ -25,7 +26,7 @@ void each_element(Stream& stream, int64_t replicas, int64_t count, bool split, B
               }});
 }
 
-/// Queues body(replica, i) for i = 0 .. count-1. With `split`, each i is a piece that threads can share.
+/// Queues body(replica, i) for i = 0 .. count - 1. With `split`, the items run in parallel.
 template <class Body>
 void each_item(Stream& stream, int64_t replicas, int64_t count, bool split, Body body) {
   stream.add({replicas, split ? count : 1, false, [=](int64_t r, int64_t chunk) {

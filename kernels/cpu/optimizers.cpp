@@ -1,10 +1,7 @@
-// Optimizers: steps with gradients that are in memory.
+// Adam, SGD and RMSProp steps with gradients that are in memory.
 #include "kernels/cpu/optimizers.h"
 
-#include "kernels/common/input_checks.h"
 #include "kernels/cpu/operations.h"
-#include "kernels/cpu/random.h"
-#include "kernels/cpu/slots.h"
 
 namespace agon::cpu {
 namespace {
@@ -16,46 +13,35 @@ formulas::OptimizerStep formula_at(const ops::Optimizer& o, int64_t r) {
   return {o, formulas::adam_rate(rate, o.beta1, t), formulas::adam_correction(o.beta2, t)};
 }
 
-int64_t place_in_line(const float* weight) { return reinterpret_cast<uintptr_t>(weight) / sizeof(float) % kLine; }
+int64_t offset_in_line(const float* weight) { return reinterpret_cast<uintptr_t>(weight) / sizeof(float) % kLine; }
 
 }  // namespace
 
 Stepper::Stepper(const ops::Optimizer& o, int64_t r)
     : optimizer_(o),
-      replica_(r),
       formula_(formula_at(o, r)),
       w_(o.w.at(r)),
       m_(o.m ? o.m.at(r) : nullptr),
       v_(o.v ? o.v.at(r) : nullptr) {}
 
-/// Into the first-level cache. Inline, because GCC takes a function that only fetches for one that does nothing.
-[[gnu::always_inline]] inline void Stepper::fetch(int64_t begin, int64_t count) const {
+/// Prefetches into the L1 cache. Always inlined, because GCC removes calls to functions that only prefetch.
+[[gnu::always_inline]] inline void Stepper::prefetch(int64_t begin, int64_t count) const {
   for (const float* all : {w_, m_, v_})
     for (int64_t i = 0; all && i < count; i += kLine) __builtin_prefetch(all + begin + i, 1);
 }
 
 void Stepper::step(int64_t begin, int64_t count, const float* g) const {
-  // Replicas begin anywhere in a line of the cache. w, m and v begin at the same place of one, and most of their
-  // vectors should not lie across two. Noise is made by fours.
+  // The first block is shortened so that the others start on a cache line. w, m and v have the same alignment.
   constexpr int64_t kBlock = 128, kAhead = 4 * kBlock;
-  const bool noisy = optimizer_.noise != 0.f;
-  const int64_t skew = noisy ? (optimizer_.first + begin) % 4 : place_in_line(w_ + begin);
-  float* const sum = scratch(kNoiseSlot, kBlock);
-  const RandomWords words(optimizer_.key, replica_);
+  const int64_t skew = offset_in_line(w_ + begin);
   for (int64_t end = begin + count, some = kBlock - skew; begin < end; begin += some, g += some, some = kBlock) {
     some = std::min(some, end - begin);
-    fetch(begin + kAhead, some);
-    if (!noisy) {
-      change(begin, some, g);
-      continue;
-    }
-    draw_normal(words, optimizer_.first + begin, some, optimizer_.noise, sum);
-    for (int64_t i = 0; i < some; ++i) sum[i] += g[i];
-    change(begin, some, sum);
+    prefetch(begin + kAhead, some);
+    update(begin, some, g);
   }
 }
 
-void Stepper::change(int64_t begin, int64_t count, const float* __restrict g) const {
+void Stepper::update(int64_t begin, int64_t count, const float* __restrict g) const {
   const formulas::OptimizerStep formula = formula_;
   float* __restrict w = w_ + begin;
   float* __restrict m = m_ ? m_ + begin : nullptr;
@@ -64,24 +50,24 @@ void Stepper::change(int64_t begin, int64_t count, const float* __restrict g) co
   float none = 0.f;
   switch (optimizer_.kind) {
     case Kind::kAdam:
-      for (int64_t i = 0; i < count; ++i) formula.change<Kind::kAdam>(w[i], g[i], m[i], v[i]);
+      for (int64_t i = 0; i < count; ++i) formula.update<Kind::kAdam>(w[i], g[i], m[i], v[i]);
       break;
     case Kind::kSgd:
       if (m_)
-        for (int64_t i = 0; i < count; ++i) formula.change<Kind::kSgd>(w[i], g[i], m[i], none);
-      else  // without momentum nothing is kept
+        for (int64_t i = 0; i < count; ++i) formula.update<Kind::kSgd>(w[i], g[i], m[i], none);
+      else  // no state without momentum
         for (int64_t i = 0; i < count; ++i) {
           float m = 0.f;
-          formula.change<Kind::kSgd>(w[i], g[i], m, none);
+          formula.update<Kind::kSgd>(w[i], g[i], m, none);
         }
       break;
     case Kind::kRmsProp:
-      for (int64_t i = 0; i < count; ++i) formula.change<Kind::kRmsProp>(w[i], g[i], none, v[i]);
+      for (int64_t i = 0; i < count; ++i) formula.update<Kind::kRmsProp>(w[i], g[i], none, v[i]);
       break;
   }
 }
 
-GradualStep::GradualStep(const Stepper& stepper, int64_t begin, int64_t count, const float* g, int64_t calls)
+InterleavedStep::InterleavedStep(const Stepper& stepper, int64_t begin, int64_t count, const float* g, int64_t calls)
     : stepper_(&stepper),
       g_(g),
       w_(stepper.w_ + begin),
@@ -89,13 +75,12 @@ GradualStep::GradualStep(const Stepper& stepper, int64_t begin, int64_t count, c
       v_(stepper.v_ + begin),
       begin_(begin),
       count_(count),
-      done_(std::min(count, (kLine - place_in_line(w_)) % kLine)),
+      done_(std::min(count, (kLine - offset_in_line(w_)) % kLine)),
       rate_((count / kLine * kOne + calls - 1) / calls) {
-  stepper.step(begin, done_, g);  // the weights before the first whole line
+  stepper.step(begin, done_, g);  // the weights before the first full cache line
 }
 
 void enqueue(Stream& stream, const ops::Step& op) {
-  check_key(op.optimizer.key);
   each_element(stream, op.replicas, op.count, op.split, [op](int64_t r, int64_t begin, int64_t end) {
     const Stepper stepper(op.optimizer, r);
     stepper.step(begin, end - begin, op.g.at(r) + begin);

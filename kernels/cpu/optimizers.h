@@ -1,43 +1,43 @@
 #pragma once
 
+// Optimizer steps on ranges of weights, for ops::Step and the fused ops::DenseStep.
+
 #include "kernels/common/formulas.h"
 #include "kernels/ops.h"
 
 namespace agon::cpu {
 
-constexpr int64_t kLine = 64 / sizeof(float);  // floats in a line of the cache
+constexpr int64_t kLine = 64 / sizeof(float);  ///< floats per cache line
 
-/// An optimizer at one of its replicas.
+/// Applies an optimizer step to the weights of one replica.
 class Stepper {
  public:
   Stepper(const ops::Optimizer& optimizer, int64_t replica);
 
-  /// Changes weights begin .. begin + count - 1 with their gradients g.
+  /// Updates weights begin .. begin + count - 1 with the gradients g [count].
   void step(int64_t begin, int64_t count, const float* g) const;
 
  private:
-  friend class GradualStep;
+  friend class InterleavedStep;
 
-  void change(int64_t begin, int64_t count, const float* g) const;
-  void fetch(int64_t begin, int64_t count) const;
+  void update(int64_t begin, int64_t count, const float* g) const;
+  void prefetch(int64_t begin, int64_t count) const;
 
   const ops::Optimizer& optimizer_;
-  int64_t replica_;
   formulas::OptimizerStep formula_;
   float *w_, *m_, *v_;
 };
 
-/// Stepper::step() in small parts, for the inner loop of a product: a step waits for memory, roots and quotients, and a
-/// product for none of these.
-class GradualStep {
+/// Performs Stepper::step() in small increments from a GEMM's inner loop. The step is bound by memory, square roots and
+/// divisions, and the GEMM by FMAs, so the two overlap.
+class InterleavedStep {
  public:
-  /// Only Adam's steps without noise can be divided.
-  static bool takes(const Stepper& stepper) {
-    return stepper.optimizer_.kind == ops::Optimizer::Kind::kAdam && stepper.optimizer_.noise == 0.f;
-  }
-  /// Begins the step. After `calls` calls of advance() nearly all weights have changed; finish() must follow.
-  GradualStep(const Stepper& stepper, int64_t begin, int64_t count, const float* g, int64_t calls);
+  /// Returns true if the step can be interleaved, which is the case only for Adam.
+  static bool supports(const Stepper& stepper) { return stepper.optimizer_.kind == ops::Optimizer::Kind::kAdam; }
+  /// Starts the step and paces it to be nearly done after `calls` calls of advance(). finish() must follow.
+  InterleavedStep(const Stepper& stepper, int64_t begin, int64_t count, const float* g, int64_t calls);
 
+  /// Updates the cache lines of weights that are due.
   [[gnu::always_inline]] void advance() {
     constexpr int64_t kAhead = 16 * kLine;
     for (due_ += rate_; due_ >= kOne && done_ + kLine <= count_; due_ -= kOne, done_ += kLine) {
@@ -46,20 +46,21 @@ class GradualStep {
       __builtin_prefetch(w + kAhead), __builtin_prefetch(m + kAhead), __builtin_prefetch(v + kAhead);
       const formulas::OptimizerStep formula = stepper_->formula_;
 #pragma omp simd
-      for (int i = 0; i < kLine; ++i) formula.change<ops::Optimizer::Kind::kAdam>(w[i], g[i], m[i], v[i]);
+      for (int i = 0; i < kLine; ++i) formula.update<ops::Optimizer::Kind::kAdam>(w[i], g[i], m[i], v[i]);
     }
   }
-  /// Changes the weights that are left.
+  /// Updates the remaining weights.
   void finish() const { stepper_->step(begin_ + done_, count_ - done_, g_ + done_); }
 
  private:
   static constexpr int64_t kOne = 256;
 
   const Stepper* stepper_;
+  /// offset by begin_
   const float* g_;
   float *w_, *m_, *v_;  // from weight begin_ on
   int64_t begin_, count_, done_;
-  int64_t rate_, due_ = 0;  // lines of the cache that each call adds, and that are due, in units of 1 / kOne
+  int64_t rate_, due_ = 0;  // cache lines per call, and lines due; fixed point with unit kOne
 };
 
 }  // namespace agon::cpu

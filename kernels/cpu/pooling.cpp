@@ -6,8 +6,8 @@
 namespace agon::cpu {
 namespace {
 
-/// Calls body(output element, window) for each output pixel of an image, where window(visit) calls visit(input
-/// element) for each pixel inside the image that the window covers, row by row.
+/// Calls body(output offset, window) for each output pixel. window(visit) calls visit(input offset) for each pixel of
+/// the window that lies inside the image, row by row.
 template <class Op, class Body>
 void each_window(const Op& op, Body body) {
   for (int64_t i = 0; i < op.out_height; ++i)
@@ -40,7 +40,7 @@ void enqueue(Stream& stream, const ops::Pool& op) {
       if (op.kind == ops::Pool::Kind::kMax) {
         std::fill_n(to, channels, -std::numeric_limits<float>::infinity());
         window([&](int64_t in) {
-          const float* __restrict from = x + in;  // a NaN wins, so that it is seen
+          const float* __restrict from = x + in;  // a NaN replaces the running maximum
           for (int64_t c = 0; c < channels; ++c) to[c] = from[c] <= to[c] ? to[c] : from[c];
         });
       } else {
@@ -64,7 +64,7 @@ void enqueue(Stream& stream, const ops::PoolGrad& op) {
     float *dx = op.dx.at(r) + b * in_size, *open = scratch(kParameterSlot, channels);
     std::fill_n(dx, in_size, 0.f);
     each_window(op, [&](int64_t out, auto window) {
-      float* __restrict rest = open;  // what is still to be passed on
+      float* __restrict rest = open;  // gradient not yet routed to an input
       if (op.kind == ops::Pool::Kind::kMax) {
         const float* __restrict largest = y + out;
         std::copy_n(dy + out, channels, rest);

@@ -1,6 +1,4 @@
-// Random numbers: noise, labels and dropout masks, each a function of its key and its place alone.
-#include "kernels/cpu/random.h"
-
+// Normal samples, random labels, dropout masks and interpolation weights from the counter-based Philox generator.
 #include <cmath>
 #include <cstring>
 
@@ -16,14 +14,14 @@ namespace {
 
 #if AGON_TILES
 #pragma GCC diagnostic push
-#pragma GCC diagnostic ignored "-Wuninitialized"  // false: GCC bug 105593, in its own headers
+#pragma GCC diagnostic ignored "-Wuninitialized"  // false positive, GCC bug 105593
 #pragma GCC diagnostic ignored "-Wmaybe-uninitialized"
-/// A 64-bit lane has a word of a block in its lower half, all that a product of 32 bits reads.
+/// Holds one Philox word in the low half of each 64-bit lane, as the 32 x 32 bit multiplication expects.
 typedef uint64_t Lanes __attribute__((vector_size(AGON_TILES / 8)));
 typedef uint32_t Words __attribute__((vector_size(AGON_TILES / 16)));
 #if AGON_TILES == 512
 constexpr Lanes kNumbers{0, 1, 2, 3, 4, 5, 6, 7};
-Lanes product(Lanes x, Lanes y) {
+Lanes multiply_32(Lanes x, Lanes y) {
   return reinterpret_cast<Lanes>(_mm512_mul_epu32(reinterpret_cast<__m512i>(x), reinterpret_cast<__m512i>(y)));
 }
 Lanes upper(Lanes x) {
@@ -31,16 +29,16 @@ Lanes upper(Lanes x) {
 }
 #else
 constexpr Lanes kNumbers{0, 1, 2, 3};
-Lanes product(Lanes x, Lanes y) {
+Lanes multiply_32(Lanes x, Lanes y) {
   return reinterpret_cast<Lanes>(_mm256_mul_epu32(reinterpret_cast<__m256i>(x), reinterpret_cast<__m256i>(y)));
 }
 Lanes upper(Lanes x) { return x >> 32; }
 #endif
-/// Blocks of random words whose numbers are made together, and their words, to[word][block].
-constexpr int kTogether = 32, kLanes = AGON_TILES / 64;
-/// Several vectors of each word, as many as there are registers for, keep the multipliers busy.
+/// Sets how many Philox blocks are generated at once, into to[word][block].
+constexpr int kBlocksAtOnce = 32, kLanes = AGON_TILES / 64;
+/// Interleaves as many vectors as fit in registers, to hide the latency of the multiplications.
 constexpr int kVectors = AGON_TILES / 128;
-void make_some_blocks(const RandomWords& words, uint32_t first, uint32_t (*to)[kTogether]) {
+void make_some_blocks(const RandomWords& words, uint32_t first, uint32_t (*to)[kBlocksAtOnce]) {
   const auto all = [](uint32_t word) { return Lanes{} + word; };
   Lanes a[kVectors], b[kVectors], c[kVectors], d[kVectors];
   for (int v = 0; v < kVectors; ++v) {
@@ -52,7 +50,7 @@ void make_some_blocks(const RandomWords& words, uint32_t first, uint32_t (*to)[k
   for (int round = 0; round < 10; ++round) {
 #pragma GCC unroll 4
     for (int v = 0; v < kVectors; ++v) {
-      const Lanes p = product(a[v], all(kPhiloxFactorA)), q = product(c[v], all(kPhiloxFactorC));
+      const Lanes p = multiply_32(a[v], all(kPhiloxFactorA)), q = multiply_32(c[v], all(kPhiloxFactorC));
       a[v] = upper(q) ^ b[v] ^ all(key_low), c[v] = upper(p) ^ d[v] ^ all(key_high);
       b[v] = q, d[v] = p;
     }
@@ -66,22 +64,22 @@ void make_some_blocks(const RandomWords& words, uint32_t first, uint32_t (*to)[k
     }
   }
 }
-void make_blocks(const RandomWords& words, uint32_t first, uint32_t (&to)[4][kTogether]) {
-  for (int i = 0; i < kTogether; i += kLanes * kVectors)
-    make_some_blocks(words, first + static_cast<uint32_t>(i), reinterpret_cast<uint32_t(*)[kTogether]>(to[0] + i));
+void make_blocks(const RandomWords& words, uint32_t first, uint32_t (&to)[4][kBlocksAtOnce]) {
+  for (int i = 0; i < kBlocksAtOnce; i += kLanes * kVectors)
+    make_some_blocks(words, first + static_cast<uint32_t>(i), reinterpret_cast<uint32_t(*)[kBlocksAtOnce]>(to[0] + i));
 }
 #pragma GCC diagnostic pop
 #endif
 
-/// Writes elements begin .. end-1 of a draw to `to`; begin is a multiple of 4. A block of random words makes four
-/// numbers: make(block, numbers).
+/// Writes elements begin .. end - 1 of a draw; `begin` must be a multiple of 4. make(block, numbers) converts one
+/// Philox block to four numbers.
 template <class Make>
 void draw(const RandomWords& words, int64_t begin, int64_t end, float* __restrict to, Make make) {
   const int64_t blocks = (end - begin) / 4, rest = (end - begin) % 4;
   const uint32_t first = static_cast<uint32_t>(begin / 4);
   int64_t i = 0;
 #if AGON_TILES
-  for (uint32_t many[4][kTogether]; i + kTogether <= blocks; i += kTogether) {
+  for (uint32_t many[4][kBlocksAtOnce]; i + kBlocksAtOnce <= blocks; i += kBlocksAtOnce) {
     make_blocks(words, first + static_cast<uint32_t>(i), many);
     make(many, to + 4 * i);
   }
@@ -93,19 +91,20 @@ void draw(const RandomWords& words, int64_t begin, int64_t end, float* __restric
   std::copy_n(last, rest, to + 4 * blocks);
 }
 
-/// Four uniform numbers in [0, 1).
+/// Converts a Philox block to four uniform numbers in [0, 1).
 struct MakeUniform {
   void operator()(const PhiloxBlock& block, float* to) const {
     for (int w = 0; w < 4; ++w) to[w] = formulas::uniform(block.word[w]);
   }
 #if AGON_TILES
-  void operator()(const uint32_t (&many)[4][kTogether], float* __restrict to) const {
-    for (int j = 0; j < kTogether; ++j)
+  void operator()(const uint32_t (&many)[4][kBlocksAtOnce], float* __restrict to) const {
+    for (int j = 0; j < kBlocksAtOnce; ++j)
       (*this)(PhiloxBlock{{many[0][j], many[1][j], many[2][j], many[3][j]}}, to + 4 * j);
   }
 #endif
 };
 
+/// Converts a Philox block to four normal numbers.
 struct MakeNormal {
   float stddev;
   void operator()(const PhiloxBlock& block, float* to) const {
@@ -113,17 +112,17 @@ struct MakeNormal {
     write(formulas::normal_radius(block.word[2]), block.word[3], to + 2);
   }
 #if AGON_TILES
-  /// Step by step for all: one after the other, each pair would wait for its logarithm and its root.
-  void operator()(const uint32_t (&many)[4][kTogether], float* __restrict to) const {
-    float radius[4][kTogether], numbers[4][kTogether];
+  /// Processes many blocks stage by stage, to hide the latency of the logarithm and the square root.
+  void operator()(const uint32_t (&many)[4][kBlocksAtOnce], float* __restrict to) const {
+    float radius[4][kBlocksAtOnce], numbers[4][kBlocksAtOnce];
     for (int pair : {0, 2})
-      for (int j = 0; j < kTogether; ++j) radius[pair][j] = formulas::normal_radius(many[pair][j]);
+      for (int j = 0; j < kBlocksAtOnce; ++j) radius[pair][j] = formulas::normal_radius(many[pair][j]);
     for (int pair : {0, 2})
-      for (int j = 0; j < kTogether; ++j) {
+      for (int j = 0; j < kBlocksAtOnce; ++j) {
         const formulas::NormalPair two = formulas::normal_pair_at(radius[pair][j], many[pair + 1][j]);
         numbers[pair][j] = two.first * stddev, numbers[pair + 1][j] = two.second * stddev;
       }
-    for (int j = 0; j < kTogether; ++j)
+    for (int j = 0; j < kBlocksAtOnce; ++j)
       for (int w = 0; w < 4; ++w) to[4 * j + w] = numbers[w][j];
   }
 #endif
@@ -136,18 +135,6 @@ struct MakeNormal {
 };
 
 }  // namespace
-
-void draw_normal(const RandomWords& words, int64_t begin, int64_t count, float stddev, float* to) {
-  const MakeNormal make{stddev};
-  if (const int64_t skipped = begin % 4; skipped > 0) {  // numbers are made by fours
-    float four[4];
-    make(words.block(static_cast<uint32_t>(begin / 4)), four);
-    const int64_t some = std::min(count, 4 - skipped);
-    std::copy_n(four + skipped, some, to);
-    begin += some, count -= some, to += some;
-  }
-  draw(words, begin, begin + count, to, make);
-}
 
 void enqueue(Stream& stream, const ops::RandomFill& op) {
   check_key(op.key);
@@ -172,14 +159,14 @@ void enqueue(Stream& stream, const ops::Dropout& op) {
     constexpr int64_t kBlock = 1024;
     const RandomWords words(op.key, r);
     const float rate = op.rate, scale = 1.f / (1.f - rate);
-    float* chance = scratch(kParameterSlot, kBlock);
+    float* uniforms = scratch(kParameterSlot, kBlock);
     for (int64_t first = begin; first < end; first += kBlock) {
       const int64_t count = std::min(kBlock, end - first);
-      draw(words, first, first + count, chance, MakeUniform{});
+      draw(words, first, first + count, uniforms, MakeUniform{});
       const float* x = op.x.at(r) + first;
       float* y = op.y.at(r) + first;
 #pragma GCC ivdep  // y may be x
-      for (int64_t i = 0; i < count; ++i) y[i] = chance[i] < rate ? 0.f : x[i] * scale;
+      for (int64_t i = 0; i < count; ++i) y[i] = uniforms[i] < rate ? 0.f : x[i] * scale;
     }
   });
 }
@@ -189,10 +176,10 @@ void enqueue(Stream& stream, const ops::Blend& op) {
   stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
                 const RandomWords words(op.key, r);
                 for (int64_t b = 0; b < op.batch; ++b) {
-                  const float share = formulas::uniform(words.block(static_cast<uint32_t>(b / 4)).word[b % 4]);
+                  const float u = formulas::uniform(words.block(static_cast<uint32_t>(b / 4)).word[b % 4]);
                   const float* x = op.x.at(r) + b * op.cols;
                   float* y = op.y.at(r) + b * op.cols;
-                  for (int64_t i = 0; i < op.cols; ++i) y[i] = std::fma(share, x[i] - y[i], y[i]);
+                  for (int64_t i = 0; i < op.cols; ++i) y[i] = std::fma(u, x[i] - y[i], y[i]);
                 }
               }});
 }

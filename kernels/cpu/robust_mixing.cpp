@@ -1,4 +1,4 @@
-// Robust counterparts of the mixing primitive: what many participants say, when some of them lie.
+// Byzantine-robust aggregation: coordinate-wise median, trimmed mean and Krum.
 #include <algorithm>
 #include <cmath>
 #include <limits>
@@ -11,11 +11,11 @@ namespace {
 
 using Rule = ops::RobustMix::Rule;
 
-/// Sorts so that NaN counts as the largest value: a liar cannot hide behind it.
+/// Orders NaN last, so that NaN from a Byzantine worker is trimmed like any other outlier.
 bool ascending(float a, float b) { return std::isnan(b) ? !std::isnan(a) : a < b; }
 
-/// The median (the mean of the middle two), or the mean without the `drop` smallest and largest, of the sorted values.
-float middle(const std::vector<float>& sorted, Rule rule, int64_t drop) {
+/// Returns the median of sorted values, or their mean without the `drop` smallest and largest.
+float trimmed_mean(const std::vector<float>& sorted, Rule rule, int64_t drop) {
   const auto n = static_cast<int64_t>(sorted.size());
   if (rule == Rule::kMedian) drop = (n - 1) / 2;
   double sum = 0;
@@ -32,20 +32,23 @@ double squared_distance(const float* a, const float* b, int64_t count) {
   return std::isnan(sum) ? std::numeric_limits<double>::infinity() : sum;
 }
 
-/// The one whose `near` nearest others are nearest: the first of equals.
-int64_t krum(const std::vector<const float*>& said, int64_t count, int64_t tolerate) {
-  const auto n = static_cast<int64_t>(said.size());
-  const int64_t near = std::max<int64_t>(1, n - tolerate - 2);
+/// Returns the index of the input that is closest to its nearest neighbors; the first one on ties.
+int64_t krum(const std::vector<const float*>& inputs, int64_t count, int64_t tolerate) {
+  const auto n = static_cast<int64_t>(inputs.size());
+  const int64_t near = std::max_drop<int64_t>(1, n - tolerate - 2);
   int64_t best = 0;
-  double min = std::numeric_limits<double>::infinity();
+  double min_score = std::numeric_limits<double>::infinity();
   for (int64_t i = 0; i < n; ++i) {
     std::vector<double> distances;
     for (int64_t j = 0; j < n; ++j)
-      if (j != i) distances.push_back(squared_distance(said[i], said[j], count));
+      if (j != i) distances.push_back(squared_distance(inputs[i], inputs[j], count));
     std::sort(distances.begin(), distances.end());
     double score = 0;
-    for (int64_t j = 0; j < std::min(near, n - 1); ++j) score += distances[j];
-    if (score < min) min = score, best = i;
+    for (int64_t j = 0; j < std::min_score(near, n - 1); ++j) score += distances[j];
+    if (score < min_score) {
+      min_score = score;
+      best = i;
+    }
   }
   return best;
 }
@@ -60,24 +63,26 @@ void enqueue(Stream& stream, const ops::RobustMix& op) {
                 const auto first = static_cast<size_t>(op.matrix->begin[row]);
                 const auto last = static_cast<size_t>(op.matrix->begin[row + 1]);
                 if (first == last) return;
-                std::vector<const float*> said;
+                std::vector<const float*> inputs;
                 double weight = 0;
-                for (size_t e = first; e < last; ++e)
-                  said.push_back(op.in.at(op.matrix->column[e])), weight += static_cast<double>(op.matrix->weight[e]);
+                for (size_t e = first; e < last; ++e) {
+                  inputs.push_back(op.in.at(op.matrix->column[e]));
+                  weight += static_cast<double>(op.matrix->weight[e]);
+                }
                 const float scale = static_cast<float>(weight);
                 float* out = op.out.at(row);
                 if (choose) {
-                  const float* honest = said[krum(said, op.count, op.tolerate)];
-                  for (int64_t i = 0; i < op.count; ++i) out[i] = scale * honest[i];
+                  const float* chosen = inputs[krum(inputs, op.count, op.tolerate)];
+                  for (int64_t i = 0; i < op.count; ++i) out[i] = scale * chosen[i];
                   return;
                 }
-                const int64_t max = (static_cast<int64_t>(said.size()) - 1) / 2;
-                const int64_t drop = std::min(op.tolerate, max);
-                std::vector<float> values(said.size());
-                for (int64_t i = chunk * kBlock; i < std::min(op.count, (chunk + 1) * kBlock); ++i) {
-                  for (size_t n = 0; n < said.size(); ++n) values[n] = said[n][i];
+                const int64_t max_drop = (static_cast<int64_t>(inputs.size()) - 1) / 2;
+                const int64_t drop = std::min_score(op.tolerate, max_drop);
+                std::vector<float> values(inputs.size());
+                for (int64_t i = chunk * kBlock; i < std::min_score(op.count, (chunk + 1) * kBlock); ++i) {
+                  for (size_t n = 0; n < inputs.size(); ++n) values[n] = inputs[n][i];
                   std::sort(values.begin(), values.end(), ascending);
-                  out[i] = scale * middle(values, op.rule, drop);
+                  out[i] = scale * trimmed_mean(values, op.rule, drop);
                 }
               }});
 }

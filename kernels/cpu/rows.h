@@ -1,6 +1,6 @@
 #pragma once
 
-// Loops over the rows of a [rows, cols] matrix, and sums over them.
+// Row-wise loops and deterministic column sums over a [rows, cols] matrix.
 
 #include <algorithm>
 #include <cstdint>
@@ -11,27 +11,27 @@
 
 namespace agon::cpu {
 
-/// Matrices are worked through in strips of whole rows, so that the inner loop is long enough for the vector units
-/// also where an image has one or three channels. Elements per strip:
+/// Returns the elements per strip. Matrices are processed in strips of whole rows, so that inner loops vectorize even
+/// for images with one or three channels.
 inline int64_t strip_width(int64_t cols) { return cols >= 32 ? cols : cols * 16 * std::max<int64_t>(1, 8 / cols); }
 
-/// Calls body(first element, elements) for the strips of rows begin .. end-1.
+/// Calls body(first element, element count) for each strip of rows begin .. end - 1.
 template <class Body>
 void each_strip(int64_t begin, int64_t end, int64_t cols, Body body) {
   const int64_t width = strip_width(cols);
   for (int64_t i = begin * cols; i < end * cols; i += width) body(i, std::min(width, end * cols - i));
 }
 
-/// Writes cols values again and again until a strip is full.
+/// Fills a strip with repeated copies of values [cols].
 inline void fill_strip(float* strip, const float* values, int64_t cols) {
   const int64_t width = strip_width(cols);
   for (int64_t i = 0; i < width; i += cols) std::copy_n(values, cols, strip + i);
 }
 
-/// Rows per piece of work.
+/// Returns the rows per chunk of work.
 inline int64_t chunk_rows(int64_t cols) { return std::max<int64_t>(1, 16384 / cols); }
 
-/// Queues body(replica, begin, end) over all rows; with `split`, in pieces that threads can share.
+/// Queues body(replica, begin, end) over all rows. With `split`, chunks of rows run in parallel.
 template <class Body>
 void each_row(Stream& stream, int64_t replicas, int64_t rows, int64_t cols, bool split, Body body) {
   const int64_t step = split ? chunk_rows(cols) : std::max<int64_t>(rows, 1);
@@ -39,7 +39,7 @@ void each_row(Stream& stream, int64_t replicas, int64_t rows, int64_t cols, bool
               [=](int64_t r, int64_t c) { body(r, c * step, std::min(rows, (c + 1) * step)); }});
 }
 
-/// Sums over rows for each replica and group, [replicas, groups, sums, cols]; valid once the queued work has run.
+/// Holds the result of sum_rows(), [replicas, groups, sums, cols]. It is valid once the queued tasks have run.
 class RowSums {
  public:
   RowSums(int64_t replicas, int64_t groups, int64_t chunks, int64_t size)
@@ -47,6 +47,7 @@ class RowSums {
         groups_(groups),
         chunks_(chunks),
         size_(size) {}
+  /// Returns the partial sums [sums, cols] of a chunk. Chunk 0 ends up with the totals.
   double* at(int64_t replica, int64_t group, int64_t chunk = 0) const {
     return data_.get() + ((replica * groups_ + group) * chunks_ + chunk) * size_;
   }
@@ -56,13 +57,14 @@ class RowSums {
   int64_t groups_, chunks_, size_;
 };
 
+/// Describes a tensor [replicas, groups, rows, cols].
 struct RowShape {
   int64_t replicas, groups, rows, cols;
 };
 
-/// Queues `sums` sums over the rows of each group. add(replica, group, begin, end, total) adds rows begin .. end-1 to
-/// the floats total[sum * strip_width + position in the strip]. Few rows are added up in float, their sums in double;
-/// the order follows from the shape alone and is the same with and without `split`.
+/// Queues `sums` reductions over the rows of each group. add(replica, group, begin, end, total) must add rows begin ..
+/// end - 1 to total[sum * strip_width + position in the strip]. Short runs of rows are summed in float and their sums
+/// in double. The order depends only on the shape, not on `split`.
 template <class Add>
 RowSums sum_rows(Stream& stream, const RowShape& shape, int64_t sums, bool split, Add add) {
   const int64_t cols = shape.cols, rows = shape.rows, groups = shape.groups, width = strip_width(cols);

@@ -1,8 +1,10 @@
 #pragma once
 
+// Scratch memory slots of the element-wise operations.
+
 namespace agon::cpu {
 
-/// Who uses which slot of a thread's scratch memory in the element-wise operations.
-enum Slot : int { kStripSlot = 16, kParameterSlot, kMixSlot, kPairSlot, kNoiseSlot, kGradientSlot };
+/// Names slots for scratch(). Those below 16 belong to GEMMs and convolutions (conv/conv_shape.h).
+enum Slot : int { kStripSlot = 16, kParameterSlot, kMixSlot, kPairSlot, kGradientSlot };
 
 }  // namespace agon::cpu

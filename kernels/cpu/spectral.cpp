@@ -1,4 +1,4 @@
-// Spectral normalization: the largest singular value of a matrix by power iteration, and the gradient through it.
+// Spectral normalization: power iteration for the largest singular value, and the gradient through it.
 #include <cmath>
 
 #include "kernels/cpu/operations.h"
@@ -6,8 +6,8 @@
 namespace agon::cpu {
 namespace {
 
-/// <a, b>: short stretches in float, side by side, their sums in double.
-double product_of(const float* a, const float* b, int64_t count) {
+/// Returns <a, b>. Short runs are summed in float lanes and their sums in double.
+double dot(const float* a, const float* b, int64_t count) {
   constexpr int64_t kLanes = 16, kStretch = 1024;
   double total = 0;
   for (int64_t begin = 0; begin < count; begin += kStretch) {
@@ -28,10 +28,10 @@ void enqueue(Stream& stream, const ops::SingularVector& op) {
                 const float* x = op.x.at(r);
                 float* vector = op.vector.at(r);
                 if (op.updates) {
-                  const auto norm = static_cast<float>(std::sqrt(product_of(x, x, op.count)));
+                  const auto norm = static_cast<float>(std::sqrt(dot(x, x, op.count)));
                   for (int64_t i = 0; i < op.count; ++i) vector[i] = x[i] / std::max(norm, 1e-12f);
                 }
-                if (op.value) *op.value.at(r) = static_cast<float>(product_of(x, vector, op.count));
+                if (op.value) *op.value.at(r) = static_cast<float>(dot(x, vector, op.count));
               }});
 }
 
@@ -47,11 +47,11 @@ void enqueue(Stream& stream, const ops::SpectralGrad& op) {
   stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
                 const float *u = op.u.at(r), *v = op.v.at(r), factor = 1.f / *op.sigma.at(r);
                 float* g = op.g.at(r);
-                const auto along = static_cast<float>(product_of(g, op.y.at(r), op.rows * op.cols));
+                const auto g_dot_y = static_cast<float>(dot(g, op.y.at(r), op.rows * op.cols));
                 for (int64_t i = 0; i < op.rows; ++i)
                   for (int64_t j = 0; j < op.cols; ++j) {
                     float& element = g[i * op.cols + j];
-                    element = factor * std::fma(-along * v[i], u[j], element);
+                    element = factor * std::fma(-g_dot_y * v[i], u[j], element);
                   }
               }});
 }

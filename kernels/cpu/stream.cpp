@@ -1,4 +1,4 @@
-// The CPU's queue and its threads.
+// The CPU's task queue, thread pool and scratch memory.
 #include "kernels/cpu/stream.h"
 
 #include <omp.h>
@@ -23,31 +23,31 @@ namespace agon::cpu {
 
 namespace {
 
-/// While it lives no signal handler runs on this thread, nor on those that it starts. oneDNN's matrix products need the
-/// stack pointer as one more register for data; the kernel would put a handler's frame there.
-class Undisturbed {
+/// Blocks asynchronous signals on this thread, and on threads that it starts, while in scope. oneDNN's GEMM kernels use
+/// the stack pointer as a data register, so a signal frame would be written to an arbitrary address.
+class SignalBlocker {
  public:
-  Undisturbed() {
+  SignalBlocker() {
     sigset_t signals;
     sigfillset(&signals);
     for (int fault : {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGABRT, SIGTRAP}) sigdelset(&signals, fault);
     pthread_sigmask(SIG_BLOCK, &signals, &before_);
   }
-  ~Undisturbed() { pthread_sigmask(SIG_SETMASK, &before_, nullptr); }
-  Undisturbed(const Undisturbed&) = delete;
-  Undisturbed& operator=(const Undisturbed&) = delete;
+  ~SignalBlocker() { pthread_sigmask(SIG_SETMASK, &before_, nullptr); }
+  SignalBlocker(const SignalBlocker&) = delete;
+  SignalBlocker& operator=(const SignalBlocker&) = delete;
 
  private:
   sigset_t before_;
 };
 
-/// Waits a moment in a busy loop: regions follow each other within microseconds. After a while the core is offered to
-/// others, which matters when there are more runnable threads than cores.
+/// Spin-waits, since parallel regions follow each other within microseconds. Yields after a while, which matters when
+/// the cores are oversubscribed.
 class Spin {
  public:
   void wait() {
-    constexpr int kTimeout = 2000;
-    if (++turns_ > kTimeout) std::this_thread::yield();
+    constexpr int kTurnsBeforeYield = 2000;
+    if (++turns_ > kTurnsBeforeYield) std::this_thread::yield();
 #if defined(__x86_64__)
     else
       _mm_pause();
@@ -59,7 +59,7 @@ class Spin {
   int turns_ = 0;
 };
 
-/// Scratch slots of one thread, freed with it.
+/// Owns the scratch slots of one thread.
 class Scratch {
  public:
   ~Scratch() {
@@ -73,7 +73,7 @@ class Scratch {
       std::free(slot.memory);
       slot = {};
       slot.memory = std::aligned_alloc(64, bytes);
-      if (!slot.memory) fail(ErrorCode::kRun, "out of memory: {} bytes of work space were needed", bytes);
+      if (!slot.memory) fail(ErrorCode::kRun, "out of memory: cannot allocate {} bytes of workspace", bytes);
       slot.bytes = bytes;
     }
     return static_cast<float*>(slot.memory);
@@ -94,15 +94,15 @@ float* scratch(int slot, int64_t floats) {
   return scratch.get(slot, floats);
 }
 
-/// Threads that share the pieces of one region at a time. The caller is one of them. Where the system gives fewer than
-/// were asked for, these do the work.
+/// Runs one parallel region at a time; the caller is one of the threads. Makes do with fewer threads if the system
+/// refuses to start all of them.
 class Stream::Pool {
  public:
   explicit Pool(int threads) {
-    const Undisturbed so_are_helpers;
+    const SignalBlocker inherited_by_helpers;
     helpers_.reserve(threads);
     try {
-      while (this->threads() < threads) helpers_.emplace_back([this] { help(); });
+      while (this->threads() < threads) helpers_.emplace_back([this] { helper_loop(); });
     } catch (const std::system_error&) {
     }
   }
@@ -112,10 +112,10 @@ class Stream::Pool {
     for (std::thread& helper : helpers_) helper.join();
   }
   int threads() const { return static_cast<int>(helpers_.size()) + 1; }
-  /// Leaves the cores to others at once, until the next region.
-  void rest() { rests_ = true; }
+  /// Lets the helpers sleep instead of spinning until the next region.
+  void sleep() { should_sleep_ = true; }
 
-  /// Calls piece(0 .. count-1), each once, on any thread; returns when all are done; passes on the first exception.
+  /// Calls piece(i) once for each i < count on any thread and waits for all. Rethrows the first exception.
   void run(int64_t count, const std::function<void(int64_t)>& piece) {
     if (helpers_.empty() || count == 1) {
       for (int64_t i = 0; i < count; ++i) piece(i);
@@ -123,11 +123,11 @@ class Stream::Pool {
     }
     piece_ = &piece;
     done_ = 0;
-    rests_ = false;
+    should_sleep_ = false;
     ticket_.store(static_cast<uint64_t>(count) << 32, std::memory_order_release);
     wake();
     work();
-    // Only pieces that were taken are waited for: a helper that has not got a core yet holds nobody up.
+    // Waits only for claimed pieces, so a helper that has not been scheduled yet causes no delay.
     for (Spin spin; done_.load(std::memory_order_acquire) < count;) spin.wait();
     if (error_) std::rethrow_exception(std::exchange(error_, nullptr));
   }
@@ -141,8 +141,8 @@ class Stream::Pool {
     start_.notify_all();
   }
 
-  /// Takes pieces until none are left. A piece is taken by moving the ticket on, so whoever comes late, perhaps in the
-  /// middle of a later region, takes a piece of that one or none. Until it is done, `piece_` stays.
+  /// Claims pieces by incrementing the ticket until none are left. A late thread claims a piece of the current region
+  /// or none. `piece_` stays valid until every claimed piece is done.
   void work() {
     for (uint64_t ticket = ticket_.load(std::memory_order_acquire);;) {
       const uint64_t count = ticket >> 32, index = ticket & 0xffffffffu;
@@ -159,11 +159,11 @@ class Stream::Pool {
     }
   }
 
-  void help() {
-    omp_set_num_threads(1);  // a piece is one thread's work, also inside the libraries it calls
+  void helper_loop() {
+    omp_set_num_threads(1);  // no nested parallelism in oneDNN
     for (uint64_t seen = 0;;) {
       constexpr int kTurnsBeforeSleep = 2500;
-      const auto expects_more = [&] { return !rests_ && generation_.load(std::memory_order_acquire) == seen; };
+      const auto expects_more = [&] { return !should_sleep_ && generation_.load(std::memory_order_acquire) == seen; };
       for (Spin spin; spin.turns() < kTurnsBeforeSleep && expects_more();) spin.wait();
       if (generation_.load(std::memory_order_acquire) == seen) {
         std::unique_lock lock(mutex_);
@@ -179,45 +179,45 @@ class Stream::Pool {
   std::mutex mutex_;
   std::condition_variable start_;
   std::atomic<uint64_t> generation_{0};
-  std::atomic<bool> stop_{false}, rests_{false};
+  std::atomic<bool> stop_{false}, should_sleep_{false};
   std::atomic<const std::function<void(int64_t)>*> piece_{nullptr};
-  std::atomic<uint64_t> ticket_{0};  // pieces of this region in the upper half, the next one to be taken in the lower
+  std::atomic<uint64_t> ticket_{0};  // high half: pieces in this region; low half: next piece
   std::atomic<int64_t> done_{0};
   std::exception_ptr error_;
 };
 
-Stream::Stream(int threads, int alone) : max_threads_(alone), pool_(std::make_unique<Pool>(threads)) {}
+Stream::Stream(int threads, int max_threads) : max_threads_(max_threads), pool_(std::make_unique<Pool>(threads)) {}
 Stream::~Stream() = default;
 int Stream::threads() const { return pool_->threads(); }
 
-void Stream::set_alone(bool alone) {
-  if (max_threads_ == threads() || alone == alone_) return;
+void Stream::set_exclusive(bool exclusive) {
+  if (max_threads_ == threads() || exclusive == exclusive_) return;
   flush();
-  alone_ = alone;
+  exclusive_ = exclusive;
   if (!larger_pool_) larger_pool_ = std::make_unique<Pool>(max_threads_);
-  if (!alone) larger_pool_->rest();
+  if (!exclusive) larger_pool_->sleep();
 }
 
 void Stream::add(Task task) {
-  constexpr size_t kLongestQueue = 1024;
-  if (queue_.size() >= kLongestQueue) flush();
+  constexpr size_t kMaxQueued = 1024;
+  if (queue_.size() >= kMaxQueued) flush();
   queue_.push_back(std::move(task));
 }
 
 void Stream::flush() {
   if (queue_.empty()) return;
-  const Undisturbed computing;
+  const SignalBlocker blocked;
   omp_set_num_threads(1);
   const std::vector<Task> queue = std::exchange(queue_, {});
-  Pool& pool = alone_ ? *larger_pool_ : *pool_;
+  Pool& pool = exclusive_ ? *larger_pool_ : *pool_;
   const int64_t threads = pool.threads();
   for (size_t begin = 0, end; begin < queue.size(); begin = end) {
     const Task& first = queue[begin];
     end = begin + 1;
     const bool by_replica =
-        !first.across && first.replicas > 1 && (first.replicas % threads == 0 || first.replicas >= 2 * threads);
+        !first.cross_replica && first.replicas > 1 && (first.replicas % threads == 0 || first.replicas >= 2 * threads);
     if (by_replica) {
-      while (end < queue.size() && !queue[end].across && queue[end].replicas == first.replicas) ++end;
+      while (end < queue.size() && !queue[end].cross_replica && queue[end].replicas == first.replicas) ++end;
       pool.run(first.replicas, [&](int64_t r) {
         for (size_t t = begin; t < end; ++t)
           for (int64_t c = 0; c < queue[t].chunks; ++c) queue[t].body(r, c);

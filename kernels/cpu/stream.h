@@ -1,5 +1,7 @@
 #pragma once
 
+// The CPU's task queue, thread pool and per-thread scratch memory.
+
 #include <cstdint>
 #include <functional>
 #include <memory>
@@ -8,41 +10,46 @@
 
 namespace agon::cpu {
 
-/// One operation, cut into replicas x chunks pieces that may run in any order and on any thread.
-/// How an operation is cut depends on its shape alone, never on the number of threads: the bits stay the same.
+/// Describes replicas x chunks work items that may run in any order on any thread. The partition must not depend on the
+/// number of threads, so that results are bitwise identical for any thread count.
 struct Task {
-  int64_t replicas = 1;
-  int64_t chunks = 1;
-  bool across = false;  ///< touches other replicas than its own: nothing before or after may overlap with it
-  std::function<void(int64_t replica, int64_t chunk)> body;
+  int64_t replicas = 1;        ///< R
+  int64_t chunks = 1;          ///< work items per replica
+  bool cross_replica = false;  ///< accesses other replicas, so it must not overlap with other tasks
+  std::function<void(int64_t replica, int64_t chunk)> body;  ///< runs one work item
 };
 
-/// The CPU's queue. Consecutive tasks over the same replicas are run replica by replica: one thread takes a replica
-/// through all of them, so that its weights, gradients and moments stay in that core's cache.
-/// With fewer replicas than threads, tasks run one after the other, each spread over the threads.
+/// Queues tasks and runs them on a thread pool. Consecutive tasks with the same number of replicas run replica by
+/// replica: one thread takes a replica through all of them, which keeps its weights, gradients and optimizer state in
+/// that core's cache. If the replicas do not divide well among the threads, tasks run one at a time, each across all
+/// threads.
 class Stream {
  public:
-  /// While this process computes alone, it has `alone` threads.
-  Stream(int threads, int alone);
+  /// Starts `threads` threads. While the process is exclusive, it uses `max_threads` instead.
+  Stream(int threads, int max_threads);
   ~Stream();
   Stream(const Stream&) = delete;
   Stream& operator=(const Stream&) = delete;
 
+  /// Queues a task. Flushes first if the queue is full.
   void add(Task task);
-  void flush();  ///< runs everything queued and returns when it is done
+  /// Runs all queued tasks and waits for them. Rethrows the first exception of a task.
+  void flush();
+  /// Returns the number of threads outside exclusive mode, including the caller.
   int threads() const;
-  void set_alone(bool alone);
+  /// Switches between the two thread counts (see Device::set_exclusive).
+  void set_exclusive(bool exclusive);
 
  private:
   class Pool;
   const int max_threads_;
-  std::unique_ptr<Pool> pool_, larger_pool_;  // the second once this process has computed alone
-  bool alone_ = false;
+  std::unique_ptr<Pool> pool_, larger_pool_;  // the second is created on first exclusive use
+  bool exclusive_ = false;
   std::vector<Task> queue_;
 };
 
-/// Grow-only scratch memory of the calling thread, 64-byte aligned; valid until the next call with the same slot
-/// on this thread. Slots keep simultaneous uses apart.
+/// Returns thread-local scratch memory for `floats` elements, 64-byte aligned and uninitialized. It is valid until this
+/// thread's next call with the same slot. Throws Error(kRun) if memory is exhausted.
 float* scratch(int slot, int64_t floats);
 
 }  // namespace agon::cpu

@@ -1,4 +1,4 @@
-// Transposition, tile by tile, so that both sides are read and written in whole cache lines.
+// Tiled matrix transposition, which reads and writes whole cache lines.
 #include "kernels/cpu/gemm/pack.h"
 #include "kernels/cpu/operations.h"
 #include "kernels/cpu/rows.h"

@@ -1,7 +1,7 @@
 #pragma once
 
-// The processor's widest vector registers under one set of names: 16 floats with AVX-512, 8 with AVX2. The tiles are
-// written in these; AGON_TILES says whether there are any.
+// A thin layer over AVX-512 (16 floats) and AVX2 (8 floats), in which the register-tiled microkernels are written.
+// AGON_TILES is the vector width in bits, and is undefined if neither is available.
 
 #include <cstdint>
 
@@ -19,47 +19,55 @@ namespace agon::cpu {
 #if AGON_TILES == 512
 
 using Vector = __m512;
-constexpr int64_t kVector = 16;            // words in a vector register
-constexpr int kTileVectors = 4;            // widest tile, in vectors
-constexpr int kTileSums = 24;              // registers of a tile that hold sums; the others hold what is multiplied
-constexpr int64_t kCacheFloats = 1 << 17;  // half of the second-level cache that such processors have
-constexpr int64_t kNearFloats = 1 << 16;   // of a panel that a sum of outer products runs over without a break
+constexpr int64_t kVector = 16;            ///< 32-bit words per vector register
+constexpr int kTileVectors = 4;            ///< maximum tile width, in vectors
+constexpr int kTileAccumulators = 24;      ///< registers that hold a tile's sums; the rest hold operands
+constexpr int64_t kCacheFloats = 1 << 17;  ///< half of a typical L2 cache
+constexpr int64_t kPanelFloats = 1 << 16;  ///< part of a panel that one sum of outer products traverses
 
-/// Some lanes of a vector.
+/// Selects lanes of a vector.
 using Lanes = __mmask16;
-/// The first `count` lanes.
+/// Returns a mask of the first `count` lanes.
 inline Lanes lanes(int64_t count) { return static_cast<Lanes>(count >= kVector ? 0xffff : (1u << count) - 1); }
 
+/// Returns a vector of zeros.
 inline Vector zero() { return _mm512_setzero_ps(); }
+/// Broadcasts a value to all lanes.
 inline Vector splat(float value) { return _mm512_set1_ps(value); }
+/// Loads a vector; no alignment is required.
 inline Vector load(const float* from) { return _mm512_loadu_ps(from); }
-inline Vector load(Lanes some, const float* from) { return _mm512_maskz_loadu_ps(some, from); }  ///< others are 0
+/// Loads the selected lanes and zeroes the others.
+inline Vector load(Lanes some, const float* from) { return _mm512_maskz_loadu_ps(some, from); }
+/// Stores a vector; no alignment is required.
 inline void store(float* to, Vector v) { _mm512_storeu_ps(to, v); }
+/// Stores the selected lanes.
 inline void store(float* to, Lanes some, Vector v) { _mm512_mask_storeu_ps(to, some, v); }
+/// Returns a + b.
 inline Vector plus(Vector a, Vector b) { return _mm512_add_ps(a, b); }
-inline Vector fused(Vector a, Vector b, Vector sum) { return _mm512_fmadd_ps(a, b, sum); }
+/// Returns a * b + sum with a single rounding.
+inline Vector fmadd(Vector a, Vector b, Vector sum) { return _mm512_fmadd_ps(a, b, sum); }
 #pragma GCC diagnostic push
-#pragma GCC diagnostic ignored "-Wuninitialized"  // false: GCC bug 105593, in its own headers
+#pragma GCC diagnostic ignored "-Wuninitialized"  // false positive, GCC bug 105593
 #pragma GCC diagnostic ignored "-Wmaybe-uninitialized"
-/// Four lanes with the sum of all.
-inline __m128 folded(Vector v) {
+/// Returns four partial sums that add up to the sum of all lanes.
+inline __m128 reduce_to_four(Vector v) {
   const __m256 half = _mm256_add_ps(_mm512_castps512_ps256(v), _mm512_extractf32x8_ps(v, 1));
   return _mm_add_ps(_mm256_castps256_ps128(half), _mm256_extractf128_ps(half, 1));
 }
 #pragma GCC diagnostic pop
 
-#else
+#else  // the same interface for AVX2
 
 using Vector = __m256;
 constexpr int64_t kVector = 8;
 constexpr int kTileVectors = 3;
-constexpr int kTileSums = 12;
+constexpr int kTileAccumulators = 12;
 constexpr int64_t kCacheFloats = 1 << 16;
-constexpr int64_t kNearFloats = 1 << 11;  // a quarter of the first-level cache, whose misses nothing hides
+constexpr int64_t kPanelFloats = 1 << 11;  // a quarter of the L1 cache, whose misses are not hidden here
 
 struct Lanes {
   __m256i bits;
-  bool all;  ///< masked loads and stores are slow ones
+  bool all;  ///< avoids masked loads and stores, which are slow
 };
 inline Lanes lanes(int64_t count) {
   const __m256i numbers = _mm256_setr_epi32(0, 1, 2, 3, 4, 5, 6, 7);
@@ -81,8 +89,8 @@ inline void store(float* to, Lanes some, Vector v) {
     _mm256_maskstore_ps(to, some.bits, v);
 }
 inline Vector plus(Vector a, Vector b) { return _mm256_add_ps(a, b); }
-inline Vector fused(Vector a, Vector b, Vector sum) { return _mm256_fmadd_ps(a, b, sum); }
-inline __m128 folded(Vector v) { return _mm_add_ps(_mm256_castps256_ps128(v), _mm256_extractf128_ps(v, 1)); }
+inline Vector fmadd(Vector a, Vector b, Vector sum) { return _mm256_fmadd_ps(a, b, sum); }
+inline __m128 reduce_to_four(Vector v) { return _mm_add_ps(_mm256_castps256_ps128(v), _mm256_extractf128_ps(v, 1)); }
 
 #endif
 

@@ -1,4 +1,4 @@
-// Differentiable augmentation. A block takes a sample.
+// Differentiable augmentation (DiffAugment), one block per sample.
 #include "kernels/common/augmentation.h"
 #include "kernels/cuda/block_sum.cuh"
 
@@ -9,8 +9,8 @@ __global__ void __launch_bounds__(kThreads) augment(ops::Augment op) {
   const int64_t pixels = op.height * op.width, size = pixels * op.channels;
   for (int64_t r = blockIdx.y; r < op.replicas; r += gridDim.y)
     for (int64_t b = blockIdx.x; b < op.batch; b += gridDim.x) {
-      const Augmentation how(op, RandomWords(op.key, r), b);
-      const AugmentedPixel pixel{op, how, op.x.at(r) + b * size};
+      const Augmentation params(op, RandomWords(op.key, r), b);
+      const AugmentedPixel pixel{op, params, op.x.at(r) + b * size};
       const bool back = op.direction == ops::Augment::Direction::kBackward;
       double sum = 0;
       for (int64_t p = threadIdx.x; p < pixels; p += blockDim.x)
@@ -26,7 +26,7 @@ __global__ void __launch_bounds__(kThreads) augment(ops::Augment op) {
 
 void launch(Context& context, const ops::Augment& op) {
   if (op.replicas * op.batch > 0)
-    start(context, augment, dim3(grid_rows(op.batch), grid_rows(op.replicas)), dim3(kThreads), op);
+    launch_kernel(context, augment, dim3(grid_rows(op.batch), grid_rows(op.replicas)), dim3(kThreads), op);
 }
 
 }  // namespace agon::cuda

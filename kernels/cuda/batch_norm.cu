@@ -5,8 +5,8 @@
 namespace agon::cuda {
 namespace {
 
-/// Mean and sum of squared deviations of a chunk of rows: partial [R, groups, chunks, 2, cols]. The squares are taken
-/// of what remains when the chunk's mean is gone, so nothing cancels.
+/// Computes the mean and the sum of squared deviations of a chunk of rows, into partial [R, groups, chunks, 2, cols].
+/// Uses the corrected two-pass algorithm to avoid cancellation.
 __global__ void __launch_bounds__(kThreads)
     chunk_moments(ops::BatchNorm op, int64_t tiles, int64_t chunk_rows, double* partial) {
   const int64_t tile = blockIdx.x % tiles, chunk = blockIdx.x / tiles, chunks = gridDim.x / tiles;
@@ -19,12 +19,12 @@ __global__ void __launch_bounds__(kThreads)
         float sum = 0.f;
         if (col < op.cols)
           for (int64_t row = begin + threadIdx.y; row < end; row += blockDim.y) sum += value(x[row * op.cols]);
-        add_up<1>(&sum);
+        reduce_over_y<1>(&sum);
         return sum;
       };
       const float mean = sum_of([](float v) { return v; }) / static_cast<float>(end - begin);
       const float squares = sum_of([mean](float v) { return (v - mean) * (v - mean); });
-      // What the rounded mean leaves over is taken out of the squares, and added to the mean.
+      // The residual of the rounded mean corrects both the mean and the squares.
       const float rest = sum_of([mean](float v) { return v - mean; });
       if (threadIdx.y != 0 || col >= op.cols) continue;
       const double n = static_cast<double>(end - begin), shift = static_cast<double>(rest) / n;
@@ -34,8 +34,8 @@ __global__ void __launch_bounds__(kThreads)
     }
 }
 
-/// Joins the chunks of each group in order (Chan, Golub & LeVeque 1979), into `saved`; the running statistics follow.
-struct JoinMoments {
+/// Merges each group's chunks in order (Chan, Golub & LeVeque 1979) into `saved`, and updates the running statistics.
+struct MergeMoments {
   ops::BatchNorm op;
   int64_t chunks, chunk_rows;
   const double* partial;
@@ -47,9 +47,9 @@ struct JoinMoments {
       for (int64_t c = 0; c < chunks; ++c) {
         const double* from = partial + ((r * op.groups + g) * chunks + c) * 2 * op.cols + col;
         const int64_t left = op.rows - c * chunk_rows;
-        const double more = static_cast<double>(left < chunk_rows ? left : chunk_rows), apart = from[0] - mean;
-        squares += from[op.cols] + apart * apart * n * more / (n + more);
-        mean += apart * more / (n + more);
+        const double more = static_cast<double>(left < chunk_rows ? left : chunk_rows), delta = from[0] - mean;
+        squares += from[op.cols] + delta * delta * n * more / (n + more);
+        mean += delta * more / (n + more);
         n += more;
       }
       const double variance = squares / rows, unbiased = op.rows > 1 ? squares / (rows - 1) : variance;
@@ -63,7 +63,7 @@ struct JoinMoments {
   }
 };
 
-/// saved from the running statistics, for every group.
+/// Fills `saved` from the running statistics, for every group.
 struct SaveRunning {
   ops::BatchNorm op;
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t col) const {
@@ -75,14 +75,14 @@ struct SaveRunning {
   }
 };
 
-/// y = (x - mean) * inverse * gamma + beta.
+/// Computes y = (x - mean) * inverse * gamma + beta.
 struct Normalize {
   ops::BatchNorm op;
   Divisor cols, rows;
 
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
     uint32_t row = e;
-    const int64_t col = cols.take(row), g = rows.quotient(row);
+    const int64_t col = cols.divmod(row), g = rows.quotient(row);
     const float* saved = op.training ? op.saved.at(r) + g * 2 * op.cols + col : nullptr;
     const float mean = saved ? saved[0] : op.running_mean.at(r)[col];
     const double inverse =
@@ -92,7 +92,7 @@ struct Normalize {
   }
 };
 
-/// sums[0] = sum of dy, sums[1] = sum of dy h, with h = (x - mean) * inverse.
+/// Accumulates sums[0] += dy and sums[1] += dy h, with h = (x - mean) * inverse.
 struct AddGradients {
   static constexpr int kSums = 2;
   ops::BatchNormGrad op;
@@ -105,17 +105,19 @@ struct AddGradients {
   }
 };
 
-/// dbeta and dgamma over all groups; the groups' own totals stay for dx: totals [R, groups, 2, cols].
+/// Writes dbeta and dgamma, summed over groups, and keeps group_totals [R, groups, 2, cols] for dx.
 struct WriteGradients {
   ops::BatchNormGrad op;
-  double* own;
+  double* group_totals;
   AGON_DEVICE_INLINE void operator()(int64_t r, int64_t col, const RowTotals<2>& totals) const {
     double dbeta = 0, dgamma = 0;
     for (int64_t g = 0; g < op.groups; ++g) {
       const double beta = totals.of(g, col, 0), gamma = totals.of(g, col, 1);
-      double* to = own + (r * op.groups + g) * 2 * op.cols + col;
-      to[0] = beta, to[op.cols] = gamma;
-      dbeta += beta, dgamma += gamma;
+      double* to = group_totals + (r * op.groups + g) * 2 * op.cols + col;
+      to[0] = beta;
+      to[op.cols] = gamma;
+      dbeta += beta;
+      dgamma += gamma;
     }
     if (!op.dgamma) return;
     op.dbeta.at(r)[col] = static_cast<float>(dbeta);
@@ -123,16 +125,16 @@ struct WriteGradients {
   }
 };
 
-/// dx = gamma * inverse * (dy - dbeta / rows - h * dgamma / rows), each over the group's rows.
+/// Computes dx = gamma * inverse * (dy - dbeta / rows - h * dgamma / rows), with the sums of the element's group.
 struct InputGradient {
   ops::BatchNormGrad op;
   Divisor cols, rows;
-  const double* own;
+  const double* group_totals;
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
     uint32_t row = e;
-    const int64_t col = cols.take(row), g = rows.quotient(row);
+    const int64_t col = cols.divmod(row), g = rows.quotient(row);
     const float* saved = op.saved.at(r) + g * 2 * op.cols + col;
-    const double *sum = own + (r * op.groups + g) * 2 * op.cols + col, n = static_cast<double>(op.rows);
+    const double *sum = group_totals + (r * op.groups + g) * 2 * op.cols + col, n = static_cast<double>(op.rows);
     const float center = saved[0], inverse = saved[op.cols];
     const float dbeta = static_cast<float>(sum[0] / n), tilt = static_cast<float>(-inverse * sum[op.cols] / n);
     const float scale = op.gamma ? op.gamma.at(r)[col] * inverse : inverse;
@@ -146,27 +148,28 @@ void launch(Context& context, const ops::BatchNorm& op) {
   if (op.replicas * op.groups * op.rows * op.cols == 0) return;
   const RowShape shape{op.replicas, op.groups, op.rows, op.cols};
   if (op.training) {
-    const RowCut cut(shape);
-    double* partial = context.scratch_of<double>(op.replicas * op.groups * cut.chunks * 2 * op.cols);
-    start(context, chunk_moments, cut.grid(shape), cut.block(), op, cut.tiles, cut.chunk_rows, partial);
-    start_each_index(context, op.replicas, op.cols, JoinMoments{op, cut.chunks, cut.chunk_rows, partial});
+    const RowPartition partition(shape);
+    double* partial = context.scratch_of<double>(op.replicas * op.groups * partition.chunks * 2 * op.cols);
+    launch_kernel(context, chunk_moments, partition.grid(shape), partition.block(), op, partition.tiles,
+                  partition.chunk_rows, partial);
+    launch_each_index(context, op.replicas, op.cols, MergeMoments{op, partition.chunks, partition.chunk_rows, partial});
   }
-  start_each_index(context, op.replicas, op.groups * op.rows * op.cols,
-                   Normalize{op, Divisor(op.cols), Divisor(op.rows)});
-  if (!op.training && op.saved) start_each_index(context, op.replicas, op.cols, SaveRunning{op});
+  launch_each_index(context, op.replicas, op.groups * op.rows * op.cols,
+                    Normalize{op, Divisor(op.cols), Divisor(op.rows)});
+  if (!op.training && op.saved) launch_each_index(context, op.replicas, op.cols, SaveRunning{op});
 }
 
 void launch(Context& context, const ops::BatchNormGrad& op) {
   if (op.replicas * op.groups * op.rows * op.cols == 0) return;
   const RowShape shape{op.replicas, op.groups, op.rows, op.cols};
-  const RowCut cut(shape);
+  const RowPartition partition(shape);
   const int64_t totals = op.replicas * op.groups * 2 * op.cols;
-  // The groups' totals lie behind the chunks' sums, which sum_rows keeps at the beginning of the work space.
-  double* own = context.scratch_of<double>(totals * (cut.chunks + 1)) + totals * cut.chunks;
-  sum_rows(context, shape, AddGradients{op}, WriteGradients{op, own});
+  // The group totals follow the partial sums, which sum_rows keeps at the start of the workspace.
+  double* group_totals = context.scratch_of<double>(totals * (partition.chunks + 1)) + totals * partition.chunks;
+  sum_rows(context, shape, AddGradients{op}, WriteGradients{op, group_totals});
   if (op.dx)
-    start_each_index(context, op.replicas, op.groups * op.rows * op.cols,
-                     InputGradient{op, Divisor(op.cols), Divisor(op.rows), own});
+    launch_each_index(context, op.replicas, op.groups * op.rows * op.cols,
+                      InputGradient{op, Divisor(op.cols), Divisor(op.rows), group_totals});
 }
 
 }  // namespace agon::cuda

@@ -1,4 +1,4 @@
-// Bias and activation in one pass; the backward pass also sums the bias gradient.
+// Fused bias and activation, and their backward pass, which also computes the bias gradient.
 #include "kernels/common/formulas.h"
 #include "kernels/cuda/elements.cuh"
 #include "kernels/cuda/rows.cuh"
@@ -6,7 +6,7 @@
 namespace agon::cuda {
 namespace {
 
-/// y = f(y + bias).
+/// Computes y <- f(y + bias).
 template <class F>
 struct Forward {
   ops::BiasActivation op;
@@ -35,7 +35,7 @@ struct Forward {
   AGON_DEVICE_INLINE const float* anchor(int64_t r) const { return op.y.at(r); }
 };
 
-/// dy = dy * f'(y).
+/// Computes dy <- dy f'(y).
 template <class F>
 struct Backward {
   ops::BiasActivationGrad op;
@@ -57,7 +57,7 @@ struct Backward {
   AGON_DEVICE_INLINE const float* anchor(int64_t r) const { return op.dy.at(r); }
 };
 
-/// The same, one element of a column sum at a time; without an activation there may be no y.
+/// Computes dy <- dy f'(y) and adds it to the bias gradient. y may be null for the identity.
 template <class F>
 struct BackwardAndBias {
   static constexpr int kSums = 1;
@@ -85,7 +85,7 @@ void launch(Context& context, const ops::BiasActivation& op) {
   if (!op.epilogue) return;
   check_count(op.rows * op.cols);
   formulas::with_activation(op.epilogue.activation, op.epilogue.slope, [&](auto f) {
-    start_each_element(context, op.replicas, op.rows * op.cols, {op.y}, Forward<decltype(f)>{op, Divisor(op.cols), f});
+    launch_each_element(context, op.replicas, op.rows * op.cols, {op.y}, Forward<decltype(f)>{op, Divisor(op.cols), f});
   });
 }
 
@@ -95,7 +95,7 @@ void launch(Context& context, const ops::BiasActivationGrad& op) {
     if (op.dbias)
       sum_rows(context, {op.replicas, 1, op.rows, op.cols}, BackwardAndBias<decltype(f)>{op, f}, WriteBias{op.dbias});
     else
-      start_each_element(context, op.replicas, op.rows * op.cols, {op.dy, op.y}, Backward<decltype(f)>{op, f});
+      launch_each_element(context, op.replicas, op.rows * op.cols, {op.dy, op.y}, Backward<decltype(f)>{op, f});
   });
 }
 

@@ -1,4 +1,4 @@
-// cuBLAS, which thinks in columns: a row-major C = A B is its C^T = B^T A^T.
+// Batched GEMM with cuBLAS. cuBLAS is column-major, so a row-major C = A B is computed as C^T = B^T A^T.
 #include "kernels/cuda/blas.h"
 
 #include <algorithm>
@@ -7,7 +7,7 @@
 
 namespace agon::cuda {
 
-void multiply(Context& context, const BlasProduct& p) {
+void blas_gemm(Context& context, const BlasGemm& p) {
   if (p.batch == 0 || p.m == 0 || p.n == 0) return;
   for (const int64_t size : {p.m, p.n, p.k})
     if (size > INT32_MAX)
@@ -28,7 +28,7 @@ void multiply(Context& context, const BlasProduct& p) {
               static_cast<int>(p.transpose_a ? p.m : p.k), p.stride_a, &beta, p.c.at(first), CUDA_R_32F,
               static_cast<int>(p.n), p.c.stride, static_cast<int>(std::min(kMaxBatch, p.batch - first)), compute,
               CUBLAS_GEMM_DEFAULT),
-          "multiplying matrices");
+          "computing a GEMM");
 }
 
 }  // namespace agon::cuda

@@ -1,10 +1,12 @@
 #pragma once
 
+// A deterministic block-wide sum.
+
 #include "kernels/cuda/launch.cuh"
 
 namespace agon::cuda {
 
-/// Adds the values of all threads of a block; every thread gets the sum.
+/// Returns the sum of `value` over the block, to every thread. The block size must be a power of two up to kThreads.
 template <class T>
 __device__ T block_sum(T value) {
   __shared__ T shared[kThreads];
@@ -15,7 +17,7 @@ __device__ T block_sum(T value) {
   }
   __syncthreads();
   const T sum = shared[0];
-  __syncthreads();  // before the memory is used again
+  __syncthreads();  // before shared memory is reused
   return sum;
 }
 

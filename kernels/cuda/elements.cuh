@@ -1,6 +1,6 @@
 #pragma once
 
-// Loops over all elements of every replica, four at a time where the operands' addresses allow it.
+// Element-wise kernels over all replicas, with float4 accesses where the operands' alignment allows it.
 
 #include <cmath>
 #include <initializer_list>
@@ -9,7 +9,7 @@
 
 namespace agon::cuda {
 
-/// kWidth neighboring floats: one 16-byte access when there are four.
+/// Holds kWidth (1 or 4) consecutive floats. Four are loaded and stored with one 16-byte access.
 template <int kWidth>
 struct Pack {
   float value[kWidth];
@@ -32,7 +32,7 @@ struct Pack {
   AGON_DEVICE_INLINE float operator[](int i) const { return value[i]; }
 };
 
-/// An operand that is accessed in packs.
+/// Describes the address and replica stride of an operand that is accessed in packs.
 struct Packed {
   const float* data;
   int64_t stride;
@@ -40,18 +40,18 @@ struct Packed {
   Packed(const StridedPtr<T>& block) : data(block.data), stride(block.stride) {}
 };
 
-/// True if all operands lie alike relative to 16 bytes, in every replica, so that packs of one are packs of all. (An
-/// arena's replicas are P apart, which is seldom a multiple of four: then packs start after up to three elements.)
+/// Returns true if all operands have the same offset modulo 16 bytes in every replica. The offset need not be 0: an
+/// arena's replica stride is rarely a multiple of four, so packs may start after up to three scalar elements.
 inline bool packs_match(std::initializer_list<Packed> operands) {
-  const auto place = [](const Packed& p) { return reinterpret_cast<uintptr_t>(p.data) % 16; };
+  const auto alignment = [](const Packed& p) { return reinterpret_cast<uintptr_t>(p.data) % 16; };
   const Packed& first = *operands.begin();
   for (const Packed& p : operands)
-    if (place(p) != place(first) || (p.stride - first.stride) % 4 != 0) return false;
+    if (alignment(p) != alignment(first) || (p.stride - first.stride) % 4 != 0) return false;
   return true;
 }
 
-/// Calls replica.run<kWidth>(i) for the elements of each replica, with replica = body.replica(r). body.anchor(r) is the
-/// address of element 0 of any packed operand.
+/// Calls body.replica(r).run<kWidth>(i) for all elements of each replica. body.anchor(r) must return the address of
+/// element 0 of any packed operand.
 template <bool kPacked, class Body>
 __global__ void __launch_bounds__(kThreads) each_element(int64_t replicas, int64_t count, Body body) {
   for (int64_t r = blockIdx.y; r < replicas; r += gridDim.y) {
@@ -63,7 +63,7 @@ __global__ void __launch_bounds__(kThreads) each_element(int64_t replicas, int64
       if (head > count) head = count;
       const int64_t packs = (count - head) / 4, tail = head + packs * 4;
       for (int64_t p = AGON_THREAD_X; p < packs; p += step) replica.template run<4>(head + 4 * p);
-      // What is left over at both ends, at most six elements.
+      // The unaligned head and tail, at most six elements.
       const int64_t i = AGON_THREAD_X;
       if (i < head) replica.template run<1>(i);
       if (i < count - tail) replica.template run<1>(tail + i);
@@ -73,26 +73,29 @@ __global__ void __launch_bounds__(kThreads) each_element(int64_t replicas, int64
   }
 }
 
-/// Blocks in x that each_element is started with: a thread takes one pack, or up to kMaxPacks once the GPU is full, so
-/// that what a block prepares for its replica is worth it.
+/// Returns gridDim.x for each_element. A thread processes one pack, or up to kMaxPacks once the GPU is saturated, which
+/// amortizes a block's per-replica setup.
 inline unsigned element_blocks(int64_t replicas, int64_t count, bool packed) {
-  constexpr int64_t kMaxPacks = 4, kRoom = 1024;  // blocks of kThreads that run at a time
-  const int64_t blocks = ceil_div(count, kThreads * (packed ? 4 : 1)), packs = ceil_div(blocks * replicas, kRoom);
+  constexpr int64_t kMaxPacks = 4, kResidentBlocks = 1024;  // blocks of kThreads that run concurrently
+  const int64_t blocks = ceil_div(count, kThreads * (packed ? 4 : 1)),
+                packs = ceil_div(blocks * replicas, kResidentBlocks);
   return static_cast<unsigned>(ceil_div(blocks, packs < kMaxPacks ? packs : kMaxPacks));
 }
 
+/// Launches each_element; `packed` enables float4 accesses.
 template <class Body>
-void start_each_element(Context& context, int64_t replicas, int64_t count, bool packed, const Body& body) {
+void launch_each_element(Context& context, int64_t replicas, int64_t count, bool packed, const Body& body) {
   if (replicas == 0 || count == 0) return;
   const dim3 grid(element_blocks(replicas, count, packed), grid_rows(replicas));
   const auto kernel = packed ? each_element<true, Body> : each_element<false, Body>;
-  start(context, kernel, grid, dim3(kThreads), replicas, count, body);
+  launch_kernel(context, kernel, grid, dim3(kThreads), replicas, count, body);
 }
 
+/// Launches each_element, with float4 accesses if the operands' alignment allows it.
 template <class Body>
-void start_each_element(Context& context, int64_t replicas, int64_t count, std::initializer_list<Packed> operands,
-                        const Body& body) {
-  start_each_element(context, replicas, count, packs_match(operands), body);
+void launch_each_element(Context& context, int64_t replicas, int64_t count, std::initializer_list<Packed> operands,
+                         const Body& body) {
+  launch_each_element(context, replicas, count, packs_match(operands), body);
 }
 
 }  // namespace agon::cuda

@@ -1,10 +1,10 @@
-// Class labels enter a network: the input times rows of a learnt table.
+// Class conditioning: label embeddings and the projection discriminator's logit.
 #include "kernels/cuda/launch.cuh"
 
 namespace agon::cuda {
 namespace {
 
-/// The label of sample b of replica r; -1, with a complaint, if it is none.
+/// Returns the label of sample b of replica r. Reports a DeviceError and returns -1 if it is out of range.
 template <class Op>
 __device__ int64_t label_of(const Op& op, int64_t r, int64_t b, DeviceError* device_error) {
   const int32_t label = op.labels.at(r)[b];
@@ -26,11 +26,11 @@ struct Embedding {
   }
 };
 
-/// One thread for each element of the table, which looks through the batch in order; one for each element of dx.
+/// Uses one thread per table element, which scans the batch in order, followed by one thread per element of dx.
 struct EmbeddingGrad {
   ops::EmbeddingGrad op;
   Divisor cols, pixels;
-  uint32_t table_size;  // 0: dtable is not wanted
+  uint32_t table_size;  // 0 without dtable
   DeviceError* device_error;
 
   __device__ void operator()(int64_t r, uint32_t e) const {
@@ -42,13 +42,13 @@ struct EmbeddingGrad {
       return;
     }
     const int64_t own = cols.quotient(e), col = cols.remainder(e);
-    double sum = 0, shift = 0;  // over millions of pixels with conditional_batch_norm
+    double sum = 0, shift = 0;  // conditional_batch_norm sums millions of pixels
     for (int64_t sample = 0; sample < op.batch / op.pixels; ++sample) {
       if (label_of(op, r, sample, device_error) != own) continue;
       for (int64_t b = sample * op.pixels; b < (sample + 1) * op.pixels; ++b) {
-        const float slope = dy[b * op.cols + col];
-        sum += slope * op.x.at(r)[b * op.cols + col];
-        shift += slope;
+        const float grad = dy[b * op.cols + col];
+        sum += grad * op.x.at(r)[b * op.cols + col];
+        shift += grad;
       }
     }
     op.dtable.at(r)[e] = static_cast<float>(sum);
@@ -56,7 +56,7 @@ struct EmbeddingGrad {
   }
 };
 
-/// One thread for each sample.
+/// Uses one thread per sample.
 struct Projection {
   ops::Projection op;
   DeviceError* device_error;
@@ -75,19 +75,19 @@ struct Projection {
 }  // namespace
 
 void launch(Context& context, const ops::Embedding& op) {
-  start_each_index(context, op.replicas, op.batch * op.cols,
-                   Embedding{op, Divisor(op.cols), Divisor(op.pixels), context.device_error()});
+  launch_each_index(context, op.replicas, op.batch * op.cols,
+                    Embedding{op, Divisor(op.cols), Divisor(op.pixels), context.device_error()});
 }
 
 void launch(Context& context, const ops::EmbeddingGrad& op) {
   const int64_t table = op.dtable ? op.classes * op.cols : 0, inputs = op.dx ? op.batch * op.cols : 0;
-  start_each_index(
+  launch_each_index(
       context, op.replicas, table + inputs,
       EmbeddingGrad{op, Divisor(op.cols), Divisor(op.pixels), static_cast<uint32_t>(table), context.device_error()});
 }
 
 void launch(Context& context, const ops::Projection& op) {
-  start_each_index(context, op.replicas, op.batch, Projection{op, context.device_error()});
+  launch_each_index(context, op.replicas, op.batch, Projection{op, context.device_error()});
 }
 
 }  // namespace agon::cuda

@@ -1,4 +1,4 @@
-// Filling, adding, copying, counting.
+// Fill, Axpby, device-to-device copies and the counter increment.
 #include "kernels/cuda/elements.cuh"
 
 namespace agon::cuda {
@@ -28,7 +28,7 @@ struct Axpby {
     AGON_DEVICE_INLINE void run(int64_t i) const {
       const Pack<kWidth> px = Pack<kWidth>::load(x + i);
       Pack<kWidth> py;
-      if (a == 0.f) {  // whatever y holds, even NaN, is replaced
+      if (a == 0.f) {  // y is not read, so NaN in it does not propagate
         for (int lane = 0; lane < kWidth; ++lane) py[lane] = b * px[lane];
       } else {
         py = Pack<kWidth>::load(y + i);
@@ -41,7 +41,7 @@ struct Axpby {
   AGON_DEVICE_INLINE const float* anchor(int64_t r) const { return op.y.at(r); }
 };
 
-/// The same for rows with gaps between them.
+/// Computes Axpby over strided rows.
 struct AxpbyRows {
   ops::Axpby op;
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t i) const {
@@ -52,7 +52,7 @@ struct AxpbyRows {
   }
 };
 
-/// Words of any meaning: copied without arithmetic.
+/// Copies 32-bit words of any type, without arithmetic.
 struct CopyWords {
   float* to;
   const float* from;
@@ -75,27 +75,27 @@ __global__ void advance(uint64_t* counter) { ++*counter; }
 }  // namespace
 
 void launch(Context& context, const ops::Fill& op) {
-  start_each_element(context, op.replicas, op.count, {op.y}, Fill{op});
+  launch_each_element(context, op.replicas, op.count, {op.y}, Fill{op});
 }
 
 void launch(Context& context, const ops::Axpby& op) {
   if (op.rows == 1)
-    start_each_element(context, op.replicas, op.count, {op.x, op.y}, Axpby{op});
+    launch_each_element(context, op.replicas, op.count, {op.x, op.y}, Axpby{op});
   else
-    start_each_index(context, op.replicas, op.rows * op.count, AxpbyRows{op});
+    launch_each_index(context, op.replicas, op.rows * op.count, AxpbyRows{op});
 }
 
-void launch(Context& context, const ops::Advance& op) { start(context, advance, dim3(1), dim3(1), op.counter); }
+void launch(Context& context, const ops::Advance& op) { launch_kernel(context, advance, dim3(1), dim3(1), op.counter); }
 
 void launch_copy(Context& context, void* to, const void* from, size_t bytes) {
   const auto words = [](const void* address) { return reinterpret_cast<uintptr_t>(address) % 4 == 0; };
   if (bytes % 4 == 0 && words(to) && words(from)) {
     const CopyWords body{static_cast<float*>(to), static_cast<const float*>(from)};
-    start_each_element(context, 1, static_cast<int64_t>(bytes / 4),
-                       {StridedPtr<float>{body.to, 0}, StridedPtr<const float>{body.from, 0}}, body);
+    launch_each_element(context, 1, static_cast<int64_t>(bytes / 4),
+                        {StridedPtr<float>{body.to, 0}, StridedPtr<const float>{body.from, 0}}, body);
   } else {
-    start_each_index(context, 1, static_cast<int64_t>(bytes),
-                     CopyBytes{static_cast<unsigned char*>(to), static_cast<const unsigned char*>(from)});
+    launch_each_index(context, 1, static_cast<int64_t>(bytes),
+                      CopyBytes{static_cast<unsigned char*>(to), static_cast<const unsigned char*>(from)});
   }
 }
 

@@ -1,12 +1,11 @@
-// Batches of real samples, drawn from the workers' shards in an order that is new in each epoch. A block reads one
-// sample.
+// Loads batches of real samples from the workers' shards, reshuffled every epoch; one block per sample.
 #include "kernels/common/shuffle.h"
 #include "kernels/cuda/launch.cuh"
 
 namespace agon::cuda {
 namespace {
 
-/// Which sample of the dataset is number i of replica r's batch; -1 for a worker without data.
+/// Returns the dataset index of sample i of replica r's batch. Reports a DeviceError and returns -1 for an empty shard.
 __device__ int64_t chosen(const ops::Gather& op, int64_t r, int64_t i, DeviceError* device_error) {
   const uint32_t worker = op.key.workers ? op.key.workers[r] : static_cast<uint32_t>(r);
   const uint64_t iteration = op.key.iteration ? *op.key.iteration : 0;
@@ -38,7 +37,7 @@ __global__ void __launch_bounds__(kThreads) gather(ops::Gather op, Divisor chann
     float* to = op.x.at(r) + i * size;
     for (int64_t e = threadIdx.x; e < size; e += blockDim.x) {  // [C, pixels] -> [pixels, C]
       auto pixel = static_cast<uint32_t>(e);
-      const int64_t from = sample * size + channels.take(pixel) * pixels + pixel;
+      const int64_t from = sample * size + channels.divmod(pixel) * pixels + pixel;
       to[e] = op.points ? op.points[from] : std::fma(static_cast<float>(op.images[from]), op.scale, op.shift);
     }
   }
@@ -49,8 +48,8 @@ __global__ void __launch_bounds__(kThreads) gather(ops::Gather op, Divisor chann
 void launch(Context& context, const ops::Gather& op) {
   if (op.replicas == 0 || op.batch == 0) return;
   check_count(op.channels * op.height * op.width);
-  start(context, gather, dim3(static_cast<unsigned>(op.batch), grid_rows(op.replicas)), dim3(kThreads), op,
-        Divisor(op.channels), context.device_error());
+  launch_kernel(context, gather, dim3(static_cast<unsigned>(op.batch), grid_rows(op.replicas)), dim3(kThreads), op,
+                Divisor(op.channels), context.device_error());
 }
 
 }  // namespace agon::cuda

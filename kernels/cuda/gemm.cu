@@ -1,4 +1,4 @@
-// Matrix products of dense layers: cuBLAS, or tiles where batches are so small that it has no good code.
+// GEMM of dense layers: the autotuner chooses between cuBLAS and agon's tiled kernel.
 #include "kernels/cuda/blas.h"
 #include "kernels/cuda/tile_gemm.cuh"
 
@@ -10,9 +10,9 @@
 namespace agon::cuda {
 namespace {
 
-/// op(A) op(B) of one replica.
+/// Describes a dense GEMM as a Problem of tile_gemm.cuh.
 template <bool kTransposeA, bool kTransposeB>
-struct DenseProduct {
+struct DenseGemm {
   ops::Gemm op;
 
   struct Matrix {
@@ -21,7 +21,7 @@ struct DenseProduct {
     const float *pa, *pb;
     float* c;
     bool accumulate;
-    Finish finish;
+    ReplicaEpilogue epilogue;
 
     AGON_DEVICE_INLINE int64_t rows() const { return m; }
     AGON_DEVICE_INLINE int64_t cols() const { return n; }
@@ -34,46 +34,51 @@ struct DenseProduct {
     AGON_DEVICE_INLINE float b(int64_t line, int64_t depth) const { return pb[line + depth]; }
     AGON_DEVICE_INLINE void store(int64_t i, int64_t j, float value) const {
       float& to = c[i * n + j];
-      to = finish(accumulate ? to + value : value, j);
+      to = epilogue(accumulate ? to + value : value, j);
     }
   };
   AGON_DEVICE_INLINE Matrix at(int64_t r) const {
-    return {op.m, op.n, op.k, op.a.at(r), op.b.at(r), op.c.at(r), op.accumulate, Finish(op.epilogue, r)};
+    return {op.m, op.n, op.k, op.a.at(r), op.b.at(r), op.c.at(r), op.accumulate, ReplicaEpilogue(op.epilogue, r)};
   }
 };
 
-void by_tiles(Context& context, const ops::Gemm& op) {
-  const ProductSize size{op.replicas, op.m, op.n, op.k};
+void gemm_tiles(Context& context, const ops::Gemm& op) {
+  const GemmSize size{op.replicas, op.m, op.n, op.k};
   const bool round = op.precision == Precision::kBf16;
-  if (op.transpose_a && op.transpose_b) return run_tiles(context, size, round, DenseProduct<true, true>{op});
-  if (op.transpose_a) return run_tiles(context, size, round, DenseProduct<true, false>{op});
-  if (op.transpose_b) return run_tiles(context, size, round, DenseProduct<false, true>{op});
-  run_tiles(context, size, round, DenseProduct<false, false>{op});
+  if (op.transpose_a && op.transpose_b) return run_tiles(context, size, round, DenseGemm<true, true>{op});
+  if (op.transpose_a) return run_tiles(context, size, round, DenseGemm<true, false>{op});
+  if (op.transpose_b) return run_tiles(context, size, round, DenseGemm<false, true>{op});
+  run_tiles(context, size, round, DenseGemm<false, false>{op});
 }
 
-void by_blas(Context& context, const ops::Gemm& op) {
+void gemm_cublas(Context& context, const ops::Gemm& op) {
   const int64_t a_count = op.m * op.k, b_count = op.k * op.n;
-  constexpr int64_t kMaxRounded = int64_t{1} << 28;  // numbers, of all replicas that are rounded at a time
-  if (const int64_t most = kMaxRounded / (a_count + b_count) + 1;
-      op.precision == Precision::kBf16 && op.replicas > most) {
-    for (int64_t first = 0; first < op.replicas; first += most) {
+  constexpr int64_t kMaxRounded = int64_t{1} << 28;  // elements converted to bf16 at a time
+  if (const int64_t max_replicas = kMaxRounded / (a_count + b_count) + 1;
+      op.precision == Precision::kBf16 && op.replicas > max_replicas) {
+    for (int64_t first = 0; first < op.replicas; first += max_replicas) {
       ops::Gemm part = op;
-      part.replicas = op.replicas - first < most ? op.replicas - first : most;
-      part.a.data = op.a.at(first), part.b.data = op.b.at(first), part.c.data = op.c.at(first);
-      by_blas(context, part);
+      part.replicas = op.replicas - first < max_replicas ? op.replicas - first : max_replicas;
+      part.a.data = op.a.at(first);
+      part.b.data = op.b.at(first);
+      part.c.data = op.c.at(first);
+      gemm_cublas(context, part);
     }
     return;
   }
-  BlasProduct product{op.replicas, op.m,        op.n,        op.k, op.transpose_a, op.transpose_b, op.a.data,
-                      op.b.data,   op.a.stride, op.b.stride, op.c, op.accumulate,  op.precision};
+  BlasGemm gemm{op.replicas, op.m,        op.n,        op.k, op.transpose_a, op.transpose_b, op.a.data,
+                op.b.data,   op.a.stride, op.b.stride, op.c, op.accumulate,  op.precision};
   if (op.precision == Precision::kBf16) {
     auto* rounded = context.scratch_of<__nv_bfloat16>(op.replicas * (a_count + b_count) + 128);
     __nv_bfloat16* const second = rounded + ceil_div(op.replicas * a_count, 128) * 128;
     to_bfloat16(context, op.replicas, a_count, op.a, rounded);
     to_bfloat16(context, op.replicas, b_count, op.b, second);
-    product.a = rounded, product.stride_a = a_count, product.b = second, product.stride_b = b_count;
+    gemm.a = rounded;
+    gemm.stride_a = a_count;
+    gemm.b = second;
+    gemm.stride_b = b_count;
   }
-  multiply(context, product);
+  blas_gemm(context, gemm);
 }
 
 struct Round {
@@ -93,19 +98,19 @@ std::string shape_of(const ops::Gemm& op) {
 }  // namespace
 
 void to_bfloat16(Context& context, int64_t replicas, int64_t count, const StridedPtr<const float>& from, void* to) {
-  start_each_index(context, replicas, count, Round{from, static_cast<__nv_bfloat16*>(to), count});
+  launch_each_index(context, replicas, count, Round{from, static_cast<__nv_bfloat16*>(to), count});
 }
 
 void launch(Context& context, const ops::Gemm& op) {
-  const bool may_time = !context.capturing && !op.accumulate;  // to accumulate twice would be another result
+  const bool may_autotune = !context.capturing && !op.accumulate;  // timing would accumulate repeatedly
   context.autotuner().run(shape_of(op),
                           {{"cublas",
                             [&] {
-                              by_blas(context, op);
+                              gemm_cublas(context, op);
                               launch(context, ops::BiasActivation{op.replicas, op.m, op.n, op.c, op.epilogue});
                             }},
-                           {"tiles", [&] { by_tiles(context, op); }}},
-                          context, may_time);
+                           {"tiles", [&] { gemm_tiles(context, op); }}},
+                          context, may_autotune);
 }
 
 }  // namespace agon::cuda

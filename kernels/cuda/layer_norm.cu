@@ -1,4 +1,4 @@
-// Layer normalization (Ba et al. 2016): a warp takes a row.
+// Layer normalization (Ba et al. 2016), one warp per row.
 #include "kernels/cuda/rows.cuh"
 
 namespace agon::cuda {
@@ -6,13 +6,13 @@ namespace {
 
 constexpr int64_t kWarp = 32, kRowsPerBlock = kThreads / kWarp;
 
-/// The sum over a warp; every lane gets it.
+/// Returns the sum over the warp to every lane.
 __device__ double warp_sum(double value) {
   for (int mask = kWarp / 2; mask > 0; mask /= 2) value += __shfl_xor_sync(0xffffffffu, value, mask);
   return value;
 }
 
-/// The mean of value(i) over i < count.
+/// Returns the mean of value(i) over i < count.
 template <class Value>
 __device__ double warp_mean(int64_t count, Value value) {
   double sum = 0;
@@ -20,7 +20,7 @@ __device__ double warp_mean(int64_t count, Value value) {
   return warp_sum(sum) / static_cast<double>(count);
 }
 
-/// Calls body(replica, row) with a whole warp for every row.
+/// Calls body(replica, row) with one warp per row.
 template <class Body>
 __global__ void __launch_bounds__(kThreads) each_row(int64_t replicas, int64_t rows, Body body) {
   const int64_t row = static_cast<int64_t>(blockIdx.x) * blockDim.y + threadIdx.y;
@@ -29,10 +29,11 @@ __global__ void __launch_bounds__(kThreads) each_row(int64_t replicas, int64_t r
 }
 
 template <class Body>
-void start_each_row(Context& context, int64_t replicas, int64_t rows, const Body& body) {
+void launch_each_row(Context& context, int64_t replicas, int64_t rows, const Body& body) {
   if (replicas * rows == 0) return;
-  start(context, each_row<Body>, dim3(static_cast<unsigned>(ceil_div(rows, kRowsPerBlock)), grid_rows(replicas)),
-        dim3(kWarp, kRowsPerBlock), replicas, rows, body);
+  launch_kernel(context, each_row<Body>,
+                dim3(static_cast<unsigned>(ceil_div(rows, kRowsPerBlock)), grid_rows(replicas)),
+                dim3(kWarp, kRowsPerBlock), replicas, rows, body);
 }
 
 struct Forward {
@@ -48,7 +49,7 @@ struct Forward {
   }
 };
 
-/// As batch normalization, with the sums over a row.
+/// Computes dx as batch normalization does, with sums within a row.
 struct InputGradient {
   ops::LayerNormGrad op;
   __device__ void operator()(int64_t r, int64_t row) const {
@@ -58,8 +59,9 @@ struct InputGradient {
     const auto h = [=](int64_t i) { return (x[i] - mean) * inverse; };
     const auto dh = [=](int64_t i) { return dy[i] * gamma[i]; };
     const float mean_dh = static_cast<float>(warp_mean(op.cols, dh));
-    const float slope = static_cast<float>(warp_mean(op.cols, [=](int64_t i) { return dh(i) * h(i); }));
-    for (int64_t i = threadIdx.x; i < op.cols; i += kWarp) dx[i] = inverse * std::fma(-slope, h(i), dh(i) - mean_dh);
+    const float mean_dh_h = static_cast<float>(warp_mean(op.cols, [=](int64_t i) { return dh(i) * h(i); }));
+    for (int64_t i = threadIdx.x; i < op.cols; i += kWarp)
+      dx[i] = inverse * std::fma(-mean_dh_h, h(i), dh(i) - mean_dh);
   }
 };
 
@@ -85,11 +87,11 @@ struct WriteGradients {
 
 }  // namespace
 
-void launch(Context& context, const ops::LayerNorm& op) { start_each_row(context, op.replicas, op.rows, Forward{op}); }
+void launch(Context& context, const ops::LayerNorm& op) { launch_each_row(context, op.replicas, op.rows, Forward{op}); }
 
 void launch(Context& context, const ops::LayerNormGrad& op) {
   if (op.dgamma) sum_rows(context, {op.replicas, 1, op.rows, op.cols}, AddGradients{op}, WriteGradients{op});
-  if (op.dx) start_each_row(context, op.replicas, op.rows, InputGradient{op});
+  if (op.dx) launch_each_row(context, op.replicas, op.rows, InputGradient{op});
 }
 
 }  // namespace agon::cuda

@@ -1,5 +1,5 @@
-// Losses: their values and gradients. A block takes a replica's batch, a thread its samples in turn; their values are
-// added up in double, thread by thread, as a tree.
+// Losses and their gradients, one block per replica. Threads stride over the samples, and the block reduces their
+// losses in double.
 #include "kernels/common/formulas.h"
 #include "kernels/cuda/block_sum.cuh"
 
@@ -23,31 +23,30 @@ __global__ void __launch_bounds__(kThreads) gan_loss(ops::GanLoss op, DeviceErro
       const int64_t row = b * (1 + op.classes);
       const float* logits = op.logits.at(r) + row;
       float* gradient = op.dlogits.at(r) + row;
-      const float rival = op.rivals ? op.rivals.at(r)[row] : 0.f;
-      const formulas::ValueAndSlope source = formulas::gan_loss(op.kind, op.role, logits[0] - rival);
-      const float scale = op.squares ? op.scale * formulas::clip_factor(op.squares.at(r)[b], op.clip) : op.scale;
-      gradient[0] = scale * source.slope;
-      total += formulas::counted(op, source.value);
+      const float paired = op.paired_logits ? op.paired_logits.at(r)[row] : 0.f;
+      const formulas::ValueAndGrad adversarial = formulas::gan_loss(op.kind, op.role, logits[0] - paired);
+      gradient[0] = op.scale * adversarial.grad;
+      total += formulas::pair_weighted(op, adversarial.value);
       if (op.classes == 0) continue;
       const int32_t label = op.labels.at(r)[b];
       if (!is_class(label, op.classes, device_error)) continue;
-      total += formulas::softmax_cross_entropy(logits + 1, op.classes, label, scale, gradient + 1);
+      total += formulas::softmax_cross_entropy(logits + 1, op.classes, label, op.scale, gradient + 1);
     }
     add_mean(op.loss, r, block_sum(total), op.batch);
   }
 }
 
-/// All threads of a block share each sample in turn.
+/// Processes the samples in turn, each with the whole block.
 __global__ void __launch_bounds__(kThreads) gradient_penalty(ops::GradientPenalty op) {
   for (int64_t r = blockIdx.x; r < op.replicas; r += gridDim.x) {
     double total = 0;
     for (int64_t b = 0; b < op.batch; ++b) {
       const float* g = op.g.at(r) + b * op.cols;
-      float* slope = op.slope.at(r) + b * op.cols;
+      float* dg = op.dg.at(r) + b * op.cols;
       double squares = 0;
       for (int64_t i = threadIdx.x; i < op.cols; i += blockDim.x) squares += double{g[i]} * g[i];
-      const formulas::ValueAndSlope penalty = formulas::gradient_penalty(op, std::sqrt(block_sum(squares)));
-      for (int64_t i = threadIdx.x; i < op.cols; i += blockDim.x) slope[i] = penalty.slope * g[i];
+      const formulas::ValueAndGrad penalty = formulas::gradient_penalty(op, std::sqrt(block_sum(squares)));
+      for (int64_t i = threadIdx.x; i < op.cols; i += blockDim.x) dg[i] = penalty.grad * g[i];
       total += penalty.value;
     }
     add_mean(op.value, r, total, op.batch);
@@ -67,7 +66,7 @@ __global__ void __launch_bounds__(kThreads) softmax_loss(ops::SoftmaxLoss op, De
   }
 }
 
-/// As many threads as samples, in whole warps.
+/// Returns a block size for the batch: a power of two between 32 and kThreads.
 template <class Op>
 dim3 block_of(const Op& op) {
   unsigned threads = 32;
@@ -78,16 +77,17 @@ dim3 block_of(const Op& op) {
 }  // namespace
 
 void launch(Context& context, const ops::GanLoss& op) {
-  if (op.replicas > 0) start(context, gan_loss, dim3(grid_rows(op.replicas)), block_of(op), op, context.device_error());
+  if (op.replicas > 0)
+    launch_kernel(context, gan_loss, dim3(grid_rows(op.replicas)), block_of(op), op, context.device_error());
 }
 
 void launch(Context& context, const ops::GradientPenalty& op) {
-  if (op.replicas > 0) start(context, gradient_penalty, dim3(grid_rows(op.replicas)), dim3(kThreads), op);
+  if (op.replicas > 0) launch_kernel(context, gradient_penalty, dim3(grid_rows(op.replicas)), dim3(kThreads), op);
 }
 
 void launch(Context& context, const ops::SoftmaxLoss& op) {
   if (op.replicas > 0)
-    start(context, softmax_loss, dim3(grid_rows(op.replicas)), block_of(op), op, context.device_error());
+    launch_kernel(context, softmax_loss, dim3(grid_rows(op.replicas)), block_of(op), op, context.device_error());
 }
 
 }  // namespace agon::cuda

@@ -1,11 +1,11 @@
-// The mixing primitive: models move between workers as out = M in, M a sparse matrix over the workers.
+// Sparse mixing of models between workers, out = M in: swaps, FedAvg and gossip.
 #include "kernels/cuda/elements.cuh"
 #include "kernels/cuda/mixing_plan.h"
 
 namespace agon::cuda {
 namespace {
 
-/// The sum over the terms [first, last) of elements i .. i + kWidth - 1, in their order.
+/// Returns elements i .. i + kWidth - 1 of the weighted sum of terms [first, last), added in order.
 template <int kWidth>
 AGON_DEVICE_INLINE Pack<kWidth> sum_of(const DeviceMixing& m, const StridedPtr<const float>& in, int64_t first,
                                        int64_t last, int64_t i) {
@@ -20,13 +20,12 @@ AGON_DEVICE_INLINE Pack<kWidth> sum_of(const DeviceMixing& m, const StridedPtr<c
   return sum;
 }
 
-/// Row n of those that change, of memory that no row reads: `to` holds them by their place in the matrix, or in the
-/// list.
-struct FormApart {
+/// Computes the changing rows into memory that no row reads.
+struct MixOutOfPlace {
   DeviceMixing m;
   StridedPtr<const float> in;
   StridedPtr<float> out;
-  bool listed;  // `out` holds only the rows of the list
+  bool listed;  // `out` holds only the changing rows, compacted
 
   struct Row {
     DeviceMixing m;
@@ -58,8 +57,8 @@ struct CopyBack {
   AGON_DEVICE_INLINE const float* anchor(int64_t n) const { return from.at(n); }
 };
 
-/// One sum for all rows that change.
-struct Share {
+/// Computes one sum and writes it to all changing rows.
+struct Broadcast {
   DeviceMixing m;
   StridedPtr<float> x;
   template <int kWidth>
@@ -67,11 +66,11 @@ struct Share {
     const Pack<kWidth> sum = sum_of<kWidth>(m, x, 0, m.terms, i);
     for (int64_t n = 0; n < m.targets; ++n) sum.store(x.at(m.target[n]) + i);
   }
-  AGON_DEVICE_INLINE Share replica(int64_t) const { return *this; }
+  AGON_DEVICE_INLINE Broadcast replica(int64_t) const { return *this; }
   AGON_DEVICE_INLINE const float* anchor(int64_t) const { return x.data; }
 };
 
-/// A cycle of a permutation: the first row is set aside, then each takes its successor's.
+/// Applies one cycle of a permutation: saves the first row, then moves each successor up.
 struct Rotate {
   DeviceMixing m;
   StridedPtr<float> x;
@@ -82,7 +81,7 @@ struct Rotate {
     template <int kWidth>
     AGON_DEVICE_INLINE void run(int64_t i) const {
       using P = Pack<kWidth>;
-      constexpr int kAhead = 8;  // loads under way at a time: a store might change what a later load reads
+      constexpr int kAhead = 8;  // loads in flight; the compiler cannot move them past the stores
       const P aside = P::load(x.at(m.column[first]) + i);
       for (int64_t t = first; t + 1 < last; t += kAhead) {
         P next[kAhead];
@@ -99,35 +98,35 @@ struct Rotate {
 };
 
 template <class Body>
-void start_rows(Context& context, int64_t rows, int64_t count, const StridedPtr<const float>& in,
-                const StridedPtr<const float>& out, const Body& body) {
-  // Rows read each other, so packs need strides that are whole packs.
+void launch_rows(Context& context, int64_t rows, int64_t count, const StridedPtr<const float>& in,
+                 const StridedPtr<const float>& out, const Body& body) {
+  // Rows read each other, so float4 accesses need strides that are multiples of four.
   const bool packed = in.stride % 4 == 0 && out.stride % 4 == 0 && packs_match({in, out});
-  start_each_element(context, rows, count, packed, body);
+  launch_each_element(context, rows, count, packed, body);
 }
 
 void mix(Context& context, int64_t count, const StridedPtr<const float>& in, const StridedPtr<float>& out) {
   const DeviceMixing& m = context.mixing;
   switch (m.route) {
-    case Route::kNothing:
+    case Route::kNone:
       return;
-    case Route::kApart:
-      return start_rows(context, m.rows, count, in, out, FormApart{m, in, out, false});
-    case Route::kShare:
-      return start_rows(context, 1, count, out, out, Share{m, out});
+    case Route::kOutOfPlace:
+      return launch_rows(context, m.rows, count, in, out, MixOutOfPlace{m, in, out, false});
+    case Route::kBroadcast:
+      return launch_rows(context, 1, count, out, out, Broadcast{m, out});
     case Route::kRotate:
-      return start_rows(context, m.rows, count, out, out, Rotate{m, out});
-    case Route::kThroughCopy: {
-      // Piece by piece, so that the work space stays small, and in the GPU's cache.
+      return launch_rows(context, m.rows, count, out, out, Rotate{m, out});
+    case Route::kViaWorkspace: {
+      // Works in chunks, so that the workspace stays small and in the L2 cache.
       constexpr int64_t kFloats = int64_t{1} << 22;
       const int64_t piece = ceil_div(std::min(count, std::max<int64_t>(1024, kFloats / m.rows)), 4) * 4;
-      const StridedPtr<float> formed{context.scratch_of<float>(m.rows * piece), piece};
+      const StridedPtr<float> mixed{context.scratch_of<float>(m.rows * piece), piece};
       for (int64_t begin = 0; begin < count; begin += piece) {
         const int64_t some = std::min(piece, count - begin);
         const StridedPtr<const float> from{in.data + begin, in.stride};
         const StridedPtr<float> to{out.data + begin, out.stride};
-        start_rows(context, m.rows, some, from, formed, FormApart{m, from, formed, true});
-        start_rows(context, m.rows, some, formed, to, CopyBack{m, formed, to});
+        launch_rows(context, m.rows, some, from, mixed, MixOutOfPlace{m, from, mixed, true});
+        launch_rows(context, m.rows, some, mixed, to, CopyBack{m, mixed, to});
       }
       return;
     }
@@ -138,7 +137,7 @@ void mix(Context& context, int64_t count, const StridedPtr<const float>& in, con
 
 void launch(Context& context, const ops::Mix& op) { mix(context, op.count, op.in, op.out); }
 
-/// Whole numbers pass through the same kernels as the words they are: every row has one term of weight 1.
+/// Reuses the float kernels: every row has one term of weight 1, which is copied without arithmetic.
 void launch(Context& context, const ops::Select& op) {
   mix(context, op.count, {reinterpret_cast<const float*>(op.in.data), op.in.stride},
       {reinterpret_cast<float*>(op.out.data), op.out.stride});

@@ -1,4 +1,4 @@
-// Which way a mixing matrix is applied.
+// Chooses the kernel for a mixing matrix from its structure.
 #include "kernels/cuda/mixing_plan.h"
 
 #include "kernels/common/mixing.h"
@@ -6,7 +6,7 @@
 namespace agon::cuda {
 namespace {
 
-/// True if every row is one whole row, and no row is taken twice: a permutation (of those rows that change).
+/// Returns true if the matrix is a permutation matrix.
 bool permutes(const ops::Mix::Rows& matrix) {
   std::vector<bool> taken(matrix.rows(), false);
   for (int64_t i = 0; i < matrix.rows(); ++i) {
@@ -37,10 +37,10 @@ MixingPlan along_cycles(const ops::Mix::Rows& matrix, const std::vector<int32_t>
 
 MixingPlan make_mixing_plan(const ops::Mix::Rows& matrix, bool in_place) {
   std::vector<int32_t> changing;
-  bool alike = true;
+  bool all_same = true;
   for (int64_t i = 0; i < matrix.rows(); ++i) {
     if (keeps_row(matrix, i, in_place)) continue;
-    alike = alike && (changing.empty() || same_terms(matrix, changing.front(), i));
+    all_same = all_same && (changing.empty() || same_terms(matrix, changing.front(), i));
     changing.push_back(static_cast<int32_t>(i));
   }
   if (changing.empty()) return {};
@@ -54,11 +54,11 @@ MixingPlan make_mixing_plan(const ops::Mix::Rows& matrix, bool in_place) {
     }
     plan.begin.push_back(static_cast<int32_t>(plan.column.size()));
   };
-  if (in_place && alike) {
-    plan.route = Route::kShare;
+  if (in_place && all_same) {
+    plan.route = Route::kBroadcast;
     add_terms(changing.front());
   } else {
-    plan.route = in_place ? Route::kThroughCopy : Route::kApart;
+    plan.route = in_place ? Route::kViaWorkspace : Route::kOutOfPlace;
     for (const int32_t row : changing) add_terms(row);
   }
   plan.target = std::move(changing);

@@ -1,58 +1,45 @@
-// Optimizers: steps with gradients that are in memory, and with those of dense layers, which stay in registers.
+// Adam, SGD and RMSProp steps, including the step that is fused with a dense layer's weight gradient.
 #include "kernels/common/formulas.h"
-#include "kernels/common/philox.h"
 #include "kernels/cuda/elements.cuh"
 #include "kernels/cuda/tile_gemm.cuh"
 
 namespace agon::cuda {
 namespace {
 
-/// An optimizer at one of its replicas.
+/// Applies an optimizer step to the weights of one replica.
 struct Stepper {
   ops::Optimizer::Kind kind;
   formulas::OptimizerStep formula;
   float *w, *m, *v;  // m or v may be null
-  float noise;
-  RandomWords words;
-  int64_t first;
 
-  /// Changes kWidth weights from number i on.
+  /// Updates kWidth weights from index i on.
   template <int kWidth>
   AGON_DEVICE_INLINE void step(int64_t i, Pack<kWidth> g) const {
     using P = Pack<kWidth>;
-    if (noise > 0.f)
-      for (int lane = 0; lane < kWidth; ++lane) g[lane] += noise_of(first + i + lane);
     P pw = P::load(w + i), pm{}, pv{};
     if (m) pm = P::load(m + i);
     if (v) pv = P::load(v + i);
     formulas::with_kind(kind, [&]<ops::Optimizer::Kind kKind>() {
-      for (int lane = 0; lane < kWidth; ++lane) formula.change<kKind>(pw[lane], g[lane], pm[lane], pv[lane]);
+      for (int lane = 0; lane < kWidth; ++lane) formula.update<kKind>(pw[lane], g[lane], pm[lane], pv[lane]);
     });
     pw.store(w + i);
     if (m) pm.store(m + i);
     if (v) pv.store(v + i);
   }
-  AGON_DEVICE_INLINE float noise_of(int64_t i) const {
-    const PhiloxBlock block = words.block(static_cast<uint32_t>(i / 4));
-    const int pair = static_cast<int>(i % 4 / 2) * 2;
-    const formulas::NormalPair normal = formulas::normal_pair(block.word[pair], block.word[pair + 1]);
-    return (i % 2 == 0 ? normal.first : normal.second) * noise;
-  }
 };
 
-/// To be called by all threads of a block: the first works out one of Adam's two factors with powers of beta, the last,
-/// in another warp, the other.
+/// Returns the Stepper of a replica. All threads of the block must call it. The first and the last thread, in different
+/// warps, each compute one of Adam's bias corrections.
 __device__ Stepper stepper_at(const ops::Optimizer& o, int64_t r) {
   __shared__ float rate, correction;
-  __syncthreads();  // the factors of the replica before are no longer needed
+  __syncthreads();  // the previous replica's factors have been read
   if (threadIdx.x == 0)
     rate = o.kind == ops::Optimizer::Kind::kAdam ? formulas::adam_rate(*o.learning_rate.at(r), o.beta1, *o.steps.at(r))
                                                  : *o.learning_rate.at(r);
   if (threadIdx.x == blockDim.x - 1)
     correction = o.kind == ops::Optimizer::Kind::kAdam ? formulas::adam_correction(o.beta2, *o.steps.at(r)) : 1.f;
   __syncthreads();
-  return {o.kind,  {o, rate, correction}, o.w.at(r), o.m ? o.m.at(r) : nullptr, o.v ? o.v.at(r) : nullptr,
-          o.noise, RandomWords(o.key, r), o.first};
+  return {o.kind, {o, rate, correction}, o.w.at(r), o.m ? o.m.at(r) : nullptr, o.v ? o.v.at(r) : nullptr};
 }
 
 struct Step {
@@ -70,10 +57,10 @@ struct Step {
   AGON_DEVICE_INLINE const float* anchor(int64_t r) const { return op.optimizer.w.at(r); }
 };
 
-constexpr int kRows = 8;                                      // of weights that a thread steps, one below the other
-constexpr int kSamples = static_cast<int>(kThreads) / kRows;  // whose x are brought to shared memory at a time
+constexpr int kRows = 8;                                      // rows of weights per thread
+constexpr int kSamples = static_cast<int>(kThreads) / kRows;  // samples of x in shared memory at a time
 
-/// A block steps kRows x kThreads weights of a replica. Their gradients, sums over samples in order, are in registers.
+/// Updates kRows x kThreads weights per block. Their gradients are summed over the samples in order, in registers.
 template <bool kRounds>
 __global__ void __launch_bounds__(kThreads)
     dense_step(const __grid_constant__ ops::DenseStep op, int64_t first_replica) {
@@ -85,7 +72,7 @@ __global__ void __launch_bounds__(kThreads)
   const Stepper stepper = stepper_at(op.optimizer, r);
 
   float g[kRows] = {};
-  const float* dy = op.dy.at(r) + (col < op.out ? col : 0);  // beyond the last column the sums are not used
+  const float* dy = op.dy.at(r) + (col < op.out ? col : 0);  // sums beyond the last column are discarded
   for (int64_t begin = 0; begin < op.rows; begin += kSamples) {
     const bool inside = begin + sample < op.rows && row0 + row < op.in;
     __syncthreads();
@@ -109,7 +96,7 @@ struct Count {
 
 void launch(Context& context, const ops::Step& op) {
   const ops::Optimizer& o = op.optimizer;
-  start_each_element(context, op.replicas, op.count, {o.w, op.g, o.m ? o.m : o.w, o.v ? o.v : o.w}, Step{op});
+  launch_each_element(context, op.replicas, op.count, {o.w, op.g, o.m ? o.m : o.w, o.v ? o.v : o.w}, Step{op});
 }
 
 void launch(Context& context, const ops::DenseStep& op) {
@@ -117,11 +104,11 @@ void launch(Context& context, const ops::DenseStep& op) {
   for (int64_t first = 0; first < op.replicas; first += kMaxRows) {
     const dim3 grid(static_cast<unsigned>(ceil_div(op.in, kRows)), static_cast<unsigned>(ceil_div(op.out, kThreads)),
                     grid_rows(op.replicas - first));
-    start(context, op.precision == Precision::kBf16 ? dense_step<true> : dense_step<false>, grid, dim3(kThreads), op,
-          first);
+    launch_kernel(context, op.precision == Precision::kBf16 ? dense_step<true> : dense_step<false>, grid,
+                  dim3(kThreads), op, first);
   }
 }
 
-void launch(Context& context, const ops::Count& op) { start_each_index(context, op.replicas, 1, Count{op.n}); }
+void launch(Context& context, const ops::Count& op) { launch_each_index(context, op.replicas, 1, Count{op.n}); }
 
 }  // namespace agon::cuda

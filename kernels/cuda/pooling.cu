@@ -1,5 +1,5 @@
-// Pooling and upsampling of channels-last images. A thread makes one element: gradients are gathered from all windows
-// that hold an element, in the order of the windows, so that nothing is added to memory twice.
+// Pooling and upsampling of channels-last images, one thread per output element. Gradients are gathered from the
+// windows that contain an element, in order, so no atomics are needed.
 #include <limits>
 
 #include "kernels/cuda/launch.cuh"
@@ -7,38 +7,38 @@
 namespace agon::cuda {
 namespace {
 
-/// Where an element of an image side lies: channel, column, row, sample.
-struct Place {
+/// Locates an element of an image: channel, column, row, sample.
+struct Coord {
   int64_t c, w, h, b;
 };
-struct Sides {
+struct ImageIndexer {
   Divisor channels, width, height;
-  AGON_DEVICE_INLINE Place place(uint32_t element) const {
-    const int64_t c = channels.take(element), w = width.take(element), h = height.take(element);
+  AGON_DEVICE_INLINE Coord coord(uint32_t element) const {
+    const int64_t c = channels.divmod(element), w = width.divmod(element), h = height.divmod(element);
     return {c, w, h, element};
   }
 };
 
-AGON_DEVICE_INLINE int64_t most(int64_t a, int64_t b) { return a > b ? a : b; }
-AGON_DEVICE_INLINE int64_t least(int64_t a, int64_t b) { return a < b ? a : b; }
+AGON_DEVICE_INLINE int64_t max_of(int64_t a, int64_t b) { return a > b ? a : b; }
+AGON_DEVICE_INLINE int64_t min_of(int64_t a, int64_t b) { return a < b ? a : b; }
 
-/// The part of a window that lies inside the image.
+/// Holds the part of a window that lies inside the image.
 struct Window {
   int64_t top, bottom, left, right;
   template <class Op>
   AGON_DEVICE_INLINE Window(const Op& op, int64_t i, int64_t j)
-      : top(most(i * op.stride - op.pad, 0)),
-        bottom(least(i * op.stride - op.pad + op.kernel, op.height)),
-        left(most(j * op.stride - op.pad, 0)),
-        right(least(j * op.stride - op.pad + op.kernel, op.width)) {}
+      : top(max_of(i * op.stride - op.pad, 0)),
+        bottom(min_of(i * op.stride - op.pad + op.kernel, op.height)),
+        left(max_of(j * op.stride - op.pad, 0)),
+        right(min_of(j * op.stride - op.pad + op.kernel, op.width)) {}
   AGON_DEVICE_INLINE float size() const { return static_cast<float>((bottom - top) * (right - left)); }
 };
 
 struct Pool {
   ops::Pool op;
-  Sides out;
+  ImageIndexer out;
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
-    const Place p = out.place(e);
+    const Coord p = out.coord(e);
     const Window window(op, p.h, p.w);
     const float* x = op.x.at(r) + p.b * op.height * op.width * op.channels + p.c;
     const bool maximum = op.kind == ops::Pool::Kind::kMax;
@@ -47,7 +47,7 @@ struct Pool {
       for (int64_t v = window.left; v < window.right; ++v) {
         const float value = x[(u * op.width + v) * op.channels];
         if (maximum)
-          result = value <= result ? result : value;  // a NaN wins, so that it is seen
+          result = value <= result ? result : value;  // a NaN replaces the running maximum
         else
           result += value;
       }
@@ -57,23 +57,23 @@ struct Pool {
 
 struct PoolGrad {
   ops::PoolGrad op;
-  Sides in;
+  ImageIndexer in;
 
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
-    const Place p = in.place(e);
+    const Coord p = in.coord(e);
     // The windows that hold row h are those with i * stride - pad <= h < i * stride - pad + kernel.
-    const int64_t top = first(p.h), bottom = least((p.h + op.pad) / op.stride + 1, op.out_height);
-    const int64_t left = first(p.w), right = least((p.w + op.pad) / op.stride + 1, op.out_width);
+    const int64_t top = first(p.h), bottom = min_of((p.h + op.pad) / op.stride + 1, op.out_height);
+    const int64_t left = first(p.w), right = min_of((p.w + op.pad) / op.stride + 1, op.out_width);
     float sum = 0.f;
     for (int64_t i = top; i < bottom; ++i)
-      for (int64_t j = left; j < right; ++j) sum += share(r, p, i, j);
+      for (int64_t j = left; j < right; ++j) sum += contribution(r, p, i, j);
     op.dx.at(r)[e] = sum;
   }
   AGON_DEVICE_INLINE int64_t first(int64_t h) const {
-    return most((h + op.pad - op.kernel + op.stride) / op.stride, 0);
+    return max_of((h + op.pad - op.kernel + op.stride) / op.stride, 0);
   }
-  /// What of dy at window (i, j) belongs to the element at p.
-  AGON_DEVICE_INLINE float share(int64_t r, const Place& p, int64_t i, int64_t j) const {
+  /// Returns the part of dy at window (i, j) that goes to the element at p.
+  AGON_DEVICE_INLINE float contribution(int64_t r, const Coord& p, int64_t i, int64_t j) const {
     const Window window(op, i, j);
     const int64_t out = ((p.b * op.out_height + i) * op.out_width + j) * op.channels + p.c;
     const float dy = op.dy.at(r)[out];
@@ -81,7 +81,7 @@ struct PoolGrad {
     const float* x = op.x.at(r) + p.b * op.height * op.width * op.channels + p.c;
     const float largest = op.y.at(r)[out];
     if (x[(p.h * op.width + p.w) * op.channels] != largest) return 0.f;
-    for (int64_t u = window.top; u <= p.h; ++u)  // the first that attains it gets it
+    for (int64_t u = window.top; u <= p.h; ++u)  // only the first maximum gets the gradient
       for (int64_t v = window.left; v < (u == p.h ? p.w : window.right); ++v)
         if (x[(u * op.width + v) * op.channels] == largest) return 0.f;
     return dy;
@@ -90,10 +90,10 @@ struct PoolGrad {
 
 struct Upsample {
   ops::Upsample op;
-  Sides out;
+  ImageIndexer out;
   Divisor factor;
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
-    const Place p = out.place(e);
+    const Coord p = out.coord(e);
     const int64_t h = factor.quotient(static_cast<uint32_t>(p.h)), w = factor.quotient(static_cast<uint32_t>(p.w));
     op.y.at(r)[e] = op.x.at(r)[((p.b * op.height + h) * op.width + w) * op.channels + p.c];
   }
@@ -101,9 +101,9 @@ struct Upsample {
 
 struct UpsampleGrad {
   ops::UpsampleGrad op;
-  Sides in;
+  ImageIndexer in;
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
-    const Place p = in.place(e);
+    const Coord p = in.coord(e);
     const int64_t f = op.factor, width = op.width * f;
     const float* dy = op.dy.at(r) + ((p.b * op.height + p.h) * f * width + p.w * f) * op.channels + p.c;
     float sum = 0.f;
@@ -113,31 +113,31 @@ struct UpsampleGrad {
   }
 };
 
-Sides sides(int64_t height, int64_t width, int64_t channels) {
+ImageIndexer indexer(int64_t height, int64_t width, int64_t channels) {
   return {Divisor(channels), Divisor(width), Divisor(height)};
 }
 
 }  // namespace
 
 void launch(Context& context, const ops::Pool& op) {
-  start_each_index(context, op.replicas, op.batch * op.out_height * op.out_width * op.channels,
-                   Pool{op, sides(op.out_height, op.out_width, op.channels)});
+  launch_each_index(context, op.replicas, op.batch * op.out_height * op.out_width * op.channels,
+                    Pool{op, indexer(op.out_height, op.out_width, op.channels)});
 }
 
 void launch(Context& context, const ops::PoolGrad& op) {
-  start_each_index(context, op.replicas, op.batch * op.height * op.width * op.channels,
-                   PoolGrad{op, sides(op.height, op.width, op.channels)});
+  launch_each_index(context, op.replicas, op.batch * op.height * op.width * op.channels,
+                    PoolGrad{op, indexer(op.height, op.width, op.channels)});
 }
 
 void launch(Context& context, const ops::Upsample& op) {
   const int64_t height = op.height * op.factor, width = op.width * op.factor;
-  start_each_index(context, op.replicas, op.batch * height * width * op.channels,
-                   Upsample{op, sides(height, width, op.channels), Divisor(op.factor)});
+  launch_each_index(context, op.replicas, op.batch * height * width * op.channels,
+                    Upsample{op, indexer(height, width, op.channels), Divisor(op.factor)});
 }
 
 void launch(Context& context, const ops::UpsampleGrad& op) {
-  start_each_index(context, op.replicas, op.batch * op.height * op.width * op.channels,
-                   UpsampleGrad{op, sides(op.height, op.width, op.channels)});
+  launch_each_index(context, op.replicas, op.batch * op.height * op.width * op.channels,
+                    UpsampleGrad{op, indexer(op.height, op.width, op.channels)});
 }
 
 }  // namespace agon::cuda

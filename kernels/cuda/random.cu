@@ -1,5 +1,5 @@
-// Random numbers: noise, labels and dropout masks, each a function of its key and its place alone. A thread makes the
-// four numbers of one block of random words.
+// Normal samples, random labels, dropout masks and interpolation weights from the counter-based Philox generator. Each
+// thread converts one Philox block to four numbers.
 #include "kernels/common/formulas.h"
 #include "kernels/common/philox.h"
 #include "kernels/cuda/launch.cuh"
@@ -51,28 +51,28 @@ struct Blend {
   ops::Blend op;
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t i) const {
     const uint32_t b = i / static_cast<uint32_t>(op.cols);
-    const float share = formulas::uniform(RandomWords(op.key, r).block(b / 4).word[b % 4]);
+    const float u = formulas::uniform(RandomWords(op.key, r).block(b / 4).word[b % 4]);
     float& y = op.y.at(r)[i];
-    y = std::fma(share, op.x.at(r)[i] - y, y);
+    y = std::fma(u, op.x.at(r)[i] - y, y);
   }
 };
 
 }  // namespace
 
 void launch(Context& context, const ops::Blend& op) {
-  start_each_index(context, op.replicas, op.batch * op.cols, Blend{op});
+  launch_each_index(context, op.replicas, op.batch * op.cols, Blend{op});
 }
 
 void launch(Context& context, const ops::RandomFill& op) {
-  start_each_index(context, op.replicas, ceil_div(op.count, 4), RandomFill{op});
+  launch_each_index(context, op.replicas, ceil_div(op.count, 4), RandomFill{op});
 }
 
 void launch(Context& context, const ops::RandomLabels& op) {
-  start_each_index(context, op.replicas, ceil_div(op.count, 4), RandomLabels{op});
+  launch_each_index(context, op.replicas, ceil_div(op.count, 4), RandomLabels{op});
 }
 
 void launch(Context& context, const ops::Dropout& op) {
-  start_each_index(context, op.replicas, ceil_div(op.count, 4), Dropout{op, 1.f / (1.f - op.rate)});
+  launch_each_index(context, op.replicas, ceil_div(op.count, 4), Dropout{op, 1.f / (1.f - op.rate)});
 }
 
 }  // namespace agon::cuda

@@ -1,4 +1,4 @@
-// Robust counterparts of the mixing primitive: what many participants say, when some of them lie.
+// Byzantine-robust aggregation: coordinate-wise median, trimmed mean and Krum.
 #include <cmath>
 
 #include "kernels/cuda/launch.cuh"
@@ -8,7 +8,7 @@ namespace {
 
 using Rule = ops::RobustMix::Rule;
 
-/// Where value a stands before value b, of equal ones the earlier; NaN counts as the largest.
+/// Returns true if a sorts before b. Ties are broken by index, and NaN sorts last.
 template <class T>
 __device__ bool before(T a, int64_t at_a, T b, int64_t at_b) {
   const bool less = std::isnan(b) ? !std::isnan(a) : a < b;
@@ -16,15 +16,15 @@ __device__ bool before(T a, int64_t at_a, T b, int64_t at_b) {
   return less || (!greater && at_a < at_b);
 }
 
-/// A row's weight: the sum of its terms'.
+/// Returns the sum of a row's weights.
 __device__ float weight_of(const DeviceMixing& m, int64_t row) {
   double weight = 0;
   for (int32_t e = m.begin[row]; e < m.begin[row + 1]; ++e) weight += static_cast<double>(m.weight[e]);
   return static_cast<float>(weight);
 }
 
-/// The mean of an element's values without the smallest and the largest: each value counts those before it.
-struct Middle {
+/// Computes the trimmed mean or median of one coordinate. Ranks values by counting instead of sorting.
+struct TrimmedMean {
   ops::RobustMix::Rule rule;
   StridedPtr<const float> in;
   StridedPtr<float> out;
@@ -32,14 +32,14 @@ struct Middle {
   DeviceMixing m;
 
   __device__ void operator()(int64_t row, uint32_t i) const {
-    const int64_t first = m.begin[row], n = m.begin[row + 1] - first, most = (n - 1) / 2;
-    const int64_t drop = rule == Rule::kMedian || tolerate > most ? most : tolerate;
-    const auto said = [&](int64_t e) { return in.at(m.column[first + e])[i]; };
+    const int64_t first = m.begin[row], n = m.begin[row + 1] - first, max_drop = (n - 1) / 2;
+    const int64_t drop = rule == Rule::kMedian || tolerate > max_drop ? max_drop : tolerate;
+    const auto value_of = [&](int64_t e) { return in.at(m.column[first + e])[i]; };
     double sum = 0;
     for (int64_t e = 0; e < n; ++e) {
-      int64_t place = 0;
-      for (int64_t other = 0; other < n; ++other) place += before(said(other), other, said(e), e) ? 1 : 0;
-      if (place >= drop && place < n - drop) sum += static_cast<double>(said(e));
+      int64_t rank = 0;
+      for (int64_t other = 0; other < n; ++other) rank += before(value_of(other), other, value_of(e), e) ? 1 : 0;
+      if (rank >= drop && rank < n - drop) sum += static_cast<double>(value_of(e));
     }
     out.at(m.target[row])[i] = weight_of(m, row) * static_cast<float>(sum / static_cast<double>(n - 2 * drop));
   }
@@ -51,9 +51,9 @@ __device__ int64_t row_of(const DeviceMixing& m, int64_t term) {
   return row;
 }
 
-/// distances[e][f] = squared distance between what terms e and f of the same row say; a block takes an e.
+/// Computes distances[e][f], the squared distance between inputs e and f of the same row; one block per e.
 __global__ void __launch_bounds__(kThreads)
-    measure(DeviceMixing m, StridedPtr<const float> in, int64_t count, double* distances) {
+    pairwise_distances(DeviceMixing m, StridedPtr<const float> in, int64_t count, double* distances) {
   __shared__ double shared[kThreads];
   const int64_t e = blockIdx.x, row = row_of(m, e);
   const float* a = in.at(m.column[e]);
@@ -75,7 +75,7 @@ __global__ void __launch_bounds__(kThreads)
   }
 }
 
-/// scores[e] = how far a term's nearest others are; a thread takes a term.
+/// Computes Krum's scores[e], the sum of squared distances to the nearest neighbors; one thread per input.
 struct Score {
   DeviceMixing m;
   const double* distances;
@@ -89,29 +89,32 @@ struct Score {
     const double* from = distances + e * m.terms;
     double score = 0;
     for (int64_t f = first; f < last; ++f) {
-      int64_t place = 0;
-      for (int64_t g = first; g < last; ++g) place += g != e && before(from[g], g, from[f], f) ? 1 : 0;
-      if (f != e && place < near) score += from[f];
+      int64_t rank = 0;
+      for (int64_t g = first; g < last; ++g) rank += g != e && before(from[g], g, from[f], f) ? 1 : 0;
+      if (f != e && rank < near) score += from[f];
     }
     scores[e] = score;
   }
 };
 
-/// chosen[row] = the term with the least score, the first of equals; a thread takes a row.
+/// Computes chosen[row], the input with the lowest score, the first on ties; one thread per row.
 struct Choose {
   DeviceMixing m;
   const double* scores;
   int64_t* chosen;
 
   __device__ void operator()(int64_t, uint32_t row) const {
-    double least = INFINITY;
+    double min_score = INFINITY;
     chosen[row] = m.begin[row];
     for (int64_t e = m.begin[row]; e < m.begin[row + 1]; ++e)
-      if (scores[e] < least) least = scores[e], chosen[row] = e;
+      if (scores[e] < min_score) {
+        min_score = scores[e];
+        chosen[row] = e;
+      }
   }
 };
 
-struct Repeat {
+struct CopyChosen {
   StridedPtr<const float> in;
   StridedPtr<float> out;
   DeviceMixing m;
@@ -126,16 +129,17 @@ struct Repeat {
 
 void launch(Context& context, const ops::RobustMix& op) {
   const DeviceMixing& m = context.mixing;
-  if (m.route == Route::kNothing) return;
+  if (m.route == Route::kNone) return;
   if (op.rule != Rule::kKrum)
-    return start_each_index(context, m.rows, op.count, Middle{op.rule, op.in, op.out, op.tolerate, m});
+    return launch_each_index(context, m.rows, op.count, TrimmedMean{op.rule, op.in, op.out, op.tolerate, m});
   double* distances = context.scratch_of<double>(m.terms * m.terms + m.terms + m.rows);
   double* scores = distances + m.terms * m.terms;
   auto* chosen = reinterpret_cast<int64_t*>(scores + m.terms);
-  start(context, measure, dim3(static_cast<unsigned>(m.terms)), dim3(kThreads), m, op.in, op.count, distances);
-  start_each_index(context, 1, m.terms, Score{m, distances, op.tolerate, scores});
-  start_each_index(context, 1, m.rows, Choose{m, scores, chosen});
-  start_each_index(context, m.rows, op.count, Repeat{op.in, op.out, m, chosen});
+  launch_kernel(context, pairwise_distances, dim3(static_cast<unsigned>(m.terms)), dim3(kThreads), m, op.in, op.count,
+                distances);
+  launch_each_index(context, 1, m.terms, Score{m, distances, op.tolerate, scores});
+  launch_each_index(context, 1, m.rows, Choose{m, scores, chosen});
+  launch_each_index(context, m.rows, op.count, CopyChosen{op.in, op.out, m, chosen});
 }
 
 }  // namespace agon::cuda

@@ -1,22 +1,23 @@
 #pragma once
 
-// Sums over the rows of [replicas, groups, rows, cols], in an order that follows from the shape alone: each thread adds
-// a few rows in float, a block adds its threads up as a tree, and chunks of rows are added in order in double.
+// Deterministic sums over the rows of [replicas, groups, rows, cols]. The order depends only on the shape: each thread
+// sums a few rows in float, a block reduces its threads as a tree, and chunks of rows are added in order in double.
 
 #include "kernels/cuda/launch.cuh"
 
 namespace agon::cuda {
 
+/// Describes a tensor [replicas, groups, rows, cols].
 struct RowShape {
   int64_t replicas, groups, rows, cols;
 };
 
-/// How a shape is cut: blocks of `width` columns x `depth` threads, each of which adds up to kRowsPerThread rows.
-struct RowCut {
+/// Partitions a shape into blocks of `width` columns x `depth` threads. Each thread sums up to kRowsPerThread rows.
+struct RowPartition {
   static constexpr int64_t kRowsPerThread = 32;
   int64_t width = 1, depth, chunk_rows, chunks, tiles;
 
-  explicit RowCut(const RowShape& shape) {
+  explicit RowPartition(const RowShape& shape) {
     while (width < shape.cols && width < 32) width *= 2;
     depth = kThreads / width;
     chunk_rows = depth * kRowsPerThread;
@@ -29,12 +30,13 @@ struct RowCut {
   dim3 block() const { return dim3(static_cast<unsigned>(width), static_cast<unsigned>(depth)); }
 };
 
-/// The sums of one replica: of a group, over its chunks in order.
+/// Gives access to the partial sums of one replica.
 template <int kSums>
 struct RowTotals {
   const double* partial;  // [groups, chunks, kSums, cols]
   int64_t chunks, cols;
 
+  /// Returns sum number `sum` of a group's column, adding its chunks in order.
   AGON_DEVICE_INLINE double of(int64_t group, int64_t col, int sum) const {
     double total = 0;
     for (int64_t c = 0; c < chunks; ++c) total += partial[((group * chunks + c) * kSums + sum) * cols + col];
@@ -42,9 +44,9 @@ struct RowTotals {
   }
 };
 
-/// Adds the values of a block's threads with the same threadIdx.x, as a tree; the result is that of threadIdx.y == 0.
+/// Reduces kSums values over threadIdx.y as a tree. Every thread receives the result for its threadIdx.x.
 template <int kSums>
-__device__ inline void add_up(float* sums) {
+__device__ inline void reduce_over_y(float* sums) {
   __shared__ float shared[kSums][kThreads];
   const int self = static_cast<int>(threadIdx.y * blockDim.x + threadIdx.x);
   for (int s = 0; s < kSums; ++s) shared[s][self] = sums[s];
@@ -55,9 +57,10 @@ __device__ inline void add_up(float* sums) {
   }
   __syncthreads();
   for (int s = 0; s < kSums; ++s) sums[s] = shared[s][threadIdx.x];
-  __syncthreads();  // before the memory is used again
+  __syncthreads();  // before shared memory is reused
 }
 
+/// Writes each chunk's sums to partial [replicas, groups, chunks, kSums, cols].
 template <class Add>
 __global__ void __launch_bounds__(kThreads)
     sum_row_chunks(RowShape shape, int64_t tiles, int64_t chunk_rows, Add add, double* partial) {
@@ -69,33 +72,37 @@ __global__ void __launch_bounds__(kThreads)
       float sums[Add::kSums] = {};
       if (col < shape.cols)
         for (int64_t row = begin + threadIdx.y; row < end; row += blockDim.y) add.add(r, g, row, col, sums);
-      add_up<Add::kSums>(sums);
+      reduce_over_y<Add::kSums>(sums);
       if (threadIdx.y != 0 || col >= shape.cols) continue;
       double* to = partial + ((r * shape.groups + g) * chunks + chunk) * Add::kSums * shape.cols + col;
       for (int s = 0; s < Add::kSums; ++s) to[s * shape.cols] = static_cast<double>(sums[s]);
     }
 }
 
-template <int kSums, class Finish>
-struct FinishRows {
+/// Passes each column's totals to `finalize`.
+template <int kSums, class Finalize>
+struct FinalizeRows {
   RowShape shape;
   int64_t chunks;
   const double* partial;
-  Finish finish;
+  Finalize finalize;
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t col) const {
-    finish(r, col, RowTotals<kSums>{partial + r * shape.groups * chunks * kSums * shape.cols, chunks, shape.cols});
+    finalize(r, col, RowTotals<kSums>{partial + r * shape.groups * chunks * kSums * shape.cols, chunks, shape.cols});
   }
 };
 
-/// add.add(r, g, row, col, sums) adds one element to Add::kSums sums; then finish(r, col, totals) once for each column.
-template <class Add, class Finish>
-void sum_rows(Context& context, const RowShape& shape, const Add& add, const Finish& finish) {
+/// Queues Add::kSums sums over rows. add.add(r, g, row, col, sums) accumulates one element; afterwards finalize(r, col,
+/// totals) runs once per column. The partial sums occupy the start of the context's workspace.
+template <class Add, class Finalize>
+void sum_rows(Context& context, const RowShape& shape, const Add& add, const Finalize& finalize) {
   if (shape.replicas == 0 || shape.cols == 0) return;
   constexpr int kSums = Add::kSums;
-  const RowCut cut(shape);
-  double* partial = context.scratch_of<double>(shape.replicas * shape.groups * cut.chunks * kSums * shape.cols);
-  start(context, sum_row_chunks<Add>, cut.grid(shape), cut.block(), shape, cut.tiles, cut.chunk_rows, add, partial);
-  start_each_index(context, shape.replicas, shape.cols, FinishRows<kSums, Finish>{shape, cut.chunks, partial, finish});
+  const RowPartition partition(shape);
+  double* partial = context.scratch_of<double>(shape.replicas * shape.groups * partition.chunks * kSums * shape.cols);
+  launch_kernel(context, sum_row_chunks<Add>, partition.grid(shape), partition.block(), shape, partition.tiles,
+                partition.chunk_rows, add, partial);
+  launch_each_index(context, shape.replicas, shape.cols,
+                    FinalizeRows<kSums, Finalize>{shape, partition.chunks, partial, finalize});
 }
 
 }  // namespace agon::cuda

@@ -1,12 +1,12 @@
-// Spectral normalization: the largest singular value of a matrix by power iteration, and the gradient through it.
+// Spectral normalization: power iteration for the largest singular value, and the gradient through it.
 #include "kernels/cuda/block_sum.cuh"
 #include "kernels/cuda/rows.cuh"
 
 namespace agon::cuda {
 namespace {
 
-/// <a, b>, by all threads of a block.
-__device__ double product_of(const float* a, const float* b, int64_t count) {
+/// Returns <a, b>, computed by the whole block.
+__device__ double block_dot(const float* a, const float* b, int64_t count) {
   double total = 0;
   for (int64_t i = threadIdx.x; i < count; i += blockDim.x) total += double{a[i]} * b[i];
   return block_sum(total);
@@ -17,12 +17,12 @@ __global__ void __launch_bounds__(kThreads) singular_vector(ops::SingularVector 
     const float* x = op.x.at(r);
     float* vector = op.vector.at(r);
     if (op.updates) {
-      const auto norm = static_cast<float>(std::sqrt(product_of(x, x, op.count)));
+      const auto norm = static_cast<float>(std::sqrt(block_dot(x, x, op.count)));
       for (int64_t i = threadIdx.x; i < op.count; i += blockDim.x) vector[i] = x[i] / (norm > 1e-12f ? norm : 1e-12f);
       __syncthreads();
     }
     if (!op.value) continue;
-    const double value = product_of(x, vector, op.count);
+    const double value = block_dot(x, vector, op.count);
     if (threadIdx.x == 0) *op.value.at(r) = static_cast<float>(value);
   }
 }
@@ -35,26 +35,26 @@ struct Divide {
   }
 };
 
-/// <g, y> of each replica.
-struct AddAlong {
+/// Accumulates <g, y> for each replica.
+struct AddDot {
   static constexpr int kSums = 1;
   ops::SpectralGrad op;
   AGON_DEVICE_INLINE void add(int64_t r, int64_t, int64_t i, int64_t, float* sums) const {
     sums[0] = std::fma(op.g.at(r)[i], op.y.at(r)[i], sums[0]);
   }
 };
-struct WriteAlong {
-  double* along;
+struct WriteDot {
+  double* dot;
   AGON_DEVICE_INLINE void operator()(int64_t r, int64_t, const RowTotals<1>& totals) const {
-    along[r] = totals.of(0, 0, 0);
+    dot[r] = totals.of(0, 0, 0);
   }
 };
-struct TakeAlong {
+struct ProjectGradient {
   ops::SpectralGrad op;
   Divisor cols;
-  const double* along;
+  const double* dot;
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t i) const {
-    const float factor = 1.f / *op.sigma.at(r), part = static_cast<float>(along[r]);
+    const float factor = 1.f / *op.sigma.at(r), part = static_cast<float>(dot[r]);
     float& g = op.g.at(r)[i];
     g = factor * std::fma(-part * op.v.at(r)[cols.quotient(i)], op.u.at(r)[cols.remainder(i)], g);
   }
@@ -63,17 +63,17 @@ struct TakeAlong {
 }  // namespace
 
 void launch(Context& context, const ops::SingularVector& op) {
-  if (op.replicas > 0) start(context, singular_vector, dim3(grid_rows(op.replicas)), dim3(kThreads), op);
+  if (op.replicas > 0) launch_kernel(context, singular_vector, dim3(grid_rows(op.replicas)), dim3(kThreads), op);
 }
 
-void launch(Context& context, const ops::Divide& op) { start_each_index(context, op.replicas, op.count, Divide{op}); }
+void launch(Context& context, const ops::Divide& op) { launch_each_index(context, op.replicas, op.count, Divide{op}); }
 
 void launch(Context& context, const ops::SpectralGrad& op) {
   const RowShape shape{op.replicas, 1, op.rows * op.cols, 1};
-  const int64_t sums = op.replicas * RowCut(shape).chunks;  // which sum_rows keeps at the beginning of the work space
-  double* along = context.scratch_of<double>(sums + op.replicas) + sums;
-  sum_rows(context, shape, AddAlong{op}, WriteAlong{along});
-  start_each_index(context, op.replicas, op.rows * op.cols, TakeAlong{op, Divisor(op.cols), along});
+  const int64_t sums = op.replicas * RowPartition(shape).chunks;  // sum_rows uses the start of the workspace
+  double* dot = context.scratch_of<double>(sums + op.replicas) + sums;
+  sum_rows(context, shape, AddDot{op}, WriteDot{dot});
+  launch_each_index(context, op.replicas, op.rows * op.cols, ProjectGradient{op, Divisor(op.cols), dot});
 }
 
 }  // namespace agon::cuda

@@ -1,30 +1,28 @@
 #pragma once
 
-// Matrix products in fp32 by tiles, whatever the operands' layout: what dense layers and convolutions (as implicit
-// matrix products, without unfolding their patches) have in common.
+// A shared-memory tiled fp32 GEMM for operands of any layout, used by dense layers and implicit-GEMM convolutions.
 //
-// A block makes a kM x kN tile of one matrix of the batch. It goes through the common dimension in steps of kK: all
-// threads bring a kM x kK and a kK x kN piece to shared memory, then each multiplies its (kM / 16) x (kN / 16) part.
-// With few tiles the common dimension is cut into slices, whose sums are added in order by a second kernel. How a shape
-// is cut follows from one matrix alone, so that a batched model's replica equals a batched model of one.
+// A block computes a kM x kN tile of one matrix of the batch. It walks the reduction in steps of kK: all threads load a
+// kM x kK and a kK x kN tile into shared memory, then each computes (kM / 16) x (kN / 16) outputs. With few tiles the
+// reduction is sliced (split-K), and a second kernel adds the slices in order. The partition depends only on one
+// matrix's shape, so results are bitwise identical for any number of replicas.
 //
-// A Product says what is multiplied. product.at(z) is number z of the batch; its type Matrix has
-//   rows(), cols(), depth()            the sizes m, n, k
-//   Line a_line(i)   Depth a_depth(k)  what is worked out once for a row of A, and once for each step
-//   float a(line, depth)               an element of A
-//   b_line(j), b_depth(k), b(...)      the same for B, by columns
-//   void store(i, j, value)            takes an element of the result
-//   kRowsOfADense, kColsOfBDense       true if neighbors in i (in j) are neighbors in memory; otherwise those in k
-//   are
+// A Problem describes the operands. problem.at(z) returns matrix z of the batch, with the members
+//   rows(), cols(), depth()         the sizes m, n, k
+//   a_line(i), a_depth(k)           precomputed indices of a row of A and of a position in the reduction
+//   a(line, depth)                  an element of A
+//   b_line(j), b_depth(k), b(...)   the same for the columns of B
+//   store(i, j, value)              writes an element of the result
+//   kRowsOfADense, kColsOfBDense    true if A is contiguous in i (B in j); false if it is contiguous in k
 
 #include "kernels/common/formulas.h"
 #include "kernels/cuda/launch.cuh"
 
 namespace agon::cuda {
 
-constexpr int kK = 16;
+constexpr int kK = 16;  ///< reduction length of a shared-memory tile
 
-/// To the nearest bfloat16, ties to even, as a float.
+/// Rounds to the nearest bfloat16, ties to even, and returns it as a float.
 AGON_DEVICE_INLINE float round_to_bfloat16(float value) {
   uint32_t bits = std::bit_cast<uint32_t>(value);
   if ((bits & 0x7fffffff) > 0x7f800000) return value;  // NaN stays NaN
@@ -32,13 +30,13 @@ AGON_DEVICE_INLINE float round_to_bfloat16(float value) {
   return std::bit_cast<float>(bits);
 }
 
-/// The epilogue of one replica: what an element of column j becomes.
-struct Finish {
+/// Applies one replica's epilogue: operator() returns f(value + bias[j]).
+struct ReplicaEpilogue {
   const float* bias;
   Activation activation;
   float slope;
 
-  AGON_DEVICE_INLINE Finish(const Epilogue& epilogue, int64_t r)
+  AGON_DEVICE_INLINE ReplicaEpilogue(const Epilogue& epilogue, int64_t r)
       : bias(epilogue.bias.data ? epilogue.bias.at(r) : nullptr),
         activation(epilogue.activation),
         slope(epilogue.slope) {}
@@ -47,9 +45,9 @@ struct Finish {
   }
 };
 
-/// Which elements of a kLines x kK piece a thread brings, so that neighboring threads read neighboring memory.
+/// Assigns the elements of a kLines x kK tile to threads so that global loads are coalesced.
 template <int kLines, bool kDenseLines>
-struct Share {
+struct TileLoader {
   static constexpr int kEach = kLines * kK / static_cast<int>(kThreads);
   static AGON_DEVICE_INLINE int line(int thread, int n) {
     return kDenseLines ? (thread + n * static_cast<int>(kThreads)) % kLines
@@ -60,39 +58,43 @@ struct Share {
   }
 };
 
-struct Slices {
-  int64_t count, depth;  // of slices, and how far each goes; a multiple of kK
-  float* partial;        // [batch, count, m, n]; null with one slice
-  int64_t rows, cols;    // of the largest matrix of the batch
+/// Describes how the reduction is sliced.
+struct SplitK {
+  int64_t count;   ///< number of slices
+  int64_t depth;   ///< reduction length per slice, a multiple of kK
+  float* partial;  ///< [batch, count, rows, cols] partial sums; null with one slice
+  int64_t rows;    ///< rows of the largest matrix in the batch
+  int64_t cols;    ///< columns of the largest matrix in the batch
 };
 
-template <int kM, int kN, class Product>
+/// Computes one tile of one slice. blockIdx.x selects the tile, y the slice and z the matrix, counted from `first`.
+template <int kM, int kN, class Problem>
 __global__ void __launch_bounds__(kThreads)
-    tile_product(Product product, int64_t first, int64_t row_tiles, bool round, Slices slices) {
+    tile_gemm(Problem problem, int64_t first, int64_t row_tiles, bool round, SplitK split_k) {
   __shared__ float tile_a[kK][kM + 4], tile_b[kK][kN + 4];
   constexpr int kRows = kM / 16, kCols = kN / 16;
   const int64_t z = first + blockIdx.z, slice = blockIdx.y;
-  const auto matrix = product.at(z);
-  using Matrix = decltype(product.at(z));
-  using ShareA = Share<kM, Matrix::kRowsOfADense>;
-  using ShareB = Share<kN, Matrix::kColsOfBDense>;
+  const auto matrix = problem.at(z);
+  using Matrix = decltype(problem.at(z));
+  using LoaderA = TileLoader<kM, Matrix::kRowsOfADense>;
+  using LoaderB = TileLoader<kN, Matrix::kColsOfBDense>;
   const int64_t row0 = blockIdx.x % row_tiles * kM, col0 = blockIdx.x / row_tiles * kN;
-  if (row0 >= matrix.rows() || col0 >= matrix.cols()) return;  // a smaller matrix than others of its batch
+  if (row0 >= matrix.rows() || col0 >= matrix.cols()) return;  // matrices in a batch may differ in size
   const int thread = static_cast<int>(threadIdx.x), ty = thread / 16, tx = thread % 16;
-  const int64_t begin = slice * slices.depth, limit = begin + slices.depth;
+  const int64_t begin = slice * split_k.depth, limit = begin + split_k.depth;
   const int64_t end = limit < matrix.depth() ? limit : matrix.depth();
 
-  decltype(matrix.a_line(row0)) line_a[ShareA::kEach];  // the same in every step
-  for (int n = 0; n < ShareA::kEach; ++n) line_a[n] = matrix.a_line(row0 + ShareA::line(thread, n));
-  float next_a[ShareA::kEach], next_b[ShareB::kEach];  // of the next step, on their way while this one is multiplied
+  decltype(matrix.a_line(row0)) line_a[LoaderA::kEach];  // loop-invariant
+  for (int n = 0; n < LoaderA::kEach; ++n) line_a[n] = matrix.a_line(row0 + LoaderA::line(thread, n));
+  float next_a[LoaderA::kEach], next_b[LoaderB::kEach];  // prefetched while the current step is multiplied
   const auto fetch = [&](int64_t k0) {
-    for (int n = 0; n < ShareA::kEach; ++n) {
-      const int i = ShareA::line(thread, n), k = ShareA::depth(thread, n);
+    for (int n = 0; n < LoaderA::kEach; ++n) {
+      const int i = LoaderA::line(thread, n), k = LoaderA::depth(thread, n);
       const bool inside = row0 + i < matrix.rows() && k0 + k < end;
       next_a[n] = inside ? matrix.a(line_a[n], matrix.a_depth(k0 + k)) : 0.f;
     }
-    for (int n = 0; n < ShareB::kEach; ++n) {
-      const int j = ShareB::line(thread, n), k = ShareB::depth(thread, n);
+    for (int n = 0; n < LoaderB::kEach; ++n) {
+      const int j = LoaderB::line(thread, n), k = LoaderB::depth(thread, n);
       const bool inside = col0 + j < matrix.cols() && k0 + k < end;
       next_b[n] = inside ? matrix.b(matrix.b_line(col0 + j), matrix.b_depth(k0 + k)) : 0.f;
     }
@@ -100,10 +102,10 @@ __global__ void __launch_bounds__(kThreads)
   float sum[kRows][kCols] = {};
   fetch(begin);
   for (int64_t k0 = begin; k0 < end; k0 += kK) {
-    for (int n = 0; n < ShareA::kEach; ++n)
-      tile_a[ShareA::depth(thread, n)][ShareA::line(thread, n)] = round ? round_to_bfloat16(next_a[n]) : next_a[n];
-    for (int n = 0; n < ShareB::kEach; ++n)
-      tile_b[ShareB::depth(thread, n)][ShareB::line(thread, n)] = round ? round_to_bfloat16(next_b[n]) : next_b[n];
+    for (int n = 0; n < LoaderA::kEach; ++n)
+      tile_a[LoaderA::depth(thread, n)][LoaderA::line(thread, n)] = round ? round_to_bfloat16(next_a[n]) : next_a[n];
+    for (int n = 0; n < LoaderB::kEach; ++n)
+      tile_b[LoaderB::depth(thread, n)][LoaderB::line(thread, n)] = round ? round_to_bfloat16(next_b[n]) : next_b[n];
     fetch(k0 + kK);
     __syncthreads();
     for (int k = 0; k < kK; ++k) {
@@ -119,38 +121,38 @@ __global__ void __launch_bounds__(kThreads)
     for (int j = 0; j < kCols; ++j) {
       const int64_t row = row0 + ty * kRows + i, col = col0 + tx * kCols + j;
       if (row >= matrix.rows() || col >= matrix.cols()) continue;
-      if (slices.partial)
-        slices.partial[(((z - first) * slices.count + slice) * slices.rows + row) * slices.cols + col] = sum[i][j];
+      if (split_k.partial)
+        split_k.partial[(((z - first) * split_k.count + slice) * split_k.rows + row) * split_k.cols + col] = sum[i][j];
       else
         matrix.store(row, col, sum[i][j]);
     }
 }
 
 /// Adds the slices of each element, in order.
-template <class Product>
-struct AddSlices {
-  Product product;
+template <class Problem>
+struct ReduceSplitK {
+  Problem problem;
   int64_t first;
-  Slices slices;
+  SplitK split_k;
   Divisor cols;
   AGON_DEVICE_INLINE void operator()(int64_t z, uint32_t e) const {
-    const auto matrix = product.at(first + z);
-    const int64_t row = cols.quotient(e), col = cols.remainder(e), size = slices.rows * slices.cols;
+    const auto matrix = problem.at(first + z);
+    const int64_t row = cols.quotient(e), col = cols.remainder(e), size = split_k.rows * split_k.cols;
     if (row >= matrix.rows() || col >= matrix.cols()) return;
-    const float* from = slices.partial + z * slices.count * size + e;
+    const float* from = split_k.partial + z * split_k.count * size + e;
     float sum = from[0];
-    for (int64_t s = 1; s < slices.count; ++s) sum += from[s * size];
+    for (int64_t s = 1; s < split_k.count; ++s) sum += from[s * size];
     matrix.store(row, col, sum);
   }
 };
 
-/// The largest sizes among the matrices of a batch.
-struct ProductSize {
+/// Holds the batch size and the largest m, n and k among its matrices.
+struct GemmSize {
   int64_t batch, rows, cols, depth;
 };
 
-/// Slices of the common dimension: as many as give one matrix this many blocks, but none of less than kMinDepth.
-inline Slices slices_of(const ProductSize& size, int64_t tiles) {
+/// Chooses enough slices to give each matrix about kBlocks blocks, but none shorter than kMinDepth.
+inline SplitK choose_split_k(const GemmSize& size, int64_t tiles) {
   constexpr int64_t kBlocks = 64, kMinDepth = 128;
   int64_t count = kBlocks / tiles;
   if (count > size.depth / kMinDepth) count = size.depth / kMinDepth;
@@ -159,34 +161,35 @@ inline Slices slices_of(const ProductSize& size, int64_t tiles) {
   return {size.depth > 0 ? ceil_div(size.depth, depth) : 1, depth, nullptr, size.rows, size.cols};
 }
 
-template <int kM, int kN, class Product>
-void start_tiles(Context& context, const ProductSize& size, bool round, const Product& product) {
+/// Launches the GEMM with kM x kN tiles.
+template <int kM, int kN, class Problem>
+void launch_tiles(Context& context, const GemmSize& size, bool round, const Problem& problem) {
   const int64_t row_tiles = ceil_div(size.rows, kM), tiles = row_tiles * ceil_div(size.cols, kN);
-  Slices slices = slices_of(size, tiles);
-  // Very many replicas go in parts, so that the slices' sums stay small beside the models.
+  SplitK split_k = choose_split_k(size, tiles);
+  // Large batches are processed in parts, to bound the memory of the partial sums.
   constexpr int64_t kMaxPartial = int64_t{1} << 26;  // floats
-  const int64_t sums = slices.count > 1 ? slices.count * size.rows * size.cols : 0;
-  int64_t most = kMaxRows;
-  if (sums > 0 && kMaxPartial / sums < most) most = kMaxPartial / sums > 0 ? kMaxPartial / sums : 1;
-  for (int64_t first = 0; first < size.batch; first += most) {
-    const int64_t batch = size.batch - first < most ? size.batch - first : most;
-    if (sums > 0) slices.partial = context.scratch_of<float>((size.batch < most ? size.batch : most) * sums);
-    const dim3 grid(static_cast<unsigned>(tiles), static_cast<unsigned>(slices.count), static_cast<unsigned>(batch));
-    start(context, tile_product<kM, kN, Product>, grid, dim3(kThreads), product, first, row_tiles, round, slices);
-    if (slices.count > 1)
-      start_each_index(context, batch, size.rows * size.cols,
-                       AddSlices<Product>{product, first, slices, Divisor(size.cols)});
+  const int64_t sums = split_k.count > 1 ? split_k.count * size.rows * size.cols : 0;
+  int64_t max_batch = kMaxRows;
+  if (sums > 0 && kMaxPartial / sums < max_batch) max_batch = kMaxPartial / sums > 0 ? kMaxPartial / sums : 1;
+  for (int64_t first = 0; first < size.batch; first += max_batch) {
+    const int64_t batch = size.batch - first < max_batch ? size.batch - first : max_batch;
+    if (sums > 0) split_k.partial = context.scratch_of<float>((size.batch < max_batch ? size.batch : max_batch) * sums);
+    const dim3 grid(static_cast<unsigned>(tiles), static_cast<unsigned>(split_k.count), static_cast<unsigned>(batch));
+    launch_kernel(context, tile_gemm<kM, kN, Problem>, grid, dim3(kThreads), problem, first, row_tiles, round, split_k);
+    if (split_k.count > 1)
+      launch_each_index(context, batch, size.rows * size.cols,
+                        ReduceSplitK<Problem>{problem, first, split_k, Divisor(size.cols)});
   }
 }
 
-/// Runs a product with the tile that wastes least at its edges.
-template <class Product>
-void run_tiles(Context& context, const ProductSize& size, bool round, const Product& product) {
+/// Queues a batched GEMM with the tile size that wastes least at the edges. `round` rounds the operands to bfloat16.
+template <class Problem>
+void run_tiles(Context& context, const GemmSize& size, bool round, const Problem& problem) {
   if (size.batch == 0 || size.rows == 0 || size.cols == 0) return;
-  if (size.cols <= 16) return start_tiles<128, 16>(context, size, round, product);
-  if (size.rows <= 32) return start_tiles<32, 64>(context, size, round, product);
-  if (size.cols <= 32) return start_tiles<64, 32>(context, size, round, product);
-  return start_tiles<64, 64>(context, size, round, product);
+  if (size.cols <= 16) return launch_tiles<128, 16>(context, size, round, problem);
+  if (size.rows <= 32) return launch_tiles<32, 64>(context, size, round, problem);
+  if (size.cols <= 32) return launch_tiles<64, 32>(context, size, round, problem);
+  return launch_tiles<64, 64>(context, size, round, problem);
 }
 
 }  // namespace agon::cuda

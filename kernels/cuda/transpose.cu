@@ -1,4 +1,4 @@
-// Transposition through shared memory, in tiles of 32 x 32.
+// Matrix transposition through shared memory, in 32 x 32 tiles.
 #include "kernels/cuda/transpose.h"
 
 #include "kernels/cuda/launch.cuh"
@@ -8,11 +8,11 @@ namespace {
 
 constexpr int64_t kTile = 32, kDepth = 8;
 
-/// blockIdx.x: tile of the matrix; blockIdx.y: sample; blockIdx.z: replica.
+/// Transposes one tile. blockIdx.x selects the tile, y the sample and z the replica.
 __global__ void __launch_bounds__(kTile* kDepth)
     transpose_tile(int64_t replicas, int64_t batch, int64_t rows, int64_t cols, StridedPtr<const float> x,
                    StridedPtr<float> y) {
-  __shared__ float tile[kTile][kTile + 1];  // one column more: neighbors in a column lie in different banks
+  __shared__ float tile[kTile][kTile + 1];  // the extra column avoids bank conflicts
   const int64_t across = (cols + kTile - 1) / kTile;
   const int64_t row = blockIdx.x / across * kTile, col = blockIdx.x % across * kTile;
   for (int64_t r = blockIdx.z; r < replicas; r += gridDim.z)
@@ -36,7 +36,7 @@ void transpose(Context& context, int64_t replicas, int64_t batch, int64_t rows, 
   if (replicas * batch * rows * cols == 0) return;
   const dim3 grid(static_cast<unsigned>(ceil_div(rows, kTile) * ceil_div(cols, kTile)), grid_rows(batch),
                   grid_rows(replicas));
-  start(context, transpose_tile, grid, dim3(kTile, kDepth), replicas, batch, rows, cols, x, y);
+  launch_kernel(context, transpose_tile, grid, dim3(kTile, kDepth), replicas, batch, rows, cols, x, y);
 }
 
 void launch(Context& context, const ops::Transpose& op) {

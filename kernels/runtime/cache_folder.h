@@ -1,21 +1,23 @@
 #pragma once
 
+// Location of agon's per-user cache.
+
 #include <cstdlib>
 #include <string>
 
 namespace agon {
 
-/// An environment variable; "" if it is not set.
-inline std::string variable(const char* name) {
+/// Returns the value of an environment variable, or "" if it is not set.
+inline std::string env_var(const char* name) {
   const char* value = std::getenv(name);
   return value ? value : "";
 }
 
-/// Where agon keeps what it has learnt or measured for other runs; "" if no variable says.
+/// Returns the cache folder: $AGON_CACHE, $XDG_CACHE_HOME/agon or ~/.cache/agon. Returns "" if none is defined.
 inline std::string cache_folder() {
-  if (const std::string own = variable("AGON_CACHE"); !own.empty()) return own;
-  if (const std::string cache = variable("XDG_CACHE_HOME"); !cache.empty()) return cache + "/agon";
-  if (const std::string home = variable("HOME"); !home.empty()) return home + "/.cache/agon";
+  if (const std::string configured = env_var("AGON_CACHE"); !configured.empty()) return configured;
+  if (const std::string cache = env_var("XDG_CACHE_HOME"); !cache.empty()) return cache + "/agon";
+  if (const std::string home = env_var("HOME"); !home.empty()) return home + "/.cache/agon";
   return "";
 }
 

@@ -1,4 +1,4 @@
-// What each operation costs, by its shapes alone.
+// FLOPs and memory traffic of each operation, computed from its shapes.
 #include "kernels/runtime/counting_device.h"
 
 #include <cstring>
@@ -6,32 +6,32 @@
 namespace agon {
 namespace {
 
-/// Reads and writes so many numbers of 4 bytes, in one operation.
-Cost moves(int64_t numbers) { return {.bytes = 4.0 * static_cast<double>(numbers), .launches = 1}; }
+/// Returns the cost of one launch that reads or writes this many 4-byte elements.
+Cost memory_cost(int64_t elements) { return {.bytes = 4.0 * static_cast<double>(elements), .launches = 1}; }
 
-/// The same, and multiplies.
-Cost multiplies(int64_t multiply_adds, int64_t numbers) {
-  Cost cost = moves(numbers);
+/// Returns the cost of one launch that also performs multiply-adds.
+Cost gemm_cost(int64_t multiply_adds, int64_t elements) {
+  Cost cost = memory_cost(elements);
   cost.flops = 2.0 * static_cast<double>(multiply_adds);
   return cost;
 }
 
-int64_t if_given(const void* operand, int64_t numbers) { return operand ? numbers : 0; }
+int64_t if_given(const void* operand, int64_t elements) { return operand ? elements : 0; }
 
-/// For each weight: w, m and v are read and written.
-int64_t numbers_of(const ops::Optimizer& o) { return 2 + if_given(o.m.data, 2) + if_given(o.v.data, 2); }
+/// Returns the memory accesses per weight: w, m and v are each read and written.
+int64_t state_accesses(const ops::Optimizer& o) { return 2 + if_given(o.m.data, 2) + if_given(o.v.data, 2); }
 
-/// Rows that are written, and the columns that they are made of.
-Cost mixes(const std::shared_ptr<const ops::Mix::Rows>& matrix, int64_t count) {
+/// Returns the cost of reading one vector per matrix entry and writing one per non-empty row.
+Cost mixing_cost(const std::shared_ptr<const ops::Mix::Rows>& matrix, int64_t count) {
   int64_t written = 0;
   for (int64_t row = 0; row < matrix->rows(); ++row) written += matrix->begin[row] < matrix->begin[row + 1] ? 1 : 0;
-  return moves(count * (written + std::ssize(matrix->column)));
+  return memory_cost(count * (written + std::ssize(matrix->column)));
 }
 
 }  // namespace
 
 Cost cost(const ops::Gemm& o) {
-  return multiplies(
+  return gemm_cost(
       o.replicas * o.m * o.n * o.k,
       o.replicas * (o.m * o.k + o.k * o.n + (o.accumulate ? 2 : 1) * o.m * o.n + if_given(o.epilogue.bias.data, o.n)));
 }
@@ -40,84 +40,84 @@ Cost cost(const ops::Convolution& o) {
                 map = o.batch * o.out_height * o.out_width;
   const bool forward = o.direction == ops::Convolution::Direction::kForward;
   const int64_t biases = if_given(o.epilogue.bias.data, forward ? o.out_channels : o.in_channels);
-  return multiplies(o.replicas * map * weights, o.replicas * (o.batch * o.height * o.width * o.in_channels + weights +
-                                                              biases + map * o.out_channels));
+  return gemm_cost(o.replicas * map * weights, o.replicas * (o.batch * o.height * o.width * o.in_channels + weights +
+                                                             biases + map * o.out_channels));
 }
 Cost cost(const ops::BiasActivation& o) {
-  return moves(o.replicas * (2 * o.rows + if_given(o.epilogue.bias.data, 1)) * o.cols);
+  return memory_cost(o.replicas * (2 * o.rows + if_given(o.epilogue.bias.data, 1)) * o.cols);
 }
 Cost cost(const ops::BiasActivationGrad& o) {
-  return moves(o.replicas * (3 * o.rows + if_given(o.dbias.data, 1)) * o.cols);
+  return memory_cost(o.replicas * (3 * o.rows + if_given(o.dbias.data, 1)) * o.cols);
 }
-Cost cost(const ops::BatchNorm& o) { return moves(o.replicas * o.groups * (2 * o.rows + 6) * o.cols); }
+Cost cost(const ops::BatchNorm& o) { return memory_cost(o.replicas * o.groups * (2 * o.rows + 6) * o.cols); }
 Cost cost(const ops::BatchNormGrad& o) {
-  return moves(o.replicas * o.groups * ((2 + if_given(o.dx.data, 1)) * o.rows + 5) * o.cols);
+  return memory_cost(o.replicas * o.groups * ((2 + if_given(o.dx.data, 1)) * o.rows + 5) * o.cols);
 }
-Cost cost(const ops::LayerNorm& o) { return moves(o.replicas * (2 * o.rows + 2) * o.cols); }
+Cost cost(const ops::LayerNorm& o) { return memory_cost(o.replicas * (2 * o.rows + 2) * o.cols); }
 Cost cost(const ops::LayerNormGrad& o) {
-  return moves(o.replicas * ((2 + if_given(o.dx.data, 1)) * o.rows + 3) * o.cols);
+  return memory_cost(o.replicas * ((2 + if_given(o.dx.data, 1)) * o.rows + 3) * o.cols);
 }
-Cost cost(const ops::Dropout& o) { return moves(2 * o.replicas * o.count); }
+Cost cost(const ops::Dropout& o) { return memory_cost(2 * o.replicas * o.count); }
 Cost cost(const ops::Pool& o) {
-  return moves(o.replicas * o.batch * o.channels * (o.height * o.width + o.out_height * o.out_width));
+  return memory_cost(o.replicas * o.batch * o.channels * (o.height * o.width + o.out_height * o.out_width));
 }
 Cost cost(const ops::PoolGrad& o) {
-  return moves(2 * o.replicas * o.batch * o.channels * (o.height * o.width + o.out_height * o.out_width));
+  return memory_cost(2 * o.replicas * o.batch * o.channels * (o.height * o.width + o.out_height * o.out_width));
 }
 Cost cost(const ops::Upsample& o) {
-  return moves(o.replicas * o.batch * o.height * o.width * o.channels * (1 + o.factor * o.factor));
+  return memory_cost(o.replicas * o.batch * o.height * o.width * o.channels * (1 + o.factor * o.factor));
 }
 Cost cost(const ops::UpsampleGrad& o) {
-  return moves(o.replicas * o.batch * o.height * o.width * o.channels * (1 + o.factor * o.factor));
+  return memory_cost(o.replicas * o.batch * o.height * o.width * o.channels * (1 + o.factor * o.factor));
 }
-Cost cost(const ops::Transpose& o) { return moves(2 * o.replicas * o.batch * o.rows * o.cols); }
+Cost cost(const ops::Transpose& o) { return memory_cost(2 * o.replicas * o.batch * o.rows * o.cols); }
 Cost cost(const ops::Embedding& o) {
-  return moves(o.replicas * o.batch * (1 + (2 + if_given(o.x.data, 1) + if_given(o.shift.data, 1)) * o.cols));
+  return memory_cost(o.replicas * o.batch * (1 + (2 + if_given(o.x.data, 1) + if_given(o.shift.data, 1)) * o.cols));
 }
 Cost cost(const ops::EmbeddingGrad& o) {
   const int64_t samples = o.batch * (1 + (1 + if_given(o.x.data, 1) + if_given(o.dx.data, 2)) * o.cols);
   const int64_t tables = if_given(o.dtable.data, 1) + if_given(o.dshift.data, 1);
-  return moves(o.replicas * (samples + tables * o.classes * o.cols));
+  return memory_cost(o.replicas * (samples + tables * o.classes * o.cols));
 }
-Cost cost(const ops::Projection& o) { return moves(o.replicas * o.batch * (o.backwards ? 3 + o.classes : 4)); }
+Cost cost(const ops::Projection& o) { return memory_cost(o.replicas * o.batch * (o.backwards ? 3 + o.classes : 4)); }
 Cost cost(const ops::MinibatchDiscrimination& o) {
-  return moves(o.replicas * o.groups * o.batch * (2 * o.features + o.kernels * (1 + o.dims)));
+  return memory_cost(o.replicas * o.groups * o.batch * (2 * o.features + o.kernels * (1 + o.dims)));
 }
 Cost cost(const ops::MinibatchDiscriminationGrad& o) {
-  return moves(o.replicas * o.groups * o.batch *
-               ((1 + if_given(o.dx.data, 1)) * o.features + 2 * o.kernels * (1 + o.dims)));
+  return memory_cost(o.replicas * o.groups * o.batch *
+                     ((1 + if_given(o.dx.data, 1)) * o.features + 2 * o.kernels * (1 + o.dims)));
 }
-Cost cost(const ops::GradientNorms& o) { return moves(o.replicas * o.rows * (o.in + o.out + 2)); }
-Cost cost(const ops::GanLoss& o) { return moves(o.replicas * o.batch * (2 * (1 + o.classes) + 1)); }
-Cost cost(const ops::GradientPenalty& o) { return moves(3 * o.replicas * o.batch * o.cols); }
-Cost cost(const ops::Blend& o) { return moves(3 * o.replicas * o.batch * o.cols); }
-Cost cost(const ops::SoftmaxLoss& o) { return moves(o.replicas * o.batch * (2 * o.classes + 1)); }
-Cost cost(const ops::SingularVector& o) { return moves(2 * o.replicas * o.count); }
-Cost cost(const ops::Divide& o) { return moves(2 * o.replicas * o.count); }
-Cost cost(const ops::SpectralGrad& o) { return moves(4 * o.replicas * o.rows * o.cols); }
-Cost cost(const ops::Augment& o) { return moves(3 * o.replicas * o.batch * o.height * o.width * o.channels); }
-Cost cost(const ops::Step& o) { return moves((1 + numbers_of(o.optimizer)) * o.replicas * o.count); }
+Cost cost(const ops::GradientNorms& o) { return memory_cost(o.replicas * o.rows * (o.in + o.out + 2)); }
+Cost cost(const ops::GanLoss& o) { return memory_cost(o.replicas * o.batch * (2 * (1 + o.classes) + 1)); }
+Cost cost(const ops::GradientPenalty& o) { return memory_cost(3 * o.replicas * o.batch * o.cols); }
+Cost cost(const ops::Blend& o) { return memory_cost(3 * o.replicas * o.batch * o.cols); }
+Cost cost(const ops::SoftmaxLoss& o) { return memory_cost(o.replicas * o.batch * (2 * o.classes + 1)); }
+Cost cost(const ops::SingularVector& o) { return memory_cost(2 * o.replicas * o.count); }
+Cost cost(const ops::Divide& o) { return memory_cost(2 * o.replicas * o.count); }
+Cost cost(const ops::SpectralGrad& o) { return memory_cost(4 * o.replicas * o.rows * o.cols); }
+Cost cost(const ops::Augment& o) { return memory_cost(3 * o.replicas * o.batch * o.height * o.width * o.channels); }
+Cost cost(const ops::Step& o) { return memory_cost((1 + state_accesses(o.optimizer)) * o.replicas * o.count); }
 Cost cost(const ops::DenseStep& o) {
   const int64_t bias = if_given(o.dbias.data, o.out), weights = o.in * o.out + bias;
-  return multiplies(o.replicas * o.rows * o.in * o.out,
-                    o.replicas * (o.rows * (o.in + o.out) + bias + numbers_of(o.optimizer) * weights));
+  return gemm_cost(o.replicas * o.rows * o.in * o.out,
+                   o.replicas * (o.rows * (o.in + o.out) + bias + state_accesses(o.optimizer) * weights));
 }
-Cost cost(const ops::Count& o) { return moves(2 * o.replicas); }
-Cost cost(const ops::Fill& o) { return moves(o.replicas * o.count); }
-Cost cost(const ops::RandomFill& o) { return moves(o.replicas * o.count); }
-Cost cost(const ops::RandomLabels& o) { return moves(o.replicas * o.count); }
+Cost cost(const ops::Count& o) { return memory_cost(2 * o.replicas); }
+Cost cost(const ops::Fill& o) { return memory_cost(o.replicas * o.count); }
+Cost cost(const ops::RandomFill& o) { return memory_cost(o.replicas * o.count); }
+Cost cost(const ops::RandomLabels& o) { return memory_cost(o.replicas * o.count); }
 Cost cost(const ops::Gather& o) {
   const int64_t values = o.replicas * o.batch * o.channels * o.height * o.width;
-  Cost cost = moves(values + o.replicas * o.batch * (1 + if_given(o.y.data, 2)));
+  Cost cost = memory_cost(values + o.replicas * o.batch * (1 + if_given(o.y.data, 2)));
   cost.bytes += static_cast<double>(values) * (o.points ? 4 : 1);
   return cost;
 }
-Cost cost(const ops::Mix& o) { return mixes(o.matrix, o.count); }
-Cost cost(const ops::Select& o) { return mixes(o.matrix, o.count); }
-Cost cost(const ops::RobustMix& o) { return mixes(o.matrix, o.count); }
-Cost cost(const ops::Compress& o) { return moves((o.error ? 4 : 2) * o.replicas * o.rows * o.cols); }
-Cost cost(const ops::Axpby& o) { return moves((o.a == 0.f ? 2 : 3) * o.replicas * o.rows * o.count); }
-Cost cost(const ops::Advance&) { return moves(2); }
+Cost cost(const ops::Mix& o) { return mixing_cost(o.matrix, o.count); }
+Cost cost(const ops::Select& o) { return mixing_cost(o.matrix, o.count); }
+Cost cost(const ops::RobustMix& o) { return mixing_cost(o.matrix, o.count); }
+Cost cost(const ops::Compress& o) { return memory_cost((o.error ? 4 : 2) * o.replicas * o.rows * o.cols); }
+Cost cost(const ops::Axpby& o) { return memory_cost((o.a == 0.f ? 2 : 3) * o.replicas * o.rows * o.count); }
+Cost cost(const ops::Advance&) { return memory_cost(2); }
 
 void* CountingDevice::allocate(size_t bytes) {
   constexpr size_t kAlignment = 64;

@@ -1,5 +1,7 @@
 #pragma once
 
+// A device that counts FLOPs, bytes and launches instead of computing.
+
 #include <cstdint>
 #include <memory>
 
@@ -7,14 +9,16 @@
 
 namespace agon {
 
-/// What operations cost.
+/// Holds the cost of one or more operations.
 struct Cost {
-  double flops = 0;      ///< multiply-adds of products (dense layers and convolutions), times two
-  double bytes = 0;      ///< of all operands, each read or written once
-  int64_t launches = 0;  ///< operations
+  double flops = 0;      ///< 2 * multiply-adds of GEMMs and convolutions
+  double bytes = 0;      ///< memory traffic if each operand is read or written once
+  int64_t launches = 0;  ///< number of operations
 
   Cost& operator+=(const Cost& other) {
-    flops += other.flops, bytes += other.bytes, launches += other.launches;
+    flops += other.flops;
+    bytes += other.bytes;
+    launches += other.launches;
     return *this;
   }
   friend Cost operator-(const Cost& a, const Cost& b) {
@@ -26,16 +30,17 @@ struct Cost {
   }
 };
 
+// Returns the cost of an operation; there is one overload for each struct in kernels/ops.h.
 #define AGON_DECLARE(Operation) Cost cost(const ops::Operation& operation);
 AGON_OPERATIONS(AGON_DECLARE)
 #undef AGON_DECLARE
 
-/// A device that computes and stores nothing: it only counts the operations that it gets. Its addresses have no memory
-/// behind them, and every download returns zeros. An algorithm that runs on it forecasts its own runs.
+/// Accumulates the cost of operations without running them, like PyTorch's "meta" device. Its addresses are not backed
+/// by memory, and downloads return zeros. Dry runs use it to estimate an algorithm's cost.
 class CountingDevice final : public Device {
  public:
   std::string name() const override { return "counting"; }
-  std::string description() const override { return "counts operations, and computes nothing"; }
+  std::string description() const override { return "counts operations without running them"; }
 
   void* allocate(size_t bytes) override;
   void release(void*) noexcept override {}
@@ -43,6 +48,7 @@ class CountingDevice final : public Device {
   void download(void* to_host, const void* from, size_t bytes) override;
   void copy(void* to, const void* from, size_t bytes) override;
   bool reads_host_memory() const override { return true; }
+  bool holds_data() const override { return false; }
   void flush() override {}
   void synchronize() override {}
 
@@ -51,7 +57,8 @@ class CountingDevice final : public Device {
   AGON_OPERATIONS(AGON_COUNT)
 #undef AGON_COUNT
 
-  const Cost& total() const { return total_; }  ///< of everything so far
+  /// Returns the cost of all operations and copies so far.
+  const Cost& total() const { return total_; }
 
  private:
   Cost total_;

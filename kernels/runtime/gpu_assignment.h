@@ -1,7 +1,6 @@
 #pragma once
 
-// GPUs of a run in several processes: which process takes which GPU, and the queue for a library that sends messages
-// between GPUs.
+// Multi-GPU support: the default GPU of a rank, and access to a device's CUDA stream for NCCL.
 
 #include <optional>
 
@@ -9,16 +8,17 @@
 
 namespace agon {
 
-/// The GPU, of `devices` on this machine, that a process takes by default: its local rank modulo `devices`. The
-/// launcher puts the local rank into the environment; without a launcher it is 0.
-int own_device(int devices);
+/// Returns this process's default GPU: its local rank modulo `devices`. The local rank is read from the launcher's
+/// environment variables (mpirun, torchrun, SLURM) and is 0 without a launcher.
+int default_gpu_index(int devices);
 
-/// A device's queue as its vendor's libraries know it.
+/// Identifies a device and its stream to the vendor's libraries.
 struct NativeQueue {
-  int index;     ///< of the device, in this process
-  void* stream;  ///< a cudaStream_t; what flush() starts goes there
+  int index;     ///< CUDA device index within this process
+  void* stream;  ///< the cudaStream_t that flush() submits to
 };
-/// Nothing for a device without such a queue, as the CPU.
+
+/// Returns the stream of a GPU, or nothing for other devices.
 std::optional<NativeQueue> native_queue(Device& device);
 
 }  // namespace agon

@@ -1,4 +1,4 @@
-// Opens devices by name: the CPU, which is always there, and those of plugins.
+// Opens devices by name: the built-in CPU backend and GPU plugins.
 #include <dlfcn.h>
 #include <spdlog/spdlog.h>
 
@@ -15,7 +15,7 @@
 namespace agon {
 namespace {
 
-/// A plugin, or the reason why there is none.
+/// Holds a loaded plugin, or the reason why it could not be loaded.
 struct Plugin {
   const DevicePlugin* entry = nullptr;
   std::string reason;
@@ -27,7 +27,7 @@ Plugin load(const std::string& kind) {
   return plugin;
 }
 
-/// Plugins stay open until the program ends: their devices may outlive any scope.
+/// Loads a plugin on first use. Plugins are never unloaded, because their devices may outlive any scope.
 const Plugin& plugin(const std::string& kind) {
   static std::mutex mutex;
   static std::map<std::string, Plugin> loaded;
@@ -36,30 +36,29 @@ const Plugin& plugin(const std::string& kind) {
   return found != loaded.end() ? found->second : loaded.emplace(kind, load(kind)).first->second;
 }
 
-/// Whoever hides all GPUs wants none. Without a driver nothing is to be found, and opening the plugin to learn that
-/// costs its libraries' 200 MB.
-std::string why_no_gpu() {
+/// Returns why there can be no GPU, or "". This avoids loading the plugin and its 200 MB of libraries in vain.
+std::string no_gpu_reason() {
   const char* const visible = std::getenv("CUDA_VISIBLE_DEVICES");
   if (visible && !*visible) return "CUDA_VISIBLE_DEVICES is empty";
   static const bool driver = dlopen("libcuda.so.1", RTLD_LAZY | RTLD_LOCAL) != nullptr;
   return driver ? "" : "this machine has no NVIDIA driver";
 }
 
-/// Devices of a kind; with 0 comes the reason.
+/// Returns the number of devices of a kind. Sets `reason` if there are none.
 int count(const std::string& kind, std::string& reason) {
-  if (kind == "cuda" && !(reason = why_no_gpu()).empty()) return 0;
+  if (kind == "cuda" && !(reason = no_gpu_reason()).empty()) return 0;
   const Plugin& found = plugin(kind);
   reason = found.reason;
   return found.entry ? found.entry->count(reason) : 0;
 }
 
-/// "cuda", or a plugin of a name of its own: "cuda-emulated".
-bool is_gpu(const std::string& kind) {
+/// Returns true for "cuda" and for variants such as "cuda-emulated".
+bool is_gpu_kind(const std::string& kind) {
   return kind == "cuda" ||
          (kind.rfind("cuda-", 0) == 0 && kind.find_first_not_of("abcdefghijklmnopqrstuvwxyz-") == std::string::npos);
 }
 
-/// 2 of "cuda:2"; nothing of "cuda", which is this process's own device.
+/// Returns 2 for "cuda:2", and nothing for "cuda".
 std::optional<int> index_of(const std::string& name, const std::string& kind) {
   if (kind == name) return {};
   const char *first = name.data() + kind.size() + 1, *last = name.data() + name.size();
@@ -70,18 +69,18 @@ std::optional<int> index_of(const std::string& name, const std::string& kind) {
   return index;
 }
 
-/// This process's GPU, or the CPU. Where there is a driver one expects a GPU, so that its absence has to be said; once
-/// is enough.
+/// Opens this rank's GPU and falls back to the CPU. Warns once about the fallback if a driver is installed.
 std::shared_ptr<Device> open_best(int threads) {
-  if (!why_no_gpu().empty()) return cpu::open(threads);
+  if (!no_gpu_reason().empty()) return cpu::open(threads);
   std::string reason;
   try {
-    if (const int devices = count("cuda", reason)) return plugin("cuda").entry->open(own_device(devices));
+    if (const int devices = count("cuda", reason)) return plugin("cuda").entry->open(default_gpu_index(devices));
   } catch (const Error& error) {
     reason = error.what();
   }
-  static std::once_flag said;
-  std::call_once(said, [&] { spdlog::warn("there is an NVIDIA driver, but the CPU is used: {}", reason); });
+  static std::once_flag warned;
+  std::call_once(warned,
+                 [&] { spdlog::warn("an NVIDIA driver is installed, but falling back to the CPU: {}", reason); });
   return cpu::open(threads);
 }
 
@@ -89,8 +88,8 @@ std::shared_ptr<Device> open_best(int threads) {
 
 std::string cpu_libraries() { return cpu::libraries(); }
 
-int own_device(int devices) {
-  // torchrun under SLURM sets the last two, and only the first of them is about its own processes.
+int default_gpu_index(int devices) {
+  // torchrun under SLURM sets the last two variables, and only LOCAL_RANK refers to its own processes.
   for (const char* name : {"OMPI_COMM_WORLD_LOCAL_RANK", "MPI_LOCALRANKID", "LOCAL_RANK", "SLURM_LOCALID"})
     if (const char* number = std::getenv(name)) return std::max(0, std::atoi(number)) % devices;
   return 0;
@@ -107,15 +106,15 @@ std::shared_ptr<Device> open_device(const std::string& name, int threads) {
   if (name == "auto") return open_best(threads);
   if (name == "cpu") return cpu::open(threads);
   const std::string kind = name.substr(0, name.find(':'));
-  if (!is_gpu(kind)) fail(ErrorCode::kUsage, "unknown device \"{}\", expected auto, cpu, cuda or cuda:K", name);
-  const std::optional<int> wanted = index_of(name, kind);
+  if (!is_gpu_kind(kind)) fail(ErrorCode::kUsage, "unknown device \"{}\", expected auto, cpu, cuda or cuda:K", name);
+  const std::optional<int> requested = index_of(name, kind);
   std::string reason;
   const int devices = count(kind, reason);
   if (devices == 0)
-    fail(ErrorCode::kUsage, "device \"{}\" was asked for, but {}; --device cpu works everywhere", name, reason);
-  const int index = wanted.value_or(own_device(devices));
+    fail(ErrorCode::kUsage, "device \"{}\" is not available: {}; use --device cpu instead", name, reason);
+  const int index = requested.value_or(default_gpu_index(devices));
   if (index >= devices)
-    fail(ErrorCode::kUsage, "device \"{}\" was asked for, but there {} {}, {}:0{}", name, devices == 1 ? "is" : "are",
+    fail(ErrorCode::kUsage, "device \"{}\" is not available: there {} {}, {}:0{}", name, devices == 1 ? "is" : "are",
          devices == 1 ? "only one" : fmt::format("only {}", devices), kind,
          devices == 1 ? "" : fmt::format(" to {}:{}", kind, devices - 1));
   return plugin(kind).entry->open(index);

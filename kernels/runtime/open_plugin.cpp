@@ -1,4 +1,4 @@
-// Opens plugins, and finds NVIDIA's libraries for them where NVIDIA's installers put them.
+// Loads plugins, and searches the CUDA toolkit and Python wheels for the NVIDIA libraries that they need.
 #include <dlfcn.h>
 
 #include <cstdio>
@@ -15,33 +15,32 @@ namespace fs = std::filesystem;
 namespace agon {
 namespace {
 
-/// The folder of this library, where its plugins are.
-fs::path own_folder() {
+/// Returns the folder of libagon.so, which also holds the plugins.
+fs::path library_folder() {
   Dl_info info{};
-  if (!dladdr(reinterpret_cast<const void*>(&own_folder), &info) || !info.dli_fname) return ".";
+  if (!dladdr(reinterpret_cast<const void*>(&library_folder), &info) || !info.dli_fname) return ".";
   return fs::absolute(info.dli_fname).lexically_normal().parent_path();
 }
 
-/// The folders of Python's packages `nvidia-*`, as the interpreter that is in use finds them: it alone knows about
-/// virtual environments, user packages and wrappers.
+/// Returns the folders of the `nvidia-*` Python packages. Asks the interpreter, which knows about virtual environments,
+/// user packages and wrappers.
 std::vector<fs::path> python_packages() {
   std::vector<fs::path> found;
-  std::FILE* answer = popen(  // but not in the current folder, where anybody may have put something of that name
+  std::FILE* pipe = popen(  // excludes the current folder from sys.path, since it is untrusted
       "python3 -c 'import sys; sys.path = [p for p in sys.path if p]; import nvidia; print(*nvidia.__path__, "
       "sep=\"\\n\")' 2>/dev/null",
       "r");
-  if (!answer) return found;
+  if (!pipe) return found;
   std::string text;
   char part[1024];
-  while (const size_t count = std::fread(part, 1, sizeof part, answer)) text.append(part, count);
-  pclose(answer);
+  while (const size_t count = std::fread(part, 1, sizeof part, pipe)) text.append(part, count);
+  pclose(pipe);
   for (size_t begin = 0, end; (end = text.find('\n', begin)) != std::string::npos; begin = end + 1)
     found.emplace_back(text.substr(begin, end - begin));
   return found;
 }
 
-/// Where NVIDIA's libraries may be that the dynamic loader does not find by itself: the folders of a CUDA toolkit, and
-/// of Python wheels.
+/// Returns the library folders of CUDA toolkits and Python wheels, which the dynamic loader may not search.
 const std::vector<fs::path>& vendor_folders() {
   static const std::vector<fs::path> folders = [] {
     std::vector<fs::path> list;
@@ -56,7 +55,7 @@ const std::vector<fs::path>& vendor_folders() {
   return folders;
 }
 
-/// Other versions of a library, for the sentence that says why it is missing: "libcudnn.so.8 in /usr/local/cuda/lib64".
+/// Returns a hint for the error message if another version of a missing library is installed.
 std::string other_versions(const std::string& library) {
   const std::string stem = library.substr(0, library.find(".so") + 3) + ".";
   std::error_code ignored;
@@ -67,23 +66,24 @@ std::string other_versions(const std::string& library) {
   return {};
 }
 
-/// dlopen(), which also finds what the library needs of NVIDIA's.
+/// Calls dlopen(), loading missing dependencies from vendor_folders(). Returns null and sets `reason` on failure.
 void* open_library(const fs::path& path, int mode, std::string& reason) {
-  for (std::set<std::string> sought;;) {
+  for (std::set<std::string> searched;;) {
     if (void* library = dlopen(path.c_str(), mode)) return library;
     reason = dlerror();
     const size_t end = reason.find(": cannot open shared object file");
     if (end == std::string::npos) return nullptr;
     const std::string missing = reason.substr(0, end);
     bool found = false;
-    if (sought.insert(missing).second)
+    if (searched.insert(missing).second)
       for (const fs::path& folder : vendor_folders())
-        // Once it is open, whoever needs a library of its name gets this one.
+        // Once it is loaded, the dynamic loader resolves its soname to this copy.
         if (fs::exists(folder / missing) && (found = open_library(folder / missing, RTLD_NOW | RTLD_LOCAL, reason)))
           break;
     if (found) continue;
     reason = fmt::format(
-        "it needs {}, which is not here (looked for by the system, in CUDA's folders and in python3's packages){}",
+        "it needs {}, which was not found (searched the system library path, the CUDA toolkit and python3's "
+        "packages){}",
         missing, other_versions(missing));
     return nullptr;
   }
@@ -95,22 +95,22 @@ const void* open_plugin(const std::string& kind, const char* entry_name, std::st
   std::string file = "libagon_" + kind + ".so";
   for (char& c : file)
     if (c == '-') c = '_';
-  const auto refuse = [&](std::string why) {
+  const auto reject = [&](std::string why) {
     reason = std::move(why);
     return nullptr;
   };
   const char* folder = std::getenv("AGON_PLUGIN_PATH");
-  const fs::path path = (folder && *folder ? fs::path(folder) : own_folder()) / file;
+  const fs::path path = (folder && *folder ? fs::path(folder) : library_folder()) / file;
   if (!fs::exists(path))
-    return refuse(fmt::format("this build of agon has no {} plugin (there is no {})", kind, path.string()));
+    return reject(fmt::format("this build of agon has no {} plugin ({} does not exist)", kind, path.string()));
   void* library = open_library(path, RTLD_NOW | (symbols == PluginSymbols::kGlobal ? RTLD_GLOBAL : RTLD_LOCAL), reason);
-  if (!library) return refuse(fmt::format("the {} plugin cannot be opened: {}", kind, reason));
+  if (!library) return reject(fmt::format("the {} plugin cannot be opened: {}", kind, reason));
   auto* entry = reinterpret_cast<PluginEntry*>(dlsym(library, entry_name));
   const void* plugin = entry ? entry() : nullptr;
   const char* abi = plugin ? *static_cast<const char* const*>(plugin) : nullptr;
-  if (!abi) return refuse(fmt::format("{} is not a plugin of agon's", path.string()));
+  if (!abi) return reject(fmt::format("{} is not an agon plugin", path.string()));
   if (std::string(abi) != AGON_PLUGIN_ABI)
-    return refuse(fmt::format("{} was built for agon {}, but this is {}; build both together", path.string(), abi,
+    return reject(fmt::format("{} was built for agon {}, but this is {}; rebuild the plugin", path.string(), abi,
                               AGON_PLUGIN_ABI));
   return plugin;
 }

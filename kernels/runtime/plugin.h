@@ -1,7 +1,7 @@
 #pragma once
 
-// How a back end comes as a shared library of its own, so that agon starts without the vendor's libraries and runs
-// where they are missing: libagon_<kind>.so beside libagon.so, opened when a device of its kind is asked for.
+// The plugin interface of backends. A plugin is a shared library libagon_<kind>.so beside libagon.so that is loaded on
+// demand, so agon starts quickly and runs where the vendor's libraries are missing.
 
 #include <memory>
 #include <string>
@@ -11,31 +11,37 @@
 
 namespace agon {
 
-/// What a plugin offers. The first member stays the first for ever: it is read before anything else is trusted.
+/// Lists the entry points of a device plugin. `abi` must stay the first member: it is checked before the rest is used.
 struct DevicePlugin {
-  const char* abi;                             ///< AGON_PLUGIN_ABI of the plugin: must be equal to the program's
-  int (*count)(std::string& reason);           ///< devices that can be opened; `reason` says why there are none
-  std::string (*describe)(int index);          ///< name and memory of a device, without opening it
-  std::shared_ptr<Device> (*open)(int index);  ///< throws Error
-  NativeQueue (*queue)(Device& device);        ///< of a device that `open` has opened
-  std::string (*libraries)();                  ///< the vendor's, with their versions: "CUDA 13.0, cuDNN 9.19.0"
+  /// AGON_PLUGIN_ABI of the plugin, which must equal the program's.
+  const char* abi;
+  /// Returns the number of devices. Sets `reason` if there are none.
+  int (*count)(std::string& reason);
+  /// Returns the name and memory of a device without opening it.
+  std::string (*describe)(int index);
+  /// Opens a device. Throws Error on failure.
+  std::shared_ptr<Device> (*open)(int index);
+  /// Returns the stream of a device that `open` returned.
+  NativeQueue (*queue)(Device& device);
+  /// Returns the versions of the vendor's libraries, such as "CUDA 13.0, cuDNN 9.19.0".
+  std::string (*libraries)();
 };
 
-/// The one symbol that a plugin exports: a PluginEntry.
+/// Names the PluginEntry that a device plugin exports.
 inline constexpr const char* kDevicePluginEntry = "agon_device_plugin";
 
-/// Returns a struct whose first member is the plugin's ABI.
+/// Returns a pointer to a struct whose first member is the plugin's ABI string.
 using PluginEntry = const void*();
 
-/// As DevicePlugin::libraries, for the CPU's back end, which is no plugin.
+/// Returns the versions of the CPU backend's libraries, as DevicePlugin::libraries does for a plugin.
 std::string cpu_libraries();
 
-/// Whether libraries that are opened later can use the symbols of a plugin and of its libraries.
-enum class PluginSymbols { kOwn, kGlobal };
+/// Selects RTLD_LOCAL or RTLD_GLOBAL: whether libraries that are loaded later can use a plugin's symbols.
+enum class PluginSymbols { kLocal, kGlobal };
 
-/// Opens libagon_<kind>.so, beside libagon.so or in $AGON_PLUGIN_PATH, and returns the result of its function `entry`.
-/// Returns null, and says why in `reason`, if that fails or if its ABI is not this program's.
+/// Loads libagon_<kind>.so from $AGON_PLUGIN_PATH, or else from beside libagon.so, and returns the result of its
+/// function `entry`. Returns null and sets `reason` if loading fails or the ABI differs from this program's.
 const void* open_plugin(const std::string& kind, const char* entry, std::string& reason,
-                        PluginSymbols symbols = PluginSymbols::kOwn);
+                        PluginSymbols symbols = PluginSymbols::kLocal);
 
 }  // namespace agon

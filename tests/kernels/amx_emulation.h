@@ -1,7 +1,7 @@
 #pragma once
 
-// The instructions of kernels/cpu/gemm/amx.cpp in plain C++, so that what is built on them gives the same values on
-// processors without matrix registers. Included before everything else in a build of the CPU library for tests.
+// Emulates the AMX instructions of kernels/cpu/gemm/amx.cpp in plain C++, so that the AMX kernels can be tested on
+// processors without AMX. A test build of the CPU library force-includes this header.
 
 #include <immintrin.h>
 
@@ -42,7 +42,7 @@ inline float as_float(uint32_t bits) {
   std::memcpy(&value, &bits, sizeof value);
   return value;
 }
-/// to[i][j] += a[i][2 k] b[k][2 j] + a[i][2 k + 1] b[k][2 j + 1] over k. The instruction adds in another order.
+/// Computes to[i][j] += a[i][2 k] b[k][2 j] + a[i][2 k + 1] b[k][2 j + 1] over k. The hardware adds in another order.
 inline void multiply(int to, int a, int b) {
   for (int i = 0; i < 16; ++i)
     for (int k = 0; k < 16; ++k) {

@@ -1,4 +1,4 @@
-// What operations cost, by hand, and a device that only adds it up.
+// Tests the cost formulas against hand calculations, and the counting device.
 #include "kernels/runtime/counting_device.h"
 
 #include <gtest/gtest.h>
@@ -8,7 +8,7 @@
 namespace agon {
 namespace {
 
-TEST(Cost, ByHand) {
+TEST(Cost, MatchesHandCalculation) {
   const auto expect = [](const Cost& found, double flops, double numbers) {
     EXPECT_EQ(found.flops, flops);
     EXPECT_EQ(found.bytes, 4 * numbers);
@@ -34,7 +34,7 @@ TEST(Cost, ByHand) {
   const StridedPtr<float> some{&memory, 10};
   const ops::Optimizer adam{.w = some, .m = some, .v = some};
   expect(cost(ops::Step{.replicas = 2, .count = 10, .optimizer = adam}), 0, 2 * 7 * 10);
-  // The same for 3 x 5 weights and 5 biases, whose gradients alone are read; and 11 rows of x and dy.
+  // The same for 3 x 5 weights and 5 biases. Only the bias gradients are read, plus 11 rows of x and dy.
   expect(cost(ops::DenseStep{.replicas = 2, .rows = 11, .in = 3, .out = 5, .dbias = some, .optimizer = adam}),
          2. * 2 * 11 * 3 * 5, 2 * (11 * (3 + 5) + 6 * 4 * 5 + 5));
   const auto rows = std::make_shared<ops::Mix::Rows>(
@@ -42,7 +42,7 @@ TEST(Cost, ByHand) {
   expect(cost(ops::Mix{.count = 10, .matrix = rows}), 0, 10 * (3 + 2));  // three are read, two written
 }
 
-TEST(CountingDevice, AddsUpAndHoldsNothing) {
+TEST(CountingDevice, AccumulatesCostsAndStoresNothing) {
   const auto device = std::make_shared<CountingDevice>();
   Buffer<float> large(device, int64_t{1} << 40), next(device, 3);
   EXPECT_GE(next.data(), large.data() + large.size()) << "every buffer has addresses of its own";

@@ -1,4 +1,4 @@
-// What is particular to the CUDA back end, on the emulated device: plugins, graphs, memory, choices, faults.
+// Tests the CUDA runtime on the emulated device: plugins, graphs, memory, autotuning and device failures.
 #include <dlfcn.h>
 #include <gtest/gtest.h>
 #include <spdlog/sinks/stdout_sinks.h>
@@ -25,7 +25,7 @@ using cuda_emulation::Control;
 
 constexpr const char* kEmulated = "cuda-emulated";
 
-/// What the emulated device is told, and what it counts. Set back to normal at the end of a test.
+/// Gives access to the emulated device's settings and counters, and resets them after each test.
 class CudaTest : public testing::Test {
  protected:
   Control& control() { return *control_; }
@@ -50,12 +50,12 @@ class CudaTest : public testing::Test {
   Control* control_ = nullptr;
 };
 
-void expect_refusal(const std::function<void()>& use, ErrorCode fault, const std::vector<std::string>& parts) {
+void expect_error(const std::function<void()>& use, ErrorCode code, const std::vector<std::string>& parts) {
   try {
     use();
-    ADD_FAILURE() << "accepted; expected a sentence with \"" << parts.front() << '"';
+    ADD_FAILURE() << "no error; expected a message with \"" << parts.front() << '"';
   } catch (const Error& error) {
-    EXPECT_EQ(error.code(), fault) << error.what();
+    EXPECT_EQ(error.code(), code) << error.what();
     for (const std::string& part : parts)
       EXPECT_NE(std::string(error.what()).find(part), std::string::npos) << error.what();
   }
@@ -68,50 +68,50 @@ Settings emulated(const std::string& base, std::vector<std::string> overrides) {
 
 using PluginTest = CudaTest;
 
-TEST_F(PluginTest, OfAnotherVersionIsRefused) {
-  expect_refusal([] { open_device("cuda-stale"); }, ErrorCode::kUsage,
-                 {"was built for agon 0.0.1 (of another day)", "--device cpu"});
+TEST_F(PluginTest, RejectsAnotherVersion) {
+  expect_error([] { open_device("cuda-stale"); }, ErrorCode::kUsage,
+               {"was built for agon 0.0.1 (outdated)", "--device cpu"});
 }
 
-TEST_F(PluginTest, ThatIsMissingIsNamed) {
-  expect_refusal([] { open_device("cuda-of-tomorrow"); }, ErrorCode::kUsage,
-                 {"no cuda-of-tomorrow plug-in", "libagon_cuda_of_tomorrow.so", "--device cpu"});
+TEST_F(PluginTest, ReportsAMissingPlugin) {
+  expect_error([] { open_device("cuda-of-tomorrow"); }, ErrorCode::kUsage,
+               {"no cuda-of-tomorrow plugin", "libagon_cuda_of_tomorrow.so", "--device cpu"});
 }
 
-TEST_F(PluginTest, DevicesThatAreNotThereAreNamed) {
-  expect_refusal([] { open_device("cuda-emulated:1"); }, ErrorCode::kUsage, {"only one, cuda-emulated:0"});
-  expect_refusal([] { open_device("cuda-emulated:x"); }, ErrorCode::kUsage, {"does not end in a number"});
-  expect_refusal([] { open_device("cuda-emulated:-1"); }, ErrorCode::kUsage, {"does not end in a number"});
-  expect_refusal([] { open_device("tpu"); }, ErrorCode::kUsage, {"unknown device \"tpu\""});
-  expect_refusal([] { open_device("cudax"); }, ErrorCode::kUsage, {"unknown device \"cudax\""});
-  expect_refusal([] { open_device("cuda-/../x"); }, ErrorCode::kUsage, {"unknown device \"cuda-/../x\""});
+TEST_F(PluginTest, ReportsMissingDevices) {
+  expect_error([] { open_device("cuda-emulated:1"); }, ErrorCode::kUsage, {"only one, cuda-emulated:0"});
+  expect_error([] { open_device("cuda-emulated:x"); }, ErrorCode::kUsage, {"does not end in a number"});
+  expect_error([] { open_device("cuda-emulated:-1"); }, ErrorCode::kUsage, {"does not end in a number"});
+  expect_error([] { open_device("tpu"); }, ErrorCode::kUsage, {"unknown device \"tpu\""});
+  expect_error([] { open_device("cudax"); }, ErrorCode::kUsage, {"unknown device \"cudax\""});
+  expect_error([] { open_device("cuda-/../x"); }, ErrorCode::kUsage, {"unknown device \"cuda-/../x\""});
   control().devices = 3;
-  expect_refusal([] { open_device("cuda-emulated:3"); }, ErrorCode::kUsage,
-                 {"only 3, cuda-emulated:0 to cuda-emulated:2"});
+  expect_error([] { open_device("cuda-emulated:3"); }, ErrorCode::kUsage,
+               {"only 3, cuda-emulated:0 to cuda-emulated:2"});
   EXPECT_EQ(open_device("cuda-emulated:2")->name(), "cuda-emulated:2");
   control().devices = 0;
-  expect_refusal([] { open_device(kEmulated); }, ErrorCode::kUsage, {"no NVIDIA GPU in this machine"});
+  expect_error([] { open_device(kEmulated); }, ErrorCode::kUsage, {"no NVIDIA GPU in this machine"});
   control().driver = 0;
-  expect_refusal([] { open_device(kEmulated); }, ErrorCode::kUsage, {"this machine has no NVIDIA driver"});
+  expect_error([] { open_device(kEmulated); }, ErrorCode::kUsage, {"this machine has no NVIDIA driver"});
 }
 
-TEST_F(PluginTest, MachinesThatDoNotFitAreToldWhatIsNeeded) {
+TEST_F(PluginTest, ReportsAnOldDriverOrMissingKernels) {
   control().driver = 12040;
-  expect_refusal([] { open_device(kEmulated); }, ErrorCode::kUsage,
-                 {"the NVIDIA driver is for CUDA 12.4, expected one for 13.0 or newer", "--device cpu"});
+  expect_error([] { open_device(kEmulated); }, ErrorCode::kUsage,
+               {"the NVIDIA driver is for CUDA 12.4, expected one for 13.0 or newer", "--device cpu"});
   control() = {};
-  control().kernels_fit = false;
-  expect_refusal([] { open_device(kEmulated); }, ErrorCode::kUsage,
-                 {"not compiled for this GPU", "AGON_CUDA_ARCHITECTURES", "--device cpu"});
+  control().has_kernel_image = false;
+  expect_error([] { open_device(kEmulated); }, ErrorCode::kUsage,
+               {"not compiled for this GPU", "AGON_CUDA_ARCHITECTURES", "--device cpu"});
 }
 
-TEST_F(PluginTest, AGpuThatOthersFillIsNotOpened) {
+TEST_F(PluginTest, RejectsAFullGpu) {
   for (const size_t left : {size_t{0}, size_t{100} << 20}) {
-    control().others = control().memory - left;
-    expect_refusal([] { open_device(kEmulated); }, ErrorCode::kUsage,
-                   {fmt::format("cuda-emulated:0 is full: {} MiB", left >> 20), "nvidia-smi", "--device cpu"});
+    control().used_by_others = control().memory - left;
+    expect_error([] { open_device(kEmulated); }, ErrorCode::kUsage,
+                 {fmt::format("cuda-emulated:0 is full: {} MiB", left >> 20), "nvidia-smi", "--device cpu"});
   }
-  control().others = control().memory / 2;
+  control().used_by_others = control().memory / 2;
   EXPECT_EQ(open_device(kEmulated)->name(), "cuda-emulated:0");
 }
 
@@ -137,14 +137,14 @@ TEST_F(PluginTest, AutoOpensNoPluginWithoutADriver) {
   EXPECT_EXIT((list_devices(), std::_Exit(opened())), testing::ExitedWithCode(0), "");
 }
 
-/// Opens "auto" in this process as if there were a driver, and a plugin that is a copy of `plugin`, whose calls return
-/// `error` at first. Ends it with 0 if that was the CPU.
+/// Opens "auto" with a stand-in driver and a copy of `plugin` whose first call returns `error`. Exits with 0 if it fell
+/// back to the CPU.
 void open_auto_with(const std::string& plugin, int error) {
   const ScratchFolder folder;
   const std::string path = folder.path() + "/libagon_cuda.so";
   std::filesystem::copy(build_folder() + "/lib/" + plugin, path);
   setenv("AGON_PLUGIN_PATH", folder.path().c_str(), 1);
-  // What is loaded by the name that is asked for is taken.
+  // Once the stand-in is loaded, dlopen("libcuda.so.1") resolves to it.
   if (!dlopen((build_folder() + "/lib/stand-in/libcuda.so.1").c_str(), RTLD_NOW)) std::_Exit(3);
   void* library = dlopen(path.c_str(), RTLD_NOW);
   if (auto* entry = reinterpret_cast<cuda_emulation::ControlEntry*>(dlsym(library, "cuda_emulation_control")))
@@ -152,8 +152,8 @@ void open_auto_with(const std::string& plugin, int error) {
   std::_Exit(open_device("auto")->name() == "cpu" ? 0 : 1);
 }
 
-/// Says in a new process why the plugin "needy" cannot be used, with CUDA's folder at `toolkit`.
-void say_why_with(const std::string& toolkit) {
+/// Prints why the plugin "needy" cannot be used with CUDA_HOME set to `toolkit`, and exits.
+void print_plugin_error(const std::string& toolkit) {
   setenv("CUDA_HOME", toolkit.c_str(), 1);
   std::string reason;
   open_plugin("needy", kDevicePluginEntry, reason);
@@ -161,40 +161,41 @@ void say_why_with(const std::string& toolkit) {
   std::_Exit(0);
 }
 
-TEST_F(PluginTest, AVendorsLibraryIsFoundInItsToolkit) {
+TEST_F(PluginTest, FindsVendorLibrariesInTheToolkit) {
   GTEST_FLAG_SET(death_test_style, "threadsafe");
   const ScratchFolder toolkit;
   const auto ends = testing::ExitedWithCode(0);
-  EXPECT_EXIT(say_why_with(toolkit.path()), ends, "it needs libagon_vendor.so.9, which is not here .*packages.$");
+  EXPECT_EXIT(print_plugin_error(toolkit.path()), ends,
+              "it needs libagon_vendor.so.9, which was not found .*packages.$");
   toolkit.put("lib64/libagon_vendor.so.8", "");
-  EXPECT_EXIT(say_why_with(toolkit.path()), ends, "; there is libagon_vendor.so.8 in .*lib64$");
+  EXPECT_EXIT(print_plugin_error(toolkit.path()), ends, "; there is libagon_vendor.so.8 in .*lib64$");
   std::filesystem::copy(build_folder() + "/lib/stand-in/libagon_vendor.so.9", toolkit / "lib64");
-  EXPECT_EXIT(say_why_with(toolkit.path()), ends, "was built for agon 0.0.1") << "it was opened";
+  EXPECT_EXIT(print_plugin_error(toolkit.path()), ends, "was built for agon 0.0.1") << "it was opened";
 }
 
-TEST_F(PluginTest, AutoSaysWhyADriverIsOfNoUse) {
+TEST_F(PluginTest, AutoWarnsWhenTheGpuIsUnusable) {
   if (dlopen("libcuda.so.1", RTLD_LAZY)) GTEST_SKIP() << "this machine has an NVIDIA driver";
   GTEST_FLAG_SET(death_test_style, "threadsafe");  // in a new process
   spdlog::set_default_logger(spdlog::stderr_logger_mt("agon"));
   EXPECT_EXIT(open_auto_with("libagon_cuda_stale.so", 0), testing::ExitedWithCode(0),
-              "driver, but the CPU is used: .*was built for agon 0.0.1");
+              "installed, but falling back to the CPU: .*was built for agon 0.0.1");
   EXPECT_EXIT(open_auto_with("libagon_cuda_emulated.so", 46), testing::ExitedWithCode(0),
-              "driver, but the CPU is used: cuda-emulated:0 cannot be opened: cudaErrorDevicesUnavailable");
+              "installed, but falling back to the CPU: cuda-emulated:0 cannot be opened: cudaErrorDevicesUnavailable");
 }
 
 using MemoryTest = CudaTest;
 
-TEST_F(MemoryTest, ThatDoesNotSufficeIsSaidWithNumbers) {
+TEST_F(MemoryTest, OutOfMemoryReportsSizes) {
   const auto device = open_device(kEmulated);
   control().memory = size_t{80} << 20;
-  expect_refusal(
+  expect_error(
       [&] { device->allocate(size_t{100} << 20); }, ErrorCode::kRun,
-      {"out of memory on cuda-emulated:0", "100.0 MiB more were needed", "world.workers", "algorithm.batch_size"});
+      {"out of memory on cuda-emulated:0", "tried to allocate 100.0 MiB", "world.workers", "algorithm.batch_size"});
   Buffer<float> small(device, 1000);
-  EXPECT_EQ(small.host(), std::vector<float>(1000, 0.f)) << "the device goes on";
+  EXPECT_EQ(small.host(), std::vector<float>(1000, 0.f)) << "the device remains usable";
 }
 
-TEST_F(MemoryTest, IsKeptForReuseAndGivenBackInNeed) {
+TEST_F(MemoryTest, CachesBlocksAndFreesThemUnderPressure) {
   const auto device = open_device(kEmulated);
   device->synchronize();
   control().memory = size_t{80} << 20;
@@ -213,7 +214,7 @@ TEST_F(MemoryTest, IsKeptForReuseAndGivenBackInNeed) {
 
 using GraphTest = CudaTest;
 
-/// Iterates an algorithm without a trainer.
+/// Runs an algorithm's iterations without a Trainer.
 class Iterations {
  public:
   explicit Iterations(const Settings& settings)
@@ -236,7 +237,7 @@ TEST_F(GraphTest, AnIterationIsOneLaunchWithoutWaitsOrAllocations) {
   struct Row {
     const std::string& base;
     std::string name;
-    std::vector<std::string> settings;  // no swap and no average in these iterations, but for those that always do
+    std::vector<std::string> settings;  // postpone swaps and averaging, where they are periodic
   };
   const std::string never = "algorithm.swap_epochs=0", late = "algorithm.round_iterations=100";
   const Row rows[] = {
@@ -262,8 +263,8 @@ TEST_F(GraphTest, AnIterationIsOneLaunchWithoutWaitsOrAllocations) {
   }
 }
 
-TEST_F(GraphTest, WeighedFeedbackIsAWaitBetweenTwoGraphs) {
-  // The host makes weights of the logits; they go to the same operations in every iteration.
+TEST_F(GraphTest, WeightedFeedbackSynchronizesBetweenTwoGraphs) {
+  // The host computes weights from the logits, but the queued operations are the same in every iteration.
   for (const auto& [base, name] : {std::pair{kRing, "ua-gan"}, {kRing, "f2u"}, {kStrokes, "ua-gan"}}) {
     SCOPED_TRACE(name);
     Iterations gan(emulated(base, {fmt::format("algorithm.name={}", name)}));
@@ -279,7 +280,7 @@ TEST_F(GraphTest, WeighedFeedbackIsAWaitBetweenTwoGraphs) {
 }
 
 TEST_F(GraphTest, ASwapLaunchesTheGraphAndThenTheRest) {
-  // Shards of 40 samples, batches of 5: a swap every 8 iterations, among them that of every weights arena.
+  // With shards of 40 samples and batches of 5, there is a swap every 8 iterations.
   Iterations gan(emulated(kRing, {}));
   gan.run(8);
   const Control before = control();
@@ -292,13 +293,13 @@ TEST_F(GraphTest, ASwapLaunchesTheGraphAndThenTheRest) {
 }
 
 TEST_F(GraphTest, AnEpochOfCoevolutionIsAGraphForEachPartThatRepeats) {
-  // Four cells with shards of 50 samples in batches of 5: ten steps of u in an epoch and five of v, and games before
-  // and after. What is left: selections before and after, of what fitness and chance name.
-  // New losses of Mustangs are new steps of u, which run by themselves once.
+  // Four cells with shards of 50 samples and batches of 5. An epoch has ten generator steps, five discriminator steps
+  // and two fitness evaluations. Selection depends on fitness and randomness, so it is not captured. When Mustangs
+  // draws a new loss, the new generator step runs eagerly once.
   constexpr int64_t kEpochs = 4, kParts = 10 + 5 + 2, kSelections = 10, kNewSteps = 52;
   struct Row {
     std::string setting;
-    int64_t kernels;  // at most, of an epoch, that are in no graph
+    int64_t kernels;  // maximum launches outside graphs, per epoch
   };
   for (const auto& [setting, kernels] :
        {Row{"algorithm.mustangs=false", kSelections}, {"algorithm.mustangs=true", kSelections + kNewSteps}}) {
@@ -314,8 +315,8 @@ TEST_F(GraphTest, AnEpochOfCoevolutionIsAGraphForEachPartThatRepeats) {
   }
 }
 
-TEST_F(GraphTest, ManyWorkersOfTheirOwnGraphsKeepThem) {
-  // Asynchronous MD-GAN queues lists of each worker's own.
+TEST_F(GraphTest, PerWorkerGraphsStayCached) {
+  // Asynchronous MD-GAN queues different lists for each worker.
   Iterations gan(emulated(
       kRing, {"algorithm.name=md-gan-async", "world.workers=40", "algorithm.batch_size=2", "algorithm.swap_epochs=0"}));
   gan.run(3 * 40);
@@ -327,24 +328,24 @@ TEST_F(GraphTest, ManyWorkersOfTheirOwnGraphsKeepThem) {
   EXPECT_EQ(after.graph_launches - before.graph_launches, 4 * 40);
 }
 
-TEST_F(GraphTest, WhatCannotBeCapturedIsLaunchedOneByOne) {
+TEST_F(GraphTest, FallsBackToEagerLaunches) {
   const Settings settings = emulated(kRing, {});
   Iterations captured(settings);
   captured.run(6);
-  control().captures_end = false;
-  Iterations loose(settings);
+  control().captures_succeed = false;
+  Iterations eager(settings);
   const Control before = control();
-  loose.run(6);
+  eager.run(6);
   EXPECT_GT(control().captures, before.captures);
   EXPECT_EQ(control().graph_launches, before.graph_launches);
-  EXPECT_EQ(loose.state(), captured.state());
+  EXPECT_EQ(eager.state(), captured.state());
   const Control settled = control();
-  loose.run(2);
+  eager.run(2);
   EXPECT_EQ(control().captures, settled.captures) << "it was tried once";
 }
 
-TEST_F(GraphTest, FollowsChangesOfTheGame) {
-  // Workers leave and join: shapes, pointers and matrices change, and old graphs must not be mistaken for new ones.
+TEST_F(GraphTest, FollowsMembershipChanges) {
+  // Workers leave and join, which changes shapes, pointers and matrices. Stale graphs must not be replayed.
   const std::vector<std::string> changes = {"world.crash=[\"6:2\", \"12:0\"]", "world.join=[\"9:4\", \"17:2\"]",
                                             "algorithm.kappa=3"};
   const Summary graphs = train(emulated(kRing, changes));
@@ -354,7 +355,7 @@ TEST_F(GraphTest, FollowsChangesOfTheGame) {
   EXPECT_EQ(graphs.events.size(), 4u);
 }
 
-TEST_F(CudaTest, TrainsAsTheCpuDoes) {
+TEST_F(CudaTest, TrainingMatchesTheCpu) {
   for (const std::string& base : {kRing, kStrokes}) {
     const std::vector<std::string> few = {"run.iterations=4"};
     std::vector<std::string> on_cpu = few;
@@ -364,7 +365,7 @@ TEST_F(CudaTest, TrainsAsTheCpuDoes) {
     const std::vector<float> expected = cpu.state(), found = gpu.state();
     ASSERT_FALSE(expected.empty());
     ASSERT_EQ(expected.size(), found.size());
-    // Adam's first steps are of size lr whatever the gradient, so a gradient of nearly 0 may turn a weight by 2 lr.
+    // Adam's first steps have size lr whatever the gradient, so a gradient near 0 can change a weight by 2 lr.
     double worst = 0, sum = 0;
     for (size_t i = 0; i < found.size(); ++i) {
       ASSERT_TRUE(std::isfinite(found[i]));
@@ -389,7 +390,7 @@ TEST_F(FaultTest, ALostDeviceEndsTheRunAndTheCheckpointIsGood) {
   Trainer trainer(emulated(kRing, settings), data_of(emulated(kRing, settings)));
   trainer.set_checkpoint_folder(folder.path());
   control().lose_after = needed * 3 / 4;
-  expect_refusal([&] { trainer.run(); }, ErrorCode::kRun, {"the GPU was lost", "--resume"});
+  expect_error([&] { trainer.fit(); }, ErrorCode::kRun, {"the GPU was lost", "--resume"});
   EXPECT_GT(trainer.iteration(), 4);
   EXPECT_LT(trainer.iteration(), 30);
 
@@ -397,10 +398,10 @@ TEST_F(FaultTest, ALostDeviceEndsTheRunAndTheCheckpointIsGood) {
   Trainer again(emulated(kRing, settings), data_of(emulated(kRing, settings)));
   again.set_checkpoint_folder(folder.path());
   ASSERT_TRUE(again.resume());
-  EXPECT_EQ(again.run().weights_hash, whole);
+  EXPECT_EQ(again.fit().weights_hash, whole);
 }
 
-TEST_F(FaultTest, OnlyErrorsThatMeanItAreALostDevice) {
+TEST_F(FaultTest, OnlyFatalErrorsMeanALostDevice) {
   constexpr int kInvalidConfiguration = 9, kDevicesUnavailable = 46, kUncorrectable = 214, kIllegalAddress = 700,
                 kLaunchTimeout = 702;
   const auto device = open_device(kEmulated);
@@ -414,21 +415,21 @@ TEST_F(FaultTest, OnlyErrorsThatMeanItAreALostDevice) {
                                     {kUncorrectable, "cudaErrorECCUncorrectable"},
                                     {kIllegalAddress, "cudaErrorIllegalAddress"},
                                     {kLaunchTimeout, "cudaErrorLaunchTimeout"}})
-    expect_refusal([&] { fill_after(error); }, ErrorCode::kRun, {"the GPU was lost while", name, "--resume"});
-  expect_refusal([&] { fill_after(kInvalidConfiguration); }, ErrorCode::kRun,
-                 {"a CUDA call failed while", "cudaErrorInvalidConfiguration", "please report it"});
+    expect_error([&] { fill_after(error); }, ErrorCode::kRun, {"the GPU was lost while", name, "--resume"});
+  expect_error([&] { fill_after(kInvalidConfiguration); }, ErrorCode::kRun,
+               {"a CUDA call failed while", "cudaErrorInvalidConfiguration", "please report it"});
   EXPECT_NO_THROW(fill_after(0));
 }
 
-using ChoiceTest = CudaTest;
+using AutotunerTest = CudaTest;
 
 std::string read_file(const std::string& path) {
   std::ifstream file(path, std::ios::binary);
   return {std::istreambuf_iterator<char>(file), {}};
 }
 
-/// A product on a device of its own, whose choices are kept in `folder`.
-void multiply_once(const ScratchFolder& folder) {
+/// Runs a GEMM on a fresh device that keeps its autotuning cache in `folder`.
+void gemm_once(const ScratchFolder& folder) {
   unsetenv("AGON_CUDA_ALGO");
   setenv("AGON_CACHE", folder.path().c_str(), 1);
   const auto device = open_device(kEmulated);
@@ -438,9 +439,9 @@ void multiply_once(const ScratchFolder& folder) {
   device->synchronize();
 }
 
-TEST_F(ChoiceTest, AreTimedOnceAndRemembered) {
+TEST_F(AutotunerTest, TimesOnceAndCachesTheResult) {
   const ScratchFolder folder;
-  multiply_once(folder);
+  gemm_once(folder);
   std::vector<std::filesystem::path> files;
   for (const auto& entry : std::filesystem::directory_iterator(folder.path())) files.push_back(entry.path());
   ASSERT_EQ(files.size(), 1u);
@@ -448,32 +449,32 @@ TEST_F(ChoiceTest, AreTimedOnceAndRemembered) {
   EXPECT_EQ(text.rfind("gemm R1 40x20x30 nn fp32 by cublas, tiles\t", 0), 0u) << text;
   EXPECT_EQ(std::count(text.begin(), text.end(), '\n'), 1);
   const int64_t waits = control().waits;
-  multiply_once(folder);
+  gemm_once(folder);
   EXPECT_EQ(control().waits, waits + 1) << "nothing was timed again";
   EXPECT_EQ(read_file(files[0].string()), text);
 }
 
-TEST_F(ChoiceTest, AWayThatCannotBeCapturedIsNotTaken) {
+TEST_F(AutotunerTest, SkipsAlgosThatCannotBeCaptured) {
   const ScratchFolder folder;
-  control().captures_end = false;
-  multiply_once(folder);  // none of them can: the first
+  control().captures_succeed = false;
+  gemm_once(folder);  // no algo can be captured, so the first is used
   const std::string path = std::filesystem::directory_iterator(folder.path())->path().string();
   EXPECT_NE(read_file(path).find("cublas, tiles\tcublas\n"), std::string::npos);
 }
 
-TEST_F(ChoiceTest, DamagedOrStrangeLinesAreNoHarm) {
+TEST_F(AutotunerTest, IgnoresCorruptCacheLines) {
   const ScratchFolder folder;
-  multiply_once(folder);
+  gemm_once(folder);
   const std::string path = std::filesystem::directory_iterator(folder.path())->path().string();
   std::ofstream(path) << "no tab in this line\ngemm R1 40x20x30 nn fp32 by cublas, tiles\tby magic\n\t\t\n";
-  multiply_once(folder);
+  gemm_once(folder);
   EXPECT_NE(read_file(path).find("cublas, tiles\tby magic"), std::string::npos);
 }
 
-TEST_F(ChoiceTest, AWayThatMustBeTakenIsTakenOrRefused) {
+TEST_F(AutotunerTest, ForcedAlgoRunsOrFails) {
   const ScratchFolder folder;
   setenv("AGON_CACHE", folder.path().c_str(), 1);
-  const auto product = [](const char* algo) {
+  const auto gemm = [](const char* algo) {
     setenv("AGON_CUDA_ALGO", algo, 1);
     const auto device = open_device(kEmulated);
     Buffer<float> a(device, 40 * 30), b(device, 30 * 20), c(device, 40 * 20);
@@ -481,13 +482,13 @@ TEST_F(ChoiceTest, AWayThatMustBeTakenIsTakenOrRefused) {
         .replicas = 1, .m = 40, .n = 20, .k = 30, .a = {a.data(), 0}, .b = {b.data(), 0}, .c = {c.data(), 0}});
     device->synchronize();
   };
-  product("cublas!");
-  product("cudnn");  // none for this: the first there is
-  expect_refusal([&] { product("cudnn!"); }, ErrorCode::kUsage,
-                 {"AGON_CUDA_ALGO is \"cudnn!\"", "gemm R1 40x20x30 nn fp32", "only by cublas, tiles"});
+  gemm("cublas!");
+  gemm("cudnn");  // not available for GEMMs, so the first is used
+  expect_error([&] { gemm("cudnn!"); }, ErrorCode::kUsage,
+               {"AGON_CUDA_ALGO is \"cudnn!\"", "gemm R1 40x20x30 nn fp32", "available: cublas, tiles"});
 }
 
-/// Square images of 4 channels under 3 x 3 kernels, without a border.
+/// Returns an unpadded 3 x 3 convolution of square images with 4 channels.
 ops::Convolution convolution_of(int64_t batch, int64_t size, const Buffer<float>& x, const Buffer<float>& w,
                                 const Buffer<float>& y, Precision precision = Precision::kFp32) {
   return {.direction = ops::Convolution::Direction::kForward,
@@ -508,7 +509,7 @@ ops::Convolution convolution_of(int64_t batch, int64_t size, const Buffer<float>
           .precision = precision};
 }
 
-TEST_F(ChoiceTest, WhatCudnnCannotDoGoesAnotherWay) {
+TEST_F(AutotunerTest, FallsBackWhenCudnnIsUnavailable) {
   const auto convolve = [](const char* algo) {
     setenv("AGON_CUDA_ALGO", algo, 1);
     const auto device = open_device(kEmulated);
@@ -523,13 +524,13 @@ TEST_F(ChoiceTest, WhatCudnnCannotDoGoesAnotherWay) {
   const auto refuses = [&](Control faults) {
     control() = faults;
     EXPECT_EQ(convolve("cudnn"), expected);
-    expect_refusal([&] { convolve("cudnn!"); }, ErrorCode::kUsage, {"only by implicit, unfolded"});
+    expect_error([&] { convolve("cudnn!"); }, ErrorCode::kUsage, {"available: implicit, im2col"});
   };
-  refuses({.dnn_describes = false});
-  refuses({.dnn = 0});
+  refuses({.cudnn_accepts_tensors = false});
+  refuses({.cudnn_version = 0});
 }
 
-/// The sum over a 3 x 3 kernel of ones and 4 channels of 1 + 2^-12, by one way; or of as many products of a matrix.
+/// Returns a dot product of 36 ones with 1 + 2^-12, computed by `algo` as a convolution or as a GEMM.
 float sum_by(const char* algo, bool convolution, Precision precision) {
   constexpr int64_t kTerms = 3 * 3 * 4;
   setenv("AGON_CUDA_ALGO", algo, 1);
@@ -551,39 +552,39 @@ float sum_by(const char* algo, bool convolution, Precision precision) {
   return y.host().front();
 }
 
-TEST_F(ChoiceTest, OnlyTf32IsRoundedToTf32) {
+TEST_F(AutotunerTest, OnlyTf32IsRoundedToTf32) {
   struct Row {
     const char* algo;
-    bool convolution, has_units;
+    bool convolution, uses_tensor_cores;
   };
-  for (const auto& [algo, convolution, has_units] : {Row{"cublas!", false, true},
-                                                     {"tiles!", false, false},
-                                                     {"cudnn!", true, true},
-                                                     {"unfolded!", true, true},
-                                                     {"implicit!", true, false}}) {
+  for (const auto& [algo, convolution, uses_tensor_cores] : {Row{"cublas!", false, true},
+                                                             {"tiles!", false, false},
+                                                             {"cudnn!", true, true},
+                                                             {"im2col!", true, true},
+                                                             {"implicit!", true, false}}) {
     SCOPED_TRACE(algo);
     const float exact = 36.f + 36.f / 4096, rounded = 36.f;
     EXPECT_EQ(sum_by(algo, convolution, Precision::kFp32), exact);
-    EXPECT_EQ(sum_by(algo, convolution, Precision::kTf32), has_units ? rounded : exact);
+    EXPECT_EQ(sum_by(algo, convolution, Precision::kTf32), uses_tensor_cores ? rounded : exact);
   }
 }
 
 TEST(MixingPlan, FollowsTheStructureOfTheMatrix) {
   using cuda::make_mixing_plan, cuda::Route, guarded::matrix_of;
   using Words = std::vector<int32_t>;
-  EXPECT_EQ(make_mixing_plan(*matrix_of({{{0, 1}}, {{1, 1}}, {}}), true).route, Route::kNothing);
+  EXPECT_EQ(make_mixing_plan(*matrix_of({{{0, 1}}, {{1, 1}}, {}}), true).route, Route::kNone);
   const auto cycles = make_mixing_plan(*matrix_of({{{2, 1}}, {{1, 1}}, {{0, 1}}, {{4, 1}}, {{3, 1}}}), true);
   EXPECT_EQ(cycles.route, Route::kRotate);
   EXPECT_EQ(cycles.begin, (Words{0, 2, 4}));
   EXPECT_EQ(cycles.column, (Words{0, 2, 3, 4}));
   const std::vector<guarded::Term> mean = {{0, 0.5f}, {2, 0.5f}};
   const auto average = make_mixing_plan(*matrix_of({mean, {{1, 1}}, mean}), true);
-  EXPECT_EQ(average.route, Route::kShare);
+  EXPECT_EQ(average.route, Route::kBroadcast);
   EXPECT_EQ(average.target, (Words{0, 2}));
   EXPECT_EQ(average.column, (Words{0, 2}));
-  EXPECT_EQ(make_mixing_plan(*matrix_of({mean, mean}), false).route, Route::kApart);
-  EXPECT_EQ(make_mixing_plan(*matrix_of({mean, {{0, 1}}, mean}), true).route, Route::kThroughCopy);
-  EXPECT_EQ(make_mixing_plan(*matrix_of({{{1, 1}}, {{1, 1}}}), true).route, Route::kShare)
+  EXPECT_EQ(make_mixing_plan(*matrix_of({mean, mean}), false).route, Route::kOutOfPlace);
+  EXPECT_EQ(make_mixing_plan(*matrix_of({mean, {{0, 1}}, mean}), true).route, Route::kViaWorkspace);
+  EXPECT_EQ(make_mixing_plan(*matrix_of({{{1, 1}}, {{1, 1}}}), true).route, Route::kBroadcast)
       << "a copy, not a permutation";
 }
 

@@ -1,4 +1,4 @@
-// Activations, copies: the operations that treat every element by itself.
+// Tests the element-wise formulas and operations: activations, Axpby, spectral normalization and augmentation.
 #include <gtest/gtest.h>
 
 #include "kernels/common/augmentation.h"
@@ -12,7 +12,7 @@ using namespace guarded;
 
 // The formulas, over their whole range.
 
-/// Largest error of `found` against `exact` over [low, high], in units of the last place of the exact value.
+/// Returns the largest error of `found` over [low, high], in units in the last place (ULP) of the exact value.
 template <class Found, class Exact>
 double largest_ulps(double low, double high, Found found, Exact exact) {
   double largest = 0;
@@ -96,7 +96,7 @@ struct ActivationRow {
   const char* name;
   Activation kind;
   double (*f)(double x);
-  double (*slope)(double y);
+  double (*derivative)(double y);
 };
 constexpr double kSlope = static_cast<double>(0.2f);
 const ActivationRow kActivations[] = {
@@ -161,7 +161,7 @@ TEST(BiasActivationGrad, EqualsItsFormulaAndSumsTheBias) {
                        [&](Values& v, int64_t) {
                          if (biased) v[2].assign(cols, 0.);
                          for (int64_t i = 0; i < rows * cols; ++i) {
-                           v[0][i] *= a.slope(v[1][i]);
+                           v[0][i] *= a.derivative(v[1][i]);
                            if (biased) v[2][i % cols] += v[0][i];
                          }
                        }});
@@ -172,7 +172,7 @@ TEST(Activations, DerivativesAreThoseOfTheFormulas) {
   for (const ActivationRow& a : kActivations)
     for (double x = -2.95; x < 3; x += 0.1) {
       const double h = 1e-5, numeric = (a.f(x + h) - a.f(x - h)) / (2 * h);
-      EXPECT_NEAR(a.slope(a.f(x)), numeric, 1e-9) << a.name << " at " << x;
+      EXPECT_NEAR(a.derivative(a.f(x)), numeric, 1e-9) << a.name << " at " << x;
     }
 }
 
@@ -231,7 +231,7 @@ TEST(Axpby, AddsRowsWithGaps) {
     }
 }
 
-TEST(Blend, MixesEachSampleByItsOwnShare) {
+TEST(Blend, InterpolatesWithAPerSampleWeight) {
   constexpr int64_t R = 2, batch = 6, cols = 11;
   const RandomKey key{.seed = 9, .stream = 3, .draw = 2};
   Operands make(R, 10);
@@ -246,8 +246,8 @@ TEST(Blend, MixesEachSampleByItsOwnShare) {
                  [&](Values& v, int64_t r) {
                    for (int64_t i = 0; i < batch * cols; ++i) {
                      const auto b = static_cast<uint32_t>(i / cols);
-                     const double share = formulas::uniform(RandomWords(key, r).block(b / 4).word[b % 4]);
-                     v[1][i] = share * v[0][i] + (1 - share) * v[1][i];
+                     const double u = formulas::uniform(RandomWords(key, r).block(b / 4).word[b % 4]);
+                     v[1][i] = u * v[0][i] + (1 - u) * v[1][i];
                    }
                  }});
 }
@@ -304,26 +304,26 @@ TEST(SpectralNorm, OperationsEqualTheirFormulas) {
   }
 }
 
-/// The steps of the paper one after the other, on one sample.
-std::vector<double> augmented(const ops::Augment& op, const Augmentation& how, std::vector<double> x) {
+/// Applies the steps of DiffAugment to one sample, one at a time.
+std::vector<double> augmented(const ops::Augment& op, const Augmentation& params, std::vector<double> x) {
   const int64_t C = op.channels, pixels = op.height * op.width;
   const auto mean = [](const double* begin, int64_t count) {
     double sum = 0;
     for (int64_t i = 0; i < count; ++i) sum += begin[i] / static_cast<double>(count);
     return sum;
   };
-  for (double& value : x) value += how.brightness;
+  for (double& value : x) value += params.brightness;
   for (int64_t p = 0; p < pixels; ++p) {
     const double gray = mean(&x[p * C], C);
-    for (int64_t c = 0; c < C; ++c) x[p * C + c] = gray + how.saturation * (x[p * C + c] - gray);
+    for (int64_t c = 0; c < C; ++c) x[p * C + c] = gray + params.saturation * (x[p * C + c] - gray);
   }
   const double all = mean(x.data(), pixels * C);
-  for (double& value : x) value = all + how.contrast * (value - all);
+  for (double& value : x) value = all + params.contrast * (value - all);
   std::vector<double> moved(x.size());
   for (int64_t p = 0; p < pixels; ++p) {
-    const int64_t row = p / op.width, col = p % op.width, i = row + how.down, j = col + how.right;
+    const int64_t row = p / op.width, col = p % op.width, i = row + params.down, j = col + params.right;
     for (int64_t c = 0; c < C; ++c)
-      if (i >= 0 && i < op.height && j >= 0 && j < op.width && !how.cut(i, j))
+      if (i >= 0 && i < op.height && j >= 0 && j < op.width && !params.in_cutout(i, j))
         moved[(i * op.width + j) * C + c] = x[p * C + c];
   }
   return moved;
@@ -346,10 +346,10 @@ TEST(Augment, EqualsItsStepsAndTheirTransposes) {
                    [&](Values& v, int64_t r) {
                      const ops::Augment shape = op({}, {});
                      for (int64_t b = 0; b < batch; ++b) {
-                       const Augmentation how(shape, RandomWords(key, r), b);
+                       const Augmentation params(shape, RandomWords(key, r), b);
                        const std::vector<double> x(&v[0][b * size], &v[0][b * size] + size);
-                       const std::vector<double> shift = augmented(shape, how, std::vector<double>(size)),
-                                                 y = augmented(shape, how, x);
+                       const std::vector<double> shift = augmented(shape, params, std::vector<double>(size)),
+                                                 y = augmented(shape, params, x);
                        for (int64_t i = 0; i < size; ++i) {
                          if (direction != Direction::kBackward) {
                            v[1][b * size + i] = y[i] - (direction == Direction::kLinear ? shift[i] : 0);
@@ -357,7 +357,7 @@ TEST(Augment, EqualsItsStepsAndTheirTransposes) {
                          }
                          std::vector<double> one(size);  // column i of A
                          one[i] = 1;
-                         const std::vector<double> column = augmented(shape, how, one);
+                         const std::vector<double> column = augmented(shape, params, one);
                          v[1][b * size + i] = 0;
                          for (int64_t j = 0; j < size; ++j) v[1][b * size + i] += (column[j] - shift[j]) * x[j];
                        }

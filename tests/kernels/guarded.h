@@ -1,7 +1,8 @@
 #pragma once
 
-// One check for every operation: the values against a double-precision reference, guard words around every replica,
-// the same bits on any number of threads and with or without `split`, and no NaN crossing from one replica to another.
+// A generic check for operations. It compares values with a double-precision reference, verifies guard words around
+// every replica, requires bitwise identical results for any thread count and `split`, and checks that NaN does not leak
+// between replicas.
 
 #include <fmt/format.h>
 #include <gtest/gtest.h>
@@ -19,19 +20,21 @@
 
 namespace agon::guarded {
 
-/// One operand of an operation before it runs: `count` numbers for each replica, or one set that all replicas share.
+/// Holds the initial contents of one operand.
 struct Operand {
-  std::vector<float> values;
-  bool integers = false;
-  bool shared = false;
-  bool overwritten = false;  ///< holds NaN beforehand: nothing may read it
-  double scale = 0;          ///< errors are relative to |expected| + scale; 0: root mean square of what is expected
+  std::vector<float> values;  ///< [replicas, count], or [count] if shared
+  bool integers = false;      ///< values are int32 bit patterns
+  bool shared = false;        ///< one block for all replicas (stride 0)
+  bool overwritten = false;   ///< filled with NaN, so that reading it is detected
+  double scale = 0;           ///< errors are relative to |expected| + scale; 0 uses the RMS of the expected values
 };
 
+/// Creates random operands.
 class Operands {
  public:
   Operands(int64_t replicas, uint32_t seed) : replicas_(replicas), random_(seed) {}
 
+  /// Returns `count` uniform values in [low, high) per replica.
   Operand uniform(int64_t count, float low = -1.f, float high = 1.f, bool shared = false) {
     std::uniform_real_distribution<float> draw(low, high);
     Operand operand{std::vector<float>((shared ? 1 : replicas_) * count)};
@@ -39,6 +42,7 @@ class Operands {
     operand.shared = shared;
     return operand;
   }
+  /// Returns `count` labels in 0 .. classes - 1 per replica.
   Operand labels(int64_t count, int classes) {
     std::uniform_int_distribution<int32_t> draw(0, classes - 1);
     Operand operand{std::vector<float>(replicas_ * count)};
@@ -46,6 +50,7 @@ class Operands {
     operand.integers = true;
     return operand;
   }
+  /// Returns an output of `count` elements per replica.
   Operand output(int64_t count, double scale = 0) const {
     constexpr float kNan = std::numeric_limits<float>::quiet_NaN();
     return {std::vector<float>(replicas_ * count, kNan), false, false, true, scale};
@@ -56,9 +61,10 @@ class Operands {
   std::mt19937 random_;
 };
 
-/// An entry of a mixing matrix: column and weight.
+/// Holds the column and weight of an entry of a mixing matrix.
 using Term = std::pair<int64_t, float>;
 
+/// Returns the mixing matrix with these rows.
 inline std::shared_ptr<const ops::Mix::Rows> matrix_of(const std::vector<std::vector<Term>>& rows) {
   ops::Mix::Rows matrix{.begin = {0}};
   for (const auto& row : rows) {
@@ -68,7 +74,7 @@ inline std::shared_ptr<const ops::Mix::Rows> matrix_of(const std::vector<std::ve
   return std::make_shared<const ops::Mix::Rows>(std::move(matrix));
 }
 
-/// Where the operands lie on the device.
+/// Holds the device pointers of the operands.
 class Blocks {
  public:
   explicit Blocks(std::vector<StridedPtr<float>> blocks) : blocks_(std::move(blocks)) {}
@@ -79,17 +85,18 @@ class Blocks {
   std::vector<StridedPtr<float>> blocks_;
 };
 
-/// The operands of one replica in double precision.
+/// Holds one replica's operands in double precision.
 using Values = std::vector<std::vector<double>>;
 
+/// Describes one test case.
 struct Check {
-  std::string name;
-  int64_t replicas;
-  std::vector<Operand> operands;
-  std::function<void(Device&, const Blocks&, bool split)> run;
-  std::function<void(Values&, int64_t replica)> reference;  ///< turns a replica's operands into what is expected
-  double tolerance = 2e-6;
-  bool mixes = false;  ///< replicas read each other, so NaN may pass between them
+  std::string name;                                             ///< shown on failure
+  int64_t replicas;                                             ///< R
+  std::vector<Operand> operands;                                ///< inputs and outputs
+  std::function<void(Device&, const Blocks&, bool split)> run;  ///< queues the operation
+  std::function<void(Values&, int64_t replica)> reference;      ///< computes the expected operands in place
+  double tolerance = 2e-6;                                      ///< relative (see Operand::scale)
+  bool mixes = false;                                           ///< replicas read each other, so NaN may spread
 };
 
 namespace detail {
@@ -101,7 +108,7 @@ inline int64_t count_of(const Check& check, const Operand& operand) {
   return static_cast<int64_t>(operand.values.size()) / (operand.shared ? 1 : check.replicas);
 }
 
-/// Runs the operation between guard words and returns the operands' values as they are afterwards.
+/// Runs the operation with guard words around each block, and returns the operands afterwards.
 inline std::vector<std::vector<float>> run(const Check& check, const std::vector<Operand>& operands, int threads,
                                            bool split) {
   const auto device = test_device(threads);
@@ -124,11 +131,11 @@ inline std::vector<std::vector<float>> run(const Check& check, const std::vector
     const int64_t sets = operands[o].shared ? 1 : check.replicas, count = count_of(check, operands[o]);
     std::vector<float>& result = results.emplace_back();
     for (int64_t i = 0; i < static_cast<int64_t>(image.size()); ++i) {
-      const int64_t place = i % (count + kGuard);
-      if (place >= kGuard) {
+      const int64_t offset = i % (count + kGuard);
+      if (offset >= kGuard) {
         result.push_back(image[i]);
       } else {
-        EXPECT_EQ(image[i], kGuardWord) << "operand " << o << ": guard word " << place << " before replica "
+        EXPECT_EQ(image[i], kGuardWord) << "operand " << o << ": guard word " << offset << " before replica "
                                         << i / (count + kGuard) << " of " << sets << " was overwritten";
       }
     }
@@ -175,9 +182,9 @@ inline void expect_reference(const Check& check, const std::vector<std::vector<f
   }
 }
 
-/// The same bits in every replica but `except`.
-inline void expect_same_bits(const Check& check, const std::vector<std::vector<float>>& a,
-                             const std::vector<std::vector<float>>& b, int64_t except, const std::string& when) {
+/// Expects bitwise identical results in every replica but `except`.
+inline void expect_bitwise_equal(const Check& check, const std::vector<std::vector<float>>& a,
+                                 const std::vector<std::vector<float>>& b, int64_t except, const std::string& when) {
   ASSERT_EQ(a.size(), b.size());
   for (size_t o = 0; o < a.size(); ++o) {
     ASSERT_FALSE(a[o].empty());
@@ -193,6 +200,7 @@ inline void expect_same_bits(const Check& check, const std::vector<std::vector<f
 
 }  // namespace detail
 
+/// Runs all checks on a test case.
 inline void run_check(const Check& check) {
   SCOPED_TRACE(check.name);
   ASSERT_FALSE(check.operands.empty());
@@ -201,18 +209,18 @@ inline void run_check(const Check& check) {
   for (const int threads : testing_cpu() ? std::vector{1, 3} : std::vector{1})
     for (const bool split : {false, true}) {
       const auto again = detail::run(check, check.operands, threads, split);
-      ASSERT_NO_FATAL_FAILURE(detail::expect_same_bits(check, first, again, -1, split ? "split" : "on threads"));
+      ASSERT_NO_FATAL_FAILURE(detail::expect_bitwise_equal(check, first, again, -1, split ? "split" : "on threads"));
     }
   if (check.replicas < 2 || check.mixes) return;
-  std::vector<Operand> spoilt = check.operands;
+  std::vector<Operand> poisoned = check.operands;
   const int64_t victim = check.replicas / 2;
-  for (Operand& operand : spoilt) {
+  for (Operand& operand : poisoned) {
     if (operand.shared || operand.integers) continue;
     const int64_t count = detail::count_of(check, operand);
     std::fill_n(operand.values.begin() + victim * count, count, std::numeric_limits<float>::quiet_NaN());
   }
-  const auto beside_nan = detail::run(check, spoilt, 2, false);
-  detail::expect_same_bits(check, first, beside_nan, victim, "beside NaN");
+  const auto beside_nan = detail::run(check, poisoned, 2, false);
+  detail::expect_bitwise_equal(check, first, beside_nan, victim, "beside NaN");
 }
 
 }  // namespace agon::guarded

@@ -1,4 +1,4 @@
-// Pooling, upsampling, transposition, embedding, mini-batch discrimination against loops in double precision.
+// Tests pooling, upsampling, transposition, embeddings and minibatch discrimination against loops in double precision.
 #include <gtest/gtest.h>
 
 #include "kernels/error.h"
@@ -22,7 +22,7 @@ struct PoolRow {
 const PoolRow kPools[] = {{3, 2, 5, 7, 3, 2, 2, 0}, {1, 5, 8, 8, 16, 2, 2, 0}, {2, 3, 5, 6, 1, 3, 2, 1},
                           {2, 1, 4, 4, 5, 3, 1, 1}, {1, 1, 3, 3, 2, 3, 3, 0},  {2, 2, 9, 4, 33, 3, 2, 0}};
 
-/// Calls visit(output element, input element) for every pair that a window joins, window by window.
+/// Calls visit(output index, input index) for every element of every window.
 void each_pair(const PoolRow& p, auto visit) {
   for (int64_t b = 0; b < p.batch; ++b)
     for (int64_t i = 0; i < p.out_height(); ++i)
@@ -37,7 +37,7 @@ void each_pair(const PoolRow& p, auto visit) {
             }
 }
 
-/// For each output the input that a maximum takes (its first), and the number of inputs in its window.
+/// Holds, for each output, the index of its window's first maximum and the window's size.
 struct Windows {
   std::vector<int64_t> first_largest, size;
   Windows(const PoolRow& p, const std::vector<double>& x)
@@ -49,7 +49,7 @@ struct Windows {
   }
 };
 
-/// Values of few levels, so that several elements of a window attain the maximum.
+/// Quantizes values coarsely, so that windows have tied maxima.
 Operand with_ties(Operand operand) {
   for (float& value : operand.values) value = std::round(value * 2) / 2;
   return operand;
@@ -126,7 +126,7 @@ TEST(Upsample, RepeatsAndItsGradientSums) {
   for (const auto& [R, batch, height, width, channels, factor] :
        {Row{3, 2, 5, 7, 3, 2}, {1, 4, 4, 4, 16, 2}, {2, 1, 2, 3, 1, 3}, {2, 2, 1, 1, 5, 1}}) {
     const int64_t in = batch * height * width * channels, out = in * factor * factor;
-    const auto source = [&](int64_t i) {  // of output element i
+    const auto source = [&](int64_t i) {  // input index of output i
       const int64_t c = i % channels, col = i / channels % (width * factor);
       const int64_t row = i / channels / (width * factor) % (height * factor);
       const int64_t b = i / channels / (width * factor) / (height * factor);
@@ -236,7 +236,7 @@ TEST(EmbeddingGrad, SumsOverTheSamplesOfALabel) {
     }
 }
 
-/// Of conditional_batch_norm each pixel is a row. In float their sum would be 100,958.
+/// In conditional_batch_norm each pixel is a row. A float accumulator would give 100,958.
 TEST(EmbeddingGrad, AddsUpAMillionRows) {
   constexpr int64_t kRows = 1'000'000;
   const auto device = test_device(1);
@@ -258,7 +258,7 @@ TEST(EmbeddingGrad, AddsUpAMillionRows) {
   for (const float sum : to_host(*device, sums.data(), 2)) EXPECT_NEAR(sum, 100'000, 1);
 }
 
-TEST(Projection, AddsTheFirstAndTheClassesOwn) {
+TEST(Projection, AddsSharedAndClassLogits) {
   for (const auto& [R, batch, cols, classes] : kEmbeddings) {
     const auto run = [&](bool backwards) {
       return [=](Device& device, const Blocks& b, bool) {
@@ -288,7 +288,7 @@ TEST(Projection, AddsTheFirstAndTheClassesOwn) {
   }
 }
 
-TEST(Embedding, NamesALabelThatDoesNotExist) {
+TEST(Embedding, RejectsAnOutOfRangeLabel) {
   const auto device = test_device(1);
   Buffer<float> table(device, 6), y(device, 2);
   Buffer<int32_t> label(device, 1);
@@ -306,14 +306,15 @@ struct DiscriminationRow {
 const DiscriminationRow kDiscriminations[] = {
     {3, 2, 5, 7, 3, 4}, {1, 1, 1, 2, 1, 1}, {2, 1, 10, 33, 50, 5}, {1, 3, 4, 1, 17, 2}};
 
-/// Closeness of samples i and j for kernel k: exp(-|m_ik - m_jk|_1).
-double closeness(const DiscriminationRow& s, const std::vector<double>& m, int64_t g, int64_t i, int64_t j, int64_t k) {
+/// Returns exp(-|m_ik - m_jk|_1), the similarity of samples i and j for kernel k.
+double similarity(const DiscriminationRow& s, const std::vector<double>& m, int64_t g, int64_t i, int64_t j,
+                  int64_t k) {
   double distance = 0;
   for (int64_t d = 0; d < s.dims; ++d) distance += std::abs(m[s.m(g, i, k, d)] - m[s.m(g, j, k, d)]);
   return std::exp(-distance);
 }
 
-TEST(MinibatchDiscrimination, SumsClosenessToTheOthers) {
+TEST(MinibatchDiscrimination, SumsSimilarityToTheOthers) {
   for (const DiscriminationRow& s : kDiscriminations) {
     Operands make(s.R, 7);
     const int64_t samples = s.groups * s.batch;
@@ -336,7 +337,7 @@ TEST(MinibatchDiscrimination, SumsClosenessToTheOthers) {
                            double& o = v[2][s.y(g, i, s.features + k)];
                            o = 0;
                            for (int64_t j = 0; j < s.batch; ++j)
-                             if (j != i) o += closeness(s, v[1], g, i, j, k);
+                             if (j != i) o += similarity(s, v[1], g, i, j, k);
                          }
                        }
                    }});
@@ -349,7 +350,7 @@ TEST(MinibatchDiscriminationGrad, EqualsCentralDifferences) {
       Operands make(s.R, 8);
       const int64_t samples = s.groups * s.batch, cols = s.features + s.kernels;
       Operand m = make.uniform(samples * s.kernels * s.dims);
-      // On a grid that differs from sample to sample, no difference of two values is small enough to change sign.
+      // Each sample gets its own grid, so that a finite difference never changes the sign of m_ikd - m_jkd.
       for (size_t i = 0; i < m.values.size(); ++i) {
         const auto sample = static_cast<int64_t>(i) / (s.kernels * s.dims) % samples;
         m.values[i] = std::round(m.values[i] * 16) / 16 + static_cast<float>(sample) / 1024;
@@ -379,7 +380,7 @@ TEST(MinibatchDiscriminationGrad, EqualsCentralDifferences) {
                                  double sum = 0;
                                  for (int64_t j = 0; j < s.batch; ++j)
                                    if (j != i)
-                                     sum += closeness(s, v[0], g, i, j, k) *
+                                     sum += similarity(s, v[0], g, i, j, k) *
                                             (v[2][s.y(g, i, s.features + k)] + v[2][s.y(g, j, s.features + k)]);
                                  return sum;
                                };

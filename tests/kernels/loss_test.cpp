@@ -1,5 +1,5 @@
-// GAN losses and softmax cross-entropy: values from their definitions in double precision, gradients from central
-// differences of those.
+// Tests GAN losses and softmax cross-entropy against their definitions in double precision, and their gradients against
+// central differences.
 #include <gtest/gtest.h>
 
 #include "kernels/common/formulas.h"
@@ -15,7 +15,8 @@ using ops::GanRole;
 
 double log1p_exp(double x) { return std::max(x, 0.) + std::log1p(std::exp(-std::abs(x))); }
 
-/// The loss of one logit as the papers define it, with log D = -log(1 + exp(-l)), log(1 - D) = -log(1 + exp(l)).
+/// Returns the loss of one logit as the papers define it, with log D = -log(1 + exp(-l)), log(1 - D) = -log(1 +
+/// exp(l)).
 double loss_of(GanLossKind kind, GanRole role, double l) {
   const double log_real = -log1p_exp(-l), log_fake = -log1p_exp(l);
   switch (kind) {
@@ -42,7 +43,7 @@ double cross_entropy(const double* logits, int64_t classes, int64_t label) {
   return std::log(sum) + largest - logits[label];
 }
 
-/// Derivative of f at x by a central difference of fourth order.
+/// Returns f'(x) by a fourth-order central difference.
 template <class F>
 double derivative(double x, F f) {
   const double h = 1e-3;
@@ -102,20 +103,20 @@ TEST(GanLoss, IsStableForHugeLogits) {
   for (const GanLossKind kind : {GanLossKind::kMinimax, GanLossKind::kNonSaturating})
     for (const GanRole role : kRoles)
       for (const float l : {-1e4f, -100.f, -20.f, 0.f, 20.f, 100.f, 1e4f}) {
-        const formulas::ValueAndSlope found = formulas::gan_loss(kind, role, l);
+        const formulas::ValueAndGrad found = formulas::gan_loss(kind, role, l);
         const double value = loss_of(kind, role, l);
         const double sigmoid = l < -700 ? 0 : 1 / (1 + std::exp(-static_cast<double>(l)));
         const double mirrored = l > 700 ? 0 : 1 / (1 + std::exp(static_cast<double>(l)));
-        const bool says_fake = role == GanRole::kFake,
+        const bool is_fake = role == GanRole::kFake,
                    minimax_generator = role == GanRole::kGenerator && kind == GanLossKind::kMinimax;
-        const double slope = says_fake ? sigmoid : minimax_generator ? -sigmoid : -mirrored;
-        ASSERT_TRUE(std::isfinite(found.value) && std::isfinite(found.slope)) << l;
+        const double grad = is_fake ? sigmoid : minimax_generator ? -sigmoid : -mirrored;
+        ASSERT_TRUE(std::isfinite(found.value) && std::isfinite(found.grad)) << l;
         EXPECT_NEAR(found.value, value, 1e-6 * std::abs(value) + 1e-37) << l;
-        EXPECT_NEAR(found.slope, slope, 1e-6 * std::abs(slope) + 1e-37) << l;
+        EXPECT_NEAR(found.grad, grad, 1e-6 * std::abs(grad) + 1e-37) << l;
       }
 }
 
-TEST(GanLoss, ComparesWithRivals) {
+TEST(GanLoss, IsRelativisticWithPairedLogits) {
   constexpr int64_t R = 2, batch = 5, cols = 3;
   Operands make(R, 4);
   run_check({.name = "relativistic",
@@ -217,7 +218,7 @@ TEST(SoftmaxLoss, IsStableForHugeLogits) {
   EXPECT_EQ(gradient.host(), (std::vector<float>{1.f, -1.f, 0.f}));
 }
 
-TEST(SoftmaxLoss, NamesALabelThatDoesNotExist) {
+TEST(SoftmaxLoss, RejectsAnOutOfRangeLabel) {
   const auto device = test_device(2);
   Buffer<float> logits(device, 6), gradient(device, 6);
   Buffer<int32_t> label(device, 2);

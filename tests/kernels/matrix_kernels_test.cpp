@@ -1,4 +1,4 @@
-// Matrix products and convolutions of batched models against loops in double precision.
+// Tests batched GEMMs and convolutions against loops in double precision.
 #include <gtest/gtest.h>
 
 #include <algorithm>
@@ -10,13 +10,13 @@
 namespace agon {
 namespace {
 
-// Of the sum of the products' magnitudes. tf32 keeps ten bits behind the point of both operands.
-// Tensor cores may cut off what tf32 has no room for, of both factors.
+// Tolerances are relative to the sum of the products' magnitudes. tf32 keeps 10 mantissa bits, and tensor cores may
+// truncate both operands instead of rounding them.
 constexpr double kTolerance = 2e-6, kTf32Tolerance = 1. / (1 << 9);
 constexpr int64_t kGuard = 16;  // floats between, before and after the replicas
 constexpr float kGuardWord = 12345.678f;
 
-/// R blocks of `count` floats with guard words around each.
+/// Holds R blocks of `count` floats with guard words around each.
 struct Operand {
   int64_t replicas, count;
   std::vector<float> host;
@@ -25,7 +25,7 @@ struct Operand {
       : replicas(replicas), count(count), host(static_cast<size_t>(kGuard + replicas * stride()), kGuardWord) {
     for (int64_t r = 0; r < replicas; ++r)
       for (int64_t i = 0; i < count; ++i) {
-        seed = 1664525 * seed + 1013904223;  // quick: there are billions of them
+        seed = 1664525 * seed + 1013904223;  // a fast generator, since the tests need billions of values
         at(r)[i] = static_cast<float>(static_cast<int32_t>(seed)) / 0x1p31f;
       }
   }
@@ -39,7 +39,7 @@ struct Operand {
   }
 };
 
-/// What the operation computes, and the scale of its rounding errors.
+/// Holds the expected result and the scale of its rounding errors.
 struct Reference {
   std::vector<double> value, magnitude;
   explicit Reference(int64_t count) : value(static_cast<size_t>(count)), magnitude(static_cast<size_t>(count)) {}
@@ -47,13 +47,13 @@ struct Reference {
     value[i] += a * b;
     magnitude[i] += std::abs(a * b);
   }
-  /// a times each of b, to the elements from i on.
+  /// Adds a * b[j] to element i + j, for j < count.
   void add(int64_t i, double a, const double* b, int64_t count) {
     for (int64_t j = 0; j < count; ++j) add(i + j, a, b[j]);
   }
 };
 
-/// The CPU has no units for tf32 and computes it in fp32.
+/// Returns the tolerance. The CPU computes tf32 in fp32.
 double tolerance_of(Precision precision) {
   return precision == Precision::kTf32 && !testing_cpu() ? kTf32Tolerance : kTolerance;
 }
@@ -63,12 +63,12 @@ void expect_close(const float* found, const Reference& expected, Precision preci
   const double tolerance = tolerance_of(precision);
   for (size_t i = 0; i < expected.value.size(); ++i) {
     const double error = std::abs(found[i] - expected.value[i]);
-    if (!(error <= tolerance * expected.magnitude[i] + 1e-30))  // or it is no number
+    if (!(error <= tolerance * expected.magnitude[i] + 1e-30))  // also catches NaN
       FAIL() << "element " << i << ": expected " << expected.value[i] << ", found " << found[i];
   }
 }
 
-void expect_same_bits(const Operand& a, const Operand& b) {
+void expect_bitwise_equal(const Operand& a, const Operand& b) {
   ASSERT_FALSE(a.host.empty());
   ASSERT_EQ(a.host.size(), b.host.size());
   for (size_t i = 0; i < a.host.size(); ++i)
@@ -85,8 +85,8 @@ double operand_value(float value, Precision precision) {
   return value;
 }
 
-/// An operation over three operands on the device. GPU libraries run it twice, because the second time it is a captured
-/// graph, as in training.
+/// Runs an operation on three operands. With GPU libraries it runs twice, so that the second run is a captured graph,
+/// as in training.
 template <class Run>
 void on_device(int threads, std::initializer_list<Operand*> operands, Run run) {
   const auto device = test_device(threads);
@@ -96,8 +96,8 @@ void on_device(int threads, std::initializer_list<Operand*> operands, Run run) {
     buffers.emplace_back(device, static_cast<int64_t>(operand->host.size()));
     blocks.push_back({buffers.back().data() + kGuard, operand->stride()});
   }
-  const char* const way = std::getenv("AGON_CUDA_ALGO");
-  const bool replays = !device->reads_host_memory() && (!way || std::string_view(way) != "tiles");
+  const char* const algo = std::getenv("AGON_CUDA_ALGO");
+  const bool replays = !device->reads_host_memory() && (!algo || std::string_view(algo) != "tiles");
   for (int times = replays ? 2 : 1; times > 0; --times) {
     size_t i = 0;
     for (const Operand* operand : operands) buffers[i++].set(operand->host);
@@ -127,7 +127,7 @@ const GemmCase kGemmCases[] = {
     {"head", 3, 20, 11, 512},
     {"wide", 1, 20, 1568, 100},
     {"tall", 1, 784, 64, 20, true},
-    // Batches of few rows, sums of few products.
+    // Skinny GEMMs: few rows, or short reductions.
     {"2 rows", 2, 2, 23, 259, true},
     {"3 rows", 2, 3, 24, 300},
     {"4 rows", 2, 4, 25, 64, true},
@@ -152,17 +152,17 @@ const GemmCase kGemmCases[] = {
 enum class Kind { kNN, kNT, kTN, kTT };
 using GemmRow = std::tuple<GemmCase, Kind, Precision, bool>;
 
-/// How a product's epilogue is tested: left out, as part of the product, or as an operation of its own behind it.
-enum class Finish { kNot, kWithin, kBehind };
+/// Selects whether the epilogue is omitted, fused, or run as a separate operation.
+enum class EpilogueMode { kNone, kFused, kSeparate };
 
-/// The bias is whatever lies at the beginning of an operand.
+/// Returns an epilogue that uses the start of an operand as its bias.
 Epilogue epilogue_of(StridedPtr<float> operand) { return {operand, Activation::kLeakyRelu, 0.3f}; }
 
 struct GemmRun {
   Operand a, b, c;
   explicit GemmRun(const GemmCase& x) : a(x.R, x.m * x.k, 1), b(x.R, x.k * x.n, 2), c(x.R, x.m * x.n, 3) {}
 
-  void go(const GemmRow& row, int threads = 2, Finish finish = Finish::kNot) {
+  void execute(const GemmRow& row, int threads = 2, EpilogueMode mode = EpilogueMode::kNone) {
     const auto& [x, kind, precision, split] = row;
     on_device(threads, {&a, &b, &c},
               [&](Device& device, StridedPtr<float> a, StridedPtr<float> b, StridedPtr<float> c) {
@@ -178,8 +178,8 @@ struct GemmRun {
                                      .accumulate = x.accumulate,
                                      .precision = precision,
                                      .split = split,
-                                     .epilogue = finish == Finish::kWithin ? epilogue_of(b) : Epilogue{}});
-                if (finish == Finish::kBehind)
+                                     .epilogue = mode == EpilogueMode::kFused ? epilogue_of(b) : Epilogue{}});
+                if (mode == EpilogueMode::kSeparate)
                   device.run(ops::BiasActivation{this->a.replicas, x.m, x.n, c, epilogue_of(b), split});
               });
   }
@@ -188,11 +188,11 @@ struct GemmRun {
 class GemmTest : public testing::TestWithParam<GemmRow> {};
 class GemmInTf32Test : public GemmTest {};
 
-void expect_product(const GemmRow& row) {
+void expect_gemm(const GemmRow& row) {
   const auto& [x, kind, precision, split] = row;
   GemmRun run(x);
   const GemmRun before = run;
-  run.go(row);
+  run.execute(row);
   const bool ta = kind == Kind::kTN || kind == Kind::kTT, tb = kind == Kind::kNT || kind == Kind::kTT;
   for (int64_t r = 0; r < x.R; ++r) {
     Reference expected(x.m * x.n);
@@ -207,38 +207,38 @@ void expect_product(const GemmRow& row) {
     expect_close(run.c.at(r), expected, precision);
   }
   run.c.expect_guards();
-  expect_same_bits(run.a, before.a);
-  expect_same_bits(run.b, before.b);
+  expect_bitwise_equal(run.a, before.a);
+  expect_bitwise_equal(run.b, before.b);
 }
-TEST_P(GemmTest, EqualsLoops) { expect_product(GetParam()); }
-TEST_P(GemmInTf32Test, EqualsLoops) { expect_product(GetParam()); }
+TEST_P(GemmTest, EqualsLoops) { expect_gemm(GetParam()); }
+TEST_P(GemmInTf32Test, EqualsLoops) { expect_gemm(GetParam()); }
 
-TEST_P(GemmTest, EpilogueEqualsAnOperationBehindIt) {
-  GemmRun within(std::get<0>(GetParam())), behind = within;
-  within.go(GetParam(), 2, Finish::kWithin);
-  behind.go(GetParam(), 2, Finish::kBehind);
-  expect_same_bits(within.c, behind.c);
+TEST_P(GemmTest, FusedEpilogueEqualsSeparateOperation) {
+  GemmRun fused(std::get<0>(GetParam())), separate = fused;
+  fused.execute(GetParam(), 2, EpilogueMode::kFused);
+  separate.execute(GetParam(), 2, EpilogueMode::kSeparate);
+  expect_bitwise_equal(fused.c, separate.c);
 }
 
 TEST_P(GemmTest, DoesNotDependOnThreadsOrNeighbors) {
   const GemmCase& x = std::get<0>(GetParam());
   GemmRun one(x), three(x);
-  one.go(GetParam(), 1);
-  three.go(GetParam(), 3);
-  expect_same_bits(one.c, three.c);
+  one.execute(GetParam(), 1);
+  three.execute(GetParam(), 3);
+  expect_bitwise_equal(one.c, three.c);
 
-  GemmRun sick(x);
-  std::fill_n(sick.a.at(0), sick.a.count, std::nanf(""));
-  sick.go(GetParam(), 2);
+  GemmRun poisoned(x);
+  std::fill_n(poisoned.a.at(0), poisoned.a.count, std::nanf(""));
+  poisoned.execute(GetParam(), 2);
   GemmCase last_case = x;
   last_case.R = 1;
   GemmRun last(last_case);
   std::copy_n(GemmRun(x).a.at(x.R - 1), last.a.count, last.a.at(0));
   std::copy_n(GemmRun(x).b.at(x.R - 1), last.b.count, last.b.at(0));
   std::copy_n(GemmRun(x).c.at(x.R - 1), last.c.count, last.c.at(0));
-  last.go(GetParam(), 2);
+  last.execute(GetParam(), 2);
   for (int64_t r = 1; r < x.R; ++r)
-    ASSERT_EQ(std::memcmp(sick.c.at(r), one.c.at(r), static_cast<size_t>(one.c.count) * sizeof(float)), 0);
+    ASSERT_EQ(std::memcmp(poisoned.c.at(r), one.c.at(r), static_cast<size_t>(one.c.count) * sizeof(float)), 0);
   ASSERT_EQ(std::memcmp(last.c.at(0), one.c.at(x.R - 1), static_cast<size_t>(one.c.count) * sizeof(float)), 0);
 }
 
@@ -313,7 +313,7 @@ struct ConvRun {
   }
   Operand& input(Direction direction) { return direction == Direction::kForward ? x : y; }
 
-  void go(const ConvRow& row, int threads = 2, Finish finish = Finish::kNot) {
+  void execute(const ConvRow& row, int threads = 2, EpilogueMode mode = EpilogueMode::kNone) {
     const auto& [c, direction, precision, split] = row;
     on_device(threads, {&x, &w, &y},
               [&](Device& device, StridedPtr<float> x, StridedPtr<float> w, StridedPtr<float> y) {
@@ -334,9 +334,9 @@ struct ConvRun {
                                             .y = y,
                                             .precision = precision,
                                             .split = split,
-                                            .epilogue = finish == Finish::kWithin ? epilogue_of(w) : Epilogue{},
+                                            .epilogue = mode == EpilogueMode::kFused ? epilogue_of(w) : Epilogue{},
                                             .groups = c.groups});
-                if (finish != Finish::kBehind) return;
+                if (mode != EpilogueMode::kSeparate) return;
                 const bool forward = direction == Direction::kForward;
                 const int64_t pixels = c.B * (forward ? c.out_height() * c.out_width() : c.H * c.W);
                 device.run(ops::BiasActivation{this->x.replicas, pixels, forward ? c.out : c.in, forward ? y : x,
@@ -387,40 +387,40 @@ void expect_convolution(const ConvRow& row) {
   const auto& [c, direction, precision, split] = row;
   ConvRun run(c);
   const ConvRun before = run;
-  run.go(row);
+  run.execute(row);
   for (int64_t r = 0; r < c.R; ++r)
     expect_close(run.output(direction).at(r),
                  loops(c, direction, precision, before.x.at(r), before.w.at(r), before.y.at(r)), precision);
   run.output(direction).expect_guards();
-  if (direction != Direction::kInputGrad) expect_same_bits(run.x, before.x);
-  if (direction != Direction::kWeightGrad) expect_same_bits(run.w, before.w);
-  if (direction != Direction::kForward) expect_same_bits(run.y, before.y);
+  if (direction != Direction::kInputGrad) expect_bitwise_equal(run.x, before.x);
+  if (direction != Direction::kWeightGrad) expect_bitwise_equal(run.w, before.w);
+  if (direction != Direction::kForward) expect_bitwise_equal(run.y, before.y);
 }
 TEST_P(ConvolutionTest, EqualsLoops) { expect_convolution(GetParam()); }
 TEST_P(ConvolutionInTf32Test, EqualsLoops) { expect_convolution(GetParam()); }
 
-TEST_P(ConvolutionTest, EpilogueEqualsAnOperationBehindIt) {
+TEST_P(ConvolutionTest, FusedEpilogueEqualsSeparateOperation) {
   const auto& [c, direction, precision, split] = GetParam();
-  if (direction == Direction::kWeightGrad) return;  // has none
-  ConvRun within(c), behind(c);
-  within.go(GetParam(), 2, Finish::kWithin);
-  behind.go(GetParam(), 2, Finish::kBehind);
-  expect_same_bits(within.output(direction), behind.output(direction));
+  if (direction == Direction::kWeightGrad) return;  // has no epilogue
+  ConvRun fused(c), separate(c);
+  fused.execute(GetParam(), 2, EpilogueMode::kFused);
+  separate.execute(GetParam(), 2, EpilogueMode::kSeparate);
+  expect_bitwise_equal(fused.output(direction), separate.output(direction));
 }
 
 TEST_P(ConvolutionTest, DoesNotDependOnThreadsOrNeighbors) {
   const auto& [c, direction, precision, split] = GetParam();
   ConvRun one(c), three(c);
-  one.go(GetParam(), 1);
-  three.go(GetParam(), 3);
-  expect_same_bits(one.output(direction), three.output(direction));
+  one.execute(GetParam(), 1);
+  three.execute(GetParam(), 3);
+  expect_bitwise_equal(one.output(direction), three.output(direction));
 
-  ConvRun sick(c);
-  std::fill_n(sick.input(direction).at(0), sick.input(direction).count, std::nanf(""));
-  sick.go(GetParam(), 2);
+  ConvRun poisoned(c);
+  std::fill_n(poisoned.input(direction).at(0), poisoned.input(direction).count, std::nanf(""));
+  poisoned.execute(GetParam(), 2);
   const size_t bytes = static_cast<size_t>(one.output(direction).count) * sizeof(float);
   for (int64_t r = 1; r < c.R; ++r)
-    ASSERT_EQ(std::memcmp(sick.output(direction).at(r), one.output(direction).at(r), bytes), 0) << "replica " << r;
+    ASSERT_EQ(std::memcmp(poisoned.output(direction).at(r), one.output(direction).at(r), bytes), 0) << "replica " << r;
 
   const ConvRun all(c);
   ConvCase single = c;
@@ -431,23 +431,23 @@ TEST_P(ConvolutionTest, DoesNotDependOnThreadsOrNeighbors) {
   std::copy_n(all.y.at(c.R - 1), all.y.count, last.y.at(0));
   ConvRow row = GetParam();
   std::get<0>(row) = single;
-  last.go(row, 2);
+  last.execute(row, 2);
   ASSERT_EQ(std::memcmp(last.output(direction).at(0), one.output(direction).at(c.R - 1), bytes), 0);
 }
 
 TEST(Tf32, IsFp32OnTheCpu) {
-  if (!testing_cpu()) GTEST_SKIP() << "GPUs have units for tf32";
-  const GemmCase product{"odd", 3, 5, 7, 9};
-  GemmRun fp32(product), tf32(product);
-  fp32.go({product, Kind::kNN, Precision::kFp32, false});
-  tf32.go({product, Kind::kNN, Precision::kTf32, false});
-  expect_same_bits(fp32.c, tf32.c);
+  if (!testing_cpu()) GTEST_SKIP() << "GPUs have tf32 tensor cores";
+  const GemmCase gemm{"odd", 3, 5, 7, 9};
+  GemmRun fp32(gemm), tf32(gemm);
+  fp32.execute({gemm, Kind::kNN, Precision::kFp32, false});
+  tf32.execute({gemm, Kind::kNN, Precision::kTf32, false});
+  expect_bitwise_equal(fp32.c, tf32.c);
   const ConvCase convolution{"5x7 k3", 3, 2, 5, 7, 3, 5, 3, 1, 1};
   for (const Direction direction : {Direction::kForward, Direction::kInputGrad, Direction::kWeightGrad}) {
     ConvRun one(convolution), other(convolution);
-    one.go({convolution, direction, Precision::kFp32, false});
-    other.go({convolution, direction, Precision::kTf32, false});
-    expect_same_bits(one.output(direction), other.output(direction));
+    one.execute({convolution, direction, Precision::kFp32, false});
+    other.execute({convolution, direction, Precision::kTf32, false});
+    expect_bitwise_equal(one.output(direction), other.output(direction));
   }
 }
 
@@ -469,7 +469,7 @@ std::string convolution_name(const testing::TestParamInfo<ConvRow>& info) {
   return row_name(c.name, directions[static_cast<int>(direction)], precision, split);
 }
 
-// To split an operation means something to the CPU's threads alone.
+// `split` affects only the CPU.
 const auto kSplits = testing::ValuesIn(testing_cpu() ? std::vector<bool>{false, true} : std::vector<bool>{false});
 const auto kPrecisions = testing::Values(Precision::kFp32, Precision::kBf16);
 const auto kKinds = testing::Values(Kind::kNN, Kind::kNT, Kind::kTN, Kind::kTT);

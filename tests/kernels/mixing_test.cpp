@@ -1,4 +1,4 @@
-// The mixing primitive against a matrix product in double precision.
+// Tests the mixing operations against a matrix product in double precision.
 #include <gtest/gtest.h>
 
 #include "tests/kernels/guarded.h"
@@ -27,7 +27,7 @@ const MatrixRow kMatrices[] = {
 };
 constexpr int64_t kCounts[] = {1, 63, 4097, 20011};
 
-/// M in, for all columns at once; rows without terms keep what `out` held.
+/// Returns M in. Empty rows keep the values of `out`.
 std::vector<double> product(const MatrixRow& m, int64_t count, const std::vector<double>& in, std::vector<double> out) {
   for (size_t i = 0; i < m.rows.size(); ++i)
     for (int64_t e = 0; e < count && !m.rows[i].empty(); ++e) {
@@ -38,7 +38,7 @@ std::vector<double> product(const MatrixRow& m, int64_t count, const std::vector
   return out;
 }
 
-/// The rows of the matrix lie in one operand of one replica, `count` apart.
+/// Checks Mix with all vectors in one operand of one replica, `count` elements apart.
 void expect_product(const MatrixRow& m, int64_t count, bool in_place) {
   const auto matrix = matrix_of(m.rows);
   Operands make(1, 1);
@@ -60,7 +60,7 @@ TEST(Mix, EqualsTheMatrixProduct) {
       for (const bool in_place : {false, true}) expect_product(m, count, in_place);
 }
 
-TEST(Mix, OfLargeModelsIsMadeInPieces) {
+TEST(Mix, ProcessesLargeModelsInChunks) {
   constexpr int64_t kMoreThanAPiece = (int64_t{1} << 21) + 7;
   for (const MatrixRow& m : kMatrices)
     if (m.name == std::string("gossip")) expect_product(m, kMoreThanAPiece, true);
@@ -90,7 +90,7 @@ TEST(Mix, LeavesTheSpaceBetweenReplicasAlone) {
   }
 }
 
-TEST(Mix, DoesNotSpreadNanFromAWorkerThatTakesNoPart) {
+TEST(Mix, DoesNotSpreadNanFromAnExcludedWorker) {
   constexpr int64_t kCount = 100;
   const auto device = test_device(2);
   Buffer<float> models(device, 3 * kCount);

@@ -1,4 +1,5 @@
-// Batch and layer normalization against formulas in double precision, and those against their central differences.
+// Tests batch and layer normalization against formulas in double precision, and the formulas against central
+// differences.
 #include <gtest/gtest.h>
 
 #include "tests/kernels/guarded.h"
@@ -17,34 +18,34 @@ struct Shape {
 const Shape kShapes[] = {{3, 1, 7, 5},    {1, 2, 2, 1},    {2, 1, 5000, 3}, {3, 3, 10, 33},
                          {1, 1, 700, 64}, {5, 2, 20, 128}, {2, 3, 31, 512}};
 
-/// Mean and 1 / sqrt(variance + epsilon) of n values, `step` apart.
-struct OptimizerState {
+/// Computes the mean and variance of n values that are `step` apart.
+struct Moments {
   double mean = 0, variance = 0;
-  OptimizerState(const double* x, int64_t n, int64_t step) {
+  Moments(const double* x, int64_t n, int64_t step) {
     for (int64_t i = 0; i < n; ++i) mean += x[i * step] / static_cast<double>(n);
     for (int64_t i = 0; i < n; ++i) variance += std::pow(x[i * step] - mean, 2) / static_cast<double>(n);
   }
   double inverse() const { return 1 / std::sqrt(variance + kEpsilon); }
 };
 
-/// y = gamma (x - mean) / sqrt(variance + epsilon) + beta over n values, `step` apart.
+/// Computes y = gamma (x - mean) / sqrt(variance + epsilon) + beta over n values that are `step` apart.
 void normalize(const double* x, double* y, int64_t n, int64_t step, auto gamma, auto beta) {
-  const OptimizerState moments(x, n, step);
+  const Moments moments(x, n, step);
   for (int64_t i = 0; i < n; ++i) y[i * step] = gamma(i) * (x[i * step] - moments.mean) * moments.inverse() + beta(i);
 }
 
-/// The gradient of `normalize`: with h the normalized values and dh = dy gamma,
-/// dx = inverse * (dh - mean(dh) - h mean(dh h)).
+/// Computes the gradient of `normalize`. With h the normalized values and dh = dy gamma, dx = inverse * (dh - mean(dh)
+/// - h mean(dh h)).
 void normalize_gradient(const double* x, const double* dy, double* dx, int64_t n, int64_t step, auto gamma) {
-  const OptimizerState moments(x, n, step);
-  double mean = 0, slope = 0;
+  const Moments moments(x, n, step);
+  double mean = 0, mean_dh_h = 0;
   for (int64_t i = 0; i < n; ++i) {
     mean += dy[i * step] * gamma(i) / static_cast<double>(n);
-    slope += dy[i * step] * gamma(i) * (x[i * step] - moments.mean) * moments.inverse() / static_cast<double>(n);
+    mean_dh_h += dy[i * step] * gamma(i) * (x[i * step] - moments.mean) * moments.inverse() / static_cast<double>(n);
   }
   for (int64_t i = 0; i < n; ++i)
-    dx[i * step] =
-        moments.inverse() * (dy[i * step] * gamma(i) - mean - (x[i * step] - moments.mean) * moments.inverse() * slope);
+    dx[i * step] = moments.inverse() *
+                   (dy[i * step] * gamma(i) - mean - (x[i * step] - moments.mean) * moments.inverse() * mean_dh_h);
 }
 
 TEST(Reference, GradientIsThatOfTheFormula) {
@@ -95,7 +96,7 @@ TEST(BatchNorm, NormalizesEachGroupAndKeepsRunningStatistics) {
                        for (int64_t g = 0; g < groups; ++g)
                          for (int64_t j = 0; j < cols; ++j) {
                            const int64_t first = g * rows * cols + j;
-                           const OptimizerState m(&v[0][first], rows, cols);
+                           const Moments m(&v[0][first], rows, cols);
                            normalize(
                                &v[0][first], &v[1][first], rows, cols, [&](int64_t) { return v[2][j]; },
                                [&](int64_t) { return v[3][j]; });
@@ -107,7 +108,7 @@ TEST(BatchNorm, NormalizesEachGroupAndKeepsRunningStatistics) {
                            v[6][(g * 2 + 1) * cols + j] = m.inverse();
                          }
                      },
-                 .tolerance = mean == 0.f ? 2e-6 : 4e-6});  // at 3 the input itself is known to 1e-7 of its deviation
+                 .tolerance = mean == 0.f ? 2e-6 : 4e-6});  // a mean of 3 costs the inputs precision
     }
 }
 
@@ -151,7 +152,7 @@ TEST(BatchNormGrad, EqualsTheGradientOfTheFormula) {
             for (int64_t j = 0; j < cols; ++j) {
               const auto* first = &x.values[r * size + g * rows * cols];
               const Doubles group(first, first + rows * cols);
-              const OptimizerState m(&group[j], rows, cols);
+              const Moments m(&group[j], rows, cols);
               float* to = &saved.values[((r * groups + g) * 2) * cols + j];
               to[0] = static_cast<float>(m.mean);
               to[cols] = static_cast<float>(m.inverse());
@@ -176,7 +177,7 @@ TEST(BatchNormGrad, EqualsTheGradientOfTheFormula) {
                    for (int64_t g = 0; g < groups; ++g)
                      for (int64_t j = 0; j < cols; ++j) {
                        const int64_t first = g * rows * cols + j;
-                       const OptimizerState m(&v[0][first], rows, cols);
+                       const Moments m(&v[0][first], rows, cols);
                        if (with_dx)
                          normalize_gradient(&v[0][first], &v[1][first], &v[4][first], rows, cols,
                                             [&](int64_t) { return v[2][j]; });
@@ -205,7 +206,7 @@ TEST(LayerNorm, NormalizesEachRow) {
                    [&](Values& v, int64_t) {
                      for (int64_t row = 0; row < rows; ++row) {
                        const double* x = &v[0][row * cols];
-                       const OptimizerState m(x, cols, 1);
+                       const Moments m(x, cols, 1);
                        normalize(
                            x, &v[1][row * cols], cols, 1, [&](int64_t j) { return v[2][j]; },
                            [&](int64_t j) { return v[3][j]; });
@@ -213,7 +214,7 @@ TEST(LayerNorm, NormalizesEachRow) {
                        v[4][row * 2 + 1] = m.inverse();
                      }
                    },
-               // Three close values in a row: 1/deviation magnifies the rounding of the mean.
+               // With three close values in a row, 1 / stddev amplifies the rounding error of the mean.
                .tolerance = cols < 5 ? 2e-5 : 2e-6});
   }
 }
@@ -228,7 +229,7 @@ TEST(LayerNormGrad, EqualsTheGradientOfTheFormula) {
         auto saved = make.uniform(rows * 2);
         for (int64_t row = 0; row < R * rows; ++row) {
           const Doubles values(&x.values[row * cols], &x.values[row * cols] + cols);
-          const OptimizerState m(values.data(), cols, 1);
+          const Moments m(values.data(), cols, 1);
           saved.values[row * 2] = static_cast<float>(m.mean);
           saved.values[row * 2 + 1] = static_cast<float>(m.inverse());
         }
@@ -250,7 +251,7 @@ TEST(LayerNormGrad, EqualsTheGradientOfTheFormula) {
                          if (with_parameters) v[5].assign(cols, 0.), v[6].assign(cols, 0.);
                          for (int64_t row = 0; row < rows; ++row) {
                            const double *x = &v[0][row * cols], *dy = &v[1][row * cols];
-                           const OptimizerState m(x, cols, 1);
+                           const Moments m(x, cols, 1);
                            if (with_dx)
                              normalize_gradient(x, dy, &v[4][row * cols], cols, 1, [&](int64_t j) { return v[2][j]; });
                            for (int64_t j = 0; with_parameters && j < cols; ++j) {

@@ -1,7 +1,6 @@
-// Optimizers, with gradients from memory and with those of dense layers, against their formulas in double precision.
+// Tests the optimizer steps, unfused and fused, against their formulas in double precision.
 #include <gtest/gtest.h>
 
-#include "kernels/common/philox.h"
 #include "tests/kernels/guarded.h"
 
 namespace agon {
@@ -10,26 +9,25 @@ namespace {
 using namespace guarded;
 using Kind = ops::Optimizer::Kind;
 
-constexpr int kSteps = 4;      // so that moments and step counts carry over
-constexpr int64_t kFirst = 6;  // number of the first weight, for the noise
+constexpr int kSteps = 4;  // so that moments and step counts carry over
 
 struct Row {
   const char* name;
   Kind kind;
   float beta1 = 0.5f;
-  float clip = 0.f, noise = 0.f;
+  float clip = 0.f;
   bool has_m() const { return kind == Kind::kAdam || (kind == Kind::kSgd && beta1 > 0); }
   bool has_v() const { return kind != Kind::kSgd; }
 };
 const Row kRows[] = {
     {"adam", Kind::kAdam},
-    {"adam with noise", Kind::kAdam, 0.9f, 0.f, 0.3f},
+    {"adam with beta1 0.9", Kind::kAdam, 0.9f},
     {"sgd", Kind::kSgd, 0.f},
     {"sgd with momentum, clipped", Kind::kSgd, 0.9f, 0.5f},
-    {"rmsprop, clipped, with noise", Kind::kRmsProp, 0.f, 0.25f, 0.1f},
+    {"rmsprop, clipped", Kind::kRmsProp, 0.f, 0.25f},
 };
 
-/// Operands 0 to 4 of every check: w, m, v, learning rate, steps.
+/// Returns operands 0 to 4 of every check: w, m, v, learning rate, step count.
 std::vector<guarded::Operand> state(Operands& make, int64_t count) {
   return {make.uniform(count), make.uniform(count, -0.1f, 0.1f), make.uniform(count, 0.001f, 0.1f),
           make.uniform(1, 1e-3f, 1e-2f), make.labels(1, 50)};
@@ -45,24 +43,15 @@ ops::Optimizer optimizer(const Row& row, const Blocks& b) {
           .beta1 = row.beta1,
           .beta2 = 0.99f,
           .scale = 0.25f,
-          .clip = row.clip,
-          .noise = row.noise,
-          .key = {.seed = 7, .stream = 3, .draw = 2},
-          .first = kFirst};
+          .clip = row.clip};
 }
 
-double normal(int64_t replica, int64_t i) {
-  const PhiloxBlock block = RandomWords(7, 3, static_cast<uint32_t>(replica), 0, 2).block(static_cast<uint32_t>(i / 4));
-  const auto pair = formulas::normal_pair(block.word[i % 4 / 2 * 2], block.word[i % 4 / 2 * 2 + 1]);
-  return i % 2 == 0 ? pair.first : pair.second;
-}
-
-/// One step of a replica with gradients g.
-void expected_step(const Row& row, Values& values, const std::vector<double>& g, int64_t replica) {
+/// Applies one reference step with gradients g to a replica.
+void expected_step(const Row& row, Values& values, const std::vector<double>& g) {
   std::vector<double>&w = values[0], &m = values[1], &v = values[2];
   const double rate = values[3][0], t = ++values[4][0], b1 = row.beta1, b2 = 0.99f, epsilon = 1e-8f;
   for (size_t i = 0; i < w.size(); ++i) {
-    const double gradient = 0.25 * (g[i] + row.noise * normal(replica, kFirst + static_cast<int64_t>(i)));
+    const double gradient = 0.25 * g[i];
     if (row.kind == Kind::kSgd) {
       const double moment = (row.has_m() ? b1 * m[i] : 0) + gradient;
       if (row.has_m()) m[i] = moment;
@@ -98,8 +87,8 @@ TEST(Step, FollowsTheFormulas) {
                        }
                      },
                  .reference =
-                     [&](Values& v, int64_t r) {
-                       for (int step = 0; step < kSteps; ++step) expected_step(row, v, v[5], r);
+                     [&](Values& v, int64_t) {
+                       for (int step = 0; step < kSteps; ++step) expected_step(row, v, v[5]);
                      }});
     }
 }
@@ -113,7 +102,7 @@ const DenseShape kDense[] = {
     {2, 18, 13, 64}, {1, 300, 9, 1115},    {2, 49, 70, 47}, {1, 20, 784, 64},
 };
 
-/// A step's operands: state(), then dbias, x and dy.
+/// Returns the operands of a DenseStep: those of state(), then dbias, x and dy.
 std::vector<guarded::Operand> dense_operands(const DenseShape& s, Operands& make) {
   std::vector<guarded::Operand> operands = state(make, (s.in + s.bias) * s.out);
   for (const int64_t count : {s.out, s.rows * s.in, s.rows * s.out}) operands.push_back(make.uniform(count));
@@ -145,25 +134,25 @@ TEST(DenseStep, FollowsTheFormulas) {
                        device.run(dense_step(s, row, b, split));
                      },
                  .reference =
-                     [&](Values& v, int64_t r) {
+                     [&](Values& v, int64_t) {
                        std::vector<double> g(s.in * s.out);
                        for (int64_t t = 0; t < s.rows; ++t)
                          for (int64_t i = 0; i < s.in; ++i)
                            for (int64_t j = 0; j < s.out; ++j)
                              g[i * s.out + j] += v[6][t * s.in + i] * v[7][t * s.out + j];
                        if (s.bias) g.insert(g.end(), v[5].begin(), v[5].end());
-                       expected_step(row, v, g, r);
+                       expected_step(row, v, g);
                      },
                  .tolerance = 5e-6});
     }
 }
 
-/// Same bits as products and a step whose gradients are in memory.
+/// The fused step must be bitwise identical to Gemm followed by Step.
 TEST(DenseStep, EqualsGemmAndStep) {
   for (const DenseShape& s : kDense) {
-    if (s.rows >= 256) continue;  // whose sums GPUs put together from several
+    if (s.rows >= 256) continue;  // GPUs use split-K for these
     for (const Precision precision : {Precision::kFp32, Precision::kBf16})
-      for (const Row& row : {kRows[0], kRows[1]})
+      for (const Row& row : {kRows[0], kRows[4]})  // the CPU interleaves Adam with the GEMM, but not RMSProp
         for (const bool split : {false, true}) {
           const auto device = test_device(2);
           const auto weights_after = [&](bool at_once) {
@@ -207,7 +196,7 @@ TEST(DenseStep, EqualsGemmAndStep) {
   }
 }
 
-/// Images of 512 x 512 in color have more inputs than a GPU's grid has rows of blocks.
+/// A 512 x 512 color image has more inputs than gridDim.y can cover.
 TEST(DenseStep, TakesMoreInputsThanAGridHasRows) {
   constexpr int64_t kIn = 524'281;
   const auto device = test_device(1);

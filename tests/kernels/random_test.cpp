@@ -1,4 +1,4 @@
-// Random numbers: Philox's published answers, distributions, independence of who draws; shuffles; batches of samples.
+// Tests random numbers (Philox's known answers, distributions, independence of placement), shuffles and batch loading.
 #include <gtest/gtest.h>
 
 #include <algorithm>
@@ -44,7 +44,7 @@ TEST(RandomWords, DifferWhenAnyPartOfTheKeyDoes) {
       ++drawn;
     }
   };
-  // Each part at the values that a careless layout would let run into its neighbor.
+  // Tries each field at the values where a wrong bit layout would overflow into its neighbor.
   for (const uint64_t seed : {0ull, 1ull, 1ull << 32})
     for (const uint32_t stream : {0u, 1u, 255u})
       for (const uint32_t worker : {0u, 1u, 255u, 256u, (1u << 24) - 1})
@@ -53,7 +53,7 @@ TEST(RandomWords, DifferWhenAnyPartOfTheKeyDoes) {
   EXPECT_EQ(seen.size(), drawn);
 }
 
-/// A copy where a kernel can read it: what is on the host is out of a GPU's reach.
+/// Returns a copy in device memory, since GPU kernels cannot read host memory.
 template <class T>
 Buffer<T> on_device(const std::vector<T>& values) {
   Buffer<T> copy(test_device(1), std::ssize(values));
@@ -61,7 +61,7 @@ Buffer<T> on_device(const std::vector<T>& values) {
   return copy;
 }
 
-/// What one worker draws, by itself.
+/// Returns the normal numbers that a single worker draws.
 std::vector<float> draw(int64_t count, float stddev, RandomKey key, uint32_t worker = 0, uint64_t iteration = 0) {
   const auto device = test_device(1);
   const Buffer<float> y(device, count);
@@ -77,16 +77,16 @@ TEST(RandomFill, IsAFunctionOfWorkerIterationAndElementAlone) {
   for (const int64_t count : {1, 7, 40003}) {
     constexpr int64_t R = 3;
     const std::vector<uint32_t> workers{4, 0, 9};
-    const Buffer<uint32_t> model = on_device(workers);
+    const Buffer<uint32_t> worker_ids = on_device(workers);
     Buffer<uint64_t> counter(test_device(1), 1);
-    RandomKey key{.seed = 11, .stream = 2, .draw = 1, .workers = model.data(), .iteration = counter.data()};
+    RandomKey key{.seed = 11, .stream = 2, .draw = 1, .workers = worker_ids.data(), .iteration = counter.data()};
     Operands make(R, 1);
     run_check({.name = fmt::format("{} numbers", count),
                .replicas = R,
                .operands = {make.output(count)},
                .run =
                    [&](Device& device, const Blocks& b, bool) {
-                     counter.set(std::vector<uint64_t>{4});  // what counts is the iteration when the operation runs
+                     counter.set(std::vector<uint64_t>{4});  // the counter is read when the operation runs
                      device.run(ops::Advance{counter.data()});
                      device.run(RandomFill{R, count, b[0], 2.f, key});
                    },
@@ -107,13 +107,13 @@ TEST(RandomFill, EqualsBoxMullerInDoublePrecision) {
     const PhiloxBlock block = RandomWords(3, 1, 0, 0, 0).block(static_cast<uint32_t>(i / 4));
     const double u = (block.word[i % 4] + 0.5) / 0x1p32, angle = 2 * M_PI * block.word[i % 4 + 1] / 0x1p32;
     const double radius = std::sqrt(-2 * std::log(u));
-    const double tolerance = 4e-6 + 2 * 0x1p-24 / radius;  // u is a float, and the radius near u = 1 is steep in it
+    const double tolerance = 4e-6 + 2 * 0x1p-24 / radius;  // u is a float, and the radius is ill-conditioned near u = 1
     ASSERT_NEAR(y[i], 2 * radius * std::cos(angle), tolerance) << i;
     ASSERT_NEAR(y[i + 1], 2 * radius * std::sin(angle), tolerance) << i;
   }
 }
 
-/// Chi-square statistic of counts against equal expectations, less its mean, in standard deviations.
+/// Returns the z-score of the chi-square statistic of `counts` against a uniform distribution.
 double chi_square_deviation(const std::vector<int64_t>& counts) {
   const double total = static_cast<double>(std::accumulate(counts.begin(), counts.end(), int64_t{0}));
   const double expected = total / static_cast<double>(counts.size()), freedom = static_cast<double>(counts.size()) - 1;
@@ -219,7 +219,7 @@ TEST(Shuffle, DiffersBetweenEpochsWorkersAndSeeds) {
   for (const uint32_t count : {600u, 6000u}) {
     const auto base = order_of(count, 0, 0);
     for (const auto& other : {order_of(count, 0, 1), order_of(count, 1, 0), order_of(count, 0, 0, 2)}) {
-      uint32_t fixed = 0;  // of two independent orders about one position agrees
+      uint32_t fixed = 0;  // two independent permutations agree in one position on average
       for (uint32_t i = 0; i < count; ++i) fixed += base[i] == other[i];
       EXPECT_LT(fixed, 10u);
     }
@@ -227,7 +227,7 @@ TEST(Shuffle, DiffersBetweenEpochsWorkersAndSeeds) {
 }
 
 TEST(Shuffle, IsUniform) {
-  // Every order of 5 elements about equally often,
+  // All permutations of 5 elements are about equally frequent.
   std::vector<int64_t> orders(120);
   for (uint64_t epoch = 0; epoch < 24000; ++epoch) {
     const auto order = order_of(5, 0, epoch);
@@ -238,22 +238,22 @@ TEST(Shuffle, IsUniform) {
     ++orders[rank];
   }
   EXPECT_LT(std::abs(chi_square_deviation(orders)), 5);
-  // every element equally often at each place, and every step from one place to the next equally often.
+  // So are the elements at each position, and the differences between consecutive elements.
   constexpr uint32_t kCount = 40;
-  std::vector<int64_t> places(kCount * kCount), steps(kCount);
+  std::vector<int64_t> positions(kCount * kCount), steps(kCount);
   for (uint64_t epoch = 0; epoch < 4000; ++epoch) {
     const auto order = order_of(kCount, 7, epoch);
     for (uint32_t i = 0; i < kCount; ++i) {
-      ++places[i * kCount + order[i]];
+      ++positions[i * kCount + order[i]];
       ++steps[(order[(i + 1) % kCount] + kCount - order[i]) % kCount];
     }
   }
-  EXPECT_LT(std::abs(chi_square_deviation(places)), 5);
+  EXPECT_LT(std::abs(chi_square_deviation(positions)), 5);
   EXPECT_EQ(steps[0], 0);
   EXPECT_LT(std::abs(chi_square_deviation({steps.begin() + 1, steps.end()})), 5);
 }
 
-/// Three workers with shards of 4, 7 and 1 of 12 samples.
+/// Holds 12 samples, split among three workers into shards of 4, 7 and 1.
 struct Shards {
   std::vector<int64_t> begin{0, 4, 11, 12};
   std::vector<int32_t> indices{3, 1, 11, 6, 0, 2, 4, 5, 7, 8, 10, 9}, labels{5, 3, 1, 0, 2, 4, 9, 8, 7, 6, 5, 4};
@@ -291,12 +291,12 @@ TEST(Gather, ReadsEachShardInItsOwnOrder) {
         constexpr uint32_t kDraws = 2, kDraw = 1;
         constexpr uint64_t kIteration = 5;
         const Shards data(channels, height, width);
-        const ShardsOnDevice there(data);
+        const ShardsOnDevice device_data(data);
         const std::vector<uint32_t> workers{2, 0, 1};
-        const Buffer<uint32_t> model = on_device(workers);
+        const Buffer<uint32_t> worker_ids = on_device(workers);
         const Buffer<uint64_t> iteration = on_device<uint64_t>({kIteration});
         const RandomKey key{
-            .seed = 9, .stream = 4, .draw = kDraw, .workers = model.data(), .iteration = iteration.data()};
+            .seed = 9, .stream = 4, .draw = kDraw, .workers = worker_ids.data(), .iteration = iteration.data()};
         Operands make(R, 1);
         run_check({.name = fmt::format("{}x{}x{} points {} batch {}", channels, height, width, points, batch),
                    .replicas = R,
@@ -308,11 +308,11 @@ TEST(Gather, ReadsEachShardInItsOwnOrder) {
                                                 .channels = channels,
                                                 .height = height,
                                                 .width = width,
-                                                .images = points ? nullptr : there.images.data(),
-                                                .points = points ? there.points.data() : nullptr,
-                                                .labels = there.labels.data(),
-                                                .indices = there.indices.data(),
-                                                .begin = there.begin.data(),
+                                                .images = points ? nullptr : device_data.images.data(),
+                                                .points = points ? device_data.points.data() : nullptr,
+                                                .labels = device_data.labels.data(),
+                                                .indices = device_data.indices.data(),
+                                                .begin = device_data.begin.data(),
                                                 .scale = 2.f / 255,
                                                 .shift = -1.f,
                                                 .draws = kDraws,
@@ -349,7 +349,7 @@ TEST(Gather, ShowsEverySampleOncePerEpoch) {
   Buffer<float> x(device, 3 * kBatch);
   Buffer<int32_t> y(device, 3 * kBatch);
   Buffer<uint64_t> iteration(device, 1);
-  const ShardsOnDevice there(data);
+  const ShardsOnDevice device_data(data);
   std::vector<int32_t> numbers(12);
   std::iota(numbers.begin(), numbers.end(), 0);
   const Buffer<int32_t> identity = on_device(numbers);
@@ -360,10 +360,10 @@ TEST(Gather, ShowsEverySampleOncePerEpoch) {
                             .channels = 1,
                             .height = 1,
                             .width = 1,
-                            .images = there.images.data(),
+                            .images = device_data.images.data(),
                             .labels = identity.data(),
-                            .indices = there.indices.data(),
-                            .begin = there.begin.data(),
+                            .indices = device_data.indices.data(),
+                            .begin = device_data.begin.data(),
                             .key = {.seed = 1, .iteration = iteration.data()},
                             .x = {x.data(), kBatch},
                             .y = {y.data(), kBatch}});
@@ -384,7 +384,7 @@ TEST(Gather, ShowsEverySampleOncePerEpoch) {
   }
 }
 
-TEST(Gather, NamesAWorkerWithoutSamples) {
+TEST(Gather, RejectsAnEmptyShard) {
   const ShardsOnDevice data(Shards(1, 1, 1));
   const Buffer<int64_t> begin = on_device<int64_t>({0, 0});
   const auto device = test_device(1);

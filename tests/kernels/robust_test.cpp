@@ -1,4 +1,4 @@
-// Compression and robust aggregation against double precision and by hand.
+// Tests compression and Byzantine-robust aggregation against double precision and hand calculations.
 #include <gtest/gtest.h>
 
 #include <algorithm>
@@ -16,7 +16,7 @@ using namespace guarded;
 using Codec = ops::Compress::Codec;
 using Rule = ops::RobustMix::Rule;
 
-double to_bf16(double x) {  // nearest with 8 bits of mantissa, ties to even
+double to_bf16(double x) {  // 8 significant bits, ties to even
   if (x == 0) return 0;
   const int exponent = std::max(std::ilogb(x), -126) - 7;
   return std::ldexp(std::nearbyint(std::ldexp(x, -exponent)), exponent);
@@ -40,9 +40,9 @@ std::vector<double> decoded(Codec codec, std::vector<double> row, int64_t keep) 
   return row;
 }
 
-TEST(Compress, ByChanceLosesNothingOnAverage) {
+TEST(Compress, StochasticRoundingIsUnbiased) {
   constexpr int64_t kCount = 40'000;
-  constexpr float kValue = 1.001f, kAbove = 1.0078125f;  // of bfloat16, after 1
+  constexpr float kValue = 1.001f, kAbove = 1.0078125f;  // the next bfloat16 after 1
   const auto device = test_device(2);
   Buffer<float> x(device, 2 * kCount);
   x.set(std::vector<float>(2 * kCount, kValue));
@@ -55,15 +55,16 @@ TEST(Compress, ByChanceLosesNothingOnAverage) {
                               .key = {.seed = 3, .draw = draw},
                               .first = first});
   };
-  send(1, 2, 13, 0), send(1, 2, kCount - 13, 13);  // in pieces
+  send(1, 2, 13, 0);  // in two parts
+  send(1, 2, kCount - 13, 13);
   const std::vector<float> sent = x.host();
   EXPECT_TRUE(std::equal(sent.begin(), sent.begin() + kCount, sent.begin() + kCount)) << "the same for all";
   const auto above = std::count(sent.begin(), sent.begin() + kCount, kAbove);
   EXPECT_EQ(above + std::count(sent.begin(), sent.begin() + kCount, 1.f), kCount);
-  const double share = (kValue - 1.) / (kAbove - 1.);
-  EXPECT_NEAR(static_cast<double>(above) / kCount, share, 5 * std::sqrt(share / kCount));
+  const double probability = (kValue - 1.) / (kAbove - 1.);
+  EXPECT_NEAR(static_cast<double>(above) / kCount, probability, 5 * std::sqrt(probability / kCount));
   send(2, 2, kCount, 0);
-  EXPECT_EQ(x.host(), sent) << "what arrives is sent without a loss";
+  EXPECT_EQ(x.host(), sent) << "rounding is idempotent";
 }
 
 TEST(Compress, EqualsDoublePrecision) {
@@ -83,7 +84,7 @@ TEST(Compress, EqualsDoublePrecision) {
     std::vector<guarded::Operand> operands{make.uniform(row.rows * row.cols)};
     if (row.feedback) {
       operands.push_back(make.uniform(row.rows * row.cols));
-      operands.back().scale = 1;  // what was lost is a small difference of larger numbers
+      operands.back().scale = 1;  // the residual is a small difference of larger numbers
     }
     run_check({.name = row.name,
                .replicas = row.R,
@@ -118,33 +119,34 @@ TEST(Compress, EqualsDoublePrecision) {
   }
 }
 
-TEST(Compress, AMessageBringsTheBitsOfSend) {
+TEST(Compress, PackedMessageEqualsRoundTrip) {
   const auto device = test_device();
   constexpr int64_t kRows = 6, kCols = 37;
   std::vector<float> x(kRows * kCols);
   for (size_t i = 0; i < x.size(); ++i)
     x[i] = std::ldexp(std::sin(static_cast<float>(i) * 1.7f), static_cast<int>(i % 9) - 4);
   for (size_t i = 0; i < kCols; ++i) {
-    x[kCols + i] = i % 2 ? 0.f : -0.f;                                        // nothing at all
-    x[2 * kCols + i] = (i % 2 ? 1e-42f : -1e-42f) * static_cast<float>(i);    // less than any step
+    x[kCols + i] = i % 2 ? 0.f : -0.f;                                        // all zeros
+    x[2 * kCols + i] = (i % 2 ? 1e-42f : -1e-42f) * static_cast<float>(i);    // denormals
     x[3 * kCols + i] = i % 3 ? 0.5f : -0.5f;                                  // equal magnitudes
-    x[4 * kCols + i] = (static_cast<float>(i) - 18.f) * 0.5f / 127.f * 18.f;  // halves of steps
+    x[4 * kCols + i] = (static_cast<float>(i) - 18.f) * 0.5f / 127.f * 18.f;  // rounding ties
   }
   x[5 * kCols] = 3e38f;
   using Kind = Compression::Kind;
   for (const Kind kind : {Kind::kNone, Kind::kBf16, Kind::kInt8, Kind::kTopK}) {
     SCOPED_TRACE(static_cast<int>(kind));
-    const Compression how{kind, 0.2};
+    const Compression compression{kind, 0.2};
     TensorBuffer buffer(device, 2, kRows / 2, {1, 1, kCols});
     device->upload(buffer.view().data, x.data(), x.size() * sizeof(float));
-    how.send(*device, buffer.view());
+    compression.round_trip(*device, buffer.view());
     std::vector<float> sent(x.size()), arrived(x.size(), -1.f);
     device->download(sent.data(), buffer.view().data, sent.size() * sizeof(float));
-    const std::vector<std::byte> message = how.pack(x.data(), kRows, kCols);
-    EXPECT_EQ(std::ssize(message), how.bytes(kRows, kCols));
-    how.unpack(message, kRows, kCols, arrived.data());
-    std::vector<float> again(x.size());  // of what has been through send()
-    how.unpack(how.pack(sent.data(), kRows, kCols, Compression::Values::kSent), kRows, kCols, again.data());
+    const std::vector<std::byte> message = compression.pack(x.data(), kRows, kCols);
+    EXPECT_EQ(std::ssize(message), compression.bytes(kRows, kCols));
+    compression.unpack(message, kRows, kCols, arrived.data());
+    std::vector<float> again(x.size());  // packed from values that were already compressed
+    compression.unpack(compression.pack(sent.data(), kRows, kCols, Compression::Values::kRoundTripped), kRows, kCols,
+                       again.data());
     EXPECT_EQ(again, sent);
     for (size_t i = 0; i < x.size(); ++i)
       ASSERT_EQ(std::bit_cast<uint32_t>(arrived[i]), std::bit_cast<uint32_t>(sent[i])) << i << " of " << x[i];
@@ -207,15 +209,15 @@ TEST(RobustMix, EqualsDoublePrecision) {
                      [&](Values& v, int64_t) {
                        for (size_t i = 0; i < lists.size(); ++i)
                          for (int64_t e = 0; e < count && !lists[i].empty(); ++e) {
-                           std::vector<double> said;
-                           for (int64_t column : lists[i]) said.push_back(v[0][column * count + e]);
-                           std::sort(said.begin(), said.end());
-                           const auto n = std::ssize(said);
+                           std::vector<double> inputs;
+                           for (int64_t column : lists[i]) inputs.push_back(v[0][column * count + e]);
+                           std::sort(inputs.begin(), inputs.end());
+                           const auto n = std::ssize(inputs);
                            const auto max = (n - 1) / 2;
                            const auto drop =
                                row.rule == Rule::kMedian ? max : std::min<std::ptrdiff_t>(row.tolerate, max);
                            double sum = 0;
-                           for (auto k = drop; k < n - drop; ++k) sum += said[k];
+                           for (auto k = drop; k < n - drop; ++k) sum += inputs[k];
                            v[1][i * static_cast<size_t>(count) + static_cast<size_t>(e)] =
                                0.5 * static_cast<double>(n) * sum / static_cast<double>(n - 2 * drop);
                          }
@@ -224,14 +226,14 @@ TEST(RobustMix, EqualsDoublePrecision) {
     }
 }
 
-/// Five honest vectors near (1, 1, 1) and one or two liars.
-std::vector<float> merged(Rule rule, int64_t tolerate, const std::vector<std::vector<float>>& said) {
+/// Returns the robust average of `inputs`, with equal weights.
+std::vector<float> merged(Rule rule, int64_t tolerate, const std::vector<std::vector<float>>& inputs) {
   const auto device = test_device();
-  const auto count = std::ssize(said[0]);
-  Buffer<float> in(device, count * std::ssize(said)), out(device, count);
+  const auto count = std::ssize(inputs[0]);
+  Buffer<float> in(device, count * std::ssize(inputs)), out(device, count);
   std::vector<float> host;
   std::vector<int64_t> all;
-  for (const auto& vector : said) {
+  for (const auto& vector : inputs) {
     all.push_back(std::ssize(all));
     host.insert(host.end(), vector.begin(), vector.end());
   }
@@ -240,24 +242,24 @@ std::vector<float> merged(Rule rule, int64_t tolerate, const std::vector<std::ve
                              count,
                              {in.data(), count},
                              {out.data(), count},
-                             rows_of({all}, 1.f / static_cast<float>(said.size())),
+                             rows_of({all}, 1.f / static_cast<float>(inputs.size())),
                              tolerate});
   return out.host();
 }
 
 TEST(RobustMix, KrumPicksTheRightOne) {
   // The third is nearest to its three nearest others; the last two lie together, far away.
-  const std::vector<std::vector<float>> said{{1.2f, 1.f, 1.f}, {1.f, 1.1f, 1.f},  {1.f, 1.f, 1.01f}, {0.9f, 1.f, 1.f},
-                                             {1.f, 0.8f, 1.f}, {-9.f, -9.f, 9.f}, {-9.f, -9.f, 9.f}};
-  const std::vector<float> chosen = merged(Rule::kKrum, 2, said);
-  for (size_t i = 0; i < 3; ++i) EXPECT_NEAR(chosen[i], said[2][i], 1e-6);
+  const std::vector<std::vector<float>> inputs{{1.2f, 1.f, 1.f}, {1.f, 1.1f, 1.f},  {1.f, 1.f, 1.01f}, {0.9f, 1.f, 1.f},
+                                               {1.f, 0.8f, 1.f}, {-9.f, -9.f, 9.f}, {-9.f, -9.f, 9.f}};
+  const std::vector<float> chosen = merged(Rule::kKrum, 2, inputs);
+  for (size_t i = 0; i < 3; ++i) EXPECT_NEAR(chosen[i], inputs[2][i], 1e-6);
 }
 
-TEST(RobustMix, LiarsCannotHideBehindNan) {
+TEST(RobustMix, ToleratesByzantineNan) {
   constexpr float kNan = std::numeric_limits<float>::quiet_NaN();
-  const std::vector<std::vector<float>> said{{1, 2}, {1, 2}, {1, 2}, {1, 2}, {kNan, kNan}};
+  const std::vector<std::vector<float>> inputs{{1, 2}, {1, 2}, {1, 2}, {1, 2}, {kNan, kNan}};
   for (const auto rule : {Rule::kMedian, Rule::kTrimmedMean, Rule::kKrum}) {
-    const std::vector<float> found = merged(rule, 1, said);
+    const std::vector<float> found = merged(rule, 1, inputs);
     EXPECT_FLOAT_EQ(found[0], 1) << static_cast<int>(rule);
     EXPECT_FLOAT_EQ(found[1], 2) << static_cast<int>(rule);
   }

@@ -1,12 +1,14 @@
 #pragma once
 
+// The shape of a convolution and the scratch slots that the GEMM and convolution kernels share.
+
 #include <compare>
 
 #include "kernels/ops.h"
 
 namespace agon::cpu {
 
-/// One convolution of one replica, or of a part of it, without groups.
+/// Describes one replica's ungrouped convolution, or a chunk of it. The fields are those of ops::Convolution.
 struct ConvShape {
   ops::Convolution::Direction direction;
   int64_t batch, height, width, in_channels, out_height, out_width, out_channels;
@@ -16,16 +18,20 @@ struct ConvShape {
   Precision precision;
   auto operator<=>(const ConvShape&) const = default;
 
+  /// Returns the shape of an operation, ignoring its groups.
   static ConvShape of(const ops::Convolution& op) {
     return {op.direction, op.batch,        op.height, op.width,  op.in_channels, op.out_height,
             op.out_width, op.out_channels, op.kernel, op.stride, op.pad,         op.precision};
   }
+  /// Returns the number of elements of x.
   int64_t x_count() const { return batch * height * width * in_channels; }
+  /// Returns the number of elements of w.
   int64_t w_count() const { return kernel.area() * in_channels * out_channels; }
+  /// Returns the number of elements of y.
   int64_t y_count() const { return batch * out_height * out_width * out_channels; }
 };
 
-/// Scratch slots of the matrix operations; a piece uses several at once.
+/// Names the slots for scratch() that GEMMs and convolutions use, several at a time.
 enum MatrixScratch {
   kScratchA,
   kScratchB,
@@ -35,7 +41,7 @@ enum MatrixScratch {
   kScratchF,
   kScratchG,
   kScratchPad,
-  kScratchTurned,
+  kScratchFlipped,
   kGroupX,
   kGroupW,
   kGroupY

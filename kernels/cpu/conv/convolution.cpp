@@ -1,4 +1,4 @@
-// Convolutions: which code computes a shape, and how a single network's is shared between threads.
+// Convolution dispatch: selects the kernel for a shape and partitions the work for intra-op parallelism.
 #include "kernels/common/input_checks.h"
 #include "kernels/cpu/conv/dnnl_conv.h"
 #include "kernels/cpu/conv/im2col.h"
@@ -10,9 +10,8 @@ namespace {
 
 using Direction = ops::Convolution::Direction;
 
-/// How a single network's convolution is cut into pieces: by samples, or by columns of the result (output channels,
-/// for the input gradient input channels). It follows from the shape alone.
-struct Cut {
+/// Splits a convolution into chunks of samples or of output columns (see Columns). Depends only on the shape.
+struct Partition {
   bool by_columns = false;
   int64_t size = 0, step = 1;  // samples, or vectors of columns
   int64_t chunks() const { return (size + step - 1) / step; }
@@ -20,16 +19,16 @@ struct Cut {
   int64_t end(int64_t chunk) const { return std::min(size, begin(chunk) + step); }
 };
 
-Cut cut(const ConvShape& s, bool split) {
+Partition make_partition(const ConvShape& s, bool split) {
   const int64_t vectors = all_columns(s).end;
   const bool weight_grad = s.direction == Direction::kWeightGrad;
-  // Pieces of samples would each pack all weights, pieces of columns each read the whole image.
+  // Chunks of samples each pack all weights, whereas chunks of columns each read the whole input.
   const bool by_columns = weight_grad || (has_tiles() && vectors >= 4 && s.w_count() > s.x_count() + s.y_count());
   const int64_t size = by_columns ? vectors : s.batch;
   if (!split) return {by_columns, size, size};
   constexpr int64_t kMaxChunks = 8;
   if (by_columns) {
-    const int64_t narrowest = size >= 4 ? 2 : 1;  // narrow pieces are slower ones
+    const int64_t narrowest = size >= 4 ? 2 : 1;  // narrow chunks are less efficient
     return {true, size, std::max(narrowest, (size + kMaxChunks - 1) / kMaxChunks)};
   }
   int64_t chunks = kMaxChunks;
@@ -37,26 +36,27 @@ Cut cut(const ConvShape& s, bool split) {
   return {false, size, (size + chunks - 1) / chunks};
 }
 
-/// One shape's convolution, by the code that suits it.
+/// Runs one shape with the tiled kernels, oneDNN or im2col, in this order of preference.
 struct Plan {
   ConvShape shape;
-  std::shared_ptr<const DnnlConv> dnnl;  // where there are no tiles
+  std::shared_ptr<const DnnlConv> dnnl;  // only in builds without tiled kernels
 
   explicit Plan(const ConvShape& s) : shape(s), dnnl(has_tiles() ? nullptr : DnnlConv::get(s)) {}
-  void run(Columns columns, float* x, float* w, float* y, const Finish& finish = {}) const {
-    if (has_tiles()) return tile_convolution(shape, columns, x, w, y, finish);
+  void run(Columns columns, float* x, float* w, float* y, const ReplicaEpilogue& epilogue = {}) const {
+    if (has_tiles()) return tile_convolution(shape, columns, x, w, y, epilogue);
     if (dnnl)
       dnnl->run(x, w, y);
     else
       im2col_convolution(shape, x, w, y);
     if (shape.direction == Direction::kForward)
-      finish.rows(y, shape.batch * shape.out_height * shape.out_width, shape.out_channels);
+      epilogue.rows(y, shape.batch * shape.out_height * shape.out_width, shape.out_channels);
     if (shape.direction == Direction::kInputGrad)
-      finish.rows(x, shape.batch * shape.height * shape.width, shape.in_channels);
+      epilogue.rows(x, shape.batch * shape.height * shape.width, shape.in_channels);
   }
 };
 
-/// The weight gradient of output channels [begin, begin + recipe.shape.out_channels) out of `channels`, without tiles.
+/// Computes the weight gradient of output channels [begin, begin + plan.shape.out_channels) out of `channels`, in
+/// builds without tiled kernels.
 void run_slice(const Plan& plan, int64_t channels, int64_t begin, float* x, float* w, float* y) {
   const ConvShape& s = plan.shape;
   const int64_t pixels = s.batch * s.out_height * s.out_width, taps = s.kernel.area() * s.in_channels;
@@ -69,32 +69,33 @@ void run_slice(const Plan& plan, int64_t channels, int64_t begin, float* x, floa
     std::copy_n(w_slice + i * s.out_channels, s.out_channels, w + i * channels + begin);
 }
 
-/// The channels of one group, `count` numbers out of rows of `channels`, in memory of their own.
+/// Holds a contiguous copy of one group's channels: `count` elements taken from rows of `channels` elements.
 struct GroupPart {
   float* const whole;
-  const int64_t count, channels, own_channels;
-  float* const own;
+  const int64_t count, channels, group_channels;
+  float* const packed;
 
-  GroupPart(int slot, float* operand, int64_t count, int64_t channels, int64_t own_channels, int64_t group)
-      : whole(operand + group * own_channels),
+  GroupPart(int slot, float* operand, int64_t count, int64_t channels, int64_t group_channels, int64_t group)
+      : whole(operand + group * group_channels),
         count(count),
         channels(channels),
-        own_channels(own_channels),
-        own(scratch(slot, count)) {}
+        group_channels(group_channels),
+        packed(scratch(slot, count)) {}
   void read() const {
-    for (int64_t i = 0; i < count / own_channels; ++i)
-      std::copy_n(whole + i * channels, own_channels, own + i * own_channels);
+    for (int64_t i = 0; i < count / group_channels; ++i)
+      std::copy_n(whole + i * channels, group_channels, packed + i * group_channels);
   }
   void write() const {
-    for (int64_t i = 0; i < count / own_channels; ++i)
-      std::copy_n(own + i * own_channels, own_channels, whole + i * channels);
+    for (int64_t i = 0; i < count / group_channels; ++i)
+      std::copy_n(packed + i * group_channels, group_channels, whole + i * channels);
   }
 };
 
-/// Each group is a convolution by itself.
+/// Queues a grouped convolution as one independent convolution per group.
 void enqueue_groups(Stream& stream, const ops::Convolution& op) {
   ConvShape s = ConvShape::of(op);
-  s.in_channels /= op.groups, s.out_channels /= op.groups;
+  s.in_channels /= op.groups;
+  s.out_channels /= op.groups;
   const Plan plan(s);
   const auto convolve = [=](int64_t r, int64_t group) {
     const GroupPart x(kGroupX, op.x.at(r), s.x_count(), op.in_channels, s.in_channels, group),
@@ -104,8 +105,8 @@ void enqueue_groups(Stream& stream, const ops::Convolution& op) {
     for (const GroupPart* part : {&x, &w, &y})
       if (part != &result) part->read();
     Epilogue epilogue = op.epilogue;
-    if (epilogue.bias) epilogue.bias.data += group * result.own_channels;
-    plan.run(all_columns(s), x.own, w.own, y.own, Finish(epilogue, r));
+    if (epilogue.bias) epilogue.bias.data += group * result.group_channels;
+    plan.run(all_columns(s), x.packed, w.packed, y.packed, ReplicaEpilogue(epilogue, r));
     result.write();
   };
   each_item(stream, op.replicas, op.groups, op.split, convolve);
@@ -114,10 +115,10 @@ void enqueue_groups(Stream& stream, const ops::Convolution& op) {
 }  // namespace
 
 void enqueue(Stream& stream, const ops::Convolution& op) {
-  check_map_size(op);
+  check_output_size(op);
   if (op.groups > 1) return enqueue_groups(stream, op);
   const ConvShape whole = ConvShape::of(op);
-  const Cut pieces = cut(whole, op.split);
+  const Partition pieces = make_partition(whole, op.split);
   const bool tiles = has_tiles(), whole_shape = tiles && pieces.by_columns;
   const auto part = [&](int64_t chunk) {
     ConvShape s = whole;
@@ -127,19 +128,19 @@ void enqueue(Stream& stream, const ops::Convolution& op) {
       s.out_channels = std::min(s.out_channels, pieces.end(chunk) * 16) - pieces.begin(chunk) * 16;
     return s;
   };
-  // All pieces but the last have the same shape.
+  // All chunks but the last have the same shape.
   const Plan first(part(0)), last(part(pieces.chunks() - 1));
 
   stream.add({op.replicas, pieces.chunks(), false, [=](int64_t r, int64_t chunk) {
                 const Plan& plan = chunk == pieces.chunks() - 1 ? last : first;
                 float *const x = op.x.at(r), *const w = op.w.at(r), *const y = op.y.at(r);
                 const int64_t begin = pieces.begin(chunk);
-                const Finish finish(op.epilogue, r);
+                const ReplicaEpilogue epilogue(op.epilogue, r);
                 if (whole_shape)
-                  plan.run({begin, pieces.end(chunk)}, x, w, y, finish);
+                  plan.run({begin, pieces.end(chunk)}, x, w, y, epilogue);
                 else if (!pieces.by_columns)
                   plan.run(all_columns(plan.shape), x + begin * (whole.x_count() / whole.batch), w,
-                           y + begin * (whole.y_count() / whole.batch), finish);
+                           y + begin * (whole.y_count() / whole.batch), epilogue);
                 else if (pieces.chunks() == 1)
                   plan.run(all_columns(plan.shape), x, w, y);
                 else

@@ -1,4 +1,4 @@
-// Convolutions by oneDNN's direct kernels.
+// Convolutions with oneDNN's direct kernels, for processors without AVX2 and as the benchmarks' baseline.
 #include "kernels/cpu/conv/dnnl_conv.h"
 
 #include <omp.h>
@@ -16,7 +16,7 @@ using Direction = ops::Convolution::Direction;
 
 namespace {
 
-/// oneDNN's names of x, w and y.
+/// Holds oneDNN's argument ids for x, w and y.
 struct Arguments {
   int image, weights, map;
 };
@@ -63,7 +63,7 @@ DnnlConv::DnnlConv(const ConvShape& s) : shape_(s) {
   primitive_attr attributes;
   attributes.set_scratchpad_mode(scratchpad_mode::user);
 
-  const bool is_forward = s.direction == Direction::kForward;  // otherwise a hint, of operands' types alone
+  const bool is_forward = s.direction == Direction::kForward;  // otherwise `forward` is only a hint
   const auto forward = dnnl_describe<convolution_forward>(
       attributes, prop_kind::forward_training, kDirect, is_forward ? x : image(operand),
       is_forward ? w : weights(operand), is_forward ? y : map(operand), strides, pads, pads);
@@ -86,7 +86,8 @@ DnnlConv::DnnlConv(const ConvShape& s) : shape_(s) {
     keep(desc, desc.diff_weights_desc());
     primitive_ = convolution_backward_weights(desc);
   }
-  x_ = x, y_ = y;
+  x_ = x;
+  y_ = y;
   plain_ = memory::desc({s.out_channels, s.in_channels, s.kernel.height, s.kernel.width}, kF32, tag::hwio);
   const memory plain(plain_, dnnl_engine(), nullptr), packed(w_, dnnl_engine(), nullptr);
   if (s.direction == Direction::kWeightGrad)

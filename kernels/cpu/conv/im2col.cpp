@@ -1,4 +1,4 @@
-// Convolution as a matrix product: for shapes that have no code of their own, and for images of few channels.
+// Convolution as im2col followed by a GEMM, the fallback for shapes without an optimized kernel.
 #include "kernels/cpu/conv/im2col.h"
 
 #include <algorithm>
@@ -9,8 +9,8 @@
 namespace agon::cpu {
 namespace {
 
-/// Calls visit(patch row, offset within it, x offset) for each run of Cin elements of one sample's patches;
-/// x offset is -1 where the patch hangs over the edge.
+/// Calls visit(patch offset, x offset) for each run of Cin elements in one sample's patches. The x offset is -1 in the
+/// padding.
 template <class Visit>
 void each_tap(const ConvShape& s, Visit visit) {
   const int64_t cols = s.kernel.area() * s.in_channels;
@@ -25,7 +25,7 @@ void each_tap(const ConvShape& s, Visit visit) {
         }
 }
 
-void unfold(const ConvShape& s, const float* x, float* patches) {
+void im2col(const ConvShape& s, const float* x, float* patches) {
   each_tap(s, [&](int64_t to, int64_t from) {
     if (from < 0)
       std::fill_n(patches + to, s.in_channels, 0.f);
@@ -34,8 +34,8 @@ void unfold(const ConvShape& s, const float* x, float* patches) {
   });
 }
 
-/// The transpose of unfold: each pixel receives the sum over the patches that it is part of.
-void fold(const ConvShape& s, const float* patches, float* x) {
+/// Computes the transpose of im2col: each pixel receives the sum over the patches that contain it.
+void col2im(const ConvShape& s, const float* patches, float* x) {
   std::fill_n(x, s.height * s.width * s.in_channels, 0.f);
   each_tap(s, [&](int64_t from, int64_t to) {
     if (to < 0) return;
@@ -43,13 +43,13 @@ void fold(const ConvShape& s, const float* patches, float* x) {
   });
 }
 
-/// c [m, n] = op(a) op(b) (+ c), op(a) [m, k], op(b) [k, n].
+/// Computes c [m, n] = op(a) op(b) + beta c, with op(a) [m, k] and op(b) [k, n].
 void multiply(char transpose_a, char transpose_b, int64_t m, int64_t n, int64_t k, const float* a, const float* b,
               float* c, float beta = 0.f) {
   const dnnl_status_t status = dnnl_sgemm(transpose_a, transpose_b, m, n, k, 1.f, a, transpose_a == 'T' ? m : k, b,
                                           transpose_b == 'T' ? k : n, beta, c, n);
   if (status != dnnl_success)
-    fail(ErrorCode::kRun, "oneDNN could not multiply a {} x {} matrix by a {} x {} matrix", m, k, k, n);
+    fail(ErrorCode::kRun, "oneDNN sgemm failed for a [{}, {}] x [{}, {}] matrix product", m, k, k, n);
 }
 
 float* operand(const ConvShape& s, int slot, float* from, int64_t count) {
@@ -65,7 +65,7 @@ void im2col_convolution(const ConvShape& s, float* x, float* w, float* y) {
   using Direction = ops::Convolution::Direction;
   const int64_t cols = s.kernel.area() * s.in_channels, pixels = s.out_height * s.out_width;
   const int64_t x_size = s.height * s.width * s.in_channels, y_size = pixels * s.out_channels;
-  // As many samples at a time as keep the patches within a core's cache.
+  // Processes as many samples at a time as keep the patches in cache.
   constexpr int64_t kPatchFloats = 1 << 17;
   const int64_t max = std::clamp(kPatchFloats / (pixels * cols), int64_t{1}, s.batch);
   float* const patches = scratch(kScratchD, max * pixels * cols);
@@ -78,10 +78,10 @@ void im2col_convolution(const ConvShape& s, float* x, float* w, float* y) {
     float *const xs = x + begin * x_size, *const ys = y + begin * y_size;
     if (s.direction == Direction::kInputGrad) {
       multiply('N', 'T', rows, cols, s.out_channels, ys, w, patches);
-      for (int64_t b = 0; b < samples; ++b) fold(s, patches + b * pixels * cols, xs + b * x_size);
+      for (int64_t b = 0; b < samples; ++b) col2im(s, patches + b * pixels * cols, xs + b * x_size);
       continue;
     }
-    for (int64_t b = 0; b < samples; ++b) unfold(s, xs + b * x_size, patches + b * pixels * cols);
+    for (int64_t b = 0; b < samples; ++b) im2col(s, xs + b * x_size, patches + b * pixels * cols);
     if (s.direction == Direction::kForward)
       multiply('N', 'N', rows, s.out_channels, cols, patches, w, ys);
     else

@@ -1,23 +1,27 @@
 #pragma once
 
+// Direct convolutions with register-tiled microkernels.
+
 #include "kernels/cpu/conv/conv_shape.h"
 #include "kernels/cpu/epilogue.h"
 
 namespace agon::cpu {
 
-/// Whether this build has tiles: for a processor with AVX-512 or AVX2.
+/// Returns true if this build has the tiled kernels, which need AVX2 or AVX-512.
 bool has_tiles();
 
-/// A range of the columns of the result, in vectors of 16: output channels of the forward pass and the weight gradient,
-/// input channels of the input gradient, and of a weight gradient with few output channels.
+/// Selects a range of output columns, in units of 16. Columns are output channels, except for the input gradient and
+/// for a weight gradient with few output channels, where they are input channels.
 struct Columns {
-  int64_t begin = 0, end = 0;
+  int64_t begin = 0;  ///< first unit
+  int64_t end = 0;    ///< one past the last unit
 };
-/// All columns of a shape's result.
+/// Returns the range of all output columns.
 Columns all_columns(const ConvShape& shape);
 
-/// The convolution by register tiles, straight from and to the arena's layouts.
-///   x [B, H, W, Cin], w [K, K, Cin, Cout], y [B, H', W', Cout]; the direction says which one is overwritten.
-void tile_convolution(const ConvShape& shape, Columns columns, float* x, float* w, float* y, const Finish& finish = {});
+/// Computes a convolution directly in the arena's layouts; the direction selects which operand is overwritten.
+///   x [B, H, W, Cin], w [Kh, Kw, Cin, Cout], y [B, H', W', Cout]
+void tile_convolution(const ConvShape& shape, Columns columns, float* x, float* w, float* y,
+                      const ReplicaEpilogue& epilogue = {});
 
 }  // namespace agon::cpu

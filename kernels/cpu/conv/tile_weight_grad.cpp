@@ -1,4 +1,4 @@
-// The weight gradient of convolutions: sums of outer products, in register tiles.
+// The weight gradient of convolutions as register-tiled sums of outer products.
 #include <algorithm>
 #include <optional>
 #include <vector>
@@ -12,15 +12,16 @@
 namespace agon::cpu {
 namespace {
 
-/// Rows m .. end-1 of a [rows, kVector N] block of the weight gradient, in tiles of M, then of fewer.
+/// Covers rows m .. end - 1 of a [rows, N kVector] block of the weight gradient with tiles of M rows, then smaller
+/// ones.
 template <class T, int M, int N, class Tile>
 void outer_rows(int64_t m, int64_t end, const Tile& tile) {
   for (; m + M <= end; m += M) tile.template operator()<T, M, N>(m);
   if constexpr (M > 1) outer_rows<T, M / 2, N>(m, end, tile);
 }
 
-/// A panel of y's columns as rows of words [W', H', images, kVector * vectors], two images woven into one in bf16. In
-/// this order the pixels under whose tap the image lies follow each other.
+/// Packs a panel of y's columns as words [W', H', images, width]; for bf16, each word interleaves two images. In this
+/// order, the pixels for which a tap lies inside the image form contiguous runs.
 template <class T>
 void pack_map(const ConvShape& s, const float* y, int64_t first, int64_t width, float* to) {
   const int64_t image = s.out_height * s.out_width * s.out_channels, count = std::min(width, s.out_channels - first);
@@ -32,7 +33,7 @@ void pack_map(const ConvShape& s, const float* y, int64_t first, int64_t width, 
       }
 }
 
-/// The pixels i of a map's axis under whose tap, at i * stride - pad + tap, lies a pixel of the image, not its border.
+/// Holds the range of output pixels i along one axis for which i * stride - pad + tap lies inside the image.
 struct PixelsUnder {
   int64_t begin, end;
   PixelsUnder(int64_t begin, int64_t end) : begin(begin), end(end) {}
@@ -42,26 +43,25 @@ struct PixelsUnder {
   int64_t count() const { return end - begin; }
 };
 
-/// The same sums by the matrix registers, for which both factors' sums run along their rows: of y, a panel
-/// [count, width] as packed, all is transposed; of x, what 32 rows of the result need is brought together. The result
-/// comes out transposed.
-class MatrixOuter {
+/// Computes the sums of outer products on AMX tiles. The packed panel [count, width] of y is transposed once, and x is
+/// packed for 32 rows of the result at a time. The tiles yield the transposed result.
+class AmxOuterProducts {
  public:
-  MatrixOuter(const float* panel, int64_t count, int64_t vectors) : vectors_(vectors) {
+  AmxOuterProducts(const float* panel, int64_t count, int64_t vectors) : vectors_(vectors) {
     const int64_t width = vectors * kVector, steps = amx_words(count) / kAmxSide + 1;
-    pitch_ = (steps + (steps % 2 == 0 ? 1 : 0)) * kAmxSide;  // odd in lines: all sets of the cache
+    pitch_ = (steps + (steps % 2 == 0 ? 1 : 0)) * kAmxSide;  // an odd count of cache lines avoids set conflicts
     map_ = scratch(kScratchE, width * pitch_);
     transpose<float>(panel, count, width, width, map_, pitch_);
     for (int64_t c = 0; c < width; ++c) std::fill(map_ + c * pitch_ + count, map_ + (c + 1) * pitch_, 0.f);
   }
 
-  /// to[m][c] (ld apart) (+)= the sum over t < count of x[windows[t] + m] * y[pixel + t][c], m < rows.
+  /// Computes to[m * ld + c] (+)= sum over t < count of x[windows[t] + m] * y[pixel + t][c], for m < rows.
   void add(const float* x, const int64_t* windows, int64_t pixel, int64_t count, int64_t rows, float* to, int64_t ld,
            bool accumulate, Lanes last) const {
     const int64_t words = amx_words(count), steps = words / kAmxSide;
     float* const some_x = scratch(kScratchF, words * kAmxBlock);
     std::fill(some_x + count * kAmxBlock, some_x + words * kAmxBlock, 0.f);
-    alignas(64) float sums[kAmxBlock * kAmxBlock], turned[kAmxBlock * kAmxBlock];
+    alignas(64) float sums[kAmxBlock * kAmxBlock], transposed[kAmxBlock * kAmxBlock];
     for (int64_t m = 0; m < rows; m += kAmxBlock) {
       const int64_t some = std::min(kAmxBlock, rows - m);
       const Lanes low = lanes(some), high = lanes(std::max<int64_t>(0, some - kVector));
@@ -74,13 +74,13 @@ class MatrixOuter {
         const int maps = v + 1 < vectors_ ? 2 : 1;
         amx_multiply(maps, some > kVector ? 2 : 1, {map_ + v * kVector * pitch_ + pixel, pitch_, kAmxSide},
                      {some_x, kAmxBlock, kAmxSide * kAmxBlock}, steps, sums);
-        transpose<float>(sums, maps * kVector, kAmxBlock, kAmxBlock, turned, kAmxBlock);
+        transpose<float>(sums, maps * kVector, kAmxBlock, kAmxBlock, transposed, kAmxBlock);
         for (int64_t i = 0; i < some; ++i)
           for (int64_t e = 0; e < maps; ++e) {
             float* const target = to + (m + i) * ld + (v + e) * kVector;
-            __builtin_prefetch(target + kAmxBlock * ld, 1);  // what the next block overwrites
+            __builtin_prefetch(target + kAmxBlock * ld, 1);  // the next block's output
             const Lanes in = v + e + 1 < vectors_ ? lanes(kVector) : last;
-            const Vector sum = load(turned + i * kAmxBlock + e * kVector);
+            const Vector sum = load(transposed + i * kAmxBlock + e * kVector);
             store(target, in, accumulate ? plus(load(in, target), sum) : sum);
           }
       }
@@ -97,7 +97,7 @@ class MatrixOuter {
 template <class T>
 void tile_weight_grad(const ConvShape& s, Columns columns, const float* x, float* w, const float* y, bool accumulate) {
   Padding padding = padded_x(s);
-  // A power of two between pixels would make them compete for a few lines of the first-level cache.
+  // A power-of-two pixel stride would cause conflict misses in the L1 cache.
   if (s.in_channels % 64 == 0) padding.pitch += 16;
   const int64_t line = padding.line(), pixels = s.out_height * s.out_width, images = words_for<T>(s.batch);
   const float* source = x;
@@ -106,32 +106,32 @@ void tile_weight_grad(const ConvShape& s, Columns columns, const float* x, float
     pad_pairs<T>(padding, x, to);
     source = to;
   }
-  std::vector<int64_t> windows;  // where in the source the window of each pixel begins, in the panel's order
+  std::vector<int64_t> windows;  // offset of each pixel's window in the source, in panel order
   for (int64_t j = 0; j < s.out_width; ++j)
     for (int64_t i = 0; i < s.out_height; ++i)
       for (int64_t b = 0; b < images; ++b)
         windows.push_back((b * padding.padded_height + i * s.stride) * line + j * s.stride * padding.pitch);
 
-  // Rows of w that follow each other in the source: of one tap, or of the kernel's whole row without gaps.
+  // Rows of w that are contiguous in the source: those of one tap, or of a whole kernel row if there are no gaps.
   const bool gaps = padding.pitch != s.in_channels;
   const int64_t taps = gaps ? s.kernel.width : 1, rows = gaps ? s.in_channels : s.kernel.width * s.in_channels;
   const PixelsUnder all_down{0, s.out_height}, all_across{0, s.out_width};
 
   each_panel(columns, [&](int64_t begin, int64_t vectors) {
-    const int64_t width = vectors * kVector, first = begin * kVector, max = kNearFloats / width;
+    const int64_t width = vectors * kVector, first = begin * kVector, max = kPanelFloats / width;
     float* const panel = scratch(kScratchA, images * pixels * width);
     pack_map<T>(s, y, first, width, panel);
     const Lanes last = last_lanes(s.out_channels, begin, vectors);
-    std::optional<MatrixOuter> matrix;
-    if (kPerWord<T> == 2 && has_amx()) matrix.emplace(panel, images * pixels, vectors);
+    std::optional<AmxOuterProducts> amx;
+    if (kPerWord<T> == 2 && has_amx()) amx.emplace(panel, images * pixels, vectors);
     for (int64_t kh = 0; kh < s.kernel.height; ++kh)
       for (int64_t kw = 0; kw < taps; ++kw) {
         bool more = accumulate;
         const auto add = [&](int64_t pixel, int64_t count) {
           const float* const from = source + kh * line + kw * padding.pitch;
           float* const to = w + (kh * taps + kw) * rows * s.out_channels + first;
-          if (matrix) {
-            matrix->add(from, windows.data() + pixel, pixel, count, rows, to, s.out_channels, more, last);
+          if (amx) {
+            amx->add(from, windows.data() + pixel, pixel, count, rows, to, s.out_channels, more, last);
             more = true;
             return;
           }
@@ -139,19 +139,19 @@ void tile_weight_grad(const ConvShape& s, Columns columns, const float* x, float
             outer_tile<U, M, N>(from + m, windows.data() + pixel, count, panel + pixel * width, to + m * s.out_channels,
                                 s.out_channels, more, last);
           };
-          with_width(vectors, [&]<int N>() { outer_rows<T, kTileSums / N, N>(0, rows, tile); });
+          with_width(vectors, [&]<int N>() { outer_rows<T, kTileAccumulators / N, N>(0, rows, tile); });
           more = true;
         };
         const PixelsUnder down = gaps ? PixelsUnder(kh, s.height, s.stride, s.pad.height, s.out_height) : all_down;
         const PixelsUnder across = gaps ? PixelsUnder(kw, s.width, s.stride, s.pad.width, s.out_width) : all_across;
-        // Column by column of the map; full columns follow each other without a break.
+        // Goes through y column by column; full columns merge into one run.
         const bool full = down.count() == s.out_height;
         const int64_t runs = full ? 1 : across.count();
         const int64_t length = down.count() * images * (full ? across.count() : 1);
         for (int64_t j = across.begin; j < across.begin + runs; ++j)
           for (int64_t t = 0; t < length; t += max)
             add((j * s.out_height + down.begin) * images + t, std::min(max, length - t));
-        if (!more) add(0, 0);  // a tap that meets the border only
+        if (!more) add(0, 0);  // zeroes a tap that only ever meets the padding
       }
   });
 }

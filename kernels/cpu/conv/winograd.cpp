@@ -1,11 +1,11 @@
-// Winograd's convolutions (Lavin & Gray 2016): 4 x 4 pixels of the result at a time, 36 products for each pair of
-// channels instead of 144, if the kernel has 3 x 3 weights.
+// Winograd convolution (Lavin & Gray 2016). F(4 x 4, 3 x 3) computes a 4 x 4 output tile with 36 multiplications per
+// pair of channels instead of 144.
 //
-// Six pixels in a row and the three weights of a kernel's row are taken for polynomials, whose values at six points are
-// multiplied; for images that is done along both axes. Two weights need five pixels and five points.
+// Along each axis, six pixels and three weights are treated as polynomials and multiplied at six interpolation points.
+// Two weights need five pixels and five points.
 //
-// With stride 2, the pixels of every other row and column are an image of their own, which meets every other weight of
-// a row and a column: four convolutions with stride 1, whose sum is the result.
+// Stride 2 uses a polyphase decomposition: the pixels of every other row and column form an image that meets every
+// other weight, which gives a sum of four convolutions with stride 1.
 #include "kernels/cpu/conv/winograd.h"
 
 #include <algorithm>
@@ -23,22 +23,22 @@ namespace {
 
 using Direction = ops::Convolution::Direction;
 
-constexpr int kTile = 4;        // pixels of the result along an axis
-constexpr int64_t kBlock = 32;  // channels whose values are multiplied at a time
+constexpr int kTile = 4;        // output pixels per tile, along each axis
+constexpr int64_t kBlock = 32;  // channels per block of the reduction
 
-#define AGON_UNROLL_ALL _Pragma("GCC unroll 64")  // or arrays of vectors would go through memory
+#define AGON_UNROLL_ALL _Pragma("GCC unroll 64")  // keeps arrays of vectors in registers
 
-Vector times(float factor, Vector v, Vector sum) { return fused(splat(factor), v, sum); }
-Vector times(float factor, Vector v) { return fused(splat(factor), v, zero()); }
+Vector times(float factor, Vector v, Vector sum) { return fmadd(splat(factor), v, sum); }
+Vector times(float factor, Vector v) { return fmadd(splat(factor), v, zero()); }
 
-/// to[0], to[1] = the values at a point and at its negative, from the even and the odd part of a polynomial.
+/// Evaluates a polynomial at `point` and -`point` from its even and odd parts, into to[0] and to[1].
 void put_pair(Vector* to, float point, Vector even, Vector odd) {
   to[0] = times(point, odd, even);
   to[1] = times(-point, odd, even);
 }
 
-/// The points +-near, +-far and infinity, and for three weights also 0. Rounding errors are about twice those of the
-/// plain sum; with the usual 0, +-1, +-2 and infinity they are four times as large.
+/// Defines the 1-D transforms for the interpolation points +-near, +-far, infinity and, for three taps, 0. Rounding
+/// errors are about twice those of direct convolution; the usual points 0, +-1, +-2 and infinity give four times.
 template <int kTaps>
 struct Points {
   static constexpr bool kHasZero = kTaps == 3;
@@ -46,7 +46,7 @@ struct Points {
   static constexpr float kNear = kHasZero ? 0.70710678f : 0.5f, kFar = kHasZero ? 1.41421356f : 1.25f;
   static constexpr float kNear2 = kHasZero ? 0.5f : 0.25f, kFar2 = kHasZero ? 2.f : 1.5625f;  // squares
 
-  /// A row of pixels, for products with Weights.
+  /// Transforms a row of input pixels.
   struct Pixels {
     static constexpr int kFrom = kSide, kTo = kSide;
     static void apply(const Vector* x, Vector* to) {
@@ -59,7 +59,7 @@ struct Points {
       to[4] = outer(x);
     }
   };
-  /// A row of a kernel: its weights, or kTile pixels of the map in the weight gradient.
+  /// Transforms a kernel row: its weights, or kTile pixels of y in the weight gradient.
   template <int kCount>
   struct Weights {
     static constexpr int kFrom = kCount, kTo = kSide;
@@ -82,7 +82,7 @@ struct Points {
       kHasZero ? put_pair(to, kPoint, even, odd) : put_pair(to, kPoint, odd, even);
     }
   };
-  /// From sums of products back to kCount pixels of the result, or weights of the gradient.
+  /// Transforms back to kCount output pixels, or kCount weights of the gradient.
   template <int kCount>
   struct Result {
     static constexpr int kFrom = kSide, kTo = kCount;
@@ -99,7 +99,7 @@ struct Points {
   };
 };
 
-/// Transforms the columns and the rows of from [kFrom][kFrom] to [kTo][kTo].
+/// Applies a 1-D transform to the columns and rows of from [kFrom][kFrom], giving to [kTo][kTo].
 template <class Line>
 void transform(const Vector* from, Vector* to) {
   Vector half[Line::kTo][Line::kFrom];
@@ -112,8 +112,7 @@ void transform(const Vector* from, Vector* to) {
   AGON_UNROLL_ALL for (unsigned r = 0; r < Line::kTo; ++r) Line::apply(half[r], to + r * Line::kTo);
 }
 
-/// Values at kPoints points, in the order in which they are multiplied: [point, row, column], with a gap between points
-/// that keeps them off each other in the cache.
+/// Points to transformed data [point, row, column]. A gap between points avoids cache set conflicts.
 template <int kPoints>
 struct Values {
   float* first;
@@ -135,37 +134,37 @@ struct Values {
   }
 };
 
-/// Images [batch, height, width, channels], which may be every other pixel of larger ones, and their tiles: kTile
-/// pixels apart, the first one at (-top, -left).
+/// Describes strided images [batch, height, width, channels] and their tiles, which are kTile pixels apart and start at
+/// (-top, -left).
 struct Tiles {
   int64_t batch, height, width, channels;
-  int64_t image, row, pixel;  // floats from one to the next
-  int64_t first = 0;          // the float where they begin
+  int64_t image, row, pixel;  // strides, in floats
+  int64_t first = 0;          // offset, in floats
   int64_t top = 0, left = 0, down = 0, across = 0;
-  int64_t full_down = 0, full_across = 0;  // tiles whose last row, and whose last column, belong to the result
+  int64_t full_down = 0, full_across = 0;  // tiles whose last row, or last column, is inside the output
 
   int64_t count() const { return batch * down * across; }
-  /// As many tiles as cover a result of this size.
+  /// Sets the number of tiles to cover an output of this size.
   Tiles& cover(int64_t rows, int64_t columns) {
     down = (rows + kTile - 1) / kTile, across = (columns + kTile - 1) / kTile;
     full_down = rows / kTile, full_across = columns / kTile;
     return *this;
   }
-  /// Returns the number of the first tile of each kind: tiles without their last column, whole ones, those without
-  /// their last row, and those without both. In this order the tiles that need a point follow each other.
+  /// Returns the index of the first tile of each kind: tiles without their last column, whole ones, those without their
+  /// last row, and those without both. In this order, the tiles that need a point are contiguous.
   std::array<int64_t, 4> kinds() const {
     const int64_t tall = batch * full_down * across;
     return {0, tall - batch * full_down * full_across, tall, tall + batch * (down - full_down) * full_across};
   }
-  /// Returns begin and end of the tiles that need a point. The last point along an axis, infinity, reaches only the
-  /// last pixel; the other tiles' sums at this point may hold anything.
+  /// Returns the range of tiles that need a point. The last point along an axis, infinity, affects only the last pixel,
+  /// so the other tiles' sums at this point are left undefined.
   template <int kSide>
   std::pair<int64_t, int64_t> needing(int point) const {
     const bool last_row = point / kSide == kSide - 1, last_column = point % kSide == kSide - 1;
     return {last_column ? kinds()[1] : 0, last_row ? kinds()[2] : last_column ? kinds()[3] : count()};
   }
-  /// Calls visit(tile, the float where it begins, rows and columns [low, high) of its `size` that lie within the
-  /// image).
+  /// Calls visit(tile, offset, top, bottom, left, right) for each tile of side `size`, with the bounds of its part that
+  /// lies inside the image.
   template <class Visit>
   void each(int64_t size, const Visit& visit) const {
     const auto low = [](int64_t at) { return std::max<int64_t>(0, -at); };
@@ -202,12 +201,12 @@ struct Tiles {
   }
 };
 
-/// Images that a kernel of kTaps x kTaps is applied to with stride 1.
+/// Describes one phase of the input, to which a kTaps x kTaps kernel is applied with stride 1.
 template <int kTaps>
 struct Source {
   static constexpr int64_t kNone = -1;
   Tiles tiles;
-  std::array<int64_t, kTaps * kTaps> taps;  // the float where each one's weights begin; kNone: it is zero
+  std::array<int64_t, kTaps * kTaps> taps;  // offset of each tap's weights, or kNone for zeros
 };
 
 Tiles whole_images(int64_t batch, int64_t height, int64_t width, int64_t channels) {
@@ -215,7 +214,7 @@ Tiles whole_images(int64_t batch, int64_t height, int64_t width, int64_t channel
 }
 Tiles map_of(const ConvShape& s) { return whole_images(s.batch, s.out_height, s.out_width, s.out_channels); }
 
-/// The images that a convolution reads with stride 1: x, or what every other row and column of it makes.
+/// Returns the stride^2 phases of the input x.
 template <int kTaps>
 std::vector<Source<kTaps>> sources_of(const ConvShape& s) {
   const Tiles x = whole_images(s.batch, s.height, s.width, s.in_channels);
@@ -224,10 +223,13 @@ std::vector<Source<kTaps>> sources_of(const ConvShape& s) {
     for (int64_t j = 0; j < s.stride; ++j) {
       Source<kTaps> source{x, {}};
       Tiles& tiles = source.tiles;
-      tiles.height = (s.height - i + s.stride - 1) / s.stride, tiles.width = (s.width - j + s.stride - 1) / s.stride;
-      tiles.row *= s.stride, tiles.pixel *= s.stride;
+      tiles.height = (s.height - i + s.stride - 1) / s.stride;
+      tiles.width = (s.width - j + s.stride - 1) / s.stride;
+      tiles.row *= s.stride;
+      tiles.pixel *= s.stride;
       tiles.first = i * x.row + j * x.pixel;
-      tiles.top = (i + s.pad.height) / s.stride, tiles.left = (j + s.pad.width) / s.stride;
+      tiles.top = (i + s.pad.height) / s.stride;
+      tiles.left = (j + s.pad.width) / s.stride;
       for (int64_t tap = 0; tap < kTaps * kTaps; ++tap) {
         const int64_t u = tap / kTaps * s.stride + (i + s.pad.height) % s.stride;
         const int64_t v = tap % kTaps * s.stride + (j + s.pad.width) % s.stride;
@@ -239,7 +241,7 @@ std::vector<Source<kTaps>> sources_of(const ConvShape& s) {
   return list;
 }
 
-/// The values of all sources, block by block of their channels.
+/// Holds the transformed tiles of all sources, in blocks of kBlock channels.
 template <int kTaps>
 class SourceValues {
   using P = Points<kTaps>;
@@ -254,7 +256,7 @@ class SourceValues {
             block(static_cast<int64_t>(i) * blocks + c / kBlock).put(t, c % kBlock, values);
           });
   }
-  /// A row for each tile.
+  /// Returns one block of channels, with a row per tile.
   Values<P::kCount> block(int64_t number) const {
     const Values<P::kCount> one(first_, tiles_, kBlock);
     return {first_ + number * one.count(), tiles_, kBlock};
@@ -265,11 +267,11 @@ class SourceValues {
   float* first_ = nullptr;
 };
 
-/// A panel of the columns of all sources' weights, and a block of its rows: [tap, row, column]. In the input gradient
-/// the kernel is turned round, its rows are output channels, and its columns input channels.
+/// Buffers one block of rows of a panel of weights, as [tap, row, column]. For the input gradient the kernel is
+/// flipped, rows are output channels and columns are input channels.
 ///
-/// Taps lie so far apart in memory, mostly by powers of two, that the caches cannot hold the same row of all of them.
-/// So a block is moved share by share, each a vector wide and of one tap, while another block is multiplied.
+/// Taps are usually a large power of two apart, so the caches cannot hold the same row of all of them. A block is
+/// therefore copied in slices, each one vector wide and of one tap, while another block is multiplied.
 template <int kTaps>
 class Panel {
   static constexpr int kPoints = Points<kTaps>::kCount;
@@ -283,7 +285,7 @@ class Panel {
         width(vectors * kVector),
         sources_(sources),
         depth_(sources[0].tiles.channels),
-        turned_(s.direction == Direction::kInputGrad),
+        flipped_(s.direction == Direction::kInputGrad),
         row_(s.out_channels),
         block_(scratch(kScratchD, kTaps * kTaps * kBlock * width)) {}
 
@@ -293,37 +295,37 @@ class Panel {
   int64_t rows(int64_t block) const { return std::min(kBlock, depth_ - begin(block)); }
   float* at(int64_t tap, int64_t row) const { return block_ + (tap * kBlock + row) * width; }
 
-  /// Reads one of kPoints shares of a block, and fetches the next.
-  void read(const float* w, int64_t block, int share) const {
-    const int64_t rows = this->rows(block), lines = turned_ ? kVector : rows;
-    if (const float* const next = share_of(w, block, share + 1))
+  /// Reads one of the kPoints slices of a block, and prefetches the next.
+  void read(const float* w, int64_t block, int slice) const {
+    const int64_t rows = this->rows(block), lines = flipped_ ? kVector : rows;
+    if (const float* const next = slice_of(w, block, slice + 1))
       for (int64_t i = 0; i < lines; ++i)
-        for (int64_t j = 0; j < (turned_ ? rows : kVector); j += 16) __builtin_prefetch(next + i * row_ + j, 0, 2);
-    if (!exists(share)) return;
-    float* const to = at(share / kShares, 0) + share % kShares * kVector;
-    const int64_t columns = std::min(kVector, count - share % kShares * kVector);
-    const float* const from = share_of(w, block, share);
-    if (from && turned_)
+        for (int64_t j = 0; j < (flipped_ ? rows : kVector); j += 16) __builtin_prefetch(next + i * row_ + j, 0, 2);
+    if (!exists(slice)) return;
+    float* const to = at(slice / kSlices, 0) + slice % kSlices * kVector;
+    const int64_t columns = std::min(kVector, count - slice % kSlices * kVector);
+    const float* const from = slice_of(w, block, slice);
+    if (from && flipped_)
       transpose<float>(from, columns, rows, row_, to, width);
     else
       for (int64_t i = 0; i < rows; ++i) store(to + i * width, from ? load(lanes(columns), from + i * row_) : zero());
   }
-  /// Writes one of kPoints shares of a gradient, or adds it to what is there, and fetches where the next goes.
-  void write(float* w, int64_t block, int share, bool accumulate) const {
+  /// Writes or accumulates one of the kPoints slices of a gradient, and prefetches the next.
+  void write(float* w, int64_t block, int slice, bool accumulate) const {
     const int64_t rows = this->rows(block);
-    if (const float* const next = share_of(w, block, share + 1))
+    if (const float* const next = slice_of(w, block, slice + 1))
       for (int64_t i = 0; i < rows; ++i) __builtin_prefetch(next + i * row_, 1);
-    auto* const to = const_cast<float*>(share_of(w, block, share));
+    auto* const to = const_cast<float*>(slice_of(w, block, slice));
     if (!to) return;
-    const float* const from = at(share / kShares, 0) + share % kShares * kVector;
-    const Lanes in = lanes(count - share % kShares * kVector);
+    const float* const from = at(slice / kSlices, 0) + slice % kSlices * kVector;
+    const Lanes in = lanes(count - slice % kSlices * kVector);
     for (int64_t i = 0; i < rows; ++i) {
       const Vector sum = load(from + i * width);
       store(to + i * row_, in, accumulate ? plus(load(in, to + i * row_), sum) : sum);
     }
   }
 
-  /// The values of `rows` rows.
+  /// Transforms the first `rows` rows of the buffered weights.
   void transform_rows(int64_t rows, const Values<kPoints>& to) const {
     for (int64_t i = 0; i < rows; ++i)
       for (int64_t v = 0; v < width; v += kVector) {
@@ -335,39 +337,39 @@ class Panel {
   }
 
  private:
-  static constexpr int kShares = kPoints / (kTaps * kTaps);  // of a tap
-  static_assert(kShares >= kTileVectors);
+  static constexpr int kSlices = kPoints / (kTaps * kTaps);  // slices per tap
+  static_assert(kSlices >= kTileVectors);
 
   int64_t blocks_of_source() const { return (depth_ + kBlock - 1) / kBlock; }
   int64_t begin(int64_t block) const { return block % blocks_of_source() * kBlock; }
-  bool exists(int share) const { return share / kShares < kTaps * kTaps && share % kShares * kVector < count; }
-  /// Null if there is none, or its weights are zero.
-  const float* share_of(const float* w, int64_t block, int share) const {
-    if (!exists(share)) return nullptr;
-    const int64_t tap = share / kShares, column = first + share % kShares * kVector;
-    const int64_t at = sources_[block / blocks_of_source()].taps[turned_ ? kTaps * kTaps - 1 - tap : tap];
+  bool exists(int slice) const { return slice / kSlices < kTaps * kTaps && slice % kSlices * kVector < count; }
+  /// Returns the address of a slice, or null if it does not exist or its weights are zero.
+  const float* slice_of(const float* w, int64_t block, int slice) const {
+    if (!exists(slice)) return nullptr;
+    const int64_t tap = slice / kSlices, column = first + slice % kSlices * kVector;
+    const int64_t at = sources_[block / blocks_of_source()].taps[flipped_ ? kTaps * kTaps - 1 - tap : tap];
     if (at == Source<kTaps>::kNone) return nullptr;
-    return w + at + (turned_ ? column * row_ + begin(block) : begin(block) * row_ + column);
+    return w + at + (flipped_ ? column * row_ + begin(block) : begin(block) * row_ + column);
   }
 
   const std::vector<Source<kTaps>>& sources_;
   int64_t depth_;
-  bool turned_;
+  bool flipped_;
   int64_t row_;
   float* block_;
 };
 
-/// sums (+)= values times the kernel's `depth` rows, at each point. Calls meanwhile(point) before.
-template <int kSide, int kPoints, class Meanwhile>
+/// Computes sums (+)= values x kernel over `depth` channels at each point, calling background(point) first.
+template <int kSide, int kPoints, class Background>
 void multiply(const Values<kPoints>& values, const Tiles& tiles, int64_t depth, const Values<kPoints>& kernel,
-              int64_t vectors, const Values<kPoints>& sums, bool accumulate, const Meanwhile& meanwhile) {
+              int64_t vectors, const Values<kPoints>& sums, bool accumulate, const Background& background) {
   for (int p = 0; p < kPoints; ++p) {
-    meanwhile(p);
+    background(p);
     const auto some = tiles.needing<kSide>(p);
     with_width(vectors, [&]<int N>() {
-      constexpr int kLimit = std::min(12, kTileSums / N);
-      each_part(some.second - some.first, kLimit, [&](int64_t begin, int64_t end) {
-        with_width<kLimit>(end - begin, [&]<int M>() {
+      constexpr int kMaxHeight = std::min(12, kTileAccumulators / N);
+      each_part(some.second - some.first, kMaxHeight, [&](int64_t begin, int64_t end) {
+        with_width<kMaxHeight>(end - begin, [&]<int M>() {
           const float* from[M];
           float* to[M];
           for (int m = 0; m < M; ++m)
@@ -379,10 +381,10 @@ void multiply(const Values<kPoints>& values, const Tiles& tiles, int64_t depth, 
   }
 }
 
-/// The images at `result` = the sum of the sources, each with its weights.
+/// Computes the sum of all sources, each convolved with its weights, into `result`.
 template <int kTaps>
 void correlate(const ConvShape& s, Columns columns, const std::vector<Source<kTaps>>& sources, const float* images,
-               const float* w, const Tiles& to, float* result, const Finish& finish) {
+               const float* w, const Tiles& to, float* result, const ReplicaEpilogue& epilogue) {
   using P = Points<kTaps>;
   const SourceValues<kTaps> values(sources, images);
   each_panel(columns, [&](int64_t begin, int64_t vectors) {
@@ -406,21 +408,22 @@ void correlate(const ConvShape& s, Columns columns, const std::vector<Source<kTa
           for (int64_t j = 0; j < right; ++j)
             store(at(i, j) + v * kVector, lanes(panel.count - v * kVector), tile[i * kTile + j]);
       }
-      if (finish)
+      if (epilogue)
         for (int64_t i = 0; i < bottom; ++i)
-          for (int64_t j = 0; j < right; ++j) finish.row(at(i, j), panel.first, panel.count);
+          for (int64_t j = 0; j < right; ++j) epilogue.row(at(i, j), panel.first, panel.count);
     });
   });
 }
 
-/// The same with the kernel turned round: each source becomes the result of a convolution of the map.
+/// Computes the input gradient: each phase of x is a convolution of y with the flipped kernel.
 template <int kTaps>
-void input_grad(const ConvShape& s, Columns columns, float* x, const float* w, const float* y, const Finish& finish) {
+void input_grad(const ConvShape& s, Columns columns, float* x, const float* w, const float* y,
+                const ReplicaEpilogue& epilogue) {
   for (const Source<kTaps>& source : sources_of<kTaps>(s)) {
     Tiles to = source.tiles, map = map_of(s);
     to.cover(to.height, to.width), map.cover(to.height, to.width);
     map.top = kTaps - 1 - std::exchange(to.top, 0), map.left = kTaps - 1 - std::exchange(to.left, 0);
-    correlate<kTaps>(s, columns, {{map, source.taps}}, y, w, to, x, finish);
+    correlate<kTaps>(s, columns, {{map, source.taps}}, y, w, to, x, epilogue);
   }
 }
 
@@ -430,8 +433,8 @@ void weight_grad(const ConvShape& s, Columns columns, const std::vector<Source<k
   using P = Points<kTaps>;
   const SourceValues<kTaps> values(sources, x);
   const int64_t tiles = map.count();
-  std::vector<int64_t> places;  // of the rows of a block of values
-  for (int64_t t = 0; t < tiles; ++t) places.push_back(t * kBlock);
+  std::vector<int64_t> offsets;  // offset of each tile's row in a block of values
+  for (int64_t t = 0; t < tiles; ++t) offsets.push_back(t * kBlock);
 
   each_panel(columns, [&](int64_t begin, int64_t vectors) {
     const Panel<kTaps> panel(s, sources, begin * kVector, vectors);
@@ -447,10 +450,10 @@ void weight_grad(const ConvShape& s, Columns columns, const std::vector<Source<k
         if (b > 0) panel.write(w, b - 1, p, accumulate);
         const auto some = map.needing<P::kSide>(p);
         with_width(vectors, [&]<int N>() {
-          constexpr int kLimit = std::min(12, kTileSums / N);
-          each_part(rows, kLimit, [&](int64_t m, int64_t end) {
-            with_width<kLimit>(end - m, [&]<int M>() {
-              outer_tile<float, M, N>(block.at(p, 0) + m, places.data() + some.first, some.second - some.first,
+          constexpr int kMaxHeight = std::min(12, kTileAccumulators / N);
+          each_part(rows, kMaxHeight, [&](int64_t m, int64_t end) {
+            with_width<kMaxHeight>(end - m, [&]<int M>() {
+              outer_tile<float, M, N>(block.at(p, 0) + m, offsets.data() + some.first, some.second - some.first,
                                       factors.at(p, some.first), sums.at(p, m), sums.width, false, lanes(kVector));
             });
           });
@@ -469,21 +472,21 @@ void weight_grad(const ConvShape& s, Columns columns, const std::vector<Source<k
 
 template <int kTaps>
 void convolve(const ConvShape& s, Columns columns, float* x, float* w, float* y, bool accumulate,
-              const Finish& finish) {
-  if (s.direction == Direction::kInputGrad) return input_grad<kTaps>(s, columns, x, w, y, finish);
+              const ReplicaEpilogue& epilogue) {
+  if (s.direction == Direction::kInputGrad) return input_grad<kTaps>(s, columns, x, w, y, epilogue);
   std::vector<Source<kTaps>> sources = sources_of<kTaps>(s);
   for (Source<kTaps>& source : sources) source.tiles.cover(s.out_height, s.out_width);
   const Tiles map = map_of(s).cover(s.out_height, s.out_width);
   if (s.direction == Direction::kForward)
-    correlate(s, columns, sources, x, w, map, y, finish);
+    correlate(s, columns, sources, x, w, map, y, epilogue);
   else
     weight_grad(s, columns, sources, x, w, map, y, accumulate);
 }
 
-/// The weights of a kernel that meet each source along an axis.
+/// Returns the taps per phase along an axis.
 int64_t taps_of(const ConvShape& s) { return (s.kernel.height + s.stride - 1) / s.stride; }
 
-/// Products along one axis of the plain sum, without those in the border.
+/// Returns the multiplications of direct convolution along one axis, excluding those with the padding.
 int64_t plain_products(int64_t count, int64_t stride, int64_t taps, int64_t size, int64_t pad) {
   int64_t products = 0;
   for (int64_t i = 0; i < count; ++i)
@@ -495,12 +498,12 @@ int64_t plain_products(int64_t count, int64_t stride, int64_t taps, int64_t size
 
 int64_t winograd_images(const ConvShape& s) {
   constexpr int64_t kMinChannels = 16, kMaxTiles = 96;
-  if (s.precision == Precision::kBf16) return 0;  // rounded operands, whose exact products would be lost
+  if (s.precision == Precision::kBf16) return 0;  // the transforms would change the rounded operands
   const int64_t taps = taps_of(s);
   if (s.kernel != Size2d(s.kernel.height) || s.stride > 2 || taps < 2 || taps > 3 || s.pad.height >= s.kernel.height ||
       s.pad.width >= s.kernel.width || std::min(s.in_channels, s.out_channels) < kMinChannels)
     return 0;
-  // The transforms take as long as some of the products that are saved.
+  // The transforms cost time too, so at least a third of the multiplications must be saved.
   const Tiles map = map_of(s).cover(s.out_height, s.out_width);
   const int64_t tiles = map.down * map.across, points = taps == 2 ? Points<2>::kCount : Points<3>::kCount;
   const int64_t plain = plain_products(s.out_height, s.stride, s.kernel.height, s.height, s.pad.height) *
@@ -509,8 +512,8 @@ int64_t winograd_images(const ConvShape& s) {
 }
 
 void winograd_convolution(const ConvShape& s, Columns columns, float* x, float* w, float* y, bool accumulate,
-                          const Finish& finish) {
-  (taps_of(s) == 2 ? convolve<2> : convolve<3>)(s, columns, x, w, y, accumulate, finish);
+                          const ReplicaEpilogue& epilogue) {
+  (taps_of(s) == 2 ? convolve<2> : convolve<3>)(s, columns, x, w, y, accumulate, epilogue);
 }
 
 }  // namespace agon::cpu

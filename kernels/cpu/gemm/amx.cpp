@@ -1,3 +1,4 @@
+// The bf16 GEMM microkernel for Intel AMX tiles.
 #include "kernels/cpu/gemm/amx.h"
 
 #if AGON_AMX
@@ -7,7 +8,7 @@
 namespace agon::cpu {
 namespace {
 
-/// What LDTILECFG reads.
+/// Holds the tile configuration in the layout that LDTILECFG reads.
 struct alignas(64) Configuration {
   uint8_t palette = 1, start_row = 0, reserved[14] = {};
   uint16_t row_bytes[16] = {};
@@ -49,7 +50,7 @@ void multiply(const AmxOperand& a, const AmxOperand& b, int64_t steps, float* c)
 }  // namespace
 
 #ifdef AGON_AMX_EMULATED  // by tests/kernels/amx_emulation.h
-bool has_amx() { return has_pairs(); }
+bool has_amx() { return has_avx512_bf16(); }
 #else
 bool has_amx() {
   static const bool granted = [] {
@@ -57,7 +58,7 @@ bool has_amx() {
     unsigned eax = 7, ebx = 0, ecx = 0, edx = 0;
     asm volatile("cpuid" : "+a"(eax), "=b"(ebx), "+c"(ecx), "=d"(edx));
     constexpr unsigned kAmxBf16 = 1u << 22, kAmxTile = 1u << 24;
-    return has_pairs() && (edx & kAmxBf16) && (edx & kAmxTile) &&
+    return has_avx512_bf16() && (edx & kAmxBf16) && (edx & kAmxTile) &&
            syscall(SYS_arch_prctl, kRequestPermission, kTileData) == 0;
   }();
   return granted;

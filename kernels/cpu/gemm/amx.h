@@ -1,8 +1,7 @@
 #pragma once
 
-// Intel's matrix registers: eight tiles of 16 rows of 64 bytes. One instruction multiplies 16 rows of 16 pairs of
-// bfloat16 by 16 rows of 16 pairs (each row two rows of the matrix, woven) and adds the products to 16 x 16 floats: on
-// such processors fifteen times what vector registers do in fp32, which do bf16 at half of that.
+// Intel AMX: eight tile registers of 16 rows x 64 bytes. One instruction multiplies a 16 x 32 by a 32 x 16 bf16 matrix
+// (the latter with pairs of rows interleaved) and accumulates into 16 x 16 floats.
 
 #include "kernels/cpu/bfloat16.h"
 #include "kernels/cpu/gemm/tiles.h"
@@ -15,24 +14,25 @@
 
 namespace agon::cpu {
 
-constexpr int64_t kAmxSide = 16;             // rows of a tile, and words of a row
-constexpr int64_t kAmxBlock = 2 * kAmxSide;  // rows and columns of a result that four tiles hold
+constexpr int64_t kAmxSide = 16;             ///< rows per tile, and 32-bit words per row
+constexpr int64_t kAmxBlock = 2 * kAmxSide;  ///< side of the output block that four tiles hold
 
-/// `words` rounded up to what the tiles multiply at once.
+/// Rounds `words` up to whole tiles.
 constexpr int64_t amx_words(int64_t words) { return (words + kAmxSide - 1) / kAmxSide * kAmxSide; }
 
-/// Where tiles begin in memory, in words: a tile's rows, and the next tile along the sum.
+/// Locates the tiles of an operand in memory.
 struct AmxOperand {
-  const float* first;
-  int64_t row, step;
+  const float* first;  ///< start of the first tile
+  int64_t row;         ///< words between rows of a tile
+  int64_t step;        ///< words between tiles along the reduction
 };
 
 #if AGON_AMX
 
-/// Whether processor and system let this process use the tiles.
+/// Returns true if the processor has AMX-BF16 and the kernel lets this process use it.
 bool has_amx();
 
-/// This thread's tiles, of full size while such an object lives.
+/// Configures this thread's AMX tiles to full size while in scope.
 class AmxTiles {
  public:
   AmxTiles();
@@ -41,11 +41,11 @@ class AmxTiles {
   AmxTiles& operator=(const AmxTiles&) = delete;
 };
 
-/// c [16 M][32] = the sum over `steps` of a's 16 M rows of 16 words times b's 16 rows of words, 16 N columns; M, N:
-/// 1, 2.
+/// Computes a [16 m, 16 n] block of a b over `steps` tiles of the reduction, with m and n being 1 or 2. The rows of c
+/// are kAmxBlock floats apart.
 void amx_multiply(int m, int n, AmxOperand a, AmxOperand b, int64_t steps, float* c);
 
-#else  // built for a processor without: nobody gets as far as multiplying
+#else  // stubs for builds without AMX; has_amx() guards all calls
 
 constexpr bool has_amx() { return false; }
 struct AmxTiles {};
@@ -53,7 +53,7 @@ inline void amx_multiply(int, int, AmxOperand, AmxOperand, int64_t, float*) {}
 
 #endif
 
-/// Whether bf16 is multiplied as such. Elsewhere it is fp32 arithmetic on rounded operands.
-inline bool multiplies_bf16() { return has_amx() || has_fast_pairs(); }
+/// Returns true if bf16 runs on bf16 instructions. Otherwise it is emulated in fp32 on rounded operands.
+inline bool has_native_bf16() { return has_amx() || has_fast_bf16(); }
 
 }  // namespace agon::cpu

@@ -1,5 +1,4 @@
-// Matrix products, and the step with one as gradient: oneDNN's sgemm in fp32, its matmul primitive in bf16; products
-// with few rows by tiles of our own.
+// GEMM and the fused dense-layer step. Dispatches to oneDNN's sgemm (fp32), its matmul (bf16) or agon's skinny GEMM.
 #include <omp.h>
 
 #include <algorithm>
@@ -7,7 +6,6 @@
 #include <functional>
 #include <vector>
 
-#include "kernels/common/input_checks.h"
 #include "kernels/cpu/baseline.h"
 #include "kernels/cpu/bfloat16.h"
 #include "kernels/cpu/dnnl_plan.h"
@@ -21,34 +19,34 @@
 namespace agon::cpu {
 namespace {
 
-/// A block of C that one piece computes: rows [row, row + m), columns [col, col + n).
-struct Block2 {
+/// Describes the part of C that one chunk computes: rows [row, row + m), columns [col, col + n).
+struct OutputBlock {
   int64_t row, col, m, n;
 };
 
-/// C is cut along its longer side into equal blocks, as many as the shape alone decides.
-struct Cut {
+/// Splits C along its longer side into equal blocks, whose number depends only on the shape.
+struct Partition {
   int64_t m, n, chunks = 1;
   bool by_rows = true;
 
-  Cut(const ops::Gemm& op) : m(op.m), n(op.n), by_rows(op.m > op.n) {
+  Partition(const ops::Gemm& op) : m(op.m), n(op.n), by_rows(op.m > op.n) {
     if (!op.split) return;
-    constexpr int64_t kMinWork = 1 << 19;  // multiply-adds, some microseconds
+    constexpr int64_t kMinWork = 1 << 19;  // multiply-adds per chunk
     constexpr int64_t kMinSide = 32, kMaxChunks = 16;
     const int64_t side = by_rows ? m : n;
     chunks = std::clamp(std::min(side / kMinSide, m * n * op.k / kMinWork), int64_t{1}, kMaxChunks);
   }
-  Block2 block(int64_t chunk) const {
+  OutputBlock block(int64_t chunk) const {
     // Blocks are multiples of 16, the width of a vector.
     const int64_t side = by_rows ? m : n, units = (side + 15) / 16;
     const int64_t begin = std::min(side, units * chunk / chunks * 16);
     const int64_t end = std::min(side, units * (chunk + 1) / chunks * 16);
-    return by_rows ? Block2{begin, 0, end - begin, n} : Block2{0, begin, m, end - begin};
+    return by_rows ? OutputBlock{begin, 0, end - begin, n} : OutputBlock{0, begin, m, end - begin};
   }
 };
 
-/// The product that a block of C is.
-Product product_of(const ops::Gemm& op, const Block2& block, int64_t replica) {
+/// Returns the arguments of the GEMM that computes one block of C.
+GemmArgs gemm_args(const ops::Gemm& op, const OutputBlock& block, int64_t replica) {
   const int64_t lda = op.transpose_a ? op.m : op.k, ldb = op.transpose_b ? op.k : op.n;
   return {block.m,
           block.n,
@@ -64,11 +62,11 @@ Product product_of(const ops::Gemm& op, const Block2& block, int64_t replica) {
           op.n};
 }
 
-void multiply_fp32(const Product& p) {
+void multiply_fp32(const GemmArgs& p) {
   const dnnl_status_t status = dnnl_sgemm(p.transpose_a ? 'T' : 'N', p.transpose_b ? 'T' : 'N', p.m, p.n, p.k, 1.f, p.a,
                                           p.lda, p.b, p.ldb, p.accumulate ? 1.f : 0.f, p.c, p.ldc);
   if (status != dnnl_success)
-    fail(ErrorCode::kRun, "oneDNN could not multiply a {} x {} matrix by a {} x {} matrix", p.m, p.k, p.k, p.n);
+    fail(ErrorCode::kRun, "oneDNN sgemm failed for a [{}, {}] x [{}, {}] matrix product", p.m, p.k, p.k, p.n);
 }
 
 struct Bf16Shape {
@@ -77,7 +75,7 @@ struct Bf16Shape {
   auto operator<=>(const Bf16Shape&) const = default;
 };
 
-/// bf16 x bf16 -> fp32.
+/// Wraps oneDNN's bf16 x bf16 -> fp32 matmul primitive.
 struct Bf16Matmul {
   dnnl::matmul primitive;
   dnnl::memory::desc a, b, c, scratchpad;
@@ -106,7 +104,7 @@ struct Bf16Matmul {
     const auto desc = dnnl_describe<dnnl::matmul>(attributes, a, b, c);
     return std::make_shared<Bf16Matmul>(Bf16Matmul{dnnl::matmul(desc), a, b, c, desc.scratchpad_desc()});
   } catch (const dnnl::error&) {
-    return nullptr;  // a processor without AVX-512
+    return nullptr;  // the processor lacks AVX-512
   }
 
   void run(const Bfloat16* from_a, const Bfloat16* from_b, float* to) const {
@@ -117,7 +115,7 @@ struct Bf16Matmul {
   }
 };
 
-/// Rounds `rows` rows of `cols` elements, `ld` apart, into dense rows of scratch.
+/// Converts a matrix [rows, cols] with leading dimension `ld` into contiguous scratch memory.
 template <class T, class Convert>
 T* rounded(int slot, const float* from, int64_t rows, int64_t cols, int64_t ld, Convert convert) {
   T* to = reinterpret_cast<T*>(scratch(slot, rows * cols));
@@ -129,8 +127,8 @@ T* rounded(int slot, const float* from, int64_t rows, int64_t cols, int64_t ld, 
   return to;
 }
 
-void multiply_bf16(Product p, const Bf16Matmul* plan) {
-  // Only the part of an operand that this block of C needs.
+void multiply_bf16(GemmArgs p, const Bf16Matmul* plan) {
+  // Converts only the parts of the operands that this block of C needs.
   const int64_t a_rows = p.transpose_a ? p.k : p.m, a_cols = p.transpose_a ? p.m : p.k;
   const int64_t b_rows = p.transpose_b ? p.n : p.k, b_cols = p.transpose_b ? p.k : p.n;
   if (plan) {
@@ -142,90 +140,91 @@ void multiply_bf16(Product p, const Bf16Matmul* plan) {
   }
   p.a = rounded<float>(kScratchA, p.a, a_rows, a_cols, p.lda, round_to_bfloat16);
   p.b = rounded<float>(kScratchB, p.b, b_rows, b_cols, p.ldb, round_to_bfloat16);
-  p.lda = a_cols, p.ldb = b_cols;
+  p.lda = a_cols;
+  p.ldb = b_cols;
   multiply_fp32(p);
 }
 
-/// How the pieces of an operation are multiplied, which the whole shape decides.
-class Multiplier {
+/// Chooses the partition and the kernel of a GEMM from its whole shape, so that all chunks use the same kernel.
+class GemmPlan {
  public:
-  explicit Multiplier(const ops::Gemm& op) : whole_(op), cut_(op), few_rows_(is_skinny(op)) {
-    if (op.precision != Precision::kBf16 || few_rows_ || !multiplies_bf16()) return;
-    for (int64_t chunk = 0; chunk < cut_.chunks; ++chunk) {
-      const Block2 block = cut_.block(chunk);
+  explicit GemmPlan(const ops::Gemm& op) : whole_(op), partition_(op), skinny_(is_skinny(op)) {
+    if (op.precision != Precision::kBf16 || skinny_ || !has_native_bf16()) return;
+    for (int64_t chunk = 0; chunk < partition_.chunks; ++chunk) {
+      const OutputBlock block = partition_.block(chunk);
       plans_.push_back(
           Bf16Matmul::get({block.m, block.n, op.k, op.transpose_a ? block.m : op.k, op.transpose_b ? op.k : block.n,
                            op.n, op.transpose_a, op.transpose_b, op.accumulate}));
     }
   }
-  const Cut& cut() const { return cut_; }
-  bool few_rows() const { return few_rows_; }
+  const Partition& partition() const { return partition_; }
+  bool skinny() const { return skinny_; }
 
-  void run(int64_t chunk, const Product& product) const {
-    if (few_rows_)
-      skinny_gemm(whole_, product);
+  void run(int64_t chunk, const GemmArgs& gemm) const {
+    if (skinny_)
+      skinny_gemm(whole_, gemm);
     else if (whole_.precision == Precision::kFp32)
-      multiply_fp32(product);
+      multiply_fp32(gemm);
     else
-      multiply_bf16(product, plans_.empty() ? nullptr : plans_[chunk].get());
+      multiply_bf16(gemm, plans_.empty() ? nullptr : plans_[chunk].get());
   }
 
  private:
   ops::Gemm whole_;
-  Cut cut_;
-  bool few_rows_;
+  Partition partition_;
+  bool skinny_;
   std::vector<std::shared_ptr<const Bf16Matmul>> plans_;
 };
 
 }  // namespace
 
 void enqueue(Stream& stream, const ops::Gemm& op) {
-  const Multiplier multiplier(op);
-  stream.add({op.replicas, multiplier.cut().chunks, false, [=](int64_t r, int64_t chunk) {
-                const Block2 block = multiplier.cut().block(chunk);
-                const Product product = product_of(op, block, r);
-                multiplier.run(chunk, product);
+  const GemmPlan plan(op);
+  stream.add({op.replicas, plan.partition().chunks, false, [=](int64_t r, int64_t chunk) {
+                const OutputBlock block = plan.partition().block(chunk);
+                const GemmArgs gemm = gemm_args(op, block, r);
+                plan.run(chunk, gemm);
                 if (op.epilogue)
                   for (int64_t i = 0; i < block.m; ++i)
-                    Finish(op.epilogue, r).row(product.c + i * product.ldc, block.col, block.n);
+                    ReplicaEpilogue(op.epilogue, r).row(gemm.c + i * gemm.ldc, block.col, block.n);
               }});
 }
 
 void enqueue(Stream& stream, const ops::DenseStep& op) {
-  check_key(op.optimizer.key);
-  const ops::Gemm gradient{.replicas = op.replicas,  // as it would be computed
+  const ops::Gemm gradient{.replicas = op.replicas,  // the equivalent unfused GEMM
                            .m = op.in,
                            .n = op.out,
                            .k = op.rows,
                            .transpose_a = true,
                            .a = op.x,
                            .b = op.dy,
-                           .c = op.optimizer.w,  // a shape only
+                           .c = op.optimizer.w,  // never written
                            .precision = op.precision,
                            .split = op.split};
-  const Multiplier multiplier(gradient);
-  const bool in_place = op.precision == Precision::kFp32 && multiplier.few_rows();
-  Cut cut = multiplier.cut();
-  if (in_place && op.split) {  // whole rows, which follow each other in memory; the bits do not depend on the cut
+  const GemmPlan plan(gradient);
+  const bool in_place = op.precision == Precision::kFp32 && plan.skinny();
+  Partition partition = plan.partition();
+  if (in_place && op.split) {  // whole rows are contiguous; the result is independent of the partition
     constexpr int64_t kMinWeights = 1 << 15, kMaxChunks = 16;
     const int64_t max = std::min(kMaxChunks, (op.in + 15) / 16);
-    cut.by_rows = true, cut.chunks = std::clamp(op.in * op.out / kMinWeights, int64_t{1}, max);
+    partition.by_rows = true;
+    partition.chunks = std::clamp(op.in * op.out / kMinWeights, int64_t{1}, max);
   }
-  stream.add({op.replicas, cut.chunks, false, [=](int64_t r, int64_t chunk) {
+  stream.add({op.replicas, partition.chunks, false, [=](int64_t r, int64_t chunk) {
                 const Stepper stepper(op.optimizer, r);
                 if (op.dbias && chunk == 0) stepper.step(op.in * op.out, op.out, op.dbias.at(r));
-                const Block2 block = cut.block(chunk);
+                const OutputBlock block = partition.block(chunk);
                 const int64_t first = block.row * op.out + block.col;
-                Product product = product_of(gradient, block, r);
-                if (in_place) return skinny_gemm_step(product, first, stepper);
-                product.c = scratch(kGradientSlot, block.m * op.out);
-                multiplier.run(chunk, product);
-                for (int64_t l = 0; l < block.m; ++l) stepper.step(first + l * op.out, block.n, product.c + l * op.out);
+                GemmArgs gemm = gemm_args(gradient, block, r);
+                if (in_place) return skinny_gemm_step(gemm, first, stepper);
+                gemm.c = scratch(kGradientSlot, block.m * op.out);
+                plan.run(chunk, gemm);
+                for (int64_t l = 0; l < block.m; ++l) stepper.step(first + l * op.out, block.n, gemm.c + l * op.out);
               }});
 }
 
 std::function<void()> plain_dnnl(const ops::Gemm& op) {
-  const Product product = product_of(op, {0, 0, op.m, op.n}, 0);
+  const GemmArgs gemm = gemm_args(op, {0, 0, op.m, op.n}, 0);
   std::shared_ptr<const Bf16Matmul> bf16;
   if (op.precision == Precision::kBf16) {
     bf16 = Bf16Matmul::get({op.m, op.n, op.k, op.transpose_a ? op.m : op.k, op.transpose_b ? op.k : op.n, op.n,
@@ -235,9 +234,9 @@ std::function<void()> plain_dnnl(const ops::Gemm& op) {
   return [=] {
     omp_set_num_threads(1);
     if (bf16)
-      multiply_bf16(product, bf16.get());
+      multiply_bf16(gemm, bf16.get());
     else
-      multiply_fp32(product);
+      multiply_fp32(gemm);
   };
 }
 

@@ -1,4 +1,4 @@
-// Packing of operands for the tiles.
+// Packs operands into the layouts that the microkernels read.
 #include "kernels/cpu/gemm/pack.h"
 
 #include <algorithm>
@@ -9,7 +9,7 @@ namespace agon::cpu {
 namespace {
 
 #if defined(__AVX512BF16__)
-/// Words of 16 pairs: even[i] in the lower half, odd[i] in the upper half.
+/// Returns 16 bf16 pairs, with even[i] in the low half of word i and odd[i] in the high half.
 Vector pair(Vector even, Vector odd) {
   alignas(64) static constexpr uint16_t kOrder[32] = {0, 16, 1, 17, 2,  18, 3,  19, 4,  20, 5,  21, 6,  22, 7,  23,
                                                       8, 24, 9, 25, 10, 26, 11, 27, 12, 28, 13, 29, 14, 30, 15, 31};
@@ -27,10 +27,10 @@ T convert(float value) {
 }
 
 #pragma GCC diagnostic push
-#pragma GCC diagnostic ignored "-Wuninitialized"  // false: GCC bug 105593, in its own headers
+#pragma GCC diagnostic ignored "-Wuninitialized"  // false positive, GCC bug 105593
 #pragma GCC diagnostic ignored "-Wmaybe-uninitialized"
 #if AGON_TILES == 512
-/// Four steps of exchanging blocks of 1, 2, 4 and 8 lanes between rows.
+/// Transposes 16 x 16 words in four rounds that exchange blocks of 1, 2, 4 and 8 lanes between rows.
 template <class T>
 void transpose_square(const float* from, int64_t from_ld, float* to, int64_t to_ld) {
   Vector a[16], b[16];
@@ -64,7 +64,7 @@ void transpose_square(const float* from, int64_t from_ld, float* to, int64_t to_
   }
 }
 #else
-/// Three steps of exchanging blocks of 1, 2 and 4 lanes between rows.
+/// Transposes 8 x 8 words in three rounds that exchange blocks of 1, 2 and 4 lanes between rows.
 template <class T>
 void transpose_square(const float* from, int64_t from_ld, float* to, int64_t to_ld) {
   Vector a[8], b[8];
@@ -89,7 +89,7 @@ void transpose_square(const float* from, int64_t from_ld, float* to, int64_t to_
 
 #pragma GCC diagnostic pop
 
-/// Calls row(image, padded row, source row) for each padded row; the source row is -1 in the border.
+/// Calls row(image, padded row, source row) for each padded row; the source row is -1 in the padding.
 template <class Row>
 void each_padded_row(const Padding& p, int64_t images, Row row) {
   for (int64_t b = 0; b < images; ++b)
@@ -122,7 +122,7 @@ void pack_panel(const float* from, int64_t rows, int64_t columns, int64_t ld, in
   const int64_t width = vectors * kVector, count = std::min(width, columns - begin);
   for (int64_t row = 0; row < rows; row += kPerWord<T>, to += width) {
     const float* const even = from + row * ld + begin;
-    // A panel reads a short piece of each row, which the processor does not foresee.
+    // A panel reads a short piece of each row, which the hardware prefetcher misses.
     for (int64_t ahead = 0; ahead < kPerWord<T>; ++ahead)
       for (int64_t i = 0; i < count; i += 16) _mm_prefetch(even + (kAhead + ahead) * ld + i, _MM_HINT_T0);
     interleave<T>(even, row + 1 < rows ? even + ld : nullptr, to, count, width);
@@ -172,7 +172,7 @@ void pad(const Padding& p, const float* from, T* to) {
 template <class T>
 void pad_pairs(const Padding& p, const float* from, float* to) {
   const int64_t inside = p.width * p.channels, line = p.line();
-  // Pixels without gaps between them are moved a row at a time.
+  // Contiguous pixels are copied a row at a time.
   const bool gaps = p.pitch != p.channels;
   const int64_t runs = gaps ? p.width : 1, length = gaps ? p.channels : inside;
   each_padded_row(p, words_for<T>(p.batch), [&](int64_t b, int64_t h, int64_t row) {

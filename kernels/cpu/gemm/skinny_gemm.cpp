@@ -1,5 +1,5 @@
-// The products of dense layers with batches of few rows. The matrix of weights is read, and its gradient written, once
-// and in place: a general product copies its operands first, which takes about as long as multiplying by ten rows.
+// Skinny GEMM for dense layers with small batches. It reads the weights, or writes their gradient, once and in place. A
+// general GEMM packs its operands first, which costs about as much as multiplying ten rows.
 #include "kernels/cpu/gemm/skinny_gemm.h"
 
 #include <algorithm>
@@ -18,10 +18,10 @@ namespace agon::cpu {
 namespace {
 
 constexpr int kTileRows = 6;
-constexpr int kTileWidth = kTileSums / kTileRows;  // in vectors: with AVX2 a line of the cache
-constexpr int64_t kBlockRows = 2 * kTileRows;      // of weight gradients
+constexpr int kTileWidth = kTileAccumulators / kTileRows;  // in vectors; one cache line with AVX2
+constexpr int64_t kBlockRows = 2 * kTileRows;              // rows of the weight gradient per block
 
-/// Calls tile.operator()<M>(i) for rows i .. i + M - 1, in tiles of nearly the same height.
+/// Calls tile.operator()<M>(i) for rows i .. i + M - 1, in tiles of nearly equal height.
 template <class Tile>
 void each_tile(int64_t rows, const Tile& tile) {
   each_part(rows, kTileRows, [&](int64_t begin, int64_t end) {
@@ -29,7 +29,7 @@ void each_tile(int64_t rows, const Tile& tile) {
   });
 }
 
-/// Calls strip.operator()<N>(j, last lanes) for columns j .. j + N kVector - 1 of a matrix.
+/// Calls strip.operator()<N>(j, mask of the last vector) for columns j .. j + N kVector - 1 of a matrix.
 template <class Strip>
 void each_strip(int64_t columns, const Strip& strip) {
   const int64_t all = (columns + kVector - 1) / kVector;
@@ -40,33 +40,33 @@ void each_strip(int64_t columns, const Strip& strip) {
   }
 }
 
-/// to[i][c] (ld apart) (+)= sum over t < count of factor(t, i) * panel[t][c], with a panel [count, N kVector].
-/// Calls meanwhile.advance() for each t, so that work which waits for memory overlaps with the products.
-template <int M, int N, class Factor, class Meanwhile>
+/// Computes to[i][c] (+)= sum over t < count of factor(t, i) * panel[t][c], with panel [count, N kVector]. Calls
+/// background.advance() for each t, so that memory-bound work overlaps with the FMAs.
+template <int M, int N, class Factor, class Background>
 void panel_tile(Factor factor, const float* panel, int64_t count, float* to, int64_t ld, bool accumulate, Lanes last,
-                Meanwhile& meanwhile) {
+                Background& background) {
   Vector sum[M][N];
   float* row[M];
   AGON_UNROLL for (unsigned i = 0; i < M; ++i) row[i] = to + i * ld;
   start(sum, row, accumulate, last);
-  Meanwhile own = meanwhile;  // in registers
+  Background local = background;  // a local copy stays in registers
   for (int64_t t = 0; t < count; ++t, panel += N * kVector) {
-    own.advance();
+    local.advance();
     add_outer<float>(sum, panel, [&](int i) { return splat(factor(t, i)); });
   }
-  meanwhile = own;
+  background = local;
   store(sum, row, last);
 }
 
-struct Idle {
+struct NoBackground {
   void advance() {}
 };
 
-/// Fetches a block of a matrix into the second-level cache, in the order in which it lies in memory.
-class Fetcher {
+/// Prefetches a block of a matrix into the L2 cache, in memory order.
+class Prefetcher {
  public:
-  /// Spreads the block over about `calls` calls of advance(), each of which fetches a row at most.
-  Fetcher(const float* first, int64_t rows, int64_t columns, int64_t ld, int64_t calls)
+  /// Spreads the block over about `calls` calls of advance(), each of which prefetches at most one row.
+  Prefetcher(const float* first, int64_t rows, int64_t columns, int64_t ld, int64_t calls)
       : next_(first),
         end_(first + columns),
         rows_(rows),
@@ -74,36 +74,40 @@ class Fetcher {
         ld_(ld),
         lines_(parts(rows * parts(columns, kLine), calls)) {}
 
-  /// Always inline, because GCC takes a function that only fetches for one that does nothing.
+  /// Prefetches the next lines. Always inlined, because GCC removes calls to functions that only prefetch.
   [[gnu::always_inline]] void advance() {
     if (rows_ <= 0) return;
     for (int64_t i = 0; i < lines_; ++i, next_ += kLine) _mm_prefetch(next_, _MM_HINT_T1);
-    if (next_ >= end_) end_ += ld_, next_ = end_ - columns_, --rows_;
+    if (next_ >= end_) {
+      end_ += ld_;
+      next_ = end_ - columns_;
+      --rows_;
+    }
   }
 
  private:
-  const float *next_, *end_;  // in the present row
+  const float *next_, *end_;  // within the current row
   int64_t rows_, columns_, ld_, lines_;
 };
 
-/// Whether by_samples() takes a batch: it fills two to four vectors of AVX-512, and its result is overwritten.
-/// Pieces of it are whole vectors, too.
+/// Returns true if gemm_batch_in_lanes() applies: the batch fills two to four AVX-512 vectors and c is overwritten.
+/// Chunks of such a batch are whole vectors too.
 bool fills_lanes(const ops::Gemm& op) {
   return AGON_TILES == 512 && op.precision == Precision::kFp32 && !op.accumulate && op.m % kVector == 0 &&
          op.m > kVector && op.m <= kTileWidth * kVector;
 }
 
-/// Forward, or with kTransposed the input gradient, of such a batch: c^T = op(b)^T a^T. Each weight multiplies vectors
-/// of samples, so that b needs no copy and no alignment, and lanes need not be added up.
+/// Computes the forward pass, or with kTransposed the input gradient, as c^T = op(b)^T a^T with one sample per lane.
+/// Weights are broadcast, so b needs neither packing nor alignment, and there are no horizontal sums.
 template <bool kTransposed>
-void by_samples(const Product& p) {
-  constexpr int64_t kRows = 96, kColumns = 512;  // of a block of b; the second-level cache holds two
+void gemm_batch_in_lanes(const GemmArgs& p) {
+  constexpr int64_t kRows = 96, kColumns = 512;  // block of b; two fit in the L2 cache
   constexpr int64_t kResults = kTransposed ? kRows : kColumns, kDepth = kTransposed ? kColumns : kRows;
   const int64_t result_step = kTransposed ? p.ldb : 1, depth_step = kTransposed ? 1 : p.ldb;
-  const auto fetcher = [&](int64_t j, int64_t t, int64_t calls) {
+  const auto prefetcher = [&](int64_t j, int64_t t, int64_t calls) {
     const int64_t results = std::clamp<int64_t>(p.n - j, 0, kResults), depth = std::min(kDepth, p.k - t);
-    return Fetcher(p.b + j * result_step + t * depth_step, kTransposed ? results : depth, kTransposed ? depth : results,
-                   p.ldb, calls);
+    return Prefetcher(p.b + j * result_step + t * depth_step, kTransposed ? results : depth,
+                      kTransposed ? depth : results, p.ldb, calls);
   };
   float* const samples = scratch(kScratchC, p.k * p.m);    // a^T
   float* const sums = scratch(kScratchD, kResults * p.m);  // rows of c^T
@@ -112,7 +116,7 @@ void by_samples(const Product& p) {
     const int64_t results = std::min(kResults, p.n - j);
     for (int64_t t = 0; t < p.k; t += kDepth) {
       const int64_t depth = std::min(kDepth, p.k - t), calls = depth * parts(results, kTileRows);
-      Fetcher next = t + depth < p.k ? fetcher(j, t + depth, calls) : fetcher(j + results, 0, calls);
+      Prefetcher next = t + depth < p.k ? prefetcher(j, t + depth, calls) : prefetcher(j + results, 0, calls);
       with_width<kTileWidth>(p.m / kVector, [&]<int N>() {
         each_tile(results, [&]<int M>(int64_t i) {
           const auto weight = [w = p.b + (j + i) * result_step + t * depth_step, ld = p.ldb](int64_t u, int l) {
@@ -126,14 +130,14 @@ void by_samples(const Product& p) {
   }
 }
 
-/// Where a tile reads a strip of b's columns: its rows, `step` apart.
+/// Points to a strip of b's columns, with rows `step` floats apart.
 struct Strip {
   const float* rows;
   int64_t step;
 };
 
-/// to[i][c] (ld apart) (+)= sum over t < count of a[t][i] * strip[t][c]. With each of the strip's rows one line is
-/// fetched of what comes next: from `ahead` on. With kCopies, the strip is written to `copy`, row after row.
+/// Computes to[i][c] (+)= sum over t < count of a[t][i] * strip[t][c], and prefetches one cache line of `ahead` per
+/// row. With kCopies, also packs the strip into `copy`.
 template <int M, int N, bool kCopies>
 void strip_tile(const float* a, int64_t count, Strip strip, float* copy, float* to, int64_t ld, bool accumulate,
                 Lanes last, Strip ahead) {
@@ -144,7 +148,7 @@ void strip_tile(const float* a, int64_t count, Strip strip, float* copy, float* 
   for (int64_t t = 0; t < count; ++t, a += M, strip.rows += strip.step, ahead.rows += ahead.step) {
     _mm_prefetch(ahead.rows, _MM_HINT_T0);
     Vector b[N];
-    AGON_UNROLL for (unsigned j = 0; j < N; ++j) b[j] = loaded(strip.rows + j * kVector);
+    AGON_UNROLL for (unsigned j = 0; j < N; ++j) b[j] = load_to_register(strip.rows + j * kVector);
     if constexpr (kCopies) {
       AGON_UNROLL for (unsigned j = 0; j < N; ++j, copy += kVector) store(copy, b[j]);
     }
@@ -153,17 +157,17 @@ void strip_tile(const float* a, int64_t count, Strip strip, float* copy, float* 
   store(sum, row, last);
 }
 
-/// Forward, c = a b: block by block of b's rows, each strip of its columns passes under all rows of a. The first tile
-/// leaves a copy for the others: b's rows often begin a power of two apart and fall on each other in the first-level
-/// cache.
-void forward(const Product& p) {
-  float* const woven = scratch(kScratchC, p.m * p.k);  // tiles of a, [k, M] each
+/// Computes the forward pass c = a b. Within each block of b's rows, every strip of columns is multiplied by all rows
+/// of a. The first tile packs the strip for the others, because b's rows are often a power of two apart and conflict in
+/// the L1 cache.
+void forward(const GemmArgs& p) {
+  float* const packed = scratch(kScratchC, p.m * p.k);  // tiles of a, [k, M] each
   each_tile(p.m, [&]<int M>(int64_t i) {
     for (int64_t t = 0; t < p.k; ++t)
-      for (int l = 0; l < M; ++l) woven[i * p.k + t * M + l] = p.a[(i + l) * p.lda + t];
+      for (int l = 0; l < M; ++l) packed[i * p.k + t * M + l] = p.a[(i + l) * p.lda + t];
   });
-  // Two blocks of whole rows fit into the second-level cache: while one is used, the next is fetched as it lies in
-  // memory. Of longer rows, of parts of rows, and where many rows of a make up for it, the next strip is fetched.
+  // If two blocks of whole rows fit in the L2 cache, the next block is prefetched in memory order. For long or partial
+  // rows, and for larger batches, the next strip is prefetched instead.
   constexpr int64_t kMinDepth = 32, kMaxDepth = 256, kFew = 32;
   const int64_t fitting = kCacheFloats / 2 / p.n;
   const bool whole = p.n == p.ldb && p.m <= kFew && fitting >= kMinDepth;
@@ -174,10 +178,10 @@ void forward(const Product& p) {
     each_strip(p.n, [&]<int N>(int64_t j, Lanes last) {
       constexpr int64_t kWidth = N * kVector;
       const Strip ahead = whole ? Strip{next + j * depth, kLine} : Strip{block + j + kWidth, p.ldb};
-      const bool beyond = j + kWidth > p.n;  // whole vectors would reach beyond the last row's end
+      const bool beyond = j + kWidth > p.n;  // full vectors would read past the last row
       if (beyond) pack_panel<float>(block, depth, p.n, p.ldb, j, N, copy);
       each_tile(p.m, [&]<int M>(int64_t i) {
-        const float* const a = woven + i * p.k + begin * M;
+        const float* const a = packed + i * p.k + begin * M;
         float* const to = p.c + i * p.ldc + j;
         const bool accumulate = p.accumulate || begin > 0;
         if (i == 0 && !beyond)
@@ -189,10 +193,10 @@ void forward(const Product& p) {
   });
 }
 
-/// Weight gradient, a^T b: sums of outer products, a block of rows at a time.
+/// Computes the weight gradient a^T b as sums of outer products, one block of rows at a time.
 class OuterProducts {
  public:
-  explicit OuterProducts(const Product& p)
+  explicit OuterProducts(const GemmArgs& p)
       : p_(p),
         strips_(scratch(kScratchC, p.k * (p.n + kTileWidth * kVector))),
         factors_(scratch(kScratchD, p.k * kBlockRows)) {
@@ -201,14 +205,14 @@ class OuterProducts {
 
   /// Returns the height of the block that begins with row `first`.
   int64_t rows(int64_t first) const { return std::min(kBlockRows, p_.m - first); }
-  /// How often sum() calls meanwhile.advance().
+  /// Returns how often sum() calls background.advance().
   int64_t calls(int64_t first) const {
     return p_.k * parts(p_.n, kTileWidth * kVector) * parts(rows(first), kTileRows);
   }
 
-  /// Writes a block to `to`, with rows that are ldc apart.
-  template <class Meanwhile>
-  void sum(int64_t first, float* to, Meanwhile& meanwhile) const {
+  /// Writes the block that begins with row `first` to `to`, with leading dimension ldc.
+  template <class Background>
+  void sum(int64_t first, float* to, Background& background) const {
     const int64_t height = rows(first);
     for (int64_t i = 0; i < height; i += kVector) {
       const Lanes some = lanes(height - i);
@@ -218,28 +222,29 @@ class OuterProducts {
     each_strip(p_.n, [&]<int N>(int64_t j, Lanes last) {
       each_tile(height, [&]<int M>(int64_t i) {
         const auto factor = [a = factors_ + i](int64_t t, int l) { return a[t * kBlockRows + l]; };
-        panel_tile<M, N>(factor, strips_ + j * p_.k, p_.k, to + i * p_.ldc + j, p_.ldc, p_.accumulate, last, meanwhile);
+        panel_tile<M, N>(factor, strips_ + j * p_.k, p_.k, to + i * p_.ldc + j, p_.ldc, p_.accumulate, last,
+                         background);
       });
     });
   }
 
  private:
-  const Product& p_;
-  float* strips_;   // of b, [k, N kVector] each
+  const GemmArgs& p_;
+  float* strips_;   // packed strips of b, [k, N kVector] each
   float* factors_;  // a block of a^T, [k, kBlockRows]
 };
 
-/// Weight gradient, c = a^T b.
-void weight_grad(const Product& p) {
+/// Computes the weight gradient c = a^T b.
+void weight_grad(const GemmArgs& p) {
   const OuterProducts products(p);
   for (int64_t first = 0; first < p.m; first += kBlockRows) {
     float* const block = p.c + first * p.ldc;
-    Fetcher next(block + kBlockRows * p.ldc, products.rows(first + kBlockRows), p.n, p.ldc, products.calls(first));
+    Prefetcher next(block + kBlockRows * p.ldc, products.rows(first + kBlockRows), p.n, p.ldc, products.calls(first));
     products.sum(first, block, next);
   }
 }
 
-/// A vector of words of the first `count` elements, zero beyond.
+/// Loads the first `count` elements as a vector of words, padded with zeros.
 template <class T>
 Vector load_some_words(const float* from, int64_t count) {
   const Vector low = load(lanes(count), from);
@@ -252,17 +257,17 @@ Vector load_some_words(const float* from, int64_t count) {
   return low;
 }
 
-/// The sums of the lanes of each of N vectors, N <= 4.
+/// Returns the horizontal sums of N <= 4 vectors.
 template <int N>
 __m128 sums_of(const Vector (&v)[N]) {
   __m128 part[4] = {};
-  AGON_UNROLL for (unsigned j = 0; j < N; ++j) part[j] = folded(v[j]);
+  AGON_UNROLL for (unsigned j = 0; j < N; ++j) part[j] = reduce_to_four(v[j]);
   _MM_TRANSPOSE4_PS(part[0], part[1], part[2], part[3]);
   return _mm_add_ps(_mm_add_ps(part[0], part[1]), _mm_add_ps(part[2], part[3]));
 }
 
-/// Dot products of M rows of a, woven vector by vector and padded with zeros, with N rows of b, k long. Meanwhile as
-/// much is fetched of the rows `ahead` further on.
+/// Computes the dot products of M packed, zero-padded rows of a with N rows of b of length k. Prefetches the rows that
+/// lie `ahead` floats further on.
 template <class T, int M, int N>
 void dot_tile(const float* a, const float* const (&b)[N], int64_t k, int64_t ahead, __m128 (&result)[M]) {
   constexpr int64_t kStep = kVector * kPerWord<T>;
@@ -275,7 +280,7 @@ void dot_tile(const float* a, const float* const (&b)[N], int64_t k, int64_t ahe
       factor[j] = load(b[j] + at);
     }
     AGON_UNROLL for (unsigned i = 0; i < M; ++i, a += kVector) {
-      const Vector row = loaded(a);
+      const Vector row = load_to_register(a);
       AGON_UNROLL for (unsigned j = 0; j < N; ++j) sum[i][j] = multiply_add<T>(sum[i][j], row, factor[j]);
     }
   };
@@ -285,19 +290,19 @@ void dot_tile(const float* a, const float* const (&b)[N], int64_t k, int64_t ahe
   AGON_UNROLL for (unsigned i = 0; i < M; ++i) result[i] = sums_of(sum[i]);
 }
 
-/// Input gradient, c = a b^T: dot products of rows.
+/// Computes the input gradient c = a b^T as dot products of rows.
 template <class T>
-void input_grad(const Product& p) {
+void input_grad(const GemmArgs& p) {
   constexpr int64_t kStep = kVector * kPerWord<T>, kMaxDepth = 512;
   const int64_t vectors = (p.k + kStep - 1) / kStep;
-  float* const woven = scratch(kScratchC, p.m * vectors * kVector);  // tiles of a, [vectors, M, kVector] words each
+  float* const packed = scratch(kScratchC, p.m * vectors * kVector);  // tiles of a, [vectors, M, kVector] words each
   each_tile(p.m, [&]<int M>(int64_t i) {
-    float* to = woven + i * vectors * kVector;
+    float* to = packed + i * vectors * kVector;
     for (int64_t at = 0; at < p.k; at += kStep)
       for (int l = 0; l < M; ++l, to += kVector) store(to, load_some_words<T>(p.a + (i + l) * p.lda + at, p.k - at));
   });
-  // Of long rows a part at a time: a tile of a stays in the first-level cache while a block of b, in the second-level
-  // one, passes by and the next block is fetched.
+  // Long rows are processed in parts: a tile of a stays in the L1 cache while a block of b streams from the L2 cache
+  // and the next block is prefetched.
   each_part(vectors, kMaxDepth / kStep, [&](int64_t first, int64_t end) {
     const int64_t at = first * kStep, depth = std::min(end * kStep, p.k) - at;
     const int64_t max = std::max<int64_t>(1, kCacheFloats / 2 / depth / kTileWidth) * kTileWidth;
@@ -309,7 +314,7 @@ void input_grad(const Product& p) {
           const float* rows[kTileWidth];
           for (int64_t l = 0; l < kTileWidth; ++l) rows[l] = p.b + (j + std::min(l, columns - 1)) * p.ldb + at;
           __m128 result[M];
-          dot_tile<T>(woven + (i * vectors + first * M) * kVector, rows, depth, max * p.ldb, result);
+          dot_tile<T>(packed + (i * vectors + first * M) * kVector, rows, depth, max * p.ldb, result);
           for (int l = 0; l < M; ++l) {
             float sums[4];
             _mm_storeu_ps(sums, result[l]);
@@ -321,8 +326,8 @@ void input_grad(const Product& p) {
   });
 }
 
-/// Any of the three in bf16 by the matrix registers: a dense layer is a convolution of images of one pixel.
-void multiply_pixels(const Product& p) {
+/// Computes any of the three passes in bf16 on AMX tiles, as a convolution of one-pixel images.
+void gemm_as_convolution(const GemmArgs& p) {
   using Direction = ops::Convolution::Direction;
   const auto shape = [](Direction direction, int64_t batch, int64_t in, int64_t out) {
     return ConvShape{direction, batch, 1, 1, in, 1, 1, out, 1, 1, 0, Precision::kBf16};
@@ -343,43 +348,43 @@ void multiply_pixels(const Product& p) {
 
 bool is_skinny([[maybe_unused]] const ops::Gemm& op) {
 #if AGON_TILES
-  constexpr int64_t kMaxRows = 64;         // of a batch: more of them pay for copying the weights
-  constexpr int64_t kMaxAhead = 512;       // forwards, where only even more of them pay for it
-  constexpr int64_t kMaxSums = 256;        // of outer products: longer ones pay for copying the operands
-  constexpr int64_t kMinSum = 64;          // shorter ones do not pay for adding up the lanes
-  constexpr int64_t kMaxCached = 1 << 20;  // weights; oneDNN waits for memory while it copies more of them
-  // AVX-512's registers hold so large tiles that oneDNN is mostly as fast forwards; and only they multiply bf16.
+  constexpr int64_t kMaxRows = 64;          // larger batches amortize packing the weights
+  constexpr int64_t kMaxForwardRows = 512;  // the same limit for the forward pass
+  constexpr int64_t kMaxSums = 256;         // longer sums of outer products amortize packing the operands
+  constexpr int64_t kMinSum = 64;           // shorter dot products do not amortize the horizontal sums
+  constexpr int64_t kMaxCached = 1 << 20;   // with more weights, oneDNN's packing is memory-bound
+  // With AVX-512, oneDNN's forward pass is usually as fast. bf16 instructions exist only with AVX-512.
   const bool fp32 = op.precision == Precision::kFp32, outer_products = AGON_TILES == 256 && fp32;
   if (op.k == 0 || op.n == 0) return false;
   if (!fp32 && has_amx()) return !op.split && !op.accumulate && !(op.transpose_a && op.transpose_b);
-  if (op.transpose_b) return !op.transpose_a && op.m <= kMaxRows && op.k >= kMinSum && (fp32 || has_fast_pairs());
+  if (op.transpose_b) return !op.transpose_a && op.m <= kMaxRows && op.k >= kMinSum && (fp32 || has_fast_bf16());
   if (op.transpose_a) return fp32 && op.k <= kMaxSums;
   if (fills_lanes(op) && op.k * op.n > kMaxCached) return true;
-  // All columns of a narrow matrix would be copied.
-  return outer_products && op.m <= kMaxAhead && op.n >= kTileWidth * kVector;
+  // A narrower matrix would be packed entirely.
+  return outer_products && op.m <= kMaxForwardRows && op.n >= kTileWidth * kVector;
 #else
   return false;
 #endif
 }
 
-void skinny_gemm_step([[maybe_unused]] const Product& p, [[maybe_unused]] int64_t first,
+void skinny_gemm_step([[maybe_unused]] const GemmArgs& p, [[maybe_unused]] int64_t first,
                       [[maybe_unused]] const Stepper& stepper) {
 #if AGON_TILES
   const OuterProducts products(p);
   float* gradient = scratch(kGradientSlot, 2 * kBlockRows * p.n);
-  if (AGON_TILES == 256 || !GradualStep::takes(stepper)) {  // AVX2's tiles leave no registers for a step
+  if (AGON_TILES == 256 || !InterleavedStep::supports(stepper)) {  // AVX2 has no spare registers for the step
     for (int64_t row = 0; row < p.m; row += kBlockRows) {
-      Idle idle;
+      NoBackground idle;
       products.sum(row, gradient, idle);
       stepper.step(first + row * p.n, products.rows(row) * p.n, gradient);
     }
     return;
   }
-  // While a block of the gradient is summed, the weights of the block before it change.
+  // Each block of the gradient is computed while the previous block's weights are updated.
   float* previous = gradient + kBlockRows * p.n;
-  int64_t count = 0;  // of the previous block's weights, which begin with `first`
+  int64_t count = 0;  // weights in the previous block, which starts at `first`
   for (int64_t row = 0; row < p.m; row += kBlockRows) {
-    GradualStep step(stepper, first, count, previous, products.calls(row));
+    InterleavedStep step(stepper, first, count, previous, products.calls(row));
     products.sum(row, gradient, step);
     step.finish();
     first += std::exchange(count, products.rows(row) * p.n);
@@ -389,11 +394,11 @@ void skinny_gemm_step([[maybe_unused]] const Product& p, [[maybe_unused]] int64_
 #endif
 }
 
-void skinny_gemm([[maybe_unused]] const ops::Gemm& whole, [[maybe_unused]] const Product& p) {
+void skinny_gemm([[maybe_unused]] const ops::Gemm& whole, [[maybe_unused]] const GemmArgs& p) {
 #if AGON_TILES
-  if (whole.precision == Precision::kBf16 && has_amx()) return multiply_pixels(p);
+  if (whole.precision == Precision::kBf16 && has_amx()) return gemm_as_convolution(p);
   if (p.transpose_a) return weight_grad(p);
-  if (fills_lanes(whole)) return p.transpose_b ? by_samples<true>(p) : by_samples<false>(p);
+  if (fills_lanes(whole)) return p.transpose_b ? gemm_batch_in_lanes<true>(p) : gemm_batch_in_lanes<false>(p);
   if (!p.transpose_b) return forward(p);
 #if defined(__AVX512BF16__)
   if (whole.precision == Precision::kBf16) return input_grad<Bfloat16>(p);

@@ -1,30 +1,39 @@
 #pragma once
 
+// Skinny GEMM: kernels for dense layers with small batches that use the weights in place.
+
 #include <cstdint>
 
 #include "kernels/cpu/optimizers.h"
 
 namespace agon::cpu {
 
-/// c [m, n] (+)= op(a) op(b), as sgemm takes it: op(a) is [m, k], op(b) is [k, n], and a transposed operand is stored
-/// the other way round. lda, ldb, ldc: elements from one stored row to the next.
-struct Product {
-  int64_t m, n, k;
-  bool transpose_a, transpose_b, accumulate;
-  const float *a, *b;
-  float* c;
-  int64_t lda, ldb, ldc;
+/// Holds the arguments of c (+)= op(a) op(b) on row-major matrices, as sgemm takes them.
+struct GemmArgs {
+  int64_t m;         ///< rows of c
+  int64_t n;         ///< columns of c
+  int64_t k;         ///< length of the reduction
+  bool transpose_a;  ///< op(a) = a^T
+  bool transpose_b;  ///< op(b) = b^T
+  bool accumulate;   ///< adds to c instead of overwriting it
+  const float* a;    ///< [m, k], or [k, m] if transpose_a
+  const float* b;    ///< [k, n], or [n, k] if transpose_b
+  float* c;          ///< [m, n] output
+  int64_t lda;       ///< elements between stored rows of a
+  int64_t ldb;       ///< elements between stored rows of b
+  int64_t ldc;       ///< elements between rows of c
 };
 
-/// The products of a dense layer with a batch of few rows: forward (neither operand transposed), input gradient (b) and
-/// weight gradient (a). Whether they are, and this processor multiplies them faster in place than a general product
-/// does; the whole shape decides, and all pieces that it is cut into round alike.
+/// Returns true if skinny_gemm() beats a general GEMM for this shape on this processor. It covers a dense layer's
+/// forward pass (no transpose), input gradient (b transposed) and weight gradient (a transposed).
 bool is_skinny(const ops::Gemm& operation);
-void skinny_gemm(const ops::Gemm& whole, const Product& piece);
+/// Computes one chunk of a GEMM that is_skinny() accepts. The whole shape selects the kernel, so all chunks round
+/// alike.
+void skinny_gemm(const ops::Gemm& whole, const GemmArgs& piece);
 
-/// Steps the block of a dense layer's weights that begins with weight `first`, with the weight gradient that `product`
-/// would write to c, a few rows at a time: they stay in the caches. For whole rows (n = ldc) of the shapes in fp32
-/// that is_skinny() accepts.
-void skinny_gemm_step(const Product& product, int64_t first, const Stepper& stepper);
+/// Computes a weight gradient a few rows at a time and applies the optimizer step while they are in cache; c is not
+/// written. The block starts at weight `first`. Requires fp32, whole rows (n = ldc) and a shape that is_skinny()
+/// accepts.
+void skinny_gemm_step(const GemmArgs& gemm, int64_t first, const Stepper& stepper);
 
 }  // namespace agon::cpu

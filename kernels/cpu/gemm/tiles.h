@@ -1,7 +1,7 @@
 #pragma once
 
-// The inner loops of matrix products: a tile of the result stays in registers while its sum runs.
-// Sums run over words of 32 bits, each one float, or two bfloat16 that are multiplied and added together.
+// Register-tiled GEMM microkernels: a tile of the output stays in registers during its reduction. The reduction runs
+// over 32-bit words, each holding one float or a pair of bfloat16.
 
 #include <cstdint>
 #include <cstring>
@@ -13,33 +13,35 @@
 
 namespace agon::cpu {
 
-/// T = float or Bfloat16: how many of them make a word.
+/// Counts the elements of T (float or Bfloat16) in a 32-bit word.
 template <class T>
 constexpr int64_t kPerWord = sizeof(float) / sizeof(T);
 
+/// Returns sum + a * b; for bf16, each lane adds the dot product of a pair.
 template <class T>
 Vector multiply_add(Vector sum, Vector a, Vector b) {
-  if constexpr (sizeof(T) == sizeof(float)) return fused(a, b, sum);
+  if constexpr (sizeof(T) == sizeof(float)) return fmadd(a, b, sum);
 #if defined(__AVX512BF16__)
   else
     return _mm512_dpbf16_ps(sum, reinterpret_cast<__m512bh>(a), reinterpret_cast<__m512bh>(b));
 #endif
 }
 
+/// Broadcasts a 32-bit word to all lanes.
 inline Vector broadcast_word(const void* from) {
   float word;
   std::memcpy(&word, from, sizeof word);
   return splat(word);
 }
 
-/// A vector that is used several times: in a register, or the compiler would read it once for each product.
-inline Vector loaded(const float* from) {
+/// Loads a vector and pins it to a register; otherwise the compiler would reload it for every FMA.
+inline Vector load_to_register(const float* from) {
   Vector v = load(from);
   asm("" : "+v"(v));
   return v;
 }
 
-/// A vector of words from elements that follow each other.
+/// Loads a vector of words from consecutive floats, converting them to T.
 template <class T>
 Vector load_words(const float* from) {
 #if defined(__AVX512BF16__)
@@ -49,11 +51,11 @@ Vector load_words(const float* from) {
   return load(from);
 }
 
-/// Sums stay in registers if their loops are unrolled. Their counters are unsigned: the sanitizers check every step of
-/// a signed one, and such a loop stays a loop.
+/// Unrolls a loop so that accumulators stay in registers. Use an unsigned counter: sanitizers check signed ones for
+/// overflow, which prevents unrolling.
 #define AGON_UNROLL _Pragma("GCC unroll 32")
 
-/// Sums start from zero, or from what is there.
+/// Initializes a tile's accumulators with zero, or from `to` if `accumulate`. `last` masks the last vector of each row.
 template <int M, int N>
 void start(Vector (&sum)[M][N], float* const (&to)[M], bool accumulate, Lanes last) {
   AGON_UNROLL for (unsigned i = 0; i < M; ++i) AGON_UNROLL for (unsigned j = 0; j < N; ++j) sum[i][j] = zero();
@@ -64,6 +66,7 @@ void start(Vector (&sum)[M][N], float* const (&to)[M], bool accumulate, Lanes la
   }
 }
 
+/// Stores a tile's accumulators.
 template <int M, int N>
 void store(const Vector (&sum)[M][N], float* const (&to)[M], Lanes last) {
   AGON_UNROLL for (unsigned i = 0; i < M; ++i) {
@@ -72,7 +75,7 @@ void store(const Vector (&sum)[M][N], float* const (&to)[M], Lanes last) {
   }
 }
 
-/// sum[i][j] += factor(i) * row[j]: an outer product.
+/// Adds an outer product: sum[i][j] += factor(i) * row[j].
 template <class T, int M, int N, class Factor>
 void add_outer(Vector (&sum)[M][N], const Vector (&row)[N], Factor factor) {
   AGON_UNROLL for (unsigned i = 0; i < M; ++i) {
@@ -80,16 +83,16 @@ void add_outer(Vector (&sum)[M][N], const Vector (&row)[N], Factor factor) {
     AGON_UNROLL for (unsigned j = 0; j < N; ++j) sum[i][j] = multiply_add<T>(sum[i][j], a, row[j]);
   }
 }
+/// Adds an outer product with a row that is in memory.
 template <class T, int M, int N, class Factor>
 void add_outer(Vector (&sum)[M][N], const float* row, Factor factor) {
   Vector b[N];
-  AGON_UNROLL for (unsigned j = 0; j < N; ++j) b[j] = loaded(row + j * kVector);
+  AGON_UNROLL for (unsigned j = 0; j < N; ++j) b[j] = load_to_register(row + j * kVector);
   add_outer<T>(sum, b, factor);
 }
 
-/// to[i][c] (+)= sum over u < rows, d < words of source[i][u * row_stride + d] * panel[u][d][c]:
-/// M windows of `rows` rows each, times a panel of weights [rows, words, kVector N], its rows `panel_row` floats apart.
-/// `last` masks the last vector's columns.
+/// Multiplies M windows by a panel of weights [rows, words, N kVector] whose rows are `panel_row` floats apart:
+///   to[i][c] (+)= sum over u < rows, d < words of source[i][u * row_stride + d] * panel[u][d][c]
 template <class T, int M, int N>
 void window_tile(const T* const (&source)[M], int64_t rows, int64_t row_stride, int64_t words, const float* panel,
                  int64_t panel_row, float* const (&to)[M], bool accumulate, Lanes last) {
@@ -105,12 +108,12 @@ void window_tile(const T* const (&source)[M], int64_t rows, int64_t row_stride, 
   store(sum, to, last);
 }
 
-/// to[i][c] (ld apart) (+)= sum over t < count of x[offsets[t] + i] * y[t][c]:
-/// the outer products of rows of x, M words each, with the rows of a panel [count, kVector N].
+/// Sums the outer products of rows of x (M words each) with the rows of a panel y [count, N kVector]:
+///   to[i * ld + c] (+)= sum over t < count of x[offsets[t] + i] * y[t][c]
 template <class T, int M, int N>
 void outer_tile(const float* x, const int64_t* offsets, int64_t count, const float* y, float* to, int64_t ld,
                 bool accumulate, Lanes last) {
-  constexpr int64_t kAhead = 16;  // the next tiles' words: the processor does not foresee them
+  constexpr int64_t kAhead = 16;  // prefetches the next tiles' words, which the hardware misses
   Vector sum[M][N];
   float* row[M];
   AGON_UNROLL for (unsigned i = 0; i < M; ++i) row[i] = to + i * ld;

@@ -1,4 +1,4 @@
-// Convolutions: which ways there are to compute a shape.
+// Convolution dispatch: lists the candidate algorithms (implicit GEMM, im2col, cuDNN) for the autotuner.
 #include "kernels/common/input_checks.h"
 #include "kernels/cuda/conv/cudnn_conv.h"
 #include "kernels/cuda/conv/im2col.h"
@@ -8,30 +8,30 @@
 namespace agon::cuda {
 namespace {
 
-constexpr int64_t kMaxUnfolded = int64_t{1} << 30;  // bytes that patches may take
+constexpr int64_t kMaxIm2colBytes = int64_t{1} << 30;  // workspace limit of im2col
 
 }  // namespace
 
 void launch(Context& context, const ops::Convolution& op) {
-  check_map_size(op);
+  check_output_size(op);
   if (op.replicas == 0 || op.batch == 0) return;
-  const auto finish = [&] {  // for ways that only multiply
+  const auto apply_epilogue = [&] {  // for algorithms without a fused epilogue
     const bool forward = op.direction == ops::Convolution::Direction::kForward;
     const int64_t pixels = forward ? op.out_height * op.out_width : op.height * op.width;
     launch(context, ops::BiasActivation{op.replicas, op.batch * pixels, forward ? op.out_channels : op.in_channels,
                                         forward ? op.y : op.x, op.epilogue});
   };
-  std::vector<Algo> algos{{"implicit", [&] { convolve_implicitly(context, op); }}};
-  if (op.groups == 1 && unfolded_bytes(op) <= kMaxUnfolded)
-    algos.push_back({"unfolded", [&] {
-                       convolve_unfolded(context, op);
-                       finish();
+  std::vector<Algo> algos{{"implicit", [&] { convolve_implicit_gemm(context, op); }}};
+  if (op.groups == 1 && im2col_bytes(op) <= kMaxIm2colBytes)
+    algos.push_back({"im2col", [&] {
+                       convolve_im2col(context, op);
+                       apply_epilogue();
                      }});
-  if (context.autotuner().may_take("cudnn"))
-    if (const DnnPlan* plan = context.dnn_plans().plan(context, op))
+  if (context.autotuner().may_use("cudnn"))
+    if (const CudnnPlan* plan = context.cudnn_plans().plan(context, op))
       algos.push_back({"cudnn", [&, plan] {
-                         convolve_by_dnn(context, *plan, op);
-                         finish();
+                         convolve_cudnn(context, *plan, op);
+                         apply_epilogue();
                        }});
   context.autotuner().run(fmt::format("R{} {}", op.replicas, shape_of(op)), algos, context, !context.capturing);
 }

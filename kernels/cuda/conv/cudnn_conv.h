@@ -1,5 +1,7 @@
 #pragma once
 
+// Convolutions with cuDNN.
+
 #include <map>
 #include <memory>
 
@@ -10,28 +12,29 @@ namespace agon::cuda {
 
 class Context;
 
-/// cuDNN's recipe for one shape: descriptors, a deterministic algorithm and the work space that it wants. (The legacy
-/// convolution calls; behind this class they can be exchanged for others.)
-class DnnPlan {
+/// Holds cuDNN's descriptors, a deterministic algorithm and its workspace size for one shape. Encapsulates the use of
+/// cuDNN's legacy convolution API.
+class CudnnPlan {
  public:
-  /// Null if cuDNN has no deterministic code for the shape, or none within `max_space` bytes.
-  static std::unique_ptr<DnnPlan> make(cudnnHandle_t dnn, const ops::Convolution& op, size_t max_space);
-  ~DnnPlan();
-  DnnPlan(const DnnPlan&) = delete;
-  DnnPlan& operator=(const DnnPlan&) = delete;
+  /// Creates a plan. Returns null if cuDNN has no deterministic algorithm within `max_workspace` bytes.
+  static std::unique_ptr<CudnnPlan> make(cudnnHandle_t cudnn, const ops::Convolution& op, size_t max_workspace);
+  ~CudnnPlan();
+  CudnnPlan(const CudnnPlan&) = delete;
+  CudnnPlan& operator=(const CudnnPlan&) = delete;
 
-  size_t space() const { return space_; }
-  /// One replica: x [B, H, W, Cin], w [Cout, Kh, Kw, Cin / groups] (cuDNN's order for channels last), y [B, H', W',
-  /// Cout].
-  void run(cudnnHandle_t dnn, float* x, float* w, float* y, void* space) const;
+  /// Returns the bytes of workspace that run() needs.
+  size_t workspace() const { return workspace_; }
+  /// Queues the convolution of one replica.
+  ///   x [B, H, W, Cin], w [Cout, Kh, Kw, Cin / groups] (cuDNN's NHWC filter layout), y [B, H', W', Cout]
+  void run(cudnnHandle_t cudnn, float* x, float* w, float* y, void* workspace) const;
 
  private:
-  DnnPlan() = default;
-  bool choose(cudnnHandle_t dnn, size_t max_space);
-  /// The first algorithm, in cuDNN's own order of expected speed, that gives the same bits every time, keeps to the
-  /// precision and needs no more than max_space bytes of work space.
-  template <class Performance, class SpaceOf>
-  bool take_first(const Performance* found, int count, size_t max_space, SpaceOf space_of);
+  CudnnPlan() = default;
+  bool choose(cudnnHandle_t cudnn, size_t max_workspace);
+  /// Selects the first algorithm in cuDNN's heuristic order that is deterministic, respects the precision and fits in
+  /// `max_workspace` bytes. Returns false if there is none.
+  template <class Performance, class WorkspaceOf>
+  bool select_first(const Performance* found, int count, size_t max_workspace, WorkspaceOf workspace_of);
 
   ops::Convolution::Direction direction_{};
   Precision precision_{};
@@ -39,23 +42,24 @@ class DnnPlan {
   cudnnFilterDescriptor_t w_ = nullptr;
   cudnnConvolutionDescriptor_t convolution_ = nullptr;
   int algorithm_ = 0;
-  size_t space_ = 0;
+  size_t workspace_ = 0;
 };
 
-/// The recipes of a device, made when a shape is first met.
-class DnnPlans {
+/// Caches a device's cuDNN plans by shape.
+class CudnnPlanCache {
  public:
-  /// Null if cuDNN cannot compute the operation, or not better than one replica after the other of very many.
-  const DnnPlan* plan(Context& context, const ops::Convolution& op);
+  /// Returns the plan for an operation, creating it on first use. Returns null if cuDNN cannot compute the operation,
+  /// or if there are too many replicas for one call each.
+  const CudnnPlan* plan(Context& context, const ops::Convolution& op);
 
  private:
-  std::map<std::string, std::unique_ptr<DnnPlan>> plans_;
+  std::map<std::string, std::unique_ptr<CudnnPlan>> plans_;
 };
 
-/// By `recipe`, replica after replica, with the weights brought to cuDNN's order and back.
-void convolve_by_dnn(Context& context, const DnnPlan& plan, const ops::Convolution& op);
+/// Queues a convolution replica by replica, transposing the weights to or from cuDNN's layout. Ignores the epilogue.
+void convolve_cudnn(Context& context, const CudnnPlan& plan, const ops::Convolution& op);
 
-/// A text that is equal for operations of the same shape and precision, for any number of replicas.
+/// Returns a cache key for a convolution's direction, shape and precision, independent of the number of replicas.
 std::string shape_of(const ops::Convolution& op);
 
 }  // namespace agon::cuda

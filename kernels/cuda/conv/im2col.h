@@ -1,14 +1,16 @@
 #pragma once
 
+// Convolution as im2col followed by a batched cuBLAS GEMM.
+
 #include "kernels/cuda/runtime/context.h"
 
 namespace agon::cuda {
 
-/// Work space that the unfolded patches of all replicas need, in bytes.
-int64_t unfolded_bytes(const ops::Convolution& op);
+/// Returns the bytes of workspace that convolve_im2col() needs for all replicas.
+int64_t im2col_bytes(const ops::Convolution& op);
 
-/// A convolution of a batched model, without groups, as one strided batch of cuBLAS products over its unfolded patches
-/// [R, B H' W', K K Cin]: the way to the tensor cores for tf32 and bf16, and to any replica stride.
-void convolve_unfolded(Context& context, const ops::Convolution& op);
+/// Queues an ungrouped convolution as one strided batched cuBLAS GEMM over the patches [R, B H' W', Kh Kw Cin]. Uses
+/// tensor cores for tf32 and bf16 and accepts any replica stride. Ignores the epilogue.
+void convolve_im2col(Context& context, const ops::Convolution& op);
 
 }  // namespace agon::cuda

@@ -1,4 +1,4 @@
-// Convolutions as implicit matrix products.
+// Convolution as an implicit GEMM, which reads its patches directly from the images.
 #include "kernels/cuda/conv/implicit_gemm.h"
 
 #include <bit>
@@ -8,27 +8,27 @@
 namespace agon::cuda {
 namespace {
 
-/// A pixel of the map side: its sample, and the corner of its window on the image side.
+/// Locates a pixel of y: its sample, and the top left corner of its window in x.
 struct MapPixel {
   int64_t sample;
   int32_t top, left;
 };
 
-/// An element of a window: its row, column and channel.
+/// Locates an element within a window.
 struct Tap {
   int32_t row, col, channel;
 };
 
-/// What a matrix product works with: the channels of one group of one replica.
+/// Points to the channels of one group of one replica, the operands of one GEMM.
 struct Operands {
   int64_t r, group;
   float *x, *w, *y;
 };
 
-/// What every direction knows about its shape.
+/// Holds the shape and the index arithmetic that all directions share.
 struct Geometry {
   ops::Convolution op;
-  int64_t in, out;  // channels of a group
+  int64_t in, out;  // channels per group
   Divisor groups, in_channels, out_channels, kernel_width, stride, out_height, out_width;
 
   explicit Geometry(const ops::Convolution& op)
@@ -43,7 +43,7 @@ struct Geometry {
         out_height(op.out_height),
         out_width(op.out_width) {}
 
-  /// Of number z of the products, group after group of each replica.
+  /// Returns the operands of GEMM number z = replica * groups + group.
   AGON_DEVICE_INLINE Operands operands(int64_t z) const {
     const auto n = static_cast<uint32_t>(z);
     const int64_t r = groups.quotient(n), group = groups.remainder(n);
@@ -52,17 +52,18 @@ struct Geometry {
 
   AGON_DEVICE_INLINE MapPixel map_pixel(int64_t index) const {
     auto pixel = static_cast<uint32_t>(index);
-    const auto col = static_cast<int32_t>(out_width.take(pixel)), row = static_cast<int32_t>(out_height.take(pixel));
+    const auto col = static_cast<int32_t>(out_width.divmod(pixel)),
+               row = static_cast<int32_t>(out_height.divmod(pixel));
     const auto step = static_cast<int32_t>(op.stride);
     return {static_cast<int64_t>(pixel), row * step - static_cast<int32_t>(op.pad.height),
             col * step - static_cast<int32_t>(op.pad.width)};
   }
   AGON_DEVICE_INLINE Tap tap(int64_t index) const {
     auto element = static_cast<uint32_t>(index);
-    const uint32_t channel = in_channels.take(element), col = kernel_width.take(element);
+    const uint32_t channel = in_channels.divmod(element), col = kernel_width.divmod(element);
     return {static_cast<int32_t>(element), static_cast<int32_t>(col), static_cast<int32_t>(channel)};
   }
-  /// The image under an element of a window; 0 in the padding.
+  /// Returns the element of x under a tap of a window, or 0 in the padding.
   AGON_DEVICE_INLINE float patch(const float* x, const MapPixel& p, const Tap& t) const {
     const int32_t h = p.top + t.row, w = p.left + t.col;
     if (h < 0 || h >= op.height || w < 0 || w >= op.width) return 0.f;
@@ -70,7 +71,7 @@ struct Geometry {
   }
 };
 
-/// y [B H' W', Cout] = patches [B H' W', K K Cin] w [K K Cin, Cout].
+/// Computes y [B H' W', Cout] = patches [B H' W', Kh Kw Cin] w [Kh Kw Cin, Cout].
 struct Forward {
   Geometry g;
   struct Matrix {
@@ -87,13 +88,13 @@ struct Forward {
     AGON_DEVICE_INLINE int64_t b_depth(int64_t k) const { return k * g.op.out_channels; }
     AGON_DEVICE_INLINE float b(int64_t line, int64_t depth) const { return of.w[depth + line]; }
     AGON_DEVICE_INLINE void store(int64_t i, int64_t j, float value) const {
-      of.y[i * g.op.out_channels + j] = Finish(g.op.epilogue, of.r)(value, of.group * g.out + j);
+      of.y[i * g.op.out_channels + j] = ReplicaEpilogue(g.op.epilogue, of.r)(value, of.group * g.out + j);
     }
   };
   AGON_DEVICE_INLINE Matrix at(int64_t z) const { return {g, g.operands(z)}; }
 };
 
-/// w [K K Cin, Cout] = patches^T [K K Cin, B H' W'] y [B H' W', Cout].
+/// Computes w [Kh Kw Cin, Cout] = patches^T [Kh Kw Cin, B H' W'] y [B H' W', Cout].
 struct WeightGrad {
   Geometry g;
   struct Matrix {
@@ -114,15 +115,15 @@ struct WeightGrad {
   AGON_DEVICE_INLINE Matrix at(int64_t z) const { return {g, g.operands(z)}; }
 };
 
-/// x = y * w^T, phase by phase: the stride x stride pixels of an image that lie alike in the grid of windows see
-/// different taps, each of them every stride-th one of the kernel, and no products with 0 in between. A matrix is one
-/// phase of one replica: x [pixels of the phase, Cin] = y [pixels of the phase, taps Cout] w^T [taps Cout, Cin].
+/// Computes x = y * w^T by polyphase decomposition, which avoids multiplying by inserted zeros. Each of the stride^2
+/// phases of x meets every stride-th tap of the kernel. One GEMM computes one phase of one replica:
+///   x [pixels of the phase, Cin] = y [pixels of the phase, taps Cout] w^T [taps Cout, Cin]
 struct InputGrad {
   Geometry g;
   Divisor phases;  // stride * stride
 
-  /// Of a phase, in one direction: pixels first, first + stride, ... of the image, taps tap, tap + stride, ... of the
-  /// kernel. Pixel number i and tap number t meet at map position i + shift - t.
+  /// Describes a phase along one axis: pixels first, first + stride, ... and taps tap, tap + stride, ... Its i-th pixel
+  /// and t-th tap meet at position i + shift - t of y.
   struct Axis {
     int32_t first, pixels, tap, taps, shift;
   };
@@ -156,9 +157,9 @@ struct InputGrad {
       const uint32_t row = n / width, height = static_cast<uint32_t>(down.pixels);
       return {row / height, static_cast<int32_t>(row % height), static_cast<int32_t>(n % width)};
     }
-    AGON_DEVICE_INLINE Tap a_depth(int64_t k) const {  // numbers of the phase's taps
+    AGON_DEVICE_INLINE Tap a_depth(int64_t k) const {  // tap indices within the phase
       auto n = static_cast<uint32_t>(k);
-      const uint32_t channel = g.out_channels.take(n), width = static_cast<uint32_t>(across.taps);
+      const uint32_t channel = g.out_channels.divmod(n), width = static_cast<uint32_t>(across.taps);
       return {static_cast<int32_t>(n / width), static_cast<int32_t>(n % width), static_cast<int32_t>(channel)};
     }
     AGON_DEVICE_INLINE float a(const Pixel& p, const Tap& t) const {
@@ -176,7 +177,7 @@ struct InputGrad {
       const Pixel p = a_line(index);
       const int64_t h = down.first + p.i * g.op.stride, w = across.first + p.j * g.op.stride;
       of.x[((p.sample * g.op.height + h) * g.op.width + w) * g.op.in_channels + channel] =
-          Finish(g.op.epilogue, of.r)(value, of.group * g.in + channel);
+          ReplicaEpilogue(g.op.epilogue, of.r)(value, of.group * g.in + channel);
     }
   };
   AGON_DEVICE_INLINE Matrix at(int64_t z) const {
@@ -190,9 +191,9 @@ struct InputGrad {
 
 }  // namespace
 
-void convolve_implicitly(Context& context, const ops::Convolution& op) {
+void convolve_implicit_gemm(Context& context, const ops::Convolution& op) {
   using Direction = ops::Convolution::Direction;
-  const int64_t pixels = op.batch * op.out_height * op.out_width, products = op.replicas * op.groups;
+  const int64_t pixels = op.batch * op.out_height * op.out_width, gemms = op.replicas * op.groups;
   const bool round = op.precision == Precision::kBf16;
   check_count(pixels * op.out_channels);
   check_count(op.batch * op.height * op.width * op.in_channels);
@@ -200,13 +201,13 @@ void convolve_implicitly(Context& context, const ops::Convolution& op) {
   const int64_t in = geometry.in, out = geometry.out, taps = op.kernel.area() * in;
   switch (op.direction) {
     case Direction::kForward:
-      return run_tiles(context, {products, pixels, out, taps}, round, Forward{geometry});
+      return run_tiles(context, {gemms, pixels, out, taps}, round, Forward{geometry});
     case Direction::kWeightGrad:
-      return run_tiles(context, {products, taps, out, pixels}, round, WeightGrad{geometry});
+      return run_tiles(context, {gemms, taps, out, pixels}, round, WeightGrad{geometry});
     case Direction::kInputGrad: {
       const int64_t s = op.stride, max_taps = ceil_div(op.kernel.height, s) * ceil_div(op.kernel.width, s);
-      const ProductSize largest{products * s * s, op.batch * ceil_div(op.height, s) * ceil_div(op.width, s), in,
-                                max_taps * out};
+      const GemmSize largest{gemms * s * s, op.batch * ceil_div(op.height, s) * ceil_div(op.width, s), in,
+                             max_taps * out};
       return run_tiles(context, largest, round, InputGrad{geometry, Divisor(s * s)});
     }
   }

@@ -1,5 +1,7 @@
 #pragma once
 
+// Selection of the fastest GEMM or convolution algorithm for each shape.
+
 #include <functional>
 #include <map>
 #include <string>
@@ -11,27 +13,29 @@ namespace agon::cuda {
 
 class Context;
 
-/// One of several ways to compute the same.
+/// Describes one of several interchangeable implementations of an operation.
 struct Algo {
-  std::string name;           ///< "tiles", "cublas", "unfolded", "cudnn"
-  std::function<void()> run;  ///< queues it
+  std::string name;           ///< "tiles", "cublas", "implicit", "im2col" or "cudnn"
+  std::function<void()> run;  ///< queues the operation
 };
 
-/// Which way computes a shape fastest: timed once, remembered, and kept in the user's cache folder for each kind of GPU
-/// and version of cuDNN, so that later runs go the same way and give the same bits.
-///   AGON_CUDA_ALGO=NAME   takes that way wherever there is one, else the first, and times nothing
-///   AGON_CUDA_ALGO=NAME!  that way or none: an error where there is none, so that what is measured is what was named
-///   AGON_CACHE=FOLDER    the cache folder (default $XDG_CACHE_HOME/agon, ~/.cache/agon)
+/// Selects the fastest algorithm for each shape, like torch.backends.cudnn.benchmark. Results are cached on disk per
+/// GPU model and cuDNN version, so that later runs use the same algorithms and are bitwise identical.
+///   AGON_CUDA_ALGO=NAME   disables timing; uses NAME where available, else the first candidate
+///   AGON_CUDA_ALGO=NAME!  disables timing; throws Error(kUsage) where NAME is unavailable
+///   AGON_CACHE=FOLDER     sets the cache folder (default: $XDG_CACHE_HOME/agon or ~/.cache/agon)
 class Autotuner {
  public:
+  /// Loads the cache file for `device`, a string that identifies the GPU model and cuDNN version.
   explicit Autotuner(const std::string& device);
 
-  /// Runs the chosen way, or times all of them (at least one; ways must not change what they read). The first is taken
-  /// unless another is faster by a tenth. Not to be timed during a capture: then an unknown shape goes the first way.
-  void run(const std::string& shape, const std::vector<Algo>& algos, Context& context, bool may_time);
+  /// Runs the best of `algos` for a shape, timing them on first use. There must be at least one, and none may modify
+  /// its inputs. The first is the default and loses only to one that is at least 10% faster. If `may_autotune` is
+  /// false, as it must be during a capture, an unknown shape uses the default.
+  void run(const std::string& shape, const std::vector<Algo>& algos, Context& context, bool may_autotune);
 
-  /// False if no shape is computed by the way of this name, so that it need not be prepared.
-  bool may_take(const std::string& name) const { return preferred_.empty() || preferred_.starts_with(name); }
+  /// Returns false if AGON_CUDA_ALGO rules out this algorithm, so that it need not be prepared.
+  bool may_use(const std::string& name) const { return preferred_.empty() || preferred_.starts_with(name); }
 
  private:
   const Algo& fastest(const std::vector<Algo>& algos, Context& context) const;

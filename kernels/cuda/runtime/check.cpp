@@ -1,4 +1,4 @@
-// The vendor's error codes as sentences.
+// Converts CUDA, cuBLAS and cuDNN status codes to error messages.
 #include "kernels/cuda/runtime/check.h"
 
 #include "kernels/error.h"
@@ -6,8 +6,8 @@
 namespace agon::cuda {
 namespace {
 
-/// Errors after which the device, or this process's use of it, is over: every later call would fail alike.
-bool loses_the_device(cudaError_t error) {
+/// Returns true for errors after which every later call in this process would fail too.
+bool is_device_lost(cudaError_t error) {
   switch (error) {
     case cudaErrorDevicesUnavailable:
     case cudaErrorECCUncorrectable:
@@ -25,7 +25,7 @@ bool loses_the_device(cudaError_t error) {
     case cudaErrorContained:
     case cudaErrorTensorMemoryLeak:
     case cudaErrorExternalDevice:
-    case cudaErrorUnknown:  // what is left of a GPU that has fallen off its bus
+    case cudaErrorUnknown:  // reported when a GPU has fallen off the bus
       return true;
     default:
       return false;
@@ -34,42 +34,38 @@ bool loses_the_device(cudaError_t error) {
 
 }  // namespace
 
-void check(cudaError_t error, const char* doing) {
+void check(cudaError_t error, const char* action) {
   if (error == cudaSuccess) return;
   if (error == cudaErrorMemoryAllocation)
-    fail(ErrorCode::kRun,
-         "out of memory on the GPU while {}; fewer workers (world.workers) or a smaller batch (algorithm.batch_size) "
-         "need "
-         "less",
-         doing);
+    fail(ErrorCode::kRun, "out of memory on the GPU while {}; reduce world.workers or algorithm.batch_size", action);
   if (error == cudaErrorNoKernelImageForDevice || error == cudaErrorInvalidPtx ||
       error == cudaErrorUnsupportedPtxVersion)
     fail(ErrorCode::kUsage,
-         "agon's CUDA plugin was not compiled for this GPU ({}); build it with -DAGON_CUDA_ARCHITECTURES=NN, the "
-         "compute capability that agon info shows without its point, or use --device cpu",
+         "agon's CUDA plugin was not compiled for this GPU ({}); rebuild with -DAGON_CUDA_ARCHITECTURES=NN (90 for "
+         "compute capability 9.0, see `agon info`), or use --device cpu",
          cudaGetErrorString(error));
-  if (loses_the_device(error))
-    fail(ErrorCode::kRun, "the GPU was lost while {}: {} ({}); go on with --resume", doing, cudaGetErrorString(error),
-         cudaGetErrorName(error));
-  fail(ErrorCode::kRun, "a CUDA call failed while {}: {} ({}); please report it", doing, cudaGetErrorString(error),
+  if (is_device_lost(error))
+    fail(ErrorCode::kRun, "the GPU was lost while {}: {} ({}); continue with --resume", action,
+         cudaGetErrorString(error), cudaGetErrorName(error));
+  fail(ErrorCode::kRun, "a CUDA call failed while {}: {} ({}); please report it", action, cudaGetErrorString(error),
        cudaGetErrorName(error));
 }
 
-void check(cublasStatus_t status, const char* doing) {
+void check(cublasStatus_t status, const char* action) {
   if (status != CUBLAS_STATUS_SUCCESS)
-    fail(ErrorCode::kRun, "cuBLAS failed while {}: {}; go on with --resume", doing, cublasGetStatusString(status));
+    fail(ErrorCode::kRun, "cuBLAS failed while {}: {}; continue with --resume", action, cublasGetStatusString(status));
 }
 
-void check(cudnnStatus_t status, const char* doing) {
+void check(cudnnStatus_t status, const char* action) {
   if (status != CUDNN_STATUS_SUCCESS)
-    fail(ErrorCode::kRun, "cuDNN failed while {}: {}; go on with --resume", doing, cudnnGetErrorString(status));
+    fail(ErrorCode::kRun, "cuDNN failed while {}: {}; continue with --resume", action, cudnnGetErrorString(status));
 }
 
 void check_count(int64_t count) {
   if (count > INT32_MAX)
     fail(ErrorCode::kRun,
-         "an operation has {} elements in one replica, expected at most {} on a GPU; a smaller batch has less", count,
-         INT32_MAX);
+         "an operation has {} elements in one replica, expected at most {} on a GPU; reduce algorithm.batch_size",
+         count, INT32_MAX);
 }
 
 }  // namespace agon::cuda

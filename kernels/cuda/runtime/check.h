@@ -1,5 +1,7 @@
 #pragma once
 
+// Error checking for CUDA, cuBLAS and cuDNN calls.
+
 #include <cublas_v2.h>
 #include <cuda_runtime.h>
 #include <cudnn.h>
@@ -8,12 +10,15 @@
 
 namespace agon::cuda {
 
-/// Throw Error(kRun) with one sentence when a call did not succeed. `doing`: "starting a kernel".
-void check(cudaError_t error, const char* doing);
-void check(cublasStatus_t status, const char* doing);
-void check(cudnnStatus_t status, const char* doing);
+/// Throws Error(kRun) if a CUDA call failed, or Error(kUsage) if the plugin has no code for this GPU. `action`
+/// completes "failed while ...", such as "launching a kernel".
+void check(cudaError_t error, const char* action);
+/// Throws Error(kRun) if a cuBLAS call failed.
+void check(cublasStatus_t status, const char* action);
+/// Throws Error(kRun) if a cuDNN call failed.
+void check(cudnnStatus_t status, const char* action);
 
-/// Fails in a sentence where 32 bits do not hold the indices within one replica.
+/// Throws Error(kRun) if a replica has too many elements for 32-bit indices.
 void check_count(int64_t count);
 
 }  // namespace agon::cuda

@@ -1,4 +1,4 @@
-// Stream, library handles and work space of one GPU.
+// The stream, library handles and workspace of one GPU.
 #include "kernels/cuda/runtime/context.h"
 
 #include <spdlog/spdlog.h>
@@ -10,54 +10,55 @@
 namespace agon::cuda {
 namespace {
 
-constexpr size_t kBlasSpace = size_t{32} << 20;  // what NVIDIA recommends for Hopper; captured graphs know its address
+constexpr size_t kBlasWorkspace = size_t{32} << 20;  // NVIDIA's size for Hopper; graphs capture its address
 
-std::string choices_key(int index) {
+std::string autotune_key(int index) {
   cudaDeviceProp properties{};
-  check(cudaGetDeviceProperties(&properties, index), "asking for its properties");
+  check(cudaGetDeviceProperties(&properties, index), "querying the device properties");
   return fmt::format("{} cudnn {}", properties.name, cudnnGetVersion());
 }
 
 }  // namespace
 
-Context::Context(int index, const std::string& name) : memory_(name), autotuner_(choices_key(index)) {
-  check(cudaSetDevice(index), "opening it");
-  check(cudaStreamCreateWithFlags(&stream_, cudaStreamNonBlocking), "opening a stream");
-  check(cublasCreate(&blas_), "opening cuBLAS");
-  check(cublasSetStream(blas_, stream_), "opening cuBLAS");
-  blas_space_ = memory_.take(kBlasSpace);
-  check(cublasSetWorkspace(blas_, blas_space_, kBlasSpace), "opening cuBLAS");
+Context::Context(int index, const std::string& name) : memory_(name), autotuner_(autotune_key(index)) {
+  check(cudaSetDevice(index), "selecting the device");
+  check(cudaStreamCreateWithFlags(&stream_, cudaStreamNonBlocking), "creating a stream");
+  check(cublasCreate(&blas_), "initializing cuBLAS");
+  check(cublasSetStream(blas_, stream_), "initializing cuBLAS");
+  blas_workspace_ = memory_.allocate(kBlasWorkspace);
+  check(cublasSetWorkspace(blas_, blas_workspace_, kBlasWorkspace), "initializing cuBLAS");
   void* shared = nullptr;
-  check(cudaHostAlloc(&shared, sizeof(DeviceError), cudaHostAllocMapped), "opening it");
+  check(cudaHostAlloc(&shared, sizeof(DeviceError), cudaHostAllocMapped), "allocating mapped memory");
   device_error_ = static_cast<DeviceError*>(shared);
   *device_error_ = {};
 }
 
 Context::~Context() {
-  if (dnn_) (void)cudnnDestroy(dnn_);
+  if (cudnn_) (void)cudnnDestroy(cudnn_);
   if (blas_) (void)cublasDestroy(blas_);
   if (stream_) (void)cudaStreamDestroy(stream_);
   if (device_error_) (void)cudaFreeHost(device_error_);
 }
 
-cudnnHandle_t Context::dnn() {
-  if (std::exchange(dnn_asked_for_, true)) return dnn_;
-  if (const cudnnStatus_t status = cudnnCreate(&dnn_); status != CUDNN_STATUS_SUCCESS) {
-    spdlog::warn("convolutions are computed without cuDNN: version {} cannot be opened here ({})", cudnnGetVersion(),
+cudnnHandle_t Context::cudnn() {
+  if (std::exchange(cudnn_requested_, true)) return cudnn_;
+  if (const cudnnStatus_t status = cudnnCreate(&cudnn_); status != CUDNN_STATUS_SUCCESS) {
+    spdlog::warn("computing convolutions without cuDNN: version {} failed to initialize ({})", cudnnGetVersion(),
                  cudnnGetErrorString(status));
-    return dnn_ = nullptr;
+    return cudnn_ = nullptr;
   }
-  check(cudnnSetStream(dnn_, stream_), "opening cuDNN");
-  return dnn_;
+  check(cudnnSetStream(cudnn_, stream_), "initializing cuDNN");
+  return cudnn_;
 }
 
 void* Context::scratch(size_t bytes) {
   if (bytes > scratch_bytes_) {
     if (capturing)
-      fail(ErrorCode::kRun, "work space of {} bytes was asked for during a capture; please report it", bytes);
-    if (scratch_) memory_.give(scratch_);
-    scratch_ = nullptr, scratch_bytes_ = 0;
-    scratch_ = memory_.take(bytes);
+      fail(ErrorCode::kRun, "the workspace had to grow to {} bytes during a graph capture; please report it", bytes);
+    if (scratch_) memory_.release(scratch_);
+    scratch_ = nullptr;
+    scratch_bytes_ = 0;
+    scratch_ = memory_.allocate(bytes);
     scratch_bytes_ = bytes;
     ++generation_;
   }

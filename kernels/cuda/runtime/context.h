@@ -1,5 +1,7 @@
 #pragma once
 
+// The per-GPU state that launchers use, and the declarations of all launchers.
+
 #include <cstdint>
 #include <string>
 
@@ -13,60 +15,67 @@
 
 namespace agon::cuda {
 
-/// What launchers of operations work with: the stream, the libraries, work space.
+/// Owns the stream, library handles, allocator and workspace of one GPU.
 class Context {
  public:
+  /// Initializes GPU number `index`. `name` appears in error messages.
   explicit Context(int index, const std::string& name);
   ~Context();
   Context(const Context&) = delete;
   Context& operator=(const Context&) = delete;
 
+  /// Returns the stream on which all work is queued.
   cudaStream_t stream() const { return stream_; }
+  /// Returns the cuBLAS handle.
   cublasHandle_t blas() const { return blas_; }
-  /// Made when first asked for: it takes half a second. Null if cuDNN cannot be used here, of which the first call
-  /// warns.
-  cudnnHandle_t dnn();
-  Memory& memory() { return memory_; }
-  const Memory& memory() const { return memory_; }
+  /// Returns the cuDNN handle, which is slow to create and so is created on first use. Returns null, with one warning,
+  /// if cuDNN is unusable.
+  cudnnHandle_t cudnn();
+  /// Returns the device memory allocator.
+  CachingAllocator& memory() { return memory_; }
+  const CachingAllocator& memory() const { return memory_; }
+  /// Returns the autotuner of GEMMs and convolutions.
   Autotuner& autotuner() { return autotuner_; }
-  DnnPlans& dnn_plans() { return dnn_plans_; }
+  /// Returns the cache of cuDNN plans.
+  CudnnPlanCache& cudnn_plans() { return cudnn_plans_; }
 
-  /// Work space until the next operation, 256-byte aligned, not zeroed. Must not grow while a graph is captured; it
-  /// does not, because every operation has run by itself before.
+  /// Returns a workspace that is valid until the next operation, 256-byte aligned and uninitialized. Throws Error(kRun)
+  /// if it must grow during a capture; it does not, because every operation runs eagerly first.
   void* scratch(size_t bytes);
+  /// Returns scratch() as `count` elements of T.
   template <class T>
   T* scratch_of(int64_t count) {
     return static_cast<T*>(scratch(static_cast<size_t>(count) * sizeof(T)));
   }
+  /// Returns the mapped host memory in which kernels report invalid data.
   DeviceError* device_error() const { return device_error_; }
-  /// Changes when work space moved: graphs that were captured before know wrong addresses.
+  /// Returns a counter that changes whenever memory moves, which invalidates all captured graphs.
   int generation() const { return generation_ + memory_.trims(); }
 
-  bool capturing = false;
-  DeviceMixing mixing;  ///< of the operation that is being launched, if it has a matrix
+  bool capturing = false;  ///< true while a graph is being captured
+  DeviceMixing mixing;     ///< mixing matrix of the operation being launched, if any
 
  private:
-  Memory memory_;
+  CachingAllocator memory_;
   Autotuner autotuner_;
-  DnnPlans dnn_plans_;
+  CudnnPlanCache cudnn_plans_;
   cudaStream_t stream_ = nullptr;
   cublasHandle_t blas_ = nullptr;
-  cudnnHandle_t dnn_ = nullptr;
-  bool dnn_asked_for_ = false;
-  void* blas_space_ = nullptr;
+  cudnnHandle_t cudnn_ = nullptr;
+  bool cudnn_requested_ = false;
+  void* blas_workspace_ = nullptr;
   void* scratch_ = nullptr;
   size_t scratch_bytes_ = 0;
   DeviceError* device_error_ = nullptr;
   int generation_ = 0;
 };
 
-/// Queues an operation. One definition for each operation, in the file of its family.
+/// Queues an operation; there is one overload for each struct in kernels/ops.h.
 #define AGON_DECLARE(Operation) void launch(Context& context, const ops::Operation& operation);
 AGON_OPERATIONS(AGON_DECLARE)
 #undef AGON_DECLARE
 
-/// to[0 .. bytes-1] = from[0 .. bytes-1], by a kernel: a graph of kernels alone does not ask what an address belongs
-/// to.
+/// Queues a device-to-device copy as a kernel. Unlike a memcpy node, a kernel does not tie a graph to an allocation.
 void launch_copy(Context& context, void* to, const void* from, size_t bytes);
 
 }  // namespace agon::cuda

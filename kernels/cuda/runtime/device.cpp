@@ -1,4 +1,4 @@
-// A GPU as a device, and the plugin's entry.
+// The CUDA backend's implementation of Device, and the plugin's entry point.
 #include <fmt/format.h>
 
 #include <array>
@@ -16,47 +16,47 @@ namespace {
 std::string description_of(int index) {
   cudaDeviceProp properties{};
   int runtime = 0;
-  check(cudaGetDeviceProperties(&properties, index), "asking for its properties");
-  check(cudaRuntimeGetVersion(&runtime), "asking for its version");
+  check(cudaGetDeviceProperties(&properties, index), "querying the device properties");
+  check(cudaRuntimeGetVersion(&runtime), "querying the CUDA version");
   return fmt::format("{}, {:.0f} GiB, compute capability {}.{}, CUDA {}.{}", properties.name,
                      static_cast<double>(properties.totalGlobalMem) / (1 << 30), properties.major, properties.minor,
                      runtime / 1000, runtime / 10 % 100);
 }
 
-/// Operations are collected until somebody waits or flushes, and then run as one list: see Graphs.
+/// Collects operations until the next flush, then submits them as one list to the GraphCache.
 class CudaDevice final : public Device {
  public:
   explicit CudaDevice(int index)
       : index_(index), name_(fmt::format("{}:{}", AGON_CUDA_KIND, index)), context_(index, name_), graphs_(context_) {}
 
-  ~CudaDevice() override { (void)cudaSetDevice(index_); }  // where its memory and streams are given back
+  ~CudaDevice() override { (void)cudaSetDevice(index_); }  // the members free their resources on this device
 
   std::string name() const override { return name_; }
   std::string description() const override { return description_of(index_); }
 
   void* allocate(size_t bytes) override {
     flush();
-    void* memory = context_.memory().take(bytes);
+    void* memory = context_.memory().allocate(bytes);
     check(cudaMemsetAsync(memory, 0, bytes, context_.stream()), "clearing memory");
     return memory;
   }
   void release(void* memory) noexcept override {
     try {
       flush();       // queued operations may still use it
-    } catch (...) {  // a lost device says so where a result is asked for
+    } catch (...) {  // errors are reported where a result is requested
     }
-    context_.memory().give(memory);
+    context_.memory().release(memory);
   }
 
   void upload(void* to, const void* from_host, size_t bytes) override {
     flush();
     if (bytes == 0) return;
-    send(to, from_host, bytes, context_.stream());
+    upload_async(to, from_host, bytes, context_.stream());
   }
   void download(void* to_host, const void* from, size_t bytes) override {
     flush();
     if (bytes > 0)
-      check(cudaMemcpyAsync(to_host, from, bytes, cudaMemcpyDeviceToHost, context_.stream()), "reading a result");
+      check(cudaMemcpyAsync(to_host, from, bytes, cudaMemcpyDeviceToHost, context_.stream()), "copying to the host");
     wait();
   }
   void copy(void* to, const void* from, size_t bytes) override {
@@ -64,16 +64,16 @@ class CudaDevice final : public Device {
   }
 
   void flush() override {
-    check(cudaSetDevice(index_), "opening it");  // the calling thread may be another one, or have opened another GPU
+    check(cudaSetDevice(index_), "selecting the device");  // the calling thread may have another current device
     if (queue_.empty()) return;
     graphs_.run(std::exchange(queue_, {}));
-    keep_pace();
+    throttle();
   }
   void synchronize() override {
     flush();
     wait();
   }
-  size_t memory_bytes() const override { return context_.memory().held(); }
+  size_t memory_bytes() const override { return context_.memory().reserved(); }
   NativeQueue queue() const { return {index_, context_.stream()}; }
 
 #define AGON_DEFINE(Name) \
@@ -88,16 +88,15 @@ class CudaDevice final : public Device {
     queue_.emplace_back(std::move(op));
   }
 
-  /// The host queues a list in microseconds. It may be a few lists ahead of the GPU, but not minutes: a run that is
-  /// told to stop must do so soon.
-  void keep_pace() {
-    const Event& mark = marks_[lists_++ % std::size(marks_)];
-    check(cudaEventSynchronize(mark), "waiting for it");  // of the list that was the last to have this mark
-    check(cudaEventRecord(mark, context_.stream()), "marking a list");
+  /// Keeps the host at most a few lists ahead of the GPU, so that a request to stop takes effect promptly.
+  void throttle() {
+    const Event& event = events_[lists_++ % std::size(events_)];
+    check(cudaEventSynchronize(event), "synchronizing");  // waits for the last list that used this event
+    check(cudaEventRecord(event, context_.stream()), "recording an event");
   }
 
   void wait() {
-    check(cudaStreamSynchronize(context_.stream()), "waiting for it");
+    check(cudaStreamSynchronize(context_.stream()), "synchronizing");
     if (context_.device_error()->kind == DeviceError::kNone) return;
     const DeviceError device_error = std::exchange(*context_.device_error(), DeviceError{});
     switch (device_error.kind) {
@@ -113,10 +112,10 @@ class CudaDevice final : public Device {
   int index_;
   std::string name_;
   Context context_;
-  Graphs graphs_;
+  GraphCache graphs_;
   std::vector<Operation> queue_;
-  std::array<Event, 4> marks_{Event(cudaEventDisableTiming), Event(cudaEventDisableTiming),
-                              Event(cudaEventDisableTiming), Event(cudaEventDisableTiming)};
+  std::array<Event, 4> events_{Event(cudaEventDisableTiming), Event(cudaEventDisableTiming),
+                               Event(cudaEventDisableTiming), Event(cudaEventDisableTiming)};
   size_t lists_ = 0;
 };
 
@@ -134,31 +133,30 @@ int count(std::string& reason) {
     reason = fmt::format("the NVIDIA driver is for CUDA {}.{}, expected one for {}.0 or newer", driver / 1000,
                          driver / 10 % 100, runtime / 1000);
   else if (error == cudaSuccess || error == cudaErrorNoDevice)
-    reason = "there is no NVIDIA GPU in this machine, or none that this process may see";
+    reason = "there is no NVIDIA GPU in this machine, or none is visible to this process";
   else
-    reason = fmt::format("the NVIDIA driver says: {}", cudaGetErrorString(error));
+    reason = fmt::format("the NVIDIA driver reports: {}", cudaGetErrorString(error));
   return 0;
 }
 
-/// What keeps a GPU from being opened is a fault of the machine or of the choice, not of a run.
+/// Opens a GPU. An unusable GPU is a usage error (kUsage), not a failed run.
 std::shared_ptr<Device> open(int index) {
-  constexpr size_t kLeast = size_t{512} << 20;  // what the driver and the libraries take before a run has anything
+  constexpr size_t kMinFreeBytes = size_t{512} << 20;  // needed by the driver and the libraries alone
   size_t available = 0, total = 0;
-  cudaError_t error = cudaSetDevice(index);  // makes the driver's context, which takes memory
+  cudaError_t error = cudaSetDevice(index);  // creates the CUDA context, which needs memory
   if (error == cudaSuccess) error = cudaMemGetInfo(&available, &total);
   (void)cudaGetLastError();
-  if (error == cudaErrorMemoryAllocation || (error == cudaSuccess && available < kLeast))
+  if (error == cudaErrorMemoryAllocation || (error == cudaSuccess && available < kMinFreeBytes))
     fail(ErrorCode::kUsage,
-         "{}:{} is full: {} MiB of its memory are free, expected at least {}; nvidia-smi lists the programs that use "
-         "it; "
-         "another GPU or --device cpu can be used",
-         AGON_CUDA_KIND, index, available >> 20, kLeast >> 20);
+         "{}:{} is full: {} MiB are free, expected at least {}; see nvidia-smi for the processes that use it, or "
+         "choose another GPU or --device cpu",
+         AGON_CUDA_KIND, index, available >> 20, kMinFreeBytes >> 20);
   if (error != cudaSuccess)
-    fail(ErrorCode::kUsage, "{}:{} cannot be opened: {} ({}); another GPU or --device cpu can be used", AGON_CUDA_KIND,
+    fail(ErrorCode::kUsage, "{}:{} cannot be opened: {} ({}); choose another GPU or --device cpu", AGON_CUDA_KIND,
          index, cudaGetErrorString(error), cudaGetErrorName(error));
   auto device = std::make_shared<CudaDevice>(index);
   const Buffer<float> one(device, 1);
-  device->run(ops::Fill{1, 1, {one.data(), 0}});  // fails where nothing was compiled for this GPU
+  device->run(ops::Fill{1, 1, {one.data(), 0}});  // fails if the plugin has no code for this GPU
   device->flush();
   return device;
 }
@@ -166,9 +164,9 @@ std::shared_ptr<Device> open(int index) {
 std::string libraries() {
   int runtime = 0;
   (void)cudaRuntimeGetVersion(&runtime);
-  const size_t dnn = cudnnGetVersion();  // 9.1.2 is 90102
-  return fmt::format("CUDA {}.{}, cuDNN {}.{}.{}", runtime / 1000, runtime / 10 % 100, dnn / 10000, dnn / 100 % 100,
-                     dnn % 100);
+  const size_t cudnn = cudnnGetVersion();  // 9.1.2 is 90102
+  return fmt::format("CUDA {}.{}, cuDNN {}.{}.{}", runtime / 1000, runtime / 10 % 100, cudnn / 10000, cudnn / 100 % 100,
+                     cudnn % 100);
 }
 
 NativeQueue queue(Device& device) { return static_cast<CudaDevice&>(device).queue(); }

@@ -1,13 +1,15 @@
 #pragma once
 
+// RAII wrapper of a CUDA event.
+
 #include "kernels/cuda/runtime/check.h"
 
 namespace agon::cuda {
 
-/// A mark in a stream.
+/// Owns a cudaEvent_t.
 class Event {
  public:
-  explicit Event(unsigned flags = 0) { check(cudaEventCreateWithFlags(&event_, flags), "making a mark"); }
+  explicit Event(unsigned flags = 0) { check(cudaEventCreateWithFlags(&event_, flags), "creating an event"); }
   ~Event() { (void)cudaEventDestroy(event_); }
   Event(const Event&) = delete;
   Event& operator=(const Event&) = delete;

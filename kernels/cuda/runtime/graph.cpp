@@ -1,4 +1,4 @@
-// Capturing a stream as a CUDA graph.
+// Stream capture into a CUDA graph.
 #include "kernels/cuda/runtime/graph.h"
 
 #include "kernels/cuda/runtime/context.h"
@@ -6,7 +6,7 @@
 namespace agon::cuda {
 namespace {
 
-/// Ends a capture, whatever happens during it.
+/// Begins a stream capture and ends it even if an exception is thrown.
 class Capture {
  public:
   explicit Capture(Context& context) : context_(context) {
@@ -19,7 +19,7 @@ class Capture {
     cudaGraph_t graph = nullptr;
     (void)cudaStreamEndCapture(context_.stream(), &graph);
     if (graph) (void)cudaGraphDestroy(graph);
-    (void)cudaGetLastError();  // that the capture failed is told by what threw
+    (void)cudaGetLastError();  // the exception in flight reports the failure
   }
   Capture(const Capture&) = delete;
   Capture& operator=(const Capture&) = delete;
@@ -43,7 +43,7 @@ Graph::Graph(Context& context, const std::function<void()>& queue) : stream_(con
   const cudaGraph_t graph = capture.end();
   const cudaError_t error = cudaGraphInstantiate(&executable_, graph, 0);
   (void)cudaGraphDestroy(graph);
-  check(error, "making a graph");
+  check(error, "instantiating a graph");
 }
 
 Graph::~Graph() { (void)cudaGraphExecDestroy(executable_); }

@@ -1,5 +1,7 @@
 #pragma once
 
+// RAII wrapper of an executable CUDA graph.
+
 #include <functional>
 
 #include "kernels/cuda/runtime/check.h"
@@ -8,16 +10,18 @@ namespace agon::cuda {
 
 class Context;
 
-/// A CUDA graph: what `queue` queues on a context's stream, to be launched again and again.
+/// Owns a CUDA graph that can be replayed any number of times.
 class Graph {
  public:
-  /// Captures it, which runs nothing. Throws Error if something in it cannot be captured, or the graph cannot be made;
-  /// then nothing has happened and the stream can be used as before.
+  /// Captures the work that `queue` submits to the context's stream, without running it. Throws Error if capture or
+  /// instantiation fails; the stream then remains usable.
   Graph(Context& context, const std::function<void()>& queue);
-  ~Graph();  ///< it must not be running
+  /// Destroys the graph, which must not be running.
+  ~Graph();
   Graph(const Graph&) = delete;
   Graph& operator=(const Graph&) = delete;
 
+  /// Queues one replay.
   void launch() const;
 
  private:

@@ -1,4 +1,4 @@
-// Lists of operations as CUDA graphs.
+// Captures repeated lists of operations as CUDA graphs and replays them.
 #include "kernels/cuda/runtime/graph_cache.h"
 
 #include <spdlog/spdlog.h>
@@ -14,8 +14,8 @@
 namespace agon::cuda {
 namespace {
 
-constexpr size_t kMaxEntries = 512;  // asynchronous MD-GAN has three lists of each worker's own
-constexpr size_t kMinPrefix = 8;     // operations in common that are worth a graph launch of their own
+constexpr size_t kMaxEntries = 512;  // asynchronous MD-GAN needs three lists per worker
+constexpr size_t kMinPrefix = 8;     // shortest common prefix worth its own graph launch
 
 bool mixes(const Operation& operation) {
   return std::holds_alternative<ops::Mix>(operation) || std::holds_alternative<ops::Select>(operation) ||
@@ -32,7 +32,7 @@ std::optional<MixingPlan> plan_of(const Operation& operation) {
   return std::nullopt;
 }
 
-/// Queues operations; matrices[i] is the i-th matrix among them.
+/// Launches operations one by one. matrices[i] belongs to the i-th mixing operation.
 void launch_all(Context& context, const std::vector<Operation>& operations, const std::vector<DeviceMixing>& matrices) {
   size_t next = 0;
   for (const Operation& operation : operations) {
@@ -50,40 +50,40 @@ void launch_all(Context& context, const std::vector<Operation>& operations, cons
 
 }  // namespace
 
-Graphs::Graphs(Context& context) : context_(context) {
+GraphCache::GraphCache(Context& context) : context_(context) {
   const char* setting = std::getenv("AGON_CUDA_GRAPHS");
   enabled_ = !setting || std::string(setting) != "0";
 }
 
-Graphs::~Graphs() { clear(); }
+GraphCache::~GraphCache() { clear(); }
 
-void Graphs::forget(Iterator entry) {
+void GraphCache::evict(Iterator entry) {
   if (entry->graph) (void)cudaStreamSynchronize(context_.stream());  // it may be running
-  for (void* memory : entry->matrices) context_.memory().give(memory);
+  for (void* memory : entry->matrices) context_.memory().release(memory);
   entries_.erase(entry);
 }
 
-void Graphs::clear() {
-  while (!entries_.empty()) forget(entries_.begin());
+void GraphCache::clear() {
+  while (!entries_.empty()) evict(entries_.begin());
 }
 
-std::vector<DeviceMixing> Graphs::upload_matrices(const std::vector<Operation>& operations,
-                                                  std::vector<void*>& memory) {
+std::vector<DeviceMixing> GraphCache::upload_matrices(const std::vector<Operation>& operations,
+                                                      std::vector<void*>& memory) {
   std::vector<DeviceMixing> list;
   for (const Operation& operation : operations) {
     const std::optional<MixingPlan> plan = plan_of(operation);
     if (!plan) continue;
-    std::vector<int32_t> words;  // begin, column, target, weight: all of 4 bytes
+    std::vector<int32_t> words;  // begin, column, target and weight, 4 bytes per element
     for (const auto* part : {&plan->begin, &plan->column, &plan->target})
       words.insert(words.end(), part->begin(), part->end());
     for (const float weight : plan->weight) words.push_back(std::bit_cast<int32_t>(weight));
     DeviceMixing& mixing = list.emplace_back();
     mixing.route = plan->route;
-    if (plan->route == Route::kNothing) continue;
+    if (plan->route == Route::kNone) continue;
     const size_t bytes = words.size() * sizeof(int32_t);
-    auto* device = static_cast<int32_t*>(context_.memory().take(bytes));
+    auto* device = static_cast<int32_t*>(context_.memory().allocate(bytes));
     memory.push_back(device);
-    send(device, words.data(), bytes, context_.stream());
+    upload_async(device, words.data(), bytes, context_.stream());
     mixing.rows = std::ssize(plan->begin) - 1;
     mixing.terms = std::ssize(plan->column);
     mixing.targets = std::ssize(plan->target);
@@ -95,29 +95,34 @@ std::vector<DeviceMixing> Graphs::upload_matrices(const std::vector<Operation>& 
   return list;
 }
 
-void Graphs::launch(const std::vector<Operation>& operations) {
+void GraphCache::launch(const std::vector<Operation>& operations) {
   std::vector<void*> memory;
   const std::vector<DeviceMixing> matrices = upload_matrices(operations, memory);
   launch_all(context_, operations, matrices);
-  for (void* block : memory) context_.memory().give(block);  // its next owner comes later on the stream
+  for (void* block : memory) context_.memory().release(block);  // reuse is stream-ordered
 }
 
-void Graphs::capture(Entry& entry) {
+void GraphCache::capture(Entry& entry) {
   const std::vector<DeviceMixing> matrices = upload_matrices(entry.operations, entry.matrices);
   try {
     entry.graph.emplace(context_, [&] { launch_all(context_, entry.operations, matrices); });
   } catch (const Error& error) {
-    check(cudaStreamSynchronize(context_.stream()), "capturing a graph");  // a lost GPU says so again
-    for (void* memory : std::exchange(entry.matrices, {})) context_.memory().give(memory);
-    entry.loose = true;
-    spdlog::warn("a list of {} operations is launched one by one, for it makes no CUDA graph: {}",
-                 entry.operations.size(), error.what());
+    check(cudaStreamSynchronize(context_.stream()), "capturing a graph");  // throws again if the GPU was lost
+    for (void* memory : std::exchange(entry.matrices, {})) context_.memory().release(memory);
+    entry.eager = true;
+    spdlog::warn("launching {} operations eagerly because CUDA graph capture failed: {}", entry.operations.size(),
+                 error.what());
   }
 }
 
-void Graphs::run(std::vector<Operation> operations) {
+void GraphCache::run(std::vector<Operation> operations) {
   if (!enabled_) return launch(operations);
-  if (generation_ != context_.generation()) clear(), generation_ = context_.generation();
+  const auto drop_stale_graphs = [&] {
+    if (generation_ == context_.generation()) return;
+    clear();
+    generation_ = context_.generation();
+  };
+  drop_stale_graphs();
   while (!operations.empty()) {
     Iterator known = entries_.end();
     size_t length = 0;
@@ -125,18 +130,20 @@ void Graphs::run(std::vector<Operation> operations) {
       const std::vector<Operation>& list = entry->operations;
       const bool whole = list.size() == operations.size(), part = entry->graph && list.size() >= kMinPrefix;
       if (list.size() > operations.size() || list.size() <= length || !(whole || part)) continue;
-      if (std::equal(list.begin(), list.end(), operations.begin())) known = entry, length = list.size();
+      if (std::equal(list.begin(), list.end(), operations.begin())) {
+        known = entry;
+        length = list.size();
+      }
     }
     if (known == entries_.end()) {
       launch(operations);
-      // Recipes were made and work space may have moved, so the list is remembered only now.
-      if (generation_ != context_.generation()) clear(), generation_ = context_.generation();
+      drop_stale_graphs();  // the launch may have moved the workspace
       entries_.emplace_front().operations = std::move(operations);
-      if (entries_.size() > kMaxEntries) forget(std::prev(entries_.end()));
+      if (entries_.size() > kMaxEntries) evict(std::prev(entries_.end()));
       return;
     }
     entries_.splice(entries_.begin(), entries_, known);
-    if (!known->graph && !known->loose) capture(*known);
+    if (!known->graph && !known->eager) capture(*known);
     if (!known->graph) return launch(operations);
     known->graph->launch();
     operations.erase(operations.begin(), operations.begin() + static_cast<std::ptrdiff_t>(length));

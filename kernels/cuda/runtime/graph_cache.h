@@ -1,5 +1,7 @@
 #pragma once
 
+// Automatic CUDA graph capture of training iterations.
+
 #include <list>
 #include <optional>
 #include <variant>
@@ -10,7 +12,7 @@
 
 namespace agon::cuda {
 
-/// A copy within the device, queued between operations.
+/// Describes a queued device-to-device copy.
 struct Copy {
   void* to;
   const void* from;
@@ -18,41 +20,44 @@ struct Copy {
   bool operator==(const Copy&) const = default;
 };
 
+// Holds any queued operation.
 #define AGON_ALTERNATIVE(Operation) ops::Operation,
 using Operation = std::variant<AGON_OPERATIONS(AGON_ALTERNATIVE) Copy>;
 #undef AGON_ALTERNATIVE
 
-/// Runs lists of operations, one list for each flush. Training queues the same list in every iteration, because
-/// counters and random numbers live on the device: a list that comes a second time is captured as a CUDA graph, from
-/// then on it is one launch. An iteration that does more (a swap at its end) launches the graph of what it has in
-/// common with the others and then what is left, which is treated in the same way.
-class Graphs {
+/// Runs lists of operations, one per flush, and caches them as CUDA graphs. Counters and random state live on the
+/// device, so training queues the same list in every iteration. A list runs eagerly the first time, is captured the
+/// second time, and is a single launch from then on. If a list starts with a cached one, as when an iteration ends with
+/// a swap, that graph is launched and the rest is treated as a list of its own. AGON_CUDA_GRAPHS=0 disables capturing.
+class GraphCache {
  public:
-  explicit Graphs(Context& context);
-  ~Graphs();
-  Graphs(const Graphs&) = delete;
-  Graphs& operator=(const Graphs&) = delete;
+  explicit GraphCache(Context& context);
+  ~GraphCache();
+  GraphCache(const GraphCache&) = delete;
+  GraphCache& operator=(const GraphCache&) = delete;
 
+  /// Queues the operations, as graphs where possible.
   void run(std::vector<Operation> operations);
+  /// Evicts all lists and graphs.
   void clear();
 
  private:
-  /// A list seen before, and its graph once it was seen twice.
+  /// Holds a list that was seen before, and its graph once it was seen twice.
   struct Entry {
     std::vector<Operation> operations;
-    std::vector<void*> matrices;  // device memory of the operations' mixing matrices, kept while there is a graph
+    std::vector<void*> matrices;  // device copies of the mixing matrices that the graph reads
     std::optional<Graph> graph;
-    bool loose = false;  // it could not be captured: its operations are launched one by one
+    bool eager = false;  // capture failed; do not try again
   };
   using Iterator = std::list<Entry>::iterator;
 
   void launch(const std::vector<Operation>& operations);
   void capture(Entry& entry);
-  void forget(Iterator entry);
+  void evict(Iterator entry);
   std::vector<DeviceMixing> upload_matrices(const std::vector<Operation>& operations, std::vector<void*>& memory);
 
   Context& context_;
-  std::list<Entry> entries_;  // the one used last comes first
+  std::list<Entry> entries_;  // most recently used first
   int generation_ = 0;
   bool enabled_;
 };

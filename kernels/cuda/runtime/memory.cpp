@@ -1,4 +1,4 @@
-// Device memory, kept for reuse.
+// A caching allocator for device memory.
 #include "kernels/cuda/runtime/memory.h"
 
 #include "kernels/error.h"
@@ -10,30 +10,30 @@ std::string mebibytes(size_t bytes) { return fmt::format("{:.1f} MiB", static_ca
 
 }  // namespace
 
-void send(void* to, const void* from_host, size_t bytes, cudaStream_t stream) {
-  cudaMemcpyAttributes now{};  // cudaMemcpyAsync() promises no longer that ordinary memory is read before it returns
+void upload_async(void* to, const void* from_host, size_t bytes, cudaStream_t stream) {
+  cudaMemcpyAttributes now{};  // cudaMemcpyAsync() does not guarantee to read the source before it returns
   now.srcAccessOrder = cudaMemcpySrcAccessOrderDuringApiCall;
   size_t first = 0;
-  check(cudaMemcpyBatchAsync(&to, &from_host, &bytes, 1, &now, &first, 1, stream), "sending data to it");
+  check(cudaMemcpyBatchAsync(&to, &from_host, &bytes, 1, &now, &first, 1, stream), "copying to the device");
 }
 
-Memory::~Memory() {
-  for (const auto& [memory, size] : sizes_) (void)cudaFree(memory);  // a lost device keeps nothing anyway
+CachingAllocator::~CachingAllocator() {
+  for (const auto& [memory, size] : sizes_) (void)cudaFree(memory);  // errors of a lost device do not matter here
 }
 
-void Memory::trim() {
-  check(cudaDeviceSynchronize(),
-        "giving memory back");  // what is queued may still use it, and cudaFree() need not wait
+void CachingAllocator::trim() {
+  // Queued work may still use the blocks, and cudaFree() need not wait for it.
+  check(cudaDeviceSynchronize(), "freeing memory");
   for (const auto& [size, memory] : idle_) {
-    check(cudaFree(memory), "giving memory back");
+    check(cudaFree(memory), "freeing memory");
     sizes_.erase(memory);
-    held_ -= size;
+    reserved_ -= size;
   }
   idle_.clear();
   ++trims_;
 }
 
-void* Memory::take(size_t bytes) {
+void* CachingAllocator::allocate(size_t bytes) {
   const size_t size = (bytes + 255) / 256 * 256;
   void* memory = nullptr;
   if (const auto found = idle_.find(size); found != idle_.end()) {
@@ -42,33 +42,32 @@ void* Memory::take(size_t bytes) {
   } else {
     cudaError_t error = cudaMalloc(&memory, size);
     if (error == cudaErrorMemoryAllocation && !idle_.empty()) {
-      (void)cudaGetLastError();  // forgets the failure
+      (void)cudaGetLastError();  // clears the error
       trim();
       error = cudaMalloc(&memory, size);
     }
     if (error == cudaErrorMemoryAllocation) {
       (void)cudaGetLastError();
       size_t available = 0, total = 0;
-      check(cudaMemGetInfo(&available, &total), "asking for free memory");
+      check(cudaMemGetInfo(&available, &total), "querying free memory");
       fail(
           ErrorCode::kRun,
-          "out of memory on {}: {} more were needed, but of its {} only {} are free ({} are in use by this run); fewer "
-          "workers (world.workers) or a smaller batch (algorithm.batch_size) need less, and agon plan counts it "
-          "beforehand",
-          device_, mebibytes(size), mebibytes(total), mebibytes(available), mebibytes(taken_));
+          "out of memory on {}: tried to allocate {}, but of {} in total only {} are free ({} are in use by this run); "
+          "reduce world.workers or algorithm.batch_size (`agon plan` estimates the memory needed)",
+          device_, mebibytes(size), mebibytes(total), mebibytes(available), mebibytes(allocated_));
     }
-    check(error, "asking for memory");
+    check(error, "allocating memory");
     sizes_.emplace(memory, size);
-    held_ += size;
+    reserved_ += size;
   }
-  taken_ += size;
+  allocated_ += size;
   return memory;
 }
 
-void Memory::give(void* memory) noexcept {
+void CachingAllocator::release(void* memory) noexcept {
   const auto found = sizes_.find(memory);
   if (found == sizes_.end()) return;
-  taken_ -= found->second;
+  allocated_ -= found->second;
   idle_.emplace(found->second, memory);
 }
 

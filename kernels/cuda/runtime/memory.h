@@ -1,5 +1,7 @@
 #pragma once
 
+// Device memory allocation and uploads.
+
 #include <cstddef>
 #include <map>
 #include <string>
@@ -9,25 +11,28 @@
 
 namespace agon::cuda {
 
-/// Sends data that the host may change or free as soon as this returns.
-void send(void* to, const void* from_host, size_t bytes, cudaStream_t stream);
+/// Queues a host-to-device copy. The source can be modified or freed on return.
+void upload_async(void* to, const void* from_host, size_t bytes, cudaStream_t stream);
 
-/// Device memory that is kept when it is given back, and handed out again in the order of the stream: what is queued
-/// may still use a block while its next owner's work is queued behind. Blocks have whole sizes, so a block of the same
-/// size keeps its address, and with it the graphs that know it.
-class Memory {
+/// Caches released blocks for stream-ordered reuse: a block can be handed out again while queued work still uses it,
+/// because the new owner's work is queued later. Blocks are never split, so a request of the same size gets a cached
+/// address, which keeps captured graphs valid.
+class CachingAllocator {
  public:
-  explicit Memory(std::string device) : device_(std::move(device)) {}
-  ~Memory();
-  Memory(const Memory&) = delete;
-  Memory& operator=(const Memory&) = delete;
+  explicit CachingAllocator(std::string device) : device_(std::move(device)) {}
+  ~CachingAllocator();
+  CachingAllocator(const CachingAllocator&) = delete;
+  CachingAllocator& operator=(const CachingAllocator&) = delete;
 
-  /// 256-byte aligned, not zeroed. Throws Error(kRun) naming what was needed and which settings lower it.
-  void* take(size_t bytes);
-  void give(void* memory) noexcept;
-  size_t taken() const { return taken_; }  ///< bytes handed out and not given back
-  size_t held() const { return held_; }    ///< bytes taken from the driver: those, and what is kept for reuse
-  /// Changes whenever idle blocks went back to the driver, after which remembered addresses mean nothing.
+  /// Returns uninitialized, 256-byte aligned memory. Throws Error(kRun) if memory is exhausted even without the cache.
+  void* allocate(size_t bytes);
+  /// Returns a block to the cache.
+  void release(void* memory) noexcept;
+  /// Returns the bytes in use.
+  size_t allocated() const { return allocated_; }
+  /// Returns the bytes obtained from the driver: those in use and those cached.
+  size_t reserved() const { return reserved_; }
+  /// Returns how often the cache was emptied. Each time invalidates the addresses in captured graphs.
   int trims() const { return trims_; }
 
  private:
@@ -36,7 +41,7 @@ class Memory {
   std::string device_;
   std::multimap<size_t, void*> idle_;
   std::unordered_map<void*, size_t> sizes_;
-  size_t taken_ = 0, held_ = 0;
+  size_t allocated_ = 0, reserved_ = 0;
   int trims_ = 0;
 };
 

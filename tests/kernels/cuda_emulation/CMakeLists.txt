@@ -1,11 +1,11 @@
-# The CUDA back end once more, compiled by the host's compiler against the headers of this folder.
+# Compiles the CUDA backend a second time, with the host compiler and against the headers in this folder.
 file(GLOB_RECURSE sources CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/kernels/cuda/*.cpp ${PROJECT_SOURCE_DIR}/kernels/cuda/*.cu *.cpp)
 list(FILTER sources EXCLUDE REGEX "stale_plugin|stand_in_driver|nccl")
 set(kernel_sources ${sources})
 list(FILTER kernel_sources INCLUDE REGEX "\\.cu$")
-# Sanitizers look at the back end's host code: what kernels touch, guards around each piece of memory watch.
+# Sanitizers instrument only the backend's host code; guard bytes around each allocation check the kernels.
 set_source_files_properties(${kernel_sources} PROPERTIES LANGUAGE CXX COMPILE_OPTIONS "-x;c++;-fno-sanitize=all")
-add_library(agon_cuda_emulated SHARED ${sources})  # the emulated NCCL works on its streams
+add_library(agon_cuda_emulated SHARED ${sources})  # shared, because the emulated NCCL uses its streams
 target_include_directories(agon_cuda_emulated PRIVATE ${CMAKE_CURRENT_SOURCE_DIR} ${PROJECT_SOURCE_DIR})
 target_compile_definitions(agon_cuda_emulated PRIVATE AGON_CUDA_KIND="cuda-emulated")
 target_compile_options(agon_cuda_emulated PRIVATE -O2 -ffp-contract=off -fno-math-errno -Wno-unknown-pragmas
@@ -13,24 +13,25 @@ target_compile_options(agon_cuda_emulated PRIVATE -O2 -ffp-contract=off -fno-mat
 target_link_libraries(agon_cuda_emulated PRIVATE fmt::fmt spdlog::spdlog)
 set_source_files_properties(${PROJECT_SOURCE_DIR}/kernels/cuda/runtime/device.cpp PROPERTIES COMPILE_DEFINITIONS AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")
 
-# And the NCCL plugin, device "cuda-emulated": messages through files.
+# The NCCL plugin for the device "cuda-emulated", which passes messages through files.
 add_library(agon_nccl_emulated MODULE ${PROJECT_SOURCE_DIR}/engine/comm/nccl/nccl_transport.cpp nccl.cpp)
 target_include_directories(agon_nccl_emulated PRIVATE ${CMAKE_CURRENT_SOURCE_DIR} ${PROJECT_SOURCE_DIR})
 target_compile_definitions(agon_nccl_emulated PRIVATE AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")
 target_link_libraries(agon_nccl_emulated PRIVATE agon agon_cuda_emulated)
 
+# A plugin with an outdated ABI.
 add_library(agon_cuda_stale MODULE stale_plugin.cpp)
 target_include_directories(agon_cuda_stale PRIVATE ${PROJECT_SOURCE_DIR})
 target_link_libraries(agon_cuda_stale PRIVATE fmt::fmt)
 
-# The same, which needs a vendor's library that is nowhere in the loader's ways.
+# The same plugin with a dependency on a vendor library that is not on the loader's search path.
 add_library(agon_vendor SHARED stand_in_driver.cpp)
 set_target_properties(agon_vendor PROPERTIES SOVERSION 9 LIBRARY_OUTPUT_DIRECTORY ${CMAKE_LIBRARY_OUTPUT_DIRECTORY}/stand-in)
 add_library(agon_needy MODULE stale_plugin.cpp)
 target_include_directories(agon_needy PRIVATE ${PROJECT_SOURCE_DIR})
 target_link_libraries(agon_needy PRIVATE fmt::fmt -Wl,--no-as-needed agon_vendor)
 
-# Found where the driver's library is looked for, by tests of what happens when it is there.
+# An empty libcuda.so.1, for tests that need a driver to be present.
 add_library(agon_stand_in_driver SHARED stand_in_driver.cpp)
 set_target_properties(agon_stand_in_driver PROPERTIES OUTPUT_NAME cuda SOVERSION 1
                                                       LIBRARY_OUTPUT_DIRECTORY ${CMAKE_LIBRARY_OUTPUT_DIRECTORY}/stand-in)

@@ -1,4 +1,4 @@
-// cuBLAS as loops over column-major matrices.
+// Emulates cuBLAS with loops over column-major matrices.
 #include <vector>
 
 #include "cublas_v2.h"
@@ -11,7 +11,7 @@ struct cublasContext {
 
 namespace {
 
-/// Element (i, j) of op(A) as a float.
+/// Reads elements (i, j) of op(A) as floats.
 class Matrix {
  public:
   Matrix(const void* data, cudaDataType type, bool tf32, cublasOperation_t operation, int ld, int64_t offset)

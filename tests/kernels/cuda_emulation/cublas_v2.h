@@ -1,6 +1,6 @@
 #pragma once
 
-// The part of cuBLAS that kernels/cuda uses, on the host.
+// The subset of cuBLAS that kernels/cuda uses, emulated on the host.
 
 #include "cuda_runtime.h"
 

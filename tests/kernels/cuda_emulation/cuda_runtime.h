@@ -1,6 +1,6 @@
 #pragma once
 
-// The part of the CUDA runtime that kernels/cuda uses, on the host. Names and meanings are NVIDIA's.
+// The subset of the CUDA runtime that kernels/cuda uses, emulated on the host with NVIDIA's names and semantics.
 
 #include <cmath>
 #include <cstddef>
@@ -151,11 +151,11 @@ cudaError_t cudaRuntimeGetVersion(int* version);
 }
 
 namespace cuda_emulation {
-/// Appends work to a stream, or to the graph that it is being captured into.
+/// Appends work to a stream, or to the graph that the stream is capturing.
 cudaError_t enqueue(cudaStream_t stream, std::function<void()> work);
-/// The same for work that depends on something outside of the device: the stream stops before it until `ready`.
+/// Appends work that depends on an external event; the stream blocks until `ready` returns true.
 cudaError_t enqueue_when(cudaStream_t stream, std::function<bool()> ready, std::function<void()> work);
-/// The same for a kernel: `thread` is what each of its threads does.
+/// Appends a kernel launch; `thread` is the body of each CUDA thread.
 cudaError_t enqueue_kernel(const cudaLaunchConfig_t& config, std::function<void()> thread);
 }  // namespace cuda_emulation
 

@@ -1,6 +1,6 @@
 #pragma once
 
-// The part of cuDNN that kernels/cuda uses, on the host.
+// The subset of cuDNN that kernels/cuda uses, emulated on the host.
 
 #include "cuda_runtime.h"
 

@@ -1,4 +1,4 @@
-// The threads of a block as fibers of one host thread.
+// Runs the threads of a CUDA block as fibers of one host thread.
 #include "fibers.h"
 
 #include <sys/mman.h>
@@ -22,14 +22,14 @@ namespace {
 constexpr int kWarp = 32, kMaxThreads = 1024;
 constexpr size_t kStack = 256 << 10;
 
-/// Where a fiber, or the scheduler, goes on.
+/// Holds the saved execution state of a fiber or of the scheduler.
 struct Context {
 #if defined(__x86_64__)
   void* stack_pointer = nullptr;
 #else
   ucontext_t state;
 #endif
-  void* fake_stack = nullptr;  // AddressSanitizer's
+  void* fake_stack = nullptr;  // for AddressSanitizer
   const void* bottom = nullptr;
   size_t size = 0;
 };
@@ -61,16 +61,16 @@ cuda_emulation_switch:
 )");
 #endif
 
-Context* left = nullptr;  // where the last change came from
+Context* previous = nullptr;  // origin of the last context switch
 
 void arrive([[maybe_unused]] Context& here) {
 #if defined(__SANITIZE_ADDRESS__)
-  __sanitizer_finish_switch_fiber(here.fake_stack, &left->bottom, &left->size);
+  __sanitizer_finish_switch_fiber(here.fake_stack, &previous->bottom, &previous->size);
 #endif
 }
 
-void change(Context& from, Context& to) {
-  left = &from;
+void switch_context(Context& from, Context& to) {
+  previous = &from;
 #if defined(__SANITIZE_ADDRESS__)
   __sanitizer_start_switch_fiber(&from.fake_stack, to.bottom, to.size);
 #endif
@@ -90,14 +90,14 @@ struct Fiber {
 
 enum class State { kWaitsForBlock, kWaitsForWarp, kRuns, kDone };
 
-/// A thread of the block that has waited.
+/// Describes a CUDA thread that has reached a barrier.
 struct Thread {
   State state;
   Fiber* fiber;
   uint3 index;
 };
 
-/// The block in flight. Blocks run one after the other.
+/// Holds the state of the running block. Blocks run sequentially.
 struct Block {
   const std::function<void()>* kernel;
   dim3 shape;
@@ -127,7 +127,7 @@ void release(int thread) {
   block.runnable[block.last_runnable++] = thread;
 }
 
-/// Lets those go on whose barrier everybody has reached. Threads that have ended need not come.
+/// Releases the threads whose barrier is complete. Threads that have exited do not count.
 void release_barriers() {
   Block& b = block;
   b.first_runnable = b.last_runnable = 0;
@@ -147,7 +147,7 @@ void release_barriers() {
   std::abort();
 }
 
-/// Leaves a fiber whose thread waits, or that has none, for the next one that has something to do.
+/// Switches from a waiting or idle fiber to the next runnable one, or back to the host when the block is done.
 void leave(Context& here) {
   Context* to = &host;
   if (block.next < block.count) {
@@ -165,10 +165,10 @@ void leave(Context& here) {
     running = block.threads[block.current].fiber;
     to = &running->context;
   }
-  if (to != &here) change(here, *to);
+  if (to != &here) switch_context(here, *to);
 }
 
-/// What a fiber does: threads that have not started yet, then it gives itself back.
+/// Runs threads that have not started yet, then returns the fiber to the idle pool.
 void work() {
   for (;;) {
     while (block.next < block.count) {
@@ -196,7 +196,7 @@ Fiber::Fiber([[maybe_unused]] int number) {
   context.bottom = stack;
   context.size = kStack;
 #if defined(__x86_64__)
-  // Each begins at another place of its page: else all would need the same few lines of the caches.
+  // Stacks start at different page offsets to avoid cache set conflicts.
   const int64_t shift = number * 448 % 4096;
   auto* top = reinterpret_cast<uintptr_t*>(stack + kStack - shift) - 2;  // as if called: 8 past a multiple of 16
   *--top = 0;

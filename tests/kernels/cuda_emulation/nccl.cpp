@@ -1,4 +1,4 @@
-// NCCL between processes of one machine: every message is a file in a folder whose name is the communicator's id.
+// Emulates NCCL between processes of one machine. Each message is a file in a folder named by the communicator's id.
 #include "nccl.h"
 
 #include <cstdio>
@@ -15,7 +15,7 @@ namespace fs = std::filesystem;
 
 namespace {
 
-/// What messages on a stream share with their communicator, which may be gone before they are.
+/// Holds the state that queued messages share with their communicator, which they may outlive.
 struct Link {
   fs::path folder;
   int rank, ranks;
@@ -53,10 +53,10 @@ std::vector<Call> group;
 struct ncclComm {
   std::shared_ptr<Link> link;
   bool connected = false, finalized = false;
-  int looks_left = 0;          // until what is under way in the background has been done
-  std::vector<Call> launches;  // which then are put on their streams
+  int polls_left = 0;          // polls until the pending asynchronous call completes
+  std::vector<Call> launches;  // calls to put on their streams at that point
 
-  /// As NCCL's background thread: nothing is on the stream before somebody has seen that all went well.
+  /// Emulates NCCL's background thread: calls reach their streams only after a poll has reported success.
   void launch() {
     for (const Call& call : launches) {
       const std::shared_ptr<Link> link_now = link;
@@ -76,7 +76,7 @@ struct ncclComm {
             call.stream, [=] { return link_now->aborted || fs::exists(file); },
             [=] {
               if (link_now->aborted) return;
-              if (fs::file_size(file) != now.bytes) die("a message has not the size that its receiver expects");
+              if (fs::file_size(file) != now.bytes) die("the sizes of a send and its receive differ");
               std::ifstream(file, std::ios::binary)
                   .read(static_cast<char*>(now.to), static_cast<std::streamsize>(now.bytes));
               fs::remove(file);
@@ -107,18 +107,18 @@ ncclResult_t ncclCommInitRankConfig(ncclComm_t* comm, int ranks, ncclUniqueId id
 }
 ncclResult_t ncclCommGetAsyncError(ncclComm_t comm, ncclResult_t* state) {
   if (!comm->connected) comm->connected = comm->link->complete();
-  const bool busy = !comm->connected || (comm->looks_left > 0 && comm->looks_left-- > 0);
+  const bool busy = !comm->connected || (comm->polls_left > 0 && comm->polls_left-- > 0);
   if (!busy) comm->launch();
   *state = busy ? ncclInProgress : ncclSuccess;
   return ncclSuccess;
 }
 ncclResult_t ncclCommFinalize(ncclComm_t comm) {
   if (comm->finalized || group_depth > 0) return ncclInvalidUsage;
-  comm->finalized = true, comm->looks_left = 2;
+  comm->finalized = true, comm->polls_left = 2;
   return ncclInProgress;
 }
 ncclResult_t ncclCommDestroy(ncclComm_t comm) {
-  if (!comm->finalized || comm->looks_left > 0 || group_depth > 0) return ncclInvalidUsage;
+  if (!comm->finalized || comm->polls_left > 0 || group_depth > 0) return ncclInvalidUsage;
   delete comm;
   return ncclSuccess;
 }
@@ -135,21 +135,21 @@ ncclResult_t ncclGroupStart() {
 ncclResult_t ncclGroupEnd() {
   if (--group_depth > 0) return ncclSuccess;
   if (group.size() > 2048) die("a group has too many calls");
-  // Calls of a group happen at once: what is sent does not wait for what is received.
+  // Calls in a group are concurrent, so sends must not wait for receives.
   for (const bool sends : {true, false})
     for (const Call& call : group)
-      if ((call.from != nullptr) == sends) call.comm->launches.push_back(call), call.comm->looks_left = 2;
+      if ((call.from != nullptr) == sends) call.comm->launches.push_back(call), call.comm->polls_left = 2;
   group.clear();
   return ncclInProgress;
 }
 ncclResult_t ncclSend(const void* from, size_t count, ncclDataType_t, int peer, ncclComm_t comm, cudaStream_t stream) {
-  if (group_depth == 0 || !comm->connected || comm->looks_left > 0 || comm->finalized) return ncclInvalidUsage;
+  if (group_depth == 0 || !comm->connected || comm->polls_left > 0 || comm->finalized) return ncclInvalidUsage;
   if (peer < 0 || peer >= comm->link->ranks || !from) return ncclInvalidArgument;
   group.push_back({comm, from, nullptr, count, peer, stream});
   return ncclSuccess;
 }
 ncclResult_t ncclRecv(void* to, size_t count, ncclDataType_t, int peer, ncclComm_t comm, cudaStream_t stream) {
-  if (group_depth == 0 || !comm->connected || comm->looks_left > 0 || comm->finalized) return ncclInvalidUsage;
+  if (group_depth == 0 || !comm->connected || comm->polls_left > 0 || comm->finalized) return ncclInvalidUsage;
   if (peer < 0 || peer >= comm->link->ranks || !to) return ncclInvalidArgument;
   group.push_back({comm, nullptr, to, count, peer, stream});
   return ncclSuccess;

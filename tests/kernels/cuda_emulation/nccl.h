@@ -1,6 +1,6 @@
 #pragma once
 
-// The part of NCCL that engine/comm/nccl uses, between processes of one machine. Names and meanings are NVIDIA's.
+// The subset of NCCL that engine/comm/nccl uses, emulated on one machine with NVIDIA's names and semantics.
 
 #include "cuda_runtime.h"
 

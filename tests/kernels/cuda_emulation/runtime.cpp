@@ -23,7 +23,7 @@ using Work = std::function<void()>;
 uint3 threadIdx, blockIdx;
 dim3 blockDim, gridDim;
 
-/// A graph in the making: what was captured, in an order that the streams' dependencies allow.
+/// Holds captured work, in an order that respects the streams' dependencies.
 struct CUgraph_st {
   std::vector<Work> nodes;
 };
@@ -33,20 +33,20 @@ struct CUgraphExec_st {
 struct CUstream_st {
   struct Item {
     Work work;
-    std::function<bool()> ready;  // empty: always
+    std::function<bool()> ready;  // empty means always ready
   };
   std::deque<Item> queue;
   uint64_t added = 0, done = 0;
   CUgraph_st* capture = nullptr;
-  CUstream_st* origin = nullptr;  // of the capture that this stream has joined
+  CUstream_st* origin = nullptr;  // stream that began the capture that this one joined
   uint64_t captured = 0, joined = 0;
   std::set<CUstream_st*> branches;
 };
 struct CUevent_st {
   CUstream_st* stream = nullptr;
-  uint64_t position = 0;  // of the stream's work; in a capture, of its captured nodes
+  uint64_t position = 0;  // in the stream's queue, or in its captured nodes
   CUgraph_st* capture = nullptr;
-  // Shared with the work that sets it: an event may be destroyed before it has happened.
+  // Shared with the queued work that sets it, since an event may be destroyed before it completes.
   std::shared_ptr<std::chrono::steady_clock::time_point> time =
       std::make_shared<std::chrono::steady_clock::time_point>();
 };
@@ -72,8 +72,8 @@ constexpr unsigned char kGuardByte = 0xA5;
   std::abort();
 }
 
-/// The device's memory: one mapping that the host may touch only while the device runs or copies. Processors with
-/// protection keys close and open it by one register of the thread; others change the table of its pages.
+/// Emulates device memory as one mapping that is accessible only while the device runs or copies. Uses memory
+/// protection keys where available, and mprotect() otherwise.
 class Memory {
  public:
   Memory()
@@ -88,27 +88,27 @@ class Memory {
     if (key_ < 0 && end_ > 0) mprotect(base_, end_, accessible ? PROT_READ | PROT_WRITE : PROT_NONE);
   }
   void* allocate(size_t bytes) {
-    if (used_ + control().others + bytes > control().memory) return nullptr;
+    if (used_ + control().used_by_others + bytes > control().memory) return nullptr;
     const size_t size = (bytes + kGuard - 1) / kGuard * kGuard + kGuard;
     const bool was = accessible_;
     open(true);
-    size_t place;
+    size_t offset;
     if (const auto old = free_.find(size); old != free_.end()) {
-      place = old->second;
+      offset = old->second;
       free_.erase(old);
     } else {
-      place = end_;
+      offset = end_;
       end_ += (size + 4095) / 4096 * 4096;
       if (end_ > kReserved) die("out of address space");
-      pkey_mprotect(base_ + place, end_ - place, PROT_READ | PROT_WRITE, key_);  // without a key as mprotect()
+      pkey_mprotect(base_ + offset, end_ - offset, PROT_READ | PROT_WRITE, key_);  // plain mprotect() if key_ is -1
     }
-    constexpr size_t kLarge = 4 << 20;  // filling large blocks of work space would take longer than the tests
-    if (bytes <= kLarge && control().computes) std::memset(base_ + place, 0xff, bytes);  // NaN as a float
-    std::memset(base_ + place + bytes, kGuardByte, size - bytes);
-    blocks_[place] = {bytes, size};
+    constexpr size_t kLarge = 4 << 20;  // filling larger blocks would dominate the tests' run time
+    if (bytes <= kLarge && control().computes) std::memset(base_ + offset, 0xff, bytes);  // NaN as a float
+    std::memset(base_ + offset + bytes, kGuardByte, size - bytes);
+    blocks_[offset] = {bytes, size};
     used_ += bytes;
     open(was);
-    return base_ + place;
+    return base_ + offset;
   }
   bool release(void* memory) {
     const auto found = blocks_.find(static_cast<size_t>(static_cast<std::byte*>(memory) - base_));
@@ -125,7 +125,7 @@ class Memory {
     blocks_.erase(found);
     return true;
   }
-  /// True if the range lies within one living allocation.
+  /// Returns true if the range lies within one live allocation.
   bool holds(const void* from, size_t bytes) const {
     const auto* first = static_cast<const std::byte*>(from);
     if (first < base_ || first >= base_ + end_) return false;
@@ -142,7 +142,7 @@ class Memory {
     size_t bytes, size;
   };
   std::byte* base_;
-  const int key_ = pkey_alloc(0, PKEY_DISABLE_ACCESS);  // -1: none here
+  const int key_ = pkey_alloc(0, PKEY_DISABLE_ACCESS);  // -1 if unsupported
   size_t end_ = 0, used_ = 0;
   bool accessible_ = false;
   std::map<size_t, Block> blocks_;
@@ -150,20 +150,20 @@ class Memory {
 };
 
 Memory& memory() {
-  static Memory* const state = new Memory;  // as long as the process
+  static Memory* const state = new Memory;  // never destroyed
   return *state;
 }
 
 bool lost = false;
 int captures_open = 0;
 
-/// One launch more, which may be the device's last.
-void wear() {
+/// Counts a launch towards Control::lose_after.
+void count_launch() {
   if (control().lose_after == 0) lost = true;
   if (control().lose_after > 0) --control().lose_after;
 }
 
-/// Runs a stream's work up to (not including) position `end`, as far as it is ready. False if some is not.
+/// Runs a stream's work before position `end`. Returns false if it stopped at work that is not ready.
 bool advance(CUstream_st* stream, uint64_t end) {
   memory().open(true);
   while (stream->done < end && !stream->queue.empty()) {
@@ -176,7 +176,7 @@ bool advance(CUstream_st* stream, uint64_t end) {
   return true;
 }
 void drain(CUstream_st* stream, uint64_t end) {
-  while (!advance(stream, end)) std::this_thread::sleep_for(std::chrono::microseconds(100));  // for ever, if need be
+  while (!advance(stream, end)) std::this_thread::sleep_for(std::chrono::microseconds(100));  // may block forever
 }
 void drain_and_close(CUstream_st* stream, uint64_t end) {
   drain(stream, end);
@@ -241,8 +241,8 @@ cudaError_t enqueue_kernel(const cudaLaunchConfig_t& config, Work thread) {
   if (grid.x == 0 || grid.y == 0 || grid.z == 0 || threads == 0 || threads > 1024 || block.z > 64 ||
       grid.x > 0x7fffffffu || grid.y > 65535 || grid.z > 65535 || config.dynamicSmemBytes > 48 * 1024)
     return cudaErrorInvalidConfiguration;
-  if (!control().kernels_fit) return cudaErrorNoKernelImageForDevice;
-  if (!config.stream->capture) wear();
+  if (!control().has_kernel_image) return cudaErrorNoKernelImageForDevice;
+  if (!config.stream->capture) count_launch();
   ALIVE();
   if (!config.stream->capture) ++control().launches;
   return enqueue(config.stream, [=] { run_kernel(grid, block, thread); });
@@ -253,7 +253,7 @@ cudaError_t enqueue_kernel(const cudaLaunchConfig_t& config, Work thread) {
 extern "C" {
 
 Control* cuda_emulation_control() { return &control(); }
-int64_t cuda_emulation_nodes() { return control().nodes; }  // for agon-bench, which knows no tests' headers
+int64_t cuda_emulation_nodes() { return control().nodes; }  // for agon-bench, which has no test headers
 
 cudaError_t cudaGetDeviceCount(int* count) {
   if (control().driver / 1000 < 13) return cudaErrorInsufficientDriver;  // count is left as it is
@@ -263,7 +263,7 @@ cudaError_t cudaGetDeviceCount(int* count) {
 }
 cudaError_t cudaSetDevice(int device) {
   if (device >= control().devices) return cudaErrorInvalidValue;
-  if (control().others >= control().memory) return cudaErrorMemoryAllocation;  // no room for this process's context
+  if (control().used_by_others >= control().memory) return cudaErrorMemoryAllocation;  // no room for a context
   lost = lost && control().lose_after != -1;  // a test that sets lose_after back to -1 repairs the device
   return cudaSuccess;
 }
@@ -272,7 +272,7 @@ cudaError_t cudaGetDeviceProperties(cudaDeviceProp* properties, int) {
   return cudaSuccess;
 }
 cudaError_t cudaDeviceGetPCIBusId(char* text, int length, int device) {
-  // Every process has GPUs of its own, unless it is told that they are others' too.
+  // Each process has distinct GPUs, unless AGON_EMULATED_SHARED_GPU is set.
   const int owner = std::getenv("AGON_EMULATED_SHARED_GPU") ? 0 : getpid();
   std::snprintf(text, static_cast<size_t>(length), "%08x:%02x", static_cast<unsigned>(owner),
                 static_cast<unsigned>(device));
@@ -280,7 +280,7 @@ cudaError_t cudaDeviceGetPCIBusId(char* text, int length, int device) {
 }
 cudaError_t cudaMemGetInfo(size_t* available, size_t* total) {
   ALIVE();
-  *total = control().memory, *available = *total - std::min(*total, control().others + memory().used());
+  *total = control().memory, *available = *total - std::min(*total, control().used_by_others + memory().used());
   return cudaSuccess;
 }
 cudaError_t cudaMalloc(void** to, size_t bytes) {
@@ -329,7 +329,7 @@ cudaError_t cudaMemcpyBatchAsync(void* const* to, const void* const* from, const
       return error;
   return cudaSuccess;
 }
-cudaError_t cudaDeviceSynchronize() {  // streams run when somebody waits for them, and freed memory stays readable
+cudaError_t cudaDeviceSynchronize() {  // nothing to do: streams run lazily, and freed memory stays readable
   ALIVE();
   NOT_CAPTURING();
   return cudaSuccess;
@@ -396,7 +396,7 @@ cudaError_t cudaStreamEndCapture(cudaStream_t stream, cudaGraph_t* graph) {
   --captures_open;
   *graph = std::exchange(stream->capture, nullptr);
   if (lost) return cudaErrorLaunchFailure;
-  if (!control().captures_end) {
+  if (!control().captures_succeed) {
     delete std::exchange(*graph, nullptr);
     return cudaErrorStreamCaptureInvalidated;
   }
@@ -427,8 +427,8 @@ cudaError_t cudaEventRecord(cudaEvent_t event, cudaStream_t stream) {
 cudaError_t cudaEventSynchronize(cudaEvent_t event) {
   ALIVE();
   NOT_CAPTURING();
-  if (!event->stream) return cudaSuccess;                      // it marks nothing yet
-  control().waits += event->position == event->stream->added;  // else the GPU still has work
+  if (!event->stream) return cudaSuccess;                      // never recorded
+  control().waits += event->position == event->stream->added;  // counts only if the GPU goes idle
   drain_and_close(event->stream, event->position);
   return cudaSuccess;
 }
@@ -445,7 +445,7 @@ cudaError_t cudaGraphInstantiate(cudaGraphExec_t* executable, cudaGraph_t graph,
 }
 cudaError_t cudaGraphLaunch(cudaGraphExec_t executable, cudaStream_t stream) {
   ALIVE();
-  wear();
+  count_launch();
   ALIVE();
   ++control().graph_launches;
   return append(stream, [nodes = executable->nodes] {

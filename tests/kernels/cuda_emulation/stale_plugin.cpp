@@ -1,7 +1,7 @@
-// A plugin of another day, for the test that it is refused.
+// A plugin with an outdated ABI, which agon must reject.
 #include "kernels/runtime/plugin.h"
 
 extern "C" const void* agon_device_plugin() {
-  static const agon::DevicePlugin plugin{"0.0.1 (of another day)", nullptr, nullptr, nullptr};
+  static const agon::DevicePlugin plugin{"0.0.1 (outdated)", nullptr, nullptr, nullptr};
   return &plugin;
 }

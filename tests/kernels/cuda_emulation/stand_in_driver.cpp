@@ -1,2 +1,2 @@
-// libcuda.so.1 with nothing in it: whether there is a driver is asked by its name alone.
+// An empty libcuda.so.1; agon detects a driver by the library's name alone.
 extern "C" int agon_stand_in_driver() { return 0; }

@@ -1,12 +1,13 @@
 #pragma once
 
+// tf32 rounding for the emulated cuBLAS and cuDNN.
+
 #include <bit>
 #include <cstdint>
 
 namespace cuda_emulation {
 
-/// A number as the emulated libraries take it where tf32 is allowed: rounded to ten bits behind the point, ties to
-/// even.
+/// Rounds to 10 mantissa bits, ties to even.
 inline float as_tf32(float value) {
   uint32_t bits = std::bit_cast<uint32_t>(value);
   bits = (bits + 0xfff + (bits >> 13 & 1)) & ~uint32_t{0x1fff};

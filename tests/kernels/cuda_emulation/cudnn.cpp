@@ -1,4 +1,4 @@
-// cuDNN's convolutions as loops, channels last. Work space is written with NaN, as a sign that it may be used.
+// Emulates cuDNN's channels-last convolutions with loops. Overwrites the workspace with NaN, as a real call may.
 #include <cstring>
 
 #include "control.h"
@@ -19,15 +19,15 @@ struct cudnnFilterStruct {
 struct cudnnConvolutionStruct {
   int pad_h = 0, pad_w = 0, stride = 0, groups = 1;
   cudnnMathType_t math = CUDNN_DEFAULT_MATH;
-  /// What the mode allows is done.
+  /// Rounds an operand to tf32 if the math type allows it.
   float operator()(float operand) const { return math == CUDNN_FMA_MATH ? operand : cuda_emulation::as_tf32(operand); }
 };
 
 namespace {
 
-constexpr size_t kSpace = 4096;  // what every algorithm wants, whatever was said when it was offered
+constexpr size_t kSpace = 4096;  // every algorithm needs this much, although the heuristics report 0
 
-/// Calls use(x element, w element, y element) for all products of a convolution.
+/// Calls use(x index, w index, y index) for every multiplication of a convolution.
 template <class Use>
 void each_product(const cudnnTensorStruct& x, const cudnnFilterStruct& w, const cudnnTensorStruct& y,
                   const cudnnConvolutionStruct& s, Use use) {
@@ -53,24 +53,24 @@ bool fits(const cudnnTensorStruct& x, const cudnnFilterStruct& w, const cudnnTen
          (x.w + 2 * s.pad_w - w.w) / s.stride + 1 == y.w;
 }
 
-/// First come a non-deterministic algorithm and one that converts to 16 bits, which must not be taken.
+/// Lists algorithms. The first is nondeterministic and the second converts to 16 bits; agon must skip both.
 template <class Performance, class Algorithm>
 cudnnStatus_t offer(bool fitting, cudnnMathType_t math, int asked, int* count, Performance* found, Algorithm fast,
-                    Algorithm steady) {
+                    Algorithm deterministic) {
   if (!fitting) return CUDNN_STATUS_BAD_PARAM;
   if (asked < 3) return CUDNN_STATUS_NOT_SUPPORTED;
   const cudnnMathType_t own = math == CUDNN_FMA_MATH ? CUDNN_FMA_MATH : CUDNN_TENSOR_OP_MATH;
   found[0] = {fast, CUDNN_STATUS_SUCCESS, 1.f, 0, CUDNN_NON_DETERMINISTIC, own};
-  found[1] = {steady, CUDNN_STATUS_SUCCESS, 2.f, 0, CUDNN_DETERMINISTIC, CUDNN_TENSOR_OP_MATH_ALLOW_CONVERSION};
-  found[2] = {steady, CUDNN_STATUS_SUCCESS, 3.f, 0, CUDNN_DETERMINISTIC, own};
+  found[1] = {deterministic, CUDNN_STATUS_SUCCESS, 2.f, 0, CUDNN_DETERMINISTIC, CUDNN_TENSOR_OP_MATH_ALLOW_CONVERSION};
+  found[2] = {deterministic, CUDNN_STATUS_SUCCESS, 3.f, 0, CUDNN_DETERMINISTIC, own};
   *count = 3;
   return CUDNN_STATUS_SUCCESS;
 }
 
 template <class Work>
-cudnnStatus_t enqueue(cudnnHandle_t handle, const cudnnConvolutionStruct& s, bool steady, void* space, size_t bytes,
-                      Work work) {
-  if (!steady || s.math == CUDNN_TENSOR_OP_MATH_ALLOW_CONVERSION || !space || bytes < kSpace)
+cudnnStatus_t enqueue(cudnnHandle_t handle, const cudnnConvolutionStruct& s, bool deterministic, void* space,
+                      size_t bytes, Work work) {
+  if (!deterministic || s.math == CUDNN_TENSOR_OP_MATH_ALLOW_CONVERSION || !space || bytes < kSpace)
     return CUDNN_STATUS_BAD_PARAM;
   const cudaError_t error = cuda_emulation::enqueue(handle->stream, [=] {
     std::memset(space, 0xff, kSpace);
@@ -83,7 +83,7 @@ cudnnStatus_t enqueue(cudnnHandle_t handle, const cudnnConvolutionStruct& s, boo
 
 extern "C" {
 
-size_t cudnnGetVersion() { return static_cast<size_t>(cuda_emulation_control()->dnn); }
+size_t cudnnGetVersion() { return static_cast<size_t>(cuda_emulation_control()->cudnn_version); }
 const char* cudnnGetErrorString(cudnnStatus_t status) {
   return status == CUDNN_STATUS_BAD_PARAM         ? "CUDNN_STATUS_BAD_PARAM"
          : status == CUDNN_STATUS_NOT_INITIALIZED ? "CUDNN_STATUS_NOT_INITIALIZED"
@@ -91,7 +91,7 @@ const char* cudnnGetErrorString(cudnnStatus_t status) {
 }
 
 cudnnStatus_t cudnnCreate(cudnnHandle_t* handle) {
-  if (cuda_emulation_control()->dnn == 0) return CUDNN_STATUS_NOT_INITIALIZED;
+  if (cuda_emulation_control()->cudnn_version == 0) return CUDNN_STATUS_NOT_INITIALIZED;
   return *handle = new cudnnContext, CUDNN_STATUS_SUCCESS;
 }
 cudnnStatus_t cudnnDestroy(cudnnHandle_t handle) { return delete handle, CUDNN_STATUS_SUCCESS; }
@@ -107,7 +107,7 @@ cudnnStatus_t cudnnDestroyTensorDescriptor(cudnnTensorDescriptor_t tensor) {
 cudnnStatus_t cudnnSetTensor4dDescriptor(cudnnTensorDescriptor_t tensor, cudnnTensorFormat_t format, cudnnDataType_t,
                                          int n, int c, int h, int w) {
   *tensor = {n, c, h, w};
-  if (!cuda_emulation_control()->dnn_describes) return CUDNN_STATUS_NOT_SUPPORTED;
+  if (!cuda_emulation_control()->cudnn_accepts_tensors) return CUDNN_STATUS_NOT_SUPPORTED;
   return format == CUDNN_TENSOR_NHWC ? CUDNN_STATUS_SUCCESS : CUDNN_STATUS_BAD_PARAM;
 }
 cudnnStatus_t cudnnCreateFilterDescriptor(cudnnFilterDescriptor_t* filter) {
@@ -197,8 +197,8 @@ cudnnStatus_t cudnnConvolutionBackwardData(cudnnHandle_t handle, const void*, cu
                                            cudnnConvolutionDescriptor_t s, cudnnConvolutionBwdDataAlgo_t algorithm,
                                            void* space, size_t bytes, const void*, cudnnTensorDescriptor_t dx_shape,
                                            void* dx) {
-  const bool steady = algorithm == CUDNN_CONVOLUTION_BWD_DATA_ALGO_1;
-  return enqueue(handle, *s, steady, space, bytes, [=, xs = *dx_shape, ws = *w_shape, ys = *dy_shape, s = *s] {
+  const bool deterministic = algorithm == CUDNN_CONVOLUTION_BWD_DATA_ALGO_1;
+  return enqueue(handle, *s, deterministic, space, bytes, [=, xs = *dx_shape, ws = *w_shape, ys = *dy_shape, s = *s] {
     auto *py = static_cast<const float*>(dy), *pw = static_cast<const float*>(w);
     auto* to = static_cast<float*>(dx);
     std::fill_n(to, size(xs), 0.f);
@@ -210,8 +210,8 @@ cudnnStatus_t cudnnConvolutionBackwardFilter(cudnnHandle_t handle, const void*, 
                                              cudnnConvolutionDescriptor_t s, cudnnConvolutionBwdFilterAlgo_t algorithm,
                                              void* space, size_t bytes, const void*, cudnnFilterDescriptor_t dw_shape,
                                              void* dw) {
-  const bool steady = algorithm == CUDNN_CONVOLUTION_BWD_FILTER_ALGO_1;
-  return enqueue(handle, *s, steady, space, bytes, [=, xs = *x_shape, ws = *dw_shape, ys = *dy_shape, s = *s] {
+  const bool deterministic = algorithm == CUDNN_CONVOLUTION_BWD_FILTER_ALGO_1;
+  return enqueue(handle, *s, deterministic, space, bytes, [=, xs = *x_shape, ws = *dw_shape, ys = *dy_shape, s = *s] {
     auto *px = static_cast<const float*>(x), *py = static_cast<const float*>(dy);
     auto* to = static_cast<float*>(dw);
     std::fill_n(to, int64_t{ws.k} * ws.c * ws.h * ws.w, 0.f);
