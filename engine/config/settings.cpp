@@ -1,8 +1,5 @@
-// Settings: declared keys with typed values, read from TOML (toml++) and from `--set key=value`.
-//
-// The type of a key is the type of its default. A numeric default with choices takes a number or one of these words
-// (algorithm.kappa: 2 or "log"). Values are kept as JSON in one canonical form: numbers of a
-// fractional key are always doubles, so that writing them out and reading them back gives the same bits.
+// The type of a key is the type of its default. Values are stored as JSON in a canonical form: the value of a
+// floating-point key is always a double, so that a round trip through TOML is bitwise identical.
 #include "engine/config/settings.h"
 
 #include <spdlog/spdlog.h>
@@ -14,6 +11,7 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
+#include "engine/config/renamed.h"
 #include "engine/config/toml.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -23,10 +21,10 @@ namespace {
 
 using nlohmann::json;
 
-/// Keys that a preset says about itself, before any section; algorithms/presets/presets.cpp reads them.
+/// Returns true for the top-level keys that describe a settings file itself (see algorithms/presets/presets.h).
 bool is_preset_note(std::string_view key) { return key == "about" || key == "extends"; }
 
-/// A long list stands with one item per line.
+/// Formats a value as TOML, with one item per line if it is a long list.
 std::string to_toml_lines(const json& value) {
   std::string line = to_toml(value);
   if (!value.is_array() || line.size() <= 90) return line;
@@ -35,11 +33,11 @@ std::string to_toml_lines(const json& value) {
   return lines + "]";
 }
 
-/// For error messages: short, on one line.
+/// Formats a value for an error message: one line of at most 60 bytes.
 std::string shown(const json& value) {
   std::string text = to_toml(value);
   if (text.size() > 60) {
-    size_t end = 57;  // not within a character
+    size_t end = 57;  // Do not cut within a UTF-8 character.
     while (end > 0 && (static_cast<unsigned char>(text[end]) & 0xc0) == 0x80) --end;
     text = text.substr(0, end) + "...";
   }
@@ -55,18 +53,16 @@ std::string name_of(const std::string& key) { return key.substr(key.rfind('.') +
 
 }  // namespace
 
-// ---- The declared keys ----------------------------------------------------------------------------------------------
-
 struct Settings::Impl {
   struct Value {
-    json preset;  ///< the default
-    json now;
-    bool set = false;  ///< by a file, the command line or the program
+    json fallback;  ///< The declared default.
+    json current;
+    bool set = false;  ///< True once a file, the command line or the program has set the key.
   };
 
   std::vector<Option> options;
   std::map<std::string, Value> values;
-  std::set<std::string> passed_over;  ///< keys without a meaning here
+  std::set<std::string> ignored;  ///< Keys that are accepted but have no effect.
 
   const Option& option(const std::string& key) const {
     return *std::find_if(options.begin(), options.end(), [&](const Option& option) { return option.key == key; });
@@ -78,8 +74,8 @@ struct Settings::Impl {
     return found->second;
   }
 
-  /// The key that a user most likely meant: the same name in another section before the nearest spelling. Empty if none
-  /// comes near.
+  /// Returns the key that the user most likely meant, or "" if none is close. The same name in another section is
+  /// preferred to the nearest spelling.
   std::string nearest_key(const std::string& key) const {
     std::vector<std::string> keys, same_name;
     for (const auto& option : options) {
@@ -95,18 +91,18 @@ struct Settings::Impl {
     const std::string best = nearest_key(key.size() > 200 ? key.substr(0, 200) : key);
     if (where.empty())
       fail(ErrorCode::kUsage,
-           "the code uses {}, which is not declared{}; an algorithm's registration lists its settings", shown(key),
-           best.empty() ? "" : fmt::format(" (did you mean \"{}\"?)", best));
+           "the code reads the undeclared key {}{}; declare it in the options of the algorithm's registration",
+           shown(key), best.empty() ? "" : fmt::format(" (did you mean \"{}\"?)", best));
     fail(ErrorCode::kUsage, "unknown key {} in {}; {}", shown(key), where,
          best.empty() ? "`agon presets NAME --all` prints every key" : fmt::format("did you mean \"{}\"?", best));
   }
 
-  /// The value in the canonical form of its key, or an error that says what was expected.
+  /// Returns the value in the canonical form of its key. Throws Error(kUsage) if it has the wrong type.
   json checked(const std::string& key, json value, const std::string& where) const {
-    const json& model = find(key).preset;
+    const json& model = find(key).fallback;
     const auto& choices = option(key).choices;
     const std::string place = where.empty() ? "" : " (" + where + ")";
-    const auto refuse = [&](const std::string& expected, const std::string& hint = "") {
+    const auto reject = [&](const std::string& expected, const std::string& hint = "") {
       fail(ErrorCode::kUsage, "{} is {}, expected {}{}{}", key, shown(value), expected, place, hint);
     };
     std::vector<std::string> words;
@@ -114,49 +110,50 @@ struct Settings::Impl {
     const std::string or_word = words.empty() ? "" : " or " + listed(words, "or");
 
     if (value.is_string() && !where.empty() &&
-        !is_utf8(value.get<std::string>()))  // what a program sets is written nowhere
-      refuse("a text in UTF-8; a file of another name may have a link to it");
+        !is_utf8(value.get<std::string>()))  // Values that the program sets are never written to a file.
+      reject("a UTF-8 string", "; rename the file or use a symbolic link to it");
     if (value.is_string() && !choices.empty()) {
       const auto text = value.get<std::string>();
       if (std::find(choices.begin(), choices.end(), text) != choices.end()) return value;
       if (model.is_string())
-        refuse(listed(words, "or"), fmt::format("; did you mean \"{}\"?", nearest(text.substr(0, 200), choices)));
+        reject(listed(words, "or"), fmt::format("; did you mean \"{}\"?", nearest(text.substr(0, 200), choices)));
     }
-    if (model.is_boolean() && !value.is_boolean()) refuse("true or false" + or_word);
-    if (model.is_string() && !value.is_string()) refuse(choices.empty() ? "a text in quotes" : listed(words, "or"));
-    if (model.is_array() && !value.is_array()) refuse("a list, [...]");
-    if (model.is_object() && !value.is_object()) refuse("a table, {...}");
+    if (model.is_boolean() && !value.is_boolean()) reject("true or false" + or_word);
+    if (model.is_string() && !value.is_string()) reject(choices.empty() ? "a quoted string" : listed(words, "or"));
+    if (model.is_array() && !value.is_array()) reject("a list, [...]");
+    if (model.is_object() && !value.is_object()) reject("a table, {...}");
     if (model.is_number_integer()) {
-      if (value.is_number_float()) {  // 5e4 is a handy way to write 50000
+      if (value.is_number_float()) {  // Accept 5e4 for 50000.
         const double number = value.get<double>();
         if (std::trunc(number) == number && std::abs(number) <= 0x1p53) return static_cast<int64_t>(number);
         if (std::isfinite(number) && std::abs(number) > 0x1p53)
-          refuse("an integer of at most 9007199254740992" + or_word);
+          reject("an integer of at most 9007199254740992" + or_word);
       }
-      if (!value.is_number_integer()) refuse("an integer" + or_word);
+      if (!value.is_number_integer()) reject("an integer" + or_word);
     }
     if (model.is_number_float()) {
-      if (!value.is_number()) refuse("a number" + or_word);
+      if (!value.is_number()) reject("a number" + or_word);
       const double number = value.get<double>();
-      if (!std::isfinite(number)) refuse("a finite number" + or_word);
+      if (!std::isfinite(number)) reject("a finite number" + or_word);
       return number;
     }
     return value;
   }
 
   void put(const std::string& key, json value, const std::string& where) {
-    if (passed_over.contains(key)) {
+    if (ignored.contains(key)) {
       static std::mutex guard;
-      static std::set<std::string> said;  // a sweep sets the same for each of its runs
+      static std::set<std::string> warned;  // A sweep applies the same settings to each of its runs.
       const std::string text = fmt::format("{} has no effect here and is ignored ({})", key, where);
       const std::lock_guard lock(guard);
-      if (said.insert(text).second) spdlog::warn(text);
+      if (warned.insert(text).second) spdlog::warn(text);
       return;
     }
     if (!values.contains(key)) unknown(key, where);
     json good = checked(key, std::move(value), where);
     Value& entry = values[key];
-    entry.now = std::move(good), entry.set = true;
+    entry.current = std::move(good);
+    entry.set = true;
   }
 };
 
@@ -172,38 +169,39 @@ Settings::~Settings() = default;
 
 void Settings::declare(const std::vector<Option>& options) {
   for (const auto& option : options) {
-    const json preset = parse_toml("value = " + option.value, "the default of " + option.key)["value"];
+    const json fallback = parse_toml("value = " + option.value, "the default of " + option.key)["value"];
     if (const auto old = impl_->values.find(option.key); old != impl_->values.end()) {
       Option& known = *std::ranges::find(impl_->options, option.key, &Option::key);
       std::vector<std::string> words = option.choices.empty() ? known.choices : option.choices;
-      known = option, known.choices = std::move(words);
-      old->second.preset = preset;
+      known = option;
+      known.choices = std::move(words);
+      old->second.fallback = fallback;
       if (old->second.set)
-        old->second.now = impl_->checked(option.key, old->second.now, "");
+        old->second.current = impl_->checked(option.key, old->second.current, "");
       else
-        old->second.now = preset;
+        old->second.current = fallback;
     } else {
       impl_->options.push_back(option);
-      impl_->values[option.key] = {preset, preset, false};
+      impl_->values[option.key] = {fallback, fallback, false};
     }
   }
 }
 
 void Settings::declare_ignored(const std::vector<Option>& options) {
   for (const Option& option : options)
-    if (!has(option.key)) impl_->passed_over.insert(option.key);
+    if (!has(option.key)) impl_->ignored.insert(option.key);
 }
 
-void Settings::read_toml(std::string_view text, const std::string& origin, bool inherited) {
+void Settings::read_toml(std::string_view text, const std::string& origin, bool quiet) {
   std::map<std::string, int> lines;
-  const json table = parse_toml(text, origin, &lines);
+  const json table = parse_settings_toml(text, origin, &lines, quiet);
   std::vector<std::string> sections;
   for (const auto& option : options()) sections.push_back(section_of(option.key));
   for (const auto& [section, keys] : table.items()) {
     const auto place = [&](const std::string& key) { return fmt::format("{} line {}", origin, lines[key]); };
     if (is_preset_note(section)) {
       if (!keys.is_string())
-        fail(ErrorCode::kUsage, "{} is {}, expected a text in quotes ({})", section, shown(keys), place(section));
+        fail(ErrorCode::kUsage, "{} is {}, expected a quoted string ({})", section, shown(keys), place(section));
       continue;
     }
     if (impl_->values.contains(section) || !keys.is_object()) {
@@ -215,7 +213,7 @@ void Settings::read_toml(std::string_view text, const std::string& origin, bool 
            nearest(section.substr(0, 200), sections));
     for (const auto& [name, value] : keys.items()) {
       const std::string key = section + "." + name;
-      if (inherited && impl_->passed_over.contains(key)) continue;
+      if (quiet && impl_->ignored.contains(key)) continue;
       impl_->put(key, value, place(key));
     }
   }
@@ -223,25 +221,26 @@ void Settings::read_toml(std::string_view text, const std::string& origin, bool 
 
 void Settings::set(std::string_view assignment, const std::string& origin) {
   const auto equals = assignment.find('=');
-  const std::string key = trimmed(assignment.substr(0, equals));
+  const std::string key = upgrade_name(NameKind::kKey, trimmed(assignment.substr(0, equals)), origin);
   if (equals == std::string_view::npos || key.empty())
-    fail(ErrorCode::kUsage, "{} expects key=value, found {}", origin, shown(std::string(assignment)));
+    fail(ErrorCode::kUsage, "{} expects key=value, got {}", origin, shown(std::string(assignment)));
   const std::string text = trimmed(assignment.substr(equals + 1));
-  if (!has(key)) return impl_->put(key, text, origin);  // unknown, or passed over
+  if (!has(key)) return impl_->put(key, text, origin);  // Unknown or ignored.
 
   const bool quoted = text.size() > 1 && text.front() == text.back() && (text[0] == '"' || text[0] == '\'');
-  if (impl_->find(key).preset.is_string() && !quoted) return impl_->put(key, text, origin);
-  json value = text;  // a bare word, unless it is TOML
+  if (impl_->find(key).fallback.is_string() && !quoted)
+    return impl_->put(key, upgrade_value(key, text, origin), origin);
+  json value = text;  // An unquoted string, unless it parses as TOML.
   try {
     const json table = parse_toml("value = " + text, origin + " " + key);
     if (table.size() == 1) value = table["value"];
   } catch (const Error&) {
-    const json& preset = impl_->find(key).preset;
-    if (quoted || preset.is_array() || preset.is_object()) throw;
-    if (const double number = number_in(text); preset.is_number() && !std::isnan(number))
-      value = number;  // TOML knows no ".5"
+    const json& fallback = impl_->find(key).fallback;
+    if (quoted || fallback.is_array() || fallback.is_object()) throw;
+    if (const double number = number_in(text); fallback.is_number() && !std::isnan(number))
+      value = number;  // ".5" is not valid TOML.
   }
-  impl_->put(key, std::move(value), origin);
+  impl_->put(key, upgrade_value(key, std::move(value), origin), origin);
 }
 
 void Settings::set_integer(const std::string& key, int64_t value) { impl_->put(key, value, ""); }
@@ -273,20 +272,16 @@ double Settings::number(const std::string& key, double min, double max) const {
 
 std::string Settings::text(const std::string& key) const {
   const json& value = raw(key);
-  if (!value.is_string()) fail(ErrorCode::kUsage, "{} is {}, expected a text", key, shown(value));
+  if (!value.is_string()) fail(ErrorCode::kUsage, "{} is {}, expected a string", key, shown(value));
   return value.get<std::string>();
 }
 
-int64_t Settings::place(const std::string& key) const {
-  const std::string word = text(key);
-  const std::vector<std::string>& words = impl_->option(key).choices;
-  const auto found = std::ranges::find(words, word);
-  if (found == words.end()) fail(ErrorCode::kUsage, "{} is \"{}\", expected {}", key, word, listed(words, "or"));
-  return found - words.begin();
+void Settings::fail_choice(const std::string& key, const std::vector<std::string>& names) const {
+  fail(ErrorCode::kUsage, "{} is \"{}\", expected {}", key, text(key), listed(names, "or"));
 }
 
 bool Settings::is_text(const std::string& key) const { return raw(key).is_string(); }
-const json& Settings::raw(const std::string& key) const { return impl_->find(key).now; }
+const json& Settings::raw(const std::string& key) const { return impl_->find(key).current; }
 bool Settings::has(const std::string& key) const { return impl_->values.contains(key); }
 const std::vector<Settings::Option>& Settings::options() const { return impl_->options; }
 

@@ -1,4 +1,4 @@
-// TOML to JSON through toml++, and back; bounded for texts that mean harm.
+// Converts between TOML and JSON with toml++. Size and nesting are limited, because the input may be untrusted.
 #include "engine/config/toml.h"
 
 #include <fmt/format.h>
@@ -9,9 +9,9 @@
 
 // toml++ 3.3 has assertions that malformed texts reach ("[%"), and without assertions it reads on past them. Here they
 // become exceptions, in release builds too.
-[[noreturn]] static void parser_is_lost(const char* why) { throw std::invalid_argument(why); }
+[[noreturn]] static void throw_parser_assertion(const char* why) { throw std::invalid_argument(why); }
 #undef NDEBUG
-#define TOML_ASSERT(expression) (static_cast<bool>(expression) ? void() : parser_is_lost(#expression))
+#define TOML_ASSERT(expression) (static_cast<bool>(expression) ? void() : throw_parser_assertion(#expression))
 #include <toml++/toml.h>
 
 #include "kernels/error.h"
@@ -21,14 +21,14 @@ namespace {
 
 using nlohmann::json;
 
-// What a hostile text may cost: toml++ turns every part of a dotted key into a level of recursion.
+// Limits for untrusted input: toml++ turns every part of a dotted key into a level of recursion.
 constexpr size_t kMaxBytes = 256 * 1024;
 constexpr int kMaxDotsInKey = 64;
 constexpr int kMaxNesting = 32;
 
 // ---- TOML -> JSON ---------------------------------------------------------------------------------------------------
 
-/// Walks a parsed text; `key` is the path of the node, in which only the first two levels are named.
+/// Converts a parsed document to JSON. `key` is the node's path, cut to its first two levels.
 class Reader {
  public:
   Reader(const std::string& origin, std::map<std::string, int>* lines) : origin_(origin), lines_(lines) {}
@@ -55,7 +55,8 @@ class Reader {
       }
       return object;
     }
-    fail(ErrorCode::kUsage, "{} is a date or a time, which no key of agon takes ({} line {})", key, origin_, line);
+    fail(ErrorCode::kUsage, "{} is a date or a time, expected a number, string, boolean or list ({} line {})", key,
+         origin_, line);
   }
 
  private:
@@ -63,10 +64,10 @@ class Reader {
   std::map<std::string, int>* lines_;
 };
 
-/// The position after the string that starts at `at`; strings that do not end are left to the parser.
+/// Returns the position after the string literal that starts at `at`. The parser reports unterminated strings.
 size_t after_string(std::string_view text, size_t at) {
   const char quote = text[at];
-  const bool lines = text.substr(at, 3) == std::string(3, quote);  // """ and ''' go over several lines
+  const bool lines = text.substr(at, 3) == std::string(3, quote);  // Multi-line string.
   for (size_t i = at + (lines ? 3 : 1); i < text.size(); ++i) {
     if (text[i] == '\\' && quote == '"') {
       ++i;
@@ -74,15 +75,15 @@ size_t after_string(std::string_view text, size_t at) {
       return i + 1;
     } else if (lines && text.substr(i, 3) == std::string(3, quote)) {
       i += 3;
-      while (i < text.size() && text[i] == quote) ++i;  // up to two more belong to the string
+      while (i < text.size() && text[i] == quote) ++i;  // Up to two more quotes belong to the string.
       return i;
     }
   }
   return text.size();
 }
 
-/// Refuses what toml++ 3.3 cannot cope with: keys of very many dotted parts (each a level of recursion) and non-ASCII
-/// characters outside strings and comments (TOML 1.0 has none, toml++ takes some for what cannot happen).
+/// Rejects input that crashes toml++ 3.3: keys with very many dotted parts (each is a level of recursion), and
+/// non-ASCII characters outside strings and comments (invalid in TOML 1.0; some reach unreachable code in toml++).
 void check_bounds(std::string_view text, const std::string& origin) {
   if (text.size() > kMaxBytes)
     fail(ErrorCode::kUsage, "{} has {} bytes, expected settings of at most {}", origin, text.size(), kMaxBytes);
@@ -100,8 +101,8 @@ void check_bounds(std::string_view text, const std::string& origin) {
     }
     if (static_cast<unsigned char>(c) >= 0x80)
       fail(ErrorCode::kUsage,
-           "{} line {} is not valid TOML: only texts in quotes and comments may hold other than ASCII characters",
-           origin, line(i));
+           "{} line {} is not valid TOML: non-ASCII characters are allowed only in strings and comments", origin,
+           line(i));
     if (c == '\n' || c == ',' || c == '=' || c == '{' || c == '[') dots = 0;
     if (c == '.' && ++dots > kMaxDotsInKey)
       fail(ErrorCode::kUsage, "{} line {} has a key of more than {} parts, expected section.name", origin, line(i),
@@ -116,7 +117,8 @@ std::string toml_string(const std::string& text) {
   std::string quoted = "\"";
   for (const char c : text) {
     if (c == '"' || c == '\\') {
-      quoted += '\\', quoted += c;
+      quoted += '\\';
+      quoted += c;
     } else if (c == '\n') {
       quoted += "\\n";
     } else if (c == '\t') {
@@ -131,7 +133,7 @@ std::string toml_string(const std::string& text) {
 }
 
 std::string toml_number(double value) {
-  std::string digits = fmt::format("{}", value);  // the shortest that reads back to the same bits
+  std::string digits = fmt::format("{}", value);  // Shortest form that reads back bitwise identical.
   if (digits.find_first_of(".en") == std::string::npos) digits += ".0";
   return digits;
 }
@@ -146,8 +148,8 @@ json parse_toml(std::string_view text, const std::string& origin, std::map<std::
     fail(ErrorCode::kUsage, "{} line {}, column {} is not valid TOML: {}", origin, error.source().begin.line,
          error.source().begin.column, error.description());
   } catch (const std::invalid_argument&) {
-    fail(ErrorCode::kUsage,
-         "{} is not valid TOML: a bracket or quote is left open, in a place that its parser cannot name", origin);
+    fail(ErrorCode::kUsage, "{} is not valid TOML: a bracket or quote is not closed (the parser gives no position)",
+         origin);
   }
 }
 

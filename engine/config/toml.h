@@ -8,14 +8,15 @@
 
 namespace agon {
 
-/// The contents of a TOML text as JSON. `lines` receives the line number, from 1, of each "section" and "section.key".
-/// Integers become int64, other numbers double.
+/// Parses a TOML text into JSON; integers become int64 and other numbers double. `lines` receives the 1-based line
+/// number of each "section" and "section.key". Throws Error(kUsage), naming `origin`, if the text is invalid or too
+/// large. For settings files use parse_settings_toml() (renamed.h), which also accepts deprecated names.
 nlohmann::json parse_toml(std::string_view text, const std::string& origin,
                           std::map<std::string, int>* lines = nullptr);
 
-/// One JSON value as TOML, on one line; numbers read back to the same bits.
+/// Formats a JSON value as TOML on one line. Numbers read back bitwise identical.
 std::string to_toml(const nlohmann::json& value);
-/// A key, quoted if it has to be.
+/// Returns the key, quoted if TOML requires it.
 std::string toml_key(const std::string& key);
 
 }  // namespace agon

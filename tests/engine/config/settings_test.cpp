@@ -1,4 +1,4 @@
-// Settings: values, canonical TOML, and every way a user can get a key wrong.
+// Tests of Settings: values, TOML round trips and error messages.
 #include "engine/config/settings.h"
 
 #include <gtest/gtest.h>
@@ -20,7 +20,7 @@ Settings example() {
   settings.declare({{"run.seed", "1", "seed of everything random"},
                     {"run.threads", "0", "threads, 0 = all"},
                     {"run.precision", "\"fp32\"", "arithmetic", {"fp32", "bf16"}},
-                    {"data.path", "\"\"", "data set"},
+                    {"data.path", "\"\"", "dataset"},
                     {"algorithm.batch_size", "10", "b"},
                     {"algorithm.kappa", "1", "k", {"log"}},
                     {"algorithm.rate", "2e-4", "learning rate"},
@@ -53,12 +53,13 @@ TEST(Settings, DefaultsThenFileThenCommandLine) {
   EXPECT_FALSE(settings.has("data.pathh"));
 }
 
-TEST(Settings, AnotherDefaultKeepsTheWords) {
+TEST(Settings, RedeclaringKeepsTheChoices) {
+  constexpr Choice<int> kTable[] = {{"bf16", 1}, {"fp32", 0}};  // Not in the order of the declaration.
   Settings settings = example();
   settings.declare({{"run.precision", "\"bf16\"", "arithmetic"}});
-  EXPECT_EQ(settings.choice<int>("run.precision"), 1);
+  EXPECT_EQ(settings.choice("run.precision", kTable), 1);
   EXPECT_NE(message([&] { settings.set("run.precision=fp64"); }).find("fp32"), std::string::npos);
-  EXPECT_NE(message([&] { settings.choice<int>("data.path"); }).find("data.path is \"\""), std::string::npos);
+  EXPECT_NE(message([&] { settings.choice("data.path", kTable); }).find("data.path is \"\""), std::string::npos);
 }
 
 TEST(Settings, CommandLineTakesBareWordsNumbersAndLists) {
@@ -99,12 +100,13 @@ TEST(Settings, ErrorsNameKeyPlaceAndWhatWasExpected) {
   const auto set = [](const std::string& text) { return message([&] { example().set(text); }); };
   EXPECT_EQ(file("[algorithm]\n\nkapa = 1"),
             "unknown key \"algorithm.kapa\" in my.toml line 3; did you mean \"algorithm.kappa\"?");
-  EXPECT_EQ(file("batch_size = 1"), "unknown key \"batch\" in my.toml line 1; did you mean \"algorithm.batch_size\"?");
+  EXPECT_EQ(file("batch_size = 1"),
+            "unknown key \"batch_size\" in my.toml line 1; did you mean \"algorithm.batch_size\"?");
   EXPECT_EQ(file("[algoritm]\nbatch_size = 1"),
-            "unknown key \"algoritm.batch\" in my.toml line 2; did you mean \"algorithm.batch_size\"?");
+            "unknown key \"algoritm.batch_size\" in my.toml line 2; did you mean \"algorithm.batch_size\"?");
   EXPECT_EQ(file("[algoritm]"), "unknown section [algoritm] in my.toml line 1; did you mean [algorithm]?");
   EXPECT_EQ(file("size = 1"), "unknown key \"size\" in my.toml line 1; `agon presets NAME --all` prints every key");
-  EXPECT_EQ(file("about = 3"), "about is 3, expected a text in quotes (my.toml line 1)");
+  EXPECT_EQ(file("about = 3"), "about is 3, expected a quoted string (my.toml line 1)");
   EXPECT_EQ(file("[algorithm]\nbatch_size = \"ten\""),
             "algorithm.batch_size is \"ten\", expected an integer (my.toml line 2)");
   EXPECT_EQ(file("algorithm.batch_size = 1.5"), "algorithm.batch_size is 1.5, expected an integer (my.toml line 1)");
@@ -114,7 +116,7 @@ TEST(Settings, ErrorsNameKeyPlaceAndWhatWasExpected) {
   EXPECT_EQ(file("algorithm.rate = inf"), "algorithm.rate is inf, expected a finite number (my.toml line 1)");
   EXPECT_EQ(file("algorithm.kappa = true"), "algorithm.kappa is true, expected an integer or \"log\" (my.toml line 1)");
   EXPECT_EQ(file("algorithm.distinct = 1"), "algorithm.distinct is 1, expected true or false (my.toml line 1)");
-  EXPECT_EQ(file("data.path = 1"), "data.path is 1, expected a text in quotes (my.toml line 1)");
+  EXPECT_EQ(file("data.path = 1"), "data.path is 1, expected a quoted string (my.toml line 1)");
   EXPECT_EQ(file("generator.layers = \"dense\""),
             "generator.layers is \"dense\", expected a list, [...] (my.toml line 1)");
   EXPECT_EQ(file("run.precision = \"fp16\""),
@@ -124,11 +126,11 @@ TEST(Settings, ErrorsNameKeyPlaceAndWhatWasExpected) {
   EXPECT_NE(file("[run\nseed = 1").find("is not valid TOML"), std::string::npos);
   EXPECT_NE(file("run.seed = 99999999999999999999").find("is not valid TOML"), std::string::npos);
   EXPECT_EQ(set("algorithm.kapa=1"), "unknown key \"algorithm.kapa\" in --set; did you mean \"algorithm.kappa\"?");
-  EXPECT_EQ(set("algorithm.kappa"), "--set expects key=value, found \"algorithm.kappa\"");
-  EXPECT_EQ(set("=1"), "--set expects key=value, found \"=1\"");
+  EXPECT_EQ(set("algorithm.kappa"), "--set expects key=value, got \"algorithm.kappa\"");
+  EXPECT_EQ(set("=1"), "--set expects key=value, got \"=1\"");
   EXPECT_EQ(
       set("data.path=d\xe9j\xe0"),
-      "data.path is \"d\xe9j\xe0\", expected a text in UTF-8; a file of another name may have a link to it (--set)");
+      "data.path is \"d\xe9j\xe0\", expected a UTF-8 string (--set); rename the file or use a symbolic link to it");
   EXPECT_EQ(set("algorithm.batch_size=ten"), "algorithm.batch_size is \"ten\", expected an integer (--set)");
   EXPECT_EQ(set("algorithm.batch_size="), "algorithm.batch_size is \"\", expected an integer (--set)");
   EXPECT_NE(set("algorithm.batch_size=1\nrun.seed=2").find("expected an integer"), std::string::npos);
@@ -147,11 +149,11 @@ TEST(Settings, BoundsAreCheckedWhereTheyAreKnown) {
   EXPECT_EQ(message([&] { settings.integer("algorithm.kappa"); }), "algorithm.kappa is \"log\", expected an integer");
   EXPECT_EQ(
       message([&] { settings.integer("run.sead"); }),
-      "the code uses \"run.sead\", which is not declared (did you mean \"run.seed\"?); an algorithm's registration "
-      "lists its settings");
+      "the code reads the undeclared key \"run.sead\" (did you mean \"run.seed\"?); declare it in the options of the "
+      "algorithm's registration");
 }
 
-TEST(Settings, KeysWithoutMeaningArePassedOver) {
+TEST(Settings, IgnoredKeysAreAccepted) {
   Settings settings = example();
   settings.declare_ignored(
       {{"algorithm.grid", "3", "of another algorithm"}, {"algorithm.batch_size", "1", "declared already"}});
@@ -179,7 +181,7 @@ TEST(Settings, AnAlgorithmMayDeclareItsOwnDefault) {
   EXPECT_EQ(settings.options().size(), example().options().size());
 }
 
-TEST(Settings, TomlReadsBackToTheSameBits) {
+TEST(Settings, TomlRoundTripIsBitwiseIdentical) {
   std::mt19937_64 random(5);
   for (int round = 0; round < 300; ++round) {
     Settings settings = example();
@@ -203,7 +205,7 @@ TEST(Settings, TomlReadsBackToTheSameBits) {
   }
 }
 
-TEST(Settings, TomlIsGroupedAndKeepsTextsListsAndTables) {
+TEST(Settings, TomlIsGroupedAndKeepsStringsListsAndTables) {
   Settings settings = example();
   settings.set_text("data.path", "tab\t quote\" back\\ line\n bell\a é");
   settings.set_integer("run.seed", INT64_MIN);
@@ -219,7 +221,7 @@ TEST(Settings, TomlIsGroupedAndKeepsTextsListsAndTables) {
   EXPECT_NE(settings.to_toml(true).find("# arithmetic (fp32 or bf16)\nprecision"), std::string::npos);
 }
 
-TEST(Settings, HostileTextsEndInOneMessage) {
+TEST(Settings, MaliciousInputGivesOneErrorMessage) {
   std::string dotted = "a";
   for (int i = 0; i < 100000; ++i) dotted += ".a";
   const auto read = [](const std::string& text) { return message([&] { example().read_toml(text, "my.toml"); }); };

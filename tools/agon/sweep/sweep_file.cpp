@@ -1,8 +1,10 @@
-// Sweep files: read, checked, and expanded into runs.
+// Parses and validates sweep files, and expands them into runs.
 #include <algorithm>
 #include <map>
 #include <set>
+#include <tuple>
 
+#include "engine/config/renamed.h"
 #include "engine/config/toml.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -16,7 +18,7 @@ namespace {
 using nlohmann::json;
 using Pairs = std::vector<std::pair<std::string, json>>;
 
-/// Tables within tables as dotted keys: [grid.data] skew = ... and data.skew = ... are the same.
+/// Flattens nested tables into dotted keys, so that `[grid.data] skew = ...` equals `[grid] data.skew = ...`.
 void flatten(const json& table, const std::string& prefix, Pairs& pairs) {
   for (const auto& [key, value] : table.items()) {
     const std::string name = prefix.empty() ? key : prefix + "." + key;
@@ -27,41 +29,59 @@ void flatten(const json& table, const std::string& prefix, Pairs& pairs) {
   }
 }
 
-Pairs section(const json& file, const std::string& name, const std::string& origin) {
+Pairs flattened_section(const json& file, const std::string& name, const std::string& origin) {
   Pairs pairs;
   const auto found = file.find(name);
   if (found == file.end()) return pairs;
   if (!found->is_object()) fail(ErrorCode::kUsage, "{} is {} in {}, expected a table", name, to_toml(*found), origin);
   flatten(*found, "", pairs);
+  std::set<std::string> keys;
+  for (const auto& [key, value] : pairs)
+    if (const std::string current = current_name(NameKind::kKey, key); !keys.insert(current).second)
+      fail(ErrorCode::kUsage, "{} is set twice in {}, once under its old name; keep only {}", current, origin, current);
   return pairs;
 }
 
-std::string text_of(const json& file, const std::string& key, const std::string& origin) {
+std::string string_field(const json& file, const std::string& key, const std::string& origin) {
   const json value = file.value(json::json_pointer("/" + key), json());
   if (value.is_null()) return "";
-  if (!value.is_string()) fail(ErrorCode::kUsage, "{} is {} in {}, expected a text", key, to_toml(value), origin);
+  if (!value.is_string()) fail(ErrorCode::kUsage, "{} is {} in {}, expected a string", key, to_toml(value), origin);
   return value.get<std::string>();
 }
 
-/// A value as --set takes it: TOML, but a text without quotes.
-std::string assigned(const json& value) { return value.is_string() ? value.get<std::string>() : to_toml(value); }
+/// Formats a value for --set: TOML, but strings without quotes.
+std::string assignment_value(const json& value) {
+  return value.is_string() ? value.get<std::string>() : to_toml(value);
+}
+
+/// Returns the key and its value under their current names, with a warning for deprecated ones.
+std::pair<std::string, json> upgraded_setting(const std::string& key, const json& value, const std::string& origin) {
+  const std::string current = upgrade_name(NameKind::kKey, key, origin);
+  return {current, upgrade_value(current, value, origin)};
+}
+
+/// Returns "key=value" for --set, under the current names.
+std::string upgraded_assignment(const std::string& key, const json& value, const std::string& origin) {
+  const auto [current_key, current_value] = upgraded_setting(key, value, origin);
+  return current_key + "=" + assignment_value(current_value);
+}
 
 void append(std::vector<std::string>& list, const std::vector<std::string>& more) {
   list.insert(list.end(), more.begin(), more.end());
 }
 
-/// Of a folder: only what every file system takes.
-std::string as_name(const std::string& text) {
+/// Returns `text` as part of a portable folder name: at most 60 letters, digits, dots and dashes.
+std::string folder_name(const std::string& text) {
   std::string name;
   for (const char c : text) name += std::isalnum(static_cast<unsigned char>(c)) || c == '.' || c == '-' ? c : '-';
   return name.substr(0, 60);
 }
 
-/// Two runs of the same would count as two.
-void refuse_twins(const json& values, const std::string& key, const std::string& origin) {
+/// Rejects duplicate values, because identical runs would count as independent samples.
+void check_no_duplicates(const json& values, const std::string& key, const std::string& origin) {
   for (size_t i = 0; i < values.size(); ++i)
     for (size_t j = 0; j < i; ++j)
-      if (values[i] == values[j] || assigned(values[i]) == assigned(values[j]))
+      if (values[i] == values[j] || assignment_value(values[i]) == assignment_value(values[j]))
         fail(ErrorCode::kUsage, "{} has {} twice in {}", key, to_toml(values[i]), origin);
 }
 
@@ -69,10 +89,10 @@ std::vector<int64_t> read_seeds(const json& given, const std::string& origin) {
   std::vector<int64_t> seeds;
   for (const json& seed : given.is_array() ? given : json::array({given})) {
     if (!seed.is_number_integer() || seed.get<int64_t>() < 0)
-      fail(ErrorCode::kUsage, "seeds is {} in {}, expected whole numbers from 0", to_toml(given), origin);
+      fail(ErrorCode::kUsage, "seeds is {} in {}, expected non-negative integers", to_toml(given), origin);
     seeds.push_back(seed.get<int64_t>());
   }
-  refuse_twins(seeds, "seeds", origin);
+  check_no_duplicates(seeds, "seeds", origin);
   if (seeds.empty()) fail(ErrorCode::kUsage, "seeds is empty in {}, expected at least one", origin);
   return seeds;
 }
@@ -86,11 +106,11 @@ std::vector<std::string> read_bases(const json& file, const std::string& origin)
   if (bases.empty() || (given.is_array() && bases.size() != given.size()))
     fail(ErrorCode::kUsage, "{} needs base = \"PRESET\" (or a TOML file, or a list of them), found {}", origin,
          given.is_null() ? "none" : to_toml(given));
-  refuse_twins(bases, "base", origin);
+  check_no_duplicates(bases, "base", origin);
   return bases;
 }
 
-/// Assignments of [set_for.BASE], by base.
+/// Returns the key=value overrides of each [set_for.BASE] table, by base.
 std::map<std::string, std::vector<std::string>> read_set_for(const json& file, const std::vector<std::string>& bases,
                                                              const std::string& origin) {
   std::map<std::string, std::vector<std::string>> assignments;
@@ -99,21 +119,22 @@ std::map<std::string, std::vector<std::string>> read_set_for(const json& file, c
     fail(ErrorCode::kUsage, "set_for is {} in {}, expected [set_for.BASE] with settings", to_toml(tables), origin);
   for (const auto& [base, table] : tables.items()) {
     if (std::find(bases.begin(), bases.end(), base) == bases.end())
-      fail(ErrorCode::kUsage, "set_for.{} in {} is about no base of the sweep; did you mean \"{}\"?", toml_key(base),
-           origin, nearest(base, bases));
-    for (const auto& [key, value] : section(tables, base, origin))
-      assignments[base].push_back(key + "=" + assigned(value));
+      fail(ErrorCode::kUsage, "set_for.{} in {} does not match any base of the sweep; did you mean \"{}\"?",
+           toml_key(base), origin, nearest(base, bases));
+    for (const auto& [key, value] : flattened_section(tables, base, origin))
+      assignments[base].push_back(upgraded_assignment(key, value, origin));
   }
   return assignments;
 }
 
 void read_plot(const json& file, const std::string& origin, Sweep& sweep) {
   if (!file.contains("plot")) return;
-  for (const auto& [key, value] : section(file, "plot", origin))
+  for (const auto& [key, value] : flattened_section(file, "plot", origin))
     if (key != "x" && key != "score" && key != "fails_below")
       fail(ErrorCode::kUsage, "unknown key plot.{} in {}; did you mean \"plot.{}\"?", key, origin,
            nearest(key, {"x", "score", "fails_below"}));
-  sweep.x = text_of(file, "plot/x", origin), sweep.score = text_of(file, "plot/score", origin);
+  sweep.x = upgrade_name(NameKind::kKey, string_field(file, "plot/x", origin), origin);
+  sweep.score = string_field(file, "plot/score", origin);
   if (sweep.x.empty() || sweep.score.empty())
     fail(ErrorCode::kUsage, "[plot] in {} needs x, a key of the grid, and score, such as \"ms\"", origin);
   std::vector<std::string> scores;
@@ -127,9 +148,10 @@ void read_plot(const json& file, const std::string& origin, Sweep& sweep) {
     fail(ErrorCode::kUsage, "plot.fails_below is {} in {}, expected a number from 0 to 1", to_toml(below), origin);
   sweep.fails_below = below.get<double>();
   const auto* const score = std::ranges::find(kScores, sweep.score, &ScoreKind::key);
-  if (sweep.fails_below > 0 && score != std::end(kScores) && !score->higher)
-    fail(ErrorCode::kUsage, "plot.fails_below in {} is for scores that fall, but \"{}\" is better the lower it is",
-         origin, sweep.score);
+  if (sweep.fails_below > 0 && score != std::end(kScores) && !score->higher_is_better)
+    fail(ErrorCode::kUsage,
+         "plot.fails_below in {} needs a score where higher is better, but for \"{}\" lower is better", origin,
+         sweep.score);
 }
 
 }  // namespace
@@ -143,59 +165,65 @@ Sweep read_sweep(const std::string& toml, const std::string& origin, const std::
       fail(ErrorCode::kUsage, "unknown key {} in {}; did you mean \"{}\"? A sweep file has {}", toml_key(key), origin,
            nearest(key, known), listed(known));
 
-  Sweep sweep{.name = {}, .origin = origin, .about = text_of(file, "about", origin), .runs = {}, .x = {}, .score = {}};
+  Sweep sweep{
+      .name = {}, .origin = origin, .about = string_field(file, "about", origin), .runs = {}, .x = {}, .score = {}};
   read_plot(file, origin, sweep);
   const std::vector<std::string> bases = read_bases(file, origin);
   const std::vector<int64_t> seeds =
       other_seeds.empty() ? read_seeds(file.value("seeds", json(1)), origin) : read_seeds(other_seeds, "--seeds");
-  Pairs grid = section(file, "grid", origin);
+  Pairs grid = flattened_section(file, "grid", origin);
   constexpr size_t kMaxRuns = 10000;
   size_t count = bases.size() * seeds.size();
   for (const auto& [key, values] : grid) {
-    if (key == "run.seed") fail(ErrorCode::kUsage, "run.seed is in the grid of {}; give seeds = [...] instead", origin);
+    if (key == "run.seed") fail(ErrorCode::kUsage, "run.seed is in the grid of {}; use seeds = [...] instead", origin);
     if (!values.is_array() || values.empty())
       fail(ErrorCode::kUsage, "grid.{} is {} in {}, expected a list of values", key, to_toml(values), origin);
-    refuse_twins(values, "grid." + key, origin);
+    check_no_duplicates(values, "grid." + key, origin);
     count *= values.size();
     if (count > kMaxRuns)
-      fail(ErrorCode::kUsage, "{} asks for more than {} runs; make its grid smaller", origin, kMaxRuns);
+      fail(ErrorCode::kUsage, "{} expands to more than {} runs; make its grid smaller", origin, kMaxRuns);
   }
   for (const std::string& assignment : sets) {
-    const std::string key = assignment.substr(0, assignment.find('='));
-    if (key == "run.seed") fail(ErrorCode::kUsage, "{} has seeds of its own; choose others with --seeds", origin);
-    if (std::ranges::any_of(grid, [&](const auto& axis) { return axis.first == key; }))
+    const std::string key = current_name(NameKind::kKey, assignment.substr(0, assignment.find('=')));
+    if (key == "run.seed")
+      fail(ErrorCode::kUsage, "{} sets run.seed for each run; use --seeds to change the seeds", origin);
+    if (std::ranges::any_of(grid, [&](const auto& axis) { return current_name(NameKind::kKey, axis.first) == key; }))
       fail(ErrorCode::kUsage, "{} is in the grid of {}, so it cannot be set for all runs", key, origin);
   }
   if (bases.size() > 1) grid.insert(grid.begin(), {"base", json(bases)});
-  if (!sweep.x.empty() && std::none_of(grid.begin(), grid.end(), [&](const auto& g) { return g.first == sweep.x; }))
+  if (!sweep.x.empty() && std::none_of(grid.begin(), grid.end(),
+                                       [&](const auto& g) { return current_name(NameKind::kKey, g.first) == sweep.x; }))
     fail(ErrorCode::kUsage, "plot.x is \"{}\" in {}, which is not in its grid", sweep.x, origin);
 
   std::vector<std::string> common;
-  for (const auto& [key, value] : section(file, "set", origin)) common.push_back(key + "=" + assigned(value));
+  for (const auto& [key, value] : flattened_section(file, "set", origin))
+    common.push_back(upgraded_assignment(key, value, origin));
   const auto for_base = read_set_for(file, bases, origin);
   std::set<std::string> names;
   for (size_t index = 0; index < count / seeds.size(); ++index) {
     SweepRun run{.name = {}, .preset = bases.front(), .assignments = common, .at = {}};
     std::vector<std::string> chosen;
     size_t rest = index;
-    for (auto key = grid.rbegin(); key != grid.rend(); ++key) {  // the last key turns fastest
+    for (auto key = grid.rbegin(); key != grid.rend(); ++key) {  // The last key varies fastest.
       run.at.insert(run.at.begin(), {key->first, key->second[rest % key->second.size()]});
       rest /= key->second.size();
     }
     std::string name;
-    for (const auto& [key, value] : run.at) {
+    for (auto& [key, value] : run.at) {
+      // Folder names keep the file's spelling, so that a sweep with deprecated names still finds its earlier runs.
+      name += folder_name(key.substr(key.rfind('.') + 1)) + "-" + folder_name(assignment_value(value)) + "_";
+      std::tie(key, value) = upgraded_setting(key, value, origin);
       if (key == "base")
         run.preset = value.get<std::string>();
       else
-        chosen.push_back(key + "=" + assigned(value));
-      name += as_name(key.substr(key.rfind('.') + 1)) + "-" + as_name(assigned(value)) + "_";
+        chosen.push_back(key + "=" + assignment_value(value));
     }
     if (const auto own = for_base.find(run.preset); own != for_base.end()) append(run.assignments, own->second);
     append(run.assignments, chosen);
     append(run.assignments, sets);
     for (const int64_t seed : seeds) {
       run.seed = seed;
-      run.name = fmt::format("{}seed-{}", name, seed);  // names that are cut short may meet
+      run.name = fmt::format("{}seed-{}", name, seed);  // Truncated names may collide.
       if (!names.insert(run.name).second) names.insert(run.name = fmt::format("{}point-{}_seed-{}", name, index, seed));
       sweep.runs.push_back(run);
       sweep.runs.back().assignments.push_back(fmt::format("run.seed={}", seed));
