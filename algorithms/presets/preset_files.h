@@ -5,13 +5,14 @@
 
 namespace agon {
 
+/// Holds a TOML file that is compiled into the library.
 struct PresetFile {
-  std::string_view name, text;
+  std::string_view path;  ///< Relative to algorithms/, without ".toml": "experiments/md-gan/md-gan-fig2".
+  std::string_view text;
 };
 
-/// The files of algorithms/presets; the build writes this function (tools/dev/cmake/presets.cmake).
+/// Returns the TOML files under algorithms/presets and algorithms/experiments, sorted by path.
+/// The build generates the definition (tools/dev/cmake/presets.cmake).
 std::span<const PresetFile> preset_files();
-/// The files of algorithms/sweeps.
-std::span<const PresetFile> sweep_files();
 
 }  // namespace agon

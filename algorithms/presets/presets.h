@@ -1,3 +1,5 @@
+// Built-in settings and sweeps. A preset named <algorithm>-<data>-<net>[-<variant>...] is composed from the tables in
+// parts/ and in experiments/<paper>/variants.toml; README.md in this folder describes their format.
 #pragma once
 
 #include <string>
@@ -5,32 +7,53 @@
 
 namespace agon {
 
-/// A settings file that is compiled in: every algorithms/presets/*.toml is one, named after its file.
+/// Holds a built-in settings file or sweep file.
 struct Preset {
   std::string name;
-  std::string about;  ///< one line for the user, the key `about` of the file
-  std::string toml;   ///< the file as it is
+  std::string about;  ///< One-line description.
+  std::string toml;   ///< Content of the file.
 };
 
-const std::vector<Preset>& presets();  ///< by name
-/// Throws Error(kUsage) naming the nearest.
-const Preset& preset(const std::string& name);
+/// Returns true if `name` is a preset.
+bool has_preset(const std::string& name);
+/// Returns the preset `name`. Throws Error(kUsage), with a suggestion, if there is none.
+Preset preset(const std::string& name);
+/// Returns all presets, sorted by name. Composes several hundred on the first call; prefer preset() for one.
+const std::vector<Preset>& presets();
 
-/// Sweeps that are compiled in, algorithms/sweeps/*.toml: one experiment over a grid of settings, as `agon sweep` runs
-/// them.
+/// Describes one choice for a part of a preset's name.
+struct PresetPart {
+  std::string name;                    ///< "md-gan", "mnist", "mlp".
+  std::string about;                   ///< One-line description.
+  std::vector<std::string> data = {};  ///< For a network, the datasets for which it is defined.
+};
+
+/// Holds the choices for each part of a preset's name, in the order of their files.
+struct PresetParts {
+  std::vector<PresetPart> algorithms;
+  std::vector<PresetPart> data;
+  std::vector<PresetPart> networks;
+};
+
+/// Returns the parts from which presets are composed.
+PresetParts preset_parts();
+
+/// Returns the built-in sweeps (algorithms/experiments/<paper>/*.toml), sorted by name.
 const std::vector<Preset>& sweep_presets();
+/// Returns the built-in sweep `name`. Throws Error(kUsage), with a suggestion, if there is none.
 const Preset& sweep_preset(const std::string& name);
 
-/// A settings text and what it is called in error messages.
+/// Holds the text of a settings file and its name for error messages.
 struct TomlText {
-  std::string text, origin;
+  std::string text;
+  std::string origin;
 };
 
-/// The texts that make up a settings file, to be read in this order: those it builds on (`extends = "PRESET"` at its
-/// top), the most basic one first, and the text itself last. Throws Error(kUsage) for an unknown preset or a circle.
+/// Follows `extends = "PRESET"` and returns the texts in the order in which to read them: bases first, `text` last.
+/// Throws Error(kUsage) for an unknown preset or a cycle.
 std::vector<TomlText> with_bases(const std::string& text, const std::string& origin);
 
-/// These texts as one: what a later one sets replaces what an earlier one set. Sections in order, `extends` resolved.
+/// Merges the texts into one file without `extends`. Later texts override earlier ones.
 std::string merged_toml(const std::vector<TomlText>& texts);
 
 }  // namespace agon

@@ -6,19 +6,20 @@
 #include "algorithms/core/options.h"
 #include "algorithms/metrics/evaluation.h"
 #include "algorithms/presets/presets.h"
-#include "algorithms/train/plugins.h"
+#include "algorithms/core/plugins.h"
 #include "engine/config/toml.h"
 
 namespace agon {
 namespace {
 
-/// A settings file may be somebody else's, so it cannot open the plugins that it names, which are programs.
+/// Throws if the settings need a plugin and none is loaded. Plugins run native code and a settings file may be
+/// untrusted, so only --plugin loads them.
 void check_plugins(const nlohmann::json& named, const std::string& origin) {
   if (named.empty() || !opened_algorithms().empty()) return;
   std::string flags;
   for (const nlohmann::json& file : named)
     flags += " --plugin " + (file.is_string() ? file.get<std::string>() : file.dump());
-  fail(ErrorCode::kUsage, "{} uses a plugin, which is opened only if you ask for it; if you trust it, add{}", origin,
+  fail(ErrorCode::kUsage, "{} uses a plugin, which is loaded only on request; if you trust it, add{}", origin,
        flags);
 }
 
@@ -30,7 +31,7 @@ Settings resolve_settings(const std::string& toml, const std::string& origin, co
   Settings settings;
   settings.declare(run_options());
   settings.declare(evaluation_options());
-  // Which keys there are depends on the algorithm, and it may be a plugin's, so these two are looked up first.
+  // The set of keys depends on the algorithm, which may come from a plugin, so read these two keys first.
   Settings naming = settings;
   for (const TomlText& text : texts) {
     const nlohmann::json table = parse_toml(text.text, text.origin);
@@ -43,9 +44,9 @@ Settings resolve_settings(const std::string& toml, const std::string& origin, co
       naming.set(assignment, origin_of_overrides);
   check_plugins(naming.raw("run.plugins"), origin);
   settings.declare(algorithm_kind(naming.text("algorithm.name")).options);
-  // Other algorithms' keys are no mistakes: comparisons give them to all (--set algorithm.kappa=2 to FL-GAN, too).
+  // Keys of other algorithms are not errors: a sweep may pass algorithm.kappa to both MD-GAN and FL-GAN.
   for (const auto& [name, kind] : algorithm_kinds()) settings.declare_ignored(kind.options);
-  for (const TomlText& text : texts) settings.read_toml(text.text, text.origin, /*inherited=*/&text != &texts.back());
+  for (const TomlText& text : texts) settings.read_toml(text.text, text.origin, /*quiet=*/&text != &texts.back());
   for (const std::string& assignment : overrides) settings.set(assignment, origin_of_overrides);
   if (!opened_algorithms().empty()) settings.set("run.plugins=" + to_toml(opened_algorithms()));
   return settings;

@@ -7,8 +7,9 @@
 
 namespace agon {
 
-/// Settings with every key that a run of the algorithm named in `toml` (or by `overrides`) knows, resolved in the order
-/// defaults, TOML text, overrides ("key=value"). The two origins appear in error messages.
+/// Returns the settings of a run: the defaults, overridden by the presets that `toml` extends, by `toml` itself, and by
+/// `overrides` ("key=value"). Declares the common keys and those of the selected algorithm. The two origins appear in
+/// error messages. Throws Error(kUsage) for an unknown key, an invalid value or a plugin that is not loaded.
 Settings resolve_settings(const std::string& toml, const std::string& origin, const std::vector<std::string>& overrides,
                           const std::string& origin_of_overrides = "--set");
 

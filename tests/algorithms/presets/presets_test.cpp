@@ -1,13 +1,16 @@
-// Presets: every built-in one resolves and can be planned, and says what its name says; files may extend them.
+// Tests of the built-in presets: their settings, their composition from parts, and `extends`.
 #include "algorithms/presets/presets.h"
 
 #include <gtest/gtest.h>
 
 #include <filesystem>
+#include <fstream>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/core/choices.h"
 #include "algorithms/federated/scheduling.h"
 #include "algorithms/multi_discriminator/feedback.h"
+#include "algorithms/presets/preset_files.h"
 #include "algorithms/train/plan.h"
 #include "algorithms/train/trainer.h"
 #include "tests/support/folders.h"
@@ -28,13 +31,56 @@ DataShape shape_of(const std::string& data) {
 
 TEST(Presets, EveryFileIsCompiledIn) {
   size_t files = 0;
-  for (const auto& entry : std::filesystem::directory_iterator(source_folder() + "/algorithms/presets"))
-    if (entry.path().extension() == ".toml") {
-      ++files;
-      EXPECT_NO_THROW(preset(entry.path().stem().string()));
+  for (const char* folder : {"/algorithms/presets", "/algorithms/experiments"})
+    for (const auto& entry : std::filesystem::recursive_directory_iterator(source_folder() + folder))
+      files += entry.path().extension() == ".toml";
+  EXPECT_EQ(files, preset_files().size());
+  EXPECT_GE(presets().size(), 167u);
+}
+
+TEST(Presets, EveryListedNameIsFoundOnce) {
+  std::string previous;
+  for (const Preset& listed : presets()) {
+    EXPECT_LT(previous, listed.name);
+    EXPECT_TRUE(has_preset(listed.name)) << listed.name;
+    EXPECT_EQ(preset(listed.name).toml, listed.toml);
+    previous = listed.name;
+  }
+}
+
+// The hashes come from the version in which each of these presets was a file of its own.
+TEST(Presets, PublishedNamesKeepTheirSettings) {
+  std::ifstream file(source_folder() + "/tests/algorithms/presets/preset_hashes.txt");
+  std::string word;
+  std::getline(file, word);  // Skip the comment.
+  std::vector<std::string> keys;
+  int checked = 0;
+  while (file >> word) {
+    const size_t equals = word.find('=');
+    if (equals == std::string::npos) {
+      keys.push_back(word);
+      continue;
     }
-  EXPECT_EQ(files, presets().size());
-  EXPECT_GE(files, 120u);
+    const std::string name = word.substr(0, equals);
+    const Settings settings = resolve_settings(preset(name).toml, name, {});
+    uint32_t hash = 2166136261u;  // FNV-1a
+    for (const std::string& key : keys)
+      if (settings.has(key))
+        for (const char c : key + "=" + settings.raw(key).dump() + "\n") hash = (hash ^ static_cast<uint8_t>(c)) * 16777619u;
+    EXPECT_EQ(fmt::format("{}={:08x}", name, hash), word);
+    ++checked;
+  }
+  EXPECT_EQ(checked, 167);
+}
+
+TEST(Presets, InvalidCombinationsAreExplained) {
+  const auto usage = ErrorCode::kUsage;
+  EXPECT_FALSE(has_preset("md-gan-ring-cnn"));
+  expect_refused({{"network for other data", [] { preset("md-gan-ring-cnn"); },
+                   "the network cnn is not defined for ring; use md-gan-ring-mlp", usage},
+                  {"loss that the algorithm lacks", [] { preset("ua-gan-cifar10-sngan"); },
+                   "ua-gan does not support the settings of cifar10-sngan; use ua-gan-cifar10-cnn", usage},
+                  {"variant of another algorithm", [] { preset("fl-gan-mnist-mlp-k1"); }, "did you mean", usage}});
 }
 
 TEST(Presets, AllResolveAndCanBePlanned) {
@@ -51,7 +97,7 @@ TEST(Presets, AllResolveAndCanBePlanned) {
   }
 }
 
-TEST(Presets, ThePapersSettings) {
+TEST(Presets, MatchTheMdGanPaper) {
   const auto of = [](const std::string& name) { return resolve_settings(preset(name).toml, name, {}); };
   const Settings mnist = of("md-gan-mnist-mlp");
   EXPECT_EQ(mnist.integer("run.iterations"), 50000);
@@ -77,7 +123,7 @@ TEST(Presets, ThePapersSettings) {
   EXPECT_TRUE(of("md-gan-cifar10-cnn-crash").is_text("world.crash_every"));
 }
 
-TEST(Presets, TheRivalsPapersSettings) {
+TEST(Presets, MatchTheOtherPapers) {
   const auto of = [](const std::string& name) { return resolve_settings(preset(name).toml, name, {}); };
   const auto parameters = [&](const std::string& name, const char* which) {
     const Settings settings = resolve_settings(preset(name).toml, name, {"run.iterations=1"});
@@ -136,68 +182,60 @@ TEST(Presets, TheRivalsPapersSettings) {
   EXPECT_EQ(alone.integer("run.iterations") * alone.integer("algorithm.batch_size"), 20 * 60000);
 }
 
-TEST(Settings, WordsAreInTheOrderOfTheirEnums) {
-  struct Row {
-    std::string preset, key, word;
-    int64_t value;
+TEST(Settings, ChoicesSelectTheirEnumerators) {
+  const auto expect = [](const char* name, const std::string& key, const char* word, const auto& table, auto value) {
+    EXPECT_EQ(resolve_settings(preset(name).toml, name, {key + "=" + word}).choice(key, table), value) << key << " " << word;
   };
-  const auto row = [](const char* preset, const char* key, const char* word, auto value) {
-    return Row{preset, key, word, static_cast<int64_t>(value)};
-  };
-  const char *const md_gan = "md-gan-ring-mlp", *const ren = "ren-serial-ring-mlp";
-  const Row rows[] = {
-      row(md_gan, "run.precision", "fp32", Precision::kFp32),
-      row(md_gan, "run.precision", "tf32", Precision::kTf32),
-      row(md_gan, "run.precision", "bf16", Precision::kBf16),
-      row(md_gan, "world.server", "shared", ServerPlace::kShared),
-      row(md_gan, "world.server", "alone", ServerPlace::kAlone),
-      row(md_gan, "sim.kind", "cell", LinkSimulator::Kind::kCell),
-      row(md_gan, "gan.loss", "minimax", ops::GanLossKind::kMinimax),
-      row(md_gan, "gan.loss", "least-squares", ops::GanLossKind::kLeastSquares),
-      row(md_gan, "gan.loss", "hinge", ops::GanLossKind::kHinge),
-      row(md_gan, "gan.loss", "wasserstein", ops::GanLossKind::kWasserstein),
-      row(md_gan, "generator.init", "torch", Init::kTorch),
-      row(md_gan, "generator.init", "normal", Init::kNormal),
-      row(md_gan, "generator.schedule", "linear", OptimizerOptions::Schedule::kLinear),
-      row(md_gan, "generator.schedule", "cosine", OptimizerOptions::Schedule::kCosine),
-      row(md_gan, "discriminator.penalty", "r1", Penalty::At::kReal),
-      row(md_gan, "discriminator.penalty", "r2", Penalty::At::kGenerated),
-      row(md_gan, "discriminator.penalty", "r1r2", Penalty::At::kBoth),
-      row(md_gan, "discriminator.penalty", "wgan-gp", Penalty::At::kBetween),
-      row(md_gan, "algorithm.swap", "pairwise", SwapKind::kPairwise),
-      row(md_gan, "algorithm.swap", "ring", SwapKind::kRing),
-      row(md_gan, "algorithm.swap", "uniform", SwapKind::kUniform),
-      row(md_gan, "algorithm.swap_optimizer_state", "transfer", OptimizerState::kTransfer),
-      row(md_gan, "algorithm.swap_optimizer_state", "reset", OptimizerState::kReset),
-      row(md_gan, "algorithm.compress_feedback", "bf16", Compression::Kind::kBf16),
-      row(md_gan, "algorithm.compress_feedback", "int8", Compression::Kind::kInt8),
-      row(md_gan, "algorithm.compress_feedback", "top-k", Compression::Kind::kTopK),
-      row(md_gan, "algorithm.compress_batches", "int8", Compression::Kind::kInt8),
-      row(md_gan, "algorithm.aggregation", "median", Aggregation::Rule::kMedian),
-      row(md_gan, "algorithm.aggregation", "trimmed-mean", Aggregation::Rule::kTrimmedMean),
-      row(md_gan, "algorithm.aggregation", "krum", Aggregation::Rule::kKrum),
-      row(md_gan, "algorithm.attack", "random", ByzantineWorkers::Attack::kRandom),
-      row(md_gan, "algorithm.attack", "constant", ByzantineWorkers::Attack::kConstant),
-      row(md_gan, "algorithm.attack", "free-rider", ByzantineWorkers::Attack::kFreeRider),
-      row("fl-gan-ring-mlp", "algorithm.optimizer_state", "average", OptimizerState::kTransfer),
-      row("fl-gan-ring-mlp", "algorithm.optimizer_state", "reset", OptimizerState::kReset),
-      row(ren, "algorithm.schedule", "round-robin", ScheduleKind::kRoundRobin),
-      row(ren, "algorithm.schedule", "proportional-fair", ScheduleKind::kProportionalFair),
-      row(ren, "algorithm.schedule", "best-channels", ScheduleKind::kBestChannels),
-  };
-  for (const Row& r : rows)
-    EXPECT_EQ(resolve_settings(preset(r.preset).toml, r.preset, {r.key + "=" + r.word}).choice<int64_t>(r.key), r.value)
-        << r.key << " " << r.word;
+  const char* const md_gan = "md-gan-ring-mlp";
+  const char* const ren = "ren-serial-ring-mlp";
+  expect(md_gan, "run.precision", "fp32", kPrecisionChoices, Precision::kFp32);
+  expect(md_gan, "run.precision", "tf32", kPrecisionChoices, Precision::kTf32);
+  expect(md_gan, "run.precision", "bf16", kPrecisionChoices, Precision::kBf16);
+  expect(md_gan, "world.server", "shared", kServerChoices, ServerPlacement::kShared);
+  expect(md_gan, "world.server", "alone", kServerChoices, ServerPlacement::kAlone);
+  expect(md_gan, "sim.kind", "cell", kSimChoices, LinkSimulator::Kind::kCell);
+  expect(md_gan, "gan.loss", "minimax", kLossChoices, ops::GanLossKind::kMinimax);
+  expect(md_gan, "gan.loss", "least-squares", kLossChoices, ops::GanLossKind::kLeastSquares);
+  expect(md_gan, "gan.loss", "hinge", kLossChoices, ops::GanLossKind::kHinge);
+  expect(md_gan, "gan.loss", "wasserstein", kLossChoices, ops::GanLossKind::kWasserstein);
+  expect(md_gan, "generator.init", "torch", kInitChoices, Init::kTorch);
+  expect(md_gan, "generator.init", "normal", kInitChoices, Init::kNormal);
+  expect(md_gan, "generator.schedule", "linear", kLrScheduleChoices, LrSchedule::Kind::kLinear);
+  expect(md_gan, "generator.schedule", "cosine", kLrScheduleChoices, LrSchedule::Kind::kCosine);
+  expect(md_gan, "discriminator.penalty", "r1", kPenaltyChoices, Penalty::At::kReal);
+  expect(md_gan, "discriminator.penalty", "r2", kPenaltyChoices, Penalty::At::kGenerated);
+  expect(md_gan, "discriminator.penalty", "r1r2", kPenaltyChoices, Penalty::At::kBoth);
+  expect(md_gan, "discriminator.penalty", "wgan-gp", kPenaltyChoices, Penalty::At::kInterpolated);
+  expect(md_gan, "algorithm.swap", "pairwise", kSwapChoices, SwapKind::kPairwise);
+  expect(md_gan, "algorithm.swap", "ring", kSwapChoices, SwapKind::kRing);
+  expect(md_gan, "algorithm.swap", "uniform", kSwapChoices, SwapKind::kUniform);
+  expect(md_gan, "algorithm.swap_optimizer_state", "transfer", kSwapOptimizerStateChoices, OptimizerState::kTransfer);
+  expect(md_gan, "algorithm.swap_optimizer_state", "reset", kSwapOptimizerStateChoices, OptimizerState::kReset);
+  expect(md_gan, "algorithm.compress_feedback", "bf16", kCompressionChoices, Compression::Kind::kBf16);
+  expect(md_gan, "algorithm.compress_feedback", "int8", kCompressionChoices, Compression::Kind::kInt8);
+  expect(md_gan, "algorithm.compress_feedback", "top-k", kCompressionChoices, Compression::Kind::kTopK);
+  expect(md_gan, "algorithm.compress_batches", "int8", kCompressionChoices, Compression::Kind::kInt8);
+  expect(md_gan, "algorithm.aggregation", "median", kAggregationChoices, Aggregation::Rule::kMedian);
+  expect(md_gan, "algorithm.aggregation", "trimmed-mean", kAggregationChoices, Aggregation::Rule::kTrimmedMean);
+  expect(md_gan, "algorithm.aggregation", "krum", kAggregationChoices, Aggregation::Rule::kKrum);
+  expect(md_gan, "algorithm.attack", "random", kAttackChoices, ByzantineWorkers::Attack::kRandom);
+  expect(md_gan, "algorithm.attack", "constant", kAttackChoices, ByzantineWorkers::Attack::kConstant);
+  expect(md_gan, "algorithm.attack", "free-rider", kAttackChoices, ByzantineWorkers::Attack::kFreeRider);
+  expect("fl-gan-ring-mlp", "algorithm.optimizer_state", "average", kRoundOptimizerStateChoices, OptimizerState::kTransfer);
+  expect("fl-gan-ring-mlp", "algorithm.optimizer_state", "reset", kRoundOptimizerStateChoices, OptimizerState::kReset);
+  expect(ren, "algorithm.schedule", "round-robin", kScheduleChoices, ScheduleKind::kRoundRobin);
+  expect(ren, "algorithm.schedule", "proportional-fair", kScheduleChoices, ScheduleKind::kProportionalFair);
+  expect(ren, "algorithm.schedule", "best-channels", kScheduleChoices, ScheduleKind::kBestChannels);
 }
 
-TEST(Presets, AnotherAlgorithmsKeysArePassedOver) {
+TEST(Presets, KeysOfOtherAlgorithmsAreIgnored) {
   const Settings settings =
       resolve_settings(preset("md-gan-mnist-mlp").toml, "p", {"algorithm.name=fl-gan", "algorithm.kappa=2"});
   EXPECT_FALSE(settings.has("algorithm.kappa"));
   EXPECT_THROW(resolve_settings(preset("md-gan-mnist-mlp").toml, "p", {"algorithm.kapa=2"}), Error);
 }
 
-TEST(Presets, MergedTomlMeansTheSame) {
+TEST(Presets, MergedTomlResolvesToTheSameSettings) {
   for (const char* name : {"md-gan-celeba-cnn", "standalone-ring-mlp", "quickstart"}) {
     const std::string merged = merged_toml(with_bases(preset(name).toml, name));
     EXPECT_EQ(merged.find("extends"), std::string::npos);
