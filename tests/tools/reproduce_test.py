@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""tools/reproduce: its verdicts by hand; two small figures stopped and continued, drawn, and what they have in common made once.
+"""Tests tools/reproduce: verdicts on fixed numbers, and two small figures that are interrupted, resumed, drawn and share runs.
 
-    reproduce_test.py BUILD     a folder with bin/agon; exit code 77: no Python with matplotlib and scipy here
+    reproduce_test.py BUILD     BUILD contains bin/agon. Exits with 77 (skipped) if matplotlib or scipy is missing.
 """
 import filecmp
 import importlib.machinery
@@ -31,18 +31,18 @@ run.evaluate_every = 100
 [set_for.standalone-ring-mlp]
 run.evaluate_every = 200
 [figure]
-finding = "Who learns is better."
+finding = "Training improves the generator."
 shows = ["samples"]
 better = [{}]
 """
 
 
 def reproduce(folder):
-    """The script as a module, with the folder's build, sweeps and results in place of the project's."""
+    """Loads the script as a module that uses the build, experiments and pages in `folder`."""
     loader = importlib.machinery.SourceFileLoader("reproduce", os.path.join(ROOT, "tools", "reproduce"))
     module = importlib.util.module_from_spec(importlib.util.spec_from_loader("reproduce", loader))
     loader.exec_module(module)
-    module.BUILD, module.SWEEPS, module.RESULTS = (os.path.join(folder, name) for name in ("build", "sweeps", "results"))
+    module.BUILD, module.EXPERIMENTS, module.PAGES = (os.path.join(folder, name) for name in ("build", "experiments", "results"))
     return module
 
 
@@ -52,18 +52,18 @@ def start(folder, *arguments):
 
 
 def finish(process):
-    said = process.communicate(timeout=300)[0]
-    return process.returncode, said
+    output = process.communicate(timeout=300)[0]
+    return process.returncode, output
 
 
 def write_figure(folder, name, rates, better="", iterations=1000):
-    with open(os.path.join(folder, "sweeps", name + ".toml"), "w", encoding="utf-8") as file:
+    with open(os.path.join(folder, "experiments", "paper", name + ".toml"), "w", encoding="utf-8") as file:
         file.write(FIGURE.format(rates, iterations, better))
 
 
 def runs(folder, figure):
     try:
-        with open(os.path.join(folder, "results", figure + ".json"), encoding="utf-8") as file:
+        with open(os.path.join(folder, "experiments", "paper", figure + ".json"), encoding="utf-8") as file:
             return {(point, seed): run for point, seeds in json.load(file).items() for seed, run in seeds.items()}
     except FileNotFoundError:
         return {}
@@ -71,21 +71,21 @@ def runs(folder, figure):
 
 def test_verdicts(folder):
     module = reproduce(folder)
-    figure = module.Figure(os.path.join(folder, "sweeps", "learns.toml"))
+    figure = module.Figure(os.path.join(folder, "experiments", "paper", "learns.toml"))
 
     def verdict(kind, first, second, score="ms"):
         figure.runs = {name: {seed: {"iteration": [500, 900, 1000], score: [0, value, value]} for seed, value in enumerate(values)}
                        for name, values in (("first", first), ("second", second))}
-        return module.judge(figure, kind, "first", "second", score).split(" (")[0]
+        return module.verdict_of(figure, kind, "first", "second", score).split(" (")[0]
     assert verdict("better", [8.1, 8.2, 8.3], [7.1, 7.3, 7.2]) == "agrees"
     assert verdict("better", [7.1, 7.3, 7.2], [8.1, 8.2, 8.3]) == "disagrees"
-    assert verdict("better", [71, 73, 72], [81, 82, 83], "fd") == "agrees"  # a distance: the lower the better
+    assert verdict("better", [71, 73, 72], [81, 82, 83], "fd") == "agrees"  # For a distance, lower is better.
     assert verdict("better", [7.1, 8.3, 7.2], [8.1, 7.2, 7.1]) == "not decided"
     assert verdict("better", [8.1], [7.1]) == "not decided"
-    assert verdict("better", [8.5, 8.5, 8.5], [7.5, 7.5, 7.5]) == "not decided"  # a test knows no spread to compare with
+    assert verdict("better", [8.5, 8.5, 8.5], [7.5, 7.5, 7.5]) == "not decided"  # No variance, so no test.
     assert verdict("better", [], [7.1]) == "not run"
     assert verdict("alike", [81, 82, 83], [82, 82, 82], "fd") == "agrees"
-    assert verdict("alike", [8.1, 8.2, 8.3], [8.2, 8.2, 8.2]) == "not decided"  # MNIST scores are alike within 2%
+    assert verdict("alike", [8.1, 8.2, 8.3], [8.2, 8.2, 8.2]) == "not decided"  # The margin of the MNIST score is 2%.
     assert verdict("alike", [8.15, 8.2, 8.25], [8.2, 8.2, 8.2]) == "agrees"
     assert verdict("alike", [7.9, 7.91, 7.92], [8.2, 8.2, 8.2]) == "disagrees"
     assert verdict("alike", [8.1, 8.2, 8.3], [7.1, 7.3, 7.2]) == "disagrees"
@@ -93,29 +93,39 @@ def test_verdicts(folder):
     assert verdict("alike", [91, 92, 93], [82, 82, 82], "fd") == "disagrees"
     figure.figure["within"] = {"fd": 25}
     assert verdict("alike", [91, 92, 93], [82, 82, 82], "fd") == "agrees"
-    assert verdict("alike", [7.9, 7.91, 7.92], [8.2, 8.2, 8.2]) == "disagrees"  # of other scores the limit stays
+    assert verdict("alike", [7.9, 7.91, 7.92], [8.2, 8.2, 8.2]) == "disagrees"  # Other scores keep their margin.
 
     verdict("better", [71, 73, 72], [81, 82, 83], "fd")
     figure.figure["better"] = [["first", "second"], *2 * [["second", "first"]], *3 * [["first", "third"]]]
     figure.planned = [{"name": f"{point}_seed-{seed}", "seed": seed, "seconds": 1} for point in ("first", "second", "third") for seed in range(3)]
-    assert "| [learns](#learns) | 6 of 9, **not finished** | 1 | 2 | 3 |" in module.overview([figure])
+    assert "| [learns](paper.md#learns) | 6 of 9, **not finished** | 1 | 2 | 3 |" in module.overview([figure])
 
 
 def test_machines(folder):
     module = reproduce(folder)
-    figure = module.Figure(os.path.join(folder, "sweeps", "learns.toml"))
+    figure = module.Figure(os.path.join(folder, "experiments", "paper", "learns.toml"))
     figure.figure["shows"] = ["machines"]
     figure.runs = {"many": {1: {}, 2: {"machines": module.machines_of({"fd": 50.0, "fd_deviation": 12.0, "fd_best": 31.0})}},
                    "one": {1: {"machines": module.machines_of({"fd": 40.0})}}, "old": {1: {}}}
     text = module.machines(figure)
     assert text[-2:] == ["| `many`, seed 2 | 50 ± 12 | 31 |", "| `one`, seed 1 | 40 ± 0 | 40 |"], text
-    assert "No run of `old` has kept them yet." in text[1], text
-    assert os.path.getsize(os.path.join(folder, "results", "learns-machines.png")) > 10000
+    assert "Not recorded for `old`." in text[1], text
+    assert os.path.getsize(os.path.join(folder, "results", "figures", "learns-machines.png")) > 10000
 
 
-def test_places(folder, planned):
+def test_handwritten_text_is_kept(folder):
+    module = reproduce(folder)
+    path = os.path.join(folder, "results", "notes.md")
+    with open(path, "w", encoding="utf-8") as file:
+        file.write(f"before\n{module.BEGIN}old\n{module.END}after\n")
+    module.write_generated("notes", "new")
+    with open(path, encoding="utf-8") as file:
+        assert file.read() == f"before\n{module.BEGIN}\nnew\n{module.END}after\n"
+
+
+def test_x_values(folder, planned):
     """A point is drawn at the value that the sweep sets, or else at the preset's."""
-    figure = reproduce(folder).Figure(os.path.join(folder, "sweeps", "learns.toml"))
+    figure = reproduce(folder).Figure(os.path.join(folder, "experiments", "paper", "learns.toml"))
     figure.figure["planned"] = planned
     for over, values in (("generator.learning_rate", [0, 0.001]), ("algorithm.name", 2 * ["standalone"])):
         figure.figure["over"] = over
@@ -136,48 +146,49 @@ def test_runs(folder):
     while not runs(folder, "learns") and process.poll() is None and time.monotonic() < limit:
         time.sleep(0.05)
     process.send_signal(signal.SIGINT)
-    code, said = finish(process)
+    code, output = finish(process)
     before = runs(folder, "learns")
-    assert code == 1 and "stopped; the same command goes on" in said and 0 < len(before) < 6, said
+    assert code == 1 and "stopped; run the same command to resume" in output and 0 < len(before) < 6, output
 
-    os.remove(os.path.join(folder, "build"))  # from here on there is only the copy beside the runs
-    code, said = finish(start(folder, "learns"))
+    os.remove(os.path.join(folder, "build"))  # From here on, only the copy next to the runs exists.
+    code, output = finish(start(folder, "learns"))
     after = runs(folder, "learns")
-    assert code == 0 and len(after) == 6 and all(after[key] == run for key, run in before.items()), said
-    with open(os.path.join(folder, "results", "figures.md"), encoding="utf-8") as file:
+    assert code == 0 and len(after) == 6 and all(after[key] == run for key, run in before.items()), output
+    with open(os.path.join(folder, "results", "paper.md"), encoding="utf-8") as file:
         page = file.read()
     assert "| `learning-rate-0.001` is better than `learning-rate-0.0` |" in page and "not run" not in page, page
-    assert "| [learns](#learns) | 6 |" in page, page
-    assert os.path.getsize(os.path.join(folder, "results", "learns.png")) > 10000
-    pictures = {point: (seed, run["picture"]) for (point, seed), run in after.items() if "picture" in run}
-    assert len(pictures) == sum("picture" in run for run in after.values()) == 2, pictures
-    for point, (seed, picture) in pictures.items():
+    with open(os.path.join(folder, "results", "index.md"), encoding="utf-8") as file:
+        assert "| [learns](paper.md#learns) | 6 |" in file.read()
+    assert os.path.getsize(os.path.join(folder, "results", "figures", "learns.png")) > 10000
+    images = {point: (seed, run["image"]) for (point, seed), run in after.items() if "image" in run}
+    assert len(images) == sum("image" in run for run in after.values()) == 2, images
+    for point, (seed, image) in images.items():
         last = os.path.join(folder, "runs", "learns", f"{point}_seed-{seed}", "samples", "001000.png")
-        assert f"![{point}]({picture})" in page and filecmp.cmp(last, os.path.join(folder, "results", picture), shallow=False), page
+        assert f"![{point}]({image})" in page and filecmp.cmp(last, os.path.join(folder, "results", image), shallow=False), page
 
-    code, said = finish(start(folder, "twin"))  # has nothing of its own
+    code, output = finish(start(folder, "twin"))  # All its runs are shared.
     shared = runs(folder, "twin")
-    assert code == 0 and len(shared) == 3 and all(run in after.values() for run in shared.values()), said
+    assert code == 0 and len(shared) == 3 and all(run in after.values() for run in shared.values()), output
     assert not os.path.exists(os.path.join(folder, "runs", "twin"))
     assert finish(start(folder))[1].count(" done ") == 2
 
     write_figure(folder, "learns", "0.0, 0.001", '["learning-rate-0.001", "learning-rate-0.0"]', iterations=400)
-    code, said = finish(start(folder, "learns"))
+    code, output = finish(start(folder, "learns"))
     shorter = runs(folder, "learns")
-    assert code == 0 and len(shorter) == 6 and all(run["iteration"] == [200, 400] for run in shorter.values()), said
-    assert said.count("has other settings and is made again") == 6, said
+    assert code == 0 and len(shorter) == 6 and all(run["iteration"] == [200, 400] for run in shorter.values()), output
+    assert output.count("has other settings and will be repeated") == 6, output
 
-    path = os.path.join(folder, "results", "learns.json")
+    path = os.path.join(folder, "experiments", "paper", "learns.json")
     with open(path, encoding="utf-8") as file:
         text = file.read()
     with open(path, "w", encoding="utf-8") as file:
         file.write(text.replace('"extractor":null', '"extractor":"another"'))
-    code, said = finish(start(folder, "learns"))
-    assert code == 1 and "were scored by another, not by None" in said and len(runs(folder, "learns")) == 6, said
+    code, output = finish(start(folder, "learns"))
+    assert code == 1 and "were scored by another, not by None" in output and len(runs(folder, "learns")) == 6, output
 
     write_figure(folder, "learns", "0.0, 0.001", '["learning-rate-0.001", "learning-rate-1"]')
-    code, said = finish(start(folder, "--draw"))
-    assert code == 1 and "a claim is about learning-rate-1, which is no point of this sweep" in said, said
+    code, output = finish(start(folder, "--draw"))
+    assert code == 1 and "a claim is about learning-rate-1, which is not a point of this sweep" in output, output
 
 
 def main():
@@ -190,17 +201,18 @@ def main():
         sys.exit(77)
     interpreter.require("matplotlib", "scipy", "tomllib")
     with tempfile.TemporaryDirectory() as folder:
-        for name in ("sweeps", "results"):
+        for name in ("experiments/paper", "results"):
             os.makedirs(os.path.join(folder, name))
         os.symlink(os.path.abspath(sys.argv[1]), os.path.join(folder, "build"))
         write_figure(folder, "learns", "0.0, 0.001", '["learning-rate-0.001", "learning-rate-0.0"]')
         write_figure(folder, "twin", "0.001")
-        with open(os.path.join(folder, "sweeps", "twin.toml"), "a", encoding="utf-8") as file:
-            file.write('over = "generator.learning_rate"\n')  # the same runs, drawn over a setting
-        test_places(folder, planned=None)
-        test_places(folder, planned="work")
+        with open(os.path.join(folder, "experiments", "paper", "twin.toml"), "a", encoding="utf-8") as file:
+            file.write('over = "generator.learning_rate"\n')  # The same runs, plotted against a setting.
+        test_x_values(folder, planned=None)
+        test_x_values(folder, planned="work")
         test_verdicts(folder)
         test_machines(folder)
+        test_handwritten_text_is_kept(folder)
         test_runs(folder)
     print("verdicts and figures are right")
     return None
