@@ -97,7 +97,8 @@ void read_parts(const PresetFile& file, std::vector<NamePart>& parts) {
   for (const auto& [line, name] : names) {
     const std::string base = top_level_text(tables[name], "extends", origin);
     if (!base.empty() && !resolved.contains(base))
-      fail(ErrorCode::kUsage, "{} line {}: extends is \"{}\", expected an earlier table of this file", origin, line, base);
+      fail(ErrorCode::kUsage, "{} line {}: extends is \"{}\", expected an earlier table of this file", origin, line,
+           base);
     json table = base.empty() ? json::object() : resolved[base];
     table.merge_patch(tables[name]);
     resolved[name] = table;
@@ -171,9 +172,9 @@ struct Composition {
       name += "-" + variant->name;
       notes += "; " + variant->text("about");
     }
-    const std::string about = fmt::format("{} on {} with {}: N = {}, b = {}{}", algorithm->text("title"),
-                                          data->text("title"), network->text("title"),
-                                          settings["world"]["workers"].dump(), settings["algorithm"]["batch_size"].dump(), notes);
+    const std::string about = fmt::format(
+        "{} on {} with {}: N = {}, b = {}{}", algorithm->text("title"), data->text("title"), network->text("title"),
+        settings["world"]["workers"].dump(), settings["algorithm"]["batch_size"].dump(), notes);
     settings["about"] = about;
     return {name, about, format_settings(settings)};
   }
@@ -267,7 +268,8 @@ const std::vector<Preset>& presets() {
 PresetParts preset_parts() {
   const PresetCatalog& catalog = preset_catalog();
   PresetParts parts;
-  for (const NamePart& algorithm : catalog.algorithms) parts.algorithms.push_back({algorithm.name, algorithm.text("about")});
+  for (const NamePart& algorithm : catalog.algorithms)
+    parts.algorithms.push_back({algorithm.name, algorithm.text("about")});
   for (const NamePart& data : catalog.data) parts.data.push_back({data.name, data.text("about")});
   for (const NamePart& network : catalog.networks) {
     parts.networks.push_back({network.name, network.text("about")});
@@ -302,7 +304,8 @@ std::vector<TomlText> with_bases(const std::string& text, const std::string& ori
     const TomlText& last = chain.back();
     const std::string base = top_level_text(parse_toml(last.text, last.origin), "extends", last.origin);
     if (base.empty()) break;
-    if (std::ranges::count(visited, base) > 0) fail(ErrorCode::kUsage, "{} extends itself through \"{}\"", origin, base);
+    if (std::ranges::count(visited, base) > 0)
+      fail(ErrorCode::kUsage, "{} extends itself through \"{}\"", origin, base);
     visited.push_back(base);
     chain.push_back({preset(base).toml, "preset " + base});
   }

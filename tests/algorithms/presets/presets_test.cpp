@@ -66,7 +66,8 @@ TEST(Presets, PublishedNamesKeepTheirSettings) {
     uint32_t hash = 2166136261u;  // FNV-1a
     for (const std::string& key : keys)
       if (settings.has(key))
-        for (const char c : key + "=" + settings.raw(key).dump() + "\n") hash = (hash ^ static_cast<uint8_t>(c)) * 16777619u;
+        for (const char c : key + "=" + settings.raw(key).dump() + "\n")
+          hash = (hash ^ static_cast<uint8_t>(c)) * 16777619u;
     EXPECT_EQ(fmt::format("{}={:08x}", name, hash), word);
     ++checked;
   }
@@ -184,7 +185,8 @@ TEST(Presets, MatchTheOtherPapers) {
 
 TEST(Settings, ChoicesSelectTheirEnumerators) {
   const auto expect = [](const char* name, const std::string& key, const char* word, const auto& table, auto value) {
-    EXPECT_EQ(resolve_settings(preset(name).toml, name, {key + "=" + word}).choice(key, table), value) << key << " " << word;
+    EXPECT_EQ(resolve_settings(preset(name).toml, name, {key + "=" + word}).choice(key, table), value)
+        << key << " " << word;
   };
   const char* const md_gan = "md-gan-ring-mlp";
   const char* const ren = "ren-serial-ring-mlp";
@@ -221,7 +223,8 @@ TEST(Settings, ChoicesSelectTheirEnumerators) {
   expect(md_gan, "algorithm.attack", "random", kAttackChoices, ByzantineWorkers::Attack::kRandom);
   expect(md_gan, "algorithm.attack", "constant", kAttackChoices, ByzantineWorkers::Attack::kConstant);
   expect(md_gan, "algorithm.attack", "free-rider", kAttackChoices, ByzantineWorkers::Attack::kFreeRider);
-  expect("fl-gan-ring-mlp", "algorithm.optimizer_state", "average", kRoundOptimizerStateChoices, OptimizerState::kTransfer);
+  expect("fl-gan-ring-mlp", "algorithm.optimizer_state", "average", kRoundOptimizerStateChoices,
+         OptimizerState::kTransfer);
   expect("fl-gan-ring-mlp", "algorithm.optimizer_state", "reset", kRoundOptimizerStateChoices, OptimizerState::kReset);
   expect(ren, "algorithm.schedule", "round-robin", kScheduleChoices, ScheduleKind::kRoundRobin);
   expect(ren, "algorithm.schedule", "proportional-fair", kScheduleChoices, ScheduleKind::kProportionalFair);
