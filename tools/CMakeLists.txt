@@ -1,19 +1,28 @@
 find_package(CLI11 REQUIRED)
-file(GLOB_RECURSE AGON_CLI_SOURCES CONFIGURE_DEPENDS agon/*.cpp)
-add_executable(agon_cli ${AGON_CLI_SOURCES})
-# Compiled together: most of the time goes into CLI11's inline functions, the same in each file.
-set_target_properties(agon_cli PROPERTIES OUTPUT_NAME agon UNITY_BUILD ON UNITY_BUILD_BATCH_SIZE 14)
+find_package(benchmark REQUIRED)
+
+# Adds source files (names or globs) to a target as one unity group, that is, one translation unit. File-local names
+# must be unique within a group.
+function(agon_unity_group target group)
+  file(GLOB sources CONFIGURE_DEPENDS ${ARGN})
+  target_sources(${target} PRIVATE ${sources})
+  set_source_files_properties(${sources} PROPERTIES UNITY_GROUP ${group})
+  set_target_properties(${target} PROPERTIES UNITY_BUILD ON UNITY_BUILD_MODE GROUP)
+endfunction()
+
+# CLI11 is header-only and dominates the compile time, so the files that include it share few groups.
+add_executable(agon_cli)
+set_target_properties(agon_cli PROPERTIES OUTPUT_NAME agon)
+agon_unity_group(agon_cli commands agon/main.cpp agon/commands/*.cpp)
+agon_unity_group(agon_cli support agon/common/*.cpp agon/report/*.cpp agon/sweep/*.cpp)
 target_link_libraries(agon_cli PRIVATE agon spdlog::spdlog CLI11::CLI11)
-if(TARGET agon_cuda AND NVIDIA_DRIVER)  # where there may be a GPU, the program comes with its plugin
+if(TARGET agon_cuda AND NVIDIA_DRIVER)  # Build the CUDA plugin with the program if there may be a GPU.
   add_dependencies(agon_cli agon_cuda)
 endif()
 target_compile_definitions(agon_cli PRIVATE AGON_VERSION="${PROJECT_VERSION}" AGON_BUILD_TYPE="${CMAKE_BUILD_TYPE}"
                                             AGON_COMPILER="${CMAKE_CXX_COMPILER_ID}")
 
-find_package(benchmark REQUIRED)
-file(GLOB AGON_BENCH_SOURCES CONFIGURE_DEPENDS bench/*.cpp)
-add_executable(agon_bench ${AGON_BENCH_SOURCES} agon/sources.cpp)
-set_target_properties(agon_bench PROPERTIES OUTPUT_NAME agon-bench UNITY_BUILD ON UNITY_BUILD_MODE GROUP)
-list(FILTER AGON_BENCH_SOURCES EXCLUDE REGEX "_rows")  # use the same names
-set_source_files_properties(${AGON_BENCH_SOURCES} PROPERTIES UNITY_GROUP bench)
-target_link_libraries(agon_bench PRIVATE agon agon_cpu benchmark::benchmark CLI11::CLI11)
+add_executable(agon_bench agon/common/sources.cpp)
+set_target_properties(agon_bench PROPERTIES OUTPUT_NAME agon-bench)
+agon_unity_group(agon_bench bench bench/*.cpp)
+target_link_libraries(agon_bench PRIVATE agon agon_cpu spdlog::spdlog benchmark::benchmark CLI11::CLI11)

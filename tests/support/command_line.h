@@ -1,6 +1,6 @@
 #pragma once
 
-// The agon command as scripts and people use it: what the tests of the command line share.
+// Fixture and helpers for end-to-end tests that run the `agon` program.
 
 #include <fcntl.h>
 #include <gtest/gtest.h>
@@ -28,6 +28,7 @@ namespace agon::command_line {
 namespace fs = std::filesystem;
 using nlohmann::json;
 
+/// Returns the contents of a file, or "" if it cannot be read.
 inline std::string contents(const fs::path& path) {
   std::ifstream file(path, std::ios::binary);
   std::ostringstream text;
@@ -35,7 +36,7 @@ inline std::string contents(const fs::path& path) {
   return text.str();
 }
 
-/// Iteration and losses of every log line of a run.
+/// Returns [iteration, discriminator loss, generator loss] for each log line in a run's metrics.jsonl.
 inline std::vector<json> logged_losses(const fs::path& run) {
   std::vector<json> lines;
   std::istringstream metrics(contents(run / "metrics.jsonl"));
@@ -45,21 +46,26 @@ inline std::vector<json> logged_losses(const fs::path& run) {
   return lines;
 }
 
-/// A port of this machine that nobody uses.
+/// Returns a currently unused TCP port on the loopback interface.
 inline uint16_t free_port() {
-  const int any = socket(AF_INET, SOCK_STREAM, 0);
-  sockaddr_in place{};
-  socklen_t length = sizeof(place);
-  place.sin_family = AF_INET, place.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
-  EXPECT_EQ(bind(any, reinterpret_cast<sockaddr*>(&place), length), 0);
-  getsockname(any, reinterpret_cast<sockaddr*>(&place), &length);
-  close(any);
-  return ntohs(place.sin_port);
+  const int fd = socket(AF_INET, SOCK_STREAM, 0);
+  sockaddr_in address{};
+  socklen_t length = sizeof(address);
+  address.sin_family = AF_INET;
+  address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+  EXPECT_EQ(bind(fd, reinterpret_cast<sockaddr*>(&address), length), 0);
+  getsockname(fd, reinterpret_cast<sockaddr*>(&address), &length);
+  close(fd);
+  return ntohs(address.sin_port);
 }
 
+/// Holds the result of a finished command.
 struct Outcome {
-  int code = -1;  ///< exit code, or 128 + signal
-  std::string out, err;
+  int code = -1;    ///< Exit code, or 128 + the signal number.
+  std::string out;  ///< stdout
+  std::string err;  ///< stderr
+
+  /// Returns the last line of stdout, where --json prints its result.
 
   std::string last_line() const {
     std::string text = out;
@@ -68,7 +74,7 @@ struct Outcome {
   }
 };
 
-/// A folder of its own for each test, in which `agon` runs.
+/// Runs `agon` in a temporary folder that is private to each test.
 class Cli : public testing::Test {
  protected:
   void SetUp() override {
@@ -90,23 +96,27 @@ class Cli : public testing::Test {
     }
     unsetenv("AGON_DATA");
     setenv("AGON_CACHE", (folder_ / "cache").c_str(), 1);
-    setenv("CUDA_VISIBLE_DEVICES", "", 1);  // so that all machines train alike
+    setenv("CUDA_VISIBLE_DEVICES", "", 1);  // Hide GPUs, so that results do not depend on the machine.
     execl("/bin/sh", "sh", "-c", script.c_str(), nullptr);
     _exit(127);
   }
+  /// Waits for a command from start(), and returns its result.
   Outcome finish(pid_t child) {
     int status = 0;
     waitpid(child, &status, 0);
     return {WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status), contents(folder_ / "stdout"),
             contents(folder_ / "stderr")};
   }
+  /// Runs a shell command line to completion.
   Outcome run(const std::string& command) { return finish(start(command)); }
+
+  /// Describes an invalid command and its expected error.
   struct Mistake {
     std::string command;
-    int code;
-    std::vector<std::string> says;
+    int code;                       ///< Expected exit code.
+    std::vector<std::string> says;  ///< Expected substrings of the error message.
   };
-  /// Each must end with its code and one sentence that says all of its words.
+  /// Checks that each command exits with its code and prints exactly one line, which contains all its substrings.
   void expect_messages(const std::vector<Mistake>& mistakes) {
     for (const Mistake& mistake : mistakes) {
       SCOPED_TRACE(mistake.command);
@@ -119,13 +129,13 @@ class Cli : public testing::Test {
         EXPECT_NE(outcome.err.find(words), std::string::npos) << outcome.err;
     }
   }
-  /// Whether finish() would return at once.
+  /// Returns true if `child` has exited, without reaping it.
   static bool has_ended(pid_t child) {
     siginfo_t info{};
     return waitid(P_PID, static_cast<id_t>(child), &info, WEXITED | WNOWAIT | WNOHANG) == 0 && info.si_pid == child;
   }
 
-  /// Sends a signal to a process, upon which `child` must end within 20 seconds, of which it waits up to 4.
+  /// Sends `signal` to process `to`, and checks that `child` exits within 20 seconds (its own grace period is 4).
   Outcome stop(pid_t child, pid_t to, int signal) {
     kill(to, signal);
     const auto start = std::chrono::steady_clock::now();
@@ -134,7 +144,7 @@ class Cli : public testing::Test {
     return outcome;
   }
 
-  /// Waits until `ready`, for at most a minute.
+  /// Polls `ready` for about a minute. Returns false on timeout.
   static bool wait_for(const std::function<bool()>& ready) {
     for (int i = 0; i < 60000; ++i) {
       if (ready()) return true;
@@ -146,14 +156,14 @@ class Cli : public testing::Test {
   fs::path folder_;
 };
 
-/// A small world that trains hundreds of iterations in a second.
+/// Selects a tiny configuration that trains hundreds of iterations per second.
 inline const std::string kSmall =
     "md-gan-ring-mlp --set run.threads=1 --set world.workers=3 --set algorithm.batch_size=8 --set run.evaluate_every=0 "
     "--set run.sample_every=0 "
     "--set generator.layers='[\"dense 16\", \"relu\", \"dense 2\"]' "
     "--set discriminator.layers='[\"dense 16\", \"leaky_relu 0.2\", \"dense heads\"]' ";
 
-/// Epochs of Lipizzaner, which take a moment; the next one may be made to take minutes.
+/// Selects a small Lipizzaner run. Adding kForMinutes makes one iteration take minutes; kAgain undoes that.
 inline const std::string kEpochs =
     "lipizzaner-ring-mlp --set world.workers=4 --set data.fraction=0.02 --set run.evaluate_every=0 ";
 inline const std::string kForMinutes = "--set algorithm.fitness_batches=65536 ";

@@ -1,4 +1,4 @@
-// agon-bench as scripts use it, and the table that tools/device-check makes of what it says.
+// End-to-end tests of agon-bench, tools/device-check and its result table.
 #include <regex>
 #include <set>
 
@@ -11,7 +11,7 @@ const std::string kBench = "'" + build_folder() + "/bin/agon-bench' ";
 
 class BenchTest : public Cli {
  protected:
-  /// What `agon-bench iteration` says in JSON, and what stands before it.
+  /// Returns the JSON output of `agon-bench iteration`, and checks that two lines of text precede it.
   json iteration(const std::string& arguments) {
     const Outcome outcome = run(kBench + "iteration " + arguments + " --json");
     EXPECT_EQ(outcome.code, 0) << outcome.err;
@@ -23,15 +23,15 @@ class BenchTest : public Cli {
     EXPECT_EQ(outcome.code, 0) << outcome.err;
     return json::parse(outcome.last_line());
   }
-  static void expect_roofline(const json& said) {
-    const json& roofline = said["roofline"];
+  static void expect_roofline(const json& result) {
+    const json& roofline = result["roofline"];
     const double memory = 1e6 * roofline["bytes"].get<double>() / roofline["bytes_per_second"].get<double>(),
-                 products = 1e6 * roofline["flops"].get<double>() / roofline["flops_per_second"].get<double>(),
+                 compute = 1e6 * roofline["flops"].get<double>() / roofline["flops_per_second"].get<double>(),
                  launch = roofline["microseconds_launch"], min = roofline["microseconds"];
     EXPECT_GT(memory, 0);
-    EXPECT_GT(products, 0);
-    EXPECT_NEAR(min, std::max(memory + launch, products), 1e-6 * min);
-    EXPECT_NEAR(roofline["times"], said["microseconds"].get<double>() / min, 1e-6 * roofline["times"].get<double>());
+    EXPECT_GT(compute, 0);
+    EXPECT_NEAR(min, std::max(memory + launch, compute), 1e-6 * min);
+    EXPECT_NEAR(roofline["times"], result["microseconds"].get<double>() / min, 1e-6 * roofline["times"].get<double>());
   }
 };
 
@@ -44,39 +44,39 @@ TEST_F(BenchTest, UsageErrorsAreOneMessageWithCodeTwo) {
   }
 }
 
-TEST_F(BenchTest, AnIterationStandsBesideItsRooflineAndItsPlan) {
+TEST_F(BenchTest, IterationReportsRooflineAndPlannedMemory) {
   const std::string settings = "md-gan-mnist-mlp --set world.workers=3 --set algorithm.kappa=2";
-  const json said = iteration(settings + " --device cpu --threads 1 --iterations 3"), planned = plan(settings);
-  EXPECT_EQ(said["device"], "cpu");
-  expect_roofline(said);
-  EXPECT_EQ(said["roofline"]["microseconds_launch"], 0) << "the CPU has no graphs";
-  // The generator's way forwards, back, and Adam's step; of three discriminators the same, and both ways again for F_n.
+  const json result = iteration(settings + " --device cpu --threads 1 --iterations 3"), planned = plan(settings);
+  EXPECT_EQ(result["device"], "cpu");
+  expect_roofline(result);
+  EXPECT_EQ(result["roofline"]["microseconds_launch"], 0) << "the CPU has no graphs";
+  // Bytes per parameter: forward 4, backward 4, Adam 24. Each discriminator does one more forward and backward for F_n.
   const double G = planned["parameters"]["generator"].get<double>() + planned["parameters"]["embedding"].get<double>(),
                D = planned["parameters"]["discriminator"];
-  EXPECT_EQ(said["roofline"]["bytes"], (4 + 4 + 24) * G + 3 * (4 + 4 + 24 + 4 + 4) * D);
-  EXPECT_EQ(said["roofline"]["flops"], planned["flops"]["per_iteration"].get<double>());
-  // It trains on 20,000 of the 60,000 images, each with a label and a place in the order.
+  EXPECT_EQ(result["roofline"]["bytes"], (4 + 4 + 24) * G + 3 * (4 + 4 + 24 + 4 + 4) * D);
+  EXPECT_EQ(result["roofline"]["flops"], planned["flops"]["per_iteration"].get<double>());
+  // It trains on 20,000 of the 60,000 images, each with a label and a shuffle index.
   const double memory = planned["memory"]["total"].get<double>() - 40000 * (784 + 8);
-  EXPECT_EQ(said["memory"]["planned"], memory);
-  EXPECT_GT(said["memory"]["bytes"], 0.9 * memory);
-  EXPECT_LT(said["memory"]["bytes"], 1.5 * memory);
+  EXPECT_EQ(result["memory"]["planned"], memory);
+  EXPECT_GT(result["memory"]["bytes"], 0.9 * memory);
+  EXPECT_LT(result["memory"]["bytes"], 1.5 * memory);
 }
 
 TEST_F(BenchTest, AGpusMemoryIsCountedAndItsGraphsAreLaunched) {
   const std::string settings = "md-gan-mnist-mlp --set world.workers=2 --set algorithm.batch_size=2";
-  const json said = iteration(settings + " --device cuda-emulated --iterations 1");
-  EXPECT_EQ(said["device"], "cuda-emulated:0");
-  expect_roofline(said);
-  EXPECT_GT(said["roofline"]["microseconds_launch"], 0);
+  const json result = iteration(settings + " --device cuda-emulated --iterations 1");
+  EXPECT_EQ(result["device"], "cuda-emulated:0");
+  expect_roofline(result);
+  EXPECT_GT(result["roofline"]["microseconds_launch"], 0);
   constexpr double kBlasSpace = 32 << 20, kOtherSpace = 4 << 20;
-  const double planned = said["memory"]["planned"], extra = said["memory"]["bytes"].get<double>() - planned;
+  const double planned = result["memory"]["planned"], extra = result["memory"]["bytes"].get<double>() - planned;
   EXPECT_GE(extra, kBlasSpace);
   EXPECT_LT(extra, kBlasSpace + kOtherSpace);
 }
 
-TEST_F(BenchTest, AEstimateCountsNodesAndRunsNothing) {
+TEST_F(BenchTest, EstimateCountsGraphNodes) {
   const auto estimate = [&](const std::string& more) {
-    const Outcome outcome = run(kBench + "iteration md-gan-mnist-mlp --forecast --json " + more);
+    const Outcome outcome = run(kBench + "iteration md-gan-mnist-mlp --estimate --json " + more);
     EXPECT_EQ(outcome.code, 0) << outcome.err;
     return json::parse(outcome.last_line());
   };
@@ -84,13 +84,21 @@ TEST_F(BenchTest, AEstimateCountsNodesAndRunsNothing) {
              thousand = estimate("--set algorithm.kappa=1 --set world.workers=1000 --set algorithm.batch_size=2");
   EXPECT_GT(ten["nodes"], 50);
   EXPECT_GT(ten["microseconds"], 2 * ten["nodes"].get<double>());
-  EXPECT_NEAR(ten["nodes"], thousand["nodes"], 10) << "a batched model of any size is one node an operation";
+  EXPECT_NEAR(ten["nodes"], thousand["nodes"], 10) << "an operation is one node for any number of replicas";
   // Steps alone move 24 bytes a parameter.
   EXPECT_GT(thousand["microseconds"], 1000. * 24 * 670219 / 4.8e6);
 }
 
-/// A folder like a bundle's, with the programs of this build, in which agon-bench hangs.
-TEST_F(BenchTest, DeviceCheckEndsInTimeWithWhatItHas) {
+TEST_F(BenchTest, DeprecatedFlagWorksWithOneWarning) {
+  const Outcome outcome = run(kBench + "iteration md-gan-ring-mlp --forecast --json");
+  ASSERT_EQ(outcome.code, 0) << outcome.err;
+  EXPECT_GT(json::parse(outcome.last_line())["nodes"], 0);
+  EXPECT_EQ(std::count(outcome.err.begin(), outcome.err.end(), '\n'), 1) << outcome.err;
+  EXPECT_NE(outcome.err.find("--estimate"), std::string::npos) << outcome.err;
+}
+
+// Runs device-check in a mock bundle whose agon-bench hangs.
+TEST_F(BenchTest, DeviceCheckKeepsPartialResultsOnTimeout) {
   const fs::path bundle = folder_ / "bundle", archive = folder_ / "out/device-check.tar.gz";
   fs::create_directories(bundle / "bin");
   fs::create_directory(bundle / "share");
@@ -106,14 +114,14 @@ TEST_F(BenchTest, DeviceCheckEndsInTimeWithWhatItHas) {
   const Outcome first = run(check + "--minutes 0.25 speed look");
   EXPECT_LT(std::chrono::steady_clock::now() - start, std::chrono::seconds(60));
   EXPECT_EQ(first.code, 1) << first.err;
-  for (const char* part : {"did not end", "speed FAILED", "out of time"})
+  for (const char* part : {"timed out", "speed FAILED", "out of time"})
     EXPECT_NE(first.out.find(part), std::string::npos) << part << "\n" << first.out;
   EXPECT_EQ(run("tar -xzf " + archive.string() + " ./steps/speed").code, 0);
 
-  // The next run has what the first one found.
+  // --continue keeps the results of the first run.
   const Outcome second = run(check + "--minutes 2 --continue out/device-check.tar.gz look");
   EXPECT_EQ(second.code, 0) << second.out;
-  std::vector<const char*> parts = {"kernel ok", "product ok", "convolution ok", "graph ok"};
+  std::vector<const char*> parts = {"kernel ok", "gemm ok", "convolution ok", "graph ok"};
   if (run("python3 -c 'import json'").code == 0) parts.insert(parts.end(), {"| speed | FAILED |", "| look | ok |"});
   for (const char* part : parts) {
     std::string squeezed = std::regex_replace(second.out, std::regex(" +"), " ");
@@ -121,26 +129,26 @@ TEST_F(BenchTest, DeviceCheckEndsInTimeWithWhatItHas) {
   }
 }
 
-TEST_F(BenchTest, TheTableOfDeviceCheckPutsThingsBesideEachOther) {
+TEST_F(BenchTest, DeviceCheckTableComparesEstimateAndPyTorch) {
   if (run("python3 -c 'import json'").code != 0) GTEST_SKIP() << "no python3 here";
-  json said = iteration("md-gan-ring-mlp --set world.workers=2 --device cpu --threads 1 --iterations 3");
-  said["microseconds"] = 300, said["microseconds_queueing"] = 20;
-  said["roofline"]["microseconds"] = 200, said["memory"] = {{"bytes", 7 << 20}, {"planned", 6 << 20}};
+  json result = iteration("md-gan-ring-mlp --set world.workers=2 --device cpu --threads 1 --iterations 3");
+  result["microseconds"] = 300, result["microseconds_queueing"] = 20;
+  result["roofline"]["microseconds"] = 200, result["memory"] = {{"bytes", 7 << 20}, {"planned", 6 << 20}};
   fs::create_directory(folder_ / "check");
   const auto write = [&](const char* file, const std::vector<json>& rows) {
     std::ofstream lines(folder_ / "check" / file);
     for (const json& row : rows) lines << row.dump() << "\n";
     lines << "{\"name\": \"cut o";
   };
-  json other = said;
-  said["name"] = "mnist-mlp fp32", other["name"] = "mnist-mlp N=1000";
-  write("iterations.jsonl", {said, other});
-  write("forecast.jsonl", {{{"name", "mnist-mlp fp32"}, {"microseconds", 250}}});
+  json other = result;
+  result["name"] = "mnist-mlp fp32", other["name"] = "mnist-mlp N=1000";
+  write("iterations.jsonl", {result, other});
+  write("estimate.jsonl", {{{"name", "mnist-mlp fp32"}, {"microseconds", 250}}});
   write("pytorch.jsonl", {{{"name", "mnist-mlp fp32 eager"}, {"iters_per_s", 100}},
                           {{"name", "mnist-mlp fp32 graph"}, {"iters_per_s", 1000}}});
   const Outcome outcome = run("python3 " + source_folder() + "/tools/dev/lib/device-table.py check");
   ASSERT_EQ(outcome.code, 0) << outcome.err;
-  const std::string batch = std::to_string(said["batch"].get<int>());
+  const std::string batch = std::to_string(result["batch"].get<int>());
   for (const std::string& part :
        {"| mnist-mlp fp32 | 2 | " + batch +
             " | 300.0 | 250 | 1.20 | 200.0 | 1.50 | 20.0 | 7 | 6 | 33.3 x | 3.3 x (graph) |",

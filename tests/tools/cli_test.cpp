@@ -1,5 +1,4 @@
-// The agon command as scripts and people use it: exit codes, one-sentence errors, run folders, --json, interruption,
-// kill -9 and full disks.
+// End-to-end tests of `agon`: exit codes, error messages, run folders, --json, interruption, kill -9 and full disks.
 #include <sys/mount.h>
 
 #include "algorithms/core/options.h"
@@ -25,13 +24,13 @@ TEST_F(Cli, ErrorsAreOneMessageWithTheExitCodeOfTheirKind) {
       {"agon trian", 2, {"did you mean \"train\"?"}},
       {"agon train", 2, {"expects a preset"}},
       {"agon train md-gan-ring-mlp --iteration 3", 2, {"--iteration", "--iterations"}},
-      {"agon --bogus", 2, {"agon does not know --bogus and expects a command", "presets"}},
-      {"agon data convert mnist . x.safetensors --size nan", 2, {"--size expects a whole number, found nan"}},
+      {"agon --bogus", 2, {"agon has no option --bogus and expects a command", "presets"}},
+      {"agon data convert mnist . x.safetensors --size nan", 2, {"--size expects an integer, got nan"}},
       {"agon data convert mnist . x.safetensors --size 4097", 2, {"--size is 4097, expected at most 4096"}},
       {"agon report nowhere --out r.txt", 2, {"--out is r.txt", ".html"}},
       {"agon data convert mnist . x.safetensors --attribute Smiling", 2, {"--attribute", "celeba", "mnist"}},
       {"agon train md-gan-ring-mpl", 2, {"did you mean \"md-gan-ring-mlp\"?"}},
-      {"agon train nowhere.toml", 2, {"no settings file nowhere.toml"}},
+      {"agon train nowhere.toml", 2, {"settings file nowhere.toml does not exist"}},
       {"agon train bad.toml", 2, {"algorithm.batch_size is \"ten\"", "expected an integer", "bad.toml line 3"}},
       {"agon train torn.toml", 2, {"torn.toml line 1", "TOML"}},
       {"agon train md-gan-ring-mlp --set algorithm.kapa=1", 2, {"algorithm.kapa", "did you mean \"algorithm.kappa\"?"}},
@@ -42,10 +41,10 @@ TEST_F(Cli, ErrorsAreOneMessageWithTheExitCodeOfTheirKind) {
       {"agon train md-gan-ring-mlp --set run.device=cudax", 2, {"unknown device \"cudax\""}},
       {"agon train md-gan-ring-mlp --device cuda/../x", 2, {"unknown device \"cuda/../x\""}},
       {"agon train md-gan-ring-mlp --seed one", 2, {"run.seed is \"one\""}},
-      {"agon train md-gan-ring-mlp --seed", 2, {"--seed expects a value, found none"}},
+      {"agon train md-gan-ring-mlp --seed", 2, {"--seed expects a value, got none"}},
       {"agon train md-gan-ring-mlp --iterations 1 --seed ''", 2, {"--seed is empty, expected a value"}},
       {"agon train md-gan-ring-mlp --iterations 1 --data ''", 2, {"--data is empty, expected a value"}},
-      {"agon train about.toml", 2, {"about is 3, expected a text", "about.toml line 1"}},
+      {"agon train about.toml", 2, {"about is 3, expected a quoted string", "about.toml line 1"}},
       {"agon plan md-gan-ring-mlp --set data.alpha=-1", 2, {"data.alpha is -1"}},
       {"agon plan md-gan-ring-mlp --set data.shards_per_worker=0", 2, {"data.shards_per_worker is 0"}},
       {"agon plan ren-serial-ring-mlp --set algorithm.client_fraction=0.1",
@@ -75,7 +74,7 @@ TEST_F(Cli, ErrorsAreOneMessageWithTheExitCodeOfTheirKind) {
       {"agon sample file --count 3 --out x.png --seed -1", 2, {"--seed is -1, expected at least 0"}},
       {"agon eval file --data ring --samples 0", 2, {"--samples is 0, expected at least 2"}},
       {"agon eval corrupt.safetensors --data ring", 3, {"corrupt.safetensors"}},
-      {"agon eval file --data ring", 2, {"file is no .safetensors file", "a folder of pictures"}},
+      {"agon eval file --data ring", 2, {"cannot evaluate file: expected a .safetensors file", "a folder of images"}},
       {"agon eval foreign --data ring", 3, {"foreign"}},
       {"agon extractor --data ring --out s.safetensors", 2, {}},
       {"agon data convet a b c", 2, {"did you mean \"convert\"?"}},
@@ -87,9 +86,9 @@ TEST_F(Cli, ErrorsAreOneMessageWithTheExitCodeOfTheirKind) {
       {"agon data synth ring b.safetensors --count 0", 2, {"--count is 0, expected at least 1"}},
       {"agon data synth ring b.safetensors --seed 99999999999999999999", 2, {"--seed is 9999", "expected 0 to"}},
       {"agon data split strokes --preview --workers 3 --skew 50", 2, {"the skew is 50", "expected \"skew\""}},
-      {"agon data synth ring nowhere/b.safetensors --count 9", 2, {"there is no folder", "/nowhere; make it"}},
-      {"agon sample file --count 60000 --out nowhere/x.npz", 2, {"nowhere/x.npz cannot be written"}},
-      {"agon report foreign --out nowhere/x.html", 2, {"nowhere/x.html cannot be written"}},
+      {"agon data synth ring nowhere/b.safetensors --count 9", 2, {"the folder", "/nowhere does not exist; create it"}},
+      {"agon sample file --count 60000 --out nowhere/x.npz", 2, {"cannot write nowhere/x.npz"}},
+      {"agon report foreign --out nowhere/x.html", 2, {"cannot write nowhere/x.html"}},
       {"agon launch --ranks 5000 --over grpc --print -- train quickstart", 2, {"--ranks is 5000", "1 to 4096"}},
       {"agon data info corrupt.safetensors", 3, {"corrupt.safetensors"}},
       {"agon data split strokes", 2, {"a folder", "--preview"}},
@@ -100,15 +99,15 @@ TEST_F(Cli, ErrorsAreOneMessageWithTheExitCodeOfTheirKind) {
       {"agon presets md-gan", 2, {"did you mean"}},
       {"agon compare foreign", 3, {"foreign", "run folder"}},
       {"agon report foreign --out r.html", 3, {"foreign", "run folder"}},
-      {"agon report loop --out r.html", 3, {"cannot use loop", "symbolic links"}},
+      {"agon report loop --out r.html", 3, {"cannot access loop", "symbolic links"}},
   });
   EXPECT_FALSE(fs::exists(folder_ / "runs")) << "a run that cannot start must not leave a folder";
   EXPECT_EQ(std::distance(fs::directory_iterator(folder_ / "foreign"), fs::directory_iterator{}), 1);
 }
 
-TEST_F(Cli, RunFoldersThatHoldOtherThingsAreNamed) {
+TEST_F(Cli, CorruptRunFoldersNameTheFileAndField) {
   struct Row {
-    std::string summary, line;  // of metrics.jsonl
+    std::string summary, line;  // Contents of summary.json and metrics.jsonl.
     std::vector<std::string> says;
   };
   const std::vector<Row> rows = {
@@ -116,13 +115,15 @@ TEST_F(Cli, RunFoldersThatHoldOtherThingsAreNamed) {
       {"{\"interrupted\": \"yes\"}", "", {"broken/summary.json", "interrupted is \"yes\", expected true or false"}},
       {"{\"traffic\": {\"batches\": 3}}", "", {"broken/summary.json", "batches is 3, expected an object"}},
       {"{\"seconds_training\": null}", "", {"broken/summary.json", "seconds_training is null, expected a number"}},
-      {"{}", "{\"iteration\": 5, \"kind\": 7}", {"broken/metrics.jsonl", "iteration 5", "kind is 7, expected a text"}},
+      {"{}",
+       "{\"iteration\": 5, \"kind\": 7}",
+       {"broken/metrics.jsonl", "iteration 5", "kind is 7, expected a string"}},
       {"{}", "{\"iteration\": 5, \"samples\": \"many\"}", {"broken/metrics.jsonl", "samples is \"many\""}},
       {"{}", "{\"iteration\": 5, \"worker\": \"x\"}", {"broken/metrics.jsonl", "worker is \"x\""}},
       {"{\"scores\": {\"modes\": \"x\"}}", "", {"broken/summary.json: scores", "modes is \"x\", expected an integer"}},
       {"{}", "{\"iteration\": 5, \"fd\": null}", {"broken/metrics.jsonl", "fd is null, expected a number"}},
       {"{}", "{\"iteration\": 5, \"ranking\": []}", {"broken/metrics.jsonl", "ranking is empty"}},
-      {"{}", "{\"iteration\": 5, \"ranking\": [5]}", {"broken/metrics.jsonl", "ranking holds number"}},
+      {"{}", "{\"iteration\": 5, \"ranking\": [5]}", {"broken/metrics.jsonl", "ranking contains number"}},
       {"{}", "{\"iteration\": 5, \"ranking\": [{\"cell\": 0, \"fd\": []}]}", {"broken/metrics.jsonl", "fd is []"}},
       {"{}", "{\"iteration\": 5, \"ranking\": [{\"cell\": \"x\"}]}", {"broken/metrics.jsonl", "cell is \"x\""}},
   };
@@ -140,7 +141,7 @@ TEST_F(Cli, RunFoldersThatHoldOtherThingsAreNamed) {
   }
 }
 
-TEST_F(Cli, TheScoreToTrustComesFirst) {
+TEST_F(Cli, CompareListsTheMostReliableScoreFirst) {
   ASSERT_EQ(run("agon train " + kSmall + "--iterations 2 --quiet --out run").code, 0);
   json summary = json::parse(contents(folder_ / "run/summary.json"));
   summary["scores"] = {{"coverage", 0.5}, {"fd", 40.0}, {"fd_logits", 4.0}, {"ms", 9.0}, {"samples", 500}};
@@ -156,22 +157,22 @@ TEST_F(Cli, TheScoreToTrustComesFirst) {
   EXPECT_EQ(compared.err, "");
 }
 
-/// What a command ends with when it could not do its work: one sentence with these words.
+/// Checks that a command exited with `code` and printed one line that contains `words`.
 void expect_message(const Outcome& outcome, int code, const std::string& words) {
   EXPECT_EQ(outcome.code, code) << outcome.err;
   EXPECT_EQ(std::count(outcome.err.begin(), outcome.err.end(), '\n'), 1) << outcome.err;
   EXPECT_NE(outcome.err.find(words), std::string::npos) << outcome.err;
 }
 
-TEST_F(Cli, ResultsThatCannotBePrintedAreAFailure) {
+TEST_F(Cli, UnwritableStdoutIsAFailure) {
   for (const std::string command : {"agon presets", "agon presets md-gan-ring-mlp", "agon data info ring"})
-    expect_message(run(command + " > /dev/full"), 4, "cannot be printed: No space left");
+    expect_message(run(command + " > /dev/full"), 4, "cannot write to stdout: No space left");
   expect_message(run("agon train " + kSmall + "--iterations 2 --quiet --json --out full > /dev/full"), 4,
-                 "cannot be printed: No space left");
+                 "cannot write to stdout: No space left");
   EXPECT_TRUE(fs::exists(folder_ / "full/summary.json"));
 }
 
-/// Labeled images of 28x28 in two classes; the second one's name is no UTF-8.
+/// Writes 28x28 images in two class folders. The second folder's name is not valid UTF-8.
 void put_images(const fs::path& folder) {
   for (const char* name : {"a", "b\xff"}) {
     fs::create_directories(folder / name);
@@ -182,7 +183,7 @@ void put_images(const fs::path& folder) {
   }
 }
 
-TEST_F(Cli, TrainsOnWhenNobodyHearsIt) {
+TEST_F(Cli, TrainsWithUnwritableStderr) {
   const std::string train = "agon train " + kSmall + "--iterations 40 --set run.log_every=10 --json --out ";
   const std::string hash = json::parse(run(train + "heard").last_line())["weights_hash"];
   for (const char* place : {"2>/dev/full", "2>&-"}) {
@@ -190,7 +191,7 @@ TEST_F(Cli, TrainsOnWhenNobodyHearsIt) {
     const Outcome outcome = run(fmt::format("({}{} {})", train, name, place));
     EXPECT_EQ(outcome.code, 0) << place;
     EXPECT_EQ(json::parse(outcome.last_line())["weights_hash"], hash) << place;
-    EXPECT_EQ(fs::file_size(folder_ / name / ".lock"), 0u) << "nothing else is printed there";
+    EXPECT_EQ(fs::file_size(folder_ / name / ".lock"), 0u) << "stderr output must not end up in another file";
   }
 }
 
@@ -201,7 +202,7 @@ TEST_F(Cli, NothingOverwritesWhatItReads) {
   for (const char* source : {"g.safetensors", "run"})
     expect_message(run(fmt::format("agon sample {} --count 3 --out {}", source,
                                    source == std::string("run") ? "run/generator.safetensors" : source)),
-                   2, "which this command reads");
+                   2, "would overwrite the input");
   EXPECT_EQ(contents(folder_ / "g.safetensors"), before);
   EXPECT_EQ(contents(folder_ / "run/generator.safetensors"), before);
   fs::copy(folder_ / "g.safetensors", folder_ / "new-test.safetensors");
@@ -209,19 +210,19 @@ TEST_F(Cli, NothingOverwritesWhatItReads) {
                  "new-test.safetensors is there from other data");
 }
 
-TEST_F(Cli, NothingIsTrainedInVain) {
-  put_images(folder_ / "pictures");
+TEST_F(Cli, BadInputFailsBeforeTraining) {
+  put_images(folder_ / "images");
   ASSERT_EQ(run("agon data synth ring points.safetensors --count 9").code, 0);
   const std::string train = "agon train md-gan-mnist-mlp --data images --set world.workers=2 --iterations 2 --out run ";
   expect_message(run(train + "--set eval.extractor=nowhere.safetensors"), 3, "nowhere.safetensors");
-  expect_message(run(train + "--set eval.extractor=points.safetensors"), 3, "is not a scorer");
+  expect_message(run(train + "--set eval.extractor=points.safetensors"), 3, "is not a feature extractor");
   EXPECT_FALSE(fs::exists(folder_ / "run"));
-  expect_message(run("agon extractor --data images --out nowhere/s.safetensors"), 2, "there is no folder");
-  expect_message(run("agon eval points.safetensors --data pictures"), 2, "expected images of 28x28x1");
+  expect_message(run("agon extractor --data images --out nowhere/s.safetensors"), 2, "does not exist");
+  expect_message(run("agon eval points.safetensors --data images"), 2, "expected images of shape 28x28x1");
   EXPECT_FALSE(fs::exists(folder_ / "cache"));
 }
 
-TEST_F(Cli, ImagesThatNoPngCanShowAreTrainedAllTheSame) {
+TEST_F(Cli, TrainsOnFiveChannelImages) {
   const std::vector<uint8_t> pixels(30 * 5 * 4 * 4, 9);
   SafetensorsWriter writer;
   writer.add("images", "U8", {30, 5, 4, 4}, pixels.data());
@@ -235,7 +236,7 @@ TEST_F(Cli, ImagesThatNoPngCanShowAreTrainedAllTheSame) {
   EXPECT_TRUE(fs::exists(folder_ / "run/summary.json"));
 }
 
-TEST_F(Cli, NamesOfFoldersAreTakenAsTheyAre) {
+TEST_F(Cli, FolderNamesAreUsedVerbatim) {
   const std::string command = "agon train --quiet --set run.evaluate_every=0 ";
   ASSERT_EQ(run(command + kSmall + "--iterations 2 --out some.part-1").code, 0);
   const Outcome resumed = run(command + "--resume --iterations 4 --out some.part-1");
@@ -247,17 +248,17 @@ TEST_F(Cli, NamesOfFoldersAreTakenAsTheyAre) {
   const Outcome compared = run("agon compare some.part-1 runs/some.part-1-1");
   EXPECT_NE(compared.out.find("4: generator.learning_rate was 0.001 until here"), std::string::npos) << compared.out;
 
-  // A preset is what is built in, and not a run that is called so; what was changed for one run stays there.
+  // A preset takes precedence over a run folder of the same name, so that run's overrides do not leak into others.
   const std::string preset = "md-gan-ring-mlp", few = " --iterations 2 --out ";
   ASSERT_EQ(run(command + preset + " --set algorithm.batch_size=3" + few + preset).code, 0);
   ASSERT_EQ(run(command + preset + few + "other").code, 0);
   EXPECT_EQ(contents(folder_ / "other/config.toml").find("batch_size = 3\n"), std::string::npos);
   const Outcome kept = run("agon train " + preset + " --resume --iterations 3 --out " + preset);
-  EXPECT_NE(kept.err.find("algorithm.batch_size stays 3, though preset md-gan-ring-mlp says 64"), std::string::npos)
+  EXPECT_NE(kept.err.find("algorithm.batch_size = 3, although preset md-gan-ring-mlp sets 64"), std::string::npos)
       << kept.err;
 }
 
-TEST_F(Cli, SomeSettingsAreSettledWhenARunHasBegun) {
+TEST_F(Cli, SomeSettingsCannotChangeOnResume) {
   ASSERT_EQ(run("agon train " + kSmall + "--set world.workers=3 --iterations 4 --quiet --out run").code, 0);
   const std::string on = "agon train --resume --quiet --out run --iterations 6 --set ";
   expect_messages({
@@ -265,20 +266,20 @@ TEST_F(Cli, SomeSettingsAreSettledWhenARunHasBegun) {
        3,
        {"has 3 discriminators, not 2, which these settings need"}},
       {on + "algorithm.error_feedback=true --set algorithm.compress_feedback=int8", 3, {"has no lost feedback"}},
-      {on + "generator.init_from=run/generator.safetensors", 2, {"generator.init_from is for new runs"}},
+      {on + "generator.init_from=run/generator.safetensors", 2, {"generator.init_from applies only to new runs"}},
   });
   EXPECT_EQ(run(on + "discriminator.learning_rate=0.1").code, 0);
 }
 
-TEST_F(Cli, ImagesOfARunDoNotBecomeData) {
+TEST_F(Cli, RejectsARunFolderInsideTheDataset) {
   const std::vector<uint8_t> gray(64, 100);
-  fs::create_directories(folder_ / "pictures/a");
-  for (const char* name : {"1.png", "2.png"}) write_png(folder_ / "pictures/a" / name, gray.data(), 8, 8, 1);
+  fs::create_directories(folder_ / "images/a");
+  for (const char* name : {"1.png", "2.png"}) write_png(folder_ / "images/a" / name, gray.data(), 8, 8, 1);
   const std::string command = "cd images && agon train md-gan-strokes-mlp --quiet --iterations 1 --data . --out ";
   const Outcome inside = run(command + "runs/1");
   EXPECT_EQ(inside.code, 2);
-  EXPECT_NE(inside.err.find("runs/1 is inside the folder of pictures"), std::string::npos) << inside.err;
-  EXPECT_FALSE(fs::exists(folder_ / "pictures/runs"));
+  EXPECT_NE(inside.err.find("runs/1 is inside the image folder"), std::string::npos) << inside.err;
+  EXPECT_FALSE(fs::exists(folder_ / "images/runs"));
 }
 
 TEST_F(Cli, WritesThroughLinks) {
@@ -291,14 +292,14 @@ TEST_F(Cli, WritesThroughLinks) {
   }
 }
 
-TEST_F(Cli, WhatABatchScriptSetsForARunStopsNoOtherCommand) {
+TEST_F(Cli, OtherCommandsIgnoreDistributedEnvironment) {
   const Outcome outcome = run("MASTER_ADDR=localhost MASTER_PORT=29500 SLURM_PROCID=0 SLURM_NTASKS=2 agon --version");
   EXPECT_EQ(outcome.code, 0) << outcome.err;
 }
 
 TEST_F(Cli, NamesNeedNotBeUtf8) {
   put_images(folder_ / "p\xff");
-  fs::create_symlink("p\xff", folder_ / "pictures");
+  fs::create_symlink("p\xff", folder_ / "images");
   const std::string small = "--set run.threads=1 --set world.workers=2 --set run.evaluate_every=0 --quiet --json ";
   const Outcome trained = run("agon train md-gan-mnist-mlp --data images --iterations 2 --out 'r\xff' " + small);
   EXPECT_EQ(trained.code, 0) << trained.err;
@@ -308,13 +309,15 @@ TEST_F(Cli, NamesNeedNotBeUtf8) {
   EXPECT_EQ(run("agon sample 'r\xff' --count 2 --labels 1 --out s.png").code, 0);
   expect_message(run("agon sample 'r\xff' --count 2 --labels 1x --out s.png"), 2, "--labels is 1x, expected cycle");
   EXPECT_EQ(run("agon sample 'r\xff' --count 30 --labels images --out s/").code, 0);
-  fs::create_directory(folder_ / "color");  // as some programs save gray images
+  fs::create_directory(folder_ / "color");  // Some programs save grayscale images as RGB.
   const std::vector<uint8_t> pixels(40 * 30 * 3, 90);
   write_png(folder_ / "color/1.png", pixels.data(), 28, 28, 3);
   write_png(folder_ / "color/2.png", pixels.data(), 40, 30, 3);
   const Outcome scored = run("agon eval color --data images --extractor 's\xff.safetensors'");
   EXPECT_EQ(scored.code, 0) << scored.err;
-  EXPECT_EQ(scored.out.rfind("2 samples against 4 real ones (test); compare only with scores of as many\n", 0), 0u)
+  EXPECT_EQ(scored.out.rfind(
+                "2 samples against 4 real ones (test split); scores are comparable only at equal sample counts\n", 0),
+            0u)
       << scored.out;
   const Outcome compared = run("agon compare --json 'r\xff'");
   EXPECT_EQ(compared.code, 0) << compared.err;
@@ -332,18 +335,78 @@ TEST_F(Cli, HelpAndListsGoToStdout) {
     EXPECT_GT(outcome.out.size(), 5u);
   }
   const std::string info = run("agon info").out;
-  for (const char* part : {"back ends\n  cpu                   oneDNN ", "\n  nccl ", "\n  mpi "})
+  for (const char* part : {"backends\n  cpu                   oneDNN ", "\n  nccl ", "\n  mpi "})
     EXPECT_NE(info.find(part), std::string::npos) << info;
-  // Who would get what, without a file being written.
+  // --preview prints the partition without writing files.
   const std::string table = run("agon data split ring --preview --partition one-class --workers 20").out;
   EXPECT_EQ(std::count(table.begin(), table.end(), '\n'), 21) << table;
   EXPECT_FALSE(fs::exists(folder_ / "worker-0.safetensors"));
-  // What `presets NAME` prints is a settings file that means the same.
+  // `agon presets NAME` prints an equivalent settings file.
   EXPECT_EQ(run("agon presets md-gan-celeba-cnn > own.toml").code, 0);
   EXPECT_EQ(run("agon plan own.toml --json").last_line(), run("agon plan md-gan-celeba-cnn --json").last_line());
 }
 
-TEST_F(Cli, LayersExplainsWhateverItLists) {
+TEST_F(Cli, ReferencePagesAreUpToDate) {
+  const fs::path docs = fs::path(source_folder()) / "docs";
+  if (!fs::exists(docs)) GTEST_SKIP() << "there is no docs/ folder, as in a bundle";
+  const Outcome outcome = run("agon reference pages");
+  ASSERT_EQ(outcome.code, 0) << outcome.err;
+  for (const char* page : {"keys.md", "commands.md", "layers.md", "presets.md"}) {
+    const std::string generated = contents(folder_ / "pages" / page);
+    EXPECT_FALSE(generated.empty()) << page;
+    EXPECT_TRUE(generated == contents(docs / "reference" / page))
+        << "docs/reference/" << page << " is stale; regenerate it with: build/bin/agon reference docs/reference";
+  }
+  EXPECT_EQ(run("agon --help").out.find("\n  reference"), std::string::npos) << "the command must be hidden";
+}
+
+TEST_F(Cli, DeprecatedCommandsAndFlagsWorkWithOneWarning) {
+  const auto expect_alias = [&](const std::string& deprecated, const std::string& current, const std::string& name) {
+    SCOPED_TRACE(deprecated);
+    const Outcome expected = run(current), outcome = run(deprecated);
+    EXPECT_EQ(outcome.code, expected.code) << outcome.err;
+    EXPECT_EQ(outcome.out, expected.out);
+    const size_t end_of_warning = outcome.err.find('\n') + 1;
+    EXPECT_NE(outcome.err.substr(0, end_of_warning).find("use \"" + name + "\""), std::string::npos) << outcome.err;
+    EXPECT_EQ(outcome.err.substr(end_of_warning), expected.err);
+  };
+  expect_alias("agon scorer --help", "agon extractor --help", "extractor");
+  const std::string split = "agon data split ring --preview --partition diet ";
+  expect_alias(split + "--share 0.5 --share=0.25", split + "--fraction 0.25", "--fraction");
+  ASSERT_EQ(run("agon data synth ring points.safetensors --count 9").code, 0);
+  const std::string eval = "agon eval points.safetensors --data ring ";  // Fails, because points need no extractor.
+  expect_alias(eval + "--scorer x.safetensors", eval + "--extractor x.safetensors", "--extractor");
+}
+
+TEST_F(Cli, ReadsRunFoldersWithOldKeysAndFields) {
+  ASSERT_EQ(run("agon train " + kSmall + "--iterations 2 --quiet --out new").code, 0);
+  fs::copy(folder_ / "new", folder_ / "old", fs::copy_options::recursive);
+  std::string config = contents(folder_ / "new/config.toml");
+  config.replace(config.find("\nbatch_size = "), 11, "\nbatch");
+  std::ofstream(folder_ / "old/config.toml") << config;
+  json scores = json::parse(R"({"fd": 40.0, "ms": 9.0, "samples": 500, "scorer": "digits", "scorer_hash": "00ff",
+                                "withheld": ["ms"], "uncertainty": {"fd": 1.5}})");
+  json summary = json::parse(contents(folder_ / "new/summary.json"));
+  summary["scores"] = scores;
+  std::ofstream(folder_ / "old/summary.json") << summary;
+  scores.update(json{{"kind", "evaluation"}, {"iteration", 2}});
+  std::ofstream(folder_ / "old/metrics.jsonl") << scores << "\n";
+
+  const Outcome compared = run("agon compare old new --json");
+  ASSERT_EQ(compared.code, 0) << compared.err;
+  const json old = json::parse(compared.last_line())[0];
+  EXPECT_EQ(old["settings"], json::object());
+  EXPECT_EQ(old["fd"], 40.0);
+  EXPECT_FALSE(old.contains("ms")) << "it is marked unreliable";
+  ASSERT_EQ(run("agon report old --out r.html").code, 0);
+  for (const char* part :
+       {"40.00 ± 1.50", "feature extractor 00ff (trained on digits)", "unreliable on this dataset: ms"})
+    EXPECT_NE(contents(folder_ / "r.html").find(part), std::string::npos) << part;
+  const Outcome resumed = run("agon train --resume --out old --iterations 4 --quiet");
+  EXPECT_EQ(resumed.code, 0) << resumed.err;
+}
+
+TEST_F(Cli, LayersDescribesEverythingItLists) {
   for (const auto& [layer, kind] : layer_kinds()) EXPECT_EQ(run("agon layers " + layer).code, 0) << layer;
   for (const Settings::Option& option : run_options())
     for (const char* key : {"gan.loss", "discriminator.penalty", "generator.optimizer", "generator.schedule"})
@@ -351,7 +414,7 @@ TEST_F(Cli, LayersExplainsWhateverItLists) {
         EXPECT_NE(run("agon layers " + word).out.find(fmt::format("--set {}={}\n", key, word)), std::string::npos);
 }
 
-TEST_F(Cli, OfAnOptionGivenTwiceTheLastCounts) {
+TEST_F(Cli, LastValueOfARepeatedOptionWins) {
   const Outcome outcome =
       run("agon plan md-gan-ring-mlp --data nowhere --data ring --set world.workers=2 --set world.workers=3");
   EXPECT_EQ(outcome.code, 0) << outcome.err;
@@ -370,7 +433,7 @@ TEST_F(Cli, PlanKeepsItsContract) {
   EXPECT_NE(run("agon plan md-gan-cifar10-cnn").out.find("6.34 MiB"), std::string::npos);
 }
 
-TEST_F(Cli, ARunLeavesAllThatTheContractNames) {
+TEST_F(Cli, RunFolderKeepsItsContract) {
   const Outcome outcome =
       run("agon train md-gan-ring-mlp --iterations 60 --seed 4 --json --set run.evaluate_every=20 "
           "--set run.log_every=10 --set run.sample_every=30 --set eval.samples=200 "
@@ -416,7 +479,7 @@ TEST_F(Cli, ARunLeavesAllThatTheContractNames) {
   EXPECT_TRUE(summary["best"]["scores"]["stderr"].contains("high_quality"));
   EXPECT_NE(contents(folder / "config.toml").find("seed = 4"), std::string::npos);
 
-  // config.toml is complete: the same run again, to the same weights; and the folder is not overwritten.
+  // config.toml alone reproduces the weights, and a finished run is not overwritten.
   const Outcome again = run("agon train runs/md-gan-ring-mlp-4/config.toml --out again --json --quiet");
   EXPECT_EQ(again.err, "");
   EXPECT_EQ(json::parse(again.last_line())["weights_hash"], summary["weights_hash"]);
@@ -424,7 +487,7 @@ TEST_F(Cli, ARunLeavesAllThatTheContractNames) {
   EXPECT_EQ(refused.code, 2);
   EXPECT_NE(refused.err.find("finished run"), std::string::npos);
 
-  // What follows a run.
+  // Commands that read a run.
   EXPECT_EQ(run("agon sample again --count 500 --out points.png").code, 0);
   EXPECT_EQ(run("agon sample again --count 500 --out points.safetensors").code, 0);
   EXPECT_EQ(
@@ -446,11 +509,11 @@ TEST_F(Cli, ARunLeavesAllThatTheContractNames) {
   EXPECT_EQ(page.rfind("<!doctype html>", 0), 0u);
   for (const char* part : {"<svg", "data:image/png;base64,iVBOR", "md-gan-ring-mlp-4", "equal", "Workers lost"})
     EXPECT_NE(page.find(part), std::string::npos) << part;
-  EXPECT_EQ(page.find("differs"), std::string::npos) << "ledger and plan must agree";
-  EXPECT_EQ(page.find("http"), std::string::npos) << "the page must stand alone";
-  EXPECT_NE(page.find("<th>training<th>scoring"), std::string::npos);
+  EXPECT_EQ(page.find("differs"), std::string::npos) << "measured and planned traffic must agree";
+  EXPECT_EQ(page.find("http"), std::string::npos) << "the page must be self-contained";
+  EXPECT_NE(page.find("<th>training<th>evaluation"), std::string::npos);
 
-  // Seconds go on where they were.
+  // Timers continue after --resume.
   const json before = json::parse(again.last_line());
   const json longer = json::parse(run("agon train --resume --out again --iterations 80 --json").last_line());
   for (const char* seconds : {"seconds_training", "seconds_evaluating"}) EXPECT_GT(longer[seconds], before[seconds]);
@@ -461,7 +524,7 @@ TEST_F(Cli, AReportFollowsARunUntilItHasEnded) {
   json summary = json::parse(contents(folder_ / "run/summary.json"));
   summary["interrupted"] = true;  // as after a checkpoint
   std::ofstream(folder_ / "run/summary.json") << summary;
-  std::optional<FileLock> trains(std::in_place, folder_ / "run/.lock", FileLock::IfTaken::kGiveUp);
+  std::optional<FileLock> trains(std::in_place, folder_ / "run/.lock", FileLock::IfTaken::kFail);
   const pid_t report = start("agon report run --out r.html --follow");
   const auto reloads = [&] { return contents(folder_ / "r.html").find("http-equiv=refresh") != std::string::npos; };
   EXPECT_TRUE(wait_for(reloads));
@@ -472,10 +535,10 @@ TEST_F(Cli, AReportFollowsARunUntilItHasEnded) {
   EXPECT_FALSE(reloads());
 }
 
-TEST_F(Cli, AReportTellsWhatHasBecomeOfRuns) {
+TEST_F(Cli, ReportShowsUnfinishedAndFailedRuns) {
   ASSERT_EQ(run("agon train " + kSmall + "--iterations 2 --quiet --out run").code, 0);
   json summary = json::parse(contents(folder_ / "run/summary.json"));
-  summary["interrupted"] = true;  // a checkpoint, after which the run has gone on
+  summary["interrupted"] = true;  // The metrics below are newer than this checkpoint.
   std::ofstream(folder_ / "run/summary.json") << summary;
   std::ofstream(folder_ / "run/metrics.jsonl")
       << R"({"kind": "evaluation", "iteration": 900, "modes": 7, "bytes": 2097152, "seconds_training": 61, )"
@@ -497,16 +560,16 @@ TEST_F(Cli, AReportTellsWhatHasBecomeOfRuns) {
   const std::string failed = contents(folder_ / "r.html");
   for (const char* part : {"<td>900 (failed)<td>", "<p class=bad>the loss is &lt; 0.</p>"})
     EXPECT_NE(failed.find(part), std::string::npos) << part;
-  EXPECT_EQ(failed.find("has not ended yet"), std::string::npos);
+  EXPECT_EQ(failed.find("has not finished yet"), std::string::npos);
 }
 
-TEST_F(Cli, ARunKnowsItsDataInEveryFolder) {
+TEST_F(Cli, FindsTheDataFromAnyWorkingDirectory) {
   ASSERT_EQ(run("mkdir data other && agon data synth ring data/points.safetensors").code, 0);
   const std::string command = "agon train " + kSmall + "--json --quiet --data ";
   ASSERT_EQ(run(command + "data/points.safetensors --iterations 20 --out by-path").code, 0);
   ASSERT_EQ(run(command + "points --iterations 20 --out by-name").code, 0);
   const std::string place = (fs::canonical(folder_) / "data/points.safetensors").string();
-  const auto lifetime = [&](const std::string& settings, const std::string& more) {
+  const auto resume = [&](const std::string& settings, const std::string& more) {
     const Outcome outcome = run(settings + " agon train --resume --json --quiet " + more);
     EXPECT_EQ(outcome.code, 0) << outcome.err;
     return outcome.code == 0 ? json::parse(outcome.last_line())["weights_hash"] : json();
@@ -519,31 +582,31 @@ TEST_F(Cli, ARunKnowsItsDataInEveryFolder) {
     const Outcome sample =
         run("cd other && agon sample " + there + "/checkpoints/iteration-000000020.safetensors --count 9 --out x.png");
     EXPECT_EQ(sample.code, 0) << sample.err;
-    EXPECT_EQ(lifetime("cd other &&", "--iterations 30 --out " + there).is_null(), false);
+    EXPECT_EQ(resume("cd other &&", "--iterations 30 --out " + there).is_null(), false);
   }
-  const auto tells_them_apart = [&] {
+  const auto reports_different_data = [&] {
     const Outcome compared = run("agon compare by-path by-name --json");
     EXPECT_EQ(compared.code, 0) << compared.err;
     return compared.out.find("data.path") != std::string::npos;
   };
-  EXPECT_FALSE(tells_them_apart());
-  // Runs of earlier versions, with the path as it was given, and data that are elsewhere now.
+  EXPECT_FALSE(reports_different_data());
+  // Earlier versions recorded the relative path. The dataset may also have moved.
   const fs::path config = folder_ / "by-path/config.toml";
   std::string text = contents(config);
   text.replace(text.find(place), place.size(), "data/points.safetensors");
   std::ofstream(config) << text;
-  EXPECT_FALSE(tells_them_apart());
-  EXPECT_EQ(lifetime("", "--iterations 40 --out by-path"), expected);
+  EXPECT_FALSE(reports_different_data());
+  EXPECT_EQ(resume("", "--iterations 40 --out by-path"), expected);
   fs::rename(folder_ / "data", folder_ / "elsewhere");
-  EXPECT_EQ(lifetime("export AGON_DATA=$PWD/elsewhere && cd other &&", "--iterations 40 --out ../by-name"), expected);
+  EXPECT_EQ(resume("export AGON_DATA=$PWD/elsewhere && cd other &&", "--iterations 40 --out ../by-name"), expected);
   fs::rename(folder_ / "elsewhere", folder_ / "hidden");
   const Outcome lost = run("agon train --resume --iterations 50 --out by-name");
   EXPECT_EQ(lost.code, 3);
   EXPECT_NE(lost.err.find("points.safetensors"), std::string::npos) << lost.err;
-  EXPECT_EQ(lifetime("", "--iterations 50 --data hidden/points.safetensors --out by-name").is_null(), false);
+  EXPECT_EQ(resume("", "--iterations 50 --data hidden/points.safetensors --out by-name").is_null(), false);
 }
 
-TEST_F(Cli, AnInterruptedRunGoesOnToTheSameWeights) {
+TEST_F(Cli, InterruptedRunResumesToTheSameWeights) {
   const std::string length = "--iterations 20000 --set run.checkpoint_every=0 --json ";
   const Outcome whole = run("agon train " + kSmall + length + "--out whole");
   ASSERT_EQ(whole.code, 0) << whole.err;
@@ -573,20 +636,20 @@ TEST_F(Cli, AnInterruptedRunGoesOnToTheSameWeights) {
   EXPECT_EQ(end["traffic"], expected["traffic"]);
   EXPECT_EQ(end["seconds_evaluating"], 0) << "no scores were asked for";
 
-  // Never back: what is there would not be that of the settings.
+  // Lowering run.iterations is an error, because the results would no longer match the settings.
   const Outcome back = run("agon train --resume --out parts --iterations 50");
   EXPECT_EQ(back.code, 2);
-  EXPECT_NE(back.err.find("at iteration 20000 already, but run.iterations is 50"), std::string::npos) << back.err;
+  EXPECT_NE(back.err.find("already at iteration 20000, but run.iterations is 50"), std::string::npos) << back.err;
   EXPECT_EQ(json::parse(contents(folder_ / "parts/summary.json")), end);
   EXPECT_NE(contents(folder_ / "parts/config.toml").find("iterations = 20000"), std::string::npos);
 
-  // A finished run can be prolonged, and then equals a longer one.
+  // A finished run can be extended, and then equals a longer one.
   const Outcome longer = run("agon train --resume --out parts --iterations 20200 --json");
   const Outcome straight = run("agon train " + kSmall + "--iterations 20200 --json --out straight");
   EXPECT_EQ(json::parse(longer.last_line())["weights_hash"], json::parse(straight.last_line())["weights_hash"]);
 }
 
-TEST_F(Cli, ARunKilledAtAnyMomentGoesOnToTheSameWeights) {
+TEST_F(Cli, KilledRunResumesToTheSameWeights) {
   const std::string arguments =
       kSmall + "--iterations 4000 --set run.checkpoint_every=20 --set run.log_every=50 --json ";
   const json expected = json::parse(run("agon train " + arguments + "--out whole").last_line());
@@ -596,7 +659,8 @@ TEST_F(Cli, ARunKilledAtAnyMomentGoesOnToTheSameWeights) {
   for (int attempt = 0; attempt < 40; ++attempt) {
     const size_t before = logged_bytes();
     const pid_t child = start("agon train " + arguments + "--resume --out killed");
-    // Moments of progress, however fast the machine is, and moments of time, which hit the start and the end, too.
+    // Alternate between killing after progress (independent of machine speed) and after a delay (which also hits
+    // startup and shutdown).
     if (attempt % 2 == 0)
       wait_for([&] { return logged_bytes() > before || has_ended(child); });
     else
@@ -613,7 +677,7 @@ TEST_F(Cli, ARunKilledAtAnyMomentGoesOnToTheSameWeights) {
   const json end = json::parse(outcome.last_line());
   EXPECT_EQ(end["weights_hash"], expected["weights_hash"]);
   EXPECT_EQ(end["traffic"], expected["traffic"]);
-  // Every log step stands in the metrics exactly once, in order, whatever was lost in between.
+  // Every log step appears in the metrics exactly once and in order, despite the kills.
   EXPECT_EQ(logged_losses(folder_ / "killed"), logged_losses(folder_ / "whole"));
   EXPECT_EQ(logged_losses(folder_ / "killed").size(), 80u);
   for (const auto& entry : fs::recursive_directory_iterator(folder_ / "killed"))
@@ -633,12 +697,11 @@ TEST_F(Cli, WithoutCheckpointsResultsAreNotOverwritten) {
     std::vector<std::string> missing;
     int code;
   };
-  for (const Row& row :
-       std::vector<Row>{{"finished", {}, 3},
-                        {"without-summary", {"summary.json"}, 3},
-                        {"without-generator", {"generator.safetensors"}, 3},
-                        // Killed before its first checkpoint, it has lost nothing that anybody could go on from.
-                        {"killed-early", {"summary.json", "generator.safetensors"}, 0}}) {
+  for (const Row& row : std::vector<Row>{{"finished", {}, 3},
+                                         {"without-summary", {"summary.json"}, 3},
+                                         {"without-generator", {"generator.safetensors"}, 3},
+                                         // A run that was killed before its first checkpoint has no results to protect.
+                                         {"killed-early", {"summary.json", "generator.safetensors"}, 0}}) {
     SCOPED_TRACE(row.name);
     const std::string folder = row.name;
     ASSERT_EQ(run(command + "--iterations 20 --out " + folder).code, 0);
@@ -654,7 +717,7 @@ TEST_F(Cli, WithoutCheckpointsResultsAreNotOverwritten) {
   }
 }
 
-TEST_F(Cli, WhatIsLeftOfARunThatCouldNotStartIsNoObstacle) {
+TEST_F(Cli, IgnoresLeftoversOfAFailedStart) {
   const std::string command = "agon train " + kSmall + "--iterations 5 --quiet --out ";
   struct Row {
     const char* left;
@@ -677,7 +740,7 @@ TEST_F(Cli, WhatIsLeftOfARunThatCouldNotStartIsNoObstacle) {
   }
 }
 
-TEST_F(Cli, TheMeanOfGeneratorsIsWhatARoundOfFlGanMakes) {
+TEST_F(Cli, MeanOfGeneratorsEqualsOneFedAvgRound) {
   const std::string same = " --iterations 300 --set world.workers=2 --set run.evaluate_every=0 --quiet --out ";
   ASSERT_EQ(run("agon train local-ring-mlp" + same + "local").code, 0);
   ASSERT_EQ(run("agon train fl-gan-ring-mlp --set algorithm.round_iterations=300" + same + "averaged").code, 0);
@@ -687,7 +750,7 @@ TEST_F(Cli, TheMeanOfGeneratorsIsWhatARoundOfFlGanMakes) {
   ASSERT_EQ(mean.code, 0) << mean.err;
   EXPECT_EQ(mean.out, run(eval + "averaged").out);
   EXPECT_NE(mean.out, run(eval + checkpoint).out);
-  expect_message(run(eval + "local --mean"), 2, "give a checkpoint");
+  expect_message(run(eval + "local --mean"), 2, "pass a checkpoint");
   ASSERT_EQ(run("agon train lipizzaner-ring-mlp --iterations 1 --quiet --out cells").code, 0);
   expect_message(run(eval + "cells/checkpoints/iteration-000000001.safetensors --mean"), 2, "a mixture");
 }
@@ -707,7 +770,7 @@ TEST_F(Cli, AResumedRunNeedsNoSummaryAndRepeatsNoEvaluation) {
   EXPECT_EQ(contents(folder_ / "run/metrics.jsonl"), metrics);
 }
 
-TEST_F(Cli, ARunThatIsStoppedBeforeItsFirstIterationGoesOn) {
+TEST_F(Cli, RunStoppedBeforeItsFirstIterationResumes) {
   const std::string start = "agon train md-gan-strokes-mlp --iterations 3 --set run.evaluate_every=0 --quiet --out run";
   const pid_t child = this->start(start);
   ASSERT_TRUE(wait_for([&] { return fs::exists(folder_ / "run/.lock"); }));
@@ -719,16 +782,17 @@ TEST_F(Cli, ARunThatIsStoppedBeforeItsFirstIterationGoesOn) {
   EXPECT_EQ(json::parse(resumed.last_line())["iterations"], 3);
 }
 
-TEST_F(Cli, ALongIterationIsGivenUp) {
+TEST_F(Cli, SignalAbortsALongIteration) {
   const json whole =
       json::parse(run("agon train " + kEpochs + "--iterations 3 --quiet --json --out whole").last_line());
   const json two = json::parse(run("agon train " + kEpochs + "--iterations 2 --quiet --json --out run").last_line());
   const pid_t second = start("agon train --resume --out run --iterations 3 --json " + kForMinutes);
-  ASSERT_TRUE(wait_for([&] { return contents(folder_ / "stderr").find("going on after") != std::string::npos; }));
+  ASSERT_TRUE(wait_for([&] { return contents(folder_ / "stderr").find("resuming from") != std::string::npos; }));
   std::this_thread::sleep_for(std::chrono::seconds(1));
   const Outcome interrupted = stop(second, second, SIGINT);
   EXPECT_EQ(interrupted.code, 0) << interrupted.err;
-  EXPECT_NE(interrupted.err.find("is given up, back to the last checkpoint; go on with: agon train --resume --out run"),
+  EXPECT_NE(interrupted.err.find(
+                "did not finish in time; the last checkpoint is intact; resume with: agon train --resume --out run"),
             std::string::npos)
       << interrupted.err;
   // The result is that of the checkpoint.
@@ -747,9 +811,9 @@ TEST_F(Cli, ALongIterationIsGivenUp) {
   std::this_thread::sleep_for(std::chrono::seconds(1));
   const Outcome stopped = stop(first, first, SIGTERM);
   EXPECT_EQ(stopped.code, 4) << stopped.err;
-  EXPECT_NE(stopped.err.find("there was no checkpoint yet"), std::string::npos) << stopped.err;
+  EXPECT_NE(stopped.err.find("there is no checkpoint yet"), std::string::npos) << stopped.err;
 
-  // The second request is not waited for.
+  // A second signal exits immediately.
   const pid_t third = start("agon train " + kEpochs + kForMinutes + "--out third");
   ASSERT_TRUE(wait_for([&] { return fs::exists(folder_ / "third/metrics.jsonl"); }));
   std::this_thread::sleep_for(std::chrono::seconds(1));
@@ -757,7 +821,7 @@ TEST_F(Cli, ALongIterationIsGivenUp) {
   std::this_thread::sleep_for(std::chrono::seconds(1));
   const Outcome quit = stop(third, third, SIGINT);
   EXPECT_EQ(quit.code, 4) << quit.err;
-  EXPECT_EQ(quit.err.find("given up"), std::string::npos) << quit.err;
+  EXPECT_EQ(quit.err.find("did not finish in time"), std::string::npos) << quit.err;
 }
 
 TEST_F(Cli, TwoRunsDoNotShareAFolder) {
@@ -772,9 +836,9 @@ TEST_F(Cli, TwoRunsDoNotShareAFolder) {
   EXPECT_EQ(finish(child).code, 0);
 }
 
-TEST_F(Cli, WhatSomebodyDoesToARunIsNoticed) {
+TEST_F(Cli, DetectsExternalChangesToARun) {
   const std::string small = "agon train " + kSmall + "--quiet ";
-  // Settings that are cut off.
+  // A truncated config.toml.
   ASSERT_EQ(run(small + "--iterations 20 --out cut").code, 0);
   const std::string config = contents(folder_ / "cut/config.toml");
   std::ofstream(folder_ / "cut/config.toml") << config.substr(0, config.find("[discriminator]"));
@@ -782,7 +846,7 @@ TEST_F(Cli, WhatSomebodyDoesToARunIsNoticed) {
   EXPECT_EQ(cut.code, 3) << cut.err;
   EXPECT_NE(cut.err.find("cut/config.toml lacks "), std::string::npos) << cut.err;
 
-  // A folder that is moved: the run does not write into another one of that name.
+  // A moved run folder: the run must not write into a new folder of the same name.
   const pid_t moved = start(small + "--iterations 90000000 --set run.checkpoint_every=50 --out a");
   ASSERT_TRUE(wait_for([&] { return fs::exists(folder_ / "a/summary.json"); }));
   fs::rename(folder_ / "a", folder_ / "b");
@@ -792,7 +856,7 @@ TEST_F(Cli, WhatSomebodyDoesToARunIsNoticed) {
   EXPECT_NE(outcome.err.find("a was moved or removed"), std::string::npos) << outcome.err;
   EXPECT_FALSE(fs::exists(folder_ / "a/summary.json"));
 
-  // Data that are replaced by fewer.
+  // A dataset that is truncated during training.
   ASSERT_EQ(run("agon data synth strokes many.safetensors --count 2000").code, 0);
   const pid_t reader = start(
       "agon train md-gan-strokes-mlp --data many.safetensors --quiet --set run.evaluate_every=0 "
@@ -801,11 +865,11 @@ TEST_F(Cli, WhatSomebodyDoesToARunIsNoticed) {
   fs::resize_file(folder_ / "many.safetensors", 4096);
   const Outcome shorter = finish(reader);
   EXPECT_EQ(shorter.code, 3) << shorter.err;
-  EXPECT_NE(shorter.err.find("has become shorter"), std::string::npos) << shorter.err;
+  EXPECT_NE(shorter.err.find("was truncated"), std::string::npos) << shorter.err;
 }
 
-/// The best generator until a checkpoint, whatever the run found later and lost.
-TEST_F(Cli, TheBestGeneratorGoesBackWithTheRun) {
+// Resuming from an earlier checkpoint also restores the best generator as of that checkpoint.
+TEST_F(Cli, BestGeneratorRollsBackWithTheCheckpoint) {
   const std::string command =
       "agon train " + kSmall + "--quiet --out a --resume --set run.evaluate_every=10 --set eval.samples=500 ";
   ASSERT_EQ(run(command + "--iterations 30").code, 0);
@@ -822,7 +886,7 @@ TEST_F(Cli, SamplesOfTwoGeneratorsAreNotMixed) {
   ASSERT_EQ(run("agon sample a --count 5 --out fake/").code, 0);
   const Outcome again = run("agon sample a --seed 2 --count 3 --out fake/");
   EXPECT_EQ(again.code, 2);
-  EXPECT_NE(again.err.find("fake/ holds images already"), std::string::npos) << again.err;
+  EXPECT_NE(again.err.find("fake/ already contains images"), std::string::npos) << again.err;
 }
 
 TEST_F(Cli, DivergenceIsExitCodeFour) {
@@ -837,8 +901,8 @@ TEST_F(Cli, DivergenceIsExitCodeFour) {
   EXPECT_NE(contents(folder_ / "r.html").find("(failed)"), std::string::npos);
 }
 
-/// Nothing in the folder is half-written: whatever is there can be read.
-void expect_whole(const fs::path& folder) {
+/// Checks that the run folder contains no partially written files.
+void expect_no_partial_files(const fs::path& folder) {
   std::istringstream lines(contents(folder / "metrics.jsonl"));
   for (std::string line; std::getline(lines, line);)
     EXPECT_FALSE(json::parse(line, nullptr, false).is_discarded()) << line;
@@ -848,7 +912,7 @@ void expect_whole(const fs::path& folder) {
   }
 }
 
-TEST_F(Cli, AFileThatMayNotGrowIsAMessageAndNothingHalfWritten) {
+TEST_F(Cli, FileSizeLimitLeavesNoPartialFiles) {
   expect_message(run("ulimit -f 20 && agon data synth ring ring.safetensors"), 4, "cannot write ring.safetensors");
   EXPECT_FALSE(fs::exists(folder_ / ".ring.safetensors.partial"));
   // The limit (in blocks of 512 bytes) admits settings and metrics, but no checkpoint of this size.
@@ -858,7 +922,7 @@ TEST_F(Cli, AFileThatMayNotGrowIsAMessageAndNothingHalfWritten) {
   const Outcome outcome = run("ulimit -f 200 && agon train " + big + "--out limited");
   EXPECT_EQ(outcome.code, 4) << outcome.err;
   EXPECT_NE(outcome.err.find("limited/checkpoints"), std::string::npos) << outcome.err;
-  expect_whole(folder_ / "limited");
+  expect_no_partial_files(folder_ / "limited");
   const json resumed = json::parse(run("agon train --resume --json --out limited").last_line());
   EXPECT_EQ(resumed["weights_hash"],
             json::parse(run("agon train " + big + "--json --out whole").last_line())["weights_hash"]);
@@ -890,7 +954,7 @@ TEST_F(Cli, ALostGpuIsExitCodeFourAndTheCheckpointIsGood) {
   EXPECT_EQ(std::count(lost.err.begin(), lost.err.end(), '\n'), 1) << lost.err;
   EXPECT_NE(lost.err.find("--resume"), std::string::npos) << lost.err;
   EXPECT_TRUE(json::parse(contents(folder_ / "lost/summary.json")).at("interrupted").get<bool>());
-  expect_whole(folder_ / "lost");
+  expect_no_partial_files(folder_ / "lost");
   const int64_t last = last_checkpoint(folder_ / "lost");
   ASSERT_GE(last, 10) << "lost too early for this test";
   ASSERT_LT(last, 190) << "lost too late for this test";
@@ -900,7 +964,7 @@ TEST_F(Cli, ALostGpuIsExitCodeFourAndTheCheckpointIsGood) {
   ASSERT_EQ(resumed.code, 0) << resumed.err;
   EXPECT_EQ(json::parse(resumed.last_line())["weights_hash"], expected["weights_hash"]);
 
-  // On the CPU it goes on as a run does that came there from the same iteration without harm.
+  // Resuming on the CPU gives the same weights as for a run that stopped cleanly at the same iteration.
   const Outcome part = run(emulated + "agon train " + arguments + "--out part --iterations " + std::to_string(last));
   ASSERT_EQ(part.code, 0) << part.err;
   std::vector<json> ends;
@@ -916,12 +980,12 @@ TEST_F(Cli, ALostGpuIsExitCodeFourAndTheCheckpointIsGood) {
   EXPECT_EQ(ends[0]["traffic"], expected["traffic"]);
 }
 
-TEST_F(Cli, AFullDiskIsAMessageAndNothingHalfWritten) {
+TEST_F(Cli, FullDiskLeavesNoPartialFiles) {
   const fs::path disk = folder_ / "disk";
   fs::create_directory(disk);
   if (mount("tmpfs", disk.c_str(), "tmpfs", 0, "size=6m") != 0)
     GTEST_SKIP() << "a small file system can only be mounted by root with that capability";
-  // There is room for two checkpoints: the older one makes place for the next.
+  // There is room for two checkpoints: the older one is deleted before the next is written.
   const std::string small = "md-gan-ring-mlp --iterations 20 --set run.checkpoint_every=5 --set run.evaluate_every=0 ";
   EXPECT_EQ(run("agon train " + small + "--out disk/small").code, 0);
   fs::remove_all(disk / "small");
@@ -933,8 +997,8 @@ TEST_F(Cli, AFullDiskIsAMessageAndNothingHalfWritten) {
   EXPECT_EQ(outcome.code, 4) << outcome.err;
   EXPECT_NE(outcome.err.find("disk/run"), std::string::npos) << outcome.err;
   EXPECT_NE(outcome.err.find("No space left"), std::string::npos) << outcome.err;
-  expect_whole(disk / "run");
-  std::ofstream(disk / "filler") << std::string(4 << 20, 'x');  // until nothing fits any more
+  expect_no_partial_files(disk / "run");
+  std::ofstream(disk / "filler") << std::string(4 << 20, 'x');  // Fill the disk completely.
   for (const int code : {4, 0}) {
     if (code == 0) {
       ASSERT_EQ(mount("tmpfs", disk.c_str(), "tmpfs", MS_REMOUNT, "size=300m"), 0);

@@ -71,7 +71,7 @@ void expect_done_or_message(const Outcome& outcome) {
   EXPECT_TRUE(outcome.code == 2 || outcome.code == 3 || outcome.code == 4) << outcome.code;
   EXPECT_EQ(outcome.err.rfind("agon: ", 0), 0u) << outcome.err;
   EXPECT_EQ(std::count(outcome.err.begin(), outcome.err.end(), '\n'), 1) << outcome.err;
-  EXPECT_EQ(outcome.err.find("should not happen"), std::string::npos) << outcome.err;
+  EXPECT_EQ(outcome.err.find("internal error"), std::string::npos) << outcome.err;
 }
 
 class AnyFileFault : public FileFaults, public testing::WithParamInterface<std::string> {};
@@ -194,7 +194,7 @@ TEST_F(FileFaults, ASignalWaitsForACheckpointThatIsWritten) {
     kill(child, SIGTERM);
     const Outcome outcome = finish(child);
     EXPECT_EQ(outcome.code, 0) << outcome.err;
-    EXPECT_EQ(outcome.err.find("given up"), std::string::npos) << outcome.err;
+    EXPECT_EQ(outcome.err.find("did not finish in time"), std::string::npos) << outcome.err;
     EXPECT_GT(json::parse(contents(folder_ / "run/summary.json"))["iterations"], 0) << outcome.err;
   }
 }

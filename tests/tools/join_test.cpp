@@ -53,14 +53,17 @@ class Sites : public Cli {
     size_t log = 0;
     for (auto silent = 0ms; !has_ended(child) && silent < 30s; silent += 5ms) {
       std::this_thread::sleep_for(5ms);
-      if (const size_t now = contents(folder_ / (name + ".err")).size(); now != log) { log = now; silent = 0ms; }
+      if (const size_t now = contents(folder_ / (name + ".err")).size(); now != log) {
+        log = now;
+        silent = 0ms;
+      }
     }
     EXPECT_TRUE(has_ended(child)) << name << " hangs: " << contents(folder_ / (name + ".err"));
     if (!has_ended(child)) kill(child, SIGKILL);
     Outcome outcome = finish(child);
     std::erase(children_, child);
     outcome.out = contents(folder_ / (name + ".out"));
- outcome.err = contents(folder_ / (name + ".err"));
+    outcome.err = contents(folder_ / (name + ".err"));
     return outcome;
   }
   /// Waits until the process `name` has logged `text` at least `times` times.
@@ -163,7 +166,7 @@ TEST_F(Sites, MayFailWithoutEndingTheRun) {
   ASSERT_EQ(events.size(), 1u);
   EXPECT_EQ(events[0]["worker"], 2);
   EXPECT_EQ(events[0]["kind"], "lost");
-  EXPECT_NE(served.err.find("rejected an unauthenticated peer"), std::string::npos)  << served.err;
+  EXPECT_NE(served.err.find("rejected an unauthenticated peer"), std::string::npos) << served.err;
 }
 
 TEST_F(Sites, RejoinAfterFailure) {
@@ -281,7 +284,7 @@ TEST_F(Sites, ReconnectAfterTotalOutage) {
   for (const pid_t site : {one, two}) kill(site, SIGSTOP);
   ASSERT_TRUE(logs("server", "lost all sites"));
   for (const pid_t site : {one, two}) kill(site, SIGCONT);
-  ASSERT_TRUE(logs("server", "going on after"));
+  ASSERT_TRUE(logs("server", "resuming from"));
   kill(server, SIGSTOP);  // now suspend the server
   for (const char* site : {"one", "two"}) ASSERT_TRUE(logs(site, "lost the connection to the server", 2));
   kill(server, SIGCONT);
@@ -303,7 +306,7 @@ TEST_F(Sites, WaitForASiteWithTheLastCheckpoint) {
   EXPECT_EQ(early.code, 4);
   EXPECT_NE(early.err.find("has none; join after one of those sites has connected"), std::string::npos) << early.err;
   const pid_t one = spawn("one", join("sites/site-1", ""));
-  ASSERT_TRUE(logs("server", "going on after"));
+  ASSERT_TRUE(logs("server", "resuming from"));
   const pid_t two = spawn("two", join("sites/site-2.safetensors", ""));
   ASSERT_TRUE(logs("server", "worker 2 joined"));
   kill(server, SIGTERM);
@@ -323,7 +326,7 @@ TEST_F(Sites, ResumeFromTheLastCheckpoint) {
   const Outcome served = wait_exit(
       spawn("again", fmt::format("serve --resume --out run --sites 2 --listen 127.0.0.1:{} --json", port_)), "again");
   ASSERT_EQ(served.code, 0) << served.err;
-  EXPECT_NE(served.err.find("going on after iteration"), std::string::npos) << served.err;
+  EXPECT_NE(served.err.find("resuming from iteration"), std::string::npos) << served.err;
   EXPECT_EQ(wait_exit(one, "one").code, 0);
   EXPECT_EQ(wait_exit(two, "two").code, 0);
   const Outcome single = run("agon train " + kSmall + flags + "--set data.sites=sites --out alone --json");
@@ -406,7 +409,7 @@ TEST_F(Sites, AreNotAwaitedIfTheyLeftBeforeAnOutage) {
   kill(one, SIGSTOP);
   ASSERT_TRUE(logs("server", "lost all sites"));
   kill(one, SIGCONT);
-  ASSERT_TRUE(logs("server", "going on after"));
+  ASSERT_TRUE(logs("server", "resuming from"));
   const auto logged = [&] { return fs::file_size(folder_ / "run/metrics.jsonl"); };
   ASSERT_TRUE(wait_for([&, before = logged()] { return logged() > before + 1000; }));
   kill(server, SIGTERM);
@@ -466,7 +469,7 @@ TEST_F(Sites, StayRemovedWithoutADiscriminatorToCopy) {
   const pid_t again = spawn("again", fmt::format("serve --resume --out run --sites 2 --listen 127.0.0.1:{}", port_));
   ASSERT_TRUE(logs("again", "site-1 connected")) << "site 1 has the checkpoint parts";
   const pid_t back = spawn("back", join("sites/site-2.safetensors", ""));
-  ASSERT_TRUE(logs("again", "going on after"));
+  ASSERT_TRUE(logs("again", "resuming from"));
   ASSERT_TRUE(wait_for([&, before = saved()] { return saved() != before; }));
   kill(again, SIGTERM);
   EXPECT_EQ(wait_exit(again, "again").code, 0);
@@ -535,8 +538,7 @@ TEST_F(Sites, LeaveIfDpSgdIsDisabled) {
   for (const auto& [child, name] : {std::pair{one, "one"}, {two, "two"}}) {
     const Outcome outcome = wait_exit(child, name);
     EXPECT_EQ(outcome.code, 2) << name;
-    EXPECT_NE(outcome.err.find("agreed to md-gan with privacy.noise_multiplier = 1"), std::string::npos)
-        << outcome.err;
+    EXPECT_NE(outcome.err.find("agreed to md-gan with privacy.noise_multiplier = 1"), std::string::npos) << outcome.err;
     EXPECT_EQ(outcome.err.find(kPrivacyWarning), std::string::npos) << outcome.err;
   }
 }

@@ -444,11 +444,11 @@ TEST_P(Failures, SignalOnAnyRankAbortsLongIteration) {
     trained(1, kEpochs + "--iterations 2 --out run");
     const pid_t launcher = start("agon launch --ranks 3 --over " + std::string(GetParam()) +
                                  " -- train --resume --out run --iterations 3 " + kForMinutes);
-    ASSERT_TRUE(wait_for([&] { return contents(folder_ / "stderr").find("going on after") != std::string::npos; }));
+    ASSERT_TRUE(wait_for([&] { return contents(folder_ / "stderr").find("resuming from") != std::string::npos; }));
     std::this_thread::sleep_for(std::chrono::seconds(1));
     const Outcome outcome = stop(launcher, rank < 0 ? launcher : process(rank), SIGTERM);
     EXPECT_EQ(outcome.code, 0) << outcome.err;
-    EXPECT_NE(outcome.err.find("is given up"), std::string::npos) << outcome.err;
+    EXPECT_NE(outcome.err.find("did not finish in time"), std::string::npos) << outcome.err;
     const json resumed = trained(1, "--resume --out run --iterations 3 " + kAgain);
     EXPECT_EQ(resumed["weights_hash"], whole["weights_hash"]);
     EXPECT_EQ(resumed["events"], json::array()) << "no rank failed";

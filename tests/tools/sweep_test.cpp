@@ -1,4 +1,4 @@
-// agon sweep and agon compare, as scripts and people use them.
+// End-to-end tests of `agon sweep` and `agon compare`.
 #include <cmath>
 #include <regex>
 
@@ -11,7 +11,7 @@ class SweepCli : public Cli {
  protected:
   void put(const std::string& name, const std::string& text) { std::ofstream(folder_ / name) << text; }
 
-  /// A sweep of two settings and two seeds over a small world.
+  /// Writes sweep.toml, a 2x2 grid with two seeds over a tiny configuration.
   void put_small(const std::string& more = "") {
     put("small.toml", R"(
       extends = "md-gan-ring-mlp"
@@ -59,8 +59,8 @@ TEST_F(SweepCli, RunsEveryPointForEverySeed) {
   EXPECT_NE(outcome.out.find("±"), std::string::npos) << outcome.out;
   EXPECT_NE(outcome.out.find("high_quality"), std::string::npos) << outcome.out;
 
-  // A run is what `agon train` makes of the same settings; the CSV holds the mean and deviation of the two seeds, whose
-  // scores are means of iterations 24, 27 and 30.
+  // Each run equals `agon train` with the same settings. The CSV has the mean and standard deviation over the two
+  // seeds, and each seed's score is the mean of iterations 24, 27 and 30.
   std::vector<double> quality;
   for (const char* seed : {"1", "2"}) {
     const Outcome alone =
@@ -91,14 +91,14 @@ TEST_F(SweepCli, RunsEveryPointForEverySeed) {
   for (const char* part : {"<!doctype html>", "<svg", "algorithm.kappa = log", "for the tests", "failure"})
     EXPECT_NE(page.find(part), std::string::npos) << part;
 
-  // One of them again: its results stand among those of all.
+  // With --only, the table still contains the results of all runs.
   ASSERT_EQ(run("agon sweep sweep.toml --quiet --only kappa-log_swap-epochs-0.1_seed-1").code, 0);
   EXPECT_EQ(csv("runs/sweep/sweep.csv"), table);
 }
 
-TEST_F(SweepCli, GoesOnAfterAKill) {
+TEST_F(SweepCli, ResumesAfterAKill) {
   put_small();
-  // Long enough that a run is still at work when its first lines are seen, however fast the machine is.
+  // Long enough that a run is still training when its first log lines appear, even on a fast machine.
   const std::string command =
       "agon sweep sweep.toml --set run.iterations=200 --set run.evaluate_every=200 --json --quiet --out ";
   const json whole = json::parse(run(command + "whole").last_line());
@@ -128,13 +128,13 @@ TEST_F(SweepCli, GoesOnAfterAKill) {
     for (const char* name : {"at", "runs", "modes", "high_quality", "bytes", "worker_bytes", "seconds_simulated"})
       EXPECT_EQ(resumed["points"][i][name], whole["points"][i][name]) << i << " " << name;
 
-  // Done: the same command only reads. Other settings do not mix with it.
+  // Repeating a finished sweep only reads its results. Different settings in the same folder are rejected.
   const auto written = fs::last_write_time(folder_ / "killed/kappa-2_swap-epochs-0.0_seed-1/summary.json");
   EXPECT_EQ(json::parse(run(command + "killed").last_line()), resumed);
   EXPECT_EQ(fs::last_write_time(folder_ / "killed/kappa-2_swap-epochs-0.0_seed-1/summary.json"), written);
   const Outcome other = run("agon sweep sweep.toml --out killed --set run.iterations=40");
   EXPECT_EQ(other.code, 2);
-  EXPECT_NE(other.err.find("a run of other settings"), std::string::npos) << other.err;
+  EXPECT_NE(other.err.find("a run with different settings"), std::string::npos) << other.err;
 }
 
 TEST_F(SweepCli, SeveralPresetsAreAnAxis) {
@@ -152,8 +152,8 @@ TEST_F(SweepCli, SeveralPresetsAreAnAxis) {
     return json::parse(contents(folder_ / "runs/both" / ("base-" + base + "_workers-2_seed-1") / "summary.json"));
   };
   EXPECT_EQ(summary_of("md-gan-ring-mlp")["iterations"], 4);
-  EXPECT_EQ(summary_of("local-ring-mlp")["iterations"], 6) << "set_for goes before set";
-  EXPECT_EQ(summary_of("local-ring-mlp")["workers"], 2) << "the grid goes before set_for";
+  EXPECT_EQ(summary_of("local-ring-mlp")["iterations"], 6) << "set_for overrides set";
+  EXPECT_EQ(summary_of("local-ring-mlp")["workers"], 2) << "the grid overrides set_for";
   const json points = json::parse(outcome.last_line())["points"];
   ASSERT_EQ(points.size(), 2u);
   EXPECT_EQ(points[0]["at"], (json{{"base", "md-gan-ring-mlp"}, {"world.workers", 2}}));
@@ -190,7 +190,7 @@ TEST_F(SweepCli, BadInputIsOneMessage) {
                        ", world.workers = " + hundred + "}");
   expect_messages(
       {{"agon sweep", 2, {"FILE.toml|SWEEP"}},
-       {"agon sweep nowhere.toml", 2, {"no sweep file nowhere.toml"}},
+       {"agon sweep nowhere.toml", 2, {"sweep file nowhere.toml does not exist"}},
        {"agon sweep davoudi-minst", 2, {"did you mean \"davoudi-mnist\"?"}},
        {"agon sweep no-base.toml", 2, {"no-base.toml", "needs base"}},
        {"agon sweep unknown.toml", 2, {"gird", "did you mean \"grid\"?"}},
@@ -201,7 +201,7 @@ TEST_F(SweepCli, BadInputIsOneMessage) {
        {"agon sweep words.toml", 2, {"seeds is [\"one\"]"}},
        {"agon sweep davoudi-mnist --only skew-30_seed-1", 2, {"has no run skew-30_seed-1; --plan lists them"}},
        {"agon sweep axis.toml", 2, {"plot.x is \"data.skew\"", "not in its grid"}},
-       {"agon sweep distance.toml", 2, {"plot.fails_below", "\"fd\" is better the lower it is"}},
+       {"agon sweep distance.toml", 2, {"plot.fails_below", "for \"fd\" lower is better"}},
        {"agon sweep misspelt.toml", 2, {"unknown plot.score high-quality", "did you mean \"high_quality\"?"}},
        {"agon sweep key.toml",
         2,
@@ -243,7 +243,7 @@ TEST_F(SweepCli, ARunThatFailsDoesNotEndTheSweep) {
   const auto expect_failure = [&](const std::string& command) {
     const Outcome outcome = run(command);
     EXPECT_EQ(outcome.code, 4) << outcome.err;
-    EXPECT_NE(outcome.err.find("agon: 1 of 3 runs failed, which --retry goes on with; run learning-rate-1000.0_seed-1 "
+    EXPECT_NE(outcome.err.find("agon: 1 of 3 runs failed (use --retry to resume them); run learning-rate-1000.0_seed-1 "
                                "of diverging.toml: the"),
               std::string::npos)
         << outcome.err;
@@ -260,7 +260,7 @@ TEST_F(SweepCli, ARunThatFailsDoesNotEndTheSweep) {
   expect_failure("agon sweep diverging.toml");
   EXPECT_NE(contents(failed / "failure.txt").find("not a number"), std::string::npos);
 
-  // Given again, it only says the same; a failed run is begun anew when that is asked for, or when it is gone.
+  // Repeating the command only reports the failure. A failed run is retried with --retry, or if its folder is deleted.
   const auto first = times();
   expect_failure("agon sweep diverging.toml");
   EXPECT_EQ(times(), first);
@@ -273,15 +273,15 @@ TEST_F(SweepCli, ARunThatFailsDoesNotEndTheSweep) {
   EXPECT_EQ(times()[2], first[2]);
 }
 
-TEST_F(SweepCli, KnowsItsRunsWhereverTheDataAre) {
+TEST_F(SweepCli, RecognizesItsRunsWithNamedDataAndSites) {
   ASSERT_EQ(run("mkdir data && agon data synth ring data/points.safetensors").code, 0);
   put_small();
   const std::string command = "agon sweep sweep.toml --data points --set run.iterations=2";
   ASSERT_EQ(run(command).code, 0);
   const Outcome again = run(command);
   EXPECT_EQ(again.code, 0) << again.err;
-  EXPECT_NE(again.err.find("run 8 of 8: kappa-log_swap-epochs-0.1_seed-2, done before"), std::string::npos);
-  // Sites say how many workers there are.
+  EXPECT_NE(again.err.find("run 8 of 8: kappa-log_swap-epochs-0.1_seed-2, already finished"), std::string::npos);
+  // data.sites determines the number of workers.
   ASSERT_EQ(run("agon data split data/points.safetensors sites --workers 2").code, 0);
   const std::string of_sites = "agon sweep sweep.toml --out at-sites --set data.sites=sites --set run.iterations=2";
   for (int i = 0; i < 2; ++i) {
@@ -318,7 +318,7 @@ TEST_F(SweepCli, ComparesRuns) {
   EXPECT_EQ(runs[1]["settings"]["run.seed"], 7);
   EXPECT_FALSE(runs[0]["settings"].contains("world.workers"));
 
-  // A run without scores changes no verdict, wherever it stands.
+  // The position of a run without scores does not affect the table.
   ASSERT_EQ(run("agon train " + kSmall + common + "--set run.evaluate_every=0 --seed 3 --out none").code, 0);
   ASSERT_EQ(run("agon compare none a b --out first").code, 0);
   ASSERT_EQ(run("agon compare a none b --out second").code, 0);
@@ -344,11 +344,10 @@ TEST_F(SweepCli, ChartsHaveRoomForNamesAndNumbers) {
     EXPECT_NE(page.find(part), std::string::npos) << part;
 }
 
-TEST_F(SweepCli, TellsWhatSeedsProve) {
+TEST_F(SweepCli, TestsSignificanceOverSeeds) {
   ASSERT_EQ(run("agon train " + kSmall + "--iterations 2 --quiet --out runs/model").code, 0);
   const auto config = contents(folder_ / "runs/model/config.toml");
-  // By algorithm and seed: "fd", lower is better, and "ms", higher is better. What should come out was computed with
-  // SciPy's ttest_rel.
+  // (fd, ms) by algorithm and seed. The expected p-values are from scipy.stats.ttest_rel.
   const std::map<std::string, std::vector<std::pair<double, double>>> scores = {
       {"md-gan", {{10, 9.0}, {11, 9.1}, {12, 9.2}, {13, 9.5}}},
       {"fl-gan", {{14, 9.1}, {14, 9.0}, {17, 9.1}, {16, 9.2}}},
@@ -364,7 +363,7 @@ TEST_F(SweepCli, TellsWhatSeedsProve) {
       put("runs/" + name + "/config.toml", own);
       json summary = json::parse(contents(folder_ / "runs" / name / "summary.json"));
       summary["scores"] = {{"fd", by_seed[seed].first}, {"ms", by_seed[seed].second}};
-      summary["seconds_simulated"] = seed == 0 ? 0.1 + 0.2 : 0.3;  // the same but for rounding
+      summary["seconds_simulated"] = seed == 0 ? 0.1 + 0.2 : 0.3;  // Equal up to rounding.
       put("runs/" + name + "/summary.json", summary.dump());
       folders += " runs/" + name;
     }
@@ -385,10 +384,11 @@ TEST_F(SweepCli, TellsWhatSeedsProve) {
   EXPECT_NEAR(std::stod(cell("local", "ms_p")), 3.849991817334018e-06, 1e-9);
   const std::string latex = contents(folder_ / "table.tex"), page = contents(folder_ / "table.html");
   EXPECT_NE(latex.find("fl-gan & $15.2 \\pm 1.5$ & $\\mathbf{9.100 \\pm 0.082}$"), std::string::npos) << latex;
-  EXPECT_NE(page.find("ms is best with md-gan; a paired t-test over 4 seeds cannot tell it from fl-gan"),
-            std::string::npos);
+  EXPECT_NE(
+      page.find("ms is best with md-gan; a paired t-test over 4 seeds finds no significant difference from fl-gan"),
+      std::string::npos);
 
-  // Two seeds prove nothing. A failed run is counted, and a setting that an older agon did not have is the default.
+  // Two seeds are too few for a test. A failed run is counted, and a key that an older version lacked gets its default.
   fs::copy(folder_ / "runs/md-gan-3", folder_ / "runs/failed", fs::copy_options::recursive);
   fs::remove(folder_ / "runs/failed/summary.json");
   put("runs/failed/failure.txt", "the loss is not a number");
@@ -396,7 +396,7 @@ TEST_F(SweepCli, TellsWhatSeedsProve) {
       std::regex_replace(contents(folder_ / "runs/md-gan-1/config.toml"), std::regex("\nsmallest_shard = [^\n]*"), ""));
   const Outcome two = run("agon compare --out two runs/md-gan-0 runs/md-gan-1 runs/failed runs/local-0 runs/local-1");
   EXPECT_EQ(two.code, 0) << two.err;
-  EXPECT_NE(two.err.find("runs/failed has failed: the loss is not a number"), std::string::npos) << two.err;
+  EXPECT_NE(two.err.find("runs/failed failed: the loss is not a number"), std::string::npos) << two.err;
   const auto pairs = csv("two.csv");
   ASSERT_EQ(pairs.size(), 3u);
   EXPECT_EQ(std::ranges::count(pairs[0], "fd_p"), 0);
@@ -404,12 +404,13 @@ TEST_F(SweepCli, TellsWhatSeedsProve) {
   EXPECT_NE(contents(folder_ / "two.tex").find("local & 2 & $21.0 \\pm 1.4{}^\\dagger$"), std::string::npos)
       << contents(folder_ / "two.tex");
 
-  ASSERT_EQ(run("agon compare --out again runs/failed runs/md-gan-3").code, 0) << "the same once more, which went well";
+  ASSERT_EQ(run("agon compare --out again runs/failed runs/md-gan-3").code, 0)
+      << "a successful repeat replaces a failure";
   const auto again = csv("again.csv");
   EXPECT_EQ(again[1][0], "1") << "ended";
   EXPECT_EQ(again[1][1], "0") << "failed";
 
-  // Neither a run that was stopped nor one seed alone can be the best of several, and what is that large is set well.
+  // Neither an interrupted run nor a single seed can rank best. Very large and small numbers are valid LaTeX.
   for (const char* name : {"stopped", "lucky", "large"}) {
     fs::copy(folder_ / "runs/md-gan-3", folder_ / "runs" / name, fs::copy_options::recursive);
     json summary = json::parse(contents(folder_ / "runs" / name / "summary.json"));
@@ -424,15 +425,15 @@ TEST_F(SweepCli, TellsWhatSeedsProve) {
   }
   const Outcome more = run("agon compare --out more runs/stopped runs/lucky runs/large" + folders);
   ASSERT_EQ(more.code, 0) << more.err;
-  EXPECT_NE(more.err.find("runs/stopped has not ended"), std::string::npos) << more.err;
+  EXPECT_NE(more.err.find("runs/stopped is unfinished"), std::string::npos) << more.err;
   const std::string tex = contents(folder_ / "more.tex");
   EXPECT_NE(tex.find("md-gan & 4 & $\\mathbf{11.5 \\pm 1.3}$"), std::string::npos) << tex;
   EXPECT_NE(tex.find("large & 1 & $12{,}345{}^\\dagger$ & $1.25 \\cdot 10^{-5}{}^\\dagger$"), std::string::npos) << tex;
-  EXPECT_NE(contents(folder_ / "more.html").find("tells it from the others (p &lt; 0.05), but says nothing of lucky"),
-            std::string::npos);
+  EXPECT_NE(
+      contents(folder_ / "more.html").find("significantly better than the others (p &lt; 0.05); not tested: lucky"),
+      std::string::npos);
 
-  // A seed that others lack can make a point the worse one that is better with all common seeds: then nothing is
-  // proved.
+  // An extra seed makes fl-gan worse on average, although it is better on all common seeds. It then gets no p-value.
   fs::copy(folder_ / "runs/fl-gan-3", folder_ / "runs/fl-gan-4", fs::copy_options::recursive);
   put("runs/fl-gan-4/config.toml",
       std::regex_replace(contents(folder_ / "runs/fl-gan-4/config.toml"), std::regex("seed = 3"), "seed = 4"));
@@ -444,11 +445,10 @@ TEST_F(SweepCli, TellsWhatSeedsProve) {
   EXPECT_NE(reversed.find("fl-gan & 5 & $32 \\pm 38{}^\\dagger$"), std::string::npos) << reversed;
   EXPECT_NE(reversed.find("local & 4 & $\\mathbf{22.5 \\pm 2.1}$"), std::string::npos) << reversed;
 
-  // What another feature extractor has seen is ranked apart. A setting that an algorithm lacks is left open, and the
-  // data may have moved.
+  // Scores from another feature extractor are ranked separately. An algorithm may lack a key, and the data may move.
   for (const std::string seed : {"0", "1", "2", "3"}) {
     json other = json::parse(contents(folder_ / ("runs/local-" + seed) / "summary.json"));
-    other["scores"]["scorer_hash"] = "another";
+    other["scores"]["extractor_hash"] = "another";
     put("runs/local-" + seed + "/summary.json", other.dump());
     std::string own = contents(folder_ / ("runs/local-" + seed) / "config.toml");
     own = std::regex_replace(own, std::regex("path = \"ring\""), "path = \"/" + seed + "/ring\"");
@@ -459,18 +459,18 @@ TEST_F(SweepCli, TellsWhatSeedsProve) {
   EXPECT_NE(apart.find("local & /0/ring & $\\mathbf{22.5 \\pm 2.1}$ & $\\mathbf{5.22 \\pm 0.26}$"), std::string::npos)
       << apart;
 
-  // One seed has no deviation. Folders that hold no run are left out, and feature extractors that differ are named.
+  // One seed has no standard deviation. Non-run folders are skipped, and differing feature extractors are named.
   fs::copy(folder_ / "runs/md-gan-0", folder_ / "runs/odd", fs::copy_options::recursive);
   put("runs/odd/config.toml", std::regex_replace(contents(folder_ / "runs/odd/config.toml"),
                                                  std::regex("path = \"ring\""), "path = \"[a]^{~}\""));
   json scored = json::parse(contents(folder_ / "runs/odd/summary.json"));
   for (const char* run : {"odd", "md-gan-0"}) {
-    scored["scores"]["scorer_hash"] = run;
+    scored["scores"]["extractor_hash"] = run;
     put(std::string("runs/") + run + "/summary.json", scored.dump());
   }
   const Outcome few = run("mkdir runs/other; agon compare --out few runs/md-gan-0 runs/odd runs/other");
   EXPECT_EQ(few.code, 0) << few.err;
-  EXPECT_NE(few.err.find("left out: runs/other"), std::string::npos) << few.err;
+  EXPECT_NE(few.err.find("skipping runs/other"), std::string::npos) << few.err;
   EXPECT_NE(few.err.find("2 different feature extractors (md-gan-0, odd)"), std::string::npos) << few.err;
   const auto alone = csv("few.csv");
   EXPECT_EQ(alone[0][4], "fd_deviation");
@@ -481,7 +481,8 @@ TEST_F(SweepCli, TellsWhatSeedsProve) {
 
   const Outcome twice = run("agon compare --out table runs/local-0 runs/local-0");
   EXPECT_EQ(twice.code, 0) << twice.err;
-  EXPECT_NE(twice.err.find("left out: runs/local-0 is the same experiment as"), std::string::npos) << twice.err;
+  EXPECT_NE(twice.err.find("skipping runs/local-0: it has the same settings and seed as"), std::string::npos)
+      << twice.err;
   EXPECT_EQ(csv("table.csv")[1][0], "1") << "run";
 }
 

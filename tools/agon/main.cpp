@@ -1,5 +1,5 @@
-// agon: the command line. Commands are in files of their own; here are the choice between them and the exit codes:
-// 0 done, 2 bad usage or configuration, 3 bad or missing data, 4 the run failed.
+// Entry point of `agon`: parses the command line, runs a command from commands/, and turns errors into exit codes
+// (0 success, 2 invalid usage or configuration, 3 invalid or missing data, 4 the run failed).
 #include <fcntl.h>
 #include <spdlog/sinks/stdout_color_sinks.h>
 #include <spdlog/spdlog.h>
@@ -25,6 +25,7 @@
 
 #include "engine/comm/communicator.h"
 #include "engine/comm/environment.h"
+#include "engine/config/renamed.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
@@ -34,25 +35,27 @@ namespace agon::cli {
 
 namespace {
 
-std::vector<std::string> names_of_commands(const CLI::App& app) {
+/// Returns the names of the subcommands that are not hidden.
+std::vector<std::string> command_names(const CLI::App& app) {
   std::vector<std::string> names;
   for (const CLI::App* command : app.get_subcommands([](const CLI::App*) { return true; }))
-    names.push_back(command->get_name());
+    if (!command->get_group().empty()) names.push_back(command->get_name());
   return names;
 }
 
-/// The command that the arguments chose, as far down as they name one: `agon data convert`.
+/// Returns the innermost parsed subcommand, and appends its full name ("agon data convert") to `path`.
 const CLI::App& chosen_command(const CLI::App& app, std::string& path) {
   const auto chosen = app.get_subcommands();
   path += (path.empty() ? "" : " ") + app.get_name();
   return chosen.empty() ? app : chosen_command(*chosen.front(), path);
 }
 
-/// One sentence for what CLI11 could not take, with the nearest word that it could have taken.
-std::string explain(const CLI::App& program, const CLI::ParseError& error, const std::vector<std::string>& arguments) {
+/// Turns a CLI11 parse error into a one-line message that suggests the closest valid flag or command.
+std::string parse_error_message(const CLI::App& program, const CLI::ParseError& error,
+                                const std::vector<std::string>& arguments) {
   std::string path;
   const CLI::App& command = chosen_command(program, path);
-  const std::vector<std::string> commands = names_of_commands(command);
+  const std::vector<std::string> commands = command_names(command);
   const auto extra =
       dynamic_cast<const CLI::ExtrasError*>(&error) ? program.remaining(true) : std::vector<std::string>{};
   const auto flag =
@@ -62,34 +65,33 @@ std::string explain(const CLI::App& program, const CLI::ParseError& error, const
     for (const CLI::Option* option : command.get_options())
       for (const std::string& name : option->get_lnames()) known.push_back("--" + name);
     const std::string word = flag->substr(0, flag->find('='));
-    return fmt::format("{} does not know {}; did you mean {}? {} --help lists its options", path, word,
-                       nearest(word, known), path);
+    return fmt::format("{} has no option {}; did you mean {}? See {} --help", path, word, nearest(word, known), path);
   }
   if (!commands.empty()) {
-    // The first word after the command's own name that is not one of its commands.
+    // The unknown subcommand is the first positional argument after the command's name.
     const auto own = std::find(arguments.begin(), arguments.end(), command.get_name());
     const auto word = std::find_if(own == arguments.end() ? arguments.begin() : own + 1, arguments.end(),
                                    [](const std::string& argument) { return argument.rfind('-', 0) != 0; });
     if (word == arguments.end()) {
       const std::string before = own == arguments.end() && !arguments.empty()
-                                     ? fmt::format("{} does not know {} and", path, arguments.front())
+                                     ? fmt::format("{} has no option {} and", path, arguments.front())
                                      : path;
       return fmt::format("{} expects a command: {}", before, listed(commands, "or"));
     }
-    return fmt::format("{} has no command \"{}\"; did you mean \"{}\"? There are {}", path, *word,
+    return fmt::format("{} has no command \"{}\"; did you mean \"{}\"? The commands are {}", path, *word,
                        nearest(*word, commands), listed(commands));
   }
   if (!extra.empty())
-    return fmt::format("{} does not know what to do with \"{}\"; see {} --help", path, extra.front(), path);
+    return fmt::format("{} got an unexpected argument \"{}\"; see {} --help", path, extra.front(), path);
   if (const auto* mismatch = dynamic_cast<const CLI::ArgumentMismatch*>(&error)) {  // "--seed: 1 required S missing"
     const std::string text = mismatch->what();
-    return fmt::format("{}: {} expects a value, found none; see {} --help", path, text.substr(0, text.find(':')), path);
+    return fmt::format("{}: {} expects a value, got none; see {} --help", path, text.substr(0, text.find(':')), path);
   }
   if (dynamic_cast<const CLI::ConversionError*>(&error)) {  // "Could not convert: --size = nan"
     const std::string text = error.what();
     const size_t name = text.find(": "), value = text.find(" = ");
     if (name < value && value != std::string::npos)
-      return fmt::format("{} expects a whole number, found {}; see {} --help", text.substr(name + 2, value - name - 2),
+      return fmt::format("{} expects a valid number, got {}; see {} --help", text.substr(name + 2, value - name - 2),
                          text.substr(value + 3), path);
   }
   std::string reason = error.what();
@@ -97,8 +99,9 @@ std::string explain(const CLI::App& program, const CLI::ParseError& error, const
   return fmt::format("{}: {}; see {} --help", path, reason, path);
 }
 
-/// A variable that a script forgot to set is not to become a default. Of an option that is given twice the last counts.
-void treat_values(CLI::App& command) {
+/// Makes the last value of a repeated option win. Rejects empty values, so that an unset shell variable does not
+/// silently select the default.
+void configure_options(CLI::App& command) {
   for (CLI::Option* option : command.get_options()) {
     if (!option->get_lnames().empty() && option->get_expected_max() == 1) option->take_last();
     option->check([name = option->get_name()](const std::string& value) {
@@ -106,11 +109,22 @@ void treat_values(CLI::App& command) {
       return std::string();
     });
   }
-  for (CLI::App* below : command.get_subcommands([](const CLI::App*) { return true; })) treat_values(*below);
+  for (CLI::App* below : command.get_subcommands([](const CLI::App*) { return true; })) configure_options(*below);
 }
 
-/// `--set a.b=1 c.d=2` as `--set a.b=1 --set c.d=2`, and so with --plugin. Each takes only one value, because a preset
-/// may follow.
+/// Replaces a deprecated command and deprecated flags with their current names, and warns once about each.
+std::vector<std::string> with_current_names(std::vector<std::string> words) {
+  if (!words.empty()) words.front() = upgrade_name(NameKind::kCommand, words.front(), "command line", "agon");
+  for (std::string& word : words) {
+    if (word == "--") break;  // `agon launch` passes the rest on unchanged.
+    const std::string flag = word.substr(0, word.find('='));
+    word.replace(0, flag.size(), upgrade_name(NameKind::kFlag, flag, "command line", "agon"));
+  }
+  return words;
+}
+
+/// Rewrites `--set a.b=1 c.d=2` as `--set a.b=1 --set c.d=2`, and likewise for --plugin. CLI11 takes only one value per
+/// occurrence, because a positional argument may follow.
 std::vector<std::string> with_options_repeated(const std::vector<std::string>& words) {
   const auto is_value = [](const std::string& option, const std::string& word) {
     const size_t equals = word.find('=');
@@ -118,7 +132,7 @@ std::vector<std::string> with_options_repeated(const std::vector<std::string>& w
                                 : equals != word.npos && word.find('.') < equals && word.find('/') > equals;
   };
   std::vector<std::string> all;
-  std::string option;  // that more values may follow
+  std::string option;  // The option that may receive more values.
   for (const std::string& word : words) {
     const bool has_value = !all.empty() && all.back() != option;
     if (const std::string name = word.substr(0, word.find('=')); name == "--set" || name == "--plugin")
@@ -133,26 +147,28 @@ std::vector<std::string> with_options_repeated(const std::vector<std::string>& w
 }
 
 int run(int count, char** values) {
-  CLI::App program("Trains GANs over data that is spread over many workers: MD-GAN and its rivals.", "agon");
-  // Newer versions would wrap the examples, unless they are told not to. Commands inherit this.
+  CLI::App program("Train GANs on distributed data, with MD-GAN, FedAvg, gossip and other algorithms.", "agon");
+  // Newer versions of CLI11 would rewrap the examples in footers. Subcommands inherit this setting.
   const auto keep_lines = [](auto& format) {
     if constexpr (requires { format.enable_footer_formatting(false); }) format.enable_footer_formatting(false);
   };
   keep_lines(*program.get_formatter());
+  program.require_subcommand(1);
+  program.set_version_flag("--version", std::string("agon ") + AGON_VERSION)->description("Print the version and exit");
+  for (const auto add : {add_train, add_plan, add_check, add_sample, add_export, add_eval, add_extractor, add_data,
+                         add_presets, add_report, add_sweep, add_compare, add_launch, add_serve, add_join,
+                         add_certificates, add_layers, add_info, add_reference})
+    add(program);
+  configure_options(program);
+  // Set last, because subcommands inherit the footer when they are added.
   program.footer(
       "First steps:\n"
-      "  agon presets                                      what there is to train\n"
-      "  agon train md-gan-ring-mlp                        a first run, without any data, in a minute\n"
-      "  agon train md-gan-mnist-mlp --data mnist/         ten workers learn to write digits\n"
-      "  agon report runs/md-gan-mnist-mlp-1 --out r.html  its curves, images and traffic");
-  program.require_subcommand(1);
-  program.set_version_flag("--version", std::string("agon ") + AGON_VERSION);
-  for (const auto add :
-       {add_train, add_plan, add_check, add_sample, add_export, add_eval, add_extractor, add_data, add_presets,
-        add_report, add_sweep, add_compare, add_launch, add_serve, add_join, add_certificates, add_layers, add_info})
-    add(program);
-  treat_values(program);
-  const std::vector<std::string> arguments = with_options_repeated({values + 1, values + count});
+      "  agon presets                                      list the built-in configurations\n"
+      "  agon train md-gan-ring-mlp                        train on built-in 2D data\n"
+      "  agon train md-gan-mnist-mlp --data mnist/         train MD-GAN on MNIST with ten workers\n"
+      "  agon report runs/md-gan-mnist-mlp-1 --out r.html  plot its curves, samples and traffic\n"
+      "Exit codes: 0 success, 2 invalid usage or configuration, 3 invalid or missing data, 4 the run failed.");
+  const std::vector<std::string> arguments = with_options_repeated(with_current_names({values + 1, values + count}));
   if (arguments.empty()) {
     fmt::print("{}", program.help());
     return 0;
@@ -162,69 +178,70 @@ int run(int count, char** values) {
     return 0;
   } catch (const CLI::ParseError& error) {
     if (error.get_exit_code() == 0) return program.exit(error);  // --help, --version
-    fail(ErrorCode::kUsage, "{}", explain(program, error, arguments));
+    fail(ErrorCode::kUsage, "{}", parse_error_message(program, error, arguments));
   }
 }
 
-/// As run(); results that do not get to where stdout leads are lost, and that is a failure.
+/// Calls run(), and throws Error(kRun) if its output could not be written to stdout.
 int run_and_print(int count, char** values) {
-  const auto lost = [](int error) {
-    fail(ErrorCode::kRun, "the results cannot be printed: {}; send stdout to a place that takes them",
-         std::strerror(error));
+  const auto fail_output = [](int error) {
+    fail(ErrorCode::kRun, "cannot write to stdout: {}; redirect it to a writable file", std::strerror(error));
   };
   int code = 0;
   try {
     code = run(count, values);
-  } catch (const std::system_error& error) {  // of fmt::print
+  } catch (const std::system_error& error) {  // Thrown by fmt::print.
     if (!std::ferror(stdout)) throw;
-    lost(error.code().value());
+    fail_output(error.code().value());
   }
-  if (std::fflush(stdout) != 0) lost(errno);
-  if (std::ferror(stdout)) lost(EIO);
+  if (std::fflush(stdout) != 0) fail_output(errno);
+  if (std::ferror(stdout)) fail_output(EIO);
   return code;
 }
 
-/// Only training is done by several processes together. What a batch script has set for them is not to stop other
-/// commands.
-bool is_shared(int count, char** values) {
+/// Returns true if this process should join a multi-process run. Other commands ignore RANK, MASTER_ADDR and SLURM's
+/// variables, so that they work inside a batch script.
+bool is_distributed_command(int count, char** values) {
   const std::string command = count > 1 ? values[1] : "";
   return command == "train" || std::getenv(kLaunchStatus) || mpi_world_size() > 1;
 }
 
-/// Waits until the process that speaks for all has printed its error, but no longer than `most`.
-void wait_for_first_error(std::chrono::seconds max) {
+/// Waits until the logging rank has printed its error, for at most `max`.
+void wait_for_root_error(std::chrono::seconds max) {
   using namespace std::chrono_literals;
   const char* path = std::getenv(kLaunchStatus);
   for (auto waited = 0ms; waited < max; waited += 50ms) {
     std::this_thread::sleep_for(50ms);
     struct stat file {};
-    if (path && stat(path, &file) == 0 && file.st_size > 0) return std::this_thread::sleep_for(200ms);  // it speaks
+    if (path && stat(path, &file) == 0 && file.st_size > 0) return std::this_thread::sleep_for(200ms);  // Let it print.
   }
 }
 
-/// Says why the program ends, and ends the other processes of the run, too. What all of them found, one says.
-int leave(int exit_code, const std::string& message, bool all_know = false) {
+/// Prints the error and aborts the other ranks. An error that all ranks hit is printed only once.
+int exit_with_error(int exit_code, const std::string& message, bool all_ranks_failed = false) {
   std::shared_ptr<Communicator> processes;
-  bool met = true;
+  bool connected = true;
   try {
     processes = communicator();
   } catch (const Error&) {
-    processes = local_communicator(), met = false;
+    processes = local_communicator();
+    connected = false;
   }
-  std::signal(SIGTERM, SIG_DFL);  // the first process may be ending this one already
-  if (!processes->is_logging_rank()) wait_for_first_error(std::chrono::seconds(all_know ? 3 : 10));
-  const bool first_word = report_exit_code(exit_code);
-  const bool is_alone = first_word && (!all_know || std::getenv(kLaunchStatus));  // the first two may be gone
-  if ((met && processes->is_logging_rank()) || is_alone) print_stderr("agon: {}\n", message);
+  std::signal(SIGTERM, SIG_DFL);  // Rank 0 may already be terminating this process.
+  if (!processes->is_logging_rank()) wait_for_root_error(std::chrono::seconds(all_ranks_failed ? 3 : 10));
+  const bool first_to_report = report_exit_code(exit_code);
+  const bool must_print =
+      first_to_report && (!all_ranks_failed || std::getenv(kLaunchStatus));  // Ranks 0 and 1 may be dead.
+  if ((connected && processes->is_logging_rank()) || must_print) print_stderr("agon: {}\n", message);
   if (processes->size() > 1) processes->abort(exit_code);
   return exit_code;
 }
 
-/// Data are mapped into memory, and may be replaced by something shorter meanwhile.
+/// Handles SIGBUS, which occurs when a memory-mapped dataset is truncated.
 extern "C" void on_bus_error(int) {
   constexpr char kMessage[] =
-      "agon: a file that is being read has become shorter, or its disk has failed; "
-      "when it is whole again, a run goes on with --resume\n";
+      "agon: a memory-mapped input file was truncated, or its disk failed; "
+      "restore the file, then continue the run with --resume\n";
   [[maybe_unused]] const ssize_t written = write(STDERR_FILENO, kMessage, sizeof(kMessage) - 1);
   _exit(static_cast<int>(ErrorCode::kData));
 }
@@ -233,23 +250,23 @@ extern "C" void on_bus_error(int) {
 }  // namespace agon::cli
 
 int main(int count, char** values) {
-  // Or the first files that are opened would take the places of those that are closed. Nothing can be printed to
-  // stdout.
+  // Occupy closed standard descriptors, so that the first files opened do not get their numbers. A closed stdout is
+  // opened read-only, so that printing to it still fails.
   for (const int standard : {0, 1, 2})
     if (fcntl(standard, F_GETFD) < 0) (void)!open("/dev/null", standard == 1 ? O_RDONLY : O_RDWR);
   if (std::getenv(agon::kLaunchStatus))
-    prctl(PR_SET_PDEATHSIG, SIGKILL);  // a frozen process, too, ends with its launcher
-  std::signal(SIGXFSZ, SIG_IGN);       // a file that grows too large is an error of the write, said in a sentence
+    prctl(PR_SET_PDEATHSIG, SIGKILL);  // Even a hung process dies with its launcher.
+  std::signal(SIGXFSZ, SIG_IGN);       // Report a file size limit as a write error.
   std::signal(SIGBUS, agon::cli::on_bus_error);
-  std::signal(SIGCHLD, SIG_DFL);  // who ignores it, which is inherited, never hears that a child has ended
+  std::signal(SIGCHLD, SIG_DFL);  // An inherited SIG_IGN would make waitpid() lose exit statuses.
   // Progress and warnings go to stderr: stdout is for results.
   spdlog::set_default_logger(spdlog::stderr_color_mt("agon"));
   spdlog::set_pattern("agon: %v");
   try {
-    if (!agon::cli::is_shared(count, values)) agon::set_communicator(agon::local_communicator());
-    if (agon::communicator()->rank() != 0) spdlog::set_level(spdlog::level::off);  // the first process speaks for all
+    if (!agon::cli::is_distributed_command(count, values)) agon::set_communicator(agon::local_communicator());
+    if (agon::communicator()->rank() != 0) spdlog::set_level(spdlog::level::off);  // Only rank 0 logs.
     const int code = agon::cli::run_and_print(count, values);
-    std::signal(SIGTERM, SIG_IGN);  // of a launcher that finds the end of the run slow
+    std::signal(SIGTERM, SIG_IGN);  // A launcher may send it during a slow shutdown.
     if (agon::communicator()->rank() == 0) agon::report_exit_code(code);
     if (code == 0) agon::communicator()->wait_for_root();
     return code;
@@ -257,24 +274,24 @@ int main(int count, char** values) {
     agon::cli::print_stderr("agon: {}\n", error.what());
     agon::communicator()->abort(error.exit_code());
   } catch (const agon::RootFailure& error) {
-    return agon::cli::leave(error.exit_code(), error.what(), /*all_know=*/true);
+    return agon::cli::exit_with_error(error.exit_code(), error.what(), /*all_ranks_failed=*/true);
   } catch (const agon::Error& error) {
-    return agon::cli::leave(error.exit_code(), error.what());
-  } catch (const std::filesystem::filesystem_error& error) {  // a folder without permission, mostly
-    return agon::cli::leave(static_cast<int>(agon::ErrorCode::kData),
-                            fmt::format("cannot use {}: {}", error.path1().string(), error.code().message()));
+    return agon::cli::exit_with_error(error.exit_code(), error.what());
+  } catch (const std::filesystem::filesystem_error& error) {  // Usually a missing permission.
+    return agon::cli::exit_with_error(
+        static_cast<int>(agon::ErrorCode::kData),
+        fmt::format("cannot access {}: {}", error.path1().string(), error.code().message()));
   } catch (const std::system_error& error) {
     const bool limited = error.code() == std::errc::resource_unavailable_try_again;
-    return agon::cli::leave(
-        static_cast<int>(agon::ErrorCode::kRun),
-        limited ? "the system allows no more threads here; `ulimit -u` and `ulimit -v` show its limits"
-                : fmt::format("stopped by an error that should not happen, please report it: {}", error.what()));
+    return agon::cli::exit_with_error(static_cast<int>(agon::ErrorCode::kRun),
+                                      limited
+                                          ? "cannot create more threads; check the limits `ulimit -u` and `ulimit -v`"
+                                          : fmt::format("internal error, please report it: {}", error.what()));
   } catch (const std::bad_alloc&) {
-    return agon::cli::leave(static_cast<int>(agon::ErrorCode::kRun),
-                            "the memory of this machine does not suffice; `agon plan` tells what a run needs");
+    return agon::cli::exit_with_error(static_cast<int>(agon::ErrorCode::kRun),
+                                      "out of memory; `agon plan` estimates how much a run needs");
   } catch (const std::exception& error) {
-    return agon::cli::leave(
-        static_cast<int>(agon::ErrorCode::kRun),
-        fmt::format("stopped by an error that should not happen, please report it: {}", error.what()));
+    return agon::cli::exit_with_error(static_cast<int>(agon::ErrorCode::kRun),
+                                      fmt::format("internal error, please report it: {}", error.what()));
   }
 }

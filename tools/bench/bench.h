@@ -1,3 +1,4 @@
+// Shared declarations of agon-bench. A "row" is one microbenchmark: an operation at one shape on one device.
 #pragma once
 
 #include <benchmark/benchmark.h>
@@ -12,55 +13,65 @@
 
 namespace agon::bench {
 
-/// What one run of a row does: floating point operations, and bytes that must be read or written at least.
+/// Describes the minimum cost of one execution of a row.
 struct Work {
-  double flops = 0, bytes = 0;
-  Precision precision = Precision::kFp32;  ///< of the products
+  double flops = 0;
+  double bytes = 0;                        ///< Bytes that must be read or written.
+  Precision precision = Precision::kFp32;  ///< Precision of the GEMMs.
 };
 
-/// What a device reaches at best, measured: a copy of more than its caches hold, square products, and the launch of a
-/// graph that does next to nothing.
+/// Holds the measured peak rates of a device, for the roofline model (Williams, Waterman and Patterson 2009).
 struct Roofline {
-  double bytes_per_second = 0;
-  double flops_per_second[3] = {};  ///< by precision
-  double launch_seconds = 0;        ///< 0 where there are no graphs
-  /// Seconds that the work takes at least, as a part of a graph.
+  double bytes_per_second = 0;      ///< Memory bandwidth on a buffer that exceeds the caches.
+  double flops_per_second[3] = {};  ///< Rate of a square GEMM, indexed by Precision.
+  double launch_seconds = 0;        ///< Launch overhead of a CUDA graph; 0 on the CPU.
+
+  /// Returns the lower bound max(bytes / bandwidth, FLOPs / GEMM rate), in seconds.
   double seconds(const Work& work) const;
-  /// The same as a graph of its own: max(bytes / copy + launch, FLOPs / products).
+  /// Returns the lower bound with one graph launch, max(bytes / bandwidth + launch, FLOPs / GEMM rate), in seconds.
   double seconds_launched(const Work& work) const;
 };
+
+/// Measures the peak rates of `device`. Allocates up to 768 MiB on it.
 Roofline measure_roofline(Device& device);
 
-/// A device with its roofline.
+/// Holds a device under test and its roofline.
 struct Bench {
   std::shared_ptr<Device> device;
   Roofline roofline;
+
+  /// Returns true if the device is the CPU.
   bool is_cpu() const { return device->name() == "cpu"; }
 };
 
-/// Registers one line of the benchmark, NAME/DEVICE. make(device) allocates the row's operands and returns what is
-/// timed: it queues the work, waiting is done for it. Called only when the row is selected; returns null if there is no
-/// such row for the device.
-using Make = std::function<std::function<void()>(const std::shared_ptr<Device>&)>;
-void add_row(const Bench& bench, const std::string& name, Work work, Make make);
+/// Allocates a row's operands and returns the function to time, which enqueues the work without synchronizing. Returns
+/// null if the device does not support the row.
+using RowFactory = std::function<std::function<void()>(const std::shared_ptr<Device>&)>;
 
-/// Memory for one row, filled with a value that is neither zero nor denormal.
+/// Registers the row NAME/DEVICE with Google Benchmark. `make` is called only if the row is selected.
+void add_row(const Bench& bench, const std::string& name, Work work, RowFactory make);
+
+/// Owns the device buffers of one row.
 class Arena {
  public:
+  /// Creates an empty arena on `device`.
   explicit Arena(std::shared_ptr<Device> device) : device_(std::move(device)) {}
+  /// Returns the device that holds the buffers.
   Device& device() const { return *device_; }
 
+  /// Allocates [replicas, count] floats. The default is neither zero nor denormal, which could distort timings.
   StridedPtr<float> floats(int64_t replicas, int64_t count, float value = 0.5f) {
     floats_.emplace_back(device_, replicas * count);
     const StridedPtr<float> block{floats_.back().data(), count};
     device_->run(ops::Fill{replicas, count, block, value});
     return block;
   }
-  /// Zeros: labels, step counts, indices.
+  /// Allocates [replicas, count] zeros, for labels, step counts or indices.
   StridedPtr<int32_t> ints(int64_t replicas, int64_t count = 1) {
     ints_.emplace_back(device_, replicas * count);
     return {ints_.back().data(), count};
   }
+  /// Copies `host` to the device.
   template <class T>
   T* values(const std::vector<T>& host) {
     auto buffer = std::make_shared<Buffer<T>>(device_, static_cast<int64_t>(host.size()));
@@ -76,7 +87,7 @@ class Arena {
   std::vector<std::shared_ptr<void>> others_;
 };
 
-/// An optimizer of `count` weights of each replica, at its first step.
+/// Allocates the state of an optimizer at its first step, for [replicas, count] weights.
 inline ops::Optimizer optimizer(Arena& arena, ops::Optimizer::Kind kind, int64_t replicas, int64_t count) {
   using Kind = ops::Optimizer::Kind;
   return {.kind = kind,
@@ -87,7 +98,7 @@ inline ops::Optimizer optimizer(Arena& arena, ops::Optimizer::Kind kind, int64_t
           .steps = {arena.values(std::vector<int32_t>(replicas, 1)), 1}};
 }
 
-/// A row of one operation that moves `floats` numbers at least: make(arena) gives the operation.
+/// Registers a memory-bound row that reads or writes at least `floats` floats. make(arena) returns the operation.
 template <class MakeOp>
 void add_operation(const Bench& bench, const std::string& name, int64_t floats, MakeOp make) {
   add_row(bench, name, {.bytes = 4. * static_cast<double>(floats)},
@@ -97,47 +108,60 @@ void add_operation(const Bench& bench, const std::string& name, int64_t floats, 
           });
 }
 
+/// Appends the replica count to a row's name: "adam/R10".
 inline std::string with_replicas(const std::string& name, int64_t replicas) {
   return name + "/R" + std::to_string(replicas);
 }
 
-/// Each family of rows, in its own file.
+/// Registers the GEMM and convolution rows, and their oneDNN, cuBLAS and cuDNN baselines.
 void add_matrix_rows(const Bench& bench);
+/// Registers the rows of optimizers, activations, batch normalization, mixing and random numbers.
 void add_elementwise_rows(const Bench& bench);
+/// Registers the rows of the remaining layers, losses and batch sampling.
 void add_layer_rows(const Bench& bench);
 
-/// An operation of an iteration, with its shape.
-struct Part {
-  std::string what;
-  int64_t times = 0;
-  double seconds = 0;  ///< of all times
+/// Holds the time that an iteration spends in one operation at one shape.
+struct OpTiming {
+  std::string what;    ///< Name and shape: "Gemm R10 20x512x784 nn".
+  int64_t times = 0;   ///< Calls per iteration.
+  double seconds = 0;  ///< Total over all calls.
 };
-/// What an iteration is expected to take on an H200.
+
+/// Holds the estimated cost of one iteration on an NVIDIA H200.
 struct Estimate {
-  double seconds = 0, bytes = 0;
-  int64_t nodes = 0;        ///< of its graph
-  std::vector<Part> parts;  ///< the longest first
+  double seconds = 0;
+  double bytes = 0;             ///< Memory traffic.
+  int64_t nodes = 0;            ///< Number of nodes in the CUDA graph.
+  std::vector<OpTiming> parts;  ///< Sorted by decreasing time.
 };
-/// Runs a few iterations on the device that it is given, and calls `after_each`.
-using IterateOn = std::function<void(const std::shared_ptr<Device>& device, const std::function<void()>& after_each)>;
-Estimate estimate(const IterateOn& iterate);
-/// What each operation takes on a device, run again and again by itself; the longest first.
-std::vector<Part> time_parts(const std::shared_ptr<Device>& device, const IterateOn& iterate);
 
-/// Times whole training iterations of a preset or settings file, on made-up data of the right shape, and prints two
-/// lines (and a JSON object, with `json`): time and memory, each beside what it should be.
-struct IterationRun {
-  std::string source, device = "auto";
-  std::vector<std::string> assignments;
-  int threads = 0, iterations = 0;  ///< 0: as many as take some seconds
-  bool json = false;
-  bool parts = false;     ///< times each operation, too
-  bool estimate = false;  ///< runs nothing: says what is expected of an H200
+/// Runs a few iterations on `device`, and calls `after_each` after each one.
+using IterationRunner =
+    std::function<void(const std::shared_ptr<Device>& device, const std::function<void()>& after_each)>;
+
+/// Estimates an iteration on an H200 with an analytical model; needs no GPU. Throws Error(kUsage) without the emulator.
+Estimate estimate(const IterationRunner& iterate);
+
+/// Times each operation of an iteration in isolation. Returns them sorted by decreasing time.
+std::vector<OpTiming> time_operations(const std::shared_ptr<Device>& device, const IterationRunner& iterate);
+
+/// Holds the arguments of `agon-bench iteration`.
+struct IterationOptions {
+  std::string source;  ///< Preset or settings file.
+  std::string device = "auto";
+  std::vector<std::string> assignments;  ///< key=value overrides.
+  int threads = 0;                       ///< CPU threads; 0 uses all cores.
+  int iterations = 0;                    ///< Timed iterations; 0 runs for about three seconds.
+  bool json = false;                     ///< Also print a JSON object.
+  bool parts = false;                    ///< Also time each operation.
+  bool estimate = false;                 ///< Print the H200 estimate instead of measuring.
 };
-void run_iterations(const IterationRun& run);
 
-/// Prints which rows of two JSON files of Google Benchmark differ by more than `percent`, the worst first. Returns the
-/// number of those that got slower.
+/// Times training iterations on random data. Prints the time beside the roofline, and the memory beside the plan.
+void run_iterations(const IterationOptions& run);
+
+/// Prints the rows that differ by more than `percent` between two JSON files of Google Benchmark, worst regression
+/// first. Returns the number of regressions. Throws Error(kData) for an invalid file.
 int compare(const std::string& before, const std::string& after, double percent);
 
 }  // namespace agon::bench

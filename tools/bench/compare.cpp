@@ -1,4 +1,4 @@
-// Two runs of the microbenchmarks, row by row.
+// Compares two result files of the microbenchmarks, row by row.
 #include <fmt/format.h>
 
 #include <algorithm>
@@ -12,10 +12,10 @@
 namespace agon::bench {
 namespace {
 
-/// Microseconds of each row, the best of its repetitions.
-std::map<std::string, double> times(const std::string& path) {
+/// Returns the fastest repetition of each row, in microseconds.
+std::map<std::string, double> read_times(const std::string& path) {
   std::ifstream file(path);
-  if (!file) fail(ErrorCode::kData, "there is no file {}; agon-bench --benchmark_out={} writes one", path, path);
+  if (!file) fail(ErrorCode::kData, "cannot open {}; create it with agon-bench --benchmark_out={}", path, path);
   std::map<std::string, double> rows;
   try {
     const nlohmann::json json = nlohmann::json::parse(file);
@@ -23,11 +23,11 @@ std::map<std::string, double> times(const std::string& path) {
       if (row.contains("error_occurred") || row.value("run_type", "iteration") != "iteration") continue;
       const std::string name = row.at("run_name");
       const double time = row.at("real_time");
-      const auto [place, fresh] = rows.emplace(name, time);
-      if (!fresh) place->second = std::min(place->second, time);
+      const auto [entry, inserted] = rows.emplace(name, time);
+      if (!inserted) entry->second = std::min(entry->second, time);
     }
   } catch (const nlohmann::json::exception&) {
-    fail(ErrorCode::kData, "expected JSON in {} as agon-bench --benchmark_out writes it, found something else", path);
+    fail(ErrorCode::kData, "{} is not a result file; expected the JSON output of agon-bench --benchmark_out", path);
   }
   return rows;
 }
@@ -35,7 +35,7 @@ std::map<std::string, double> times(const std::string& path) {
 }  // namespace
 
 int compare(const std::string& before, const std::string& after, double percent) {
-  const auto old_times = times(before), new_times = times(after);
+  const auto old_times = read_times(before), new_times = read_times(after);
   struct Change {
     double factor;
     std::string name;

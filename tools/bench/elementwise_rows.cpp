@@ -1,11 +1,11 @@
-// Everything that is limited by memory: optimizers, activations, normalization, mixing, random numbers. GB/s counts
-// each operand as often as it must be read or written; "copy" is what the memory of this machine gives.
+// Memory-bound operations: optimizers, activations, normalization, mixing, random numbers. GB/s counts each operand as
+// often as it must be read or written. The row "copy" shows the attainable bandwidth.
 #include "tools/bench/bench.h"
 
 namespace agon::bench {
 namespace {
 
-constexpr int64_t kDiscriminator = 670219;  // parameters of the MD-GAN paper's MLP
+constexpr int64_t kDiscriminator = 670219;  // Parameters of the MD-GAN paper's MLP discriminator.
 
 void add_optimizers(const Bench& bench, int64_t R) {
   constexpr int64_t P = kDiscriminator;
@@ -21,7 +21,7 @@ void add_optimizers(const Bench& bench, int64_t R) {
   });
 }
 
-/// A row for each replica: `terms` neighbors from `first` on, equally weighted.
+/// Returns an R x R mixing matrix. Each row averages `terms` consecutive replicas, starting at offset `first`.
 std::shared_ptr<const ops::Mix::Rows> neighbors(int64_t R, int64_t first, int64_t terms, bool same_for_all) {
   auto matrix = std::make_shared<ops::Mix::Rows>();
   matrix->begin = {0};
@@ -55,7 +55,7 @@ void add_counter(const Bench& bench) {
   add_operation(bench, "advance", 4, [](Arena& a) { return ops::Advance{a.values(std::vector<uint64_t>{0})}; });
 }
 
-/// Feedback of R workers on ten images each: merged by robust rules, and in fewer bits.
+/// Adds Byzantine-robust aggregation and compression of the feedback of R workers, on ten images each.
 void add_feedback(const Bench& bench, int64_t R) {
   constexpr int64_t kRows = 10, kPixels = 784;
   using Rule = ops::RobustMix::Rule;
@@ -90,10 +90,10 @@ const MatrixRow kMatrices[] = {
     {"cnn D 20x7x7x64", 20 * 7 * 7, 64},
     {"mnist G 20x28x28x1", 20 * 28 * 28, 1},
     {"cifar G 20x16x16x96", 20 * 16 * 16, 96},
-    {"64 MB 32768x512", 32768, 512, 1},  // more than caches hold
+    {"64 MB 32768x512", 32768, 512, 1},  // Exceeds the caches.
 };
 
-void add_layers(const Bench& bench, int64_t R) {
+void add_activations_and_norms(const Bench& bench, int64_t R) {
   const bool split = R == 1;
   for (const MatrixRow& m : kMatrices) {
     if (R > m.max_replicas) continue;
@@ -112,14 +112,22 @@ void add_layers(const Bench& bench, int64_t R) {
     }
     add_operation(bench, "batch norm/" + shape, 4 * R * n, [=](Arena& a) {
       ops::BatchNorm op{R, 1, m.rows, m.cols, a.floats(R, n), a.floats(R, n)};
-      op.gamma = a.floats(R, m.cols), op.beta = a.floats(R, m.cols), op.saved = a.floats(R, 2 * m.cols);
-      op.running_mean = a.floats(R, m.cols), op.running_var = a.floats(R, m.cols), op.split = split;
+      op.gamma = a.floats(R, m.cols);
+      op.beta = a.floats(R, m.cols);
+      op.saved = a.floats(R, 2 * m.cols);
+      op.running_mean = a.floats(R, m.cols);
+      op.running_var = a.floats(R, m.cols);
+      op.split = split;
       return op;
     });
     add_operation(bench, "batch norm grad/" + shape, 5 * R * n, [=](Arena& a) {
       ops::BatchNormGrad op{R, 1, m.rows, m.cols, a.floats(R, n), a.floats(R, n)};
-      op.gamma = a.floats(R, m.cols), op.saved = a.floats(R, 2 * m.cols), op.dx = a.floats(R, n);
-      op.dgamma = a.floats(R, m.cols), op.dbeta = a.floats(R, m.cols), op.split = split;
+      op.gamma = a.floats(R, m.cols);
+      op.saved = a.floats(R, 2 * m.cols);
+      op.dx = a.floats(R, n);
+      op.dgamma = a.floats(R, m.cols);
+      op.dbeta = a.floats(R, m.cols);
+      op.split = split;
       return op;
     });
     add_operation(bench, "dropout/" + shape, 2 * R * n,
@@ -138,8 +146,11 @@ void add_random(const Bench& bench) {
 void add_elementwise_rows(const Bench& bench) {
   for (const int64_t replicas : {1, 10, 100}) {
     add_optimizers(bench, replicas);
-    if (replicas > 1) add_mixing(bench, replicas), add_feedback(bench, replicas);
-    add_layers(bench, replicas);
+    if (replicas > 1) {
+      add_mixing(bench, replicas);
+      add_feedback(bench, replicas);
+    }
+    add_activations_and_norms(bench, replicas);
   }
   add_random(bench);
   add_counter(bench);

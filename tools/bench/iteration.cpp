@@ -1,5 +1,5 @@
-// Whole training iterations of a preset, as the trainer makes them, without evaluation and files; and what they should
-// take: the time of a roofline, and the memory that agon plan counts.
+// agon-bench iteration: times training iterations without evaluation or file I/O, and compares the time with the
+// roofline and the memory with `agon plan`.
 #include <fmt/format.h>
 
 #include <chrono>
@@ -20,8 +20,8 @@ namespace {
 
 using Clock = std::chrono::steady_clock;
 
-/// Data of the shape that the settings name: noise, since what is learnt does not matter here.
-DataSource noise(const DataShape& shape) {
+/// Returns uniform noise of the given shape. The values do not affect the timing.
+DataSource random_dataset(const DataShape& shape) {
   const int64_t count = shape.count, size = count * shape.sample.size();
   std::mt19937 random(1);
   DatasetContents contents{.name = "noise",
@@ -32,18 +32,20 @@ DataSource noise(const DataShape& shape) {
   if (shape.value_bytes == 4) {
     const auto points = std::make_shared<std::vector<float>>(size);
     for (float& value : *points) value = std::uniform_real_distribution<float>(-1, 1)(random);
-    contents.points = points->data(), contents.storage = points;
+    contents.points = points->data();
+    contents.storage = points;
   } else {
     const auto images = std::make_shared<std::vector<uint8_t>>(size);
     for (uint8_t& value : *images) value = static_cast<uint8_t>(random());
-    contents.images = images->data(), contents.storage = images;
+    contents.images = images->data();
+    contents.storage = images;
   }
   for (int64_t i = 0; shape.classes > 0 && i < count; ++i)
     contents.labels.push_back(static_cast<int32_t>(i % shape.classes));
   return {.train = Dataset(std::move(contents))};
 }
 
-/// A line of /proc/self/status in bytes: "VmRSS", what is in memory, and "VmHWM", the most there has been.
+/// Returns a field of /proc/self/status in bytes: "VmRSS" (resident set size) or "VmHWM" (its peak).
 int64_t memory_of_process(const std::string& name) {
   std::ifstream file("/proc/self/status");
   for (std::string line; std::getline(file, line);)
@@ -51,29 +53,28 @@ int64_t memory_of_process(const std::string& name) {
   return 0;
 }
 
-/// What an iteration does at least. Of its bytes, an optimizer's step reads and writes weights and moments: 24 a
-/// parameter for Adam, and 4 more where gradients are shared and have to be read; and each pass reads the weights on
-/// its way forwards, and once more backwards.
-Work least_work(TrainContext& context) {
+/// Returns the FLOPs and minimum memory traffic of one iteration. Per parameter, an Adam step moves 24 bytes (28 if
+/// the gradients pass through memory), and each forward or backward pass reads 4.
+Work minimum_work(TrainContext& context) {
   Work min{.precision = context.gan().precision};
   for (const CostTrace::Entry& entry : context.trace().entries())
-    if (const auto* work = std::get_if<agon::Work>(&entry)) {
+    if (const auto* work = std::get_if<ComputeEvent>(&entry)) {
       min.flops += work->flops * static_cast<double>(work->participants->size());
       min.bytes += work->model_bytes * static_cast<double>(work->participants->size());
     }
   return min;
 }
 
-/// What was measured of a run of iterations, and what it should be held against.
-struct Iterations {
+/// Holds the measurements of the timed iterations, and their reference values.
+struct IterationTiming {
   std::string device;
   int64_t workers, batch, count;
-  double seconds, seconds_queueing;  ///< of one; the host's part of it
-  int64_t memory, memory_planned;    ///< bytes
+  double seconds, seconds_queueing;  ///< Per iteration: wall-clock time, and the host's time to enqueue it.
+  int64_t memory, memory_planned;    ///< Bytes.
   Work min;
 };
 
-DataShape some_data(const Settings& settings) {
+DataShape capped_data_shape(const Settings& settings) {
   constexpr int64_t kMaxItems = 20000;
   DataShape shape = cli::data_shape(settings);
   shape.count = std::min(shape.count, kMaxItems);
@@ -81,26 +82,26 @@ DataShape some_data(const Settings& settings) {
   return shape;
 }
 
-/// A few iterations for those who look at each operation; `game` is told what was played.
-IterateOn few_iterations(Settings settings, const std::function<void(const GanConfig& gan)>& played = {}) {
-  settings.set_text("world.transport", "host");  // NCCL would ask the device, which is a recorder, for its stream
+/// Returns a runner of two iterations, for per-operation analysis. It passes the run's GanConfig to `on_config`.
+IterationRunner few_iterations(Settings settings, const std::function<void(const GanConfig& gan)>& on_config = {}) {
+  settings.set_text("world.transport", "host");  // NCCL needs a CUDA stream, which Recorder lacks.
   return [=](const std::shared_ptr<Device>& device, const std::function<void()>& after_each) {
-    TrainContext context(settings, noise(some_data(settings)), communicator(), device);
+    TrainContext context(settings, random_dataset(capped_data_shape(settings)), communicator(), device);
     const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
     for (int i = 0; i < 2; ++i) {
       context.world().next_iteration();
       algorithm->iterate();
       after_each();
     }
-    if (played) played(context.gan());
+    if (on_config) on_config(context.gan());
   };
 }
 
-/// Prints the longest, and returns all.
-nlohmann::json print_parts(const std::vector<Part>& parts) {
+/// Prints the slowest operations, and returns all of them as JSON.
+nlohmann::json print_op_timings(const std::vector<OpTiming>& parts) {
   constexpr size_t kMaxPrinted = 12;
   nlohmann::json list = nlohmann::json::array();
-  for (const Part& part : parts) {
+  for (const OpTiming& part : parts) {
     if (list.size() < kMaxPrinted) fmt::print("{:8.1f} us  {} x {}\n", part.seconds * 1e6, part.times, part.what);
     list.push_back({{"what", part.what}, {"times", part.times}, {"microseconds", std::round(part.seconds * 1e7) / 10}});
   }
@@ -109,11 +110,13 @@ nlohmann::json print_parts(const std::vector<Part>& parts) {
 
 void print_estimate(const std::string& name, const Settings& settings, bool json) {
   int64_t workers = 0, batch = 0;
-  const Estimate expected =
-      estimate(few_iterations(settings, [&](const GanConfig& gan) { workers = gan.workers, batch = gan.batch; }));
-  fmt::print("{}: {:.0f} us an iteration are expected on an H200 ({} workers, b = {}): {} nodes, {:.1f} MB\n", name,
-             expected.seconds * 1e6, workers, batch, expected.nodes, expected.bytes * 1e-6);
-  const nlohmann::json parts = print_parts(expected.parts);
+  const Estimate expected = estimate(few_iterations(settings, [&](const GanConfig& gan) {
+    workers = gan.workers;
+    batch = gan.batch;
+  }));
+  fmt::print("{}: estimated {:.0f} us/iteration on an H200 ({} workers, batch size {}): {} graph nodes, {:.1f} MB\n",
+             name, expected.seconds * 1e6, workers, batch, expected.nodes, expected.bytes * 1e-6);
+  const nlohmann::json parts = print_op_timings(expected.parts);
   if (json)
     fmt::print("{}\n", nlohmann::json({{"preset", name},
                                        {"microseconds", expected.seconds * 1e6},
@@ -125,12 +128,12 @@ void print_estimate(const std::string& name, const Settings& settings, bool json
                            .dump());
 }
 
-Iterations iterate(const Settings& settings, int iterations) {
+IterationTiming iterate(const Settings& settings, int iterations) {
   const int64_t resident = memory_of_process("VmRSS");
-  const DataShape shape = some_data(settings);
-  TrainContext context(settings, noise(shape));
+  const DataShape shape = capped_data_shape(settings);
+  TrainContext context(settings, random_dataset(shape));
   const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
-  // Returns seconds of one iteration, and of those the host's part: queueing.
+  // Returns the wall-clock seconds per iteration, and the host's seconds to enqueue one.
   const auto timed = [&](int64_t count) {
     const auto start = Clock::now();
     for (int64_t i = 0; i < count; ++i) {
@@ -145,71 +148,71 @@ Iterations iterate(const Settings& settings, int iterations) {
     };
     return std::pair{per_iteration(Clock::now()), per_iteration(queued)};
   };
-  timed(5);  // recipes, work space, graphs
+  timed(5);  // Warmup: plans, workspaces, graphs.
   constexpr double kSeconds = 3;
   const int64_t count =
       iterations ? iterations : std::clamp<int64_t>(static_cast<int64_t>(kSeconds / timed(3).first), 3, 100000);
   const auto [seconds, queueing] = timed(count);
   const GanConfig& gan = context.gan();
-  const auto of_device = static_cast<int64_t>(context.device()->memory_bytes());
+  const auto device_bytes = static_cast<int64_t>(context.device()->memory_bytes());
   return {.device = context.device()->name(),
           .workers = gan.workers,
           .batch = gan.batch,
           .count = count,
           .seconds = seconds,
           .seconds_queueing = queueing,
-          .memory = of_device ? of_device : memory_of_process("VmHWM") - resident,
+          .memory = device_bytes ? device_bytes : memory_of_process("VmHWM") - resident,
           .memory_planned = memory_json(context, shape).at("total"),
-          .min = least_work(context)};
+          .min = minimum_work(context)};
 }
 
 }  // namespace
 
-void run_iterations(const IterationRun& run) {
+void run_iterations(const IterationOptions& run) {
   const cli::SettingsSource source = cli::settings_source(run.source);
   std::vector<std::string> overrides = run.assignments;
   overrides.push_back("run.device=" + run.device);
   overrides.push_back("run.threads=" + std::to_string(run.threads));
   const Settings settings = resolve_settings(source.text, source.origin, overrides);
   if (run.estimate) return print_estimate(source.name, settings, run.json);
-  const Iterations now = iterate(settings, run.iterations);
-  // Afterwards, on a device opened anew, so that its memory is not the run's.
+  const IterationTiming measured = iterate(settings, run.iterations);
+  // Measure the roofline afterward on a new device, so that its buffers do not count toward the run's memory.
   const Roofline roofline = measure_roofline(*open_device(run.device, run.threads));
-  const double min = roofline.seconds_launched(now.min);
-  const double flops_per_second = roofline.flops_per_second[static_cast<int>(now.min.precision)];
+  const double min = roofline.seconds_launched(measured.min);
+  const double flops_per_second = roofline.flops_per_second[static_cast<int>(measured.min.precision)];
   constexpr double kMebibyte = 1 << 20;
   fmt::print(
-      "{} on {}: {:.1f} us an iteration, {:.0f} iterations/s ({} workers, b = {}; {} iterations; queueing {:.1f} us)\n",
-      source.name, now.device, now.seconds * 1e6, 1 / now.seconds, now.workers, now.batch, now.count,
-      now.seconds_queueing * 1e6);
+      "{} on {}: {:.1f} us/iteration, {:.0f} it/s ({} workers, batch size {}, {} iterations; host time {:.1f} us)\n",
+      source.name, measured.device, measured.seconds * 1e6, 1 / measured.seconds, measured.workers, measured.batch,
+      measured.count, measured.seconds_queueing * 1e6);
   fmt::print(
-      "{:.1f} times the roofline, {:.1f} us: the larger of {:.1f} MB (steps, and the weights once for each pass and "
-      "direction) at {:.1f} GB/s + {:.1f} us to launch, and {:.2f} GFLOP at {:.0f} GFLOP/s; {:.1f} MiB of memory, "
-      "{:.1f} planned\n",
-      now.seconds / min, min * 1e6, now.min.bytes * 1e-6, roofline.bytes_per_second * 1e-9,
-      roofline.launch_seconds * 1e6, now.min.flops * 1e-9, flops_per_second * 1e-9,
-      static_cast<double>(now.memory) / kMebibyte, static_cast<double>(now.memory_planned) / kMebibyte);
+      "{:.1f}x the roofline of {:.1f} us = max({:.1f} MB at {:.1f} GB/s + {:.1f} us launch, {:.2f} GFLOP at {:.0f} "
+      "GFLOP/s); memory {:.1f} MiB, planned {:.1f} MiB\n",
+      measured.seconds / min, min * 1e6, measured.min.bytes * 1e-6, roofline.bytes_per_second * 1e-9,
+      roofline.launch_seconds * 1e6, measured.min.flops * 1e-9, flops_per_second * 1e-9,
+      static_cast<double>(measured.memory) / kMebibyte, static_cast<double>(measured.memory_planned) / kMebibyte);
   nlohmann::json parts;
-  if (run.parts) parts = print_parts(time_parts(open_device(run.device, run.threads), few_iterations(settings)));
+  if (run.parts)
+    parts = print_op_timings(time_operations(open_device(run.device, run.threads), few_iterations(settings)));
   if (run.json)
     fmt::print("{}\n", nlohmann::json({{"preset", source.name},
-                                       {"device", now.device},
+                                       {"device", measured.device},
                                        {"parts", parts},
-                                       {"microseconds", now.seconds * 1e6},
-                                       {"microseconds_queueing", now.seconds_queueing * 1e6},
-                                       {"iterations_per_second", 1 / now.seconds},
-                                       {"workers", now.workers},
-                                       {"batch", now.batch},
-                                       {"iterations", now.count},
+                                       {"microseconds", measured.seconds * 1e6},
+                                       {"microseconds_queueing", measured.seconds_queueing * 1e6},
+                                       {"iterations_per_second", 1 / measured.seconds},
+                                       {"workers", measured.workers},
+                                       {"batch", measured.batch},
+                                       {"iterations", measured.count},
                                        {"roofline",
                                         {{"microseconds", min * 1e6},
-                                         {"times", now.seconds / min},
-                                         {"bytes", now.min.bytes},
-                                         {"flops", now.min.flops},
+                                         {"times", measured.seconds / min},
+                                         {"bytes", measured.min.bytes},
+                                         {"flops", measured.min.flops},
                                          {"bytes_per_second", roofline.bytes_per_second},
                                          {"flops_per_second", flops_per_second},
                                          {"microseconds_launch", roofline.launch_seconds * 1e6}}},
-                                       {"memory", {{"bytes", now.memory}, {"planned", now.memory_planned}}}})
+                                       {"memory", {{"bytes", measured.memory}, {"planned", measured.memory_planned}}}})
                            .dump());
 }
 

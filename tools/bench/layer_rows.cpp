@@ -1,4 +1,4 @@
-// The operations of the other layers, losses, sampling: small, or limited by memory.
+// The remaining layers, losses and batch sampling. These operations are small or memory-bound.
 #include <numeric>
 
 #include "tools/bench/bench.h"
@@ -155,14 +155,15 @@ void add_batches(const Bench& bench, int64_t R) {
     for (int64_t n = 0; n <= R; ++n) begin.push_back(n * kItems / R);
     ops::Gather op{.replicas = R, .batch = kBatch, .channels = 1, .height = kSide, .width = kSide};
     op.images = a.values(std::vector<uint8_t>(kItems * kSide * kSide, 77));
-    op.indices = a.values(indices), op.begin = a.values(begin);
+    op.indices = a.values(indices);
+    op.begin = a.values(begin);
     op.x = a.floats(R, kBatch * kSide * kSide);
     return op;
   });
 }
 
-/// Projection, penalties, spectral norm and augmentation.
-void add_techniques(const Bench& bench, int64_t R) {
+/// Adds the projection discriminator, gradient penalties, spectral normalization and augmentation.
+void add_regularizers(const Bench& bench, int64_t R) {
   constexpr int64_t kWidth = 512, kSize = kBatch * kWidth, kWeights = kWidth * kWidth, kClasses = 10;
   add_operation(bench, with_replicas("projection", R), 3 * R * kBatch, [=](Arena& a) {
     return ops::Projection{
@@ -177,7 +178,7 @@ void add_techniques(const Bench& bench, int64_t R) {
                               .dy = a.floats(R, kSize),
                               .per_sample_sq_norm = a.floats(R, kBatch)};
   });
-  add_operation(bench, with_replicas("slope penalty", R), R * kSize, [=](Arena& a) {
+  add_operation(bench, with_replicas("gradient penalty", R), R * kSize, [=](Arena& a) {
     return ops::GradientPenalty{
         R, kBatch, kWidth, a.floats(R, kSize), a.floats(R, kSize), a.floats(R, 1), /*weight=*/1.f, /*target=*/0.f};
   });
@@ -223,7 +224,7 @@ void add_layer_rows(const Bench& bench) {
     add_images(bench, replicas);
     add_vectors(bench, replicas);
     add_batches(bench, replicas);
-    add_techniques(bench, replicas);
+    add_regularizers(bench, replicas);
   }
 }
 

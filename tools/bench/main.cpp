@@ -1,5 +1,7 @@
 // agon-bench: microbenchmarks of the device operations, at the shapes of the papers' networks, on every device found.
 #include <fmt/format.h>
+#include <spdlog/sinks/stdout_color_sinks.h>
+#include <spdlog/spdlog.h>
 
 #include <CLI/CLI.hpp>
 #include <algorithm>
@@ -7,14 +9,15 @@
 #include <cstdlib>
 #include <string_view>
 
+#include "engine/config/renamed.h"
 #include "kernels/error.h"
 #include "tools/bench/bench.h"
 
 namespace agon::bench {
 
-void add_row(const Bench& bench, const std::string& name, Work work, Make make) {
+void add_row(const Bench& bench, const std::string& name, Work work, RowFactory make) {
   const double min = bench.roofline.seconds(work);
-  // A GPU is given many operations before the wait, as in training; waiting for each would time the wait.
+  // Enqueue many operations per synchronization on a GPU, as training does. Otherwise synchronization would dominate.
   const int queued = bench.is_cpu() ? 1 : 20;
   benchmark::RegisterBenchmark((name + "/" + bench.device->name()).c_str(),
                                [=, device = bench.device](benchmark::State& state) {
@@ -22,7 +25,7 @@ void add_row(const Bench& bench, const std::string& name, Work work, Make make) 
                                  try {
                                    run = make(device);
                                    if (!run) return state.SkipWithError("not available");
-                                   for (int i = 0; i < 3; ++i) {  // recipes, work space and graphs are made once
+                                   for (int i = 0; i < 3; ++i) {  // Warmup: plans, workspaces, graphs.
                                      for (int n = 0; n < queued; ++n) run();
                                      device->synchronize();
                                    }
@@ -41,7 +44,7 @@ void add_row(const Bench& bench, const std::string& name, Work work, Make make) 
                                    state.counters["GFLOP/s"] = benchmark::Counter(work.flops * 1e-9, rate);
                                  if (work.bytes > 0)
                                    state.counters["GB/s"] = benchmark::Counter(work.bytes * 1e-9, rate);
-                                 // A share, so not one of the library's rates, which are printed with "/s".
+                                 // Not a rate counter, which would be printed with "/s".
                                  state.counters["roofline%"] =
                                      100. * min * static_cast<double>(state.iterations()) / seconds;
                                })
@@ -51,20 +54,20 @@ void add_row(const Bench& bench, const std::string& name, Work work, Make make) 
 
 namespace {
 
-Bench open(const std::string& name, int threads) {
+Bench open_bench(const std::string& name, int threads) {
   Bench bench{open_device(name, threads), {}};
   bench.roofline = measure_roofline(*bench.device);
   const Roofline& r = bench.roofline;
   benchmark::AddCustomContext(bench.device->name(), bench.device->description());
-  benchmark::AddCustomContext(bench.device->name() + " roofline",
-                              fmt::format("memory {:.1f} GB/s; products fp32 {:.0f}, tf32 {:.0f}, bf16 {:.0f} GFLOP/s",
-                                          r.bytes_per_second * 1e-9, r.flops_per_second[0] * 1e-9,
-                                          r.flops_per_second[1] * 1e-9, r.flops_per_second[2] * 1e-9));
+  benchmark::AddCustomContext(
+      bench.device->name() + " roofline",
+      fmt::format("memory {:.1f} GB/s; GEMM fp32 {:.0f}, tf32 {:.0f}, bf16 {:.0f} GFLOP/s", r.bytes_per_second * 1e-9,
+                  r.flops_per_second[0] * 1e-9, r.flops_per_second[1] * 1e-9, r.flops_per_second[2] * 1e-9));
   return bench;
 }
 
 void run_rows(const std::string& device_name, int threads) {
-  struct AtEnd {  // releases the rows' devices before main ends, because CUDA may be shut down after that
+  struct AtEnd {  // Releases the rows' devices before main() returns and CUDA shuts down.
     ~AtEnd() { benchmark::ClearRegisteredBenchmarks(); }
   } at_end;
   std::vector<std::string> names{device_name};
@@ -74,45 +77,50 @@ void run_rows(const std::string& device_name, int threads) {
       if (device.usable) names.push_back(device.name);
   }
   for (const std::string& name : names) {
-    const Bench bench = open(name, threads);
+    const Bench bench = open_bench(name, threads);
     add_elementwise_rows(bench);
     add_layer_rows(bench);
-    add_matrix_rows(bench);  // many, so they come last
+    add_matrix_rows(bench);  // Last, because there are many.
   }
   if (benchmark::RunSpecifiedBenchmarks() == 0)
-    fail(ErrorCode::kUsage, "no row has such a name; --benchmark_list_tests lists them");
+    fail(ErrorCode::kUsage, "no benchmark matches --benchmark_filter; --benchmark_list_tests lists their names");
 }
 
 int run(int argc, char** argv) {
-  // Takes its own --benchmark_... options, and would take --help, too, and say nothing of ours.
-  const auto asks = [](std::string_view argument) { return argument == "--help" || argument == "-h"; };
-  if (std::none_of(argv, argv + argc, asks)) benchmark::Initialize(&argc, argv);
+  // Google Benchmark removes its --benchmark_* flags from argv. Hide --help from it, or it would print only its own.
+  const auto is_help = [](std::string_view argument) { return argument == "--help" || argument == "-h"; };
+  if (std::none_of(argv, argv + argc, is_help)) benchmark::Initialize(&argc, argv);
   CLI::App app{
-      "agon-bench: microbenchmarks. Options of Google Benchmark work too: --benchmark_filter=REGEX chooses rows,\n"
-      "--benchmark_out=FILE.json writes them. roofline% is the share of what the device's measured bandwidth and\n"
-      "matrix products allow. Rows \"by cuBLAS\" and \"by cuDNN\" are the same operation by that library alone, with "
-      "what it\n"
-      "takes to call it; where the library cannot do it, the row is an error, not a time of another way."};
+      "Run microbenchmarks of agon's kernels.\n"
+      "Google Benchmark's flags also work: --benchmark_filter=REGEX selects rows, --benchmark_out=FILE saves JSON.\n"
+      "roofline% is the speed relative to the device's measured memory bandwidth and GEMM rate.\n"
+      "Rows marked \"by cuBLAS\" or \"by cuDNN\" use only that library, including the conversions that it needs.\n"
+      "They report an error instead of falling back if the library does not support the operation."};
   std::string device_name = "all";
   int threads = 0;
   std::vector<std::string> files;
   double percent = 5;
-  app.add_option("--device", device_name, "all, auto, cpu, cuda or cuda:K");
-  app.add_option("--threads", threads, "threads of the cpu device; 0: all cores");
-  app.add_option("--compare", files, "OLD.json NEW.json: which rows got slower")->expected(2);
-  app.add_option("--percent", percent, "what --compare calls slower");
-  IterationRun iteration;
-  CLI::App* command = app.add_subcommand("iteration", "Times whole training iterations of a preset");
-  command->add_option("PRESET|FILE.toml", iteration.source)->required();
-  command->add_option("--set", iteration.assignments, "Sets one key; repeatable")->allow_extra_args(false);
-  command->add_option("--device", iteration.device, "auto, cpu, cuda or cuda:K");
-  command->add_option("--threads", iteration.threads, "threads of the cpu device; 0: all cores");
-  command->add_option("--iterations", iteration.iterations, "0: as many as take some seconds");
-  command->add_flag("--json", iteration.json, "a JSON object as the last line");
-  command->add_flag("--parts", iteration.parts, "and what each operation takes by itself");
-  command->add_flag("--forecast", iteration.estimate, "runs nothing: what an H200 is expected to take, and for what");
+  app.add_option("--device", device_name, "Device: all (default), auto, cpu, cuda or cuda:K");
+  app.add_option("--threads", threads, "Number of CPU threads (default: all cores)");
+  app.add_option("--compare", files, "Compare OLD.json with NEW.json; exit with 1 if a row got slower")->expected(2);
+  app.add_option("--percent", percent, "Threshold of --compare, in percent (default: 5)");
+  IterationOptions iteration;
+  CLI::App* command = app.add_subcommand("iteration", "Time complete training iterations on random data");
+  command->add_option("PRESET|FILE.toml", iteration.source, "Preset or settings file")->required();
+  command->add_option("--set", iteration.assignments, "Override a key (repeatable)")->allow_extra_args(false);
+  command->add_option("--device", iteration.device, "Device: auto (default), cpu, cuda or cuda:K");
+  command->add_option("--threads", iteration.threads, "Number of CPU threads (default: all cores)");
+  command->add_option("--iterations", iteration.iterations,
+                      "Number of timed iterations (default: about three seconds)");
+  command->add_flag("--json", iteration.json, "Print the result as JSON on the last line of stdout");
+  command->add_flag("--parts", iteration.parts, "Also time each operation in isolation");
+  command->add_flag("--estimate", iteration.estimate, "Estimate the time on an NVIDIA H200 instead of measuring");
+  std::vector<std::string> arguments;  // CLI11 expects them in reverse order.
+  for (int i = argc - 1; i > 0; --i)
+    arguments.push_back(upgrade_name(NameKind::kFlag, argv[i], "command line", "agon-bench"));
+  app.name("agon-bench");
   try {
-    app.parse(argc, argv);
+    app.parse(arguments);
   } catch (const CLI::ParseError& error) {
     if (error.get_exit_code() == 0) return app.exit(error);  // --help
     fail(ErrorCode::kUsage, "{}; see agon-bench --help", error.what());
@@ -130,6 +138,9 @@ int run(int argc, char** argv) {
 }  // namespace agon::bench
 
 int main(int argc, char** argv) {
+  // Warnings go to stderr, because stdout is for results.
+  spdlog::set_default_logger(spdlog::stderr_color_mt("agon-bench"));
+  spdlog::set_pattern("agon-bench: %v");
   try {
     return agon::bench::run(argc, argv);
   } catch (const agon::Error& error) {

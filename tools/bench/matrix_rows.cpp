@@ -1,5 +1,5 @@
-// Matrix products and convolutions, next to the library they stand on: a plain call of oneDNN, and what agon does by
-// cuBLAS and by cuDNN alone, which includes rounding operands to bf16 and turning weights into cuDNN's order.
+// GEMMs and convolutions, with library baselines: a plain oneDNN call on the CPU, and cuBLAS or cuDNN alone on a GPU.
+// The GPU baselines include converting operands to bf16 and permuting weights to cuDNN's layout.
 #include <cstdlib>
 
 #include "kernels/cpu/baseline.h"
@@ -17,16 +17,16 @@ struct GemmRow {
   bool transpose_a, transpose_b;
 };
 
-constexpr int64_t kBatch = 20;
+constexpr int64_t kMatrixBatch = 20;
 
-/// The three products of a dense layer.
+/// Returns the forward, input-gradient and weight-gradient GEMMs of a dense layer.
 std::vector<GemmRow> gemms(const DenseShape& layer) {
-  return {{layer.name + " forward", kBatch, layer.out, layer.in, false, false},
-          {layer.name + " input grad", kBatch, layer.in, layer.out, false, true},
-          {layer.name + " weight grad", layer.in, layer.out, kBatch, true, false}};
+  return {{layer.name + " forward", kMatrixBatch, layer.out, layer.in, false, false},
+          {layer.name + " input grad", kMatrixBatch, layer.in, layer.out, false, true},
+          {layer.name + " weight grad", layer.in, layer.out, kMatrixBatch, true, false}};
 }
 
-/// A hundred replicas of the largest images would not fit into every machine's memory.
+/// Returns false for CPU rows above 2 GB, such as 100 replicas of the largest images, which may not fit in memory.
 bool fits(const Bench& bench, const Work& work) { return !bench.is_cpu() || work.bytes < 2e9; }
 
 std::string label(Precision precision) {
@@ -34,17 +34,16 @@ std::string label(Precision precision) {
   return names[static_cast<int>(precision)];
 }
 
-/// The same device with all products by one of the libraries it stands on; a product that the library cannot do is
-/// an error there. Null on the CPU.
+/// Reopens the device so that it uses only `library`, and throws for unsupported operations. Returns null on the CPU.
 std::shared_ptr<Device> by_library(const Bench& bench, const std::string& library) {
   if (bench.is_cpu()) return nullptr;
-  setenv("AGON_CUDA_ALGO", (library + "!").c_str(), 1);  // read when a device is opened
+  setenv("AGON_CUDA_ALGO", (library + "!").c_str(), 1);  // Read by open_device().
   std::shared_ptr<Device> device = open_device(bench.device->name());
   unsetenv("AGON_CUDA_ALGO");
   return device;
 }
 
-/// `plain_dnnl`: replica 0 by oneDNN alone.
+/// Adds a GEMM row. With `plain_dnnl`, times a direct oneDNN call on replica 0.
 void add_gemm(const Bench& bench, const GemmRow& row, Precision precision, int64_t replicas,
               const std::string& suffix = "", bool plain_dnnl = false) {
   const double r = static_cast<double>(replicas);
@@ -75,19 +74,19 @@ void add_gemm(const Bench& bench, const GemmRow& row, Precision precision, int64
   add_row(bench, "gemm/" + row.name + label(precision) + suffix + "/R" + std::to_string(replicas), work, make);
 }
 
-/// Adam's step of a dense layer with its gradient.
+/// Adds the fused weight gradient and Adam step of a dense layer.
 void add_dense_step(const Bench& bench, const DenseShape& layer, int64_t R) {
-  const int64_t weights = layer.in * layer.out, rows = kBatch * (layer.in + layer.out);
-  const Work work{2. * double(R * kBatch * weights), 4. * double(R * (rows + 6 * weights))};
+  const int64_t weights = layer.in * layer.out, rows = kMatrixBatch * (layer.in + layer.out);
+  const Work work{2. * double(R * kMatrixBatch * weights), 4. * double(R * (rows + 6 * weights))};
   add_row(bench, "dense step/" + layer.name + "/R" + std::to_string(R), work,
           [=](const std::shared_ptr<Device>& device) -> std::function<void()> {
             const auto arena = std::make_shared<Arena>(device);
             const ops::DenseStep op{.replicas = R,
-                                    .rows = kBatch,
+                                    .rows = kMatrixBatch,
                                     .in = layer.in,
                                     .out = layer.out,
-                                    .x = arena->floats(R, kBatch * layer.in),
-                                    .dy = arena->floats(R, kBatch * layer.out),
+                                    .x = arena->floats(R, kMatrixBatch * layer.in),
+                                    .dy = arena->floats(R, kMatrixBatch * layer.out),
                                     .optimizer = optimizer(*arena, ops::Optimizer::Kind::kAdam, R, weights),
                                     .split = R == 1};
             return [arena, op] { arena->device().run(op); };
@@ -97,16 +96,17 @@ void add_dense_step(const Bench& bench, const DenseShape& layer, int64_t R) {
 void add_convolution(const Bench& bench, const ConvolutionShape& row, Direction direction, Precision precision,
                      int64_t replicas, const std::string& suffix = "", bool plain_dnnl = false) {
   const int64_t out_size = (row.size + 2 * row.pad - row.kernel) / row.stride + 1;
-  const int64_t x = kBatch * row.size * row.size * row.in, y = kBatch * out_size * out_size * row.out,
+  const int64_t x = kMatrixBatch * row.size * row.size * row.in, y = kMatrixBatch * out_size * out_size * row.out,
                 w = row.kernel * row.kernel * row.in * row.out;
   const double r = static_cast<double>(replicas);
-  const Work work{2. * r * double(kBatch * out_size * out_size) * double(w), 4. * r * double(x + w + y), precision};
+  const Work work{2. * r * double(kMatrixBatch * out_size * out_size) * double(w), 4. * r * double(x + w + y),
+                  precision};
   if (!fits(bench, work)) return;
   const auto make = [=](const std::shared_ptr<Device>& device) -> std::function<void()> {
     const auto arena = std::make_shared<Arena>(device);
     const ops::Convolution op{.direction = direction,
                               .replicas = replicas,
-                              .batch = kBatch,
+                              .batch = kMatrixBatch,
                               .height = row.size,
                               .width = row.size,
                               .in_channels = row.in,
@@ -142,7 +142,8 @@ void add_matrix_rows(const Bench& bench) {
   std::vector<Precision> precisions{Precision::kFp32, Precision::kBf16};
   if (!bench.is_cpu()) precisions.push_back(Precision::kTf32);
   Bench cublas = bench, cudnn = bench;
-  cublas.device = by_library(bench, "cublas"), cudnn.device = by_library(bench, "cudnn");
+  cublas.device = by_library(bench, "cublas");
+  cudnn.device = by_library(bench, "cudnn");
   for (const DenseShape& layer : paper_shapes().dense)
     for (const int64_t replicas : {1, 10}) add_dense_step(bench, layer, replicas);
   for (const Precision precision : precisions) {
@@ -161,7 +162,7 @@ void add_matrix_rows(const Bench& bench) {
         for (const int64_t replicas : {1, 10, 100}) add_convolution(bench, row, direction, precision, replicas);
         if (bench.is_cpu()) add_convolution(bench, row, direction, precision, 1, "/plain oneDNN", true);
         if (cudnn.device && precision != Precision::kBf16)
-          add_convolution(cudnn, row, direction, precision, 1, "/by cuDNN, weights turned");
+          add_convolution(cudnn, row, direction, precision, 1, "/by cuDNN, with weight permutation");
       }
   }
 }

@@ -1,4 +1,4 @@
-// What a device reaches at best: the roofline that rows are held against (Williams, Waterman & Patterson 2009).
+// Measures the peak memory bandwidth, GEMM rate and launch overhead of a device.
 #include <algorithm>
 
 #include "tools/bench/bench.h"
@@ -6,7 +6,7 @@
 namespace agon::bench {
 namespace {
 
-/// Of one graph after the other, each of one operation: lists that come again are replayed.
+/// Returns the time per launch of a one-node graph. The device replays repeated operation lists as graphs.
 double launch_seconds(Device& device, const std::shared_ptr<Device>& borrowed) {
   Arena arena(borrowed);
   const ops::Advance count{arena.values(std::vector<uint64_t>{0})};
@@ -36,20 +36,21 @@ Roofline measure_roofline(Device& device) {
   {
     const int64_t count = emulated ? 1 << 16 : int64_t{1} << 26;  // 256 MB
     Arena arena(borrowed);
-    const StridedPtr<float> numbers = arena.floats(1, count);
-    const ops::Axpby change{1, count, numbers, numbers, 0.f, 1.f, true};  // a processor reads what it writes elsewhere
+    const StridedPtr<float> values = arena.floats(1, count);
+    // In place, because a CPU also reads a separate destination (write-allocate), which would not be counted.
+    const ops::Axpby in_place{1, count, values, values, 0.f, 1.f, true};
     const double seconds = best_seconds(
-        device, [&] { device.run(change); }, cpu ? 1 : 10);
+        device, [&] { device.run(in_place); }, cpu ? 1 : 10);
     roofline.bytes_per_second = 8. * static_cast<double>(count) / seconds;
   }
-  const int64_t n = emulated ? 64 : cpu ? 960 : 8192;  // rows of 1024 floats would fall on each other in a core's cache
+  const int64_t n = emulated ? 64 : cpu ? 960 : 8192;  // 1024 would cause cache-set conflicts on a CPU.
   Arena arena(borrowed);
   const StridedPtr<float> a = arena.floats(1, n * n), b = arena.floats(1, n * n), c = arena.floats(1, n * n);
   for (const Precision precision : {Precision::kFp32, Precision::kTf32, Precision::kBf16}) {
-    const ops::Gemm product{
+    const ops::Gemm gemm{
         .replicas = 1, .m = n, .n = n, .k = n, .a = a, .b = b, .c = c, .precision = precision, .split = true};
     const double seconds = best_seconds(
-        device, [&] { device.run(product); }, 1);
+        device, [&] { device.run(gemm); }, 1);
     const double flops = 2. * static_cast<double>(n) * static_cast<double>(n) * static_cast<double>(n);
     roofline.flops_per_second[static_cast<int>(precision)] = flops / seconds;
   }

@@ -1,4 +1,3 @@
-// The layers of the papers' networks, as the presets build them.
 #include "tools/bench/shapes.h"
 
 #include <algorithm>
@@ -22,29 +21,29 @@ constexpr Paper kPapers[] = {
     {"mnist-dcgan", "md-gan-mnist-dcgan"}, {"dcgan-64", "ren-serial-celeba-dcgan"},
 };
 
-auto numbers(const DenseShape& s) { return std::tuple(s.in, s.out); }
-auto numbers(const ConvolutionShape& s) { return std::tuple(s.size, s.in, s.out, s.kernel, s.stride, s.pad); }
+auto dimensions(const DenseShape& s) { return std::tuple(s.in, s.out); }
+auto dimensions(const ConvolutionShape& s) { return std::tuple(s.size, s.in, s.out, s.kernel, s.stride, s.pad); }
 
 template <class Shape>
-void add_new(std::vector<Shape>& list, const Shape& shape) {
-  if (std::none_of(list.begin(), list.end(), [&](const Shape& s) { return numbers(s) == numbers(shape); }))
+void add_unique(std::vector<Shape>& list, const Shape& shape) {
+  if (std::none_of(list.begin(), list.end(), [&](const Shape& s) { return dimensions(s) == dimensions(shape); }))
     list.push_back(shape);
 }
 
-/// Layers of a kind are numbered from 1: "mnist D1", "mnist D2".
-void add_layers(Shapes& shapes, const std::string& name, const Network& network) {
+/// Adds a network's dense and convolution layers, each kind numbered from 1: "mnist D1", "mnist D2".
+void add_network_shapes(Shapes& shapes, const std::string& name, const Network& network) {
   int dense = 0, convolutions = 0;
   for (const Network::Node& node : network.nodes()) {
     const std::optional<LayerGeometry> geometry = node.layer->geometry();
     if (!geometry) continue;
     if (geometry->kind == LayerGeometry::Kind::kDense) {
-      add_new<DenseShape>(shapes.dense, {name + std::to_string(++dense), node.in.size(), node.out.size()});
+      add_unique<DenseShape>(shapes.dense, {name + std::to_string(++dense), node.in.size(), node.out.size()});
     } else {
       const bool transposed = geometry->kind == LayerGeometry::Kind::kConvTranspose;
       const Shape &image = transposed ? node.out : node.in, &map = transposed ? node.in : node.out;
-      add_new<ConvolutionShape>(shapes.convolutions,
-                                {name + std::to_string(++convolutions), image.height, image.channels, map.channels,
-                                 geometry->kernel.height, geometry->stride, geometry->pad.height});
+      add_unique<ConvolutionShape>(shapes.convolutions,
+                                   {name + std::to_string(++convolutions), image.height, image.channels, map.channels,
+                                    geometry->kernel.height, geometry->stride, geometry->pad.height});
     }
   }
 }
@@ -56,8 +55,8 @@ Shapes make_shapes() {
     const Settings settings = resolve_settings(source.text, source.origin, {});
     const DataShape data = cli::known_shape(settings.text("data.path")).value();
     const GanConfig gan = make_gan_config(settings, data.sample, data.classes);
-    add_layers(shapes, std::string(paper.name) + " D", *gan.discriminator);
-    add_layers(shapes, std::string(paper.name) + " G", *gan.generator.network);
+    add_network_shapes(shapes, std::string(paper.name) + " D", *gan.discriminator);
+    add_network_shapes(shapes, std::string(paper.name) + " G", *gan.generator.network);
   }
   return shapes;
 }

@@ -6,23 +6,31 @@
 
 namespace agon::bench {
 
-/// A dense layer; "mlp D1" is the first of the discriminator of the network "mlp".
+/// Describes a dense layer.
 struct DenseShape {
-  std::string name;
-  int64_t in, out;
+  std::string name;  ///< "mlp D1" is the first dense layer of the discriminator of the network "mlp".
+  int64_t in;        ///< Input features.
+  int64_t out;       ///< Output features.
 };
 
-/// A convolution of square images; of a transposed one, that which it reverses: its map is the layer's input.
+/// Describes a convolution of square images. A transposed convolution appears as the convolution that it transposes.
 struct ConvolutionShape {
   std::string name;
-  int64_t size, in, out, kernel, stride, pad;
+  int64_t size;  ///< Height and width of the input.
+  int64_t in;    ///< Input channels.
+  int64_t out;   ///< Output channels.
+  int64_t kernel;
+  int64_t stride;
+  int64_t pad;
 };
 
-/// What the papers' networks consist of, each shape once, under the name of the first network that has it.
+/// Holds distinct layer shapes. Each is named after the first network that has it.
 struct Shapes {
   std::vector<DenseShape> dense;
   std::vector<ConvolutionShape> convolutions;
 };
+
+/// Returns the layer shapes of the papers' networks, taken from the presets.
 const Shapes& paper_shapes();
 
 }  // namespace agon::bench

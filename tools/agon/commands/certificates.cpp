@@ -37,7 +37,8 @@ void openssl(std::vector<std::string> args) {
   while (child > 0 && waitpid(child, &status, 0) < 0 && errno == EINTR) continue;
   if (child > 0 && WIFEXITED(status) && WEXITSTATUS(status) == 127)
     fail(ErrorCode::kUsage, "agon certificates needs the openssl program, which is not on PATH; install openssl");
-  if (child < 0 || status != 0) fail(ErrorCode::kRun, "openssl failed to create a certificate; check that openssl version reports 3.0 or later");
+  if (child < 0 || status != 0)
+    fail(ErrorCode::kRun, "openssl failed to create a certificate; check that openssl version reports 3.0 or later");
 }
 
 void make_certificates(const std::string& folder, int sites) {
@@ -65,7 +66,8 @@ void make_certificates(const std::string& folder, int sites) {
   }
   draft.commit();
   fmt::print(
-      "Wrote the certificates to {0}. The server needs ca.crt, server.crt and server.key; site K needs ca.crt, site-K.crt and site-K.key.\n"
+      "Wrote the certificates to {0}. The server needs ca.crt, server.crt and server.key; site K needs ca.crt, "
+      "site-K.crt and site-K.key.\n"
       "Keep {0}/ca.key secret: anyone who has it can issue certificates that the server accepts.\n",
       folder);
 }

@@ -1,4 +1,4 @@
-// agon check: the conformance test of algorithms, agon's own and anybody's.
+// agon check: runs the conformance tests on a built-in or plugin algorithm.
 #include <unistd.h>
 
 #include <CLI/CLI.hpp>
@@ -15,34 +15,33 @@
 namespace agon::cli {
 namespace {
 
-/// What is being tried, for on_crash().
-std::string trial;  // NOLINT: a signal handler reads it
+/// Printed by on_crash(); names the current test.
+std::string crash_message;  // NOLINT: a signal handler reads it
 
-/// An algorithm is somebody's own code, which may crash.
+/// Reports a crash in the algorithm under test as a failed test.
 extern "C" void on_crash(int) {
-  [[maybe_unused]] const ssize_t written = write(STDOUT_FILENO, trial.data(), trial.size());
+  [[maybe_unused]] const ssize_t written = write(STDOUT_FILENO, crash_message.data(), crash_message.size());
   _exit(static_cast<int>(ErrorCode::kRun));
 }
 
 void check_algorithm(const std::string& name, std::vector<std::string> assignments) {
   assignments.insert(assignments.begin(), "algorithm.name=" + name);
-  resolve_settings("", "agon check", assignments);  // nothing is tried if there is no such algorithm
+  resolve_settings("", "agon check", assignments);  // Fail early on an unknown algorithm or key.
   for (const int signal : {SIGSEGV, SIGBUS, SIGFPE, SIGABRT}) std::signal(signal, on_crash);
   size_t failed = 0;
   for (const Requirement& requirement : requirements()) {
-    trial = fmt::format(
-        "FAILED  {}: the algorithm crashed; it may use an index that is too large, or divide by the number of workers "
-        "in this process, which can be 0\n",
+    crash_message = fmt::format(
+        "FAILED  {}: the algorithm crashed; look for an out-of-range index, or a division by the number of local "
+        "workers, which can be 0\n",
         requirement.description);
-    const std::string finding = requirement.check(assignments);
-    failed += !finding.empty();
-    fmt::print("{}  {}{}{}\n", finding.empty() ? "ok    " : "FAILED", requirement.description,
-               finding.empty() ? "" : ": ", finding);
+    const std::string violation = requirement.check(assignments);
+    failed += !violation.empty();
+    fmt::print("{}  {}{}{}\n", violation.empty() ? "ok    " : "FAILED", requirement.description,
+               violation.empty() ? "" : ": ", violation);
     std::fflush(stdout);
   }
   if (failed > 0)
-    fail(ErrorCode::kRun, "algorithm \"{}\" does not do {} of the {} things that every algorithm must do", name, failed,
-         requirements().size());
+    fail(ErrorCode::kRun, "algorithm \"{}\" failed {} of {} conformance tests", name, failed, requirements().size());
 }
 
 }  // namespace
@@ -53,17 +52,17 @@ void add_check(CLI::App& program) {
     std::vector<std::string> assignments;
   };
   const auto arguments = std::make_shared<Arguments>();
-  CLI::App* command = program.add_subcommand("check", "Tests whether an algorithm does what every algorithm must do");
-  command->add_option("ALGORITHM", arguments->name, "Its name, as in algorithm.name")->required();
-  command->add_option("--set", arguments->assignments, "Sets one key of all trials; repeatable")
+  CLI::App* command = program.add_subcommand("check", "Run the conformance tests on an algorithm");
+  command->add_option("ALGORITHM", arguments->name, "Name of the algorithm, as in algorithm.name")->required();
+  command->add_option("--set", arguments->assignments, "Override a key in all tests (repeatable)")
       ->allow_extra_args(false)
       ->type_name("KEY=VALUE");
   add_plugin_option(*command);
   command->footer(
+      "Trains small networks for a few seconds, and prints ok or FAILED for each test.\n"
       "Examples:\n"
       "  agon check md-gan\n"
-      "  agon check mine --plugin build/libmine.so\n"
-      "It trains small networks for some seconds, and says of each thing what came out.");
+      "  agon check mine --plugin build/libmine.so");
   command->callback([arguments] { check_algorithm(arguments->name, arguments->assignments); });
 }
 

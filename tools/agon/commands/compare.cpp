@@ -1,4 +1,4 @@
-// agon compare: runs beside each other: what differs in their settings, and what came out; over seeds, what is proven.
+// agon compare: shows the settings and results of runs side by side, and tests differences for significance.
 #include <fmt/ranges.h>
 #include <CLI/CLI.hpp>
 #include <algorithm>
@@ -29,28 +29,27 @@ namespace fs = std::filesystem;
 struct ComparedRun {
   std::string label;
   json settings, summary;
-  json steadier;  ///< the summary for means over seeds; null if the run has failed
+  json averaged;  ///< Summary after with_mean_scores(); null if the run failed.
 
-  bool failed() const { return steadier.is_null(); }
+  bool failed() const { return averaged.is_null(); }
   bool interrupted() const { return !failed() && summary.value("interrupted", false); }
   int64_t seed() const { return settings["run"].value("seed", int64_t{1}); }
 };
 
-/// The runs that have results or have failed. Other folders, which a pattern like runs/* may name, are left out, and it
-/// says so.
+/// Reads the runs that have results or have failed. Skips other folders with a message, since a glob may match them.
 std::vector<ComparedRun> read_compared(const std::vector<std::string>& paths) {
   const auto has_ended = [](const std::string& path) {
     return !fs::exists(path) || fs::exists(path + "/summary.json") || fs::exists(path + "/failure.txt");
   };
   if (std::ranges::none_of(paths, has_ended)) {
-    read_record(paths.front());  // says so if it is no run at all
-    fail(ErrorCode::kData, "{} holds no summary.json: the run has not ended yet", paths.front());
+    read_record(paths.front());  // Throws if this is not a run folder.
+    fail(ErrorCode::kData, "{} has no summary.json: the run has not finished yet", paths.front());
   }
   std::vector<ComparedRun> runs;
   std::vector<json> scores;
   for (const std::string& path : paths) {
     if (!has_ended(path)) {
-      print_stderr("left out: {} holds no summary.json, so it is no run, or one that has not ended\n", path);
+      print_stderr("skipping {}: it has no summary.json, so it is not a run or has not finished\n", path);
       continue;
     }
     const RunRecord record = read_record(path);
@@ -64,9 +63,9 @@ std::vector<ComparedRun> read_compared(const std::vector<std::string>& paths) {
             fmt::format("{}: {}", line["iteration"].dump(), line.value("event", "")));
     if (json& last = runs.back().summary; last.contains("scores")) last["scores"] = scores_of_result(last["scores"]);
     if (failed)
-      print_stderr("{} has failed: {}\n", path, record.failure);
+      print_stderr("{} failed: {}\n", path, record.failure);
     else if (runs.back().interrupted())
-      print_stderr("{} has not ended: these are its results until iteration {}, which count in no mean\n", path,
+      print_stderr("{} is unfinished: showing its results at iteration {}, which are excluded from means\n", path,
                    format_count(summary.value("iterations", int64_t{0})));
     scores.push_back(summary.value("scores", json::object()));
   }
@@ -79,7 +78,7 @@ json setting(const ComparedRun& run, const std::string& key) {
   return run.settings.value(key.substr(0, dot), json::object()).value(key.substr(dot + 1), json());
 }
 
-/// Scores that are single numbers: those of kScores, then the others.
+/// Returns the names of all scalar scores: those in kScores first, then the others.
 std::vector<std::string> score_names(const std::vector<ComparedRun>& runs) {
   std::vector<std::string> names;
   for (const ScoreKind& score : kScores)
@@ -95,7 +94,7 @@ std::vector<std::string> score_names(const std::vector<ComparedRun>& runs) {
   return names;
 }
 
-/// What came out: every row a name and a JSON value for each run (null where it has none).
+/// Returns the rows of the result table: a name, and one value per run (null if the run lacks it).
 std::vector<std::pair<std::string, std::vector<json>>> results(const std::vector<ComparedRun>& runs) {
   std::vector<std::pair<std::string, std::vector<json>>> rows;
   const auto add = [&](const std::string& name, const auto& value_of) {
@@ -118,38 +117,38 @@ std::vector<std::pair<std::string, std::vector<json>>> results(const std::vector
   return rows;
 }
 
-std::string shown(const std::string& name, const json& value) {
+std::string format_result(const std::string& name, const json& value) {
   if (value.is_number_integer()) return format_count(value.get<int64_t>());
-  if (value.is_number()) return shown_cost(name, value.get<double>());
+  if (value.is_number()) return format_cost(name, value.get<double>());
   return value.is_string() ? value.get<std::string>() : "–";
 }
 
-/// Data of one name may lie in other places in other runs: then all get the first one's path. They are the same if the
-/// feature extractor is, which learnt from them; Inception-v3 did not.
-std::vector<ComparedRun> by_name_of_data(std::vector<ComparedRun> runs) {
+/// Gives runs the same data.path if they used the same dataset in different locations. Datasets count as equal if their
+/// file names and extractor hashes are, unless the extractor is Inception-v3, which was not trained on them.
+std::vector<ComparedRun> unify_data_paths(std::vector<ComparedRun> runs) {
   std::map<std::pair<std::string, std::string>, json> first;
   for (ComparedRun& run : runs) {
     const json scores = run.summary.value("scores", json::object());
     json& path = run.settings["data"]["path"];
-    if (!path.is_string() || !scores.contains("scorer_hash") || scores.contains("fid")) continue;
+    if (!path.is_string() || !scores.contains("extractor_hash") || scores.contains("fid")) continue;
     const std::string name = fs::path(path.get<std::string>()).filename().string();
-    path = first.try_emplace({name, scores["scorer_hash"].get<std::string>()}, path).first->second;
+    path = first.try_emplace({name, scores["extractor_hash"].get<std::string>()}, path).first->second;
   }
   return runs;
 }
 
-/// The runs as a sweep: those that differ in nothing but their seed are one point. It is told from others by as few
-/// settings as do, first of all the algorithm, and by its data.
+/// Groups runs into a sweep, where runs that differ only in their seed form one point. Points are labeled with as few
+/// keys as distinguish them, starting with algorithm.name, and with data.path if it differs.
 std::pair<Sweep, std::vector<json>> as_sweep(const std::vector<ComparedRun>& compared) {
   std::vector<ComparedRun> runs;
-  for (ComparedRun& run : by_name_of_data(compared)) {
+  for (ComparedRun& run : unify_data_paths(compared)) {
     const auto same = std::ranges::find(runs, run.settings, &ComparedRun::settings);
     if (same == runs.end()) {
       runs.push_back(std::move(run));
       continue;
     }
     if (same->failed() && !run.failed()) std::swap(*same, run);
-    print_stderr("left out: {} is the same experiment as {}, with the same seed\n", run.label, same->label);
+    print_stderr("skipping {}: it has the same settings and seed as {}\n", run.label, same->label);
   }
   std::vector<json> settings;
   for (const ComparedRun& run : runs) settings.push_back(run.settings);
@@ -162,33 +161,36 @@ std::pair<Sweep, std::vector<json>> as_sweep(const std::vector<ComparedRun>& com
   std::vector<std::vector<std::string>> points(runs.size());
   std::vector<std::string> keys;
   const auto count = [](const auto& list) { return std::set(list.begin(), list.end()).size(); };
-  const auto told_apart = [&] {
+  const auto all_distinct = [&] {
     std::set<std::pair<std::vector<std::string>, int64_t>> seen;
     for (size_t i = 0; i < runs.size(); ++i) seen.emplace(points[i], runs[i].seed());
     return seen.size() == runs.size();
   };
   for (const auto& [key, row] : differing) {
-    if (!affects_results(key) && told_apart()) break;
+    if (!affects_results(key) && all_distinct()) break;
     auto finer = points;
     for (size_t i = 0; i < runs.size(); ++i) finer[i].push_back(row[i]);
-    if (count(finer) > count(points) || key == "data.path") points = std::move(finer), keys.push_back(key);
+    if (count(finer) > count(points) || key == "data.path") {
+      points = std::move(finer);
+      keys.push_back(key);
+    }
   }
 
   std::vector<std::string> others;
   for (const auto& [key, row] : differing)
     if (affects_results(key) && std::ranges::find(keys, key) == keys.end()) others.push_back(key);
-  const std::string about = others.empty() ? "" : fmt::format("They also differ in {}.", listed(others));
+  const std::string about = others.empty() ? "" : fmt::format("The runs also differ in {}.", listed(others));
   Sweep sweep{.name = "Runs compared", .origin = {}, .about = about, .runs = {}, .x = {}, .score = {}};
   std::vector<json> summaries;
   for (size_t first = 0; first < runs.size(); ++first) {
-    const auto here = points.begin() + static_cast<int64_t>(first);
-    if (std::find(points.begin(), here, *here) != here) continue;  // it is among those before
+    const auto point = points.begin() + static_cast<int64_t>(first);
+    if (std::find(points.begin(), point, *point) != point) continue;  // This point was already added.
     for (size_t i = first; i < runs.size(); ++i) {
-      if (points[i] != *here) continue;
+      if (points[i] != *point) continue;
       SweepRun run{.name = runs[i].label, .preset = {}, .assignments = {}, .at = {}, .seed = runs[i].seed()};
       for (const std::string& key : keys) run.at.emplace_back(key, setting(runs[i], key));
       sweep.runs.push_back(std::move(run));
-      summaries.push_back(runs[i].steadier);
+      summaries.push_back(runs[i].averaged);
     }
   }
   return {std::move(sweep), std::move(summaries)};
@@ -199,7 +201,7 @@ void compare(const std::vector<std::string>& paths, bool as_json, std::string ou
   if (file.extension() == ".html" || file.extension() == ".csv" || file.extension() == ".tex")
     out = fs::path(file).replace_extension().string();
   else if (!out.empty() && (out.ends_with('/') || fs::is_directory(out)))
-    fail(ErrorCode::kUsage, "--out is {}, a folder; expected the name that the tables get there, e.g. {}", out,
+    fail(ErrorCode::kUsage, "--out is the folder {}, expected a file name without extension, such as {}", out,
          (file / "table").string());
   const std::vector<ComparedRun> runs = read_compared(paths);
   std::vector<json> settings;
@@ -210,10 +212,10 @@ void compare(const std::vector<std::string>& paths, bool as_json, std::string ou
     std::vector<ComparedRun> ended = runs;
     std::erase_if(ended, std::mem_fn(&ComparedRun::interrupted));
     if (std::ranges::all_of(ended, &ComparedRun::failed))
-      fail(ErrorCode::kData, "none of these runs has ended, so there is no mean for --out");
+      fail(ErrorCode::kData, "--out needs at least one finished run, but all are unfinished or failed");
     const auto [sweep, summaries] = as_sweep(ended);
     write_results(out, sweep, sweep_points(sweep, summaries));
-    print_stderr("written {}.html, .csv and .tex\n", out);
+    print_stderr("wrote {}.html, .csv and .tex\n", out);
   }
   if (as_json) {
     json list = json::array();
@@ -232,14 +234,17 @@ void compare(const std::vector<std::string>& paths, bool as_json, std::string ou
   for (const auto& [key, row] : differing) {
     rows.push_back({key});
     std::set<std::string> all, brief;
-    for (const std::string& value : row) all.insert(value), brief.insert(elide_middle(value));
+    for (const std::string& value : row) {
+      all.insert(value);
+      brief.insert(elide_middle(value));
+    }
     const bool fits =
         all.size() > brief.size() || std::ranges::all_of(row, [](const auto& v) { return v.size() <= 60; });
     for (const std::string& value : row) rows.back().push_back(fits ? value : elide_middle(value));
   }
   for (const auto& [name, row] : values) {
     rows.push_back({name});
-    for (const json& value : row) rows.back().push_back(shown(name, value));
+    for (const json& value : row) rows.back().push_back(format_result(name, value));
   }
   fmt::print("{}", format_table(rows));
 }
@@ -253,15 +258,15 @@ void add_compare(CLI::App& program) {
     bool json = false;
   };
   const auto arguments = std::make_shared<Arguments>();
-  CLI::App* command = program.add_subcommand("compare", "Settings that differ, scores, traffic and seconds of runs");
+  CLI::App* command = program.add_subcommand("compare", "Compare the settings, scores, traffic and time of runs");
   command->add_option("RUN", arguments->runs, "Run folders")->required();
-  command->add_flag("--json", arguments->json, "As JSON on one line");
+  command->add_flag("--json", arguments->json, "Print the comparison as JSON on one line");
   add_plugin_option(*command);
   command
       ->add_option(
           "--out", arguments->out,
-          "Also write NAME.html, .csv and .tex: means and deviations over seeds of the scores in the last fifth of "
-          "the runs, and a t-test")
+          "Also write NAME.html, NAME.csv and NAME.tex, with means, standard deviations and paired t-tests over seeds. "
+          "These use each run's mean score over the last 20% of its iterations")
       ->check(check_writable)
       ->type_name("NAME");
   command->footer(

@@ -1,4 +1,4 @@
-// agon eval: scores of a trained generator, or of images that came from elsewhere.
+// agon eval: computes the scores of a trained generator, or of samples from any source.
 #include <CLI/CLI.hpp>
 #include <filesystem>
 #include <memory>
@@ -28,7 +28,7 @@ struct EvalArguments {
   bool mean = false, json = false;
 };
 
-Settings score_settings(const EvalArguments& arguments) {
+Settings eval_settings(const EvalArguments& arguments) {
   Settings settings;
   settings.declare({{"data.path", "\"\"", "the real data"}, {"run.seed", "1", "seed"}});
   settings.declare(evaluation_options());
@@ -41,15 +41,14 @@ Settings score_settings(const EvalArguments& arguments) {
 
 void print_scores(const Scores& scores) {
   if (scores.real_samples > 0)
-    fmt::print("{} samples against {} real ones ({}); compare only with scores of as many\n",
+    fmt::print("{} samples against {} real ones ({} split); scores are comparable only at equal sample counts\n",
                format_count(scores.samples), format_count(scores.real_samples), scores.split);
   else if (scores.samples > 0)
     fmt::print("{} samples\n", format_count(scores.samples));
   if (!scores.extractor.empty())
-    fmt::print(
-        "feature extractor trained on {}, {}{}\n", scores.extractor,
-        scores.extractor_accuracy ? fmt::format("which recognizes {:.2f}%, ", 100 * *scores.extractor_accuracy) : "",
-        scores.extractor_hash);
+    fmt::print("feature extractor trained on {}, {}hash {}\n", scores.extractor,
+               scores.extractor_accuracy ? fmt::format("accuracy {:.2f}%, ", 100 * *scores.extractor_accuracy) : "",
+               scores.extractor_hash);
   if (const std::string remark = scores.remark(); !remark.empty()) fmt::print("{}\n", remark);
   const nlohmann::json values = scores.to_json();
   for (const ScoreKind& score : kScores) {
@@ -64,8 +63,8 @@ void print_scores(const Scores& scores) {
   }
 }
 
-/// Gray images as color ones, or the other way round: some programs save only one kind.
-Dataset in_channels(const Dataset& images, int64_t channels) {
+/// Converts between grayscale and RGB, because some programs save only one of them.
+Dataset with_channels(const Dataset& images, int64_t channels) {
   const int64_t from = images.channels(), pixels = images.height() * images.width();
   if (images.is_points() || from == channels || std::min(from, channels) != 1 || std::max(from, channels) != 3)
     return images;
@@ -81,9 +80,9 @@ Dataset in_channels(const Dataset& images, int64_t channels) {
                   .storage = values});
 }
 
-/// Images or points that somebody has made; none if the source is a generator. Those of a folder are scaled as real
-/// ones are.
-std::optional<Dataset> made_elsewhere(const EvalArguments& arguments, const Dataset& real) {
+/// Loads the source as a set of samples, or returns nullopt if it is a generator. Images in a folder are resized to the
+/// size of the real ones.
+std::optional<Dataset> load_samples(const EvalArguments& arguments, const Dataset& real) {
   const std::filesystem::path source(arguments.source);
   const bool is_run = exists(source / "config.toml") || exists(source / "generator.safetensors");
   if (is_directory(source) && !is_run) {
@@ -92,28 +91,32 @@ std::optional<Dataset> made_elsewhere(const EvalArguments& arguments, const Data
   }
   const std::string file = generator_file(arguments.source);
   if (std::filesystem::path(file).extension() != ".safetensors")
-    fail(ErrorCode::kUsage, "{} is no .safetensors file; expected one, a run folder or a folder of pictures", file);
+    fail(ErrorCode::kUsage, "cannot evaluate {}: expected a .safetensors file, a run folder or a folder of images",
+         file);
   const SafetensorsFile contents = SafetensorsFile::open(file);
   if (!contents.contains("images")) return std::nullopt;
   return load_data(file, arguments.seed).train;
 }
 
 void evaluate(const EvalArguments& arguments) {
-  const Settings settings = score_settings(arguments);
-  if (!std::filesystem::exists(arguments.source)) generator_file(arguments.source);  // says so
+  const Settings settings = eval_settings(arguments);
+  if (!std::filesystem::exists(arguments.source)) generator_file(arguments.source);  // Throws "not found".
   const auto device = open_device(arguments.device);
   const DataSource data = open_data(settings);
-  std::optional<Dataset> generated = made_elsewhere(arguments, data.train);
+  std::optional<Dataset> generated = load_samples(arguments, data.train);
   const auto print = [&](const Scores& scores) {
     arguments.json ? fmt::print("{}\n", json_text(scores.complete_json())) : print_scores(scores);
   };
-  // What does not fit is said before a feature extractor is trained.
+  // Report mismatches before spending time on training a feature extractor.
   if (data.train.is_points() && !arguments.extractor.empty())
-    fail(ErrorCode::kUsage, "--extractor is for images, but {} holds points, which need no scorer", arguments.data);
+    fail(ErrorCode::kUsage, "--extractor applies to images, but {} contains 2D points; remove --extractor",
+         arguments.data);
   Progress progress;
   if (generated) {
-    if (arguments.mean) fail(ErrorCode::kUsage, "--mean is for a checkpoint, but {} holds samples", arguments.source);
-    generated = in_channels(*generated, data.train.channels());
+    if (arguments.mean)
+      fail(ErrorCode::kUsage, "--mean applies to a checkpoint, but {} contains samples; remove --mean",
+           arguments.source);
+    generated = with_channels(*generated, data.train.channels());
     check_comparable(data.train, *generated);
     return print(Evaluator(device, settings, data, progress.extractor_watch()).evaluate(*generated));
   }
@@ -126,30 +129,31 @@ void evaluate(const EvalArguments& arguments) {
 
 void add_eval(CLI::App& program) {
   const auto arguments = std::make_shared<EvalArguments>();
-  CLI::App* command = program.add_subcommand("eval", "Scores a generator against real data");
+  CLI::App* command = program.add_subcommand("eval", "Evaluate a generator or its samples against real data");
   command
       ->add_option("RUN|CHECKPOINT", arguments->source,
-                   "A run folder, a checkpoint in one, a generator file, or images: a packed file, or a folder, whose "
-                   "images are scaled as the real ones are")
+                   "A run folder, a checkpoint in one, a generator file, a packed file of samples, or a folder of "
+                   "images (resized to match the real ones)")
       ->required();
-  command->add_option("--data", arguments->data, "The real data")->type_name("PATH|NAME")->required();
+  command->add_option("--data", arguments->data, "Real dataset to compare with")->type_name("PATH|NAME")->required();
   command
-      ->add_option(
-          "--extractor", arguments->extractor,
-          "A file of `agon extractor` or `agon data convert inception` (default: trained once for the data, cached)")
+      ->add_option("--extractor", arguments->extractor,
+                   "Feature extractor from `agon extractor` or `agon data convert inception` (default: train one on "
+                   "the dataset and cache it)")
       ->type_name("FILE");
-  add_integer_option(*command, "--samples", arguments->samples, 2, "How many samples (default 500, as in the papers)")
+  add_integer_option(*command, "--samples", arguments->samples, 2, "Number of samples (default: 500, as in the papers)")
       ->type_name("N");
   command->add_flag("--mean", arguments->mean,
-                    "Of a checkpoint: averages the weights of all workers' generators first");
-  add_seed_option(*command, arguments->seed, "Of the noise");
+                    "Evaluate the average of all workers' generator weights (FedAvg); needs a checkpoint");
+  add_seed_option(*command, arguments->seed, "Seed of the latent vectors (default: 1)");
   add_plugin_option(*command);
-  command->add_option("--device", arguments->device, "auto, cpu, cuda or cuda:K")->type_name("DEVICE");
-  command->add_flag("--json", arguments->json, "As JSON on one line");
+  command->add_option("--device", arguments->device, "Device: auto (default), cpu, cuda or cuda:K")
+      ->type_name("DEVICE");
+  command->add_flag("--json", arguments->json, "Print the scores as JSON on one line");
   command->footer(
       "Examples:\n"
       "  agon eval runs/md-gan-mnist-mlp-1 --data mnist/ --samples 10000\n"
-      "  agon eval theirs/ --data mnist/                 a folder of images that another program has made");
+      "  agon eval theirs/ --data mnist/                 images generated by another program");
   command->callback([arguments] { evaluate(*arguments); });
 }
 

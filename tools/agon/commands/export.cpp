@@ -1,4 +1,4 @@
-// agon export: a trained generator for other programs.
+// agon export: writes a trained generator as an ONNX model.
 #include <CLI/CLI.hpp>
 #include <filesystem>
 #include <memory>
@@ -22,15 +22,14 @@ void export_generator(const std::string& source, const std::string& out) {
 
 void add_export(CLI::App& program) {
   const auto source = std::make_shared<std::string>(), out = std::make_shared<std::string>();
-  CLI::App* command = program.add_subcommand("export", "Writes a trained generator as an ONNX model");
+  CLI::App* command = program.add_subcommand("export", "Export a trained generator as an ONNX model");
   command->add_option("RUN|CHECKPOINT", *source, "A run folder, a checkpoint in one, or a generator file")->required();
-  command->add_option("--out", *out, "The model's file (.onnx)")->check(check_writable)->required();
+  command->add_option("--out", *out, "Output file")->type_name("FILE.onnx")->check(check_writable)->required();
   add_plugin_option(*command);
   command->footer(
-      "The model's inputs are noise [n, latent], normal numbers, and label [n] if it was trained with classes; its "
-      "output is\n"
-      "image [n, channels, height, width] in [-1, 1], or [n, values] for points.\n"
-      "Of a mixture of generators, the last digits of noise[:, 0] choose one: do not round the noise.\n"
+      "Inputs: `noise` [n, latent_dim], standard normal, and `label` [n] if the generator is conditional.\n"
+      "Output: `image` [n, channels, height, width] in [-1, 1], or [n, values] for points.\n"
+      "In a mixture of generators, the low-order digits of `noise[:, 0]` select one, so do not round the noise.\n"
       "Example:\n"
       "  agon export runs/md-gan-mnist-mlp-1 --out digits.onnx");
   command->callback([source, out] { export_generator(*source, *out); });

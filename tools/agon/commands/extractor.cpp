@@ -1,4 +1,4 @@
-// agon extractor: the classifier behind MNIST score and Frechet distance.
+// agon extractor: trains the classifier that provides the features for the Fréchet distance and the other scores.
 #include "algorithms/metrics/extractor.h"
 
 #include <CLI/CLI.hpp>
@@ -23,32 +23,37 @@ void add_extractor(CLI::App& program) {
     bool json = false, quiet = false;
   };
   const auto arguments = std::make_shared<Arguments>();
-  CLI::App* command = program.add_subcommand("scorer", "Trains the classifier that ms and fd use, prints its accuracy");
-  command->add_option("--data", arguments->data, "Images, best with labels")->type_name("PATH|NAME")->required();
-  command->add_option("--out", arguments->out, "The file to write, .safetensors")
+  CLI::App* command =
+      program.add_subcommand("extractor", "Train a feature extractor for evaluation, and print its accuracy");
+  command->add_option("--data", arguments->data, "Image dataset, preferably labeled")
+      ->type_name("PATH|NAME")
+      ->required();
+  command->add_option("--out", arguments->out, "Output file (.safetensors)")
       ->check(check_writable)
       ->type_name("FILE")
       ->required();
-  add_integer_option(*command, "--epochs", arguments->epochs, 1, "Passes over the data (default: about 3,000 steps)")
+  add_integer_option(*command, "--epochs", arguments->epochs, 1,
+                     "Number of epochs (default: enough for about 3,000 steps)")
       ->type_name("N");
-  add_seed_option(*command, arguments->seed, "Of initial weights and order");
-  command->add_option("--device", arguments->device, "auto, cpu, cuda or cuda:K")->type_name("DEVICE");
+  add_seed_option(*command, arguments->seed, "Seed for initialization and shuffling (default: 1)");
+  command->add_option("--device", arguments->device, "Device: auto (default), cpu, cuda or cuda:K")
+      ->type_name("DEVICE");
   command->add_flag("--json", arguments->json, "Print accuracy and hash as JSON on one line");
-  command->add_flag("--quiet", arguments->quiet, "No progress");
+  command->add_flag("--quiet", arguments->quiet, "Do not print progress");
   command->footer(
       "Examples:\n"
-      "  agon extractor --data mnist/ --out mnist-scorer.safetensors\n"
-      "  agon eval runs/md-gan-mnist-mlp-1 --data mnist/ --extractor mnist-scorer.safetensors");
+      "  agon extractor --data mnist/ --out mnist-extractor.safetensors\n"
+      "  agon eval runs/md-gan-mnist-mlp-1 --data mnist/ --extractor mnist-extractor.safetensors");
   command->callback([arguments] {
     if (!arguments->out.ends_with(".safetensors"))
       fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .safetensors", arguments->out);
     check_not_overwriting(arguments->out, arguments->data);
     const DataSource data = open_dataset(arguments->data);
-    AtomicFile file(arguments->out);  // before the training, which would be in vain
+    AtomicFile file(arguments->out);  // Fail before training if the file cannot be created.
     Progress progress;
     const FeatureExtractor extractor =
         train_extractor(open_device(arguments->device), data, {.epochs = arguments->epochs, .seed = arguments->seed},
-                        arguments->quiet ? ExtractorWatch() : progress.extractor_watch());
+                        arguments->quiet ? ExtractorCallback() : progress.extractor_watch());
     extractor.save(file);
     file.commit();
     const ExtractorCard& card = extractor.card();
@@ -58,7 +63,7 @@ void add_extractor(CLI::App& program) {
                                      {"hash", extractor.hash()},    {"file", arguments->out}};
       fmt::print("{}\n", json_text(result));
     } else {
-      fmt::print("{:.2f}% of {} {} images recognized; {} classes, weights {}; written to {}\n", 100 * card.accuracy,
+      fmt::print("accuracy {:.2f}% on {} {} images; {} classes, weights hash {}; written to {}\n", 100 * card.accuracy,
                  format_count(card.tested), card.tested_on, card.classes, extractor.hash(), arguments->out);
     }
   });

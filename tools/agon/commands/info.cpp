@@ -1,8 +1,7 @@
-// agon info: what this build is and what it can do here.
+// agon info: describes this build and the devices and backends available on this machine.
 #include <CLI/CLI.hpp>
 
 #include "algorithms/core/algorithm.h"
-#include "algorithms/presets/presets.h"
 #include "datasets/formats/reader.h"
 #include "datasets/partition/partition.h"
 #include "datasets/synthetic/synthetic.h"
@@ -20,7 +19,7 @@ void print_row(const std::string& name, const std::string& description) {
   fmt::print("  {:<21} {}\n", name, description);
 }
 
-/// The libraries of a plugin, or why there is none.
+/// Prints the library versions of a plugin, or the reason why it cannot be loaded.
 template <class Plugin>
 void print_plugin(const std::string& kind, const char* entry, PluginSymbols symbols = PluginSymbols::kOwn) {
   std::string reason;
@@ -33,7 +32,7 @@ void print_info() {
   fmt::print("devices\n");
   for (const DeviceInfo& device : list_devices())
     print_row(device.name, (device.usable ? "" : "none: ") + device.description);
-  fmt::print("\nback ends\n");
+  fmt::print("\nbackends\n");
   print_row("cpu", cpu_libraries());
   print_plugin<DevicePlugin>("cuda", kDevicePluginEntry);
   print_plugin<TransportPlugin>("nccl", kTransportPluginEntry);
@@ -47,14 +46,14 @@ void print_info() {
   for (const std::string& name : synthetic_names()) print_row(name, "built in: " + synthetic_set(name).description);
   for (const Reader& reader : readers()) print_row(reader.kind, reader.expects);
   print_row("partitions", listed(partition_kinds()));
-  fmt::print("\n{} presets; `agon presets` lists them\n", presets().size());
+  fmt::print("\n`agon presets` lists the presets, and `agon layers` the layers.\n");
 }
 
 }  // namespace
 
 void add_info(CLI::App& program) {
   CLI::App* command =
-      program.add_subcommand("info", "The build, devices, back ends, algorithms, networks and data formats");
+      program.add_subcommand("info", "Show the build, devices, backends, algorithms, networks and data formats");
   command->callback(print_info);
 }
 

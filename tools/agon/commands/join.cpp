@@ -60,7 +60,8 @@ std::string default_site_folder(const std::string& site) {
 /// Creates the folder for this run's checkpoint parts. Only the owner may read it, because models leak training data.
 std::string make_private_folder(const std::string& folder, const std::string& run_id) {
   if (run_id.empty() || run_id.find_first_not_of("0123456789abcdef") != std::string::npos)  // prevents path traversal
-    fail(ErrorCode::kData, "expected a hexadecimal run ID from the server, got \"{}\"; contact the server's operator", utf8_text(run_id));
+    fail(ErrorCode::kData, "expected a hexadecimal run ID from the server, got \"{}\"; contact the server's operator",
+         utf8_text(run_id));
   const std::string path = fmt::format("{}/{}", folder, run_id);
   make_folder(path);
   std::filesystem::permissions(path, std::filesystem::perms::owner_all);
@@ -101,7 +102,7 @@ std::string run_terms(const json& payload) {
 }
 std::string run_terms(const Settings& settings) {
   return run_terms(settings.text("algorithm.name"),
-                 settings.has("privacy.noise_multiplier") ? settings.number("privacy.noise_multiplier") : 0);
+                   settings.has("privacy.noise_multiplier") ? settings.number("privacy.noise_multiplier") : 0);
 }
 
 /// Prints a warning if the run does not use differential privacy. --quiet does not suppress it.
@@ -118,12 +119,13 @@ bool train_as_site(const JoinResponse& response, const Site& own, const JoinArgu
   const json payload = parse_join_response(response.payload);
   const std::string folder = make_private_folder(arguments.out, payload.at("run").get<std::string>());
   try {
-    const RunSetup run =
-        make_run_setup(rejoins ? RunManifest::from_json(payload.value("manifest", "")) : receive_manifest(*response.processes), own,
-                       response.processes->rank(), arguments.device);
+    const RunSetup run = make_run_setup(
+        rejoins ? RunManifest::from_json(payload.value("manifest", "")) : receive_manifest(*response.processes), own,
+        response.processes->rank(), arguments.device);
     if (run_terms(run.settings) != run_terms(payload))
-      fail(ErrorCode::kUsage, "this site agreed to {}, but the server's run manifest specifies {}; contact the server's operator", run_terms(payload),
-           run_terms(run.settings));
+      fail(ErrorCode::kUsage,
+           "this site agreed to {}, but the server's run manifest specifies {}; contact the server's operator",
+           run_terms(payload), run_terms(run.settings));
     Trainer trainer(run.settings, run.data, response.processes);
     trainer.set_checkpoint_folder(folder);
     if (rejoins)
@@ -131,18 +133,17 @@ bool train_as_site(const JoinResponse& response, const Site& own, const JoinArgu
     else if (run.resumes)
       trainer.resume();
     if (!arguments.quiet) {
-      print_stderr(
-          "agon: saving this site's checkpoints in {}; keep them until the run has finished\n",
-          folder);
+      print_stderr("agon: saving this site's checkpoints in {}; keep them until the run has finished\n", folder);
       trainer.add_observer(std::make_shared<Progress>());
     }
     const Summary summary = trainer.fit();
     response.processes->wait_for_root();  // the server may still fail to write the results, and resume later
     set_communicator(local_communicator());
     if (!arguments.quiet)
-      print_stderr("agon: the server {} the run after {} iterations{}\n",
-                   summary.interrupted ? "interrupted" : "finished", format_count(summary.iterations),
-                   summary.interrupted ? "" : fmt::format("; you can delete {} unless the run will be extended", folder));
+      print_stderr(
+          "agon: the server {} the run after {} iterations{}\n", summary.interrupted ? "interrupted" : "finished",
+          format_count(summary.iterations),
+          summary.interrupted ? "" : fmt::format("; you can delete {} unless the run will be extended", folder));
     if (arguments.json)
       fmt::print("{}\n", json_text({{"site", own.metadata.site},
                                     {"iterations", summary.iterations},
@@ -160,7 +161,8 @@ bool train_as_site(const JoinResponse& response, const Site& own, const JoinArgu
 /// Joins the run, and reconnects after every network failure or server restart.
 void join(JoinArguments arguments) {
   std::signal(SIGPIPE, SIG_IGN);
-  if (const std::string cache = cache_folder(); !cache.empty()) try {  // before umask(), because the cache may be shared
+  if (const std::string cache = cache_folder(); !cache.empty())
+    try {  // before umask(), because the cache may be shared
       make_folder(cache);
     } catch (const Error&) {
     }
@@ -170,7 +172,8 @@ void join(JoinArguments arguments) {
   const Address address = parse_address(arguments.server, arguments.credentials);
   if (arguments.credentials.certificate.empty() && !arguments.credentials.insecure && !is_localhost(address.host))
     fail(ErrorCode::kUsage,
-         "{} is another machine, which requires TLS; pass --cert, --key and --ca, or --insecure to send everything unencrypted",
+         "{} is another machine, which requires TLS; pass --cert, --key and --ca, or --insecure to send everything "
+         "unencrypted",
          address.host);
   if (arguments.name.find('/') != std::string::npos || arguments.name.size() > 100)
     fail(ErrorCode::kUsage, "--name is {}, expected at most 100 characters and no \"/\"", arguments.name);
@@ -192,8 +195,8 @@ void join(JoinArguments arguments) {
   }
   if (arguments.out.empty()) arguments.out = default_site_folder(own.metadata.site);
   make_folder(arguments.out);  // fail before the other sites start training
-  std::string terms;         // what this site has agreed to
-  std::string last_error;  // from the latest reconnection attempt
+  std::string terms;           // what this site has agreed to
+  std::string last_error;      // from the latest reconnection attempt
   std::string last_printed;
   std::optional<Clock::time_point> disconnected_at;
   const auto on_accepted = [&](const std::string& text) {
@@ -202,8 +205,8 @@ void join(JoinArguments arguments) {
     const json payload = parse_join_response(text);
     const std::string now = run_terms(payload);
     if (!terms.empty() && now != terms)
-      fail(ErrorCode::kUsage, "this site agreed to {}, but the server now runs {}; run agon join again to accept the change",
-           terms, now);
+      fail(ErrorCode::kUsage,
+           "this site agreed to {}, but the server now runs {}; run agon join again to accept the change", terms, now);
     if ((terms.empty() || disconnected_at) && !arguments.quiet)
       print_stderr("agon: taking part in {}{}\n", now,
                    payload.contains("manifest") ? "" : "; waiting for the other sites");
@@ -219,8 +222,10 @@ void join(JoinArguments arguments) {
       response = join_server(address, request, on_accepted);
     } catch (const RootFailure&) {  // disconnected while waiting for the other sites
     } catch (const Error& error) {
-      if (!disconnected_at || error.code() != ErrorCode::kRun || Clock::now() - *disconnected_at > kReconnectTime) throw;
-      if (last_error == error.what() && last_printed != last_error) print_stderr("agon: {}\n", last_printed = last_error);
+      if (!disconnected_at || error.code() != ErrorCode::kRun || Clock::now() - *disconnected_at > kReconnectTime)
+        throw;
+      if (last_error == error.what() && last_printed != last_error)
+        print_stderr("agon: {}\n", last_printed = last_error);
       last_error = error.what();  // printed only if it repeats; a single error may be transient
       std::this_thread::sleep_for(std::chrono::seconds(1));
       continue;
@@ -238,9 +243,11 @@ void join(JoinArguments arguments) {
 
 void add_join(CLI::App& program) {
   const auto arguments = std::make_shared<JoinArguments>();
-  CLI::App* command =
-      program.add_subcommand("join", "Join a run of agon serve as a site, and train on local data");
-  command->add_option("HOST:PORT", arguments->server, "Address of the server; the site opens one outbound connection and no port")->required();
+  CLI::App* command = program.add_subcommand("join", "Join a run of agon serve as a site, and train on local data");
+  command
+      ->add_option("HOST:PORT", arguments->server,
+                   "Address of the server; the site opens one outbound connection and no port")
+      ->required();
   command
       ->add_option("--data", arguments->data,
                    "Dataset file or folder; a folder of .safetensors files gives one worker per file")
@@ -249,13 +256,18 @@ void add_join(CLI::App& program) {
   add_tls_options(*command, arguments->credentials);
   command
       ->add_option("--name", arguments->name,
-                   "Site name; must match the certificate's common name (default: the file name of --cert without its extension, or the host name)")
+                   "Site name; must match the certificate's common name (default: the file name of --cert without its "
+                   "extension, or the host name)")
       ->type_name("NAME");
-  command->add_flag("--check", arguments->check, "Check that the server accepts this dataset, print the run's algorithm and noise multiplier, and exit");
+  command->add_flag(
+      "--check", arguments->check,
+      "Check that the server accepts this dataset, print the run's algorithm and noise multiplier, and exit");
   add_plugin_option(*command);
-  command->add_option("--device", arguments->device, "Device to train on: auto, cpu, cuda or cuda:K")->type_name("DEVICE");
+  command->add_option("--device", arguments->device, "Device to train on: auto, cpu, cuda or cuda:K")
+      ->type_name("DEVICE");
   command
-      ->add_option("--out", arguments->out, "Folder for this site's checkpoint parts (default: sites/NAME in agon's cache folder)")
+      ->add_option("--out", arguments->out,
+                   "Folder for this site's checkpoint parts (default: sites/NAME in agon's cache folder)")
       ->type_name("DIR");
   command->add_flag("--json", arguments->json, "Print the result as JSON on the last line of stdout");
   command->add_flag("--quiet", arguments->quiet, "Do not print progress");

@@ -1,4 +1,6 @@
-// agon layers: what networks and games are made of, from the registrations themselves.
+// agon layers: describes the registered layers, losses, penalties, optimizers and schedules.
+#include "tools/agon/commands/layers.h"
+
 #include <CLI/CLI.hpp>
 #include <algorithm>
 #include <memory>
@@ -9,25 +11,17 @@
 #include "tools/agon/commands/commands.h"
 
 namespace agon::cli {
-namespace {
 
-/// A word that a key takes: the keys that belong to it, and what it is in PyTorch.
-struct Word {
-  const char* name;
-  std::vector<std::string> keys;
-  std::string torch;
-};
-/// Keys with a choice, beside the layers. Both players have the generator's keys.
-const std::vector<std::pair<std::string, std::vector<Word>>>& choices() {
+const std::vector<KeyEquivalents>& torch_equivalents() {
   static const std::string d_loss = "d_loss = softplus(-D(real)).mean() + softplus(D(fake)).mean(); ";
-  static const auto slope = [](const std::string& x) {
+  static const auto input_gradient = [](const std::string& x) {
     return "torch.autograd.grad(D(" + x + ").sum(), " + x + ", create_graph=True)[0]";
   };
   static const auto squared = [](const std::string& x) {
-    return " weight / 2 * " + slope(x) + ".flatten(1).square().sum(1).mean()";
+    return " weight / 2 * " + input_gradient(x) + ".flatten(1).square().sum(1).mean()";
   };
-  static const std::vector<std::string> weighed = {"discriminator.penalty_weight", "discriminator.penalty_every"};
-  static const std::vector<std::pair<std::string, std::vector<Word>>> list = {
+  static const std::vector<std::string> penalty_keys = {"discriminator.penalty_weight", "discriminator.penalty_every"};
+  static const std::vector<KeyEquivalents> list = {
       {"gan.loss",
        {{"non-saturating", {}, d_loss + "g_loss = softplus(-D(fake)).mean()"},
         {"minimax", {}, d_loss + "g_loss = -softplus(D(fake)).mean()"},
@@ -43,13 +37,14 @@ const std::vector<std::pair<std::string, std::vector<Word>>>& choices() {
          {},
          "d_loss = softplus(D(fake) - D(real)).mean(); g_loss = softplus(D(real) - D(fake)).mean()"}}},
       {"discriminator.penalty",
-       {{"none", {}, "d_loss as it is"},
-        {"r1", weighed, "real.requires_grad_(); d_loss +=" + squared("real")},
-        {"r2", weighed, "fake.requires_grad_(); d_loss +=" + squared("fake")},
-        {"r1r2", weighed, "r1 and r2: d_loss +=" + squared("real") + " +" + squared("fake")},
-        {"wgan-gp", weighed,
-         "x = torch.lerp(fake, real, torch.rand(b, 1, 1, 1)).requires_grad_(); d_loss += weight * (" + slope("x") +
-             ".flatten(1).norm(dim=1) - 1).square().mean()"}}},
+       {{"none", {}, "d_loss += 0"},
+        {"r1", penalty_keys, "real.requires_grad_(); d_loss +=" + squared("real")},
+        {"r2", penalty_keys, "fake.requires_grad_(); d_loss +=" + squared("fake")},
+        {"r1r2", penalty_keys,
+         "real.requires_grad_(); fake.requires_grad_(); d_loss +=" + squared("real") + " +" + squared("fake")},
+        {"wgan-gp", penalty_keys,
+         "x = torch.lerp(fake, real, torch.rand(b, 1, 1, 1)).requires_grad_(); d_loss += weight * (" +
+             input_gradient("x") + ".flatten(1).norm(dim=1) - 1).square().mean()"}}},
       {"generator.optimizer",
        {{"adam",
          {"generator.learning_rate", "generator.beta1", "generator.beta2", "generator.epsilon"},
@@ -67,50 +62,53 @@ const std::vector<std::pair<std::string, std::vector<Word>>>& choices() {
   return list;
 }
 
-Settings::Option option_of(const std::string& key) {
+Settings::Option run_option(const std::string& key) {
   const std::vector<Settings::Option> options = run_options();
   return *std::find_if(options.begin(), options.end(), [&](const auto& option) { return option.key == key; });
 }
 
+namespace {
+
 void list_layers() {
   for (const auto& [name, kind] : layer_kinds()) fmt::print("{:<25} {}\n", name, kind.description);
-  for (const auto& [key, words] : choices()) {
-    const Settings::Option option = option_of(key);
+  for (const auto& [key, values] : torch_equivalents()) {
+    const Settings::Option option = run_option(key);
     fmt::print("\n{} = {}\n  {}\n", key, listed(option.choices), option.description);
   }
-  fmt::print("\n`agon layers NAME` explains one of these, with an example and what it is in PyTorch.\n");
+  fmt::print("\n`agon layers NAME` describes one of these, with an example and its PyTorch equivalent.\n");
 }
 
-void explain(const std::string& name) {
+void describe_layer(const std::string& name) {
   std::vector<std::string> names;
   for (const auto& [known, kind] : layer_kinds()) {
     if (known == name)
-      return fmt::print("{}: {}\n  in a list of layers  {}\n  in PyTorch           {}\n", name, kind.description,
-                        kind.example, kind.torch);
+      return fmt::print("{}: {}\n  example  {}\n  PyTorch  {}\n", name, kind.description, kind.example, kind.torch);
     names.push_back(known);
   }
-  for (const auto& [key, words] : choices())
-    for (const Word& word : words) {
-      if (word.name == name) {
-        fmt::print("{}, of {}: {}\n  as a setting  --set {}={}\n", name, key, option_of(key).description, key, name);
-        for (const std::string& other : word.keys)
-          fmt::print("  goes with     {} = {}: {}\n", other, option_of(other).value, option_of(other).description);
-        return fmt::print("  in PyTorch    {}\n", word.torch);
+  for (const auto& [key, values] : torch_equivalents())
+    for (const TorchEquivalent& value : values) {
+      if (value.name == name) {
+        fmt::print("{} is a value of {}: {}\n  example  --set {}={}\n", name, key, run_option(key).description, key,
+                   name);
+        for (const std::string& other : value.keys)
+          fmt::print("  related  {} = {}: {}\n", other, run_option(other).value, run_option(other).description);
+        return fmt::print("  PyTorch  {}\n", value.torch);
       }
-      names.emplace_back(word.name);
+      names.emplace_back(value.name);
     }
-  fail(ErrorCode::kUsage, "nothing here is called \"{}\"; did you mean \"{}\"?", name, nearest(name, names));
+  fail(ErrorCode::kUsage, "unknown layer, loss, penalty, optimizer or schedule \"{}\"; did you mean \"{}\"?", name,
+       nearest(name, names));
 }
 
 }  // namespace
 
 void add_layers(CLI::App& program) {
   const auto name = std::make_shared<std::string>();
-  CLI::App* command = program.add_subcommand(
-      "layers", "Lists layers, losses, penalties, optimizers and schedules; with a name, explains one");
-  command->add_option("NAME", *name, "What to explain");
+  CLI::App* command =
+      program.add_subcommand("layers", "List layers, losses, penalties, optimizers and schedules, or describe one");
+  command->add_option("NAME", *name, "Layer, loss, penalty, optimizer or schedule to describe");
   command->footer("Examples:\n  agon layers conv2d\n  agon layers wgan-gp");
-  command->callback([name] { name->empty() ? list_layers() : explain(*name); });
+  command->callback([name] { name->empty() ? list_layers() : describe_layer(*name); });
 }
 
 }  // namespace agon::cli

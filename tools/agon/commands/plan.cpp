@@ -1,4 +1,4 @@
-// agon plan: what a run needs and sends, before anything runs.
+// agon plan: estimates the parameters, FLOPs, memory and traffic of a run in a dry run.
 #include "algorithms/train/plan.h"
 
 #include <CLI/CLI.hpp>
@@ -21,24 +21,26 @@ using nlohmann::json;
 
 int64_t integer(const json& object, const std::string& key) { return object.value(key, int64_t{0}); }
 
-/// One side's column of the traffic table: what it received and sent of one kind.
-std::string sides(const json& traffic, const std::string& who, const std::string& when, const std::string& kind) {
-  const json entry = traffic.value(json::json_pointer("/" + who + "/" + when + "/" + kind), json::object());
+/// Formats the bytes of one message kind that `role` ("worker" or "server") receives and sends in `period`.
+std::string traffic_cell(const json& traffic, const std::string& role, const std::string& period,
+                         const std::string& kind) {
+  const json entry = traffic.value(json::json_pointer("/" + role + "/" + period + "/" + kind), json::object());
   if (entry.empty()) return "-";
   return fmt::format("{} in, {} out", format_bytes(static_cast<double>(integer(entry, "received_bytes"))),
                      format_bytes(static_cast<double>(integer(entry, "sent_bytes"))));
 }
 
-void print_traffic(const json& traffic, const std::string& title, const std::string& when) {
+void print_traffic(const json& traffic, const std::string& title, const std::string& period) {
   std::set<std::string> kinds;
-  for (const std::string who : {"server", "worker"}) {
-    const json entries = traffic.value(json::json_pointer("/" + who + "/" + when), json::object());
+  for (const std::string role : {"server", "worker"}) {
+    const json entries = traffic.value(json::json_pointer("/" + role + "/" + period), json::object());
     for (const auto& [kind, entry] : entries.items()) kinds.insert(kind);
   }
   if (kinds.empty()) return;
-  fmt::print("\n{:<28}{:<36}{}\n", title, "at a worker", "at the server");
+  fmt::print("\n{:<28}{:<36}{}\n", title, "per worker", "server");
   for (const std::string& kind : kinds)
-    fmt::print("  {:<26}{:<36}{}\n", kind, sides(traffic, "worker", when, kind), sides(traffic, "server", when, kind));
+    fmt::print("  {:<26}{:<36}{}\n", kind, traffic_cell(traffic, "worker", period, kind),
+               traffic_cell(traffic, "server", period, kind));
 }
 
 void print_plan(const json& plan, const Settings& settings) {
@@ -46,45 +48,47 @@ void print_plan(const json& plan, const Settings& settings) {
              &traffic = plan["traffic"];
   const int64_t iterations = integer(plan, "iterations");
   const int64_t workers = integer(plan, "workers");
-  fmt::print("{}, {} worker{}, b = {}, {} iterations\n", plan.value("algorithm", ""), workers, workers == 1 ? "" : "s",
-             integer(plan, "batch"), format_count(iterations));
+  fmt::print("{}, {} worker{}, batch size {}, {} iterations\n", plan.value("algorithm", ""), workers,
+             workers == 1 ? "" : "s", integer(plan, "batch"), format_count(iterations));
 
-  fmt::print("\n{:<28}{:>14}{:>14}{:>22}\n", "network", "parameters", "float32", "FLOP/sample forward");
+  fmt::print("\n{:<28}{:>14}{:>14}{:>22}\n", "network", "parameters", "float32", "forward, per sample");
   for (const std::string name : {"generator", "embedding", "discriminator"}) {
     const int64_t count = integer(parameters, name);
     if (count == 0) continue;
-    fmt::print("  {:<26}{:>14}{:>14}{:>22}\n", name == "embedding" ? "class embedding of it" : name,
-               format_count(count), format_bytes(4.0 * static_cast<double>(count)),
+    fmt::print("  {:<26}{:>14}{:>14}{:>22}\n", name == "embedding" ? "label embedding" : name, format_count(count),
+               format_bytes(4.0 * static_cast<double>(count)),
                flops.contains(name) ? format_flops(static_cast<double>(integer(flops, name))) : "");
   }
   if (const int64_t each = integer(flops, "per_iteration"))
-    fmt::print("\ncomputation                 {} an iteration, {} in all\n", format_flops(static_cast<double>(each)),
+    fmt::print("\ncompute                     {} per iteration, {} in total\n", format_flops(static_cast<double>(each)),
                format_flops(static_cast<double>(each) * static_cast<double>(iterations)));
 
-  fmt::print("time of training            about {} on this machine\n",
+  fmt::print("training time               about {} on this machine\n",
              format_duration(training_seconds(plan, settings)));
 
   if (plan.contains("privacy"))
-    fmt::print("privacy                     epsilon {:.3g} at delta {:g}\n", plan["privacy"]["epsilon"].get<double>(),
+    fmt::print("privacy (DP-SGD)            epsilon {:.3g} at delta {:g}\n", plan["privacy"]["epsilon"].get<double>(),
                plan["privacy"]["delta"].get<double>());
 
   fmt::print("\nmemory\n");
   for (const std::string name : {"weights", "gradients", "moments", "activations", "data", "total"})
     if (memory.contains(name))
-      fmt::print("  {:<26}{:>14}\n", name, format_bytes(static_cast<double>(integer(memory, name))));
+      fmt::print("  {:<26}{:>14}\n", name == "moments" ? "optimizer state" : name,
+                 format_bytes(static_cast<double>(integer(memory, name))));
 
-  const auto same = [&](const std::string& who) {
-    return traffic[who].value("per_iteration", json()) == traffic[who].value("per_exchange", json());
+  const auto same = [&](const std::string& role) {
+    return traffic[role].value("per_iteration", json()) == traffic[role].value("per_exchange", json());
   };
-  print_traffic(traffic, "traffic, an iteration", "per_iteration");
-  if (!same("worker") || !same("server")) print_traffic(traffic, "in one with an exchange", "per_exchange");
-  print_traffic(traffic, "in the whole run", "total");
-  fmt::print("\n{:<28}{:>14}{:>17}{:>22}\n", "traffic in total", "", "messages", "bytes");
+  print_traffic(traffic, "traffic per iteration", "per_iteration");
+  if (!same("worker") || !same("server")) print_traffic(traffic, "with a model exchange", "per_exchange");
+  print_traffic(traffic, "traffic of the whole run", "total");
+  fmt::print("\n{:<28}{:>14}{:>17}{:>22}\n", "total over all participants", "", "messages", "bytes");
   for (const auto& [kind, total] : traffic["total"].items())
     fmt::print("  {:<26}{:>14}{:>17}{:>22}\n", kind, format_bytes(static_cast<double>(integer(total, "bytes"))),
                format_count(integer(total, "messages")), format_count(integer(total, "bytes")));
   if (traffic["total"].empty()) fmt::print("  none\n");
-  if (plan.contains("estimated")) fmt::print("\nTotals are estimates: of so long a run only parts are gone through.\n");
+  if (plan.contains("estimated"))
+    fmt::print("\nTotals are extrapolated, because the run is too long to trace in full.\n");
 }
 
 }  // namespace
@@ -98,22 +102,24 @@ void add_plan(CLI::App& program) {
   };
   const auto arguments = std::make_shared<Arguments>();
   CLI::App* command =
-      program.add_subcommand("plan", "Parameters, FLOPs, memory and traffic of a run, before anything runs");
-  command->add_option("PRESET|FILE.toml", arguments->source, "What would be trained, or a run folder")->required();
-  command->add_option("--set", arguments->assignments, "Sets one key, e.g. --set algorithm.batch_size=100; repeatable")
+      program.add_subcommand("plan", "Estimate the parameters, FLOPs, memory and traffic of a run (dry run)");
+  command->add_option("PRESET|FILE.toml", arguments->source, "Preset, settings file or run folder")->required();
+  command
+      ->add_option("--set", arguments->assignments, "Override a key, e.g. --set algorithm.batch_size=100 (repeatable)")
       ->allow_extra_args(false)
       ->type_name("KEY=VALUE");
   add_plugin_option(*command);
-  command->add_option("--data", arguments->data, "The data; the papers' sets are known by name")
+  command->add_option("--data", arguments->data, "Dataset; mnist, cifar10 and celeba need not be on this machine")
       ->type_name("PATH|NAME");
-  add_integer_option(*command, "--iterations", arguments->iterations, 1, "The same as --set run.iterations=N")
+  add_integer_option(*command, "--iterations", arguments->iterations, 1,
+                     "Total number of iterations (sets run.iterations)")
       ->type_name("N");
-  command->add_flag("--json", arguments->json, "As JSON on one line");
+  command->add_flag("--json", arguments->json, "Print the plan as JSON on one line");
   command->footer(
+      "Sizes are in MiB (1,048,576 bytes), which the MD-GAN paper calls MB.\n"
       "Examples:\n"
       "  agon plan md-gan-cifar10-cnn                      Tables III and IV of the MD-GAN paper\n"
-      "  agon plan md-gan-mnist-mlp --set world.workers=50 --json\n"
-      "1 MiB = 1,048,576 bytes, the paper's MB.");
+      "  agon plan md-gan-mnist-mlp --set world.workers=50 --json");
   command->callback([arguments] {
     std::vector<std::string> overrides = arguments->assignments;
     if (!arguments->data.empty()) overrides.push_back("data.path=" + arguments->data);

@@ -1,4 +1,4 @@
-// agon report: a page about one run, or several compared.
+// agon report: writes an HTML report of one or more runs.
 #include <CLI/CLI.hpp>
 #include <algorithm>
 #include <atomic>
@@ -23,21 +23,21 @@
 namespace agon::cli {
 namespace {
 
-/// Shapes of data, by where they are: to read them takes long.
-using Shapes = std::map<std::string, DataShape>;
+/// Caches dataset shapes by path, because reading them is slow.
+using ShapeCache = std::map<std::string, DataShape>;
 
-ReportedRun reported(const std::string& path, Shapes& shapes) {
+ReportedRun load_reported_run(const std::string& path, ShapeCache& shapes) {
   ReportedRun run{.record = read_record(path)};
   run.label = run.record.name;
-  std::vector<std::string> as_far;
+  std::vector<std::string> completed_iterations;
   if (run.record.summary)
-    as_far.push_back(
+    completed_iterations.push_back(
         fmt::format("run.iterations={}", std::max<int64_t>(1, run.record.summary->value("iterations", int64_t{1}))));
   run.settings = recorded_settings(path);
   try {
-    // The crash schedule "auto" depends on I, so only a run that was cut short is planned for fewer iterations.
+    // world.crash_every = "auto" depends on run.iterations, so override that key only for an interrupted run.
     const bool whole = !run.record.summary || !run.record.summary->value("interrupted", false);
-    const Settings settings = settings_of_run(path, whole ? std::vector<std::string>{} : as_far);
+    const Settings settings = settings_of_run(path, whole ? std::vector<std::string>{} : completed_iterations);
     const std::string data = settings.text("data.path") + "\n" + settings.text("data.sites");
     if (!shapes.contains(data)) shapes[data] = data_shape(settings);
     run.plan = plan(settings, shapes[data]);
@@ -47,39 +47,37 @@ ReportedRun reported(const std::string& path, Shapes& shapes) {
   return run;
 }
 
-/// Who trains holds a lock, and says in the summary that the run has ended.
-bool goes_on(const std::string& run) {
+/// Returns true if a trainer holds the run's lock and has not written its final summary.
+bool is_running(const std::string& run) {
   if (!is_locked(run + "/.lock")) return false;
   return !std::filesystem::exists(run + "/summary.json") || read_summary(run).value("interrupted", true);
 }
 
-std::vector<ReportedRun> read_runs(const std::vector<std::string>& paths, Shapes& shapes) {
+std::vector<ReportedRun> read_runs(const std::vector<std::string>& paths, ShapeCache& shapes) {
   std::vector<ReportedRun> runs;
   std::set<std::string> labels;
   for (const std::string& path : paths) {
-    runs.push_back(reported(path, shapes));
+    runs.push_back(load_reported_run(path, shapes));
     if (!labels.insert(runs.back().label).second) labels.insert(runs.back().label = path);
   }
   return runs;
 }
 
-/// Writes the page, and if it is to follow its runs, again and again until all have ended. The last one does not reload
-/// itself.
+/// Writes the report. With `follow`, rewrites it until all runs have finished; the final page does not auto-reload.
 void report(const std::vector<std::string>& paths, const std::string& out, bool follow) {
   constexpr int kSeconds = 5;
-  static std::atomic<bool> stops = false;
+  static std::atomic<bool> stop_requested = false;
   for (const int signal : {SIGINT, SIGTERM})
-    if (follow) std::signal(signal, [](int) { stops = true; });
-  Shapes shapes;
+    if (follow) std::signal(signal, [](int) { stop_requested = true; });
+  ShapeCache shapes;
   for (bool first = true;; first = false) {
-    const bool again =
-        follow && !stops && std::any_of(paths.begin(), paths.end(), goes_on);  // looked at before what they say
+    const bool again = follow && !stop_requested &&
+                       std::any_of(paths.begin(), paths.end(), is_running);  // Check before reading the runs.
     write_atomically(out, report_page(read_runs(paths, shapes), again ? kSeconds : 0));
-    if (first)
-      fmt::print("written {}{}\n", out, again ? "; it follows the runs until they have ended, or until Ctrl-C" : "");
+    if (first) fmt::print("wrote {}{}\n", out, again ? "; updating it until the runs finish (Ctrl-C to stop)" : "");
     if (!again) return;
     std::fflush(stdout);
-    for (int tenths = 0; tenths < 10 * kSeconds && !stops; ++tenths)
+    for (int tenths = 0; tenths < 10 * kSeconds && !stop_requested; ++tenths)
       std::this_thread::sleep_for(std::chrono::milliseconds(100));
   }
 }
@@ -93,14 +91,15 @@ void add_report(CLI::App& program) {
     bool follow = false;
   };
   const auto arguments = std::make_shared<Arguments>();
-  CLI::App* command = program.add_subcommand("report", "A web page with curves, images and traffic of runs");
-  command->add_option("RUN", arguments->runs, "Run folders; several are compared")->required();
-  command->add_option("--out", arguments->out, "The page to write, self-contained")
+  CLI::App* command =
+      program.add_subcommand("report", "Write an HTML report with the curves, samples and traffic of runs");
+  command->add_option("RUN", arguments->runs, "Run folders; several runs share the same charts")->required();
+  command->add_option("--out", arguments->out, "Output file, a self-contained HTML page")
       ->check(check_writable)
       ->type_name("FILE.html")
       ->required();
   command->add_flag("--follow", arguments->follow,
-                    "Write it anew every few seconds until the runs have ended; browsers reload it");
+                    "Update the page every five seconds until the runs finish; browsers reload it automatically");
   add_plugin_option(*command);
   command->footer("Example:\n  agon report runs/md-gan-mnist-mlp-1 runs/fl-gan-mnist-mlp-1 --out compared.html");
   command->callback([arguments] {

@@ -1,4 +1,4 @@
-// agon sample: images (or points) from a trained generator.
+// agon sample: generates images or 2D points with a trained generator.
 #include <CLI/CLI.hpp>
 #include <charconv>
 #include <chrono>
@@ -28,15 +28,15 @@ struct SampleArguments {
   uint64_t seed = 1;
 };
 
-constexpr int64_t kMaxOnSheet = 10000;
+constexpr int64_t kMaxGridImages = 10000;
 constexpr int64_t kMaxSamples = 10'000'000;
 
-/// The class of each sample: 0, 1, 2, ... in turns, always the same, or at random as in a dataset.
+/// Returns the label of each sample: cycling through the classes, constant, or drawn from a dataset's labels.
 std::vector<int32_t> labels_of(const SampleArguments& arguments, const GeneratorSpec& spec) {
   std::vector<int32_t> labels(arguments.count, 0);
   if (spec.classes == 0) {
     if (arguments.labels != "cycle" && !find_dataset(arguments.labels))
-      fail(ErrorCode::kUsage, "--labels {} asks for a class, but this generator was trained without classes",
+      fail(ErrorCode::kUsage, "--labels {} selects a class, but this generator is unconditional; remove --labels",
            arguments.labels);
     return labels;
   }
@@ -61,13 +61,13 @@ std::vector<int32_t> labels_of(const SampleArguments& arguments, const Generator
     return labels;
   }
   if (wanted < 0 || wanted >= spec.classes)
-    fail(ErrorCode::kUsage, "--labels is {}, expected cycle, a class from 0 to {}, or data with as many classes",
+    fail(ErrorCode::kUsage, "--labels is {}, expected cycle, a class from 0 to {}, or a dataset with the same classes",
          arguments.labels, spec.classes - 1);
   std::fill(labels.begin(), labels.end(), wanted);
   return labels;
 }
 
-/// Points [count, 2] of a generator for the plane.
+/// Generates 2D points, [count, 2].
 std::vector<float> points_of(Generator& generator, const std::vector<int32_t>& labels, uint64_t seed) {
   constexpr size_t kChunk = 4096;
   std::vector<float> points;
@@ -83,7 +83,7 @@ std::vector<float> points_of(Generator& generator, const std::vector<int32_t>& l
   return points;
 }
 
-/// [count, H, W, C] -> [count, C, H, W], the order of packed datasets.
+/// Converts NHWC to NCHW, the layout of packed datasets.
 std::vector<uint8_t> channels_first(const std::vector<uint8_t>& images, const Shape& shape) {
   if (shape.channels == 1) return images;
   std::vector<uint8_t> planar(images.size());
@@ -95,8 +95,8 @@ std::vector<uint8_t> channels_first(const std::vector<uint8_t>& images, const Sh
   return planar;
 }
 
-/// Color images for tools that know no gray ones.
-std::vector<uint8_t> in_color(const std::vector<uint8_t>& images, const Shape& shape) {
+/// Replicates the channel of grayscale images, for tools that accept only RGB.
+std::vector<uint8_t> to_rgb(const std::vector<uint8_t>& images, const Shape& shape) {
   if (shape.channels == 3) return images;
   std::vector<uint8_t> color;
   color.reserve(3 * images.size());
@@ -104,66 +104,70 @@ std::vector<uint8_t> in_color(const std::vector<uint8_t>& images, const Shape& s
   return color;
 }
 
-/// One PNG for each image, as clean-fid, pytorch-fid and torch-fidelity read them. They appear together.
+/// Writes one PNG per image, for clean-fid, pytorch-fid and torch-fidelity. The files appear only when all are written.
 void write_folder(const std::string& folder, const std::vector<uint8_t>& images, int64_t count, const Shape& shape) {
   FolderDraft draft(folder);
-  auto told = std::chrono::steady_clock::now();
+  auto last_progress = std::chrono::steady_clock::now();
   for (int64_t i = 0; i < count; ++i) {
     draft.write(fmt::format("{:07}.png", i),
                 png_of(images.data() + i * shape.size(), shape.height, shape.width, shape.channels));
-    if (const auto now = std::chrono::steady_clock::now(); now - told > std::chrono::seconds(5))
-      print_stderr("agon: {} of {} images\n", format_count(i + 1), format_count(count)), told = now;
+    if (const auto now = std::chrono::steady_clock::now(); now - last_progress > std::chrono::seconds(5)) {
+      print_stderr("agon: {} of {} images\n", format_count(i + 1), format_count(count));
+      last_progress = now;
+    }
   }
   draft.commit();
 }
 
 void sample(const SampleArguments& arguments) {
-  const std::string ending =
+  const std::string extension =
       arguments.out.ends_with('/') ? "/" : std::filesystem::path(arguments.out).extension().string();
-  if (ending != ".png" && ending != ".safetensors" && ending != ".npz" && ending != "/")
+  if (extension != ".png" && extension != ".safetensors" && extension != ".npz" && extension != "/")
     fail(ErrorCode::kUsage,
          "--out is {}, expected a name that ends in .png, .safetensors, .npz or, for a folder of images, /",
          arguments.out);
   if (arguments.count < 1 || arguments.count > kMaxSamples)
     fail(ErrorCode::kUsage, "--count is {}, expected 1 to {}", arguments.count, format_count(kMaxSamples));
-  if (ending == ".safetensors") check_no_test_split(arguments.out, "a set of samples");
-  if (ending == "/" && std::filesystem::is_directory(arguments.out) && !images_in(arguments.out).empty())
-    fail(ErrorCode::kUsage, "{} holds images already, among which the new ones would be lost; give another folder",
+  if (extension == ".safetensors") check_no_test_split(arguments.out, "a set of samples");
+  if (extension == "/" && std::filesystem::is_directory(arguments.out) && !images_in(arguments.out).empty())
+    fail(ErrorCode::kUsage, "{} already contains images, which would be mixed with the new ones; choose another folder",
          arguments.out);
   check_not_overwriting(arguments.out, generator_file(arguments.source));
   Generator generator = open_generator(open_device(arguments.device), arguments.source);
   const GeneratorSpec& spec = generator.spec();
-  const bool plane = spec.sample.flat() && spec.sample.channels == 2;
-  if (ending == ".png" && !plane && arguments.count > kMaxOnSheet)
-    fail(ErrorCode::kUsage, "--count is {}, but a PNG holds at most {}; write a .safetensors file", arguments.count,
-         format_count(kMaxOnSheet));
+  const bool is_2d = spec.sample.flat() && spec.sample.channels == 2;
+  if (extension == ".png" && !is_2d && arguments.count > kMaxGridImages)
+    fail(ErrorCode::kUsage, "--count is {}, but a PNG grid holds at most {} images; write a .safetensors file instead",
+         arguments.count, format_count(kMaxGridImages));
   const std::vector<int32_t> labels = labels_of(arguments, spec);
 
   DatasetContents contents{.name = "samples of " + arguments.source, .count = arguments.count};
-  contents.channels = spec.sample.channels, contents.height = spec.sample.height, contents.width = spec.sample.width;
+  contents.channels = spec.sample.channels;
+  contents.height = spec.sample.height;
+  contents.width = spec.sample.width;
   contents.class_names = spec.class_names;
   if (spec.classes > 0) contents.labels = labels;
-  if (plane) {
-    if (ending == ".npz" || ending == "/")
-      fail(ErrorCode::kUsage, "--out is {}, but this generator makes points; expected .png or .safetensors",
+  if (is_2d) {
+    if (extension == ".npz" || extension == "/")
+      fail(ErrorCode::kUsage, "--out is {}, but this generator outputs 2D points; expected .png or .safetensors",
            arguments.out);
     const std::vector<float> points = points_of(generator, labels, arguments.seed);
-    if (ending == ".png") return write_png(arguments.out, scatter(points, Dataset()));
+    if (extension == ".png") return write_png(arguments.out, scatter(points, Dataset()));
     contents.points = points.data();
     return write_packed(arguments.out, Dataset(std::move(contents)), "generated");
   }
   const std::vector<uint8_t> images = generator.images(labels, arguments.seed, RandomStream::kSampling, 0);
-  if (ending == ".png") {
+  if (extension == ".png") {
     const int64_t columns = arguments.labels == "cycle" && spec.classes > 1 ? std::min<int64_t>(spec.classes, 50) : 0;
     return write_png(arguments.out, make_grid(images.data(), arguments.count, spec.sample.height, spec.sample.width,
                                               spec.sample.channels, {.columns = columns}));
   }
-  if (spec.sample.channels != 1 && spec.sample.channels != 3 && ending != ".safetensors")
+  if (spec.sample.channels != 1 && spec.sample.channels != 3 && extension != ".safetensors")
     fail(ErrorCode::kUsage, "--out is {}, but this generator's images have {} channels; expected .safetensors",
          arguments.out, spec.sample.channels);
-  if (ending == "/") return write_folder(arguments.out, images, arguments.count, spec.sample);
-  if (ending == ".npz")
-    return write_npz(arguments.out, "arr_0", in_color(images, spec.sample),
+  if (extension == "/") return write_folder(arguments.out, images, arguments.count, spec.sample);
+  if (extension == ".npz")
+    return write_npz(arguments.out, "arr_0", to_rgb(images, spec.sample),
                      {arguments.count, spec.sample.height, spec.sample.width, 3});
   const std::vector<uint8_t> planar = channels_first(images, spec.sample);
   contents.images = planar.data();
@@ -174,32 +178,33 @@ void sample(const SampleArguments& arguments) {
 
 void add_sample(CLI::App& program) {
   const auto arguments = std::make_shared<SampleArguments>();
-  CLI::App* command = program.add_subcommand("sample", "Generates images with a trained generator");
+  CLI::App* command = program.add_subcommand("sample", "Generate samples with a trained generator");
   command->add_option("RUN|CHECKPOINT", arguments->source, "A run folder, a checkpoint in one, or a generator file")
       ->required();
-  command->add_option("--count", arguments->count, "How many")->type_name("N")->required();
+  command->add_option("--count", arguments->count, "Number of samples")->type_name("N")->required();
   command
       ->add_option("--labels", arguments->labels,
-                   "cycle through the classes (default), one class by number or name, or data: the classes are as "
-                   "frequent as there")
+                   "Class labels: cycle through all classes (default), use one class by index or name, or follow the "
+                   "class distribution of a dataset")
       ->type_name("cycle|K|DATA");
   command
       ->add_option(
           "--out", arguments->out,
-          "A contact sheet (.png), a packed dataset (.safetensors), or for other programs an array (.npz) or a "
-          "folder of images (a name that ends in /)")
+          "Output: an image grid (.png), a packed dataset (.safetensors), a NumPy array (.npz), or a folder of PNG "
+          "files (a path that ends in /)")
+      ->type_name("PATH")
       ->check(check_writable)
       ->required();
-  add_seed_option(*command, arguments->seed, "Of the noise");
+  add_seed_option(*command, arguments->seed, "Seed of the latent vectors (default: 1)");
   add_plugin_option(*command);
-  command->add_option("--device", arguments->device, "auto, cpu, cuda or cuda:K")->type_name("DEVICE");
+  command->add_option("--device", arguments->device, "Device: auto (default), cpu, cuda or cuda:K")
+      ->type_name("DEVICE");
   command->footer(
+      "A packed dataset can be used with --data. A folder can be read by clean-fid or torch-fidelity.\n"
       "Examples:\n"
       "  agon sample runs/md-gan-mnist-mlp-1 --count 100 --out digits.png\n"
-      "  agon sample runs/md-gan-mnist-mlp-1 --count 60000 --out fake.safetensors   a dataset, as `agon data` makes "
-      "them\n"
-      "  agon sample runs/md-gan-mnist-mlp-1 --count 50000 --out fake/ --labels mnist/   a PNG each, for clean-fid or "
-      "torch-fidelity");
+      "  agon sample runs/md-gan-mnist-mlp-1 --count 60000 --out fake.safetensors\n"
+      "  agon sample runs/md-gan-mnist-mlp-1 --count 50000 --out fake/ --labels mnist/");
   command->callback([arguments] { sample(*arguments); });
 }
 

@@ -34,7 +34,7 @@ class SiteRegistry {
  public:
   /// Creates the registry. On resume, `previous` lists the run's sites, and `part_holders` those with checkpoint parts.
   SiteRegistry(Settings settings, std::string run_id, std::optional<DataSource> eval_data, bool resumes,
-           const std::vector<DatasetMetadata>& previous, std::set<std::string> part_holders, int late, bool quiet)
+               const std::vector<DatasetMetadata>& previous, std::set<std::string> part_holders, int late, bool quiet)
       : settings_(std::move(settings)),
         run_id_(std::move(run_id)),
         eval_data_(std::move(eval_data)),
@@ -53,9 +53,12 @@ class SiteRegistry {
   std::string on_join(const JoinRequest& request) {
     const std::lock_guard lock(mutex_);
     const DatasetMetadata site = DatasetMetadata::from_json(request.metadata);
-    if (site.site != request.name) fail(ErrorCode::kData, "expected the site name {} in the dataset metadata, got {}", request.name, site.site);
+    if (site.site != request.name)
+      fail(ErrorCode::kData, "expected the site name {} in the dataset metadata, got {}", request.name, site.site);
     if (const json metadata = json::parse(request.metadata); metadata.contains("run") && metadata["run"] != run_id_)
-      fail(ErrorCode::kUsage, "site {} tried to rejoin its earlier run, but the server has started a different one; run agon join again to take part in it",
+      fail(ErrorCode::kUsage,
+           "site {} tried to rejoin its earlier run, but the server has started a different one; run agon join again "
+           "to take part in it",
            request.name);
     std::vector<DatasetMetadata> all = {site};
     for (const auto& [name, other] : known_)
@@ -67,24 +70,29 @@ class SiteRegistry {
     if (const auto own = pinned.find(request.name);
         own != pinned.end() &&
         std::tie(own->second.checksum, own->second.workers) != std::tie(site.checksum, site.workers))
-      fail(ErrorCode::kData, "the dataset of site {} has changed since the run started; join with the original --data", request.name);
-    const auto is_available = [&](const std::string& name) { return name == request.name || connected_.contains(name); };
-    if (request.participates && !request.run_started && !part_holders_.empty() && std::none_of(part_holders_.begin(), part_holders_.end(), is_available))
+      fail(ErrorCode::kData, "the dataset of site {} has changed since the run started; join with the original --data",
+           request.name);
+    const auto is_available = [&](const std::string& name) {
+      return name == request.name || connected_.contains(name);
+    };
+    if (request.participates && !request.run_started && !part_holders_.empty() &&
+        std::none_of(part_holders_.begin(), part_holders_.end(), is_available))
       fail(ErrorCode::kRun,
-           "the run resumes from a checkpoint with parts at {}, and site {} has none; join after one of those sites has connected",
+           "the run resumes from a checkpoint with parts at {}, and site {} has none; join after one of those sites "
+           "has connected",
            listed({part_holders_.begin(), part_holders_.end()}), request.name);
     if (request.participates) connected_.insert(request.name);
-    const bool joins_late = !request.participates && !request.run_started && late_ > 0 && !connected_.contains(request.name);
+    const bool joins_late =
+        !request.participates && !request.run_started && late_ > 0 && !connected_.contains(request.name);
     if (const char* key = "algorithm.discriminators";
         request.run_started && request.participates && settings_.has(key) && settings_.integer(key) > 0)
-      fail(ErrorCode::kUsage, "site {} cannot join after the start, because the run sets {}", request.name,
-           key);
+      fail(ErrorCode::kUsage, "site {} cannot join after the start, because the run sets {}", request.name, key);
     if (request.participates || joins_late) known_[request.name] = site;
     if (joins_late) may_join_late_.insert(request.name);
     log(fmt::format("site {} {}: {}", request.name,
                     request.participates ? "connected"
-                    : joins_late ? "may join late"
-                                  : "passed the check",
+                    : joins_late         ? "may join late"
+                                         : "passed the check",
                     describe_site(site)));
     json payload = {{"run", run_id_}, {"algorithm", settings_.text("algorithm.name")}};
     payload["noise"] = settings_.has("privacy.noise_multiplier") ? settings_.number("privacy.noise_multiplier") : 0;
@@ -125,9 +133,9 @@ class SiteRegistry {
   const bool quiet_;
   std::mutex mutex_;
   std::map<std::string, DatasetMetadata> previous_;  // the sites before a resume, by name
-  std::map<std::string, DatasetMetadata> known_;  // the sites that hold a slot, by name
-  std::set<std::string> connected_;     // excludes sites that only sent a check request
-  std::set<std::string> may_join_late_;  // took part before a resume, or sent a check request
+  std::map<std::string, DatasetMetadata> known_;     // the sites that hold a slot, by name
+  std::set<std::string> connected_;                  // excludes sites that only sent a check request
+  std::set<std::string> may_join_late_;              // took part before a resume, or sent a check request
   std::optional<RunManifest> manifest_;
 };
 
@@ -146,21 +154,25 @@ void raise_file_limit(const std::string& host) {
   setrlimit(RLIMIT_NOFILE, &limit);
   if (constexpr rlim_t kRecommended = 1 << 16; !is_localhost(host) && limit.rlim_max < kRecommended)
     print_stderr(
-        "agon: warning: the limit of {} open files could be exhausted by unauthenticated connections; raise it (ulimit -Hn), or allow only the sites' addresses in the firewall\n",
+        "agon: warning: the limit of {} open files could be exhausted by unauthenticated connections; raise it (ulimit "
+        "-Hn), or allow only the sites' addresses in the firewall\n",
         limit.rlim_max);
 }
 
 void serve(ServeArguments arguments) {
   if (arguments.sites < 1) fail(ErrorCode::kUsage, "--sites is {}, expected at least 1", arguments.sites);
   if (arguments.late < 0 || arguments.late >= arguments.sites)
-    fail(ErrorCode::kUsage, "--late is {}, expected at least 0 and less than --sites ({}), because one site must be present at the start", arguments.late,
-         arguments.sites);
+    fail(ErrorCode::kUsage,
+         "--late is {}, expected at least 0 and less than --sites ({}), because one site must be present at the start",
+         arguments.late, arguments.sites);
   const Address address = parse_address(arguments.listen, arguments.credentials);
   raise_file_limit(address.host);
   bool all_disconnected = false;
   const auto wait_for_sites = [&](Settings& settings, bool resumes, const RunFolder& folder) {
     if (!settings.text("data.sites").empty())
-      fail(ErrorCode::kUsage, "data.sites cannot be used with agon serve, where each site loads its own data; remove it, or use agon train");
+      fail(ErrorCode::kUsage,
+           "data.sites cannot be used with agon serve, where each site loads its own data; remove it, or use agon "
+           "train");
     if (settings.text("world.transport") == "nccl")
       fail(ErrorCode::kUsage,
            "world.transport is \"nccl\", but sites connect only to the server; set it to \"auto\" or \"host\"");
@@ -168,7 +180,8 @@ void serve(ServeArguments arguments) {
     open_device(settings.text("run.device"));
     if (const std::string start = settings.text("generator.init_from"); !start.empty() && !resumes)
       SafetensorsFile::open(start);
-    const std::optional<DataSource> eval_data = arguments.data.empty() ? evaluation_data(settings) : open_data(settings);
+    const std::optional<DataSource> eval_data =
+        arguments.data.empty() ? evaluation_data(settings) : open_data(settings);
     if (eval_data) {
       const DataShape shape = shape_of(*eval_data);
       DpSgd::enabled(settings, make_gan_config(settings, shape.sample, shape.classes).dp_sgd_setup());
@@ -179,10 +192,12 @@ void serve(ServeArguments arguments) {
       for (const json& site : json::parse(text))
         names.push_back(previous.emplace_back(DatasetMetadata::from_json(site.get<std::string>())).site);
     std::set<std::string> part_holders;  // sites with a part of any checkpoint
-    std::set<std::string> latest;  // sites with a part of the latest checkpoint
+    std::set<std::string> latest;        // sites with a part of the latest checkpoint
     if (!previous.empty()) {
       if (std::ssize(previous) != arguments.sites)
-        fail(ErrorCode::kUsage, "--sites is {}, but this run started with {} ({}); keep that number, and use --late to resume without some of them",
+        fail(ErrorCode::kUsage,
+             "--sites is {}, but this run started with {} ({}); keep that number, and use --late to resume without "
+             "some of them",
              arguments.sites, previous.size(), listed(names));
       const Sites all(remote_sites(previous));
       const std::vector<std::string> checkpoints = list_checkpoints(RunFolder::checkpoint_folder(arguments.out));
@@ -196,7 +211,7 @@ void serve(ServeArguments arguments) {
       part_holders = std::move(latest);
     }
     const auto registry = std::make_shared<SiteRegistry>(settings, folder.run_id(), eval_data, resumes, previous,
-                                                 std::move(part_holders), late, arguments.quiet);
+                                                         std::move(part_holders), late, arguments.quiet);
     if (!arguments.quiet)
       print_stderr("agon: waiting for {} at {}\n",
                    arguments.sites == 1 ? "1 site" : fmt::format("{} sites", arguments.sites), arguments.listen);
@@ -235,12 +250,12 @@ void add_serve(CLI::App& program) {
   CLI::App* command =
       program.add_subcommand("serve", "Run the server for federated training; sites connect with agon join");
   add_training_options(*command, *arguments);
-  command->get_option("--data")->description("Dataset used only for evaluation (default: the preset's dataset, if it is found)");
+  command->get_option("--data")->description(
+      "Dataset used only for evaluation (default: the preset's dataset, if it is found)");
   command->add_option("--sites", arguments->sites, "Number of sites in the run")->required()->type_name("K");
   command
-      ->add_option(
-          "--late", arguments->late,
-          "Number of sites that may join after the start; each must first register with agon join --check")
+      ->add_option("--late", arguments->late,
+                   "Number of sites that may join after the start; each must first register with agon join --check")
       ->type_name("L");
   command->add_option("--listen", arguments->listen, "Address to listen on; use 0.0.0.0:PORT for all interfaces")
       ->required()

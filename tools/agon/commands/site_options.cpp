@@ -10,7 +10,8 @@ namespace agon::cli {
 void add_tls_options(CLI::App& command, Credentials& files) {
   command.add_option("--cert", files.certificate, "TLS certificate of this machine (PEM)")->type_name("FILE");
   command.add_option("--key", files.key, "Private key for --cert (PEM)")->type_name("FILE");
-  command.add_option("--ca", files.authority, "Certificate of the CA that signed the server's and the sites' certificates")
+  command
+      .add_option("--ca", files.authority, "Certificate of the CA that signed the server's and the sites' certificates")
       ->type_name("FILE");
   command.add_flag("--insecure", files.insecure,
                    "Connect between machines without encryption or authentication; use only on a trusted network");
@@ -26,7 +27,9 @@ Address parse_address(const std::string& text, const Credentials& files) {
     fail(ErrorCode::kUsage, "expected HOST:PORT, such as server.example.org:7000, got {}", text);
   const int given = !files.certificate.empty() + !files.key.empty() + !files.authority.empty();
   if (given != 0 && given != 3)
-    fail(ErrorCode::kUsage, "expected all of --cert, --key and --ca, got {} of them; pass all three, or none for a run on one machine", given);
+    fail(ErrorCode::kUsage,
+         "expected all of --cert, --key and --ca, got {} of them; pass all three, or none for a run on one machine",
+         given);
   if (given != 0 && files.insecure)
     fail(ErrorCode::kUsage, "--insecure cannot be combined with --cert, --key and --ca; remove --insecure");
   Address address{.host = text.substr(0, colon), .port = static_cast<uint16_t>(port)};
@@ -38,8 +41,8 @@ std::string describe_site(const DatasetMetadata& site) {
   int64_t samples = 0;
   for (const auto& counts : site.workers)
     for (const int64_t count : counts) samples += count;
-  return fmt::format("{} {} of {} x {} x {}{} for {} worker{}", format_count(samples), site.points ? "points" : "images",
-                     site.channels, site.height, site.width,
+  return fmt::format("{} {} of {} x {} x {}{} for {} worker{}", format_count(samples),
+                     site.points ? "points" : "images", site.channels, site.height, site.width,
                      site.classes.empty() ? "" : fmt::format(" in {} classes", site.classes.size()),
                      site.workers.size(), site.workers.size() == 1 ? "" : "s");
 }

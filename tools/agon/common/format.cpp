@@ -41,7 +41,7 @@ std::string format_bytes(double bytes) {
 std::string elide_middle(const std::string& text) {
   constexpr size_t kEnd = 13;
   if (text.size() <= 2 * kEnd + 3) return text;
-  const auto begin = [&](size_t at) {  // of the UTF-8 character there
+  const auto begin = [&](size_t at) {  // Moves back to the start of a UTF-8 character.
     while (at > 0 && (text[at] & 0xc0) == 0x80) --at;
     return at;
   };
@@ -59,7 +59,7 @@ std::string format_number(double value) {
 }
 
 std::pair<std::string, std::string> format_mean_stddev(double mean, double stddev) {
-  const double digits = 1 - std::floor(std::log10(stddev));  // behind the point, if 2 of the deviation are shown
+  const double digits = 1 - std::floor(std::log10(stddev));  // Decimals for two significant digits.
   if (!(std::abs(mean) < 1e15 && digits <= 6)) return {format_number(mean), format_number(stddev)};
   const auto rounded = [&](double value) {
     const std::string text = fmt::format("{:.{}f}", std::abs(value), std::max(0, static_cast<int>(digits)));
@@ -72,12 +72,15 @@ std::pair<std::string, std::string> format_mean_stddev(double mean, double stdde
 std::string format_flops(double flops) {
   const char* units[] = {"FLOP", "KFLOP", "MFLOP", "GFLOP", "TFLOP", "PFLOP"};
   size_t unit = 0;
-  while (flops >= 1000 && unit + 1 < std::size(units)) flops /= 1000, ++unit;
+  while (flops >= 1000 && unit + 1 < std::size(units)) {
+    flops /= 1000;
+    ++unit;
+  }
   return fmt::format("{:.2f} {}", flops, units[unit]);
 }
 
 std::string format_table(const std::vector<std::vector<std::string>>& rows) {
-  const auto length = [](const std::string& cell) {  // in characters
+  const auto length = [](const std::string& cell) {  // Counts UTF-8 characters, not bytes.
     return static_cast<size_t>(std::count_if(cell.begin(), cell.end(), [](char c) { return (c & 0xc0) != 0x80; }));
   };
   std::vector<size_t> widths(rows.front().size());

@@ -25,7 +25,7 @@ std::string privacy_text(const std::optional<DpSgd::Spent>& spent) {
   return spent ? fmt::format("  epsilon {}", format_number(spent->epsilon)) : "";
 }
 
-/// One that can clear a line.
+/// Returns true if stderr is a terminal that can erase a line.
 bool is_terminal() {
   const char* kind = std::getenv("TERM");
   return isatty(STDERR_FILENO) == 1 && kind && std::string_view(kind) != "dumb";
@@ -40,9 +40,9 @@ void Progress::clear() {
   bar_shown_ = false;
 }
 
-void Progress::show(const std::string& line, double share, bool at_once) {
+void Progress::show(const std::string& line, double fraction, bool force) {
   const auto now = Clock::now();
-  if (!at_once && now - last_shown_ < (terminal_ ? std::chrono::milliseconds(100) : std::chrono::milliseconds(5000)))
+  if (!force && now - last_shown_ < (terminal_ ? std::chrono::milliseconds(100) : std::chrono::milliseconds(5000)))
     return;
   last_shown_ = now;
   if (!terminal_) {
@@ -51,9 +51,9 @@ void Progress::show(const std::string& line, double share, bool at_once) {
   }
   const auto columns = static_cast<size_t>(terminal_columns());
   std::string text = line.substr(0, columns > 1 ? columns - 1 : 0);
-  if (const size_t room = columns > text.size() + 5 ? columns - text.size() - 5 : 0; room >= 8) {
-    const size_t width = std::min<size_t>(room, 30);
-    const auto full = static_cast<size_t>(std::clamp(share, 0.0, 1.0) * static_cast<double>(width));
+  if (const size_t space = columns > text.size() + 5 ? columns - text.size() - 5 : 0; space >= 8) {
+    const size_t width = std::min<size_t>(space, 30);
+    const auto full = static_cast<size_t>(std::clamp(fraction, 0.0, 1.0) * static_cast<double>(width));
     std::string bar;
     for (size_t i = 0; i < width; ++i) bar += i < full ? "━" : "╌";
     text = bar + "  " + text;
@@ -69,20 +69,20 @@ void Progress::on_train_begin(const Trainer& trainer) {
   clear();
   const DataSource& data = trainer.data();
   sites_ = data.sites;
-  print_stderr("{} on {}: {} {}, b = {}, {}\n", settings.text("algorithm.name"),
+  print_stderr("{} on {}: {} {}, batch size {}, {}\n", settings.text("algorithm.name"),
                !data.sites                          ? data.train.name()
-               : data.sites->metadata().size() == 1 ? "a site"
+               : data.sites->metadata().size() == 1 ? "1 site"
                                                     : fmt::format("{} sites", data.sites->metadata().size()),
                gan.workers, gan.workers == 1 ? "worker" : "workers", gan.batch,
                trainer.context().device()->description());
-  print_stderr("generator {} parameters, discriminator {}; {} training samples of {}\n",
+  print_stderr("parameters: generator {}, discriminator {}; {} training samples of {}\n",
                format_count(gan.generator.network->parameters()), format_count(gan.discriminator->parameters()),
                format_count(shape_of(data).count), gan.sample().text());
-  if (trainer.iteration() > 0) print_stderr("going on after iteration {}\n", format_count(trainer.iteration()));
+  if (trainer.iteration() > 0) print_stderr("resuming from iteration {}\n", format_count(trainer.iteration()));
 }
 
 void Progress::on_log(const LogRecord& record) {
-  const double share =
+  const double fraction =
       record.iterations > 0 ? static_cast<double>(record.iteration) / static_cast<double>(record.iterations) : 0;
   const auto loss = [](const std::optional<double>& mean) { return mean ? fmt::format("{:.3f}", *mean) : "-"; };
   show(fmt::format("{}/{}  {} it/s  loss D {} G {}{}  {} left", format_count(record.iteration),
@@ -90,16 +90,17 @@ void Progress::on_log(const LogRecord& record) {
                    loss(record.losses.discriminator), loss(record.losses.generator),
                    privacy_text(record.privacy) + (scores_.empty() ? "" : "  " + scores_),
                    format_duration(record.seconds_left)),
-       share, record.iteration == record.iterations);
+       fraction, record.iteration == record.iterations);
 }
 
 void Progress::on_evaluate(int64_t iteration, double, const Scores& scores) {
   const auto is_shown = [&](const std::string& key) { return key == "fd" || key == scores.score_name; };
-  const bool matters = scores.unreliable.empty() || scores.few() || std::ranges::any_of(scores.unreliable, is_shown);
-  if (const std::string remark = scores.remark(); matters && !remark.empty() && !note_said_) {
+  const bool matters =
+      scores.unreliable.empty() || scores.too_few_real_samples() || std::ranges::any_of(scores.unreliable, is_shown);
+  if (const std::string remark = scores.remark(); matters && !remark.empty() && !remark_shown_) {
     clear();
     print_stderr("{}\n", remark);
-    note_said_ = true;
+    remark_shown_ = true;
   }
   scores_ = scores.text();
   if (!scores_.empty()) scores_ += fmt::format(" at {}", format_count(iteration));
@@ -114,14 +115,14 @@ void Progress::on_event(const Event& event) {
 void Progress::on_train_end(const Summary& summary, const Generator&) {
   clear();
   if (summary.scores) scores_ = summary.scores->text();
-  print_stderr("{} iterations, {} of training, {} it/s{}{}\n", format_count(summary.iterations),
+  print_stderr("trained {} iterations in {}, {} it/s{}{}\n", format_count(summary.iterations),
                format_duration(summary.seconds_training), format_number(summary.iterations_per_second),
                privacy_text(summary.privacy), scores_.empty() ? "" : "; " + scores_);
 }
 
-ExtractorWatch Progress::extractor_watch() {
+ExtractorCallback Progress::extractor_watch() {
   return [this](const ExtractorProgress& progress) {
-    show(fmt::format("training the feature extractor, once for these data: step {}/{}  loss {:.3f}",
+    show(fmt::format("training the feature extractor (once per dataset): step {}/{}  loss {:.3f}",
                      format_count(progress.step), format_count(progress.steps), progress.loss),
          progress.steps > 0 ? static_cast<double>(progress.step) / static_cast<double>(progress.steps) : 0);
     if (progress.step == progress.steps) clear();

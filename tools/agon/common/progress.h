@@ -7,29 +7,34 @@
 
 namespace agon::cli {
 
-/// Shows a run on stderr while it goes on: a bar on a terminal, otherwise a plain line every five seconds or so.
+/// Prints training progress to stderr: a progress bar on a terminal, otherwise one line at most every five seconds.
 class Progress : public Observer {
  public:
+  /// Detects whether stderr is a terminal.
   Progress();
 
+  // See Observer.
   void on_train_begin(const Trainer& trainer) override;
   void on_log(const LogRecord& record) override;
   void on_evaluate(int64_t iteration, double seconds_training, const Scores& scores) override;
   void on_event(const Event& event) override;
   void on_train_end(const Summary& summary, const Generator& generator) override;
 
-  /// For training a feature extractor, before the first scores.
-  ExtractorWatch extractor_watch();
+  /// Returns a callback that shows the progress of training a feature extractor. It must not outlive this object.
+  ExtractorCallback extractor_watch();
 
  private:
-  void show(const std::string& line, double share, bool at_once = false);
-  void clear();  ///< takes the bar away, so that a message can have the line
+  /// Prints `line` with a bar filled to `fraction`. Rate-limited unless `force` is set.
+  void show(const std::string& line, double fraction, bool force = false);
+  /// Erases the bar, so that a message can be printed.
+  void clear();
 
   bool terminal_;
-  bool bar_shown_ = false, note_said_ = false;
+  bool bar_shown_ = false;
+  bool remark_shown_ = false;
   std::chrono::steady_clock::time_point last_shown_;
   std::string scores_;
-  std::shared_ptr<const Sites> sites_;  // null: the data are here
+  std::shared_ptr<const Sites> sites_;  // Null unless the data is split over sites.
 };
 
 }  // namespace agon::cli

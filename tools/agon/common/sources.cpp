@@ -12,6 +12,7 @@
 #include "datasets/held_out.h"
 #include "datasets/sites.h"
 #include "datasets/synthetic/synthetic.h"
+#include "engine/config/renamed.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
@@ -31,19 +32,19 @@ namespace {
 namespace fs = std::filesystem;
 using nlohmann::json;
 
-/// Where a bare name such as "mnist" is found; empty if nowhere.
+/// Returns the path of the dataset with a bare name such as "mnist", or "" if it is not found.
 std::string find_data(const std::string& name) {
-  std::vector<fs::path> places{"", "data"};
-  if (const char* folder = std::getenv("AGON_DATA"); folder && *folder) places.emplace_back(folder);
+  std::vector<fs::path> folders{"", "data"};
+  if (const char* folder = std::getenv("AGON_DATA"); folder && *folder) folders.emplace_back(folder);
   std::error_code ignored;
-  for (const fs::path& place : places)
+  for (const fs::path& folder : folders)
     for (const std::string& candidate : {name, name + ".safetensors"})
-      if (fs::exists(place / candidate, ignored)) return (place / candidate).string();
+      if (fs::exists(folder / candidate, ignored)) return (folder / candidate).string();
   return "";
 }
 
-/// Shapes of the papers' training sets, for plans where the data are not at hand. Of CelebA's 202,599 images the
-/// MD-GAN paper takes 10,000 to test.
+/// Describes a training set from the papers, so that `agon plan` works without the data. The MD-GAN paper holds out
+/// 10,000 of CelebA's 202,599 images.
 struct KnownSet {
   std::string name;
   DataShape shape;
@@ -53,26 +54,27 @@ const std::vector<KnownSet> kKnownSets = {
     {"cifar10", {.sample = {32, 32, 3}, .classes = 10, .count = 50000}},
     {"celeba", {.sample = {128, 128, 3}, .classes = 0, .count = 192599}},
     {"celeba64", {.sample = {64, 64, 3}, .classes = 0, .count = 192599}},    // agon data convert celeba ... --size 64
-    {"cifar10-64", {.sample = {64, 64, 3}, .classes = 10, .count = 50000}},  // the same of cifar10
+    {"cifar10-64", {.sample = {64, 64, 3}, .classes = 10, .count = 50000}},  // agon data convert cifar10 ... --size 64
     {"chest-xray-64", {.sample = {64, 64, 1}, .classes = 3, .count = 1012}},
 };
 
-bool is_there(const fs::path& path) {
+bool path_exists(const fs::path& path) {
   std::error_code ignored;
   return fs::exists(path, ignored);
 }
 
-bool is_path(const std::string& name) { return name.find('/') != std::string::npos || is_there(name); }
+bool is_path(const std::string& name) { return name.find('/') != std::string::npos || path_exists(name); }
 
-/// The absolute path of data that exist; the name itself if there are none, or if a text cannot hold the path.
-std::string located_data(const std::string& name) {
+/// Returns the absolute path of a dataset. Returns `name` if it does not exist, or if the path is not UTF-8, which TOML
+/// requires.
+std::string absolute_data_path(const std::string& name) {
   if (name.empty() || is_synthetic(name)) return name;
   const std::string found = is_path(name) ? name : find_data(name);
-  if (found.empty() || !is_there(found)) return name;
-  std::string place = fs::absolute(found).lexically_normal().string();
-  if (place.size() > 1 && place.ends_with('/')) place.pop_back();
+  if (found.empty() || !path_exists(found)) return name;
+  std::string absolute = fs::absolute(found).lexically_normal().string();
+  if (absolute.size() > 1 && absolute.ends_with('/')) absolute.pop_back();
   std::error_code ignored;
-  return is_utf8(place) && fs::equivalent(place, found, ignored) ? place : name;
+  return is_utf8(absolute) && fs::equivalent(absolute, found, ignored) ? absolute : name;
 }
 
 }  // namespace
@@ -89,8 +91,8 @@ SettingsSource settings_source(const std::string& name) {
     return {read_text(config), config, (fs::absolute(path) / "").lexically_normal().parent_path().filename().string()};
   }
   if (fs::exists(path, ignored)) return {read_text(name), name, path.stem().string()};
-  if (path.extension() == ".toml") fail(ErrorCode::kUsage, "there is no settings file {}", name);
-  preset(name);  // says which is the nearest
+  if (path.extension() == ".toml") fail(ErrorCode::kUsage, "the settings file {} does not exist", name);
+  preset(name);  // Throws, and suggests the closest name.
   return {};
 }
 
@@ -103,7 +105,7 @@ Settings settings_of_config(const std::string& text, const std::string& config,
                             const std::vector<std::string>& overrides) {
   std::vector<std::string> all = overrides;
   const fs::path data = resolve_settings(text, config, overrides).text("data.path");
-  if (data.is_absolute() && !is_there(data)) all.insert(all.begin(), "data.path=" + data.filename().string());
+  if (data.is_absolute() && !path_exists(data)) all.insert(all.begin(), "data.path=" + data.filename().string());
   Settings settings = resolve_settings(text, config, all);
   locate_data(settings);
   return settings;
@@ -111,16 +113,16 @@ Settings settings_of_config(const std::string& text, const std::string& config,
 
 json recorded_settings(const std::string& folder) {
   const std::string config = folder + "/config.toml", text = read_text(config);
-  json table = parse_toml(text, config);
+  json table = parse_settings_toml(text, config, nullptr, /*quiet=*/true);
   if (const json seed = table.value("/run/seed"_json_pointer, json()); !seed.is_number_integer())
-    fail(ErrorCode::kData, "run.seed is {} in {}, expected a whole number: the file is damaged, bring it back",
+    fail(ErrorCode::kData, "run.seed is {} in {}, expected an integer; the file is corrupt, restore it from a backup",
          seed.is_null() ? "missing" : to_toml(seed), config);
   try {
     table = parse_toml(resolve_settings(text, config, {}).to_toml(), config);
-  } catch (const Error&) {  // it names what this agon does not have
+  } catch (const Error&) {  // Unknown algorithm or key: show the file as written.
   }
   const auto data = "/data/path"_json_pointer;
-  if (table.contains(data) && table[data].is_string()) table[data] = located_data(table[data].get<std::string>());
+  if (table.contains(data) && table[data].is_string()) table[data] = absolute_data_path(table[data].get<std::string>());
   return table;
 }
 
@@ -130,27 +132,29 @@ void add_plugin_option(CLI::App& command) {
   };
   command
       .add_option_function<std::vector<std::string>>("--plugin", open,
-                                                     "A library with algorithms of one's own; repeatable")
+                                                     "Load custom algorithms from a shared library (repeatable)")
       ->allow_extra_args(false)
       ->type_name("FILE.so");
 }
 
-/// Where the data are, or the name of a built-in set.
-std::string named_data(const std::string& name) {
+/// Returns the path of a dataset, or the name of a synthetic one. Throws Error(kData) if it is not found.
+std::string require_data_path(const std::string& name) {
   if (name.empty())
-    fail(ErrorCode::kData, "no data were named; give a file or folder, or {}, with --data",
+    fail(ErrorCode::kData, "no dataset was given; pass --data with a file, a folder, {}",
          listed(synthetic_names(), "or"));
   if (is_synthetic(name) || is_path(name)) return name;
   const std::string found = find_data(name);
   if (found.empty())
     fail(ErrorCode::kData,
-         "there are no data \"{}\" here, in ./data or in the folder $AGON_DATA; bring them there, say where they are "
-         "with --data, or try the built-in {}",
+         "dataset \"{}\" was not found in the current folder, ./data or $AGON_DATA; pass its path with --data, or use "
+         "the built-in {}",
          name, listed(synthetic_names(), "or"));
   return found;
 }
 
-DataSource open_dataset(const std::string& name, uint64_t seed) { return load_with_test(named_data(name), seed); }
+DataSource open_dataset(const std::string& name, uint64_t seed) {
+  return load_with_test(require_data_path(name), seed);
+}
 
 std::optional<DataSource> find_dataset(const std::string& name, uint64_t seed) {
   if (name.empty() || (!is_synthetic(name) && !is_path(name) && find_data(name).empty())) return std::nullopt;
@@ -164,16 +168,16 @@ std::optional<DataSource> evaluation_data(const Settings& settings) {
 DataSource open_data(const Settings& settings) {
   if (!settings.has("data.sites") || settings.text("data.sites").empty())
     return open_dataset(settings.text("data.path"), static_cast<uint64_t>(settings.integer("run.seed", 0)));
-  const std::optional<DataSource> to_score = evaluation_data(settings);
-  return sites_data_source(load_sites(settings.text("data.sites")), to_score ? &*to_score : nullptr);
+  const std::optional<DataSource> eval_data = evaluation_data(settings);
+  return sites_data_source(load_sites(settings.text("data.sites")), eval_data ? &*eval_data : nullptr);
 }
 
 void locate_data(Settings& settings) {
-  for (const char* key : {"data.path", "data.sites"}) settings.set_text(key, located_data(settings.text(key)));
+  for (const char* key : {"data.path", "data.sites"}) settings.set_text(key, absolute_data_path(settings.text(key)));
   for (const char* key : {"generator.init_from", "eval.extractor"})
     if (const std::string file = settings.text(key);
         file.find('/') != std::string::npos || file.ends_with(".safetensors"))
-      settings.set_text(key, located_data(file));
+      settings.set_text(key, absolute_data_path(file));
 }
 
 std::optional<DataShape> known_shape(const std::string& name) {
@@ -186,14 +190,14 @@ DataShape data_shape(const Settings& settings) {
   if (!settings.text("data.sites").empty()) return shape_of(open_data(settings));
   const std::string name = settings.text("data.path");
   if (is_synthetic(name)) {
-    if (settings.text("data.partition") != "iid") return shape_of(open_data(settings));  // classes decide who has what
-    DataShape shape = shape_of(synthesize(name, {.count = 1, .test_count = 1}));         // one item tells
+    if (settings.text("data.partition") != "iid") return shape_of(open_data(settings));  // Needs the labels.
+    DataShape shape = shape_of(synthesize(name, {.count = 1, .test_count = 1}));         // One sample gives the shape.
     shape.count = synthetic_set(name).default_count;
     shape.labels.clear();
     return shape;
   }
   if (const std::optional<DataShape> known = known_shape(name); known && find_data(name).empty()) return *known;
-  const std::optional<RawSplit> split = training_split(named_data(name));
+  const std::optional<RawSplit> split = training_split(require_data_path(name));
   if (!split) return shape_of(open_data(settings));
   return {.sample = {split->height, split->width, split->channels},
           .classes = classes_of(split->name, split->count, split->labels, split->class_names),
@@ -205,28 +209,27 @@ DataShape data_shape(const Settings& settings) {
 void check_not_overwriting(const std::string& out, const std::string& source) {
   std::error_code ignored;
   if (fs::equivalent(out, source, ignored))
-    fail(ErrorCode::kUsage, "--out is {}, which this command reads; give another name", out);
+    fail(ErrorCode::kUsage, "--out {} would overwrite the input; choose another path", out);
 }
 
 namespace {
 
-/// After gossip each worker has a generator of its own, and scores are means over all.
-void warn_of_others(const std::string& run) {
+/// Warns if the workers' generators differ, as after gossip: the run's scores are then means over all of them.
+void warn_of_other_generators(const std::string& run) {
   if (!fs::exists(run + "/summary.json")) return;
   const nlohmann::json summary = nlohmann::json::parse(read_text(run + "/summary.json"), nullptr, false);
   const auto scores = summary.find("scores");
   if (scores == summary.end() || !scores->contains("generators") || scores->contains("ranking") ||
       (*scores)["generators"] == 1 || (scores->contains("fd_deviation") && (*scores)["fd_deviation"] == 0))
     return;
-  print_stderr("agon: this is the first of {} workers' generators; generator-best.safetensors is the best of all\n",
+  print_stderr("agon: using the first of {} workers' generators; the best one is in generator-best.safetensors\n",
                (*scores)["generators"].dump());
 }
 
-/// Weights and running statistics are averaged over all generators, as by a round of FL-GAN.
+/// Averages the weights and running statistics of all generators, like a round of FedAvg.
 Generator mean_generator(Trainer& trainer) {
   if (!trainer.algorithm().mixtures().empty())
-    fail(ErrorCode::kUsage,
-         "--mean averages weights, but this run's result is a mixture of generators; leave --mean out");
+    fail(ErrorCode::kUsage, "--mean averages weights, but this run's result is a mixture of generators; remove --mean");
   const int64_t count = trainer.algorithm().num_generators();
   GeneratorWeights mean;
   const auto add = [count](std::vector<float>& to, const std::vector<float>& values) {
@@ -249,14 +252,14 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
   if (SafetensorsFile::open(file).metadata("kind").rfind("agon checkpoint", 0) != 0) {
     if (mean)
       fail(ErrorCode::kUsage,
-           "--mean needs all workers' generators, which {} does not hold; give a checkpoint, "
+           "--mean needs all workers' generators, which {} does not contain; pass a checkpoint, "
            "RUN/checkpoints/iteration-N.safetensors",
            file);
-    warn_of_others(path);
+    warn_of_other_generators(path);
     return Generator::open(std::move(device), file);
   }
 
-  // A checkpoint holds all that training needs, in its own order: the run that wrote it takes the generator out.
+  // The layout of a checkpoint depends on the algorithm, so rebuild the run's trainer to extract the generator.
   const fs::path checkpoint = fs::absolute(file);
   const fs::path run = checkpoint.parent_path().parent_path();
   if (!fs::exists(run / "config.toml"))
@@ -269,7 +272,8 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
   } catch (const Error& error) {
     const std::string latest = (run / "generator.safetensors").string();
     if (mean || error.code() != ErrorCode::kData || !fs::exists(latest)) throw;
-    fail(ErrorCode::kData, "{}; {}, the run's latest generator, needs neither data nor sites", error.what(), latest);
+    fail(ErrorCode::kData, "{}; use the run's latest generator {} instead, which needs neither data nor sites",
+         error.what(), latest);
   }
 }
 

@@ -1,3 +1,4 @@
+// Resolves command-line arguments to settings, datasets and generators.
 #pragma once
 
 #include <memory>
@@ -14,61 +15,64 @@ namespace CLI {
 class App;
 }
 
-// What the words on the command line stand for: presets, settings files, run folders, datasets, generators.
-
 namespace agon::cli {
 
-/// A settings text by the name of a preset, a TOML file, or a run folder (its config.toml).
+/// Holds an unparsed settings file.
 struct SettingsSource {
-  std::string text, origin;
-  std::string name;  ///< for the run folder: the preset's, or the file's without its ending
+  std::string text;    ///< TOML text.
+  std::string origin;  ///< File name or "preset NAME", for error messages.
+  std::string name;    ///< Preset name, folder name or file stem; names the default run folder.
 };
+
+/// Reads a preset, a TOML file, or a run folder's config.toml. A preset takes precedence over a path of the same name.
+/// Throws Error(kUsage) if there is none.
 SettingsSource settings_source(const std::string& preset_or_file);
 
-/// The settings of the run in `folder`, with `overrides`. If its data have moved, looks for them by name.
+/// Returns the settings of the run in `folder`, with key=value `overrides`. Looks up a dataset that has moved by name.
 Settings settings_of_run(const std::string& folder, const std::vector<std::string>& overrides = {});
-/// The same of a config.toml that was read already.
+
+/// Works like settings_of_run(), given the `text` of the file `config`.
 Settings settings_of_config(const std::string& text, const std::string& config,
                             const std::vector<std::string>& overrides);
 
-/// The same for people to read, by section, with the defaults of what an older agon did not write. Without the plugin
-/// that a run needs, config.toml as it stands.
+/// Returns a run's settings by section, for display. Keys that an older version did not write get their defaults. If
+/// the settings cannot be resolved, for example without the run's plugin, returns config.toml as written.
 nlohmann::json recorded_settings(const std::string& folder);
 
-/// The flag --plugin, which opens a library with algorithms.
+/// Adds --plugin, which loads a shared library of algorithms.
 void add_plugin_option(CLI::App& command);
 
-/// Whether a name is that of a built-in set, which is made from the seed.
+/// Returns true if `name` is a built-in synthetic dataset.
 bool is_synthetic(const std::string& name);
 
-/// Data by name: a path, a built-in set, which the seed makes, or a name such as "mnist" that is looked up in ./data
-/// and $AGON_DATA.
+/// Opens a dataset: a path, a synthetic dataset generated from `seed`, or a name such as "mnist" that is looked up in
+/// the current folder, ./data and $AGON_DATA. Throws Error(kData) if it is missing or invalid.
 DataSource open_dataset(const std::string& name, uint64_t seed = 1);
-/// The same, or nothing if there are no such data.
+
+/// Works like open_dataset(), but returns nullopt for an empty name or a bare name that is not found.
 std::optional<DataSource> find_dataset(const std::string& name, uint64_t seed = 1);
 
-/// The data of data.sites, or those of data.path.
+/// Opens the training data of a run: data.sites if it is set, otherwise data.path.
 DataSource open_data(const Settings& settings);
 
-/// Data for the scores of a run whose workers have data of their own: data.path, unless it is only a name, as in a
-/// preset, and there are no such data here.
+/// Opens data.path as the evaluation data of a multi-site run. Returns nullopt if it is a bare name, as in a preset,
+/// that is not found on this machine.
 std::optional<DataSource> evaluation_data(const Settings& settings);
 
-/// Makes data.path and data.sites absolute if they exist, so that a run's config.toml means the same in every folder.
+/// Makes the paths of existing input files absolute, so that config.toml does not depend on the working directory.
 void locate_data(Settings& settings);
 
-/// The shape of the full dataset of this name: "mnist", "cifar10", "celeba", "celeba64", "cifar10-64"; else nothing.
+/// Returns the shape of a standard dataset ("mnist", "cifar10", "celeba", ...), or nullopt for other names.
 std::optional<DataShape> known_shape(const std::string& name);
 
-/// The shape of the run's data, on which its plan depends. If there are no such data on this machine, known_shape()
-/// tells it.
+/// Returns the shape of a run's data, for plan(). Uses known_shape() if the dataset is not on this machine.
 DataShape data_shape(const Settings& settings);
 
-/// The generator of a run folder, of a checkpoint in a run folder, or in an exported file. With `mean`, the mean of
-/// all generators in a checkpoint.
+/// Loads a generator from a run folder, a checkpoint inside one, or a generator file. With `mean`, averages all
+/// generators of a checkpoint (FedAvg). Loading a checkpoint needs the run's data.
 Generator open_generator(std::shared_ptr<Device> device, const std::string& path, bool mean = false);
 
-/// Error(kUsage) if a command would write over what it reads.
+/// Throws Error(kUsage) if the output `out` and the input `source` are the same file.
 void check_not_overwriting(const std::string& out, const std::string& source);
 
 }  // namespace agon::cli

@@ -6,24 +6,26 @@
 
 namespace agon::cli {
 
-/// Counts requests to stop, in a signal handler. One request may arrive as several signals: `timeout` and service
-/// managers signal a process and then its group, and a terminal that closes is announced by its shell and by the
-/// system.
+/// Counts requests to stop, and merges signals that arrive close together into one request. Async-signal-safe.
+///
+/// One request can arrive as several signals: `timeout` and service managers signal a process and then its group, and
+/// both the shell and the kernel send SIGHUP when a terminal closes.
 class StopRequests {
  public:
-  /// For each signal. False if it belongs to the request before it.
+  /// Records a signal. Returns true if it starts a new request, and false if it belongs to the previous one.
   bool record_signal() {
     const int64_t now = std::chrono::steady_clock::now().time_since_epoch() / std::chrono::milliseconds(1);
-    int64_t began = began_;
-    if (now - began < kSameRequest || !began_.compare_exchange_strong(began, now)) return false;
+    int64_t start = request_start_ms_;
+    if (now - start < kDebounceMs || !request_start_ms_.compare_exchange_strong(start, now)) return false;
     ++count_;
     return true;
   }
+  /// Returns the number of requests so far.
   int count() const { return count_; }
 
  private:
-  static constexpr int64_t kSameRequest = 500;  // ms from its first signal to its last
-  std::atomic<int64_t> began_ = -kSameRequest;
+  static constexpr int64_t kDebounceMs = 500;  // Maximum time between the first and the last signal of a request.
+  std::atomic<int64_t> request_start_ms_ = -kDebounceMs;
   std::atomic<int> count_ = 0;
 };
 

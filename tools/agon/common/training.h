@@ -1,3 +1,4 @@
+// Runs training for the commands train, serve and sweep: run folder, progress output and graceful stop on signals.
 #pragma once
 
 #include <functional>
@@ -12,40 +13,58 @@ namespace CLI {
 class App;
 }
 
-// One training run as the commands make it: into a run folder, with progress, until it ends or is told to stop.
-
 namespace agon::cli {
 
-/// From now on Ctrl-C and SIGTERM end the present run after its iteration, with a checkpoint. If that takes longer than
-/// a few seconds, the program gives the iteration up and ends: the run goes on from its last checkpoint. `go_on` tells
-/// people how. `give_result` then gives the result as of that checkpoint; if it returns false because there is none,
-/// the exit code is that of a run that failed. A second signal ends the program at once.
-void install_stop_handlers(const std::string& go_on, const std::function<bool()>& give_result);
+/// Makes SIGINT, SIGTERM, SIGHUP and SIGUSR1 stop training after the current iteration, with a checkpoint. A second
+/// signal exits immediately.
+///
+/// If the iteration does not finish within a few seconds, the process abandons it, calls `print_result` to report the
+/// last checkpoint's result, prints `resume_hint` and exits. `print_result` returns false if there is no checkpoint;
+/// the exit code is then 4 instead of 0.
+void install_stop_handlers(const std::string& resume_hint, const std::function<bool()>& print_result);
+
+/// Returns true if a signal has requested a stop.
 bool stop_was_requested();
-/// Signals end the program again, until the next call of catch_signals().
+
+/// Restores the default signal handlers, until the next call of install_stop_handlers().
 void reset_stop_handlers();
 
-/// Throws Error(kUsage) if a run in `folder` would draw images that are data the next time.
+/// Throws Error(kUsage) if `folder` is inside the image folder `data`, where its samples would become training data.
 void check_outside_dataset(const std::string& folder, const std::string& data);
 
-/// Trains in `folder`, from its newest checkpoint if `resumes`. Unless `quiet`, shows progress on stderr. `record` is
-/// the folder if it is open already.
+/// Trains into the run folder `folder`, from its latest checkpoint if `resumes`. Prints progress to stderr unless
+/// `quiet`. Pass `record` if the folder is already open. Collective: every rank must call it.
 Summary train_into(const std::string& folder, const Settings& settings, const DataSource& data, bool resumes,
                    bool quiet, std::shared_ptr<RunFolder> record = nullptr);
 
-/// What the command line of `agon train` says, which is also that of a run over sites.
+/// Holds the arguments that `agon train` and `agon serve` share. An empty string means that the flag was not given.
 struct TrainArguments {
-  std::string source, data, out, device, seed, iterations;
-  std::vector<std::string> assignments;
-  bool resume = false, json = false, quiet = false;
+  std::string source;                    ///< Preset, TOML file or run folder.
+  std::string data;                      ///< --data
+  std::string out;                       ///< --out
+  std::string device;                    ///< --device
+  std::string seed;                      ///< --seed
+  std::string iterations;                ///< --iterations
+  std::vector<std::string> assignments;  ///< --set
+  bool resume = false;                   ///< --resume
+  bool json = false;                     ///< --json
+  bool quiet = false;                    ///< --quiet
 };
+
+/// Adds the flags of `agon train` to `command`. `arguments` must outlive the parsing.
 void add_training_options(CLI::App& command, TrainArguments& arguments);
-/// Trains as `agon train` does. `gather`, if given, opens the run's data, and may settle more settings; until it
-/// returns, Ctrl-C ends the program at once.
-using Gather = std::function<DataSource(Settings& settings, bool resumes, const RunFolder& folder)>;
-void train(TrainArguments arguments, const Gather& gather = {});
-/// Keeps in a run's folder why it did not end: for `agon report`, and so that a sweep does not try it again and again.
+
+/// Opens the data of a run, and may change settings that depend on it. Ctrl-C exits immediately until it returns.
+using DataProvider = std::function<DataSource(Settings& settings, bool resumes, const RunFolder& folder)>;
+
+/// Runs `agon train`. If `provide_data` is given, it replaces open_data().
+void train(TrainArguments arguments, const DataProvider& provide_data = {});
+
+/// Writes `reason` to an unfinished run's failure file, so that reports show it and sweeps skip the run. Ignores
+/// errors.
 void record_failure(const std::string& folder, const std::string& reason);
+
+/// Returns the path of a run's failure.txt.
 std::string failure_file(const std::string& folder);
 
 }  // namespace agon::cli

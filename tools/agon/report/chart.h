@@ -1,3 +1,4 @@
+// Draws charts as inline SVG. Colors come from the style sheet of html_page().
 #pragma once
 
 #include <string>
@@ -6,37 +7,42 @@
 
 namespace agon::cli {
 
-/// One line of a chart. `color` is its number in the legend: after eight colors the same come again, dashed.
+/// Describes one line of a chart.
 struct Series {
   std::string name;
-  std::vector<std::pair<double, double>> points;  ///< in order of x; values that are no numbers are left out
-  int color = 0;
+  std::vector<std::pair<double, double>> points;  ///< (x, y), sorted by x. Non-finite points are skipped.
+  int color = 0;                                  ///< Index in the legend. After eight, colors repeat with dashes.
   bool dashed = false;
-  std::vector<double> stddevs;  ///< of the points, as bars; or none
+  std::vector<double> stddevs;  ///< Error bar of each point, or empty.
 };
 
+/// Describes the labels and units of a chart.
 struct ChartOptions {
-  std::string title, note;  ///< note: "higher is better"
+  std::string title;
+  std::string note;  ///< Shown beside the title: "higher is better".
   std::string x_title;
-  bool bytes = false;    ///< x is in bytes
-  bool y_bytes = false;  ///< y is in bytes
+  bool bytes = false;    ///< The x axis is in bytes.
+  bool y_bytes = false;  ///< The y axis is in bytes.
 };
 
-/// A line chart as inline SVG, in the colors of the page it stands on. Empty when there is nothing to draw.
+/// Returns a line chart as an HTML figure, or "" if there are no finite points.
 std::string line_chart(const std::vector<Series>& series, const ChartOptions& options);
 
-/// The names of lines of colors 0, 1, 2, ..., as HTML.
+/// Returns an HTML legend in which names[i] has color i.
 std::string legend(const std::vector<std::string>& names);
 
-/// The values that something took, one for each seed.
-struct Spread {
+/// Describes one row of a dot plot.
+struct DotRow {
   std::string name;
-  std::vector<double> values;
-  double mean = 0, stddev = 0;
+  std::vector<double> values;  ///< One value per seed.
+  double mean = 0;
+  double stddev = 0;
 };
-/// A row for each: its values as dots, and a bar for mean and deviation.
-std::string spread_chart(const std::vector<Spread>& rows, const ChartOptions& options);
 
-std::string escaped(const std::string& text);  ///< for HTML
+/// Returns a dot plot as an HTML figure, with a bar for mean ± standard deviation in each row.
+std::string dot_plot(const std::vector<DotRow>& rows, const ChartOptions& options);
+
+/// Escapes `text` for HTML, and replaces invalid UTF-8.
+std::string escape_html(const std::string& text);
 
 }  // namespace agon::cli

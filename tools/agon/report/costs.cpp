@@ -15,7 +15,7 @@ namespace agon::cli {
 using nlohmann::json;
 
 double training_seconds(const json& plan, const Settings& settings) {
-  static std::map<std::string, Speed> known;  // by what it depends on
+  static std::map<std::string, Speed> known;  // By device, threads and precision.
   const std::string precision = settings.text("run.precision"), device = settings.text("run.device");
   const int64_t threads = settings.integer("run.threads", 0, 4096);
   Speed& speed = known[fmt::format("{} {} {}", device, threads, precision)];
@@ -48,13 +48,13 @@ namespace {
 bool has_unit(const std::string& name) { return name.ends_with("bytes") || name.starts_with("generator_flops"); }
 }  // namespace
 
-std::string shown_cost(const std::string& name, double value) {
+std::string format_cost(const std::string& name, double value) {
   if (!has_unit(name)) return format_number(value);
   return name.ends_with("bytes") ? format_bytes(value) : format_flops(value);
 }
 
-std::string shown_mean(const std::string& name, double mean, double stddev) {
-  if (has_unit(name)) return fmt::format("{} ± {}", shown_cost(name, mean), shown_cost(name, stddev));
+std::string format_mean(const std::string& name, double mean, double stddev) {
+  if (has_unit(name)) return fmt::format("{} ± {}", format_cost(name, mean), format_cost(name, stddev));
   const auto [rounded, error] = format_mean_stddev(mean, stddev);
   return fmt::format("{} ± {}", rounded, error);
 }

@@ -1,6 +1,5 @@
+// Reads and formats the costs of a run: time, traffic and FLOPs.
 #pragma once
-
-// What a run cost, as tables of several runs show it.
 
 #include <array>
 #include <nlohmann/json_fwd.hpp>
@@ -11,21 +10,30 @@
 
 namespace agon::cli {
 
-/// Measured seconds of training and of evaluating; simulated seconds on the machines and links of network.*; bytes of
-/// all messages; bytes that the busiest worker sent and received; all FLOPs that a worker
-/// spent on generators.
-inline constexpr std::array kCosts = {"seconds_training", "seconds_evaluating",       "seconds_simulated", "bytes",
-                                      "worker_bytes",     "generator_flops_at_worker"};
+/// Lists the costs that `agon compare` and `agon sweep` show.
+inline constexpr std::array kCosts = {
+    "seconds_training",           // Wall-clock training time.
+    "seconds_evaluating",         // Wall-clock evaluation time.
+    "seconds_simulated",          // Time on the simulated machines and links (sim.*).
+    "bytes",                      // Size of all messages.
+    "worker_bytes",               // Bytes sent and received by the busiest worker.
+    "generator_flops_at_worker",  // FLOPs that one worker spent on generators.
+};
 
-/// One of kCosts from a summary.json; nothing if the run does not tell.
+/// Returns the cost `name` (one of kCosts) from a summary.json, or nullopt if the run did not record it.
 std::optional<double> cost_of(const nlohmann::json& summary, const std::string& name);
-/// With its unit.
-std::string shown_cost(const std::string& name, double value);
-/// A mean over seeds and its deviation.
-std::string shown_mean(const std::string& name, double mean, double stddev);
-/// About how long a planned run trains in one process on this machine, apart from scores and files.
+
+/// Formats a cost or score, with a unit if `name` counts bytes or FLOPs.
+std::string format_cost(const std::string& name, double value);
+
+/// Formats a cost or score as "mean ± standard deviation".
+std::string format_mean(const std::string& name, double mean, double stddev);
+
+/// Estimates the training time of a planned run in one process on this machine, without evaluation and file I/O.
+/// Benchmarks the device once for each combination of device, threads and precision.
 double training_seconds(const nlohmann::json& plan, const Settings& settings);
-/// Bytes of all kinds in the traffic of a summary.json.
+
+/// Returns the bytes of all message kinds in a summary.json.
 double total_bytes(const nlohmann::json& summary);
 
 }  // namespace agon::cli

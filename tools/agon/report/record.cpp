@@ -9,6 +9,7 @@
 #include <set>
 
 #include "algorithms/metrics/metrics.h"
+#include "engine/config/renamed.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -20,18 +21,18 @@ namespace {
 
 using nlohmann::json;
 
-struct Kind {
+struct JsonType {
   const char* name;
-  bool (json::*fits)() const noexcept;
+  bool (json::*matches)() const noexcept;
 };
-constexpr Kind kText{"a text", &json::is_string}, kNumber{"a number", &json::is_number},
-    kInteger{"an integer", &json::is_number_integer}, kFlag{"true or false", &json::is_boolean},
-    kTable{"an object", &json::is_object}, kList{"a list", &json::is_array};
+constexpr JsonType kString{"a string", &json::is_string}, kNumber{"a number", &json::is_number},
+    kInteger{"an integer", &json::is_number_integer}, kBoolean{"true or false", &json::is_boolean},
+    kObject{"an object", &json::is_object}, kArray{"a list", &json::is_array};
 
-/// A key may be missing.
-void expect(const json& object, const std::string& key, const Kind& kind, const std::string& where) {
+/// Throws Error(kData) if `key` is present and has the wrong type.
+void check_type(const json& object, const std::string& key, const JsonType& kind, const std::string& where) {
   const auto found = object.find(key);
-  if (found == object.end() || ((*found).*kind.fits)()) return;
+  if (found == object.end() || ((*found).*kind.matches)()) return;
   const std::string text = json_text(*found);
   fail(ErrorCode::kData, "{}: {} is {}, expected {}", where, key, text.size() > 60 ? found->type_name() : text,
        kind.name);
@@ -39,60 +40,61 @@ void expect(const json& object, const std::string& key, const Kind& kind, const 
 
 void check_scores(const json& scores, const std::string& where) {
   for (const char* count : {"modes", "modes_total", "samples", "real_samples", "generators"})
-    expect(scores, count, kInteger, where);
-  for (const ScoreKind& score : kScores) expect(scores, score.key, kNumber, where);
-  expect(scores, "scorer_accuracy", kNumber, where);
-  expect(scores, "unreliable", kList, where);
+    check_type(scores, count, kInteger, where);
+  for (const ScoreKind& score : kScores) check_type(scores, score.key, kNumber, where);
+  check_type(scores, "extractor_accuracy", kNumber, where);
+  check_type(scores, "unreliable", kArray, where);
   for (const json& name : scores.value("unreliable", json::array()))
-    if (!name.is_string()) fail(ErrorCode::kData, "{}: withheld holds {}, expected texts", where, name.type_name());
-  expect(scores, "stderr", kTable, where);
+    if (!name.is_string())
+      fail(ErrorCode::kData, "{}: unreliable contains {}, expected strings", where, name.type_name());
+  check_type(scores, "stderr", kObject, where);
   if (const auto errors = scores.find("stderr"); errors != scores.end())
-    for (const auto& [score, error] : errors->items()) expect(*errors, score, kNumber, where + ": uncertainty");
-  for (const char* text : {"split", "scorer", "scorer_hash"}) expect(scores, text, kText, where);
+    for (const auto& [score, error] : errors->items()) check_type(*errors, score, kNumber, where + ": stderr");
+  for (const char* text : {"split", "extractor", "extractor_hash"}) check_type(scores, text, kString, where);
   const auto ranking = scores.find("ranking");
   if (ranking == scores.end()) return;
-  expect(scores, "ranking", kList, where);
+  check_type(scores, "ranking", kArray, where);
   if (ranking->empty()) fail(ErrorCode::kData, "{}: ranking is empty, expected at least one cell", where);
   for (const json& cell : *ranking) {
     if (!cell.is_object() || !cell.contains("cell"))
-      fail(ErrorCode::kData, "{}: ranking holds {}, expected objects with a cell", where, cell.type_name());
-    expect(cell, "cell", kInteger, where + ": ranking");
+      fail(ErrorCode::kData, "{}: ranking contains {}, expected objects with a cell", where, cell.type_name());
+    check_type(cell, "cell", kInteger, where + ": ranking");
     check_scores(cell, where + ": ranking");
   }
 }
 
 void check_summary(const json& summary, const std::string& file) {
-  if (!summary.is_object()) fail(ErrorCode::kData, "expected a JSON object in {}, found something else", file);
-  expect(summary, "iterations", kInteger, file);
-  expect(summary, "interrupted", kFlag, file);
-  expect(summary, "weights_hash", kText, file);
+  if (!summary.is_object()) fail(ErrorCode::kData, "{} is not a JSON object; the file is corrupt", file);
+  check_type(summary, "iterations", kInteger, file);
+  check_type(summary, "interrupted", kBoolean, file);
+  check_type(summary, "weights_hash", kString, file);
   for (const char* seconds : {"seconds_training", "seconds_evaluating", "seconds_simulated", "worker_bytes"})
-    expect(summary, seconds, kNumber, file);
-  for (const char* table : {"scores", "best", "traffic", "flops", "privacy"}) expect(summary, table, kTable, file);
+    check_type(summary, seconds, kNumber, file);
+  for (const char* table : {"scores", "best", "traffic", "flops", "privacy"}) check_type(summary, table, kObject, file);
   if (const auto scores = summary.find("scores"); scores != summary.end()) check_scores(*scores, file + ": scores");
   if (const auto best = summary.find("best"); best != summary.end()) {
-    expect(*best, "iteration", kInteger, file + ": best");
-    expect(*best, "scores", kTable, file + ": best");
+    check_type(*best, "iteration", kInteger, file + ": best");
+    check_type(*best, "scores", kObject, file + ": best");
     check_scores(best->value("scores", json::object()), file + ": best");
   }
   if (const auto flops = summary.find("flops"); flops != summary.end())
-    expect(*flops, "generator_at_worker_per_iteration", kNumber, file + ": flops");
+    check_type(*flops, "generator_at_worker_per_iteration", kNumber, file + ": flops");
   if (const auto traffic = summary.find("traffic"); traffic != summary.end())
     for (const auto& [kind, entry] : traffic->items()) {
-      expect(*traffic, kind, kTable, file + ": traffic");
-      for (const char* count : {"bytes", "messages"}) expect(entry, count, kInteger, file + ": traffic: " + kind);
+      check_type(*traffic, kind, kObject, file + ": traffic");
+      for (const char* count : {"bytes", "messages"}) check_type(entry, count, kInteger, file + ": traffic: " + kind);
     }
 }
 
 void check_metrics(const json& line, const std::string& file) {
   const std::string where = fmt::format("{}: iteration {}", file, line["iteration"].dump());
-  for (const char* text : {"kind", "event"}) expect(line, text, kText, where);
-  expect(line, "worker", kInteger, where);
+  for (const char* text : {"kind", "event"}) check_type(line, text, kString, where);
+  check_type(line, "worker", kInteger, where);
   check_scores(line, where);
 }
 
-/// Without the scores that only programs may see.
-json as_shown(json summary) {
+/// Removes the scores that are marked unreliable. They are recorded for scripts, but not displayed.
+json without_unreliable_scores(json summary) {
   if (const auto scores = summary.find("scores"); scores != summary.end())
     for (const json& name : scores->value("unreliable", json::array())) scores->erase(name.get<std::string>());
   return summary;
@@ -105,17 +107,22 @@ std::string summary_file(const std::string& folder) { return folder + "/summary.
 RunRecord read_record(const std::string& folder) {
   RunRecord run = read_run(folder);
   if (run.summary) {
+    upgrade_json_fields(*run.summary);
     check_summary(*run.summary, summary_file(folder));
-    *run.summary = as_shown(std::move(*run.summary));
+    *run.summary = without_unreliable_scores(std::move(*run.summary));
   }
-  for (const json& line : run.metrics) check_metrics(line, folder + "/metrics.jsonl");
+  for (json& line : run.metrics) {
+    upgrade_json_fields(line);
+    check_metrics(line, folder + "/metrics.jsonl");
+  }
   return run;
 }
 
 json read_summary(const std::string& folder) {
   json summary = json::parse(read_text(summary_file(folder)), nullptr, /*allow_exceptions=*/false);
+  upgrade_json_fields(summary);
   check_summary(summary, summary_file(folder));
-  return as_shown(std::move(summary));
+  return without_unreliable_scores(std::move(summary));
 }
 
 json scores_of_result(json scores) {
@@ -123,7 +130,7 @@ json scores_of_result(json scores) {
   json first = scores["ranking"][0];
   first.erase("cell");
   if (scores.contains("fid") && first.contains("fd")) first["fid"] = first["fd"];
-  for (const auto& [name, value] : first.items())  // these are about all mixtures
+  for (const auto& [name, value] : first.items())  // Drop the statistics over all mixtures.
     for (const std::string& about : {name + "_deviation", name + "_best"}) scores.erase(about);
   scores.erase("stderr");
   scores.update(first);
@@ -133,17 +140,17 @@ json scores_of_result(json scores) {
 json with_mean_scores(json summary, const std::vector<json>& metrics) {
   const auto end = summary.value("iterations", int64_t{0});
   std::map<std::string, std::vector<double>> values;
-  std::vector<double> places;
+  std::vector<double> positions;
   for (const json& line : metrics) {
     if (line.value("kind", "") != "evaluation" || 5 * line["iteration"].get<int64_t>() < 4 * end) continue;
-    places.push_back(line["iteration"].get<double>() / static_cast<double>(end));
+    positions.push_back(line["iteration"].get<double>() / static_cast<double>(end));
     const json scores = scores_of_result(line);
     for (const ScoreKind& score : kScores)
       if (scores.contains(score.key)) values[score.key].push_back(scores[score.key].get<double>());
   }
   for (const auto& [name, all] : values)
     if (summary.value("scores", json::object()).contains(name)) summary["scores"][name] = mean_of(all);
-  if (!places.empty()) summary["scores"]["averaged_at"] = std::round(10 * mean_of(places)) / 10;
+  if (!positions.empty()) summary["scores"]["averaged_at"] = std::round(10 * mean_of(positions)) / 10;
   return summary;
 }
 
@@ -151,14 +158,15 @@ std::string why_incomparable(const std::vector<json>& scores) {
   std::set<std::string> extractors;
   std::set<int64_t> counts;
   for (const json& one : scores) {
-    if (const std::string extractor = one.value("scorer_hash", ""); !extractor.empty()) extractors.insert(extractor);
+    if (const std::string extractor = one.value("extractor_hash", ""); !extractor.empty()) extractors.insert(extractor);
     if (one.contains("samples")) counts.insert(one["samples"].get<int64_t>());
   }
   if (extractors.size() > 1)
-    return fmt::format("these runs were scored by {} different feature extractors ({}): their scores do not compare",
-                       extractors.size(), fmt::join(extractors, ", "));
+    return fmt::format(
+        "these runs were evaluated with {} different feature extractors ({}), so their scores are not comparable",
+        extractors.size(), fmt::join(extractors, ", "));
   if (counts.size() > 1)
-    return fmt::format("these runs were scored on {} to {} samples: their scores do not compare",
+    return fmt::format("these runs were evaluated on {} to {} samples, so their scores are not comparable",
                        format_count(*counts.begin()), format_count(*counts.rbegin()));
   return "";
 }

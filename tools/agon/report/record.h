@@ -1,3 +1,5 @@
+// Reads run folders and validates the type of every field that a command uses. Fields with old names are renamed. A
+// wrong type throws Error(kData), which names the file and the field.
 #pragma once
 
 #include <string>
@@ -7,29 +9,26 @@
 
 #include "algorithms/train/run_folder.h"
 
-// Reads runs back and checks them: every value that a command uses has the type that agon writes. Otherwise
-// Error(kData) names the file and the key.
-
 namespace agon::cli {
 
+/// Reads and validates a run folder. Removes the scores that are marked unreliable from the summary.
 RunRecord read_record(const std::string& folder);
 
-/// The summary.json of a run that has ended.
+/// Reads and validates a run's summary.json. Removes the scores that are marked unreliable.
 nlohmann::json read_summary(const std::string& folder);
 
-/// The scores of a run's result: of several mixtures, those of the first-ranked; those that the ranking lacks are
-/// means.
+/// Returns the scores of a run's final model. If `scores` ranks several mixtures (Lipizzaner), these are the scores of
+/// the top-ranked one; scores that the ranking lacks remain means over all mixtures.
 nlohmann::json scores_of_result(nlohmann::json scores);
 
-/// The summary with scores that are steadier than the last evaluation's: the means of all in the last fifth of the
-/// iterations. `averaged_at` is where in the run these are on average, from 0 to 1: only means of the same place
-/// compare.
+/// Returns `summary` with each score averaged over the evaluations in the last 20% of the iterations, to reduce noise.
+/// Adds `averaged_at`, the mean position of these evaluations in [0, 1]. Means are comparable only if it is equal.
 nlohmann::json with_mean_scores(nlohmann::json summary, const std::vector<nlohmann::json>& metrics);
 
-/// A sentence on why these scores do not compare; "" if they do.
+/// Returns a warning if the scores come from different feature extractors or sample counts, and "" otherwise.
 std::string why_incomparable(const std::vector<nlohmann::json>& scores);
 
-/// Call before folder_state(): checks the values of a summary.json. A file that is no JSON counts as missing.
+/// Validates a run's summary.json; call it before folder_state(). Ignores a file that is missing or not JSON.
 void check_summary(const std::string& folder);
 
 }  // namespace agon::cli

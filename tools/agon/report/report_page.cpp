@@ -1,4 +1,3 @@
-// The HTML of `agon report`.
 #include "tools/agon/report/report_page.h"
 
 #include <algorithm>
@@ -61,10 +60,10 @@ th { color: var(--soft); font-weight: 500; white-space: normal; vertical-align: 
 th:first-child, td:first-child { text-align: left; }
 table.cells td { padding: 1.1rem; text-align: center; border: 1px solid var(--line); }
 .cells small { display: block; color: var(--soft); } .cells { min-width: 0; margin: .6rem 0; }
-.pictures { display: flex; flex-wrap: wrap; align-items: flex-start; gap: 1rem; }
-.pictures figure { padding: .8rem; }
-.pictures img { display: block; border-radius: 4px; max-width: 100%; }
-.pictures .last img { width: 440px; } .pictures .step img { width: 150px; }
+.images { display: flex; flex-wrap: wrap; align-items: flex-start; gap: 1rem; }
+.images figure { padding: .8rem; }
+.images img { display: block; border-radius: 4px; max-width: 100%; }
+.images .last img { width: 440px; } .images .step img { width: 150px; }
 .strip { display: flex; flex-wrap: wrap; gap: .8rem; flex: 1 1 340px; }
 .good { color: var(--c2); } .bad { color: var(--c5); }
 code, pre { font: 13px/1.5 ui-monospace, Consolas, monospace; }
@@ -85,7 +84,7 @@ std::string base64(const std::string& bytes) {
   return text;
 }
 
-/// The values of `key` in the lines of `kind` over those of another; of a repeated iteration the last counts.
+/// Returns (`over`, `key`) pairs from the metrics lines of `kind`. If an iteration was repeated, its last line wins.
 std::vector<std::pair<double, double>> curve(const RunRecord& run, const std::string& kind, const std::string& key,
                                              const std::string& over = "iteration") {
   std::map<int64_t, std::pair<double, double>> points;
@@ -100,15 +99,15 @@ std::vector<std::pair<double, double>> curve(const RunRecord& run, const std::st
   return list;
 }
 
-/// What scores are drawn over: a key of metrics.jsonl.
-struct Axis {
+/// Describes the x axis of a score chart: a field of metrics.jsonl.
+struct XAxis {
   const char *key, *title;
   bool bytes = false;
 };
-constexpr Axis kIterations{"iteration", "iterations"}, kBytes{"bytes", "bytes sent by all participants", true},
+constexpr XAxis kIterations{"iteration", "iterations"}, kBytes{"bytes", "bytes sent by all participants", true},
     kSeconds{"seconds_simulated", "seconds on the simulated machines and links"};
 
-std::string score_charts(const std::vector<ReportedRun>& runs, const Axis& over) {
+std::string score_charts(const std::vector<ReportedRun>& runs, const XAxis& over) {
   std::string html;
   for (const ScoreKind& score : kScores) {
     if (score.detail && &over != &kIterations) continue;
@@ -131,14 +130,16 @@ std::string loss_charts(const std::vector<ReportedRun>& runs) {
     std::vector<Series> series;
     for (size_t i = 0; i < runs.size(); ++i) {
       auto points = curve(runs[i].record, "log", key);
-      // Hundreds of points are enough for a line; more only make the page heavy.
+      // Average down to at most 600 points, to keep the page small.
       const size_t stride = points.size() / 600 + 1;
       std::vector<std::pair<double, double>> means;
       for (size_t begin = 0; begin < points.size(); begin += stride) {
         double x = 0, y = 0;
         const size_t end = std::min(points.size(), begin + stride);
-        for (size_t j = begin; j < end; ++j)
-          x = points[j].first, y += points[j].second / static_cast<double>(end - begin);
+        for (size_t j = begin; j < end; ++j) {
+          x = points[j].first;
+          y += points[j].second / static_cast<double>(end - begin);
+        }
         means.emplace_back(x, y);
       }
       series.push_back({runs[i].label, std::move(means), static_cast<int>(i)});
@@ -154,29 +155,34 @@ std::string cell(const json& object, const std::string& key) {
   return value.is_number() ? format_number(value.get<double>()) : "–";
 }
 
-/// A score and how certain it is.
+/// Formats a score with its standard error.
 std::string score_cell(const json& scores, const std::string& key) {
   const json errors = scores.value("stderr", json::object());
   return cell(scores, key) + (errors.contains(key) ? " ± " + cell(errors, key) : "");
 }
 
-/// Of all generators that were scored.
+/// Returns a sentence about the best evaluated generator, or "" if there is none.
 std::string best_generator(const json& summary) {
   const json best = summary.value("best", json::object()), scores = best.value("scores", json::object());
   std::string text;
   for (const ScoreKind& score : kScores)
     if (!score.detail && scores.contains(score.key))
       text += fmt::format("{} {} {}", text.empty() ? "" : ",", score.title, score_cell(scores, score.key));
-  return text.empty() ? ""
-                      : fmt::format(" Its best generator, by training data, is that of iteration {}; on new samples{}.",
-                                    cell(best, "iteration"), text);
+  return text.empty()
+             ? ""
+             : fmt::format(
+                   " The best generator (selected on the training split) is from iteration {}; on fresh samples:{}.",
+                   cell(best, "iteration"), text);
 }
 
-/// The latest state of a run, as in summary.json, and its "bytes". While a run goes on, its summary.json is as old as
-/// the last checkpoint, so a later evaluation counts, or before the first one, a later log step.
+/// Returns the latest state of a run in the format of summary.json, plus "bytes". During training, summary.json dates
+/// from the last checkpoint, so a newer evaluation (or, before the first evaluation, a newer log line) overrides it.
 json latest_summary(const RunRecord& run) {
   json summary = json::object(), line = json::object(), evaluation;
-  if (run.summary) summary = *run.summary, summary["bytes"] = total_bytes(summary);
+  if (run.summary) {
+    summary = *run.summary;
+    summary["bytes"] = total_bytes(summary);
+  }
   for (const json& next : run.metrics) {
     const std::string kind = next.value("kind", "");
     if (!next.contains("event")) line.update(next);
@@ -210,13 +216,14 @@ std::string result_table(const std::vector<ReportedRun>& runs) {
   const bool any_private =
       std::ranges::any_of(runs, [](const auto& run) { return latest_summary(run.record).contains("privacy"); });
   if (any_private) html += "<th>epsilon<th>delta";
-  html += "<th>it/s<th>training<th>scoring<th>bytes sent<th>generator\n";
+  html += "<th>it/s<th>training<th>evaluation<th>bytes sent<th>weights hash\n";
   for (const ReportedRun& run : runs) {
     const json summary = latest_summary(run.record), scores = last_scores(run);
-    html += fmt::format("<tr><td>{}<td>{}{}", escaped(run.label), format_count(summary.value("iterations", int64_t{0})),
-                        !run.record.failure.empty()                         ? " (failed)"
-                        : summary.value("interrupted", !run.record.summary) ? " (unfinished)"
-                                                                            : "");
+    html +=
+        fmt::format("<tr><td>{}<td>{}{}", escape_html(run.label), format_count(summary.value("iterations", int64_t{0})),
+                    !run.record.failure.empty()                         ? " (failed)"
+                    : summary.value("interrupted", !run.record.summary) ? " (unfinished)"
+                                                                        : "");
     for (const ScoreKind& score : shown) html += "<td>" + score_cell(scores, score.key);
     const json spent = summary.value("privacy", json::object());
     if (any_private) html += "<td>" + cell(spent, "epsilon") + "<td>" + cell(spent, "delta");
@@ -224,24 +231,25 @@ std::string result_table(const std::vector<ReportedRun>& runs) {
                         format_duration(summary.value("seconds_training", -1.0)),
                         format_duration(summary.value("seconds_evaluating", -1.0)),
                         summary.contains("bytes") ? format_bytes(summary["bytes"].get<double>()) : "–",
-                        escaped(summary.value("weights_hash", "–")));
+                        escape_html(summary.value("weights_hash", "–")));
   }
   html += "</table></div>\n";
   std::vector<json> all;
   for (const ReportedRun& run : runs) all.push_back(last_scores(run));
   if (const std::string reason = why_incomparable(all); !reason.empty())
-    html += "<p class=bad>" + escaped(reason) + ".</p>\n";
+    html += "<p class=bad>" + escape_html(reason) + ".</p>\n";
   for (const ReportedRun& run : runs) {
-    if (!run.record.failure.empty()) html += "<p class=bad>" + escaped(run.record.failure) + ".</p>\n";
+    if (!run.record.failure.empty()) html += "<p class=bad>" + escape_html(run.record.failure) + ".</p>\n";
     const json scores = last_scores(run);
     if (!scores.contains("samples")) continue;
-    html += fmt::format("<p>{}: {} samples", escaped(run.label), format_count(scores.value("samples", int64_t{0})));
-    if (scores.contains("scorer"))
-      html += fmt::format(" against {} images of the {} split, seen by the feature extractor {} that learnt from {}",
-                          format_count(scores.value("real_samples", int64_t{0})), escaped(scores.value("split", "?")),
-                          escaped(scores.value("scorer_hash", "")), escaped(scores.value("scorer", "?")));
+    html += fmt::format("<p>{}: {} samples", escape_html(run.label), format_count(scores.value("samples", int64_t{0})));
+    if (scores.contains("extractor"))
+      html +=
+          fmt::format(" against {} images of the {} split, with feature extractor {} (trained on {})",
+                      format_count(scores.value("real_samples", int64_t{0})), escape_html(scores.value("split", "?")),
+                      escape_html(scores.value("extractor_hash", "")), escape_html(scores.value("extractor", "?")));
     if (const auto unreliable = scores.value("unreliable", std::vector<std::string>{}); !unreliable.empty())
-      html += "; not shown, because misleading or not tested on these data: " + escaped(listed(unreliable));
+      html += "; omitted as unreliable on this dataset: " + escape_html(listed(unreliable));
     html += fmt::format(".{}</p>\n", run.record.summary ? best_generator(*run.record.summary) : "");
   }
   return html;
@@ -253,13 +261,13 @@ std::string image(const std::string& path, const char* kind) {
   return fmt::format(
       "<figure class={}><figcaption><span>iteration {}</span></figcaption><img alt=\"samples\" "
       "src=\"data:image/png;base64,{}\"></figure>\n",
-      kind, escaped(stem.substr(digit)), base64(read_text(path)));
+      kind, escape_html(stem.substr(digit)), base64(read_text(path)));
 }
 
 std::string images(const ReportedRun& run) {
   const auto& samples = run.record.samples;
   if (samples.empty()) return "";
-  std::string html = fmt::format("<h3>{}</h3><div class=images>{}<div class=strip>", escaped(run.label),
+  std::string html = fmt::format("<h3>{}</h3><div class=images>{}<div class=strip>", escape_html(run.label),
                                  image(samples.back(), "last"));
   constexpr size_t kSteps = 6;
   std::set<size_t> steps;
@@ -275,10 +283,10 @@ std::string settings_table(const std::vector<ReportedRun>& runs) {
   const auto rows = differing_settings(settings);
   if (rows.empty()) return "<p>None.</p>\n";
   std::string html = "<div class=scroll><table><tr><th>key";
-  for (const ReportedRun& run : runs) html += "<th>" + escaped(run.label);
+  for (const ReportedRun& run : runs) html += "<th>" + escape_html(run.label);
   for (const auto& [key, values] : rows) {
-    html += "\n<tr><td><code>" + escaped(key) + "</code>";
-    for (const std::string& value : values) html += "<td><code>" + escaped(value) + "</code>";
+    html += "\n<tr><td><code>" + escape_html(key) + "</code>";
+    for (const std::string& value : values) html += "<td><code>" + escape_html(value) + "</code>";
   }
   return html + "</table></div>\n";
 }
@@ -289,12 +297,12 @@ std::string traffic(const ReportedRun& run) {
   std::set<std::string> kinds;
   for (const json* side : {&comm_stats, &planned})
     for (const auto& [kind, entry] : side->items()) kinds.insert(kind);
-  std::string html = fmt::format("<h3>{}</h3>\n", escaped(run.label));
-  if (!run.plan_note.empty()) html += "<p>No plan: " + escaped(run.plan_note) + "</p>\n";
+  std::string html = fmt::format("<h3>{}</h3>\n", escape_html(run.label));
+  if (!run.plan_note.empty()) html += "<p>No plan: " + escape_html(run.plan_note) + "</p>\n";
   if (!run.record.summary)
     return html + (run.record.failure.empty()
-                       ? "<p>The run has not ended yet; its ledger comes with summary.json.</p>\n"
-                       : "<p>" + escaped(run.record.failure) + ".</p>\n");
+                       ? "<p>The run has not finished yet; its traffic appears once it writes summary.json.</p>\n"
+                       : "<p>" + escape_html(run.record.failure) + ".</p>\n");
   if (kinds.empty()) return html + "<p>Nothing was sent.</p>\n";
   html += "<div class=scroll><table><tr><th>messages<th>count<th>bytes<th><th>planned bytes<th>\n";
   for (const std::string& kind : kinds) {
@@ -316,12 +324,13 @@ std::string events(const ReportedRun& run) {
   for (const json& line : run.record.metrics)
     if (line.contains("event"))
       html += fmt::format("<tr><td>{}<td>{}<td>{}\n", format_count(line.value("iteration", int64_t{0})),
-                          line.contains("worker") ? line["worker"].dump() : "", escaped(line["event"]));
+                          line.contains("worker") ? line["worker"].dump() : "", escape_html(line["event"]));
   if (html.empty()) return "";
-  return fmt::format("<h3>{}</h3><table><tr><th>iteration<th>worker<th>what\n{}</table>\n", escaped(run.label), html);
+  return fmt::format("<h3>{}</h3><table><tr><th>iteration<th>worker<th>event\n{}</table>\n", escape_html(run.label),
+                     html);
 }
 
-/// Lipizzaner's grid as a heat map: how the mixtures of all cells were ranked last, the better the darker.
+/// Draws Lipizzaner's grid as a heat map of the latest ranking of the cells' mixtures. Darker is better.
 std::string grid(const ReportedRun& run) {
   json ranking;
   for (const json& line : run.record.metrics) ranking = line.value("ranking", std::move(ranking));
@@ -329,11 +338,11 @@ std::string grid(const ReportedRun& run) {
   if (!ranking.is_array() || algorithm.value("name", "") != "lipizzaner") return "";
   const int64_t cells = run.settings["world"].value("workers", int64_t{0});
   const int64_t rows = Torus(cells, algorithm.value("rows", int64_t{0})).rows();
-  std::vector<std::string> entries(cells, "<td>–");  // a cell that was lost
+  std::vector<std::string> entries(cells, "<td>–");  // Failed cells keep the dash.
   for (size_t rank = 0; rank < ranking.size(); ++rank) {
     const json& cell = ranking[rank];
     const auto number = cell.at("cell").get<int64_t>();
-    if (number < 0 || number >= cells) continue;  // of another grid
+    if (number < 0 || number >= cells) continue;  // From a grid of another size.
     const std::string value =
         cell.contains("fd") ? format_number(cell["fd"].get<double>()) : fmt::format("{} modes", cell.value("modes", 0));
     entries[number] =
@@ -343,9 +352,9 @@ std::string grid(const ReportedRun& run) {
   std::string html;
   for (int64_t cell = 0; cell < cells; ++cell) html += (cell % (cells / rows) == 0 ? "\n<tr>" : "") + entries[cell];
   return fmt::format(
-      "<figure><figcaption>{}<span>{}, of each cell's mixture; the better the darker</span></figcaption>"
+      "<figure><figcaption>{}<span>{} of each cell's mixture, darker is better</span></figcaption>"
       "<table class=cells>{}</table></figure>\n",
-      escaped(run.label), ranking.front().contains("fd") ? "Fréchet distance" : "modes covered", html);
+      escape_html(run.label), ranking.front().contains("fd") ? "Fréchet distance" : "modes covered", html);
 }
 
 std::string section(const std::string& title, const std::string& body) {
@@ -377,8 +386,8 @@ std::string html_page(const std::string& title, const std::string& body, int rel
       "<!doctype html>\n<html lang=en><head><meta charset=utf-8><meta name=viewport content=\"width=device-width\">"
       "<meta name=color-scheme content=\"light dark\">{}<title>{} – "
       "agon</title><style>{}</style></head><body>\n<h1>{}</h1>\n{}</body></html>\n",
-      reload > 0 ? fmt::format("<meta http-equiv=refresh content={}>", reload) : "", escaped(title), kStyle,
-      escaped(title), body);
+      reload > 0 ? fmt::format("<meta http-equiv=refresh content={}>", reload) : "", escape_html(title), kStyle,
+      escape_html(title), body);
 }
 
 std::string report_page(const std::vector<ReportedRun>& runs, int reload) {
@@ -390,8 +399,8 @@ std::string report_page(const std::vector<ReportedRun>& runs, int reload) {
     all_grids += grid(run);
     all_traffic += traffic(run);
     all_events += events(run);
-    configs += fmt::format("<details><summary>{}</summary><pre>{}</pre></details>\n", escaped(run.label),
-                           escaped(run.record.config));
+    configs += fmt::format("<details><summary>{}</summary><pre>{}</pre></details>\n", escape_html(run.label),
+                           escape_html(run.record.config));
   }
   const std::string title = runs.size() == 1 ? runs.front().label : fmt::format("{} runs compared", runs.size());
   std::string page = legend(labels);
@@ -400,9 +409,9 @@ std::string report_page(const std::vector<ReportedRun>& runs, int reload) {
   page += section("Scores over iterations", charts(score_charts(runs, kIterations)));
   page += section("Scores over bytes sent", charts(score_charts(runs, kBytes)));
   page += section("Scores over simulated seconds", charts(score_charts(runs, kSeconds)));
-  page += section("Grids of cells", charts(all_grids));
+  page += section("Lipizzaner grid", charts(all_grids));
   page += section("Losses", charts(loss_charts(runs)));
-  page += section("Traffic: ledger and plan", all_traffic);
+  page += section("Traffic: measured and planned", all_traffic);
   page += section("Workers lost and joined", all_events);
   if (runs.size() > 1) page += section("Settings that differ", settings_table(runs));
   page += section("All settings", configs);

@@ -1,3 +1,4 @@
+// Builds the HTML page of `agon report`.
 #pragma once
 
 #include <string>
@@ -9,24 +10,23 @@
 
 namespace agon::cli {
 
-/// A run of the report, with its plan for as many iterations as it made.
+/// Holds everything that a report shows about one run.
 struct ReportedRun {
   RunRecord record;
-  std::string label;        ///< unique among the runs
-  nlohmann::json settings;  ///< resolved, {"run": {"seed": 1, ...}, ...}
-  nlohmann::json plan;      ///< null when it cannot be made; then `plan_note` says why
-  std::string plan_note;
+  std::string label;        ///< Unique among the runs of a report.
+  nlohmann::json settings;  ///< Resolved settings by section: {"run": {"seed": 1, ...}, ...}.
+  nlohmann::json plan;      ///< Result of plan() for the completed iterations; null if planning failed.
+  std::string plan_note;    ///< Error message if planning failed.
 };
 
-/// Keys whose values differ between runs, each with its value in every run (of a key that a run does not know, "–").
+/// Returns the keys whose values differ between runs, each with its TOML value in every run ("–" if a run lacks it).
 std::vector<std::pair<std::string, std::vector<std::string>>> differing_settings(
     const std::vector<nlohmann::json>& settings);
 
-/// A page in agon's style: its title, and what is below it. Browsers load it again after `reload` seconds; 0: they do
-/// not.
+/// Wraps `body` in an HTML page with agon's style sheet. Browsers reload it every `reload` seconds, or never if 0.
 std::string html_page(const std::string& title, const std::string& body, int reload = 0);
 
-/// A page of its own: curves as inline SVG, images inside, no scripts, light or dark as the reader's system is.
+/// Returns a self-contained HTML report: inline SVG charts, embedded images, no scripts, light and dark themes.
 std::string report_page(const std::vector<ReportedRun>& runs, int reload = 0);
 
 }  // namespace agon::cli

@@ -1,29 +1,31 @@
 #pragma once
 
-// The scores of summary.json and metrics.jsonl, as people read them.
-
 namespace agon::cli {
 
+/// Describes how tables and charts show a score from summary.json or metrics.jsonl.
 struct ScoreKind {
-  const char *key, *title, *note;
-  bool higher;          ///< is better
-  bool detail = false;  ///< left out of tables, which would be too wide
+  const char* key;        ///< JSON field.
+  const char* title;      ///< Name in reports.
+  const char* note;       ///< Short explanation beside the title.
+  bool higher_is_better;  ///< False for distances.
+  bool detail = false;    ///< Omitted from tables to keep them narrow.
 };
-/// In the order of every table and report: the score to trust comes first.
+
+/// Lists the scores in display order, the most reliable one first.
 inline constexpr ScoreKind kScores[] = {
-    {"fd", "Fréchet distance", "on the feature extractor's features, lower is better", false},
-    {"fid", "Fréchet inception distance", "the same on Inception-v3's features, as papers quote it", false},
+    {"fd", "Fréchet distance", "on the extractor's features, lower is better", false},
+    {"fid", "Fréchet Inception distance", "on Inception-v3 features, lower is better", false},
     {"ms", "MNIST score", "higher is better", true},
-    {"is", "Inception score", "on this feature extractor, higher is better", true},
+    {"is", "Inception score", "with this feature extractor, higher is better", true},
     {"fd_logits", "Fréchet distance on logits", "as in the MD-GAN paper, lower is better", false},
-    {"tvd", "Class total variation", "lower is better", false},
-    {"modes", "Modes covered", "Gaussians that were hit, higher is better", true},
-    {"high_quality", "Share of points near a mode", "within 3 standard deviations, higher is better", true},
-    {"kid", "Kernel distance", "on the features, lower is better", false, true},
-    {"precision", "Precision", "share of samples that look real", true, true},
-    {"recall", "Recall", "share of real images that samples come near", true, true},
-    {"density", "Density", "real neighborhoods around a sample, higher is better", true, true},
-    {"coverage", "Coverage", "share of real neighborhoods that hold a sample", true, true},
+    {"tvd", "Total variation distance", "between class distributions, lower is better", false},
+    {"modes", "Modes covered", "Gaussian modes with samples, higher is better", true},
+    {"high_quality", "High-quality samples", "fraction within 3 standard deviations of a mode, higher is better", true},
+    {"kid", "Kernel distance (KID)", "on the extractor's features, lower is better", false, true},
+    {"precision", "Precision", "fraction of samples on the real manifold, higher is better", true, true},
+    {"recall", "Recall", "fraction of real images on the generated manifold, higher is better", true, true},
+    {"density", "Density", "real neighborhoods that contain a sample, on average; higher is better", true, true},
+    {"coverage", "Coverage", "fraction of real neighborhoods that contain a sample, higher is better", true, true},
 };
 
 }  // namespace agon::cli

@@ -1,3 +1,4 @@
+// Expands a sweep file into runs (a grid of settings times seeds), and aggregates their results.
 #pragma once
 
 #include <map>
@@ -8,76 +9,77 @@
 
 #include <nlohmann/json.hpp>
 
-// A sweep: the same experiment for every combination of some settings, and for several seeds.
-
 namespace agon::cli {
 
-/// One run of a sweep.
+/// Describes one run of a sweep.
 struct SweepRun {
-  std::string name;                                        ///< of its folder, made of what differs: "skew-20_seed-1"
-  std::string preset;                                      ///< the preset, TOML file or run folder that it is based on
-  std::vector<std::string> assignments;                    ///< key=value, as for --set
-  std::vector<std::pair<std::string, nlohmann::json>> at;  ///< its point of the grid: keys and values, without the seed
+  std::string name;                                        ///< Folder name: "skew-20_seed-1".
+  std::string preset;                                      ///< Base preset, TOML file or run folder.
+  std::vector<std::string> assignments;                    ///< key=value overrides, as for --set.
+  std::vector<std::pair<std::string, nlohmann::json>> at;  ///< Grid point: keys and values, without the seed.
   int64_t seed = 1;
 };
 
-/// A sweep file:
-///   base = "md-gan-mnist-mlp"            a preset, a TOML file or a run folder; or a list of them
-///   seeds = [1, 2, 3]
-///   [set]                                what all runs have in common
-///   run.iterations = 2000
-///   [grid]                               every combination of these
-///   data.skew = [0, 50, 100]
-///   [plot]                               optional: a chart over one key of the grid
-///   x = "data.skew"
-///   score = "ms"
-///   fails_below = 0.9                    a line fails where its score is less than this share of its first point's
-///   [figure]                             optional: what tools/reproduce draws and judges
+/// Describes an expanded sweep. docs/how-to/sweeps.md specifies the file format.
 struct Sweep {
-  std::string name, origin, about;
-  std::vector<SweepRun> runs;  ///< grid point by grid point, seeds innermost
-  std::string x, score;        ///< of the plot; empty without
-  double fails_below = 0;
+  std::string name;            ///< Title of the result page and default folder name.
+  std::string origin;          ///< File or built-in name, for error messages.
+  std::string about;           ///< One-line description.
+  std::vector<SweepRun> runs;  ///< Ordered by grid point, then by seed.
+  std::string x;               ///< plot.x: grid key on the x axis; empty without [plot].
+  std::string score;           ///< plot.score: score on the y axis; empty without [plot].
+  double fails_below = 0;      ///< plot.fails_below: a line fails below this fraction of its first point's score.
 };
 
-/// Reads and expands a sweep; `sets` are more assignments for all runs, which come last, and `seeds`, if there are any,
-/// take the place of the file's. Throws Error(kUsage).
+/// Parses and expands a sweep file. `sets` are key=value overrides for all runs, applied last. `seeds`, if not empty,
+/// replace the file's. Throws Error(kUsage) for an invalid file.
 Sweep read_sweep(const std::string& toml, const std::string& origin, const std::vector<std::string>& sets,
                  const std::vector<int64_t>& seeds);
 
-/// The results at one point of the grid: mean and deviation of every score over the seeds.
+/// Holds the results at one grid point, aggregated over seeds.
 struct SweepPoint {
-  std::vector<std::pair<std::string, nlohmann::json>> at;
-  int64_t runs = 0, failed = 0;  ///< runs that ended, over which the values are averaged, and runs that failed
+  /// Holds the statistics of one score or cost.
   struct Value {
-    std::string name;                   ///< "fd", "ms", "seconds_training", "bytes"
-    std::map<int64_t, double> by_seed;  ///< of the runs that ended
-    double mean = 0, stddev = 0;
-    /// Of a score: how probable such a distance from the best point is between equals, by a paired t-test over as many
-    /// seeds, not corrected for the number of tests. Nothing for the best one, with fewer than three seeds in common,
-    /// if with these the best one is worse, and if all differ by the same.
+    std::string name;                   ///< "fd", "ms", "seconds_training", "bytes", ...
+    std::map<int64_t, double> by_seed;  ///< Value in each finished run.
+    double mean = 0;
+    double stddev = 0;  ///< Sample standard deviation.
+    /// p-value of a two-sided paired t-test against the best point, not corrected for multiple comparisons. Unset for
+    /// costs and for the best point; also if there are fewer than three common seeds, if the best point is worse on
+    /// them, or if all differences are equal and nonzero.
     std::optional<double> p;
-    size_t tested = 0;
+    size_t tested = 0;  ///< Number of seeds in the test.
   };
-  std::vector<Value> values;
-  std::string judge;  ///< scores compare between points that have the same one
 
+  std::vector<std::pair<std::string, nlohmann::json>> at;  ///< Keys and values of the grid point.
+  int64_t runs = 0;                                        ///< Number of finished runs.
+  int64_t failed = 0;                                      ///< Number of failed runs.
+  std::vector<Value> values;
+  std::string eval_group;  ///< Scores are comparable within a group: same data, extractor and sample count.
+
+  /// Returns the value called `name`, or null.
   const Value* find(const std::string& name) const;
 };
 
-/// The points of the grid in the order of the sweep. `summaries` holds summary.json for each run, null if it failed.
+/// Aggregates runs into grid points, in the sweep's order. summaries[i] is the summary.json of sweep.runs[i], or null
+/// if that run failed.
 std::vector<SweepPoint> sweep_points(const Sweep& sweep, const std::vector<nlohmann::json>& summaries);
 
-/// For people: without scores that are details, but for the one that the sweep is about.
+/// Formats the points as a text table. Omits detail scores, except for plot.score.
 std::string sweep_table(const Sweep& sweep, const std::vector<SweepPoint>& points);
-nlohmann::json sweep_json(const std::vector<SweepPoint>& points);
-/// For each score which point is best, and which cannot be told from it.
-std::vector<std::string> verdicts(const Sweep& sweep, const std::vector<SweepPoint>& points);
 
-/// Says for each line of the plot where it fails: "md-gan: ms falls below 90% of its first value at data.skew = 80".
+/// Returns the points as printed by `agon sweep --json`.
+nlohmann::json sweep_json(const std::vector<SweepPoint>& points);
+
+/// Returns a message for each score that names the best point, and the points that do not differ significantly from it.
+std::vector<std::string> significance_notes(const Sweep& sweep, const std::vector<SweepPoint>& points);
+
+/// Returns a message for each line of the plot that says where it crosses plot.fails_below:
+/// "md-gan: ms falls below 90% of its first value at data.skew = 80".
 std::vector<std::string> failure_points(const Sweep& sweep, const std::vector<SweepPoint>& points);
-/// Writes the table as PATH.csv, a line per point with mean, deviation and p of each value; as PATH.tex for papers,
-/// scores only; and as PATH.html with charts.
+
+/// Writes PATH.csv (mean, standard deviation and p-value of every value), PATH.tex (scores only) and PATH.html
+/// (charts).
 void write_results(const std::string& path, const Sweep& sweep, const std::vector<SweepPoint>& points);
 
 }  // namespace agon::cli

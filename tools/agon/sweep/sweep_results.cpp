@@ -1,4 +1,4 @@
-// What came out of a sweep: means, deviations and what they prove, as a table, CSV, LaTeX, JSON and a page with charts.
+// Aggregates a sweep over seeds (means, standard deviations, paired t-tests) as text, CSV, LaTeX, JSON and HTML.
 #include <fmt/ranges.h>
 #include <algorithm>
 #include <cmath>
@@ -32,17 +32,18 @@ std::map<std::string, double> values_of(const json& summary) {
   return values;
 }
 
-std::string shown(const json& value) {
-  if (value.is_null()) return "–";  // another algorithm's setting
+std::string format_setting(const json& value) {
+  if (value.is_null()) return "–";  // The key belongs to another algorithm.
   return value.is_string() ? value.get<std::string>() : to_toml(value);
 }
 
-/// The point without the plot's x: which line it is on.
+/// Returns the label of the line that `point` is on: its grid values other than `x`.
 std::string line_of(const SweepPoint& point, const std::string& x) {
   std::string name;
   for (const auto& [key, value] : point.at)
     if (key != x)
-      name += (name.empty() ? "" : ", ") + (key == "base" || key == "algorithm.name" ? "" : key + " = ") + shown(value);
+      name += (name.empty() ? "" : ", ") + (key == "base" || key == "algorithm.name" ? "" : key + " = ") +
+              format_setting(value);
   return name;
 }
 
@@ -52,7 +53,7 @@ const json* x_of(const SweepPoint& point, const std::string& x) {
   return nullptr;
 }
 
-/// The lines that the points are on.
+/// Returns the distinct line labels, in order.
 std::vector<std::string> lines_of(const Sweep& sweep, const std::vector<SweepPoint>& points) {
   std::vector<std::string> names;
   for (const SweepPoint& point : points)
@@ -68,18 +69,18 @@ std::string csv_field(const std::string& text) {
   return quoted + "\"";
 }
 
-constexpr double kSignificant = 0.05;
+constexpr double kSignificanceLevel = 0.05;
 
-/// How probable a mean at least as far from 0 is, if the true one is 0: Student's t-test. [Abramowitz and Stegun, 26.7]
-std::optional<double> chance(const std::vector<double>& differences) {
+/// Returns the two-sided p-value of Student's t-test for a zero mean (Abramowitz and Stegun, 26.7).
+std::optional<double> t_test_p_value(const std::vector<double>& differences) {
   const auto count = static_cast<double>(differences.size());
   const double mean = mean_of(differences), stddev = stddev_of(differences);
-  if (!(stddev > 1e-9 * std::abs(mean))) return mean == 0 ? std::optional(1.) : std::nullopt;  // but for rounding
-  const auto freedom = std::ssize(differences) - 1;
-  const double angle = std::atan(std::abs(mean) / stddev * std::sqrt(count / static_cast<double>(freedom)));
-  const bool odd = freedom % 2 == 1;
+  if (!(stddev > 1e-9 * std::abs(mean))) return mean == 0 ? std::optional(1.) : std::nullopt;  // No variance.
+  const auto dof = std::ssize(differences) - 1;
+  const double angle = std::atan(std::abs(mean) / stddev * std::sqrt(count / static_cast<double>(dof)));
+  const bool odd = dof % 2 == 1;
   double term = odd ? std::cos(angle) : 1, sum = 0;
-  for (int64_t i = odd ? 2 : 1; i < freedom; i += 2) {
+  for (int64_t i = odd ? 2 : 1; i < dof; i += 2) {
     sum += term;
     term *= std::cos(angle) * std::cos(angle) * static_cast<double>(i) / static_cast<double>(i + 1);
   }
@@ -87,94 +88,99 @@ std::optional<double> chance(const std::vector<double>& differences) {
   return std::max(0., 1 - within);
 }
 
-/// What the scores of a run depend on besides its generator.
-std::string judge_of(const SweepRun& run, const json& summary) {
+/// Returns a string that identifies everything that a run's scores depend on, other than its generator.
+std::string eval_setup(const SweepRun& run, const json& summary) {
   const json scores = summary.value("scores", json::object());
-  std::string judge;
-  for (const char* name : {"scorer_hash", "modes_total", "samples", "averaged_at"})
-    judge += scores.value(name, json()).dump() + " ";
+  std::string eval_group;
+  for (const char* name : {"extractor_hash", "modes_total", "samples", "averaged_at"})
+    eval_group += scores.value(name, json()).dump() + " ";
   for (const auto& [key, value] : run.at)
-    if (key == "data.path") judge += shown(value);
-  return judge;
+    if (key == "data.path") eval_group += format_setting(value);
+  return eval_group;
 }
 
-using BySeed = std::map<int64_t, std::string>;
+using SetupBySeed = std::map<int64_t, std::string>;
 
-/// Whether some seed had another judge in the other point; without common seeds, whether the first ones had.
-bool differ(const BySeed& a, const BySeed& b) {
+/// Returns true if the evaluation setups differ for any common seed. Without common seeds, compares the first ones.
+bool differ(const SetupBySeed& a, const SetupBySeed& b) {
   bool common = false;
-  for (const auto& [seed, judge] : a)
+  for (const auto& [seed, eval_group] : a)
     if (const auto other = b.find(seed); other != b.end()) {
-      if (other->second != judge) return true;
+      if (other->second != eval_group) return true;
       common = true;
     }
   return !common && a.begin()->second != b.begin()->second;
 }
 
-/// Numbers the judges of the points. Data may depend on the seed, and then each seed has its own. `judges` are those of
-/// each point's runs with scores.
-void name_judges(const std::vector<BySeed>& judges, std::vector<SweepPoint>& points) {
-  std::map<BySeed, std::string> names;
+/// Assigns points with compatible evaluation setups to the same group. Setups are given per point and seed, because
+/// synthetic data, and hence the feature extractor, depends on the seed.
+void assign_eval_groups(const std::vector<SetupBySeed>& eval_groups, std::vector<SweepPoint>& points) {
+  std::map<SetupBySeed, std::string> names;
   for (size_t p = 0; p < points.size(); ++p) {
     const auto fits = [&](const std::string& name) {
       for (size_t other = 0; other < p; ++other)
-        if (points[other].judge == name && differ(judges[p], judges[other])) return false;
+        if (points[other].eval_group == name && differ(eval_groups[p], eval_groups[other])) return false;
       return true;
     };
-    if (judges[p].empty()) continue;
-    std::string& name = names[judges[p]];
+    if (eval_groups[p].empty()) continue;
+    std::string& name = names[eval_groups[p]];
     for (int number = 1; name.empty(); ++number)
       if (fits(std::to_string(number))) name = std::to_string(number);
-    points[p].judge = name;
+    points[p].eval_group = name;
   }
 }
 
-/// The point of each judge where a score is best. One or two seeds are not best where others have three.
+/// Returns the best point of each evaluation group. Points with fewer than three seeds are excluded if others have
+/// more.
 std::map<std::string, const SweepPoint*> best_by(const ScoreKind& score, const std::vector<SweepPoint>& points) {
-  std::map<std::string, size_t> enough;
+  std::map<std::string, size_t> min_seeds;
   for (const SweepPoint& point : points)
     if (const SweepPoint::Value* value = point.find(score.key)) {
-      size_t& seeds = enough[point.judge];
+      size_t& seeds = min_seeds[point.eval_group];
       seeds = std::clamp<size_t>(value->by_seed.size(), std::max<size_t>(seeds, 1), 3);
     }
   std::map<std::string, const SweepPoint*> all;
   for (const SweepPoint& point : points) {
     const SweepPoint::Value* value = point.find(score.key);
-    if (!value || value->by_seed.size() < enough[point.judge]) continue;
-    const SweepPoint*& best = all[point.judge];
-    const double ahead = best ? value->mean - best->find(score.key)->mean : 0;
-    if (!best || (score.higher ? ahead > 0 : ahead < 0)) best = &point;
+    if (!value || value->by_seed.size() < min_seeds[point.eval_group]) continue;
+    const SweepPoint*& best = all[point.eval_group];
+    const double difference = best ? value->mean - best->find(score.key)->mean : 0;
+    if (!best || (score.higher_is_better ? difference > 0 : difference < 0)) best = &point;
   }
   return all;
 }
 
-/// The best points of each score: one for each judge.
-std::vector<std::pair<ScoreKind, const SweepPoint*>> leaders(const std::vector<SweepPoint>& points) {
+/// Returns the best point for each score and evaluation group.
+std::vector<std::pair<ScoreKind, const SweepPoint*>> best_points(const std::vector<SweepPoint>& points) {
   std::vector<std::pair<ScoreKind, const SweepPoint*>> list;
   for (const ScoreKind& score : kScores)
-    for (const auto& [judge, point] : best_by(score, points)) list.emplace_back(score, point);
+    for (const auto& [eval_group, point] : best_by(score, points)) list.emplace_back(score, point);
   return list;
 }
 
-/// Compares every point with the best one of the same judge.
-void test(const ScoreKind& score, std::vector<SweepPoint>& points) {
+/// Computes each point's p-value against the best point of its evaluation group.
+void test_against_best(const ScoreKind& score, std::vector<SweepPoint>& points) {
   const auto best_of = best_by(score, points);
   for (SweepPoint& point : points)
     for (SweepPoint::Value& value : point.values) {
       if (value.name != score.key) continue;
-      const auto best = best_of.find(point.judge);
+      const auto best = best_of.find(point.eval_group);
       if (best == best_of.end() || &point == best->second) continue;
-      const std::map<int64_t, double>& leader = best->second->find(score.key)->by_seed;
+      const std::map<int64_t, double>& best_by_seed = best->second->find(score.key)->by_seed;
       std::vector<double> differences;
       for (const auto& [seed, own] : value.by_seed)
-        if (const auto other = leader.find(seed); other != leader.end()) differences.push_back(own - other->second);
+        if (const auto other = best_by_seed.find(seed); other != best_by_seed.end())
+          differences.push_back(own - other->second);
       if (differences.size() < 3) continue;
-      const double ahead = mean_of(differences);
-      if (score.higher ? ahead <= 0 : ahead >= 0) value.p = chance(differences), value.tested = differences.size();
+      const double difference = mean_of(differences);
+      if (score.higher_is_better ? difference <= 0 : difference >= 0) {
+        value.p = t_test_p_value(differences);
+        value.tested = differences.size();
+      }
     }
 }
 
-/// Names of all values that any point has, in order.
+/// Returns the names of all values that any point has, in order.
 std::vector<std::string> value_names(const std::vector<SweepPoint>& points) {
   std::vector<std::string> names;
   for (const SweepPoint& point : points)
@@ -193,21 +199,21 @@ const SweepPoint::Value* SweepPoint::find(const std::string& name) const {
 std::vector<SweepPoint> sweep_points(const Sweep& sweep, const std::vector<json>& summaries) {
   std::vector<SweepPoint> points;
   std::vector<std::map<std::string, std::map<int64_t, double>>> values;
-  std::vector<BySeed> judges;
+  std::vector<SetupBySeed> eval_groups;
   for (size_t i = 0; i < sweep.runs.size(); ++i) {
     if (points.empty() || points.back().at != sweep.runs[i].at) {
       points.push_back({.at = sweep.runs[i].at, .values = {}});
       values.emplace_back();
-      judges.emplace_back();
+      eval_groups.emplace_back();
     }
     ++(summaries[i].is_null() ? points.back().failed : points.back().runs);
     if (summaries[i].is_null()) continue;
     const int64_t seed = sweep.runs[i].seed;
     for (const auto& [name, value] : values_of(summaries[i])) values.back()[name][seed] = value;
     if (std::ranges::any_of(kScores, [&](const ScoreKind& score) { return values.back()[score.key].contains(seed); }))
-      judges.back()[seed] = judge_of(sweep.runs[i], summaries[i]);
+      eval_groups.back()[seed] = eval_setup(sweep.runs[i], summaries[i]);
   }
-  name_judges(judges, points);
+  assign_eval_groups(eval_groups, points);
   std::vector<std::string> names;
   for (const ScoreKind& score : kScores) names.push_back(score.key);
   names.insert(names.end(), std::begin(kCosts), std::end(kCosts));
@@ -219,7 +225,7 @@ std::vector<SweepPoint> sweep_points(const Sweep& sweep, const std::vector<json>
         points[p].values.push_back(
             {.name = name, .by_seed = values[p][name], .mean = mean_of(all), .stddev = stddev_of(all), .p = {}});
     }
-  for (const ScoreKind& score : kScores) test(score, points);
+  for (const ScoreKind& score : kScores) test_against_best(score, points);
   return points;
 }
 
@@ -235,57 +241,61 @@ std::string sweep_table(const Sweep& sweep, const std::vector<SweepPoint>& point
   rows[0].insert(rows[0].end(), names.begin(), names.end());
   for (const SweepPoint& point : points) {
     rows.emplace_back();
-    for (const auto& [key, value] : point.at) rows.back().push_back(shown(value));
+    for (const auto& [key, value] : point.at) rows.back().push_back(format_setting(value));
     rows.back().push_back(std::to_string(point.runs));
     if (failures) rows.back().push_back(std::to_string(point.failed));
     for (const std::string& name : names) {
       const SweepPoint::Value* value = point.find(name);
       rows.back().push_back(!value                      ? "-"
-                            : value->by_seed.size() > 1 ? shown_mean(name, value->mean, value->stddev)
-                                                        : shown_cost(name, value->mean));
+                            : value->by_seed.size() > 1 ? format_mean(name, value->mean, value->stddev)
+                                                        : format_cost(name, value->mean));
     }
   }
   return format_table(rows);
 }
 
-std::vector<std::string> verdicts(const Sweep& sweep, const std::vector<SweepPoint>& points) {
+std::vector<std::string> significance_notes(const Sweep& sweep, const std::vector<SweepPoint>& points) {
   std::vector<std::string> messages;
-  bool several = false, ranked_apart = false;
-  for (const auto& [score, best] : leaders(points)) {
+  bool several = false, any_other_groups = false;
+  for (const auto& [score, best] : best_points(points)) {
     if (score.detail && score.key != sweep.score) continue;
-    std::vector<std::string> equals, untested, all;
-    bool apart = false;
+    std::vector<std::string> ties, untested, all;
+    bool other_groups = false;
     size_t tested = 0, min = SIZE_MAX, max = 0;
     for (const SweepPoint& point : points) {
       const SweepPoint::Value* value = point.find(score.key);
-      if (value && point.judge != best->judge) apart = true;
-      if (!value || point.judge != best->judge) continue;
+      if (value && point.eval_group != best->eval_group) other_groups = true;
+      if (!value || point.eval_group != best->eval_group) continue;
       all.push_back(line_of(point, ""));
       if (&point == best) continue;
       if (!value->p) {
         untested.push_back(line_of(point, ""));
         continue;
       }
-      ++tested, min = std::min(min, value->tested), max = std::max(max, value->tested);
-      if (*value->p >= kSignificant) equals.push_back(line_of(point, ""));
+      ++tested;
+      min = std::min(min, value->tested);
+      max = std::max(max, value->tested);
+      if (*value->p >= kSignificanceLevel) ties.push_back(line_of(point, ""));
     }
-    ranked_apart = ranked_apart || apart;
+    any_other_groups = any_other_groups || other_groups;
     if (tested == 0) continue;
     several = several || tested > 1;
     messages.push_back(fmt::format(
         "{} is best with {}{}; a paired t-test over {}{} seeds {}{}", score.key, line_of(*best, ""),
-        apart ? fmt::format(" among {}", fmt::join(all, "; ")) : "", min < max ? fmt::format("{} to ", min) : "", max,
-        equals.empty() ? fmt::format("tells it from the others (p < {:g})", kSignificant)
-        : equals.size() == tested
-            ? fmt::format("tells it from none of the others (p >= {:g})", kSignificant)
-            : fmt::format("cannot tell it from {} (p >= {:g})", fmt::join(equals, "; "), kSignificant),
-        untested.empty() ? "" : fmt::format(", but says nothing of {}", fmt::join(untested, "; "))));
+        other_groups ? fmt::format(" among {}", fmt::join(all, "; ")) : "", min < max ? fmt::format("{} to ", min) : "",
+        max,
+        ties.empty() ? fmt::format("finds it significantly better than the others (p < {:g})", kSignificanceLevel)
+        : ties.size() == tested
+            ? fmt::format("finds no significant difference from any other (p >= {:g})", kSignificanceLevel)
+            : fmt::format("finds no significant difference from {} (p >= {:g})", fmt::join(ties, "; "),
+                          kSignificanceLevel),
+        untested.empty() ? "" : fmt::format("; not tested: {}", fmt::join(untested, "; "))));
   }
-  if (ranked_apart)
+  if (any_other_groups)
     messages.emplace_back(
-        "points with other data, feature extractors, numbers of samples or intervals between scores are not compared");
-  if (several)
-    messages.emplace_back("the tests are not corrected for their number: of many equals some are told apart");
+        "points with different datasets, feature extractors, sample counts or evaluation intervals are ranked "
+        "separately");
+  if (several) messages.emplace_back("p-values are not corrected for multiple comparisons");
   return messages;
 }
 
@@ -309,8 +319,8 @@ std::vector<std::string> failure_points(const Sweep& sweep, const std::vector<Sw
   if (sweep.x.empty() || sweep.fails_below == 0) return messages;
   for (const std::string& line : lines_of(sweep, points)) {
     const SweepPoint *begin = nullptr, *failed = nullptr, *last = nullptr;
-    const std::string who = line.empty() ? "" : line + ": ";
-    const auto x = [&](const SweepPoint* point) { return shown(*x_of(*point, sweep.x)); };
+    const std::string prefix = line.empty() ? "" : line + ": ";
+    const auto x = [&](const SweepPoint* point) { return format_setting(*x_of(*point, sweep.x)); };
     for (const SweepPoint& point : points) {
       const SweepPoint::Value* value = point.find(sweep.score);
       if (line_of(point, sweep.x) != line || (!value && point.failed == 0)) continue;
@@ -319,23 +329,23 @@ std::vector<std::string> failure_points(const Sweep& sweep, const std::vector<Sw
       const SweepPoint::Value* first = begin->find(sweep.score);
       if (first && !failed && (!value || value->mean < sweep.fails_below * first->mean)) failed = &point;
       if (value && point.failed > 0)
-        messages.push_back(fmt::format("{}{} of {} runs failed at {} = {}", who, point.failed,
+        messages.push_back(fmt::format("{}{} of {} runs failed at {} = {}", prefix, point.failed,
                                        point.runs + point.failed, sweep.x, x(&point)));
     }
     const double percent = 100 * sweep.fails_below;
     if (!begin)
-      messages.push_back(who + "no " + sweep.score);
+      messages.push_back(prefix + "no " + sweep.score);
     else if (!begin->find(sweep.score))
-      messages.push_back(fmt::format("{}no first {} to compare with: the runs at {} = {} failed", who, sweep.score,
-                                     sweep.x, x(begin)));
+      messages.push_back(fmt::format("{}no baseline {} to compare with: the runs at {} = {} failed", prefix,
+                                     sweep.score, sweep.x, x(begin)));
     else if (failed && !failed->find(sweep.score))
       messages.push_back(
-          fmt::format("{}no {} at {} = {}: the runs there failed", who, sweep.score, sweep.x, x(failed)));
+          fmt::format("{}no {} at {} = {}: the runs there failed", prefix, sweep.score, sweep.x, x(failed)));
     else if (failed)
-      messages.push_back(fmt::format("{}{} falls below {:g}% of its first value at {} = {}", who, sweep.score, percent,
-                                     sweep.x, x(failed)));
+      messages.push_back(fmt::format("{}{} falls below {:g}% of its first value at {} = {}", prefix, sweep.score,
+                                     percent, sweep.x, x(failed)));
     else
-      messages.push_back(fmt::format("{}{} stays above {:g}% of its first value up to {} = {}", who, sweep.score,
+      messages.push_back(fmt::format("{}{} stays above {:g}% of its first value up to {} = {}", prefix, sweep.score,
                                      percent, sweep.x, x(last)));
   }
   return messages;
@@ -343,7 +353,7 @@ std::vector<std::string> failure_points(const Sweep& sweep, const std::vector<Sw
 
 namespace {
 
-std::string csv(const std::vector<SweepPoint>& points) {
+std::string sweep_csv(const std::vector<SweepPoint>& points) {
   const std::vector<std::string> names = value_names(points);
   std::string text;
   for (const auto& [key, value] : points.front().at) text += csv_field(key) + ",";
@@ -356,7 +366,7 @@ std::string csv(const std::vector<SweepPoint>& points) {
     text += fmt::format(",{0},{0}_deviation{1}", name, tested.contains(name) ? "," + name + "_p" : "");
   for (const SweepPoint& point : points) {
     text += "\n";
-    for (const auto& [key, value] : point.at) text += (value.is_null() ? "" : csv_field(shown(value))) + ",";
+    for (const auto& [key, value] : point.at) text += (value.is_null() ? "" : csv_field(format_setting(value))) + ",";
     text += fmt::format("{},{}", point.runs, point.failed);
     for (const std::string& name : names) {
       const SweepPoint::Value* value = point.find(name);
@@ -369,7 +379,8 @@ std::string csv(const std::vector<SweepPoint>& points) {
 }
 
 std::string latex_text(const std::string& text) {
-  std::string safe = text.starts_with("[") || text.starts_with("*") ? "{}" : "";  // or it belongs to the line before
+  std::string safe =
+      text.starts_with("[") || text.starts_with("*") ? "{}" : "";  // Else it extends the previous row's break.
   static const std::map<char, std::string> names = {{'\\', "\\textbackslash{}"}, {'^', "\\textasciicircum{}"},
                                                     {'~', "\\textasciitilde{}"}, {'|', "\\textbar{}"},
                                                     {'<', "\\textless{}"},       {'>', "\\textgreater{}"}};
@@ -382,7 +393,7 @@ std::string latex_text(const std::string& text) {
   return safe;
 }
 
-/// A number as people read it, for mathematical mode.
+/// Converts a formatted number to LaTeX math mode.
 std::string latex_number(std::string text) {
   for (size_t comma = 0; (comma = text.find(',', comma)) != std::string::npos; comma += 3)
     text.replace(comma, 1, "{,}");
@@ -391,14 +402,14 @@ std::string latex_number(std::string text) {
   return text;
 }
 
-/// For booktabs.
-std::string latex(const std::vector<SweepPoint>& points) {
+/// Returns the scores as a LaTeX table for the booktabs package.
+std::string sweep_latex(const std::vector<SweepPoint>& points) {
   std::vector<ScoreKind> scores;
   for (const ScoreKind& score : kScores)
     if (!score.detail && std::ranges::any_of(points, [&](const SweepPoint& point) { return point.find(score.key); }))
       scores.push_back(score);
   if (scores.empty()) return "% No run has scores.\n";
-  std::map<std::string, std::map<std::string, const SweepPoint*>> leading;  // by score and judge
+  std::map<std::string, std::map<std::string, const SweepPoint*>> leading;  // By score and evaluation group.
   for (const ScoreKind& score : scores) leading[score.key] = best_by(score, points);
   const size_t keys = points.front().at.size();
   const bool unequal = std::ranges::any_of(
@@ -407,22 +418,24 @@ std::string latex(const std::vector<SweepPoint>& points) {
                              : fmt::format("% Means and standard deviations over {} runs that differ in their seeds.\n",
                                            points.front().runs);
   text +=
-      "% Bold: the best of each score among those scored alike, and what a paired t-test over seeds cannot tell from "
-      "it.\n"
-      "% The tests are not corrected for their number: of many equals some are told apart.\n"
-      "% Dagger: the test says nothing, mostly because there are too few common seeds.\n";
+      "% Bold: the best comparable score, and those not significantly different from it (paired t-test, p >= 0.05).\n"
+      "% p-values are not corrected for multiple comparisons.\n"
+      "% Dagger: not tested, usually because there are too few common seeds.\n";
   text += fmt::format("\\begin{{tabular}}{{{}{}}}\n\\toprule\n", std::string(keys, 'l'),
                       std::string(scores.size() + (unequal ? 1 : 0), 'r'));
   std::vector<std::string> cells;
-  const auto end_row = [&] { text += fmt::format("{} \\\\\n", fmt::join(cells, " & ")), cells.clear(); };
+  const auto end_row = [&] {
+    text += fmt::format("{} \\\\\n", fmt::join(cells, " & "));
+    cells.clear();
+  };
   for (const auto& [key, value] : points.front().at) cells.push_back(latex_text(key));
   if (unequal) cells.emplace_back("runs");
   for (const ScoreKind& score : scores)
-    cells.push_back(latex_text(score.key) + (score.higher ? " $\\uparrow$" : " $\\downarrow$"));
+    cells.push_back(latex_text(score.key) + (score.higher_is_better ? " $\\uparrow$" : " $\\downarrow$"));
   end_row();
   text += "\\midrule\n";
   for (const SweepPoint& point : points) {
-    for (const auto& [key, value] : point.at) cells.push_back(latex_text(shown(value)));
+    for (const auto& [key, value] : point.at) cells.push_back(latex_text(format_setting(value)));
     if (unequal)
       cells.push_back(fmt::format("{}{}", point.runs, point.failed ? fmt::format(" ({} failed)", point.failed) : ""));
     for (const ScoreKind& score : scores) {
@@ -432,9 +445,9 @@ std::string latex(const std::vector<SweepPoint>& points) {
         const auto [mean, stddev] = format_mean_stddev(value->mean, value->stddev);
         number = fmt::format("{} \\pm {}", latex_number(mean), latex_number(stddev));
       }
-      const SweepPoint* const best = leading[score.key][point.judge];
+      const SweepPoint* const best = leading[score.key][point.eval_group];
       const bool leads =
-          value && best && (value->mean == best->find(score.key)->mean || value->p.value_or(0) >= kSignificant);
+          value && best && (value->mean == best->find(score.key)->mean || value->p.value_or(0) >= kSignificanceLevel);
       cells.push_back(!value  ? number
                       : leads ? fmt::format("$\\mathbf{{{}}}$", number)
                               : fmt::format("${}{}$", number, value->p ? "" : "{}^\\dagger"));
@@ -451,24 +464,24 @@ bool has_numeric_x(const Sweep& sweep, const std::vector<SweepPoint>& points) {
   });
 }
 
-/// Over the plot's x if that is a number, and a row for each point if not.
-std::string chart(const Sweep& sweep, const std::vector<SweepPoint>& points, const std::string& name) {
+/// Returns a line chart over plot.x if that is numeric, and otherwise a dot plot with one row per point.
+std::string sweep_chart(const Sweep& sweep, const std::vector<SweepPoint>& points, const std::string& name) {
   const auto* score =
       std::find_if(std::begin(kScores), std::end(kScores), [&](const auto& kind) { return name == kind.key; });
   ChartOptions options{.title = name,
-                       .note = score == std::end(kScores) ? "mean and deviation over seeds" : score->note,
+                       .note = score == std::end(kScores) ? "mean and standard deviation over seeds" : score->note,
                        .x_title = sweep.x};
   const bool over_x = has_numeric_x(sweep, points);
   (over_x ? options.y_bytes : options.bytes) = name.ends_with("bytes");
   if (!over_x) {
-    std::vector<Spread> rows;
+    std::vector<DotRow> rows;
     for (const SweepPoint& point : points) {
       const SweepPoint::Value* value = point.find(name);
       if (!value) continue;
       rows.push_back({line_of(point, ""), {}, value->mean, value->stddev});
       for (const auto& [seed, one] : value->by_seed) rows.back().values.push_back(one);
     }
-    return spread_chart(rows, options);
+    return dot_plot(rows, options);
   }
   std::vector<Series> series;
   for (const std::string& line : lines_of(sweep, points))
@@ -477,16 +490,16 @@ std::string chart(const Sweep& sweep, const std::vector<SweepPoint>& points, con
     Series& at = *std::ranges::find(series, line_of(point, sweep.x), &Series::name);
     const SweepPoint::Value* value = point.find(name);
     if (!value) continue;
-    const std::pair here(x_of(point, sweep.x)->get<double>(), value->mean);
-    const auto place = std::ranges::upper_bound(at.points, here) - at.points.begin();
-    at.points.insert(at.points.begin() + place, here);
-    at.stddevs.insert(at.stddevs.begin() + place, value->stddev);
+    const std::pair xy(x_of(point, sweep.x)->get<double>(), value->mean);
+    const auto index = std::ranges::upper_bound(at.points, xy) - at.points.begin();
+    at.points.insert(at.points.begin() + index, xy);
+    at.stddevs.insert(at.stddevs.begin() + index, value->stddev);
   }
   for (size_t i = 0, lines = series.size(); i < lines && name == sweep.score && sweep.fails_below > 0; ++i) {
     if (series[i].points.empty()) continue;
     const auto [first, last] = std::pair(series[i].points.front(), series[i].points.back());
     const double limit = sweep.fails_below * first.second;
-    series.push_back({.name = "failure",
+    series.push_back({.name = "failure threshold",
                       .points = {{first.first, limit}, {last.first, limit}},
                       .color = series[i].color,
                       .dashed = true,
@@ -495,24 +508,24 @@ std::string chart(const Sweep& sweep, const std::vector<SweepPoint>& points, con
   return line_chart(series, options);
 }
 
-std::string page(const Sweep& sweep, const std::vector<SweepPoint>& points) {
-  std::string body = sweep.about.empty() ? "" : "<p>" + escaped(sweep.about) + "</p>\n", charts;
+std::string sweep_page(const Sweep& sweep, const std::vector<SweepPoint>& points) {
+  std::string body = sweep.about.empty() ? "" : "<p>" + escape_html(sweep.about) + "</p>\n", charts;
   if (points.size() > 1)
-    for (const std::string& name : value_names(points)) charts += chart(sweep, points, name);
+    for (const std::string& name : value_names(points)) charts += sweep_chart(sweep, points, name);
   if (const auto lines = lines_of(sweep, points); lines.size() > 1 && has_numeric_x(sweep, points))
     body += legend(lines);
   if (!charts.empty()) body += "<div class=charts>\n" + charts + "</div>\n";
-  for (const auto& messages : {failure_points(sweep, points), verdicts(sweep, points)})
-    for (const std::string& message : messages) body += "<p>" + escaped(message) + ".</p>\n";
-  return html_page(sweep.name, body + "<pre>" + escaped(sweep_table(sweep, points)) + "</pre>\n");
+  for (const auto& messages : {failure_points(sweep, points), significance_notes(sweep, points)})
+    for (const std::string& message : messages) body += "<p>" + escape_html(message) + ".</p>\n";
+  return html_page(sweep.name, body + "<pre>" + escape_html(sweep_table(sweep, points)) + "</pre>\n");
 }
 
 }  // namespace
 
 void write_results(const std::string& path, const Sweep& sweep, const std::vector<SweepPoint>& points) {
-  write_atomically(path + ".csv", csv(points));
-  write_atomically(path + ".tex", latex(points));
-  write_atomically(path + ".html", page(sweep, points));
+  write_atomically(path + ".csv", sweep_csv(points));
+  write_atomically(path + ".tex", sweep_latex(points));
+  write_atomically(path + ".html", sweep_page(sweep, points));
 }
 
 }  // namespace agon::cli
