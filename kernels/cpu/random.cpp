@@ -43,7 +43,9 @@ void make_some_blocks(const RandomWords& words, uint32_t first, uint32_t (*to)[k
   Lanes a[kVectors], b[kVectors], c[kVectors], d[kVectors];
   for (int v = 0; v < kVectors; ++v) {
     a[v] = kNumbers + (first + static_cast<uint32_t>(kLanes * v));
-    b[v] = all(words.words[0]), c[v] = all(words.words[1]), d[v] = all(words.words[2]);
+    b[v] = all(words.words[0]);
+    c[v] = all(words.words[1]);
+    d[v] = all(words.words[2]);
   }
   uint32_t key_low = static_cast<uint32_t>(words.seed), key_high = static_cast<uint32_t>(words.seed >> 32);
 #pragma GCC unroll 10
@@ -51,10 +53,13 @@ void make_some_blocks(const RandomWords& words, uint32_t first, uint32_t (*to)[k
 #pragma GCC unroll 4
     for (int v = 0; v < kVectors; ++v) {
       const Lanes p = multiply_32(a[v], all(kPhiloxFactorA)), q = multiply_32(c[v], all(kPhiloxFactorC));
-      a[v] = upper(q) ^ b[v] ^ all(key_low), c[v] = upper(p) ^ d[v] ^ all(key_high);
-      b[v] = q, d[v] = p;
+      a[v] = upper(q) ^ b[v] ^ all(key_low);
+      c[v] = upper(p) ^ d[v] ^ all(key_high);
+      b[v] = q;
+      d[v] = p;
     }
-    key_low += kPhiloxStepLow, key_high += kPhiloxStepHigh;
+    key_low += kPhiloxStepLow;
+    key_high += kPhiloxStepHigh;
   }
   for (int v = 0; v < kVectors; ++v) {
     const Lanes word[] = {a[v], b[v], c[v], d[v]};
@@ -120,7 +125,8 @@ struct MakeNormal {
     for (int pair : {0, 2})
       for (int j = 0; j < kBlocksAtOnce; ++j) {
         const formulas::NormalPair two = formulas::normal_pair_at(radius[pair][j], many[pair + 1][j]);
-        numbers[pair][j] = two.first * stddev, numbers[pair + 1][j] = two.second * stddev;
+        numbers[pair][j] = two.first * stddev;
+        numbers[pair + 1][j] = two.second * stddev;
       }
     for (int j = 0; j < kBlocksAtOnce; ++j)
       for (int w = 0; w < 4; ++w) to[4 * j + w] = numbers[w][j];
@@ -130,7 +136,8 @@ struct MakeNormal {
  private:
   void write(float radius, uint32_t angle_bits, float* to) const {
     const formulas::NormalPair pair = formulas::normal_pair_at(radius, angle_bits);
-    to[0] = pair.first * stddev, to[1] = pair.second * stddev;
+    to[0] = pair.first * stddev;
+    to[1] = pair.second * stddev;
   }
 };
 

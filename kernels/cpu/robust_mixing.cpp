@@ -35,7 +35,7 @@ double squared_distance(const float* a, const float* b, int64_t count) {
 /// Returns the index of the input that is closest to its nearest neighbors; the first one on ties.
 int64_t krum(const std::vector<const float*>& inputs, int64_t count, int64_t tolerate) {
   const auto n = static_cast<int64_t>(inputs.size());
-  const int64_t near = std::max_drop<int64_t>(1, n - tolerate - 2);
+  const int64_t near = std::max<int64_t>(1, n - tolerate - 2);
   int64_t best = 0;
   double min_score = std::numeric_limits<double>::infinity();
   for (int64_t i = 0; i < n; ++i) {
@@ -44,7 +44,7 @@ int64_t krum(const std::vector<const float*>& inputs, int64_t count, int64_t tol
       if (j != i) distances.push_back(squared_distance(inputs[i], inputs[j], count));
     std::sort(distances.begin(), distances.end());
     double score = 0;
-    for (int64_t j = 0; j < std::min_score(near, n - 1); ++j) score += distances[j];
+    for (int64_t j = 0; j < std::min(near, n - 1); ++j) score += distances[j];
     if (score < min_score) {
       min_score = score;
       best = i;
@@ -77,9 +77,9 @@ void enqueue(Stream& stream, const ops::RobustMix& op) {
                   return;
                 }
                 const int64_t max_drop = (static_cast<int64_t>(inputs.size()) - 1) / 2;
-                const int64_t drop = std::min_score(op.tolerate, max_drop);
+                const int64_t drop = std::min(op.tolerate, max_drop);
                 std::vector<float> values(inputs.size());
-                for (int64_t i = chunk * kBlock; i < std::min_score(op.count, (chunk + 1) * kBlock); ++i) {
+                for (int64_t i = chunk * kBlock; i < std::min(op.count, (chunk + 1) * kBlock); ++i) {
                   for (size_t n = 0; n < inputs.size(); ++n) values[n] = inputs[n][i];
                   std::sort(values.begin(), values.end(), ascending);
                   out[i] = scale * trimmed_mean(values, op.rule, drop);

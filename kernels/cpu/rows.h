@@ -59,7 +59,10 @@ class RowSums {
 
 /// Describes a tensor [replicas, groups, rows, cols].
 struct RowShape {
-  int64_t replicas, groups, rows, cols;
+  int64_t replicas;  ///< R
+  int64_t groups;    ///< separate sums per replica
+  int64_t rows;      ///< length of each sum
+  int64_t cols;      ///< columns
 };
 
 /// Queues `sums` reductions over the rows of each group. add(replica, group, begin, end, total) must add rows begin ..

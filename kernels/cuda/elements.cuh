@@ -14,6 +14,7 @@ template <int kWidth>
 struct Pack {
   float value[kWidth];
 
+  /// Loads a pack; four floats must be 16-byte aligned.
   static AGON_DEVICE_INLINE Pack load(const float* from) {
     if constexpr (kWidth == 4) {
       const float4 v = *reinterpret_cast<const float4*>(from);
@@ -22,6 +23,7 @@ struct Pack {
       return {{*from}};
     }
   }
+  /// Stores the pack; four floats must be 16-byte aligned.
   AGON_DEVICE_INLINE void store(float* to) const {
     if constexpr (kWidth == 4)
       *reinterpret_cast<float4*>(to) = float4{value[0], value[1], value[2], value[3]};

@@ -45,7 +45,10 @@ struct Forward {
     const double variance = warp_mean(op.cols, [=](int64_t i) { return (x[i] - mean) * (x[i] - mean); });
     const float inverse = static_cast<float>(1 / sqrt(variance + op.epsilon));
     for (int64_t i = threadIdx.x; i < op.cols; i += kWarp) y[i] = std::fma((x[i] - mean) * inverse, gamma[i], beta[i]);
-    if (threadIdx.x == 0) saved[0] = mean, saved[1] = inverse;
+    if (threadIdx.x == 0) {
+      saved[0] = mean;
+      saved[1] = inverse;
+    }
   }
 };
 

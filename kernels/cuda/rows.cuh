@@ -9,13 +9,20 @@ namespace agon::cuda {
 
 /// Describes a tensor [replicas, groups, rows, cols].
 struct RowShape {
-  int64_t replicas, groups, rows, cols;
+  int64_t replicas;  ///< R
+  int64_t groups;    ///< separate sums per replica
+  int64_t rows;      ///< length of each sum
+  int64_t cols;      ///< columns
 };
 
 /// Partitions a shape into blocks of `width` columns x `depth` threads. Each thread sums up to kRowsPerThread rows.
 struct RowPartition {
   static constexpr int64_t kRowsPerThread = 32;
-  int64_t width = 1, depth, chunk_rows, chunks, tiles;
+  int64_t width = 1;   ///< blockDim.x
+  int64_t depth;       ///< blockDim.y
+  int64_t chunk_rows;  ///< rows per block
+  int64_t chunks;      ///< blocks along the rows
+  int64_t tiles;       ///< blocks along the columns
 
   explicit RowPartition(const RowShape& shape) {
     while (width < shape.cols && width < 32) width *= 2;
@@ -24,17 +31,20 @@ struct RowPartition {
     chunks = shape.rows > chunk_rows ? ceil_div(shape.rows, chunk_rows) : 1;
     tiles = ceil_div(shape.cols, width);
   }
+  /// Returns the grid: tiles and chunks along x, groups along y, replicas along z.
   dim3 grid(const RowShape& shape) const {
     return dim3(static_cast<unsigned>(tiles * chunks), grid_rows(shape.groups), grid_rows(shape.replicas));
   }
+  /// Returns the block size.
   dim3 block() const { return dim3(static_cast<unsigned>(width), static_cast<unsigned>(depth)); }
 };
 
 /// Gives access to the partial sums of one replica.
 template <int kSums>
 struct RowTotals {
-  const double* partial;  // [groups, chunks, kSums, cols]
-  int64_t chunks, cols;
+  const double* partial;  ///< [groups, chunks, kSums, cols]
+  int64_t chunks;         ///< partial sums per group
+  int64_t cols;           ///< columns
 
   /// Returns sum number `sum` of a group's column, adding its chunks in order.
   AGON_DEVICE_INLINE double of(int64_t group, int64_t col, int sum) const {

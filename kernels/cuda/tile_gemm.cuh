@@ -148,7 +148,10 @@ struct ReduceSplitK {
 
 /// Holds the batch size and the largest m, n and k among its matrices.
 struct GemmSize {
-  int64_t batch, rows, cols, depth;
+  int64_t batch;  ///< number of matrices
+  int64_t rows;   ///< m
+  int64_t cols;   ///< n
+  int64_t depth;  ///< k
 };
 
 /// Chooses enough slices to give each matrix about kBlocks blocks, but none shorter than kMinDepth.

@@ -10,12 +10,18 @@ namespace agon::cpu {
 
 /// Describes one replica's ungrouped convolution, or a chunk of it. The fields are those of ops::Convolution.
 struct ConvShape {
-  ops::Convolution::Direction direction;
-  int64_t batch, height, width, in_channels, out_height, out_width, out_channels;
-  Size2d kernel;
-  int64_t stride;
-  Size2d pad;
-  Precision precision;
+  ops::Convolution::Direction direction;  ///< pass to compute
+  int64_t batch;                          ///< B
+  int64_t height;                         ///< H
+  int64_t width;                          ///< W
+  int64_t in_channels;                    ///< Cin
+  int64_t out_height;                     ///< H'
+  int64_t out_width;                      ///< W'
+  int64_t out_channels;                   ///< Cout
+  Size2d kernel;                          ///< Kh, Kw
+  int64_t stride;                         ///< pixels, along both axes
+  Size2d pad;                             ///< pixels on each side
+  Precision precision;                    ///< rounding of the operands
   auto operator<=>(const ConvShape&) const = default;
 
   /// Returns the shape of an operation, ignoring its groups.

@@ -118,7 +118,8 @@ void sweep(const WindowGemm& p, const Span& down, const Span& across, int64_t lo
       if (++j < across.end) continue;
       j = across.begin;
       if (++i < down.end) continue;
-      i = down.begin, ++b;
+      i = down.begin;
+      ++b;
     }
     window_tile<T, M, N>(window, rows, p.row_stride, words, panel, panel_row, result, target.accumulate, target.last);
     if (target.epilogue)
@@ -143,8 +144,14 @@ void sweep_amx(const WindowGemm& p, int64_t low, int64_t rows, int64_t words, co
     for (int64_t m = 0; m < some; ++m) {
       const T* const window = source + p.from.at(b, i, j) + low * p.row_stride;
       result[m] = target.first + p.to.at(b, i, j);
-      if (++j == across) j = 0, ++i;
-      if (i == down) i = 0, ++b;
+      if (++j == across) {
+        j = 0;
+        ++i;
+      }
+      if (i == down) {
+        i = 0;
+        ++b;
+      }
       float* to = windows + m * pitch;
       for (int64_t u = 0; u < rows; ++u)
         for (int64_t d = 0; d < words; d += kAmxSide, to += kAmxSide)
@@ -307,7 +314,10 @@ Blocks choose_blocks(const ConvShape& s) {
           w(width_of(s), s.stride, 0, blocks.width, blocks.width);
       const double taps = double(s.kernel.area()) / double(s.stride * s.stride);
       const double utilization = filled(columns) * taps / double(h.length * w.length);
-      if (utilization > best_utilization) best = blocks, best_utilization = utilization;
+      if (utilization > best_utilization) {
+        best = blocks;
+        best_utilization = utilization;
+      }
     }
   return best;
 }
@@ -350,14 +360,14 @@ void pack_transposed(const ConvShape& s, const Axis& h, const Axis& v, const flo
 }
 
 /// Copies results [batch, h.count, w.count, block, Cin] to their pixels of x, skipping those beyond the edge.
-void scatter_blocks(const ConvShape& s, const Axis& h, const Axis& w, const float* products, float* x) {
+void scatter_blocks(const ConvShape& s, const Axis& h, const Axis& w, const float* results, float* x) {
   for (int64_t b = 0; b < s.batch; ++b)
     for (int64_t i = 0; i < h.count; ++i)
       for (int64_t j = 0; j < w.count; ++j)
-        for (int64_t e = 0; e < h.block; ++e, products += w.block * s.in_channels) {
+        for (int64_t e = 0; e < h.block; ++e, results += w.block * s.in_channels) {
           const int64_t row = i * h.block + e, column = j * w.block;
           if (row < s.height)
-            std::copy_n(products, std::min(w.block, s.width - column) * s.in_channels,
+            std::copy_n(results, std::min(w.block, s.width - column) * s.in_channels,
                         x + ((b * s.height + row) * s.width + column) * s.in_channels);
         }
 }
@@ -372,7 +382,8 @@ void input_grad(const ConvShape& s, Columns columns, float* x, const float* w, c
   int64_t bottom = s.out_height, right = s.out_width;
   for (const Axis& h : down) padding.top = std::max(padding.top, -h.first), bottom = std::max(bottom, h.end());
   for (const Axis& v : across) padding.left = std::max(padding.left, -v.first), right = std::max(right, v.end());
-  padding.padded_height = padding.top + bottom, padding.padded_width = padding.left + right;
+  padding.padded_height = padding.top + bottom;
+  padding.padded_width = padding.left + right;
 
   const T* const source = padded<T>(padding, y);
   const int64_t line = padding.padded_width * s.out_channels;
@@ -400,9 +411,9 @@ void input_grad(const ConvShape& s, Columns columns, float* x, const float* w, c
         gemm.epilogue = epilogue;
         multiply<T>(gemm, columns, first, x + h.origin * row + v.origin * s.in_channels, pack);
       } else {
-        float* const products = scratch(kScratchC, s.batch * h.count * v.count * all);
-        multiply<T>(gemm, columns, first, products, pack);
-        scatter_blocks(s, h, v, products, x);
+        float* const results = scratch(kScratchC, s.batch * h.count * v.count * all);
+        multiply<T>(gemm, columns, first, results, pack);
+        scatter_blocks(s, h, v, results, x);
         epilogue.rows(x, s.batch * s.height * s.width, s.in_channels);
       }
     }

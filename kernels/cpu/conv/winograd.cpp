@@ -146,8 +146,10 @@ struct Tiles {
   int64_t count() const { return batch * down * across; }
   /// Sets the number of tiles to cover an output of this size.
   Tiles& cover(int64_t rows, int64_t columns) {
-    down = (rows + kTile - 1) / kTile, across = (columns + kTile - 1) / kTile;
-    full_down = rows / kTile, full_across = columns / kTile;
+    down = (rows + kTile - 1) / kTile;
+    across = (columns + kTile - 1) / kTile;
+    full_down = rows / kTile;
+    full_across = columns / kTile;
     return *this;
   }
   /// Returns the index of the first tile of each kind: tiles without their last column, whole ones, those without their
@@ -390,7 +392,8 @@ void correlate(const ConvShape& s, Columns columns, const std::vector<Source<kTa
   each_panel(columns, [&](int64_t begin, int64_t vectors) {
     const Panel<kTaps> panel(s, sources, begin * kVector, vectors);
     Values<P::kCount> kernel(nullptr, kBlock, panel.width), sums(nullptr, to.count(), panel.width);
-    kernel.first = scratch(kScratchA, kernel.count()), sums.first = scratch(kScratchC, sums.count());
+    kernel.first = scratch(kScratchA, kernel.count());
+    sums.first = scratch(kScratchC, sums.count());
     for (int p = 0; p < P::kCount; ++p) panel.read(w, 0, p);
     for (int64_t b = 0; b < panel.blocks(); ++b) {
       const int64_t rows = panel.rows(b);
@@ -422,7 +425,8 @@ void input_grad(const ConvShape& s, Columns columns, float* x, const float* w, c
   for (const Source<kTaps>& source : sources_of<kTaps>(s)) {
     Tiles to = source.tiles, map = map_of(s);
     to.cover(to.height, to.width), map.cover(to.height, to.width);
-    map.top = kTaps - 1 - std::exchange(to.top, 0), map.left = kTaps - 1 - std::exchange(to.left, 0);
+    map.top = kTaps - 1 - std::exchange(to.top, 0);
+    map.left = kTaps - 1 - std::exchange(to.left, 0);
     correlate<kTaps>(s, columns, {{map, source.taps}}, y, w, to, x, epilogue);
   }
 }
@@ -439,7 +443,8 @@ void weight_grad(const ConvShape& s, Columns columns, const std::vector<Source<k
   each_panel(columns, [&](int64_t begin, int64_t vectors) {
     const Panel<kTaps> panel(s, sources, begin * kVector, vectors);
     Values<P::kCount> factors(nullptr, tiles, panel.width), sums(nullptr, kBlock, panel.width);
-    factors.first = scratch(kScratchA, factors.count()), sums.first = scratch(kScratchC, sums.count());
+    factors.first = scratch(kScratchA, factors.count());
+    sums.first = scratch(kScratchC, sums.count());
     map.transform_all<typename P::template Weights<kTile>>(
         y, panel.first, panel.first + panel.count,
         [&](int64_t t, int64_t c, const Vector* values) { factors.put(t, c - panel.first, values); });

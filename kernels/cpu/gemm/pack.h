@@ -33,8 +33,14 @@ void transpose(const float* from, int64_t rows, int64_t columns, int64_t from_ld
 
 /// Describes the zero padding of images [batch, height, width, channels].
 struct Padding {
-  int64_t batch, height, width, channels;
-  int64_t top, left, padded_height, padded_width;
+  int64_t batch;             ///< images
+  int64_t height;            ///< rows before padding
+  int64_t width;             ///< columns before padding
+  int64_t channels;          ///< elements per pixel
+  int64_t top;               ///< rows added above
+  int64_t left;              ///< columns added on the left
+  int64_t padded_height;     ///< rows after padding
+  int64_t padded_width;      ///< columns after padding
   int64_t pitch = channels;  ///< elements between pixels of the padded images
 
   /// Returns the elements per padded row.

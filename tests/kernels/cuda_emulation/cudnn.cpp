@@ -130,7 +130,9 @@ cudnnStatus_t cudnnDestroyConvolutionDescriptor(cudnnConvolutionDescriptor_t con
 cudnnStatus_t cudnnSetConvolution2dDescriptor(cudnnConvolutionDescriptor_t convolution, int pad_h, int pad_w,
                                               int stride_h, int, int, int, cudnnConvolutionMode_t mode,
                                               cudnnDataType_t) {
-  convolution->pad_h = pad_h, convolution->pad_w = pad_w, convolution->stride = stride_h;
+  convolution->pad_h = pad_h;
+  convolution->pad_w = pad_w;
+  convolution->stride = stride_h;
   return mode == CUDNN_CROSS_CORRELATION ? CUDNN_STATUS_SUCCESS : CUDNN_STATUS_BAD_PARAM;
 }
 cudnnStatus_t cudnnSetConvolutionGroupCount(cudnnConvolutionDescriptor_t convolution, int groups) {

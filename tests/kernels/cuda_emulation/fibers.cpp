@@ -119,7 +119,8 @@ void begin() {
   if (++i.x < block.shape.x) return;
   i.x = 0;
   if (++i.y < block.shape.y) return;
-  i.y = 0, ++i.z;
+  i.y = 0;
+  ++i.z;
 }
 
 void release(int thread) {

@@ -114,7 +114,8 @@ ncclResult_t ncclCommGetAsyncError(ncclComm_t comm, ncclResult_t* state) {
 }
 ncclResult_t ncclCommFinalize(ncclComm_t comm) {
   if (comm->finalized || group_depth > 0) return ncclInvalidUsage;
-  comm->finalized = true, comm->polls_left = 2;
+  comm->finalized = true;
+  comm->polls_left = 2;
   return ncclInProgress;
 }
 ncclResult_t ncclCommDestroy(ncclComm_t comm) {

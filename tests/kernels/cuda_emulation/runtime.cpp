@@ -184,7 +184,8 @@ void drain_and_close(CUstream_st* stream, uint64_t end) {
 }
 
 void run_kernel(dim3 grid, dim3 block, const Work& thread) {
-  gridDim = grid, blockDim = block;
+  gridDim = grid;
+  blockDim = block;
   for (unsigned z = 0; z < grid.z; ++z)
     for (unsigned y = 0; y < grid.y; ++y)
       for (unsigned x = 0; x < grid.x; ++x) {
@@ -280,7 +281,8 @@ cudaError_t cudaDeviceGetPCIBusId(char* text, int length, int device) {
 }
 cudaError_t cudaMemGetInfo(size_t* available, size_t* total) {
   ALIVE();
-  *total = control().memory, *available = *total - std::min(*total, control().used_by_others + memory().used());
+  *total = control().memory;
+  *available = *total - std::min(*total, control().used_by_others + memory().used());
   return cudaSuccess;
 }
 cudaError_t cudaMalloc(void** to, size_t bytes) {
@@ -369,7 +371,8 @@ cudaError_t cudaStreamWaitEvent(cudaStream_t stream, cudaEvent_t event, unsigned
   if (event->capture) {
     CUstream_st* const origin = event->stream->origin ? event->stream->origin : event->stream;
     if (!stream->capture) {  // a branch joins the capture
-      stream->capture = event->capture, stream->origin = origin;
+      stream->capture = event->capture;
+      stream->origin = origin;
       stream->captured = stream->joined = 0;
       origin->branches.insert(stream);
     }
@@ -391,7 +394,8 @@ cudaError_t cudaStreamEndCapture(cudaStream_t stream, cudaGraph_t* graph) {
   bool joined = true;
   for (CUstream_st* branch : stream->branches) {
     joined = joined && branch->joined == branch->captured;
-    branch->capture = nullptr, branch->origin = nullptr;
+    branch->capture = nullptr;
+    branch->origin = nullptr;
   }
   --captures_open;
   *graph = std::exchange(stream->capture, nullptr);
