@@ -123,6 +123,10 @@ class TrainContext {
   const StateRegistry& state() const { return *state_; }
   /// Returns the DP-SGD state, or null if privacy.noise_multiplier is 0.
   DpSgd* privacy() const { return privacy_.get(); }
+  /// Returns whether a worker that has lost its models can rejoin with copies of another worker's.
+  bool allows_rejoin() const { return allows_rejoin_; }
+  /// Declares that workers cannot rejoin. Call it while the algorithm is constructed.
+  void forbid_rejoin() { allows_rejoin_ = false; }
 
   /// Creates a batched model and registers it under `name`. It has one replica on the server, or one for each of the
   /// local `workers`; without shared initialization, each replica gets its worker's initial weights. `options` describe
@@ -141,6 +145,7 @@ class TrainContext {
   std::unique_ptr<Shards> shards_;
   std::unique_ptr<StateRegistry> state_;
   std::unique_ptr<DpSgd> privacy_;
+  bool allows_rejoin_ = true;
 };
 
 /// Converts E `epochs` over shards of m = `mean_shard` samples to iterations: max(1, floor(m E / b)), or 0 (never) for

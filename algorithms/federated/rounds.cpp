@@ -11,11 +11,17 @@ namespace agon {
 std::vector<Settings::Option> RoundGans::options(Route route, const std::string& round_iterations,
                                                  const std::string& swap_epochs) {
   std::vector<Settings::Option> list = {
-      {"algorithm.swap_epochs", swap_epochs,
+      {"algorithm.swap_epochs",
+       swap_epochs,
        "Number of local epochs E per communication round, counting one batch per iteration; used only if "
-       "algorithm.round_iterations is 0, and 0 then disables rounds."},
-      {"algorithm.round_iterations", round_iterations,
-       "Number of local iterations K per communication round; 0 uses algorithm.swap_epochs instead."},
+       "algorithm.round_iterations is 0, and 0 then disables rounds.",
+       {},
+       /*trial_value=*/"0.5"},
+      {"algorithm.round_iterations",
+       round_iterations,
+       "Number of local iterations K per communication round; 0 uses algorithm.swap_epochs instead.",
+       {},
+       /*trial_value=*/"3"},
       {"algorithm.optimizer_state", "\"keep\"",
        "What happens to the optimizer state when models are averaged: each worker keeps its own, it is averaged too, "
        "or it is reset.",

@@ -7,8 +7,11 @@
 namespace agon {
 
 std::vector<Settings::Option> Swaps::options() {
-  return {{"algorithm.swap_epochs", "1.0",
-           "Number of local epochs E between discriminator swaps, counting one batch per iteration; 0 disables swaps."},
+  return {{"algorithm.swap_epochs",
+           "1.0",
+           "Number of local epochs E between discriminator swaps, counting one batch per iteration; 0 disables swaps.",
+           {},
+           /*trial_value=*/"0.5"},
           {"algorithm.swap", "\"derangement\"",
            "Where discriminators go in a swap if every worker has one: along a random cycle (derangement), within "
            "random pairs, to the next worker (ring), or to independently drawn workers (uniform).",
@@ -54,6 +57,8 @@ Swaps::Swaps(TrainContext& context)
       kind_(context.settings().choice("algorithm.swap", kSwapChoices)),
       optimizer_state_(context.settings().choice("algorithm.swap_optimizer_state", kSwapOptimizerStateChoices)),
       discriminators_(read_discriminators(context.settings(), context.gan().workers)) {
+  if (const char* key = "algorithm.discriminators"; context.settings().has(key) && context.settings().integer(key) > 0)
+    context.forbid_rejoin();  // Their number is fixed, so a worker cannot bring in a copy.
   if (discriminators_ == context.gan().workers) return;
   max_local_ = std::min(discriminators_, std::ssize(context.membership().local_workers()));
   context.world().set_owners(sample_owners(discriminators_));

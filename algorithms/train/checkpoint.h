@@ -1,5 +1,16 @@
+// Writes (checkpoint_writer.cpp) and reads (checkpoint_reader.cpp) checkpoints.
+//
+// A checkpoint holds the complete training state between two iterations: weights, running statistics, optimizer state
+// and learning rates of every replica, the alive workers, the communication statistics, and the iteration, which
+// determines all random numbers and data positions.
+//
+// The main file, `iteration-000001000.safetensors`, is written atomically and has checksums. In a distributed run it
+// holds only rank 0's models. Every other rank writes its workers' models to a part in its own checkpoint folder,
+// `iteration-000001000.part-2-of-3.safetensors`. The parts are written first, in parallel. The main file lists them
+// with their checksums and so commits the checkpoint; parts without a main file are ignored.
 #pragma once
 
+#include <cstdint>
 #include <functional>
 #include <set>
 #include <string>
@@ -11,46 +22,41 @@
 
 namespace agon {
 
-/// Everything that training consists of between two iterations: all replicas' weights, running statistics, moments,
-/// step counts and learning rates, which workers are living, the iteration (from which random numbers and data
-/// positions follow) and the ledger. One safetensors file `iteration-000001000.safetensors`, written atomically, with
-/// checksums over its contents. If a run has several processes that all see the folder, this file has only the server's
-/// models, and each process writes those of its workers into a part beside it,
-/// `iteration-000001000.part-2-of-3.safetensors`. All parts are written at the same time, then the main file, which
-/// lists them with their checksums. Parts without a main file are ignored.
+/// Holds what write_checkpoint() needs besides the context.
 struct CheckpointInfo {
-  std::string fingerprint;  ///< of the algorithm, its networks and its data; a run that resumes must have the same
-  nlohmann::json trainer;   ///< seconds spent, events
-  std::string last;         ///< the checkpoint before, if this run has written or read it; else ""
+  std::string fingerprint;  ///< See run_fingerprint(). A run that resumes must have the same.
+  nlohmann::json trainer;   ///< The trainer's own state: timings, events and scores.
+  std::string previous;     ///< Path of the checkpoint that this run last wrote or read; "" if there is none.
 };
 
-/// Writes a checkpoint into `folder` and returns its path. Keeps the newest `keep` checkpoints, this one included, and
-/// removes older ones. Removes those of later iterations, too: they are damaged, or this run does not continue them.
-/// Throws Error(kRun) when it cannot be written (earlier ones stay), or when a weight is not a number (nothing is
-/// written). Called by all processes; if one fails, all throw the same.
+/// Writes a checkpoint into `folder`, and returns its path on rank 0 and "" elsewhere. Keeps the newest `keep`
+/// checkpoints, including this one. Also removes those of later iterations, which are damaged or abandoned.
+/// Collective: every rank must call it. Throws Error(kRun) if a value is NaN or infinite or a file cannot be written;
+/// earlier checkpoints stay valid. If a part fails, every rank throws the same error.
 std::string write_checkpoint(const std::string& folder, TrainContext& context, const CheckpointInfo& info,
                              int64_t keep);
 
-/// What a checkpoint is read into.
+/// Describes where a checkpoint is loaded to.
 struct CheckpointTarget {
-  TrainContext& context;
-  const std::string& fingerprint;
-  std::function<void(const nlohmann::json& trainer)> restore_trainer;
-  /// For the workers whose part of the checkpoint is lost, which have no models then. Null: all parts must be there.
-  std::vector<int64_t>* bare = nullptr;
+  TrainContext& context;           ///< Receives the models and the algorithm's state.
+  const std::string& fingerprint;  ///< Must equal the checkpoint's.
+  std::function<void(const nlohmann::json& trainer)> restore_trainer;  ///< Receives CheckpointInfo::trainer.
+  /// Receives the workers that got no models because their part is missing or damaged. If null, all parts are required.
+  std::vector<int64_t>* workers_without_state = nullptr;
 };
 
-/// Restores the checkpoint at `path`. When it is damaged, returns false and says why in `damaged`; the target must then
-/// not be used until another one is read. Throws Error(kData) for one with another signature. Called by all processes.
+/// Loads the checkpoint at `path`. If it is damaged, appends the reason to `damaged` and returns false; the target is
+/// then unusable until another checkpoint is loaded. Collective: every rank must call it.
+/// Throws Error(kData) if the checkpoint belongs to another run.
 bool read_checkpoint(const std::string& path, const CheckpointTarget& target, std::vector<std::string>& damaged);
 
-/// Restores the newest checkpoint in `folder` that is not damaged, and returns its path; `damaged` says what is wrong
-/// with newer ones. Returns "" when there is no checkpoint; throws Error(kData) when all are damaged. All processes
-/// take the same one, however many processes wrote it.
+/// Loads the newest intact checkpoint in `folder` and returns its path, or "" if there is no checkpoint. Appends what
+/// is wrong with newer ones to `damaged`. The number of processes may differ from that of the run that wrote it.
+/// Collective: every rank must call it. Throws Error(kData) if all checkpoints are damaged.
 std::string read_newest_checkpoint(const std::string& folder, const CheckpointTarget& target,
                                    std::vector<std::string>& damaged);
 
-/// The workers whose models are not in these checkpoints, but in parts that other processes have.
+/// Returns the workers whose models these checkpoints keep in parts rather than in the main file. Skips damaged files.
 std::set<int64_t> workers_in_parts(const std::vector<std::string>& checkpoints);
 
 }  // namespace agon

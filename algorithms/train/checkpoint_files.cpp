@@ -17,13 +17,13 @@ bool is_part(const std::string& path, int processes) {
   return path.ends_with(fmt::format("-of-{}.safetensors", processes));
 }
 
-/// What a checkpoint's file and its parts have in common.
-std::string stem(const std::string& path) {
+/// Returns the prefix that a main file shares with its parts: "iteration-000001000".
+std::string checkpoint_stem(const std::string& path) {
   const std::string name = fs::path(path).filename().string();
   return name.substr(0, name.find('.'));
 }
 
-std::vector<std::string> list_files(const std::string& folder) {
+std::vector<std::string> list_checkpoint_files(const std::string& folder) {
   std::vector<std::string> paths;
   std::error_code error;
   for (const auto& entry : fs::directory_iterator(folder, error)) {
@@ -31,17 +31,17 @@ std::vector<std::string> list_files(const std::string& folder) {
     if (name.rfind("iteration-", 0) == 0 && entry.path().extension() == ".safetensors")
       paths.push_back(entry.path().string());
   }
-  std::sort(paths.begin(), paths.end());  // iteration numbers have a fixed width
+  std::sort(paths.begin(), paths.end());  // Sorts by iteration, because the numbers have a fixed width.
   return paths;
 }
 
-/// What a killed process leaves.
-void remove_unfinished(const std::string& folder, const std::string& ending) {
+/// Removes the files ending in `suffix` that a killed writer has left behind.
+void remove_partial_files(const std::string& folder, const std::string& suffix) {
   std::error_code ignored;
-  std::vector<fs::path> unfinished;
+  std::vector<fs::path> partial;
   for (const auto& entry : fs::directory_iterator(folder, ignored))
-    if (entry.path().native().ends_with(ending)) unfinished.push_back(entry.path());
-  for (const fs::path& file : unfinished) fs::remove(file, ignored);
+    if (entry.path().native().ends_with(suffix)) partial.push_back(entry.path());
+  for (const fs::path& file : partial) fs::remove(file, ignored);
 }
 
 }  // namespace
@@ -59,49 +59,51 @@ int64_t iteration_of(const std::string& path) {
 }
 
 std::vector<std::string> list_checkpoints(const std::string& folder) {
-  std::vector<std::string> paths = list_files(folder);
+  std::vector<std::string> paths = list_checkpoint_files(folder);
   std::erase_if(paths, [](const std::string& path) { return is_part(path); });
   return paths;
 }
 
-void make_room(const std::string& folder, const std::string& last, int64_t keep) {
-  const std::vector<std::string> all = list_checkpoints(folder), files = list_files(folder);
-  if (std::ssize(all) < std::max<int64_t>(keep, 2) || all.back() != last) return;
+void free_disk_space(const std::string& folder, const std::string& previous, int64_t keep) {
+  const std::vector<std::string> all = list_checkpoints(folder), files = list_checkpoint_files(folder);
+  if (std::ssize(all) < std::max<int64_t>(keep, 2) || all.back() != previous) return;
   std::error_code ignored;
   uintmax_t needed = 0;
   for (const std::string& file : files)
-    if (stem(file) == stem(last)) needed += fs::file_size(file, ignored);
+    if (checkpoint_stem(file) == checkpoint_stem(previous)) needed += fs::file_size(file, ignored);
   if (fs::space(folder, ignored).available >= needed) return;
   for (const std::string& file : files)
-    if (stem(file) == stem(all.front())) fs::remove(file, ignored);
+    if (checkpoint_stem(file) == checkpoint_stem(all.front())) fs::remove(file, ignored);
 }
 
-void clean_up(const std::string& newest, int64_t keep, int processes) {
+void prune_checkpoints(const std::string& newest, int64_t keep, int processes) {
   const std::string folder = fs::path(newest).parent_path().string();
   const std::vector<std::string> all = list_checkpoints(folder);
   const auto last = std::find(all.begin(), all.end(), newest) - all.begin();
-  if (last == std::ssize(all)) return;  // somebody has removed it
+  if (last == std::ssize(all)) return;  // Another program has removed it.
   std::set<std::string> kept;
-  for (std::ptrdiff_t i = std::max<std::ptrdiff_t>(0, last - keep + 1); i <= last; ++i) kept.insert(stem(all[i]));
-  std::error_code ignored;  // an old checkpoint that stays does no harm
-  for (const std::string& file : list_files(folder))
-    if (!kept.count(stem(file)) || (stem(file) == stem(newest) && is_part(file) && !is_part(file, processes)))
+  for (std::ptrdiff_t i = std::max<std::ptrdiff_t>(0, last - keep + 1); i <= last; ++i)
+    kept.insert(checkpoint_stem(all[i]));
+  std::error_code ignored;  // A leftover old checkpoint is harmless.
+  for (const std::string& file : list_checkpoint_files(folder))
+    if (!kept.count(checkpoint_stem(file)) ||
+        (checkpoint_stem(file) == checkpoint_stem(newest) && is_part(file) && !is_part(file, processes)))
       fs::remove(file, ignored);
-  remove_unfinished(folder, ".partial");
+  remove_partial_files(folder, ".partial");
 }
 
-void clean_up_parts(const std::string& newest, int64_t keeps_from, int64_t keep) {
+void prune_parts(const std::string& newest, int64_t keep_from, int64_t keep) {
   const fs::path file(newest);
   const std::string folder = file.parent_path().string(), name = file.filename().string();
   std::error_code ignored;
-  std::vector<std::string> own = list_files(folder);
+  std::vector<std::string> own = list_checkpoint_files(folder);
   std::erase_if(own, [&](const std::string& path) {
     return !path.ends_with(name.substr(name.find('.'))) || fs::exists(checkpoint_path(folder, iteration_of(path)));
   });
   const int64_t last = std::ranges::find(own, file.string()) - own.begin();
   for (int64_t i = 0; i < std::ssize(own); ++i)
-    if (iteration_of(own[i]) < keeps_from || i > last || i < last - keep) fs::remove(own[i], ignored);
-  remove_unfinished(folder, name.substr(name.find('.')) + ".partial");
+    if (iteration_of(own[i]) < keep_from || i > last || i < last - keep) fs::remove(own[i], ignored);
+  remove_partial_files(folder, name.substr(name.find('.')) + ".partial");
 }
 
 }  // namespace agon

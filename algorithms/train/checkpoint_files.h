@@ -1,3 +1,4 @@
+// Names, lists and removes the files of checkpoints. checkpoint.h describes their contents.
 #pragma once
 
 #include <cstdint>
@@ -6,26 +7,29 @@
 
 namespace agon {
 
-/// The files of a run's checkpoints: `iteration-000001000.safetensors`, and beside it the parts of other processes,
-/// `iteration-000001000.part-2-of-3.safetensors`. Another number of processes has other parts, so that none takes
-/// another's for its own.
+/// Returns the path of a checkpoint's main file: `FOLDER/iteration-000001000.safetensors`.
 std::string checkpoint_path(const std::string& folder, int64_t iteration);
+
+/// Returns the path of a rank's part of `checkpoint`: `iteration-000001000.part-2-of-3.safetensors`. The name includes
+/// the number of processes, so that runs of different sizes cannot confuse their parts.
 std::string part_path(const std::string& checkpoint, int rank, int processes);
+
+/// Returns the iteration in the name of a main file or a part.
 int64_t iteration_of(const std::string& path);
 
-/// Checkpoints in `folder`, oldest first, without parts.
+/// Returns the paths of the main files in `folder`, oldest first.
 std::vector<std::string> list_checkpoints(const std::string& folder);
 
-/// If the disk has no room for one more, the oldest checkpoint goes before the new one is written, and not after.
-/// `last` is known to be good.
-void make_room(const std::string& folder, const std::string& last, int64_t keep);
+/// Removes the oldest checkpoint early if the disk has no space for the next one, which would replace it anyway. Does
+/// nothing unless `previous`, which is known to be intact, is the newest checkpoint and remains.
+void free_disk_space(const std::string& folder, const std::string& previous, int64_t keep);
 
-/// Leaves the newest `keep` checkpoints up to `newest`, with their parts; of its own parts only those of `processes`.
-void clean_up(const std::string& newest, int64_t keep, int processes);
+/// Removes everything except the last `keep` checkpoints up to `newest` and their parts. Also removes partial files,
+/// and parts of `newest` that were written by another number of `processes`.
+void prune_checkpoints(const std::string& newest, int64_t keep, int processes);
 
-/// Where the first process's folder cannot be seen, its clean_up() leaves old parts to who wrote them: those from
-/// before `keeps_from`, what a run has left that was further, and more than `keep` besides the newest: a site has its
-/// own limit.
-void clean_up_parts(const std::string& newest, int64_t keeps_from, int64_t keep);
+/// Removes a rank's old parts from a folder that it does not share with rank 0: those before iteration `keep_from`,
+/// those after the part `newest`, and all but `keep` before it, so that a site controls its own disk usage.
+void prune_parts(const std::string& newest, int64_t keep_from, int64_t keep);
 
 }  // namespace agon

@@ -1,3 +1,4 @@
+// Simulated worker failures (fail-stop) and joins.
 #pragma once
 
 #include <cstdint>
@@ -10,33 +11,36 @@
 
 namespace agon {
 
-/// Something that happened to a worker, at the end of an iteration.
+/// Describes a change of membership, simulated or real.
 struct Event {
-  int64_t iteration;
-  int64_t worker;
-  std::string kind;   ///< "lost": fail-stop, its data are gone; "joined"
-  int64_t like = -1;  ///< when one joined: the living worker whose models it copied
+  int64_t iteration;    ///< The change takes effect after this iteration.
+  int64_t worker;       ///< From 0.
+  std::string kind;     ///< "lost": the worker failed, and its shard is gone. "joined": it joined or rejoined.
+  int64_t source = -1;  ///< For a join, the alive worker whose models were copied.
 };
 
-/// [{"iteration": .., "worker": .., "kind": ..}, ...]
+/// Returns events as [{"iteration", "worker", "kind"}, ...].
 nlohmann::json to_json(const std::vector<Event>& events);
+/// Parses the output of to_json(). Throws nlohmann::json::exception if it is malformed.
 std::vector<Event> events_from_json(const nlohmann::json& list);
 
-/// Which workers are lost or join, and when: known before the run from the settings and the seed alone, so that every
-/// rank, the plan and a resumed run agree.
+/// Lists the simulated failures and joins of a run. They depend only on the settings and the seed, so every rank, a dry
+/// run and a resumed run agree on them.
 class FaultSchedule {
  public:
-  /// Reads world.crash_every, world.crash and world.join for `workers` workers and `iterations` iterations.
-  /// Throws Error(kUsage) for what cannot happen (a worker lost twice, a number out of range).
+  /// Builds the schedule from world.crash, world.crash_every and world.join.
+  /// Throws Error(kUsage) if it is impossible, for example if a worker fails twice or does not exist.
   FaultSchedule(const Settings& settings, int64_t workers, int64_t iterations, uint64_t seed);
 
-  const std::vector<Event>& events() const { return events_; }  ///< by iteration
+  /// Returns all events, ordered by iteration.
+  const std::vector<Event>& events() const { return events_; }
+  /// Returns the events that take effect after `iteration`.
   std::vector<Event> at(int64_t iteration) const;
-  /// The workers that take part in `iteration` (from 1), ascending.
+  /// Returns the workers that take part in `iteration` (from 1), in ascending order.
   std::vector<int64_t> alive(int64_t iteration) const;
 
  private:
-  std::vector<int64_t> at_start_;
+  std::vector<int64_t> initial_;  ///< Workers of the first iteration.
   std::vector<Event> events_;
 };
 

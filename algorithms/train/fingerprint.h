@@ -1,19 +1,28 @@
+// Identifies a run, so that neither a checkpoint nor a rank of another run is mistaken for one of its own.
 #pragma once
 
 #include <string>
 
 #include "algorithms/core/context.h"
 #include "datasets/dataset.h"
+#include "engine/comm/communicator.h"
 #include "engine/config/settings.h"
 
 namespace agon {
 
-/// What a checkpoint must have in common with a run that resumes from it: "md-gan with 10 workers, batch 10, seed 1;
-/// generator 1x1x100; dense ...; discriminator ...; data 0123456789abcdef".
+/// Returns what must match between a checkpoint and a run that resumes from it. The text is stored in checkpoints:
+/// "md-gan with 10 workers, batch 10, seed 1; generator 1x1x100; dense ...; discriminator ...; data 0123456789abcdef".
 std::string run_fingerprint(const Settings& settings, const TrainContext& context, const DataSource& data);
 
-/// The parts in which two signatures differ, in words: "it was made for 10 workers, but this run has 5 workers"; of a
-/// network the first layer that does.
-std::string fingerprint_difference(const std::string& made_for, const std::string& now);
+/// Returns a stored fingerprint (of a run, or of DP-SGD) with deprecated settings keys replaced by their current names.
+std::string upgrade_fingerprint(const std::string& stored);
+
+/// Describes how two fingerprints differ: "it was made for 10 workers, but this run has 5 workers". For a network, it
+/// names the first layer that differs.
+std::string fingerprint_difference(const std::string& stored, const std::string& current);
+
+/// Checks that this rank has rank 0's fingerprint and settings, except for per-machine keys such as run.device.
+/// Collective: every rank must call it. Throws Error(kData) or Error(kUsage), respectively.
+void check_ranks_agree(Communicator& processes, const Settings& settings, const std::string& fingerprint);
 
 }  // namespace agon

@@ -5,52 +5,55 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/core/options.h"
+#include "engine/comm/communicator.h"
 #include "engine/io/checksum.h"
 
 namespace agon {
 
 MembershipManager::MembershipManager(const Settings& settings, TrainContext& context, Algorithm& algorithm,
-                                     std::function<void(const Event&)> watch)
+                                     const Observers& observers)
     : context_(context),
       algorithm_(algorithm),
-      schedule_(settings, context.gan().workers, iterations_of(settings), context.gan().seed),
-      watch_(std::move(watch)) {
-  const std::vector<int64_t> present = schedule_.alive(1);
+      observers_(observers),
+      schedule_(settings, context.gan().workers, iterations_of(settings), context.gan().seed) {
+  const std::vector<int64_t> initial = schedule_.alive(1);
   for (int64_t worker = 0; worker < context.gan().workers; ++worker)
-    if (!std::binary_search(present.begin(), present.end(), worker) ||
-        !context.world().processes().is_connected(context.membership().rank_of(worker)))
-      algorithm.remove_worker(worker);
+    if (!std::ranges::binary_search(initial, worker) || !is_connected(worker)) algorithm.remove_worker(worker);
 }
 
-void MembershipManager::announce(const Event& event) {
+bool MembershipManager::is_connected(int64_t worker) const {
+  return context_.world().processes().is_connected(context_.membership().rank_of(worker));
+}
+
+void MembershipManager::record(const Event& event) {
   events_.push_back(event);
-  watch_(event);
+  for (const auto& observer : observers_) observer->on_event(event);
 }
 
 void MembershipManager::apply_schedule() {
-  World& world = context_.world();
-  const auto events = schedule_.at(world.iteration());
+  const World& world = context_.world();
+  const Membership& workers = world.membership();
+  const std::vector<Event> events = schedule_.at(world.iteration());
   if (!events.empty()) context_.state().flush_losses();
   for (const Event& event : events) {
-    // Those who were lost with their process had no part in the schedule.
-    const std::vector<int64_t>& alive = world.membership().alive();
-    const bool joins = event.kind == "joined", there = world.membership().is_alive(event.worker);
-    if (joins && there && world.is_server())
-      spdlog::warn("world.join: worker {} is there already in iteration {}", event.worker, world.iteration());
-    if (joins == there || alive.empty() || !world.processes().is_connected(world.membership().rank_of(event.worker)))
-      continue;
+    // The schedule does not know about real process failures, so an event may no longer apply.
+    const bool joins = event.kind == "joined";
+    const bool is_alive = workers.is_alive(event.worker);
+    if (joins && is_alive && world.is_server())
+      spdlog::warn("world.join is ignored at iteration {}: worker {} is already alive", world.iteration(),
+                   event.worker);
+    if (joins == is_alive || workers.alive().empty() || !is_connected(event.worker)) continue;
     if (joins)
-      algorithm_.add_worker(event.worker, world.membership().is_alive(event.like) ? event.like : alive.front());
+      algorithm_.add_worker(event.worker, workers.is_alive(event.source) ? event.source : workers.alive().front());
     else
       algorithm_.remove_worker(event.worker);
-    announce(event);
+    record(event);
   }
 }
 
-/// Makes the remaining processes agree on the server's iteration and state. Returns the workers that some of them have
-/// already removed in this iteration, as the schedule says.
-std::vector<int64_t> MembershipManager::agree(const std::string& advice) {
+std::vector<int64_t> MembershipManager::resynchronize(const std::string& advice) {
   World& world = context_.world();
+  const Membership& workers = world.membership();
   Communicator& processes = world.processes();
   while (true) {
     try {
@@ -58,87 +61,90 @@ std::vector<int64_t> MembershipManager::agree(const std::string& advice) {
       world.rng().set_iteration(processes.broadcast(world.iteration()));
       std::vector<int64_t> removed;
       for (int64_t worker = 0; worker < context_.gan().workers; ++worker)
-        if (processes.any(!world.membership().is_alive(worker))) removed.push_back(worker);
-      const auto owners = world.membership().roaming()
-                              ? static_cast<int64_t>(checksum64(world.membership().owners().data(),
-                                                                world.membership().owners().size() * sizeof(int64_t)))
-                              : 0;
-      const bool scattered = processes.any(processes.broadcast(owners) != owners);
-      const std::string known =
-          processes.broadcast(nlohmann::json{world.trace().to_json(), context_.state().values()}.dump());
-      world.trace().restore(nlohmann::json::parse(known).at(0));
-      context_.state().restore(nlohmann::json::parse(known).at(1));
-      if (scattered)
-        fail(ErrorCode::kRun, "a process was lost just when models moved on at iteration {}{}", world.iteration(),
-             advice);
+        if (processes.any(!workers.is_alive(worker))) removed.push_back(worker);
+      const std::vector<int64_t>& owners = workers.owners();
+      const auto owners_hash =
+          workers.roaming() ? static_cast<int64_t>(checksum64(owners.data(), owners.size() * sizeof(int64_t))) : 0;
+      const bool owners_differ = processes.any(processes.broadcast(owners_hash) != owners_hash);
+      const nlohmann::json state = nlohmann::json::parse(
+          processes.broadcast(nlohmann::json{world.trace().to_json(), context_.state().values()}.dump()));
+      world.trace().restore(state.at(0));
+      context_.state().restore(state.at(1));
+      if (owners_differ)
+        fail(ErrorCode::kRun, "a process failed while models were migrating between workers at iteration {}{}",
+             world.iteration(), advice);
       return removed;
-    } catch (const ProcessFailure&) {  // one more
+    } catch (const ProcessFailure&) {  // Another process has failed: start over.
     }
   }
 }
 
-void MembershipManager::drop_lost_workers(const std::string& advice) {
-  World& world = context_.world();
-  const std::vector<int64_t> removed = agree(advice), alive = world.membership().alive();
-  algorithm_.reset_workers(alive);  // nobody knows what has arrived
+void MembershipManager::remove_failed_workers(const std::string& last_checkpoint) {
+  const std::string advice =
+      last_checkpoint.empty() ? "" : "; use --resume to continue from the last checkpoint, " + last_checkpoint;
+  const std::vector<int64_t> removed = resynchronize(advice);
+  const int64_t iteration = context_.world().iteration();
+  const std::vector<int64_t> alive = context_.membership().alive();
+  algorithm_.reset_workers(alive);  // It is unknown which messages of the interrupted iteration have arrived.
   for (const int64_t worker : alive) {
-    if (world.processes().is_connected(world.membership().rank_of(worker)) &&
-        !std::binary_search(removed.begin(), removed.end(), worker))
-      continue;
-    if (world.membership().size() == 1)
-      throw AllWorkersFailed(ErrorCode::kRun, fmt::format("the last worker's process was lost at iteration {}{}",
-                                                          world.iteration(), advice));
+    if (is_connected(worker) && !std::ranges::binary_search(removed, worker)) continue;
+    if (context_.membership().size() == 1)
+      throw AllWorkersFailed(ErrorCode::kRun,
+                             fmt::format("the last worker's process failed at iteration {}{}", iteration, advice));
     algorithm_.remove_worker(worker);
-    announce({world.iteration(), worker, "lost"});
+    record({iteration, worker, "lost"});
   }
 }
 
-void MembershipManager::compare_records() const {
-  World& world = context_.world();
-  const std::string record =
+void MembershipManager::check_consistency() const {
+  const World& world = context_.world();
+  const std::string view =
       nlohmann::json{world.iteration(), world.membership().alive(), world.comm_stats().to_json()}.dump();
-  const auto sum = static_cast<int64_t>(checksum64(record.data(), record.size()));
-  if (world.processes().broadcast(sum) != sum)
+  const auto hash = static_cast<int64_t>(checksum64(view.data(), view.size()));
+  if (world.processes().broadcast(hash) != hash)
     fail(ErrorCode::kRun,
-         "process {} knows of other workers, iterations or traffic than the first one; please report it",
+         "rank {} disagrees with rank 0 on the iteration, the alive workers or the traffic; this is a bug in agon, "
+         "please report it",
          world.processes().rank());
 }
 
-void MembershipManager::admit(const std::vector<int>& ranks) {
+void MembershipManager::readmit(const std::vector<int>& ranks) {
   World& world = context_.world();
-  world.rng().set_iteration(world.processes().broadcast(world.iteration()));
-  const nlohmann::json known = nlohmann::json::parse(world.processes().broadcast(
+  Communicator& processes = world.processes();
+  world.rng().set_iteration(processes.broadcast(world.iteration()));
+  const nlohmann::json state = nlohmann::json::parse(processes.broadcast(
       nlohmann::json{world.membership().alive(), world.trace().to_json(), context_.state().values()}.dump()));
-  const auto alive = known.at(0).get<std::vector<int64_t>>();
-  for (const int64_t worker :
-       std::vector<int64_t>(world.membership().alive()))  // of those who are back, who began with all
-    if (!std::binary_search(alive.begin(), alive.end(), worker)) algorithm_.remove_worker(worker);
-  world.set_alive(alive);  // and others have joined since then
-  world.trace().restore(known.at(1));
-  context_.state().restore(known.at(2));
-  join_again([&](int rank) { return std::count(ranks.begin(), ranks.end(), rank) > 0; });
-  world.processes().barrier();  // nobody goes on before all have been here
+  // A rejoining rank starts from the initial membership, and workers may have failed or joined since.
+  const auto alive = state.at(0).get<std::vector<int64_t>>();
+  for (const int64_t worker : std::vector<int64_t>(world.membership().alive()))
+    if (!std::ranges::binary_search(alive, worker)) algorithm_.remove_worker(worker);
+  world.set_alive(alive);
+  world.trace().restore(state.at(1));
+  context_.state().restore(state.at(2));
+  rejoin_workers([&](int rank) { return std::ranges::count(ranks, rank) > 0; });
+  processes.barrier();
 }
 
-void MembershipManager::join_again(const std::function<bool(int rank)>& is_back) {
-  World& world = context_.world();
-  const int64_t like = world.membership().alive().front();
-  for (const int64_t worker : schedule_.alive(world.iteration() + 1)) {
-    if (world.membership().is_alive(worker) || !is_back(world.membership().rank_of(worker))) continue;
-    algorithm_.add_worker(worker, like);
-    announce({world.iteration(), worker, "joined", like});
+void MembershipManager::rejoin_workers(const std::function<bool(int rank)>& is_back) {
+  const Membership& workers = context_.membership();
+  const int64_t iteration = context_.world().iteration();
+  const int64_t source = workers.alive().front();
+  for (const int64_t worker : schedule_.alive(iteration + 1)) {
+    if (workers.is_alive(worker) || !is_back(workers.rank_of(worker))) continue;
+    algorithm_.add_worker(worker, source);
+    record({iteration, worker, "joined", source});
   }
 }
 
-void MembershipManager::resume(const std::vector<int64_t>& bare, bool copies) {
-  World& world = context_.world();
-  const auto is_here = [&](int rank) { return world.processes().is_connected(rank); };
+void MembershipManager::resume(const std::vector<int64_t>& workers_without_state, bool rejoin) {
+  const World& world = context_.world();
   for (const int64_t worker : std::vector<int64_t>(world.membership().alive())) {
-    if (is_here(world.membership().rank_of(worker)) && std::count(bare.begin(), bare.end(), worker) == 0) continue;
+    if (is_connected(worker) && std::ranges::count(workers_without_state, worker) == 0) continue;
     algorithm_.remove_worker(worker);
-    announce({world.iteration(), worker, "lost"});
+    record({world.iteration(), worker, "lost"});
   }
-  if (copies && !world.membership().alive().empty()) join_again(is_here);
+  if (rejoin && !world.membership().alive().empty())
+    rejoin_workers([&](int rank) { return world.processes().is_connected(rank); });
 }
 
 }  // namespace agon

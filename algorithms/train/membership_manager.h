@@ -1,58 +1,74 @@
+// Keeps the set of alive workers consistent across ranks while workers fail and join.
 #pragma once
 
+#include <cstdint>
 #include <functional>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/train/faults.h"
+#include "algorithms/train/observer.h"
+#include "kernels/error.h"
 
 namespace agon {
 
-/// No worker is left.
+/// Reports that process failures have left the run without workers.
 class AllWorkersFailed : public Error {
  public:
   using Error::Error;
 };
 
-/// Which workers take part in a run, as it goes on: some leave or join as the settings say, others are lost with their
-/// process.
+/// Removes and adds workers during a run: simulated failures and joins from the FaultSchedule, real process failures
+/// (fail-stop), and sites that rejoin. All methods that change membership are collective.
 class MembershipManager {
  public:
-  /// Workers who join later leave at once. `watch` is told of everything that happens afterwards.
-  MembershipManager(const Settings& settings, TrainContext& context, Algorithm& algorithm,
-                    std::function<void(const Event&)> watch);
+  /// Removes the workers that join later or are not connected, without reporting them. All later changes go to
+  /// Observer::on_event(). The references must outlive this object.
+  MembershipManager(const Settings& settings, TrainContext& context, Algorithm& algorithm, const Observers& observers);
 
-  /// What the settings ask for after the present iteration.
+  /// Applies the failures and joins that are scheduled after the current iteration.
   void apply_schedule();
-  /// Processes died or stopped, and their workers and shards with them (fail-stop). The unfinished iteration is given
-  /// up: who has learnt something keeps it, and all that are left go on after the iteration that the server is in.
-  /// Throws AllWorkersFailed, or Error(kRun) if that is impossible; `advice` ends the sentence.
-  void drop_lost_workers(const std::string& advice);
 
-  /// Processes that were lost are back. The server tells them where the run is, and their workers join again, with
-  /// copies of a living worker's models. Called by all, between two iterations.
-  void admit(const std::vector<int>& ranks);
+  /// Recovers from a ProcessFailure: removes the failed processes' workers with their shards, and abandons the
+  /// interrupted iteration. Updates that were already applied are kept. All ranks continue from rank 0's iteration.
+  /// Throws AllWorkersFailed if no worker remains, and Error(kRun) if the ranks' states cannot be reconciled. These
+  /// errors recommend `last_checkpoint` unless it is empty.
+  void remove_failed_workers(const std::string& last_checkpoint);
 
-  /// Called by all after a checkpoint was read, which has no models for the `bare` workers: they are lost, as are those
-  /// whose process is not here. With `copies`, all others join again, whatever became of them before.
-  void resume(const std::vector<int64_t>& bare, bool copies);
+  /// Readmits `ranks`, which have reconnected, between two iterations. Rank 0 broadcasts the run's state, and their
+  /// workers rejoin with copies of an alive worker's models.
+  void readmit(const std::vector<int>& ranks);
 
-  /// Called by all at the end. Throws Error(kRun) if this process has another record of the run than the first one.
-  void compare_records() const;
+  /// Updates membership after a checkpoint was loaded: removes `workers_without_state` and the workers of disconnected
+  /// ranks. With `rejoin`, all workers of connected ranks then rejoin, even if they had failed before the checkpoint.
+  void resume(const std::vector<int64_t>& workers_without_state, bool rejoin);
 
+  /// Checks that this rank agrees with rank 0 on the iteration, the alive workers and the traffic. Collective: every
+  /// rank must call it. Throws Error(kRun) otherwise.
+  void check_consistency() const;
+
+  /// Returns all failures and joins so far, in order.
   const std::vector<Event>& events() const { return events_; }
-  void restore(std::vector<Event> events) { events_ = std::move(events); }
+  /// Replaces the events with those of a checkpoint.
+  void set_events(std::vector<Event> events) { events_ = std::move(events); }
 
  private:
-  std::vector<int64_t> agree(const std::string& advice);
-  void join_again(const std::function<bool(int rank)>& is_back);
-  void announce(const Event& event);
+  /// Makes the surviving ranks adopt rank 0's iteration and state. Returns the workers that any of them has already
+  /// removed, sorted. `advice` is appended to an error message.
+  std::vector<int64_t> resynchronize(const std::string& advice);
+  /// Adds the removed workers of the ranks that `is_back` selects, unless the schedule excludes them.
+  void rejoin_workers(const std::function<bool(int rank)>& is_back);
+  /// Returns whether the process of `worker` is connected.
+  bool is_connected(int64_t worker) const;
+  /// Stores an event and passes it to the observers.
+  void record(const Event& event);
 
   TrainContext& context_;
   Algorithm& algorithm_;
+  const Observers& observers_;
   const FaultSchedule schedule_;
-  const std::function<void(const Event&)> watch_;
   std::vector<Event> events_;
 };
 

@@ -1,4 +1,7 @@
+// Dry runs: validate settings and estimate a run's cost by executing its algorithm on the counting device.
 #pragma once
+
+#include <cstdint>
 
 #include <nlohmann/json_fwd.hpp>
 
@@ -6,34 +9,35 @@
 
 namespace agon {
 
-/// Throws Error as the Trainer would for settings that do not fit, as far as the data's shape tells. With the data it
-/// also checks generator.init_from and what sites have.
-void check(const Settings& settings, const DataShape& data);
-void check(const Settings& settings, const DataSource& data);
-/// Makes some iterations on a device that only counts, for errors that show only there. Returns the longest interval,
-/// in iterations, at which something happened in them; 0: nothing did.
-int64_t try_some(const Settings& settings, const DataShape& data, int64_t iterations = 1);
+/// Throws the Error that a Trainer would throw for these settings, as far as the shape of the data determines it.
+void check_settings(const Settings& settings, const DataShape& data);
+/// Does the same for a dataset, and also checks generator.init_from and the sites' shards.
+void check_settings(const Settings& settings, const DataSource& data);
 
-/// Forecasts what a run needs and sends: makes its iterations on a device that only counts.
-///   parameters {generator, embedding, discriminator}
-///   flops {generator, discriminator: forward pass of one sample; and work_json()}
-///   device {flops, bytes, launches}: all operations of a mean iteration, for the time that it takes in one process
-///   privacy {epsilon, delta}, of a private run
-///   seconds_simulated: of the whole run, on the machines and links of the keys network.*
-///   memory {kind: bytes} of weights, gradients, moments, activations, data, total
-///   traffic {per_iteration: {kind: bytes per worker}, per_exchange: {...}, total: {kind: {bytes, messages}}, server,
-///   worker}
-/// Iterations between two exchanges are alike, so that one of them is made and counts for all. Of a long run with many
-/// messages only a part is made: totals and seconds are then estimates, and "estimated" is true.
-/// With `all` every iteration is made, for comparison.
-/// Throws Error as the Trainer would for settings that do not fit.
-nlohmann::json plan(const Settings& settings, const DataShape& data, bool all = false);
+/// Runs `iterations` iterations on the counting device, which reveals errors in an algorithm's iterate(). Returns the
+/// longest period of a periodic action such as a swap, in iterations, or 0 if there is none.
+int64_t dry_run(const Settings& settings, const DataShape& data, int64_t iterations = 1);
 
-/// Floating-point operations of a mean iteration {per_iteration: of all participants; server_per_iteration,
-/// worker_per_iteration, generator_at_worker_per_iteration: of the worker that does most}.
-nlohmann::json work_json(const CommStats& comm_stats, int64_t iterations);
+/// Estimates the cost of a run by a dry run, and returns the output of `agon plan --json`:
+///   parameters         {generator, embedding, discriminator}
+///   flops              flops_json(), and {generator, discriminator} for the forward pass of one sample
+///   device             {flops, bytes, launches} of a mean iteration in a single process
+///   privacy            {epsilon, delta}, only with DP-SGD
+///   seconds_simulated  time of the whole run on the simulated machines and links (sim.*)
+///   memory             memory_json()
+///   traffic            {per_iteration, per_exchange: {kind: bytes per worker}, total: {kind: {bytes, messages}},
+///                      server, worker}
+///   estimated          true if totals and seconds are extrapolated, which happens for long runs with many messages
+/// A sequence of identical iterations is executed once and multiplied. `every_iteration` turns this off, for tests.
+/// Throws like check_settings().
+nlohmann::json plan(const Settings& settings, const DataShape& data, bool every_iteration = false);
 
-/// The memory of a stage on which an algorithm has run.
+/// Returns the FLOPs of a mean iteration: per_iteration for all participants together, server_per_iteration, and
+/// worker_per_iteration and generator_at_worker_per_iteration for the busiest worker.
+nlohmann::json flops_json(const CommStats& comm_stats, int64_t iterations);
+
+/// Returns the memory in bytes of a context on which an algorithm has run: {weights, gradients, moments, activations,
+/// data, total}.
 nlohmann::json memory_json(const TrainContext& context, const DataShape& data);
 
 }  // namespace agon

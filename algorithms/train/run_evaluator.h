@@ -10,54 +10,77 @@
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/metrics/evaluation.h"
+#include "algorithms/train/observer.h"
+#include "algorithms/train/output_generator.h"
+#include "algorithms/train/stopwatch.h"
 #include "datasets/dataset.h"
-#include "engine/nn/generator.h"
 
 namespace agon {
 
-class Observer;
-
-/// What a run has made so far, to be scored, drawn and saved: its (first) generator or, of a population's mixtures, the
-/// one that was ranked first. The server's process shows it; the others lend their generators, so that all of them call
-/// made(), evaluate() and draw().
+/// Evaluates a run's generators during training and keeps track of the best one.
 class RunEvaluator {
  public:
-  RunEvaluator(const Settings& settings, const DataSource& data, TrainContext& context, const Algorithm& algorithm);
+  /// Creates the evaluator of a run, without loading a feature extractor. The arguments must outlive it.
+  RunEvaluator(const Settings& settings, const DataSource& data, TrainContext& context, Algorithm& algorithm,
+               OutputGenerator& output, const Observers& observers);
 
-  std::vector<GeneratorShare> made();
-  /// Ready to make samples. At the server alone.
-  const Generator& show(std::vector<GeneratorShare> made);
+  /// Sets the folder for a newly trained feature extractor, used if no cache folder is writable.
+  void set_extractor_folder(const std::string& folder) { extractor_folder_ = folder; }
+  /// Sets the function that receives progress while a feature extractor is trained.
+  void set_extractor_callback(ExtractorCallback callback) { extractor_callback_ = std::move(callback); }
 
-  /// Scores of the algorithm's generators, or of its mixtures. Nothing in other processes than the server's. Observers
-  /// hear of a generator that is better than all before, by training data.
-  std::optional<Scores> evaluate(const std::vector<std::shared_ptr<Observer>>& observers);
-  /// Images of the progress, or points: the same noise each time, a row per class.
-  void draw(const std::vector<std::shared_ptr<Observer>>& observers);
+  /// Checks that the run can be evaluated, and loads eval.extractor if it names a file. Throws Error otherwise.
+  void open_input_files();
+  /// Gives the algorithm an Evaluator if it needs one for training.
+  void attach_to_algorithm();
 
-  /// Made at the first call, which may train a feature extractor. Its file goes to `extractor_folder` if there is no
-  /// cache.
-  Evaluator& evaluator();
-  std::string extractor_folder;
-  ExtractorWatch extractor_watch;
-  int64_t ranked_first = -1;  ///< whose mixture; -1: not known yet
-  /// The best generator of the run: how good it is, as Scores::selection_metric() tells, and {"iteration", "scores"},
-  /// on held-out data and samples that did not choose it.
-  struct Best {
-    std::pair<double, double> selection_metric;
-    std::shared_ptr<const nlohmann::json> record;
-  };
-  std::optional<Best> best;
+  /// Scores the algorithm's generators, or its mixtures, and calls Observer::on_best_generator() and on_evaluate() on
+  /// rank 0. Collective: every rank must call it.
+  void evaluate(double seconds_training);
+
+  /// Copies the latest scores, the best generator's record and the evaluation time into `summary`.
+  void add_to(Summary& summary) const;
+  /// Adds this object's state to the trainer's state in a checkpoint.
+  void save_state(nlohmann::json& state) const;
+  /// Restores what save_state() has written. Throws nlohmann::json::exception if it is malformed.
+  void load_state(const nlohmann::json& state);
 
  private:
-  /// With batch-norm statistics of its own samples; in other processes than the server's, as it is.
-  GeneratorWeights measured(GeneratorWeights weights);
+  /// Ranks generators, see Scores::selection_metric(). Higher is better.
+  using Metric = std::pair<double, double>;
+
+  /// Holds the result of one evaluation, on rank 0.
+  struct Evaluation {
+    Scores scores;                         ///< Means over the generators or mixtures.
+    std::optional<Metric> metric;          ///< Selection metric of the winner; empty without scores.
+    std::vector<MixtureComponent> winner;  ///< Best generator or mixture of this evaluation.
+  };
+  /// Describes the best generator of the run.
+  struct Best {
+    Metric metric;                                 ///< Measured on the training data.
+    std::shared_ptr<const nlohmann::json> record;  ///< {"iteration", "scores"}, on held-out data with fresh samples.
+  };
+
+  /// Returns the Evaluator. The first call creates it, which may train a feature extractor.
+  Evaluator& evaluator();
+  Evaluation evaluate_generators();
+  Evaluation evaluate_mixtures(const std::vector<GeneratorMixture>& mixtures);
+  /// Makes the winner of `evaluation` the best generator if it beats the previous one.
+  void update_best(Evaluation& evaluation);
 
   const Settings& settings_;
   const DataSource& data_;
   TrainContext& context_;
-  const Algorithm& algorithm_;
-  std::optional<Generator> exhibit_;  // at the server
+  Algorithm& algorithm_;
+  OutputGenerator& output_;
+  const Observers& observers_;
+  std::string extractor_folder_;
+  ExtractorCallback extractor_callback_;
   std::unique_ptr<Evaluator> evaluator_;
+  Stopwatch time_;
+  std::optional<Scores> scores_;                       ///< See Summary::scores.
+  std::shared_ptr<const nlohmann::json> scores_json_;  ///< See Summary::scores_json.
+  std::optional<Best> best_;
 };
 
 }  // namespace agon

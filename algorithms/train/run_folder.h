@@ -1,8 +1,11 @@
+// Writes and reads the output folder of a run (docs/reference/run-folder.md).
 #pragma once
 
+#include <cstdint>
 #include <memory>
 #include <optional>
 #include <string>
+#include <vector>
 
 #include <nlohmann/json_fwd.hpp>
 
@@ -11,83 +14,104 @@
 
 namespace agon {
 
-/// What is in a folder already.
+/// Classifies the contents of an output folder.
 enum class FolderState {
-  kEmpty,       ///< or not there yet; or what is left of a run that could not write its settings
-  kForeign,     ///< files, but no run
-  kUnfinished,  ///< a run that was interrupted or killed
-  kFinished,
+  kEmpty,       ///< Missing, empty, or left by a run that failed before it wrote config.toml.
+  kForeign,     ///< Holds files that are not a run.
+  kUnfinished,  ///< Holds a run that is in progress, was interrupted or has failed.
+  kFinished,    ///< Holds a completed run.
 };
+
+/// Returns the state of the folder at `path`. Throws Error(kUsage) if it cannot be accessed.
 FolderState folder_state(const std::string& path);
 
-/// True if a run in this folder has written a checkpoint or has ended, so that there are results.
-bool holds_results(const std::string& path);
+/// Returns whether the folder has a summary or a generator. Both appear with a run's first checkpoint.
+bool has_results(const std::string& path);
 
-/// Whether a setting is one that no result depends on.
-bool changes_nothing(const std::string& key);
+/// Returns false for settings keys that do not influence training, such as run.threads and run.log_every.
+bool affects_results(const std::string& key);
 
-/// Writes the files of a run while it runs:
-///   config.toml            every setting, resolved
-///   metrics.jsonl          a line per log step, evaluation, event and setting that was changed on the way
-///   samples/001000.png     what the generator makes, the same noise each time
-///   checkpoints/           written by the Trainer
-///   generator.safetensors  as of the last checkpoint or the end
-///   generator-best.safetensors  the best of all that were scored
-///   summary.json           the same; "interrupted" is true until the run has ended
-/// Every file appears complete or not at all; a metrics line that does not fit on the disk is removed. The metrics
-/// until a checkpoint are on disk before it is.
+/// Writes the files of a run as it proceeds:
+///   config.toml                 all settings, resolved
+///   metrics.jsonl               one line per log record, evaluation, event, and setting changed on resume
+///   samples/001000.png          samples from fixed noise
+///   checkpoints/                written by the Trainer
+///   generator.safetensors       the generator at the last checkpoint or at the end
+///   generator-best.safetensors  the best generator of all evaluations
+///   summary.json                the summary at the last checkpoint or at the end
+/// Files are written atomically, and a metrics line that does not fit on the disk is removed. The metrics are synced to
+/// disk before each checkpoint. In a distributed run, only rank 0 creates a RunFolder.
 class RunFolder : public Observer {
  public:
-  /// Makes the folder and locks it against a second run. Throws Error(kUsage) when it cannot be written, or holds
-  /// something that would be overwritten: anything but a run if `resume`, anything at all if not.
+  /// Creates the folder and locks it against other runs. Throws Error(kUsage) if it is locked, is not writable, or is
+  /// not empty. With `resume`, it may hold a run.
   RunFolder(const std::string& path, bool resume);
 
+  /// Returns the path of the folder.
   const std::string& path() const { return path_; }
-  /// A random name of this run, which it keeps when it is resumed.
-  std::string identity() const;
-  /// What `agon serve` knew of its sites when the run began, or "": a run that goes on may do without some.
+  /// Returns the checkpoint folder of the run folder at `path`.
+  static std::string checkpoint_folder(const std::string& path) { return path + "/checkpoints"; }
+  /// Returns the run's random ID. It is created on first use and survives a resume.
+  std::string run_id() const;
+  /// Returns the text given to save_sites(), or "" if there is none.
   std::string sites() const;
-  void keep_sites(const std::string& text) const;
-  static std::string checkpoints_of(const std::string& path) { return path + "/checkpoints"; }
+  /// Stores the metadata of the sites that `agon serve` started with, so that it can resume while some are absent.
+  void save_sites(const std::string& text) const;
 
-  /// Writes config.toml, and removes what is later than the iteration from which the run resumes.
-  void started(const Trainer& trainer) override;
-  void logged(const LogRecord& record) override;
-  void evaluated(int64_t iteration, double seconds_training, const Scores& scores) override;
-  void improved(const Generator& generator) override;
-  void sampled(int64_t iteration, const std::vector<uint8_t>& images, const Shape& shape, int64_t columns) override;
-  void sampled_points(int64_t iteration, const std::vector<float>& points) override;
-  void saving() override;
-  void checkpointed(const Summary& summary, const Generator& generator) override;
-  void happened(const Event& event) override;
-  void finished(const Summary& summary, const Generator& generator) override;
+  /// Writes config.toml, and removes the output of iterations after the one that the run resumes from.
+  void on_train_begin(const Trainer& trainer) override;
+  /// Appends a "log" line to metrics.jsonl.
+  void on_log(const LogRecord& record) override;
+  /// Appends an "evaluation" line to metrics.jsonl.
+  void on_evaluate(int64_t iteration, double seconds_training, const Scores& scores) override;
+  /// Writes generator-best.safetensors.
+  void on_best_generator(const Generator& generator) override;
+  /// Writes an image grid to samples/.
+  void on_sample_images(int64_t iteration, const std::vector<uint8_t>& images, const Shape& shape,
+                        int64_t columns) override;
+  /// Writes a scatter plot to samples/.
+  void on_sample_points(int64_t iteration, const std::vector<float>& points) override;
+  /// Syncs metrics.jsonl, and keeps a snapshot of the best generator with the checkpoint.
+  void on_before_checkpoint() override;
+  /// Writes generator.safetensors and summary.json, and removes the snapshots of deleted checkpoints.
+  void on_checkpoint(const Summary& summary, const Generator& generator) override;
+  /// Appends an "event" line to metrics.jsonl.
+  void on_event(const Event& event) override;
+  /// Writes the final generator.safetensors and summary.json.
+  void on_train_end(const Summary& summary, const Generator& generator) override;
 
  private:
-  void refuse_to_overwrite(bool resume) const;
+  void check_no_overwrite(bool resume) const;
   void save(const Summary& summary, const Generator& generator);
-  /// The path of one of its files. Throws Error(kRun) if the folder was moved or removed, and another may be there.
-  std::string own(const std::string& name) const;
+  /// Returns the path of a file in the folder. Throws Error(kRun) if the folder was moved or removed, because another
+  /// run may own that path now.
+  std::string checked_path(const std::string& name) const;
   std::string sample_path(int64_t iteration) const;
 
   std::string path_;
   const Trainer* trainer_ = nullptr;
   std::optional<FileLock> lock_;
   std::optional<LineFile> metrics_;
-  int64_t evaluated_ = -1;  // the last evaluation in metrics.jsonl
+  int64_t last_evaluation_ = -1;  ///< Iteration of the last evaluation in metrics.jsonl.
 };
 
-/// A run folder, read back. Throws Error(kData) when it is none.
+/// Holds the contents of a run folder.
 struct RunRecord {
-  std::string path, name;
-  std::string config;                       ///< TOML
-  std::unique_ptr<nlohmann::json> summary;  ///< null without summary.json
-  std::vector<nlohmann::json> metrics;      ///< complete lines of metrics.jsonl
-  std::vector<std::string> samples;         ///< paths, by iteration
-  std::string failure;                      ///< why the run failed
+  std::string path;                         ///< As given to read_run().
+  std::string name;                         ///< Last component of the path.
+  std::string config;                       ///< Text of config.toml.
+  std::unique_ptr<nlohmann::json> summary;  ///< Null if there is no summary.json.
+  std::vector<nlohmann::json> metrics;      ///< Valid lines of metrics.jsonl.
+  std::vector<std::string> samples;         ///< Paths of the sample images, ordered by iteration.
+  std::string failure;                      ///< Text of failure.txt; empty unless the run has failed.
 };
+
+/// Reads a run folder, which may be in use. JSON fields have their current names, whichever release wrote them.
+/// Throws Error(kData) if `path` is not a run folder.
 RunRecord read_run(const std::string& path);
 
-/// The generator that a run folder, a checkpoint in it or an exported file holds: the path of its file.
+/// Returns the generator file of the run folder `path`, or `path` itself if it is a file.
+/// Throws Error(kData) if there is no such file.
 std::string generator_file(const std::string& path);
 
 }  // namespace agon

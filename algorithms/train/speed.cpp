@@ -13,14 +13,14 @@ double best_seconds(Device& device, const std::function<void()>& run, int queued
     for (int n = 0; n < queued; ++n) run();
     device.synchronize();
     const double seconds = std::chrono::duration<double>(Clock::now() - start).count() / queued;
-    if (i == 1 || (i > 1 && seconds < best)) best = seconds;  // the first one makes plans
+    if (i == 1 || (i > 1 && seconds < best)) best = seconds;  // Repetition 0 is the warm-up, which builds plans.
   }
   return best;
 }
 
 Speed measure_speed(Device& device, Precision precision) {
   const std::shared_ptr<Device> borrowed(&device, [](Device*) {});
-  // The products of a batched model, of operands that stay in the caches.
+  // GEMMs like those of a batched model, with operands that fit in the caches.
   constexpr int64_t kReplicas = 8, kBatch = 64, kSide = 256;
   const Buffer<float> x(borrowed, kReplicas * kBatch * kSide), w(borrowed, kReplicas * kSide * kSide),
       y(borrowed, kReplicas * kBatch * kSide);
@@ -32,19 +32,20 @@ Speed measure_speed(Device& device, Precision precision) {
                           .b = {w.data(), kSide * kSide},
                           .c = {y.data(), kBatch * kSide},
                           .precision = precision};
-  // More than the caches hold.
+  // A copy that exceeds the caches.
   constexpr int64_t kMany = int64_t{1} << 21;
   const Buffer<float> from(borrowed, kReplicas * kMany), to(borrowed, kReplicas * kMany);
   const ops::Axpby copy{
       .replicas = kReplicas, .count = kMany, .x = {from.data(), kMany}, .y = {to.data(), kMany}, .a = 0.f, .b = 1.f};
   const ops::Fill nothing{.replicas = kReplicas, .count = 1, .y = {to.data(), 1}};
 
-  const double launch = best_seconds(
-      device, [&] { device.run(nothing); }, 500);
-  return {.flops = cost(product).flops / best_seconds(
-                                             device, [&] { device.run(product); }, 20),
-          .bytes = cost(copy).bytes / best_seconds(
-                                          device, [&] { device.run(copy); }, 1),
+  const auto seconds = [&](const auto& op, int queued) {
+    const auto run = [&] { device.run(op); };
+    return best_seconds(device, run, queued);
+  };
+  const double launch = seconds(nothing, 500);
+  return {.flops = cost(product).flops / seconds(product, 20),
+          .bytes = cost(copy).bytes / seconds(copy, 1),
           .launch = launch};
 }
 

@@ -1,3 +1,4 @@
+// Measures a device's throughput, to turn the operation counts of a dry run into a time estimate.
 #pragma once
 
 #include <functional>
@@ -6,19 +7,23 @@
 
 namespace agon {
 
-/// How fast a device does what training consists of, measured in a few tenths of a second.
+/// Holds the measured throughput of a device.
 struct Speed {
-  double flops = 0, bytes = 0;  ///< per second
-  double launch = 0;            ///< seconds of an operation that does next to nothing
+  double flops = 0;   ///< GEMM throughput in FLOP/s.
+  double bytes = 0;   ///< Memory bandwidth in bytes/s.
+  double launch = 0;  ///< Launch overhead of one operation, in seconds.
 
-  /// About how long it takes for operations that a CountingDevice has counted.
+  /// Estimates the seconds that this device needs for the operations that a CountingDevice has counted.
   double seconds(const Cost& cost) const {
     return cost.flops / flops + cost.bytes / bytes + static_cast<double>(cost.launches) * launch;
   }
 };
+
+/// Measures the throughput of `device`, with GEMMs in `precision`. Takes a few tenths of a second.
 Speed measure_speed(Device& device, Precision precision);
 
-/// Seconds that `run` takes if it is queued so many times in a row: the best of a few times.
+/// Returns the seconds per call of `run` when `queued` calls are made between synchronizations: the best of five
+/// repetitions after one warm-up.
 double best_seconds(Device& device, const std::function<void()>& run, int queued);
 
 }  // namespace agon

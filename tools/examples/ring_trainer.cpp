@@ -1,4 +1,7 @@
-// A complete trainer of one's own: our data, our networks, and MD-GAN over four workers.
+// A complete training binary: a custom dataset, custom networks, and MD-GAN with four workers.
+// See docs/how-to/own-binary.md.
+#include <fmt/format.h>
+
 #include <cmath>
 #include <memory>
 #include <numbers>
@@ -10,7 +13,7 @@
 
 namespace {
 
-// Our data: points around five corners of a pentagon. Readers of agon's own do no more than this.
+// Returns `count` points drawn from Gaussians around the corners of a pentagon.
 agon::Dataset pentagon(int64_t count) {
   constexpr int64_t kCorners = 5;
   constexpr double kSpread = 0.03;
@@ -26,14 +29,14 @@ agon::Dataset pentagon(int64_t count) {
   for (int64_t i = 0; i < 2 * count; ++i)
     points->push_back(corners[i % (2 * kCorners)] + static_cast<float>(noise(random)));
   agon::DatasetContents contents{.name = "pentagon", .count = count, .channels = 2, .height = 1, .width = 1};
-  contents.points = points->data();  // images would go to .images, classes to .labels
-  contents.storage = points;         // keeps them alive
-  contents.centers = corners;        // for the score: how many corners are generated
+  contents.points = points->data();  // [count, 2]. Images would go in .images, and their classes in .labels.
+  contents.storage = points;         // Owns the memory.
+  contents.centers = corners;        // Lets the evaluation count the modes that the generator covers.
   contents.spread = kSpread;
   return agon::Dataset(std::move(contents));
 }
 
-// Our networks, layer by layer, and the run. What is left out keeps its default; a misspelt key is an error.
+// The settings, including both networks. Omitted keys keep their defaults, and an unknown key is an error.
 constexpr const char* kSettings = R"(
   run       = {iterations = 3000, evaluate_every = 1000, seed = 1}
   world     = {workers = 4}
@@ -49,8 +52,9 @@ constexpr const char* kSettings = R"(
   learning_rate = 1e-3
 )";
 
+// Prints a line for each evaluation.
 class Progress : public agon::Observer {
-  void evaluated(int64_t iteration, double seconds, const agon::Scores& scores) override {
+  void on_evaluate(int64_t iteration, double seconds, const agon::Scores& scores) override {
     fmt::print("iteration {:5}  {:5.1f} s  {}\n", iteration, seconds, scores.text());
   }
 };
@@ -59,11 +63,11 @@ class Progress : public agon::Observer {
 
 int main() try {
   agon::Trainer trainer(agon::resolve_settings(kSettings, "ring_trainer", {}), {.train = pentagon(10000)});
-  trainer.observe(std::make_shared<Progress>());
-  const agon::Summary summary = trainer.run();
-  trainer.generator().save("pentagon.safetensors");  // PyTorch's names and layout
-  fmt::print("{:.0f} iterations/s; G has {} parameters, saved in pentagon.safetensors\n", summary.iterations_per_second,
-             summary.generator_parameters);
+  trainer.add_observer(std::make_shared<Progress>());
+  const agon::Summary summary = trainer.fit();
+  trainer.generator().save("pentagon.safetensors");  // Uses PyTorch's tensor names and layouts.
+  fmt::print("{:.0f} iterations/s; the generator has {} parameters and was saved to pentagon.safetensors\n",
+             summary.iterations_per_second, summary.generator_parameters);
 } catch (const agon::Error& error) {
   fmt::print(stderr, "{}\n", error.what());
   return error.exit_code();

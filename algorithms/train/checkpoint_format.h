@@ -1,0 +1,28 @@
+// The names in a checkpoint file, shared by the writer and the reader. Changing one breaks existing checkpoints.
+#pragma once
+
+#include <cstdint>
+
+#include <nlohmann/json.hpp>
+
+#include "engine/nn/optimizer.h"
+
+namespace agon::checkpoint_format {
+
+inline constexpr const char* kMainKind = "agon checkpoint 2";       ///< Metadata "kind" of the main file.
+inline constexpr const char* kPartKind = "agon checkpoint part 2";  ///< Metadata "kind" of a part.
+inline constexpr const char* kFingerprint = "signature";            ///< Metadata key of the run's fingerprint.
+
+// Keys in the JSON metadata "description" whose names differ from those in the code.
+inline constexpr const char* kAlive = "living";           ///< Membership::alive().
+inline constexpr const char* kOwners = "hosts";           ///< Membership::owners().
+inline constexpr const char* kTrace = "journal";          ///< CostTrace::to_json().
+inline constexpr const char* kOptimizers = "optimisers";  ///< optimizer_json() of each model that trains.
+
+/// Returns what a model's optimizer state and learning rates depend on, so that a run can resume with other settings.
+inline nlohmann::json optimizer_json(const OptimizerOptions& optimizer, int64_t iteration) {
+  return {{"moments", optimizer.moments() > 0 ? optimizer_name(optimizer.kind) : "none"},
+          {"rate", optimizer.learning_rate_at(iteration)}};
+}
+
+}  // namespace agon::checkpoint_format

@@ -1,0 +1,62 @@
+// Callbacks through which a Trainer reports a run.
+#pragma once
+
+#include <cstdint>
+#include <memory>
+#include <optional>
+#include <vector>
+
+#include "algorithms/train/summary.h"
+
+namespace agon {
+
+class Trainer;
+
+/// Holds the metrics of one logging interval (run.log_every).
+struct LogRecord {
+  int64_t iteration = 0;                     ///< Iterations completed.
+  int64_t iterations = 0;                    ///< run.iterations.
+  double seconds_training = 0;               ///< Wall time so far, excluding setup, evaluation and checkpoints.
+  double iterations_per_second = 0;          ///< Throughput since the previous record.
+  double seconds_left = 0;                   ///< Remaining training time at that throughput.
+  double seconds_simulated = 0;              ///< Time so far on the simulated machines and links (sim.*).
+  StateRegistry::Losses losses;              ///< Mean losses since the previous record.
+  std::optional<DpSgd::Spent> privacy = {};  ///< Privacy budget spent so far; empty without DP-SGD.
+};
+
+/// Receives callbacks from Trainer::fit(). Override the ones you need; the defaults do nothing.
+/// on_train_begin(), on_log(), on_before_checkpoint() and on_event() are called on every rank, the others on rank 0
+/// only. References are valid only during the call. An exception thrown by a callback ends the run.
+class Observer {
+ public:
+  virtual ~Observer() = default;
+
+  /// Runs before the first iteration, after a checkpoint has been loaded.
+  virtual void on_train_begin(const Trainer& /*trainer*/) {}
+  /// Runs every run.log_every iterations and after the last iteration.
+  virtual void on_log(const LogRecord& /*record*/) {}
+  /// Runs after each evaluation: every run.evaluate_every iterations and at the end.
+  virtual void on_evaluate(int64_t /*iteration*/, double /*seconds_training*/, const Scores& /*scores*/) {}
+  /// Runs when an evaluation finds the best generator (or mixture) so far, selected on the training data.
+  virtual void on_best_generator(const Generator& /*generator*/) {}
+  /// Receives sample images, U8 [count, H, W, C], from fixed noise. They form a grid of `columns` columns, with one row
+  /// per class if the GAN is conditional. Called only for images with 1 or 3 channels.
+  virtual void on_sample_images(int64_t /*iteration*/, const std::vector<uint8_t>& /*images*/, const Shape& /*shape*/,
+                                int64_t /*columns*/) {}
+  /// Receives sample points [count, 2] in place of images if the dataset consists of points (ring, grid).
+  virtual void on_sample_points(int64_t /*iteration*/, const std::vector<float>& /*points*/) {}
+  /// Runs before a checkpoint is written: flush whatever must survive together with it. Runs again if writing fails,
+  /// so that an observer that knows the cause can throw a more precise Error.
+  virtual void on_before_checkpoint() {}
+  /// Runs after a checkpoint is written, with the result that the run would have if it were interrupted there.
+  virtual void on_checkpoint(const Summary& /*summary*/, const Generator& /*generator*/) {}
+  /// Runs when a worker fails or joins.
+  virtual void on_event(const Event& /*event*/) {}
+  /// Runs when training has finished or was stopped.
+  virtual void on_train_end(const Summary& /*summary*/, const Generator& /*generator*/) {}
+};
+
+/// Lists the observers of a run, in the order in which they are called.
+using Observers = std::vector<std::shared_ptr<Observer>>;
+
+}  // namespace agon

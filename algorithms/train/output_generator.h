@@ -1,0 +1,41 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <vector>
+
+#include "algorithms/core/algorithm.h"
+#include "engine/nn/generator.h"
+
+namespace agon {
+
+/// Assembles the generator that a run evaluates, samples and saves: the algorithm's first generator or, if the
+/// algorithm has mixtures, the top-ranked mixture. Rank 0 gathers the weights and holds a model for inference.
+class OutputGenerator {
+ public:
+  /// Allocates the inference model on rank 0. `algorithm` must outlive this object.
+  OutputGenerator(TrainContext& context, const Algorithm& algorithm);
+
+  /// Returns the algorithm's generator `index` with recalibrated BatchNorm statistics, on rank 0.
+  /// Collective: every rank must call it.
+  GeneratorWeights fetch(int64_t index);
+  /// Returns the components of the output on rank 0. Collective: every rank must call it.
+  std::vector<MixtureComponent> gather();
+
+  /// Loads `components` into the inference model and returns it. Rank 0 only.
+  Generator& load(std::vector<MixtureComponent> components);
+  /// Returns the inference model with the weights that were last loaded. Rank 0 only.
+  Generator& model() { return *model_; }
+
+  /// Returns the worker that holds the top-ranked mixture, or -1 before the first ranking.
+  int64_t top_mixture() const { return top_mixture_; }
+  /// Makes the mixture that `holder` holds the output.
+  void set_top_mixture(int64_t holder) { top_mixture_ = holder; }
+
+ private:
+  const Algorithm& algorithm_;
+  std::optional<Generator> model_;  ///< On rank 0.
+  int64_t top_mixture_ = -1;
+};
+
+}  // namespace agon

@@ -1,0 +1,38 @@
+#include "algorithms/train/progress_logger.h"
+
+#include <cmath>
+
+#include "kernels/error.h"
+
+namespace agon {
+
+void ProgressLogger::begin_interval(double seconds_training) {
+  begin_iteration_ = context_.world().iteration();
+  begin_seconds_ = seconds_training;
+}
+
+void ProgressLogger::log(double seconds_training, const std::string& last_checkpoint) {
+  const int64_t iteration = context_.world().iteration();
+  LogRecord record{.iteration = iteration,
+                   .iterations = iterations_,
+                   .seconds_training = seconds_training,
+                   .seconds_simulated = context_.trace().clock().seconds(),
+                   .losses = context_.state().take_losses()};
+  if (const DpSgd* privacy = context_.privacy()) record.privacy = privacy->spent();
+
+  const bool discriminator_is_finite = std::isfinite(record.losses.discriminator.value_or(0));
+  if (!discriminator_is_finite || !std::isfinite(record.losses.generator.value_or(0)))
+    fail(ErrorCode::kRun,
+         "training diverged: the {} loss is NaN or infinite at iteration {}; try a lower learning rate{}",
+         discriminator_is_finite ? "generator" : "discriminator", iteration,
+         last_checkpoint.empty() ? "" : " (the last good checkpoint is " + last_checkpoint + ")");
+
+  if (const double elapsed = seconds_training - begin_seconds_; elapsed > 0)
+    record.iterations_per_second = static_cast<double>(iteration - begin_iteration_) / elapsed;
+  if (record.iterations_per_second > 0)
+    record.seconds_left = static_cast<double>(iterations_ - iteration) / record.iterations_per_second;
+  begin_interval(seconds_training);
+  for (const auto& observer : observers_) observer->on_log(record);
+}
+
+}  // namespace agon

@@ -1,0 +1,30 @@
+#pragma once
+
+#include "algorithms/core/context.h"
+#include "algorithms/train/observer.h"
+#include "algorithms/train/output_generator.h"
+#include "datasets/dataset.h"
+
+namespace agon {
+
+/// Generates the samples that show a run's progress, always from the same noise, and passes them to the observers.
+class SampleWriter {
+ public:
+  /// Creates the writer of a run on `data`. The arguments must outlive it.
+  SampleWriter(TrainContext& context, const DataSource& data, OutputGenerator& output, const Observers& observers)
+      : context_(context), data_(data), output_(output), observers_(observers) {}
+
+  /// Calls Observer::on_sample_images() or on_sample_points() on rank 0. Collective: every rank must call it.
+  void write();
+
+ private:
+  void write_points(Generator& generator);
+  void write_images(Generator& generator);
+
+  TrainContext& context_;
+  const DataSource& data_;
+  OutputGenerator& output_;
+  const Observers& observers_;
+};
+
+}  // namespace agon

@@ -1,0 +1,52 @@
+#include "algorithms/train/summary.h"
+
+#include <fmt/format.h>
+#include <nlohmann/json.hpp>
+
+#include "algorithms/train/plan.h"
+
+namespace agon {
+
+nlohmann::json Summary::to_json() const {
+  nlohmann::json json = {{"iterations", iterations},
+                         {"seconds_training", seconds_training},
+                         {"seconds_evaluating", seconds_evaluating},
+                         {"iterations_per_second", iterations_per_second},
+                         {"seconds_simulated", seconds_simulated},
+                         {"workers", workers},
+                         {"parameters",
+                          {{"generator", generator_parameters},
+                           {"embedding", embedding_parameters},
+                           {"discriminator", discriminator_parameters}}},
+                         {"flops", flops_json(comm_stats, iterations)},
+                         {"traffic", comm_stats.to_json()},
+                         {"worker_bytes", comm_stats.busiest_worker_bytes()},
+                         {"scores", scores_json ? *scores_json : nlohmann::json::object()},
+                         {"weights_hash", weights_hash},
+                         {"device", device},
+                         {"events", agon::to_json(events)},
+                         {"interrupted", interrupted}};
+  if (best) json["best"] = *best;
+  if (privacy) json["privacy"] = {{"epsilon", privacy->epsilon}, {"delta", privacy->delta}};
+  return json;
+}
+
+Summary summarize(TrainContext& context, const GeneratorWeights& generator) {
+  const GanConfig& gan = context.gan();
+  Summary summary;
+  summary.iterations = context.world().iteration();
+  summary.seconds_simulated = context.trace().clock().seconds();
+  summary.workers = gan.workers;
+  summary.embedding_parameters = gan.generator.network->table_parameters();
+  summary.generator_parameters = gan.generator.network->parameters() - summary.embedding_parameters;
+  summary.discriminator_parameters = gan.discriminator->parameters();
+  summary.comm_stats = context.world().comm_stats();
+  if (summary.comm_stats.busiest_worker_bytes() == 0 && context.membership().size() > 1)
+    summary.first_exchange = context.trace().longest_period();
+  summary.weights_hash = weights_hash(generator);
+  summary.device = fmt::format("{}: {}", context.device()->name(), context.device()->description());
+  if (const DpSgd* privacy = context.privacy()) summary.privacy = privacy->spent();
+  return summary;
+}
+
+}  // namespace agon
