@@ -1,5 +1,7 @@
 #pragma once
 
+// The interface between the engine and its backends: Device, open_device() and Buffer.
+
 #include <cstddef>
 #include <memory>
 #include <span>

@@ -1,5 +1,7 @@
 #pragma once
 
+// The exception type and error codes of all of agon.
+
 #include <fmt/format.h>
 
 #include <stdexcept>

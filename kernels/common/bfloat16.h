@@ -1,5 +1,7 @@
 #pragma once
 
+// The bfloat16 storage type and its conversions on the host.
+
 #include <cstdint>
 #include <cstring>
 

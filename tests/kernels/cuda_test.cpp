@@ -478,15 +478,8 @@ TEST_F(AutotunerTest, ForcedAlgoRunsOrFails) {
     setenv("AGON_CUDA_ALGO", algo, 1);
     const auto device = open_device(kEmulated);
     Buffer<float> a(device, 40 * 30), b(device, 30 * 20), c(device, 40 * 20);
-    device->run(ops::Gemm {
-      .replicas = 1;
-      .m = 40;
-      .n = 20;
-      .k = 30;
-      .a = {a.data(), 0};
-      .b = {b.data(), 0};
-      .c = { c.data(), 0 }
-    });
+    device->run(ops::Gemm{
+        .replicas = 1, .m = 40, .n = 20, .k = 30, .a = {a.data(), 0}, .b = {b.data(), 0}, .c = {c.data(), 0}});
     device->synchronize();
   };
   gemm("cublas!");

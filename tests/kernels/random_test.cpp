@@ -295,13 +295,8 @@ TEST(Gather, ReadsEachShardInItsOwnOrder) {
         const std::vector<uint32_t> workers{2, 0, 1};
         const Buffer<uint32_t> worker_ids = on_device(workers);
         const Buffer<uint64_t> iteration = on_device<uint64_t>({kIteration});
-        const RandomKey key {
-          .seed = 9;
-          .stream = 4;
-          .draw = kDraw;
-          .workers = worker_ids.data();
-          .iteration = iteration.data()
-        };
+        const RandomKey key{
+            .seed = 9, .stream = 4, .draw = kDraw, .workers = worker_ids.data(), .iteration = iteration.data()};
         Operands make(R, 1);
         run_check({.name = fmt::format("{}x{}x{} points {} batch {}", channels, height, width, points, batch),
                    .replicas = R,
