@@ -1,6 +1,5 @@
+// Helpers for tests that train: tiny runs on the built-in datasets.
 #pragma once
-
-// What the tests of algorithms share: tiny runs on the built-in data, described by TOML.
 
 #include <gtest/gtest.h>
 
@@ -18,18 +17,21 @@
 
 namespace agon::training {
 
-inline const std::string &kRing = kSmallRing, &kStrokes = kSmallStrokes;
+inline const std::string& kRing = kSmallRing;        ///< Settings of a small run on points.
+inline const std::string& kStrokes = kSmallStrokes;  ///< Settings of a small run on labeled images.
 
+/// Synthesizes `count` training samples and 100 test samples of the dataset that data.path names.
 inline DataSource data_of(const Settings& settings, int64_t count = 200) {
   return synthesize(settings.text("data.path"), {.count = count, .test_count = 100, .seed = 1});
 }
 
+/// Resolves `toml` and `overrides` ("key=value") for a run on the device under test.
 inline Settings settings_of(const std::string& toml, std::vector<std::string> overrides) {
   overrides.insert(overrides.begin(), "run.device=" + test_device_name());
   return resolve_settings(toml, "test", overrides);
 }
 
-/// Starts a run when it is called, for expect_refused().
+/// Returns a function that constructs a Trainer, for expect_refused().
 inline std::function<void()> start(const std::string& toml, const std::vector<std::string>& overrides) {
   return [toml, overrides] {
     const Settings settings = settings_of(toml, overrides);
@@ -37,14 +39,14 @@ inline std::function<void()> start(const std::string& toml, const std::vector<st
   };
 }
 
-/// A whole run, optionally with checkpoints.
+/// Trains to the end. Writes checkpoints if a folder is given.
 inline Summary train(const Settings& settings, const std::string& checkpoints = "") {
   Trainer trainer(settings, data_of(settings));
   trainer.set_checkpoint_folder(checkpoints);
-  return trainer.run();
+  return trainer.fit();
 }
 
-/// Weights, running statistics and moments of every replica of every batched model, step counts and learning rates.
+/// Returns the weights, running statistics, optimizer state and learning rates of every replica of every model.
 inline std::vector<float> everything(TrainContext& context) {
   std::vector<float> all;
   for (const auto& [name, model] : context.state().models()) {
@@ -54,18 +56,18 @@ inline std::vector<float> everything(TrainContext& context) {
       all.insert(all.end(), values.begin(), values.end());
     }
     if (!model->trains()) continue;
-    const std::vector<int32_t> steps = model->steps();
-    const std::vector<float> rates = model->learning_rates();
+    const std::vector<int32_t> steps = model->optimizer().step_counts();
+    const std::vector<float> rates = model->optimizer().learning_rates();
     all.insert(all.end(), steps.begin(), steps.begin() + model->replicas());
     all.insert(all.end(), rates.begin(), rates.begin() + model->replicas());
   }
   return all;
 }
 
-/// What conformance_test.cpp asks of every algorithm by itself, with other settings.
+/// Runs the "learning" conformance check with these settings.
 inline void expect_to_cover_the_ring(std::vector<std::string> settings) {
   settings.push_back("run.device=" + test_device_name());
-  EXPECT_EQ(requirements().back().finding(settings), "");
+  EXPECT_EQ(requirements().back().check(settings), "");
 }
 
 }  // namespace agon::training

@@ -1,16 +1,16 @@
-// A library for LD_PRELOAD that makes one of a program's calls on files fail, for tests of what the program does then.
-// Counted are calls that change something below a folder. The environment says which one is hit, and how:
+// An LD_PRELOAD library that injects a fault into one of a program's file operations. It counts the calls that modify
+// anything below a folder. Environment variables select the call and the fault:
 //   FILE_FAULTS_IN=FOLDER  absolute, without symbolic links
-//   FILE_FAULTS_LOG=FILE   gets a line for each call that was counted: "fsync /folder/file"
-//   FILE_FAULTS_AT=N       the first call is 1; without it none fails
-//   FILE_FAULTS_KIND=...   error: it fails, once
-//                          short: if it writes, it writes half; otherwise as error
-//                          full:  if it writes, it writes half; from then on nothing can be written or created
-//                          kill:  if it writes, it writes half; the process is killed
-//                          cut:   as kill, and what was written since a file's last fsync is lost, as in a power cut
-//                          stop:  the process stops, until it gets SIGCONT
-//                          slow:  none fails, but files get to the disk, in fsync, only after five seconds
-//                          unlocked: none fails, but files cannot be locked, as on some network file systems
+//   FILE_FAULTS_LOG=FILE   receives a line for each counted call: "fsync /folder/file"
+//   FILE_FAULTS_AT=N       number of the call, from 1; if unset, no call fails
+//   FILE_FAULTS_KIND=...   error: the call fails, once
+//                          short: a write writes half of its bytes; any other call fails
+//                          full:  a write writes half; from then on nothing can be written or created
+//                          kill:  a write writes half; then the process is killed
+//                          cut:   like kill, and data written since each file's last fsync is lost (power cut)
+//                          stop:  the process stops until it receives SIGCONT
+//                          slow:  no call fails, but each fsync takes five seconds
+//                          unlocked: file locks are unsupported, as on some network file systems
 //                          small: the folder is a disk of FILE_FAULTS_AT bytes
 #include <dlfcn.h>
 #include <fcntl.h>
@@ -36,7 +36,7 @@
 
 namespace {
 
-/// The C library's function of that name.
+/// Returns the C library's own implementation of a function.
 #define NEXT(name) reinterpret_cast<decltype(&::name)>(dlsym(RTLD_NEXT, #name))
 
 std::string variable(const char* name) {
@@ -60,7 +60,7 @@ long at() {
   return number;
 }
 
-/// What is left of a small disk.
+/// Returns the free bytes of the simulated small disk.
 long bytes_left() {
   long left = at();
   std::error_code gone;
@@ -80,14 +80,14 @@ std::string absolute(const char* path) {
   return *path == '/' || !getcwd(folder, sizeof folder) ? path : std::string(folder) + "/" + path;
 }
 
-/// Files that have been written, and how much of each would survive a power cut.
+/// Tracks a written file, and how many of its bytes would survive a power cut.
 struct Written {
-  int file;  // opened once more, so that it is found whatever its name has become
+  int file;  // A second descriptor, which stays valid after a close or a rename.
   off_t synced;
 };
 std::mutex guard;
 auto& written_files() {
-  static auto& files = *new std::map<std::pair<dev_t, ino_t>, Written>;  // used until the very end
+  static auto& files = *new std::map<std::pair<dev_t, ino_t>, Written>;  // Leaked: used during exit.
   return files;
 }
 
@@ -96,7 +96,7 @@ off_t size_of(int file) {
   return fstat(file, &status) == 0 ? status.st_size : 0;
 }
 
-void remember(int file, bool synced) {
+void track_file(int file, bool synced) {
   static const bool needed = kind() == "cut";
   struct stat status;
   if (!needed || fstat(file, &status) != 0) return;
@@ -108,7 +108,7 @@ void remember(int file, bool synced) {
 
 enum class Hit { kNo, kFails, kHalf, kFull };
 
-/// Counts a call. Kills the process if that is what happens at this one, after `half` of it is done.
+/// Counts a call and returns its fault. If the fault is a kill, calls `half` first, which does half of the work.
 Hit count(const char* call, const std::string& path, const std::function<void()>& half) {
   static const std::string log = variable("FILE_FAULTS_LOG");
   static std::atomic<long> calls{0};
@@ -140,12 +140,12 @@ int failed(int error) {
   return -1;
 }
 
-/// A call that writes `size` bytes by `write(bytes)`.
+/// Intercepts a call that writes `size` bytes. `write(bytes)` performs the real call.
 template <class Write>
-ssize_t writing(const char* call, int file, size_t size, Write write) {
+ssize_t intercept_write(const char* call, int file, size_t size, Write write) {
   const std::string path = path_of(file);
   const auto half = [&] { return size > 1 ? write(size / 2) : 0; };
-  if (path.starts_with("/")) remember(file, false);
+  if (path.starts_with("/")) track_file(file, false);
   if (kind() == "small" && is_watched(path) && bytes_left() < static_cast<long>(size)) return failed(ENOSPC);
   switch (count(call, path, half)) {
     case Hit::kNo:
@@ -161,9 +161,9 @@ ssize_t writing(const char* call, int file, size_t size, Write write) {
   return done > 0 ? done : failed(kind() == "full" ? ENOSPC : EIO);
 }
 
-/// Any other call. `creates`: it needs space.
+/// Intercepts any other call that modifies files. `creates` tells whether it needs disk space.
 template <class Call>
-int changing(const char* name, const std::string& path, bool creates, Call call) {
+int intercept(const char* name, const std::string& path, bool creates, Call call) {
   const Hit hit = count(name, path, [] {});
   if (hit == Hit::kNo || (kind() == "full" && !creates)) return call();
   return failed(kind() == "full" ? ENOSPC : EIO);
@@ -174,23 +174,23 @@ int changing(const char* name, const std::string& path, bool creates, Call call)
 extern "C" {
 
 ssize_t write(int file, const void* data, size_t size) {
-  return writing("write", file, size, [&](size_t some) { return NEXT(write)(file, data, some); });
+  return intercept_write("write", file, size, [&](size_t some) { return NEXT(write)(file, data, some); });
 }
 
 ssize_t pwrite(int file, const void* data, size_t size, off_t offset) {
-  return writing("pwrite", file, size, [&](size_t some) { return NEXT(pwrite)(file, data, some, offset); });
+  return intercept_write("pwrite", file, size, [&](size_t some) { return NEXT(pwrite)(file, data, some, offset); });
 }
 
 int fsync(int file) {
-  return changing("fsync", path_of(file), false, [&] {
+  return intercept("fsync", path_of(file), false, [&] {
     const int result = NEXT(fsync)(file);
-    remember(file, true);
+    track_file(file, true);
     return result;
   });
 }
 
 int ftruncate(int file, off_t size) noexcept {
-  return changing("ftruncate", path_of(file), false, [&] { return NEXT(ftruncate)(file, size); });
+  return intercept("ftruncate", path_of(file), false, [&] { return NEXT(ftruncate)(file, size); });
 }
 
 int open(const char* path, int flags, ...) {
@@ -200,7 +200,7 @@ int open(const char* path, int flags, ...) {
   va_end(arguments);
   const auto call = [&] { return NEXT(open)(path, flags, mode); };
   if ((flags & O_ACCMODE) == O_RDONLY) return call();
-  return changing("open", absolute(path), (flags & O_CREAT) && access(path, F_OK) != 0, call);
+  return intercept("open", absolute(path), (flags & O_CREAT) && access(path, F_OK) != 0, call);
 }
 
 int statvfs(const char* path, struct statvfs* disk) noexcept {
@@ -213,18 +213,18 @@ int statvfs(const char* path, struct statvfs* disk) noexcept {
 int flock(int file, int how) noexcept { return kind() == "unlocked" ? failed(ENOLCK) : NEXT(flock)(file, how); }
 
 int rename(const char* from, const char* to) noexcept {
-  return changing("rename", absolute(to), false, [&] { return NEXT(rename)(from, to); });
+  return intercept("rename", absolute(to), false, [&] { return NEXT(rename)(from, to); });
 }
 
 int mkdir(const char* path, mode_t mode) noexcept {
-  return changing("mkdir", absolute(path), access(path, F_OK) != 0, [&] { return NEXT(mkdir)(path, mode); });
+  return intercept("mkdir", absolute(path), access(path, F_OK) != 0, [&] { return NEXT(mkdir)(path, mode); });
 }
 
 int unlink(const char* path) noexcept {
-  return changing("unlink", absolute(path), false, [&] { return NEXT(unlink)(path); });
+  return intercept("unlink", absolute(path), false, [&] { return NEXT(unlink)(path); });
 }
 
 int remove(const char* path) noexcept {
-  return changing("remove", absolute(path), false, [&] { return NEXT(remove)(path); });
+  return intercept("remove", absolute(path), false, [&] { return NEXT(remove)(path); });
 }
 }

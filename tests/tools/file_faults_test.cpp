@@ -1,18 +1,18 @@
-// A run in whose folder one call fails, writes only half, fills the disk, or is the last before the process is killed
-// or the power is cut: what is left can be read, and the run goes on to the end of an undisturbed one.
+// Crash safety under fault injection. One file operation of a run fails, writes short, fills the disk, or is the last
+// before a kill or a power cut. The folder must stay readable, and resuming must match an undisturbed run.
 #include "algorithms/train/checkpoint_files.h"
 #include "tests/support/command_line.h"
 
 namespace agon::command_line {
 namespace {
 
-struct ErrorCode {
-  int64_t at = 0;  ///< the how many-th call; 0 for none
+struct FileFault {
+  int64_t at = 0;  ///< Number of the call that is hit, from 1; 0: none.
   std::string kind;
 };
-const std::vector<std::string> kKinds = {"error", "short", "full", "kill", "cut"};  // see file_faults.cpp
+const std::vector<std::string> kKinds = {"error", "short", "full", "kill", "cut"};  // See file_faults.cpp.
 
-/// What a run has logged, without what is measured by a clock.
+/// Returns the lines of a run's metrics.jsonl without their wall times.
 json logged(const fs::path& folder) {
   json lines = json::array();
   std::istringstream text(contents(folder / "metrics.jsonl"));
@@ -35,23 +35,23 @@ std::vector<std::string> files_in(const fs::path& folder) {
 
 class FileFaults : public Cli {
  protected:
-  /// Starts a command in which something happens to a call on files below run/.
-  pid_t start(const std::string& command, const ErrorCode& fault) {
+  /// Starts a command with `fault` injected into its file operations below run/.
+  pid_t start(const std::string& command, const FileFault& fault) {
     return Cli::start("ln -sf '" + build_folder() +
-                      "/lib/libfile_faults.so' faults.so && "  // LD_PRELOAD takes no blanks
+                      "/lib/libfile_faults.so' faults.so && "  // LD_PRELOAD does not allow spaces.
                       "export FILE_FAULTS_IN=$PWD/run FILE_FAULTS_LOG=$PWD/calls FILE_FAULTS_AT=" +
                       std::to_string(fault.at) + " FILE_FAULTS_KIND=" + fault.kind + " LD_PRELOAD=$PWD/faults.so && " +
                       command);
   }
-  /// The same; it must end within a minute.
-  Outcome run(const std::string& command, const ErrorCode& fault = {}) {
+  /// Runs such a command, which must end within a minute.
+  Outcome run(const std::string& command, const FileFault& fault = {}) {
     const pid_t child = start(command, fault);
     EXPECT_TRUE(wait_for([&] { return has_ended(child); })) << command;
     kill(child, SIGKILL);
     return finish(child);
   }
 
-  /// How commands begin that train in one process, and in three if this build can do that.
+  /// Returns the command prefixes for training in one process and, if this build has gRPC, in three.
   static std::vector<std::string> programs() {
     std::vector<std::string> list = {"agon "};
     if (fs::exists(build_folder() + "/lib/libagon_grpc.so")) list.emplace_back("agon launch --over grpc --ranks 3 -- ");
@@ -76,14 +76,14 @@ void expect_done_or_message(const Outcome& outcome) {
 
 class AnyFileFault : public FileFaults, public testing::WithParamInterface<std::string> {};
 
-TEST_P(AnyFileFault, LeavesARunThatCanBeReadAndGoesOn) {
+TEST_P(AnyFileFault, LeavesAReadableAndResumableRun) {
   const std::string train =
       "agon train " + kSmall +
       "--iterations 9 --set run.log_every=2 --set run.checkpoint_every=3 --set run.evaluate_every=4 "
       "--set run.sample_every=4 --set eval.samples=50 --quiet --json --out run ";
   const auto files_of_run = [&] {
     std::vector<std::string> names = files_in(folder_ / "run");
-    std::erase(names, "checkpoints/iteration-000000003.safetensors");  // one too many does no harm
+    std::erase(names, "checkpoints/iteration-000000003.safetensors");  // A leftover checkpoint is harmless.
     return names;
   };
   const Outcome whole = run(train);
@@ -95,17 +95,17 @@ TEST_P(AnyFileFault, LeavesARunThatCanBeReadAndGoesOn) {
   const char* every = std::getenv("AGON_FILE_FAULTS_EVERY");
   const int64_t step = every ? std::atoi(every) : 41,
                 which = std::find(kKinds.begin(), kKinds.end(), GetParam()) - kKinds.begin();
-  const int64_t first = 1 + which * step / std::ssize(kKinds);  // the kinds take turns
-  for (ErrorCode fault{first, GetParam()}; fault.at <= std::ssize(calls); fault.at += step) {
+  const int64_t first = 1 + which * step / std::ssize(kKinds);  // Each kind hits different calls.
+  for (FileFault fault{first, GetParam()}; fault.at <= std::ssize(calls); fault.at += step) {
     SCOPED_TRACE("call " + std::to_string(fault.at) + ", " + calls[fault.at - 1]);
     fs::remove_all(folder_ / "run");
-    const Outcome struck = run(train, fault);
+    const Outcome faulty = run(train, fault);
     if (fault.kind == "kill" || fault.kind == "cut") {
-      EXPECT_EQ(struck.code, 128 + SIGKILL) << struck.err;
+      EXPECT_EQ(faulty.code, 128 + SIGKILL) << faulty.err;
     } else {
-      expect_done_or_message(struck);
+      expect_done_or_message(faulty);
     }
-    if (struck.code == 0) {
+    if (faulty.code == 0) {
       EXPECT_EQ(files_of_run(), files);
       EXPECT_EQ(logged(folder_ / "run"), log);
     }
@@ -123,14 +123,14 @@ TEST_P(AnyFileFault, LeavesARunThatCanBeReadAndGoesOn) {
 
 INSTANTIATE_TEST_SUITE_P(, AnyFileFault, testing::ValuesIn(kKinds), [](const auto& info) { return info.param; });
 
-TEST_F(FileFaults, NoRunOverwritesOneThatWasFasterInTheSameFolder) {
+TEST_F(FileFaults, RacingRunsDoNotOverwriteEachOther) {
   const std::string train = "agon train " + kSmall + "--iterations 3 --quiet --json --out run --seed ";
   const auto files = [&] {
     std::string all;
     for (const std::string& name : files_in(folder_ / "run")) all += name + contents(folder_ / "run" / name);
     return all;
   };
-  for (const int64_t at : {1, 4}) {  // a folder is made; the lock is
+  for (const int64_t at : {1, 4}) {  // Call 1 creates the folder, and call 4 the lock.
     fs::remove_all(folder_ / "run");
     const pid_t slow = start(train + "1", {at, "stop"});
     int status = 0;
@@ -146,7 +146,7 @@ TEST_F(FileFaults, NoRunOverwritesOneThatWasFasterInTheSameFolder) {
   }
 }
 
-TEST_F(FileFaults, OnAFullDiskOnlyCheckpointsGoThatWouldGoAnyway) {
+TEST_F(FileFaults, FullDiskRemovesOnlyExpiringCheckpoints) {
   for (const std::string& agon : programs()) {
     SCOPED_TRACE(agon);
     fs::remove_all(folder_ / "run");
@@ -157,7 +157,7 @@ TEST_F(FileFaults, OnAFullDiskOnlyCheckpointsGoThatWouldGoAnyway) {
     for (const std::string& name : files_in(folder_ / "run/checkpoints"))
       size += static_cast<int64_t>(fs::file_size(folder_ / "run/checkpoints" / name));
     const auto checkpoints = [&] { return list_checkpoints(folder_ / "run/checkpoints").size(); };
-    const ErrorCode disk{2 * size + size / 2, "small"};
+    const FileFault disk{2 * size + size / 2, "small"};
     for (const char* until : {"20", "30"}) {
       const Outcome outcome = run(train + "--resume --iterations " + until, disk);
       EXPECT_EQ(outcome.code, 0) << outcome.err;
@@ -170,7 +170,7 @@ TEST_F(FileFaults, OnAFullDiskOnlyCheckpointsGoThatWouldGoAnyway) {
   }
 }
 
-TEST_F(FileFaults, AFullDiskEndsASweepAndIsNoFailureOfItsRuns) {
+TEST_F(FileFaults, FullDiskStopsASweepWithoutFailingItsRuns) {
   std::ofstream(folder_ / "few.toml") << "base = \"md-gan-ring-mlp\"\nseeds = [1, 2, 3]\nset = {run.iterations = 5, "
                                          "run.evaluate_every = 0}\n";
   const std::string sweep = "FILE_FAULTS_IN=$PWD/runs agon sweep few.toml --out runs --quiet";
@@ -183,7 +183,7 @@ TEST_F(FileFaults, AFullDiskEndsASweepAndIsNoFailureOfItsRuns) {
     EXPECT_FALSE(fs::exists(folder_ / "runs" / (std::string("seed-") + seed) / "checkpoints"));
 }
 
-TEST_F(FileFaults, ASignalWaitsForACheckpointThatIsWritten) {
+TEST_F(FileFaults, SignalWaitsForACheckpointInProgress) {
   for (const std::string& agon : programs()) {
     SCOPED_TRACE(agon);
     fs::remove_all(folder_ / "run");
@@ -199,14 +199,14 @@ TEST_F(FileFaults, ASignalWaitsForACheckpointThatIsWritten) {
   }
 }
 
-TEST_F(FileFaults, RunsNeedNoLocks) {
+TEST_F(FileFaults, RunsWorkWithoutFileLocks) {
   const Outcome outcome = run("agon train " + kSmall + "--iterations 3 --quiet --out run", {0, "unlocked"});
   EXPECT_EQ(outcome.code, 0) << outcome.err;
 }
 
-TEST_F(FileFaults, DataSetsOfSeveralFilesAreNeverMixed) {
+TEST_F(FileFaults, MultiFileDatasetsAreNeverMixed) {
   struct Row {
-    std::string command, last;  ///< the file that says that all are there
+    std::string command, last;  ///< `last` is written last, and marks the dataset as complete.
   };
   ASSERT_EQ(run("agon data synth ring few.safetensors --count 99 --test-count 9").code, 0);
   for (const Row& row :

@@ -1,4 +1,4 @@
-// What every algorithm must do, asked of those of the tree; and that algorithms which do something wrong are told so.
+// Runs the conformance checks on every built-in algorithm, and tests the errors that faulty algorithms get.
 #include "algorithms/train/conformance.h"
 #include "algorithms/core/gan.h"
 #include "tests/support/refused.h"
@@ -9,7 +9,7 @@ namespace {
 
 using Trial = std::tuple<std::string, const Requirement*>;
 
-/// Every algorithm but those of this file, with everything that is asked of it.
+/// Returns every pair of a built-in algorithm and a requirement.
 std::vector<Trial> trials() {
   std::vector<Trial> list;
   for (const auto& [name, kind] : algorithm_kinds())
@@ -25,12 +25,12 @@ INSTANTIATE_TEST_SUITE_P(All, Conformance, testing::ValuesIn(trials()), [](const
   return name;
 });
 
-TEST_P(Conformance, HasNoFinding) {
+TEST_P(Conformance, Passes) {
   const auto& [algorithm, requirement] = GetParam();
-  EXPECT_EQ(requirement->finding({"algorithm.name=" + algorithm, "run.device=" + test_device_name()}), "");
+  EXPECT_EQ(requirement->check({"algorithm.name=" + algorithm, "run.device=" + test_device_name()}), "");
 }
 
-/// MD-GAN without swaps, but for what is wrong with it.
+/// Implements MD-GAN without swaps, with the defect that `Wrong` injects.
 template <class Wrong>
 class Bad final : public Algorithm {
  public:
@@ -45,7 +45,7 @@ class Bad final : public Algorithm {
     world().scatter(X, {{.shift = 0, .to = D_.fake_batch()}, {.shift = 0, .to = D_.feedback_batch()}});
     D_.train_step();
     const Tensor F = D_.feedback();
-    if (wrong_.collects) world().reduce(F, 0, 1.f, F_.view(), 1);
+    if (wrong_.gathers_feedback) world().reduce(F, 0, 1.f, F_.view(), 1);
     G_.train_step(F_.view(), wrong_.step(world(), G_.model()));
   }
   const BatchedModel& eval_generators() const override { return G_.model(); }
@@ -58,54 +58,54 @@ class Bad final : public Algorithm {
 };
 
 struct SendsToItself {
-  static constexpr bool collects = true;
+  static constexpr bool gathers_feedback = true;
   static double step(World& world, const BatchedModel&) {
     world.trace().record_send({{MessageKind::kControl, 2, 2, 100}});
     return 1;
   }
 };
 struct SendsToNobody {
-  static constexpr bool collects = true;
+  static constexpr bool gathers_feedback = true;
   static double step(World& world, const BatchedModel&) {
     world.trace().record_send({{MessageKind::kControl, 2, 99, 100}});
     return 1;
   }
 };
 struct AsksNobody {
-  static constexpr bool collects = true;
+  static constexpr bool gathers_feedback = true;
   static double step(World& world, const BatchedModel&) { return world.membership().rank_of(99); }
 };
 struct ThrowsANumber {
-  static constexpr bool collects = true;
+  static constexpr bool gathers_feedback = true;
   static double step(World&, const BatchedModel&) { throw 42; }
 };
 struct LeavesFeedback {
-  static constexpr bool collects = false;
+  static constexpr bool gathers_feedback = false;
   static double step(World&, const BatchedModel&) { return 1; }
 };
 struct Throws {
-  static constexpr bool collects = true;
+  static constexpr bool gathers_feedback = true;
   static double step(World& world, const BatchedModel&) { return std::vector<double>(3, 1.0).at(world.iteration()); }
 };
-struct Forgets {  // how many iterations there were
-  static constexpr bool collects = true;
+struct Forgets {  // Does not register its iteration counter.
+  static constexpr bool gathers_feedback = true;
   double step(World&, const BatchedModel&) { return ++count; }
   int count = 0;
 };
-struct ForgetsRounds {  // how many there were
-  static constexpr bool collects = true;
+struct ForgetsRounds {  // Does not register its round counter.
+  static constexpr bool gathers_feedback = true;
   double step(World& world, const BatchedModel&) { return world.trace().due(40) ? ++count : count; }
   int count = 1;
 };
 struct CountsRoundsByItself {
-  static constexpr bool collects = true;
+  static constexpr bool gathers_feedback = true;
   static double step(World& world, const BatchedModel&) {
     if (world.iteration() % 40 == 0) world.trace().record_send({{MessageKind::kControl, 1, 2, 100}});
     return 1;
   }
 };
-struct SendsWhatWasLearnt {
-  static constexpr bool collects = true;
+struct SendsDependingOnWeights {
+  static constexpr bool gathers_feedback = true;
   static double step(World& world, const BatchedModel& G) {
     if (G.replicas() > 0 && G.replica_weights(0)[0] != 0)
       world.trace().record_send({{MessageKind::kControl, 1, 2, 100}});
@@ -113,7 +113,7 @@ struct SendsWhatWasLearnt {
   }
 };
 struct DependsOnProcess {
-  static constexpr bool collects = true;
+  static constexpr bool gathers_feedback = true;
   static double step(World& world, const BatchedModel&) {
     return static_cast<double>(world.membership().local_workers().size());
   }
@@ -131,39 +131,41 @@ const AlgorithmRegistration bad[] = {
     AlgorithmRegistration{{"bad-counts-rounds", "", {}, make<Bad<CountsRoundsByItself>>}},
     AlgorithmRegistration{{"bad-twice", "", {}, make<Bad<Throws>>}},
     AlgorithmRegistration{{"bad-twice", "", {}, make<Bad<Forgets>>}},
-    AlgorithmRegistration{{"bad-sends-what-was-learnt", "", {}, make<Bad<SendsWhatWasLearnt>>}},
+    AlgorithmRegistration{{"bad-depends-on-weights", "", {}, make<Bad<SendsDependingOnWeights>>}},
     AlgorithmRegistration{{"bad-depends-on-process", "", {}, make<Bad<DependsOnProcess>>}}};
 
-TEST(BadAlgorithms, AreToldWhatIsWrong) {
+TEST(BadAlgorithms, GetHelpfulErrors) {
   struct Row {
-    std::string algorithm, requirement, says;
+    std::string algorithm, requirement, message;
   };
   for (const Row& row :
-       {Row{"bad-sends", "plan", "algorithm \"bad-sends\", iterate() at iteration 1: worker 2 sends control to itself"},
-        Row{"bad-sends-to-nobody", "plan", "control goes to or comes from worker 99, but the last one is"},
-        Row{"bad-asks-nobody", "plan", "iterate() at iteration 1: there is no worker 99, only"},
-        Row{"bad-throws-a-number", "plan", "it throws what is no std::exception"},
+       {Row{"bad-sends", "plan",
+            "algorithm \"bad-sends\", iterate() at iteration 1: worker 2 sends a control message to itself"},
+        Row{"bad-sends-to-nobody", "plan",
+            "a control message names worker 99; expected kServer or a worker ID from 0 to"},
+        Row{"bad-asks-nobody", "plan", "iterate() at iteration 1: got worker ID 99, expected one from 0 to"},
+        Row{"bad-throws-a-number", "plan", "threw an exception not derived from std::exception"},
         Row{"bad-leaves", "plan",
-            "algorithm \"bad-leaves\", iterate() at iteration 1: the workers compute feedback(), but the server does "
-            "not gather() it"},
-        Row{"bad-throws", "plan", "algorithm \"bad-throws\", iterate() at iteration 3: it throws \"vector"},
-        Row{"bad-forgets", "checkpoints", "iteration 2 gives other bits in \"generator\""},
-        Row{"bad-forgets-rounds", "checkpoints", "iteration 41 gives other bits in \"generator\""},
-        Row{"bad-counts-rounds", "plan", "so ask trace().due(K) for what happens every K iterations"},
-        Row{"bad-twice", "plan", "two algorithms are called \"bad-twice\""},
-        Row{"bad-sends-what-was-learnt", "plan", "but not on what was learnt"},
-        Row{"bad-depends-on-process", "processes", "processes give other weights than one"}}) {
+            "algorithm \"bad-leaves\", iterate() at iteration 1: the workers computed feedback(), but the server did "
+            "not gather()"},
+        Row{"bad-throws", "plan", "algorithm \"bad-throws\", iterate() at iteration 3: threw \"vector"},
+        Row{"bad-forgets", "checkpoints", "iteration 2 differs in \"generator\""},
+        Row{"bad-forgets-rounds", "checkpoints", "iteration 41 differs in \"generator\""},
+        Row{"bad-counts-rounds", "plan", "so use trace().due(K) for an action every K iterations"},
+        Row{"bad-twice", "plan", "two algorithms are named \"bad-twice\""},
+        Row{"bad-depends-on-weights", "plan", "but not on learned values"},
+        Row{"bad-depends-on-process", "processes", "processes and with one differ in the generator's weights"}}) {
     SCOPED_TRACE(row.algorithm);
     for (const Requirement& requirement : requirements()) {
       if (requirement.name != row.requirement) continue;
-      const std::string finding =
+      const std::string error =
           requirement.check({"algorithm.name=" + row.algorithm, "run.device=" + test_device_name()});
-      EXPECT_NE(finding.find(row.says), std::string::npos) << finding;
+      EXPECT_NE(error.find(row.message), std::string::npos) << error;
     }
   }
 }
 
-TEST(Parts, RefuseWhatAnAlgorithmCannotMean) {
+TEST(Parts, RejectInvalidCalls) {
   const Settings settings = settings_of(kRing, {});
   const DataSource data = data_of(settings);
   TrainContext context(settings, data);
@@ -171,7 +173,7 @@ TEST(Parts, RefuseWhatAnAlgorithmCannotMean) {
   LocalGans gans(context);
   Discriminators at_server(context, Place::kServer);
   Generators G(context, Place::kServer, {.batch = 5});
-  Discriminators D(context, Place::kWorkers, {.name = "judges"});
+  Discriminators D(context, Place::kWorkers, {.name = "critics"});
   world.next_iteration();
   const auto mix = [&](const Mixing& matrix) {
     world.mix(gans.generators(), matrix, MessageKind::kGenerators, Route::kPeers, OptimizerState::kKeep);
@@ -183,42 +185,42 @@ TEST(Parts, RefuseWhatAnAlgorithmCannotMean) {
         },
         "numbered from 0 to 2", ErrorCode::kUsage},
        {"other workers", [&] { mix(Mixing::average(world.membership().size() - 1)); },
-        "which world().membership().size() says", ErrorCode::kUsage},
+        "size it with workers().owners()", ErrorCode::kUsage},
        {"too few weights",
         [&] {
           Mixing::average(world.membership().size(), {1, 2});
         },
-        "2 numbers were given", ErrorCode::kUsage},
+        "workers, got 2", ErrorCode::kUsage},
        {"a model of the server's",
         [&] {
           world.mix(G.model(), Mixing::average(world.membership().size()), MessageKind::kGenerators, Route::kPeers,
                     OptimizerState::kKeep);
         },
-        "is the server's", ErrorCode::kUsage},
+        "got the server's", ErrorCode::kUsage},
        {"another batch", [&] { world.scatter(G.generate().rows(0, 2), {{.shift = 0, .to = D.fake_batch()}}); },
-        "the server deals 4 numbers", ErrorCode::kUsage},
+        "the workers' buffers, got 4", ErrorCode::kUsage},
        {"too little feedback", [&] { G.train_step(G.generate().x.rows(0, 2)); }, "gradients for 2 of its 5 samples",
         ErrorCode::kUsage},
        {"the server's samples as workers'", [&] { context.state().add("mean", G.generate().x); },
-        "announce the buffer itself", ErrorCode::kUsage},
+        "register the buffer itself", ErrorCode::kUsage},
        {"no data", [&] { at_server.train_step(); }, "the server has no data", ErrorCode::kUsage},
        {"other shapes", [&] { copy(world.device(), G.generate(), Discriminators(context).fake_batch()); },
-        "two batched models are called \"discriminators\"", ErrorCode::kUsage},
+        "two models are registered as \"discriminators\"", ErrorCode::kUsage},
        {"other numbers",
         [&] {
           copy(world.device(), {G.generate().x.rows(0, 2), {}}, G.generate());
         },
-        "copy() was given 1 x 4 numbers, and room for 1 x 10", ErrorCode::kUsage}});
+        "copy(): the source has 1 x 4 values, but the destination has 1 x 10", ErrorCode::kUsage}});
 }
 
-TEST(Parts, OfASecondKindBeginWithOtherWeights) {
+TEST(Parts, ASecondModelHasItsOwnInitialWeights) {
   const Settings settings = settings_of(kRing, {});
   TrainContext context(settings, data_of(settings));
-  Discriminators one(context), two(context, Place::kWorkers, {.name = "judges"});
+  Discriminators one(context), two(context, Place::kWorkers, {.name = "critics"});
   EXPECT_NE(one.model().replica_weights(0), two.model().replica_weights(0));
 }
 
-TEST(Parts, StateIsSavedWhateverItsNumbers) {
+TEST(Parts, StateRoundTripsNonFiniteValues) {
   const Settings settings = settings_of(kRing, {});
   TrainContext context(settings, data_of(settings));
   double best = INFINITY;
@@ -242,7 +244,7 @@ TEST(Parts, StateIsSavedWhateverItsNumbers) {
   other.state().add("mean", longer);
   expect_refused(
       {{"a tensor of another size", [&] { other.state().restore(saved); },
-        "the checkpoint has 2 numbers of \"mean\", but with these settings there are 3", ErrorCode::kUsage}});
+        "the checkpoint has 2 values for state \"mean\", but the current settings need 3", ErrorCode::kUsage}});
 }
 
 }  // namespace

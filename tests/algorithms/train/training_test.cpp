@@ -1,10 +1,12 @@
-// Whole runs with the options of algorithms (without them: conformance_test.cpp): the ledger against the plan,
-// resuming, threads, faults, and what is refused.
+// End-to-end runs with the algorithms' options (conformance_test.cpp covers their defaults): agreement with the plan,
+// resuming, determinism, simulated failures and invalid settings.
 #include <filesystem>
 #include <fstream>
 
 #include "algorithms/train/checkpoint_files.h"
+#include "algorithms/train/run_folder.h"
 #include "engine/io/files.h"
+#include "engine/io/safetensors.h"
 #include "tests/support/training.h"
 
 namespace agon {
@@ -12,7 +14,7 @@ namespace {
 
 using namespace training;
 
-/// A run to try things on: which base, and what is changed.
+/// Describes a test run: base settings (TOML) and overrides.
 struct Run {
   std::string name;
   const std::string& base;
@@ -34,7 +36,7 @@ const std::vector<Run>& runs() {
       {"md_gan_k_is_N", kRing, {"algorithm.kappa=5", "algorithm.swap_epochs=0.5"}},
       {"md_gan_L3", kRing, {"algorithm.local_steps=3"}},
       {"md_gan_minimax", kRing, {"gan.loss=minimax", "algorithm.swap_epochs=0"}},
-      {"md_gan_pairwise_travel", kRing, {"algorithm.swap=pairwise", "algorithm.swap_optimizer_state=transfer"}},
+      {"md_gan_pairwise_transfer", kRing, {"algorithm.swap=pairwise", "algorithm.swap_optimizer_state=transfer"}},
       {"md_gan_ring_reset", kRing, {"algorithm.swap=ring", "algorithm.swap_optimizer_state=reset"}},
       {"md_gan_uniform",
        kRing,
@@ -70,7 +72,7 @@ const std::vector<Run>& runs() {
        kStrokes,
        {"algorithm.compress_feedback=top-k", "algorithm.topk_fraction=0.05", "algorithm.error_feedback=true",
         "world.crash=[\"3:1\"]"}},
-      {"md_gan_liars_median",
+      {"md_gan_byzantine_median",
        kRing,
        {"algorithm.byzantine_workers=2", "algorithm.aggregation=median", "algorithm.attack=random"}},
       {"md_gan_free_rider_krum",
@@ -104,7 +106,7 @@ const std::vector<Run>& runs() {
        {"algorithm.name=md-gan-async", "world.crash_every=4", "world.join=[\"4:1\"]"}},
       {"md_gan_async_crashes_strokes", kStrokes, {"algorithm.name=md-gan-async", "world.crash_every=5"}},
       {"ren_serial_16_bits", kRing, {"algorithm.name=ren-serial", "algorithm.model_bits=16"}},
-      {"fl_gan_waves",
+      {"fl_gan_chunks",
        kRing,
        {"algorithm.name=fl-gan", "algorithm.round_iterations=6", "algorithm.optimizer_state=reset",
         "algorithm.workers_per_chunk=2", "world.crash=[\"9:1\"]"}},
@@ -115,7 +117,7 @@ const std::vector<Run>& runs() {
        kRing,
        {"algorithm.name=gossip", "algorithm.round_iterations=5", "algorithm.optimizer_state=average",
         "world.crash=[\"4:1\"]", "world.join=[\"11:1\"]"}},
-      {"gossip_ind_waves",
+      {"gossip_ind_chunks",
        kRing,
        {"algorithm.name=gossip-ind", "algorithm.round_iterations=4", "algorithm.optimizer_state=reset",
         "algorithm.workers_per_chunk=3"}},
@@ -151,7 +153,7 @@ const std::vector<Run>& runs() {
       {"lipizzaner_1x1", kRing, plus(kGrid, {"world.workers=1"})},
       {"lipizzaner_mustangs_3x4_dieting", kRing,
        plus(kGrid, {"world.workers=12", "algorithm.mustangs=true", "data.partition=diet", "data.fraction=0.3"})},
-      {"lipizzaner_as_shipped", kRing,
+      {"lipizzaner_reference_impl", kRing,
        plus(kGrid, {"world.workers=9", "algorithm.reference_impl=true", "data.partition=diet", "run.iterations=3"})},
       {"lipizzaner_crash_and_join", kStrokes,
        plus(kGrid, {"run.iterations=4", "world.crash=[\"1:1\", \"2:3\"]", "world.join=[\"3:1\"]"})},
@@ -169,13 +171,13 @@ class TrainingRun : public testing::TestWithParam<Run> {
 };
 INSTANTIATE_TEST_SUITE_P(All, TrainingRun, testing::ValuesIn(runs()), [](const auto& info) { return info.param.name; });
 
-/// What a run sent, computed and held is what its plan says.
+/// Checks that a run's traffic, FLOPs and memory equal those of its plan.
 void expect_planned(const nlohmann::json& planned, Trainer& trainer, const Summary& summary) {
   EXPECT_EQ(planned["traffic"]["total"], summary.comm_stats.to_json());
   EXPECT_GT(summary.seconds_simulated, 0);
   EXPECT_EQ(planned["seconds_simulated"], summary.seconds_simulated);
   const nlohmann::json flops = summary.to_json()["flops"];
-  for (const auto& [whose, count] : flops.items()) EXPECT_EQ(planned["flops"][whose], count) << whose;
+  for (const auto& [name, count] : flops.items()) EXPECT_EQ(planned["flops"][name], count) << name;
   const bool server_generates = trainer.context().state().models().contains("generator");
   EXPECT_EQ(server_generates && !trainer.settings().text("algorithm.name").starts_with("ren"),
             summary.comm_stats.total(MessageKind::kFeedback).bytes > 0);
@@ -187,14 +189,14 @@ void expect_planned(const nlohmann::json& planned, Trainer& trainer, const Summa
   EXPECT_EQ(planned["memory"]["activations"], held.activations);
 }
 
-TEST_P(TrainingRun, SameBitsOnAnyNumberOfThreads) {
+TEST_P(TrainingRun, IsBitwiseIdenticalOnAnyNumberOfThreads) {
   const std::string one = train(settings()).weights_hash;
   EXPECT_EQ(one, train(settings({"run.threads=2"})).weights_hash);
   EXPECT_EQ(one, train(settings({"run.threads=3"})).weights_hash);
   EXPECT_NE(one, train(settings({"run.seed=4"})).weights_hash);
 }
 
-TEST_P(TrainingRun, EqualsItsPlanAndItselfWhenResumed) {
+TEST_P(TrainingRun, MatchesItsPlanAndResumesBitwiseIdentically) {
   const Settings s = settings({"run.keep_checkpoints=1"});
   const nlohmann::json planned = plan(s, shape_of(data_of(s)));
   Trainer whole(s, data_of(s));
@@ -202,12 +204,12 @@ TEST_P(TrainingRun, EqualsItsPlanAndItselfWhenResumed) {
   expect_planned(planned, whole, expected);
   const std::vector<float> expected_state = everything(whole.context());
   const int64_t last = s.integer("run.iterations");
-  // How far a run had come is not a question of the device, and the emulated one is slow, most of all with epochs.
+  // The point of interruption is independent of the device, and the emulator is slow, especially for whole epochs.
   std::vector<int64_t> stops = {1, last / 2, last - 1};
   if (!testing_cpu()) stops = {last / 2};
   if (test_device_name() == "cuda-emulated" && GetParam().name.starts_with("lipizzaner")) stops.clear();
   for (const int64_t wanted : stops) {
-    const int64_t stop = std::min(wanted, expected.iterations);  // earlier when everybody is lost
+    const int64_t stop = std::min(wanted, expected.iterations);  // The run ends early if all workers fail.
     ScratchFolder folder;
     /// Sets the flag that Ctrl-C sets, when the checkpoint is written.
     struct Interrupt : Observer {
@@ -239,8 +241,8 @@ TEST_P(TrainingRun, EqualsItsPlanAndItselfWhenResumed) {
 }
 
 TEST(BestGenerator, IsKeptAndSurvivesAResume) {
-  struct Watch : Observer {
-    explicit Watch(std::string path) : file(std::move(path)) {}
+  struct BestTracker : Observer {
+    explicit BestTracker(std::string path) : file(std::move(path)) {}
     void on_evaluate(int64_t now, double, const Scores& scores) override {
       if (scores.selection_metric() > selection_metric) selection_metric = scores.selection_metric(), iteration = now;
     }
@@ -251,7 +253,7 @@ TEST(BestGenerator, IsKeptAndSurvivesAResume) {
     std::optional<std::pair<double, double>> selection_metric;
   };
   const ScratchFolder folder;
-  const auto run = [&](int64_t iterations, const std::string& name, const std::shared_ptr<Watch>& watch,
+  const auto run = [&](int64_t iterations, const std::string& name, const std::shared_ptr<BestTracker>& tracker,
                        int64_t samples = 500) {
     const Settings s =
         settings_of(kRing, {"algorithm.name=md-gan", "run.evaluate_every=5", fmt::format("eval.samples={}", samples),
@@ -259,21 +261,21 @@ TEST(BestGenerator, IsKeptAndSurvivesAResume) {
     Trainer trainer(s, data_of(s));
     trainer.set_checkpoint_folder(folder / name);
     trainer.resume();
-    trainer.add_observer(watch);
+    trainer.add_observer(tracker);
     return trainer.fit().to_json()["best"];
   };
-  const auto whole = std::make_shared<Watch>(folder / "whole.safetensors"),
-             parts = std::make_shared<Watch>(folder / "parts.safetensors");
+  const auto whole = std::make_shared<BestTracker>(folder / "whole.safetensors"),
+             parts = std::make_shared<BestTracker>(folder / "parts.safetensors");
   const nlohmann::json best = run(60, "whole", whole);
   EXPECT_EQ(best["iteration"], whole->iteration);
   run(30, "parts", parts);
   EXPECT_EQ(run(60, "parts", parts), best);
   EXPECT_TRUE(read_text(parts->file) == read_text(whole->file));
-  // What other samples said of it is no measure any more.
+  // Scores from another number of samples are not comparable, so the best generator is replaced.
   EXPECT_EQ(run(65, "parts", parts, 400)["scores"]["samples"], 400);
 }
 
-TEST(Graphs, ReplayedEqualLaunchedOneByOne) {
+TEST(Graphs, ReplayEqualsEagerLaunches) {
   if (testing_cpu()) GTEST_SKIP() << "the CPU has no graphs";
   for (const auto& [name, kind] : algorithm_kinds())
     for (const std::string& base : {kRing, kStrokes}) {
@@ -352,8 +354,8 @@ TEST(Plan, KappaMayBeALogarithmOfTheWorkers) {
   EXPECT_NE(flops("2"), flops("3"));
 }
 
-TEST(Plan, MissesNoSeldomExchange) {
-  // One in 240 iterations, and of single feedbacks in 240 from each; halfway worker 1 is lost.
+TEST(Plan, CountsRareExchanges) {
+  // One exchange every 240 iterations (md-gan-async: every 240 turns of each worker). Worker 1 fails halfway.
   struct Row {
     std::string name;
     double messages;
@@ -370,7 +372,7 @@ TEST(Plan, MissesNoSeldomExchange) {
   }
 }
 
-TEST(Plan, OfLongRunsByHand) {
+TEST(Plan, ExtrapolatesLongRuns) {
   const auto planned = [&](std::vector<std::string> overrides, const std::string& iterations) {
     overrides.push_back("run.iterations=" + iterations);
     const Settings s = settings_of(kRing, overrides);
@@ -385,7 +387,7 @@ TEST(Plan, OfLongRunsByHand) {
        {Row{{"algorithm.kappa=2", "world.crash=[\"50000:1\", \"200000:0\"]", "world.join=[\"180000:1\"]"},
             "feedback",
             5 * 50000 + 4 * 130000 + 5 * 20000 + 4 * 1},
-        // Somebody is lost every 40,000 iterations.
+        // A worker fails every 40,000 iterations.
         Row{{"algorithm.name=md-gan-async", "sim.spread=0.5", "world.crash_every=auto"}, "feedback", 200000},
         Row{{"algorithm.name=ren-serial", "sim.straggler_chance=0.1", "world.crash_every=auto"},
             "discriminators",
@@ -395,7 +397,7 @@ TEST(Plan, OfLongRunsByHand) {
     EXPECT_NEAR(run["traffic"]["total"][row.kind]["messages"].get<double>(), row.messages, 0.01 * row.messages);
     EXPECT_GT(planned(row.overrides, "999999999")["seconds_simulated"], run["seconds_simulated"]);
   }
-  // A swap in each of 50,000 iterations among 6,000 workers: too much to go through.
+  // A swap in each of 50,000 iterations among 6,000 workers: too many to execute, so the plan extrapolates.
   const nlohmann::json crowd = plan(resolve_settings("extends = \"md-gan-mnist-mlp\"", "test", {"world.workers=6000"}),
                                     {.sample = {28, 28, 1}, .classes = 10, .count = 60000});
   EXPECT_TRUE(crowd["estimated"]);
@@ -404,10 +406,10 @@ TEST(Plan, OfLongRunsByHand) {
   const Settings s = settings_of(kStrokes, {"run.iterations=999999999", "algorithm.batch_size=1048576"});
   DataShape many = shape_of(data_of(s));
   many.count = int64_t{1} << 24, many.labels.clear();
-  expect_refused({{"many bytes", [&] { plan(s, many); }, "more bytes than can be counted", ErrorCode::kUsage}});
+  expect_refused({{"many bytes", [&] { plan(s, many); }, "would overflow a 64-bit byte counter", ErrorCode::kUsage}});
 }
 
-TEST(Faults, EndsWhenNobodyIsLeft) {
+TEST(Faults, RunEndsWhenAllWorkersHaveFailed) {
   for (const char* name : {"md-gan", "fl-gan", "local", "lipizzaner"}) {
     SCOPED_TRACE(name);
     ScratchFolder folder;
@@ -425,8 +427,8 @@ TEST(Faults, EndsWhenNobodyIsLeft) {
   }
 }
 
-TEST(Faults, OfLongRunsAreFoundAtOnce) {
-  // The last iteration that there may be; nobody is left after five, and after three again nobody for ever.
+TEST(Faults, ScheduleOfALongRunIsFast) {
+  // With the largest possible run.iterations, the schedule must skip the iterations that have no event.
   const int64_t last = 999'999'999;
   const Settings every = settings_of(kRing, {"world.crash_every=1"});
   ASSERT_EQ(FaultSchedule(every, 5, last, 3).events().size(), 5u);
@@ -438,7 +440,7 @@ TEST(Faults, OfLongRunsAreFoundAtOnce) {
   EXPECT_EQ(events[2].iteration, 999'999'998);
 }
 
-TEST(Faults, WhoJoinsIsACopy) {
+TEST(Faults, JoiningWorkerCopiesAnother) {
   const Settings s = settings_of(kRing, {"world.crash=[\"3:1\"]", "world.join=[\"8:1\"]", "run.iterations=8",
                                          "gan.shared_init=false", "algorithm.swap_epochs=0"});
   Trainer trainer(s, data_of(s));
@@ -446,23 +448,24 @@ TEST(Faults, WhoJoinsIsACopy) {
   const std::vector<Event> events = FaultSchedule(s, 5, 8, 3).events();
   ASSERT_EQ(events.size(), 2u);
   ASSERT_EQ(events[1].kind, "joined");
-  const int64_t like = events[1].source;
-  ASSERT_NE(like, 1);
+  const int64_t source = events[1].source;
+  ASSERT_NE(source, 1);
   BatchedModel& model = *trainer.context().state().models().at("discriminators");
   ASSERT_EQ(model.replicas(), 5);
-  EXPECT_EQ(model.replica_weights(1), model.replica_weights(like));
-  for (int64_t other : {0, 2, 3, 4}) EXPECT_EQ(model.replica_weights(1) == model.replica_weights(other), other == like);
+  EXPECT_EQ(model.replica_weights(1), model.replica_weights(source));
+  for (int64_t other : {0, 2, 3, 4})
+    EXPECT_EQ(model.replica_weights(1) == model.replica_weights(other), other == source);
   EXPECT_EQ(trainer.context().membership().alive(), (std::vector<int64_t>{0, 1, 2, 3, 4}));
   EXPECT_EQ(trainer.context().world().comm_stats().received(MessageKind::kDiscriminators, 1).messages, 1);
 }
 
-TEST(Faults, RefusesWhatCannotHappen) {
+TEST(Faults, RejectsImpossibleSchedules) {
   const auto schedule = [](std::vector<std::string> overrides) {
     return [=] { FaultSchedule(settings_of(kRing, overrides), 5, 24, 1); };
   };
-  expect_refused({{"twice", schedule({"world.crash=[\"3:1\", \"5:1\"]"}), "not there then", ErrorCode::kUsage},
-                  {"joins the living", schedule({"world.crash=[\"9:1\"]", "world.join=[\"10:1\", \"11:1\"]"}),
-                   "but it is there", ErrorCode::kUsage},
+  expect_refused({{"twice", schedule({"world.crash=[\"3:1\", \"5:1\"]"}), "is not alive then", ErrorCode::kUsage},
+                  {"joins while alive", schedule({"world.crash=[\"9:1\"]", "world.join=[\"10:1\", \"11:1\"]"}),
+                   "is already alive", ErrorCode::kUsage},
                   {"nobody at the start", schedule({"world.join=[\"1:0\",\"1:1\",\"1:2\",\"1:3\",\"1:4\"]"}),
                    "at least one", ErrorCode::kUsage},
                   {"no such worker", schedule({"world.crash=[\"3:5\"]"}), "worker from 0 to 4", ErrorCode::kUsage},
@@ -470,7 +473,7 @@ TEST(Faults, RefusesWhatCannotHappen) {
                   {"a word", schedule({"world.crash_every=often"}), "auto", ErrorCode::kUsage}});
 }
 
-/// A checkpoint at iterations 8, 16 and 24.
+/// Trains with checkpoints at iterations 8, 16 and 24, and keeps the last two.
 void leave_checkpoints(const std::string& folder, const Settings& base) {
   Settings s = base;
   s.set_integer("run.checkpoint_every", 8);
@@ -479,7 +482,7 @@ void leave_checkpoints(const std::string& folder, const Settings& base) {
   ASSERT_EQ(list_checkpoints(folder).size(), 2u) << "only the newest are kept";
 }
 
-/// Changes a file's bytes where they stand, such as the text of its header.
+/// Replaces the first occurrence of `old` in a file by `now`, which has the same length.
 void replace_in(const std::string& path, const std::string& old, const std::string& now) {
   ASSERT_EQ(old.size(), now.size());
   std::string bytes = read_text(path);
@@ -488,8 +491,8 @@ void replace_in(const std::string& path, const std::string& old, const std::stri
   std::ofstream(path, std::ios::binary) << bytes.replace(at, old.size(), now);
 }
 
-/// As checkpoints were before their headers had a checksum.
-void forget_header_checksum(const std::string& path) {
+/// Removes the header checksum, which older checkpoints do not have.
+void remove_header_checksum(const std::string& path) {
   const std::string bytes = read_text(path), name = ",\"header_checksum\":";
   const size_t at = bytes.find(name);
   ASSERT_NE(at, std::string::npos);
@@ -497,7 +500,7 @@ void forget_header_checksum(const std::string& path) {
   replace_in(path, bytes.substr(at, length), std::string(length, ' '));
 }
 
-TEST(Checkpoint, DamagedOnesArePassedOver) {
+TEST(Checkpoint, DamagedOnesAreSkipped) {
   const Settings s = settings_of(kRing, {});
   const std::string expected = train(s).weights_hash;
   struct Row {
@@ -517,14 +520,14 @@ TEST(Checkpoint, DamagedOnesArePassedOver) {
             [](const std::string& path) {
               const std::string iteration = path.find("000000024") != std::string::npos ? "24" : "16";
               replace_in(path, R"(\"iteration\":)" + iteration, R"(\"iteration\":[])");
-              forget_header_checksum(path);
+              remove_header_checksum(path);
             }},
            {"without the trainer's seconds",
             [](const std::string& path) {
               replace_in(path, R"(\"seconds_training\":)", R"(\"seconds_straying\":)");
-              forget_header_checksum(path);
+              remove_header_checksum(path);
             }},
-           {"a bit turned", [](const std::string& path) {
+           {"a corrupted byte", [](const std::string& path) {
               std::fstream file(path, std::ios::in | std::ios::out | std::ios::binary);
               file.seekp(-5, std::ios::end);
               file.put('\x5a');
@@ -549,15 +552,99 @@ TEST(Checkpoint, DamagedOnesArePassedOver) {
   }
 }
 
-TEST(Checkpoint, OfEarlierVersionsAreTaken) {
+TEST(Checkpoint, LoadsWithoutHeaderChecksum) {
   ScratchFolder folder;
   const Settings s = settings_of(kRing, {});
   leave_checkpoints(folder.path(), s);
   const std::string last = list_checkpoints(folder.path()).back();
-  forget_header_checksum(last);
+  remove_header_checksum(last);
   Trainer trainer(s, data_of(s));
   trainer.resume_from(last);
   EXPECT_EQ(trainer.iteration(), 24);
+}
+
+TEST(Checkpoint, StoredNamesDoNotChange) {
+  const ScratchFolder folder;
+  train(settings_of(kRing, {"run.iterations=5", "run.evaluate_every=5", "generator.ema_decay=0.9"}), folder.path());
+  const SafetensorsFile file = SafetensorsFile::open(list_checkpoints(folder.path()).back());
+  EXPECT_EQ(file.metadata("kind"), "agon checkpoint 2");
+  EXPECT_TRUE(file.metadata("signature").starts_with("md-gan with 5 workers, batch 5, seed 3; generator "));
+  for (const char* tensor : {"generator.weights", "generator.steps", "discriminators.weights",
+                             "discriminators.learning_rates", "average of generators.weights"})
+    EXPECT_TRUE(file.contains(tensor)) << tensor;
+  const nlohmann::json description = file.metadata_json("description");
+  for (const char* key : {"/iteration", "/living", "/hosts", "/parts", "/optimisers/generator/moments", "/journal",
+                          "/algorithm", "/losses", "/trainer/seconds_training", "/trainer/seconds_evaluating",
+                          "/trainer/events", "/trainer/scores", "/trainer/ranked_first", "/trainer/best/worth"})
+    EXPECT_TRUE(description.contains(nlohmann::json::json_pointer(key))) << key;
+}
+
+/// Rewrites the files of a run folder with the names that agon used before its keys and JSON fields were renamed.
+void downgrade_run_folder(const std::string& run) {
+  const auto downgrade = [](std::string text) {
+    for (const auto& [current, old] : std::vector<std::pair<std::string, std::string>>{
+             {"privacy.noise_multiplier", "privacy.noise"},
+             {"\nnoise_multiplier =", "\nnoise ="},
+             {"\nbatch_size =", "\nbatch ="},
+             {"\nswap_optimizer_state = \"keep\"", "\nswap_moments = \"stay\""},
+             {"[eval]", "[score]"},
+             {"\"stderr\"", "\"uncertainty\""}})
+      for (size_t at = text.find(current); at != std::string::npos; at = text.find(current, at + old.size()))
+        text.replace(at, current.size(), old);
+    return text;
+  };
+  for (const char* name : {"/config.toml", "/metrics.jsonl", "/summary.json", "/checkpoints/charged-iterations"})
+    if (std::filesystem::exists(run + name)) write_atomically(run + name, downgrade(read_text(run + name)));
+  for (const std::string& path : list_checkpoints(RunFolder::checkpoint_folder(run))) {
+    const SafetensorsFile file = SafetensorsFile::open(path);
+    SafetensorsWriter writer;
+    for (const SafeTensor& tensor : file.tensors()) writer.add(tensor.name, tensor.dtype, tensor.shape, tensor.data);
+    for (const char* key : {"kind", "signature", "description"}) writer.metadata(key, downgrade(file.metadata(key)));
+    writer.write(path);
+  }
+}
+
+/// Trains in a run folder as `agon train --resume` does, and checks the iteration that it resumes from.
+Summary resume_run_folder(const std::string& run, const std::vector<std::string>& overrides, int64_t from) {
+  const Settings s = settings_of(kRing, overrides);
+  Trainer trainer(s, data_of(s));
+  trainer.add_observer(std::make_shared<RunFolder>(run, /*resume=*/true));
+  trainer.set_checkpoint_folder(RunFolder::checkpoint_folder(run));
+  trainer.resume();
+  EXPECT_EQ(trainer.iteration(), from);
+  return trainer.fit();
+}
+
+TEST(Checkpoint, RunFolderWithDeprecatedNamesResumesBitwiseIdentically) {
+  const ScratchFolder folder;
+  const std::string run = folder / "run";
+  const Summary expected = resume_run_folder(folder / "whole", {"run.evaluate_every=6"}, 0);
+  resume_run_folder(run, {"run.evaluate_every=6", "run.iterations=12"}, 0);
+  downgrade_run_folder(run);
+  ASSERT_NE(read_text(run + "/config.toml").find("swap_moments = \"stay\""), std::string::npos);
+
+  const Summary resumed = resume_run_folder(run, {"run.evaluate_every=6"}, 12);
+  EXPECT_EQ(resumed.weights_hash, expected.weights_hash);
+  EXPECT_EQ(resumed.to_json()["best"], expected.to_json()["best"]);
+  const std::string metrics = read_text(run + "/metrics.jsonl");
+  EXPECT_EQ(metrics.find("\"settings\""), std::string::npos) << "a renamed key or value is not a change";
+  EXPECT_EQ(metrics.find("\"uncertainty\""), std::string::npos);
+
+  downgrade_run_folder(run);
+  resume_run_folder(run, {"run.evaluate_every=6", "algorithm.swap_optimizer_state=reset"}, 24);
+  EXPECT_NE(read_text(run + "/metrics.jsonl").find(R"(swap_optimizer_state changed from \"keep\" to \"reset\")"),
+            std::string::npos);
+}
+
+TEST(Checkpoint, PrivateRunFolderWithDeprecatedNamesKeepsItsBudget) {
+  const ScratchFolder folder;
+  const std::string run = folder / "run";
+  const std::vector<std::string> dp_sgd = {"privacy.noise_multiplier=1.5"};
+  const Summary expected = resume_run_folder(folder / "whole", dp_sgd, 0);
+  resume_run_folder(run, plus(dp_sgd, {"run.iterations=12"}), 0);
+  downgrade_run_folder(run);
+  ASSERT_TRUE(read_text(run + "/checkpoints/charged-iterations").starts_with("12 privacy.noise 1.5 in"));
+  EXPECT_EQ(resume_run_folder(run, dp_sgd, 12).privacy->epsilon, expected.privacy->epsilon);
 }
 
 TEST(Checkpoint, SupersedesLaterOnes) {
@@ -570,7 +657,7 @@ TEST(Checkpoint, SupersedesLaterOnes) {
   EXPECT_NE(left[0].find("000000004"), std::string::npos) << "the good one stays";
 }
 
-TEST(Checkpoint, OfAnotherRunIsRefused) {
+TEST(Checkpoint, RejectsAnotherRun) {
   ScratchFolder folder;
   const Settings s = settings_of(kRing, {});
   leave_checkpoints(folder.path(), s);
@@ -597,7 +684,7 @@ TEST(Checkpoint, OfAnotherRunIsRefused) {
   EXPECT_FALSE(trainer.resume());
 }
 
-TEST(Checkpoint, ARunMayGoOnWithAnotherOptimizer) {
+TEST(Checkpoint, ResumesWithAnotherOptimizer) {
   ScratchFolder folder;
   const Settings s = settings_of(kRing, {});
   leave_checkpoints(folder.path(), s);
@@ -613,16 +700,16 @@ TEST(Checkpoint, ARunMayGoOnWithAnotherOptimizer) {
   };
   const auto same = resumed({}), slower = resumed({"generator.learning_rate=1e-5"}),
              other = resumed({"generator.optimizer=rmsprop", "run.iterations=30"});
-  EXPECT_EQ(generator(slower).learning_rates().front(), 1e-5f);
-  EXPECT_EQ(generator(slower).steps(), generator(same).steps());
-  EXPECT_GT(generator(same).steps().front(), 0);
-  EXPECT_EQ(generator(other).steps().front(), 0) << "Adam's moments say nothing to RMSprop";
+  EXPECT_EQ(generator(slower).optimizer().learning_rates().front(), 1e-5f);
+  EXPECT_EQ(generator(slower).optimizer().step_counts(), generator(same).optimizer().step_counts());
+  EXPECT_GT(generator(same).optimizer().step_counts().front(), 0);
+  EXPECT_EQ(generator(other).optimizer().step_counts().front(), 0) << "RMSprop must not reuse Adam's state";
   other->fit();
   for (const float value : everything(other->context())) ASSERT_TRUE(std::isfinite(value));
   expect_refused({{"average", [&] { resumed({"generator.ema_decay=0.9"}); }, "has no average of generators"}});
 }
 
-TEST(Penalty, MayComeNowAndThen) {
+TEST(Penalty, CanBeLazy) {
   const auto after = [](int iterations, const std::string& penalty) {
     const std::string until = fmt::format("run.iterations={}", iterations);
     return train(settings_of(kRing, {until, "discriminator.penalty=" + penalty, "discriminator.penalty_every=3"}))
@@ -632,7 +719,7 @@ TEST(Penalty, MayComeNowAndThen) {
   EXPECT_NE(after(4, "r1"), after(4, "none"));
 }
 
-TEST(Training, StartsFromATrainedGeneratorButOnce) {
+TEST(Training, InitFromIsNotReappliedOnResume) {
   ScratchFolder folder;
   const std::string file = folder / "trained.safetensors";
   const Settings first = settings_of(kRing, {"run.iterations=3"});
@@ -654,7 +741,7 @@ TEST(Training, StartsFromATrainedGeneratorButOnce) {
   expect_refused({{"no file", [&] { train(s); }, "trained.safetensors", ErrorCode::kData}});
 }
 
-TEST(Training, StartsFromAGeneratorOfTheSameClasses) {
+TEST(Training, InitFromRequiresTheSameClasses) {
   const ScratchFolder folder;
   const auto trainer = [&](std::vector<std::string> names, const std::string& setting) {
     const Settings s = settings_of(kStrokes, {"run.iterations=1", setting});
@@ -682,7 +769,7 @@ TEST(Training, StartsFromAGeneratorOfTheSameClasses) {
                    "in another order: j, i", ErrorCode::kData}});
 }
 
-TEST(Training, RefusesAtOnceWhatCannotBeScored) {
+TEST(Training, RejectsImpossibleEvaluationEarly) {
   const auto opens = [](const std::string& setting, int64_t images) {
     return [=] {
       const Settings s = settings_of(kStrokes, {"world.workers=1", "algorithm.batch_size=1", "run.evaluate_every=9",
@@ -691,7 +778,7 @@ TEST(Training, RefusesAtOnceWhatCannotBeScored) {
     };
   };
   expect_refused({{"samples", opens("eval.samples=1", 20), "eval.samples", ErrorCode::kUsage},
-                  {"pictures", opens("eval.samples=20", 1), "at least 2 real pictures", ErrorCode::kData}});
+                  {"images", opens("eval.samples=20", 1), "at least 2 real images", ErrorCode::kData}});
 }
 
 TEST(Training, DivergenceIsAnErrorAndLeavesNoCheckpoint) {
@@ -700,7 +787,7 @@ TEST(Training, DivergenceIsAnErrorAndLeavesNoCheckpoint) {
     const Settings s = settings_of(kRing, {fmt::format("algorithm.name={}", name), "discriminator.optimizer=sgd",
                                            "discriminator.learning_rate=1000", "gan.loss=least-squares",
                                            "run.checkpoint_every=1", "run.log_every=0"});
-    expect_refused({{name, [&] { train(s, folder.path()); }, "not a", ErrorCode::kRun}});
+    expect_refused({{name, [&] { train(s, folder.path()); }, "NaN or infinite", ErrorCode::kRun}});
     for (const std::string& path : list_checkpoints(folder.path())) {
       Trainer trainer(s, data_of(s));
       trainer.set_checkpoint_folder(folder.path());
@@ -710,14 +797,14 @@ TEST(Training, DivergenceIsAnErrorAndLeavesNoCheckpoint) {
   }
 }
 
-TEST(Training, RefusesTestSamplesOfAnotherSize) {
+TEST(Training, RejectsTestSamplesOfAnotherSize) {
   const Settings s = settings_of(kStrokes, {});
   DataSource data = data_of(s);
   data.test = Dataset::none("others", 1, 32, 32, /*points=*/false);
   expect_refused({{"size", [&] { Trainer(s, data); }, "expected test samples of 1 x 28 x 28"}});
 }
 
-TEST(Training, RefusesWhatDoesNotFit) {
+TEST(Training, RejectsInvalidSettings) {
   const auto usage = ErrorCode::kUsage;
   expect_refused({{"k > N", start(kRing, {"algorithm.kappa=6"}), "at most the number of discriminators, 5", usage},
                   {"k = 0", start(kRing, {"algorithm.kappa=0"}), "algorithm.kappa", usage},
