@@ -101,11 +101,11 @@ void add_activations_and_norms(const Bench& bench, int64_t R) {
     const std::string shape = with_replicas(m.name, R);
     for (const auto& [name, activation] :
          {std::pair{"leaky relu/", Activation::kLeakyRelu}, std::pair{"tanh/", Activation::kTanh}}) {
-      add_operation(bench, "bias + " + (name + shape), 2 * R * n, [=](Arena& a) {
+      add_operation(bench, "bias + " + (name + shape), 2 * R * n, [=, activation = activation](Arena& a) {
         return ops::BiasActivation{R,    m.rows, m.cols, a.floats(R, n), {a.floats(R, m.cols, 0.01f), activation, 0.2f},
                                    split};
       });
-      add_operation(bench, "bias grad + " + (name + shape), 3 * R * n, [=](Arena& a) {
+      add_operation(bench, "bias grad + " + (name + shape), 3 * R * n, [=, activation = activation](Arena& a) {
         return ops::BiasActivationGrad{
             R, m.rows, m.cols, a.floats(R, n, 0.f), a.floats(R, n), a.floats(R, m.cols), activation, 0.2f, split};
       });

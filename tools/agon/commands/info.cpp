@@ -21,7 +21,7 @@ void print_row(const std::string& name, const std::string& description) {
 
 /// Prints the library versions of a plugin, or the reason why it cannot be loaded.
 template <class Plugin>
-void print_plugin(const std::string& kind, const char* entry, PluginSymbols symbols = PluginSymbols::kOwn) {
+void print_plugin(const std::string& kind, const char* entry, PluginSymbols symbols = PluginSymbols::kLocal) {
   std::string reason;
   const auto* plugin = static_cast<const Plugin*>(open_plugin(kind, entry, reason, symbols));
   print_row(kind, plugin ? plugin->libraries() : "none: " + reason);
