@@ -61,7 +61,7 @@ Dataset::Dataset(DatasetContents contents) : contents_(std::move(contents)) {
   checksum_ = contents_.checksum ? *contents_.checksum : fingerprint(contents_);
 }
 
-Dataset Dataset::none(const std::string& name, int64_t channels, int64_t height, int64_t width, bool points) {
+Dataset Dataset::placeholder(const std::string& name, int64_t channels, int64_t height, int64_t width, bool points) {
   static const float kNoPoint = 0;
   Dataset data;
   data.contents_ = {.name = name, .channels = channels, .height = height, .width = width};
@@ -74,7 +74,7 @@ std::string Dataset::class_name(int64_t label) const {
   return label < static_cast<int64_t>(names.size()) ? names[label] : std::to_string(label);
 }
 
-std::vector<int32_t> Dataset::numbers_among(const std::vector<std::string>& names, int64_t classes) const {
+std::vector<int32_t> Dataset::label_mapping(const std::vector<std::string>& names, int64_t classes) const {
   if (classes != classes_) return {};
   std::vector<int32_t> numbers(classes);
   std::iota(numbers.begin(), numbers.end(), 0);
@@ -95,8 +95,8 @@ std::vector<int64_t> Dataset::class_counts() const {
   return counts;
 }
 
-std::vector<int64_t> Dataset::class_counts_among(const std::vector<std::string>& names, int64_t classes) const {
-  const std::vector<int32_t> numbers = numbers_among(names, classes);
+std::vector<int64_t> Dataset::class_counts_in_order(const std::vector<std::string>& names, int64_t classes) const {
+  const std::vector<int32_t> numbers = label_mapping(names, classes);
   std::vector<int64_t> counts(numbers.size());
   for (int32_t label : contents_.labels)
     if (!numbers.empty()) ++counts[numbers[label]];

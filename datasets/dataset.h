@@ -38,7 +38,7 @@ class Dataset {
   /// Validates `contents`. Throws Error(kData) for an empty dataset, invalid sizes or labels, or non-finite points.
   explicit Dataset(DatasetContents contents);
   /// Returns a dataset with this sample shape and no samples, as a placeholder for data held by other sites.
-  static Dataset none(const std::string& name, int64_t channels, int64_t height, int64_t width, bool points);
+  static Dataset placeholder(const std::string& name, int64_t channels, int64_t height, int64_t width, bool points);
 
   /// Returns the dataset's source, for messages.
   const std::string& name() const { return contents_.name; }
@@ -67,11 +67,11 @@ class Dataset {
   std::string class_name(int64_t label) const;
   /// Maps each of this dataset's labels to its index in another list of `classes` classes called `names`. Returns the
   /// identity if either side has no names, and an empty vector if the classes differ.
-  std::vector<int32_t> numbers_among(const std::vector<std::string>& names, int64_t classes) const;
+  std::vector<int32_t> label_mapping(const std::vector<std::string>& names, int64_t classes) const;
   /// Returns the number of samples in each class [classes].
   std::vector<int64_t> class_counts() const;
-  /// Returns the class counts in the order of `names` (see numbers_among()); empty if the classes differ.
-  std::vector<int64_t> class_counts_among(const std::vector<std::string>& names, int64_t classes) const;
+  /// Returns the class counts in the order of `names` (see label_mapping()); empty if the classes differ.
+  std::vector<int64_t> class_counts_in_order(const std::vector<std::string>& names, int64_t classes) const;
 
   /// Returns the means [modes, channels] of a synthetic Gaussian mixture; empty for other data.
   const std::vector<float>& centers() const { return contents_.centers; }

@@ -99,7 +99,7 @@ void check_exists(const std::string& path) {
   std::error_code ignored;
   if (!fs::exists(path, ignored))
     fail(ErrorCode::kData, "there is no file or folder {}, and of the built-in datasets ({}) the nearest is \"{}\"",
-         path, listed(names), nearest(path, names));
+         path, format_list(names), nearest(path, names));
 }
 
 DataSource load(const std::string& path_or_name, uint64_t seed, bool with_test) {
@@ -109,7 +109,7 @@ DataSource load(const std::string& path_or_name, uint64_t seed, bool with_test) 
   check_exists(path_or_name);
   const fs::path path(path_or_name);
   if (path.extension() == ".safetensors") return load_packed(path, with_test);
-  RawSource raw = read_raw(recognized(path), path, {});
+  RawSource raw = read_raw(detect_format(path), path, {});
   return in_memory(with_test ? hold_out(std::move(raw)) : raw);
 }
 
@@ -117,7 +117,7 @@ DataSource load(const std::string& path_or_name, uint64_t seed, bool with_test) 
 
 std::optional<RawSplit> training_split(const std::string& path) {
   check_exists(path);
-  if (!path.ends_with(".safetensors")) return hold_out(read_raw(recognized(path), path, {})).train;
+  if (!path.ends_with(".safetensors")) return hold_out(read_raw(detect_format(path), path, {})).train;
   const Dataset packed = read_packed(path);
   if (packed.is_points()) return std::nullopt;
   const bool whole = fs::exists(test_sibling(path)) || packed.count() * packed.values_per_item() > kMaxCopied;

@@ -77,14 +77,15 @@ std::string shape_text(const DatasetMetadata& site) {
 
 /// Throws Error(kData) if two datasets differ in sample shape, type or class names.
 void check_compatible(const DatasetMetadata& known, const std::string& known_place, const DatasetMetadata& found,
-                 const std::string& place) {
+                      const std::string& place) {
   if (shape_text(found) != shape_text(known))
     fail(ErrorCode::kData, "expected {} as in {}, found {} in {}", shape_text(known), known_place, shape_text(found),
          place);
   for (size_t label = 0; label < std::min(known.classes.size(), found.classes.size()); ++label)
     if (found.classes[label] != known.classes[label])
       fail(ErrorCode::kData,
-           "expected class {} to be \"{}\" as in {}, found \"{}\" in {}; all sites need the same class folders, so add an empty folder for each class without images",
+           "expected class {} to be \"{}\" as in {}, found \"{}\" in {}; all sites need the same class folders, so add "
+           "an empty folder for each class without images",
            label, known.classes[label], known_place, found.classes[label], place);
 }
 
@@ -162,9 +163,11 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
   // Names end up in messages and file names.
   const auto printable = [](const std::string& name) { return name.find_first_of("\n\r\x1b") == std::string::npos; };
   valid = valid && !parsed.site.empty() && parsed.site.size() <= 100 && parsed.site.find('/') == std::string::npos &&
-         printable(parsed.site) && std::all_of(parsed.classes.begin(), parsed.classes.end(), printable);
+          printable(parsed.site) && std::all_of(parsed.classes.begin(), parsed.classes.end(), printable);
   if (!valid || total == 0)
-    fail(ErrorCode::kData, "invalid dataset metadata for a site: expected at least one sample, printable class names, and a site name of 1 to 100 characters without \"/\"; check the names, and that all machines run the same agon release");
+    fail(ErrorCode::kData,
+         "invalid dataset metadata for a site: expected at least one sample, printable class names, and a site name of "
+         "1 to 100 characters without \"/\"; check the names, and that all machines run the same agon release");
   return parsed;
 }
 
@@ -176,8 +179,9 @@ Site load_site(const std::string& path, std::string name) {
     std::copy_if(all.begin(), all.end(), std::back_inserter(files), is_packed);
     for (const std::string& other : all)
       if (!files.empty() && fs::is_directory(other, ignored))
-        fail(ErrorCode::kData, "expected only packed files (one per worker) in {}, found the folder {} as well; move it out",
-             path, fs::path(other).filename().string());
+        fail(ErrorCode::kData,
+             "expected only packed files (one per worker) in {}, found the folder {} as well; move it out", path,
+             fs::path(other).filename().string());
   }
   if (files.empty()) files = {path};
   Site site;
@@ -216,7 +220,7 @@ Sites::Sites(std::vector<Site> sites) {
       if (metadata_.back().site == metadata.site)
         fail(ErrorCode::kData, "two sites are named {}; give each site a unique name", metadata.site);
       check_compatible(all_, metadata_.size() > 1 ? "the other sites" : "site " + metadata_.front().site, metadata,
-                  "site " + metadata.site);
+                       "site " + metadata.site);
       add_workers(all_, metadata);
     }
     metadata_.push_back(metadata);
@@ -244,14 +248,15 @@ DataSource sites_data_source(std::vector<Site> sites, const DataSource* eval_dat
   DataSource source;
   if (eval_data) {
     DatasetMetadata evaluation = metadata_of(eval_data->train);
-    if (evaluation.classes.empty() || common.classes.empty()) evaluation.classes = common.classes;  // evaluation needs no labels
-    const std::string place =
-        fmt::format("the evaluation data {} (--set data.path= on the server disables evaluation)", eval_data->train.name());
+    if (evaluation.classes.empty() || common.classes.empty())
+      evaluation.classes = common.classes;  // evaluation needs no labels
+    const std::string place = fmt::format("the evaluation data {} (--set data.path= on the server disables evaluation)",
+                                          eval_data->train.name());
     check_compatible(evaluation, place, common, "site " + all->metadata().front().site);
     source = *eval_data;
   } else {
-    source.train = Dataset::none(fmt::format("{} sites", all->metadata().size()), common.channels, common.height,
-                                 common.width, common.points);
+    source.train = Dataset::placeholder(fmt::format("{} sites", all->metadata().size()), common.channels, common.height,
+                                        common.width, common.points);
   }
   source.sites = all;
   return source;

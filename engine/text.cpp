@@ -32,7 +32,7 @@ std::string nearest(std::string_view name, const std::vector<std::string>& candi
   return best == candidates.end() ? std::string() : *best;
 }
 
-std::string listed(const std::vector<std::string>& items, std::string_view last_word) {
+std::string format_list(const std::vector<std::string>& items, std::string_view last_word) {
   std::string message;
   for (size_t i = 0; i < items.size(); ++i) {
     if (i > 0) message += i + 1 == items.size() ? " " + std::string(last_word) + " " : ", ";
@@ -47,7 +47,7 @@ std::string trimmed(std::string_view text) {
   return std::string(text.substr(first, text.find_last_not_of(" \t\r\n") - first + 1));
 }
 
-double number_in(std::string_view text) {
+double parse_double(std::string_view text) {
   double number = 0;
   const auto [end, error] = std::from_chars(text.data(), text.data() + text.size(), number);
   return error == std::errc() && end == text.data() + text.size() ? number : std::nan("");

@@ -16,13 +16,13 @@ int64_t edit_distance(std::string_view a, std::string_view b);
 std::string nearest(std::string_view name, const std::vector<std::string>& candidates);
 
 /// Joins items as "a, b and c", with `last_word` before the last one.
-std::string listed(const std::vector<std::string>& items, std::string_view last_word = "and");
+std::string format_list(const std::vector<std::string>& items, std::string_view last_word = "and");
 
 /// Returns `text` without leading and trailing whitespace.
 std::string trimmed(std::string_view text);
 
 /// Parses all of `text` as a number, independently of the locale. Returns NaN if it is not a number.
-double number_in(std::string_view text);
+double parse_double(std::string_view text);
 
 /// Returns true if `text` is valid UTF-8, which TOML and JSON require but file names do not.
 bool is_utf8(const std::string& text);

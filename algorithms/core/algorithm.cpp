@@ -96,7 +96,7 @@ const AlgorithmKind& algorithm_kind(const std::string& name) {
   std::vector<std::string> names;
   for (const auto& [known, kind] : registry()) names.push_back(known);
   fail(ErrorCode::kUsage, "unknown algorithm \"{}\"; did you mean \"{}\"? Available: {}", name, nearest(name, names),
-       listed(names));
+       format_list(names));
 }
 
 }  // namespace agon

@@ -34,7 +34,7 @@ class Discriminators {
   Batch feedback_batch();
   /// Returns the real batch X^(r) [N, b, ...] of the last step. Throws Error(kUsage) under DP-SGD.
   Batch real() const {
-    context_.shards().check_open();
+    context_.shards().check_not_sealed();
     return active_slice(input_).rows(0, batch_);
   }
 

@@ -223,7 +223,7 @@ void Evaluator::Impl::prepare_reference(const Dataset& train) {
   // If the extractor's classes differ from the dataset's, real_classes stays empty and its predictions are used.
   if (const ExtractorCard& card = extractor->card(); !card.unlabeled) {
     const bool same_data = card.checksum == train_data.checksum();  // same data: match classes by index
-    real_classes = real.class_counts_among(same_data ? std::vector<std::string>() : card.class_names, card.classes);
+    real_classes = real.class_counts_in_order(same_data ? std::vector<std::string>() : card.class_names, card.classes);
   }
   base.unreliable = run_sanity_check(images);
 }
@@ -349,7 +349,7 @@ Evaluator::Impl::Samples Evaluator::Impl::generate(Generator& generator, uint64_
   // Draw labels with the class frequencies of the training data, independently of the noise.
   std::vector<int32_t> labels(samples);
   HostRandom random(seed, RandomStream::kEvaluation, kServerRandomId, iteration);
-  std::vector<int64_t> wanted = train_data.class_counts_among(spec.class_names, spec.classes);
+  std::vector<int64_t> wanted = train_data.class_counts_in_order(spec.class_names, spec.classes);
   if (wanted.empty()) wanted.assign(spec.classes, 1);
   const int64_t all = std::accumulate(wanted.begin(), wanted.end(), int64_t{0});
   if (spec.classes > 0)

@@ -224,7 +224,7 @@ std::optional<Composition> split_preset_name(const std::string& name) {
           ? fmt::format("{} does not support the settings of {}", wanted.algorithm->name, wanted.task())
           : fmt::format("the network {} is not defined for {}", wanted.network->name, wanted.data->name);
   fail(ErrorCode::kUsage, "there is no preset \"{}\": {}; use {}", name, reason,
-       alternatives.empty() ? "another dataset" : listed(alternatives, "or"));
+       alternatives.empty() ? "another dataset" : format_list(alternatives, "or"));
 }
 
 }  // namespace

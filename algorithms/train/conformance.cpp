@@ -94,7 +94,7 @@ std::string differing_names(const StateHashes& a, const StateHashes& b) {
   std::vector<std::string> names;
   for (const auto& [name, sum] : a)
     if (const auto other = b.find(name); other == b.end() || other->second != sum) names.push_back('"' + name + '"');
-  return listed(names);
+  return format_list(names);
 }
 
 // ---- Agreement with the plan ----------------------------------------------------------------------------------------

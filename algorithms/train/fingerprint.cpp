@@ -88,7 +88,7 @@ std::string fingerprint_difference(const std::string& stored, const std::string&
     expected.push_back(describe_field(before[i], index));
     got.push_back(describe_field(now[i], index));
   }
-  return fmt::format("it was made for {}, but this run has {}", listed(expected), listed(got));
+  return fmt::format("it was made for {}, but this run has {}", format_list(expected), format_list(got));
 }
 
 void check_ranks_agree(Communicator& processes, const Settings& settings, const std::string& fingerprint) {

@@ -286,7 +286,7 @@ void RunFolder::on_sample_images(int64_t iteration, const std::vector<uint8_t>& 
 }
 
 void RunFolder::on_sample_points(int64_t iteration, const std::vector<float>& points) {
-  write_png(sample_path(iteration), scatter(points, trainer_->data().train));
+  write_png(sample_path(iteration), scatter_plot(points, trainer_->data().train));
 }
 
 void RunFolder::on_before_checkpoint() {

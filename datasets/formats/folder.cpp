@@ -170,8 +170,8 @@ void warn_about_ignored(const fs::path& path, const std::vector<std::string>& sp
       others.push_back(folder.filename());
   if (!images_in(path).empty()) others.push_back("the images beside them");
   if (!others.empty())
-    spdlog::warn("{}: only {} {} read; ignored: {}", path.string(), listed(splits), splits.size() > 1 ? "are" : "is",
-                 listed(others));
+    spdlog::warn("{}: only {} {} read; ignored: {}", path.string(), format_list(splits),
+                 splits.size() > 1 ? "are" : "is", format_list(others));
 }
 
 RawSource read_folder(const fs::path& path, const ReadOptions& options) {
@@ -235,7 +235,7 @@ RawSplit split_of_images(const std::string& name, std::vector<fs::path> files, s
   split.image = [files = std::move(files), size, channels = split.channels](int64_t index, uint8_t* pixels) {
     const MappedFile file(files[index]);
     const Image image = decode_image(file.bytes(), file.path(), channels);
-    to_planar(size > 0 ? cropped_square(image, size) : image, pixels);
+    to_planar(size > 0 ? center_crop_resize(image, size) : image, pixels);
   };
   return split;
 }

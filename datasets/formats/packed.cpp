@@ -87,7 +87,7 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
       contents.centers =
           file.at("centers", "F32", {centers->shape.empty() ? 0 : centers->shape[0], images.shape[1]}).values<float>();
       const std::string spread = file.metadata("spread", "none");
-      contents.spread = number_in(spread);
+      contents.spread = parse_double(spread);
       if (!std::isfinite(contents.spread) || contents.spread <= 0)
         fail(ErrorCode::kData,
              "expected the standard deviation around the centers as \"spread\" in the metadata of {}, found {}",

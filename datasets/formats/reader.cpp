@@ -64,7 +64,7 @@ RawSplit scaled(RawSplit split, int64_t side) {
     std::vector<uint8_t> planes(channels * height * width);
     original(index, planes.data());
     for (auto plane = planes.begin(); plane != planes.end(); plane += height * width) {
-      const Image square = cropped_square({height, width, 1, {plane, plane + height * width}}, side);
+      const Image square = center_crop_resize({height, width, 1, {plane, plane + height * width}}, side);
       pixels = std::copy(square.pixels.begin(), square.pixels.end(), pixels);
     }
   };
@@ -102,10 +102,10 @@ const Reader& reader(const std::string& kind) {
     kinds.push_back(candidate.kind);
   }
   fail(ErrorCode::kUsage, "unknown data format \"{}\", the nearest is \"{}\" (there are {})", kind,
-       nearest(kind, kinds), listed(kinds));
+       nearest(kind, kinds), format_list(kinds));
 }
 
-const Reader& recognized(const std::filesystem::path& path) {
+const Reader& detect_format(const std::filesystem::path& path) {
   if (std::filesystem::is_directory(path)) readable([&] { return std::filesystem::directory_iterator(path); });
   std::vector<std::string> kinds;
   for (const Reader& candidate : readers()) {

@@ -61,7 +61,7 @@ const std::vector<Reader>& readers();
 const Reader& reader(const std::string& kind);
 
 /// Returns the first reader that recognizes `path`. Throws Error(kData), listing the supported formats, if none does.
-const Reader& recognized(const std::filesystem::path& path);
+const Reader& detect_format(const std::filesystem::path& path);
 
 /// Reads a dataset and applies `options`. Throws Error(kData) for file system errors, invalid labels, or splits that do
 /// not match.

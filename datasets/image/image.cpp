@@ -101,7 +101,7 @@ void resize_lines(const T* x, int64_t count, int64_t from, int64_t channels, flo
 
 }  // namespace
 
-std::string png_of(const uint8_t* pixels, int64_t height, int64_t width, int64_t channels) {
+std::string encode_png(const uint8_t* pixels, int64_t height, int64_t width, int64_t channels) {
   std::string png;
   const auto append = [](void* context, void* data, int size) {
     static_cast<std::string*>(context)->append(static_cast<const char*>(data), static_cast<size_t>(size));
@@ -113,7 +113,7 @@ std::string png_of(const uint8_t* pixels, int64_t height, int64_t width, int64_t
 }
 
 void write_png(const std::string& path, const uint8_t* pixels, int64_t height, int64_t width, int64_t channels) {
-  write_atomically(path, png_of(pixels, height, width, channels));
+  write_atomically(path, encode_png(pixels, height, width, channels));
 }
 
 void write_png(const std::string& path, const Image& image) {
@@ -137,7 +137,7 @@ void convert_planes(const uint8_t* from, int64_t from_channels, uint8_t* to, int
                                          : gray_of(from[i], from[i + pixels], from[i + 2 * pixels]);
 }
 
-Image cropped_square(const Image& image, int64_t side) {
+Image center_crop_resize(const Image& image, int64_t side) {
   const int64_t square = std::min(image.height, image.width);
   const int64_t top = (image.height - square) / 2, left = (image.width - square) / 2;
   const int64_t stride = image.width * image.channels;

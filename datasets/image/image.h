@@ -17,7 +17,7 @@ struct Image {
 };
 
 /// Encodes `pixels` [height, width, channels] as PNG and returns the file's bytes.
-std::string png_of(const uint8_t* pixels, int64_t height, int64_t width, int64_t channels);
+std::string encode_png(const uint8_t* pixels, int64_t height, int64_t width, int64_t channels);
 /// Writes `pixels` [height, width, channels] atomically as a PNG file. Throws Error(kRun) on failure.
 void write_png(const std::string& path, const uint8_t* pixels, int64_t height, int64_t width, int64_t channels);
 /// Writes an image atomically as a PNG file. Throws Error(kRun) on failure.
@@ -57,7 +57,7 @@ constexpr uint8_t gray_of(int red, int green, int blue) {
 }
 
 /// Center-crops an image to a square and resizes it to side x side.
-Image cropped_square(const Image& image, int64_t side);
+Image center_crop_resize(const Image& image, int64_t side);
 
 /// Resizes `pixels` [height, width, channels] into `to` [to_height, to_width, channels] with Pillow's antialiased
 /// bicubic filter, clamped to [0, 255], as clean-fid does (Parmar et al. 2022).

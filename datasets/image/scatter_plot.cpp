@@ -6,7 +6,7 @@
 
 namespace agon {
 
-Image scatter(const std::vector<float>& points, const Dataset& real) {
+Image scatter_plot(const std::vector<float>& points, const Dataset& real) {
   constexpr int64_t side = 512;
   Image image{.height = side, .width = side, .channels = 3, .pixels = {}};
   image.pixels.assign(side * side * 3, 255);

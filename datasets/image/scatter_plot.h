@@ -9,6 +9,6 @@ namespace agon {
 
 /// Draws `points` [count, 2] in [-1, 1]^2 over circles of three standard deviations around the modes of `real`. Points
 /// outside the plot are omitted.
-Image scatter(const std::vector<float>& points, const Dataset& real);
+Image scatter_plot(const std::vector<float>& points, const Dataset& real);
 
 }  // namespace agon

@@ -28,7 +28,7 @@ const Partitioner& partitioner(const std::string& kind) {
   const auto found = std::find_if(all.begin(), all.end(), [&](const auto& p) { return p.kind == kind; });
   if (found == all.end())
     fail(ErrorCode::kUsage, "unknown partition \"{}\", the nearest is \"{}\" (there are {})", kind,
-         nearest(kind, partition_kinds()), listed(partition_kinds()));
+         nearest(kind, partition_kinds()), format_list(partition_kinds()));
   return *found;
 }
 

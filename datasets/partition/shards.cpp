@@ -69,7 +69,7 @@ Shards::Shards(std::shared_ptr<Device> device, const Dataset& data, const Partit
   upload(begin_, begin.data(), static_cast<int64_t>(begin.size()));
 }
 
-void Shards::check_open() const {
+void Shards::check_not_sealed() const {
   if (sealed_)
     fail(ErrorCode::kUsage,
          "the algorithm reads the workers' data outside of the discriminators' steps, where DP-SGD does not protect "
@@ -77,7 +77,7 @@ void Shards::check_open() const {
 }
 
 void Shards::sample(const RandomKey& key, uint32_t draws, const Batch& to) const {
-  check_open();
+  check_not_sealed();
   read({}, key, draws, to);
 }
 

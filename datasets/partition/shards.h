@@ -41,7 +41,7 @@ class Shards {
   /// Restricts access for DP-SGD: afterwards only pick() and the shard sizes are available.
   void seal() { sealed_ = true; }
   /// Throws Error(kUsage) after seal().
-  void check_open() const;
+  void check_not_sealed() const;
 
   /// Returns the number of samples m_n of a worker.
   int64_t size(int64_t worker) const { return sizes_[worker]; }
@@ -49,7 +49,7 @@ class Shards {
   int64_t size(int64_t worker, int64_t label) const { return label < 0 ? size(worker) : class_counts()[worker][label]; }
   /// Returns the class counts [workers][classes]; unlabeled data count as one class. Throws Error(kUsage) after seal().
   const std::vector<std::vector<int64_t>>& class_counts() const {
-    check_open();
+    check_not_sealed();
     return class_counts_;
   }
   /// Returns the KL divergence of `worker`'s class distribution from the pooled one of `workers`, weighted by its

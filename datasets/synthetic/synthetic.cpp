@@ -31,7 +31,7 @@ const SyntheticSet& synthetic_set(const std::string& name) {
   for (const SyntheticSet& set : synthetic_sets())
     if (set.name == name) return set;
   fail(ErrorCode::kUsage, "unknown built-in dataset \"{}\", the nearest is \"{}\" (there are {})", name,
-       nearest(name, synthetic_names()), listed(synthetic_names()));
+       nearest(name, synthetic_names()), format_list(synthetic_names()));
 }
 
 DataSource synthesize(const std::string& name, const SyntheticOptions& options) {

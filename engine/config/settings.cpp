@@ -107,7 +107,7 @@ struct Settings::Impl {
     };
     std::vector<std::string> words;
     for (const auto& choice : choices) words.push_back('"' + choice + '"');
-    const std::string or_word = words.empty() ? "" : " or " + listed(words, "or");
+    const std::string or_word = words.empty() ? "" : " or " + format_list(words, "or");
 
     if (value.is_string() && !where.empty() &&
         !is_utf8(value.get<std::string>()))  // Values that the program sets are never written to a file.
@@ -116,10 +116,10 @@ struct Settings::Impl {
       const auto text = value.get<std::string>();
       if (std::find(choices.begin(), choices.end(), text) != choices.end()) return value;
       if (model.is_string())
-        reject(listed(words, "or"), fmt::format("; did you mean \"{}\"?", nearest(text.substr(0, 200), choices)));
+        reject(format_list(words, "or"), fmt::format("; did you mean \"{}\"?", nearest(text.substr(0, 200), choices)));
     }
     if (model.is_boolean() && !value.is_boolean()) reject("true or false" + or_word);
-    if (model.is_string() && !value.is_string()) reject(choices.empty() ? "a quoted string" : listed(words, "or"));
+    if (model.is_string() && !value.is_string()) reject(choices.empty() ? "a quoted string" : format_list(words, "or"));
     if (model.is_array() && !value.is_array()) reject("a list, [...]");
     if (model.is_object() && !value.is_object()) reject("a table, {...}");
     if (model.is_number_integer()) {
@@ -237,7 +237,7 @@ void Settings::set(std::string_view assignment, const std::string& origin) {
   } catch (const Error&) {
     const json& fallback = impl_->find(key).fallback;
     if (quoted || fallback.is_array() || fallback.is_object()) throw;
-    if (const double number = number_in(text); fallback.is_number() && !std::isnan(number))
+    if (const double number = parse_double(text); fallback.is_number() && !std::isnan(number))
       value = number;  // ".5" is not valid TOML.
   }
   impl_->put(key, upgrade_value(key, std::move(value), origin), origin);
@@ -277,7 +277,7 @@ std::string Settings::text(const std::string& key) const {
 }
 
 void Settings::fail_choice(const std::string& key, const std::vector<std::string>& names) const {
-  fail(ErrorCode::kUsage, "{} is \"{}\", expected {}", key, text(key), listed(names, "or"));
+  fail(ErrorCode::kUsage, "{} is \"{}\", expected {}", key, text(key), format_list(names, "or"));
 }
 
 bool Settings::is_text(const std::string& key) const { return raw(key).is_string(); }
@@ -300,7 +300,7 @@ std::string Settings::to_toml(bool with_descriptions) const {
       if (section_of(option.key) != section) continue;
       if (with_descriptions) {
         text += "# " + option.description;
-        if (!option.choices.empty()) text += " (" + listed(option.choices, "or") + ")";
+        if (!option.choices.empty()) text += " (" + format_list(option.choices, "or") + ")";
         text += '\n';
       }
       text += toml_key(name_of(option.key)) + " = " + to_toml_lines(raw(option.key)) + "\n";

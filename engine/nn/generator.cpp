@@ -121,7 +121,7 @@ GeneratorWeights read_generator(const std::string& path, const GeneratorSpec& sp
       names != spec.class_names && std::ranges::is_permutation(names, spec.class_names))
     fail(ErrorCode::kData,
          "{} was trained on the classes {}, but this dataset has them in another order: {}; expected the same order",
-         path, listed(names), listed(spec.class_names));
+         path, format_list(names), format_list(spec.class_names));
   GeneratorWeights read;
   from_torch(*spec.network, file, read.weights, read.state);
   return read;

@@ -103,7 +103,7 @@ std::unique_ptr<Layer> make_layer(const LayerSpec& spec) {
     if (const std::string key = name.substr(0, name.find('.'));
         std::find(kind.list_keys.begin(), kind.list_keys.end(), key) == kind.list_keys.end())
       fail(ErrorCode::kUsage, "{}: \"{}\" is a list of layers, but {} takes {}", spec.where, key, spec.type,
-           kind.list_keys.empty() ? "none" : listed(kind.list_keys));
+           kind.list_keys.empty() ? "none" : format_list(kind.list_keys));
   return kind.make(spec);
 }
 

@@ -159,7 +159,7 @@ LayerSpec parse_text(const std::string& text, const std::string& where, int64_t 
     spec.numbers[key] = static_cast<double>(heads);
     return spec;
   }
-  const double value = number_in(number);
+  const double value = parse_double(number);
   if (!std::isfinite(value)) fail(ErrorCode::kUsage, "{}: \"{}\" is not a number", where, number);
   spec.numbers[key] = value;
   return spec;

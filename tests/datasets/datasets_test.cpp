@@ -83,11 +83,11 @@ Dataset labeled(std::vector<std::string> names) {
 }
 
 TEST(Dataset, FindsItsClassesByName) {
-  EXPECT_EQ(labeled({"flu", "healthy"}).numbers_among({"healthy", "flu"}, 2), (std::vector<int32_t>{1, 0}));
-  EXPECT_EQ(labeled({"flu", "healthy"}).numbers_among({}, 2), (std::vector<int32_t>{0, 1}));
-  EXPECT_EQ(labeled({}).numbers_among({"healthy", "flu"}, 2), (std::vector<int32_t>{0, 1}));
-  EXPECT_TRUE(labeled({"flu", "healthy"}).numbers_among({"healthy", "covid"}, 2).empty());
-  EXPECT_TRUE(labeled({"flu", "healthy"}).numbers_among({"healthy", "flu", "covid"}, 3).empty());
+  EXPECT_EQ(labeled({"flu", "healthy"}).label_mapping({"healthy", "flu"}, 2), (std::vector<int32_t>{1, 0}));
+  EXPECT_EQ(labeled({"flu", "healthy"}).label_mapping({}, 2), (std::vector<int32_t>{0, 1}));
+  EXPECT_EQ(labeled({}).label_mapping({"healthy", "flu"}, 2), (std::vector<int32_t>{0, 1}));
+  EXPECT_TRUE(labeled({"flu", "healthy"}).label_mapping({"healthy", "covid"}, 2).empty());
+  EXPECT_TRUE(labeled({"flu", "healthy"}).label_mapping({"healthy", "flu", "covid"}, 3).empty());
 }
 
 TEST(Idx, NamesMayBeginWithTheSets) {

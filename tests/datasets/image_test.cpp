@@ -169,9 +169,9 @@ TEST(MakeGrid, PlanarAndInterleavedAgree) {
 
 TEST(Crop, TakesTheMiddleSquare) {
   const Image wide{.height = 2, .width = 4, .channels = 1, .pixels = {0, 1, 2, 3, 4, 5, 6, 7}};
-  EXPECT_EQ(cropped_square(wide, 2).pixels, (std::vector<uint8_t>{1, 2, 5, 6}));
+  EXPECT_EQ(center_crop_resize(wide, 2).pixels, (std::vector<uint8_t>{1, 2, 5, 6}));
   const Image flat{.height = 6, .width = 3, .channels = 3, .pixels = std::vector<uint8_t>(54, 99)};
-  const Image small = cropped_square(flat, 2);
+  const Image small = center_crop_resize(flat, 2);
   EXPECT_EQ(small.pixels, std::vector<uint8_t>(12, 99));
 }
 

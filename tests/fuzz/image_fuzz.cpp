@@ -12,7 +12,7 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
     try {
       const agon::Image image = agon::decode_image(bytes, "fuzzed.png", channels);
       if (image.pixels.size() != static_cast<size_t>(image.height * image.width * image.channels)) std::abort();
-      agon::cropped_square(image, 16);
+      agon::center_crop_resize(image, 16);
     } catch (const agon::Error&) {
     }
   }

@@ -76,10 +76,10 @@ std::string parse_error_message(const CLI::App& program, const CLI::ParseError& 
       const std::string before = own == arguments.end() && !arguments.empty()
                                      ? fmt::format("{} has no option {} and", path, arguments.front())
                                      : path;
-      return fmt::format("{} expects a command: {}", before, listed(commands, "or"));
+      return fmt::format("{} expects a command: {}", before, format_list(commands, "or"));
     }
     return fmt::format("{} has no command \"{}\"; did you mean \"{}\"? The commands are {}", path, *word,
-                       nearest(*word, commands), listed(commands));
+                       nearest(*word, commands), format_list(commands));
   }
   if (!extra.empty())
     return fmt::format("{} got an unexpected argument \"{}\"; see {} --help", path, extra.front(), path);

@@ -800,7 +800,7 @@ TEST(Training, DivergenceIsAnErrorAndLeavesNoCheckpoint) {
 TEST(Training, RejectsTestSamplesOfAnotherSize) {
   const Settings s = settings_of(kStrokes, {});
   DataSource data = data_of(s);
-  data.test = Dataset::none("others", 1, 32, 32, /*points=*/false);
+  data.test = Dataset::placeholder("others", 1, 32, 32, /*points=*/false);
   expect_refused({{"size", [&] { Trainer(s, data); }, "expected test samples of 1 x 28 x 28"}});
 }
 

@@ -287,10 +287,10 @@ TEST(Text, NearestNameAndLists) {
   EXPECT_EQ(edit_distance("wieght", "weight"), 1);  // one swap of neighbors
   EXPECT_EQ(nearest("itreations", {"iterations", "seed", "device"}), "iterations");
   EXPECT_EQ(nearest("x", {}), "");
-  EXPECT_EQ(listed({"a", "b", "c"}), "a, b and c");
-  EXPECT_EQ(listed({"a", "b"}, "or"), "a or b");
-  EXPECT_EQ(listed({"a"}), "a");
-  EXPECT_EQ(listed({}), "");
+  EXPECT_EQ(format_list({"a", "b", "c"}), "a, b and c");
+  EXPECT_EQ(format_list({"a", "b"}, "or"), "a or b");
+  EXPECT_EQ(format_list({"a"}), "a");
+  EXPECT_EQ(format_list({}), "");
 }
 
 }  // namespace

@@ -105,7 +105,7 @@ void add_synth(CLI::App& data) {
   };
   const auto arguments = std::make_shared<Arguments>();
   CLI::App* command = data.add_subcommand("synth", "Write a built-in synthetic dataset to a file");
-  command->add_option("NAME", arguments->name, "Dataset: " + listed(synthetic_names(), "or"))->required();
+  command->add_option("NAME", arguments->name, "Dataset: " + format_list(synthetic_names(), "or"))->required();
   command->add_option("DST,--out", arguments->destination, "Output file (.safetensors)")
       ->type_name("FILE")
       ->check(check_writable)
@@ -136,7 +136,8 @@ void add_split(CLI::App& data) {
       ->type_name("DIR");
   command->add_flag("--preview", arguments->preview, "Print each worker's class counts without writing files");
   add_integer_option(*command, "--workers", arguments->workers, 1, "Number of workers (default: 10)")->type_name("N");
-  command->add_option("--partition", arguments->options.kind, "Partition scheme: " + listed(partition_kinds(), "or"))
+  command
+      ->add_option("--partition", arguments->options.kind, "Partition scheme: " + format_list(partition_kinds(), "or"))
       ->type_name("KIND");
   command
       ->add_option("--skew", arguments->options.skew, "For skew: from 0 (balanced) to 100 (each class at one worker)")

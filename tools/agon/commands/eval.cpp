@@ -87,7 +87,7 @@ std::optional<Dataset> load_samples(const EvalArguments& arguments, const Datase
   const bool is_run = exists(source / "config.toml") || exists(source / "generator.safetensors");
   if (is_directory(source) && !is_run) {
     const int64_t side = !real.is_points() && real.height() == real.width() ? real.height() : 0;
-    return in_memory(read_raw(recognized(source), source, {.size = side}).train);
+    return in_memory(read_raw(detect_format(source), source, {.size = side}).train);
   }
   const std::string file = generator_file(arguments.source);
   if (std::filesystem::path(file).extension() != ".safetensors")

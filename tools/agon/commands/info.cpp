@@ -45,7 +45,7 @@ void print_info() {
   fmt::print("\ndata\n");
   for (const std::string& name : synthetic_names()) print_row(name, "built in: " + synthetic_set(name).description);
   for (const Reader& reader : readers()) print_row(reader.kind, reader.expects);
-  print_row("partitions", listed(partition_kinds()));
+  print_row("partitions", format_list(partition_kinds()));
   fmt::print("\n`agon presets` lists the presets, and `agon layers` the layers.\n");
 }
 

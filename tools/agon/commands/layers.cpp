@@ -73,7 +73,7 @@ void list_layers() {
   for (const auto& [name, kind] : layer_kinds()) fmt::print("{:<25} {}\n", name, kind.description);
   for (const auto& [key, values] : torch_equivalents()) {
     const Settings::Option option = run_option(key);
-    fmt::print("\n{} = {}\n  {}\n", key, listed(option.choices), option.description);
+    fmt::print("\n{} = {}\n  {}\n", key, format_list(option.choices), option.description);
   }
   fmt::print("\n`agon layers NAME` describes one of these, with an example and its PyTorch equivalent.\n");
 }

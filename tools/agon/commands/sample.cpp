@@ -51,11 +51,11 @@ std::vector<int32_t> labels_of(const SampleArguments& arguments, const Generator
   if (wanted < 0 && std::from_chars(arguments.labels.data(), end, wanted).ptr != end) wanted = -1;
   if (const std::optional<DataSource> source = wanted < 0 ? find_dataset(arguments.labels) : std::nullopt) {
     const Dataset& data = source->train;
-    const std::vector<int32_t> numbers = data.numbers_among(spec.class_names, spec.classes);
+    const std::vector<int32_t> numbers = data.label_mapping(spec.class_names, spec.classes);
     if (numbers.empty())
       fail(ErrorCode::kUsage, "--labels is {}, which has {} classes, but the generator has {}", arguments.labels,
            data.classes() == spec.classes ? "other" : std::to_string(data.classes()),
-           spec.class_names.empty() ? std::to_string(spec.classes) : listed(spec.class_names));
+           spec.class_names.empty() ? std::to_string(spec.classes) : format_list(spec.class_names));
     HostRandom random(arguments.seed, RandomStream::kSampling, kServerRandomId);
     for (int32_t& label : labels) label = numbers[data.labels()[random.below(data.count())]];
     return labels;
@@ -110,7 +110,7 @@ void write_folder(const std::string& folder, const std::vector<uint8_t>& images,
   auto last_progress = std::chrono::steady_clock::now();
   for (int64_t i = 0; i < count; ++i) {
     draft.write(fmt::format("{:07}.png", i),
-                png_of(images.data() + i * shape.size(), shape.height, shape.width, shape.channels));
+                encode_png(images.data() + i * shape.size(), shape.height, shape.width, shape.channels));
     if (const auto now = std::chrono::steady_clock::now(); now - last_progress > std::chrono::seconds(5)) {
       print_stderr("agon: {} of {} images\n", format_count(i + 1), format_count(count));
       last_progress = now;
@@ -152,7 +152,7 @@ void sample(const SampleArguments& arguments) {
       fail(ErrorCode::kUsage, "--out is {}, but this generator outputs 2D points; expected .png or .safetensors",
            arguments.out);
     const std::vector<float> points = points_of(generator, labels, arguments.seed);
-    if (extension == ".png") return write_png(arguments.out, scatter(points, Dataset()));
+    if (extension == ".png") return write_png(arguments.out, scatter_plot(points, Dataset()));
     contents.points = points.data();
     return write_packed(arguments.out, Dataset(std::move(contents)), "generated");
   }

@@ -80,7 +80,7 @@ class SiteRegistry {
       fail(ErrorCode::kRun,
            "the run resumes from a checkpoint with parts at {}, and site {} has none; join after one of those sites "
            "has connected",
-           listed({part_holders_.begin(), part_holders_.end()}), request.name);
+           format_list({part_holders_.begin(), part_holders_.end()}), request.name);
     if (request.participates) connected_.insert(request.name);
     const bool joins_late =
         !request.participates && !request.run_started && late_ > 0 && !connected_.contains(request.name);
@@ -198,7 +198,7 @@ void serve(ServeArguments arguments) {
         fail(ErrorCode::kUsage,
              "--sites is {}, but this run started with {} ({}); keep that number, and use --late to resume without "
              "some of them",
-             arguments.sites, previous.size(), listed(names));
+             arguments.sites, previous.size(), format_list(names));
       const Sites all(remote_sites(previous));
       const std::vector<std::string> checkpoints = list_checkpoints(RunFolder::checkpoint_folder(arguments.out));
       for (const int64_t worker : workers_in_parts(checkpoints)) part_holders.insert(all.site_of(worker));

@@ -133,7 +133,7 @@ void train(TrainArguments arguments, const DataProvider& provide_data) {
 
   if (resumes && is_root && !arguments.quiet && !arguments.assignments.empty() &&
       settings_of_run(arguments.out).to_toml() != settings.to_toml())
-    print_stderr("agon: resuming with changed settings: {}\n", listed(arguments.assignments));
+    print_stderr("agon: resuming with changed settings: {}\n", format_list(arguments.assignments));
   std::optional<DataSource> data;
   std::shared_ptr<RunFolder> record;
   if (provide_data) {  // Open the run folder first, so that a bad --out fails before sites connect.

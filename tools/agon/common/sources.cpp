@@ -141,14 +141,14 @@ void add_plugin_option(CLI::App& command) {
 std::string require_data_path(const std::string& name) {
   if (name.empty())
     fail(ErrorCode::kData, "no dataset was given; pass --data with a file, a folder, {}",
-         listed(synthetic_names(), "or"));
+         format_list(synthetic_names(), "or"));
   if (is_synthetic(name) || is_path(name)) return name;
   const std::string found = find_data(name);
   if (found.empty())
     fail(ErrorCode::kData,
          "dataset \"{}\" was not found in the current folder, ./data or $AGON_DATA; pass its path with --data, or use "
          "the built-in {}",
-         name, listed(synthetic_names(), "or"));
+         name, format_list(synthetic_names(), "or"));
   return found;
 }
 

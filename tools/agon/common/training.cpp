@@ -116,7 +116,7 @@ void resume(Trainer& trainer, const std::string& folder, bool is_logging_rank) {
 
 void check_outside_dataset(const std::string& folder, const std::string& data) {
   std::error_code ignored;
-  if (!std::filesystem::is_directory(data, ignored) || recognized(data).kind != "folder") return;
+  if (!std::filesystem::is_directory(data, ignored) || detect_format(data).kind != "folder") return;
   const std::filesystem::path within = std::filesystem::proximate(std::filesystem::absolute(folder), data, ignored);
   if (!within.is_absolute() && *within.begin() != "..")
     fail(ErrorCode::kUsage,

@@ -249,7 +249,7 @@ std::string result_table(const std::vector<ReportedRun>& runs) {
                       format_count(scores.value("real_samples", int64_t{0})), escape_html(scores.value("split", "?")),
                       escape_html(scores.value("extractor_hash", "")), escape_html(scores.value("extractor", "?")));
     if (const auto unreliable = scores.value("unreliable", std::vector<std::string>{}); !unreliable.empty())
-      html += "; omitted as unreliable on this dataset: " + escape_html(listed(unreliable));
+      html += "; omitted as unreliable on this dataset: " + escape_html(format_list(unreliable));
     html += fmt::format(".{}</p>\n", run.record.summary ? best_generator(*run.record.summary) : "");
   }
   return html;

@@ -163,7 +163,7 @@ Sweep read_sweep(const std::string& toml, const std::string& origin, const std::
   for (const auto& [key, value] : file.items())
     if (std::find(known.begin(), known.end(), key) == known.end())
       fail(ErrorCode::kUsage, "unknown key {} in {}; did you mean \"{}\"? A sweep file has {}", toml_key(key), origin,
-           nearest(key, known), listed(known));
+           nearest(key, known), format_list(known));
 
   Sweep sweep{
       .name = {}, .origin = origin, .about = string_field(file, "about", origin), .runs = {}, .x = {}, .score = {}};
