@@ -136,11 +136,11 @@ TEST(Layers, ErrorsNameTheLayerThatDoesNotFitTheData) {
        "discriminator.layers[2] \"sigmoid\": the losses take logits"},
       {{R"(discriminator.layers=["flatten","dense 8","batch_norm","dense heads"])", "algorithm.batch_size=1"},
        10,
-       "discriminator.layers[2] \"batch_norm\" takes its mean over the batch, but algorithm.batch_size is 1"},
-      {{R"(discriminator.layers=["flatten","dense 7"])"}, 10, "the discriminator ends in 7 features, expected 11"},
+       "discriminator.layers[2] \"batch_norm\" normalizes over the batch, but algorithm.batch_size is 1"},
+      {{R"(discriminator.layers=["flatten","dense 7"])"}, 10, "the discriminator outputs 7 features, expected 11"},
       {{R"(discriminator.layers=["flatten","batch_norm","dense heads"])", "discriminator.penalty=r1"},
        10,
-       "but not for discriminator.layers[1] \"batch_norm\"; leave that layer out"},
+       "but not for discriminator.layers[1] \"batch_norm\"; remove that layer"},
   };
   for (const Row& row : rows)
     expect_refused({{row.message,
