@@ -43,6 +43,12 @@ nav:
       - concepts/cuda-backend.md
   - Results:
       - results/index.md
+      - results/comparison.md
+      - results/md-gan.md
+      - results/gossip.md
+      - results/lipizzaner.md
+      - results/ren.md
+      - results/davoudi.md
   - Reference:
       - reference/commands.md
       - reference/keys.md

@@ -175,7 +175,7 @@ TEST(Gzip, EveryTruncationAndDamageIsRefused) {
     bad[i] = static_cast<char>(bad[i] ^ 0x55);
     EXPECT_THROW(unpack(bad), Error) << i;
   }
-  expect_refused({{"rubbish behind the end", [&] { unpack(good + "rubbish"); }, "goes on"}});
+  expect_refused({{"rubbish behind the end", [&] { unpack(good + "rubbish"); }, "extra bytes"}});
 }
 
 TEST(Gzip, ABombEndsAtTheSizeThatItsHeaderPromises) {
@@ -388,8 +388,8 @@ TEST(Folder, BadFoldersAreRefused) {
   put_image(folder / "sizes/b.png", 4, 5, {1});
   put_image(folder / "both/a.png", 4, 4, {1});
   put_image(folder / "both/class/a.png", 4, 4, {1});
-  put_image(folder / "stranger/train/cat/a.png", 4, 4, {1});
-  put_image(folder / "stranger/test/cow/a.png", 4, 4, {1});
+  put_image(folder / "extra-class/train/cat/a.png", 4, 4, {1});
+  put_image(folder / "extra-class/test/cow/a.png", 4, 4, {1});
   folder.put("text/a.png", "this is no image");
   for (const char* name : {"deep/cat/1.png", "deep/dog/puppies/1.png", "web/cat/1.png"})
     put_image(folder / name, 4, 4, {1});
@@ -417,12 +417,12 @@ TEST(Folder, BadFoldersAreRefused) {
        "found none"},
       {"two sizes", load("sizes"), "found 4 x 5 in " + (folder / "sizes/b.png")},
       {"images beside class folders", load("both"), "one sub-folder per class, or none"},
-      {"a class only in the test split", load("stranger"), "\"cow\""},
+      {"a class only in the test split", load("extra-class"), "\"cow\""},
       {"a class whose images lie deeper", load("deep"), "found " + (folder / "deep/dog/puppies/1.png")},
       {"a class of images that are not read", load("web"), "found " + (folder / "web/dog/1.WebP")},
       {"an image that is not read among others", load("mixed"), "found " + (folder / "mixed/2.tif")},
       {"images deeper than others of their class", load("partly"), "found " + (folder / "partly/cat/more/1.png")},
-      {"a broken link", load("linked"), (folder / "linked/2.png") + " is a link"},
+      {"a broken link", load("linked"), (folder / "linked/2.png") + " is a broken link"},
       {"a link to more images", load("joined"), "found a link to a folder, " + (folder / "joined/cat/more")},
       {"splits with other names", load("cycle"), "found trainA and testA"},
       {"a split with another name", load("kaggle"), "found train and test1"},

@@ -44,7 +44,7 @@ TEST(Packed, BadFilesAreRefused) {
   };
   const std::vector<float> not_numbers = {0.5f, NAN};
   expect_refused({
-      {"no images", load([&](auto& w) { w.add("images", "U8", {48}, pixels.data()); }), "tensor \"images\""},
+      {"no images", load([&](auto& w) { w.add("pixels", "U8", {48}, pixels.data()); }), "tensor \"images\""},
       {"images of three dimensions", load([&](auto& w) {
          with(w, "U8", {3, 4, 4});
        }),

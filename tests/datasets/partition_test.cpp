@@ -18,7 +18,7 @@ std::vector<int32_t> labels_of(int64_t classes, int64_t per_class) {
 }
 
 /// Returns all assigned samples, sorted. Fails if one is assigned twice or does not exist.
-std::vector<int32_t> dealt(const Partition& parts, int64_t count) {
+std::vector<int32_t> assigned(const Partition& parts, int64_t count) {
   std::vector<int32_t> all;
   for (const auto& shard : parts.shards) all.insert(all.end(), shard.begin(), shard.end());
   std::sort(all.begin(), all.end());
@@ -34,7 +34,7 @@ TEST(Iid, MakesEqualRandomShards) {
     ASSERT_EQ(parts.workers(), workers);
     for (const auto& shard : parts.shards) EXPECT_EQ(static_cast<int64_t>(shard.size()), 1000 / workers);
     EXPECT_EQ(parts.smallest(), 1000 / workers);
-    EXPECT_EQ(static_cast<int64_t>(dealt(parts, 1000).size()), 1000 / workers * workers);
+    EXPECT_EQ(static_cast<int64_t>(assigned(parts, 1000).size()), 1000 / workers * workers);
   }
   // A random tenth of ten classes of 1000 holds 100 of each, give or take; 5 standard deviations are 47.
   const Partition tenths = partition(labels_of(10, 1000), 10000, 10, 10, {.kind = "iid", .seed = 7});
@@ -65,7 +65,7 @@ TEST(Skew, OneWorkerPerClassHoldsMore) {
     const auto labels = labels_of(c.classes, c.per_class);
     const auto count = static_cast<int64_t>(labels.size());
     const Partition parts = partition(labels, count, c.classes, c.workers, {.kind = "skew", .skew = c.skew, .seed = 3});
-    EXPECT_EQ(static_cast<int64_t>(dealt(parts, count).size()), count);
+    EXPECT_EQ(static_cast<int64_t>(assigned(parts, count).size()), count);
     const auto held = parts.class_counts(labels, c.classes);
     const double even = 1.0 / static_cast<double>(c.workers);
     for (int64_t k = 0; k < c.classes; ++k)
@@ -127,7 +127,7 @@ TEST(Dirichlet, UsesAllSamplesAndKeepsTheSmallestShard) {
   for (const double alpha : {0.05, 0.5, 5.0, 1e5}) {
     const Partition parts =
         partition(labels, 5000, 10, 7, {.kind = "dirichlet", .alpha = alpha, .smallest_shard = 40, .seed = 2});
-    EXPECT_EQ(dealt(parts, 5000).size(), 5000u);
+    EXPECT_EQ(assigned(parts, 5000).size(), 5000u);
     EXPECT_GE(parts.smallest(), 40);
     const double largest = mean_largest_share(parts, labels, 10);
     EXPECT_LT(largest, before) << "a larger alpha spreads the classes more evenly";
@@ -145,7 +145,7 @@ TEST(Quantity, SizesDifferButNotTheClasses) {
   const auto labels = labels_of(4, 5000);
   const Partition parts =
       partition(labels, 20000, 4, 6, {.kind = "quantity", .alpha = 0.5, .smallest_shard = 100, .seed = 3});
-  EXPECT_EQ(dealt(parts, 20000).size(), 20000u);
+  EXPECT_EQ(assigned(parts, 20000).size(), 20000u);
   EXPECT_GE(parts.smallest(), 100);
   size_t largest = 0;
   for (const auto& shard : parts.shards) largest = std::max(largest, shard.size());
@@ -163,14 +163,14 @@ TEST(ShardsOfClasses, EachWorkerGetsItsNumberOfPieces) {
   const auto labels = labels_of(10, 100);
   for (const int64_t each : {1, 2, 4}) {
     const Partition parts = partition(labels, 1000, 10, 5, {.kind = "shards", .shards_per_worker = each, .seed = 4});
-    EXPECT_EQ(dealt(parts, 1000).size(), 1000u);
+    EXPECT_EQ(assigned(parts, 1000).size(), 1000u);
     for (const auto& shard : parts.shards) EXPECT_EQ(shard.size(), 200u);
     // A piece of 200 / each samples of sorted data touches 2, 1 and 1 classes.
     for (const auto& counts : parts.class_counts(labels, 10))
       EXPECT_LE(std::count_if(counts.begin(), counts.end(), [](int64_t n) { return n > 0; }), each == 1 ? 2 : each);
   }
   const Partition odd = partition(labels_of(3, 67), 201, 3, 4, {.kind = "shards", .shards_per_worker = 3});
-  EXPECT_EQ(dealt(odd, 201).size(), 201u);
+  EXPECT_EQ(assigned(odd, 201).size(), 201u);
   for (const auto& shard : odd.shards) EXPECT_NEAR(static_cast<double>(shard.size()), 50.25, 3);
 }
 
@@ -180,7 +180,7 @@ TEST(OneClass, OneDigitPerMachine) {
   for (size_t n = 0; n < 5; ++n)
     for (size_t c = 0; c < 5; ++c) EXPECT_EQ(exact[n][c], n == c ? 60 : 0);
   const Partition more = partition(labels, 300, 5, 13, {.kind = "one-class"});
-  EXPECT_EQ(dealt(more, 300).size(), 300u);
+  EXPECT_EQ(assigned(more, 300).size(), 300u);
   const auto held = more.class_counts(labels, 5);
   for (size_t n = 0; n < 13; ++n)
     for (size_t c = 0; c < 5; ++c) EXPECT_EQ(held[n][c], n % 5 != c ? 0 : c < 3 ? 20 : 30);

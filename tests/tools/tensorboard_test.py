@@ -55,7 +55,7 @@ with tempfile.TemporaryDirectory() as name:
         file.write('{"kind": "log", "iter')  # as while a run writes
     expect_shown(ring, folder / "logs", [100, 200, 300])
 
-    for wrong, sentence in (([ring, "--out", folder], "is a run itself"), ([folder / "none", "--out", folder / "logs"], "cannot read")):
+    for wrong, message in (([ring, "--out", folder], "is a run itself"), ([folder / "none", "--out", folder / "logs"], "cannot read")):
         refused = convert(*wrong)
-        assert refused.returncode == 1 and sentence in refused.stderr, refused.stderr
+        assert refused.returncode == 1 and message in refused.stderr, refused.stderr
 print("TensorBoard reads what the run has written")

@@ -39,7 +39,7 @@ def leaky(*sizes):
     return layers + [nn.Linear(sizes[-2], sizes[-1])]
 
 
-class Player:
+class Individual:
     """A network with its optimizer and learning rate: what moves between cells."""
 
     def __init__(self, network):
@@ -47,7 +47,7 @@ class Player:
         self.optimizer = torch.optim.Adam(network.parameters(), lr=RATE, betas=(0.5, 0.999), fused=True)
 
     def clone(self):
-        other = Player(copy.deepcopy(self.network))
+        other = Individual(copy.deepcopy(self.network))
         other.optimizer.load_state_dict(copy.deepcopy(self.optimizer.state_dict()))
         other.rate = self.rate
         return other
@@ -128,8 +128,8 @@ def main():
     cells = R * C
     own = [data[torch.randperm(len(data))[:round(options.fraction * len(data))]] if options.fraction < 1 else data
            for _ in range(cells)]
-    G = [Player(nn.Sequential(*leaky(Z, 256, 256, 784), nn.Tanh())) for _ in range(cells)]
-    D = [Player(nn.Sequential(*leaky(784, 256, 256, 1))) for _ in range(cells)]
+    G = [Individual(nn.Sequential(*leaky(Z, 256, 256, 784), nn.Tanh())) for _ in range(cells)]
+    D = [Individual(nn.Sequential(*leaky(784, 256, 256, 1))) for _ in range(cells)]
     start = time.perf_counter()
     for _ in range(options.epochs):
         now_G, now_D = [], []

@@ -15,7 +15,7 @@ import torch.nn.functional as F
 from torch import nn
 
 LATENT, CLASSES = 100, 10
-PICTURES = {"mnist-mlp": (1, 28, 28), "mnist-mlp-r1": (1, 28, 28), "mnist-cnn": (1, 28, 28), "cifar10-cnn": (3, 32, 32),
+IMAGE_SHAPES = {"mnist-mlp": (1, 28, 28), "mnist-mlp-r1": (1, 28, 28), "mnist-cnn": (1, 28, 28), "cifar10-cnn": (3, 32, 32),
             "cifar10-r3gan-tiny": (3, 32, 32)}
 MODES = {
     "eager": "a loop over N discriminators, each with its Adam",
@@ -68,7 +68,7 @@ def discriminator(network):
     if network.startswith("mnist-mlp"):
         return nn.Sequential(nn.Flatten(), nn.Linear(784, 512), nn.LeakyReLU(0.2), nn.Linear(512, 512), nn.LeakyReLU(0.2),
                              nn.Linear(512, 1 + CLASSES))
-    channels, size, _ = PICTURES[network]
+    channels, size, _ = IMAGE_SHAPES[network]
     layers = []
     for filters, stride in zip((16, 32, 64, 128, 256, 512), (2, 1, 2, 1, 2, 1)):
         layers += [nn.Conv2d(channels, filters, 3, stride, padding=1), nn.LeakyReLU(0.2)]
@@ -82,16 +82,16 @@ def acgan_loss(logits, is_real, labels):
 
 
 def with_penalty(D, x, count):
-    """D(x), and half of its squared slope at the first `count` of these images, by one pass: R1 at real ones, R2 at generated ones
+    """D(x), and half of its squared input gradient at the first `count` of these images, by one pass: R1 at real ones, R2 at generated ones
     (Mescheder et al. 2018)."""
-    def judge(x):
+    def discriminate(x):
         logits = D(x)
         return logits[:count, 0].float().sum(), logits
-    slope, logits = torch.func.grad(judge, has_aux=True)(x)
-    return logits, slope.square().sum() / (2 * options.batch)
+    gradient, logits = torch.func.grad(discriminate, has_aux=True)(x)
+    return logits, gradient.square().sum() / (2 * options.batch)
 
 
-def learn_loss(D, x, labels, fake, fake_labels):
+def discriminator_loss(D, x, labels, fake, fake_labels):
     """What a discriminator minimizes. One pass is for both kinds of images."""
     both, penalty = torch.cat((x, fake)), 0
     if options.network == "cifar10-r3gan-tiny":
@@ -106,7 +106,7 @@ def learn_loss(D, x, labels, fake, fake_labels):
     return acgan_loss(of_real, 1.0, labels) + acgan_loss(of_fake, 0.0, fake_labels) + penalty
 
 
-def judge_loss(D, fake, labels, x):
+def feedback_loss(D, fake, labels, x):
     """What the generator minimizes at a worker, whose own images are x."""
     if options.network == "cifar10-r3gan-tiny":
         of_real, of_fake = D(torch.cat((x, fake))).chunk(2)
@@ -118,24 +118,24 @@ class Separate:
     """The workers' discriminators as N modules, one after the other."""
 
     def __init__(self, discriminators, adam, compile_):
-        self.players = [(D, adam(D.parameters())) for D in discriminators]
-        self.learn_loss, self.judge_loss = compile_(learn_loss), compile_(judge_loss)
+        self.models = [(D, adam(D.parameters())) for D in discriminators]
+        self.discriminator_loss, self.feedback_loss = compile_(discriminator_loss), compile_(feedback_loss)
 
-    def learn(self, real, generated):
-        for (D, optimizer), x, labels, fake, fake_labels in zip(self.players, *real, *generated):
+    def train_step(self, real, generated):
+        for (D, optimizer), x, labels, fake, fake_labels in zip(self.models, *real, *generated):
             optimizer.zero_grad()
             with autocast():
-                loss = self.learn_loss(D, x, labels, fake, fake_labels)
+                loss = self.discriminator_loss(D, x, labels, fake, fake_labels)
             loss.backward()
             optimizer.step()
 
-    def feedback(self, judged):
-        """Gradients of the generator's loss by the images that each worker judges."""
+    def feedback(self, for_feedback):
+        """Gradients of the generator's loss by the images that each worker gets for feedback."""
         gradients = []
-        for (D, _), fake, labels, x in zip(self.players, *judged):
+        for (D, _), fake, labels, x in zip(self.models, *for_feedback):
             fake.requires_grad_()
             with autocast():
-                loss = self.judge_loss(D, fake, labels, x)
+                loss = self.feedback_loss(D, fake, labels, x)
             gradients += torch.autograd.grad(loss, fake)
         return torch.stack(gradients)
 
@@ -152,19 +152,19 @@ class Stacked:
             return lambda weights, *samples: loss(
                 lambda x: torch.func.functional_call(discriminators[0], weights, (x,)), *samples)
 
-        self.weight_gradients = compile_(torch.func.vmap(torch.func.grad(with_weights(learn_loss))))
-        self.input_gradients = compile_(torch.func.vmap(torch.func.grad(with_weights(judge_loss), argnums=1)))
+        self.weight_gradients = compile_(torch.func.vmap(torch.func.grad(with_weights(discriminator_loss))))
+        self.input_gradients = compile_(torch.func.vmap(torch.func.grad(with_weights(feedback_loss), argnums=1)))
 
-    def learn(self, real, generated):
+    def train_step(self, real, generated):
         with autocast():
             gradients = self.weight_gradients(self.values(), *real, *generated)
         for name, weight in self.weights.items():
             weight.grad = gradients[name]
         self.optimizer.step()
 
-    def feedback(self, judged):
+    def feedback(self, for_feedback):
         with autocast():
-            return self.input_gradients(self.values(), *judged)
+            return self.input_gradients(self.values(), *for_feedback)
 
     def values(self):
         return {name: weight.detach() for name, weight in self.weights.items()}
@@ -185,7 +185,7 @@ def captured(iteration, warmup):
 
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-parser.add_argument("network", choices=PICTURES)
+parser.add_argument("network", choices=IMAGE_SHAPES)
 parser.add_argument("--mode", choices=MODES, default="eager", help="; ".join(f"{mode}: {what}" for mode, what in MODES.items()))
 parser.add_argument("--precision", choices=["fp32", "tf32", "bf16"], default="fp32", help="bf16: by autocast")
 parser.add_argument("--channels-last", action="store_true", help="memory layout of convolutions")
@@ -195,7 +195,7 @@ parser.add_argument("--batch", type=int, default=10, metavar="b")
 parser.add_argument("--kappa", type=int, default=2, metavar="k", help="batches that the generator makes in an iteration")
 parser.add_argument("--warmup", type=int, default=3, help="iterations before the clock starts")
 parser.add_argument("--iterations", type=int, default=20)
-parser.add_argument("--seconds", type=float, default=0, help="go on for so long at least")
+parser.add_argument("--seconds", type=float, default=0, help="run for at least this many seconds")
 options = parser.parse_args()
 
 device = "cuda" if torch.cuda.is_available() else "cpu"
@@ -216,7 +216,7 @@ def adam(parameters):
     return torch.optim.Adam(parameters, lr=2e-4, betas=(0.5, 0.999), fused=options.mode != "eager" or None, capturable=on_graph)
 
 
-N, b, k, image = options.workers, options.batch, options.kappa, PICTURES[options.network]
+N, b, k, image = options.workers, options.batch, options.kappa, IMAGE_SHAPES[options.network]
 layout = torch.channels_last if options.channels_last else torch.contiguous_format
 compile_ = torch.compile if options.mode.endswith("compiled") else lambda function: function
 G = generator(options.network).to(device, memory_format=layout)
@@ -229,7 +229,7 @@ G = compile_(G)
 SHARD = 600
 shards, shard_labels = torch.rand(N, SHARD, *image, device=device) * 2 - 1, torch.randint(CLASSES, (N, SHARD), device=device)
 worker = torch.arange(N, device=device)
-judged, learnt = worker % k, (worker + 1) % k  # X^(g) and X^(d) of each worker
+for_feedback, for_training = worker % k, (worker + 1) % k  # X^(g) and X^(d) of each worker
 
 
 def iteration():
@@ -240,10 +240,10 @@ def iteration():
     batches = X.detach().float()
     own = torch.randint(SHARD, (N, b), device=device)
     real = shards[worker[:, None], own]
-    workers.learn((real, shard_labels[worker[:, None], own]), (batches[learnt], labels[learnt]))
-    feedback = workers.feedback((batches[judged], labels[judged], real))
+    workers.train_step((real, shard_labels[worker[:, None], own]), (batches[for_training], labels[for_training]))
+    feedback = workers.feedback((batches[for_feedback], labels[for_feedback], real))
     step_generator.zero_grad()
-    X.backward(torch.zeros_like(batches).index_add_(0, judged, feedback / N).to(X.dtype))
+    X.backward(torch.zeros_like(batches).index_add_(0, for_feedback, feedback / N).to(X.dtype))
     step_generator.step()
 
 
