@@ -78,7 +78,8 @@ TEST(Sites, HaveOneWorkerPerFile) {
 
   // Remote sites contribute the same metadata, but no samples.
   std::vector<Site> remote;
-  for (const DatasetMetadata& site : sites.metadata()) remote.push_back({DatasetMetadata::from_json(site.to_json()), {}});
+  for (const DatasetMetadata& site : sites.metadata())
+    remote.push_back({DatasetMetadata::from_json(site.to_json()), {}});
   remote[1] = load_site(folder / "b");
   const Sites at_b(std::move(remote));
   EXPECT_EQ(at_b.all().to_json(), sites.all().to_json());
@@ -137,7 +138,7 @@ TEST(Sites, NeedNoDataAtTheServer) {
   Trainer trainer(settings, sites_data_source(load_sites(folder.path()), nullptr));
   const Summary summary = trainer.fit();
   ASSERT_TRUE(summary.scores);
-  EXPECT_NE(summary.scores->note.find("no data to score with"), std::string::npos);
+  EXPECT_NE(summary.scores->note.find("no evaluation data"), std::string::npos);
 
   expect_refused({{"a small site",
                    [&] {
@@ -287,7 +288,8 @@ TEST(Sites, CheckSizesBeforeIndexingData) {
 /// the site sees it fail.
 class BreakingCommunicator final : public Communicator {
  public:
-  BreakingCommunicator(std::shared_ptr<Communicator> inner, int exchanges) : inner_(std::move(inner)), remaining_(exchanges) {}
+  BreakingCommunicator(std::shared_ptr<Communicator> inner, int exchanges)
+      : inner_(std::move(inner)), remaining_(exchanges) {}
   std::string name() const override { return inner_->name(); }
   int rank() const override { return inner_->rank(); }
   int size() const override { return inner_->size(); }
@@ -369,7 +371,7 @@ TEST(Sites, MatchSingleProcessBitwise) {
     SCOPED_TRACE(name);
     std::vector<std::string> overrides = kind.check_overrides;
     overrides.insert(overrides.end(),
-               {"algorithm.name=" + name, "run.iterations=6", "algorithm.batch_size=8", "run.evaluate_every=6"});
+                     {"algorithm.name=" + name, "run.iterations=6", "algorithm.batch_size=8", "run.evaluate_every=6"});
     const ThreadedSites run(settings_of(kRing, overrides));
     EXPECT_EQ(run.train(), run.as_one_process());
   }
@@ -377,7 +379,7 @@ TEST(Sites, MatchSingleProcessBitwise) {
 
 TEST(Sites, StoreTheirOwnCheckpointParts) {
   const ThreadedSites run(settings_of(kRing, {"run.iterations=20", "run.checkpoint_every=4", "run.evaluate_every=0",
-                                      "algorithm.batch_size=8", "algorithm.swap_epochs=0.1"}));
+                                              "algorithm.batch_size=8", "algorithm.swap_epochs=0.1"}));
   run.train({"run.iterations=10"});
   const auto files = [&](int rank) {
     std::set<std::string> names;
