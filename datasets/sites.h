@@ -33,8 +33,8 @@ struct Site {
   std::vector<Dataset> data;  ///< one dataset per worker; empty if the site is in another process
 };
 
-/// Loads the site at `path`: a dataset for one worker, or a folder with one packed file per worker, as `agon data split`
-/// writes it. `name` defaults to the name of the file or folder. Throws Error(kData) like load_data().
+/// Loads the site at `path`: a dataset for one worker, or a folder with one packed file per worker, as `agon data
+/// split` writes it. `name` defaults to the name of the file or folder. Throws Error(kData) like load_data().
 Site load_site(const std::string& path, std::string name = "");
 
 /// Loads one site from each file or subfolder in `folder`, all into this process. Throws Error(kData) if there is none.

@@ -160,7 +160,7 @@ RunManifest receive_manifest(Communicator& processes) {
 namespace {
 
 RunSetup setup_from(const RunManifest& manifest, const std::vector<std::string>& overrides, const Site* own,
-                const DataSource* eval_data) {
+                    const DataSource* eval_data) {
   std::vector<Site> sites = remote_sites(manifest.sites);
   if (own) {
     // Buffer sizes and sample indices are derived from this entry. sites_data_source() checks the other entries against
@@ -169,8 +169,8 @@ RunSetup setup_from(const RunManifest& manifest, const std::vector<std::string>&
     for (Site& site : sites)
       if (site.metadata.site == own->metadata.site) site = *own;
   }
-  return {resolve_settings(manifest.settings, "the server's run manifest", overrides), sites_data_source(std::move(sites), eval_data),
-          manifest.resumes};
+  return {resolve_settings(manifest.settings, "the server's run manifest", overrides),
+          sites_data_source(std::move(sites), eval_data), manifest.resumes};
 }
 
 }  // namespace

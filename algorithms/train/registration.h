@@ -31,8 +31,8 @@ struct RunManifest {
   static RunManifest from_json(const std::string& text);
 };
 
-/// Builds the manifest for `sites`, which are listed in rank order from rank 1. Throws Error if the algorithm cannot run
-/// with these settings and data.
+/// Builds the manifest for `sites`, which are listed in rank order from rank 1. Throws Error if the algorithm cannot
+/// run with these settings and data.
 RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Settings& settings,
                           const std::optional<DataSource>& eval_data, bool resumes);
 

@@ -446,7 +446,7 @@ TEST_F(Sites, ResumeWithoutTheirCheckpointPart) {
     kill(again, SIGTERM);
     const Outcome served = wait_exit(again, name);
     EXPECT_EQ(served.code, 0) << served.err;
-    EXPECT_EQ(served.err.find("passed over a damaged checkpoint") != std::string::npos, !late) << served.err;
+    EXPECT_EQ(served.err.find("skipped a damaged checkpoint") != std::string::npos, !late) << served.err;
     EXPECT_EQ(wait_exit(first, "one").code + wait_exit(second, "two").code, 0);
   }
 }
@@ -485,7 +485,7 @@ TEST_F(Sites, ReportDivergence) {
   for (const auto& [child, name] : {std::pair{server, "server"}, {one, "one"}, {two, "two"}}) {
     const Outcome outcome = wait_exit(child, name);
     EXPECT_EQ(outcome.code, 4) << name;
-    EXPECT_NE(outcome.err.find("not a number"), std::string::npos) << name << ": " << outcome.err;
+    EXPECT_NE(outcome.err.find("NaN or infinite"), std::string::npos) << name << ": " << outcome.err;
   }
 }
 
@@ -501,7 +501,7 @@ TEST_F(Sites, LeaveIfTheyCannotWriteCheckpoints) {
   }));
   const Outcome left = wait_exit(two, "two");
   EXPECT_EQ(left.code, 4);
-  EXPECT_NE(left.err.find("this site leaves the run"), std::string::npos) << left.err;
+  EXPECT_NE(left.err.find("this site is leaving the run"), std::string::npos) << left.err;
   ASSERT_TRUE(logs("server", "worker 2 lost"));
   kill(server, SIGTERM);
   EXPECT_EQ(wait_exit(server, "server").code, 0);
