@@ -15,7 +15,7 @@ Mixtures::Mixtures(TrainContext& context, const LipizzanerOptions& options, cons
 }
 
 void Mixtures::set_evaluator(Evaluator& evaluator) {
-  evaluator_ = evaluator.calibration_momentum() ? &evaluator : nullptr;
+  evaluator_ = evaluator.has_train_distance() ? &evaluator : nullptr;
 }
 
 // Each generator is sampled once, in its own process; mixtures draw from these samples in proportion to their weights.
@@ -23,12 +23,12 @@ void Mixtures::evolve(uint64_t tick, const std::function<HostRandom(int64_t r)>&
   std::erase_if(by_cell_, [&](const auto& cell) { return !world_.membership().is_alive(cell.first); });
   if (!evaluator_) return;
   const std::vector<int64_t>& local = world_.membership().local_workers();
-  const Evaluator::Rows blank = evaluator_->blank();
+  const Evaluator::Features blank = evaluator_->empty_features();
   std::vector<float> samples;  // [cell][count][width]
   samples.reserve(local.size() * static_cast<size_t>(blank.count * blank.width));
   for (int64_t r = 0; r < std::ssize(local); ++r) {
     sampler_->set(sampler_->recalibrate({generators_.replica_weights(r), generators_.replica_state(r)}));
-    const Evaluator::Rows rows = evaluator_->look(*sampler_, gan_.seed, tick);
+    const Evaluator::Features rows = evaluator_->features(*sampler_, gan_.seed, tick);
     samples.insert(samples.end(), rows.values.begin(), rows.values.end());
   }
   samples = world_.all_gather(std::move(samples), blank.count * blank.width);
@@ -49,14 +49,14 @@ Mixtures::Weights Mixtures::evolved(const GeneratorMixture& parent, const std::v
   GeneratorMixture child = parent;
   child.weights = mutated_weights(parent.weights, options_.mixture_sigma, random);
   const auto distance = [&](const GeneratorMixture& mixture) {
-    Evaluator::Rows rows = evaluator_->blank();
+    Evaluator::Features rows = evaluator_->empty_features();
     const std::vector<size_t> from = sampled_members(mixture, rows.count, random);
     for (int64_t i = 0; i < rows.count; ++i) {
       const int64_t source = world_.membership().owner_index(mixture.members[from[i]]);
       const auto begin = samples.begin() + (source * rows.count + i) * rows.width;
       rows.values.insert(rows.values.end(), begin, begin + rows.width);
     }
-    return evaluator_->distance(rows);
+    return evaluator_->train_distance(rows);
   };
   const GeneratorMixture& better = distance(child) < distance(parent) ? child : parent;
   Weights weights{};

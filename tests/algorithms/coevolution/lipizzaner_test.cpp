@@ -341,21 +341,21 @@ TEST(Learning, MixturesComeCloserToTheData) {
   for (uint64_t epoch = 0; epoch < 60; ++epoch)
     mixtures.evolve(
         epoch, [&](int64_t r) { return HostRandom(3, RandomStream::kAlgorithm, static_cast<uint32_t>(r), epoch); });
-  std::vector<Evaluator::Rows> samples;
+  std::vector<Evaluator::Features> samples;
   for (int64_t i = 0; i < generators.replicas(); ++i) {
     Generator generator(context.device(), spec);
     generator.set({generators.replica_weights(i), generators.replica_state(i)});
-    samples.push_back(evaluator.look(generator, /*seed=*/99, 0));
+    samples.push_back(evaluator.features(generator, /*seed=*/99, 0));
   }
   const auto distance = [&](const GeneratorMixture& mixture) {
-    Evaluator::Rows rows{samples[0].count, samples[0].width, {}};
+    Evaluator::Features rows{samples[0].count, samples[0].width, {}};
     const auto from = sampled_members(mixture, rows.count, HostRandom(99, RandomStream::kEvaluation));
     for (size_t i = 0; i < from.size(); ++i) {
       const auto& values = samples[mixture.members[from[i]]].values;
       rows.values.insert(rows.values.end(), values.begin() + static_cast<std::ptrdiff_t>(i) * rows.width,
                          values.begin() + static_cast<std::ptrdiff_t>(i + 1) * rows.width);
     }
-    return evaluator.distance(rows);
+    return evaluator.train_distance(rows);
   };
   for (const GeneratorMixture& mixture : mixtures.all()) {
     GeneratorMixture uniform = mixture;

@@ -340,7 +340,7 @@ TEST(DpSgd, RejectsResumeWithOtherParameters) {
   for (const std::string& path : list_checkpoints(folder.path()))
     std::filesystem::remove(path);  // simulates a kill before the first checkpoint
   expect_refused({{"before a checkpoint", [&] { train({"privacy.noise_multiplier=2"}); },
-                   "charged-iterations with privacy.noise_multiplier 0.5", ErrorCode::kUsage}});
+                   "iterations with privacy.noise_multiplier 0.5", ErrorCode::kUsage}});
 }
 
 TEST(P2PBatch, SendsTheBytesThatCommStatsCounts) {
