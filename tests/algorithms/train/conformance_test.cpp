@@ -183,7 +183,7 @@ TEST(Parts, RejectInvalidCalls) {
         [] {
           Mixing::permutation({1, 2, 3});
         },
-        "numbered from 0 to 2", ErrorCode::kUsage},
+        "expected sources from 0 to 2", ErrorCode::kUsage},
        {"other workers", [&] { mix(Mixing::average(world.membership().size() - 1)); },
         "size it with workers().owners()", ErrorCode::kUsage},
        {"too few weights",

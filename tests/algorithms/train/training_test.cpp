@@ -639,7 +639,8 @@ TEST(Checkpoint, RunFolderWithDeprecatedNamesResumesBitwiseIdentically) {
 TEST(Checkpoint, PrivateRunFolderWithDeprecatedNamesKeepsItsBudget) {
   const ScratchFolder folder;
   const std::string run = folder / "run";
-  const std::vector<std::string> dp_sgd = {"privacy.noise_multiplier=1.5"};
+  const std::vector<std::string> dp_sgd = {"privacy.noise_multiplier=1.5", "privacy.max_grad_norm=1",
+                                           "privacy.delta=1e-5"};
   const Summary expected = resume_run_folder(folder / "whole", dp_sgd, 0);
   resume_run_folder(run, plus(dp_sgd, {"run.iterations=12"}), 0);
   downgrade_run_folder(run);
