@@ -56,7 +56,7 @@ std::string summary(const char* split, const Dataset& data) {
 /// Writes a grid with one row per class. Rows of small classes are padded with white.
 void preview_classes(const Dataset& data, const std::string& path, int64_t per_class) {
   if (const int64_t max = kMaxGridSide / data.width(); per_class > max)
-    fail(ErrorCode::kUsage, "expected 1 to {} images of each class, which fit side by side, got {}", max, per_class);
+    fail(ErrorCode::kUsage, "expected 1 to {} preview images per class, got {}", max, per_class);
   const int64_t rows = std::min(data.classes(), kMaxPreviewClasses);
   const auto item = static_cast<size_t>(data.values_per_item());
   std::vector<uint8_t> images(static_cast<size_t>(rows * per_class) * item, 255);
@@ -109,7 +109,7 @@ std::string describe(const DataSource& source) {
 void preview(const Dataset& data, const std::string& path, int64_t per_class) {
   constexpr int64_t kUnlabeled = 256, kPoints = 2000;
   if (per_class < 1) fail(ErrorCode::kUsage, "expected at least one image to preview");
-  if (!path.ends_with(".png")) fail(ErrorCode::kUsage, "expected a preview's name to end in .png, got {}", path);
+  if (!path.ends_with(".png")) fail(ErrorCode::kUsage, "expected a preview file name that ends in .png, got {}", path);
   if (!data.is_points() && data.channels() != 1 && data.channels() != 3)
     fail(ErrorCode::kData, "expected images of 1 or 3 channels to preview, found {} in {}", data.channels(),
          data.name());

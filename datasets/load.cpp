@@ -98,7 +98,7 @@ void check_exists(const std::string& path) {
   const std::vector<std::string> names = synthetic_names();
   std::error_code ignored;
   if (!fs::exists(path, ignored))
-    fail(ErrorCode::kData, "there is no file or folder {}, and of the built-in datasets ({}) the nearest is \"{}\"",
+    fail(ErrorCode::kData, "there is no file or folder {}, and it is not a built-in dataset ({}); did you mean \"{}\"?",
          path, format_list(names), nearest(path, names));
 }
 

@@ -43,7 +43,7 @@ std::map<std::string, int32_t> read_attribute(const std::string& path, const std
   lines.clear(), lines.seekg(rows);
   const auto found = std::find(names.begin(), names.end(), attribute);
   if (found == names.end())
-    fail(ErrorCode::kData, "there is no attribute \"{}\" in {}, the nearest is \"{}\"", attribute, path,
+    fail(ErrorCode::kData, "there is no attribute \"{}\" in {}; did you mean \"{}\"?", attribute, path,
          nearest(attribute, names));
 
   const auto column = static_cast<size_t>(found - names.begin());
@@ -100,7 +100,9 @@ RawSource read_celeba(const fs::path& path, const ReadOptions& options) {
     }
     class_names = {"not " + options.attribute, options.attribute};
   } else if (!options.attributes.empty()) {
-    fail(ErrorCode::kUsage, "the attribute file {} was given without the attribute to label by, e.g. Smiling", list);
+    fail(ErrorCode::kUsage,
+         "the attribute file {} was given without the attribute to use as the label; pass --attribute, e.g. Smiling",
+         list);
   }
   return {.train = split_of_images(folder, std::move(files), std::move(labels), std::move(class_names),
                                    options.size > 0 ? options.size : kDefaultSize)};

@@ -188,7 +188,7 @@ const RegisterReader kCifar100(
            const bool named = fs::is_directory(path) || path.filename().string().find("100") != std::string::npos;
            if (!named || locate(path, cifar100()).empty()) return false;
            if (fs::is_directory(path) && !locate(path, cifar10()).empty())
-             fail(ErrorCode::kData, "{} holds both CIFAR-10 and CIFAR-100: name the folder or archive of one",
+             fail(ErrorCode::kData, "{} holds both CIFAR-10 and CIFAR-100; pass the folder or archive of only one",
                   path.string());
            return true;
          },

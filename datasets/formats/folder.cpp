@@ -108,8 +108,8 @@ RawSplit read_split(const fs::path& folder, int64_t size, const std::vector<std:
     auto found = std::find(names.begin(), names.end(), sub.filename());
     if (found == names.end()) {
       if (classes != nullptr)
-        fail(ErrorCode::kData, "class \"{}\" of {} is not among the classes to train on", sub.filename().string(),
-             folder.string());
+        fail(ErrorCode::kData, "class \"{}\" of {} is not among the classes of the training split",
+             sub.filename().string(), folder.string());
       found = names.insert(names.end(), sub.filename());
     }
     if (members.empty()) continue;
@@ -228,7 +228,7 @@ RawSplit split_of_images(const std::string& name, std::vector<fs::path> files, s
     }
     if (size == 0 && (header.height != split.height || header.width != split.width))
       fail(ErrorCode::kData,
-           "expected {} x {} pixels as in {}, found {} x {} in {}; scale all with agon data convert --size",
+           "expected {} x {} pixels as in {}, found {} x {} in {}; resize the images with agon data convert --size",
            split.height, split.width, files[0].filename().string(), header.height, header.width, path.string());
   }
   if (size > 0) split.height = split.width = size;

@@ -28,11 +28,11 @@ size_t header_bytes(size_t dimensions) { return 4 + 4 * dimensions; }
 /// Returns the shape that the header declares.
 std::vector<int64_t> read_extents(std::span<const std::byte> bytes, size_t dimensions, const std::string& path) {
   if (bytes.size() < header_bytes(dimensions))
-    fail(ErrorCode::kData, "expected an IDX header of {} bytes, found {} bytes in all in {}: it is truncated",
+    fail(ErrorCode::kData, "expected an IDX header of {} bytes, found only {} bytes in {}: it is truncated",
          header_bytes(dimensions), bytes.size(), path);
   const uint32_t magic = big_endian(bytes, 0);
   if (magic != (kUnsignedByte << 8 | dimensions))
-    fail(ErrorCode::kData, "expected the IDX number {:#010x} (bytes in {} dimensions), found {:#010x} in {}",
+    fail(ErrorCode::kData, "expected the IDX magic number {:#010x} (uint8, {} dimensions), found {:#010x} in {}",
          kUnsignedByte << 8 | dimensions, dimensions, magic, path);
   std::vector<int64_t> extents;
   for (size_t d = 0; d < dimensions; ++d) extents.push_back(big_endian(bytes, 4 + 4 * d));
@@ -139,7 +139,7 @@ RawSource read_idx(const fs::path& path, const ReadOptions&) {
   for (const auto* files : {&train, &test})
     for (const fs::path& file : *files)
       if (set_of(file) != set_of(train[0]))
-        fail(ErrorCode::kData, "found {} and {} in {}, which are not of one set; give each set a folder of its own",
+        fail(ErrorCode::kData, "found {} and {} in {}, which belong to different datasets; put each in its own folder",
              train[0].filename().string(), file.filename().string(), path.string());
   RawSource source{.train = read_split(train[0])};
   if (!test.empty()) source.test = read_split(test[0]);

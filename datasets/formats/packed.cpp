@@ -59,14 +59,14 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
     fail(ErrorCode::kData, "expected \"images\" as U8 [count, channels, height, width], found {} [{}] in {}",
          images.dtype, fmt::join(images.shape, ", "), file.path());
   if (points && images.shape != std::vector<int64_t>{images.shape.empty() ? 0 : images.shape[0], 2, 1, 1})
-    fail(ErrorCode::kData, "expected images as U8 or points of a plane as F32 [count, 2, 1, 1], found F32 [{}] in {}",
+    fail(ErrorCode::kData, "expected images as U8 or 2D points as F32 [count, 2, 1, 1], found F32 [{}] in {}",
          fmt::join(images.shape, ", "), file.path());
 
   if (!points && images.shape[1] > 4 &&
       (images.shape[3] == 3 || (images.shape[3] == 1 && images.shape[1] >= images.shape[2])))
     fail(ErrorCode::kData,
-         "expected images as [count, channels, height, width], found [{}] in {}: channels come last, which "
-         "numpy.ascontiguousarray(images.transpose(0, 3, 1, 2)) changes",
+         "expected images as [count, channels, height, width], found [{}] in {}: channels come last; convert them with "
+         "numpy.ascontiguousarray(images.transpose(0, 3, 1, 2))",
          fmt::join(images.shape, ", "), file.path());
 
   DatasetContents contents{.name = file.metadata("source", file.path()),
@@ -90,7 +90,7 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
       contents.spread = parse_double(spread);
       if (!std::isfinite(contents.spread) || contents.spread <= 0)
         fail(ErrorCode::kData,
-             "expected the standard deviation around the centers as \"spread\" in the metadata of {}, found {}",
+             "expected the standard deviation of the Gaussians as \"spread\" in the metadata of {}, found {}",
              file.path(), spread);
     }
   } else {

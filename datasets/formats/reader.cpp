@@ -101,8 +101,8 @@ const Reader& reader(const std::string& kind) {
     if (candidate.kind == kind) return candidate;
     kinds.push_back(candidate.kind);
   }
-  fail(ErrorCode::kUsage, "unknown data format \"{}\", the nearest is \"{}\" (there are {})", kind,
-       nearest(kind, kinds), format_list(kinds));
+  fail(ErrorCode::kUsage, "unknown data format \"{}\"; did you mean \"{}\"? Available: {}", kind, nearest(kind, kinds),
+       format_list(kinds));
 }
 
 const Reader& detect_format(const std::filesystem::path& path) {
@@ -112,7 +112,7 @@ const Reader& detect_format(const std::filesystem::path& path) {
     if (readable([&] { return candidate.recognizes(path); })) return candidate;
     kinds.push_back(candidate.expects);
   }
-  fail(ErrorCode::kData, "cannot tell what data {} holds; expected a packed .safetensors file; {}", path.string(),
+  fail(ErrorCode::kData, "cannot detect the data format of {}; expected a packed .safetensors file; {}", path.string(),
        fmt::join(kinds, "; "));
 }
 

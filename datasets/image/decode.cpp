@@ -35,8 +35,8 @@ void check_size(int64_t height, int64_t width, int64_t pixels_per_byte, Bytes fi
     fail(ErrorCode::kData, "{} claims to be {} x {} pixels in {} bytes, which is impossible: the file is corrupt", path,
          width, height, file.size());
   if (height * width > kMaxPixels)
-    fail(ErrorCode::kData, "{} has {} x {} pixels, expected at most {} in all: scale it down first", path, width,
-         height, kMaxPixels);
+    fail(ErrorCode::kData, "{} has {} x {} pixels, expected at most {} in total; resize it first", path, width, height,
+         kMaxPixels);
 }
 
 /// Composites the image on white and drops the alpha channel. Blends without gamma correction, as browsers do.

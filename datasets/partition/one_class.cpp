@@ -11,11 +11,10 @@ Partition partition_one_class(const PartitionTask& task) {
   std::erase(members, std::vector<int32_t>());
   const int64_t classes = std::ssize(members);
   if (task.workers < classes)
-    fail(
-        ErrorCode::kUsage,
-        "partition \"one-class\" gives each worker one class, so {} workers leave classes of these {} unused; expected "
-        "at least {} workers",
-        task.workers, classes, classes);
+    fail(ErrorCode::kUsage,
+         "partition \"one-class\" gives each worker one class, so {} workers cannot cover all {} classes; expected "
+         "at least {} workers",
+         task.workers, classes, classes);
   Partition result;
   for (size_t c = 0; c < members.size(); ++c) {
     std::vector<double> fractions(task.workers, 0.0);

@@ -27,7 +27,7 @@ const Partitioner& partitioner(const std::string& kind) {
   const auto& all = partitioners();
   const auto found = std::find_if(all.begin(), all.end(), [&](const auto& p) { return p.kind == kind; });
   if (found == all.end())
-    fail(ErrorCode::kUsage, "unknown partition \"{}\", the nearest is \"{}\" (there are {})", kind,
+    fail(ErrorCode::kUsage, "unknown partition \"{}\"; did you mean \"{}\"? Available: {}", kind,
          nearest(kind, partition_kinds()), format_list(partition_kinds()));
   return *found;
 }
@@ -50,11 +50,13 @@ Partition partition(const std::vector<int32_t>& labels, int64_t count, int64_t c
                     const PartitionOptions& options) {
   const Partitioner& method = partitioner(options.kind);
   if (options.skew != 0 && options.kind != "skew")
-    fail(ErrorCode::kUsage, "the skew is {}, but the partition is \"{}\"; expected \"skew\"", options.skew,
-         options.kind);
+    fail(ErrorCode::kUsage,
+         "the skew is {}, but the partition is \"{}\"; expected \"skew\" as the partition, or a skew of 0",
+         options.skew, options.kind);
   if (workers < 1) fail(ErrorCode::kUsage, "expected at least one worker to partition the data over, got {}", workers);
   if (workers > count)
-    fail(ErrorCode::kUsage, "{} workers cannot share {} samples: each needs at least one", workers, count);
+    fail(ErrorCode::kUsage, "{} workers cannot share {} samples: each needs at least one; use fewer workers", workers,
+         count);
   if (count > std::numeric_limits<int32_t>::max())
     fail(ErrorCode::kUsage, "expected at most {} samples, got {}", std::numeric_limits<int32_t>::max(), count);
   if (method.needs_labels && (classes < 1 || static_cast<int64_t>(labels.size()) != count))
@@ -145,7 +147,7 @@ Partition retry_until_large_enough(const PartitionTask& task, const std::functio
   constexpr uint64_t kTries = 1000;
   const PartitionOptions& options = task.options;
   if (!(options.alpha > 0 && options.alpha <= 1e6))
-    fail(ErrorCode::kUsage, "expected an alpha above 0 and of at most 1,000,000, got {}", options.alpha);
+    fail(ErrorCode::kUsage, "expected an alpha above 0 and at most 1,000,000, got {}", options.alpha);
   if (options.smallest_shard < 1 || options.smallest_shard > task.count / task.workers)
     fail(ErrorCode::kUsage, "expected a smallest shard of 1 to {} samples ({} for {} workers), got {}",
          task.count / task.workers, task.count, task.workers, options.smallest_shard);

@@ -37,7 +37,7 @@ void check_replaceable(const std::string& path) {
   std::error_code ignored;
   const auto found = std::filesystem::status(path, ignored);
   if (std::filesystem::exists(found) && !std::filesystem::is_regular_file(found))
-    fail(ErrorCode::kRun, "cannot write {}: a {} of that name is in the way; remove it, or give another name", path,
+    fail(ErrorCode::kRun, "cannot write {}: a {} of that name already exists; remove it, or choose another name", path,
          std::filesystem::is_directory(found) ? "folder" : "device");
 }
 

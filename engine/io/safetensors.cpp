@@ -171,7 +171,7 @@ SafetensorsFile SafetensorsFile::parse(std::span<const std::byte> bytes, const s
     }
     const bool texts =
         entry.is_object() && std::all_of(entry.begin(), entry.end(), [](auto& v) { return v.is_string(); });
-    if (!texts) fail(ErrorCode::kData, "the metadata of {} may hold only text, found another value", path);
+    if (!texts) fail(ErrorCode::kData, "the metadata of {} has a non-string value, expected only strings", path);
     file.metadata_ = entry.get<std::map<std::string, std::string>>();
   }
   if (file.metadata_.contains(kHeaderChecksumKey)) file.header_checksum_ = checksum_of(header);
@@ -219,8 +219,8 @@ const SafeTensor& SafetensorsFile::at(const std::string& name) const {
   if (const SafeTensor* tensor = find(name)) return *tensor;
   std::vector<std::string> names;
   for (const SafeTensor& tensor : tensors_) names.push_back(tensor.name);
-  if (names.empty()) fail(ErrorCode::kData, "expected a tensor \"{}\" in {}, which has none at all", name, path_);
-  fail(ErrorCode::kData, "expected a tensor \"{}\" in {}, the nearest is \"{}\"", name, path_, nearest(name, names));
+  if (names.empty()) fail(ErrorCode::kData, "expected a tensor \"{}\" in {}, but the file has no tensors", name, path_);
+  fail(ErrorCode::kData, "expected a tensor \"{}\" in {}; did you mean \"{}\"?", name, path_, nearest(name, names));
 }
 
 const SafeTensor& SafetensorsFile::at(const std::string& name, const std::string& dtype,

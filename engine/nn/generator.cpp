@@ -20,7 +20,8 @@ int64_t metadata_integer(const SafetensorsFile& file, const std::string& key, in
   char* end = nullptr;
   const long long value = std::strtoll(text.c_str(), &end, 10);
   if (text.empty() || *end != '\0' || value < min || value > max)
-    fail(ErrorCode::kData, "{} says {} = \"{}\", expected an integer from {} to {}", file.path(), key, text, min, max);
+    fail(ErrorCode::kData, "{} has the metadata {} = \"{}\", expected an integer from {} to {}", file.path(), key, text,
+         min, max);
   return value;
 }
 
@@ -36,8 +37,8 @@ std::vector<double> read_mixture_weights(const SafetensorsFile& file) {
       return mixture_weights;
   } catch (const nlohmann::json::exception&) {  // reported below
   }
-  fail(ErrorCode::kData, "{} says mixture = \"{}\", expected a list of non-negative mixture weights", file.path(),
-       text);
+  fail(ErrorCode::kData, "{} has the metadata mixture = \"{}\", expected a list of non-negative mixture weights",
+       file.path(), text);
 }
 
 /// Returns the prefix of a mixture member's tensor names.

@@ -102,10 +102,10 @@ TEST(Idx, NamesMayBeginWithTheSets) {
   folder.put("._letters-train-images-idx3-ubyte", "what a Mac leaves beside files");
   EXPECT_EQ(load_data(folder.path(), 1).train.classes(), 27);
   const std::string other = folder.put("digits-train-images-idx3-ubyte", idx_images(1, 3, 5, counting(15)));
-  expect_refused({{"two sets", [&] { load_data(folder.path(), 1); }, "not of one set"}});
+  expect_refused({{"two sets", [&] { load_data(folder.path(), 1); }, "belong to different datasets"}});
   fs::remove(other);
   fs::rename(folder / "letters-test-images-idx3-ubyte", folder / "balanced-test-images-idx3-ubyte");
-  expect_refused({{"splits of two sets", [&] { load_data(folder.path(), 1); }, "not of one set"}});
+  expect_refused({{"splits of two sets", [&] { load_data(folder.path(), 1); }, "belong to different datasets"}});
 }
 
 TEST(Idx, IsFoundWhereTorchvisionPutsIt) {
@@ -126,7 +126,7 @@ TEST(Idx, BadFilesAreRefused) {
       {"one byte long", parse(good + "x"), "declares 2 x 3 x 5"},
       {"labels, not images", parse(idx_labels(30, counting(30))), "0x00000801"},
       {"floats", parse(big_endian(0xd03) + good.substr(4)), "0x00000d03"},
-      {"not IDX at all", parse("<!DOCTYPE html><html>"), "IDX number"},
+      {"not IDX at all", parse("<!DOCTYPE html><html>"), "IDX magic number"},
       {"absurd extents", parse(idx_images(0xffffffffu, 0xffffffffu, 0xffffffffu, "")), "declares"},
       {"extents whose product wraps to 0", parse(idx_images(1u << 31, 1u << 31, 4, "")), "declares"},
       {"no images", parse(idx_images(0, 3, 5, "")), "found none"},
@@ -186,7 +186,7 @@ TEST(Gzip, ABombEndsAtTheSizeThatItsHeaderPromises) {
   };
   expect_refused({
       {"images", load("images-idx3-ubyte.gz", header + zeros), "more than the 120016 bytes"},
-      {"no header", load("none-images-idx3-ubyte.gz", zeros), "IDX number"},
+      {"no header", load("none-images-idx3-ubyte.gz", zeros), "IDX magic number"},
       {"behind an archive", load("1.tar.gz", member + zeros), "more than the 1049600 bytes"},
       {"no archive", load("2.tar.gz", std::string(1 << 20, 'x')), "no valid header"},
   });
@@ -279,7 +279,8 @@ TEST(Cifar, BadFilesAreRefused) {
   bad_sum[150] ^= 1;
   bad_size.replace(124, 11, "77777777777");
   expect_refused({
-      {"a byte short", load("1/data_batch_1.bin", good.substr(1)), "cannot tell"},  // a lone batch is no dataset
+      {"a byte short", load("1/data_batch_1.bin", good.substr(1)),
+       "cannot detect the data format"},  // a lone batch is no dataset
       {"a byte short", [&] { check_cifar_records(bytes_of(good.substr(1)), kCifar10Layout, "x"); }, "records of 3073"},
       {"a byte long", [&] { check_cifar_records(bytes_of(good + "x"), kCifar10Layout, "x"); }, "records of 3073"},
       {"empty", [&] { check_cifar_records({}, kCifar10Layout, "x"); }, "records of 3073"},
@@ -412,7 +413,7 @@ TEST(Folder, BadFoldersAreRefused) {
   folder.put("bomb/a.png", "\x89PNG\r\n\x1a\n" + big_endian(13) + header + big_endian(crc) + big_endian(900) + "IDAT");
   const auto load = [&](const std::string& name) { return [&, name] { load_data(folder / name, 1); }; };
   expect_refused({
-      {"no image at all", load("empty"), "cannot tell what data"},
+      {"no image at all", load("empty"), "cannot detect the data format"},
       {"no image, read as a folder", [&] { convert("folder", folder / "empty", folder / "o.safetensors"); },
        "found none"},
       {"two sizes", load("sizes"), "found 4 x 5 in " + (folder / "sizes/b.png")},
@@ -462,7 +463,7 @@ TEST(Celeba, AttributesBecomeLabels) {
   const std::string gap = folder.put("z.csv", "file,Male,Smiling\n000001.png,,0\n000002.png,0,1\n");
   expect_refused({
       {"an empty field", [&] { read({.attributes = gap, .attribute = "Male"}); }, "expected 1 or -1"},
-      {"unknown attribute", [&] { read({.attribute = "Smilling"}); }, "nearest is \"Smiling\""},
+      {"unknown attribute", [&] { read({.attribute = "Smilling"}); }, "did you mean \"Smiling\""},
       {"an image without a line", [&] { read({.attributes = short_list, .attribute = "Male"}); },
        "no line for 000002.png"},
       {"a line without the value", [&] { read({.attributes = broken, .attribute = "Smiling"}); }, "expected 1 or -1"},
@@ -626,11 +627,11 @@ TEST(Commands, WhatCannotBeDoneLeavesNothing) {
   fs::create_directories(folder / "blocked/worker-1.safetensors");
   expect_refused({
       {"more images than fit into memory", [&] { preview(data, folder / "p.png", int64_t{1} << 62); },
-       "fit side by side", ErrorCode::kUsage},
+       "preview images per class", ErrorCode::kUsage},
       {"an image's name", [&] { preview(data, folder / "p.jpg"); }, "end in .png", ErrorCode::kUsage},
       {"five channels", [&] { preview(odd, folder / "p.png"); }, "found 5 in odd"},
       {"shards of more workers", split_into("four", 2), "the shards of more than 2 workers", ErrorCode::kUsage},
-      {"a shard's name is taken", split_into("blocked", 2), "a folder of that name is in the way", ErrorCode::kRun},
+      {"a shard's name is taken", split_into("blocked", 2), "a folder of that name already exists", ErrorCode::kRun},
   });
   EXPECT_EQ(std::distance(fs::directory_iterator(folder / "four"), {}), 4);
   EXPECT_EQ(std::distance(fs::directory_iterator(folder / "blocked"), {}), 1);

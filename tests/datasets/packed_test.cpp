@@ -72,7 +72,7 @@ TEST(Packed, BadFilesAreRefused) {
       {"points in space", load([&](auto& w) {
          with(w, "F32", {1, 3, 1, 1});
        }),
-       "points of a plane"},
+       "2D points"},
       {"points that are no numbers", load([&](auto& w) {
          w.add("images", "F32", {1, 2, 1, 1}, not_numbers.data());
        }),

@@ -25,7 +25,7 @@ class ConvolutionBase : public BiasedLayer {
     kernel_.width = spec.integer("kernel_width", kernel_.height, 1);
     pad_.width = spec.integer("pad_width", pad_.height, 0);
     if (pad_.height >= kernel_.height || pad_.width >= kernel_.width)
-      fail(ErrorCode::kUsage, "{}: \"pad\" is {}, expected less than the kernel's {}", where_, text(pad_),
+      fail(ErrorCode::kUsage, "{}: \"pad\" is {}, expected less than the kernel size {}", where_, text(pad_),
            text(kernel_));
     for (const int64_t channels : {spec.in.channels, filters_})
       if (channels % groups_ != 0)
@@ -179,7 +179,7 @@ class ConvTranspose2d final : public ConvolutionBase {
   explicit ConvTranspose2d(const LayerSpec& spec) : ConvolutionBase(spec) {
     output_pad_ = spec.integer("output_pad", 0, 0);
     if (output_pad_ >= stride_)
-      fail(ErrorCode::kUsage, "{}: \"output_pad\" is {}, expected less than the stride's {}", where_, output_pad_,
+      fail(ErrorCode::kUsage, "{}: \"output_pad\" is {}, expected less than the stride {}", where_, output_pad_,
            stride_);
   }
   Shape output(const Shape& in) const override {

@@ -40,7 +40,7 @@ const LayerRegistration registration{
      [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
        const double rate = spec.number("rate", 0.5);
        if (!(rate >= 0 && rate < 1))
-         fail(ErrorCode::kUsage, "{}: \"rate\" is {}, expected 0 or more and below 1", spec.where, rate);
+         fail(ErrorCode::kUsage, "{}: \"rate\" is {}, expected a value in [0, 1)", spec.where, rate);
        return std::make_unique<Dropout>(static_cast<float>(rate));
      },
      {},

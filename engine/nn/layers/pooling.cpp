@@ -15,7 +15,7 @@ class Pooling final : public Layer {
         pad_(spec.integer("pad", 0, 0)),
         where_(spec.where) {
     if (2 * pad_ > kernel_)
-      fail(ErrorCode::kUsage, "{}: \"pad\" is {}, expected at most half of the kernel's {}", where_, pad_, kernel_);
+      fail(ErrorCode::kUsage, "{}: \"pad\" is {}, expected at most half of the kernel size {}", where_, pad_, kernel_);
   }
   Shape output(const Shape& in) const override {
     const int64_t h = in.height + 2 * pad_ - kernel_, w = in.width + 2 * pad_ - kernel_;
