@@ -1,4 +1,4 @@
-// FedAvg (McMahan et al. 2016) of both generator and discriminator. FL-GAN weights all workers equally (Hardy et al.
+// FedAvg (McMahan et al. 2017) of both generator and discriminator. FL-GAN weights all workers equally (Hardy et al.
 // 2019, section III.c); FedGAN weights them by shard size (Rasouli et al. 2020).
 #include "algorithms/federated/rounds.h"
 

@@ -44,10 +44,11 @@ class Dataset {
   const std::string& name() const { return contents_.name; }
   /// Returns the number of samples.
   int64_t count() const { return contents_.count; }
-  /// Return the sample shape, and the number of values in one sample.
+  /// Returns one dimension of a sample [channels, height, width].
   int64_t channels() const { return contents_.channels; }
   int64_t height() const { return contents_.height; }
   int64_t width() const { return contents_.width; }
+  /// Returns the number of values in one sample.
   int64_t values_per_item() const { return channels() * height() * width(); }
 
   /// Returns true if the samples are points, not images.

@@ -577,7 +577,7 @@ struct Optimizer {
   enum class Kind { kAdam, kSgd, kRmsProp };
   Kind kind = Kind::kAdam;                ///< update rule
   StridedPtr<float> w;                    ///< [R, count] weights, updated in place
-  StridedPtr<float> m;                    ///< [R, count] first moment; null for RMSProp and for SGD without momentum
+  StridedPtr<float> m;                    ///< [R, count] first moment; null for RMSprop and for SGD without momentum
   StridedPtr<float> v;                    ///< [R, count] second moment; null for SGD
   StridedPtr<const float> learning_rate;  ///< [R] lr
   StridedPtr<const int32_t> steps;        ///< [R] t, the number of this step, starting at 1 (see Count)

@@ -22,8 +22,8 @@ std::unique_ptr<Algorithm> make_algorithm(TrainContext& context);
 /// Defines the interface of a distributed GAN training algorithm.
 ///
 /// An algorithm is one file that follows its paper, and contains no device, rank or file handling. iterate() alone
-/// defines who computes and who sends what; `agon plan` estimates costs by running it on the counting device. Anything
-/// that must survive from one iteration to the next is registered with context.state().
+/// defines who computes and who sends what; `agon plan` estimates costs by a dry run of it, which counts operations.
+/// Anything that must survive from one iteration to the next is registered with context.state().
 class Algorithm {
  public:
   /// Keeps a reference to `context`, which must outlive the algorithm.
@@ -96,8 +96,8 @@ template <class Kind>
 std::unique_ptr<Algorithm> make(TrainContext& context) {
   return std::make_unique<Kind>(context);
 }
-/// Registers an algorithm when the program or plugin loads: `const AlgorithmRegistration registration{{"md-gan",
-/// ...}};`.
+/// Registers an algorithm when the program or plugin loads:
+///   const AlgorithmRegistration registration{{"md-gan", ...}};
 struct AlgorithmRegistration {
   explicit AlgorithmRegistration(AlgorithmKind kind);
 };

@@ -18,8 +18,7 @@ void copy(Device& device, const Batch& from, const Batch& to);
 /// Returns a host copy of `x` [R, b, ...], like x.cpu().flatten(). Returns zeros in a dry run.
 std::vector<float> to_host(Device& device, const Tensor& x);
 
-/// Returns the worker ids for the replicas of a new model: the local workers, resized to `max` entries unless that is
-/// 0.
+/// Returns the worker IDs for the replicas of a new model: the local workers, resized to `max` entries if `max` > 0.
 std::vector<int64_t> initial_workers(const World& world, int64_t max);
 /// Returns `options` with an initialization stream derived from `name`, if the model has a name and an optimizer. An
 /// additional generator or discriminator would otherwise duplicate the first.

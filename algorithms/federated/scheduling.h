@@ -7,11 +7,11 @@
 
 namespace agon {
 
-/// Lists the client selection policies of Ren et al. 2021 (section II.B and Figure 6).
+/// Lists the client selection policies of Ren et al. 2021 (section II.B and Figure 6), who call workers "devices".
 enum class ScheduleKind {
-  kAll,               ///< every device
+  kAll,               ///< every worker
   kRoundRobin,        ///< consecutive groups in turn
-  kProportionalFair,  ///< highest uplink rate relative to the device's own mean
+  kProportionalFair,  ///< highest uplink rate relative to the worker's own mean
   kBestChannels,      ///< highest uplink rate
 };
 
@@ -21,12 +21,12 @@ inline constexpr Choice<ScheduleKind> kScheduleChoices[] = {{"all", ScheduleKind
                                                             {"proportional-fair", ScheduleKind::kProportionalFair},
                                                             {"best-channels", ScheduleKind::kBestChannels}};
 
-/// Returns the devices selected for `round`, in ascending order: `fraction` (0, 1] of `alive`, rounded, at least one. A
-/// pure function, so that a resumed run selects the same devices.
+/// Returns the workers selected for `round`, in ascending order: `fraction` (0, 1] of `alive`, rounded, at least one. A
+/// pure function, so that a resumed run selects the same workers.
 std::vector<int64_t> select_devices(ScheduleKind kind, double fraction, int64_t round,
                                     const std::vector<int64_t>& alive, const LinkSimulator& links);
 
-/// Selects devices according to algorithm.schedule and algorithm.client_fraction.
+/// Selects workers according to algorithm.schedule and algorithm.client_fraction.
 class Schedule {
  public:
   /// Reads the keys. Throws Error(kUsage) if they contradict each other or sim.kind.
@@ -34,7 +34,7 @@ class Schedule {
   /// Returns the keys algorithm.schedule and algorithm.client_fraction.
   static std::vector<Settings::Option> options();
 
-  /// Returns the devices selected for the current iteration, in ascending order.
+  /// Returns the workers selected for the current iteration, in ascending order.
   std::vector<int64_t> devices(World& world) const;
 
  private:
@@ -45,19 +45,19 @@ class Schedule {
 
 /// Returns `fraction` of `alive` in ascending order, picked greedily so that all classes are trained on equally
 /// (balanced sampling, Guirguis et al. 2020). `class_counts` is [N][classes]. `turns` [N] counts the rounds in which
-/// each device has trained, and is incremented for the selected ones.
+/// each worker has trained, and is incremented for the selected ones.
 std::vector<int64_t> balanced_sample(double fraction, const std::vector<int64_t>& alive,
                                      const std::vector<std::vector<int64_t>>& class_counts,
                                      std::vector<int64_t>& turns);
 
-/// Tracks balanced sampling of algorithm.client_fraction of the devices across rounds.
+/// Tracks balanced sampling of algorithm.client_fraction of the workers across rounds.
 class BalancedSchedule {
  public:
   /// Registers its state and begins the first round.
   explicit BalancedSchedule(TrainContext& context);
-  /// Returns the devices of the current round that are still alive.
+  /// Returns the workers of the current round that are still alive.
   const std::vector<int64_t>& devices();
-  /// Returns the devices for the next round, without beginning it.
+  /// Returns the workers for the next round, without beginning it.
   std::vector<int64_t> next() const;
   /// Begins a round with `devices`.
   void begin(std::vector<int64_t> devices);

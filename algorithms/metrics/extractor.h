@@ -43,7 +43,7 @@ struct ExtractorCard {
   std::string source;                         ///< name of the training data
   uint64_t checksum = 0;                      ///< checksum of the training data
   double accuracy = 0;                        ///< top-1 accuracy in [0, 1]
-  int64_t tested = 0;                         ///< number of images behind `accuracy`
+  int64_t tested = 0;                         ///< number of images that `accuracy` was measured on
   std::string tested_on;                      ///< "test", or "train" if there is no test split
   bool inception = false;                     ///< Inception-v3 with the FID weights; resizes images to `input`
 };

@@ -9,9 +9,9 @@
 
 namespace agon {
 
-/// Throws the Error that a Trainer would throw for these settings, as far as the shape of the data determines it.
+/// Validates the settings against the shape of the data. Throws the Error that a Trainer would throw.
 void check_settings(const Settings& settings, const DataShape& data);
-/// Does the same for a dataset, and also checks generator.init_from and the sites' shards.
+/// Validates the settings against a dataset, and also checks generator.init_from and the sites' shards.
 void check_settings(const Settings& settings, const DataSource& data);
 
 /// Runs `iterations` iterations on the counting device, which reveals errors in an algorithm's iterate(). Returns the

@@ -34,7 +34,8 @@ class Shards {
   /// Samples each worker's next batch into `to` [N, b, H, W, C], without replacement within an epoch. The position is a
   /// function of the key's iteration and draw, with `draws` batches per iteration. Throws Error(kUsage) after seal().
   void sample(const RandomKey& key, uint32_t draws, const Batch& to) const;
-  /// Reads the samples at `positions` [N, b] of the shards of the key's workers into `to` [N, b, H, W, C].
+  /// Reads samples by index: row r of `positions` indexes the shard of worker key.workers[r].
+  ///   positions [N, b];  to [N, b, H, W, C], overwritten
   void pick(const StridedPtr<const int32_t>& positions, const RandomKey& key, const Batch& to) const {
     read(positions, key, 1, to);
   }

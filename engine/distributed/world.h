@@ -70,7 +70,7 @@ class World {
   ///   batches [k, b, ...] on the server
   /// Throws Error(kUsage) if a target has another batch shape.
   void scatter(const Batch& batches, const std::vector<ScatterTarget>& targets, const Compression& compression = {});
-  /// Copies every worker's feedback to the server.
+  /// Gathers every worker's feedback on the server.
   ///   feedback [local workers, b, ...];  out [at least workers, b, ...], overwritten on the server
   /// Throws Error(kUsage) if the shapes differ.
   void gather(const Tensor& feedback, const Tensor& out);
@@ -85,8 +85,8 @@ class World {
   void send(int64_t worker, const Batch& batch, bool labeled, const Batch& to);
   /// Returns on the server the `feedback` [1, b, ...] of `worker`. The result is valid until the next collective.
   Tensor recv(int64_t worker, const Tensor& feedback);
-  /// Returns on every rank the host values of all workers [workers, per_worker], given those of the local workers
-  /// [local workers, per_worker]. Not recorded.
+  /// Gathers host values from all workers on every rank. Not recorded.
+  ///   values [local workers, per_worker] -> [workers, per_worker]
   template <class T>
   std::vector<T> all_gather(std::vector<T> values, int64_t per_worker = 1) const {
     const size_t count = membership_.owners().size() * static_cast<size_t>(per_worker);
@@ -128,7 +128,7 @@ class World {
   /// this rank, if any. Not recorded.
   void copy_model(BatchedModel& models, int64_t from, Replica source, int64_t to, Replica target) const;
 
-  // Parts.
+  // Accessors.
 
   /// Returns which workers are alive and where they run.
   const Membership& membership() const { return membership_; }
@@ -149,7 +149,7 @@ class World {
   /// Starts the next iteration in rng() and accounting().
   void next_iteration();
 
-  /// Returns the part that records the messages of collectives.
+  /// Returns the object that records the messages of collectives.
   Accounting& accounting() { return accounting_; }
   /// Returns the trace of computation and communication, which is the same on every rank.
   CostTrace& trace() { return accounting_.trace(); }

@@ -16,7 +16,7 @@ namespace agon {
 /// Maps a whole file into memory, read-only.
 class MappedFile {
  public:
-  /// Throws Error(kData) if the file is missing, unreadable or not a regular file.
+  /// Maps the file. Throws Error(kData) if it is missing, unreadable or not a regular file.
   explicit MappedFile(const std::string& path);
   ~MappedFile();
   MappedFile(const MappedFile&) = delete;
@@ -24,6 +24,7 @@ class MappedFile {
 
   /// Returns the contents, which are valid as long as this object.
   std::span<const std::byte> bytes() const { return {data_, size_}; }
+  /// Returns the path of the file.
   const std::string& path() const { return path_; }
 
  private:
@@ -37,6 +38,7 @@ class MappedFile {
 /// unchanged. Concurrent writers of the same path are serialized. All methods throw Error(kRun) on failure.
 class AtomicFile {
  public:
+  /// Creates the temporary file for `path`.
   explicit AtomicFile(const std::string& path);
   ~AtomicFile();
   AtomicFile(const AtomicFile&) = delete;
@@ -51,6 +53,7 @@ class AtomicFile {
   /// Flushes the file to disk and gives it its final name.
   void commit();
 
+  /// Returns the path of the file.
   const std::string& path() const { return path_; }
 
  private:
@@ -119,6 +122,7 @@ class FolderDraft {
   std::string path(const std::string& name);
   /// Adds the file `name` with the given contents to the group.
   void write(const std::string& name, std::string_view contents);
+  /// Replaces the old files with the staged ones.
   void commit();
 
  private:

@@ -46,6 +46,7 @@ class SafetensorsFile {
   /// Parses a file from `bytes`, which must outlive the result. `path` is used only in error messages.
   static SafetensorsFile parse(std::span<const std::byte> bytes, const std::string& path);
 
+  /// Returns the path of the file.
   const std::string& path() const { return path_; }
   /// Returns all tensors, ordered by their offset in the file.
   const std::vector<SafeTensor>& tensors() const { return tensors_; }

@@ -36,7 +36,7 @@ struct PassFlops {
   double backward[3] = {};  ///< indexed by Grads
 };
 
-/// Counts the FLOPs of passes over `batch` samples by running them on the counting device.
+/// Counts the FLOPs of passes over `batch` samples by a dry run, which computes no values.
 PassFlops count_flops(std::shared_ptr<const Network> network, int64_t batch = 1, int64_t groups = 1);
 
 /// Holds R replicas of one network on a device, like torch.func.stack_module_state. A pass queues each layer's
