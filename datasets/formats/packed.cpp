@@ -83,9 +83,11 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
       fail(ErrorCode::kData, "expected finite points, found NaN or infinity in {}", file.path());
     contents.points = values->data();
     contents.storage = values;
-    if (const SafeTensor* centers = file.find("centers")) {
+    // Files written by earlier versions use the British spelling.
+    if (const SafeTensor* centers = file.find(file.contains("centers") ? "centers" : "centres")) {
       contents.centers =
-          file.at("centers", "F32", {centers->shape.empty() ? 0 : centers->shape[0], images.shape[1]}).values<float>();
+          file.at(centers->name, "F32", {centers->shape.empty() ? 0 : centers->shape[0], images.shape[1]})
+              .values<float>();
       const std::string spread = file.metadata("spread", "none");
       contents.spread = parse_double(spread);
       if (!std::isfinite(contents.spread) || contents.spread <= 0)
