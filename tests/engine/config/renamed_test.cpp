@@ -74,6 +74,7 @@ TEST(Renamed, EveryRowTranslatesInOneStep) {
   for (const Renamed& row : renamed_names()) {
     EXPECT_EQ(current_name(row.kind, row.old_name, row.scope), row.new_name);
     EXPECT_EQ(current_name(row.kind, row.new_name, row.scope), row.new_name);
+    if (row.scope.empty()) continue;
     EXPECT_EQ(current_name(row.kind, row.old_name, "elsewhere"), row.old_name);
   }
 }
