@@ -27,13 +27,13 @@ class FeGan final : public Algorithm {
   }
 
   void iterate() override {
-    if (schedule_.devices().empty()) {  // all selected devices failed: others restart from the last average
+    if (schedule_.clients().empty()) {  // all selected devices failed: others restart from the last average
       gans_.restart_from(average_.model(), average_D_);
       schedule_.begin(schedule_.next());
       trace().mark_change_at(world().iteration() + 1);
     }
     // Selected devices: one local GAN iteration.
-    const std::vector<int64_t> S = schedule_.devices();
+    const std::vector<int64_t> S = schedule_.clients();
     bool due = false;
     context().state().for_workers(S, [&] { due = gans_.train_step(); });
     if (!due) return;
@@ -52,7 +52,7 @@ class FeGan final : public Algorithm {
     schedule_.begin(next);
     fetch_average(next.front());  // any device of the next round has the average now
   }
-  void reset_workers(const std::vector<int64_t>& workers) override { schedule_.add_devices(workers); }
+  void reset_workers(const std::vector<int64_t>& workers) override { schedule_.add_clients(workers); }
   const BatchedModel& eval_generators() const override { return average_.model(); }
 
  private:

@@ -42,7 +42,7 @@ class Ren final : public Algorithm {
   /// Runs one communication round (section III.A).
   void iterate() override {
     // Step 1: device scheduling.
-    const std::vector<int64_t> S = schedule_.devices(world());
+    const std::vector<int64_t> S = schedule_.clients(world());
 
     // Step 2: the scheduled devices update their discriminators; in the parallel schedule, the server updates G, too.
     context().state().for_workers(S, [&] { update_devices(); });

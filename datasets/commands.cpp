@@ -144,7 +144,7 @@ std::string split(const Dataset& data, const std::string& folder, int64_t worker
   if (fs::exists(fs::path(folder) / name(workers), ignored))
     fail(ErrorCode::kUsage, "{} holds the shards of more than {} workers: remove them or choose another folder", folder,
          workers);
-  FolderDraft draft(folder);
+  AtomicFileGroup draft(folder);
   for (int64_t n = 0; n < workers; ++n)
     write_packed(draft.path(name(n)), data, fmt::format("train, worker {} of {}", n, workers), &parts.shards[n]);
   draft.commit();

@@ -35,7 +35,7 @@ std::vector<bool> draw_held_out(const RawSplit& all, int64_t held) {
   HostRandom random(0, RandomStream::kPartition);
   for (int64_t part = 0; part < held; ++part) {
     const int64_t begin = all.count * part / held, end = all.count * (part + 1) / held;
-    const int64_t one = order[begin + random.below(end - begin)];
+    const int64_t one = order[begin + random.randint(end - begin)];
     chosen[one] = all.labels.empty() || --left[all.labels[one]] > 0;
   }
   return chosen;

@@ -29,7 +29,7 @@ double HostRandom::normal() {  // Box-Muller
   return radius * std::cos(2.0 * M_PI * uniform());
 }
 
-int64_t HostRandom::below(int64_t count) {
+int64_t HostRandom::randint(int64_t count) {
   return static_cast<int64_t>(static_cast<uint64_t>(bits()) * static_cast<uint64_t>(count) >> 32);
 }
 

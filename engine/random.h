@@ -47,12 +47,12 @@ class HostRandom {
   /// Returns a standard normal number.
   double normal();
   /// Returns a uniform integer in [0, count), for a `count` of at most 2^32.
-  int64_t below(int64_t count);
+  int64_t randint(int64_t count);
 
   /// Shuffles a random-access container in place (Fisher-Yates).
   template <class Sequence>
   void shuffle(Sequence& items) {
-    for (int64_t i = static_cast<int64_t>(items.size()) - 1; i > 0; --i) std::swap(items[i], items[below(i + 1)]);
+    for (int64_t i = static_cast<int64_t>(items.size()) - 1; i > 0; --i) std::swap(items[i], items[randint(i + 1)]);
   }
 
  private:

@@ -24,7 +24,7 @@ void GeneratorLoss::begin_epoch() {
   std::vector<int64_t> drawn;
   for (int64_t r = 0; r < fitness_evaluator_.cells(); ++r)
     drawn.push_back(
-        fitness_evaluator_.host_random(r, Draw::kLoss).below(std::ssize(kLosses)) * fitness_evaluator_.cells() + r);
+        fitness_evaluator_.host_random(r, Draw::kLoss).randint(std::ssize(kLosses)) * fitness_evaluator_.cells() + r);
   drawn_ = selection(drawn);
 }
 

@@ -151,7 +151,7 @@ void Discriminators::dp_sgd_step(int64_t l, const GradHook& grad_hook) {
   const DpSgd::PoissonBatch drawn = privacy.sample({local, local + R});
   const int64_t n = drawn.rows;
   const Batch real = active_slice(input_).rows(0, n), fake = fake_batch();
-  context_.shards().pick(drawn.positions, key(RandomStream::kSamples, l), real);
+  context_.shards().sample_at(drawn.positions, key(RandomStream::kSamples, l), real);
   const DpSgd::Noise noise = privacy.noise();
   // Dropout and augmentation depend on a sample's row, which depends on the other samples: their key must be secret.
   RandomKey secret = noise.key;

@@ -28,9 +28,9 @@ std::vector<std::string>& opened() {
 
 }  // namespace
 
-const std::vector<std::string>& opened_algorithms() { return opened(); }
+const std::vector<std::string>& loaded_plugins() { return opened(); }
 
-void open_algorithms(const std::string& file) {
+void load_algorithm_plugin(const std::string& file) {
   std::error_code ignored;
   if (!std::filesystem::is_regular_file(file, ignored))
     fail(ErrorCode::kUsage, "plugin {} does not exist; pass its path with --plugin FILE.so", file);

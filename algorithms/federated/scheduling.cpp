@@ -14,7 +14,7 @@ int64_t selected_count(double fraction, int64_t N) {
 
 }  // namespace
 
-std::vector<int64_t> select_devices(ScheduleKind kind, double fraction, int64_t round,
+std::vector<int64_t> select_clients(ScheduleKind kind, double fraction, int64_t round,
                                     const std::vector<int64_t>& alive, const LinkSimulator& links) {
   const auto N = static_cast<int64_t>(alive.size());
   const int64_t count = selected_count(fraction, N);
@@ -65,8 +65,8 @@ Schedule::Schedule(const TrainContext& context)
          "algorithm.schedule is \"best-channels\", but all wired links have the same rate; set sim.kind to \"cell\"");
 }
 
-std::vector<int64_t> Schedule::devices(World& world) const {
-  std::vector<int64_t> list = select_devices(kind_, fraction_, world.iteration(), world.membership().alive(), links_);
+std::vector<int64_t> Schedule::clients(World& world) const {
+  std::vector<int64_t> list = select_clients(kind_, fraction_, world.iteration(), world.membership().alive(), links_);
   if (list != world.membership().alive()) world.trace().mark_change_at(world.iteration() + 1);
   return list;
 }
@@ -105,13 +105,13 @@ BalancedSchedule::BalancedSchedule(TrainContext& context)
       fraction_(context.settings().number("algorithm.client_fraction", 1e-6, 1)),
       turns_(static_cast<size_t>(context.gan().workers)) {
   context.state().add("turns", turns_);
-  context.state().add("devices", devices_);
+  context.state().add("devices", clients_);
   begin(next());
 }
 
-const std::vector<int64_t>& BalancedSchedule::devices() {
-  std::erase_if(devices_, [&](int64_t device) { return !context_.membership().is_alive(device); });
-  return devices_;
+const std::vector<int64_t>& BalancedSchedule::clients() {
+  std::erase_if(clients_, [&](int64_t device) { return !context_.membership().is_alive(device); });
+  return clients_;
 }
 
 std::vector<int64_t> BalancedSchedule::next() const {
@@ -119,17 +119,17 @@ std::vector<int64_t> BalancedSchedule::next() const {
   return balanced_sample(fraction_, context_.membership().alive(), context_.shards().class_counts(), turns);
 }
 
-void BalancedSchedule::add_devices(const std::vector<int64_t>& devices) {
+void BalancedSchedule::add_clients(const std::vector<int64_t>& clients) {
   int64_t min = INT64_MAX;  // fewest turns among the other devices
   for (const int64_t device : context_.membership().alive())
-    if (std::find(devices.begin(), devices.end(), device) == devices.end()) min = std::min(min, turns_[device]);
+    if (std::find(clients.begin(), clients.end(), device) == clients.end()) min = std::min(min, turns_[device]);
   if (min == INT64_MAX) return;
-  for (const int64_t device : devices) turns_[device] = std::max(turns_[device], min);
+  for (const int64_t device : clients) turns_[device] = std::max(turns_[device], min);
 }
 
-void BalancedSchedule::begin(std::vector<int64_t> devices) {
-  for (const int64_t device : devices) ++turns_[device];
-  devices_ = std::move(devices);
+void BalancedSchedule::begin(std::vector<int64_t> clients) {
+  for (const int64_t device : clients) ++turns_[device];
+  clients_ = std::move(clients);
 }
 
 }  // namespace agon

@@ -23,7 +23,7 @@ inline constexpr Choice<ScheduleKind> kScheduleChoices[] = {{"all", ScheduleKind
 
 /// Returns the workers selected for `round`, in ascending order: `fraction` (0, 1] of `alive`, rounded, at least one. A
 /// pure function, so that a resumed run selects the same workers.
-std::vector<int64_t> select_devices(ScheduleKind kind, double fraction, int64_t round,
+std::vector<int64_t> select_clients(ScheduleKind kind, double fraction, int64_t round,
                                     const std::vector<int64_t>& alive, const LinkSimulator& links);
 
 /// Selects workers according to algorithm.schedule and algorithm.client_fraction.
@@ -35,7 +35,7 @@ class Schedule {
   static std::vector<Settings::Option> options();
 
   /// Returns the workers selected for the current iteration, in ascending order.
-  std::vector<int64_t> devices(World& world) const;
+  std::vector<int64_t> clients(World& world) const;
 
  private:
   const ScheduleKind kind_;
@@ -56,20 +56,20 @@ class BalancedSchedule {
   /// Registers its state and begins the first round.
   explicit BalancedSchedule(TrainContext& context);
   /// Returns the workers of the current round that are still alive.
-  const std::vector<int64_t>& devices();
+  const std::vector<int64_t>& clients();
   /// Returns the workers for the next round, without beginning it.
   std::vector<int64_t> next() const;
-  /// Begins a round with `devices`.
-  void begin(std::vector<int64_t> devices);
-  /// Raises the turn counts of newly joined `devices` to the minimum of the others, so that they do not catch up on
+  /// Begins a round with `clients`.
+  void begin(std::vector<int64_t> clients);
+  /// Raises the turn counts of newly joined `clients` to the minimum of the others, so that they do not catch up on
   /// missed rounds.
-  void add_devices(const std::vector<int64_t>& devices);
+  void add_clients(const std::vector<int64_t>& clients);
 
  private:
   TrainContext& context_;
   const double fraction_;
   std::vector<int64_t> turns_;    // [N] rounds trained
-  std::vector<int64_t> devices_;  // of the current round
+  std::vector<int64_t> clients_;  // of the current round
 };
 
 }  // namespace agon

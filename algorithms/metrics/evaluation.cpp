@@ -241,7 +241,7 @@ std::vector<std::string> Evaluator::Impl::run_sanity_check(std::span<const uint8
     even.insert(even.end(), begin, begin + shape.size());
   }
   HostRandom random(0, RandomStream::kEvaluation, kServerRandomId);
-  for (uint8_t& value : noise) value = static_cast<uint8_t>(random.below(256));
+  for (uint8_t& value : noise) value = static_cast<uint8_t>(random.randint(256));
   const auto score_of = [&](std::span<const uint8_t> generated) {
     return score(extractor->extract(generated, half), others);
   };
@@ -274,8 +274,8 @@ Scores Evaluator::Impl::overlap_with(const FeatureExtractor::Output& output,
   });
   const int64_t neighbors = extractor->card().inception ? kInceptionNeighbors : kNeighbors;
   if (std::min(output.count, real_output.count) <= neighbors) return s;
-  const Overlap o =
-      overlap(real_output.features, real_output.count, output.features, output.count, output.width, neighbors);
+  const PrecisionRecall o =
+      precision_recall(real_output.features, real_output.count, output.features, output.count, output.width, neighbors);
   s.precision = o.precision;
   s.recall = o.recall;
   s.density = o.density;
@@ -354,7 +354,7 @@ Evaluator::Impl::Samples Evaluator::Impl::generate(Generator& generator, uint64_
   const int64_t all = std::accumulate(wanted.begin(), wanted.end(), int64_t{0});
   if (spec.classes > 0)
     for (int32_t& label : labels)
-      for (int64_t at = random.below(all); at >= wanted[label]; ++label) at -= wanted[label];
+      for (int64_t at = random.randint(all); at >= wanted[label]; ++label) at -= wanted[label];
 
   Samples generated;
   if (!real.is_points()) {

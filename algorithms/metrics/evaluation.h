@@ -42,10 +42,10 @@ struct Scores {
   std::optional<double> fd_logits;     ///< Frechet distance of the raw logits, as in the MD-GAN paper
   std::optional<double> tvd;           ///< total variation distance between predicted and real class frequencies
   std::optional<double> kid;           ///< kernel distance (KID) of the features
-  std::optional<double> precision;     ///< see Overlap; k = 5, or 3 with Inception-v3
-  std::optional<double> recall;        ///< see Overlap
-  std::optional<double> density;       ///< see Overlap
-  std::optional<double> coverage;      ///< see Overlap
+  std::optional<double> precision;     ///< see PrecisionRecall; k = 5, or 3 with Inception-v3
+  std::optional<double> recall;        ///< see PrecisionRecall
+  std::optional<double> density;       ///< see PrecisionRecall
+  std::optional<double> coverage;      ///< see PrecisionRecall
   std::optional<int64_t> modes;        ///< point data: number of modes covered
   std::optional<int64_t> modes_total;  ///< point data: number of modes
   std::optional<double> high_quality;  ///< point data: fraction within 3 standard deviations of a mode
@@ -79,7 +79,7 @@ struct Scores {
   /// Returns true if there are too few real images for the sanity check.
   bool too_few_real_samples() const { return real_samples > 0 && real_samples < 40; }
   /// Returns a message that explains missing, approximate or unreliable scores, or an empty string.
-  std::string remark() const;
+  std::string caveat() const;
   /// Returns the key for model selection, higher being better: (-fd_train, 0) for images, (modes, high_quality) for
   /// points, or nullopt without scores.
   std::optional<std::pair<double, double>> selection_metric() const;

@@ -210,8 +210,8 @@ double kernel_distance(std::span<const float> a, int64_t count_a, std::span<cons
   return kernel_mean_of_pairs(x) + kernel_mean_of_pairs(y) - 2 * mixed;
 }
 
-Overlap overlap(std::span<const float> real, int64_t count_real, std::span<const float> generated,
-                int64_t count_generated, int64_t width, int64_t k) {
+PrecisionRecall precision_recall(std::span<const float> real, int64_t count_real, std::span<const float> generated,
+                                 int64_t count_generated, int64_t width, int64_t k) {
   if (k < 1) fail(ErrorCode::kUsage, "expected at least 1 nearest neighbor, got {}", k);
   const Matrix x = matrix(real, count_real, width, k + 1, "features");
   const Matrix y = matrix(generated, count_generated, width, k + 1, "features");

@@ -45,15 +45,16 @@ double kernel_distance(std::span<const float> a, int64_t count_a, std::span<cons
 
 /// Holds precision and recall (Kynkaanniemi et al. 2019), and density and coverage (Naeem et al. 2020). Each set's
 /// manifold is approximated by balls that reach from every sample to its k-th nearest neighbor.
-struct Overlap {
+struct PrecisionRecall {
   double precision = 0;  ///< fraction of generated samples inside a real ball
   double recall = 0;     ///< fraction of real samples inside a generated ball
   double density = 0;    ///< mean number of real balls that contain a generated sample, divided by k; may exceed 1
   double coverage = 0;   ///< fraction of real balls that contain a generated sample
 };
-/// Computes the Overlap of `real` [count_real, width] and `generated` [count_generated, width], with counts > k.
-Overlap overlap(std::span<const float> real, int64_t count_real, std::span<const float> generated,
-                int64_t count_generated, int64_t width, int64_t k = 5);
+/// Computes precision, recall, density and coverage of `real` [count_real, width] and `generated` [count_generated,
+/// width], with counts > k.
+PrecisionRecall precision_recall(std::span<const float> real, int64_t count_real, std::span<const float> generated,
+                                 int64_t count_generated, int64_t width, int64_t k = 5);
 
 /// Describes how well samples cover a mixture of Gaussians, as in VEEGAN (Srivastava et al. 2017, section 5.1). A
 /// sample within 3 standard deviations of its nearest center is of high quality and covers that mode.

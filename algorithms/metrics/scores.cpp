@@ -215,7 +215,7 @@ std::string Scores::text() const {
   return fmt::format("{}", fmt::join(parts, "  "));
 }
 
-std::string Scores::remark() const {
+std::string Scores::caveat() const {
   if (!note.empty()) return note;
   if (fd && too_few_real_samples())
     return fmt::format(

@@ -361,7 +361,7 @@ std::string check_learning(const Assignments& overrides) {
 
 }  // namespace
 
-std::string Requirement::check(const std::vector<std::string>& settings) const {
+std::string ConformanceCheck::check(const std::vector<std::string>& settings) const {
   const TemporaryFolder probe;  // Outside the try block: this failure is not the algorithm's fault.
   try {
     return run(settings);
@@ -370,8 +370,8 @@ std::string Requirement::check(const std::vector<std::string>& settings) const {
   }
 }
 
-const std::vector<Requirement>& requirements() {
-  static const std::vector<Requirement> list = {
+const std::vector<ConformanceCheck>& conformance_checks() {
+  static const std::vector<ConformanceCheck> list = {
       {"plan", "traffic, FLOPs, memory and simulated time match agon plan", on_points_and_images<check_plan>},
       {"threads", "results are bitwise identical with any number of threads", on_points_and_images<check_threads>},
       {"processes", "results are bitwise identical with any number of processes",

@@ -34,7 +34,7 @@ inline const std::string kSmallStrokes = R"(
 )";
 
 /// Describes one conformance check.
-struct Requirement {
+struct ConformanceCheck {
   std::string name;                                              ///< One word, such as "threads".
   std::string description;                                       ///< What the algorithm must do.
   std::string (*run)(const std::vector<std::string>& settings);  ///< Implements check(), but may throw.
@@ -45,6 +45,6 @@ struct Requirement {
 };
 
 /// Returns all conformance checks. The last one, "learning", is the slowest.
-const std::vector<Requirement>& requirements();
+const std::vector<ConformanceCheck>& conformance_checks();
 
 }  // namespace agon

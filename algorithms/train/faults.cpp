@@ -99,7 +99,7 @@ FaultSchedule::FaultSchedule(const Settings& settings, int64_t workers, int64_t 
                "world.join lists worker {} at iteration {}, but no worker is left to copy models from", event.worker,
                i);
         HostRandom random(seed, RandomStream::kFaults, static_cast<uint32_t>(event.worker), static_cast<uint64_t>(i));
-        event.source = others[random.below(static_cast<int64_t>(others.size()))];
+        event.source = others[random.randint(static_cast<int64_t>(others.size()))];
       }
       alive[event.worker] = joins;
       events_.push_back(event);
@@ -107,7 +107,7 @@ FaultSchedule::FaultSchedule(const Settings& settings, int64_t workers, int64_t 
     if (i == next_random)
       if (const std::vector<int64_t> candidates = alive_now(); !candidates.empty()) {
         HostRandom random(seed, RandomStream::kFaults, kServerRandomId, static_cast<uint64_t>(i));
-        const int64_t worker = candidates[random.below(static_cast<int64_t>(candidates.size()))];
+        const int64_t worker = candidates[random.randint(static_cast<int64_t>(candidates.size()))];
         alive[worker] = false;
         events_.push_back({i, worker, "lost"});
       }

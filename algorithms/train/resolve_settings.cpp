@@ -4,9 +4,9 @@
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/plugins.h"
 #include "algorithms/metrics/evaluation.h"
 #include "algorithms/presets/presets.h"
-#include "algorithms/core/plugins.h"
 #include "engine/config/toml.h"
 
 namespace agon {
@@ -15,12 +15,11 @@ namespace {
 /// Throws if the settings need a plugin and none is loaded. Plugins run native code and a settings file may be
 /// untrusted, so only --plugin loads them.
 void check_plugins(const nlohmann::json& named, const std::string& origin) {
-  if (named.empty() || !opened_algorithms().empty()) return;
+  if (named.empty() || !loaded_plugins().empty()) return;
   std::string flags;
   for (const nlohmann::json& file : named)
     flags += " --plugin " + (file.is_string() ? file.get<std::string>() : file.dump());
-  fail(ErrorCode::kUsage, "{} uses a plugin, which is loaded only on request; if you trust it, add{}", origin,
-       flags);
+  fail(ErrorCode::kUsage, "{} uses a plugin, which is loaded only on request; if you trust it, add{}", origin, flags);
 }
 
 }  // namespace
@@ -48,7 +47,7 @@ Settings resolve_settings(const std::string& toml, const std::string& origin, co
   for (const auto& [name, kind] : algorithm_kinds()) settings.declare_ignored(kind.options);
   for (const TomlText& text : texts) settings.read_toml(text.text, text.origin, /*quiet=*/&text != &texts.back());
   for (const std::string& assignment : overrides) settings.set(assignment, origin_of_overrides);
-  if (!opened_algorithms().empty()) settings.set("run.plugins=" + to_toml(opened_algorithms()));
+  if (!loaded_plugins().empty()) settings.set("run.plugins=" + to_toml(loaded_plugins()));
   return settings;
 }
 

@@ -36,10 +36,10 @@ class Shards {
   void sample(const RandomKey& key, uint32_t draws, const Batch& to) const;
   /// Reads samples by index: row r of `positions` indexes the shard of worker key.workers[r].
   ///   positions [N, b];  to [N, b, H, W, C], overwritten
-  void pick(const StridedPtr<const int32_t>& positions, const RandomKey& key, const Batch& to) const {
+  void sample_at(const StridedPtr<const int32_t>& positions, const RandomKey& key, const Batch& to) const {
     read(positions, key, 1, to);
   }
-  /// Restricts access for DP-SGD: afterwards only pick() and the shard sizes are available.
+  /// Restricts access for DP-SGD: afterwards only sample_at() and the shard sizes are available.
   void seal() { sealed_ = true; }
   /// Throws Error(kUsage) after seal().
   void check_not_sealed() const;

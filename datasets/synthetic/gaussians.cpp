@@ -48,7 +48,7 @@ Dataset draw(const Mixture& mixture, uint64_t seed, int64_t first, int64_t count
   DatasetContents contents{.name = mixture.name, .count = count, .channels = 2, .height = 1, .width = 1};
   for (int64_t i = first; i < first + count; ++i) {
     HostRandom random(seed, RandomStream::kSynthetic, static_cast<uint32_t>(modes), static_cast<uint64_t>(i));
-    const int64_t mode = random.below(modes);
+    const int64_t mode = random.randint(modes);
     contents.labels.push_back(static_cast<int32_t>(mode));
     for (int64_t axis = 0; axis < 2; ++axis)
       points->push_back(static_cast<float>(mixture.centers[2 * mode + axis] + mixture.spread * random.normal()));

@@ -244,9 +244,9 @@ void draw_piece(std::array<double, kPixels>& canvas, Point a, Point b, double pe
 /// Draws glyph number `item` for this seed and returns its class.
 int32_t draw_glyph(uint64_t seed, int64_t item, uint8_t* pixels) {
   HostRandom random(seed, RandomStream::kSynthetic, kSetId, static_cast<uint64_t>(item));
-  const auto digit = static_cast<int32_t>(random.below(10));
+  const auto digit = static_cast<int32_t>(random.randint(10));
   const Variants& variants = skeletons()[digit];
-  const Skeleton& skeleton = variants[random.below(static_cast<int64_t>(variants.size()))];
+  const Skeleton& skeleton = variants[random.randint(static_cast<int64_t>(variants.size()))];
 
   const ElasticField bend(random, 0.11);
   const Affine lean(random);

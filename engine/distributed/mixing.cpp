@@ -71,7 +71,7 @@ std::vector<int64_t> gossip_targets(int64_t workers, HostRandom& random, const s
     std::vector<int64_t> excluded{i};
     if (!taken.empty() && workers > 2) excluded.push_back(taken[i]);
     std::sort(excluded.begin(), excluded.end());
-    int64_t other = workers < 2 ? 0 : random.below(workers - std::ssize(excluded));
+    int64_t other = workers < 2 ? 0 : random.randint(workers - std::ssize(excluded));
     for (const int64_t skipped : excluded) other += workers > 1 && other >= skipped ? 1 : 0;
     target.push_back(other);
   }
@@ -100,7 +100,7 @@ std::vector<int64_t> swap_targets(SwapKind kind, int64_t workers, HostRandom& ra
       break;
     case SwapKind::kUniform:
       for (int64_t i = 0; i < workers; ++i) {
-        const int64_t other = random.below(workers - 1);  // any other worker
+        const int64_t other = random.randint(workers - 1);  // any other worker
         target[i] = other < i ? other : other + 1;
       }
       break;

@@ -198,7 +198,7 @@ void LineFile::sync() {
   if (fsync(file_) != 0) fail(ErrorCode::kRun, "cannot write {}: {}", path_, reason(errno));
 }
 
-FolderDraft::FolderDraft(const std::string& folder) : folder_(folder), hidden_(folder + "/.partial") {
+AtomicFileGroup::AtomicFileGroup(const std::string& folder) : folder_(folder), hidden_(folder + "/.partial") {
   make_folder(folder);
   lock_ = open(folder.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
   const int error = lock_ < 0 ? errno : lock(lock_);
@@ -210,26 +210,26 @@ FolderDraft::FolderDraft(const std::string& folder) : folder_(folder), hidden_(f
   fail(ErrorCode::kRun, "cannot write into {}: {}", folder, remedy(hidden_, failure.value()));
 }
 
-FolderDraft::~FolderDraft() {
+AtomicFileGroup::~AtomicFileGroup() {
   std::error_code ignored;
   std::filesystem::remove_all(hidden_, ignored);
   close(lock_);
 }
 
-std::string FolderDraft::path(const std::string& name) {
+std::string AtomicFileGroup::path(const std::string& name) {
   check_replaceable(folder_ + "/" + name);
   names_.push_back(name);
   return hidden_ + "/" + name;
 }
 
-void FolderDraft::write(const std::string& name, std::string_view contents) {
+void AtomicFileGroup::write(const std::string& name, std::string_view contents) {
   const int file = open(path(name).c_str(), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0666);
   int error = file < 0 ? errno : write_all(file, contents.data(), contents.size());
   if (file >= 0 && close(file) != 0 && error == 0) error = errno;
   if (error != 0) fail(ErrorCode::kRun, "cannot write {}/{}: {}; nothing was changed", folder_, name, reason(error));
 }
 
-void FolderDraft::commit() {
+void AtomicFileGroup::commit() {
   if (syncfs(lock_) != 0)
     fail(ErrorCode::kRun, "cannot write into {}: {}; nothing was changed", folder_, reason(errno));
   std::error_code ignored;

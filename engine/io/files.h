@@ -109,14 +109,14 @@ class LineFile {
 /// Writes a group of files that must never be mixed with older versions. They are staged in a hidden sub-folder;
 /// commit() removes the old files and moves the new ones into place. The first file staged is removed first and moved
 /// last, so its presence implies that the group is complete, even after a crash. Without commit(), the staged files are
-/// removed. Concurrent drafts of one folder are serialized. All methods throw Error(kRun) on failure.
-class FolderDraft {
+/// removed. Concurrent groups in one folder are serialized. All methods throw Error(kRun) on failure.
+class AtomicFileGroup {
  public:
   /// Creates `folder` if it does not exist.
-  explicit FolderDraft(const std::string& folder);
-  ~FolderDraft();
-  FolderDraft(const FolderDraft&) = delete;
-  FolderDraft& operator=(const FolderDraft&) = delete;
+  explicit AtomicFileGroup(const std::string& folder);
+  ~AtomicFileGroup();
+  AtomicFileGroup(const AtomicFileGroup&) = delete;
+  AtomicFileGroup& operator=(const AtomicFileGroup&) = delete;
 
   /// Adds the file `name` to the group and returns the staging path that the caller must write.
   std::string path(const std::string& name);

@@ -250,7 +250,7 @@ TEST(Ren, EqualsTheThreeAlgorithms) {
           const int64_t round = r.world().iteration() + 1, N = r.world().membership().size();
           const auto kind = ren.ratio < 1 ? ScheduleKind::kRoundRobin : ScheduleKind::kAll;
           r.ren_round(ren.serial, ren.generator_steps,
-                      select_devices(kind, ren.ratio, round, r.world().membership().alive(), LinkSimulator({}, N, 1)));
+                      select_clients(kind, ren.ratio, round, r.world().membership().alive(), LinkSimulator({}, N, 1)));
         },
         "generators", "discriminators");
 }
@@ -494,11 +494,11 @@ TEST(Schedule, BalancedByHand) {
 TEST(Schedule, ByHand) {
   const LinkSimulator wired({}, 5, 1);
   const std::vector<int64_t> alive{0, 2, 3, 7, 9};
-  EXPECT_EQ(select_devices(ScheduleKind::kAll, 0.2, 1, alive, wired), alive);
-  EXPECT_EQ(select_devices(ScheduleKind::kRoundRobin, 0.4, 1, alive, wired), (std::vector<int64_t>{0, 2}));
-  EXPECT_EQ(select_devices(ScheduleKind::kRoundRobin, 0.4, 2, alive, wired), (std::vector<int64_t>{3, 7}));
-  EXPECT_EQ(select_devices(ScheduleKind::kRoundRobin, 0.4, 3, alive, wired), (std::vector<int64_t>{0, 9}));
-  EXPECT_EQ(select_devices(ScheduleKind::kRoundRobin, 0.01, 3, alive, wired), (std::vector<int64_t>{3}))
+  EXPECT_EQ(select_clients(ScheduleKind::kAll, 0.2, 1, alive, wired), alive);
+  EXPECT_EQ(select_clients(ScheduleKind::kRoundRobin, 0.4, 1, alive, wired), (std::vector<int64_t>{0, 2}));
+  EXPECT_EQ(select_clients(ScheduleKind::kRoundRobin, 0.4, 2, alive, wired), (std::vector<int64_t>{3, 7}));
+  EXPECT_EQ(select_clients(ScheduleKind::kRoundRobin, 0.4, 3, alive, wired), (std::vector<int64_t>{0, 9}));
+  EXPECT_EQ(select_clients(ScheduleKind::kRoundRobin, 0.01, 3, alive, wired), (std::vector<int64_t>{3}))
       << "at least one";
 }
 
@@ -514,14 +514,14 @@ TEST(Schedule, ChannelsAndFairness) {
   nearest.resize(2);
   std::sort(nearest.begin(), nearest.end());
   for (int64_t round : {1, 2, 3})
-    EXPECT_EQ(select_devices(ScheduleKind::kBestChannels, 0.2, round, all, no_fading), nearest);
+    EXPECT_EQ(select_clients(ScheduleKind::kBestChannels, 0.2, round, all, no_fading), nearest);
 
   options.fading = true;
   const LinkSimulator fading(options, 10, 3);
   std::vector<int> turns(10, 0), best(10, 0);
   for (int64_t round = 1; round <= 2000; ++round) {
-    for (int64_t k : select_devices(ScheduleKind::kProportionalFair, 0.2, round, all, fading)) ++turns[k];
-    for (int64_t k : select_devices(ScheduleKind::kBestChannels, 0.2, round, all, fading)) ++best[k];
+    for (int64_t k : select_clients(ScheduleKind::kProportionalFair, 0.2, round, all, fading)) ++turns[k];
+    for (int64_t k : select_clients(ScheduleKind::kBestChannels, 0.2, round, all, fading)) ++best[k];
   }
   for (int k = 0; k < 10; ++k) EXPECT_GT(turns[k], 100) << "device " << k << " is starved";
   EXPECT_LT(*std::min_element(best.begin(), best.end()), 100) << "best-channels should starve some device";

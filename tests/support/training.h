@@ -67,7 +67,7 @@ inline std::vector<float> everything(TrainContext& context) {
 /// Runs the "learning" conformance check with these settings.
 inline void expect_to_cover_the_ring(std::vector<std::string> settings) {
   settings.push_back("run.device=" + test_device_name());
-  EXPECT_EQ(requirements().back().check(settings), "");
+  EXPECT_EQ(conformance_checks().back().check(settings), "");
 }
 
 }  // namespace agon::training

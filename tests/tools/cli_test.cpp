@@ -50,7 +50,9 @@ TEST_F(Cli, ErrorsAreOneMessageWithTheExitCodeOfTheirKind) {
       {"agon plan ren-serial-ring-mlp --set algorithm.client_fraction=0.1",
        2,
        {"algorithm.client_fraction is 0.1", "round-robin"}},
-      {"agon plan ren-serial-ring-mlp --set algorithm.schedule=best-channels --set sim.kind=links", 2, {"all cables"}},
+      {"agon plan ren-serial-ring-mlp --set algorithm.schedule=best-channels --set sim.kind=links",
+       2,
+       {"all wired links"}},
       {"agon plan md-gan-ring-mlp --set privacy.noise_multiplier=1 --set privacy.max_grad_norm=1 --set "
        "privacy.delta=0.4",
        2,
@@ -62,7 +64,7 @@ TEST_F(Cli, ErrorsAreOneMessageWithTheExitCodeOfTheirKind) {
       {"agon train md-gan-ring-mlp --out file/run", 2, {"file/run", "--out"}},
       {"agon train md-gan-ring-mlp --out foreign", 2, {"foreign", "--out"}},
       {"agon train --resume --out nothing", 2, {"no run in nothing"}},
-      {"agon train --resume --out loop", 2, {"cannot look into loop", "symbolic links"}},
+      {"agon train --resume --out loop", 2, {"cannot access loop", "symbolic links"}},
       {"agon train md-gan-mnist-mlp", 3, {"mnist", "--data"}},
       {"agon train md-gan-mnist-mlp --data nowhere/mnist", 3, {"nowhere/mnist"}},
       {"agon train md-gan-mnist-mlp --data corrupt.safetensors", 3, {"corrupt.safetensors"}},
@@ -246,7 +248,7 @@ TEST_F(Cli, FolderNamesAreUsedVerbatim) {
   const Outcome longer = run("agon train some.part-1 --resume --iterations 5 --set generator.learning_rate=0.5");
   EXPECT_NE(longer.err.find("written to some.part-1\n"), std::string::npos) << longer.err;
   const Outcome compared = run("agon compare some.part-1 runs/some.part-1-1");
-  EXPECT_NE(compared.out.find("4: generator.learning_rate was 0.001 until here"), std::string::npos) << compared.out;
+  EXPECT_NE(compared.out.find("4: generator.learning_rate changed from 0.001 to"), std::string::npos) << compared.out;
 
   // A preset takes precedence over a run folder of the same name, so that run's overrides do not leak into others.
   const std::string preset = "md-gan-ring-mlp", few = " --iterations 2 --out ";
@@ -264,7 +266,7 @@ TEST_F(Cli, SomeSettingsCannotChangeOnResume) {
   expect_messages({
       {on + "algorithm.discriminators=2 --set algorithm.swap_optimizer_state=reset",
        3,
-       {"has 3 discriminators, not 2, which these settings need"}},
+       {"does not fit these settings: it has 3 discriminators, not 2"}},
       {on + "algorithm.error_feedback=true --set algorithm.compress_feedback=int8", 3, {"has no lost feedback"}},
       {on + "generator.init_from=run/generator.safetensors", 2, {"generator.init_from applies only to new runs"}},
   });
@@ -507,9 +509,9 @@ TEST_F(Cli, RunFolderKeepsItsContract) {
   EXPECT_EQ(run("agon report runs/md-gan-ring-mlp-4 again --out r.html").code, 0);
   const std::string page = contents(folder_ / "r.html");
   EXPECT_EQ(page.rfind("<!doctype html>", 0), 0u);
-  for (const char* part : {"<svg", "data:image/png;base64,iVBOR", "md-gan-ring-mlp-4", "equal", "Workers lost"})
+  for (const char* part : {"<svg", "data:image/png;base64,iVBOR", "md-gan-ring-mlp-4", ">equal<", "Workers lost"})
     EXPECT_NE(page.find(part), std::string::npos) << part;
-  EXPECT_EQ(page.find("differs"), std::string::npos) << "measured and planned traffic must agree";
+  EXPECT_EQ(page.find(">differs<"), std::string::npos) << "measured and planned traffic must agree";
   EXPECT_EQ(page.find("http"), std::string::npos) << "the page must be self-contained";
   EXPECT_NE(page.find("<th>training<th>evaluation"), std::string::npos);
 
@@ -830,7 +832,7 @@ TEST_F(Cli, TwoRunsDoNotShareAFolder) {
   const std::string command =
       "cd '" + folder_.string() + "' && '" + build_folder() + "/bin/agon' train --resume --out shared 2> second";
   EXPECT_EQ(WEXITSTATUS(std::system(command.c_str())), 2);
-  EXPECT_NE(contents(folder_ / "second").find("another agon is training"), std::string::npos)
+  EXPECT_NE(contents(folder_ / "second").find("another agon process is training"), std::string::npos)
       << contents(folder_ / "second");
   kill(child, SIGTERM);
   EXPECT_EQ(finish(child).code, 0);
@@ -895,7 +897,7 @@ TEST_F(Cli, DivergenceIsExitCodeFour) {
                               "--set generator.optimizer=sgd --set discriminator.optimizer=sgd "
                               "--set discriminator.learning_rate=1000 --set gan.loss=wasserstein --out diverged");
   EXPECT_EQ(outcome.code, 4) << outcome.err;
-  EXPECT_NE(outcome.err.find("not a number"), std::string::npos) << outcome.err;
+  EXPECT_NE(outcome.err.find("NaN or infinite"), std::string::npos) << outcome.err;
   EXPECT_FALSE(fs::exists(folder_ / "diverged/summary.json"));
   EXPECT_EQ(run("agon report diverged --out r.html").code, 0);
   EXPECT_NE(contents(folder_ / "r.html").find("(failed)"), std::string::npos);

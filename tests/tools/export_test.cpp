@@ -86,7 +86,7 @@ void write_case(const ExportCase& c, const std::string& folder) {
   for (float& value : z) value = static_cast<float>(random.normal());
   std::vector<int32_t> labels(kBatch, 0);
   if (c.classes > 0)
-    for (int32_t& label : labels) label = static_cast<int32_t>(random.below(c.classes));
+    for (int32_t& label : labels) label = static_cast<int32_t>(random.randint(c.classes));
   TensorBuffer noise(device, 1, kBatch, {1, 1, c.latent});
   LabelBuffer classes(device, 1, kBatch);
   noise.set(z), classes.set(labels);
@@ -198,7 +198,7 @@ void write_case(const TrainingCase& c, const std::string& folder) {
   TensorBuffer both(device, 1, 2 * kBatch, c.input);
   both.set(samples);
   std::vector<int32_t> classes(2 * kBatch);
-  for (int32_t& label : classes) label = static_cast<int32_t>(random.below(c.classes));
+  for (int32_t& label : classes) label = static_cast<int32_t>(random.randint(c.classes));
   const LabelBuffer labels = [&] {
     LabelBuffer buffer(device, 1, 2 * kBatch);
     buffer.set(classes);
@@ -261,14 +261,14 @@ class RandomLayers {
  public:
   explicit RandomLayers(uint64_t seed) : random_(seed, RandomStream::kInit) {}
 
-  int64_t from(int64_t min, int64_t max) { return min + random_.below(max - min + 1); }
+  int64_t from(int64_t min, int64_t max) { return min + random_.randint(max - min + 1); }
 
   /// Returns `length` layers for inputs of `shape`, and sets `shape` to their output shape.
   nlohmann::json layer_list_for(Shape& shape, int64_t length, int depth = 0) {
     nlohmann::json list = nlohmann::json::array();
     while (std::ssize(list) < length) {
       auto kind = layer_kinds().begin();
-      std::advance(kind, random_.below(std::ssize(layer_kinds())));
+      std::advance(kind, random_.randint(std::ssize(layer_kinds())));
       if (kind->second.torch.starts_with("none") || (depth > 1 && !kind->second.list_keys.empty())) continue;
       bool fits = false;
       for (int i = 0; i < 50 && !fits; ++i) {
@@ -299,7 +299,7 @@ class RandomLayers {
     for (const std::string& key : kind.numbers) {
       const auto values = kValues.find(key);
       layer[key] = values == kValues.end() ? static_cast<double>(from(1, 6))
-                                           : values->second[random_.below(std::ssize(values->second))];
+                                           : values->second[random_.randint(std::ssize(values->second))];
     }
     if (kind.list_keys.empty()) return layer;
     Shape inner_output = shape;  // all branches get the same layers, so that their output shapes match

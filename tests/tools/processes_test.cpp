@@ -244,7 +244,7 @@ TEST_F(WithoutMpi, ShardedCheckpointsAreAtomic) {
     ASSERT_EQ(resumed.code, 0) << resumed.err;
     EXPECT_EQ(json::parse(resumed.last_line())["weights_hash"], expected);
     const bool whole = row.name == std::string("whole");
-    EXPECT_EQ(resumed.err.find("passed over a damaged checkpoint") == std::string::npos, whole) << resumed.err;
+    EXPECT_EQ(resumed.err.find("skipped a damaged checkpoint") == std::string::npos, whole) << resumed.err;
     EXPECT_EQ(files(), of({{8, whole ? 3 : 2}, {12, 2}}));
   }
 
@@ -624,12 +624,12 @@ TEST_F(WithoutMpi, RendezvousRejectsMismatchedProcesses) {
   const std::string other = "(RANK=1 agon train " + command_line::kSmall + "--iterations 20 --quiet --out run ";
   const Outcome differs = by_hand("", other + "--data grid); ");
   EXPECT_EQ(differs.code, 3) << differs.err;
-  EXPECT_NE(differs.err.find("does not see the same data and settings as the first one"), std::string::npos)
+  EXPECT_NE(differs.err.find("does not see the same data and settings as the run on rank 0"), std::string::npos)
       << differs.err;
   fs::remove_all(folder_ / "run");
   const Outcome faster = by_hand("", other + "--set discriminator.learning_rate=0.05); ");
   EXPECT_EQ(faster.code, 2) << faster.err;
-  EXPECT_NE(faster.err.find("discriminator.learning_rate is 0.05 in process 1, but 0.001"), std::string::npos)
+  EXPECT_NE(faster.err.find("discriminator.learning_rate is 0.05 on rank 1, but 0.001"), std::string::npos)
       << faster.err;
   fs::remove_all(folder_ / "run");
   const Outcome missing_rank = by_hand("", "");
@@ -693,7 +693,7 @@ TEST_F(Processes, LogBadInputOnce) {
         Refusal{3,
                 "train md-gan-ring-mlp --set discriminator.learning_rate=1000 --set generator.learning_rate=1000 --set "
                 "gan.loss=wasserstein --iterations 60 --set run.log_every=5",
-                4, "not a number"}}) {
+                4, "NaN or infinite"}}) {
     SCOPED_TRACE(row.command);
     const Outcome outcome = agon(row.processes, std::string(row.command) + " --quiet --out bad");
     EXPECT_EQ(outcome.code, row.code) << outcome.err;

@@ -244,7 +244,7 @@ TEST_F(SweepCli, ARunThatFailsDoesNotEndTheSweep) {
     const Outcome outcome = run(command);
     EXPECT_EQ(outcome.code, 4) << outcome.err;
     EXPECT_NE(outcome.err.find("agon: 1 of 3 runs failed (use --retry to resume them); run learning-rate-1000.0_seed-1 "
-                               "of diverging.toml: the"),
+                               "of diverging.toml: training diverged"),
               std::string::npos)
         << outcome.err;
     EXPECT_NE(outcome.out.find("failed"), std::string::npos) << outcome.out;
@@ -258,7 +258,7 @@ TEST_F(SweepCli, ARunThatFailsDoesNotEndTheSweep) {
     EXPECT_TRUE(fs::exists(failed / "failure.txt"));
   };
   expect_failure("agon sweep diverging.toml");
-  EXPECT_NE(contents(failed / "failure.txt").find("not a number"), std::string::npos);
+  EXPECT_NE(contents(failed / "failure.txt").find("NaN or infinite"), std::string::npos);
 
   // Repeating the command only reports the failure. A failed run is retried with --retry, or if its folder is deleted.
   const auto first = times();

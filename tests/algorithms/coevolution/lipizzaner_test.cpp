@@ -56,7 +56,7 @@ class SequentialLipizzaner {
       Ds.push_back(copy_of(*D_[member]));
     }
     const size_t s = Gs.size();
-    const int64_t loss_kind = settings_.flag("algorithm.mustangs") ? random(3).below(3) : -1;
+    const int64_t loss_kind = settings_.flag("algorithm.mustangs") ? random(3).randint(3) : -1;
 
     // All-pairs fitness, computed on copies because forward passes update the batch norm statistics.
     std::vector<double> fit_G(s, 0), fit_D(s, 0);

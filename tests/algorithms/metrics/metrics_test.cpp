@@ -152,17 +152,17 @@ TEST(KernelDistance, MatchesTheClosedFormForPointMasses) {
   EXPECT_NEAR(kernel_distance(std::vector<float>{1, 1}, 2, std::vector<float>{2, 2, 2}, 3, 1), 8 + 125 - 54, 1e-12);
 }
 
-TEST(Overlap, EqualsNumpy) {
-  const Overlap o = overlap(lattice(40, 6, 1), 40, lattice(30, 6, 5, 1.25f, 1), 30, 6);
+TEST(PrecisionRecall, EqualsNumpy) {
+  const PrecisionRecall o = precision_recall(lattice(40, 6, 1), 40, lattice(30, 6, 5, 1.25f, 1), 30, 6);
   EXPECT_NEAR(o.precision, 0.633333333333333, 1e-12);
   EXPECT_NEAR(o.recall, 0.925, 1e-12);
   EXPECT_NEAR(o.density, 0.413333333333333, 1e-12);
   EXPECT_NEAR(o.coverage, 0.5, 1e-12);
 }
 
-TEST(Overlap, IsCompleteForIdenticalSetsAndNoneForDistantOnes) {
+TEST(PrecisionRecall, IsCompleteForIdenticalSetsAndNoneForDistantOnes) {
   const auto x = lattice(40, 6, 1), far = lattice(40, 6, 1, 1, 100);
-  const Overlap same = overlap(x, 40, x, 40, 6), none = overlap(x, 40, far, 40, 6);
+  const PrecisionRecall same = precision_recall(x, 40, x, 40, 6), none = precision_recall(x, 40, far, 40, 6);
   EXPECT_EQ(same.precision, 1);
   EXPECT_EQ(same.recall, 1);
   EXPECT_EQ(same.coverage, 1);
@@ -190,7 +190,7 @@ TEST(Metrics, RejectNonFiniteInput) {
   EXPECT_EQ(error_code_of([&] { inception_score(bad, 8, 2); }), ErrorCode::kRun);
   EXPECT_EQ(error_code_of([&] { feature_statistics(bad, 8, 2); }), ErrorCode::kRun);
   EXPECT_EQ(error_code_of([&] { kernel_distance(good, 8, bad, 8, 2); }), ErrorCode::kRun);
-  EXPECT_EQ(error_code_of([&] { overlap(good, 8, bad, 8, 2); }), ErrorCode::kRun);
+  EXPECT_EQ(error_code_of([&] { precision_recall(good, 8, bad, 8, 2); }), ErrorCode::kRun);
   EXPECT_EQ(error_code_of([&] { mode_coverage(bad, 8, std::vector<float>{0, 0}, 1, 2, 0.1); }), ErrorCode::kRun);
   bad[5] = std::numeric_limits<float>::infinity();
   EXPECT_EQ(error_code_of([&] { inception_score(bad, 8, 2); }), ErrorCode::kRun);
@@ -214,7 +214,7 @@ TEST(Metrics, RejectEmptyAndMismatchedInput) {
             }),
             ErrorCode::kUsage);
   EXPECT_EQ(error_code_of([&] { kernel_distance(x, 8, std::span(x).first(2), 1, 2); }), ErrorCode::kUsage);
-  EXPECT_EQ(error_code_of([&] { overlap(x, 8, std::span(x).first(10), 5, 2); }), ErrorCode::kUsage)
+  EXPECT_EQ(error_code_of([&] { precision_recall(x, 8, std::span(x).first(10), 5, 2); }), ErrorCode::kUsage)
       << "fewer than k + 1";
   EXPECT_EQ(error_code_of([&] { mode_coverage(x, 8, std::vector<float>{0, 0}, 1, 2, 0); }), ErrorCode::kUsage);
 }

@@ -69,7 +69,7 @@ inline FeatureExtractor& unlabeled_extractor() {
 inline Dataset noise(const Shape& shape, int64_t count) {
   auto pixels = std::make_shared<std::vector<uint8_t>>(shape.size() * count);
   HostRandom random(3, RandomStream::kSynthetic);
-  for (uint8_t& p : *pixels) p = static_cast<uint8_t>(random.below(256));
+  for (uint8_t& p : *pixels) p = static_cast<uint8_t>(random.randint(256));
   return Dataset({.name = "noise",
                   .count = count,
                   .channels = shape.channels,

@@ -58,7 +58,7 @@ TEST(MdGanAsync, DoesNotWaitForStragglers) {
   EXPECT_LT(seconds("md-gan-async"), seconds("md-gan") / 5) << "synchronous MD-GAN waits for the slowest";
 }
 
-TEST(Overlap, HidesGenerationTime) {
+TEST(PrecisionRecall, HidesGenerationTime) {
   const auto planned = [](const char* overlap, const char* worker_flops) {
     const Settings s = settings_of(
         kRing, {"run.iterations=100", "sim.kind=links", "sim.latency=0", "sim.bandwidth=1e15",

@@ -25,7 +25,7 @@ constexpr int32_t kLabel = 7;
 DataSource canaries() {
   const auto pixels = std::make_shared<std::vector<uint8_t>>(kImages * kPixels);
   HostRandom random(99, RandomStream::kSampling, 0, 0);
-  for (uint8_t& pixel : *pixels) pixel = static_cast<uint8_t>(random.below(256));
+  for (uint8_t& pixel : *pixels) pixel = static_cast<uint8_t>(random.randint(256));
   DatasetContents contents{.name = "canaries",
                            .count = kImages,
                            .channels = 1,

@@ -7,13 +7,13 @@
 namespace agon::training {
 namespace {
 
-using Trial = std::tuple<std::string, const Requirement*>;
+using Trial = std::tuple<std::string, const ConformanceCheck*>;
 
 /// Returns every pair of a built-in algorithm and a requirement.
 std::vector<Trial> trials() {
   std::vector<Trial> list;
   for (const auto& [name, kind] : algorithm_kinds())
-    for (const Requirement& requirement : requirements())
+    for (const ConformanceCheck& requirement : conformance_checks())
       if (!name.starts_with("bad-")) list.emplace_back(name, &requirement);
   return list;
 }
@@ -156,7 +156,7 @@ TEST(BadAlgorithms, GetHelpfulErrors) {
         Row{"bad-depends-on-weights", "plan", "but not on learned values"},
         Row{"bad-depends-on-process", "processes", "processes and with one differ in the generator's weights"}}) {
     SCOPED_TRACE(row.algorithm);
-    for (const Requirement& requirement : requirements()) {
+    for (const ConformanceCheck& requirement : conformance_checks()) {
       if (requirement.name != row.requirement) continue;
       const std::string error =
           requirement.check({"algorithm.name=" + row.algorithm, "run.device=" + test_device_name()});

@@ -50,7 +50,7 @@ void make_certificates(const std::string& folder, int sites) {
     for (const char* kind : {".crt", ".key"})
       if (const std::string file = folder + "/" + name + kind; std::filesystem::exists(file))
         fail(ErrorCode::kUsage, "{} already exists and will not be overwritten; choose another folder", file);
-  FolderDraft draft(folder);
+  AtomicFileGroup draft(folder);
   std::vector<std::string> signed_by_ca;
   for (const std::string& name : names) {
     const std::string certificate = draft.path(name + ".crt"), key = draft.path(name + ".key");

@@ -29,7 +29,7 @@ void check_algorithm(const std::string& name, std::vector<std::string> assignmen
   resolve_settings("", "agon check", assignments);  // Fail early on an unknown algorithm or key.
   for (const int signal : {SIGSEGV, SIGBUS, SIGFPE, SIGABRT}) std::signal(signal, on_crash);
   size_t failed = 0;
-  for (const Requirement& requirement : requirements()) {
+  for (const ConformanceCheck& requirement : conformance_checks()) {
     crash_message = fmt::format(
         "FAILED  {}: the algorithm crashed; look for an out-of-range index, or a division by the number of local "
         "workers, which can be 0\n",
@@ -41,7 +41,8 @@ void check_algorithm(const std::string& name, std::vector<std::string> assignmen
     std::fflush(stdout);
   }
   if (failed > 0)
-    fail(ErrorCode::kRun, "algorithm \"{}\" failed {} of {} conformance tests", name, failed, requirements().size());
+    fail(ErrorCode::kRun, "algorithm \"{}\" failed {} of {} conformance tests", name, failed,
+         conformance_checks().size());
 }
 
 }  // namespace

@@ -49,7 +49,7 @@ void print_scores(const Scores& scores) {
     fmt::print("feature extractor trained on {}, {}hash {}\n", scores.extractor,
                scores.extractor_accuracy ? fmt::format("accuracy {:.2f}%, ", 100 * *scores.extractor_accuracy) : "",
                scores.extractor_hash);
-  if (const std::string remark = scores.remark(); !remark.empty()) fmt::print("{}\n", remark);
+  if (const std::string remark = scores.caveat(); !remark.empty()) fmt::print("{}\n", remark);
   const nlohmann::json values = scores.to_json();
   for (const ScoreKind& score : kScores) {
     if (!values.contains(score.key)) continue;

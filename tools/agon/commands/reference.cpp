@@ -5,6 +5,7 @@
 
 #include <CLI/CLI.hpp>
 #include <algorithm>
+#include <cctype>
 #include <filesystem>
 #include <memory>
 #include <nlohmann/json.hpp>
@@ -114,8 +115,12 @@ std::string keys_page() {
   body +=
       "## Keys of each algorithm\n\nSelect an algorithm with `algorithm.name`. Its table lists its own keys, and the "
       "shared keys whose default it changes. Keys of other algorithms are ignored with a warning.\n\n";
-  for (const auto& [name, kind] : algorithm_kinds())
-    body += fmt::format("### {}\n\n{}\n\n{}", name, sentence(kind.description), key_table(kind.options));
+  for (const auto& [name, kind] : algorithm_kinds()) {
+    std::string description = sentence(kind.description);
+    description.front() = static_cast<char>(std::toupper(static_cast<unsigned char>(description.front())));
+    body += fmt::format("### {}\n\n{}\n\n{}", name, description,
+                        kind.options.empty() ? "It has no keys of its own.\n\n" : key_table(kind.options));
+  }
 
   std::vector<Cells> rows;
   for (const Renamed& row : renamed_names())
@@ -220,7 +225,9 @@ std::string layers_page() {
     body += fmt::format("### {}\n\n{}\n\n- Arguments: {}\n", name, sentence(kind.description),
                         arguments.empty() ? "none" : code_list(arguments));
     if (!kind.example.empty()) body += fmt::format("- Example: `{}`\n", kind.example);
-    if (!kind.torch.empty()) body += fmt::format("- PyTorch: `{}`\n", kind.torch);
+    if (!kind.torch.empty())
+      body +=
+          fmt::format("- PyTorch: {}\n", kind.torch.starts_with("none") ? prose(kind.torch) : "`" + kind.torch + "`");
     body += '\n';
   }
 

@@ -57,7 +57,7 @@ std::vector<int32_t> labels_of(const SampleArguments& arguments, const Generator
            data.classes() == spec.classes ? "other" : std::to_string(data.classes()),
            spec.class_names.empty() ? std::to_string(spec.classes) : format_list(spec.class_names));
     HostRandom random(arguments.seed, RandomStream::kSampling, kServerRandomId);
-    for (int32_t& label : labels) label = numbers[data.labels()[random.below(data.count())]];
+    for (int32_t& label : labels) label = numbers[data.labels()[random.randint(data.count())]];
     return labels;
   }
   if (wanted < 0 || wanted >= spec.classes)
@@ -106,7 +106,7 @@ std::vector<uint8_t> to_rgb(const std::vector<uint8_t>& images, const Shape& sha
 
 /// Writes one PNG per image, for clean-fid, pytorch-fid and torch-fidelity. The files appear only when all are written.
 void write_folder(const std::string& folder, const std::vector<uint8_t>& images, int64_t count, const Shape& shape) {
-  FolderDraft draft(folder);
+  AtomicFileGroup draft(folder);
   auto last_progress = std::chrono::steady_clock::now();
   for (int64_t i = 0; i < count; ++i) {
     draft.write(fmt::format("{:07}.png", i),

@@ -97,7 +97,7 @@ void Progress::on_evaluate(int64_t iteration, double, const Scores& scores) {
   const auto is_shown = [&](const std::string& key) { return key == "fd" || key == scores.score_name; };
   const bool matters =
       scores.unreliable.empty() || scores.too_few_real_samples() || std::ranges::any_of(scores.unreliable, is_shown);
-  if (const std::string remark = scores.remark(); matters && !remark.empty() && !remark_shown_) {
+  if (const std::string remark = scores.caveat(); matters && !remark.empty() && !remark_shown_) {
     clear();
     print_stderr("{}\n", remark);
     remark_shown_ = true;

@@ -128,7 +128,7 @@ json recorded_settings(const std::string& folder) {
 
 void add_plugin_option(CLI::App& command) {
   const auto open = [](const std::vector<std::string>& files) {
-    for (const std::string& file : files) open_algorithms(file);
+    for (const std::string& file : files) load_algorithm_plugin(file);
   };
   command
       .add_option_function<std::vector<std::string>>("--plugin", open,
