@@ -334,7 +334,7 @@ TEST(Scores, UnreliableOnesAreOmitted) {
   EXPECT_EQ(real.to_json(), nlohmann::json::parse(R"({"fd": 2, "tvd": 0.2, "stderr": {"tvd": 0.01},
       "unreliable": ["ms", "fd_logits"], "samples": 0, "split": ""})"));
   EXPECT_EQ(real.complete_json()["ms"], 2);
-  EXPECT_NE(real.caveat().find("ms, fd_logits"), std::string::npos) << real.remark();
+  EXPECT_NE(real.caveat().find("ms, fd_logits"), std::string::npos) << real.caveat();
 }
 
 TEST(Scores, AsJsonAndText) {
