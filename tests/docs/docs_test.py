@@ -26,6 +26,8 @@ def run_shortened(arguments):
     """Replaces this process by agon, with training cut to a few iterations."""
     command = arguments[arguments.index("--") + 1] if "--" in arguments else next(iter(arguments), "")
     if command in ("train", "serve") and "--help" not in arguments:
+        # Training a feature extractor on all of `strokes` would take minutes.
+        arguments = ["my-images" if argument == "strokes" else argument for argument in arguments]
         if "--iterations" in arguments:
             at = arguments.index("--iterations")
             del arguments[at:at + 2]
