@@ -891,6 +891,19 @@ TEST_F(Cli, SamplesOfTwoGeneratorsAreNotMixed) {
   EXPECT_NE(again.err.find("fake/ already contains images"), std::string::npos) << again.err;
 }
 
+TEST_F(Cli, NpzFilesAreReproducibleAndReadByPython) {
+  if (run("python3 --version").code != 0) GTEST_SKIP() << "python3 is not installed";
+  ASSERT_EQ(run("agon train md-gan-strokes-mlp --quiet --iterations 1 --set run.evaluate_every=0 --out a").code, 0);
+  for (const std::string name : {"x.npz", "y.npz"}) ASSERT_EQ(run("agon sample a --count 5 --out " + name).code, 0);
+  EXPECT_EQ(run("cmp x.npz y.npz").code, 0);
+  const Outcome extracted = run("python3 -m zipfile --extract x.npz .");  // Also verifies the CRC.
+  ASSERT_EQ(extracted.code, 0) << extracted.err;
+  const std::string npy = read_text(folder_ / "arr_0.npy");
+  EXPECT_TRUE(npy.starts_with("\x93NUMPY"));
+  EXPECT_NE(npy.find("'descr': '|u1', 'fortran_order': False, 'shape': (5, 28, 28, 3,)"), std::string::npos);
+  EXPECT_EQ(npy.size(), 128u + 5 * 28 * 28 * 3);
+}
+
 TEST_F(Cli, DivergenceIsExitCodeFour) {
   const Outcome outcome = run("agon train " + kSmall +
                               "--iterations 500 --set run.log_every=1 --set generator.learning_rate=1000 "
