@@ -892,11 +892,12 @@ TEST_F(Cli, SamplesOfTwoGeneratorsAreNotMixed) {
 }
 
 TEST_F(Cli, NpzFilesAreReproducibleAndReadByPython) {
-  if (run("python3 --version").code != 0) GTEST_SKIP() << "python3 is not installed";
+  const std::string python = "env -u LD_PRELOAD python3 ";  // A preloaded sanitizer would report Python's own leaks.
+  if (run(python + "--version").code != 0) GTEST_SKIP() << "python3 is not installed";
   ASSERT_EQ(run("agon train md-gan-strokes-mlp --quiet --iterations 1 --set run.evaluate_every=0 --out a").code, 0);
   for (const std::string name : {"x.npz", "y.npz"}) ASSERT_EQ(run("agon sample a --count 5 --out " + name).code, 0);
   EXPECT_EQ(run("cmp x.npz y.npz").code, 0);
-  const Outcome extracted = run("python3 -m zipfile --extract x.npz .");  // Also verifies the CRC.
+  const Outcome extracted = run(python + "-m zipfile --extract x.npz .");  // Also verifies the CRC.
   ASSERT_EQ(extracted.code, 0) << extracted.err;
   const std::string npy = read_text(folder_ / "arr_0.npy");
   EXPECT_TRUE(npy.starts_with("\x93NUMPY"));
