@@ -1,4 +1,4 @@
-// Flatten, reshape, nearest-neighbor upsampling and multiplication by a constant.
+// Flatten, reshape, crop, nearest-neighbor upsampling and multiplication by a constant.
 // Flat features are in PyTorch's order (channel, row, column), images in memory are channels last; where the two orders
 // differ the samples are transposed, so that exported weights work unchanged in PyTorch.
 #include "engine/nn/layer.h"
@@ -61,6 +61,62 @@ class Reshape final : public Layer {
 
  private:
   Shape shape_;
+  std::string where_;
+};
+
+class Crop final : public Layer {
+ public:
+  explicit Crop(const LayerSpec& spec)
+      : height_(spec.integer("height", 1)), width_(spec.integer("width", 1)), where_(spec.where) {}
+
+  Shape output(const Shape& in) const override {
+    if (in.height < height_ || in.width < width_)
+      fail(ErrorCode::kUsage, "{}: expected an image of at least {}x{}, got {}", where_, height_, width_, in.text());
+    if (height_ * width_ == 1) fail(ErrorCode::kUsage, "{}: expected a result larger than 1x1", where_);
+    return {height_, width_, in.channels};
+  }
+  // A strided copy has one level of rows, so the image is cut in two steps, through [B, H', W, C].
+  int64_t saved_floats(const Shape& in, int64_t batch, int64_t) const override {
+    return batch * height_ * in.width * in.channels;
+  }
+  bool piecewise_linear() const override { return true; }
+  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
+    const auto constant = [&](const char* name, std::vector<int64_t> values) {
+      return graph.constant(prefix + name, values);
+    };
+    return graph.node("Slice",
+                      {x, constant("starts", {0, 0}), constant("ends", {height_, width_}), constant("axes", {2, 3})});
+  }
+  void forward(const LayerContext& c) const override {
+    const int64_t row = c.x.shape.width * c.x.shape.channels, kept = width_ * c.x.shape.channels;
+    copy_rows(c, c.batch, c.x.block(), c.x.row_size(), c.saved, height_ * row);
+    copy_rows(c, c.batch * height_, c.saved, row, c.y.block(), kept);
+  }
+  void backward(const LayerContext& c) const override {
+    if (!c.dx) return;
+    const int64_t row = c.x.shape.width * c.x.shape.channels, kept = width_ * c.x.shape.channels;
+    copy_rows(c, c.batch * height_, c.dy.block(), kept, c.saved, row);
+    copy_rows(c, c.batch, c.saved, height_ * row, c.dx.block(), c.x.row_size());
+  }
+
+ private:
+  /// Copies a matrix [rows, from_cols] to [rows, to_cols], truncating the rows or padding them with zeros.
+  static void copy_rows(const LayerContext& c, int64_t rows, StridedPtr<float> from, int64_t from_cols,
+                        StridedPtr<float> to, int64_t to_cols) {
+    if (to_cols > from_cols) c.device.run(ops::Fill{.replicas = c.replicas, .count = rows * to_cols, .y = to});
+    c.device.run(ops::Axpby{.replicas = c.replicas,
+                            .count = std::min(from_cols, to_cols),
+                            .x = from,
+                            .y = to,
+                            .a = 0.f,
+                            .split = c.split,
+                            .rows = rows,
+                            .x_step = from_cols,
+                            .y_step = to_cols});
+  }
+
+  int64_t height_;
+  int64_t width_;
   std::string where_;
 };
 
@@ -156,6 +212,15 @@ const LayerRegistration reshape{
      {},
      R"({layer = "reshape", height = 7, width = 7, channels = 128})",
      "nn.Unflatten(1, (128, 7, 7))"}};
+const LayerRegistration crop{
+    {"crop",
+     {"height", "width"},
+     "Keeps the top left part of an image, for example to reach an odd size after upsampling. Options, in pixels: "
+     "height, width (both required).",
+     [](const LayerSpec& spec) -> std::unique_ptr<Layer> { return std::make_unique<Crop>(spec); },
+     {},
+     R"({layer = "crop", height = 5, width = 3})",
+     "x[:, :, :5, :3]"}};
 const LayerRegistration upsample{
     {"upsample",
      {"factor"},
