@@ -1,8 +1,10 @@
 // MD-GAN: one generator on the server, N discriminators that the workers swap (Hardy, Le Merrer & Sericola, IPDPS 2019,
 // Algorithm 1). Compression, Byzantine workers and fewer discriminators than workers follow its section VII.
+// Class-aware scatter, for non-IID data, is not in the paper.
 #include <algorithm>
 #include <cmath>
 
+#include "algorithms/multi_discriminator/class_aware.h"
 #include "algorithms/multi_discriminator/feedback.h"
 #include "algorithms/multi_discriminator/server_generator.h"
 #include "algorithms/multi_discriminator/swaps.h"
@@ -30,9 +32,12 @@ class MdGan final : public Algorithm {
       : Algorithm(context),
         swaps_(context),
         byzantine_(context.settings(), gan().workers, gan().seed),
-        kappa_(read_kappa(context.settings(), swaps_.discriminators())),
+        class_aware_(ClassAwareScatter::enabled(context.settings()) ? std::make_unique<ClassAwareScatter>(context)
+                                                                    : nullptr),
+        kappa_(class_aware_ ? swaps_.discriminators() : read_kappa(context.settings(), swaps_.discriminators())),
         compression_(read_compression(context.settings(), "algorithm.compress_batches")),
-        G_(context, kappa_),
+        G_(context, kappa_,
+           class_aware_ ? [this](const Labels& y) { class_aware_->sample_labels(y); } : LabelSampler()),
         D_(context, Place::kWorkers, {.replicas = swaps_.max_local(), .idle = byzantine_.free_riders()}),
         feedback_(context, byzantine_, D_, kappa_, /*workers_per_batch=*/swaps_.discriminators() / kappa_) {}
 
@@ -40,8 +45,12 @@ class MdGan final : public Algorithm {
     // Server: generate k batches, at most one per discriminator, and send two of them to each worker.
     const int64_t k = std::min(kappa_, std::ssize(workers().owners()));
     const Batch X = G_.generate(k);
-    // X_n^(d) = X^((n + 1) mod k) and X_n^(g) = X^(n mod k), with workers numbered from 1 and batches from 0.
-    world().scatter(X, {{.shift = 1, .to = D_.fake_batch()}, {.shift = 0, .to = D_.feedback_batch()}}, compression_);
+    if (class_aware_) {  // X_n^(d) = X_n^(g) = X^(n mod k), which has worker n's classes.
+      world().scatter(X, {{.shift = 0, .to = D_.fake_batch()}}, compression_);
+      copy(world().device(), D_.fake_batch(), D_.feedback_batch());
+    } else {  // X_n^(d) = X^((n + 1) mod k) and X_n^(g) = X^(n mod k), with workers numbered from 1 and batches from 0.
+      world().scatter(X, {{.shift = 1, .to = D_.fake_batch()}, {.shift = 0, .to = D_.feedback_batch()}}, compression_);
+    }
     G_.generate_ahead();  // with algorithm.overlap: the next X, while the workers process this one
 
     // Workers: L steps on X^(d) and a fresh X^(r) each (the paper reuses one X^(r)), then the feedback F_n on X^(g).
@@ -49,7 +58,7 @@ class MdGan final : public Algorithm {
     const Tensor F = D_.feedback();
 
     // Server: Delta w = 1/(N b) * sum over n and i of e_ni dx_i/dw, then one optimizer step.
-    G_.train_step(feedback_.gather(F, k));
+    G_.train_step(feedback_.gather(F, k, class_aware_ ? class_aware_->feedback_weights() : std::vector<double>{}));
 
     if (swaps_.due()) swaps_.exchange(D_);  // SWAP(), every E epochs
   }
@@ -58,6 +67,7 @@ class MdGan final : public Algorithm {
  private:
   Swaps swaps_;
   const ByzantineWorkers byzantine_;
+  const std::unique_ptr<ClassAwareScatter> class_aware_;  // null: the paper's round-robin scatter
   const int64_t kappa_;
   const Compression compression_;
   ServerGenerator G_;
@@ -79,7 +89,8 @@ std::vector<Settings::Option> options() {
        {"none", "bf16", "int8"}},
       ServerGenerator::option(),
       Swaps::count_option()};
-  for (const std::vector<Settings::Option>& part : {Swaps::options(), Feedback::options()})
+  for (const std::vector<Settings::Option>& part :
+       {ClassAwareScatter::options(), Swaps::options(), Feedback::options()})
     list.insert(list.end(), part.begin(), part.end());
   return list;
 }

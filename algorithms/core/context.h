@@ -115,6 +115,7 @@ class TrainContext {
   /// Returns the trace of computation and communication.
   CostTrace& trace() { return world_->trace(); }
   /// Returns the workers' training data.
+  Shards& shards() { return *shards_; }
   const Shards& shards() const { return *shards_; }
   /// Returns the device of this process.
   std::shared_ptr<Device> device() const { return device_; }

@@ -21,6 +21,7 @@ Generators::Generators(TrainContext& context, Place place, const Options& option
     : context_(context),
       place_(place),
       groups_(options.groups),
+      sample_labels_(options.sample_labels),
       model_(context.add_model(
           !options.name.empty()     ? options.name
           : place == Place::kServer ? "generator"
@@ -51,6 +52,7 @@ Batch Generators::generate_as(int64_t worker, uint32_t draw) {
 Batch Generators::generate(const std::function<RandomKey(RandomStream)>& key) {
   const Batch noise = noise_.view(model_.replicas());
   sample_latents(*context_.device(), noise, context_.gan().generator.classes, key);
+  if (sample_labels_ && noise.y && noise.x.replicas > 0) sample_labels_(noise.y);
   const BatchedModel::Pass pass{.groups = groups_, .labels = noise.y, .key = key(RandomStream::kGeneratorDropout)};
   return {model_.forward(noise.x, pass), noise.y};
 }

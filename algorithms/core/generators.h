@@ -13,6 +13,9 @@ namespace agon {
 void sample_latents(Device& device, const Batch& input, int64_t classes,
                     const std::function<RandomKey(RandomStream)>& key);
 
+/// Fills the labels [R, batch] of a generator's next pass.
+using LabelSampler = std::function<void(const Labels&)>;
+
 /// Holds one generator on the server, or one per worker. In shapes, R is the number of local replicas.
 class Generators {
  public:
@@ -25,6 +28,7 @@ class Generators {
     bool optimizes = true;  ///< false: no optimizer; another model applies the gradients
     StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun;
     std::string name = "";  ///< state name of an additional set; if it optimizes, it gets its own initial weights
+    LabelSampler sample_labels = {};  ///< empty: uniform over the classes
   };
   /// Creates the generators and registers them with the context's state.
   Generators(TrainContext& context, Place place, const Options& options);
@@ -50,6 +54,7 @@ class Generators {
   TrainContext& context_;
   Place place_;
   int64_t groups_;
+  LabelSampler sample_labels_;
   BatchedModel& model_;
   int64_t first_worker_ = 0;
   BatchBuffer noise_;  // latents and labels

@@ -124,7 +124,7 @@ Feedback::Feedback(TrainContext& context, const ByzantineWorkers& byzantine, con
   context.state().add("lost feedback", residual_.view());
 }
 
-Tensor Feedback::gather(const Tensor& F, int64_t batches) {
+Tensor Feedback::gather(const Tensor& F, int64_t batches, std::vector<double> weights) {
   if (const int64_t min = min_workers_per_batch(aggregation_),
       workers_per_batch = std::ssize(world_.membership().owners()) / std::max<int64_t>(1, batches);
       workers_per_batch < min && !warned_) {
@@ -138,7 +138,7 @@ Tensor Feedback::gather(const Tensor& F, int64_t batches) {
   byzantine_.apply_attack(world_, F);
   const auto total_samples = static_cast<float>(std::ssize(world_.membership().owners()) * F.batch);
   world_.reduce(F, /*shift=*/0, 1.f / total_samples, aggregate_.view(), batches,
-                {compression_, residual_.view().block(), aggregation_});
+                {compression_, residual_.view().block(), aggregation_, std::move(weights)});
   return aggregate_.view();
 }
 

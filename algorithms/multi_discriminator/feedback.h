@@ -55,7 +55,8 @@ class Feedback {
 
   /// Returns [batches, b, ...] on the server: for each batch, 1/(N b) times the sum (or robust aggregate) of F_n over
   /// the workers that received it. May overwrite `F` [local workers, b, ...]. Collective.
-  Tensor gather(const Tensor& F, int64_t batches);
+  ///   weights [owners], relative weights of the F_n; empty for equal weights
+  Tensor gather(const Tensor& F, int64_t batches, std::vector<double> weights = {});
 
  private:
   World& world_;

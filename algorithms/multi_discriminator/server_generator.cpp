@@ -10,10 +10,13 @@ Settings::Option ServerGenerator::option() {
           "feedback one update stale."};
 }
 
-ServerGenerator::ServerGenerator(TrainContext& context, int64_t batches)
+ServerGenerator::ServerGenerator(TrainContext& context, int64_t batches, const LabelSampler& sample_labels)
     : world_(context.world()),
       batches_(batches),
-      latest_(context, Place::kServer, {.batch = batches * context.gan().batch, .groups = batches}) {
+      latest_(context, Place::kServer,
+              {.batch = batches * context.gan().batch,
+               .groups = sample_labels ? 1 : batches,
+               .sample_labels = sample_labels}) {
   if (!context.settings().flag("algorithm.overlap")) return;
   // These layers are random or stateful, so a stashed pass could not be reproduced after a resume. The fingerprint
   // lists all layers and parameters, including nested ones.
@@ -26,9 +29,10 @@ ServerGenerator::ServerGenerator(TrainContext& context, int64_t batches)
   for (size_t i = 0; i < stashes_.size(); ++i)
     stashes_[i] = std::make_unique<Generators>(context, Place::kServer,
                                                Generators::Options{.batch = batches * context.gan().batch,
-                                                                   .groups = batches,
+                                                                   .groups = sample_labels ? 1 : batches,
                                                                    .optimizes = false,
-                                                                   .name = fmt::format("generator ahead {}", i)});
+                                                                   .name = fmt::format("generator ahead {}", i),
+                                                                   .sample_labels = sample_labels});
   context.state().add("next generator ahead", next_);
 }
 

@@ -15,9 +15,10 @@ namespace agon {
 /// weights (weight stashing: Narayanan et al. 2019, PipeDream). Two stashes alternate.
 class ServerGenerator {
  public:
-  /// Allocates for at most `batches` batches per iteration. Throws Error(kUsage) if algorithm.overlap is set and the
+  /// Allocates for at most `batches` batches per iteration. With `sample_labels`, the batches differ in their classes
+  /// and therefore share their batch norm statistics. Throws Error(kUsage) if algorithm.overlap is set and the
   /// generator has dropout, augmentation or spectral normalization.
-  ServerGenerator(TrainContext& context, int64_t batches);
+  ServerGenerator(TrainContext& context, int64_t batches, const LabelSampler& sample_labels = {});
   /// Returns the key algorithm.overlap.
   static Settings::Option option();
 

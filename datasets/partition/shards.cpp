@@ -58,15 +58,36 @@ Shards::Shards(std::shared_ptr<Device> device, const Dataset& data, const Partit
   images_ = resident(image_buffer_, data.images());
   points_ = resident(point_buffer_, data.points());
   if (!data.labels().empty()) upload(labels_, data.labels().data(), data.count());
+  upload_indices(partition);
+}
 
+void Shards::upload_indices(const Partition& partition) {
   std::vector<int32_t> indices;
   std::vector<int64_t> begin{0};
   for (const std::vector<int32_t>& shard : partition.shards) {
     indices.insert(indices.end(), shard.begin(), shard.end());
     begin.push_back(static_cast<int64_t>(indices.size()));
   }
-  upload(indices_, indices.data(), static_cast<int64_t>(indices.size()));
-  upload(begin_, begin.data(), static_cast<int64_t>(begin.size()));
+  indices_ = Buffer<int32_t>(device_, std::ssize(indices));
+  indices_.set(indices);
+  begin_ = Buffer<int64_t>(device_, std::ssize(begin));
+  begin_.set(begin);
+}
+
+void Shards::sort_by_class(const std::vector<int64_t>& repeats) {
+  check_not_sealed();
+  const std::vector<int32_t>& labels = data_.labels();
+  if (labels.empty()) return;  // a dry run, or a server without data
+  const std::vector<int32_t> indices = indices_.host();
+  const std::vector<int64_t> begin = begin_.host();
+  Partition sorted;
+  for (size_t worker = 0; worker + 1 < begin.size(); ++worker) {
+    std::vector<int32_t>& shard = sorted.shards.emplace_back();
+    for (int64_t i = begin[worker]; i < begin[worker + 1]; ++i)
+      shard.insert(shard.end(), repeats.at(labels[indices[i]]), indices[i]);
+    std::ranges::stable_sort(shard, {}, [&](int32_t index) { return labels[index]; });
+  }
+  upload_indices(sorted);
 }
 
 void Shards::check_not_sealed() const {

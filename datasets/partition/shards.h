@@ -39,6 +39,9 @@ class Shards {
   void sample_at(const StridedPtr<const int32_t>& positions, const RandomKey& key, const Batch& to) const {
     read(positions, key, 1, to);
   }
+  /// Sorts every shard by class, so that the labels that sample() draws follow from class_counts() alone, and makes
+  /// each sample of class y occur repeats[y] times in an epoch. Does not change size() or class_counts().
+  void sort_by_class(const std::vector<int64_t>& repeats);
   /// Restricts access for DP-SGD: afterwards only sample_at() and the shard sizes are available.
   void seal() { sealed_ = true; }
   /// Throws Error(kUsage) after seal().
@@ -62,6 +65,7 @@ class Shards {
   Shape shape() const { return sample_; }
 
  private:
+  void upload_indices(const Partition& partition);
   void read(const StridedPtr<const int32_t>& positions, const RandomKey& key, uint32_t draws, const Batch& to) const;
 
   bool sealed_ = false;

@@ -1,0 +1,105 @@
+#include "algorithms/multi_discriminator/class_aware.h"
+
+#include <algorithm>
+#include <cmath>
+#include <numeric>
+
+namespace agon {
+namespace {
+
+using ClassCounts = std::vector<std::vector<int64_t>>;  // [workers][classes]
+
+/// Returns how often each class's images occur in an epoch: (largest class / this class) ^ `exponent`, rounded, as in
+/// repeat factor sampling (Gupta et al. 2019). The limit keeps a handful of images from being memorized.
+std::vector<int64_t> repeat_factors(const ClassCounts& counts, double exponent) {
+  constexpr int64_t kMaxRepeats = 10;
+  std::vector<double> pooled(counts.front().size());
+  for (const std::vector<int64_t>& worker : counts)
+    for (size_t y = 0; y < pooled.size(); ++y) pooled[y] += static_cast<double>(worker[y]);
+  const double largest = std::ranges::max(pooled);
+  std::vector<int64_t> repeats;
+  for (const double count : pooled)
+    repeats.push_back(std::min<int64_t>(kMaxRepeats, std::lround(std::pow(largest / std::max(count, 1.0), exponent))));
+  return repeats;
+}
+
+/// Returns shards that have the same labels at the same positions as the workers' sorted shards.
+Shards shards_of_labels(std::shared_ptr<Device> device, const ClassCounts& counts) {
+  const int64_t classes = std::ssize(counts.front());
+  const auto zeros = std::make_shared<std::vector<float>>(classes);
+  std::vector<int32_t> labels(classes);
+  std::iota(labels.begin(), labels.end(), 0);
+  const Dataset one_per_class({.name = "class labels",
+                               .count = classes,
+                               .channels = 1,
+                               .height = 1,
+                               .width = 1,
+                               .points = zeros->data(),
+                               .labels = labels,
+                               .storage = zeros});
+  Partition partition;
+  for (const std::vector<int64_t>& worker : counts) {
+    std::vector<int32_t>& shard = partition.shards.emplace_back();
+    for (const int32_t y : labels) shard.insert(shard.end(), worker[y], y);
+  }
+  return {std::move(device), one_per_class, partition, counts};
+}
+
+}  // namespace
+
+std::vector<Settings::Option> ClassAwareScatter::options() {
+  return {{"algorithm.scatter",
+           "\"round-robin\"",
+           "How generated batches reach the workers: two of algorithm.kappa batches with uniform labels, as in the "
+           "paper (round-robin), or one batch per worker with the labels of its own data, and feedback weighted by "
+           "shard size (class-aware).",
+           {"round-robin", "class-aware"}},
+          {"algorithm.oversampling", "0.5",
+           "Exponent with which class-aware scatter oversamples rare classes, at most tenfold: 0 keeps the class "
+           "frequencies, and 1 balances them."}};
+}
+
+bool ClassAwareScatter::enabled(const Settings& settings) {
+  return settings.text("algorithm.scatter") == "class-aware";
+}
+
+ClassAwareScatter::ClassAwareScatter(TrainContext& context) : context_(context), sizes_(context.gan().shard_sizes) {
+  const GanConfig& gan = context.gan();
+  if (!gan.conditional()) return;
+  if (context.privacy())
+    fail(ErrorCode::kUsage,
+         "algorithm.scatter \"class-aware\" uses the workers' class counts, which DP-SGD does not protect; set it to "
+         "\"round-robin\"");
+  ClassCounts counts = context.shards().class_counts();
+  const std::vector<int64_t> repeats =
+      repeat_factors(counts, context.settings().number("algorithm.oversampling", 0, 1));
+  context.shards().sort_by_class(repeats);
+  for (std::vector<int64_t>& worker : counts)
+    std::ranges::transform(worker, repeats, worker.begin(), std::multiplies());
+  sizes_ = sizes_of(counts);
+  if (!context.world().is_server()) return;
+  label_shards_.emplace(shards_of_labels(context.device(), counts));
+  unused_samples_ = TensorBuffer(context.device(), gan.workers, gan.batch, {1, 1, 1});
+  device_receivers_ = Buffer<uint32_t>(context.device(), gan.workers);
+}
+
+void ClassAwareScatter::sample_labels(const Labels& labels) {
+  const std::vector<int64_t>& owners = context_.membership().owners();
+  std::vector<uint32_t> receivers(owners.size());
+  std::ranges::rotate_copy(owners, owners.end() - 1, receivers.begin());  // worker n, from 1, gets batch n mod k
+  if (receivers != receivers_) device_receivers_.set(receivers_ = receivers);
+  // The key of the workers' first real batch of this iteration.
+  RandomKey key = context_.rng().server_key(RandomStream::kSamples);
+  key.workers = device_receivers_.data();
+  const GanConfig& gan = context_.gan();
+  const Batch batches{unused_samples_.view(), {labels.data, gan.workers, gan.batch, gan.batch}};
+  label_shards_->sample(key, static_cast<uint32_t>(gan.local_steps), batches.replicas(0, std::ssize(owners)));
+}
+
+std::vector<double> ClassAwareScatter::feedback_weights() const {
+  std::vector<double> weights;
+  for (const int64_t worker : context_.membership().owners()) weights.push_back(static_cast<double>(sizes_[worker]));
+  return weights;
+}
+
+}  // namespace agon

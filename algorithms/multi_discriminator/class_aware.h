@@ -1,0 +1,42 @@
+#pragma once
+
+#include <optional>
+#include <vector>
+
+#include "algorithms/core/gan.h"
+
+namespace agon {
+
+/// Implements class-aware scatter, which makes MD-GAN work on non-IID data.
+///
+/// A discriminator that receives samples of a class that its worker lacks rejects them however good they are. Here
+/// every worker receives a batch of its own, whose labels are those of the real batch that it is about to draw. The
+/// server derives these labels from the workers' class counts and the run's seed, so nothing more is sent.
+///
+/// Worker n thus sees class y with probability m_ny / m_n. Weighting its feedback by m_n gives each of its images the
+/// same influence as any other, and the generator learns the pooled distribution.
+class ClassAwareScatter {
+ public:
+  /// Sorts the workers' shards by class and repeats the images of rare classes as algorithm.oversampling says. Throws
+  /// Error(kUsage) for a conditional GAN under DP-SGD, where class counts are private.
+  explicit ClassAwareScatter(TrainContext& context);
+  /// Returns the keys algorithm.scatter and algorithm.oversampling.
+  static std::vector<Settings::Option> options();
+  /// Returns whether algorithm.scatter is "class-aware".
+  static bool enabled(const Settings& settings);
+
+  /// Fills `labels` [1, at least owners * b] on the server, for batches that are scattered with shift 0.
+  void sample_labels(const Labels& labels);
+  /// Returns the relative weight m_n of each model owner's feedback.
+  std::vector<double> feedback_weights() const;
+
+ private:
+  TrainContext& context_;
+  std::vector<int64_t> sizes_;          // [N]: m_n, including repetitions
+  std::optional<Shards> label_shards_;  // the workers' shards with labels only; on the server, if conditional
+  TensorBuffer unused_samples_;         // [N, b, 1]
+  std::vector<uint32_t> receivers_;     // [owners]: the worker that gets each batch
+  Buffer<uint32_t> device_receivers_;   // [N]
+};
+
+}  // namespace agon

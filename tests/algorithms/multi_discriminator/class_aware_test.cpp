@@ -1,0 +1,126 @@
+// Class-aware scatter: labels, oversampling, feedback weights, and learning from non-IID data.
+#include "algorithms/multi_discriminator/class_aware.h"
+
+#include "tests/support/refused.h"
+#include "tests/support/training.h"
+
+namespace agon {
+namespace {
+
+using namespace training;
+
+/// Returns blank points with `counts[y]` samples of class y, with the classes interleaved.
+DataSource points_with_counts(std::vector<int64_t> counts) {
+  std::vector<int32_t> labels;
+  while (std::ranges::max(counts) > 0)
+    for (size_t y = 0; y < counts.size(); ++y)
+      if (counts[y]-- > 0) labels.push_back(static_cast<int32_t>(y));
+  const auto points = std::make_shared<std::vector<float>>(2 * labels.size());
+  return {.train = Dataset({.name = "points",
+                            .count = std::ssize(labels),
+                            .channels = 2,
+                            .height = 1,
+                            .width = 1,
+                            .points = points->data(),
+                            .labels = labels,
+                            .storage = points})};
+}
+
+/// Runs the label path of class-aware MD-GAN by hand.
+struct Scattered {
+  Scattered(const std::vector<int64_t>& counts, std::vector<std::string> overrides)
+      : context(settings_of(kRing, (overrides.push_back("gan.conditional=yes"), overrides)),
+                points_with_counts(counts)),
+        scatter(context),
+        D(context),
+        batches(context.device(), 1, context.gan().workers * context.gan().batch, context.gan().sample(), true) {}
+
+  /// Advances one iteration, and returns the labels of every worker's generated and real batch.
+  std::pair<std::vector<int32_t>, std::vector<int32_t>> next() {
+    context.world().next_iteration();
+    scatter.sample_labels(batches.view().y);
+    const Batch X = batches.view().as_replicas(context.gan().workers).replicas(0, context.membership().size());
+    context.world().scatter(X, {{.shift = 0, .to = D.fake_batch()}});
+    D.step(0);
+    return {host(D.fake_batch().y), host(D.real().y)};
+  }
+  std::vector<int32_t> host(const Labels& y) {
+    std::vector<int32_t> all(y.replicas * y.batch);
+    for (int64_t r = 0; r < y.replicas; ++r)
+      context.device()->download(&all[r * y.batch], y.block().at(r), y.batch * sizeof(int32_t));
+    return all;
+  }
+
+  TrainContext context;
+  ClassAwareScatter scatter;
+  Discriminators D;
+  BatchBuffer batches;
+};
+
+TEST(ClassAwareScatter, GeneratedLabelsEqualThoseOfTheRealBatch) {
+  for (const char* partition : {"data.partition=iid", "data.partition=dirichlet", "data.partition=quantity"}) {
+    Scattered run({120, 40, 7, 33}, {partition, "algorithm.local_steps=2", "data.smallest_shard=2"});
+    for (int i = 0; i < 30; ++i) {
+      const auto [generated, real] = run.next();
+      ASSERT_EQ(generated, real) << partition << ", iteration " << i;
+    }
+  }
+}
+
+TEST(ClassAwareScatter, OversamplesRareClassesAtMostTenfold) {
+  const auto epoch = [](const char* oversampling, int iterations) {
+    Scattered run({400, 100, 25, 1}, {"world.workers=1", "algorithm.batch_size=1", oversampling});
+    std::vector<int64_t> seen(4);
+    for (int i = 1; i < iterations; ++i) run.context.world().next_iteration();  // iteration 0 is not drawn
+    for (int i = 0; i < iterations; ++i) ++seen[run.next().second.front()];
+    EXPECT_EQ(run.scatter.feedback_weights(), std::vector<double>{static_cast<double>(iterations)});
+    return seen;
+  };
+  EXPECT_EQ(epoch("algorithm.oversampling=0", 526), (std::vector<int64_t>{400, 100, 25, 1}));
+  EXPECT_EQ(epoch("algorithm.oversampling=0.5", 710), (std::vector<int64_t>{400, 200, 100, 10}));
+}
+
+TEST(ClassAwareScatter, SendsOneBatchPerWorker) {
+  const auto bytes = [](const char* scatter) {
+    return train(settings_of(kStrokes, {scatter})).comm_stats.received(MessageKind::kBatches, 0).bytes;
+  };
+  EXPECT_EQ(2 * bytes("algorithm.scatter=class-aware"), bytes("algorithm.scatter=round-robin"));
+}
+
+TEST(ClassAwareScatter, RefusesPrivateClassCounts) {
+  expect_refused({{"DP-SGD",
+                   start(kRing, {"algorithm.scatter=class-aware", "gan.conditional=yes", "privacy.noise_multiplier=1",
+                                 "privacy.max_grad_norm=1", "privacy.delta=1e-5"}),
+                   "class counts, which DP-SGD does not protect", ErrorCode::kUsage}});
+}
+
+TEST(ClassAwareScatter, IsIndependentOfPlacement_processes) {
+  for (const ConformanceCheck& check : conformance_checks())
+    if (check.name != "learning") {
+      EXPECT_EQ(check.check({"algorithm.scatter=class-aware", "data.partition=quantity", "gan.conditional=yes",
+                             "run.device=cpu"}),
+                "")
+          << check.name;
+    }
+}
+
+// Each worker holds one of the ring's eight modes.
+TEST(Learning, ClassAwareScatterCoversOneClassPerWorker) {
+  const auto scores = [](const char* scatter) {
+    const Settings settings =
+        settings_of(kRing, {scatter, "gan.conditional=yes", "world.workers=8", "data.partition=one-class",
+                            "algorithm.swap_epochs=0", "run.iterations=1500", "run.evaluate_every=1500",
+                            "algorithm.batch_size=16", "generator.schedule=linear",
+                            R"(generator.layers=["concatenate_class 8", "dense 32", "relu", "dense 2"])",
+                            R"(discriminator.layers=["dense 32", "leaky_relu 0.2", "dense heads", "projection"])",
+                            "discriminator.learning_rate=5e-3"});
+    return *Trainer(settings, data_of(settings, 2000)).fit().scores;
+  };
+  const Scores class_aware = scores("algorithm.scatter=class-aware"), paper = scores("algorithm.scatter=round-robin");
+  EXPECT_EQ(class_aware.modes, 8);
+  EXPECT_GT(*class_aware.high_quality, 0.5);
+  EXPECT_LT(*paper.high_quality, 0.2);
+}
+
+}  // namespace
+}  // namespace agon
