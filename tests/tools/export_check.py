@@ -53,6 +53,11 @@ class ClassEmbedding(nn.Embedding):
         return x * super().forward(Label.now)
 
 
+class ConcatenateClass(nn.Embedding):
+    def forward(self, x):
+        return torch.cat([x, super().forward(Label.now)], dim=1)
+
+
 class Projection(nn.Module):
     def forward(self, x):
         return x[:, :1] + x.gather(1, 1 + Label.now[:, None])
@@ -122,7 +127,7 @@ def sequence(specs, shape):
     net, x, Label.now = nn.Sequential(), torch.zeros(2, *shape), torch.zeros(2, dtype=torch.long)
     for spec in specs:
         added = layer(spec, x.shape[1:]).eval()
-        in_front = len(net) == 0 and isinstance(added, ClassEmbedding)
+        in_front = len(net) == 0 and isinstance(added, nn.Embedding)
         net.add_module("embedding" if in_front else str(len(net) - hasattr(net, "embedding")), added)
         with torch.no_grad():
             x = added(x)
@@ -134,7 +139,7 @@ def layer(spec, shape):
     if isinstance(spec, str):
         kind, *numbers = spec.split()
         first = {"dense": "units", "dropout": "rate", "average_pool2d": "kernel", "max_pool2d": "kernel", "upsample": "factor",
-                 "scale": "factor", "class_embedding": "classes", "conditional_batch_norm": "classes"}
+                 "scale": "factor", "class_embedding": "classes", "concatenate_class": "classes", "conditional_batch_norm": "classes"}
         spec = {"layer": kind, **dict(zip([first.get(kind, "slope")], map(float, numbers)))}
     kind = spec["layer"]
     get = lambda key, default=None: int(spec.get(key, default))  # noqa: E731
@@ -161,6 +166,8 @@ def layer(spec, shape):
                                                                **norm),
         "layer_norm": lambda: LayerNorm(shape[0], **norm),
         "class_embedding": lambda: ClassEmbedding(get("classes"), shape[0]),
+        "concatenate_class": lambda: ConcatenateClass(get("classes"), get("features", 32)),
+        "crop": lambda: Function(lambda x: x[:, :, :get("height"), :get("width")]),
         "projection": Projection,
         "max_pool2d": lambda: pooling(nn.MaxPool2d),
         "average_pool2d": lambda: pooling(nn.AvgPool2d, count_include_pad=False),

@@ -96,6 +96,8 @@ TEST(Layers, InvalidListsGiveErrorMessages) {
       {R"(["flatten","augment"])", "expected an image, got 72 features; put it before \"flatten\""},
       {R"([{"layer":"residual","body":"relu"}])", "\"body\" is \"relu\", expected a list of layers"},
       {R"([{"layer":"layer_norm","epsilon":0}])", "\"epsilon\" is 0"},
+      {R"(["concatenate_class 10"])", "expected a flat input, got 4x6x3"},
+      {R"([{"layer":"crop","height":5,"width":2}])", "expected an image of at least 5x2, got 4x6x3"},
       {R"(["upsample 16777216"])", "is too large"},
       {R"(["flatten","dense 16777216","dense 16777216"])", "weights are too many"},
       {R"([{"layer":"conv2d","filters":16777216,"kernel":16777216,"pad":16777215}])", "too"},
@@ -250,7 +252,8 @@ TEST(Layers, EveryExampleIsALayer) {
     const auto layers = parse_layers(list, "network", 1);
     ASSERT_EQ(layers.size(), 1u);
     EXPECT_EQ(layers.front().type, name);
-    const bool image = name.find("2d") != std::string::npos || name == "upsample" || name == "augment";
+    const bool image =
+        name.find("2d") != std::string::npos || name == "upsample" || name == "crop" || name == "augment";
     EXPECT_NO_THROW(Network("network", image ? Shape{8, 8, 3} : Shape{1, 1, name == "reshape" ? 6272 : 64}, layers));
   }
 }

@@ -217,6 +217,26 @@ inline Doubles class_embedding(const LayerWork& w, const Doubles& x) {
   return y;
 }
 
+inline Doubles concatenate_class(const LayerWork& w, const Doubles& x) {
+  const int64_t F = w.node.in.size(), E = w.integer("features", 32);
+  Doubles y;
+  for (int64_t b = 0; b < w.pass.batch; ++b) {
+    y.insert(y.end(), x.begin() + b * F, x.begin() + (b + 1) * F);
+    for (int64_t i = 0; i < E; ++i) y.push_back(w.parameter(0, w.replica.labels[b] * E + i));
+  }
+  return y;
+}
+
+inline Doubles crop(const LayerWork& w, const Doubles& x) {
+  const Shape &in = w.node.in, &out = w.node.out;
+  Doubles y(w.pass.batch * out.size());
+  for (int64_t b = 0; b < w.pass.batch; ++b)
+    for (int64_t i = 0; i < out.height; ++i)
+      for (int64_t j = 0; j < out.width; ++j)
+        for (int64_t c = 0; c < out.channels; ++c) y[at(out, b, i, j, c)] = x[at(in, b, i, j, c)];
+  return y;
+}
+
 /// Computes mini-batch discrimination (Salimans et al. 2016, section 3.2).
 inline Doubles minibatch_discrimination(const LayerWork& w, const Doubles& x) {
   const int64_t F = w.node.in.size(), kernels = w.integer("kernels", 50), dims = w.integer("dims", 5);
@@ -292,6 +312,8 @@ inline Doubles apply(const LayerWork& w, const Doubles& x) {
   if (kind == "reshape") return reorder(w, x, w.node.out, false);
   if (kind == "upsample") return upsample(w, x);
   if (kind == "class_embedding") return class_embedding(w, x);
+  if (kind == "concatenate_class") return concatenate_class(w, x);
+  if (kind == "crop") return crop(w, x);
   if (kind == "minibatch_discrimination") return minibatch_discrimination(w, x);
   if (kind == "dropout" && (!w.pass.training || w.number("rate", 0.5) == 0)) return x;
   if (kind == "relu" || kind == "leaky_relu" || kind == "tanh" || kind == "sigmoid" || kind == "elu")
