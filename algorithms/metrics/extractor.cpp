@@ -6,11 +6,11 @@
 #include <numbers>
 #include <numeric>
 
+#include "algorithms/metrics/classifier.h"
 #include "datasets/image/image.h"
 #include "engine/io/checksum.h"
 #include "engine/io/safetensors.h"
 #include "engine/nn/torch_layout.h"
-#include "engine/random.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -24,10 +24,9 @@ constexpr const char* kUnlabeledKey = "unlabelled";
 constexpr int64_t kChunk = 100, kInceptionChunk = 8;
 constexpr int64_t kMaxSide = 1 << 14, kMaxValues = 1 << 22;  // per image; more means a corrupt file
 constexpr int64_t kMaxEpochs = 1'000'000;
-constexpr int64_t kTargetSteps = 3000, kMinSteps = 400, kStepsPerReport = 50;
+constexpr int64_t kTargetSteps = 3000, kMinSteps = 400;
 constexpr int64_t kMaxTransformedBytes = 256 << 20, kMaxLabeledBytes = 1 << 30, kMaxLabeled = 100'000;
 constexpr int64_t kFewClasses = 4, kFewClassesSteps = 1000;
-constexpr float kScale = 1.f / 128, kShift = -1.f;  // (uint8 - 128) / 128
 
 /// Returns the CNN's layer list. It halves the image down to about 8 pixels, with strided convolutions above 32 pixels
 /// and max pooling below. One hidden dense layer then produces the features.
@@ -56,63 +55,6 @@ nlohmann::json extractor_layers(const Shape& image, int64_t classes) {
   layers.push_back({{"layer", "dense"}, {"units", classes}});
   return layers;
 }
-
-/// Holds the training set on the device and draws batches from it, reshuffling every epoch.
-class BatchLoader {
- public:
-  BatchLoader(const std::shared_ptr<Device>& device, const Dataset& data, int64_t batch, uint64_t seed)
-      : device_(device),
-        pixels_(device, data.count() * data.values_per_item()),
-        all_labels_(device, data.count()),
-        indices_(device, data.count()),
-        begin_(device, 2),
-        iteration_(device, 1),
-        x_(device, 1, batch, {data.height(), data.width(), data.channels()}),
-        y_(device, 1, batch),
-        seed_(seed) {
-    pixels_.set({data.images(), static_cast<size_t>(pixels_.size())});
-    all_labels_.set(data.labels());
-    std::vector<int32_t> indices(data.count());
-    std::iota(indices.begin(), indices.end(), 0);
-    indices_.set(indices);
-    begin_.set(std::vector<int64_t>{0, data.count()});
-  }
-
-  /// Enqueues loading the next batch into x() and y().
-  void next() {
-    device_->run(ops::Gather{.replicas = 1,
-                             .batch = x().batch,
-                             .channels = x().shape.channels,
-                             .height = x().shape.height,
-                             .width = x().shape.width,
-                             .images = pixels_.data(),
-                             .labels = all_labels_.data(),
-                             .indices = indices_.data(),
-                             .begin = begin_.data(),
-                             .scale = kScale,
-                             .shift = kShift,
-                             .key = key(RandomStream::kSamples),
-                             .x = x().block(),
-                             .y = y().block()});
-  }
-  void advance() { device_->run(ops::Advance{iteration_.data()}); }
-
-  const Tensor& x() const { return x_.view(); }
-  const Labels& y() const { return y_.view(); }
-  RandomKey key(RandomStream stream) const {
-    return {.seed = seed_, .stream = static_cast<uint32_t>(stream), .iteration = iteration_.data()};
-  }
-
- private:
-  std::shared_ptr<Device> device_;
-  Buffer<uint8_t> pixels_;
-  Buffer<int32_t> all_labels_, indices_;
-  Buffer<int64_t> begin_;
-  Buffer<uint64_t> iteration_;
-  TensorBuffer x_;
-  LabelBuffer y_;
-  uint64_t seed_;
-};
 
 /// Returns `data`, or an evenly spaced subset if it exceeds kMaxLabeled images or kMaxLabeledBytes.
 Dataset subsample_labeled(const Dataset& data) {
@@ -321,7 +263,7 @@ FeatureExtractor::Output FeatureExtractor::extract(std::span<const uint8_t> imag
         resize(images.data() + (first + i) * size, image_shape_, chunk.data() + i * input, card_.input);
     else
       std::copy_n(images.begin() + first * size, n * size, chunk.begin());
-    for (float& value : chunk) value = value * kScale + kShift;
+    for (float& value : chunk) value = value * kPixelScale + kPixelShift;
     input_.set(chunk);
     // A partial last chunk is padded with stale images, whose outputs are ignored.
     const Tensor logits = model_->forward(input_, {.training = false});
@@ -420,34 +362,20 @@ FeatureExtractor train_extractor(std::shared_ptr<Device> device, const DataSourc
   ModelOptions model_options{.split = true, .init = Init::kTorch, .seed = options.seed};
   model_options.optimizer = {.learning_rate = options.learning_rate, .beta1 = 0.9};
   BatchedModel model(device, extractor_network(card), model_options);
-  BatchLoader loader(device, train, batch, options.seed);
-  Buffer<float> loss(device, 1);
-
-  int64_t reported = 0;
-  for (int64_t step = 0; step < steps; ++step) {
+  const auto cosine_decay = [&](int64_t step) {
     const double decay = (1 + std::cos(std::numbers::pi * static_cast<double>(step) / static_cast<double>(steps))) / 2;
-    model.optimizer().set_learning_rates({static_cast<float>(options.learning_rate * decay)});
-    loader.next();
-    const Tensor logits = model.forward(loader.x(), {.key = loader.key(RandomStream::kDropout)});
-    device->run(ops::SoftmaxLoss{.replicas = 1,
-                                 .batch = batch,
-                                 .classes = card.classes,
-                                 .logits = logits.block(),
-                                 .labels = loader.y().block(),
-                                 .dlogits = model.output_gradient().block(),
-                                 .loss = {loss.data(), 0},
-                                 .scale = 1.f / static_cast<float>(batch)});
-    model.optimizer().backward_and_step();
-    loader.advance();
-    if (step + 1 - reported < kStepsPerReport && step + 1 < steps) continue;
-    const double mean = loss.host().front() / static_cast<double>(step + 1 - reported);
-    if (!std::isfinite(mean))
-      fail(ErrorCode::kRun, "training the feature extractor on {} diverged: the loss is {} at step {}", train.name(),
-           mean, step);
-    loss.set(std::vector<float>{0});
-    reported = step + 1;
-    if (on_progress) on_progress({reported, steps, mean});
-  }
+    return options.learning_rate * decay;
+  };
+  const auto report = [&](int64_t step, double loss) {
+    if (on_progress) on_progress({step, steps, loss});
+  };
+  train_classifiers(model, {train}, {.shards = {index_range(0, train.count())}},
+                    {.name = "the feature extractor on " + train.name(),
+                     .steps = steps,
+                     .batch = batch,
+                     .seed = options.seed,
+                     .learning_rate = cosine_decay,
+                     .report = report});
 
   const bool tested = data.test && (unlabeled || data.test->classes() > 0);
   const Dataset test_set = !tested ? train : unlabeled ? make_pretext_dataset(*data.test) : *data.test;

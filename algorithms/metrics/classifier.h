@@ -1,0 +1,42 @@
+#pragma once
+
+// Supervised training of image classifiers, shared by the feature extractor and the audit.
+
+#include <cstdint>
+#include <functional>
+#include <string>
+#include <vector>
+
+#include "datasets/dataset.h"
+#include "datasets/partition/partition.h"
+#include "engine/nn/batched_model.h"
+
+namespace agon {
+
+/// Maps a pixel to a classifier's input as pixel * kPixelScale + kPixelShift, which is (pixel - 128) / 128.
+constexpr float kPixelScale = 1.f / 128, kPixelShift = -1.f;
+
+/// Configures train_classifiers().
+struct ClassifierTraining {
+  std::string name;                                   ///< what is trained, for error messages
+  int64_t steps = 0;                                  ///< optimizer steps
+  int64_t batch = 0;                                  ///< images per step and replica
+  uint64_t seed = 1;                                  ///< for the data order and dropout
+  std::function<double(int64_t step)> learning_rate;  ///< the schedule; steps count from 0
+  std::function<void(int64_t step, double loss)>
+      report;  ///< optional; gets the mean loss every 50 steps and at the end
+};
+
+/// Trains each replica of `model` with cross-entropy on its own shard, reshuffling every epoch.
+///   data: labeled images of the model's input shape;  shards [R]: indices into the concatenation of `data`
+/// Throws Error(kRun) if the loss diverges.
+void train_classifiers(BatchedModel& model, const std::vector<Dataset>& data, const Partition& shards,
+                       const ClassifierTraining& training);
+
+/// Returns the class that each replica of `model` predicts for each image, [R][data.count()].
+std::vector<std::vector<int32_t>> predict_classes(BatchedModel& model, const Dataset& data);
+
+/// Returns the indices first, first + 1, ..., first + count - 1.
+std::vector<int32_t> index_range(int64_t first, int64_t count);
+
+}  // namespace agon
