@@ -22,6 +22,9 @@ std::optional<RawSplit> training_split(const std::string& path);
 /// seed. Datasets of fewer than 20 images are not split.
 RawSource hold_out(RawSource source);
 
+/// Returns for each image whether hold_out() moves it to the test split, or an empty vector if it would not split.
+std::vector<bool> held_out_mask(const RawSplit& all);
+
 /// Throws Error(kData) if the two splits differ in sample shape or class names. `Split` is Dataset or RawSplit.
 template <class Split>
 void check_alike(const Split& train, const std::string& train_name, const Split& test, const std::string& test_name) {

@@ -127,14 +127,21 @@ std::optional<RawSplit> training_split(const std::string& path) {
 DataSource load_data(const std::string& path_or_name, uint64_t seed) { return load(path_or_name, seed, false); }
 DataSource load_with_test(const std::string& path_or_name, uint64_t seed) { return load(path_or_name, seed, true); }
 
+std::vector<bool> held_out_mask(const RawSplit& all) {
+  if (all.count < kMinImagesToSplit) return {};
+  std::vector<bool> chosen = draw_held_out(all, std::min(all.count / kHeldOutDivisor, kMaxHeldOut));
+  if (std::ranges::count(chosen, true) < 2) return {};  // too few to evaluate on
+  return chosen;
+}
+
 RawSource hold_out(RawSource source) {
   const RawSplit& all = source.train;
   if (source.test || all.count < kMinImagesToSplit) return source;
   // Name all classes now, because the highest label may end up in only one of the splits.
   const int64_t classes = classes_of(all.name, all.count, all.labels, all.class_names);
   for (int64_t c = std::ssize(all.class_names); c < classes; ++c) source.train.class_names.push_back(std::to_string(c));
-  const std::vector<bool> chosen = draw_held_out(all, std::min(all.count / kHeldOutDivisor, kMaxHeldOut));
-  if (std::ranges::count(chosen, true) < 2) return source;  // too few to evaluate on
+  const std::vector<bool> chosen = held_out_mask(all);
+  if (chosen.empty()) return source;
   return {.train = part_of_split(all, chosen, false), .test = part_of_split(all, chosen, true)};
 }
 

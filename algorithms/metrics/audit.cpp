@@ -1,0 +1,338 @@
+#include "algorithms/metrics/audit.h"
+
+#include <algorithm>
+#include <map>
+#include <nlohmann/json.hpp>
+
+#include "algorithms/metrics/classifier.h"
+#include "algorithms/metrics/metrics.h"
+#include "datasets/held_out.h"
+#include "engine/text.h"
+
+namespace agon {
+namespace {
+
+constexpr int64_t kAuditSide = 64;  // larger images are downscaled, which bounds time and memory
+constexpr int64_t kAuditSamples = 20'000, kMinAuditSamples = 2'000, kCheckedSamples = 5'000;
+constexpr double kSamplingFlops = 2e12;
+constexpr int64_t kMinSamplesPerClass = 5;  // rare classes are the likeliest to be memorized
+constexpr int64_t kFewTestImages = 100;
+
+std::function<void(double)> stage_progress(const AuditOptions& options, const std::string& stage) {
+  if (!options.on_progress) return {};
+  options.on_progress(stage, 0);
+  return [&options, stage](double fraction) { options.on_progress(stage, fraction); };
+}
+
+void check_auditable(const Dataset& train, const Shape& sample, bool points) {
+  if (train.is_points() || points)
+    fail(ErrorCode::kUsage, "expected images to audit, but {} 2D points; score them with `agon eval`",
+         points ? "the samples are" : train.name() + " holds");
+  if (const Shape real{train.height(), train.width(), train.channels()}; sample != real)
+    fail(ErrorCode::kUsage, "expected samples of {} like the images in {}, got {}; use the data that was trained on",
+         real.text(), train.name(), sample.text());
+}
+
+/// Copies the images of `data` at `indices`. `labels` [data.count()] replaces their labels, and may be empty.
+Dataset copy_images(const Dataset& data, const std::vector<int32_t>& indices, const std::vector<int32_t>& labels) {
+  const int64_t size = data.values_per_item();
+  RawSplit split{.name = data.name(),
+                 .count = std::ssize(indices),
+                 .channels = data.channels(),
+                 .height = data.height(),
+                 .width = data.width(),
+                 .image = [&](int64_t i, uint8_t* to) { std::copy_n(data.images() + indices[i] * size, size, to); }};
+  if (!labels.empty())
+    for (const int32_t index : indices) split.labels.push_back(labels[index]);
+  return in_memory(split);
+}
+
+/// Maps each of `classes` sample classes to the real class of the same name, or to -1. Classes without a name are
+/// called by their number. If no name matches and one side has only numbers, the classes are matched by position.
+std::vector<int32_t> match_classes(const std::vector<std::string>& names, int64_t classes, const Dataset& real) {
+  std::map<std::string, int32_t> real_labels;
+  bool real_numbered = true, numbered = true;
+  for (int32_t c = 0; c < real.classes(); ++c) {
+    real_labels.emplace(utf8_text(real.class_name(c)), c);
+    real_numbered &= real.class_name(c) == std::to_string(c);
+  }
+  std::vector<int32_t> matches;
+  for (int32_t c = 0; c < classes; ++c) {
+    const std::string name = c < std::ssize(names) ? utf8_text(names[c]) : std::to_string(c);
+    numbered &= name == std::to_string(c);
+    matches.push_back(real_labels.contains(name) ? real_labels[name] : -1);
+  }
+  if ((numbered || real_numbered) && std::ranges::count(matches, -1) == classes)
+    for (int32_t c = 0; c < std::min(classes, real.classes()); ++c) matches[c] = c;
+  return matches;
+}
+
+/// Returns `count` generator labels in the class proportions of `train`, or in equal ones if no class matches. A few
+/// of each class come first; the others are shuffled.
+std::vector<int32_t> audit_labels(const GeneratorSpec& spec, const Dataset& train, int64_t count, uint64_t seed) {
+  if (spec.classes == 0) return std::vector<int32_t>(count);
+  const std::vector<int64_t> real_counts = train.class_counts();
+  std::vector<double> fractions;
+  double total = 0;
+  for (const int32_t match : match_classes(spec.class_names, spec.classes, train))
+    total += fractions.emplace_back(match < 0 ? 0 : static_cast<double>(real_counts[match]));
+  for (double& fraction : fractions) fraction = total > 0 ? fraction / total : 1 / static_cast<double>(spec.classes);
+
+  std::vector<int32_t> labels, others;
+  for (int64_t i = 0; i < kMinSamplesPerClass * spec.classes; ++i)
+    if (fractions[i % spec.classes] > 0) labels.push_back(static_cast<int32_t>(i % spec.classes));
+  const std::vector<int64_t> parts = apportioned(count, fractions);
+  for (int32_t c = 0; c < spec.classes; ++c)
+    others.insert(others.end(), std::max<int64_t>(0, parts[c] - kMinSamplesPerClass), c);
+  HostRandom(seed, RandomStream::kLabels).shuffle(others);
+  labels.insert(labels.end(), others.begin(), others.end());
+  labels.resize(count);
+  return labels;
+}
+
+/// Generates one image per label and downscales it right away, so that large images are never all in memory.
+Dataset generate_downscaled(Generator& generator, const std::vector<int32_t>& labels, const Downscaler& downscaler,
+                            const AuditOptions& options) {
+  constexpr int64_t kBatch = 256;
+  const GeneratorSpec& spec = generator.spec();
+  const int64_t count = std::ssize(labels), size = spec.sample.size(), channels = spec.sample.channels;
+  const auto report = stage_progress(options, "generating samples");
+  const auto pixels = std::make_shared<std::vector<uint8_t>>(count * downscaler.size());
+  std::vector<uint8_t> planes(size);
+  for (int64_t first = 0; first < count; first += kBatch) {
+    const int64_t end = std::min(count, first + kBatch);
+    const std::vector<uint8_t> images =  // [end - first, H, W, C]
+        generator.images({labels.begin() + first, labels.begin() + end}, options.seed, RandomStream::kEvaluation,
+                         first);
+    const uint8_t* from = images.data();
+    for (int64_t i = first; i < end; ++i) {
+      for (int64_t p = 0, area = size / channels; p < area; ++p)
+        for (int64_t c = 0; c < channels; ++c) planes[c * area + p] = *from++;
+      downscaler.apply(planes.data(), pixels->data() + i * downscaler.size());
+    }
+    if (report) report(static_cast<double>(end) / static_cast<double>(count));
+  }
+  return Dataset({.name = "the samples",
+                  .count = count,
+                  .channels = channels,
+                  .height = downscaler.height(),
+                  .width = downscaler.width(),
+                  .images = pixels->data(),
+                  .labels = spec.classes > 0 ? labels : std::vector<int32_t>(),
+                  .class_names = spec.class_names,
+                  .storage = pixels});
+}
+
+/// Returns the samples that belong to a real class, with that class as their label. If there are none, returns all
+/// samples without labels and sets audit.utility_note.
+Dataset with_real_labels(Audit& audit) {
+  const Dataset &samples = audit.samples, &train = audit.data.train;
+  const std::vector<int32_t> matches = match_classes(samples.class_names(), samples.classes(), train);
+  std::vector<int32_t> indices, labels;
+  for (int32_t i = 0; i < std::ssize(samples.labels()); ++i) {
+    labels.push_back(matches[samples.labels()[i]]);
+    if (labels.back() >= 0) indices.push_back(i);
+  }
+  if (samples.classes() == 0)
+    audit.utility_note =
+        "The samples have no class labels, so no classifier can be trained on them. Train a conditional generator, or "
+        "put the samples into one folder per class.";
+  else if (indices.empty())
+    audit.utility_note = fmt::format(
+        "No class of the samples (such as \"{}\") is a class of the real data (such as \"{}\"). Give them the same "
+        "names.",
+        samples.class_name(0), train.class_name(0));
+  else if (std::ssize(indices) < samples.count())
+    audit.notes.push_back(fmt::format("{} samples of classes that the real data lack are left out of the utility.",
+                                      samples.count() - std::ssize(indices)));
+  return indices.empty() ? copy_images(samples, index_range(0, samples.count()), {})
+                         : copy_images(samples, indices, labels);
+}
+
+/// Moves a tenth of the training images to a test split, as hold_out() does. Returns no test split if they are too few.
+AuditData split_training_images(const AuditData& data) {
+  const std::vector<int32_t>& labels = data.train.labels();
+  const std::vector<bool> held = held_out_mask({.count = data.train.count(), .labels = labels});
+  if (held.empty()) return {};
+  std::vector<int32_t> train, test, position;  // position: the new index of each image, or -1
+  for (int32_t i = 0; i < data.train.count(); ++i) {
+    position.push_back(held[i] ? -1 : static_cast<int32_t>(train.size()));
+    (held[i] ? test : train).push_back(i);
+  }
+  Partition workers = data.workers;
+  for (std::vector<int32_t>& shard : workers.shards) {
+    for (int32_t& index : shard) index = position[index];
+    std::erase(shard, -1);
+  }
+  return {copy_images(data.train, train, labels), copy_images(data.train, test, labels), std::move(workers)};
+}
+
+void audit_utility(const std::shared_ptr<Device>& device, Audit& audit, const AuditOptions& options) {
+  const Dataset& train = audit.data.train;
+  const std::vector<int64_t> counts = train.class_counts();
+  if (train.classes() - std::ranges::count(counts, 0) < 2) {
+    audit.utility_note = fmt::format(
+        "The real images have {}, so there is no classification task. Use `agon eval` to score the image quality.",
+        train.classes() == 0 ? "no labels" : "only one class");
+    return;
+  }
+  if (std::min(train.height(), train.width()) < 4) {
+    audit.utility_note = "The classifier needs images of at least 4 x 4 pixels.";
+    return;
+  }
+  const bool has_test = audit.data.test && audit.data.test->classes() > 0;
+  const AuditData data = has_test ? audit.data : split_training_images(audit.data);
+  const char* const advice =
+      "Add labeled images that were not trained on, as a folder test/ beside train/ or as NAME-test.safetensors.";
+  if (!data.test) {
+    audit.utility_note = fmt::format("There are no held-out images to test a classifier on. {}", advice);
+    return;
+  }
+  if (!has_test)
+    audit.notes.push_back(fmt::format(
+        "There are no held-out images, so the classifiers are tested on a tenth of the training images. The generator "
+        "may have seen these, which can flatter the samples. {}",
+        advice));
+
+  const Dataset samples = with_real_labels(audit);
+  const Utility& utility =
+      audit.utility.emplace(measure_utility(device, samples, data.train, *data.test, data.workers, options.utility,
+                                            stage_progress(options, "training classifiers")));
+  audit.test_images = data.test->count();
+  const size_t classes = utility.real.by_class.size();
+  std::vector<int64_t> trained = data.train.class_counts(), tested = data.test->class_counts(),
+                       sampled = utility.synthetic ? samples.class_counts() : utility.predicted;
+  for (std::vector<int64_t>* list : {&trained, &tested, &sampled}) list->resize(classes);
+  for (size_t c = 0; c < classes; ++c)
+    audit.classes.push_back({train.class_name(static_cast<int64_t>(c)), trained[c], tested[c], sampled[c]});
+
+  if (audit.test_images < kFewTestImages)
+    audit.notes.push_back(fmt::format("With only {} test images, the accuracies are rough.", audit.test_images));
+  if (const auto untested =
+          std::ranges::count_if(audit.classes, [](const Audit::Class& c) { return c.train > 0 && c.test == 0; }))
+    audit.notes.push_back(
+        fmt::format("Classes without test images, whose utility is unknown: {} of {}.", untested, classes));
+  if (utility.synthetic && total_variation(sampled, trained) > 0.1)
+    audit.notes.push_back(
+        "The samples have other class proportions than the real images, which affects the accuracy. `agon sample "
+        "--labels DATA` follows the real proportions.");
+}
+
+/// Audits `samples`, which are already downscaled, and checks the first `checked` of them for memorization.
+Audit run_audit(const std::shared_ptr<Device>& device, Dataset samples, int64_t checked, const AuditData& data,
+                const AuditOptions& options) {
+  const Downscaler downscaler(data.train, kAuditSide);
+  Audit audit{.data = data, .samples = std::move(samples)};
+  audit.data.train = downscaler.apply(data.train);
+  if (data.test) {
+    check_alike(data.train, data.train.name(), *data.test, data.test->name());
+    audit.data.test = downscaler.apply(*data.test);
+  }
+  if (downscaler.size() < data.train.values_per_item())
+    audit.notes.push_back(
+        fmt::format("All images were downscaled from {} x {} to {} x {} pixels; finer detail is not audited.",
+                    data.train.height(), data.train.width(), downscaler.height(), downscaler.width()));
+  audit.memorization = measure_memorization(device, audit.samples, checked, audit.data.train, audit.data.test,
+                                            stage_progress(options, "searching for copies"));
+  if (const Memorization& found = audit.memorization; 100 * found.held_out_duplicates > found.held_out)
+    audit.notes.push_back(fmt::format(
+        "{} of {} held-out images are nearly identical to training images. That inflates the accuracies, and as many "
+        "copies among the samples pass the test. Remove the duplicates from the held-out images.",
+        found.held_out_duplicates, found.held_out));
+  audit_utility(device, audit, options);
+  return audit;
+}
+
+nlohmann::json interval_json(const Proportion& proportion) { return {proportion.low, proportion.high}; }
+
+/// Sets `key` to the value and `key`_interval to [low, high], or both to null.
+void put_proportion(nlohmann::json& json, const std::string& key, const std::optional<Proportion>& proportion) {
+  json[key] = proportion ? nlohmann::json(proportion->value) : nlohmann::json();
+  json[key + "_interval"] = proportion ? interval_json(*proportion) : nlohmann::json();
+}
+
+nlohmann::json utility_json(const Audit& audit) {
+  nlohmann::json json = {{"synthetic", nullptr}, {"real", nullptr}};
+  if (!audit.utility_note.empty()) json["note"] = audit.utility_note;
+  if (!audit.utility) return json;
+  const Utility& utility = *audit.utility;
+  json["test_images"] = audit.test_images;
+  json["majority"] = utility.majority;
+  const auto put_accuracy = [](nlohmann::json& to, const std::string& key, const Accuracy& accuracy) {
+    put_proportion(to, key, accuracy.overall);
+    put_proportion(to, key + "_balanced", accuracy.balanced);
+  };
+  put_accuracy(json, "real", utility.real);
+  if (utility.synthetic) put_accuracy(json, "synthetic", *utility.synthetic);
+  for (size_t c = 0; c < audit.classes.size(); ++c) {
+    const Audit::Class& one = audit.classes[c];
+    nlohmann::json row = {
+        {"name", one.name}, {"train_images", one.train}, {"test_images", one.test}, {"samples", one.samples}};
+    put_proportion(row, "real", utility.real.by_class[c]);
+    put_proportion(row, "synthetic", utility.synthetic ? utility.synthetic->by_class[c] : std::nullopt);
+    json["classes"].push_back(std::move(row));
+  }
+  json["workers"] = nlohmann::json::array();
+  for (const Utility::Worker& worker : utility.alone) {
+    nlohmann::json row = {{"worker", worker.worker},
+                          {"name", audit.worker_name(worker.worker)},
+                          {"train_images", worker.images},
+                          {"classes", worker.classes}};
+    put_accuracy(row, "alone", worker.accuracy);
+    json["workers"].push_back(std::move(row));
+  }
+  return json;
+}
+
+nlohmann::json memorization_json(const Memorization& memorization) {
+  nlohmann::json json = {{"flagged", memorization.flagged},
+                         {"samples", memorization.neighbors.size()},
+                         {"near_duplicates", memorization.near_duplicates},
+                         {"threshold", memorization.threshold},
+                         {"held_out", memorization.held_out},
+                         {"held_out_duplicates", memorization.held_out_duplicates},
+                         {"leave_one_out", memorization.leave_one_out},
+                         {"train_duplicates", memorization.train_duplicates}};
+  put_proportion(json, "copies", memorization.copies);
+  put_proportion(json, "expected", memorization.expected);
+  return json;
+}
+
+}  // namespace
+
+std::string Audit::worker_name(int64_t worker) const {
+  return data.worker_names.empty() ? fmt::format("worker {}", worker) : data.worker_names[worker];
+}
+
+nlohmann::json Audit::to_json() const {
+  return {{"samples", samples.count()},
+          {"train_images", data.train.count()},
+          {"utility", utility_json(*this)},
+          {"memorization", memorization_json(memorization)},
+          {"notes", notes}};
+}
+
+Audit audit_samples(std::shared_ptr<Device> device, const Dataset& samples, const AuditData& data,
+                    const AuditOptions& options) {
+  check_auditable(data.train, {samples.height(), samples.width(), samples.channels()}, samples.is_points());
+  return run_audit(device, Downscaler(samples, kAuditSide).apply(samples), samples.count(), data, options);
+}
+
+Audit audit_generator(std::shared_ptr<Device> device, Generator& generator, const AuditData& data,
+                      const AuditOptions& options) {
+  const GeneratorSpec& spec = generator.spec();
+  check_auditable(data.train, spec.sample, spec.sample == Shape{1, 1, 2});
+  const auto affordable = static_cast<int64_t>(kSamplingFlops / std::max(1., count_flops(spec.network).forward));
+  const int64_t count =
+      options.samples > 0 ? options.samples : std::clamp(affordable / 1000 * 1000, kMinAuditSamples, kAuditSamples);
+  const Dataset samples = generate_downscaled(generator, audit_labels(spec, data.train, count, options.seed),
+                                              Downscaler(data.train, kAuditSide), options);
+  Audit audit =
+      run_audit(device, samples, options.samples > 0 ? count : std::min(count, kCheckedSamples), data, options);
+  if (options.samples == 0 && count < kAuditSamples)
+    audit.notes.push_back(fmt::format(
+        "This generator is costly, so only {} samples were drawn. More (--samples) may raise their accuracy.", count));
+  return audit;
+}
+
+}  // namespace agon
