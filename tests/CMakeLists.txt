@@ -95,7 +95,7 @@ set_target_properties(file_faults PROPERTIES POSITION_INDEPENDENT_CODE ON)
 add_dependencies(file_faults_test file_faults)
 
 # The tests of the command line run the program itself.
-foreach(test cli_test file_faults_test join_test sweep_test processes_test plugin_test)
+foreach(test audit_command_test cli_test file_faults_test join_test sweep_test processes_test plugin_test)
   if(TARGET ${test})
     add_dependencies(${test} agon_cli)
   endif()

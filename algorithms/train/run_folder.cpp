@@ -182,8 +182,8 @@ std::string RunFolder::run_id() const {
   return read_text(file);
 }
 
-std::string RunFolder::sites() const {
-  const std::string file = fmt::format("{}/{}", path_, kSitesFile);
+std::string RunFolder::sites_of(const std::string& path) {
+  const std::string file = fmt::format("{}/{}", path, kSitesFile);
   return fs::exists(file) ? read_text(file) : "";
 }
 void RunFolder::save_sites(const std::string& text) const {

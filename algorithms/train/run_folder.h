@@ -54,7 +54,9 @@ class RunFolder : public Observer {
   /// Returns the run's random ID. It is created on first use and survives a resume.
   std::string run_id() const;
   /// Returns the text given to save_sites(), or "" if there is none.
-  std::string sites() const;
+  std::string sites() const { return sites_of(path_); }
+  /// Works like sites() for the run folder at `path`, without locking it.
+  static std::string sites_of(const std::string& path);
   /// Stores the metadata of the sites that `agon serve` started with, so that it can resume while some are absent.
   void save_sites(const std::string& text) const;
 

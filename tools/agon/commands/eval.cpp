@@ -7,14 +7,12 @@
 #include "algorithms/metrics/evaluation.h"
 #include "algorithms/train/run_folder.h"
 #include "datasets/dataset.h"
-#include "datasets/formats/reader.h"
-#include "datasets/image/image.h"
-#include "engine/io/safetensors.h"
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/common/format.h"
 #include "tools/agon/common/options.h"
 #include "tools/agon/common/progress.h"
+#include "tools/agon/common/samples.h"
 #include "tools/agon/common/sources.h"
 #include "tools/agon/report/scores.h"
 
@@ -63,47 +61,12 @@ void print_scores(const Scores& scores) {
   }
 }
 
-/// Converts between grayscale and RGB, because some programs save only one of them.
-Dataset with_channels(const Dataset& images, int64_t channels) {
-  const int64_t from = images.channels(), pixels = images.height() * images.width();
-  if (images.is_points() || from == channels || std::min(from, channels) != 1 || std::max(from, channels) != 3)
-    return images;
-  const auto values = std::make_shared<std::vector<uint8_t>>(images.count() * channels * pixels);
-  for (int64_t i = 0; i < images.count(); ++i)
-    convert_planes(images.images() + i * from * pixels, from, values->data() + i * channels * pixels, channels, pixels);
-  return Dataset({.name = images.name(),
-                  .count = images.count(),
-                  .channels = channels,
-                  .height = images.height(),
-                  .width = images.width(),
-                  .images = values->data(),
-                  .storage = values});
-}
-
-/// Loads the source as a set of samples, or returns nullopt if it is a generator. Images in a folder are resized to the
-/// size of the real ones.
-std::optional<Dataset> load_samples(const EvalArguments& arguments, const Dataset& real) {
-  const std::filesystem::path source(arguments.source);
-  const bool is_run = exists(source / "config.toml") || exists(source / "generator.safetensors");
-  if (is_directory(source) && !is_run) {
-    const int64_t side = !real.is_points() && real.height() == real.width() ? real.height() : 0;
-    return in_memory(read_raw(detect_format(source), source, {.size = side}).train);
-  }
-  const std::string file = generator_file(arguments.source);
-  if (std::filesystem::path(file).extension() != ".safetensors")
-    fail(ErrorCode::kUsage, "cannot evaluate {}: expected a .safetensors file, a run folder or a folder of images",
-         file);
-  const SafetensorsFile contents = SafetensorsFile::open(file);
-  if (!contents.contains("images")) return std::nullopt;
-  return load_data(file, arguments.seed).train;
-}
-
 void evaluate(const EvalArguments& arguments) {
   const Settings settings = eval_settings(arguments);
   if (!std::filesystem::exists(arguments.source)) generator_file(arguments.source);  // Throws "not found".
   const auto device = open_device(arguments.device);
   const DataSource data = open_data(settings);
-  std::optional<Dataset> generated = load_samples(arguments, data.train);
+  std::optional<Dataset> generated = load_samples(arguments.source, data.train);
   const auto print = [&](const Scores& scores) {
     arguments.json ? fmt::print("{}\n", json_text(scores.complete_json())) : print_scores(scores);
   };
@@ -116,7 +79,6 @@ void evaluate(const EvalArguments& arguments) {
     if (arguments.mean)
       fail(ErrorCode::kUsage, "--mean applies to a checkpoint, but {} contains samples; remove --mean",
            arguments.source);
-    generated = with_channels(*generated, data.train.channels());
     check_comparable(data.train, *generated);
     return print(Evaluator(device, settings, data, progress.extractor_watch()).evaluate(*generated));
   }

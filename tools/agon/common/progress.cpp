@@ -120,6 +120,11 @@ void Progress::on_train_end(const Summary& summary, const Generator&) {
                privacy_text(summary.privacy), scores_.empty() ? "" : "; " + scores_);
 }
 
+void Progress::show_stage(const std::string& stage, double fraction) {
+  if (fraction >= 1) return clear();
+  show(fmt::format("{}: {:.0f}%", stage, 100 * fraction), fraction, /*force=*/fraction == 0);
+}
+
 ExtractorCallback Progress::extractor_watch() {
   return [this](const ExtractorProgress& progress) {
     show(fmt::format("training the feature extractor (once per dataset): step {}/{}  loss {:.3f}",

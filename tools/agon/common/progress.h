@@ -22,6 +22,8 @@ class Progress : public Observer {
 
   /// Returns a callback that shows the progress of training a feature extractor. It must not outlive this object.
   ExtractorCallback extractor_watch();
+  /// Shows that `fraction` of a `stage` of work is done. The start of a stage is always shown.
+  void show_stage(const std::string& stage, double fraction);
 
  private:
   /// Prints `line` with a bar filled to `fraction`. Rate-limited unless `force` is set.

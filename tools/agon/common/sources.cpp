@@ -137,7 +137,6 @@ void add_plugin_option(CLI::App& command) {
       ->type_name("FILE.so");
 }
 
-/// Returns the path of a dataset, or the name of a synthetic one. Throws Error(kData) if it is not found.
 std::string require_data_path(const std::string& name) {
   if (name.empty())
     fail(ErrorCode::kData, "no dataset was given; pass --data with a file, a folder, {}",

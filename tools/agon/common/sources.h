@@ -45,6 +45,9 @@ void add_plugin_option(CLI::App& command);
 /// Returns true if `name` is a built-in synthetic dataset.
 bool is_synthetic(const std::string& name);
 
+/// Returns the path of a dataset, or the name of a synthetic one. Throws Error(kData) if it is not found.
+std::string require_data_path(const std::string& name);
+
 /// Opens a dataset: a path, a synthetic dataset generated from `seed`, or a name such as "mnist" that is looked up in
 /// the current folder, ./data and $AGON_DATA. Throws Error(kData) if it is missing or invalid.
 DataSource open_dataset(const std::string& name, uint64_t seed = 1);

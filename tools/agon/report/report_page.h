@@ -23,6 +23,9 @@ struct ReportedRun {
 std::vector<std::pair<std::string, std::vector<std::string>>> differing_settings(
     const std::vector<nlohmann::json>& settings);
 
+/// Encodes `bytes` in Base64, for embedding an image in a page.
+std::string base64(const std::string& bytes);
+
 /// Wraps `body` in an HTML page with agon's style sheet. Browsers reload it every `reload` seconds, or never if 0.
 std::string html_page(const std::string& title, const std::string& body, int reload = 0);
 

@@ -1,0 +1,153 @@
+#include "tools/agon/common/audit_data.h"
+
+#include <algorithm>
+#include <filesystem>
+#include <nlohmann/json.hpp>
+#include <string_view>
+#include <unordered_set>
+
+#include "algorithms/core/options.h"
+#include "algorithms/train/run_folder.h"
+#include "datasets/formats/packed.h"
+#include "datasets/sites.h"
+#include "engine/io/files.h"
+#include "engine/io/safetensors.h"
+#include "tools/agon/common/sources.h"
+
+namespace agon::cli {
+namespace {
+
+namespace fs = std::filesystem;
+
+bool is_generator_file(const std::string& path) {
+  return path.ends_with(".safetensors") && fs::is_regular_file(path) && !SafetensorsFile::open(path).contains("images");
+}
+
+/// Returns true if most images of `test` also occur in `train`, which shows that it was not held out.
+bool mostly_contained(const Dataset& test, const Dataset& train) {
+  if (test.is_points() || train.is_points()) return false;
+  const auto image = [](const Dataset& data, int64_t i) {
+    return std::string_view(reinterpret_cast<const char*>(data.images()) + i * data.values_per_item(),
+                            data.values_per_item());
+  };
+  std::unordered_set<std::string_view> known;
+  for (int64_t i = 0; i < train.count(); ++i) known.insert(image(train, i));
+  int64_t found = 0;
+  for (int64_t i = 0; i < test.count(); ++i) found += known.contains(image(test, i));
+  return 2 * found > test.count();
+}
+
+/// Returns the pooled images of `sites`, with each worker's shard and name if there are several.
+AuditData pooled_data(const Sites& sites) {
+  AuditData data{.train = sites.local_dataset()};
+  if (sites.partition().workers() < 2) return data;
+  data.workers = sites.partition();
+  for (const DatasetMetadata& site : sites.metadata())
+    for (size_t n = 0; n < site.workers.size(); ++n)
+      data.worker_names.push_back(site.workers.size() == 1 ? site.site : fmt::format("{}, worker {}", site.site, n));
+  return data;
+}
+
+/// Returns the dataset of a site with one worker: the packed file in the folder `path`, or else `path` itself.
+std::string only_dataset(const std::string& path) {
+  std::string found = path;
+  std::error_code ignored;
+  for (const fs::directory_entry& entry : fs::directory_iterator(path, ignored))
+    if (const std::string file = entry.path().string();
+        file.ends_with(".safetensors") && (found == path || found == test_sibling(file)))
+      found = file;
+  return found;
+}
+
+/// Opens the data of one site as `agon join` does. `run_sites` describes the sites of the run, if they are known.
+AuditSource site_data(const std::string& name, const std::vector<DatasetMetadata>& run_sites) {
+  const std::string path = require_data_path(name);
+  const Site site = load_site(path);
+  AuditSource source{.data = pooled_data(Sites({site})), .name = name};
+  if (site.data.size() == 1) source.data.test = load_data(only_dataset(path), /*seed=*/1).test;
+
+  const auto own = std::ranges::find(run_sites, site.metadata.checksum, &DatasetMetadata::checksum);
+  if (!run_sites.empty() && own == run_sites.end())
+    source.notes.push_back(fmt::format(
+        "No site of this run trained on exactly {}. Copies are found only among the images given with --data.", name));
+  else if (run_sites.size() > 1)
+    source.notes.push_back(fmt::format(
+        "This audit covers only {}, one of {} sites: \"real images\" is what this site reaches alone, and copies of "
+        "other sites' images are not found. Every site must run its own audit.",
+        own->site, run_sites.size()));
+  return source;
+}
+
+/// Opens the data of a run with data.sites. `path` or data.path supplies the held-out images, as in training.
+AuditSource all_sites_data(const Settings& settings, const std::string& path) {
+  const std::string folder = settings.text("data.sites");
+  std::error_code ignored;
+  const bool own = path.empty() || fs::equivalent(path, folder, ignored);
+  const std::optional<DataSource> eval_data =
+      own ? evaluation_data(settings) : open_dataset(path, static_cast<uint64_t>(settings.integer("run.seed", 0)));
+  const DataSource all = sites_data_source(load_sites(folder), eval_data ? &*eval_data : nullptr);
+  AuditSource source{.data = pooled_data(*all.sites), .name = folder};
+  if (all.test && !mostly_contained(*all.test, source.data.train)) source.data.test = all.test;
+  if (!source.data.test) source.notes.push_back("With data.sites, the held-out images come from --data or data.path.");
+  return source;
+}
+
+/// Returns false if the run's own data are available and differ from `train`.
+bool was_trained_on(const Settings& settings, const std::string& path, const Dataset& train) {
+  const std::string own = settings.text("data.path");
+  std::error_code ignored;
+  if (path.empty() || path == own || fs::equivalent(path, own, ignored)) return true;
+  const std::optional<DataSource> data = evaluation_data(settings);
+  return !data || data->train.checksum() == train.checksum();
+}
+
+/// Opens the data of a run that partitioned one dataset over its workers.
+AuditSource partitioned_data(const Settings& settings, const std::string& path) {
+  const std::string name = path.empty() ? settings.text("data.path") : path;
+  const DataSource data = open_dataset(name, static_cast<uint64_t>(settings.integer("run.seed", 0)));
+  const Dataset& train = data.train;
+  AuditSource source{.data = {.train = train, .test = data.test}, .name = name};
+  if (!was_trained_on(settings, path, train))
+    source.notes.push_back(
+        fmt::format("The run was trained on {}, which differs from {}. Copies are found only among the latter.",
+                    settings.text("data.path"), name));
+  else if (const int64_t workers = settings.integer("world.workers"); workers > 1)
+    source.data.workers =
+        partition(train.labels(), train.count(), train.classes(), workers, partition_options(settings));
+  return source;
+}
+
+}  // namespace
+
+std::string run_folder_of(const std::string& source) {
+  if (fs::is_directory(source)) return fs::exists(fs::path(source) / "config.toml") ? source : "";
+  if (!is_generator_file(source)) return "";
+  fs::path folder = fs::absolute(source).parent_path();
+  if (folder.filename() == "checkpoints") folder = folder.parent_path();
+  return fs::exists(folder / "config.toml") ? folder.string() : "";
+}
+
+AuditSource open_audit_data(const std::string& source, const std::string& path, bool at_site) {
+  const std::string run = run_folder_of(source);
+  std::vector<DatasetMetadata> run_sites;
+  if (const std::string text = run.empty() ? "" : RunFolder::sites_of(run); !text.empty())
+    for (const nlohmann::json& site : nlohmann::json::parse(text, nullptr, /*allow_exceptions=*/false))
+      run_sites.push_back(DatasetMetadata::from_json(site.is_string() ? site.get<std::string>() : ""));
+  at_site |= !run_sites.empty();
+  if (path.empty() && (run.empty() || at_site))
+    fail(ErrorCode::kUsage, "{}; pass the images that {} trained on with --data",
+         at_site ? "the training images stay at the sites" : source + " is not part of a run folder",
+         at_site ? "this site" : "the generator was");
+  const bool is_generator = is_generator_file(source) || is_generator_file(source + "/generator.safetensors");
+  if (at_site || (run.empty() && is_generator)) return site_data(path, run_sites);
+  if (run.empty()) {
+    const DataSource data = open_dataset(path);
+    return {.data = {.train = data.train, .test = data.test}, .name = path};
+  }
+  const Settings settings = settings_of_run(run);
+  const std::string sites = settings.text("data.sites");
+  if (sites.empty()) return partitioned_data(settings, path);
+  return path.empty() || fs::exists(sites) ? all_sites_data(settings, path) : site_data(path, {});
+}
+
+}  // namespace agon::cli

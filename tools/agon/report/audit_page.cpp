@@ -1,0 +1,291 @@
+#include "tools/agon/report/audit_page.h"
+
+#include <algorithm>
+#include <numeric>
+#include <set>
+
+#include "datasets/image/image.h"
+#include "tools/agon/common/format.h"
+#include "tools/agon/report/chart.h"
+#include "tools/agon/report/report_page.h"
+
+namespace agon::cli {
+namespace {
+
+const char* const kAuditStyle = R"css(<style>
+body { max-width: 1000px; } p, li { max-width: 52rem; }
+.warning { max-width: none; padding: .7rem 1rem; border-left: 4px solid var(--c4); background: var(--card); color: var(--ink); }
+.findings p { margin: .3rem 0 .6rem; color: var(--ink); } .findings figcaption { font-size: 1.15rem; }
+td small { color: var(--soft); } td:first-child { white-space: normal; overflow-wrap: anywhere; }
+.bar { position: relative; width: 180px; height: 12px; background: var(--line); border-radius: 2px; margin: 2px 0; }
+.bar i { position: absolute; height: 100%; background: currentColor; border-radius: 2px; }
+.bar b { position: absolute; top: 5px; height: 2px; background: var(--ink); }
+.pairs { display: flex; flex-wrap: wrap; gap: .6rem; } .pairs figure { padding: .5rem .5rem .2rem; text-align: center; }
+.pairs img { width: 84px; margin: 0 2px; image-rendering: pixelated; } .pairs small { display: block; }
+a { color: var(--c0); }
+</style>
+)css";
+
+constexpr size_t kClosestPairs = 15, kUnselectedPairs = 10, kVisibleRows = 20;
+
+std::string percent(double fraction) { return fmt::format("{:.1f}%", 100 * fraction); }
+
+/// Formats a fraction with its confidence interval, as HTML.
+std::string percent_cell(const std::optional<Proportion>& p) {
+  return p ? fmt::format("{} <small>{:.1f}–{:.1f}</small>", percent(p->value), 100 * p->low, 100 * p->high) : "–";
+}
+
+/// Draws a fraction as a bar in the legend's `color`, with its confidence interval as a line.
+std::string proportion_bar(const std::optional<Proportion>& p, int color) {
+  if (!p) return "";
+  return fmt::format("<div class=\"bar c{}\"><i style=\"width:{}\"></i><b style=\"left:{};width:{}\"></b></div>", color,
+                     percent(p->value), percent(p->low), percent(p->high - p->low));
+}
+
+/// Returns a table. Rows beyond the first kVisibleRows go into a second one, which is collapsed.
+std::string folded_table(const std::string& header, const std::vector<std::string>& rows) {
+  const auto table = [&](auto begin, auto end) {
+    std::string html = "<div class=scroll><table><tr>" + header + "\n";
+    for (; begin != end; ++begin) html += "<tr>" + *begin + "\n";
+    return html + "</table></div>\n";
+  };
+  if (rows.size() <= kVisibleRows) return table(rows.begin(), rows.end());
+  return fmt::format("{}<details><summary>{} more</summary>{}</details>\n",
+                     table(rows.begin(), rows.begin() + kVisibleRows), rows.size() - kVisibleRows,
+                     table(rows.begin() + kVisibleRows, rows.end()));
+}
+
+/// States the result of one part of the audit in plain text.
+struct AuditFinding {
+  std::string headline;
+  std::string text;
+  const char* style = "";  ///< CSS class of the headline
+};
+
+/// Returns a sentence about the workers alone, or "" if there are none.
+std::string workers_sentence(const Audit& audit) {
+  const std::vector<Utility::Worker>& alone = audit.utility->alone;
+  if (alone.empty()) return "";
+  const auto [worst, best] =
+      std::ranges::minmax_element(alone, {}, [](const Utility::Worker& w) { return w.accuracy.overall.value; });
+  const int64_t workers = audit.data.workers.workers();
+  return fmt::format(" With only its own images, a worker reaches {} to {}{}.", percent(worst->accuracy.overall.value),
+                     percent(best->accuracy.overall.value),
+                     std::ssize(alone) < workers ? fmt::format(" ({} of {} tried)", alone.size(), workers) : "");
+}
+
+AuditFinding utility_finding(const Audit& audit) {
+  if (!audit.utility || !audit.utility->synthetic) return {"Utility: not measured", audit.utility_note};
+  const Utility& utility = *audit.utility;
+  const Accuracy& synthetic = *utility.synthetic;
+  AuditFinding finding{
+      fmt::format("Utility: {} with samples, {} with real images", percent(synthetic.overall.value),
+                  percent(utility.real.overall.value)),
+      fmt::format("This is the accuracy on {} real test images of a classifier trained on either. Always guessing the "
+                  "most frequent class gives {}.{}",
+                  format_count(audit.test_images), percent(utility.majority), workers_sentence(audit))};
+  const auto tested = std::ranges::count_if(audit.classes, [](const Audit::Class& c) { return c.test > 0; });
+  if (synthetic.overall.low <= utility.majority && synthetic.balanced.low <= 1 / static_cast<double>(tested)) {
+    finding.text += " The samples are not measurably better than guessing.";
+    finding.style = "bad";
+  }
+  return finding;
+}
+
+AuditFinding memorization_finding(const Memorization& found) {
+  AuditFinding finding{
+      "Memorization: no sign of copying",
+      fmt::format("{} of {} samples are unusually close to a training image; {} of new real images would be.",
+                  percent(found.copies.value), format_count(std::ssize(found.neighbors)),
+                  percent(found.expected.value)),
+      "good"};
+  if (found.near_duplicates > 0) {
+    finding.headline = "Memorization: look at the closest samples";
+    finding.text += fmt::format(" {} {} nearly identical to a training image.", format_count(found.near_duplicates),
+                                found.near_duplicates == 1 ? "sample is" : "samples are");
+    finding.style = "c4";
+  }
+  if (found.flagged) {
+    finding.headline = "Memorization: the samples copy training images";
+    finding.text += " Do not release them.";
+    finding.style = "bad";
+  }
+  return finding;
+}
+
+std::vector<AuditFinding> audit_findings(const Audit& audit) {
+  return {utility_finding(audit), memorization_finding(audit.memorization)};
+}
+
+std::string accuracy_table(const Audit& audit) {
+  const Utility& utility = *audit.utility;
+  std::vector<std::string> rows;
+  const auto add = [&](const std::string& name, int64_t images, const Accuracy& accuracy, int color) {
+    rows.push_back(fmt::format("<td>{}<td>{}<td>{}<td>{}<td>{}", escape_html(name), format_count(images),
+                               percent_cell(accuracy.overall), proportion_bar(accuracy.overall, color),
+                               percent_cell(accuracy.balanced)));
+  };
+  int64_t samples = 0, real = 0;
+  for (const Audit::Class& one : audit.classes) {
+    samples += one.samples;
+    real += one.train;
+  }
+  if (utility.synthetic) add("the samples", samples, *utility.synthetic, 0);
+  add("the real images", real, utility.real, 1);
+  for (const Utility::Worker& worker : utility.alone)
+    add(fmt::format("{} alone ({} {})", audit.worker_name(worker.worker), worker.classes,
+                    worker.classes == 1 ? "class" : "classes"),
+        worker.images, worker.accuracy, 6);
+  std::string html = folded_table("<th>trained on<th>images<th>accuracy<th><th>balanced accuracy", rows);
+  if (const int64_t workers = audit.data.workers.workers();
+      !utility.alone.empty() && std::ssize(utility.alone) < workers)
+    html += fmt::format(
+        "<p>{} of the {} workers are shown, chosen evenly from the one with the most images to the one with the "
+        "fewest. "
+        "<code>--max-workers {}</code> includes all.</p>\n",
+        utility.alone.size(), workers, workers);
+  return html;
+}
+
+/// Returns the accuracy by class. If not all rows are visible, the classes that lose the most come first.
+std::string class_accuracy_table(const Audit& audit) {
+  const auto &real = audit.utility->real.by_class, &synthetic = audit.utility->synthetic->by_class;
+  std::vector<size_t> order(audit.classes.size());
+  std::iota(order.begin(), order.end(), 0);
+  const bool sorted = order.size() > kVisibleRows;
+  if (sorted)
+    std::ranges::stable_sort(order, {}, [&](size_t c) { return real[c] ? synthetic[c]->value - real[c]->value : 2; });
+  std::vector<std::string> rows;
+  for (const size_t c : order) {
+    const Audit::Class& one = audit.classes[c];
+    rows.push_back(fmt::format("<td>{}<td>{}<td>{}<td>{}<td>{}<td>{}<td>{}{}", escape_html(one.name),
+                               format_count(one.train), format_count(one.samples), format_count(one.test),
+                               percent_cell(synthetic[c]), percent_cell(real[c]), proportion_bar(synthetic[c], 0),
+                               proportion_bar(real[c], 1)));
+  }
+  return fmt::format("<h3>Accuracy by class{}</h3>\n", sorted ? ", largest loss first" : "") +
+         folded_table(
+             "<th>class<th>training images<th>samples<th>test images<th class=c0>trained on samples"
+             "<th class=c1>trained on real images<th>",
+             rows);
+}
+
+/// Returns the class proportions of unlabeled samples beside the real ones.
+std::string predicted_class_table(const Audit& audit) {
+  int64_t real = 0;
+  for (const Audit::Class& one : audit.classes) real += one.train;
+  std::vector<std::string> rows;
+  for (const Audit::Class& one : audit.classes)
+    rows.push_back(fmt::format("<td>{}<td>{}<td>{}", escape_html(one.name),
+                               percent(Proportion::of(one.samples, audit.samples.count()).value),
+                               percent(Proportion::of(one.train, real).value)));
+  return "<h3>Classes of the samples</h3>\n<p>The classifier trained on real images assigns the samples to these "
+         "classes. A class with far too few samples is missing from the generator.</p>\n" +
+         folded_table("<th>class<th>samples<th>real images", rows);
+}
+
+std::string utility_section(const Audit& audit) {
+  if (!audit.utility) return "";
+  return "<h2>Are the samples useful?</h2>\n<p>The same small classifier is trained on each set of images, and tested "
+         "on "
+         "real images that it has not seen. Balanced accuracy gives every class the same weight; rely on it if some "
+         "classes are rare. The small numbers are 95% confidence intervals.</p>\n" +
+         accuracy_table(audit) +
+         (audit.utility->synthetic ? class_accuracy_table(audit) : predicted_class_table(audit));
+}
+
+/// Embeds one image of `data`. Shows only its first channel unless it is RGB.
+std::string embedded_image(const Dataset& data, int64_t index, const char* what) {
+  const int64_t area = data.height() * data.width(), channels = data.channels() == 3 ? 3 : 1;
+  const uint8_t* planes = data.images() + index * data.values_per_item();
+  std::vector<uint8_t> pixels;
+  for (int64_t p = 0; p < area; ++p)
+    for (int64_t c = 0; c < channels; ++c) pixels.push_back(planes[c * area + p]);
+  return fmt::format("<img alt=\"{0} {1}\" title=\"{0} {1}\" src=\"data:image/png;base64,{2}\">", what, index,
+                     base64(encode_png(pixels.data(), data.height(), data.width(), channels)));
+}
+
+/// Shows each of `samples` beside its nearest training image.
+std::string image_pairs(const Audit& audit, const std::vector<int64_t>& samples) {
+  std::string html = "<div class=pairs>\n";
+  for (const int64_t sample : samples) {
+    const Neighbor& neighbor = audit.memorization.neighbors[sample];
+    html += fmt::format("<figure>{}{}<small class={}>ratio {:.2f}</small></figure>\n",
+                        embedded_image(audit.samples, sample, "sample"),
+                        embedded_image(audit.data.train, neighbor.index, "training image"),
+                        neighbor.ratio < audit.memorization.threshold ? "bad" : "soft", neighbor.ratio);
+  }
+  return html + "</div>\n";
+}
+
+/// Returns the samples with the lowest ratios, at most one for each training image.
+std::vector<int64_t> closest_samples(const std::vector<Neighbor>& neighbors) {
+  std::vector<int64_t> order(neighbors.size()), closest;
+  std::iota(order.begin(), order.end(), 0);
+  std::ranges::stable_sort(order, {}, [&](int64_t i) { return neighbors[i].ratio; });
+  std::set<int32_t> shown;
+  for (const int64_t i : order)
+    if (closest.size() < kClosestPairs && shown.insert(neighbors[i].index).second) closest.push_back(i);
+  return closest;
+}
+
+std::string memorization_section(const Audit& audit) {
+  const Memorization& found = audit.memorization;
+  const size_t count = found.neighbors.size(), shown = std::min(count, kUnselectedPairs);
+  std::vector<int64_t> unselected;
+  for (size_t i = 0; i < shown; ++i) unselected.push_back(static_cast<int64_t>(i * count / shown));
+  std::string html = fmt::format(
+      "<h2>Do the samples copy training images?</h2>\n<p>Each of {} samples is compared with all {} training images. "
+      "Its <i>ratio</i> is the distance to the nearest one, divided by the distance to the tenth nearest: 0 for an "
+      "exact "
+      "copy, and near 1 if no training image stands out. A sample is unusually close if its ratio is below {:.2f}. "
+      "That "
+      "threshold comes from {} held-out images{}.</p>\n",
+      format_count(std::ssize(found.neighbors)), format_count(audit.data.train.count()), found.threshold,
+      format_count(found.held_out),
+      found.leave_one_out == 0
+          ? ""
+          : fmt::format(" and {} training images, each compared with the others", format_count(found.leave_one_out)));
+  html += folded_table("<th><th>unusually close", {"<td>the samples<td>" + percent_cell(found.copies),
+                                                   "<td>new real images<td>" + percent_cell(found.expected)});
+  return html +
+         "<h3>The closest samples</h3>\n<p>Left: the sample. Right: its nearest training image. Some pairs look alike "
+         "by chance. Check whether a sample repeats details that identify the real image.</p>\n" +
+         image_pairs(audit, closest_samples(found.neighbors)) + "<h3>Samples that were not selected</h3>\n" +
+         image_pairs(audit, unselected);
+}
+
+const char* const kAuditLimits = R"html(<h2>What this audit cannot tell you</h2>
+<p><b>Passing is not a privacy guarantee.</b> The search finds copies of whole images, also with noise, another brightness or a
+shift of one pixel. It misses mirrored, rotated, cropped and partial copies, and new images of the same person. Samples can also
+reveal that somebody was in the training data without copying an image, and the generator's weights reveal more than its samples.</p>
+<p>For a guarantee, train with differential privacy (<a href="https://arxiv.org/abs/1607.00133">DP-SGD</a>), which bounds what
+any one image can contribute. See <code>docs/how-to/differential-privacy.md</code> in agon's documentation.</p>
+)html";
+
+}  // namespace
+
+std::string audit_page(const Audit& audit, const std::string& source, const std::string& data) {
+  std::string html = kAuditStyle;
+  html += fmt::format(
+      "<p>{} samples, compared with {}</p>\n<p class=warning><b>Do not release this page.</b> It contains real "
+      "training images.</p>\n<div class=\"charts findings\">\n",
+      format_count(audit.samples.count()), escape_html(data));
+  for (const AuditFinding& finding : audit_findings(audit))
+    html += fmt::format("<figure><figcaption class=\"{}\">{}</figcaption><p>{}</p></figure>\n", finding.style,
+                        escape_html(finding.headline), escape_html(finding.text));
+  html += "</div>\n<ul>\n";
+  for (const std::string& note : audit.notes) html += "<li>" + escape_html(note) + "\n";
+  html += "<li>Passing this audit is not a privacy guarantee; see the end of the page.\n</ul>\n";
+  return html_page("Audit of " + source, html + utility_section(audit) + memorization_section(audit) + kAuditLimits);
+}
+
+std::string audit_summary(const Audit& audit) {
+  std::string text;
+  for (const AuditFinding& finding : audit_findings(audit))
+    text += fmt::format("{}\n  {}\n", finding.headline, finding.text);
+  for (const std::string& note : audit.notes) text += "Note: " + note + "\n";
+  return text + "Passing this audit is not a privacy guarantee.\n";
+}
+
+}  // namespace agon::cli
