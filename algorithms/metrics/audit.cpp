@@ -307,6 +307,7 @@ std::string Audit::worker_name(int64_t worker) const {
 nlohmann::json Audit::to_json() const {
   return {{"samples", samples.count()},
           {"train_images", data.train.count()},
+          {"workers", data.workers.workers()},
           {"utility", utility_json(*this)},
           {"memorization", memorization_json(memorization)},
           {"notes", notes}};

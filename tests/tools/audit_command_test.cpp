@@ -35,7 +35,7 @@ TEST_F(AuditCommand, FlagsTheTrainingImagesAndPassesHeldOutOnes) {
 }
 
 TEST_F(AuditCommand, UsesTheDataAndPartitionOfARun) {
-  succeed(kTinyGan + "--data real.safetensors --workers 10 --set data.partition=one-class --out run");
+  succeed(kTinyGan + "--data real.safetensors --set world.workers=10 --set data.partition=one-class --out run");
   const json result = audit("run --samples 300");
   EXPECT_TRUE(fs::exists(folder_ / "run/audit.html"));
   EXPECT_EQ(result["memorization"]["flagged"], false);

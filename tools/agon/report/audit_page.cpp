@@ -18,10 +18,10 @@ body { max-width: 1000px; } p, li { max-width: 52rem; }
 .findings p { margin: .3rem 0 .6rem; color: var(--ink); } .findings figcaption { font-size: 1.15rem; }
 td small { color: var(--soft); } td:first-child { white-space: normal; overflow-wrap: anywhere; }
 .bar { position: relative; width: 180px; height: 12px; background: var(--line); border-radius: 2px; margin: 2px 0; }
-.bar i { position: absolute; height: 100%; background: currentColor; border-radius: 2px; }
+.bar i { position: absolute; left: 0; height: 100%; background: currentColor; border-radius: 2px; }
 .bar b { position: absolute; top: 5px; height: 2px; background: var(--ink); }
 .pairs { display: flex; flex-wrap: wrap; gap: .6rem; } .pairs figure { padding: .5rem .5rem .2rem; text-align: center; }
-.pairs img { width: 84px; margin: 0 2px; image-rendering: pixelated; } .pairs small { display: block; }
+.pairs img { width: 78px; margin: 0 2px; image-rendering: pixelated; } .pairs small { display: block; }
 a { color: var(--c0); }
 </style>
 )css";
@@ -100,9 +100,17 @@ AuditFinding memorization_finding(const Memorization& found) {
                   percent(found.expected.value)),
       "good"};
   if (found.near_duplicates > 0) {
-    finding.headline = "Memorization: look at the closest samples";
     finding.text += fmt::format(" {} {} nearly identical to a training image.", format_count(found.near_duplicates),
                                 found.near_duplicates == 1 ? "sample is" : "samples are");
+    if (found.held_out_duplicates > 0)
+      finding.text += fmt::format(" So are {} of {} held-out images.", format_count(found.held_out_duplicates),
+                                  format_count(found.held_out));
+  }
+  // Too few near-duplicates to flag the set still deserve a look, unless real images have as many.
+  const double usual =
+      found.held_out_duplicates > 0 ? Proportion::of(found.held_out_duplicates, found.held_out).high : 0;
+  if (Proportion::of(found.near_duplicates, std::ssize(found.neighbors)).value > usual) {
+    finding.headline = "Memorization: look at the closest samples";
     finding.style = "c4";
   }
   if (found.flagged) {
@@ -140,7 +148,8 @@ std::string accuracy_table(const Audit& audit) {
   if (const int64_t workers = audit.data.workers.workers();
       !utility.alone.empty() && std::ssize(utility.alone) < workers)
     html += fmt::format(
-        "<p>{} of the {} workers are shown, chosen evenly from the one with the most images to the one with the "
+        "<p>{} of the {} workers are shown. Those with several classes are chosen evenly from the one with the most "
+        "images to the one with the "
         "fewest. "
         "<code>--max-workers {}</code> includes all.</p>\n",
         utility.alone.size(), workers, workers);
@@ -189,7 +198,7 @@ std::string utility_section(const Audit& audit) {
   return "<h2>Are the samples useful?</h2>\n<p>The same small classifier is trained on each set of images, and tested "
          "on "
          "real images that it has not seen. Balanced accuracy gives every class the same weight; rely on it if some "
-         "classes are rare. The small numbers are 95% confidence intervals.</p>\n" +
+         "classes are rare. The small numbers are 95% confidence intervals for the choice of test images.</p>\n" +
          accuracy_table(audit) +
          (audit.utility->synthetic ? class_accuracy_table(audit) : predicted_class_table(audit));
 }
