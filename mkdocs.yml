@@ -24,6 +24,7 @@ nav:
       - how-to/own-data.md
       - how-to/own-networks.md
       - how-to/evaluate.md
+      - how-to/audit.md
       - how-to/export.md
       - how-to/sweeps.md
       - how-to/multi-gpu.md

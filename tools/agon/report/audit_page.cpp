@@ -265,9 +265,10 @@ std::string memorization_section(const Audit& audit) {
 }
 
 const char* const kAuditLimits = R"html(<h2>What this audit cannot tell you</h2>
-<p><b>Passing is not a privacy guarantee.</b> The search finds copies of whole images, also with noise, another brightness or a
-shift of one pixel. It misses mirrored, rotated, cropped and partial copies, and new images of the same person. Samples can also
-reveal that somebody was in the training data without copying an image, and the generator's weights reveal more than its samples.</p>
+<p><b>Passing is not a privacy guarantee.</b> The search finds copies of whole images, also with noise or another brightness,
+and many that are shifted by one pixel. It misses mirrored, rotated, cropped and partial copies, and new images of the same
+person. Samples can also reveal that somebody was in the training data without copying an image,
+and the generator's weights reveal more than its samples.</p>
 <p>For a guarantee, train with differential privacy (<a href="https://arxiv.org/abs/1607.00133">DP-SGD</a>), which bounds what
 any one image can contribute. See <code>docs/how-to/differential-privacy.md</code> in agon's documentation.</p>
 )html";
