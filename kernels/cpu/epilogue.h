@@ -2,6 +2,7 @@
 
 // The bias and activation that GEMM and convolution kernels apply to their output.
 
+#include "kernels/cpu/gemm/tiles.h"
 #include "kernels/ops.h"
 
 namespace agon::cpu {
@@ -21,6 +22,29 @@ class ReplicaEpilogue {
   void row(float* y, int64_t first, int64_t count) const;
   /// Processes a contiguous matrix y [rows, cols].
   void rows(float* y, int64_t rows, int64_t cols) const;
+
+#if AGON_TILES
+  /// Adds the bias to a tile in registers, whose columns start at `first`, and applies ReLU or leaky ReLU. Other
+  /// activations are left to remainder(). `last` masks the last vector of each row.
+  template <int M, int N>
+  [[gnu::always_inline]] void tile(Vector (&y)[M][N], int64_t first, Lanes last) const {
+    AGON_UNROLL for (unsigned j = 0; j < N; ++j) {
+      if (!bias_) break;
+      const Vector bias = load(j + 1 < N ? lanes(kVector) : last, bias_ + first + j * kVector);
+      AGON_UNROLL for (unsigned i = 0; i < M; ++i) y[i][j] = plus(y[i][j], bias);
+    }
+    if (activation_ == Activation::kRelu) {
+      AGON_UNROLL for (unsigned i = 0; i < M * N; ++i) y[i / N][i % N] = relu(y[i / N][i % N]);
+    } else if (activation_ == Activation::kLeakyRelu) {
+      AGON_UNROLL for (unsigned i = 0; i < M * N; ++i) y[i / N][i % N] = leaky_relu(y[i / N][i % N], splat(slope_));
+    }
+  }
+  /// Returns the part of the epilogue that tile() does not apply.
+  ReplicaEpilogue remainder() const {
+    if (activation_ == Activation::kRelu || activation_ == Activation::kLeakyRelu) return {};
+    return {{.activation = activation_, .slope = slope_}, 0};
+  }
+#endif
 
  private:
   const float* bias_ = nullptr;

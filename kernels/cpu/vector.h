@@ -29,6 +29,8 @@ constexpr int64_t kPanelFloats = 1 << 16;  ///< part of a panel that one sum of 
 using Lanes = __mmask16;
 /// Returns a mask of the first `count` lanes.
 inline Lanes lanes(int64_t count) { return static_cast<Lanes>(count >= kVector ? 0xffff : (1u << count) - 1); }
+/// Returns a mask of lanes begin .. end - 1.
+inline Lanes lanes(int64_t begin, int64_t end) { return lanes(end) & ~lanes(begin); }
 
 /// Returns a vector of zeros.
 inline Vector zero() { return _mm512_setzero_ps(); }
@@ -46,6 +48,12 @@ inline void store(float* to, Lanes some, Vector v) { _mm512_mask_storeu_ps(to, s
 inline Vector plus(Vector a, Vector b) { return _mm512_add_ps(a, b); }
 /// Returns a * b + sum with a single rounding.
 inline Vector fmadd(Vector a, Vector b, Vector sum) { return _mm512_fmadd_ps(a, b, sum); }
+/// Returns formulas::Relu of each lane.
+inline Vector relu(Vector x) { return _mm512_maskz_max_ps(0xffff, zero(), x); }
+/// Returns formulas::LeakyRelu of each lane.
+inline Vector leaky_relu(Vector x, Vector slope) {
+  return _mm512_mask_mul_ps(x, _mm512_cmp_ps_mask(x, zero(), _CMP_NGT_UQ), slope, x);
+}
 #pragma GCC diagnostic push
 #pragma GCC diagnostic ignored "-Wuninitialized"  // false positive, GCC bug 105593
 #pragma GCC diagnostic ignored "-Wmaybe-uninitialized"
@@ -74,6 +82,9 @@ inline Lanes lanes(int64_t count) {
   return {_mm256_cmpgt_epi32(_mm256_set1_epi32(static_cast<int32_t>(count < kVector ? count : kVector)), numbers),
           count >= kVector};
 }
+inline Lanes lanes(int64_t begin, int64_t end) {
+  return {_mm256_andnot_si256(lanes(begin).bits, lanes(end).bits), begin == 0 && end >= kVector};
+}
 
 inline Vector zero() { return _mm256_setzero_ps(); }
 inline Vector splat(float value) { return _mm256_set1_ps(value); }
@@ -90,6 +101,10 @@ inline void store(float* to, Lanes some, Vector v) {
 }
 inline Vector plus(Vector a, Vector b) { return _mm256_add_ps(a, b); }
 inline Vector fmadd(Vector a, Vector b, Vector sum) { return _mm256_fmadd_ps(a, b, sum); }
+inline Vector relu(Vector x) { return _mm256_max_ps(zero(), x); }
+inline Vector leaky_relu(Vector x, Vector slope) {
+  return _mm256_blendv_ps(x, _mm256_mul_ps(slope, x), _mm256_cmp_ps(x, zero(), _CMP_NGT_UQ));
+}
 inline __m128 reduce_to_four(Vector v) { return _mm_add_ps(_mm256_castps256_ps128(v), _mm256_extractf128_ps(v, 1)); }
 
 #endif

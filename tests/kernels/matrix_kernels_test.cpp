@@ -293,6 +293,15 @@ const ConvCase kConvCases[] = {
     {"k6 s2", 1, 2, 16, 18, 16, 17, 6, 2, {1, 2}},
     {"k4 s2 no pad", 1, 2, 18, 18, 17, 16, 4, 2, 0},
     {"k2", 2, 2, 8, 9, 16, 24, 2, 1, 0},
+    {"narrow first", 2, 3, 28, 28, 1, 16, 4, 2, 1},
+    {"narrow first odd", 2, 3, 19, 37, 1, 21, 4, 2, 1},
+    {"narrow first rgb", 1, 3, 18, 22, 3, 32, 4, 2, 1},
+    {"narrow middle", 1, 25, 14, 14, 16, 32, 4, 2, 1},
+    {"narrow middle large", 1, 3, 32, 32, 32, 64, 4, 2, 1},
+    {"narrow last k3", 1, 3, 12, 20, 16, 1, 3, 1, 1},
+    {"2 to 70 k7x2 s3", 2, 3, 12, 10, 2, 70, {7, 2}, 3, {4, 1}},
+    {"15 to 7 k2 s3", 2, 3, 10, 9, 15, 7, 2, 3, 0},
+    {"64 to 24 many samples", 1, 21, 10, 10, 64, 24, 3, 2, 1},
     {"3 groups", 2, 2, 5, 7, 6, 9, 3, 2, 1, 3},
     {"4 groups of 16", 2, 2, 8, 8, 64, 64, 3, 1, 1, 4},
     {"3x1 by channel", 2, 2, 6, 5, 19, 19, {3, 1}, 1, {1, 0}, 19},
@@ -303,6 +312,8 @@ using ConvRow = std::tuple<ConvCase, Direction, Precision, bool>;
 
 struct ConvRun {
   Operand x, w, y;
+  bool has_bias = true;
+  Activation activation = Activation::kLeakyRelu;
   explicit ConvRun(const ConvCase& c)
       : x(c.R, c.B * c.H * c.W * c.in, 1),
         w(c.R, c.w_count(), 2),
@@ -312,6 +323,12 @@ struct ConvRun {
     return direction == Direction::kForward ? y : direction == Direction::kInputGrad ? x : w;
   }
   Operand& input(Direction direction) { return direction == Direction::kForward ? x : y; }
+
+  Epilogue epilogue(StridedPtr<float> w) const {
+    Epilogue result = epilogue_of(has_bias ? w : StridedPtr<float>{});
+    result.activation = activation;
+    return result;
+  }
 
   void execute(const ConvRow& row, int threads = 2, EpilogueMode mode = EpilogueMode::kNone) {
     const auto& [c, direction, precision, split] = row;
@@ -334,13 +351,13 @@ struct ConvRun {
                                             .y = y,
                                             .precision = precision,
                                             .split = split,
-                                            .epilogue = mode == EpilogueMode::kFused ? epilogue_of(w) : Epilogue{},
+                                            .epilogue = mode == EpilogueMode::kFused ? epilogue(w) : Epilogue{},
                                             .groups = c.groups});
                 if (mode != EpilogueMode::kSeparate) return;
                 const bool forward = direction == Direction::kForward;
                 const int64_t pixels = c.B * (forward ? c.out_height() * c.out_width() : c.H * c.W);
                 device.run(ops::BiasActivation{this->x.replicas, pixels, forward ? c.out : c.in, forward ? y : x,
-                                               epilogue_of(w), split});
+                                               epilogue(w), split});
               });
   }
 };
@@ -402,10 +419,18 @@ TEST_P(ConvolutionInTf32Test, EqualsLoops) { expect_convolution(GetParam()); }
 TEST_P(ConvolutionTest, FusedEpilogueEqualsSeparateOperation) {
   const auto& [c, direction, precision, split] = GetParam();
   if (direction == Direction::kWeightGrad) return;  // has no epilogue
-  ConvRun fused(c), separate(c);
-  fused.execute(GetParam(), 2, EpilogueMode::kFused);
-  separate.execute(GetParam(), 2, EpilogueMode::kSeparate);
-  expect_bitwise_equal(fused.output(direction), separate.output(direction));
+  // The CPU applies ReLU and leaky ReLU in registers, and other activations afterwards.
+  std::vector<std::pair<Activation, bool>> epilogues{{Activation::kLeakyRelu, true}};
+  if (testing_cpu()) epilogues.insert(epilogues.end(), {{Activation::kRelu, false}, {Activation::kTanh, true}});
+  for (const auto& [activation, has_bias] : epilogues) {
+    ConvRun fused(c);
+    fused.activation = activation;
+    fused.has_bias = has_bias;
+    ConvRun separate = fused;
+    fused.execute(GetParam(), 2, EpilogueMode::kFused);
+    separate.execute(GetParam(), 2, EpilogueMode::kSeparate);
+    expect_bitwise_equal(fused.output(direction), separate.output(direction));
+  }
 }
 
 TEST_P(ConvolutionTest, DoesNotDependOnThreadsOrNeighbors) {

@@ -21,6 +21,14 @@ constexpr Paper kPapers[] = {
     {"mnist-dcgan", "md-gan-mnist-dcgan"}, {"dcgan-64", "ren-serial-celeba-dcgan"},
 };
 
+/// The convolutions of narrow networks for images of 28 x 28 and 64 x 64.
+const ConvolutionShape kNarrow[] = {
+    {"narrow-28 D1", 28, 1, 16, 4, 2, 1},  {"narrow-28 D2", 14, 16, 32, 4, 2, 1}, {"narrow-28 D3", 7, 32, 64, 3, 2, 1},
+    {"narrow-28 G1", 14, 32, 32, 4, 2, 1}, {"narrow-28 G2", 28, 1, 32, 4, 2, 1},  {"narrow-64 D1", 64, 3, 16, 4, 2, 1},
+    {"narrow-64 D2", 32, 16, 32, 4, 2, 1}, {"narrow-64 D3", 16, 32, 64, 4, 2, 1}, {"narrow-64 D4", 8, 64, 64, 4, 2, 1},
+    {"narrow-64 G5", 64, 16, 3, 3, 1, 1},
+};
+
 auto dimensions(const DenseShape& s) { return std::tuple(s.in, s.out); }
 auto dimensions(const ConvolutionShape& s) { return std::tuple(s.size, s.in, s.out, s.kernel, s.stride, s.pad); }
 
@@ -58,6 +66,7 @@ Shapes make_shapes() {
     add_network_shapes(shapes, std::string(paper.name) + " D", *gan.discriminator);
     add_network_shapes(shapes, std::string(paper.name) + " G", *gan.generator.network);
   }
+  for (const ConvolutionShape& shape : kNarrow) add_unique(shapes.convolutions, shape);
   return shapes;
 }
 

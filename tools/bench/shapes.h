@@ -30,7 +30,7 @@ struct Shapes {
   std::vector<ConvolutionShape> convolutions;
 };
 
-/// Returns the layer shapes of the papers' networks, taken from the presets.
+/// Returns the layer shapes of the papers' networks, taken from the presets, and those of narrow networks.
 const Shapes& paper_shapes();
 
 }  // namespace agon::bench

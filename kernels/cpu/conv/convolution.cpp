@@ -22,17 +22,24 @@ struct Partition {
 Partition make_partition(const ConvShape& s, bool split) {
   const int64_t vectors = all_columns(s).end;
   const bool weight_grad = s.direction == Direction::kWeightGrad;
-  // Chunks of samples each pack all weights, whereas chunks of columns each read the whole input.
-  const bool by_columns = weight_grad || (has_tiles() && vectors >= 4 && s.w_count() > s.x_count() + s.y_count());
+  constexpr int64_t kMaxChunks = 8;
+  // Chunks of samples each pack all weights or sum their own copy of the gradient, whereas chunks of columns each read
+  // the whole input.
+  const int64_t activations = s.x_count() + s.y_count();
+  const bool by_columns = weight_grad ? !split || s.batch == 1 || kMaxChunks * s.w_count() > activations
+                                      : has_tiles() && vectors >= 4 && s.w_count() > activations;
   const int64_t size = by_columns ? vectors : s.batch;
   if (!split) return {by_columns, size, size};
-  constexpr int64_t kMaxChunks = 8;
   if (by_columns) {
     const int64_t narrowest = size >= 4 ? 2 : 1;  // narrow chunks are less efficient
     return {true, size, std::max(narrowest, (size + kMaxChunks - 1) / kMaxChunks)};
   }
+  // Fewer chunks if they would be unequal, or too small to amortize their pass over the weights.
+  constexpr int64_t kMinPixels = 256;
   int64_t chunks = kMaxChunks;
-  while (chunks > 2 && size % chunks != 0) chunks /= 2;
+  while (chunks > 2 &&
+         ((size % chunks != 0 && size < 8 * chunks) || size * s.out_height * s.out_width < chunks * kMinPixels))
+    chunks /= 2;
   return {false, size, (size + chunks - 1) / chunks};
 }
 
@@ -130,10 +137,17 @@ void enqueue(Stream& stream, const ops::Convolution& op) {
   };
   // All chunks but the last have the same shape.
   const Plan first(part(0)), last(part(pieces.chunks() - 1));
+  // Chunks of samples after the first write their weight gradients to partial_sums [R, chunks - 1, Kh, Kw, Cin, Cout].
+  const int64_t count = whole.w_count();
+  const int64_t partials = op.direction == Direction::kWeightGrad && !pieces.by_columns ? pieces.chunks() - 1 : 0;
+  std::shared_ptr<float[]> partial_sums;
+  if (partials > 0) partial_sums = std::make_unique_for_overwrite<float[]>(op.replicas * partials * count);
+  const auto partial_sum = [=](int64_t r, int64_t i) { return partial_sums.get() + (r * partials + i) * count; };
 
   stream.add({op.replicas, pieces.chunks(), false, [=](int64_t r, int64_t chunk) {
                 const Plan& plan = chunk == pieces.chunks() - 1 ? last : first;
-                float *const x = op.x.at(r), *const w = op.w.at(r), *const y = op.y.at(r);
+                float *const x = op.x.at(r), *const y = op.y.at(r);
+                float* const w = partials > 0 && chunk > 0 ? partial_sum(r, chunk - 1) : op.w.at(r);
                 const int64_t begin = pieces.begin(chunk);
                 const ReplicaEpilogue epilogue(op.epilogue, r);
                 if (whole_shape)
@@ -146,6 +160,14 @@ void enqueue(Stream& stream, const ops::Convolution& op) {
                 else
                   run_slice(plan, whole.out_channels, begin * 16, x, w, y);
               }});
+  if (partials == 0) return;
+  each_element(stream, op.replicas, count, op.split, [=](int64_t r, int64_t begin, int64_t end) {
+    float* __restrict w = op.w.at(r);
+    for (int64_t i = 0; i < partials; ++i) {
+      const float* __restrict partial = partial_sum(r, i);
+      for (int64_t j = begin; j < end; ++j) w[j] += partial[j];
+    }
+  });
 }
 
 }  // namespace agon::cpu

@@ -2,7 +2,11 @@
 
 // Helpers of the tiled kernels, which compute their output in panels: a few vectors of columns at a time.
 
+#include <algorithm>
+#include <vector>
+
 #include "kernels/cpu/conv/tile_conv.h"
+#include "kernels/cpu/gemm/amx.h"
 #include "kernels/cpu/gemm/pack.h"
 
 #if AGON_TILES
@@ -16,7 +20,9 @@ inline int64_t parts(int64_t count, int64_t max) { return (count + max - 1) / ma
 template <class Part>
 void each_part(int64_t count, int64_t max, const Part& part) {
   const int64_t all = parts(count, max);
-  for (int64_t p = 0; p < all; ++p) part(count * p / all, count * (p + 1) / all);
+  if (all == 0) return;
+  const int64_t size = count / all, larger = count % all;
+  for (int64_t p = 0, begin = 0, end; p < all; ++p, begin = end) part(begin, end = begin + size + (p < larger ? 1 : 0));
 }
 
 /// Calls panel(first vector, vectors) for panels of nearly equal width, at most kTileVectors.
@@ -35,9 +41,72 @@ void with_width(int64_t vectors, const Tile& tile) {
     with_width<N - 1>(vectors, tile);
 }
 
+/// Covers `count` rows of a panel with tiles of nearly equal height: calls tile.operator()<M, N>(first row) for tiles
+/// of M rows and N = `vectors` vectors.
+template <class Tile>
+void each_tile(int64_t count, int64_t vectors, const Tile& tile) {
+  with_width(vectors, [&]<int N>() {
+    constexpr int kMaxHeight = std::min(N == 1 ? 12 : 11, kTileAccumulators / N);  // bounded by the address registers
+    each_part(count, kMaxHeight, [&](int64_t begin, int64_t end) {
+      with_width<kMaxHeight>(end - begin, [&]<int M>() { tile.template operator()<M, N>(begin); });
+    });
+  });
+}
+
 /// Returns the mask of valid columns in a panel's last vector.
 inline Lanes last_lanes(int64_t columns, int64_t begin, int64_t vectors) {
   return lanes(columns - (begin + vectors - 1) * kVector);
+}
+
+/// Describes windows [begin, end) along one axis whose taps [low, high) lie inside the image and the rest in the
+/// padding.
+struct Span {
+  int64_t begin;  ///< first window
+  int64_t end;    ///< one past the last window
+  int64_t low;    ///< first tap
+  int64_t high;   ///< one past the last tap
+};
+
+/// Groups `count` windows into spans. Window i covers pixels first + i * step + tap, tap < taps, of an axis of `size`.
+inline std::vector<Span> spans(int64_t count, int64_t first, int64_t step, int64_t taps, int64_t size) {
+  std::vector<Span> list;
+  for (int64_t i = 0; i < count; ++i) {
+    const int64_t at = first + i * step;
+    const int64_t low = std::clamp<int64_t>(-at, 0, taps), high = std::clamp(size - at, low, taps);
+    if (!list.empty() && list.back().low == low && list.back().high == high)
+      list.back().end = i + 1;
+    else
+      list.push_back({i, i + 1, low, high});
+  }
+  return list;
+}
+
+/// Returns true if GEMMs on T use AMX tiles.
+template <class T>
+bool uses_amx() {
+  return kPerWord<T> == 2 && has_amx();
+}
+
+/// Returns true if taps in the padding are skipped. That does not pay with a small `depth`, a depth that would split a
+/// bf16 pair, or AMX.
+template <class T>
+bool skips_padding(int64_t depth) {
+  constexpr int64_t kMinDepth = 16;
+  return depth >= kMinDepth && depth % kPerWord<T> == 0 && !uses_amx<T>();
+}
+
+/// Returns the spans along an axis, or a single span if the padding is not skipped.
+template <class T>
+std::vector<Span> spans_of(int64_t depth, int64_t count, int64_t first, int64_t step, int64_t taps, int64_t size) {
+  if (!skips_padding<T>(depth)) return {{0, count, 0, taps}};
+  return spans(count, first, step, taps, size);
+}
+
+/// Returns `padding`, or no padding if it would never be read, which saves a copy.
+template <class T>
+Padding if_needed(const Padding& p) {
+  if (!skips_padding<T>(p.channels)) return p;
+  return {p.batch, p.height, p.width, p.channels, 0, 0, p.height, p.width};
 }
 
 /// Returns the padding of a convolution's input.

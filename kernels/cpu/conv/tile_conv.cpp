@@ -3,6 +3,7 @@
 
 #include <algorithm>
 #include <optional>
+#include <utility>
 #include <vector>
 
 #include "kernels/cpu/conv/panels.h"
@@ -56,32 +57,13 @@ struct Strides {
   int64_t at(int64_t b, int64_t i, int64_t j) const { return b * image + i * row + j * column; }
 };
 
-/// Describes windows [begin, end) along one axis whose taps [low, high) lie inside the image and the rest in the
-/// padding.
-struct Span {
-  int64_t begin, end, low, high;
-};
-
-/// Groups `count` windows into spans. Window i covers pixels first + i * step + tap, tap < taps, of an axis of `size`.
-std::vector<Span> spans(int64_t count, int64_t first, int64_t step, int64_t taps, int64_t size) {
-  std::vector<Span> list;
-  for (int64_t i = 0; i < count; ++i) {
-    const int64_t at = first + i * step;
-    const int64_t low = std::clamp<int64_t>(-at, 0, taps), high = std::clamp(size - at, low, taps);
-    if (!list.empty() && list.back().low == low && list.back().high == high)
-      list.back().end = i + 1;
-    else
-      list.push_back({i, i + 1, low, high});
-  }
-  return list;
-}
-
 /// Describes an implicit GEMM over a grid of windows: target(b, i, j) [columns] is a window [rows, taps, depth] of the
 /// source times weights [rows, taps, depth, columns]. Taps in the padding are skipped.
 struct WindowGemm {
   int64_t batch;
   std::vector<Span> down, across;  // windows
-  Strides from;                    // start of each window in the source
+  int64_t origin;                  // start of the first window in the source; negative if it is in the padding
+  Strides from;                    // distances between the windows
   int64_t rows, row_stride, taps, depth;
   int64_t columns;
   Strides to;
@@ -99,32 +81,39 @@ struct Target {
 
 /// Multiplies kernel rows [low, low + rows) of the windows in two spans by a panel [rows, panel_row] of weights that
 /// starts at tap (low, 0).
-template <class T, int M, int N>
+template <class T>
 void sweep(const WindowGemm& p, const Span& down, const Span& across, int64_t low, int64_t rows, const T* source,
-           const float* panel, int64_t panel_row, const Target& target) {
+           const float* panel, int64_t panel_row, int64_t vectors, const Target& target) {
   const int64_t words = words_for<T>((across.high - across.low) * p.depth);
-  source += low * p.row_stride + across.low * p.depth;
-  panel += words_for<T>(across.low * p.depth) * N * kVector;
-  const T* window[M];
-  float* result[M];
-  int64_t b = 0, i = down.begin, j = across.begin;
-  int64_t left = p.batch * (down.end - down.begin) * (across.end - across.begin);
-  while (left > 0) {
-    const int64_t some = std::min<int64_t>(M, left);
-    for (int m = 0; m < M; ++m) {
-      window[m] = source + p.from.at(b, i, j);
-      result[m] = target.first + p.to.at(b, i, j);
-      if (--left <= 0) continue;  // pads the last tile by repeating the last window
-      if (++j < across.end) continue;
-      j = across.begin;
-      if (++i < down.end) continue;
-      i = down.begin;
-      ++b;
-    }
-    window_tile<T, M, N>(window, rows, p.row_stride, words, panel, panel_row, result, target.accumulate, target.last);
-    if (target.epilogue)
-      for (int64_t m = 0; m < some; ++m) target.epilogue.row(result[m], target.column, target.count);
+  const int64_t origin = p.origin + low * p.row_stride + across.low * p.depth;
+  panel += words_for<T>(across.low * p.depth) * vectors * kVector;
+  const auto finish = [&](auto& sums) { target.epilogue.tile(sums, target.column, target.last); };
+
+  constexpr int64_t kQueue = 264;  // a multiple of all tile heights
+  const T* window[kQueue];
+  float* result[kQueue];
+  const auto run = [&](int64_t count) __attribute__((noinline)) {
+    each_tile(count, vectors, [&]<int M, int N>(int64_t m) {
+      window_tile<T, M, N>(window + m, rows, p.row_stride, words, panel, panel_row, result + m, target.accumulate,
+                           target.last, finish);
+    });
+    if (const ReplicaEpilogue remainder = target.epilogue.remainder())
+      for (int64_t m = 0; m < count; ++m) remainder.row(result[m], target.column, target.count);
+  };
+  const Strides from = p.from, to = p.to;
+  const int64_t height = down.end - down.begin, width = across.end - across.begin;
+  int64_t queued = 0;
+  for (int64_t b = 0; b < p.batch; ++b) {
+    const T* first_window = source + (origin + from.at(b, down.begin, across.begin));
+    float* first_result = target.first + to.at(b, down.begin, across.begin);
+    for (int64_t i = 0; i < height; ++i, first_window += from.row, first_result += to.row)
+      for (int64_t j = 0; j < width; ++j) {
+        window[queued] = first_window + j * from.column;
+        result[queued] = first_result + j * to.column;
+        if (++queued == kQueue) run(std::exchange(queued, 0));
+      }
   }
+  run(queued);
 }
 
 /// Multiplies kernel rows [low, low + rows) of all windows by a panel [rows, words, columns] on AMX tiles. Each block
@@ -142,7 +131,7 @@ void sweep_amx(const WindowGemm& p, int64_t low, int64_t rows, int64_t words, co
     const int64_t some = std::min(kAmxBlock, count - begin);
     float* result[kAmxBlock];
     for (int64_t m = 0; m < some; ++m) {
-      const T* const window = source + p.from.at(b, i, j) + low * p.row_stride;
+      const T* const window = source + p.origin + p.from.at(b, i, j) + low * p.row_stride;
       result[m] = target.first + p.to.at(b, i, j);
       if (++j == across) {
         j = 0;
@@ -174,22 +163,18 @@ void sweep_amx(const WindowGemm& p, int64_t low, int64_t rows, int64_t words, co
   }
 }
 
-/// Returns true if GEMMs on T use AMX tiles.
-template <class T>
-bool uses_amx() {
-  return kPerWord<T> == 2 && has_amx();
-}
-
 /// Runs a WindowGemm. pack(u, begin, vectors, to) packs the weights of window row u for a panel of columns.
+/// `in_place`, if not null, holds the weights of the only panel, which then need no packing.
 template <class T, class Pack>
-void multiply(const WindowGemm& p, Columns columns, const T* source, float* target, Pack pack) {
+void multiply(const WindowGemm& p, Columns columns, const T* source, float* target, Pack pack,
+              const float* in_place = nullptr) {
   // Processes as many window rows at a time as keep their weights in the L2 cache.
   each_panel(columns, [&](int64_t begin, int64_t vectors) {
     const int64_t used = words_for<T>(p.taps * p.depth), width = vectors * kVector;
     const int64_t words = uses_amx<T>() ? amx_words(used) : used;
     const int64_t row_floats = words * width;
     const int64_t max = std::max<int64_t>(1, kCacheFloats / std::max<int64_t>(1, row_floats));
-    float* const panel = scratch(kScratchA, std::min(max, p.rows) * row_floats + kVector);
+    float* const packed = scratch(kScratchA, std::min(max, p.rows) * row_floats + kVector);
     const int64_t first = begin * kVector;
     const auto part = [&](bool accumulate, bool complete) {
       return Target{target + first,
@@ -201,8 +186,9 @@ void multiply(const WindowGemm& p, Columns columns, const T* source, float* targ
     };
     for (int64_t u = 0; u == 0 || u < p.rows; u += max) {
       const int64_t end = std::min(u + max, p.rows);
-      for (int64_t v = u; v < end; ++v) {
-        float* const row = panel + (v - u) * row_floats;
+      const float* const panel = in_place ? in_place + u * row_floats : packed;
+      for (int64_t v = u; v < end && !in_place; ++v) {
+        float* const row = packed + (v - u) * row_floats;
         pack(v, begin, vectors, row);
         std::fill(row + used * width, row + row_floats, 0.f);
       }
@@ -215,23 +201,11 @@ void multiply(const WindowGemm& p, Columns columns, const T* source, float* targ
           const int64_t low = std::max(u, down.low), rows = std::min(end, down.high) - low;
           // Windows that lie entirely in the padding are zeroed in the first pass.
           if (rows <= 0 && (u > 0 || down.low < down.high)) continue;
-          with_width(vectors, [&]<int N>() {
-            sweep<T, std::min(12, kTileAccumulators / N), N>(p, down, across, low, std::max<int64_t>(0, rows), source,
-                                                             panel + (low - u) * row_floats, row_floats,
-                                                             part(low > down.low, end >= down.high || rows <= 0));
-          });
+          sweep(p, down, across, low, std::max<int64_t>(0, rows), source, panel + (low - u) * row_floats, row_floats,
+                vectors, part(low > down.low, end >= down.high || rows <= 0));
         }
     }
   });
-}
-
-/// Returns the spans along an axis. Returns a single span if skipping padded taps does not pay: with a small `depth`, a
-/// depth that would split a bf16 pair, or AMX.
-template <class T>
-std::vector<Span> spans_of(int64_t depth, int64_t count, int64_t first, int64_t step, int64_t taps, int64_t size) {
-  constexpr int64_t kMinDepth = 16;
-  if (depth < kMinDepth || depth % kPerWord<T> != 0 || uses_amx<T>()) return {{0, count, 0, taps}};
-  return spans(count, first, step, taps, size);
 }
 
 /// Returns the padded and converted image in scratch memory, or the image itself if neither is needed.
@@ -247,11 +221,12 @@ const T* padded(const Padding& padding, const float* from) {
 template <class T>
 void forward(const ConvShape& s, Columns columns, const float* x, const float* w, float* y,
              const ReplicaEpilogue& epilogue) {
-  const Padding padding = padded_x(s);
+  const Padding padding = if_needed<T>(padded_x(s));
   const int64_t line = padding.padded_width * s.in_channels, row = s.kernel.width * s.in_channels;
   const WindowGemm gemm{s.batch,
                         spans_of<T>(s.in_channels, s.out_height, -s.pad.height, s.stride, s.kernel.height, s.height),
                         spans_of<T>(s.in_channels, s.out_width, -s.pad.width, s.stride, s.kernel.width, s.width),
+                        (padding.top - s.pad.height) * line + (padding.left - s.pad.width) * s.in_channels,
                         {padding.padded_height * line, s.stride * line, s.stride * s.in_channels},
                         s.kernel.height,
                         line,
@@ -260,163 +235,153 @@ void forward(const ConvShape& s, Columns columns, const float* x, const float* w
                         s.out_channels,
                         {s.out_height * s.out_width * s.out_channels, s.out_width * s.out_channels, s.out_channels},
                         epilogue};
-  multiply<T>(gemm, columns, padded<T>(padding, x), y, [&](int64_t u, int64_t begin, int64_t vectors, float* to) {
+  const auto pack = [&](int64_t u, int64_t begin, int64_t vectors, float* to) {
     pack_panel<T>(w + u * row * s.out_channels, row, s.out_channels, s.out_channels, begin * kVector, vectors, to);
-  });
-}
-
-/// Holds the image size, kernel size and padding along one axis.
-struct Side {
-  int64_t size, kernel, pad;
-};
-Side height_of(const ConvShape& s) { return {s.height, s.kernel.height, s.pad.height}; }
-Side width_of(const ConvShape& s) { return {s.width, s.kernel.width, s.pad.width}; }
-
-/// Describes one axis of the input gradient. The `block` pixels of x from i * target_step + origin on depend on the
-/// `length` pixels of y from i * step + first on, through those taps tap(e, u) that lie within the kernel.
-struct Axis {
-  int64_t origin, block, target_step, count, step, first, length, kernel, stride, pad;
-
-  Axis(const Side& side, int64_t stride, int64_t origin, int64_t block, int64_t target_step)
-      : origin(origin), block(block), target_step(target_step), kernel(side.kernel), stride(stride), pad(side.pad) {
-    const auto floor_div = [](int64_t a, int64_t b) { return a >= 0 ? a / b : -((-a + b - 1) / b); };
-    count = std::max<int64_t>(0, (side.size - origin + target_step - 1) / target_step);
-    step = target_step / stride;
-    first = floor_div(origin + pad - kernel, stride) + 1;
-    length = std::max<int64_t>(0, floor_div(origin + block - 1 + pad, stride) - first + 1);
-  }
-  /// Returns the kernel position that links pixel e of the block to pixel u of the window; it may be out of range.
-  int64_t tap(int64_t e, int64_t u) const { return origin + e + pad - stride * (first + u); }
-  /// Returns the end of the last window.
-  int64_t end() const { return (count - 1) * step + first + length; }
-};
-
-/// Holds the size of the pixel blocks that the input gradient computes from one window.
-struct Blocks {
-  int64_t height = 1, width = 1;
-  bool single() const { return height * width == 1; }
-};
-
-/// Chooses the block size. By default each of the stride^2 pixel phases is its own GEMM with Cin columns. With few
-/// channels most lanes would be idle, so a block of pixels shares one GEMM, at the cost of zero weights.
-Blocks choose_blocks(const ConvShape& s) {
-  const auto filled = [](int64_t columns) {
-    return double(columns) / double((columns + kVector - 1) / kVector * kVector);
   };
-  Blocks best;
-  double best_utilization = 1.3 * filled(s.in_channels);
-  for (int64_t height : {1, 2, 4})
-    for (int64_t width : {1, 2, 4}) {
-      const Blocks blocks{height * s.stride, width * s.stride};
-      const int64_t columns = blocks.height * blocks.width * s.in_channels;
-      if (columns > kTileVectors * kVector || s.in_channels >= kVector) continue;
-      const Axis h(height_of(s), s.stride, 0, blocks.height, blocks.height),
-          w(width_of(s), s.stride, 0, blocks.width, blocks.width);
-      const double taps = double(s.kernel.area()) / double(s.stride * s.stride);
-      const double utilization = filled(columns) * taps / double(h.length * w.length);
-      if (utilization > best_utilization) {
-        best = blocks;
-        best_utilization = utilization;
-      }
-    }
-  return best;
+  const int64_t vectors = columns.end - columns.begin;
+  const bool is_panel = kPerWord<T> == 1 && vectors <= kTileVectors && vectors * kVector == s.out_channels;
+  multiply<T>(gemm, columns, padded<T>(padding, x), y, pack, is_panel ? w : nullptr);
 }
 
-std::vector<Axis> axes(const Side& side, int64_t stride, int64_t block) {
-  if (block > 1) return {Axis(side, stride, 0, block, block)};
-  std::vector<Axis> classes;
-  for (int64_t origin = 0; origin < std::min(stride, side.size); ++origin)
-    classes.emplace_back(side, stride, origin, 1, stride);
-  return classes;
-}
+/// Describes one phase of one axis of the input gradient. Pixel origin + i * stride of x, for i < count, depends on the
+/// `length` pixels of y from first + i on.
+struct Phase {
+  int64_t origin, count, first, length;
+  int64_t first_tap;  // meets the first pixel of a window; the taps of the following pixels decrease by the stride
 
-/// Packs the weights of window row u for the input gradient, with rows (window column, Cout) and columns (block pixel,
-/// Cin).
-template <class T>
-void pack_transposed(const ConvShape& s, const Axis& h, const Axis& v, const float* w, int64_t u, int64_t begin,
-                     int64_t vectors, float* to) {
-  const int64_t width = vectors * kVector, rows = v.length * s.out_channels, first = begin * kVector;
-  const int64_t columns = h.block * v.block * s.in_channels;
-  // With an odd number of channels, a bf16 pair straddles two pixels.
-  const bool straddle = s.out_channels % kPerWord<T> != 0;
-  float* const plain = straddle ? scratch(kScratchD, rows * width) : to;
-  const int64_t step = straddle ? s.out_channels : words_for<T>(s.out_channels);
-  if (columns > s.in_channels || columns < first + width) std::fill_n(plain, v.length * step * width, 0.f);
-  for (int64_t pixel = 0; pixel < h.block * v.block; ++pixel) {
-    const int64_t kh = h.tap(pixel / v.block, u);
-    const int64_t low = std::max(first, pixel * s.in_channels),
-                  high = std::min(first + width, (pixel + 1) * s.in_channels);
-    if (low >= high || kh < 0 || kh >= s.kernel.height) continue;
-    for (int64_t c = 0; c < v.length; ++c) {
-      const int64_t kw = v.tap(pixel % v.block, c);
-      if (kw < 0 || kw >= s.kernel.width) continue;
-      const int64_t channel = low - pixel * s.in_channels;
-      const auto transpose_block = straddle ? transpose<float> : transpose<T>;
-      transpose_block(w + ((kh * s.kernel.width + kw) * s.in_channels + channel) * s.out_channels, high - low,
-                      s.out_channels, s.out_channels, plain + c * step * width + low - first, width);
-    }
+  Phase(int64_t size, int64_t kernel, int64_t pad, int64_t stride, int64_t origin)
+      : origin(origin), count(parts(size - origin, stride)), length(parts(kernel - (origin + pad) % stride, stride)) {
+    first = (origin + pad) / stride - length + 1;
+    first_tap = origin + pad - stride * first;
   }
-  if (straddle) pack_panel<T>(plain, rows, width, width, 0, vectors, to);
+  /// Returns the end of the last window.
+  int64_t end() const { return count - 1 + first + length; }
+};
+
+std::vector<Phase> phases(int64_t size, int64_t kernel, int64_t pad, int64_t stride) {
+  std::vector<Phase> list;
+  for (int64_t origin = 0; origin < std::min(stride, size); ++origin)
+    list.emplace_back(size, kernel, pad, stride, origin);
+  return list;
 }
 
-/// Copies results [batch, h.count, w.count, block, Cin] to their pixels of x, skipping those beyond the edge.
-void scatter_blocks(const ConvShape& s, const Axis& h, const Axis& w, const float* results, float* x) {
-  for (int64_t b = 0; b < s.batch; ++b)
-    for (int64_t i = 0; i < h.count; ++i)
-      for (int64_t j = 0; j < w.count; ++j)
-        for (int64_t e = 0; e < h.block; ++e, results += w.block * s.in_channels) {
-          const int64_t row = i * h.block + e, column = j * w.block;
-          if (row < s.height)
-            std::copy_n(results, std::min(w.block, s.width - column) * s.in_channels,
-                        x + ((b * s.height + row) * s.width + column) * s.in_channels);
-        }
+/// Packs a panel of `taps` transposed matrices [columns, depth], which are `step` floats apart, into to [words_for(taps
+/// * depth), kVector * vectors].
+template <class T>
+void pack_transposed(const float* w, int64_t taps, int64_t step, int64_t columns, int64_t depth, int64_t begin,
+                     int64_t vectors, float* to) {
+  const int64_t width = vectors * kVector, count = std::min(width, columns - begin * kVector);
+  // With an odd depth, a bf16 pair straddles two taps.
+  const bool straddle = depth % kPerWord<T> != 0;
+  float* const plain = straddle ? scratch(kScratchD, taps * depth * width) : to;
+  const int64_t words = straddle ? depth : words_for<T>(depth);
+  const auto transpose_tap = straddle ? transpose<float> : transpose<T>;
+  if (count < width) std::fill_n(plain, taps * words * width, 0.f);
+  for (int64_t tap = 0; tap < taps; ++tap)
+    transpose_tap(w + tap * step + begin * kVector * depth, count, depth, depth, plain + tap * words * width, width);
+  if (straddle) pack_panel<T>(plain, taps * depth, width, width, 0, vectors, to);
 }
 
+/// Computes the input gradient as one GEMM with Cin columns for each of the stride^2 pixel phases.
 template <class T>
 void input_grad(const ConvShape& s, Columns columns, float* x, const float* w, const float* y,
                 const ReplicaEpilogue& epilogue) {
-  const Blocks blocks = choose_blocks(s);
-  const std::vector<Axis> down = axes(height_of(s), s.stride, blocks.height),
-                          across = axes(width_of(s), s.stride, blocks.width);
+  const std::vector<Phase> down = phases(s.height, s.kernel.height, s.pad.height, s.stride),
+                           across = phases(s.width, s.kernel.width, s.pad.width, s.stride);
   Padding padding{s.batch, s.out_height, s.out_width, s.out_channels};
   int64_t bottom = s.out_height, right = s.out_width;
-  for (const Axis& h : down) padding.top = std::max(padding.top, -h.first), bottom = std::max(bottom, h.end());
-  for (const Axis& v : across) padding.left = std::max(padding.left, -v.first), right = std::max(right, v.end());
+  for (const Phase& h : down) padding.top = std::max(padding.top, -h.first), bottom = std::max(bottom, h.end());
+  for (const Phase& v : across) padding.left = std::max(padding.left, -v.first), right = std::max(right, v.end());
   padding.padded_height = padding.top + bottom;
   padding.padded_width = padding.left + right;
+  padding = if_needed<T>(padding);
 
   const T* const source = padded<T>(padding, y);
-  const int64_t line = padding.padded_width * s.out_channels;
-  const int64_t all = blocks.height * blocks.width * s.in_channels;
-  if (!blocks.single()) columns = {0, (all + kVector - 1) / kVector};
-  for (const Axis& h : down)
-    for (const Axis& v : across) {
-      WindowGemm gemm{s.batch,
-                      spans_of<T>(s.out_channels, h.count, h.first, h.step, h.length, s.out_height),
-                      spans_of<T>(s.out_channels, v.count, v.first, v.step, v.length, s.out_width),
-                      {padding.padded_height * line, h.step * line, v.step * s.out_channels},
-                      h.length,
-                      line,
-                      v.length,
-                      s.out_channels,
-                      all,
-                      {h.count * v.count * all, v.count * all, all}};
-      const T* const first = source + (h.first + padding.top) * line + (v.first + padding.left) * s.out_channels;
+  const int64_t line = padding.line(), row = s.width * s.in_channels, matrix = s.in_channels * s.out_channels;
+  for (const Phase& h : down)
+    for (const Phase& v : across) {
+      const WindowGemm gemm{s.batch,
+                            spans_of<T>(s.out_channels, h.count, h.first, 1, h.length, s.out_height),
+                            spans_of<T>(s.out_channels, v.count, v.first, 1, v.length, s.out_width),
+                            (h.first + padding.top) * line + (v.first + padding.left) * s.out_channels,
+                            {padding.padded_height * line, line, s.out_channels},
+                            h.length,
+                            line,
+                            v.length,
+                            s.out_channels,
+                            s.in_channels,
+                            {s.height * row, s.stride * row, s.stride * s.in_channels},
+                            epilogue};
       const auto pack = [&](int64_t u, int64_t begin, int64_t vectors, float* to) {
-        pack_transposed<T>(s, h, v, w, u, begin, vectors, to);
+        const int64_t tap = (h.first_tap - u * s.stride) * s.kernel.width + v.first_tap;
+        pack_transposed<T>(w + tap * matrix, v.length, -s.stride * matrix, s.in_channels, s.out_channels, begin,
+                           vectors, to);
       };
-      if (blocks.single()) {
-        const int64_t row = s.width * s.in_channels;
-        gemm.to = {s.height * row, s.stride * row, s.stride * s.in_channels};
-        gemm.epilogue = epilogue;
-        multiply<T>(gemm, columns, first, x + h.origin * row + v.origin * s.in_channels, pack);
-      } else {
-        float* const results = scratch(kScratchC, s.batch * h.count * v.count * all);
-        multiply<T>(gemm, columns, first, results, pack);
-        scatter_blocks(s, h, v, results, x);
-        epilogue.rows(x, s.batch * s.height * s.width, s.in_channels);
+      multiply<T>(gemm, columns, source, x + h.origin * row + v.origin * s.in_channels, pack);
+    }
+}
+
+/// Overwrites x with the sum of the overlapping patches [B, H', W', ld], each of which holds [Kh, Kw, Cin]. A vector of
+/// x gathers its terms with masked loads; adding the patches to x one by one would stall on store forwarding.
+void col2im(const ConvShape& s, const float* patches, int64_t ld, float* x) {
+  struct Term {
+    int64_t offset;
+    Lanes lanes;
+  };
+  std::vector<Term> terms;
+  const int64_t row = s.width * s.in_channels, run = s.kernel.width * s.in_channels, line = s.out_width * ld;
+  for (int64_t first = 0; first < row; first += kVector) {
+    terms.clear();
+    for (int64_t j = 0; j < s.out_width; ++j)
+      if (const int64_t lane = (j * s.stride - s.pad.width) * s.in_channels - first; lane < kVector && lane + run > 0)
+        terms.push_back({j * ld - lane, lanes(std::max<int64_t>(0, lane), lane + run)});
+    const Lanes inside = lanes(row - first);
+    for (int64_t b = 0; b < s.batch; ++b) {
+      int64_t last = s.pad.height / s.stride, tap = s.pad.height % s.stride;  // the last patch row that covers row h
+      for (int64_t h = 0; h < s.height; ++h) {
+        Vector sum = zero();
+        for (int64_t i = last, kh = tap; i >= 0 && kh < s.kernel.height; --i, kh += s.stride) {
+          if (i >= s.out_height) continue;
+          const float* const from = patches + (b * s.out_height + i) * line + kh * run;
+          Vector part = zero();
+          for (const Term& term : terms) part = plus(part, load(term.lanes, from + term.offset));
+          sum = plus(sum, part);
+        }
+        store(x + (b * s.height + h) * row + first, inside, sum);
+        if (++tap < s.stride) continue;
+        tap = 0;
+        ++last;
       }
     }
+  }
+}
+
+/// Computes the input gradient for few input channels, which would leave most lanes of input_grad() idle: a GEMM with
+/// Kh Kw Cin columns gives the patch of x that each pixel of y contributes to.
+template <class T>
+void input_grad_by_patches(const ConvShape& s, float* x, const float* w, const float* y,
+                           const ReplicaEpilogue& epilogue) {
+  const int64_t pixels = s.batch * s.out_height * s.out_width, size = s.kernel.area() * s.in_channels;
+  const int64_t vectors = parts(size, kVector), ld = vectors * kVector;
+  float* const patches = scratch(kScratchC, pixels * ld + 2 * kVector) + kVector;  // col2im() points beyond both ends
+  const WindowGemm gemm{.batch = 1,
+                        .down = {{0, 1, 0, 1}},
+                        .across = {{0, pixels, 0, 1}},
+                        .origin = 0,
+                        .from = {0, 0, s.out_channels},
+                        .rows = 1,
+                        .row_stride = 0,
+                        .taps = 1,
+                        .depth = s.out_channels,
+                        .columns = size,
+                        .to = {0, 0, ld}};
+  const int64_t count = s.y_count();
+  multiply<T>(gemm, {0, vectors}, padded<T>({1, 1, 1, count, 0, 0, 1, 1}, y), patches,
+              [&](int64_t, int64_t begin, int64_t vectors, float* to) {
+                pack_transposed<T>(w, 1, 0, size, s.out_channels, begin, vectors, to);
+              });
+  col2im(s, patches, ld, x);
+  epilogue.rows(x, s.batch * s.height * s.width, s.in_channels);
 }
 
 /// Returns the shape of at most `max` images from `begin` on, and advances x and y to them.
@@ -436,14 +401,12 @@ void convolve(const ConvShape& s, Columns columns, float* x, float* w, float* y,
         const ConvShape some = images_of(s, begin, end - begin, some_x, some_y);
         winograd_convolution(some, columns, some_x, w, some_y, begin > 0, epilogue);
       });
-  // Processes as many images at a time as keep a panel of y in the L2 cache (weight gradient) or bound the scratch
-  // memory.
-  constexpr int64_t kImageFloats = 1 << 21;
+  // Processes as many images at a time as fit into the L2 cache, but enough to amortize packing the weights.
+  constexpr int64_t kMinPixels = 512;
   const bool weight_grad = s.direction == Direction::kWeightGrad;
-  const int64_t width = std::min<int64_t>(kTileVectors, columns.end - columns.begin) * kVector;
-  const int64_t max = weight_grad ? kCacheFloats / 2 * kPerWord<T> / (s.out_height * s.out_width * width)
-                                  : kImageFloats * s.batch / (s.x_count() + s.y_count());
-  const int64_t step = std::max(kPerWord<T>, max / kPerWord<T> * kPerWord<T>);
+  const int64_t fitting = kCacheFloats * s.batch / (s.x_count() + s.y_count());
+  const int64_t max = parts(s.batch, parts(s.batch, std::max(fitting, parts(kMinPixels, s.out_height * s.out_width))));
+  const int64_t step = std::max(kPerWord<T>, words_for<T>(max) * kPerWord<T>);
   for (int64_t begin = 0; begin < s.batch; begin += step) {
     float *some_x = x, *some_y = y;
     const ConvShape some = images_of(s, begin, step, some_x, some_y);
@@ -451,6 +414,8 @@ void convolve(const ConvShape& s, Columns columns, float* x, float* w, float* y,
       tile_weight_grad<T>(some, columns, some_x, w, some_y, begin > 0);
     else if (s.direction == Direction::kForward)
       forward<T>(some, columns, some_x, w, some_y, epilogue);
+    else if (s.in_channels < kVector)
+      input_grad_by_patches<T>(some, some_x, w, some_y, epilogue);
     else
       input_grad<T>(some, columns, some_x, w, some_y, epilogue);
   }

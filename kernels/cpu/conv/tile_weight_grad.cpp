@@ -1,6 +1,6 @@
 // The weight gradient of convolutions as register-tiled sums of outer products.
 #include <algorithm>
-#include <optional>
+#include <memory>
 #include <vector>
 
 #include "kernels/cpu/conv/panels.h"
@@ -12,25 +12,56 @@
 namespace agon::cpu {
 namespace {
 
-/// Covers rows m .. end - 1 of a [rows, N kVector] block of the weight gradient with tiles of M rows, then smaller
-/// ones.
-template <class T, int M, int N, class Tile>
-void outer_rows(int64_t m, int64_t end, const Tile& tile) {
-  for (; m + M <= end; m += M) tile.template operator()<T, M, N>(m);
-  if constexpr (M > 1) outer_rows<T, M / 2, N>(m, end, tile);
+/// Calls visit(b, i, j) for the pixels of y in the order of the reduction; for bf16, b counts pairs of images. With
+/// `by_column`, the pixels for which a tap lies inside the image form contiguous runs; otherwise the order is that of
+/// y.
+template <class Visit>
+void each_pixel(int64_t images, int64_t height, int64_t width, bool by_column, const Visit& visit) {
+  if (by_column) {
+    for (int64_t j = 0; j < width; ++j)
+      for (int64_t i = 0; i < height; ++i)
+        for (int64_t b = 0; b < images; ++b) visit(b, i, j);
+    return;
+  }
+  for (int64_t b = 0; b < images; ++b)
+    for (int64_t i = 0; i < height; ++i)
+      for (int64_t j = 0; j < width; ++j) visit(b, i, j);
 }
 
-/// Packs a panel of y's columns as words [W', H', images, width]; for bf16, each word interleaves two images. In this
-/// order, the pixels for which a tap lies inside the image form contiguous runs.
+/// Returns a panel of y's columns as words [pixels, width] in the order of each_pixel(); for bf16, each word
+/// interleaves two images. Returns y itself if it has this layout.
 template <class T>
-void pack_map(const ConvShape& s, const float* y, int64_t first, int64_t width, float* to) {
-  const int64_t image = s.out_height * s.out_width * s.out_channels, count = std::min(width, s.out_channels - first);
-  for (int64_t j = 0; j < s.out_width; ++j)
-    for (int64_t i = 0; i < s.out_height; ++i)
-      for (int64_t b = 0; b < s.batch; b += kPerWord<T>, to += width) {
-        const float* const even = y + b * image + (i * s.out_width + j) * s.out_channels + first;
-        interleave<T>(even, b + 1 < s.batch ? even + image : nullptr, to, count, width);
-      }
+const float* pack_map(const ConvShape& s, const float* y, int64_t first, int64_t width, bool by_column) {
+  if (kPerWord<T> == 1 && !by_column && width == s.out_channels) return y;
+  const int64_t pixels = s.out_height * s.out_width, images = words_for<T>(s.batch);
+  const int64_t image = pixels * s.out_channels, count = std::min(width, s.out_channels - first);
+  float *const panel = scratch(kScratchA, images * pixels * width), *to = panel;
+  each_pixel(images, s.out_height, s.out_width, by_column, [&](int64_t pair, int64_t i, int64_t j) {
+    const int64_t b = pair * kPerWord<T>;
+    const float* const even = y + b * image + (i * s.out_width + j) * s.out_channels + first;
+    interleave<T>(even, b + 1 < s.batch ? even + image : nullptr, to, count, width);
+    to += width;
+  });
+  return panel;
+}
+
+/// Computes a weight gradient whose kernel rows have only `words` <= kShortRow words, as with one input channel. A tile
+/// spans several kernel rows, because the sums of one would not hide the latency of an FMA.
+constexpr int kShortRow = 4;
+template <class T>
+void add_short_rows(const ConvShape& s, const float* x, int64_t line, const float* y, const Factors* factors,
+                    int64_t count, int64_t vectors, float* w, Lanes last) {
+  with_width(vectors, [&]<int N>() {
+    with_width<kShortRow>(s.kernel.width * s.in_channels, [&]<int M>() {
+      constexpr int kMaxRows = std::min(4, kTileAccumulators / (M * N));
+      each_part(s.kernel.height, kMaxRows, [&](int64_t kh, int64_t end) {
+        with_width<kMaxRows>(end - kh, [&]<int U>() {
+          outer_tile<T, M, N, U>(x + kh * line, y, factors, count, w + kh * M * s.out_channels, s.out_channels, true,
+                                 last, line);
+        });
+      });
+    });
+  });
 }
 
 /// Holds the range of output pixels i along one axis for which i * stride - pad + tap lies inside the image.
@@ -92,54 +123,31 @@ class AmxOuterProducts {
   float* map_;
 };
 
-}  // namespace
-
+/// Computes the weight gradient from the padded images x on AMX tiles, which need contiguous runs of y.
 template <class T>
-void tile_weight_grad(const ConvShape& s, Columns columns, const float* x, float* w, const float* y, bool accumulate) {
-  Padding padding = padded_x(s);
-  // A power-of-two pixel stride would cause conflict misses in the L1 cache.
-  if (s.in_channels % 64 == 0) padding.pitch += 16;
+void amx_weight_grad(const ConvShape& s, Columns columns, const Padding& padding, const float* x, float* w,
+                     const float* y, bool accumulate) {
   const int64_t line = padding.line(), pixels = s.out_height * s.out_width, images = words_for<T>(s.batch);
-  const float* source = x;
-  if (kPerWord<T> == 2 || !padding.none()) {
-    float* const to = scratch(kScratchB, images * padding.padded_height * line);
-    pad_pairs<T>(padding, x, to);
-    source = to;
-  }
-  std::vector<int64_t> windows;  // offset of each pixel's window in the source, in panel order
-  for (int64_t j = 0; j < s.out_width; ++j)
-    for (int64_t i = 0; i < s.out_height; ++i)
-      for (int64_t b = 0; b < images; ++b)
-        windows.push_back((b * padding.padded_height + i * s.stride) * line + j * s.stride * padding.pitch);
+  std::vector<int64_t> windows;  // offset of each pixel's window in x, in panel order
+  each_pixel(images, s.out_height, s.out_width, true, [&](int64_t b, int64_t i, int64_t j) {
+    windows.push_back((b * padding.padded_height + i * s.stride) * line + j * s.stride * padding.pitch);
+  });
 
-  // Rows of w that are contiguous in the source: those of one tap, or of a whole kernel row if there are no gaps.
+  // Rows of w that are contiguous in x: those of one tap, or of a whole kernel row if there are no gaps.
   const bool gaps = padding.pitch != s.in_channels;
   const int64_t taps = gaps ? s.kernel.width : 1, rows = gaps ? s.in_channels : s.kernel.width * s.in_channels;
   const PixelsUnder all_down{0, s.out_height}, all_across{0, s.out_width};
 
   each_panel(columns, [&](int64_t begin, int64_t vectors) {
     const int64_t width = vectors * kVector, first = begin * kVector, max = kPanelFloats / width;
-    float* const panel = scratch(kScratchA, images * pixels * width);
-    pack_map<T>(s, y, first, width, panel);
+    const AmxOuterProducts amx(pack_map<T>(s, y, first, width, true), images * pixels, vectors);
     const Lanes last = last_lanes(s.out_channels, begin, vectors);
-    std::optional<AmxOuterProducts> amx;
-    if (kPerWord<T> == 2 && has_amx()) amx.emplace(panel, images * pixels, vectors);
     for (int64_t kh = 0; kh < s.kernel.height; ++kh)
       for (int64_t kw = 0; kw < taps; ++kw) {
         bool more = accumulate;
         const auto add = [&](int64_t pixel, int64_t count) {
-          const float* const from = source + kh * line + kw * padding.pitch;
-          float* const to = w + (kh * taps + kw) * rows * s.out_channels + first;
-          if (amx) {
-            amx->add(from, windows.data() + pixel, pixel, count, rows, to, s.out_channels, more, last);
-            more = true;
-            return;
-          }
-          const auto tile = [&]<class U, int M, int N>(int64_t m) {
-            outer_tile<U, M, N>(from + m, windows.data() + pixel, count, panel + pixel * width, to + m * s.out_channels,
-                                s.out_channels, more, last);
-          };
-          with_width(vectors, [&]<int N>() { outer_rows<T, kTileAccumulators / N, N>(0, rows, tile); });
+          amx.add(x + kh * line + kw * padding.pitch, windows.data() + pixel, pixel, count, rows,
+                  w + (kh * taps + kw) * rows * s.out_channels + first, s.out_channels, more, last);
           more = true;
         };
         const PixelsUnder down = gaps ? PixelsUnder(kh, s.height, s.stride, s.pad.height, s.out_height) : all_down;
@@ -153,6 +161,83 @@ void tile_weight_grad(const ConvShape& s, Columns columns, const float* x, float
             add((j * s.out_height + down.begin) * images + t, std::min(max, length - t));
         if (!more) add(0, 0);  // zeroes a tap that only ever meets the padding
       }
+  });
+}
+
+/// Groups the columns of y by the taps of a kernel row that they meet. The taps of a span are contiguous in x, so with
+/// gaps between the pixels each span has one tap.
+template <class T>
+std::vector<Span> column_spans(const ConvShape& s, bool gaps) {
+  if (!gaps) return spans_of<T>(s.in_channels, s.out_width, -s.pad.width, s.stride, s.kernel.width, s.width);
+  std::vector<Span> list;
+  for (int64_t kw = 0; kw < s.kernel.width; ++kw) {
+    const PixelsUnder across(kw, s.width, s.stride, s.pad.width, s.out_width);
+    list.push_back({across.begin, across.end, kw, kw + 1});
+  }
+  return list;
+}
+
+}  // namespace
+
+template <class T>
+void tile_weight_grad(const ConvShape& s, Columns columns, const float* x, float* w, const float* y, bool accumulate) {
+  Padding padding = if_needed<T>(padded_x(s));
+  // A power-of-two pixel stride would cause conflict misses in the L1 cache.
+  const bool gaps = s.in_channels % 64 == 0;
+  if (gaps) padding.pitch += 16;
+  const int64_t line = padding.line(), pitch = padding.pitch, images = words_for<T>(s.batch);
+  if (kPerWord<T> == 2 || !padding.none()) {
+    float* const to = scratch(kScratchB, images * padding.padded_height * line);
+    pad_pairs<T>(padding, x, to);
+    x = to;
+  }
+  if (uses_amx<T>()) return amx_weight_grad<T>(s, columns, padding, x, w, y, accumulate);
+
+  const std::vector<Span> spans = column_spans<T>(s, gaps);
+  const auto factors = std::make_unique_for_overwrite<Factors[]>(images * s.out_height * s.out_width + kFactorsAhead);
+  const int64_t row_words = s.kernel.width * s.in_channels;
+  each_panel(columns, [&](int64_t begin, int64_t vectors) {
+    const int64_t width = vectors * kVector, first = begin * kVector, max = kPanelFloats / width;
+    const float* const panel = pack_map<T>(s, y, first, width, false);
+    const Lanes last = last_lanes(s.out_channels, begin, vectors);
+    // Lists the factors of tap (kh, across.low) for some pixels of each image, and returns their number.
+    const auto list_factors = [&](int64_t kh, PixelsUnder down, const Span across) {
+      const int64_t step = s.stride * pitch, count = across.end - across.begin;
+      const int64_t column = (across.begin * s.stride + across.low - s.pad.width + padding.left) * pitch;
+      Factors* next = factors.get();
+      for (int64_t b = 0; b < images; ++b)
+        for (int64_t i = down.begin; i < down.end; ++i) {
+          Factors at{(b * padding.padded_height + i * s.stride + kh - s.pad.height + padding.top) * line + column,
+                     ((b * s.out_height + i) * s.out_width + across.begin) * width};
+          for (const Factors* const end = next + count; next != end; at.x += step, at.y += width) *next++ = at;
+        }
+      std::fill_n(next, kFactorsAhead, Factors{});
+      return next - factors.get();
+    };
+    const auto zero_rows = [&](int64_t begin, int64_t end) {
+      for (int64_t m = begin; m < end && !accumulate; ++m)
+        for (int64_t v = 0; v < vectors; ++v)
+          store(w + m * s.out_channels + first + v * kVector, v + 1 < vectors ? lanes(kVector) : last, zero());
+    };
+    if (row_words <= kShortRow) {
+      zero_rows(0, s.kernel.height * row_words);
+      return each_part(list_factors(0, {0, s.out_height}, spans.front()), max, [&](int64_t t, int64_t end) {
+        add_short_rows<T>(s, x, line, panel, factors.get() + t, end - t, vectors, w + first, last);
+      });
+    }
+    for (int64_t kh = 0; kh < s.kernel.height; ++kh) {
+      zero_rows(kh * row_words, (kh + 1) * row_words);
+      const PixelsUnder down(kh, s.height, s.stride, s.pad.height, s.out_height);
+      for (const Span& across : spans) {
+        float* const to = w + (kh * row_words + across.low * s.in_channels) * s.out_channels + first;
+        each_part(list_factors(kh, down, across), max, [&](int64_t t, int64_t end) {
+          each_tile((across.high - across.low) * s.in_channels, vectors, [&]<int M, int N>(int64_t m) {
+            outer_tile<T, M, N>(x + m, panel, factors.get() + t, end - t, to + m * s.out_channels, s.out_channels, true,
+                                last);
+          });
+        });
+      }
+    }
   });
 }
 

@@ -187,9 +187,10 @@ struct Tiles {
     const std::vector<float> border(end);
     each(kSize, [&](int64_t t, int64_t at, int64_t top, int64_t bottom, int64_t left, int64_t right) {
       const float* pixels[kSize * kSize];
-      std::fill_n(pixels, kSize * kSize, border.data());
-      for (int64_t i = top; i < bottom; ++i)
-        for (int64_t j = left; j < right; ++j) pixels[i * kSize + j] = from + at + i * row + j * pixel;
+      AGON_UNROLL_ALL for (unsigned i = 0; i < kSize; ++i) AGON_UNROLL_ALL for (unsigned j = 0; j < kSize; ++j) {
+        const bool inside = i >= top && i < bottom && j >= left && j < right;
+        pixels[i * kSize + j] = inside ? from + (at + i * row + j * pixel) : border.data();
+      }
       const auto transform_some = [&](int64_t c, Lanes some) {
         Vector tile[kSize * kSize], values[Line::kTo * Line::kTo];
         AGON_UNROLL_ALL for (unsigned p = 0; p < kSize * kSize; ++p) tile[p] = load(some, pixels[p] + c);
@@ -249,7 +250,9 @@ class SourceValues {
   using P = Points<kTaps>;
 
  public:
-  SourceValues(const std::vector<Source<kTaps>>& sources, const float* images) : tiles_(sources[0].tiles.count()) {
+  SourceValues(const std::vector<Source<kTaps>>& sources, const float* images)
+      : tiles_(sources[0].tiles.count()),
+        width_(std::min(kBlock, parts(sources[0].tiles.channels, kVector) * kVector)) {
     const int64_t channels = sources[0].tiles.channels, blocks = (channels + kBlock - 1) / kBlock;
     first_ = scratch(kScratchB, std::ssize(sources) * blocks * block(0).count());
     for (size_t i = 0; i < sources.size(); ++i)
@@ -260,12 +263,12 @@ class SourceValues {
   }
   /// Returns one block of channels, with a row per tile.
   Values<P::kCount> block(int64_t number) const {
-    const Values<P::kCount> one(first_, tiles_, kBlock);
-    return {first_ + number * one.count(), tiles_, kBlock};
+    const Values<P::kCount> one(first_, tiles_, width_);
+    return {first_ + number * one.count(), tiles_, width_};
   }
 
  private:
-  int64_t tiles_;
+  int64_t tiles_, width_;
   float* first_ = nullptr;
 };
 
@@ -361,6 +364,8 @@ class Panel {
   float* block_;
 };
 
+constexpr auto kKeepSums = [](auto&) {};
+
 /// Computes sums (+)= values x kernel over `depth` channels at each point, calling background(point) first.
 template <int kSide, int kPoints, class Background>
 void multiply(const Values<kPoints>& values, const Tiles& tiles, int64_t depth, const Values<kPoints>& kernel,
@@ -368,17 +373,14 @@ void multiply(const Values<kPoints>& values, const Tiles& tiles, int64_t depth, 
   for (int p = 0; p < kPoints; ++p) {
     background(p);
     const auto some = tiles.needing<kSide>(p);
-    with_width(vectors, [&]<int N>() {
-      constexpr int kMaxHeight = std::min(12, kTileAccumulators / N);
-      each_part(some.second - some.first, kMaxHeight, [&](int64_t begin, int64_t end) {
-        with_width<kMaxHeight>(end - begin, [&]<int M>() {
-          const float* from[M];
-          float* to[M];
-          for (int m = 0; m < M; ++m)
-            from[m] = values.at(p, some.first + begin + m), to[m] = sums.at(p, some.first + begin + m);
-          window_tile<float, M, N>(from, 1, 0, depth, kernel.at(p, 0), 0, to, accumulate, lanes(kVector));
-        });
-      });
+    each_tile(some.second - some.first, vectors, [&]<int M, int N>(int64_t begin) {
+      const float* from[M];
+      float* to[M];
+      for (int m = 0; m < M; ++m) {
+        from[m] = values.at(p, some.first + begin + m);
+        to[m] = sums.at(p, some.first + begin + m);
+      }
+      window_tile<float, M, N>(from, 1, 0, depth, kernel.at(p, 0), 0, to, accumulate, lanes(kVector), kKeepSums);
     });
   }
 }
@@ -391,7 +393,7 @@ void correlate(const ConvShape& s, Columns columns, const std::vector<Source<kTa
   const SourceValues<kTaps> values(sources, images);
   each_panel(columns, [&](int64_t begin, int64_t vectors) {
     const Panel<kTaps> panel(s, sources, begin * kVector, vectors);
-    Values<P::kCount> kernel(nullptr, kBlock, panel.width), sums(nullptr, to.count(), panel.width);
+    Values<P::kCount> kernel(nullptr, panel.rows(0), panel.width), sums(nullptr, to.count(), panel.width);
     kernel.first = scratch(kScratchA, kernel.count());
     sums.first = scratch(kScratchC, sums.count());
     for (int p = 0; p < P::kCount; ++p) panel.read(w, 0, p);
@@ -405,15 +407,19 @@ void correlate(const ConvShape& s, Columns columns, const std::vector<Source<kTa
     to.each(kTile, [&](int64_t t, int64_t first, int64_t, int64_t bottom, int64_t, int64_t right) {
       const auto at = [&](int64_t i, int64_t j) { return result + first + i * to.row + j * to.pixel + panel.first; };
       for (int64_t v = 0; v < vectors; ++v) {
-        Vector tile[kTile * kTile];
-        sums.template get<typename P::template Result<kTile>>(t, v * kVector, tile);
-        for (int64_t i = 0; i < bottom; ++i)
-          for (int64_t j = 0; j < right; ++j)
-            store(at(i, j) + v * kVector, lanes(panel.count - v * kVector), tile[i * kTile + j]);
+        const Lanes in = lanes(panel.count - v * kVector);
+        Vector pixels[kTile * kTile], tile[kTile * kTile][1];
+        sums.template get<typename P::template Result<kTile>>(t, v * kVector, pixels);
+        AGON_UNROLL_ALL for (unsigned p = 0; p < kTile * kTile; ++p) tile[p][0] = pixels[p];
+        epilogue.tile(tile, panel.first + v * kVector, in);
+        float* const corner = at(0, 0) + v * kVector;
+        const int64_t row = to.row, pixel = to.pixel;
+        AGON_UNROLL_ALL for (unsigned p = 0; p < kTile * kTile; ++p) if (p / kTile < bottom && p % kTile < right)
+            store(corner + p / kTile * row + p % kTile * pixel, in, tile[p][0]);
       }
-      if (epilogue)
+      if (const ReplicaEpilogue remainder = epilogue.remainder())
         for (int64_t i = 0; i < bottom; ++i)
-          for (int64_t j = 0; j < right; ++j) epilogue.row(at(i, j), panel.first, panel.count);
+          for (int64_t j = 0; j < right; ++j) remainder.row(at(i, j), panel.first, panel.count);
     });
   });
 }
@@ -437,14 +443,14 @@ void weight_grad(const ConvShape& s, Columns columns, const std::vector<Source<k
   using P = Points<kTaps>;
   const SourceValues<kTaps> values(sources, x);
   const int64_t tiles = map.count();
-  std::vector<int64_t> offsets;  // offset of each tile's row in a block of values
-  for (int64_t t = 0; t < tiles; ++t) offsets.push_back(t * kBlock);
+  std::vector<Factors> rows_of(tiles + kFactorsAhead);  // each tile's row in a block of values and in the factors
 
   each_panel(columns, [&](int64_t begin, int64_t vectors) {
     const Panel<kTaps> panel(s, sources, begin * kVector, vectors);
-    Values<P::kCount> factors(nullptr, tiles, panel.width), sums(nullptr, kBlock, panel.width);
+    Values<P::kCount> factors(nullptr, tiles, panel.width), sums(nullptr, panel.rows(0), panel.width);
     factors.first = scratch(kScratchA, factors.count());
     sums.first = scratch(kScratchC, sums.count());
+    for (int64_t t = 0; t < tiles; ++t) rows_of[t] = {t * values.block(0).width, t * factors.width};
     map.transform_all<typename P::template Weights<kTile>>(
         y, panel.first, panel.first + panel.count,
         [&](int64_t t, int64_t c, const Vector* values) { factors.put(t, c - panel.first, values); });
@@ -454,14 +460,9 @@ void weight_grad(const ConvShape& s, Columns columns, const std::vector<Source<k
       for (int p = 0; p < P::kCount; ++p) {
         if (b > 0) panel.write(w, b - 1, p, accumulate);
         const auto some = map.needing<P::kSide>(p);
-        with_width(vectors, [&]<int N>() {
-          constexpr int kMaxHeight = std::min(12, kTileAccumulators / N);
-          each_part(rows, kMaxHeight, [&](int64_t m, int64_t end) {
-            with_width<kMaxHeight>(end - m, [&]<int M>() {
-              outer_tile<float, M, N>(block.at(p, 0) + m, offsets.data() + some.first, some.second - some.first,
-                                      factors.at(p, some.first), sums.at(p, m), sums.width, false, lanes(kVector));
-            });
-          });
+        each_tile(rows, vectors, [&]<int M, int N>(int64_t m) {
+          outer_tile<float, M, N>(block.at(p, 0) + m, factors.at(p, 0), rows_of.data() + some.first,
+                                  some.second - some.first, sums.at(p, m), sums.width, false, lanes(kVector));
         });
       }
       for (int64_t m = 0; m < rows; ++m)
@@ -502,18 +503,23 @@ int64_t plain_products(int64_t count, int64_t stride, int64_t taps, int64_t size
 }  // namespace
 
 int64_t winograd_images(const ConvShape& s) {
-  constexpr int64_t kMinChannels = 16, kMaxTiles = 96;
+  constexpr int64_t kMinChannels = 16, kMaxTiles = 48;
   if (s.precision == Precision::kBf16) return 0;  // the transforms would change the rounded operands
   const int64_t taps = taps_of(s);
   if (s.kernel != Size2d(s.kernel.height) || s.stride > 2 || taps < 2 || taps > 3 || s.pad.height >= s.kernel.height ||
       s.pad.width >= s.kernel.width || std::min(s.in_channels, s.out_channels) < kMinChannels)
     return 0;
-  // The transforms cost time too, so at least a third of the multiplications must be saved.
   const Tiles map = map_of(s).cover(s.out_height, s.out_width);
   const int64_t tiles = map.down * map.across, points = taps == 2 ? Points<2>::kCount : Points<3>::kCount;
   const int64_t plain = plain_products(s.out_height, s.stride, s.kernel.height, s.height, s.pad.height) *
                         plain_products(s.out_width, s.stride, s.kernel.width, s.width, s.pad.width);
-  return 2 * plain < 3 * points * tiles * s.stride * s.stride ? 0 : std::max<int64_t>(1, kMaxTiles / tiles);
+  const int64_t images = std::max<int64_t>(1, kMaxTiles / tiles);
+  // Measured cost of a multiplication, relative to direct convolution. The transforms of the images are amortized over
+  // the channels, and those of the weights over the tiles.
+  const double per_channel = s.direction == Direction::kWeightGrad ? 3 : 12;
+  const double cost = 1.5 + per_channel / double(s.in_channels) + per_channel / double(s.out_channels) +
+                      8. / double(tiles * std::min(images, s.batch));
+  return cost * double(points * tiles * s.stride * s.stride) < double(plain) ? images : 0;
 }
 
 void winograd_convolution(const ConvShape& s, Columns columns, float* x, float* w, float* y, bool accumulate,

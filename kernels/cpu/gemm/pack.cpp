@@ -89,6 +89,11 @@ void transpose_square(const float* from, int64_t from_ld, float* to, int64_t to_
 
 #pragma GCC diagnostic pop
 
+/// Zeroes a short run of floats without the overhead of a call to memset.
+void fill_zeros(float* to, int64_t count) {
+  for (int64_t i = 0; i < count; i += kVector) store(to + i, lanes(count - i), zero());
+}
+
 /// Calls row(image, padded row, source row) for each padded row; the source row is -1 in the padding.
 template <class Row>
 void each_padded_row(const Padding& p, int64_t images, Row row) {
@@ -103,7 +108,10 @@ void each_padded_row(const Padding& p, int64_t images, Row row) {
 
 template <class T>
 void interleave(const float* even, const float* odd, float* to, int64_t count, int64_t width) {
-  for (int64_t i = 0; i < width; i += kVector) {
+  int64_t i = 0;
+  if constexpr (kPerWord<T> == 1)
+    for (; i + kVector <= count; i += kVector) store(to + i, load_to_register(even + i));
+  for (; i < width; i += kVector) {
     const Lanes in = lanes(std::max<int64_t>(0, count - i)), out = lanes(width - i);
     Vector words = load(in, even + i);
 #if defined(__AVX512BF16__)
@@ -151,21 +159,20 @@ void transpose(const float* from, int64_t rows, int64_t columns, int64_t from_ld
 
 template <class T>
 void pad(const Padding& p, const float* from, T* to) {
-  const int64_t before = p.left * p.channels, inside = p.width * p.channels, line = p.padded_width * p.channels;
-  each_padded_row(p, p.batch, [&](int64_t b, int64_t h, int64_t row) {
-    T* const target = to + (b * p.padded_height + h) * line;
-    if (row < 0) {
-      std::fill_n(target, line, T{});
-      return;
-    }
-    const float* const source = from + (b * p.height + row) * inside;
-    std::fill_n(target, before, T{});
-    if constexpr (kPerWord<T> == 1)
-      std::copy_n(source, inside, target + before);
-    else
-      to_bfloat16(source, target + before, inside);
-    std::fill(target + before + inside, target + line, T{});
-  });
+  if constexpr (kPerWord<T> == 1)
+    pad_pairs<T>(p, from, to);
+  else
+    each_padded_row(p, p.batch, [&](int64_t b, int64_t h, int64_t row) {
+      const int64_t before = p.left * p.channels, inside = p.width * p.channels, line = p.line();
+      T* const target = to + (b * p.padded_height + h) * line;
+      if (row < 0) {
+        std::fill_n(target, line, T{});
+        return;
+      }
+      std::fill_n(target, before, T{});
+      to_bfloat16(from + (b * p.height + row) * inside, target + before, inside);
+      std::fill(target + before + inside, target + line, T{});
+    });
   std::fill_n(to + p.count(), kPerWord<T>, T{});
 }
 
@@ -177,18 +184,15 @@ void pad_pairs(const Padding& p, const float* from, float* to) {
   const int64_t runs = gaps ? p.width : 1, length = gaps ? p.channels : inside;
   each_padded_row(p, words_for<T>(p.batch), [&](int64_t b, int64_t h, int64_t row) {
     float* const target = to + (b * p.padded_height + h) * line;
-    if (row < 0) {
-      std::fill_n(target, line, 0.f);
-      return;
-    }
+    if (row < 0) return fill_zeros(target, line);
     const int64_t image = b * kPerWord<T>;
     const float* const even = from + (image * p.height + row) * inside;
     const float* const odd = image + 1 < p.batch ? even + p.height * inside : nullptr;
     float* const first = target + p.left * p.pitch;
-    std::fill(target, first, 0.f);
+    fill_zeros(target, first - target);
     for (int64_t i = 0; i < runs; ++i)
       interleave<T>(even + i * length, odd ? odd + i * length : nullptr, first + i * p.pitch, length, length);
-    std::fill(first + p.width * p.pitch, target + line, 0.f);
+    fill_zeros(first + p.width * p.pitch, line - (p.left + p.width) * p.pitch);
   });
 }
 

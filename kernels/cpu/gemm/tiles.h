@@ -57,7 +57,7 @@ Vector load_words(const float* from) {
 
 /// Initializes a tile's accumulators with zero, or from `to` if `accumulate`. `last` masks the last vector of each row.
 template <int M, int N>
-void start(Vector (&sum)[M][N], float* const (&to)[M], bool accumulate, Lanes last) {
+void start(Vector (&sum)[M][N], float* const* to, bool accumulate, Lanes last) {
   AGON_UNROLL for (unsigned i = 0; i < M; ++i) AGON_UNROLL for (unsigned j = 0; j < N; ++j) sum[i][j] = zero();
   if (!accumulate) return;
   AGON_UNROLL for (unsigned i = 0; i < M; ++i) {
@@ -68,7 +68,7 @@ void start(Vector (&sum)[M][N], float* const (&to)[M], bool accumulate, Lanes la
 
 /// Stores a tile's accumulators.
 template <int M, int N>
-void store(const Vector (&sum)[M][N], float* const (&to)[M], Lanes last) {
+void store(const Vector (&sum)[M][N], float* const* to, Lanes last) {
   AGON_UNROLL for (unsigned i = 0; i < M; ++i) {
     AGON_UNROLL for (unsigned j = 0; j + 1 < N; ++j) store(to[i] + j * kVector, sum[i][j]);
     store(to[i] + (N - 1) * kVector, last, sum[i][N - 1]);
@@ -91,37 +91,79 @@ void add_outer(Vector (&sum)[M][N], const float* row, Factor factor) {
   add_outer<T>(sum, b, factor);
 }
 
-/// Multiplies M windows by a panel of weights [rows, words, N kVector] whose rows are `panel_row` floats apart:
+/// Hides a pointer's value from the compiler, which then addresses relative to it without an index register. On Intel
+/// processors, an FMA with an indexed memory operand takes two issue slots instead of one.
+template <class T>
+T* opaque(T* pointer) {
+  asm("" : "+r"(pointer));
+  return pointer;
+}
+
+/// Multiplies M windows by a panel of weights [rows, words, N kVector] whose rows are `panel_row` floats apart, and
+/// calls finish(sums) before it stores them:
 ///   to[i][c] (+)= sum over u < rows, d < words of source[i][u * row_stride + d] * panel[u][d][c]
-template <class T, int M, int N>
-void window_tile(const T* const (&source)[M], int64_t rows, int64_t row_stride, int64_t words, const float* panel,
-                 int64_t panel_row, float* const (&to)[M], bool accumulate, Lanes last) {
+template <class T, int M, int N, class Finish>
+[[gnu::noinline]] void window_tile(const T* const* source, int64_t rows, int64_t row_stride, int64_t words,
+                                   const float* panel, int64_t panel_row, float* const* to, bool accumulate, Lanes last,
+                                   const Finish& finish) {
   Vector sum[M][N];
   start(sum, to, accumulate, last);
-  for (int64_t u = 0; u < rows; ++u, panel += panel_row) {
-    const T* a[M];
-    AGON_UNROLL for (unsigned i = 0; i < M; ++i) a[i] = source[i] + u * row_stride;
-    const float* w = panel;
-    for (int64_t d = 0; d < words; ++d, w += N * kVector)
-      add_outer<T>(sum, w, [&](int i) { return broadcast_word(a[i] + d * kPerWord<T>); });
+  const T* a[M];
+  AGON_UNROLL for (unsigned i = 0; i < M; ++i) a[i] = source[i];
+  const auto step = [&](const float* w, int64_t at) __attribute__((always_inline)) {
+    add_outer<T>(sum, w, [&](int i) { return broadcast_word(a[i] + at); });
+  };
+  const auto advance = [&](int64_t elements) __attribute__((always_inline)) {
+    AGON_UNROLL for (unsigned i = 0; i < M; ++i) a[i] = opaque(a[i] + elements);
+  };
+  // With one vector per row, the broadcasts are memory operands of the FMAs, so the loop is unrolled instead of
+  // indexed.
+  const auto unrolled = [&]<int kSteps>() __attribute__((always_inline)) {
+    for (int64_t u = 0; u < rows; ++u, panel += panel_row)
+      for (const float *w = panel, *const end = panel + words * kVector; w != end;) {
+        AGON_UNROLL for (unsigned d = 0; d < kSteps; ++d, w += kVector) step(w, d * kPerWord<T>);
+        advance(w != end ? kSteps * kPerWord<T> : row_stride - (words - kSteps) * kPerWord<T>);
+      }
+  };
+  if (N == 1 && words % 16 == 0) {
+    unrolled.template operator()<16>();
+  } else if (N == 1 && words % 4 == 0) {
+    unrolled.template operator()<4>();
+  } else {
+    for (int64_t u = 0; u < rows; ++u, panel += panel_row) {
+      int64_t at = u * row_stride;
+      for (const float *w = panel, *const end = panel + words * N * kVector; w != end;
+           w += N * kVector, at += kPerWord<T>)
+        step(w, at);
+    }
   }
+  finish(sum);
   store(sum, to, last);
 }
 
-/// Sums the outer products of rows of x (M words each) with the rows of a panel y [count, N kVector]:
-///   to[i * ld + c] (+)= sum over t < count of x[offsets[t] + i] * y[t][c]
-template <class T, int M, int N>
-void outer_tile(const float* x, const int64_t* offsets, int64_t count, const float* y, float* to, int64_t ld,
-                bool accumulate, Lanes last) {
-  constexpr int64_t kAhead = 16;  // prefetches the next tiles' words, which the hardware misses
-  Vector sum[M][N];
-  float* row[M];
-  AGON_UNROLL for (unsigned i = 0; i < M; ++i) row[i] = to + i * ld;
+/// Holds the offsets of the two factors of an outer product, in words.
+struct Factors {
+  int64_t x;  ///< first of the values that are broadcast
+  int64_t y;  ///< first of the N vectors
+};
+
+/// Counts the factors beyond its last one that outer_tile() reads, to prefetch x; the hardware misses its pattern.
+constexpr int64_t kFactorsAhead = 6;
+
+/// Sums `count` outer products of U rows of x, which have M words and are `line` apart, with N vectors of y:
+///   to[(u * M + i) * ld + c] (+)= sum over t < count of x[factors[t].x + u * line + i] * y[factors[t].y + c]
+template <class T, int M, int N, int U = 1>
+[[gnu::noinline]] void outer_tile(const float* x, const float* y, const Factors* factors, int64_t count, float* to,
+                                  int64_t ld, bool accumulate, Lanes last, int64_t line = 0) {
+  Vector sum[U * M][N];
+  float* row[U * M];
+  AGON_UNROLL for (unsigned i = 0; i < U * M; ++i) row[i] = to + i * ld;
   start(sum, row, accumulate, last);
-  for (int64_t t = 0; t < count; ++t, y += N * kVector) {
-    const float* const a = x + offsets[t];
-    _mm_prefetch(a + kAhead, _MM_HINT_T0);
-    add_outer<T>(sum, y, [&](int i) { return broadcast_word(a + i); });
+  for (const Factors* const end = factors + count; factors != end; ++factors) {
+    const float* a[U];
+    AGON_UNROLL for (unsigned u = 0; u < U; ++u) a[u] = opaque(u == 0 ? x + factors->x : a[u - 1] + line);
+    if constexpr (U == 1) _mm_prefetch(x + factors[kFactorsAhead].x + M - 1, _MM_HINT_T0);
+    add_outer<T>(sum, y + factors->y, [&](int i) { return broadcast_word(a[i / M] + i % M); });
   }
   store(sum, row, last);
 }
