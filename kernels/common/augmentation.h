@@ -39,6 +39,13 @@ struct Augmentation {
     return row >= top && row < top + hole_height && col >= left && col < left + hole_width;
   }
 
+  /// Applies saturation and contrast to one value of a pixel with level `gray` in an image with mean `mean`. Both are
+  /// symmetric matrices that commute, so the backward pass applies the same formula.
+  AGON_DEVICE_INLINE float jitter(float value, float gray, float mean) const {
+    const float colored = gray + saturation * (value - gray);
+    return mean + contrast * (colored - mean);
+  }
+
  private:
   static AGON_DEVICE_INLINE int64_t scaled(int64_t side, float fraction) {
     return static_cast<int64_t>(static_cast<float>(side) * fraction + 0.5f);
@@ -87,11 +94,7 @@ struct AugmentedPixel {
     for (int64_t c = 0; c < op.channels; ++c) gray += from ? from[c] : 0.f;
     gray /= static_cast<float>(op.channels);
     const float added = op.direction == ops::Augment::Direction::kForward ? params.brightness : 0.f;
-    // Saturation and contrast are symmetric matrices that commute, so the backward pass applies the same formula.
-    for (int64_t c = 0; c < op.channels; ++c) {
-      const float colored = gray + params.saturation * ((from ? from[c] : 0.f) - gray);
-      y[c] = mean + params.contrast * (colored - mean) + added;
-    }
+    for (int64_t c = 0; c < op.channels; ++c) y[c] = params.jitter(from ? from[c] : 0.f, gray, mean) + added;
   }
 };
 

@@ -186,24 +186,6 @@ void enqueue(Stream& stream, const ops::BatchNormGrad& op) {
   });
 }
 
-namespace {
-
-/// Returns the sum of value(i) for i < count in a fixed order, through sixteen partial sums.
-template <class Value>
-double sum_over(int64_t count, Value value) {
-  constexpr int kLanes = 16;
-  double lanes[kLanes] = {};
-  int64_t i = 0;
-  for (; i + kLanes <= count; i += kLanes)
-    for (int lane = 0; lane < kLanes; ++lane) lanes[lane] += value(i + lane);
-  for (int lane = 0; i < count; ++i, ++lane) lanes[lane] += value(i);
-  double sum = 0;
-  for (double lane : lanes) sum += lane;
-  return sum;
-}
-
-}  // namespace
-
 void enqueue(Stream& stream, const ops::LayerNorm& op) {
   each_row(stream, op.replicas, op.rows, op.cols, op.split, [op](int64_t r, int64_t begin, int64_t end) {
     const float *gamma = op.gamma.at(r), *beta = op.beta.at(r);

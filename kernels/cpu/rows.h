@@ -39,6 +39,20 @@ void each_row(Stream& stream, int64_t replicas, int64_t rows, int64_t cols, bool
               [=](int64_t r, int64_t c) { body(r, c * step, std::min(rows, (c + 1) * step)); }});
 }
 
+/// Returns the sum of value(i) for i < count in a fixed order, through sixteen partial sums.
+template <class Value>
+double sum_over(int64_t count, Value value) {
+  constexpr int kLanes = 16;
+  double lanes[kLanes] = {};
+  int64_t i = 0;
+  for (; i + kLanes <= count; i += kLanes)
+    for (int lane = 0; lane < kLanes; ++lane) lanes[lane] += value(i + lane);
+  for (int lane = 0; i < count; ++i, ++lane) lanes[lane] += value(i);
+  double sum = 0;
+  for (double lane : lanes) sum += lane;
+  return sum;
+}
+
 /// Holds the result of sum_rows(), [replicas, groups, sums, cols]. It is valid once the queued tasks have run.
 class RowSums {
  public:

@@ -329,16 +329,16 @@ std::vector<double> augmented(const ops::Augment& op, const Augmentation& params
   return moved;
 }
 
-TEST(Augment, EqualsItsStepsAndTheirTransposes) {
+void expect_augmentation(int64_t H, int64_t W, int64_t C) {
   using Direction = ops::Augment::Direction;
-  constexpr int64_t R = 2, batch = 5, H = 5, W = 6, C = 2, size = H * W * C;
+  const int64_t R = 2, batch = 5, size = H * W * C;
   const RandomKey key{.seed = 4, .stream = 5, .draw = 6};
   for (const Direction direction : {Direction::kForward, Direction::kLinear, Direction::kBackward}) {
     const auto op = [&](const StridedPtr<const float>& x, const StridedPtr<float>& y) {
       return ops::Augment{direction, R, batch, H, W, C, 1.f, 0.3f, 0.4f, x, y, key};
     };
     Operands make(R, 12);
-    run_check({.name = fmt::format("direction {}", static_cast<int>(direction)),
+    run_check({.name = fmt::format("{}x{}x{}, direction {}", H, W, C, static_cast<int>(direction)),
                .replicas = R,
                .operands = {make.uniform(batch * size), make.output(batch * size)},
                .run = [&](Device& device, const Blocks& b, bool) { device.run(op(b[0], b[1])); },
@@ -365,6 +365,13 @@ TEST(Augment, EqualsItsStepsAndTheirTransposes) {
                    },
                .tolerance = 5e-6});
   }
+}
+
+TEST(Augment, EqualsItsStepsAndTheirTransposes) {
+  expect_augmentation(5, 6, 2);
+  expect_augmentation(4, 37, 1);
+  expect_augmentation(3, 35, 3);
+  expect_augmentation(1, 1, 1);
 }
 
 TEST(Advance, CountsAfterEverythingBeforeIt) {
