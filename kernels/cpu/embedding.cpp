@@ -20,55 +20,95 @@ int64_t label_of(const Op& op, int64_t r, int64_t b) {
   return label;
 }
 
+/// Returns the elements per strip of whole pixels, which is long enough to amortize the start of a vectorized loop.
+template <class Op>
+int64_t pixel_strip(const Op& op) {
+  return op.cols * std::clamp<int64_t>(256 / op.cols, 1, op.pixels);
+}
+
+/// Fills strip [width] with repeated copies of row [cols].
+void repeat(const float* row, int64_t cols, float* strip, int64_t width) {
+  for (int64_t i = 0; i < width; i += cols) std::copy_n(row, cols, strip + i);
+}
+
+/// Computes dx for rows [begin, end) of one sample, and their sums [2, cols] of dy * x and of dy.
+void backward_rows(const ops::EmbeddingGrad& op, int64_t r, int64_t begin, int64_t end, float* sums) {
+  const int64_t width = pixel_strip(op), cols = op.cols, row = label_of(op, r, begin / op.pixels) * cols;
+  float *const gain = scratch(kStripSlot, 3 * width), *const shift = gain + width, *const table = shift + width;
+  std::fill_n(gain, 2 * width, 0.f);
+  if (op.dx) repeat(op.table.at(r) + row, cols, table, width);
+  for (int64_t first = begin * cols; first < end * cols; first += width) {
+    const int64_t count = std::min(width, end * cols - first);
+    const float* const dy = op.dy.at(r) + first;
+    if (op.dtable) {
+      const float* const x = op.x.at(r) + first;
+      for (int64_t i = 0; i < count; ++i) gain[i] += dy[i] * x[i];
+    }
+    if (op.dshift)
+      for (int64_t i = 0; i < count; ++i) shift[i] += dy[i];
+    if (op.dx) {
+      float* const dx = op.dx.at(r) + first;
+#pragma GCC ivdep  // dx may be dy
+      for (int64_t i = 0; i < count; ++i) dx[i] = dy[i] * table[i];
+    }
+  }
+  std::fill_n(sums, 2 * cols, 0.f);
+  for (int64_t first = 0; first < width; first += cols)
+    for (int64_t i = 0; i < cols; ++i) {
+      sums[i] += gain[first + i];
+      sums[cols + i] += shift[first + i];
+    }
+}
+
 }  // namespace
 
 void enqueue(Stream& stream, const ops::Embedding& op) {
   each_row(stream, op.replicas, op.batch, op.cols, op.split, [op](int64_t r, int64_t begin, int64_t end) {
-    for (int64_t b = begin; b < end; ++b) {
-      const int64_t first = label_of(op, r, b / op.pixels) * op.cols;
-      const float* row = op.table.at(r) + first;
-      const float* x = op.x.at(r) + b * op.cols;
-      float* y = op.y.at(r) + b * op.cols;
-      if (op.shift) {
-        const float* shift = op.shift.at(r) + first;
-        for (int64_t i = 0; i < op.cols; ++i) y[i] = std::fma(x[i], row[i], shift[i]);
-      } else {
-        for (int64_t i = 0; i < op.cols; ++i) y[i] = x[i] * row[i];
+    const int64_t width = pixel_strip(op);
+    float *const gain = scratch(kParameterSlot, 2 * width), *const shift = gain + width;
+    for (int64_t sample = begin / op.pixels; sample * op.pixels < end; ++sample) {
+      const int64_t row = label_of(op, r, sample) * op.cols, stop = std::min(end, (sample + 1) * op.pixels) * op.cols;
+      repeat(op.table.at(r) + row, op.cols, gain, width);
+      if (op.shift) repeat(op.shift.at(r) + row, op.cols, shift, width);
+      for (int64_t first = std::max(begin, sample * op.pixels) * op.cols; first < stop; first += width) {
+        const int64_t count = std::min(width, stop - first);
+        const float* const x = op.x.at(r) + first;
+        float* const y = op.y.at(r) + first;
+        if (op.shift)
+          for (int64_t i = 0; i < count; ++i) y[i] = std::fma(x[i], gain[i], shift[i]);
+        else
+          for (int64_t i = 0; i < count; ++i) y[i] = x[i] * gain[i];
       }
     }
   });
 }
 
-/// Processes each replica on one thread, because samples share rows of the table. With conditional_batch_norm a sample
-/// has many pixels, so short runs are summed in float and their sums in double.
+/// With conditional_batch_norm a sample has many pixels. Short runs of them are summed in float and in parallel. One
+/// thread then adds these sums in double, because samples share rows of the table.
 void enqueue(Stream& stream, const ops::EmbeddingGrad& op) {
-  stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
-                const int64_t size = op.classes * op.cols;
-                std::vector<double> gains(op.dtable ? size : 0), shifts(op.dshift ? size : 0);
-                std::vector<float> gain(op.cols), shift(op.cols);
-                for (int64_t begin = 0, end; begin < op.batch; begin = end) {
-                  const int64_t sample = begin / op.pixels, row = label_of(op, r, sample) * op.cols;
-                  end = std::min((sample + 1) * op.pixels, begin + kFloatSumRows);
-                  std::ranges::fill(gain, 0.f), std::ranges::fill(shift, 0.f);
-                  for (int64_t b = begin; b < end; ++b) {
-                    const float* dy = op.dy.at(r) + b * op.cols;
-                    if (op.dtable) {
-                      const float* x = op.x.at(r) + b * op.cols;
-                      for (int64_t i = 0; i < op.cols; ++i) gain[i] += dy[i] * x[i];
-                    }
-                    if (op.dshift)
-                      for (int64_t i = 0; i < op.cols; ++i) shift[i] += dy[i];
-                    if (op.dx) {
-                      const float* table = op.table.at(r) + row;
-                      float* dx = op.dx.at(r) + b * op.cols;
-                      for (int64_t i = 0; i < op.cols; ++i) dx[i] = dy[i] * table[i];
-                    }
+  const int64_t sample_runs = (op.pixels + kFloatSumRows - 1) / kFloatSumRows,
+                runs = op.batch / op.pixels * sample_runs;
+  // [R, runs, 2, cols]
+  const std::shared_ptr<float[]> sums = std::make_unique_for_overwrite<float[]>(op.replicas * runs * 2 * op.cols);
+  const auto sums_of = [=](int64_t r, int64_t run) { return sums.get() + (r * runs + run) * 2 * op.cols; };
+  const int64_t run_size = std::min(op.pixels, kFloatSumRows) * op.cols;
+  each_row(stream, op.replicas, runs, run_size, op.split, [=](int64_t r, int64_t begin, int64_t end) {
+    for (int64_t run = begin; run < end; ++run) {
+      const int64_t sample = run / sample_runs, first = sample * op.pixels + run % sample_runs * kFloatSumRows;
+      backward_rows(op, r, first, std::min(first + kFloatSumRows, (sample + 1) * op.pixels), sums_of(r, run));
+    }
+  });
+  stream.add({op.replicas, 1, false, [=](int64_t r, int64_t) {
+                const auto reduce = [&](int64_t offset, float* to) {
+                  std::vector<double> total(op.classes * op.cols);
+                  for (int64_t run = 0; run < runs; ++run) {
+                    double* const row = total.data() + label_of(op, r, run / sample_runs) * op.cols;
+                    for (int64_t i = 0; i < op.cols; ++i) row[i] += sums_of(r, run)[offset + i];
                   }
-                  for (int64_t i = 0; op.dtable && i < op.cols; ++i) gains[row + i] += gain[i];
-                  for (int64_t i = 0; op.dshift && i < op.cols; ++i) shifts[row + i] += shift[i];
-                }
-                if (op.dtable) std::ranges::copy(gains, op.dtable.at(r));
-                if (op.dshift) std::ranges::copy(shifts, op.dshift.at(r));
+                  std::ranges::copy(total, to);
+                };
+                if (op.dtable) reduce(0, op.dtable.at(r));
+                if (op.dshift) reduce(op.cols, op.dshift.at(r));
               }});
 }
 

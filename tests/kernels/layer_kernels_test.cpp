@@ -236,6 +236,52 @@ TEST(EmbeddingGrad, SumsOverTheSamplesOfALabel) {
     }
 }
 
+TEST(Embedding, ScalesAndShiftsAllPixelsOfASample) {
+  struct Row {
+    int64_t R, samples, pixels, cols, classes;
+  };
+  for (const Row& s : {Row{2, 5, 49, 32, 3}, Row{1, 7, 300, 19, 4}, Row{3, 2, 3, 300, 2}}) {
+    const int64_t batch = s.samples * s.pixels, count = batch * s.cols, table = s.classes * s.cols;
+    const auto entry = [&](const Values& v, int64_t i) {
+      return static_cast<int64_t>(v[0][i / s.cols / s.pixels]) * s.cols + i % s.cols;
+    };
+    Operands make(s.R, 8);
+    run_check({.name = fmt::format("{}x{}x{}", s.samples, s.pixels, s.cols),
+               .replicas = s.R,
+               .operands = {make.labels(s.samples, s.classes), make.uniform(table), make.uniform(count),
+                            make.output(count), make.uniform(table)},
+               .run =
+                   [&](Device& device, const Blocks& b, bool split) {
+                     device.run(ops::Embedding{s.R, batch, s.cols, s.classes, b.ints(0), b[1], b[2], b[3], split,
+                                               s.pixels, b[4]});
+                   },
+               .reference =
+                   [&](Values& v, int64_t) {
+                     for (int64_t i = 0; i < count; ++i) v[3][i] = v[1][entry(v, i)] * v[2][i] + v[4][entry(v, i)];
+                   }});
+    run_check({.name = fmt::format("{}x{}x{}, backward", s.samples, s.pixels, s.cols),
+               .replicas = s.R,
+               .operands = {make.labels(s.samples, s.classes), make.uniform(table), make.uniform(count),
+                            make.uniform(count), make.output(table), make.output(count), make.output(table)},
+               .run =
+                   [&](Device& device, const Blocks& b, bool split) {
+                     device.run(ops::EmbeddingGrad{s.R, batch, s.cols, s.classes, b.ints(0), b[1], b[2], b[3], b[4],
+                                                   b[5], split, s.pixels, b[6]});
+                   },
+               .reference =
+                   [&](Values& v, int64_t) {
+                     v[4].assign(table, 0.);
+                     v[6].assign(table, 0.);
+                     for (int64_t i = 0; i < count; ++i) {
+                       v[4][entry(v, i)] += v[3][i] * v[2][i];
+                       v[5][i] = v[3][i] * v[1][entry(v, i)];
+                       v[6][entry(v, i)] += v[3][i];
+                     }
+                   },
+               .tolerance = 2e-5});
+  }
+}
+
 /// In conditional_batch_norm each pixel is a row. A float accumulator would give 100,958.
 TEST(EmbeddingGrad, AddsUpAMillionRows) {
   constexpr int64_t kRows = 1'000'000;
