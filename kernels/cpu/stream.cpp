@@ -4,12 +4,15 @@
 #include <omp.h>
 #include <signal.h>
 
+#include <algorithm>
 #include <atomic>
 #include <condition_variable>
 #include <cstdlib>
+#include <deque>
 #include <exception>
 #include <mutex>
 #include <new>
+#include <span>
 #include <system_error>
 #include <thread>
 
@@ -85,6 +88,42 @@ class Scratch {
     size_t bytes = 0;
   };
   std::vector<Slot> slots_;
+};
+
+/// Distributes the replicas of consecutive tasks among threads. A thread takes a replica through all tasks, except that
+/// the last few replicas take turns, so that the threads finish together.
+class ReplicaScheduler {
+ public:
+  ReplicaScheduler(std::span<const Task> tasks, int64_t threads) : tasks_(tasks), threads_(threads) {
+    for (int64_t r = 0; r < tasks.front().replicas; ++r) waiting_.push_back({r, 0});
+  }
+
+  /// Runs replicas until none is waiting. Each thread calls it once.
+  void work() {
+    constexpr size_t kTurns = 8;
+    const size_t turn = (tasks_.size() + kTurns - 1) / kTurns;
+    for (std::unique_lock lock(mutex_); !waiting_.empty();) {
+      const auto [replica, begin] = waiting_.front();
+      waiting_.pop_front();
+      const bool takes_turns = !waiting_.empty() && std::ssize(waiting_) < threads_;
+      const size_t end = takes_turns ? std::min(tasks_.size(), begin + turn) : tasks_.size();
+      lock.unlock();
+      for (const Task& task : tasks_.subspan(begin, end - begin))
+        for (int64_t chunk = 0; chunk < task.chunks; ++chunk) task.body(replica, chunk);
+      lock.lock();
+      if (end < tasks_.size()) waiting_.push_back({replica, end});
+    }
+  }
+
+ private:
+  struct Progress {
+    int64_t replica;
+    size_t next_task;
+  };
+  const std::span<const Task> tasks_;
+  const int64_t threads_;
+  std::mutex mutex_;
+  std::deque<Progress> waiting_;
 };
 
 }  // namespace
@@ -214,14 +253,10 @@ void Stream::flush() {
   for (size_t begin = 0, end; begin < queue.size(); begin = end) {
     const Task& first = queue[begin];
     end = begin + 1;
-    const bool by_replica =
-        !first.cross_replica && first.replicas > 1 && (first.replicas % threads == 0 || first.replicas >= 2 * threads);
-    if (by_replica) {
+    if (!first.cross_replica && first.replicas > 1 && first.replicas >= threads) {
       while (end < queue.size() && !queue[end].cross_replica && queue[end].replicas == first.replicas) ++end;
-      pool.run(first.replicas, [&](int64_t r) {
-        for (size_t t = begin; t < end; ++t)
-          for (int64_t c = 0; c < queue[t].chunks; ++c) queue[t].body(r, c);
-      });
+      ReplicaScheduler scheduler({&first, end - begin}, threads);
+      pool.run(threads, [&](int64_t) { scheduler.work(); });
     } else {
       pool.run(first.replicas * first.chunks,
                [&](int64_t piece) { first.body(piece / first.chunks, piece % first.chunks); });

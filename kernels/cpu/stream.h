@@ -21,7 +21,7 @@ struct Task {
 
 /// Queues tasks and runs them on a thread pool. Consecutive tasks with the same number of replicas run replica by
 /// replica: one thread takes a replica through all of them, which keeps its weights, gradients and optimizer state in
-/// that core's cache. If the replicas do not divide well among the threads, tasks run one at a time, each across all
+/// that core's cache. If there are fewer replicas than threads, tasks run one at a time, each across all
 /// threads.
 class Stream {
  public:
