@@ -91,7 +91,7 @@ bool uses_amx() {
 /// bf16 pair, or AMX.
 template <class T>
 bool skips_padding(int64_t depth) {
-  constexpr int64_t kMinDepth = 16;
+  constexpr int64_t kMinDepth = 8;
   return depth >= kMinDepth && depth % kPerWord<T> == 0 && !uses_amx<T>();
 }
 

@@ -89,9 +89,10 @@ void sweep(const WindowGemm& p, const Span& down, const Span& across, int64_t lo
   panel += words_for<T>(across.low * p.depth) * vectors * kVector;
   const auto finish = [&](auto& sums) { target.epilogue.tile(sums, target.column, target.last); };
 
-  constexpr int64_t kQueue = 264;  // a multiple of all tile heights
-  const T* window[kQueue];
-  float* result[kQueue];
+  // Addresses are queued in groups of fixed size, which vectorizes; the surplus of a group is overwritten by the next.
+  constexpr int64_t kQueue = 256, kGroup = 8;
+  const T* window[kQueue + kGroup];
+  float* result[kQueue + kGroup];
   const auto run = [&](int64_t count) __attribute__((noinline)) {
     each_tile(count, vectors, [&]<int M, int N>(int64_t m) {
       window_tile<T, M, N>(window + m, rows, p.row_stride, words, panel, panel_row, result + m, target.accumulate,
@@ -101,18 +102,25 @@ void sweep(const WindowGemm& p, const Span& down, const Span& across, int64_t lo
       for (int64_t m = 0; m < count; ++m) remainder.row(result[m], target.column, target.count);
   };
   const Strides from = p.from, to = p.to;
-  const int64_t height = down.end - down.begin, width = across.end - across.begin;
-  int64_t queued = 0;
-  for (int64_t b = 0; b < p.batch; ++b) {
-    const T* first_window = source + (origin + from.at(b, down.begin, across.begin));
-    float* first_result = target.first + to.at(b, down.begin, across.begin);
-    for (int64_t i = 0; i < height; ++i, first_window += from.row, first_result += to.row)
-      for (int64_t j = 0; j < width; ++j) {
-        window[queued] = first_window + j * from.column;
-        result[queued] = first_result + j * to.column;
-        if (++queued == kQueue) run(std::exchange(queued, 0));
-      }
+  const int64_t width = across.end - across.begin;
+  int64_t queued = 0, from_steps[kGroup], to_steps[kGroup];
+  for (int64_t k = 0; k < kGroup; ++k) {
+    from_steps[k] = k * from.column;
+    to_steps[k] = k * to.column;
   }
+  for (int64_t b = 0; b < p.batch; ++b)
+    for (int64_t i = down.begin; i < down.end; ++i)
+      for (int64_t j = 0; j < width; j += kGroup) {
+        const T* const first_window = source + (origin + from.at(b, i, across.begin + j));
+        float* const first_result = target.first + to.at(b, i, across.begin + j);
+#pragma omp simd
+        for (int64_t k = 0; k < kGroup; ++k) {
+          window[queued + k] = first_window + from_steps[k];
+          result[queued + k] = first_result + to_steps[k];
+        }
+        queued += std::min(kGroup, width - j);
+        if (queued >= kQueue) run(std::exchange(queued, 0));
+      }
   run(queued);
 }
 
@@ -402,10 +410,10 @@ void convolve(const ConvShape& s, Columns columns, float* x, float* w, float* y,
         winograd_convolution(some, columns, some_x, w, some_y, begin > 0, epilogue);
       });
   // Processes as many images at a time as fit into the L2 cache, but enough to amortize packing the weights.
-  constexpr int64_t kMinPixels = 512;
+  const int64_t min_pixels = uses_amx<T>() ? 4096 : 512;
   const bool weight_grad = s.direction == Direction::kWeightGrad;
   const int64_t fitting = kCacheFloats * s.batch / (s.x_count() + s.y_count());
-  const int64_t max = parts(s.batch, parts(s.batch, std::max(fitting, parts(kMinPixels, s.out_height * s.out_width))));
+  const int64_t max = parts(s.batch, parts(s.batch, std::max(fitting, parts(min_pixels, s.out_height * s.out_width))));
   const int64_t step = std::max(kPerWord<T>, words_for<T>(max) * kPerWord<T>);
   for (int64_t begin = 0; begin < s.batch; begin += step) {
     float *some_x = x, *some_y = y;
@@ -414,7 +422,7 @@ void convolve(const ConvShape& s, Columns columns, float* x, float* w, float* y,
       tile_weight_grad<T>(some, columns, some_x, w, some_y, begin > 0);
     else if (s.direction == Direction::kForward)
       forward<T>(some, columns, some_x, w, some_y, epilogue);
-    else if (s.in_channels < kVector)
+    else if (2 * s.in_channels < kVector)
       input_grad_by_patches<T>(some, some_x, w, some_y, epilogue);
     else
       input_grad<T>(some, columns, some_x, w, some_y, epilogue);

@@ -28,11 +28,10 @@ void each_pixel(int64_t images, int64_t height, int64_t width, bool by_column, c
       for (int64_t j = 0; j < width; ++j) visit(b, i, j);
 }
 
-/// Returns a panel of y's columns as words [pixels, width] in the order of each_pixel(); for bf16, each word
-/// interleaves two images. Returns y itself if it has this layout.
+/// Packs a panel of y's columns as words [pixels, width] in the order of each_pixel(); for bf16, each word interleaves
+/// two images.
 template <class T>
 const float* pack_map(const ConvShape& s, const float* y, int64_t first, int64_t width, bool by_column) {
-  if (kPerWord<T> == 1 && !by_column && width == s.out_channels) return y;
   const int64_t pixels = s.out_height * s.out_width, images = words_for<T>(s.batch);
   const int64_t image = pixels * s.out_channels, count = std::min(width, s.out_channels - first);
   float *const panel = scratch(kScratchA, images * pixels * width), *to = panel;
@@ -43,6 +42,23 @@ const float* pack_map(const ConvShape& s, const float* y, int64_t first, int64_t
     to += width;
   });
   return panel;
+}
+
+/// Points to a panel of y's columns, whose pixels are `pitch` words apart.
+struct MapPanel {
+  const float* words;
+  int64_t pitch;
+};
+
+/// Returns a panel of y's columns, with the pixels in the order of y. A panel of all columns in fp32 needs no packing,
+/// only room for the last pixel's last vector.
+template <class T>
+MapPanel map_panel(const ConvShape& s, const float* y, int64_t first, int64_t width) {
+  if (kPerWord<T> == 2 || first > 0 || width < s.out_channels) return {pack_map<T>(s, y, first, width, false), width};
+  if (width == s.out_channels) return {y, width};
+  float* const copy = scratch(kScratchA, s.y_count() + kVector);
+  store(std::copy_n(y, s.y_count(), copy), zero());
+  return {copy, s.out_channels};
 }
 
 /// Computes a weight gradient whose kernel rows have only `words` <= kShortRow words, as with one input channel. A tile
@@ -198,18 +214,24 @@ void tile_weight_grad(const ConvShape& s, Columns columns, const float* x, float
   const int64_t row_words = s.kernel.width * s.in_channels;
   each_panel(columns, [&](int64_t begin, int64_t vectors) {
     const int64_t width = vectors * kVector, first = begin * kVector, max = kPanelFloats / width;
-    const float* const panel = pack_map<T>(s, y, first, width, false);
+    const MapPanel panel = map_panel<T>(s, y, first, width);
     const Lanes last = last_lanes(s.out_channels, begin, vectors);
     // Lists the factors of tap (kh, across.low) for some pixels of each image, and returns their number.
     const auto list_factors = [&](int64_t kh, PixelsUnder down, const Span across) {
-      const int64_t step = s.stride * pitch, count = across.end - across.begin;
+      const int64_t step = s.stride * pitch, row = panel.pitch, count = across.end - across.begin;
       const int64_t column = (across.begin * s.stride + across.low - s.pad.width + padding.left) * pitch;
-      Factors* next = factors.get();
+      // Writes groups of fixed size, which vectorizes; the surplus of a group is overwritten by the next.
+      constexpr int64_t kGroup = 4;
+      static_assert(kGroup <= kFactorsAhead);
+      Factors group[kGroup], *next = factors.get();
+      for (int64_t k = 0; k < kGroup; ++k) group[k] = {k * step, k * row};
+      const int64_t image_x = padding.padded_height * line, row_x = s.stride * line, row_y = s.out_width * row;
+      const int64_t image_y = s.out_height * row_y, first_x = (kh - s.pad.height + padding.top) * line + column;
       for (int64_t b = 0; b < images; ++b)
-        for (int64_t i = down.begin; i < down.end; ++i) {
-          Factors at{(b * padding.padded_height + i * s.stride + kh - s.pad.height + padding.top) * line + column,
-                     ((b * s.out_height + i) * s.out_width + across.begin) * width};
-          for (const Factors* const end = next + count; next != end; at.x += step, at.y += width) *next++ = at;
+        for (int64_t i = down.begin; i < down.end; ++i, next += count) {
+          Factors at{first_x + b * image_x + i * row_x, b * image_y + i * row_y + row * across.begin};
+          for (int64_t j = 0; j < count; j += kGroup, at.x += kGroup * step, at.y += kGroup * row)
+            for (int64_t k = 0; k < kGroup; ++k) next[j + k] = {at.x + group[k].x, at.y + group[k].y};
         }
       std::fill_n(next, kFactorsAhead, Factors{});
       return next - factors.get();
@@ -222,7 +244,7 @@ void tile_weight_grad(const ConvShape& s, Columns columns, const float* x, float
     if (row_words <= kShortRow) {
       zero_rows(0, s.kernel.height * row_words);
       return each_part(list_factors(0, {0, s.out_height}, spans.front()), max, [&](int64_t t, int64_t end) {
-        add_short_rows<T>(s, x, line, panel, factors.get() + t, end - t, vectors, w + first, last);
+        add_short_rows<T>(s, x, line, panel.words, factors.get() + t, end - t, vectors, w + first, last);
       });
     }
     for (int64_t kh = 0; kh < s.kernel.height; ++kh) {
@@ -232,8 +254,8 @@ void tile_weight_grad(const ConvShape& s, Columns columns, const float* x, float
         float* const to = w + (kh * row_words + across.low * s.in_channels) * s.out_channels + first;
         each_part(list_factors(kh, down, across), max, [&](int64_t t, int64_t end) {
           each_tile((across.high - across.low) * s.in_channels, vectors, [&]<int M, int N>(int64_t m) {
-            outer_tile<T, M, N>(x + m, panel, factors.get() + t, end - t, to + m * s.out_channels, s.out_channels, true,
-                                last);
+            outer_tile<T, M, N>(x + m, panel.words, factors.get() + t, end - t, to + m * s.out_channels, s.out_channels,
+                                true, last);
           });
         });
       }

@@ -515,11 +515,11 @@ int64_t winograd_images(const ConvShape& s) {
                         plain_products(s.out_width, s.stride, s.kernel.width, s.width, s.pad.width);
   const int64_t images = std::max<int64_t>(1, kMaxTiles / tiles);
   // Measured cost of a multiplication, relative to direct convolution. The transforms of the images are amortized over
-  // the channels, and those of the weights over the tiles.
-  const double per_channel = s.direction == Direction::kWeightGrad ? 3 : 12;
-  const double cost = 1.5 + per_channel / double(s.in_channels) + per_channel / double(s.out_channels) +
-                      8. / double(tiles * std::min(images, s.batch));
-  return cost * double(points * tiles * s.stride * s.stride) < double(plain) ? images : 0;
+  // the channels, and those of the weights over the tiles. The direct weight gradient also slows down with few of them.
+  const double transforms =
+      12. / double(s.in_channels) + 12. / double(s.out_channels) + 8. / double(tiles * std::min(images, s.batch));
+  const double cost = 1.5 + (s.direction == Direction::kWeightGrad ? 0 : transforms);
+  return cost * double(points * tiles * s.stride * s.stride) <= double(plain) ? images : 0;
 }
 
 void winograd_convolution(const ConvShape& s, Columns columns, float* x, float* w, float* y, bool accumulate,
