@@ -21,8 +21,15 @@ template <class Part>
 void each_part(int64_t count, int64_t max, const Part& part) {
   const int64_t all = parts(count, max);
   if (all == 0) return;
-  const int64_t size = count / all, larger = count % all;
-  for (int64_t p = 0, begin = 0, end; p < all; ++p, begin = end) part(begin, end = begin + size + (p < larger ? 1 : 0));
+  // Part p begins at count * p / all, which is computed incrementally because divisions are slow.
+  const int64_t size = count / all, rest = count % all;
+  for (int64_t begin = 0, end = size, carry = rest; begin < count; begin = end, end += size, carry += rest) {
+    if (carry >= all) {
+      carry -= all;
+      ++end;
+    }
+    part(begin, end);
+  }
 }
 
 /// Calls panel(first vector, vectors) for panels of nearly equal width, at most kTileVectors.
