@@ -517,7 +517,7 @@ int64_t winograd_images(const ConvShape& s) {
   // Measured cost of a multiplication, relative to direct convolution. The transforms of the images are amortized over
   // the channels, and those of the weights over the tiles. The direct weight gradient also slows down with few of them.
   const double transforms =
-      12. / double(s.in_channels) + 12. / double(s.out_channels) + 8. / double(tiles * std::min(images, s.batch));
+      12. / double(s.in_channels) + 12. / double(s.out_channels) + 10. / double(tiles * std::min(images, s.batch));
   const double cost = 1.5 + (s.direction == Direction::kWeightGrad ? 0 : transforms);
   return cost * double(points * tiles * s.stride * s.stride) <= double(plain) ? images : 0;
 }
