@@ -94,9 +94,13 @@ void enqueue(Stream& stream, const ops::Upsample& op) {
     const int64_t f = op.factor, size = op.height * op.width * op.channels, out_width = op.width * f;
     const float* x = op.x.at(r) + b * size;
     float* y = op.y.at(r) + b * size * f * f;
-    for (int64_t i = 0; i < op.height * f; ++i)
-      for (int64_t j = 0; j < out_width; ++j)
-        std::copy_n(x + (i / f * op.width + j / f) * op.channels, op.channels, y + (i * out_width + j) * op.channels);
+    const int64_t channels = op.channels, line = out_width * channels;
+    for (int64_t i = 0; i < op.height; ++i, y += f * line) {
+      float* to = y;
+      for (int64_t j = 0; j < op.width; ++j, x += channels)
+        for (int64_t v = 0; v < f; ++v, to += channels) std::copy_n(x, channels, to);
+      for (int64_t u = 1; u < f; ++u) std::copy_n(y, line, y + u * line);
+    }
   });
 }
 
@@ -106,12 +110,14 @@ void enqueue(Stream& stream, const ops::UpsampleGrad& op) {
     const float* dy = op.dy.at(r) + b * size * f * f;
     float* dx = op.dx.at(r) + b * size;
     std::fill_n(dx, size, 0.f);
-    for (int64_t i = 0; i < op.height * f; ++i)
-      for (int64_t j = 0; j < out_width; ++j) {
-        const float* __restrict from = dy + (i * out_width + j) * op.channels;
-        float* __restrict to = dx + (i / f * op.width + j / f) * op.channels;
-        for (int64_t c = 0; c < op.channels; ++c) to[c] += from[c];
-      }
+    const int64_t channels = op.channels;
+    for (int64_t i = 0; i < op.height * f; ++i) {
+      float* __restrict to = dx + i / f * op.width * channels;
+      const float* __restrict from = dy + i * out_width * channels;
+      for (int64_t j = 0; j < op.width; ++j, to += channels)
+        for (int64_t v = 0; v < f; ++v, from += channels)
+          for (int64_t c = 0; c < channels; ++c) to[c] += from[c];
+    }
   });
 }
 
