@@ -1,0 +1,292 @@
+#!/usr/bin/env python3
+"""Times the MD-GAN of an agon run in eager PyTorch, with networks built from the layer lists in its config.toml.
+
+Networks, batches, steps, gradient penalty and EMA follow the run; data are noise. Exits if a layer is not supported, or if
+the number of parameters differs from the run's. Prints one JSON line: iterations per second of whole global iterations.
+
+    run_torch.py runs/mnist --mode grouped --channels-last --threads 2
+"""
+import argparse
+import json
+import math
+import os
+import sys
+import time
+import tomllib
+
+import torch
+import torch.nn.functional as F
+from torch import nn
+
+MODES = {
+    "fused": "a loop over N discriminators, with one Adam(fused=True)",
+    "grouped": "N discriminators stacked as grouped convolutions and batched GEMMs",
+}
+# The option that the short form of a layer sets, as in "dense 128".
+FIRST_OPTION = {"dense": "units", "leaky_relu": "slope", "dropout": "rate", "upsample": "factor", "scale": "factor",
+                "conditional_batch_norm": "classes", "concatenate_class": "classes", "class_embedding": "classes",
+                "average_pool2d": "kernel", "max_pool2d": "kernel"}
+
+
+def fail(message):
+    sys.exit("run_torch.py: " + message)
+
+
+def parse_layer(layer):
+    """Returns a layer of config.toml as a table of options."""
+    if isinstance(layer, dict):
+        return layer
+    name, *values = layer.split()
+    if not values:
+        return {"layer": name}
+    if len(values) > 1 or name not in FIRST_OPTION:
+        fail(f'cannot parse the layer "{layer}"; write it as a table')
+    return {"layer": name, FIRST_OPTION[name]: values[0] if values[0] == "heads" else json.loads(values[0])}
+
+
+def augment(x, color, translation, cutout):
+    """Applies DiffAugment (Zhao et al. 2020) to x [B, C, H, W]."""
+    B, _, H, W = x.shape
+    if color:
+        brightness, saturation, contrast = color * (torch.rand(3, B, 1, 1, 1) - 0.5)
+        x = x + brightness
+        if x.shape[1] > 1:
+            x = torch.lerp(x.mean(1, keepdim=True), x, 1 + 2 * saturation)
+        x = torch.lerp(x.mean((1, 2, 3), keepdim=True), x, 1 + contrast)
+    if translation:
+        down, right = round(H * translation), round(W * translation)
+        rows, columns = torch.randint(2 * down + 1, (B, 1, 1)), torch.randint(2 * right + 1, (B, 1, 1))
+        index = (rows + torch.arange(H)[:, None]) * (W + 2 * right) + columns + torch.arange(W)
+        x = F.pad(x, (right, right, down, down)).flatten(2).gather(2, index.view(B, 1, -1).expand(-1, x.shape[1], -1)).view(x.shape)
+    if cutout:
+        in_rows, in_columns = ((torch.arange(side) - torch.randint(side, (B, 1))).abs() < cutout * side / 2 for side in (H, W))
+        x = x * ~(in_rows[:, None, :, None] & in_columns[:, None, None, :])
+    return x
+
+
+class Network(nn.Module):
+    """Holds R replicas of a list of layers. Images are [B, R C, H, W], vectors [R, B, features] and labels [R, B]."""
+
+    def __init__(self, layers, shape, replicas, classes):
+        super().__init__()
+        self.replicas, self.classes = replicas, classes
+        self.weights, self.parts, self.steps = nn.ParameterList(), nn.ModuleList(), []
+        x = torch.zeros(2, replicas * shape[0], *shape[1:]) if len(shape) == 3 else torch.zeros(replicas, 2, *shape)
+        for layer in layers:
+            self.steps.append(self.make_step(layer, x))
+            x = self.steps[-1](x, torch.zeros(replicas, 2, dtype=torch.long))
+        self.output_shape = x.shape[1:]
+
+    def forward(self, x, labels):
+        for step in self.steps:
+            x = step(x, labels)
+        return x
+
+    def parameter(self, *shape, mean=0.0):
+        self.weights.append(nn.Parameter(mean + 0.05 * torch.randn(shape)))
+        return self.weights[-1]
+
+    def weight(self, options, *shape):
+        """Returns a function that gives a new weight, with spectral normalization of each replica if the layer has it."""
+        w = self.parameter(*shape)
+        if not options.get("spectral_norm"):
+            return lambda: w
+        rows = shape[0] // self.replicas if len(shape) == 4 else shape[1]
+        u = torch.randn(self.replicas, 1, rows)
+
+        def normalized():
+            matrix = w.reshape(self.replicas, rows, -1)
+            with torch.no_grad():
+                v = F.normalize(u @ matrix, dim=2).mT
+                u.copy_(F.normalize(matrix @ v, dim=1).mT)
+            sigma = u.clone() @ matrix @ v
+            return w / (sigma.repeat_interleave(rows, 0)[..., None] if w.dim() == 4 else sigma)
+        return normalized
+
+    def make_step(self, options, x):
+        """Returns a layer as a function of its input, which is shaped like x, and the labels."""
+        R, name, get = self.replicas, options["layer"], options.get
+        channels = x.shape[1] // R if x.dim() == 4 else x.shape[2]
+        if name == "dense":
+            units = 1 + self.classes if options["units"] == "heads" else options["units"]
+            w = self.weight(options, R, channels, units)
+            bias = self.parameter(R, 1, units) if get("bias", True) else torch.zeros(())
+            return lambda x, _: torch.baddbmm(bias, x, w())
+        if name in ("conv2d", "conv_transpose2d"):
+            filters, stride, groups = options["filters"], get("stride", 1), get("groups", 1)
+            kernel, pad = (options["kernel"], get("kernel_width", options["kernel"])), (get("pad", 0), get("pad_width", get("pad", 0)))
+            bias = self.parameter(R * filters) if get("bias", True) else None
+            if name == "conv2d":
+                w = self.weight(options, R * filters, channels // groups, *kernel)
+                return lambda x, _: F.conv2d(x, w(), bias, stride, pad, groups=R * groups)
+            w = self.weight(options, R * channels, filters // groups, *kernel)
+            return lambda x, _: F.conv_transpose2d(x, w(), bias, stride, pad, get("output_pad", 0), R * groups)
+        if name == "batch_norm" and x.dim() == 4:
+            self.parts.append(norm := nn.BatchNorm2d(R * channels))
+            return lambda x, _: norm(x)
+        if name == "batch_norm" and R == 1:
+            self.parts.append(norm := nn.BatchNorm1d(channels))
+            return lambda x, _: norm(x[0])[None]
+        if name == "conditional_batch_norm" and x.dim() == 4 and R == 1:
+            self.parts.append(norm := nn.BatchNorm2d(channels, affine=False))
+            gain, shift = self.parameter(self.classes, channels, mean=1.0), self.parameter(self.classes, channels)
+            return lambda x, y: torch.addcmul(shift[y[0], :, None, None], norm(x), gain[y[0], :, None, None])
+        if name == "concatenate_class" and R == 1:
+            table = self.parameter(self.classes, get("features", 32))
+            return lambda x, y: torch.cat((x, table[y]), 2)
+        if name == "class_embedding" and R == 1:
+            table = self.parameter(self.classes, channels, mean=1.0)
+            return lambda x, y: x * table[y]
+        if name == "augment":
+            strengths = get("color", 1), get("translation", 0.125), get("cutout", 0.5)
+            return lambda x, _: augment(x.reshape(-1, channels, *x.shape[2:]), *strengths).reshape(x.shape).contiguous(memory_format=layout)
+        pool = get("kernel", 2), get("stride", get("kernel", 2)), get("pad", 0)
+        steps = {
+            "relu": lambda x, _: F.relu(x, inplace=True),
+            "leaky_relu": lambda x, _: F.leaky_relu(x, get("slope", 0.2), inplace=True),
+            "tanh": lambda x, _: x.tanh(),
+            "dropout": lambda x, _: F.dropout(x, options["rate"]),
+            "scale": lambda x, _: x * options["factor"],
+            "upsample": lambda x, _: F.interpolate(x, scale_factor=get("factor", 2)),
+            "average_pool2d": lambda x, _: F.avg_pool2d(x, *pool, count_include_pad=False),
+            "max_pool2d": lambda x, _: F.max_pool2d(x, *pool),
+            "crop": lambda x, _: x[:, :, :options["height"], :options["width"]],
+            "flatten": lambda x, _: x.reshape(len(x), R, -1).transpose(0, 1),
+            "reshape": lambda x, _: x.transpose(0, 1).reshape(x.shape[1], -1, options["height"], options["width"]).contiguous(memory_format=layout),
+            "projection": lambda x, y: x[..., :1] + x.gather(2, 1 + y[..., None]),
+        }
+        if name not in steps:
+            fail(f'the layer "{name}" is not supported here, with {R} replicas and an input of {list(x.shape)}')
+        return steps[name]
+
+
+def adversarial_loss(logits, labels, sign, for_generator=False):
+    """Returns the sum over the replicas of the mean loss of logits [R, B, heads]; sign is 1 for real and -1 for generated."""
+    margin = sign * logits[..., 0].float()
+    if config["gan"]["loss"] == "hinge":
+        loss = -margin if for_generator else F.relu(1 - margin)
+    else:  # The other losses cost about the same.
+        loss = F.softplus(-margin)
+    if logits.shape[2] > 1:  # ACGAN
+        loss = loss + F.cross_entropy(logits[..., 1:].transpose(1, 2).float(), labels, reduction="none")
+    return loss.sum() / b
+
+
+def stacked(images):
+    """Converts images [R, B, C, H, W] to [B, R C, H, W]."""
+    return images.transpose(0, 1).flatten(1, 2).contiguous(memory_format=layout)
+
+
+def discriminator_loss(D, real, real_labels, fake, fake_labels, with_penalty):
+    x, labels = stacked(torch.cat((real, fake), 1)).requires_grad_(with_penalty), torch.cat((real_labels, fake_labels), 1)
+    with autocast():
+        logits = D(x, labels)
+    loss = adversarial_loss(logits, labels, signs)
+    if with_penalty:
+        part = {"r1": slice(b), "r2": slice(b, None), "r1r2": slice(None)}[penalty]
+        gradient, = torch.autograd.grad(logits[:, part, 0].float().sum(), x, create_graph=True)
+        loss = loss + gradient.square().sum() / (2 * b)
+    return loss
+
+
+def iteration(number):
+    labels = torch.randint(max(classes, 1), (k, b))
+    with autocast():
+        X = G(torch.randn(1, k * b, latent), labels.view(1, -1))
+    batches = X.detach().float().unflatten(0, (k, b))
+    fake, fake_labels = batches[for_training], labels[for_training]
+    for _ in range(algorithm["local_steps"]):
+        own = worker[:, None], torch.randint(SHARD, (N, b))
+        with_penalty = penalty != "none" and number % config["discriminator"]["penalty_every"] == 0
+        step_discriminators.zero_grad()
+        for D, *samples in zip(discriminators, *(t.split(R) for t in (shards[own], shard_labels[own], fake, fake_labels))):
+            discriminator_loss(D, *samples, with_penalty).backward(inputs=list(D.parameters()))
+        step_discriminators.step()
+    feedback = []
+    for D, x, y in zip(discriminators, batches[for_feedback].split(R), labels[for_feedback].split(R)):
+        with autocast():
+            logits = D(stacked(x.requires_grad_()), y)
+        feedback += torch.autograd.grad(adversarial_loss(logits, y, 1, for_generator=True), x)
+    step_generator.zero_grad()
+    X.backward(torch.zeros_like(batches).index_add_(0, for_feedback, torch.cat(feedback), alpha=1 / N).flatten(0, 1).to(X.dtype))
+    step_generator.step()
+    if decay := config["generator"]["ema_decay"]:
+        with torch.no_grad():
+            torch._foreach_lerp_(ema, list(G.parameters()), 1 - decay)
+
+
+def autocast():
+    return torch.autocast("cpu", torch.bfloat16, enabled=options.precision == "bf16")
+
+
+def adam(parameters):
+    return torch.optim.Adam(parameters, lr=2e-4, betas=(0.5, 0.999), fused=True)
+
+
+def layers_of(network):
+    if not config[network]["layers"]:
+        fail(f"{network}.layers is empty; named networks ({network}.net) are not supported")
+    return [parse_layer(layer) for layer in config[network]["layers"]]
+
+
+def check_size(name, network, expected):
+    found = sum(math.prod(p.shape) for p in network.parameters()) // network.replicas
+    if found != expected:
+        fail(f"the {name} has {found} parameters, but the run's has {expected}")
+
+
+parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+parser.add_argument("run", help="folder with config.toml and summary.json")
+parser.add_argument("--mode", choices=MODES, default="grouped", help="; ".join(f"{mode}: {what}" for mode, what in MODES.items()))
+parser.add_argument("--precision", choices=["fp32", "bf16"], default="fp32", help="bf16: by autocast")
+parser.add_argument("--channels-last", action="store_true", help="memory layout of convolutions")
+parser.add_argument("--threads", type=int)
+parser.add_argument("--warmup", type=int, default=3, help="iterations before the clock starts")
+parser.add_argument("--iterations", type=int, default=20)
+options = parser.parse_args()
+
+with open(os.path.join(options.run, "config.toml"), "rb") as file:
+    config = tomllib.load(file)
+with open(os.path.join(options.run, "summary.json"), encoding="utf-8") as file:
+    sizes = json.load(file)["parameters"]
+algorithm, latent, penalty = config["algorithm"], config["gan"]["latent_dim"], config["discriminator"]["penalty"]
+if algorithm["name"] != "md-gan" or penalty == "wgan-gp":
+    fail(f'expected md-gan without WGAN-GP, got {algorithm["name"]} with the penalty "{penalty}"')
+torch.manual_seed(1)
+if options.threads:
+    torch.set_num_threads(options.threads)
+layout = torch.channels_last if options.channels_last else torch.contiguous_format
+
+N, b = config["world"]["workers"], algorithm["batch_size"]
+R = N if options.mode == "grouped" else 1
+worker = torch.arange(N)
+if algorithm.get("scatter") == "class-aware":
+    k, for_feedback, for_training = N, worker, worker
+else:
+    k = algorithm["kappa"]
+    k = max(1, int({"log": math.log, "log2": math.log2}[k](N))) if isinstance(k, str) else min(k, N)
+    for_feedback, for_training = worker % k, (worker + 1) % k
+
+generator_layers = layers_of("generator")
+classes = max(layer.get("classes", 0) for layer in generator_layers)
+if not classes and sizes["embedding"]:  # agon conditions such a generator through its latent vector.
+    classes = sizes["embedding"] // latent
+    generator_layers.insert(0, {"layer": "class_embedding"})
+G = Network(generator_layers, (latent,), 1, classes).to(memory_format=layout)
+discriminators = [Network(layers_of("discriminator"), G.output_shape, R, classes).to(memory_format=layout) for _ in range(N // R)]
+check_size("generator", G, sizes["generator"] + sizes["embedding"])
+check_size("discriminator", discriminators[0], sizes["discriminator"])
+step_generator, step_discriminators = adam(G.parameters()), adam([p for D in discriminators for p in D.parameters()])
+ema = [p.detach().clone() for p in G.parameters()]
+
+SHARD = 100
+shards, shard_labels = torch.rand(N, SHARD, *G.output_shape) * 2 - 1, torch.randint(max(classes, 1), (N, SHARD))
+signs = torch.tensor([1.0, -1.0]).repeat_interleave(b)
+
+for number in range(options.warmup):
+    iteration(number)
+start = time.perf_counter()
+for number in range(options.iterations):
+    iteration(number)
+print(json.dumps({"peer": f"PyTorch {torch.__version__}", "device": "cpu", "mode": options.mode,
+                  "iters_per_s": options.iterations / (time.perf_counter() - start)}))
