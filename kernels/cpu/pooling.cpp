@@ -28,12 +28,48 @@ float window_size(Window window) {
   return pixels;
 }
 
+/// Returns whether `op` is a box blur. Its windows are then whole, and adjacent in memory, so loops can run over rows.
+template <class Op>
+bool is_box_blur(const Op& op) {
+  return op.kind == ops::Pool::Kind::kAverage && op.stride == 1 && op.pad == 0;
+}
+
+void box_blur(const ops::Pool& op, const float* x, float* y) {
+  const int64_t line = op.out_width * op.channels;
+  const auto pixels = static_cast<float>(op.kernel * op.kernel);
+  for (int64_t i = 0; i < op.out_height; ++i) {
+    float* __restrict to = y + i * line;
+    std::fill_n(to, line, 0.f);
+    for (int64_t u = 0; u < op.kernel; ++u)
+      for (int64_t v = 0; v < op.kernel; ++v) {
+        const float* __restrict from = x + ((i + u) * op.width + v) * op.channels;
+        for (int64_t j = 0; j < line; ++j) to[j] += from[j];
+      }
+    for (int64_t j = 0; j < line; ++j) to[j] /= pixels;
+  }
+}
+
+void box_blur_grad(const ops::PoolGrad& op, const float* dy, float* dx) {
+  const int64_t line = op.out_width * op.channels;
+  const auto pixels = static_cast<float>(op.kernel * op.kernel);
+  float* __restrict scaled = scratch(kParameterSlot, line);
+  for (int64_t i = 0; i < op.out_height; ++i) {
+    for (int64_t j = 0; j < line; ++j) scaled[j] = dy[i * line + j] / pixels;
+    for (int64_t u = 0; u < op.kernel; ++u)
+      for (int64_t v = op.kernel - 1; v >= 0; --v) {
+        float* __restrict to = dx + ((i + u) * op.width + v) * op.channels;
+        for (int64_t j = 0; j < line; ++j) to[j] += scaled[j];
+      }
+  }
+}
+
 }  // namespace
 
 void enqueue(Stream& stream, const ops::Pool& op) {
   each_item(stream, op.replicas, op.batch, op.split, [op](int64_t r, int64_t b) {
     const float* x = op.x.at(r) + b * op.height * op.width * op.channels;
     float* y = op.y.at(r) + b * op.out_height * op.out_width * op.channels;
+    if (is_box_blur(op)) return box_blur(op, x, y);
     const int64_t channels = op.channels;
     each_window(op, [&](int64_t out, auto window) {
       float* __restrict to = y + out;
@@ -63,6 +99,7 @@ void enqueue(Stream& stream, const ops::PoolGrad& op) {
     const float *x = op.x.at(r) + b * in_size, *y = op.y.at(r) + b * out_size, *dy = op.dy.at(r) + b * out_size;
     float *dx = op.dx.at(r) + b * in_size, *open = scratch(kParameterSlot, channels);
     std::fill_n(dx, in_size, 0.f);
+    if (is_box_blur(op)) return box_blur_grad(op, dy, dx);
     each_window(op, [&](int64_t out, auto window) {
       float* __restrict rest = open;  // gradient not yet routed to an input
       if (op.kind == ops::Pool::Kind::kMax) {

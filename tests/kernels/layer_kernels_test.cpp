@@ -19,8 +19,9 @@ struct PoolRow {
     return fmt::format("{}x{}x{}x{}x{} k{} s{} p{}", R, batch, height, width, channels, kernel, stride, pad);
   }
 };
-const PoolRow kPools[] = {{3, 2, 5, 7, 3, 2, 2, 0}, {1, 5, 8, 8, 16, 2, 2, 0}, {2, 3, 5, 6, 1, 3, 2, 1},
-                          {2, 1, 4, 4, 5, 3, 1, 1}, {1, 1, 3, 3, 2, 3, 3, 0},  {2, 2, 9, 4, 33, 3, 2, 0}};
+const PoolRow kPools[] = {{3, 2, 5, 7, 3, 2, 2, 0},  {1, 5, 8, 8, 16, 2, 2, 0}, {2, 3, 5, 6, 1, 3, 2, 1},
+                          {2, 1, 4, 4, 5, 3, 1, 1},  {1, 1, 3, 3, 2, 3, 3, 0},  {2, 2, 9, 4, 33, 3, 2, 0},
+                          {2, 2, 5, 19, 1, 2, 1, 0}, {1, 3, 6, 5, 7, 3, 1, 0}};
 
 /// Calls visit(output index, input index) for every element of every window.
 void each_pair(const PoolRow& p, auto visit) {
