@@ -78,8 +78,8 @@ Precision read_model_bits(const Settings& settings);
 /// Throws Error(kUsage) if generator, discriminator and data do not fit together.
 GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t classes);
 
-/// Throws Error(kUsage) if a worker at a site has fewer samples than a batch or, with DP-SGD, the same data as another
-/// worker.
+/// Throws Error(kUsage) if a worker at a site has no samples or, with DP-SGD, fewer than a batch or the same data as
+/// another worker.
 void check_site_shards(const Settings& settings, const GanConfig& gan, const Sites& sites);
 
 /// Limits the optimizer steps per network and iteration, because each needs its own random keys. A key has room for
@@ -128,6 +128,9 @@ class TrainContext {
   bool allows_rejoin() const { return allows_rejoin_; }
   /// Declares that workers cannot rejoin. Call it while the algorithm is constructed.
   void forbid_rejoin() { allows_rejoin_ = false; }
+  /// Declares that the generator's labels are not uniform, see GeneratorSpec::label_weights. Call it while the
+  /// algorithm is constructed.
+  void set_label_weights(std::vector<double> weights) { gan_.generator.label_weights = std::move(weights); }
 
   /// Creates a batched model and registers it under `name`. It has one replica on the server, or one for each of the
   /// local `workers`; without shared initialization, each replica gets its worker's initial weights. `options` describe

@@ -78,6 +78,11 @@ ClassAwareScatter::ClassAwareScatter(TrainContext& context) : context_(context),
     std::ranges::transform(worker, repeats, worker.begin(), std::multiplies());
   sizes_ = sizes_of(counts);
   if (!context.world().is_server()) return;
+  std::vector<double> label_weights(repeats.size());
+  for (size_t n = 0; n < counts.size(); ++n)
+    for (size_t y = 0; y < repeats.size(); ++y)
+      label_weights[y] += static_cast<double>(counts[n][y]) / static_cast<double>(sizes_[n]);
+  context.set_label_weights(std::move(label_weights));
   label_shards_.emplace(shards_of_labels(context.device(), counts));
   unused_samples_ = TensorBuffer(context.device(), gan.workers, gan.batch, {1, 1, 1});
   device_receivers_ = Buffer<uint32_t>(context.device(), gan.workers);

@@ -69,10 +69,17 @@ GeneratorWeights Generator::recalibrate(GeneratorWeights weights) {
   constexpr int32_t kPasses = 8, kBatch = 64;
   const bool has_batch_norm =
       spec_.network->find([](const Network::Node& node) { return node.layer->uses_batch_statistics(); });
+  // The statistics depend on the mix of classes, so the labels must be distributed as in training.
+  std::vector<double> cumulative = spec_.label_weights;
+  std::partial_sum(cumulative.begin(), cumulative.end(), cumulative.begin());
+  const auto label_of = [&](int32_t pass, int32_t i) -> int64_t {
+    if (cumulative.empty()) return (pass * kBatch + i) % spec_.classes;
+    const double quantile = (i * kPasses + pass + 0.5) / (kPasses * kBatch);
+    return std::ranges::upper_bound(cumulative, quantile * cumulative.back()) - cumulative.begin();
+  };
   for (int32_t pass = 0; has_batch_norm && pass < kPasses; ++pass) {
     std::vector<int32_t> labels(kBatch, 0);
-    for (int32_t i = 0; i < kBatch && spec_.classes > 0; ++i)
-      labels[i] = static_cast<int32_t>((pass * kBatch + i) % spec_.classes);
+    for (int32_t i = 0; i < kBatch && spec_.classes > 0; ++i) labels[i] = static_cast<int32_t>(label_of(pass, i));
     draw(labels, 0, RandomStream::kEvaluation, 0, pass * kBatch);
     forward(/*calibration_momentum=*/1.f / static_cast<float>(pass + 1));  // cumulative mean over the passes
   }

@@ -18,6 +18,7 @@ struct GeneratorSpec {
   int64_t classes = 0;                     ///< 0: unconditional
   std::vector<std::string> class_names;    ///< indexed by label
   Shape sample;                            ///< shape of one generated sample
+  std::vector<double> label_weights;       ///< [classes], relative frequency of labels in training; empty: uniform
 };
 
 /// Describes a mixture of a run's generators: a sample comes from members[i] with probability weights[i].
