@@ -176,13 +176,17 @@ std::vector<std::vector<int64_t>> worker_class_counts(const Settings& settings, 
       .class_counts(labels, data.classes);
 }
 
-void check_batches(const GanConfig& gan) {
-  const int64_t smallest = *std::min_element(gan.shard_sizes.begin(), gan.shard_sizes.end());
-  if (smallest < gan.batch)
-    fail(ErrorCode::kUsage,
-         "algorithm.batch_size is {}, but the smallest of the {} shards has {} samples; use fewer workers or a smaller "
-         "batch",
-         gan.batch, gan.workers, smallest);
+/// Returns the fewest samples that a worker needs. Batches wrap around a small shard, except for the Poisson samples of
+/// DP-SGD.
+int64_t min_shard_size(const Settings& settings, const GanConfig& gan) {
+  return settings.number("privacy.noise_multiplier") > 0 ? gan.batch : 1;
+}
+
+void check_batches(const Settings& settings, const GanConfig& gan) {
+  const int64_t smallest = std::ranges::min(gan.shard_sizes), min = min_shard_size(settings, gan);
+  if (smallest < min)
+    fail(ErrorCode::kUsage, "the smallest of the {} shards has {} samples, expected at least {}; use fewer workers{}",
+         gan.workers, smallest, min, min > 1 ? " or, for DP-SGD, a smaller algorithm.batch_size" : "");
 }
 
 }  // namespace
@@ -203,7 +207,7 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
     const Dataset& train = data.train;
     split = partition(train.labels(), train.count(), train.classes(), gan_.workers, partition_options(settings));
     for (const auto& shard : split.shards) gan_.shard_sizes.push_back(std::ssize(shard));
-    check_batches(gan_);
+    check_batches(settings_, gan_);
   }
   world_ = std::make_unique<World>(device_, gan_.seed, processes,
                                    placement_of(settings, gan_.workers, processes->size()), gan_.links);
@@ -224,9 +228,10 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
 void check_site_shards(const Settings& settings, const GanConfig& gan, const Sites& sites) {
   const std::vector<int64_t> sizes = sizes_of(sites.all().workers);
   for (int64_t worker = 0; worker < std::ssize(sizes); ++worker)
-    if (const int64_t size = sizes[worker]; size < gan.batch)
-      fail(ErrorCode::kUsage, "algorithm.batch_size is {}, but a worker at site {} has {} samples; use a smaller batch",
-           gan.batch, sites.site_of(worker), size);
+    if (const int64_t size = sizes[worker]; size < min_shard_size(settings, gan))
+      fail(ErrorCode::kUsage,
+           "a worker at site {} has {} samples, expected at least {}; with DP-SGD, use a smaller algorithm.batch_size",
+           sites.site_of(worker), size, min_shard_size(settings, gan));
   std::map<uint64_t, int64_t> owners;
   for (const uint64_t data : sites.all().checksums)
     if (const auto [owner, is_new] = owners.emplace(data, std::ssize(owners));
@@ -244,7 +249,7 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data)
   if (gan_.conditional()) gan_.generator.class_names = data.class_names;
   const std::vector<std::vector<int64_t>> class_counts = worker_class_counts(settings_, data);
   gan_.shard_sizes = sizes_of(class_counts);
-  check_batches(gan_);
+  check_batches(settings_, gan_);
   world_ = std::make_unique<World>(device_, gan_.seed, local_communicator(), placement_of(settings, gan_.workers, 1),
                                    gan_.links);
   shards_ = std::make_unique<Shards>(device_, data.sample, class_counts);

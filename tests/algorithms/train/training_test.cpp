@@ -809,7 +809,8 @@ TEST(Training, RejectsInvalidSettings) {
   const auto usage = ErrorCode::kUsage;
   expect_refused({{"k > N", start(kRing, {"algorithm.kappa=6"}), "at most the number of discriminators, 5", usage},
                   {"k = 0", start(kRing, {"algorithm.kappa=0"}), "algorithm.kappa", usage},
-                  {"b > shard", start(kRing, {"algorithm.batch_size=41"}), "smallest of the 5 shards has 40", usage},
+                  {"b > shard with DP-SGD", start(kRing, {"algorithm.batch_size=41", "privacy.noise_multiplier=1"}),
+                   "smallest of the 5 shards has 40", usage},
                   {"standalone of many", start(kRing, {"algorithm.name=standalone", "world.workers=5"}),
                    "world.workers is 5", usage},
                   {"unknown algorithm", start(kRing, {"algorithm.name=mdgan"}), "did you mean \"md-gan\"", usage},
