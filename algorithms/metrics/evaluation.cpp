@@ -135,7 +135,8 @@ std::vector<Settings::Option> evaluation_options() {
        "Number of generated samples per evaluation. They are compared with up to as many real samples."},
       {"eval.extractor", "\"auto\"",
        "Feature extractor for image scores: a file written by `agon extractor` or `agon data convert inception`, "
-       "`auto` to train one on the dataset and cache it, or `none` to disable image scores."},
+       "`auto` to train one on the dataset and cache it, `random` for an untrained CNN (Frechet distance only), or "
+       "`none` to disable image scores."},
       {"eval.extended", "true",
        "Whether to also compute KID, precision, recall, density and coverage. The cost of the last four grows "
        "quadratically with the number of samples."},
@@ -198,6 +199,8 @@ void Evaluator::Impl::choose_extractor(const std::string& choice, const DataSour
                                        const ExtractorCallback& on_progress, const std::string& folder) {
   if (choice == "none") {
     base.note = "no scores: eval.extractor is \"none\"";
+  } else if (choice == "random") {
+    extractor = random_extractor(device, shape);
   } else if (choice != "auto") {
     extractor = FeatureExtractor::open(device, choice);
     extractor->set_image_shape(shape);
@@ -419,7 +422,7 @@ Evaluator::Evaluator(std::shared_ptr<Device> device, const Settings& settings, c
   if (e.extractor->card().inception) {
     e.base.inception = true;
     e.base.score_name = "is";
-  } else {
+  } else if (e.extractor->card().tested > 0) {
     e.base.extractor_accuracy = e.extractor->card().accuracy;
   }
   e.prepare_reference(data.train);

@@ -10,6 +10,7 @@
 #include "datasets/image/image.h"
 #include "engine/io/checksum.h"
 #include "engine/io/safetensors.h"
+#include "engine/nn/init.h"
 #include "engine/nn/torch_layout.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -302,6 +303,18 @@ std::vector<uint8_t> images_of(const Dataset& data, std::span<const int32_t> ind
       for (int64_t c = 0; c < channels; ++c) images.push_back(planes[c * pixels + p]);
   }
   return images;
+}
+
+FeatureExtractor random_extractor(std::shared_ptr<Device> device, const Shape& shape) {
+  const ExtractorCard card{.input = shape,
+                           .classes = 2,
+                           .unlabeled = true,
+                           .layers = extractor_layers(shape, 2).dump(),
+                           .source = "nothing (random weights)"};
+  std::vector<float> weights, state;
+  init_parameters(*extractor_network(card), Init::kTorch, /*seed=*/0, /*replica=*/0, /*stream=*/0, weights, state);
+  for (float& weight : weights) weight *= std::sqrt(6.f);  // He initialization, which preserves the scale of the input
+  return {std::move(device), card, weights};
 }
 
 Dataset make_pretext_dataset(const Dataset& data, int64_t classes) {

@@ -118,6 +118,10 @@ Dataset make_pretext_dataset(const Dataset& data, int64_t classes = 1);
 FeatureExtractor train_extractor(std::shared_ptr<Device> device, const DataSource& data,
                                  const ExtractorOptions& options = {}, const ExtractorCallback& on_progress = {});
 
+/// Returns the CNN of train_extractor() for images of `shape`, with fixed random weights. Its features are less
+/// discriminative than trained ones (Naeem et al. 2020), but suffice to follow a run, and cost no training.
+FeatureExtractor random_extractor(std::shared_ptr<Device> device, const Shape& shape);
+
 /// Returns the bundled MNIST feature extractor as the bytes of a safetensors file. It is bundled because training
 /// rounds differently on different hardware, and scores are comparable only under the same extractor.
 std::span<const std::byte> mnist_extractor();
