@@ -13,7 +13,8 @@ std::vector<Settings::Option> network_keys(const std::string& network) {
   const auto key = [&](const char* name) { return network + "." + name; };
   return {
       {key("net"), "\"mnist-mlp\"",
-       "Name of a built-in architecture (listed by `agon info`); ignored if `layers` is set."},
+       "Name of a built-in architecture (listed by `agon info`), or auto to derive the network and its hyperparameters "
+       "from the data and the budget; ignored if `layers` is set."},
       {key("layers"), "[]",
        "Custom list of layers that replaces `net`, such as `[\"dense 512\", \"leaky_relu 0.2\", {layer = \"conv2d\", "
        "filters = 16, kernel = 3}]`."},
@@ -65,8 +66,16 @@ std::vector<Settings::Option> sim_keys() {
 
 std::vector<Settings::Option> run_options() {
   std::vector<Settings::Option> options = {
-      {"run.iterations", "50000",
-       "Number of global training iterations I (in MD-GAN, generator updates), at most 999999999."},
+      {"run.iterations",
+       "50000",
+       "Number of global training iterations I (in MD-GAN, generator updates), at most 999999999; \"auto\" spends "
+       "run.tflop.",
+       {"auto"}},
+      {"run.tflop", "0.0",
+       "Training budget in 10^12 FLOPs of all participants together, as `agon plan` counts them, for run.iterations = "
+       "\"auto\"; 0 means a default that depends on the data."},
+      {"run.minutes", "0.0",
+       "Training budget in minutes, which a short timing on this machine converts to run.tflop if that is 0."},
       {"run.seed", "1", "Seed of all random numbers, except the sampling and noise of DP-SGD."},
       {"run.device", "\"auto\"",
        "Device to train on: auto, cpu, cuda or cuda:K; with cuda, each process on a machine takes a GPU of its own."},

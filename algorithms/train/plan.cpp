@@ -251,6 +251,17 @@ void check_settings(const Settings& settings, const DataSource& data) {
     read_generator(start, estimate.context.gan().generator);
 }
 
+double flops_per_iteration(Settings settings, const DataShape& data) {
+  constexpr int64_t kIterations = 48;  // a multiple of the usual periods of lazy regularization
+  settings.set_integer("run.iterations", kIterations);
+  for (const char* assignment :
+       {"world.crash=[]", "world.join=[]", "world.crash_every=0", "generator.warmup=0", "discriminator.warmup=0"})
+    settings.set(assignment);
+  DryRun run(settings, data);
+  run.run();
+  return run.total.flops().flops() / kIterations;
+}
+
 json plan(const Settings& settings, const DataShape& data, bool every_iteration) {
   DryRun run(settings, data, every_iteration);
   run.run();

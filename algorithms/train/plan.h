@@ -18,6 +18,10 @@ void check_settings(const Settings& settings, const DataSource& data);
 /// longest period of a periodic action such as a swap, in iterations, or 0 if there is none.
 int64_t dry_run(const Settings& settings, const DataShape& data, int64_t iterations = 1);
 
+/// Returns the FLOPs of a mean iteration, of all participants together. Faster than plan(), because it ignores
+/// scheduled failures and looks only at the first iterations. Throws like check_settings().
+double flops_per_iteration(Settings settings, const DataShape& data);
+
 /// Estimates the cost of a run by a dry run, and returns the output of `agon plan --json`:
 ///   parameters         {generator, embedding, discriminator}
 ///   flops              flops_json(), and {generator, discriminator} for the forward pass of one sample

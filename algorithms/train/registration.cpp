@@ -7,7 +7,9 @@
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "algorithms/train/auto_config.h"
 #include "algorithms/train/resolve_settings.h"
+#include "algorithms/train/speed.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -81,8 +83,8 @@ void check_usable(const Settings& settings, const std::vector<DatasetMetadata>& 
   const DataSource data = sites_data_source(remote_sites(sites), eval_data ? &*eval_data : nullptr);
   try {
     const DataShape shape = shape_of(data);
-    const GanConfig gan = make_gan_config(settings, shape.sample, shape.classes);
-    check_site_shards(settings, gan, *data.sites);
+    const Settings resolved = auto_config(settings, shape);
+    check_site_shards(resolved, make_gan_config(resolved, shape.sample, shape.classes), *data.sites);
   } catch (const Error& error) {
     throw Error(ErrorCode::kData, error.what());
   }
@@ -118,7 +120,7 @@ RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Setti
   std::vector<int64_t> worker_ranks;
   for (const DatasetMetadata& site : data.sites->metadata())
     worker_ranks.insert(worker_ranks.end(), site.workers.size(), ranks[site.site]);
-  Settings resolved = settings;
+  Settings resolved = auto_config(convert_minutes(settings, shape_of(data)), shape_of(data));
   resolved.set_integer("world.workers", std::ssize(worker_ranks));
   resolved.set_text("world.transport", "host");  // NCCL would open its own, unencrypted connections
   resolved.set("world.ranks=" + nlohmann::json(worker_ranks).dump());

@@ -46,7 +46,20 @@ Settings resolve_settings(const std::string& toml, const std::string& origin, co
   // Keys of other algorithms are not errors: a sweep may pass algorithm.kappa to both MD-GAN and FL-GAN.
   for (const auto& [name, kind] : algorithm_kinds()) settings.declare_ignored(kind.options);
   for (const TomlText& text : texts) settings.read_toml(text.text, text.origin, /*quiet=*/&text != &texts.back());
+  const Settings base = settings;
   for (const std::string& assignment : overrides) settings.set(assignment, origin_of_overrides);
+  // A run's length is given in minutes, which determine FLOPs, which determine iterations. Overriding one of them
+  // discards what the file says about those that follow from it.
+  const auto changed = [&](const char* key) { return settings.raw(key) != base.raw(key); };
+  const auto overridden = [&](const char* key) {
+    return std::ranges::any_of(overrides, [&](const std::string& assignment) { return assignment.starts_with(key); });
+  };
+  if (changed("run.minutes") && (overridden("run.tflop") || overridden("run.iterations")))
+    fail(ErrorCode::kUsage, "expected one budget, got both --minutes and {}; remove one of them",
+         overridden("run.tflop") ? "run.tflop" : "--iterations");
+  if (changed("run.minutes")) settings.set("run.tflop=0");
+  if ((changed("run.minutes") || changed("run.tflop")) && !overridden("run.iterations"))
+    settings.set("run.iterations=auto");
   if (!loaded_plugins().empty()) settings.set("run.plugins=" + to_toml(loaded_plugins()));
   return settings;
 }

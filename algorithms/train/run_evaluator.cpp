@@ -2,6 +2,7 @@
 
 #include <nlohmann/json.hpp>
 
+#include "algorithms/metrics/diversity.h"
 #include "engine/config/renamed.h"
 
 namespace agon {
@@ -43,7 +44,7 @@ void RunEvaluator::open_input_files() {
   if (!context_.world().is_server()) return;
   check_scorable(settings_, data_);
   const std::string extractor = settings_.text("eval.extractor");
-  if (extractor != "auto" && extractor != "none") evaluator();
+  if (extractor != "auto" && extractor != "random" && extractor != "none") evaluator();
 }
 
 void RunEvaluator::attach_to_algorithm() {
@@ -113,6 +114,25 @@ void RunEvaluator::update_best(Evaluation& evaluation) {
   best_ = Best{*evaluation.metric, std::make_shared<const nlohmann::json>(
                                        nlohmann::json{{"iteration", iteration}, {"scores", fresh.to_json()}})};
   for (const auto& observer : observers_) observer->on_best_generator(generator);
+}
+
+std::string RunEvaluator::diagnose_collapse(Generator& generator) const {
+  constexpr int64_t kMinIterations = 200;
+  // Runs that learn end at 0.7 to 1 times the real diversity, and within 1.5 times their best distance.
+  constexpr double kMinRelativeDiversity = 0.25, kMaxRegression = 3;
+  constexpr double kTypicalDiversity = 20;  // a low value, for a server without data; MNIST has 85
+  if (context_.world().iteration() < kMinIterations || data_.train.is_points()) return "";
+  const double generated = pixel_diversity(generator);
+  const std::optional<double> real = pixel_diversity(data_.train);
+  if (generated < kMinRelativeDiversity * real.value_or(kTypicalDiversity))
+    return fmt::format("the generator has collapsed: samples{} differ by {:.1f} of 255 gray levels{}",
+                       generator.spec().classes > 0 ? " of one class" : "", generated,
+                       real ? fmt::format(", real images by {:.1f}", *real) : "");
+  const nlohmann::json last = scores_json_->value("fd_train", scores_json_->value("fd", nlohmann::json()));
+  if (best_ && last.is_number() && last.get<double>() > kMaxRegression * -best_->metric.first)
+    return fmt::format("training has diverged: the Frechet distance rose from {:.3g} at iteration {} to {:.3g}",
+                       -best_->metric.first, best_->record->at("iteration").dump(), last.get<double>());
+  return "";
 }
 
 void RunEvaluator::add_to(Summary& summary) const {

@@ -333,9 +333,19 @@ RunRecord read_run(const std::string& path) {
   return run;
 }
 
+std::string fallback_generator(const std::string& path) {
+  const std::string best = path + "/" + kBestFile, failure = path + "/failure.txt";
+  if (std::error_code ignored; !fs::exists(best, ignored)) return "";
+  if (fs::exists(failure)) return read_text(failure).find("diverged") == std::string::npos ? "" : best;
+  const json summary = read_summary(path);
+  if (!summary.contains("collapse") || !summary.contains("/best/iteration"_json_pointer)) return "";
+  return summary["best"]["iteration"] < summary.value("iterations", json()) ? best : "";
+}
+
 std::string generator_file(const std::string& path) {
   if (!fs::exists(path)) fail(ErrorCode::kData, "there is no run folder or generator file {}", path);
   if (!fs::is_directory(path)) return path;
+  if (std::string best = fallback_generator(path); !best.empty()) return best;
   const std::string file = path + "/generator.safetensors";
   if (!fs::exists(file))
     fail(ErrorCode::kData, "{} holds no generator.safetensors; a run writes it at its first checkpoint", path);

@@ -112,7 +112,10 @@ struct RunRecord {
 /// Throws Error(kData) if `path` is not a run folder.
 RunRecord read_run(const std::string& path);
 
-/// Returns the generator file of the run folder `path`, or `path` itself if it is a file.
+/// Returns the file of a run's best generator if the run has since collapsed or diverged, and "" otherwise.
+std::string fallback_generator(const std::string& path);
+
+/// Returns the generator file of the run folder `path`, or `path` itself if it is a file. Prefers fallback_generator().
 /// Throws Error(kData) if there is no such file.
 std::string generator_file(const std::string& path);
 

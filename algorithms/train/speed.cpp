@@ -1,8 +1,78 @@
 #include "algorithms/train/speed.h"
 
+#include <algorithm>
 #include <chrono>
 
+#include "algorithms/core/algorithm.h"
+#include "algorithms/train/auto_config.h"
+#include "algorithms/train/stopwatch.h"
+
 namespace agon {
+namespace {
+
+/// Returns `count` blank samples with the shape and the classes of `data`.
+Dataset blank_dataset(const DataShape& data, int64_t count) {
+  const bool points = data.value_bytes == sizeof(float);
+  const auto zeros = std::make_shared<std::vector<float>>(count * data.sample.size());
+  DatasetContents contents{.name = "blank data",
+                           .count = count,
+                           .channels = data.sample.channels,
+                           .height = data.sample.height,
+                           .width = data.sample.width,
+                           .images = points ? nullptr : reinterpret_cast<const uint8_t*>(zeros->data()),
+                           .points = points ? zeros->data() : nullptr,
+                           .storage = zeros};
+  for (int64_t y = 0; y < data.classes; ++y) contents.class_names.push_back(std::to_string(y));
+  for (int64_t i = 0; i < count && data.classes > 0; ++i)
+    contents.labels.push_back(static_cast<int32_t>(i % data.classes));
+  return Dataset(std::move(contents));
+}
+
+/// Returns the FLOP/s with which this process trains with the resolved `settings`.
+double training_flops(Settings settings, const DataShape& data) {
+  constexpr double kSeconds = 1.5;
+  if (!data.workers.empty()) settings.set_integer("world.workers", std::ssize(data.workers));
+  for (const char* assignment : {"data.partition=iid", "world.ranks=[]", "world.server=auto", "world.transport=host"})
+    settings.set(assignment);
+  const int64_t count =
+      settings.integer("world.workers", 1, 1 << 20) * settings.integer("algorithm.batch_size", 1, 1 << 20);
+  TrainContext context(settings, DataSource{.train = blank_dataset(data, count)}, local_communicator());
+  const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+  const auto iterate = [&] {
+    context.world().next_iteration();
+    algorithm->run_iteration();
+    context.device()->synchronize();
+    context.trace().finish(context.membership().alive());
+  };
+  iterate();  // builds plans
+  context.trace().take_comm_stats();
+  Stopwatch time;
+  while (time.seconds() < kSeconds) {
+    const Stopwatch::Scope timed(time);
+    iterate();
+  }
+  return context.world().comm_stats().flops() / time.seconds();
+}
+
+}  // namespace
+
+Settings convert_minutes(Settings settings, const DataShape& data) {
+  const double seconds = 60 * settings.number("run.minutes", 0, 1e7);
+  if (seconds == 0 || settings.number("run.tflop") > 0) return settings;
+  // The networks depend on the budget, and the speed on the networks, so measure again if the first guess changes them.
+  Settings trial = settings;
+  trial.set_integer("run.iterations", 1'000'000);
+  std::string measured;
+  for (int round = 0; round < 2; ++round) {
+    const Settings resolved = auto_config(trial, data);
+    if (resolved.raw("generator.layers").dump() == measured) break;
+    measured = resolved.raw("generator.layers").dump();
+    const std::string budget = fmt::format("run.tflop={:.3g}", training_flops(resolved, data) * seconds / 1e12);
+    trial.set(budget);
+    settings.set(budget);
+  }
+  return settings;
+}
 
 double best_seconds(Device& device, const std::function<void()>& run, int queued) {
   using Clock = std::chrono::steady_clock;

@@ -1,8 +1,9 @@
-// Measures a device's throughput, to turn the operation counts of a dry run into a time estimate.
+// Measures a device's throughput, to convert between operation counts and time.
 #pragma once
 
 #include <functional>
 
+#include "algorithms/core/context.h"
 #include "kernels/runtime/counting_device.h"
 
 namespace agon {
@@ -25,5 +26,10 @@ Speed measure_speed(Device& device, Precision precision);
 /// Returns the seconds per call of `run` when `queued` calls are made between synchronizations: the best of five
 /// repetitions after one warm-up.
 double best_seconds(Device& device, const std::function<void()>& run, int queued);
+
+/// Returns `settings` with run.tflop set to what this machine computes in run.minutes, or unchanged if run.minutes is 0
+/// or run.tflop is already set. Times a few iterations on blank data with all workers in this process, which takes a
+/// few seconds. Throws like auto_config().
+Settings convert_minutes(Settings settings, const DataShape& data);
 
 }  // namespace agon

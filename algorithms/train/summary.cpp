@@ -27,6 +27,7 @@ nlohmann::json Summary::to_json() const {
                          {"events", agon::to_json(events)},
                          {"interrupted", interrupted}};
   if (best) json["best"] = *best;
+  if (!collapse.empty()) json["collapse"] = collapse;
   if (privacy) json["privacy"] = {{"epsilon", privacy->epsilon}, {"delta", privacy->delta}};
   return json;
 }
@@ -35,6 +36,7 @@ Summary summarize(TrainContext& context, const GeneratorWeights& generator) {
   const GanConfig& gan = context.gan();
   Summary summary;
   summary.iterations = context.world().iteration();
+  summary.planned_iterations = context.settings().integer("run.iterations");
   summary.seconds_simulated = context.trace().clock().seconds();
   summary.workers = gan.workers;
   summary.embedding_parameters = gan.generator.network->table_parameters();

@@ -19,6 +19,7 @@ namespace agon {
 /// `scores`, `best` and `weights_hash` are meaningful on rank 0 only.
 struct Summary {
   int64_t iterations = 0;                ///< Iterations completed.
+  int64_t planned_iterations = 0;        ///< run.iterations.
   double seconds_training = 0;           ///< Wall time, excluding setup, evaluation and checkpoints.
   double iterations_per_second = 0;      ///< Mean throughput over seconds_training.
   double seconds_evaluating = 0;         ///< Wall time of evaluations, including the training of a feature extractor.
@@ -38,6 +39,7 @@ struct Summary {
   std::string device;                   ///< Device name and description.
   std::vector<Event> events;            ///< Worker failures and joins, in order.
   std::optional<DpSgd::Spent> privacy;  ///< Privacy budget spent; empty without DP-SGD.
+  std::string collapse;                 ///< Why the final generator is unusable; empty if nothing suggests that it is.
   bool interrupted = false;             ///< Whether the run stopped early and can be resumed.
 
   /// Returns the JSON object that is stored as summary.json.

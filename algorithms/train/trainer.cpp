@@ -7,6 +7,7 @@
 #include <utility>
 #include <vector>
 
+#include "algorithms/train/auto_config.h"
 #include "algorithms/train/checkpointer.h"
 #include "algorithms/train/fingerprint.h"
 #include "algorithms/train/membership_manager.h"
@@ -17,10 +18,24 @@
 #include "algorithms/train/progress_logger.h"
 #include "algorithms/train/run_evaluator.h"
 #include "algorithms/train/sample_writer.h"
+#include "algorithms/train/speed.h"
 #include "algorithms/train/stopwatch.h"
 #include "datasets/held_out.h"
 
 namespace agon {
+
+namespace {
+
+/// Returns `settings` with nothing left to choose. Only rank 0 converts run.minutes, so that all ranks agree.
+Settings complete_settings(Settings settings, const DataSource& data, Communicator& processes) {
+  if (!needs_auto_config(settings)) return settings;
+  const DataShape shape = shape_of(data);
+  if (processes.rank() == 0) settings = convert_minutes(std::move(settings), shape);
+  settings.set("run.tflop=" + processes.broadcast(settings.raw("run.tflop").dump()));
+  return auto_config(std::move(settings), shape);
+}
+
+}  // namespace
 
 // Every rank runs this code. Most steps contain collectives, so they must happen in the same order on all ranks.
 struct Trainer::Impl {
@@ -39,7 +54,7 @@ struct Trainer::Impl {
   };
 
   Impl(const Settings& run_settings, const DataSource& run_data, std::shared_ptr<Communicator> ranks)
-      : settings(run_settings),
+      : settings(complete_settings(run_settings, run_data, *ranks)),
         data(run_data),
         context(settings, data, std::move(ranks)),
         fingerprint(run_fingerprint(settings, context, data)),
@@ -144,6 +159,8 @@ struct Trainer::Impl {
     privacy_record.release();
     progress.publish_saving();  // Observers will write the generator, which may be large.
     Result result = gather_result();
+    if (context.world().is_server() && !unfinished())
+      result.summary.collapse = evaluator.diagnose_collapse(output.load(result.generator));
     membership.check_consistency();
     processes().final_barrier();
     return result;

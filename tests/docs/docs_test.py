@@ -28,8 +28,8 @@ def run_shortened(arguments):
     if command in ("train", "serve") and "--help" not in arguments:
         # Training a feature extractor on all of `strokes` would take minutes.
         arguments = ["my-images" if argument == "strokes" else argument for argument in arguments]
-        if "--iterations" in arguments:
-            at = arguments.index("--iterations")
+        for flag in {"--iterations", "--minutes"} & set(arguments):
+            at = arguments.index(flag)
             del arguments[at:at + 2]
         arguments += ["--iterations", str(2 * ITERATIONS if "--resume" in arguments else ITERATIONS)]
     elif command == "sweep" and "--help" not in arguments:

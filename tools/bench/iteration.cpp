@@ -10,6 +10,7 @@
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/context.h"
+#include "algorithms/train/auto_config.h"
 #include "algorithms/train/plan.h"
 #include "algorithms/train/trainer.h"
 #include "tools/agon/common/sources.h"
@@ -173,7 +174,8 @@ void run_iterations(const IterationOptions& run) {
   std::vector<std::string> overrides = run.assignments;
   overrides.push_back("run.device=" + run.device);
   overrides.push_back("run.threads=" + std::to_string(run.threads));
-  const Settings settings = resolve_settings(source.text, source.origin, overrides);
+  Settings settings = resolve_settings(source.text, source.origin, overrides);
+  if (needs_auto_config(settings)) settings = auto_config(settings, cli::data_shape(settings));
   if (run.estimate) return print_estimate(source.name, settings, run.json);
   const IterationTiming measured = iterate(settings, run.iterations);
   // Measure the roofline afterward on a new device, so that its buffers do not count toward the run's memory.

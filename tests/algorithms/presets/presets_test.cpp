@@ -88,6 +88,7 @@ TEST(Presets, AllResolveAndCanBePlanned) {
   for (const Preset& preset : presets()) {
     SCOPED_TRACE(preset.name);
     EXPECT_FALSE(preset.about.empty());
+    if (preset.name == "auto") continue;  // see auto_config_test.cpp
     const Settings settings = resolve_settings(preset.toml, preset.name, {"run.iterations=20"});
     if (preset.name != "quickstart") {
       EXPECT_EQ(preset.name.rfind(settings.text("algorithm.name") + "-", 0), 0u);

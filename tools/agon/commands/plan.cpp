@@ -6,12 +6,14 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
+#include "algorithms/train/auto_config.h"
+#include "algorithms/train/speed.h"
 #include "algorithms/train/trainer.h"
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/common/format.h"
-#include "tools/agon/common/options.h"
 #include "tools/agon/common/sources.h"
+#include "tools/agon/common/training.h"
 #include "tools/agon/report/costs.h"
 
 namespace agon::cli {
@@ -94,39 +96,27 @@ void print_plan(const json& plan, const Settings& settings) {
 }  // namespace
 
 void add_plan(CLI::App& program) {
-  struct Arguments {
-    std::string source, data;
-    std::vector<std::string> assignments;
-    int64_t iterations = 0;
-    bool json = false;
-  };
-  const auto arguments = std::make_shared<Arguments>();
+  const auto arguments = std::make_shared<TrainArguments>();
   CLI::App* command =
       program.add_subcommand("plan", "Estimate the parameters, FLOPs, memory and traffic of a run (dry run)");
-  command->add_option("PRESET|FILE.toml", arguments->source, "Preset, settings file or run folder")->required();
-  command
-      ->add_option("--set", arguments->assignments, "Override a key, e.g. --set algorithm.batch_size=100 (repeatable)")
-      ->allow_extra_args(false)
-      ->type_name("KEY=VALUE");
-  add_plugin_option(*command);
-  command->add_option("--data", arguments->data, "Dataset; mnist, cifar10 and celeba need not be on this machine")
-      ->type_name("PATH|NAME");
-  add_integer_option(*command, "--iterations", arguments->iterations, 1,
-                     "Total number of iterations (sets run.iterations)")
-      ->type_name("N");
+  add_settings_options(*command, *arguments);
+  command->get_option("--data")->description("Dataset; mnist, cifar10 and celeba need not be on this machine");
   command->add_flag("--json", arguments->json, "Print the plan as JSON on one line");
   command->footer(
       "Sizes are in MiB (1,048,576 bytes), which the MD-GAN paper calls MB.\n"
       "Examples:\n"
+      "  agon plan --data my-images/ --minutes 10\n"
       "  agon plan md-gan-cifar10-cnn                      Tables III and IV of the MD-GAN paper\n"
       "  agon plan md-gan-mnist-mlp --set world.workers=50 --json");
   command->callback([arguments] {
-    std::vector<std::string> overrides = arguments->assignments;
-    if (!arguments->data.empty()) overrides.push_back("data.path=" + arguments->data);
-    if (arguments->iterations > 0) overrides.push_back(fmt::format("run.iterations={}", arguments->iterations));
-    const SettingsSource source = settings_source(arguments->source);
-    const Settings settings = resolve_settings(source.text, source.origin, overrides);
-    const nlohmann::json result = plan(settings, data_shape(settings));
+    if (arguments->source.empty() && overrides_of(*arguments).empty())
+      fail(ErrorCode::kUsage, "agon plan expects --data PATH, a preset or a TOML file (agon presets lists them)");
+    const SettingsSource source = settings_source(arguments->source.empty() ? "auto" : arguments->source);
+    Settings settings = resolve_settings(source.text, source.origin, overrides_of(*arguments));
+    const DataShape shape = data_shape(settings);
+    settings = auto_config(convert_minutes(settings, shape), shape);
+    for (const std::string& warning : auto_config_warnings(settings, shape)) print_stderr("warning: {}\n", warning);
+    const nlohmann::json result = plan(settings, shape);
     if (arguments->json)
       fmt::print("{}\n", json_text(result));
     else

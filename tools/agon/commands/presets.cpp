@@ -23,7 +23,7 @@ void print_preset_parts() {
                  fmt::join(part.data, ", "));
   };
   fmt::print(
-      "Presets are named ALGORITHM-DATA-NET, such as md-gan-mnist-mlp or fl-gan-ring-mlp. Start with quickstart.\n\n");
+      "Presets are named ALGORITHM-DATA-NET, such as md-gan-mnist-mlp or fl-gan-ring-mlp. The default is auto.\n\n");
   print("ALGORITHM", parts.algorithms);
   print("DATA", parts.data);
   print("NET", parts.networks);

@@ -11,6 +11,7 @@
 #include <set>
 #include <tuple>
 
+#include "algorithms/train/auto_config.h"
 #include "algorithms/train/checkpoint.h"
 #include "algorithms/train/checkpoint_files.h"
 #include "algorithms/train/membership_manager.h"
@@ -165,6 +166,8 @@ void serve(ServeArguments arguments) {
     fail(ErrorCode::kUsage,
          "--late is {}, expected at least 0 and less than --sites ({}), because one site must be present at the start",
          arguments.late, arguments.sites);
+  if (!arguments.workers.empty())
+    fail(ErrorCode::kUsage, "--workers does not apply to agon serve, where the sites bring the workers; use --sites");
   const Address address = parse_address(arguments.listen, arguments.credentials);
   raise_file_limit(address.host);
   bool all_disconnected = false;
@@ -184,7 +187,8 @@ void serve(ServeArguments arguments) {
         arguments.data.empty() ? evaluation_data(settings) : open_data(settings);
     if (eval_data) {
       const DataShape shape = shape_of(*eval_data);
-      DpSgd::enabled(settings, make_gan_config(settings, shape.sample, shape.classes).dp_sgd_setup());
+      const Settings resolved = auto_config(settings, shape);
+      DpSgd::enabled(resolved, make_gan_config(resolved, shape.sample, shape.classes).dp_sgd_setup());
     }
     std::vector<DatasetMetadata> previous;  // the sites of the run being resumed
     std::vector<std::string> names;
@@ -266,7 +270,7 @@ void add_serve(CLI::App& program) {
       "Create the TLS files with agon certificates. Without them, all sites must run on this machine,\n"
       "unless the server and all sites pass --insecure.\n\n"
       "Examples:\n"
-      "  agon serve md-gan-xray-dcgan --sites 3 --listen 0.0.0.0:7000 \\\n"
+      "  agon serve --sites 3 --minutes 10 --listen 0.0.0.0:7000 \\\n"
       "    --cert keys/server.crt --key keys/server.key --ca keys/ca.crt");
   command->callback([arguments] { serve(*arguments); });
 }

@@ -11,6 +11,7 @@
 #include <optional>
 
 #include "algorithms/presets/presets.h"
+#include "algorithms/train/auto_config.h"
 #include "algorithms/train/plan.h"
 #include "engine/comm/communicator.h"
 #include "engine/io/files.h"
@@ -254,6 +255,11 @@ void sweep(SweepArguments arguments) {
                      resolve_settings(source.text, source.origin, run.assignments, "the sweep"),
                      arguments.only.empty() || std::ranges::count(arguments.only, run.name) > 0};
       locate_data(swept.settings);
+      if (needs_auto_config(swept.settings)) {
+        if (swept.settings.number("run.minutes") > 0)
+          fail(ErrorCode::kUsage, "run.minutes would give the runs of a sweep unequal budgets; set run.tflop instead");
+        swept.settings = auto_config(swept.settings, data_shape(swept.settings));
+      }
       if (!arguments.plan) load_previous_result(swept, arguments.retry);
       runs.push_back(std::move(swept));
     });

@@ -9,6 +9,7 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
+#include "algorithms/train/auto_config.h"
 #include "algorithms/train/membership_manager.h"
 #include "engine/comm/communicator.h"
 #include "engine/config/renamed.h"
@@ -24,24 +25,13 @@
 namespace agon::cli {
 namespace {
 
-/// Returns the command line's overrides as key=value. Dedicated flags such as --seed take precedence over --set.
-std::vector<std::string> overrides_of(const TrainArguments& arguments) {
-  std::vector<std::string> all = arguments.assignments;
-  const auto add = [&](const char* key, const std::string& value) {
-    if (!value.empty()) all.push_back(std::string(key) + "=" + value);
-  };
-  add("data.path", arguments.data);
-  add("run.device", arguments.device);
-  add("run.seed", arguments.seed);
-  add("run.iterations", arguments.iterations);
-  return all;
-}
-
 /// Throws Error(kData) if a run's config.toml lacks a key, which would otherwise silently fall back to its default.
 void check_config_complete(const Settings& settings, const std::string& text, const std::string& config,
                            const std::vector<std::string>& overrides) {
   const nlohmann::json recorded = parse_settings_toml(text, config, nullptr, /*quiet=*/true);
   const nlohmann::json all = parse_toml(settings.to_toml(), config);
+  // Runs of earlier versions lack these keys, and their defaults are what those versions did.
+  const std::set<std::string> added = {"run.tflop", "run.minutes", "algorithm.scatter", "algorithm.oversampling"};
   std::vector<std::string> missing;
   for (const auto& [section, keys] : all.items())
     for (const auto& [name, value] : keys.items()) {
@@ -49,7 +39,8 @@ void check_config_complete(const Settings& settings, const std::string& text, co
       const bool given = std::ranges::any_of(overrides, [&](const std::string& assignment) {
         return current_name(NameKind::kKey, assignment.substr(0, assignment.find('='))) == key;
       });
-      if (!given && !recorded.value(section, nlohmann::json::object()).contains(name)) missing.push_back(key);
+      if (!given && !added.contains(key) && !recorded.value(section, nlohmann::json::object()).contains(name))
+        missing.push_back(key);
     }
   if (!missing.empty())
     fail(
@@ -81,10 +72,10 @@ Settings settings_to_resume(const TrainArguments& arguments, const std::string& 
   locate_data(named);
   for (const char* key :
        {"algorithm.name", "generator.net", "generator.layers", "discriminator.net", "discriminator.layers"})
-    if (settings.raw(key) != named.raw(key))
+    if (settings.raw(key) != named.raw(key) && !(needs_auto_config(named) && named.raw(key).empty()))
       fail(ErrorCode::kUsage, "{} was started with {} = {}, but {} sets {}; choose another --out, or resume without {}",
            folder, key, settings.raw(key).dump(), source.origin, named.raw(key).dump(), arguments.source);
-  if (arguments.quiet || communicator()->rank() != 0) return settings;
+  if (arguments.quiet || communicator()->rank() != 0 || needs_auto_config(named)) return settings;
   // These routinely differ from the preset, because --data or the sites determine them.
   const std::set<std::string> determined_elsewhere = {"data.path", "world.workers", "world.ranks", "world.transport"};
   for (const Settings::Option& option : settings.options()) {
@@ -99,13 +90,33 @@ Settings settings_to_resume(const TrainArguments& arguments, const std::string& 
 
 }  // namespace
 
+std::vector<std::string> overrides_of(const TrainArguments& arguments) {
+  std::vector<std::string> all = arguments.assignments;
+  const auto add = [&](const char* key, const std::string& value) {
+    if (!value.empty()) all.push_back(std::string(key) + "=" + value);
+  };
+  add("data.path", arguments.data);
+  add("run.device", arguments.device);
+  add("run.seed", arguments.seed);
+  add("run.iterations", arguments.iterations);
+  add("run.minutes", arguments.minutes);
+  add("world.workers", arguments.workers);
+  return all;
+}
+
 void train(TrainArguments arguments, const DataProvider& provide_data) {
-  if (arguments.source.empty() && !(arguments.resume && !arguments.out.empty()))
+  const auto is_data = [](const std::string& key) {
+    return key.starts_with("data.path") || key.starts_with("data.sites");
+  };
+  const bool can_start =
+      !arguments.source.empty() || provide_data || std::ranges::any_of(overrides_of(arguments), is_data);
+  if (!can_start && !(arguments.resume && !arguments.out.empty()))
     fail(ErrorCode::kUsage,
-         "agon train expects a preset or a TOML file (agon presets lists them), or --resume with --out RUN");
+         "agon train expects --data PATH, a preset or a TOML file (agon presets lists them), or --resume with --out "
+         "RUN");
 
   const auto fresh = [&] {
-    const SettingsSource source = settings_source(arguments.source);
+    const SettingsSource source = settings_source(arguments.source.empty() ? "auto" : arguments.source);
     Settings settings = resolve_settings(source.text, source.origin, overrides_of(arguments));
     locate_data(settings);
     if (!arguments.out.empty()) return settings;
@@ -115,7 +126,7 @@ void train(TrainArguments arguments, const DataProvider& provide_data) {
                         : fmt::format("runs/{}-{}", source.name, settings.integer("run.seed"));
     return settings;
   };
-  Settings settings = arguments.source.empty() ? Settings() : fresh();
+  Settings settings = arguments.source.empty() && arguments.resume && !arguments.out.empty() ? Settings() : fresh();
   // Rank 0 checks for an existing run and broadcasts the answer, before any rank starts a new one.
   const std::shared_ptr<Communicator> processes = communicator();
   const bool is_root = processes->rank() == 0;
@@ -126,9 +137,11 @@ void train(TrainArguments arguments, const DataProvider& provide_data) {
     // Other ranks may not share rank 0's file system.
     const std::string text = is_root ? read_text(arguments.out + "/config.toml") : "";
     settings = settings_to_resume(arguments, arguments.out, processes->broadcast(text));
-  } else if (arguments.source.empty()) {
-    fail(ErrorCode::kUsage, "there is no run in {} to resume; pass a preset or a TOML file to start one",
+  } else if (!can_start) {
+    fail(ErrorCode::kUsage, "there is no run in {} to resume; pass --data, a preset or a TOML file to start one",
          arguments.out);
+  } else if (settings.options().empty()) {
+    settings = fresh();
   }
 
   if (resumes && is_root && !arguments.quiet && !arguments.assignments.empty() &&
@@ -160,7 +173,10 @@ void train(TrainArguments arguments, const DataProvider& provide_data) {
     } catch (const AllWorkersFailed&) {
       throw;
     } catch (const Error& error) {
-      if (is_root && error.code() == ErrorCode::kRun) record_failure(arguments.out, error.what());
+      if (!is_root || error.code() != ErrorCode::kRun) throw;
+      record_failure(arguments.out, error.what());
+      if (const std::string best = fallback_generator(arguments.out); !best.empty())
+        fail(ErrorCode::kRun, "{}; the best generator so far is {}", error.what(), best);
       throw;
     }
   }();
@@ -170,24 +186,36 @@ void train(TrainArguments arguments, const DataProvider& provide_data) {
       print_stderr("interrupted, checkpoint saved; {}\n", resume_hint);
     else
       print_stderr("written to {}\n", arguments.out);
-    if (const int64_t wanted = settings.integer("run.iterations"); !summary.interrupted && summary.iterations < wanted)
-      print_stderr("stopped after iteration {} of {}, because no worker was left\n", summary.iterations, wanted);
+    if (!summary.interrupted && summary.iterations < summary.planned_iterations)
+      print_stderr("stopped after iteration {} of {}, because no worker was left\n", summary.iterations,
+                   summary.planned_iterations);
     if (summary.first_exchange > summary.iterations)
       print_stderr("warning: the workers never exchanged models; the first exchange is at iteration {}\n",
                    summary.first_exchange);
   }
+  if (!summary.collapse.empty()) {
+    const std::string best = fallback_generator(arguments.out);
+    print_stderr("warning: {}; {}try another --seed or lower learning rates\n", summary.collapse,
+                 best.empty() ? "" : fmt::format("agon sample, audit and export use the best generator, {}; ", best));
+  }
   if (arguments.json) fmt::print("{}\n", json_text(summary.to_json()));
 }
 
-void add_training_options(CLI::App& command, TrainArguments& arguments) {
-  command.add_option("PRESET|FILE.toml", arguments.source, "Preset (see `agon presets`), settings file or run folder");
+void add_settings_options(CLI::App& command, TrainArguments& arguments) {
+  command.add_option("PRESET|FILE.toml", arguments.source,
+                     "Preset (see `agon presets`), settings file or run folder (default: auto)");
   command.add_option("--set", arguments.assignments, "Override a key, e.g. --set algorithm.kappa=log (repeatable)")
       ->allow_extra_args(false)
       ->type_name("KEY=VALUE");
   add_plugin_option(command);
   command.add_option("--data", arguments.data, "Dataset file or folder, or a built-in dataset: strokes, ring, grid")
       ->type_name("PATH|NAME");
-  command.add_option("--out", arguments.out, "Run folder (default: runs/PRESET-SEED)")->type_name("DIR");
+  command
+      .add_option("--workers", arguments.workers,
+                  "Number of workers that the data are partitioned among (sets world.workers)")
+      ->type_name("N");
+  command.add_option("--minutes", arguments.minutes, "Training time on this machine, converted once to run.tflop")
+      ->type_name("M");
   command.add_option("--device", arguments.device, "Device: auto, cpu, cuda or cuda:K (sets run.device)")
       ->type_name("DEVICE");
   command.add_option("--seed", arguments.seed, "Random seed (sets run.seed)")->type_name("S");
@@ -195,6 +223,11 @@ void add_training_options(CLI::App& command, TrainArguments& arguments) {
       .add_option("--iterations", arguments.iterations,
                   "Total number of iterations; raise it with --resume to extend a run")
       ->type_name("I");
+}
+
+void add_training_options(CLI::App& command, TrainArguments& arguments) {
+  add_settings_options(command, arguments);
+  command.add_option("--out", arguments.out, "Run folder (default: runs/PRESET-SEED)")->type_name("DIR");
   command.add_flag("--resume", arguments.resume, "Resume from the latest checkpoint in the run folder");
   command.add_flag("--json", arguments.json, "Print the summary as JSON on the last line of stdout");
   command.add_flag("--quiet", arguments.quiet, "Do not print progress");
@@ -202,11 +235,14 @@ void add_training_options(CLI::App& command, TrainArguments& arguments) {
 
 void add_train(CLI::App& program) {
   const auto arguments = std::make_shared<TrainArguments>();
-  CLI::App* command = program.add_subcommand("train", "Train a GAN from a preset or a settings file");
+  CLI::App* command =
+      program.add_subcommand("train", "Train a GAN on a dataset, with automatic settings, a preset or a file");
   add_training_options(*command, *arguments);
   command->footer(
       "Ctrl-C stops the run within seconds; --resume continues from its latest checkpoint.\n"
       "Examples:\n"
+      "  agon train --data my-images/\n"
+      "  agon train --data my-images/ --minutes 10 --workers 3\n"
       "  agon train md-gan-mnist-mlp --data mnist/ --seed 1\n"
       "  agon train md-gan-mnist-mlp --data mnist/ --set algorithm.kappa=1 --set world.workers=25 --out runs/k1\n"
       "  agon train mine.toml --data strokes --iterations 2000\n"

@@ -254,7 +254,10 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
            "--mean needs all workers' generators, which {} does not contain; pass a checkpoint, "
            "RUN/checkpoints/iteration-N.safetensors",
            file);
-    warn_of_other_generators(path);
+    if (!fallback_generator(path).empty())
+      print_stderr("agon: the run collapsed or diverged; using its best generator, {}\n", file);
+    else
+      warn_of_other_generators(path);
     return Generator::open(std::move(device), file);
   }
 

@@ -45,13 +45,21 @@ struct TrainArguments {
   std::string device;                    ///< --device
   std::string seed;                      ///< --seed
   std::string iterations;                ///< --iterations
+  std::string workers;                   ///< --workers
+  std::string minutes;                   ///< --minutes
   std::vector<std::string> assignments;  ///< --set
   bool resume = false;                   ///< --resume
   bool json = false;                     ///< --json
   bool quiet = false;                    ///< --quiet
 };
 
-/// Adds the flags of `agon train` to `command`. `arguments` must outlive the parsing.
+/// Returns the command line's overrides as key=value. Dedicated flags such as --seed take precedence over --set.
+std::vector<std::string> overrides_of(const TrainArguments& arguments);
+
+/// Adds the flags that determine a run's settings to `command`. `arguments` must outlive the parsing.
+void add_settings_options(CLI::App& command, TrainArguments& arguments);
+
+/// Adds these and the other flags of `agon train`.
 void add_training_options(CLI::App& command, TrainArguments& arguments);
 
 /// Opens the data of a run, and may change settings that depend on it. Ctrl-C exits immediately until it returns.

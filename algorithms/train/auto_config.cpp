@@ -1,0 +1,243 @@
+// The rules of the preset `auto`. Accuracies beside them are those of a classifier that was trained on samples and
+// tested on real images, with 10 IID workers and one seed; docs/results/auto.md has the whole search.
+#include "algorithms/train/auto_config.h"
+
+#include <algorithm>
+#include <cmath>
+#include <nlohmann/json.hpp>
+
+#include "algorithms/train/plan.h"
+#include "engine/config/toml.h"
+
+namespace agon {
+namespace {
+
+using nlohmann::json;
+
+constexpr int64_t kMaxAutoSide = 256;
+constexpr double kMnistPixels = 28 * 28;
+
+/// Holds what the rules depend on.
+struct Problem {
+  Shape image;
+  int64_t classes;  ///< 0: unconditional
+  int64_t count;    ///< training images of all workers
+  double tflop;     ///< budget
+  bool is_private;  ///< DP-SGD
+  bool is_iid;      ///< the workers' shards are known to be alike
+
+  double pixels() const { return static_cast<double>(image.height * image.width); }
+  /// Returns the budget that would buy as much for images of 28 x 28 pixels.
+  double relative_tflop() const { return tflop * kMnistPixels / std::max(pixels(), kMnistPixels); }
+  /// Returns how often the image is halved until both sides are below 8 pixels.
+  int64_t levels() const {
+    int64_t levels = 0;
+    while (std::max(at(levels).height, at(levels).width) >= 8) ++levels;
+    return levels;
+  }
+  /// Returns the size of the feature maps after `level` halvings, rounding up.
+  Size2d at(int64_t level) const { return {((image.height - 1) >> level) + 1, ((image.width - 1) >> level) + 1}; }
+};
+
+// ---- Budget and batch -----------------------------------------------------------------------------------------------
+
+/// 10 TFLOP take about three minutes on two cores. Larger images get more: 23 for 64 x 64, and 91 for 256 x 256.
+double default_tflop(const Shape& image) {
+  if (image.flat()) return 0.1;
+  return std::round(10 * std::sqrt(std::max(1.0, static_cast<double>(image.height * image.width) / kMnistPixels)));
+}
+
+/// A discriminator that sees only a few hundred images overfits them, so small datasets get fewer workers.
+int64_t default_workers(const Problem& problem) { return std::clamp<int64_t>(problem.count / 500, 1, 10); }
+
+/// Aims at 100 images per iteration over all workers (MNIST: 93.2, against 92.5 with 50). Larger images get fewer, so
+/// that the default budget still buys thousands of iterations.
+int64_t batch_size(const Problem& problem, int64_t workers) {
+  const double total = std::clamp(100 * std::sqrt(kMnistPixels / problem.pixels()), 16.0, 100.0);
+  return std::clamp<int64_t>(std::lround(total / static_cast<double>(workers)), 2, 32);
+}
+
+// ---- Networks -------------------------------------------------------------------------------------------------------
+
+/// Returns the channels of the feature maps after `level` >= 1 halvings, in both networks. Iterations count for more
+/// than width: 16 channels with five times the budget of 8 gain under 2 points on MNIST. The steps above 16 are
+/// extrapolated.
+int64_t channels_at(const Problem& problem, int64_t level) {
+  const double budget = problem.relative_tflop();
+  const int64_t width = budget < 2 ? 8 : budget < 50 ? 16 : budget < 800 ? 32 : 64;
+  return width << std::min<int64_t>(level - 1, 2);
+}
+
+json auto_generator(const Problem& problem) {
+  json layers = json::array();
+  const auto add = [&](std::initializer_list<json> more) { std::ranges::copy(more, std::back_inserter(layers)); };
+  const auto start_image = [&](Size2d size, int64_t channels) {
+    add({{{"layer", "dense"}, {"units", size.area() * channels}},
+         {{"layer", "reshape"}, {"height", size.height}, {"width", size.width}, {"channels", channels}}});
+  };
+  // Conditional batch norm in addition gains nothing (MNIST: 92.8 against 93.2); no batch norm at all loses 2.5 points.
+  if (problem.classes > 0) layers.push_back({{"layer", "concatenate_class"}, {"classes", problem.classes}});
+  const int64_t levels = problem.levels();
+  if (levels == 0) add({"dense 128", "relu", "dense 128", "relu"});  // points, or images too small for convolutions
+  start_image(problem.at(levels), levels > 0 ? channels_at(problem, levels) : problem.image.channels);
+  for (int64_t level = levels - 1; level >= 0; --level) {
+    const int64_t filters = level > 0 ? channels_at(problem, level) : problem.image.channels;
+    // A transposed convolution alone leaves a checkerboard. One box blur after it equals nearest-neighbor upsampling
+    // with a 3x3 convolution at a quarter of the FLOPs, and is as accurate on MNIST (93.6 against 93.5). X-rays of 64 x
+    // 64 then still show a coarser grid, which a second blur (bilinear upsampling) in the inner levels removes.
+    const int64_t blurs = level > 0 && levels > 2 ? 2 : 1;
+    add({"batch_norm",
+         "relu",
+         {{"layer", "conv_transpose2d"}, {"filters", filters}, {"kernel", 2 + blurs}, {"stride", 2}}});
+    for (int64_t i = 0; i < blurs; ++i) layers.push_back({{"layer", "average_pool2d"}, {"kernel", 2}, {"stride", 1}});
+    if (const Size2d size = problem.at(level); size.height % 2 || size.width % 2)
+      layers.push_back({{"layer", "crop"}, {"height", size.height}, {"width", size.width}});
+  }
+  if (!problem.image.flat()) layers.push_back("tanh");
+  return layers;
+}
+
+json auto_discriminator(const Problem& problem) {
+  json layers = json::array();
+  const auto add = [&](std::initializer_list<json> more) { std::ranges::copy(more, std::back_inserter(layers)); };
+  // Augmentation costs accuracy while there are enough images (MNIST: 90.5 against 93.5), so it is reserved for runs of
+  // more than about 50 epochs. A TFLOP buys about 40,000 images of 28 x 28.
+  if (problem.levels() > 0 && 40'000 * problem.relative_tflop() > 50 * static_cast<double>(problem.count))
+    layers.push_back({{"layer", "augment"}, {"color", 0.5}, {"translation", 0.06}, {"cutout", 0}});
+  for (int64_t level = 1; level <= problem.levels(); ++level) {
+    const Size2d in = problem.at(level - 1);  // a kernel of 3 rounds an odd side up
+    add({{{"layer", "conv2d"},
+          {"filters", channels_at(problem, level)},
+          {"kernel", 4 - in.height % 2},
+          {"kernel_width", 4 - in.width % 2},
+          {"stride", 2},
+          {"pad", 1}},
+         "leaky_relu 0.2"});
+  }
+  layers.push_back("flatten");
+  if (problem.levels() == 0) add({"dense 128", "leaky_relu 0.2"});
+  // A hidden layer is better than a third convolution, with fewer FLOPs (MNIST at 5 TFLOP: 95.3 against 94.4).
+  add({"dense 64", "leaky_relu 0.2", "dense heads"});
+  if (problem.classes > 0) layers.push_back("projection");
+  return layers;
+}
+
+// ---- Applying the rules ---------------------------------------------------------------------------------------------
+
+/// Replaces the default of `key`, so that a value that was set explicitly stays. Ignores the keys of other algorithms.
+void set_default(Settings& settings, const std::string& key, const json& value) {
+  if (!settings.has(key)) return;
+  Settings::Option option = *std::ranges::find(settings.options(), key, &Settings::Option::key);
+  option.value = to_toml(value);
+  settings.declare({option});
+}
+
+bool is_open(const Settings& settings, const std::string& network) {
+  return settings.text(network + ".net") == "auto" && settings.raw(network + ".layers").empty();
+}
+
+void choose_hyperparameters(Settings& settings, const Problem& problem) {
+  const auto choose = [&](const std::string& key, const json& value) { set_default(settings, key, value); };
+  choose("world.workers", default_workers(problem));
+  choose("algorithm.batch_size", batch_size(problem, settings.integer("world.workers", 1)));
+  choose("gan.latent_dim", 64);  // MNIST: 92.5 with 16, 93.5 with 64, 93.3 with 160
+  // MNIST loses about a point if either rate is halved, if both are raised two- to threefold, or with beta1 = 0.5.
+  for (const auto& [network, learning_rate] : {std::pair{"generator.", 2e-3}, {"discriminator.", 5e-3}}) {
+    choose(network + std::string("learning_rate"), learning_rate);
+    choose(network + std::string("beta1"), 0.0);
+    choose(network + std::string("beta2"), 0.99);
+    choose(network + std::string("schedule"), "linear");
+  }
+  if (settings.text("algorithm.name") != "lipizzaner") choose("generator.ema_decay", 0.995);
+  // With labels, swaps only make discriminators relearn their classes (one digit per worker: 93.6 against 95.0).
+  // Without, a swap in every iteration keeps the generator from blending the shards (Frechet distance 96 against 427).
+  choose("algorithm.swap_epochs", problem.classes == 0 && !problem.is_iid ? 1e-9 : 0.0);
+  choose("eval.extractor", "random");  // training one takes about as long as the GAN
+  choose("eval.extended", false);
+  if (problem.is_private) return;  // DP-SGD covers neither class counts nor gradient penalties
+  choose("algorithm.scatter", "class-aware");
+  // R1 + R2 (Huang et al. 2024) is the largest single gain: Fashion-MNIST reaches 77.3, against 69.4 with spectral
+  // normalization and 64.6 with neither. The weight is uncritical between 0.2 and 1; 5 blurs X-rays.
+  choose("discriminator.penalty", "r1r2");
+  choose("discriminator.penalty_weight", problem.image.flat() ? 0.01 : 1.0);
+  choose("discriminator.penalty_every", 4);
+}
+
+}  // namespace
+
+bool needs_auto_config(const Settings& settings) {
+  return settings.is_text("run.iterations") || is_open(settings, "generator") || is_open(settings, "discriminator");
+}
+
+Settings auto_config(Settings settings, const DataShape& data) {
+  if (!needs_auto_config(settings)) return settings;
+  const double given = settings.number("run.tflop", 0, 1e9);
+  const Problem problem{.image = data.sample,
+                        .classes = settings.text("gan.conditional") == "no" ? 0 : data.classes,
+                        .count = data.count,
+                        .tflop = given > 0 ? given : default_tflop(data.sample),
+                        .is_private = settings.number("privacy.noise_multiplier") > 0,
+                        .is_iid = data.workers.empty() && settings.text("data.partition") == "iid"};
+  const bool chooses_networks = is_open(settings, "generator") || is_open(settings, "discriminator");
+  if (chooses_networks) {
+    if (const int64_t side = std::max(data.sample.height, data.sample.width); side > kMaxAutoSide)
+      fail(ErrorCode::kData,
+           "the images are {0}, but automatic settings support at most {1} x {1} pixels; shrink them with `agon data "
+           "convert folder IMAGES small.safetensors --size 128`, and pass that file to --data",
+           data.sample.text(), kMaxAutoSide);
+    if (!data.workers.empty()) settings.set_integer("world.workers", std::ssize(data.workers));
+    if (is_open(settings, "generator")) settings.set("generator.layers=" + to_toml(auto_generator(problem)));
+    if (is_open(settings, "discriminator"))
+      settings.set("discriminator.layers=" + to_toml(auto_discriminator(problem)));
+    choose_hyperparameters(settings, problem);
+  }
+  if (settings.is_text("run.iterations")) {
+    const double each = flops_per_iteration(settings, data) / 1e12;
+    if (each > problem.tflop)
+      fail(
+          ErrorCode::kUsage,
+          "the budget is {:g} TFLOP, but one iteration takes {:.3g}; raise --minutes or run.tflop, to about {:g} TFLOP",
+          problem.tflop, each, default_tflop(data.sample));
+    settings.set_integer("run.iterations", std::llround(std::min(999'999'999.0, std::floor(problem.tflop / each))));
+    settings.set(fmt::format("run.tflop={}", problem.tflop));
+  }
+  if (chooses_networks) {  // An evaluation costs as much as a few iterations.
+    const int64_t tenth = (settings.integer("run.iterations", 1) + 999) / 1000 * 100;
+    for (const char* key : {"run.evaluate_every", "run.sample_every"}) set_default(settings, key, tenth);
+    set_default(settings, "run.log_every", problem.pixels() > 64 * 64 ? 20 : 100);
+    set_default(settings, "eval.samples", problem.pixels() > 64 * 64 ? 200 : 500);
+  }
+  return settings;
+}
+
+std::vector<std::string> auto_config_warnings(const Settings& settings, const DataShape& data) {
+  constexpr int64_t kMinIterations = 500, kMinImages = 200, kMinPerClass = 10;
+  if (settings.text("generator.net") != "auto") return {};
+  std::vector<std::string> warnings;
+  if (const int64_t iterations = settings.integer("run.iterations"); iterations < kMinIterations)
+    warnings.push_back(fmt::format(
+        "{} iterations are too few for recognizable samples, which take at least {}; raise --minutes or run.tflop",
+        iterations, kMinIterations));
+  if (data.count < kMinImages)
+    warnings.push_back(fmt::format(
+        "with only {} training images, the generator is likely to copy them; run `agon audit` before releasing samples",
+        data.count));
+  if (settings.number("privacy.noise_multiplier") > 0 || settings.text("gan.conditional") == "no") return warnings;
+  std::vector<int64_t> counts(data.classes);
+  for (const std::vector<int64_t>& worker : data.workers)
+    for (size_t y = 0; y < std::min(counts.size(), worker.size()); ++y) counts[y] += worker[y];
+  if (data.workers.empty())
+    for (const int32_t y : data.labels) ++counts[y];
+  const auto rare = std::ranges::count_if(counts, [](int64_t count) { return count < kMinPerClass; });
+  if (rare > 0 && std::ranges::max(counts) > 0) {
+    const size_t rarest = std::ranges::min_element(counts) - counts.begin();
+    warnings.push_back(fmt::format(
+        "{} of {} classes {} fewer than {} training images (\"{}\" has {}); expect copies or poor samples there, and "
+        "consider merging or removing such classes",
+        rare, counts.size(), rare == 1 ? "has" : "have", kMinPerClass,
+        rarest < data.class_names.size() ? data.class_names[rarest] : std::to_string(rarest), counts[rarest]));
+  }
+  return warnings;
+}
+
+}  // namespace agon

@@ -1,0 +1,25 @@
+// Derives settings from the data and a budget: the preset `auto`.
+#pragma once
+
+#include "algorithms/core/context.h"
+#include "engine/config/settings.h"
+
+namespace agon {
+
+/// Returns whether auto_config() has anything left to choose in `settings`.
+bool needs_auto_config(const Settings& settings);
+
+/// Returns `settings` with everything that was left open chosen for `data`. A pure function; keys that were set
+/// explicitly keep their values, so applying it to its own result changes nothing.
+///   generator.net or discriminator.net = "auto"  chooses that network, and the defaults of the batch size, the number
+///                                                of workers, the optimizers, EMA, evaluation and MD-GAN's keys
+///   run.iterations = "auto"                      spends run.tflop, or a default budget if that is 0
+/// Ignores run.minutes; see convert_minutes(). Throws Error(kData) for images larger than 256 x 256 pixels, and
+/// Error(kUsage) if the budget is too small for one iteration.
+Settings auto_config(Settings settings, const DataShape& data);
+
+/// Returns what to do if the data or the budget are too small for a useful result, one message each. Takes the result
+/// of auto_config(), and returns nothing unless that has chosen the generator.
+std::vector<std::string> auto_config_warnings(const Settings& settings, const DataShape& data);
+
+}  // namespace agon

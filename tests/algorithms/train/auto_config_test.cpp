@@ -1,0 +1,138 @@
+// The preset `auto`: networks for every shape, budgets, explicit settings, warnings, and collapse.
+#include "algorithms/train/auto_config.h"
+
+#include "algorithms/metrics/diversity.h"
+#include "algorithms/presets/presets.h"
+#include "algorithms/train/plan.h"
+#include "algorithms/train/speed.h"
+#include "algorithms/train/trainer.h"
+#include "datasets/synthetic/synthetic.h"
+#include "tests/support/refused.h"
+
+namespace agon {
+namespace {
+
+const DataShape kMnist{.sample = {28, 28, 1}, .classes = 10, .count = 60000};
+
+Settings unresolved(const std::vector<std::string>& overrides = {}) {
+  return resolve_settings(preset("auto").toml, "auto", overrides);
+}
+
+double planned_tflop(const Settings& settings, const DataShape& data) {
+  const nlohmann::json planned = plan(settings, data);
+  return planned["flops"]["per_iteration"].get<double>() * planned["iterations"].get<double>() / 1e12;
+}
+
+TEST(AutoConfig, NetworksFitEverySize) {
+  // make_gan_config() throws unless the generator outputs exactly this shape and the discriminator accepts it.
+  const auto check = [](Shape sample, int64_t classes) {
+    const Settings settings = auto_config(unresolved({"run.iterations=1"}), {sample, classes, /*count=*/1000});
+    EXPECT_NO_THROW(make_gan_config(settings, sample, classes)) << sample.text();
+  };
+  for (int64_t side = 1; side <= 256; ++side) {
+    check({side, side, 1 + side % 5}, side % 3);
+    check({side, 8 + side * 37 % 249, 3}, 0);
+    check({8, side, 1}, 1000);
+  }
+}
+
+TEST(AutoConfig, SpendsTheBudget) {
+  const DataShape faces{.sample = {218, 178, 3}, .count = 900};
+  for (const DataShape& data : {kMnist, faces})
+    for (const double tflop : {2.0, 10.0, 300.0}) {
+      const double spent = planned_tflop(auto_config(unresolved({fmt::format("run.tflop={}", tflop)}), data), data);
+      EXPECT_LE(spent, tflop * 1.001);
+      EXPECT_GT(spent, tflop * 0.98);
+    }
+  EXPECT_EQ(auto_config(unresolved(), kMnist).number("run.tflop"), 10);
+}
+
+TEST(AutoConfig, BudgetsApplyToOtherPresets) {
+  const Settings settings = resolve_settings(preset("md-gan-mnist-mlp").toml, "test", {"run.tflop=2"});
+  const Settings resolved = auto_config(settings, kMnist);
+  EXPECT_NEAR(planned_tflop(resolved, kMnist), 2, 0.01);
+  EXPECT_EQ(resolved.text("algorithm.scatter"), "round-robin");
+}
+
+TEST(AutoConfig, KeepsExplicitSettings) {
+  const Settings settings = auto_config(unresolved({"world.workers=4", "generator.learning_rate=2e-4",
+                                                    "algorithm.scatter=round-robin", "run.iterations=77"}),
+                                        kMnist);
+  EXPECT_EQ(settings.integer("world.workers"), 4);
+  EXPECT_EQ(settings.number("generator.learning_rate"), 2e-4);  // also the declared default
+  EXPECT_EQ(settings.text("algorithm.scatter"), "round-robin");
+  EXPECT_EQ(settings.integer("run.iterations"), 77);
+  EXPECT_EQ(settings.integer("algorithm.batch_size"), 25);
+}
+
+TEST(AutoConfig, ItsResultNeedsNoData) {
+  const std::string toml = auto_config(unresolved(), kMnist).to_toml();
+  const Settings again = resolve_settings(toml, "config.toml", {"run.tflop=10"});
+  EXPECT_FALSE(needs_auto_config(again));
+  EXPECT_EQ(again.to_toml(), toml);
+  // Another budget extends the run, and keeps its networks.
+  const Settings longer = auto_config(resolve_settings(toml, "config.toml", {"run.tflop=100"}), kMnist);
+  EXPECT_EQ(longer.raw("generator.layers"), again.raw("generator.layers"));
+  EXPECT_EQ(longer.integer("run.iterations") / 10, again.integer("run.iterations"));
+}
+
+TEST(AutoConfig, WorksWithEveryAlgorithmAndWithDpSgd) {
+  for (const auto& [name, kind] : algorithm_kinds()) {
+    std::vector<std::string> overrides{"algorithm.name=" + name, "run.iterations=2"};
+    if (name == "standalone") overrides.push_back("world.workers=1");
+    if (name == "lipizzaner") continue;  // has its own unconditional networks
+    EXPECT_NO_THROW(dry_run(auto_config(unresolved(overrides), kMnist), kMnist)) << name;
+  }
+  const Settings with_dp = unresolved({"privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=1e-5"});
+  EXPECT_NO_THROW(dry_run(auto_config(with_dp, kMnist), kMnist));
+}
+
+TEST(AutoConfig, RefusesWhatCannotWork) {
+  expect_refused({{"large images",
+                   [] {
+                     auto_config(unresolved(), {{1024, 1024, 3}, 0, 100});
+                   },
+                   "agon data convert", ErrorCode::kData},
+                  {"no iteration", [] { auto_config(unresolved({"run.tflop=1e-6"}), kMnist); },
+                   "but one iteration takes", ErrorCode::kUsage},
+                  {"two budgets",
+                   [] {
+                     unresolved({"run.minutes=1", "run.tflop=1"});
+                   },
+                   "expected one budget", ErrorCode::kUsage}});
+}
+
+TEST(AutoConfig, WarnsOfTooLittleDataOrBudget) {
+  const auto warnings = [](const DataShape& data, const std::vector<std::string>& overrides = {}) {
+    return fmt::format("{}", fmt::join(auto_config_warnings(auto_config(unresolved(overrides), data), data), "\n"));
+  };
+  EXPECT_EQ(warnings(kMnist), "");
+  EXPECT_NE(warnings(kMnist, {"run.tflop=0.01"}).find("too few for recognizable samples"), std::string::npos);
+  EXPECT_NE(warnings({{28, 28, 1}, 0, 20}).find("only 20 training images"), std::string::npos);
+  const DataShape sites{.sample = {28, 28, 1},
+                        .classes = 2,
+                        .count = 901,
+                        .class_names = {"common", "rare"},
+                        .workers = {{400, 0}, {500, 1}}};
+  EXPECT_NE(warnings(sites).find("\"rare\" has 1"), std::string::npos);
+}
+
+TEST(Learning, MinutesAreConvertedOnce) {
+  const Settings converted = convert_minutes(unresolved({"run.minutes=0.5", "run.device=cpu"}), kMnist);
+  EXPECT_GT(converted.number("run.tflop"), 0);
+  EXPECT_EQ(convert_minutes(converted, kMnist).to_toml(), converted.to_toml());
+}
+
+TEST(Diversity, IsTheDifferenceWithinClasses) {
+  const std::vector<uint8_t> pixels{0, 0, 200, 200, 10, 10, 210, 210};  // four images of 1 x 2
+  const auto diversity = [&](std::vector<int32_t> labels) {
+    return pixel_diversity(
+        Dataset({.count = 4, .channels = 1, .height = 1, .width = 2, .images = pixels.data(), .labels = labels}));
+  };
+  EXPECT_EQ(diversity({0, 1, 0, 1}), 10);
+  EXPECT_EQ(diversity({0, 0, 1, 1}), 200);
+  EXPECT_EQ(diversity({0, 1, 2, 3}), std::nullopt);
+}
+
+}  // namespace
+}  // namespace agon
