@@ -7,7 +7,7 @@ jobs=$(awk -v max="$(($(nproc) + 2))" '/^MemAvailable/ { n = int($2 / 1e6); prin
 export CMAKE_BUILD_PARALLEL_LEVEL=${CMAKE_BUILD_PARALLEL_LEVEL:-$jobs}
 
 # Prints the packages of a group; add new dependencies here. All groups are required except `extra`, whose packages
-# are used by checks that are skipped without them.
+# are used by checks that are skipped without them, and `data`, for which the quickstart has a substitute.
 packages_of() {
   case "$1" in
     build) echo cmake ninja-build g++ libdnnl-dev libeigen3-dev libcli11-dev libtomlplusplus-dev nlohmann-json3-dev \
@@ -18,9 +18,10 @@ packages_of() {
     bundle) echo patchelf pigz python3 ;;
     ci) echo git ccache clang-format debootstrap libopenblas0-pthread python3-pil ;;
     extra) echo clang libclang-rt-dev libomp-dev shellcheck python3-torch ;;
+    data) echo dataset-fashion-mnist ;;
     venv) echo python3-venv ;;  # for what comes from PyPI
     plots) echo python3-matplotlib python3-scipy ;;
-    *) echo "setup: unknown package group '$1'; the groups are build, test, docs, bundle, ci, extra, venv, plots" >&2; return 2 ;;
+    *) echo "setup: unknown package group '$1'; the groups are build, test, docs, bundle, ci, extra, data, venv, plots" >&2; return 2 ;;
   esac
 }
 
@@ -44,7 +45,7 @@ install_packages() {
     for package in $packages; do
       package_installed "$package" && continue
       case "$group" in
-        extra) optional+=("$package") ;;
+        extra | data) optional+=("$package") ;;
         *) missing+=("$package") ;;
       esac
     done
@@ -71,7 +72,7 @@ install_packages() {
   fi
   for package in "${optional[@]}"; do
     apt_get install -y --no-install-recommends "$package" >"$log" 2>&1 ||
-      echo "setup: could not install $package; the checks that need it will be skipped"
+      echo "setup: could not install $package; continuing without it"
   done
   rm -f "$log"
 }
