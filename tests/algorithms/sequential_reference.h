@@ -19,7 +19,10 @@ class SequentialReference {
  public:
   SequentialReference(const Settings& settings, const DataSource& data)
       : context_(settings, data), gan_(context_.gan()), device_(context_.device()), N_(gan_.workers), b_(gan_.batch) {
-    for (int64_t n = 0; n < N_; ++n) G_.push_back(make_model(gan_.generator.network, gan_.generator_options, n));
+    const std::string name = settings.text("algorithm.name");
+    const bool on_server = name.starts_with("md-gan") || name == "ua-gan" || name == "f2u";
+    for (int64_t n = 0; n < N_; ++n)
+      G_.push_back(make_model(gan_.generator.network, gan_.generator_options, n, on_server));
     for (int64_t n = 0; n < N_; ++n) D_.push_back(make_model(gan_.discriminator, gan_.discriminator_options, n));
   }
 
@@ -27,7 +30,7 @@ class SequentialReference {
   void md_gan_iteration(int64_t k, int64_t swap_every, bool overlap = false) {
     context_.world().next_iteration();
     const int64_t i = context_.world().iteration();
-    if (overlap && !stale_G_) stale_G_ = make_model(gan_.generator.network, gan_.generator_options, 0);
+    if (overlap && !stale_G_) stale_G_ = make_model(gan_.generator.network, gan_.generator_options, 0, true);
     BatchedModel& G = overlap ? *stale_G_ : *G_[0];
     // Server: K = {X^(1) .. X^(k)}.
     if (overlap) context_.rng().set_iteration(i - 1);
@@ -237,8 +240,8 @@ class SequentialReference {
   void ren_round(bool serial, int64_t generator_steps, const std::vector<int64_t>& S) {
     const int64_t own = context_.settings().integer("algorithm.server_batch"), M = own > 0 ? own : b_;
     if (!server_G_) {
-      server_G_ = make_model(gan_.generator.network, gan_.generator_options, 0);
-      server_D_ = make_model(gan_.discriminator, gan_.discriminator_options, 0);
+      server_G_ = make_model(gan_.generator.network, gan_.generator_options, 0, true);
+      server_D_ = make_model(gan_.discriminator, gan_.discriminator_options, 0, true);
     }
     context_.world().next_iteration();
     for (int64_t k : S)
@@ -306,8 +309,11 @@ class SequentialReference {
     std::vector<int32_t> y;
   };
 
-  ModelPtr make_model(std::shared_ptr<const Network> network, ModelOptions options, int64_t id) {
+  /// Creates one model. The server's models use intra-op parallelism, which rounds differently.
+  ModelPtr make_model(std::shared_ptr<const Network> network, ModelOptions options, int64_t id,
+                      bool on_server = false) {
     options.replicas = 1;
+    options.split = on_server;
     return std::make_unique<BatchedModel>(device_, std::move(network), options, std::vector<int64_t>{id});
   }
 
