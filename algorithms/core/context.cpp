@@ -187,6 +187,11 @@ void check_batches(const Settings& settings, const GanConfig& gan) {
   if (smallest < min)
     fail(ErrorCode::kUsage, "the smallest of the {} shards has {} samples, expected at least {}; use fewer workers{}",
          gan.workers, smallest, min, min > 1 ? " or, for DP-SGD, a smaller algorithm.batch_size" : "");
+  if (const int64_t largest = std::ranges::max(gan.shard_sizes); largest < gan.batch)
+    fail(ErrorCode::kUsage,
+         "algorithm.batch_size is {}, but even the largest of the {} shards has {} samples; use fewer workers or a "
+         "smaller batch",
+         gan.batch, gan.workers, largest);
 }
 
 }  // namespace

@@ -140,9 +140,15 @@ TEST(Sites, NeedNoDataAtTheServer) {
   ASSERT_TRUE(summary.scores);
   EXPECT_NE(summary.scores->note.find("no evaluation data"), std::string::npos);
 
+  // A site with fewer samples than a batch repeats them, except under DP-SGD.
+  EXPECT_EQ(Trainer(settings_of(kRing, {"algorithm.batch_size=250", "run.iterations=2"}),
+                    sites_data_source(load_sites(folder.path()), nullptr))
+                .fit()
+                .iterations,
+            2);
   expect_refused({{"a small site",
                    [&] {
-                     Trainer(settings_of(kRing, {"algorithm.batch_size=150"}),
+                     Trainer(settings_of(kRing, {"algorithm.batch_size=150", "privacy.noise_multiplier=1"}),
                              sites_data_source(load_sites(folder.path()), nullptr));
                    },
                    "a worker at site worker-0 has 100 samples", ErrorCode::kUsage}});

@@ -807,22 +807,24 @@ TEST(Training, RejectsTestSamplesOfAnotherSize) {
 
 TEST(Training, RejectsInvalidSettings) {
   const auto usage = ErrorCode::kUsage;
-  expect_refused({{"k > N", start(kRing, {"algorithm.kappa=6"}), "at most the number of discriminators, 5", usage},
-                  {"k = 0", start(kRing, {"algorithm.kappa=0"}), "algorithm.kappa", usage},
-                  {"b > shard with DP-SGD", start(kRing, {"algorithm.batch_size=41", "privacy.noise_multiplier=1"}),
-                   "smallest of the 5 shards has 40", usage},
-                  {"standalone of many", start(kRing, {"algorithm.name=standalone", "world.workers=5"}),
-                   "world.workers is 5", usage},
-                  {"unknown algorithm", start(kRing, {"algorithm.name=mdgan"}), "did you mean \"md-gan\"", usage},
-                  {"unknown loss", start(kRing, {"gan.loss=l2"}), "gan.loss", usage},
-                  {"generator of another shape", start(kRing, {"generator.layers=[\"dense 3\"]"}),
-                   "the data are 2 features", usage},
-                  {"discriminator without heads", start(kStrokes, {"discriminator.layers=[\"flatten\", \"dense 2\"]"}),
-                   "expected 11 (real/fake and 10 classes)", usage},
-                  {"L", start(kRing, {"algorithm.local_steps=0"}), "algorithm.local_steps", usage},
-                  {"rate", start(kRing, {"generator.learning_rate=1e6"}), "generator.learning_rate", usage},
-                  {"iterations", start(kRing, {"run.iterations=1000000000"}), "expected at most 999999999", usage},
-                  {"device", start(kRing, {"run.device=tpu"}), "unknown device", usage}});
+  expect_refused(
+      {{"k > N", start(kRing, {"algorithm.kappa=6"}), "at most the number of discriminators, 5", usage},
+       {"k = 0", start(kRing, {"algorithm.kappa=0"}), "algorithm.kappa", usage},
+       {"b > every shard", start(kRing, {"algorithm.batch_size=41"}), "largest of the 5 shards has 40", usage},
+       {"b > shard with DP-SGD", start(kRing, {"algorithm.batch_size=41", "privacy.noise_multiplier=1"}),
+        "smallest of the 5 shards has 40", usage},
+       {"standalone of many", start(kRing, {"algorithm.name=standalone", "world.workers=5"}), "world.workers is 5",
+        usage},
+       {"unknown algorithm", start(kRing, {"algorithm.name=mdgan"}), "did you mean \"md-gan\"", usage},
+       {"unknown loss", start(kRing, {"gan.loss=l2"}), "gan.loss", usage},
+       {"generator of another shape", start(kRing, {"generator.layers=[\"dense 3\"]"}), "the data are 2 features",
+        usage},
+       {"discriminator without heads", start(kStrokes, {"discriminator.layers=[\"flatten\", \"dense 2\"]"}),
+        "expected 11 (real/fake and 10 classes)", usage},
+       {"L", start(kRing, {"algorithm.local_steps=0"}), "algorithm.local_steps", usage},
+       {"rate", start(kRing, {"generator.learning_rate=1e6"}), "generator.learning_rate", usage},
+       {"iterations", start(kRing, {"run.iterations=1000000000"}), "expected at most 999999999", usage},
+       {"device", start(kRing, {"run.device=tpu"}), "unknown device", usage}});
 }
 
 }  // namespace
