@@ -41,10 +41,13 @@ struct Problem {
 
 // ---- Budget and batch -----------------------------------------------------------------------------------------------
 
-/// 10 TFLOP take about three minutes on two cores. Larger images get more: 23 for 64 x 64, and 91 for 256 x 256.
-double default_tflop(const Shape& image) {
-  if (image.flat()) return 0.1;
-  return std::round(10 * std::sqrt(std::max(1.0, static_cast<double>(image.height * image.width) / kMnistPixels)));
+/// 10 TFLOP take about three minutes on two cores. Larger images get more: 23 for 64 x 64, and 91 for 256 x 256. Very
+/// small datasets get less, because longer training would only memorize them.
+double default_tflop(const DataShape& data) {
+  if (data.sample.flat()) return 0.1;
+  const double pixels = std::max(kMnistPixels, static_cast<double>(data.sample.height * data.sample.width));
+  return std::round(10 * std::sqrt(pixels / kMnistPixels) *
+                    std::clamp(static_cast<double>(data.count) / 500, 0.2, 1.0));
 }
 
 /// A discriminator that sees only a few hundred images overfits them, so small datasets get fewer workers.
@@ -54,7 +57,8 @@ int64_t default_workers(const Problem& problem) { return std::clamp<int64_t>(pro
 /// that the default budget still buys thousands of iterations.
 int64_t batch_size(const Problem& problem, int64_t workers) {
   const double total = std::clamp(100 * std::sqrt(kMnistPixels / problem.pixels()), 16.0, 100.0);
-  return std::clamp<int64_t>(std::lround(total / static_cast<double>(workers)), 2, 32);
+  const int64_t each = std::clamp<int64_t>(std::lround(total / static_cast<double>(workers)), 2, 32);
+  return std::clamp<int64_t>(problem.count / workers, 1, each);
 }
 
 // ---- Networks -------------------------------------------------------------------------------------------------------
@@ -175,7 +179,7 @@ Settings auto_config(Settings settings, const DataShape& data) {
   const Problem problem{.image = data.sample,
                         .classes = settings.text("gan.conditional") == "no" ? 0 : data.classes,
                         .count = data.count,
-                        .tflop = given > 0 ? given : default_tflop(data.sample),
+                        .tflop = given > 0 ? given : default_tflop(data),
                         .is_private = settings.number("privacy.noise_multiplier") > 0,
                         .is_iid = data.workers.empty() && settings.text("data.partition") == "iid"};
   const bool chooses_networks = is_open(settings, "generator") || is_open(settings, "discriminator");
@@ -197,7 +201,7 @@ Settings auto_config(Settings settings, const DataShape& data) {
       fail(
           ErrorCode::kUsage,
           "the budget is {:g} TFLOP, but one iteration takes {:.3g}; raise --minutes or run.tflop, to about {:g} TFLOP",
-          problem.tflop, each, default_tflop(data.sample));
+          problem.tflop, each, default_tflop(data));
     settings.set_integer("run.iterations", std::llround(std::min(999'999'999.0, std::floor(problem.tflop / each))));
     settings.set(fmt::format("run.tflop={}", problem.tflop));
   }
