@@ -22,7 +22,7 @@ TEST_F(Cli, ErrorsAreOneMessageWithTheExitCodeOfTheirKind) {
   fs::create_symlink("loop", folder_ / "loop");
   expect_messages({
       {"agon trian", 2, {"did you mean \"train\"?"}},
-      {"agon train", 2, {"expects a preset"}},
+      {"agon train", 2, {"expects --data PATH, a preset or a TOML file"}},
       {"agon train md-gan-ring-mlp --iteration 3", 2, {"--iteration", "--iterations"}},
       {"agon --bogus", 2, {"agon has no option --bogus and expects a command", "presets"}},
       {"agon data convert mnist . x.safetensors --size nan", 2, {"--size expects an integer, got nan"}},
@@ -69,7 +69,7 @@ TEST_F(Cli, ErrorsAreOneMessageWithTheExitCodeOfTheirKind) {
       {"agon train md-gan-mnist-mlp --data nowhere/mnist", 3, {"nowhere/mnist"}},
       {"agon train md-gan-mnist-mlp --data corrupt.safetensors", 3, {"corrupt.safetensors"}},
       {"agon plan md-gan-mnist-mlp --set algorithm.kappa=11", 2, {"algorithm.kappa is 11"}},
-      {"agon plan", 2, {"PRESET"}},
+      {"agon plan", 2, {"expects --data PATH, a preset or a TOML file"}},
       {"agon sample nowhere --count 3 --out x.png", 3, {"nowhere"}},
       {"agon sample corrupt.safetensors --count 3 --out x.png", 3, {"corrupt.safetensors"}},
       {"agon sample file --count 3 --out x.gif", 2, {".png, .safetensors"}},
