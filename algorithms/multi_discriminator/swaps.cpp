@@ -83,9 +83,6 @@ void Swaps::exchange(Discriminators& D) {
     if (optimizer_state_ == OptimizerState::kReset) D.model().optimizer().reset();
     return;
   }
-  if (getenv("AVERAGE"))
-    return world.mix(D.model(), Mixing::average(count, context_.gan().sample_counts(world.membership().owners())),
-                     MessageKind::kDiscriminators, Route::kServer, optimizer_state_);
   HostRandom random = world.rng().shared_random(RandomStream::kMixing);
   world.mix(D.model(), Mixing::swap(swap_targets(kind_, count, random)), MessageKind::kDiscriminators, Route::kPeers,
             optimizer_state_);
