@@ -4,6 +4,8 @@
 #include <cmath>
 #include <numeric>
 
+#include "kernels/runtime/counting_device.h"
+
 namespace agon {
 namespace {
 
@@ -25,6 +27,15 @@ std::vector<int64_t> repeat_factors(const ClassCounts& counts, double exponent) 
 
 /// Returns shards that have the same labels at the same positions as the workers' sorted shards.
 Shards shards_of_labels(std::shared_ptr<Device> device, const ClassCounts& counts) {
+  // The table has an entry per image, and a site's counts are only claims.
+  constexpr int64_t kMaxImages = 200'000'000;
+  const std::vector<int64_t> sizes = sizes_of(counts);
+  if (const int64_t images = std::reduce(sizes.begin(), sizes.end()); images > kMaxImages)
+    fail(ErrorCode::kUsage,
+         "class-aware scatter supports {} images including oversampling, got {}; set algorithm.scatter to "
+         "\"round-robin\"",
+         kMaxImages, images);
+  if (dynamic_cast<const CountingDevice*>(device.get())) return {std::move(device), Shape{1, 1, 1}, counts};
   const int64_t classes = std::ssize(counts.front());
   const auto zeros = std::make_shared<std::vector<float>>(classes);
   std::vector<int32_t> labels(classes);
@@ -65,6 +76,11 @@ bool ClassAwareScatter::enabled(const Settings& settings) {
 
 ClassAwareScatter::ClassAwareScatter(TrainContext& context) : context_(context), sizes_(context.gan().shard_sizes) {
   const GanConfig& gan = context.gan();
+  if (const std::string rule = context.settings().text("algorithm.aggregation"); rule != "mean")
+    fail(ErrorCode::kUsage,
+         "algorithm.aggregation \"{}\" needs several workers per batch, but algorithm.scatter \"class-aware\" gives "
+         "each its own; set it to \"round-robin\"",
+         rule);
   if (!gan.conditional()) return;
   if (context.privacy())
     fail(ErrorCode::kUsage,

@@ -18,7 +18,7 @@ namespace agon {
 class ClassAwareScatter {
  public:
   /// Sorts the workers' shards by class and repeats the images of rare classes as algorithm.oversampling says. Throws
-  /// Error(kUsage) for a conditional GAN under DP-SGD, where class counts are private.
+  /// Error(kUsage) with robust aggregation, and for a conditional GAN under DP-SGD, where class counts are private.
   explicit ClassAwareScatter(TrainContext& context);
   /// Returns the keys algorithm.scatter and algorithm.oversampling.
   static std::vector<Settings::Option> options();

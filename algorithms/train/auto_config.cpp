@@ -6,6 +6,7 @@
 #include <cmath>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/core/options.h"
 #include "algorithms/train/plan.h"
 #include "engine/config/toml.h"
 
@@ -140,11 +141,26 @@ bool is_open(const Settings& settings, const std::string& network) {
   return settings.text(network + ".net") == "auto" && settings.raw(network + ".layers").empty();
 }
 
-void choose_hyperparameters(Settings& settings, const Problem& problem) {
+/// Returns the number of images of the worker that has the fewest.
+int64_t smallest_shard(const Settings& settings, const DataShape& data) {
+  if (!data.workers.empty()) return std::ranges::min(sizes_of(data.workers));
+  const int64_t workers = settings.integer("world.workers", 1);
+  if (data.labels.empty() && data.classes > 0) return data.count / workers;  // a dataset that is known only by name
+  const Partition split = partition(data.labels, data.count, data.classes, workers, partition_options(settings));
+  return std::ssize(std::ranges::min(split.shards, {}, &std::vector<int32_t>::size));
+}
+
+void choose_hyperparameters(Settings& settings, const Problem& problem, const DataShape& data) {
   const auto choose = [&](const std::string& key, const json& value) { set_default(settings, key, value); };
-  choose("world.workers", default_workers(problem));
-  choose("algorithm.batch_size", batch_size(problem, settings.integer("world.workers", 1)));
-  choose("gan.latent_dim", 64);  // MNIST: 92.5 with 16, 93.5 with 64, 93.3 with 160
+  const bool one_class = settings.text("data.partition") == "one-class";
+  choose("world.workers", one_class ? std::max<int64_t>(1, data.classes) : default_workers(problem));
+  const int64_t batch = batch_size(problem, settings.integer("world.workers", 1));
+  choose("algorithm.batch_size",
+         problem.is_private ? std::clamp<int64_t>(smallest_shard(settings, data), 1, batch) : batch);
+  choose("eval.extractor", "random");  // training one takes about as long as the GAN
+  choose("eval.extended", false);
+  if (settings.text("algorithm.name") == "lipizzaner") return;  // evolves its own learning rates
+  choose("gan.latent_dim", 64);                                 // MNIST: 92.5 with 16, 93.5 with 64, 93.3 with 160
   // MNIST loses about a point if either rate is halved, if both are raised two- to threefold, or with beta1 = 0.5.
   for (const auto& [network, learning_rate] : {std::pair{"generator.", 2e-3}, {"discriminator.", 5e-3}}) {
     choose(network + std::string("learning_rate"), learning_rate);
@@ -152,14 +168,14 @@ void choose_hyperparameters(Settings& settings, const Problem& problem) {
     choose(network + std::string("beta2"), 0.99);
     choose(network + std::string("schedule"), "linear");
   }
-  if (settings.text("algorithm.name") != "lipizzaner") choose("generator.ema_decay", 0.995);
+  choose("generator.ema_decay", 0.995);
   // With labels, swaps only make discriminators relearn their classes (one digit per worker: 93.6 against 95.0).
   // Without, a swap in every iteration keeps the generator from blending the shards (Frechet distance 96 against 427).
   choose("algorithm.swap_epochs", problem.classes == 0 && !problem.is_iid ? 1e-9 : 0.0);
-  choose("eval.extractor", "random");  // training one takes about as long as the GAN
-  choose("eval.extended", false);
   if (problem.is_private) return;  // DP-SGD covers neither class counts nor gradient penalties
-  choose("algorithm.scatter", "class-aware");
+  if (settings.has("algorithm.aggregation") && settings.text("algorithm.aggregation") == "mean")
+    choose("algorithm.scatter", "class-aware");
+  if (!is_open(settings, "discriminator")) return;  // another discriminator may not support penalties
   // R1 + R2 (Huang et al. 2024) is the largest single gain: Fashion-MNIST reaches 77.3, against 69.4 with spectral
   // normalization and 64.6 with neither. The weight is uncritical between 0.2 and 1; 5 blurs X-rays.
   choose("discriminator.penalty", "r1r2");
@@ -190,10 +206,10 @@ Settings auto_config(Settings settings, const DataShape& data) {
            "convert folder IMAGES small.safetensors --size 128`, and pass that file to --data",
            data.sample.text(), kMaxAutoSide);
     if (!data.workers.empty()) settings.set_integer("world.workers", std::ssize(data.workers));
+    choose_hyperparameters(settings, problem, data);
     if (is_open(settings, "generator")) settings.set("generator.layers=" + to_toml(auto_generator(problem)));
     if (is_open(settings, "discriminator"))
       settings.set("discriminator.layers=" + to_toml(auto_discriminator(problem)));
-    choose_hyperparameters(settings, problem);
   }
   if (settings.is_text("run.iterations")) {
     const double each = flops_per_iteration(settings, data) / 1e12;

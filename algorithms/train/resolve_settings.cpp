@@ -46,6 +46,10 @@ Settings resolve_settings(const std::string& toml, const std::string& origin, co
   // Keys of other algorithms are not errors: a sweep may pass algorithm.kappa to both MD-GAN and FL-GAN.
   for (const auto& [name, kind] : algorithm_kinds()) settings.declare_ignored(kind.options);
   for (const TomlText& text : texts) settings.read_toml(text.text, text.origin, /*quiet=*/&text != &texts.back());
+  // A file that gives a budget and no iterations spends the budget, whatever the preset that it extends says.
+  const nlohmann::json run = parse_toml(toml, origin).value("run", nlohmann::json::object());
+  if (!run.contains("iterations") && (run.value("tflop", 0.0) > 0 || run.value("minutes", 0.0) > 0))
+    settings.set("run.iterations=auto");
   const Settings base = settings;
   for (const std::string& assignment : overrides) settings.set(assignment, origin_of_overrides);
   // A run's length is given in minutes, which determine FLOPs, which determine iterations. Overriding one of them

@@ -80,11 +80,27 @@ TEST(AutoConfig, WorksWithEveryAlgorithmAndWithDpSgd) {
   for (const auto& [name, kind] : algorithm_kinds()) {
     std::vector<std::string> overrides{"algorithm.name=" + name, "run.iterations=2"};
     if (name == "standalone") overrides.push_back("world.workers=1");
-    if (name == "lipizzaner") continue;  // has its own unconditional networks
+    if (name == "lipizzaner") overrides.insert(overrides.end(), {"gan.conditional=no", "world.workers=9"});
     EXPECT_NO_THROW(dry_run(auto_config(unresolved(overrides), kMnist), kMnist)) << name;
   }
   const Settings with_dp = unresolved({"privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=1e-5"});
   EXPECT_NO_THROW(dry_run(auto_config(with_dp, kMnist), kMnist));
+}
+
+TEST(AutoConfig, FitsItsChoicesToThoseOfTheUser) {
+  const auto runs = [](const std::vector<std::string>& overrides, const DataShape& data) {
+    EXPECT_NO_THROW(dry_run(auto_config(unresolved(overrides), data), data)) << overrides.front();
+  };
+  runs({"algorithm.aggregation=median", "algorithm.byzantine_workers=2"}, kMnist);
+  runs({R"(discriminator.layers=["flatten", "dense 8", "batch_norm", "dense heads"])"}, kMnist);
+  runs({"data.partition=one-class"}, {{28, 28, 1}, 4, 100});
+  runs({"privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=1e-5"},
+       {.sample = {28, 28, 1}, .count = 903, .workers = {{900}, {3}}});
+}
+
+TEST(AutoConfig, SpendsTheBudgetOfAFile) {
+  const Settings settings = resolve_settings("extends = \"md-gan-mnist-mlp\"\nrun.tflop = 2", "test", {});
+  EXPECT_NEAR(planned_tflop(auto_config(settings, kMnist), kMnist), 2, 0.01);
 }
 
 TEST(AutoConfig, RefusesWhatCannotWork) {
@@ -95,6 +111,18 @@ TEST(AutoConfig, RefusesWhatCannotWork) {
                    "agon data convert", ErrorCode::kData},
                   {"no iteration", [] { auto_config(unresolved({"run.tflop=1e-6"}), kMnist); },
                    "but one iteration takes", ErrorCode::kUsage},
+                  {"a site that claims 2e9 images",
+                   [] {
+                     auto_config(
+                         unresolved(),
+                         {.sample = {8, 8, 1}, .classes = 2, .count = 2'000'000'001, .workers = {{2'000'000'000, 1}}});
+                   },
+                   "class-aware scatter supports", ErrorCode::kUsage},
+                  {"robust aggregation of single batches",
+                   [] {
+                     auto_config(unresolved({"algorithm.scatter=class-aware", "algorithm.aggregation=median"}), kMnist);
+                   },
+                   "needs several workers per batch", ErrorCode::kUsage},
                   {"two budgets",
                    [] {
                      unresolved({"run.minutes=1", "run.tflop=1"});
