@@ -89,7 +89,7 @@ json auto_generator(const Problem& problem) {
     const int64_t filters = level > 0 ? channels_at(problem, level) : problem.image.channels;
     // A transposed convolution alone leaves a checkerboard. One box blur after it equals nearest-neighbor upsampling
     // with a 3x3 convolution at a quarter of the FLOPs, and is as accurate on MNIST (93.6 against 93.5). X-rays of 64 x
-    // 64 then still show a coarser grid, which a second blur (bilinear upsampling) in the inner levels removes.
+    // 64 then still show a coarser grid, so their inner levels get a second blur (bilinear upsampling).
     const int64_t blurs = level > 0 && levels > 2 ? 2 : 1;
     add({"batch_norm",
          "relu",
@@ -162,7 +162,11 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   if (settings.text("algorithm.name") == "lipizzaner") return;  // evolves its own learning rates
   choose("gan.latent_dim", 64);                                 // MNIST: 92.5 with 16, 93.5 with 64, 93.3 with 160
   // MNIST loses about a point if either rate is halved, if both are raised two- to threefold, or with beta1 = 0.5.
-  for (const auto& [network, learning_rate] : {std::pair{"generator.", 2e-3}, {"discriminator.", 5e-3}}) {
+  // Deeper networks need lower rates: on X-rays (four levels) the discriminators' loss explodes at 5e-3, and not at
+  // 2.5e-3. Lowering their rate alone, below the generator's, costs variety (Frechet distance 5.9 against 3.1).
+  const double depth = std::max(1.0, static_cast<double>(problem.levels()) / 2);
+  for (const auto& [network, learning_rate] :
+       {std::pair{"generator.", 2e-3 / depth}, {"discriminator.", 5e-3 / depth}}) {
     choose(network + std::string("learning_rate"), learning_rate);
     choose(network + std::string("beta1"), 0.0);
     choose(network + std::string("beta2"), 0.99);
@@ -177,7 +181,7 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
     choose("algorithm.scatter", "class-aware");
   if (!is_open(settings, "discriminator")) return;  // another discriminator may not support penalties
   // R1 + R2 (Huang et al. 2024) is the largest single gain: Fashion-MNIST reaches 77.3, against 69.4 with spectral
-  // normalization and 64.6 with neither. The weight is uncritical between 0.2 and 1; 5 blurs X-rays.
+  // normalization and 64.6 with neither. The weight is uncritical between 0.2 and 1 on MNIST.
   choose("discriminator.penalty", "r1r2");
   choose("discriminator.penalty_weight", problem.image.flat() ? 0.01 : 1.0);
   choose("discriminator.penalty_every", 4);
