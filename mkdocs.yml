@@ -19,6 +19,7 @@ markdown_extensions:
 nav:
   - Home: index.md
   - Tutorial: tutorial.md
+  - Gallery: gallery.md
   - How-to guides:
       - how-to/install.md
       - how-to/own-data.md
@@ -36,6 +37,7 @@ nav:
   - Concepts:
       - concepts/architecture.md
       - concepts/algorithms.md
+      - concepts/auto.md
       - concepts/fault-tolerance.md
       - concepts/security.md
       - concepts/metrics.md
@@ -44,6 +46,7 @@ nav:
       - concepts/cuda-backend.md
   - Results:
       - results/index.md
+      - results/auto.md
       - results/comparison.md
       - results/md-gan.md
       - results/gossip.md
