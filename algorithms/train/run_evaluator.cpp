@@ -118,9 +118,9 @@ void RunEvaluator::update_best(Evaluation& evaluation) {
 
 std::string RunEvaluator::diagnose_collapse(Generator& generator) const {
   constexpr int64_t kMinIterations = 200;
-  // Runs that learn end at 0.7 to 1 times the real diversity, and within 1.5 times their best distance.
+  // These thresholds are estimates, meant to flag only gross failures.
   constexpr double kMinRelativeDiversity = 0.25, kMaxRegression = 3;
-  constexpr double kTypicalDiversity = 20;  // a low value, for a server without data; MNIST has 85
+  constexpr double kTypicalDiversity = 20;  // a low value, for a server without data
   if (context_.world().iteration() < kMinIterations || data_.train.is_points()) return "";
   const double generated = pixel_diversity(generator);
   const std::optional<double> real = pixel_diversity(data_.train);

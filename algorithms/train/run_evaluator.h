@@ -38,9 +38,8 @@ class RunEvaluator {
   /// rank 0. Collective: every rank must call it.
   void evaluate(double seconds_training);
 
-  /// Returns why the final `generator` is unusable: mode collapse, or scores far worse than the best of the run.
-  /// Returns
-  /// "" if there is no sign of either, or if the run was too short to tell. Call it on rank 0.
+  /// Returns why the final `generator` is unusable: mode collapse, or scores far worse than the best of the run. The
+  /// result is empty if there is no sign of either, or if the run was too short to tell. Call it on rank 0.
   std::string diagnose_collapse(Generator& generator) const;
 
   /// Copies the latest scores, the best generator's record and the evaluation time into `summary`.
