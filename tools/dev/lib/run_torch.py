@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Times the MD-GAN of an agon run in eager PyTorch, with networks built from the layer lists in its config.toml.
+"""Times the MD-GAN of an agon run in PyTorch, with networks built from the layer lists in its config.toml.
 
 Networks, batches, steps, gradient penalty and EMA follow the run; data are noise. Exits if a layer is not supported, or if
 the number of parameters differs from the run's. Prints one JSON line: iterations per second of whole global iterations.
@@ -21,6 +21,8 @@ from torch import nn
 MODES = {
     "fused": "a loop over N discriminators, with one Adam(fused=True)",
     "grouped": "N discriminators stacked as grouped convolutions and batched GEMMs",
+    "fused-compiled": "as fused, with the networks compiled by torch.compile",
+    "grouped-compiled": "as grouped, compiled",
 }
 # The option that the short form of a layer sets, as in "dense 128".
 FIRST_OPTION = {"dense": "units", "leaky_relu": "slope", "dropout": "rate", "upsample": "factor", "scale": "factor",
@@ -180,7 +182,7 @@ def stacked(images):
 def discriminator_loss(D, real, real_labels, fake, fake_labels, with_penalty):
     x, labels = stacked(torch.cat((real, fake), 1)).requires_grad_(with_penalty), torch.cat((real_labels, fake_labels), 1)
     with autocast():
-        logits = D(x, labels)
+        logits = D(x, labels) if with_penalty else forward(D, x, labels)  # torch.compile has no double backward
     loss = adversarial_loss(logits, labels, signs)
     if with_penalty:
         part = {"r1": slice(b), "r2": slice(b, None), "r1r2": slice(None)}[penalty]
@@ -192,7 +194,7 @@ def discriminator_loss(D, real, real_labels, fake, fake_labels, with_penalty):
 def iteration(number):
     labels = torch.randint(max(classes, 1), (k, b))
     with autocast():
-        X = G(torch.randn(1, k * b, latent), labels.view(1, -1))
+        X = forward(G, torch.randn(1, k * b, latent), labels.view(1, -1))
     batches = X.detach().float().unflatten(0, (k, b))
     fake, fake_labels = batches[for_training], labels[for_training]
     for _ in range(algorithm["local_steps"]):
@@ -205,7 +207,7 @@ def iteration(number):
     feedback = []
     for D, x, y in zip(discriminators, batches[for_feedback].split(R), labels[for_feedback].split(R)):
         with autocast():
-            logits = D(stacked(x.requires_grad_()), y)
+            logits = forward(D, stacked(x.requires_grad_()), y)
         feedback += torch.autograd.grad(adversarial_loss(logits, y, 1, for_generator=True), x)
     step_generator.zero_grad()
     X.backward(torch.zeros_like(batches).index_add_(0, for_feedback, torch.cat(feedback), alpha=1 / N).flatten(0, 1).to(X.dtype))
@@ -213,6 +215,10 @@ def iteration(number):
     if decay := config["generator"]["ema_decay"]:
         with torch.no_grad():
             torch._foreach_lerp_(ema, list(G.parameters()), 1 - decay)
+
+
+def forward(network, x, labels):
+    return network(x, labels)
 
 
 def autocast():
@@ -258,7 +264,9 @@ if options.threads:
 layout = torch.channels_last if options.channels_last else torch.contiguous_format
 
 N, b = config["world"]["workers"], algorithm["batch_size"]
-R = N if options.mode == "grouped" else 1
+R = N if options.mode.startswith("grouped") else 1
+if options.mode.endswith("compiled"):
+    forward = torch.compile(forward, dynamic=False)
 worker = torch.arange(N)
 if algorithm.get("scatter") == "class-aware":
     k, for_feedback, for_training = N, worker, worker
