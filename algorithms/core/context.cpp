@@ -166,16 +166,6 @@ Settings with_site_workers(Settings settings, const DataShape& data) {
   return settings;
 }
 
-/// Returns the sample counts [worker][class] that partitioning would give.
-std::vector<std::vector<int64_t>> worker_class_counts(const Settings& settings, const DataShape& data) {
-  if (!data.workers.empty()) return data.workers;
-  std::vector<int32_t> labels = data.labels;
-  if (labels.empty() && data.classes > 0)
-    for (int64_t i = 0; i < data.count; ++i) labels.push_back(static_cast<int32_t>(i % data.classes));
-  return partition(labels, data.count, data.classes, settings.integer("world.workers"), partition_options(settings))
-      .class_counts(labels, data.classes);
-}
-
 /// Returns the fewest samples that a worker needs. Batches wrap around a small shard, except for the Poisson samples of
 /// DP-SGD.
 int64_t min_shard_size(const Settings& settings, const GanConfig& gan) {
@@ -195,6 +185,15 @@ void check_batches(const Settings& settings, const GanConfig& gan) {
 }
 
 }  // namespace
+
+std::vector<std::vector<int64_t>> worker_class_counts(const Settings& settings, const DataShape& data) {
+  if (!data.workers.empty()) return data.workers;
+  std::vector<int32_t> labels = data.labels;
+  if (labels.empty() && data.classes > 0)
+    for (int64_t i = 0; i < data.count; ++i) labels.push_back(static_cast<int32_t>(i % data.classes));
+  return partition(labels, data.count, data.classes, settings.integer("world.workers"), partition_options(settings))
+      .class_counts(labels, data.classes);
+}
 
 TrainContext::TrainContext(const Settings& settings, const DataSource& data, std::shared_ptr<Communicator> processes,
                            std::shared_ptr<Device> device)

@@ -27,6 +27,9 @@ struct DataShape {
 };
 /// Returns the shape of the training data, over all sites if there are any.
 DataShape shape_of(const DataSource& data);
+/// Returns the sample counts [worker][class] of the sites, or else of the split that data.partition describes.
+/// Unlabeled data have one column. Throws Error(kUsage) if the data cannot be split in that way.
+std::vector<std::vector<int64_t>> worker_class_counts(const Settings& settings, const DataShape& data);
 
 /// Describes the discriminator's gradient penalty, weight / 2 * (|grad_x D(x)| - target)^2.
 struct Penalty {

@@ -141,22 +141,15 @@ bool is_open(const Settings& settings, const std::string& network) {
   return settings.text(network + ".net") == "auto" && settings.raw(network + ".layers").empty();
 }
 
-/// Returns the number of images of the worker that has the fewest.
-int64_t smallest_shard(const Settings& settings, const DataShape& data) {
-  if (!data.workers.empty()) return std::ranges::min(sizes_of(data.workers));
-  const int64_t workers = settings.integer("world.workers", 1);
-  if (data.labels.empty() && data.classes > 0) return data.count / workers;  // a dataset that is known only by name
-  const Partition split = partition(data.labels, data.count, data.classes, workers, partition_options(settings));
-  return std::ssize(std::ranges::min(split.shards, {}, &std::vector<int32_t>::size));
-}
-
 void choose_hyperparameters(Settings& settings, const Problem& problem, const DataShape& data) {
   const auto choose = [&](const std::string& key, const json& value) { set_default(settings, key, value); };
   const bool one_class = settings.text("data.partition") == "one-class";
   choose("world.workers", one_class ? std::max<int64_t>(1, data.classes) : default_workers(problem));
   const int64_t batch = batch_size(problem, settings.integer("world.workers", 1));
   choose("algorithm.batch_size",
-         problem.is_private ? std::clamp<int64_t>(smallest_shard(settings, data), 1, batch) : batch);
+         problem.is_private
+             ? std::clamp<int64_t>(std::ranges::min(sizes_of(worker_class_counts(settings, data))), 1, batch)
+             : batch);
   choose("eval.extractor", "random");  // training one takes about as long as the GAN
   choose("eval.extended", false);
   if (settings.text("algorithm.name") == "lipizzaner") return;  // evolves its own learning rates
@@ -177,7 +170,9 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   // Without, a swap in every iteration keeps the generator from blending the shards (Frechet distance 96 against 427).
   choose("algorithm.swap_epochs", problem.classes == 0 && !problem.is_iid ? 1e-9 : 0.0);
   if (problem.is_private) return;  // DP-SGD covers neither class counts nor gradient penalties
-  if (settings.has("algorithm.aggregation") && settings.text("algorithm.aggregation") == "mean")
+  // Class-aware scatter gives each worker its own batch, which rules out robust aggregation and a choice of kappa.
+  if (settings.has("algorithm.scatter") && settings.text("algorithm.aggregation") == "mean" &&
+      settings.raw("algorithm.kappa") == 1)
     choose("algorithm.scatter", "class-aware");
   if (!is_open(settings, "discriminator")) return;  // another discriminator may not support penalties
   // R1 + R2 (Huang et al. 2024) is the largest single gain: Fashion-MNIST reaches 77.3, against 69.4 with spectral
@@ -248,12 +243,10 @@ std::vector<std::string> auto_config_warnings(const Settings& settings, const Da
         data.count));
   if (settings.number("privacy.noise_multiplier") > 0 || settings.text("gan.conditional") == "no") return warnings;
   std::vector<int64_t> counts(data.classes);
-  for (const std::vector<int64_t>& worker : data.workers)
+  for (const std::vector<int64_t>& worker : worker_class_counts(settings, data))
     for (size_t y = 0; y < std::min(counts.size(), worker.size()); ++y) counts[y] += worker[y];
-  if (data.workers.empty())
-    for (const int32_t y : data.labels) ++counts[y];
   const auto rare = std::ranges::count_if(counts, [](int64_t count) { return count < kMinPerClass; });
-  if (rare > 0 && std::ranges::max(counts) > 0) {
+  if (rare > 0) {
     const size_t rarest = std::ranges::min_element(counts) - counts.begin();
     warnings.push_back(fmt::format(
         "{} of {} classes {} fewer than {} training images (\"{}\" has {}); expect copies or poor samples there, and "

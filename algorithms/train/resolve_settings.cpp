@@ -62,8 +62,8 @@ Settings resolve_settings(const std::string& toml, const std::string& origin, co
     fail(ErrorCode::kUsage, "expected one budget, got both --minutes and {}; remove one of them",
          overridden("run.tflop") ? "run.tflop" : "--iterations");
   if (changed("run.minutes")) settings.set("run.tflop=0");
-  if ((changed("run.minutes") || changed("run.tflop")) && !overridden("run.iterations"))
-    settings.set("run.iterations=auto");
+  const bool has_new_budget = changed("run.minutes") || (overridden("run.tflop") && settings.number("run.tflop") > 0);
+  if (has_new_budget && !overridden("run.iterations")) settings.set("run.iterations=auto");
   if (!loaded_plugins().empty()) settings.set("run.plugins=" + to_toml(loaded_plugins()));
   return settings;
 }

@@ -149,7 +149,9 @@ Partition retry_until_large_enough(const PartitionTask& task, const std::functio
   if (!(options.alpha > 0 && options.alpha <= 1e6))
     fail(ErrorCode::kUsage, "expected an alpha above 0 and at most 1,000,000, got {}", options.alpha);
   if (options.smallest_shard < 1 || options.smallest_shard > task.count / task.workers)
-    fail(ErrorCode::kUsage, "expected a smallest shard of 1 to {} samples ({} for {} workers), got {}",
+    fail(ErrorCode::kUsage,
+         "expected a smallest shard of 1 to {} samples ({} for {} workers), got {}; use fewer workers or change "
+         "data.smallest_shard",
          task.count / task.workers, task.count, task.workers, options.smallest_shard);
   for (uint64_t i = 0; i < kTries; ++i) {
     HostRandom random(options.seed, RandomStream::kPartition, /*worker=*/1, /*iteration=*/i);

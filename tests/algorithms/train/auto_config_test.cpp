@@ -67,7 +67,7 @@ TEST(AutoConfig, KeepsExplicitSettings) {
 
 TEST(AutoConfig, ItsResultNeedsNoData) {
   const std::string toml = auto_config(unresolved(), kMnist).to_toml();
-  const Settings again = resolve_settings(toml, "config.toml", {"run.tflop=10"});
+  const Settings again = resolve_settings(toml, "config.toml", {});
   EXPECT_FALSE(needs_auto_config(again));
   EXPECT_EQ(again.to_toml(), toml);
   // Another budget extends the run, and keeps its networks.
@@ -101,6 +101,16 @@ TEST(AutoConfig, FitsItsChoicesToThoseOfTheUser) {
 TEST(AutoConfig, SpendsTheBudgetOfAFile) {
   const Settings settings = resolve_settings("extends = \"md-gan-mnist-mlp\"\nrun.tflop = 2", "test", {});
   EXPECT_NEAR(planned_tflop(auto_config(settings, kMnist), kMnist), 2, 0.01);
+}
+
+TEST(AutoConfig, ABudgetOnTheCommandLineOverridesTheIterationsOfAFile) {
+  const std::string toml = "extends = \"md-gan-mnist-mlp\"\nrun.tflop = 2\nrun.iterations = 5";
+  EXPECT_NEAR(planned_tflop(auto_config(resolve_settings(toml, "test", {"run.tflop=2"}), kMnist), kMnist), 2, 0.01);
+}
+
+TEST(AutoConfig, KappaSelectsRoundRobinScatter) {
+  EXPECT_EQ(auto_config(unresolved(), kMnist).text("algorithm.scatter"), "class-aware");
+  EXPECT_EQ(auto_config(unresolved({"algorithm.kappa=2"}), kMnist).text("algorithm.scatter"), "round-robin");
 }
 
 TEST(AutoConfig, RefusesWhatCannotWork) {
