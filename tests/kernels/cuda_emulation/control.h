@@ -9,8 +9,8 @@ namespace cuda_emulation {
 
 /// Holds the settings and counters of the emulated GPU. Tests reach it through the symbol `cuda_emulation_control`.
 struct Control {
-  int devices = 1;                  ///< number of GPUs
-  size_t memory = size_t{1} << 33;  ///< bytes of device memory
+  int devices = 1;                  ///< number of GPUs; initialized from $CUDA_EMULATION_DEVICES
+  size_t memory = size_t{1} << 33;  ///< bytes of memory of each GPU
   /// Launches until the device is lost permanently; -1 means never and also repairs it. Initialized from
   /// $CUDA_EMULATION_LOSE_AFTER, for tests of whole programs.
   int64_t lose_after = -1;
@@ -19,19 +19,25 @@ struct Control {
   bool has_kernel_image = true;       ///< false emulates a plugin compiled for another GPU
   int next_error = 0;                 ///< cudaError_t that the next runtime call returns, if not 0
   int cudnn_version = 91900;          ///< 0 makes cudnnCreate() fail
+  int nccl_version = 22809;           ///< calls that this version lacks abort the process
   bool cudnn_accepts_tensors = true;  ///< false makes cuDNN reject every tensor descriptor
   bool captures_succeed = true;       ///< false invalidates every graph capture
   /// If false, work is queued and counted but not run, downloads return zeros, and the GPU has the memory of an H200.
   /// Initialized from $CUDA_EMULATION_COMPUTES (0 or 1).
   bool computes = true;
 
-  int64_t launches = 0;        ///< kernel launches outside graphs
-  int64_t graph_launches = 0;  ///< graph replays
-  int64_t captures = 0;        ///< captures begun
-  int64_t allocations = 0;     ///< calls of cudaMalloc()
-  int64_t waits = 0;           ///< times the host waited for an idle GPU
-  int64_t host_copies = 0;     ///< copies between host and device
-  int64_t nodes = 0;           ///< queued work that can be a graph node: kernels, library calls, device copies
+  int64_t launches = 0;          ///< kernel launches outside graphs
+  int64_t graph_launches = 0;    ///< graph replays
+  int64_t captures = 0;          ///< captures begun
+  int64_t allocations = 0;       ///< calls of cudaMalloc()
+  int64_t waits = 0;             ///< times the host waited for an idle GPU, or polled for it
+  int64_t host_copies = 0;       ///< copies between host and device
+  int64_t nodes = 0;             ///< queued work that can be a graph node: kernels, library calls, device copies
+  int64_t nccl_sends = 0;        ///< calls of ncclSend()
+  int64_t nccl_scatters = 0;     ///< calls of ncclScatter()
+  int64_t nccl_gathers = 0;      ///< calls of ncclGather()
+  int64_t nccl_broadcasts = 0;   ///< calls of ncclBroadcast()
+  int64_t nccl_all_reduces = 0;  ///< calls of ncclAllReduce()
 };
 
 /// Returns the process-wide Control.

@@ -57,7 +57,7 @@ T atomicCAS(T* address, T expected, T value) {
   return old;
 }
 
-enum cudaError_t {
+enum cudaError {
   cudaSuccess = 0,
   cudaErrorInvalidValue = 1,
   cudaErrorMemoryAllocation = 2,
@@ -71,6 +71,7 @@ enum cudaError_t {
   cudaErrorNvlinkUncorrectable = 220,
   cudaErrorUnsupportedPtxVersion = 222,
   cudaErrorContained = 226,
+  cudaErrorInvalidResourceHandle = 400,
   cudaErrorNotReady = 600,
   cudaErrorIllegalAddress = 700,
   cudaErrorLaunchTimeout = 702,
@@ -89,6 +90,7 @@ enum cudaError_t {
   cudaErrorExternalDevice = 911,
   cudaErrorUnknown = 999,
 };
+using cudaError_t = cudaError;
 enum cudaMemcpyKind { cudaMemcpyHostToDevice, cudaMemcpyDeviceToHost, cudaMemcpyDeviceToDevice };
 enum cudaMemcpySrcAccessOrder { cudaMemcpySrcAccessOrderDuringApiCall = 2 };
 struct cudaMemcpyAttributes {
@@ -153,10 +155,24 @@ cudaError_t cudaRuntimeGetVersion(int* version);
 namespace cuda_emulation {
 /// Appends work to a stream, or to the graph that the stream is capturing.
 cudaError_t enqueue(cudaStream_t stream, std::function<void()> work);
-/// Appends work that depends on an external event; the stream blocks until `ready` returns true.
-cudaError_t enqueue_when(cudaStream_t stream, std::function<bool()> ready, std::function<void()> work);
+/// Appends a transfer between ranks. Once the stream reaches it, it calls `poll` until that returns true.
+cudaError_t enqueue_transfer(cudaStream_t stream, std::function<bool()> poll);
+/// Runs all streams up to their last transfer, as far as possible. Other work runs only when the host waits for it.
+void advance_transfers();
+/// Checks a launch configuration and appends the launch; `grid` runs all of its blocks.
+cudaError_t enqueue_grid(const cudaLaunchConfig_t& config, std::function<void()> grid);
 /// Appends a kernel launch; `thread` is the body of each CUDA thread.
 cudaError_t enqueue_kernel(const cudaLaunchConfig_t& config, std::function<void()> thread);
+
+/// Describes a block from cudaMalloc() or cudaHostAlloc().
+struct Allocation {
+  std::byte* data = nullptr;
+  size_t bytes = 0;
+  bool host = false;  ///< from cudaHostAlloc()
+};
+/// Returns the live block that contains `address` if the running device may access it, and an empty one otherwise. Call
+/// it only from queued work.
+Allocation find_allocation(const void* address);
 }  // namespace cuda_emulation
 
 template <class... Parameters, class... Arguments>

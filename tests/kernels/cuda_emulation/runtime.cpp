@@ -1,4 +1,4 @@
-// Streams, events, graphs and memory of the emulated device.
+// Streams, events, graphs and memory of the emulated devices. One lock serializes all calls and all queued work.
 #include "cuda_runtime.h"
 
 #include <sys/mman.h>
@@ -11,12 +11,14 @@
 #include <deque>
 #include <map>
 #include <memory>
+#include <mutex>
 #include <set>
 #include <thread>
 #include <vector>
 
 #include "control.h"
 
+using cuda_emulation::Allocation;
 using cuda_emulation::Control;
 using Work = std::function<void()>;
 
@@ -26,6 +28,7 @@ dim3 blockDim, gridDim;
 /// Holds captured work, in an order that respects the streams' dependencies.
 struct CUgraph_st {
   std::vector<Work> nodes;
+  bool invalidated = false;  // by an illegal call during the capture
 };
 struct CUgraphExec_st {
   std::shared_ptr<const std::vector<Work>> nodes;
@@ -35,14 +38,17 @@ struct CUstream_st {
     Work work;
     std::function<bool()> ready;  // empty means always ready
   };
+  int device = 0;
   std::deque<Item> queue;
   uint64_t added = 0, done = 0;
+  uint64_t awaited = 0;  // end of the work that other ranks wait for
   CUgraph_st* capture = nullptr;
   CUstream_st* origin = nullptr;  // stream that began the capture that this one joined
   uint64_t captured = 0, joined = 0;
   std::set<CUstream_st*> branches;
 };
 struct CUevent_st {
+  int device = 0;
   CUstream_st* stream = nullptr;
   uint64_t position = 0;  // in the stream's queue, or in its captured nodes
   CUgraph_st* capture = nullptr;
@@ -56,6 +62,7 @@ namespace {
 Control& control() {
   static Control state = [] {
     Control fresh;
+    if (const char* devices = std::getenv("CUDA_EMULATION_DEVICES")) fresh.devices = std::atoi(devices);
     if (const char* launches = std::getenv("CUDA_EMULATION_LOSE_AFTER")) fresh.lose_after = std::atoll(launches);
     if (const char* computes = std::getenv("CUDA_EMULATION_COMPUTES"); computes && std::atoi(computes) == 0)
       fresh.computes = false, fresh.memory = size_t{141'000'000'000};
@@ -72,7 +79,7 @@ constexpr unsigned char kGuardByte = 0xA5;
   std::abort();
 }
 
-/// Emulates device memory as one mapping that is accessible only while the device runs or copies. Uses memory
+/// Emulates the memory of one device as a mapping that is accessible only while that device runs or copies. Uses memory
 /// protection keys where available, and mprotect() otherwise.
 class Memory {
  public:
@@ -125,14 +132,19 @@ class Memory {
     blocks_.erase(found);
     return true;
   }
+  /// Returns the live allocation that contains `address`, or an empty one.
+  Allocation find(const void* address) const {
+    const auto* byte = static_cast<const std::byte*>(address);
+    if (byte < base_ || byte >= base_ + end_) return {};
+    const auto next = blocks_.upper_bound(static_cast<size_t>(byte - base_));
+    if (next == blocks_.begin()) return {};
+    const auto& [offset, block] = *std::prev(next);
+    return byte < base_ + offset + block.bytes ? Allocation{base_ + offset, block.bytes} : Allocation{};
+  }
   /// Returns true if the range lies within one live allocation.
   bool holds(const void* from, size_t bytes) const {
-    const auto* first = static_cast<const std::byte*>(from);
-    if (first < base_ || first >= base_ + end_) return false;
-    auto found = blocks_.upper_bound(static_cast<size_t>(first - base_));
-    if (found == blocks_.begin()) return false;
-    --found;
-    return static_cast<size_t>(first - base_) + bytes <= found->first + found->second.bytes;
+    const Allocation block = find(from);
+    return block.data && static_cast<const std::byte*>(from) + bytes <= block.data + block.bytes;
   }
   size_t used() const { return used_; }
 
@@ -149,13 +161,24 @@ class Memory {
   std::multimap<size_t, size_t> free_;
 };
 
-Memory& memory() {
-  static Memory* const state = new Memory;  // never destroyed
+/// Holds the state of all devices.
+struct Machine {
+  std::mutex mutex;
+  std::map<int, Memory> memories;            // by device
+  std::map<std::byte*, size_t> host_blocks;  // from cudaHostAlloc()
+  std::set<CUstream_st*> streams;
+  Memory* running = nullptr;  // memory of the device that is running work
+};
+
+Machine& machine() {
+  static Machine* const state = new Machine;  // never destroyed
   return *state;
 }
+Memory& memory(int device) { return machine().memories[device]; }
 
 bool lost = false;
-int captures_open = 0;
+thread_local int current_device = 0;
+thread_local CUgraph_st* current_capture = nullptr;
 
 /// Counts a launch towards Control::lose_after.
 void count_launch() {
@@ -163,58 +186,66 @@ void count_launch() {
   if (control().lose_after > 0) --control().lose_after;
 }
 
+/// Makes `next` the only accessible device memory, and returns the previous one. Either may be null.
+Memory* switch_memory(Memory* next) {
+  Memory* const previous = std::exchange(machine().running, next);
+  if (previous) previous->open(false);
+  if (next) next->open(true);
+  return previous;
+}
+
 /// Runs a stream's work before position `end`. Returns false if it stopped at work that is not ready.
 bool advance(CUstream_st* stream, uint64_t end) {
-  memory().open(true);
-  while (stream->done < end && !stream->queue.empty()) {
-    if (const auto& ready = stream->queue.front().ready; ready && !ready()) return false;
+  if (stream->done >= end) return true;
+  Memory* const previous = switch_memory(&memory(stream->device));
+  while (stream->done < end) {
+    if (const auto& ready = stream->queue.front().ready; ready && !ready()) break;
     const Work work = std::move(stream->queue.front().work);
     stream->queue.pop_front();
     ++stream->done;
     work();
   }
-  return true;
-}
-void drain(CUstream_st* stream, uint64_t end) {
-  while (!advance(stream, end)) std::this_thread::sleep_for(std::chrono::microseconds(100));  // may block forever
-}
-void drain_and_close(CUstream_st* stream, uint64_t end) {
-  drain(stream, end);
-  memory().open(false);
+  switch_memory(previous);
+  return stream->done >= end;
 }
 
-void run_kernel(dim3 grid, dim3 block, const Work& thread) {
-  gridDim = grid;
-  blockDim = block;
-  for (unsigned z = 0; z < grid.z; ++z)
-    for (unsigned y = 0; y < grid.y; ++y)
-      for (unsigned x = 0; x < grid.x; ++x) {
-        blockIdx = {x, y, z};
-        cuda_emulation::run_block(block, thread);
-      }
+/// Runs a stream's work before position `end`, and lets other threads in while it is not ready. May block forever.
+void drain(std::unique_lock<std::mutex>& lock, CUstream_st* stream, uint64_t end) {
+  while (!advance(stream, end)) {
+    lock.unlock();
+    std::this_thread::sleep_for(std::chrono::microseconds(200));
+    lock.lock();
+  }
 }
 
-#define ALIVE()                            \
+#define LOCK() std::unique_lock lock(machine().mutex)
+// Begins a call that fails on a lost device.
+#define ENTER()                            \
+  LOCK();                                  \
   if (lost) return cudaErrorLaunchFailure; \
   if (control().next_error != 0) return static_cast<cudaError_t>(std::exchange(control().next_error, 0))
+// Rejects a call that is illegal while this thread captures, and invalidates the capture.
 #define NOT_CAPTURING() \
-  if (captures_open > 0) return cudaErrorStreamCaptureUnsupported
-
-}  // namespace
-
-namespace {
+  if (current_capture) return current_capture->invalidated = true, cudaErrorStreamCaptureUnsupported
 
 /// Appends work to a stream, or to its capture.
-cudaError_t append(cudaStream_t stream, Work work) {
-  ALIVE();
+cudaError_t append(cudaStream_t stream, Work work, std::function<bool()> ready = {}) {
   if (stream->capture) {
+    if (stream->capture->invalidated) return cudaErrorStreamCaptureInvalidated;
     stream->capture->nodes.push_back(std::move(work));
     ++stream->captured;
   } else {
-    stream->queue.push_back({std::move(work), {}});
+    stream->queue.push_back({std::move(work), std::move(ready)});
     ++stream->added;
   }
   return cudaSuccess;
+}
+
+/// Appends work that counts as a graph node.
+cudaError_t append_node(cudaStream_t stream, Work work) {
+  ++control().nodes;
+  if (!control().computes) work = [] {};
+  return append(stream, std::move(work));
 }
 
 }  // namespace
@@ -222,31 +253,58 @@ cudaError_t append(cudaStream_t stream, Work work) {
 namespace cuda_emulation {
 
 cudaError_t enqueue(cudaStream_t stream, Work work) {
-  ++control().nodes;
-  if (!control().computes) work = [] {};
-  return append(stream, std::move(work));
+  ENTER();
+  if (stream->device != current_device) return cudaErrorInvalidResourceHandle;
+  return append_node(stream, std::move(work));
 }
 
-cudaError_t enqueue_when(cudaStream_t stream, std::function<bool()> ready, Work work) {
-  ALIVE();
-  if (stream->capture) return cudaErrorStreamCaptureUnsupported;
-  stream->queue.push_back({std::move(work), std::move(ready)});
-  ++stream->added;
-  return cudaSuccess;
+cudaError_t enqueue_transfer(cudaStream_t stream, std::function<bool()> poll) {
+  ENTER();
+  NOT_CAPTURING();
+  stream->awaited = stream->added + 1;
+  return append(
+      stream, [] {}, std::move(poll));
 }
 
-cudaError_t enqueue_kernel(const cudaLaunchConfig_t& config, Work thread) {
-  ALIVE();
+void advance_transfers() {
+  LOCK();
+  for (CUstream_st* stream : machine().streams)
+    if (!lost) advance(stream, stream->awaited);
+}
+
+cudaError_t enqueue_grid(const cudaLaunchConfig_t& config, Work work) {
+  ENTER();
   const dim3 grid = config.gridDim, block = config.blockDim;
   const uint64_t threads = uint64_t{block.x} * block.y * block.z;
   if (grid.x == 0 || grid.y == 0 || grid.z == 0 || threads == 0 || threads > 1024 || block.z > 64 ||
       grid.x > 0x7fffffffu || grid.y > 65535 || grid.z > 65535 || config.dynamicSmemBytes > 48 * 1024)
     return cudaErrorInvalidConfiguration;
+  if (config.stream->device != current_device) return cudaErrorInvalidResourceHandle;
   if (!control().has_kernel_image) return cudaErrorNoKernelImageForDevice;
   if (!config.stream->capture) count_launch();
-  ALIVE();
+  if (lost) return cudaErrorLaunchFailure;
   if (!config.stream->capture) ++control().launches;
-  return enqueue(config.stream, [=] { run_kernel(grid, block, thread); });
+  return append_node(config.stream, std::move(work));
+}
+
+cudaError_t enqueue_kernel(const cudaLaunchConfig_t& config, Work thread) {
+  return enqueue_grid(config, [grid = config.gridDim, block = config.blockDim, thread = std::move(thread)] {
+    gridDim = grid;
+    blockDim = block;
+    for (unsigned z = 0; z < grid.z; ++z)
+      for (unsigned y = 0; y < grid.y; ++y)
+        for (unsigned x = 0; x < grid.x; ++x) {
+          blockIdx = {x, y, z};
+          run_block(block, thread);
+        }
+  });
+}
+
+Allocation find_allocation(const void* address) {
+  if (const Allocation block = machine().running->find(address); block.data) return block;
+  for (const auto& [data, bytes] : machine().host_blocks)
+    if (address >= data && address < data + bytes) return {data, bytes, /*host=*/true};
+  return {};
 }
 
 }  // namespace cuda_emulation
@@ -263,9 +321,11 @@ cudaError_t cudaGetDeviceCount(int* count) {
   return cudaSuccess;
 }
 cudaError_t cudaSetDevice(int device) {
-  if (device >= control().devices) return cudaErrorInvalidValue;
+  LOCK();
+  if (device < 0 || device >= control().devices) return cudaErrorInvalidValue;
   if (control().used_by_others >= control().memory) return cudaErrorMemoryAllocation;  // no room for a context
   lost = lost && control().lose_after != -1;  // a test that sets lose_after back to -1 repairs the device
+  current_device = device;
   return cudaSuccess;
 }
 cudaError_t cudaGetDeviceProperties(cudaDeviceProp* properties, int) {
@@ -280,37 +340,46 @@ cudaError_t cudaDeviceGetPCIBusId(char* text, int length, int device) {
   return cudaSuccess;
 }
 cudaError_t cudaMemGetInfo(size_t* available, size_t* total) {
-  ALIVE();
+  ENTER();
   *total = control().memory;
-  *available = *total - std::min(*total, control().used_by_others + memory().used());
+  *available = *total - std::min(*total, control().used_by_others + memory(current_device).used());
   return cudaSuccess;
 }
 cudaError_t cudaMalloc(void** to, size_t bytes) {
-  ALIVE();
+  ENTER();
   NOT_CAPTURING();
   ++control().allocations;
-  *to = memory().allocate(bytes);
+  *to = memory(current_device).allocate(bytes);
   return *to ? cudaSuccess : cudaErrorMemoryAllocation;
 }
 cudaError_t cudaFree(void* from) {
+  LOCK();
   NOT_CAPTURING();
-  return memory().release(from) ? cudaSuccess : cudaErrorInvalidValue;
+  for (auto& [device, memory] : machine().memories)
+    if (memory.release(from)) return cudaSuccess;
+  return cudaErrorInvalidValue;
 }
 cudaError_t cudaHostAlloc(void** to, size_t bytes, unsigned) {
-  ALIVE();
+  ENTER();
+  NOT_CAPTURING();
   *to = std::calloc(1, bytes);
+  machine().host_blocks[static_cast<std::byte*>(*to)] = bytes;
   return cudaSuccess;
 }
 cudaError_t cudaFreeHost(void* from) {
+  LOCK();
+  NOT_CAPTURING();
+  machine().host_blocks.erase(static_cast<std::byte*>(from));
   std::free(from);
   return cudaSuccess;
 }
 cudaError_t cudaMemcpyAsync(void* to, const void* from, size_t bytes, cudaMemcpyKind kind, cudaStream_t stream) {
-  ALIVE();
+  ENTER();
   const bool reads = kind != cudaMemcpyHostToDevice, writes = kind != cudaMemcpyDeviceToHost;
-  if ((reads && !memory().holds(from, bytes)) || (writes && !memory().holds(to, bytes))) return cudaErrorInvalidValue;
-  if (reads && writes) return cuda_emulation::enqueue(stream, [=] { std::memmove(to, from, bytes); });
-  if (stream->capture) return cudaErrorStreamCaptureUnsupported;  // pageable memory
+  const Memory& own = memory(stream->device);
+  if ((reads && !own.holds(from, bytes)) || (writes && !own.holds(to, bytes))) return cudaErrorInvalidValue;
+  if (reads && writes) return append_node(stream, [=] { std::memmove(to, from, bytes); });
+  NOT_CAPTURING();  // pageable memory
   ++control().host_copies;
   if (!control().computes) {
     if (writes) return cudaSuccess;
@@ -331,43 +400,50 @@ cudaError_t cudaMemcpyBatchAsync(void* const* to, const void* const* from, const
       return error;
   return cudaSuccess;
 }
-cudaError_t cudaDeviceSynchronize() {  // nothing to do: streams run lazily, and freed memory stays readable
-  ALIVE();
+cudaError_t cudaDeviceSynchronize() {
+  ENTER();
   NOT_CAPTURING();
+  ++control().waits;
+  std::vector<CUstream_st*> own;  // other threads may add streams while this one waits
+  for (CUstream_st* stream : machine().streams)
+    if (stream->device == current_device) own.push_back(stream);
+  for (CUstream_st* stream : own) drain(lock, stream, stream->added);
   return cudaSuccess;
 }
 cudaError_t cudaMemsetAsync(void* to, int value, size_t bytes, cudaStream_t stream) {
-  ALIVE();
-  if (!memory().holds(to, bytes)) return cudaErrorInvalidValue;
-  return cuda_emulation::enqueue(stream, [=] { std::memset(to, value, bytes); });
+  ENTER();
+  if (!memory(stream->device).holds(to, bytes)) return cudaErrorInvalidValue;
+  return append_node(stream, [=] { std::memset(to, value, bytes); });
 }
 
 cudaError_t cudaStreamCreateWithFlags(cudaStream_t* stream, unsigned) {
-  ALIVE();
-  *stream = new CUstream_st;
+  ENTER();
+  *stream = new CUstream_st{current_device};
+  machine().streams.insert(*stream);
   return cudaSuccess;
 }
 cudaError_t cudaStreamDestroy(cudaStream_t stream) {
-  if (!lost) drain_and_close(stream, stream->added);
+  LOCK();
+  if (!lost) drain(lock, stream, stream->added);
+  machine().streams.erase(stream);
   delete stream;
   return cudaSuccess;
 }
 cudaError_t cudaStreamSynchronize(cudaStream_t stream) {
-  ALIVE();
+  ENTER();
   NOT_CAPTURING();
   ++control().waits;
-  drain_and_close(stream, stream->added);
+  drain(lock, stream, stream->added);
   return cudaSuccess;
 }
 cudaError_t cudaStreamQuery(cudaStream_t stream) {
-  ALIVE();
+  ENTER();
   NOT_CAPTURING();
-  const bool done = advance(stream, stream->added);
-  memory().open(false);
-  return done ? cudaSuccess : cudaErrorNotReady;
+  ++control().waits;
+  return advance(stream, stream->added) ? cudaSuccess : cudaErrorNotReady;
 }
 cudaError_t cudaStreamWaitEvent(cudaStream_t stream, cudaEvent_t event, unsigned) {
-  ALIVE();
+  ENTER();
   if (event->capture) {
     CUstream_st* const origin = event->stream->origin ? event->stream->origin : event->stream;
     if (!stream->capture) {  // a branch joins the capture
@@ -379,17 +455,19 @@ cudaError_t cudaStreamWaitEvent(cudaStream_t stream, cudaEvent_t event, unsigned
     event->stream->joined = std::max(event->stream->joined, event->position);
     return cudaSuccess;
   }
-  return append(stream, [event = *event] { drain(event.stream, event.position); });
+  return append(
+      stream, [] {}, [event = *event] { return !event.stream || advance(event.stream, event.position); });
 }
 cudaError_t cudaStreamBeginCapture(cudaStream_t stream, cudaStreamCaptureMode) {
-  ALIVE();
+  ENTER();
   if (stream->capture) return cudaErrorInvalidValue;
-  ++captures_open, ++control().captures;
-  stream->capture = new CUgraph_st;
+  ++control().captures;
+  current_capture = stream->capture = new CUgraph_st;
   stream->branches.clear();
   return cudaSuccess;
 }
 cudaError_t cudaStreamEndCapture(cudaStream_t stream, cudaGraph_t* graph) {
+  LOCK();
   if (!stream->capture || stream->origin) return cudaErrorInvalidValue;
   bool joined = true;
   for (CUstream_st* branch : stream->branches) {
@@ -397,10 +475,10 @@ cudaError_t cudaStreamEndCapture(cudaStream_t stream, cudaGraph_t* graph) {
     branch->capture = nullptr;
     branch->origin = nullptr;
   }
-  --captures_open;
+  current_capture = nullptr;
   *graph = std::exchange(stream->capture, nullptr);
   if (lost) return cudaErrorLaunchFailure;
-  if (!control().captures_succeed) {
+  if ((*graph)->invalidated || !control().captures_succeed) {
     delete std::exchange(*graph, nullptr);
     return cudaErrorStreamCaptureInvalidated;
   }
@@ -408,8 +486,8 @@ cudaError_t cudaStreamEndCapture(cudaStream_t stream, cudaGraph_t* graph) {
 }
 
 cudaError_t cudaEventCreateWithFlags(cudaEvent_t* event, unsigned) {
-  ALIVE();
-  *event = new CUevent_st;
+  ENTER();
+  *event = new CUevent_st{current_device};
   return cudaSuccess;
 }
 cudaError_t cudaEventDestroy(cudaEvent_t event) {
@@ -417,7 +495,8 @@ cudaError_t cudaEventDestroy(cudaEvent_t event) {
   return cudaSuccess;
 }
 cudaError_t cudaEventRecord(cudaEvent_t event, cudaStream_t stream) {
-  ALIVE();
+  ENTER();
+  if (event->device != stream->device) return cudaErrorInvalidResourceHandle;
   event->stream = stream;
   event->capture = stream->capture;
   if (stream->capture) {
@@ -429,28 +508,28 @@ cudaError_t cudaEventRecord(cudaEvent_t event, cudaStream_t stream) {
   return error;
 }
 cudaError_t cudaEventSynchronize(cudaEvent_t event) {
-  ALIVE();
+  ENTER();
   NOT_CAPTURING();
   if (!event->stream) return cudaSuccess;                      // never recorded
   control().waits += event->position == event->stream->added;  // counts only if the GPU goes idle
-  drain_and_close(event->stream, event->position);
+  drain(lock, event->stream, event->position);
   return cudaSuccess;
 }
 cudaError_t cudaEventElapsedTime(float* milliseconds, cudaEvent_t start, cudaEvent_t end) {
-  ALIVE();
+  ENTER();
   *milliseconds = std::chrono::duration<float, std::milli>(*end->time - *start->time).count();
   return cudaSuccess;
 }
 
 cudaError_t cudaGraphInstantiate(cudaGraphExec_t* executable, cudaGraph_t graph, unsigned long long) {
-  ALIVE();
+  ENTER();
   *executable = new CUgraphExec_st{std::make_shared<const std::vector<Work>>(graph->nodes)};
   return cudaSuccess;
 }
 cudaError_t cudaGraphLaunch(cudaGraphExec_t executable, cudaStream_t stream) {
-  ALIVE();
+  ENTER();
   count_launch();
-  ALIVE();
+  if (lost) return cudaErrorLaunchFailure;
   ++control().graph_launches;
   return append(stream, [nodes = executable->nodes] {
     for (const Work& node : *nodes) node();
@@ -465,7 +544,10 @@ cudaError_t cudaGraphExecDestroy(cudaGraphExec_t executable) {
   return cudaSuccess;
 }
 
-cudaError_t cudaGetLastError() { return lost ? cudaErrorLaunchFailure : cudaSuccess; }
+cudaError_t cudaGetLastError() {
+  LOCK();
+  return lost ? cudaErrorLaunchFailure : cudaSuccess;
+}
 const char* cudaGetErrorName(cudaError_t error) {
   switch (error) {
     case cudaErrorInvalidValue:
@@ -482,6 +564,8 @@ const char* cudaGetErrorName(cudaError_t error) {
       return "cudaErrorLaunchTimeout";
     case cudaErrorInvalidConfiguration:
       return "cudaErrorInvalidConfiguration";
+    case cudaErrorInvalidResourceHandle:
+      return "cudaErrorInvalidResourceHandle";
     case cudaErrorLaunchFailure:
       return "cudaErrorLaunchFailure";
     case cudaErrorStreamCaptureUnsupported:
