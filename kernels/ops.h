@@ -14,6 +14,7 @@
 //             compared by content, other operands by address.
 
 #include <compare>
+#include <cstddef>
 #include <cstdint>
 #include <memory>
 #include <type_traits>
@@ -773,7 +774,22 @@ struct Compress {
   int64_t keep = 0;         ///< k of kTopK
   RandomKey key = {};       ///< determines the rounding of kBf16Stochastic
   int64_t first = 0;        ///< element i of a replica uses random number first + i
+  /// [R, rows, row bytes], optional, of any alignment: receives encode(x), and x is left unchanged. A row is `cols`
+  /// bfloat16 values (kBf16), a float scale and `cols` int8 values (kInt8), or `keep` pairs of an int32 index and a
+  /// float (kTopK). Not for kBf16Stochastic.
+  std::byte* packed = nullptr;
   bool operator==(const Compress&) const = default;
+};
+
+/// Decodes the rows that Compress has packed. Any bytes are safe to decode.
+struct Decompress {
+  Compress::Codec codec;    ///< compression scheme
+  int64_t rows;             ///< number of vectors
+  int64_t cols;             ///< elements per vector
+  const std::byte* packed;  ///< [rows, row bytes]
+  float* x;                 ///< [rows, cols] output
+  int64_t keep = 0;         ///< k of kTopK
+  bool operator==(const Decompress&) const = default;
 };
 
 /// Computes y <- a y + b x element-wise, optionally over strided rows. With a = 0, y is not read.
@@ -807,8 +823,8 @@ struct Advance {
   X(Transpose) X(Embedding) X(EmbeddingGrad) X(Projection) X(MinibatchDiscrimination) \
   X(MinibatchDiscriminationGrad) X(GradientNorms) X(GanLoss) X(GradientPenalty) X(Blend) X(SoftmaxLoss) \
   X(SingularVector) X(Divide) X(SpectralGrad) X(Augment) X(Step) X(DenseStep) X(Count) X(Fill) \
-  X(RandomFill) X(RandomLabels) X(Gather) X(Mix) X(Select) X(RobustMix) X(Compress) X(Axpby) \
-  X(Advance)
+  X(RandomFill) X(RandomLabels) X(Gather) X(Mix) X(Select) X(RobustMix) X(Compress) X(Decompress) \
+  X(Axpby) X(Advance)
 // clang-format on
 
 }  // namespace agon

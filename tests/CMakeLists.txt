@@ -24,7 +24,7 @@ foreach(source ${AGON_TESTS_SOURCES})
   add_test(NAME ${name} COMMAND ${name})
   set_tests_properties(${name} PROPERTIES TIMEOUT 900)
   file(STRINGS ${source} on_devices REGEX "#include \"tests/.*/(devices|guarded|model_case|training).h\"")
-  if(on_devices AND NOT name MATCHES "^(cuda|privacy|sites)_test$")
+  if(on_devices AND NOT name MATCHES "^(cuda|nccl|privacy|sites)_test$")
     foreach(device cuda-emulated cuda)
       # Use agon's own kernels, whose results do not depend on the number of replicas. Tests of threads, and of ranks
       # that are simulated by threads, apply to the CPU only.
@@ -42,6 +42,8 @@ endforeach()
 set_source_files_properties(kernels/matrix_kernels_test.cpp engine/nn/layers_test.cpp PROPERTIES SKIP_PRECOMPILE_HEADERS ON COMPILE_OPTIONS -O3)
 target_sources(cuda_test PRIVATE ${PROJECT_SOURCE_DIR}/kernels/cuda/mixing_plan.cpp)
 target_link_libraries(cuda_test PRIVATE spdlog::spdlog)
+target_link_libraries(nccl_test PRIVATE agon_cuda_emulated)
+add_dependencies(nccl_test agon_nccl_emulated)
 add_dependencies(cuda_test agon_stand_in_driver agon_needy)
 
 set_tests_properties(conformance_test matrix_kernels_test PROPERTIES COST 150)  # long ones
@@ -100,7 +102,7 @@ foreach(test audit_command_test cli_test file_faults_test join_test sweep_test p
     add_dependencies(${test} agon_cli)
   endif()
 endforeach()
-add_dependencies(bench_test agon_cli agon_bench)
+add_dependencies(bench_test agon_cli agon_bench agon_nccl_emulated)
 foreach(plugin agon_grpc agon_mpi agon_nccl_emulated)
   if(TARGET ${plugin})
     add_dependencies(processes_test ${plugin})

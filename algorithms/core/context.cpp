@@ -216,7 +216,9 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
   world_ = std::make_unique<World>(device_, gan_.seed, processes,
                                    placement_of(settings, gan_.workers, processes->size()), gan_.links);
   processes->enable_fault_tolerance(settings.number("world.timeout", 0.1, 86400));
-  world_->set_transport(open_transport(settings.text("world.transport"), device_, processes));
+  world_->set_transport(
+      open_transport(settings.text("world.transport"), device_, processes),
+      settings.text("world.all_reduce") == "ordered" ? AllReduceOrder::kOrdered : AllReduceOrder::kAuto);
   if (data.sites) {
     shards_ = std::make_unique<Shards>(device_, *data.sites);
   } else {

@@ -108,6 +108,11 @@ std::vector<Settings::Option> run_options() {
        "Transport for device tensors between processes: through host memory (host) or directly between GPUs (nccl); "
        "auto uses NCCL if every process has its own GPU.",
        {"auto", "host", "nccl"}},
+      {"world.all_reduce",
+       "\"auto\"",
+       "Order in which all-reduce sums gradients: ordered sums by worker, which is bitwise identical for any number of "
+       "processes; auto uses ncclAllReduce if the transport is NCCL, and is ordered otherwise.",
+       {"auto", "ordered"}},
       {"world.timeout", "10.0", "Heartbeat timeout in seconds, after which an unresponsive process counts as failed."},
       {"world.crash_every",
        "0",

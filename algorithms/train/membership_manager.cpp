@@ -11,14 +11,15 @@
 namespace agon {
 
 MembershipManager::MembershipManager(const Settings& settings, TrainContext& context, Algorithm& algorithm,
-                                     const Observers& observers)
+                                     const Observers& observers, bool rolls_back)
     : context_(context),
       algorithm_(algorithm),
       observers_(observers),
       schedule_(settings, context.gan().workers, iterations_of(settings), context.gan().seed) {
   const std::vector<int64_t> initial = schedule_.alive(1);
   for (int64_t worker = 0; worker < context.gan().workers; ++worker)
-    if (!std::ranges::binary_search(initial, worker) || !is_connected(worker)) algorithm.remove_worker(worker);
+    if (!std::ranges::binary_search(initial, worker) || (!is_connected(worker) && !rolls_back))
+      algorithm.remove_worker(worker);
 }
 
 bool MembershipManager::is_connected(int64_t worker) const {
@@ -145,6 +146,15 @@ void MembershipManager::resume(const std::vector<int64_t>& workers_without_state
   }
   if (rejoin && !world.membership().alive().empty())
     rejoin_workers([&](int rank) { return world.processes().is_connected(rank); });
+}
+
+void MembershipManager::roll_back(const std::vector<int64_t>& workers_without_state) {
+  const std::vector<int64_t>& alive = context_.membership().alive();
+  if (!alive.empty() && std::ranges::none_of(alive, [&](int64_t worker) { return is_connected(worker); }))
+    throw AllWorkersFailed(ErrorCode::kRun,
+                           fmt::format("the last worker's process failed; use --resume to continue from iteration {}",
+                                       context_.world().iteration()));
+  resume(workers_without_state, /*rejoin=*/false);
 }
 
 }  // namespace agon

@@ -24,9 +24,11 @@ class AllWorkersFailed : public Error {
 /// (fail-stop), and sites that rejoin. All methods that change membership are collective.
 class MembershipManager {
  public:
-  /// Removes the workers that join later or are not connected, without reporting them. All later changes go to
-  /// Observer::on_event(). The references must outlive this object.
-  MembershipManager(const Settings& settings, TrainContext& context, Algorithm& algorithm, const Observers& observers);
+  /// Removes the workers that join later or are not connected, without reporting them. If the run `rolls_back`, the
+  /// latter are left to roll_back(). All later changes go to Observer::on_event(). The references must outlive this
+  /// object.
+  MembershipManager(const Settings& settings, TrainContext& context, Algorithm& algorithm, const Observers& observers,
+                    bool rolls_back);
 
   /// Applies the failures and joins that are scheduled after the current iteration.
   void apply_schedule();
@@ -44,6 +46,9 @@ class MembershipManager {
   /// Updates membership after a checkpoint was loaded: removes `workers_without_state` and the workers of disconnected
   /// ranks. With `rejoin`, all workers of connected ranks then rejoin, even if they had failed before the checkpoint.
   void resume(const std::vector<int64_t>& workers_without_state, bool rejoin);
+
+  /// Works like resume() after a rollback, but throws AllWorkersFailed if no worker is connected.
+  void roll_back(const std::vector<int64_t>& workers_without_state);
 
   /// Checks that this rank agrees with rank 0 on the iteration, the alive workers and the traffic. Collective: every
   /// rank must call it. Throws Error(kRun) otherwise.

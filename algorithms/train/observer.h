@@ -31,7 +31,7 @@ class Observer {
  public:
   virtual ~Observer() = default;
 
-  /// Runs before the first iteration, after a checkpoint has been loaded.
+  /// Runs before the first iteration, after a checkpoint has been loaded, and again after a rollback (Trainer::fit()).
   virtual void on_train_begin(const Trainer& /*trainer*/) {}
   /// Runs every run.log_every iterations and after the last iteration.
   virtual void on_log(const LogRecord& /*record*/) {}

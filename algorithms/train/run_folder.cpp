@@ -120,9 +120,10 @@ bool is_leftover(const fs::directory_entry& entry) {
 }  // namespace
 
 bool affects_results(const std::string& key) {
-  static const std::set<std::string> keys = {
-      "run.threads",          "run.log_every", "run.sample_every", "run.evaluate_every", "run.checkpoint_every",
-      "run.keep_checkpoints", "world.server",  "world.ranks",      "world.transport",    "world.timeout"};
+  static const std::set<std::string> keys = {"run.threads",        "run.log_every",        "run.sample_every",
+                                             "run.evaluate_every", "run.checkpoint_every", "run.keep_checkpoints",
+                                             "world.server",       "world.ranks",          "world.transport",
+                                             "world.timeout",      "world.all_reduce"};
   return !keys.contains(key);
 }
 

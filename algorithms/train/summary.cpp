@@ -24,6 +24,7 @@ nlohmann::json Summary::to_json() const {
                          {"scores", scores_json ? *scores_json : nlohmann::json::object()},
                          {"weights_hash", weights_hash},
                          {"device", device},
+                         {"transport", transport},
                          {"events", agon::to_json(events)},
                          {"interrupted", interrupted}};
   if (best) json["best"] = *best;
@@ -47,6 +48,7 @@ Summary summarize(TrainContext& context, const GeneratorWeights& generator) {
     summary.first_exchange = context.trace().longest_period();
   summary.weights_hash = weights_hash(generator);
   summary.device = fmt::format("{}: {}", context.device()->name(), context.device()->description());
+  summary.transport = context.world().transport().name();
   if (const DpSgd* privacy = context.privacy()) summary.privacy = privacy->spent();
   return summary;
 }

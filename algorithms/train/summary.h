@@ -37,6 +37,7 @@ struct Summary {
       best;                             ///< {"iteration", "scores"} of the best generator; null if not evaluated.
   std::string weights_hash;             ///< Hash of the first generator; equal for bitwise identical runs.
   std::string device;                   ///< Device name and description.
+  std::string transport;                ///< Transport::name(): "local", "mpi", "grpc" or "nccl".
   std::vector<Event> events;            ///< Worker failures and joins, in order.
   std::optional<DpSgd::Spent> privacy;  ///< Privacy budget spent; empty without DP-SGD.
   std::string collapse;                 ///< Why the final generator is unusable; empty if nothing suggests that it is.

@@ -1,5 +1,7 @@
 #include "algorithms/train/trainer.h"
 
+#include <spdlog/spdlog.h>
+
 #include <algorithm>
 #include <cmath>
 #include <nlohmann/json.hpp>
@@ -53,14 +55,26 @@ struct Trainer::Impl {
     std::vector<MixtureComponent> generator;
   };
 
-  Impl(const Settings& run_settings, const DataSource& run_data, std::shared_ptr<Communicator> ranks)
-      : settings(complete_settings(run_settings, run_data, *ranks)),
+  /// Holds what the caller has given to the Trainer, so that a rollback can give it to the next Impl.
+  struct Inputs {
+    std::shared_ptr<Communicator> processes;
+    std::string checkpoint_folder = {};
+    std::string resumed_from = {};  ///< Argument of resume_from().
+    ExtractorCallback extractor_callback = {};
+    std::atomic<int64_t>* progress_counter = nullptr;
+  };
+
+  Impl(const Settings& run_settings, const DataSource& run_data, std::shared_ptr<Communicator> ranks,
+       bool rolls_back = false)
+      : inputs{ranks},
+        rolled_back(rolls_back),
+        settings(complete_settings(run_settings, run_data, *ranks)),
         data(run_data),
         context(settings, data, std::move(ranks)),
         fingerprint(run_fingerprint(settings, context, data)),
         algorithm(make_algorithm(context)),
         output(context, *algorithm),
-        membership(settings, context, *algorithm, observers),
+        membership(settings, context, *algorithm, observers, rolls_back),
         iterations(iterations_of(settings)),
         every{settings.integer("run.evaluate_every", 0), settings.integer("run.log_every", 0),
               settings.integer("run.sample_every", 0), settings.integer("run.checkpoint_every", 0)},
@@ -88,7 +102,11 @@ struct Trainer::Impl {
         }
         result = finish();
       } catch (const ProcessFailure&) {
+        if (transport().is_asynchronous()) throw;  // Trainer::fit() rolls back.
         recover();
+      } catch (const Error&) {
+        transport().check_failures();  // Undelivered buffers cause errors of their own, such as invalid labels.
+        throw;
       }
     }
     result->summary.interrupted = unfinished();
@@ -99,10 +117,11 @@ struct Trainer::Impl {
   /// Prepares the first iteration of a new, resumed or rejoined run.
   void begin() {
     progress.publish_iteration();
-    if (resumed)
+    if (!resumed && iteration() == 0) pretrained.apply();
+    if (rolled_back)
+      membership.roll_back(workers_without_state);
+    else if (resumed)
       membership.resume(workers_without_state, sites_can_rejoin());
-    else if (iteration() == 0)
-      pretrained.apply();
     progress.begin_interval(training_time.seconds());
     saved = iteration() > 0;  // A resumed run already has this checkpoint.
     privacy_record.load();
@@ -139,7 +158,9 @@ struct Trainer::Impl {
   void run_periodic_actions() {
     const bool logs = due(every.log) || iteration() == iterations;
     if (!logs && !due(every.evaluate) && !due(every.sample) && !due(every.checkpoint)) return;
-    // A server without workers runs ahead. Waiting for them counts as training time.
+    // A server without workers runs ahead. Waiting for them counts as training time. Behind the barrier, every rank
+    // has received all its messages, so nothing that is logged or saved depends on an undelivered one.
+    synchronize();
     if (context.world().is_distributed()) processes().barrier();
     if (logs) untimed([&] { progress.log(training_time.seconds(), checkpointer.latest()); });
     if (due(every.evaluate)) untimed([&] { evaluate(); });
@@ -241,14 +262,20 @@ struct Trainer::Impl {
   // ---- Helpers ------------------------------------------------------------------------------------------------------
 
   Communicator& processes() const { return context.world().processes(); }
+  Transport& transport() const { return context.world().transport(); }
   int64_t iteration() const { return context.world().iteration(); }
   bool unfinished() const { return iteration() < iterations && context.world().membership().size() > 0; }
   bool due(int64_t interval) const { return interval > 0 && iteration() % interval == 0; }
   /// Returns whether a site that has lost its models can continue with copies of another site's.
   bool sites_can_rejoin() const { return data.sites && context.world().is_distributed() && context.allows_rejoin(); }
 
-  void pause_timing() {
+  /// Waits for the device, and throws if one of its transfers has failed.
+  void synchronize() {
     context.device()->synchronize();
+    transport().check_failures();
+  }
+  void pause_timing() {
+    synchronize();
     training_time.stop();
   }
   /// Runs `action` without counting it as training time.
@@ -260,6 +287,8 @@ struct Trainer::Impl {
   }
 
   // The run.
+  Inputs inputs;
+  const bool rolled_back;  // This Impl replaces one that a process failure has interrupted.
   const Settings settings;
   const DataSource data;
   TrainContext context;
@@ -298,16 +327,21 @@ Trainer::~Trainer() = default;
 void Trainer::add_observer(std::shared_ptr<Observer> observer) { impl_->observers.push_back(std::move(observer)); }
 
 void Trainer::set_checkpoint_folder(const std::string& folder) {
+  impl_->inputs.checkpoint_folder = folder;
   impl_->checkpointer.set_folder(folder);
   impl_->privacy_record.set_folder(folder);
   impl_->evaluator.set_extractor_folder(folder);
 }
 
 void Trainer::set_extractor_callback(ExtractorCallback callback) {
+  impl_->inputs.extractor_callback = callback;
   impl_->evaluator.set_extractor_callback(std::move(callback));
 }
 
-void Trainer::set_progress_counter(std::atomic<int64_t>& counter) { impl_->progress.set_counter(counter); }
+void Trainer::set_progress_counter(std::atomic<int64_t>& counter) {
+  impl_->inputs.progress_counter = &counter;
+  impl_->progress.set_counter(counter);
+}
 
 void Trainer::open_input_files(bool resumes) {
   if (impl_->every.evaluate > 0) impl_->evaluator.open_input_files();
@@ -321,6 +355,7 @@ bool Trainer::resume() {
 
 void Trainer::resume_from(const std::string& checkpoint) {
   Checkpointer::load(checkpoint, impl_->checkpoint_target());
+  impl_->inputs.resumed_from = checkpoint;
   impl_->resumed = true;
 }
 
@@ -330,8 +365,46 @@ void Trainer::rejoin_at(int64_t iteration) {
 }
 
 Summary Trainer::fit(const std::atomic<bool>& stop) {
-  for (const auto& observer : impl_->observers) observer->on_train_begin(*this);
-  return impl_->fit(stop);
+  while (true) {
+    for (const auto& observer : impl_->observers) observer->on_train_begin(*this);
+    try {
+      return impl_->fit(stop);
+    } catch (const ProcessFailure&) {
+      if (!impl_->transport().is_asynchronous() || !impl_->checkpointer.enabled()) throw;
+    }
+    roll_back();
+  }
+}
+
+// The device may have computed with buffers that were never delivered, so nothing that it holds is kept.
+void Trainer::roll_back() {
+  const Settings settings = impl_->settings;
+  const DataSource data = impl_->data;
+  const Impl::Inputs inputs = impl_->inputs;
+  const Observers observers = impl_->observers;
+  const int64_t failed_at = iteration();
+  const bool has_checkpoint = !impl_->checkpointer.latest().empty();  // Only rank 0 knows.
+  if (inputs.progress_counter) *inputs.progress_counter = -1;
+  while (true) {
+    try {
+      impl_.reset();
+      inputs.processes->reconfigure();
+      impl_ = std::make_unique<Impl>(settings, data, inputs.processes, /*rolls_back=*/true);
+      impl_->observers = observers;
+      set_checkpoint_folder(inputs.checkpoint_folder);
+      set_extractor_callback(inputs.extractor_callback);
+      if (inputs.progress_counter) set_progress_counter(*inputs.progress_counter);
+      if (inputs.processes->broadcast(int64_t{has_checkpoint}))
+        resume();
+      else if (!inputs.resumed_from.empty())
+        resume_from(inputs.resumed_from);
+      break;
+    } catch (const ProcessFailure&) {  // Another process has failed: start over.
+    }
+  }
+  impl_->checkpointer.make_overdue();  // The next failure then finds this one in the checkpoint.
+  if (inputs.processes->rank() == 0)
+    spdlog::warn("a process failed at iteration {}; rolling back to iteration {}", failed_at, iteration());
 }
 
 Summary Trainer::fit() {

@@ -57,6 +57,8 @@ class Trainer {
 
   /// Trains until run.iterations, or until `stop` is set on any rank. After a stop, it finishes the current iteration,
   /// writes a checkpoint and sets Summary::interrupted. Throws Error(kRun) if a loss or a weight is NaN or infinite.
+  /// If a process fails while NCCL is the transport, the others roll back to the last checkpoint, or to the start. This
+  /// replaces algorithm() and context(). Without a checkpoint folder it throws ProcessFailure instead.
   Summary fit(const std::atomic<bool>& stop);
   /// Trains until run.iterations.
   Summary fit();
@@ -80,6 +82,9 @@ class Trainer {
 
  private:
   struct Impl;
+  /// Replaces impl_ with one that has the state of the last checkpoint. Collective.
+  void roll_back();
+
   std::unique_ptr<Impl> impl_;
 };
 

@@ -93,6 +93,7 @@ class Communicator {
   virtual bool is_connected(int rank) const { return rank >= 0; }
   /// Throws what exchange() would throw if a rank has failed. Call it in loops that wait outside exchange(). Set `wait`
   /// if a failure is suspected: the call then blocks for up to three timeouts until the failure is confirmed.
+  /// Another thread may call it at any time except during reconfigure().
   virtual void check_failures([[maybe_unused]] bool wait = false) {}
 
   /// Returns whether this process reports to the user: rank 0 or, after its failure, the lowest surviving rank.

@@ -6,8 +6,8 @@ void P2PBatch::add(int from, const void* source, int to, void* target, size_t by
   if (bytes == 0) return;
   if (from != to)
     ops_.push_back({from, source, to, target, bytes});
-  else if (from == rank_ && source != target)
-    device_.copy(target, source, bytes);
+  else if (from == transport_.processes().rank() && source != target)
+    transport_.device()->copy(target, source, bytes);
 }
 
 void P2PBatch::run() {

@@ -37,6 +37,10 @@ class Mailboxes {
     box.pop_front();
     return payload;
   }
+  void check_open() {
+    const std::lock_guard lock(mutex_);
+    if (closed_) throw Closed();
+  }
   void close() {
     const std::lock_guard lock(mutex_);
     closed_ = true;
@@ -72,6 +76,7 @@ class ThreadCommunicator final : public Communicator {
       if (message.bytes > 0) std::memcpy(message.data, payload.data(), payload.size());
     }
   }
+  void check_failures(bool) override { mailboxes_.check_open(); }
   void abort(int exit_code) override { std::_Exit(exit_code); }
 
  private:

@@ -1,8 +1,9 @@
 // Transport selection, and the transport that stages device memory on the host.
 #include "engine/comm/transport.h"
 
+#include <spdlog/spdlog.h>
+
 #include <algorithm>
-#include <map>
 
 #include "kernels/runtime/plugin.h"
 
@@ -11,11 +12,12 @@ namespace {
 
 class HostTransport final : public Transport {
  public:
-  HostTransport(std::shared_ptr<Device> device, std::shared_ptr<Communicator> processes)
-      : device_(std::move(device)), processes_(std::move(processes)) {}
+  using Transport::Transport;
+
+  std::string name() const override { return processes().name(); }
 
   void batch_send_recv(std::span<const P2POp> ops) override {
-    const int rank = processes_->rank();
+    const int rank = processes().rank();
     std::vector<Communicator::Outgoing> out;
     std::vector<Communicator::Incoming> in;
     for (const P2POp& op : ops) {
@@ -23,13 +25,13 @@ class HostTransport final : public Transport {
       if (op.to == rank) in.push_back({op.from, op.target, op.bytes});
     }
     if (out.empty() && in.empty()) return;
-    device_->synchronize();
-    if (device_->reads_host_memory()) return processes_->exchange(out, in);  // no staging needed
+    device()->synchronize();
+    if (device()->reads_host_memory()) return processes().exchange(out, in);  // no staging needed
     std::vector<std::vector<std::byte>> staging;
     const auto stage = [&](size_t bytes) { return staging.emplace_back(bytes).data(); };
     for (auto& message : out) {
       std::byte* const host = stage(message.bytes);
-      device_->download(host, message.data, message.bytes);
+      device()->download(host, message.data, message.bytes);
       message.data = host;
     }
     std::vector<void*> targets;
@@ -37,17 +39,24 @@ class HostTransport final : public Transport {
       targets.push_back(message.data);
       message.data = stage(message.bytes);
     }
-    processes_->exchange(out, in);
-    for (size_t i = 0; i < in.size(); ++i) device_->upload(targets[i], in[i].data, in[i].bytes);
+    processes().exchange(out, in);
+    for (size_t i = 0; i < in.size(); ++i) device()->upload(targets[i], in[i].data, in[i].bytes);
   }
-
- private:
-  std::shared_ptr<Device> device_;
-  std::shared_ptr<Communicator> processes_;
 };
 
-/// Returns the NCCL status of every rank. Collective.
-std::vector<NcclStatus> all_gather_statuses(Communicator& processes, const NcclStatus& own) {
+/// Returns the copies between rank 0's parts of a buffer and the other ranks' buffers, as in Transport::scatter().
+std::vector<P2POp> rooted_ops(int own_rank, std::byte* buffer, std::span<const size_t> bytes, bool to_root) {
+  std::vector<P2POp> ops;
+  size_t offset = bytes[0];
+  for (int rank = 1; rank < std::ssize(bytes); offset += bytes[rank++]) {
+    std::byte* const data = own_rank == 0 ? buffer + offset : buffer;
+    if (bytes[rank] > 0) ops.push_back({to_root ? rank : 0, data, to_root ? 0 : rank, data, bytes[rank]});
+  }
+  return ops;
+}
+
+/// Returns the NCCL status of every connected rank. Collective.
+std::map<int, NcclStatus> all_gather_statuses(Communicator& processes, const NcclStatus& own) {
   struct Message {
     bool available;
     char text[255];
@@ -66,15 +75,35 @@ std::vector<NcclStatus> all_gather_statuses(Communicator& processes, const NcclS
     in.push_back({other, at(other), sizeof(Message)});
   }
   processes.exchange(out, in);
-  std::vector<NcclStatus> statuses;
-  for (Message& message : all) {
+  std::map<int, NcclStatus> statuses;
+  for (const int rank : connected_ranks(processes)) {
+    Message& message = all[rank];
     message.text[sizeof(message.text) - 1] = '\0';  // peers are untrusted
-    statuses.push_back({message.available, message.text});
+    statuses[rank] = {message.available, message.text};
   }
   return statuses;
 }
 
 }  // namespace
+
+void Transport::scatter(std::byte* buffer, std::span<const size_t> bytes) {
+  batch_send_recv(rooted_ops(processes().rank(), buffer, bytes, /*to_root=*/false));
+}
+
+void Transport::gather(std::byte* buffer, std::span<const size_t> bytes) {
+  batch_send_recv(rooted_ops(processes().rank(), buffer, bytes, /*to_root=*/true));
+}
+
+void Transport::broadcast(void* data, size_t bytes) {
+  std::vector<P2POp> ops;
+  for (const int rank : connected_ranks(processes()))
+    if (rank != 0 && bytes > 0) ops.push_back({0, data, rank, data, bytes});
+  batch_send_recv(ops);
+}
+
+void Transport::all_reduce(float*, int64_t) {
+  fail(ErrorCode::kUsage, "the transport \"{}\" has no all-reduce; use World::all_reduce()", name());
+}
 
 std::shared_ptr<Transport> host_transport(std::shared_ptr<Device> device, std::shared_ptr<Communicator> processes) {
   return std::make_shared<HostTransport>(std::move(device), std::move(processes));
@@ -98,27 +127,28 @@ std::shared_ptr<Transport> open_transport(const std::string& kind, std::shared_p
       own = {false, fmt::format("cannot use NCCL: {}", error.what())};
     }
   }
-  if (!uses_nccl(kind, all_gather_statuses(*processes, own)) || processes->size() == 1)
-    return host_transport(device, processes);
-  return plugin->open(device, processes, *queue);
+  const std::string obstacle = nccl_obstacle(all_gather_statuses(*processes, own));
+  if (obstacle.empty() && processes->size() > 1) return plugin->open(device, processes, *queue);
+  if (!obstacle.empty() && kind == "nccl")
+    fail(ErrorCode::kUsage, "world.transport is \"nccl\", but {}; to do without NCCL, set it to \"host\"", obstacle);
+  if (!obstacle.empty() && queue && processes->rank() == 0)
+    spdlog::warn("sending tensors through host memory instead of NCCL, because {}", obstacle);
+  return host_transport(device, processes);
 }
 
-bool uses_nccl(const std::string& kind, std::span<const NcclStatus> statuses) {
-  if (kind == "host") return false;
-  const auto unavailable = [&](const std::string& reason) {
-    if (kind == "nccl")
-      fail(ErrorCode::kUsage, "world.transport is \"nccl\", but {}; set it to \"auto\" or \"host\"", reason);
-    return false;
-  };
-  std::map<std::string, size_t> owners;
-  for (size_t rank = 0; rank < statuses.size(); ++rank) {
-    if (!statuses[rank].available) return unavailable(fmt::format("rank {} {}", rank, statuses[rank].text));
-    const auto [owner, first] = owners.emplace(statuses[rank].text, rank);
-    if (!first)
-      return unavailable(fmt::format("ranks {} and {} share a GPU ({}) and NCCL needs one GPU per rank", owner->second,
-                                     rank, statuses[rank].text));
+std::string nccl_obstacle(const std::map<int, NcclStatus>& statuses) {
+  std::map<std::string, int> owners;  // the first rank on each GPU
+  for (const auto& [rank, status] : statuses) {
+    if (!status.available) return fmt::format("rank {} {}", rank, status.text);
+    owners.emplace(status.text, rank);
   }
-  return true;
+  for (const auto& [rank, status] : statuses)
+    if (const int owner = owners[status.text]; owner != rank)
+      return fmt::format(
+          "{} ranks run on {} GPU{} and NCCL needs one GPU per rank: ranks {} and {} share a GPU ({}); start one rank "
+          "per GPU, with --device cuda",
+          statuses.size(), owners.size(), owners.size() == 1 ? "" : "s", owner, rank, status.text);
+  return "";
 }
 
 std::vector<int> connected_ranks(const Communicator& processes) {

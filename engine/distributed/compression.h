@@ -1,9 +1,6 @@
 #pragma once
 
 #include <cstddef>
-#include <span>
-#include <string>
-#include <vector>
 
 #include "engine/nn/tensor.h"
 #include "kernels/device.h"
@@ -20,8 +17,6 @@ struct Compression {
     kInt8,  ///< 1 byte per value, plus a 4-byte scale per sample
     kTopK,  ///< the largest magnitudes of each sample, 8 bytes each (index and value); the rest become 0
   };
-  /// Says whether the input of pack() has already been through round_trip().
-  enum class Values { kOriginal, kRoundTripped };
 
   Kind kind = Kind::kNone;
   double fraction = 1;  ///< fraction of each sample's values that kTopK keeps
@@ -31,15 +26,19 @@ struct Compression {
   /// Compresses and decompresses x [R, B, ...] in place. If `error` [R, B, ...] is given, applies error feedback: adds
   /// it to x first, then stores the new residual in it.
   void round_trip(Device& device, const Tensor& x, const StridedPtr<float>& error = {}) const;
-  /// Compresses x [rows, cols] in host memory into a message of bytes(rows, cols) bytes.
-  std::vector<std::byte> pack(const float* x, int64_t rows, int64_t cols, Values values = Values::kOriginal) const;
-  /// Decompresses `message` into x [rows, cols] in host memory. The result is bitwise identical to that of
+  /// Queues the compression of x [rows, cols] into `message`, bytes(rows, cols) bytes of device memory. `error`
+  /// [rows, cols] is optional, as in round_trip().
+  void pack(Device& device, const float* x, int64_t rows, int64_t cols, std::byte* message,
+            float* error = nullptr) const;
+  /// Queues the decompression of `message` into x [rows, cols]. The result is bitwise identical to that of
   /// round_trip(), except that with kInt8 a row that contains a NaN becomes all NaN.
-  void unpack(std::span<const std::byte> message, int64_t rows, int64_t cols, float* x) const;
+  void unpack(Device& device, const std::byte* message, int64_t rows, int64_t cols, float* x) const;
 
  private:
   /// Returns how many of a sample's `values` kTopK keeps: at least 1.
   int64_t kept(int64_t values) const;
+  /// Returns the device's codec for a kind other than kNone.
+  ops::Compress::Codec codec() const;
 };
 
 }  // namespace agon

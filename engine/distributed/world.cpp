@@ -3,10 +3,10 @@
 
 #include <algorithm>
 #include <cstring>
-#include <map>
 #include <numeric>
+#include <set>
 
-#include "engine/distributed/compressed_p2p_batch.h"
+#include "engine/distributed/message_batch.h"
 #include "kernels/common/mixing.h"
 
 namespace agon {
@@ -61,6 +61,11 @@ float* World::local_row(int64_t owner, float* base, int64_t stride) const {
   return replica ? base + replica.index * stride : nullptr;
 }
 
+float* World::staging(int64_t floats) {
+  if (staging_.size() < floats) staging_ = Buffer<float>(device_, floats);
+  return staging_.data();
+}
+
 void World::scatter(const Batch& batches, const std::vector<ScatterTarget>& targets, const Compression& compression) {
   for (const ScatterTarget& target : targets)
     if (is_server() && batches.x.size_per_replica() != target.to.x.size_per_replica())
@@ -68,40 +73,48 @@ void World::scatter(const Batch& batches, const std::vector<ScatterTarget>& targ
            target.to.x.size_per_replica(), batches.x.size_per_replica());
   const std::vector<int64_t>& owners = membership_.owners();
   const int64_t k = std::max<int64_t>(1, batches.x.replicas);  // a single batch has no replica on the other ranks
-  if (is_server())
-    for (const ScatterTarget& target : targets) scatter_local(batches, k, target);
+  const int rank = processes_->rank();
+  const Tensor& shape = targets.front().to.x;
+  const int64_t floats = shape.size_per_replica();
+  const bool labeled = batches.y || targets.front().to.y;  // a rank may have only one of the two
+
+  // Copies the batches at hand to the local workers. row_of(batch) is the row of x and y that holds a batch.
+  const auto distribute = [&](StridedPtr<const float> x, StridedPtr<const int32_t> y, auto row_of) {
+    for (const ScatterTarget& target : targets) {
+      std::vector<int64_t> source;
+      for (const int64_t worker : membership_.local_workers())
+        source.push_back(row_of(batch_of(membership_.owner_index(worker), target.shift, k)));
+      if (source.empty()) return;
+      const auto rows = selection(source);
+      device_->run(ops::Mix{floats, x, target.to.x.block(), rows});
+      if (y) device_->run(ops::Select{shape.batch, y, target.to.y.block(), rows});
+    }
+  };
+  if (is_server()) distribute(batches.x.block(), batches.y.block(), [](int64_t batch) { return batch; });
   device_->set_exclusive(false);
 
-  // A rank receives each batch once, for the first of its workers that needs it. The others get local copies.
-  struct Pointers {
-    float* x;
-    int32_t* y;
-  };
-  std::map<std::pair<int, int64_t>, Pointers> received;  // by rank and batch
-  std::vector<std::pair<Pointers, Pointers>> copies;     // source, destination
-  const Tensor& shape = targets.front().to.x;
-  const bool labeled = batches.y || targets.front().to.y;  // a rank may have only one of the two
-  CompressedP2PBatch p2p(*device_, *processes_, *transport_, compression);
-  for (const ScatterTarget& target : targets)
-    for (int64_t r = 0; r < std::ssize(owners); ++r) {
-      const int rank = membership_.owner_rank(r);
-      if (rank == kRoot) continue;
-      const int64_t batch = batch_of(r, target.shift, k);
-      const Replica replica = membership_.replica_of(owners[r]);
-      const auto destination = [&](const auto& block) { return replica ? block.at(replica.index) : nullptr; };
-      const Pointers to{destination(target.to.x.block()), labeled ? destination(target.to.y.block()) : nullptr};
-      if (const auto [first, inserted] = received.try_emplace({rank, batch}, to); !inserted) {
-        if (replica) copies.emplace_back(first->second, to);
-        continue;
-      }
-      const auto source = [&](const auto& block) { return is_server() ? block.at(batch) : nullptr; };
-      p2p.add(kRoot, source(batches.x.block()), rank, to.x, shape.batch, shape.row_size());
-      if (labeled) p2p.add(kRoot, source(batches.y.block()), rank, to.y, shape.batch);
+  if (is_distributed()) {
+    // A rank receives each batch once, however many of its workers need it.
+    std::vector<std::set<int64_t>> needed(processes_->size());
+    for (const ScatterTarget& target : targets)
+      for (int64_t r = 0; r < std::ssize(owners); ++r)
+        if (const int to = membership_.owner_rank(r); to != kRoot) needed[to].insert(batch_of(r, target.shift, k));
+    const int64_t count = std::ssize(needed[rank]);
+    const StridedPtr<float> x{staging(count * (floats + shape.batch)), floats};
+    const StridedPtr<int32_t> y{labeled ? reinterpret_cast<int32_t*>(x.at(count)) : nullptr, shape.batch};
+    MessageBatch messages(*transport_, packed_, compression);
+    for (int to = 1; to < processes_->size(); ++to) {
+      const auto add = [&](const auto& source, const auto& received, auto... size) {
+        for (int64_t row = 0; const int64_t batch : needed[to])
+          messages.add(kRoot, is_server() ? source.at(batch) : nullptr, to, to == rank ? received.at(row++) : nullptr,
+                       size...);
+      };
+      add(batches.x.block(), x, shape.batch, shape.row_size());
+      if (labeled) add(batches.y.block(), y, shape.batch);
     }
-  p2p.run();
-  for (const auto& [from, to] : copies) {
-    device_->copy(to.x, from.x, replica_bytes(shape));
-    if (labeled) device_->copy(to.y, from.y, label_bytes(shape));
+    messages.scatter();
+    if (!is_server())
+      distribute(x, y, [&](int64_t batch) { return std::distance(needed[rank].begin(), needed[rank].find(batch)); });
   }
 
   const int64_t local = std::ssize(membership_.local_workers());
@@ -112,39 +125,25 @@ void World::scatter(const Batch& batches, const std::vector<ScatterTarget>& targ
   }
 }
 
-void World::scatter_local(const Batch& batches, int64_t k, const ScatterTarget& target) {
-  std::vector<int64_t> source;
-  for (int64_t r = 0; r < std::ssize(membership_.owners()); ++r)
-    if (membership_.owner_rank(r) == kRoot) source.push_back(batch_of(r, target.shift, k));
-  if (source.empty()) return;
-  const auto rows = selection(source);
-  device_->run(ops::Mix{target.to.x.size_per_replica(), batches.x.block(), target.to.x.block(), rows});
-  if (batches.y) device_->run(ops::Select{batches.y.batch, batches.y.block(), target.to.y.block(), rows});
-}
-
 Tensor World::upload_feedback(const Tensor& feedback, const Tensor& out, const ReduceOptions& options) {
   const int64_t N = std::ssize(membership_.owners());
   const int64_t floats = feedback.size_per_replica();
   if (is_server() && floats != out.size_per_replica())
     fail(ErrorCode::kUsage, "expected {} feedback values per worker, the size of the server's buffer, got {}",
          out.size_per_replica(), floats);
-  // Remote workers compress while packing the message, unless error feedback needs the residual.
-  if (feedback.replicas > 0 && (is_server() || options.error))
-    options.compression.round_trip(*device_, feedback, options.error);
+  // Remote workers compress while packing the message.
+  if (feedback.replicas > 0 && is_server()) options.compression.round_trip(*device_, feedback, options.error);
   accounting_.record_gather(membership_.owners(), feedback, options.compression);
 
   Tensor all = feedback;
   if (is_distributed()) {
-    if (is_server()) {
-      if (staging_.size() < N * floats) staging_ = Buffer<float>(device_, N * floats);
-      all = {staging_.data(), N, feedback.batch, feedback.shape, floats};
-    }
-    CompressedP2PBatch p2p(*device_, *processes_, *transport_, options.compression,
-                           options.error ? Compression::Values::kRoundTripped : Compression::Values::kOriginal);
+    if (is_server()) all = {staging(N * floats), N, feedback.batch, feedback.shape, floats};
+    MessageBatch messages(*transport_, packed_, options.compression);
     for (int64_t r = 0; r < N; ++r)
-      p2p.add(membership_.owner_rank(r), local_row(r, feedback.data, feedback.stride), kRoot,
-              is_server() ? staging_.data() + r * floats : nullptr, feedback.batch, feedback.row_size());
-    p2p.run();
+      messages.add(membership_.owner_rank(r), local_row(r, feedback.data, feedback.stride), kRoot,
+                   is_server() ? all.data + r * floats : nullptr, feedback.batch, feedback.row_size(),
+                   options.error ? local_row(r, options.error.data, options.error.stride) : nullptr);
+    messages.gather();
   }
   if (is_server()) device_->set_exclusive(true);  // the workers are idle until the next scatter()
   return all;
@@ -205,7 +204,7 @@ void World::reduce(const Tensor& feedback, int64_t shift, float scale, const Ten
 
 void World::send(int64_t worker, const Batch& batch, bool labeled, const Batch& to) {
   const int rank = membership_.rank_of(worker);
-  P2PBatch p2p(*device_, *processes_, *transport_);
+  P2PBatch p2p(*transport_);
   p2p.add(kRoot, batch.x.data, rank, to.x.data, replica_bytes(to.x));
   if (labeled) p2p.add(kRoot, batch.y.data, rank, to.y.data, label_bytes(to.x));
   p2p.run();
@@ -217,11 +216,11 @@ Tensor World::recv(int64_t worker, const Tensor& feedback) {
   const int rank = membership_.rank_of(worker);
   if (rank == kRoot) return feedback;
   const int64_t floats = feedback.size_per_replica();
-  if (is_server() && staging_.size() < floats) staging_ = Buffer<float>(device_, floats);
-  P2PBatch p2p(*device_, *processes_, *transport_);
-  p2p.add(rank, feedback.data, kRoot, staging_.data(), replica_bytes(feedback));
+  float* const received = is_server() ? staging(floats) : nullptr;
+  P2PBatch p2p(*transport_);
+  p2p.add(rank, feedback.data, kRoot, received, replica_bytes(feedback));
   p2p.run();
-  return is_server() ? Tensor{staging_.data(), 1, feedback.batch, feedback.shape, floats} : feedback;
+  return is_server() ? Tensor{received, 1, feedback.batch, feedback.shape, floats} : feedback;
 }
 
 void World::all_gather_bytes(const void* values, void* all, size_t bytes) const {

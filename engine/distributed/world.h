@@ -33,6 +33,12 @@ struct Aggregation {
   int64_t tolerate = 0;  ///< f, the number of Byzantine workers that kTrimmedMean and kKrum withstand
 };
 
+/// Selects how World::all_reduce() sums.
+enum class AllReduceOrder {
+  kAuto,     ///< in the transport's own order if it has an all-reduce (NCCL), and otherwise as kOrdered
+  kOrdered,  ///< in worker order, which is bitwise identical for any placement
+};
+
 /// Describes one destination of World::scatter().
 struct ScatterTarget {
   int64_t shift;  ///< worker n (counted from 1) gets batch (n + shift) mod k; not negative
@@ -52,8 +58,8 @@ struct ReduceOptions {
 /// The participants are logical: they run in one process or in many, with the same results. Every rank runs the same
 /// algorithm and must make the same collective calls in the same order, but its batched models hold only the replicas
 /// of its own participants: one if it runs the server, and one for each of Membership::local_workers(). "Workers" below
-/// means Membership::owners(), in that order. A collective throws ProcessFailure if a rank dies during the call, and
-/// records its messages in trace() unless stated otherwise.
+/// means Membership::owners(), in that order. A collective throws ProcessFailure if a rank dies during the call (or
+/// earlier, if Transport::is_asynchronous()), and records its messages in trace() unless stated otherwise.
 class World {
  public:
   /// Creates a single-process world with the default simulated network.
@@ -77,7 +83,8 @@ class World {
   /// Sums on the server, for each of the k = `batches` batches scattered with `shift`, the feedback of the workers that
   /// received it, in worker order and times `scale`. A batch that no worker received gets 0. A Byzantine-robust rule
   /// replaces each term of a batch's sum with the rule's result.
-  ///   feedback [local workers, b, ...], compressed in place;  sums [at least k, b, ...], overwritten on the server
+  ///   feedback [local workers, b, ...], may be compressed in place;  sums [at least k, b, ...], overwritten on the
+  ///   server
   /// Throws Error(kUsage) if the shapes or `options.weights` are invalid.
   void reduce(const Tensor& feedback, int64_t shift, float scale, const Tensor& sums, int64_t batches,
               const ReduceOptions& options = {});
@@ -104,8 +111,8 @@ class World {
   /// Copies the weights and running statistics of the server's model to every worker. `precision` is as in mix().
   void broadcast(const BatchedModel& server, BatchedModel& models, MessageKind kind,
                  Precision precision = Precision::kFp32);
-  /// Replaces every worker's gradients with the mean over all workers, summed in worker order, as
-  /// DistributedDataParallel does. Recorded as a ring all-reduce.
+  /// Replaces every worker's gradients with the mean over all workers, as DistributedDataParallel does.
+  /// set_transport() selects the order of the sum. Recorded as a ring all-reduce.
   void all_reduce(BatchedModel& models);
   /// Computes theta' = M theta over the workers' models, which expresses swaps, FedAvg and gossip. With `precision`
   /// kBf16 (only for Route::kServer), models are rounded to bfloat16 on upload and on download. Uses stochastic
@@ -159,7 +166,12 @@ class World {
   /// Returns the communicator between the ranks.
   Communicator& processes() const { return *processes_; }
   /// Sets the transport for device tensors. The default stages them through host memory.
-  void set_transport(std::shared_ptr<Transport> transport) { transport_ = std::move(transport); }
+  void set_transport(std::shared_ptr<Transport> transport, AllReduceOrder order = AllReduceOrder::kAuto) {
+    transport_ = std::move(transport);
+    all_reduce_order_ = order;
+  }
+  /// Returns the transport for device tensors.
+  Transport& transport() const { return *transport_; }
   /// Returns this rank's device.
   Device& device() const { return *device_; }
   /// Returns this rank's device with shared ownership, for allocating buffers.
@@ -171,8 +183,8 @@ class World {
 
   /// Returns the row of `base` [local workers, stride] that belongs to owners()[owner], or null if it is remote.
   float* local_row(int64_t owner, float* base, int64_t stride) const;
-  /// Performs the part of scatter() that serves the workers on the server's rank.
-  void scatter_local(const Batch& batches, int64_t k, const ScatterTarget& target);
+  /// Returns the start of staging_, which has at least `floats` elements.
+  float* staging(int64_t floats);
   /// Compresses, records and sends the feedback of all workers. Returns it as [workers, b, ...] on the server.
   Tensor upload_feedback(const Tensor& feedback, const Tensor& out, const ReduceOptions& options);
   /// Performs all_gather() across ranks, with `bytes` per worker.
@@ -190,9 +202,11 @@ class World {
   IterationRng rng_;
   Accounting accounting_;
   std::shared_ptr<Transport> transport_;
-  Buffer<float> staging_;  // data received from other ranks
-  Buffer<float> mixed_;    // mixed rows to be sent back
-  Buffer<float> pending_;  // new models, until they are complete
+  AllReduceOrder all_reduce_order_ = AllReduceOrder::kAuto;
+  Buffer<std::byte> packed_;  // storage of MessageBatch
+  Buffer<float> staging_;     // data received from other ranks
+  Buffer<float> mixed_;       // mixed rows to be sent back
+  Buffer<float> pending_;     // new models, until they are complete
 };
 
 }  // namespace agon

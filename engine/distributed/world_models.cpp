@@ -2,8 +2,10 @@
 #include "engine/distributed/world.h"
 
 #include <algorithm>
+#include <numeric>
+#include <set>
 
-#include "engine/distributed/compressed_p2p_batch.h"
+#include "engine/distributed/message_batch.h"
 #include "kernels/common/mixing.h"
 
 namespace agon {
@@ -83,8 +85,7 @@ void World::mix_array(float* data, int64_t count, const Mixing& matrix, std::opt
   for (const auto& needed : columns) max_columns = std::max(max_columns, needed.size());
   const int64_t chunk =
       std::min(count, std::max<int64_t>(1 << 18, kMaxStagedFloats / static_cast<int64_t>(max_columns)));
-  if (staging_.size() < std::ssize(local_columns) * chunk)
-    staging_ = Buffer<float>(device_, std::ssize(local_columns) * chunk);
+  float* const received = staging(std::ssize(local_columns) * chunk);
   if (mixed_.size() < std::ssize(computed) * chunk) mixed_ = Buffer<float>(device_, std::ssize(computed) * chunk);
   // Replace a model only when all of its chunks have arrived: a rank may fail in between.
   if (pending_.size() < std::ssize(arriving) * count) pending_ = Buffer<float>(device_, std::ssize(arriving) * count);
@@ -98,14 +99,14 @@ void World::mix_array(float* data, int64_t count, const Mixing& matrix, std::opt
       float* const model = local_row(owner, data, count);
       return model ? model + begin : nullptr;
     };
-    CompressedP2PBatch p2p(*device_, *processes_, *transport_, compression_of(precision));
+    MessageBatch p2p(*transport_, packed_, compression_of(precision));
     for (int to = 0; to < processes_->size(); ++to)
       for (int64_t slot = 0; const int64_t column : columns[to]) {
-        float* const target = to == rank ? staging_.data() + slot++ * size : nullptr;
+        float* const target = to == rank ? received + slot++ * size : nullptr;
         p2p.add(membership_.owner_rank(column), chunk_of(column), to, target, 1, size);
       }
-    p2p.run();
-    if (!computed.empty()) device_->run(ops::Mix{size, {staging_.data(), size}, {mixed_.data(), size}, own});
+    p2p.exchange();
+    if (!computed.empty()) device_->run(ops::Mix{size, {received, size}, {mixed_.data(), size}, own});
     round_to(precision, Leg::kDownload, mixed_.data(), std::ssize(computed), size, begin);
     for (int64_t row : changed) {
       const auto slot = std::lower_bound(computed.begin(), computed.end(), row) - computed.begin();
@@ -113,7 +114,7 @@ void World::mix_array(float* data, int64_t count, const Mixing& matrix, std::opt
       float* const target = pending(row);
       p2p.add(computing_rank(row), source, membership_.owner_rank(row), target ? target + begin : nullptr, 1, size);
     }
-    p2p.run();
+    p2p.exchange();
   }
   for (int64_t row : arriving)
     device_->copy(local_row(row, data, count), pending(row), static_cast<size_t>(count) * sizeof(float));
@@ -166,24 +167,24 @@ void World::broadcast(const BatchedModel& server, BatchedModel& models, MessageK
   const auto copies = selection(std::vector<int64_t>(models.replicas(), 0));
   const std::vector<BatchedModel::Arena> from = server.arenas(), to = models.arenas();
   int64_t model_floats = 0;
-  CompressedP2PBatch p2p(*device_, *processes_, *transport_, compression_of(precision));
+  std::set<int> receivers;
+  for (const int64_t worker : membership_.owners()) receivers.insert(membership_.rank_of(worker));
+  receivers.erase(Membership::server_rank());
   for (size_t i = 0; i < from.size() && i < to.size(); ++i) {
     if (from[i].moment || from[i].name != to[i].name) continue;
     const int64_t count = from[i].count;
     float* source = from[i].data;
     if (is_server() && is_distributed() && precision == Precision::kBf16) {  // round a copy, not the server's model
-      if (staging_.size() < count) staging_ = Buffer<float>(device_, count);
-      device_->copy(staging_.data(), source, static_cast<size_t>(count) * sizeof(float));
-      source = staging_.data();
+      source = staging(count);
+      device_->copy(source, from[i].data, static_cast<size_t>(count) * sizeof(float));
       round_to(precision, Leg::kDownload, source, 1, count);
     }
-    if (is_server() && models.replicas() > 0)
-      device_->run(ops::Mix{count, {source, count}, {to[i].data, count}, copies});
-    for (int64_t r = 0; r < std::ssize(membership_.owners()); ++r)
-      if (membership_.owner_rank(r) != membership_.server_rank())
-        p2p.add(membership_.server_rank(), source, membership_.owner_rank(r), local_row(r, to[i].data, count), 1,
-                count);
-    p2p.run();
+    // Each rank receives the model once, into its first replica.
+    MessageBatch messages(*transport_, packed_, compression_of(precision));
+    for (const int rank : receivers) messages.add(Membership::server_rank(), source, rank, to[i].data, 1, count);
+    messages.broadcast();
+    if (models.replicas() > (is_server() ? 0 : 1))
+      device_->run(ops::Mix{count, {is_server() ? source : to[i].data, count}, {to[i].data, count}, copies});
     round_to(precision, Leg::kDownload, to[i].data, models.replicas(), count);
     model_floats += count;
   }
@@ -192,7 +193,22 @@ void World::broadcast(const BatchedModel& server, BatchedModel& models, MessageK
 
 void World::all_reduce(BatchedModel& models) {
   const int64_t P = models.network().parameters();
-  mix_array(models.gradients().data, P, Mixing::average(std::ssize(membership_.owners())), membership_.owner_rank(0));
+  const int64_t N = std::ssize(membership_.owners());
+  const StridedPtr<float> gradients = models.gradients();
+  if (all_reduce_order_ == AllReduceOrder::kOrdered || !transport_->has_all_reduce()) {
+    mix_array(gradients.data, P, Mixing::average(N), membership_.owner_rank(0));
+  } else {  // each rank contributes the terms of its own workers
+    const int64_t local = std::ssize(membership_.local_workers());
+    const StridedPtr<float> mean{staging(P), P};
+    ops::Mix::Rows terms{{0, local}, std::vector<int64_t>(local), std::vector(local, 1.f / static_cast<float>(N))};
+    std::iota(terms.column.begin(), terms.column.end(), 0);
+    if (local > 0)
+      device_->run(ops::Mix{P, gradients, mean, std::make_shared<const ops::Mix::Rows>(std::move(terms))});
+    else
+      device_->run(ops::Fill{1, P, mean});
+    transport_->all_reduce(mean.data, P);
+    if (local > 0) device_->run(ops::Mix{P, mean, gradients, selection(std::vector<int64_t>(local, 0))});
+  }
   accounting_.record_all_reduce(P);
 }
 
@@ -219,7 +235,7 @@ GeneratorWeights World::fetch(const BatchedModel& models, int64_t worker) const 
 
 void World::fetch(const BatchedModel& models, int64_t worker, BatchedModel& server) {
   const std::vector<BatchedModel::Arena> from = models.arenas(), to = server.arenas();
-  P2PBatch p2p(*device_, *processes_, *transport_);
+  P2PBatch p2p(*transport_);
   for (size_t i = 0; i < from.size() && i < to.size(); ++i)  // weights, then buffers if there are any
     if (!from[i].moment && from[i].name == to[i].name)
       p2p.add(membership_.rank_of(worker), local_row(membership_.owner_index(worker), from[i].data, from[i].count),
@@ -228,7 +244,7 @@ void World::fetch(const BatchedModel& models, int64_t worker, BatchedModel& serv
 }
 
 void World::copy_model(BatchedModel& models, int64_t from, Replica source, int64_t to, Replica target) const {
-  P2PBatch p2p(*device_, *processes_, *transport_);
+  P2PBatch p2p(*transport_);
   add_model_copy(p2p, models, membership_.rank_of(from), source, membership_.rank_of(to), target);
   p2p.run();
 }
@@ -249,7 +265,7 @@ void World::migrate(BatchedModel& models, std::vector<int64_t> new_owners, bool 
   float* next = pending_.data();
   for (const BatchedModel::Arena& arena : arenas) {
     const size_t bytes = static_cast<size_t>(arena.count) * sizeof(float);
-    P2PBatch p2p(*device_, *processes_, *transport_);
+    P2PBatch p2p(*transport_);
     for (int64_t d = 0; d < std::ssize(new_owners); ++d) {
       const int to = membership_.rank_of(new_owners[d]);
       p2p.add(membership_.owner_rank(d), local_row(d, arena.data, arena.count), to, to == rank ? next : nullptr, bytes);
@@ -281,7 +297,7 @@ void World::migrate(BatchedModel& models, std::vector<int64_t> new_owners, bool 
 }
 
 void World::update_halo(const Neighbors& neighbors, BatchedModel& models) const {
-  P2PBatch p2p(*device_, *processes_, *transport_);
+  P2PBatch p2p(*transport_);
   for (int to = 0; to < processes_->size(); ++to)
     for (int64_t slot = std::ssize(membership_.local_workers());
          const int64_t worker : membership_.halo_workers(neighbors, to))

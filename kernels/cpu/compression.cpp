@@ -1,9 +1,11 @@
-// Lossy compression in place: bfloat16, stochastic rounding, int8 quantization and top-k sparsification.
+// Lossy compression: bfloat16, stochastic rounding, int8 quantization and top-k sparsification.
 #include <algorithm>
 #include <cmath>
 #include <vector>
 
+#include "kernels/common/bfloat16.h"
 #include "kernels/common/formulas.h"
+#include "kernels/common/packing.h"
 #include "kernels/common/philox.h"
 #include "kernels/common/top_k.h"
 #include "kernels/cpu/bfloat16.h"
@@ -14,11 +16,16 @@ namespace {
 
 using Codec = ops::Compress::Codec;
 
-/// Rounds to multiples of max |x| / 127. Negative zero becomes +0, as in a round trip through integers.
-void round_to_int8(const float* from, float* to, int64_t count) {
+/// Returns max |x| / 127.
+float int8_step(const float* x, int64_t count) {
   float largest = 0.f;
-  for (int64_t i = 0; i < count; ++i) largest = formulas::larger(largest, formulas::absolute(from[i]));
-  const float step = largest / 127.f;
+  for (int64_t i = 0; i < count; ++i) largest = formulas::larger(largest, formulas::absolute(x[i]));
+  return largest / 127.f;
+}
+
+/// Rounds to multiples of int8_step(). Negative zero becomes +0, as in a round trip through integers.
+void round_to_int8(const float* from, float* to, int64_t count) {
+  const float step = int8_step(from, count);
   for (int64_t i = 0; i < count; ++i)
     to[i] = step > 0.f ? (std::nearbyint(from[i] / step) + 0.f) * step : 0.f * from[i] + 0.f;
 }
@@ -56,6 +63,27 @@ void round_trip(const ops::Compress& op, const float* from, float* to) {
   }
 }
 
+void pack_row(const ops::Compress& op, const float* x, std::byte* to) {
+  if (op.codec == Codec::kInt8) {
+    const float step = int8_step(x, op.cols);
+    packing::store(to, step);
+    for (int64_t i = 0; i < op.cols; ++i) packing::store(to + 4 + i, packing::int8_level(x[i], step));
+  } else if (op.codec == Codec::kTopK) {
+    for (const int32_t index : top_k_indices(x, op.cols, op.keep)) {
+      packing::store(to, index);
+      packing::store(to + 4, x[index]);
+      to += 8;
+    }
+  } else {
+    for (int64_t i = 0; i < op.cols; ++i) packing::store(to + 2 * i, to_bfloat16(x[i]));
+  }
+}
+
+void unpack_row(Codec codec, const std::byte* from, int64_t cols, int64_t keep, float* x) {
+  if (codec == Codec::kTopK) std::fill_n(x, cols, 0.f);
+  for (int64_t i = 0; i < (codec == Codec::kTopK ? keep : cols); ++i) packing::unpack(codec, from, i, x, cols);
+}
+
 }  // namespace
 
 void enqueue(Stream& stream, const ops::Compress& op) {
@@ -65,17 +93,32 @@ void enqueue(Stream& stream, const ops::Compress& op) {
                           round_stochastic(RandomWords(op.key, 0), op.first + begin, op.x.at(r) + begin, end - begin);
                         });
   stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
+                std::vector<float> decoded(op.packed && op.error ? op.cols : 0);
                 for (int64_t row = 0; row < op.rows; ++row) {
-                  float* x = op.x.at(r) + row * op.cols;
-                  if (!op.error) {
-                    round_trip(op, x, x);
-                    continue;
+                  float* const x = op.x.at(r) + row * op.cols;
+                  float* const sent = op.error ? op.error.at(r) + row * op.cols : x;
+                  float* const result = op.packed ? decoded.data() : x;
+                  if (op.error)
+                    for (int64_t i = 0; i < op.cols; ++i) sent[i] += x[i];  // error feedback
+                  if (op.packed) {
+                    std::byte* const packed =
+                        op.packed + (r * op.rows + row) * packing::row_bytes(op.codec, op.cols, op.keep);
+                    pack_row(op, sent, packed);
+                    if (op.error) unpack_row(op.codec, packed, op.cols, op.keep, result);
+                  } else {
+                    round_trip(op, sent, result);
                   }
-                  float* error = op.error.at(r) + row * op.cols;
-                  for (int64_t i = 0; i < op.cols; ++i) error[i] += x[i];  // error feedback
-                  round_trip(op, error, x);
-                  for (int64_t i = 0; i < op.cols; ++i) error[i] -= x[i];
+                  if (op.error)
+                    for (int64_t i = 0; i < op.cols; ++i) sent[i] -= result[i];
                 }
+              }});
+}
+
+void enqueue(Stream& stream, const ops::Decompress& op) {
+  stream.add({1, 1, false, [op](int64_t, int64_t) {
+                for (int64_t row = 0; row < op.rows; ++row)
+                  unpack_row(op.codec, op.packed + row * packing::row_bytes(op.codec, op.cols, op.keep), op.cols,
+                             op.keep, op.x + row * op.cols);
               }});
 }
 

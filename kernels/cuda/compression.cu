@@ -1,8 +1,9 @@
-// Lossy compression in place: bfloat16, stochastic rounding, int8 quantization and top-k sparsification.
+// Lossy compression: bfloat16, stochastic rounding, int8 quantization and top-k sparsification.
 #include <bit>
 #include <cmath>
 
 #include "kernels/common/formulas.h"
+#include "kernels/common/packing.h"
 #include "kernels/common/philox.h"
 #include "kernels/cuda/launch.cuh"
 
@@ -13,12 +14,17 @@ namespace {
 struct Row {
   float *x, *error;
   int64_t cols;
+  std::byte* packed;  // if set, the caller stores the encoded row here, and x is left unchanged
 
   __device__ Row(const ops::Compress& op, int64_t r, int64_t row)
-      : x(op.x.at(r) + row * op.cols), error(op.error ? op.error.at(r) + row * op.cols : nullptr), cols(op.cols) {}
+      : x(op.x.at(r) + row * op.cols),
+        error(op.error ? op.error.at(r) + row * op.cols : nullptr),
+        cols(op.cols),
+        packed(op.packed ? op.packed + (r * op.rows + row) * packing::row_bytes(op.codec, op.cols, op.keep) : nullptr) {
+  }
   __device__ float sent(int64_t i) const { return error ? error[i] + x[i] : x[i]; }
   __device__ void write(int64_t i, float sent, float value) const {
-    x[i] = value;
+    if (!packed) x[i] = value;
     if (error) error[i] = sent - value;
   }
 };
@@ -50,8 +56,10 @@ __device__ void compress_int8(const Row& row) {
   for (int64_t i = threadIdx.x; i < row.cols; i += blockDim.x)
     largest = larger(largest, formulas::absolute(row.sent(i)));
   const float step = block_reduce(largest, larger) / 127.f;
+  if (row.packed && threadIdx.x == 0) packing::store(row.packed, step);
   for (int64_t i = threadIdx.x; i < row.cols; i += blockDim.x) {
     const float sent = row.sent(i);
+    if (row.packed) packing::store(row.packed + 4 + i, packing::int8_level(sent, step));
     row.write(i, sent, step > 0.f ? (rintf(sent / step) + 0.f) * step : 0.f * sent + 0.f);
   }
 }
@@ -91,6 +99,7 @@ __device__ void compress_top_k(const Row& row, int64_t keep) {
     if (count_from(row, threshold | 1u << bit) >= keep) threshold |= 1u << bit;
   // On ties at the threshold, the first values are kept.
   int64_t equals = keep - count_from(row, threshold + 1);
+  int64_t stored = 0;  // entries in row.packed
   for (int64_t begin = 0; begin < row.cols; begin += blockDim.x) {
     const int64_t i = begin + threadIdx.x;
     const float sent = i < row.cols ? row.sent(i) : 0.f;
@@ -99,6 +108,13 @@ __device__ void compress_top_k(const Row& row, int64_t keep) {
     const bool kept = magnitude(sent) > threshold || (equal && number <= equals);
     if (i < row.cols) row.write(i, sent, kept ? sent : 0.f);
     equals -= block_reduce(equal ? 1 : 0, [](int a, int b) { return a + b; });
+    if (!row.packed) continue;
+    const int64_t entry = stored + block_inclusive_scan(kept ? 1 : 0) - 1;
+    if (kept) {
+      packing::store(row.packed + 8 * entry, static_cast<int32_t>(i));
+      packing::store(row.packed + 8 * entry + 4, sent);
+    }
+    stored += block_reduce(kept ? 1 : 0, [](int a, int b) { return a + b; });
   }
 }
 
@@ -120,7 +136,10 @@ struct CompressBf16 {
   __device__ void operator()(int64_t r, uint32_t i) const {
     const Row row(op, r, 0);
     const float sent = row.sent(i);
-    row.write(i, sent, rounded_to_bf16(sent));
+    const float rounded = rounded_to_bf16(sent);
+    if (row.packed)
+      packing::store(row.packed + 2 * int64_t{i}, static_cast<uint16_t>(std::bit_cast<uint32_t>(rounded) >> 16));
+    row.write(i, sent, rounded);
   }
 };
 
@@ -134,6 +153,14 @@ struct CompressStochastic {
   }
 };
 
+struct DecompressEntry {
+  ops::Decompress op;
+  __device__ void operator()(int64_t row, uint32_t i) const {
+    packing::unpack(op.codec, op.packed + row * packing::row_bytes(op.codec, op.cols, op.keep), i, op.x + row * op.cols,
+                    op.cols);
+  }
+};
+
 }  // namespace
 
 void launch(Context& context, const ops::Compress& op) {
@@ -143,6 +170,12 @@ void launch(Context& context, const ops::Compress& op) {
     return launch_each_index(context, op.replicas, op.rows * op.cols, CompressBf16{op});
   if (op.replicas * op.rows * op.cols == 0) return;
   launch_kernel(context, compress, dim3(static_cast<unsigned>(op.rows), grid_rows(op.replicas)), dim3(kThreads), op);
+}
+
+void launch(Context& context, const ops::Decompress& op) {
+  const bool is_sparse = op.codec == ops::Compress::Codec::kTopK;
+  if (is_sparse) launch(context, ops::Fill{1, op.rows * op.cols, {op.x, 0}});
+  launch_each_index(context, op.rows, is_sparse ? op.keep : op.cols, DecompressEntry{op});
 }
 
 }  // namespace agon::cuda

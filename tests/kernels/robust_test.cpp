@@ -121,7 +121,7 @@ TEST(Compress, EqualsDoublePrecision) {
 
 TEST(Compress, PackedMessageEqualsRoundTrip) {
   const auto device = test_device();
-  constexpr int64_t kRows = 6, kCols = 37;
+  constexpr int64_t kRows = 6, kCols = 301;  // more values than a GPU block has threads
   std::vector<float> x(kRows * kCols);
   for (size_t i = 0; i < x.size(); ++i)
     x[i] = std::ldexp(std::sin(static_cast<float>(i) * 1.7f), static_cast<int>(i % 9) - 4);
@@ -136,20 +136,42 @@ TEST(Compress, PackedMessageEqualsRoundTrip) {
   for (const Kind kind : {Kind::kNone, Kind::kBf16, Kind::kInt8, Kind::kTopK}) {
     SCOPED_TRACE(static_cast<int>(kind));
     const Compression compression{kind, 0.2};
-    TensorBuffer buffer(device, 2, kRows / 2, {1, 1, kCols});
-    device->upload(buffer.view().data, x.data(), x.size() * sizeof(float));
-    compression.round_trip(*device, buffer.view());
-    std::vector<float> sent(x.size()), arrived(x.size(), -1.f);
-    device->download(sent.data(), buffer.view().data, sent.size() * sizeof(float));
-    const std::vector<std::byte> message = compression.pack(x.data(), kRows, kCols);
-    EXPECT_EQ(std::ssize(message), compression.bytes(kRows, kCols));
-    compression.unpack(message, kRows, kCols, arrived.data());
-    std::vector<float> again(x.size());  // packed from values that were already compressed
-    compression.unpack(compression.pack(sent.data(), kRows, kCols, Compression::Values::kRoundTripped), kRows, kCols,
-                       again.data());
-    EXPECT_EQ(again, sent);
-    for (size_t i = 0; i < x.size(); ++i)
-      ASSERT_EQ(std::bit_cast<uint32_t>(arrived[i]), std::bit_cast<uint32_t>(sent[i])) << i << " of " << x[i];
+    for (const bool error_feedback : {false, true}) {
+      const auto bits = [](const std::vector<float>& values) {
+        std::vector<uint32_t> words;
+        for (const float value : values) words.push_back(std::bit_cast<uint32_t>(value));
+        return words;
+      };
+      const auto buffer_of = [&](const std::vector<float>& values) {
+        TensorBuffer buffer(device, 2, kRows / 2, {1, 1, kCols});
+        buffer.set(values);
+        return buffer;
+      };
+      const std::vector<float> ones(x.size(), 1.f);
+      const TensorBuffer sent = buffer_of(x), source = buffer_of(x), arrived = buffer_of(ones);
+      const TensorBuffer expected_error = buffer_of(ones), error = buffer_of(ones);
+      const Buffer<std::byte> storage(device, 1 + compression.bytes(kRows, kCols));
+      std::byte* const message = storage.data() + 1;  // unaligned
+      compression.round_trip(*device, sent.view(),
+                             error_feedback ? expected_error.view().block() : StridedPtr<float>{});
+      compression.pack(*device, source.view().data, kRows, kCols, message,
+                       error_feedback ? error.view().data : nullptr);
+      compression.unpack(*device, message, kRows, kCols, arrived.view().data);
+      EXPECT_EQ(bits(arrived.host()), bits(sent.host()));
+      EXPECT_EQ(bits(error.host()), bits(expected_error.host()));
+      EXPECT_EQ(bits(source.host()), bits(x));
+    }
+  }
+}
+
+TEST(Decompress, StaysWithinTheRowForAnyIndex) {
+  const auto device = test_device();
+  for (const int32_t index : {-1, 3, INT32_MAX}) {
+    Buffer<int32_t> message(device, 2);
+    message.set(std::vector{index, std::bit_cast<int32_t>(5.f)});
+    const Buffer<float> x(device, 5);
+    device->run(ops::Decompress{Codec::kTopK, 1, 3, reinterpret_cast<std::byte*>(message.data()), x.data() + 1, 1});
+    EXPECT_EQ(x.host(), (std::vector{0.f, 0.f, 0.f, 5.f, 0.f})) << index;
   }
 }
 

@@ -44,6 +44,19 @@ TEST_F(BenchTest, UsageErrorsAreOneMessageWithCodeTwo) {
   }
 }
 
+TEST_F(BenchTest, TimesCollectivesOverRanks) {
+  const std::string command = "CUDA_EMULATION_DEVICES=3 TMPDIR=. timeout 120 " + kBench +
+                              "collectives --device cuda-emulated --benchmark_filter=/4KiB/ --benchmark_format=json ";
+  const Outcome outcome = run(command + "--ranks 2,3");
+  ASSERT_EQ(outcome.code, 0) << outcome.err;
+  const json rows = json::parse(outcome.out)["benchmarks"];
+  EXPECT_EQ(rows.size(), 2u * (5 + 4)) << "all-reduce only over NCCL";
+  for (const json& row : rows) EXPECT_GT(row.value("GB/s", 0.), 0) << row;
+  const Outcome too_many = run(command + "--ranks 4");
+  EXPECT_EQ(too_many.code, 2);
+  EXPECT_NE(too_many.err.find("there are only 3"), std::string::npos) << too_many.err;
+}
+
 TEST_F(BenchTest, IterationReportsRooflineAndPlannedMemory) {
   const std::string settings = "md-gan-mnist-mlp --set world.workers=3 --set algorithm.kappa=2";
   const json result = iteration(settings + " --device cpu --threads 1 --iterations 3"), planned = plan(settings);

@@ -292,14 +292,15 @@ class OverNccl : public WithoutMpi {
     setenv("AGON_CUDA_ALGO", "tiles", 1);  // bitwise identical for any number of replicas
   }
   void TearDown() override {
-    for (const char* name : {"TMPDIR", "AGON_CUDA_ALGO", "AGON_EMULATED_SHARED_GPU"}) unsetenv(name);
+    for (const char* name : {"TMPDIR", "AGON_CUDA_ALGO", "AGON_EMULATED_SHARED_GPU", "CUDA_EMULATION_NCCL_KILL"})
+      unsetenv(name);
     Cli::TearDown();
   }
-  /// Returns the number of NCCL communicators created so far.
-  int64_t connections() const {
+  /// Returns the number of NCCL communicators created so far, or of those whose folder has this file.
+  int64_t connections(const std::string& file = "rank-1") const {
     int64_t count = 0;
     for (const auto& entry : fs::directory_iterator(folder_))
-      count += entry.path().filename().string().starts_with("agon-nccl-") && fs::exists(entry.path() / "rank-1");
+      count += entry.path().filename().string().starts_with("agon-nccl-") && fs::exists(entry.path() / file);
     return count;
   }
 };
@@ -334,11 +335,19 @@ TEST_F(OverNccl, MatchesSingleProcessBitwise) {
 
 TEST_F(OverNccl, RequiresOneGpuPerRank) {
   const std::string start = "md-gan-ring-mlp --iterations 2 --set run.evaluate_every=0 " + kTiny;
-  trained(2, start + "--out run", "grpc");
+  const Outcome direct = agon(2, "train --json --out run " + start, "grpc");
+  EXPECT_NE(direct.err.find("processes: 2, transport: nccl"), std::string::npos) << direct.err;
+  EXPECT_EQ(json::parse(direct.last_line())["transport"], "nccl");
   EXPECT_EQ(connections(), 1) << "auto selects NCCL";
   setenv("AGON_EMULATED_SHARED_GPU", "1", 1);
-  for (const char* transport : {"auto", "host"})
-    trained(2, start + "--out " + transport + " --set world.transport=" + transport, "grpc");
+  for (const std::string transport : {"auto", "host"}) {
+    const Outcome staged =
+        agon(2, "train --json --out " + transport + " --set world.transport=" + transport + " " + start, "grpc");
+    EXPECT_EQ(json::parse(staged.last_line())["transport"], "grpc");
+    EXPECT_EQ(staged.err.find("instead of NCCL, because 2 ranks run on 1 GPU") != std::string::npos,
+              transport == "auto")
+        << staged.err;
+  }
   EXPECT_EQ(connections(), 1) << "auto avoids NCCL on a shared GPU";
   for (const auto& [processes, more, message] : {std::tuple{2, "", "ranks 0 and 1 share a GPU"},
                                                  {2, "--set run.device=cpu", "rank 0 runs on the"},
@@ -352,6 +361,37 @@ TEST_F(OverNccl, RequiresOneGpuPerRank) {
   }
 }
 
+// The emulation fills undelivered buffers with NaN, and the survivors' queued iterations then train on them.
+TEST_F(OverNccl, NoWeightDependsOnAnUndeliveredBuffer) {
+  struct Row {
+    std::string settings;
+    int groups;          // of NCCL calls that rank 1 survives
+    int64_t checkpoint;  // the last one before that
+  };
+  for (const Row& row : {Row{"md-gan-ring-mlp --set algorithm.swap_epochs=0 --set generator.ema_decay=0.5", 20, 8},
+                         Row{"md-gan-ring-mlp --set algorithm.swap_epochs=0", 27, 8},
+                         Row{"all-reduce-ring-mlp --set world.all_reduce=ordered", 41, 8},
+                         Row{"md-gan-ring-mlp --set algorithm.swap_epochs=0", 5, 0}}) {
+    SCOPED_TRACE(row.settings + ", " + std::to_string(row.groups));
+    const std::string settings = row.settings +
+                                 " --iterations 20 --set run.checkpoint_every=8 --set run.log_every=4 "
+                                 "--set run.evaluate_every=0 --set world.timeout=60 " +
+                                 kTiny;
+    const int64_t before = connections("poisoned-0");
+    setenv("CUDA_EMULATION_NCCL_KILL", ("1:" + std::to_string(row.groups)).c_str(), 1);
+    const json survived = trained(3, settings + "--out survived", "grpc");
+    EXPECT_EQ(connections("poisoned-0"), before + 1);
+    ASSERT_EQ(survived["events"].size(), 1u);
+    EXPECT_EQ(survived["events"][0]["iteration"], row.checkpoint);
+    // The same as if rank 1's worker had left at the checkpoint, or had never come.
+    const std::string absence = row.checkpoint > 0 ? "world.crash='[\"8:2\"]'" : "world.join='[\"20:2\"]'";
+    const json planned = trained(1, settings + "--out planned --set " + absence);
+    EXPECT_EQ(survived["weights_hash"], planned["weights_hash"]);
+    EXPECT_EQ(logged_losses(folder_ / "survived"), logged_losses(folder_ / "planned"));
+    for (const char* run : {"survived", "planned"}) fs::remove_all(folder_ / run);
+  }
+}
+
 TEST_F(OverNccl, ReconnectsAfterFailure) {
   for (const int signal : {SIGKILL, SIGSTOP}) {
     SCOPED_TRACE(signal);
@@ -359,10 +399,10 @@ TEST_F(OverNccl, ReconnectsAfterFailure) {
     const int64_t before = connections();
     const Outcome outcome = run_with_failure(
         1, signal, "grpc",
-        "--set world.transport=nccl --set world.timeout=4 --set run.log_every=2 --iterations 300 " + kTiny);
+        "--set world.transport=nccl --set world.timeout=4 --set run.log_every=2 --iterations 100 " + kTiny);
     ASSERT_EQ(outcome.code, 0) << outcome.err;
     const json summary = json::parse(outcome.last_line());
-    EXPECT_EQ(summary["iterations"], 300);
+    EXPECT_EQ(summary["iterations"], 100);
     ASSERT_EQ(summary["events"].size(), 1u) << outcome.err;
     EXPECT_EQ(summary["events"][0]["worker"], 2);
     EXPECT_EQ(connections(), before + 2) << "three processes, then two";

@@ -66,6 +66,11 @@ Bench open_bench(const std::string& name, int threads) {
   return bench;
 }
 
+void run_selected_rows() {
+  if (benchmark::RunSpecifiedBenchmarks() == 0)
+    fail(ErrorCode::kUsage, "no benchmark matches --benchmark_filter; --benchmark_list_tests lists their names");
+}
+
 void run_rows(const std::string& device_name, int threads) {
   struct AtEnd {  // Releases the rows' devices before main() returns and CUDA shuts down.
     ~AtEnd() { benchmark::ClearRegisteredBenchmarks(); }
@@ -82,8 +87,7 @@ void run_rows(const std::string& device_name, int threads) {
     add_layer_rows(bench);
     add_matrix_rows(bench);  // Last, because there are many.
   }
-  if (benchmark::RunSpecifiedBenchmarks() == 0)
-    fail(ErrorCode::kUsage, "no benchmark matches --benchmark_filter; --benchmark_list_tests lists their names");
+  run_selected_rows();
 }
 
 int run(int argc, char** argv) {
@@ -115,6 +119,14 @@ int run(int argc, char** argv) {
   command->add_flag("--json", iteration.json, "Print the result as JSON on the last line of stdout");
   command->add_flag("--parts", iteration.parts, "Also time each operation in isolation");
   command->add_flag("--estimate", iteration.estimate, "Estimate the time on an NVIDIA H200 instead of measuring");
+  std::string kind = "auto";
+  std::vector<int> ranks;
+  CLI::App* collectives = app.add_subcommand("collectives", "Time the collectives over message sizes and ranks");
+  collectives->add_option("--device", kind, "Device: auto (default), cpu or cuda; rank K uses cuda:K");
+  collectives->add_option("--ranks", ranks, "Numbers of ranks (default: 2, 4, ... up to the number of GPUs)")
+      ->delimiter(',')
+      ->check(CLI::Range(2, 64));
+  collectives->callback([&] { add_collective_rows(kind, ranks); });
   std::vector<std::string> arguments;  // CLI11 expects them in reverse order.
   for (int i = argc - 1; i > 0; --i)
     arguments.push_back(upgrade_name(NameKind::kFlag, argv[i], "command line", "agon-bench"));
@@ -127,6 +139,8 @@ int run(int argc, char** argv) {
   }
   if (command->parsed())
     run_iterations(iteration);
+  else if (collectives->parsed())
+    run_selected_rows();
   else if (!files.empty())
     return compare(files[0], files[1], percent) > 0 ? 1 : 0;
   else

@@ -7,14 +7,31 @@
 #include <cstdlib>
 #include <exception>
 #include <fstream>
+#include <mutex>
 #include <thread>
 #include <utility>
 
 #include "engine/comm/transport.h"
 #include "kernels/error.h"
 
+// The library may be older or newer than its header. Weak symbols let the plugin load with any version.
+#if NCCL_VERSION_CODE < 22800
+extern "C" {
+ncclResult_t ncclScatter(const void*, void*, size_t, ncclDataType_t, int, ncclComm_t, cudaStream_t);
+ncclResult_t ncclGather(const void*, void*, size_t, ncclDataType_t, int, ncclComm_t, cudaStream_t);
+}
+#endif
+#pragma weak ncclScatter
+#pragma weak ncclGather
+#pragma weak ncclCommInitRankConfig
+#pragma weak ncclCommFinalize
+#pragma weak ncclGetLastError
+
 namespace agon {
 namespace {
+
+constexpr int kMinVersion = 21400;      // non-blocking communicators
+constexpr int kScatterVersion = 22800;  // ncclScatter and ncclGather
 
 using Seconds = std::chrono::duration<double>;
 using Time = std::chrono::steady_clock;
@@ -23,62 +40,140 @@ void check(cudaError_t error, const char* what) {
   if (error != cudaSuccess) fail(ErrorCode::kRun, "CUDA error while {}: {}", what, cudaGetErrorString(error));
 }
 
-/// Wraps an NCCL communicator over the connected ranks. NCCL would wait forever for a failed peer, so all calls are
-/// non-blocking (ncclConfig_t::blocking = 0) and the host polls the stream. After a failure each surviving rank aborts
-/// the communicator, and the next batch creates a new one.
+/// Returns the version of the loaded library: 22703 for 2.27.3, but 2804 for 2.8.4.
+int library_version() {
+  int version = 0;
+  (void)ncclGetVersion(&version);
+  return version;
+}
+
+std::string libraries() {
+  const int version = library_version(), major = version < 10000 ? 1000 : 10000;
+  return fmt::format("NCCL {}.{}.{}", version / major, version % major / 100, version % 100);
+}
+
+/// Queues NCCL calls on the device's stream. The host waits until NCCL has queued a call, never until it has run.
 ///
-/// The calls stay outside CUDA graphs: a graph with NCCL kernels cannot outlive its communicator, and swaps change
-/// peers. Only ncclSend and ncclRecv are used, because the summation order of NCCL's all-reduce depends on the number
-/// of ranks.
+/// NCCL's kernels would wait forever for a failed peer, and the host behind them in any CUDA call. So, as in PyTorch's
+/// ProcessGroupNCCL, a watchdog thread aborts the communicator, which lets the stream run on with undelivered buffers.
+/// An abort is safe only while no other thread is in NCCL, so all calls are non-blocking and hold a mutex.
+///
+/// The calls stay outside CUDA graphs: a graph with NCCL kernels blocks the abort of its communicator, and swaps change
+/// peers.
 class NcclTransport final : public Transport {
  public:
-  NcclTransport(std::shared_ptr<Device> device, std::shared_ptr<Communicator> processes, const NativeQueue& queue)
-      : device_(std::move(device)),
-        processes_(std::move(processes)),
+  NcclTransport(std::shared_ptr<Device> device, std::shared_ptr<Communicator> communicator, const NativeQueue& queue)
+      : Transport(std::move(device), std::move(communicator)),
         gpu_(queue.index),
-        stream_(static_cast<cudaStream_t>(queue.stream)) {
-    abort_on_error([&] { connect(); });
+        stream_(static_cast<cudaStream_t>(queue.stream)),
+        ranks_(connected_ranks(processes())) {
+    guarded([&] { connect(); });
+    watchdog_ = std::jthread([this](const std::stop_token& stop) { watch(stop); });
   }
   ~NcclTransport() override {
-    if (comm_ && std::uncaught_exceptions() == 0) try {  // graceful shutdown, so that the last sends arrive
-        abort_on_error([&] { disconnect(); });
+    if (std::uncaught_exceptions() == 0) try {  // graceful shutdown, so that the last sends arrive
+        device()->synchronize();
+        watchdog_ = {};
+        if (comm_) disconnect();
       } catch (...) {  // the run has ended anyway
       }
+    watchdog_ = {};
     abort();
   }
 
+  std::string name() const override { return "nccl"; }
+  bool is_asynchronous() const override { return true; }
+  bool has_all_reduce() const override { return true; }
+  void check_failures() override {
+    guarded([&] { poll(); });
+  }
+
   void batch_send_recv(std::span<const P2POp> ops) override {
-    abort_on_error([&] {
-      if (ranks_ != connected_ranks(*processes_)) {
-        abort();
-        connect();
-      }
-      const std::vector<std::vector<SendRecv>> groups = group_ops(ops, processes_->rank(), ranks_);
-      if (groups.empty()) return;
-      device_->flush();  // the NCCL calls follow on the same stream
-      check(cudaSetDevice(gpu_), "selecting the GPU");
-      for (const std::vector<SendRecv>& group : groups) queue(group);
-      wait("send and receive", [&] { return stream_is_idle(); });
-    });
+    for (const std::vector<SendRecv>& group : group_ops(ops, processes().rank(), ranks_))
+      queue("send and receive", [&] {
+        ncclResult_t result = ncclGroupStart();
+        for (const SendRecv& call : group)
+          if (is_ok(result))
+            result = call.is_send ? ncclSend(call.data, call.bytes, ncclUint8, call.peer, comm_, stream_)
+                                  : ncclRecv(call.data, call.bytes, ncclUint8, call.peer, comm_, stream_);
+        const ncclResult_t end = ncclGroupEnd();  // also after an error: an open group cannot be aborted
+        return is_ok(result) ? end : result;
+      });
+  }
+  void scatter(std::byte* buffer, std::span<const size_t> bytes) override {
+    if (!has_scatter_for(bytes)) return Transport::scatter(buffer, bytes);
+    queue("scatter", [&] { return ncclScatter(buffer, buffer, bytes[0], ncclUint8, 0, comm_, stream_); });
+  }
+  void gather(std::byte* buffer, std::span<const size_t> bytes) override {
+    if (!has_scatter_for(bytes)) return Transport::gather(buffer, bytes);
+    queue("gather", [&] { return ncclGather(buffer, buffer, bytes[0], ncclUint8, 0, comm_, stream_); });
+  }
+  void broadcast(void* data, size_t bytes) override {
+    if (bytes > 0) queue("broadcast", [&] { return ncclBroadcast(data, data, bytes, ncclUint8, 0, comm_, stream_); });
+  }
+  void all_reduce(float* data, int64_t count) override {
+    queue("all-reduce",
+          [&] { return ncclAllReduce(data, data, static_cast<size_t>(count), ncclFloat32, ncclSum, comm_, stream_); });
   }
 
  private:
-  /// Runs `work` and aborts the communicator if it throws, so that no kernel on the stream keeps waiting for a peer.
+  /// Reports an error of NCCL itself, which may be the first sign of a failed rank.
+  struct NcclError {
+    ncclResult_t result;
+    std::string message;
+  };
+
+  /// Returns true if ncclScatter and ncclGather exist and can move parts of these sizes.
+  bool has_scatter_for(std::span<const size_t> bytes) const {
+    return version_ >= kScatterVersion &&
+           std::ranges::all_of(ranks_, [&](int rank) { return bytes[rank] == bytes[0] && bytes[0] > 0; });
+  }
+
+  /// Puts the NCCL calls of `call` on the stream, after the device's queued work.
+  template <class Call>
+  void queue(const char* what, Call call) {
+    device()->flush();  // may wait for earlier transfers, so the watchdog must be free to abort them
+    guarded([&] {
+      check_nccl(call(), what);
+      wait(what);
+    });
+  }
+
+  /// Runs `work` under the mutex unless an earlier call has failed. The first failure aborts the communicator.
   template <class Work>
-  void abort_on_error(Work work) {
+  std::exception_ptr try_run(Work work) {
+    const std::lock_guard lock(mutex_);
+    if (!failure_) try {
+        work();
+      } catch (...) {
+        failure_ = std::current_exception();
+        abort();
+      }
+    return failure_;
+  }
+
+  /// Calls try_run() and throws the failure, if any.
+  template <class Work>
+  void guarded(Work work) {
     try {
-      work();
-    } catch (...) {
-      abort();
-      throw;
+      if (const std::exception_ptr failure = try_run(work)) std::rethrow_exception(failure);
+    } catch (const NcclError& error) {
+      // NCCL often notices a broken connection before the coordinator reports the failed rank.
+      processes().check_failures(/*wait=*/error.result != ncclInvalidArgument && error.result != ncclInvalidUsage);
+      fail(ErrorCode::kRun, "{}; set NCCL_DEBUG=WARN for details, or avoid NCCL with --set world.transport=host",
+           error.message);
     }
+  }
+
+  void watch(const std::stop_token& stop) {
+    while (!stop.stop_requested() && !try_run([&] { poll(); }))
+      std::this_thread::sleep_for(std::chrono::milliseconds(10));
   }
 
   void connect() {
     constexpr const char* kWhat = "connect the ranks";
     check(cudaSetDevice(gpu_), "selecting the GPU");
-    ranks_ = connected_ranks(*processes_);
-    const int rank = processes_->rank(), root = ranks_.front();
+    const int rank = processes().rank(), root = ranks_.front();
     ncclUniqueId id{};
     std::vector<Communicator::Outgoing> out;
     std::vector<Communicator::Incoming> in;
@@ -88,7 +183,7 @@ class NcclTransport final : public Transport {
       if (rank == root) out.push_back({peer, &id, sizeof(id)});
       if (rank == peer) in.push_back({root, &id, sizeof(id)});
     }
-    processes_->exchange(out, in);
+    processes().exchange(out, in);
     ncclConfig_t config = NCCL_CONFIG_INITIALIZER;
     config.blocking = 0;
     unsetenv("NCCL_COMM_BLOCKING");  // it overrides config, and blocking calls cannot be aborted
@@ -96,92 +191,62 @@ class NcclTransport final : public Transport {
     check_nccl(
         ncclCommInitRankConfig(&comm_, static_cast<int>(ranks_.size()), id, static_cast<int>(nccl_rank), &config),
         kWhat);
-    wait(kWhat, [] { return true; });
+    wait(kWhat);
   }
 
   void disconnect() {
     constexpr const char* kWhat = "disconnect";
     constexpr Seconds kTimeout(5);  // peers may exit without finalizing
-    if (ranks_ != connected_ranks(*processes_)) return;
     check(cudaSetDevice(gpu_), "selecting the GPU");
     check_nccl(ncclCommFinalize(comm_), kWhat);
-    wait(
-        kWhat, [] { return true; }, kTimeout);
+    wait(kWhat, kTimeout);
     check_nccl(ncclCommDestroy(std::exchange(comm_, nullptr)), kWhat);
   }
 
   void abort() noexcept {
-    ranks_.clear();
     if (comm_) (void)ncclCommAbort(std::exchange(comm_, nullptr));
   }
 
-  void queue(const std::vector<SendRecv>& group) {
-    constexpr const char* kWhat = "queue messages";
-    check_nccl(ncclGroupStart(), kWhat);
-    ncclResult_t result = ncclSuccess;
-    for (const SendRecv& call : group) {
-      const ncclResult_t now = call.is_send ? ncclSend(call.data, call.bytes, ncclUint8, call.peer, comm_, stream_)
-                                            : ncclRecv(call.data, call.bytes, ncclUint8, call.peer, comm_, stream_);
-      if (is_ok(result)) result = now;
-    }
-    const ncclResult_t end = ncclGroupEnd();  // also after an error: an open group cannot be aborted
-    check_nccl(is_ok(result) ? end : result, kWhat);
-    wait(kWhat, [] { return true; });  // wait until they are on the stream, so that later work follows them
-  }
-
   static bool is_ok(ncclResult_t result) { return result == ncclSuccess || result == ncclInProgress; }
-  void check_nccl(ncclResult_t result, const char* what) {
-    if (!is_ok(result)) fail_nccl(result, what);
+  void check_nccl(ncclResult_t result, const char* what) const {
+    if (!is_ok(result))
+      throw NcclError{
+          result, fmt::format("NCCL could not {}: {} ({})", what, ncclGetErrorString(result), ncclGetLastError(comm_))};
   }
 
-  /// Polls until NCCL's background threads are idle and `done` returns true.
-  template <class Done>
-  void wait(const char* what, Done done, Seconds timeout = Seconds::max()) {
-    constexpr int kSpinPolls = 2000;  // busy-wait this long before sleeping
-    const auto start = Time::now();
-    for (int polls = 0;; ++polls) {
-      ncclResult_t state = ncclSuccess;
-      const ncclResult_t query = ncclCommGetAsyncError(comm_, &state);
-      if (query != ncclSuccess) state = query;
-      check_nccl(state, what);
-      if (state == ncclSuccess && done()) return;
-      processes_->check_failures();
-      if (polls <= kSpinPolls) continue;
+  /// Throws if NCCL or a rank has failed. Returns true if NCCL's background threads have finished the last call.
+  bool poll(const char* what = "complete a transfer") {
+    ncclResult_t state = ncclSuccess;
+    check_nccl(ncclCommGetAsyncError(comm_, &state), what);
+    check_nccl(state, what);
+    processes().check_failures();
+    return state == ncclSuccess;
+  }
+
+  /// Polls until NCCL's background threads have finished the last call. A transfer is then on the stream.
+  void wait(const char* what, Seconds timeout = Seconds::max()) {
+    constexpr Seconds kSpin(200e-6);  // busy-wait this long before sleeping
+    for (const auto start = Time::now(); !poll(what);) {
       if (Time::now() - start > timeout) fail(ErrorCode::kRun, "NCCL did not {} within {} s", what, timeout.count());
-      std::this_thread::sleep_for(std::chrono::microseconds(20));
+      if (Time::now() - start > kSpin) std::this_thread::sleep_for(std::chrono::microseconds(20));
     }
   }
 
-  bool stream_is_idle() const {
-    const cudaError_t state = cudaStreamQuery(stream_);
-    if (state == cudaErrorNotReady) {
-      (void)cudaGetLastError();  // clear it, so that later checks do not report it
-      return false;
-    }
-    check(state, "waiting for messages");
-    return true;
-  }
-
-  [[noreturn]] void fail_nccl(ncclResult_t result, const char* what) {
-    // NCCL often notices a broken connection before the coordinator reports the failed rank.
-    const std::string reason = fmt::format("{} ({})", ncclGetErrorString(result), ncclGetLastError(comm_));
-    processes_->check_failures(/*suspect_failure=*/result != ncclInvalidArgument && result != ncclInvalidUsage);
-    fail(ErrorCode::kRun,
-         "NCCL could not {}: {}; set NCCL_DEBUG=WARN for details, or avoid NCCL with --set world.transport=host", what,
-         reason);
-  }
-
-  std::shared_ptr<Device> device_;
-  std::shared_ptr<Communicator> processes_;
-  int gpu_;
-  cudaStream_t stream_;
+  const int version_ = library_version();
+  const int gpu_;
+  const cudaStream_t stream_;
+  const std::vector<int> ranks_;  ///< the ranks in comm_, indexed by NCCL rank
+  std::mutex mutex_;              ///< guards comm_ and failure_
   ncclComm_t comm_ = nullptr;
-  std::vector<int> ranks_;  ///< the ranks in comm_, indexed by NCCL rank
+  std::exception_ptr failure_;
+  std::jthread watchdog_;
 };
 
 /// Returns the host ID and the GPU's PCI bus ID. Hosts are identified as in NCCL, so both agree on which ranks share a
 /// GPU.
 std::string gpu_id(int index) {
+  if (library_version() < kMinVersion)
+    fail(ErrorCode::kUsage, "found {}, expected 2.14 or newer; install a newer libnccl.so.2", libraries());
   std::string machine;
   if (const char* named = std::getenv("NCCL_HOSTID")) {
     machine = named;
@@ -200,12 +265,6 @@ std::string gpu_id(int index) {
 std::shared_ptr<Transport> open(std::shared_ptr<Device> device, std::shared_ptr<Communicator> processes,
                                 const NativeQueue& queue) {
   return std::make_shared<NcclTransport>(std::move(device), std::move(processes), queue);
-}
-
-std::string libraries() {
-  int version = 0;
-  (void)ncclGetVersion(&version);  // 2.27.3 is 22703
-  return fmt::format("NCCL {}.{}.{}", version / 10000, version / 100 % 100, version % 100);
 }
 
 const TransportPlugin plugin{AGON_PLUGIN_ABI, gpu_id, open, libraries};

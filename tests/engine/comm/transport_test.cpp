@@ -8,7 +8,6 @@
 #include "engine/comm/transport.h"
 #include "kernels/runtime/plugin.h"
 #include "tests/support/folders.h"
-#include "tests/support/refused.h"
 
 namespace agon {
 namespace {
@@ -70,16 +69,12 @@ TEST(P2PGroups, SplitAtTheSameOpsOnAllRanks) {
 
 TEST(TransportSelection, DependsOnAllRanks) {
   const NcclStatus a{true, "host 01"}, b{true, "host 02"}, cpu{false, "runs on the device \"cpu\", and ..."};
-  EXPECT_TRUE(uses_nccl("auto", std::vector{a, b}));
-  EXPECT_TRUE(uses_nccl("nccl", std::vector{a, b}));
-  EXPECT_TRUE(uses_nccl("nccl", std::vector{a}));
-  EXPECT_FALSE(uses_nccl("host", std::vector{a, b}));
-  EXPECT_FALSE(uses_nccl("auto", std::vector{a, cpu}));
-  EXPECT_FALSE(uses_nccl("auto", std::vector{a, b, a}));
-  const auto choose = [](std::vector<NcclStatus> statuses) { return [statuses] { uses_nccl("nccl", statuses); }; };
-  expect_refused({{"no GPU", choose({a, cpu}), "world.transport is \"nccl\", but rank 1 runs on the device \"cpu\"",
-                   ErrorCode::kUsage},
-                  {"a shared GPU", choose({a, b, a}), "ranks 0 and 2 share a GPU (host 01)", ErrorCode::kUsage}});
+  EXPECT_EQ(nccl_obstacle({{0, a}, {2, b}}), "");
+  EXPECT_EQ(nccl_obstacle({{0, a}}), "");
+  EXPECT_EQ(nccl_obstacle({{0, a}, {2, cpu}}), "rank 2 " + cpu.text);
+  EXPECT_EQ(nccl_obstacle({{0, a}, {1, b}, {2, a}}),
+            "3 ranks run on 2 GPUs and NCCL needs one GPU per rank: ranks 0 and 2 share a GPU (host 01); start one "
+            "rank per GPU, with --device cuda");
 }
 
 TEST(DefaultGpu, IsLocalRankModuloGpuCount) {

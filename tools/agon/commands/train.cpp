@@ -31,7 +31,8 @@ void check_config_complete(const Settings& settings, const std::string& text, co
   const nlohmann::json recorded = parse_settings_toml(text, config, nullptr, /*quiet=*/true);
   const nlohmann::json all = parse_toml(settings.to_toml(), config);
   // Runs of earlier versions lack these keys, and their defaults are what those versions did.
-  const std::set<std::string> added = {"run.tflop", "run.minutes", "algorithm.scatter", "algorithm.oversampling"};
+  const std::set<std::string> added = {"run.tflop", "run.minutes", "algorithm.scatter", "algorithm.oversampling",
+                                       "world.all_reduce"};
   std::vector<std::string> missing;
   for (const auto& [section, keys] : all.items())
     for (const auto& [name, value] : keys.items()) {

@@ -77,6 +77,8 @@ void Progress::on_train_begin(const Trainer& trainer) {
                                                     : fmt::format("{} sites", data.sites->metadata().size()),
                gan.workers, gan.workers == 1 ? "worker" : "workers", gan.batch,
                trainer.context().device()->description());
+  if (const World& world = trainer.context().world(); world.is_distributed())
+    print_stderr("processes: {}, transport: {}\n", connected_ranks(world.processes()).size(), world.transport().name());
   print_stderr("parameters: generator {}, discriminator {}; {} training samples of {}\n",
                format_count(gan.generator.network->parameters()), format_count(gan.discriminator->parameters()),
                format_count(shape_of(data).count), gan.sample().text());

@@ -1,0 +1,51 @@
+#pragma once
+
+// The layout of compressed messages (ops::Compress::packed), for all devices.
+
+#include <bit>
+#include <cmath>
+#include <cstring>
+
+#include "kernels/common/formulas.h"
+#include "kernels/ops.h"
+
+namespace agon::packing {
+
+/// Returns the size of one packed row of `cols` values.
+AGON_DEVICE_INLINE int64_t row_bytes(ops::Compress::Codec codec, int64_t cols, int64_t keep) {
+  return codec == ops::Compress::Codec::kInt8 ? 4 + cols : codec == ops::Compress::Codec::kTopK ? 8 * keep : 2 * cols;
+}
+
+/// Writes a value to an address of any alignment.
+template <class T>
+AGON_DEVICE_INLINE void store(std::byte* to, T value) {
+  memcpy(to, &value, sizeof(T));
+}
+
+/// Reads a value from an address of any alignment.
+template <class T>
+AGON_DEVICE_INLINE T load(const std::byte* from) {
+  T value;
+  memcpy(&value, from, sizeof(T));
+  return value;
+}
+
+/// Returns the multiple of `step` that is nearest to `value`, from -127 to 127, or 0 if that is undefined.
+AGON_DEVICE_INLINE int8_t int8_level(float value, float step) {
+  const float level = step > 0.f ? rintf(value / step) : 0.f;
+  return static_cast<int8_t>(level > 127.f ? 127.f : level >= -127.f ? level : level < -127.f ? -127.f : 0.f);
+}
+
+/// Writes to x [cols] what entry `i` of a packed row encodes: value i, or with kTopK the i-th kept value.
+AGON_DEVICE_INLINE void unpack(ops::Compress::Codec codec, const std::byte* row, int64_t i, float* x, int64_t cols) {
+  if (codec == ops::Compress::Codec::kInt8) {
+    x[i] = static_cast<float>(load<int8_t>(row + 4 + i)) * load<float>(row);
+  } else if (codec == ops::Compress::Codec::kTopK) {
+    const int64_t index = load<uint32_t>(row + 8 * i);
+    x[index < cols ? index : cols - 1] = load<float>(row + 8 * i + 4);  // the sender is untrusted
+  } else {
+    x[i] = std::bit_cast<float>(uint32_t{load<uint16_t>(row + 2 * i)} << 16);
+  }
+}
+
+}  // namespace agon::packing
