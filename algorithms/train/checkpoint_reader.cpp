@@ -227,7 +227,7 @@ void read_model(const CheckpointReader& checkpoint, const std::string& name, Bat
       const std::byte* const from =
           by_worker ? checkpoint.worker_row(tensor, workers, workers.local_workers()[r], arena.count, /*flat=*/false)
                     : checkpoint.main_file().at(tensor, "F32", {std::ssize(local), arena.count}).data + r * bytes;
-      world.device().upload(arena.data + static_cast<int64_t>(r) * arena.count, from, bytes);
+      world.device().upload(arena.rows.at(static_cast<int64_t>(r)), from, bytes);
     }
   }
   if (!model.trains()) return;

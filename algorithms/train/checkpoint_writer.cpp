@@ -52,7 +52,8 @@ void add_model(SafetensorsWriter& writer, const std::string& name, const Batched
     const std::string what = fmt::format("the {} of the {}", arena.name, name);
     writer.add_streamed(name + "." + arena.name, "F32", {R, arena.count},
                         [&world, arena, R, what](const SafetensorsWriter::Sink& sink) {
-                          stream_floats(world.device(), arena.data, R * arena.count, what, world.iteration(), sink);
+                          for (int64_t r = 0; r < R; ++r)
+                            stream_floats(world.device(), arena.rows.at(r), arena.count, what, world.iteration(), sink);
                         });
   }
 }

@@ -70,7 +70,8 @@ StateHashes hash_state(TrainContext& context) {
     parts[name] = sum.value();
   };
   for (const auto& [name, model] : context.state().models()) {
-    for (const BatchedModel::Arena& arena : model->arenas()) add(name, arena.data, model->replicas() * arena.count);
+    for (const BatchedModel::Arena& arena : model->arenas())
+      for (int64_t r = 0; r < model->replicas(); ++r) add(name, arena.rows.at(r), arena.count);
     if (!model->trains()) continue;
     const std::vector<float> rates = model->optimizer().learning_rates();
     const std::vector<int32_t> steps = model->optimizer().step_counts();

@@ -14,7 +14,7 @@ void copy_replicas(const BatchedModel& from, BatchedModel& to, const std::vector
   for (const BatchedModel::Arena& arena : to.arenas()) {
     const auto same = std::find_if(sources.begin(), sources.end(), [&](const auto& a) { return a.name == arena.name; });
     if (arena.moment && !with_optimizer_state) continue;
-    to.device().run(ops::Mix{arena.count, {same->data, same->count}, {arena.data, arena.count}, rows});
+    to.device().run(ops::Mix{arena.count, same->rows, arena.rows, rows});
   }
   if (with_optimizer_state) {
     const auto selected = [&](const auto& values, auto result) {

@@ -190,10 +190,11 @@ class World {
   /// Performs all_gather() across ranks, with `bytes` per worker.
   void all_gather_bytes(const void* values, void* all, size_t bytes) const;
   /// Rounds `models` [replicas, count] to `precision`. `first` is the offset of these columns within the whole model.
-  void round_to(Precision precision, Leg leg, float* models, int64_t replicas, int64_t count, int64_t first = 0);
+  void round_to(Precision precision, Leg leg, StridedPtr<float> models, int64_t replicas, int64_t count,
+                int64_t first = 0);
   /// Computes theta' = M theta over `data` [local workers, count]. Rank `root` computes all rows; without a root, each
   /// row is computed on the rank of its worker.
-  void mix_array(float* data, int64_t count, const Mixing& matrix, std::optional<int> root,
+  void mix_array(StridedPtr<float> data, int64_t count, const Mixing& matrix, std::optional<int> root,
                  Precision precision = Precision::kFp32);
 
   std::shared_ptr<Device> device_;

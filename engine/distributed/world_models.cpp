@@ -18,32 +18,34 @@ Compression compression_of(Precision precision) {
 /// Adds to `p2p` the copy of a model and its optimizer state from replica `source` on rank `from` to replica `target`
 /// on rank `to`.
 void add_model_copy(P2PBatch& p2p, BatchedModel& models, int from, Replica source, int to, Replica target) {
-  const auto add = [&](auto* data, int64_t count) {
-    p2p.add(from, source ? data + source.index * count : nullptr, to, target ? data + target.index * count : nullptr,
-            static_cast<size_t>(count) * sizeof(*data));
+  const auto add = [&](const auto& rows, int64_t count) {
+    p2p.add(from, source ? rows.at(source.index) : nullptr, to, target ? rows.at(target.index) : nullptr,
+            static_cast<size_t>(count) * sizeof(*rows.data));
   };
-  for (const BatchedModel::Arena& arena : models.arenas()) add(arena.data, arena.count);
+  for (const BatchedModel::Arena& arena : models.arenas()) add(arena.rows, arena.count);
   if (!models.trains()) return;
-  add(models.optimizer().step_counts_ptr().data, 1);
-  add(models.optimizer().learning_rates_ptr().data, 1);
+  add(models.optimizer().step_counts_ptr(), 1);
+  add(models.optimizer().learning_rates_ptr(), 1);
 }
 
 }  // namespace
 
-void World::round_to(Precision precision, Leg leg, float* models, int64_t replicas, int64_t count, int64_t first) {
+void World::round_to(Precision precision, Leg leg, StridedPtr<float> models, int64_t replicas, int64_t count,
+                     int64_t first) {
   if (precision != Precision::kBf16 || replicas == 0) return;
   device_->run(ops::Compress{.codec = ops::Compress::Codec::kBf16Stochastic,
                              .replicas = replicas,
                              .rows = 1,
                              .cols = count,
-                             .x = {models, count},
+                             .x = models,
                              .key = rng_.server_key(RandomStream::kRounding, static_cast<uint32_t>(leg)),
                              .first = first});
 }
 
-void World::mix_array(float* data, int64_t count, const Mixing& matrix, std::optional<int> root, Precision precision) {
+void World::mix_array(StridedPtr<float> data, int64_t count, const Mixing& matrix, std::optional<int> root,
+                      Precision precision) {
   if (!is_distributed()) {
-    device_->run(ops::Mix{count, {data, count}, {data, count}, matrix.shared_rows()});
+    device_->run(ops::Mix{count, data, data, matrix.shared_rows()});
     return;
   }
   // Each row is computed on one rank, which first receives the columns that the row needs. Models travel in chunks, so
@@ -96,7 +98,7 @@ void World::mix_array(float* data, int64_t count, const Mixing& matrix, std::opt
   for (int64_t begin = 0; begin < count; begin += chunk) {
     const int64_t size = std::min(chunk, count - begin);
     const auto chunk_of = [&](int64_t owner) -> float* {
-      float* const model = local_row(owner, data, count);
+      float* const model = local_row(owner, data.data, data.stride);
       return model ? model + begin : nullptr;
     };
     MessageBatch p2p(*transport_, packed_, compression_of(precision));
@@ -107,7 +109,7 @@ void World::mix_array(float* data, int64_t count, const Mixing& matrix, std::opt
       }
     p2p.exchange();
     if (!computed.empty()) device_->run(ops::Mix{size, {received, size}, {mixed_.data(), size}, own});
-    round_to(precision, Leg::kDownload, mixed_.data(), std::ssize(computed), size, begin);
+    round_to(precision, Leg::kDownload, {mixed_.data(), size}, std::ssize(computed), size, begin);
     for (int64_t row : changed) {
       const auto slot = std::lower_bound(computed.begin(), computed.end(), row) - computed.begin();
       const float* const source = computing_rank(row) == rank ? mixed_.data() + slot * size : nullptr;
@@ -117,7 +119,7 @@ void World::mix_array(float* data, int64_t count, const Mixing& matrix, std::opt
     p2p.exchange();
   }
   for (int64_t row : arriving)
-    device_->copy(local_row(row, data, count), pending(row), static_cast<size_t>(count) * sizeof(float));
+    device_->copy(local_row(row, data.data, data.stride), pending(row), static_cast<size_t>(count) * sizeof(float));
 }
 
 void World::mix(BatchedModel& models, const Mixing& matrix, MessageKind kind, Route route,
@@ -134,13 +136,13 @@ void World::mix(BatchedModel& models, const Mixing& matrix, MessageKind kind, Ro
   int64_t model_floats = 0;
   for (const BatchedModel::Arena& arena : models.arenas()) {
     if (!arena.moment || optimizer_state == OptimizerState::kTransfer) {
-      round_to(precision, Leg::kUpload, arena.data, models.replicas(), arena.count);
-      mix_array(arena.data, arena.count, matrix, root, precision);
-      round_to(precision, Leg::kDownload, arena.data, models.replicas(), arena.count);
+      round_to(precision, Leg::kUpload, arena.rows, models.replicas(), arena.count);
+      mix_array(arena.rows, arena.count, matrix, root, precision);
+      round_to(precision, Leg::kDownload, arena.rows, models.replicas(), arena.count);
       model_floats += arena.count;
     } else if (optimizer_state == OptimizerState::kReset) {
       for (int64_t i = 0; i < matrix.workers(); ++i)
-        if (float* const replica = local_row(i, arena.data, arena.count); replica && !matrix.identity_row(i))
+        if (float* const replica = local_row(i, arena.rows.data, arena.rows.stride); replica && !matrix.identity_row(i))
           device_->run(ops::Fill{.replicas = 1, .count = arena.count, .y = {replica, arena.count}});
     }
   }
@@ -173,19 +175,19 @@ void World::broadcast(const BatchedModel& server, BatchedModel& models, MessageK
   for (size_t i = 0; i < from.size() && i < to.size(); ++i) {
     if (from[i].moment || from[i].name != to[i].name) continue;
     const int64_t count = from[i].count;
-    float* source = from[i].data;
+    float* source = from[i].rows.data;
     if (is_server() && is_distributed() && precision == Precision::kBf16) {  // round a copy, not the server's model
       source = staging(count);
-      device_->copy(source, from[i].data, static_cast<size_t>(count) * sizeof(float));
-      round_to(precision, Leg::kDownload, source, 1, count);
+      device_->copy(source, from[i].rows.data, static_cast<size_t>(count) * sizeof(float));
+      round_to(precision, Leg::kDownload, {source, count}, 1, count);
     }
     // Each rank receives the model once, into its first replica.
     MessageBatch messages(*transport_, packed_, compression_of(precision));
-    for (const int rank : receivers) messages.add(Membership::server_rank(), source, rank, to[i].data, 1, count);
+    for (const int rank : receivers) messages.add(Membership::server_rank(), source, rank, to[i].rows.data, 1, count);
     messages.broadcast();
     if (models.replicas() > (is_server() ? 0 : 1))
-      device_->run(ops::Mix{count, {is_server() ? source : to[i].data, count}, {to[i].data, count}, copies});
-    round_to(precision, Leg::kDownload, to[i].data, models.replicas(), count);
+      device_->run(ops::Mix{count, is_server() ? StridedPtr<float>{source, count} : to[i].rows, to[i].rows, copies});
+    round_to(precision, Leg::kDownload, to[i].rows, models.replicas(), count);
     model_floats += count;
   }
   accounting_.record_broadcast(model_floats, precision, kind);
@@ -196,7 +198,7 @@ void World::all_reduce(BatchedModel& models) {
   const int64_t N = std::ssize(membership_.owners());
   const StridedPtr<float> gradients = models.gradients();
   if (all_reduce_order_ == AllReduceOrder::kOrdered || !transport_->has_all_reduce()) {
-    mix_array(gradients.data, P, Mixing::average(N), membership_.owner_rank(0));
+    mix_array(gradients, P, Mixing::average(N), membership_.owner_rank(0));
   } else {  // each rank contributes the terms of its own workers
     const int64_t local = std::ssize(membership_.local_workers());
     const StridedPtr<float> mean{staging(P), P};
@@ -238,8 +240,9 @@ void World::fetch(const BatchedModel& models, int64_t worker, BatchedModel& serv
   P2PBatch p2p(*transport_);
   for (size_t i = 0; i < from.size() && i < to.size(); ++i)  // weights, then buffers if there are any
     if (!from[i].moment && from[i].name == to[i].name)
-      p2p.add(membership_.rank_of(worker), local_row(membership_.owner_index(worker), from[i].data, from[i].count),
-              membership_.server_rank(), to[i].data, static_cast<size_t>(from[i].count) * sizeof(float));
+      p2p.add(membership_.rank_of(worker),
+              local_row(membership_.owner_index(worker), from[i].rows.data, from[i].rows.stride),
+              membership_.server_rank(), to[i].rows.data, static_cast<size_t>(from[i].count) * sizeof(float));
   p2p.run();
 }
 
@@ -268,7 +271,8 @@ void World::migrate(BatchedModel& models, std::vector<int64_t> new_owners, bool 
     P2PBatch p2p(*transport_);
     for (int64_t d = 0; d < std::ssize(new_owners); ++d) {
       const int to = membership_.rank_of(new_owners[d]);
-      p2p.add(membership_.owner_rank(d), local_row(d, arena.data, arena.count), to, to == rank ? next : nullptr, bytes);
+      p2p.add(membership_.owner_rank(d), local_row(d, arena.rows.data, arena.rows.stride), to,
+              to == rank ? next : nullptr, bytes);
       if (to == rank) next += arena.count;
     }
     p2p.run();
@@ -279,10 +283,9 @@ void World::migrate(BatchedModel& models, std::vector<int64_t> new_owners, bool 
   processes_->barrier();
   accounting_.record_migration(new_owners, models.model_floats(with_optimizer_state));
   const float* from = pending_.data();
-  for (const BatchedModel::Arena& arena : arenas) {
-    if (arriving > 0) device_->copy(arena.data, from, static_cast<size_t>(arriving * arena.count) * sizeof(float));
-    from += arriving * arena.count;
-  }
+  for (const BatchedModel::Arena& arena : arenas)
+    for (int64_t r = 0; r < arriving; ++r, from += arena.count)
+      device_->copy(arena.rows.at(r), from, static_cast<size_t>(arena.count) * sizeof(float));
   set_owners(std::move(new_owners));
   models.set_replicas(arriving);
   std::vector<int32_t> steps = models.optimizer().step_counts();

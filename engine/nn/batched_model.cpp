@@ -6,6 +6,18 @@
 #include "kernels/runtime/counting_device.h"
 
 namespace agon {
+namespace {
+
+/// Rounds a number of floats up to 128 bytes, a GPU's cache line, so that all replicas are aligned like the first.
+int64_t replica_stride(int64_t floats) { return (floats + 31) / 32 * 32; }
+
+/// Copies consecutive replicas of `floats` values each, with the padding between them.
+void copy_arena_rows(Device& device, float* to, const float* from, int64_t replicas, int64_t floats) {
+  if (replicas == 0 || floats == 0) return;
+  device.copy(to, from, static_cast<size_t>((replicas - 1) * replica_stride(floats) + floats) * sizeof(float));
+}
+
+}  // namespace
 
 struct BatchedModel::Layout : PassLayout {
   PassFlops flops = {};  // counted only if there is a cost trace
@@ -59,22 +71,26 @@ BatchedModel::BatchedModel(BatchedModel&& other) noexcept {
 }
 
 StridedPtr<float> BatchedModel::reserve(Buffer<float>& buffer, int64_t count, int64_t Memory::*category) {
-  if (const int64_t growth = capacity_ * count - buffer.size(); growth > 0) {
-    buffer = Buffer<float>(device_, capacity_ * count);
-    memory_.*category += growth * static_cast<int64_t>(sizeof(float));
+  // The last replica is not padded, so a buffer's size determines both its stride and its floats per replica.
+  const int64_t reserved = buffer.size() - (capacity_ - 1) * all_rows(buffer).stride;
+  if (capacity_ > 0 && count > reserved) {
+    buffer = Buffer<float>(device_, (capacity_ - 1) * replica_stride(count) + count);
+    memory_.*category += capacity_ * (count - reserved) * static_cast<int64_t>(sizeof(float));
   }
   return active_rows(buffer);
 }
 
-StridedPtr<float> BatchedModel::active_rows(const Buffer<float>& buffer) const {
+StridedPtr<float> BatchedModel::all_rows(const Buffer<float>& buffer) const {
   if (!buffer) return {};
-  const int64_t stride = buffer.size() / capacity_;
-  return {buffer.data() + first_ * stride, stride};
+  return {buffer.data(), replica_stride(buffer.size() / capacity_)};
 }
 
-StridedPtr<float> BatchedModel::weights() const {
-  return {weights_.data() + first_ * network_->parameters(), network_->parameters()};
+StridedPtr<float> BatchedModel::active_rows(const Buffer<float>& buffer) const {
+  const StridedPtr<float> all = all_rows(buffer);
+  return {all.at(first_), all.stride};
 }
+
+StridedPtr<float> BatchedModel::weights() const { return active_rows(weights_); }
 
 StridedPtr<float> BatchedModel::gradients(int64_t count) { return reserve(gradients_, count, &Memory::gradients); }
 
@@ -183,10 +199,10 @@ Tensor BatchedModel::backward(const Tensor& dy, Grads wanted) {
 std::vector<BatchedModel::Arena> BatchedModel::arenas() const {
   const int64_t P = network_->parameters();
   const int moments = options_.trains ? optimizer_->options().moments() : 0;
-  std::vector<Arena> list{{"weights", P, weights_.data(), false}};
-  if (network_->state() > 0) list.push_back({"state", network_->state(), state_.data(), false});
-  if (moments > 0) list.push_back({"moment1", P, optimizer_->moment1_.data(), true});
-  if (moments > 1) list.push_back({"moment2", P, optimizer_->moment2_.data(), true});
+  std::vector<Arena> list{{"weights", P, all_rows(weights_), false}};
+  if (network_->state() > 0) list.push_back({"state", network_->state(), all_rows(state_), false});
+  if (moments > 0) list.push_back({"moment1", P, all_rows(optimizer_->moment1_), true});
+  if (moments > 1) list.push_back({"moment2", P, all_rows(optimizer_->moment2_), true});
   return list;
 }
 
@@ -198,33 +214,29 @@ int64_t BatchedModel::model_floats(bool with_optimizer_state) const {
 }
 
 std::vector<float> BatchedModel::replica_weights(int64_t replica) const {
-  return to_host<float>(*device_, weights_.data() + replica * network_->parameters(), network_->parameters());
+  return to_host<float>(*device_, all_rows(weights_).at(replica), network_->parameters());
 }
 
 std::vector<float> BatchedModel::replica_state(int64_t replica) const {
-  return to_host<float>(*device_, state_.data() + replica * network_->state(), network_->state());
+  return to_host<float>(*device_, all_rows(state_).at(replica), network_->state());
 }
 
 void BatchedModel::set_replica(int64_t replica, std::span<const float> weights, std::span<const float> state) {
   if (std::ssize(weights) != network_->parameters() || std::ssize(state) != network_->state())
     fail(ErrorCode::kData, "expected {} weights and {} running statistics for the {}, got {} and {}",
          network_->parameters(), network_->state(), network_->name(), weights.size(), state.size());
-  device_->upload(weights_.data() + replica * network_->parameters(), weights.data(), weights.size_bytes());
-  if (!state.empty()) device_->upload(state_.data() + replica * network_->state(), state.data(), state.size_bytes());
+  device_->upload(all_rows(weights_).at(replica), weights.data(), weights.size_bytes());
+  if (!state.empty()) device_->upload(all_rows(state_).at(replica), state.data(), state.size_bytes());
 }
 
 void BatchedModel::copy_from(const BatchedModel& other, int64_t first, int64_t count, int64_t to) {
-  const auto copy = [&](const Buffer<float>& target, const Buffer<float>& source, int64_t size) {
-    device_->copy(target.data() + to * size, source.data() + first * size,
-                  static_cast<size_t>(count * size) * sizeof(float));
-  };
-  copy(weights_, other.weights_, network_->parameters());
-  if (network_->state() > 0) copy(state_, other.state_, network_->state());
+  copy_arena_rows(*device_, all_rows(weights_).at(to), other.all_rows(other.weights_).at(first), count,
+                  network_->parameters());
+  copy_arena_rows(*device_, all_rows(state_).at(to), other.all_rows(other.state_).at(first), count, network_->state());
 }
 
 void BatchedModel::copy_running_stats(const BatchedModel& other) {
-  const int64_t count = replicas_ * network_->state();
-  if (count > 0) device_->copy(state_.data(), other.state_.data(), static_cast<size_t>(count) * sizeof(float));
+  copy_arena_rows(*device_, state_.data(), other.state_.data(), replicas_, network_->state());
 }
 
 void BatchedModel::find_singular_vectors() {
@@ -248,9 +260,7 @@ void BatchedModel::set_replicas(int64_t replicas) {
 }
 
 void BatchedModel::copy_replica(int64_t from, int64_t to) {
-  for (const Arena& arena : arenas())
-    device_->copy(arena.data + to * arena.count, arena.data + from * arena.count,
-                  static_cast<size_t>(arena.count) * sizeof(float));
+  for (const Arena& arena : arenas()) copy_arena_rows(*device_, arena.rows.at(to), arena.rows.at(from), 1, arena.count);
   if (options_.trains) optimizer_->copy_counters(from, to);
 }
 

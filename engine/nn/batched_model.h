@@ -43,7 +43,7 @@ PassFlops count_flops(std::shared_ptr<const Network> network, int64_t batch = 1,
 /// operations once for all replicas. With zero replicas, passes compute nothing, so every process can run the same
 /// code.
 ///
-/// Each kind of value lives in one contiguous arena:
+/// Each kind of value lives in one arena, whose replica stride is padded to a multiple of 128 bytes:
 ///   weights [R, P]   state [R, S] (PyTorch's buffers)   gradients [R, P] (allocated on demand)
 ///
 /// Training is done by separate parts: Optimizer, Ema, GradientPenalty and PerSampleClipping.
@@ -114,10 +114,10 @@ class BatchedModel {
 
   /// Describes one per-replica array, for mixing, checkpoints and migration.
   struct Arena {
-    std::string name;  ///< "weights", "state", "moment1" or "moment2"; stored in checkpoints
-    int64_t count;     ///< floats per replica
-    float* data;       ///< [capacity, count]
-    bool moment;       ///< true for optimizer state
+    std::string name;        ///< "weights", "state", "moment1" or "moment2"; stored in checkpoints
+    int64_t count;           ///< floats per replica
+    StridedPtr<float> rows;  ///< [capacity, count]; the stride includes padding
+    bool moment;             ///< true for optimizer state
   };
   /// Returns the weights, then the state and the optimizer's moments where they exist.
   std::vector<Arena> arenas() const;
@@ -152,7 +152,7 @@ class BatchedModel {
   /// Copies replica `from` over replica `to`, including its optimizer state.
   void copy_replica(int64_t from, int64_t to);
 
-  /// Holds device memory use, in bytes.
+  /// Holds device memory use, in bytes, without the padding between replicas.
   struct Memory {
     int64_t weights;      ///< including the state
     int64_t gradients;    ///< including the buffers of gradient penalties and per-sample clipping
@@ -179,7 +179,7 @@ class BatchedModel {
   /// Grows `buffer` to at least `count` floats per replica, counts it in memory() under `category`, and returns
   /// active_rows(buffer). Growing replaces the contents with zeros.
   StridedPtr<float> reserve(Buffer<float>& buffer, int64_t count, int64_t Memory::*category);
-  /// Returns the active replicas' rows of a `buffer` [capacity, ...], or null if it is empty.
+  /// Returns the active replicas' rows of a `buffer` from reserve(), or null if it is empty.
   StridedPtr<float> active_rows(const Buffer<float>& buffer) const;
   /// Returns the FLOPs of the latest forward pass and its backward passes; zero without a cost trace.
   const PassFlops& pass_flops() const;
@@ -191,6 +191,8 @@ class BatchedModel {
   struct Layout;
 
   BatchedModel& operator=(BatchedModel&&) noexcept;
+  /// Returns the rows of all allocated replicas in a `buffer` from reserve(), or null if it is empty.
+  StridedPtr<float> all_rows(const Buffer<float>& buffer) const;
   /// Returns the cached memory layout for a batch size.
   const Layout& layout(int64_t batch, int64_t groups);
 

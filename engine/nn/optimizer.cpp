@@ -110,8 +110,7 @@ void Optimizer::follow_schedule(int64_t iteration) {
 void Optimizer::reset() {
   const int64_t R = model_->capacity();
   for (const BatchedModel::Arena& arena : model_->arenas())
-    if (arena.moment)
-      model_->device().run(ops::Fill{.replicas = R, .count = arena.count, .y = {arena.data, arena.count}});
+    if (arena.moment) model_->device().run(ops::Fill{.replicas = R, .count = arena.count, .y = arena.rows});
   set_step_counts(std::vector<int32_t>(R, 0));
 }
 

@@ -50,11 +50,11 @@ inline Summary train(const Settings& settings, const std::string& checkpoints = 
 inline std::vector<float> everything(TrainContext& context) {
   std::vector<float> all;
   for (const auto& [name, model] : context.state().models()) {
-    for (const BatchedModel::Arena& arena : model->arenas()) {
-      std::vector<float> values(model->replicas() * arena.count);
-      if (!values.empty()) model->device().download(values.data(), arena.data, values.size() * sizeof(float));
-      all.insert(all.end(), values.begin(), values.end());
-    }
+    for (const BatchedModel::Arena& arena : model->arenas())
+      for (int64_t r = 0; r < model->replicas(); ++r) {
+        const std::vector<float> values = to_host<float>(model->device(), arena.rows.at(r), arena.count);
+        all.insert(all.end(), values.begin(), values.end());
+      }
     if (!model->trains()) continue;
     const std::vector<int32_t> steps = model->optimizer().step_counts();
     const std::vector<float> rates = model->optimizer().learning_rates();

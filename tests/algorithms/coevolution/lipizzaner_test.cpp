@@ -165,8 +165,8 @@ class SequentialLipizzaner {
     const auto source = from.arenas(), target = to->arenas();
     for (size_t a = 0; a < source.size(); ++a) {
       std::vector<float> values(source[a].count);
-      device_->download(values.data(), source[a].data, values.size() * sizeof(float));
-      device_->upload(target[a].data, values.data(), values.size() * sizeof(float));
+      device_->download(values.data(), source[a].rows.data, values.size() * sizeof(float));
+      device_->upload(target[a].rows.data, values.data(), values.size() * sizeof(float));
     }
     to->optimizer().set_step_counts(from.optimizer().step_counts());
     to->optimizer().set_learning_rates(from.optimizer().learning_rates());

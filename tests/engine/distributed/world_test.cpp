@@ -194,10 +194,11 @@ struct Models {
     std::vector<int32_t> steps;
     int64_t a = 0;
     for (const BatchedModel::Arena& arena : model.arenas()) {
-      std::vector<float> values;
-      for (int64_t r = 0; r < replicas; ++r)
+      for (int64_t r = 0; r < replicas; ++r) {
+        std::vector<float> values;
         for (int64_t i = 0; i < arena.count; ++i) values.push_back(static_cast<float>(1000 * r + 100 * a + i));
-      device->upload(arena.data, values.data(), values.size() * sizeof(float));
+        device->upload(arena.rows.at(r), values.data(), values.size() * sizeof(float));
+      }
       ++a;
     }
     for (int64_t r = 0; r < replicas; ++r) steps.push_back(static_cast<int32_t>(10 + r));
@@ -205,7 +206,7 @@ struct Models {
   }
   std::vector<float> arena(size_t index, int64_t replica) const {
     const BatchedModel::Arena arena = model.arenas()[index];
-    return host(model.device(), arena.data + replica * arena.count, arena.count);
+    return host(model.device(), arena.rows.at(replica), arena.count);
   }
   std::shared_ptr<const Network> network;
   BatchedModel model;

@@ -43,6 +43,9 @@ TEST(BatchedModel, AllocatesOnlyWhatItNeeds) {
         EXPECT_EQ(model.memory().gradients, of_three * 2 * 5) << "one layer's gradients, excluding dense weights";
         model.gradients();
         EXPECT_EQ(model.memory().gradients, of_three * P);
+        for (const BatchedModel::Arena& arena : model.arenas())
+          EXPECT_EQ(arena.rows.stride, (arena.count + 31) / 32 * 32) << arena.name << ": padded to 128 bytes";
+        EXPECT_EQ(model.gradients().stride, model.weights().stride);
       }
       EXPECT_GE(activations[0], of_three * 4 * (5 + 3));
       EXPECT_EQ(activations[0], activations[1]);
@@ -213,11 +216,11 @@ TEST(BatchedModel, FusedStepMatchesBackwardThenStep) {
         }
         EXPECT_EQ(model.optimizer().step_counts(), std::vector<int32_t>(3, 3));
         std::vector<float> all;
-        for (const BatchedModel::Arena& arena : model.arenas()) {
-          std::vector<float> values(3 * arena.count);
-          device->download(values.data(), arena.data, values.size() * sizeof(float));
-          all.insert(all.end(), values.begin(), values.end());
-        }
+        for (const BatchedModel::Arena& arena : model.arenas())
+          for (int64_t r = 0; r < 3; ++r) {
+            const std::vector<float> values = to_host<float>(*device, arena.rows.at(r), arena.count);
+            all.insert(all.end(), values.begin(), values.end());
+          }
         return all;
       };
       expect_same_bits(after(true), after(false), list);
@@ -260,7 +263,7 @@ TEST(BatchedModel, CopiesAndRemovesReplicas) {
     std::vector<float> all;
     for (const BatchedModel::Arena& arena : model.arenas()) {
       std::vector<float> values(arena.count);
-      device->download(values.data(), arena.data + r * arena.count, values.size() * sizeof(float));
+      device->download(values.data(), arena.rows.at(r), values.size() * sizeof(float));
       all.insert(all.end(), values.begin(), values.end());
     }
     return all;

@@ -291,8 +291,7 @@ TEST(Penalty, GradientEqualsDoublePrecision) {
       TensorBuffer x(device, 2, row.batch, row.input);
       Buffer<float> value(device, 2);
       x.set(c.x);
-      const std::vector<float> zeros(2 * c.network->parameters());
-      device->upload(model.gradients().data, zeros.data(), zeros.size() * sizeof(float));
+      device->run(ops::Fill{2, c.network->parameters(), model.gradients()});
       GradientPenalty gradient_penalty(model);
       gradient_penalty.accumulate(x, {}, kWeight, target, {value.data(), 1});
       for (int64_t r = 0; r < 2; ++r) {

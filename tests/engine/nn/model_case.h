@@ -107,8 +107,8 @@ inline constexpr float kUntouched = -1234.5f;
 inline BatchedModel make_model(const Case& c, std::shared_ptr<Device> device, bool split) {
   BatchedModel model(device, c.network, {.replicas = c.replicas, .split = split});
   for (int64_t r = 0; r < c.replicas; ++r) model.set_replica(r, c.weights[r], c.state[r]);
-  const std::vector<float> filler(c.replicas * c.network->parameters(), kUntouched);
-  if (!filler.empty()) device->upload(model.gradients().data, filler.data(), filler.size() * sizeof(float));
+  if (const int64_t P = c.network->parameters(); P > 0)
+    device->run(ops::Fill{c.replicas, P, model.gradients(), kUntouched});
   return model;
 }
 
