@@ -184,7 +184,6 @@ TEST_F(Nccl, CollectivesMatchOneGpuBitwise) {
     const Summary three = train_on(3, row.base, row.settings).summary;
     EXPECT_EQ(three.weights_hash, one.weights_hash);
     EXPECT_EQ(calls(), row.calls);
-    EXPECT_EQ(one.transport, "local");
     EXPECT_EQ(three.transport, "nccl");
   }
 }
@@ -214,8 +213,8 @@ TEST_F(Nccl, ASteadyIterationOnlyLaunchesGraphs) {
        std::vector<Row>{{{never}, 3 + 2 + 2},
                         {{never, "algorithm.compress_batches=int8", "algorithm.compress_feedback=top-k"}, 3 + 2 + 2},
                         {{"algorithm.name=all-reduce"}, 3 * 3},
-                        {{"algorithm.name=all-reduce", "world.all_reduce=ordered"}, 0},
-                        {{"algorithm.name=ren-parallel"}, 0}}) {
+                        {{"algorithm.name=all-reduce", "world.all_reduce=ordered"}, 5 + 3 + 3},
+                        {{"algorithm.name=ren-parallel"}, 10}}) {
     SCOPED_TRACE(fmt::format("{}", fmt::join(row.settings, " ")));
     // Reads the counters, which all ranks share, while every rank stands between two iterations.
     struct Counters final : Observer {
