@@ -315,7 +315,7 @@ TEST(Penalty, GradientEqualsDoublePrecision) {
         EXPECT_NEAR(value.host()[r], penalty(), 1e-5 * penalty());
         Doubles expected;
         for (double& weight : replica.weights) expected.push_back(reference::derivative(weight, penalty));
-        std::vector<float> found(zeros.size() / 2);
+        std::vector<float> found(c.network->parameters());
         device->download(found.data(), model.gradients().at(r), found.size() * sizeof(float));
         ASSERT_NO_FATAL_FAILURE(expect_near(found, expected, 2e-6, "gradient"));
       }
