@@ -1,6 +1,8 @@
 // Image grids, PNG encoding and resizing.
 #include "datasets/image/image.h"
 
+#include <png.h>
+
 #include <algorithm>
 #include <cmath>
 #include <cstring>
@@ -8,18 +10,6 @@
 
 #include "engine/io/files.h"
 #include "kernels/error.h"
-
-#define STB_IMAGE_RESIZE_STATIC
-#define STB_IMAGE_RESIZE_IMPLEMENTATION
-#define STBI_WRITE_NO_STDIO
-#define STB_IMAGE_WRITE_STATIC
-#define STB_IMAGE_WRITE_IMPLEMENTATION
-#pragma GCC diagnostic push
-#pragma GCC diagnostic ignored "-Wunused-function"
-#pragma GCC diagnostic ignored "-Wsign-compare"
-#include <stb/stb_image_resize.h>
-#include <stb/stb_image_write.h>
-#pragma GCC diagnostic pop
 
 namespace agon {
 namespace {
@@ -52,7 +42,7 @@ Image lay_out(const uint8_t* images, int64_t count, const ImageLayout& from, con
   Image grid{.height = rows * (height * scale + border) + border,
              .width = columns * (width * scale + border) + border,
              .channels = channels};
-  constexpr int64_t kMaxBytes = 1 << 30;  // stb uses int for sizes
+  constexpr int64_t kMaxBytes = 1 << 30;  // libpng's sizes have 32 bits
   if (grid.height > kMaxGridSide || grid.width > kMaxGridSide || grid.height * (grid.width * channels + 1) > kMaxBytes)
     fail(ErrorCode::kUsage, "a grid of {} x {} images would be {} x {} pixels: request fewer images", rows, columns,
          grid.height, grid.width);
@@ -99,16 +89,83 @@ void resize_lines(const T* x, int64_t count, int64_t from, int64_t channels, flo
   }
 }
 
+/// Evaluates the Catmull-Rom filter, which is cubic() in single precision.
+float catmull_rom(float x) {
+  x = std::abs(x);
+  if (x < 1) return 1 - x * x * (2.5f - 1.5f * x);
+  return x < 2 ? 2 - x * (4 + x * (0.5f * x - 2.5f)) : 0;
+}
+
+/// Evaluates the cubic filter with B = C = 1/3 (Mitchell & Netravali 1988).
+float mitchell(float x) {
+  x = std::abs(x);
+  if (x < 1) return (16 + x * x * (21 * x - 36)) / 18;
+  return x < 2 ? (32 + x * (-60 + x * (36 - 7 * x))) / 18 : 0;
+}
+
+/// Holds one input pixel's contribution to an output pixel.
+struct FilterTap {
+  int64_t index;
+  float weight;
+};
+
+/// Returns the taps of each of `to` output pixels: Catmull-Rom for upsampling and Mitchell for downsampling, with
+/// replicated edges. The order of the float operations determines the training data, and so must not change.
+std::vector<std::vector<FilterTap>> filter_taps(int64_t from, int64_t to) {
+  const float scale = static_cast<float>(to) / static_cast<float>(from), radius = 2 / std::min(scale, 1.f) + 1;
+  std::vector<std::vector<FilterTap>> taps(to);
+  for (int64_t i = 0; i < to; ++i) {
+    const float target = static_cast<float>(i) + 0.5f, center = target / scale;
+    float total = 0;
+    for (int64_t j = std::lround(center - radius); j < std::lround(center + radius); ++j) {
+      const float source = static_cast<float>(j) + 0.5f;
+      const float weight = scale > 1 ? catmull_rom(center - source) : mitchell(target - source * scale) * scale;
+      if (weight != 0) taps[i].push_back({std::clamp<int64_t>(j, 0, from - 1), weight});
+      total += weight;
+    }
+    for (FilterTap& tap : taps[i]) tap.weight *= 1 / total;
+  }
+  return taps;
+}
+
+/// Resizes a square with `stride` bytes per row: x [from, from, channels] -> y [to, to, channels].
+void resize_square(const uint8_t* x, int64_t from, int64_t stride, int64_t channels, uint8_t* y, int64_t to) {
+  const std::vector<std::vector<FilterTap>> taps = filter_taps(from, to);
+  const int64_t width = to * channels;
+  std::vector<float> line(from * channels), rows(from * width);
+  for (int64_t row = 0; row < from; ++row) {
+    std::transform(x + row * stride, x + row * stride + from * channels, line.begin(),
+                   [](uint8_t value) { return value / 255.f; });
+    for (int64_t i = 0; i < width; ++i) {
+      const float* const channel = line.data() + i % channels;
+      float sum = 0;
+      for (const auto& [index, weight] : taps[i / channels]) sum += channel[index * channels] * weight;
+      rows[row * width + i] = sum;
+    }
+  }
+  for (int64_t row = 0; row < to; ++row)
+    for (int64_t i = 0; i < width; ++i) {
+      float sum = 0;
+      for (const auto& [index, weight] : taps[row]) sum += rows[index * width + i] * weight;
+      y[row * width + i] = static_cast<uint8_t>(std::clamp(sum, 0.f, 1.f) * 255.f + 0.5);
+    }
+}
+
 }  // namespace
 
 std::string encode_png(const uint8_t* pixels, int64_t height, int64_t width, int64_t channels) {
-  std::string png;
-  const auto append = [](void* context, void* data, int size) {
-    static_cast<std::string*>(context)->append(static_cast<const char*>(data), static_cast<size_t>(size));
-  };
-  const bool done = stbi_write_png_to_func(append, &png, static_cast<int>(width), static_cast<int>(height),
-                                           static_cast<int>(channels), pixels, static_cast<int>(width * channels)) != 0;
-  if (!done) fail(ErrorCode::kRun, "cannot encode a PNG of {} x {} x {}", height, width, channels);
+  constexpr png_uint_32 kFormats[] = {PNG_FORMAT_GRAY, PNG_FORMAT_GA, PNG_FORMAT_RGB, PNG_FORMAT_RGBA};
+  if (channels < 1 || channels > 4)
+    fail(ErrorCode::kRun, "cannot encode a PNG of {} channels, expected 1 to 4", channels);
+  png_image image{.version = PNG_IMAGE_VERSION,
+                  .width = static_cast<png_uint_32>(width),
+                  .height = static_cast<png_uint_32>(height),
+                  .format = kFormats[channels - 1]};
+  png_alloc_size_t size = PNG_IMAGE_PNG_SIZE_MAX(image);
+  std::string png(size, '\0');
+  if (!png_image_write_to_memory(&image, png.data(), &size, 0, pixels, 0, nullptr))
+    fail(ErrorCode::kRun, "cannot encode a PNG of {} x {} x {}: {}", height, width, channels, +image.message);
+  png.resize(size);
   return png;
 }
 
@@ -147,10 +204,8 @@ Image center_crop_resize(const Image& image, int64_t side) {
   if (square == side) {
     for (int64_t y = 0; y < side; ++y)
       std::copy_n(first + y * stride, side * image.channels, result.pixels.data() + y * side * image.channels);
-  } else if (stbir_resize_uint8(first, static_cast<int>(square), static_cast<int>(square), static_cast<int>(stride),
-                                result.pixels.data(), static_cast<int>(side), static_cast<int>(side), 0,
-                                static_cast<int>(image.channels)) == 0) {
-    fail(ErrorCode::kRun, "cannot scale an image of {} x {} to {} x {}: out of memory", square, square, side, side);
+  } else {
+    resize_square(first, square, stride, image.channels, result.pixels.data(), side);
   }
   return result;
 }
