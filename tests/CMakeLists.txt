@@ -124,6 +124,8 @@ set_tests_properties(docs_test PROPERTIES TIMEOUT 900 COST 150)
 add_test(NAME check_includes COMMAND ${PROJECT_SOURCE_DIR}/tools/dev/check-includes ${PROJECT_SOURCE_DIR})
 add_test(NAME check_includes_catches COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/tools/check_includes_test.sh)
 
+add_test(NAME nvidia_test COMMAND ${CMAKE_COMMAND} -P ${CMAKE_CURRENT_SOURCE_DIR}/tools/nvidia_test.cmake)
+
 # Exit code 77: no Python here has the script's packages.
 foreach(name reproduce_test tensorboard_test)
   add_test(NAME ${name} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/tools/${name}.py ${CMAKE_BINARY_DIR})

@@ -16,11 +16,20 @@ set_target_properties(agon_cli PROPERTIES OUTPUT_NAME agon)
 agon_unity_group(agon_cli commands agon/main.cpp agon/commands/*.cpp)
 agon_unity_group(agon_cli support agon/common/*.cpp agon/report/*.cpp agon/sweep/*.cpp)
 target_link_libraries(agon_cli PRIVATE agon spdlog::spdlog CLI11::CLI11)
-if(TARGET agon_cuda AND NVIDIA_DRIVER)  # Build the CUDA plugin with the program if there may be a GPU.
-  add_dependencies(agon_cli agon_cuda)
-endif()
 target_compile_definitions(agon_cli PRIVATE AGON_VERSION="${PROJECT_VERSION}" AGON_BUILD_TYPE="${CMAKE_BUILD_TYPE}"
                                             AGON_COMPILER="${CMAKE_CXX_COMPILER_ID}")
+
+# The program and the plugins that it can use on this machine.
+add_custom_target(agon_with_plugins)
+set(targets agon_cli agon_grpc agon_mpi)
+if(local_gpus OR nvidia_driver OR AGON_CUDA_ARCHITECTURES)
+  list(APPEND targets agon_cuda agon_nccl)
+endif()
+foreach(target ${targets})
+  if(TARGET ${target})
+    add_dependencies(agon_with_plugins ${target})
+  endif()
+endforeach()
 
 add_executable(agon_bench agon/common/sources.cpp)
 set_target_properties(agon_bench PROPERTIES OUTPUT_NAME agon-bench)

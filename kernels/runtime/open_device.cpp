@@ -10,6 +10,7 @@
 
 #include "kernels/cpu/open.h"
 #include "kernels/error.h"
+#include "kernels/runtime/missing_driver.h"
 #include "kernels/runtime/plugin.h"
 
 namespace agon {
@@ -36,12 +37,20 @@ const Plugin& plugin(const std::string& kind) {
   return found != loaded.end() ? found->second : loaded.emplace(kind, load(kind)).first->second;
 }
 
+bool gpus_are_hidden() {
+  const char* const visible = std::getenv("CUDA_VISIBLE_DEVICES");
+  return visible && !*visible;
+}
+
+bool has_driver() {
+  static const bool loaded = dlopen("libcuda.so.1", RTLD_LAZY | RTLD_LOCAL) != nullptr;
+  return loaded;
+}
+
 /// Returns why there can be no GPU, or "". This avoids loading the plugin and its 200 MB of libraries in vain.
 std::string no_gpu_reason() {
-  const char* const visible = std::getenv("CUDA_VISIBLE_DEVICES");
-  if (visible && !*visible) return "CUDA_VISIBLE_DEVICES is empty";
-  static const bool driver = dlopen("libcuda.so.1", RTLD_LAZY | RTLD_LOCAL) != nullptr;
-  return driver ? "" : "this machine has no NVIDIA driver";
+  if (gpus_are_hidden()) return "CUDA_VISIBLE_DEVICES is empty";
+  return has_driver() ? "" : missing_driver().value_or("this machine has no NVIDIA driver");
 }
 
 /// Returns the number of devices of a kind. Sets `reason` if there are none.
@@ -69,18 +78,18 @@ std::optional<int> index_of(const std::string& name, const std::string& kind) {
   return index;
 }
 
-/// Opens this rank's GPU and falls back to the CPU. Warns once about the fallback if a driver is installed.
+/// Opens this rank's GPU and falls back to the CPU. Warns once about the fallback if the machine may have a GPU.
 std::shared_ptr<Device> open_best(int threads) {
-  if (!no_gpu_reason().empty()) return cpu::open(threads);
+  if (gpus_are_hidden() || (!has_driver() && !missing_driver())) return cpu::open(threads);
   std::string reason;
+  const int devices = count("cuda", reason);
   try {
-    if (const int devices = count("cuda", reason)) return plugin("cuda").entry->open(default_gpu_index(devices));
+    if (devices > 0) return plugin("cuda").entry->open(default_gpu_index(devices));
   } catch (const Error& error) {
     reason = error.what();
   }
   static std::once_flag warned;
-  std::call_once(warned,
-                 [&] { spdlog::warn("an NVIDIA driver is installed, but falling back to the CPU: {}", reason); });
+  std::call_once(warned, [&] { spdlog::warn("falling back to the CPU: {}", reason); });
   return cpu::open(threads);
 }
 

@@ -4,6 +4,7 @@
 #include <cstdio>
 #include <cstdlib>
 #include <filesystem>
+#include <fstream>
 #include <set>
 #include <vector>
 
@@ -40,7 +41,7 @@ std::vector<fs::path> python_packages() {
   return found;
 }
 
-/// Returns the library folders of CUDA toolkits and Python wheels, which the dynamic loader may not search.
+/// Returns the library folders of CUDA toolkits, conda and Python wheels, which the dynamic loader may not search.
 const std::vector<fs::path>& vendor_folders() {
   static const std::vector<fs::path> folders = [] {
     std::vector<fs::path> list;
@@ -48,6 +49,7 @@ const std::vector<fs::path>& vendor_folders() {
     for (const char* name : {"CUDA_HOME", "CUDA_PATH"})
       if (const char* toolkit = std::getenv(name)) list.push_back(fs::path(toolkit) / "lib64");
     list.emplace_back("/usr/local/cuda/lib64");
+    if (const char* conda = std::getenv("CONDA_PREFIX")) list.push_back(fs::path(conda) / "lib");
     for (const fs::path& packages : python_packages())
       for (const auto& package : fs::directory_iterator(packages, ignored)) list.push_back(package.path() / "lib");
     return list;
@@ -82,11 +84,18 @@ void* open_library(const fs::path& path, int mode, std::string& reason) {
           break;
     if (found) continue;
     reason = fmt::format(
-        "it needs {}, which was not found (searched the system library path, the CUDA toolkit and python3's "
+        "it needs {}, which was not found (searched the system library path, the CUDA toolkit, conda and python3's "
         "packages){}",
         missing, other_versions(missing));
     return nullptr;
   }
+}
+
+/// Returns why a plugin does not exist, and what to do. CMake leaves its reason in the plugin's place.
+std::string why_missing(fs::path path) {
+  std::string reason;
+  if (std::getline(std::ifstream(path.replace_extension(".skipped")), reason)) return reason;
+  return fmt::format("{} does not exist; run tools/quickstart on this machine", path.replace_extension(".so").string());
 }
 
 }  // namespace
@@ -102,7 +111,7 @@ const void* open_plugin(const std::string& kind, const char* entry_name, std::st
   const char* folder = std::getenv("AGON_PLUGIN_PATH");
   const fs::path path = (folder && *folder ? fs::path(folder) : library_folder()) / file;
   if (!fs::exists(path))
-    return reject(fmt::format("this build of agon has no {} plugin ({} does not exist)", kind, path.string()));
+    return reject(fmt::format("this build of agon has no {} plugin ({})", kind, why_missing(path)));
   void* library = open_library(path, RTLD_NOW | (symbols == PluginSymbols::kGlobal ? RTLD_GLOBAL : RTLD_LOCAL), reason);
   if (!library) return reject(fmt::format("the {} plugin cannot be opened: {}", kind, reason));
   auto* entry = reinterpret_cast<PluginEntry*>(dlsym(library, entry_name));

@@ -11,6 +11,7 @@
 
 #include "kernels/cuda/mixing_plan.h"
 #include "kernels/error.h"
+#include "kernels/runtime/missing_driver.h"
 #include "kernels/runtime/plugin.h"
 #include "tests/kernels/cuda_emulation/control.h"
 #include "tests/kernels/guarded.h"
@@ -98,11 +99,43 @@ TEST_F(PluginTest, ReportsMissingDevices) {
 TEST_F(PluginTest, ReportsAnOldDriverOrMissingKernels) {
   control().driver = 12040;
   expect_error([] { open_device(kEmulated); }, ErrorCode::kUsage,
-               {"the NVIDIA driver is for CUDA 12.4, expected one for 13.0 or newer", "--device cpu"});
+               {"the NVIDIA driver is for CUDA 12.4, expected one for 13.0 or newer", "AGON_CONDA=1", "--device cpu"});
   control() = {};
   control().has_kernel_image = false;
   expect_error([] { open_device(kEmulated); }, ErrorCode::kUsage,
-               {"not compiled for this GPU", "AGON_CUDA_ARCHITECTURES", "--device cpu"});
+               {"needs code for sm_90", "compiled for sm_70", "-DAGON_CUDA_ARCHITECTURES=90", "--device cpu"});
+}
+
+TEST_F(PluginTest, ReportsWhyTheBuildSkippedIt) {
+  const ScratchFolder folder;
+  folder.put("libagon_cuda_skipped.skipped", "nvcc was not found; install it\n");
+  setenv("AGON_PLUGIN_PATH", folder.path().c_str(), 1);
+  expect_error([] { open_device("cuda-skipped"); }, ErrorCode::kUsage, {"plugin (nvcc was not found; install it)"});
+  unsetenv("AGON_PLUGIN_PATH");
+}
+
+TEST_F(PluginTest, DiagnosesAMissingDriver) {
+  const ScratchFolder root;
+  const auto add_pci_device = [&](const std::string& address, const char* vendor, const char* kind) {
+    root.put("sys/bus/pci/devices/" + address + "/vendor", vendor);
+    root.put("sys/bus/pci/devices/" + address + "/class", kind);
+  };
+  EXPECT_FALSE(missing_driver(root.path()));
+  add_pci_device("0000:00:02.0", "0x8086\n", "0x030000\n");  // another vendor's GPU
+  add_pci_device("0000:00:03.0", "0x10de\n", "0x040300\n");  // NVIDIA's audio device
+  EXPECT_FALSE(missing_driver(root.path()));
+  add_pci_device("0000:00:04.0", "0x10de\n", "0x030200\n");
+  EXPECT_NE(missing_driver(root.path()).value().find("0000:00:04.0, but no driver"), std::string::npos);
+  root.put("dev/nvidiactl", "");
+  EXPECT_NE(missing_driver(root.path()).value().find("LD_LIBRARY_PATH"), std::string::npos);
+}
+
+TEST_F(PluginTest, RejectsAnUnknownAlgo) {
+  for (const char* algo : {"unfolded", "tile!", "!"}) {
+    setenv("AGON_CUDA_ALGO", algo, 1);
+    expect_error([] { open_device(kEmulated); }, ErrorCode::kUsage,
+                 {fmt::format("AGON_CUDA_ALGO is \"{}\", expected one of tiles, cublas", algo)});
+  }
 }
 
 TEST_F(PluginTest, RejectsAFullGpu) {
@@ -178,9 +211,9 @@ TEST_F(PluginTest, AutoWarnsWhenTheGpuIsUnusable) {
   GTEST_FLAG_SET(death_test_style, "threadsafe");  // in a new process
   spdlog::set_default_logger(spdlog::stderr_logger_mt("agon"));
   EXPECT_EXIT(open_auto_with("libagon_cuda_stale.so", 0), testing::ExitedWithCode(0),
-              "installed, but falling back to the CPU: .*was built for agon 0.0.1");
+              "falling back to the CPU: .*was built for agon 0.0.1");
   EXPECT_EXIT(open_auto_with("libagon_cuda_emulated.so", 46), testing::ExitedWithCode(0),
-              "installed, but falling back to the CPU: cuda-emulated:0 cannot be opened: cudaErrorDevicesUnavailable");
+              "falling back to the CPU: cuda-emulated:0 cannot be opened: cudaErrorDevicesUnavailable");
 }
 
 using MemoryTest = CudaTest;
@@ -528,6 +561,7 @@ TEST_F(AutotunerTest, FallsBackWhenCudnnIsUnavailable) {
   };
   refuses({.cudnn_accepts_tensors = false});
   refuses({.cudnn_version = 0});
+  refuses({.cudnn_cuda_version = 12080});
 }
 
 /// Returns a dot product of 36 ones with 1 + 2^-12, computed by `algo` as a convolution or as a GEMM.

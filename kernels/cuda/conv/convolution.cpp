@@ -28,9 +28,9 @@ void launch(Context& context, const ops::Convolution& op) {
                        apply_epilogue();
                      }});
   if (context.autotuner().may_use("cudnn"))
-    if (const CudnnPlan* plan = context.cudnn_plans().plan(context, op))
-      algos.push_back({"cudnn", [&, plan] {
-                         convolve_cudnn(context, *plan, op);
+    if (const std::function<void()> convolve = context.cudnn().prepare(context, op))
+      algos.push_back({"cudnn", [&, convolve] {
+                         convolve();
                          apply_epilogue();
                        }});
   context.autotuner().run(fmt::format("R{} {}", op.replicas, shape_of(op)), algos, context, !context.capturing);

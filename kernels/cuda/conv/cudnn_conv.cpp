@@ -1,9 +1,15 @@
 // Convolutions with cuDNN.
 #include "kernels/cuda/conv/cudnn_conv.h"
 
+#ifndef AGON_WITHOUT_CUDNN
+#include <cudnn.h>
+#endif
+#include <spdlog/spdlog.h>
+
 #include <algorithm>
 #include <array>
 #include <cstdint>
+#include <map>
 
 #include "kernels/common/input_checks.h"
 #include "kernels/cuda/runtime/context.h"
@@ -11,14 +17,6 @@
 #include "kernels/error.h"
 
 namespace agon::cuda {
-namespace {
-
-using Direction = ops::Convolution::Direction;
-
-constexpr size_t kMaxWorkspace = size_t{256} << 20;
-constexpr int64_t kMaxReplicas = 16;  // each replica needs its own cuDNN call
-
-}  // namespace
 
 std::string shape_of(const ops::Convolution& op) {
   const char* const directions[] = {"forward", "input grad", "weight grad"};
@@ -28,6 +26,59 @@ std::string shape_of(const ops::Convolution& op) {
                      text(op.kernel), op.stride, text(op.pad), op.groups > 1 ? fmt::format(" g{}", op.groups) : "",
                      precisions[static_cast<int>(op.precision)]);
 }
+
+#ifdef AGON_WITHOUT_CUDNN
+
+std::string Cudnn::version() { return "no cuDNN"; }
+
+std::function<void()> Cudnn::prepare(Context&, const ops::Convolution&) { return nullptr; }
+
+#else
+
+namespace {
+
+using Direction = ops::Convolution::Direction;
+
+constexpr size_t kMaxWorkspace = size_t{256} << 20;
+constexpr int64_t kMaxReplicas = 16;  // each replica needs its own cuDNN call
+
+void check(cudnnStatus_t status, const char* action) {
+  if (status != CUDNN_STATUS_SUCCESS)
+    fail(ErrorCode::kRun, "cuDNN failed while {}: {}; continue with --resume", action, cudnnGetErrorString(status));
+}
+
+/// Holds cuDNN's descriptors, a deterministic algorithm and its workspace size for one shape. Encapsulates the use of
+/// cuDNN's legacy convolution API.
+class CudnnPlan {
+ public:
+  /// Creates a plan. Returns null if cuDNN has no deterministic algorithm within `max_workspace` bytes.
+  static std::unique_ptr<CudnnPlan> make(cudnnHandle_t cudnn, const ops::Convolution& op, size_t max_workspace);
+  ~CudnnPlan();
+  CudnnPlan(const CudnnPlan&) = delete;
+  CudnnPlan& operator=(const CudnnPlan&) = delete;
+
+  /// Returns the bytes of workspace that run() needs.
+  size_t workspace() const { return workspace_; }
+  /// Queues the convolution of one replica.
+  ///   x [B, H, W, Cin], w [Cout, Kh, Kw, Cin / groups] (cuDNN's NHWC filter layout), y [B, H', W', Cout]
+  void run(cudnnHandle_t cudnn, float* x, float* w, float* y, void* workspace) const;
+
+ private:
+  CudnnPlan() = default;
+  bool choose(cudnnHandle_t cudnn, size_t max_workspace);
+  /// Selects the first algorithm in cuDNN's heuristic order that is deterministic, respects the precision and fits in
+  /// `max_workspace` bytes. Returns false if there is none.
+  template <class Performance, class WorkspaceOf>
+  bool select_first(const Performance* found, int count, size_t max_workspace, WorkspaceOf workspace_of);
+
+  ops::Convolution::Direction direction_{};
+  Precision precision_{};
+  cudnnTensorDescriptor_t x_ = nullptr, y_ = nullptr;
+  cudnnFilterDescriptor_t w_ = nullptr;
+  cudnnConvolutionDescriptor_t convolution_ = nullptr;
+  int algorithm_ = 0;
+  size_t workspace_ = 0;
+};
 
 std::unique_ptr<CudnnPlan> CudnnPlan::make(cudnnHandle_t cudnn, const ops::Convolution& op, size_t max_workspace) {
   std::unique_ptr<CudnnPlan> plan(new CudnnPlan);
@@ -138,21 +189,8 @@ void CudnnPlan::run(cudnnHandle_t cudnn, float* x, float* w, float* y, void* wor
   }
 }
 
-const CudnnPlan* CudnnPlanCache::plan(Context& context, const ops::Convolution& op) {
-  // With bf16, cuDNN would round the output too. It also requires 16-byte alignment.
-  const auto aligned = [](const StridedPtr<float>& block) {
-    return reinterpret_cast<uintptr_t>(block.data) % 16 == 0 && block.stride % 4 == 0;
-  };
-  if (op.precision == Precision::kBf16 || op.replicas > kMaxReplicas || !aligned(op.x) || !aligned(op.y))
-    return nullptr;
-  const std::string shape = shape_of(op);
-  const auto known = plans_.find(shape);
-  if (known != plans_.end()) return known->second.get();
-  if (context.capturing || !context.cudnn()) return nullptr;
-  return plans_.emplace(shape, CudnnPlan::make(context.cudnn(), op, kMaxWorkspace)).first->second.get();
-}
-
-void convolve_cudnn(Context& context, const CudnnPlan& plan, const ops::Convolution& op) {
+/// Queues a convolution replica by replica, transposing the weights to or from cuDNN's layout.
+void convolve_cudnn(Context& context, cudnnHandle_t cudnn, const CudnnPlan& plan, const ops::Convolution& op) {
   const int64_t taps = op.kernel.area() * op.in_channels / op.groups, count = (taps * op.out_channels + 63) / 64 * 64;
   const size_t weights = static_cast<size_t>(op.replicas * count) * sizeof(float);
   auto* w = static_cast<float*>(context.scratch(weights + plan.workspace()));
@@ -160,9 +198,68 @@ void convolve_cudnn(Context& context, const CudnnPlan& plan, const ops::Convolut
   const StridedPtr<float> transposed{w, count};
   const bool reads_weights = op.direction != Direction::kWeightGrad;
   if (reads_weights) transpose(context, op.replicas, 1, taps, op.out_channels, op.w, transposed);
-  for (int64_t r = 0; r < op.replicas; ++r)
-    plan.run(context.cudnn(), op.x.at(r), transposed.at(r), op.y.at(r), workspace);
+  for (int64_t r = 0; r < op.replicas; ++r) plan.run(cudnn, op.x.at(r), transposed.at(r), op.y.at(r), workspace);
   if (!reads_weights) transpose(context, op.replicas, 1, op.out_channels, taps, transposed, op.w);
 }
+
+/// Returns a handle for `stream`, or null with a warning.
+cudnnHandle_t create_handle(cudaStream_t stream) {
+  cudnnHandle_t handle = nullptr;
+  // The builds for CUDA 12 and 13 have the same file names, but each loads its own version of cuBLAS.
+  if (const size_t cuda = cudnnGetCudartVersion() / 1000; cuda != CUDART_VERSION / 1000) {
+    spdlog::warn(
+        "computing convolutions without cuDNN: found {0} for CUDA {1}, expected one for CUDA {2}; install it (pip "
+        "install nvidia-cudnn-cu{2}) and rebuild",
+        Cudnn::version(), cuda, CUDART_VERSION / 1000);
+    return nullptr;
+  }
+  if (const cudnnStatus_t status = cudnnCreate(&handle); status != CUDNN_STATUS_SUCCESS) {
+    spdlog::warn("computing convolutions without cuDNN: {} failed to initialize ({})", Cudnn::version(),
+                 cudnnGetErrorString(status));
+    return nullptr;
+  }
+  check(cudnnSetStream(handle, stream), "initializing cuDNN");
+  return handle;
+}
+
+}  // namespace
+
+struct Cudnn::State {
+  cudnnHandle_t handle = nullptr;  ///< null if cuDNN is unusable
+  std::map<std::string, std::unique_ptr<CudnnPlan>> plans;
+
+  ~State() {
+    if (handle) (void)cudnnDestroy(handle);
+  }
+};
+
+std::string Cudnn::version() {
+  const size_t version = cudnnGetVersion(), major = version < 90000 ? 1000 : 10000;  // 8.9.7 is 8907, 9.1.2 is 90102
+  return fmt::format("cuDNN {}.{}.{}", version / major, version % major / 100, version % 100);
+}
+
+std::function<void()> Cudnn::prepare(Context& context, const ops::Convolution& op) {
+  // With bf16, cuDNN would round the output too. It also requires 16-byte alignment.
+  const auto aligned = [](const StridedPtr<float>& block) {
+    return reinterpret_cast<uintptr_t>(block.data) % 16 == 0 && block.stride % 4 == 0;
+  };
+  if (op.precision == Precision::kBf16 || op.replicas > kMaxReplicas || !aligned(op.x) || !aligned(op.y))
+    return nullptr;
+  if (!state_ && !context.capturing) {
+    state_ = std::make_shared<State>();
+    state_->handle = create_handle(context.stream());
+  }
+  if (!state_ || !state_->handle) return nullptr;
+  const std::string shape = shape_of(op);
+  auto known = state_->plans.find(shape);
+  if (known == state_->plans.end() && !context.capturing)
+    known = state_->plans.emplace(shape, CudnnPlan::make(state_->handle, op, kMaxWorkspace)).first;
+  if (known == state_->plans.end() || !known->second) return nullptr;
+  return [&context, &op, handle = state_->handle, plan = known->second.get()] {
+    convolve_cudnn(context, handle, *plan, op);
+  };
+}
+
+#endif
 
 }  // namespace agon::cuda

@@ -1,6 +1,8 @@
 // Autotuning: times the algorithms for a shape and caches the fastest.
 #include "kernels/cuda/runtime/autotuner.h"
 
+#include <fmt/ranges.h>
+
 #include <algorithm>
 #include <array>
 #include <filesystem>
@@ -58,6 +60,14 @@ std::string names_of(const std::vector<Algo>& algos) {
 }
 
 }  // namespace
+
+void check_algo_variable() {
+  const std::string value = env_var("AGON_CUDA_ALGO"), name = value.substr(0, value.size() - value.ends_with('!'));
+  constexpr std::array kNames{"tiles", "cublas", "implicit", "im2col", "cudnn"};
+  if (!value.empty() && std::find(kNames.begin(), kNames.end(), name) == kNames.end())
+    fail(ErrorCode::kUsage, "AGON_CUDA_ALGO is \"{}\", expected one of {}; unset it to use autotuning", value,
+         fmt::join(kNames, ", "));
+}
 
 Autotuner::Autotuner(const std::string& device) : preferred_(env_var("AGON_CUDA_ALGO")) {
   const fs::path folder = cache_folder();

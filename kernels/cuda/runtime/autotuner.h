@@ -46,4 +46,7 @@ class Autotuner {
   std::map<std::string, std::string> known_;
 };
 
+/// Throws Error(kUsage) if AGON_CUDA_ALGO names no algorithm.
+void check_algo_variable();
+
 }  // namespace agon::cuda

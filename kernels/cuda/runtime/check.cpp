@@ -1,4 +1,4 @@
-// Converts CUDA, cuBLAS and cuDNN status codes to error messages.
+// Converts CUDA and cuBLAS status codes to error messages.
 #include "kernels/cuda/runtime/check.h"
 
 #include "kernels/error.h"
@@ -22,8 +22,9 @@ bool is_device_lost(cudaError_t error) {
     case cudaErrorInvalidAddressSpace:
     case cudaErrorInvalidPc:
     case cudaErrorLaunchFailure:
+#if CUDART_VERSION >= 12080
     case cudaErrorContained:
-    case cudaErrorTensorMemoryLeak:
+#endif
     case cudaErrorExternalDevice:
     case cudaErrorUnknown:  // reported when a GPU has fallen off the bus
       return true;
@@ -40,10 +41,7 @@ void check(cudaError_t error, const char* action) {
     fail(ErrorCode::kRun, "out of memory on the GPU while {}; reduce world.workers or algorithm.batch_size", action);
   if (error == cudaErrorNoKernelImageForDevice || error == cudaErrorInvalidPtx ||
       error == cudaErrorUnsupportedPtxVersion)
-    fail(ErrorCode::kUsage,
-         "agon's CUDA plugin was not compiled for this GPU ({}); rebuild with -DAGON_CUDA_ARCHITECTURES=NN (90 for "
-         "compute capability 9.0, see `agon info`), or use --device cpu",
-         cudaGetErrorString(error));
+    fail(ErrorCode::kUsage, "{}", cudaGetErrorString(error));  // open() adds what to do
   if (is_device_lost(error))
     fail(ErrorCode::kRun, "the GPU was lost while {}: {} ({}); continue with --resume", action,
          cudaGetErrorString(error), cudaGetErrorName(error));
@@ -54,11 +52,6 @@ void check(cudaError_t error, const char* action) {
 void check(cublasStatus_t status, const char* action) {
   if (status != CUBLAS_STATUS_SUCCESS)
     fail(ErrorCode::kRun, "cuBLAS failed while {}: {}; continue with --resume", action, cublasGetStatusString(status));
-}
-
-void check(cudnnStatus_t status, const char* action) {
-  if (status != CUDNN_STATUS_SUCCESS)
-    fail(ErrorCode::kRun, "cuDNN failed while {}: {}; continue with --resume", action, cudnnGetErrorString(status));
 }
 
 void check_count(int64_t count) {

@@ -1,10 +1,9 @@
 #pragma once
 
-// Error checking for CUDA, cuBLAS and cuDNN calls.
+// Error checking for CUDA and cuBLAS calls.
 
 #include <cublas_v2.h>
 #include <cuda_runtime.h>
-#include <cudnn.h>
 
 #include <cstdint>
 
@@ -15,8 +14,6 @@ namespace agon::cuda {
 void check(cudaError_t error, const char* action);
 /// Throws Error(kRun) if a cuBLAS call failed.
 void check(cublasStatus_t status, const char* action);
-/// Throws Error(kRun) if a cuDNN call failed.
-void check(cudnnStatus_t status, const char* action);
 
 /// Throws Error(kRun) if a replica has too many elements for 32-bit indices.
 void check_count(int64_t count);

@@ -1,10 +1,6 @@
 // The stream, library handles and workspace of one GPU.
 #include "kernels/cuda/runtime/context.h"
 
-#include <spdlog/spdlog.h>
-
-#include <utility>
-
 #include "kernels/error.h"
 
 namespace agon::cuda {
@@ -15,7 +11,7 @@ constexpr size_t kBlasWorkspace = size_t{32} << 20;  // NVIDIA's size for Hopper
 std::string autotune_key(int index) {
   cudaDeviceProp properties{};
   check(cudaGetDeviceProperties(&properties, index), "querying the device properties");
-  return fmt::format("{} cudnn {}", properties.name, cudnnGetVersion());
+  return fmt::format("{} {}", properties.name, Cudnn::version());
 }
 
 }  // namespace
@@ -34,21 +30,10 @@ Context::Context(int index, const std::string& name) : memory_(name), autotuner_
 }
 
 Context::~Context() {
-  if (cudnn_) (void)cudnnDestroy(cudnn_);
+  cudnn_ = {};  // before its stream
   if (blas_) (void)cublasDestroy(blas_);
   if (stream_) (void)cudaStreamDestroy(stream_);
   if (device_error_) (void)cudaFreeHost(device_error_);
-}
-
-cudnnHandle_t Context::cudnn() {
-  if (std::exchange(cudnn_requested_, true)) return cudnn_;
-  if (const cudnnStatus_t status = cudnnCreate(&cudnn_); status != CUDNN_STATUS_SUCCESS) {
-    spdlog::warn("computing convolutions without cuDNN: version {} failed to initialize ({})", cudnnGetVersion(),
-                 cudnnGetErrorString(status));
-    return cudnn_ = nullptr;
-  }
-  check(cudnnSetStream(cudnn_, stream_), "initializing cuDNN");
-  return cudnn_;
 }
 
 void* Context::scratch(size_t bytes) {

@@ -28,16 +28,13 @@ class Context {
   cudaStream_t stream() const { return stream_; }
   /// Returns the cuBLAS handle.
   cublasHandle_t blas() const { return blas_; }
-  /// Returns the cuDNN handle, which is slow to create and so is created on first use. Returns null, with one warning,
-  /// if cuDNN is unusable.
-  cudnnHandle_t cudnn();
+  /// Returns the cuDNN convolutions.
+  Cudnn& cudnn() { return cudnn_; }
   /// Returns the device memory allocator.
   CachingAllocator& memory() { return memory_; }
   const CachingAllocator& memory() const { return memory_; }
   /// Returns the autotuner of GEMMs and convolutions.
   Autotuner& autotuner() { return autotuner_; }
-  /// Returns the cache of cuDNN plans.
-  CudnnPlanCache& cudnn_plans() { return cudnn_plans_; }
 
   /// Returns a workspace that is valid until the next operation, 256-byte aligned and uninitialized. Throws Error(kRun)
   /// if it must grow during a capture; it does not, because every operation runs eagerly first.
@@ -58,11 +55,9 @@ class Context {
  private:
   CachingAllocator memory_;
   Autotuner autotuner_;
-  CudnnPlanCache cudnn_plans_;
+  Cudnn cudnn_;
   cudaStream_t stream_ = nullptr;
   cublasHandle_t blas_ = nullptr;
-  cudnnHandle_t cudnn_ = nullptr;
-  bool cudnn_requested_ = false;
   void* blas_workspace_ = nullptr;
   void* scratch_ = nullptr;
   size_t scratch_bytes_ = 0;

@@ -1,5 +1,6 @@
 // The CUDA backend's implementation of Device, and the plugin's entry point.
 #include <fmt/format.h>
+#include <fmt/ranges.h>
 
 #include <array>
 #include <utility>
@@ -10,8 +11,14 @@
 #include "kernels/error.h"
 #include "kernels/runtime/plugin.h"
 
+#ifndef AGON_CUDA_ARCHITECTURES  // the emulators run on no real architecture
+#define AGON_CUDA_ARCHITECTURES 70
+#endif
+
 namespace agon::cuda {
 namespace {
+
+constexpr std::array kArchitectures{AGON_CUDA_ARCHITECTURES};  // ascending; 75 is compute capability 7.5
 
 std::string description_of(int index) {
   cudaDeviceProp properties{};
@@ -120,6 +127,7 @@ class CudaDevice final : public Device {
 };
 
 int count(std::string& reason) {
+  check_algo_variable();
   int devices = 0;
   const cudaError_t error = cudaGetDeviceCount(&devices);
   if (error == cudaSuccess && devices > 0) return devices;
@@ -128,15 +136,26 @@ int count(std::string& reason) {
   (void)cudaRuntimeGetVersion(&runtime);
   (void)cudaGetLastError();
   if (error == cudaErrorInsufficientDriver && driver == 0)
-    reason = "this machine has no NVIDIA driver";
+    reason = "this machine has no NVIDIA driver, or libcuda.so.1 is not the driver's";
   else if (error == cudaErrorInsufficientDriver)
-    reason = fmt::format("the NVIDIA driver is for CUDA {}.{}, expected one for {}.0 or newer", driver / 1000,
-                         driver / 10 % 100, runtime / 1000);
+    reason = fmt::format("the NVIDIA driver is for CUDA {}.{}, expected one for {}.0 or newer; update the driver{}",
+                         driver / 1000, driver / 10 % 100, runtime / 1000,
+                         driver >= 12000 ? ", or build with CUDA 12: AGON_CONDA=1 tools/quickstart" : "");
   else if (error == cudaSuccess || error == cudaErrorNoDevice)
     reason = "there is no NVIDIA GPU in this machine, or none is visible to this process";
   else
     reason = fmt::format("the NVIDIA driver reports: {}", cudaGetErrorString(error));
   return 0;
+}
+
+[[noreturn]] void fail_without_code(int index, int architecture, const std::string& reason) {
+  const bool dropped = CUDART_VERSION >= 13000 && architecture < 75;
+  fail(ErrorCode::kUsage,
+       "{}:{} needs code for sm_{}, but the CUDA plugin was compiled for sm_{} ({}); rebuild with `{}`, or use "
+       "--device cpu",
+       AGON_CUDA_KIND, index, architecture, fmt::join(kArchitectures, ", sm_"), reason,
+       dropped ? "AGON_CONDA=1 tools/quickstart"
+               : fmt::format("cmake --preset default -DAGON_CUDA_ARCHITECTURES={} && tools/quickstart", architecture));
 }
 
 /// Opens a GPU. An unusable GPU is a usage error (kUsage), not a failed run.
@@ -154,19 +173,28 @@ std::shared_ptr<Device> open(int index) {
   if (error != cudaSuccess)
     fail(ErrorCode::kUsage, "{}:{} cannot be opened: {} ({}); choose another GPU or --device cpu", AGON_CUDA_KIND,
          index, cudaGetErrorString(error), cudaGetErrorName(error));
+  cudaDeviceProp properties{};
+  check(cudaGetDeviceProperties(&properties, index), "querying the device properties");
+  const int architecture = 10 * properties.major + properties.minor;
+  if (architecture < kArchitectures.front())  // cuBLAS might fail first, with a vaguer message
+    fail_without_code(index, architecture, "the GPU is older");
   auto device = std::make_shared<CudaDevice>(index);
   const Buffer<float> one(device, 1);
-  device->run(ops::Fill{1, 1, {one.data(), 0}});  // fails if the plugin has no code for this GPU
-  device->flush();
+  try {
+    device->run(ops::Fill{1, 1, {one.data(), 0}});
+    device->flush();
+  } catch (const Error& failure) {
+    if (failure.code() != ErrorCode::kUsage) throw;
+    fail_without_code(index, architecture, failure.what());
+  }
   return device;
 }
 
 std::string libraries() {
   int runtime = 0;
   (void)cudaRuntimeGetVersion(&runtime);
-  const size_t cudnn = cudnnGetVersion();  // 9.1.2 is 90102
-  return fmt::format("CUDA {}.{}, cuDNN {}.{}.{}", runtime / 1000, runtime / 10 % 100, cudnn / 10000, cudnn / 100 % 100,
-                     cudnn % 100);
+  return fmt::format("CUDA {}.{}, {}, code for sm_{}", runtime / 1000, runtime / 10 % 100, Cudnn::version(),
+                     fmt::join(kArchitectures, ", sm_"));
 }
 
 NativeQueue queue(Device& device) { return static_cast<CudaDevice&>(device).queue(); }

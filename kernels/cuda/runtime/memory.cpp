@@ -11,10 +11,8 @@ std::string mebibytes(size_t bytes) { return fmt::format("{:.1f} MiB", static_ca
 }  // namespace
 
 void upload_async(void* to, const void* from_host, size_t bytes, cudaStream_t stream) {
-  cudaMemcpyAttributes now{};  // cudaMemcpyAsync() does not guarantee to read the source before it returns
-  now.srcAccessOrder = cudaMemcpySrcAccessOrderDuringApiCall;
-  size_t first = 0;
-  check(cudaMemcpyBatchAsync(&to, &from_host, &bytes, 1, &now, &first, 1, stream), "copying to the device");
+  // The driver stages pageable memory before it returns, as PyTorch's non_blocking copies also assume.
+  check(cudaMemcpyAsync(to, from_host, bytes, cudaMemcpyHostToDevice, stream), "copying to the device");
 }
 
 CachingAllocator::~CachingAllocator() {

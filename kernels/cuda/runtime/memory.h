@@ -11,7 +11,7 @@
 
 namespace agon::cuda {
 
-/// Queues a host-to-device copy. The source can be modified or freed on return.
+/// Queues a copy from pageable host memory to the device. The source can be modified or freed on return.
 void upload_async(void* to, const void* from_host, size_t bytes, cudaStream_t stream);
 
 /// Caches released blocks for stream-ordered reuse: a block can be handed out again while queued work still uses it,

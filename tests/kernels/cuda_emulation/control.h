@@ -20,6 +20,7 @@ struct Control {
   int next_error = 0;                 ///< cudaError_t that the next runtime call returns, if not 0
   int cudnn_version = 91900;          ///< 0 makes cudnnCreate() fail
   int nccl_version = 22809;           ///< calls that this version lacks abort the process
+  int cudnn_cuda_version = 13000;     ///< CUDA version that cuDNN was built for
   bool cudnn_accepts_tensors = true;  ///< false makes cuDNN reject every tensor descriptor
   bool captures_succeed = true;       ///< false invalidates every graph capture
   /// If false, work is queued and counted but not run, downloads return zeros, and the GPU has the memory of an H200.

@@ -92,6 +92,7 @@ enum cudaError {
 };
 using cudaError_t = cudaError;
 enum cudaMemcpyKind { cudaMemcpyHostToDevice, cudaMemcpyDeviceToHost, cudaMemcpyDeviceToDevice };
+#define CUDART_VERSION 13000
 enum cudaMemcpySrcAccessOrder { cudaMemcpySrcAccessOrderDuringApiCall = 2 };
 struct cudaMemcpyAttributes {
   cudaMemcpySrcAccessOrder srcAccessOrder;

@@ -84,6 +84,7 @@ cudnnStatus_t enqueue(cudnnHandle_t handle, const cudnnConvolutionStruct& s, boo
 extern "C" {
 
 size_t cudnnGetVersion() { return static_cast<size_t>(cuda_emulation_control()->cudnn_version); }
+size_t cudnnGetCudartVersion() { return static_cast<size_t>(cuda_emulation_control()->cudnn_cuda_version); }
 const char* cudnnGetErrorString(cudnnStatus_t status) {
   return status == CUDNN_STATUS_BAD_PARAM         ? "CUDNN_STATUS_BAD_PARAM"
          : status == CUDNN_STATUS_NOT_INITIALIZED ? "CUDNN_STATUS_NOT_INITIALIZED"

@@ -1,11 +1,11 @@
 # The MPI plugin, if this machine has MPI: opened only where mpirun started several processes.
 find_package(MPI QUIET COMPONENTS CXX)
 if(MPI_CXX_FOUND)
-  message(STATUS "MPI plugin: yes")
+  message(STATUS "mpi plugin: yes")
   file(GLOB AGON_MPI_SOURCES CONFIGURE_DEPENDS engine/comm/mpi/*.cpp)
   add_library(agon_mpi MODULE ${AGON_MPI_SOURCES})
   target_link_libraries(agon_mpi PRIVATE agon MPI::MPI_CXX)
   target_compile_definitions(agon_mpi PRIVATE AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}" OMPI_SKIP_MPICXX MPICH_SKIP_MPICXX)
 else()
-  message(STATUS "MPI plugin: SKIPPED, it needs an MPI library")
+  agon_skip_plugin(mpi "no MPI library was found")
 endif()

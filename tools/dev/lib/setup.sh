@@ -1,4 +1,4 @@
-# Installs the packages that agon needs. Shared by tools/quickstart, tools/test and .ci/run.
+# Installs what agon needs, from apt or conda-forge, and builds it. Shared by tools/quickstart, tools/test and .ci/run.
 # Source it, then call `install_packages GROUP...`; or run it: bash tools/dev/lib/setup.sh GROUP...
 # shellcheck shell=bash
 
@@ -6,17 +6,18 @@
 jobs=$(awk -v max="$(($(nproc) + 2))" '/^MemAvailable/ { n = int($2 / 1e6); print(n < 1 ? 1 : n < max ? n : max) }' /proc/meminfo)
 export CMAKE_BUILD_PARALLEL_LEVEL=${CMAKE_BUILD_PARALLEL_LEVEL:-$jobs}
 
-# Prints the packages of a group; add new dependencies here. All groups are required except `extra`, whose packages
+# Prints the packages of a group; add new dependencies here and to environment.yml. All groups are required except `extra`, whose packages
 # are used by checks that are skipped without them, and `data`, for which the quickstart has a substitute.
 packages_of() {
   case "$1" in
     build) echo cmake ninja-build g++ libdnnl-dev libeigen3-dev libcli11-dev libtomlplusplus-dev nlohmann-json3-dev \
-      libfmt-dev libspdlog-dev libstb-dev zlib1g-dev libjpeg-dev libpng-dev libarchive-dev libxxhash-dev \
+      libfmt-dev libspdlog-dev zlib1g-dev libjpeg-dev libpng-dev libarchive-dev libxxhash-dev \
       libbenchmark-dev libopenmpi-dev openmpi-bin libgrpc++-dev openssl ;;
     test) echo libgtest-dev python3 ;;
     docs) echo mkdocs mkdocs-material ;;
     bundle) echo patchelf pigz python3 ;;
-    ci) echo git ccache clang-format debootstrap libopenblas0-pthread python3-pil ;;
+    ci) echo git ccache clang-format debootstrap libopenblas0-pthread libstb-dev python3-pil python3-nbclient \
+      python3-ipykernel python3-pip ;;
     extra) echo clang libclang-rt-dev libomp-dev shellcheck python3-torch ;;
     data) echo dataset-fashion-mnist ;;
     venv) echo python3-venv ;;  # for what comes from PyPI
@@ -37,6 +38,8 @@ apt_get() {
     ${https_proxy:+"https_proxy=$https_proxy"} ${no_proxy:+"no_proxy=$no_proxy"} apt-get -q -o DPkg::Lock::Timeout=300 "$@" </dev/null
 }
 
+can_use_apt() { command -v apt-get && { [ "$(id -u)" -eq 0 ] || { command -v sudo && sudo true; }; }; } >/dev/null
+
 # Installs the missing packages of the given groups. Uses neither apt nor the network if none is missing.
 install_packages() {
   local group package packages missing=() optional=()
@@ -52,11 +55,8 @@ install_packages() {
   done
   [ ${#missing[@]} -eq 0 ] && [ ${#optional[@]} -eq 0 ] && return 0
 
-  local why=
-  [ "$(id -u)" -eq 0 ] || { command -v sudo && sudo true; } >/dev/null || why="without root and sudo nothing can be installed"
-  command -v apt-get >/dev/null || why="no apt-get here (agon's scripts set up Debian and Ubuntu)"
-  if [ -n "$why" ]; then
-    echo "setup: $why; assuming that you have the equivalents of: ${missing[*]} ${optional[*]}" >&2
+  if ! can_use_apt; then
+    echo "setup: cannot run apt-get as root; assuming that you have the equivalents of: ${missing[*]} ${optional[*]}" >&2
     return 0
   fi
   local log
@@ -65,8 +65,8 @@ install_packages() {
   apt_get update >"$log" 2>&1 || tail -n 3 "$log" >&2  # an old package list may still do
   if [ ${#missing[@]} -gt 0 ] && ! apt_get install -y --no-install-recommends "${missing[@]}" >"$log" 2>&1; then
     tail -n 8 "$log" >&2
-    echo "setup: could not install ${missing[*]}; check the network and the package sources (agon needs Debian 12," \
-      "Ubuntu 24.04 or newer), or install them by hand" >&2
+    echo "setup: could not install ${missing[*]}; check the network and the package sources, or set AGON_CONDA=1 to" \
+      "use conda-forge instead" >&2
     rm -f "$log"
     return 1
   fi
@@ -75,6 +75,77 @@ install_packages() {
       echo "setup: could not install $package; continuing without it"
   done
   rm -f "$log"
+}
+
+# create_conda_environment FILE PREFIX: creates an environment with the first client that is installed, or else with
+# py-rattler, the conda project's client on PyPI.
+create_conda_environment() {
+  if command -v micromamba >/dev/null; then
+    micromamba create --quiet --yes --prefix "$2" --file "$1"
+  elif command -v conda >/dev/null; then
+    conda env create --quiet --prefix "$2" --file "$1"
+  else
+    python3 -m pip install --quiet --disable-pip-version-check --upgrade --target "$2-client" py-rattler pyyaml &&
+      PYTHONPATH=$2-client python3 "$(dirname "${BASH_SOURCE[0]}")/create-environment.py" "$1" "$2"
+  fi
+}
+
+is_conda_build() { grep -qs '^CMAKE_CXX_COMPILER:.*-conda-' build/CMakeCache.txt; }
+is_conda_active() { [[ ${CXX:-} == *-conda-* && -e ${CONDA_PREFIX:-}/include/dnnl.hpp ]]; }
+
+# Activates the environment of environment.yml in the cache folder. Creates it first if it is missing or outdated.
+activate_conda() {
+  local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/agon/conda specs script options=$-
+  specs=$(grep -v '^ *#' environment.yml)
+  if [ "$specs" != "$(cat "$prefix/agon-specs" 2>/dev/null)" ]; then
+    echo "setup: installing environment.yml from conda-forge into $prefix; this downloads 2 GB"
+    rm -rf "$prefix"
+    create_conda_environment environment.yml "$prefix" || {
+      echo "setup: could not create the environment; it needs the network, and micromamba, conda or pip" >&2
+      return 1
+    }
+    echo "$specs" >"$prefix/agon-specs"
+  fi
+  export CONDA_PREFIX=$prefix PATH=$prefix/bin:$PATH
+  set +u  # the packages' scripts read unset variables
+  # shellcheck source=/dev/null
+  for script in "$prefix"/etc/conda/activate.d/*.sh; do source "$script" >/dev/null; done
+  [[ $options != *u* ]] || set -u
+}
+
+# Succeeds if the dependencies should come from conda-forge: if AGON_CONDA is 1, or if it is unset and conda is already
+# in use, or the system's packages are too old or cannot be installed.
+needs_conda() {
+  [ -z "${AGON_CONDA:-}" ] || { [ "$AGON_CONDA" != 0 ]; return; }
+  if is_conda_active || is_conda_build; then return 0; fi
+  [ ! -e build/build.ninja ] || return 1
+  local glibc package
+  glibc=$(getconf GNU_LIBC_VERSION)
+  [ "${glibc#glibc 2.}" -ge 36 ] || return 0  # older than Debian 12, as Ubuntu 22.04 is
+  for package in $(packages_of build) $(packages_of test); do
+    package_installed "$package" || { ! can_use_apt; return; }
+  done
+  return 1
+}
+
+# Provides the dependencies of the build, and the given further groups of system packages. Runs in the repository's root.
+set_up_dependencies() {
+  if needs_conda; then
+    [ "$(id -u)" -ne 0 ] || install_packages "$@"
+    is_conda_active || activate_conda
+  else
+    install_packages build test "$@"
+  fi
+}
+
+# Configures build/ and builds a preset, one process at a time: ninja has no lock of its own.
+build_preset() {
+  mkdir -p build/bin
+  if [ "$(is_conda_active && echo yes)" != "$(is_conda_build && echo yes)" ]; then  # the cache holds the other compiler
+    rm -rf build/CMakeCache.txt build/CMakeFiles build/bin/mpirun
+  fi
+  if is_conda_active; then ln -sf "$CONDA_PREFIX/bin/mpirun" build/bin/; fi  # for agon launch outside the environment
+  flock build/.lock cmake --preset default && flock build/.lock cmake --build --preset "$1"
 }
 
 # Creates a virtual environment in the given folder with the reference implementations that tests compare against and

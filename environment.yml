@@ -1,0 +1,37 @@
+# Everything that agon needs to build, from conda-forge: for any x86-64 Linux with glibc 2.28 or newer, without root.
+# `AGON_CONDA=1 tools/quickstart` creates and uses this environment; see docs/how-to/install.md.
+name: agon
+channels:
+  - conda-forge
+  - nodefaults
+dependencies:
+  # Toolchain. The sysroot sets the oldest glibc that the programs run on.
+  - gxx_linux-64=13
+  - sysroot_linux-64=2.28
+  - cmake>=3.25
+  - ninja
+  # Libraries
+  - benchmark
+  - cli11
+  - eigen=3.4
+  - fmt=11
+  - gtest
+  - libarchive
+  - libgrpc
+  - libjpeg-turbo
+  - libpng
+  - nlohmann_json
+  - onednn 3.* omp*
+  - openmpi=5
+  - openssl
+  - spdlog
+  - tomlplusplus
+  - xxhash
+  - zlib
+  # GPUs. CUDA 12.8 is the first version for sm_120; CUDA 13 drops sm_70 and needs a newer driver.
+  - cuda-version=12.8
+  - cuda-nvcc
+  - cuda-cuobjdump
+  - libcublas-dev
+  - cudnn=9
+  - nccl
