@@ -175,5 +175,16 @@ TEST(Crop, TakesTheMiddleSquare) {
   EXPECT_EQ(small.pixels, std::vector<uint8_t>(12, 99));
 }
 
+TEST(Crop, ResizesLikeStb) {
+  Image image{.height = 5, .width = 5, .channels = 1};
+  for (int i = 0; i < 25; ++i) image.pixels.push_back(static_cast<uint8_t>(7 * i * i));
+  // The results of stbir_resize_uint8(), with which earlier runs read their data.
+  EXPECT_EQ(center_crop_resize(image, 3).pixels, (std::vector<uint8_t>{84, 81, 96, 133, 177, 144, 101, 106, 187}));
+  EXPECT_EQ(
+      center_crop_resize(image, 6).pixels,
+      (std::vector<uint8_t>{0,   0,  13,  38,  72,  116, 136, 210, 120, 100, 154, 60,  204, 172, 175, 186, 152, 61,
+                            123, 36, 169, 246, 173, 147, 72,  0,   113, 212, 209, 227, 255, 60,  23,  77,  135, 194}));
+}
+
 }  // namespace
 }  // namespace agon

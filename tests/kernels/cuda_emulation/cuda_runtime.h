@@ -57,6 +57,8 @@ T atomicCAS(T* address, T expected, T value) {
   return old;
 }
 
+#define CUDART_VERSION 13000
+
 enum cudaError {
   cudaSuccess = 0,
   cudaErrorInvalidValue = 1,
@@ -92,11 +94,6 @@ enum cudaError {
 };
 using cudaError_t = cudaError;
 enum cudaMemcpyKind { cudaMemcpyHostToDevice, cudaMemcpyDeviceToHost, cudaMemcpyDeviceToDevice };
-#define CUDART_VERSION 13000
-enum cudaMemcpySrcAccessOrder { cudaMemcpySrcAccessOrderDuringApiCall = 2 };
-struct cudaMemcpyAttributes {
-  cudaMemcpySrcAccessOrder srcAccessOrder;
-};
 enum cudaStreamCaptureMode { cudaStreamCaptureModeGlobal, cudaStreamCaptureModeThreadLocal };
 constexpr unsigned cudaStreamNonBlocking = 1, cudaEventDisableTiming = 2, cudaHostAllocMapped = 2;
 
@@ -126,8 +123,6 @@ cudaError_t cudaFree(void* memory);
 cudaError_t cudaHostAlloc(void** memory, size_t bytes, unsigned flags);
 cudaError_t cudaFreeHost(void* memory);
 cudaError_t cudaMemcpyAsync(void* to, const void* from, size_t bytes, cudaMemcpyKind kind, cudaStream_t stream);
-cudaError_t cudaMemcpyBatchAsync(void* const* to, const void* const* from, const size_t* bytes, size_t count,
-                                 cudaMemcpyAttributes* attributes, size_t* first, size_t kinds, cudaStream_t stream);
 cudaError_t cudaDeviceSynchronize();
 cudaError_t cudaMemsetAsync(void* to, int value, size_t bytes, cudaStream_t stream);
 cudaError_t cudaStreamCreateWithFlags(cudaStream_t* stream, unsigned flags);

@@ -392,14 +392,6 @@ cudaError_t cudaMemcpyAsync(void* to, const void* from, size_t bytes, cudaMemcpy
   }
   return append(stream, [=] { std::memcpy(to, from, bytes); });
 }
-cudaError_t cudaMemcpyBatchAsync(void* const* to, const void* const* from, const size_t* bytes, size_t count,
-                                 cudaMemcpyAttributes*, size_t*, size_t, cudaStream_t stream) {
-  for (size_t i = 0; i < count; ++i)
-    if (const cudaError_t error = cudaMemcpyAsync(to[i], from[i], bytes[i], cudaMemcpyHostToDevice, stream);
-        error != cudaSuccess)
-      return error;
-  return cudaSuccess;
-}
 cudaError_t cudaDeviceSynchronize() {
   ENTER();
   NOT_CAPTURING();
