@@ -5,8 +5,15 @@
 #include <grpcpp/grpcpp.h>
 #include <spdlog/spdlog.h>
 
+#ifdef AGON_GRPC_LOGS_WITH_ABSEIL
+#include <absl/log/globals.h>
+#include <absl/log/initialize.h>
+#include <absl/log/log_sink_registry.h>
+#endif
+
 #include <cstdio>
 #include <cstdlib>
+#include <mutex>
 #include <string_view>
 #include <thread>
 
@@ -233,15 +240,30 @@ std::string libraries() { return "gRPC " + grpc::Version(); }
 
 /// Filters gRPC's log down to failed handshakes, which the coordinator never sees. Logs at most one every 10 seconds,
 /// because rejected peers retry.
-void log_failed_handshakes(gpr_log_func_args* line) {
+void log_failed_handshakes(std::string_view text) {
   static std::atomic<Time::time_point> quiet_until{Time::time_point::min()};
-  const std::string_view text = line->message;
-  if (!text.starts_with("Handshaking failed") || Time::now() < quiet_until.load()) return;
+  if (!(text.starts_with("Handshaking failed") || text.starts_with("Handshake failed")) ||
+      Time::now() < quiet_until.load())
+    return;
   quiet_until = Time::now() + std::chrono::seconds(10);
   spdlog::warn(
       "rejected an unauthenticated peer (not an agon client, no certificate from this CA, or disconnected): "
       "{}",
       text.substr(0, text.find(" {")));
+}
+
+void filter_grpc_log() {
+#ifdef AGON_GRPC_LOGS_WITH_ABSEIL
+  struct Sink : absl::LogSink {
+    void Send(const absl::LogEntry& entry) override { log_failed_handshakes(entry.text_message()); }
+  };
+  absl::InitializeLog();
+  absl::SetStderrThreshold(absl::LogSeverityAtLeast::kFatal);
+  absl::AddLogSink(new Sink);  // never freed, since gRPC's threads outlive main()
+#else
+  gpr_set_log_verbosity(GPR_LOG_SEVERITY_DEBUG);
+  gpr_set_log_function([](gpr_log_func_args* line) { log_failed_handshakes(line->message); });
+#endif
 }
 
 const RendezvousPlugin plugin{AGON_PLUGIN_ABI, open_server, join_server, libraries};
@@ -250,9 +272,7 @@ const RendezvousPlugin plugin{AGON_PLUGIN_ABI, open_server, join_server, librari
 }  // namespace agon
 
 extern "C" const void* agon_rendezvous_plugin() {
-  if (!std::getenv("GRPC_VERBOSITY")) {
-    gpr_set_log_verbosity(GPR_LOG_SEVERITY_DEBUG);
-    gpr_set_log_function(agon::log_failed_handshakes);
-  }
+  static std::once_flag filtered;
+  if (!std::getenv("GRPC_VERBOSITY")) std::call_once(filtered, agon::filter_grpc_log);
   return &agon::plugin;
 }
