@@ -53,6 +53,7 @@ foreach(folder ${folders})  # conda's libraries are incompatible with the system
     list(APPEND CMAKE_IGNORE_PREFIX_PATH "${prefix}")
   endif()
 endforeach()
+set(THREADS_PREFER_PTHREAD_FLAG ON)  # as GTest does later, which would change all flags at the second configuration
 find_package(Threads REQUIRED)
 find_package(OpenMP REQUIRED COMPONENTS CXX)
 find_package(ZLIB REQUIRED)
