@@ -245,8 +245,8 @@ void add_join(CLI::App& program) {
   const auto arguments = std::make_shared<JoinArguments>();
   CLI::App* command = program.add_subcommand("join", "Join a run of agon serve as a site, and train on local data");
   command
-      ->add_option("HOST:PORT", arguments->server,
-                   "Address of the server; the site opens one outbound connection and no port")
+      ->add_option("SERVER", arguments->server,
+                   "HOST:PORT of the server; the site opens one outbound connection and no port")
       ->required();
   command
       ->add_option("--data", arguments->data,
