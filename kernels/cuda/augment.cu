@@ -12,11 +12,11 @@ __global__ void __launch_bounds__(kThreads) augment(ops::Augment op) {
       const Augmentation params(op, RandomWords(op.key, r), b);
       const AugmentedPixel pixel{op, params, op.x.at(r) + b * size};
       const bool back = op.direction == ops::Augment::Direction::kBackward;
-      double sum = 0;
+      CompensatedSum sum;
       for (int64_t p = threadIdx.x; p < pixels; p += blockDim.x)
         if (const float* from = back ? pixel.source(p / op.width, p % op.width) : pixel.x + p * op.channels)
           for (int64_t c = 0; c < op.channels; ++c) sum += from[c];
-      const auto mean = static_cast<float>(block_sum(sum) / static_cast<double>(size));
+      const float mean = block_sum(sum.value()) / static_cast<float>(size);
       for (int64_t p = threadIdx.x; p < pixels; p += blockDim.x)
         pixel.write(p / op.width, p % op.width, mean, op.y.at(r) + b * size + p * op.channels);
     }

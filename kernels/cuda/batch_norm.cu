@@ -1,144 +1,119 @@
 // Batch normalization (Ioffe & Szegedy 2015).
-#include "kernels/cuda/elements.cuh"
+#include "kernels/common/formulas.h"
 #include "kernels/cuda/rows.cuh"
 
 namespace agon::cuda {
 namespace {
 
-/// Computes the mean and the sum of squared deviations of a chunk of rows, into partial [R, groups, chunks, 2, cols].
-/// Uses the corrected two-pass algorithm to avoid cancellation.
-__global__ void __launch_bounds__(kThreads)
-    chunk_moments(ops::BatchNorm op, int64_t tiles, int64_t chunk_rows, double* partial) {
-  const int64_t tile = blockIdx.x % tiles, chunk = blockIdx.x / tiles, chunks = gridDim.x / tiles;
-  const int64_t col = tile * blockDim.x + threadIdx.x, begin = chunk * chunk_rows;
-  const int64_t end = begin + chunk_rows < op.rows ? begin + chunk_rows : op.rows;
-  for (int64_t r = blockIdx.z; r < op.replicas; r += gridDim.z)
-    for (int64_t g = blockIdx.y; g < op.groups; g += gridDim.y) {
-      const float* x = op.x.at(r) + g * op.rows * op.cols + col;
-      const auto sum_of = [&](auto value) {
-        float sum = 0.f;
-        if (col < op.cols)
-          for (int64_t row = begin + threadIdx.y; row < end; row += blockDim.y) sum += value(x[row * op.cols]);
-        reduce_over_y<1>(&sum);
-        return sum;
-      };
-      const float mean = sum_of([](float v) { return v; }) / static_cast<float>(end - begin);
-      const float squares = sum_of([mean](float v) { return (v - mean) * (v - mean); });
-      // The residual of the rounded mean corrects both the mean and the squares.
-      const float rest = sum_of([mean](float v) { return v - mean; });
-      if (threadIdx.y != 0 || col >= op.cols) continue;
-      const double n = static_cast<double>(end - begin), shift = static_cast<double>(rest) / n;
-      double* to = partial + ((r * op.groups + g) * chunks + chunk) * 2 * op.cols + col;
-      to[0] = mean + shift;
-      to[op.cols] = static_cast<double>(squares) - n * shift * shift;
-    }
-}
-
-/// Merges each group's chunks in order (Chan, Golub & LeVeque 1979) into `saved`, and updates the running statistics.
-struct MergeMoments {
+/// Computes each group's mean and variance into `saved`, and updates the running statistics. Avoids cancellation by the
+/// corrected two-pass algorithm, within chunks and again between them (Chan, Golub & LeVeque 1983).
+struct Moments {
+  enum { kCenter, kResidual, kSquares, kSums };  // a chunk's rounded mean, and its sums of x - center and their squares
   ops::BatchNorm op;
-  int64_t chunks, chunk_rows;
-  const double* partial;
+  int64_t chunk_rows;
 
-  AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t col) const {
-    const double rows = static_cast<double>(op.rows), momentum = op.momentum;
+  __device__ void sum(const RowChunk& chunk, float* sums) const {
+    const float* x = op.x.at(chunk.r) + chunk.g * op.rows * op.cols + chunk.col;
+    chunk.sum<1>(sums + kCenter, [&](int64_t row) { sums[kCenter] += x[row * op.cols]; });
+    sums[kCenter] /= static_cast<float>(chunk.end - chunk.begin);
+    chunk.sum<2>(sums + kResidual, [&](int64_t row) {
+      const float deviation = x[row * op.cols] - sums[kCenter];
+      sums[kResidual] += deviation;
+      sums[kSquares] = std::fma(deviation, deviation, sums[kSquares]);
+    });
+  }
+
+  __device__ void finish(int64_t r, int64_t col, const RowTotals<kSums>& totals) const {
+    const auto rows = static_cast<float>(op.rows);
+    const auto rows_of = [&](int64_t c) {
+      return static_cast<float>(c + 1 < totals.chunks ? chunk_rows : op.rows - c * chunk_rows);
+    };
     for (int64_t g = 0; g < op.groups; ++g) {
-      double mean = 0, squares = 0, n = 0;
-      for (int64_t c = 0; c < chunks; ++c) {
-        const double* from = partial + ((r * op.groups + g) * chunks + c) * 2 * op.cols + col;
-        const int64_t left = op.rows - c * chunk_rows;
-        const double more = static_cast<double>(left < chunk_rows ? left : chunk_rows), delta = from[0] - mean;
-        squares += from[op.cols] + delta * delta * n * more / (n + more);
-        mean += delta * more / (n + more);
-        n += more;
+      const float pivot = totals.of_chunk(g, 0, kCenter);
+      CompensatedSum deviations, squares;
+      for (int64_t c = 0; c < totals.chunks; ++c)
+        deviations += std::fma(rows_of(c), totals.of_chunk(g, c, kCenter) - pivot, totals.of_chunk(g, c, kResidual));
+      const float shift = deviations.value() / rows, mean = pivot + shift;
+      for (int64_t c = 0; c < totals.chunks; ++c) {
+        const float distance = totals.of_chunk(g, c, kCenter) - pivot - shift;  // of the chunk's center from the mean
+        squares += totals.of_chunk(g, c, kSquares);
+        squares += distance * std::fma(rows_of(c), distance, 2.f * totals.of_chunk(g, c, kResidual));
       }
-      const double variance = squares / rows, unbiased = op.rows > 1 ? squares / (rows - 1) : variance;
+      const float total = formulas::larger(squares.value(), 0.f), unbiased = total / (op.rows > 1 ? rows - 1.f : 1.f);
       float* saved = op.saved.at(r) + g * 2 * op.cols + col;
       float &running_mean = op.running_mean.at(r)[col], &running_var = op.running_var.at(r)[col];
-      saved[0] = static_cast<float>(mean);
-      saved[op.cols] = static_cast<float>(1 / sqrt(variance + op.epsilon));
-      running_mean = static_cast<float>((1 - momentum) * running_mean + momentum * saved[0]);
-      running_var = static_cast<float>((1 - momentum) * running_var + momentum * unbiased);
+      saved[0] = mean;
+      saved[op.cols] = 1.f / std::sqrt(total / rows + op.epsilon);
+      running_mean = std::fma(1.f - op.momentum, running_mean, op.momentum * mean);
+      running_var = std::fma(1.f - op.momentum, running_var, op.momentum * unbiased);
     }
   }
 };
 
-/// Fills `saved` from the running statistics, for every group.
-struct SaveRunning {
-  ops::BatchNorm op;
-  AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t col) const {
-    for (int64_t g = 0; g < op.groups; ++g) {
-      float* saved = op.saved.at(r) + g * 2 * op.cols + col;
-      saved[0] = op.running_mean.at(r)[col];
-      saved[op.cols] = static_cast<float>(1 / sqrt(static_cast<double>(op.running_var.at(r)[col]) + op.epsilon));
-    }
-  }
-};
-
-/// Computes y = (x - mean) * inverse * gamma + beta.
+/// Computes y = (x - mean) * inverse * gamma + beta. In evaluation, each group's first row also fills `saved`.
 struct Normalize {
   ops::BatchNorm op;
   Divisor cols, rows;
 
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
-    uint32_t row = e;
-    const int64_t col = cols.divmod(row), g = rows.quotient(row);
-    const float* saved = op.training ? op.saved.at(r) + g * 2 * op.cols + col : nullptr;
-    const float mean = saved ? saved[0] : op.running_mean.at(r)[col];
-    const double inverse =
-        saved ? saved[op.cols] : 1 / sqrt(static_cast<double>(op.running_var.at(r)[col]) + op.epsilon);
-    const float scale = static_cast<float>(op.gamma ? inverse * op.gamma.at(r)[col] : inverse);
+    uint32_t g = e;
+    const int64_t col = cols.divmod(g), row = rows.divmod(g);
+    float* saved = op.saved.at(r) + g * 2 * op.cols + col;
+    const float mean = op.training ? saved[0] : op.running_mean.at(r)[col];
+    const float inverse = op.training ? saved[op.cols] : 1.f / std::sqrt(op.running_var.at(r)[col] + op.epsilon);
+    const float scale = op.gamma ? inverse * op.gamma.at(r)[col] : inverse;
     op.y.at(r)[e] = std::fma(op.x.at(r)[e] - mean, scale, op.beta ? op.beta.at(r)[col] : 0.f);
+    if (op.training || !op.saved || row > 0) return;
+    saved[0] = mean;
+    saved[op.cols] = inverse;
   }
 };
 
-/// Accumulates sums[0] += dy and sums[1] += dy h, with h = (x - mean) * inverse.
-struct AddGradients {
+/// Sums dy and dy h, with h = (x - mean) * inverse, into dbeta and dgamma. Keeps each group's means for dx.
+struct Gradients {
   static constexpr int kSums = 2;
   ops::BatchNormGrad op;
-  AGON_DEVICE_INLINE void add(int64_t r, int64_t g, int64_t row, int64_t col, float* sums) const {
-    const int64_t e = (g * op.rows + row) * op.cols + col;
-    const float* saved = op.saved.at(r) + g * 2 * op.cols + col;
-    const float dy = op.dy.at(r)[e];
-    sums[0] += dy;
-    sums[1] = std::fma(dy, (op.x.at(r)[e] - saved[0]) * saved[op.cols], sums[1]);
-  }
-};
+  float* means;  // [R, groups, 2, cols]
 
-/// Writes dbeta and dgamma, summed over groups, and keeps group_totals [R, groups, 2, cols] for dx.
-struct WriteGradients {
-  ops::BatchNormGrad op;
-  double* group_totals;
-  AGON_DEVICE_INLINE void operator()(int64_t r, int64_t col, const RowTotals<2>& totals) const {
-    double dbeta = 0, dgamma = 0;
+  __device__ void sum(const RowChunk& chunk, float* sums) const {
+    const float* saved = op.saved.at(chunk.r) + chunk.g * 2 * op.cols + chunk.col;
+    chunk.sum<kSums>(sums, [&](int64_t row) {
+      const int64_t e = (chunk.g * op.rows + row) * op.cols + chunk.col;
+      const float dy = op.dy.at(chunk.r)[e];
+      sums[0] += dy;
+      sums[1] = std::fma(dy, (op.x.at(chunk.r)[e] - saved[0]) * saved[op.cols], sums[1]);
+    });
+  }
+
+  __device__ void finish(int64_t r, int64_t col, const RowTotals<kSums>& totals) const {
+    CompensatedSum dbeta, dgamma;
     for (int64_t g = 0; g < op.groups; ++g) {
-      const double beta = totals.of(g, col, 0), gamma = totals.of(g, col, 1);
-      double* to = group_totals + (r * op.groups + g) * 2 * op.cols + col;
-      to[0] = beta;
-      to[op.cols] = gamma;
+      const float beta = totals.of(g, 0), gamma = totals.of(g, 1);
+      float* to = means + (r * op.groups + g) * 2 * op.cols + col;
+      to[0] = beta / static_cast<float>(op.rows);
+      to[op.cols] = gamma / static_cast<float>(op.rows);
       dbeta += beta;
       dgamma += gamma;
     }
     if (!op.dgamma) return;
-    op.dbeta.at(r)[col] = static_cast<float>(dbeta);
-    op.dgamma.at(r)[col] = static_cast<float>(dgamma);
+    op.dbeta.at(r)[col] = dbeta.value();
+    op.dgamma.at(r)[col] = dgamma.value();
   }
 };
 
-/// Computes dx = gamma * inverse * (dy - dbeta / rows - h * dgamma / rows), with the sums of the element's group.
+/// Computes dx = gamma * inverse * (dy - mean(dy) - h * mean(dy h)), with the means of the element's group.
 struct InputGradient {
   ops::BatchNormGrad op;
   Divisor cols, rows;
-  const double* group_totals;
+  const float* means;
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
     uint32_t row = e;
     const int64_t col = cols.divmod(row), g = rows.quotient(row);
     const float* saved = op.saved.at(r) + g * 2 * op.cols + col;
-    const double *sum = group_totals + (r * op.groups + g) * 2 * op.cols + col, n = static_cast<double>(op.rows);
+    const float* mean = means + (r * op.groups + g) * 2 * op.cols + col;
     const float center = saved[0], inverse = saved[op.cols];
-    const float dbeta = static_cast<float>(sum[0] / n), tilt = static_cast<float>(-inverse * sum[op.cols] / n);
     const float scale = op.gamma ? op.gamma.at(r)[col] * inverse : inverse;
-    op.dx.at(r)[e] = scale * std::fma(op.x.at(r)[e] - center, tilt, op.dy.at(r)[e] - dbeta);
+    op.dx.at(r)[e] = scale * std::fma(op.x.at(r)[e] - center, -inverse * mean[op.cols], op.dy.at(r)[e] - mean[0]);
   }
 };
 
@@ -147,29 +122,20 @@ struct InputGradient {
 void launch(Context& context, const ops::BatchNorm& op) {
   if (op.replicas * op.groups * op.rows * op.cols == 0) return;
   const RowShape shape{op.replicas, op.groups, op.rows, op.cols};
-  if (op.training) {
-    const RowPartition partition(shape);
-    double* partial = context.scratch_of<double>(op.replicas * op.groups * partition.chunks * 2 * op.cols);
-    launch_kernel(context, chunk_moments, partition.grid(shape), partition.block(), op, partition.tiles,
-                  partition.chunk_rows, partial);
-    launch_each_index(context, op.replicas, op.cols, MergeMoments{op, partition.chunks, partition.chunk_rows, partial});
-  }
+  if (op.training) sum_rows(context, shape, Moments{op, RowPartition(shape).chunk_rows});
   launch_each_index(context, op.replicas, op.groups * op.rows * op.cols,
                     Normalize{op, Divisor(op.cols), Divisor(op.rows)});
-  if (!op.training && op.saved) launch_each_index(context, op.replicas, op.cols, SaveRunning{op});
 }
 
 void launch(Context& context, const ops::BatchNormGrad& op) {
   if (op.replicas * op.groups * op.rows * op.cols == 0) return;
   const RowShape shape{op.replicas, op.groups, op.rows, op.cols};
-  const RowPartition partition(shape);
-  const int64_t totals = op.replicas * op.groups * 2 * op.cols;
-  // The group totals follow the partial sums, which sum_rows keeps at the start of the workspace.
-  double* group_totals = context.scratch_of<double>(totals * (partition.chunks + 1)) + totals * partition.chunks;
-  sum_rows(context, shape, AddGradients{op}, WriteGradients{op, group_totals});
+  const int64_t partial = partial_row_sums<Gradients>(shape);
+  float* means = context.scratch_of<float>(partial + op.replicas * op.groups * 2 * op.cols) + partial;
+  sum_rows(context, shape, Gradients{op, means});
   if (op.dx)
     launch_each_index(context, op.replicas, op.groups * op.rows * op.cols,
-                      InputGradient{op, Divisor(op.cols), Divisor(op.rows), group_totals});
+                      InputGradient{op, Divisor(op.cols), Divisor(op.rows), means});
 }
 
 }  // namespace agon::cuda

@@ -1,81 +1,79 @@
 // Fused bias and activation, and their backward pass, which also computes the bias gradient.
-#include "kernels/common/formulas.h"
-#include "kernels/cuda/elements.cuh"
+#include "kernels/cuda/epilogue.cuh"
 #include "kernels/cuda/rows.cuh"
 
 namespace agon::cuda {
 namespace {
 
 /// Computes y <- f(y + bias).
-template <class F>
 struct Forward {
   ops::BiasActivation op;
   Divisor cols;
-  F f;
 
   struct Replica {
     float* y;
     const float* bias;
     Divisor cols;
-    F f;
+    Activation activation;
+    float slope;
     template <int kWidth>
     AGON_DEVICE_INLINE void run(int64_t i) const {
       Pack<kWidth> v = Pack<kWidth>::load(y + i);
       uint32_t column = bias ? cols.remainder(static_cast<uint32_t>(i)) : 0;
+#pragma unroll
       for (int lane = 0; lane < kWidth; ++lane) {
-        v[lane] = f(v[lane] + (bias ? bias[column] : 0.f));
+        v[lane] = formulas::activate(activation, slope, v[lane] + (bias ? bias[column] : 0.f));
         if (++column == cols.value()) column = 0;
       }
       v.store(y + i);
     }
   };
   AGON_DEVICE_INLINE Replica replica(int64_t r) const {
-    return {op.y.at(r), op.epilogue.bias ? op.epilogue.bias.at(r) : nullptr, cols, f};
+    const Epilogue& e = op.epilogue;
+    return {op.y.at(r), e.bias ? e.bias.at(r) : nullptr, cols, e.activation, e.slope};
   }
   AGON_DEVICE_INLINE const float* anchor(int64_t r) const { return op.y.at(r); }
 };
 
 /// Computes dy <- dy f'(y).
-template <class F>
 struct Backward {
   ops::BiasActivationGrad op;
-  F f;
 
   struct Replica {
     float* dy;
     const float* y;
-    F f;
+    Activation activation;
+    float slope;
     template <int kWidth>
     AGON_DEVICE_INLINE void run(int64_t i) const {
       Pack<kWidth> d = Pack<kWidth>::load(dy + i);
       const Pack<kWidth> out = Pack<kWidth>::load(y + i);
-      for (int lane = 0; lane < kWidth; ++lane) d[lane] *= f.derivative(out[lane]);
+      for (int lane = 0; lane < kWidth; ++lane) d[lane] *= activation_derivative(activation, slope, out[lane]);
       d.store(dy + i);
     }
   };
-  AGON_DEVICE_INLINE Replica replica(int64_t r) const { return {op.dy.at(r), op.y.at(r), f}; }
+  AGON_DEVICE_INLINE Replica replica(int64_t r) const { return {op.dy.at(r), op.y.at(r), op.activation, op.slope}; }
   AGON_DEVICE_INLINE const float* anchor(int64_t r) const { return op.dy.at(r); }
 };
 
-/// Computes dy <- dy f'(y) and adds it to the bias gradient. y may be null for the identity.
-template <class F>
+/// Computes dy <- dy f'(y) and sums it into the bias gradient. y may be null for the identity.
 struct BackwardAndBias {
   static constexpr int kSums = 1;
   ops::BiasActivationGrad op;
-  F f;
+  StridedPtr<int32_t> steps;  // [R], optional: incremented, for a fused ops::Count
 
-  AGON_DEVICE_INLINE void add(int64_t r, int64_t, int64_t row, int64_t col, float* sums) const {
-    float& dy = op.dy.at(r)[row * op.cols + col];
-    float d = dy;
-    if constexpr (!std::is_same_v<F, formulas::Identity>) dy = d *= f.derivative(op.y.at(r)[row * op.cols + col]);
-    sums[0] += d;
+  __device__ void sum(const RowChunk& chunk, float* sums) const {
+    chunk.sum<kSums>(sums, [&](int64_t row) {
+      const int64_t e = row * op.cols + chunk.col;
+      float d = op.dy.at(chunk.r)[e];
+      if (op.activation != Activation::kNone)
+        op.dy.at(chunk.r)[e] = d *= activation_derivative(op.activation, op.slope, op.y.at(chunk.r)[e]);
+      sums[0] += d;
+    });
   }
-};
-
-struct WriteBias {
-  StridedPtr<float> dbias;
-  AGON_DEVICE_INLINE void operator()(int64_t r, int64_t col, const RowTotals<1>& totals) const {
-    dbias.at(r)[col] = static_cast<float>(totals.of(0, col, 0));
+  __device__ void finish(int64_t r, int64_t col, const RowTotals<kSums>& totals) const {
+    op.dbias.at(r)[col] = totals.of(0, 0);
+    if (steps && col == 0) ++*steps.at(r);
   }
 };
 
@@ -84,19 +82,18 @@ struct WriteBias {
 void launch(Context& context, const ops::BiasActivation& op) {
   if (!op.epilogue) return;
   check_count(op.rows * op.cols);
-  formulas::with_activation(op.epilogue.activation, op.epilogue.slope, [&](auto f) {
-    launch_each_element(context, op.replicas, op.rows * op.cols, {op.y}, Forward<decltype(f)>{op, Divisor(op.cols), f});
-  });
+  launch_each_element(context, op.replicas, op.rows * op.cols, {op.y}, Forward{op, Divisor(op.cols)});
+}
+
+void launch(Context& context, const ops::Count& count, const ops::BiasActivationGrad& grad) {
+  sum_rows(context, {grad.replicas, 1, grad.rows, grad.cols}, BackwardAndBias{grad, count.n});
 }
 
 void launch(Context& context, const ops::BiasActivationGrad& op) {
-  if (!op.dbias && op.activation == Activation::kNone) return;
-  formulas::with_activation(op.activation, op.slope, [&](auto f) {
-    if (op.dbias)
-      sum_rows(context, {op.replicas, 1, op.rows, op.cols}, BackwardAndBias<decltype(f)>{op, f}, WriteBias{op.dbias});
-    else
-      launch_each_element(context, op.replicas, op.rows * op.cols, {op.dy, op.y}, Backward<decltype(f)>{op, f});
-  });
+  if (op.dbias)
+    launch(context, ops::Count{}, op);
+  else if (op.activation != Activation::kNone)
+    launch_each_element(context, op.replicas, op.rows * op.cols, {op.dy, op.y}, Backward{op});
 }
 
 }  // namespace agon::cuda

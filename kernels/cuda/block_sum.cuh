@@ -1,7 +1,8 @@
 #pragma once
 
-// A deterministic block-wide sum.
+// Deterministic block-wide sums.
 
+#include "kernels/cuda/compensated_sum.cuh"
 #include "kernels/cuda/launch.cuh"
 
 namespace agon::cuda {
@@ -19,6 +20,13 @@ __device__ T block_sum(T value) {
   const T sum = shared[0];
   __syncthreads();  // before shared memory is reused
   return sum;
+}
+
+/// Returns the dot product of a [count] and b [count], computed by the whole block, to every thread.
+__device__ inline float block_dot(const float* a, const float* b, int64_t count) {
+  CompensatedSum total;
+  for (int64_t i = threadIdx.x; i < count; i += blockDim.x) total += a[i] * b[i];
+  return block_sum(total.value());
 }
 
 }  // namespace agon::cuda

@@ -30,6 +30,27 @@ struct Pack {
     else
       *to = value[0];
   }
+  /// Loads the first `count` floats of a pack, if any, and zeroes the rest. `packed` uses one access, which requires an
+  /// aligned pack that is either whole or empty.
+  static AGON_DEVICE_INLINE Pack load(const float* from, int count, bool packed) {
+    Pack pack{};
+    if (packed) {
+      if (count > 0) pack = load(from);
+    } else {
+      for (int i = 0; i < kWidth; ++i)
+        if (i < count) pack[i] = from[i];
+    }
+    return pack;
+  }
+  /// Stores the first `count` floats in the same way.
+  AGON_DEVICE_INLINE void store(float* to, int count, bool packed) const {
+    if (packed) {
+      if (count > 0) store(to);
+    } else {
+      for (int i = 0; i < kWidth; ++i)
+        if (i < count) to[i] = value[i];
+    }
+  }
   AGON_DEVICE_INLINE float& operator[](int i) { return value[i]; }
   AGON_DEVICE_INLINE float operator[](int i) const { return value[i]; }
 };
@@ -42,8 +63,14 @@ struct Packed {
   Packed(const StridedPtr<T>& block) : data(block.data), stride(block.stride) {}
 };
 
-/// Returns true if all operands have the same offset modulo 16 bytes in every replica. The offset need not be 0: an
-/// arena's replica stride is rarely a multiple of four, so packs may start after up to three scalar elements.
+/// Returns true if an operand that consists of runs of `run` floats divides into aligned packs of four in every
+/// replica.
+inline bool is_packed(const Packed& operand, int64_t run) {
+  return reinterpret_cast<uintptr_t>(operand.data) % 16 == 0 && operand.stride % 4 == 0 && run % 4 == 0;
+}
+
+/// Returns true if all operands have the same offset modulo 16 bytes in every replica. The offset need not be 0: a
+/// layer's parameters can start anywhere in an arena, so packs may start after up to three scalar elements.
 inline bool packs_match(std::initializer_list<Packed> operands) {
   const auto alignment = [](const Packed& p) { return reinterpret_cast<uintptr_t>(p.data) % 16; };
   const Packed& first = *operands.begin();

@@ -1,4 +1,5 @@
 // Class conditioning: label embeddings and the projection discriminator's logit.
+#include "kernels/cuda/compensated_sum.cuh"
 #include "kernels/cuda/launch.cuh"
 
 namespace agon::cuda {
@@ -42,7 +43,7 @@ struct EmbeddingGrad {
       return;
     }
     const int64_t own = cols.quotient(e), col = cols.remainder(e);
-    double sum = 0, shift = 0;  // conditional_batch_norm sums millions of pixels
+    CompensatedSum sum, shift;  // conditional_batch_norm sums millions of pixels
     for (int64_t sample = 0; sample < op.batch / op.pixels; ++sample) {
       if (label_of(op, r, sample, device_error) != own) continue;
       for (int64_t b = sample * op.pixels; b < (sample + 1) * op.pixels; ++b) {
@@ -51,8 +52,8 @@ struct EmbeddingGrad {
         shift += grad;
       }
     }
-    op.dtable.at(r)[e] = static_cast<float>(sum);
-    if (op.dshift) op.dshift.at(r)[e] = static_cast<float>(shift);
+    op.dtable.at(r)[e] = sum.value();
+    if (op.dshift) op.dshift.at(r)[e] = shift.value();
   }
 };
 

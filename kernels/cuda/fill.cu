@@ -44,8 +44,9 @@ struct Axpby {
 /// Computes Axpby over strided rows.
 struct AxpbyRows {
   ops::Axpby op;
+  Divisor count;
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t i) const {
-    const int64_t row = i / op.count, column = i % op.count;
+    const int64_t row = count.quotient(i), column = count.remainder(i);
     float& y = op.y.at(r)[row * op.y_step + column];
     const float x = op.b * op.x.at(r)[row * op.x_step + column];
     y = op.a == 0.f ? x : std::fma(op.a, y, x);
@@ -81,8 +82,8 @@ void launch(Context& context, const ops::Fill& op) {
 void launch(Context& context, const ops::Axpby& op) {
   if (op.rows == 1)
     launch_each_element(context, op.replicas, op.count, {op.x, op.y}, Axpby{op});
-  else
-    launch_each_index(context, op.replicas, op.rows * op.count, AxpbyRows{op});
+  else if (op.count > 0)
+    launch_each_index(context, op.replicas, op.rows * op.count, AxpbyRows{op, Divisor(op.count)});
 }
 
 void launch(Context& context, const ops::Advance& op) { launch_kernel(context, advance, dim3(1), dim3(1), op.counter); }

@@ -16,39 +16,32 @@ struct DenseGemm {
   ops::Gemm op;
 
   struct Matrix {
-    static constexpr bool kRowsOfADense = kTransposeA, kColsOfBDense = !kTransposeB;
-    int64_t m, n, k;
-    const float *pa, *pb;
-    float* c;
-    bool accumulate;
-    ReplicaEpilogue epilogue;
-
-    AGON_DEVICE_INLINE int64_t rows() const { return m; }
-    AGON_DEVICE_INLINE int64_t cols() const { return n; }
-    AGON_DEVICE_INLINE int64_t depth() const { return k; }
-    AGON_DEVICE_INLINE int64_t a_line(int64_t i) const { return kTransposeA ? i : i * k; }
-    AGON_DEVICE_INLINE int64_t a_depth(int64_t l) const { return kTransposeA ? l * m : l; }
-    AGON_DEVICE_INLINE float a(int64_t line, int64_t depth) const { return pa[line + depth]; }
-    AGON_DEVICE_INLINE int64_t b_line(int64_t j) const { return kTransposeB ? j * k : j; }
-    AGON_DEVICE_INLINE int64_t b_depth(int64_t l) const { return kTransposeB ? l : l * n; }
-    AGON_DEVICE_INLINE float b(int64_t line, int64_t depth) const { return pb[line + depth]; }
-    AGON_DEVICE_INLINE void store(int64_t i, int64_t j, float value) const {
-      float& to = c[i * n + j];
-      to = epilogue(accumulate ? to + value : value, j);
-    }
+    uint32_t rows, cols, depth;
+    MatrixOperand<kTransposeA> a;
+    MatrixOperand<!kTransposeB> b;
+    int64_t replica, first_col;
+    AGON_DEVICE_INLINE int64_t c_row(uint32_t i) const { return int64_t{i} * cols; }
   };
   AGON_DEVICE_INLINE Matrix at(int64_t r) const {
-    return {op.m, op.n, op.k, op.a.at(r), op.b.at(r), op.c.at(r), op.accumulate, ReplicaEpilogue(op.epilogue, r)};
+    return {static_cast<uint32_t>(op.m),
+            static_cast<uint32_t>(op.n),
+            static_cast<uint32_t>(op.k),
+            {op.a.at(r), kTransposeA ? op.m : op.k},
+            {op.b.at(r), kTransposeB ? op.k : op.n},
+            r,
+            0};
   }
 };
 
-void gemm_tiles(Context& context, const ops::Gemm& op) {
-  const GemmSize size{op.replicas, op.m, op.n, op.k};
-  const bool round = op.precision == Precision::kBf16;
-  if (op.transpose_a && op.transpose_b) return run_tiles(context, size, round, DenseGemm<true, true>{op});
-  if (op.transpose_a) return run_tiles(context, size, round, DenseGemm<true, false>{op});
-  if (op.transpose_b) return run_tiles(context, size, round, DenseGemm<false, true>{op});
-  run_tiles(context, size, round, DenseGemm<false, false>{op});
+void gemm_tiles(Context& context, const ops::Gemm& op, const ops::BiasActivationGrad& grad) {
+  const GemmOutput output{op.c, op.accumulate, op.epilogue, grad};
+  const Packing packed{is_packed(op.a, op.transpose_a ? op.m : op.k), is_packed(op.b, op.transpose_b ? op.k : op.n),
+                       output.packs(op.n)};
+  const TileGemm gemm{op.replicas, op.m, op.n, op.k, op.precision == Precision::kBf16, packed, output};
+  if (op.transpose_a && op.transpose_b) return run_tiles(context, gemm, DenseGemm<true, true>{op});
+  if (op.transpose_a) return run_tiles(context, gemm, DenseGemm<true, false>{op});
+  if (op.transpose_b) return run_tiles(context, gemm, DenseGemm<false, true>{op});
+  run_tiles(context, gemm, DenseGemm<false, false>{op});
 }
 
 void gemm_cublas(Context& context, const ops::Gemm& op) {
@@ -101,15 +94,18 @@ void to_bfloat16(Context& context, int64_t replicas, int64_t count, const Stride
   launch_each_index(context, replicas, count, Round{from, static_cast<__nv_bfloat16*>(to), count});
 }
 
-void launch(Context& context, const ops::Gemm& op) {
+void launch(Context& context, const ops::Gemm& op) { launch(context, op, ops::BiasActivationGrad{}); }
+
+void launch(Context& context, const ops::Gemm& op, const ops::BiasActivationGrad& grad) {
   const bool may_autotune = !context.capturing && !op.accumulate;  // timing would accumulate repeatedly
   context.autotuner().run(shape_of(op),
                           {{"cublas",
                             [&] {
                               gemm_cublas(context, op);
                               launch(context, ops::BiasActivation{op.replicas, op.m, op.n, op.c, op.epilogue});
+                              launch(context, grad);
                             }},
-                           {"tiles", [&] { gemm_tiles(context, op); }}},
+                           {"tiles", [&] { gemm_tiles(context, op, grad); }}},
                           context, may_autotune);
 }
 

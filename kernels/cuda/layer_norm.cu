@@ -7,17 +7,17 @@ namespace {
 constexpr int64_t kWarp = 32, kRowsPerBlock = kThreads / kWarp;
 
 /// Returns the sum over the warp to every lane.
-__device__ double warp_sum(double value) {
+__device__ float warp_sum(float value) {
   for (int mask = kWarp / 2; mask > 0; mask /= 2) value += __shfl_xor_sync(0xffffffffu, value, mask);
   return value;
 }
 
 /// Returns the mean of value(i) over i < count.
 template <class Value>
-__device__ double warp_mean(int64_t count, Value value) {
-  double sum = 0;
+__device__ float warp_mean(int64_t count, Value value) {
+  CompensatedSum sum;
   for (int64_t i = threadIdx.x; i < count; i += kWarp) sum += value(i);
-  return warp_sum(sum) / static_cast<double>(count);
+  return warp_sum(sum.value()) / static_cast<float>(count);
 }
 
 /// Calls body(replica, row) with one warp per row.
@@ -41,9 +41,9 @@ struct Forward {
   __device__ void operator()(int64_t r, int64_t row) const {
     const float *x = op.x.at(r) + row * op.cols, *gamma = op.gamma.at(r), *beta = op.beta.at(r);
     float *y = op.y.at(r) + row * op.cols, *saved = op.saved.at(r) + row * 2;
-    const float mean = static_cast<float>(warp_mean(op.cols, [=](int64_t i) { return x[i]; }));
-    const double variance = warp_mean(op.cols, [=](int64_t i) { return (x[i] - mean) * (x[i] - mean); });
-    const float inverse = static_cast<float>(1 / sqrt(variance + op.epsilon));
+    const float mean = warp_mean(op.cols, [=](int64_t i) { return x[i]; });
+    const float variance = warp_mean(op.cols, [=](int64_t i) { return (x[i] - mean) * (x[i] - mean); });
+    const float inverse = 1.f / std::sqrt(variance + op.epsilon);
     for (int64_t i = threadIdx.x; i < op.cols; i += kWarp) y[i] = std::fma((x[i] - mean) * inverse, gamma[i], beta[i]);
     if (threadIdx.x == 0) {
       saved[0] = mean;
@@ -61,30 +61,30 @@ struct InputGradient {
     float* dx = op.dx.at(r) + row * op.cols;
     const auto h = [=](int64_t i) { return (x[i] - mean) * inverse; };
     const auto dh = [=](int64_t i) { return dy[i] * gamma[i]; };
-    const float mean_dh = static_cast<float>(warp_mean(op.cols, dh));
-    const float mean_dh_h = static_cast<float>(warp_mean(op.cols, [=](int64_t i) { return dh(i) * h(i); }));
+    const float mean_dh = warp_mean(op.cols, dh);
+    const float mean_dh_h = warp_mean(op.cols, [=](int64_t i) { return dh(i) * h(i); });
     for (int64_t i = threadIdx.x; i < op.cols; i += kWarp)
       dx[i] = inverse * std::fma(-mean_dh_h, h(i), dh(i) - mean_dh);
   }
 };
 
-struct AddGradients {
+/// Sums dy and dy h into dbeta and dgamma.
+struct ParameterGradients {
   static constexpr int kSums = 2;
   ops::LayerNormGrad op;
-  AGON_DEVICE_INLINE void add(int64_t r, int64_t, int64_t row, int64_t col, float* sums) const {
-    const int64_t e = row * op.cols + col;
-    const float* saved = op.saved.at(r) + row * 2;
-    const float dy = op.dy.at(r)[e];
-    sums[0] += dy;
-    sums[1] = std::fma(dy, (op.x.at(r)[e] - saved[0]) * saved[1], sums[1]);
-  }
-};
 
-struct WriteGradients {
-  ops::LayerNormGrad op;
-  AGON_DEVICE_INLINE void operator()(int64_t r, int64_t col, const RowTotals<2>& totals) const {
-    op.dbeta.at(r)[col] = static_cast<float>(totals.of(0, col, 0));
-    op.dgamma.at(r)[col] = static_cast<float>(totals.of(0, col, 1));
+  __device__ void sum(const RowChunk& chunk, float* sums) const {
+    chunk.sum<kSums>(sums, [&](int64_t row) {
+      const int64_t e = row * op.cols + chunk.col;
+      const float* saved = op.saved.at(chunk.r) + row * 2;
+      const float dy = op.dy.at(chunk.r)[e];
+      sums[0] += dy;
+      sums[1] = std::fma(dy, (op.x.at(chunk.r)[e] - saved[0]) * saved[1], sums[1]);
+    });
+  }
+  __device__ void finish(int64_t r, int64_t col, const RowTotals<kSums>& totals) const {
+    op.dbeta.at(r)[col] = totals.of(0, 0);
+    op.dgamma.at(r)[col] = totals.of(0, 1);
   }
 };
 
@@ -93,7 +93,7 @@ struct WriteGradients {
 void launch(Context& context, const ops::LayerNorm& op) { launch_each_row(context, op.replicas, op.rows, Forward{op}); }
 
 void launch(Context& context, const ops::LayerNormGrad& op) {
-  if (op.dgamma) sum_rows(context, {op.replicas, 1, op.rows, op.cols}, AddGradients{op}, WriteGradients{op});
+  if (op.dgamma) sum_rows(context, {op.replicas, 1, op.rows, op.cols}, ParameterGradients{op});
   if (op.dx) launch_each_row(context, op.replicas, op.rows, InputGradient{op});
 }
 

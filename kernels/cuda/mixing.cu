@@ -1,5 +1,6 @@
 // Sparse mixing of models between workers, out = M in: swaps, FedAvg and gossip.
 #include "kernels/cuda/elements.cuh"
+#include "kernels/cuda/fusion.h"
 #include "kernels/cuda/mixing_plan.h"
 
 namespace agon::cuda {
@@ -20,25 +21,38 @@ AGON_DEVICE_INLINE Pack<kWidth> sum_of(const DeviceMixing& m, const StridedPtr<c
   return sum;
 }
 
+/// Holds the operands of an ops::Select that is fused into a Mix with the same matrix and at least as many elements.
+struct SelectedLabels {
+  int64_t count = 0;
+  StridedPtr<const int32_t> in;
+  StridedPtr<int32_t> out;
+};
+
 /// Computes the changing rows into memory that no row reads.
 struct MixOutOfPlace {
   DeviceMixing m;
   StridedPtr<const float> in;
   StridedPtr<float> out;
   bool listed;  // `out` holds only the changing rows, compacted
+  SelectedLabels labels = {};
 
   struct Row {
     DeviceMixing m;
     StridedPtr<const float> in;
     float* to;
-    int64_t first, last;
+    int64_t first, last, target;
+    SelectedLabels labels;
     template <int kWidth>
     AGON_DEVICE_INLINE void run(int64_t i) const {
       sum_of<kWidth>(m, in, first, last, i).store(to + i);
+      for (int64_t j = i; j < i + kWidth && j < labels.count; ++j)
+        labels.out.at(target)[j] = labels.in.at(m.column[first])[j];
     }
   };
   AGON_DEVICE_INLINE float* to(int64_t n) const { return out.at(listed ? n : m.target[n]); }
-  AGON_DEVICE_INLINE Row replica(int64_t n) const { return {m, in, to(n), m.begin[n], m.begin[n + 1]}; }
+  AGON_DEVICE_INLINE Row replica(int64_t n) const {
+    return {m, in, to(n), m.begin[n], m.begin[n + 1], m.target[n], labels};
+  }
   AGON_DEVICE_INLINE const float* anchor(int64_t n) const { return to(n); }
 };
 
@@ -105,13 +119,14 @@ void launch_rows(Context& context, int64_t rows, int64_t count, const StridedPtr
   launch_each_element(context, rows, count, packed, body);
 }
 
-void mix(Context& context, int64_t count, const StridedPtr<const float>& in, const StridedPtr<float>& out) {
+void mix(Context& context, int64_t count, const StridedPtr<const float>& in, const StridedPtr<float>& out,
+         const SelectedLabels& labels = {}) {
   const DeviceMixing& m = context.mixing;
   switch (m.route) {
     case Route::kNone:
       return;
     case Route::kOutOfPlace:
-      return launch_rows(context, m.rows, count, in, out, MixOutOfPlace{m, in, out, false});
+      return launch_rows(context, m.rows, count, in, out, MixOutOfPlace{m, in, out, false, labels});
     case Route::kBroadcast:
       return launch_rows(context, 1, count, out, out, Broadcast{m, out});
     case Route::kRotate:
@@ -136,6 +151,10 @@ void mix(Context& context, int64_t count, const StridedPtr<const float>& in, con
 }  // namespace
 
 void launch(Context& context, const ops::Mix& op) { mix(context, op.count, op.in, op.out); }
+
+void launch(Context& context, const ops::Mix& samples, const ops::Select& labels) {
+  mix(context, samples.count, samples.in, samples.out, {labels.count, labels.in, labels.out});
+}
 
 /// Reuses the float kernels: every row has one term of weight 1, which is copied without arithmetic.
 void launch(Context& context, const ops::Select& op) {

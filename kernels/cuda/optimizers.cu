@@ -1,6 +1,6 @@
 // Adam, SGD and RMSProp steps, including the step that is fused with a dense layer's weight gradient.
-#include "kernels/common/formulas.h"
-#include "kernels/cuda/elements.cuh"
+#include <cmath>
+
 #include "kernels/cuda/tile_gemm.cuh"
 
 namespace agon::cuda {
@@ -12,79 +12,92 @@ struct Stepper {
   formulas::OptimizerStep formula;
   float *w, *m, *v;  // m or v may be null
 
-  /// Updates kWidth weights from index i on.
-  template <int kWidth>
-  AGON_DEVICE_INLINE void step(int64_t i, Pack<kWidth> g) const {
+  /// Updates up to kWidth weights in each of kRows rows, given their gradients. Row i has count[i] of them, from index
+  /// first + i * step on. Issues all loads before the first store, since the compiler must assume that they alias.
+  template <int kWidth, int kRows>
+  AGON_DEVICE_INLINE void step(int64_t first, int64_t step, const int (&count)[kRows], bool packed,
+                               const Pack<kWidth> (&g)[kRows]) const {
     using P = Pack<kWidth>;
-    P pw = P::load(w + i), pm{}, pv{};
-    if (m) pm = P::load(m + i);
-    if (v) pv = P::load(v + i);
-    formulas::with_kind(kind, [&]<ops::Optimizer::Kind kKind>() {
-      for (int lane = 0; lane < kWidth; ++lane) formula.update<kKind>(pw[lane], g[lane], pm[lane], pv[lane]);
-    });
-    pw.store(w + i);
-    if (m) pm.store(m + i);
-    if (v) pv.store(v + i);
+    P pw[kRows], pm[kRows] = {}, pv[kRows] = {};
+#pragma unroll
+    for (int i = 0; i < kRows; ++i) {
+      pw[i] = P::load(w + first + i * step, count[i], packed);
+      if (m) pm[i] = P::load(m + first + i * step, count[i], packed);
+      if (v) pv[i] = P::load(v + first + i * step, count[i], packed);
+    }
+#pragma unroll
+    for (int i = 0; i < kRows; ++i) {
+      if (count[i] <= 0) break;
+      formulas::with_kind(kind, [&]<ops::Optimizer::Kind kKind>() {
+        for (int j = 0; j < kWidth; ++j) formula.update<kKind>(pw[i][j], g[i][j], pm[i][j], pv[i][j]);
+      });
+      pw[i].store(w + first + i * step, count[i], packed);
+      if (m) pm[i].store(m + first + i * step, count[i], packed);
+      if (v) pv[i].store(v + first + i * step, count[i], packed);
+    }
   }
 };
 
-/// Returns the Stepper of a replica. All threads of the block must call it. The first and the last thread, in different
-/// warps, each compute one of Adam's bias corrections.
-__device__ Stepper stepper_at(const ops::Optimizer& o, int64_t r) {
-  __shared__ float rate, correction;
-  __syncthreads();  // the previous replica's factors have been read
-  if (threadIdx.x == 0)
-    rate = o.kind == ops::Optimizer::Kind::kAdam ? formulas::adam_rate(*o.learning_rate.at(r), o.beta1, *o.steps.at(r))
-                                                 : *o.learning_rate.at(r);
-  if (threadIdx.x == blockDim.x - 1)
-    correction = o.kind == ops::Optimizer::Kind::kAdam ? formulas::adam_correction(o.beta2, *o.steps.at(r)) : 1.f;
-  __syncthreads();
-  return {o.kind, {o, rate, correction}, o.w.at(r), o.m ? o.m.at(r) : nullptr, o.v ? o.v.at(r) : nullptr};
-}
+/// Holds an optimizer and the logarithms of its betas. With them, Adam's bias correction 1 - beta^t is
+/// -expm1(t log beta), which has no cancellation and therefore needs neither FP64 nor pow.
+struct Update {
+  ops::Optimizer o;
+  float log_beta1, log_beta2;
+
+  explicit Update(const ops::Optimizer& o) : o(o), log_beta1(std::log(o.beta1)), log_beta2(std::log(o.beta2)) {}
+
+  /// Returns the Stepper of a replica.
+  AGON_DEVICE_INLINE Stepper at(int64_t r) const {
+    float rate = *o.learning_rate.at(r), correction = 1.f;
+    if (o.kind == ops::Optimizer::Kind::kAdam) {
+      const auto t = static_cast<float>(*o.steps.at(r));
+      rate /= -formulas::expm1(t * log_beta1);
+      correction /= std::sqrt(-formulas::expm1(t * log_beta2));
+    }
+    return {o.kind, {o, rate, correction}, o.w.at(r), o.m ? o.m.at(r) : nullptr, o.v ? o.v.at(r) : nullptr};
+  }
+};
 
 struct Step {
-  ops::Step op;
+  Update update;
+  StridedPtr<const float> g;
 
   struct Replica {
     Stepper stepper;
     const float* g;
     template <int kWidth>
     AGON_DEVICE_INLINE void run(int64_t i) const {
-      stepper.step(i, Pack<kWidth>::load(g + i));
+      const Pack<kWidth> gradient[] = {Pack<kWidth>::load(g + i)};
+      const int count[] = {kWidth};
+      stepper.step(i, 0, count, true, gradient);
     }
   };
-  __device__ Replica replica(int64_t r) const { return {stepper_at(op.optimizer, r), op.g.at(r)}; }
-  AGON_DEVICE_INLINE const float* anchor(int64_t r) const { return op.optimizer.w.at(r); }
+  AGON_DEVICE_INLINE Replica replica(int64_t r) const { return {update.at(r), g.at(r)}; }
+  AGON_DEVICE_INLINE const float* anchor(int64_t r) const { return g.at(r); }
 };
 
-constexpr int kRows = 8;                                      // rows of weights per thread
-constexpr int kSamples = static_cast<int>(kThreads) / kRows;  // samples of x in shared memory at a time
+constexpr int kSide = 64;  // of dense_step's tiles
 
-/// Updates kRows x kThreads weights per block. Their gradients are summed over the samples in order, in registers.
-template <bool kRounds>
+/// Updates one tile of weights per block, with the gradient x^T dy in registers. The biases, which follow the weights
+/// in memory, form an extra row of tiles. blockIdx.x selects the tile and y the replica, counted from `first`.
 __global__ void __launch_bounds__(kThreads)
-    dense_step(const __grid_constant__ ops::DenseStep op, int64_t first_replica) {
-  __shared__ float x[kSamples][kRows];
-  const int64_t r = first_replica + blockIdx.z, row0 = int64_t{blockIdx.x} * kRows,
-                col = int64_t{blockIdx.y} * kThreads + threadIdx.x;
-  const int thread = static_cast<int>(threadIdx.x), sample = thread / kRows, row = thread % kRows;
-  const auto operand = [](float value) { return kRounds ? round_to_bfloat16(value) : value; };
-  const Stepper stepper = stepper_at(op.optimizer, r);
-
-  float g[kRows] = {};
-  const float* dy = op.dy.at(r) + (col < op.out ? col : 0);  // sums beyond the last column are discarded
-  for (int64_t begin = 0; begin < op.rows; begin += kSamples) {
-    const bool inside = begin + sample < op.rows && row0 + row < op.in;
-    __syncthreads();
-    x[sample][row] = inside ? operand(op.x.at(r)[(begin + sample) * op.in + row0 + row]) : 0.f;
-    __syncthreads();
-    const int count = static_cast<int>(op.rows - begin < kSamples ? op.rows - begin : kSamples);
-    for (int t = 0; t < count; ++t, dy += op.out)
-      for (int i = 0; i < kRows; ++i) g[i] = std::fma(x[t][i], operand(*dy), g[i]);
-  }
-  if (col >= op.out) return;
-  for (int i = 0; i < kRows && row0 + i < op.in; ++i) stepper.step((row0 + i) * op.out + col, Pack<1>{{g[i]}});
-  if (op.dbias && row0 == 0) stepper.step(op.in * op.out + col, Pack<1>{{op.dbias.at(r)[col]}});
+    dense_step(ops::DenseStep op, Update update, int64_t first, Divisor col_tiles, Packing packed) {
+  using Tile = ThreadTile<kSide, kSide>;
+  using Loader = TileLoader<kSide, MatrixOperand<true>>;
+  const int64_t r = first + blockIdx.y;
+  const auto in = static_cast<uint32_t>(op.in), out = static_cast<uint32_t>(op.out);
+  const uint32_t row0 = col_tiles.quotient(blockIdx.x) * kSide, col0 = col_tiles.remainder(blockIdx.x) * kSide;
+  const bool biases = row0 >= in;
+  const uint32_t row = (biases ? in : row0) + Tile::row(), col = col0 + Tile::col();
+  int count[Tile::kRows];
+  for (int i = 0; i < Tile::kRows; ++i) count[i] = row + i < in + (biases ? 1 : 0) ? static_cast<int>(out - col) : 0;
+  Tile g;
+  if (biases)
+    g.sum[0] = Pack<4>::load(op.dbias.at(r) + col, count[0], false);
+  else
+    g.multiply(Loader({op.x.at(r), in}, row0, in, packed.a), Loader({op.dy.at(r), out}, col0, out, packed.b), 0,
+               static_cast<uint32_t>(op.rows), op.precision == Precision::kBf16);
+  if (count[0] > 0) update.at(r).step(int64_t{row} * out + col, out, count, packed.c, g.sum);
 }
 
 struct Count {
@@ -96,17 +109,21 @@ struct Count {
 
 void launch(Context& context, const ops::Step& op) {
   const ops::Optimizer& o = op.optimizer;
-  launch_each_element(context, op.replicas, op.count, {o.w, op.g, o.m ? o.m : o.w, o.v ? o.v : o.w}, Step{op});
+  launch_each_element(context, op.replicas, op.count, {o.w, op.g, o.m ? o.m : o.w, o.v ? o.v : o.w},
+                      Step{Update(o), op.g});
 }
 
 void launch(Context& context, const ops::DenseStep& op) {
   if (op.in == 0 || op.out == 0) return;
-  for (int64_t first = 0; first < op.replicas; first += kMaxRows) {
-    const dim3 grid(static_cast<unsigned>(ceil_div(op.in, kRows)), static_cast<unsigned>(ceil_div(op.out, kThreads)),
-                    grid_rows(op.replicas - first));
-    launch_kernel(context, op.precision == Precision::kBf16 ? dense_step<true> : dense_step<false>, grid,
-                  dim3(kThreads), op, first);
-  }
+  check_count(std::max({op.rows, op.in, op.out}));
+  const ops::Optimizer& o = op.optimizer;
+  const Packing packed{is_packed(op.x, op.in), is_packed(op.dy, op.out),
+                       is_packed(o.w, op.out) && is_packed(o.m, op.out) && is_packed(o.v, op.out)};
+  const int64_t col_tiles = ceil_div(op.out, kSide), row_tiles = ceil_div(op.in, kSide) + (op.dbias ? 1 : 0);
+  for (int64_t first = 0; first < op.replicas; first += kMaxRows)
+    launch_kernel(context, dense_step,
+                  dim3(static_cast<unsigned>(row_tiles * col_tiles), grid_rows(op.replicas - first)), dim3(kThreads),
+                  op, Update(o), first, Divisor(col_tiles), packed);
 }
 
 void launch(Context& context, const ops::Count& op) { launch_each_index(context, op.replicas, 1, Count{op.n}); }

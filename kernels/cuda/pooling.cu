@@ -58,20 +58,20 @@ struct Pool {
 struct PoolGrad {
   ops::PoolGrad op;
   ImageIndexer in;
+  Divisor stride;
 
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
     const Coord p = in.coord(e);
     // The windows that hold row h are those with i * stride - pad <= h < i * stride - pad + kernel.
-    const int64_t top = first(p.h), bottom = min_of((p.h + op.pad) / op.stride + 1, op.out_height);
-    const int64_t left = first(p.w), right = min_of((p.w + op.pad) / op.stride + 1, op.out_width);
+    const int64_t top = first(p.h), bottom = min_of(strides(p.h + op.pad) + 1, op.out_height);
+    const int64_t left = first(p.w), right = min_of(strides(p.w + op.pad) + 1, op.out_width);
     float sum = 0.f;
     for (int64_t i = top; i < bottom; ++i)
       for (int64_t j = left; j < right; ++j) sum += contribution(r, p, i, j);
     op.dx.at(r)[e] = sum;
   }
-  AGON_DEVICE_INLINE int64_t first(int64_t h) const {
-    return max_of((h + op.pad - op.kernel + op.stride) / op.stride, 0);
-  }
+  AGON_DEVICE_INLINE int64_t strides(int64_t pixels) const { return stride.quotient(static_cast<uint32_t>(pixels)); }
+  AGON_DEVICE_INLINE int64_t first(int64_t h) const { return strides(max_of(h + op.pad - op.kernel + op.stride, 0)); }
   /// Returns the part of dy at window (i, j) that goes to the element at p.
   AGON_DEVICE_INLINE float contribution(int64_t r, const Coord& p, int64_t i, int64_t j) const {
     const Window window(op, i, j);
@@ -126,7 +126,7 @@ void launch(Context& context, const ops::Pool& op) {
 
 void launch(Context& context, const ops::PoolGrad& op) {
   launch_each_index(context, op.replicas, op.batch * op.height * op.width * op.channels,
-                    PoolGrad{op, indexer(op.height, op.width, op.channels)});
+                    PoolGrad{op, indexer(op.height, op.width, op.channels), Divisor(op.stride)});
 }
 
 void launch(Context& context, const ops::Upsample& op) {

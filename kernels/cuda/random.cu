@@ -2,6 +2,7 @@
 // thread converts one Philox block to four numbers.
 #include "kernels/common/formulas.h"
 #include "kernels/common/philox.h"
+#include "kernels/cuda/fusion.h"
 #include "kernels/cuda/launch.cuh"
 
 namespace agon::cuda {
@@ -17,21 +18,22 @@ AGON_DEVICE_INLINE Four normals(const PhiloxBlock& block) {
   return {{p.first, p.second, q.first, q.second}};
 }
 
-struct RandomFill {
-  ops::RandomFill op;
-  AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t block) const {
-    const Four numbers = normals(RandomWords(op.key, r).block(block));
-    for (int64_t lane = 0, i = int64_t{block} * 4; lane < 4 && i < op.count; ++lane, ++i)
-      op.y.at(r)[i] = numbers.value[lane] * op.stddev;
-  }
-};
+/// Computes the Philox blocks of a RandomFill, followed by those of a RandomLabels. Either may be empty.
+struct Sample {
+  ops::RandomFill fill;
+  ops::RandomLabels labels;
+  uint32_t fill_blocks;
 
-struct RandomLabels {
-  ops::RandomLabels op;
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t block) const {
-    const PhiloxBlock words = RandomWords(op.key, r).block(block);
-    for (int64_t lane = 0, i = int64_t{block} * 4; lane < 4 && i < op.count; ++lane, ++i)
-      op.y.at(r)[i] = formulas::uniform_label(words.word[lane], op.classes);
+    if (block < fill_blocks) {
+      const Four numbers = normals(RandomWords(fill.key, r).block(block));
+      for (int64_t lane = 0, i = int64_t{block} * 4; lane < 4; ++lane, ++i)
+        if (i < fill.count) fill.y.at(r)[i] = numbers.value[lane] * fill.stddev;
+    } else {
+      const PhiloxBlock words = RandomWords(labels.key, r).block(block - fill_blocks);
+      for (int64_t lane = 0, i = int64_t{block - fill_blocks} * 4; lane < 4; ++lane, ++i)
+        if (i < labels.count) labels.y.at(r)[i] = formulas::uniform_label(words.word[lane], labels.classes);
+    }
   }
 };
 
@@ -63,13 +65,15 @@ void launch(Context& context, const ops::Blend& op) {
   launch_each_index(context, op.replicas, op.batch * op.cols, Blend{op});
 }
 
-void launch(Context& context, const ops::RandomFill& op) {
-  launch_each_index(context, op.replicas, ceil_div(op.count, 4), RandomFill{op});
+void launch(Context& context, const ops::RandomFill& latents, const ops::RandomLabels& labels) {
+  const int64_t fill_blocks = ceil_div(latents.count, 4);
+  launch_each_index(context, latents.replicas, fill_blocks + ceil_div(labels.count, 4),
+                    Sample{latents, labels, static_cast<uint32_t>(fill_blocks)});
 }
 
-void launch(Context& context, const ops::RandomLabels& op) {
-  launch_each_index(context, op.replicas, ceil_div(op.count, 4), RandomLabels{op});
-}
+void launch(Context& context, const ops::RandomFill& op) { launch(context, op, ops::RandomLabels{}); }
+
+void launch(Context& context, const ops::RandomLabels& op) { launch(context, ops::RandomFill{op.replicas}, op); }
 
 void launch(Context& context, const ops::Dropout& op) {
   launch_each_index(context, op.replicas, ceil_div(op.count, 4), Dropout{op, 1.f / (1.f - op.rate)});

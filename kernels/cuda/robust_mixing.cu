@@ -1,7 +1,7 @@
 // Byzantine-robust aggregation: coordinate-wise median, trimmed mean and Krum.
 #include <cmath>
 
-#include "kernels/cuda/launch.cuh"
+#include "kernels/cuda/block_sum.cuh"
 
 namespace agon::cuda {
 namespace {
@@ -9,8 +9,7 @@ namespace {
 using Rule = ops::RobustMix::Rule;
 
 /// Returns true if a sorts before b. Ties are broken by index, and NaN sorts last.
-template <class T>
-__device__ bool before(T a, int64_t at_a, T b, int64_t at_b) {
+__device__ bool before(float a, int64_t at_a, float b, int64_t at_b) {
   const bool less = std::isnan(b) ? !std::isnan(a) : a < b;
   const bool greater = std::isnan(a) ? !std::isnan(b) : b < a;
   return less || (!greater && at_a < at_b);
@@ -18,9 +17,9 @@ __device__ bool before(T a, int64_t at_a, T b, int64_t at_b) {
 
 /// Returns the sum of a row's weights.
 __device__ float weight_of(const DeviceMixing& m, int64_t row) {
-  double weight = 0;
-  for (int32_t e = m.begin[row]; e < m.begin[row + 1]; ++e) weight += static_cast<double>(m.weight[e]);
-  return static_cast<float>(weight);
+  CompensatedSum weight;
+  for (int32_t e = m.begin[row]; e < m.begin[row + 1]; ++e) weight += m.weight[e];
+  return weight.value();
 }
 
 /// Computes the trimmed mean or median of one coordinate. Ranks values by counting instead of sorting.
@@ -35,13 +34,13 @@ struct TrimmedMean {
     const int64_t first = m.begin[row], n = m.begin[row + 1] - first, max_drop = (n - 1) / 2;
     const int64_t drop = rule == Rule::kMedian || tolerate > max_drop ? max_drop : tolerate;
     const auto value_of = [&](int64_t e) { return in.at(m.column[first + e])[i]; };
-    double sum = 0;
+    CompensatedSum sum;
     for (int64_t e = 0; e < n; ++e) {
       int64_t rank = 0;
       for (int64_t other = 0; other < n; ++other) rank += before(value_of(other), other, value_of(e), e) ? 1 : 0;
-      if (rank >= drop && rank < n - drop) sum += static_cast<double>(value_of(e));
+      if (rank >= drop && rank < n - drop) sum += value_of(e);
     }
-    out.at(m.target[row])[i] = weight_of(m, row) * static_cast<float>(sum / static_cast<double>(n - 2 * drop));
+    out.at(m.target[row])[i] = weight_of(m, row) * (sum.value() / static_cast<float>(n - 2 * drop));
   }
 };
 
@@ -53,60 +52,50 @@ __device__ int64_t row_of(const DeviceMixing& m, int64_t term) {
 
 /// Computes distances[e][f], the squared distance between inputs e and f of the same row; one block per e.
 __global__ void __launch_bounds__(kThreads)
-    pairwise_distances(DeviceMixing m, StridedPtr<const float> in, int64_t count, double* distances) {
-  __shared__ double shared[kThreads];
+    pairwise_distances(DeviceMixing m, StridedPtr<const float> in, int64_t count, float* distances) {
   const int64_t e = blockIdx.x, row = row_of(m, e);
   const float* a = in.at(m.column[e]);
   for (int64_t f = m.begin[row]; f < m.begin[row + 1]; ++f) {
     const float* b = in.at(m.column[f]);
-    double sum = 0;
-    for (int64_t i = threadIdx.x; i < count; i += blockDim.x) {
-      const double difference = static_cast<double>(a[i]) - static_cast<double>(b[i]);
-      sum += difference * difference;
-    }
-    shared[threadIdx.x] = sum;
-    for (unsigned half = blockDim.x / 2; half > 0; half /= 2) {
-      __syncthreads();
-      if (threadIdx.x < half) shared[threadIdx.x] += shared[threadIdx.x + half];
-    }
-    __syncthreads();
-    if (threadIdx.x == 0) distances[e * m.terms + f] = std::isnan(shared[0]) ? INFINITY : shared[0];
-    __syncthreads();
+    CompensatedSum sum;
+    for (int64_t i = threadIdx.x; i < count; i += blockDim.x) sum += (a[i] - b[i]) * (a[i] - b[i]);
+    const float distance = block_sum(sum.value());
+    if (threadIdx.x == 0) distances[e * m.terms + f] = std::isnan(distance) ? INFINITY : distance;
   }
 }
 
 /// Computes Krum's scores[e], the sum of squared distances to the nearest neighbors; one thread per input.
 struct Score {
   DeviceMixing m;
-  const double* distances;
+  const float* distances;
   int64_t tolerate;
-  double* scores;
+  float* scores;
 
   __device__ void operator()(int64_t, uint32_t e) const {
     const int64_t row = row_of(m, e), first = m.begin[row], last = m.begin[row + 1], others = last - first - 1;
     const int64_t wanted = others - tolerate - 1 < 1 ? 1 : others - tolerate - 1,
                   near = wanted < others ? wanted : others;
-    const double* from = distances + e * m.terms;
-    double score = 0;
+    const float* from = distances + e * m.terms;
+    CompensatedSum score;
     for (int64_t f = first; f < last; ++f) {
       int64_t rank = 0;
       for (int64_t g = first; g < last; ++g) rank += g != e && before(from[g], g, from[f], f) ? 1 : 0;
       if (f != e && rank < near) score += from[f];
     }
-    scores[e] = score;
+    scores[e] = score.value();
   }
 };
 
 /// Computes chosen[row], the input with the lowest score, the first on ties; one thread per row.
 struct Choose {
   DeviceMixing m;
-  const double* scores;
-  int64_t* chosen;
+  const float* scores;
+  int32_t* chosen;
 
   __device__ void operator()(int64_t, uint32_t row) const {
-    double min_score = INFINITY;
+    float min_score = INFINITY;
     chosen[row] = m.begin[row];
-    for (int64_t e = m.begin[row]; e < m.begin[row + 1]; ++e)
+    for (int32_t e = m.begin[row]; e < m.begin[row + 1]; ++e)
       if (scores[e] < min_score) {
         min_score = scores[e];
         chosen[row] = e;
@@ -118,7 +107,7 @@ struct CopyChosen {
   StridedPtr<const float> in;
   StridedPtr<float> out;
   DeviceMixing m;
-  const int64_t* chosen;
+  const int32_t* chosen;
 
   __device__ void operator()(int64_t row, uint32_t i) const {
     out.at(m.target[row])[i] = weight_of(m, row) * in.at(m.column[chosen[row]])[i];
@@ -132,9 +121,9 @@ void launch(Context& context, const ops::RobustMix& op) {
   if (m.route == Route::kNone) return;
   if (op.rule != Rule::kKrum)
     return launch_each_index(context, m.rows, op.count, TrimmedMean{op.rule, op.in, op.out, op.tolerate, m});
-  double* distances = context.scratch_of<double>(m.terms * m.terms + m.terms + m.rows);
-  double* scores = distances + m.terms * m.terms;
-  auto* chosen = reinterpret_cast<int64_t*>(scores + m.terms);
+  float* distances = context.scratch_of<float>(m.terms * m.terms + m.terms + m.rows);
+  float* scores = distances + m.terms * m.terms;
+  auto* chosen = reinterpret_cast<int32_t*>(scores + m.terms);
   launch_kernel(context, pairwise_distances, dim3(static_cast<unsigned>(m.terms)), dim3(kThreads), m, op.in, op.count,
                 distances);
   launch_each_index(context, 1, m.terms, Score{m, distances, op.tolerate, scores});

@@ -1,9 +1,10 @@
 #pragma once
 
 // Deterministic sums over the rows of [replicas, groups, rows, cols]. The order depends only on the shape: each thread
-// sums a few rows in float, a block reduces its threads as a tree, and chunks of rows are added in order in double.
+// sums a few rows, a block reduces its threads as a tree, and chunks of rows are added in order, with compensation.
 
-#include "kernels/cuda/launch.cuh"
+#include "kernels/cuda/compensated_sum.cuh"
+#include "kernels/cuda/last_block.cuh"
 
 namespace agon::cuda {
 
@@ -39,18 +40,22 @@ struct RowPartition {
   dim3 block() const { return dim3(static_cast<unsigned>(width), static_cast<unsigned>(depth)); }
 };
 
-/// Gives access to the partial sums of one replica.
+/// Gives access to the partial sums of one column of one replica.
 template <int kSums>
 struct RowTotals {
-  const double* partial;  ///< [groups, chunks, kSums, cols]
-  int64_t chunks;         ///< partial sums per group
-  int64_t cols;           ///< columns
+  const float* partial;  ///< [groups, chunks, kSums, cols], from this column on
+  int64_t chunks;        ///< partial sums per group
+  int64_t cols;          ///< columns
 
-  /// Returns sum number `sum` of a group's column, adding its chunks in order.
-  AGON_DEVICE_INLINE double of(int64_t group, int64_t col, int sum) const {
-    double total = 0;
-    for (int64_t c = 0; c < chunks; ++c) total += partial[((group * chunks + c) * kSums + sum) * cols + col];
-    return total;
+  /// Returns sum number `sum` of one chunk of a group.
+  AGON_DEVICE_INLINE float of_chunk(int64_t group, int64_t chunk, int sum) const {
+    return partial[((group * chunks + chunk) * kSums + sum) * cols];
+  }
+  /// Returns sum number `sum` of a group, adding its chunks in order.
+  AGON_DEVICE_INLINE float of(int64_t group, int sum) const {
+    CompensatedSum total;
+    for (int64_t c = 0; c < chunks; ++c) total += of_chunk(group, c, sum);
+    return total.value();
   }
 };
 
@@ -70,49 +75,64 @@ __device__ inline void reduce_over_y(float* sums) {
   __syncthreads();  // before shared memory is reused
 }
 
-/// Writes each chunk's sums to partial [replicas, groups, chunks, kSums, cols].
-template <class Add>
-__global__ void __launch_bounds__(kThreads)
-    sum_row_chunks(RowShape shape, int64_t tiles, int64_t chunk_rows, Add add, double* partial) {
-  const int64_t tile = blockIdx.x % tiles, chunk = blockIdx.x / tiles, chunks = gridDim.x / tiles;
-  const int64_t col = tile * blockDim.x + threadIdx.x, begin = chunk * chunk_rows;
-  const int64_t end = begin + chunk_rows < shape.rows ? begin + chunk_rows : shape.rows;
-  for (int64_t r = blockIdx.z; r < shape.replicas; r += gridDim.z)
-    for (int64_t g = blockIdx.y; g < shape.groups; g += gridDim.y) {
-      float sums[Add::kSums] = {};
-      if (col < shape.cols)
-        for (int64_t row = begin + threadIdx.y; row < end; row += blockDim.y) add.add(r, g, row, col, sums);
-      reduce_over_y<Add::kSums>(sums);
-      if (threadIdx.y != 0 || col >= shape.cols) continue;
-      double* to = partial + ((r * shape.groups + g) * chunks + chunk) * Add::kSums * shape.cols + col;
-      for (int s = 0; s < Add::kSums; ++s) to[s * shape.cols] = static_cast<double>(sums[s]);
-    }
-}
+/// Describes the rows [begin, end) of one column that a block sums.
+struct RowChunk {
+  int64_t r;      ///< replica
+  int64_t g;      ///< group
+  int64_t col;    ///< the thread's column
+  int64_t begin;  ///< first row
+  int64_t end;    ///< past the last row
+  bool inside;    ///< false beyond the last column
 
-/// Passes each column's totals to `finalize`.
-template <int kSums, class Finalize>
-struct FinalizeRows {
-  RowShape shape;
-  int64_t chunks;
-  const double* partial;
-  Finalize finalize;
-  AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t col) const {
-    finalize(r, col, RowTotals<kSums>{partial + r * shape.groups * chunks * kSums * shape.cols, chunks, shape.cols});
+  /// Calls add(row), which adds to sums [kSums], for the thread's rows. Then replaces the sums by those of the chunk.
+  template <int kSums, class Add>
+  __device__ void sum(float* sums, Add add) const {
+    if (inside)
+      for (int64_t row = begin + threadIdx.y; row < end; row += blockDim.y) add(row);
+    reduce_over_y<kSums>(sums);
   }
 };
 
-/// Queues Add::kSums sums over rows. add.add(r, g, row, col, sums) accumulates one element; afterwards finalize(r, col,
-/// totals) runs once per column. The partial sums occupy the start of the context's workspace.
-template <class Add, class Finalize>
-void sum_rows(Context& context, const RowShape& shape, const Add& add, const Finalize& finalize) {
+/// Writes each chunk's sums to partial [replicas, groups, chunks, kSums, cols]. The last block to finish a replica's
+/// tile of columns completes them. counters is [replicas, tiles].
+template <class Reduction>
+__global__ void __launch_bounds__(kThreads)
+    sum_row_chunks(RowShape shape, RowPartition partition, Reduction reduction, float* partial, uint32_t* counters) {
+  constexpr int kSums = Reduction::kSums;
+  const auto tiles = static_cast<uint32_t>(partition.tiles);
+  const int64_t tile = blockIdx.x % tiles, chunk = blockIdx.x / tiles, chunks = partition.chunks;
+  const int64_t col = tile * blockDim.x + threadIdx.x, begin = chunk * partition.chunk_rows;
+  const int64_t end = begin + partition.chunk_rows < shape.rows ? begin + partition.chunk_rows : shape.rows;
+  const auto blocks = static_cast<uint32_t>(chunks) * gridDim.y;
+  const bool writes = threadIdx.y == 0 && col < shape.cols;
+  for (int64_t r = blockIdx.z; r < shape.replicas; r += gridDim.z) {
+    float* column = partial + r * shape.groups * chunks * kSums * shape.cols + col;
+    for (int64_t g = blockIdx.y; g < shape.groups; g += gridDim.y) {
+      float sums[kSums] = {};
+      reduction.sum(RowChunk{r, g, col, begin, end, col < shape.cols}, sums);
+      if (writes)
+        for (int s = 0; s < kSums; ++s) column[((g * chunks + chunk) * kSums + s) * shape.cols] = sums[s];
+    }
+    if ((blocks == 1 || is_last_block(counters + r * tiles + tile, blocks)) && writes)
+      reduction.finish(r, col, RowTotals<kSums>{column, chunks, shape.cols});
+  }
+}
+
+/// Returns the floats that sum_rows() occupies at the start of the context's workspace.
+template <class Reduction>
+int64_t partial_row_sums(const RowShape& shape) {
+  return shape.replicas * shape.groups * RowPartition(shape).chunks * Reduction::kSums * shape.cols;
+}
+
+/// Queues Reduction::kSums sums over rows, as one launch. All threads call reduction.sum(chunk, sums) with zeroed sums;
+/// afterwards one thread per column calls reduction.finish(r, col, totals).
+template <class Reduction>
+void sum_rows(Context& context, const RowShape& shape, const Reduction& reduction) {
   if (shape.replicas == 0 || shape.cols == 0) return;
-  constexpr int kSums = Add::kSums;
   const RowPartition partition(shape);
-  double* partial = context.scratch_of<double>(shape.replicas * shape.groups * partition.chunks * kSums * shape.cols);
-  launch_kernel(context, sum_row_chunks<Add>, partition.grid(shape), partition.block(), shape, partition.tiles,
-                partition.chunk_rows, add, partial);
-  launch_each_index(context, shape.replicas, shape.cols,
-                    FinalizeRows<kSums, Finalize>{shape, partition.chunks, partial, finalize});
+  launch_kernel(context, sum_row_chunks<Reduction>, partition.grid(shape), partition.block(), shape, partition,
+                reduction, context.scratch_of<float>(partial_row_sums<Reduction>(shape)),
+                context.counters(shape.replicas * partition.tiles));
 }
 
 }  // namespace agon::cuda

@@ -5,25 +5,18 @@
 namespace agon::cuda {
 namespace {
 
-/// Returns <a, b>, computed by the whole block.
-__device__ double block_dot(const float* a, const float* b, int64_t count) {
-  double total = 0;
-  for (int64_t i = threadIdx.x; i < count; i += blockDim.x) total += double{a[i]} * b[i];
-  return block_sum(total);
-}
-
 __global__ void __launch_bounds__(kThreads) singular_vector(ops::SingularVector op) {
   for (int64_t r = blockIdx.x; r < op.replicas; r += gridDim.x) {
     const float* x = op.x.at(r);
     float* vector = op.vector.at(r);
     if (op.updates) {
-      const auto norm = static_cast<float>(std::sqrt(block_dot(x, x, op.count)));
+      const float norm = std::sqrt(block_dot(x, x, op.count));
       for (int64_t i = threadIdx.x; i < op.count; i += blockDim.x) vector[i] = x[i] / (norm > 1e-12f ? norm : 1e-12f);
       __syncthreads();
     }
     if (!op.value) continue;
-    const double value = block_dot(x, vector, op.count);
-    if (threadIdx.x == 0) *op.value.at(r) = static_cast<float>(value);
+    const float value = block_dot(x, vector, op.count);
+    if (threadIdx.x == 0) *op.value.at(r) = value;
   }
 }
 
@@ -35,26 +28,24 @@ struct Divide {
   }
 };
 
-/// Accumulates <g, y> for each replica.
-struct AddDot {
+/// Computes dot [R] = <g, y>.
+struct Dot {
   static constexpr int kSums = 1;
   ops::SpectralGrad op;
-  AGON_DEVICE_INLINE void add(int64_t r, int64_t, int64_t i, int64_t, float* sums) const {
-    sums[0] = std::fma(op.g.at(r)[i], op.y.at(r)[i], sums[0]);
+  float* dot;
+
+  __device__ void sum(const RowChunk& chunk, float* sums) const {
+    chunk.sum<kSums>(sums, [&](int64_t i) { sums[0] = std::fma(op.g.at(chunk.r)[i], op.y.at(chunk.r)[i], sums[0]); });
   }
+  __device__ void finish(int64_t r, int64_t, const RowTotals<kSums>& totals) const { dot[r] = totals.of(0, 0); }
 };
-struct WriteDot {
-  double* dot;
-  AGON_DEVICE_INLINE void operator()(int64_t r, int64_t, const RowTotals<1>& totals) const {
-    dot[r] = totals.of(0, 0, 0);
-  }
-};
+
 struct ProjectGradient {
   ops::SpectralGrad op;
   Divisor cols;
-  const double* dot;
+  const float* dot;
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t i) const {
-    const float factor = 1.f / *op.sigma.at(r), part = static_cast<float>(dot[r]);
+    const float factor = 1.f / *op.sigma.at(r), part = dot[r];
     float& g = op.g.at(r)[i];
     g = factor * std::fma(-part * op.v.at(r)[cols.quotient(i)], op.u.at(r)[cols.remainder(i)], g);
   }
@@ -70,9 +61,9 @@ void launch(Context& context, const ops::Divide& op) { launch_each_index(context
 
 void launch(Context& context, const ops::SpectralGrad& op) {
   const RowShape shape{op.replicas, 1, op.rows * op.cols, 1};
-  const int64_t sums = op.replicas * RowPartition(shape).chunks;  // sum_rows uses the start of the workspace
-  double* dot = context.scratch_of<double>(sums + op.replicas) + sums;
-  sum_rows(context, shape, AddDot{op}, WriteDot{dot});
+  const int64_t partial = partial_row_sums<Dot>(shape);
+  float* dot = context.scratch_of<float>(partial + op.replicas) + partial;
+  sum_rows(context, shape, Dot{op, dot});
   launch_each_index(context, op.replicas, op.rows * op.cols, ProjectGradient{op, Divisor(op.cols), dot});
 }
 

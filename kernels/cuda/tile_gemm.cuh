@@ -3,20 +3,27 @@
 // A shared-memory tiled fp32 GEMM for operands of any layout, used by dense layers and implicit-GEMM convolutions.
 //
 // A block computes a kM x kN tile of one matrix of the batch. It walks the reduction in steps of kK: all threads load a
-// kM x kK and a kK x kN tile into shared memory, then each computes (kM / 16) x (kN / 16) outputs. With few tiles the
-// reduction is sliced (split-K), and a second kernel adds the slices in order. The partition depends only on one
-// matrix's shape, so results are bitwise identical for any number of replicas.
+// kM x kK and a kK x kN tile into shared memory, then each computes four columns of a few rows. Global memory is
+// accessed in packs of four floats, which take one 16-byte instruction if the operand is aligned. With few tiles the
+// reduction is sliced (split-K), and the block that finishes last adds the slices in order. The partition depends only
+// on one matrix's shape, so results are bitwise identical for any number of replicas and any alignment.
 //
 // A Problem describes the operands. problem.at(z) returns matrix z of the batch, with the members
-//   rows(), cols(), depth()         the sizes m, n, k
-//   a_line(i), a_depth(k)           precomputed indices of a row of A and of a position in the reduction
-//   a(line, depth)                  an element of A
-//   b_line(j), b_depth(k), b(...)   the same for the columns of B
-//   store(i, j, value)              writes an element of the result
-//   kRowsOfADense, kColsOfBDense    true if A is contiguous in i (B in j); false if it is contiguous in k
+//   rows, cols, depth      the sizes m, n, k
+//   a, b                   the operands; a line is a row of A or a column of B
+//   replica, first_col     where the result belongs in a GemmOutput
+//   c_row(i)               the offset of row i of the result, at column 0 of the GemmOutput
+// An operand has the members
+//   kDenseLines            true if neighboring lines are contiguous, false if the reduction is
+//   line(i), depth(k)      precomputed indices of a line and of a position in the reduction
+//   inside(line, depth)    false for an element of the zero padding
+//   at(line, depth)        the address of any other element
 
-#include "kernels/common/formulas.h"
-#include "kernels/cuda/launch.cuh"
+#include <algorithm>
+#include <utility>
+
+#include "kernels/cuda/epilogue.cuh"
+#include "kernels/cuda/last_block.cuh"
 
 namespace agon::cuda {
 
@@ -30,169 +37,219 @@ AGON_DEVICE_INLINE float round_to_bfloat16(float value) {
   return std::bit_cast<float>(bits);
 }
 
-/// Applies one replica's epilogue: operator() returns f(value + bias[j]).
-struct ReplicaEpilogue {
-  const float* bias;
-  Activation activation;
-  float slope;
+/// Describes an operand that is a row-major matrix: [depth, lines] if kDense, else [lines, depth].
+template <bool kDense>
+struct MatrixOperand {
+  static constexpr bool kDenseLines = kDense;
+  const float* data;
+  int64_t leading;  ///< floats between rows
 
-  AGON_DEVICE_INLINE ReplicaEpilogue(const Epilogue& epilogue, int64_t r)
-      : bias(epilogue.bias.data ? epilogue.bias.at(r) : nullptr),
-        activation(epilogue.activation),
-        slope(epilogue.slope) {}
-  AGON_DEVICE_INLINE float operator()(float value, int64_t j) const {
-    return formulas::activate(activation, slope, bias ? value + bias[j] : value);
+  AGON_DEVICE_INLINE int64_t line(uint32_t i) const { return kDense ? i : i * leading; }
+  AGON_DEVICE_INLINE int64_t depth(uint32_t k) const { return kDense ? k * leading : k; }
+  AGON_DEVICE_INLINE bool inside(int64_t, int64_t) const { return true; }
+  AGON_DEVICE_INLINE const float* at(int64_t line, int64_t depth) const { return data + line + depth; }
+};
+
+/// Moves kLines x kK tiles of an operand from global to shared memory, through registers.
+template <int kLines, class Operand>
+class TileLoader {
+ public:
+  using Shared = float[kK][kLines + 4];
+
+  /// Prepares to load lines from `first` on, of `lines` in all. `packed` enables 16-byte loads.
+  __device__ TileLoader(const Operand& operand, uint32_t first, uint32_t lines, bool packed)
+      : operand_(operand), first_(first), lines_(lines), packed_(packed) {
+    for (int n = 0; n < kEach; ++n) line_[n] = operand.line(first + line(n));
+  }
+
+  /// Loads positions [begin, begin + kK) of the reduction into registers; those from `end` on are zero.
+  __device__ void load(uint32_t begin, uint32_t end) {
+#pragma unroll
+    for (int n = 0; n < kEach; ++n) {
+      next_[n] = {};
+      if (pack(n) >= kPacks) continue;
+      const auto if_inside = [&](uint32_t lane, auto use) {
+        const uint32_t i = first_ + line(n) + (kDense ? lane : 0), k = begin + depth(n) + (kDense ? 0 : lane);
+        if (i >= lines_ || k >= end) return;
+        const auto at_line = kDense && lane > 0 ? operand_.line(i) : line_[n];
+        const auto at_depth = operand_.depth(k);
+        if (operand_.inside(at_line, at_depth)) use(operand_.at(at_line, at_depth));
+      };
+      if (packed_) {
+        if_inside(0, [&](const float* from) { next_[n] = Pack<4>::load(from); });
+      } else {
+#pragma unroll
+        for (int lane = 0; lane < 4; ++lane) if_inside(lane, [&](const float* from) { next_[n][lane] = *from; });
+      }
+    }
+  }
+
+  /// Stores the loaded values, optionally rounded to bfloat16.
+  __device__ void store(Shared& tile, bool round) {
+#pragma unroll
+    for (int n = 0; n < kEach; ++n) {
+      if (pack(n) >= kPacks) continue;
+      if (round)
+        for (int lane = 0; lane < 4; ++lane) next_[n][lane] = round_to_bfloat16(next_[n][lane]);
+      if constexpr (kDense)
+        next_[n].store(&tile[depth(n)][line(n)]);
+      else
+        for (int lane = 0; lane < 4; ++lane) tile[depth(n) + lane][line(n)] = next_[n][lane];
+    }
+  }
+
+ private:
+  static constexpr bool kDense = Operand::kDenseLines;
+  static constexpr uint32_t kPacks = kLines * kK / 4, kPacksPerRun = (kDense ? kLines : kK) / 4;
+  static constexpr int kEach = (kPacks + kThreads - 1) / kThreads;
+
+  // Neighboring threads take neighboring packs, so that global loads are coalesced.
+  static __device__ uint32_t pack(int n) { return threadIdx.x + n * kThreads; }
+  static __device__ uint32_t line(int n) { return kDense ? pack(n) % kPacksPerRun * 4 : pack(n) / kPacksPerRun; }
+  static __device__ uint32_t depth(int n) { return kDense ? pack(n) / kPacksPerRun : pack(n) % kPacksPerRun * 4; }
+
+  const Operand operand_;
+  const uint32_t first_, lines_;
+  const bool packed_;
+  decltype(std::declval<Operand>().line(0)) line_[kEach];
+  Pack<4> next_[kEach];
+};
+
+/// Holds a thread's part of a kM x kN tile of the result: four columns of kRows rows.
+template <int kM, int kN>
+struct ThreadTile {
+  static constexpr int kRows = kM * kN / 4 / kThreads;
+  Pack<4> sum[kRows] = {};
+
+  /// Returns the thread's first row within the tile.
+  static __device__ uint32_t row() { return threadIdx.x / (kN / 4) * kRows; }
+  /// Returns the thread's first column within the tile.
+  static __device__ uint32_t col() { return threadIdx.x % (kN / 4) * 4; }
+
+  /// Adds the products at positions [begin, end) of the reduction, in order. All threads of the block must call it.
+  template <class A, class B>
+  __device__ void multiply(TileLoader<kM, A> a, TileLoader<kN, B> b, uint32_t begin, uint32_t end, bool round) {
+    alignas(16) __shared__ float tile_a[kK][kM + 4];
+    alignas(16) __shared__ float tile_b[kK][kN + 4];
+    for (uint32_t k0 = begin;; k0 += kK) {
+      a.load(k0, end);  // in flight while the previous step is multiplied
+      b.load(k0, end);
+      if (k0 > begin) {
+#pragma unroll
+        for (int k = 0; k < kK; ++k) {
+          const Pack<4> right = Pack<4>::load(&tile_b[k][col()]);
+          for (int i = 0; i < kRows; ++i)
+            for (int j = 0; j < 4; ++j) sum[i][j] = std::fma(tile_a[k][row() + i], right[j], sum[i][j]);
+        }
+      }
+      if (k0 >= end) return;
+      if (k0 > begin) __syncthreads();
+      a.store(tile_a, round);
+      b.store(tile_b, round);
+      __syncthreads();
+    }
   }
 };
 
-/// Assigns the elements of a kLines x kK tile to threads so that global loads are coalesced.
-template <int kLines, bool kDenseLines>
-struct TileLoader {
-  static constexpr int kEach = kLines * kK / static_cast<int>(kThreads);
-  static AGON_DEVICE_INLINE int line(int thread, int n) {
-    return kDenseLines ? (thread + n * static_cast<int>(kThreads)) % kLines
-                       : thread / kK + n * (static_cast<int>(kThreads) / kK);
-  }
-  static AGON_DEVICE_INLINE int depth(int thread, int n) {
-    return kDenseLines ? (thread + n * static_cast<int>(kThreads)) / kLines : thread % kK;
-  }
+/// Tells which operands of a GEMM allow 16-byte accesses (see is_packed()).
+struct Packing {
+  bool a, b, c;
+};
+
+/// Holds the arguments of a batched GEMM, apart from its operands.
+struct TileGemm {
+  int64_t batch;      ///< number of matrices
+  int64_t rows;       ///< largest m among them
+  int64_t cols;       ///< largest n
+  int64_t depth;      ///< largest k
+  bool round;         ///< rounds the operands to bfloat16
+  Packing packed;     ///< of A, B and the output
+  GemmOutput output;  ///< the result and its epilogue
 };
 
 /// Describes how the reduction is sliced.
 struct SplitK {
-  int64_t count;   ///< number of slices
-  int64_t depth;   ///< reduction length per slice, a multiple of kK
-  float* partial;  ///< [batch, count, rows, cols] partial sums; null with one slice
-  int64_t rows;    ///< rows of the largest matrix in the batch
-  int64_t cols;    ///< columns of the largest matrix in the batch
+  uint32_t count;      ///< number of slices
+  uint32_t depth;      ///< reduction length per slice, a multiple of kK
+  int64_t cols;        ///< columns of the partial sums, a multiple of 4
+  float* partial;      ///< [batch, count, rows, cols] partial sums; null with one slice
+  uint32_t* counters;  ///< [batch, tiles] slices that are finished
 };
 
 /// Computes one tile of one slice. blockIdx.x selects the tile, y the slice and z the matrix, counted from `first`.
 template <int kM, int kN, class Problem>
 __global__ void __launch_bounds__(kThreads)
-    tile_gemm(Problem problem, int64_t first, int64_t row_tiles, bool round, SplitK split_k) {
-  __shared__ float tile_a[kK][kM + 4], tile_b[kK][kN + 4];
-  constexpr int kRows = kM / 16, kCols = kN / 16;
-  const int64_t z = first + blockIdx.z, slice = blockIdx.y;
-  const auto matrix = problem.at(z);
-  using Matrix = decltype(problem.at(z));
-  using LoaderA = TileLoader<kM, Matrix::kRowsOfADense>;
-  using LoaderB = TileLoader<kN, Matrix::kColsOfBDense>;
-  const int64_t row0 = blockIdx.x % row_tiles * kM, col0 = blockIdx.x / row_tiles * kN;
-  if (row0 >= matrix.rows() || col0 >= matrix.cols()) return;  // matrices in a batch may differ in size
-  const int thread = static_cast<int>(threadIdx.x), ty = thread / 16, tx = thread % 16;
-  const int64_t begin = slice * split_k.depth, limit = begin + split_k.depth;
-  const int64_t end = limit < matrix.depth() ? limit : matrix.depth();
+    tile_gemm(Problem problem, TileGemm gemm, int64_t first, Divisor row_tiles, SplitK split_k) {
+  const auto matrix = problem.at(first + blockIdx.z);
+  const uint32_t row0 = row_tiles.remainder(blockIdx.x) * kM, col0 = row_tiles.quotient(blockIdx.x) * kN;
+  if (row0 >= matrix.rows) return;  // matrices in a batch may differ in size
+  const uint32_t begin = blockIdx.y * split_k.depth, limit = begin + split_k.depth;
+  ThreadTile<kM, kN> tile;
+  tile.multiply(TileLoader<kM, decltype(matrix.a)>(matrix.a, row0, matrix.rows, gemm.packed.a),
+                TileLoader<kN, decltype(matrix.b)>(matrix.b, col0, matrix.cols, gemm.packed.b), begin,
+                limit < matrix.depth ? limit : matrix.depth, gemm.round);
 
-  decltype(matrix.a_line(row0)) line_a[LoaderA::kEach];  // loop-invariant
-  for (int n = 0; n < LoaderA::kEach; ++n) line_a[n] = matrix.a_line(row0 + LoaderA::line(thread, n));
-  float next_a[LoaderA::kEach], next_b[LoaderB::kEach];  // prefetched while the current step is multiplied
-  const auto fetch = [&](int64_t k0) {
-    for (int n = 0; n < LoaderA::kEach; ++n) {
-      const int i = LoaderA::line(thread, n), k = LoaderA::depth(thread, n);
-      const bool inside = row0 + i < matrix.rows() && k0 + k < end;
-      next_a[n] = inside ? matrix.a(line_a[n], matrix.a_depth(k0 + k)) : 0.f;
-    }
-    for (int n = 0; n < LoaderB::kEach; ++n) {
-      const int j = LoaderB::line(thread, n), k = LoaderB::depth(thread, n);
-      const bool inside = col0 + j < matrix.cols() && k0 + k < end;
-      next_b[n] = inside ? matrix.b(matrix.b_line(col0 + j), matrix.b_depth(k0 + k)) : 0.f;
-    }
-  };
-  float sum[kRows][kCols] = {};
-  fetch(begin);
-  for (int64_t k0 = begin; k0 < end; k0 += kK) {
-    for (int n = 0; n < LoaderA::kEach; ++n)
-      tile_a[LoaderA::depth(thread, n)][LoaderA::line(thread, n)] = round ? round_to_bfloat16(next_a[n]) : next_a[n];
-    for (int n = 0; n < LoaderB::kEach; ++n)
-      tile_b[LoaderB::depth(thread, n)][LoaderB::line(thread, n)] = round ? round_to_bfloat16(next_b[n]) : next_b[n];
-    fetch(k0 + kK);
-    __syncthreads();
-    for (int k = 0; k < kK; ++k) {
-      float a[kRows], b[kCols];
-      for (int i = 0; i < kRows; ++i) a[i] = tile_a[k][ty * kRows + i];
-      for (int j = 0; j < kCols; ++j) b[j] = tile_b[k][tx * kCols + j];
-      for (int i = 0; i < kRows; ++i)
-        for (int j = 0; j < kCols; ++j) sum[i][j] = std::fma(a[i], b[j], sum[i][j]);
-    }
-    __syncthreads();
+  constexpr int kRows = ThreadTile<kM, kN>::kRows;
+  const uint32_t row = row0 + tile.row(), col = col0 + tile.col();
+  int count[kRows];
+  for (int i = 0; i < kRows; ++i) count[i] = row + i < matrix.rows ? static_cast<int>(matrix.cols - col) : 0;
+  if (split_k.count > 1) {
+    const int64_t size = gemm.rows * split_k.cols;
+    float* partial = split_k.partial + size * split_k.count * blockIdx.z + row * split_k.cols + col;
+    for (int i = 0; i < kRows; ++i) tile.sum[i].store(partial + blockIdx.y * size + i * split_k.cols, count[i], true);
+    if (!is_last_block(split_k.counters + blockIdx.z * gridDim.x + blockIdx.x, split_k.count)) return;
+    for (int i = 0; i < kRows; ++i) tile.sum[i] = Pack<4>::load(partial + i * split_k.cols, count[i], true);
+    for (uint32_t slice = 1; slice < split_k.count; ++slice)
+      for (int i = 0; i < kRows; ++i) {
+        const Pack<4> more = Pack<4>::load(partial + slice * size + i * split_k.cols, count[i], true);
+        for (int j = 0; j < 4; ++j) tile.sum[i][j] += more[j];
+      }
   }
-  for (int i = 0; i < kRows; ++i)
-    for (int j = 0; j < kCols; ++j) {
-      const int64_t row = row0 + ty * kRows + i, col = col0 + tx * kCols + j;
-      if (row >= matrix.rows() || col >= matrix.cols()) continue;
-      if (split_k.partial)
-        split_k.partial[(((z - first) * split_k.count + slice) * split_k.rows + row) * split_k.cols + col] = sum[i][j];
-      else
-        matrix.store(row, col, sum[i][j]);
-    }
+  if (count[0] <= 0) return;
+  int64_t offset[kRows];
+  for (int i = 0; i < kRows; ++i) offset[i] = matrix.c_row(row + i) + matrix.first_col + col;
+  gemm.output.store(matrix.replica, matrix.first_col + col, offset, count, gemm.packed.c, tile.sum);
 }
 
-/// Adds the slices of each element, in order.
-template <class Problem>
-struct ReduceSplitK {
-  Problem problem;
-  int64_t first;
-  SplitK split_k;
-  Divisor cols;
-  AGON_DEVICE_INLINE void operator()(int64_t z, uint32_t e) const {
-    const auto matrix = problem.at(first + z);
-    const int64_t row = cols.quotient(e), col = cols.remainder(e), size = split_k.rows * split_k.cols;
-    if (row >= matrix.rows() || col >= matrix.cols()) return;
-    const float* from = split_k.partial + z * split_k.count * size + e;
-    float sum = from[0];
-    for (int64_t s = 1; s < split_k.count; ++s) sum += from[s * size];
-    matrix.store(row, col, sum);
-  }
-};
-
-/// Holds the batch size and the largest m, n and k among its matrices.
-struct GemmSize {
-  int64_t batch;  ///< number of matrices
-  int64_t rows;   ///< m
-  int64_t cols;   ///< n
-  int64_t depth;  ///< k
-};
-
 /// Chooses enough slices to give each matrix about kBlocks blocks, but none shorter than kMinDepth.
-inline SplitK choose_split_k(const GemmSize& size, int64_t tiles) {
+inline SplitK choose_split_k(const TileGemm& gemm, int64_t tiles) {
   constexpr int64_t kBlocks = 64, kMinDepth = 128;
-  int64_t count = kBlocks / tiles;
-  if (count > size.depth / kMinDepth) count = size.depth / kMinDepth;
-  if (count < 1) count = 1;
-  const int64_t depth = ceil_div(ceil_div(size.depth, count), kK) * kK;
-  return {size.depth > 0 ? ceil_div(size.depth, depth) : 1, depth, nullptr, size.rows, size.cols};
+  const int64_t wanted = std::max<int64_t>(1, std::min(kBlocks / tiles, gemm.depth / kMinDepth));
+  const int64_t depth = ceil_div(ceil_div(gemm.depth, wanted), kK) * kK;
+  return {static_cast<uint32_t>(depth > 0 ? ceil_div(gemm.depth, depth) : 1), static_cast<uint32_t>(depth),
+          ceil_div(gemm.cols, 4) * 4, nullptr, nullptr};
 }
 
 /// Launches the GEMM with kM x kN tiles.
 template <int kM, int kN, class Problem>
-void launch_tiles(Context& context, const GemmSize& size, bool round, const Problem& problem) {
-  const int64_t row_tiles = ceil_div(size.rows, kM), tiles = row_tiles * ceil_div(size.cols, kN);
-  SplitK split_k = choose_split_k(size, tiles);
-  // Large batches are processed in parts, to bound the memory of the partial sums.
-  constexpr int64_t kMaxPartial = int64_t{1} << 26;  // floats
-  const int64_t sums = split_k.count > 1 ? split_k.count * size.rows * size.cols : 0;
-  int64_t max_batch = kMaxRows;
-  if (sums > 0 && kMaxPartial / sums < max_batch) max_batch = kMaxPartial / sums > 0 ? kMaxPartial / sums : 1;
-  for (int64_t first = 0; first < size.batch; first += max_batch) {
-    const int64_t batch = size.batch - first < max_batch ? size.batch - first : max_batch;
-    if (sums > 0) split_k.partial = context.scratch_of<float>((size.batch < max_batch ? size.batch : max_batch) * sums);
-    const dim3 grid(static_cast<unsigned>(tiles), static_cast<unsigned>(split_k.count), static_cast<unsigned>(batch));
-    launch_kernel(context, tile_gemm<kM, kN, Problem>, grid, dim3(kThreads), problem, first, row_tiles, round, split_k);
-    if (split_k.count > 1)
-      launch_each_index(context, batch, size.rows * size.cols,
-                        ReduceSplitK<Problem>{problem, first, split_k, Divisor(size.cols)});
+void launch_tiles(Context& context, const TileGemm& gemm, const Problem& problem) {
+  const int64_t row_tiles = ceil_div(gemm.rows, kM), tiles = row_tiles * ceil_div(gemm.cols, kN);
+  SplitK split_k = choose_split_k(gemm, tiles);
+  int64_t max_batch = std::min(gemm.batch, int64_t{kMaxRows});
+  if (split_k.count > 1) {  // large batches are processed in parts, to bound the memory of the partial sums
+    constexpr int64_t kMaxPartial = int64_t{1} << 26;  // floats
+    const int64_t sums = split_k.count * gemm.rows * split_k.cols;
+    max_batch = std::min(max_batch, kMaxPartial / sums);
+    split_k.partial = context.scratch_of<float>(max_batch * sums);
+    split_k.counters = context.counters(max_batch * tiles);
+  }
+  for (int64_t first = 0; first < gemm.batch; first += max_batch) {
+    const dim3 grid(static_cast<unsigned>(tiles), split_k.count, grid_rows(std::min(max_batch, gemm.batch - first)));
+    launch_kernel(context, tile_gemm<kM, kN, Problem>, grid, dim3(kThreads), problem, gemm, first, Divisor(row_tiles),
+                  split_k);
   }
 }
 
-/// Queues a batched GEMM with the tile size that wastes least at the edges. `round` rounds the operands to bfloat16.
+/// Queues a batched GEMM with the tile size that wastes least at the edges. Throws Error(kRun) if m, n or k exceeds
+/// 32-bit indices.
 template <class Problem>
-void run_tiles(Context& context, const GemmSize& size, bool round, const Problem& problem) {
-  if (size.batch == 0 || size.rows == 0 || size.cols == 0) return;
-  if (size.cols <= 16) return launch_tiles<128, 16>(context, size, round, problem);
-  if (size.rows <= 32) return launch_tiles<32, 64>(context, size, round, problem);
-  if (size.cols <= 32) return launch_tiles<64, 32>(context, size, round, problem);
-  return launch_tiles<64, 64>(context, size, round, problem);
+void run_tiles(Context& context, const TileGemm& gemm, const Problem& problem) {
+  if (gemm.batch == 0 || gemm.rows == 0 || gemm.cols == 0) return;
+  check_count(std::max({gemm.rows, gemm.cols, gemm.depth}));
+  if (gemm.cols <= 16) return launch_tiles<128, 16>(context, gemm, problem);
+  if (gemm.rows <= 32) return launch_tiles<32, 64>(context, gemm, problem);
+  if (gemm.cols <= 32) return launch_tiles<64, 32>(context, gemm, problem);
+  return launch_tiles<64, 64>(context, gemm, problem);
 }
 
 }  // namespace agon::cuda

@@ -9,6 +9,8 @@
 #include <filesystem>
 #include <fstream>
 
+#include "algorithms/presets/presets.h"
+#include "algorithms/train/auto_config.h"
 #include "kernels/cuda/mixing_plan.h"
 #include "kernels/error.h"
 #include "kernels/runtime/missing_driver.h"
@@ -250,12 +252,13 @@ using GraphTest = CudaTest;
 /// Runs an algorithm's iterations without a Trainer.
 class Iterations {
  public:
-  explicit Iterations(const Settings& settings)
-      : context_(settings, data_of(settings)), algorithm_(make_algorithm(context_)) {}
+  explicit Iterations(const Settings& settings) : Iterations(settings, data_of(settings)) {}
+  Iterations(const Settings& settings, const DataSource& data)
+      : context_(settings, data), algorithm_(make_algorithm(context_)) {}
   void run(int count) {
     for (int i = 0; i < count; ++i) {
       context_.world().next_iteration();
-      algorithm_->iterate();
+      algorithm_->run_iteration();
       context_.device()->flush();
     }
   }
@@ -294,6 +297,86 @@ TEST_F(GraphTest, AnIterationIsOneLaunchWithoutWaitsOrAllocations) {
     EXPECT_EQ(after.allocations, before.allocations);
     EXPECT_EQ(after.host_copies, before.host_copies);
   }
+}
+
+/// Returns 60 random images in 3 classes.
+DataSource random_images(const Shape& shape) {
+  constexpr int64_t kCount = 60;
+  const auto points = std::make_shared<std::vector<float>>(guarded::Operands(kCount, 1).uniform(shape.size()).values);
+  std::vector<int32_t> labels;
+  for (int32_t i = 0; i < kCount; ++i) labels.push_back(i % 3);
+  return {Dataset({.name = "random",
+                   .count = kCount,
+                   .channels = shape.channels,
+                   .height = shape.height,
+                   .width = shape.width,
+                   .points = points->data(),
+                   .labels = labels,
+                   .storage = points})};
+}
+
+TEST_F(GraphTest, NodesPerIteration) {
+  struct Row {
+    const char* preset;
+    Shape image;
+    int64_t nodes;
+  };
+  control().computes = false;
+  for (const auto& [name, image, nodes] : {Row{"md-gan-mnist-mlp", {28, 28, 1}, 41},
+                                           {"md-gan-mnist-cnn", {28, 28, 1}, 0},
+                                           {"md-gan-cifar10-cnn", {32, 32, 3}, 0}}) {
+    Iterations gan(emulated(preset(name).toml, {"world.workers=3", "algorithm.swap_epochs=0"}), random_images(image));
+    gan.run(1);  // includes the setup
+    const int64_t before = control().nodes;
+    gan.run(1);
+    EXPECT_EQ(control().nodes - before, nodes) << name;
+  }
+}
+
+/// Returns what the preset `auto` chooses for `data`, after checking that it includes everything specific to it.
+Settings auto_settings(const DataSource& data, const std::string& device) {
+  const Settings settings =
+      auto_config(settings_of(preset("auto").toml, {"run.device=" + device, "run.iterations=100", "run.tflop=1",
+                                                    "world.workers=2", "algorithm.batch_size=3"}),
+                  shape_of(data));
+  const std::string layers = settings.raw("generator.layers").dump() + settings.raw("discriminator.layers").dump();
+  for (const char* layer : {"concatenate_class", "batch_norm", "average_pool2d", "crop", "augment", "projection"})
+    EXPECT_NE(layers.find(layer), std::string::npos) << layer;
+  EXPECT_EQ(settings.text("discriminator.penalty"), "r1r2");
+  EXPECT_EQ(settings.text("algorithm.scatter"), "class-aware");
+  return settings;
+}
+
+TEST_F(GraphTest, ThePresetAutoReplaysGraphsWithoutWaits) {
+  control().computes = false;
+  const DataSource data = random_images({29, 10, 1});
+  Iterations gan(auto_settings(data, kEmulated), data);
+  gan.run(20);  // the EMA's decay is constant from iteration 16 to 31, and every fourth iteration has the penalty
+  const Control before = control();
+  gan.run(8);
+  const Control after = control();
+  EXPECT_EQ(after.host_copies - before.host_copies, 2 * 8) << "the scheduled learning rates of both networks";
+  EXPECT_EQ(after.graph_launches - before.graph_launches, 2 * 8) << "before and after these uploads";
+  EXPECT_EQ(after.launches, before.launches);
+  EXPECT_EQ(after.captures, before.captures);
+  EXPECT_EQ(after.waits, before.waits);
+  EXPECT_EQ(after.allocations, before.allocations);
+}
+
+TEST_F(CudaTest, ThePresetAutoMatchesTheCpu) {
+  const DataSource data = random_images({29, 10, 1});
+  const auto state_on = [&](const std::string& device) {
+    Settings settings = auto_settings(data, device);
+    // Adam would amplify the rounding errors of gradients that are zero, such as those of biases before batch norm.
+    for (const char* setting : {"generator.epsilon=1e-2", "discriminator.epsilon=1e-2"}) settings.set(setting);
+    Iterations gan(settings, data);
+    gan.run(12);  // iteration 12 replays the graph with the penalty
+    return gan.state();
+  };
+  const std::vector<float> expected = state_on("cpu"), found = state_on(kEmulated);
+  EXPECT_GT(control().graph_launches, 12);
+  ASSERT_EQ(expected.size(), found.size());
+  for (size_t i = 0; i < found.size(); ++i) ASSERT_NEAR(found[i], expected[i], 1e-5) << i;
 }
 
 TEST_F(GraphTest, WeightedFeedbackSynchronizesBetweenTwoGraphs) {
@@ -408,6 +491,93 @@ TEST_F(CudaTest, TrainingMatchesTheCpu) {
     EXPECT_LT(worst, 0.01);
     EXPECT_LT(sum / static_cast<double>(found.size()), 1e-5);
   }
+}
+
+using FusionTest = CudaTest;
+
+/// Holds six operands of floats and three of labels, for two replicas.
+struct PairOperands {
+  static constexpr int64_t kCount = 1200;
+  Buffer<float> floats;
+  Buffer<int32_t> labels;
+
+  explicit PairOperands(const std::shared_ptr<Device>& device)
+      : floats(device, 6 * 2 * kCount), labels(device, 3 * 2 * kCount) {
+    floats.set(guarded::Operands(1, 1).uniform(floats.size()).values);
+    std::vector<int32_t> values(labels.size());
+    for (size_t i = 0; i < values.size(); ++i) values[i] = static_cast<int32_t>(i % 7 % 3);
+    labels.set(values);
+  }
+  StridedPtr<float> operator[](int64_t i) const { return {floats.data() + i * 2 * kCount, kCount}; }
+  StridedPtr<int32_t> ints(int64_t i) const { return {labels.data() + i * 2 * kCount, kCount}; }
+};
+
+TEST_F(FusionTest, APairEqualsItsOperationsAndSavesANode) {
+  using Direction = ops::Convolution::Direction;
+  using B = const PairOperands&;
+  const auto gemm = [](B b) {
+    return ops::Gemm{.replicas = 2, .m = 3, .n = 4, .k = 300, .a = b[0], .b = b[1], .c = b[2]};
+  };
+  const auto convolution = [](Direction direction) {  // x [3, 6, 6, 4], y [3, 3, 3, 5]
+    return [=](B b) {
+      const bool forward = direction == Direction::kForward;
+      return ops::Convolution{direction, 2, 3, 6, 6, 4, 3, 3, 5, 4, 2, 1, b[forward ? 0 : 2], b[1], b[forward ? 2 : 0]};
+    };
+  };
+  const auto grad = [](int64_t rows, int64_t cols, bool bias = false) {
+    return [=](B b) {
+      return ops::BiasActivationGrad{2, rows, cols, b[2], b[3], bias ? b[4] : StridedPtr<float>{}, Activation::kTanh};
+    };
+  };
+  const auto loss = [](ops::GanRole role, int64_t i) {
+    return [=](B b) { return ops::GanLoss{{}, role, 2, 40, 3, b[i], b.ints(i), b[2 + i], b[4]}; };
+  };
+  const auto swap = guarded::matrix_of({{{1, 1}}, {{0, 1}}}), first = guarded::matrix_of({{{0, 1}}, {{0, 1}}});
+  const auto mix = [&](int64_t out) { return [&, out](B b) { return ops::Mix{40, b[0], b[out], swap}; }; };
+  const auto select = [](int64_t count, auto matrix) {
+    return [=](B b) { return ops::Select{count, b.ints(0), b.ints(1), matrix}; };
+  };
+
+  const auto expect_pair = [&](const char* name, const char* algo, int64_t saved, auto one, auto other) {
+    SCOPED_TRACE(fmt::format("{} by {}", name, algo));
+    setenv("AGON_CUDA_ALGO", algo, 1);
+    const auto run = [&](bool together) {
+      const auto device = open_device(kEmulated);
+      const PairOperands operands(device);
+      const int64_t before = control().nodes;
+      device->run(one(operands));
+      if (!together) device->flush();
+      device->run(other(operands));
+      device->flush();
+      return std::tuple{control().nodes - before + (together ? saved : 0), operands.floats.host(),
+                        operands.labels.host()};
+    };
+    EXPECT_TRUE(run(true) == run(false));
+  };
+  expect_pair("GEMM", "tiles", 1, gemm, grad(3, 4));
+  expect_pair("GEMM", "cublas", 0, gemm, grad(3, 4));
+  expect_pair("GEMM and a part of its result", "tiles", 0, gemm, grad(2, 4));
+  expect_pair("GEMM and a bias gradient", "tiles", 0, gemm, grad(3, 4, true));
+  for (const auto& [algo, forward, backward] : {std::tuple{"implicit", 1, 1}, {"im2col", 0, 1}, {"cudnn", 0, 0}}) {
+    expect_pair("convolution", algo, forward, convolution(Direction::kForward), grad(27, 5));
+    expect_pair("input gradient", algo, backward, convolution(Direction::kInputGrad), grad(3, 144));
+  }
+  const auto count = [](B b) { return ops::Count{2, b.ints(0)}; };
+  expect_pair("step count", "tiles", 1, count, grad(300, 4, true));
+  expect_pair("step count without a bias gradient", "tiles", 0, count, grad(3, 4));
+  expect_pair("losses", "tiles", 1, loss(ops::GanRole::kReal, 0), loss(ops::GanRole::kFake, 1));
+  expect_pair(
+      "latents and labels", "tiles", 1,
+      [](B b) {
+        return ops::RandomFill{2, 1101, b[0]};
+      },
+      [](B b) {
+        return ops::RandomLabels{2, 11, 10, b.ints(0), {.stream = 1}};
+      });
+  expect_pair("scatter", "tiles", 1, mix(1), select(5, swap));
+  expect_pair("scatter in place", "tiles", 0, mix(0), select(5, swap));
+  expect_pair("scatter of more labels", "tiles", 0, mix(1), select(41, swap));
+  expect_pair("scatter by two matrices", "tiles", 0, mix(1), select(5, first));
 }
 
 using FaultTest = CudaTest;

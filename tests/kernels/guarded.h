@@ -101,7 +101,6 @@ struct Check {
 
 namespace detail {
 
-inline constexpr int64_t kGuard = 19;
 inline constexpr float kGuardWord = 12345.678f;
 
 inline int64_t count_of(const Check& check, const Operand& operand) {
@@ -112,16 +111,18 @@ inline int64_t count_of(const Check& check, const Operand& operand) {
 inline std::vector<std::vector<float>> run(const Check& check, const std::vector<Operand>& operands, int threads,
                                            bool split) {
   const auto device = test_device(threads);
+  // GPUs ignore `split`, so there it selects aligned blocks instead, which allow 16-byte accesses.
+  const int64_t guard = split && !testing_cpu() ? 20 : 19;
   std::vector<Buffer<float>> buffers;
   std::vector<StridedPtr<float>> blocks;
   for (const Operand& operand : operands) {
     const int64_t sets = operand.shared ? 1 : check.replicas, count = count_of(check, operand);
-    std::vector<float> image(kGuard + sets * (count + kGuard), kGuardWord);
+    std::vector<float> image(guard + sets * (count + guard), kGuardWord);
     for (int64_t r = 0; r < sets; ++r)
-      std::copy_n(operand.values.begin() + r * count, count, image.begin() + kGuard + r * (count + kGuard));
+      std::copy_n(operand.values.begin() + r * count, count, image.begin() + guard + r * (count + guard));
     buffers.emplace_back(device, static_cast<int64_t>(image.size()));
     buffers.back().set(image);
-    blocks.push_back({buffers.back().data() + kGuard, operand.shared ? 0 : count + kGuard});
+    blocks.push_back({buffers.back().data() + guard, operand.shared ? 0 : count + guard});
   }
   check.run(*device, Blocks(blocks), split);
 
@@ -131,12 +132,12 @@ inline std::vector<std::vector<float>> run(const Check& check, const std::vector
     const int64_t sets = operands[o].shared ? 1 : check.replicas, count = count_of(check, operands[o]);
     std::vector<float>& result = results.emplace_back();
     for (int64_t i = 0; i < static_cast<int64_t>(image.size()); ++i) {
-      const int64_t offset = i % (count + kGuard);
-      if (offset >= kGuard) {
+      const int64_t offset = i % (count + guard);
+      if (offset >= guard) {
         result.push_back(image[i]);
       } else {
         EXPECT_EQ(image[i], kGuardWord) << "operand " << o << ": guard word " << offset << " before replica "
-                                        << i / (count + kGuard) << " of " << sets << " was overwritten";
+                                        << i / (count + guard) << " of " << sets << " was overwritten";
       }
     }
   }

@@ -127,6 +127,7 @@ const GemmCase kGemmCases[] = {
     {"head", 3, 20, 11, 512},
     {"wide", 1, 20, 1568, 100},
     {"tall", 1, 784, 64, 20, true},
+    {"aligned edges", 2, 68, 72, 260, true},
     // Skinny GEMMs: few rows, or short reductions.
     {"2 rows", 2, 2, 23, 259, true},
     {"3 rows", 2, 3, 24, 300},

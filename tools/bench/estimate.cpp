@@ -11,6 +11,7 @@
 #include <map>
 #include <nlohmann/json.hpp>
 #include <optional>
+#include <span>
 
 #include "kernels/common/input_checks.h"
 #include "kernels/error.h"
@@ -106,15 +107,14 @@ struct RecordedOp {
   std::string what;
   double bytes = 0;
   std::optional<GemmProblem> gemm;
-  int64_t nodes = 0;
+  int64_t nodes = 0;  ///< 0 if the operation is fused into the previous one.
   std::function<void()> replay;
 };
 
-/// Wraps a device and records its operations. `nodes` returns the number of graph nodes launched so far.
+/// Wraps a device and records its operations.
 class Recorder final : public Device {
  public:
-  Recorder(std::shared_ptr<Device> device, std::function<int64_t()> nodes)
-      : device_(std::move(device)), nodes_(std::move(nodes)) {}
+  explicit Recorder(std::shared_ptr<Device> device) : device_(std::move(device)) {}
   std::vector<RecordedOp> take() { return std::exchange(list_, {}); }
 
   std::string name() const override { return device_->name(); }
@@ -148,16 +148,13 @@ class Recorder final : public Device {
     return recorded;
   }
   void record(RecordedOp recorded) {
-    device_->flush();
-    const int64_t before = nodes_();
     recorded.replay();
     device_->flush();
-    recorded.nodes = nodes_() - before;
     list_.push_back(std::move(recorded));
   }
 
   std::shared_ptr<Device> device_;
-  std::function<int64_t()> nodes_;
+
   std::vector<RecordedOp> list_;
 };
 
@@ -172,9 +169,21 @@ std::vector<RecordedOp> record_iteration(const char* algo, const IterationRunner
   if (!nodes)
     fail(ErrorCode::kUsage,
          "the emulated GPU plugin does not export cuda_emulation_nodes; rebuild it together with agon-bench");
-  const auto recorder = std::make_shared<Recorder>(emulated, nodes);
+  const auto nodes_of = [&](std::span<const RecordedOp> ops) {
+    const int64_t before = nodes();
+    for (const RecordedOp& op : ops) op.replay();
+    emulated->flush();
+    return nodes() - before;
+  };
+  const auto recorder = std::make_shared<Recorder>(emulated);
   std::vector<RecordedOp> list;
-  iterate(recorder, [&] { list = recorder->take(); });  // Keep the last; the first includes setup.
+  iterate(recorder, [&] {  // Keep the last; the first includes setup.
+    list = recorder->take();
+    for (size_t i = 0; i < list.size(); ++i) {  // The backend fuses pairs of operations.
+      const auto pair = std::span(list).first(i + 1).last(i > 0 ? 2 : 1);
+      list[i].nodes = nodes_of(pair) - nodes_of(pair.first(pair.size() - 1));
+    }
+  });
   return list;
 }
 
@@ -201,7 +210,7 @@ class OpTimings {
 }  // namespace
 
 std::vector<OpTiming> time_operations(const std::shared_ptr<Device>& device, const IterationRunner& iterate) {
-  const auto recorder = std::make_shared<Recorder>(device, [] { return 0; });
+  const auto recorder = std::make_shared<Recorder>(device);
   const int queued = device->name() == "cpu" ? 1 : 20;
   OpTimings parts;
   bool first = true;
@@ -233,7 +242,8 @@ Estimate estimate(const IterationRunner& iterate) {
       const double moved = op.bytes * (p.precision == Precision::kBf16 ? 2 : 1) + 2 * p.im2col_bytes;
       const double own = std::max(seconds, tile_gemm_seconds(p)),
                    other = std::max(moved / kBandwidth, cublas_seconds(p));
-      const int64_t others = by_library[i].nodes;
+      const bool next_is_fused = i + 1 < by_tiles.size() && by_tiles[i + 1].nodes == 0;
+      const int64_t others = by_library[i].nodes + (next_is_fused ? by_library[i + 1].nodes : 0);
       const bool library = p.im2col_bytes < kMaxIm2colBytes &&
                            other + kNodeSeconds * double(others) < own + kNodeSeconds * double(nodes);
       seconds = library ? other : own;

@@ -3,7 +3,7 @@
 #include "kernels/cuda/conv/cudnn_conv.h"
 #include "kernels/cuda/conv/im2col.h"
 #include "kernels/cuda/conv/implicit_gemm.h"
-#include "kernels/cuda/runtime/context.h"
+#include "kernels/cuda/fusion.h"
 
 namespace agon::cuda {
 namespace {
@@ -12,7 +12,9 @@ constexpr int64_t kMaxIm2colBytes = int64_t{1} << 30;  // workspace limit of im2
 
 }  // namespace
 
-void launch(Context& context, const ops::Convolution& op) {
+void launch(Context& context, const ops::Convolution& op) { launch(context, op, ops::BiasActivationGrad{}); }
+
+void launch(Context& context, const ops::Convolution& op, const ops::BiasActivationGrad& grad) {
   check_output_size(op);
   if (op.replicas == 0 || op.batch == 0) return;
   const auto apply_epilogue = [&] {  // for algorithms without a fused epilogue
@@ -20,12 +22,13 @@ void launch(Context& context, const ops::Convolution& op) {
     const int64_t pixels = forward ? op.out_height * op.out_width : op.height * op.width;
     launch(context, ops::BiasActivation{op.replicas, op.batch * pixels, forward ? op.out_channels : op.in_channels,
                                         forward ? op.y : op.x, op.epilogue});
+    launch(context, grad);
   };
-  std::vector<Algo> algos{{"implicit", [&] { convolve_implicit_gemm(context, op); }}};
+  std::vector<Algo> algos{{"implicit", [&] { convolve_implicit_gemm(context, op, grad); }}};
   if (op.groups == 1 && im2col_bytes(op) <= kMaxIm2colBytes)
     algos.push_back({"im2col", [&] {
-                       convolve_im2col(context, op);
-                       apply_epilogue();
+                       convolve_im2col(context, op, grad);
+                       if (op.direction != ops::Convolution::Direction::kInputGrad) apply_epilogue();
                      }});
   if (context.autotuner().may_use("cudnn"))
     if (const std::function<void()> convolve = context.cudnn().prepare(context, op))

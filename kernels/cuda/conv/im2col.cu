@@ -4,7 +4,7 @@
 #include <cuda_bf16.h>
 
 #include "kernels/cuda/blas.h"
-#include "kernels/cuda/launch.cuh"
+#include "kernels/cuda/epilogue.cuh"
 
 namespace agon::cuda {
 namespace {
@@ -43,6 +43,7 @@ struct Col2im {
   Divisor in_channels, width, height, stride;
   const float* patches;
   int64_t size;  // per replica
+  GemmOutput output;
 
   __device__ void operator()(int64_t r, uint32_t e) const {
     uint32_t n = e;
@@ -60,7 +61,8 @@ struct Col2im {
         sum += from[((pixel * op.kernel.height + kh) * op.kernel.width + kw) * op.in_channels];
       }
     }
-    op.x.at(r)[e] = sum;
+    Pack<1> sums[] = {{sum}};
+    output.store(r, channel, {int64_t{e}}, {1}, false, sums);
   }
 };
 
@@ -85,7 +87,7 @@ int64_t im2col_bytes(const ops::Convolution& op) {
          (rounded ? op.replicas * (map_count(op) + weight_count(op)) * 2 : 0) + 3 * 256;
 }
 
-void convolve_im2col(Context& context, const ops::Convolution& op) {
+void convolve_im2col(Context& context, const ops::Convolution& op, const ops::BiasActivationGrad& grad) {
   const int64_t pixels = map_pixels(op), size = pixels * taps(op);
   const bool rounded = op.precision == Precision::kBf16;
   char* const workspace = static_cast<char*>(context.scratch(static_cast<size_t>(im2col_bytes(op))));
@@ -137,7 +139,7 @@ void convolve_im2col(Context& context, const ops::Convolution& op) {
                           op.precision});
       return launch_each_index(context, op.replicas, op.batch * op.height * op.width * op.in_channels,
                                Col2im{op, Divisor(op.in_channels), Divisor(op.width), Divisor(op.height),
-                                      Divisor(op.stride), patches, size});
+                                      Divisor(op.stride), patches, size, output_of(op, grad)});
     }
   }
 }

@@ -6,8 +6,8 @@
 
 namespace agon::cuda {
 
-/// Queues a convolution of any shape, including its epilogue, with the tiled GEMM of tile_gemm.cuh. Takes one launch,
-/// or two with split-K. Accumulates in fp32, with fp32 or bf16-rounded operands.
-void convolve_implicit_gemm(Context& context, const ops::Convolution& op);
+/// Queues a convolution of any shape, its epilogue and `grad` (see fusion.h) as one launch of the tiled GEMM of
+/// tile_gemm.cuh. Accumulates in fp32, with fp32 or bf16-rounded operands.
+void convolve_implicit_gemm(Context& context, const ops::Convolution& op, const ops::BiasActivationGrad& grad);
 
 }  // namespace agon::cuda

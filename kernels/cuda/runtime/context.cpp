@@ -36,18 +36,25 @@ Context::~Context() {
   if (device_error_) (void)cudaFreeHost(device_error_);
 }
 
+bool Context::grow(Workspace& workspace, size_t bytes) {
+  if (bytes <= workspace.bytes) return false;
+  if (capturing)
+    fail(ErrorCode::kRun, "the workspace had to grow to {} bytes during a graph capture; please report it", bytes);
+  memory_.release(std::exchange(workspace, {}).data);
+  workspace = {memory_.allocate(bytes), bytes};
+  ++generation_;
+  return true;
+}
+
 void* Context::scratch(size_t bytes) {
-  if (bytes > scratch_bytes_) {
-    if (capturing)
-      fail(ErrorCode::kRun, "the workspace had to grow to {} bytes during a graph capture; please report it", bytes);
-    if (scratch_) memory_.release(scratch_);
-    scratch_ = nullptr;
-    scratch_bytes_ = 0;
-    scratch_ = memory_.allocate(bytes);
-    scratch_bytes_ = bytes;
-    ++generation_;
-  }
-  return scratch_;
+  grow(scratch_, bytes);
+  return scratch_.data;
+}
+
+uint32_t* Context::counters(int64_t count) {
+  if (grow(counters_, static_cast<size_t>(count) * sizeof(uint32_t)))
+    check(cudaMemsetAsync(counters_.data, 0, counters_.bytes, stream_), "clearing memory");
+  return static_cast<uint32_t*>(counters_.data);
 }
 
 }  // namespace agon::cuda

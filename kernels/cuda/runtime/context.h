@@ -44,6 +44,8 @@ class Context {
   T* scratch_of(int64_t count) {
     return static_cast<T*>(scratch(static_cast<size_t>(count) * sizeof(T)));
   }
+  /// Returns `count` counters for is_last_block(), which are zero between launches. Grows as scratch() does.
+  uint32_t* counters(int64_t count);
   /// Returns the mapped host memory in which kernels report invalid data.
   DeviceError* device_error() const { return device_error_; }
   /// Returns a counter that changes whenever memory moves, which invalidates all captured graphs.
@@ -53,14 +55,20 @@ class Context {
   DeviceMixing mixing;     ///< mixing matrix of the operation being launched, if any
 
  private:
+  struct Workspace {
+    void* data = nullptr;
+    size_t bytes = 0;
+  };
+  /// Replaces the workspace if it has fewer than `bytes`, and returns true if it did.
+  bool grow(Workspace& workspace, size_t bytes);
+
   CachingAllocator memory_;
   Autotuner autotuner_;
   Cudnn cudnn_;
   cudaStream_t stream_ = nullptr;
   cublasHandle_t blas_ = nullptr;
   void* blas_workspace_ = nullptr;
-  void* scratch_ = nullptr;
-  size_t scratch_bytes_ = 0;
+  Workspace scratch_, counters_;
   DeviceError* device_error_ = nullptr;
   int generation_ = 0;
 };

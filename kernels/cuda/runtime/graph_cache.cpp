@@ -9,6 +9,7 @@
 #include <optional>
 #include <utility>
 
+#include "kernels/cuda/fusion.h"
 #include "kernels/error.h"
 
 namespace agon::cuda {
@@ -32,11 +33,35 @@ std::optional<MixingPlan> plan_of(const Operation& operation) {
   return std::nullopt;
 }
 
-/// Launches operations one by one. matrices[i] belongs to the i-th mixing operation.
+/// Launches two operations together and returns true if they are a First and a Second that can be fused.
+template <class First, class Second>
+bool launch_pair(Context& context, const Operation& a, const Operation& b) {
+  const First* first = std::get_if<First>(&a);
+  const Second* second = std::get_if<Second>(&b);
+  if (!first || !second || !can_fuse(*first, *second)) return false;
+  cuda::launch(context, *first, *second);
+  return true;
+}
+
+bool launch_fused(Context& context, const Operation& a, const Operation& b) {
+  return launch_pair<ops::Gemm, ops::BiasActivationGrad>(context, a, b) ||
+         launch_pair<ops::Convolution, ops::BiasActivationGrad>(context, a, b) ||
+         launch_pair<ops::Count, ops::BiasActivationGrad>(context, a, b) ||
+         launch_pair<ops::GanLoss, ops::GanLoss>(context, a, b) ||
+         launch_pair<ops::RandomFill, ops::RandomLabels>(context, a, b) ||
+         launch_pair<ops::Mix, ops::Select>(context, a, b);
+}
+
+/// Launches operations in order, fusing pairs where possible. matrices[i] belongs to the i-th mixing operation.
 void launch_all(Context& context, const std::vector<Operation>& operations, const std::vector<DeviceMixing>& matrices) {
   size_t next = 0;
-  for (const Operation& operation : operations) {
+  for (size_t i = 0; i < operations.size(); ++i) {
+    const Operation& operation = operations[i];
     if (mixes(operation)) context.mixing = matrices[next++];
+    if (i + 1 < operations.size() && launch_fused(context, operation, operations[i + 1])) {
+      if (mixes(operations[++i])) ++next;
+      continue;
+    }
     std::visit(
         [&](const auto& op) {
           if constexpr (std::is_same_v<std::decay_t<decltype(op)>, Copy>)

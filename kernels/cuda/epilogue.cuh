@@ -1,0 +1,77 @@
+#pragma once
+
+// The element-wise work that is fused into the end of a GEMM or convolution.
+
+#include "kernels/common/formulas.h"
+#include "kernels/cuda/elements.cuh"
+#include "kernels/cuda/fusion.h"
+
+namespace agon::cuda {
+
+/// Returns f'(x) as a function of y = f(x), dispatching per element as formulas::activate() does.
+AGON_DEVICE_INLINE float activation_derivative(Activation activation, float slope, float y) {
+  switch (activation) {
+    case Activation::kNone:
+      break;
+    case Activation::kRelu:
+      return formulas::Relu{}.derivative(y);
+    case Activation::kLeakyRelu:
+      return formulas::LeakyRelu{slope}.derivative(y);
+    case Activation::kTanh:
+      return formulas::Tanh{}.derivative(y);
+    case Activation::kSigmoid:
+      return formulas::Sigmoid{}.derivative(y);
+    case Activation::kElu:
+      return formulas::Elu{slope}.derivative(y);
+  }
+  return 1.f;
+}
+
+/// Writes the sums of a GEMM or convolution: c = f(sum [+ c] + bias) g'(y).
+struct GemmOutput {
+  StridedPtr<float> c;           ///< [R, rows, cols]
+  bool accumulate;               ///< adds the previous c
+  Epilogue epilogue;             ///< bias [R, cols] and f
+  ops::BiasActivationGrad grad;  ///< g and y, which has the layout of c; Activation::kNone omits the factor
+
+  /// Returns true if c and y allow 16-byte accesses, given that rows consist of runs of `run` floats.
+  bool packs(int64_t run) const {
+    return is_packed(c, run) && (grad.activation == Activation::kNone || is_packed(grad.y, run));
+  }
+
+  /// Writes up to kWidth columns, from `col` on, of kRows rows of replica r. Row i has count[i] of them, at offset[i]
+  /// in c. Issues all loads before the first store, since the compiler must assume that they alias.
+  template <int kWidth, int kRows>
+  AGON_DEVICE_INLINE void store(int64_t r, int64_t col, const int64_t (&offset)[kRows], const int (&count)[kRows],
+                                bool packed, Pack<kWidth> (&sum)[kRows]) const {
+    using P = Pack<kWidth>;
+    const auto combine = [&](const float* from, auto operation) {
+      P loaded[kRows];
+      for (int i = 0; i < kRows; ++i) loaded[i] = P::load(from + offset[i], count[i], packed);
+      for (int i = 0; i < kRows; ++i)
+        for (int j = 0; j < kWidth; ++j) sum[i][j] = operation(sum[i][j], loaded[i][j]);
+    };
+    if (accumulate) combine(c.at(r), [](float value, float old) { return old + value; });
+    if (epilogue.bias) {
+      const P bias = P::load(epilogue.bias.at(r) + col, count[0], false);
+      for (int i = 0; i < kRows; ++i)
+        for (int j = 0; j < kWidth; ++j) sum[i][j] += bias[j];
+    }
+#pragma unroll
+    for (int i = 0; i < kRows; ++i)
+#pragma unroll
+      for (int j = 0; j < kWidth; ++j) sum[i][j] = formulas::activate(epilogue.activation, epilogue.slope, sum[i][j]);
+    if (grad.activation != Activation::kNone)
+      combine(grad.y.at(r),
+              [&](float value, float y) { return value * activation_derivative(grad.activation, grad.slope, y); });
+    for (int i = 0; i < kRows; ++i) sum[i].store(c.at(r) + offset[i], count[i], packed);
+  }
+};
+
+/// Returns the GemmOutput of a convolution that `grad` follows.
+inline GemmOutput output_of(const ops::Convolution& op, const ops::BiasActivationGrad& grad) {
+  return {result_of(op), false, op.direction == ops::Convolution::Direction::kWeightGrad ? Epilogue{} : op.epilogue,
+          grad};
+}
+
+}  // namespace agon::cuda
