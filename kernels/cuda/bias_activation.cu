@@ -17,7 +17,7 @@ struct Forward {
     Activation activation;
     float slope;
     template <int kWidth>
-    AGON_DEVICE_INLINE void run(int64_t i) const {
+    __device__ void run(int64_t i) const {
       Pack<kWidth> v = Pack<kWidth>::load(y + i);
       uint32_t column = bias ? cols.remainder(static_cast<uint32_t>(i)) : 0;
 #pragma unroll
@@ -45,7 +45,7 @@ struct Backward {
     Activation activation;
     float slope;
     template <int kWidth>
-    AGON_DEVICE_INLINE void run(int64_t i) const {
+    __device__ void run(int64_t i) const {
       Pack<kWidth> d = Pack<kWidth>::load(dy + i);
       const Pack<kWidth> out = Pack<kWidth>::load(y + i);
       for (int lane = 0; lane < kWidth; ++lane) d[lane] *= activation_derivative(activation, slope, out[lane]);

@@ -42,8 +42,8 @@ struct GemmOutput {
   /// Writes up to kWidth columns, from `col` on, of kRows rows of replica r. Row i has count[i] of them, at offset[i]
   /// in c. Issues all loads before the first store, since the compiler must assume that they alias.
   template <int kWidth, int kRows>
-  AGON_DEVICE_INLINE void store(int64_t r, int64_t col, const int64_t (&offset)[kRows], const int (&count)[kRows],
-                                bool packed, Pack<kWidth> (&sum)[kRows]) const {
+  __device__ void store(int64_t r, int64_t col, const int64_t (&offset)[kRows], const int (&count)[kRows], bool packed,
+                        Pack<kWidth> (&sum)[kRows]) const {
     using P = Pack<kWidth>;
     const auto combine = [&](const float* from, auto operation) {
       P loaded[kRows];

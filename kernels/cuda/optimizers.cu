@@ -15,8 +15,8 @@ struct Stepper {
   /// Updates up to kWidth weights in each of kRows rows, given their gradients. Row i has count[i] of them, from index
   /// first + i * step on. Issues all loads before the first store, since the compiler must assume that they alias.
   template <int kWidth, int kRows>
-  AGON_DEVICE_INLINE void step(int64_t first, int64_t step, const int (&count)[kRows], bool packed,
-                               const Pack<kWidth> (&g)[kRows]) const {
+  __device__ void step(int64_t first, int64_t step, const int (&count)[kRows], bool packed,
+                       const Pack<kWidth> (&g)[kRows]) const {
     using P = Pack<kWidth>;
     P pw[kRows], pm[kRows] = {}, pv[kRows] = {};
 #pragma unroll
@@ -66,7 +66,7 @@ struct Step {
     Stepper stepper;
     const float* g;
     template <int kWidth>
-    AGON_DEVICE_INLINE void run(int64_t i) const {
+    __device__ void run(int64_t i) const {
       const Pack<kWidth> gradient[] = {Pack<kWidth>::load(g + i)};
       const int count[] = {kWidth};
       stepper.step(i, 0, count, true, gradient);
