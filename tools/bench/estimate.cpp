@@ -66,7 +66,7 @@ double cublas_seconds(const GemmProblem& p) {
 }
 
 GemmProblem gemm_problem(const ops::Gemm& op) {
-  return {double(op.replicas), double(op.m), double(op.n), double(op.k), op.precision, 22};
+  return {double(op.replicas), double(op.m), double(op.n), double(op.k), op.precision, 13};
 }
 
 GemmProblem gemm_problem(const ops::Convolution& op) {
@@ -77,11 +77,13 @@ GemmProblem gemm_problem(const ops::Convolution& op) {
                out = double(op.out_channels / op.groups);
   const bool rounded = op.precision == Precision::kBf16 && op.direction != Direction::kInputGrad;
   const double patches = (rounded ? 2 : 4) * R * pixels * window * in;
-  if (op.direction == Direction::kForward) return {R, pixels, out, window * in, op.precision, 47, patches};
-  if (op.direction == Direction::kWeightGrad) return {R, window * in, out, pixels, op.precision, 47, patches};
+  // Channels in multiples of four share their index arithmetic in a 16-byte load.
+  const double x_load = std::fmod(in, 4) == 0 ? 18 : 41, y_load = std::fmod(out, 4) == 0 ? 22 : 60;
+  if (op.direction == Direction::kForward) return {R, pixels, out, window * in, op.precision, x_load, patches};
+  if (op.direction == Direction::kWeightGrad) return {R, window * in, out, pixels, op.precision, x_load, patches};
   // The input gradient is one GEMM per stride phase.
   const double image = double(op.batch * op.height * op.width);
-  return {R * stride, image / stride, in, window / stride * out, op.precision, 75, patches};
+  return {R * stride, image / stride, in, window / stride * out, op.precision, y_load, patches};
 }
 
 std::string shape_text(const ops::Gemm& op) {
