@@ -1,6 +1,7 @@
 // Class conditioning: label embeddings and the projection discriminator's logit.
 #include "kernels/cuda/compensated_sum.cuh"
-#include "kernels/cuda/launch.cuh"
+#include "kernels/cuda/fusion.h"
+#include "kernels/cuda/stepper.cuh"
 
 namespace agon::cuda {
 namespace {
@@ -32,6 +33,7 @@ struct EmbeddingGrad {
   ops::EmbeddingGrad op;
   Divisor cols, pixels;
   uint32_t table_size;  // 0 without dtable
+  Update update;        // of the table by a fused ops::Step; without one its weights are null
   DeviceError* device_error;
 
   __device__ void operator()(int64_t r, uint32_t e) const {
@@ -54,6 +56,7 @@ struct EmbeddingGrad {
     }
     op.dtable.at(r)[e] = sum.value();
     if (op.dshift) op.dshift.at(r)[e] = shift.value();
+    if (update.o.w) update.at(r).step(e, Pack<1>{{sum.value()}});
   }
 };
 
@@ -80,11 +83,13 @@ void launch(Context& context, const ops::Embedding& op) {
                     Embedding{op, Divisor(op.cols), Divisor(op.pixels), context.device_error()});
 }
 
-void launch(Context& context, const ops::EmbeddingGrad& op) {
+void launch(Context& context, const ops::EmbeddingGrad& op) { launch(context, op, ops::Step{}); }
+
+void launch(Context& context, const ops::EmbeddingGrad& op, const ops::Step& step) {
   const int64_t table = op.dtable ? op.classes * op.cols : 0, inputs = op.dx ? op.batch * op.cols : 0;
-  launch_each_index(
-      context, op.replicas, table + inputs,
-      EmbeddingGrad{op, Divisor(op.cols), Divisor(op.pixels), static_cast<uint32_t>(table), context.device_error()});
+  launch_each_index(context, op.replicas, table + inputs,
+                    EmbeddingGrad{op, Divisor(op.cols), Divisor(op.pixels), static_cast<uint32_t>(table),
+                                  Update(step.optimizer), context.device_error()});
 }
 
 void launch(Context& context, const ops::Projection& op) {

@@ -43,6 +43,13 @@ inline bool can_fuse(const ops::Count& count, const ops::BiasActivationGrad& gra
 /// Queues the first bias gradient of a backward pass, which also advances the optimizer's step counts.
 void launch(Context& context, const ops::Count& count, const ops::BiasActivationGrad& grad);
 
+inline bool can_fuse(const ops::EmbeddingGrad& grad, const ops::Step& step) {
+  return !grad.dx && step.g.data == grad.dtable.data && step.g.stride == grad.dtable.stride &&
+         step.replicas == grad.replicas && step.count == grad.classes * grad.cols;
+}
+/// Queues the gradient of a network's first layer, if that is an embedding, and the optimizer step of its table.
+void launch(Context& context, const ops::EmbeddingGrad& grad, const ops::Step& step);
+
 inline bool can_fuse(const ops::GanLoss& real, const ops::GanLoss& fake) {
   return real.role == ops::GanRole::kReal && fake.role == ops::GanRole::kFake && real.replicas == fake.replicas &&
          real.batch == fake.batch;

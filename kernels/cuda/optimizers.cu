@@ -1,62 +1,9 @@
 // Adam, SGD and RMSProp steps, including the step that is fused with a dense layer's weight gradient.
-#include <cmath>
-
+#include "kernels/cuda/stepper.cuh"
 #include "kernels/cuda/tile_gemm.cuh"
 
 namespace agon::cuda {
 namespace {
-
-/// Applies an optimizer step to the weights of one replica.
-struct Stepper {
-  ops::Optimizer::Kind kind;
-  formulas::OptimizerStep formula;
-  float *w, *m, *v;  // m or v may be null
-
-  /// Updates up to kWidth weights in each of kRows rows, given their gradients. Row i has count[i] of them, from index
-  /// first + i * step on. Issues all loads before the first store, since the compiler must assume that they alias.
-  template <int kWidth, int kRows>
-  __device__ void step(int64_t first, int64_t step, const int (&count)[kRows], bool packed,
-                       const Pack<kWidth> (&g)[kRows]) const {
-    using P = Pack<kWidth>;
-    P pw[kRows], pm[kRows] = {}, pv[kRows] = {};
-#pragma unroll
-    for (int i = 0; i < kRows; ++i) {
-      pw[i] = P::load(w + first + i * step, count[i], packed);
-      if (m) pm[i] = P::load(m + first + i * step, count[i], packed);
-      if (v) pv[i] = P::load(v + first + i * step, count[i], packed);
-    }
-#pragma unroll
-    for (int i = 0; i < kRows; ++i) {
-      if (count[i] <= 0) break;
-      formulas::with_kind(kind, [&]<ops::Optimizer::Kind kKind>() {
-        for (int j = 0; j < kWidth; ++j) formula.update<kKind>(pw[i][j], g[i][j], pm[i][j], pv[i][j]);
-      });
-      pw[i].store(w + first + i * step, count[i], packed);
-      if (m) pm[i].store(m + first + i * step, count[i], packed);
-      if (v) pv[i].store(v + first + i * step, count[i], packed);
-    }
-  }
-};
-
-/// Holds an optimizer and the logarithms of its betas. With them, Adam's bias correction 1 - beta^t is
-/// -expm1(t log beta), which has no cancellation and therefore needs neither FP64 nor pow.
-struct Update {
-  ops::Optimizer o;
-  float log_beta1, log_beta2;
-
-  explicit Update(const ops::Optimizer& o) : o(o), log_beta1(std::log(o.beta1)), log_beta2(std::log(o.beta2)) {}
-
-  /// Returns the Stepper of a replica.
-  AGON_DEVICE_INLINE Stepper at(int64_t r) const {
-    float rate = *o.learning_rate.at(r), correction = 1.f;
-    if (o.kind == ops::Optimizer::Kind::kAdam) {
-      const auto t = static_cast<float>(*o.steps.at(r));
-      rate /= -formulas::expm1(t * log_beta1);
-      correction /= std::sqrt(-formulas::expm1(t * log_beta2));
-    }
-    return {o.kind, {o, rate, correction}, o.w.at(r), o.m ? o.m.at(r) : nullptr, o.v ? o.v.at(r) : nullptr};
-  }
-};
 
 struct Step {
   Update update;
@@ -67,9 +14,7 @@ struct Step {
     const float* g;
     template <int kWidth>
     __device__ void run(int64_t i) const {
-      const Pack<kWidth> gradient[] = {Pack<kWidth>::load(g + i)};
-      const int count[] = {kWidth};
-      stepper.step(i, 0, count, true, gradient);
+      stepper.step(i, Pack<kWidth>::load(g + i));
     }
   };
   AGON_DEVICE_INLINE Replica replica(int64_t r) const { return {update.at(r), g.at(r)}; }

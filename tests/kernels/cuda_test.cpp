@@ -322,9 +322,9 @@ TEST_F(GraphTest, NodesPerIteration) {
     int64_t nodes;
   };
   control().computes = false;
-  for (const auto& [name, image, nodes] : {Row{"md-gan-mnist-mlp", {28, 28, 1}, 41},
-                                           {"md-gan-mnist-cnn", {28, 28, 1}, 0},
-                                           {"md-gan-cifar10-cnn", {32, 32, 3}, 0}}) {
+  for (const auto& [name, image, nodes] : {Row{"md-gan-mnist-mlp", {28, 28, 1}, 39},
+                                           {"md-gan-mnist-cnn", {28, 28, 1}, 78},
+                                           {"md-gan-cifar10-cnn", {32, 32, 3}, 83}}) {
     Iterations gan(emulated(preset(name).toml, {"world.workers=3", "algorithm.swap_epochs=0"}), random_images(image));
     gan.run(1);  // includes the setup
     const int64_t before = control().nodes;
@@ -565,6 +565,16 @@ TEST_F(FusionTest, APairEqualsItsOperationsAndSavesANode) {
   const auto count = [](B b) { return ops::Count{2, b.ints(0)}; };
   expect_pair("step count", "tiles", 1, count, grad(300, 4, true));
   expect_pair("step count without a bias gradient", "tiles", 0, count, grad(3, 4));
+  const auto embedding = [](bool dx) {
+    return [=](B b) {
+      return ops::EmbeddingGrad{2, 7, 5, 3, b.ints(0), b[0], b[1], b[2], b[3], dx ? b[4] : StridedPtr<float>{}};
+    };
+  };
+  const auto step = [](B b) {
+    return ops::Step{2, 3 * 5, b[3], {.kind = ops::Optimizer::Kind::kSgd, .w = b[0], .m = b[5], .learning_rate = b[1]}};
+  };
+  expect_pair("embedding", "tiles", 1, embedding(false), step);
+  expect_pair("embedding with an input gradient", "tiles", 0, embedding(true), step);
   expect_pair("losses", "tiles", 1, loss(ops::GanRole::kReal, 0), loss(ops::GanRole::kFake, 1));
   expect_pair(
       "latents and labels", "tiles", 1,

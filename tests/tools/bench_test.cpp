@@ -95,7 +95,8 @@ TEST_F(BenchTest, EstimateCountsGraphNodes) {
   };
   const json ten = estimate("--set algorithm.kappa=1"),
              thousand = estimate("--set algorithm.kappa=1 --set world.workers=1000 --set algorithm.batch_size=2");
-  EXPECT_GT(ten["nodes"], 50);
+  EXPECT_GT(ten["nodes"], 30);
+  EXPECT_LE(ten["nodes"], 42);
   EXPECT_GT(ten["microseconds"], 2 * ten["nodes"].get<double>());
   EXPECT_NEAR(ten["nodes"], thousand["nodes"], 10) << "an operation is one node for any number of replicas";
   // Steps alone move 24 bytes a parameter.
