@@ -8,16 +8,16 @@
 
 namespace agon::cuda {
 
-/// Adds floats as if in twice the precision, by also summing the rounding errors (Sum2 of Ogita, Rump & Oishi 2005).
+/// Adds floats with an error that hardly grows with their number: each rounding error joins the next term (Kahan 1965).
 class CompensatedSum {
  public:
   AGON_DEVICE_INLINE void operator+=(float term) {
-    const float sum = sum_ + term, added = sum - sum_;
-    error_ += (sum_ - (sum - added)) + (term - added);
+    const float corrected = term + error_, sum = sum_ + corrected;
+    error_ = std::isinf(sum) ? 0.f : corrected - (sum - sum_);
     sum_ = sum;
   }
-  /// Returns the sum, rounded to float.
-  AGON_DEVICE_INLINE float value() const { return std::isnan(error_) ? sum_ : sum_ + error_; }  // keeps infinity
+  /// Returns the sum.
+  AGON_DEVICE_INLINE float value() const { return sum_; }
 
  private:
   float sum_ = 0.f, error_ = 0.f;
