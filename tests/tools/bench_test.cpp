@@ -103,6 +103,14 @@ TEST_F(BenchTest, EstimateCountsGraphNodes) {
   EXPECT_GT(thousand["microseconds"], 1000. * 24 * 670219 / 4.8e6);
 }
 
+TEST_F(BenchTest, EstimateCountsGraphNodesOfConvolutions) {
+  for (const auto& [preset, nodes] : {std::pair{"md-gan-mnist-cnn", 111}, {"md-gan-cifar10-cnn", 124}}) {
+    const Outcome outcome = run(kBench + "iteration " + preset + " --estimate --json");
+    ASSERT_EQ(outcome.code, 0) << outcome.err;
+    EXPECT_EQ(json::parse(outcome.last_line())["nodes"], nodes) << preset;
+  }
+}
+
 TEST_F(BenchTest, DeprecatedFlagWorksWithOneWarning) {
   const Outcome outcome = run(kBench + "iteration md-gan-ring-mlp --forecast --json");
   ASSERT_EQ(outcome.code, 0) << outcome.err;
