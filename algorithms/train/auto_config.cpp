@@ -105,9 +105,9 @@ json auto_generator(const Problem& problem) {
 json auto_discriminator(const Problem& problem) {
   json layers = json::array();
   const auto add = [&](std::initializer_list<json> more) { std::ranges::copy(more, std::back_inserter(layers)); };
-  // Augmentation costs accuracy while there are enough images (MNIST: 90.5 against 93.5), so it is reserved for runs of
-  // more than about 50 epochs. A TFLOP buys about 40,000 images of 28 x 28.
-  if (problem.levels() > 0 && 40'000 * problem.relative_tflop() > 50 * static_cast<double>(problem.count))
+  // Augmentation costs accuracy (Fashion-MNIST, 290 epochs: 73.7 against 80.0), but prevents copies in very long runs
+  // (1,450 epochs: 0.5% against 10%), so it starts at about 500 epochs. A TFLOP buys about 70,000 images of 28 x 28.
+  if (problem.levels() > 0 && 70'000 * problem.relative_tflop() > 500 * static_cast<double>(problem.count))
     layers.push_back({{"layer", "augment"}, {"color", 0.5}, {"translation", 0.06}, {"cutout", 0}});
   for (int64_t level = 1; level <= problem.levels(); ++level) {
     const Size2d in = problem.at(level - 1);  // a kernel of 3 rounds an odd side up

@@ -108,6 +108,15 @@ TEST(AutoConfig, ABudgetOnTheCommandLineOverridesTheIterationsOfAFile) {
   EXPECT_NEAR(planned_tflop(auto_config(resolve_settings(toml, "test", {"run.tflop=2"}), kMnist), kMnist), 2, 0.01);
 }
 
+TEST(AutoConfig, AugmentsOnlyWhereImagesWouldBeMemorized) {
+  const auto augments = [](int64_t count) {
+    const Settings settings = auto_config(unresolved({"run.tflop=4"}), {{28, 28, 1}, 10, count});
+    return settings.raw("discriminator.layers").dump().find("augment") != std::string::npos;
+  };
+  EXPECT_TRUE(augments(200));
+  EXPECT_FALSE(augments(1000));
+}
+
 TEST(AutoConfig, KappaSelectsRoundRobinScatter) {
   EXPECT_EQ(auto_config(unresolved(), kMnist).text("algorithm.scatter"), "class-aware");
   EXPECT_EQ(auto_config(unresolved({"algorithm.kappa=2"}), kMnist).text("algorithm.scatter"), "round-robin");
