@@ -105,9 +105,11 @@ json auto_generator(const Problem& problem) {
 json auto_discriminator(const Problem& problem) {
   json layers = json::array();
   const auto add = [&](std::initializer_list<json> more) { std::ranges::copy(more, std::back_inserter(layers)); };
-  // Augmentation costs accuracy (Fashion-MNIST, 290 epochs: 73.7 against 80.0), but prevents copies in very long runs
-  // (1,450 epochs: 0.5% against 10%), so it starts at about 500 epochs. A TFLOP buys about 70,000 images of 28 x 28.
-  if (problem.levels() > 0 && 70'000 * problem.relative_tflop() > 500 * static_cast<double>(problem.count))
+  // On small images, augmentation costs accuracy (Fashion-MNIST, 290 epochs: 73.7 against 80.0), but prevents copies in
+  // very long runs (1,450 epochs: 0.5% against 10%). Larger images need it sooner: without it, X-rays of 64 x 64 have
+  // stripes and lack ribs. A TFLOP buys about 70,000 images of 28 x 28.
+  const double epochs = 70'000 * problem.relative_tflop() / static_cast<double>(problem.count);
+  if (problem.levels() > 0 && epochs > (problem.levels() > 3 ? 100 : 500))
     layers.push_back({{"layer", "augment"}, {"color", 0.5}, {"translation", 0.06}, {"cutout", 0}});
   for (int64_t level = 1; level <= problem.levels(); ++level) {
     const Size2d in = problem.at(level - 1);  // a kernel of 3 rounds an odd side up

@@ -108,13 +108,16 @@ TEST(AutoConfig, ABudgetOnTheCommandLineOverridesTheIterationsOfAFile) {
   EXPECT_NEAR(planned_tflop(auto_config(resolve_settings(toml, "test", {"run.tflop=2"}), kMnist), kMnist), 2, 0.01);
 }
 
-TEST(AutoConfig, AugmentsOnlyWhereImagesWouldBeMemorized) {
-  const auto augments = [](int64_t count) {
-    const Settings settings = auto_config(unresolved({"run.tflop=4"}), {{28, 28, 1}, 10, count});
+TEST(AutoConfig, AugmentsOnlyInRunsOfManyEpochs) {
+  const auto augments = [](int64_t side, int64_t count, int tflop) {
+    const Settings settings =
+        auto_config(unresolved({fmt::format("run.tflop={}", tflop)}), {{side, side, 1}, 10, count});
     return settings.raw("discriminator.layers").dump().find("augment") != std::string::npos;
   };
-  EXPECT_TRUE(augments(200));
-  EXPECT_FALSE(augments(1000));
+  EXPECT_TRUE(augments(28, 200, 4));
+  EXPECT_FALSE(augments(28, 1000, 4));
+  EXPECT_TRUE(augments(64, 1000, 30));
+  EXPECT_FALSE(augments(64, 60'000, 30));
 }
 
 TEST(AutoConfig, KappaSelectsRoundRobinScatter) {
