@@ -34,6 +34,12 @@ TEST_F(AuditCommand, FlagsTheTrainingImagesAndPassesHeldOutOnes) {
   EXPECT_EQ(audit("real-test.safetensors --data real.safetensors")["memorization"]["flagged"], false);
 }
 
+TEST_F(AuditCommand, IsInconclusiveIfHeldOutImagesAreCopiesToo) {
+  succeed("cp real.safetensors real-test.safetensors");
+  const Outcome copies = succeed(kQuickAudit + "real.safetensors --data real.safetensors");
+  EXPECT_NE(copies.out.find("Memorization: inconclusive"), std::string::npos) << copies.out;
+}
+
 TEST_F(AuditCommand, UsesTheDataAndPartitionOfARun) {
   succeed(kTinyGan + "--data real.safetensors --set world.workers=10 --set data.partition=one-class --out run");
   const json result = audit("run --samples 300");
