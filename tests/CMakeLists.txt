@@ -1,9 +1,24 @@
 add_subdirectory(kernels/cuda_emulation)
+if(TARGET agon_cuda)
+  add_subdirectory(kernels/ptx)
+endif()
 add_compile_options($<$<CONFIG:Release>:-Og>)  # tests compile in half the time; the code under test is optimized
 
-# Every *_test.cpp is one GoogleTest executable, named after its file. Tests of device code
-# (tests/support/devices.h) are run once for each: NAME on the CPU, NAME.cuda-emulated, and NAME.cuda, which skips where there is no
-# GPU (or fails, with AGON_REQUIRE_CUDA=1).
+# add_device_test(NAME PROGRAM DEVICE ALGO FILTER) runs the cases of PROGRAM that match FILTER on a CUDA device.
+function(add_device_test name program device algo filter)
+  add_test(NAME ${name} COMMAND ${program} --gtest_filter=${filter})
+  set_tests_properties(${name} PROPERTIES TIMEOUT 900 COST 100  # long ones first
+                       ENVIRONMENT "AGON_TEST_DEVICE=${device};AGON_CUDA_ALGO=${algo}")
+  if(device STREQUAL cuda-ptx)
+    add_dependencies(${program} agon_cuda_ptx)
+    set_property(TEST ${name} APPEND PROPERTY ENVIRONMENT AGON_PTX_COVERAGE=${ptx_coverage_log})
+    set_tests_properties(${name} PROPERTIES FIXTURES_REQUIRED empty_ptx_log FIXTURES_SETUP full_ptx_log)
+  endif()
+endfunction()
+
+# Every *_test.cpp is one GoogleTest executable, named after its file. Tests of device code (tests/support/devices.h) run
+# as NAME on the CPU, and as NAME.cuda, which skips where there is no GPU (or fails, with AGON_REQUIRE_CUDA=1). They
+# also run nvcc's output, as NAME.cuda-ptx; or as NAME.cuda-emulated if that would take too long, or there is no nvcc.
 find_package(GTest REQUIRED)
 file(CREATE_LINK ${PROJECT_SOURCE_DIR} ${CMAKE_BINARY_DIR}/source SYMBOLIC)  # tests/support/folders.h
 include(GoogleTest)
@@ -15,6 +30,9 @@ target_link_libraries(test_devices PRIVATE agon GTest::gtest)
 target_precompile_headers(test_devices PRIVATE <gtest/gtest.h> <nlohmann/json.hpp> <fmt/format.h> <filesystem> <fstream>
                                                <functional> <random> <thread>)
 file(GLOB_RECURSE AGON_TESTS_SOURCES CONFIGURE_DEPENDS *_test.cpp)
+if(NOT TARGET agon_cuda_ptx)
+  list(FILTER AGON_TESTS_SOURCES EXCLUDE REGEX "/ptx_test.cpp$")
+endif()
 foreach(source ${AGON_TESTS_SOURCES})
   get_filename_component(name ${source} NAME_WE)
   add_executable(${name} ${source} $<TARGET_OBJECTS:test_devices>)
@@ -25,17 +43,19 @@ foreach(source ${AGON_TESTS_SOURCES})
   set_tests_properties(${name} PROPERTIES TIMEOUT 900)
   file(STRINGS ${source} on_devices REGEX "#include \"tests/.*/(devices|guarded|model_case|training).h\"")
   if(on_devices AND NOT name MATCHES "^(cuda|nccl|privacy|sites)_test$")
-    foreach(device cuda-emulated cuda)
-      # Use agon's own kernels, whose results do not depend on the number of replicas. Tests of threads, and of ranks
-      # that are simulated by threads, apply to the CPU only.
-      set(left_out "*AnyNumberOfThreads*:*_threads:*_processes")
-      if(device STREQUAL "cuda-emulated")
-        string(APPEND left_out ":Learning.*:*_learning:*_faults:*_checkpoints:*DoesNotDepend*/many_images*:Lipizzaner.EqualsCells*:Plan.*")  # too slow in emulation, or independent of the device
+    # Use agon's own kernels, whose results do not depend on the number of replicas. Tests of threads, and of ranks
+    # that are simulated by threads, apply to the CPU only.
+    set(left_out "*AnyNumberOfThreads*:*_threads:*_processes")
+    add_device_test(${name}.cuda ${name} cuda tiles -${left_out})
+    string(APPEND left_out ":Learning.*:*_learning:*_faults:*_checkpoints:*DoesNotDepend*/many_images*:Lipizzaner.EqualsCells*:Plan.*")  # too slow in emulation, or independent of the device
+    if(TARGET agon_cuda_ptx AND NOT name MATCHES "^(class_aware|conformance|training)_test$")
+      add_device_test(${name}.cuda-ptx ${name} cuda-ptx tiles -${left_out}:*_large)
+      if(name STREQUAL matrix_kernels_test)
+        add_device_test(${name}.cuda-emulated ${name} cuda-emulated tiles *_large-${left_out})
       endif()
-      add_test(NAME ${name}.${device} COMMAND ${name} --gtest_filter=-${left_out})
-      set_tests_properties(${name}.${device} PROPERTIES TIMEOUT 900 COST 100  # long ones first
-                           ENVIRONMENT "AGON_TEST_DEVICE=${device};AGON_CUDA_ALGO=tiles")
-    endforeach()
+    else()
+      add_device_test(${name}.cuda-emulated ${name} cuda-emulated tiles -${left_out})
+    endif()
   endif()
 endforeach()
 # Their double-precision references take longer to run than to optimize.
@@ -45,6 +65,11 @@ target_link_libraries(cuda_test PRIVATE spdlog::spdlog)
 target_link_libraries(nccl_test PRIVATE agon_cuda_emulated)
 add_dependencies(nccl_test agon_nccl_emulated)
 add_dependencies(cuda_test agon_stand_in_driver agon_needy)
+if(TARGET agon_cuda_ptx)
+  add_dependencies(cuda_test agon_cuda_ptx)
+  target_link_libraries(ptx_test PRIVATE agon_cuda_ptx $<TARGET_OBJECTS:ptx_test_kernels>)
+  add_dependencies(ptx_test ptx_test_kernels)
+endif()
 
 set_tests_properties(conformance_test matrix_kernels_test PROPERTIES COST 150)  # long ones
 # Uses all cores by itself: its threads would wait for those of another test.
@@ -55,12 +80,17 @@ add_test(NAME processes_test.more COMMAND processes_test)
 set_tests_properties(processes_test.more PROPERTIES TIMEOUT 900 COST 200 ENVIRONMENT "GTEST_TOTAL_SHARDS=2;GTEST_SHARD_INDEX=1")
 
 # The other GEMM and convolution algorithms, against the same references.
-foreach(device cuda-emulated cuda)
-  foreach(algo cublas im2col cudnn)
-    set(name matrix_kernels_test.${device}.${algo})
-    add_test(NAME ${name} COMMAND matrix_kernels_test --gtest_filter=*EqualsLoops*)
-    set_tests_properties(${name} PROPERTIES TIMEOUT 900 ENVIRONMENT "AGON_TEST_DEVICE=${device};AGON_CUDA_ALGO=${algo}")
-  endforeach()
+set(algos cublas im2col cudnn)
+set(suites Gemm Convolution Convolution)
+foreach(algo suite IN ZIP_LISTS algos suites)
+  set(program matrix_kernels_test)
+  set(cases Rows/${suite}*.EqualsLoops/*)
+  add_device_test(${program}.cuda.${algo} ${program} cuda ${algo} ${cases})
+  if(TARGET agon_cuda_ptx)
+    add_device_test(${program}.cuda-ptx.${algo} ${program} cuda-ptx ${algo} ${cases}-*_large)
+    string(APPEND cases _large)
+  endif()
+  add_device_test(${program}.cuda-emulated.${algo} ${program} cuda-emulated ${algo} ${cases})
 endforeach()
 
 # The AMX kernels with emulated tile instructions, on processors that have AVX512-BF16.

@@ -471,6 +471,17 @@ TEST_F(GraphTest, FollowsMembershipChanges) {
   EXPECT_EQ(graphs.events.size(), 4u);
 }
 
+TEST_F(CudaTest, NvccAndTheHostCompilerTrainIdentically) {
+  std::string reason;
+  if (!open_plugin("cuda-ptx", kDevicePluginEntry, reason)) GTEST_SKIP() << reason;
+  for (const std::string& base : {kRing, kStrokes}) {
+    Iterations interpreted(settings_of(base, {"run.device=cuda-ptx"})), compiled(emulated(base, {}));
+    interpreted.run(3), compiled.run(3);  // eagerly, captured and replayed
+    ASSERT_FALSE(compiled.state().empty());
+    EXPECT_EQ(interpreted.state(), compiled.state());
+  }
+}
+
 TEST_F(CudaTest, TrainingMatchesTheCpu) {
   for (const std::string& base : {kRing, kStrokes}) {
     const std::vector<std::string> few = {"run.iterations=4"};

@@ -479,22 +479,26 @@ TEST(Tf32, IsFp32OnTheCpu) {
   }
 }
 
-std::string row_name(std::string name, const std::string& kind, Precision precision, bool split) {
+/// Names a row. Rows with many multiply-adds end in "_large", and are left out of the slow PTX interpreter.
+std::string row_name(std::string name, const std::string& kind, Precision precision, bool split, int64_t products) {
+  constexpr int64_t kLarge = 2'000'000;
   std::replace(name.begin(), name.end(), ' ', '_');
   const char* const precisions[] = {"_fp32", "_tf32", "_bf16"};
-  return name + "_" + kind + precisions[static_cast<int>(precision)] + (split ? "_split" : "");
+  return name + "_" + kind + precisions[static_cast<int>(precision)] + (split ? "_split" : "") +
+         (products > kLarge ? "_large" : "");
 }
 
 std::string gemm_name(const testing::TestParamInfo<GemmRow>& info) {
   const auto& [c, kind, precision, split] = info.param;
   const char* const kinds[] = {"NN", "NT", "TN", "TT"};
-  return row_name(c.name, kinds[static_cast<int>(kind)], precision, split);
+  return row_name(c.name, kinds[static_cast<int>(kind)], precision, split, c.R * c.m * c.n * c.k);
 }
 
 std::string convolution_name(const testing::TestParamInfo<ConvRow>& info) {
   const auto& [c, direction, precision, split] = info.param;
   const char* const directions[] = {"forward", "input_grad", "weight_grad"};
-  return row_name(c.name, directions[static_cast<int>(direction)], precision, split);
+  return row_name(c.name, directions[static_cast<int>(direction)], precision, split,
+                  c.R * c.B * c.out_height() * c.out_width() * c.w_count());
 }
 
 // `split` affects only the CPU.
