@@ -82,7 +82,11 @@ struct BackwardAndBias {
 void launch(Context& context, const ops::BiasActivation& op) {
   if (!op.epilogue) return;
   check_count(op.rows * op.cols);
-  launch_each_element(context, op.replicas, op.rows * op.cols, {op.y}, Forward{op, Divisor(op.cols)});
+  const int64_t count = op.rows * op.cols;
+  if (op.replicas == 0 || count == 0) return;
+  const dim3 grid(element_blocks(op.replicas, count, true), grid_rows(op.replicas));  // one operand always packs
+  launch_kernel(context, each_element<true, Forward>, grid, dim3(kThreads), op.replicas, count,
+                Forward{op, Divisor(op.cols)});
 }
 
 void launch(Context& context, const ops::Count& count, const ops::BiasActivationGrad& grad) {

@@ -76,7 +76,9 @@ __global__ void advance(uint64_t* counter) { ++*counter; }
 }  // namespace
 
 void launch(Context& context, const ops::Fill& op) {
-  launch_each_element(context, op.replicas, op.count, {op.y}, Fill{op});
+  if (op.replicas == 0 || op.count == 0) return;
+  const dim3 grid(element_blocks(op.replicas, op.count, true), grid_rows(op.replicas));  // one operand always packs
+  launch_kernel(context, each_element<true, Fill>, grid, dim3(kThreads), op.replicas, op.count, Fill{op});
 }
 
 void launch(Context& context, const ops::Axpby& op) {

@@ -182,13 +182,28 @@ TEST(Fill, WritesTheValue) {
   Operands make(3, 7);
   run_check({.name = "fill",
              .replicas = 3,
-             .operands = {make.output(77)},
+             .operands = {make.output(777)},
              .run =
                  [&](Device& device, const Blocks& b, bool) {
-                   device.run(ops::Fill{3, 77, b[0], 1.5f});
+                   device.run(ops::Fill{3, 777, b[0], 1.5f});
                  },
-             .reference = [](Values& v, int64_t) { v[0].assign(77, 1.5); },
+             .reference = [](Values& v, int64_t) { v[0].assign(777, 1.5); },
              .tolerance = 0});
+}
+
+TEST(Copy, MovesBytesAtAnyAlignment) {
+  constexpr int64_t kBytes = 6000, kMargin = 32;
+  const auto device = test_device();
+  std::vector<uint8_t> source(kBytes + kMargin);
+  for (size_t i = 0; i < source.size(); ++i) source[i] = static_cast<uint8_t>(1 + i % 251);
+  for (const auto& [to, from] : {std::pair{16, 0}, {4, 20}, {4, 8}, {3, 1}}) {
+    Buffer<uint8_t> x(device, kBytes + kMargin), y(device, kBytes + kMargin);
+    x.set(source);
+    device->copy(y.data() + to, x.data() + from, kBytes);
+    std::vector<uint8_t> expected(kBytes + kMargin);
+    std::copy_n(source.begin() + from, kBytes, expected.begin() + to);
+    EXPECT_EQ(y.host(), expected) << "from " << from << " to " << to;
+  }
 }
 
 TEST(Axpby, AddsAndReplaces) {

@@ -59,7 +59,7 @@ TEST(GanLoss, EqualsItsDefinitionAndGradient) {
   for (const GanLossKind kind : kKinds)
     for (const GanRole role : kRoles)
       for (const int64_t classes : {0, 1, 10})
-        for (const int64_t batch : {1, 7, 20}) {
+        for (const int64_t batch : {1, 7, 40}) {
           constexpr int64_t R = 3;
           const int64_t cols = 1 + classes;
           const double scale = 0.25f;

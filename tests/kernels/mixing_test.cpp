@@ -25,7 +25,7 @@ const MatrixRow kMatrices[] = {
     {"gossip", {{{0, 0.5f}, {2, 0.5f}}, {{1, 0.7f}, {0, 0.3f}}, {{2, 1}}, {{3, 0.1f}, {1, 0.2f}, {0, 0.7f}}}, false},
     {"weights", {{{0, 2}}, {{0, -1}}, {{1, 0.5f}}, {{3, 1}, {3, 1}}}, false},
 };
-constexpr int64_t kCounts[] = {1, 63, 4097, 20011};
+constexpr int64_t kCounts[] = {1, 63, 4097, 4100, 20011};
 
 /// Returns M in. Empty rows keep the values of `out`.
 std::vector<double> product(const MatrixRow& m, int64_t count, const std::vector<double>& in, std::vector<double> out) {

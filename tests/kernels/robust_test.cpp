@@ -277,6 +277,23 @@ TEST(RobustMix, KrumPicksTheRightOne) {
   for (size_t i = 0; i < 3; ++i) EXPECT_NEAR(chosen[i], inputs[2][i], 1e-6);
 }
 
+TEST(RobustMix, KrumPicksForEveryRow) {
+  // Input j has the value j. Row i gets three neighbors and a distant input, so the middle neighbor wins.
+  constexpr int64_t kRows = 300, kInputs = kRows + 10, kCount = 70;
+  std::vector<std::vector<int64_t>> lists;
+  std::vector<float> inputs, expected;
+  for (int64_t j = 0; j < kInputs; ++j) inputs.insert(inputs.end(), kCount, static_cast<float>(j));
+  for (int64_t i = 0; i < kRows; ++i) {
+    lists.push_back({i, i + 1, i + 2, i + 10});
+    expected.insert(expected.end(), kCount, static_cast<float>(i + 1));
+  }
+  const auto device = test_device();
+  Buffer<float> in(device, kInputs * kCount), out(device, kRows * kCount);
+  in.set(inputs);
+  device->run(ops::RobustMix{Rule::kKrum, kCount, {in.data(), kCount}, {out.data(), kCount}, rows_of(lists, 0.25f), 0});
+  EXPECT_EQ(out.host(), expected);
+}
+
 TEST(RobustMix, ToleratesByzantineNan) {
   constexpr float kNan = std::numeric_limits<float>::quiet_NaN();
   const std::vector<std::vector<float>> inputs{{1, 2}, {1, 2}, {1, 2}, {1, 2}, {kNan, kNan}};

@@ -9,6 +9,7 @@ import sys
 # Kernels that cannot have two blocks with two busy warps each, by a part of their name. They must still run.
 SMALL_BY_DESIGN = {
     "::advance(": "one thread increments a counter",
+    "::Count>": "each block has one thread, which increments a replica's step count",
 }
 
 
