@@ -111,11 +111,13 @@ inline int64_t count_of(const Check& check, const Operand& operand) {
 inline std::vector<std::vector<float>> run(const Check& check, const std::vector<Operand>& operands, int threads,
                                            bool split) {
   const auto device = test_device(threads);
-  // GPUs ignore `split`, so there it selects aligned blocks instead, which allow 16-byte accesses.
-  const int64_t guard = split && !testing_cpu() ? 20 : 19;
+  // GPUs ignore `split`, so there it selects aligned blocks instead, which allow 16-byte accesses. Otherwise
+  // neighboring operands differ in alignment, which forces the scalar kernels.
+  const auto guard_of = [&](size_t operand) -> int64_t { return testing_cpu() ? 19 : split ? 20 : 19 - operand % 2; };
   std::vector<Buffer<float>> buffers;
   std::vector<StridedPtr<float>> blocks;
   for (const Operand& operand : operands) {
+    const int64_t guard = guard_of(buffers.size());
     const int64_t sets = operand.shared ? 1 : check.replicas, count = count_of(check, operand);
     std::vector<float> image(guard + sets * (count + guard), kGuardWord);
     for (int64_t r = 0; r < sets; ++r)
@@ -129,6 +131,7 @@ inline std::vector<std::vector<float>> run(const Check& check, const std::vector
   std::vector<std::vector<float>> results;
   for (size_t o = 0; o < operands.size(); ++o) {
     const std::vector<float> image = buffers[o].host();
+    const int64_t guard = guard_of(o);
     const int64_t sets = operands[o].shared ? 1 : check.replicas, count = count_of(check, operands[o]);
     std::vector<float>& result = results.emplace_back();
     for (int64_t i = 0; i < static_cast<int64_t>(image.size()); ++i) {
