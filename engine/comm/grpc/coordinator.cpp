@@ -147,34 +147,35 @@ void Coordinator::event_loop() {
       if (stopping_) return;
       batch.swap(queue_);
     }
-    if (const auto gap = Time::now() - last_heartbeat; gap > 3 * kHeartbeatInterval) {
+    // Read the clock once: a suspension after this line must not count against the peers before the next pass sees it.
+    const auto now = Time::now();
+    if (const auto gap = now - last_heartbeat; gap > 3 * kHeartbeatInterval) {
       // This process was suspended, so the peers' heartbeats may still be unread.
-      resumed_at_ = Time::now();
+      resumed_at_ = now;
       stalled_ = gap > 2 * timeout_.load();
       for (const auto& peer : members_)
         if (peer && peer->last_seen.load() < resumed_at_) peer->last_seen = resumed_at_;
     }
     for (const Envelope& envelope : batch) handle(envelope);
-    const auto now = Time::now();
     if (now - last_heartbeat < kHeartbeatInterval) continue;
     last_heartbeat = now;
-    tick();
+    tick(now);
   }
 }
 
-void Coordinator::tick() {
+void Coordinator::tick(Time::time_point now) {
   broadcast({FrameType::kHeartbeat});
   for (const auto& [name, peer] : waiting_) peer->sink->send(make_frame({FrameType::kHeartbeat}));
   for (const auto& peer : std::vector(members_))
-    if (peer && peer != root_ && Time::now() - peer->last_seen.load() > timeout_.load())
+    if (peer && peer != root_ && now - peer->last_seen.load() > timeout_.load())
       evict(peer, fmt::format("sent no heartbeat for {} s", timeout_.load().count()));
   for (const auto& [name, peer] : std::map(waiting_))
-    if (!launched_ && Time::now() - peer->last_seen.load() > timeout_.load())
+    if (!launched_ && now - peer->last_seen.load() > timeout_.load())
       disconnect(peer, "timed out while waiting for the run to start");
   if (fault_tolerant_ && !done_) warn_about_stragglers();
   for (const auto& peer : std::vector(unidentified_.begin(), unidentified_.end()))
-    if (Time::now() - peer->connected_at > kHandshakeTimeout) reject(peer, "sent no join request in time");
-  if (launched_ && members_.empty() && Time::now() - last_join_ > rendezvous_timeout_) {
+    if (now - peer->connected_at > kHandshakeTimeout) reject(peer, "sent no join request in time");
+  if (launched_ && members_.empty() && now - last_join_ > rendezvous_timeout_) {
     std::vector<std::string> names;
     for (const auto& [name, peer] : waiting_) names.push_back(name);
     root_->sink->close({grpc::StatusCode::DEADLINE_EXCEEDED,

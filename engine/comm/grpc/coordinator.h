@@ -71,7 +71,7 @@ class Coordinator final : public grpc::CallbackGenericService {
   /// Dispatches one control frame.
   void handle(const Envelope& envelope);
   /// Sends heartbeats and enforces all timeouts.
-  void tick();
+  void tick(Time::time_point now);
   /// Validates a join request, and accepts or rejects it.
   void handle_join(const std::shared_ptr<Peer>& peer, const Header& header, const std::string& text);
   /// Disconnects an accepted peer. `reason` continues the sentence "this process ...", as in reject() and evict().
