@@ -114,7 +114,7 @@ void preview(const Dataset& data, const std::string& path, int64_t per_class) {
     fail(ErrorCode::kData, "expected images of 1 or 3 channels to preview, found {} in {}", data.channels(),
          data.name());
   if (data.is_points()) {
-    write_png(path, scatter_plot({data.points(), data.points() + 2 * std::min(data.count(), kPoints)}, data));
+    write_png(path, scatter_plot({data.floats(), data.floats() + 2 * std::min(data.count(), kPoints)}, data));
   } else if (data.classes() > 0) {
     preview_classes(data, path, per_class);
   } else {

@@ -18,8 +18,8 @@ uint64_t fingerprint(const DatasetContents& contents) {
   const auto values = static_cast<size_t>(contents.count * contents.channels * contents.height * contents.width);
   Checksum sum;
   sum.add(contents.labels.data(), contents.labels.size() * sizeof(int32_t));
-  if (contents.points != nullptr) {
-    sum.add(contents.points, values * sizeof(float));
+  if (contents.floats != nullptr) {
+    sum.add(contents.floats, values * sizeof(float));
     sum.add(contents.centers.data(), contents.centers.size() * sizeof(float));
   } else {
     sum.add(contents.images, values);
@@ -50,22 +50,22 @@ Dataset::Dataset(DatasetContents contents) : contents_(std::move(contents)) {
   if (channels() < 1 || height() < 1 || width() < 1)
     fail(ErrorCode::kData, "the images of {} have an impossible size of {} x {} x {}", name, channels(), height(),
          width());
-  if (!contents_.images && !contents_.points)
-    fail(ErrorCode::kData, "{} has neither .images nor .points; set one of them", name);
+  if (!contents_.images && !contents_.floats)
+    fail(ErrorCode::kData, "{} has neither .images nor .floats; set one of them", name);
 
-  const int64_t values = contents_.points ? count() * values_per_item() : 0;
-  if (!std::all_of(contents_.points, contents_.points + values, [](float v) { return std::isfinite(v); }))
+  const int64_t values = contents_.floats ? count() * values_per_item() : 0;
+  if (!std::all_of(contents_.floats, contents_.floats + values, [](float v) { return std::isfinite(v); }))
     fail(ErrorCode::kData, "expected finite points, found NaN or infinity in {}", name);
 
   classes_ = classes_of(name, count(), contents_.labels, contents_.class_names);
   checksum_ = contents_.checksum ? *contents_.checksum : fingerprint(contents_);
 }
 
-Dataset Dataset::placeholder(const std::string& name, int64_t channels, int64_t height, int64_t width, bool points) {
-  static const float kNoPoint = 0;
+Dataset Dataset::placeholder(const std::string& name, int64_t channels, int64_t height, int64_t width, bool floats) {
+  static const float kNoValue = 0;
   Dataset data;
   data.contents_ = {.name = name, .channels = channels, .height = height, .width = width};
-  if (points) data.contents_.points = &kNoPoint;
+  if (floats) data.contents_.floats = &kNoValue;
   return data;
 }
 

@@ -8,7 +8,16 @@
 
 namespace agon {
 
-/// Holds the arguments from which a Dataset is constructed. Set either `images` or `points`.
+/// Describes the range of source values, in their own units, that is mapped linearly to pixels from 0 to 255, or to
+/// floats in [-1, 1]. Values outside it are clipped.
+struct Window {
+  double low = 0;
+  double high = 0;
+
+  bool operator==(const Window&) const = default;
+};
+
+/// Holds the arguments from which a Dataset is constructed. Set either `images` or `floats`.
 struct DatasetContents {
   std::string name;   ///< the source, for messages
   int64_t count = 0;  ///< number of samples
@@ -16,13 +25,16 @@ struct DatasetContents {
   int64_t height = 0;                    ///< pixels
   int64_t width = 0;                     ///< pixels
   const uint8_t* images = nullptr;       ///< [count, channels, height, width]
-  const float* points = nullptr;         ///< [count, channels]; then height = width = 1
+  const float* floats = nullptr;         ///< [count, channels, height, width] in [-1, 1]
   std::vector<int32_t> labels;           ///< [count], or empty when unlabeled
   std::vector<std::string> class_names;  ///< may be empty: classes are then counted from the labels
   std::vector<float> centers;            ///< [modes, channels] of a synthetic mixture of Gaussians, else empty
   double spread = 0;                     ///< standard deviation of each Gaussian
-  std::shared_ptr<const void> storage;   ///< keeps the memory of `images` or `points` alive
+  std::shared_ptr<const void> storage;   ///< keeps the memory of `images` or `floats` alive
   std::optional<uint64_t> checksum;      ///< if known; avoids reading a large memory-mapped file
+  std::vector<Window> windows;           ///< [channels], the source's units of `floats`; empty: they were not scaled
+  std::vector<int64_t> sample_shape;     ///< one sample's shape in the source array, if not [channels, height, width]
+  std::vector<std::string> notes;        ///< how the source was changed or filtered, one sentence each
 };
 
 /// Returns the number of classes: the size of `names`, or else the highest label + 1, or 0 without labels. Throws
@@ -30,15 +42,15 @@ struct DatasetContents {
 int64_t classes_of(const std::string& source, int64_t count, const std::vector<int32_t>& labels,
                    const std::vector<std::string>& names);
 
-/// Holds one split of a dataset: uint8 images [count, channels, height, width] or float32 points [count, channels, 1,
-/// 1], with optional labels in [0, classes). Copies share the underlying memory.
+/// Holds one split of a dataset: uint8 images or float32 samples [count, channels, height, width], with optional labels
+/// in [0, classes). Copies share the underlying memory.
 class Dataset {
  public:
   Dataset() = default;
-  /// Validates `contents`. Throws Error(kData) for an empty dataset, invalid sizes or labels, or non-finite points.
+  /// Validates `contents`. Throws Error(kData) for an empty dataset, invalid sizes or labels, or non-finite values.
   explicit Dataset(DatasetContents contents);
   /// Returns a dataset with this sample shape and no samples, as a placeholder for data held by other sites.
-  static Dataset placeholder(const std::string& name, int64_t channels, int64_t height, int64_t width, bool points);
+  static Dataset placeholder(const std::string& name, int64_t channels, int64_t height, int64_t width, bool floats);
 
   /// Returns the dataset's source, for messages.
   const std::string& name() const { return contents_.name; }
@@ -51,12 +63,20 @@ class Dataset {
   /// Returns the number of values in one sample.
   int64_t values_per_item() const { return channels() * height() * width(); }
 
-  /// Returns true if the samples are points, not images.
-  bool is_points() const { return contents_.points != nullptr; }
-  /// Returns the images [count, channels, height, width], or null for points.
+  /// Returns true if the samples are floats, not uint8 images.
+  bool is_float() const { return contents_.floats != nullptr; }
+  /// Returns true if the samples are float vectors [channels, 1, 1].
+  bool is_points() const { return is_float() && height() * width() == 1; }
+  /// Returns the images [count, channels, height, width], or null for float samples.
   const uint8_t* images() const { return contents_.images; }
-  /// Returns the points [count, channels] in [-1, 1], or null for images.
-  const float* points() const { return contents_.points; }
+  /// Returns the float samples [count, channels, height, width] in [-1, 1], or null for images.
+  const float* floats() const { return contents_.floats; }
+  /// Returns the source values [channels] that -1 and 1 stand for in floats(); empty if they were not scaled.
+  const std::vector<Window>& windows() const { return contents_.windows; }
+  /// Returns one sample's shape in the source array; empty if it is [channels, height, width].
+  const std::vector<int64_t>& sample_shape() const { return contents_.sample_shape; }
+  /// Returns how the source was changed or filtered while it was read, such as its window or skipped files.
+  const std::vector<std::string>& notes() const { return contents_.notes; }
 
   /// Returns the number of classes; 0 for unlabeled data.
   int64_t classes() const { return classes_; }

@@ -64,7 +64,7 @@ Dataset concatenate(const std::vector<Dataset>& parts) {
     all.storage = memory;
   };
   if (first.is_points())
-    append(all.points, [](const Dataset& part) { return part.points(); });
+    append(all.floats, [](const Dataset& part) { return part.floats(); });
   else
     append(all.images, [](const Dataset& part) { return part.images(); });
   return Dataset(std::move(all));

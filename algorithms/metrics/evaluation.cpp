@@ -37,7 +37,7 @@ Shape shape_of(const Dataset& data) { return {data.height(), data.width(), data.
 std::vector<float> points_of(const Dataset& data, const std::vector<int32_t>& indices) {
   std::vector<float> points;
   for (int32_t index : indices)
-    points.insert(points.end(), data.points() + index * data.channels(), data.points() + (index + 1) * data.channels());
+    points.insert(points.end(), data.floats() + index * data.channels(), data.floats() + (index + 1) * data.channels());
   return points;
 }
 

@@ -45,7 +45,7 @@ Shards shards_of_labels(std::shared_ptr<Device> device, const ClassCounts& count
                                .channels = 1,
                                .height = 1,
                                .width = 1,
-                               .points = zeros->data(),
+                               .floats = zeros->data(),
                                .labels = labels,
                                .storage = zeros});
   Partition partition;

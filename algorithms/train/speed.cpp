@@ -20,7 +20,7 @@ Dataset blank_dataset(const DataShape& data, int64_t count) {
                            .height = data.sample.height,
                            .width = data.sample.width,
                            .images = points ? nullptr : reinterpret_cast<const uint8_t*>(zeros->data()),
-                           .points = points ? zeros->data() : nullptr,
+                           .floats = points ? zeros->data() : nullptr,
                            .storage = zeros};
   for (int64_t y = 0; y < data.classes; ++y) contents.class_names.push_back(std::to_string(y));
   for (int64_t i = 0; i < count && data.classes > 0; ++i)

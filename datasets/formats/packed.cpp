@@ -81,7 +81,7 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
     const auto values = std::make_shared<std::vector<float>>(images.values<float>());
     if (!std::all_of(values->begin(), values->end(), [](float v) { return std::isfinite(v); }))
       fail(ErrorCode::kData, "expected finite points, found NaN or infinity in {}", file.path());
-    contents.points = values->data();
+    contents.floats = values->data();
     contents.storage = values;
     // Files written by earlier versions use the British spelling.
     if (const SafeTensor* centers = file.find(file.contains("centers") ? "centers" : "centres")) {
@@ -127,7 +127,7 @@ void write_packed(AtomicFile& file, const Dataset& data, const std::string& spli
   add_description(writer, data.name(), data.class_names(), split, labels);
 
   const int64_t count = subset != nullptr ? static_cast<int64_t>(subset->size()) : data.count();
-  const auto* items = data.is_points() ? reinterpret_cast<const std::byte*>(data.points())
+  const auto* items = data.is_points() ? reinterpret_cast<const std::byte*>(data.floats())
                                        : reinterpret_cast<const std::byte*>(data.images());
   const size_t item_bytes = static_cast<size_t>(data.values_per_item()) * (data.is_points() ? sizeof(float) : 1);
   writer.add_streamed("images", data.is_points() ? "F32" : "U8", {count, data.channels(), data.height(), data.width()},

@@ -12,10 +12,22 @@ namespace agon {
 
 /// Holds the options of `agon data convert` and of readers.
 struct ReadOptions {
-  int64_t size = 0;        ///< center-crop and resize to size x size pixels; 0: keep (celeba: 128)
-  int64_t channels = 0;    ///< 1: gray, 3: RGB; 0: RGB if any image is in color, else gray
-  std::string attributes;  ///< celeba: the file list_attr_celeba.txt
-  std::string attribute;   ///< celeba: the column that becomes the label, e.g. Smiling
+  int64_t size = 0;              ///< center-crop and resize to size x size pixels; 0: keep (celeba: 128)
+  int64_t channels = 0;          ///< 1: gray, 3: RGB; 0: RGB if any image is in color, else gray
+  std::string attributes;        ///< celeba: the file list_attr_celeba.txt
+  std::string attribute;         ///< celeba: the column that becomes the label, e.g. Smiling
+  std::optional<Window> window;  ///< for values of more than 8 bits; default: the file's own, or from the data
+  bool data_dependent = true;    ///< false for sites and private runs: the window must not be computed from the data
+  bool skip_bad = false;         ///< leave out files that cannot be read, instead of failing
+  std::string labels;            ///< FILE:COLUMN of a CSV or JSONL file
+  std::string group_column;      ///< column whose values, such as patients, stay on one side of the held-out split
+  std::string site_column;       ///< column that names each image's site
+};
+
+/// Describes a file that is not part of the dataset.
+struct SkippedFile {
+  std::string name;
+  std::string reason;  ///< files with the same reason are counted together
 };
 
 /// Describes one split whose images are decoded lazily, so that a dataset larger than memory can be converted.
@@ -28,6 +40,10 @@ struct RawSplit {
   std::vector<int32_t> labels;  ///< [count], or empty for unlabeled data
   std::vector<std::string> class_names;
   std::function<void(int64_t index, uint8_t* pixels)> image;  ///< writes [channels, height, width]; thread-safe
+  std::vector<int32_t> groups;  ///< [count] or empty; hold_out() keeps each group on one side
+  std::vector<int32_t> sites;   ///< [count] or empty; indices into `site_names`
+  std::vector<std::string> site_names;
+  std::vector<std::string> notes;  ///< see Dataset::notes()
 
   /// Returns the size of one decoded image.
   int64_t image_bytes() const { return channels * height * width; }
@@ -37,6 +53,7 @@ struct RawSplit {
 struct RawSource {
   RawSplit train;
   std::optional<RawSplit> test;
+  std::vector<SkippedFile> skipped;
 };
 
 /// Describes an input format. To add one, define a file-scope `const RegisterReader` in a new file.

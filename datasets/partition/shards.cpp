@@ -56,7 +56,7 @@ Shards::Shards(std::shared_ptr<Device> device, const Dataset& data, const Partit
     return static_cast<decltype(values)>(buffer.data());
   };
   images_ = resident(image_buffer_, data.images());
-  points_ = resident(point_buffer_, data.points());
+  points_ = resident(point_buffer_, data.floats());
   if (!data.labels().empty()) upload(labels_, data.labels().data(), data.count());
   upload_indices(partition);
 }

@@ -54,7 +54,7 @@ Dataset draw(const Mixture& mixture, uint64_t seed, int64_t first, int64_t count
       points->push_back(static_cast<float>(mixture.centers[2 * mode + axis] + mixture.spread * random.normal()));
   }
   for (int64_t mode = 0; mode < modes; ++mode) contents.class_names.push_back(std::to_string(mode));
-  contents.points = points->data();
+  contents.floats = points->data();
   contents.storage = points;
   contents.centers = mixture.centers;
   contents.spread = mixture.spread;

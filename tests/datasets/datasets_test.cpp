@@ -66,7 +66,7 @@ TEST(Mnist, PackedFormHasTheSameItemsAndChecksum) {
 TEST(Dataset, NeedsSamples) {
   expect_refused({{"neither images nor points",
                    [] { Dataset({.name = "mine", .count = 200, .channels = 1, .height = 28, .width = 28}); },
-                   "neither .images nor .points"}});
+                   "neither .images nor .floats"}});
 }
 
 /// A few pixels of two classes.

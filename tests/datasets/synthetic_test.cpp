@@ -35,9 +35,9 @@ TEST(Synthetic, PointsLieAroundTheirCenters) {
     double squares = 0;
     for (int64_t i = 0; i < 2 * data.count(); ++i) {
       const auto center = static_cast<size_t>(2 * data.labels()[i / 2] + i % 2);
-      const double offset = data.points()[i] - data.centers()[center];
+      const double offset = data.floats()[i] - data.centers()[center];
       squares += offset * offset;
-      ASSERT_LT(std::abs(data.points()[i]), 1.0f);
+      ASSERT_LT(std::abs(data.floats()[i]), 1.0f);
       ASSERT_LT(std::abs(offset), 6 * data.spread());
     }
     EXPECT_NEAR(std::sqrt(squares / (2.0 * static_cast<double>(data.count()))) / data.spread(), 1.0, 0.02) << name;
@@ -52,7 +52,7 @@ TEST(Synthetic, PointsSurvivePacking) {
   EXPECT_EQ(packed.train.checksum(), made.train.checksum());
   EXPECT_EQ(packed.train.centers(), made.train.centers());
   EXPECT_EQ(packed.train.spread(), made.train.spread());
-  EXPECT_EQ(std::memcmp(packed.train.points(), made.train.points(), 500 * 2 * sizeof(float)), 0);
+  EXPECT_EQ(std::memcmp(packed.train.floats(), made.train.floats(), 500 * 2 * sizeof(float)), 0);
   EXPECT_TRUE(packed.test.has_value());
 }
 

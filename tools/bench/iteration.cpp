@@ -33,7 +33,7 @@ DataSource random_dataset(const DataShape& shape) {
   if (shape.value_bytes == 4) {
     const auto points = std::make_shared<std::vector<float>>(size);
     for (float& value : *points) value = std::uniform_real_distribution<float>(-1, 1)(random);
-    contents.points = points->data();
+    contents.floats = points->data();
     contents.storage = points;
   } else {
     const auto images = std::make_shared<std::vector<uint8_t>>(size);

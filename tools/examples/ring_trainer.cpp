@@ -29,7 +29,7 @@ agon::Dataset pentagon(int64_t count) {
   for (int64_t i = 0; i < 2 * count; ++i)
     points->push_back(corners[i % (2 * kCorners)] + static_cast<float>(noise(random)));
   agon::DatasetContents contents{.name = "pentagon", .count = count, .channels = 2, .height = 1, .width = 1};
-  contents.points = points->data();  // [count, 2]. Images would go in .images, and their classes in .labels.
+  contents.floats = points->data();  // [count, 2]. Images would go in .images, and their classes in .labels.
   contents.storage = points;         // Owns the memory.
   contents.centers = corners;        // Lets the evaluation count the modes that the generator covers.
   contents.spread = kSpread;

@@ -21,7 +21,7 @@ DataSource points_with_counts(std::vector<int64_t> counts) {
                             .channels = 2,
                             .height = 1,
                             .width = 1,
-                            .points = points->data(),
+                            .floats = points->data(),
                             .labels = labels,
                             .storage = points})};
 }

@@ -153,7 +153,7 @@ void sample(const SampleArguments& arguments) {
            arguments.out);
     const std::vector<float> points = points_of(generator, labels, arguments.seed);
     if (extension == ".png") return write_png(arguments.out, scatter_plot(points, Dataset()));
-    contents.points = points.data();
+    contents.floats = points.data();
     return write_packed(arguments.out, Dataset(std::move(contents)), "generated");
   }
   const std::vector<uint8_t> images = generator.images(labels, arguments.seed, RandomStream::kSampling, 0);

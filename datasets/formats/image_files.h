@@ -1,0 +1,41 @@
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <memory>
+#include <span>
+#include <string>
+#include <vector>
+
+#include "datasets/formats/reader.h"
+
+namespace agon {
+
+/// Holds the bytes of a file, and what keeps them alive.
+struct FileBytes {
+  std::span<const std::byte> bytes;
+  std::shared_ptr<const void> storage;
+};
+
+/// Lists the image files of a dataset, in a folder or in an archive.
+struct ImageFiles {
+  struct Entry {
+    std::string name;    ///< path, for messages and for `read`
+    int32_t label = -1;  ///< index into `class_names`; -1: unlabeled
+    int32_t group = -1;  ///< see RawSplit::groups; -1: the file is its own group
+    int32_t site = -1;   ///< index into `site_names`; -1: none
+  };
+  std::string name;  ///< the source, for messages
+  std::vector<Entry> train;
+  std::vector<Entry> test;
+  std::vector<std::string> class_names;
+  std::vector<std::string> site_names;
+  std::function<FileBytes(const std::string& name)> read;  ///< thread-safe; throws Error(kData)
+  std::vector<SkippedFile> skipped;                        ///< files that the listing left out
+};
+
+/// Creates the splits of a dataset from its image files, with one image per frame, and applies the window, size and
+/// channels of `options`. Throws Error(kData), naming every bad file, unless options.skip_bad is set.
+RawSource read_image_files(ImageFiles files, const ReadOptions& options);
+
+}  // namespace agon

@@ -1,0 +1,59 @@
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+#include <functional>
+#include <optional>
+#include <span>
+#include <string>
+#include <vector>
+
+#include "datasets/dataset.h"
+
+// Decodes image files. Formats are recognized by content; no function here looks at a file's suffix.
+
+namespace agon {
+
+/// Holds the options of decode_frames().
+struct DecodeOptions {
+  int slice_axis = 2;  ///< NIfTI: the axis along which a volume is cut into frames
+};
+
+/// Describes an image file. All frames of a file have the same shape.
+struct ImageHeader {
+  std::string format;    ///< such as "PNG" or "DICOM"
+  int64_t frames = 1;    ///< TIFF pages, DICOM frames or NIfTI slices
+  int64_t height = 0;    ///< pixels, after EXIF orientation
+  int64_t width = 0;     ///< pixels, after EXIF orientation
+  int64_t channels = 0;  ///< 1: gray, 2: gray and alpha, 3: RGB, 4: RGB and alpha
+  bool deep = false;     ///< the values are not display-ready 8-bit pixels, and come in Frame::values
+};
+
+/// Holds one decoded frame [height, width, channels], in either `pixels` or `values`.
+struct Frame {
+  std::vector<uint8_t> pixels;
+  std::vector<float> values;     ///< in the file's units, after rescaling; alpha is scaled to [0, 255]
+  std::optional<Window> window;  ///< the file's own window for `values`
+  Window range;                  ///< the lowest and highest value that the file's type can hold; {0, 0} for floats
+  bool inverted = false;         ///< the low end of the window is white (DICOM MONOCHROME1)
+};
+
+/// Limits the prefix that image_format() looks at, in bytes.
+constexpr size_t kFormatPrefix = 4096;
+
+/// Returns the name of the image format that a file starts with, including formats that cannot be decoded, such as
+/// "GIF"; empty if it is not an image.
+std::string image_format(std::span<const std::byte> prefix);
+
+/// Reads the header of an image file. Thread-safe. Throws Error(kData), naming `path`, if the format is unknown or
+/// unsupported, or if the header is invalid or implausible for the file's length.
+ImageHeader read_image_header(std::span<const std::byte> file, const std::string& path,
+                              const DecodeOptions& options = {});
+
+/// Decodes an image file and passes its frames to `take` in order. Applies the EXIF orientation and ignores gamma, as
+/// Pillow with ImageOps.exif_transpose() does. Thread-safe. Throws Error(kData), naming `path`, if the file is
+/// truncated or corrupt.
+void decode_frames(std::span<const std::byte> file, const std::string& path, const DecodeOptions& options,
+                   const std::function<void(Frame&)>& take);
+
+}  // namespace agon
