@@ -151,10 +151,14 @@ Dataset in_memory(const RawSplit& split) {
                   .channels = split.channels,
                   .height = split.height,
                   .width = split.width,
-                  .images = pixels->data(),
+                  .images = split.is_float() ? nullptr : pixels->data(),
+                  .floats = split.is_float() ? reinterpret_cast<const float*>(pixels->data()) : nullptr,
                   .labels = split.labels,
                   .class_names = split.class_names,
-                  .storage = pixels});
+                  .storage = pixels,
+                  .windows = split.windows,
+                  .sample_shape = split.sample_shape,
+                  .notes = split.notes});
 }
 
 }  // namespace agon

@@ -45,8 +45,14 @@ struct RawSplit {
   std::vector<std::string> site_names;
   std::vector<std::string> notes;  ///< see Dataset::notes()
 
-  /// Returns the size of one decoded image.
-  int64_t image_bytes() const { return channels * height * width; }
+  /// Holds the source's units [channels] of float samples. If it is not empty, `image` writes float32 in [-1, 1].
+  std::vector<Window> windows;
+  std::vector<int64_t> sample_shape;  ///< see Dataset::sample_shape()
+
+  /// Returns true if the samples are floats, not uint8 images.
+  bool is_float() const { return !windows.empty(); }
+  /// Returns the size of one decoded image, in bytes.
+  int64_t image_bytes() const { return channels * height * width * (is_float() ? 4 : 1); }
 };
 
 /// Holds the splits that a reader found.
