@@ -10,6 +10,7 @@
 
 #include "datasets/synthetic/synthetic.h"
 #include "engine/random.h"
+#include "kernels/available_cores.h"
 
 namespace agon {
 namespace {
@@ -273,7 +274,7 @@ Dataset draw_strokes(uint64_t seed, int64_t first, int64_t count) {
   const auto pixels = std::make_shared<std::vector<uint8_t>>(count * kPixels);
   DatasetContents contents{.name = "strokes", .count = count, .channels = 1, .height = kSide, .width = kSide};
   contents.labels.resize(count);
-  const int64_t threads = std::clamp<int64_t>(std::thread::hardware_concurrency(), 1, std::min<int64_t>(8, count));
+  const int64_t threads = std::clamp<int64_t>(available_cores(), 1, std::min<int64_t>(8, count));
   {
     std::vector<std::jthread> pens;
     for (int64_t t = 0; t < threads; ++t)

@@ -1,7 +1,6 @@
 // The CPU backend's implementation of Device: memory allocation and dispatch of operations to the task queue.
 #include "kernels/device.h"
 
-#include <sched.h>
 #include <sys/mman.h>
 #include <unistd.h>
 
@@ -9,8 +8,8 @@
 #include <cstdlib>
 #include <cstring>
 #include <fstream>
-#include <thread>
 
+#include "kernels/available_cores.h"
 #include "kernels/cpu/gemm/amx.h"
 #include "kernels/cpu/open.h"
 #include "kernels/cpu/operations.h"
@@ -19,13 +18,6 @@
 
 namespace agon {
 namespace {
-
-/// Returns the number of cores in this process's affinity mask, which may be fewer than the machine has.
-int usable_cores() {
-  cpu_set_t set;
-  if (sched_getaffinity(0, sizeof set, &set) == 0) return std::max(1, CPU_COUNT(&set));
-  return std::max(1u, std::thread::hardware_concurrency());
-}
 
 /// Returns the number of ranks that the launcher started on this machine.
 int local_world_size() {
@@ -134,10 +126,13 @@ class CpuDevice final : public Device {
 namespace cpu {
 
 std::shared_ptr<Device> open(int threads) {
-  const int cores = usable_cores();
-  const bool pinned = cores < sysconf(_SC_NPROCESSORS_ONLN);
-  const int processes = pinned ? 1 : local_world_size();
-  if (threads == 0) threads = std::max(1, cores / processes);
+  // The local ranks share the CPU quota. They also share the cores, unless the launcher has bound each to its own,
+  // which `agon launch` never does.
+  const int cores = available_cores(), ranks = local_world_size();
+  const bool pinned = affinity_cores() < sysconf(_SC_NPROCESSORS_ONLN) && !std::getenv("AGON_LAUNCH_STATUS");
+  const int processes = pinned ? 1 : ranks;
+  if (threads == 0) threads = static_cast<int>(std::min<double>(cores / processes, std::ceil(cpu_quota()) / ranks));
+  threads = std::max(1, threads);
   return std::make_shared<CpuDevice>(threads, std::min(cores, threads * processes));
 }
 

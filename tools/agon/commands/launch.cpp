@@ -1,7 +1,6 @@
 // agon launch: runs agon train in several processes on this machine, through mpirun or directly over gRPC.
 #include <fcntl.h>
 #include <netinet/in.h>
-#include <sched.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/socket.h>
@@ -24,6 +23,7 @@
 #include <utility>
 
 #include "engine/comm/environment.h"
+#include "kernels/available_cores.h"
 #include "kernels/error.h"
 #include "kernels/runtime/plugin.h"
 #include "tools/agon/commands/commands.h"
@@ -43,11 +43,6 @@ struct LaunchArguments {
 };
 
 using Environment = std::vector<std::pair<std::string, std::string>>;
-
-int available_cores() {
-  cpu_set_t mine;
-  return sched_getaffinity(0, sizeof(mine), &mine) == 0 ? CPU_COUNT(&mine) : 1;
-}
 
 /// Returns the environment variables that configure mpirun.
 Environment mpirun_environment(int ranks) {
