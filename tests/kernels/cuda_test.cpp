@@ -310,7 +310,7 @@ DataSource random_images(const Shape& shape) {
                    .channels = shape.channels,
                    .height = shape.height,
                    .width = shape.width,
-                   .points = points->data(),
+                   .floats = points->data(),
                    .labels = labels,
                    .storage = points})};
 }
