@@ -81,10 +81,26 @@ Operation bit_operation(std::string_view name) {
   if (name == "not") return lanewise([](T a) -> T { return ~a; });
   if (name == "shl") return lanewise([](T a, uint32_t n) -> T { return n < kBits ? a << n : 0; });
   if (name == "clz") return lanewise([](T a) { return std::countl_zero(a); });
+  if (name == "bfi")  // inserts the low `length` bits of a into b
+    return lanewise([](T a, T b, uint8_t position, uint8_t length) -> T {
+      if (position >= kBits) return b;
+      const T field = (length < kBits ? (T{1} << length) - 1 : ~T{0}) << position;
+      return (b & ~field) | (a << position & field);
+    });
   if (name == "mov.low") return lanewise([](T a) -> T { return a & kLowHalf; });
   if (name == "mov.high") return lanewise([](T a) -> T { return a >> kBits / 2; });
   if (name == "mov.pack") return lanewise([](T low, T high) -> T { return (low & kLowHalf) | high << kBits / 2; });
   return nullptr;
+}
+
+/// Picks four of the eight bytes of {b, a}, one for each nibble of `selector`, whose high bit asks for the byte's sign.
+uint32_t permute_bytes(uint32_t a, uint32_t b, uint32_t selector) {
+  uint32_t result = 0;
+  for (int i = 0; i < 4; ++i, selector >>= 4) {
+    const auto byte = static_cast<int8_t>((uint64_t{b} << 32 | a) >> 8 * (selector & 7));
+    result |= uint32_t{static_cast<uint8_t>(selector & 8 ? byte >> 7 : byte)} << 8 * i;
+  }
+  return result;
 }
 
 template <class T>
@@ -181,6 +197,7 @@ std::string_view pop_type(std::string_view& opcode) {
 
 Operation find_operation(std::string_view opcode) {
   if (opcode == "cvt.rn.bf16.f32") return lanewise([](float a) { return __float2bfloat16_rn(a).bits; });
+  if (opcode == "prmt.b32") return lanewise([](uint32_t a, uint32_t b, uint32_t c) { return permute_bytes(a, b, c); });
   std::string_view name = opcode;
   const std::string_view type = pop_type(name);
   if (name == "mov") return lanewise([](uint64_t a) { return a; });

@@ -67,7 +67,7 @@ TEST(Interpreter, LogsCoverageOnlyForSeveralBusyWarps) {
 TEST(Instructions, FollowThePtxIsa) {
   struct Row {
     const char* opcode;
-    std::array<uint64_t, 3> sources;
+    std::array<uint64_t, 4> sources;
     uint64_t expected;
   };
   const uint64_t nan = to_bits(std::nanf("")), one = to_bits(1.f), minus_one = to_bits(-1);
@@ -85,6 +85,9 @@ TEST(Instructions, FollowThePtxIsa) {
       {"shr.u32", {min32, 31}, 1},
       {"shr.s32", {0x80000000, 40}, minus_one},
       {"clz.b32", {0}, 32},
+      {"bfi.b64", {0xabc, 0x111111, 8, 8}, 0x11bc11},
+      {"bfi.b32", {0xff, 1, 28, 32}, 0xf0000001},
+      {"prmt.b32", {0x44332211, 0x88776655, 0xf704}, 0xff881155},
       {"setp.lt.u32", {1, minus_one}, 1},
       {"setp.lt.s32", {1, 0xffffffff}, 0},
       {"setp.ne.f32", {nan, one}, 0},
@@ -107,13 +110,13 @@ TEST(Instructions, FollowThePtxIsa) {
     SCOPED_TRACE(opcode);
     const Operation operation = find_operation(opcode);
     ASSERT_NE(operation, nullptr);
-    Register registers[4];
+    Register registers[5];
     registers[0].fill(12345);
-    for (int i = 0; i < 3; ++i) registers[1 + i].fill(sources[i]);
-    operation({0, 1, 2, 3}, registers, 0b10);
+    for (int i = 0; i < 4; ++i) registers[1 + i].fill(sources[i]);
+    operation({0, 1, 2, 3, 4}, registers, 0b10);
     EXPECT_EQ(registers[0][0], 12345u) << "an inactive lane";
     EXPECT_EQ(registers[0][1], expected);
-    operation({0, 1, 2, 3}, registers, kAllLanes);
+    operation({0, 1, 2, 3, 4}, registers, kAllLanes);
     EXPECT_EQ(registers[0][kWarpSize - 1], expected);
   }
 }
