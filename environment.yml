@@ -15,11 +15,14 @@ dependencies:
   - cli11
   - eigen=3.4
   - fmt=11
+  - gdcm
   - gtest
   - libarchive
   - libgrpc
   - libjpeg-turbo
   - libpng
+  - libtiff>=4.5
+  - libwebp-base
   - nlohmann_json
   - onednn 3.* omp*
   - openmpi=5

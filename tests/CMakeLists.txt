@@ -146,6 +146,11 @@ if(TARGET agon_nccl)
   add_dependencies(transport_test agon_nccl)
 endif()
 
+# Decodes images for the comparison with Pillow, pydicom and nibabel.
+add_executable(print_frames datasets/print_frames.cpp)
+target_link_libraries(print_frames PRIVATE agon)
+add_dependencies(print_frames agon_data_plugins)
+
 # The commands in the documentation.
 add_test(NAME docs_test COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/docs/docs_test.py ${CMAKE_BINARY_DIR})
 set_tests_properties(docs_test PROPERTIES TIMEOUT 900 COST 150)

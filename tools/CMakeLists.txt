@@ -16,6 +16,7 @@ set_target_properties(agon_cli PROPERTIES OUTPUT_NAME agon)
 agon_unity_group(agon_cli commands agon/main.cpp agon/commands/*.cpp)
 agon_unity_group(agon_cli support agon/common/*.cpp agon/report/*.cpp agon/sweep/*.cpp)
 target_link_libraries(agon_cli PRIVATE agon spdlog::spdlog CLI11::CLI11)
+add_dependencies(agon_cli agon_data_plugins)
 target_compile_definitions(agon_cli PRIVATE AGON_VERSION="${PROJECT_VERSION}" AGON_BUILD_TYPE="${CMAKE_BUILD_TYPE}"
                                             AGON_COMPILER="${CMAKE_CXX_COMPILER_ID}")
 

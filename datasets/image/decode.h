@@ -22,17 +22,18 @@ struct DecodeOptions {
 /// Describes an image file. All frames of a file have the same shape.
 struct ImageHeader {
   std::string format;    ///< such as "PNG" or "DICOM"
-  int64_t frames = 1;    ///< TIFF pages, DICOM frames or NIfTI slices
+  int64_t frames = 1;    ///< pages, frames or slices; 0: a valid file without pixels, such as a DICOMDIR
   int64_t height = 0;    ///< pixels, after EXIF orientation
   int64_t width = 0;     ///< pixels, after EXIF orientation
   int64_t channels = 0;  ///< 1: gray, 2: gray and alpha, 3: RGB, 4: RGB and alpha
   bool deep = false;     ///< the values are not display-ready 8-bit pixels, and come in Frame::values
+  std::string note;  ///< what of the file is not decoded, or why it has no frames; the same phrase for all such files
 };
 
 /// Holds one decoded frame [height, width, channels], in either `pixels` or `values`.
 struct Frame {
   std::vector<uint8_t> pixels;
-  std::vector<float> values;     ///< in the file's units, after rescaling; alpha is scaled to [0, 255]
+  std::vector<float> values;     ///< in the file's units, after rescaling, possibly NaN; alpha is in [0, 255]
   std::optional<Window> window;  ///< the file's own window for `values`
   Window range;                  ///< the lowest and highest value that the file's type can hold; {0, 0} for floats
   bool inverted = false;         ///< the low end of the window is white (DICOM MONOCHROME1)
@@ -55,5 +56,8 @@ ImageHeader read_image_header(std::span<const std::byte> file, const std::string
 /// truncated or corrupt.
 void decode_frames(std::span<const std::byte> file, const std::string& path, const DecodeOptions& options,
                    const std::function<void(Frame&)>& take);
+
+/// Returns the name of each format that agon can decode, with the library that does it or the reason why it is missing.
+std::vector<std::pair<std::string, std::string>> image_codecs();
 
 }  // namespace agon

@@ -7,6 +7,7 @@
 #include "datasets/formats/packed.h"
 #include "datasets/formats/reader.h"
 #include "datasets/held_out.h"
+#include "datasets/image/decode.h"
 #include "datasets/image/image.h"
 #include "datasets/synthetic/synthetic.h"
 #include "tests/support/data_files.h"
@@ -591,7 +592,7 @@ TEST(Commands, DescribePreviewAndSplit) {
 
   preview(data.train, folder / "p.png", 2);
   const MappedFile png(folder / "p.png");
-  const Image grid = decode_image(png.bytes(), "p.png");
+  const ImageHeader grid = read_image_header(png.bytes(), "p.png");
   EXPECT_EQ(grid.height, 10 * (3 * 21 + 2) + 2);  // ten classes, each a row, enlarged 21 times
   EXPECT_EQ(grid.width, 2 * (5 * 21 + 2) + 2);
   preview(synthesize("ring", {.count = 100}).train, folder / "r.png");

@@ -1,8 +1,6 @@
 // Tests PNG round trips, image grids, and the rejection of corrupt files.
 #include "datasets/image/image.h"
 
-#include <zlib.h>
-
 #include <array>
 #include <cstdio>  // jpeglib.h needs it first
 #include <cstdlib>
@@ -11,6 +9,7 @@
 
 #include <jpeglib.h>
 
+#include "datasets/image/decode.h"
 #include "engine/io/files.h"
 #include "tests/support/data_files.h"
 
@@ -19,51 +18,28 @@ namespace {
 
 std::span<const std::byte> bytes_of(const std::string& text) { return std::as_bytes(std::span(text)); }
 
+Frame decoded(const std::string& file) {
+  Frame result;
+  decode_frames(bytes_of(file), "image", {}, [&](Frame& frame) { result = frame; });
+  return result;
+}
+
 TEST(Png, RoundTrip) {
   const ScratchFolder folder;
   for (const int64_t channels : {1, 3}) {
     const std::string pixels = counting(static_cast<size_t>(5 * 7 * channels));
     write_png(folder / "a.png", reinterpret_cast<const uint8_t*>(pixels.data()), 5, 7, channels);
     const std::string file = read_text(folder / "a.png");
-    const Image header = image_header(bytes_of(file), "a.png");
+    const ImageHeader header = read_image_header(bytes_of(file), "a.png");
     EXPECT_EQ(header.channels, channels);
-    const Image image = decode_image(bytes_of(file), "a.png");
-    EXPECT_EQ(image.height, 5);
-    EXPECT_EQ(image.width, 7);
+    const Frame image = decoded(file);
+    EXPECT_EQ(header.height, 5);
+    EXPECT_EQ(header.width, 7);
     ASSERT_EQ(image.pixels.size(), pixels.size());
     EXPECT_EQ(std::memcmp(image.pixels.data(), pixels.data(), pixels.size()), 0);
     for (size_t n = 0; n < file.size() - 12; ++n)  // the last 12 bytes are the end marker
-      EXPECT_THROW(decode_image(bytes_of(file.substr(0, n)), "a.png"), Error) << n;
+      EXPECT_THROW(decoded(file.substr(0, n)), Error) << n;
   }
-}
-
-std::string png_chunk(const std::string& type, const std::string& content) {
-  const std::string body = type + content;
-  const auto check = crc32(0, reinterpret_cast<const Bytef*>(body.data()), static_cast<uInt>(body.size()));
-  return big_endian(static_cast<uint32_t>(content.size())) + body + big_endian(static_cast<uint32_t>(check));
-}
-
-/// What agon reads from a PNG file of three pixels; `type` is 0 for gray and 4 for gray with opacity.
-std::vector<uint8_t> three_pixels(char bits, char type, const std::string& values) {
-  const std::string row = '\0' + values;  // without a filter
-  std::string packed(100, '\0');
-  uLongf size = packed.size();
-  EXPECT_EQ(
-      compress(reinterpret_cast<Bytef*>(packed.data()), &size, reinterpret_cast<const Bytef*>(row.data()), row.size()),
-      Z_OK);
-  const std::string file = "\x89PNG\r\n\x1a\n" +
-                           png_chunk("IHDR", big_endian(3) + big_endian(1) + std::string{bits, type, 0, 0, 0}) +
-                           png_chunk("IDAT", packed.substr(0, size)) + png_chunk("IEND", "");
-  return decode_image(bytes_of(file), "a.png").pixels;
-}
-
-/// X-rays often have 16 bits. As 8 bits they are as bright.
-TEST(Png, SixteenBitsAreAsBrightAsEight) {
-  EXPECT_EQ(three_pixels(16, 0, "\x64\x64\x01\x01\xff\xff"), (std::vector<uint8_t>{100, 1, 255}));
-}
-
-TEST(Png, TransparencyIsCompositedOnWhite) {
-  EXPECT_EQ(three_pixels(8, 4, std::string("\0\x80\x64\xff\x07\0", 6)), (std::vector<uint8_t>{127, 100, 255}));
 }
 
 TEST(Png, UnwritablePlaceIsARunError) {
@@ -77,13 +53,10 @@ TEST(Jpeg, TruncatedImagesAreRefused) {
   const std::string folder = real_data("celeba-part");
   if (folder.empty()) GTEST_SKIP() << "no part of CelebA in ../shared/data or $AGON_DATA";
   const std::string file = read_text(folder + "/201600.jpg");
-  const Image image = decode_image(bytes_of(file), "a.jpg");
-  EXPECT_EQ(image.height, 128);
-  EXPECT_EQ(image.channels, 3);
-  EXPECT_EQ(decode_image(bytes_of(file), "a.jpg", 1).pixels.size(), 128u * 128);
-  EXPECT_NO_THROW(decode_image(bytes_of(file + std::string(100, '\0')), "a.jpg"));
-  for (size_t n = 0; n + 2 < file.size(); n += 7)
-    EXPECT_THROW(decode_image(bytes_of(file.substr(0, n)), "a.jpg"), Error) << n;
+  const Frame image = decoded(file);
+  EXPECT_EQ(image.pixels.size(), 128u * 128 * 3);
+  EXPECT_NO_THROW(decoded(file + std::string(100, '\0')));
+  for (size_t n = 0; n + 2 < file.size(); n += 7) EXPECT_THROW(decoded(file.substr(0, n)), Error) << n;
 }
 
 /// Returns a CMYK JPEG of 8 x 8 pixels in one color.
@@ -102,7 +75,7 @@ std::string jpeg_of_inks(std::array<uint8_t, 4> inks, bool adobe) {
   jpeg_start_compress(&jpeg, TRUE);
   std::vector<uint8_t> row;
   for (int i = 0; i < 8; ++i)
-    for (const uint8_t ink : inks) row.push_back(adobe ? static_cast<uint8_t>(255 - ink) : ink);  // Adobe inverts
+    for (const uint8_t ink : inks) row.push_back(static_cast<uint8_t>(255 - ink));  // inverted, as Pillow assumes
   for (JSAMPROW start = row.data(); jpeg.next_scanline < 8;) jpeg_write_scanlines(&jpeg, &start, 1);
   jpeg_finish_compress(&jpeg);
   std::string file(reinterpret_cast<const char*>(memory), size);
@@ -114,15 +87,12 @@ std::string jpeg_of_inks(std::array<uint8_t, 4> inks, bool adobe) {
 TEST(Jpeg, CmykIsConvertedToRgb) {
   for (const bool adobe : {false, true}) {
     const std::string file = jpeg_of_inks({255, 102, 0, 51}, adobe);
-    EXPECT_EQ(image_header(bytes_of(file), "a.jpg").channels, 3);
-    const Image image = decode_image(bytes_of(file), "a.jpg");
+    EXPECT_EQ(read_image_header(bytes_of(file), "a.jpg").channels, 3);
+    const Frame image = decoded(file);
     ASSERT_EQ(image.pixels.size(), 8u * 8 * 3);
     for (const size_t pixel : {0, 63})  // 255 less each ink, times the fifth less that is black
       for (const auto& [c, expected] : std::map<size_t, int>{{0, 0}, {1, 122}, {2, 204}})
         EXPECT_NEAR(image.pixels[3 * pixel + c], expected, 2) << adobe << " " << c;
-    const Image gray = decode_image(bytes_of(file), "a.jpg", 1);
-    ASSERT_EQ(gray.pixels.size(), 64u);
-    EXPECT_NEAR(gray.pixels[0], 0.587 * 122 + 0.114 * 204, 2);
   }
 }
 
@@ -132,7 +102,7 @@ TEST(Jpeg, NonstandardHeaderValuesAreTolerated) {
   const size_t scan = odd.find("\xff\xda");
   odd[scan + 14] = 0;  // the scan's last coefficient, which is 63 in any image that is not progressive
   EXPECT_NE(odd, good);
-  EXPECT_EQ(decode_image(bytes_of(odd), "a.jpg").pixels, decode_image(bytes_of(good), "a.jpg").pixels);
+  EXPECT_EQ(decoded(odd).pixels, decoded(good).pixels);
 }
 
 TEST(MakeGrid, PlacesImagesInRows) {

@@ -3,6 +3,7 @@
 
 #include "algorithms/core/algorithm.h"
 #include "datasets/formats/reader.h"
+#include "datasets/image/decode.h"
 #include "datasets/partition/partition.h"
 #include "datasets/synthetic/synthetic.h"
 #include "engine/comm/rendezvous.h"
@@ -46,6 +47,8 @@ void print_info() {
   for (const std::string& name : synthetic_names()) print_row(name, "built in: " + synthetic_set(name).description);
   for (const Reader& reader : readers()) print_row(reader.kind, reader.expects);
   print_row("partitions", format_list(partition_kinds()));
+  fmt::print("\nimage formats\n");
+  for (const auto& [format, library] : image_codecs()) print_row(format, library);
   fmt::print("\n`agon presets` lists the presets, and `agon layers` the layers.\n");
 }
 

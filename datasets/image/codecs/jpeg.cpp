@@ -1,0 +1,132 @@
+// Decodes JPEG with libjpeg-turbo.
+#include <csetjmp>
+#include <cstdio>  // jpeglib.h needs it first
+
+#include <jerror.h>
+#include <jpeglib.h>
+
+#include "datasets/image/codecs/codec.h"
+
+namespace agon {
+namespace {
+
+constexpr int64_t kMaxJpegPixelsPerByte = 1024;
+constexpr int kMaxScans = 200;  // real progressive JPEGs have about ten
+constexpr long kMaxJpegMemory = 1L << 30;
+constexpr int kExifMarker = JPEG_APP0 + 1;  // also holds XMP
+constexpr int kMultiPictureMarker = JPEG_APP0 + 2;
+
+/// Holds libjpeg's error state. Its error callback must not return, so it jumps back into JpegReader.
+struct JpegErrors {
+  jpeg_error_mgr callbacks;  // must be first: libjpeg's pointer to it is cast to JpegErrors*
+  std::jmp_buf exit;
+  char message[JMSG_LENGTH_MAX] = "";
+};
+
+[[noreturn]] void on_jpeg_error(j_common_ptr jpeg) {
+  auto* errors = reinterpret_cast<JpegErrors*>(jpeg->err);
+  errors->callbacks.format_message(jpeg, errors->message);
+  std::longjmp(errors->exit, 1);
+}
+
+/// Turns warnings (level -1) about missing or corrupt data into errors. Stray bytes between markers and the nonstandard
+/// header values of some cameras are harmless.
+void on_jpeg_message(j_common_ptr jpeg, int level) {
+  const int code = jpeg->err->msg_code;
+  const bool harmless = code == JWRN_EXTRANEOUS_DATA || code == JWRN_NOT_SEQUENTIAL || code == JWRN_JFIF_MAJOR;
+  if (level < 0 && !harmless) on_jpeg_error(jpeg);
+}
+
+/// Limits progressive scans: a small file can request thousands of passes over a large image.
+void limit_scans(j_common_ptr jpeg) {
+  if (jpeg->is_decompressor && reinterpret_cast<j_decompress_ptr>(jpeg)->input_scan_number > kMaxScans) {
+    std::snprintf(reinterpret_cast<JpegErrors*>(jpeg->err)->message, JMSG_LENGTH_MAX, "more than %d scans", kMaxScans);
+    std::longjmp(reinterpret_cast<JpegErrors*>(jpeg->err)->exit, 1);
+  }
+}
+
+/// Decodes one JPEG file. Owns all resources that a longjmp out of libjpeg would leak.
+class JpegReader {
+ public:
+  JpegReader() {
+    jpeg_.err = jpeg_std_error(&errors_.callbacks);
+    errors_.callbacks.error_exit = on_jpeg_error;
+    errors_.callbacks.emit_message = on_jpeg_message;
+    progress_.progress_monitor = limit_scans;
+  }
+  ~JpegReader() { jpeg_destroy_decompress(&jpeg_); }
+  JpegReader(const JpegReader&) = delete;
+  JpegReader& operator=(const JpegReader&) = delete;
+
+  /// Returns false if the file is corrupt; see message(). Because of longjmp, no local object may have a destructor.
+  bool read_header(std::string_view file, ImageHeader* header) {
+    if (setjmp(errors_.exit) != 0) return false;
+    jpeg_create_decompress(&jpeg_);
+    jpeg_.progress = &progress_;
+    jpeg_.mem->max_memory_to_use = kMaxJpegMemory;
+    jpeg_mem_src(&jpeg_, reinterpret_cast<const unsigned char*>(file.data()), file.size());
+    jpeg_save_markers(&jpeg_, kExifMarker, 0xffff);
+    jpeg_save_markers(&jpeg_, kMultiPictureMarker, 4);
+    jpeg_read_header(&jpeg_, TRUE);
+    header->height = jpeg_.image_height;
+    header->width = jpeg_.image_width;
+    header->channels = jpeg_.num_components >= 3 ? 3 : 1;
+    return true;
+  }
+
+  /// Returns the contents of the first marker of a kind that starts with `prefix`; empty if there is none.
+  std::string_view marker(int kind, std::string_view prefix) const {
+    for (jpeg_saved_marker_ptr marker = jpeg_.marker_list; marker; marker = marker->next) {
+      const std::string_view data(reinterpret_cast<const char*>(marker->data), marker->data_length);
+      if (marker->marker == kind && data.starts_with(prefix)) return data;
+    }
+    return {};
+  }
+
+  /// Returns true for CMYK images, which libjpeg does not convert to RGB.
+  bool is_cmyk() const { return jpeg_.num_components == 4; }
+
+  /// Reads the rows into `pixels`, which grows as they arrive.
+  bool read_rows(std::vector<uint8_t>* pixels) {
+    if (setjmp(errors_.exit) != 0) return false;
+    jpeg_.out_color_space = is_cmyk() ? JCS_CMYK : jpeg_.num_components >= 3 ? JCS_RGB : JCS_GRAYSCALE;
+    jpeg_start_decompress(&jpeg_);
+    const size_t row_bytes = size_t{jpeg_.output_width} * jpeg_.output_components;
+    pixels->reserve(jpeg_.output_height * row_bytes);
+    while (jpeg_.output_scanline < jpeg_.output_height) {
+      pixels->resize((jpeg_.output_scanline + 1) * row_bytes);
+      JSAMPROW row = pixels->data() + jpeg_.output_scanline * row_bytes;
+      jpeg_read_scanlines(&jpeg_, &row, 1);
+    }
+    jpeg_finish_decompress(&jpeg_);
+    return true;
+  }
+
+  const char* message() const { return errors_.message; }
+
+ private:
+  JpegErrors errors_{};
+  jpeg_progress_mgr progress_{};
+  jpeg_decompress_struct jpeg_{};
+};
+
+void decode_jpeg(DecodeJob& job) {
+  JpegReader reader;
+  ImageHeader header;
+  if (!reader.read_header(job.file(), &header)) job.corrupt(reader.message());
+  if (!reader.marker(kMultiPictureMarker, "MPF").empty())
+    header.note = "only the primary image of a multi-picture JPEG (MPO) is read";
+  const int orientation =
+      image_orientation(reader.marker(kExifMarker, "Exif"), reader.marker(kExifMarker, "http://ns.adobe.com/xap/"));
+  if (!job.start(header, kMaxJpegPixelsPerByte, orientation)) return;
+  Frame frame;
+  if (!reader.read_rows(&frame.pixels)) job.corrupt(reader.message());
+  if (reader.is_cmyk()) cmyk_to_rgb(frame.pixels, /*inverted=*/true);  // Adobe's convention, which Pillow assumes too
+  job.emit(std::move(frame));
+}
+
+}  // namespace
+
+const ImageCodec kJpegCodec{.decode = decode_jpeg, .library = [] { return std::string("libjpeg-turbo"); }};
+
+}  // namespace agon
