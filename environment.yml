@@ -15,7 +15,7 @@ dependencies:
   - cli11
   - eigen=3.4
   - fmt=11
-  - gdcm
+  - gdcm=3
   - gtest
   - libarchive
   - libgrpc

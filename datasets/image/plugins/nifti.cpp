@@ -1,0 +1,164 @@
+// Decodes NIfTI-1 and NIfTI-2 files, plain or gzipped. nifti_clib provides the headers' layout and byte swapping; its
+// reader is not used, because it needs a file with a known suffix and holds all volumes in memory.
+#include <nifti2_io.h>
+
+#include <array>
+
+#include "datasets/image/codecs/codec.h"
+#include "datasets/image/codecs/samples.h"
+#include "kernels/error.h"
+
+namespace agon {
+namespace {
+
+constexpr int64_t kMaxDeflateRatio = 1032;
+constexpr double kMaxVoxelOffset = 1 << 28;     // bytes of header extensions
+constexpr int64_t kMaxVolumeBytes = 1LL << 32;  // held in memory when slicing along axis 0 or 1
+
+/// Reads a plain or gzipped file from start to end.
+class SequentialFile {
+ public:
+  explicit SequentialFile(const DecodeJob& job) : job_(job), rest_(job.file()) {
+    if (rest_.starts_with("\x1f\x8b")) inflater_.emplace(rest_);
+  }
+  bool is_compressed() const { return inflater_.has_value(); }
+
+  std::string read(size_t size) {
+    std::string bytes = inflater_ ? inflater_->read(size) : std::string(rest_.substr(0, size));
+    if (bytes.size() < size) job_.corrupt("the data end early");
+    if (!inflater_) rest_.remove_prefix(size);
+    return bytes;
+  }
+
+  /// Verifies the gzip checksum, which follows the data.
+  void finish() {
+    constexpr size_t kMaxPadding = 1 << 20;
+    if (!inflater_) return;
+    inflater_->read(kMaxPadding);
+    if (!inflater_->finished()) job_.corrupt("the gzip stream does not end with the voxels and their checksum");
+  }
+
+ private:
+  const DecodeJob& job_;
+  std::string_view rest_;
+  std::optional<Inflater> inflater_;
+};
+
+/// Holds what is needed of either version of the header.
+struct Nifti {
+  std::array<int64_t, 3> shape{1, 1, 1};  ///< axis 0 varies fastest
+  int64_t volumes = 1;                    ///< product of all further axes
+  SampleType type;
+  int64_t channels = 1;
+  bool swapped = false;
+  double slope = 1;
+  double intercept = 0;
+  Window window;               ///< cal_min and cal_max
+  size_t extension_bytes = 0;  ///< between the header and the voxels
+};
+
+SampleType sample_type(int datatype, const DecodeJob& job) {
+  int bytes = 0;
+  nifti_datatype_sizes(datatype, &bytes, nullptr);
+  const auto is = [&](auto... types) { return ((datatype == types) || ...); };
+  if (is(DT_RGB24, DT_RGBA32)) return {};
+  if (is(DT_UINT8, DT_UINT16, DT_UINT32, DT_UINT64)) return {SampleType::kUnsigned, 8 * bytes};
+  if (is(DT_INT8, DT_INT16, DT_INT32, DT_INT64)) return {SampleType::kSigned, 8 * bytes};
+  if (is(DT_FLOAT32, DT_FLOAT64)) return {SampleType::kFloat, 8 * bytes};
+  job.unsupported(fmt::format("the data type {}", nifti_datatype_string(datatype)), "save it as float32");
+}
+
+/// Parses a header whose first four bytes, `start`, have been read.
+template <class Header>
+Nifti read_header(const std::string& start, SequentialFile& file, const DecodeJob& job) {
+  Header header;
+  std::memcpy(&header, (start + file.read(sizeof header - start.size())).data(), sizeof header);
+  Nifti nifti{.swapped = header.sizeof_hdr != sizeof header};
+  if (nifti.swapped) swap_nifti_header(&header, std::is_same_v<Header, nifti_1_header> ? 1 : 2);
+  if (header.sizeof_hdr != sizeof header || header.dim[0] < 1 || header.dim[0] > 7) job.corrupt("invalid NIfTI header");
+  if (header.intent_code >= 3000 && header.intent_code < 3100)
+    job.unsupported("CIFTI data instead of a volume", "save the values as .npy");
+  for (int axis = 0; axis < header.dim[0]; ++axis) {
+    const int64_t size = header.dim[axis + 1];
+    if (size < 1 || size > kMaxFramePixels || nifti.volumes > kMaxFrames) job.corrupt("invalid dimensions");
+    (axis < 3 ? nifti.shape[axis] : nifti.volumes) *= size;
+  }
+  if (nifti.volumes > kMaxFrames) job.corrupt("invalid dimensions");
+  nifti.type = sample_type(header.datatype, job);
+  nifti.channels = header.datatype == DT_RGB24 ? 3 : header.datatype == DT_RGBA32 ? 4 : 1;
+  if (nifti.channels == 1 && header.scl_slope != 0 && std::isfinite(header.scl_slope)) {
+    if (!std::isfinite(header.scl_inter)) job.corrupt("scl_inter is not finite");
+    nifti.slope = header.scl_slope;
+    nifti.intercept = header.scl_inter;
+  }
+  nifti.window = {header.cal_min, header.cal_max};
+  const double offset = header.vox_offset == 0 ? sizeof header + 4 : static_cast<double>(header.vox_offset);
+  if (!(offset >= sizeof header && offset <= kMaxVoxelOffset)) job.corrupt("invalid vox_offset");
+  nifti.extension_bytes = static_cast<size_t>(offset) - sizeof header;
+  return nifti;
+}
+
+/// Converts the voxels of one slice, which are in row-major order.
+Frame to_frame(std::string& voxels, const Nifti& nifti, bool deep) {
+  if (!deep) return {.pixels = {voxels.begin(), voxels.end()}};
+  const int bytes = nifti.type.bits / 8;
+  Frame frame{.values = std::vector<float>(voxels.size() / bytes),
+              .window = nifti.window,
+              .range = nifti.type.range(nifti.slope, nifti.intercept)};
+  if (nifti.swapped && bytes > 1) nifti_swap_Nbytes(std::ssize(frame.values), bytes, voxels.data());
+  for_each_sample(voxels.data(), nifti.type, std::ssize(frame.values), [&](int64_t i, double value) {
+    frame.values[i] = static_cast<float>(value * nifti.slope + nifti.intercept);
+  });
+  return frame;
+}
+
+void decode(DecodeJob& job) {
+  const int axis = job.options().slice_axis;
+  if (axis < 0 || axis > 2) fail(ErrorCode::kUsage, "expected a slice axis of 0, 1 or 2, got {}", axis);
+  SequentialFile file(job);
+  const std::string start = file.read(4);
+  const bool version_2 = integer_at(start, 0, 4) == sizeof(nifti_2_header) ||
+                         integer_at(start, 0, 4, std::endian::big) == sizeof(nifti_2_header);
+  const Nifti nifti =
+      version_2 ? read_header<nifti_2_header>(start, file, job) : read_header<nifti_1_header>(start, file, job);
+
+  // A slice is nibabel's data.take(index, axis): its rows run along the first of the other axes.
+  const int row_axis = axis == 0 ? 1 : 0, column_axis = axis == 2 ? 1 : 2;
+  const bool plain_bytes = nifti.type == SampleType{} && nifti.slope == 1 && nifti.intercept == 0 &&
+                           (!(nifti.window.low < nifti.window.high) || nifti.window == Window{0, 255});
+  const ImageHeader header{.frames = nifti.volumes * nifti.shape[axis],
+                           .height = nifti.shape[row_axis],
+                           .width = nifti.shape[column_axis],
+                           .channels = nifti.channels,
+                           .deep = nifti.channels == 1 && !plain_bytes};
+  if (!job.start(header, file.is_compressed() ? kMaxDeflateRatio : 1)) return;
+
+  const int64_t voxel_bytes = nifti.channels * nifti.type.bits / 8;
+  const std::array<int64_t, 3> stride{voxel_bytes, voxel_bytes * nifti.shape[0],
+                                      voxel_bytes * nifti.shape[0] * nifti.shape[1]};
+  const int64_t slices_per_block = axis == 2 ? 1 : nifti.shape[axis];  // only slices along axis 2 are contiguous
+  const int64_t slice_bytes = header.height * header.width * voxel_bytes;
+  if (slices_per_block * slice_bytes > kMaxVolumeBytes)
+    job.unsupported("a volume of more than 4 GiB", "slice it along axis 2");
+  file.read(nifti.extension_bytes);
+  for (int64_t done = 0; done < header.frames; done += slices_per_block) {
+    const std::string block = file.read(slices_per_block * slice_bytes);
+    std::string slice(slice_bytes, '\0');
+    for (int64_t index = 0; index < slices_per_block; ++index) {
+      for (int64_t y = 0; y < header.height; ++y)
+        for (int64_t x = 0; x < header.width; ++x)
+          std::memcpy(&slice[(y * header.width + x) * voxel_bytes],
+                      &block[index * stride[axis] + y * stride[row_axis] + x * stride[column_axis]], voxel_bytes);
+      job.emit(to_frame(slice, nifti, header.deep));
+    }
+  }
+  file.finish();
+}
+
+}  // namespace
+}  // namespace agon
+
+extern "C" const void* agon_image_codec() {
+  static const agon::ImageCodec codec{AGON_PLUGIN_ABI, agon::decode, [] { return std::string("nifti_clib"); }};
+  return &codec;
+}

@@ -1,0 +1,363 @@
+// Decodes TIFF and BigTIFF with libtiff.
+#include <tiffio.h>
+
+#include <cstdarg>
+#include <cstdio>
+#include <memory>
+
+#include "datasets/image/codecs/codec.h"
+#include "datasets/image/codecs/samples.h"
+#include "kernels/error.h"
+
+namespace agon {
+namespace {
+
+constexpr int64_t kMaxPixelsPerByte = 1 << 16;  // blank pages in CCITT Group 4 or Zstandard
+constexpr tmsize_t kMaxAllocation = 1 << 30;
+constexpr int64_t kMaxTileSlack = 1 << 22;  // pixels by which a tile may exceed its image
+
+/// Opens a TIFF file in memory, and collects libtiff's messages instead of printing them.
+class TiffFile {
+ public:
+  explicit TiffFile(const DecodeJob& job) : job_(job) {
+    const std::unique_ptr<TIFFOpenOptions, decltype(&TIFFOpenOptionsFree)> options(TIFFOpenOptionsAlloc(),
+                                                                                   TIFFOpenOptionsFree);
+    TIFFOpenOptionsSetMaxSingleMemAlloc(options.get(), kMaxAllocation);
+    TIFFOpenOptionsSetErrorHandlerExtR(options.get(), on_error, this);
+    TIFFOpenOptionsSetWarningHandlerExtR(options.get(), on_warning, this);
+    tiff_ = TIFFClientOpenExt(
+        "TIFF", "r", this, read, [](thandle_t, void*, tmsize_t) -> tmsize_t { return -1; }, seek,
+        [](thandle_t) { return 0; }, [](thandle_t file) -> toff_t { return bytes(file).size(); }, map,
+        [](thandle_t, void*, toff_t) {}, options.get());
+    check(tiff_ != nullptr);
+  }
+  ~TiffFile() { TIFFClose(tiff_); }
+  TiffFile(const TiffFile&) = delete;
+  TiffFile& operator=(const TiffFile&) = delete;
+
+  TIFF* get() const { return tiff_; }
+
+  /// Returns a tag of the current page, its default value, or else `fallback`.
+  template <class T>
+  T tag(uint32_t number, T fallback = 0) const {
+    TIFFGetFieldDefaulted(tiff_, number, &fallback);
+    return fallback;
+  }
+
+  /// Moves to the next page. Returns false after the last one.
+  bool next_page() {
+    if (TIFFLastDirectory(tiff_)) return false;
+    error_.clear();
+    lacks_extra_samples_ = false;
+    check(TIFFReadDirectory(tiff_) != 0);
+    return true;
+  }
+
+  /// Returns true if the current page has more samples than its tags explain.
+  bool lacks_extra_samples() const { return lacks_extra_samples_; }
+
+  /// Calls `read_pixels`, which returns success. Also throws if libtiff has replaced missing or corrupt data.
+  template <class Read>
+  void read_checked(Read read_pixels) {
+    error_.clear();
+    const bool success = read_pixels();
+    check(success && error_.empty());
+  }
+
+ private:
+  void check(bool success) const {
+    if (!success) job_.corrupt(error_.empty() ? "invalid TIFF structure" : error_);
+  }
+
+  static std::string_view bytes(thandle_t file) { return static_cast<TiffFile*>(file)->job_.file(); }
+
+  static tmsize_t read(thandle_t file, void* to, tmsize_t size) {
+    toff_t& position = static_cast<TiffFile*>(file)->position_;
+    const size_t count = position < bytes(file).size() ? bytes(file).copy(static_cast<char*>(to), size, position) : 0;
+    position += count;
+    return static_cast<tmsize_t>(count);
+  }
+
+  static toff_t seek(thandle_t file, toff_t offset, int whence) {
+    toff_t& position = static_cast<TiffFile*>(file)->position_;
+    return position = offset + (whence == SEEK_CUR ? position : whence == SEEK_END ? bytes(file).size() : 0);
+  }
+
+  static int map(thandle_t file, void** base, toff_t* size) {
+    *base = const_cast<char*>(bytes(file).data());
+    *size = bytes(file).size();
+    return 1;
+  }
+
+  static int on_error(TIFF*, void* file, const char*, const char* format, va_list arguments) {
+    char text[200];
+    std::vsnprintf(text, sizeof text, format, arguments);
+    std::string& error = static_cast<TiffFile*>(file)->error_;
+    if (error.empty()) error = text;
+    std::replace(error.begin(), error.end(), '\n', ' ');
+    return 1;
+  }
+
+  /// Treats the warnings with which codecs report corrupt data as errors.
+  static int on_warning(TIFF* tiff, void* file, const char* module, const char* format, va_list arguments) {
+    const std::string_view source = module ? module : "", text = format;
+    if (text.starts_with("Sum of Photometric")) static_cast<TiffFile*>(file)->lacks_extra_samples_ = true;
+    const bool lost_data = source == "JPEGLib" || source.starts_with("Fax") || text.starts_with("Improper JPEG strip");
+    return lost_data ? on_error(tiff, file, module, format, arguments) : 1;
+  }
+
+  const DecodeJob& job_;
+  toff_t position_ = 0;
+  std::string error_;
+  bool lacks_extra_samples_ = false;
+  TIFF* tiff_ = nullptr;
+};
+
+/// Describes one page (image file directory).
+struct Page {
+  enum Alpha { kNone, kStraight, kPremultiplied };
+  int64_t height = 0;
+  int64_t width = 0;
+  int orientation = 1;
+  SampleType type;
+  uint16_t photometric = 0;
+  int64_t samples = 0;   ///< per pixel, as stored
+  int64_t colors = 0;    ///< of which this many make the color
+  Alpha alpha = kNone;   ///< the meaning of the sample after those
+  bool reduced = false;  ///< a thumbnail, a level of a pyramid or a mask
+
+  bool operator==(const Page&) const = default;
+
+  int64_t used_samples() const { return colors + (alpha != kNone); }
+  int64_t channels() const { return (colors > 1 || photometric == PHOTOMETRIC_PALETTE ? 3 : 1) + (alpha != kNone); }
+  bool is_deep() const {
+    return photometric != PHOTOMETRIC_PALETTE && (type.bits > 8 || type.kind != SampleType::kUnsigned);
+  }
+};
+
+Page describe_page(const TiffFile& file) {
+  Page page{.height = file.tag<uint32_t>(TIFFTAG_IMAGELENGTH),
+            .width = file.tag<uint32_t>(TIFFTAG_IMAGEWIDTH),
+            .orientation = file.tag<uint16_t>(TIFFTAG_ORIENTATION),
+            .type = {.bits = file.tag<uint16_t>(TIFFTAG_BITSPERSAMPLE)},
+            .photometric = file.tag<uint16_t>(TIFFTAG_PHOTOMETRIC, PHOTOMETRIC_MINISWHITE),
+            .samples = file.tag<uint16_t>(TIFFTAG_SAMPLESPERPIXEL),
+            .reduced = (file.tag<uint32_t>(TIFFTAG_SUBFILETYPE) & (FILETYPE_REDUCEDIMAGE | FILETYPE_MASK)) != 0};
+  const uint16_t format = file.tag<uint16_t>(TIFFTAG_SAMPLEFORMAT);
+  if (format == SAMPLEFORMAT_INT) page.type.kind = SampleType::kSigned;
+  if (format == SAMPLEFORMAT_IEEEFP) page.type.kind = SampleType::kFloat;
+  if (format == SAMPLEFORMAT_COMPLEXINT || format == SAMPLEFORMAT_COMPLEXIEEEFP) page.type.bits = 0;
+  if (page.photometric == PHOTOMETRIC_YCBCR && page.samples == 1) page.photometric = PHOTOMETRIC_MINISBLACK;
+  switch (page.photometric) {
+    case PHOTOMETRIC_MINISWHITE:
+    case PHOTOMETRIC_MINISBLACK:
+    case PHOTOMETRIC_PALETTE:
+      page.colors = 1;
+      break;
+    case PHOTOMETRIC_RGB:
+    case PHOTOMETRIC_YCBCR:
+      page.colors = 3;
+      break;
+    case PHOTOMETRIC_SEPARATED:
+      page.colors = 4;
+      break;
+  }
+  uint16_t count = 0, *extra = nullptr;
+  if (page.colors < 4 && page.samples > page.colors && TIFFGetField(file.get(), TIFFTAG_EXTRASAMPLES, &count, &extra) &&
+      count > 0) {
+    if (extra[0] == EXTRASAMPLE_ASSOCALPHA) page.alpha = Page::kPremultiplied;
+    if (extra[0] == EXTRASAMPLE_UNASSALPHA || (file.lacks_extra_samples() && page.samples == 4))
+      page.alpha = Page::kStraight;
+  }
+  return page;
+}
+
+void check_supported(const Page& page, const DecodeJob& job) {
+  if (page.colors == 0) job.unsupported(fmt::format("the photometric interpretation {}", page.photometric));
+  if (page.samples < page.colors) job.corrupt("too few samples per pixel");
+  if (page.samples > 8 || (page.colors == 1 && page.samples > page.used_samples()))
+    job.unsupported(fmt::format("{} channels that are not colors", page.samples),
+                    "save the images as a .npy array of floats");
+  const bool integer = page.type.kind == SampleType::kUnsigned && page.type.bits <= 16;
+  const bool needs_integer = page.photometric == PHOTOMETRIC_PALETTE || page.photometric == PHOTOMETRIC_SEPARATED;
+  if (!page.type.is_supported() || (needs_integer && !integer) ||
+      (page.photometric == PHOTOMETRIC_YCBCR && (page.type != SampleType{} || page.samples != 3)) ||
+      (page.photometric == PHOTOMETRIC_PALETTE && page.alpha != Page::kNone && page.type.bits != 8))
+    job.unsupported("an unusual sample format");
+}
+
+/// Returns the samples [height, width, page.used_samples()] of the current page, from its strips or tiles.
+template <class T>
+std::vector<T> read_samples(TiffFile& file, const Page& page, const DecodeJob& job) {
+  TIFF* tiff = file.get();
+  const bool tiled = TIFFIsTiled(tiff), planar = file.tag<uint16_t>(TIFFTAG_PLANARCONFIG) == PLANARCONFIG_SEPARATE;
+  const int64_t block_width = tiled ? file.tag<uint32_t>(TIFFTAG_TILEWIDTH) : page.width;
+  const int64_t block_height = tiled ? file.tag<uint32_t>(TIFFTAG_TILELENGTH)
+                                     : std::min<int64_t>(file.tag<uint32_t>(TIFFTAG_ROWSPERSTRIP), page.height);
+  if (block_width < 1 || block_height < 1 || block_height > (page.height * page.width + kMaxTileSlack) / block_width)
+    job.corrupt("invalid size of strips or tiles");
+  const int64_t used = page.used_samples(), interleaved = planar ? 1 : page.samples;
+  const int64_t row_bytes = (block_width * interleaved * page.type.bits + 7) / 8;
+  if (row_bytes * block_height > kMaxAllocation) job.unsupported("strips or tiles of more than 1 GiB");
+  // Unlike a vector, calloc() takes no memory for data that turn out to be missing.
+  const std::unique_ptr<char, decltype(&std::free)> block(static_cast<char*>(std::calloc(block_height, row_bytes)),
+                                                          std::free);
+  if (!block) throw std::bad_alloc();
+
+  std::vector<T> samples;
+  for (int64_t top = 0; top < page.height; top += block_height)
+    for (int64_t left = 0; left < page.width; left += block_width)
+      for (uint16_t plane = 0; plane < (planar ? used : 1); ++plane) {
+        const int64_t rows = std::min(block_height, page.height - top),
+                      columns = std::min(block_width, page.width - left);
+        const int64_t size = (tiled ? block_height : rows) * row_bytes;
+        file.read_checked([&] {
+          const auto x = static_cast<uint32_t>(left), y = static_cast<uint32_t>(top);
+          const uint32_t index = tiled ? TIFFComputeTile(tiff, x, y, 0, plane) : TIFFComputeStrip(tiff, y, plane);
+          return (tiled ? TIFFReadEncodedTile : TIFFReadEncodedStrip)(tiff, index, block.get(), size) == size;
+        });
+        samples.resize((top + rows) * page.width * used);
+        for (int64_t row = 0; row < rows; ++row) {
+          T* to = &samples[((top + row) * page.width + left) * used + plane];
+          int64_t c = 0;
+          for_each_sample(block.get() + row * row_bytes, page.type, columns * interleaved, [&](int64_t, double value) {
+            if (c < used) to[c] = static_cast<T>(value);
+            if (++c == interleaved) {
+              c = 0;
+              to += used;
+            }
+          });
+        }
+      }
+  return samples;
+}
+
+/// Returns the RGB pixels of a YCbCr page, which may be subsampled.
+std::vector<uint8_t> read_ycbcr(TiffFile& file, const Page& page, const DecodeJob& job) {
+  if (file.tag<uint16_t>(TIFFTAG_COMPRESSION) == COMPRESSION_JPEG &&
+      file.tag<uint16_t>(TIFFTAG_PLANARCONFIG) == PLANARCONFIG_CONTIG) {
+    TIFFSetField(file.get(), TIFFTAG_JPEGCOLORMODE, JPEGCOLORMODE_RGB);
+    return read_samples<uint8_t>(file, page, job);
+  }
+  const int64_t count = page.height * page.width;
+  if (TIFFIsTiled(file.get()) && TIFFTileSize(file.get()) > 3 * (count + kMaxTileSlack))
+    job.corrupt("invalid size of tiles");
+  std::vector<uint32_t> abgr(count);
+  file.read_checked([&] {  // asking for the page's own orientation leaves the rows as they are
+    return TIFFReadRGBAImageOriented(file.get(), static_cast<uint32_t>(page.width), static_cast<uint32_t>(page.height),
+                                     abgr.data(), page.orientation, /*stop_on_error=*/1) != 0;
+  });
+  std::vector<uint8_t> pixels(count * 3);
+  for (int64_t i = 0; i < count * 3; ++i) pixels[i] = static_cast<uint8_t>(abgr[i / 3] >> 8 * (i % 3));
+  return pixels;
+}
+
+std::vector<uint8_t> read_indexed(TiffFile& file, const Page& page, const DecodeJob& job) {
+  uint16_t* palette[3];
+  if (!TIFFGetField(file.get(), TIFFTAG_COLORMAP, &palette[0], &palette[1], &palette[2])) job.corrupt("no color map");
+  const std::vector<uint16_t> samples = read_samples<uint16_t>(file, page, job);
+  std::vector<uint8_t> pixels;
+  for (size_t i = 0; i < samples.size(); i += page.used_samples()) {
+    for (const uint16_t* colors : palette) pixels.push_back(static_cast<uint8_t>(colors[samples[i]] >> 8));
+    if (page.alpha != Page::kNone) pixels.push_back(static_cast<uint8_t>(samples[i + 1]));
+  }
+  return pixels;
+}
+
+/// Returns the pixels of a gray, RGB or CMYK page with up to 8 bits.
+std::vector<uint8_t> read_pixels(TiffFile& file, const Page& page, const DecodeJob& job) {
+  std::vector<uint8_t> pixels = read_samples<uint8_t>(file, page, job);
+  if (page.type.bits < 8)
+    for (uint8_t& value : pixels) value = static_cast<uint8_t>(value * 255 / ((1 << page.type.bits) - 1));
+  if (page.alpha == Page::kPremultiplied)
+    for (size_t i = 0; i < pixels.size(); i += page.used_samples())
+      for (int c = 0, alpha = pixels[i + page.colors]; c < page.colors; ++c)
+        pixels[i + c] = static_cast<uint8_t>(alpha == 0 ? 0 : std::min(pixels[i + c] * 255 / alpha, 255));
+  if (page.photometric == PHOTOMETRIC_MINISWHITE)
+    for (size_t i = 0; i < pixels.size(); i += page.used_samples()) pixels[i] = 255 - pixels[i];
+  if (page.photometric == PHOTOMETRIC_SEPARATED) cmyk_to_rgb(pixels, /*inverted=*/false);
+  return pixels;
+}
+
+/// Returns the values of a gray, RGB or CMYK page with more than 8 bits or a sign.
+Frame read_values(TiffFile& file, const Page& page, const DecodeJob& job) {
+  Frame frame{.values = read_samples<float>(file, page, job),
+              .range = page.type.range(),
+              .inverted = page.photometric == PHOTOMETRIC_MINISWHITE};
+  std::vector<float>& values = frame.values;
+  const float full = page.type.kind == SampleType::kFloat ? 1 : static_cast<float>(frame.range.high);
+  if (page.alpha != Page::kNone)
+    for (size_t i = 0; i < values.size(); i += page.used_samples()) {
+      const float alpha = values[i + page.colors] > 0 ? std::min(values[i + page.colors] / full, 1.f) : 0;
+      if (page.alpha == Page::kPremultiplied && alpha > 0)
+        for (int64_t c = 0; c < page.colors; ++c) values[i + c] /= alpha;
+      values[i + page.colors] = 255 * alpha;
+    }
+  if (page.photometric == PHOTOMETRIC_SEPARATED) {
+    for (size_t i = 0; i < values.size() / 4; ++i)
+      for (size_t c = 0; c < 3; ++c) values[3 * i + c] = (full - values[4 * i + c]) * (1 - values[4 * i + 3] / full);
+    values.resize(values.size() / 4 * 3);
+  }
+  return frame;
+}
+
+Frame read_frame(TiffFile& file, const Page& page, const DecodeJob& job) {
+  if (page.is_deep()) return read_values(file, page, job);
+  if (page.photometric == PHOTOMETRIC_YCBCR) return {.pixels = read_ycbcr(file, page, job)};
+  if (page.photometric == PHOTOMETRIC_PALETTE) return {.pixels = read_indexed(file, page, job)};
+  return {.pixels = read_pixels(file, page, job)};
+}
+
+void decode(DecodeJob& job) {
+  std::vector<Page> pages;
+  std::string note;
+  {
+    TiffFile file(job);
+    if (file.tag<const uint8_t*>(TIFFTAG_DNGVERSION)) job.unsupported("raw sensor data (DNG)");
+    const std::string_view description = file.tag<const char*>(TIFFTAG_IMAGEDESCRIPTION, "");
+    if (TIFFLastDirectory(file.get()) && description.starts_with("ImageJ=") &&
+        description.find("\nimages=") != description.npos && description.find("\nimages=1\n") == description.npos)
+      note = "only the first image of an ImageJ stack without TIFF pages is read";
+    if (file.tag<uint32_t>(TIFFTAG_IMAGEDEPTH) > 1) job.unsupported("a volume in one page", "save one page per slice");
+    do pages.push_back(describe_page(file));
+    while (std::ssize(pages) <= kMaxFrames && file.next_page());
+    if (std::ssize(pages) > kMaxFrames) job.unsupported("more than a million pages", "split it first");
+  }
+  // The frames are the pages that are like the first full-resolution one.
+  const auto full = std::ranges::find(pages, false, &Page::reduced);
+  const Page first = full == pages.end() ? pages[0] : *full;
+  check_supported(first, job);
+  const int64_t frames = std::ranges::count(pages, first);
+  if (first.samples > first.used_samples()) note = "extra channels of a TIFF file are not read";
+  if (first.reduced) note = "only the preview in a TIFF file is read";
+  if (frames < std::ssize(pages))
+    note = "TIFF pages that differ from the first in size or type, such as thumbnails, are not read";
+  if (!job.start({.frames = frames,
+                  .height = first.height,
+                  .width = first.width,
+                  .channels = first.channels(),
+                  .deep = first.is_deep(),
+                  .note = note},
+                 kMaxPixelsPerByte, first.orientation))
+    return;
+  TiffFile file(job);
+  for (const Page& page : pages) {
+    if (page == first) job.emit(read_frame(file, page, job));
+    file.next_page();
+  }
+}
+
+std::string library() {
+  const std::string_view text = TIFFGetVersion(), line = text.substr(0, text.find('\n'));  // "LIBTIFF, Version 4.5.0"
+  return fmt::format("libtiff {}", line.substr(line.rfind(' ') + 1));
+}
+
+}  // namespace
+}  // namespace agon
+
+extern "C" const void* agon_image_codec() {
+  static const agon::ImageCodec codec{AGON_PLUGIN_ABI, agon::decode, agon::library};
+  TIFFSetErrorHandler(nullptr);  // a few messages bypass the handlers of their file
+  TIFFSetWarningHandler(nullptr);
+  return &codec;
+}
