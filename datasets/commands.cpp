@@ -3,12 +3,15 @@
 
 #include <algorithm>
 #include <filesystem>
+#include <string_view>
+#include <unordered_map>
 
 #include "datasets/formats/packed.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
 #include "datasets/image/scatter_plot.h"
 #include "engine/io/files.h"
+#include "engine/text.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -53,6 +56,76 @@ std::string summary(const char* split, const Dataset& data) {
                      data.is_points() ? "F32" : "U8", checksum_text(data.checksum()));
 }
 
+/// Formats the number of samples of each class.
+std::string class_summary(const DataSource& source) {
+  if (source.train.classes() == 0) return "no labels\n";
+  const auto train = source.train.class_counts();
+  const auto test = source.test && source.test->classes() > 0 ? source.test->class_counts() : std::vector<int64_t>();
+  const size_t classes = std::max(train.size(), test.size());
+  std::string text = fmt::format("{} classes\n", classes);
+  for (size_t c = 0; c < classes; ++c) {
+    const int64_t count = c < train.size() ? train[c] : 0;
+    text += fmt::format("  {:<20} {:>8}", source.train.class_name(static_cast<int64_t>(c)), count);
+    text += c < test.size() ? fmt::format(" {:>8} test\n", test[c]) : "\n";
+  }
+  return text;
+}
+
+/// Counts the images that have one kind of flaw, and keeps the first few as examples.
+struct Flaw {
+  const char* description;
+  int64_t count = 0;
+  std::vector<std::string> examples;
+
+  void add(std::string example) {
+    if (++count <= 3) examples.push_back(std::move(example));
+  }
+};
+
+/// Returns warnings about exact duplicates, images in both splits, and constant images.
+std::string flaw_warnings(const DataSource& source) {
+  if (source.train.is_points()) return "";
+  Flaw duplicates{"duplicates within a split"}, relabeled{"duplicates with different labels"},
+      leaked{"images in both splits, which make test scores too good"}, constant{"empty or constant images"};
+  struct Place {
+    const Dataset* split;
+    int64_t index;
+  };
+  const auto name = [&](const Place& place) {
+    return fmt::format("{}[{}]", place.split == &source.train ? "train" : "test", place.index);
+  };
+  std::unordered_map<std::string_view, Place> first_seen;
+  for (const Dataset* split : {&source.train, source.test ? &*source.test : nullptr}) {
+    if (!split) continue;
+    const size_t value = split->is_float() ? sizeof(float) : 1, plane = split->height() * split->width() * value;
+    const size_t bytes = split->channels() * plane;
+    const auto* images = split->is_float() ? reinterpret_cast<const char*>(split->floats())
+                                           : reinterpret_cast<const char*>(split->images());
+    for (int64_t i = 0; i < split->count(); ++i) {
+      const std::string_view image(images + i * bytes, bytes);
+      const Place here{split, i};
+      bool is_constant = plane > value;
+      for (size_t at = 0; at < bytes && is_constant; at += plane)
+        is_constant = image.substr(at, plane - value) == image.substr(at + value, plane - value);
+      if (is_constant) constant.add(name(here));
+      const auto [seen, is_new] = first_seen.try_emplace(image, here);
+      if (is_new) continue;
+      const Place& first = seen->second;
+      const std::string pair = name(here) + " = " + name(first);
+      (first.split == split ? duplicates : leaked).add(pair);
+      if (split->classes() > 0 && first.split->classes() > 0 &&
+          split->labels()[i] != first.split->labels()[first.index])
+        relabeled.add(pair);
+    }
+  }
+  std::string text;
+  for (const Flaw& flaw : {duplicates, relabeled, leaked, constant})
+    if (flaw.count > 0)
+      text += fmt::format("warning: {}: {}, {}{}\n", flaw.description, flaw.count,
+                          flaw.count > std::ssize(flaw.examples) ? "such as " : "namely ", format_list(flaw.examples));
+  return text;
+}
+
 /// Writes a grid with one row per class. Rows of small classes are padded with white.
 void preview_classes(const Dataset& data, const std::string& path, int64_t per_class) {
   if (const int64_t max = kMaxGridSide / data.width(); per_class > max)
@@ -75,10 +148,12 @@ void preview_classes(const Dataset& data, const std::string& path, int64_t per_c
 
 std::vector<std::string> convert(const std::string& kind, const std::string& source, const std::string& destination,
                                  const ReadOptions& options) {
-  const Reader& format = reader(kind);
-  if (!fs::exists(source)) fail(ErrorCode::kData, "there is no file or folder {}; expected {}", source, format.expects);
-  if (kind != "celeba" && !(options.attribute + options.attributes).empty())
-    fail(ErrorCode::kUsage, "--attribute and --attributes are for celeba, but the format is {}; leave them out", kind);
+  const std::string expected = kind.empty() ? "a dataset" : reader(kind).expects;
+  if (!fs::exists(source)) fail(ErrorCode::kData, "there is no file or folder {}; expected {}", source, expected);
+  const Reader& format = kind.empty() ? detect_format(source) : reader(kind);
+  if (format.kind != "celeba" && !(options.attribute + options.attributes).empty())
+    fail(ErrorCode::kUsage, "--attribute and --attributes are for celeba, but the format is {}; leave them out",
+         format.kind);
   const RawSource raw = hold_out(read_raw(format, source, options));
   return pack(destination, source, raw.train, raw.test);
 }
@@ -92,26 +167,17 @@ std::vector<std::string> synth(const std::string& name, const std::string& desti
 std::string describe(const DataSource& source) {
   std::string text = fmt::format("source {}\n", source.train.name()) + summary("train", source.train);
   if (source.test) text += summary("test", *source.test);
-  if (source.train.classes() == 0) return text + "no labels\n";
-
-  const auto train = source.train.class_counts();
-  const auto test = source.test && source.test->classes() > 0 ? source.test->class_counts() : std::vector<int64_t>();
-  const size_t classes = std::max(train.size(), test.size());
-  text += fmt::format("{} classes\n", classes);
-  for (size_t c = 0; c < classes; ++c) {
-    const int64_t count = c < train.size() ? train[c] : 0;
-    text += fmt::format("  {:<20} {:>8}", source.train.class_name(static_cast<int64_t>(c)), count);
-    text += c < test.size() ? fmt::format(" {:>8} test\n", test[c]) : "\n";
-  }
-  return text;
+  text += class_summary(source);
+  for (const std::string& note : source.train.notes()) text += fmt::format("note: {}\n", note);
+  return text + flaw_warnings(source);
 }
 
 void preview(const Dataset& data, const std::string& path, int64_t per_class) {
   constexpr int64_t kUnlabeled = 256, kPoints = 2000;
   if (per_class < 1) fail(ErrorCode::kUsage, "expected at least one image to preview");
   if (!path.ends_with(".png")) fail(ErrorCode::kUsage, "expected a preview file name that ends in .png, got {}", path);
-  if (!data.is_points() && data.channels() != 1 && data.channels() != 3)
-    fail(ErrorCode::kData, "expected images of 1 or 3 channels to preview, found {} in {}", data.channels(),
+  if (!data.is_points() && !is_drawable(data.channels()))
+    fail(ErrorCode::kData, "expected images of 1, 3 or 4 channels to preview, found {} in {}", data.channels(),
          data.name());
   if (data.is_points()) {
     write_png(path, scatter_plot({data.floats(), data.floats() + 2 * std::min(data.count(), kPoints)}, data));

@@ -12,7 +12,8 @@
 
 namespace agon {
 
-/// Converts the dataset at `source`, in the format `kind`, to the packed file `destination` (.safetensors) and its
+/// Converts the dataset at `source`, in the format `kind` (empty: detected), to the packed file `destination`
+/// (.safetensors) and its
 /// "-test" sibling. Returns the paths written. Throws Error(kData) for bad data, Error(kUsage) for an unknown format,
 /// and Error(kRun) if writing fails; no partial file is left behind.
 std::vector<std::string> convert(const std::string& kind, const std::string& source, const std::string& destination,
@@ -22,7 +23,8 @@ std::vector<std::string> convert(const std::string& kind, const std::string& sou
 std::vector<std::string> synth(const std::string& name, const std::string& destination,
                                const SyntheticOptions& options = {});
 
-/// Returns a readable summary: sizes, classes with their counts, and checksums.
+/// Returns a readable summary: sizes, checksums, classes with their counts, notes, and warnings about duplicates,
+/// constant images, and images in both splits.
 std::string describe(const DataSource& source);
 
 /// Writes a PNG grid with a row of `per_class` images for each of the first 64 classes, or a scatter plot of points.

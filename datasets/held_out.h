@@ -12,11 +12,15 @@
 
 namespace agon {
 
-/// Loads data like load_data(), and applies hold_out() to images that have no test split.
-DataSource load_with_test(const std::string& path_or_name, uint64_t seed);
+/// Loads data like load_data() without options, and applies `options`.
+DataSource load_data(const std::string& path_or_name, uint64_t seed, const ReadOptions& options);
 
-/// Returns the training split that load_with_test() would produce, without decoding images; nullopt for points.
-std::optional<RawSplit> training_split(const std::string& path);
+/// Loads data like load_data(), and applies hold_out() to images that have no test split.
+DataSource load_with_test(const std::string& path_or_name, uint64_t seed, const ReadOptions& options = {});
+
+/// Returns the training split that load_with_test() would produce, without decoding images; nullopt for points,
+/// and for a packed file whose shape `options` change.
+std::optional<RawSplit> training_split(const std::string& path, const ReadOptions& options = {});
 
 /// Creates a stratified test split if there is none: a tenth of each class, at most 10,000 images, drawn with a fixed
 /// seed. Datasets of fewer than 20 images are not split.

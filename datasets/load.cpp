@@ -7,6 +7,7 @@
 #include <numeric>
 
 #include "datasets/formats/packed.h"
+#include "datasets/formats/window.h"
 #include "datasets/held_out.h"
 #include "datasets/synthetic/synthetic.h"
 #include "engine/random.h"
@@ -73,9 +74,33 @@ RawSplit unpacked(const Dataset& data) {
           .width = data.width(),
           .labels = data.labels(),
           .class_names = data.class_names(),
-          .image = [data, bytes](int64_t index, uint8_t* pixels) {
-            std::memcpy(pixels, data.images() + static_cast<size_t>(index) * bytes, bytes);
-          }};
+          .image =
+              [data, bytes](int64_t index, uint8_t* pixels) {
+                std::memcpy(pixels, data.images() + static_cast<size_t>(index) * bytes, bytes);
+              },
+          .notes = data.notes()};
+}
+
+/// Returns true if `options` ask for another size or other channels than `data` have.
+bool changes_shape(const Dataset& data, const ReadOptions& options) {
+  const int64_t width = options.width > 0 ? options.width : options.size;
+  return (options.size > 0 && (data.height() != options.size || data.width() != width)) ||
+         (options.channels > 0 && data.channels() != options.channels);
+}
+
+/// Applies `options` to a packed or built-in dataset.
+DataSource with_options(DataSource source, const std::string& path, const ReadOptions& options) {
+  const Dataset& train = source.train;
+  check_notes_allowed(train.notes(), options, path);
+  if (options.window || !(options.labels + options.group_column + options.site_column).empty())
+    spdlog::warn("{} is already converted, so --window, --labels and columns have no effect on it", path);
+  if (!changes_shape(train, options)) return source;
+  if (train.is_float())
+    fail(ErrorCode::kUsage, "--size and --channels apply to images, but {} contains floats; remove them", path);
+  const auto read = [&](const fs::path&, const ReadOptions&) {
+    return RawSource{unpacked(train), source.test ? std::optional(unpacked(*source.test)) : std::nullopt};
+  };
+  return in_memory(read_raw({.read = read}, path, options));
 }
 
 DataSource load_packed(const std::string& path, bool with_test) {
@@ -102,30 +127,36 @@ void check_exists(const std::string& path) {
          path, format_list(names), nearest(path, names));
 }
 
-DataSource load(const std::string& path_or_name, uint64_t seed, bool with_test) {
+DataSource load(const std::string& path_or_name, uint64_t seed, const ReadOptions& options, bool with_test) {
   const std::vector<std::string> names = synthetic_names();
   if (std::find(names.begin(), names.end(), path_or_name) != names.end())
-    return synthesize(path_or_name, {.seed = seed});
+    return with_options(synthesize(path_or_name, {.seed = seed}), path_or_name, options);
   check_exists(path_or_name);
   const fs::path path(path_or_name);
-  if (path.extension() == ".safetensors") return load_packed(path, with_test);
-  RawSource raw = read_raw(detect_format(path), path, {});
+  if (path.extension() == ".safetensors") return with_options(load_packed(path, with_test), path, options);
+  RawSource raw = read_raw(detect_format(path), path, options);
   return in_memory(with_test ? hold_out(std::move(raw)) : raw);
 }
 
 }  // namespace
 
-std::optional<RawSplit> training_split(const std::string& path) {
+std::optional<RawSplit> training_split(const std::string& path, const ReadOptions& options) {
   check_exists(path);
-  if (!path.ends_with(".safetensors")) return hold_out(read_raw(detect_format(path), path, {})).train;
+  if (!path.ends_with(".safetensors")) return hold_out(read_raw(detect_format(path), path, options)).train;
   const Dataset packed = read_packed(path);
-  if (packed.is_points()) return std::nullopt;
+  check_notes_allowed(packed.notes(), options, path);
+  if (packed.is_points() || changes_shape(packed, options)) return std::nullopt;
   const bool whole = fs::exists(test_sibling(path)) || packed.count() * packed.values_per_item() > kMaxCopied;
   return whole ? unpacked(packed) : hold_out({.train = unpacked(packed)}).train;
 }
 
-DataSource load_data(const std::string& path_or_name, uint64_t seed) { return load(path_or_name, seed, false); }
-DataSource load_with_test(const std::string& path_or_name, uint64_t seed) { return load(path_or_name, seed, true); }
+DataSource load_data(const std::string& path_or_name, uint64_t seed) { return load_data(path_or_name, seed, {}); }
+DataSource load_data(const std::string& path_or_name, uint64_t seed, const ReadOptions& options) {
+  return load(path_or_name, seed, options, /*with_test=*/false);
+}
+DataSource load_with_test(const std::string& path_or_name, uint64_t seed, const ReadOptions& options) {
+  return load(path_or_name, seed, options, /*with_test=*/true);
+}
 
 std::vector<bool> held_out_mask(const RawSplit& all) {
   if (all.count < kMinImagesToSplit) return {};

@@ -7,6 +7,7 @@
 #include <numeric>
 
 #include "datasets/formats/packed.h"
+#include "datasets/held_out.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -171,7 +172,8 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
   return parsed;
 }
 
-Site load_site(const std::string& path, std::string name) {
+Site load_site(const std::string& path, std::string name, ReadOptions options) {
+  options.data_dependent = false;
   std::error_code ignored;
   std::vector<std::string> files;
   if (fs::is_directory(path, ignored)) {
@@ -186,7 +188,7 @@ Site load_site(const std::string& path, std::string name) {
   if (files.empty()) files = {path};
   Site site;
   for (const std::string& file : files) {
-    site.data.push_back(load_data(file, /*seed=*/1).train);
+    site.data.push_back(load_data(file, /*seed=*/1, options).train);
     const DatasetMetadata worker = metadata_of(site.data.back());
     if (site.data.size() == 1) {
       site.metadata = worker;
@@ -199,9 +201,9 @@ Site load_site(const std::string& path, std::string name) {
   return site;
 }
 
-std::vector<Site> load_sites(const std::string& folder) {
+std::vector<Site> load_sites(const std::string& folder, const ReadOptions& options) {
   std::vector<Site> sites;
-  for (const std::string& path : list_data_paths(folder)) sites.push_back(load_site(path));
+  for (const std::string& path : list_data_paths(folder)) sites.push_back(load_site(path, "", options));
   if (sites.empty()) fail(ErrorCode::kData, "expected a file or folder for each site in {}, found none", folder);
   return sites;
 }

@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "datasets/dataset.h"
+#include "datasets/formats/reader.h"
 #include "datasets/partition/partition.h"
 
 namespace agon {
@@ -35,10 +36,10 @@ struct Site {
 
 /// Loads the site at `path`: a dataset for one worker, or a folder with one packed file per worker, as `agon data
 /// split` writes it. `name` defaults to the name of the file or folder. Throws Error(kData) like load_data().
-Site load_site(const std::string& path, std::string name = "");
+Site load_site(const std::string& path, std::string name = "", ReadOptions options = {});
 
 /// Loads one site from each file or subfolder in `folder`, all into this process. Throws Error(kData) if there is none.
-std::vector<Site> load_sites(const std::string& folder);
+std::vector<Site> load_sites(const std::string& folder, const ReadOptions& options = {});
 
 /// Combines the sites of a run. Workers are numbered by site name, then by file name, in natural order (2 before 10).
 class Sites {

@@ -4,6 +4,7 @@
 
 #include "algorithms/core/choices.h"
 #include "algorithms/privacy/dp_sgd.h"
+#include "datasets/read_options.h"
 #include "engine/nn/network.h"
 
 namespace agon {
@@ -173,6 +174,7 @@ std::vector<Settings::Option> run_options() {
   options.push_back({"discriminator.penalty_every", "1",
                      "Iterations between gradient penalties, whose weight is multiplied by the same number (lazy "
                      "regularization; StyleGAN2 uses 16)."});
+  for (Settings::Option& option : read_keys()) options.push_back(std::move(option));
   for (Settings::Option& option : sim_keys()) options.push_back(std::move(option));
   for (Settings::Option& option : DpSgd::options()) options.push_back(std::move(option));
   options.push_back(

@@ -203,8 +203,8 @@ Settings auto_config(Settings settings, const DataShape& data) {
   if (chooses_networks) {
     if (const int64_t side = std::max(data.sample.height, data.sample.width); side > kMaxAutoSide)
       fail(ErrorCode::kData,
-           "the images are {0}, but automatic settings support at most {1} x {1} pixels; shrink them with `agon data "
-           "convert folder IMAGES small.safetensors --size 128`, and pass that file to --data",
+           "the images are {0}, but automatic settings support at most {1} x {1} pixels; shrink them with --size, such "
+           "as --size 64",
            data.sample.text(), kMaxAutoSide);
     if (!data.workers.empty()) settings.set_integer("world.workers", std::ssize(data.workers));
     choose_hyperparameters(settings, problem, data);

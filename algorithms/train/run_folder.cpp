@@ -15,6 +15,7 @@
 #include "datasets/image/scatter_plot.h"
 #include "engine/config/renamed.h"
 #include "engine/io/files.h"
+#include "engine/text.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -55,8 +56,8 @@ json read_summary(const std::string& folder) {
 /// Describes each setting that differs between two TOML texts, for a run that resumes. Ignores the run's length, its
 /// device, the locations of files, and evaluation.
 std::vector<std::string> changed_settings(const std::string& before, const std::string& now) {
-  static const std::set<std::string> ignored = {"run.iterations", "run.device", "run.plugins", "data.path",
-                                                "data.sites"};
+  static const std::set<std::string> ignored = {"run.iterations", "run.device", "run.plugins",
+                                                "data.path",      "data.sites", "data.labels"};
   std::vector<std::string> list;
   const json old = parse_settings_toml(before, "config.toml");
   const json settings = parse_settings_toml(now, "settings");
@@ -68,6 +69,17 @@ std::vector<std::string> changed_settings(const std::string& before, const std::
       if (was != value) list.push_back(fmt::format("{} changed from {} to {}", key, was.dump(), value.dump()));
     }
   return list;
+}
+
+/// Returns the notes of the training data, such as their window, as TOML comments.
+std::string data_comments(const DataSource& data) {
+  std::string text;
+  for (std::string note : data.train.notes()) {
+    std::ranges::replace_if(
+        note, [](unsigned char c) { return std::iscntrl(c); }, ' ');
+    text += fmt::format("# Data: {}\n", utf8_text(note));
+  }
+  return text;
 }
 
 constexpr const char* kRunIdFile = ".identity";
@@ -203,7 +215,7 @@ void RunFolder::on_train_begin(const Trainer& trainer) {
   }
   // The new files are written before the summary changes, so that a full disk leaves a finished run finished.
   AtomicFile config(path_ + "/config.toml"), metrics(file);
-  const std::string settings = trainer.settings().to_toml(/*with_descriptions=*/true);
+  const std::string settings = data_comments(trainer.data()) + trainer.settings().to_toml(/*with_descriptions=*/true);
   if (trainer.iteration() > 0)
     for (const std::string& change : changed_settings(read_text(path_ + "/config.toml"), settings))
       kept += json{{"kind", "settings"}, {"iteration", trainer.iteration()}, {"event", change}}.dump() + "\n";

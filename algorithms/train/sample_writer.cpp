@@ -32,7 +32,7 @@ void SampleWriter::write_images(Generator& generator) {
   constexpr int64_t kGridSide = 10;
   constexpr int64_t kMaxClassRows = 20;
   const GeneratorSpec& spec = context_.gan().generator;
-  if (spec.sample.channels != 1 && spec.sample.channels != 3) return;  // Neither gray nor RGB.
+  if (!is_drawable(spec.sample.channels)) return;
   const auto fitting = [](int64_t count, int64_t side) {
     return std::min(count, kMaxGridSide / (side + 2 * GridOptions().border));
   };

@@ -104,8 +104,11 @@ RawSource read_celeba(const fs::path& path, const ReadOptions& options) {
          "the attribute file {} was given without the attribute to use as the label; pass --attribute, e.g. Smiling",
          list);
   }
-  return {.train = split_of_images(folder, std::move(files), std::move(labels), std::move(class_names),
-                                   options.size > 0 ? options.size : kDefaultSize)};
+  ImageFiles images{.name = folder, .class_names = std::move(class_names), .read = map_file};
+  for (size_t i = 0; i < files.size(); ++i) images.train.push_back({files[i], labels.empty() ? -1 : labels[i]});
+  ReadOptions sized = options;
+  if (sized.size == 0) sized.size = kDefaultSize;
+  return read_image_files(std::move(images), sized);
 }
 
 const RegisterReader kCeleba({.kind = "celeba",

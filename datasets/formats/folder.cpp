@@ -19,7 +19,6 @@ namespace {
 
 namespace fs = std::filesystem;
 
-constexpr int64_t kMaxSide = 4096;
 using Names = std::vector<std::string>;
 const Names kTrain = {"train", "training", "trainval", "trainset"};
 const Names kHeldOut = {"test", "testing", "testset", "val", "valid", "validation"};
@@ -84,15 +83,8 @@ void check_no_others(const fs::path& folder, bool is_class) {
   }
 }
 
-/// Converts [height, width, channels] to [channels, height, width].
-void to_planar(const Image& image, uint8_t* planar) {
-  const int64_t pixels = image.height * image.width;
-  for (int64_t c = 0; c < image.channels; ++c)
-    for (int64_t p = 0; p < pixels; ++p) *planar++ = image.pixels[p * image.channels + c];
-}
-
 /// Reads one split. For the test split, `classes` gives the training split's class names, so that labels agree.
-RawSplit read_split(const fs::path& folder, int64_t size, const std::vector<std::string>* classes) {
+ImageFiles read_split(const fs::path& folder, const std::vector<std::string>* classes) {
   std::vector<fs::path> files = images_in(folder);
   std::vector<int32_t> labels;
   std::vector<std::string> names = classes != nullptr ? *classes : std::vector<std::string>();
@@ -120,7 +112,9 @@ RawSplit read_split(const fs::path& folder, int64_t size, const std::vector<std:
     fail(ErrorCode::kData, "expected PNG or JPEG images in the folder {} or in its sub-folders, found none",
          folder.string());
   if (labels.empty()) names.clear();
-  return split_of_images(folder, std::move(files), std::move(labels), std::move(names), size);
+  ImageFiles split{.name = folder, .class_names = std::move(names), .read = map_file};
+  for (size_t i = 0; i < files.size(); ++i) split.train.push_back({files[i], labels.empty() ? -1 : labels[i]});
+  return split;
 }
 
 /// Returns true if there is an image of any format at most `levels` levels below `folder`.
@@ -181,16 +175,15 @@ RawSource read_folder(const fs::path& path, const ReadOptions& options) {
   const auto is_class = [&](const fs::path& folder) { return folder != train && !images_in(folder).empty(); };
   if (train.empty() || held_out.empty()) check_no_other_splits(path);
   if (train.empty() || (held_out.empty() && std::ranges::any_of(folders_in(path), is_class)))
-    return {.train = read_split(path, options.size, nullptr)};
+    return read_image_files(read_split(path, nullptr), options);
 
   std::vector<std::string> splits = {train.filename()};
   if (!held_out.empty()) splits.push_back(held_out.filename());
   warn_about_ignored(path, splits);
-  RawSource source{.train = read_split(train, options.size, nullptr)};
-  if (held_out.empty()) return source;
-  const bool labeled = !source.train.labels.empty();
-  source.test = read_split(held_out, options.size, labeled ? &source.train.class_names : nullptr);
-  return source;
+  ImageFiles files = read_split(train, nullptr);
+  if (!held_out.empty())
+    files.test = read_split(held_out, files.class_names.empty() ? nullptr : &files.class_names).train;
+  return read_image_files(std::move(files), options);
 }
 
 const RegisterReader kFolder({.kind = "folder",
@@ -210,34 +203,9 @@ std::vector<fs::path> images_in(const fs::path& folder) {
   return files;
 }
 
-RawSplit split_of_images(const std::string& name, std::vector<fs::path> files, std::vector<int32_t> labels,
-                         std::vector<std::string> class_names, int64_t size) {
-  if (size < 0 || size > kMaxSide)
-    fail(ErrorCode::kUsage, "expected a size from 1 to {} pixels, got {}", kMaxSide, size);
-  RawSplit split{.name = name,
-                 .count = static_cast<int64_t>(files.size()),
-                 .channels = 1,
-                 .labels = std::move(labels),
-                 .class_names = std::move(class_names)};
-  for (const fs::path& path : files) {
-    const Image header = image_header(MappedFile(path).bytes(), path);
-    split.channels = std::max(split.channels, header.channels);
-    if (split.height == 0) {
-      split.height = header.height;
-      split.width = header.width;
-    }
-    if (size == 0 && (header.height != split.height || header.width != split.width))
-      fail(ErrorCode::kData,
-           "expected {} x {} pixels as in {}, found {} x {} in {}; resize the images with agon data convert --size",
-           split.height, split.width, files[0].filename().string(), header.height, header.width, path.string());
-  }
-  if (size > 0) split.height = split.width = size;
-  split.image = [files = std::move(files), size, channels = split.channels](int64_t index, uint8_t* pixels) {
-    const MappedFile file(files[index]);
-    const Image image = decode_image(file.bytes(), file.path(), channels);
-    to_planar(size > 0 ? center_crop_resize(image, size) : image, pixels);
-  };
-  return split;
+FileBytes map_file(const std::string& path) {
+  const auto file = std::make_shared<const MappedFile>(path);
+  return {file->bytes(), file};
 }
 
 }  // namespace agon

@@ -42,12 +42,14 @@ std::vector<int32_t> read_labels(const SafetensorsFile& file) {
 
 /// Adds the labels and the metadata.
 void add_description(SafetensorsWriter& writer, const std::string& source, const std::vector<std::string>& class_names,
-                     const std::string& split, const std::vector<int32_t>& labels) {
+                     const std::vector<std::string>& notes, const std::string& split,
+                     const std::vector<int32_t>& labels) {
   if (!labels.empty()) writer.add("labels", "I32", {static_cast<int64_t>(labels.size())}, labels.data());
   writer.metadata("format", kFormat);
   writer.metadata("source", source);
   writer.metadata("split", split);
   if (!class_names.empty()) writer.metadata("class_names", json_text(class_names));
+  if (!notes.empty()) writer.metadata("notes", json_text(notes));
 }
 
 }  // namespace
@@ -75,7 +77,8 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
                            .height = images.shape[2],
                            .width = images.shape[3],
                            .class_names = file.names("class_names"),
-                           .storage = std::move(storage)};
+                           .storage = std::move(storage),
+                           .notes = file.names("notes")};
   if (file.contains("labels")) contents.labels = read_labels(file);
   if (points) {
     const auto values = std::make_shared<std::vector<float>>(images.values<float>());
@@ -124,7 +127,7 @@ void write_packed(AtomicFile& file, const Dataset& data, const std::string& spli
     for (int32_t index : *subset) labels.push_back(data.labels()[index]);
   }
   SafetensorsWriter writer;
-  add_description(writer, data.name(), data.class_names(), split, labels);
+  add_description(writer, data.name(), data.class_names(), data.notes(), split, labels);
 
   const int64_t count = subset != nullptr ? static_cast<int64_t>(subset->size()) : data.count();
   const auto* items = data.is_points() ? reinterpret_cast<const std::byte*>(data.floats())
@@ -145,7 +148,7 @@ void write_packed(AtomicFile& file, const Dataset& data, const std::string& spli
 
 void write_packed(AtomicFile& file, const RawSplit& data, const std::string& split) {
   SafetensorsWriter writer;
-  add_description(writer, data.name, data.class_names, split, data.labels);
+  add_description(writer, data.name, data.class_names, data.notes, split, data.labels);
   writer.add_streamed("images", "U8", {data.count, data.channels, data.height, data.width},
                       [&](const SafetensorsWriter::Sink& sink) {
                         for_each_block(data, [&](const uint8_t* pixels, int64_t images) {

@@ -2,12 +2,13 @@
 #include "datasets/formats/reader.h"
 
 #include <fmt/ranges.h>
+#include <spdlog/spdlog.h>
+#include <unistd.h>
 #include <algorithm>
-#include <atomic>
-#include <exception>
-#include <mutex>
-#include <thread>
+#include <future>
+#include <map>
 
+#include "datasets/formats/parallel.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
 #include "engine/text.h"
@@ -16,8 +17,7 @@
 namespace agon {
 namespace {
 
-constexpr int64_t kBlockBytes = 8 << 20;
-constexpr int64_t kMaxThreads = 8;
+constexpr int64_t kBlockBytesPerThread = 4 << 20, kMaxBlockBytes = 64 << 20;
 
 std::vector<Reader>& reader_registry() {
   static std::vector<Reader> readers;
@@ -35,47 +35,32 @@ auto readable(const Use& use) {
 }
 
 /// Decodes images [first, first + count) in parallel, and rethrows the first error.
-void decode(const RawSplit& split, int64_t first, int64_t count, uint8_t* pixels) {
-  std::atomic<int64_t> next = 0;
-  std::mutex guard;
-  std::exception_ptr error;
-  const auto work = [&] {
-    try {
-      for (int64_t i; (i = next++) < count;) split.image(first + i, pixels + i * split.image_bytes());
-    } catch (...) {
-      next = count;
-      const std::lock_guard lock(guard);
-      if (!error) error = std::current_exception();
-    }
-  };
-  const int64_t threads = std::clamp<int64_t>(std::thread::hardware_concurrency(), 1, std::min(kMaxThreads, count));
-  std::vector<std::jthread> helpers;
-  for (int64_t t = 1; t < threads; ++t) helpers.emplace_back(work);
-  work();
-  helpers.clear();  // joins
-  if (error) std::rethrow_exception(error);
+void decode(const RawSplit& split, int64_t first, int64_t count, uint8_t* pixels, ParallelPass& pass) {
+  pass.run(count, [&](int64_t i) { split.image(first + i, pixels + i * split.image_bytes()); });
 }
 
-/// Center-crops and resizes the images of a split to side x side.
-RawSplit scaled(RawSplit split, int64_t side) {
-  if (split.height == side && split.width == side) return split;
+/// Resizes the images of a split as `options` say.
+RawSplit scaled(RawSplit split, const ReadOptions& options) {
   const int64_t height = split.height, width = split.width, channels = split.channels;
-  split.image = [=, original = std::move(split.image)](int64_t index, uint8_t* pixels) {
+  const int64_t to_height = options.size, to_width = options.width > 0 ? options.width : options.size;
+  if (options.size == 0 || (height == to_height && width == to_width)) return split;
+  split.image = [=, mode = options.resize, original = std::move(split.image)](int64_t index, uint8_t* pixels) {
     std::vector<uint8_t> planes(channels * height * width);
     original(index, planes.data());
     for (auto plane = planes.begin(); plane != planes.end(); plane += height * width) {
-      const Image square = center_crop_resize({height, width, 1, {plane, plane + height * width}}, side);
-      pixels = std::copy(square.pixels.begin(), square.pixels.end(), pixels);
+      const Image resized = resize({height, width, 1, {plane, plane + height * width}}, to_height, to_width, mode);
+      pixels = std::ranges::copy(resized.pixels, pixels).out;
     }
   };
-  split.height = split.width = side;
+  split.height = to_height;
+  split.width = to_width;
   return split;
 }
 
-/// Converts a split to gray (1 channel) or RGB (3).
+/// Converts a split to gray (1 channel) or RGB (3). Returns other numbers of channels unchanged.
 RawSplit in_channels(RawSplit split, int64_t channels) {
   const int64_t from = split.channels, pixels = split.height * split.width;
-  if (from == channels || (from != 1 && from != 3)) return split;
+  if (std::min(from, channels) != 1 || std::max(from, channels) != 3) return split;
   split.image = [=, original = std::move(split.image)](int64_t index, uint8_t* planes) {
     std::vector<uint8_t> image(from * pixels);
     original(index, image.data());
@@ -83,6 +68,29 @@ RawSplit in_channels(RawSplit split, int64_t channels) {
   };
   split.channels = channels;
   return split;
+}
+
+/// Groups the names of skipped files by reason.
+std::map<std::string, std::vector<std::string>> by_reason(const std::vector<SkippedFile>& skipped) {
+  std::map<std::string, std::vector<std::string>> names;
+  for (const SkippedFile& file : skipped) names[file.reason].push_back(file.name);
+  return names;
+}
+
+std::string skipped_count(size_t count, const std::string& reason) {
+  return fmt::format("Left out {} {} ({})", count, count == 1 ? "file" : "files", reason);
+}
+
+/// Logs the notes of a source, and its skipped files with a few names for each reason.
+void log_report(const RawSource& source) {
+  constexpr size_t kMaxNames = 5;
+  for (const std::string& note : source.train.notes) spdlog::warn("{}: {}", source.train.name, note);
+  for (auto& [reason, names] : by_reason(source.skipped)) {
+    const size_t count = names.size();
+    names.resize(std::min(count, kMaxNames));
+    if (count > kMaxNames) names.push_back(fmt::format("{} more, which agon data info lists", count - kMaxNames));
+    spdlog::warn("{}: {}: {}", source.train.name, skipped_count(count, reason), format_list(names));
+  }
 }
 
 }  // namespace
@@ -117,35 +125,57 @@ const Reader& detect_format(const std::filesystem::path& path) {
 }
 
 RawSource read_raw(const Reader& reader, const std::filesystem::path& path, const ReadOptions& options) {
-  if (options.size < 0) fail(ErrorCode::kUsage, "expected a size of at least 1 pixel, got {}", options.size);
+  for (const int64_t side : {options.size, options.width})
+    if (side < 0 || side > kMaxImageSide)
+      fail(ErrorCode::kUsage, "expected a size from 1 to {} pixels, got {}", kMaxImageSide, side);
   RawSource source = readable([&] { return reader.read(path, options); });
-  for (const RawSplit* split : {&source.train, source.test ? &*source.test : nullptr})
-    if (split) classes_of(split->name, split->count, split->labels, split->class_names);
   const int64_t max = std::max(source.train.channels, source.test ? source.test->channels : 0);
-  const int64_t channels = options.channels > 0 ? options.channels : max;
-  source.train = in_channels(std::move(source.train), channels);
-  if (source.test) source.test = in_channels(std::move(*source.test), channels);
-  if (options.size > 0) {
-    source.train = scaled(std::move(source.train), options.size);
-    if (source.test) source.test = scaled(std::move(*source.test), options.size);
+  for (RawSplit* split : {&source.train, source.test ? &*source.test : nullptr}) {
+    if (!split) continue;
+    classes_of(split->name, split->count, split->labels, split->class_names);
+    if (split->is_float()) continue;
+    *split = scaled(in_channels(std::move(*split), options.channels > 0 ? options.channels : max), options);
+    if (options.channels > 0 && split->channels != options.channels)
+      fail(ErrorCode::kData, "cannot convert the {} channels of {} to {}; remove --channels", split->channels,
+           split->name, options.channels);
   }
   if (source.test) check_alike(source.train, source.train.name, *source.test, source.test->name);
+
+  options.on_read ? options.on_read(source) : log_report(source);
+  for (const auto& [reason, names] : by_reason(source.skipped))  // no names, which may identify patients
+    source.train.notes.push_back(skipped_count(names.size(), reason) + ".");
+  if (source.test) source.test->notes = source.train.notes;
   return source;
 }
 
 void for_each_block(const RawSplit& split, const std::function<void(const uint8_t* pixels, int64_t images)>& take) {
-  const int64_t block = std::min(split.count, std::max<int64_t>(1, kBlockBytes / split.image_bytes()));
-  std::vector<uint8_t> pixels(block * split.image_bytes());
+  const int64_t threads = ParallelPass::threads();
+  const int64_t block_bytes = std::min(threads * kBlockBytesPerThread, kMaxBlockBytes);
+  const int64_t block = std::min(split.count, std::max(threads, block_bytes / split.image_bytes()));
+  ParallelPass pass("decoding " + split.name, split.count);
+  std::vector<uint8_t> decoded, taken;
+  std::future<void> taking;  // overlaps with decoding the next block
   for (int64_t first = 0; first < split.count; first += block) {
     const int64_t images = std::min(block, split.count - first);
-    decode(split, first, images, pixels.data());
-    take(pixels.data(), images);
+    decoded.resize(images * split.image_bytes());
+    decode(split, first, images, decoded.data(), pass);
+    if (taking.valid()) taking.get();
+    std::swap(decoded, taken);
+    taking = std::async(std::launch::async, [&, images] { take(taken.data(), images); });
   }
+  if (taking.valid()) taking.get();
 }
 
 Dataset in_memory(const RawSplit& split) {
+  const double bytes = static_cast<double>(split.count) * static_cast<double>(split.image_bytes());
+  if (bytes > static_cast<double>(sysconf(_SC_PHYS_PAGES) * sysconf(_SC_PAGESIZE)))
+    fail(ErrorCode::kData,
+         "the {} images of {} need {:.1f} GB, more than this machine's memory; pass a smaller --size, or pack them "
+         "with agon data convert",
+         split.count, split.name, bytes / 1e9);
   const auto pixels = std::make_shared<std::vector<uint8_t>>(split.count * split.image_bytes());
-  decode(split, 0, split.count, pixels->data());
+  ParallelPass pass("decoding " + split.name, split.count);
+  decode(split, 0, split.count, pixels->data(), pass);
   return Dataset({.name = split.name,
                   .count = split.count,
                   .channels = split.channels,

@@ -7,13 +7,21 @@
 #include <vector>
 
 #include "datasets/dataset.h"
+#include "datasets/image/image.h"
 
 namespace agon {
 
-/// Holds the options of `agon data convert` and of readers.
+struct RawSource;
+
+/// Limits ReadOptions::size and width, in pixels.
+constexpr int64_t kMaxImageSide = 4096;
+
+/// Holds the options with which a dataset is read.
 struct ReadOptions {
-  int64_t size = 0;              ///< center-crop and resize to size x size pixels; 0: keep (celeba: 128)
-  int64_t channels = 0;          ///< 1: gray, 3: RGB; 0: RGB if any image is in color, else gray
+  int64_t size = 0;              ///< height in pixels; 0: keep, unless sizes are mixed (celeba: 128)
+  int64_t width = 0;             ///< pixels; 0: the same as `size`
+  std::optional<Resize> resize;  ///< see resize()
+  int64_t channels = 0;          ///< 1: gray, 3: RGB, 4: RGB and alpha; 0: RGB if any image is in color, else gray
   std::string attributes;        ///< celeba: the file list_attr_celeba.txt
   std::string attribute;         ///< celeba: the column that becomes the label, e.g. Smiling
   std::optional<Window> window;  ///< for values of more than 8 bits; default: the file's own, or from the data
@@ -22,6 +30,11 @@ struct ReadOptions {
   std::string labels;            ///< FILE:COLUMN of a CSV or JSONL file
   std::string group_column;      ///< column whose values, such as patients, stay on one side of the held-out split
   std::string site_column;       ///< column that names each image's site
+  int slice_axis = 2;            ///< NIfTI: the axis along which a volume is cut into images
+  int64_t default_height = 0;    ///< pixels, for images of mixed sizes without `size`; 0: chosen by the reader
+  int64_t default_width = 0;     ///< pixels
+  /// Receives the notes and skipped files of a source, which are logged if this is null.
+  std::function<void(const RawSource&)> on_read;
 };
 
 /// Describes a file that is not part of the dataset.
@@ -86,11 +99,12 @@ const Reader& reader(const std::string& kind);
 /// Returns the first reader that recognizes `path`. Throws Error(kData), listing the supported formats, if none does.
 const Reader& detect_format(const std::filesystem::path& path);
 
-/// Reads a dataset and applies `options`. Throws Error(kData) for file system errors, invalid labels, or splits that do
-/// not match.
+/// Reads a dataset, applies `options`, and reports what was changed or left out. Throws Error(kData) for file system
+/// errors, invalid labels, or splits that do not match.
 RawSource read_raw(const Reader& reader, const std::filesystem::path& path, const ReadOptions& options);
 
-/// Decodes all images in parallel and passes them to `take` in order, in blocks of about 8 MiB.
+/// Decodes all images in parallel and passes them to `take` in order, in blocks of a few MiB per core. `take` runs on
+/// another thread.
 void for_each_block(const RawSplit& split, const std::function<void(const uint8_t* pixels, int64_t images)>& take);
 
 /// Decodes all images into an in-memory Dataset.

@@ -4,6 +4,7 @@
 #include <png.h>
 
 #include <algorithm>
+#include <array>
 #include <cmath>
 #include <cstring>
 #include <numeric>
@@ -28,8 +29,8 @@ struct ImageLayout {
 
 Image lay_out(const uint8_t* images, int64_t count, const ImageLayout& from, const GridOptions& options) {
   const auto [height, width, channels, planar] = from;
-  if (count < 1 || height < 1 || width < 1 || (channels != 1 && channels != 3))
-    fail(ErrorCode::kUsage, "cannot draw {} images of {} x {} x {}: expected 1 or 3 channels", count, height, width,
+  if (count < 1 || height < 1 || width < 1 || !is_drawable(channels))
+    fail(ErrorCode::kUsage, "cannot draw {} images of {} x {} x {}: expected 1, 3 or 4 channels", count, height, width,
          channels);
   int64_t columns =
       std::min(count, options.columns > 0 ? options.columns : static_cast<int64_t>(std::ceil(std::sqrt(count))));
@@ -67,23 +68,31 @@ double cubic(double x) {
   return x < 2 ? ((-0.5 * x + 2.5) * x - 4) * x + 2 : 0;
 }
 
+/// Sets the normalized `weights` of an output pixel at `center` of `from` input pixels, with `step` of these per output
+/// pixel. Returns the index of the first input pixel.
+int64_t cubic_weights(double center, double step, int64_t from, std::vector<double>& weights) {
+  const double scale = std::max(step, 1.0);
+  const auto first = std::max<int64_t>(0, static_cast<int64_t>(center - 2 * scale + 0.5));
+  const auto last = std::min(from, static_cast<int64_t>(center + 2 * scale + 0.5));
+  weights.clear();
+  for (int64_t j = first; j < last; ++j) weights.push_back(cubic((static_cast<double>(j) + 0.5 - center) / scale));
+  const double total = std::accumulate(weights.begin(), weights.end(), 0.0);
+  for (double& weight : weights) weight /= total;
+  return first;
+}
+
 /// Resizes along one axis: x [count, from, channels] -> y [count, to, channels].
 template <class T>
 void resize_lines(const T* x, int64_t count, int64_t from, int64_t channels, float* y, int64_t to) {
-  const double step = static_cast<double>(from) / static_cast<double>(to), scale = std::max(step, 1.0);
+  const double step = static_cast<double>(from) / static_cast<double>(to);
   std::vector<double> weights, sums(static_cast<size_t>(channels));
   for (int64_t i = 0; i < to; ++i) {
-    const double center = (static_cast<double>(i) + 0.5) * step;
-    const auto first = std::max<int64_t>(0, static_cast<int64_t>(center - 2 * scale + 0.5));
-    const auto last = std::min(from, static_cast<int64_t>(center + 2 * scale + 0.5));
-    weights.clear();
-    for (int64_t j = first; j < last; ++j) weights.push_back(cubic((static_cast<double>(j) + 0.5 - center) / scale));
-    const double total = std::accumulate(weights.begin(), weights.end(), 0.0);
+    const int64_t first = cubic_weights((static_cast<double>(i) + 0.5) * step, step, from, weights);
     for (int64_t line = 0; line < count; ++line) {
       std::fill(sums.begin(), sums.end(), 0.0);
       const T* value = x + (line * from + first) * channels;
       for (const double weight : weights)
-        for (double& sum : sums) sum += weight / total * static_cast<double>(*value++);
+        for (double& sum : sums) sum += weight * static_cast<double>(*value++);
       std::copy(sums.begin(), sums.end(), y + (line * to + i) * channels);
     }
   }
@@ -128,27 +137,103 @@ std::vector<std::vector<FilterTap>> filter_taps(int64_t from, int64_t to) {
   return taps;
 }
 
-/// Resizes a square with `stride` bytes per row: x [from, from, channels] -> y [to, to, channels].
+/// Resizes a square with `stride` bytes per row: x [from, from, channels] -> y [to, to, channels], up to 4 channels.
 void resize_square(const uint8_t* x, int64_t from, int64_t stride, int64_t channels, uint8_t* y, int64_t to) {
+  using Pixel = float __attribute__((vector_size(4 * sizeof(float))));
   const std::vector<std::vector<FilterTap>> taps = filter_taps(from, to);
-  const int64_t width = to * channels;
-  std::vector<float> line(from * channels), rows(from * width);
+  std::vector<Pixel> line(from), columns(to * from);  // columns [to, from]
+  const auto filter = [&](const Pixel* pixels, int64_t i) {
+    Pixel sum = {};
+    for (const auto& [index, weight] : taps[i]) sum += pixels[index] * weight;
+    return sum;
+  };
+  const int64_t second = std::min<int64_t>(1, channels - 1), third = std::min<int64_t>(2, channels - 1);
+  std::array<float, 256> unit;
+  for (int value = 0; value < 256; ++value) unit[value] = static_cast<float>(value) / 255.f;
   for (int64_t row = 0; row < from; ++row) {
-    std::transform(x + row * stride, x + row * stride + from * channels, line.begin(),
-                   [](uint8_t value) { return value / 255.f; });
-    for (int64_t i = 0; i < width; ++i) {
-      const float* const channel = line.data() + i % channels;
-      float sum = 0;
-      for (const auto& [index, weight] : taps[i / channels]) sum += channel[index * channels] * weight;
-      rows[row * width + i] = sum;
-    }
+    const uint8_t* pixel = x + row * stride;
+    for (int64_t i = 0; i < from; ++i, pixel += channels)
+      line[i] = Pixel{unit[pixel[0]], unit[pixel[second]], unit[pixel[third]], unit[pixel[channels - 1]]};
+    for (int64_t i = 0; i < to; ++i) columns[i * from + row] = filter(line.data(), i);
   }
-  for (int64_t row = 0; row < to; ++row)
-    for (int64_t i = 0; i < width; ++i) {
-      float sum = 0;
-      for (const auto& [index, weight] : taps[row]) sum += rows[index * width + i] * weight;
-      y[row * width + i] = static_cast<uint8_t>(std::clamp(sum, 0.f, 1.f) * 255.f + 0.5);
+  for (int64_t i = 0; i < to; ++i)
+    for (int64_t row = 0; row < to; ++row) {
+      const Pixel sum = filter(columns.data() + i * from, row);
+      for (int64_t c = 0; c < channels; ++c)
+        y[(row * to + i) * channels + c] = static_cast<uint8_t>(std::clamp<float>(sum[c], 0, 1) * 255.f + 0.5);
     }
+}
+
+/// Holds the fixed-point weights of the consecutive input pixels of one output pixel.
+struct FixedTaps {
+  int64_t first;
+  std::vector<int32_t> weights;
+};
+constexpr int kWeightBits = 22;  // as in Pillow
+
+/// Returns the bicubic taps that map the span [begin, end) of `from` pixels to `to` pixels, rounded as in Pillow.
+std::vector<FixedTaps> bicubic_taps(int64_t from, float begin, float end, int64_t to) {
+  const double step = static_cast<double>(end - begin) / static_cast<double>(to);
+  std::vector<FixedTaps> taps(to);
+  std::vector<double> weights;
+  for (int64_t i = 0; i < to; ++i) {
+    taps[i].first = cubic_weights(begin + (static_cast<double>(i) + 0.5) * step, step, from, weights);
+    taps[i].weights.resize(weights.size());
+    std::ranges::transform(weights, taps[i].weights.begin(), [](double weight) {
+      return static_cast<int32_t>(std::lround(weight * (1 << kWeightBits)));
+    });
+  }
+  return taps;
+}
+
+/// Filters and transposes `count` lines that are `stride` bytes apart: x [count, any, C] -> y [taps, count, C].
+template <int C>
+void filter_transposed(const uint8_t* x, int64_t count, int64_t stride, const std::vector<FixedTaps>& taps,
+                       uint8_t* y) {
+  for (int64_t line = 0; line < count; ++line)
+    for (int64_t i = 0; i < std::ssize(taps); ++i) {
+      std::array<int32_t, C> sums = {};
+      const uint8_t* value = x + line * stride + taps[i].first * C;
+      for (const int32_t weight : taps[i].weights) {
+#pragma GCC unroll 4
+        for (int c = 0; c < C; ++c) sums[c] += weight * *value++;
+      }
+#pragma GCC unroll 4
+      for (int c = 0; c < C; ++c)
+        y[(i * count + line) * C + c] =
+            static_cast<uint8_t>(std::clamp((sums[c] + (1 << (kWeightBits - 1))) >> kWeightBits, 0, 255));
+    }
+}
+
+/// Resizes the centered box of `box_height` x `box_width` pixels, like PIL.Image.resize() with BICUBIC.
+Image resize_box(const Image& image, double box_height, double box_width, int64_t height, int64_t width) {
+  const auto taps = [](int64_t from, double box, int64_t to) {
+    const double margin = (static_cast<double>(from) - box) / 2;
+    return bicubic_taps(from, static_cast<float>(margin), static_cast<float>(margin + box), to);
+  };
+  std::vector<FixedTaps> vertical = taps(image.height, box_height, height);
+  const int64_t top = vertical.front().first, rows = vertical.back().first + std::ssize(vertical.back().weights) - top;
+  for (FixedTaps& row : vertical) row.first -= top;
+  const int64_t channels = image.channels, stride = image.width * channels;
+  const auto filter =
+      std::array{filter_transposed<1>, filter_transposed<2>, filter_transposed<3>, filter_transposed<4>}.at(channels -
+                                                                                                            1);
+  std::vector<uint8_t> columns(width * rows * channels);
+  Image result{height, width, channels, std::vector<uint8_t>(height * width * channels)};
+  filter(image.pixels.data() + top * stride, rows, stride, taps(image.width, box_width, width), columns.data());
+  filter(columns.data(), width, rows * channels, vertical, result.pixels.data());
+  return result;
+}
+
+/// Centers an image on a black one of `height` x `width` pixels.
+Image pad_to(const Image& image, int64_t height, int64_t width) {
+  const auto margin = [](int64_t spare) { return std::lrint(static_cast<double>(spare) / 2); };  // as Python's round()
+  const int64_t top = margin(height - image.height), left = margin(width - image.width), channels = image.channels;
+  Image result{height, width, channels, std::vector<uint8_t>(height * width * channels)};
+  for (int64_t y = 0; y < image.height; ++y)
+    std::copy_n(image.pixels.data() + y * image.width * channels, image.width * channels,
+                result.pixels.data() + ((top + y) * width + left) * channels);
+  return result;
 }
 
 }  // namespace
@@ -208,6 +293,23 @@ Image center_crop_resize(const Image& image, int64_t side) {
     resize_square(first, square, stride, image.channels, result.pixels.data(), side);
   }
   return result;
+}
+
+Image resize(const Image& image, int64_t height, int64_t width, std::optional<Resize> mode) {
+  if (!mode && height == width) return center_crop_resize(image, height);
+  const auto real = [](int64_t pixels) { return static_cast<double>(pixels); };
+  const double from_height = real(image.height), from_width = real(image.width);
+  const double ratio = real(width) / real(height), from_ratio = from_width / from_height;
+  if (mode == Resize::kStretch || ratio == from_ratio) return resize_box(image, from_height, from_width, height, width);
+  const bool wider = from_ratio > ratio;
+  if (mode != Resize::kPad)
+    return resize_box(image, wider ? from_height : from_width / ratio, wider ? ratio * from_height : from_width, height,
+                      width);
+  const auto rounded = [](double pixels) { return std::max<int64_t>(1, std::lrint(pixels)); };
+  return pad_to(
+      resize_box(image, from_height, from_width, wider ? rounded(from_height / from_width * real(width)) : height,
+                 wider ? width : rounded(from_ratio * real(height))),
+      height, width);
 }
 
 void resize_cubic(const uint8_t* pixels, int64_t height, int64_t width, int64_t channels, float* to, int64_t to_height,

@@ -2,17 +2,18 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <optional>
 #include <span>
 #include <string>
 #include <vector>
 
 namespace agon {
 
-/// Holds the pixels of one gray or RGB image.
+/// Holds the pixels of one image.
 struct Image {
   int64_t height = 0;
   int64_t width = 0;
-  int64_t channels = 0;         ///< 1 (gray) or 3 (RGB)
+  int64_t channels = 0;         ///< 1: gray, 2: gray and alpha, 3: RGB, 4: RGB and alpha
   std::vector<uint8_t> pixels;  ///< [height, width, channels]
 };
 
@@ -26,6 +27,9 @@ void write_png(const std::string& path, const Image& image);
 /// Limits the width and height of a grid, in pixels.
 constexpr int64_t kMaxGridSide = 1 << 15;
 
+/// Returns true if make_grid() draws images of this many channels: gray, RGB, or RGB and alpha.
+constexpr bool is_drawable(int64_t channels) { return channels == 1 || channels == 3 || channels == 4; }
+
 /// Holds the layout options of make_grid().
 struct GridOptions {
   int64_t columns = 0;  ///< maximum images per row; 0: a roughly square grid
@@ -34,7 +38,7 @@ struct GridOptions {
 };
 
 /// Arranges `images` [count, height, width, channels] in a grid on white, like torchvision.utils.make_grid. Throws
-/// Error(kUsage) if the grid is too large or `channels` is not 1 or 3.
+/// Error(kUsage) if the grid is too large or `channels` is not 1, 3 or 4.
 Image make_grid(const uint8_t* images, int64_t count, int64_t height, int64_t width, int64_t channels,
                 const GridOptions& options = {});
 /// Arranges channels-first `images` [count, channels, height, width] in a grid; see make_grid().
@@ -56,8 +60,19 @@ constexpr uint8_t gray_of(int red, int green, int blue) {
   return static_cast<uint8_t>((299 * red + 587 * green + 114 * blue + 500) / 1000);
 }
 
-/// Center-crops an image to a square and resizes it to side x side.
+/// Center-crops an image to a square and resizes it to side x side, with the Mitchell filter if it shrinks.
 Image center_crop_resize(const Image& image, int64_t side);
+
+/// Selects how an image is fitted to another aspect ratio.
+enum class Resize {
+  kCrop,     ///< keep the center, like PIL.ImageOps.fit()
+  kPad,      ///< keep everything and add black borders, like PIL.ImageOps.pad()
+  kStretch,  ///< change the aspect ratio, like PIL.Image.resize()
+};
+
+/// Resizes an image to `height` x `width` pixels. The result equals that of Pillow's bicubic filter for each channel.
+/// Without a `mode` it crops, and for a square it calls center_crop_resize(), on which datasets' checksums depend.
+Image resize(const Image& image, int64_t height, int64_t width, std::optional<Resize> mode);
 
 /// Resizes `pixels` [height, width, channels] into `to` [to_height, to_width, channels] with Pillow's antialiased
 /// bicubic filter, clamped to [0, 255], as clean-fid does (Parmar et al. 2022).

@@ -21,6 +21,7 @@ namespace {
 
 struct AuditArguments {
   std::string source, data, out, device = "auto";
+  std::vector<std::string> reading;
   AuditOptions options;
   int threads = 0;
   bool site = false, json = false;
@@ -41,12 +42,13 @@ void audit(AuditArguments arguments) {
   if (!std::filesystem::exists(arguments.source)) generator_file(arguments.source);  // Throws "not found".
   const std::string out = audit_page_path(arguments);
   const auto device = open_device(arguments.device, arguments.threads);
-  const AuditSource real = open_audit_data(arguments.source, arguments.data, arguments.site);
+  const AuditSource real = open_audit_data(arguments.source, arguments.data, arguments.site, arguments.reading);
   Progress progress;
   arguments.options.on_progress = [&](const std::string& stage, double done) { progress.show_stage(stage, done); };
 
   Audit result;
-  if (const std::optional<Dataset> samples = load_samples(arguments.source, real.data.train)) {
+  if (const std::optional<Dataset> samples =
+          load_samples(arguments.source, real.data.train, data_options(arguments.reading))) {
     if (arguments.options.samples > 0)
       fail(ErrorCode::kUsage, "--samples applies to a generator, but {} contains samples; remove --samples",
            arguments.source);
@@ -105,6 +107,7 @@ void add_audit(CLI::App& program) {
   add_integer_option(*command, "--threads", arguments->threads, 0, "CPU threads (default: 0, all cores)", 4096)
       ->type_name("N");
   command->add_flag("--json", arguments->json, "Print the result as JSON on one line");
+  add_read_options(*command, arguments->reading);
   command->footer(
       "The page shows real training images: do not release it. The exit code is 0 even if copies are found; scripts "
       "should test memorization.flagged.\n"

@@ -1,6 +1,7 @@
 // agon data: converts, inspects, generates and partitions datasets.
 #include <CLI/CLI.hpp>
 #include <memory>
+#include <utility>
 
 #include "algorithms/metrics/inception.h"
 #include "datasets/commands.h"
@@ -26,61 +27,71 @@ const Dataset& chosen_split(const DataSource& source, const std::string& name) {
 
 void add_convert(CLI::App& data) {
   struct Arguments {
-    std::string kind, source, destination;
-    ReadOptions options;
+    std::string kind, source, destination, attributes, attribute;
+    std::vector<std::string> assignments;
   };
   const auto arguments = std::make_shared<Arguments>();
   std::string kinds;
   for (const Reader& reader : readers()) kinds += fmt::format("  {:<12}{}\n", reader.kind, reader.expects);
   CLI::App* command = data.add_subcommand("convert", "Convert a dataset to one memory-mapped .safetensors file");
-  command->add_option("KIND", arguments->kind, "Format of the source, listed below")->required();
-  command->add_option("SRC", arguments->source, "Source file or folder")->required();
-  command
-      ->add_option("DST", arguments->destination,
-                   "Output file NAME.safetensors; a test split goes to NAME-test.safetensors")
-      ->check(check_writable)
-      ->required();
-  add_integer_option(*command, "--size", arguments->options.size, 1,
-                     "Center-crop the images and resize them to this side length",
-                     /*max=*/4096)
-      ->type_name("PIXELS");
-  command
-      ->add_option("--channels", arguments->options.channels,
-                   "1 for grayscale, 3 for RGB (default: RGB if any image is in color)")
-      ->check(CLI::IsMember({1, 3}))
-      ->type_name("1|3");
-  command->add_option("--attributes", arguments->options.attributes, "For celeba: path of list_attr_celeba.txt")
+  command->add_option("KIND", arguments->kind, "Format of the source, listed below; detected if left out");
+  command->add_option("SRC", arguments->source, "Source file or folder");
+  command->add_option("DST", arguments->destination,
+                      "Output file NAME.safetensors; a test split goes to NAME-test.safetensors");
+  add_read_options(*command, arguments->assignments);
+  command->add_option("--attributes", arguments->attributes, "For celeba: path of list_attr_celeba.txt")
       ->type_name("FILE");
-  command->add_option("--attribute", arguments->options.attribute, "For celeba: attribute to use as the label")
+  command->add_option("--attribute", arguments->attribute, "For celeba: attribute to use as the label")
       ->type_name("NAME");
   kinds += fmt::format("  {:<12}{}\n", "inception",
                        "pytorch-fid's Inception-v3 weights as .safetensors; use DST with --extractor");
   command->footer("Kinds:\n" + kinds +
                   "Examples:\n"
-                  "  agon data convert mnist mnist/ mnist.safetensors\n"
+                  "  agon data convert photos/ photos.safetensors --size 48x64 --resize pad --skip-bad\n"
+                  "  agon data convert ct-scans/ ct.safetensors --size 128 --window -1000:400\n"
                   "  agon data convert celeba img_align_celeba/ celeba.safetensors --size 64");
   command->callback([arguments] {
-    if (arguments->kind == "inception") {
-      const ReadOptions& options = arguments->options;
-      if (options.size + options.channels != 0 || !(options.attribute + options.attributes).empty())
-        fail(ErrorCode::kUsage,
-             "--size, --channels, --attribute and --attributes apply to datasets, not to inception; remove them");
-      convert_inception(arguments->source, arguments->destination);
-      return print_files({arguments->destination});
-    }
-    print_files(convert(arguments->kind, arguments->source, arguments->destination, arguments->options));
+    std::string kind = arguments->kind, source = arguments->source, destination = arguments->destination;
+    if (destination.empty()) destination = std::exchange(source, std::exchange(kind, ""));  // KIND was left out.
+    if (!destination.ends_with(".safetensors"))
+      fail(ErrorCode::kUsage, "agon data convert expects [KIND] SRC DST, where DST ends in .safetensors; got {}",
+           destination.empty() ? "no DST" : destination);
+    check_writable(destination);
+    ReadOptions options = data_options(arguments->assignments);
+    options.attributes = arguments->attributes;
+    options.attribute = arguments->attribute;
+    if (kind != "inception") return print_files(convert(kind, source, destination, options));
+    if (!arguments->assignments.empty() || !(options.attribute + options.attributes).empty())
+      fail(ErrorCode::kUsage, "flags such as --size apply to datasets, not to inception; remove them");
+    convert_inception(source, destination);
+    print_files({destination});
   });
 }
 
-void add_info_and_preview(CLI::App& data) {
-  const auto source = std::make_shared<std::string>();
-  CLI::App* info = data.add_subcommand("info", "Print the size, classes and checksum of a dataset");
-  info->add_option("DATA", *source, "Dataset file or folder, or a built-in dataset: strokes, ring, grid")->required();
-  info->callback([source] { fmt::print("{}", describe(open_dataset(*source))); });
+void add_data_info(CLI::App& data) {
+  struct Arguments {
+    std::string source;
+    std::vector<std::string> assignments;
+  };
+  const auto arguments = std::make_shared<Arguments>();
+  CLI::App* command = data.add_subcommand("info", "Describe a dataset, and check it for duplicates and blank images");
+  command->add_option("DATA", arguments->source, "Dataset file or folder, or a built-in dataset: strokes, ring, grid")
+      ->required();
+  add_read_options(*command, arguments->assignments);
+  command->callback([arguments] {
+    std::vector<SkippedFile> skipped;
+    ReadOptions options = data_options(arguments->assignments);
+    options.on_read = [&](const RawSource& source) { skipped = source.skipped; };
+    fmt::print("{}", describe(open_dataset(arguments->source, options)));
+    for (const SkippedFile& file : skipped) fmt::print("left out {} ({})\n", file.name, file.reason);
+  });
+}
 
+void add_preview(CLI::App& data) {
   struct Arguments {
     std::string source, out, split = "train";
     int64_t per_class = 16;
+    std::vector<std::string> assignments;
   };
   const auto arguments = std::make_shared<Arguments>();
   CLI::App* command = data.add_subcommand("preview", "Write a PNG with one row of images per class");
@@ -93,8 +104,10 @@ void add_info_and_preview(CLI::App& data) {
   command->add_option("--split", arguments->split, "Split to show: train (default) or test")->type_name("SPLIT");
   add_integer_option(*command, "--per-class", arguments->per_class, 1, "Number of images per class (default: 16)")
       ->type_name("N");
+  add_read_options(*command, arguments->assignments);
   command->callback([arguments] {
-    preview(chosen_split(open_dataset(arguments->source), arguments->split), arguments->out, arguments->per_class);
+    const DataSource source = open_dataset(arguments->source, data_options(arguments->assignments));
+    preview(chosen_split(source, arguments->split), arguments->out, arguments->per_class);
   });
 }
 
@@ -124,6 +137,7 @@ void add_split(CLI::App& data) {
     int64_t workers = 10;
     PartitionOptions options{.seed = 1};
     bool preview = false;
+    std::vector<std::string> assignments;
   };
   const auto arguments = std::make_shared<Arguments>();
   CLI::App* command =
@@ -159,6 +173,7 @@ void add_split(CLI::App& data) {
                    "For diet: fraction of the dataset that each worker draws")
       ->type_name("F");
   add_seed_option(*command, arguments->options.seed, "Seed of the partition (default: 1); training uses run.seed");
+  add_read_options(*command, arguments->assignments);
   command->footer(
       "Examples:\n"
       "  agon data split mnist/ shards/ --workers 3 --partition skew --skew 60\n"
@@ -167,8 +182,8 @@ void add_split(CLI::App& data) {
     if (arguments->folder.empty() != arguments->preview)
       fail(ErrorCode::kUsage, "agon data split expects either a folder to write to or --preview, {}",
            arguments->preview ? "and got both" : "and got neither");
-    fmt::print("{}",
-               split(open_dataset(arguments->source).train, arguments->folder, arguments->workers, arguments->options));
+    const DataSource source = open_dataset(arguments->source, data_options(arguments->assignments));
+    fmt::print("{}", split(source.train, arguments->folder, arguments->workers, arguments->options));
   });
 }
 
@@ -178,7 +193,8 @@ void add_data(CLI::App& program) {
   CLI::App* data = program.add_subcommand("data", "Convert, inspect, generate and partition datasets");
   data->require_subcommand(1);
   add_convert(*data);
-  add_info_and_preview(*data);
+  add_data_info(*data);
+  add_preview(*data);
   add_synth(*data);
   add_split(*data);
 }

@@ -18,6 +18,7 @@ namespace agon::cli {
 void add_extractor(CLI::App& program) {
   struct Arguments {
     std::string data, out, device = "auto";
+    std::vector<std::string> reading;
     int64_t epochs = 0;
     uint64_t seed = 1;
     bool json = false, quiet = false;
@@ -40,6 +41,7 @@ void add_extractor(CLI::App& program) {
       ->type_name("DEVICE");
   command->add_flag("--json", arguments->json, "Print accuracy and hash as JSON on one line");
   command->add_flag("--quiet", arguments->quiet, "Do not print progress");
+  add_read_options(*command, arguments->reading);
   command->footer(
       "Examples:\n"
       "  agon extractor --data mnist/ --out mnist-extractor.safetensors\n"
@@ -48,7 +50,7 @@ void add_extractor(CLI::App& program) {
     if (!arguments->out.ends_with(".safetensors"))
       fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .safetensors", arguments->out);
     check_not_overwriting(arguments->out, arguments->data);
-    const DataSource data = open_dataset(arguments->data);
+    const DataSource data = open_dataset(arguments->data, data_options(arguments->reading));
     AtomicFile file(arguments->out);  // Fail before training if the file cannot be created.
     Progress progress;
     const FeatureExtractor extractor =

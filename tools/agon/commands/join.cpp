@@ -35,6 +35,7 @@ struct JoinArguments {
   std::string name;
   std::string device = "auto";
   std::string out;
+  std::vector<std::string> reading;
   Credentials credentials;
   bool check = false;
   bool json = false;
@@ -177,7 +178,7 @@ void join(JoinArguments arguments) {
          address.host);
   if (arguments.name.find('/') != std::string::npos || arguments.name.size() > 100)
     fail(ErrorCode::kUsage, "--name is {}, expected at most 100 characters and no \"/\"", arguments.name);
-  Site own = load_site(arguments.data, arguments.name);
+  Site own = load_site(arguments.data, arguments.name, data_options(arguments.reading));
   if (arguments.name.empty()) own.metadata.site = default_site_name(address, own.metadata.site);
   JoinRequest request{own.metadata.site, own.metadata.to_json(), /*participates=*/!arguments.check};
   DatasetMetadata::from_json(request.metadata);  // validates the names locally
@@ -271,6 +272,7 @@ void add_join(CLI::App& program) {
       ->type_name("DIR");
   command->add_flag("--json", arguments->json, "Print the result as JSON on the last line of stdout");
   command->add_flag("--quiet", arguments->quiet, "Do not print progress");
+  add_read_options(*command, arguments->reading);
   command->footer(
       "Without DP-SGD (privacy.noise_multiplier), the server's operator can reconstruct this site's images.\n"
       "--check shows whether the run uses it. Ctrl-C leaves the run, which continues without this site.\n\n"

@@ -38,7 +38,7 @@ ReportedRun load_reported_run(const std::string& path, ShapeCache& shapes) {
     // world.crash_every = "auto" depends on run.iterations, so override that key only for an interrupted run.
     const bool whole = !run.record.summary || !run.record.summary->value("interrupted", false);
     const Settings settings = settings_of_run(path, whole ? std::vector<std::string>{} : completed_iterations);
-    const std::string data = settings.text("data.path") + "\n" + settings.text("data.sites");
+    const std::string data = data_cache_key(settings);
     if (!shapes.contains(data)) shapes[data] = data_shape(settings);
     run.plan = plan(settings, shapes[data]);
   } catch (const Error& error) {

@@ -97,7 +97,7 @@ std::vector<uint8_t> channels_first(const std::vector<uint8_t>& images, const Sh
 
 /// Replicates the channel of grayscale images, for tools that accept only RGB.
 std::vector<uint8_t> to_rgb(const std::vector<uint8_t>& images, const Shape& shape) {
-  if (shape.channels == 3) return images;
+  if (shape.channels != 1) return images;
   std::vector<uint8_t> color;
   color.reserve(3 * images.size());
   for (const uint8_t gray : images) color.insert(color.end(), 3, gray);
@@ -162,13 +162,14 @@ void sample(const SampleArguments& arguments) {
     return write_png(arguments.out, make_grid(images.data(), arguments.count, spec.sample.height, spec.sample.width,
                                               spec.sample.channels, {.columns = columns}));
   }
-  if (spec.sample.channels != 1 && spec.sample.channels != 3 && extension != ".safetensors")
+  if (!is_drawable(spec.sample.channels) && extension != ".safetensors")
     fail(ErrorCode::kUsage, "--out is {}, but this generator's images have {} channels; expected .safetensors",
          arguments.out, spec.sample.channels);
   if (extension == "/") return write_folder(arguments.out, images, arguments.count, spec.sample);
   if (extension == ".npz")
-    return write_npz(arguments.out, "arr_0", to_rgb(images, spec.sample),
-                     {arguments.count, spec.sample.height, spec.sample.width, 3});
+    return write_npz(
+        arguments.out, "arr_0", to_rgb(images, spec.sample),
+        {arguments.count, spec.sample.height, spec.sample.width, std::max<int64_t>(3, spec.sample.channels)});
   const std::vector<uint8_t> planar = channels_first(images, spec.sample);
   contents.images = planar.data();
   write_packed(arguments.out, Dataset(std::move(contents)), "generated");

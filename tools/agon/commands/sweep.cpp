@@ -66,7 +66,7 @@ class SharedData {
   }
   /// Works like of(), but accepts a synthetic dataset that was generated from another seed.
   const DataSource& with_any_seed(const Settings& settings) {
-    const std::string path = settings.text("data.path") + "\n" + settings.text("data.sites");
+    const std::string path = data_cache_key(settings);
     if (!data_ || path != path_) {
       data_ = open_data(settings);
       path_ = path;

@@ -11,6 +11,7 @@
 
 #include "algorithms/train/auto_config.h"
 #include "algorithms/train/membership_manager.h"
+#include "datasets/read_options.h"
 #include "engine/comm/communicator.h"
 #include "engine/config/renamed.h"
 #include "engine/config/toml.h"
@@ -31,8 +32,9 @@ void check_config_complete(const Settings& settings, const std::string& text, co
   const nlohmann::json recorded = parse_settings_toml(text, config, nullptr, /*quiet=*/true);
   const nlohmann::json all = parse_toml(settings.to_toml(), config);
   // Runs of earlier versions lack these keys, and their defaults are what those versions did.
-  const std::set<std::string> added = {"run.tflop", "run.minutes", "algorithm.scatter", "algorithm.oversampling",
-                                       "world.all_reduce"};
+  std::set<std::string> added = {"run.tflop", "run.minutes", "algorithm.scatter", "algorithm.oversampling",
+                                 "world.all_reduce"};
+  for (const Settings::Option& option : read_keys()) added.insert(option.key);
   std::vector<std::string> missing;
   for (const auto& [section, keys] : all.items())
     for (const auto& [name, value] : keys.items()) {
@@ -99,6 +101,7 @@ std::vector<std::string> overrides_of(const TrainArguments& arguments) {
   const auto names_sites = [](const std::string& assignment) { return assignment.starts_with("data.sites"); };
   if (!arguments.workers.empty() && std::ranges::any_of(all, names_sites))
     fail(ErrorCode::kUsage, "--workers does not apply with data.sites, where the sites bring the workers; remove it");
+  all.insert(all.end(), arguments.reading.begin(), arguments.reading.end());
   add("data.path", arguments.data);
   add("run.device", arguments.device);
   add("run.seed", arguments.seed);
@@ -227,6 +230,7 @@ void add_settings_options(CLI::App& command, TrainArguments& arguments) {
       .add_option("--iterations", arguments.iterations,
                   "Total number of iterations; raise it with --resume to extend a run")
       ->type_name("I");
+  add_read_options(command, arguments.reading);
 }
 
 void add_training_options(CLI::App& command, TrainArguments& arguments) {

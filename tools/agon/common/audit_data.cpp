@@ -9,6 +9,7 @@
 #include "algorithms/core/options.h"
 #include "algorithms/train/run_folder.h"
 #include "datasets/formats/packed.h"
+#include "datasets/held_out.h"
 #include "datasets/sites.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
@@ -60,11 +61,12 @@ std::string only_dataset(const std::string& path) {
 }
 
 /// Opens the data of one site as `agon join` does. `run_sites` describes the sites of the run, if they are known.
-AuditSource site_data(const std::string& name, const std::vector<DatasetMetadata>& run_sites) {
+AuditSource site_data(const std::string& name, const std::vector<DatasetMetadata>& run_sites, ReadOptions options) {
+  options.data_dependent = false;
   const std::string path = require_data_path(name);
-  const Site site = load_site(path);
+  const Site site = load_site(path, "", options);
   AuditSource source{.data = pooled_data(Sites({site})), .name = name};
-  if (site.data.size() == 1) source.data.test = load_data(only_dataset(path), /*seed=*/1).test;
+  if (site.data.size() == 1) source.data.test = load_data(only_dataset(path), /*seed=*/1, options).test;
 
   const auto own = std::ranges::find(run_sites, site.metadata.checksum, &DatasetMetadata::checksum);
   if (!run_sites.empty() && own == run_sites.end())
@@ -84,8 +86,10 @@ AuditSource all_sites_data(const Settings& settings, const std::string& path) {
   std::error_code ignored;
   const bool own = path.empty() || fs::equivalent(path, folder, ignored);
   const std::optional<DataSource> eval_data =
-      own ? evaluation_data(settings) : open_dataset(path, static_cast<uint64_t>(settings.integer("run.seed", 0)));
-  const DataSource all = sites_data_source(load_sites(folder), eval_data ? &*eval_data : nullptr);
+      own ? evaluation_data(settings)
+          : open_dataset(path, data_options(settings), static_cast<uint64_t>(settings.integer("run.seed", 0)));
+  const DataSource all =
+      sites_data_source(load_sites(folder, data_options(settings)), eval_data ? &*eval_data : nullptr);
   AuditSource source{.data = pooled_data(*all.sites), .name = folder};
   if (all.test && !mostly_contained(*all.test, source.data.train)) source.data.test = all.test;
   if (!source.data.test) source.notes.push_back("With data.sites, the held-out images come from --data or data.path.");
@@ -102,9 +106,10 @@ bool was_trained_on(const Settings& settings, const std::string& path, const Dat
 }
 
 /// Opens the data of a run that partitioned one dataset over its workers.
-AuditSource partitioned_data(const Settings& settings, const std::string& path) {
+AuditSource partitioned_data(const Settings& settings, const std::string& path, ReadOptions options) {
+  options.data_dependent = data_options(settings).data_dependent;
   const std::string name = path.empty() ? settings.text("data.path") : path;
-  const DataSource data = open_dataset(name, static_cast<uint64_t>(settings.integer("run.seed", 0)));
+  const DataSource data = open_dataset(name, options, static_cast<uint64_t>(settings.integer("run.seed", 0)));
   const Dataset& train = data.train;
   AuditSource source{.data = {.train = train, .test = data.test}, .name = name};
   if (!was_trained_on(settings, path, train))
@@ -127,7 +132,8 @@ std::string run_folder_of(const std::string& source) {
   return fs::exists(folder / "config.toml") ? folder.string() : "";
 }
 
-AuditSource open_audit_data(const std::string& source, const std::string& path, bool at_site) {
+AuditSource open_audit_data(const std::string& source, const std::string& path, bool at_site,
+                            const std::vector<std::string>& reading) {
   const std::string run = run_folder_of(source);
   std::vector<DatasetMetadata> run_sites;
   if (const std::string text = run.empty() ? "" : RunFolder::sites_of(run); !text.empty())
@@ -139,15 +145,16 @@ AuditSource open_audit_data(const std::string& source, const std::string& path, 
          at_site ? "the training images stay at the sites" : source + " is not part of a run folder",
          at_site ? "this site" : "the generator was");
   const bool is_generator = is_generator_file(source) || is_generator_file(source + "/generator.safetensors");
-  if (at_site || (run.empty() && is_generator)) return site_data(path, run_sites);
+  const ReadOptions options = data_options(read_like_run(run, path, reading));
+  if (at_site || (run.empty() && is_generator)) return site_data(path, run_sites, options);
   if (run.empty()) {
-    const DataSource data = open_dataset(path);
+    const DataSource data = open_dataset(path, options);
     return {.data = {.train = data.train, .test = data.test}, .name = path};
   }
-  const Settings settings = settings_of_run(run);
+  const Settings settings = settings_of_run(run, reading);
   const std::string sites = settings.text("data.sites");
-  if (sites.empty()) return partitioned_data(settings, path);
-  return path.empty() || fs::exists(sites) ? all_sites_data(settings, path) : site_data(path, {});
+  if (sites.empty()) return partitioned_data(settings, path, options);
+  return path.empty() || fs::exists(sites) ? all_sites_data(settings, path) : site_data(path, {}, options);
 }
 
 }  // namespace agon::cli

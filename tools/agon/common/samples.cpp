@@ -33,12 +33,16 @@ Dataset with_channels(const Dataset& images, int64_t channels) {
 
 }  // namespace
 
-std::optional<Dataset> load_samples(const std::string& source, const Dataset& real) {
+std::optional<Dataset> load_samples(const std::string& source, const Dataset& real, const ReadOptions& like) {
   const std::filesystem::path path(source);
   const bool is_run = exists(path / "config.toml") || exists(path / "generator.safetensors");
   if (is_directory(path) && !is_run) {
-    const int64_t side = !real.is_points() && real.height() == real.width() ? real.height() : 0;
-    return with_channels(in_memory(read_raw(detect_format(path), path, {.size = side}).train), real.channels());
+    const ReadOptions options{.size = real.is_points() ? 0 : real.height(),
+                              .width = real.is_points() ? 0 : real.width(),
+                              .resize = like.resize,
+                              .channels = real.channels() == 4 ? 4 : 0,
+                              .skip_bad = like.skip_bad};
+    return with_channels(in_memory(read_raw(detect_format(path), path, options).train), real.channels());
   }
   const std::string file = generator_file(source);
   if (std::filesystem::path(file).extension() != ".safetensors")

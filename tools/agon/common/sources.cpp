@@ -4,12 +4,15 @@
 #include <algorithm>
 #include <cstdlib>
 #include <filesystem>
+#include <map>
 #include <nlohmann/json.hpp>
+#include <set>
 
 #include "algorithms/core/plugins.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/train/run_folder.h"
 #include "datasets/held_out.h"
+#include "datasets/read_options.h"
 #include "datasets/sites.h"
 #include "datasets/synthetic/synthetic.h"
 #include "engine/config/renamed.h"
@@ -137,6 +140,67 @@ void add_plugin_option(CLI::App& command) {
       ->type_name("FILE.so");
 }
 
+void add_read_options(CLI::App& command, std::vector<std::string>& assignments) {
+  const std::map<std::string, std::string> value_names = {{"--size", "N|HxW"},      {"--resize", "MODE"},
+                                                          {"--channels", "1|3|4"},  {"--window", "LOW:HIGH"},
+                                                          {"--slice-axis", "AXIS"}, {"--labels", "FILE:COLUMN"}};
+  for (const Settings::Option& option : read_keys()) {
+    std::string flag = "--" + option.key.substr(option.key.find('.') + 1);
+    std::ranges::replace(flag, '_', '-');
+    const std::string help = option.description.substr(0, option.description.size() - 1);  // Without the period.
+    const auto assign = [&assignments, key = option.key](const std::string& value) {
+      assignments.push_back(key + "=" + value);
+    };
+    CLI::Option* added = option.value == "false"
+                             ? command.add_flag_callback(
+                                   flag, [assign] { assign("true"); }, help)
+                             : command.add_option_function<std::string>(flag, assign, help)
+                                   ->type_name(value_names.contains(flag) ? value_names.at(flag) : "COLUMN");
+    added->group("Reading the data");
+  }
+}
+
+ReadOptions data_options(const Settings& settings) {
+  ReadOptions options = read_options(settings);
+  const bool has_sites = settings.has("data.sites") && !(settings.text("data.sites") + options.site_column).empty();
+  const bool is_private = settings.has("privacy.noise_multiplier") && settings.number("privacy.noise_multiplier") > 0;
+  options.data_dependent = !has_sites && !is_private;
+  return options;
+}
+
+ReadOptions data_options(const std::vector<std::string>& assignments) {
+  Settings settings;
+  settings.declare(read_keys());
+  for (const std::string& assignment : assignments) settings.set(assignment, "command line");
+  return read_options(settings);
+}
+
+std::vector<std::string> read_like_run(const std::string& folder, const std::string& data,
+                                       const std::vector<std::string>& assignments) {
+  if (folder.empty()) return assignments;
+  const std::string config = folder + "/config.toml";
+  const json run =
+      parse_settings_toml(read_text(config), config, nullptr, /*quiet=*/true).value("data", json::object());
+  const fs::path own = run.contains("path") && run["path"].is_string() ? run["path"].get<std::string>() : "",
+                 given = absolute_data_path(data);
+  const bool is_own = data.empty() || given == own || (!path_exists(own) && given.filename() == own.filename());
+  const std::set<std::string> for_any_data = {"size", "resize", "channels", "window", "slice_axis"};
+  std::vector<std::string> all;
+  for (const Settings::Option& option : read_keys())
+    if (const std::string name = option.key.substr(option.key.find('.') + 1);
+        run.contains(name) && (is_own || for_any_data.contains(name)))
+      all.push_back(option.key + "=" + to_toml(run[name]));
+  all.insert(all.end(), assignments.begin(), assignments.end());
+  return all;
+}
+
+std::string data_cache_key(const Settings& settings) {
+  std::string key = fmt::format("{}\n{}\n{}", settings.text("data.path"), settings.text("data.sites"),
+                                data_options(settings).data_dependent);
+  for (const Settings::Option& option : read_keys()) key += "\n" + json_text(settings.raw(option.key));
+  return key;
+}
+
 std::string require_data_path(const std::string& name) {
   if (name.empty())
     fail(ErrorCode::kData, "no dataset was given; pass --data with a file, a folder, {}",
@@ -151,28 +215,33 @@ std::string require_data_path(const std::string& name) {
   return found;
 }
 
-DataSource open_dataset(const std::string& name, uint64_t seed) {
-  return load_with_test(require_data_path(name), seed);
+DataSource open_dataset(const std::string& name, const ReadOptions& options, uint64_t seed) {
+  return load_with_test(require_data_path(name), seed, options);
 }
 
-std::optional<DataSource> find_dataset(const std::string& name, uint64_t seed) {
+std::optional<DataSource> find_dataset(const std::string& name, const ReadOptions& options, uint64_t seed) {
   if (name.empty() || (!is_synthetic(name) && !is_path(name) && find_data(name).empty())) return std::nullopt;
-  return open_dataset(name, seed);
+  return open_dataset(name, options, seed);
 }
 
 std::optional<DataSource> evaluation_data(const Settings& settings) {
-  return find_dataset(settings.text("data.path"), static_cast<uint64_t>(settings.integer("run.seed", 0)));
+  return find_dataset(settings.text("data.path"), data_options(settings),
+                      static_cast<uint64_t>(settings.integer("run.seed", 0)));
 }
 
 DataSource open_data(const Settings& settings) {
   if (!settings.has("data.sites") || settings.text("data.sites").empty())
-    return open_dataset(settings.text("data.path"), static_cast<uint64_t>(settings.integer("run.seed", 0)));
+    return open_dataset(settings.text("data.path"), data_options(settings),
+                        static_cast<uint64_t>(settings.integer("run.seed", 0)));
   const std::optional<DataSource> eval_data = evaluation_data(settings);
-  return sites_data_source(load_sites(settings.text("data.sites")), eval_data ? &*eval_data : nullptr);
+  return sites_data_source(load_sites(settings.text("data.sites"), data_options(settings)),
+                           eval_data ? &*eval_data : nullptr);
 }
 
 void locate_data(Settings& settings) {
   for (const char* key : {"data.path", "data.sites"}) settings.set_text(key, absolute_data_path(settings.text(key)));
+  const std::string labels = settings.text("data.labels"), table = labels.substr(0, labels.rfind(':'));
+  if (path_exists(table)) settings.set_text("data.labels", absolute_data_path(table) + labels.substr(table.size()));
   for (const char* key : {"generator.init_from", "eval.extractor"})
     if (const std::string file = settings.text(key);
         file.find('/') != std::string::npos || file.ends_with(".safetensors"))
@@ -188,7 +257,9 @@ std::optional<DataShape> known_shape(const std::string& name) {
 DataShape data_shape(const Settings& settings) {
   if (!settings.text("data.sites").empty()) return shape_of(open_data(settings));
   const std::string name = settings.text("data.path");
+  const ReadOptions options = data_options(settings);
   if (is_synthetic(name)) {
+    if (options.size > 0 || options.channels > 0) return shape_of(open_data(settings));
     if (settings.text("data.partition") != "iid") return shape_of(open_data(settings));  // Needs the labels.
     DataShape shape = shape_of(synthesize(name, {.count = 1, .test_count = 1}));         // One sample gives the shape.
     shape.count = synthetic_set(name).default_count;
@@ -196,7 +267,7 @@ DataShape data_shape(const Settings& settings) {
     return shape;
   }
   if (const std::optional<DataShape> known = known_shape(name); known && find_data(name).empty()) return *known;
-  const std::optional<RawSplit> split = training_split(require_data_path(name));
+  const std::optional<RawSplit> split = training_split(require_data_path(name), options);
   if (!split) return shape_of(open_data(settings));
   return {.sample = {split->height, split->width, split->channels},
           .classes = classes_of(split->name, split->count, split->labels, split->class_names),

@@ -9,6 +9,7 @@
 #include "algorithms/train/plan.h"
 #include "algorithms/train/trainer.h"
 #include "datasets/dataset.h"
+#include "datasets/formats/reader.h"
 #include "engine/nn/generator.h"
 
 namespace CLI {
@@ -42,6 +43,23 @@ nlohmann::json recorded_settings(const std::string& folder);
 /// Adds --plugin, which loads a shared library of algorithms.
 void add_plugin_option(CLI::App& command);
 
+/// Adds one flag for each of read_keys(), such as --size. Parsing appends key=value to `assignments`.
+void add_read_options(CLI::App& command, std::vector<std::string>& assignments);
+
+/// Returns the options with which a run reads its data. With sites or DP-SGD, they must not depend on the data.
+ReadOptions data_options(const Settings& settings);
+
+/// Returns the options that the `assignments` of add_read_options() select.
+ReadOptions data_options(const std::vector<std::string>& assignments);
+
+/// Returns the assignments that read `data` like the run in `folder`, followed by `assignments`. Those about single
+/// files and labels are included only for the run's own data. `folder` may be empty, and so may `data`, for the run's.
+std::vector<std::string> read_like_run(const std::string& folder, const std::string& data,
+                                       const std::vector<std::string>& assignments);
+
+/// Returns a text that differs between settings whose data are read from other paths or with other options.
+std::string data_cache_key(const Settings& settings);
+
 /// Returns true if `name` is a built-in synthetic dataset.
 bool is_synthetic(const std::string& name);
 
@@ -50,10 +68,10 @@ std::string require_data_path(const std::string& name);
 
 /// Opens a dataset: a path, a synthetic dataset generated from `seed`, or a name such as "mnist" that is looked up in
 /// the current folder, ./data and $AGON_DATA. Throws Error(kData) if it is missing or invalid.
-DataSource open_dataset(const std::string& name, uint64_t seed = 1);
+DataSource open_dataset(const std::string& name, const ReadOptions& options, uint64_t seed = 1);
 
 /// Works like open_dataset(), but returns nullopt for an empty name or a bare name that is not found.
-std::optional<DataSource> find_dataset(const std::string& name, uint64_t seed = 1);
+std::optional<DataSource> find_dataset(const std::string& name, const ReadOptions& options = {}, uint64_t seed = 1);
 
 /// Opens the training data of a run: data.sites if it is set, otherwise data.path.
 DataSource open_data(const Settings& settings);

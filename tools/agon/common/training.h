@@ -48,6 +48,7 @@ struct TrainArguments {
   std::string workers;                   ///< --workers
   std::string minutes;                   ///< --minutes
   std::vector<std::string> assignments;  ///< --set
+  std::vector<std::string> reading;      ///< --size and the other flags of add_read_options(), as key=value
   bool resume = false;                   ///< --resume
   bool json = false;                     ///< --json
   bool quiet = false;                    ///< --quiet

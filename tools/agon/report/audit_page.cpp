@@ -208,9 +208,9 @@ std::string utility_section(const Audit& audit) {
          (audit.utility->synthetic ? class_accuracy_table(audit) : predicted_class_table(audit));
 }
 
-/// Embeds one image of `data`. Shows only its first channel unless it is RGB.
+/// Embeds one image of `data`. Shows only its first channel unless it is RGB or RGBA.
 std::string embedded_image(const Dataset& data, int64_t index, const char* what) {
-  const int64_t area = data.height() * data.width(), channels = data.channels() == 3 ? 3 : 1;
+  const int64_t area = data.height() * data.width(), channels = is_drawable(data.channels()) ? data.channels() : 1;
   const uint8_t* planes = data.images() + index * data.values_per_item();
   std::vector<uint8_t> pixels;
   for (int64_t p = 0; p < area; ++p)

@@ -1,0 +1,408 @@
+// Turns a list of image files into a dataset. Headers are read first, and pixels are decoded on demand. Files are
+// decoded ahead only to find all bad ones, to choose a window, or to look for transparency.
+#include "datasets/formats/image_files.h"
+
+#include <fmt/ranges.h>
+#include <spdlog/spdlog.h>
+#include <algorithm>
+#include <atomic>
+#include <cmath>
+#include <list>
+#include <map>
+#include <mutex>
+#include <random>
+
+#include "datasets/formats/parallel.h"
+#include "datasets/formats/window.h"
+#include "datasets/held_out.h"
+#include "datasets/image/decode.h"
+#include "datasets/image/image.h"
+#include "kernels/error.h"
+
+namespace agon {
+namespace {
+
+constexpr int64_t kDefaultSide = 64;     // pixels, for images of mixed sizes
+constexpr int64_t kMaxCommonSide = 256;  // pixels; the largest that the preset `auto` trains on
+
+bool has_alpha(int64_t channels) { return channels % 2 == 0; }
+
+/// Composites an image on white and drops its alpha channel. Blends without gamma correction, as browsers do.
+void flatten_alpha(Image& image) {
+  const int64_t colors = --image.channels;
+  const uint8_t* from = image.pixels.data();
+  uint8_t* to = image.pixels.data();
+  for (int64_t p = 0; p < image.height * image.width; ++p, from += colors + 1)
+    for (int64_t c = 0, opacity = from[colors]; c < colors; ++c)
+      *to++ = static_cast<uint8_t>((from[c] * opacity + 255 * (255 - opacity) + 127) / 255);
+  image.pixels.resize(image.height * image.width * colors);
+}
+
+/// Converts an image [height, width, 1 to 4] to `planes` [channels, height, width], with 1, 3 or 4 channels.
+void write_planes(const Image& image, int64_t channels, uint8_t* planes) {
+  const int64_t area = image.height * image.width, step = image.channels;
+  const uint8_t* const pixels = image.pixels.data();
+  for (int64_t c = 0; c < channels; ++c, planes += area) {
+    if (c == 3 && !has_alpha(step)) {
+      std::fill_n(planes, area, 255);
+    } else if (channels == 1 && step >= 3) {
+      for (int64_t p = 0; p < area; ++p)
+        planes[p] = gray_of(pixels[p * step], pixels[p * step + 1], pixels[p * step + 2]);
+    } else {
+      const int64_t source = c == 3 ? step - 1 : step >= 3 ? c : 0;
+      for (int64_t p = 0; p < area; ++p) planes[p] = pixels[p * step + source];
+    }
+  }
+}
+
+/// Decodes the images of a dataset's files. Its splits share it.
+class ImageSet {
+ public:
+  ImageSet(ImageFiles listing, const ReadOptions& options) : listing_(std::move(listing)), options_(options) {
+    files_.reserve(listing_.train.size() + listing_.test.size());
+    for (const ImageFiles::Entry& entry : listing_.train) files_.push_back({.entry = &entry});
+    for (const ImageFiles::Entry& entry : listing_.test) files_.push_back({.entry = &entry, .is_test = true});
+  }
+
+  /// Inspects the files, and returns splits whose images `self` decodes.
+  RawSource read(const std::shared_ptr<ImageSet>& self) {
+    read_headers();
+    drop_files_without_pixels();
+    if (options_.skip_bad)
+      drop_bad_files();
+    else if (std::ranges::any_of(files_, &File::is_bad))
+      fail_for_bad_files();
+    if (files_.empty() || files_.front().is_test)
+      fail(ErrorCode::kData, "expected training images that can be decoded in {}, found none", listing_.name);
+    note_unread_parts();
+    choose_shape();
+    RawSource source{.train = make_split(self, /*is_test=*/false), .skipped = std::move(listing_.skipped)};
+    if (files_.back().is_test) source.test = make_split(self, /*is_test=*/true);
+    choose_window(source.test ? std::vector<bool>() : held_out_mask(source.train));
+    note_transparency();
+    source.train.notes = notes_;
+    return source;
+  }
+
+ private:
+  struct File {
+    const ImageFiles::Entry* entry = nullptr;
+    bool is_test = false;
+    ImageHeader header;
+    int64_t first = 0;  // index of its first frame in its split
+    std::string error;
+
+    bool is_bad() const { return !error.empty(); }
+  };
+
+  /// Holds the converted frames of a file with several.
+  struct Volume {
+    std::mutex decoding;
+    std::vector<uint8_t> images;  // [frames, channels, height, width]
+    int64_t reads = 0;            // guarded by cache_guard_
+  };
+
+  /// Passes each frame of a file to `take`, with its index.
+  void decode(const File& file, const std::function<void(int64_t, Frame&)>& take) const {
+    const std::string& name = file.entry->name;
+    const ImageHeader& header = file.header;
+    const auto check = [&](bool as_in_header) {
+      if (!as_in_header) fail(ErrorCode::kData, "{} does not match its header, or changed while it was read", name);
+    };
+    const FileBytes contents = listing_.read(name);
+    int64_t index = 0;
+    decode_frames(contents.bytes, name, {.slice_axis = options_.slice_axis}, [&](Frame& frame) {
+      const int64_t size = header.deep ? std::ssize(frame.values) : std::ssize(frame.pixels);
+      check(index < header.frames && size == header.height * header.width * header.channels);
+      take(index++, frame);
+    });
+    check(index == header.frames);
+  }
+
+  /// Calls `inspect` for each file, in parallel.
+  void for_each_file(const char* action, const std::function<void(File&)>& inspect) {
+    ParallelPass(fmt::format("{} {}", action, listing_.name), std::ssize(files_))
+        .run(std::ssize(files_), [&](int64_t i) { inspect(files_[i]); });
+  }
+
+  /// Works like for_each_file(), but records bad data in File::error and goes on.
+  void try_each_file(const char* action, const std::function<void(File&)>& inspect) {
+    for_each_file(action, [&](File& file) {
+      try {
+        if (!file.is_bad()) inspect(file);
+      } catch (const Error& error) {
+        if (error.code() != ErrorCode::kData) throw;
+        file.error = error.what();
+      }
+    });
+  }
+
+  void read_headers() {
+    try_each_file("reading the headers in", [&](File& file) {
+      const FileBytes contents = listing_.read(file.entry->name);
+      file.header = read_image_header(contents.bytes, file.entry->name, {.slice_axis = options_.slice_axis});
+    });
+  }
+
+  /// Skips valid files that are not images, such as DICOMDIR.
+  void drop_files_without_pixels() {
+    const auto is_empty = [](const File& file) { return !file.is_bad() && file.header.frames == 0; };
+    for (const File& file : files_)
+      if (is_empty(file)) listing_.skipped.push_back({file.entry->name, file.header.note});
+    std::erase_if(files_, is_empty);
+  }
+
+  /// Counts the files of which the decoder leaves something out, such as an animation.
+  void note_unread_parts() {
+    std::map<std::string, int64_t> counts;
+    for (const File& file : files_)
+      if (!file.header.note.empty()) ++counts[file.header.note];
+    for (const auto& [note, count] : counts)
+      notes_.push_back(fmt::format("In {} {}, {}.", count, count == 1 ? "file" : "files", note));
+  }
+
+  /// Decodes all files, because some damage does not show in a header.
+  void find_bad_files() {
+    std::call_once(checked_, [&] {
+      try_each_file("checking the files in", [&](File& file) { decode(file, [](int64_t, Frame&) {}); });
+    });
+  }
+
+  void drop_bad_files() {
+    find_bad_files();
+    for (const File& file : files_) {
+      if (!file.is_bad()) continue;
+      spdlog::warn("skipped: {}", file.error);
+      listing_.skipped.push_back({file.entry->name, "cannot be decoded"});
+    }
+    std::erase_if(files_, [](const File& file) { return file.is_bad(); });
+  }
+
+  /// Throws Error(kData), naming all bad files, if there are any. Thread-safe.
+  void fail_for_bad_files() {
+    find_bad_files();
+    std::vector<std::string_view> errors;
+    for (const File& file : files_)
+      if (file.is_bad()) errors.push_back(file.error);
+    if (errors.size() == 1) fail(ErrorCode::kData, "{}; --skip-bad leaves this file out", errors.front());
+    if (errors.size() > 1)
+      fail(ErrorCode::kData,
+           "{} of the {} image files in {} cannot be decoded; fix or remove them, or pass --skip-bad:\n  {}",
+           errors.size(), files_.size(), listing_.name, fmt::join(errors, "\n  "));
+  }
+
+  /// Works like decode(), but names all bad files if this one is bad.
+  void decode_or_fail(const File& file, const std::function<void(int64_t, Frame&)>& take) {
+    try {
+      decode(file, take);
+    } catch (const Error& error) {
+      if (error.code() == ErrorCode::kData) fail_for_bad_files();
+      throw;
+    }
+  }
+
+  /// Sets the channels and the size of the dataset's images.
+  void choose_shape() {
+    const bool color = std::ranges::any_of(files_, [](const File& file) { return file.header.channels >= 3; });
+    channels_ = options_.channels > 0 ? options_.channels : color ? 3 : 1;
+    height_ = options_.size;
+    width_ = options_.width > 0 ? options_.width : options_.size;
+    if (options_.size > 0) return;
+
+    std::map<std::pair<int64_t, int64_t>, size_t> sizes;
+    std::vector<int64_t> sides;
+    for (const File& file : files_) {
+      ++sizes[{file.header.height, file.header.width}];
+      sides.push_back(std::min(file.header.height, file.header.width));
+    }
+    const auto common = std::ranges::max_element(sizes, {}, [](const auto& size) { return size.second; });
+    std::tie(height_, width_) = common->first;
+    if (sizes.size() == 1) return;
+    if (options_.default_height > 0) {
+      height_ = options_.default_height;
+      width_ = options_.default_width;
+    } else if (!options_.data_dependent) {  // the same at all sites
+      height_ = width_ = kDefaultSide;
+    } else if (2 * common->second <= files_.size() || std::max(height_, width_) > kMaxCommonSide) {
+      std::ranges::sort(sides);
+      height_ = width_ = std::min(kDefaultSide, sides[sides.size() / 2]);
+    }
+    notes_.push_back(fmt::format(
+        "The images have {} different sizes, and were {} to {} x {} pixels; --size and --resize change this.",
+        sizes.size(),
+        options_.resize == Resize::kPad       ? "resized and padded"
+        : options_.resize == Resize::kStretch ? "stretched"
+                                              : "center-cropped and resized",
+        height_, width_));
+  }
+
+  RawSplit make_split(const std::shared_ptr<ImageSet>& self, bool is_test) {
+    RawSplit split{.name = listing_.name, .channels = channels_, .height = height_, .width = width_};
+    const auto boundary = std::ranges::find_if(files_, &File::is_test);
+    const std::span<File> files = is_test ? std::span(boundary, files_.end()) : std::span(files_.begin(), boundary);
+    const bool grouped =
+        std::ranges::any_of(files, [](const File& file) { return file.entry->group >= 0 || file.header.frames > 1; });
+    int32_t last_group = -1;
+    for (const File& file : files_) last_group = std::max(last_group, file.entry->group);
+    for (File& file : files) {
+      const ImageFiles::Entry& entry = *file.entry;
+      file.first = split.count;
+      split.count += file.header.frames;
+      if (split.count > INT32_MAX)
+        fail(ErrorCode::kData, "expected at most {} images, found more with those in {}", INT32_MAX, entry.name);
+      const auto append = [&](std::vector<int32_t>& to, int32_t value) {
+        to.insert(to.end(), file.header.frames, value);
+      };
+      if (entry.label >= 0) append(split.labels, entry.label);
+      if (entry.site >= 0) append(split.sites, entry.site);
+      if (grouped) append(split.groups, entry.group >= 0 ? entry.group : ++last_group);
+    }
+    if (!split.labels.empty()) split.class_names = listing_.class_names;
+    if (!split.sites.empty()) split.site_names = listing_.site_names;
+    if (split.count > std::ssize(files))
+      notes_.push_back(fmt::format("Each frame or slice is one image: the {} {} {} {} images.", files.size(),
+                                   is_test ? "test" : "image", files.size() == 1 ? "file holds" : "files hold",
+                                   split.count));
+    split.image = [self, files](int64_t index, uint8_t* pixels) {
+      const File& file = *std::prev(std::ranges::upper_bound(files, index, {}, &File::first));
+      self->read_image(file, index - file.first, pixels);
+    };
+    return split;
+  }
+
+  /// Sets the window of deep frames that have none. `held_out` marks the training images that must not influence it.
+  void choose_window(const std::vector<bool>& held_out) {
+    int64_t deep = 0;
+    for (const File& file : files_) deep += file.header.deep ? file.header.frames : 0;
+    if (options_.window) {
+      window_ = *options_.window;
+      notes_.push_back(deep > 0 ? fmt::format("Values of more than 8 bits were mapped to 0..255 by --window {}.",
+                                              window_text(window_))
+                                : "--window has no effect, because no image has more than 8 bits.");
+    }
+    if (options_.window || deep == 0) return;
+
+    const int64_t per_frame = std::max<int64_t>(16, kWindowSamples / deep);
+    std::mutex guard;
+    std::vector<float> sample;  // its order depends on the threads, but not its percentiles
+    std::optional<Window> type_range;
+    int64_t with_own = 0;
+    for_each_file("choosing the window of", [&](File& file) {
+      if (!file.header.deep) return;
+      decode_or_fail(file, [&](int64_t index, Frame& frame) {
+        if (!frame.window) check_may_use_data(options_, file.entry->name);
+        const std::lock_guard lock(guard);
+        with_own += frame.window.has_value();
+        if (frame.window) return;
+        type_range = !type_range || *type_range == frame.range ? frame.range : Window();
+        if (file.is_test || (!held_out.empty() && held_out[file.first + index])) return;
+        const int64_t channels = file.header.channels, colors = channels - has_alpha(channels);
+        const int64_t values = file.header.height * file.header.width * colors;
+        std::mt19937 random(static_cast<uint32_t>(file.first + index));
+        for (int64_t k = 0; k < std::min(values, per_frame); ++k) {
+          const int64_t i = values <= per_frame ? k : static_cast<int64_t>(random()) % values;
+          sample.push_back(frame.values[i / colors * channels + i % colors]);
+        }
+      });
+    });
+    if (with_own > 0)
+      notes_.push_back(
+          fmt::format("{} of {} images of more than 8 bits were mapped to 0..255 by their file's own "
+                      "window; --window LOW:HIGH sets one for all.",
+                      with_own, deep));
+    if (with_own == deep) return;
+    if (sample.empty())
+      fail(ErrorCode::kData,
+           "only test images of {} have more than 8 bits and no window of their own; pass --window LOW:HIGH",
+           listing_.name);
+    window_ = percentile_window(std::move(sample), *type_range, options_, listing_.name, notes_);
+  }
+
+  /// Adds a note if alpha is dropped and any pixel is not opaque.
+  void note_transparency() {
+    std::atomic<bool> found = false;
+    for_each_file("looking for transparency in", [&](File& file) {
+      const auto step = static_cast<size_t>(file.header.channels);
+      if (found || channels_ == 4 || !has_alpha(file.header.channels)) return;
+      const auto search = [&](const auto& values) {
+        for (size_t i = step - 1; i < values.size() && !found; i += step)
+          if (values[i] < 255) found = true;
+      };
+      decode_or_fail(file,
+                     [&](int64_t, Frame& frame) { file.header.deep ? search(frame.values) : search(frame.pixels); });
+    });
+    if (found)
+      notes_.push_back("Transparent pixels were composited on white; --channels 4 keeps the alpha channel instead.");
+  }
+
+  /// Returns the pixels of a deep frame.
+  std::vector<uint8_t> apply_window(const File& file, const Frame& frame) {
+    const Window window = options_.window || !frame.window ? window_ : *frame.window;
+    std::vector<uint8_t> pixels(frame.values.size());
+    const Window mapping = frame.inverted ? Window{window.high, window.low} : window;
+    std::ranges::transform(frame.values, pixels.begin(), [&](float value) { return window_pixel(value, mapping); });
+    if (const auto step = static_cast<size_t>(file.header.channels); has_alpha(file.header.channels))
+      for (size_t i = step - 1; i < pixels.size(); i += step) pixels[i] = window_pixel(frame.values[i], {0, 255});
+    const auto is_nan = [](float value) { return std::isnan(value); };
+    if (std::ranges::any_of(frame.values, is_nan) && !warned_of_nan_.exchange(true))
+      spdlog::warn("{} contains NaN; such values become black, in any file", file.entry->name);
+    return pixels;
+  }
+
+  /// Decodes a file into `images` [frames, channels, height, width].
+  void convert(const File& file, uint8_t* images) {
+    const ImageHeader& header = file.header;
+    decode_or_fail(file, [&](int64_t index, Frame& frame) {
+      Image image{header.height, header.width, header.channels,
+                  header.deep ? apply_window(file, frame) : std::move(frame.pixels)};
+      if (has_alpha(image.channels) && channels_ != 4) flatten_alpha(image);
+      if (image.height != height_ || image.width != width_) image = resize(image, height_, width_, options_.resize);
+      write_planes(image, channels_, images + index * channels_ * height_ * width_);
+    });
+  }
+
+  /// Writes one frame of a file. Keeps the other frames until all have been read, or until other volumes displace them.
+  void read_image(const File& file, int64_t frame, uint8_t* pixels) {
+    if (file.header.frames == 1) return convert(file, pixels);
+    const auto is_this = [&](const auto& cached) { return cached.first == &file; };
+    std::unique_lock cache_lock(cache_guard_);
+    if (const auto cached = std::ranges::find_if(cache_, is_this); cached != cache_.end())
+      cache_.splice(cache_.begin(), cache_, cached);
+    else
+      cache_.emplace_front(&file, std::make_shared<Volume>());
+    const std::shared_ptr<Volume> volume = cache_.front().second;
+    if (++volume->reads == file.header.frames) cache_.pop_front();
+    if (cache_.size() > max_cached_) cache_.pop_back();
+    cache_lock.unlock();
+
+    const int64_t bytes = channels_ * height_ * width_;
+    const std::lock_guard lock(volume->decoding);
+    if (volume->images.empty()) {
+      std::vector<uint8_t> images(file.header.frames * bytes);
+      convert(file, images.data());
+      volume->images = std::move(images);
+    }
+    std::copy_n(volume->images.data() + frame * bytes, bytes, pixels);
+  }
+
+  ImageFiles listing_;
+  const ReadOptions options_;
+  std::vector<File> files_;  // training files first
+  std::once_flag checked_;
+  int64_t channels_ = 0, height_ = 0, width_ = 0;
+  Window window_;
+  std::vector<std::string> notes_;
+  std::atomic<bool> warned_of_nan_ = false;
+  const size_t max_cached_ = 4 * static_cast<size_t>(ParallelPass::threads());
+  std::mutex cache_guard_;
+  std::list<std::pair<const File*, std::shared_ptr<Volume>>> cache_;  // most recently used first
+};
+
+}  // namespace
+
+RawSource read_image_files(ImageFiles files, const ReadOptions& options) {
+  const auto images = std::make_shared<ImageSet>(std::move(files), options);
+  return images->read(images);
+}
+
+}  // namespace agon

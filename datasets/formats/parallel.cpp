@@ -1,0 +1,52 @@
+// Parallel passes over a dataset.
+#include "datasets/formats/parallel.h"
+
+#include <spdlog/spdlog.h>
+#include <algorithm>
+#include <exception>
+#include <thread>
+#include <vector>
+
+#include "kernels/available_cores.h"
+
+namespace agon {
+
+ParallelPass::ParallelPass(std::string action, int64_t total)
+    : action_(std::move(action)), total_(total), last_logged_(std::chrono::steady_clock::now()) {}
+
+int64_t ParallelPass::threads() { return available_cores(); }
+
+void ParallelPass::run(int64_t count, const std::function<void(int64_t index)>& work) {
+  constexpr std::chrono::seconds kLogEvery(3);
+  const int64_t workers = std::min(threads(), count);
+  std::atomic<int64_t> next = 0;
+  std::atomic<bool> failed = false;
+  std::exception_ptr error;
+  const auto count_one = [&] {
+    const int64_t done = ++done_;
+    const auto now = std::chrono::steady_clock::now();
+    if (auto last = last_logged_.load(); now - last >= kLogEvery && last_logged_.compare_exchange_strong(last, now))
+      spdlog::info("{}: {} of {} ({}%)", action_, done, total_, 100 * done / total_);
+  };
+  const auto take_runs = [&] {
+    try {
+      // Runs get shorter (guided scheduling): threads start in different volumes, and finish together.
+      while (next < count && !failed) {
+        const int64_t length = std::max<int64_t>(1, (count - next) / (4 * workers)), first = next.fetch_add(length);
+        for (int64_t i = first; i < std::min(count, first + length) && !failed; ++i) {
+          work(i);
+          count_one();
+        }
+      }
+    } catch (...) {
+      if (!failed.exchange(true)) error = std::current_exception();
+    }
+  };
+  std::vector<std::jthread> helpers;
+  for (int64_t t = 1; t < workers; ++t) helpers.emplace_back(take_runs);
+  take_runs();
+  helpers.clear();  // joins
+  if (error) std::rethrow_exception(error);
+}
+
+}  // namespace agon

@@ -1,0 +1,66 @@
+// Chooses the window of values of more than 8 bits.
+#include "datasets/formats/window.h"
+
+#include <algorithm>
+#include <cmath>
+
+#include "kernels/error.h"
+
+namespace agon {
+namespace {
+
+constexpr const char* kWhyNotFromData =
+    "sites and private runs cannot use a window from the data, which differs between sites and leaks information";
+
+}  // namespace
+
+std::string window_text(const Window& window) { return fmt::format("{}:{}", window.low, window.high); }
+
+void check_may_use_data(const ReadOptions& options, const std::string& source) {
+  if (!options.data_dependent)
+    fail(ErrorCode::kData,
+         "{} has values of more than 8 bits and no window of its own, and {}; pass the same --window LOW:HIGH "
+         "everywhere, such as 0:4095 for 12 bits or 0:65535 for 16",
+         source, kWhyNotFromData);
+}
+
+void check_notes_allowed(const std::vector<std::string>& notes, const ReadOptions& options, const std::string& path) {
+  const auto from_data = [](const std::string& note) { return note.find(kFromData) != std::string::npos; };
+  if (!options.data_dependent && std::ranges::any_of(notes, from_data))
+    fail(ErrorCode::kData, "{} was converted with a window {}, but {}; convert it again with --window LOW:HIGH", path,
+         kFromData, kWhyNotFromData);
+}
+
+Window percentile_window(std::vector<float> sample, const Window& type_range, const ReadOptions& options,
+                         const std::string& source, std::vector<std::string>& notes) {
+  check_may_use_data(options, source);
+  std::erase_if(sample, [](float value) { return !std::isfinite(value); });
+  if (sample.empty()) fail(ErrorCode::kData, "expected finite values in {}, found only NaN or infinity", source);
+  const auto without = [&](std::ptrdiff_t outliers) {
+    const auto ranked = [&](auto position) {
+      std::nth_element(sample.begin(), position, sample.end());
+      return static_cast<double>(*position);
+    };
+    return Window{ranked(sample.begin() + outliers), ranked(sample.end() - 1 - outliers)};
+  };
+  Window window = without(std::ssize(sample) / 200);
+  const char* choice = "percentiles 0.5 and 99.5";
+  if (window.low == window.high) {  // sparse data, such as masks
+    window = without(0);
+    choice = "minimum and maximum";
+  }
+  const double range = type_range.high - type_range.low;
+  if (range > 0 && (window.high - window.low >= 0.9 * range || window.low == window.high)) {
+    window = type_range;
+    choice = "the whole range of their type";
+  } else if (window.low == window.high) {
+    window.high += std::max(1.0, std::abs(window.low));
+  }
+  notes.push_back(
+      fmt::format("Values of more than 8 bits were mapped to 0..255 by the window {} ({}), {}; --window "
+                  "LOW:HIGH sets another.",
+                  window_text(window), choice, kFromData));
+  return window;
+}
+
+}  // namespace agon

@@ -1,0 +1,42 @@
+#pragma once
+
+#include <cstdint>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "datasets/formats/reader.h"
+
+// Maps values of more than 8 bits to pixels.
+
+namespace agon {
+
+/// Marks a note (see Dataset::notes()) about a window that depends on the data, so that check_notes_allowed() finds it
+/// in a packed file.
+constexpr std::string_view kFromData = "computed from the data";
+
+/// Limits the number of values that are sampled for percentile_window().
+constexpr int64_t kWindowSamples = 1 << 22;
+
+/// Maps `value` linearly from `window` to [0, 255], with rounding and clipping. NaN becomes 0.
+inline uint8_t window_pixel(double value, const Window& window) {
+  const double pixel = (value - window.low) / (window.high - window.low) * 255;
+  return pixel >= 255 ? 255 : pixel > 0 ? static_cast<uint8_t>(pixel + 0.5) : 0;
+}
+
+/// Formats a window as --window takes it.
+std::string window_text(const Window& window);
+
+/// Throws Error(kData), asking for --window, unless the window of `source` may be computed from its values.
+void check_may_use_data(const ReadOptions& options, const std::string& source);
+
+/// Throws Error(kData) if the `notes` of the packed file `path` show a window that `options` do not allow.
+void check_notes_allowed(const std::vector<std::string>& notes, const ReadOptions& options, const std::string& path);
+
+/// Returns the window from the 0.5th to the 99.5th percentile of the finite values in `sample`, and describes it in
+/// `notes`. If it covers nine tenths of `type_range`, the values that their type can hold ({0, 0} for floats), returns
+/// that range instead. Throws like check_may_use_data().
+Window percentile_window(std::vector<float> sample, const Window& type_range, const ReadOptions& options,
+                         const std::string& source, std::vector<std::string>& notes);
+
+}  // namespace agon
