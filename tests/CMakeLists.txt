@@ -162,7 +162,7 @@ add_test(NAME check_includes_catches COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/tools/c
 add_test(NAME nvidia_test COMMAND ${CMAKE_COMMAND} -P ${CMAKE_CURRENT_SOURCE_DIR}/tools/nvidia_test.cmake)
 
 # Exit code 77: no Python here has the script's packages.
-foreach(name reproduce_test tensorboard_test)
+foreach(name image_dataset_test reproduce_test tensorboard_test)
   add_test(NAME ${name} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/tools/${name}.py ${CMAKE_BINARY_DIR})
   set_tests_properties(${name} PROPERTIES TIMEOUT 900 SKIP_RETURN_CODE 77)
 endforeach()

@@ -40,7 +40,7 @@ class Observer {
   /// Runs when an evaluation finds the best generator (or mixture) so far, selected on the training data.
   virtual void on_best_generator(const Generator& /*generator*/) {}
   /// Receives sample images, U8 [count, H, W, C], from fixed noise. They form a grid of `columns` columns, with one row
-  /// per class if the GAN is conditional. Called only for images with 1 or 3 channels.
+  /// per class if the GAN is conditional. Called only for images with 1, 3 or 4 channels.
   virtual void on_sample_images(int64_t /*iteration*/, const std::vector<uint8_t>& /*images*/, const Shape& /*shape*/,
                                 int64_t /*columns*/) {}
   /// Receives sample points [count, 2] in place of images if the dataset consists of points (ring, grid).

@@ -133,7 +133,7 @@ TEST(MakeGrid, PlanarAndInterleavedAgree) {
   const std::vector<uint8_t> planar = {1, 4, 2, 5, 3, 6, 7, 10, 8, 11, 9, 12};       // [2, 3, 1, 2]
   EXPECT_EQ(make_grid(interleaved.data(), 2, 1, 2, 3).pixels, make_grid_planar(planar.data(), 2, 3, 1, 2).pixels);
   expect_refused(
-      {{"two channels", [&] { make_grid(planar.data(), 1, 1, 1, 2); }, "1 or 3", ErrorCode::kUsage},
+      {{"two channels", [&] { make_grid(planar.data(), 1, 1, 1, 2); }, "1, 3 or 4", ErrorCode::kUsage},
        {"too many", [&] { make_grid(planar.data(), 1 << 30, 1, 1, 1); }, "request fewer", ErrorCode::kUsage}});
 }
 

@@ -119,6 +119,8 @@ void add_matrix_rows(const Bench& bench);
 void add_elementwise_rows(const Bench& bench);
 /// Registers the rows of the remaining layers, losses and batch sampling.
 void add_layer_rows(const Bench& bench);
+/// Registers the row of dataset conversion, which runs on all CPU cores.
+void add_data_rows(const Bench& bench);
 /// Registers the rows of the collectives on `device` ("auto", "cpu" or "cuda") for each number of `ranks`; by default,
 /// the powers of two up to the number of GPUs. Throws Error(kUsage) if there are more ranks than GPUs.
 void add_collective_rows(const std::string& device, std::vector<int> ranks);

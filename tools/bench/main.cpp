@@ -85,6 +85,7 @@ void run_rows(const std::string& device_name, int threads) {
     const Bench bench = open_bench(name, threads);
     add_elementwise_rows(bench);
     add_layer_rows(bench);
+    add_data_rows(bench);
     add_matrix_rows(bench);  // Last, because there are many.
   }
   run_selected_rows();

@@ -1,0 +1,219 @@
+#!/usr/bin/env python3
+"""How agon turns image files into a dataset: sizes against Pillow, windows, alpha, frames, bad files and warnings.
+
+    image_dataset_test.py BUILD [TEST...]     a folder with bin/agon; exit code 77: no Python with Pillow and NumPy here
+"""
+import json
+import os
+import pathlib
+import struct
+import subprocess
+import sys
+import tempfile
+import unittest
+
+ROOT = os.path.abspath(os.path.join(os.path.dirname(__file__), "../.."))
+sys.dont_write_bytecode = True
+sys.path.insert(0, os.path.join(ROOT, "tools", "dev", "lib"))
+import interpreter  # noqa: E402
+
+if not interpreter.with_modules("PIL", "numpy"):
+    print("skipped: no Python here has Pillow and NumPy")
+    sys.exit(77)
+interpreter.require("PIL", "numpy")
+import numpy as np  # noqa: E402
+from PIL import Image, ImageOps  # noqa: E402
+
+AGON = os.path.abspath(os.path.join(sys.argv.pop(1), "bin", "agon"))
+TRAIN = "train --iterations 1 --workers 2 --device cpu --set run.evaluate_every=0 --set run.tflop=0.001"
+
+
+def put(path, values):
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    Image.fromarray(values).save(path)
+
+
+def packed(path):
+    """Returns the images [N, H, W, C] and the metadata of a packed file."""
+    data = pathlib.Path(path).read_bytes()
+    start = 8 + struct.unpack_from("<Q", data)[0]
+    header = json.loads(data[8:start])
+    begin, end = header["images"]["data_offsets"]
+    images = np.frombuffer(data[start + begin:start + end], np.uint8).reshape(header["images"]["shape"])
+    return images.transpose(0, 2, 3, 1), header["__metadata__"]
+
+
+class ImageDatasetTest(unittest.TestCase):
+    def setUp(self):
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        self.addCleanup(os.chdir, ROOT)
+        os.chdir(folder.name)
+        self.random = np.random.default_rng(0)
+
+    def noise(self, *shape):
+        return self.random.integers(0, 256, shape, np.uint8)
+
+    def agon(self, command, code=0):
+        """Runs agon, checks its exit code, and returns all that it printed."""
+        done = subprocess.run([AGON, *command.split()], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=100,
+                              env={**os.environ, "XDG_CACHE_HOME": os.path.abspath("cache")})
+        self.assertEqual(done.returncode, code, done.stdout)
+        return done.stdout
+
+    def convert(self, arguments):
+        """Returns the training images of a conversion, and sets self.log and self.notes."""
+        pathlib.Path("out-test.safetensors").unlink(missing_ok=True)
+        self.log = self.agon(f"data convert {arguments} out.safetensors")
+        images, metadata = packed("out.safetensors")
+        self.notes = " ".join(json.loads(metadata.get("notes", "[]")))
+        return images
+
+    def test_sizes_equal_pillow(self):
+        shapes = [(75, 100, 3), (100, 75, 3), (33, 33, 3), (9, 14), (24, 32, 3), (27, 32), (201, 67, 3), (24, 90)]
+        for i, shape in enumerate(shapes):
+            put(f"in/{i}.png", self.noise(*shape))
+        originals = [Image.open(f"in/{i}.png").convert("RGB") for i in range(len(shapes))]
+        for mode, resize in ("crop", ImageOps.fit), ("pad", ImageOps.pad), ("stretch", Image.Image.resize):
+            for size, width_height in ("24x32", (32, 24)), ("17", (17, 17)):
+                with self.subTest(mode=mode, size=size):
+                    expected = [np.asarray(resize(image, width_height, Image.BICUBIC)) for image in originals]
+                    np.testing.assert_array_equal(self.convert(f"in --size {size} --resize {mode}"), expected)
+        self.assertIn("of 1 x 5 x 7", self.agon("data info out.safetensors --size 5x7 --channels 1"))
+
+    def test_mixed_sizes_get_a_default(self):
+        for i, side in enumerate([20, 20, 20, 90]):
+            put(f"in/{i}.png", self.noise(side, side + 4))
+        self.assertEqual(self.convert("in").shape, (4, 20, 24, 1))  # the size of most
+        self.assertIn("2 different sizes", self.log)
+        for i, side in enumerate([100, 110, 120, 130]):
+            put(f"in/large{i}.png", self.noise(side, side))
+        self.assertEqual(self.convert("in").shape, (8, 64, 64, 1))
+        self.assertIn("64 x 64", self.notes)
+
+    def test_a_run_records_how_it_reads(self):
+        for i in range(40):
+            put(f"in/{i % 2}/{i}.png", self.noise(20 + i, 30).astype(np.uint16) * 16)
+        pathlib.Path("in/0/empty.png").touch()
+        self.agon(f"{TRAIN} --data in --size 8x12 --resize pad --window -10:4095 --skip-bad --out run")
+        config = pathlib.Path("run/config.toml").read_text()
+        self.assertIn('size = "8x12"', config)
+        self.assertRegex(config, "# Data: .*--window -10:4095")
+        self.assertIn("resuming from iteration 1", self.agon("train --resume --out run --iterations 2"))
+        self.agon("extractor --data in --size 8x12 --skip-bad --epochs 1 --out extractor.safetensors")
+        self.assertIn("--window -10:4095", self.agon("eval run --data in --extractor extractor.safetensors --samples 8"))
+        self.assertNotIn("differs", self.agon("audit run --samples 20 --steps 10 --max-workers 0"))
+        for i in range(6):
+            put(f"theirs/{i}.png", self.noise(10 + i, 9))
+        self.agon("eval theirs --data in --size 8x12 --skip-bad --extractor extractor.safetensors")
+
+    def test_windows(self):
+        ramp = np.linspace(0, 1, 4096).reshape(64, 64)
+        for name, values in ("xray", ramp * 4095), ("ct", 31768 + ramp * 2000):
+            values = values.astype(np.uint16)
+            values[0, 0] = 65535  # a hot pixel
+            put(f"{name}/train/0.png", values)
+            put(f"{name}/test/0.png", values // 2)  # must not influence the window
+            low, high = np.sort(values, axis=None)[[20, -21]].astype(int)
+            np.testing.assert_allclose(self.convert(name)[0, ..., 0], np.clip((values - float(low)) / (high - low), 0, 1) * 255, atol=0.501)
+            for text in self.log, self.agon("data info out.safetensors"):
+                self.assertIn(f"window {low}:{high}", text)
+        np.testing.assert_allclose(self.convert("ct --window 32000:32255")[0, ..., 0], np.clip(values - 32000., 0, 255))
+        full = (ramp * 65535).astype(np.uint16)
+        put("full/0.png", full)
+        np.testing.assert_array_equal(self.convert("full")[0, ..., 0], np.round(full / 257))
+
+    def test_held_out_images_do_not_influence_the_window(self):
+        for i in range(20):
+            put(f"in/{i:02}.png", np.full((4, 4), 1000 + 100 * i, np.uint16))
+        self.convert("in --window 1000:26500")  # the pixels are the files' numbers
+        for i in packed("out-test.safetensors")[0][:, 0, 0, 0]:
+            put(f"in/{i:02}.png", np.full((4, 4), 30000, np.uint16))
+        images = self.convert("in")
+        self.assertEqual((images.min(), images.max()), (0, 255))
+
+    def test_sites_and_private_runs_never_use_percentiles(self):
+        for i in range(30):
+            put(f"sites/{i % 2}/{i}.png", self.noise(8, 8).astype(np.uint16) * 16)
+        self.convert("sites/0")
+        private = "plan --workers 1 --set privacy.noise_multiplier=1 --set algorithm.batch_size=2 --data"
+        for command in "plan --set data.sites=sites", f"{private} sites/0", "join localhost:1 --check --data sites/0":
+            self.assertIn("pass the same --window", self.agon(command, 3))
+        for command in f"{private} out.safetensors", "join localhost:1 --check --data out.safetensors":
+            self.assertIn("convert it again with --window", self.agon(command, 3))
+        self.agon("plan --set data.sites=sites --window 0:4095")
+        self.convert("sites/0 --window 0:4095")
+        self.agon(f"{private} out.safetensors")
+
+    def test_alpha(self):
+        images = self.noise(12, 8, 8, 4)
+        for i, image in enumerate(images):
+            put(f"in/{i:02}.png", image)
+        put("opaque/0.png", np.full((8, 8, 4), 255, np.uint8))
+        np.testing.assert_array_equal(self.convert("in --channels 4"), images)
+        self.assertEqual(self.notes, "")
+        alpha = images[..., 3:] / 255
+        np.testing.assert_allclose(self.convert("in"), images[..., :3] * alpha + 255 * (1 - alpha), atol=0.501)
+        self.assertIn("composited on white", self.log)
+        self.convert("opaque")
+        self.assertEqual(self.notes, "")
+        self.agon(f"{TRAIN} --data in --channels 4 --out run")
+        self.agon("sample run --count 4 --out grid.png")
+        self.agon("sample run --count 4 --out fake/")
+        self.agon("data preview in --channels 4 preview.png")
+        for path in "grid.png", "preview.png", next(pathlib.Path("fake").glob("*.png")):
+            with Image.open(path) as image:
+                self.assertEqual(image.mode, "RGBA")
+        self.agon("extractor --data in --channels 4 --epochs 1 --out extractor.safetensors")
+        self.agon("eval fake --data in --channels 4 --extractor extractor.safetensors")
+        self.agon("audit run --samples 20 --steps 10 --max-workers 0")
+
+    def test_each_frame_is_an_image(self):
+        os.mkdir("in")
+        volumes = self.noise(30, 3, 6, 5)
+        for i, volume in enumerate(volumes):
+            first, *others = map(Image.fromarray, volume)
+            first.save(f"in/{i:02}.tif", save_all=True, append_images=others)
+        splits = self.convert("in"), packed("out-test.safetensors")[0]
+        self.assertIn("30 image files hold 90 images", self.notes)
+        found = [volume.tobytes() for split in splits for volume in split.reshape(-1, 3, 6, 5)]
+        self.assertCountEqual(found, [volume.tobytes() for volume in volumes])  # no volume is in both splits
+
+    def test_all_bad_files_are_named(self):
+        for i in range(8):
+            put(f"in/{i}.jpg", self.noise(32, 32, 3))
+        good = self.convert("in")
+        os.remove("out.safetensors")
+        jpeg = pathlib.Path("in/0.jpg").read_bytes()
+        bad = {}
+        for more in {"0-half.jpg": jpeg[:900], "9-half.jpg": jpeg[:1000]}, {"empty.jpg": b""}:  # only the last has a bad header
+            bad.update(more)
+            for name, data in more.items():
+                pathlib.Path("in", name).write_bytes(data)
+            log = self.agon("data convert in out.safetensors", 3)
+            for text in *bad, "--skip-bad":
+                self.assertIn(text, log)
+            self.assertEqual(os.listdir(), ["in"])
+        np.testing.assert_array_equal(self.convert("in --skip-bad"), good)
+        self.assertIn("Left out 3 files", self.notes)
+        info = self.agon("data info in --skip-bad")
+        for name in bad:
+            self.assertIn(name, self.log)
+            self.assertNotIn(name, self.notes)
+            self.assertIn(f"left out in/{name}", info)
+
+    def test_info_warns(self):
+        a, b, c = self.noise(3, 8, 8, 3)
+        for name, image in {"train/x/0": a, "train/x/1": b, "test/x/0": c}.items():
+            put(f"in/{name}.png", image)
+        self.assertNotIn("warning", self.agon("data info in"))
+        for name, image in {"train/y/0": a, "train/y/1": np.full((8, 8, 3), (9, 0, 200), np.uint8), "test/x/1": b}.items():
+            put(f"in/{name}.png", image)
+        self.assertEqual([line for line in self.agon("data info in").splitlines() if line.startswith("warning")], [
+            "warning: duplicates within a split: 1, namely train[2] = train[0]",
+            "warning: duplicates with different labels: 1, namely train[2] = train[0]",
+            "warning: images in both splits, which make test scores too good: 1, namely test[1] = train[1]",
+            "warning: empty or constant images: 1, namely train[3]"])
+
+
+unittest.main()
