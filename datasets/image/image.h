@@ -1,9 +1,7 @@
 #pragma once
 
-#include <cstddef>
 #include <cstdint>
 #include <optional>
-#include <span>
 #include <string>
 #include <vector>
 
@@ -44,14 +42,6 @@ Image make_grid(const uint8_t* images, int64_t count, int64_t height, int64_t wi
 /// Arranges channels-first `images` [count, channels, height, width] in a grid; see make_grid().
 Image make_grid_planar(const uint8_t* images, int64_t count, int64_t channels, int64_t height, int64_t width,
                        const GridOptions& options = {});
-
-/// Returns the size of a PNG or JPEG image, without pixels. Throws Error(kData), naming `path`, if the header is
-/// invalid or implausible for the file's length.
-Image image_header(std::span<const std::byte> file, const std::string& path);
-
-/// Decodes a PNG or JPEG image to `channels` channels (0: as in the file), compositing transparency on white. Throws
-/// Error(kData), naming `path`, if it is truncated or corrupt.
-Image decode_image(std::span<const std::byte> file, const std::string& path, int64_t channels = 0);
 
 /// Converts a channels-first image [from_channels, pixels] to [to_channels, pixels]; both are 1 (gray) or 3 (RGB).
 void convert_planes(const uint8_t* from, int64_t from_channels, uint8_t* to, int64_t to_channels, int64_t pixels);
