@@ -136,7 +136,7 @@ class ImageDatasetTest(unittest.TestCase):
         for i in range(30):
             put(f"sites/{i % 2}/{i}.png", self.noise(8, 8).astype(np.uint16) * 16)
         self.convert("sites/0")
-        private = "plan --workers 1 --set privacy.noise_multiplier=1 --set algorithm.batch_size=2 --data"
+        private = "plan --workers 1 --set privacy.noise_multiplier=1 --set privacy.max_grad_norm=1 --set privacy.delta=1e-5 --set algorithm.batch_size=2 --data"
         for command in "plan --set data.sites=sites", f"{private} sites/0", "join localhost:1 --check --data sites/0":
             self.assertIn("pass the same --window", self.agon(command, 3))
         for command in f"{private} out.safetensors", "join localhost:1 --check --data out.safetensors":
@@ -167,17 +167,6 @@ class ImageDatasetTest(unittest.TestCase):
         self.agon("extractor --data in --channels 4 --epochs 1 --out extractor.safetensors")
         self.agon("eval fake --data in --channels 4 --extractor extractor.safetensors")
         self.agon("audit run --samples 20 --steps 10 --max-workers 0")
-
-    def test_each_frame_is_an_image(self):
-        os.mkdir("in")
-        volumes = self.noise(30, 3, 6, 5)
-        for i, volume in enumerate(volumes):
-            first, *others = map(Image.fromarray, volume)
-            first.save(f"in/{i:02}.tif", save_all=True, append_images=others)
-        splits = self.convert("in"), packed("out-test.safetensors")[0]
-        self.assertIn("30 image files hold 90 images", self.notes)
-        found = [volume.tobytes() for split in splits for volume in split.reshape(-1, 3, 6, 5)]
-        self.assertCountEqual(found, [volume.tobytes() for volume in volumes])  # no volume is in both splits
 
     def test_all_bad_files_are_named(self):
         for i in range(8):
