@@ -15,7 +15,6 @@ dependencies:
   - cli11
   - eigen=3.4
   - fmt=11
-  - gdcm=3
   - gtest
   - libarchive
   - libgrpc

@@ -46,6 +46,37 @@ std::string jpeg(int side, int channels, int quality) {
   return file;
 }
 
+/// Returns the little-endian bytes of numbers of type T.
+template <class T>
+std::string packed(std::initializer_list<T> numbers) {
+  return {reinterpret_cast<const char*>(numbers.begin()), numbers.size() * sizeof(T)};
+}
+
+/// Returns a BMP file of 2 x 2 pixels; `table` holds its palette or bit fields.
+std::string bmp(uint32_t bits, uint32_t compression, const std::string& table, const std::string& data) {
+  const auto offset = static_cast<uint32_t>(54 + table.size());
+  return "BM" + packed<uint32_t>({0, 0, offset, 40, 2, 2, 1 | bits << 16, compression, 0, 0, 0, 0, 0}) + table + data;
+}
+
+/// Returns an uncompressed TIFF file of 2 x 2 pixels with an orientation, which also serves as EXIF data.
+std::string tiff(uint16_t photometric, uint16_t samples, uint16_t bits) {
+  const std::pair<uint16_t, uint16_t> tags[] = {{256, 2},           {257, 2},  {258, bits}, {259, 1},
+                                                {262, photometric}, {273, 8},  {274, 6},    {277, samples},
+                                                {278, 2},           {279, 32}, {284, 1},    {339, 1}};
+  std::string file = "II*\0\50\0\0\0"s + std::string(32, 'x') + packed<uint16_t>({std::size(tags)});
+  for (const auto& [tag, value] : tags) file += packed<uint16_t>({tag, 3, 1, 0, value, 0});
+  return file + packed<uint32_t>({0});
+}
+
+/// Returns a NIfTI-1 file of 2 x 3 x 4 int16 voxels.
+std::string nifti() {
+  std::string file(352 + 48, '\0');
+  file.replace(0, 4, packed<int32_t>({348}));
+  file.replace(40, 8, packed<int16_t>({3, 2, 3, 4}));
+  file.replace(70, 4, packed<int16_t>({4, 16}));
+  return file.replace(344, 3, "n+1");
+}
+
 void write_seeds(const std::string& folder) {
   const auto place = [&](const std::string& target, const std::string& name) {
     agon::make_folder(folder + "/" + target);
@@ -69,6 +100,19 @@ void write_seeds(const std::string& folder) {
   agon::write_png(place("image_fuzz", "rgb.png"), pixels.data(), 2, 2, 3);
   agon::write_atomically(place("image_fuzz", "gray.jpg"), jpeg(9, 1, 50));
   agon::write_atomically(place("image_fuzz", "rgb.jpg"), jpeg(17, 3, 95));
+  const std::string exif = "Exif\0\0"s + tiff(1, 1, 8);
+  const std::pair<const char*, std::string> images[] = {
+      {"exif.jpg", jpeg(9, 1, 50).insert(2, "\xff\xe1\0"s + static_cast<char>(exif.size() + 2) + exif)},
+      {"rgb.bmp", bmp(24, 0, "", std::string(16, 'x'))},
+      {"fields.bmp", bmp(16, 3, packed<uint32_t>({0xf800, 0x7e0, 0x1f}), "abcdefgh")},
+      {"runs.bmp", bmp(8, 1, "abcdefgh", "\2\1\0\0\2\0\0\1"s)},
+      {"binary.ppm", "P6 2 1 255 abcdef"},
+      {"plain.pgm", "P2 # comment\n2 1 4095 7 300"},
+      {"gray.tif", tiff(1, 1, 16)},
+      {"rgba.tif", tiff(2, 4, 8)},
+      {"pixel.webp", "RIFF\x1a\0\0\0WEBPVP8L\x0d\0\0\0\x2f\0\0\0\x10\x07\x10\x11\x11\x88\x88\xfe\x07\0"s},
+      {"volume.nii", nifti()}};
+  for (const auto& [name, file] : images) agon::write_atomically(place("image_fuzz", name), file);
 }
 
 }  // namespace

@@ -19,10 +19,10 @@ struct Bmp {
   bool top_down = false;
   int bits = 0;
   uint64_t compression = kNone;
-  std::array<uint32_t, 4> masks{};                    ///< red, green, blue, alpha; for 16 and 32 bits
-  std::array<std::array<uint8_t, 3>, 256> palette{};  ///< RGB; for up to 8 bits
-  bool gray = false;                                  ///< the palette has no colors
-  std::string_view data;                              ///< the rest of the file, from the first pixel
+  std::array<uint32_t, 4> masks{};              ///< red, green, blue, alpha; for 16 and 32 bits
+  std::vector<std::array<uint8_t, 3>> palette;  ///< RGB; for up to 8 bits
+  bool gray = false;                            ///< the palette has no colors
+  std::string_view data;                        ///< the rest of the file, from the first pixel
 
   bool is_rle() const { return compression == kRle8 || compression == kRle4; }
   int64_t row_bytes() const { return (width * bits + 31) / 32 * 4; }
@@ -63,7 +63,7 @@ Bmp read_bmp_headers(const DecodeJob& job) {
     if (offset == headers_end) offset += colors * entry_bytes;  // some programs do not count the palette
     bmp.gray = true;
     for (uint64_t i = 0; i < std::min<uint64_t>(colors, 256) && headers_end + (i + 1) * entry_bytes <= offset; ++i) {
-      auto& color = bmp.palette[i];
+      auto& color = bmp.palette.emplace_back();
       for (int c = 0; c < 3; ++c)
         color[c] = static_cast<uint8_t>(integer_at(file, headers_end + i * entry_bytes + 2 - c, 1));
       bmp.gray = bmp.gray && color[0] == color[1] && color[1] == color[2];
@@ -120,6 +120,7 @@ std::vector<uint8_t> decode_indexed_bmp(const Bmp& bmp, const DecodeJob& job) {
   for (int64_t y = 0; y < bmp.height; ++y) {
     uint8_t* row = &pixels[(bmp.top_down ? y : bmp.height - 1 - y) * bmp.width * channels];
     const auto look_up = [&](int64_t x, double index) {
+      if (static_cast<size_t>(index) >= bmp.palette.size()) job.corrupt("a color is missing from the palette");
       std::copy_n(bmp.palette[static_cast<size_t>(index)].begin(), channels, row + x * channels);
     };
     if (bmp.is_rle())

@@ -6,6 +6,7 @@
 #include <jpeglib.h>
 
 #include "datasets/image/codecs/codec.h"
+#include "datasets/image/codecs/samples.h"
 
 namespace agon {
 namespace {
@@ -65,8 +66,8 @@ class JpegReader {
     jpeg_.progress = &progress_;
     jpeg_.mem->max_memory_to_use = kMaxJpegMemory;
     jpeg_mem_src(&jpeg_, reinterpret_cast<const unsigned char*>(file.data()), file.size());
-    jpeg_save_markers(&jpeg_, kExifMarker, 0xffff);
-    jpeg_save_markers(&jpeg_, kMultiPictureMarker, 4);
+    jpeg_.client_data = this;
+    for (const int marker : {kExifMarker, kMultiPictureMarker}) jpeg_set_marker_processor(&jpeg_, marker, on_marker);
     jpeg_read_header(&jpeg_, TRUE);
     header->height = jpeg_.image_height;
     header->width = jpeg_.image_width;
@@ -74,14 +75,8 @@ class JpegReader {
     return true;
   }
 
-  /// Returns the contents of the first marker of a kind that starts with `prefix`; empty if there is none.
-  std::string_view marker(int kind, std::string_view prefix) const {
-    for (jpeg_saved_marker_ptr marker = jpeg_.marker_list; marker; marker = marker->next) {
-      const std::string_view data(reinterpret_cast<const char*>(marker->data), marker->data_length);
-      if (marker->marker == kind && data.starts_with(prefix)) return data;
-    }
-    return {};
-  }
+  int orientation() const { return image_orientation(exif_, xmp_); }
+  bool is_multi_picture() const { return multi_picture_; }
 
   /// Returns true for CMYK images, which libjpeg does not convert to RGB.
   bool is_cmyk() const { return jpeg_.num_components == 4; }
@@ -105,6 +100,22 @@ class JpegReader {
   const char* message() const { return errors_.message; }
 
  private:
+  /// Remembers the metadata in a marker. jpeg_save_markers() would take quadratic time in the number of markers.
+  static boolean on_marker(j_decompress_ptr jpeg) {
+    auto* reader = static_cast<JpegReader*>(jpeg->client_data);
+    const std::string_view rest(reinterpret_cast<const char*>(jpeg->src->next_input_byte), jpeg->src->bytes_in_buffer);
+    const size_t length = std::max<size_t>(integer_at(rest, 0, 2, std::endian::big), 2);  // includes these two bytes
+    const std::string_view data = rest.substr(std::min<size_t>(2, rest.size()), length - 2);
+    if (reader->exif_.empty() && data.starts_with("Exif")) reader->exif_ = data;
+    if (data.starts_with("http://ns.adobe.com/xap/")) reader->xmp_ = data;
+    if (data.starts_with("MPF")) reader->multi_picture_ = true;
+    jpeg->src->skip_input_data(jpeg, static_cast<long>(length));
+    return TRUE;
+  }
+
+  std::string_view exif_;
+  std::string_view xmp_;
+  bool multi_picture_ = false;
   JpegErrors errors_{};
   jpeg_progress_mgr progress_{};
   jpeg_decompress_struct jpeg_{};
@@ -114,11 +125,8 @@ void decode_jpeg(DecodeJob& job) {
   JpegReader reader;
   ImageHeader header;
   if (!reader.read_header(job.file(), &header)) job.corrupt(reader.message());
-  if (!reader.marker(kMultiPictureMarker, "MPF").empty())
-    header.note = "only the primary image of a multi-picture JPEG (MPO) is read";
-  const int orientation =
-      image_orientation(reader.marker(kExifMarker, "Exif"), reader.marker(kExifMarker, "http://ns.adobe.com/xap/"));
-  if (!job.start(header, kMaxJpegPixelsPerByte, orientation)) return;
+  if (reader.is_multi_picture()) header.note = "only the primary image of a multi-picture JPEG (MPO) is read";
+  if (!job.start(header, kMaxJpegPixelsPerByte, reader.orientation())) return;
   Frame frame;
   if (!reader.read_rows(&frame.pixels)) job.corrupt(reader.message());
   if (reader.is_cmyk()) cmyk_to_rgb(frame.pixels, /*inverted=*/true);  // Adobe's convention, which Pillow assumes too

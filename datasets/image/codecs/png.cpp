@@ -42,7 +42,7 @@ PngMetadata read_png_metadata(std::string_view file) {
     const std::string_view data = file.substr(at + 8, integer_at(file, at, 4, std::endian::big));
     if (type == "IEND") break;
     if (type == "eXIf") metadata.exif = data.substr(0, kMaxPngText);
-    if (type == "acTL") metadata.animated = integer_at(data, 0, 4, std::endian::big) > 1;
+    if (type == "fdAT") metadata.animated = true;
     if ((type == "iTXt" || type == "tEXt") && data.starts_with("XML:com.adobe.xmp")) metadata.xmp = data;
     if (type == "tEXt" && data.starts_with(kRawProfile)) profile = data.substr(kRawProfile.size());
     if (type == "zTXt" && data.starts_with(kRawProfile) && data.size() > kRawProfile.size())

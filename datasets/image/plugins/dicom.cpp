@@ -97,7 +97,7 @@ void check_status(DicomStatus status, const DecodeJob& job) {
     case DicomStatus::kNoPixels:
       return;
     case DicomStatus::kTruncated:
-      job.corrupt("its pixel data are incomplete");
+      job.corrupt("its pixel data are missing or incomplete");
     case DicomStatus::kInvalidAttributes:
       job.corrupt("the attributes that describe its pixels are invalid");
     case DicomStatus::kUndecodable:
@@ -163,10 +163,19 @@ void decode(DecodeJob& job) {
   pool.give_back(std::move(decoder));
 }
 
+std::string library() {
+  try {
+    const Decoder decoder;
+    return "GDCM " GDCM_VERSION;
+  } catch (const Error& error) {
+    return fmt::format("none: {}", error.what());
+  }
+}
+
 }  // namespace
 }  // namespace agon
 
 extern "C" const void* agon_image_codec() {
-  static const agon::ImageCodec codec{AGON_PLUGIN_ABI, agon::decode, [] { return std::string("GDCM " GDCM_VERSION); }};
+  static const agon::ImageCodec codec{AGON_PLUGIN_ABI, agon::decode, agon::library};
   return &codec;
 }

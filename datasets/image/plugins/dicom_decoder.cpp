@@ -197,6 +197,30 @@ bool jpeg_lost_data() {
                              [&](const char* warning) { return log.find(warning) != log.npos; });
 }
 
+/// Decodes a frame in RLE Lossless (PS3.5, annex G) to interleaved samples. GDCM scrambles colors of more than 8 bits.
+std::string decode_rle(std::string_view frame, int64_t pixels, int samples, int sample_bytes) {
+  const int segments = samples * sample_bytes;  // one for each byte of a pixel, most significant first
+  require(static_cast<int64_t>(integer_at(frame, 0, 4)) == segments, DicomStatus::kUndecodable);
+  std::string result;
+  for (int s = 0; s < segments; ++s) {
+    const size_t begin = integer_at(frame, 4 + 4 * s, 4),
+                 end = s + 1 < segments ? integer_at(frame, 8 + 4 * s, 4) : frame.size();
+    require(begin >= 64 && begin <= end && end <= frame.size(), DicomStatus::kUndecodable);
+    std::string plane;
+    for (std::string_view rest = frame.substr(begin, end - begin); std::ssize(plane) < pixels;) {  // PackBits
+      require(rest.size() >= 2, DicomStatus::kUndecodable);
+      const int code = static_cast<int8_t>(rest[0]);
+      if (code >= 0) plane += rest.substr(1, code + 1);
+      if (code < 0 && code != -128) plane.append(1 - code, rest[1]);
+      rest.remove_prefix(std::min<size_t>(code >= 0 ? code + 2 : code == -128 ? 1 : 2, rest.size()));
+    }
+    result.resize(pixels * segments);
+    const int offset = s / sample_bytes * sample_bytes + sample_bytes - 1 - s % sample_bytes;
+    for (int64_t i = 0; i < pixels; ++i) result[i * segments + offset] = plane[i];
+  }
+  return result;
+}
+
 /// Decodes the frames of a parsed file. Throws DicomStatus.
 class DicomImage {
  public:
@@ -362,6 +386,8 @@ class DicomImage {
   /// Returns the interleaved samples of a compressed frame, and sets `type`: a codec may use another size than
   /// declared.
   std::string decompress(int64_t index, SampleType& type) const {
+    if (syntax_ == gdcm::TransferSyntax::RLELossless)
+      return decode_rle(compressed_[index], header_.height * header_.width, samples_, type.bits / 8);
     gdcm::Fragment fragment;
     std::string padded = compressed_[index];
     padded.resize(padded.size() + padded.size() % 2);
@@ -393,10 +419,11 @@ class DicomImage {
   /// Returns the stored values [height, width, samples] of a frame.
   std::vector<double> stored_values(int64_t index) const {
     const int64_t pixels = header_.height * header_.width;
-    std::vector<double> values(pixels * samples_);
+    std::vector<double> values;
     if (allocated_.bits == 1) {  // least significant bit first, and no padding between frames
       const std::string_view bytes = bytes_of(pixels_);
-      for (int64_t i = 0, bit = index * pixels; i < pixels; ++i, ++bit) values[i] = bytes[bit / 8] >> bit % 8 & 1;
+      for (int64_t bit = index * pixels; bit < (index + 1) * pixels; ++bit)
+        values.push_back(bytes[bit / 8] >> bit % 8 & 1);
       return values;
     }
     SampleType type = allocated_;
@@ -408,6 +435,7 @@ class DicomImage {
         syntax_ == gdcm::TransferSyntax::ExplicitVRBigEndian)  // GDCM swaps 16-bit words
       for (size_t i = 0; i < bytes.size(); i += 4) std::rotate(&bytes[i], &bytes[i + 2], &bytes[i] + 4);
 
+    values.resize(pixels * samples_);
     for_each_sample(bytes.data(), type, std::ssize(bytes) * 8 / type.bits, [&](int64_t i, double value) {
       if (type.kind != SampleType::kFloat) {  // the unused high bits may hold overlays
         const int64_t size = int64_t{1} << stored_.bits, low_bits = static_cast<int64_t>(value) & (size - 1);

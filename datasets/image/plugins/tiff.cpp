@@ -48,13 +48,9 @@ class TiffFile {
   bool next_page() {
     if (TIFFLastDirectory(tiff_)) return false;
     error_.clear();
-    lacks_extra_samples_ = false;
     check(TIFFReadDirectory(tiff_) != 0);
     return true;
   }
-
-  /// Returns true if the current page has more samples than its tags explain.
-  bool lacks_extra_samples() const { return lacks_extra_samples_; }
 
   /// Calls `read_pixels`, which returns success. Also throws if libtiff has replaced missing or corrupt data.
   template <class Read>
@@ -101,7 +97,6 @@ class TiffFile {
   /// Treats the warnings with which codecs report corrupt data as errors.
   static int on_warning(TIFF* tiff, void* file, const char* module, const char* format, va_list arguments) {
     const std::string_view source = module ? module : "", text = format;
-    if (text.starts_with("Sum of Photometric")) static_cast<TiffFile*>(file)->lacks_extra_samples_ = true;
     const bool lost_data = source == "JPEGLib" || source.starts_with("Fax") || text.starts_with("Improper JPEG strip");
     return lost_data ? on_error(tiff, file, module, format, arguments) : 1;
   }
@@ -109,7 +104,6 @@ class TiffFile {
   const DecodeJob& job_;
   toff_t position_ = 0;
   std::string error_;
-  bool lacks_extra_samples_ = false;
   TIFF* tiff_ = nullptr;
 };
 
@@ -125,8 +119,6 @@ struct Page {
   int64_t colors = 0;    ///< of which this many make the color
   Alpha alpha = kNone;   ///< the meaning of the sample after those
   bool reduced = false;  ///< a thumbnail, a level of a pyramid or a mask
-
-  bool operator==(const Page&) const = default;
 
   int64_t used_samples() const { return colors + (alpha != kNone); }
   int64_t channels() const { return (colors > 1 || photometric == PHOTOMETRIC_PALETTE ? 3 : 1) + (alpha != kNone); }
@@ -163,12 +155,11 @@ Page describe_page(const TiffFile& file) {
       break;
   }
   uint16_t count = 0, *extra = nullptr;
-  if (page.colors < 4 && page.samples > page.colors && TIFFGetField(file.get(), TIFFTAG_EXTRASAMPLES, &count, &extra) &&
-      count > 0) {
-    if (extra[0] == EXTRASAMPLE_ASSOCALPHA) page.alpha = Page::kPremultiplied;
-    if (extra[0] == EXTRASAMPLE_UNASSALPHA || (file.lacks_extra_samples() && page.samples == 4))
-      page.alpha = Page::kStraight;
-  }
+  if (page.colors == 4 || page.samples <= page.colors) return page;
+  if (!TIFFGetField(file.get(), TIFFTAG_EXTRASAMPLES, &count, &extra) || count == 0)
+    page.alpha = page.colors == 3 && page.samples == 4 ? Page::kStraight : Page::kNone;  // as Pillow assumes
+  else if (extra[0] != EXTRASAMPLE_UNSPECIFIED)
+    page.alpha = extra[0] == EXTRASAMPLE_ASSOCALPHA ? Page::kPremultiplied : Page::kStraight;
   return page;
 }
 
@@ -326,9 +317,17 @@ void decode(DecodeJob& job) {
   // The frames are the pages that are like the first full-resolution one.
   const auto full = std::ranges::find(pages, false, &Page::reduced);
   const Page first = full == pages.end() ? pages[0] : *full;
-  check_supported(first, job);
-  const int64_t frames = std::ranges::count(pages, first);
-  if (first.samples > first.used_samples()) note = "extra channels of a TIFF file are not read";
+  const auto is_frame = [&](const Page& page) {
+    return page.height == first.height && page.width == first.width && page.channels() == first.channels() &&
+           page.is_deep() == first.is_deep() && page.orientation == first.orientation && page.reduced == first.reduced;
+  };
+  int64_t frames = 0;
+  for (const Page& page : pages) {
+    if (!is_frame(page)) continue;
+    check_supported(page, job);
+    if (page.samples > page.used_samples()) note = "extra channels of a TIFF file are not read";
+    ++frames;
+  }
   if (first.reduced) note = "only the preview in a TIFF file is read";
   if (frames < std::ssize(pages))
     note = "TIFF pages that differ from the first in size or type, such as thumbnails, are not read";
@@ -342,7 +341,7 @@ void decode(DecodeJob& job) {
     return;
   TiffFile file(job);
   for (const Page& page : pages) {
-    if (page == first) job.emit(read_frame(file, page, job));
+    if (is_frame(page)) job.emit(read_frame(file, page, job));
     file.next_page();
   }
 }

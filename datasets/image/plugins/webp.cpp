@@ -10,7 +10,8 @@
 namespace agon {
 namespace {
 
-constexpr int64_t kMaxPixelsPerByte = 1 << 22;  // a constant image of any size takes a few dozen bytes
+constexpr int64_t kMaxStillPixelsPerByte = 1 << 22;  // a constant image of any size takes a few dozen bytes
+constexpr int64_t kMaxAnimatedPixelsPerByte = 1 << 16;
 
 std::string_view find_chunk(const WebPDemuxer* demuxer, const char* name) {
   WebPChunkIterator chunk;
@@ -29,7 +30,7 @@ void decode(DecodeJob& job) {
                            .width = WebPDemuxGetI(demuxer.get(), WEBP_FF_CANVAS_WIDTH),
                            .channels = WebPDemuxGetI(demuxer.get(), WEBP_FF_FORMAT_FLAGS) & ALPHA_FLAG ? 4 : 3};
   const int orientation = image_orientation(find_chunk(demuxer.get(), "EXIF"), find_chunk(demuxer.get(), "XMP "));
-  if (!job.start(header, kMaxPixelsPerByte, orientation)) return;
+  if (!job.start(header, header.frames > 1 ? kMaxAnimatedPixelsPerByte : kMaxStillPixelsPerByte, orientation)) return;
 
   const std::unique_ptr<WebPAnimDecoder, decltype(&WebPAnimDecoderDelete)> decoder(WebPAnimDecoderNew(&data, nullptr),
                                                                                    WebPAnimDecoderDelete);

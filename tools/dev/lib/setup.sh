@@ -18,7 +18,7 @@ packages_of() {
     docs) echo mkdocs mkdocs-material ;;
     bundle) echo patchelf pigz python3 ;;
     ci) echo git ccache clang-format debootstrap libopenblas0-pthread python3-pil python3-nbclient \
-      python3-ipykernel python3-pip ;;
+      python3-ipykernel python3-pip python3-gdcm python3-nibabel python3-pydicom python3-skimage python3-tifffile ;;
     extra) echo clang libclang-rt-dev libomp-dev shellcheck python3-torch ;;
     data) echo dataset-fashion-mnist ;;
     venv) echo python3-venv ;;  # for what comes from PyPI
