@@ -59,6 +59,7 @@ nav:
       - reference/layers.md
       - reference/presets.md
       - reference/data-formats.md
+      - reference/image-formats.md
       - reference/run-folder.md
   - Development:
       - developer/testing.md

@@ -412,6 +412,7 @@ if __name__ == "__main__":
     warnings.simplefilter("ignore")
     logging.disable()
     gdcm.Trace.WarningOff()
+    gdcm.Trace.ErrorOff()
     if len(sys.argv) == 2:
         unittest.main(argv=sys.argv[:1], warnings="ignore")
     for verdict, remarks in compare_folders(map(pathlib.Path, sys.argv[2:])).items():
