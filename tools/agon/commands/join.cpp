@@ -178,6 +178,7 @@ void join(JoinArguments arguments) {
          address.host);
   if (arguments.name.find('/') != std::string::npos || arguments.name.size() > 100)
     fail(ErrorCode::kUsage, "--name is {}, expected at most 100 characters and no \"/\"", arguments.name);
+  if (arguments.quiet) hide_read_progress();
   Site own = load_site(arguments.data, arguments.name, data_options(arguments.reading));
   if (arguments.name.empty()) own.metadata.site = default_site_name(address, own.metadata.site);
   JoinRequest request{own.metadata.site, own.metadata.to_json(), /*participates=*/!arguments.check};

@@ -185,6 +185,9 @@ void serve(ServeArguments arguments) {
       SafetensorsFile::open(start);
     const std::optional<DataSource> eval_data =
         arguments.data.empty() ? evaluation_data(settings) : open_data(settings);
+    if (!eval_data && !arguments.reading.empty())
+      fail(ErrorCode::kUsage,
+           "flags such as --size and --window apply to --data, which this server lacks; pass them to agon join");
     if (eval_data) {
       const DataShape shape = shape_of(*eval_data);
       const Settings resolved = auto_config(settings, shape);

@@ -112,6 +112,7 @@ std::vector<std::string> overrides_of(const TrainArguments& arguments) {
 }
 
 void train(TrainArguments arguments, const DataProvider& provide_data) {
+  if (arguments.quiet) hide_read_progress();
   const auto is_data = [](const std::string& key) {
     return key.starts_with("data.path") || key.starts_with("data.sites");
   };

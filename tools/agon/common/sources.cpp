@@ -1,5 +1,6 @@
 #include "tools/agon/common/sources.h"
 
+#include <spdlog/spdlog.h>
 #include <CLI/CLI.hpp>
 #include <algorithm>
 #include <cstdlib>
@@ -158,6 +159,10 @@ void add_read_options(CLI::App& command, std::vector<std::string>& assignments) 
                                    ->type_name(value_names.contains(flag) ? value_names.at(flag) : "COLUMN");
     added->group("Reading the data");
   }
+}
+
+void hide_read_progress() {
+  if (spdlog::should_log(spdlog::level::info)) spdlog::set_level(spdlog::level::warn);
 }
 
 ReadOptions data_options(const Settings& settings) {

@@ -46,6 +46,9 @@ void add_plugin_option(CLI::App& command);
 /// Adds one flag for each of read_keys(), such as --size. Parsing appends key=value to `assignments`.
 void add_read_options(CLI::App& command, std::vector<std::string>& assignments);
 
+/// Turns off the progress messages of reading data, for --quiet.
+void hide_read_progress();
+
 /// Returns the options with which a run reads its data. With sites or DP-SGD, they must not depend on the data.
 ReadOptions data_options(const Settings& settings);
 
