@@ -393,6 +393,14 @@ class ImageFormats(unittest.TestCase):
         [index] = decode([folder / "dicomdirtests/DICOMDIR"])
         self.assertEqual((index["shape"][0], index["note"]), (0, "a DICOMDIR is an index without pixels"))
 
+    @needs("dicom")
+    def test_dicom_with_more_pixels_than_declared_is_refused(self):
+        for name in ("MR_small", "MR_small_jp2klossless", "MR_small_jpeg_ls_lossless", "MR_small_RLE", "SC_rgb_jpeg_gdcm"):
+            data = pydicom.dcmread(package_folder("pydicom") / f"data/test_files/{name}.dcm")
+            data.Columns //= 2
+            data.save_as(path := self.put(b""))
+            self.assertIn("error", decode([path])[0], name)
+
     def test_other_formats_are_named(self):
         files = {"GIF": pillow_file(random_image("P"), "GIF"), "HEIC": b"\0\0\0\x18ftypheic", "AVIF": b"\0\0\0\x1cftypavif",
                  "JPEG XL": b"\xff\x0a\0\0", "found something else": b"P1 is a patient", "found no bytes": b""}

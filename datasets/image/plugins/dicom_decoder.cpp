@@ -1,6 +1,8 @@
 // agon-dicom-decoder: decodes DICOM files with GDCM for the plugin in dicom.cpp; see dicom_protocol.h. Each file gets a
 // forked process with limits on time and memory. Section numbers refer to DICOM PS3.3.
 #include <gdcmBitmap.h>
+#include <gdcmJPEG2000Codec.h>
+#include <gdcmJPEGLSCodec.h>
 #include <gdcmMediaStorage.h>
 #include <gdcmReader.h>
 #include <gdcmSequenceOfFragments.h>
@@ -17,6 +19,7 @@
 #include <array>
 #include <charconv>
 #include <csignal>
+#include <sstream>
 #include <thread>
 
 #include "datasets/image/codecs/codec.h"
@@ -48,11 +51,11 @@ void require(bool condition, DicomStatus status) {
 }
 
 /// Limits this process to what `bytes` of data can need: memory in all, and CPU time from now on.
-void limit_resources(uint64_t bytes) {
-  const uint64_t thread_stacks = uint64_t{std::thread::hardware_concurrency()} << 24;  // OpenJPEG's
+void limit_resources(uint64_t bytes, uint64_t threads = 0) {
+  constexpr uint64_t kBaseBytes = 1 << 28, kStackBytes = 1 << 24;
   rlimit memory{};
   getrlimit(RLIMIT_DATA, &memory);
-  memory.rlim_cur = std::min<rlim_t>((uint64_t{1} << 29) + thread_stacks + 4 * bytes, memory.rlim_max);
+  memory.rlim_cur = std::min<rlim_t>(kBaseBytes + threads * kStackBytes + 8 * bytes, memory.rlim_max);
   setrlimit(RLIMIT_DATA, &memory);
   const itimerval time{.it_value = {.tv_sec = static_cast<time_t>(5 + (bytes >> 20))}};
   setitimer(ITIMER_PROF, &time, nullptr);
@@ -207,13 +210,14 @@ std::string decode_rle(std::string_view frame, int64_t pixels, int samples, int 
                  end = s + 1 < segments ? integer_at(frame, 8 + 4 * s, 4) : frame.size();
     require(begin >= 64 && begin <= end && end <= frame.size(), DicomStatus::kUndecodable);
     std::string plane;
-    for (std::string_view rest = frame.substr(begin, end - begin); std::ssize(plane) < pixels;) {  // PackBits
-      require(rest.size() >= 2, DicomStatus::kUndecodable);
+    for (std::string_view rest = frame.substr(begin, end - begin); rest.size() >= 2;) {  // PackBits
       const int code = static_cast<int8_t>(rest[0]);
       if (code >= 0) plane += rest.substr(1, code + 1);
       if (code < 0 && code != -128) plane.append(1 - code, rest[1]);
       rest.remove_prefix(std::min<size_t>(code >= 0 ? code + 2 : code == -128 ? 1 : 2, rest.size()));
     }
+    constexpr int64_t kMaxPadding = 2;
+    require(std::ssize(plane) >= pixels && std::ssize(plane) <= pixels + kMaxPadding, DicomStatus::kUndecodable);
     result.resize(pixels * segments);
     const int offset = s / sample_bytes * sample_bytes + sample_bytes - 1 - s % sample_bytes;
     for (int64_t i = 0; i < pixels; ++i) result[i * segments + offset] = plane[i];
@@ -230,7 +234,7 @@ class DicomImage {
     if (pixels.GetSequenceOfFragments())
       group_fragments();
     else
-      require(std::ssize(bytes_of(pixels)) * 8 >= header_.frames * native_frame_bits(), DicomStatus::kTruncated);
+      check_native_length();
     if (photometric_ == Photometric::PALETTE_COLOR)
       read_palette(data);
     else if (samples_ == 1)
@@ -321,6 +325,23 @@ class DicomImage {
     return header_.height * header_.width * (subsampled_ ? 2 : samples_) * allocated_.bits;
   }
 
+  /// Checks that uncompressed pixel data hold as many frames as declared; padding may follow.
+  void check_native_length() const {
+    const int64_t excess_bits = std::ssize(bytes_of(pixels_)) * 8 - header_.frames * native_frame_bits();
+    require(excess_bits >= 0, DicomStatus::kTruncated);
+    require(excess_bits < std::max<int64_t>(native_frame_bits(), 16), DicomStatus::kInvalidAttributes);
+  }
+
+  /// Checks the size in the header of a compressed frame, if it is for this codec: GDCM would crop or shear the frame.
+  void check_compressed_size(gdcm::ImageCodec&& codec, const std::string& frame) const {
+    if (!codec.CanDecode(syntax_)) return;
+    std::istringstream stream(frame);
+    gdcm::TransferSyntax found;
+    require(codec.GetHeaderInfo(stream, found), DicomStatus::kUndecodable);
+    require(codec.GetDimensions()[0] == header_.width && codec.GetDimensions()[1] == header_.height,
+            DicomStatus::kInvalidAttributes);
+  }
+
   /// Joins the fragments of each compressed frame (PS3.5, A.4).
   void group_fragments() {
     using Syntax = gdcm::TransferSyntax;
@@ -388,6 +409,8 @@ class DicomImage {
   std::string decompress(int64_t index, SampleType& type) const {
     if (syntax_ == gdcm::TransferSyntax::RLELossless)
       return decode_rle(compressed_[index], header_.height * header_.width, samples_, type.bits / 8);
+    check_compressed_size(gdcm::JPEG2000Codec(), compressed_[index]);
+    check_compressed_size(gdcm::JPEGLSCodec(), compressed_[index]);
     gdcm::Fragment fragment;
     std::string padded = compressed_[index];
     padded.resize(padded.size() + padded.size() % 2);
@@ -492,7 +515,8 @@ void answer(const DicomRequest& request, std::string& file) {
     const int64_t pixels = header.height * header.width;
     require(pixels <= kMaxFramePixels, DicomStatus::kInvalidAttributes);
     for (int64_t i = 0; i < header.frames; ++i) {
-      limit_resources(file.size() + pixels * header.channels * sizeof(double));
+      // OpenJPEG starts a thread on each core.
+      limit_resources(file.size() + pixels * header.channels * sizeof(float), std::thread::hardware_concurrency());
       if (!image.send_frame(i)) return;
     }
     return;
