@@ -1,5 +1,5 @@
-// agon-dicom-decoder: decodes DICOM files with GDCM for the plugin in dicom.cpp; see dicom_protocol.h. Each file gets a
-// forked process with limits on time and memory. Section numbers refer to DICOM PS3.3.
+// agon-dicom-decoder: decodes DICOM files with GDCM for the plugin in dicom.cpp; see dicom_protocol.h. Files are
+// decoded in a forked process with limits on time and memory. Section numbers refer to DICOM PS3.3.
 #include <gdcmBitmap.h>
 #include <gdcmJPEG2000Codec.h>
 #include <gdcmJPEGLSCodec.h>
@@ -494,8 +494,8 @@ class DicomImage {
   std::vector<Lut> palette_;  ///< red, green and blue, in [0, 256)
 };
 
-/// Answers a request. Throws DicomStatus, or whatever GDCM throws.
-void answer(const DicomRequest& request, std::string& file) {
+/// Answers a request. Returns true if no codec was involved. Throws DicomStatus, or whatever GDCM throws.
+bool answer(const DicomRequest& request, std::string& file) {
   MemoryBuffer buffer(file);
   std::istream stream(&buffer);
   gdcm::Reader reader;
@@ -511,15 +511,15 @@ void answer(const DicomRequest& request, std::string& file) {
     if (!data.FindDataElement(tag)) continue;
     const DicomImage image(data, data.GetDataElement(tag), syntax);
     const DicomReply& header = image.header();
-    if (!send_all(kSocket, &header, sizeof header) || !request.wants_frames) return;
+    if (!send_all(kSocket, &header, sizeof header) || !request.wants_frames) return true;
     const int64_t pixels = header.height * header.width;
     require(pixels <= kMaxFramePixels, DicomStatus::kInvalidAttributes);
     for (int64_t i = 0; i < header.frames; ++i) {
       // OpenJPEG starts a thread on each core.
       limit_resources(file.size() + pixels * header.channels * sizeof(float), std::thread::hardware_concurrency());
-      if (!image.send_frame(i)) return;
+      if (!image.send_frame(i)) break;
     }
-    return;
+    return !syntax.IsEncapsulated();
   }
   const gdcm::MediaStorage declared = reader.GetFile().GetHeader().GetMediaStorage();
   require(declared != gdcm::MediaStorage::MediaStorageDirectoryStorage, DicomStatus::kDirectory);
@@ -532,24 +532,29 @@ void answer(const DicomRequest& request, std::string& file) {
   throw DicomStatus::kNoPixels;
 }
 
-/// Receives a file and answers the request, in a forked process.
-[[noreturn]] void serve(const DicomRequest& request) {
+/// Answers requests in a forked process, and returns false if the plugin is gone. Returns true, to be replaced by a
+/// fresh process, after anything that may have corrupted or leaked memory.
+bool serve() {
+  constexpr int kMaxRequests = 100;
   prctl(PR_SET_PDEATHSIG, SIGKILL);
   dup2(memfd_create("stderr", 0), STDERR_FILENO);  // the libraries' messages may quote attributes
   dup2(STDERR_FILENO, STDOUT_FILENO);
-  std::string file(request.file_bytes, '\0');
-  if (!receive_all(kSocket, file.data(), file.size())) _exit(1);
-  limit_resources(file.size());
   DicomReply failure;
-  try {
-    answer(request, file);
-    _exit(0);
-  } catch (DicomStatus status) {
-    failure.status = status;
-  } catch (...) {
-    failure.status = DicomStatus::kUnreadable;
+  for (int i = 0; i < kMaxRequests && failure.status == DicomStatus::kOk; ++i) {
+    DicomRequest request;
+    if (!receive_all(kSocket, &request, sizeof request)) return false;
+    limit_resources(request.file_bytes);
+    std::string file(request.file_bytes, '\0');
+    if (!receive_all(kSocket, file.data(), file.size())) return false;
+    try {
+      if (!answer(request, file)) break;
+    } catch (DicomStatus status) {
+      failure.status = status;
+    } catch (...) {
+      failure.status = DicomStatus::kUnreadable;
+    }
   }
-  _exit(!send_all(kSocket, &failure, sizeof failure));
+  return failure.status == DicomStatus::kOk || send_all(kSocket, &failure, sizeof failure);
 }
 
 }  // namespace
@@ -559,6 +564,8 @@ int main() {
   using namespace agon;
   prctl(PR_SET_DUMPABLE, 0);  // a core dump would hold the patient's attributes
   mallopt(M_PERTURB, 0xff);   // zeroes new memory, so that a codec's unwritten pixels cannot hold attributes either
+  mallopt(M_MMAP_THRESHOLD, 1 << 25);  // reuses memory: page faults would take most of the time
+  mallopt(M_TRIM_THRESHOLD, 1 << 26);
   std::signal(SIGCHLD, SIG_DFL);
   for (const int signal : {SIGINT, SIGTERM, SIGHUP, SIGUSR1})
     std::signal(signal, SIG_IGN);  // these are for agon to handle
@@ -568,10 +575,10 @@ int main() {
   gdcm::Trace::WarningOff();
   gdcm::Trace::ErrorOff();
   if (!send_all(kSocket, "!", 1)) return 2;
-  for (DicomRequest request; receive_all(kSocket, &request, sizeof request);) {
+  for (int status = 0; status == 0;) {
     const pid_t child = fork();
-    if (child == 0) serve(request);
-    if (int status = 0; child < 0 || waitpid(child, &status, 0) < 0 || status != 0) return 1;
+    if (child == 0) _exit(serve() ? 0 : 1);
+    if (child < 0 || waitpid(child, &status, 0) < 0) return 1;
   }
   return 0;
 }
