@@ -2,6 +2,7 @@
 #include "engine/comm/environment.h"
 
 #include <fcntl.h>
+#include <spdlog/spdlog.h>
 #include <sys/file.h>
 #include <unistd.h>
 
@@ -24,6 +25,34 @@ int env_int(const char* name, const char* fallback, int lowest, int highest) {
   if (end == value || *end != '\0' || number < lowest || number > highest)
     fail(ErrorCode::kUsage, "{} is \"{}\", expected a number from {} to {}", used, value, lowest, highest);
   return static_cast<int>(number);
+}
+
+/// Returns the variable `name` as a number, or `otherwise` if it is unset.
+int64_t env_number(const char* name, int64_t otherwise) {
+  const char* value = std::getenv(name);
+  return value ? std::atoll(value) : otherwise;
+}
+
+/// Returns true in a task of srun. Batch scripts and salloc's shells also have SLURM_PROCID and SLURM_NTASKS, although
+/// they are single processes. They have no step ID, or a reserved one.
+bool started_by_srun() {
+  constexpr int64_t kReservedSteps = 0xfffffff0;
+  const int64_t step =
+      env_number("SLURM_STEP_ID", env_number("SLURM_STEPID", std::getenv("SLURM_STEP_NUM_TASKS") ? 0 : -1));
+  return env_number("SLURM_PROCID", 0) > 0 || (std::getenv("SLURM_PROCID") && step >= 0 && step < kReservedSteps);
+}
+
+/// Warns if this process trains alone although SLURM has allocated or started several tasks.
+void warn_of_unused_tasks() {
+  const int64_t allocated = env_number("SLURM_NTASKS", 1), started = env_number("SLURM_STEP_NUM_TASKS", allocated);
+  if (!started_by_srun() && allocated > 1)
+    spdlog::warn(
+        "training in one process: the SLURM job has {} tasks, but agon was not started by srun; to use them all, "
+        "export MASTER_ADDR and MASTER_PORT and run srun agon train ...",
+        allocated);
+  else if (started > 1 && env_number("SLURM_PROCID", 0) == 0)
+    spdlog::warn("each of srun's {} tasks trains on its own; for a single run, export MASTER_ADDR and MASTER_PORT",
+                 started);
 }
 
 }  // namespace
@@ -51,13 +80,22 @@ bool report_exit_code(int exit_code) {
 std::optional<Rendezvous> rendezvous_from_env() {
   const char* host = std::getenv("MASTER_ADDR");
   const bool by_mpi = mpi_world_size() > 1;
-  // Without a rank, MASTER_ADDR is probably meant for another program.
-  if (!host || (!by_mpi && !std::getenv("RANK") && !std::getenv("SLURM_PROCID"))) return std::nullopt;
   constexpr int kLimit = 1 << 16;
   Rendezvous rendezvous;
-  rendezvous.size = by_mpi ? mpi_world_size() : env_int("WORLD_SIZE", "SLURM_NTASKS", 1, kLimit);
-  rendezvous.rank = by_mpi ? env_int("OMPI_COMM_WORLD_RANK", "PMI_RANK", 0, rendezvous.size - 1)
-                           : env_int("RANK", "SLURM_PROCID", 0, rendezvous.size - 1);
+  if (host && by_mpi) {
+    rendezvous.size = mpi_world_size();
+    rendezvous.rank = env_int("OMPI_COMM_WORLD_RANK", "PMI_RANK", 0, rendezvous.size - 1);
+  } else if (host && std::getenv("RANK")) {
+    rendezvous.size = env_int("WORLD_SIZE", "SLURM_NTASKS", 1, kLimit);
+    rendezvous.rank = env_int("RANK", nullptr, 0, rendezvous.size - 1);
+  } else if (host && started_by_srun()) {
+    const char* tasks = std::getenv("SLURM_STEP_NUM_TASKS") ? "SLURM_STEP_NUM_TASKS" : "WORLD_SIZE";
+    rendezvous.size = env_int(tasks, "SLURM_NTASKS", 1, kLimit);
+    rendezvous.rank = env_int("SLURM_PROCID", nullptr, 0, rendezvous.size - 1);
+  } else if (!by_mpi) {  // Without a rank, MASTER_ADDR is probably meant for another program.
+    warn_of_unused_tasks();
+  }
+  if (rendezvous.size == 1) return std::nullopt;
   // torchrun's own store listens at MASTER_PORT, so use the next port.
   const int port = env_int("MASTER_PORT", nullptr, 1, 65534) + (std::getenv("TORCHELASTIC_RUN_ID") ? 1 : 0);
   rendezvous.address = {host, static_cast<uint16_t>(port), {.insecure = true}, /*launched=*/true};
@@ -80,7 +118,15 @@ std::shared_ptr<Communicator> connect_ranks(const Rendezvous& rendezvous) {
   };
   Address address = rendezvous.address;
   if (!is_localhost(address.host)) address.host = "[::]";  // MASTER_ADDR may resolve differently on other machines
-  return rendezvous_plugin().open(address, rendezvous.size - 1, on_join, nullptr, 0, {});
+  try {
+    return rendezvous_plugin().open(address, rendezvous.size - 1, on_join, nullptr, 0, {});
+  } catch (const Error& error) {
+    if (error.code() != ErrorCode::kRun || std::getenv(kLaunchStatus)) throw;
+    fail(ErrorCode::kRun,
+         "{}; the environment describes {} processes: start them with srun, torchrun or mpirun, or unset MASTER_ADDR{} "
+         "to train in one process",
+         error.what(), rendezvous.size, mpi_world_size() > 1 ? ", OMPI_COMM_WORLD_SIZE and PMI_SIZE" : "");
+  }
 }
 
 }  // namespace agon

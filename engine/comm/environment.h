@@ -16,9 +16,9 @@ struct Rendezvous {
   std::string job;  ///< job ID; rank 0 rejects processes with another one
 };
 
-/// Reads the rendezvous from MASTER_ADDR, MASTER_PORT, WORLD_SIZE (or SLURM_NTASKS) and RANK (or SLURM_PROCID), like
-/// torch.distributed's env:// method. Under mpirun the first two suffice. Returns nullopt without MASTER_ADDR or a
-/// rank. Throws Error(kUsage) if another variable is missing or out of range.
+/// Reads the rendezvous from MASTER_ADDR, MASTER_PORT, WORLD_SIZE and RANK, like torch.distributed's env:// method.
+/// Under mpirun and srun the first two suffice. Returns nullopt without MASTER_ADDR or a rank, and for a single
+/// process; warns if SLURM has more tasks. Throws Error(kUsage) if another variable is missing or out of range.
 std::optional<Rendezvous> rendezvous_from_env();
 
 /// Connects all ranks over gRPC and blocks until they have joined. Throws Error(kUsage) if the gRPC plugin is missing,

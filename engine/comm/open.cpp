@@ -48,7 +48,7 @@ struct DefaultCommunicator {
 
 std::shared_ptr<Communicator> open_communicator() {
   const std::optional<Rendezvous> rendezvous = rendezvous_from_env();
-  std::shared_ptr<Communicator> grpc = rendezvous && rendezvous->size > 1 ? connect_ranks(*rendezvous) : nullptr;
+  std::shared_ptr<Communicator> grpc = rendezvous ? connect_ranks(*rendezvous) : nullptr;
   if (mpi_world_size() > 1) return open_mpi(std::move(grpc));
   return grpc ? grpc : local_communicator();
 }
