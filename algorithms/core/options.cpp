@@ -23,6 +23,9 @@ std::vector<Settings::Option> network_keys(const std::string& network) {
        "Weight initialization: Glorot uniform as in Keras (glorot), PyTorch's default (torch), or normal with standard "
        "deviation 0.02 as in DCGAN (normal).",
        choice_names(kInitChoices)},
+      {key("init_from"), "\"\"",
+       "Run folder, checkpoint or PyTorch state_dict (FILE.safetensors, or FILE.safetensors:PREFIX for one of several "
+       "networks) with the initial weights; what it lacks is initialized as `init` says."},
       {key("optimizer"), "\"adam\"", "Optimizer that updates this network's weights.", choice_names(kOptimizerChoices)},
       {key("learning_rate"), "2e-4", "Learning rate of the optimizer, before warmup and schedule are applied."},
       {key("beta1"), "0.5", "Decay rate of Adam's first moment estimate."},
@@ -162,9 +165,6 @@ std::vector<Settings::Option> run_options() {
       {"generator.ema_decay", "0.0",
        "Decay of the exponential moving average (EMA) of the generator's weights, which evaluation, samples and "
        "exports then use; 0 disables it. The decay warms up, and reaches 0.999 after 16,384 iterations."});
-  options.push_back({"generator.init_from", "\"\"",
-                     "Path of a generator.safetensors file with the generator's initial weights; empty means random "
-                     "initialization."});
   options.push_back({"discriminator.penalty", "\"none\"",
                      "Gradient penalty on the discriminator: the squared input gradient norm at real samples (r1), "
                      "generated samples (r2) or both (r1r2), or its squared distance from 1 at interpolates (wgan-gp).",

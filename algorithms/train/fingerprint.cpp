@@ -98,9 +98,9 @@ void check_ranks_agree(Communicator& processes, const Settings& settings, const 
          fingerprint_difference(root, fingerprint));
   if (processes.size() == 1) return;
 
-  static const std::set<std::string> per_machine = {"run.device",           "run.threads",         "run.plugins",
-                                                    "run.keep_checkpoints", "data.path",           "data.sites",
-                                                    "eval.extractor",       "generator.init_from", "data.labels"};
+  static const std::set<std::string> per_machine = {
+      "run.device", "run.threads",    "run.plugins",         "run.keep_checkpoints",    "data.path",
+      "data.sites", "eval.extractor", "generator.init_from", "discriminator.init_from", "data.labels"};
   Settings root = settings;
   root.read_toml(processes.broadcast(settings.to_toml()), "the settings of rank 0");
   for (const Settings::Option& option : settings.options())

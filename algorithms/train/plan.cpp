@@ -8,6 +8,7 @@
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "algorithms/train/faults.h"
+#include "algorithms/train/pretrained.h"
 #include "kernels/runtime/counting_device.h"
 
 namespace agon {
@@ -245,10 +246,9 @@ int64_t dry_run(const Settings& settings, const DataShape& data, int64_t iterati
 }
 
 void check_settings(const Settings& settings, const DataSource& data) {
-  const DryRun estimate(settings, shape_of(data));
+  DryRun estimate(settings, shape_of(data));
   if (data.sites) check_site_shards(settings, estimate.context.gan(), *data.sites);
-  if (const std::string start = settings.text("generator.init_from"); !start.empty())
-    read_generator(start, estimate.context.gan().generator);
+  PretrainedWeights(estimate.context).load();
 }
 
 double flops_per_iteration(Settings settings, const DataShape& data) {

@@ -15,7 +15,7 @@
 #include "algorithms/train/membership_manager.h"
 #include "algorithms/train/output_generator.h"
 #include "algorithms/train/plan.h"
-#include "algorithms/train/pretrained_generator.h"
+#include "algorithms/train/pretrained.h"
 #include "algorithms/train/privacy_record.h"
 #include "algorithms/train/progress_logger.h"
 #include "algorithms/train/run_evaluator.h"
@@ -306,7 +306,7 @@ struct Trainer::Impl {
   SampleWriter samples;
   ProgressLogger progress;
   PrivacyRecord privacy_record;
-  PretrainedGenerator pretrained;
+  PretrainedWeights pretrained;
   Stopwatch training_time;
 
   // How this rank entered the run.

@@ -15,6 +15,7 @@
 #include "algorithms/train/checkpoint.h"
 #include "algorithms/train/checkpoint_files.h"
 #include "algorithms/train/membership_manager.h"
+#include "algorithms/train/pretrained.h"
 #include "algorithms/train/registration.h"
 #include "engine/comm/rendezvous.h"
 #include "engine/io/files.h"
@@ -181,8 +182,11 @@ void serve(ServeArguments arguments) {
            "world.transport is \"nccl\", but sites connect only to the server; set it to \"auto\" or \"host\"");
     // Fail early on everything that can be checked without the sites.
     open_device(settings.text("run.device"));
-    if (const std::string start = settings.text("generator.init_from"); !start.empty() && !resumes)
-      SafetensorsFile::open(start);
+    if (!resumes) check_weight_files(settings);
+    if (!resumes && !settings.text("discriminator.init_from").empty())
+      print_stderr(
+          "agon: warning: every site will receive the weights of discriminator.init_from, which can reveal the data "
+          "that they were trained on\n");
     const std::optional<DataSource> eval_data =
         arguments.data.empty() ? evaluation_data(settings) : open_data(settings);
     if (!eval_data && !arguments.reading.empty())

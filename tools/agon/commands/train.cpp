@@ -32,8 +32,9 @@ void check_config_complete(const Settings& settings, const std::string& text, co
   const nlohmann::json recorded = parse_settings_toml(text, config, nullptr, /*quiet=*/true);
   const nlohmann::json all = parse_toml(settings.to_toml(), config);
   // Runs of earlier versions lack these keys, and their defaults are what those versions did.
-  std::set<std::string> added = {"run.tflop", "run.minutes", "algorithm.scatter", "algorithm.oversampling",
-                                 "world.all_reduce"};
+  std::set<std::string> added = {"run.tflop",         "run.minutes",
+                                 "algorithm.scatter", "algorithm.oversampling",
+                                 "world.all_reduce",  "discriminator.init_from"};
   for (const Settings::Option& option : read_keys()) added.insert(option.key);
   std::vector<std::string> missing;
   for (const auto& [section, keys] : all.items())
@@ -65,10 +66,11 @@ Settings settings_to_resume(const TrainArguments& arguments, const std::string& 
          recorded.dump(), algorithm.dump());
   check_config_complete(settings, text, config, overrides_of(arguments));
   // Compare file names only, because the file may have moved.
-  const auto start = [](const Settings& s) { return std::filesystem::path(s.text("generator.init_from")).filename(); };
-  if (start(settings) != start(before))
-    fail(ErrorCode::kUsage,
-         "generator.init_from applies only to new runs, but {} has already started; choose another --out", folder);
+  const auto name_of = [](const std::filesystem::path& path) { return (path / "").parent_path().filename(); };
+  for (const char* key : {"generator.init_from", "discriminator.init_from"})
+    if (name_of(settings.text(key)) != name_of(before.text(key)))
+      fail(ErrorCode::kUsage, "{} applies only to new runs, but {} has already started; choose another --out", key,
+           folder);
   if (arguments.source.empty()) return settings;
   const SettingsSource source = settings_source(arguments.source);
   Settings named = resolve_settings(source.text, source.origin, overrides_of(arguments));

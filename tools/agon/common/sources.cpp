@@ -247,7 +247,7 @@ void locate_data(Settings& settings) {
   for (const char* key : {"data.path", "data.sites"}) settings.set_text(key, absolute_data_path(settings.text(key)));
   const std::string labels = settings.text("data.labels"), table = labels.substr(0, labels.rfind(':'));
   if (path_exists(table)) settings.set_text("data.labels", absolute_data_path(table) + labels.substr(table.size()));
-  for (const char* key : {"generator.init_from", "eval.extractor"})
+  for (const char* key : {"generator.init_from", "discriminator.init_from", "eval.extractor"})
     if (const std::string file = settings.text(key);
         file.find('/') != std::string::npos || file.ends_with(".safetensors"))
       settings.set_text(key, absolute_data_path(file));

@@ -1,0 +1,37 @@
+// Loads a state_dict into a network whose names, layers or classes may differ, like load_state_dict(strict=False).
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "engine/nn/generator.h"
+#include "engine/nn/torch_layout.h"
+
+namespace agon {
+
+/// Holds the tensors of one network, in PyTorch's layouts.
+struct StateDict {
+  std::string origin;                    ///< where the tensors come from, for messages
+  std::vector<TorchArray> tensors;       ///< in any order; `values` is empty unless the tensor holds floats
+  std::vector<std::string> class_names;  ///< empty if unknown
+};
+
+/// Holds what load_state_dict() has loaded.
+struct LoadedWeights {
+  std::vector<float> values;          ///< [P + S], weights and then state; NaN where nothing was loaded
+  std::string summary;                ///< the origin, and how many parameters were loaded
+  std::vector<std::string> warnings;  ///< what was not loaded, and what was changed
+};
+
+/// Returns the tensors of `file` that belong to `network`, "generator" or "discriminator", converted to float32: those
+/// under `prefix` or, if it is empty and the file holds several networks, those under a name such as netG or critic.
+/// Prefers a generator's EMA. Throws Error(kData) if there are none.
+StateDict read_state_dict(const SafetensorsFile& file, const std::string& network, const std::string& prefix = "");
+
+/// Matches the modules of `source` with the layers of `network`, which is for the classes of `spec`. Modules of equal
+/// shape are paired in the order of the numbers in their names if that is unambiguous, and otherwise by name. The rows
+/// of class embeddings and of the discriminator's head are matched by class name.
+/// Throws Error(kData) if no weight matrix matches, or if a matching tensor is not finite.
+LoadedWeights load_state_dict(const StateDict& source, const Network& network, const GeneratorSpec& spec);
+
+}  // namespace agon
