@@ -11,7 +11,7 @@ namespace agon {
 
 /// Validates the settings against the shape of the data. Throws the Error that a Trainer would throw.
 void check_settings(const Settings& settings, const DataShape& data);
-/// Validates the settings against a dataset, and also checks generator.init_from and the sites' shards.
+/// Validates the settings against a dataset, and also checks the init_from files and the sites' shards.
 void check_settings(const Settings& settings, const DataSource& data);
 
 /// Runs `iterations` iterations on the counting device, which reveals errors in an algorithm's iterate(). Returns the

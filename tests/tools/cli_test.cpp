@@ -301,6 +301,22 @@ TEST_F(Cli, OtherCommandsIgnoreDistributedEnvironment) {
   EXPECT_EQ(outcome.code, 0) << outcome.err;
 }
 
+TEST_F(Cli, BatchScriptWithoutSrunTrainsInOneProcess) {
+  const Outcome outcome =
+      run("MASTER_ADDR=localhost MASTER_PORT=29500 SLURM_PROCID=0 SLURM_NTASKS=4 agon train md-gan-ring-mlp "
+          "--iterations 1 --set run.evaluate_every=0 --out run");
+  EXPECT_EQ(outcome.code, 0) << outcome.err;
+  EXPECT_NE(outcome.err.find("was not started by srun"), std::string::npos) << outcome.err;
+}
+
+TEST_F(Cli, InitFromExplainsHowToConvertPickles) {
+  std::ofstream(folder_ / "netG.pth") << "PK\3\4 an archive";
+  const Outcome outcome = run("agon train md-gan-ring-mlp --set generator.init_from=netG.pth --out run");
+  EXPECT_EQ(outcome.code, 3);
+  EXPECT_NE(outcome.err.find("torch.load(\"netG.pth\""), std::string::npos) << outcome.err;
+  EXPECT_FALSE(fs::exists(folder_ / "run"));
+}
+
 TEST_F(Cli, NamesNeedNotBeUtf8) {
   put_images(folder_ / "p\xff");
   fs::create_symlink("p\xff", folder_ / "images");

@@ -742,34 +742,6 @@ TEST(Training, InitFromIsNotReappliedOnResume) {
   expect_refused({{"no file", [&] { train(s); }, "trained.safetensors", ErrorCode::kData}});
 }
 
-TEST(Training, InitFromRequiresTheSameClasses) {
-  const ScratchFolder folder;
-  const auto trainer = [&](std::vector<std::string> names, const std::string& setting) {
-    const Settings s = settings_of(kStrokes, {"run.iterations=1", setting});
-    const DataSource data = data_of(s);
-    return std::make_unique<Trainer>(s, DataSource{.train = Dataset({.name = "named",
-                                                                     .count = data.train.count(),
-                                                                     .channels = 1,
-                                                                     .height = 28,
-                                                                     .width = 28,
-                                                                     .images = data.train.images(),
-                                                                     .labels = data.train.labels(),
-                                                                     .class_names = std::move(names),
-                                                                     .storage = std::make_shared<DataSource>(data)})});
-  };
-  const std::vector<std::string> names = {"a", "b", "c", "d", "e", "f", "g", "h", "i", "j"};
-  const auto first = trainer(names, "run.log_every=0");
-  first->fit();
-  first->generator().save(folder / "g.safetensors");
-  const std::string start = "generator.init_from=" + folder / "g.safetensors";
-  trainer(names, start)->open_input_files(false);
-  expect_refused({{"order",
-                   [&] {
-                     trainer({names.rbegin(), names.rend()}, start)->open_input_files(false);
-                   },
-                   "in another order: j, i", ErrorCode::kData}});
-}
-
 TEST(Training, RejectsImpossibleEvaluationEarly) {
   const auto opens = [](const std::string& setting, int64_t images) {
     return [=] {

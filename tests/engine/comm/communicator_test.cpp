@@ -478,9 +478,9 @@ TEST_F(GrpcCommunicator, AbortPropagatesExitCode) {
 
 TEST(Environment, ParsesRendezvous) {
   const std::vector<std::string> names = {
-      "MASTER_ADDR",          "MASTER_PORT",         "WORLD_SIZE",   "RANK",
-      "SLURM_NTASKS",         "SLURM_PROCID",        "SLURM_JOB_ID", "TORCHELASTIC_RUN_ID",
-      "OMPI_COMM_WORLD_SIZE", "OMPI_COMM_WORLD_RANK"};
+      "MASTER_ADDR",          "MASTER_PORT",          "WORLD_SIZE",    "RANK",
+      "SLURM_NTASKS",         "SLURM_PROCID",         "SLURM_JOB_ID",  "TORCHELASTIC_RUN_ID",
+      "OMPI_COMM_WORLD_SIZE", "OMPI_COMM_WORLD_RANK", "SLURM_STEP_ID", "SLURM_STEP_NUM_TASKS"};
   const auto with = [&](const std::vector<std::pair<std::string, std::string>>& variables) {
     for (const std::string& name : names) unsetenv(name.c_str());
     for (const auto& [name, value] : variables) setenv(name.c_str(), value.c_str(), 1);
@@ -519,6 +519,18 @@ TEST(Environment, ParsesRendezvous) {
   EXPECT_EQ(slurm->rank, 3);
   EXPECT_EQ(slurm->size, 4);
   EXPECT_NE(slurm->job.find("77"), std::string::npos);
+  const auto processes_in_job = [&](std::vector<std::pair<std::string, std::string>> step) {
+    step.insert(step.end(),
+                {{"MASTER_ADDR", "node1"}, {"MASTER_PORT", "29500"}, {"SLURM_PROCID", "0"}, {"SLURM_NTASKS", "4"}});
+    return with(step).value_or(Rendezvous{}).size;
+  };
+  EXPECT_EQ(processes_in_job({}), 1) << "batch script";
+  EXPECT_EQ(processes_in_job({{"WORLD_SIZE", "4"}}), 1) << "batch script";
+  EXPECT_EQ(processes_in_job({{"SLURM_STEP_ID", "4294967290"}, {"SLURM_STEP_NUM_TASKS", "1"}}), 1) << "salloc";
+  EXPECT_EQ(processes_in_job({{"SLURM_STEP_ID", "0"}, {"SLURM_STEP_NUM_TASKS", "1"}}), 1) << "srun -n 1";
+  EXPECT_EQ(processes_in_job({{"SLURM_STEP_ID", "0"}, {"SLURM_STEP_NUM_TASKS", "3"}}), 3) << "srun -n 3";
+  EXPECT_EQ(processes_in_job({{"RANK", "0"}, {"WORLD_SIZE", "2"}}), 2) << "torchrun in a batch script";
+  EXPECT_FALSE(with({{"MASTER_ADDR", "node1"}, {"RANK", "0"}, {"WORLD_SIZE", "1"}})) << "one process needs no port";
   const auto refused = [&](const std::vector<std::pair<std::string, std::string>>& variables, const char* expected) {
     expect_refused({{expected, [&] { with(variables); }, expected, ErrorCode::kUsage}});
   };
