@@ -2,6 +2,7 @@
 #include <CLI/CLI.hpp>
 #include <charconv>
 #include <chrono>
+#include <cmath>
 #include <filesystem>
 #include <memory>
 
@@ -158,7 +159,10 @@ void sample(const SampleArguments& arguments) {
   }
   const std::vector<uint8_t> images = generator.images(labels, arguments.seed, RandomStream::kSampling, 0);
   if (extension == ".png") {
-    const int64_t columns = arguments.labels == "cycle" && spec.classes > 1 ? std::min<int64_t>(spec.classes, 50) : 0;
+    // Each column shows one class, and the classes repeat until the grid is nearly square.
+    const int64_t cycle = arguments.labels == "cycle" && spec.classes > 1 ? std::min<int64_t>(spec.classes, 50) : 0;
+    const int64_t columns =
+        cycle == 0 ? 0 : cycle * std::max<int64_t>(1, std::llround(std::sqrt(arguments.count) / cycle));
     return write_png(arguments.out, make_grid(images.data(), arguments.count, spec.sample.height, spec.sample.width,
                                               spec.sample.channels, {.columns = columns}));
   }
