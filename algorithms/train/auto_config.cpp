@@ -214,11 +214,14 @@ Settings auto_config(Settings settings, const DataShape& data) {
   }
   if (settings.is_text("run.iterations")) {
     const double each = flops_per_iteration(settings, data) / 1e12;
-    if (each > problem.tflop)
-      fail(
-          ErrorCode::kUsage,
-          "the budget is {:g} TFLOP, but one iteration takes {:.3g}; raise --minutes or run.tflop, to about {:g} TFLOP",
-          problem.tflop, each, default_tflop(data));
+    if (each > problem.tflop) {
+      const double minutes = settings.number("run.minutes"), enough = std::max(each, default_tflop(data));
+      fail(ErrorCode::kUsage,
+           "the budget is {:g} TFLOP, but one iteration takes {:.3g}; raise run.tflop to about {:.3g}, or --minutes to "
+           "about {:g} ({})",
+           problem.tflop, each, enough, std::ceil(enough * (minutes > 0 ? minutes / problem.tflop : 0.3)),
+           minutes > 0 ? "on this machine" : "on two CPU cores");
+    }
     settings.set_integer("run.iterations", std::llround(std::min(999'999'999.0, std::floor(problem.tflop / each))));
     settings.set(fmt::format("run.tflop={}", problem.tflop));
   }
