@@ -234,7 +234,7 @@ Audit run_audit(const std::shared_ptr<Device>& device, Dataset samples, int64_t 
                     data.train.height(), data.train.width(), downscaler.height(), downscaler.width()));
   audit.memorization = measure_memorization(device, audit.samples, checked, audit.data.train, audit.data.test,
                                             stage_progress(options, "searching for copies"));
-  if (const Memorization& found = audit.memorization; 100 * found.held_out_duplicates > found.held_out)
+  if (const Memorization& found = audit.memorization; found.held_out_is_contaminated())
     audit.notes.push_back(fmt::format(
         "{} of {} held-out images are nearly identical to training images. That inflates the accuracies, and as many "
         "copies among the samples pass the test. Remove the duplicates from the held-out images.",
@@ -286,6 +286,7 @@ nlohmann::json utility_json(const Audit& audit) {
 
 nlohmann::json memorization_json(const Memorization& memorization) {
   nlohmann::json json = {{"flagged", memorization.flagged},
+                         {"inconclusive", memorization.inconclusive()},
                          {"samples", memorization.neighbors.size()},
                          {"near_duplicates", memorization.near_duplicates},
                          {"threshold", memorization.threshold},

@@ -28,6 +28,11 @@ struct Memorization {
   int64_t held_out_duplicates = 0;  ///< how many of them are near-duplicates of training images
   int64_t leave_one_out = 0;        ///< number of training images that were added to them
   int64_t train_duplicates = 0;     ///< number of training images that repeat an earlier one
+
+  /// Returns true if over 1% of the held-out images are near-duplicates. As many copies then pass the test.
+  bool held_out_is_contaminated() const { return 100 * held_out_duplicates > held_out; }
+  /// Returns true if the samples contain near-duplicates, but a contaminated held-out set may have kept them unflagged.
+  bool inconclusive() const { return !flagged && near_duplicates > 0 && held_out_is_contaminated(); }
 };
 
 /// Measures how many of the first `count` `samples` are copies of images in `train`. All images have the same shape.

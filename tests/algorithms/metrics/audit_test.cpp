@@ -126,7 +126,10 @@ TEST(Memorization, CopesWithDuplicatesInTheRealData) {
   EXPECT_GT(copies.copies.value, 0.97);
   EXPECT_EQ(copies.train_duplicates, 1400);
   EXPECT_EQ(copies.held_out_duplicates, 50);
-  EXPECT_FALSE(check(leaky, repeated, leaky).flagged);
+  EXPECT_FALSE(copies.inconclusive());
+  const Memorization hidden = check(leaky, repeated, leaky);
+  EXPECT_FALSE(hidden.flagged);
+  EXPECT_TRUE(hidden.inconclusive());
 }
 
 TEST(Memorization, WorksWithTwentyImages) {

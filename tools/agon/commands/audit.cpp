@@ -110,7 +110,7 @@ void add_audit(CLI::App& program) {
   add_read_options(*command, arguments->reading);
   command->footer(
       "The page shows real training images: do not release it. The exit code is 0 even if copies are found; scripts "
-      "should test memorization.flagged.\n"
+      "should test memorization.flagged and memorization.inconclusive.\n"
       "Examples:\n"
       "  agon audit runs/md-gan-mnist-mlp-1\n"
       "  agon audit fake.safetensors --data mnist/ --out audit.html");

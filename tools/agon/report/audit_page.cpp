@@ -113,8 +113,7 @@ AuditFinding memorization_finding(const Memorization& found) {
     finding.headline = "Memorization: look at the closest samples";
     finding.style = "c4";
   }
-  // Duplicates among the held-out images raise the bar so far that real copies can pass.
-  if (found.near_duplicates > 0 && 100 * found.held_out_duplicates > found.held_out) {
+  if (found.inconclusive()) {
     finding.headline = "Memorization: inconclusive";
     finding.style = "c4";
   }
