@@ -97,12 +97,13 @@ TEST(InitFrom, ComputesWhatPyTorchComputes) {
 TEST(InitFrom, EveryAlgorithmWritesAndReadsBothNetworks) {
   const DataSource data = images({"a", "b"});
   std::vector<Names> variants = {{"generator.ema_decay=0.9"},
-                                 {"algorithm.name=fl-gan", "algorithm.workers_per_chunk=2"}};
+                                 {"algorithm.name=fl-gan", "algorithm.optimizer_state=reset",
+                                  "algorithm.round_iterations=2", "algorithm.workers_per_chunk=2"}};
   for (const auto& [name, kind] : algorithm_kinds()) variants.push_back({"algorithm.name=" + name});
   for (Names variant : variants) {
     SCOPED_TRACE(variant.back());
     const ScratchFolder folder;
-    variant.insert(variant.end(), {"world.workers=4", "run.iterations=2", "gan.shared_init=false"});
+    variant.insert(variant.end(), {"world.workers=4", "run.iterations=2"});
     train_run(folder / "run", settings_of(kSmallStrokes, variant), data);
     variant.push_back("run.seed=9");
     for (const std::string& path : {folder / "run", list_checkpoints(folder / "run/checkpoints").back()}) {
@@ -174,7 +175,7 @@ TEST(InitFrom, NamesWhatItCannotLoad) {
     return folder / "w.safetensors";
   };
   const auto warnings = [&](const std::string& path) {
-    const Names keys = {"generator.init_from=" + path, "gan.latent_dim=4",
+    const Names keys = {"generator.init_from=" + path, "gan.latent_dim=4", "world.workers=1",
                         R"(generator.layers=["dense 5", "dense 5", "dense 5", "dense 4",
                                              {layer = "reshape", height = 2, width = 2, channels = 1}])"};
     const std::string toml = R"(discriminator.layers = ["flatten", "dense heads"])";
