@@ -103,7 +103,8 @@ TEST(InitFrom, EveryAlgorithmWritesAndReadsBothNetworks) {
   for (Names variant : variants) {
     SCOPED_TRACE(variant.back());
     const ScratchFolder folder;
-    variant.insert(variant.end(), {"world.workers=4", "run.iterations=2"});
+    variant.insert(variant.end(), {variant[0] == "algorithm.name=standalone" ? "world.workers=1" : "world.workers=4",
+                                   "run.iterations=2"});
     train_run(folder / "run", settings_of(kSmallStrokes, variant), data);
     variant.push_back("run.seed=9");
     for (const std::string& path : {folder / "run", list_checkpoints(folder / "run/checkpoints").back()}) {
