@@ -1,7 +1,6 @@
 #include "tools/agon/common/training.h"
 #include "tools/agon/common/format.h"
 
-#include <spdlog/spdlog.h>
 #include <unistd.h>
 #include <csignal>
 
@@ -170,7 +169,6 @@ Summary train_into(const std::string& folder, const Settings& settings, const Da
     ~AtEnd() { run_ended() = stop_was_requested(); }
   } at_end;
   if (!resumes) check_outside_dataset(folder, settings.text("data.path"));
-  if (quiet) spdlog::set_level(std::max(spdlog::get_level(), spdlog::level::warn));
   Trainer trainer(settings, data);
   trainer.open_input_files(resumes);                 // Fail before the run folder is created.
   const bool is_root = communicator()->rank() == 0;  // Only rank 0 writes the run folder.
