@@ -23,6 +23,7 @@ nav:
   - How-to guides:
       - how-to/install.md
       - how-to/own-data.md
+      - how-to/labels.md
       - how-to/own-networks.md
       - how-to/fine-tune.md
       - how-to/evaluate.md

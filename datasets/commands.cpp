@@ -154,6 +154,9 @@ std::vector<std::string> convert(const std::string& kind, const std::string& sou
   if (format.kind != "celeba" && !(options.attribute + options.attributes).empty())
     fail(ErrorCode::kUsage, "--attribute and --attributes are for celeba, but the format is {}; leave them out",
          format.kind);
+  if (!options.site_column.empty())
+    fail(ErrorCode::kUsage,
+         "a packed file holds one site; use agon data split with --site-column to write one per site");
   const RawSource raw = hold_out(read_raw(format, source, options));
   return pack(destination, source, raw.train, raw.test);
 }
@@ -215,6 +218,46 @@ std::string split(const Dataset& data, const std::string& folder, int64_t worker
     write_packed(draft.path(name(n)), data, fmt::format("train, worker {} of {}", n, workers), &parts.shards[n]);
   draft.commit();
   return class_table(data, parts);
+}
+
+std::string split_sites(const std::string& source, const std::string& folder, ReadOptions options) {
+  options.data_dependent = false;
+  const RawSource raw = hold_out(read_raw(detect_format(source), source, options));
+  std::map<std::string, RawSplit> sites = split_by_site(raw.train), tests;
+  if (raw.test) tests = split_by_site(*raw.test);
+  if (sites.empty()) fail(ErrorCode::kUsage, "--site-column applies to image files with a table, not to {}", source);
+
+  std::string table = fmt::format("{:<20} {:>8} {:>8}", "site", "test", "train");
+  for (const std::string& name : raw.train.class_names) table += fmt::format(" {:>8.8}", name);
+  std::map<std::string, const RawSplit*> files;
+  int64_t unwritten = raw.test ? raw.test->count : 0;
+  for (const auto& [site, train] : sites) {
+    if (sites.contains(site + "-test"))
+      fail(ErrorCode::kData, "the file of site {0}-test would be taken for the test split of site {0}; rename it",
+           site);
+    const RawSplit* test = tests.contains(site) ? &tests.at(site) : nullptr;
+    files[site + ".safetensors"] = &train;
+    if (test) files[test_sibling(site + ".safetensors")] = test, unwritten -= test->count;
+    table += fmt::format("\n{:<20} {:>8} {:>8}", site, test ? test->count : 0, train.count);
+    for (int32_t label = 0; label < std::ssize(train.class_names); ++label)
+      table += fmt::format(" {:>8}", std::ranges::count(train.labels, label));
+  }
+  if (unwritten > 0) table += fmt::format("\nleft out {} test images that belong to none of these sites", unwritten);
+  if (folder.empty()) return table + "\n";
+
+  std::error_code ignored;
+  for (const fs::directory_entry& entry : fs::directory_iterator(folder, ignored))
+    if (entry.path().extension() == ".safetensors" && !files.contains(entry.path().filename()))
+      fail(ErrorCode::kUsage, "{} would be mistaken for part of this split: remove it or choose another folder",
+           entry.path().string());
+  AtomicFileGroup draft(folder);
+  for (const auto& [name, images] : files)
+    write_atomically(draft.path(name),
+                     [&, images = images, is_test = !sites.contains(fs::path(name).stem())](AtomicFile& file) {
+                       write_packed(file, *images, is_test ? "test" : "train");
+                     });
+  draft.commit();
+  return table + "\n";
 }
 
 }  // namespace agon

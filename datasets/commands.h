@@ -35,4 +35,9 @@ void preview(const Dataset& data, const std::string& path, int64_t per_class = 1
 /// empty. Returns a table of each worker's class counts. Throws like partition().
 std::string split(const Dataset& data, const std::string& folder, int64_t workers, const PartitionOptions& options);
 
+/// Writes one packed file per value of options.site_column (SITE.safetensors, and SITE-test.safetensors with its
+/// held-out images) into `folder`, unless it is empty. Returns a table of each site's class counts. Throws like
+/// convert().
+std::string split_sites(const std::string& source, const std::string& folder, ReadOptions options);
+
 }  // namespace agon

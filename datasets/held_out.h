@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <functional>
+#include <map>
 #include <optional>
 #include <string>
 #include <vector>
@@ -23,11 +24,14 @@ DataSource load_with_test(const std::string& path_or_name, uint64_t seed, const 
 std::optional<RawSplit> training_split(const std::string& path, const ReadOptions& options = {});
 
 /// Creates a stratified test split if there is none: a tenth of each class, at most 10,000 images, drawn with a fixed
-/// seed. Datasets of fewer than 20 images are not split.
+/// seed. Each of RawSplit::groups stays on one side. Datasets of fewer than 20 images are not split.
 RawSource hold_out(RawSource source);
 
 /// Returns for each image whether hold_out() moves it to the test split, or an empty vector if it would not split.
 std::vector<bool> held_out_mask(const RawSplit& all);
+
+/// Returns the images of each site of RawSplit::sites that has any, by the site's name.
+std::map<std::string, RawSplit> split_by_site(const RawSplit& all);
 
 /// Throws Error(kData) if the two splits differ in sample shape or class names. `Split` is Dataset or RawSplit.
 template <class Split>

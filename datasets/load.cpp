@@ -9,6 +9,7 @@
 #include "datasets/formats/packed.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
+#include "datasets/sites.h"
 #include "datasets/synthetic/synthetic.h"
 #include "engine/random.h"
 #include "engine/text.h"
@@ -42,6 +43,53 @@ std::vector<bool> draw_held_out(const RawSplit& all, int64_t held) {
   return chosen;
 }
 
+/// Selects whole groups of about `held` images in all, and of about the same fraction of each class. Never selects the
+/// last images of a class or a site, or more than half of all images.
+std::vector<bool> draw_held_out_groups(const RawSplit& all, int64_t held) {
+  struct Group {
+    std::vector<int64_t> images;
+    std::map<int32_t, int64_t> classes, sites;  // numbers of images
+  };
+  std::map<int64_t, Group> by_number;
+  Group whole, taken;
+  for (int64_t i = 0; i < all.count; ++i)
+    for (Group* group : {&by_number[all.groups.empty() ? i : all.groups[i]], &whole}) {
+      group->images.push_back(i);
+      ++group->classes[all.labels.empty() ? 0 : all.labels[i]];
+      ++group->sites[all.sites.empty() ? 0 : all.sites[i]];
+    }
+  std::vector<const Group*> groups;
+  for (const auto& [number, group] : by_number) groups.push_back(&group);
+  HostRandom(0, RandomStream::kPartition).shuffle(groups);
+
+  std::vector<bool> chosen(all.count);
+  const auto take = [&](const Group& group) {
+    if (chosen[group.images.front()] || 2 * std::ssize(taken.images) + 2 * std::ssize(group.images) > all.count) return;
+    for (const auto counts : {&Group::classes, &Group::sites})
+      for (const auto& [key, count] : group.*counts)
+        if ((taken.*counts)[key] + count == (whole.*counts)[key]) return;
+    for (const auto counts : {&Group::classes, &Group::sites})
+      for (const auto& [key, count] : group.*counts) (taken.*counts)[key] += count;
+    for (const int64_t i : group.images) chosen[i] = true;
+    taken.images.insert(taken.images.end(), group.images.begin(), group.images.end());
+  };
+  // Take the groups that reduce the squared distance to the wanted class counts.
+  const double fraction = static_cast<double>(held) / static_cast<double>(all.count);
+  for (const Group* group : groups) {
+    double change = 0;
+    for (const auto& [label, count] : group->classes)
+      change += count * (count + 2 * (taken.classes[label] - fraction * whole.classes[label]));
+    if (change < 0) take(*group);
+  }
+  // Groups that are large for their classes never do: fill up with the smallest ones, from classes that have none.
+  std::ranges::stable_sort(groups, {}, [](const Group* group) { return group->images.size(); });
+  for (const Group* group : groups) {
+    const bool fits = std::ssize(taken.images) + std::ssize(group->images) / 2 < held;
+    if (taken.images.size() < 2 || (fits && taken.classes[group->classes.begin()->first] == 0)) take(*group);
+  }
+  return chosen;
+}
+
 /// Returns the chosen images if `held_out` is true, and all others if it is false.
 RawSplit part_of_split(const RawSplit& all, const std::vector<bool>& chosen, bool held_out) {
   std::vector<int64_t> items;
@@ -49,9 +97,11 @@ RawSplit part_of_split(const RawSplit& all, const std::vector<bool>& chosen, boo
     if (chosen[i] == held_out) items.push_back(i);
   RawSplit part = all;
   part.count = std::ssize(items);
-  part.labels.clear();
-  for (const int64_t i : items)
-    if (!all.labels.empty()) part.labels.push_back(all.labels[i]);
+  for (const auto values : {&RawSplit::labels, &RawSplit::groups, &RawSplit::sites}) {
+    if ((all.*values).empty()) continue;
+    (part.*values).clear();
+    for (const int64_t i : items) (part.*values).push_back((all.*values)[i]);
+  }
   part.image = [items = std::move(items), image = all.image](int64_t index, uint8_t* pixels) {
     image(items[index], pixels);
   };
@@ -135,7 +185,14 @@ DataSource load(const std::string& path_or_name, uint64_t seed, const ReadOption
   const fs::path path(path_or_name);
   if (path.extension() == ".safetensors") return with_options(load_packed(path, with_test), path, options);
   RawSource raw = read_raw(detect_format(path), path, options);
-  return in_memory(with_test ? hold_out(std::move(raw)) : raw);
+  if (!with_test) return in_memory(raw);
+  raw = hold_out(std::move(raw));
+  const DataSource source = in_memory(raw);
+  if (raw.train.sites.empty()) return source;
+  raw.train.image = unpacked(source.train).image;  // decoded already
+  std::vector<Site> sites;
+  for (const auto& [name, split] : split_by_site(raw.train)) sites.push_back(make_site(name, {in_memory(split)}));
+  return sites_data_source(std::move(sites), &source);
 }
 
 }  // namespace
@@ -160,7 +217,9 @@ DataSource load_with_test(const std::string& path_or_name, uint64_t seed, const 
 
 std::vector<bool> held_out_mask(const RawSplit& all) {
   if (all.count < kMinImagesToSplit) return {};
-  std::vector<bool> chosen = draw_held_out(all, std::min(all.count / kHeldOutDivisor, kMaxHeldOut));
+  const int64_t held = std::min(all.count / kHeldOutDivisor, kMaxHeldOut);
+  std::vector<bool> chosen =
+      all.groups.empty() && all.sites.empty() ? draw_held_out(all, held) : draw_held_out_groups(all, held);
   if (std::ranges::count(chosen, true) < 2) return {};  // too few to evaluate on
   return chosen;
 }
@@ -172,8 +231,22 @@ RawSource hold_out(RawSource source) {
   const int64_t classes = classes_of(all.name, all.count, all.labels, all.class_names);
   for (int64_t c = std::ssize(all.class_names); c < classes; ++c) source.train.class_names.push_back(std::to_string(c));
   const std::vector<bool> chosen = held_out_mask(all);
+  if (chosen.empty() && !all.groups.empty())
+    spdlog::warn("{} has too few patients or volumes to hold one out: scores are computed on training images",
+                 all.name);
   if (chosen.empty()) return source;
   return {.train = part_of_split(all, chosen, false), .test = part_of_split(all, chosen, true)};
+}
+
+std::map<std::string, RawSplit> split_by_site(const RawSplit& all) {
+  std::map<std::string, RawSplit> splits;
+  for (int32_t site = 0; site < std::ssize(all.site_names); ++site) {
+    std::vector<bool> chosen;
+    for (const int32_t own : all.sites) chosen.push_back(own == site);
+    if (RawSplit part = part_of_split(all, chosen, true); part.count > 0)
+      splits[all.site_names[site]] = std::move(part);
+  }
+  return splits;
 }
 
 }  // namespace agon

@@ -48,7 +48,9 @@ std::vector<Settings::Option> read_keys() {
        "or else percentiles of the training split."},
       {"data.slice_axis", "2", "Axis (0, 1 or 2) along which NIfTI volumes are cut into images."},
       {"data.skip_bad", "false", "Whether to leave out files that cannot be decoded, instead of failing."},
-      {"data.labels", "\"\"", "Labels as FILE:COLUMN of a CSV or JSONL file with one row per image."},
+      {"data.labels", "\"\"",
+       "Source of the labels: FILE:COLUMN of a CSV or JSONL file, folders, folders:LEVEL or none; by default, an "
+       "obvious table or else the class folders."},
       {"data.group_column", "\"\"",
        "Column of the labels file, such as a patient ID, whose images stay on one side of the held-out split."},
       {"data.site_column", "\"\"", "Column of the labels file that names each image's site."},

@@ -3,9 +3,12 @@
 
 #include <algorithm>
 #include <filesystem>
+#include <map>
 #include <nlohmann/json.hpp>
 #include <numeric>
+#include <set>
 
+#include "datasets/class_names.h"
 #include "datasets/formats/packed.h"
 #include "datasets/held_out.h"
 #include "engine/text.h"
@@ -41,22 +44,50 @@ std::string name_of(const std::string& path) {
   return utf8_text((is_packed(path) ? last.stem() : last).string());
 }
 
-/// Concatenates datasets. A single dataset is returned without copying.
-Dataset concatenate(const std::vector<Dataset>& parts) {
-  if (parts.size() == 1) return parts.front();
+using ClassNames = std::vector<std::string>;
+
+/// Returns a dataset's class names as sites exchange them.
+ClassNames class_names_of(const Dataset& data) {
+  ClassNames names;
+  for (int64_t label = 0; label < data.classes(); ++label) names.push_back(utf8_text(data.class_name(label)));
+  return names;
+}
+
+/// Returns true if each label of `own` means the same in `all`.
+bool keeps_labels(const ClassNames& own, const ClassNames& all) {
+  return own.size() <= all.size() && std::equal(own.begin(), own.end(), all.begin());
+}
+
+/// Returns for each of the classes `own` its label in `all`, which must contain them.
+std::vector<int32_t> labels_in(const ClassNames& own, const ClassNames& all) {
+  std::vector<int32_t> labels(own.size());
+  std::iota(labels.begin(), labels.end(), 0);
+  if (keeps_labels(own, all)) return labels;
+  std::map<std::string_view, int32_t> by_name;
+  for (int32_t label = 0; label < std::ssize(all); ++label) by_name.emplace(all[label], label);
+  for (int32_t& label : labels) label = by_name.at(own[label]);
+  return labels;
+}
+
+/// Concatenates datasets, with labels that refer to `classes`. The samples of a single dataset are not copied.
+Dataset concatenate(const std::vector<Dataset>& parts, const ClassNames& classes) {
   const Dataset& first = parts.front();
+  if (parts.size() == 1 && keeps_labels(class_names_of(first), classes)) return first;
   DatasetContents all{.name = first.name(),
                       .channels = first.channels(),
                       .height = first.height(),
                       .width = first.width(),
+                      .class_names = classes,
                       .checksum = 0};  // DatasetMetadata keeps the checksums of the parts
   for (const Dataset& part : parts) {
     all.count += part.count();
-    all.labels.insert(all.labels.end(), part.labels().begin(), part.labels().end());
-    for (int64_t label = std::ssize(all.class_names); label < part.classes(); ++label)
-      all.class_names.push_back(part.class_name(label));
+    const std::vector<int32_t> labels = labels_in(class_names_of(part), classes);
+    for (const int32_t label : part.labels()) all.labels.push_back(labels[label]);
   }
   const auto append = [&](auto& all_values, auto values_of) {
+    all_values = values_of(first);
+    all.storage = std::make_shared<Dataset>(first);
+    if (parts.size() == 1) return;
     const auto memory = std::make_shared<std::vector<std::decay_t<decltype(*values_of(first))>>>();
     memory->reserve(all.count * first.values_per_item());
     for (const Dataset& part : parts)
@@ -76,18 +107,12 @@ std::string shape_text(const DatasetMetadata& site) {
                      site.points ? "points" : "images", site.channels, site.height, site.width);
 }
 
-/// Throws Error(kData) if two datasets differ in sample shape, type or class names.
+/// Throws Error(kData) if two datasets differ in sample shape or type, or if only one has labels.
 void check_compatible(const DatasetMetadata& known, const std::string& known_place, const DatasetMetadata& found,
                       const std::string& place) {
   if (shape_text(found) != shape_text(known))
     fail(ErrorCode::kData, "expected {} as in {}, found {} in {}", shape_text(known), known_place, shape_text(found),
          place);
-  for (size_t label = 0; label < std::min(known.classes.size(), found.classes.size()); ++label)
-    if (found.classes[label] != known.classes[label])
-      fail(ErrorCode::kData,
-           "expected class {} to be \"{}\" as in {}, found \"{}\" in {}; all sites need the same class folders, so add "
-           "an empty folder for each class without images",
-           label, known.classes[label], known_place, found.classes[label], place);
 }
 
 DatasetMetadata metadata_of(const Dataset& data) {
@@ -98,18 +123,63 @@ DatasetMetadata metadata_of(const Dataset& data) {
                       .workers = {data.classes() > 0 ? data.class_counts() : std::vector{data.count()}},
                       .checksum = data.checksum(),
                       .checksums = {data.checksum()}};
-  for (int64_t label = 0; label < data.classes(); ++label) one.classes.push_back(utf8_text(data.class_name(label)));
+  one.classes = class_names_of(data);
   return one;
 }
 
-/// Appends the workers of `more`, and pads all class counts to the longest class list.
-void add_workers(DatasetMetadata& all, const DatasetMetadata& more) {
-  if (more.classes.size() > all.classes.size()) all.classes = more.classes;
-  all.workers.insert(all.workers.end(), more.workers.begin(), more.workers.end());
-  all.checksums.insert(all.checksums.end(), more.checksums.begin(), more.checksums.end());
-  for (std::vector<int64_t>& counts : all.workers) counts.resize(std::max<size_t>(1, all.classes.size()));
-  const uint64_t both[] = {all.checksum, more.checksum};
-  all.checksum = checksum64(both, sizeof(both));
+/// Returns the classes of all `parts`: the longest list if the others are its beginnings, else the sorted union. Throws
+/// Error(kData) if names are evidently not meant to differ. `places` [parts] are for messages.
+ClassNames common_classes(const std::vector<DatasetMetadata>& parts, const std::vector<std::string>& places) {
+  const ClassNames& longest =
+      std::ranges::max_element(parts, {}, [](const auto& part) { return part.classes.size(); })->classes;
+  if (std::ranges::all_of(parts, [&](const auto& part) { return keeps_labels(part.classes, longest); })) return longest;
+  const auto is_named = [](const DatasetMetadata& part) {
+    return std::ranges::none_of(part.classes, is_numeric_class);
+  };
+  const auto named = std::ranges::find_if(parts, is_named);
+  std::set<std::string> all;
+  std::map<std::string, std::pair<std::string, size_t>> spellings;  // by lowercase name: the first one, and its part
+  for (size_t i = 0; i < parts.size(); ++i) {
+    const ClassNames& own = parts[i].classes;
+    if (named != parts.end() && std::ranges::all_of(own, is_numeric_class))
+      fail(ErrorCode::kData, "expected class names such as \"{}\" in {}, found only numbers in {}; name its classes",
+           named->classes.front(), places[named - parts.begin()], places[i]);
+    for (const std::string& name : own) {
+      const auto& [first, part] = spellings.try_emplace(ascii_lower(name), name, i).first->second;
+      if (all.insert(name).second && part != i && std::ranges::count(own, first) == 0)
+        fail(ErrorCode::kData,
+             "found the class \"{}\" in {}, but \"{}\" in {}; classes are matched by name, so rename one", first,
+             places[part], name, places[i]);
+    }
+  }
+  return sorted_class_names(all);
+}
+
+/// Returns metadata with the workers of all `parts`, whose class counts refer to common_classes(). Throws Error(kData)
+/// if the parts are incompatible.
+DatasetMetadata merge_metadata(const std::vector<DatasetMetadata>& parts, const std::vector<std::string>& places) {
+  for (size_t i = 1; i < parts.size(); ++i) check_compatible(parts.front(), places.front(), parts[i], places[i]);
+  DatasetMetadata all = parts.front();
+  all.classes = common_classes(parts, places);
+  all.workers.clear();
+  all.checksums.clear();
+  const auto add_checksum = [&](uint64_t more) {
+    const uint64_t both[] = {all.checksum, more};
+    all.checksum = checksum64(both, sizeof(both));
+  };
+  for (const DatasetMetadata& part : parts) {
+    const std::vector<int32_t> labels = part.classes.empty() ? std::vector{0} : labels_in(part.classes, all.classes);
+    for (const std::vector<int64_t>& own : part.workers) {
+      std::vector<int64_t>& counts = all.workers.emplace_back(std::max<size_t>(1, all.classes.size()));
+      for (size_t label = 0; label < std::min(own.size(), labels.size()); ++label) counts[labels[label]] += own[label];
+    }
+    all.checksums.insert(all.checksums.end(), part.checksums.begin(), part.checksums.end());
+    if (&part != &parts.front()) add_checksum(part.checksum);
+    // A renamed class may change the labels, and a resumed run must notice that.
+    if (!keeps_labels(part.classes, all.classes))
+      add_checksum(checksum64(labels.data(), labels.size() * sizeof(int32_t)));
+  }
+  return all;
 }
 
 /// Checks that a site's metadata describes its local datasets, if it has any.
@@ -119,8 +189,14 @@ void check_metadata(const Site& site) {
   if (site.data.size() != metadata.workers.size())
     fail(ErrorCode::kData, "expected {} workers, got {} in the metadata of site {}; create the site with load_site()",
          site.data.size(), metadata.workers.size(), metadata.site);
-  for (const Dataset& data : site.data)
+  const std::set<std::string> classes(metadata.classes.begin(), metadata.classes.end());
+  for (const Dataset& data : site.data) {
     check_compatible(metadata_of(data), data.name(), metadata, "the metadata of site " + metadata.site);
+    for (const std::string& name : class_names_of(data))
+      if (!classes.contains(name))
+        fail(ErrorCode::kData, "class \"{}\" of {} is missing from the metadata of site {}; create it with load_site()",
+             name, data.name(), metadata.site);
+  }
 }
 
 }  // namespace
@@ -186,18 +262,21 @@ Site load_site(const std::string& path, std::string name, ReadOptions options) {
              fs::path(other).filename().string());
   }
   if (files.empty()) files = {path};
-  Site site;
-  for (const std::string& file : files) {
-    site.data.push_back(load_data(file, /*seed=*/1, options).train);
-    const DatasetMetadata worker = metadata_of(site.data.back());
-    if (site.data.size() == 1) {
-      site.metadata = worker;
-    } else {
-      check_compatible(site.metadata, files.front(), worker, file);
-      add_workers(site.metadata, worker);
-    }
+  std::vector<Dataset> data;
+  for (const std::string& file : files) data.push_back(load_data(file, /*seed=*/1, options).train);
+  return make_site(name.empty() ? name_of(path) : name, std::move(data));
+}
+
+Site make_site(const std::string& name, std::vector<Dataset> data) {
+  if (data.empty()) fail(ErrorCode::kData, "expected at least one dataset for site {}", name);
+  std::vector<DatasetMetadata> workers;
+  std::vector<std::string> places;
+  for (const Dataset& worker : data) {
+    workers.push_back(metadata_of(worker));
+    places.push_back(worker.name());
   }
-  site.metadata.site = name.empty() ? name_of(path) : name;
+  Site site{merge_metadata(workers, places), std::move(data)};
+  site.metadata.site = name;
   return site;
 }
 
@@ -212,19 +291,14 @@ Sites::Sites(std::vector<Site> sites) {
   std::sort(sites.begin(), sites.end(),
             [](const Site& a, const Site& b) { return natural_less(a.metadata.site, b.metadata.site); });
   std::vector<Dataset> local;
+  std::vector<std::string> places;
   int32_t next = 0;
   for (const Site& site : sites) {
     check_metadata(site);
     const DatasetMetadata& metadata = site.metadata;
-    if (metadata_.empty()) {
-      all_ = metadata;
-    } else {
-      if (metadata_.back().site == metadata.site)
-        fail(ErrorCode::kData, "two sites are named {}; give each site a unique name", metadata.site);
-      check_compatible(all_, metadata_.size() > 1 ? "the other sites" : "site " + metadata_.front().site, metadata,
-                       "site " + metadata.site);
-      add_workers(all_, metadata);
-    }
+    if (!metadata_.empty() && metadata_.back().site == metadata.site)
+      fail(ErrorCode::kData, "two sites are named {}; give each site a unique name", metadata.site);
+    places.push_back("site " + metadata.site);
     metadata_.push_back(metadata);
     for (size_t worker = 0; worker < metadata.workers.size(); ++worker) {
       std::vector<int32_t>& shard = partition_.shards.emplace_back();
@@ -235,7 +309,8 @@ Sites::Sites(std::vector<Site> sites) {
     }
     local.insert(local.end(), site.data.begin(), site.data.end());
   }
-  if (!local.empty()) local_dataset_ = concatenate(local);
+  if (!metadata_.empty()) all_ = merge_metadata(metadata_, places);
+  if (!local.empty()) local_dataset_ = concatenate(local, all_.classes);
 }
 
 const std::string& Sites::site_of(int64_t worker) const {

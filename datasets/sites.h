@@ -38,23 +38,27 @@ struct Site {
 /// split` writes it. `name` defaults to the name of the file or folder. Throws Error(kData) like load_data().
 Site load_site(const std::string& path, std::string name = "", ReadOptions options = {});
 
+/// Creates a site with one worker per dataset. Throws Error(kData) if the datasets are incompatible.
+Site make_site(const std::string& name, std::vector<Dataset> data);
+
 /// Loads one site from each file or subfolder in `folder`, all into this process. Throws Error(kData) if there is none.
 std::vector<Site> load_sites(const std::string& folder, const ReadOptions& options = {});
 
 /// Combines the sites of a run. Workers are numbered by site name, then by file name, in natural order (2 before 10).
 class Sites {
  public:
-  /// Sorts and merges `sites`. Throws Error(kData) if they differ in sample shape or classes, or share a name.
+  /// Sorts and merges `sites`. Classes are matched by name; a site may lack some. Throws Error(kData) if the sites
+  /// differ in sample shape or in having labels, or share a name.
   explicit Sites(std::vector<Site> sites);
 
   /// Returns the metadata of each site, in worker order.
   const std::vector<DatasetMetadata>& metadata() const { return metadata_; }
-  /// Returns the merged metadata: the common shape, the longest class list, and the workers of all sites.
+  /// Returns the merged metadata: the common shape, the classes of all sites, and the workers of all sites.
   const DatasetMetadata& all() const { return all_; }
   /// Returns the name of the site that owns `worker`.
   const std::string& site_of(int64_t worker) const;
 
-  /// Returns the concatenated samples of the workers in this process.
+  /// Returns the concatenated samples of the workers in this process, with labels that refer to all().classes.
   const Dataset& local_dataset() const { return local_dataset_; }
   /// Returns each worker's indices into local_dataset(). The shards of remote workers are empty.
   const Partition& partition() const { return partition_; }

@@ -62,7 +62,7 @@ struct LipizzanerOptions {
            "it to 1, and see algorithm.skip_discriminator",
            steps);
     if (!reference_impl) return;
-    if (!settings.text("data.sites").empty())
+    if (!(settings.text("data.sites") + settings.text("data.site_column")).empty())
       fail(ErrorCode::kUsage,
            "algorithm.reference_impl uses the same data order in all cells, so workers cannot have their own data; "
            "remove it or data.sites");

@@ -255,7 +255,7 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data)
   if (gan_.conditional()) gan_.generator.class_names = data.class_names;
   const std::vector<std::vector<int64_t>> class_counts = worker_class_counts(settings_, data);
   gan_.shard_sizes = sizes_of(class_counts);
-  check_batches(settings_, gan_);
+  if (data.workers.empty() || min_shard_size(settings_, gan_) > 1) check_batches(settings_, gan_);  // sites may be tiny
   world_ = std::make_unique<World>(device_, gan_.seed, local_communicator(), placement_of(settings, gan_.workers, 1),
                                    gan_.links);
   shards_ = std::make_unique<Shards>(device_, data.sample, class_counts);

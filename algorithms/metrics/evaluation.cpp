@@ -353,7 +353,15 @@ Evaluator::Impl::Samples Evaluator::Impl::generate(Generator& generator, uint64_
   std::vector<int32_t> labels(samples);
   HostRandom random(seed, RandomStream::kEvaluation, kServerRandomId, iteration);
   std::vector<int64_t> wanted = train_data.class_counts_in_order(spec.class_names, spec.classes);
-  if (wanted.empty()) wanted.assign(spec.classes, 1);
+  if (wanted.empty()) {  // sites and the evaluation data may each lack classes
+    const std::vector<int64_t> counts = train_data.class_counts();
+    wanted.assign(spec.classes, 0);
+    for (int64_t label = 0; label < train_data.classes(); ++label)
+      if (const auto found = std::ranges::find(spec.class_names, train_data.class_name(label));
+          found != spec.class_names.end())
+        wanted[found - spec.class_names.begin()] = counts[label];
+    if (std::ranges::count(wanted, 0) == spec.classes) wanted.assign(spec.classes, 1);
+  }
   const int64_t all = std::accumulate(wanted.begin(), wanted.end(), int64_t{0});
   if (spec.classes > 0)
     for (int32_t& label : labels)

@@ -236,8 +236,16 @@ Settings auto_config(Settings settings, const DataShape& data) {
 
 std::vector<std::string> auto_config_warnings(const Settings& settings, const DataShape& data) {
   constexpr int64_t kMinIterations = 500, kMinImages = 200, kMinPerClass = 10;
-  if (settings.text("generator.net") != "auto") return {};
   std::vector<std::string> warnings;
+  const std::vector<int64_t> sizes = sizes_of(data.workers);  // empty without sites
+  const int64_t min_size = std::max(kMinPerClass, settings.integer("algorithm.batch_size"));
+  if (const auto tiny = std::ranges::count_if(sizes, [&](int64_t size) { return size < min_size; });
+      tiny > 0 && settings.number("privacy.noise_multiplier") == 0)
+    warnings.push_back(fmt::format(
+        "{} of the sites' {} workers {} fewer than {} images (the smallest has {}); they take part with repeated "
+        "images, which the generator is likely to copy; run `agon audit` there before releasing samples",
+        tiny, sizes.size(), tiny == 1 ? "has" : "have", min_size, std::ranges::min(sizes)));
+  if (settings.text("generator.net") != "auto") return warnings;
   if (const int64_t iterations = settings.integer("run.iterations"); iterations < kMinIterations)
     warnings.push_back(fmt::format(
         "{} iterations are too few for recognizable samples, which take at least {}; raise --minutes or run.tflop",

@@ -40,6 +40,45 @@ class FileContents {
   std::span<const std::byte> bytes_;
 };
 
+/// Gives random access to bytes that need not be in memory.
+struct ByteSource {
+  uint64_t size = 0;
+  std::function<void(uint64_t offset, std::span<std::byte> to)> read;  ///< within `size`; thread-safe
+};
+
+/// Describes one member of a zip or tar archive.
+struct ArchiveMember {
+  enum class Type { kFile, kFolder, kHardLink, kSymlink, kOther };
+  std::string name;  ///< as stored; may be absolute or contain ".."
+  Type type = Type::kFile;
+  std::string target;   ///< the path that a link points to
+  uint64_t offset = 0;  ///< tar: the contents; zip: the local header
+  uint64_t size = 0;    ///< bytes, decompressed
+  uint32_t crc = 0;     ///< zip only, like the following
+  bool compressed = false;
+  bool encrypted = false;
+};
+
+/// Returns true if `source` starts like a zip archive.
+bool is_zip(const ByteSource& source);
+/// Returns true if `source` starts like a tar archive, which may be compressed with gzip, bzip2, xz or zstd.
+bool is_tar(const ByteSource& source);
+
+/// Lists a zip archive from its central directory (PKWARE's APPNOTE 6.3, with Zip64). Throws Error(kData), naming
+/// `path`, if it is truncated, corrupt or a decompression bomb.
+std::vector<ArchiveMember> list_zip(const ByteSource& source, const std::string& path);
+/// Reads the first `to.size()` bytes of a member, and verifies its CRC if that is all of it. Thread-safe. Throws
+/// Error(kData), naming `path`, if the member is corrupt or encrypted.
+void read_zip_member(const ByteSource& source, const ArchiveMember& member, std::span<std::byte> to,
+                     const std::string& path);
+
+/// Lists an uncompressed tar archive. Throws like tar_members().
+std::vector<ArchiveMember> list_tar(const ByteSource& source, const std::string& path);
+/// Passes the decompressed contents of a gzip, bzip2, xz or zstd file to `take` in blocks. Returns false if the file is
+/// not compressed. Throws Error(kData) if it is truncated, corrupt or a decompression bomb.
+bool decompress_file(const ByteSource& source, const std::string& path,
+                     const std::function<void(std::span<const std::byte>)>& take);
+
 /// Describes one regular file in a tar archive.
 struct TarMember {
   std::string name;  ///< path inside the archive

@@ -4,7 +4,7 @@
 #include <map>
 #include <sstream>
 
-#include "datasets/formats/folder.h"
+#include "datasets/formats/listing.h"
 #include "datasets/formats/reader.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
@@ -80,32 +80,30 @@ RawSource read_celeba(const fs::path& path, const ReadOptions& options) {
   const fs::path folder = image_folder(path);
   if (!fs::is_directory(folder))
     fail(ErrorCode::kData, "expected a folder with CelebA's images, found none at {}", path.string());
-  std::vector<fs::path> files = images_in(folder);
-  if (files.empty())
-    fail(ErrorCode::kData, "expected CelebA's JPEG or PNG images in the folder {}, found none", folder.string());
+  if (!options.attribute.empty() && !options.labels.empty())
+    fail(ErrorCode::kUsage, "expected either --attribute or --labels, got both");
+  ImageFiles images = list_image_files(open_file_tree(folder), options);
 
-  std::vector<int32_t> labels;
-  std::vector<std::string> class_names;
   const std::string list = options.attributes.empty() ? attribute_list(path) : options.attributes;
   if (!options.attribute.empty()) {
     if (list.empty())
       fail(ErrorCode::kData, "expected list_attr_celeba.txt in {} to label by \"{}\", found none", path.string(),
            options.attribute);
     const auto values = read_attribute(list, options.attribute);
-    for (const fs::path& file : files) {
-      const auto value = values.find(file.stem());
-      if (value == values.end())
-        fail(ErrorCode::kData, "there is no line for {} in {}", file.filename().string(), list);
-      labels.push_back(value->second);
-    }
-    class_names = {"not " + options.attribute, options.attribute};
+    for (auto* split : {&images.train, &images.test})
+      for (ImageFiles::Entry& entry : *split) {
+        const fs::path file = entry.name;
+        const auto value = values.find(file.stem());
+        if (value == values.end())
+          fail(ErrorCode::kData, "there is no line for {} in {}", file.filename().string(), list);
+        entry.label = value->second;
+      }
+    images.class_names = {"not " + options.attribute, options.attribute};
   } else if (!options.attributes.empty()) {
     fail(ErrorCode::kUsage,
          "the attribute file {} was given without the attribute to use as the label; pass --attribute, e.g. Smiling",
          list);
   }
-  ImageFiles images{.name = folder, .class_names = std::move(class_names), .read = map_file};
-  for (size_t i = 0; i < files.size(); ++i) images.train.push_back({files[i], labels.empty() ? -1 : labels[i]});
   ReadOptions sized = options;
   if (sized.size == 0) sized.size = kDefaultSize;
   return read_image_files(std::move(images), sized);

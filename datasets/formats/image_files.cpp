@@ -391,7 +391,7 @@ class ImageSet {
   std::once_flag checked_;
   int64_t channels_ = 0, height_ = 0, width_ = 0;
   Window window_;
-  std::vector<std::string> notes_;
+  std::vector<std::string> notes_ = listing_.notes;
   std::atomic<bool> warned_of_nan_ = false;
   const size_t max_cached_ = 4 * static_cast<size_t>(ParallelPass::threads());
   std::mutex cache_guard_;

@@ -32,6 +32,7 @@ struct ImageFiles {
   std::vector<std::string> site_names;
   std::function<FileBytes(const std::string& name)> read;  ///< thread-safe; throws Error(kData)
   std::vector<SkippedFile> skipped;                        ///< files that the listing left out
+  std::vector<std::string> notes;                          ///< see Dataset::notes()
 };
 
 /// Creates the splits of a dataset from its image files, with one image per frame, and applies the window, size and

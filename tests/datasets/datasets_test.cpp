@@ -393,15 +393,11 @@ TEST(Folder, BadFoldersAreRefused) {
   put_image(folder / "extra-class/train/cat/a.png", 4, 4, {1});
   put_image(folder / "extra-class/test/cow/a.png", 4, 4, {1});
   folder.put("text/a.png", "this is no image");
-  for (const char* name : {"deep/cat/1.png", "deep/dog/puppies/1.png", "web/cat/1.png"})
-    put_image(folder / name, 4, 4, {1});
+  put_image(folder / "web/cat/1.png", 4, 4, {1});
   folder.put("web/dog/1.WebP", "RIFF");
-  for (const char* name : {"mixed/1.png", "partly/cat/1.png", "linked/1.png"}) put_image(folder / name, 4, 4, {1});
+  for (const char* name : {"mixed/1.png", "linked/1.png"}) put_image(folder / name, 4, 4, {1});
   folder.put("mixed/2.tif", "II*");
-  put_image(folder / "partly/cat/more/1.png", 4, 4, {1});
   fs::create_symlink("annex/2.png", folder / "linked/2.png");
-  put_image(folder / "joined/cat/1.png", 4, 4, {1});
-  fs::create_directory_symlink("../../linked", folder / "joined/cat/more");
   for (const char* name : {"cycle/trainA/1.png", "cycle/testA/1.png", "kaggle/train/1.png", "kaggle/test1/1.png"})
     put_image(folder / name, 4, 4, {1});
   put_image(folder / "scans/1.png", 4, 4, {1});
@@ -420,15 +416,12 @@ TEST(Folder, BadFoldersAreRefused) {
 
       {"images beside class folders", load("both"), "one sub-folder per class, or none"},
       {"a class only in the test split", load("extra-class"), "\"cow\""},
-      {"a class whose images lie deeper", load("deep"), "found " + (folder / "deep/dog/puppies/1.png")},
-      {"a class of images that are not read", load("web"), "found " + (folder / "web/dog/1.WebP")},
-      {"an image that is not read among others", load("mixed"), "found " + (folder / "mixed/2.tif")},
-      {"images deeper than others of their class", load("partly"), "found " + (folder / "partly/cat/more/1.png")},
+      {"a class of bad images", load("web"), folder / "web/dog/1.WebP"},
+      {"a bad image among others", load("mixed"), folder / "mixed/2.tif"},
       {"a broken link", load("linked"), (folder / "linked/2.png") + " is a broken link"},
-      {"a link to more images", load("joined"), "found a link to a folder, " + (folder / "joined/cat/more")},
       {"splits with other names", load("cycle"), "found trainA and testA"},
       {"a split with another name", load("kaggle"), "found train and test1"},
-      {"a scan without extension", load("scans"), "found " + (folder / "scans/IM0001")},
+      {"a scan without extension", load("scans"), folder / "scans/IM0001"},
       {"text named png", load("text"), folder / "text/a.png"},
       {"a truncated image", load("cut"), folder / "cut/a.png"},
       {"a huge image in 41 bytes", load("bomb"), "impossible"},
@@ -567,6 +560,26 @@ TEST(HeldOut, IsTenThousandAtMostAndNothingOfAFewImages) {
   EXPECT_FALSE(hold_out({.train = split}).test.has_value()) << "nobody's only image is held out";
   std::fill(split.labels.begin() + 30, split.labels.end(), 30);
   EXPECT_FALSE(hold_out({.train = split}).test.has_value()) << "one image is too few to score with";
+}
+
+TEST(HeldOut, KeepsGroupsTogetherAndClassesBalanced) {
+  RawSplit split{.count = 1000, .channels = 1, .height = 1, .width = 1};
+  for (int32_t i = 0; i < 1000; ++i) {
+    split.groups.push_back(i % 200);
+    split.labels.push_back(i % 200 < 40);
+  }
+  const RawSource source = hold_out({.train = split});
+  ASSERT_TRUE(source.test.has_value());
+  EXPECT_EQ(std::ranges::count(source.test->labels, 0), 80);
+  EXPECT_EQ(std::ranges::count(source.test->labels, 1), 20);
+  for (const int32_t group : source.test->groups) EXPECT_EQ(std::ranges::count(source.train.groups, group), 0);
+
+  split.groups = split.labels;
+  EXPECT_FALSE(hold_out({.train = split}).test.has_value()) << "a class keeps its only patient";
+  split.labels.clear();
+  EXPECT_EQ(hold_out({.train = split}).test.value().count, 200) << "the smaller of two volumes";
+  split.sites = split.groups;
+  EXPECT_FALSE(hold_out({.train = split}).test.has_value()) << "a site keeps its only patient";
 }
 
 TEST(Load, DoesNotWaitForAPipe) {

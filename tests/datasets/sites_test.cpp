@@ -88,6 +88,31 @@ TEST(Sites, HaveOneWorkerPerFile) {
   EXPECT_EQ(at_b.partition().shards[1].size(), 13u);
 }
 
+TEST(Sites, MatchClassesByName) {
+  const uint8_t pixels[3] = {};
+  const auto site = [&](const char* name, std::vector<std::string> classes) {
+    return make_site(name, {Dataset({.count = 3,
+                                     .channels = 1,
+                                     .height = 1,
+                                     .width = 1,
+                                     .images = pixels,
+                                     .labels = {0, 0, 1},
+                                     .class_names = std::move(classes)})});
+  };
+  const Site a = site("a", {"normal", "covid"}), b = site("b", {"pneumonia", "normal"});
+  const Sites both({b, a});
+  EXPECT_EQ(both.all().classes, (std::vector<std::string>{"covid", "normal", "pneumonia"}));
+  EXPECT_EQ(both.all().workers, (std::vector<std::vector<int64_t>>{{1, 2, 0}, {0, 1, 2}}));
+  EXPECT_EQ(both.local_dataset().labels(), (std::vector<int32_t>{1, 1, 0, 2, 2, 1}));
+  EXPECT_NE(Sites({a, site("b", {"asthma", "normal"})}).all().checksum, both.all().checksum);
+
+  const Sites at_b({Site{a.metadata}, b});
+  EXPECT_EQ(at_b.all().to_json(), both.all().to_json());
+  EXPECT_EQ(at_b.local_dataset().labels(), (std::vector<int32_t>{2, 2, 1}));
+  EXPECT_EQ(at_b.local_dataset().images(), pixels) << "not copied";
+  EXPECT_EQ(Sites({a, site("b", {"normal", "covid"})}).all().classes, a.metadata.classes) << "a common order stays";
+}
+
 TEST(Sites, RejectIncompatibleData) {
   const ScratchFolder folder;
   const auto both = [&](const char* name, const DataSource& other) {
@@ -112,8 +137,9 @@ TEST(Sites, RejectIncompatibleData) {
       {"size", both("size", images(20, 5)),
        "expected labeled images of 1 x 4 x 4 as in site a, found labeled images of 1 x 5 x 5 in site b"},
       {"no labels", both("labels", images(20, 4, {})), "found unlabeled images"},
-      {"other classes", both("classes", images(20, 4, {"dog", "cat"})),
-       "expected class 0 to be \"cat\" as in site a, found \"dog\" in site b"},
+      {"another spelling", both("classes", images(20, 4, {"dog", "Cat"})),
+       "found the class \"cat\" in site a, but \"Cat\" in site b"},
+      {"numbers for names", both("numbers", images(20, 4, {"0", "1"})), "found only numbers in site b"},
       {"other evaluation data",
        [&] {
          const DataSource ring = data_of(settings_of(kRing, {}));

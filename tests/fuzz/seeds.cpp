@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "datasets/commands.h"
+#include "datasets/formats/npz.h"
 #include "datasets/image/image.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
@@ -89,6 +90,14 @@ void write_seeds(const std::string& folder) {
   agon::write_atomically(
       place("cifar_fuzz", "tar"),
       tar_header("cifar-10-batches-bin/data_batch_1.bin", record.size()) + record + std::string(511 + 1024, '\0'));
+  const std::string table = "file,label,patient\n\"a/1.png\",cat,7\r\n2,dog,8\n";
+  agon::write_atomically(place("labels_fuzz", "csv"), "\0"s + table);
+  agon::write_atomically(place("labels_fuzz", "jsonl"), "\1{\"file_name\": \"1.png\", \"label\": 1, \"patient\": 2}\n");
+  agon::write_atomically(place("labels_fuzz", "json"), "\2{\"labels\": [[\"2.png\", 0]], \"class_names\": [\"a\"]}");
+  agon::write_atomically(place("archive_fuzz", "tar"), tar_header("train/a/1.png", 0) + tar_header("test/a/2.png", 0) +
+                                                           tar_header("train/b/patient1/3.png", 0) +
+                                                           std::string(1024, '\0'));
+  agon::write_npz(place("archive_fuzz", "zip"), "a/1.png", std::vector<uint8_t>(4), {1, 2, 2, 1});
   agon::synth("ring", place("safetensors_fuzz", "ring.safetensors"), {.count = 8, .test_count = 1});
   agon::SafetensorsWriter writer;
   writer.add("images", "U8", {2, 1, 2, 2}, "abcdefgh");

@@ -177,12 +177,19 @@ void add_split(CLI::App& data) {
   command->footer(
       "Examples:\n"
       "  agon data split mnist/ shards/ --workers 3 --partition skew --skew 60\n"
+      "  agon data split scans/ sites/ --labels scans.csv:diagnosis --site-column hospital\n"
       "  agon data split mnist/ --preview --workers 10 --partition dirichlet --alpha 0.1");
-  command->callback([arguments] {
+  command->callback([arguments, command] {
     if (arguments->folder.empty() != arguments->preview)
       fail(ErrorCode::kUsage, "agon data split expects either a folder to write to or --preview, {}",
            arguments->preview ? "and got both" : "and got neither");
-    const DataSource source = open_dataset(arguments->source, data_options(arguments->assignments));
+    const ReadOptions options = data_options(arguments->assignments);
+    if (!options.site_column.empty()) {
+      if (command->count("--workers") + command->count("--partition") > 0)
+        fail(ErrorCode::kUsage, "--workers and --partition do not apply with --site-column; remove them");
+      return fmt::print("{}", split_sites(require_data_path(arguments->source), arguments->folder, options));
+    }
+    const DataSource source = open_dataset(arguments->source, options);
     fmt::print("{}", split(source.train, arguments->folder, arguments->workers, arguments->options));
   });
 }

@@ -130,7 +130,7 @@ void sample(const SampleArguments& arguments) {
   if (arguments.count < 1 || arguments.count > kMaxSamples)
     fail(ErrorCode::kUsage, "--count is {}, expected 1 to {}", arguments.count, format_count(kMaxSamples));
   if (extension == ".safetensors") check_no_test_split(arguments.out, "a set of samples");
-  if (extension == "/" && std::filesystem::is_directory(arguments.out) && !images_in(arguments.out).empty())
+  if (extension == "/" && std::filesystem::is_directory(arguments.out) && has_images(arguments.out))
     fail(ErrorCode::kUsage, "{} already contains images, which would be mixed with the new ones; choose another folder",
          arguments.out);
   check_not_overwriting(arguments.out, generator_file(arguments.source));

@@ -70,8 +70,8 @@ class SiteRegistry {
       fail(ErrorCode::kUsage, "the run has started without site {}, and new sites cannot be added to it", request.name);
     const auto& pinned = request.run_started ? known_ : previous_;
     if (const auto own = pinned.find(request.name);
-        own != pinned.end() &&
-        std::tie(own->second.checksum, own->second.workers) != std::tie(site.checksum, site.workers))
+        own != pinned.end() && std::tie(own->second.checksum, own->second.workers, own->second.classes) !=
+                                   std::tie(site.checksum, site.workers, site.classes))
       fail(ErrorCode::kData, "the dataset of site {} has changed since the run started; join with the original --data",
            request.name);
     const auto is_available = [&](const std::string& name) {

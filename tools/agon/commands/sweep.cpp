@@ -115,7 +115,8 @@ std::optional<json> finished_summary(const std::string& folder, const Settings& 
     fail(ErrorCode::kUsage, "{} is not empty and is not a run folder; choose another --out", folder);
   const Settings before = settings_of_run(folder);
   Settings now = settings;  // With data.sites, the data determines the number of workers.
-  if (!now.text("data.sites").empty()) now.set_integer("world.workers", before.integer("world.workers"));
+  if (!(now.text("data.sites") + now.text("data.site_column")).empty())
+    now.set_integer("world.workers", before.integer("world.workers"));
   if (before.to_toml() != now.to_toml())
     fail(ErrorCode::kUsage, "{} contains a run with different settings than the sweep specifies; choose another --out",
          folder);

@@ -100,9 +100,12 @@ std::vector<std::string> overrides_of(const TrainArguments& arguments) {
   const auto add = [&](const char* key, const std::string& value) {
     if (!value.empty()) all.push_back(std::string(key) + "=" + value);
   };
-  const auto names_sites = [](const std::string& assignment) { return assignment.starts_with("data.sites"); };
+  const auto names_sites = [](const std::string& assignment) {
+    return assignment.starts_with("data.sites") || assignment.starts_with("data.site_column");
+  };
   if (!arguments.workers.empty() && std::ranges::any_of(all, names_sites))
-    fail(ErrorCode::kUsage, "--workers does not apply with data.sites, where the sites bring the workers; remove it");
+    fail(ErrorCode::kUsage,
+         "--workers does not apply with data.sites or --site-column, where the sites bring the workers; remove it");
   all.insert(all.end(), arguments.reading.begin(), arguments.reading.end());
   add("data.path", arguments.data);
   add("run.device", arguments.device);

@@ -116,6 +116,8 @@ AuditSource partitioned_data(const Settings& settings, const std::string& path, 
     source.notes.push_back(
         fmt::format("The run was trained on {}, which differs from {}. Copies are found only among the latter.",
                     settings.text("data.path"), name));
+  else if (data.sites)  // from data.site_column
+    source.data = pooled_data(*data.sites), source.data.test = data.test;
   else if (const int64_t workers = settings.integer("world.workers"); workers > 1)
     source.data.workers =
         partition(train.labels(), train.count(), train.classes(), workers, partition_options(settings));

@@ -82,13 +82,13 @@ void Progress::on_train_begin(const Trainer& trainer) {
   print_stderr("parameters: generator {}, discriminator {}; {} training samples of {}\n",
                format_count(gan.generator.network->parameters()), format_count(gan.discriminator->parameters()),
                format_count(shape_of(data).count), gan.sample().text());
+  const DataShape shape = shape_of(data);
   if (settings.number("run.tflop") > 0 || settings.text("generator.net") == "auto") {
-    const DataShape shape = shape_of(data);
     const int64_t iterations = iterations_of(settings);
     print_stderr("budget: {} iterations, {}; change it with --minutes or --set run.tflop\n", format_count(iterations),
                  format_flops(flops_per_iteration(settings, shape) * static_cast<double>(iterations)));
-    for (const std::string& warning : auto_config_warnings(settings, shape)) print_stderr("warning: {}\n", warning);
   }
+  for (const std::string& warning : auto_config_warnings(settings, shape)) print_stderr("warning: {}\n", warning);
   if (trainer.iteration() > 0) print_stderr("resuming from iteration {}\n", format_count(trainer.iteration()));
 }
 

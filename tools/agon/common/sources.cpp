@@ -246,7 +246,8 @@ DataSource open_data(const Settings& settings) {
 void locate_data(Settings& settings) {
   for (const char* key : {"data.path", "data.sites"}) settings.set_text(key, absolute_data_path(settings.text(key)));
   const std::string labels = settings.text("data.labels"), table = labels.substr(0, labels.rfind(':'));
-  if (path_exists(table)) settings.set_text("data.labels", absolute_data_path(table) + labels.substr(table.size()));
+  if (path_exists(table) && fs::path(table).has_extension())
+    settings.set_text("data.labels", absolute_data_path(table) + labels.substr(table.size()));
   for (const char* key : {"generator.init_from", "discriminator.init_from", "eval.extractor"})
     if (const std::string file = settings.text(key);
         file.find('/') != std::string::npos || file.ends_with(".safetensors"))
@@ -260,7 +261,7 @@ std::optional<DataShape> known_shape(const std::string& name) {
 }
 
 DataShape data_shape(const Settings& settings) {
-  if (!settings.text("data.sites").empty()) return shape_of(open_data(settings));
+  if (!(settings.text("data.sites") + settings.text("data.site_column")).empty()) return shape_of(open_data(settings));
   const std::string name = settings.text("data.path");
   const ReadOptions options = data_options(settings);
   if (is_synthetic(name)) {

@@ -1,0 +1,27 @@
+// libFuzzer target: any bytes as a table of labels beside a few images. The first byte selects the format and options.
+#include <spdlog/spdlog.h>
+
+#include <cstddef>
+#include <cstdint>
+
+#include "datasets/formats/listing.h"
+#include "kernels/error.h"
+
+extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+  if (size == 0) return 0;
+  spdlog::set_level(spdlog::level::off);
+  const char* const names[] = {"labels.csv", "metadata.jsonl", "dataset.json", "a/metadata.csv"};
+  const std::string name = names[data[0] & 3];
+  const agon::FileTree tree{.files = {{"a/1.png"}, {"a/2.png"}, {"b/2.png"}, {"b/3.png"}, {name}},
+                            .read = [=](const std::string&, size_t) {
+                              return agon::FileBytes{std::as_bytes(std::span(data + 1, size - 1))};
+                            }};
+  try {
+    agon::list_image_files(tree, {.skip_bad = (data[0] & 4) != 0,
+                                  .labels = data[0] & 8 ? name + ":label" : "",
+                                  .group_column = data[0] & 16 ? "patient" : "",
+                                  .site_column = data[0] & 32 ? "patient" : ""});
+  } catch (const agon::Error&) {
+  }
+  return 0;
+}
