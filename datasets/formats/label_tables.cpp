@@ -137,16 +137,18 @@ struct MatchedTable {
   }
 };
 
-/// Finds the column that names the most images or folders.
-void match_rows(const ImageIndex& index, MatchedTable& matched) {
+/// Finds the column that names the most images or folders, other than the column `label`.
+void match_rows(const ImageIndex& index, const std::string& label, MatchedTable& matched) {
   Table& table = matched.table;
   const ImageIndex::Scope scope = index.scope_of(matched.path);
   const auto find = [&](const std::string& cell, bool by_folder) {
     return by_folder ? index.folder(cell, scope) : index.files(cell, scope);
   };
+  const std::optional<size_t> label_column = label.empty() ? std::nullopt : matched.find({label});
   size_t best = 0;
   for (const bool by_folder : {false, true}) {
     for (size_t column = 0; column < table.columns.size(); ++column) {
+      if (column == label_column) continue;
       std::vector<ImageIndices> images;
       std::unordered_set<int32_t> distinct;
       for (const std::vector<std::string>& row : table.rows)
@@ -437,7 +439,7 @@ bool read_label_tables(const FileTree& tree, const ReadOptions& options, Listing
       std::erase(listing.other_files, path);
       continue;
     }
-    match_rows(index, matched);
+    match_rows(index, request.label, matched);
     if (named && matched.images.empty())
       fail(ErrorCode::kData, "expected a column in {} that names the images, such as {}; found none among {}",
            matched.name, listing.images.front().path, matched.column_list());
