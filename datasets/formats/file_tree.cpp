@@ -230,7 +230,7 @@ class FolderWalk {
 
 }  // namespace
 
-bool is_archive(const fs::path& path) {
+bool is_zip_or_tar(const fs::path& path) {
   if (!fs::is_regular_file(path)) return false;
   if (std::set<fs::path>{".zip", ".tar", ".tgz"}.contains(path.extension()) || path.stem().extension() == ".tar")
     return true;
@@ -240,7 +240,7 @@ bool is_archive(const fs::path& path) {
 
 FileTree open_file_tree(const fs::path& path) {
   FileTree tree{.name = path, .prefix = path / ""};
-  if (is_archive(path)) {
+  if (is_zip_or_tar(path)) {
     list_archive(tree);
   } else {
     if (fs::is_directory(path)) {

@@ -26,7 +26,7 @@ struct FileTree {
 };
 
 /// Returns true if `path` is a file that starts like, or is named like, a zip or tar archive.
-bool is_archive(const std::filesystem::path& path);
+bool is_zip_or_tar(const std::filesystem::path& path);
 
 /// Lists a folder, following links; an archive, without its top folder if it has only one; or a single other file.
 /// A compressed tar archive, which has no random access, is decompressed once into an unnamed file in $TMPDIR or

@@ -12,7 +12,7 @@ namespace {
 namespace fs = std::filesystem;
 
 bool holds_images(const fs::path& path) {
-  if (is_archive(path)) return true;
+  if (is_zip_or_tar(path)) return true;
   if (!fs::is_directory(path) && !fs::is_regular_file(path)) return false;
   const FileTree tree = open_file_tree(path);
   const auto may_be_image = [&](const FileTree::File& file) {
