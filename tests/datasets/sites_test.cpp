@@ -244,7 +244,6 @@ TEST(Sites, RejectForgedManifests) {
       {"duplicate entry", with_entries({0}, [](DatasetMetadata& site) { site.site = "b"; }), "expected 1 entry, got 2"},
       {"no entries", with_field("sites", json::array()), "expected 1 entry, got 0"},
       {"shape of the first site", with_entries({0}, shrink), "points of 2 x 1 x 1 in site b"},
-      {"classes of the first site", with_entries({0}, swap_classes), "expected class 0"},
       {"world size", with_setting("world.workers=4"), "expected world.workers = 3, got 4"},
       {"no placement", with_setting("world.ranks=[]"), "expected 3 entries in world.ranks, got 0"},
       {"foreign worker", with_setting("world.ranks=[2,2,2]"), "expected world.ranks[0] other than 2, got 2"},

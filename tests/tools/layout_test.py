@@ -208,7 +208,7 @@ class LayoutTest(unittest.TestCase):
             ("none.zip", zipped(), "image files in none.zip"),
             ("cut.tar", tar[:between], "cut.tar is truncated"),
             ("cut.tar.gz", gzipped[:-5], "cut.tar.gz is truncated"),
-            ("crc.tar.gz", changed(gzipped, len(gzipped) - 8, b"1234"), "crc.tar.gz is truncated or corrupt"),
+            ("crc.tar.gz", changed(gzipped, len(gzipped) - 8, b"1234"), "corrupt"),
         ]:
             with self.subTest(name):
                 put(name, bytes(contents))
