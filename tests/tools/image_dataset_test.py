@@ -168,6 +168,17 @@ class ImageDatasetTest(unittest.TestCase):
         self.agon("eval fake --data in --channels 4 --extractor extractor.safetensors")
         self.agon("audit run --samples 20 --steps 10 --max-workers 0")
 
+    def test_each_frame_is_an_image(self):
+        os.mkdir("in")
+        volumes = self.noise(30, 3, 6, 5)
+        for i, volume in enumerate(volumes):
+            first, *others = map(Image.fromarray, volume)
+            first.save(f"in/{i:02}.tif", save_all=True, append_images=others)
+        splits = self.convert("in"), packed("out-test.safetensors")[0]
+        self.assertIn("30 image files hold 90 images", self.notes)
+        found = [volume.tobytes() for split in splits for volume in split.reshape(-1, 3, 6, 5)]
+        self.assertCountEqual(found, [volume.tobytes() for volume in volumes])  # no volume is in both splits
+
     def test_all_bad_files_are_named(self):
         for i in range(8):
             put(f"in/{i}.jpg", self.noise(32, 32, 3))
