@@ -16,6 +16,7 @@ dependencies:
   - eigen=3.4
   - fmt=11
   - gtest
+  - hdf5
   - libarchive
   - libgrpc
   - libjpeg-turbo

@@ -24,6 +24,7 @@ nav:
       - how-to/install.md
       - how-to/own-data.md
       - how-to/labels.md
+      - how-to/arrays.md
       - how-to/own-networks.md
       - how-to/fine-tune.md
       - how-to/evaluate.md

@@ -6,6 +6,7 @@
 #include <string_view>
 #include <unordered_map>
 
+#include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
@@ -52,8 +53,11 @@ std::vector<std::string> pack(const std::string& destination, const std::string&
 
 std::string summary(const char* split, const Dataset& data) {
   return fmt::format("{:<6} {:>8} {} of {} x {} x {} ({}), checksum {}\n", split, data.count(),
-                     data.is_points() ? "points" : "images", data.channels(), data.height(), data.width(),
-                     data.is_points() ? "F32" : "U8", checksum_text(data.checksum()));
+                     data.is_points()  ? "points"
+                     : data.is_float() ? "samples"
+                                       : "images",
+                     data.channels(), data.height(), data.width(), data.is_float() ? "F32" : "U8",
+                     checksum_text(data.checksum()));
 }
 
 /// Formats the number of samples of each class.
@@ -179,11 +183,17 @@ void preview(const Dataset& data, const std::string& path, int64_t per_class) {
   constexpr int64_t kUnlabeled = 256, kPoints = 2000;
   if (per_class < 1) fail(ErrorCode::kUsage, "expected at least one image to preview");
   if (!path.ends_with(".png")) fail(ErrorCode::kUsage, "expected a preview file name that ends in .png, got {}", path);
-  if (!data.is_points() && !is_drawable(data.channels()))
+  if (!data.is_float() && !is_drawable(data.channels()))
     fail(ErrorCode::kData, "expected images of 1, 3 or 4 channels to preview, found {} in {}", data.channels(),
          data.name());
   if (data.is_points()) {
-    write_png(path, scatter_plot({data.floats(), data.floats() + 2 * std::min(data.count(), kPoints)}, data));
+    write_png(path, scatter_plot(plane_coordinates(data, kPoints), data));
+  } else if (data.is_float()) {
+    std::vector<int32_t> shown;
+    std::vector<int64_t> taken(data.classes());
+    for (int32_t i = 0; i < data.count(); ++i)
+      if (data.classes() > 0 ? taken[data.labels()[i]]++ < per_class : i < kUnlabeled) shown.push_back(i);
+    preview(plot_samples(data, shown), path, per_class);
   } else if (data.classes() > 0) {
     preview_classes(data, path, per_class);
   } else {

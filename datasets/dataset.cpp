@@ -55,7 +55,7 @@ Dataset::Dataset(DatasetContents contents) : contents_(std::move(contents)) {
 
   const int64_t values = contents_.floats ? count() * values_per_item() : 0;
   if (!std::all_of(contents_.floats, contents_.floats + values, [](float v) { return std::isfinite(v); }))
-    fail(ErrorCode::kData, "expected finite points, found NaN or infinity in {}", name);
+    fail(ErrorCode::kData, "expected finite values, found NaN or infinity in {}", name);
 
   classes_ = classes_of(name, count(), contents_.labels, contents_.class_names);
   checksum_ = contents_.checksum ? *contents_.checksum : fingerprint(contents_);

@@ -6,6 +6,7 @@
 #include <map>
 #include <numeric>
 
+#include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
@@ -114,23 +115,6 @@ DataSource in_memory(const RawSource& raw) {
   return source;
 }
 
-/// Wraps a packed dataset as a RawSplit.
-RawSplit unpacked(const Dataset& data) {
-  const auto bytes = static_cast<size_t>(data.values_per_item());
-  return {.name = data.name(),
-          .count = data.count(),
-          .channels = data.channels(),
-          .height = data.height(),
-          .width = data.width(),
-          .labels = data.labels(),
-          .class_names = data.class_names(),
-          .image =
-              [data, bytes](int64_t index, uint8_t* pixels) {
-                std::memcpy(pixels, data.images() + static_cast<size_t>(index) * bytes, bytes);
-              },
-          .notes = data.notes()};
-}
-
 /// Returns true if `options` ask for another size or other channels than `data` have.
 bool changes_shape(const Dataset& data, const ReadOptions& options) {
   const int64_t width = options.width > 0 ? options.width : options.size;
@@ -157,14 +141,15 @@ DataSource load_packed(const std::string& path, bool with_test) {
   DataSource source{.train = read_packed(path)};
   const std::string sibling = test_sibling(path);
   if (!fs::exists(sibling)) {
-    if (!with_test || source.train.is_points() || source.train.count() < kMinImagesToSplit) return source;
+    const bool unscaled = source.train.is_float() && source.train.windows().empty();
+    if (!with_test || unscaled || source.train.count() < kMinImagesToSplit) return source;
     if (source.train.count() * source.train.values_per_item() <= kMaxCopied)
       return in_memory(hold_out({.train = unpacked(source.train)}));
     spdlog::warn("there is no {}, and {} is too large to split automatically: scores are computed on training images",
                  sibling, path);
     return source;
   }
-  source.test = read_packed(sibling);
+  source.test = rescale(read_packed(sibling), units_of(source.train));
   check_alike(source.train, path, *source.test, sibling);
   return source;
 }
@@ -183,7 +168,7 @@ DataSource load(const std::string& path_or_name, uint64_t seed, const ReadOption
     return with_options(synthesize(path_or_name, {.seed = seed}), path_or_name, options);
   check_exists(path_or_name);
   const fs::path path(path_or_name);
-  if (path.extension() == ".safetensors") return with_options(load_packed(path, with_test), path, options);
+  if (is_packed_file(path, options)) return with_options(load_packed(path, with_test), path, options);
   RawSource raw = read_raw(detect_format(path), path, options);
   if (!with_test) return in_memory(raw);
   raw = hold_out(std::move(raw));
@@ -199,10 +184,10 @@ DataSource load(const std::string& path_or_name, uint64_t seed, const ReadOption
 
 std::optional<RawSplit> training_split(const std::string& path, const ReadOptions& options) {
   check_exists(path);
-  if (!path.ends_with(".safetensors")) return hold_out(read_raw(detect_format(path), path, options)).train;
+  if (!is_packed_file(path, options)) return hold_out(read_raw(detect_format(path), path, options)).train;
   const Dataset packed = read_packed(path);
   check_notes_allowed(packed.notes(), options, path);
-  if (packed.is_points() || changes_shape(packed, options)) return std::nullopt;
+  if (packed.is_float() || changes_shape(packed, options)) return std::nullopt;
   const bool whole = fs::exists(test_sibling(path)) || packed.count() * packed.values_per_item() > kMaxCopied;
   return whole ? unpacked(packed) : hold_out({.train = unpacked(packed)}).train;
 }

@@ -9,6 +9,7 @@
 #include <set>
 
 #include "datasets/class_names.h"
+#include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"
 #include "datasets/held_out.h"
 #include "engine/text.h"
@@ -95,7 +96,8 @@ Dataset concatenate(const std::vector<Dataset>& parts, const ClassNames& classes
     all_values = memory->data();
     all.storage = memory;
   };
-  if (first.is_points())
+  set_units(all, units_of(first));
+  if (first.is_float())
     append(all.floats, [](const Dataset& part) { return part.floats(); });
   else
     append(all.images, [](const Dataset& part) { return part.images(); });
@@ -104,7 +106,10 @@ Dataset concatenate(const std::vector<Dataset>& parts, const ClassNames& classes
 
 std::string shape_text(const DatasetMetadata& site) {
   return fmt::format("{}{} of {} x {} x {}", site.classes.empty() ? "unlabeled " : "labeled ",
-                     site.points ? "points" : "images", site.channels, site.height, site.width);
+                     !site.points                    ? "images"
+                     : site.height * site.width == 1 ? "points"
+                                                     : "float samples",
+                     site.channels, site.height, site.width);
 }
 
 /// Throws Error(kData) if two datasets differ in sample shape or type, or if only one has labels.
@@ -113,16 +118,22 @@ void check_compatible(const DatasetMetadata& known, const std::string& known_pla
   if (shape_text(found) != shape_text(known))
     fail(ErrorCode::kData, "expected {} as in {}, found {} in {}", shape_text(known), known_place, shape_text(found),
          place);
+  if (found.units != known.units)
+    fail(ErrorCode::kData,
+         "expected float samples with the units {:.200} as in {}, found {:.200} in {}; use one --window and one array "
+         "layout everywhere",
+         known.units.to_json(), known_place, found.units.to_json(), place);
 }
 
 DatasetMetadata metadata_of(const Dataset& data) {
   DatasetMetadata one{.channels = data.channels(),
                       .height = data.height(),
                       .width = data.width(),
-                      .points = data.is_points(),
+                      .points = data.is_float(),
                       .workers = {data.classes() > 0 ? data.class_counts() : std::vector{data.count()}},
                       .checksum = data.checksum(),
-                      .checksums = {data.checksum()}};
+                      .checksums = {data.checksum()},
+                      .units = units_of(data)};
   one.classes = class_names_of(data);
   return one;
 }
@@ -202,13 +213,15 @@ void check_metadata(const Site& site) {
 }  // namespace
 
 std::string DatasetMetadata::to_json() const {
-  return json_text({{"site", site},
-                    {"shape", {channels, height, width}},
-                    {"points", points},
-                    {"classes", classes},
-                    {"workers", workers},
-                    {"checksum", checksum},
-                    {"checksums", checksums}});
+  nlohmann::json json({{"site", site},
+                       {"shape", {channels, height, width}},
+                       {"points", points},
+                       {"classes", classes},
+                       {"workers", workers},
+                       {"checksum", checksum},
+                       {"checksums", checksums}});
+  if (!units.empty()) json["units"] = units.to_json();
+  return json_text(json);
 }
 
 DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
@@ -228,6 +241,8 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
     json.at("workers").get_to(parsed.workers);
     json.at("checksum").get_to(parsed.checksum);
     json.at("checksums").get_to(parsed.checksums);
+    parsed.units =
+        SampleUnits::from_json(json.value("units", ""), shape[0], shape[1], shape[2], "the metadata of a site");
     valid = parsed.checksums.size() == parsed.workers.size();
     for (const int64_t side : shape) valid = valid && in_range(side, 1);
   } catch (const nlohmann::json::exception&) {
@@ -327,10 +342,11 @@ DataSource sites_data_source(std::vector<Site> sites, const DataSource* eval_dat
     DatasetMetadata evaluation = metadata_of(eval_data->train);
     if (evaluation.classes.empty() || common.classes.empty())
       evaluation.classes = common.classes;  // evaluation needs no labels
+    evaluation.units = common.units;
     const std::string place = fmt::format("the evaluation data {} (--set data.path= on the server disables evaluation)",
                                           eval_data->train.name());
     check_compatible(evaluation, place, common, "site " + all->metadata().front().site);
-    source = *eval_data;
+    source = rescale(*eval_data, common.units);
   } else {
     source.train = Dataset::placeholder(fmt::format("{} sites", all->metadata().size()), common.channels, common.height,
                                         common.width, common.points);

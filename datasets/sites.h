@@ -7,6 +7,7 @@
 #include "datasets/dataset.h"
 #include "datasets/formats/reader.h"
 #include "datasets/partition/partition.h"
+#include "engine/io/sample_units.h"
 
 namespace agon {
 
@@ -16,11 +17,12 @@ struct DatasetMetadata {
   int64_t channels = 0;                       ///< C of a sample [C, H, W]
   int64_t height = 0;                         ///< H
   int64_t width = 0;                          ///< W
-  bool points = false;                        ///< true: F32 points; false: U8 images
+  bool points = false;                        ///< true: F32 samples; false: U8 images
   std::vector<std::string> classes;           ///< class names; empty if unlabeled
   std::vector<std::vector<int64_t>> workers;  ///< sample counts [workers][classes], or [workers][1] if unlabeled
   uint64_t checksum = 0;                      ///< checksum of all samples
   std::vector<uint64_t> checksums;            ///< [workers], checksum of each worker's samples
+  SampleUnits units;                          ///< of F32 samples
 
   /// Serializes the metadata for a join request or a run manifest.
   std::string to_json() const;

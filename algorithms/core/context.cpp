@@ -7,6 +7,7 @@
 
 #include "algorithms/core/choices.h"
 #include "algorithms/core/options.h"
+#include "datasets/float_samples.h"
 #include "kernels/runtime/counting_device.h"
 
 namespace agon {
@@ -203,6 +204,7 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
                                    static_cast<int>(settings.integer("run.threads", 0, 4096)))),
       gan_(make_gan_config(settings_, shape_of(data).sample, shape_of(data).classes)) {
   if (gan_.conditional()) gan_.generator.class_names = shape_of(data).class_names;
+  gan_.generator.units = data.sites ? data.sites->all().units : units_of(data.train);
   Partition split;
   if (data.sites) {
     gan_.shard_sizes = sizes_of(data.sites->all().workers);
@@ -286,7 +288,7 @@ DataShape shape_of(const DataSource& data) {
   DataShape shape{.sample = {train.height(), train.width(), train.channels()},
                   .classes = train.classes(),
                   .count = train.count(),
-                  .value_bytes = train.is_points() ? 4 : 1,
+                  .value_bytes = train.is_float() ? 4 : 1,
                   .class_names = train.class_names(),
                   .labels = train.labels()};
   if (!data.sites) return shape;

@@ -6,6 +6,7 @@
 
 #include "algorithms/metrics/classifier.h"
 #include "algorithms/metrics/metrics.h"
+#include "datasets/float_samples.h"
 #include "datasets/held_out.h"
 #include "engine/text.h"
 
@@ -26,11 +27,20 @@ std::function<void(double)> stage_progress(const AuditOptions& options, const st
 
 void check_auditable(const Dataset& train, const Shape& sample, bool points) {
   if (train.is_points() || points)
-    fail(ErrorCode::kUsage, "expected images to audit, but {} 2D points; score them with `agon eval`",
+    fail(ErrorCode::kUsage, "expected images to audit, but {} 2D points or vectors; score them with `agon eval`",
          points ? "the samples are" : train.name() + " holds");
   if (const Shape real{train.height(), train.width(), train.channels()}; sample != real)
     fail(ErrorCode::kUsage, "expected samples of {} like the images in {}, got {}; use the data that was trained on",
          real.text(), train.name(), sample.text());
+}
+
+/// Runs `audit` on float samples rounded to 8 bits, in the windows of `units`.
+Audit audit_quantized(AuditData data, const SampleUnits& units, const std::function<Audit(const AuditData&)>& audit) {
+  data.train = quantize(rescale(data.train, units));
+  if (data.test) data.test = quantize(rescale(*data.test, units));
+  Audit result = audit(data);
+  result.notes.push_back("The float samples were audited as images, with each channel's window in 256 levels.");
+  return result;
 }
 
 /// Copies the images of `data` at `indices`. `labels` [data.count()] replaces their labels, and may be empty.
@@ -317,6 +327,12 @@ nlohmann::json Audit::to_json() const {
 Audit audit_samples(std::shared_ptr<Device> device, const Dataset& samples, const AuditData& data,
                     const AuditOptions& options) {
   check_auditable(data.train, {samples.height(), samples.width(), samples.channels()}, samples.is_points());
+  if (data.train.is_float() || samples.is_float()) {
+    const SampleUnits units = units_of(data.train);
+    const Dataset images = quantize(rescale(samples, units));
+    return audit_quantized(data, units,
+                           [&](const AuditData& real) { return audit_samples(device, images, real, options); });
+  }
   return run_audit(device, Downscaler(samples, kAuditSide).apply(samples), samples.count(), data, options);
 }
 
@@ -324,6 +340,9 @@ Audit audit_generator(std::shared_ptr<Device> device, Generator& generator, cons
                       const AuditOptions& options) {
   const GeneratorSpec& spec = generator.spec();
   check_auditable(data.train, spec.sample, spec.sample == Shape{1, 1, 2});
+  if (data.train.is_float())
+    return audit_quantized(data, spec.units,
+                           [&](const AuditData& real) { return audit_generator(device, generator, real, options); });
   const auto affordable = static_cast<int64_t>(kSamplingFlops / std::max(1., count_flops(spec.network).forward));
   const int64_t count =
       options.samples > 0 ? options.samples : std::clamp(affordable / 1000 * 1000, kMinAuditSamples, kAuditSamples);

@@ -7,6 +7,7 @@
 
 #include "algorithms/metrics/metrics.h"
 #include "algorithms/metrics/mixture_sampling.h"
+#include "datasets/float_samples.h"
 #include "engine/random.h"
 #include "kernels/error.h"
 
@@ -144,10 +145,12 @@ std::vector<Settings::Option> evaluation_options() {
 }
 
 void check_comparable(const Dataset& real, const Dataset& generated) {
+  const auto kind = [](const Dataset& data) {
+    return data.is_points() ? "points" : data.is_float() ? "floats" : "images";
+  };
   if (generated.is_points() != real.is_points() || shape_of(generated) != shape_of(real))
-    fail(ErrorCode::kUsage, "expected {} of shape {} as in {}, got {} of shape {} in {}",
-         real.is_points() ? "points" : "images", shape_of(real).text(), real.name(),
-         generated.is_points() ? "points" : "images", shape_of(generated).text(), generated.name());
+    fail(ErrorCode::kUsage, "expected {} of shape {} as in {}, got {} of shape {} in {}", kind(real),
+         shape_of(real).text(), real.name(), kind(generated), shape_of(generated).text(), generated.name());
   if (generated.count() < 2)
     fail(ErrorCode::kData, "expected at least 2 samples in {} to score, got {}", generated.name(), generated.count());
 }
@@ -199,7 +202,7 @@ void Evaluator::Impl::choose_extractor(const std::string& choice, const DataSour
                                        const ExtractorCallback& on_progress, const std::string& folder) {
   if (choice == "none") {
     base.note = "no scores: eval.extractor is \"none\"";
-  } else if (choice == "random") {
+  } else if (choice == "random" || (choice == "auto" && shape.flat())) {  // vectors have no pretext task
     extractor = random_extractor(device, shape);
   } else if (choice != "auto") {
     extractor = FeatureExtractor::open(device, choice);
@@ -396,9 +399,10 @@ void check_scorable(const Settings& settings, const DataSource& data) {
          (real.count() == 1 ? real : data.train).name());
 }
 
-Evaluator::Evaluator(std::shared_ptr<Device> device, const Settings& settings, const DataSource& data,
+Evaluator::Evaluator(std::shared_ptr<Device> device, const Settings& settings, const DataSource& source,
                      const ExtractorCallback& on_progress, const std::string& fallback_folder)
     : impl_(std::make_unique<Impl>()) {
+  const DataSource data = quantize(source);
   check_scorable(settings, data);
   Impl& e = *impl_;
   e.device = std::move(device);
@@ -494,8 +498,9 @@ double Evaluator::train_distance(const Features& rows) const {
   return frechet_distance(feature_statistics(rows.values, rows.count, rows.width), impl_->training);
 }
 
-Scores Evaluator::evaluate(const Dataset& generated) {
+Scores Evaluator::evaluate(const Dataset& samples) {
   Impl& e = *impl_;
+  const Dataset generated = quantize(samples);
   check_comparable(e.real, generated);
   if (!e.base.note.empty()) return e.base;
   const std::vector<int32_t> chosen = sample_indices(generated, e.samples);

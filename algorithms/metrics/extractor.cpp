@@ -7,6 +7,7 @@
 #include <numeric>
 
 #include "algorithms/metrics/classifier.h"
+#include "datasets/float_samples.h"
 #include "datasets/image/image.h"
 #include "engine/io/checksum.h"
 #include "engine/io/safetensors.h"
@@ -293,7 +294,7 @@ double FeatureExtractor::accuracy(const Dataset& data) {
 }
 
 std::vector<uint8_t> images_of(const Dataset& data, std::span<const int32_t> indices) {
-  if (data.is_points()) fail(ErrorCode::kUsage, "expected images in {}, found points", data.name());
+  if (data.is_float()) fail(ErrorCode::kUsage, "expected images in {}, found floats", data.name());
   const int64_t pixels = data.height() * data.width(), channels = data.channels();
   std::vector<uint8_t> images;
   images.reserve(indices.size() * static_cast<size_t>(pixels * channels));
@@ -349,6 +350,8 @@ Dataset make_pretext_dataset(const Dataset& data, int64_t classes) {
 
 FeatureExtractor train_extractor(std::shared_ptr<Device> device, const DataSource& data,
                                  const ExtractorOptions& options, const ExtractorCallback& on_progress) {
+  if (data.train.is_float() && !data.train.is_points())
+    return train_extractor(std::move(device), quantize(data), options, on_progress);
   if (data.train.is_points())
     fail(ErrorCode::kUsage,
          "expected images to train a feature extractor on, but {} holds points, which are scored by mode coverage "

@@ -26,7 +26,9 @@ struct Problem {
   double tflop;     ///< budget
   bool is_private;  ///< DP-SGD
   bool is_iid;      ///< the workers' shards are known to be alike
+  bool is_float;    ///< the samples are floats, not pixels
 
+  bool is_signal() const { return is_float && image.height == 1; }
   double pixels() const { return static_cast<double>(image.height * image.width); }
   /// Returns the budget that would buy as much for images of 28 x 28 pixels.
   double relative_tflop() const { return tflop * kMnistPixels / std::max(pixels(), kMnistPixels); }
@@ -46,6 +48,8 @@ struct Problem {
 /// small datasets get less, because longer training would only memorize them.
 double default_tflop(const DataShape& data) {
   if (data.sample.flat()) return 0.1;
+  if (data.value_bytes > 1 && data.sample.height == 1)  // signals: as many iterations as for images
+    return std::clamp(std::round(static_cast<double>(data.sample.width) / 100), 1.0, 100.0);
   const double pixels = std::max(kMnistPixels, static_cast<double>(data.sample.height * data.sample.width));
   return std::round(10 * std::sqrt(pixels / kMnistPixels) *
                     std::clamp(static_cast<double>(data.count) / 500, 0.2, 1.0));
@@ -87,6 +91,17 @@ json auto_generator(const Problem& problem) {
   start_image(problem.at(levels), levels > 0 ? channels_at(problem, levels) : problem.image.channels);
   for (int64_t level = levels - 1; level >= 0; --level) {
     const int64_t filters = level > 0 ? channels_at(problem, level) : problem.image.channels;
+    if (problem.is_signal()) {
+      add({"batch_norm",
+           "relu",
+           {{"layer", "conv_transpose2d"},
+            {"filters", filters},
+            {"kernel", 1},
+            {"kernel_width", 8 - problem.at(level).width % 2},
+            {"stride", 2},
+            {"pad_width", 3}}});
+      continue;
+    }
     // A transposed convolution alone leaves a checkerboard. One box blur after it equals nearest-neighbor upsampling
     // with a 3x3 convolution at a quarter of the FLOPs, and is as accurate on MNIST (93.6 against 93.5). X-rays of 64 x
     // 64 then still show a coarser grid, so their inner levels get a second blur (bilinear upsampling).
@@ -109,17 +124,19 @@ json auto_discriminator(const Problem& problem) {
   // very long runs (1,450 epochs: 0.5% against 10%). Larger images need it sooner: without it, X-rays of 64 x 64 have
   // stripes and lack ribs. A TFLOP buys about 70,000 images of 28 x 28.
   const double epochs = 70'000 * problem.relative_tflop() / static_cast<double>(problem.count);
-  if (problem.levels() > 0 && epochs > (problem.levels() > 3 ? 100 : 500))
+  if (!problem.is_float && problem.levels() > 0 && epochs > (problem.levels() > 3 ? 100 : 500))
     layers.push_back({{"layer", "augment"}, {"color", 0.5}, {"translation", 0.06}, {"cutout", 0}});
   for (int64_t level = 1; level <= problem.levels(); ++level) {
     const Size2d in = problem.at(level - 1);  // a kernel of 3 rounds an odd side up
-    add({{{"layer", "conv2d"},
-          {"filters", channels_at(problem, level)},
-          {"kernel", 4 - in.height % 2},
-          {"kernel_width", 4 - in.width % 2},
-          {"stride", 2},
-          {"pad", 1}},
-         "leaky_relu 0.2"});
+    json conv = {{"layer", "conv2d"},
+                 {"filters", channels_at(problem, level)},
+                 {"kernel", 4 - in.height % 2},
+                 {"kernel_width", 4 - in.width % 2},
+                 {"stride", 2},
+                 {"pad", 1}};
+    if (problem.is_signal())
+      conv.update({{"kernel", 1}, {"kernel_width", 8 - in.width % 2}, {"pad", 0}, {"pad_width", 3}});
+    add({conv, "leaky_relu 0.2"});
   }
   layers.push_back("flatten");
   if (problem.levels() == 0) add({"dense 128", "leaky_relu 0.2"});
@@ -198,10 +215,15 @@ Settings auto_config(Settings settings, const DataShape& data) {
                         .count = data.count,
                         .tflop = given > 0 ? given : default_tflop(data),
                         .is_private = settings.number("privacy.noise_multiplier") > 0,
-                        .is_iid = data.workers.empty() && settings.text("data.partition") == "iid"};
+                        .is_iid = data.workers.empty() && settings.text("data.partition") == "iid",
+                        .is_float = data.value_bytes > 1};
   const bool chooses_networks = is_open(settings, "generator") || is_open(settings, "discriminator");
   if (chooses_networks) {
-    if (const int64_t side = std::max(data.sample.height, data.sample.width); side > kMaxAutoSide)
+    if (problem.is_float && problem.pixels() > kMaxAutoSide * kMaxAutoSide)
+      fail(ErrorCode::kData,
+           "the samples are {}, but automatic settings support at most {} values in a channel; cut or downsample them",
+           data.sample.text(), kMaxAutoSide * kMaxAutoSide);
+    if (!problem.is_float && std::max(data.sample.height, data.sample.width) > kMaxAutoSide)
       fail(ErrorCode::kData,
            "the images are {0}, but automatic settings support at most {1} x {1} pixels; shrink them with --size, such "
            "as --size 64",

@@ -3,6 +3,7 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/metrics/diversity.h"
+#include "datasets/float_samples.h"
 #include "engine/config/renamed.h"
 
 namespace agon {
@@ -123,7 +124,8 @@ std::string RunEvaluator::diagnose_collapse(Generator& generator) const {
   constexpr double kTypicalDiversity = 20;  // a low value, for a server without data
   if (context_.world().iteration() < kMinIterations || data_.train.is_points()) return "";
   const double generated = pixel_diversity(generator);
-  const std::optional<double> real = pixel_diversity(data_.train);
+  const std::optional<double> real = pixel_diversity(quantize(data_.train));
+  if (!real && data_.train.is_float()) return "";  // there is no typical value for them
   if (generated < kMinRelativeDiversity * real.value_or(kTypicalDiversity))
     return fmt::format("the generator has collapsed: samples{} differ by {:.1f} of 255 gray levels{}",
                        generator.spec().classes > 0 ? " of one class" : "", generated,

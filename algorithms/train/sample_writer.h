@@ -7,6 +7,11 @@
 
 namespace agon {
 
+/// Generates one float sample per label, with the generator's units and classes. Throws Error(kRun) if a value is not
+/// finite.
+Dataset generate_floats(Generator& generator, const std::vector<int32_t>& labels, uint64_t seed,
+                        const std::string& name = "the samples");
+
 /// Generates the samples that show a run's progress, always from the same noise, and passes them to the observers.
 class SampleWriter {
  public:

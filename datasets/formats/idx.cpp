@@ -66,7 +66,8 @@ fs::path labels_of(const fs::path& images) {
   if (name.empty()) return {};
   const bool packed = images.extension() == ".gz";
   const std::string plain = packed ? fs::path(name).stem().string() : name;
-  for (const std::string& candidate : {plain, plain + ".gz"})
+  const std::string qmnist = sibling(plain, "idx1-ubyte", "idx2-int");
+  for (const std::string& candidate : {plain, plain + ".gz", qmnist, qmnist + ".gz"})
     if (fs::is_regular_file(images.parent_path() / candidate)) return images.parent_path() / candidate;
   return {};
 }
@@ -84,6 +85,12 @@ std::vector<fs::path> idx_image_files(const fs::path& folder, const std::string&
     if (fits) found.push_back(entry.path());
   }
   if (found.empty() && fs::is_directory(folder / "raw")) return idx_image_files(folder / "raw", part);
+  if (found.empty())  // torchvision's download root
+    for (const char* set : {"MNIST", "FashionMNIST", "KMNIST", "EMNIST", "QMNIST"}) {
+      if (!fs::is_directory(folder / set / "raw", ignored)) continue;
+      const std::vector<fs::path> more = idx_image_files(folder / set, part);
+      found.insert(found.end(), more.begin(), more.end());
+    }
   std::ranges::sort(found);
   return found;
 }
@@ -100,7 +107,44 @@ std::string set_of(const fs::path& file) {
   return name;
 }
 
-RawSplit read_split(const fs::path& images_path) {
+/// Reads QMNIST's labels: the first column of an int32 array [count, 8] (Yadav & Bottou 2019).
+std::vector<int32_t> read_qmnist_labels(const fs::path& path, int64_t count) {
+  constexpr uint32_t kMagic = 0x0c02, kColumns = 8;
+  const size_t size = header_bytes(2) + static_cast<size_t>(count) * kColumns * 4;
+  const FileContents file(path, [&](auto) { return size; });
+  if (file.bytes().size() != size || big_endian(file.bytes(), 0) != kMagic || big_endian(file.bytes(), 4) != count)
+    fail(ErrorCode::kData, "expected an int32 IDX array [{}, {}] in {}: it is truncated or belongs to other images",
+         count, kColumns, path.string());
+  std::vector<int32_t> labels;
+  for (size_t at = header_bytes(2); at < size; at += kColumns * 4)
+    labels.push_back(static_cast<int32_t>(big_endian(file.bytes(), at)));
+  return labels;
+}
+
+/// Transposes EMNIST's images, which are stored by columns, and names its classes (Cohen et al. 2017).
+void correct_emnist(RawSplit& split, const std::string& file) {
+  std::swap(split.height, split.width);
+  split.image = [stored = split.image, height = split.height, width = split.width](int64_t index, uint8_t* pixels) {
+    std::vector<uint8_t> columns(height * width);
+    stored(index, columns.data());
+    for (int64_t i = 0; i < height * width; ++i) pixels[i] = columns[i % width * height + i / width];
+  };
+  split.notes.push_back("EMNIST's images are stored by columns, and were transposed.");
+  if (split.labels.empty()) return;
+  const std::string lower = "abcdefghijklmnopqrstuvwxyz", digits_upper = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ";
+  std::string characters;
+  if (file.starts_with("emnist-byclass")) characters = digits_upper + lower;
+  if (file.starts_with("emnist-balanced") || file.starts_with("emnist-bymerge"))
+    characters = digits_upper + "abdefghnqrt";
+  if (file.starts_with("emnist-letters")) {
+    characters = lower;
+    for (int32_t& label : split.labels) --label;
+    split.notes.push_back("EMNIST's labels 1 to 26 are the classes a to z, which are numbered from 0.");
+  }
+  for (const char c : characters) split.class_names.emplace_back(1, c);
+}
+
+RawSplit read_as_stored(const fs::path& images_path) {
   const auto file = std::make_shared<const FileContents>(images_path, idx_size(3, images_path));
   const IdxArray images = parse_idx(file->bytes(), 3, images_path);
   RawSplit split{.name = images_path,
@@ -114,6 +158,10 @@ RawSplit read_split(const fs::path& images_path) {
   };
   const fs::path labels_path = labels_of(images_path);
   if (labels_path.empty()) return split;
+  if (labels_path.filename().string().find("idx2-int") != std::string::npos) {
+    split.labels = read_qmnist_labels(labels_path, split.count);
+    return split;
+  }
 
   const FileContents labels_file(labels_path, idx_size(1, labels_path));
   const IdxArray labels = parse_idx(labels_file.bytes(), 1, labels_path);
@@ -124,8 +172,29 @@ RawSplit read_split(const fs::path& images_path) {
   return split;
 }
 
+RawSplit read_split(const fs::path& images_path) {
+  RawSplit split = read_as_stored(images_path);
+  if (const std::string file = images_path.filename(); file.starts_with("emnist-")) correct_emnist(split, file);
+  return split;
+}
+
+/// Reads one file of images. In a folder of several datasets, a training file stands for its dataset, with the test
+/// split.
+RawSource read_idx_file(const fs::path& path) {
+  RawSource source{.train = read_split(path)};
+  const fs::path folder = fs::absolute(path).parent_path();
+  const auto is_other = [&](const fs::path& file) { return set_of(file) != set_of(path); };
+  if (path.filename().string().find("train") == std::string::npos ||
+      std::ranges::none_of(idx_image_files(folder, "images"), is_other))
+    return source;
+  for (const char* split : {"t10k", "test"})
+    for (const fs::path& file : idx_image_files(folder, split))
+      if (!source.test && !is_other(file)) source.test = read_split(file);
+  return source;
+}
+
 RawSource read_idx(const fs::path& path, const ReadOptions&) {
-  if (fs::is_regular_file(path)) return {.train = read_split(path)};
+  if (fs::is_regular_file(path)) return read_idx_file(path);
   std::vector<fs::path> test = idx_image_files(path, "t10k"), train = idx_image_files(path, "train");
   if (test.empty()) test = idx_image_files(path, "test");
   if (train.empty()) {
@@ -138,9 +207,10 @@ RawSource read_idx(const fs::path& path, const ReadOptions&) {
          path.string());
   for (const auto* files : {&train, &test})
     for (const fs::path& file : *files)
-      if (set_of(file) != set_of(train[0]))
-        fail(ErrorCode::kData, "found {} and {} in {}, which belong to different datasets; put each in its own folder",
-             train[0].filename().string(), file.filename().string(), path.string());
+      if (set_of(file) != set_of(train[0]) || file.parent_path() != train[0].parent_path())
+        fail(ErrorCode::kData,
+             "found {} and {} in {}, which belong to different datasets; pass the training images or the folder of one",
+             train[0].lexically_relative(path).string(), file.lexically_relative(path).string(), path.string());
   RawSource source{.train = read_split(train[0])};
   if (!test.empty()) source.test = read_split(test[0]);
   return source;

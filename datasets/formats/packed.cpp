@@ -7,6 +7,7 @@
 #include <filesystem>
 #include <nlohmann/json.hpp>
 
+#include "datasets/float_samples.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -54,22 +55,45 @@ void add_description(SafetensorsWriter& writer, const std::string& source, const
 
 }  // namespace
 
+bool is_packed_file(const std::string& path, const ReadOptions& options) {
+  if (!path.ends_with(".safetensors")) return false;
+  const SafetensorsFile file = SafetensorsFile::open(path);
+  if (file.metadata("format") == kFormat) return true;
+  const auto fits = [](const SafeTensor& tensor) {
+    const std::vector<int64_t>& shape = tensor.shape;
+    if (tensor.name == "labels")
+      return shape.size() == 1 && (tensor.dtype == "U8" || tensor.dtype == "I32" || tensor.dtype == "I64");
+    if (tensor.name != "images") return tensor.name == "centers" || tensor.name == "centres";
+    if (shape.size() != 4) return false;
+    if (tensor.dtype == "U8") return shape[1] <= 4 || shape[3] > 4;  // channels first
+    return tensor.dtype == "F32" && shape[1] == 2 && shape[2] == 1 && shape[3] == 1;
+  };
+  return options.labels.empty() && file.contains("images") && std::ranges::all_of(file.tensors(), fits);
+}
+
+RawSplit unpacked(const Dataset& data) {
+  RawSplit split{.name = data.name(),
+                 .count = data.count(),
+                 .channels = data.channels(),
+                 .height = data.height(),
+                 .width = data.width(),
+                 .labels = data.labels(),
+                 .class_names = data.class_names(),
+                 .notes = data.notes(),
+                 .windows = data.windows(),
+                 .sample_shape = data.sample_shape()};
+  split.image = [data, bytes = split.image_bytes()](int64_t index, uint8_t* to) {
+    const uint8_t* samples = data.is_float() ? reinterpret_cast<const uint8_t*>(data.floats()) : data.images();
+    std::copy_n(samples + index * bytes, bytes, to);
+  };
+  return split;
+}
+
 Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> storage) {
   const SafeTensor& images = file.at("images");
-  const bool points = images.dtype == "F32";
-  if (!points && (images.shape.size() != 4 || images.dtype != "U8"))
-    fail(ErrorCode::kData, "expected \"images\" as U8 [count, channels, height, width], found {} [{}] in {}",
+  if (images.shape.size() != 4 || (images.dtype != "U8" && images.dtype != "F32"))
+    fail(ErrorCode::kData, "expected \"images\" as U8 or F32 [count, channels, height, width], found {} [{}] in {}",
          images.dtype, fmt::join(images.shape, ", "), file.path());
-  if (points && images.shape != std::vector<int64_t>{images.shape.empty() ? 0 : images.shape[0], 2, 1, 1})
-    fail(ErrorCode::kData, "expected images as U8 or 2D points as F32 [count, 2, 1, 1], found F32 [{}] in {}",
-         fmt::join(images.shape, ", "), file.path());
-
-  if (!points && images.shape[1] > 4 &&
-      (images.shape[3] == 3 || (images.shape[3] == 1 && images.shape[1] >= images.shape[2])))
-    fail(ErrorCode::kData,
-         "expected images as [count, channels, height, width], found [{}] in {}: channels come last; convert them with "
-         "numpy.ascontiguousarray(images.transpose(0, 3, 1, 2))",
-         fmt::join(images.shape, ", "), file.path());
 
   DatasetContents contents{.name = file.metadata("source", file.path()),
                            .count = images.shape[0],
@@ -80,12 +104,15 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
                            .storage = std::move(storage),
                            .notes = file.names("notes")};
   if (file.contains("labels")) contents.labels = read_labels(file);
-  if (points) {
-    const auto values = std::make_shared<std::vector<float>>(images.values<float>());
-    if (!std::all_of(values->begin(), values->end(), [](float v) { return std::isfinite(v); }))
-      fail(ErrorCode::kData, "expected finite points, found NaN or infinity in {}", file.path());
-    contents.floats = values->data();
-    contents.storage = values;
+  if (images.dtype == "F32") {
+    contents.floats = reinterpret_cast<const float*>(images.data);
+    if (images.bytes == 0 || reinterpret_cast<uintptr_t>(images.data) % alignof(float) != 0) {
+      const auto values = std::make_shared<std::vector<float>>(images.values<float>());
+      contents.floats = values->data();
+      contents.storage = values;
+    }
+    set_units(contents, SampleUnits::from_json(file.metadata("units"), contents.channels, contents.height,
+                                               contents.width, file.path()));
     // Files written by earlier versions use the British spelling.
     if (const SafeTensor* centers = file.find(file.contains("centers") ? "centers" : "centres")) {
       contents.centers =
@@ -130,10 +157,11 @@ void write_packed(AtomicFile& file, const Dataset& data, const std::string& spli
   add_description(writer, data.name(), data.class_names(), data.notes(), split, labels);
 
   const int64_t count = subset != nullptr ? static_cast<int64_t>(subset->size()) : data.count();
-  const auto* items = data.is_points() ? reinterpret_cast<const std::byte*>(data.floats())
-                                       : reinterpret_cast<const std::byte*>(data.images());
-  const size_t item_bytes = static_cast<size_t>(data.values_per_item()) * (data.is_points() ? sizeof(float) : 1);
-  writer.add_streamed("images", data.is_points() ? "F32" : "U8", {count, data.channels(), data.height(), data.width()},
+  if (!data.windows().empty()) writer.metadata("units", units_of(data).to_json());
+  const auto* items = data.is_float() ? reinterpret_cast<const std::byte*>(data.floats())
+                                      : reinterpret_cast<const std::byte*>(data.images());
+  const size_t item_bytes = static_cast<size_t>(data.values_per_item()) * (data.is_float() ? sizeof(float) : 1);
+  writer.add_streamed("images", data.is_float() ? "F32" : "U8", {count, data.channels(), data.height(), data.width()},
                       [&](const SafetensorsWriter::Sink& sink) {
                         if (subset == nullptr) return sink(items, static_cast<size_t>(count) * item_bytes);
                         for (int32_t index : *subset) sink(items + static_cast<size_t>(index) * item_bytes, item_bytes);
@@ -149,7 +177,8 @@ void write_packed(AtomicFile& file, const Dataset& data, const std::string& spli
 void write_packed(AtomicFile& file, const RawSplit& data, const std::string& split) {
   SafetensorsWriter writer;
   add_description(writer, data.name, data.class_names, data.notes, split, data.labels);
-  writer.add_streamed("images", "U8", {data.count, data.channels, data.height, data.width},
+  if (data.is_float()) writer.metadata("units", units_of(data.windows, data.sample_shape).to_json());
+  writer.add_streamed("images", data.is_float() ? "F32" : "U8", {data.count, data.channels, data.height, data.width},
                       [&](const SafetensorsWriter::Sink& sink) {
                         for_each_block(data, [&](const uint8_t* pixels, int64_t images) {
                           sink(pixels, static_cast<size_t>(images * data.image_bytes()));

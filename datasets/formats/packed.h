@@ -9,12 +9,20 @@
 
 namespace agon {
 
-/// Memory-maps one split in the packed format, a .safetensors file with `images` U8 [N, C, H, W] (or F32 points [N, 2,
-/// 1, 1]), optional `labels` [N] (I32, U8 or I64), and optional `centers` F32 [modes, 2]. Checksums are verified if the
+/// Returns true if `path` is a packed file that agon wrote, or another .safetensors file that holds nothing but images
+/// or 2D points and their labels in the same layout, unless `options` choose labels. Throws Error(kData) if it is
+/// malformed.
+bool is_packed_file(const std::string& path, const ReadOptions& options);
+
+/// Memory-maps one split in the packed format, a .safetensors file with `images` U8 or F32 [N, C, H, W], optional
+/// `labels` [N] (I32, U8 or I64), and optional `centers` F32 [modes, C]. Checksums are verified if the
 /// images have at most 1 GiB. Throws Error(kData) if the file is malformed.
 Dataset read_packed(const std::string& path);
 /// Reads a packed split from an open file, without verifying checksums. `storage` must keep the file's memory alive.
 Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> storage);
+
+/// Wraps a dataset of images or scaled floats as a RawSplit.
+RawSplit unpacked(const Dataset& data);
 
 /// Writes a dataset atomically in the packed format; with `subset`, only those samples, in that order. `split` is a
 /// description such as "train". Throws Error(kRun) on failure.

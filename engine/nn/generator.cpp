@@ -107,6 +107,8 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
     fail(ErrorCode::kData, "{}: {}", path, error.what());
   }
   spec.sample = spec.network->output();
+  spec.units =
+      SampleUnits::from_json(file.metadata("units"), spec.sample.channels, spec.sample.height, spec.sample.width, path);
   std::vector<MixtureComponent> mixture;
   const std::vector<double> mixture_weights = read_mixture_weights(file);
   for (size_t i = 0; i < mixture_weights.size(); ++i) {
@@ -176,6 +178,7 @@ void Generator::save(const std::string& path) const {
   writer.metadata("latent", std::to_string(spec_.latent));
   writer.metadata("classes", std::to_string(spec_.classes));
   writer.metadata("class_names", json_text(spec_.class_names));
+  if (!spec_.units.empty()) writer.metadata("units", spec_.units.to_json());
   std::vector<double> mixture_weights;
   std::vector<TorchArray> arrays;
   for (size_t i = 0; i < mixture_.size(); ++i) {

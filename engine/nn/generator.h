@@ -5,6 +5,7 @@
 #include <string>
 #include <vector>
 
+#include "engine/io/sample_units.h"
 #include "engine/nn/batched_model.h"
 #include "engine/nn/weights.h"
 
@@ -19,6 +20,7 @@ struct GeneratorSpec {
   std::vector<std::string> class_names;    ///< indexed by label
   Shape sample;                            ///< shape of one generated sample
   std::vector<double> label_weights;       ///< [classes], relative frequency of labels in training; empty: uniform
+  SampleUnits units;                       ///< of the float arrays that it was trained on; empty for images
 };
 
 /// Describes a mixture of a run's generators: a sample comes from members[i] with probability weights[i].

@@ -181,7 +181,8 @@ TEST(Gzip, EveryTruncationAndDamageIsRefused) {
 
 TEST(Gzip, ABombEndsAtTheSizeThatItsHeaderPromises) {
   const ScratchFolder folder;
-  const std::string zeros(8 << 20, '\0'), header = idx_images(3, 200, 200, ""), member = tar_member("a.bin", "x");
+  const std::string zeros(8 << 20, '\0'), header = idx_images(3, 200, 200, ""),
+                                          member = tar_member("data_batch_1.bin", "x");
   const auto load = [&](const std::string& name, const std::string& bytes) {
     return [&folder, file = name, packed = gzip(bytes)] { load_data(folder.put(file, packed), 1); };
   };
@@ -189,7 +190,8 @@ TEST(Gzip, ABombEndsAtTheSizeThatItsHeaderPromises) {
       {"images", load("images-idx3-ubyte.gz", header + zeros), "more than the 120016 bytes"},
       {"no header", load("none-images-idx3-ubyte.gz", zeros), "IDX magic number"},
       {"behind an archive", load("1.tar.gz", member + zeros), "more than the 1049600 bytes"},
-      {"no archive", load("2.tar.gz", std::string(1 << 20, 'x')), "no valid header"},
+      {"no archive", [&] { read_raw(reader("cifar10"), folder.put("2.tar.gz", gzip(std::string(1 << 20, 'x'))), {}); },
+       "no valid header"},
   });
   // A file of exactly the declared size is accepted, also when it exactly fills a buffer.
   for (const auto& [height, width] : {std::pair{1u, 1u}, {240u, 273u}, {512u, 512u}}) {
@@ -273,15 +275,14 @@ TEST(Cifar, BadFilesAreRefused) {
   const ScratchFolder folder;
   const std::string good = cifar10_records(2), member = tar_member("data_batch_1.bin", good);
   const auto load = [&](const std::string& name, const std::string& bytes) {
-    return [&folder, file = name, bytes] { load_data(folder.put(file, bytes), 1); };
+    return [&folder, file = name, bytes] { read_raw(reader("cifar10"), folder.put(file, bytes), {}); };
   };
   std::string bad_label = good, bad_sum = member, bad_size = member;
   bad_label[3073] = 10;
   bad_sum[150] ^= 1;
   bad_size.replace(124, 11, "77777777777");
   expect_refused({
-      {"a byte short", load("1/data_batch_1.bin", good.substr(1)),
-       "cannot detect the data format"},  // a lone batch is no dataset
+      {"a byte short", load("1/data_batch_1.bin", good.substr(1)), "no training batch"},  // a lone batch is no dataset
       {"a byte short", [&] { check_cifar_records(bytes_of(good.substr(1)), kCifar10Layout, "x"); }, "records of 3073"},
       {"a byte long", [&] { check_cifar_records(bytes_of(good + "x"), kCifar10Layout, "x"); }, "records of 3073"},
       {"empty", [&] { check_cifar_records({}, kCifar10Layout, "x"); }, "records of 3073"},
@@ -293,8 +294,8 @@ TEST(Cifar, BadFilesAreRefused) {
       {"tar: cut in a header", load("5.tar", member.substr(0, 300)), "no valid header"},
       {"tar: no batch in it", load("6.tar", tar_member("readme.bin", "x") + std::string(1024, '\0')),
        "no training batch"},
-      {"Python version", load("7.tar", tar_member("cifar-10-batches-py/data_batch_1", "x") + std::string(512, '\0')),
-       "Python version"},
+      {"no pickle", load("7.tar", tar_member("cifar-10-batches-py/data_batch_1", "x") + std::string(512, '\0')),
+       "pickle protocol"},
       {"tar: cut between members", load("8.tar", member + member), "without the zeros"},
       {"tar: cut in a later header", load("9.tar", member + member.substr(0, 100)), "without the zeros"},
       {"tar: cut, then packed", load("a.tar.gz", gzip(member + member.substr(0, 100))), "without the zeros"},

@@ -51,7 +51,7 @@ TEST(Packed, BadFilesAreRefused) {
       SafetensorsWriter writer;
       fill(writer);
       writer.write(folder / "x.safetensors");
-      load_data(folder / "x.safetensors", 1);
+      read_packed(folder / "x.safetensors");
     };
   };
   const auto with = [&](SafetensorsWriter& writer, const char* dtype, std::vector<int64_t> shape) {
@@ -72,26 +72,19 @@ TEST(Packed, BadFilesAreRefused) {
          with(w, "U8", {3, 3, 0, 4});
        }),
        "impossible size"},
-      {"channels last", load([&](auto& w) {
-         with(w, "U8", {1, 8, 6, 1});
-       }),
-       "channels come last"},
       {"signed pixels", load([&](auto& w) {
          with(w, "I8", {1, 3, 4, 4});
        }),
        "found I8"},
-      {"float images", load([&](auto& w) {
-         with(w, "F32", {1, 1, 3, 4});
-       }),
-       "found F32"},
-      {"points in space", load([&](auto& w) {
-         with(w, "F32", {1, 3, 1, 1});
-       }),
-       "2D points"},
       {"points that are no numbers", load([&](auto& w) {
          w.add("images", "F32", {1, 2, 1, 1}, not_numbers.data());
        }),
        "NaN"},
+      {"windows for other channels", load([&](auto& w) {
+         with(w, "F32", {1, 2, 1, 1});
+         w.metadata("units", R"({"shape": [2], "windows": [[0, 1]]})");
+       }),
+       "2 windows"},
       {"too few labels", load([&](auto& w) {
          with(w, "U8", {3, 1, 4, 4});
          w.add("labels", "U8", {2}, "\1\2");

@@ -90,6 +90,17 @@ void write_seeds(const std::string& folder) {
   agon::write_atomically(
       place("cifar_fuzz", "tar"),
       tar_header("cifar-10-batches-bin/data_batch_1.bin", record.size()) + record + std::string(511 + 1024, '\0'));
+  const std::vector<float> values = {0, 1, 1, 0, 2, 3, 4, 5};
+  const agon::NumpyArray x{"x", "<f4", {2, 2, 2}, std::as_bytes(std::span(values))};
+  agon::write_npy(place("numpy_fuzz", "x.npy"), x);
+  agon::write_npy(place("numpy_fuzz", "pixels.npy"), {"x", ">u2", {2, 2, 2, 2}, x.elements});
+  agon::write_npz(place("numpy_fuzz", "x.npz"), {x, {"y", "<f4", {2, 2}, x.elements.first(16)}});
+  // pickle.dumps({"data": numpy.zeros((1, 2, 2), "u1"), "labels": [3], "names": ["a"]}, 2), as Python 2 writes it
+  agon::write_atomically(
+      place("pickle_fuzz", "batch"),
+      "\x80\2}(U\4datacnumpy.core.multiarray\n_reconstruct\ncnumpy\nndarray\nK\0\x85U\1b\x87R(K\1K\1K\2K\2"
+      "\x87"
+      "cnumpy\ndtype\nU\2u1K\0K\1\x87Rq\1(K\3U\1|NNNtb\x89U\4\0\0\0\0tbU\6labels]K\3aU\5names]U\1aau."s);
   const std::string table = "file,label,patient\n\"a/1.png\",cat,7\r\n2,dog,8\n";
   agon::write_atomically(place("labels_fuzz", "csv"), "\0"s + table);
   agon::write_atomically(place("labels_fuzz", "jsonl"), "\1{\"file_name\": \"1.png\", \"label\": 1, \"patient\": 2}\n");
@@ -97,7 +108,7 @@ void write_seeds(const std::string& folder) {
   agon::write_atomically(place("archive_fuzz", "tar"), tar_header("train/a/1.png", 0) + tar_header("test/a/2.png", 0) +
                                                            tar_header("train/b/patient1/3.png", 0) +
                                                            std::string(1024, '\0'));
-  agon::write_npz(place("archive_fuzz", "zip"), "a/1.png", std::vector<uint8_t>(4), {1, 2, 2, 1});
+  agon::write_npz(place("archive_fuzz", "zip"), {{"a/1.png", x.type, x.shape, x.elements}});
   agon::synth("ring", place("safetensors_fuzz", "ring.safetensors"), {.count = 8, .test_count = 1});
   agon::SafetensorsWriter writer;
   writer.add("images", "U8", {2, 1, 2, 2}, "abcdefgh");

@@ -78,7 +78,7 @@ TEST_F(Cli, ErrorsAreOneMessageWithTheExitCodeOfTheirKind) {
       {"agon sample file --count 3 --out x.png --seed -1", 2, {"--seed is -1, expected at least 0"}},
       {"agon eval file --data ring --samples 0", 2, {"--samples is 0, expected at least 2"}},
       {"agon eval corrupt.safetensors --data ring", 3, {"corrupt.safetensors"}},
-      {"agon eval file --data ring", 2, {"cannot evaluate file: expected a .safetensors file", "a folder of images"}},
+      {"agon eval file --data ring", 3, {"cannot detect the data format of file", ".npz"}},
       {"agon eval foreign --data ring", 3, {"foreign"}},
       {"agon extractor --data ring --out s.safetensors", 2, {}},
       {"agon data convet a b c", 2, {"did you mean \"convert\"?"}},

@@ -77,7 +77,7 @@ void add_audit(CLI::App& program) {
       program.add_subcommand("audit", "Check whether samples are useful and whether they copy training images");
   command
       ->add_option("RUN|SAMPLES", arguments->source,
-                   "A run folder, a checkpoint in one, a generator file, a packed file of samples, or a folder of "
+                   "A run folder, a checkpoint in one, a generator file, a file of samples, or a folder of "
                    "images with one sub-folder per class")
       ->required();
   command->add_option("--data", arguments->data, "Real dataset that was trained on (default: that of the run)")

@@ -6,7 +6,7 @@
 
 #include "algorithms/metrics/evaluation.h"
 #include "algorithms/train/run_folder.h"
-#include "datasets/dataset.h"
+#include "datasets/float_samples.h"
 #include "datasets/read_options.h"
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
@@ -89,6 +89,8 @@ void evaluate(const EvalArguments& arguments) {
   if (data.train.is_points() && !arguments.extractor.empty())
     fail(ErrorCode::kUsage, "--extractor applies to images, but {} contains 2D points; remove --extractor",
          arguments.data);
+  if (!data.train.windows().empty())
+    print_stderr("agon: float samples are scored as images, with each channel's window in 256 levels\n");
   Progress progress;
   if (generated) {
     if (arguments.mean)
@@ -99,7 +101,8 @@ void evaluate(const EvalArguments& arguments) {
   }
   if (!generator) open();
   check_comparable(data.train, generator->spec());
-  print(Evaluator(device, settings, data, progress.extractor_watch()).evaluate(*generator, arguments.seed, 0));
+  const DataSource real = rescale(data, generator->spec().units);
+  print(Evaluator(device, settings, real, progress.extractor_watch()).evaluate(*generator, arguments.seed, 0));
 }
 
 }  // namespace
@@ -109,7 +112,7 @@ void add_eval(CLI::App& program) {
   CLI::App* command = program.add_subcommand("eval", "Evaluate a generator or its samples against real data");
   command
       ->add_option("RUN|CHECKPOINT", arguments->source,
-                   "A run folder, a checkpoint in one, a generator file, a packed file of samples, or a folder of "
+                   "A run folder, a checkpoint in one, a generator file, a file of samples, or a folder of "
                    "images (resized to match the real ones)")
       ->required();
   command->add_option("--data", arguments->data, "Real dataset to compare with")->type_name("PATH|NAME")->required();

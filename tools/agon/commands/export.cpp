@@ -15,7 +15,14 @@ void export_generator(const std::string& source, const std::string& out) {
   if (std::filesystem::path(out).extension() != ".onnx")
     fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .onnx", out);
   check_not_overwriting(out, source);
-  open_generator(open_device("cpu"), source).save_onnx(out);
+  const Generator generator = open_generator(open_device("cpu"), source);
+  generator.save_onnx(out);
+  if (const SampleUnits& units = generator.spec().units; !units.empty())
+    fmt::print(
+        "The output `image` has its channels first and is scaled: in the data's units, a value is low + (image + 1) / "
+        "2 "
+        "* (high - low).\nThe shape of one sample in the data, and [low, high] of each channel: {}\n",
+        units.to_json());
 }
 
 }  // namespace

@@ -1,12 +1,16 @@
-// agon sample: generates images or 2D points with a trained generator.
+// agon sample: generates images or float samples with a trained generator.
 #include <CLI/CLI.hpp>
 #include <charconv>
 #include <chrono>
 #include <cmath>
 #include <filesystem>
 #include <memory>
+#include <nlohmann/json.hpp>
+#include <numeric>
 
 #include "algorithms/train/run_folder.h"
+#include "algorithms/train/sample_writer.h"
+#include "datasets/float_samples.h"
 #include "datasets/formats/folder.h"
 #include "datasets/formats/npz.h"
 #include "datasets/formats/packed.h"
@@ -14,6 +18,7 @@
 #include "datasets/image/scatter_plot.h"
 #include "engine/io/files.h"
 #include "engine/random.h"
+#include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/common/format.h"
@@ -68,22 +73,6 @@ std::vector<int32_t> labels_of(const SampleArguments& arguments, const Generator
   return labels;
 }
 
-/// Generates 2D points, [count, 2].
-std::vector<float> points_of(Generator& generator, const std::vector<int32_t>& labels, uint64_t seed) {
-  constexpr size_t kChunk = 4096;
-  std::vector<float> points;
-  for (size_t begin = 0; begin < labels.size(); begin += kChunk) {
-    const std::vector<int32_t> chunk(
-        labels.begin() + static_cast<std::ptrdiff_t>(begin),
-        labels.begin() + static_cast<std::ptrdiff_t>(std::min(labels.size(), begin + kChunk)));
-    const Tensor x = generator.sample(chunk, seed, RandomStream::kSampling, 0, static_cast<int64_t>(begin));
-    const size_t old = points.size();
-    points.resize(old + static_cast<size_t>(x.size_per_replica()));
-    generator.device().download(points.data() + old, x.data, (points.size() - old) * sizeof(float));
-  }
-  return points;
-}
-
 /// Converts NHWC to NCHW, the layout of packed datasets.
 std::vector<uint8_t> channels_first(const std::vector<uint8_t>& images, const Shape& shape) {
   if (shape.channels == 1) return images;
@@ -97,35 +86,85 @@ std::vector<uint8_t> channels_first(const std::vector<uint8_t>& images, const Sh
 }
 
 /// Replicates the channel of grayscale images, for tools that accept only RGB.
-std::vector<uint8_t> to_rgb(const std::vector<uint8_t>& images, const Shape& shape) {
-  if (shape.channels != 1) return images;
+std::vector<uint8_t> to_rgb(const std::vector<uint8_t>& images) {
   std::vector<uint8_t> color;
   color.reserve(3 * images.size());
   for (const uint8_t gray : images) color.insert(color.end(), 3, gray);
   return color;
 }
 
-/// Writes one PNG per image, for clean-fid, pytorch-fid and torch-fidelity. The files appear only when all are written.
-void write_folder(const std::string& folder, const std::vector<uint8_t>& images, int64_t count, const Shape& shape) {
+/// Returns a name for each class of a generator, which is its number if it has none.
+std::vector<std::string> names_of_classes(const GeneratorSpec& spec) {
+  std::vector<std::string> names = spec.class_names;
+  while (std::ssize(names) < spec.classes) names.push_back(std::to_string(names.size()));
+  names.resize(spec.classes);
+  return names;
+}
+
+/// Writes one PNG per image, for clean-fid, pytorch-fid and torch-fidelity, and their labels as StyleGAN's
+/// dataset.json. The files appear only when all are written.
+void write_folder(const std::string& folder, const std::vector<uint8_t>& images, const GeneratorSpec& spec,
+                  const std::vector<int32_t>& labels) {
+  const Shape& shape = spec.sample;
+  const int64_t count = std::ssize(labels);
   AtomicFileGroup draft(folder);
+  nlohmann::json rows = nlohmann::json::array();
   auto last_progress = std::chrono::steady_clock::now();
   for (int64_t i = 0; i < count; ++i) {
-    draft.write(fmt::format("{:07}.png", i),
-                encode_png(images.data() + i * shape.size(), shape.height, shape.width, shape.channels));
+    const std::string file = fmt::format("{:07}.png", i);
+    rows.push_back(nlohmann::json::array({file, labels[i]}));
+    draft.write(file, encode_png(images.data() + i * shape.size(), shape.height, shape.width, shape.channels));
     if (const auto now = std::chrono::steady_clock::now(); now - last_progress > std::chrono::seconds(5)) {
       print_stderr("agon: {} of {} images\n", format_count(i + 1), format_count(count));
       last_progress = now;
     }
   }
+  if (spec.classes > 0)
+    draft.write("dataset.json", json_text({{"labels", rows}, {"class_names", names_of_classes(spec)}}));
   draft.commit();
+}
+
+/// Writes samples as an .npy file, or as `arr_0` of an .npz file that also has their labels as `arr_1`.
+void write_numpy(const std::string& path, NumpyArray samples, const GeneratorSpec& spec,
+                 const std::vector<int32_t>& labels) {
+  if (path.ends_with(".npy")) return write_npy(path, samples);
+  samples.name = "arr_0";
+  std::vector<NumpyArray> arrays{samples};
+  if (spec.classes > 0) arrays.push_back({"arr_1", "<i4", {std::ssize(labels)}, std::as_bytes(std::span(labels))});
+  const std::u32string names = numpy_strings(names_of_classes(spec));
+  if (spec.classes > 0)
+    arrays.push_back({"class_names",
+                      fmt::format("<U{}", std::ssize(names) / spec.classes),
+                      {spec.classes},
+                      std::as_bytes(std::span(names))});
+  write_npz(path, arrays);
+}
+
+/// Writes float samples in the units and the shape of the training data, or plots them.
+void write_floats(const std::string& path, const Dataset& samples, const GeneratorSpec& spec, const GridOptions& grid) {
+  if (path.ends_with(".safetensors")) return write_packed(path, samples, "generated");
+  if (path.ends_with(".png") && samples.is_points())
+    return write_png(path, scatter_plot(plane_coordinates(samples, samples.count()), Dataset()));
+  if (path.ends_with(".png")) {
+    std::vector<int32_t> all(samples.count());
+    std::iota(all.begin(), all.end(), 0);
+    const Dataset plots = plot_samples(samples, all);
+    return write_png(
+        path, make_grid_planar(plots.images(), plots.count(), plots.channels(), plots.height(), plots.width(), grid));
+  }
+  std::vector<int64_t> shape = spec.units.empty() ? std::vector{samples.channels()} : spec.units.shape;
+  shape.insert(shape.begin(), samples.count());
+  const std::vector<float> values = denormalize(samples);
+  write_numpy(path, {.type = "<f4", .shape = shape, .elements = std::as_bytes(std::span(values))}, spec,
+              samples.labels());
 }
 
 void sample(const SampleArguments& arguments) {
   const std::string extension =
       arguments.out.ends_with('/') ? "/" : std::filesystem::path(arguments.out).extension().string();
-  if (extension != ".png" && extension != ".safetensors" && extension != ".npz" && extension != "/")
+  if (std::ranges::count(std::array{".png", ".safetensors", ".npz", ".npy", "/"}, extension) == 0)
     fail(ErrorCode::kUsage,
-         "--out is {}, expected a name that ends in .png, .safetensors, .npz or, for a folder of images, /",
+         "--out is {}, expected a name that ends in .png, .safetensors, .npz, .npy or, for a folder of images, /",
          arguments.out);
   if (arguments.count < 1 || arguments.count > kMaxSamples)
     fail(ErrorCode::kUsage, "--count is {}, expected 1 to {}", arguments.count, format_count(kMaxSamples));
@@ -136,47 +175,49 @@ void sample(const SampleArguments& arguments) {
   check_not_overwriting(arguments.out, generator_file(arguments.source));
   Generator generator = open_generator(open_device(arguments.device), arguments.source);
   const GeneratorSpec& spec = generator.spec();
-  const bool is_2d = spec.sample.flat() && spec.sample.channels == 2;
-  if (extension == ".png" && !is_2d && arguments.count > kMaxGridImages)
+  const Shape& shape = spec.sample;
+  const bool is_float = !spec.units.empty() || shape == Shape{1, 1, 2};
+  if (extension == ".png" && !(is_float && shape.flat()) && arguments.count > kMaxGridImages)
     fail(ErrorCode::kUsage, "--count is {}, but a PNG grid holds at most {} images; write a .safetensors file instead",
          arguments.count, format_count(kMaxGridImages));
+  if (extension == "/" && (!is_drawable(shape.channels) || (is_float && shape.height == 1)))
+    fail(ErrorCode::kUsage,
+         "--out is {}, but samples of {} do not fit into PNG files; expected .npy, .npz or .safetensors", arguments.out,
+         shape.text());
   const std::vector<int32_t> labels = labels_of(arguments, spec);
+  const std::string name = "samples of " + arguments.source;
+  // Each column shows one class, and the classes repeat until the grid is nearly square.
+  const int64_t cycle = arguments.labels == "cycle" && spec.classes > 1 ? std::min<int64_t>(spec.classes, 50) : 0;
+  const GridOptions grid{
+      .columns = cycle == 0 ? 0 : cycle * std::max<int64_t>(1, std::llround(std::sqrt(arguments.count) / cycle))};
+  if (is_float && extension != "/")
+    return write_floats(arguments.out, generate_floats(generator, labels, arguments.seed, name), spec, grid);
 
-  DatasetContents contents{.name = "samples of " + arguments.source, .count = arguments.count};
-  contents.channels = spec.sample.channels;
-  contents.height = spec.sample.height;
-  contents.width = spec.sample.width;
-  contents.class_names = spec.class_names;
-  if (spec.classes > 0) contents.labels = labels;
-  if (is_2d) {
-    if (extension == ".npz" || extension == "/")
-      fail(ErrorCode::kUsage, "--out is {}, but this generator outputs 2D points; expected .png or .safetensors",
-           arguments.out);
-    const std::vector<float> points = points_of(generator, labels, arguments.seed);
-    if (extension == ".png") return write_png(arguments.out, scatter_plot(points, Dataset()));
-    contents.floats = points.data();
-    return write_packed(arguments.out, Dataset(std::move(contents)), "generated");
-  }
   const std::vector<uint8_t> images = generator.images(labels, arguments.seed, RandomStream::kSampling, 0);
-  if (extension == ".png") {
-    // Each column shows one class, and the classes repeat until the grid is nearly square.
-    const int64_t cycle = arguments.labels == "cycle" && spec.classes > 1 ? std::min<int64_t>(spec.classes, 50) : 0;
-    const int64_t columns =
-        cycle == 0 ? 0 : cycle * std::max<int64_t>(1, std::llround(std::sqrt(arguments.count) / cycle));
-    return write_png(arguments.out, make_grid(images.data(), arguments.count, spec.sample.height, spec.sample.width,
-                                              spec.sample.channels, {.columns = columns}));
+  if (extension == ".png")
+    return write_png(arguments.out,
+                     make_grid(images.data(), arguments.count, shape.height, shape.width, shape.channels, grid));
+  if (extension == "/") return write_folder(arguments.out, images, spec, labels);
+  if (extension != ".safetensors") {
+    const bool replicate = extension == ".npz" && shape.channels == 1;
+    const std::vector<uint8_t> rgb = replicate ? to_rgb(images) : std::vector<uint8_t>();
+    return write_numpy(arguments.out,
+                       {.type = "|u1",
+                        .shape = {arguments.count, shape.height, shape.width, replicate ? 3 : shape.channels},
+                        .elements = std::as_bytes(std::span(replicate ? rgb : images))},
+                       spec, labels);
   }
-  if (!is_drawable(spec.sample.channels) && extension != ".safetensors")
-    fail(ErrorCode::kUsage, "--out is {}, but this generator's images have {} channels; expected .safetensors",
-         arguments.out, spec.sample.channels);
-  if (extension == "/") return write_folder(arguments.out, images, arguments.count, spec.sample);
-  if (extension == ".npz")
-    return write_npz(
-        arguments.out, "arr_0", to_rgb(images, spec.sample),
-        {arguments.count, spec.sample.height, spec.sample.width, std::max<int64_t>(3, spec.sample.channels)});
-  const std::vector<uint8_t> planar = channels_first(images, spec.sample);
-  contents.images = planar.data();
-  write_packed(arguments.out, Dataset(std::move(contents)), "generated");
+  const std::vector<uint8_t> planar = channels_first(images, shape);
+  write_packed(arguments.out,
+               Dataset({.name = name,
+                        .count = arguments.count,
+                        .channels = shape.channels,
+                        .height = shape.height,
+                        .width = shape.width,
+                        .images = planar.data(),
+                        .labels = spec.classes > 0 ? labels : std::vector<int32_t>(),
+                        .class_names = spec.class_names}),
+               "generated");
 }
 
 }  // namespace
@@ -193,10 +234,10 @@ void add_sample(CLI::App& program) {
                    "class distribution of a dataset")
       ->type_name("cycle|K|DATA");
   command
-      ->add_option(
-          "--out", arguments->out,
-          "Output: an image grid (.png), a packed dataset (.safetensors), a NumPy array (.npz), or a folder of PNG "
-          "files (a path that ends in /)")
+      ->add_option("--out", arguments->out,
+                   "Output: an image grid (.png), a packed dataset (.safetensors), NumPy arrays (.npz with labels, "
+                   ".npy without), or a folder of PNG "
+                   "files (a path that ends in /)")
       ->type_name("PATH")
       ->check(check_writable)
       ->required();
@@ -205,7 +246,10 @@ void add_sample(CLI::App& program) {
   command->add_option("--device", arguments->device, "Device: auto (default), cpu, cuda or cuda:K")
       ->type_name("DEVICE");
   command->footer(
-      "A packed dataset can be used with --data. A folder can be read by clean-fid or torch-fidelity.\n"
+      "Every output but the grid can be used with --data, agon eval and agon audit. A folder can be read by clean-fid "
+      "or "
+      "torch-fidelity.\n"
+      "If the generator was trained on a float array, .npy and .npz files hold float32 in its units and shape.\n"
       "Examples:\n"
       "  agon sample runs/md-gan-mnist-mlp-1 --count 100 --out digits.png\n"
       "  agon sample runs/md-gan-mnist-mlp-1 --count 60000 --out fake.safetensors\n"

@@ -42,7 +42,10 @@ std::string describe_site(const DatasetMetadata& site) {
   for (const auto& counts : site.workers)
     for (const int64_t count : counts) samples += count;
   return fmt::format("{} {} of {} x {} x {}{} for {} worker{}", format_count(samples),
-                     site.points ? "points" : "images", site.channels, site.height, site.width,
+                     !site.points                    ? "images"
+                     : site.height * site.width == 1 ? "points"
+                                                     : "float samples",
+                     site.channels, site.height, site.width,
                      site.classes.empty() ? "" : fmt::format(" in {} classes", site.classes.size()),
                      site.workers.size(), site.workers.size() == 1 ? "" : "s");
 }

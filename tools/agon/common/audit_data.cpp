@@ -8,11 +8,13 @@
 
 #include "algorithms/core/options.h"
 #include "algorithms/train/run_folder.h"
+#include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"
 #include "datasets/held_out.h"
 #include "datasets/sites.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
+#include "tools/agon/common/samples.h"
 #include "tools/agon/common/sources.h"
 
 namespace agon::cli {
@@ -20,13 +22,12 @@ namespace {
 
 namespace fs = std::filesystem;
 
-bool is_generator_file(const std::string& path) {
-  return path.ends_with(".safetensors") && fs::is_regular_file(path) && !SafetensorsFile::open(path).contains("images");
-}
+bool is_generator_file(const std::string& path) { return fs::is_regular_file(path) && holds_generator(path); }
 
 /// Returns true if most images of `test` also occur in `train`, which shows that it was not held out.
 bool mostly_contained(const Dataset& test, const Dataset& train) {
   if (test.is_points() || train.is_points()) return false;
+  if (test.is_float() || train.is_float()) return mostly_contained(quantize(test), quantize(train));
   const auto image = [](const Dataset& data, int64_t i) {
     return std::string_view(reinterpret_cast<const char*>(data.images()) + i * data.values_per_item(),
                             data.values_per_item());

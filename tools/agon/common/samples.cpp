@@ -1,13 +1,15 @@
 #include "tools/agon/common/samples.h"
 
+#include <spdlog/spdlog.h>
+
 #include <algorithm>
 #include <filesystem>
 
-#include "algorithms/train/run_folder.h"
-#include "datasets/formats/reader.h"
+#include "datasets/float_samples.h"
+#include "datasets/held_out.h"
 #include "datasets/image/image.h"
 #include "engine/io/safetensors.h"
-#include "kernels/error.h"
+#include "tools/agon/common/sources.h"
 
 namespace agon::cli {
 namespace {
@@ -15,7 +17,7 @@ namespace {
 /// Converts between grayscale and RGB, because some programs save only one of them.
 Dataset with_channels(const Dataset& images, int64_t channels) {
   const int64_t from = images.channels(), pixels = images.height() * images.width();
-  if (images.is_points() || from == channels || std::min(from, channels) != 1 || std::max(from, channels) != 3)
+  if (images.is_float() || from == channels || std::min(from, channels) != 1 || std::max(from, channels) != 3)
     return images;
   const auto values = std::make_shared<std::vector<uint8_t>>(images.count() * channels * pixels);
   for (int64_t i = 0; i < images.count(); ++i)
@@ -31,25 +33,36 @@ Dataset with_channels(const Dataset& images, int64_t channels) {
                   .storage = values});
 }
 
+/// Converts float images from other programs to pixels.
+Dataset as_pixels(const Dataset& samples) {
+  if (samples.windows().empty()) return samples;
+  const double low = std::ranges::min(samples.windows(), {}, &Window::low).low,
+               high = std::ranges::max(samples.windows(), {}, &Window::high).high;
+  const Window window = high > 2 ? Window{0, 255} : Window{low < -0.25 ? -1. : 0., 1};
+  spdlog::warn("{} holds floats from {:g} to {:g}; {:g} is taken as black and {:g} as white", samples.name(), low, high,
+               window.low, window.high);
+  return quantize(rescale(samples, units_of(std::vector(samples.channels(), window), {})));
+}
+
 }  // namespace
 
-std::optional<Dataset> load_samples(const std::string& source, const Dataset& real, const ReadOptions& like) {
+bool holds_generator(const std::string& source) {
   const std::filesystem::path path(source);
-  const bool is_run = exists(path / "config.toml") || exists(path / "generator.safetensors");
-  if (is_directory(path) && !is_run) {
-    const ReadOptions options{.size = real.is_points() ? 0 : real.height(),
-                              .width = real.is_points() ? 0 : real.width(),
-                              .resize = like.resize,
-                              .channels = real.channels() == 4 ? 4 : 0,
-                              .skip_bad = like.skip_bad};
-    return with_channels(in_memory(read_raw(detect_format(path), path, options).train), real.channels());
+  if (is_directory(path)) return exists(path / "config.toml") || exists(path / "generator.safetensors");
+  return path.extension() == ".safetensors" && SafetensorsFile::open(source).metadata("kind").starts_with("agon ");
+}
+
+std::optional<Dataset> load_samples(const std::string& source, const Dataset& real, const ReadOptions& like) {
+  if (holds_generator(source)) return std::nullopt;
+  ReadOptions options{.resize = like.resize, .skip_bad = like.skip_bad};
+  if (!real.is_points() && detect_format(source).kind != "arrays") {
+    options.size = real.height();
+    options.width = real.width();
+    options.channels = real.channels() == 4 ? 4 : 0;
   }
-  const std::string file = generator_file(source);
-  if (std::filesystem::path(file).extension() != ".safetensors")
-    fail(ErrorCode::kUsage, "cannot evaluate {}: expected a .safetensors file, a run folder or a folder of images",
-         file);
-  if (!SafetensorsFile::open(file).contains("images")) return std::nullopt;
-  return with_channels(load_data(file, /*seed=*/1).train, real.channels());
+  const Dataset samples = load_data(is_synthetic(source) ? "./" + source : source, /*seed=*/1, options).train;
+  if (!real.is_float()) return with_channels(as_pixels(samples), real.channels());
+  return samples.is_float() ? rescale(samples, units_of(real)) : samples;
 }
 
 }  // namespace agon::cli

@@ -9,9 +9,13 @@
 
 namespace agon::cli {
 
+/// Returns true if `source` is a run folder, a checkpoint or a generator file.
+bool holds_generator(const std::string& source);
+
 /// Loads `source` as a set of samples with the channels of `real`, or returns nullopt if it is a run, a checkpoint or a
 /// generator. Images in a folder are resized to the size of the real ones, with the `resize` and `skip_bad` of `like`.
-/// Throws Error(kUsage) for another kind of file, and Error(kData) if it is missing or malformed.
+/// Floats are scaled like the real ones, or become pixels if those are images. Throws Error(kData) if `source` is
+/// missing or malformed.
 std::optional<Dataset> load_samples(const std::string& source, const Dataset& real, const ReadOptions& like);
 
 }  // namespace agon::cli

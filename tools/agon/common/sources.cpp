@@ -278,6 +278,7 @@ DataShape data_shape(const Settings& settings) {
   return {.sample = {split->height, split->width, split->channels},
           .classes = classes_of(split->name, split->count, split->labels, split->class_names),
           .count = split->count,
+          .value_bytes = split->is_float() ? 4 : 1,
           .class_names = split->class_names,
           .labels = split->labels};
 }

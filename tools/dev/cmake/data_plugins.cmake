@@ -74,3 +74,12 @@ if(GDCM_INCLUDE_DIR AND GDCM_MSFF_LIBRARY)
 else()
   agon_skip_plugin(dicom "GDCM was not found; install libgdcm-dev and run tools/quickstart, or use the bundle")
 endif()
+
+# FindHDF5 needs a C compiler, so the library is found by hand.
+find_path(HDF5_INCLUDE_DIR H5PLpublic.h PATH_SUFFIXES hdf5/serial ${same_toolchain})
+find_library(HDF5_LIBRARY NAMES hdf5_serial hdf5 ${same_toolchain})
+if(HDF5_INCLUDE_DIR AND HDF5_LIBRARY)
+  agon_data_plugin(hdf5 SOURCES datasets/formats/hdf5/hdf5_plugin.cpp INCLUDES ${HDF5_INCLUDE_DIR} LIBRARIES ${HDF5_LIBRARY})
+else()
+  agon_skip_plugin(hdf5 "libhdf5 was not found; install libhdf5-dev and run tools/quickstart")
+endif()

@@ -1,0 +1,159 @@
+#include "datasets/float_samples.h"
+
+#include <algorithm>
+#include <cmath>
+
+namespace agon {
+namespace {
+
+constexpr int64_t kMaxPlottedChannels = 8, kPlotHeight = 32, kMaxPlotWidth = 256;
+
+/// Returns the description of `data`, without its samples and units.
+DatasetContents description_of(const Dataset& data) {
+  return {.name = data.name(),
+          .count = data.count(),
+          .channels = data.channels(),
+          .height = data.height(),
+          .width = data.width(),
+          .labels = data.labels(),
+          .class_names = data.class_names(),
+          .notes = data.notes()};
+}
+
+/// Returns the value in the source's units that `value` of a channel stands for.
+double source_value(const Dataset& data, int64_t channel, float value) {
+  if (data.windows().empty()) return value;
+  const auto [low, high] = data.windows()[channel];
+  return low + (value + 1.) / 2 * (high - low);
+}
+
+/// Rounds like Generator::images().
+uint8_t quantize_value(float value) {
+  return static_cast<uint8_t>(std::lround((std::clamp(value, -1.f, 1.f) + 1.f) * 127.5f));
+}
+
+/// Draws `signal` [length] in black on light gray into `plot` [kPlotHeight, width], where width <= length.
+void plot_signal(const float* signal, int64_t length, uint8_t* plot, int64_t width) {
+  std::fill_n(plot, kPlotHeight * width, 235);
+  const auto row = [](float value) { return (255 - quantize_value(value)) * kPlotHeight / 256; };
+  for (int64_t x = 0; x < width; ++x) {
+    const auto [low, high] =
+        std::minmax_element(signal + x * length / width, signal + std::min(length, (x + 1) * length / width + 1));
+    for (int64_t y = row(*high); y <= row(*low); ++y) plot[y * width + x] = 0;
+  }
+}
+
+}  // namespace
+
+SampleUnits units_of(const std::vector<Window>& windows, const std::vector<int64_t>& sample_shape) {
+  SampleUnits units{.shape = sample_shape};
+  for (const auto& [low, high] : windows) units.windows.push_back({low, high});
+  return units;
+}
+
+SampleUnits units_of(const Dataset& data) {
+  if (data.windows().empty()) return {};
+  const std::vector<int64_t> own{data.channels(), data.height(), data.width()};
+  return units_of(data.windows(), data.sample_shape().empty() ? own : data.sample_shape());
+}
+
+void set_units(DatasetContents& contents, const SampleUnits& units) {
+  contents.windows.clear();
+  for (const auto& [low, high] : units.windows) contents.windows.push_back({low, high});
+  contents.sample_shape = units.shape;
+}
+
+std::vector<float> denormalize(const Dataset& data) {
+  const int64_t channels = data.channels(), pixels = data.height() * data.width();
+  const bool last = units_of(data).channels_last();
+  std::vector<float> values(data.count() * channels * pixels);
+  const float* from = data.floats();
+  for (int64_t i = 0; i < data.count(); ++i)
+    for (int64_t c = 0; c < channels; ++c)
+      for (int64_t p = 0; p < pixels; ++p)
+        values[i * channels * pixels + (last ? p * channels + c : c * pixels + p)] =
+            static_cast<float>(source_value(data, c, *from++));
+  return values;
+}
+
+Dataset rescale(const Dataset& data, const SampleUnits& units) {
+  if (!data.is_float() || data.count() == 0 || units_of(data).windows == units.windows ||
+      (!units.empty() && std::ssize(units.windows) != data.channels()))
+    return data;
+  DatasetContents contents = description_of(data);
+  set_units(contents, units);
+  const auto values = std::make_shared<std::vector<float>>(data.count() * data.values_per_item());
+  for (int64_t i = 0; i < std::ssize(*values); ++i) {
+    const int64_t c = i / (data.height() * data.width()) % data.channels();
+    const double value = source_value(data, c, data.floats()[i]);
+    (*values)[i] = static_cast<float>(units.empty() ? value : normalize(value, contents.windows[c]));
+  }
+  contents.floats = values->data();
+  contents.storage = values;
+  return Dataset(std::move(contents));
+}
+
+DataSource rescale(DataSource data, const SampleUnits& units) {
+  data.train = rescale(data.train, units);
+  if (data.test) data.test = rescale(*data.test, units);
+  return data;
+}
+
+Dataset quantize(const Dataset& data) {
+  if (!data.is_float() || (data.is_points() && data.windows().empty())) return data;
+  if (data.count() == 0) return Dataset::placeholder(data.name(), data.channels(), data.height(), data.width(), false);
+  const auto pixels = std::make_shared<std::vector<uint8_t>>(data.count() * data.values_per_item());
+  std::transform(data.floats(), data.floats() + pixels->size(), pixels->begin(), quantize_value);
+  DatasetContents contents = description_of(data);
+  contents.images = pixels->data();
+  contents.storage = pixels;
+  return Dataset(std::move(contents));
+}
+
+DataSource quantize(DataSource data) {
+  data.train = quantize(data.train);
+  if (data.test) data.test = quantize(*data.test);
+  return data;
+}
+
+std::array<int64_t, 3> plot_shape(int64_t channels, int64_t height, int64_t width) {
+  const int64_t shown = std::min(channels, kMaxPlottedChannels);
+  if (height == 1) return {1, shown * kPlotHeight, std::min(width, kMaxPlotWidth)};
+  if (channels == 3) return {3, height, width};
+  return {1, shown * height, width};
+}
+
+Dataset plot_samples(const Dataset& data, std::span<const int32_t> indices) {
+  const bool signals = data.height() == 1;
+  const auto [channels, height, width] = plot_shape(data.channels(), data.height(), data.width());
+  DatasetContents plots{.name = data.name(),
+                        .count = std::ssize(indices),
+                        .channels = channels,
+                        .height = height,
+                        .width = width,
+                        .class_names = data.class_names()};
+  const int64_t size = plots.channels * plots.height * plots.width;
+  const auto pixels = std::make_shared<std::vector<uint8_t>>(plots.count * size);
+  for (int64_t i = 0; i < plots.count; ++i) {
+    const float* sample = data.floats() + indices[i] * data.values_per_item();
+    uint8_t* plot = pixels->data() + i * size;
+    if (!signals) std::transform(sample, sample + size, plot, quantize_value);
+    for (int64_t c = 0; signals && c < height / kPlotHeight; ++c)
+      plot_signal(sample + c * data.width(), data.width(), plot + c * kPlotHeight * plots.width, plots.width);
+    if (data.classes() > 0) plots.labels.push_back(data.labels()[indices[i]]);
+  }
+  plots.images = pixels->data();
+  plots.storage = pixels;
+  return Dataset(std::move(plots));
+}
+
+std::vector<float> plane_coordinates(const Dataset& points, int64_t count) {
+  std::vector<float> coordinates;
+  for (int64_t i = 0; i < std::min(count, points.count()); ++i) {
+    const float* point = points.floats() + i * points.channels();
+    coordinates.insert(coordinates.end(), {point[0], points.channels() > 1 ? point[1] : 0});
+  }
+  return coordinates;
+}
+
+}  // namespace agon

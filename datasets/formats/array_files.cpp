@@ -1,0 +1,188 @@
+// Datasets in array files: NumPy, HDF5 and safetensors, alone or with one array in each of several files.
+#include <algorithm>
+#include <filesystem>
+#include <nlohmann/json.hpp>
+
+#include "datasets/formats/arrays.h"
+#include "datasets/formats/hdf5.h"
+#include "datasets/formats/npz.h"
+#include "datasets/formats/packed.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+
+namespace agon {
+namespace {
+
+namespace fs = std::filesystem;
+
+constexpr std::string_view kHdf5Magic = "\x89HDF\r\n\x1a\n";
+
+bool starts_with_magic(const MappedFile& file, std::string_view magic) {
+  return std::string_view(reinterpret_cast<const char*>(file.bytes().data()), file.bytes().size()).starts_with(magic);
+}
+
+bool has_array_suffix(const fs::path& path) {
+  return std::ranges::count(std::array{".npy", ".npz", ".h5", ".hdf5", ".safetensors"}, path.extension()) > 0;
+}
+
+std::vector<NamedArray> safetensors_arrays(const std::string& path) {
+  const auto file = std::make_shared<const SafetensorsFile>(SafetensorsFile::open(path));
+  file->verify();
+  if (const std::string kind = file->metadata("kind"); kind.starts_with("agon "))
+    fail(ErrorCode::kData, "expected a dataset, but {} is an {}; `agon sample` writes samples", path, json_text(kind));
+  std::vector<NamedArray> arrays;
+  for (const SafeTensor& tensor : file->tensors()) {
+    const auto bytes = static_cast<int64_t>(dtype_bytes(tensor.dtype));
+    const char letter = tensor.dtype == "BOOL" ? 'b' : static_cast<char>(std::tolower(tensor.dtype[0]));
+    arrays.push_back({.name = tensor.name,
+                      .type = tensor.dtype == "BF16" ? ElementType{ElementType::kBFloat, bytes}
+                                                     : ElementType::from_numpy(letter + std::to_string(bytes)),
+                      .shape = tensor.shape,
+                      .load = [elements = FileBytes{{tensor.data, tensor.bytes}, file}] { return elements; }});
+  }
+  if (const std::vector<std::string> names = file->names("class_names"); !names.empty())
+    arrays.push_back(string_array("class_names", {names.begin(), names.end()}, path));
+  return arrays;
+}
+
+std::vector<NamedArray> arrays_in_file(const fs::path& path) {
+  const auto file = std::make_shared<const MappedFile>(path);
+  if (starts_with_magic(*file, "\x93NUMPY")) return {parse_npy({file->bytes(), file}, path.stem(), path)};
+  if (path.extension() == ".safetensors") return safetensors_arrays(path);
+  if (starts_with_magic(*file, "PK") || path.extension() == ".npz") return parse_npz({file->bytes(), file}, path);
+  if (path.extension() != ".npy") return list_hdf5(path);
+  fail(ErrorCode::kData, "{} is truncated or not a file of numpy.save: expected its magic string", path.string());
+}
+
+/// Adds the arrays of a file, named after the file: "x_train", or "train/x" if it has several.
+void add_array_file(std::vector<NamedArray>& arrays, const fs::path& path) {
+  std::vector<NamedArray> more = arrays_in_file(path);
+  for (NamedArray& array : more) {
+    array.name = path.stem().string() + (more.size() > 1 ? "/" + array.name : "");
+    if (std::ranges::count(arrays, array.name, &NamedArray::name) == 0) arrays.push_back(std::move(array));
+  }
+}
+
+/// Returns the sorted array files of a folder for whose names `keep` is true.
+template <class Keep>
+std::vector<fs::path> array_files(const fs::path& folder, const Keep& keep) {
+  std::vector<fs::path> files;
+  std::error_code ignored;
+  for (const auto& entry : fs::directory_iterator(folder.empty() ? "." : folder, ignored))
+    if (has_array_suffix(entry.path()) && entry.path().extension() != ".safetensors" &&
+        !entry.path().filename().string().starts_with('.') && keep(ArrayName(entry.path().stem())))
+      files.push_back(entry.path());
+  std::ranges::sort(files);
+  return files;
+}
+
+bool names_images(const ArrayName& name) { return name.word == "x" || name.word.starts_with("im"); }
+
+/// Adds the files that belong to `path`: labels.npy to images.npy, and y_train, x_test and y_test to x_train.
+void add_sibling_files(std::vector<NamedArray>& arrays, const fs::path& path) {
+  const ArrayName own(path.stem());
+  const std::string labels = !names_images(own) ? own.word : own.word == "x" ? "y" : "labels";
+  const auto belongs = [&](const ArrayName& name) {
+    if (name.rest != own.rest) return false;
+    if (name.split == own.split) return name.word == labels && name.word != own.word;
+    return own.split == ArrayName::kTrain && name.split != ArrayName::kNone &&
+           (name.word == own.word || name.word == labels);
+  };
+  for (const fs::path& file : array_files(path.parent_path(), belongs))
+    if (file.extension() == path.extension()) add_array_file(arrays, file);
+}
+
+/// Adds the arrays of the file that `labels` names, if any, and returns `labels` with an array's name in its place.
+std::string add_labels_file(std::vector<NamedArray>& arrays, const fs::path& source, const std::string& labels) {
+  const size_t colon = std::min(labels.find(':'), labels.size());
+  fs::path file = labels.substr(0, colon);
+  if (!has_array_suffix(file)) return labels;
+  if (const fs::path beside = (fs::is_directory(source) ? source : source.parent_path()) / file;
+      !fs::exists(file) && fs::exists(beside))
+    file = beside;
+  const std::string stem = file.stem();
+  std::erase_if(arrays, [&](const NamedArray& array) { return array.name == stem; });
+  add_array_file(arrays, file);
+  add_sibling_files(arrays, file);
+  if (std::ranges::count(arrays, stem, &NamedArray::name) > 0) return stem + labels.substr(colon);
+  return colon < labels.size() ? stem + "/" + labels.substr(colon + 1) : labels;
+}
+
+/// Reads a packed file and its test split, for converting them again.
+RawSource read_packed_splits(const std::string& path, const ReadOptions& options) {
+  const Dataset train = read_packed(path);
+  if (train.is_float() || options.window || !options.labels.empty())
+    fail(ErrorCode::kUsage, "{} is already converted; only the size and the channels of packed images can be changed",
+         path);
+  const std::string test = test_sibling(path);
+  return {unpacked(train), fs::exists(test) ? std::optional(unpacked(read_packed(test))) : std::nullopt};
+}
+
+RawSource read_array_files(const fs::path& path, const ReadOptions& given) {
+  if (is_packed_file(path, given)) return read_packed_splits(path, given);
+  std::vector<NamedArray> arrays;
+  if (fs::is_directory(path)) {
+    for (const fs::path& file : array_files(path, [](const ArrayName&) { return true; })) add_array_file(arrays, file);
+  } else {
+    arrays = arrays_in_file(path);
+    if (path.extension() == ".safetensors" && fs::exists(test_sibling(path))) {
+      for (NamedArray& array : arrays_in_file(test_sibling(path))) {
+        array.name = "test/" + array.name;
+        arrays.push_back(std::move(array));
+      }
+    } else if (arrays.size() == 1) {
+      add_sibling_files(arrays, path);
+      if (arrays.size() > 1) arrays[0].name = path.stem();
+    }
+  }
+  ReadOptions options = given;
+  options.labels = add_labels_file(arrays, path, given.labels);
+  return read_arrays(arrays, path, options);
+}
+
+bool is_array_source(const fs::path& path) {
+  if (fs::is_directory(path)) return !array_files(path, names_images).empty();
+  if (has_array_suffix(path)) return true;
+  return fs::is_regular_file(path) &&
+         (starts_with_magic(MappedFile(path), "\x93NUMPY") || starts_with_magic(MappedFile(path), kHdf5Magic));
+}
+
+/// Returns a Parquet file, preferably of the training split, at `path` or up to two levels below it; empty if none.
+fs::path find_parquet(const fs::path& path) {
+  if (!fs::is_directory(path)) return path.extension() == ".parquet" ? path : fs::path();
+  fs::path found;
+  std::error_code ignored;
+  for (fs::recursive_directory_iterator at(path, ignored), end; at != end; at.increment(ignored)) {
+    if (at.depth() == 1) at.disable_recursion_pending();
+    if (at->path().extension() == ".parquet" &&
+        (found.empty() || ArrayName(at->path().stem()).split == ArrayName::kTrain))
+      found = at->path();
+  }
+  return found;
+}
+
+RawSource refuse_parquet(const fs::path& path, const ReadOptions&) {
+  fail(ErrorCode::kData,
+       "{} is in the Parquet format, which agon does not read. Convert it with these lines of Python, using its own "
+       "column names and a list of all its files, and pass data.npz instead:\n"
+       "  import io, numpy, PIL.Image, pyarrow.parquet\n"
+       "  table = pyarrow.parquet.read_table([{}]).to_pydict()\n"
+       "  numpy.savez(\"data.npz\", images=[numpy.asarray(PIL.Image.open(io.BytesIO(x[\"bytes\"]))) for x in "
+       "table[\"image\"]], labels=table[\"label\"])",
+       path.string(), json_text(find_parquet(path).string()));
+}
+
+const RegisterReader kArrayFiles(
+    {.kind = "arrays",
+     .expects = "an .npy, .npz, HDF5 or .safetensors file, or a folder with files like x_train.npy and y_train.npy",
+     .recognizes = is_array_source,
+     .read = read_array_files,
+     .rank = 35});
+const RegisterReader kParquet({.kind = "parquet",
+                               .expects = "a Parquet file, for which only the conversion in Python is shown",
+                               .recognizes = [](const fs::path& path) { return !find_parquet(path).empty(); },
+                               .read = refuse_parquet,
+                               .rank = 60});
+
+}  // namespace
+}  // namespace agon

@@ -1,0 +1,505 @@
+// Turns named arrays into a dataset: chooses the arrays, interprets their axes, and converts values and labels.
+#include "datasets/formats/arrays.h"
+
+#include <fmt/ranges.h>
+
+#include <algorithm>
+#include <cfloat>
+#include <charconv>
+#include <cmath>
+#include <cstring>
+#include <map>
+#include <numeric>
+#include <utility>
+
+#include "datasets/float_samples.h"
+#include "datasets/formats/window.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+
+namespace agon {
+namespace {
+
+constexpr int64_t kMaxSampleValues = 1 << 26, kMinSignalLength = 64, kMaxListedArrays = 12;
+
+// ---- Choosing the arrays --------------------------------------------------------------------------------------------
+
+using ArrayList = std::vector<const NamedArray*>;
+
+template <class Keep>
+ArrayList arrays_where(const ArrayList& arrays, const Keep& keep) {
+  ArrayList kept;
+  for (const NamedArray* array : arrays)
+    if (keep(*array, ArrayName(array->name))) kept.push_back(array);
+  return kept;
+}
+
+/// Narrows `arrays` like arrays_where(), unless none would remain.
+template <class Keep>
+void prefer_arrays(ArrayList& arrays, const Keep& keep) {
+  if (ArrayList kept = arrays_where(arrays, keep); !kept.empty()) arrays = std::move(kept);
+}
+
+std::string list_arrays(const ArrayList& arrays) {
+  std::vector<std::string> texts;
+  for (int64_t i = 0; i < std::min(std::ssize(arrays), kMaxListedArrays); ++i) texts.push_back(arrays[i]->text());
+  if (arrays.size() > texts.size()) texts.push_back(fmt::format("{} more", arrays.size() - texts.size()));
+  return texts.empty() ? "no array" : format_list(texts);
+}
+
+const NamedArray& choose_samples(const ArrayList& all, const std::string& labels, const std::string& path) {
+  ArrayList found = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
+    return array.name != labels && (all.size() == 1 || name.role == ArrayName::kSamples ||
+                                    (name.role == ArrayName::kUnknown && array.shape.size() > 1));
+  });
+  prefer_arrays(found, [](const auto&, const ArrayName& name) { return name.split <= ArrayName::kTrain; });
+  prefer_arrays(found, [](const NamedArray& array, const auto&) { return array.shape.size() > 1; });
+  prefer_arrays(found, [](const auto&, const ArrayName& name) { return name.role == ArrayName::kSamples; });
+  prefer_arrays(found, [](const auto&, const ArrayName& name) { return name.rest.empty(); });
+  if (found.size() != 1)
+    fail(ErrorCode::kData,
+         "expected one array of samples in {}, found {}; call it \"images\" or \"x\", as in numpy.savez(file, x=...)",
+         path, list_arrays(found.empty() ? all : found));
+  return *found[0];
+}
+
+/// Returns the labels of `samples`, or null. `wanted` is an array's name, or empty.
+const NamedArray* choose_labels(const ArrayList& all, const NamedArray& samples, const std::string& wanted,
+                                const std::string& path) {
+  if (wanted == "none") return nullptr;
+  const ArrayName own(samples.name);
+  ArrayList found = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
+    if (!wanted.empty()) return array.name == wanted;
+    return &array != &samples && name.role == ArrayName::kLabels &&
+           std::max(name.split, ArrayName::kTrain) == std::max(own.split, ArrayName::kTrain);
+  });
+  prefer_arrays(found, [&](const auto&, const ArrayName& name) { return name.rest == own.rest; });
+  if (found.empty() && !wanted.empty())
+    fail(ErrorCode::kData, "expected --labels {} to be an .npy file or an array of {}, which holds {}", wanted, path,
+         list_arrays(all));
+  if (found.size() > 1)
+    fail(ErrorCode::kData, "expected one array of labels in {}, found {}; choose one with --labels NAME", path,
+         list_arrays(found));
+  return found.empty() ? nullptr : found[0];
+}
+
+/// Returns the array of `split` whose name otherwise equals that of `train`, or null.
+const NamedArray* counterpart(const ArrayList& all, const NamedArray& train, ArrayName::Split split) {
+  const ArrayName own(train.name);
+  const ArrayList found = arrays_where(all, [&](auto&, const ArrayName& name) {
+    return own.split <= ArrayName::kTrain && name.split == split && name.word == own.word && name.rest == own.rest;
+  });
+  return found.empty() ? nullptr : found[0];
+}
+
+// ---- Axes -----------------------------------------------------------------------------------------------------------
+
+/// Describes how the axes of a sample map to [channels, height, width].
+struct SampleAxes {
+  int64_t channels = 1, height = 1, width = 1;
+  bool channels_last = false;
+  std::string names;  ///< of the array's axes
+  std::string hint;   ///< how to get another interpretation, if one is plausible
+
+  bool is_image() const { return height > 1 && channels <= 4; }
+};
+
+SampleAxes interpret_axes(const NamedArray& array, const std::string& path) {
+  if (array.shape.size() < 2 || array.size() < 1 || array.size() / array.shape[0] > kMaxSampleValues)
+    fail(ErrorCode::kData, "expected an array [samples, ...] with 1 to {} values in a sample, found {} in {}",
+         kMaxSampleValues, array.text(), path);
+  const std::vector<int64_t> shape(array.shape.begin() + 1, array.shape.end());
+  const int64_t first = shape.front(), last = shape.back(), size = array.size() / array.shape[0];
+  const bool bytes = array.type.bytes == 1;
+  if (shape.size() == 1) {
+    const std::string hint =
+        "reshape it to [N, L, 1, 1] for a table, to [N, 1, L] for signals, or to [N, H, W] for images";
+    if (first < kMinSignalLength) return {.channels = first, .names = "[N, columns]", .hint = hint};
+    return {.width = first, .names = "[N, length]", .hint = hint};
+  }
+  if (shape.size() == 2) {
+    const auto is_signal = [&](int64_t channels, int64_t length) {
+      return !bytes && (length >= 8 * channels || (channels < 8 && length > 2 * channels));
+    };
+    const std::string hint = "reshape it to [N, 1, H, W] for images";
+    if (is_signal(first, last)) return {first, 1, last, false, "[N, channels, length]", hint};
+    if (is_signal(last, first)) return {last, 1, first, true, "[N, length, channels]", hint};
+    return {1, first, last, false, "[N, height, width]", bytes ? "" : "reshape it to [N, C, 1, L] for signals"};
+  }
+  if (shape.size() == 3) {
+    // Floats must follow SampleUnits::channels_last(). Pixels of an ambiguous shape are NHWC, as is usual in NumPy.
+    const bool channels_last = (last < first && (last < shape[1] || (last <= 4 && shape[1] > 1))) ||
+                               (bytes && last == 3 && first > 1 && first <= 3);
+    const bool ambiguous = (first <= 4) == (last <= 4) && size > first;
+    if (channels_last)
+      return {
+          last, first, shape[1], true, "[N, height, width, channels]", ambiguous ? "the channels may come first" : ""};
+    return {
+        first, shape[1], last, false, "[N, channels, height, width]", ambiguous ? "the channels may come last" : ""};
+  }
+  const size_t rank = shape.size() - (last == 1);  // volumes may end in a channel axis
+  return {size / shape[rank - 2] / shape[rank - 1], shape[rank - 2], shape[rank - 1], false,
+          "[N, channels..., height, width]"};
+}
+
+/// Reads the samples of an array in the order [channels, height, width].
+class SampleReader {
+ public:
+  SampleReader(const NamedArray& array, const SampleAxes& axes, const std::string& path)
+      : elements_(array, path), count_(array.shape[0]), stride_(array.strides()[0]), offsets_{0} {
+    std::vector<size_t> order(array.shape.size() - 1);
+    std::iota(order.begin(), order.end(), 1);
+    if (axes.channels_last) std::rotate(order.begin(), order.end() - 1, order.end());
+    const std::vector<int64_t> strides = array.strides();
+    for (const size_t axis : order) {
+      std::vector<int64_t> finer;
+      for (const int64_t offset : offsets_)
+        for (int64_t i = 0; i < array.shape[axis]; ++i) finer.push_back(offset + i * strides[axis]);
+      offsets_ = std::move(finer);
+    }
+  }
+
+  int64_t count() const { return count_; }
+  /// Returns the number of values in a sample.
+  int64_t size() const { return std::ssize(offsets_); }
+  double value(int64_t sample, int64_t i) const { return elements_.number(sample * stride_ + offsets_[i]); }
+  /// Copies a sample of uint8 values.
+  void copy(int64_t sample, uint8_t* to) const {
+    const std::byte* from = elements_.at(sample * stride_);
+    for (const int64_t offset : offsets_) *to++ = std::to_integer<uint8_t>(from[offset]);
+  }
+
+ private:
+  ArrayElements elements_;
+  int64_t count_, stride_;
+  std::vector<int64_t> offsets_;
+};
+
+/// Holds one split while it is being read.
+struct ArraySplit {
+  const NamedArray* samples = nullptr;
+  const NamedArray* labels = nullptr;
+  std::shared_ptr<const SampleReader> reader;
+  RawSplit raw;
+};
+
+// ---- Values ---------------------------------------------------------------------------------------------------------
+
+/// Returns the lowest and highest value of each channel. Throws Error(kData) if a value is not finite.
+std::vector<Window> channel_ranges(const std::vector<ArraySplit>& splits, const std::string& path) {
+  std::vector<Window> ranges(splits[0].raw.channels, {INFINITY, -INFINITY});
+  for (const ArraySplit& split : splits) {
+    const SampleReader& reader = *split.reader;
+    const int64_t pixels = split.raw.height * split.raw.width;
+    int64_t nans = 0, infinities = 0, first = -1;
+    for (int64_t n = 0; n < reader.count(); ++n)
+      for (int64_t c = 0; c < split.raw.channels; ++c)
+        for (int64_t i = c * pixels; i < (c + 1) * pixels; ++i) {
+          const double value = reader.value(n, i);
+          ranges[c] = {std::min(ranges[c].low, value), std::max(ranges[c].high, value)};
+          if (std::abs(value) <= FLT_MAX) continue;
+          ++(std::isnan(value) ? nans : infinities);
+          if (first < 0) first = n;
+        }
+    if (first >= 0)
+      fail(ErrorCode::kData,
+           "expected finite float32 values, found {} NaN and {} infinite ones in {} of {}, the first in sample {}; "
+           "remove those samples, or replace the values with numpy.nan_to_num()",
+           nans, infinities, split.samples->text(), path, first);
+  }
+  return ranges;
+}
+
+Window overall_range(const std::vector<Window>& ranges) {
+  return {std::ranges::min(ranges, {}, &Window::low).low, std::ranges::max(ranges, {}, &Window::high).high};
+}
+
+bool lies_within(const Window& inner, const Window& outer) {
+  return inner.low >= outer.low && inner.high <= outer.high;
+}
+
+/// Returns the values that a type of one byte can hold.
+Window byte_range(const ElementType& type) {
+  if (type.kind == ElementType::kBool) return {0, 1};
+  return type.kind == ElementType::kSigned ? Window{-128, 127} : Window{0, 255};
+}
+
+/// Returns the window of each channel of float samples.
+std::vector<Window> float_windows(const std::vector<Window>& ranges, const ElementType& type, const SampleAxes& axes,
+                                  const std::string& path, const ReadOptions& options,
+                                  std::vector<std::string>& notes) {
+  const Window all = overall_range(ranges);
+  const auto common = [&](const Window& window, const char* why) {
+    notes.push_back(fmt::format("Values from {:g} to {:g} ({}) are scaled to [-1, 1]{}.", window.low, window.high, why,
+                                lies_within(all, window) ? "" : "; values outside are clipped"));
+    return std::vector(ranges.size(), window);
+  };
+  if (options.window) return common(*options.window, "--window");
+  if (type.bytes == 1) return common(byte_range(type), "the range of their type");
+  if (!options.data_dependent && lies_within(all, {-1, 1})) return common({-1, 1}, "the default window");
+  check_may_use_data(options, path);
+  // One window for all channels preserves the colors of images.
+  for (const Window usual : {Window{0, 1}, Window{-1, 1}, Window{0, 255}})
+    if (axes.is_image() && lies_within(all, usual) && 2 * (all.high - all.low) > usual.high - usual.low &&
+        std::ranges::all_of(ranges, [&](Window one) { return 4 * (one.high - one.low) > usual.high - usual.low; }))
+      return common(usual, "the usual range of float images");
+  std::vector<std::string> texts;
+  for (size_t c = 0; c < std::min<size_t>(ranges.size(), 8); ++c)
+    texts.push_back(fmt::format("{:g} to {:g}", ranges[c].low, ranges[c].high));
+  notes.push_back(fmt::format("Each channel's range, {}, is scaled to [-1, 1]: {}{}.", kFromData,
+                              fmt::join(texts, ", "), ranges.size() > texts.size() ? ", ..." : ""));
+  return ranges;
+}
+
+void read_as_floats(std::vector<ArraySplit>& splits, const SampleAxes& axes, const std::string& path,
+                    const ReadOptions& options, std::vector<std::string>& notes) {
+  if ((options.size > 0 &&
+       (options.size != axes.height || (options.width > 0 ? options.width : options.size) != axes.width)) ||
+      (options.channels > 0 && options.channels != axes.channels))
+    fail(ErrorCode::kUsage, "--size and --channels apply to images, but {} in {} is read as float samples; remove them",
+         splits[0].samples->text(), path);
+  const std::vector<Window> windows =
+      float_windows(channel_ranges(splits, path), splits[0].samples->type, axes, path, options, notes);
+  for (ArraySplit& split : splits) {
+    split.raw.windows = windows;
+    split.raw.sample_shape.assign(split.samples->shape.begin() + 1, split.samples->shape.end());
+    split.raw.image = [reader = split.reader, windows, pixels = axes.height * axes.width](int64_t index, uint8_t* to) {
+      for (int64_t i = 0; i < reader->size(); ++i) {
+        const auto value =
+            static_cast<float>(std::clamp(normalize(reader->value(index, i), windows[i / pixels]), -1., 1.));
+        std::memcpy(to + i * sizeof value, &value, sizeof value);
+      }
+    };
+  }
+}
+
+/// Returns the window of integer pixels.
+Window pixel_window(const std::vector<ArraySplit>& splits, const std::string& path, const ReadOptions& options,
+                    std::vector<std::string>& notes) {
+  const ElementType& type = splits[0].samples->type;
+  const auto fixed = [&](const Window& window, const char* why) {
+    notes.push_back(fmt::format("The {} values from {:g} to {:g} ({}) were mapped to 0..255.", type.name(), window.low,
+                                window.high, why));
+    return window;
+  };
+  if (type.bytes == 1)
+    return type.kind == ElementType::kUnsigned ? byte_range(type) : fixed(byte_range(type), "the range of their type");
+  if (options.window) return fixed(*options.window, "--window");
+  if (lies_within(overall_range(channel_ranges(splits, path)), {0, 255})) return fixed({0, 255}, "there are no others");
+  const SampleReader& train = *splits[0].reader;
+  const int64_t values = train.count() * train.size(), step = values / kWindowSamples + 1;
+  std::vector<float> sample;
+  for (int64_t i = 0; i < values; i += step)  // the jitter keeps the step from following the columns
+    if (const int64_t at = i + std::ssize(sample) * 7919 % step; at < values)
+      sample.push_back(static_cast<float>(train.value(at / train.size(), at % train.size())));
+  const double levels = std::ldexp(1, 8 * static_cast<int>(type.bytes));
+  const double lowest = type.kind == ElementType::kSigned ? -levels / 2 : 0;
+  return percentile_window(std::move(sample), {lowest, lowest + levels - 1}, options, path, notes);
+}
+
+void read_as_pixels(std::vector<ArraySplit>& splits, const std::string& path, const ReadOptions& options,
+                    std::vector<std::string>& notes) {
+  const Window window = pixel_window(splits, path, options, notes);
+  for (ArraySplit& split : splits) {
+    const bool plain = split.samples->type.kind == ElementType::kUnsigned && split.samples->type.bytes == 1;
+    split.raw.image = [reader = split.reader, window, plain](int64_t index, uint8_t* pixels) {
+      if (plain) return reader->copy(index, pixels);
+      for (int64_t i = 0; i < reader->size(); ++i) pixels[i] = window_pixel(reader->value(index, i), window);
+    };
+  }
+}
+
+// ---- Labels ---------------------------------------------------------------------------------------------------------
+
+/// Holds a label as it is in the array: a number, or a string with the number 0.
+using ArrayLabel = std::pair<int64_t, std::string>;
+
+/// Reads labels [count], [count, 1], one-hot labels [count, classes], or one `column` of [count, columns].
+std::vector<ArrayLabel> read_array_labels(const NamedArray& array, int64_t count, std::optional<int64_t> column,
+                                          const std::string& path) {
+  const ArrayElements elements(array, path);
+  const bool list = array.size() == count && std::ranges::count(array.shape, count) > 0;
+  if (!list && (array.shape.size() != 2 || array.shape[0] != count || array.shape[1] < 1))
+    fail(ErrorCode::kData,
+         "expected {} labels, one for each sample, found {} in {}; choose others with --labels NAME, or --labels none",
+         count, array.text(), path);
+  const int64_t columns = list ? 1 : array.shape[1];
+  const std::vector<int64_t> strides = list ? std::vector<int64_t>{1, 0} : array.strides();
+  if (column && *column >= columns)
+    fail(ErrorCode::kData, "expected a column below {} of {} in {}, got {}", columns, array.text(), path, *column);
+  std::vector<ArrayLabel> labels;
+  for (int64_t n = 0; n < count; ++n) {
+    const auto at = [&](int64_t k) { return n * strides[0] + k * strides[1]; };
+    if (!list && !column) {
+      int64_t ones = 0, zeros = 0, hot = 0;
+      for (int64_t k = 0; k < columns && array.type.is_number(); ++k) {
+        zeros += elements.number(at(k)) == 0;
+        if (elements.number(at(k)) == 1) ++ones, hot = k;
+      }
+      if (ones != 1 || zeros != columns - 1)
+        fail(ErrorCode::kData,
+             "expected one class for each sample, but row {} of {} in {} is not one-hot; multi-label data are not "
+             "supported, so choose a column with --labels {}:0 to {}:{}, or pass --labels none",
+             n, array.text(), path, array.name, array.name, columns - 1);
+      labels.emplace_back(hot, "");
+    } else if (array.type.is_string()) {
+      labels.emplace_back(0, elements.string(at(column.value_or(0))));
+    } else {
+      const double value = elements.number(at(column.value_or(0)));
+      if (value != std::floor(value) || std::abs(value) > 0x1p53)
+        fail(ErrorCode::kData,
+             "expected integers or strings as labels, found {} for sample {} in {} of {}; choose others with --labels "
+             "NAME, or --labels none",
+             value, n, array.text(), path);
+      labels.emplace_back(static_cast<int64_t>(value), "");
+    }
+  }
+  return labels;
+}
+
+/// Sets the labels and class names of the splits. `names` lists the classes, or is null.
+void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, std::optional<int64_t> column,
+                   const std::string& path, std::vector<std::string>& notes) {
+  std::vector<std::vector<ArrayLabel>> labels;
+  std::map<ArrayLabel, int32_t> classes;
+  const bool strings = splits[0].labels->type.is_string();
+  for (const ArraySplit& split : splits) {
+    labels.emplace_back();
+    if (!split.labels) continue;
+    if (split.labels->type.is_string() != strings)
+      fail(ErrorCode::kData, "expected labels of one type, found {} in {}",
+           list_arrays({splits[0].labels, split.labels}), path);
+    labels.back() = read_array_labels(*split.labels, split.raw.count, column, path);
+    for (const ArrayLabel& label : labels.back()) classes[label];
+  }
+  const int64_t lowest = classes.begin()->first.first, highest = classes.rbegin()->first.first;
+  std::vector<std::string> class_names;
+  if (names) {
+    const ArrayElements elements(*names, path);
+    for (int64_t i = 0; i < names->size(); ++i) class_names.push_back(elements.string(i));
+    if (lowest < 0 || highest >= names->size())
+      fail(ErrorCode::kData, "expected labels from 0 to {} for {} in {}, found {}", names->size() - 1, names->text(),
+           path, lowest < 0 ? lowest : highest);
+    for (auto& [label, index] : classes) index = static_cast<int32_t>(label.first);
+  } else {
+    for (auto& [label, index] : classes) {
+      index = static_cast<int32_t>(class_names.size());
+      class_names.push_back(strings ? label.second : std::to_string(label.first));
+    }
+    if (!strings && (lowest != 0 || highest != std::ssize(classes) - 1))
+      notes.push_back(fmt::format("The labels from {} to {} are the names of {} classes, which are numbered from 0.",
+                                  lowest, highest, classes.size()));
+  }
+  for (size_t s = 0; s < splits.size(); ++s) {
+    for (const ArrayLabel& label : labels[s]) splits[s].raw.labels.push_back(classes[label]);
+    if (splits[s].labels) splits[s].raw.class_names = class_names;
+  }
+}
+
+/// Splits "NAME:COLUMN" into its parts.
+std::pair<std::string, std::optional<int64_t>> split_column(const std::string& labels) {
+  const size_t colon = labels.rfind(':');
+  uint32_t column = 0;
+  if (colon == labels.npos) return {labels, std::nullopt};
+  const auto [end, error] = std::from_chars(labels.data() + colon + 1, labels.data() + labels.size(), column);
+  if (error != std::errc() || *end != '\0') return {labels, std::nullopt};
+  return {labels.substr(0, colon), column};
+}
+
+}  // namespace
+
+ArrayName::ArrayName(const std::string& name) {
+  static const std::map<std::string, Split> kSplits = {
+      {"train", kTrain},      {"training", kTrain},       {"test", kTest}, {"testing", kTest}, {"val", kValidation},
+      {"valid", kValidation}, {"validation", kValidation}};
+  static const std::map<std::string, Role> kRoles = {{"x", kSamples},       {"image", kSamples}, {"images", kSamples},
+                                                     {"imgs", kSamples},    {"data", kSamples},  {"samples", kSamples},
+                                                     {"signals", kSamples}, {"y", kLabels},      {"label", kLabels},
+                                                     {"labels", kLabels},   {"target", kLabels}, {"targets", kLabels}};
+  if (name == "arr_0" || name == "arr_1") {  // numpy.savez(file, samples, labels)
+    role = name == "arr_0" ? kSamples : kLabels;
+    word = name;
+    return;
+  }
+  if (name == "class_names" || name == "label_names" || name == "classes") {
+    role = kClassNames;
+    return;
+  }
+  std::vector<std::string> words(1);
+  for (size_t i = 0; i < name.size(); ++i) {
+    const auto c = static_cast<unsigned char>(name[i]);
+    if (!std::isalnum(c) || (i > 0 && std::isupper(c) && std::islower(static_cast<unsigned char>(name[i - 1]))))
+      words.emplace_back();
+    if (std::isalnum(c)) words.back() += static_cast<char>(std::tolower(c));
+  }
+  for (const std::string& one : words) {
+    if (kSplits.contains(one)) {
+      split = kSplits.at(one);
+    } else if (kRoles.contains(one)) {  // the last one counts, as in "data/labels"
+      rest += std::exchange(word, one);
+      role = kRoles.at(one);
+    } else {
+      rest += one;
+    }
+  }
+}
+
+RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& path, const ReadOptions& options) {
+  if (!(options.group_column + options.site_column).empty())
+    fail(ErrorCode::kUsage,
+         "--group-column and --site-column apply to image files with a table, not to the arrays of {}", path);
+  ArrayList all;
+  for (const NamedArray& array : arrays) all.push_back(&array);
+  const auto [wanted, column] = split_column(options.labels);
+  const NamedArray& samples = choose_samples(all, wanted, path);
+  const NamedArray* labels = choose_labels(all, samples, wanted, path);
+  std::vector<ArraySplit> splits{{&samples, labels}};
+  for (const ArrayName::Split split : {ArrayName::kTest, ArrayName::kValidation})
+    if (const NamedArray* test = counterpart(all, samples, split); test && splits.size() == 1)
+      splits.push_back({test, labels ? counterpart(all, *labels, split) : nullptr});
+
+  if (!samples.type.is_number())
+    fail(ErrorCode::kData,
+         "expected samples of real numbers, found {} in {}; save one plain array, with numpy.stack() or astype(). "
+         "Pickled objects are never loaded, because that could run code",
+         samples.text(), path);
+  const SampleAxes axes = interpret_axes(samples, path);
+  std::vector<std::string> notes{fmt::format("The array {} is read as {}{}.", samples.text(), axes.names,
+                                             axes.hint.empty() ? "" : " by assumption; " + axes.hint)};
+  if (labels) notes.push_back(fmt::format("The labels are {}.", labels->text()));
+  ArrayList used;
+  for (ArraySplit& split : splits) {
+    const std::vector<int64_t>& shape = split.samples->shape;
+    if (split.samples->size() < 1 || split.samples->type.name() != samples.type.name() || shape.empty() ||
+        !std::equal(shape.begin() + 1, shape.end(), samples.shape.begin() + 1, samples.shape.end()))
+      fail(ErrorCode::kData, "expected test samples like {}, found {} in {}", samples.text(), split.samples->text(),
+           path);
+    if (split.samples != &samples)
+      notes.push_back(fmt::format("The test split is {}{}.", split.samples->text(),
+                                  labels && !split.labels ? ", without labels" : ""));
+    split.reader = std::make_shared<const SampleReader>(*split.samples, axes, path);
+    split.raw = {
+        .name = path, .count = shape[0], .channels = axes.channels, .height = axes.height, .width = axes.width};
+    used.insert(used.end(), {split.samples, split.labels});
+  }
+  const bool pixels = !samples.type.is_float() && axes.is_image();
+  pixels ? read_as_pixels(splits, path, options, notes) : read_as_floats(splits, axes, path, options, notes);
+  if (labels) {
+    const bool numbered = labels->type.is_number() && !column;
+    const ArrayList names = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
+      return name.role == ArrayName::kClassNames && array.type.is_string() && numbered;
+    });
+    used.push_back(names.empty() ? nullptr : names[0]);
+    assign_labels(splits, used.back(), column, path, notes);
+  }
+
+  std::erase_if(all, [&](const NamedArray* array) { return std::ranges::count(used, array) > 0; });
+  if (!all.empty())
+    notes.push_back(fmt::format("Not used: {}{}.", list_arrays(all), labels ? "" : "; --labels NAME selects labels"));
+  splits[0].raw.notes = std::move(notes);
+  RawSource source{.train = std::move(splits[0].raw)};
+  if (splits.size() > 1) source.test = std::move(splits[1].raw);
+  return source;
+}
+
+}  // namespace agon
