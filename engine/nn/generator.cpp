@@ -120,23 +120,6 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
   return generator;
 }
 
-GeneratorWeights read_generator(const std::string& path, const GeneratorSpec& spec) {
-  const SafetensorsFile file = SafetensorsFile::open(path);
-  if (file.metadata("kind") != kFileKind)
-    fail(ErrorCode::kData, "{} is not an agon generator file; expected the generator.safetensors of a run", path);
-  if (const size_t generators = read_mixture_weights(file).size(); generators != 1)
-    fail(ErrorCode::kData, "{} is a mixture of {} generators, expected one generator", path, generators);
-  file.verify();
-  if (const std::vector<std::string> names = file.names("class_names");
-      names != spec.class_names && std::ranges::is_permutation(names, spec.class_names))
-    fail(ErrorCode::kData,
-         "{} was trained on the classes {}, but this dataset has them in another order: {}; expected the same order",
-         path, format_list(names), format_list(spec.class_names));
-  GeneratorWeights read;
-  from_torch(*spec.network, file, read.weights, read.state);
-  return read;
-}
-
 void Generator::save_onnx(const std::string& path) const {
   OnnxGraph graph;
   graph.input("noise", {spec_.latent});

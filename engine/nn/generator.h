@@ -96,10 +96,6 @@ class Generator {
   Buffer<uint64_t> iteration_;   // [1]
 };
 
-/// Reads the weights of a generator.safetensors to continue training from them. Throws Error(kData) if the file holds
-/// another architecture or a mixture, or has the same classes in another order.
-GeneratorWeights read_generator(const std::string& path, const GeneratorSpec& spec);
-
 /// Returns the XXH64 hash of the weights and state, as 16 hex digits.
 std::string weights_hash(const GeneratorWeights& weights);
 

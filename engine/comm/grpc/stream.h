@@ -30,7 +30,7 @@ using Time = std::chrono::steady_clock;
 /// Identifies the protocol between processes. The server rejects a peer with a different version.
 /// Bump it whenever the frames, the handshake or the run manifest change. This includes the settings keys in the
 /// manifest, and the layout and order of the messages that data frames carry.
-inline constexpr int kProtocolVersion = 4;
+inline constexpr int kProtocolVersion = 5;
 /// Precedes the version number in protocol_tag().
 inline constexpr const char* kProtocolTagPrefix = "protocol version ";
 
