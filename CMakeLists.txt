@@ -118,7 +118,8 @@ function(agon_skip_plugin kind)
 endfunction()
 
 agon_component(agon_io UNITY FOLDERS engine engine/config engine/io)
-agon_component(agon_datasets UNITY FOLDERS datasets datasets/formats datasets/image datasets/partition datasets/synthetic)
+agon_component(agon_datasets UNITY FOLDERS datasets datasets/arrays datasets/folders datasets/formats datasets/image
+                                           datasets/partition datasets/synthetic)
 agon_component(agon_codecs UNITY FOLDERS datasets/image/codecs)
 include(tools/dev/cmake/data_plugins.cmake)
 if(AGON_FUZZ)  # the fuzzers need only the parsers

@@ -1,9 +1,9 @@
 // Tests dataset readers on valid files, and their error messages on invalid ones.
+#include "datasets/arrays/cifar.h"
+#include "datasets/arrays/idx.h"
 #include "datasets/commands.h"
 #include "datasets/dataset.h"
 #include "datasets/formats/archive.h"
-#include "datasets/formats/cifar.h"
-#include "datasets/formats/idx.h"
 #include "datasets/formats/packed.h"
 #include "datasets/formats/reader.h"
 #include "datasets/held_out.h"

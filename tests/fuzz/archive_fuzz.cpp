@@ -7,7 +7,7 @@
 #include <cstdint>
 #include <cstdlib>
 
-#include "datasets/formats/listing.h"
+#include "datasets/folders/listing.h"
 #include "kernels/error.h"
 
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {

@@ -4,7 +4,7 @@
 #include <cstddef>
 #include <cstdint>
 
-#include "datasets/formats/listing.h"
+#include "datasets/folders/listing.h"
 #include "kernels/error.h"
 
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {

@@ -6,8 +6,8 @@
 #include <string>
 #include <vector>
 
+#include "datasets/arrays/npz.h"
 #include "datasets/commands.h"
-#include "datasets/formats/npz.h"
 #include "datasets/image/image.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"

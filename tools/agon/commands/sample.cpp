@@ -10,9 +10,9 @@
 
 #include "algorithms/train/run_folder.h"
 #include "algorithms/train/sample_writer.h"
+#include "datasets/arrays/npz.h"
 #include "datasets/float_samples.h"
-#include "datasets/formats/folder.h"
-#include "datasets/formats/npz.h"
+#include "datasets/folders/folder.h"
 #include "datasets/formats/packed.h"
 #include "datasets/image/image.h"
 #include "datasets/image/scatter_plot.h"

@@ -1,5 +1,5 @@
 // One view of folders and archives. Archives are read with pread(), because mapped pages would count as memory in use.
-#include "datasets/formats/file_tree.h"
+#include "datasets/folders/file_tree.h"
 
 #include <fcntl.h>
 #include <sys/stat.h>

@@ -4,7 +4,7 @@
 #include <map>
 #include <sstream>
 
-#include "datasets/formats/listing.h"
+#include "datasets/folders/listing.h"
 #include "datasets/formats/reader.h"
 #include "engine/io/files.h"
 #include "engine/text.h"

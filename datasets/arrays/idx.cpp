@@ -1,5 +1,5 @@
 // IDX files, gzipped or not: MNIST and the many sets that copied its format. http://yann.lecun.com/exdb/mnist
-#include "datasets/formats/idx.h"
+#include "datasets/arrays/idx.h"
 
 #include <fmt/ranges.h>
 #include <algorithm>

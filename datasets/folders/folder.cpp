@@ -1,9 +1,9 @@
 // Image files in a folder or an archive, or a single image file. listing.h finds their splits and labels.
-#include "datasets/formats/folder.h"
+#include "datasets/folders/folder.h"
 
 #include <algorithm>
 
-#include "datasets/formats/listing.h"
+#include "datasets/folders/listing.h"
 #include "kernels/error.h"
 
 namespace agon {

@@ -3,7 +3,7 @@
 #include <string>
 #include <vector>
 
-#include "datasets/formats/named_array.h"
+#include "datasets/arrays/named_array.h"
 
 // Reads and writes the files of numpy.save and numpy.savez. https://numpy.org/neps/nep-0001-npy-format.html
 

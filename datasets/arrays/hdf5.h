@@ -3,7 +3,7 @@
 #include <string>
 #include <vector>
 
-#include "datasets/formats/named_array.h"
+#include "datasets/arrays/named_array.h"
 
 namespace agon {
 

@@ -9,8 +9,8 @@
 #include <nlohmann/json.hpp>
 #include <stdexcept>
 
+#include "datasets/arrays/hdf5.h"
 #include "datasets/formats/archive.h"
-#include "datasets/formats/hdf5.h"
 
 namespace agon {
 namespace {

@@ -6,7 +6,7 @@
 #include <string>
 #include <vector>
 
-#include "datasets/formats/image_files.h"
+#include "datasets/folders/image_files.h"
 
 namespace agon {
 

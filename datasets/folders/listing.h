@@ -4,7 +4,7 @@
 #include <string_view>
 #include <vector>
 
-#include "datasets/formats/file_tree.h"
+#include "datasets/folders/file_tree.h"
 
 // The steps from a FileTree to ImageFiles: folders (listing.cpp), then tables (label_tables.cpp).
 

@@ -1,4 +1,4 @@
-#include "datasets/formats/table.h"
+#include "datasets/folders/table.h"
 
 #include <algorithm>
 #include <map>

@@ -1,5 +1,5 @@
 // An .npz file is a zip archive of .npy files, which libarchive reads and writes.
-#include "datasets/formats/npz.h"
+#include "datasets/arrays/npz.h"
 
 #include <archive.h>
 #include <archive_entry.h>

@@ -1,5 +1,5 @@
 // Turns named arrays into a dataset: chooses the arrays, interprets their axes, and converts values and labels.
-#include "datasets/formats/arrays.h"
+#include "datasets/arrays/arrays.h"
 
 #include <fmt/ranges.h>
 

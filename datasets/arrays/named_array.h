@@ -7,7 +7,7 @@
 #include <string_view>
 #include <vector>
 
-#include "datasets/formats/image_files.h"
+#include "datasets/folders/image_files.h"
 
 namespace agon {
 

@@ -1,4 +1,4 @@
-#include "datasets/formats/named_array.h"
+#include "datasets/arrays/named_array.h"
 
 #include <fmt/ranges.h>
 

@@ -1,5 +1,5 @@
 // Calls the HDF5 plugin in a child process, because libhdf5 can crash or loop on a corrupt file.
-#include "datasets/formats/hdf5.h"
+#include "datasets/arrays/hdf5.h"
 
 #include <fcntl.h>
 #include <sys/mman.h>

@@ -3,9 +3,9 @@
 #include <filesystem>
 #include <nlohmann/json.hpp>
 
-#include "datasets/formats/arrays.h"
-#include "datasets/formats/hdf5.h"
-#include "datasets/formats/npz.h"
+#include "datasets/arrays/arrays.h"
+#include "datasets/arrays/hdf5.h"
+#include "datasets/arrays/npz.h"
 #include "datasets/formats/packed.h"
 #include "engine/text.h"
 #include "kernels/error.h"

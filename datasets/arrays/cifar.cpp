@@ -1,6 +1,6 @@
 // CIFAR-10 and CIFAR-100 in their binary or Python version: a folder, or the .tar.gz as downloaded.
 // https://www.cs.toronto.edu/~kriz/cifar.html
-#include "datasets/formats/cifar.h"
+#include "datasets/arrays/cifar.h"
 
 #include <archive.h>
 #include <archive_entry.h>
@@ -10,8 +10,8 @@
 #include <filesystem>
 #include <memory>
 
+#include "datasets/arrays/pickle.h"
 #include "datasets/formats/archive.h"
-#include "datasets/formats/pickle.h"
 #include "datasets/formats/reader.h"
 #include "kernels/error.h"
 

@@ -1,6 +1,6 @@
 // Derives splits, classes and patients from the folders that images are in. Classes follow torchvision's ImageFolder:
 // one folder per class, with its images at any depth below it.
-#include "datasets/formats/listing.h"
+#include "datasets/folders/listing.h"
 
 #include <algorithm>
 #include <charconv>

@@ -11,8 +11,8 @@
 #include <unordered_set>
 
 #include "datasets/class_names.h"
-#include "datasets/formats/listing.h"
-#include "datasets/formats/table.h"
+#include "datasets/folders/listing.h"
+#include "datasets/folders/table.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"

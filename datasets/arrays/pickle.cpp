@@ -1,5 +1,5 @@
 // A stack machine for the part of Python's pickle format that CIFAR needs. Lib/pickletools.py documents the opcodes.
-#include "datasets/formats/pickle.h"
+#include "datasets/arrays/pickle.h"
 
 #include <algorithm>
 #include <cstring>

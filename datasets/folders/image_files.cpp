@@ -1,6 +1,6 @@
 // Turns a list of image files into a dataset. Headers are read first, and pixels are decoded on demand. Files are
 // decoded ahead only to find all bad ones, to choose a window, or to look for transparency.
-#include "datasets/formats/image_files.h"
+#include "datasets/folders/image_files.h"
 
 #include <fmt/ranges.h>
 #include <spdlog/spdlog.h>
