@@ -1,7 +1,10 @@
 // The commands convert, synth, info, preview and split.
 #include "datasets/commands.h"
 
+#include <spdlog/spdlog.h>
+
 #include <algorithm>
+#include <atomic>
 #include <filesystem>
 #include <string_view>
 #include <unordered_map>
@@ -161,8 +164,22 @@ std::vector<std::string> convert(const std::string& kind, const std::string& sou
   if (!options.site_column.empty())
     fail(ErrorCode::kUsage,
          "a packed file holds one site; use agon data split with --site-column to write one per site");
-  const RawSource raw = hold_out(read_raw(format, source, options));
-  return pack(destination, source, raw.train, raw.test);
+  RawSource raw = hold_out(read_raw(format, source, options));
+  std::atomic<int64_t> dark = 0, white = 0;
+  if (!raw.train.is_float())
+    raw.train.image = [&, image = raw.train.image](int64_t index, uint8_t* pixels) {
+      image(index, pixels);
+      const std::span values(pixels, raw.train.image_bytes());
+      dark += std::ranges::all_of(values, [](uint8_t value) { return value < 8; });
+      white += std::ranges::all_of(values, [](uint8_t value) { return value == 255; });
+    };
+  std::vector<std::string> written = pack(destination, source, raw.train, raw.test);
+  if (4 * (dark + white) > raw.train.count)
+    spdlog::warn(
+        "{}: {} of the {} training images are black or white throughout; check --window and --size, and whether "
+        "masks are among the images",
+        source, dark + white, raw.train.count);
+  return written;
 }
 
 std::vector<std::string> synth(const std::string& name, const std::string& destination,

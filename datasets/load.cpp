@@ -220,6 +220,9 @@ RawSource hold_out(RawSource source) {
     spdlog::warn("{} has too few patients or volumes to hold one out: scores are computed on training images",
                  all.name);
   if (chosen.empty()) return source;
+  if (const auto held = std::ranges::count(chosen, true); 4 * held > all.count)
+    spdlog::warn("{} has so few patients or volumes that {} of its {} images are held out for scoring", all.name, held,
+                 all.count);
   return {.train = part_of_split(all, chosen, false), .test = part_of_split(all, chosen, true)};
 }
 

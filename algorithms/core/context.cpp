@@ -83,8 +83,9 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
          spec.sample.size() == sample.size()
              ? fmt::format("end its layers with {{layer = \"reshape\", height = {}, width = {}, channels = {}}}",
                            sample.height, sample.width, sample.channels)
-             : "choose a generator.net (or generator.layers) for this shape, or resize the images with --size and "
-               "--channels");
+             : "leave out the preset to get networks that fit the data, choose a generator.net (or generator.layers) "
+               "for "
+               "this shape, or resize the images with --size and --channels");
   const std::vector<LayerSpec> discriminator_layers =
       parse_layers(layer_list(settings, "discriminator"), "discriminator", 1 + classes);
   gan.discriminator = std::make_shared<Network>("discriminator", sample, discriminator_layers);

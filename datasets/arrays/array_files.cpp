@@ -1,4 +1,6 @@
 // Datasets in array files: NumPy, HDF5 and safetensors, alone or with one array in each of several files.
+#include <fmt/ranges.h>
+
 #include <algorithm>
 #include <filesystem>
 #include <nlohmann/json.hpp>
@@ -6,6 +8,7 @@
 #include "datasets/arrays/arrays.h"
 #include "datasets/arrays/hdf5.h"
 #include "datasets/arrays/npz.h"
+#include "datasets/folders/listing.h"
 #include "datasets/formats/packed.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -147,6 +150,73 @@ bool is_array_source(const fs::path& path) {
          (starts_with_magic(MappedFile(path), "\x93NUMPY") || starts_with_magic(MappedFile(path), kHdf5Magic));
 }
 
+/// Returns true for a folder with several .npy files at any depth.
+bool holds_sample_files(const fs::path& path) {
+  const auto is_npy = [](const FileTree::File& file) { return file.path.ends_with(".npy"); };
+  return fs::is_directory(path) && std::ranges::count_if(open_file_tree(path).files, is_npy) > 1;
+}
+
+/// Stacks the arrays of one split's files into x_SPLIT, and their labels into y_SPLIT.
+void add_stacked_files(std::vector<NamedArray>& arrays, const ImageFiles& files,
+                       const std::vector<ImageFiles::Entry>& entries, const std::string& split) {
+  if (entries.empty()) return;
+  const auto elements = std::make_shared<std::vector<std::byte>>();
+  const auto labels = std::make_shared<std::vector<int32_t>>();
+  const auto read = [&](const ImageFiles::Entry& entry) { return parse_npy(files.read(entry.name), "x", entry.name); };
+  const NamedArray first = read(entries.front());
+  std::vector<std::string> misfits;
+  for (const ImageFiles::Entry& entry : entries) try {
+      const NamedArray one = read(entry);
+      if (one.text() != first.text() || one.type.big_endian != first.type.big_endian)
+        fail(ErrorCode::kData, "{} holds {}", entry.name, one.text());
+      const ArrayElements values(one, entry.name);
+      const std::vector<int64_t> strides = one.strides();
+      for (int64_t i = 0; i < one.size(); ++i) {  // in C order
+        int64_t index = 0;
+        for (int64_t rest = i, axis = std::ssize(strides) - 1; axis >= 0; rest /= one.shape[axis--])
+          index += rest % one.shape[axis] * strides[axis];
+        elements->insert(elements->end(), values.at(index), values.at(index + 1));
+      }
+      if (entry.label >= 0) labels->push_back(entry.label);
+    } catch (const Error& error) {
+      misfits.push_back(error.what());
+    }
+  if (!misfits.empty())
+    fail(ErrorCode::kData, "expected one sample like {} of {} in every .npy file; fix or remove these:\n  {}",
+         first.text(), entries.front().name, fmt::join(misfits, "\n  "));
+  const auto add = [&](const std::string& name, const ElementType& type, std::vector<int64_t> shape, const auto& data) {
+    shape.insert(shape.begin(), std::ssize(entries));
+    arrays.push_back({name + split, type, shape, false, [data] {
+                        return FileBytes{std::as_bytes(std::span(*data)), data};
+                      }});
+  };
+  add("x_", first.type, first.shape, elements);
+  if (!labels->empty()) add("y_", ElementType::from_numpy("<i4"), {}, labels);
+}
+
+/// Reads a folder with one sample in each .npy file, whose splits and labels are found like those of images.
+RawSource read_sample_files(const fs::path& path, const ReadOptions& options) {
+  ImageFiles files = list_image_files(open_file_tree(path), options, ".npy");
+  std::vector<NamedArray> arrays;
+  add_stacked_files(arrays, files, files.train, "train");
+  add_stacked_files(arrays, files, files.test, "test");
+  if (!files.class_names.empty())
+    arrays.push_back(string_array("class_names", {files.class_names.begin(), files.class_names.end()}, path));
+  ReadOptions stacked = options;
+  stacked.labels = stacked.group_column = stacked.site_column = "";
+  RawSource source = read_arrays(arrays, path, stacked);
+  for (int32_t own = static_cast<int32_t>(files.train.size() + files.test.size());
+       const ImageFiles::Entry& entry : files.train) {
+    source.train.groups.push_back(entry.group >= 0 ? entry.group : own++);
+    if (entry.site >= 0) source.train.sites.push_back(entry.site);
+  }
+  source.train.site_names = files.site_names;
+  source.train.notes.insert(source.train.notes.begin(), "Each .npy file is one sample.");
+  source.train.notes.insert(source.train.notes.end(), files.notes.begin(), files.notes.end());
+  source.skipped = std::move(files.skipped);
+  return source;
+}
+
 /// Returns a Parquet file, preferably of the training split, at `path` or up to two levels below it; empty if none.
 fs::path find_parquet(const fs::path& path) {
   if (!fs::is_directory(path)) return path.extension() == ".parquet" ? path : fs::path();
@@ -178,6 +248,11 @@ const RegisterReader kArrayFiles(
      .recognizes = is_array_source,
      .read = read_array_files,
      .rank = 35});
+const RegisterReader kSampleFiles({.kind = "npy-folder",
+                                   .expects = "a folder with one sample in each .npy file",
+                                   .recognizes = holds_sample_files,
+                                   .read = read_sample_files,
+                                   .rank = 55});
 const RegisterReader kParquet({.kind = "parquet",
                                .expects = "a Parquet file, for which only the conversion in Python is shown",
                                .recognizes = [](const fs::path& path) { return !find_parquet(path).empty(); },

@@ -75,6 +75,7 @@ class ImageSet {
     if (files_.empty() || files_.front().is_test)
       fail(ErrorCode::kData, "expected training images that can be decoded in {}, found none", listing_.name);
     note_unread_parts();
+    group_by_patient();
     choose_shape();
     RawSource source{.train = make_split(self, /*is_test=*/false), .skipped = std::move(listing_.skipped)};
     if (files_.back().is_test) source.test = make_split(self, /*is_test=*/true);
@@ -89,7 +90,8 @@ class ImageSet {
     const ImageFiles::Entry* entry = nullptr;
     bool is_test = false;
     ImageHeader header;
-    int64_t first = 0;  // index of its first frame in its split
+    int32_t group = -1;  // see RawSplit::groups
+    int64_t first = 0;   // index of its first frame in its split
     std::string error;
 
     bool is_bad() const { return !error.empty(); }
@@ -161,6 +163,24 @@ class ImageSet {
       notes_.push_back(fmt::format("In {} {}, {}.", count, count == 1 ? "file" : "files", note));
   }
 
+  /// Sets the files' groups: those of the listing, or else the patients in their headers, unless these are all the same
+  /// or all different.
+  void group_by_patient() {
+    std::map<uint64_t, int32_t> patients;
+    size_t known = 0;
+    for (File& file : files_) {
+      file.group = file.entry->group;
+      if (file.header.patient == 0) continue;
+      patients.emplace(file.header.patient, patients.size());
+      ++known;
+    }
+    const bool listed = std::ranges::any_of(files_, [](const File& file) { return file.group >= 0; });
+    if (listed || patients.size() < 2 || patients.size() == known) return;
+    for (File& file : files_)
+      if (file.header.patient != 0) file.group = patients.at(file.header.patient);
+    if (!files_.back().is_test) notes_.push_back("The images of a patient stay on one side of the held-out split.");
+  }
+
   /// Decodes all files, because some damage does not show in a header.
   void find_bad_files() {
     std::call_once(checked_, [&] {
@@ -203,11 +223,21 @@ class ImageSet {
 
   /// Sets the channels and the size of the dataset's images.
   void choose_shape() {
-    const bool color = std::ranges::any_of(files_, [](const File& file) { return file.header.channels >= 3; });
-    channels_ = options_.channels > 0 ? options_.channels : color ? 3 : 1;
+    const auto color = std::ranges::count_if(files_, [](const File& file) { return file.header.channels >= 3; });
+    channels_ = options_.channels > 0 ? options_.channels : color > 0 ? 3 : 1;
+    if (options_.channels == 0 && color > 0 && 2 * color < std::ssize(files_))
+      notes_.push_back(
+          fmt::format("All images are read as RGB, for {} in color among {} files; --channels 1 reads them as gray.",
+                      color, files_.size()));
     height_ = options_.size;
     width_ = options_.width > 0 ? options_.width : options_.size;
-    if (options_.size > 0) return;
+    if (options_.size > 0) {
+      const auto loss = [&](const File& file) {
+        return cropped_fraction(file.header.height, file.header.width, options_);
+      };
+      const ImageHeader& worst = std::ranges::max_element(files_, {}, loss)->header;
+      return note_cropping(worst.height, worst.width, options_, notes_);
+    }
 
     std::map<std::pair<int64_t, int64_t>, size_t> sizes;
     std::vector<int64_t> sides;
@@ -241,9 +271,9 @@ class ImageSet {
     const auto boundary = std::ranges::find_if(files_, &File::is_test);
     const std::span<File> files = is_test ? std::span(boundary, files_.end()) : std::span(files_.begin(), boundary);
     const bool grouped =
-        std::ranges::any_of(files, [](const File& file) { return file.entry->group >= 0 || file.header.frames > 1; });
+        std::ranges::any_of(files, [](const File& file) { return file.group >= 0 || file.header.frames > 1; });
     int32_t last_group = -1;
-    for (const File& file : files_) last_group = std::max(last_group, file.entry->group);
+    for (const File& file : files_) last_group = std::max(last_group, file.group);
     for (File& file : files) {
       const ImageFiles::Entry& entry = *file.entry;
       file.first = split.count;
@@ -255,7 +285,7 @@ class ImageSet {
       };
       if (entry.label >= 0) append(split.labels, entry.label);
       if (entry.site >= 0) append(split.sites, entry.site);
-      if (grouped) append(split.groups, entry.group >= 0 ? entry.group : ++last_group);
+      if (grouped) append(split.groups, file.group >= 0 ? file.group : ++last_group);
     }
     if (!split.labels.empty()) split.class_names = listing_.class_names;
     if (!split.sites.empty()) split.site_names = listing_.site_names;

@@ -186,8 +186,34 @@ bool is_medical(const FileTree& tree, const PlacedImages& images) {
   });
 }
 
+/// Returns whether most folders at `level` hold the files of one patient, judging by a sample of DICOM headers; nullopt
+/// if those do not tell patients apart.
+std::optional<bool> hold_single_patients(const FileTree& tree, const PlacedImages& images, size_t level) {
+  constexpr size_t kMaxFolders = 16, kFilesPerFolder = 5;
+  std::map<std::string_view, std::vector<const ListedImage*>> folders;
+  for (const PlacedImage& one : images)
+    if (one.folders.size() > level && (folders.size() < kMaxFolders || folders.contains(one.folders[level])))
+      folders[one.folders[level]].push_back(one.image);
+  std::set<uint64_t> all;
+  size_t single = 0;
+  for (const auto& [name, files] : folders) {
+    std::set<uint64_t> patients;
+    for (size_t i = 0; i < kFilesPerFolder; ++i) try {
+        const std::string& path = files[i * (files.size() - 1) / (kFilesPerFolder - 1)]->path;
+        if (image_format(tree.read(path, kFormatPrefix).bytes) != "DICOM") continue;
+        if (const uint64_t patient = read_image_header(tree.read(path, SIZE_MAX).bytes, path).patient)
+          patients.insert(patient);
+      } catch (const Error&) {  // reading the images reports it
+      }
+    single += patients.size() == 1;
+    all.merge(patients);
+  }
+  return all.size() > 1 ? std::optional(2 * single > folders.size()) : std::nullopt;
+}
+
 /// Returns true if the folders at `level` of DICOM or NIfTI files may be named after patients.
 bool may_be_patients(const FileTree& tree, const PlacedImages& images, size_t level) {
+  if (const std::optional<bool> single = hold_single_patients(tree, images, level)) return *single;
   const auto letters_of = [](std::string_view text) {
     std::string letters = ascii_lower(text);
     std::erase_if(letters, [](unsigned char c) { return !std::isalnum(c); });
@@ -436,7 +462,7 @@ std::string split_word(std::string_view name) {
 
 bool is_train_word(std::string_view word) { return is_among(word, kTrainWords); }
 
-ImageFiles list_image_files(FileTree tree, const ReadOptions& options) {
+ImageFiles list_image_files(FileTree tree, const ReadOptions& options, std::string_view suffix) {
   Listing listing;
   std::map<std::string, std::string> errors;  // by entry name
   std::vector<std::string> unreadable;        // may be or hold images
@@ -444,7 +470,7 @@ ImageFiles list_image_files(FileTree tree, const ReadOptions& options) {
     const std::string name = tree.prefix + file.path;
     if (!file.error.empty()) errors[name] = name + " " + file.error;
     try {
-      if (is_image_file(tree, file))
+      if (suffix.empty() ? is_image_file(tree, file) : file.path.ends_with(suffix))
         listing.images.push_back({.path = file.path});
       else if (file.error.empty())
         listing.other_files.push_back(file.path);
@@ -457,7 +483,7 @@ ImageFiles list_image_files(FileTree tree, const ReadOptions& options) {
   }
   if (listing.images.empty())
     fail(ErrorCode::kData, "expected image files in {}, found none among its {} files{}", tree.name, tree.files.size(),
-         errors.empty() ? "" : "; " + errors.begin()->second);
+         errors.empty() ? "; if it is an archive of arrays, unpack it first" : "; " + errors.begin()->second);
   interpret(tree, options, listing);
   check_listing(listing);
 

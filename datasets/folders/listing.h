@@ -29,8 +29,8 @@ struct Listing {
 };
 
 /// Lists the images of `tree` with their splits, labels, groups and sites. Throws Error(kData) if there are no images,
-/// or if the layout or a table is contradictory.
-ImageFiles list_image_files(FileTree tree, const ReadOptions& options);
+/// or if the layout or a table is contradictory. With a `suffix`, lists the files that have it instead of images.
+ImageFiles list_image_files(FileTree tree, const ReadOptions& options, std::string_view suffix = {});
 
 /// Takes labels, groups, sites and splits from the tables that `options` name, or from an obvious one. Returns true if
 /// they determine the labels, or that there are none; otherwise the labels from the folders stay. Warns about tables

@@ -65,7 +65,7 @@ bool is_packed_file(const std::string& path, const ReadOptions& options) {
       return shape.size() == 1 && (tensor.dtype == "U8" || tensor.dtype == "I32" || tensor.dtype == "I64");
     if (tensor.name != "images") return tensor.name == "centers" || tensor.name == "centres";
     if (shape.size() != 4) return false;
-    if (tensor.dtype == "U8") return shape[1] <= 4 || shape[3] > 4;  // channels first
+    if (tensor.dtype == "U8") return shape[1] <= 4 || shape[3] > 4 || shape[2] == shape[3];  // channels first
     return tensor.dtype == "F32" && shape[1] == 2 && shape[2] == 1 && shape[3] == 1;
   };
   return options.labels.empty() && file.contains("images") && std::ranges::all_of(file.tensors(), fits);

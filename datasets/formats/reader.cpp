@@ -9,6 +9,7 @@
 #include <map>
 
 #include "datasets/formats/parallel.h"
+#include "datasets/formats/window.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
 #include "engine/text.h"
@@ -44,6 +45,7 @@ RawSplit scaled(RawSplit split, const ReadOptions& options) {
   const int64_t height = split.height, width = split.width, channels = split.channels;
   const int64_t to_height = options.size, to_width = options.width > 0 ? options.width : options.size;
   if (options.size == 0 || (height == to_height && width == to_width)) return split;
+  note_cropping(height, width, options, split.notes);
   split.image = [=, mode = options.resize, original = std::move(split.image)](int64_t index, uint8_t* pixels) {
     std::vector<uint8_t> planes(channels * height * width);
     original(index, planes.data());

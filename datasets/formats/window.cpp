@@ -1,4 +1,4 @@
-// Chooses the window of values of more than 8 bits.
+// Chooses the window of values of more than 8 bits, and reports what a size crops.
 #include "datasets/formats/window.h"
 
 #include <algorithm>
@@ -61,6 +61,24 @@ Window percentile_window(std::vector<float> sample, const Window& type_range, co
                   "LOW:HIGH sets another.",
                   window_text(window), choice, kFromData));
   return window;
+}
+
+double cropped_fraction(int64_t height, int64_t width, const ReadOptions& options) {
+  if (options.size == 0 || options.resize) return 0;
+  const double ratio = static_cast<double>(height * (options.width > 0 ? options.width : options.size)) /
+                       static_cast<double>(width * options.size);
+  return 1 - std::min(ratio, 1 / ratio);
+}
+
+void note_cropping(int64_t height, int64_t width, const ReadOptions& options, std::vector<std::string>& notes) {
+  const double fraction = cropped_fraction(height, width, options);
+  if (fraction == 0) return;
+  const bool swapped =
+      options.width > 0 && cropped_fraction(height, width, {.size = options.width, .width = options.size}) < fraction;
+  notes.push_back(fmt::format(
+      "Center-cropping cuts off up to {:.0f}% of an image; --resize pad or stretch keeps all of it{}.",
+      std::ceil(100 * fraction),
+      swapped ? fmt::format(". The height comes first: --size {}x{} fits better", options.width, options.size) : ""));
 }
 
 }  // namespace agon

@@ -39,4 +39,11 @@ void check_notes_allowed(const std::vector<std::string>& notes, const ReadOption
 Window percentile_window(std::vector<float> sample, const Window& type_range, const ReadOptions& options,
                          const std::string& source, std::vector<std::string>& notes);
 
+/// Returns the fraction of an image of `height` x `width` pixels that the size of `options` cuts off without having
+/// been asked to by --resize.
+double cropped_fraction(int64_t height, int64_t width, const ReadOptions& options);
+
+/// Adds a note if cropped_fraction() is not zero.
+void note_cropping(int64_t height, int64_t width, const ReadOptions& options, std::vector<std::string>& notes);
+
 }  // namespace agon

@@ -302,7 +302,8 @@ TEST_F(GraphTest, AnIterationIsOneLaunchWithoutWaitsOrAllocations) {
 /// Returns 60 random images in 3 classes.
 DataSource random_images(const Shape& shape) {
   constexpr int64_t kCount = 60;
-  const auto points = std::make_shared<std::vector<float>>(guarded::Operands(kCount, 1).uniform(shape.size()).values);
+  const auto pixels = std::make_shared<std::vector<uint8_t>>(kCount * shape.size());
+  std::ranges::generate(*pixels, std::mt19937(1));
   std::vector<int32_t> labels;
   for (int32_t i = 0; i < kCount; ++i) labels.push_back(i % 3);
   return {Dataset({.name = "random",
@@ -310,9 +311,9 @@ DataSource random_images(const Shape& shape) {
                    .channels = shape.channels,
                    .height = shape.height,
                    .width = shape.width,
-                   .floats = points->data(),
+                   .images = pixels->data(),
                    .labels = labels,
-                   .storage = points})};
+                   .storage = pixels})};
 }
 
 TEST_F(GraphTest, NodesPerIteration) {

@@ -110,6 +110,18 @@ class Reading(Case):
         np.save("x.npy", x[:, :, :, :3])
         self.assertIn("by assumption", self.check("x.npy", x[:, :, :, :3].transpose(0, 3, 1, 2)))
 
+    def test_one_sample_in_each_file(self):
+        x = RANDOM.uniform(-80, 0, (4, 6, 5)).astype("f4")
+        for i, name in enumerate(("bird/0", "bird/1", "frog/0", "frog/1")):
+            os.makedirs(f"d/{name[:4]}", exist_ok=True)
+            np.save(f"d/{name}.npy", np.asfortranarray(x[i]) if i % 2 else x[i])
+        found = self.read("d --window=-80:0")
+        np.testing.assert_allclose(found["images"][:, 0], x / 40 + 1, atol=1e-6)
+        self.assertEqual((found["labels"].tolist(), json.loads(found["class_names"])), ([0, 0, 1, 1], ["bird", "frog"]))
+        np.save("d/frog/short.npy", x[0, :3])
+        pathlib.Path("d/frog/empty.npy").touch()
+        self.refused("d", "short.npy", "empty.npy")
+
     def test_volumes_of_bytes_are_floats(self):
         x = pixels(3, 6, 6, 6) // 2
         np.save("x.npy", x)

@@ -161,6 +161,25 @@ class LayoutTest(unittest.TestCase):
             self.assertNotIn(b"OE_", pathlib.Path("out/d.safetensors").read_bytes())
         self.assertEqual({label for _, label in self.convert("classes")[0]}, {"normal", "covid"})
 
+    def test_dicom_headers_tell_classes_from_patients(self):
+        for value in range(40):
+            patient, label = "abcdefghij"[value % 10], ("normal", "covid")[value % 2]
+            put(f"classes/{label}/Mc{patient}/{value}.dcm", dicom(value, patient))
+            put(f"renamed/Mc{patient}/{value}.dcm", dicom(value, patient))
+            put(f"flat/{value}.dcm", dicom(value, patient))
+        for source, labels in (("classes", {"normal", "covid"}), ("renamed", {None}), ("flat", {None})):
+            train, test = self.convert(source)
+            self.assertEqual({label for _, label in train}, labels)
+            self.assertFalse({value % 10 for value, _ in train} & {value % 10 for value, _ in test}, source)
+
+    def test_warns_of_cropping_and_black_images(self):
+        put_images("d", ["0.png", "1.png"])
+        self.convert("d", "--size 4x8")
+        self.assertIn("cuts off up to 50%", self.said)
+        self.assertIn("2 of the 2 training images are black", self.said)
+        self.convert("d", "--size 4x8 --resize crop")
+        self.assertNotIn("cuts off", self.said)
+
     def test_archives_equal_their_folder(self):
         put_images("top/set", ["cat/1.png", "cat/ü.png", "dog/" + "long" * 40 + ".png"])
         os.link("top/set/cat/1.png", "top/set/dog/z.png")

@@ -132,7 +132,12 @@ void decode_with(const Decoder& decoder, DecodeJob& job, DicomReply& reply) {
                            .height = reply.height,
                            .width = reply.width,
                            .channels = reply.channels == 3 ? 3 : 1,
-                           .deep = reply.deep != 0};
+                           .deep = reply.deep != 0,
+                           .note = reply.burned_in
+                                       ? "identifying text is declared to be burned into the pixels, and is not removed"
+                                   : reply.nonlinear_voi ? "a linear window replaces the VOI LUT or sigmoid"
+                                                         : "",
+                           .patient = reply.patient};
   if (!job.start(header, kMaxPixelsPerByte)) return;
   const size_t samples = header.height * header.width * header.channels;
   for (int64_t i = 0; i < header.frames; ++i) {

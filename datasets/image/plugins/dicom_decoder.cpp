@@ -43,7 +43,8 @@ const Tag kSamplesPerPixel(0x0028, 0x0002), kPhotometricInterpretation(0x0028, 0
     kModalityLutSequence(0x0028, 0x3000), kLutDescriptor(0x0028, 0x3002), kLutData(0x0028, 0x3006),
     kFrameVoiLutSequence(0x0028, 0x9132), kPixelValueTransformationSequence(0x0028, 0x9145),
     kSharedFunctionalGroups(0x5200, 0x9229), kPerFrameFunctionalGroups(0x5200, 0x9230), kFloatPixelData(0x7fe0, 0x0008),
-    kDoubleFloatPixelData(0x7fe0, 0x0009), kPixelData(0x7fe0, 0x0010);
+    kDoubleFloatPixelData(0x7fe0, 0x0009), kPixelData(0x7fe0, 0x0010), kPatientName(0x0010, 0x0010),
+    kPatientId(0x0010, 0x0020), kBurnedInAnnotation(0x0028, 0x0301), kVoiLutSequence(0x0028, 0x3010);
 
 /// Ends the decoding of a file with `status` unless `condition` holds.
 void require(bool condition, DicomStatus status) {
@@ -243,6 +244,12 @@ class DicomImage {
       return transform.slope != 1 || transform.intercept != 0 ||
              (transform.window != Window{} && transform.window != Window{0, 255});
     };
+    if (const auto patient = first_text(data, first_text(data, kPatientId).empty() ? kPatientName : kPatientId);
+        !patient.empty())
+      header_.patient = std::hash<std::string_view>()(patient);
+    header_.burned_in = first_text(data, kBurnedInAnnotation) == "YES";
+    header_.nonlinear_voi = first_text(data, kVoiLutFunction) == "SIGMOID" ||
+                            (data.FindDataElement(kVoiLutSequence) && first_text(data, kWindowWidth).empty());
     header_.channels = palette_.empty() ? samples_ : 3;
     header_.deep = palette_.empty() && (stored_.bits > 8 || stored_.kind != SampleType::kUnsigned || modality_lut_ ||
                                         std::ranges::any_of(transforms_, changes_bytes));

@@ -2,7 +2,7 @@
 
 // The messages between the DICOM plugin and its decoder process, which share a socket. The plugin sends a DicomRequest
 // and the file. The decoder answers with a DicomReply; if frames were requested, each one follows as another DicomReply
-// and its samples. Nothing else of a file leaves the decoder, so no DICOM attribute can reach a message.
+// and its samples. No text of a file leaves the decoder, so no DICOM attribute can reach a message.
 
 #include <sys/socket.h>
 
@@ -41,6 +41,9 @@ struct DicomReply {
   int64_t inverted = 0;
   Window window;  ///< {0, 0}: none
   Window range;
+  uint64_t patient = 0;       ///< see ImageHeader::patient
+  int32_t nonlinear_voi = 0;  ///< the file has a VOI LUT without a window, or a sigmoid window
+  int32_t burned_in = 0;      ///< the file declares that its pixels contain identifying text
 };
 
 /// Sends `size` bytes. Returns false if the peer is gone.

@@ -130,7 +130,7 @@ TEST(AutoConfig, RefusesWhatCannotWork) {
                    [] {
                      auto_config(unresolved(), {{1024, 1024, 3}, 0, 100});
                    },
-                   "agon data convert", ErrorCode::kData},
+                   "--size 64", ErrorCode::kData},
                   {"no iteration", [] { auto_config(unresolved({"run.tflop=1e-6"}), kMnist); },
                    "but one iteration takes", ErrorCode::kUsage},
                   {"a site that claims 2e9 images",
