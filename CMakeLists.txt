@@ -31,6 +31,9 @@ list(REMOVE_DUPLICATES CMAKE_INSTALL_RPATH)
 
 add_compile_options("$<$<COMPILE_LANGUAGE:CXX>:-Wall;-Wextra;-Wno-missing-field-initializers;-Wno-psabi>")
 add_compile_options($<$<COMPILE_LANG_AND_ID:CXX,GNU>:-Wno-subobject-linkage>)  # a source in a unity build looks like a header
+if(CMAKE_CXX_COMPILER_ID STREQUAL GNU AND CMAKE_CXX_COMPILER_VERSION VERSION_GREATER_EQUAL 13)
+  add_compile_options($<$<COMPILE_LANGUAGE:CXX>:-Wno-dangling-reference>)  # it flags every lookup by a temporary name
+endif()
 if(AGON_SANITIZE)
   # AddressSanitizer reports null dereferences anyway, and UBSan's check for them costs a fifth of the compile time.
   add_compile_options(-fsanitize=address,undefined -fno-sanitize=null,vptr,object-size

@@ -1,5 +1,7 @@
 #include "algorithms/train/state_dict.h"
 
+#include <fmt/ranges.h>
+
 #include <algorithm>
 #include <bit>
 #include <cctype>

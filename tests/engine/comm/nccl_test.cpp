@@ -1,4 +1,5 @@
 // Tests the NCCL transport, and the strictness of the emulation that it runs on. Ranks are threads with a GPU each.
+#include <fmt/ranges.h>
 #include <gtest/gtest.h>
 #include <unistd.h>
 
