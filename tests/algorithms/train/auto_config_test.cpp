@@ -1,6 +1,8 @@
 // The preset `auto`: networks for every shape, budgets, explicit settings, warnings, and collapse.
 #include "algorithms/train/auto_config.h"
 
+#include <fmt/ranges.h>
+
 #include "algorithms/metrics/diversity.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/train/plan.h"
