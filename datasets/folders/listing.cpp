@@ -228,8 +228,16 @@ bool may_be_patients(const FileTree& tree, const PlacedImages& images, size_t le
   const auto is_in_study = [&](const PlacedImage& one) {
     return one.folders.size() > level + 1 && !is_patient_name(one.folders[level + 1]);
   };
+  // Classes tend to be in lowercase, and people to have several capitalized names.
+  const auto is_lowercase = [](const auto& folder) { return ascii_lower(folder.first) == folder.first; };
+  const auto is_full_name = [](const auto& folder) {
+    const Words words = pieces_of(folder.first, " _");
+    return std::ranges::count_if(words, [](auto word) { return word.size() > 1 && word[0] >= 'A' && word[0] <= 'Z'; }) >
+           1;
+  };
   const auto folders = folders_at(images, level);
-  return std::ranges::any_of(images, is_in_study) ||
+  return (std::ranges::any_of(images, is_in_study) && !std::ranges::all_of(folders, is_lowercase)) ||
+         std::ranges::all_of(folders, is_full_name) ||
          2 * std::ranges::count_if(folders, is_identifier) > std::ssize(folders);
 }
 
@@ -331,6 +339,11 @@ void use_class_folders(const FileTree& tree, const PlacedImages& train, const Fo
     fail(ErrorCode::kData, "class \"{}\" of {}{} is not among the classes of the training split", unknown->label,
          tree.prefix, unknown->path);
   if (requested) return;
+  if (roles.medical)
+    listing.notes.push_back(
+        fmt::format("Folder names such as \"{}\" become class names, which outputs record; pass --labels none if they "
+                    "name patients",
+                    *classes.begin()));
   if (nested)
     listing.notes.push_back(fmt::format(
         "The sub-folders of each class folder are merged; pass --labels folders:{} if they are the classes, or use "

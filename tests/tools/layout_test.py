@@ -167,7 +167,10 @@ class LayoutTest(unittest.TestCase):
             put(f"classes/{label}/Mc{patient}/{value}.dcm", dicom(value, patient))
             put(f"renamed/Mc{patient}/{value}.dcm", dicom(value, patient))
             put(f"flat/{value}.dcm", dicom(value, patient))
-        for source, labels in (("classes", {"normal", "covid"}), ("renamed", {None}), ("flat", {None})):
+            put(f"anonymous/{label}/Mc{patient}/{value}.dcm", dicom(value, "anonymous"))
+            put(f"names/Jo Mc{patient}/{value}.dcm", dicom(value, "anonymous"))
+        for source, labels in (("classes", {"normal", "covid"}), ("renamed", {None}), ("flat", {None}),
+                               ("anonymous", {"normal", "covid"}), ("names", {None})):
             train, test = self.convert(source)
             self.assertEqual({label for _, label in train}, labels)
             self.assertFalse({value % 10 for value, _ in train} & {value % 10 for value, _ in test}, source)

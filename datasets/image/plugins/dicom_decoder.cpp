@@ -244,9 +244,9 @@ class DicomImage {
       return transform.slope != 1 || transform.intercept != 0 ||
              (transform.window != Window{} && transform.window != Window{0, 255});
     };
-    if (const auto patient = first_text(data, first_text(data, kPatientId).empty() ? kPatientName : kPatientId);
+    if (const auto patient = std::string(first_text(data, kPatientId)).append(first_text(data, kPatientName));
         !patient.empty())
-      header_.patient = std::hash<std::string_view>()(patient);
+      header_.patient = std::hash<std::string>()(patient);
     header_.burned_in = first_text(data, kBurnedInAnnotation) == "YES";
     header_.nonlinear_voi = first_text(data, kVoiLutFunction) == "SIGMOID" ||
                             (data.FindDataElement(kVoiLutSequence) && first_text(data, kWindowWidth).empty());
