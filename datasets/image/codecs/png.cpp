@@ -25,7 +25,7 @@ std::string from_raw_profile(std::string_view text) {
   for (int line = 0; line < 3; ++line) text.remove_prefix(text.find('\n') + 1);
   std::string bytes;
   for (size_t i = 0; i + 1 < text.size(); ++i)
-    if (uint8_t byte; std::from_chars(&text[i], &text[i] + 2, byte, 16).ec == std::errc()) {
+    if (uint8_t byte = 0; std::from_chars(&text[i], &text[i] + 2, byte, 16).ec == std::errc()) {
       bytes.push_back(static_cast<char>(byte));
       ++i;
     }
