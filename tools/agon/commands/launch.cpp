@@ -93,6 +93,10 @@ void suspend_all(int) {
   sigaddset(&pending, SIGTSTP);
   sigprocmask(SIG_UNBLOCK, &pending, nullptr);  // suspends this process
   std::signal(SIGTSTP, suspend_all);
+  // If this process was not suspended, or only briefly, mpirun may get both signals at once. It then forwards SIGCONT
+  // first, and the ranks stay suspended.
+  constexpr timespec kPause{.tv_nsec = 300'000'000};
+  nanosleep(&kPause, nullptr);
   signal_children(SIGCONT);
 }
 
