@@ -149,8 +149,8 @@ RunManifest receive_manifest(Communicator& processes) {
         json.at("exit_code") < 1 || json.at("exit_code") > 255)
       fail_malformed_manifest("an error without a message or a nonzero exit code");
     spdlog::error("{}", json.at("error").get<std::string>());
-    processes.barrier();
     try {
+      processes.barrier();  // the server's abort may overtake the end of this barrier
       processes.barrier();  // never completes: waits until the server aborts the run
     } catch (const Error&) {
     }
