@@ -21,6 +21,8 @@ dependencies:
   - libgrpc
   - libjpeg-turbo
   - libpng
+  - libprotobuf
+  - libsodium
   - libtiff>=4.5
   - libwebp-base
   - nlohmann_json

@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "engine/comm/communicator.h"
+#include "engine/io/audit_log.h"
 
 namespace agon {
 
@@ -15,6 +16,7 @@ struct Credentials {
   std::string certificate;  ///< this side's certificate
   std::string key;          ///< its private key
   std::string authority;    ///< the CA certificate that signed both sides' certificates
+  std::string revocations;  ///< optional list of the certificates that the CA has revoked (CRL)
   bool insecure = false;    ///< allow unencrypted, unauthenticated connections from other machines
 };
 
@@ -31,6 +33,8 @@ struct Address {
   /// Marks ranks that one launcher started (environment.h), as opposed to independent sites. Their rendezvous times
   /// out, any of them may stop the run, and only one logs.
   bool launched = false;
+  double stall_timeout = 120;  ///< seconds that the server waits for a site that is connected but holds up the run
+  AuditLog log = {};           ///< receives connections, refusals and traffic
 };
 
 /// Holds what a site sends to the server when it connects.
@@ -68,6 +72,13 @@ struct JoinResponse {
   /// Gives the iteration at which a rejoining site must first call sync_control(), or -1 at the start of a run. Until
   /// that call exchange() is a no-op, because the other ranks are long past the setup collectives.
   int64_t iteration = -1;
+};
+
+/// Signals that no server answered, as opposed to one that refused this site or that this site does not trust. Trying
+/// again later may succeed.
+class ServerUnreachable : public Error {
+ public:
+  using Error::Error;
 };
 
 /// Joins the server at `address`, blocks until the run starts, and sets the default communicator(). A check request

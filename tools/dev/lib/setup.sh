@@ -11,14 +11,15 @@ export CMAKE_BUILD_PARALLEL_LEVEL=${CMAKE_BUILD_PARALLEL_LEVEL:-$jobs}
 packages_of() {
   case "$1" in
     build) echo cmake ninja-build g++ libdnnl-dev libeigen3-dev libcli11-dev libtomlplusplus-dev nlohmann-json3-dev \
-      libfmt-dev libspdlog-dev zlib1g-dev libjpeg-dev libpng-dev libarchive-dev libxxhash-dev \
+      libfmt-dev libspdlog-dev zlib1g-dev libjpeg-dev libpng-dev libarchive-dev libxxhash-dev libsodium-dev \
       libstb-dev libtiff-dev libwebp-dev libgdcm-dev libnifti2-dev libniftiio-dev libhdf5-dev \
-      libbenchmark-dev libopenmpi-dev openmpi-bin libgrpc++-dev openssl ;;
+      libbenchmark-dev libopenmpi-dev openmpi-bin libgrpc++-dev libprotobuf-dev protobuf-compiler libssl-dev openssl ;;
     test) echo libgtest-dev python3 ;;
     docs) echo mkdocs mkdocs-material ;;
     bundle) echo patchelf pigz python3 ;;
     ci) echo git ccache clang-format debootstrap libopenblas0-pthread python3-pil python3-nbclient \
-      python3-ipykernel python3-pip python3-gdcm python3-h5py python3-nibabel python3-pydicom python3-skimage python3-tifffile ;;
+      python3-ipykernel python3-pip python3-gdcm python3-h5py python3-nibabel python3-pydicom python3-skimage python3-tifffile \
+      python3-grpcio python3-protobuf ;;
     extra) echo clang libclang-rt-dev libomp-dev shellcheck python3-torch ;;
     data) echo dataset-fashion-mnist ;;
     venv) echo python3-venv ;;  # for what comes from PyPI

@@ -1,0 +1,50 @@
+#include "engine/io/audit_log.h"
+
+#include <fmt/chrono.h>
+
+#include <chrono>
+#include <filesystem>
+#include <fstream>
+#include <mutex>
+#include <nlohmann/json.hpp>
+
+#include "engine/io/files.h"
+#include "kernels/error.h"
+
+namespace agon {
+
+struct AuditLog::File {
+  explicit File(const std::string& path) : lines(path) {}
+  std::mutex mutex;
+  LineFile lines;
+  std::string error;  // of the first event that was lost
+};
+
+AuditLog::AuditLog(const std::string& path) {
+  make_folder(std::filesystem::absolute(path).parent_path().string());
+  std::ofstream(path, std::ios::app).close();
+  file_ = std::make_shared<File>(path);
+}
+
+void AuditLog::write(const std::string& event, const nlohmann::json& fields) const noexcept {
+  if (!file_) return;
+  const std::lock_guard lock(file_->mutex);
+  try {
+    using namespace std::chrono;
+    const int64_t now = duration_cast<milliseconds>(system_clock::now().time_since_epoch()).count();
+    nlohmann::ordered_json line = {{"time", fmt::format("{:%FT%T}.{:03}Z", fmt::gmtime(now / 1000), now % 1000)},
+                                   {"event", event}};
+    for (const auto& [key, value] : fields.items()) line[key] = value;
+    file_->lines.append(line.dump(-1, ' ', /*ensure_ascii=*/true, nlohmann::json::error_handler_t::replace));
+  } catch (const std::exception& error) {
+    if (file_->error.empty()) file_->error = error.what();
+  }
+}
+
+void AuditLog::check() const {
+  if (!file_) return;
+  const std::lock_guard lock(file_->mutex);
+  if (!file_->error.empty()) fail(ErrorCode::kRun, "the audit log is incomplete: {}", file_->error);
+}
+
+}  // namespace agon

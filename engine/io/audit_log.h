@@ -1,0 +1,28 @@
+#pragma once
+
+#include <memory>
+#include <nlohmann/json_fwd.hpp>
+#include <string>
+
+namespace agon {
+
+/// Appends security-relevant events to a file as JSON lines. Copies share the file. Thread-safe.
+class AuditLog {
+ public:
+  /// Creates a log that discards all events.
+  AuditLog() = default;
+  /// Opens `path` for appending, and creates it and its folder if needed. Throws Error(kRun) on failure.
+  explicit AuditLog(const std::string& path);
+
+  /// Appends {"time": UTC in RFC 3339, "event": `event`} and the members of the object `fields`. Does not throw, so
+  /// that network threads can call it; see check().
+  void write(const std::string& event, const nlohmann::json& fields) const noexcept;
+  /// Throws Error(kRun) if an event could not be written, for example because the disk is full.
+  void check() const;
+
+ private:
+  struct File;
+  std::shared_ptr<File> file_;
+};
+
+}  // namespace agon
