@@ -72,6 +72,7 @@ set(AGON_PUBLIC_HEADERS
     algorithms/presets/presets.h
     algorithms/privacy/accountant.h
     algorithms/privacy/dp_sgd.h
+    algorithms/privacy/secure_random.h
     algorithms/train/conformance.h
     algorithms/train/faults.h
     algorithms/train/observer.h
