@@ -76,7 +76,7 @@ Coordinator::Coordinator(const Address& address, int sites, OnJoin on_join, OnLe
   grpc::ServerBuilder builder;
   int port = 0;
   const std::string endpoint = fmt::format("{}:{}", address.host, address.port);
-  builder.AddListeningPort(endpoint, server_credentials(address.credentials), &port);
+  builder.AddListeningPort(endpoint, server_credentials(address), &port);
   builder.RegisterCallbackGenericService(this);
   builder.SetMaxReceiveMessageSize(kMaxFrameBytes);
   builder.AddChannelArgument(GRPC_ARG_ALLOW_REUSEPORT, 0);

@@ -1,15 +1,7 @@
 // The gRPC plugin: the client of rank 0, which owns the coordinator, and the clients that connect to it.
-#include <grpc/support/log.h>
-#include <grpcpp/create_channel.h>
 #include <grpcpp/generic/generic_stub.h>
 #include <grpcpp/grpcpp.h>
 #include <spdlog/spdlog.h>
-
-#ifdef AGON_GRPC_LOGS_WITH_ABSEIL
-#include <absl/log/globals.h>
-#include <absl/log/initialize.h>
-#include <absl/log/log_sink_registry.h>
-#endif
 
 #include <cstdio>
 #include <cstdlib>
@@ -72,18 +64,6 @@ class RootClient final : public Client {
   std::unique_ptr<Coordinator> coordinator_;
 };
 
-/// Returns the most likely reason why connecting to `address` failed.
-std::string diagnose_connection(const Address& address) {
-  const bool uses_tls = !address.credentials.certificate.empty();
-  for (const char* proxy : {"grpc_proxy", "https_proxy", "http_proxy"})
-    if (const char* value = std::getenv(proxy); value && *value && uses_tls)
-      return fmt::format("check that the proxy in ${} allows the connection", proxy);  // its URL may contain a password
-  if (const std::string problem = probe_address(address, /*listen=*/false); !problem.empty()) return problem;
-  return uses_tls ? "the port is open, but the TLS handshake failed; check that both certificates are signed by the "
-                    "same CA and have not expired, and that --key matches --cert"
-                  : "the port is open, but the handshake failed; if the server uses TLS, pass --cert, --key and --ca";
-}
-
 /// Implements the client's end of the stream to the coordinator.
 class ClientStream final : public Stream<grpc::ClientBidiReactor<grpc::ByteBuffer, grpc::ByteBuffer>> {
  public:
@@ -134,23 +114,10 @@ class ClientStream final : public Stream<grpc::ClientBidiReactor<grpc::ByteBuffe
 class RemoteClient final : public Client {
  public:
   RemoteClient(const Address& address, const JoinRequest& request) : launched_(address.launched) {
-    const Credentials& files = address.credentials;
     grpc::ChannelArguments arguments;
     arguments.SetMaxReceiveMessageSize(kMaxFrameBytes);
-    arguments.SetInt(GRPC_ARG_INITIAL_RECONNECT_BACKOFF_MS, 100);
-    arguments.SetInt(GRPC_ARG_MAX_RECONNECT_BACKOFF_MS, 500);
     arguments.SetInt(GRPC_ARG_HTTP2_STREAM_LOOKAHEAD_BYTES, kMaxFrameBytes);
-    arguments.SetInt(GRPC_ARG_USE_LOCAL_SUBCHANNEL_POOL, 1);
-    arguments.SetInt(GRPC_ARG_ENABLE_HTTP_PROXY, files.certificate.empty() ? 0 : 1);
-    if (!files.certificate.empty()) arguments.SetSslTargetNameOverride(kServerName);
-    const std::string endpoint = fmt::format("{}:{}", address.host, address.port);
-    const Seconds timeout = rendezvous_timeout(address);
-    const auto channel = grpc::CreateCustomChannel(endpoint, client_credentials(files), arguments);
-    if (!channel->WaitForConnected(std::chrono::system_clock::now() +
-                                   std::chrono::duration_cast<std::chrono::milliseconds>(timeout)))
-      fail(ErrorCode::kRun, "cannot connect to an agon server at {} within {} s: {}", endpoint, timeout.count(),
-           diagnose_connection(address));
-    stream_ = std::make_unique<ClientStream>(*this, channel);
+    stream_ = std::make_unique<ClientStream>(*this, open_channel(address, arguments).channel);
     send_frame(make_frame({.type = FrameType::kJoinRequest, .value = request.participates},
                           protocol_tag() + '\0' + request.name + '\0' + request.metadata));
     heartbeat_thread_ = std::thread([this] { heartbeat_loop(); });
@@ -238,41 +205,12 @@ JoinResponse join_server(const Address& address, const JoinRequest& request, con
 
 std::string libraries() { return "gRPC " + grpc::Version(); }
 
-/// Filters gRPC's log down to failed handshakes, which the coordinator never sees. Logs at most one every 10 seconds,
-/// because rejected peers retry.
-void log_failed_handshakes(std::string_view text) {
-  static std::atomic<Time::time_point> quiet_until{Time::time_point::min()};
-  if (!(text.starts_with("Handshaking failed") || text.starts_with("Handshake failed")) ||
-      Time::now() < quiet_until.load())
-    return;
-  quiet_until = Time::now() + std::chrono::seconds(10);
-  spdlog::warn(
-      "rejected an unauthenticated peer (not an agon client, no certificate from this CA, or disconnected): "
-      "{}",
-      text.substr(0, text.find(" {")));
-}
-
-void filter_grpc_log() {
-#ifdef AGON_GRPC_LOGS_WITH_ABSEIL
-  struct Sink : absl::LogSink {
-    void Send(const absl::LogEntry& entry) override { log_failed_handshakes(entry.text_message()); }
-  };
-  absl::InitializeLog();
-  absl::SetStderrThreshold(absl::LogSeverityAtLeast::kFatal);
-  absl::AddLogSink(new Sink);  // never freed, since gRPC's threads outlive main()
-#else
-  gpr_set_log_verbosity(GPR_LOG_SEVERITY_DEBUG);
-  gpr_set_log_function([](gpr_log_func_args* line) { log_failed_handshakes(line->message); });
-#endif
-}
-
 const RendezvousPlugin plugin{AGON_PLUGIN_ABI, open_server, join_server, libraries};
 
 }  // namespace
 }  // namespace agon
 
 extern "C" const void* agon_rendezvous_plugin() {
-  static std::once_flag filtered;
-  if (!std::getenv("GRPC_VERBOSITY")) std::call_once(filtered, agon::filter_grpc_log);
+  agon::filter_grpc_log();
   return &agon::plugin;
 }
