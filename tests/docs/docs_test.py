@@ -114,7 +114,7 @@ def main():
         for name, target in {"build": build, "tools": ROOT / "tools", "algorithms": ROOT / "algorithms", "agon": __file__}.items():
             os.symlink(os.path.abspath(target), shared / name)
         environment = {**os.environ, "PATH": f"{shared}:{build}/bin:{os.environ['PATH']}", "AGON_CACHE": f"{shared}/cache",
-                       "AGON_UNDER_TEST": str(build / "bin/agon"), "AGON_DATA": ""}
+                       "XDG_STATE_HOME": f"{shared}/state", "AGON_UNDER_TEST": str(build / "bin/agon"), "AGON_DATA": ""}
         for page in pages:
             start = time.monotonic()
             errors, blocks = run_page(page, shared, environment)

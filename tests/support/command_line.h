@@ -96,6 +96,7 @@ class Cli : public testing::Test {
     }
     unsetenv("AGON_DATA");
     setenv("AGON_CACHE", (folder_ / "cache").c_str(), 1);
+    setenv("XDG_STATE_HOME", (folder_ / "state").c_str(), 1);
     setenv("CUDA_VISIBLE_DEVICES", "", 1);  // Hide GPUs, so that results do not depend on the machine.
     execl("/bin/sh", "sh", "-c", script.c_str(), nullptr);
     _exit(127);

@@ -44,8 +44,8 @@ class Sites : public Cli {
                  fmt::format("serve {} --sites 2 --listen 127.0.0.1:{} --out run --json {}", kSmall, port_, more));
   }
   std::string join(const std::string& data, const std::string& more) const {
-    return fmt::format("join 127.0.0.1:{} --data {} --out {}-parts {}", port_, data, fs::path(data).stem().string(),
-                       more);
+    return fmt::format("join 127.0.0.1:{} --data {} --out {}-parts {} {}", port_, data, fs::path(data).stem().string(),
+                       more.find("--max-epsilon") == std::string::npos ? "--trust-server" : "", more);
   }
   /// Waits for a child to exit. Fails if it logs nothing for 30 seconds.
   Outcome wait_exit(pid_t child, const std::string& name) {
@@ -126,8 +126,8 @@ TEST_F(Sites, AreRejectedWithAMessage) {
       {join("other.safetensors", tls_flags("site-3") + "--check"), 3, "expected labeled points of 2 x 1 x 1"},
       {join("sites/site-1", tls_flags("site-1") + "--name site-2"), 2, "its certificate was issued to \"site-1\""},
       {join("sites/site-1", "--cert keys/site-1.crt"), 2, "expected all of --cert, --key and --ca"},
-      {"join 127.0.0.1 --data ring", 2, "expected HOST:PORT"},
-      {"join 192.0.2.1:7000 --data ring", 2, "192.0.2.1 is another machine"},
+      {"join 127.0.0.1 --data ring --trust-server", 2, "expected HOST:PORT"},
+      {"join 192.0.2.1:7000 --data ring --trust-server", 2, "192.0.2.1 is another machine"},
   };
   for (const Row& row : rows) {
     const Outcome outcome = wait_exit(spawn("client", row.command), "client");
@@ -602,7 +602,7 @@ TEST_F(Sites, AreRejectedWithAnotherProtocolVersion) {
   getsockname(listener, reinterpret_cast<sockaddr*>(&endpoint), &length);
   serve("");
   ASSERT_TRUE(logs("server", "waiting for 2 sites"));
-  const std::string check = "join 127.0.0.1:{} --data sites/site-1 --check";
+  const std::string check = "join 127.0.0.1:{} --data sites/site-1 --trust-server --check";
   ASSERT_EQ(wait_exit(spawn("same", fmt::format(fmt::runtime(check), port_)), "same").code, 0);  // the port is open now
   const pid_t site = spawn("other", fmt::format(fmt::runtime(check), ntohs(endpoint.sin_port)));
   std::thread proxy([&] {

@@ -37,6 +37,7 @@ struct JoinArguments {
   std::string out;
   std::vector<std::string> reading;
   Credentials credentials;
+  bool trust_server = false;
   bool check = false;
   bool json = false;
   bool quiet = false;
@@ -264,6 +265,7 @@ void add_join(CLI::App& program) {
   command->add_flag(
       "--check", arguments->check,
       "Check that the server accepts this dataset, print the run's algorithm and noise multiplier, and exit");
+  command->add_flag("--trust-server", arguments->trust_server, "Accept that the server's operator can read the images");
   add_plugin_option(*command);
   command->add_option("--device", arguments->device, "Device to train on: auto, cpu, cuda or cuda:K")
       ->type_name("DEVICE");
