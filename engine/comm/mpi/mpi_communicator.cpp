@@ -5,8 +5,10 @@
 #include <chrono>
 #include <cstdio>
 #include <cstdlib>
+#include <map>
 #include <memory>
 #include <thread>
+#include <utility>
 #include <vector>
 
 #include "engine/comm/communicator.h"
@@ -16,8 +18,9 @@
 namespace agon {
 namespace {
 
-constexpr size_t kMaxBytes = size_t{1} << 30;  // per MPI message, because counts are ints
-constexpr int kTags = 32767;                   // the minimum MPI_TAG_UB that the standard guarantees
+constexpr size_t kMaxBytes = size_t{1} << 30;      // per MPI message, because counts are ints
+constexpr size_t kMaxKeptBytes = size_t{1} << 28;  // of staging memory between exchanges
+constexpr int kTags = 32767;                       // the minimum MPI_TAG_UB that the standard guarantees
 
 void check_mpi(int code, const char* what) {
   if (code == MPI_SUCCESS) return;
@@ -52,23 +55,44 @@ class MpiCommunicator final : public Communicator {
 
   std::string name() const override { return "mpi"; }
 
+  // MPI sees only copies. It can cancel neither a send nor a receive that has begun, so after a failure it may use
+  // their memory when the caller has long reused or freed its own.
   void exchange(std::span<const Outgoing> out, std::span<const Incoming> in) override {
+    std::map<std::pair<const void*, size_t>, const char*> copies;  // one for all receivers of a buffer
+    size_t bytes = 0;
+    for (const Incoming& message : in) bytes += message.bytes;
+    for (const Outgoing& message : out)
+      if (copies.try_emplace({message.data, message.bytes}).second) bytes += message.bytes;
+    if (!staging_ || bytes > capacity_) staging_ = std::make_unique_for_overwrite<char[]>(capacity_ = bytes);
     requests_.clear();
     // The tag changes with every reconfigure(), so messages from before a failure never match later ones.
     const int tag = reconfigurations() % kTags;
     int code = MPI_SUCCESS;
     const auto keep_first_error = [&](int now) { code = code == MPI_SUCCESS ? now : code; };
     // Large messages are split into chunks. MPI preserves their order between two ranks.
-    for (const Incoming& message : in)
+    char* next = staging_.get();
+    for (const Incoming& message : in) {
       for (size_t begin = 0; begin < message.bytes; begin += kMaxBytes)
-        keep_first_error(MPI_Irecv(static_cast<char*>(message.data) + begin, chunk_bytes(message.bytes, begin),
-                                   MPI_BYTE, message.from, tag, comm_, &requests_.emplace_back(MPI_REQUEST_NULL)));
+        keep_first_error(MPI_Irecv(next + begin, chunk_bytes(message.bytes, begin), MPI_BYTE, message.from, tag, comm_,
+                                   &requests_.emplace_back(MPI_REQUEST_NULL)));
+      next += message.bytes;
+    }
     const size_t receives = requests_.size();
-    for (const Outgoing& message : out)
+    for (const Outgoing& message : out) {
+      const char*& copy = copies[{message.data, message.bytes}];
+      if (!copy) {
+        copy = next;
+        next = std::copy_n(static_cast<const char*>(message.data), message.bytes, next);
+      }
       for (size_t begin = 0; begin < message.bytes; begin += kMaxBytes)
-        keep_first_error(MPI_Isend(static_cast<const char*>(message.data) + begin, chunk_bytes(message.bytes, begin),
-                                   MPI_BYTE, message.to, tag, comm_, &requests_.emplace_back(MPI_REQUEST_NULL)));
+        keep_first_error(MPI_Isend(copy + begin, chunk_bytes(message.bytes, begin), MPI_BYTE, message.to, tag, comm_,
+                                   &requests_.emplace_back(MPI_REQUEST_NULL)));
+    }
     wait(receives, code);
+    next = staging_.get();
+    for (const Incoming& message : in)
+      std::copy_n(std::exchange(next, next + message.bytes), message.bytes, static_cast<char*>(message.data));
+    if (capacity_ > kMaxKeptBytes) staging_.reset();
   }
 
   int rank() const override { return rank_; }
@@ -131,29 +155,28 @@ class MpiCommunicator final : public Communicator {
           std::this_thread::yield();
       }
     } catch (const Error&) {
-      cancel_requests(receives);
+      abandon_requests(receives);
       throw;
     }
   }
 
-  /// Cancels the pending receives, so that their buffers can be reused, and frees the remaining requests.
-  void cancel_requests(size_t receives) {
+  /// Cancels the receives that have not begun, and leaves the other requests to MPI, along with their memory.
+  void abandon_requests(size_t receives) {
     for (size_t i = 0; i < requests_.size(); ++i) {
-      MPI_Request& request = requests_[i];
-      if (request == MPI_REQUEST_NULL) continue;
-      int done = 0;
-      if (i < receives) {
-        MPI_Cancel(&request);
-        for (int polls = 0; polls < 1000 && !done; ++polls) MPI_Test(&request, &done, MPI_STATUS_IGNORE);
-      }
-      if (!done) MPI_Request_free(&request);
+      if (requests_[i] == MPI_REQUEST_NULL) continue;
+      if (i < receives) MPI_Cancel(&requests_[i]);
+      MPI_Request_free(&requests_[i]);
     }
+    abandoned_.push_back(std::move(staging_));
   }
 
   const std::shared_ptr<Communicator> control_;
   MPI_Comm comm_ = MPI_COMM_NULL;
   int rank_ = 0, size_ = 1;
   std::vector<MPI_Request> requests_;
+  std::unique_ptr<char[]> staging_;  // the messages of the current exchange: first the incoming, then the outgoing
+  size_t capacity_ = 0;
+  std::vector<std::unique_ptr<char[]>> abandoned_;  // one for each failure; MPI may use them at any time
 };
 
 std::shared_ptr<Communicator> open(std::shared_ptr<Communicator> control) {

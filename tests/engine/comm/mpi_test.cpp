@@ -1,0 +1,100 @@
+// The MPI communicator after a failure: transfers that MPI cannot cancel must not touch the caller's memory.
+#include <gtest/gtest.h>
+
+#include "engine/comm/communicator.h"
+#include "kernels/runtime/plugin.h"
+#include "tests/support/command_line.h"
+
+namespace agon::command_line {
+namespace {
+
+/// Reports failures when the test says so. Each generation has its own MPI tag.
+struct ScriptedControl final : Communicator {
+  std::string name() const override { return "scripted"; }
+  int rank() const override { return 0; }
+  int size() const override { return 2; }
+  void exchange(std::span<const Outgoing>, std::span<const Incoming>) override {}
+  void abort(int exit_code) override { std::_Exit(exit_code); }
+  int reconfigurations() const override { return generation; }
+  void check_failures(bool) override {
+    if (polls_until_failure > 0 && --polls_until_failure == 0) throw ProcessFailure();
+  }
+  int generation = 0;
+  int polls_until_failure = 0;
+};
+
+class Mpi : public Cli {
+ protected:
+  /// Runs one of two ranks. Rank 0 sends a large message twice, and abandons it both times.
+  static void run_rank() {
+    std::string reason;
+    const auto* plugin = static_cast<const CommunicatorPlugin*>(
+        open_plugin("mpi", kCommunicatorPluginEntry, reason, PluginSymbols::kGlobal));
+    ASSERT_TRUE(plugin) << reason;
+    const auto control = std::make_shared<ScriptedControl>();
+    const auto mpi = plugin->open(control);
+    std::vector<char> buffer(8 << 20, 'a');
+    const auto transfer = [&](int generation, int polls_until_failure) {
+      control->generation = generation;
+      control->polls_until_failure = polls_until_failure;
+      if (mpi->rank() == 0) return mpi->exchange({{{1, buffer.data(), buffer.size()}}}, {});
+      mpi->exchange({}, {{{0, buffer.data(), buffer.size()}}});
+    };
+    const auto make_progress = [&] {
+      control->generation = 0;
+      for (int i = 0; i < 20; ++i) mpi->barrier();
+    };
+    const auto abandon = [&](int generation, int polls) {
+      EXPECT_THROW(transfer(generation, polls), ProcessFailure);
+      std::ranges::fill(buffer, static_cast<char>('0' + mpi->rank()));  // the caller reuses its memory
+    };
+
+    // The receiver has not heard of the failure, and completes the transfer.
+    if (mpi->rank() == 0) abandon(1, 1);
+    make_progress();
+    if (mpi->rank() == 1) {
+      std::ranges::fill(buffer, '?');
+      transfer(1, 0);
+      EXPECT_EQ(std::ranges::count(buffer, 'a'), std::ssize(buffer)) << "MPI read from reused memory";
+    }
+    make_progress();
+
+    // The receiver gives up after the first fragment, while the sender is suspended.
+    if (mpi->rank() == 0) {
+      abandon(2, 1);
+      std::ofstream("sent");
+      ASSERT_TRUE(wait_for([] { return fs::exists("abandoned"); }));
+    } else {
+      ASSERT_TRUE(wait_for([] { return fs::exists("sent"); }));
+      abandon(2, 100);
+      std::ofstream("abandoned");
+    }
+    make_progress();
+    EXPECT_EQ(std::ranges::count(buffer, '0' + mpi->rank()), std::ssize(buffer)) << "MPI wrote to reused memory";
+    std::ofstream(fmt::format("rank-{}", mpi->rank())) << (HasFailure() ? "failed" : "passed");
+    make_progress();
+    control->generation = 1;  // as after a real failure
+    mpi->wait_for_root();
+  }
+};
+
+TEST_F(Mpi, AbandonedTransfersLeaveReusedMemoryAlone) {
+  if (std::getenv("AGON_TEST_MPI_RANK")) {
+    TearDown();  // the ranks work in the launcher's folder, and never return
+    return run_rank();
+  }
+  if (!fs::exists(build_folder() + "/lib/libagon_mpi.so")) GTEST_SKIP() << "this build has no MPI plugin";
+  if (std::system("command -v mpirun >/dev/null") != 0) GTEST_SKIP() << "there is no mpirun here";
+  // Without single-copy transfers, a message needs both ranks to advance, as it does between machines.
+  const Outcome outcome =
+      run("AGON_TEST_MPI_RANK=1 OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1 "
+          "OMPI_MCA_rmaps_base_oversubscribe=1 PRTE_MCA_rmaps_default_mapping_policy=:oversubscribe "
+          "OMPI_MCA_btl_vader_single_copy_mechanism=none OMPI_MCA_smsc=^cma,knem,xpmem "
+          "timeout -s KILL 120 mpirun --bind-to none -n 2 '" +
+          fs::read_symlink("/proc/self/exe").string() + "'");
+  for (const char* rank : {"rank-0", "rank-1"})
+    EXPECT_EQ(contents(folder_ / rank), "passed") << outcome.out << outcome.err;
+}
+
+}  // namespace
+}  // namespace agon::command_line
