@@ -33,6 +33,7 @@ nav:
       - how-to/sweeps.md
       - how-to/multi-gpu.md
       - how-to/sites.md
+      - how-to/certificates.md
       - how-to/differential-privacy.md
       - how-to/own-algorithm.md
       - how-to/own-binary.md

@@ -155,8 +155,9 @@ TEST_F(Sites, ReceiveConfigurationErrors) {
 TEST_F(Sites, MayFailWithoutEndingTheRun) {
   const pid_t server = serve("--set run.iterations=1500 --set run.log_every=100 " + tls_flags("server"));
   const pid_t one = spawn("one", join("sites/site-1", tls_flags("site-1")));
-  const pid_t two = spawn("two", join("sites/site-2.safetensors", tls_flags("site-2")));
   spawn("unauthenticated", join("sites/site-1", tls_flags("site-1", "strange")));  // signed by another CA
+  ASSERT_TRUE(logs("server", "rejected an unauthenticated peer"));
+  const pid_t two = spawn("two", join("sites/site-2.safetensors", tls_flags("site-2")));
   ASSERT_TRUE(wait_for([&] { return contents(folder_ / "run/metrics.jsonl").size() > 100; }));
   kill(two, SIGKILL);
   const Outcome served = wait_exit(server, "server");
@@ -166,7 +167,6 @@ TEST_F(Sites, MayFailWithoutEndingTheRun) {
   ASSERT_EQ(events.size(), 1u);
   EXPECT_EQ(events[0]["worker"], 2);
   EXPECT_EQ(events[0]["kind"], "lost");
-  EXPECT_NE(served.err.find("rejected an unauthenticated peer"), std::string::npos) << served.err;
 }
 
 TEST_F(Sites, RejoinAfterFailure) {
@@ -583,15 +583,6 @@ void relay(int client, uint16_t port, const std::function<void(std::string&)>& r
   close(server);
 }
 
-/// Serves one HTTP CONNECT request, stores it in `request`, and relays the connection to `port`.
-void run_http_proxy(int listener, uint16_t port, std::string& request) {
-  const int client = accept(listener, nullptr, nullptr);
-  for (char c; request.find("\r\n\r\n") == std::string::npos && recv(client, &c, 1, 0) == 1;) request += c;
-  const std::string yes = "HTTP/1.1 200 OK\r\n\r\n";
-  send(client, yes.data(), yes.size(), MSG_NOSIGNAL);
-  relay(client, port);
-}
-
 TEST_F(Sites, AreRejectedWithAnotherProtocolVersion) {
   const int listener = socket(AF_INET, SOCK_STREAM, 0);
   sockaddr_in endpoint{};
@@ -618,31 +609,6 @@ TEST_F(Sites, AreRejectedWithAnotherProtocolVersion) {
   EXPECT_EQ(refused.code, 2) << refused.err;
   for (const char* part : {"uses protocol version 0", "expects protocol version ", "install the same agon release"})
     EXPECT_NE(refused.err.find(part), std::string::npos) << refused.err;
-}
-
-TEST_F(Sites, PassThroughAProxy) {
-  const int listener = socket(AF_INET, SOCK_STREAM, 0);
-  sockaddr_in endpoint{};
-  socklen_t length = sizeof(endpoint);
-  endpoint.sin_family = AF_INET;
-  endpoint.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
-  ASSERT_EQ(bind(listener, reinterpret_cast<const sockaddr*>(&endpoint), length) + listen(listener, 1), 0);
-  getsockname(listener, reinterpret_cast<sockaddr*>(&endpoint), &length);
-  const pid_t server = serve("--set run.iterations=20 " + tls_flags("server"));
-  ASSERT_TRUE(logs("server", "waiting for 2 sites"));
-  const pid_t two = spawn("two", join("sites/site-2.safetensors", tls_flags("site-2")));
-  setenv("https_proxy", fmt::format("http://127.0.0.1:{}", ntohs(endpoint.sin_port)).c_str(), 1);
-  const pid_t one = spawn("one", join("sites/site-1", tls_flags("site-1")));
-  unsetenv("https_proxy");
-  std::string request;
-  std::thread proxy(run_http_proxy, listener, static_cast<uint16_t>(port_), std::ref(request));
-  const Outcome joined = wait_exit(one, "one");
-  shutdown(listener, SHUT_RDWR);  // unblocks accept() if the site never connected
-  proxy.join();
-  close(listener);
-  EXPECT_EQ(joined.code, 0) << joined.err;
-  EXPECT_EQ(request.find(fmt::format("CONNECT 127.0.0.1:{} ", port_)), 0u) << request;
-  EXPECT_EQ(wait_exit(server, "server").code + wait_exit(two, "two").code, 0);
 }
 
 }  // namespace

@@ -2,10 +2,8 @@
 
 #include <grpc/support/log.h>
 #include <grpcpp/create_channel.h>
-#include <netdb.h>
+#include <grpcpp/security/credentials.h>
 #include <spdlog/spdlog.h>
-#include <sys/socket.h>
-#include <unistd.h>
 
 #ifdef AGON_GRPC_LOGS_WITH_ABSEIL
 #include <absl/log/globals.h>
@@ -13,91 +11,137 @@
 #include <absl/log/log_sink_registry.h>
 #endif
 
-#include <atomic>
-#include <cerrno>
-#include <memory>
-#include <system_error>
+#include <cstdlib>
+#include <mutex>
+#include <nlohmann/json.hpp>
+#include <thread>
+#include <utility>
 
 #include "engine/io/files.h"
 
 namespace agon {
 namespace {
 
-std::shared_ptr<grpc::ChannelCredentials> client_credentials(const Credentials& files) {
-  if (files.certificate.empty()) return grpc::InsecureChannelCredentials();
-  return grpc::SslCredentials({read_text(files.authority), read_text(files.key), read_text(files.certificate)});
+using WallClock = std::chrono::system_clock;  // of gRPC's deadlines
+
+/// Returns the peer's certificate, followed by the intermediate CAs that it sent.
+std::string peer_certificates(const grpc::AuthContext& context) {
+  std::string pem;
+  for (const char* property : {GRPC_X509_PEM_CERT_PROPERTY_NAME, GRPC_X509_PEM_CERT_CHAIN_PROPERTY_NAME})
+    for (const grpc::string_ref& value : context.FindPropertyValues(property)) pem.append(value.data(), value.size());
+  return pem;
 }
 
-/// Returns the most likely reason why connecting to `address` failed.
-std::string diagnose_connection(const Address& address) {
-  const bool uses_tls = !address.credentials.certificate.empty();
-  for (const char* proxy : {"grpc_proxy", "https_proxy", "http_proxy"})
-    if (const char* value = std::getenv(proxy); value && *value && uses_tls)
-      return fmt::format("check that the proxy in ${} allows the connection", proxy);  // its URL may contain a password
-  if (const std::string problem = probe_address(address, /*listen=*/false); !problem.empty()) return problem;
-  return uses_tls ? "the port is open, but the TLS handshake failed; check that both certificates are signed by the "
-                    "same CA and have not expired, and that --key matches --cert"
-                  : "the port is open, but the handshake failed; if the server uses TLS, pass --cert, --key and --ca";
+/// Fails a call before it sends anything, unless the server has the certificate that the trial connection verified.
+/// gRPC's own check is weaker: it accepts a site's common name as a host name, and ignores revocations.
+struct PinnedServer final : grpc::MetadataCredentialsPlugin {
+  explicit PinnedServer(std::string verified) : fingerprint(std::move(verified)) {}
+  bool IsBlocking() const override { return false; }
+  grpc::Status GetMetadata(grpc::string_ref, grpc::string_ref, const grpc::AuthContext& context,
+                           std::multimap<std::string, std::string>*) override {
+    if (certificate_fingerprint(peer_certificates(context)) == fingerprint) return grpc::Status::OK;
+    return {grpc::StatusCode::UNAVAILABLE, "the server's certificate changed between two connections"};
+  }
+  const std::string fingerprint;
+};
+
+/// Makes one attempt to connect.
+Connection try_connect(const Address& address, const std::string& endpoint, grpc::ChannelArguments arguments,
+                       Route& route) {
+  const Credentials& files = address.credentials;
+  arguments.SetInt(GRPC_ARG_USE_LOCAL_SUBCHANNEL_POOL, 1);
+  arguments.SetInt(GRPC_ARG_ENABLE_HTTP_PROXY, 0);  // gRPC reads the variables unlike curl
+  route.target = endpoint;
+  auto credentials = grpc::InsecureChannelCredentials();
+  if (!files.certificate.empty()) {
+    probe_tls(address, route);
+    arguments.SetSslTargetNameOverride(route.name);
+    if (route.proxy) arguments.SetString("grpc.http_connect_server", endpoint);
+    if (route.proxy && !route.proxy->header.empty())
+      arguments.SetString("grpc.http_connect_headers", route.proxy->header);
+    credentials = grpc::CompositeChannelCredentials(
+        grpc::SslCredentials({read_text(files.authority), read_text(files.key), read_text(files.certificate)}),
+        grpc::MetadataCredentialsFromPlugin(std::make_unique<PinnedServer>(route.server.fingerprint)));
+  }
+  const auto channel = grpc::CreateCustomChannel(route.target, credentials, arguments);
+  const auto deadline = WallClock::now() + std::chrono::seconds(10);
+  for (grpc_connectivity_state state; (state = channel->GetState(/*try_to_connect=*/true)) != GRPC_CHANNEL_READY;) {
+    if (state != GRPC_CHANNEL_TRANSIENT_FAILURE && channel->WaitForStateChange(state, deadline)) continue;
+    if (files.certificate.empty() && speaks_tls(address))
+      fail(ErrorCode::kUsage, "the server uses TLS; pass --cert, --key and --ca");
+    throw ServerUnreachable(ErrorCode::kRun, "the port is open, but no agon server answers");
+  }
+  return {channel, route.server};
 }
 
-/// Filters gRPC's log down to failed handshakes, which the coordinator never sees. Logs at most one every 10 seconds,
-/// because rejected peers retry.
-void log_failed_handshakes(std::string_view text) {
-  static std::atomic<std::chrono::steady_clock::time_point> quiet_until{std::chrono::steady_clock::time_point::min()};
-  if (!(text.starts_with("Handshaking failed") || text.starts_with("Handshake failed")) ||
-      std::chrono::steady_clock::now() < quiet_until.load())
-    return;
-  quiet_until = std::chrono::steady_clock::now() + std::chrono::seconds(10);
-  spdlog::warn(
-      "rejected an unauthenticated peer (not an agon client, no certificate from this CA, or disconnected): "
-      "{}",
-      text.substr(0, text.find(" {")));
-}
+/// Reports the server's failed handshakes, which only gRPC's log shows. Reports at most 20 a minute and counts the
+/// rest, because anybody can cause them.
+struct HandshakeFailures {
+  static HandshakeFailures& instance() {
+    static auto* const failures = new HandshakeFailures;  // never freed, since gRPC's threads outlive main()
+    return *failures;
+  }
+  void on_log(std::string_view line) {
+    if (!line.starts_with("Handshake failed with")) return;
+    const std::lock_guard lock(mutex);
+    if (!log) return;
+    if (const auto now = std::chrono::steady_clock::now(); now >= window_end) {
+      window_end = now + std::chrono::minutes(1);
+      count = 0;
+    }
+    if (++count > 20) {
+      ++omitted;
+      return;
+    }
+    if (const size_t at = line.find("::"); at != line.npos) line.remove_prefix(at + 2);  // leaves OpenSSL's reason
+    spdlog::warn("rejected an unauthenticated peer, whose TLS handshake failed: {}", line);
+    log->write("refused", {{"reason", fmt::format("the TLS handshake failed: {}", line)},
+                           {"omitted_before", std::exchange(omitted, 0)}});
+  }
+
+  std::mutex mutex;
+  std::optional<AuditLog> log;  // empty on a site
+  std::chrono::steady_clock::time_point window_end;
+  int64_t count = 0, omitted = 0;
+};
 
 }  // namespace
 
-void filter_grpc_log() {
-  static std::atomic_flag filtered;
-  if (std::getenv("GRPC_VERBOSITY") || filtered.test_and_set()) return;
-#ifdef AGON_GRPC_LOGS_WITH_ABSEIL
-  struct Sink : absl::LogSink {
-    void Send(const absl::LogEntry& entry) override { log_failed_handshakes(entry.text_message()); }
-  };
-  absl::InitializeLog();
-  absl::SetStderrThreshold(absl::LogSeverityAtLeast::kFatal);
-  absl::AddLogSink(new Sink);  // never freed, since gRPC's threads outlive main()
-#else
-  gpr_set_log_verbosity(GPR_LOG_SEVERITY_DEBUG);
-  gpr_set_log_function([](gpr_log_func_args* line) { log_failed_handshakes(line->message); });
-#endif
+PeerIdentity peer_identity(const grpc::AuthContext& context, const Credentials& files) {
+  return files.certificate.empty() ? PeerIdentity() : verify_site(peer_certificates(context), files);
 }
 
 Connection open_channel(const Address& address, grpc::ChannelArguments arguments) {
-  const Credentials& files = address.credentials;
-  arguments.SetInt(GRPC_ARG_INITIAL_RECONNECT_BACKOFF_MS, 100);
-  arguments.SetInt(GRPC_ARG_MAX_RECONNECT_BACKOFF_MS, 500);
-  arguments.SetInt(GRPC_ARG_USE_LOCAL_SUBCHANNEL_POOL, 1);
-  arguments.SetInt(GRPC_ARG_ENABLE_HTTP_PROXY, files.certificate.empty() ? 0 : 1);
-  if (!files.certificate.empty()) arguments.SetSslTargetNameOverride("server");
   const std::string endpoint = fmt::format("{}:{}", address.host, address.port);
-  const std::chrono::seconds timeout(address.launched && !is_localhost(address.host) ? 60 : 10);
-  const auto channel = grpc::CreateCustomChannel(endpoint, client_credentials(files), arguments);
-  if (!channel->WaitForConnected(std::chrono::system_clock::now() + timeout))
-    throw ServerUnreachable(ErrorCode::kRun, fmt::format("cannot connect to an agon server at {} within {} s: {}",
-                                                         endpoint, timeout.count(), diagnose_connection(address)));
-  return {channel, {}};
-}
-
-PeerIdentity peer_identity(const grpc::AuthContext& context, const Credentials&) {
-  PeerIdentity peer;
-  for (const grpc::string_ref& name : context.FindPropertyValues(GRPC_X509_CN_PROPERTY_NAME))
-    peer.common_name.assign(name.data(), name.size());
-  return peer;
+  const std::string prefix = fmt::format("cannot connect to an agon server at {}: ", endpoint);
+  const std::chrono::seconds timeout(is_localhost(address.host) ? 10 : address.launched ? 60 : 0);
+  const auto start = std::chrono::steady_clock::now();
+  for (std::chrono::milliseconds pause(50);; pause = std::min(2 * pause, std::chrono::milliseconds(500))) {
+    Route route;
+    try {
+      return try_connect(address, endpoint, arguments, route);
+    } catch (const ServerUnreachable& error) {
+      if (std::chrono::steady_clock::now() - start > timeout)
+        throw ServerUnreachable(error.code(), prefix + error.what());
+    } catch (const Error& error) {
+      address.log.write("refused", {{"peer", route.server.common_name},
+                                    {"address", endpoint},
+                                    {"fingerprint", route.server.fingerprint},
+                                    {"reason", error.what()}});
+      throw Error(error.code(), prefix + error.what());
+    }
+    std::this_thread::sleep_for(pause);
+  }
 }
 
 std::shared_ptr<grpc::ServerCredentials> server_credentials(const Address& address) {
   const Credentials& files = address.credentials;
   if (files.certificate.empty()) return grpc::InsecureServerCredentials();
+  check_server_files(files);
+  {
+    const std::lock_guard lock(HandshakeFailures::instance().mutex);
+    HandshakeFailures::instance().log = address.log;
+  }
   grpc::SslServerCredentialsOptions options(GRPC_SSL_REQUEST_AND_REQUIRE_CLIENT_CERTIFICATE_AND_VERIFY);
   options.pem_root_certs = read_text(files.authority);
   options.pem_key_cert_pairs = {{read_text(files.key), read_text(files.certificate)}};
@@ -105,21 +149,32 @@ std::shared_ptr<grpc::ServerCredentials> server_credentials(const Address& addre
 }
 
 std::string probe_address(const Address& address, bool listen) {
-  std::string host = address.host;
-  if (host.starts_with('[') && host.ends_with(']')) host = host.substr(1, host.size() - 2);
-  addrinfo hints{}, *first = nullptr;
-  hints.ai_socktype = SOCK_STREAM;
-  if (const int error = getaddrinfo(host.c_str(), std::to_string(address.port).c_str(), &hints, &first))
-    return fmt::format("{} ({})", gai_strerror(error), host);
-  const std::unique_ptr<addrinfo, void (*)(addrinfo*)> place(first, freeaddrinfo);
-  const int file = socket(place->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
-  const timeval timeout{.tv_sec = 3, .tv_usec = 0};
-  const int reuse = 1;
-  setsockopt(file, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof(timeout));
-  setsockopt(file, SOL_SOCKET, SO_REUSEADDR, &reuse, sizeof(reuse));
-  const int done = (listen ? bind : connect)(file, place->ai_addr, place->ai_addrlen), error = errno;
-  close(file);
-  return done == 0 ? "" : error == EINPROGRESS ? "connection timed out" : std::generic_category().message(error);
+  try {
+    const Socket socket(address.host, address.port, listen);
+    return "";
+  } catch (const Error& error) {
+    return error.what();
+  }
+}
+
+void filter_grpc_log() {
+  static std::atomic_flag filtered;
+  if (filtered.test_and_set()) return;
+  static const bool verbose = std::getenv("GRPC_VERBOSITY") != nullptr;
+#ifdef AGON_GRPC_LOGS_WITH_ABSEIL
+  struct Sink : absl::LogSink {
+    void Send(const absl::LogEntry& entry) override { HandshakeFailures::instance().on_log(entry.text_message()); }
+  };
+  absl::InitializeLog();
+  absl::SetStderrThreshold(verbose ? absl::LogSeverityAtLeast::kInfo : absl::LogSeverityAtLeast::kFatal);
+  absl::AddLogSink(new Sink);  // never freed, since gRPC's threads outlive main()
+#else
+  if (!verbose) gpr_set_log_verbosity(GPR_LOG_SEVERITY_INFO);
+  gpr_set_log_function([](gpr_log_func_args* line) {
+    if (verbose) fmt::print(stderr, "{}:{}: {}\n", line->file, line->line, line->message);
+    HandshakeFailures::instance().on_log(line->message);
+  });
+#endif
 }
 
 }  // namespace agon

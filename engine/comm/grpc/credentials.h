@@ -5,16 +5,9 @@
 #include <grpcpp/security/server_credentials.h>
 #include <grpcpp/support/channel_arguments.h>
 
-#include "engine/comm/rendezvous.h"
+#include "engine/comm/tls/tls.h"
 
 namespace agon {
-
-/// Identifies the other end of a connection by its certificate. All fields are empty without TLS.
-struct PeerIdentity {
-  std::string common_name;  ///< the certificate's CN
-  std::string fingerprint;  ///< SHA-256 of the certificate, as `openssl x509 -fingerprint -sha256` prints it
-  std::string refusal;      ///< why the peer must be refused although the TLS handshake succeeded, or ""
-};
 
 /// Identifies a client on the server, and checks it against Credentials::revocations. Does not throw.
 PeerIdentity peer_identity(const grpc::AuthContext& context, const Credentials& files);
@@ -25,19 +18,19 @@ struct Connection {
   PeerIdentity server;                     ///< already verified
 };
 
-/// Connects to the server and verifies its certificate. Waits 10 s for the server, or 60 s in a launch on several
-/// machines. Throws ServerUnreachable if waiting longer can help, and Error with the cause otherwise.
+/// Connects to the server and verifies its certificate. Waits 10 s for a server on this machine, and 60 s in a launch
+/// on several machines. Throws ServerUnreachable if waiting longer can help, and Error with the cause otherwise.
 Connection open_channel(const Address& address, grpc::ChannelArguments arguments);
 
 /// Returns the server's mutual TLS credentials, or insecure ones if no files are given. Throws Error if one is
-/// unreadable.
+/// unusable. Failed handshakes go to Address::log from now on.
 std::shared_ptr<grpc::ServerCredentials> server_credentials(const Address& address);
 
 /// Tries to bind (`listen`) or connect a plain TCP socket to `address`. Returns the system's error text, or "" on
 /// success.
 std::string probe_address(const Address& address, bool listen);
 
-/// Reduces gRPC's log to failed handshakes, unless GRPC_VERBOSITY is set.
+/// Reduces gRPC's log to the server's failed handshakes. GRPC_VERBOSITY brings back the rest.
 void filter_grpc_log();
 
 }  // namespace agon

@@ -331,8 +331,8 @@ TEST_F(GrpcCommunicator, AuthenticatesSitesByCertificate) {
   const auto certify = [&](const std::string& name, const std::string& by) {
     const std::string file = folder + "/" + name, ca = folder + "/" + by;
     return std::system(("openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=" +
-                        name + " -keyout " + file + ".key -out " + file + ".crt " +
-                        (by.empty() ? "" : "-CA " + ca + ".crt -CAkey " + ca + ".key") + " 2>/dev/null")
+                        name + " -addext subjectAltName=DNS:" + name + " -keyout " + file + ".key -out " + file +
+                        ".crt " + (by.empty() ? "" : "-CA " + ca + ".crt -CAkey " + ca + ".key") + " 2>/dev/null")
                            .c_str());
   };
   for (const auto& [name, by] :
@@ -352,17 +352,16 @@ TEST_F(GrpcCommunicator, AuthenticatesSitesByCertificate) {
     }
     return false;
   };
-  expect_success(fork_all(5, [&](int number) {
+  expect_success(fork_all(3, [&](int number) {
     if (number == 0) {
       const auto processes = open_server(address("server"), 2, [](const JoinRequest&) { return std::string(); });
       const bool ok = all_to_all(*processes, {10, 3 << 20});
       processes->wait_for_root();
       return ok;
     }
-    if (number == 3) return refused({"127.0.0.1", port}, "site-1", "cannot connect to an agon server");
-    if (number == 4) return refused(address("other"), "site-1", "cannot connect to an agon server");
+    if (number == 1 && !refused({"127.0.0.1", port}, "site-1", "the server uses TLS")) return false;
+    if (number == 1 && !refused(address("other"), "site-1", "is signed by an unknown CA")) return false;
     if (number == 2 && !refused(address("site-2"), "site-1", "its certificate was issued to \"site-2\"")) return false;
-    if (number == 2) std::this_thread::sleep_for(Seconds(3));
     const std::string name = "site-" + std::to_string(number);
     const JoinResponse response = join_server(address(name), {name, ""});
     const bool ok = response.processes->rank() == number && all_to_all(*response.processes, {10, 3 << 20});

@@ -1,4 +1,6 @@
-// agon certificates: creates a CA and TLS certificates for the server and each site, using the openssl program.
+// agon certificates: creates a CA and TLS certificates for the server and each site, and revokes them, using the
+// openssl program.
+#include <arpa/inet.h>
 #include <fcntl.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
@@ -6,10 +8,14 @@
 
 #include <CLI/CLI.hpp>
 #include <cerrno>
+#include <ctime>
 #include <filesystem>
+#include <map>
 #include <memory>
+#include <sstream>
 
 #include "engine/io/files.h"
+#include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
 
@@ -17,59 +23,132 @@ namespace agon::cli {
 namespace {
 
 constexpr int kMaxCertificates = 1000;
+constexpr const char* kValidDays = "365";
 
-/// Runs openssl with a umask that makes its output files private.
-void openssl(std::vector<std::string> args) {
+/// Runs openssl with a umask that makes its output files private, and returns what it prints.
+///   failure: begins the message of the Error that is thrown if openssl fails
+std::string openssl(std::vector<std::string> args, const std::string& failure, ErrorCode code = ErrorCode::kRun) {
   args.insert(args.begin(), "openssl");
   std::vector<char*> pointers;
   for (std::string& word : args) pointers.push_back(word.data());
   pointers.push_back(nullptr);
-  const pid_t child = fork();
+  int ends[2] = {-1, -1};
+  const pid_t child = pipe2(ends, O_CLOEXEC) == 0 ? fork() : -1;
   if (child == 0) {
     umask(077);
-    const int null_fd = open("/dev/null", O_WRONLY);
-    dup2(null_fd, STDOUT_FILENO);
-    dup2(null_fd, STDERR_FILENO);
+    dup2(ends[1], STDOUT_FILENO);
+    dup2(ends[1], STDERR_FILENO);
     execvp(pointers[0], pointers.data());
     _exit(errno == ENOENT ? 127 : 126);
   }
+  close(ends[1]);
+  std::string output;
+  char chunk[4096];
+  for (ssize_t got; (got = read(ends[0], chunk, sizeof(chunk))) > 0 || (got < 0 && errno == EINTR);)
+    if (got > 0) output.append(chunk, static_cast<size_t>(got));
+  close(ends[0]);
   int status = -1;
   while (child > 0 && waitpid(child, &status, 0) < 0 && errno == EINTR) continue;
   if (child > 0 && WIFEXITED(status) && WEXITSTATUS(status) == 127)
     fail(ErrorCode::kUsage, "agon certificates needs the openssl program, which is not on PATH; install openssl");
-  if (child < 0 || status != 0)
-    fail(ErrorCode::kRun, "openssl failed to create a certificate; check that openssl version reports 3.0 or later");
+  if (status != 0) fail(code, "{}; openssl, which must be 3.0 or later, says:\n{}", failure, trimmed(output));
+  return output;
 }
 
-void make_certificates(const std::string& folder, int sites) {
+/// Returns the subject alternative names of the server's certificate.
+std::string server_names(const std::vector<std::string>& hosts) {
+  if (hosts.empty()) return "DNS:server";  // sites accept this name at any address
+  std::string names;
+  for (std::string host : hosts) {
+    if (host.starts_with('[') && host.ends_with(']')) host = host.substr(1, host.size() - 2);
+    in6_addr parsed;
+    const bool is_ip =
+        inet_pton(AF_INET, host.c_str(), &parsed) == 1 || inet_pton(AF_INET6, host.c_str(), &parsed) == 1;
+    const auto is_legal = [](unsigned char c) { return std::isalnum(c) || c == '-' || c == '.' || c == '_'; };
+    if (!is_ip && (host.empty() || !std::ranges::all_of(host, is_legal)))
+      fail(ErrorCode::kUsage, "--host is \"{}\", expected a host name or an IP address, without a port", host);
+    names += fmt::format("{}{}:{}", names.empty() ? "" : ",", is_ip ? "IP" : "DNS", host);
+  }
+  return names;
+}
+
+/// Maps the serial numbers of revoked certificates, in hexadecimal, to the times of their revocation.
+using Revocations = std::map<std::string, std::tm>;
+
+Revocations read_crl(const std::string& path) {
+  Revocations revoked;
+  std::istringstream lines(openssl({"crl", "-in", path, "-noout", "-text"}, "cannot read " + path, ErrorCode::kData));
+  for (std::string line, date; std::getline(lines, line);)
+    if (line = trimmed(line); line.starts_with("Serial Number: ") && std::getline(lines, date))
+      strptime(date.c_str(), " Revocation Date: %b %d %T %Y", &revoked[line.substr(line.rfind(' ') + 1)]);
+  return revoked;
+}
+
+/// Returns a CRL in PEM format, signed by the CA in `folder`. Puts temporary files into `scratch`.
+std::string sign_crl(const std::string& folder, const Revocations& revoked, AtomicFileGroup& scratch) {
+  std::string rows;  // the database of `openssl ca`, which ignores a row's expiry date and subject here
+  for (const auto& [serial, time] : revoked) {
+    char date[16];
+    std::strftime(date, sizeof(date), "%Y%m%d%H%M%SZ", &time);
+    rows += fmt::format("R\t{0}\t{0}\t{1}\tunknown\t/CN={1}\n", date + 2, serial);
+  }
+  const std::string database = scratch.path("index"), config = scratch.path("config"), crl = scratch.path("crl");
+  write_atomically(database, rows);
+  write_atomically(config, "[agon]\ndatabase = $ENV::AGON_CA_DATABASE\n");  // a path may contain any character
+  setenv("AGON_CA_DATABASE", database.c_str(), 1);
+  openssl({"ca", "-gencrl", "-config", config, "-name", "agon", "-md", "sha256", "-crldays", kValidDays, "-cert",
+           folder + "/ca.crt", "-keyfile", folder + "/ca.key", "-out", crl},
+          fmt::format("cannot sign the CRL with {}/ca.key", folder));
+  return read_text(crl);
+}
+
+/// Adds `certificates` to the CRL in `folder`, or creates it. A running server never sees a partial file.
+void update_crl(const std::string& folder, const std::vector<std::string>& certificates) {
+  for (const char* name : {"ca.crt", "ca.key"})
+    if (!std::filesystem::exists(folder + "/" + name))
+      fail(ErrorCode::kUsage, "expected the CA's {} in {}, found none; pass the folder of the CA", name, folder);
+  AtomicFileGroup scratch(folder);  // never committed; its lock serializes concurrent revocations
+  const std::string path = folder + "/ca.crl";
+  Revocations revoked = std::filesystem::exists(path) ? read_crl(path) : Revocations();
+  const std::time_t now = std::time(nullptr);
+  for (const std::string& file : certificates) {
+    openssl({"verify", "-no_check_time", "-trusted", folder + "/ca.crt", "--", file},
+            fmt::format("expected a certificate that {}/ca.crt has issued in {}", folder, file), ErrorCode::kUsage);
+    const std::string serial = trimmed(openssl({"x509", "-in", file, "-noout", "-serial"}, "cannot read " + file));
+    revoked.try_emplace(serial.substr(serial.rfind('=') + 1), *std::gmtime(&now));
+  }
+  write_atomically(path, sign_crl(folder, revoked, scratch));
+}
+
+void make_certificates(const std::string& folder, int sites, const std::vector<std::string>& hosts) {
   if (sites < 1 || sites > kMaxCertificates)
     fail(ErrorCode::kUsage, "--sites is {}, expected 1 to {}", sites, kMaxCertificates);
+  const std::string alternative_names = "subjectAltName=" + server_names(hosts);
   std::vector<std::string> names = {"ca", "server"};
   for (int site = 1; site <= sites; ++site) names.push_back(fmt::format("site-{}", site));
   for (const std::string& name : names)
-    for (const char* kind : {".crt", ".key"})
+    for (const char* kind : {".crt", ".key", ".crl"})
       if (const std::string file = folder + "/" + name + kind; std::filesystem::exists(file))
         fail(ErrorCode::kUsage, "{} already exists and will not be overwritten; choose another folder", file);
   AtomicFileGroup draft(folder);
   std::vector<std::string> signed_by_ca;
   for (const std::string& name : names) {
     const std::string certificate = draft.path(name + ".crt"), key = draft.path(name + ".key");
-    std::vector<std::string> args = {"req", "-x509", "-nodes", "-days", "365", "-newkey", "ec"};
+    std::vector<std::string> args = {"req", "-x509", "-nodes", "-days", kValidDays, "-newkey", "ec"};
     args.insert(args.end(), {"-pkeyopt", "ec_paramgen_curve:prime256v1", "-subj", "/O=agon/CN=" + name});
     args.insert(args.end(), {"-keyout", key, "-out", certificate});
     args.insert(args.end(), signed_by_ca.begin(), signed_by_ca.end());
-    if (name == "server")  // sites verify this name instead of the host name
-      args.insert(args.end(), {"-addext", "subjectAltName=DNS:server"});
-    openssl(std::move(args));
+    if (name == "ca")
+      args.insert(args.end(), {"-addext", "keyUsage=critical,keyCertSign,cRLSign"});
+    else if (name == "server")
+      args.insert(args.end(), {"-addext", "extendedKeyUsage=serverAuth", "-addext", alternative_names});
+    else
+      args.insert(args.end(), {"-addext", "extendedKeyUsage=clientAuth"});
+    openssl(std::move(args), "cannot create the certificate of " + name);
     if (signed_by_ca.empty())
       signed_by_ca = {"-CA", certificate, "-CAkey", key, "-addext", "basicConstraints=critical,CA:FALSE"};
   }
   draft.commit();
-  fmt::print(
-      "Wrote the certificates to {0}. The server needs ca.crt, server.crt and server.key; site K needs ca.crt, "
-      "site-K.crt and site-K.key.\n"
-      "Keep {0}/ca.key secret: anyone who has it can issue certificates that the server accepts.\n",
-      folder);
 }
 
 }  // namespace
@@ -78,17 +157,47 @@ void add_certificates(CLI::App& program) {
   struct Arguments {
     std::string folder;
     int sites = 0;
+    std::vector<std::string> hosts;
+    std::vector<std::string> revoke;
   };
   const auto arguments = std::make_shared<Arguments>();
   CLI::App* command =
-      program.add_subcommand("certificates", "Create TLS certificates for trying out agon serve and agon join");
-  command->add_option("DIR", arguments->folder, "Output folder")->required();
-  command->add_option("--sites", arguments->sites, "Number of site certificates")->required()->type_name("K");
+      program.add_subcommand("certificates", "Create or revoke TLS certificates for agon serve and agon join");
+  command->add_option("DIR", arguments->folder, "Folder of the CA and the certificates")->required();
+  CLI::Option* sites =
+      command->add_option("--sites", arguments->sites, "Create a CA, and certificates for the server and K sites")
+          ->type_name("K");
+  command
+      ->add_option("--host", arguments->hosts,
+                   "Host name or IP address by which sites reach the server (repeatable; default: any)")
+      ->type_name("HOST")
+      ->allow_extra_args(false)
+      ->needs(sites);
+  command->add_option("--revoke", arguments->revoke, "Add a certificate to DIR/ca.crl, the file for --crl (repeatable)")
+      ->type_name("FILE")
+      ->allow_extra_args(false)
+      ->excludes(sites);
   command->footer(
       "The certificates are valid for one year. You can use your own CA instead: the server's certificate\n"
-      "must have the DNS name \"server\", and each site's common name (CN) must be its site name.\n\n"
-      "Examples:\n  agon certificates keys --sites 3");
-  command->callback([arguments] { make_certificates(arguments->folder, arguments->sites); });
+      "must list its host name or address, and each site's common name (CN) must be its site name.\n\n"
+      "Examples:\n"
+      "  agon certificates keys --sites 3 --host server.example.org\n"
+      "  agon certificates keys --revoke keys/site-2.crt");
+  command->callback([arguments, sites] {
+    const auto& [folder, count, hosts, revoke] = *arguments;
+    if (revoke.empty() && sites->count() == 0)
+      fail(ErrorCode::kUsage, "expected --sites K or --revoke FILE, got neither");
+    if (revoke.empty()) make_certificates(folder, count, hosts);
+    update_crl(folder, revoke);
+    if (revoke.empty())
+      fmt::print(
+          "Wrote the certificates to {0}. The server needs ca.crt, ca.crl, server.crt and server.key; site K needs "
+          "ca.crt, site-K.crt and site-K.key.\n"
+          "Keep {0}/ca.key secret: anyone who has it can issue certificates that the server accepts.\n",
+          folder);
+    else
+      fmt::print("Wrote {}/ca.crl. It applies to new connections of programs that read it with --crl.\n", folder);
+  });
 }
 
 }  // namespace agon::cli

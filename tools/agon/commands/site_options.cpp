@@ -13,6 +13,10 @@ void add_tls_options(CLI::App& command, Credentials& files) {
   command
       .add_option("--ca", files.authority, "Certificate of the CA that signed the server's and the sites' certificates")
       ->type_name("FILE");
+  command
+      .add_option("--crl", files.revocations,
+                  "List of the certificates that the CA has revoked (PEM or DER); read again for each connection")
+      ->type_name("FILE");
   command.add_flag("--insecure", files.insecure,
                    "Connect between machines without encryption or authentication; use only on a trusted network");
 }
@@ -30,6 +34,8 @@ Address parse_address(const std::string& text, const Credentials& files) {
     fail(ErrorCode::kUsage,
          "expected all of --cert, --key and --ca, got {} of them; pass all three, or none for a run on one machine",
          given);
+  if (given == 0 && !files.revocations.empty())
+    fail(ErrorCode::kUsage, "--crl needs TLS; pass --cert, --key and --ca, too");
   if (given != 0 && files.insecure)
     fail(ErrorCode::kUsage, "--insecure cannot be combined with --cert, --key and --ca; remove --insecure");
   Address address{.host = text.substr(0, colon), .port = static_cast<uint16_t>(port)};

@@ -11,6 +11,10 @@ if(GRPC_INCLUDE_DIR AND GRPCPP_LIBRARY AND GRPC_LIBRARY AND GPR_LIBRARY)
   target_link_libraries(agon_grpc PRIVATE agon spdlog::spdlog Threads::Threads ${GRPCPP_LIBRARY} ${GRPC_LIBRARY} ${GPR_LIBRARY})
   set_target_properties(agon_grpc PROPERTIES UNITY_BUILD ON UNITY_BUILD_BATCH_SIZE 0)  # gRPC's headers cost more than our code
   target_compile_definitions(agon_grpc PRIVATE AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")
+  find_package(OpenSSL 3 REQUIRED)  # gRPC depends on it, too
+  file(GLOB AGON_TLS_SOURCES CONFIGURE_DEPENDS engine/comm/tls/*.cpp)
+  target_sources(agon_grpc PRIVATE ${AGON_TLS_SOURCES})
+  target_link_libraries(agon_grpc PRIVATE OpenSSL::SSL)
   file(STRINGS ${GRPC_INCLUDE_DIR}/grpcpp/version_info.h with_abseil REGEX "VERSION_MINOR (6[5-9]|[7-9][0-9]|[0-9][0-9][0-9])")
   if(with_abseil)  # from 1.65 on
     find_package(absl REQUIRED)

@@ -1,0 +1,137 @@
+#include "engine/comm/tls/proxy.h"
+
+#include <arpa/inet.h>
+#include <openssl/evp.h>
+
+#include <algorithm>
+#include <cctype>
+#include <charconv>
+#include <cstdio>
+#include <cstdlib>
+#include <sstream>
+
+#include "engine/comm/rendezvous.h"
+
+namespace agon {
+namespace {
+
+/// Returns the name of the first of these environment variables that is not empty, or null.
+const char* first_variable(std::initializer_list<const char*> names) {
+  for (const char* name : names)
+    if (const char* value = std::getenv(name); value && *value) return name;
+  return nullptr;
+}
+
+/// Parses all of `text` as a number.
+template <class Number>
+bool parse_digits(std::string_view text, Number& number, int base = 10) {
+  const auto [end, error] = std::from_chars(text.data(), text.data() + text.size(), number, base);
+  return error == std::errc() && end == text.data() + text.size();
+}
+
+std::string lowercase_ascii(std::string text) {
+  for (char& c : text) c = static_cast<char>(std::tolower(static_cast<unsigned char>(c)));
+  return text;
+}
+
+/// Returns whether an entry of no_proxy covers `host`. An entry is a domain, an IP address, or a CIDR block.
+bool covers(std::string entry, std::string host) {
+  for (const int family : {AF_INET, AF_INET6}) {
+    uint8_t address[16], network[16];
+    if (inet_pton(family, host.c_str(), address) != 1) continue;
+    const size_t slash = entry.find('/');
+    const unsigned all_bits = family == AF_INET ? 32 : 128;
+    unsigned bits = all_bits;
+    if (slash != std::string::npos && (!parse_digits(entry.substr(slash + 1), bits) || bits > all_bits)) return false;
+    if (inet_pton(family, entry.substr(0, slash).c_str(), network) != 1) return false;
+    for (unsigned bit = 0; bit < (bits == 0 ? all_bits : bits); ++bit)  // curl ignores "/0"
+      if ((address[bit / 8] ^ network[bit / 8]) & (0x80 >> bit % 8)) return false;
+    return true;
+  }
+  if (host.ends_with('.')) host.pop_back();
+  if (entry.ends_with('.')) entry.pop_back();
+  if (entry.starts_with('.')) entry.erase(0, 1);
+  return ("." + host).ends_with("." + entry);
+}
+
+bool bypasses_proxy(const std::string& host) {
+  const char* const variable = first_variable({"no_proxy", "NO_PROXY"});
+  std::string list = variable ? lowercase_ascii(std::getenv(variable)) : "";
+  if (list == "*") return true;
+  std::ranges::replace(list, ',', ' ');
+  std::istringstream entries(list);
+  for (std::string entry; entries >> entry;)
+    if (covers(entry, lowercase_ascii(without_brackets(host)))) return true;
+  return false;
+}
+
+/// Returns the header of HTTP basic authentication for a URL's percent-encoded USER[:PASSWORD].
+std::string authorization_header(std::string login) {
+  if (login.find(':') == std::string::npos) login += ':';
+  for (size_t at = 0; at + 2 < login.size(); ++at)
+    if (uint8_t byte = 0; login[at] == '%' && parse_digits(login.substr(at + 1, 2), byte, 16))
+      login.replace(at, 3, 1, static_cast<char>(byte));
+  std::string base64((login.size() + 2) / 3 * 4, '\0');
+  EVP_EncodeBlock(reinterpret_cast<uint8_t*>(base64.data()), reinterpret_cast<const uint8_t*>(login.data()),
+                  static_cast<int>(login.size()));
+  return "Proxy-Authorization: Basic " + base64;
+}
+
+}  // namespace
+
+std::optional<Proxy> find_proxy(const std::string& host) {
+  const char* const variable = first_variable({"https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"});
+  if (!variable || bypasses_proxy(host)) return std::nullopt;
+  Proxy proxy;
+  proxy.variable = variable;
+  std::string url = std::getenv(variable);  // may contain a password, so errors do not quote it
+  if (const size_t end = url.find("://"); end != std::string::npos && end == url.find(':')) {
+    if (const std::string scheme = lowercase_ascii(url.substr(0, end)); scheme != "http")
+      fail(
+          ErrorCode::kUsage,
+          "expected an http:// proxy in ${}, got {}://, which agon does not support; set https_proxy to an HTTP proxy, "
+          "or add {} to no_proxy",
+          variable, scheme, host);
+    url.erase(0, end + 3);
+  }
+  if (const size_t at = url.rfind('@'); at != std::string::npos) {
+    proxy.header = authorization_header(url.substr(0, at));
+    url.erase(0, at + 1);
+  }
+  url = url.substr(0, url.find_first_of("/?#"));
+  const size_t colon = url.find(':', url.starts_with('[') ? url.find(']') : 0);
+  proxy.host = url.substr(0, colon);
+  if (proxy.host.empty() || (colon < url.size() - 1 && !parse_digits(url.substr(colon + 1), proxy.port)))
+    fail(ErrorCode::kUsage, "expected [http://][USER:PASSWORD@]HOST[:PORT] in ${}, got a malformed URL", variable);
+  return proxy;
+}
+
+Socket open_tunnel(const Proxy& proxy, const std::string& endpoint) {
+  const std::string name = fmt::format("the proxy {}:{} (${})", proxy.host, proxy.port, proxy.variable);
+  Socket socket = [&] {
+    try {
+      return Socket(proxy.host, proxy.port);
+    } catch (const ServerUnreachable& error) {
+      throw ServerUnreachable(error.code(), fmt::format("{} does not answer: {}", name, error.what()));
+    }
+  }();
+  socket.send(fmt::format("CONNECT {0} HTTP/1.1\r\nHost: {0}\r\n{1}{2}\r\n", endpoint, proxy.header,
+                          proxy.header.empty() ? "" : "\r\n"));
+  std::string response;
+  for (std::string byte; !response.ends_with("\r\n\r\n") && response.size() < 65536; response += byte)
+    if ((byte = socket.receive(1)).empty()) break;
+  int status = 0;
+  if (response.empty()) throw ServerUnreachable(ErrorCode::kRun, name + " sent no response");
+  if (std::sscanf(response.c_str(), "HTTP/1.%*1d %3d", &status) != 1)
+    fail(ErrorCode::kUsage, "{} does not speak HTTP; check its port", name);
+  if (status / 100 == 2) return socket;
+  if (status / 100 == 5 || status == 408 || status == 429)
+    throw ServerUnreachable(ErrorCode::kRun, fmt::format("{} cannot reach the server (HTTP {})", name, status));
+  if (status == 407)
+    fail(ErrorCode::kUsage, "{} {} (HTTP 407); set it to http://USER:PASSWORD@HOST:PORT, for basic authentication",
+         name, proxy.header.empty() ? "requires a login" : "rejects the login");
+  fail(ErrorCode::kUsage, "{} refuses the connection (HTTP {}); ask its administrator to allow CONNECT {}", name,
+       status, endpoint);
+}
+
+}  // namespace agon
