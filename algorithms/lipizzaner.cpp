@@ -14,7 +14,7 @@ class Lipizzaner final : public Algorithm {
   explicit Lipizzaner(TrainContext& context)
       : Algorithm(context),
         options_(context.settings(), gan().workers),
-        batches_(epoch_iterations(context.shards().mean_size(), 1, gan().batch)),
+        batches_(epoch_iterations(context.gan().mean_shard_size(), 1, gan().batch)),
         fitness_(context, options_),
         U_(context, options_, fitness_,
            {"generators", gan().generator.network, gan().generator_options, Draw::kTournamentG, Draw::kRatesG}),

@@ -47,10 +47,12 @@ class UaGan final : public Algorithm {
   std::vector<double> weights(const std::vector<double>& logits, int64_t y) {
     std::vector<double> terms;  // log(pi_n odds_n)
     double total = 0, O = 0;
-    for (const int64_t n : workers().owners()) total += static_cast<double>(context().shards().size(n, y));
+    const auto count = [&](int64_t n) {
+      return static_cast<double>(context().shards().size(n, y)) * gan().count_scale(n);
+    };
+    for (const int64_t n : workers().owners()) total += count(n);
     if (total == 0) return std::vector<double>(logits.size(), 0.0);  // no remaining worker has this class
-    for (const int64_t n : workers().owners())
-      terms.push_back(logits[terms.size()] + std::log(static_cast<double>(context().shards().size(n, y)) / total));
+    for (const int64_t n : workers().owners()) terms.push_back(logits[terms.size()] + std::log(count(n) / total));
     const double largest = *std::max_element(terms.begin(), terms.end());
     for (const double term : terms) O += std::exp(term - largest);
     const double log_O = largest + std::log(O);

@@ -217,9 +217,8 @@ std::string DatasetMetadata::to_json() const {
                        {"shape", {channels, height, width}},
                        {"points", points},
                        {"classes", classes},
-                       {"workers", workers},
-                       {"checksum", checksum},
-                       {"checksums", checksums}});
+                       {"workers", workers}});
+  if (checksum != 0) json.update({{"checksum", checksum}, {"checksums", checksums}});
   if (!units.empty()) json["units"] = units.to_json();
   return json_text(json);
 }
@@ -239,8 +238,9 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
     json.at("points").get_to(parsed.points);
     json.at("classes").get_to(parsed.classes);
     json.at("workers").get_to(parsed.workers);
-    json.at("checksum").get_to(parsed.checksum);
-    json.at("checksums").get_to(parsed.checksums);
+    parsed.checksum = json.value("checksum", uint64_t{0});
+    parsed.checksums.resize(parsed.workers.size());
+    if (parsed.checksum != 0) json.at("checksums").get_to(parsed.checksums);
     parsed.units =
         SampleUnits::from_json(json.value("units", ""), shape[0], shape[1], shape[2], "the metadata of a site");
     valid = parsed.checksums.size() == parsed.workers.size();
@@ -253,9 +253,9 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
     for (const int64_t count : counts) valid = valid && in_range(count, 0) && in_range(total += count, 0);
   }
   // Names end up in messages and file names.
-  const auto printable = [](const std::string& name) { return name.find_first_of("\n\r\x1b") == std::string::npos; };
+  const auto is_printable = [](const std::string& name) { return printable(name) == name; };
   valid = valid && !parsed.site.empty() && parsed.site.size() <= 100 && parsed.site.find('/') == std::string::npos &&
-          printable(parsed.site) && std::all_of(parsed.classes.begin(), parsed.classes.end(), printable);
+          is_printable(parsed.site) && std::ranges::all_of(parsed.classes, is_printable);
   if (!valid || total == 0)
     fail(ErrorCode::kData,
          "invalid dataset metadata for a site: expected at least one sample, printable class names, and a site name of "
@@ -279,7 +279,9 @@ Site load_site(const std::string& path, std::string name, ReadOptions options) {
   if (files.empty()) files = {path};
   std::vector<Dataset> data;
   for (const std::string& file : files) data.push_back(load_data(file, /*seed=*/1, options).train);
-  return make_site(name.empty() ? name_of(path) : name, std::move(data));
+  Site site = make_site(name.empty() ? name_of(path) : name, std::move(data));
+  site.paths = std::move(files);
+  return site;
 }
 
 Site make_site(const std::string& name, std::vector<Dataset> data) {
@@ -332,6 +334,22 @@ const std::string& Sites::site_of(int64_t worker) const {
   auto site = metadata_.begin();
   for (; worker >= std::ssize(site->workers); ++site) worker -= std::ssize(site->workers);
   return site->site;
+}
+
+std::vector<double> Sites::count_scales() const {
+  constexpr double kAlwaysCounted = 1000, kMaxRatio = 10;
+  std::vector<double> sizes;
+  for (const DatasetMetadata& site : metadata_) {
+    double& size = sizes.emplace_back();
+    for (const std::vector<int64_t>& counts : site.workers) size = std::accumulate(counts.begin(), counts.end(), size);
+  }
+  std::vector<double> sorted = sizes, scales;
+  std::ranges::sort(sorted);
+  for (size_t i = 0; i < sizes.size(); ++i) {
+    const double cap = std::max(kAlwaysCounted, kMaxRatio * sorted[(sorted.size() - 1) / 2]);
+    scales.insert(scales.end(), metadata_[i].workers.size(), std::min(1.0, cap / sizes[i]));
+  }
+  return scales;
 }
 
 DataSource sites_data_source(std::vector<Site> sites, const DataSource* eval_data) {

@@ -20,8 +20,8 @@ struct DatasetMetadata {
   bool points = false;                        ///< true: F32 samples; false: U8 images
   std::vector<std::string> classes;           ///< class names; empty if unlabeled
   std::vector<std::vector<int64_t>> workers;  ///< sample counts [workers][classes], or [workers][1] if unlabeled
-  uint64_t checksum = 0;                      ///< checksum of all samples
-  std::vector<uint64_t> checksums;            ///< [workers], checksum of each worker's samples
+  uint64_t checksum = 0;                      ///< checksum of all samples; 0 if the site withholds it
+  std::vector<uint64_t> checksums;            ///< [workers], checksum of each worker's samples, or 0
   SampleUnits units;                          ///< of F32 samples
 
   /// Serializes the metadata for a join request or a run manifest.
@@ -32,8 +32,9 @@ struct DatasetMetadata {
 
 /// Holds the data of one site (a client, in federated learning terms).
 struct Site {
-  DatasetMetadata metadata;   ///< known to all processes
-  std::vector<Dataset> data;  ///< one dataset per worker; empty if the site is in another process
+  DatasetMetadata metadata;             ///< known to all processes
+  std::vector<Dataset> data;            ///< one dataset per worker; empty if the site is in another process
+  std::vector<std::string> paths = {};  ///< where load_site() has read each of `data`
 };
 
 /// Loads the site at `path`: a dataset for one worker, or a folder with one packed file per worker, as `agon data
@@ -59,6 +60,10 @@ class Sites {
   const DatasetMetadata& all() const { return all_; }
   /// Returns the name of the site that owns `worker`.
   const std::string& site_of(int64_t worker) const;
+
+  /// Returns the fraction [workers] of each worker's samples that counts in weighted averages and epoch lengths. Counts
+  /// are only claims, so a site counts with at most 1,000 samples or ten times the median site, whichever is more.
+  std::vector<double> count_scales() const;
 
   /// Returns the concatenated samples of the workers in this process, with labels that refer to all().classes.
   const Dataset& local_dataset() const { return local_dataset_; }

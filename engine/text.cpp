@@ -68,4 +68,14 @@ std::string json_text(const nlohmann::json& value) {
 
 std::string utf8_text(const std::string& text) { return nlohmann::json::parse(json_text(text)).get<std::string>(); }
 
+std::string printable(const std::string& text, bool keep_newlines) {
+  std::string safe = utf8_text(text);
+  for (size_t i = 0; i < safe.size(); ++i) {
+    const auto byte = static_cast<unsigned char>(safe[i]);
+    if (byte == 0xc2 && static_cast<unsigned char>(safe[i + 1]) < 0xa0) safe.replace(i, 2, "?");  // U+0080 to U+009F
+    if ((byte < ' ' || byte == 0x7f) && !(keep_newlines && byte == '\n')) safe[i] = '?';
+  }
+  return safe;
+}
+
 }  // namespace agon

@@ -30,5 +30,7 @@ bool is_utf8(const std::string& text);
 std::string json_text(const nlohmann::json& value);
 /// Returns `text` with invalid UTF-8 replaced by U+FFFD, as json_text() would store it.
 std::string utf8_text(const std::string& text);
+/// Returns untrusted `text` as valid UTF-8 without control characters, which could rewrite a terminal's contents.
+std::string printable(const std::string& text, bool keep_newlines = false);
 
 }  // namespace agon

@@ -1,6 +1,9 @@
 #include "algorithms/core/context.h"
 
+#include <spdlog/spdlog.h>
+
 #include <algorithm>
+#include <cmath>
 #include <map>
 #include <nlohmann/json.hpp>
 #include <numeric>
@@ -84,8 +87,7 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
              ? fmt::format("end its layers with {{layer = \"reshape\", height = {}, width = {}, channels = {}}}",
                            sample.height, sample.width, sample.channels)
              : "leave out the preset to get networks that fit the data, choose a generator.net (or generator.layers) "
-               "for "
-               "this shape, or resize the images with --size and --channels");
+               "for this shape, or resize the images with --size and --channels");
   const std::vector<LayerSpec> discriminator_layers =
       parse_layers(layer_list(settings, "discriminator"), "discriminator", 1 + classes);
   gan.discriminator = std::make_shared<Network>("discriminator", sample, discriminator_layers);
@@ -135,8 +137,14 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
 
 std::vector<double> GanConfig::sample_counts(const std::vector<int64_t>& list) const {
   std::vector<double> counts;
-  for (int64_t worker : list) counts.push_back(static_cast<double>(shard_sizes[worker]));
+  for (int64_t worker : list) counts.push_back(static_cast<double>(shard_sizes[worker]) * count_scale(worker));
   return counts;
+}
+
+double GanConfig::mean_shard_size() const {
+  double total = 0;
+  for (int64_t worker = 0; worker < workers; ++worker) total += std::round(sample_counts({worker}).front());
+  return std::floor(total / static_cast<double>(workers));
 }
 
 DpSgd::Setup GanConfig::dp_sgd_setup() const {
@@ -174,6 +182,18 @@ int64_t min_shard_size(const Settings& settings, const GanConfig& gan) {
   return settings.number("privacy.noise_multiplier") > 0 ? gan.batch : 1;
 }
 
+void warn_about_capped_counts(const Sites& sites) {
+  const std::vector<double> scales = sites.count_scales();
+  for (size_t worker = 0; const DatasetMetadata& site : sites.metadata()) {
+    if (scales[worker] < 1)
+      spdlog::warn(
+          "warning: site {} reports over ten times as many samples as the median site; {:.3g}% of them count in "
+          "weighted averages and epoch lengths",
+          site.site, 100 * scales[worker]);
+    worker += site.workers.size();
+  }
+}
+
 void check_batches(const Settings& settings, const GanConfig& gan) {
   const int64_t smallest = std::ranges::min(gan.shard_sizes), min = min_shard_size(settings, gan);
   if (smallest < min)
@@ -209,7 +229,9 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
   Partition split;
   if (data.sites) {
     gan_.shard_sizes = sizes_of(data.sites->all().workers);
+    gan_.count_scales = data.sites->count_scales();
     check_site_shards(settings, gan_, *data.sites);
+    if (processes->rank() == 0) warn_about_capped_counts(*data.sites);
   } else {
     const Dataset& train = data.train;
     split = partition(train.labels(), train.count(), train.classes(), gan_.workers, partition_options(settings));
@@ -241,14 +263,17 @@ void check_site_shards(const Settings& settings, const GanConfig& gan, const Sit
       fail(ErrorCode::kUsage,
            "a worker at site {} has {} samples, expected at least {}; with DP-SGD, use a smaller algorithm.batch_size",
            sites.site_of(worker), size, min_shard_size(settings, gan));
-  std::map<uint64_t, int64_t> owners;
-  for (const uint64_t data : sites.all().checksums)
-    if (const auto [owner, is_new] = owners.emplace(data, std::ssize(owners));
-        !is_new && DpSgd::enabled(settings, gan.dp_sgd_setup()))
+  DpSgd::Setup setup = gan.dp_sgd_setup();
+  setup.shard_sizes = sizes;
+  if (!DpSgd::enabled(settings, setup)) return;
+  std::map<uint64_t, int64_t> owners;  // by checksum; sites that withhold theirs have a ledger instead
+  for (int64_t worker = 0; worker < std::ssize(sizes); ++worker)
+    if (const auto [owner, is_new] = owners.emplace(sites.all().checksums[worker], worker);
+        !is_new && owner->first != 0)
       fail(ErrorCode::kUsage,
            "worker {} at {} has the same data as worker {} at {}, but DP-SGD accounting assumes that each sample is at "
            "one worker; remove the duplicate",
-           std::ssize(owners), sites.site_of(std::ssize(owners)), owner->second, sites.site_of(owner->second));
+           worker, sites.site_of(worker), owner->second, sites.site_of(owner->second));
 }
 
 TrainContext::TrainContext(const Settings& settings, const DataShape& data)
@@ -258,6 +283,7 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data)
   if (gan_.conditional()) gan_.generator.class_names = data.class_names;
   const std::vector<std::vector<int64_t>> class_counts = worker_class_counts(settings_, data);
   gan_.shard_sizes = sizes_of(class_counts);
+  gan_.count_scales = data.count_scales;
   if (data.workers.empty() || min_shard_size(settings_, gan_) > 1) check_batches(settings_, gan_);  // sites may be tiny
   world_ = std::make_unique<World>(device_, gan_.seed, local_communicator(), placement_of(settings, gan_.workers, 1),
                                    gan_.links);
@@ -299,6 +325,7 @@ DataShape shape_of(const DataSource& data) {
   shape.class_names = all.classes;
   shape.count = std::accumulate(sizes.begin(), sizes.end(), int64_t{0});
   shape.workers = all.workers;
+  shape.count_scales = data.sites->count_scales();
   return shape;
 }
 

@@ -24,6 +24,7 @@ struct DataShape {
   std::vector<int32_t> labels = {};  ///< [count]; empty: assume balanced classes
   /// Holds the sample counts [worker][class] of data at sites. Empty: data.partition decides.
   std::vector<std::vector<int64_t>> workers = {};
+  std::vector<double> count_scales = {};  ///< [worker], see Sites::count_scales(); empty without sites
 };
 /// Returns the shape of the training data, over all sites if there are any.
 DataShape shape_of(const DataSource& data);
@@ -61,12 +62,17 @@ struct GanConfig {
   ModelOptions discriminator_options;          ///< for a single replica
   std::shared_ptr<const LinkSimulator> links;  ///< simulated machines and links
   std::vector<int64_t> shard_sizes;            ///< [N] samples per worker
+  std::vector<double> count_scales;            ///< see DataShape::count_scales
 
   /// Returns whether the generator takes class labels.
   bool conditional() const { return generator.classes > 0; }
   /// Returns the shape of one sample.
   const Shape& sample() const { return generator.sample; }
-  /// Returns the shard size of each of `workers`, for use as unnormalized FedAvg weights.
+  /// Returns the fraction of a worker's samples that counts; see Sites::count_scales().
+  double count_scale(int64_t worker) const { return count_scales.empty() ? 1 : count_scales[worker]; }
+  /// Returns the mean shard size m = floor(|B| / N), of the samples that count.
+  double mean_shard_size() const;
+  /// Returns the samples that count of each of `workers`, for use as unnormalized FedAvg weights.
   std::vector<double> sample_counts(const std::vector<int64_t>& workers) const;
   /// Returns the part of this configuration that DP-SGD depends on.
   DpSgd::Setup dp_sgd_setup() const;

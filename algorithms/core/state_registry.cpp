@@ -100,9 +100,10 @@ void StateRegistry::restore(const nlohmann::json& values) {
   realign_rows(world_.membership().local_workers());
 }
 
-BatchedModel::Memory StateRegistry::memory() const {
+BatchedModel::Memory StateRegistry::memory(bool with_server) const {
   BatchedModel::Memory sum{};
   for (const Entry& entry : models_) {
+    if (entry.model.on_server() && !with_server) continue;
     const BatchedModel::Memory part = entry.model.memory();
     sum.weights += part.weights;
     sum.gradients += part.gradients;

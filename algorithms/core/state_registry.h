@@ -129,8 +129,8 @@ class StateRegistry {
   /// Restores the result of values().
   void restore(const nlohmann::json& values);
 
-  /// Returns the memory use of all registered models.
-  BatchedModel::Memory memory() const;
+  /// Returns the memory use of the registered models: all of them, or only the workers'.
+  BatchedModel::Memory memory(bool with_server = true) const;
 
  private:
   struct Entry {

@@ -39,7 +39,7 @@ namespace {
 
 int64_t read_round_length(const TrainContext& context) {
   if (const int64_t K = context.settings().integer("algorithm.round_iterations", 0)) return K;
-  return epoch_iterations(context.shards().mean_size(), context.settings().number("algorithm.swap_epochs", 0, 1e9),
+  return epoch_iterations(context.gan().mean_shard_size(), context.settings().number("algorithm.swap_epochs", 0, 1e9),
                           context.gan().batch);
 }
 

@@ -74,31 +74,40 @@ bool ClassAwareScatter::enabled(const Settings& settings) {
   return settings.text("algorithm.scatter") == "class-aware";
 }
 
-ClassAwareScatter::ClassAwareScatter(TrainContext& context) : context_(context), sizes_(context.gan().shard_sizes) {
+ClassAwareScatter::ClassAwareScatter(TrainContext& context) : context_(context) {
   const GanConfig& gan = context.gan();
   if (const std::string rule = context.settings().text("algorithm.aggregation"); rule != "mean")
     fail(ErrorCode::kUsage,
          "algorithm.aggregation \"{}\" needs several workers per batch, but algorithm.scatter \"class-aware\" gives "
          "each its own; set it to \"round-robin\"",
          rule);
+  for (int64_t n = 0; n < gan.workers; ++n) weights_.push_back(gan.sample_counts({n}).front());
   if (!gan.conditional()) return;
   if (context.privacy())
     fail(ErrorCode::kUsage,
          "algorithm.scatter \"class-aware\" uses the workers' class counts, which DP-SGD does not protect; set it to "
          "\"round-robin\"");
   ClassCounts counts = context.shards().class_counts();
+  // A capped count may be false, so the table of labels does not grow with it beyond this.
+  constexpr int64_t kMaxCappedImages = 1'000'000;
+  for (size_t n = 0; n < counts.size(); ++n)
+    if (const int64_t size = gan.shard_sizes[n]; gan.count_scale(n) < 1 && size > kMaxCappedImages)
+      for (int64_t& count : counts[n]) count = (count * kMaxCappedImages + size - 1) / size;
+  const std::vector<int64_t> distinct = sizes_of(counts);
   const std::vector<int64_t> repeats =
       repeat_factors(counts, context.settings().number("algorithm.oversampling", 0, 1));
   context.shards().sort_by_class(repeats);
   for (std::vector<int64_t>& worker : counts)
     std::ranges::transform(worker, repeats, worker.begin(), std::multiplies());
-  sizes_ = sizes_of(counts);
-  if (!context.world().is_server()) return;
+  const std::vector<int64_t> sizes = sizes_of(counts);
+  for (size_t n = 0; n < counts.size(); ++n)
+    weights_[n] = weights_[n] * static_cast<double>(sizes[n]) / static_cast<double>(distinct[n]);
   std::vector<double> label_weights(repeats.size());
   for (size_t n = 0; n < counts.size(); ++n)
     for (size_t y = 0; y < repeats.size(); ++y)
-      label_weights[y] += static_cast<double>(counts[n][y]) / static_cast<double>(sizes_[n]);
+      label_weights[y] += static_cast<double>(counts[n][y]) / static_cast<double>(sizes[n]);
   context.set_label_weights(std::move(label_weights));
+  if (!context.world().is_server()) return;
   label_shards_.emplace(shards_of_labels(context.device(), counts));
   unused_samples_ = TensorBuffer(context.device(), gan.workers, gan.batch, {1, 1, 1});
   device_receivers_ = Buffer<uint32_t>(context.device(), gan.workers);
@@ -119,7 +128,7 @@ void ClassAwareScatter::sample_labels(const Labels& labels) {
 
 std::vector<double> ClassAwareScatter::feedback_weights() const {
   std::vector<double> weights;
-  for (const int64_t worker : context_.membership().owners()) weights.push_back(static_cast<double>(sizes_[worker]));
+  for (const int64_t worker : context_.membership().owners()) weights.push_back(weights_[worker]);
   return weights;
 }
 

@@ -32,7 +32,7 @@ class ClassAwareScatter {
 
  private:
   TrainContext& context_;
-  std::vector<int64_t> sizes_;          // [N]: m_n, including repetitions
+  std::vector<double> weights_;         // [N] samples that count per epoch, including repeats
   std::optional<Shards> label_shards_;  // the workers' shards with labels only; on the server, if conditional
   TensorBuffer unused_samples_;         // [N, b, 1]
   std::vector<uint32_t> receivers_;     // [owners]: the worker that gets each batch

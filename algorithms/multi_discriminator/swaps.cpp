@@ -52,8 +52,8 @@ int64_t read_discriminators(const Settings& settings, int64_t workers) {
 
 Swaps::Swaps(TrainContext& context)
     : context_(context),
-      period_(epoch_iterations(context.shards().mean_size(), context.settings().number("algorithm.swap_epochs", 0, 1e9),
-                               context.gan().batch)),
+      period_(epoch_iterations(context.gan().mean_shard_size(),
+                               context.settings().number("algorithm.swap_epochs", 0, 1e9), context.gan().batch)),
       kind_(context.settings().choice("algorithm.swap", kSwapChoices)),
       optimizer_state_(context.settings().choice("algorithm.swap_optimizer_state", kSwapOptimizerStateChoices)),
       discriminators_(read_discriminators(context.settings(), context.gan().workers)) {

@@ -73,22 +73,45 @@ double renyi_divergence(double q, double sigma, double order) {
 
 }  // namespace
 
+Accountant::Accountant() : divergences_(renyi_orders().size()) {}
+
 Accountant::Accountant(double sample_rate, double noise_multiplier) {
-  for (const double order : renyi_orders())
-    divergences_.push_back(renyi_divergence(sample_rate, noise_multiplier, order));
+  for (const double order : renyi_orders()) {
+    // Rounding must neither refund budget nor hide an order's cost.
+    const double divergence = renyi_divergence(sample_rate, noise_multiplier, order);
+    divergences_.push_back(std::isnan(divergence) ? kInfinity : std::max(divergence, 0.0));
+  }
 }
 
-double Accountant::epsilon(int64_t steps, double delta) const {
-  if (steps == 0) return 0;
+Accountant& Accountant::compose(const Accountant& other, int64_t times) {
+  for (size_t i = 0; times > 0 && i < divergences_.size(); ++i)
+    divergences_[i] += static_cast<double>(times) * other.divergences_[i];
+  return *this;
+}
+
+double Accountant::epsilon(double delta) const {
   double min = kInfinity;
   for (size_t i = 0; i < divergences_.size(); ++i) {
-    const double order = renyi_orders()[i], divergence = static_cast<double>(steps) * divergences_[i];
+    const double order = renyi_orders()[i], divergence = divergences_[i];
     // Epsilon is 0 if the bound sqrt(1 - exp(-KL)) is already below delta. Otherwise use Proposition 12 of Canonne,
     // Kamath & Steinke (2020).
     if (delta * delta + std::expm1(-divergence) > 0) return 0;
     min = std::min(min, divergence + std::log1p(-1 / order) - std::log(delta * order) / (order - 1));
   }
   return std::max(0.0, min);
+}
+
+double calibrate_noise(double epsilon, double delta, double sample_rate, int64_t steps, const Accountant& spent) {
+  const auto suffices = [&](double noise) {
+    return Accountant(spent).compose({sample_rate, noise}, steps).epsilon(delta) <= epsilon;
+  };
+  double low = 1e-3, high = 1e6;
+  if (!suffices(high)) return kInfinity;
+  while (high > 1.001 * low) {
+    const double middle = std::sqrt(low * high);
+    (suffices(middle) ? high : low) = middle;
+  }
+  return high;
 }
 
 }  // namespace agon

@@ -1,24 +1,45 @@
 #pragma once
 
+#include <compare>
 #include <cstdint>
 #include <vector>
 
 namespace agon {
 
+/// Describes one release of a noisy sum over a Poisson sample of the data.
+struct GaussianMechanism {
+  double sample_rate = 1;       ///< probability with which each sample is included
+  double noise_multiplier = 1;  ///< standard deviation of the noise, as a multiple of the L2 sensitivity
+
+  auto operator<=>(const GaussianMechanism&) const = default;
+};
+
 /// Computes epsilon for the Poisson-subsampled Gaussian mechanism by Renyi differential privacy (RDP; Mironov, Talwar &
 /// Zhang 2019). Matches the RdpAccountant of Google's dp-accounting.
 class Accountant {
  public:
+  /// Creates an accountant that has spent nothing.
+  Accountant();
   /// Describes a step that includes each sample with probability `sample_rate`, and adds Gaussian noise with a standard
   /// deviation of `noise_multiplier` times the L2 sensitivity.
   Accountant(double sample_rate, double noise_multiplier);
 
-  /// Returns the smallest epsilon, over the RDP orders, for which `steps` steps are (epsilon, delta)-differentially
-  /// private under adding or removing one sample.
-  double epsilon(int64_t steps, double delta) const;
+  /// Adds `times` repetitions of `other`, and returns this object.
+  Accountant& compose(const Accountant& other, int64_t times = 1);
+
+  /// Returns the smallest epsilon, over the RDP orders, for which all composed steps together are (epsilon,
+  /// delta)-differentially private under adding or removing one sample.
+  double epsilon(double delta) const;
+  /// Returns the epsilon of `times` repetitions.
+  double epsilon(int64_t times, double delta) const { return Accountant().compose(*this, times).epsilon(delta); }
 
  private:
-  std::vector<double> divergences_;  // RDP of one step, per order
+  std::vector<double> divergences_;  // per order
 };
+
+/// Returns the smallest noise multiplier, to 0.1%, with which `steps` steps at `sample_rate` after `spent` stay within
+/// (`epsilon`, `delta`). Returns infinity if no multiplier up to 1e6 does.
+double calibrate_noise(double epsilon, double delta, double sample_rate = 1, int64_t steps = 1,
+                       const Accountant& spent = {});
 
 }  // namespace agon

@@ -117,6 +117,7 @@ DpSgd::PoissonBatch DpSgd::sample(const std::vector<int64_t>& workers) {
   int64_t rows = 1;
   for (const int64_t worker : workers) {
     const auto m = static_cast<double>(shard_sizes_[worker]);
+    if (budget_guard_) budget_guard_(worker, {static_cast<double>(batch_) / m, noise_multiplier_});
     const double log_skip_probability = std::log1p(-static_cast<double>(batch_) / m);
     std::vector<int32_t>& positions = drawn.emplace_back();
     // The gap between two selected samples is geometrically distributed.

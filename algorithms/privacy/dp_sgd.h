@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <string>
 #include <vector>
@@ -59,6 +60,11 @@ class DpSgd {
   /// Returns fresh noise for a gradient that is a mean over b samples.
   Noise noise();
 
+  /// Runs before a local worker's samples are read for a step. It throws to prevent the step.
+  using BudgetGuard = std::function<void(int64_t worker, const GaussianMechanism& step)>;
+  /// Sets the guard, through which a site keeps its own account. The step counts below are shared with the server.
+  void set_budget_guard(BudgetGuard guard) { budget_guard_ = std::move(guard); }
+
   /// Accounts one step to each of `workers` in `iteration`.
   void account(const std::vector<int64_t>& workers, int64_t iteration);
   /// Returns the parameters that determine epsilon, except the step count. Stored in checkpoints: do not reword it.
@@ -91,6 +97,7 @@ class DpSgd {
   const float max_grad_norm_;
   const uint64_t secret_;
   const Accountant accountant_;
+  BudgetGuard budget_guard_;
   std::shared_ptr<Device> device_;
   Buffer<int32_t> positions_;          // [N, max_rows]
   Buffer<float> sq_norms_;             // [N, max_rows]

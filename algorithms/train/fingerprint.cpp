@@ -91,6 +91,13 @@ std::string fingerprint_difference(const std::string& stored, const std::string&
   return fmt::format("it was made for {}, but this run has {}", format_list(expected), format_list(got));
 }
 
+bool is_machine_specific(const std::string& key) {
+  static const std::set<std::string> keys = {
+      "run.device", "run.threads",    "run.plugins",         "run.keep_checkpoints",    "data.path",
+      "data.sites", "eval.extractor", "generator.init_from", "discriminator.init_from", "data.labels"};
+  return keys.contains(key);
+}
+
 void check_ranks_agree(Communicator& processes, const Settings& settings, const std::string& fingerprint) {
   // Each rank derives the timing of collectives from its data and settings, so a mismatch would deadlock.
   if (const std::string root = processes.broadcast(fingerprint); root != fingerprint)
@@ -98,13 +105,10 @@ void check_ranks_agree(Communicator& processes, const Settings& settings, const 
          fingerprint_difference(root, fingerprint));
   if (processes.size() == 1) return;
 
-  static const std::set<std::string> per_machine = {
-      "run.device", "run.threads",    "run.plugins",         "run.keep_checkpoints",    "data.path",
-      "data.sites", "eval.extractor", "generator.init_from", "discriminator.init_from", "data.labels"};
   Settings root = settings;
   root.read_toml(processes.broadcast(settings.to_toml()), "the settings of rank 0");
   for (const Settings::Option& option : settings.options())
-    if (!per_machine.contains(option.key) && root.raw(option.key) != settings.raw(option.key))
+    if (!is_machine_specific(option.key) && root.raw(option.key) != settings.raw(option.key))
       fail(ErrorCode::kUsage, "{} is {} on rank {}, but {} on rank 0; start all ranks with the same settings",
            option.key, settings.raw(option.key).dump(), processes.rank(), root.raw(option.key).dump());
 }

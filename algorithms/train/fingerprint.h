@@ -25,4 +25,7 @@ std::string fingerprint_difference(const std::string& stored, const std::string&
 /// Collective: every rank must call it. Throws Error(kData) or Error(kUsage), respectively.
 void check_ranks_agree(Communicator& processes, const Settings& settings, const std::string& fingerprint);
 
+/// Returns whether `key` may differ between the ranks of a run, because it names a file or a resource of one machine.
+bool is_machine_specific(const std::string& key);
+
 }  // namespace agon

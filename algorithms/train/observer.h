@@ -52,7 +52,7 @@ class Observer {
   virtual void on_checkpoint(const Summary& /*summary*/, const Generator& /*generator*/) {}
   /// Runs when a worker fails or joins.
   virtual void on_event(const Event& /*event*/) {}
-  /// Runs when training has finished or was stopped.
+  /// Runs when training has finished or was stopped. Sites receive the generator, so it runs there too.
   virtual void on_train_end(const Summary& /*summary*/, const Generator& /*generator*/) {}
 };
 

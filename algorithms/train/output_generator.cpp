@@ -5,13 +5,14 @@
 
 namespace agon {
 
-OutputGenerator::OutputGenerator(TrainContext& context, const Algorithm& algorithm) : algorithm_(algorithm) {
+OutputGenerator::OutputGenerator(TrainContext& context, const Algorithm& algorithm)
+    : context_(context), algorithm_(algorithm) {
   if (context.world().is_server()) model_.emplace(context.device(), context.gan().generator);
 }
 
 GeneratorWeights OutputGenerator::fetch(int64_t index) {
   GeneratorWeights weights = algorithm_.generator(index);
-  if (!model_) return weights;
+  if (!context_.world().is_server()) return weights;
   return model_->recalibrate(std::move(weights));
 }
 
@@ -26,12 +27,37 @@ std::vector<MixtureComponent> OutputGenerator::gather() {
     const GeneratorWeights weights = algorithm_.generator(i);
     for (size_t j = 0; j < components.size(); ++j)
       if (mixture.members[j] == i)
-        components[j] = {model_ ? model_->recalibrate(weights) : weights, mixture.weights[j]};
+        components[j] = {context_.world().is_server() ? model_->recalibrate(weights) : weights, mixture.weights[j]};
   }
   return components;
 }
 
+void OutputGenerator::broadcast(std::vector<MixtureComponent>& components) {
+  Communicator& processes = context_.world().processes();
+  const int64_t count = processes.broadcast(std::ssize(components)), max = context_.gan().workers;
+  if (count < 1 || count > max)
+    fail(ErrorCode::kData, "expected a mixture of 1 to {} generators from the server, got {}", max, count);
+  components.resize(count);
+  std::vector<Communicator::Outgoing> out;
+  std::vector<Communicator::Incoming> in;
+  const auto add = [&](void* data, size_t bytes) {
+    if (!context_.world().is_server()) return in.push_back({0, data, bytes});
+    for (int to = 1; to < processes.size(); ++to)
+      if (processes.is_connected(to)) out.push_back({to, data, bytes});
+  };
+  const Network& network = *context_.gan().generator.network;
+  for (auto& [generator, weight] : components) {
+    generator.weights.resize(network.parameters());
+    generator.state.resize(network.state());
+    add(generator.weights.data(), generator.weights.size() * sizeof(float));
+    add(generator.state.data(), generator.state.size() * sizeof(float));
+    add(&weight, sizeof(weight));
+  }
+  processes.exchange(out, in);
+}
+
 Generator& OutputGenerator::load(std::vector<MixtureComponent> components) {
+  if (!context_.world().is_server()) model_.emplace(context_.device(), context_.gan().generator);
   model_->set(std::move(components));
   return *model_;
 }

@@ -22,7 +22,11 @@ class OutputGenerator {
   /// Returns the components of the output on rank 0. Collective: every rank must call it.
   std::vector<MixtureComponent> gather();
 
-  /// Loads `components` into the inference model and returns it. Rank 0 only.
+  /// Sends rank 0's `components` to the other ranks, which may then call load(). Collective: every rank must call it.
+  /// Throws Error(kData) if they do not fit the generator.
+  void broadcast(std::vector<MixtureComponent>& components);
+
+  /// Loads `components` into the inference model and returns it. Rank 0 only, or after broadcast().
   Generator& load(std::vector<MixtureComponent> components);
   /// Returns the inference model with the weights that were last loaded. Rank 0 only.
   Generator& model() { return *model_; }
@@ -33,6 +37,7 @@ class OutputGenerator {
   void set_top_mixture(int64_t holder) { top_mixture_ = holder; }
 
  private:
+  TrainContext& context_;
   const Algorithm& algorithm_;
   std::optional<Generator> model_;  ///< On rank 0.
   int64_t top_mixture_ = -1;

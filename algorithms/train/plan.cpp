@@ -283,10 +283,15 @@ json plan(const Settings& settings, const DataShape& data, bool every_iteration)
   const Cost each = run.cost * (1 / static_cast<double>(run.completed));
   result["device"] = {{"flops", each.flops}, {"bytes", each.bytes}, {"launches", each.launches}};
   if (run.estimated) result["estimated"] = true;
-  if (const DpSgd* privacy = run.context.privacy())
-    result["privacy"] = {{"epsilon", privacy->spent().epsilon}, {"delta", privacy->spent().delta}};
+  if (DpSgd* privacy = run.context.privacy())
+    result["privacy"] = {{"epsilon", privacy->spent().epsilon},
+                         {"delta", privacy->spent().delta},
+                         {"steps", std::ranges::max(privacy->steps())}};
   result["seconds_simulated"] = run.seconds;
   result["memory"] = memory_json(run.context, data);
+  const BatchedModel::Memory at_workers = run.context.state().memory(/*with_server=*/false);
+  result["memory"]["per_worker"] = at_workers.total() / gan.workers;
+  result["memory"]["checkpoint_per_worker"] = (at_workers.weights + at_workers.moments) / gan.workers;
 
   WeightedStats ordinary, exchange;
   ordinary.add(run.ordinary, 1);

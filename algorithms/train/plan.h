@@ -26,9 +26,9 @@ double flops_per_iteration(Settings settings, const DataShape& data);
 ///   parameters         {generator, embedding, discriminator}
 ///   flops              flops_json(), and {generator, discriminator} for the forward pass of one sample
 ///   device             {flops, bytes, launches} of a mean iteration in a single process
-///   privacy            {epsilon, delta}, only with DP-SGD
+///   privacy            {epsilon, delta, steps of the busiest worker}, only with DP-SGD
 ///   seconds_simulated  time of the whole run on the simulated machines and links (sim.*)
-///   memory             memory_json()
+///   memory             memory_json(), and {per_worker, checkpoint_per_worker} for the models of a mean worker
 ///   traffic            {per_iteration, per_exchange: {kind: bytes per worker}, total: {kind: {bytes, messages}},
 ///                      server, worker}
 ///   estimated          true if totals and seconds are extrapolated, which happens for long runs with many messages

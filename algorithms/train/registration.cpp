@@ -1,15 +1,20 @@
 // Site registration: the server resolves the settings from the sites' metadata and sends them in a run manifest.
 #include "algorithms/train/registration.h"
 
+#include <fmt/ranges.h>
+#include <sodium.h>
 #include <spdlog/spdlog.h>
+
 #include <algorithm>
 #include <nlohmann/json.hpp>
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "algorithms/train/auto_config.h"
+#include "algorithms/train/fingerprint.h"
 #include "algorithms/train/resolve_settings.h"
 #include "algorithms/train/speed.h"
+#include "engine/config/toml.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -26,6 +31,23 @@ namespace {
 void check_run(const Settings& settings, const DataSource& data) {
   TrainContext trial(settings, shape_of(data));
   algorithm_kind(settings.text("algorithm.name")).make(trial);
+}
+
+/// Returns the keys that are set and not machine-specific as TOML, in alphabetical order.
+std::string shared_settings_toml(const Settings& settings) {
+  std::map<std::string, std::string> lines;
+  for (const Settings::Option& option : settings.options())
+    if (settings.is_set(option.key) && !is_machine_specific(option.key))
+      lines[option.key] = to_toml(settings.raw(option.key));
+  std::string text;
+  for (const auto& [key, value] : lines) text += fmt::format("{} = {}\n", key, value);
+  return text;
+}
+
+std::vector<std::string> metadata_texts(const std::vector<DatasetMetadata>& sites) {
+  std::vector<std::string> entries;
+  for (const DatasetMetadata& site : sites) entries.push_back(site.to_json());
+  return entries;
 }
 
 /// Throws Error(kData) for a run manifest that cannot be parsed.
@@ -54,8 +76,8 @@ void check_own_entry(const std::vector<Site>& sites, const DatasetMetadata& own)
   const nlohmann::json got =
       nlohmann::json::parse(std::find_if(sites.begin(), sites.end(), is_own)->metadata.to_json());
   for (const auto& [field, value] : expected.items())
-    if (got.at(field) != value)
-      fail_manifest_mismatch(own, fmt::format("{} = {}", field, json_text(value)), json_text(got.at(field)));
+    if (const nlohmann::json stated = got.value(field, nlohmann::json()); stated != value)
+      fail_manifest_mismatch(own, fmt::format("{} = {}", field, json_text(value)), json_text(stated));
 }
 
 /// Checks that the manifest places all of this site's workers, and no others, on this site's rank.
@@ -91,9 +113,7 @@ void check_usable(const Settings& settings, const std::vector<DatasetMetadata>& 
 }
 
 std::string RunManifest::to_json() const {
-  std::vector<std::string> entries;
-  for (const DatasetMetadata& site : sites) entries.push_back(site.to_json());
-  return json_text({{"sites", entries}, {"settings", settings}, {"resumes", resumes}});
+  return json_text({{"sites", metadata_texts(sites)}, {"settings", settings}, {"resumes", resumes}});
 }
 
 RunManifest RunManifest::from_json(const std::string& text) {
@@ -112,11 +132,10 @@ RunManifest RunManifest::from_json(const std::string& text) {
   return manifest;
 }
 
-RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Settings& settings,
-                          const std::optional<DataSource>& eval_data, bool resumes) {
+Settings resolve_for_sites(const Settings& settings, const std::vector<DatasetMetadata>& sites) {
   std::map<std::string, int64_t> ranks;
   for (const DatasetMetadata& site : sites) ranks[site.site] = std::ssize(ranks) + 1;
-  const DataSource data = sites_data_source(remote_sites(sites), eval_data ? &*eval_data : nullptr);
+  const DataSource data = sites_data_source(remote_sites(sites), nullptr);
   std::vector<int64_t> worker_ranks;
   for (const DatasetMetadata& site : data.sites->metadata())
     worker_ranks.insert(worker_ranks.end(), site.workers.size(), ranks[site.site]);
@@ -124,8 +143,66 @@ RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Setti
   resolved.set_integer("world.workers", std::ssize(worker_ranks));
   resolved.set_text("world.transport", "host");  // NCCL would open its own, unencrypted connections
   resolved.set("world.ranks=" + nlohmann::json(worker_ranks).dump());
+  return resolve_settings(resolved.to_toml(), "the run's settings", {});  // sets every key
+}
+
+RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Settings& settings, bool resumes) {
+  const Settings resolved = resolve_for_sites(settings, sites);
+  const DataSource data = sites_data_source(remote_sites(sites), nullptr);
   check_run(resolved, data);
   return {data.sites->metadata(), resolved.to_toml(), resumes};
+}
+
+std::vector<DatasetMetadata> in_rank_order(std::vector<DatasetMetadata> sites) {
+  std::ranges::sort(sites, {}, &DatasetMetadata::site);
+  return sites;
+}
+
+int rank_in(const RunManifest& manifest, const std::string& site) {
+  const std::vector<DatasetMetadata> sites = in_rank_order(manifest.sites);
+  const auto found = std::ranges::find(sites, site, &DatasetMetadata::site);
+  return found == sites.end() ? 0 : 1 + static_cast<int>(found - sites.begin());
+}
+
+std::string settings_hash(const Settings& settings) {
+  const std::string text = shared_settings_toml(settings);
+  unsigned char hash[crypto_hash_sha256_BYTES];
+  crypto_hash_sha256(hash, reinterpret_cast<const unsigned char*>(text.data()), text.size());
+  return fmt::format("{:02x}", fmt::join(hash, ""));
+}
+
+std::string RunOffer::to_json() const {
+  nlohmann::json json = {{"run", run_id},
+                         {"settings", shared_settings_toml(settings)},
+                         {"others", metadata_texts(others)},
+                         {"missing_sites", missing_sites}};
+  if (manifest) json["manifest"] = manifest->to_json();
+  return json_text(json);
+}
+
+RunOffer RunOffer::from_json(const std::string& text) try {
+  constexpr int64_t kMaxSites = 1 << 16;
+  const nlohmann::json json = nlohmann::json::parse(text);
+  RunOffer offer{.run_id = json.at("run"),
+                 .settings = resolve_settings(json.at("settings").get<std::string>(), "the server's offer", {}),
+                 .missing_sites = std::clamp<int64_t>(json.at("missing_sites").get<int64_t>(), 0, kMaxSites)};
+  // The ID names a folder.
+  if (offer.run_id.empty() || offer.run_id.size() > 64 ||
+      offer.run_id.find_first_not_of("0123456789abcdef") != std::string::npos)
+    fail_malformed_manifest("the run ID is not a hexadecimal number");
+  for (const std::string& entry : json.at("others").get<std::vector<std::string>>())
+    offer.others.push_back(DatasetMetadata::from_json(entry));
+  if (json.contains("manifest")) offer.manifest = RunManifest::from_json(json.at("manifest"));
+  return offer;
+} catch (const nlohmann::json::exception& error) {
+  fail_malformed_manifest(error.what());
+}
+
+RunManifest provisional_manifest(const RunOffer& offer, const DatasetMetadata& own) {
+  std::vector<DatasetMetadata> sites = offer.others;
+  sites.push_back(own);
+  for (int64_t i = 1; i <= offer.missing_sites; ++i) sites.emplace_back(own).site = fmt::format("(missing site {})", i);
+  return make_manifest(in_rank_order(sites), offer.settings, /*resumes=*/false);
 }
 
 RunManifest broadcast_manifest(Communicator& processes, const std::function<RunManifest()>& make) {
@@ -134,7 +211,7 @@ RunManifest broadcast_manifest(Communicator& processes, const std::function<RunM
     text = make().to_json();
   } catch (const Error& error) {
     processes.broadcast(json_text({{"error", error.what()}, {"exit_code", error.exit_code()}}));
-    processes.barrier();  // every site has logged the error
+    processes.barrier();  // every site has received the error
     throw;
   }
   return RunManifest::from_json(processes.broadcast(text));
@@ -146,15 +223,15 @@ RunManifest receive_manifest(Communicator& processes) {
   const nlohmann::json json = nlohmann::json::parse(message, nullptr, /*allow_exceptions=*/false);
   if (json.contains("error")) {
     if (!json.at("error").is_string() || !json.contains("exit_code") || !json.at("exit_code").is_number_integer() ||
-        json.at("exit_code") < 1 || json.at("exit_code") > 255)
-      fail_malformed_manifest("an error without a message or a nonzero exit code");
-    spdlog::error("{}", json.at("error").get<std::string>());
+        json.at("exit_code") < 2 || json.at("exit_code") > 4)
+      fail_malformed_manifest("an error without a message or an exit code");
+
     try {
       processes.barrier();  // the server's abort may overtake the end of this barrier
       processes.barrier();  // never completes: waits until the server aborts the run
     } catch (const Error&) {
     }
-    processes.abort(json.at("exit_code").get<int>());
+    throw Error(json.at("exit_code").get<ErrorCode>(), json.at("error").get<std::string>());
   }
   return RunManifest::from_json(message);
 }

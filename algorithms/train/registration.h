@@ -25,16 +25,45 @@ struct RunManifest {
   std::string settings;                ///< resolved settings as TOML; world.ranks places each worker on its site
   bool resumes = false;                ///< resume from the latest checkpoint
 
-  /// Serializes the manifest. Bump kProtocolVersion (engine/comm/grpc/stream.h) if the format changes.
+  /// Serializes the manifest. Bump the protocol version (engine/comm/grpc) if the format changes.
   std::string to_json() const;
   /// Parses untrusted output of to_json(). Throws Error(kData) if it is malformed.
   static RunManifest from_json(const std::string& text);
 };
 
+/// Returns `settings` with nothing left to choose for `sites`, which are listed in rank order from rank 1. Apart from
+/// run.minutes, a pure function, so that a site can verify the server's result. Throws like auto_config().
+Settings resolve_for_sites(const Settings& settings, const std::vector<DatasetMetadata>& sites);
+
 /// Builds the manifest for `sites`, which are listed in rank order from rank 1. Throws Error if the algorithm cannot
 /// run with these settings and data.
-RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Settings& settings,
-                          const std::optional<DataSource>& eval_data, bool resumes);
+RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Settings& settings, bool resumes);
+
+/// Returns the sites in rank order, which is the order of their names.
+std::vector<DatasetMetadata> in_rank_order(std::vector<DatasetMetadata> sites);
+/// Returns the rank of `site`, or 0 if the manifest does not list it.
+int rank_in(const RunManifest& manifest, const std::string& site);
+
+/// Returns the SHA-256 of the keys that are set, without those that are machine-specific, as 64 hexadecimal digits.
+std::string settings_hash(const Settings& settings);
+
+/// Holds the server's answer to a join request: what the site is asked to agree to.
+struct RunOffer {
+  std::string run_id;                   ///< hexadecimal
+  Settings settings;                    ///< as the operator gave them; `auto` is resolved when all sites have joined
+  std::vector<DatasetMetadata> others;  ///< for a check before the start: the other sites so far
+  int64_t missing_sites = 0;            ///< for a check before the start: how many more there will be
+  std::optional<RunManifest> manifest;  ///< once the run has started
+
+  /// Serializes the offer. Bump the protocol version (engine/comm/grpc) if the format changes.
+  std::string to_json() const;
+  /// Parses untrusted output of to_json(). Throws Error(kData) if it is malformed, and Error(kUsage) for invalid
+  /// settings.
+  static RunOffer from_json(const std::string& text);
+};
+
+/// Returns the manifest that `offer` would lead to if the missing sites were like `own`. Throws like make_manifest().
+RunManifest provisional_manifest(const RunOffer& offer, const DatasetMetadata& own);
 
 /// Broadcasts the result of `make` from the server and returns it. Collective: the sites call receive_manifest(). If
 /// `make` throws, broadcasts the error instead and rethrows it.

@@ -14,6 +14,7 @@
 #include "algorithms/core/context.h"
 #include "datasets/image/scatter_plot.h"
 #include "engine/config/renamed.h"
+#include "engine/io/audit_log.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -120,7 +121,7 @@ void prune_best_snapshots(const std::string& checkpoints) {
 /// Returns whether `entry` may have been left by a run that failed before it wrote config.toml.
 bool is_leftover(const fs::directory_entry& entry) {
   const std::string name = entry.path().filename().string();
-  if (name == ".lock" || name == kRunIdFile || name == kSitesFile ||
+  if (name == ".lock" || name == kRunIdFile || name == kSitesFile || name == kAuditLogFile ||
       (name.starts_with(".") && name.ends_with(".partial")))
     return true;
   std::error_code ignored;

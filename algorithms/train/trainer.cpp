@@ -110,7 +110,7 @@ struct Trainer::Impl {
       }
     }
     result->summary.interrupted = unfinished();
-    notify(&Observer::on_train_end, *result);
+    if (context.world().is_server() || data.sites) notify(&Observer::on_train_end, *result);
     return result->summary;
   }
 
@@ -182,6 +182,7 @@ struct Trainer::Impl {
     Result result = gather_result();
     if (context.world().is_server() && !unfinished())
       result.summary.collapse = evaluator.diagnose_collapse(output.load(result.generator));
+    if (data.sites && context.world().is_distributed()) output.broadcast(result.generator);
     membership.check_consistency();
     processes().final_barrier();
     return result;
@@ -222,7 +223,7 @@ struct Trainer::Impl {
     checkpointer.save(state, [&] {
       Result result = gather_result();
       result.summary.interrupted = true;  // This is the result if the run never continues.
-      notify(&Observer::on_checkpoint, result);
+      if (context.world().is_server()) notify(&Observer::on_checkpoint, result);
     });
     progress.publish_iteration();
   }
@@ -252,9 +253,8 @@ struct Trainer::Impl {
     return result;
   }
 
-  /// Passes a result to the observers on rank 0. Moves its generator out.
+  /// Passes a result to the observers. Moves its generator out.
   void notify(void (Observer::*callback)(const Summary&, const Generator&), Result& result) {
-    if (!context.world().is_server()) return;
     const Generator& generator = output.load(std::move(result.generator));
     for (const auto& observer : observers) ((*observer).*callback)(result.summary, generator);
   }

@@ -143,9 +143,4 @@ double Shards::divergence(int64_t worker, const std::vector<int64_t>& workers) c
   return sum;
 }
 
-double Shards::mean_size() const {
-  const int64_t total = std::accumulate(sizes_.begin(), sizes_.end(), int64_t{0});
-  return static_cast<double>(total / static_cast<int64_t>(sizes_.size()));
-}
-
 }  // namespace agon

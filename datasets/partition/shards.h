@@ -59,8 +59,7 @@ class Shards {
   /// Returns the KL divergence of `worker`'s class distribution from the pooled one of `workers`, weighted by its
   /// fraction m_n / |B| of their samples (FeGAN's score; Guirguis et al. 2020).
   double divergence(int64_t worker, const std::vector<int64_t>& workers) const;
-  /// Returns the mean shard size m = floor(|B| / N).
-  double mean_size() const;
+
   /// Returns the shape of one sample.
   Shape shape() const { return sample_; }
 

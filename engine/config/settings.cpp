@@ -283,6 +283,8 @@ void Settings::fail_choice(const std::string& key, const std::vector<std::string
 bool Settings::is_text(const std::string& key) const { return raw(key).is_string(); }
 const json& Settings::raw(const std::string& key) const { return impl_->find(key).current; }
 bool Settings::has(const std::string& key) const { return impl_->values.contains(key); }
+bool Settings::is_set(const std::string& key) const { return impl_->find(key).set; }
+
 const std::vector<Settings::Option>& Settings::options() const { return impl_->options; }
 
 std::string Settings::to_toml(bool with_descriptions) const {

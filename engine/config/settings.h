@@ -89,6 +89,8 @@ class Settings {
   const nlohmann::json& raw(const std::string& key) const;
   /// Returns true if the key is declared.
   bool has(const std::string& key) const;
+  /// Returns true if a file, the command line or the program has set the key, even to its default.
+  bool is_set(const std::string& key) const;
   /// Returns all declared keys, in the order of declaration.
   const std::vector<Option>& options() const;
 

@@ -6,6 +6,9 @@
 
 namespace agon {
 
+/// Names the audit log in the server's run folder and in a site's folder.
+inline constexpr const char* kAuditLogFile = "audit.jsonl";
+
 /// Appends security-relevant events to a file as JSON lines. Copies share the file. Thread-safe.
 class AuditLog {
  public:

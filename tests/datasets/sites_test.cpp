@@ -180,6 +180,28 @@ TEST(Sites, NeedNoDataAtTheServer) {
                    "a worker at site worker-0 has 100 samples", ErrorCode::kUsage}});
 }
 
+/// A site that claims two billion samples must not postpone the first round, outweigh the others or end the run.
+TEST(Sites, CountWithAtMostTenTimesTheMedian) {
+  const auto site = [](const char* name, int64_t count) {
+    return Site{{.site = name,
+                 .channels = 2,
+                 .height = 1,
+                 .width = 1,
+                 .points = true,
+                 .classes = {"a", "b"},
+                 .workers = {{count / 2, count / 2}},
+                 .checksums = {0}}};
+  };
+  const DataShape data =
+      shape_of(sites_data_source({site("a", 200), site("b", 400), site("c", 2'000'000'000)}, nullptr));
+  const Settings fl_gan =
+      settings_of(kRing, {"algorithm.name=fl-gan", "algorithm.batch_size=10", "algorithm.swap_epochs=1"});
+  EXPECT_EQ(dry_run(fl_gan, data), (200 + 400 + 4000) / 3 / 10);
+  EXPECT_NEAR(TrainContext(fl_gan, data).gan().sample_counts({2}).front(), 4000, 1e-6);
+  EXPECT_NO_THROW(dry_run(settings_of(kRing, {"algorithm.scatter=class-aware"}), data));
+  EXPECT_EQ(Sites({site("a", 2), site("b", 1000)}).count_scales(), (std::vector<double>{1, 1}));
+}
+
 /// A malicious server must not be able to change how a site indexes its own data.
 TEST(Sites, RejectForgedManifests) {
   using nlohmann::json;
@@ -190,7 +212,7 @@ TEST(Sites, RejectForgedManifests) {
   const Site own = load_site(folder / "b");  // rank 2, workers 1 and 2
   DatasetMetadata other = own.metadata;
   other.site = "a", other.workers.resize(1), other.checksums = {1};
-  const json honest = json::parse(make_manifest({other, own.metadata}, settings, std::nullopt, false).to_json());
+  const json honest = json::parse(make_manifest({other, own.metadata}, settings, false).to_json());
 
   const auto join = [&](std::string manifest, int rank = 2) {
     return [&own, manifest, rank] { make_run_setup(RunManifest::from_json(manifest), own, rank, "cpu"); };
@@ -368,7 +390,7 @@ class ThreadedSites {
         std::vector<DatasetMetadata> sites;
         for (size_t site = 1; site < paths.size(); ++site)
           sites.push_back(load_site(folder_ / ("data/" + paths[site])).metadata);
-        return make_manifest(sites, settings, eval_data_, resumes);
+        return make_manifest(sites, settings, resumes);
       };
       const RunSetup run = rank == 0 ? make_run_setup(broadcast_manifest(*processes, manifest), eval_data_)
                                      : make_run_setup(receive_manifest(*processes), own, rank, test_device_name());

@@ -119,8 +119,7 @@ TEST_F(Sites, AreRejectedWithAMessage) {
     std::string message;
   };
   const std::vector<Row> rows = {
-      {join("sites/site-1", tls_flags("site-1") + "--check"), 0,
-       "accepts this dataset for md-gan without privacy.noise_multiplier"},
+      {join("sites/site-1", tls_flags("site-1") + "--check"), 0, "the server accepts this dataset"},
       {join("sites/site-1", tls_flags("site-1") + "--check --quiet"), 0, kPrivacyWarning},
       {join("other.safetensors", tls_flags("site-3")), 3, "expected labeled points of 2 x 1 x 1"},
       {join("other.safetensors", tls_flags("site-3") + "--check"), 3, "expected labeled points of 2 x 1 x 1"},
@@ -221,7 +220,9 @@ TEST_F(Sites, RejoinOnlyTheirOwnRun) {
   EXPECT_EQ(wait_exit(server, "server").code, 0);
   EXPECT_EQ(wait_exit(one, "one").code, 0);
   // A second run takes over the port. It must not touch the first run's checkpoint parts.
-  const auto parts = [&] { return std::distance(fs::directory_iterator(folder_ / "site-1-parts"), {}); };
+  const auto parts = [&] {
+    return std::distance(fs::directory_iterator(folder_ / "site-1-parts"), {}) - 1;
+  };  // without the audit log
   EXPECT_EQ(parts(), 1);
   const pid_t other = spawn("other", fmt::format("serve {} --set run.iterations=60 --sites 1 --listen 127.0.0.1:{} "
                                                  "--out other {}",
@@ -258,6 +259,30 @@ TEST_F(Sites, MayJoinLate) {
   ASSERT_EQ(served.code, 0) << served.err;
   EXPECT_EQ(wait_exit(one, "one").code + wait_exit(two, "two").code, 0);
   EXPECT_EQ(json::parse(served.last_line())["events"].size(), 2u) << "two joins and no failure";
+}
+
+TEST_F(Sites, DisplaceACheckWithAMisspelledClass) {
+  const auto folder_of = [&](const std::string& site, const std::string& name) {
+    const Outcome made = run(fmt::format(
+        "mkdir -p {0}/{1} {0}/dog && (agon data preview other.safetensors {0}/{1}/1.png) && cp {0}/{1}/1.png {0}/dog",
+        site, name));
+    EXPECT_EQ(made.code, 0) << made.err;
+    return site;
+  };
+  const pid_t server =
+      spawn("server", fmt::format("serve --sites 2 --late 1 --listen 127.0.0.1:{} --out run --iterations 2 "
+                                  "--set run.evaluate_every=0",
+                                  port_));
+  const auto check = [&](const std::string& data) {
+    return wait_exit(spawn("asks", join(data, "--size 8 --name late --check")), "asks");
+  };
+  ASSERT_EQ(check(folder_of("wrong", "Cat")).code, 0);
+  const pid_t one = spawn("one", join(folder_of("one", "cat"), "--size 8"));
+  ASSERT_TRUE(logs("server", "site late must run --check again"));
+  EXPECT_EQ(check("wrong").code, 3);
+  EXPECT_EQ(check(folder_of("right", "cat")).code, 0);
+  EXPECT_EQ(wait_exit(server, "server").code, 0);
+  EXPECT_EQ(wait_exit(one, "one").code, 0);
 }
 
 TEST_F(Sites, FreeTheirSlotIfTheyLeaveBeforeTheStart) {
@@ -368,8 +393,7 @@ TEST_F(Sites, MustBeUnchangedOnResume) {
 TEST_F(Sites, LeaveIfTheAlgorithmChanges) {
   const pid_t server = serve("--set run.iterations=100000000");
   const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
-  for (const char* site : {"one", "two"})
-    ASSERT_TRUE(logs(site, "taking part in md-gan without privacy.noise_multiplier"));
+  for (const char* site : {"one", "two"}) ASSERT_TRUE(logs(site, "taking part in md-gan"));
   ASSERT_TRUE(wait_for([&] { return fs::exists(folder_ / "run/metrics.jsonl"); }));
   kill(server, SIGKILL);
   wait_exit(server, "server");
@@ -380,14 +404,15 @@ TEST_F(Sites, LeaveIfTheAlgorithmChanges) {
   for (const auto& [child, name] : {std::pair{one, "one"}, {two, "two"}}) {
     const Outcome outcome = wait_exit(child, name);
     EXPECT_EQ(outcome.code, 2) << name;
-    EXPECT_NE(outcome.err.find("agreed to md-gan"), std::string::npos) << outcome.err;
+    EXPECT_NE(outcome.err.find("has changed algorithm.name from \"md-gan\" to \"all-reduce\""), std::string::npos)
+        << outcome.err;
   }
 }
 
 TEST_F(Sites, LeaveIfTheRunChangesBeforeTheStart) {
   const pid_t server = serve("");
   const pid_t one = spawn("one", join("sites/site-1", ""));
-  ASSERT_TRUE(logs("one", "taking part in md-gan without privacy.noise_multiplier; waiting for the other sites"));
+  ASSERT_TRUE(logs("one", "waiting for the other sites"));
   kill(server, SIGKILL);
   wait_exit(server, "server");
   spawn("other", fmt::format("serve {} --set algorithm.name=all-reduce --sites 2 --listen 127.0.0.1:{} --out other",
@@ -493,7 +518,7 @@ TEST_F(Sites, LeaveIfTheyCannotWriteCheckpoints) {
   const pid_t server = serve("--set run.iterations=100000000 --set run.checkpoint_every=50");
   const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
   ASSERT_TRUE(wait_for_checkpoint(50));
-  const fs::path parts = fs::directory_iterator(folder_ / "site-2-parts")->path();
+  const fs::path parts = folder_ / "site-2-parts" / contents(folder_ / "run/.identity");
   ASSERT_TRUE(wait_for([&] {  // the site may recreate the folder concurrently
     fs::remove_all(parts);
     std::ofstream(parts) << "a file, where no folder can be made";
@@ -524,8 +549,7 @@ TEST_F(Sites, LeaveIfDpSgdIsDisabled) {
       "--set run.iterations=100000000 --set privacy.noise_multiplier=1 --set privacy.max_grad_norm=1 --set "
       "privacy.delta=1e-5");
   const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
-  for (const char* site : {"one", "two"})
-    ASSERT_TRUE(logs(site, "taking part in md-gan with privacy.noise_multiplier = 1"));
+  for (const char* site : {"one", "two"}) ASSERT_TRUE(logs(site, "taking part in md-gan"));
   ASSERT_TRUE(wait_for([&] { return fs::exists(folder_ / "run/metrics.jsonl"); }));
   kill(server, SIGKILL);
   wait_exit(server, "server");
@@ -538,8 +562,7 @@ TEST_F(Sites, LeaveIfDpSgdIsDisabled) {
   for (const auto& [child, name] : {std::pair{one, "one"}, {two, "two"}}) {
     const Outcome outcome = wait_exit(child, name);
     EXPECT_EQ(outcome.code, 2) << name;
-    EXPECT_NE(outcome.err.find("agreed to md-gan with privacy.noise_multiplier = 1"), std::string::npos) << outcome.err;
-    EXPECT_EQ(outcome.err.find(kPrivacyWarning), std::string::npos) << outcome.err;
+    EXPECT_NE(outcome.err.find("has changed privacy.noise_multiplier from 1"), std::string::npos) << outcome.err;
   }
 }
 

@@ -85,7 +85,7 @@ class SequentialLipizzaner {
     Model u = copy_of(*Gs[pick_G]), v = copy_of(*Ds[pick_D]);
 
     // Training.
-    const int64_t batches = epoch_iterations(context_.shards().mean_size(), 1, b_),
+    const int64_t batches = epoch_iterations(context_.gan().mean_shard_size(), 1, b_),
                   skip = settings_.integer("algorithm.skip_discriminator");
     HostRandom rates_G = random(4), rates_D = random(5);
     double rate_G = u->optimizer().learning_rates()[0], rate_D = v->optimizer().learning_rates()[0];

@@ -1,6 +1,8 @@
 // Epsilon against Google's dp-accounting 0.6.0 (RdpAccountant with its default orders).
 #include <gtest/gtest.h>
 
+#include <cmath>
+
 #include "algorithms/privacy/accountant.h"
 
 namespace agon {
@@ -32,6 +34,13 @@ TEST(Accountant, EqualsDpAccounting) {
   for (const Row& row : kRows)
     EXPECT_NEAR(Accountant(row.rate, row.noise).epsilon(row.steps, row.delta), row.epsilon, 1e-9 * row.epsilon)
         << "rate " << row.rate << ", noise " << row.noise << ", " << row.steps << " steps, delta " << row.delta;
+}
+
+TEST(Accountant, ComposesAndCalibratesLikeDpAccounting) {
+  EXPECT_NEAR(Accountant(1, 20).compose({0.01, 1.1}, 300).compose({0.05, 2}, 100).epsilon(1e-5), 1.5770688508416275,
+              1e-9);
+  EXPECT_NEAR(calibrate_noise(3, 1e-5, 0.01, 1500), 0.92266 * 1.0005, 0.0005);
+  EXPECT_EQ(calibrate_noise(0.1, 1e-5, 1, 1, Accountant(1, 20)), INFINITY);  // 0.18 is already spent
 }
 
 TEST(Accountant, IsZeroWithoutSteps) { EXPECT_EQ(Accountant(0.01, 1).epsilon(0, 1e-5), 0); }

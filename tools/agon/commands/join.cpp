@@ -14,13 +14,16 @@
 
 #include "algorithms/train/registration.h"
 #include "engine/comm/rendezvous.h"
+#include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
+#include "kernels/available_cores.h"
 #include "kernels/runtime/cache_folder.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/site_options.h"
 #include "tools/agon/common/format.h"
 #include "tools/agon/common/progress.h"
+#include "tools/agon/common/site_policy.h"
 #include "tools/agon/common/sources.h"
 #include "tools/agon/common/training.h"
 
@@ -35,8 +38,13 @@ struct JoinArguments {
   std::string name;
   std::string device = "auto";
   std::string out;
+  std::string ledger;
+  std::string consent;
   std::vector<std::string> reading;
   Credentials credentials;
+  SiteLimits limits;
+  std::optional<double> max_epsilon;
+  std::optional<double> delta;
   bool trust_server = false;
   bool check = false;
   bool json = false;
@@ -53,125 +61,23 @@ std::string default_site_name(const Address& address, const std::string& data) {
   return utf8_text(is_localhost(address.host) ? fmt::format("{}-{}", host, data) : host);
 }
 
-/// Returns the default folder for the site's checkpoint parts of all runs.
-std::string default_site_folder(const std::string& site) {
-  const std::string cache = cache_folder();
-  return cache.empty() ? "agon-" + site : cache + "/sites/" + site;
+/// Returns the folder for what must outlive a cleaned cache. `flag` is the option that replaces it.
+std::string state_folder(const char* flag) {
+  if (const std::string state = env_var("XDG_STATE_HOME"); !state.empty()) return state + "/agon";
+  if (const std::string home = env_var("HOME"); !home.empty()) return home + "/.local/state/agon";
+  fail(ErrorCode::kUsage, "expected HOME or XDG_STATE_HOME in the environment, found neither; pass {} DIR", flag);
 }
 
-/// Creates the folder for this run's checkpoint parts. Only the owner may read it, because models leak training data.
-std::string make_private_folder(const std::string& folder, const std::string& run_id) {
-  if (run_id.empty() || run_id.find_first_not_of("0123456789abcdef") != std::string::npos)  // prevents path traversal
-    fail(ErrorCode::kData, "expected a hexadecimal run ID from the server, got \"{}\"; contact the server's operator",
-         utf8_text(run_id));
-  const std::string path = fmt::format("{}/{}", folder, run_id);
-  make_folder(path);
-  std::filesystem::permissions(path, std::filesystem::perms::owner_all);
-  return path;
-}
-
-/// Parses the server's response to a join request. Throws Error(kData) if a field is missing or invalid.
-json parse_join_response(const std::string& text) {
-  json response = json::parse(text, nullptr, /*allow_exceptions=*/false);
-  const auto check = [](bool valid, const char* expected) {
-    if (!valid)
-      fail(ErrorCode::kData,
-           "expected {} in the server's join response, got a malformed response; check that the server "
-           "runs the same agon release",
-           expected);
-  };
-  const auto has_string = [&](const char* key) { return response.contains(key) && response.at(key).is_string(); };
-  // Names are printed, and control characters could hide other output in a terminal.
-  const auto has_name = [&](const char* key) {
-    return has_string(key) && std::ranges::none_of(response.at(key).get<std::string>(),
-                                                   [](unsigned char c) { return c < ' ' || c == 0x7f; });
-  };
-  check(response.is_object(), "a JSON object");
-  check(has_name("run"), "a printable string \"run\"");
-  check(has_name("algorithm"), "a printable string \"algorithm\"");
-  check(response.contains("noise") && response.at("noise").is_number(), "a number \"noise\"");
-  check(!response.contains("manifest") || has_string("manifest"), "a string \"manifest\"");
-  return response;
-}
-
-/// Describes what a site consents to: the algorithm and the DP-SGD noise multiplier.
-std::string run_terms(const std::string& algorithm, double noise) {
-  if (noise > 0) return fmt::format("{} with privacy.noise_multiplier = {}", algorithm, noise);
-  return fmt::format("{} without privacy.noise_multiplier", algorithm);
-}
-std::string run_terms(const json& payload) {
-  return run_terms(payload.at("algorithm").get<std::string>(), payload.at("noise").get<double>());
-}
-std::string run_terms(const Settings& settings) {
-  return run_terms(settings.text("algorithm.name"),
-                   settings.has("privacy.noise_multiplier") ? settings.number("privacy.noise_multiplier") : 0);
-}
-
-/// Prints a warning if the run does not use differential privacy. --quiet does not suppress it.
-void warn_if_not_private(const json& payload) {
-  if (payload.at("noise").get<double>() > 0) return;
-  print_stderr(
-      "agon: warning: this run does not use differential privacy (privacy.noise_multiplier = 0), so the server's "
-      "operator can reconstruct this site's images; take part only if you trust the operator with them\n");
-}
-
-/// Trains until the run ends. Returns false if the connection breaks first.
-bool train_as_site(const JoinResponse& response, const Site& own, const JoinArguments& arguments) {
-  const bool rejoins = response.iteration >= 0;
-  const json payload = parse_join_response(response.payload);
-  const std::string folder = make_private_folder(arguments.out, payload.at("run").get<std::string>());
-  try {
-    const RunSetup run = make_run_setup(
-        rejoins ? RunManifest::from_json(payload.value("manifest", "")) : receive_manifest(*response.processes), own,
-        response.processes->rank(), arguments.device);
-    if (run_terms(run.settings) != run_terms(payload))
-      fail(ErrorCode::kUsage,
-           "this site agreed to {}, but the server's run manifest specifies {}; contact the server's operator",
-           run_terms(payload), run_terms(run.settings));
-    Trainer trainer(run.settings, run.data, response.processes);
-    trainer.set_checkpoint_folder(folder);
-    if (rejoins)
-      trainer.rejoin_at(response.iteration);
-    else if (run.resumes)
-      trainer.resume();
-    if (!arguments.quiet) {
-      print_stderr("agon: saving this site's checkpoints in {}; keep them until the run has finished\n", folder);
-      trainer.add_observer(std::make_shared<Progress>());
-    }
-    const Summary summary = trainer.fit();
-    response.processes->wait_for_root();  // the server may still fail to write the results, and resume later
-    set_communicator(local_communicator());
-    if (!arguments.quiet)
-      print_stderr(
-          "agon: the server {} the run after {} iterations{}\n", summary.interrupted ? "interrupted" : "finished",
-          format_count(summary.iterations),
-          summary.interrupted ? "" : fmt::format("; you can delete {} unless the run will be extended", folder));
-    if (arguments.json)
-      fmt::print("{}\n", json_text({{"site", own.metadata.site},
-                                    {"iterations", summary.iterations},
-                                    {"interrupted", summary.interrupted},
-                                    {"seconds_training", summary.seconds_training}}));
-    return true;
-  } catch (const ProcessFailure&) {  // another site failed before training started
-  } catch (const RootFailure&) {
-  } catch (const Evicted& error) {
-    if (error.code() != ErrorCode::kRun) throw;
-  }
-  return false;
-}
-
-/// Joins the run, and reconnects after every network failure or server restart.
-void join(JoinArguments arguments) {
-  std::signal(SIGPIPE, SIG_IGN);
-  if (const std::string cache = cache_folder(); !cache.empty())
-    try {  // before umask(), because the cache may be shared
-      make_folder(cache);
-    } catch (const Error&) {
-    }
-  umask(077);  // checkpoints are private
-  using Clock = std::chrono::steady_clock;
-  constexpr std::chrono::hours kReconnectTime(24);
-  const Address address = parse_address(arguments.server, arguments.credentials);
+void check_join_arguments(const JoinArguments& arguments, const Address& address) {
+  if (arguments.max_epsilon.has_value() == arguments.trust_server)
+    fail(ErrorCode::kUsage,
+         "expected either --max-epsilon E, which limits what anybody can learn about an image by differential privacy, "
+         "or --trust-server, which lets the server's operator read this site's images; got {}",
+         arguments.trust_server ? "both" : "neither");
+  if (const double epsilon = arguments.max_epsilon.value_or(1); !(epsilon >= 0.01 && epsilon <= 1e6))
+    fail(ErrorCode::kUsage, "--max-epsilon is {}, expected 0.01 to 1e6; 1 is strict, and 10 is weak", epsilon);
+  if (arguments.trust_server && (arguments.delta || !arguments.ledger.empty()))
+    fail(ErrorCode::kUsage, "--delta and --ledger apply only with --max-epsilon; remove them");
   if (arguments.credentials.certificate.empty() && !arguments.credentials.insecure && !is_localhost(address.host))
     fail(ErrorCode::kUsage,
          "{} is another machine, which requires TLS; pass --cert, --key and --ca, or --insecure to send everything "
@@ -179,66 +85,328 @@ void join(JoinArguments arguments) {
          address.host);
   if (arguments.name.find('/') != std::string::npos || arguments.name.size() > 100)
     fail(ErrorCode::kUsage, "--name is {}, expected at most 100 characters and no \"/\"", arguments.name);
+}
+
+PrivacyBudget privacy_budget(const JoinArguments& arguments, const DatasetMetadata& site) {
+  const int64_t samples = std::ranges::max(sizes_of(site.workers));
+  const double delta = arguments.delta.value_or(std::min(1e-5, 0.5 / static_cast<double>(samples)));
+  if (!(delta > 0 && delta * static_cast<double>(samples) < 1))
+    fail(ErrorCode::kUsage,
+         "--delta is {}, expected more than 0 and less than 1 / {} (the number of samples); a larger delta allows a "
+         "whole sample to leak",
+         delta, samples);
+  return {*arguments.max_epsilon, delta};
+}
+
+/// Warns about class names that say something about a few images, as folders named after patients do.
+void warn_about_rare_classes(const DatasetMetadata& site) {
+  constexpr int64_t kMinImages = 10;
+  std::vector<std::string> rare;
+  for (size_t y = 0; y < site.classes.size(); ++y) {
+    int64_t count = 0;
+    for (const std::vector<int64_t>& worker : site.workers) count += worker[y];
+    if (count > 0 && count < kMinImages) rare.push_back(site.classes[y]);
+  }
+  if (rare.empty()) return;
+  print_stderr(
+      "agon: warning: class names are sent without noise, and {} of them, such as \"{}\", stand for fewer than {} "
+      "samples; merge or remove them if they identify people\n",
+      rare.size(), rare.front(), kMinImages);
+}
+
+/// Saves the final generator in the site's folder.
+struct GeneratorSaver final : Observer {
+  explicit GeneratorSaver(std::string file) : path(std::move(file)) {}
+  void on_train_end(const Summary&, const Generator& generator) override { generator.save(path); }
+  const std::string path;
+};
+
+/// Takes part in one run, over any number of connections.
+class SiteSession {
+ public:
+  SiteSession(JoinArguments arguments, Address address, Site own)
+      : arguments_(std::move(arguments)),
+        address_(std::move(address)),
+        own_(std::move(own)),
+        checksum_(own_.metadata.checksum),
+        consent_(arguments_.consent) {
+    if (arguments_.max_epsilon) {
+      const PrivacyBudget budget = privacy_budget(arguments_, own_.metadata);
+      warn_about_rare_classes(own_.metadata);
+      privacy_.emplace(own_, budget,
+                       arguments_.ledger.empty() ? state_folder("--ledger") + "/ledger" : arguments_.ledger, log());
+    } else {
+      print_stderr(
+          "agon: warning: with --trust-server, the server's operator can reconstruct this site's images unless the run "
+          "uses differential privacy, and nothing limits its epsilon\n");
+    }
+    const SiteLimits& limits = arguments_.limits;
+    log().write(
+        arguments_.check ? "check" : "join",
+        {{"server", arguments_.server},
+         {"data", arguments_.data},
+         {"metadata", json::parse(own_.metadata.to_json())},
+         {"policy", privacy_ ? json{{"max_epsilon", privacy_->budget().epsilon}, {"delta", privacy_->budget().delta}}
+                             : json{{"trust_server", true}}},
+         {"limits", {{"memory", limits.memory}, {"disk", limits.disk}, {"threads", limits.threads}}}});
+    log().check();
+  }
+
+  /// Prints the run's settings and what they cost this site. Throws what join() would throw for them.
+  void check() {
+    const RunOffer offer = RunOffer::from_json(
+        join_server(address_, {own_.metadata.site, own_.metadata.to_json(), /*participates=*/false}).payload);
+    const RunManifest manifest = offer.manifest ? *offer.manifest : provisional_manifest(offer, own_.metadata);
+    const RunSetup run = make_run_setup(manifest, own_, rank_in(manifest, own_.metadata.site), arguments_.device);
+    const SiteCost cost = estimate_site_cost(run, own_.metadata);
+    const std::string hash = settings_hash(offer.settings);
+    if (!arguments_.json) print_terms(offer, run.settings, cost);
+    consent_.accept_offer(offer.run_id, offer.settings);
+    if (offer.manifest) consent_.accept_manifest(manifest, run.settings);
+    arguments_.limits.check(cost);
+    json result = {
+        {"site", own_.metadata.site},
+        {"fits", true},
+        {"algorithm", run.settings.text("algorithm.name")},
+        {"noise", run.settings.number("privacy.noise_multiplier")},
+        {"settings", parse_toml(run.settings.to_toml(), "the run's settings")},
+        {"settings_hash", hash},
+        {"memory", std::llround(cost.memory)},
+        {"disk", std::llround(cost.disk)},
+        {"traffic", {{"sent_bytes", std::llround(cost.sent)}, {"received_bytes", std::llround(cost.received)}}}};
+    if (cost.private_steps > 0) result["privacy"] = {{"epsilon", cost.epsilon}, {"delta", cost.delta}};
+    if (privacy_) {
+      const PrivacyPolicy::Forecast forecast = forecast_privacy(run.settings, cost, /*iteration=*/0);
+      result["privacy"] = {{"epsilon", forecast.final},
+                           {"delta", privacy_->budget().delta},
+                           {"spent", forecast.spent},
+                           {"affordable_iterations", forecast.iterations}};
+      if (!arguments_.json) fmt::print("privacy    {}\n", describe_forecast(forecast));
+    }
+    if (arguments_.json) fmt::print("{}\n", json_text(result));
+    std::fflush(stdout);
+    say("the server accepts this dataset; to join only with these settings, pass --consent {}", hash);
+  }
+
+  /// Joins the run. Waits for a server that is not up yet, and reconnects after every network failure or restart.
+  void join() {
+    using Clock = std::chrono::steady_clock;
+    constexpr std::chrono::hours kReconnectTime(24);
+    Clock::time_point waiting_since = Clock::now();
+    std::string last_error, last_printed;
+    for (Clock::time_point next_attempt;; std::this_thread::sleep_until(next_attempt)) {
+      next_attempt = Clock::now() + std::chrono::seconds(1);
+      std::optional<JoinResponse> response;
+      try {
+        json metadata = json::parse(own_.metadata.to_json());
+        if (offer_) metadata["run"] = offer_->run_id;  // lets the server refuse before this site takes a slot
+        response = join_server(address_, {own_.metadata.site, json_text(metadata)},
+                               [this](const std::string& payload) { on_accepted(payload); });
+      } catch (const RootFailure&) {  // disconnected while waiting for the other sites
+      } catch (const Error& error) {
+        const bool may_pass =
+            dynamic_cast<const ServerUnreachable*>(&error) || (offer_ && error.code() == ErrorCode::kRun);
+        if (!may_pass || Clock::now() - waiting_since > kReconnectTime) throw;
+        const bool persists = std::exchange(last_error, error.what()) == error.what() || !offer_;
+        if (persists && last_printed != last_error)
+          print_stderr("agon: {}; trying again for 24 hours (press Ctrl-C to give up)\n",
+                       printable(last_printed = last_error));
+        continue;
+      }
+      if (response && train(*response)) return;
+      set_communicator(local_communicator());  // the server must see that the old connection is closed
+      waiting_since = Clock::now();
+      last_error = last_printed = "";
+      print_stderr("agon: lost the connection to the server; reconnecting (press Ctrl-C to give up)\n");
+    }
+  }
+
+  /// Records why the site leaves without finishing.
+  void record_error(const Error& error) {
+    json fields = {{"reason", error.what()}, {"exit_code", error.exit_code()}};
+    try {
+      if (privacy_) fields["epsilon"] = privacy_->settle();
+    } catch (const Error&) {  // the ledger keeps the reservation, which is safe
+    }
+    log().write(error.code() == ErrorCode::kRun ? "failed" : "refused", fields);
+  }
+
+ private:
+  const AuditLog& log() const { return address_.log; }
+
+  template <class... Values>
+  void say(fmt::format_string<Values...> message, Values&&... values) const {
+    if (!arguments_.quiet) print_stderr("agon: {}\n", fmt::format(message, std::forward<Values>(values)...));
+  }
+
+  void print_terms(const RunOffer& offer, const Settings& settings, const SiteCost& cost) const {
+    fmt::print("{}\n", printable(settings.to_toml(), /*keep_newlines=*/true));
+    if (!offer.manifest && offer.settings.number("run.minutes") > 0)
+      fmt::print("The run's length follows from the server's speed; this assumes that of this machine.\n");
+    if (!offer.manifest && offer.missing_sites > 0)
+      fmt::print("Not all sites have joined; this assumes that the other {} have data like this one's.\n",
+                 offer.missing_sites);
+    const SiteLimits& limits = arguments_.limits;
+    fmt::print("settings   {}\nsends      {}\n", settings_hash(offer.settings), printable(own_.metadata.to_json()));
+    fmt::print("memory     {} of {} (--max-memory)\n", format_bytes(cost.memory), format_bytes(limits.memory));
+    fmt::print("disk       {} of {} (--max-disk)\n", format_bytes(cost.disk), format_bytes(limits.disk));
+    fmt::print("threads    {} (--threads)\n", limits.threads);
+    fmt::print("traffic    {} out, {} in\n", format_bytes(cost.sent), format_bytes(cost.received));
+    if (cost.private_steps == 0)
+      fmt::print("privacy    none: epsilon is unbounded\n");
+    else if (!privacy_)
+      fmt::print("privacy    epsilon {:.3g} at delta {:g}, which this site does not enforce\n", cost.epsilon,
+                 cost.delta);
+    std::fflush(stdout);
+  }
+
+  std::string describe_forecast(const PrivacyPolicy::Forecast& forecast) const {
+    return fmt::format("epsilon {:.3g} after the run, {:.3g} so far, at most {:g} (--max-epsilon), at delta {:g}",
+                       forecast.final, forecast.spent, privacy_->budget().epsilon, privacy_->budget().delta);
+  }
+
+  /// Calls PrivacyPolicy::check(), and warns if the budget ends before the run.
+  PrivacyPolicy::Forecast forecast_privacy(const Settings& settings, const SiteCost& cost, int64_t iteration) {
+    const PrivacyPolicy::Forecast forecast = privacy_->check(settings, cost, iteration);
+    if (forecast.iterations < cost.iterations)
+      print_stderr(
+          "agon: warning: the whole run would need epsilon {:.3g}, so this site will stop by iteration {} of {}; if "
+          "other sites continue, it will not receive the final generator\n",
+          forecast.final, format_count(forecast.iterations), format_count(cost.iterations));
+    return forecast;
+  }
+
+  void on_accepted(const std::string& payload) {
+    RunOffer offer = RunOffer::from_json(payload);
+    consent_.accept_offer(offer.run_id, offer.settings);
+    if (privacy_) privacy_->require_mechanism(offer.settings);
+    say("taking part in {} with the settings {}{}", offer.settings.text("algorithm.name"),
+        settings_hash(offer.settings), offer.manifest ? "" : "; waiting for the other sites");
+    offer_ = std::move(offer);
+  }
+
+  /// Creates the folder for this run. Only the owner may read it, because models leak training data.
+  std::string make_run_folder() const {
+    // A private run must not resume from models that were trained without its ledger.
+    const std::string path =
+        fmt::format("{}/{}{}", arguments_.out, offer_->run_id, privacy_ ? "-" + checksum_text(checksum_) : "");
+    make_folder(path);
+    std::filesystem::permissions(path, std::filesystem::perms::owner_all);
+    return path;
+  }
+
+  /// Returns the setup of the run, once the site's policy has accepted it.
+  RunSetup accept_run(const JoinResponse& response) {
+    if (response.iteration >= 0 && !offer_->manifest)
+      fail(ErrorCode::kData, "expected a run manifest for a run in progress, got none; contact the server's operator");
+    const RunManifest manifest = response.iteration >= 0 ? *offer_->manifest : receive_manifest(*response.processes);
+    RunSetup run = make_run_setup(manifest, own_, response.processes->rank(), arguments_.device);
+    consent_.accept_manifest(manifest, run.settings);
+    if (!cost_) {
+      log().write("consent", {{"run", offer_->run_id},
+                              {"settings_hash", settings_hash(offer_->settings)},
+                              {"settings", parse_toml(run.settings.to_toml(), "the run's settings")}});
+      cost_ = estimate_site_cost(run, own_.metadata);
+    }
+    arguments_.limits.check(*cost_);
+    log().check();
+    run.settings.set_integer("run.threads", arguments_.limits.threads);
+    return run;
+  }
+
+  /// Trains until the run ends. Returns false if the connection breaks first.
+  bool train(const JoinResponse& response) try {
+    const RunSetup run = accept_run(response);
+    const std::string folder = make_run_folder();
+    write_atomically(folder + "/config.toml", run.settings.to_toml());
+    Trainer trainer(run.settings, run.data, response.processes);
+    trainer.set_checkpoint_folder(folder);
+    if (response.iteration >= 0)
+      trainer.rejoin_at(response.iteration);
+    else if (run.resumes)
+      trainer.resume();
+    std::atomic<bool> budget_ends = false;
+    if (privacy_) {
+      const PrivacyPolicy::Forecast forecast = forecast_privacy(run.settings, *cost_, trainer.iteration());
+      say("{}", describe_forecast(forecast));
+      privacy_->guard(trainer, forecast, fmt::format("run {} at {}", offer_->run_id, arguments_.server), budget_ends);
+    }
+    say("saving this site's checkpoints in {}; keep them until the run has finished", folder);
+    const auto saver = std::make_shared<GeneratorSaver>(folder + "/generator.safetensors");
+    trainer.add_observer(saver);
+    if (!arguments_.quiet) trainer.add_observer(std::make_shared<Progress>());
+    const Summary summary = trainer.fit(budget_ends);
+    response.processes->wait_for_root();  // the server may still fail to write the results, and resume later
+    set_communicator(local_communicator());
+    report(summary, *run.data.sites, saver->path, summary.interrupted && budget_ends);
+    return true;
+  } catch (const ProcessFailure&) {  // another site failed before training started
+    return false;
+  } catch (const RootFailure&) {
+    return false;
+  } catch (const Evicted& error) {
+    if (error.code() != ErrorCode::kRun) throw;
+    return false;
+  }
+
+  void report(const Summary& summary, const Sites& sites, const std::string& generator, bool budget_ended) {
+    json result = {{"site", own_.metadata.site},
+                   {"iterations", summary.iterations},
+                   {"interrupted", summary.interrupted},
+                   {"seconds_training", summary.seconds_training},
+                   {"traffic", traffic_by_site(summary.comm_stats, sites)[own_.metadata.site]},
+                   {"generator", generator}};
+    if (privacy_) result["privacy"] = {{"epsilon", privacy_->settle()}, {"delta", privacy_->budget().delta}};
+    log().write("finished", result);
+    log().check();
+    say("{} after {} iterations; the generator is {}",
+        budget_ended          ? "the privacy budget (--max-epsilon) stopped the run"
+        : summary.interrupted ? "the server interrupted the run"
+                              : "the server finished the run",
+        format_count(summary.iterations), generator);
+    if (privacy_)
+      say("this site's data have spent epsilon {:.3g} of {:g}", result["privacy"]["epsilon"].get<double>(),
+          privacy_->budget().epsilon);
+    if (arguments_.json) fmt::print("{}\n", json_text(result));
+  }
+
+  const JoinArguments arguments_;
+  const Address address_;
+  Site own_;
+  const uint64_t checksum_;  // of the data; a private site removes it from own_.metadata
+  Consent consent_;
+  std::optional<PrivacyPolicy> privacy_;  // empty with --trust-server
+  std::optional<RunOffer> offer_;         // the latest one
+  std::optional<SiteCost> cost_;
+};
+
+void join(JoinArguments arguments) {
+  std::signal(SIGPIPE, SIG_IGN);
+  Address address = parse_address(arguments.server, arguments.credentials);
+  check_join_arguments(arguments, address);
+  if (const std::string cache = cache_folder(); !cache.empty())
+    try {  // before umask(), because the cache may be shared
+      make_folder(cache);
+    } catch (const Error&) {
+    }
+  umask(077);  // checkpoints are private
   if (arguments.quiet) hide_read_progress();
   Site own = load_site(arguments.data, arguments.name, data_options(arguments.reading));
   if (arguments.name.empty()) own.metadata.site = default_site_name(address, own.metadata.site);
-  JoinRequest request{own.metadata.site, own.metadata.to_json(), /*participates=*/!arguments.check};
-  DatasetMetadata::from_json(request.metadata);  // validates the names locally
+  DatasetMetadata::from_json(own.metadata.to_json());  // validates the names locally
   if (!arguments.quiet) print_stderr("agon: site {} with {}\n", own.metadata.site, describe_site(own.metadata));
-  if (arguments.check) {
-    const json payload = parse_join_response(join_server(address, request).payload);
-    if (!arguments.quiet) print_stderr("agon: the server accepts this dataset for {}\n", run_terms(payload));
-    warn_if_not_private(payload);
-    if (arguments.json)
-      fmt::print("{}\n", json_text({{"site", own.metadata.site},
-                                    {"fits", true},
-                                    {"algorithm", payload.at("algorithm")},
-                                    {"noise", payload.at("noise")}}));
-    return;
-  }
-  if (arguments.out.empty()) arguments.out = default_site_folder(own.metadata.site);
-  make_folder(arguments.out);  // fail before the other sites start training
-  std::string terms;           // what this site has agreed to
-  std::string last_error;      // from the latest reconnection attempt
-  std::string last_printed;
-  std::optional<Clock::time_point> disconnected_at;
-  const auto on_accepted = [&](const std::string& text) {
-    last_error.clear();
-    last_printed.clear();
-    const json payload = parse_join_response(text);
-    const std::string now = run_terms(payload);
-    if (!terms.empty() && now != terms)
-      fail(ErrorCode::kUsage,
-           "this site agreed to {}, but the server now runs {}; run agon join again to accept the change", terms, now);
-    if ((terms.empty() || disconnected_at) && !arguments.quiet)
-      print_stderr("agon: taking part in {}{}\n", now,
-                   payload.contains("manifest") ? "" : "; waiting for the other sites");
-    if (terms.empty()) warn_if_not_private(payload);
-    terms = now;
-    json metadata = json::parse(own.metadata.to_json());
-    metadata["run"] = payload.at("run");  // reconnect only to this run
-    request.metadata = json_text(metadata);
-  };
-  while (true) {
-    std::optional<JoinResponse> response;
-    try {
-      response = join_server(address, request, on_accepted);
-    } catch (const RootFailure&) {  // disconnected while waiting for the other sites
-    } catch (const Error& error) {
-      if (!disconnected_at || error.code() != ErrorCode::kRun || Clock::now() - *disconnected_at > kReconnectTime)
-        throw;
-      if (last_error == error.what() && last_printed != last_error)
-        print_stderr("agon: {}\n", last_printed = last_error);
-      last_error = error.what();  // printed only if it repeats; a single error may be transient
-      std::this_thread::sleep_for(std::chrono::seconds(1));
-      continue;
-    }
-    if (response) {
-      if (train_as_site(*response, own, arguments)) return;
-      set_communicator(local_communicator());  // the server must see that the old connection is closed
-    }
-    disconnected_at = Clock::now();
-    print_stderr("agon: lost the connection to the server; reconnecting (press Ctrl-C to give up)\n");
+  if (arguments.out.empty()) arguments.out = state_folder("--out") + "/sites/" + own.metadata.site;
+  if (arguments.limits.threads == 0) arguments.limits.threads = std::max(1, available_cores() / 2);
+  address.log = AuditLog(arguments.out + "/" + kAuditLogFile);
+  const std::shared_ptr<Device> device =
+      open_device(arguments.device, arguments.limits.threads);  // loads its libraries
+  SiteSession session(arguments, address, std::move(own));
+  const MemoryWatchdog watchdog(arguments.limits.memory, address.log);
+  try {
+    arguments.check ? session.check() : session.join();
+  } catch (const Error& error) {
+    session.record_error(error);
+    throw Error(error.code(), printable(error.what()));  // it may quote the server
   }
 }
 
@@ -256,31 +424,59 @@ void add_join(CLI::App& program) {
                    "Dataset file or folder; a folder of .safetensors files gives one worker per file")
       ->required()
       ->type_name("PATH");
+  command
+      ->add_option("--max-epsilon", arguments->max_epsilon,
+                   "Take part only with differential privacy, and stop before this dataset has spent epsilon E over "
+                   "all runs")
+      ->type_name("E");
+  command->add_flag("--trust-server", arguments->trust_server,
+                    "Take part without a privacy budget; the server's operator can then reconstruct the images");
+  command
+      ->add_option("--delta", arguments->delta,
+                   "Delta for --max-epsilon (default: 1e-5, or 0.5 / samples if that is smaller)")
+      ->type_name("D");
+  command
+      ->add_option("--ledger", arguments->ledger,
+                   "Folder that records the spent budget of all datasets (default: ~/.local/state/agon/ledger)")
+      ->type_name("DIR");
+  command->add_flag("--check", arguments->check,
+                    "Print the run's settings, final epsilon, memory and traffic, and exit without training");
+  command->add_option("--consent", arguments->consent, "Join only if the settings have this hash, which --check prints")
+      ->type_name("HASH");
+  const auto add_size = [&](const char* flag, int64_t& bytes, const char* description) {
+    command->add_option(flag, bytes, description)
+        ->transform(CLI::AsSizeValue(/*kb_is_1000=*/false).description(""))
+        ->type_name("SIZE");
+  };
+  add_size("--max-memory", arguments->limits.memory,
+           "Memory that the run may use in addition to the dataset (default: 2GB)");
+  add_size("--max-disk", arguments->limits.disk, "Disk space for the run's checkpoints and generator (default: 512MB)");
+  command->add_option("--threads", arguments->limits.threads, "Number of CPU threads (default: half of the cores)")
+      ->check(CLI::Range(1, 4096).description(""))
+      ->type_name("N");
   add_tls_options(*command, arguments->credentials);
   command
       ->add_option("--name", arguments->name,
                    "Site name; must match the certificate's common name (default: the file name of --cert without its "
                    "extension, or the host name)")
       ->type_name("NAME");
-  command->add_flag(
-      "--check", arguments->check,
-      "Check that the server accepts this dataset, print the run's algorithm and noise multiplier, and exit");
-  command->add_flag("--trust-server", arguments->trust_server, "Accept that the server's operator can read the images");
   add_plugin_option(*command);
   command->add_option("--device", arguments->device, "Device to train on: auto, cpu, cuda or cuda:K")
       ->type_name("DEVICE");
   command
       ->add_option("--out", arguments->out,
-                   "Folder for this site's checkpoint parts (default: sites/NAME in agon's cache folder)")
+                   "Folder for this site's audit log, checkpoints and copy of the generator (default: "
+                   "~/.local/state/agon/sites/NAME)")
       ->type_name("DIR");
   command->add_flag("--json", arguments->json, "Print the result as JSON on the last line of stdout");
   command->add_flag("--quiet", arguments->quiet, "Do not print progress");
   add_read_options(*command, arguments->reading);
   command->footer(
-      "Without DP-SGD (privacy.noise_multiplier), the server's operator can reconstruct this site's images.\n"
-      "--check shows whether the run uses it. Ctrl-C leaves the run, which continues without this site.\n\n"
+      "Either --max-epsilon or --trust-server is required. Ctrl-C leaves the run, which continues without this "
+      "site.\n\n"
       "Examples:\n"
-      "  agon join server.example.org:7000 --data xrays.safetensors --cert site-1.crt --key site-1.key --ca ca.crt");
+      "  agon join server.example.org:7000 --data xrays.safetensors --max-epsilon 3 --check \\\n"
+      "    --cert site-1.crt --key site-1.key --ca ca.crt");
   command->callback([arguments] { join(*arguments); });
 }
 

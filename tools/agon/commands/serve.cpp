@@ -18,6 +18,7 @@
 #include "algorithms/train/pretrained.h"
 #include "algorithms/train/registration.h"
 #include "engine/comm/rendezvous.h"
+#include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
@@ -31,19 +32,30 @@ namespace {
 
 using nlohmann::json;
 
+struct ServeArguments : TrainArguments {
+  int sites = 0;
+  int late = 0;
+  int max_workers = 32;
+  std::string listen;
+  std::vector<std::string> allow;
+  Credentials credentials;
+};
+
 /// Tracks the sites of a run and decides on their join requests. Thread-safe.
 class SiteRegistry {
  public:
   /// Creates the registry. On resume, `previous` lists the run's sites, and `part_holders` those with checkpoint parts.
-  SiteRegistry(Settings settings, std::string run_id, std::optional<DataSource> eval_data, bool resumes,
-               const std::vector<DatasetMetadata>& previous, std::set<std::string> part_holders, int late, bool quiet)
-      : settings_(std::move(settings)),
+  SiteRegistry(ServeArguments arguments, Settings settings, std::string run_id, std::optional<DataSource> eval_data,
+               bool resumes, const std::vector<DatasetMetadata>& previous, std::set<std::string> part_holders, int late,
+               AuditLog audit)
+      : arguments_(std::move(arguments)),
+        settings_(std::move(settings)),
         run_id_(std::move(run_id)),
         eval_data_(std::move(eval_data)),
         resumes_(resumes),
         part_holders_(std::move(part_holders)),
         late_(late),
-        quiet_(quiet) {
+        audit_(std::move(audit)) {
     for (const DatasetMetadata& site : previous) {
       previous_[site.site] = site;
       may_join_late_.insert(site.site);
@@ -54,7 +66,13 @@ class SiteRegistry {
   /// Returns the payload of the join response, or throws Error to reject the site.
   std::string on_join(const JoinRequest& request) {
     const std::lock_guard lock(mutex_);
+    if (!arguments_.allow.empty() && std::ranges::count(arguments_.allow, request.name) == 0)
+      fail(ErrorCode::kUsage, "site {} is not on the server's list of allowed sites (--allow); ask its operator",
+           request.name);
     const DatasetMetadata site = DatasetMetadata::from_json(request.metadata);
+    if (std::ssize(site.workers) > arguments_.max_workers)
+      fail(ErrorCode::kUsage, "site {} has {} workers, but the server allows {} (--max-workers); merge their files",
+           request.name, site.workers.size(), arguments_.max_workers);
     if (site.site != request.name)
       fail(ErrorCode::kData, "expected the site name {} in the dataset metadata, got {}", request.name, site.site);
     if (const json metadata = json::parse(request.metadata); metadata.contains("run") && metadata["run"] != run_id_)
@@ -62,17 +80,14 @@ class SiteRegistry {
            "site {} tried to rejoin its earlier run, but the server has started a different one; run agon join again "
            "to take part in it",
            request.name);
-    std::vector<DatasetMetadata> all = {site};
-    for (const auto& [name, other] : known_)
-      if (name != request.name) all.push_back(other);
-    check_usable(settings_, all, eval_data_);
+    if (!request.run_started) check_fits(site, request.participates);
     if (request.run_started && !known_.contains(request.name))
       fail(ErrorCode::kUsage, "the run has started without site {}, and new sites cannot be added to it", request.name);
     const auto& pinned = request.run_started ? known_ : previous_;
-    if (const auto own = pinned.find(request.name);
-        own != pinned.end() && std::tie(own->second.checksum, own->second.workers, own->second.classes) !=
-                                   std::tie(site.checksum, site.workers, site.classes))
-      fail(ErrorCode::kData, "the dataset of site {} has changed since the run started; join with the original --data",
+    if (const auto own = pinned.find(request.name); own != pinned.end() && own->second.to_json() != site.to_json())
+      fail(ErrorCode::kData,
+           "the dataset of site {} has changed since the run started; join with the original --data, and with "
+           "--max-epsilon or --trust-server as before",
            request.name);
     const auto is_available = [&](const std::string& name) {
       return name == request.name || connected_.contains(name);
@@ -96,10 +111,17 @@ class SiteRegistry {
                     : joins_late         ? "may join late"
                                          : "passed the check",
                     describe_site(site)));
-    json payload = {{"run", run_id_}, {"algorithm", settings_.text("algorithm.name")}};
-    payload["noise"] = settings_.has("privacy.noise_multiplier") ? settings_.number("privacy.noise_multiplier") : 0;
-    if (request.run_started && request.participates) payload["manifest"] = cached_manifest().to_json();
-    return json_text(payload);
+    audit_.write(request.participates ? "accepted" : "checked",
+                 {{"peer", request.name}, {"metadata", json::parse(site.to_json())}});
+    RunOffer offer{run_id_, settings_};
+    if (request.run_started) {
+      offer.manifest = cached_manifest();
+    } else if (!request.participates) {
+      for (const auto& [name, other] : known_)
+        if (name != request.name) offer.others.push_back(other);
+      offer.missing_sites = std::max<int64_t>(0, arguments_.sites - 1 - std::ssize(offer.others));
+    }
+    return offer.to_json();
   }
   /// Handles a site that disconnects before the run starts. Returns whether it may still join late.
   bool on_leave(const std::string& name) {
@@ -116,23 +138,43 @@ class SiteRegistry {
   }
 
  private:
+  /// Throws Error(kData) unless `site` can train with the sites so far. A site that has only sent a check request
+  /// yields to one that `participates`, and loses its registration.
+  void check_fits(const DatasetMetadata& site, bool participates) {
+    std::vector<DatasetMetadata> all = {site}, tentative;
+    for (const auto& [name, other] : known_)
+      if (name != site.site)
+        (participates && !connected_.contains(name) && !previous_.contains(name) ? tentative : all).push_back(other);
+    check_usable(settings_, all, eval_data_);
+    for (const DatasetMetadata& other : tentative) try {
+        all.push_back(other);
+        check_usable(settings_, all, eval_data_);
+      } catch (const Error& error) {
+        all.pop_back();
+        known_.erase(other.site);
+        may_join_late_.erase(other.site);
+        audit_.write("refused", {{"peer", other.site}, {"reason", error.what()}});
+        print_stderr("agon: warning: site {} must run --check again: {}\n", other.site, printable(error.what()));
+      }
+  }
   const RunManifest& cached_manifest() {
     if (manifest_) return *manifest_;
     std::vector<DatasetMetadata> sites;  // name order is rank order
     for (const auto& [name, site] : known_) sites.push_back(site);
-    return manifest_.emplace(make_manifest(sites, settings_, eval_data_, resumes_));
+    return manifest_.emplace(make_manifest(sites, settings_, resumes_));
   }
   void log(const std::string& what) const {
-    if (!quiet_) print_stderr("agon: {}\n", utf8_text(what));
+    if (!arguments_.quiet) print_stderr("agon: {}\n", utf8_text(what));
   }
 
+  const ServeArguments arguments_;
   const Settings settings_;
   const std::string run_id_;
   const std::optional<DataSource> eval_data_;
   const bool resumes_;
   const std::set<std::string> part_holders_;
   const int late_;
-  const bool quiet_;
+  const AuditLog audit_;
   std::mutex mutex_;
   std::map<std::string, DatasetMetadata> previous_;  // the sites before a resume, by name
   std::map<std::string, DatasetMetadata> known_;     // the sites that hold a slot, by name
@@ -141,11 +183,32 @@ class SiteRegistry {
   std::optional<RunManifest> manifest_;
 };
 
-struct ServeArguments : TrainArguments {
-  int sites = 0;
-  int late = 0;
-  std::string listen;
-  Credentials credentials;
+/// Writes the events of training to the audit log.
+struct AuditObserver final : Observer {
+  void on_train_begin(const Trainer& trainer) override {
+    sites = trainer.data().sites;
+    log.write("training", {{"iteration", trainer.iteration()},
+                           {"settings", parse_toml(trainer.settings().to_toml(), "the run's settings")}});
+    log.check();
+  }
+  void on_event(const Event& event) override {
+    json fields = to_json(std::vector{event}).front();
+    fields["peer"] = sites->site_of(event.worker);
+    log.write("worker", fields);
+  }
+  void on_checkpoint(const Summary& summary, const Generator&) override { write_totals("checkpoint", summary); }
+  void on_train_end(const Summary& summary, const Generator&) override { write_totals("finished", summary); }
+  void write_totals(const std::string& event, const Summary& summary) const {
+    json fields = {{"iteration", summary.iterations},
+                   {"weights_hash", summary.weights_hash},
+                   {"traffic", traffic_by_site(summary.comm_stats, *sites)}};
+    if (summary.privacy) fields.update({{"epsilon", summary.privacy->epsilon}, {"delta", summary.privacy->delta}});
+    log.write(event, fields);
+    log.check();
+  }
+
+  AuditLog log;
+  std::shared_ptr<const Sites> sites;
 };
 
 /// Raises the file descriptor limit, so that unauthenticated connections cannot stop the run from writing its files.
@@ -169,7 +232,11 @@ void serve(ServeArguments arguments) {
          arguments.late, arguments.sites);
   if (!arguments.workers.empty())
     fail(ErrorCode::kUsage, "--workers does not apply to agon serve, where the sites bring the workers; use --sites");
-  const Address address = parse_address(arguments.listen, arguments.credentials);
+  if (const std::set<std::string> allowed(arguments.allow.begin(), arguments.allow.end());
+      !allowed.empty() && std::ssize(allowed) < arguments.sites)
+    fail(ErrorCode::kUsage, "--sites is {}, but --allow names only {}", arguments.sites, format_list(arguments.allow));
+  Address address = parse_address(arguments.listen, arguments.credentials);
+  const auto audit = std::make_shared<AuditObserver>();
   raise_file_limit(address.host);
   bool all_disconnected = false;
   const auto wait_for_sites = [&](Settings& settings, bool resumes, const RunFolder& folder) {
@@ -221,13 +288,21 @@ void serve(ServeArguments arguments) {
       late = std::max(late, arguments.sites - static_cast<int>(latest.size()));
       part_holders = std::move(latest);
     }
-    const auto registry = std::make_shared<SiteRegistry>(settings, folder.run_id(), eval_data, resumes, previous,
-                                                         std::move(part_holders), late, arguments.quiet);
+    address.log = audit->log = AuditLog(folder.path() + "/" + kAuditLogFile);
+    address.log.write("serve", {{"listen", arguments.listen},
+                                {"run", folder.run_id()},
+                                {"settings_hash", settings_hash(settings)},
+                                {"sites", arguments.sites},
+                                {"allow", arguments.allow}});
+    const auto registry = std::make_shared<SiteRegistry>(arguments, settings, folder.run_id(), eval_data, resumes,
+                                                         previous, std::move(part_holders), late, address.log);
     if (!arguments.quiet)
       print_stderr("agon: waiting for {} at {}\n",
                    arguments.sites == 1 ? "1 site" : fmt::format("{} sites", arguments.sites), arguments.listen);
     if (arguments.credentials.certificate.empty() && !arguments.credentials.insecure)
       print_stderr("agon: no certificates given, so only sites on this machine can join\n");
+    if (!arguments.credentials.certificate.empty() && arguments.allow.empty())
+      print_stderr("agon: any certificate of the CA can join; name the sites with --allow\n");
     const auto processes = open_server(
         address, arguments.sites, [registry](const JoinRequest& request) { return registry->on_join(request); },
         [registry](const std::string& name) { return registry->on_leave(name); }, late, names);
@@ -239,7 +314,7 @@ void serve(ServeArguments arguments) {
   };
   while (true) {
     try {
-      return train(arguments, wait_for_sites);
+      return train(arguments, wait_for_sites, audit);
     } catch (const AllWorkersFailed&) {  // the server's own network may be down
       if (stop_was_requested()) throw;
       all_disconnected = true;
@@ -247,6 +322,9 @@ void serve(ServeArguments arguments) {
     } catch (const ProcessFailure&) {
       if (stop_was_requested()) throw;
       print_stderr("agon: lost a site before training started; waiting for all sites to join again\n");
+    } catch (const Error& error) {
+      audit->log.write("failed", {{"reason", error.what()}, {"exit_code", error.exit_code()}});
+      throw;
     }
     reset_stop_handlers();                   // nothing to save while waiting
     set_communicator(local_communicator());  // closes the port
@@ -271,6 +349,15 @@ void add_serve(CLI::App& program) {
   command->add_option("--listen", arguments->listen, "Address to listen on; use 0.0.0.0:PORT for all interfaces")
       ->required()
       ->type_name("HOST:PORT");
+  command
+      ->add_option("--allow", arguments->allow,
+                   "Names of the sites that may join (default: every certificate of the CA)")
+      ->delimiter(',')
+      ->allow_extra_args(false)
+      ->type_name("NAME,...");
+  command
+      ->add_option("--max-workers", arguments->max_workers, "Number of workers that one site may bring (default: 32)")
+      ->type_name("N");
   add_tls_options(*command, arguments->credentials);
   command->footer(
       "Without DP-SGD (privacy.noise_multiplier), the server's operator can reconstruct the sites' images.\n"

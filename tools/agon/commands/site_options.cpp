@@ -1,6 +1,7 @@
 #include "tools/agon/commands/site_options.h"
 
 #include <CLI/CLI.hpp>
+#include <nlohmann/json.hpp>
 
 #include "kernels/error.h"
 #include "tools/agon/common/format.h"
@@ -54,6 +55,18 @@ std::string describe_site(const DatasetMetadata& site) {
                      site.channels, site.height, site.width,
                      site.classes.empty() ? "" : fmt::format(" in {} classes", site.classes.size()),
                      site.workers.size(), site.workers.size() == 1 ? "" : "s");
+}
+
+nlohmann::json traffic_by_site(const CommStats& comm_stats, const Sites& sites) {
+  std::map<std::string, std::map<std::string, std::map<std::string, int64_t>>> all;
+  for (const auto& [key, counters] : comm_stats.entries()) {
+    const auto [kind, worker] = key;
+    if (worker < 0 || worker >= std::ssize(sites.all().workers)) continue;
+    auto& bytes = all[sites.site_of(worker)][name(kind)];
+    bytes["sent_bytes"] += counters.sent.bytes;
+    bytes["received_bytes"] += counters.received.bytes;
+  }
+  return all;
 }
 
 }  // namespace agon::cli

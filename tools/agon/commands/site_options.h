@@ -2,10 +2,12 @@
 
 // Helpers that agon serve and agon join share.
 
+#include <nlohmann/json_fwd.hpp>
 #include <string>
 
 #include "datasets/sites.h"
 #include "engine/comm/rendezvous.h"
+#include "engine/sim/comm_stats.h"
 
 namespace CLI {
 class App;
@@ -22,5 +24,8 @@ Address parse_address(const std::string& text, const Credentials& files);
 
 /// Returns a summary such as "1,200 images of 1 x 28 x 28 in 10 classes for 2 workers".
 std::string describe_site(const DatasetMetadata& site);
+
+/// Returns the training messages of each site's workers: {site: {kind: {"sent_bytes", "received_bytes"}}}.
+nlohmann::json traffic_by_site(const CommStats& comm_stats, const Sites& sites);
 
 }  // namespace agon::cli

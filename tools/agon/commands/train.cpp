@@ -116,7 +116,7 @@ std::vector<std::string> overrides_of(const TrainArguments& arguments) {
   return all;
 }
 
-void train(TrainArguments arguments, const DataProvider& provide_data) {
+void train(TrainArguments arguments, const DataProvider& provide_data, std::shared_ptr<Observer> observer) {
   if (arguments.quiet) hide_read_progress();
   const auto is_data = [](const std::string& key) {
     return key.starts_with("data.path") || key.starts_with("data.sites");
@@ -180,7 +180,7 @@ void train(TrainArguments arguments, const DataProvider& provide_data) {
   const Summary summary = [&] {
     try {
       return train_into(arguments.out, settings, data ? *data : open_data(settings), resumes, arguments.quiet,
-                        std::move(record));
+                        std::move(record), std::move(observer));
     } catch (const ProcessFailure&) {  // Not recorded as a failure, because the run can be resumed.
       throw;
     } catch (const AllWorkersFailed&) {

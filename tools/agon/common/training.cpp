@@ -163,7 +163,7 @@ void record_failure(const std::string& folder, const std::string& reason) try {
 }
 
 Summary train_into(const std::string& folder, const Settings& settings, const DataSource& data, bool resumes,
-                   bool quiet, std::shared_ptr<RunFolder> record) {
+                   bool quiet, std::shared_ptr<RunFolder> record, std::shared_ptr<Observer> observer) {
   progress() = 0;  // A sweep trains several runs in one process.
   const struct AtEnd {
     ~AtEnd() { run_ended() = stop_was_requested(); }
@@ -182,6 +182,7 @@ Summary train_into(const std::string& folder, const Settings& settings, const Da
         "agon: mpirun will abort the run if a process dies; for fault tolerance, use mpirun --enable-recovery or "
         "agon launch\n");
   if (is_root) trainer.add_observer(record);
+  if (observer) trainer.add_observer(std::move(observer));
   if (is_root && !quiet) {
     const auto progress = std::make_shared<Progress>();
     trainer.add_observer(progress);

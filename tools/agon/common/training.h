@@ -33,9 +33,10 @@ void reset_stop_handlers();
 void check_outside_dataset(const std::string& folder, const std::string& data);
 
 /// Trains into the run folder `folder`, from its latest checkpoint if `resumes`. Prints progress to stderr unless
-/// `quiet`. Pass `record` if the folder is already open. Collective: every rank must call it.
+/// `quiet`. Pass `record` if the folder is already open; `observer` may be null. Collective: every rank must call it.
 Summary train_into(const std::string& folder, const Settings& settings, const DataSource& data, bool resumes,
-                   bool quiet, std::shared_ptr<RunFolder> record = nullptr);
+                   bool quiet, std::shared_ptr<RunFolder> record = nullptr,
+                   std::shared_ptr<Observer> observer = nullptr);
 
 /// Holds the arguments that `agon train` and `agon serve` share. An empty string means that the flag was not given.
 struct TrainArguments {
@@ -66,8 +67,9 @@ void add_training_options(CLI::App& command, TrainArguments& arguments);
 /// Opens the data of a run, and may change settings that depend on it. Ctrl-C exits immediately until it returns.
 using DataProvider = std::function<DataSource(Settings& settings, bool resumes, const RunFolder& folder)>;
 
-/// Runs `agon train`. If `provide_data` is given, it replaces open_data().
-void train(TrainArguments arguments, const DataProvider& provide_data = {});
+/// Runs `agon train`. If `provide_data` is given, it replaces open_data(). `observer` may be null.
+void train(TrainArguments arguments, const DataProvider& provide_data = {},
+           std::shared_ptr<Observer> observer = nullptr);
 
 /// Writes `reason` to an unfinished run's failure file, so that reports show it and sweeps skip the run. Ignores
 /// errors.

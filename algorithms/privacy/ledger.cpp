@@ -1,0 +1,219 @@
+#include "algorithms/privacy/ledger.h"
+
+#include <fmt/chrono.h>
+
+#include <algorithm>
+#include <cmath>
+#include <cstring>
+#include <filesystem>
+#include <nlohmann/json.hpp>
+#include <numeric>
+
+#include "algorithms/privacy/secure_random.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+
+namespace agon {
+namespace {
+
+using nlohmann::json;
+
+/// Holds the lock of a ledger folder.
+struct LedgerLock : FileLock {
+  explicit LedgerLock(const std::string& folder) : FileLock(folder + "/.lock", IfTaken::kWait) {
+    if (error() != 0)
+      fail(ErrorCode::kRun, "cannot lock the privacy ledger {}: {}; choose a local folder with --ledger", folder,
+           std::strerror(error()));
+  }
+};
+
+[[noreturn]] void fail_damaged_ledger(const std::string& path) {
+  fail(ErrorCode::kData,
+       "{} is missing or damaged; without this part of the privacy ledger the spent budget is unknown, so restore it "
+       "from a backup",
+       path);
+}
+
+json read_ledger(const std::string& path) {
+  const json ledger = json::parse(read_text(path), nullptr, /*allow_exceptions=*/false);
+  const auto is_valid = [](const json& entry) {
+    const auto at_least = [&](const char* key, double min) {
+      return entry.contains(key) && entry[key].is_number() && entry[key] >= min;
+    };
+    return at_least("sample_rate", 1e-300) && at_least("noise_multiplier", 1e-300) && at_least("steps", 0);
+  };
+  const auto has_list = [&](const char* key) { return ledger.contains(key) && ledger[key].is_array(); };
+  if (!has_list("paths") || !has_list("releases") || !std::ranges::all_of(ledger["releases"], is_valid))
+    fail_damaged_ledger(path);
+  return ledger;
+}
+
+void write_ledger(const std::string& path, const json& ledger) { write_atomically(path, ledger.dump(2) + "\n"); }
+
+json ledger_entry(const GaussianMechanism& mechanism, const std::string& purpose, int64_t steps) {
+  return {{"time", fmt::format("{:%FT%TZ}", fmt::gmtime(std::time(nullptr)))},
+          {"purpose", utf8_text(purpose)},
+          {"sample_rate", mechanism.sample_rate},
+          {"noise_multiplier", mechanism.noise_multiplier},
+          {"steps", steps}};
+}
+
+std::vector<uint64_t> sample_hashes(const Dataset& data) {
+  const size_t bytes = data.values_per_item() * (data.is_float() ? sizeof(float) : 1);
+  const uint8_t* samples = data.is_float() ? reinterpret_cast<const uint8_t*>(data.floats()) : data.images();
+  std::vector<uint64_t> hashes;
+  for (int64_t i = 0; i < data.count(); ++i) hashes.push_back(checksum64(samples + i * bytes, bytes));
+  std::ranges::sort(hashes);
+  hashes.erase(std::unique(hashes.begin(), hashes.end()), hashes.end());
+  return hashes;
+}
+
+/// Returns the non-negative integers with the sum `total` that are about closest to `values` (Duchi et al. 2008).
+std::vector<int64_t> project_onto_simplex(const std::vector<double>& values, int64_t total) {
+  std::vector<double> sorted = values;
+  std::ranges::sort(sorted, std::greater());
+  double sum = 0, shift = -INFINITY;
+  for (size_t i = 0; i < sorted.size(); ++i)
+    shift = std::max(shift, ((sum += sorted[i]) - static_cast<double>(total)) / static_cast<double>(i + 1));
+  std::vector<int64_t> counts;
+  double exact = 0;  // rounding the running sum keeps the total
+  for (int64_t rounded = 0; const double value : values) {
+    counts.push_back(std::llround(exact += std::max(0.0, value - shift)) - rounded);
+    rounded += counts.back();
+  }
+  return counts;
+}
+
+}  // namespace
+
+PrivacyLedger::PrivacyLedger(std::string folder, const Dataset& data, const std::string& path, PrivacyBudget budget)
+    : folder_(std::move(folder)),
+      name_(checksum_text(data.checksum())),
+      source_(utf8_text(std::filesystem::weakly_canonical(std::filesystem::absolute(path)).string())),
+      budget_(budget),
+      hashes_(sample_hashes(data)) {
+  make_folder(folder_);
+  const LedgerLock lock(folder_);
+  json ledger = {{"samples", data.count()}, {"paths", json::array()}, {"releases", json::array()}};
+  if (std::filesystem::exists(this->path()))
+    ledger = read_ledger(this->path());
+  else
+    write_atomically(folder_ + "/" + name_ + ".hashes", std::as_bytes(std::span(hashes_)));
+  if (std::ranges::count(ledger["paths"], json(source_)) > 0) return;
+  ledger["paths"].push_back(source_);
+  write_ledger(this->path(), ledger);
+}
+
+const Accountant& PrivacyLedger::step(const GaussianMechanism& mechanism) {
+  return steps_.try_emplace(mechanism, mechanism.sample_rate, mechanism.noise_multiplier).first->second;
+}
+
+bool PrivacyLedger::overlaps(const std::string& name) {
+  if (const auto known = overlaps_.find(name); known != overlaps_.end()) return known->second;
+  const std::string path = folder_ + "/" + name + ".hashes";
+  const std::string bytes = std::filesystem::exists(path) ? read_text(path) : "";
+  if (bytes.empty() || bytes.size() % sizeof(uint64_t) != 0) fail_damaged_ledger(path);
+  std::vector<uint64_t> other(bytes.size() / sizeof(uint64_t));
+  std::memcpy(other.data(), bytes.data(), bytes.size());
+  const size_t shared =
+      std::ranges::count_if(other, [&](uint64_t hash) { return std::ranges::binary_search(hashes_, hash); });
+  return overlaps_[name] = 100 * shared > std::min(other.size(), hashes_.size());
+}
+
+Accountant PrivacyLedger::spent() {
+  const json own_paths = read_ledger(path())["paths"];
+  Accountant total;
+  for (const auto& file : std::filesystem::directory_iterator(folder_)) {
+    if (file.path().extension() != ".json") continue;
+    const json ledger = read_ledger(file.path().string());
+    if (std::ranges::find_first_of(ledger["paths"], own_paths) == ledger["paths"].end() &&
+        !overlaps(file.path().stem().string()))
+      continue;
+    for (const json& entry : ledger["releases"])
+      total.compose(step({entry["sample_rate"], entry["noise_multiplier"]}), entry["steps"]);
+  }
+  return total;
+}
+
+double PrivacyLedger::epsilon(const GaussianMechanism& mechanism, int64_t steps) {
+  const LedgerLock lock(folder_);
+  return spent().compose(step(mechanism), steps).epsilon(budget_.delta);
+}
+
+int64_t PrivacyLedger::affordable_steps(const Accountant& spent, const GaussianMechanism& mechanism) {
+  int64_t steps = 0;
+  for (int64_t bit = int64_t{1} << 50; bit > 0; bit /= 2)
+    if (Accountant(spent).compose(step(mechanism), steps + bit).epsilon(budget_.delta) <= budget_.epsilon) steps += bit;
+  return steps;
+}
+
+int64_t PrivacyLedger::affordable_steps(const GaussianMechanism& mechanism) {
+  const LedgerLock lock(folder_);
+  return affordable_steps(spent(), mechanism) + (mechanism == mechanism_ ? reserved_ - taken_ : 0);
+}
+
+bool PrivacyLedger::spend(const GaussianMechanism& mechanism, const std::string& purpose) {
+  if (mechanism != mechanism_) release_reservation();
+  const bool reserves = taken_ == reserved_;
+  if (reserves) {
+    const LedgerLock lock(folder_);
+    const Accountant before = spent();
+    const int64_t block = std::min(1 + taken_ / 32, affordable_steps(before, mechanism));
+    if (block == 0)
+      fail(ErrorCode::kRun,
+           "the privacy budget of {} is used up: epsilon is {:.4g}, and another step would exceed --max-epsilon {:g}",
+           source_, before.epsilon(budget_.delta), budget_.epsilon);
+    json ledger = read_ledger(path());
+    json& releases = ledger["releases"];
+    const int64_t entry = entry_ < 0 ? std::ssize(releases) : entry_;
+    if (entry_ < 0) releases.push_back(ledger_entry(mechanism, purpose, 0));
+    if (entry >= std::ssize(releases)) fail_damaged_ledger(path());
+    releases[entry]["steps"] = reserved_ + block;
+    write_ledger(path(), ledger);
+    mechanism_ = mechanism;
+    entry_ = entry;
+    reserved_ += block;
+  }
+  ++taken_;
+  return reserves;
+}
+
+void PrivacyLedger::release_reservation() {
+  const int64_t entry = std::exchange(entry_, -1), taken = std::exchange(taken_, 0);
+  if (std::exchange(reserved_, 0) == taken) return;
+  const LedgerLock lock(folder_);
+  json ledger = read_ledger(path());
+  if (entry >= std::ssize(ledger["releases"])) fail_damaged_ledger(path());
+  ledger["releases"][entry]["steps"] = taken;
+  write_ledger(path(), ledger);
+}
+
+std::vector<int64_t> PrivacyLedger::noisy_class_counts(const std::vector<std::string>& classes,
+                                                       const std::vector<int64_t>& counts) {
+  if (counts.size() < 2) return counts;  // the number of samples is public
+  const int64_t total = std::reduce(counts.begin(), counts.end());
+  const LedgerLock lock(folder_);
+  json ledger = read_ledger(path());
+  for (const json& entry : ledger["releases"])
+    if (entry.value("classes", json()) == classes) return entry.at("counts");
+  // Five times the noise that would spend the whole budget costs 4% of it. More accurate counts than 10 are of no use.
+  const GaussianMechanism mechanism{1, std::max(10.0, 5 * calibrate_noise(budget_.epsilon, budget_.delta))};
+  const Accountant before = spent();
+  if (affordable_steps(before, mechanism) == 0)
+    fail(ErrorCode::kUsage,
+         "{} has already spent epsilon {:.4g}, so --max-epsilon {:g} does not allow its class counts to be sent; see "
+         "the ledger {}",
+         source_, before.epsilon(budget_.delta), budget_.epsilon, folder_);
+  std::vector<double> values(counts.begin(), counts.end());
+  SecureRandom().add_noise(values, mechanism.noise_multiplier);
+  const std::vector<int64_t> noisy = project_onto_simplex(values, total);
+  json entry = ledger_entry(mechanism, "class counts", 1);
+  entry["classes"] = classes;
+  entry["counts"] = noisy;
+  ledger["releases"].push_back(entry);
+  write_ledger(path(), ledger);
+  return noisy;
+}
+
+}  // namespace agon

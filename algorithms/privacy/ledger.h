@@ -1,0 +1,79 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <string>
+#include <vector>
+
+#include "algorithms/privacy/accountant.h"
+#include "datasets/dataset.h"
+
+namespace agon {
+
+/// Holds the most privacy that a dataset may lose, over all runs.
+struct PrivacyBudget {
+  double epsilon = 0;
+  double delta = 0;
+};
+
+/// Records every differentially private release of one dataset on disk before it happens, and refuses those that would
+/// exceed the budget.
+///
+/// The ledger folder has a JSON file for each version of each dataset, which lists the mechanisms that ran on it. The
+/// spent budget is the composition of all versions that were read from the same path, or that share more than 1% of the
+/// samples of the smaller one. Copying, renaming, resizing or extending a dataset therefore does not reset it.
+/// Processes may share the folder. All methods throw Error(kData) if a file is damaged, and Error(kRun) if one cannot
+/// be written.
+class PrivacyLedger {
+ public:
+  /// Opens the ledger of `data`, which was read from `path`.
+  PrivacyLedger(std::string folder, const Dataset& data, const std::string& path, PrivacyBudget budget);
+  PrivacyLedger(const PrivacyLedger&) = delete;
+  PrivacyLedger& operator=(const PrivacyLedger&) = delete;
+
+  /// Returns the epsilon spent so far, including reserved steps, plus that of `steps` further steps of `mechanism`.
+  double epsilon(const GaussianMechanism& mechanism = {}, int64_t steps = 0);
+  /// Returns how many more steps of `mechanism` the budget allows.
+  int64_t affordable_steps(const GaussianMechanism& mechanism);
+
+  /// Pays for one step of `mechanism`. Call it before the step reads any sample. To save writes, steps are reserved in
+  /// blocks of 1/32 of those taken so far, which a crash forfeits. Returns whether it has reserved a new block.
+  /// Throws Error(kRun) if the step would exceed the budget.
+  ///   purpose: a note for the reader of the file, such as the run's ID
+  bool spend(const GaussianMechanism& mechanism, const std::string& purpose);
+  /// Gives back the reserved steps that were not taken.
+  void release_reservation();
+
+  /// Returns `counts` [classes] with Gaussian noise, projected onto the non-negative integers with the same sum. Only
+  /// the first call for a dataset spends budget; later ones return the same numbers.
+  std::vector<int64_t> noisy_class_counts(const std::vector<std::string>& classes, const std::vector<int64_t>& counts);
+
+  /// Returns the path of this version's file.
+  std::string path() const { return folder_ + "/" + name_ + ".json"; }
+
+ private:
+  /// Returns the composition of all recorded steps. The caller holds the folder's lock.
+  Accountant spent();
+  /// Returns the cost of one step.
+  const Accountant& step(const GaussianMechanism& mechanism);
+  /// Returns whether the version `name` shares enough samples with this one.
+  bool overlaps(const std::string& name);
+  /// Returns how many steps of `mechanism` fit between `spent` and the budget.
+  int64_t affordable_steps(const Accountant& spent, const GaussianMechanism& mechanism);
+
+  const std::string folder_;
+  const std::string name_;    // the dataset's checksum
+  const std::string source_;  // its canonical path
+  const PrivacyBudget budget_;
+  std::vector<uint64_t> hashes_;  // of the distinct samples, sorted
+  std::map<std::string, bool> overlaps_;
+  std::map<GaussianMechanism, Accountant> steps_;
+
+  // The entry of the file that spend() adds to.
+  GaussianMechanism mechanism_;
+  int64_t entry_ = -1;
+  int64_t taken_ = 0;
+  int64_t reserved_ = 0;
+};
+
+}  // namespace agon

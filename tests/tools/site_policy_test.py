@@ -1,0 +1,235 @@
+#!/usr/bin/env python3
+"""Attacks of a server's operator on a site, with stock programs: budget, consent, limits, admission and audit logs.
+
+    site_policy_test.py BUILD [TEST...]     a folder with bin/agon; exit code 77: the build has no gRPC plugin
+"""
+import json
+import os
+import shlex
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import unittest
+from pathlib import Path
+
+BUILD = Path(sys.argv.pop(1)).resolve()
+if not (BUILD / "lib/libagon_grpc.so").exists():
+    print("skipped: this build has no gRPC plugin")
+    sys.exit(77)
+LIMIT = 60  # seconds for anything to happen
+
+SMALL = """
+run = {threads = 1, evaluate_every = 0, sample_every = 0, iterations = 40, log_every = 20}
+algorithm = {batch_size = 8}
+generator = {layers = ["dense 16", "relu", "dense 2"]}
+discriminator = {layers = ["dense 16", "leaky_relu 0.2", "dense heads"]}
+"""
+PRIVATE = "--set privacy.noise_multiplier=1.5 --set privacy.max_grad_norm=1 --set privacy.delta=1e-3"
+# Each SGD step adds one image to a linear discriminator, and the feedback shows its weights.
+COPYING = """
+run = {iterations = 50, threads = 1, evaluate_every = 0}
+algorithm = {name = "md-gan", batch_size = 1, swap_epochs = 0.0}
+gan = {loss = "wasserstein", latent_dim = 1, conditional = "no"}
+discriminator = {layers = ["flatten", "dense heads"], optimizer = "sgd", learning_rate = 1.0}
+generator = {learning_rate = 0.0, beta1 = 0.0, layers = ["dense 2"]}
+"""
+
+
+def events(path, name):
+    lines = map(json.loads, Path(path).read_text().splitlines()) if os.path.exists(path) else []
+    return [line for line in lines if line["event"] == name]
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + LIMIT
+    while not condition() and time.monotonic() < deadline:
+        time.sleep(0.01)
+    return condition()
+
+
+def logged_iteration():
+    """Returns the last iteration in the server's metrics."""
+    lines = Path("run/metrics.jsonl").read_text().split("\n")[:-1] if os.path.exists("run/metrics.jsonl") else []
+    return json.loads(lines[-1])["iteration"] if lines else 0
+
+
+class Process:
+    """Runs agon in the background, with its output in files."""
+
+    def __init__(self, command):
+        self.out, self.err = (tempfile.NamedTemporaryFile(dir=".") for _ in range(2))
+        environment = {**os.environ, "XDG_STATE_HOME": os.path.abspath("state"), "AGON_CACHE": os.path.abspath("cache"),
+                       "CUDA_VISIBLE_DEVICES": ""}
+        self.child = subprocess.Popen([BUILD / "bin/agon", *shlex.split(command)], stdout=self.out, stderr=self.err,
+                                      env=environment)
+
+    def text(self):
+        return Path(self.out.name).read_text() + Path(self.err.name).read_text()
+
+    def wait(self, code=0):
+        """Checks the exit code, and returns all that the process printed."""
+        assert self.child.wait(LIMIT) == code, f"exit code {self.child.returncode}, expected {code}:\n{self.text()}"
+        return self.text()
+
+    def result(self):
+        self.wait()
+        return json.loads(Path(self.out.name).read_text().splitlines()[-1])
+
+    def wait_for(self, text):
+        wait_until(lambda: text in self.text() or self.child.poll() is not None)
+        assert text in self.text(), f"expected {text!r}:\n{self.text()}"
+
+    def kill(self):
+        self.child.kill()
+        self.child.wait()
+
+
+class SitePolicyTest(unittest.TestCase):
+    def setUp(self):
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        self.addCleanup(os.chdir, os.getcwd())
+        os.chdir(folder.name)
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            self.address = f"127.0.0.1:{free.getsockname()[1]}"
+        Path("small.toml").write_text(SMALL)
+        for seed, name in enumerate("ab", 1):
+            self.agon(f"data synth ring {name}.safetensors --count 400 --seed {seed}").wait()
+
+    def agon(self, command):
+        process = Process(command)
+        for cleanup in process.out.close, process.err.close, process.kill:
+            self.addCleanup(cleanup)
+        return process
+
+    def serve(self, more="", sites=1, out="run", settings="small.toml"):
+        return self.agon(f"serve {settings} --sites {sites} --listen {self.address} --out {out} --json {more}")
+
+    def join(self, more, name="a", data=None):
+        return self.agon(f"join {self.address} --data {data or name + '.safetensors'} --name {name} --out {name} {more}")
+
+    def recorded_steps(self):
+        ledgers = [json.loads(path.read_text()) for path in Path("state/agon/ledger").glob("*.json")]
+        return sum(entry["steps"] for ledger in ledgers for entry in ledger["releases"] if "counts" not in entry)
+
+    def test_a_site_must_choose_a_policy(self):
+        for flags, message in [("", "got neither"), ("--trust-server --max-epsilon 1", "got both"),
+                               ("--max-epsilon nan", "--max-epsilon is nan"), ("--max-epsilon 0", "--max-epsilon is 0"),
+                               ("--max-epsilon 1 --delta 0.01", "less than 1 / 400")]:
+            self.assertIn(message, self.join(flags).wait(2))
+
+    def test_settings_that_copy_images_are_refused(self):
+        Path("copying.toml").write_text(COPYING)
+        self.serve(settings="copying.toml")
+        self.assertIn("requires differential privacy", self.join("--max-epsilon 8").wait(2))
+        self.assertIn("requires differential privacy", events("a/audit.jsonl", "refused")[-1]["reason"])
+        self.assertEqual(events("a/audit.jsonl", "consent"), [])
+        self.assertEqual(self.recorded_steps(), 0)
+
+    def test_the_budget_holds_across_runs_servers_and_copies_of_the_data(self):
+        def run(out, more, data):
+            server = self.serve(f"{PRIVATE} {more}", out=out)
+            return server, self.join("--max-epsilon 1.5 --json", data=data)
+
+        server, site = run("first", "--iterations 100", "a.safetensors")
+        first = site.result()["privacy"]
+        self.assertEqual(first["delta"], 1e-5)  # the site's own
+        self.assertGreater(first["epsilon"], server.result()["privacy"]["epsilon"])
+        self.assertEqual(self.recorded_steps(), 100)
+
+        shutil.copy("a.safetensors", "copy.safetensors")
+        server, site = run("second", "--iterations 100000", "copy.safetensors")
+        second = site.result()
+        self.assertIn("the privacy budget (--max-epsilon) stopped the run", site.text())
+        self.assertTrue(1.45 < second["privacy"]["epsilon"] <= 1.5, second)
+        self.assertEqual(self.recorded_steps(), 100 + second["iterations"])
+        self.assertTrue(server.result()["interrupted"])
+        self.assertTrue(os.path.exists("second/generator.safetensors"))
+
+        server, site = run("third", "--set privacy.noise_multiplier=0.7", "a.safetensors")
+        self.assertIn("one iteration of the run would exceed --max-epsilon 1.5", site.wait(2))
+        self.assertEqual(self.recorded_steps(), 100 + second["iterations"])
+
+    def test_a_site_leaves_at_its_limit_and_the_others_continue(self):
+        server = self.serve(f"{PRIVATE} --iterations 600", sites=2)
+        strict, generous = self.join("--max-epsilon 1"), self.join("--max-epsilon 10 --json", "b")
+        self.assertIn("another step would exceed --max-epsilon 1", strict.wait(4))
+        self.assertIn("this site will stop by iteration", strict.text())
+        self.assertTrue(0.99 < events("a/audit.jsonl", "failed")[-1]["epsilon"] <= 1)
+        self.assertEqual(generous.result()["iterations"], 600)
+        self.assertEqual([event["kind"] for event in server.result()["events"]], ["lost"])
+
+    def test_a_killed_site_has_recorded_every_step(self):
+        server = self.serve(f"{PRIVATE} --iterations 10000000")
+        site = self.join("--max-epsilon 1000")
+        self.assertTrue(wait_until(lambda: logged_iteration() >= 200))
+        site.kill()
+        server.wait_for("lost all sites")
+        self.assertGreaterEqual(self.recorded_steps(), logged_iteration())
+
+    def test_a_copied_run_id_does_not_carry_consent_to_other_settings(self):
+        server = self.serve(f"{PRIVATE} --iterations 10000000")
+        site = self.join("--max-epsilon 1000")
+        self.assertTrue(wait_until(logged_iteration))
+        server.kill()
+        os.mkdir("other")
+        shutil.copy("run/.identity", "other")
+        self.serve(f"{PRIVATE} --iterations 10000000 --set discriminator.learning_rate=1.0", out="other")
+        self.assertIn("has changed discriminator.learning_rate from", site.wait(2))
+
+    def test_check_predicts_the_run_and_binds_consent(self):
+        server = self.serve(f"{PRIVATE} --set run.tflop=0.0005 --set run.evaluate_every=0", sites=2, settings="auto")
+        server.wait_for("waiting for 2 sites")
+        text = self.join("--max-epsilon 50 --check").wait()
+        for part in "[discriminator]", "noise_multiplier = 1.5", "memory ", "traffic ", "after the run":
+            self.assertIn(part, text)
+        forecast = self.join("--max-epsilon 50 --check --json").result()
+        self.assertIn("review them with --check", self.join(f"--max-epsilon 50 --consent {'0' * 64}").wait(2))
+        site, other = self.join(f"--max-epsilon 50 --json --consent {forecast['settings_hash']}"), self.join("--trust-server", "b")
+        result = site.result()
+        self.assertEqual(result["iterations"], forecast["settings"]["run"]["iterations"])
+        self.assertAlmostEqual(result["privacy"]["epsilon"], forecast["privacy"]["epsilon"])
+        self.assertEqual(sum(kind["sent_bytes"] for kind in result["traffic"].values()), forecast["traffic"]["sent_bytes"])
+        self.assertIn("can reconstruct this site's images", other.wait())
+        server.wait()
+
+    def test_class_counts_leave_with_noise_and_checksums_not_at_all(self):
+        self.serve(PRIVATE).wait_for("waiting for 1 site")
+        for policy in "--trust-server", "--max-epsilon 3", "--max-epsilon 3":
+            self.join(f"{policy} --check").wait()
+        exact, noisy, again = (event["metadata"] for event in events("run/audit.jsonl", "checked"))
+        self.assertEqual(set(exact) - set(noisy), {"checksum", "checksums"})
+        self.assertNotEqual(noisy["workers"], exact["workers"])
+        self.assertEqual(sum(noisy["workers"][0]), 400)
+        self.assertEqual(noisy, again)  # asking again must not average the noise away
+
+    def test_huge_networks_are_refused(self):
+        for out, units, flags, message in [("one", 100000, "", "--max-memory is 2"), ("two", 10000, "", "--max-disk is"),
+                                           ("three", 2000, "--max-memory 10MB", "--max-memory is 10")]:
+            server = self.serve(f"""--set 'discriminator.layers=["dense 2000", "dense {units}", "dense heads"]'""", out=out)
+            self.assertIn(message, self.join(f"--trust-server {flags}").wait(2))
+            server.kill()
+
+    def test_only_allowed_sites_join_and_both_sides_keep_a_log(self):
+        self.agon("certificates keys --sites 3").wait()
+        tls = "--cert keys/{0}.crt --key keys/{0}.key --ca keys/ca.crt".format
+        sites = [self.join(f"--trust-server --json {tls(f'site-{k}')}", f"site-{k}", f"{data}.safetensors")
+                 for k, data in enumerate("ab", 1)]
+        sites[0].wait_for("trying again")  # a site may start before its server
+        server = self.serve(f"--allow site-1,site-2 {tls('server')}", sites=2)
+        summary = server.result()
+        for site in sites:
+            self.assertEqual(Path(site.result()["generator"]).read_bytes(), Path("run/generator.safetensors").read_bytes())
+        self.assertEqual(events("run/audit.jsonl", "finished")[0]["traffic"]["site-1"]["feedback"]["sent_bytes"] * 2,
+                         summary["traffic"]["feedback"]["bytes"])
+        self.assertEqual(events("site-1/audit.jsonl", "consent")[0]["settings"]["algorithm"],
+                         events("run/audit.jsonl", "training")[0]["settings"]["algorithm"])
+
+        self.serve(f"--allow site-1,site-2 {tls('server')}", sites=2, out="again")
+        self.assertIn("not on the server's list", self.join(f"--trust-server {tls('site-3')}", "site-3", "a.safetensors").wait(2))
+
+
+unittest.main()

@@ -1,0 +1,182 @@
+#include "tools/agon/common/site_policy.h"
+
+#include <unistd.h>
+
+#include <algorithm>
+#include <cmath>
+#include <fstream>
+#include <nlohmann/json.hpp>
+
+#include "algorithms/train/fingerprint.h"
+#include "algorithms/train/plan.h"
+#include "engine/text.h"
+#include "tools/agon/common/format.h"
+
+namespace agon::cli {
+namespace {
+
+/// Describes the first few keys whose values differ.
+std::string describe_changes(const Settings& agreed, const Settings& now) {
+  std::vector<std::string> changes;
+  for (const Settings::Option& option : agreed.options())
+    if (const std::string& key = option.key;
+        changes.size() < 3 && !is_machine_specific(key) && now.has(key) && now.raw(key) != agreed.raw(key))
+      changes.push_back(fmt::format("{} from {:.60} to {:.60}", key, agreed.raw(key).dump(), now.raw(key).dump()));
+  return changes.empty() ? "which keys it leaves to auto" : format_list(changes);
+}
+
+[[noreturn]] void fail_changed_settings(const Settings& agreed, const Settings& now) {
+  fail(ErrorCode::kUsage,
+       "the server has changed {} since this site agreed to the settings; review them with --check, and run agon join "
+       "again to accept them",
+       describe_changes(agreed, now));
+}
+
+/// Returns the bytes that this process keeps in memory, without mapped files.
+int64_t resident_bytes() {
+  int64_t size = 0, resident = 0, files = 0;
+  std::ifstream("/proc/self/statm") >> size >> resident >> files;
+  return (resident - files) * sysconf(_SC_PAGESIZE);
+}
+
+}  // namespace
+
+void Consent::accept_offer(const std::string& run_id, const Settings& offer) {
+  if (!run_id_.empty() && run_id != run_id_)
+    fail(ErrorCode::kUsage,
+         "this site agreed to run {}, but the server now offers run {}; run agon join again to take part", run_id_,
+         run_id);
+  const std::string hash = settings_hash(offer);
+  // A restarted server offers the settings that it has resolved.
+  if (!hash_.empty() && hash != hash_ && !(resolved_ && hash == settings_hash(*resolved_))) {
+    if (offer_) fail_changed_settings(resolved_ ? *resolved_ : *offer_, offer);
+    fail(ErrorCode::kUsage, "--consent is {}, but the server's settings have the hash {}; review them with --check",
+         hash_, hash);
+  }
+  if (hash_.empty()) hash_ = hash;
+  run_id_ = run_id;
+  offer_ = offer;
+}
+
+void Consent::accept_manifest(const RunManifest& manifest, const Settings& resolved) {
+  Settings offer = offer_.value();
+  if (offer.number("run.minutes") > 0 && offer.number("run.tflop") == 0)  // depends on the server's speed
+    offer.set("run.tflop=" + resolved.raw("run.tflop").dump());
+  const Settings expected = resolved_ ? *resolved_ : resolve_for_sites(offer, in_rank_order(manifest.sites));
+  if (settings_hash(expected) != settings_hash(resolved)) fail_changed_settings(expected, resolved);
+  resolved_ = resolved;
+}
+
+SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own) {
+  const nlohmann::json estimate = plan(run.settings, shape_of(run.data));
+  const auto number = [&](const char* path) { return estimate.value(nlohmann::json::json_pointer(path), 0.0); };
+  const auto workers = static_cast<double>(own.workers.size());
+  const double generator = sizeof(float) * (number("/parameters/generator") + number("/parameters/embedding"));
+  constexpr int kCheckpoints = 3;  // two are kept while a third is written
+  SiteCost cost{.memory = workers * number("/memory/per_worker") + 3 * generator,
+                .disk = workers * kCheckpoints * number("/memory/checkpoint_per_worker") + generator,
+                .received = generator,
+                .iterations = estimate["iterations"],
+                .private_steps = std::llround(number("/privacy/steps")),
+                .epsilon = number("/privacy/epsilon"),
+                .delta = number("/privacy/delta")};
+  for (const nlohmann::json& kind : estimate["traffic"]["worker"]["total"]) {
+    cost.sent += workers * kind["sent_bytes"].get<double>();
+    cost.received += workers * kind["received_bytes"].get<double>();
+  }
+  return cost;
+}
+
+void SiteLimits::check(const SiteCost& cost) const {
+  for (const auto& [what, needed, limit] : {std::tuple{"memory", cost.memory, memory}, {"disk", cost.disk, disk}})
+    if (needed > static_cast<double>(limit))
+      fail(ErrorCode::kUsage,
+           "the run needs {1} of {0} at this site, but --max-{0} is {2}; raise it, or ask the server's operator for "
+           "smaller networks",
+           what, format_bytes(needed), format_bytes(static_cast<double>(limit)));
+}
+
+MemoryWatchdog::MemoryWatchdog(int64_t limit, AuditLog log)
+    : thread_([limit, log, before = resident_bytes()](const std::stop_token& stop) {
+        for (; !stop.stop_requested(); std::this_thread::sleep_for(std::chrono::milliseconds(20))) {
+          if (resident_bytes() - before <= limit) continue;
+          const std::string reason = fmt::format(
+              "the run has exceeded --max-memory ({}); raise it, or ask the server's operator for smaller networks",
+              format_bytes(static_cast<double>(limit)));
+          log.write("refused", {{"reason", reason}});
+          print_stderr("agon: {}\n", reason);
+          std::_Exit(static_cast<int>(ErrorCode::kRun));
+        }
+      }) {}
+
+PrivacyPolicy::PrivacyPolicy(Site& site, PrivacyBudget budget, const std::string& folder, AuditLog log)
+    : budget_(budget), log_(std::move(log)), sizes_(sizes_of(site.metadata.workers)) {
+  DatasetMetadata& metadata = site.metadata;
+  for (size_t n = 0; n < site.data.size(); ++n)
+    metadata.workers[n] = ledgers_.emplace_back(folder, site.data[n], site.paths.at(n), budget)
+                              .noisy_class_counts(metadata.classes, metadata.workers[n]);
+  metadata.checksum = 0;
+  std::ranges::fill(metadata.checksums, 0);
+}
+
+void PrivacyPolicy::require_mechanism(const Settings& settings) const {
+  if (settings.number("privacy.noise_multiplier") == 0)
+    fail(ErrorCode::kUsage,
+         "this site requires differential privacy (--max-epsilon {:g}), but the run does not use it; ask the server's "
+         "operator to turn it on, or pass --trust-server if the operator may see the images",
+         budget_.epsilon);
+}
+
+PrivacyPolicy::Forecast PrivacyPolicy::check(const Settings& settings, const SiteCost& cost, int64_t iteration) {
+  require_mechanism(settings);
+  const double noise = settings.number("privacy.noise_multiplier");
+  const double per_iteration = static_cast<double>(cost.private_steps) / static_cast<double>(cost.iterations);
+  const int64_t remaining = std::max<int64_t>(0, cost.iterations - iteration);
+  Forecast forecast{.iterations = cost.iterations};
+  for (size_t n = 0; n < ledgers_.size(); ++n) {
+    const GaussianMechanism step{settings.number("algorithm.batch_size") / static_cast<double>(sizes_[n]), noise};
+    const int64_t steps = std::llround(per_iteration * static_cast<double>(remaining));
+    forecast.spent = std::max(forecast.spent, ledgers_[n].epsilon());
+    forecast.final = std::max(forecast.final, ledgers_[n].epsilon(step, steps));
+    if (const int64_t affordable = ledgers_[n].affordable_steps(step); affordable < steps)
+      forecast.iterations = std::min(forecast.iterations,
+                                     iteration + static_cast<int64_t>(static_cast<double>(affordable) / per_iteration));
+  }
+  if (remaining > 0 && forecast.iterations <= iteration)
+    fail(ErrorCode::kUsage,
+         "this site's data have spent epsilon {:.4g}, and one iteration of the run would exceed --max-epsilon {:g}; "
+         "the ledger is {}",
+         forecast.spent, budget_.epsilon, ledgers_.front().path());
+  return forecast;
+}
+
+void PrivacyPolicy::guard(Trainer& trainer, const Forecast& forecast, const std::string& purpose,
+                          std::atomic<bool>& stop) {
+  require_mechanism(trainer.settings());
+  const bool ends_early = forecast.iterations < trainer.settings().integer("run.iterations");
+  // A stop request takes effect when the fastest rank has received it.
+  const int64_t stop_at = ends_early ? forecast.iterations - Communicator::kMaxLead - 2 : INT64_MAX;
+  const Membership& membership = trainer.context().membership();
+  int64_t first = 0;
+  while (membership.rank_of(first) != trainer.context().world().processes().rank()) ++first;
+  trainer.context().privacy()->set_budget_guard(
+      [this, &trainer, &stop, first, stop_at, purpose](int64_t worker, const GaussianMechanism& step) {
+        PrivacyLedger& ledger = ledgers_.at(worker - first);
+        if (trainer.iteration() >= stop_at) stop = true;
+        if (!ledger.spend(step, purpose)) return;
+        log_.write("privacy", {{"iteration", trainer.iteration()},
+                               {"worker", worker},
+                               {"epsilon", ledger.epsilon()},
+                               {"delta", budget_.delta}});
+        log_.check();
+      });
+}
+
+double PrivacyPolicy::settle() {
+  double epsilon = 0;
+  for (PrivacyLedger& ledger : ledgers_) ledger.release_reservation();
+  for (PrivacyLedger& ledger : ledgers_) epsilon = std::max(epsilon, ledger.epsilon());
+  return epsilon;
+}
+
+}  // namespace agon::cli
