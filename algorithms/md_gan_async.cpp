@@ -16,7 +16,7 @@ class MdGanAsync final : public Algorithm {
         F_(context.device(), D_.model().capacity(), gan().batch, gan().sample()),
         turns_(static_cast<size_t>(gan().workers)) {
     context.state().add("feedback", F_.view());
-    context.state().add("turns", turns_);
+    context.state().add_per_worker("turns", turns_);
   }
 
   void iterate() override {

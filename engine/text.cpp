@@ -6,6 +6,8 @@
 #include <cmath>
 #include <nlohmann/json.hpp>
 
+#include "kernels/error.h"
+
 namespace agon {
 
 int64_t edit_distance(std::string_view a, std::string_view b) {
@@ -67,6 +69,18 @@ std::string json_text(const nlohmann::json& value) {
 }
 
 std::string utf8_text(const std::string& text) { return nlohmann::json::parse(json_text(text)).get<std::string>(); }
+
+nlohmann::json parse_untrusted_json(const std::string& text) {
+  constexpr int kMaxDepth = 100;
+  const auto limit_depth = [](int depth, nlohmann::json::parse_event_t, const nlohmann::json&) {
+    if (depth > kMaxDepth)
+      fail(ErrorCode::kData, "expected JSON of at most {} levels from a peer, got more", kMaxDepth);
+    return true;
+  };
+  nlohmann::json json = nlohmann::json::parse(text, limit_depth, /*allow_exceptions=*/false);
+  if (json.is_discarded()) fail(ErrorCode::kData, "expected JSON from a peer, got a malformed message");
+  return json;
+}
 
 std::string printable(const std::string& text, bool keep_newlines) {
   std::string safe = utf8_text(text);

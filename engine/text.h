@@ -28,6 +28,9 @@ double parse_double(std::string_view text);
 bool is_utf8(const std::string& text);
 /// Serializes `value` on one line. Bytes that are not valid UTF-8 become U+FFFD.
 std::string json_text(const nlohmann::json& value);
+/// Parses JSON from a peer. Throws Error(kData) if it is invalid, or nested so deeply that copying it could overflow
+/// the stack.
+nlohmann::json parse_untrusted_json(const std::string& text);
 /// Returns `text` with invalid UTF-8 replaced by U+FFFD, as json_text() would store it.
 std::string utf8_text(const std::string& text);
 /// Returns untrusted `text` as valid UTF-8 without control characters, which could rewrite a terminal's contents.

@@ -92,6 +92,9 @@ void Mixtures::restore(const nlohmann::json& saved) {
   for (const auto& entry : saved) {
     const auto cell = entry.at(0).get<int64_t>();
     by_cell_[cell] = {entry.at(1).get<std::vector<int64_t>>(), entry.at(2).get<std::vector<double>>(), cell};
+    if (entry[1].size() != entry[2].size())
+      fail(ErrorCode::kData, "expected {} weights for the mixture of cell {}, got {}", entry[1].size(), cell,
+           entry[2].size());
   }
 }
 

@@ -296,7 +296,7 @@ void TrainContext::init_dp_sgd() {
   privacy_ = DpSgd::make(settings_, gan_.dp_sgd_setup(), device_);
   if (!privacy_) return;
   shards_->seal();
-  state_->add("private steps", privacy_->steps());
+  state_->add_per_worker("private steps", privacy_->steps());
 }
 
 BatchedModel& TrainContext::add_model(const std::string& name, std::shared_ptr<const Network> network,

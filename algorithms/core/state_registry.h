@@ -65,6 +65,17 @@ class StateRegistry {
         name, [&value] { return nlohmann::json(value); },
         [&value](const nlohmann::json& saved) { value = saved.get<T>(); });
   }
+  /// Registers a host value [N] for each worker, as above. Restoring a list of another length throws Error(kData).
+  template <class T>
+  void add_per_worker(const std::string& name, std::vector<T>& values) {
+    add(
+        name, [&values] { return nlohmann::json(values); },
+        [&values, name](const nlohmann::json& saved) {
+          if (saved.size() != values.size())
+            fail(ErrorCode::kData, "expected \"{}\" for {} workers, got {}", name, values.size(), saved.size());
+          saved.get_to(values);
+        });
+  }
   /// Registers host state with custom serialization.
   void add(const std::string& name, std::function<nlohmann::json()> save,
            std::function<void(const nlohmann::json&)> restore);

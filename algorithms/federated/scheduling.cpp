@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <set>
 
 namespace agon {
 
@@ -104,8 +105,13 @@ BalancedSchedule::BalancedSchedule(TrainContext& context)
     : context_(context),
       fraction_(context.settings().number("algorithm.client_fraction", 1e-6, 1)),
       turns_(static_cast<size_t>(context.gan().workers)) {
-  context.state().add("turns", turns_);
-  context.state().add("devices", clients_);
+  context.state().add_per_worker("turns", turns_);
+  context.state().add(
+      "devices", [this] { return nlohmann::json(clients_); },
+      [this](const nlohmann::json& saved) {  // sorted and distinct, whatever the server sends
+        const auto distinct = saved.get<std::set<int64_t>>();
+        clients_.assign(distinct.begin(), distinct.end());
+      });
   begin(next());
 }
 

@@ -60,7 +60,7 @@ class CheckpointReader {
         header = {{"damaged", error.what()}};
       }
     }
-    header = nlohmann::json::parse(world.processes().broadcast(json_text(header)));
+    header = parse_untrusted_json(world.processes().broadcast(json_text(header)));
     if (header.contains("foreign"))
       throw IncompatibleCheckpoint(ErrorCode::kData, header["foreign"].get<std::string>());
     if (header.contains("damaged")) throw DamagedCheckpoint(ErrorCode::kData, header["damaged"].get<std::string>());
@@ -115,6 +115,7 @@ class CheckpointReader {
     const RowLocation at = found != locations_.end()
                                ? found->second
                                : RowLocation{kMainFile, workers.owner_index(worker), std::ssize(workers.owners())};
+    if (at.part == kMainFile && !main_file_) fail(ErrorCode::kData, "no part of {} has worker {}", path_, worker);
     const SafetensorsFile& file = at.part == kMainFile ? *main_file_ : parts_[at.part];
     const std::vector<int64_t> shape = flat ? std::vector{at.rows * count} : std::vector{at.rows, count};
     const SafeTensor& tensor = file.at(name, "F32", shape);

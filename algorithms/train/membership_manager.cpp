@@ -7,6 +7,7 @@
 #include "algorithms/core/options.h"
 #include "engine/comm/communicator.h"
 #include "engine/io/checksum.h"
+#include "engine/text.h"
 
 namespace agon {
 
@@ -67,7 +68,7 @@ std::vector<int64_t> MembershipManager::resynchronize(const std::string& advice)
       const auto owners_hash =
           workers.roaming() ? static_cast<int64_t>(checksum64(owners.data(), owners.size() * sizeof(int64_t))) : 0;
       const bool owners_differ = processes.any(processes.broadcast(owners_hash) != owners_hash);
-      const nlohmann::json state = nlohmann::json::parse(
+      const nlohmann::json state = parse_untrusted_json(
           processes.broadcast(nlohmann::json{world.trace().to_json(), context_.state().values()}.dump()));
       world.trace().restore(state.at(0));
       context_.state().restore(state.at(1));
@@ -113,13 +114,16 @@ void MembershipManager::readmit(const std::vector<int>& ranks) {
   World& world = context_.world();
   Communicator& processes = world.processes();
   world.rng().set_iteration(processes.broadcast(world.iteration()));
-  const nlohmann::json state = nlohmann::json::parse(processes.broadcast(
+  const nlohmann::json state = parse_untrusted_json(processes.broadcast(
       nlohmann::json{world.membership().alive(), world.trace().to_json(), context_.state().values()}.dump()));
   // A rejoining rank starts from the initial membership, and workers may have failed or joined since.
   const auto alive = state.at(0).get<std::vector<int64_t>>();
   for (const int64_t worker : std::vector<int64_t>(world.membership().alive()))
     if (!std::ranges::binary_search(alive, worker)) algorithm_.remove_worker(worker);
+  const std::vector<int64_t> local = world.membership().local_workers();  // those that have replicas here
   world.set_alive(alive);
+  if (alive.empty() || (world.membership().local_workers() != local))
+    fail(ErrorCode::kData, "the server's list of alive workers contradicts this site's; contact the server's operator");
   world.trace().restore(state.at(1));
   context_.state().restore(state.at(2));
   rejoin_workers([&](int rank) { return std::ranges::count(ranks, rank) > 0; });

@@ -24,6 +24,8 @@ void IterationRng::advance() {
 }
 
 void IterationRng::set_iteration(int64_t iteration) {
+  if (iteration < 0 || iteration > INT32_MAX)  // it may come from a checkpoint or from the server
+    fail(ErrorCode::kData, "expected an iteration from 0 to {}, got {}", INT32_MAX, iteration);
   iteration_ = iteration;
   const uint64_t value = static_cast<uint64_t>(iteration);
   device_iteration_.set(std::span<const uint64_t>(&value, 1));

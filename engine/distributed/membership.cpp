@@ -3,6 +3,18 @@
 #include <numeric>
 
 namespace agon {
+namespace {
+
+/// Throws Error(kData) unless `list` has distinct IDs of `workers` workers. Such lists come from checkpoints and from
+/// the server.
+void check_worker_ids(std::vector<int64_t> list, int64_t workers) {
+  std::ranges::sort(list);
+  if (!list.empty() && (list.front() < 0 || list.back() >= workers || std::ranges::adjacent_find(list) != list.end()))
+    fail(ErrorCode::kData, "expected distinct worker IDs from 0 to {}, got {} IDs from {} to {}", workers - 1,
+         list.size(), list.front(), list.back());
+}
+
+}  // namespace
 
 Membership::Membership(Placement placement, int rank, int processes)
     : placement_(std::move(placement)), rank_(rank), processes_(processes) {
@@ -12,6 +24,8 @@ Membership::Membership(Placement placement, int rank, int processes)
 }
 
 void Membership::set_alive(std::vector<int64_t> alive) {
+  check_worker_ids(alive, workers());
+  std::ranges::sort(alive);
   std::vector<int64_t> owners = alive;
   if (roaming()) {
     owners = owners_;
@@ -22,6 +36,8 @@ void Membership::set_alive(std::vector<int64_t> alive) {
 }
 
 void Membership::set_owners(std::vector<int64_t> owners) {
+  check_worker_ids(owners, workers());
+  if (owners.empty()) fail(ErrorCode::kData, "expected at least one worker that holds a model, got none");
   owners_ = std::move(owners);
   local_workers_.clear();
   owner_index_.assign(placement_.worker.size(), -1);

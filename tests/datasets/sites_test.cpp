@@ -5,6 +5,7 @@
 #include "datasets/commands.h"
 #include "datasets/formats/packed.h"
 #include "engine/comm/threads.h"
+#include "engine/text.h"
 #include "tests/support/training.h"
 
 namespace agon::training {
@@ -286,6 +287,38 @@ TEST(Sites, RejectForgedManifests) {
        },
        "but the data are", ErrorCode::kUsage},
   });
+}
+
+/// A site that resumes or rejoins receives the run's state from the server, and indexes its buffers with it.
+TEST(Sites, RejectForgedState) {
+  const Settings settings = settings_of(
+      kRing, {"world.workers=3", "privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=1e-5"});
+  TrainContext context(settings, shape_of(data_of(settings, 600)));
+  World& world = context.world();
+  expect_refused({
+      {"alive",
+       [&] {
+         world.set_alive({0, 1000000});
+       },
+       "expected distinct worker IDs from 0 to 2"},
+      {"negative owner", [&] { world.set_owners({-5}); }, "expected distinct worker IDs"},
+      {"repeated owner",
+       [&] {
+         world.set_owners({1, 1});
+       },
+       "expected distinct worker IDs"},
+      {"no owner", [&] { world.set_owners({}); }, "expected at least one worker"},
+      {"iteration", [&] { world.rng().set_iteration(-1); }, "expected an iteration"},
+      {"step counts",
+       [&] {
+         context.state().restore({{"private steps", {0}}});
+       },
+       "for 3 workers, got 1"},
+      {"nesting", [] { parse_untrusted_json(std::string(1000000, '[') + std::string(1000000, ']')); }, "levels"},
+      {"run ID", [] { RunOffer::from_json(R"({"run": "../x", "settings": "", "others": [], "missing_sites": 0})"); },
+       "not a hexadecimal"},
+  });
+  EXPECT_EQ(printable("a\x1b[2J\u009b\n\u00e9"), "a?[2J??\u00e9");
 }
 
 TEST(Sites, CheckSizesBeforeIndexingData) {

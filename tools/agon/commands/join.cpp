@@ -301,6 +301,10 @@ class SiteSession {
       fail(ErrorCode::kData, "expected a run manifest for a run in progress, got none; contact the server's operator");
     const RunManifest manifest = response.iteration >= 0 ? *offer_->manifest : receive_manifest(*response.processes);
     RunSetup run = make_run_setup(manifest, own_, response.processes->rank(), arguments_.device);
+    if (const int ranks = response.processes->size(); ranks != 1 + std::ssize(manifest.sites))
+      fail(ErrorCode::kData,
+           "expected a server and {} sites, as in the run manifest, got {} ranks; contact the server's operator",
+           manifest.sites.size(), ranks);
     consent_.accept_manifest(manifest, run.settings);
     if (!cost_) {
       log().write("consent", {{"run", offer_->run_id},
@@ -318,6 +322,8 @@ class SiteSession {
   bool train(const JoinResponse& response) try {
     const RunSetup run = accept_run(response);
     const std::string folder = make_run_folder();
+    const Watchdog disk_watchdog(
+        "disk", arguments_.limits.disk, [folder] { return folder_bytes(folder); }, log());
     write_atomically(folder + "/config.toml", run.settings.to_toml());
     Trainer trainer(run.settings, run.data, response.processes);
     trainer.set_checkpoint_folder(folder);
@@ -401,9 +407,15 @@ void join(JoinArguments arguments) {
   const std::shared_ptr<Device> device =
       open_device(arguments.device, arguments.limits.threads);  // loads its libraries
   SiteSession session(arguments, address, std::move(own));
-  const MemoryWatchdog watchdog(arguments.limits.memory, address.log);
+  const Watchdog memory_watchdog(
+      "memory", arguments.limits.memory, [before = resident_bytes()] { return resident_bytes() - before; },
+      address.log);
   try {
-    arguments.check ? session.check() : session.join();
+    try {
+      arguments.check ? session.check() : session.join();
+    } catch (const json::exception& error) {
+      fail(ErrorCode::kData, "the server sent a malformed message ({:.200}); contact its operator", error.what());
+    }
   } catch (const Error& error) {
     session.record_error(error);
     throw Error(error.code(), printable(error.what()));  // it may quote the server

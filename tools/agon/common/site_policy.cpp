@@ -4,6 +4,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <filesystem>
 #include <fstream>
 #include <nlohmann/json.hpp>
 
@@ -30,13 +31,6 @@ std::string describe_changes(const Settings& agreed, const Settings& now) {
        "the server has changed {} since this site agreed to the settings; review them with --check, and run agon join "
        "again to accept them",
        describe_changes(agreed, now));
-}
-
-/// Returns the bytes that this process keeps in memory, without mapped files.
-int64_t resident_bytes() {
-  int64_t size = 0, resident = 0, files = 0;
-  std::ifstream("/proc/self/statm") >> size >> resident >> files;
-  return (resident - files) * sysconf(_SC_PAGESIZE);
 }
 
 }  // namespace
@@ -72,7 +66,7 @@ SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own) {
   const auto number = [&](const char* path) { return estimate.value(nlohmann::json::json_pointer(path), 0.0); };
   const auto workers = static_cast<double>(own.workers.size());
   const double generator = sizeof(float) * (number("/parameters/generator") + number("/parameters/embedding"));
-  constexpr int kCheckpoints = 3;  // two are kept while a third is written
+  constexpr int kCheckpoints = 4;  // the server's two and an uncommitted one are kept while another is written
   SiteCost cost{.memory = workers * number("/memory/per_worker") + 3 * generator,
                 .disk = workers * kCheckpoints * number("/memory/checkpoint_per_worker") + generator,
                 .received = generator,
@@ -96,13 +90,27 @@ void SiteLimits::check(const SiteCost& cost) const {
            what, format_bytes(needed), format_bytes(static_cast<double>(limit)));
 }
 
-MemoryWatchdog::MemoryWatchdog(int64_t limit, AuditLog log)
-    : thread_([limit, log, before = resident_bytes()](const std::stop_token& stop) {
+int64_t resident_bytes() {
+  int64_t size = 0, resident = 0, files = 0;
+  std::ifstream("/proc/self/statm") >> size >> resident >> files;
+  return (resident - files) * sysconf(_SC_PAGESIZE);
+}
+
+int64_t folder_bytes(const std::string& folder) {
+  int64_t total = 0;
+  std::error_code error;  // files come and go
+  for (std::filesystem::directory_iterator file(folder, error), end; file != end; file.increment(error))
+    if (const uintmax_t bytes = file->file_size(error); !error) total += static_cast<int64_t>(bytes);
+  return total;
+}
+
+Watchdog::Watchdog(const char* resource, int64_t limit, std::function<int64_t()> used, AuditLog log)
+    : thread_([=](const std::stop_token& stop) {
         for (; !stop.stop_requested(); std::this_thread::sleep_for(std::chrono::milliseconds(20))) {
-          if (resident_bytes() - before <= limit) continue;
+          if (used() <= limit) continue;
           const std::string reason = fmt::format(
-              "the run has exceeded --max-memory ({}); raise it, or ask the server's operator for smaller networks",
-              format_bytes(static_cast<double>(limit)));
+              "the run has exceeded --max-{} ({}); raise it, or ask the server's operator for smaller networks",
+              resource, format_bytes(static_cast<double>(limit)));
           log.write("refused", {{"reason", reason}});
           print_stderr("agon: {}\n", reason);
           std::_Exit(static_cast<int>(ErrorCode::kRun));

@@ -4,6 +4,7 @@
 #include <atomic>
 #include <cstdint>
 #include <deque>
+#include <functional>
 #include <nlohmann/json_fwd.hpp>
 #include <optional>
 #include <string>
@@ -59,11 +60,16 @@ struct SiteLimits {
   void check(const SiteCost& cost) const;
 };
 
-/// Ends the process if its memory grows by more than a limit, because estimates miss temporary buffers.
-class MemoryWatchdog {
+/// Returns the bytes that this process keeps in memory, without mapped files.
+int64_t resident_bytes();
+/// Returns the total size of the files in `folder`, in bytes.
+int64_t folder_bytes(const std::string& folder);
+
+/// Ends the process if it exceeds one of SiteLimits after all, because estimates can be wrong.
+class Watchdog {
  public:
-  /// Starts watching. `limit` is in bytes, on top of what the process uses now.
-  MemoryWatchdog(int64_t limit, AuditLog log);
+  /// Starts comparing `used` with `limit`, both in bytes, 50 times a second. `resource` is "memory" or "disk".
+  Watchdog(const char* resource, int64_t limit, std::function<int64_t()> used, AuditLog log);
 
  private:
   std::jthread thread_;
