@@ -71,7 +71,7 @@ std::string json_text(const nlohmann::json& value) {
 std::string utf8_text(const std::string& text) { return nlohmann::json::parse(json_text(text)).get<std::string>(); }
 
 nlohmann::json parse_untrusted_json(const std::string& text) {
-  constexpr int kMaxDepth = 100;
+  static constexpr int kMaxDepth = 100;
   const auto limit_depth = [](int depth, nlohmann::json::parse_event_t, const nlohmann::json&) {
     if (depth > kMaxDepth)
       fail(ErrorCode::kData, "expected JSON of at most {} levels from a peer, got more", kMaxDepth);

@@ -16,21 +16,25 @@
 namespace agon::cli {
 namespace {
 
-/// Describes the first few keys whose values differ.
-std::string describe_changes(const Settings& agreed, const Settings& now) {
+/// Describes each key whose values differ.
+std::vector<std::string> changed_keys(const Settings& agreed, const Settings& now) {
   std::vector<std::string> changes;
   for (const Settings::Option& option : agreed.options())
     if (const std::string& key = option.key;
-        changes.size() < 3 && !is_machine_specific(key) && now.has(key) && now.raw(key) != agreed.raw(key))
+        !is_machine_specific(key) && now.has(key) && now.raw(key) != agreed.raw(key))
       changes.push_back(fmt::format("{} from {:.60} to {:.60}", key, agreed.raw(key).dump(), now.raw(key).dump()));
-  return changes.empty() ? "which keys it leaves to auto" : format_list(changes);
+  return changes;
 }
 
-[[noreturn]] void fail_changed_settings(const Settings& agreed, const Settings& now) {
+[[noreturn]] void fail_changed_settings(std::vector<std::string> changes) {
+  if (constexpr size_t kMaxListed = 4; changes.size() > kMaxListed) {
+    changes[kMaxListed - 1] = fmt::format("{} more keys", changes.size() - kMaxListed + 1);
+    changes.resize(kMaxListed);
+  }
   fail(ErrorCode::kUsage,
        "the server has changed {} since this site agreed to the settings; review them with --check, and run agon join "
        "again to accept them",
-       describe_changes(agreed, now));
+       changes.empty() ? "which keys are set" : format_list(changes));
 }
 
 }  // namespace
@@ -43,7 +47,10 @@ void Consent::accept_offer(const std::string& run_id, const Settings& offer) {
   const std::string hash = settings_hash(offer);
   // A restarted server offers the settings that it has resolved.
   if (!hash_.empty() && hash != hash_ && !(resolved_ && hash == settings_hash(*resolved_))) {
-    if (offer_) fail_changed_settings(resolved_ ? *resolved_ : *offer_, offer);
+    if (offer_)
+      fail_changed_settings(std::ranges::min(changed_keys(*offer_, offer),
+                                             changed_keys(resolved_.value_or(*offer_), offer), {},
+                                             [](const auto& changes) { return changes.size(); }));
     fail(ErrorCode::kUsage, "--consent is {}, but the server's settings have the hash {}; review them with --check",
          hash_, hash);
   }
@@ -57,7 +64,7 @@ void Consent::accept_manifest(const RunManifest& manifest, const Settings& resol
   if (offer.number("run.minutes") > 0 && offer.number("run.tflop") == 0)  // depends on the server's speed
     offer.set("run.tflop=" + resolved.raw("run.tflop").dump());
   const Settings expected = resolved_ ? *resolved_ : resolve_for_sites(offer, in_rank_order(manifest.sites));
-  if (settings_hash(expected) != settings_hash(resolved)) fail_changed_settings(expected, resolved);
+  if (settings_hash(expected) != settings_hash(resolved)) fail_changed_settings(changed_keys(expected, resolved));
   resolved_ = resolved;
 }
 
