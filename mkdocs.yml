@@ -65,6 +65,7 @@ nav:
       - reference/data-formats.md
       - reference/image-formats.md
       - reference/run-folder.md
+      - reference/audit-log.md
   - Development:
       - developer/testing.md
       - changelog.md

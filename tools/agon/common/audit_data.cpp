@@ -11,6 +11,7 @@
 #include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"
 #include "datasets/held_out.h"
+#include "datasets/partition/shards.h"
 #include "datasets/sites.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
@@ -69,7 +70,11 @@ AuditSource site_data(const std::string& name, const std::vector<DatasetMetadata
   AuditSource source{.data = pooled_data(Sites({site})), .name = name};
   if (site.data.size() == 1) source.data.test = load_data(only_dataset(path), /*seed=*/1, options).test;
 
-  const auto own = std::ranges::find(run_sites, site.metadata.checksum, &DatasetMetadata::checksum);
+  const auto own = std::ranges::find_if(run_sites, [&](const DatasetMetadata& other) {
+    // A site with --max-epsilon withholds its checksum.
+    return other.checksum ? other.checksum == site.metadata.checksum
+                          : sizes_of(other.workers) == sizes_of(site.metadata.workers);
+  });
   if (!run_sites.empty() && own == run_sites.end())
     source.notes.push_back(fmt::format(
         "No site of this run trained on exactly {}. Copies are found only among the images given with --data.", name));
@@ -77,7 +82,7 @@ AuditSource site_data(const std::string& name, const std::vector<DatasetMetadata
     source.notes.push_back(fmt::format(
         "This audit covers only {}, one of {} sites: \"real images\" is what this site reaches alone, and copies of "
         "other sites' images are not found. Every site must run its own audit.",
-        own->site, run_sites.size()));
+        own->checksum ? own->site : name, run_sites.size()));
   return source;
 }
 
