@@ -8,7 +8,6 @@ Discriminators::Discriminators(TrainContext& context, Place place, const Options
     : context_(context),
       place_(place),
       batch_(context.gan().batch),
-      real_rows_(context.privacy() ? context.privacy()->max_rows() : batch_),
       idle_(options.idle),
       objective_(options.objective),
       model_(context.add_model(!options.name.empty()     ? options.name
@@ -17,8 +16,7 @@ Discriminators::Discriminators(TrainContext& context, Place place, const Options
                                context.gan().discriminator,
                                with_distinct_init(context.gan().discriminator_options, options.name), place,
                                initial_workers(context.world(), options.replicas), options.lifetime)),
-      input_(context.device(), model_.capacity(), real_rows_ + batch_, context.gan().sample(),
-             context.gan().conditional()),
+      input_(context.device(), model_.capacity(), 2 * batch_, context.gan().sample(), context.gan().conditional()),
       loss_(context.state().add_loss(MeanLoss::Role::kDiscriminator, model_)),
       generator_loss_(context.state().add_loss(MeanLoss::Role::kGenerator, model_)) {
   if (!idle_.empty()) feedback_ = TensorBuffer(context.device(), model_.capacity(), batch_, context.gan().sample());
@@ -149,35 +147,27 @@ void Discriminators::dp_sgd_step(int64_t l, const GradHook& grad_hook) {
   const int64_t first = first_worker_ + model_.first(), R = model_.replicas();
   const auto local = context_.membership().local_workers().begin() + first;
   const DpSgd::PoissonBatch drawn = privacy.sample({local, local + R});
-  const int64_t n = drawn.rows;
-  const Batch real = active_slice(input_).rows(0, n), fake = fake_batch();
-  context_.shards().sample_at(drawn.positions, key(RandomStream::kSamples, l), real);
-  const DpSgd::Noise noise = privacy.noise();
-  // Dropout and augmentation depend on a sample's row, which depends on the other samples: their key must be secret.
-  RandomKey secret = noise.key;
-  secret.stream = static_cast<uint32_t>(RandomStream::kDropout);
-  const Tensor real_logits = model_.forward(real.x, {.labels = real.y, .key = secret, .traced_batch = batch_});
-  const Tensor real_gradient = model_.output_gradient();
-  ops::GanLoss per_sample = loss(ops::GanRole::kReal, real_logits, real_gradient, real.y);
-  per_sample.loss = {};  // the loss on real samples would leak, so it is not logged
-  per_sample.scale = 1;
-  if (R > 0) device.run(per_sample);
-  clipping_.add_sq_norms(real_gradient, drawn.sq_norms);
-  if (R > 0) device.run(per_sample);
-  clipping_.backward_clipped(real_gradient, drawn.sq_norms, privacy.max_grad_norm());
-
+  const auto load = [&](int64_t index, const Tensor& x, const Labels& labels) {
+    context_.shards().sample_at({drawn.positions.data + index, drawn.positions.stride}, key(RandomStream::kSamples, l),
+                                {x, labels});
+    return privacy.secret_key();
+  };
+  ops::GanLoss real_loss = context_.gan().loss;  // not logged, because it would leak
+  real_loss.role = ops::GanRole::kReal;
+  std::vector<double> sums =
+      clipping_.clipped_sum({drawn.sizes, privacy.max_rows(), load}, real_loss, privacy.max_grad_norm());
   // Add the noise before the unclipped gradient of the generated samples, which can be large enough to absorb the noise
   // in rounding. Everything after that is post-processing.
   const int64_t P = model_.network().parameters();
-  if (R > 0 && !noise_) noise_ = Buffer<float>(context_.device(), model_.capacity() * P);
-  const StridedPtr<float> noisy_mean{noise_.data(), P};
-  if (R > 0) {
-    device.run(ops::RandomFill{
-        .replicas = R, .count = P, .y = noisy_mean, .stddev = static_cast<float>(noise.stddev), .key = noise.key});
-    device.run(ops::Axpby{
-        .replicas = R, .count = P, .x = model_.gradients(), .y = noisy_mean, .b = 1.f / static_cast<float>(batch_)});
-  }
+  const StridedPtr<float> noisy_mean = model_.reserve(noisy_mean_, P, &BatchedModel::Memory::gradients);
+  for (int64_t r = 0; r < R && !sums.empty(); ++r)
+    device.upload(noisy_mean.at(r), privacy.noisy_mean(std::span(sums).subspan(r * P, P)).data(), P * sizeof(float));
+
+  const Batch fake = fake_batch();
   const Tensor fake_logits = model_.forward(fake.x, {.labels = fake.y, .key = key(RandomStream::kDropout, l)});
+  // The cost trace, which all processes must agree on, counts b real samples.
+  const PassFlops& flops = model_.pass_flops();
+  model_.record_compute(flops.forward + flops.backward[static_cast<int>(Grads::kParams)], 2);
   if (R > 0) device.run(loss(ops::GanRole::kFake, fake_logits, model_.output_gradient(), fake.y));
   loss_.count_pass();
   model_.backward(Grads::kParams);

@@ -29,7 +29,7 @@ class Discriminators {
   Discriminators(TrainContext& context, Place place, const Options& options);
 
   /// Returns the buffer [N, b, ...] for the generated batch X^(d); fill it before train_step().
-  Batch fake_batch() const { return active_slice(input_).rows(real_rows_, batch_); }
+  Batch fake_batch() const { return active_slice(input_).rows(batch_, batch_); }
   /// Returns the buffer [N, b, ...] for the generated batch X^(g); fill it before feedback().
   Batch feedback_batch();
   /// Returns the real batch X^(r) [N, b, ...] of the last step. Throws Error(kUsage) under DP-SGD.
@@ -80,18 +80,17 @@ class Discriminators {
 
   TrainContext& context_;
   Place place_;
-  const int64_t batch_;      // b
-  const int64_t real_rows_;  // rows reserved for real samples: b, or more under DP-SGD
+  const int64_t batch_;  // b
   const std::vector<int64_t> idle_;
   const std::optional<ops::GanLossKind> objective_;
   BatchedModel& model_;
   int64_t first_worker_ = 0;
-  BatchBuffer input_;           // [N, real_rows_ + b]: X^(r), then X^(d)
+  BatchBuffer input_;           // [N, 2 b]: X^(r), which DP-SGD leaves unused, then X^(d)
   BatchBuffer feedback_batch_;  // [N, b]: X^(g); allocated on first use
   TensorBuffer feedback_;       // [N, b]: F_n; only if some workers are idle
   TensorBuffer real_logits_;    // [N, b]; only for the relativistic loss
   TensorBuffer interpolates_;   // [N, b]; only for WGAN-GP
-  Buffer<float> noise_;         // [N, P]: the noisy mean of the clipped gradients, in DP-SGD
+  Buffer<float> noisy_mean_;    // [N, P]: the noisy mean of the clipped gradients, in DP-SGD
   GradientPenalty penalty_{model_};
   PerSampleClipping clipping_{model_};
   MeanLoss& loss_;

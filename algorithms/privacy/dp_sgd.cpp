@@ -1,36 +1,14 @@
 #include "algorithms/privacy/dp_sgd.h"
 
-#include <unistd.h>
-
 #include <algorithm>
 #include <cmath>
-#include <limits>
 #include <utility>
 
 namespace agon {
 namespace {
 
-// These keep the squared clipping norm and the noise far above the range where float underflows, and the noise above
-// the rounding error of the clipped sum.
+// These keep the squared clipping norm and the noise far above the range where float underflows.
 constexpr double kMinClip = 1e-12, kMinNoise = 1e-3;
-
-/// Draws random numbers from the operating system's entropy source.
-class SecretRandom {
- public:
-  uint64_t bits() {
-    if (next_ == std::size(words_)) {
-      if (getentropy(words_, sizeof(words_)) != 0)
-        fail(ErrorCode::kRun, "getentropy() failed; DP-SGD needs random numbers from the operating system");
-      next_ = 0;
-    }
-    return words_[next_++];
-  }
-  double uniform() { return static_cast<double>((bits() >> 11) + 1) * 0x1p-53; }  ///< in (0, 1]
-
- private:
-  uint64_t words_[32];
-  size_t next_ = std::size(words_);
-};
 
 /// Returns an upper bound on the size of a Poisson sample with mean `batch`, from Bernstein's inequality.
 int64_t max_batch_size(int64_t batch) {
@@ -70,18 +48,18 @@ bool DpSgd::enabled(const Settings& settings, const Setup& setup) {
            delta, samples);
   if (setup.precision != Precision::kFp32)
     fail(ErrorCode::kUsage,
-         "run.precision is \"{}\", but DP-SGD needs \"fp32\": rounding errors could exceed privacy.max_grad_norm",
+         "run.precision is \"{}\", but DP-SGD needs \"fp32\", the only precision of its per-sample gradients",
          settings.text("run.precision"));
   if (setup.has_penalty || setup.relativistic)
     fail(ErrorCode::kUsage,
          "DP-SGD (privacy.noise_multiplier) does not support gradient penalties or the relativistic loss, which use "
          "real samples outside the clipped per-sample gradients; change discriminator.penalty or gan.loss");
-  for (const Network::Node& node : setup.discriminator->nodes())
-    if (!node.parameters.empty() && !node.layer->supports_per_sample_norms())
-      fail(ErrorCode::kUsage,
-           "{} has weights, but DP-SGD (privacy.noise_multiplier) needs per-sample gradients, which only dense and "
-           "convolution layers without spectral_norm provide; remove that layer",
-           node.where);
+  if (const Network::Node* const node =
+          setup.discriminator->find([](const Network::Node& node) { return node.layer->mixes_samples(); }))
+    fail(ErrorCode::kUsage,
+         "{} mixes the samples of a batch, but DP-SGD (privacy.noise_multiplier) needs the gradient of each sample "
+         "alone; remove that layer, or use group_norm or layer_norm",
+         node->where);
   return true;
 }
 
@@ -97,24 +75,17 @@ DpSgd::DpSgd(const Settings& settings, const Setup& setup, std::shared_ptr<Devic
       noise_multiplier_(settings.number("privacy.noise_multiplier")),
       delta_(settings.number("privacy.delta")),
       max_grad_norm_(static_cast<float>(settings.number("privacy.max_grad_norm"))),
-      secret_(SecretRandom().bits()),
       accountant_(static_cast<double>(batch_) /
                       static_cast<double>(*std::min_element(shard_sizes_.begin(), shard_sizes_.end())),
                   noise_multiplier_),
       device_(std::move(device)),
       positions_(device_, std::ssize(shard_sizes_) * max_rows_),
-      sq_norms_(device_, std::ssize(shard_sizes_) * max_rows_),
-      noise_counter_(device_, 1),
       steps_(shard_sizes_.size()),
-      max_steps_(local_steps_) {
-  noise_counter_.set(
-      std::vector<uint64_t>{SecretRandom().bits() >> 18});  // secret start value; the counter has 48 bits
-}
+      max_steps_(local_steps_) {}
 
 DpSgd::PoissonBatch DpSgd::sample(const std::vector<int64_t>& workers) {
-  SecretRandom random;
   std::vector<std::vector<int32_t>> drawn;
-  int64_t rows = 1;
+  int64_t rows = 0;
   for (const int64_t worker : workers) {
     const auto m = static_cast<double>(shard_sizes_[worker]);
     if (budget_guard_) budget_guard_(worker, {static_cast<double>(batch_) / m, noise_multiplier_});
@@ -122,30 +93,32 @@ DpSgd::PoissonBatch DpSgd::sample(const std::vector<int64_t>& workers) {
     std::vector<int32_t>& positions = drawn.emplace_back();
     // The gap between two selected samples is geometrically distributed.
     for (double at = 0; std::ssize(positions) < max_rows_; ++at) {
-      at += std::floor(std::log(random.uniform()) / log_skip_probability);
+      at += std::floor(std::log(random_.uniform()) / log_skip_probability);
       if (at >= m) break;
       positions.push_back(static_cast<int32_t>(at));
     }
     rows = std::max(rows, std::ssize(positions));
   }
+  PoissonBatch batches{.positions = {positions_.data(), rows}};
   std::vector<int32_t> positions;
-  std::vector<float> sq_norms;
   for (std::vector<int32_t>& batch : drawn) {
-    sq_norms.resize(sq_norms.size() + batch.size(), 0.f);
+    batches.sizes.push_back(std::ssize(batch));
     batch.resize(rows, 0);
     positions.insert(positions.end(), batch.begin(), batch.end());
-    sq_norms.resize(positions.size(), std::numeric_limits<float>::infinity());
   }
   device_->upload(positions_.data(), positions.data(), positions.size() * sizeof(int32_t));
-  device_->upload(sq_norms_.data(), sq_norms.data(), sq_norms.size() * sizeof(float));
-  return {rows, {positions_.data(), rows}, {sq_norms_.data(), rows}};
+  return batches;
 }
 
-DpSgd::Noise DpSgd::noise() {
-  device_->run(ops::Advance{noise_counter_.data()});
-  return {
-      noise_multiplier_ * max_grad_norm_ / static_cast<double>(batch_),
-      {.seed = secret_, .stream = static_cast<uint32_t>(RandomStream::kPrivacy), .iteration = noise_counter_.data()}};
+RandomKey DpSgd::secret_key() {
+  return {.seed = random_.bits(), .stream = static_cast<uint32_t>(RandomStream::kPrivacy)};
+}
+
+std::vector<float> DpSgd::noisy_mean(std::span<double> sum) {
+  random_.add_noise(sum, noise_multiplier_ * max_grad_norm_);
+  std::vector<float> mean(sum.size());
+  for (size_t i = 0; i < sum.size(); ++i) mean[i] = static_cast<float>(sum[i] / static_cast<double>(batch_));
+  return mean;
 }
 
 void DpSgd::account(const std::vector<int64_t>& workers, int64_t iteration) {

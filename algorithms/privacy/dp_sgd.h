@@ -3,10 +3,12 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "algorithms/privacy/accountant.h"
+#include "algorithms/privacy/secure_random.h"
 #include "engine/config/settings.h"
 #include "engine/nn/batched_model.h"
 
@@ -15,16 +17,10 @@ namespace agon {
 /// Holds the sampling, noise and privacy accounting of DP-SGD for the discriminators (Abadi et al. 2016).
 ///
 /// Each sample of a shard of m samples joins a step with probability b/m (Poisson sampling), its gradient is clipped,
-/// and Gaussian noise is added to the sum. Sampling and noise use the operating system's entropy, because run.seed is
-/// public. The step itself is Discriminators::dp_sgd_step().
+/// and Gaussian noise is added to the sum. Sampling and noise come from a SecureRandom, which no checkpoint holds,
+/// because run.seed is public. The step itself is Discriminators::dp_sgd_step().
 class DpSgd {
  public:
-  /// Describes the Gaussian noise of one step.
-  struct Noise {
-    double stddev = 0;   ///< per weight, for gradients that are means over the batch
-    RandomKey key = {};  ///< secret
-  };
-
   /// Describes the training run that DP-SGD is applied to.
   struct Setup {
     std::shared_ptr<const Network> discriminator;
@@ -44,11 +40,10 @@ class DpSgd {
   /// Returns the DP-SGD state of a run, or null if it is not enabled().
   static std::unique_ptr<DpSgd> make(const Settings& settings, const Setup& setup, std::shared_ptr<Device> device);
 
-  /// Describes the Poisson-sampled real batches of R workers, padded to a common size.
+  /// Describes the Poisson-sampled real batches of R workers.
   struct PoissonBatch {
-    int64_t rows;                         ///< size of the largest batch, at least 1
-    StridedPtr<const int32_t> positions;  ///< [R, rows] indices into the shards
-    StridedPtr<float> sq_norms;           ///< [R, rows] squared gradient norms: initially 0, infinite for padding
+    std::vector<int64_t> sizes;           ///< [R] samples in each batch
+    StridedPtr<const int32_t> positions;  ///< [R, largest size] indices into the shards, padded with 0
   };
   /// Draws one batch for each of `workers`. The result is valid until the next call.
   PoissonBatch sample(const std::vector<int64_t>& workers);
@@ -57,8 +52,11 @@ class DpSgd {
   int64_t max_rows() const { return max_rows_; }
   /// Returns the L2 norm to which each sample's gradient is clipped.
   float max_grad_norm() const { return max_grad_norm_; }
-  /// Returns fresh noise for a gradient that is a mean over b samples.
-  Noise noise();
+  /// Returns a fresh secret key for the dropout and augmentation of one real sample.
+  RandomKey secret_key();
+  /// Adds fresh noise to a sum of clipped gradients [P], in place, and returns it divided by b. Only this result may be
+  /// used: everything that is computed from it is post-processing.
+  std::vector<float> noisy_mean(std::span<double> sum);
 
   /// Runs before a local worker's samples are read for a step. It throws to prevent the step.
   using BudgetGuard = std::function<void(int64_t worker, const GaussianMechanism& step)>;
@@ -95,13 +93,11 @@ class DpSgd {
   const double noise_multiplier_;
   const double delta_;
   const float max_grad_norm_;
-  const uint64_t secret_;
+  SecureRandom random_;
   const Accountant accountant_;
   BudgetGuard budget_guard_;
   std::shared_ptr<Device> device_;
   Buffer<int32_t> positions_;          // [N, max_rows]
-  Buffer<float> sq_norms_;             // [N, max_rows]
-  Buffer<uint64_t> noise_counter_;     // [1], advanced for every noise draw
   std::vector<int64_t> steps_;         // [N]
   std::vector<int64_t> steps_before_;  // [N], before last_iteration_
   int64_t last_iteration_ = -1;

@@ -94,7 +94,7 @@ StridedPtr<float> BatchedModel::weights() const { return active_rows(weights_); 
 
 StridedPtr<float> BatchedModel::gradients(int64_t count) { return reserve(gradients_, count, &Memory::gradients); }
 
-const PassFlops& BatchedModel::pass_flops() const { return traced_->flops; }
+const PassFlops& BatchedModel::pass_flops() const { return latest_->flops; }
 
 void BatchedModel::record_compute(double flops, int64_t floats_per_weight) const {
   if (!options_.trace) return;
@@ -128,7 +128,7 @@ Executor BatchedModel::executor() const {
                     .layout = *latest_,
                     .common = common,
                     .weights = weights(),
-                    .state = active_rows(state_),
+                    .state = state(),
                     .activations = workspace,
                     .scratch = {workspace.data + latest_->activations, workspace.stride}};
   executor.common.key.draw *= Network::kMaxLayers;  // each layer adds its own number
@@ -145,8 +145,7 @@ Tensor BatchedModel::forward(const Tensor& x, const Pass& pass) {
     fail(ErrorCode::kUsage, "cannot split a batch of {} samples into {} equal groups in the {}", x.batch, pass.groups,
          network_->name());
   latest_ = &layout(x.batch, pass.groups);
-  traced_ = &layout(pass.traced_batch > 0 ? pass.traced_batch : x.batch, pass.groups);
-  record_compute(traced_->flops.forward, 1);
+  record_compute(latest_->flops.forward, 1);
   if (replicas_ == 0) return {nullptr, 0, x.batch, network_->output(), 0};
   reserve(workspace_, latest_->activations + latest_->scratch, &Memory::activations);
   latest_input_ = x;
@@ -181,7 +180,7 @@ void BatchedModel::check_output_gradient(const Tensor& dy) const {
 }
 
 bool BatchedModel::begin_backward(Grads wanted) {
-  if (latest_) record_compute(traced_->flops.backward[static_cast<int>(wanted)], 1);
+  if (latest_) record_compute(latest_->flops.backward[static_cast<int>(wanted)], 1);
   if (replicas_ == 0) return false;
   check_training_pass(wanted);
   return true;

@@ -85,7 +85,6 @@ class BatchedModel {
     float calibration_momentum = 0;  ///< see LayerContext::calibration_momentum
     Labels labels = {};              ///< [R, B]; required if the network takes labels
     RandomKey key = {};              ///< for dropout and augmentation
-    int64_t traced_batch = 0;        ///< batch size for the cost trace, if B differs between processes; 0: B
   };
   /// Runs a forward pass. A single input is broadcast to all replicas. The result is valid until the next forward pass.
   ///   x [R or 1, B, input] -> [R, B, output]
@@ -109,6 +108,8 @@ class BatchedModel {
 
   /// Returns the weights [R, P] of the active replicas.
   StridedPtr<float> weights() const;
+  /// Returns the state [R, S] of the active replicas.
+  StridedPtr<float> state() const { return active_rows(state_); }
   /// Returns the gradients [R, P] of the active replicas, allocating them on first use.
   StridedPtr<float> gradients() { return gradients(network_->parameters()); }
 
@@ -212,7 +213,6 @@ class BatchedModel {
   std::unique_ptr<Optimizer> optimizer_;
   std::vector<std::unique_ptr<Layout>> layouts_;
   const Layout* latest_ = nullptr;
-  const Layout* traced_ = nullptr;  // the latest pass at Pass::traced_batch
   Tensor latest_input_;
   Pass latest_pass_;
 };

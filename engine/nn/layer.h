@@ -86,13 +86,6 @@ struct LayerContext {
   /// If set, backward() applies this update to the layer's weights, and gradients[0] is null. Requires
   /// Layer::fuses_optimizer().
   std::optional<ops::Optimizer> optimizer;
-  /// [R, B]. If set, backward() adds the squared norm of each sample's gradient to it, and `gradients` is only scratch
-  /// memory. Requires Layer::supports_per_sample_norms().
-  StridedPtr<float> per_sample_sq_norms = {};
-  /// [R, B]. If set, backward() sums the per-sample gradients, each divided by its divisor. dx and the undivided
-  /// gradients must be bitwise identical to those of the call with `per_sample_sq_norms`. In both calls `scratch` has
-  /// room for Network::Node::unfused_weights().
-  StridedPtr<const float> clip_divisors = {};
 };
 
 /// Describes the GEMM or convolution that a layer computes, for tools such as benchmarks.
@@ -158,11 +151,11 @@ class Layer {
   /// Returns true if the Jacobian dy/dx is piecewise constant in x, and forward() multiplies x by that Jacobian when
   /// LayerContext::primal is set. GradientPenalty requires this of every layer.
   virtual bool piecewise_linear() const { return false; }
-  /// Returns true if backward() supports LayerContext::per_sample_sq_norms and clip_divisors. DP-SGD requires this of
-  /// every layer with parameters.
-  virtual bool supports_per_sample_norms() const { return false; }
   /// Returns true if the layer normalizes over the batch in training and keeps running statistics.
   virtual bool uses_batch_statistics() const { return false; }
+  /// Returns true if, in training, a sample's output depends on the other samples of its batch. DP-SGD rejects such
+  /// layers, because it passes real samples one at a time.
+  virtual bool mixes_samples() const { return uses_batch_statistics(); }
   /// Returns true if the layer, when first in a network, is exported as "embedding", outside the numbered layers.
   virtual bool is_input_embedding() const { return false; }
   /// Returns the geometry if this is a dense or convolution layer.

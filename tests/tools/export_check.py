@@ -164,6 +164,7 @@ def layer(spec, shape):
         "batch_norm": lambda: BatchNorm(shape[0], momentum=spec.get("momentum", 0.1), **norm),
         "conditional_batch_norm": lambda: ConditionalBatchNorm(get("classes"), shape[0], momentum=spec.get("momentum", 0.1),
                                                                **norm),
+        "group_norm": lambda: nn.GroupNorm(get("groups"), shape[0], **norm),
         "layer_norm": lambda: LayerNorm(shape[0], **norm),
         "class_embedding": lambda: ClassEmbedding(get("classes"), shape[0]),
         "concatenate_class": lambda: ConcatenateClass(get("classes"), get("features", 32)),

@@ -56,6 +56,8 @@ const ExportCase kCases[] = {
      R"([{"layer": "concatenate_class", "classes": 4, "features": 3}, "dense 60",
          {"layer": "reshape", "height": 4, "width": 5, "channels": 3}, {"layer": "crop", "height": 3, "width": 4}])",
      4},
+    {"group-norm",
+     R"(["dense 36", "group_norm 2", {"layer": "reshape", "height": 2, "width": 3, "channels": 6}, "group_norm 3"])"},
     {"projection", R"(["dense 7", "tanh", "dense 5", "projection"])", 4},
     {"images-of-one-pixel",
      R"([{"layer": "conditional_batch_norm", "classes": 4}, {"layer": "conv_transpose2d", "filters": 6, "kernel": 4}, "relu",
@@ -318,6 +320,7 @@ class RandomLayers {
     if (in.flat() ? for_images : out.flat() && kind != "flatten") return false;
     if (kind == "projection" && in.channels <= kClasses) return false;
     if (kind == "layer_norm" && in.channels < 3) return false;  // would be almost constant
+    if (kind == "group_norm" && in.size() < 18) return false;   // likewise, in up to 6 groups
     return out.size() <= 300;
   }
 

@@ -34,7 +34,7 @@ class BiasedLayer : public Layer {
   }
   /// Multiplies dy by f'(y) in place, and computes the bias gradient if it is needed.
   void begin_backward(const LayerContext& c) const {
-    const bool bias_grad = bias_ && !c.gradients.empty() && !c.per_sample_sq_norms && !c.clip_divisors;
+    const bool bias_grad = bias_ && !c.gradients.empty();
     if (!bias_grad && activation_ == Activation::kNone) return;
     c.device.run(ops::BiasActivationGrad{.replicas = c.replicas,
                                          .rows = c.batch * c.y.shape.height * c.y.shape.width,

@@ -51,15 +51,10 @@ class ConvolutionBase : public BiasedLayer {
   }
 
   void backward(const LayerContext& c) const override {
-    if (c.per_sample_sq_norms || c.clip_divisors) {
-      for (int64_t b = 0; b < c.batch; ++b) add_sample(c, b);
-    } else {
-      begin_backward(c);
-      if (!c.gradients.empty()) run(c, Direction::kWeightGrad, c.x, c.gradients[0], c.dy);
-    }
+    begin_backward(c);
+    if (!c.gradients.empty()) run(c, Direction::kWeightGrad, c.x, c.gradients[0], c.dy);
     if (c.dx) run(c, backward_direction(), c.dx, c.parameters[0], c.dy);
   }
-  bool supports_per_sample_norms() const override { return true; }
   std::optional<LayerGeometry> geometry() const override {
     using Kind = LayerGeometry::Kind;
     return LayerGeometry{.kind = forward_direction() == Direction::kForward ? Kind::kConv : Kind::kConvTranspose,
@@ -74,35 +69,6 @@ class ConvolutionBase : public BiasedLayer {
   /// Runs ops::Convolution on the layer's input and output, assigning them to image and feature map.
   virtual void run(const LayerContext& c, Direction direction, const Tensor& in, StridedPtr<float> w, const Tensor& out,
                    const Epilogue& epilogue = {}) const = 0;
-
-  /// Computes the gradient of sample b (weights, then bias) in scratch memory, and adds its squared norm to
-  /// c.per_sample_sq_norms or its clipped value to c.gradients.
-  void add_sample(const LayerContext& c, int64_t b) const {
-    const int64_t weights = kernel_.area() * c.x.shape.channels * c.y.shape.channels / groups_;
-    const int64_t count = weights + (has_bias() ? filters_ : 0);
-    LayerContext one = c;
-    one.batch = 1;
-    one.x = c.x.rows(b, 1);
-    one.y = c.y.rows(b, 1);
-    one.dy = c.dy.rows(b, 1);
-    one.dx = {};
-    one.per_sample_sq_norms = {};
-    one.clip_divisors = {};
-    one.gradients = {c.scratch, {c.scratch.data + weights, c.scratch.stride}};
-    backward(one);
-    if (c.per_sample_sq_norms)
-      return c.device.run(
-          ops::GradientNorms{.replicas = c.replicas,
-                             .rows = 1,
-                             .in = 0,
-                             .out = count,
-                             .dy = c.scratch,
-                             .per_sample_sq_norm = {c.per_sample_sq_norms.data + b, c.per_sample_sq_norms.stride}});
-    c.device.run(
-        ops::Divide{c.replicas, count, c.scratch, {c.clip_divisors.data + b, c.clip_divisors.stride}, c.scratch});
-    c.device.run(ops::Axpby{
-        .replicas = c.replicas, .count = count, .x = c.scratch, .y = c.gradients[0], .a = b == 0 ? 0.f : 1.f});
-  }
 
   void run_between(const LayerContext& c, Direction direction, const Tensor& image, StridedPtr<float> w,
                    const Tensor& map, const Epilogue& epilogue) const {

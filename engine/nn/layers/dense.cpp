@@ -53,17 +53,7 @@ class Dense final : public BiasedLayer {
                              .c = c.dx.block(),
                              .precision = c.precision,
                              .split = c.split});
-    if (c.clip_divisors) clip_samples(c);
-    if (c.per_sample_sq_norms)
-      c.device.run(ops::GradientNorms{.replicas = c.replicas,
-                                      .rows = c.batch,
-                                      .in = c.x.row_size(),
-                                      .out = units_,
-                                      .x = c.x.block(),
-                                      .dy = c.dy.block(),
-                                      .bias = has_bias(),
-                                      .per_sample_sq_norm = c.per_sample_sq_norms});
-    else if (c.optimizer)
+    if (c.optimizer)
       c.device.run(ops::DenseStep{.replicas = c.replicas,
                                   .rows = c.batch,
                                   .in = c.x.row_size(),
@@ -87,26 +77,9 @@ class Dense final : public BiasedLayer {
                              .split = c.split});
   }
   bool fuses_optimizer() const override { return true; }
-  bool supports_per_sample_norms() const override { return true; }
   std::optional<LayerGeometry> geometry() const override { return LayerGeometry{}; }
 
  private:
-  /// Divides each row of dy by its sample's divisor, and sums the rows into the bias gradient.
-  void clip_samples(const LayerContext& c) const {
-    for (int64_t b = 0; b < c.batch; ++b) {
-      const StridedPtr<float> row = c.dy.rows(b, 1).block();
-      c.device.run(ops::Divide{c.replicas, units_, row, {c.clip_divisors.data + b, c.clip_divisors.stride}, row});
-    }
-    if (has_bias())
-      c.device.run(ops::BiasActivationGrad{.replicas = c.replicas,
-                                           .rows = c.batch,
-                                           .cols = units_,
-                                           .dy = c.dy.block(),
-                                           .y = c.y.block(),
-                                           .dbias = c.gradients[1],
-                                           .split = c.split});
-  }
-
   int64_t units_;
   std::string where_;
 };

@@ -22,6 +22,7 @@ class MinibatchDiscrimination final : public Layer {
   /// Reserves the projection m = x T of every sample, and its gradient.
   int64_t saved_floats(const Shape&, int64_t batch, int64_t) const override { return 2 * batch * kernels_ * dims_; }
   bool keeps_output() const override { return true; }
+  bool mixes_samples() const override { return true; }
 
   void forward(const LayerContext& c) const override {
     c.device.run(ops::Gemm{.replicas = c.replicas,

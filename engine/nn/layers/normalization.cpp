@@ -1,5 +1,5 @@
-// Batch normalization, conditional batch normalization and layer normalization. Batch statistics are computed per
-// replica and per group of the batch.
+// Batch, conditional batch, layer and group normalization. Batch statistics are computed per replica and per group of
+// the batch.
 #include "engine/nn/layer.h"
 
 namespace agon {
@@ -211,6 +211,126 @@ class LayerNorm final : public Layer {
   float epsilon_;
 };
 
+/// Normalizes each group of channels of each sample (Wu & He 2018). With the channels first, a group is one row of
+/// ops::LayerNorm. The gain and shift are an ops::Embedding with a single class.
+///   x, y [R, B, H, W, C]   weight, bias [R, C]
+class GroupNorm final : public Layer {
+ public:
+  GroupNorm(const LayerSpec& spec, float epsilon)
+      : in_(spec.in), groups_(spec.integer("groups", 1)), epsilon_(epsilon) {
+    if (in_.channels % groups_ != 0)
+      fail(ErrorCode::kUsage, "{}: {} channels are not divisible into {} groups", spec.where, in_.channels, groups_);
+  }
+
+  Shape output(const Shape& in) const override { return in; }
+  std::vector<Parameter> parameters(const Shape& in) const override { return LayerNorm(epsilon_).parameters(in); }
+  int64_t saved_floats(const Shape&, int64_t batch, int64_t) const override {
+    return 2 * batch * (in_.size() + groups_) + 2 * cols() + batch;
+  }
+  int64_t scratch_floats(int64_t batch, int64_t) const override { return 2 * batch * in_.size(); }
+
+  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
+    const auto reshape = [&](const std::string& value, const char* name, std::vector<int64_t> shape) {
+      if (in_.flat() && shape.size() == 4) shape.resize(2);
+      return graph.node("Reshape", {value, graph.constant(prefix + name, shape)});
+    };
+    const std::string normalized = graph.node(
+        "LayerNormalization",
+        {reshape(x, "rows", {-1, cols()}), graph.constant(prefix + "ones", {cols()}, std::vector<float>(cols(), 1)),
+         graph.constant(prefix + "zeros", {cols()}, std::vector<float>(cols()))},
+        {{"axis", -1}, {"epsilon", epsilon_}});
+    const std::string scaled =
+        graph.node("Mul", {reshape(normalized, "shape", {-1, in_.channels, in_.height, in_.width}),
+                           reshape(prefix + "weight", "weight_shape", {1, in_.channels, 1, 1})});
+    return graph.node("Add", {scaled, reshape(prefix + "bias", "bias_shape", {1, in_.channels, 1, 1})});
+  }
+
+  void forward(const LayerContext& c) const override {
+    const Saved s = saved(c);
+    c.device.run(ops::Fill{c.replicas, cols(), s.ones, 1.f});
+    c.device.run(ops::Fill{c.replicas, std::max(cols(), c.batch), s.zeros});
+    c.device.run(ops::Transpose{c.replicas, c.batch, pixels(), in_.channels, c.x.block(), s.x, c.split});
+    c.device.run(ops::LayerNorm{.replicas = c.replicas,
+                                .rows = c.batch * groups_,
+                                .cols = cols(),
+                                .x = s.x,
+                                .y = c.y.block(),
+                                .gamma = s.ones,
+                                .beta = s.zeros,
+                                .saved = s.statistics,
+                                .epsilon = epsilon_,
+                                .split = c.split});
+    c.device.run(ops::Transpose{c.replicas, c.batch, in_.channels, pixels(), c.y.block(), s.normalized, c.split});
+    c.device.run(ops::Embedding{.replicas = c.replicas,
+                                .batch = c.batch * pixels(),
+                                .cols = in_.channels,
+                                .classes = 1,
+                                .labels = s.labels(),
+                                .table = c.parameters[0],
+                                .x = s.normalized,
+                                .y = c.y.block(),
+                                .split = c.split,
+                                .pixels = pixels(),
+                                .shift = c.parameters[1]});
+  }
+
+  void backward(const LayerContext& c) const override {
+    const bool param_grads = !c.gradients.empty();
+    if (!param_grads && !c.dx) return;
+    const Saved s = saved(c);
+    c.device.run(ops::EmbeddingGrad{.replicas = c.replicas,
+                                    .batch = c.batch * pixels(),
+                                    .cols = in_.channels,
+                                    .classes = 1,
+                                    .labels = s.labels(),
+                                    .table = c.parameters[0],
+                                    .x = s.normalized,
+                                    .dy = c.dy.block(),
+                                    .dtable = param_grads ? c.gradients[0] : StridedPtr<float>{},
+                                    .dx = c.dx.block(),
+                                    .split = c.split,
+                                    .pixels = pixels(),
+                                    .dshift = param_grads ? c.gradients[1] : StridedPtr<float>{}});
+    if (!c.dx) return;
+    const StridedPtr<float> dy = c.scratch, dx{dy.data + c.batch * in_.size(), dy.stride};  // [R, B, C, H, W]
+    c.device.run(ops::Transpose{c.replicas, c.batch, pixels(), in_.channels, c.dx.block(), dy, c.split});
+    c.device.run(ops::LayerNormGrad{.replicas = c.replicas,
+                                    .rows = c.batch * groups_,
+                                    .cols = cols(),
+                                    .x = s.x,
+                                    .dy = dy,
+                                    .gamma = s.ones,
+                                    .saved = s.statistics,
+                                    .dx = dx,
+                                    .split = c.split});
+    c.device.run(ops::Transpose{c.replicas, c.batch, in_.channels, pixels(), dx, c.dx.block(), c.split});
+  }
+
+ private:
+  /// Describes the layout of LayerContext::saved.
+  struct Saved {
+    StridedPtr<float> x;           // [R, B, C, H, W]
+    StridedPtr<float> normalized;  // [R, B, H, W, C]
+    StridedPtr<float> statistics;  // [R, B, groups, 2]
+    StridedPtr<float> ones;        // [R, cols()]
+    StridedPtr<float> zeros;       // [R, max(cols(), B)]
+
+    StridedPtr<const int32_t> labels() const { return {reinterpret_cast<const int32_t*>(zeros.data), zeros.stride}; }
+  };
+  Saved saved(const LayerContext& c) const {
+    const auto at = [&](int64_t offset) { return StridedPtr<float>{c.saved.data + offset, c.saved.stride}; };
+    const int64_t size = c.batch * in_.size(), ones = 2 * (size + c.batch * groups_);
+    return {at(0), at(size), at(2 * size), at(ones), at(ones + cols())};
+  }
+  int64_t pixels() const { return in_.height * in_.width; }
+  /// Returns the number of values in a group.
+  int64_t cols() const { return in_.size() / groups_; }
+
+  Shape in_;
+  int64_t groups_;
+  float epsilon_;
+};
+
 float epsilon(const LayerSpec& spec) {
   const double value = spec.number("epsilon", 1e-5);
   if (!(value > 0 && value < 1)) fail(ErrorCode::kUsage, "{}: \"epsilon\" is {}, expected 0 to 1", spec.where, value);
@@ -247,6 +367,15 @@ const LayerRegistration conditional_batch_norm{
      R"("conditional_batch_norm 10")",
      "norm(x) * gain(label) + shift(label): nn.BatchNorm2d(channels, affine=False), nn.Embedding(10, channels); "
      "gains start at 1, shifts at 0"}};
+const LayerRegistration group_norm{
+    {"group_norm",
+     {"groups", "epsilon"},
+     "Applies group normalization over the pixels and a group of channels of each sample; unlike batch_norm, it works "
+     "with DP-SGD. Options: groups (required; divides the channels), epsilon = 1e-5.",
+     [](const LayerSpec& spec) -> std::unique_ptr<Layer> { return std::make_unique<GroupNorm>(spec, epsilon(spec)); },
+     {},
+     R"("group_norm 4")",
+     "nn.GroupNorm(4, channels)"}};
 const LayerRegistration layer_norm{
     {"layer_norm",
      {"epsilon"},

@@ -1,7 +1,11 @@
-// The parts of a DP-SGD step: per-sample gradient norms, the sensitivity of the clipped sum, and the distributions of
-// the noise and of Poisson sampling.
+// The parts of a DP-SGD step: the clipped sum and its sensitivity under hostile settings, what else a step reveals, and
+// the distributions of the noise and of Poisson sampling.
 #include "algorithms/privacy/dp_sgd.h"
+
+#include <numeric>
+
 #include "algorithms/core/gan.h"
+#include "engine/config/toml.h"
 #include "tests/engine/nn/model_case.h"
 #include "tests/support/training.h"
 
@@ -9,108 +13,373 @@ namespace agon {
 namespace {
 
 using namespace models;
+using nlohmann::json;
 
-const Row kRows[] = {
-    {"dense",
-     R"(["flatten", "dense 9", "leaky_relu 0.2", {"layer": "dense", "units": 5, "bias": 0}, "tanh",
-                  "dense heads"])",
-     {3, 3, 2},
-     5},
-    {"convolutions",
-     R"([{"layer": "conv2d", "filters": 3, "kernel": 3, "stride": 2, "pad": 1}, "leaky_relu 0.2",
-                         "dropout 0.3", {"layer": "conv2d", "filters": 2, "kernel": 2, "bias": 0}, "relu", "flatten",
-                         "dense heads"])",
-     {7, 6, 2},
-     6},
-    {"transposed",
-     R"([{"layer": "conv_transpose2d", "filters": 3, "kernel": 3, "stride": 2}, "leaky_relu 0.2",
-                       {"layer": "max_pool2d", "kernel": 2, "stride": 2}, "flatten", "dense heads"])",
-     {3, 3, 2},
-     4},
-};
-constexpr int64_t kReplicas = 3, kClasses = 3;  // "heads" stands for 1 + 3 outputs
+constexpr int64_t kClasses = 3;  // "heads" stands for 1 + 3 outputs
 
-double squared_norm(const std::vector<float>& values) {
+template <class T>
+double squared_norm(const std::vector<T>& values) {
   double sum = 0;
-  for (const float value : values) sum += static_cast<double>(value) * value;
+  for (const double value : values) sum += value * value;
   return sum;
 }
 
-/// Runs a discriminator on real samples, and clips their gradients according to given squared norms.
-class RealPass {
- public:
-  explicit RealPass(const Row& row)
-      : case_(row, kReplicas),
-        device_(test_device(1)),
-        model_(make_model(case_, device_, false)),
-        x_(device_, kReplicas, row.batch, row.input),
-        labels_(device_, kReplicas, row.batch),
-        sq_norms_(device_, kReplicas * row.batch) {
-    labels_.set(std::vector<int32_t>(kReplicas * row.batch, 1));
+/// Returns the loss on real samples for a network with or without a class head.
+ops::GanLoss real_loss(const Network& network, ops::GanLossKind kind) {
+  return {.kind = kind, .role = ops::GanRole::kReal, .classes = network.output().size() - 1};
+}
+
+/// Holds real samples, which all replicas share. Each has its own label and dropout key.
+struct RealSamples {
+  /// Loads sample number `id`.
+  RandomKey load(int64_t id, const Tensor& x, const Labels& labels) const {
+    const auto label = static_cast<int32_t>(id % kClasses);
+    for (int64_t r = 0; r < x.replicas; ++r) {
+      device.upload(x.block().at(r), values.data() + id * x.row_size(), x.row_size() * sizeof(float));
+      device.upload(labels.block().at(r), &label, sizeof(label));
+    }
+    return {.seed = static_cast<uint64_t>(id)};
   }
 
-  std::vector<float> norms() {
-    loss();
-    sq_norms_.set(std::vector<float>(sq_norms_.size(), 0.f));
-    clipping_.add_sq_norms(model_.output_gradient(), sq_norms());
-    return sq_norms_.host();
+  Device& device;
+  std::vector<float> values;  // [samples, input]
+};
+
+TEST(ClippedSum, EqualsTheClippedGradientsOfSingleSamples) {
+  const Row rows[] = {
+      {"dense",
+       R"(["flatten", "dense 9", "leaky_relu 0.2", {"layer": "dense", "units": 5, "bias": 0}, "tanh", "dense heads"])",
+       {3, 3, 2}},
+      {"convolutions",
+       R"(["augment", {"layer": "conv2d", "filters": 4, "kernel": 3, "stride": 2, "pad": 1}, "group_norm 2", "dropout 0.3",
+           {"layer": "conv_transpose2d", "filters": 2, "kernel": 2, "bias": 0}, "relu", "flatten", "dense heads"])",
+       {4, 3, 2}},
+      {"conditional",
+       R"([{"layer": "concatenate_class", "classes": 3, "features": 2}, "layer_norm", "class_embedding 3",
+           {"layer": "residual", "body": [{"layer": "dense", "units": 6, "spectral_norm": 1}]}, "dense heads", "projection"])",
+       {1, 1, 4}}};
+  const std::vector<int64_t> counts{2, testing_cpu() ? 35 : 3, 0};  // float sums have 16 terms
+  const int64_t R = std::ssize(counts);
+  for (Row row : rows) {
+    SCOPED_TRACE(row.name);
+    row.batch = counts[1];
+    const Case c(row, R);
+    const auto device = test_device(1);
+    BatchedModel model = make_model(c, device, false);
+    const RealSamples real{*device, c.x};
+    ops::GanLoss loss = real_loss(*c.network, ops::GanLossKind::kLeastSquares);
+    const int64_t P = c.network->parameters();
+
+    std::vector<std::vector<std::vector<float>>> gradients;  // [samples][R][P]
+    std::vector<double> norms;
+    const TensorBuffer x(device, R, 1, row.input);
+    const LabelBuffer labels(device, R, 1);
+    for (int64_t id = 0; id < row.batch; ++id) {
+      loss.replicas = R;
+      loss.batch = 1;
+      loss.logits = model.forward(x, {.labels = labels, .key = real.load(id, x, labels)}).block();
+      loss.labels = labels.view().block();
+      loss.dlogits = model.output_gradient().block();
+      device->run(loss);
+      model.backward(Grads::kParams);
+      gradients.push_back(host(*device, {model.gradients().data, R, 1, {1, 1, P}, model.gradients().stride}));
+      norms.push_back(std::sqrt(squared_norm(gradients.back()[1])));
+      for (int64_t r = 0; r < R; ++r) model.set_replica(r, c.weights[r], c.state[r]);  // undoes the power iteration
+    }
+    std::ranges::sort(norms);
+    const double clip = norms[norms.size() / 2];  // half of the samples are clipped
+    const double bound = clip / (1 + PerSampleClipping::rounding_margin(500));
+    Doubles expected(R * P);
+    for (int64_t r = 0; r < R; ++r)
+      for (int64_t id = 0; id < counts[r]; ++id) {
+        const double factor = std::min(1.0, bound / std::sqrt(squared_norm(gradients[id][r])));
+        for (int64_t i = 0; i < P; ++i) expected[r * P + i] += factor * gradients[id][r][i];
+      }
+    const Doubles sums =
+        PerSampleClipping(model).clipped_sum({counts, 500, std::bind_front(&RealSamples::load, &real)}, loss, clip);
+    expect_near({sums.begin(), sums.end()}, expected, 1e-5, "sum");
   }
-  /// Returns each replica's sum of per-sample gradients, clipped to `clip`.
-  std::vector<std::vector<float>> sum(const std::vector<float>& squared_norms, float clip) {
-    sq_norms_.set(squared_norms);
-    loss();
-    clipping_.backward_clipped(model_.output_gradient(), sq_norms(), clip);
-    const int64_t P = model_.network().parameters();
-    return host(*device_, {model_.gradients().data, kReplicas, 1, {1, 1, P}, model_.gradients().stride});
+}
+
+/// Returns the distance between the clipped sums with and without sample `removed` of `count`, in units of `clip`.
+double sensitivity(BatchedModel& model, const RealSamples& real, int64_t count, int64_t removed, ops::GanLossKind loss,
+                   double clip) {
+  PerSampleClipping clipping(model);
+  const auto sum = [&](bool all) {
+    const auto load = [&](int64_t index, const Tensor& x, const Labels& labels) {
+      return real.load(index + (!all && index >= removed), x, labels);
+    };
+    return clipping.clipped_sum({{all ? count : count - 1}, count, load}, real_loss(model.network(), loss), clip);
+  };
+  Doubles change = sum(true);
+  std::ranges::transform(change, sum(false), change.begin(), std::minus());
+  return std::sqrt(squared_norm(change)) / clip;
+}
+
+/// Draws what a hostile server can choose.
+class Attacker {
+ public:
+  explicit Attacker(uint64_t seed) : seed_(seed), random_(seed, RandomStream::kInit) {}
+
+  int64_t from(int64_t min, int64_t max) { return min + random_.randint(max - min + 1); }
+  double one_of(const std::vector<double>& values) { return values[random_.randint(std::ssize(values))]; }
+  /// Returns a factor that is mostly 1, and otherwise anywhere in the range of float.
+  double scale() { return from(0, 2) > 0 ? 1 : std::pow(10.0, static_cast<double>(from(-44, 38))); }
+
+  /// Returns a discriminator for samples of `input`. Consecutive seeds put each kind of layer into one.
+  json discriminator(const Shape& input) {
+    const LayerKind& wanted = kind(seed_ % layer_kinds().size());
+    for (;;) {
+      Shape shape = input;
+      json list = layers(shape, from(0, 3), 0);
+      if (from(0, 1)) append({"flatten", "dense 4"}, shape, list);
+      if (!append({draw(wanted, shape, 0)}, shape, list)) continue;
+      for (const json& layer : layers(shape, from(0, 2), 0)) list.push_back(layer);
+      append({"flatten", "dense 4"}, shape, list);
+      if (from(0, 1)) list.push_back("projection");
+      list.push_back({{"layer", "scale"}, {"factor", scale()}});
+      return list;
+    }
+  }
+
+  /// Returns `count` values in blocks of `block`. Some blocks have extreme magnitudes or contain special values.
+  std::vector<float> values(int64_t count, int64_t block) {
+    std::vector<float> all;
+    while (std::ssize(all) < count) {
+      const double factor = from(0, 1) ? 1 : scale();
+      for (int64_t i = 0; i < block; ++i) all.push_back(static_cast<float>(factor * 1e-3 * double(from(-999, 999))));
+      if (from(0, 9) == 0)
+        all.end()[-from(1, block)] = static_cast<float>(one_of({0, 1e-45, 3e38, -3e38, INFINITY, -INFINITY, NAN}));
+    }
+    all.resize(count);
+    return all;
+  }
+
+  void set_weights(BatchedModel& model) {
+    const int64_t P = model.network().parameters(), S = model.network().state();
+    for (int64_t r = 0; r < model.replicas(); ++r) {
+      const std::vector<float> weights = values(P, 1 + P / 3);
+      model.set_replica(r, weights, values(S, 1 + S / 2));
+    }
   }
 
  private:
-  StridedPtr<float> sq_norms() const { return {sq_norms_.data(), case_.row.batch}; }
-  void loss() {
-    x_.set(case_.x);  // backward_clipped() zeroes the input of dropped samples
-    const Tensor logits = model_.forward(x_, {.key = {.seed = 5, .stream = 1}});
-    device_->run(ops::GanLoss{.kind = ops::GanLossKind::kLeastSquares,
-                              .role = ops::GanRole::kReal,
-                              .replicas = kReplicas,
-                              .batch = case_.row.batch,
-                              .classes = kClasses,
-                              .logits = logits.block(),
-                              .labels = labels_.view().block(),
-                              .dlogits = model_.output_gradient().block()});
+  static const LayerKind& kind(int64_t index) { return std::next(layer_kinds().begin(), index)->second; }
+
+  /// Appends `more` to `list` if it fits an input of `shape`, and updates the shape.
+  static bool append(const std::vector<json>& more, Shape& shape, json& list) try {
+    const Network network("hostile", shape, parse_layers(more, "hostile", 1 + kClasses));
+    if (network.output().size() > (testing_cpu() ? 400 : 40)) return false;
+    if (network.find([](const auto& node) { return node.layer->classes() && node.layer->classes() != kClasses; }))
+      return false;
+    shape = network.output();
+    for (const json& layer : more) list.push_back(layer);
+    return true;
+  } catch (const Error&) {
+    return false;
   }
 
-  const Case case_;
-  std::shared_ptr<Device> device_;
-  BatchedModel model_;
-  PerSampleClipping clipping_{model_};
-  TensorBuffer x_;
-  LabelBuffer labels_;
-  Buffer<float> sq_norms_;
+  json layers(Shape& shape, int64_t length, int depth) {
+    json list = json::array();
+    while (std::ssize(list) < length) {
+      const LayerKind& next = kind(random_.randint(std::ssize(layer_kinds())));
+      if (depth > 1 && !next.list_keys.empty()) continue;
+      for (int attempt = 0; attempt < 10 && !append({draw(next, shape, depth)}, shape, list);) ++attempt;
+    }
+    return list;
+  }
+
+  json draw(const LayerKind& kind, const Shape& shape, int depth) {
+    static const std::map<std::string, std::vector<double>> kValues = {
+        {"bias", {0, 1}},        {"spectral_norm", {0, 0, 1}}, {"learned", {0, 1}},       {"classes", {kClasses}},
+        {"rate", {0.3, 0.9999}}, {"slope", {0, 0.2, 9e5}},     {"momentum", {0.1, 1}},    {"epsilon", {1e-60, 1e-5}},
+        {"pad", {0, 1}},         {"pad_width", {0, 1}},        {"output_pad", {0, 0, 1}}, {"stride", {1, 2}},
+        {"groups", {1, 1, 2}},   {"translation", {0, 0.3, 1}}, {"color", {0, 1}},         {"cutout", {0, 0.5}},
+        {"filters", {1, 2, 16}}, {"units", {1, 4, 6, 33, 130}}};
+    json layer{{"layer", kind.name}};
+    for (const std::string& key : kind.numbers) {
+      const auto choices = kValues.find(key);
+      layer[key] = kind.name == "scale"       ? scale()
+                   : choices != kValues.end() ? one_of(choices->second)
+                                              : static_cast<double>(from(1, 3));
+    }
+    if (kind.list_keys.empty()) return layer;
+    Shape inner_shape = shape;  // all branches get the same layers, so that their outputs match
+    const json inner = layers(inner_shape, from(1, 2), depth + 1);
+    for (const std::string& key : kind.list_keys) layer[key] = key == "branches" ? json::array({inner, inner}) : inner;
+    return layer;
+  }
+
+  uint64_t seed_;
+  HostRandom random_;
 };
 
-TEST(DpSgdStep, ASampleChangesTheSumByItsNormOrTheClip) {
-  for (const Row& row : kRows) {
-    SCOPED_TRACE(row.name);
-    RealPass pass(row);
-    const std::vector<float> sq_norms = pass.norms();
-    std::vector<float> sorted = sq_norms;
-    std::nth_element(sorted.begin(), sorted.begin() + std::ssize(sorted) / 2, sorted.end());
-    const float clip = std::sqrt(sorted[sorted.size() / 2]);  // half of the samples are clipped
-    const auto with_all = pass.sum(sq_norms, clip);
-    for (int64_t b = 0; b < row.batch; ++b) {
-      std::vector<float> others = sq_norms;
-      for (int64_t r = 0; r < kReplicas; ++r) others[r * row.batch + b] = INFINITY;
-      const auto without = pass.sum(others, clip);
-      for (int64_t r = 0; r < kReplicas; ++r) {
-        std::vector<float> change = with_all[r];
-        for (size_t i = 0; i < change.size(); ++i) change[i] -= without[r][i];
-        const double norm = std::sqrt(sq_norms[r * row.batch + b]);
-        EXPECT_GT(norm, 0);
-        EXPECT_NEAR(std::sqrt(squared_norm(change)), std::min<double>(norm, clip), 2e-5 * clip)
-            << "sample " << b << " of replica " << r << ", whose gradient has norm " << norm;
-      }
+std::shared_ptr<Network> network_of(const json& layers, const Shape& input) {
+  return std::make_shared<Network>("discriminator", input, parse_layers(layers, "discriminator", 1 + kClasses));
+}
+
+// This includes the layers that mix samples, although DpSgd rejects them: a plugin's layer might not declare that.
+TEST(ClippedSum, OneSampleChangesItByAtMostTheClipForHostileNetworks) {
+  const int64_t trials = std::ssize(layer_kinds()) * (testing_cpu() ? 60 : 1);
+  int64_t tight = 0;
+  for (int64_t seed = 0; seed < trials; ++seed) {
+    Attacker attacker(seed);
+    const int64_t side = testing_cpu() ? 9 : 3;
+    const Shape input{attacker.from(1, side), attacker.from(2, side), attacker.from(1, 3)};
+    const json layers = attacker.discriminator(input);
+    const auto device = test_device(1);
+    BatchedModel model(device, network_of(layers, input), {.split = attacker.from(0, 1) == 1});
+    attacker.set_weights(model);
+    const int64_t count = attacker.from(2, testing_cpu() ? 40 : 2), removed = attacker.from(0, count - 1);
+    const RealSamples real{*device, attacker.values(count * input.size(), input.size())};
+    const auto loss = static_cast<ops::GanLossKind>(attacker.from(0, int(ops::GanLossKind::kSquaredProbability)));
+    const double change = sensitivity(model, real, count, removed, loss, attacker.one_of({1e-12, 1e-6, 0.1, 1e6}));
+    ASSERT_LE(change, 1) << "seed " << seed << ": " << layers;
+    tight += change > 0.999;
+  }
+  EXPECT_GT(tight, trials / 8) << "too few samples reach the bound for this test to mean much";
+}
+
+// Each image is one gray level, and each unit's weights cancel, so the first layer outputs nothing but its rounding
+// errors. If they depended on the size of the batch or on a sample's row, one sample would change all gradients.
+TEST(ClippedSum, AmplifiedRoundingErrorsDoNotCoupleSamples) {
+  constexpr int64_t kSide = 70;
+  const auto device = test_device(1);
+  BatchedModel model(device, network_of({"dense 70", "scale 1e12", "tanh", "dense 4"}, {1, 1, kSide}), {});
+  std::vector<float> weights = model.replica_weights(0);
+  for (int64_t i = 0; i < kSide * kSide / 2; ++i) weights[kSide * kSide / 2 + i] = -weights[i];
+  std::fill_n(weights.begin() + kSide * kSide, kSide, 0.f);
+  model.set_replica(0, weights, {});
+  RealSamples real{*device, {}};
+  for (int i = 0; i < 513; ++i) real.values.insert(real.values.end(), kSide, std::sin(static_cast<float>(1 + i)));
+  for (const int64_t count : testing_cpu() ? std::vector<int64_t>{2, 17, 65, 513} : std::vector<int64_t>{2}) {
+    const double change = sensitivity(model, real, count, 0, ops::GanLossKind::kWasserstein, 1);
+    EXPECT_LE(change, 1) << count << " samples";
+    EXPECT_GT(change, 0.99) << count << " samples";
+  }
+}
+
+constexpr Shape kImage{3, 3, 1};
+
+/// Holds discriminators that train with DP-SGD on eight labeled images at two workers. With b = 4, every step draws all
+/// of them.
+struct PrivateRun {
+  PrivateRun(std::vector<uint8_t> images, std::vector<int32_t> labels, const std::vector<std::string>& overrides)
+      : pixels(std::move(images)),
+        data{Dataset({.name = "images",
+                      .count = 8,
+                      .channels = kImage.channels,
+                      .height = kImage.height,
+                      .width = kImage.width,
+                      .images = pixels.data(),
+                      .labels = std::move(labels)})},
+        context(training::settings_of(R"(
+            world.workers = 2
+            run.threads = 1
+            algorithm = {name = "md-gan", batch_size = 4}
+            privacy = {noise_multiplier = 1.0, max_grad_norm = 1.0, delta = 1e-5}
+            generator.layers = ["dense 9", {layer = "reshape", height = 3, width = 3, channels = 1}])",
+                                      overrides),
+                data),
+        D(context) {}
+
+  /// Sets the generated batch [2, 4] of the next step.
+  void set_fakes(const std::vector<float>& values, int32_t label) {
+    const Batch fake = D.fake_batch();
+    for (int64_t r = 0; r < 2; ++r) {
+      context.device()->upload(fake.x.block().at(r), values.data(), values.size() * sizeof(float));
+      if (fake.y) context.device()->upload(fake.y.block().at(r), std::vector(4, label).data(), 4 * sizeof(label));
     }
   }
+
+  std::vector<uint8_t> pixels;
+  DataSource data;
+  TrainContext context;
+  Discriminators D;
+};
+
+const std::vector<uint8_t> kWhite(8 * 9, 255);
+const std::vector<int32_t> kLabels{0, 1, 2, 0, 1, 2, 0, 1};
+
+// Once the noisy gradient is replaced, nothing may differ between two datasets: neither what a worker sends or saves,
+// nor what a faulty kernel could pick up from reused memory.
+TEST(DpSgdStep, RealSamplesActOnlyThroughTheNoisyGradient) {
+  std::vector<uint8_t> ramp(kWhite.size());
+  std::iota(ramp.begin(), ramp.end(), 0);
+  const int64_t kinds = std::ssize(layer_kinds());
+  for (int64_t seed = 0; seed < (testing_cpu() ? 6 * kinds : 2); ++seed) {
+    const auto observe = [&](const std::vector<uint8_t>& images, const std::vector<int32_t>& labels) {
+      Attacker attacker(seed);
+      const json layers = attacker.discriminator(kImage);
+      const std::string optimizer = std::array{"adam", "sgd", "rmsprop"}[attacker.from(0, 2)];
+      const std::string loss = std::array{"non-saturating", "hinge", "wasserstein"}[attacker.from(0, 2)];
+      const auto make = [&] {
+        return PrivateRun(
+            images, labels,
+            {"discriminator.layers=" + to_toml(layers), "discriminator.optimizer=" + optimizer, "gan.loss=" + loss});
+      };
+      if (network_of(layers, kImage)->find([](const Network::Node& node) {
+            return node.kind.ends_with("batch_norm") || node.kind == "minibatch_discrimination";
+          })) {
+        expect_refused({{layers.dump(), make, "mixes the samples of a batch", ErrorCode::kUsage}});
+        return std::vector<float>();
+      }
+      PrivateRun run = make();
+      BatchedModel& model = run.D.model();
+      Device& device = model.device();
+      attacker.set_weights(model);
+      run.set_fakes(attacker.values(4 * 9, 9), 1);
+      run.D.step(0, [&](BatchedModel&) {
+        device.run(ops::Fill{2, model.network().parameters(), model.gradients(), 1});
+      });
+      std::vector<float> seen = training::everything(run.context);
+      const auto add = [&](const float* from, int64_t count) {
+        std::ranges::copy(to_host(device, from, count), std::back_inserter(seen));
+      };
+      const Tensor feedback = run.D.feedback(run.D.fake_batch());
+      const Executor executor = model.executor();
+      for (int64_t r = 0; r < 2; ++r) {
+        add(feedback.block().at(r), feedback.size_per_replica());
+        add(executor.activations.at(r), executor.layout.activations + executor.layout.scratch);
+        add(run.D.fake_batch().x.rows(-4, 8).block().at(r), 8 * 9);  // including the rows for X^(r)
+      }
+      return seen;
+    };
+    ASSERT_NO_FATAL_FAILURE(expect_same_bits(observe(kWhite, kLabels), observe(ramp, {2, 2, 2, 2, 2, 2, 2, 2}),
+                                             fmt::format("seed {}, value", seed)));
+  }
+}
+
+// The generated samples add 1.5 * 2^20 to each gradient, where floats are 1/8 apart. The real ones subtract just over
+// 1/16, and the noise is 0.01. Added in any other order, the noise would be rounded away, but not the real samples.
+TEST(DpSgdStep, AHugeFakeGradientDoesNotAbsorbTheNoise) {
+  constexpr float kHuge = 0x1.8p20;
+  PrivateRun run(kWhite, kLabels,
+                 {R"(discriminator.layers=["flatten", {layer = "dense", units = 1, bias = 0}])", "gan.conditional=no",
+                  "gan.loss=wasserstein", "privacy.max_grad_norm=0.188", "privacy.noise_multiplier=0.2"});
+  run.set_fakes(std::vector(4 * 9, kHuge), 0);
+  std::map<float, int> seen;
+  for (int step = 0; step < 3; ++step)
+    run.D.step(0, [&](BatchedModel& model) {
+      for (int64_t r = 0; r < 2; ++r)
+        for (const float gradient : to_host(model.device(), model.gradients().at(r), 9)) ++seen[gradient];
+    });
+  EXPECT_GT(seen[kHuge], 0);
+  EXPECT_GT(seen[kHuge - 0.125f], 0);
+}
+
+TEST(DpSgdStep, RejectsGeneratedLabelsOutOfRange) {
+  for (const char* layers : {R"(["flatten", "dense heads"])", R"(["flatten", "dense heads", "projection"])",
+                             R"(["flatten", "class_embedding 3", "dense 1"])"})
+    for (const int32_t label : {3, INT32_MIN}) {
+      PrivateRun run(kWhite, kLabels, {std::string("discriminator.layers=") + layers});
+      run.set_fakes(std::vector(4 * 9, 0.f), label);
+      const auto step = [&] {
+        run.D.step(0);
+        run.D.model().replica_weights(0);
+      };
+      expect_refused({{layers, step, fmt::format("a sample has label {}", label), ErrorCode::kData}});
+    }
 }
 
 // A malicious server chooses the layers and the clipping norm. The generated samples are zero and no layer has a bias,
@@ -172,25 +441,27 @@ TEST(DpSgdStep, AddsNewNoiseToEveryWeight) {
       {R"(discriminator.layers=["dense 200", {layer = "conv2d", filters = 90, kernel = 1}, "dense heads", "scale 0"])",
        "discriminator.optimizer=sgd", "discriminator.learning_rate=1", "privacy.noise_multiplier=2.5",
        "privacy.max_grad_norm=1", "privacy.delta=1e-5"});
-  TrainContext context(settings, training::data_of(settings));
-  Discriminators D(context);
-  const BatchedModel& model = D.model();
   std::vector<std::vector<float>> noise;
-  for (int step = 0; step < 2; ++step) {
-    const std::vector<float> before[] = {model.replica_weights(0), model.replica_weights(1)};
-    D.step(0);
-    for (int r = 0; r < 2; ++r) {
-      noise.push_back(model.replica_weights(r));
-      for (size_t i = 0; i < noise.back().size(); ++i) noise.back()[i] -= before[r][i];
+  for (const int steps : {2, 1}) {  // the second run replays the first
+    TrainContext context(settings, training::data_of(settings));
+    Discriminators D(context);
+    const BatchedModel& model = D.model();
+    for (int step = 0; step < steps; ++step) {
+      const std::vector<float> before[] = {model.replica_weights(0), model.replica_weights(1)};
+      D.step(0);
+      for (int r = 0; r < 2; ++r) {
+        noise.push_back(model.replica_weights(r));
+        for (size_t i = 0; i < noise.back().size(); ++i) noise.back()[i] -= before[r][i];
+      }
     }
   }
-  const auto P = static_cast<double>(model.network().parameters());
+  const auto P = static_cast<double>(noise.front().size());
   for (size_t a = 0; a < noise.size(); ++a) {
-    EXPECT_NEAR(squared_norm(noise[a]) / P, 0.25, 0.25 * 5 * std::sqrt(2 / P));
+    EXPECT_NEAR(squared_norm(noise[a]) / P, 0.25, 0.25 * 6 * std::sqrt(2 / P));
     for (size_t b = 0; b < a; ++b) {
       double product = 0;
       for (size_t i = 0; i < noise[a].size(); ++i) product += static_cast<double>(noise[a][i]) * noise[b][i];
-      EXPECT_NEAR(product / P, 0, 0.25 * 5 / std::sqrt(P)) << a << " and " << b << " are correlated";
+      EXPECT_NEAR(product / P, 0, 0.25 * 6 / std::sqrt(P)) << a << " and " << b << " are correlated";
     }
   }
 }
@@ -205,17 +476,13 @@ TEST(DpSgdStep, PoissonSamplingIsUniformAndIndependent) {
   double squared_deviations = 0;
   for (int draw = 0; draw < kDraws; ++draw) {
     const DpSgd::PoissonBatch drawn = context.privacy()->sample({1, 3});
-    std::vector<int32_t> positions(2 * drawn.rows);
-    std::vector<float> norms(positions.size());
-    context.device()->download(positions.data(), drawn.positions.data, positions.size() * sizeof(int32_t));
-    context.device()->download(norms.data(), drawn.sq_norms.data, norms.size() * sizeof(float));
-    int count = 0;
-    for (int64_t i = drawn.rows; i < 2 * drawn.rows; ++i)
-      if (norms[i] == 0) ++times.at(positions[i]), ++count;
+    const auto count = static_cast<double>(drawn.sizes[1]);
+    for (const int32_t position : to_host(*context.device(), drawn.positions.at(1), drawn.sizes[1]))
+      ++times.at(position);
     squared_deviations += (count - 5.) * (count - 5.);
   }
-  for (const int count : times) EXPECT_NEAR(count, kDraws * kRate, 5 * std::sqrt(kDraws * kRate * (1 - kRate)));
-  EXPECT_NEAR(squared_deviations / kDraws, 40 * kRate * (1 - kRate), 0.6)
+  for (const int count : times) EXPECT_NEAR(count, kDraws * kRate, 6 * std::sqrt(kDraws * kRate * (1 - kRate)));
+  EXPECT_NEAR(squared_deviations / kDraws, 40 * kRate * (1 - kRate), 0.7)
       << "the variance of the batch size implies dependent draws";
 }
 

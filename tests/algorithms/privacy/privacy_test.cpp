@@ -278,10 +278,10 @@ TEST(DpSgd, RejectsUnsupportedSettings) {
   rejects("run.precision=bf16", "run.precision is \"bf16\"");
   rejects("data.partition=diet", "gives a sample to several workers");
   rejects("discriminator.layers=[\"flatten\", \"dense 8\", \"batch_norm\", \"dense heads\"]",
-          "discriminator.layers[2] \"batch_norm\" has weights");
+          "discriminator.layers[2] \"batch_norm\" mixes the samples");
   rejects(
       "discriminator.layers=[\"flatten\", {layer=\"minibatch_discrimination\", kernels=3, dims=2}, \"dense heads\"]",
-      "discriminator.layers[1] \"minibatch_discrimination\" has weights");
+      "discriminator.layers[1] \"minibatch_discrimination\" mixes the samples");
   expect_refused(bad);
 }
 

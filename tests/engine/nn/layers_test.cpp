@@ -85,6 +85,8 @@ const Row kRows[] = {
     {"conditional_batch_norm in evaluation", R"(["conditional_batch_norm 4"])", {3, 2, 2}, 5, 1, 2e-6, false},
     {"projection", R"(["dense 5","leaky_relu","dense 4","projection"])", {1, 1, 3}, 5},
     {"layer_norm", R"(["layer_norm","relu"])", {2, 3, 8}, 2, 1, 1e-5},
+    {"group_norm", R"(["group_norm 3","relu"])", {2, 3, 6}, 2, 1, 1e-5},
+    {"dense group_norm", R"(["dense 8","group_norm 2","elu","dense 1"])", {1, 1, 4}, 5, 1, 1e-5},
     {"dense layer_norm", R"(["dense 9","layer_norm","elu","dense 1"])", {1, 1, 4}, 3, 1, 1e-5},
     {"max_pool 5x7", R"(["max_pool2d"])", {5, 7, 3}, 2},
     {"max_pool k3 s2 p1 relu", R"([{"layer":"max_pool2d","kernel":3,"stride":2,"pad":1},"relu"])", {5, 7, 2}, 2},

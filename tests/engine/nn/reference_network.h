@@ -161,6 +161,20 @@ inline Doubles layer_norm(const LayerWork& w, const Doubles& x) {
   return y;
 }
 
+inline Doubles group_norm(const LayerWork& w, const Doubles& x) {
+  const int64_t C = w.node.in.channels, size = w.node.in.size(), G = w.integer("groups", 1);
+  const auto group_of = [&](int64_t i) { return i / size * G + i % C / (C / G); };
+  const auto count = static_cast<double>(size / G);
+  Doubles mean(w.pass.batch * G), variance(mean.size()), y(x.size());
+  for (int64_t i = 0; i < std::ssize(x); ++i) mean[group_of(i)] += x[i] / count;
+  for (int64_t i = 0; i < std::ssize(x); ++i) variance[group_of(i)] += std::pow(x[i] - mean[group_of(i)], 2) / count;
+  for (int64_t i = 0; i < std::ssize(x); ++i)
+    y[i] = (x[i] - mean[group_of(i)]) / std::sqrt(variance[group_of(i)] + w.number("epsilon", 1e-5)) *
+               w.parameter(0, i % C) +
+           w.parameter(1, i % C);
+  return y;
+}
+
 inline Doubles pool(const LayerWork& w, const Doubles& x) {
   const Shape &in = w.node.in, &out = w.node.out;
   const int64_t K = w.integer("kernel", 2), stride = w.integer("stride", K), pad = w.integer("pad", 0);
@@ -306,6 +320,7 @@ inline Doubles apply(const LayerWork& w, const Doubles& x) {
   if (kind == "conv2d" || kind == "conv_transpose2d") return convolution(w, x, kind == "conv_transpose2d");
   if (kind == "batch_norm" || kind == "conditional_batch_norm") return batch_norm(w, x);
   if (kind == "projection") return projection(w, x);
+  if (kind == "group_norm") return group_norm(w, x);
   if (kind == "layer_norm") return layer_norm(w, x);
   if (kind == "max_pool2d" || kind == "average_pool2d") return pool(w, x);
   if (kind == "flatten") return reorder(w, x, w.node.in, true);
