@@ -243,15 +243,15 @@ TEST(ClippedSum, OneSampleChangesItByAtMostTheClipForHostileNetworks) {
 // Each image is one gray level, and each unit's weights cancel, so the first layer outputs nothing but its rounding
 // errors. If they depended on the size of the batch or on a sample's row, one sample would change all gradients.
 TEST(ClippedSum, AmplifiedRoundingErrorsDoNotCoupleSamples) {
-  constexpr int64_t kSide = 70;
+  constexpr int64_t kPixels = 784, kUnits = 8, kHalf = kPixels * kUnits / 2;
   const auto device = test_device(1);
-  BatchedModel model(device, network_of({"dense 70", "scale 1e12", "tanh", "dense 4"}, {1, 1, kSide}), {});
+  BatchedModel model(device, network_of({"dense 8", "scale 1e12", "tanh", "dense 4"}, {1, 1, kPixels}), {});
   std::vector<float> weights = model.replica_weights(0);
-  for (int64_t i = 0; i < kSide * kSide / 2; ++i) weights[kSide * kSide / 2 + i] = -weights[i];
-  std::fill_n(weights.begin() + kSide * kSide, kSide, 0.f);
+  for (int64_t i = 0; i < kHalf; ++i) weights[kHalf + i] = -weights[i];
+  std::fill_n(weights.begin() + 2 * kHalf, kUnits, 0.f);
   model.set_replica(0, weights, {});
   RealSamples real{*device, {}};
-  for (int i = 0; i < 513; ++i) real.values.insert(real.values.end(), kSide, std::sin(static_cast<float>(1 + i)));
+  for (int i = 0; i < 513; ++i) real.values.insert(real.values.end(), kPixels, std::sin(static_cast<float>(1 + i)));
   for (const int64_t count : testing_cpu() ? std::vector<int64_t>{2, 17, 65, 513} : std::vector<int64_t>{2}) {
     const double change = sensitivity(model, real, count, 0, ops::GanLossKind::kWasserstein, 1);
     EXPECT_LE(change, 1) << count << " samples";
@@ -439,8 +439,8 @@ TEST(DpSgdStep, AddsNewNoiseToEveryWeight) {
   const Settings settings = training::settings_of(
       training::kRing,
       {R"(discriminator.layers=["dense 200", {layer = "conv2d", filters = 90, kernel = 1}, "dense heads", "scale 0"])",
-       "discriminator.optimizer=sgd", "discriminator.learning_rate=1", "privacy.noise_multiplier=2.5",
-       "privacy.max_grad_norm=1", "privacy.delta=1e-5"});
+       "world.workers=2", "discriminator.optimizer=sgd", "discriminator.learning_rate=1",
+       "privacy.noise_multiplier=2.5", "privacy.max_grad_norm=1", "privacy.delta=1e-5"});
   std::vector<std::vector<float>> noise;
   for (const int steps : {2, 1}) {  // the second run replays the first
     TrainContext context(settings, training::data_of(settings));
