@@ -118,6 +118,9 @@ std::vector<Settings::Option> run_options() {
        "processes; auto uses ncclAllReduce if the transport is NCCL, and is ordered otherwise.",
        {"auto", "ordered"}},
       {"world.timeout", "10.0", "Heartbeat timeout in seconds, after which an unresponsive process counts as failed."},
+      {"world.stall_timeout", "300.0",
+       "Seconds that agon serve waits for a site that is connected but holds up the run, before it removes the site. "
+       "Allow for ten iterations at the slowest site."},
       {"world.crash_every",
        "0",
        "Iterations between simulated fail-stop crashes of a random worker; 0 disables them, and \"auto\" means "

@@ -136,7 +136,7 @@ bool affects_results(const std::string& key) {
   static const std::set<std::string> keys = {"run.threads",        "run.log_every",        "run.sample_every",
                                              "run.evaluate_every", "run.checkpoint_every", "run.keep_checkpoints",
                                              "world.server",       "world.ranks",          "world.transport",
-                                             "world.timeout",      "world.all_reduce"};
+                                             "world.timeout",      "world.all_reduce",     "world.stall_timeout"};
   return !keys.contains(key);
 }
 

@@ -2,6 +2,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <map>
 #include <memory>
 #include <string>
 #include <vector>
@@ -33,8 +34,11 @@ struct Address {
   /// Marks ranks that one launcher started (environment.h), as opposed to independent sites. Their rendezvous times
   /// out, any of them may stop the run, and only one logs.
   bool launched = false;
-  double stall_timeout = 120;  ///< seconds that the server waits for a site that is connected but holds up the run
+  double stall_timeout = 300;  ///< seconds that the server waits for a site that is connected but holds up the run
   AuditLog log = {};           ///< receives connections, refusals and traffic
+  /// Counts how often the server has removed each site for misbehaving. Copies share it, so that a ban still holds when
+  /// open_server() is called again.
+  std::shared_ptr<std::map<std::string, int>> offenses = std::make_shared<std::map<std::string, int>>();
 };
 
 /// Holds what a site sends to the server when it connects.
@@ -46,11 +50,11 @@ struct JoinRequest {
 };
 
 /// Handles a join request on the server and returns the payload of the response. To reject the site, throw Error: the
-/// site then throws the same message and code. Runs on the coordinator's thread, one request at a time.
+/// site then throws the same message and code. Runs on a network thread, one request at a time.
 using OnJoin = std::function<std::string(const JoinRequest&)>;
 
 /// Handles an accepted site that disconnects before the run starts. Returns whether to keep its slot so that it can
-/// join late. Runs on the same thread as OnJoin.
+/// join late. Never runs concurrently with OnJoin.
 using OnLeave = std::function<bool(const std::string& name)>;
 
 /// Listens at `address`, blocks until `sites` sites have joined, and sets the default communicator(). The server is

@@ -5,6 +5,7 @@
 
 #include <algorithm>
 
+#include "engine/comm/relay.h"
 #include "kernels/runtime/plugin.h"
 
 namespace agon {
@@ -23,6 +24,11 @@ class HostTransport final : public Transport {
     for (const P2POp& op : ops) {
       if (op.from == rank) out.push_back({op.to, op.source, op.bytes});
       if (op.to == rank) in.push_back({op.from, op.target, op.bytes});
+    }
+    if (auto* const relay = dynamic_cast<Relay*>(&processes())) {
+      std::vector<Relay::Message> messages;
+      for (const P2POp& op : ops) messages.push_back({op.from, op.to, op.bytes});
+      relay->expect(messages);
     }
     if (out.empty() && in.empty()) return;
     device()->synchronize();
@@ -74,6 +80,7 @@ std::map<int, NcclStatus> all_gather_statuses(Communicator& processes, const Ncc
     out.push_back({other, mine, sizeof(Message)});
     in.push_back({other, at(other), sizeof(Message)});
   }
+  for (const int from : connected_ranks(processes)) expect_from(processes, from, sizeof(Message));
   processes.exchange(out, in);
   std::map<int, NcclStatus> statuses;
   for (const int rank : connected_ranks(processes)) {

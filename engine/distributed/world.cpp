@@ -6,6 +6,7 @@
 #include <numeric>
 #include <set>
 
+#include "engine/comm/relay.h"
 #include "engine/distributed/message_batch.h"
 #include "kernels/common/mixing.h"
 
@@ -229,7 +230,9 @@ void World::all_gather_bytes(const void* values, void* all, size_t bytes) const 
   const auto* next_local = static_cast<const std::byte*>(values);
   for (int64_t r = 0; r < std::ssize(membership_.owners()); ++r) {
     std::byte* const slot = static_cast<std::byte*>(all) + static_cast<size_t>(r) * bytes;
-    if (const int from = membership_.owner_rank(r); from != processes_->rank()) {
+    const int from = membership_.owner_rank(r);
+    expect_from(*processes_, from, bytes);
+    if (from != processes_->rank()) {
       in.push_back({from, slot, bytes});
       continue;
     }

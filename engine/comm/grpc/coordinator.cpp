@@ -1,488 +1,493 @@
 #include "engine/comm/grpc/coordinator.h"
 
 #include <fmt/ranges.h>
-#include <grpcpp/security/auth_metadata_processor.h>
-#include <grpcpp/server_builder.h>
 #include <spdlog/spdlog.h>
-
-#include <cstdlib>
-
-#include "engine/comm/environment.h"
-#include "engine/comm/grpc/credentials.h"
 
 namespace agon {
 namespace {
 
-constexpr Seconds kHeartbeatInterval(0.1);
-constexpr Seconds kHandshakeTimeout(5);  // from connecting to the join request
-constexpr Seconds kInitialTimeout(10);   // heartbeat timeout until enable_fault_tolerance()
+constexpr Seconds kJoinTimeout(5);         // from connecting to the join request
+constexpr Seconds kStallWarning(30);       // see check_stalls()
+constexpr Seconds kAuditInterval(10);      // see audit()
+constexpr int kMaxOffenses = 3;            // the last one bans a site
+constexpr int kMaxStrangers = 64;          // connections beyond one for each site
+constexpr size_t kMaxUnmatched = 1 << 20;  // chunks in Link::sent
+constexpr int64_t kMaxLead = Communicator::kMaxLead;
 
-bool is_loopback(const std::string& peer) {
-  return peer.starts_with("ipv4:127.") || peer.starts_with("ipv6:[::1]") || peer.starts_with("ipv6:%5B::1%5D");
-}
-
-/// Implements the coordinator's end of a peer's stream.
-class ServerStream final : public Stream<grpc::ServerGenericBidiReactor> {
- public:
-  static ServerStream* open(Coordinator& coordinator, grpc::GenericCallbackServerContext* context) {
-    const std::shared_ptr<ServerStream> stream(new ServerStream(coordinator));
-    stream->self_ = stream;
-    stream->peer_ = std::make_shared<Coordinator::Peer>();
-    stream->peer_->sink = stream;
-    stream->peer_->address = context->peer();
-    for (const grpc::string_ref& name : context->auth_context()->FindPropertyValues(GRPC_X509_CN_PROPERTY_NAME))
-      stream->peer_->common_name.assign(name.data(), name.size());
-    stream->read();
-    return stream.get();
-  }
-  const std::shared_ptr<Coordinator::Peer>& peer() const { return peer_; }
-  void close(const grpc::Status& reason) override {
-    close_once([&] { Finish(reason); });
-  }
-
- private:
-  explicit ServerStream(Coordinator& coordinator) : coordinator_(coordinator) {}
-  void on_frame(grpc::ByteBuffer frame) override { coordinator_.on_frame(peer_, std::move(frame)); }
-  void on_end() override {
-    close(grpc::Status::OK);
-    coordinator_.on_frame(peer_, {});
-  }
-  void OnDone() override {
-    peer_.reset();
-    self_.reset();
-  }
-
-  Coordinator& coordinator_;
-  std::shared_ptr<ServerStream> self_;  // keeps the stream alive until OnDone()
-  std::shared_ptr<Coordinator::Peer> peer_;
-};
+int max_audited(int sites) { return 20 + 2 * sites; }
 
 }  // namespace
 
-Coordinator::Coordinator(const Address& address, int sites, OnJoin on_join, OnLeave on_leave, int late,
-                         const std::vector<std::string>& known, std::shared_ptr<Sink> root)
-    : sites_(static_cast<size_t>(sites)),
-      late_(static_cast<size_t>(late)),
-      uses_tls_(!address.credentials.certificate.empty()),
-      allows_remote_(uses_tls_ || address.credentials.insecure),
-      launched_(address.launched),
-      rendezvous_timeout_(rendezvous_timeout(address)),
-      on_join_(std::move(on_join)),
-      on_leave_(std::move(on_leave)),
-      root_(std::make_shared<Peer>()),
-      timeout_(kInitialTimeout),
-      expected_(known.begin(), known.end()) {
-  root_->sink = std::move(root);
-  grpc::ServerBuilder builder;
-  int port = 0;
-  const std::string endpoint = fmt::format("{}:{}", address.host, address.port);
-  builder.AddListeningPort(endpoint, server_credentials(address), &port);
-  builder.RegisterCallbackGenericService(this);
-  builder.SetMaxReceiveMessageSize(kMaxFrameBytes);
-  builder.AddChannelArgument(GRPC_ARG_ALLOW_REUSEPORT, 0);
-  builder.AddChannelArgument(GRPC_ARG_SERVER_HANDSHAKE_TIMEOUT_MS, 5000);
-  builder.AddChannelArgument(GRPC_ARG_HTTP2_STREAM_LOOKAHEAD_BYTES, kMaxFrameBytes);
-  server_ = builder.BuildAndStart();
-  if (!server_ || port == 0) {
-    const std::string problem = probe_address(address, /*listen=*/true);
-    fail(ErrorCode::kUsage, "the server cannot listen at {}: {}", endpoint,
-         problem.empty() ? "check that --key matches --cert" : problem);
+Coordinator::Coordinator(Options options, PeerPtr root)
+    : options_(std::move(options)),
+      launched_(options_.address.launched),
+      root_(std::move(root)),
+      names_(options_.known.begin(), options_.known.end()) {
+  now_ = last_tick_ = last_join_ = last_flush_ = options_.clock();
+}
+
+// Reads the clock once: a suspension after that must not count against the peers before the next event sees it.
+std::unique_lock<std::recursive_mutex> Coordinator::enter() {
+  std::unique_lock lock(mutex_);
+  const auto before = std::exchange(now_, options_.clock());
+  if (now_ - before > 3 * kHeartbeatInterval) {  // this process was suspended, so heartbeats may still be unread
+    resumed_at_ = now_;
+    overslept_ = now_ - before > 2 * timeout_;
+    for (const PeerPtr& peer : peers_) peer->last_seen = now_;
   }
-  thread_ = std::thread([this] { event_loop(); });
+  return lock;
 }
 
-Coordinator::~Coordinator() {
-  {
-    const std::lock_guard lock(mutex_);
-    stopping_ = true;
-    changed_.notify_one();
+// ---- Events ---------------------------------------------------------------------------------------------------------
+
+void Coordinator::on_connect(const PeerPtr& peer, const std::string& refusal) {
+  const auto lock = enter();
+  peer->connected_at = peer->last_seen = now_;
+  peers_.push_back(peer);
+  if (!refusal.empty()) return refuse(peer, refusal, ErrorCode::kUsage, "");
+  if (std::ssize(peers_) <= options_.sites + kMaxStrangers) return;
+  // The oldest gives way, so that idle connections cannot lock the sites out.
+  const auto is_stranger = [&](const PeerPtr& other) { return other->rank < 0 && !other->is_waiting; };
+  refuse(*std::ranges::find_if(peers_, is_stranger), "it was idle while too many were connected", ErrorCode::kRun);
+}
+
+void Coordinator::on_frame(const PeerPtr& peer, ClientFrame frame) {
+  const auto lock = enter();
+  peer->last_seen = now_;
+  if (!peer->connected || frame.has_heartbeat() || (stopping_ && !frame.has_data())) return;
+  if (peer->rank >= 0) {
+    if (const char* violation = apply(peer, frame)) penalize(peer, fmt::format("sent {}", violation));
+  } else if (peer->accepted) {
+    penalize(peer, "sent a frame before the run had started for it");
+  } else if (frame.has_join()) {
+    handle_join(peer, frame.join());
+  } else {
+    refuse(peer, "it did not begin with a join request");
   }
-  thread_.join();
-  server_->Shutdown(std::chrono::system_clock::now());
 }
 
-grpc::ServerGenericBidiReactor* Coordinator::CreateReactor(grpc::GenericCallbackServerContext* context) {
-  auto* const stream = ServerStream::open(*this, context);
-  on_frame(stream->peer(), make_frame({FrameType::kHeartbeat}));  // registers the peer as unidentified
-  return stream;
+void Coordinator::on_close(const PeerPtr& peer) {
+  const auto lock = enter();
+  if (!peer->connected) return;
+  if (!peer->accepted) return refuse(peer, "it disconnected without sending a join request");
+  const auto is_responsive = [&](const PeerPtr& other) { return other != peer && other->last_seen > resumed_at_; };
+  if (launched_ && peer->rank >= 0 && !done_ && !stopping_ && overslept_ && now_ - resumed_at_ < Seconds(2) &&
+      std::ranges::none_of(peers_, is_responsive)) {  // unlike sites, launched ranks do not reconnect
+    spdlog::error(
+        "the server (rank 0) was suspended for too long and all other ranks have exited; restart the run with "
+        "--resume");
+    abort(static_cast<int>(ErrorCode::kRun));
+  }
+  disconnect(peer, "closed its connection");
 }
 
-void Coordinator::on_frame(const std::shared_ptr<Peer>& peer, grpc::ByteBuffer frame) {
-  peer->last_seen = Time::now();
-  if (!frame.Valid()) peer->closed = true;
-  Header header;
-  Slices slices;
-  const int rank = peer->rank;
-  const bool data = rank >= 0 && parse_frame(frame, header, slices) && header.type == FrameType::kData;
-  std::shared_ptr<Peer> to;
-  {
-    const std::lock_guard lock(mutex_);
-    if (rank >= 0 && members_[rank] != peer) return;  // already evicted
-    if (data && header.from == rank && header.to >= 0 && header.to < std::ssize(members_)) {
-      to = members_[header.to];
+void Coordinator::tick() {
+  const auto lock = enter();
+  const Seconds elapsed = std::min<Seconds>(now_ - std::exchange(last_tick_, now_), 3 * kHeartbeatInterval);
+  // The other ranks get a second to exit first, because a broken stream discards unread frames.
+  if (exit_code_ && (all_disconnected() || now_ - aborted_at_ > Seconds(1))) stop();
+  if (stopping_) return;
+  for (const PeerPtr& peer : std::vector(peers_)) {
+    if (!peer->connected) continue;
+    if (peer->rank < 0 && !peer->is_waiting) {
+      if (now_ - peer->connected_at > kJoinTimeout)
+        refuse(peer, "it did not ask to take part in time", ErrorCode::kRun);
+    } else if (now_ - peer->last_seen > timeout_ && !(launched_ && peer->is_waiting)) {
+      remove(peer, fmt::format("sent no heartbeat for {} s", timeout_.count()));
+    } else if (!launched_ && peer->sink->backlog() > max_backlog(size())) {
+      penalize(peer, "did not read what it was sent");
     } else {
-      queue_.emplace_back().from = peer;
-      queue_.back().frame.Swap(&frame);
-      changed_.notify_one();
+      peer->sink->send(make_frame(&ServerFrame::set_heartbeat, true));
     }
   }
-  if (!to) return;
-  peer->last_sent = to->last_received = Time::now();
-  to->sink->send(std::move(frame), /*data=*/true);
+  const auto unrequested = std::ranges::find_if(links_, [&](const auto& link) {
+    const auto& sent = link.second.sent;
+    return !sent.empty() && (sent.size() > kMaxUnmatched || root_->progress > sent.front().second + 3 * kMaxLead);
+  });
+  if (unrequested != links_.end() && !launched_) penalize(members_[unrequested->first.first], "sent unrequested data");
+  if (!members_.empty() && !all_ready_ && !done_) check_stalls(elapsed);
+  if (now_ - last_flush_ > kAuditInterval) flush_audit();
+  if (const Seconds limit = rendezvous_timeout(options_.address);
+      launched_ && members_.empty() && now_ - last_join_ > limit)
+    root_->sink->close({ErrorCode::kRun,
+                        fmt::format("rendezvous timed out after {} s: expected {} other ranks, got {} [{}]; check that "
+                                    "all processes were started with the same MASTER_ADDR, MASTER_PORT and WORLD_SIZE",
+                                    limit.count(), options_.sites, names_.size(), fmt::join(names_, ", "))});
+}
+
+const char* Coordinator::apply(const PeerPtr& peer, ClientFrame& frame) {
+  const bool is_trusted = launched_ || peer == root_;
+  switch (frame.kind_case()) {
+    case ClientFrame::kData:
+    case ClientFrame::kCredit:
+      return relay(peer->rank, frame);
+    case ClientFrame::kProgress:
+      if (!is_between(frame.progress(), 0, kMaxIteration)) return "an invalid iteration";
+      // By going back, a site could make the others wait, and look as if they were stalling.
+      peer->progress = is_trusted ? frame.progress() : std::max(peer->progress, frame.progress());
+      break;
+    case ClientFrame::kRequest:
+      if (!is_between(frame.request(), 1, UINT8_MAX)) return "an invalid request";
+      peer->request = std::max(peer->request, frame.request());
+      break;
+    case ClientFrame::kIteration:
+      if (!querying_ || peer->iteration >= 0 || frame.iteration() < 0) return "an unrequested or invalid answer";
+      peer->iteration = frame.iteration();
+      break;
+    case ClientFrame::kReady:
+      if (!is_between(frame.ready(), 0, generation_)) return "an invalid generation";
+      peer->ready = frame.ready();
+      break;
+    case ClientFrame::kAbort:
+      if (!is_trusted) return "an abort, which only rank 0 may send";
+      abort(frame.abort());
+      break;
+    default:
+      return "a frame that is malformed or out of order";
+  }
+  advance();
+  return nullptr;
+}
+
+// ---- Data -----------------------------------------------------------------------------------------------------------
+
+const char* Coordinator::relay(int from, ClientFrame& frame) {
+  const int to = frame.has_data() ? frame.data().peer() : frame.credit().peer();
+  const int generation = frame.has_data() ? frame.data().generation() : frame.credit().generation();
+  if (!is_between(to, 0, size() - 1) || !is_between(generation, 0, generation_)) return "an invalid rank or generation";
+  if (generation < generation_ || !members_[to]) return nullptr;
+  ServerFrame relayed;  // built anew, so that unknown fields stay behind
+  if (frame.has_credit()) {
+    int64_t& in_flight = links_[{to, from}].in_flight;
+    if (in_flight < window_bytes(size()) / 2) return "credit for data that it has not received";
+    in_flight -= window_bytes(size()) / 2;
+    relayed.mutable_credit()->set_peer(from);
+    relayed.mutable_credit()->set_generation(generation);
+  } else {
+    Link& link = links_[{from, to}];
+    const int64_t cost = window_cost(frame.data());
+    if (cost == 0) return "malformed data";
+    if (link.in_flight >= window_bytes(size())) return "more data than the receiver has asked for";
+    link.in_flight += cost;
+    for (const std::string& chunk : frame.data().chunks()) link.sent.emplace_back(chunk.size(), root_->progress);
+    match(from, to);
+    if (!members_[from]) return nullptr;
+    relayed.mutable_data()->set_peer(from);
+    relayed.mutable_data()->set_generation(generation);
+    relayed.mutable_data()->mutable_chunks()->Swap(frame.mutable_data()->mutable_chunks());
+  }
+  members_[to]->sink->send(std::move(relayed));
+  return nullptr;
+}
+
+void Coordinator::expect(std::span<const Relay::Message> messages, int generation) {
+  const auto lock = enter();
+  ++collectives_;
+  for (const Relay::Message& message : messages) {
+    if (generation != generation_) return;
+    auto& expected = links_[{message.from, message.to}].expected;
+    for_each_chunk(message.bytes, [&](size_t, size_t size) { expected.emplace_back(size, collectives_); });
+    match(message.from, message.to);
+  }
+}
+
+void Coordinator::match(int from, int to) {
+  Link& link = links_[{from, to}];
+  for (; !link.expected.empty() && !link.sent.empty(); link.expected.pop_front(), link.sent.pop_front())
+    if (const size_t got = link.sent.front().first, due = link.expected.front().first; got != due && !launched_)
+      return penalize(members_[from], fmt::format("sent a message of the wrong size to rank {} (expected a chunk of {} "
+                                                  "bytes, got {})",
+                                                  to, due, got));
+}
+
+// Blames only the members that wait for nobody else. A query is answered at once. Without one, all ranks can enter the
+// first incomplete collective, where a message lacks either its data or its credit. Without that, all ranks can catch
+// up with rank 0. A trickle does not help: the time starts anew only when the whole run has moved on.
+void Coordinator::check_stalls(Seconds elapsed) {
+  int64_t first = collectives_ + 1;
+  for (const auto& [ranks, link] : links_)
+    if (!link.expected.empty()) first = std::min(first, link.expected.front().second);
+  std::set<int> owing;
+  for (const auto& [ranks, link] : links_)
+    if (!link.expected.empty() && link.expected.front().second == first)
+      owing.insert(link.in_flight < window_bytes(size()) ? ranks.first : ranks.second);
+  const auto holds_up = [&](const Peer& peer) {
+    if (querying_) return peer.iteration < 0;
+    if (!owing.empty()) return owing.contains(peer.rank);
+    if (root_->ready == generation_) return peer.confirmed && peer.ready != generation_;
+    return root_->progress - peer.progress > kMaxLead / 2;
+  };
+  const bool has_moved = std::exchange(position_, {first, slowest_}) != std::pair(first, slowest_);
+  const Seconds limit(options_.address.stall_timeout);
+  for (const PeerPtr& peer : peers_) {
+    if (has_moved) peer->stalled = {};
+    if (peer->rank < 0 || !holds_up(*peer)) continue;
+    if (peer->stalled < kStallWarning && peer->stalled + elapsed >= kStallWarning)
+      spdlog::warn("waiting for \"{}\", which is connected but has held up the run for {} s", peer->name,
+                   kStallWarning.count());
+    peer->stalled += elapsed;
+  }
+  for (const PeerPtr& peer : std::vector(peers_))
+    if (peer->stalled > limit && !launched_)
+      penalize(peer, fmt::format("held up the run for {} s (world.stall_timeout)", limit.count()));
+}
+
+// ---- Joining and agreements -----------------------------------------------------------------------------------------
+
+void Coordinator::handle_join(const PeerPtr& peer, const wire::Join& join) {
+  const std::string& name = peer->name = peer_text(join.name().substr(0, 256));
+  const bool started = !members_.empty(), ended = all_ready_ || done_;
+  if (join.version() != kProtocolVersion)
+    return refuse(peer, fmt::format("it uses protocol version {} (the server expects protocol version {}; install the "
+                                    "same agon release on both machines)",
+                                    int{join.version()}, kProtocolVersion));
+  if (name.empty() || name != join.name()) return refuse(peer, "its name is empty, too long or not printable");
+  if (!options_.address.credentials.certificate.empty() && peer->common_name != name)
+    return refuse(peer, fmt::format("it uses the name \"{}\", but its certificate was issued to \"{}\" (CN); pass that "
+                                    "name with --name",
+                                    name, peer_text(peer->common_name)));
+  if (is_banned(name)) return refuse(peer, "it is banned from this run; contact the server's operator");
+  if (join.participates()) {
+    if (ended || (started && !names_.contains(name)))
+      return refuse(peer,
+                    fmt::format("it tried to join as \"{}\" after the run had {}", name, ended ? "ended" : "started"));
+    // This may be the same site reconnecting before its old connection has timed out. With a certificate as proof it
+    // replaces a silent connection; otherwise it has to retry.
+    const PeerPtr other = waiting_.contains(name) ? waiting_[name] : started ? members_[rank_of(name)] : nullptr;
+    if (other && (peer->common_name.empty() || now_ - other->last_seen < timeout_ / 2))
+      return refuse(peer, fmt::format("it tried to join as \"{}\", which is already connected", name), ErrorCode::kRun);
+    if (other) remove(other, "was replaced by another one with this site's certificate", ErrorCode::kUsage);
+  }
+  const bool needs_slot = !started && (join.participates() || options_.late > 0);
+  if (needs_slot && std::ssize(names_) == options_.sites && !names_.contains(name))
+    return refuse(
+        peer, fmt::format("it tried to join as \"{}\", but all {} slots (--sites) are taken", name, options_.sites));
+  ServerFrame response;
+  try {
+    response.set_accept(options_.on_join({name, join.metadata(), join.participates(), started}));
+  } catch (const std::exception& error) {
+    const auto* const known = dynamic_cast<const Error*>(&error);
+    return refuse(peer, peer_text(error.what()), known ? known->code() : ErrorCode::kData, "");
+  }
+  peer->accepted = true;
+  audit("connected", *peer, {{"participates", join.participates()}});
+  peer->sink->send(std::move(response));
+  if ((peer->is_waiting = join.participates())) waiting_[name] = peer;
+  last_join_ = now_;
+  if (started) return advance();
+  if (needs_slot) names_.insert(name);
+  const int64_t banned = std::ranges::count_if(names_, [&](const std::string& site) { return is_banned(site); });
+  if (std::ssize(names_) < options_.sites || waiting_.empty() ||
+      std::ssize(waiting_) + std::max<int64_t>(options_.late, banned) < options_.sites)
+    return;
+  members_.resize(names_.size() + 1);
+  members_[root_->rank = 0] = root_;
+  admit_waiting(-1);
+}
+
+std::vector<int> Coordinator::admit_waiting(int64_t iteration) {
+  std::vector<int> ranks;
+  for (const auto& [name, peer] : std::exchange(waiting_, {})) {
+    members_[peer->rank = ranks.emplace_back(rank_of(name))] = peer;
+    peer->is_waiting = false;
+    peer->confirmed = iteration < 0;
+    peer->progress = iteration;
+    peer->last_seen = now_;
+  }
+  if (iteration < 0) ranks.push_back(0);
+  ServerFrame frame;
+  wire::Start& start = *frame.mutable_start();
+  start.set_size(size());
+  start.set_generation(generation_);
+  start.set_iteration(iteration);
+  *start.mutable_absent() = failure_frame().failure().absent();
+  for (const int rank : ranks) {
+    start.set_rank(rank);
+    members_[rank]->sink->send(frame);
+  }
+  return ranks;
+}
+
+void Coordinator::advance() {
+  if (stopping_) return;
+  int64_t slowest = kMaxIteration, furthest = 0;
+  int highest = 0, unanimous = all_disconnected() ? 0 : UINT8_MAX;
+  bool all_ready = true, all_answered = true;
+  for (const PeerPtr& peer : members_) {
+    if (!peer) continue;
+    slowest = std::min(slowest, peer->progress);
+    furthest = std::max(furthest, peer->iteration);
+    highest = std::max(highest, peer->request);
+    if (peer != root_) unanimous = std::min(unanimous, peer->request);
+    all_ready &= !peer->confirmed || peer->ready == generation_;
+    all_answered &= peer->iteration >= 0;
+  }
+  const int request = launched_ ? highest : root_->request > 0 ? root_->request : unanimous;
+  if (slowest >= 0 && slowest != slowest_) broadcast(make_frame(&ServerFrame::set_progress, slowest_ = slowest));
+  if (all_ready && !std::exchange(all_ready_, true)) broadcast(make_frame(&ServerFrame::set_all_ready, true));
+  if (querying_ && all_answered) {
+    querying_ = false;
+    // There is at most one decision per iteration, and no honest rank is further ahead than this.
+    decided_ = std::max(decided_ + 1, std::min(furthest, root_->iteration + 2 * kMaxLead));
+    for (const PeerPtr& peer : members_)
+      if (peer && peer->request <= request) peer->request = 0;
+    ServerFrame frame;
+    frame.mutable_decision()->set_iteration(decided_);
+    frame.mutable_decision()->set_request(request);
+    for (const int rank : admit_waiting(decided_)) frame.mutable_decision()->add_rejoined(rank);
+    broadcast(frame);
+  } else if (!querying_ && (request > 0 || !waiting_.empty()) && slowest >= 0 &&
+             (launched_ || decided_ < root_->progress + 4 * kMaxLead)) {  // sites must not pile up decisions
+    querying_ = true;
+    for (const PeerPtr& peer : members_)
+      if (peer) peer->iteration = -1;
+    broadcast(make_frame(&ServerFrame::set_query, true));
+  }
+}
+
+// Rank 0 comes last, because its answer to a query may change the members.
+void Coordinator::broadcast(const ServerFrame& frame) {
+  for (int rank = size() - 1; rank >= 0; --rank)
+    if (members_[rank]) members_[rank]->sink->send(frame);
+}
+
+ServerFrame Coordinator::failure_frame() const {
+  ServerFrame frame;
+  for (int rank = 0; rank < size(); ++rank)
+    if (!members_[rank]) frame.mutable_failure()->add_absent(rank);
+  return frame;
+}
+
+// ---- Calls from rank 0 ----------------------------------------------------------------------------------------------
+
+void Coordinator::enable_fault_tolerance(Seconds timeout) {
+  const auto lock = enter();
+  timeout_ = timeout;
+  fault_tolerant_ = true;
+}
+
+void Coordinator::confirm_rejoined() {
+  const auto lock = enter();
+  for (const PeerPtr& peer : peers_) peer->confirmed = true;
+}
+
+void Coordinator::ban(int rank, const std::string& reason) {
+  const auto lock = enter();
+  if (launched_ || !is_between(rank, 1, size() - 1)) return;
+  (*options_.address.offenses)[*std::next(names_.begin(), rank - 1)] = kMaxOffenses;
+  const auto waiting = waiting_.find(*std::next(names_.begin(), rank - 1));  // it may have left and come back meanwhile
+  penalize(waiting == waiting_.end() ? members_[rank] : waiting->second, reason);
+}
+
+void Coordinator::finish() {
+  const auto lock = enter();
+  done_ = true;
+  for (const PeerPtr& peer : std::vector(peers_))
+    if (!peer->confirmed) remove(peer, "rejoined after the run had ended");
+  broadcast(make_frame(&ServerFrame::set_done, true));
 }
 
 bool Coordinator::all_disconnected() {
   const std::lock_guard lock(mutex_);
-  return std::all_of(members_.begin(), members_.end(), [&](const auto& peer) { return !peer || peer == root_; });
+  return std::ranges::none_of(peers_, [](const PeerPtr& peer) { return peer->rank > 0; });
 }
 
-void Coordinator::event_loop() {
-  auto last_heartbeat = Time::now();
-  while (true) {
-    std::deque<Envelope> batch;
-    {
-      std::unique_lock lock(mutex_);
-      changed_.wait_until(lock, last_heartbeat + std::chrono::duration_cast<Time::duration>(kHeartbeatInterval),
-                          [&] { return stopping_ || !queue_.empty(); });
-      if (stopping_) return;
-      batch.swap(queue_);
+void Coordinator::abort(int exit_code) {
+  options_.on_abort(exit_code);
+  stopping_ = true;
+  exit_code_ = exit_code;
+  aborted_at_ = now_;
+  for (const PeerPtr& peer : peers_)
+    if (peer->rank > 0) peer->sink->send(make_frame(&ServerFrame::set_abort, exit_code));
+}
+
+void Coordinator::stop() {
+  const auto lock = enter();
+  stopping_ = true;
+  while (!peers_.empty()) disconnect(peers_.back(), "was connected when the server stopped");
+  flush_audit();
+  if (exit_code_) root_->sink->send(make_frame(&ServerFrame::set_abort, *exit_code_));
+}
+
+// ---- Leaving --------------------------------------------------------------------------------------------------------
+
+void Coordinator::refuse(PeerPtr peer, const std::string& reason, ErrorCode code, const char* prefix) {
+  if (audit("refused", *peer, {{"reason", reason}}))
+    spdlog::warn("rejected {}: {}", peer->name.empty() ? "the peer at " + peer->address : '"' + peer->name + '"',
+                 reason);
+  peer->sink->close({code, prefix + reason});
+  disconnect(peer, "was refused");
+}
+
+bool Coordinator::is_banned(const std::string& name) const {
+  const auto found = options_.address.offenses->find(name);
+  return found != options_.address.offenses->end() && found->second >= kMaxOffenses;
+}
+
+void Coordinator::penalize(PeerPtr peer, const std::string& reason) {
+  if (!peer || !peer->connected || peer == root_) return;
+  // Anybody may send a check request under a site's name, unless TLS is used.
+  if (peer->rank < 0 && !peer->is_waiting) return refuse(peer, "it " + reason);
+  const bool banned = ++(*options_.address.offenses)[peer->name] >= kMaxOffenses;
+  spdlog::warn("{} \"{}\" because it {}", banned ? "banned" : "removed", peer->name, reason);
+  remove(peer, reason, banned ? ErrorCode::kUsage : ErrorCode::kRun);
+}
+
+void Coordinator::remove(PeerPtr peer, const std::string& reason, ErrorCode code) {
+  if (!peer->connected) return;
+  const bool banned = is_banned(peer->name);
+  audit("removed", *peer, {{"reason", reason}, {"banned", banned}});
+  peer->sink->close(
+      {code, fmt::format("this process {} and was {} from the run", reason, banned ? "banned" : "removed")});
+  disconnect(peer, reason);
+}
+
+void Coordinator::disconnect(PeerPtr peer, const std::string& reason) {
+  peer->connected = false;
+  std::erase(peers_, peer);
+  if (peer->accepted) audit("disconnected", *peer, {{"reason", reason}, {"bytes", peer->sink->traffic()}});
+  if (peer->is_waiting) {
+    waiting_.erase(peer->name);
+    if (members_.empty() && !stopping_ && !(options_.on_leave && options_.on_leave(peer->name)))
+      names_.erase(peer->name);
+  }
+  if (peer->rank < 0) return;
+  members_[peer->rank].reset();
+  if (stopping_) return;
+  // Some ranks may not know yet of the sites that are rejoining, so those sites have to reconnect.
+  for (const PeerPtr& other : std::vector(peers_))
+    if (!other->confirmed) {
+      members_[std::exchange(other->rank, -1)].reset();
+      remove(other, "was rejoining when another site failed");
     }
-    // Read the clock once: a suspension after this line must not count against the peers before the next pass sees it.
-    const auto now = Time::now();
-    if (const auto gap = now - last_heartbeat; gap > 3 * kHeartbeatInterval) {
-      // This process was suspended, so the peers' heartbeats may still be unread.
-      resumed_at_ = now;
-      stalled_ = gap > 2 * timeout_.load();
-      for (const auto& peer : members_)
-        if (peer && peer->last_seen.load() < resumed_at_) peer->last_seen = resumed_at_;
-    }
-    for (const Envelope& envelope : batch) handle(envelope);
-    if (now - last_heartbeat < kHeartbeatInterval) continue;
-    last_heartbeat = now;
-    tick(now);
-  }
-}
-
-void Coordinator::tick(Time::time_point now) {
-  broadcast({FrameType::kHeartbeat});
-  for (const auto& [name, peer] : waiting_) peer->sink->send(make_frame({FrameType::kHeartbeat}));
-  for (const auto& peer : std::vector(members_))
-    if (peer && peer != root_ && now - peer->last_seen.load() > timeout_.load())
-      evict(peer, fmt::format("sent no heartbeat for {} s", timeout_.load().count()));
-  for (const auto& [name, peer] : std::map(waiting_))
-    if (!launched_ && now - peer->last_seen.load() > timeout_.load())
-      disconnect(peer, "timed out while waiting for the run to start");
-  if (fault_tolerant_ && !done_) warn_about_stragglers();
-  for (const auto& peer : std::vector(unidentified_.begin(), unidentified_.end()))
-    if (now - peer->connected_at > kHandshakeTimeout) reject(peer, "sent no join request in time");
-  if (launched_ && members_.empty() && now - last_join_ > rendezvous_timeout_) {
-    std::vector<std::string> names;
-    for (const auto& [name, peer] : waiting_) names.push_back(name);
-    root_->sink->close({grpc::StatusCode::DEADLINE_EXCEEDED,
-                        fmt::format("rendezvous timed out after {} s: expected {} other ranks, got {} [{}]; check that "
-                                    "all processes were started with the same MASTER_ADDR, MASTER_PORT and WORLD_SIZE",
-                                    rendezvous_timeout_.count(), sites_, waiting_.size(), fmt::join(names, ", "))});
-  }
-}
-
-void Coordinator::handle(const Envelope& envelope) {
-  const std::shared_ptr<Peer>& peer = envelope.from;
-  if (!envelope.frame.Valid()) {
-    const auto is_responsive = [&](const auto& other) {
-      return other && other != root_ && !other->closed && other->last_seen.load() > resumed_at_;
-    };
-    if (launched_ && peer->rank >= 0 && !done_ && stalled_ && Time::now() - resumed_at_ < Seconds(2) &&
-        std::none_of(members_.begin(), members_.end(),
-                     is_responsive)) {  // unlike sites, launched ranks do not reconnect
-      spdlog::error(
-          "the server (rank 0) was suspended for too long and all other ranks have exited; restart the run with "
-          "--resume");
-      abort(static_cast<int>(ErrorCode::kRun));
-    }
-    if (peer->rank >= 0) return evict(peer, "closed its connection");
-    if (unidentified_.erase(peer) > 0)
-      spdlog::warn("the peer at {} disconnected without sending a join request", peer->address);
-    return remove_waiting(peer);
-  }
-  Header header;
-  Slices slices;
-  if (!parse_frame(envelope.frame, header, slices)) return reject(peer, "sent a malformed frame");
-  if (peer->rank < 0) {
-    if (header.type == FrameType::kJoinRequest && peer->name.empty())
-      return handle_join(peer, header, payload_text(slices));
-    if (header.type != FrameType::kHeartbeat) return reject(peer, "sent a frame before it had joined the run");
-    if (peer->name.empty()) unidentified_.insert(peer);
-    return;
-  }
-  switch (header.type) {
-    case FrameType::kHeartbeat:
-      return;
-    case FrameType::kReady:
-      peer->ready = header.value;
-      return advance_agreements();
-    case FrameType::kProgress:
-      peer->progress = header.value;
-      return broadcast_progress();
-    case FrameType::kEvict:
-      if (peer != root_ || header.value <= 0 || header.value >= std::ssize(members_)) break;
-      if (const std::shared_ptr<Peer> offender = members_[header.value])
-        evict(offender, "sent a message of the wrong size");
-      return;
-    case FrameType::kControlRequest:
-      if (!launched_ && peer != root_) break;
-      request_ = std::max(request_, header.value);
-      return advance_agreements();
-    case FrameType::kIteration:
-      peer->iteration = header.value;
-      return advance_agreements();
-    case FrameType::kDone:
-      if (peer != root_) break;
-      done_ = true;
-      for (const auto& late : std::vector(members_))
-        if (late && !late->confirmed) evict(late, "rejoined after the run had ended");
-      return broadcast({FrameType::kDone});
-    case FrameType::kRejoinConfirmed:
-      if (peer != root_) break;
-      for (const auto& member : members_)
-        if (member) member->confirmed = true;
-      return;
-    case FrameType::kAbort:
-      if (!launched_ && peer != root_) break;
-      return abort(static_cast<int>(header.value));
-    default:
-      break;
-  }
-  reject(peer, "sent a frame type that it is not allowed to send");
-}
-
-void Coordinator::disconnect(const std::shared_ptr<Peer>& peer, const std::string& reason) {
-  if (peer->rank >= 0) return evict(peer, reason);
-  peer->sink->close({grpc::StatusCode::ABORTED, "this process " + reason});
-  remove_waiting(peer);
-}
-
-void Coordinator::remove_waiting(const std::shared_ptr<Peer>& peer) {
-  const auto found = waiting_.find(peer->name);
-  if (found == waiting_.end() || found->second != peer) return;
-  waiting_.erase(found);
-  if (!members_.empty()) return;  // the run has started, so it keeps its slot
-  if (!on_leave_ || !on_leave_(peer->name)) expected_.erase(peer->name);
-}
-
-// A rank that sends heartbeats never times out, however long it computes. It counts as a straggler if rank 0's last
-// message is old, another rank has replied to it, and the rank is not itself still receiving data.
-void Coordinator::warn_about_stragglers() {
-  constexpr Seconds kStragglerTime(30);
-  const auto root_sent = root_->last_sent.load(),
-             cutoff = Time::now() - std::chrono::duration_cast<Time::duration>(kStragglerTime);
-  bool any_replied = false;
-  for (const auto& peer : members_)
-    if (peer && peer != root_ && peer->last_sent.load() > root_sent) any_replied = true;
-  for (const auto& peer : members_) {
-    if (!peer || peer == root_ || peer->last_sent.load() > root_sent) continue;
-    if (!any_replied || root_sent > cutoff || peer->last_received.load() > cutoff || peer->warned_for == root_sent)
-      continue;
-    peer->warned_for = root_sent;
-    spdlog::warn("waiting for \"{}\", which is connected but has sent no data for {:.0f} s{}", peer->name,
-                 Seconds(Time::now() - peer->last_sent.load()).count(),
-                 launched_ ? "" : "; to continue without it, restart this server with --resume --late 1");
-  }
-}
-
-void Coordinator::handle_join(const std::shared_ptr<Peer>& peer, const Header& header, const std::string& text) {
-  unidentified_.erase(peer);
-  const size_t tag_end = text.find('\0'), name = text.find('\0', tag_end + 1);
-  if (tag_end == std::string::npos || name == std::string::npos) return reject(peer, "sent a malformed join request");
-  const JoinRequest request{text.substr(tag_end + 1, name - tag_end - 1), text.substr(name + 1), header.value != 0,
-                            !members_.empty()};
-  const auto is_printable = [](char c) { return c == '\0' || (static_cast<unsigned char>(c) >= ' ' && c != '\x7f'); };
-  if (!std::all_of(text.begin(), text.begin() + static_cast<std::ptrdiff_t>(name), is_printable))
-    return reject(peer, "sent control characters in its name");
-  peer->name = request.name;
-  if (const std::string tag = text.substr(0, tag_end); tag != protocol_tag())
-    return reject(peer,
-                  fmt::format("uses {} (the server expects {}; install the same agon release on both machines)",
-                              tag.starts_with(kProtocolTagPrefix) ? tag : "the unversioned protocol of agon " + tag,
-                              protocol_tag()));
-  if (!allows_remote_ && !is_loopback(peer->address))
-    return reject(peer, "connected from another machine without a certificate");
-  if (request.name.empty()) return reject(peer, "sent an empty name");
-  if (uses_tls_ && peer->common_name.empty())
-    return reject(peer, "has a certificate without a common name (CN); the CN must be the site's name");
-  if (!peer->common_name.empty() && peer->common_name != request.name)
-    return reject(
-        peer, fmt::format("uses the name \"{}\", but its certificate was issued to \"{}\"; pass that name with --name",
-                          request.name, peer->common_name));
-  if (request.participates) {
-    const auto known = ranks_.find(request.name);
-    if (all_ready_ || done_ || (!members_.empty() && known == ranks_.end()))
-      return reject(peer, fmt::format("tried to join as \"{}\" after the run had {}", request.name,
-                                      all_ready_ || done_ ? "ended" : "started"));
-    const std::shared_ptr<Peer> other = waiting_.contains(request.name) ? waiting_[request.name]
-                                        : known != ranks_.end()         ? members_[known->second]
-                                                                        : nullptr;
-    // This may be the same site reconnecting before its old connection has timed out. With a certificate as proof it
-    // replaces a silent connection; otherwise it has to retry.
-    if (other && (peer->common_name.empty() || Time::now() - other->last_seen.load() < timeout_.load() / 2))
-      return reject(peer, fmt::format("tried to join as \"{}\", which is already connected", request.name),
-                    ErrorCode::kRun);
-    if (other) {
-      other->sink->close({grpc::StatusCode::ABORTED,
-                          "another process has joined with this site's certificate and replaced this one",
-                          std::to_string(static_cast<int>(ErrorCode::kUsage))});
-      disconnect(other, "reconnected");
-    }
-  }
-  const bool needs_slot = request.participates || late_ > 0;
-  if (members_.empty() && needs_slot && expected_.size() == sites_ && !expected_.contains(request.name))
-    return reject(peer,
-                  fmt::format("tried to join as \"{}\", but all {} slots (--sites) are taken", request.name, sites_));
-  std::string payload;
-  try {
-    payload = on_join_(request);
-  } catch (const Error& error) {
-    peer->sink->close({grpc::StatusCode::FAILED_PRECONDITION, error.what(), std::to_string(error.exit_code())});
-    return spdlog::warn("rejected \"{}\": {}", request.name, error.what());
-  }
-  peer->sink->send(make_frame({FrameType::kJoinResponse}, payload));
-  if (request.participates) waiting_[request.name] = peer;
-  last_join_ = Time::now();
-  if (!members_.empty()) return advance_agreements();
-  if (needs_slot) expected_.insert(request.name);
-  if (expected_.size() == sites_ && waiting_.size() + late_ >= sites_) start_run();
-}
-
-void Coordinator::reject(const std::shared_ptr<Peer>& peer, const std::string& reason, ErrorCode code) {
-  if (peer->rank >= 0) return evict(peer, reason);
-  unidentified_.erase(peer);
-  spdlog::warn("rejected the peer at {} because it {}", peer->address, reason);
-  peer->sink->close({grpc::StatusCode::PERMISSION_DENIED, "the server rejected this process because it " + reason,
-                     std::to_string(static_cast<int>(code))});
-}
-
-void Coordinator::start_run() {
-  const std::lock_guard lock(mutex_);  // no data may be relayed before kStart is queued for every rank
-  members_ = {root_};
-  for (const std::string& name : expected_) {
-    ranks_[name] = static_cast<int>(members_.size());
-    members_.push_back(waiting_[name]);
-  }
-  waiting_.clear();
-  for (int rank = 0; rank < std::ssize(members_); ++rank) {
-    const std::shared_ptr<Peer>& peer = members_[rank];
-    if (!peer) continue;
-    peer->rank = rank;
-    peer->last_seen = Time::now();
-    peer->sink->send(
-        make_frame({.type = FrameType::kStart, .from = static_cast<int>(members_.size()), .to = rank, .value = -1},
-                   absent_ranks()));
-  }
-}
-
-void Coordinator::evict(const std::shared_ptr<Peer>& peer, const std::string& reason) {
-  if (members_[peer->rank] != peer) return;
-  {
-    const std::lock_guard lock(mutex_);
-    const auto remove = [&](std::shared_ptr<Peer>& member, const std::string& cause) {
-      member->sink->close({grpc::StatusCode::ABORTED, "this process " + cause + " and was removed from the run"});
-      member.reset();
-    };
-    remove(members_[peer->rank], reason);
-    // Some ranks may not know yet of the sites that are rejoining, so those sites have to reconnect.
-    for (auto& other : members_)
-      if (other && !other->confirmed) remove(other, "was rejoining when another site failed");
-  }
   if (all_ready_ || done_) return;
   if (!fault_tolerant_) {
     spdlog::error("\"{}\" {} before training started", peer->name, reason);
-    if (launched_) abort(static_cast<int>(ErrorCode::kRun));
-    // Rank 0 restarts the rendezvous, and all sites join again.
-    return root_->sink->send(make_frame({FrameType::kFailure}, absent_ranks()));
+    if (launched_) return abort(static_cast<int>(ErrorCode::kRun));
+    return root_->sink->send(failure_frame());  // rank 0 restarts the rendezvous, and all sites join again
   }
-  ++failures_;
-  for (const auto& other : members_)
-    if (other) other->sink->send(make_frame({FrameType::kFailure}, absent_ranks()));
-  broadcast_progress();
-  advance_agreements();
+  ++generation_;
+  links_.clear();
+  broadcast(failure_frame());
+  advance();
 }
 
-void Coordinator::broadcast_progress() {
-  int64_t min = INT64_MAX;
-  for (const auto& peer : members_)
-    if (peer) min = std::min(min, peer->progress);
-  if (min != slowest_) broadcast({.type = FrameType::kProgress, .value = slowest_ = min});
+// Counts per certificate, so that one peer's flood hides no events of another.
+bool Coordinator::audit(const std::string& event, const Peer& peer, nlohmann::json fields) {
+  if (++audited_[{event, peer.fingerprint}] > max_audited(options_.sites)) return false;
+  fields.update({{"peer", peer.common_name.empty() ? peer.name : peer.common_name},
+                 {"address", peer.address},
+                 {"fingerprint", peer.fingerprint}});
+  options_.address.log.write(event, fields);
+  return true;
 }
 
-std::vector<int32_t> Coordinator::absent_ranks() const {
-  std::vector<int32_t> ranks;
-  for (int rank = 0; rank < std::ssize(members_); ++rank)
-    if (!members_[rank]) ranks.push_back(rank);
-  return ranks;
-}
-
-void Coordinator::advance_agreements() {
-  const auto all = [&](auto predicate) {
-    return std::all_of(members_.begin(), members_.end(), [&](const auto& peer) { return !peer || predicate(*peer); });
-  };
-  if (!all_ready_ && all([&](const Peer& peer) { return !peer.confirmed || peer.ready == failures_; })) {
-    all_ready_ = true;
-    broadcast({FrameType::kAllReady});
-  }
-  if (!querying_ && (request_ > 0 || !waiting_.empty())) {
-    querying_ = true;
-    for (const auto& peer : members_)
-      if (peer) peer->iteration = -1;
-    broadcast({FrameType::kQueryIteration});
-  }
-  if (querying_ && all([](const Peer& peer) { return peer.iteration >= 0; })) {
-    ++agreed_iteration_;                                                // at most one decision per iteration
-    const int64_t max = root_->iteration + 2 * Communicator::kMaxLead;  // bounds what an untrusted site reports
-    for (const auto& peer : members_)
-      if (peer) agreed_iteration_ = std::max(agreed_iteration_, std::min(peer->iteration, max));
-    for (const int rank : admit_waiting()) broadcast({.type = FrameType::kRejoin, .value = rank});
-    broadcast({.type = FrameType::kDecision, .to = static_cast<int32_t>(request_), .value = agreed_iteration_});
-    querying_ = false;
-    request_ = 0;
-  }
-}
-
-std::vector<int> Coordinator::admit_waiting() {
-  std::vector<int> ranks;
-  const std::lock_guard lock(mutex_);
-  for (const auto& [name, peer] : waiting_) {
-    peer->rank = ranks.emplace_back(ranks_.at(name));
-    peer->confirmed = false;
-    peer->progress = agreed_iteration_;
-    members_[peer->rank] = peer;
-  }
-  for (const auto& [name, peer] : waiting_)
-    peer->sink->send(make_frame({.type = FrameType::kStart,
-                                 .from = static_cast<int>(members_.size()),
-                                 .to = peer->rank,
-                                 .generation = static_cast<int32_t>(failures_),
-                                 .value = agreed_iteration_},
-                                absent_ranks()));
-  waiting_.clear();
-  return ranks;
-}
-
-void Coordinator::broadcast(const Header& header) {
-  for (const auto& peer : members_)
-    if (peer) peer->sink->send(make_frame(header));
-}
-
-// Waits up to a second for the other ranks to exit first, because a broken stream discards unread frames.
-void Coordinator::abort(int exit_code) {
-  report_exit_code(exit_code);  // the launcher must not keep waiting for a suspended rank
-  for (const auto& peer : members_)
-    if (peer && peer != root_) peer->sink->send(make_frame({.type = FrameType::kAbort, .value = exit_code}));
-  const auto all_closed = [&] {
-    return std::all_of(members_.begin(), members_.end(),
-                       [&](const auto& peer) { return !peer || peer == root_ || peer->closed; });
-  };
-  for (const auto begin = Time::now(); !all_closed() && Time::now() - begin < Seconds(1);)
-    std::this_thread::sleep_for(std::chrono::milliseconds(1));
-  std::_Exit(exit_code);
+void Coordinator::flush_audit() {
+  last_flush_ = now_;
+  for (const auto& [key, count] : std::exchange(audited_, {}))
+    if (const int omitted = count - max_audited(options_.sites); omitted > 0)
+      options_.address.log.write(key.first,
+                                 {{"fingerprint", key.second}, {"count", omitted}, {"reason", "too many to list"}});
 }
 
 }  // namespace agon

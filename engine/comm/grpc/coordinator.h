@@ -1,139 +1,157 @@
 #pragma once
 
-#include <grpcpp/generic/async_generic_service.h>
-#include <grpcpp/server.h>
-
-#include <atomic>
-#include <condition_variable>
 #include <deque>
 #include <map>
 #include <mutex>
+#include <optional>
 #include <set>
-#include <thread>
 
-#include "engine/comm/grpc/stream.h"
-#include "engine/comm/rendezvous.h"
+#include "engine/comm/grpc/protocol.h"
+#include "engine/comm/relay.h"
 
 namespace agon {
 
-/// Runs the rendezvous, relays data between ranks and detects failures, inside the process of rank 0. One thread
-/// handles all control frames, so every rank sees control events in the same order. gRPC's threads relay the data
-/// frames.
-class Coordinator final : public grpc::CallbackGenericService {
+/// Runs the rendezvous, relays data between ranks, and removes the ranks that fail, stall or violate the protocol. It
+/// does no I/O of its own. Thread-safe: it handles one event at a time, so all ranks see them in the same order.
+class Coordinator {
  public:
+  /// Holds the arguments of open_server(), and the coordinator's surroundings.
+  struct Options {
+    Address address;
+    int sites;
+    OnJoin on_join;
+    OnLeave on_leave;
+    int late;
+    std::vector<std::string> known;
+    std::function<void(int exit_code)> on_abort;  ///< is called before the ranks are told to exit
+    std::function<Time::time_point()> clock = Time::now;
+  };
   /// Holds the state of one connection, before and after it has joined.
   struct Peer {
-    std::shared_ptr<Sink> sink;                                 ///< sends frames to the peer
-    std::string address;                                        ///< as gRPC reports it
-    std::string common_name;                                    ///< from its certificate; empty without TLS
-    std::string name;                                           ///< from its join request
-    std::atomic<int> rank = -1;                                 ///< -1 until it is a member of the run
-    std::atomic<Time::time_point> last_seen = Time::now();      ///< last frame of any type from the peer
-    std::atomic<Time::time_point> last_sent = Time::now();      ///< last data frame from the peer
-    std::atomic<Time::time_point> last_received = Time::now();  ///< last data frame to the peer
-    std::atomic<bool> closed = false;                           ///< its stream has ended
-    Time::time_point warned_for;                                ///< limits warn_about_stragglers() to once per wait
-    const Time::time_point connected_at = Time::now();          ///< when the stream was opened
-    int64_t ready = -1;                                         ///< value of its last kReady
-    int64_t iteration = -1;                                     ///< value of its last kIteration
-    int64_t progress = 0;                                       ///< value of its last kProgress
-    bool confirmed = true;                                      ///< false from rejoining until kRejoinConfirmed
+    std::shared_ptr<Sink<ServerFrame>> sink;
+    std::string address;      ///< as gRPC reports it
+    std::string common_name;  ///< of its certificate; empty without TLS
+    std::string fingerprint;  ///< of its certificate
+    std::string name;         ///< from its join request
+    bool connected = true;
+    bool accepted = false;
+    bool is_waiting = false;  ///< is in waiting_
+    bool confirmed = true;    ///< false from rejoining until confirm_rejoined()
+    int rank = -1;            ///< -1 until it is a member of the run
+    Time::time_point connected_at, last_seen;
+    Seconds stalled{};       ///< how long it has held up the run at its current position
+    int64_t progress = -1;   ///< its last ClientFrame::progress
+    int64_t iteration = -1;  ///< its answer to the last query
+    int ready = -1;          ///< its last ClientFrame::ready
+    int request = 0;         ///< its highest request that has not been granted
   };
+  using PeerPtr = std::shared_ptr<Peer>;
 
-  /// Starts listening; see open_server() for the arguments. `root` receives the frames for rank 0, and is closed if the
-  /// rendezvous times out. Throws Error(kUsage) if the port cannot be opened.
-  Coordinator(const Address& address, int sites, OnJoin on_join, OnLeave on_leave, int late,
-              const std::vector<std::string>& known, std::shared_ptr<Sink> root);
-  ~Coordinator() override;
+  /// Creates a coordinator. `root` is the peer of rank 0, which is closed if the rendezvous times out.
+  Coordinator(Options options, PeerPtr root);
 
-  /// Handles a frame from `peer`. An invalid (default-constructed) frame marks the end of its stream. Thread-safe.
-  void on_frame(const std::shared_ptr<Peer>& peer, grpc::ByteBuffer frame);
-  /// Returns the peer that represents rank 0.
-  const std::shared_ptr<Peer>& root() const { return root_; }
+  /// Handles a new connection, and refuses it at once if a `refusal` is given.
+  void on_connect(const PeerPtr& peer, const std::string& refusal);
+  /// Handles a frame from `peer`.
+  void on_frame(const PeerPtr& peer, ClientFrame frame);
+  /// Handles the end of a connection.
+  void on_close(const PeerPtr& peer);
+  /// Sends heartbeats and enforces all timeouts. Call it every kHeartbeatInterval.
+  void tick();
+
+  /// Appends the messages of one collective to the schedule, unless `generation` has ended.
+  void expect(std::span<const Relay::Message> messages, int generation);
+  /// Sets the heartbeat timeout and lets the run continue after failures.
+  void enable_fault_tolerance(Seconds timeout);
+  /// Notes that all ranks now know of the sites that have rejoined.
+  void confirm_rejoined();
+  /// Implements Communicator::ban().
+  void ban(int rank, const std::string& reason);
+  /// Tells all ranks that the results are written.
+  void finish();
   /// Returns whether all ranks other than 0 have disconnected.
   bool all_disconnected();
-  /// Sets the heartbeat timeout and lets the run continue after failures.
-  void enable_fault_tolerance(Seconds timeout) {
-    timeout_ = timeout;
-    fault_tolerant_ = true;
-  }
+  /// Ignores further requests and failures, and completes the audit log and any abort.
+  void stop();
 
  private:
-  /// Holds a queued control frame and its sender.
-  struct Envelope {
-    std::shared_ptr<Peer> from;
-    grpc::ByteBuffer frame;
+  /// Holds the traffic from one rank to another in the current generation. Sites may run ahead of rank 0 or behind it,
+  /// so a chunk waits in one of the two queues until its counterpart arrives.
+  struct Link {
+    std::deque<std::pair<size_t, int64_t>> expected;  ///< size, and the number of the collective
+    std::deque<std::pair<size_t, int64_t>> sent;      ///< size, and the progress of rank 0 when it arrived
+    int64_t in_flight = 0;                            ///< window cost that the receiver has not acknowledged
   };
 
-  grpc::ServerGenericBidiReactor* CreateReactor(grpc::GenericCallbackServerContext* context) override;
-  /// Handles control frames and heartbeats until destruction.
-  void event_loop();
-  /// Dispatches one control frame.
-  void handle(const Envelope& envelope);
-  /// Sends heartbeats and enforces all timeouts.
-  void tick(Time::time_point now);
-  /// Validates a join request, and accepts or rejects it.
-  void handle_join(const std::shared_ptr<Peer>& peer, const Header& header, const std::string& text);
-  /// Disconnects an accepted peer. `reason` continues the sentence "this process ...", as in reject() and evict().
-  void disconnect(const std::shared_ptr<Peer>& peer, const std::string& reason);
-  /// Removes a disconnected peer from the waiting list.
-  void remove_waiting(const std::shared_ptr<Peer>& peer);
-  /// Logs the ranks that send heartbeats but hold up the run.
-  void warn_about_stragglers();
-  /// Logs the reason and closes the connection with `code`, or evicts the peer if it is a member.
-  void reject(const std::shared_ptr<Peer>& peer, const std::string& reason, ErrorCode code = ErrorCode::kUsage);
-  /// Assigns the ranks and starts the run.
-  void start_run();
-  /// Removes a member from the run and notifies the other ranks.
-  void evict(const std::shared_ptr<Peer>& peer, const std::string& reason);
-  /// Advances the final barrier and the agreement on control requests and rejoins, if all members have replied.
-  void advance_agreements();
-  /// Broadcasts the iteration of the slowest rank if it has changed.
-  void broadcast_progress();
-  /// Makes the waiting sites members from the agreed iteration on, and returns their ranks.
-  std::vector<int> admit_waiting();
-  /// Returns the ranks that are not connected.
-  std::vector<int32_t> absent_ranks() const;
-  /// Sends a frame without payload to all members.
-  void broadcast(const Header& header);
-  /// Tells all ranks to exit with `exit_code`, then exits.
-  [[noreturn]] void abort(int exit_code);
+  /// Locks the coordinator and reads the clock.
+  std::unique_lock<std::recursive_mutex> enter();
+  /// Applies a frame from a member. Returns how it violates the protocol, or null.
+  const char* apply(const PeerPtr& peer, ClientFrame& frame);
+  /// Applies a Data or Credit frame, like apply().
+  const char* relay(int from, ClientFrame& frame);
+  /// Compares the chunks that `from` has sent to `to` with the schedule, and penalizes it for a difference.
+  void match(int from, int to);
+  /// Accepts or refuses a join request.
+  void handle_join(const PeerPtr& peer, const wire::Join& join);
+  /// Makes the waiting sites members from `iteration` on (-1: from the start), and returns their ranks.
+  std::vector<int> admit_waiting(int64_t iteration);
+  /// Advances the slowest iteration, the final barrier, and the agreement on requests and rejoins.
+  void advance();
+  /// Charges `elapsed` to the members that hold up the run, and removes those that exceed Address::stall_timeout.
+  void check_stalls(Seconds elapsed);
+  /// Tells all ranks to exit, rank 0 last.
+  void abort(int exit_code);
 
-  const size_t sites_;
-  const size_t late_;
-  const bool uses_tls_;
-  const bool allows_remote_;  ///< accepts connections from other machines
-  const bool launched_;       ///< see Address::launched
-  const Seconds rendezvous_timeout_;
-  const OnJoin on_join_;
-  const OnLeave on_leave_;
-  const std::shared_ptr<Peer> root_;
-  std::atomic<Seconds> timeout_;  ///< heartbeat timeout
-  std::atomic<bool> fault_tolerant_ = false;
+  /// Turns away a peer that has not been accepted. It receives `prefix` + `reason`.
+  void refuse(PeerPtr peer, const std::string& reason, ErrorCode code = ErrorCode::kUsage,
+              const char* prefix = "the server rejected this process because ");
+  /// Removes a peer for an offense, and bans it for a repeated one. `reason` continues the sentence "this process ...".
+  void penalize(PeerPtr peer, const std::string& reason);
+  /// Removes an accepted peer, which may reconnect if `code` is kRun.
+  void remove(PeerPtr peer, const std::string& reason, ErrorCode code = ErrorCode::kRun);
+  /// Forgets a peer whose connection is closed. If it was a member, notifies the other ranks.
+  void disconnect(PeerPtr peer, const std::string& reason);
+  /// Writes an event to the audit log and returns true, or only counts it if there are too many of its kind.
+  bool audit(const std::string& event, const Peer& peer, nlohmann::json fields);
+  /// Writes the numbers of the events that audit() has only counted.
+  void flush_audit();
 
-  // Used only by the event loop.
-  std::set<std::shared_ptr<Peer>> unidentified_;          ///< connected, but no join request yet
-  std::map<std::string, std::shared_ptr<Peer>> waiting_;  ///< accepted, but not yet members; by name
-  std::set<std::string> expected_;                        ///< names that hold a slot, including late sites
-  std::map<std::string, int> ranks_;                      ///< by name; fixed when the run starts
-  Time::time_point last_join_ = Time::now();
+  /// Sends a frame to all members.
+  void broadcast(const ServerFrame& frame);
+  /// Returns a Failure frame that lists the absent ranks.
+  ServerFrame failure_frame() const;
+  /// Returns the rank of a site in `names_`.
+  int rank_of(const std::string& name) const { return 1 + std::distance(names_.begin(), names_.find(name)); }
+  int size() const { return static_cast<int>(members_.size()); }
+  bool is_banned(const std::string& name) const;
+
+  const Options options_;
+  const bool launched_;  ///< see Address::launched
+  const PeerPtr root_;
+  std::recursive_mutex mutex_;  // recursive, because rank 0 answers a query at once
+  Seconds timeout_ = kInitialTimeout;
+  bool fault_tolerant_ = false;
+
+  std::vector<PeerPtr> peers_;              ///< all open connections, oldest first; without rank 0
+  std::map<std::string, PeerPtr> waiting_;  ///< accepted, but not yet members; by name
+  std::set<std::string> names_;             ///< of the sites that hold a slot; in rank order once the run has started
+  std::vector<PeerPtr> members_;            ///< by rank; null for absent ranks; empty until the run starts
+  std::map<std::pair<int, int>, Link> links_;                   ///< by sender and receiver
+  std::map<std::pair<std::string, std::string>, int> audited_;  ///< recent events, by kind and fingerprint
+
+  Time::time_point now_, last_tick_, last_join_, last_flush_, aborted_at_;
   Time::time_point resumed_at_;  ///< when this process last woke from a suspension
-  bool stalled_ = false;         ///< that suspension outlasted the clients' timeout
-  int64_t failures_ = 0;
-  int64_t agreed_iteration_ = -1;  ///< value of the last kDecision
-  int64_t request_ = 0;            ///< highest pending control request
-  int64_t slowest_ = 0;            ///< value of the last kProgress sent
-  bool querying_ = false;          ///< between kQueryIteration and kDecision
+  bool overslept_ = false;       ///< that suspension outlasted the clients' timeout
+  int generation_ = 0;
+  int64_t collectives_ = 0;               ///< number of calls of expect()
+  int64_t slowest_ = 0;                   ///< the last ServerFrame::progress
+  int64_t decided_ = -1;                  ///< iteration of the last decision
+  std::pair<int64_t, int64_t> position_;  ///< the first incomplete collective and slowest_, at the last tick
+  bool querying_ = false;
   bool all_ready_ = false;
   bool done_ = false;
-
-  std::mutex mutex_;
-  std::condition_variable changed_;
-  std::deque<Envelope> queue_;
-  std::vector<std::shared_ptr<Peer>> members_;  ///< by rank; null for failed ranks; empty until the run starts
   bool stopping_ = false;
-  std::unique_ptr<grpc::Server> server_;
-  std::thread thread_;
+  std::optional<int> exit_code_;  ///< set by abort()
 };
 
 }  // namespace agon

@@ -1,189 +1,294 @@
-// The gRPC plugin: the client of rank 0, which owns the coordinator, and the clients that connect to it.
+// The gRPC plugin: connects the clients and the coordinator, which rank 0 owns, through gRPC's streams.
+#include <grpcpp/generic/async_generic_service.h>
 #include <grpcpp/generic/generic_stub.h>
 #include <grpcpp/grpcpp.h>
-#include <spdlog/spdlog.h>
 
-#include <cstdio>
-#include <cstdlib>
-#include <mutex>
-#include <string_view>
 #include <thread>
 
+#include "engine/comm/environment.h"
 #include "engine/comm/grpc/client.h"
 #include "engine/comm/grpc/coordinator.h"
 #include "engine/comm/grpc/credentials.h"
+#include "engine/comm/grpc/stream.h"
 
 namespace agon {
 namespace {
 
-/// Implements rank 0, which exchanges frames with its in-process coordinator by function calls.
-class RootClient final : public Client {
- public:
-  RootClient(const Address& address, int sites, OnJoin on_join, OnLeave on_leave, int late,
-             const std::vector<std::string>& known)
-      : launched_(address.launched),
-        coordinator_(std::make_unique<Coordinator>(address, sites, std::move(on_join), std::move(on_leave), late, known,
-                                                   std::make_shared<LocalSink>(*this))) {
-    last_heartbeat_ = Time::time_point::max();  // rank 0 sends no heartbeats; the coordinator detects its stalls
-  }
+constexpr const char* kMethod = "/agon.wire.Coordinator/Run";
+/// Lists the statuses with which the coordinator ends a stream, and the errors that they stand for.
+constexpr std::pair<grpc::StatusCode, ErrorCode> kStatuses[] = {
+    {grpc::StatusCode::PERMISSION_DENIED, ErrorCode::kUsage},
+    {grpc::StatusCode::FAILED_PRECONDITION, ErrorCode::kData},
+    {grpc::StatusCode::ABORTED, ErrorCode::kRun}};
 
-  void enable_fault_tolerance(double timeout) override {
-    Client::enable_fault_tolerance(timeout);
-    coordinator_->enable_fault_tolerance(Seconds(timeout));
-    check_failures(/*wait=*/false);  // only rank 0 is told of earlier failures
-  }
-  void wait_for_root() override {
-    send_frame(make_frame({FrameType::kDone}));
-    const auto timeout = 2 * timeout_.load();  // for peers that do not disconnect
-    for (const auto done = Time::now(); !coordinator_->all_disconnected() && Time::now() - done < timeout;)
-      std::this_thread::sleep_for(std::chrono::milliseconds(2));
-    coordinator_.reset();  // now, because OpenSSL cleans up at exit before static destructors run
+/// Returns a thread that calls `tick` every kHeartbeatInterval until it is destroyed.
+std::jthread start_ticking(std::function<void()> tick) {
+  return std::jthread([tick](std::stop_token stop) {
+    std::mutex mutex;
+    std::unique_lock lock(mutex);
+    std::condition_variable_any sleep;
+    while (!sleep.wait_for(lock, stop, kHeartbeatInterval, [&] { return stop.stop_requested(); })) tick();
+  });
+}
+
+/// Polls `ready` for at most `limit`.
+void poll(Seconds limit, const auto& ready) {
+  for (const auto begin = Time::now(); !ready() && Time::now() - begin < limit;)
+    std::this_thread::sleep_for(std::chrono::milliseconds(2));
+}
+
+/// Implements the coordinator's end of a peer's stream. The peer owns it, and it owns the peer until OnDone().
+class ServerStream final : public Stream<grpc::ServerGenericBidiReactor, ClientFrame, ServerFrame> {
+ public:
+  ServerStream(Coordinator& coordinator, Coordinator::PeerPtr peer) : coordinator_(coordinator), peer_(peer) {}
+  using Stream::read;
+  void close(const Error& reason) override {
+    const auto status = std::ranges::find(kStatuses, reason.code(), [](const auto& pair) { return pair.second; });
+    close_once([&] { Finish({status->first, reason.what()}); });
   }
 
  private:
-  struct LocalSink final : Sink {
-    explicit LocalSink(Client& owner) : client(owner) {}
-    void send(grpc::ByteBuffer frame, bool) override { client.on_frame(std::move(frame)); }
-    void close(const grpc::Status& status) override { client.on_close(status); }
-    Client& client;
-  };
-  void send_frame(grpc::ByteBuffer frame, bool = false) override {
-    if (coordinator_) coordinator_->on_frame(coordinator_->root(), std::move(frame));
+  void on_frame(ClientFrame frame) override { coordinator_.on_frame(peer_, std::move(frame)); }
+  void on_end() override {
+    coordinator_.on_close(peer_);
+    close_once([&] { Finish(grpc::Status::OK); });
   }
-  /// Evicts a faulty site instead of ending the run.
-  void on_protocol_error(int rank, const std::string& message) override {
-    if (!launched_) {
-      spdlog::error("{}", message);
-      send_frame(make_frame({.type = FrameType::kEvict, .value = rank}));
-      check_failures(/*wait=*/true);  // throws once the site is evicted
-    }
-    Client::on_protocol_error(rank, message);
-  }
+  void OnDone() override { Coordinator::PeerPtr().swap(peer_); }
 
-  const bool launched_;
-  std::unique_ptr<Coordinator> coordinator_;
+  Coordinator& coordinator_;
+  Coordinator::PeerPtr peer_;
 };
 
-/// Implements the client's end of the stream to the coordinator.
-class ClientStream final : public Stream<grpc::ClientBidiReactor<grpc::ByteBuffer, grpc::ByteBuffer>> {
+/// Implements rank 0, which listens for the other ranks, and exchanges frames with the coordinator by function calls.
+class RootClient final : public Client, public Relay, private grpc::CallbackGenericService {
  public:
-  ClientStream(Client& client, const std::shared_ptr<grpc::Channel>& channel) : client_(client), stub_(channel) {
-    stub_.PrepareBidiStreamingCall(&context_, "/agon/run", {}, this);
-    AddHold();
-    read();
-    StartCall();
+  explicit RootClient(const Coordinator::Options& options)
+      : Client(/*is_root=*/true, !options.address.launched),
+        credentials_(options.address.credentials),
+        peer_(new Coordinator::Peer{.sink = std::make_shared<LocalSink>(*this)}),
+        coordinator_(options, peer_) {
+    grpc::ServerBuilder builder;
+    int port = 0;
+    const std::string endpoint = fmt::format("{}:{}", options.address.host, options.address.port);
+    builder.AddListeningPort(endpoint, server_credentials(options.address), &port);
+    builder.RegisterCallbackGenericService(this);
+    builder.SetMaxReceiveMessageSize(kMaxFrameBytes);
+    builder.AddChannelArgument(GRPC_ARG_ALLOW_REUSEPORT, 0);
+    builder.AddChannelArgument(GRPC_ARG_SERVER_HANDSHAKE_TIMEOUT_MS, 5000);
+    builder.AddChannelArgument(GRPC_ARG_HTTP2_STREAM_LOOKAHEAD_BYTES, kMaxFrameBytes);
+    for (const auto algorithm : {GRPC_COMPRESS_DEFLATE, GRPC_COMPRESS_GZIP})  // a small frame must stay small
+      builder.SetCompressionAlgorithmSupportStatus(algorithm, false);
+    server_ = builder.BuildAndStart();
+    if (!server_ || port == 0) {
+      const std::string problem = probe_address(options.address, /*listen=*/true);
+      fail(ErrorCode::kUsage, "the server cannot listen at {}: {}", endpoint,
+           problem.empty() ? "check that --key matches --cert" : problem);
+    }
+    ticker_ = start_ticking([this] { coordinator_.tick(); });
   }
-  ~ClientStream() override {
-    close(grpc::Status::OK);
-    std::unique_lock lock(mutex_);
-    changed_.wait(lock, [&] { return done_; });
+  ~RootClient() override { shut_down(); }
+
+  void exchange(std::span<const Outgoing> out, std::span<const Incoming> in) override {
+    std::vector<Message> messages;
+    for (const Outgoing& message : out) messages.push_back({0, message.to, message.bytes});
+    for (const Incoming& message : in) messages.push_back({message.from, 0, message.bytes});
+    coordinator_.expect(messages, reconfigurations());
+    Client::exchange(out, in);
   }
-  /// Flushes the queued frames and closes the stream gracefully.
-  void leave() {
-    while (!idle()) std::this_thread::sleep_for(std::chrono::milliseconds(1));
-    end_writing([&] { StartWritesDone(); });
-    std::unique_lock lock(mutex_);
-    changed_.wait_for(lock, std::chrono::seconds(10), [&] { return done_; });
+  void expect(std::span<const Message> all) override {
+    std::vector<Message> messages(all.begin(), all.end());
+    std::erase_if(messages, [](const Message& message) { return message.from == 0 || message.to == 0; });
+    coordinator_.expect(messages, reconfigurations());
   }
-  void close(const grpc::Status&) override {
-    context_.TryCancel();
-    on_end();
+  uint8_t sync_control(int64_t iteration, uint8_t request) override {
+    if (!rejoined_ranks().empty()) coordinator_.confirm_rejoined();
+    return Client::sync_control(iteration, request);
+  }
+  void final_barrier() override {
+    if (!rejoined_ranks().empty()) coordinator_.confirm_rejoined();
+    Client::final_barrier();
+  }
+  void enable_fault_tolerance(double timeout) override {
+    Client::enable_fault_tolerance(timeout);
+    coordinator_.enable_fault_tolerance(Seconds(timeout));
+    check_failures(/*wait=*/false);  // only rank 0 is told of earlier failures
+  }
+  void ban(int rank, const std::string& reason) override {
+    coordinator_.ban(rank, reason);
+    check_failures(/*wait=*/false);
+  }
+  void wait_for_root() override {
+    coordinator_.finish();
+    poll(2 * timeout_.load(), [&] { return coordinator_.all_disconnected(); });
+    shut_down();  // now, because OpenSSL cleans up at exit before static destructors run
   }
 
  private:
-  void on_frame(grpc::ByteBuffer frame) override { client_.on_frame(std::move(frame)); }
-  void on_end() override {
-    close_once([&] { RemoveHold(); });
+  struct LocalSink final : Sink<ServerFrame> {
+    explicit LocalSink(Client& owner) : client(owner) {}
+    void send(ServerFrame frame) override { client.on_frame(std::move(frame)); }
+    void close(const Error& reason) override { client.on_close(reason, /*evicted=*/false); }
+    Client& client;
+  };
+  void send_frame(ClientFrame frame) override { coordinator_.on_frame(peer_, std::move(frame)); }
+
+  grpc::ServerGenericBidiReactor* CreateReactor(grpc::GenericCallbackServerContext* context) override {
+    auto [common_name, fingerprint, refusal] = peer_identity(*context->auth_context(), credentials_);
+    const std::string address = context->peer();
+    if (context->method() != kMethod)
+      refusal = fmt::format(
+          "expected protocol version {}, got an earlier one; install the same agon release on the "
+          "server and the site",
+          kProtocolVersion);
+    if (credentials_.certificate.empty() && !credentials_.insecure && !address.starts_with("ipv4:127.") &&
+        !address.starts_with("ipv6:[::1]") && !address.starts_with("ipv6:%5B::1%5D"))
+      refusal = "a site on another machine than the server needs a certificate";
+    const auto peer = std::make_shared<Coordinator::Peer>(Coordinator::Peer{{}, address, common_name, fingerprint});
+    const auto stream = std::make_shared<ServerStream>(coordinator_, peer);
+    peer->sink = stream;
+    coordinator_.on_connect(peer, refusal);
+    stream->read();
+    return stream.get();
   }
-  void OnDone(const grpc::Status& status) override {
-    client_.on_close(status);
-    const std::lock_guard lock(mutex_);
-    done_ = true;
-    changed_.notify_all();
+  void shut_down() {
+    ticker_ = {};
+    coordinator_.stop();
+    if (server_) std::exchange(server_, nullptr)->Shutdown(std::chrono::system_clock::now());
   }
 
-  Client& client_;
-  grpc::ClientContext context_;
-  grpc::GenericStub stub_;
-  std::mutex mutex_;
-  std::condition_variable changed_;
-  bool done_ = false;
+  const Credentials credentials_;
+  const Coordinator::PeerPtr peer_;
+  Coordinator coordinator_;
+  std::unique_ptr<grpc::Server> server_;
+  std::jthread ticker_;
 };
 
 /// Implements every rank other than 0: a site, or a process that a launcher started.
-class RemoteClient final : public Client {
+class RemoteClient final
+    : public Client,
+      private Stream<grpc::ClientBidiReactor<grpc::ByteBuffer, grpc::ByteBuffer>, ServerFrame, ClientFrame> {
  public:
-  RemoteClient(const Address& address, const JoinRequest& request) : launched_(address.launched) {
+  RemoteClient(const Address& address, const JoinRequest& request)
+      : Client(/*is_root=*/false, !address.launched), address_(address) {
     grpc::ChannelArguments arguments;
     arguments.SetMaxReceiveMessageSize(kMaxFrameBytes);
     arguments.SetInt(GRPC_ARG_HTTP2_STREAM_LOOKAHEAD_BYTES, kMaxFrameBytes);
-    stream_ = std::make_unique<ClientStream>(*this, open_channel(address, arguments).channel);
-    send_frame(make_frame({.type = FrameType::kJoinRequest, .value = request.participates},
-                          protocol_tag() + '\0' + request.name + '\0' + request.metadata));
-    heartbeat_thread_ = std::thread([this] { heartbeat_loop(); });
+    arguments.SetInt(GRPC_COMPRESSION_CHANNEL_ENABLED_ALGORITHMS_BITSET, 1 << GRPC_COMPRESS_NONE);
+    try {
+      const Connection connection = open_channel(address, arguments);
+      server_ = connection.server;
+      grpc::GenericStub(connection.channel).PrepareBidiStreamingCall(&context_.emplace(), kMethod, {}, this);
+    } catch (const Error& error) {
+      if (!dynamic_cast<const ServerUnreachable*>(&error)) audit("refused", {{"reason", error.what()}});
+      throw;
+    }
+    last_received_ = last_heartbeat_ = Time::now();
+    AddHold();
+    read();
+    ClientFrame frame;
+    frame.mutable_join()->set_version(wire::VERSION_CURRENT);
+    frame.mutable_join()->set_name(request.name);
+    frame.mutable_join()->set_metadata(request.metadata);
+    frame.mutable_join()->set_participates(request.participates);
+    send(std::move(frame));
+    StartCall();
+    ticker_ = start_ticking([this] { tick(); });
   }
   ~RemoteClient() override { leave(); }
 
-  bool is_logging_rank() const override {
-    return !launched_ || Client::is_logging_rank();  // every site has its own user
-  }
-  bool survives_abort() const override { return !launched_; }
   void wait_for_root() override {
-    wait_for_done();
-    stream_->leave();
+    Client::wait_for_root();
+    poll(kInitialTimeout, [&] { return backlog() == 0; });
+    end_writing([&] { StartWritesDone(); });
+    poll(kInitialTimeout, [&] { return ended_.load(); });
     leave();
   }
   void abort(int exit_code) override {
-    if (launched_) Client::abort(exit_code);
-    std::fflush(nullptr);
-    std::_Exit(exit_code);  // the run continues without this site
+    if (is_site()) {  // the run continues without this site
+      close({ErrorCode::kRun, "this site has failed"});
+      poll(Seconds(1), [&] { return ended_.load(); });  // for the audit log
+    }
+    Client::abort(exit_code);
   }
 
  private:
-  /// Makes a site reconnect, because the fault may lie with the sender.
-  void on_protocol_error(int rank, const std::string& message) override {
-    if (!launched_) throw Evicted(ErrorCode::kRun, message);
-    Client::on_protocol_error(rank, message);
+  void send_frame(ClientFrame frame) override { send(std::move(frame)); }
+  void on_frame(ServerFrame frame) override {
+    last_received_ = Time::now();
+    if (frame.has_accept() && !std::exchange(accepted_, true)) audit("connected", nlohmann::json::object());
+    Client::on_frame(std::move(frame));
   }
-  void send_frame(grpc::ByteBuffer frame, bool data = false) override { stream_->send(std::move(frame), data); }
+  void on_end() override {
+    close_once([&] { RemoveHold(); });
+  }
+  void close(const Error& reason) override {
+    end_with(reason, /*dismissed=*/false);
+    close_once([&] {
+      context_->TryCancel();
+      RemoveHold();
+    });
+  }
+  void OnDone(const grpc::Status& status) override {
+    const auto known = std::ranges::find(kStatuses, status.error_code(), [](const auto& pair) { return pair.first; });
+    const bool dismissed = known != std::end(kStatuses);
+    std::string text = peer_text(status.error_message());
+    if (text.ends_with("it sent a frame before it had joined the run") || text.ends_with("it sent a malformed frame"))
+      text = "the server uses an earlier protocol version; install the same agon release on both machines";
+    if (dismissed) audit(accepted_ ? "removed" : "refused", {{"reason", text}});
+    const Error error = dismissed     ? Error(known->second, text)
+                        : status.ok() ? Error(ErrorCode::kRun, "the server has closed the connection")
+                                      : Error(ErrorCode::kRun, "lost the connection to the server (" + text + ")");
+    const std::string reason = end_with(error, dismissed).what();
+    if (accepted_) audit("disconnected", {{"reason", reason}, {"bytes", traffic()}});
+    ended_ = true;
+  }
+  /// Ends the connection with `error`, unless a suspension of this process explains it. Returns the first reason given.
+  Error end_with(const Error& error, bool dismissed) {
+    if (error.code() != ErrorCode::kRun || (!overslept_ && Time::now() - last_heartbeat_.load() <= timeout_.load()))
+      return on_close(error, dismissed);
+    return on_close(
+        {ErrorCode::kRun, "this process was suspended for longer than world.timeout and was removed from the run"},
+        /*evicted=*/true);
+  }
 
+  /// Sends a heartbeat, and closes the stream if the coordinator is silent for twice the timeout or does not read.
+  void tick() {
+    const auto now = Time::now(), before = last_heartbeat_.load();
+    if (now - before > 3 * kHeartbeatInterval) last_received_ = now;  // was suspended, so frames may still be unread
+    if (now - before > timeout_.load()) overslept_ = true;
+    last_heartbeat_ = now;
+    send(make_frame(&ClientFrame::set_heartbeat, true));
+    if (now - last_received_.load() > 2 * timeout_.load() || (is_site() && backlog() > max_backlog(size())))
+      close({ErrorCode::kRun, "lost the connection to the server (it does not respond)"});
+  }
+  /// Releases the connection now, because OpenSSL cleans up at exit before static destructors run.
   void leave() {
-    {
-      const std::lock_guard lock(mutex_);
-      leaving_ = true;
-      changed_.notify_all();
-    }
-    if (heartbeat_thread_.joinable()) heartbeat_thread_.join();
-    stream_.reset();
+    ticker_ = {};
+    close({ErrorCode::kRun, "this process has left"});
+    poll(Seconds::max(), [&] { return ended_.load(); });  // gRPC ends a cancelled call without the server
+    context_.reset();
+  }
+  void audit(const std::string& event, nlohmann::json fields) const {
+    fields.update({{"peer", server_.common_name},
+                   {"address", fmt::format("{}:{}", address_.host, address_.port)},
+                   {"fingerprint", server_.fingerprint}});
+    address_.log.write(event, fields);
   }
 
-  /// Sends heartbeats, and closes the stream if the coordinator is silent for twice the timeout.
-  void heartbeat_loop() {
-    constexpr std::chrono::milliseconds kHeartbeatInterval(100);
-    while (true) {
-      {
-        std::unique_lock lock(mutex_);
-        if (changed_.wait_until(lock, last_heartbeat_.load() + kHeartbeatInterval, [&] { return leaving_; })) return;
-      }
-      const auto now = Time::now(), last_heartbeat = last_heartbeat_.load();
-      if (now - last_heartbeat > 3 * kHeartbeatInterval)
-        last_received_ = now;  // this process was suspended, so incoming frames may still be unread
-      if (now - last_heartbeat > timeout_.load()) stalled_ = true;
-      last_heartbeat_ = now;
-      send_frame(make_frame({FrameType::kHeartbeat}));
-      if (now - last_received_.load() > 2 * timeout_.load()) stream_->close(grpc::Status::CANCELLED);
-    }
-  }
-
-  const bool launched_;
-  std::unique_ptr<ClientStream> stream_;
-  std::thread heartbeat_thread_;
-  bool leaving_ = false;
+  const Address address_;
+  PeerIdentity server_;
+  std::optional<grpc::ClientContext> context_;
+  std::atomic<Time::time_point> last_received_, last_heartbeat_;
+  std::atomic<bool> overslept_ = false;  // this process was suspended beyond the timeout
+  std::atomic<bool> ended_ = false;      // gRPC has called OnDone()
+  bool accepted_ = false;
+  std::jthread ticker_;
 };
 
 std::shared_ptr<Communicator> open_server(const Address& address, int sites, OnJoin on_join, OnLeave on_leave, int late,
                                           const std::vector<std::string>& known) {
-  auto root = std::make_shared<RootClient>(address, sites, std::move(on_join), std::move(on_leave), late, known);
+  auto root = std::make_shared<RootClient>(
+      Coordinator::Options{address, sites, std::move(on_join), std::move(on_leave), late, known, report_exit_code});
   root->wait_for_start();
   return root;
 }
@@ -196,16 +301,14 @@ JoinResponse join_server(const Address& address, const JoinRequest& request, con
   try {
     response.iteration = client->wait_for_start();
   } catch (const Error& error) {
-    if (address.launched) throw;
+    if (address.launched || error.code() != ErrorCode::kRun) throw;
     throw RootFailure(ErrorCode::kRun, error.what());  // the site was accepted, so it may retry
   }
   response.processes = std::move(client);
   return response;
 }
 
-std::string libraries() { return "gRPC " + grpc::Version(); }
-
-const RendezvousPlugin plugin{AGON_PLUGIN_ABI, open_server, join_server, libraries};
+const RendezvousPlugin plugin{AGON_PLUGIN_ABI, open_server, join_server, [] { return "gRPC " + grpc::Version(); }};
 
 }  // namespace
 }  // namespace agon

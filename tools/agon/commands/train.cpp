@@ -32,9 +32,10 @@ void check_config_complete(const Settings& settings, const std::string& text, co
   const nlohmann::json recorded = parse_settings_toml(text, config, nullptr, /*quiet=*/true);
   const nlohmann::json all = parse_toml(settings.to_toml(), config);
   // Runs of earlier versions lack these keys, and their defaults are what those versions did.
-  std::set<std::string> added = {"run.tflop",         "run.minutes",
-                                 "algorithm.scatter", "algorithm.oversampling",
-                                 "world.all_reduce",  "discriminator.init_from"};
+  std::set<std::string> added = {"run.tflop",          "run.minutes",
+                                 "algorithm.scatter",  "algorithm.oversampling",
+                                 "world.all_reduce",   "discriminator.init_from",
+                                 "world.stall_timeout"};
   for (const Settings::Option& option : read_keys()) added.insert(option.key);
   std::vector<std::string> missing;
   for (const auto& [section, keys] : all.items())

@@ -1,14 +1,15 @@
 # The gRPC plugin, if this machine has gRPC: opened only where several processes share a run. Debian's package config asks
-# for protobuf, which agon does without, so the libraries are found by hand.
+# for gRPC's code generator, which agon does without, so the libraries are found by hand.
 find_path(GRPC_INCLUDE_DIR grpcpp/grpcpp.h)
 find_library(GRPCPP_LIBRARY grpc++)
 find_library(GRPC_LIBRARY grpc)
 find_library(GPR_LIBRARY gpr)
-if(GRPC_INCLUDE_DIR AND GRPCPP_LIBRARY AND GRPC_LIBRARY AND GPR_LIBRARY)
+if(GRPC_INCLUDE_DIR AND GRPCPP_LIBRARY AND GRPC_LIBRARY AND GPR_LIBRARY AND TARGET agon_protocol)
   message(STATUS "grpc plugin: yes")
   file(GLOB AGON_GRPC_SOURCES CONFIGURE_DEPENDS engine/comm/grpc/*.cpp)
   add_library(agon_grpc MODULE ${AGON_GRPC_SOURCES})
   target_link_libraries(agon_grpc PRIVATE agon spdlog::spdlog Threads::Threads ${GRPCPP_LIBRARY} ${GRPC_LIBRARY} ${GPR_LIBRARY})
+  target_link_libraries(agon_grpc PRIVATE agon_protocol)
   set_target_properties(agon_grpc PROPERTIES UNITY_BUILD ON UNITY_BUILD_BATCH_SIZE 0)  # gRPC's headers cost more than our code
   target_compile_definitions(agon_grpc PRIVATE AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")
   find_package(OpenSSL 3 REQUIRED)  # gRPC depends on it, too
@@ -22,5 +23,5 @@ if(GRPC_INCLUDE_DIR AND GRPCPP_LIBRARY AND GRPC_LIBRARY AND GPR_LIBRARY)
     target_link_libraries(agon_grpc PRIVATE absl::log_globals absl::log_initialize absl::log_sink_registry)
   endif()
 else()
-  agon_skip_plugin(grpc "gRPC was not found")
+  agon_skip_plugin(grpc "gRPC or protobuf was not found")
 endif()
