@@ -275,6 +275,9 @@ void Coordinator::handle_join(const PeerPtr& peer, const wire::Join& join) {
   if ((peer->is_waiting = join.participates())) waiting_[name] = peer;
   last_join_ = now_;
   if (started) return advance();
+  if (options_.on_leave)  // on_join may have cancelled the registration of an absent site
+    std::erase_if(
+        names_, [&](const auto& site) { return site != name && !waiting_.contains(site) && !options_.on_leave(site); });
   if (needs_slot) names_.insert(name);
   const int64_t banned = std::ranges::count_if(names_, [&](const std::string& site) { return is_banned(site); });
   if (std::ssize(names_) < options_.sites || waiting_.empty() ||
