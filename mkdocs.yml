@@ -66,6 +66,7 @@ nav:
       - reference/image-formats.md
       - reference/run-folder.md
       - reference/audit-log.md
+      - reference/protocol.md
   - Development:
       - developer/testing.md
       - changelog.md

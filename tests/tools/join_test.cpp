@@ -580,59 +580,5 @@ TEST_F(Sites, WritePrivateCheckpointFiles) {
   EXPECT_GE(parts, 2) << "a folder for the run, with checkpoints";
 }
 
-/// Relays between `client` and a local port until either side closes, then closes `client`. `rewrite` may modify each
-/// chunk that the client sends.
-void relay(int client, uint16_t port, const std::function<void(std::string&)>& rewrite = nullptr) {
-  const int server = socket(AF_INET, SOCK_STREAM, 0);
-  sockaddr_in endpoint{};
-  endpoint.sin_family = AF_INET;
-  endpoint.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
-  endpoint.sin_port = htons(port);
-  if (connect(server, reinterpret_cast<const sockaddr*>(&endpoint), sizeof(endpoint)) == 0) {
-    const auto pump = [&](int from, int to) {
-      char bytes[4096];
-      for (ssize_t got; (got = recv(from, bytes, sizeof(bytes), 0)) > 0;) {
-        std::string chunk(bytes, got);
-        if (rewrite && from == client) rewrite(chunk);
-        send(to, chunk.data(), chunk.size(), MSG_NOSIGNAL);
-      }
-      shutdown(to, SHUT_RDWR);
-    };
-    std::thread back(pump, server, client);
-    pump(client, server);
-    back.join();
-  }
-  close(client);
-  close(server);
-}
-
-TEST_F(Sites, AreRejectedWithAnotherProtocolVersion) {
-  const int listener = socket(AF_INET, SOCK_STREAM, 0);
-  sockaddr_in endpoint{};
-  socklen_t length = sizeof(endpoint);
-  endpoint.sin_family = AF_INET;
-  endpoint.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
-  ASSERT_EQ(bind(listener, reinterpret_cast<const sockaddr*>(&endpoint), length) + listen(listener, 1), 0);
-  getsockname(listener, reinterpret_cast<sockaddr*>(&endpoint), &length);
-  serve("");
-  ASSERT_TRUE(logs("server", "waiting for 2 sites"));
-  const std::string check = "join 127.0.0.1:{} --data sites/site-1 --trust-server --check";
-  ASSERT_EQ(wait_exit(spawn("same", fmt::format(fmt::runtime(check), port_)), "same").code, 0);  // the port is open now
-  const pid_t site = spawn("other", fmt::format(fmt::runtime(check), ntohs(endpoint.sin_port)));
-  std::thread proxy([&] {
-    relay(accept(listener, nullptr, nullptr), static_cast<uint16_t>(port_), [](std::string& chunk) {
-      const std::string prefix = "protocol version ";
-      if (const size_t at = chunk.find(prefix); at != std::string::npos) chunk.replace(at + prefix.size(), 1, "0");
-    });
-  });
-  const Outcome refused = wait_exit(site, "other");
-  shutdown(listener, SHUT_RDWR);  // unblocks accept() if the site never connected
-  proxy.join();
-  close(listener);
-  EXPECT_EQ(refused.code, 2) << refused.err;
-  for (const char* part : {"uses protocol version 0", "expects protocol version ", "install the same agon release"})
-    EXPECT_NE(refused.err.find(part), std::string::npos) << refused.err;
-}
-
 }  // namespace
 }  // namespace agon::command_line

@@ -32,7 +32,7 @@ std::jthread start_ticking(std::function<void()> tick) {
 }
 
 /// Polls `ready` for at most `limit`.
-void poll(Seconds limit, const auto& ready) {
+void wait_until(Seconds limit, const auto& ready) {
   for (const auto begin = Time::now(); !ready() && Time::now() - begin < limit;)
     std::this_thread::sleep_for(std::chrono::milliseconds(2));
 }
@@ -119,7 +119,7 @@ class RootClient final : public Client, public Relay, private grpc::CallbackGene
   }
   void wait_for_root() override {
     coordinator_.finish();
-    poll(2 * timeout_.load(), [&] { return coordinator_.all_disconnected(); });
+    wait_until(2 * timeout_.load(), [&] { return coordinator_.all_disconnected(); });
     shut_down();  // now, because OpenSSL cleans up at exit before static destructors run
   }
 
@@ -198,15 +198,15 @@ class RemoteClient final
 
   void wait_for_root() override {
     Client::wait_for_root();
-    poll(kInitialTimeout, [&] { return backlog() == 0; });
+    wait_until(kInitialTimeout, [&] { return backlog() == 0; });
     end_writing([&] { StartWritesDone(); });
-    poll(kInitialTimeout, [&] { return ended_.load(); });
+    wait_until(kInitialTimeout, [&] { return ended_.load(); });
     leave();
   }
   void abort(int exit_code) override {
     if (is_site()) {  // the run continues without this site
       close({ErrorCode::kRun, "this site has failed"});
-      poll(Seconds(1), [&] { return ended_.load(); });  // for the audit log
+      wait_until(Seconds(1), [&] { return ended_.load(); });  // for the audit log
     }
     Client::abort(exit_code);
   }
@@ -223,10 +223,8 @@ class RemoteClient final
   }
   void close(const Error& reason) override {
     end_with(reason, /*dismissed=*/false);
-    close_once([&] {
-      context_->TryCancel();
-      RemoveHold();
-    });
+    if (context_) context_->TryCancel();
+    on_end();
   }
   void OnDone(const grpc::Status& status) override {
     const auto known = std::ranges::find(kStatuses, status.error_code(), [](const auto& pair) { return pair.first; });
@@ -265,7 +263,7 @@ class RemoteClient final
   void leave() {
     ticker_ = {};
     close({ErrorCode::kRun, "this process has left"});
-    poll(Seconds::max(), [&] { return ended_.load(); });  // gRPC ends a cancelled call without the server
+    wait_until(Seconds::max(), [&] { return ended_.load(); });  // gRPC ends a cancelled call without the server
     context_.reset();
   }
   void audit(const std::string& event, nlohmann::json fields) const {

@@ -11,6 +11,9 @@
 #include <cstdlib>
 #include <filesystem>
 #include <functional>
+#include <map>
+#include <nlohmann/json.hpp>
+#include <sstream>
 #include <thread>
 #include <vector>
 
@@ -405,6 +408,76 @@ TEST_F(GrpcCommunicator, SiteRejoinsAfterFailure) {
     return work(*response.processes, std::max<int64_t>(0, response.iteration), number == 1);
   });
   expect_success(children, 1);
+}
+
+/// Aachen asks for a stop from the start, and Basel later. Cork never does, and leaves.
+TEST_F(GrpcCommunicator, SitesStopTheRunOnlyUnanimously) {
+  const Address address{"127.0.0.1", free_port()};
+  expect_success(fork_all(4, [&](int rank) {
+    const char* const names[] = {"", "Aachen", "Basel", "Cork"};
+    const auto processes = rank == 0 ? open_server(address, 3, [](const JoinRequest&) { return std::string(); })
+                                     : join_server(address, {names[rank], ""}).processes;
+    processes->enable_fault_tolerance(30);
+    for (int64_t iteration = 0; rank != 3 || iteration < 200;) try {
+        if (processes->sync_control(iteration, rank == 1 || (rank == 2 && iteration >= 50) ? 2 : 0) == 2) {
+          processes->final_barrier();
+          processes->wait_for_root();
+          return iteration >= 200 - Communicator::kMaxLead && processes->is_connected(1) && processes->is_connected(2);
+        }
+        processes->barrier();
+        ++iteration;
+      } catch (const ProcessFailure&) {
+        processes->reconfigure();
+        iteration = processes->broadcast(iteration);
+      }
+    return true;
+  }));
+}
+
+TEST_F(GrpcCommunicator, BannedSiteStaysOutAndIsAudited) {
+  const uint16_t port = free_port();
+  const auto log = [&](int rank) { return fmt::format("{}audit-{}-{}.jsonl", testing::TempDir(), port, rank); };
+  int refused[2];  // pipe: the server ends after it has refused the site
+  ASSERT_EQ(pipe(refused), 0);
+  expect_success(fork_all(2, [&](int rank) {
+    const Address address{.host = "127.0.0.1", .port = port, .log = AuditLog(log(rank))};
+    const auto processes = rank == 0 ? open_server(address, 1, [](const JoinRequest&) { return std::string(); })
+                                     : join_server(address, {"Aachen", ""}).processes;
+    processes->enable_fault_tolerance(30);
+    try {
+      processes->barrier();
+      if (rank == 0) processes->ban(1, "sent nonsense");
+      if (rank == 1) processes->barrier();
+    } catch (const ProcessFailure&) {
+      char byte = 0;
+      const bool ok = read(refused[0], &byte, 1) == 1;
+      processes->wait_for_root();
+      return ok;
+    } catch (const Evicted& error) {
+      if (error.code() != ErrorCode::kUsage) return false;
+    }
+    try {
+      join_server(address, {"Aachen", ""});
+    } catch (const Error& error) {
+      set_communicator(local_communicator());
+      return write(refused[1], "", 1) == 1 && error.code() == ErrorCode::kUsage;
+    }
+    return false;
+  }));
+  for (const int rank : {0, 1}) {
+    std::map<std::string, nlohmann::json> events;
+    std::istringstream lines(command_line::contents(log(rank)));
+    std::filesystem::remove(log(rank));
+    for (std::string line; std::getline(lines, line);) {
+      const nlohmann::json event = nlohmann::json::parse(line);
+      events[event["event"]] = event;
+    }
+    ASSERT_EQ(events.size(), 4u) << lines.str();
+    EXPECT_EQ(events["connected"]["peer"], rank == 0 ? "Aachen" : "");
+    EXPECT_NE(events["removed"]["reason"].dump().find("sent nonsense"), std::string::npos);
+    EXPECT_NE(events["refused"]["reason"].dump().find("it is banned"), std::string::npos);
+    EXPECT_GT(events["disconnected"]["bytes"][rank == 0 ? "received" : "sent"]["data"], 0);
+  }
 }
 
 /// Kills or suspends one rank during an exchange. The others must detect it, reconfigure and continue.

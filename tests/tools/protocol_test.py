@@ -1,0 +1,265 @@
+#!/usr/bin/python3
+"""Attacks on agon serve and agon join: a relay, built from protocol.proto alone, rewrites the frames between them.
+
+    protocol_test.py BUILD [TEST...]     a folder with bin/agon
+"""
+import concurrent.futures
+import os
+import pathlib
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import unittest
+
+BUILD = pathlib.Path(sys.argv.pop(1)).resolve()
+try:
+    import google.protobuf  # noqa: F401
+    import grpc
+except ImportError:
+    sys.exit(77)
+if not shutil.which("protoc") or not (BUILD / "lib/libagon_grpc.so").exists():
+    sys.exit(77)
+with tempfile.TemporaryDirectory() as generated:
+    subprocess.run(["protoc", "--python_out", generated, "protocol.proto"], check=True,
+                   cwd=pathlib.Path(__file__).resolve().parents[2] / "engine/comm/grpc")
+    sys.path.append(generated)
+    import protocol_pb2 as wire
+
+LIMIT = 120  # seconds, for everything that waits
+SMALL = ["run.threads=1", "algorithm.batch_size=8", "run.evaluate_every=0", "run.sample_every=0", "run.log_every=0",
+         "run.checkpoint_every=0", "run.iterations=100000000", "world.timeout=60", 'generator.layers=["dense 16", "dense 2"]',
+         'discriminator.layers=["dense 128", "relu", "dense heads"]']
+SWAPS = "algorithm.swap_epochs=0.2"
+HONEST_RANK = 1  # of the site "a"
+
+
+def once(kind, attack):
+    """Returns a rewrite that applies `attack` to the first frame of `kind` in each connection."""
+    def rewrite(frames):
+        for frame in frames:
+            if frame.WhichOneof("kind") == kind:
+                yield from attack(frame)
+                break
+            yield frame
+        yield from frames
+    return rewrite
+
+
+def each(attack):
+    """Returns a rewrite that replaces each frame with the list that `attack` returns."""
+    return lambda frames: (changed for frame in frames for changed in attack(frame))
+
+
+def flood(frame_type, peer, generation=0):
+    """Returns 400 MB of well-formed data frames."""
+    return [frame_type(data=wire.Data(peer=peer, generation=generation, chunks=[bytes(1 << 18)])).SerializeToString()] * 1600
+
+
+def serialize(frame):
+    return frame if isinstance(frame, bytes) else frame.SerializeToString()
+
+
+def call(port, frames, method="/agon.wire.Coordinator/Run", **options):
+    channel = grpc.insecure_channel(f"127.0.0.1:{port}", [("grpc.enable_http_proxy", 0)])
+    stream = channel.stream_stream(method, serialize, wire.ServerFrame.FromString)
+    return stream(frames, wait_for_ready=True, timeout=LIMIT, **options)
+
+
+class Run:
+    """A server and its sites, each with its stderr in a file."""
+
+    def __init__(self, test, sites, *settings):
+        self.test, self.processes = test, {}
+        self.folder = pathlib.Path(tempfile.mkdtemp())
+        test.addCleanup(shutil.rmtree, self.folder)
+        self.reserved = socket.socket()  # keeps other tests from being given the port
+        test.addCleanup(self.reserved.close)
+        self.reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        self.reserved.bind(("127.0.0.1", 0))
+        self.port = self.reserved.getsockname()[1]
+        sets = [word for setting in SMALL + list(settings) for word in ("--set", setting)]
+        self.start("server", "serve", "md-gan-ring-mlp", "--sites", sites, "--listen", f"127.0.0.1:{self.port}",
+                   "--out", "run", "--json", *sets)
+
+    def start(self, name, *words):
+        environment = dict(os.environ, XDG_STATE_HOME=str(self.folder / "state"))
+        with open(self.folder / name, "w") as log:
+            process = subprocess.Popen([BUILD / "bin/agon", *map(str, words)], cwd=self.folder, env=environment,
+                                       stdout=log, stderr=log)
+        self.processes[name] = process
+        self.test.addCleanup(process.wait)
+        self.test.addCleanup(process.kill)
+
+    def join(self, name, up=None, down=None):
+        """Starts a site. With `up` or `down`, which rewrite a stream of frames, it connects through a relay."""
+        def relay(requests, context):
+            responses = call(self.port, up(requests) if up else requests)
+            context.add_callback(responses.cancel)
+            try:
+                yield from down(responses) if down else responses
+            except grpc.RpcError as error:
+                context.abort(error.code(), error.details())
+            except PermissionError as error:
+                context.abort(grpc.StatusCode.PERMISSION_DENIED, str(error))
+
+        port = self.port
+        if up or down:
+            handler = grpc.stream_stream_rpc_method_handler(relay, wire.ClientFrame.FromString, serialize)
+            server = grpc.server(concurrent.futures.ThreadPoolExecutor(4),
+                                 [grpc.method_handlers_generic_handler("agon.wire.Coordinator", {"Run": handler})],
+                                 options=[("grpc.so_reuseport", 0)])
+            port = server.add_insecure_port("127.0.0.1:0")
+            server.start()
+            self.test.addCleanup(server.stop, 0)
+        self.start(name, "join", f"127.0.0.1:{port}", "--data", self.test.data, "--name", name, "--out", name + "-parts",
+                   "--trust-server", "--device", "cpu")
+        return self
+
+    def log(self, name):
+        return (self.folder / name).read_text(errors="replace")
+
+    def wait_for(self, name, text):
+        deadline = time.monotonic() + LIMIT
+        while text not in self.log(name) and self.processes[name].poll() is None and time.monotonic() < deadline:
+            time.sleep(0.02)
+        self.test.assertIn(text, self.log(name))
+
+    def exit_code(self, name):
+        return self.processes[name].wait(LIMIT)
+
+    def expect_to_finish_without(self, name):
+        """Stops the run, which must end well for the site "a" although it has lost the site `name`."""
+        self.wait_for("server", "worker 1 lost")
+        self.processes[name].kill()
+        self.processes["server"].terminate()
+        self.test.assertEqual((self.exit_code("server"), self.exit_code("a")), (0, 0), self.log("server"))
+        self.test.assertNotIn("worker 0 lost", self.log("server"))
+
+
+class Test(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        folder = tempfile.mkdtemp()
+        cls.addClassCleanup(shutil.rmtree, folder)
+        cls.data = folder + "/ring.safetensors"
+        subprocess.run([BUILD / "bin/agon", "data", "synth", "ring", cls.data, "--count", "200"], check=True,
+                       capture_output=True, timeout=LIMIT)
+
+
+class HostileSite(Test):
+    def test_swaps_a_discriminator_of_the_wrong_length(self):
+        def truncate(frame):
+            if frame.data.peer == HONEST_RANK and len(frame.data.chunks[0]) > 1000:
+                frame.data.chunks[0] = frame.data.chunks[0][4:]
+            return [frame]
+
+        run = Run(self, 2, SWAPS).join("a").join("b", up=each(truncate))
+        run.wait_for("server", 'banned "b" because it sent a message of the wrong size to rank 1')
+        self.assertEqual(run.exit_code("b"), 2)
+        self.assertIn("was banned from the run", run.log("b"))
+        run.expect_to_finish_without("b")
+
+    def test_floods_another_site(self):
+        run = Run(self, 2, "algorithm.swap_epochs=0.0").join("a")
+        run.join("b", up=once("progress", lambda frame: flood(wire.ClientFrame, HONEST_RANK)))
+        run.wait_for("server", 'removed "b" because it sent more data than the receiver has asked for')
+        run.expect_to_finish_without("b")
+
+    def test_forges_frames(self):
+        rounds = [[(wire.ClientFrame(abort=0), "an abort"),
+                   (b"\xff\xff", "a frame that is malformed"),
+                   (wire.ClientFrame(data=wire.Data(peer=-1, chunks=[b""])), "an invalid rank")],
+                  [(wire.ClientFrame(progress=2**63 - 1), "an invalid iteration"),
+                   (wire.ClientFrame(credit=wire.Credit(peer=0, generation=1)), "credit for data"),
+                   (wire.ClientFrame(data=wire.Data(peer=HONEST_RANK, generation=2, chunks=[b"?"])), "unrequested data")]]
+        for forgeries in rounds:
+            frames = iter(forgeries)
+            run = Run(self, 2, "algorithm.swap_epochs=0.0").join("a")
+            run.join("b", up=once("progress", lambda frame: [frame, next(frames)[0]]))
+            for _, reason in forgeries:
+                run.wait_for("server", f'"b" because it sent {reason}')
+            self.assertEqual(run.exit_code("b"), 2)
+            run.expect_to_finish_without("b")
+
+    def test_stalls(self):
+        def after_the_start(attack):
+            def rewrite(frames):
+                started = False
+                for frame in frames:
+                    started |= frame.HasField("progress")
+                    yield from attack(frame) if started else [frame]
+            return rewrite
+
+        def without(kind):
+            return after_the_start(lambda frame: [] if frame.HasField(kind) else [frame])
+
+        starves_a = after_the_start(lambda frame: [] if frame.data.peer == HONEST_RANK else [frame])
+        stall = "world.stall_timeout=10"  # also the time that an honest site has on a busy machine
+        endless = [Run(self, 2, stall).join("a").join("b", up=without("data")),
+                   Run(self, 2, stall).join("a").join("b", up=without("progress")),
+                   Run(self, 2, stall, SWAPS).join("a").join("b", up=starves_a)]
+        alone = Run(self, 1, stall).join("b", up=without("data"))
+        never_ready = Run(self, 2, stall, "run.iterations=5").join("a").join("b", up=without("ready"))
+        never_answers = Run(self, 2, stall, "run.log_every=10").join("a").join("b", up=without("iteration"))
+        never_answers.wait_for("server", "10/")
+        never_answers.processes["server"].terminate()  # the stop needs every rank's answer
+        for run in *endless, alone, never_ready, never_answers:
+            run.wait_for("server", 'removed "b" because it held up the run for 10 s')
+            run.processes["b"].kill()
+        for run in endless:
+            run.expect_to_finish_without("b")
+        alone.wait_for("server", "lost all sites")
+        for run in never_ready, never_answers:
+            self.assertEqual((run.exit_code("server"), run.exit_code("a")), (0, 0), run.log("server"))
+
+    def test_speaks_another_protocol(self):
+        run = Run(self, 1)
+        join = wire.Join(version=wire.VERSION_CURRENT, name=b"\x1b[2J")
+        for frame, method, message in [
+                (bytes(24) + b"protocol version 5\0a\0", ["/agon/run"], "got an earlier one; install the same agon release"),
+                (wire.ClientFrame(join=wire.Join(version=1000)), [], "uses protocol version 1000"),
+                (wire.ClientFrame(ready=0), [], "did not begin with a join request"),
+                (wire.ClientFrame(join=join), [], "not printable")]:
+            responses = call(run.port, iter([frame]), *method)
+            self.assertEqual(responses.code(), grpc.StatusCode.PERMISSION_DENIED)
+            self.assertIn(message, responses.details())
+        self.assertNotIn("\x1b", run.log("server"))
+        bomb = wire.ClientFrame(join=wire.Join(metadata=bytes(1 << 20)))
+        self.assertEqual(call(run.port, iter([bomb]), compression=grpc.Compression.Gzip).code(), grpc.StatusCode.UNIMPLEMENTED)
+
+
+class HostileServer(Test):
+    def test_violates_the_protocol(self):
+        def give_rank_0(frame):
+            frame.start.rank = 0
+            return [frame]
+
+        for kind, attack, violation in [
+                ("start", give_rank_0, "an invalid rank"),
+                ("start", lambda frame: [frame, frame], "a frame that is malformed or out of order"),
+                ("start", lambda frame: [frame, *flood(wire.ServerFrame, 1)], "more data than this process has asked for"),
+                ("start", lambda frame: [frame, wire.ServerFrame(progress=2**63 - 1)], "an invalid iteration"),
+                ("start", lambda frame: [frame, wire.ServerFrame(decision=wire.Decision())], "an invalid decision")]:
+            with self.subTest(violation):
+                run = Run(self, 1).join("a", down=once(kind, attack))
+                self.assertEqual(run.exit_code("a"), 3, run.log("a"))
+                self.assertIn("the server violated the protocol: it sent " + violation, run.log("a"))
+
+    def test_chooses_the_exit_code(self):
+        run = Run(self, 1).join("a", down=once("start", lambda frame: [frame, wire.ServerFrame(abort=0)]))
+        run.wait_for("a", "reconnecting")
+
+    def test_sends_terminal_escapes(self):
+        def refuse(_):
+            raise PermissionError("\x1b[2J\x9b" + "x" * 5000)
+
+        run = Run(self, 1).join("a", down=once("accept", refuse))
+        self.assertEqual(run.exit_code("a"), 2)
+        self.assertRegex(run.log("a"), r"agon: \?\[2J\?x{900,1000}\n")
+
+
+if __name__ == "__main__":
+    unittest.main()
