@@ -4,6 +4,7 @@
     protocol_test.py BUILD [TEST...]     a folder with bin/agon
 """
 import concurrent.futures
+import itertools
 import os
 import pathlib
 import shutil
@@ -36,11 +37,12 @@ SWAPS = "algorithm.swap_epochs=0.2"
 HONEST_RANK = 1  # of the site "a"
 
 
-def once(kind, attack):
-    """Returns a rewrite that applies `attack` to the first frame of `kind` in each connection."""
+def once(kind, attack, skip=0):
+    """Returns a rewrite that applies `attack` to one frame of `kind` in each connection, after `skip` others."""
     def rewrite(frames):
+        seen = itertools.count()
         for frame in frames:
-            if frame.WhichOneof("kind") == kind:
+            if frame.WhichOneof("kind") == kind and next(seen) == skip:
                 yield from attack(frame)
                 break
             yield frame
@@ -178,7 +180,7 @@ class HostileSite(Test):
         for forgeries in rounds:
             frames = iter(forgeries)
             run = Run(self, 2, "algorithm.swap_epochs=0.0").join("a")
-            run.join("b", up=once("progress", lambda frame: [frame, next(frames)[0]]))
+            run.join("b", up=once("progress", lambda frame: [frame, next(frames)[0]], skip=1))
             for _, reason in forgeries:
                 run.wait_for("server", f'"b" because it sent {reason}')
             self.assertEqual(run.exit_code("b"), 2)
@@ -203,17 +205,17 @@ class HostileSite(Test):
                    Run(self, 2, stall, SWAPS).join("a").join("b", up=starves_a)]
         alone = Run(self, 1, stall).join("b", up=without("data"))
         never_ready = Run(self, 2, stall, "run.iterations=5").join("a").join("b", up=without("ready"))
-        never_answers = Run(self, 2, stall, "run.log_every=10").join("a").join("b", up=without("iteration"))
+        never_answers = Run(self, 3, stall, "run.log_every=10").join("a").join("b", up=without("iteration")).join("c")
         never_answers.wait_for("server", "10/")
-        never_answers.processes["server"].terminate()  # the stop needs every rank's answer
-        for run in *endless, alone, never_ready, never_answers:
+        never_answers.processes["c"].kill()  # the checkpoint after a failure needs every rank's answer
+        endless.append(never_answers)
+        for run in *endless, alone, never_ready:
             run.wait_for("server", 'removed "b" because it held up the run for 10 s')
             run.processes["b"].kill()
-        for run in endless:
-            run.expect_to_finish_without("b")
+            if run in endless:
+                run.expect_to_finish_without("b")
         alone.wait_for("server", "lost all sites")
-        for run in never_ready, never_answers:
-            self.assertEqual((run.exit_code("server"), run.exit_code("a")), (0, 0), run.log("server"))
+        self.assertEqual((never_ready.exit_code("server"), never_ready.exit_code("a")), (0, 0), never_ready.log("server"))
 
     def test_speaks_another_protocol(self):
         run = Run(self, 1)

@@ -50,14 +50,7 @@ void for_each_chunk(size_t bytes, const auto& visit) {
 inline bool is_between(int64_t value, int64_t min, int64_t max) { return min <= value && value <= max; }
 
 /// Returns the beginning of a text that a peer may have chosen, in a form that is safe to print.
-inline std::string peer_text(const std::string& text) {
-  std::string safe = utf8_text(text.substr(0, 1000));
-  for (size_t i = 0; i < safe.size(); ++i) {
-    if (safe[i] == '\xc2' && static_cast<unsigned char>(safe[i + 1]) < 0xa0) safe.replace(i, 2, "?");  // C1 controls
-    if (static_cast<unsigned char>(safe[i]) < ' ' || safe[i] == '\x7f') safe[i] = '?';
-  }
-  return safe;
-}
+inline std::string peer_text(const std::string& text) { return printable(text.substr(0, 1000)); }
 
 /// Returns how long a process tries to reach rank 0, and how long rank 0 waits for the next launched rank. Launches on
 /// several machines get longer, because they start slowly.
