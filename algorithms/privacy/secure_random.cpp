@@ -39,9 +39,23 @@ struct Ziggurat {
     y[kLayers] = 1;
   }
 
+  /// Returns the layer that `word` selects with its lower 8 bits.
+  static uint64_t layer(uint64_t word) { return word % kLayers; }
+  /// Returns the position in that layer, left or right of 0, that `word` selects with its upper 53 bits.
+  double position(uint64_t word) const {
+    return (static_cast<double>(static_cast<int64_t>(word) >> 11) + 0.5) * 0x1p-52 * x[layer(word)];
+  }
+  /// Returns true if the layer is entirely below the curve at that position, as for 98.5% of all words.
+  bool is_inside(uint64_t word) const { return std::abs(position(word)) < x[layer(word) + 1]; }
+
   double x[kLayers + 1] = {};
   double y[kLayers + 1] = {};
 };
+
+const Ziggurat& the_ziggurat() {
+  static const Ziggurat ziggurat;
+  return ziggurat;
+}
 
 }  // namespace
 
@@ -81,13 +95,11 @@ double SecureRandom::exponential() {
 }
 
 double SecureRandom::normal() {
-  static const Ziggurat ziggurat;
+  const Ziggurat& ziggurat = the_ziggurat();
   for (;;) {
-    const uint64_t word = bits();
-    const uint64_t i = word % Ziggurat::kLayers;
-    // The upper 53 bits give a number in (-1, 1), symmetrically.
-    const double x = (static_cast<double>(static_cast<int64_t>(word) >> 11) + 0.5) * 0x1p-52 * ziggurat.x[i];
-    if (std::abs(x) < ziggurat.x[i + 1]) return x;
+    const uint64_t word = bits(), i = Ziggurat::layer(word);
+    const double x = ziggurat.position(word);
+    if (ziggurat.is_inside(word)) return x;
     if (i == 0) {  // Marsaglia 1964
       for (;;)
         if (const double excess = exponential() / Ziggurat::kTail; 2 * exponential() > excess * excess)
@@ -99,9 +111,15 @@ double SecureRandom::normal() {
 
 void SecureRandom::add_noise(std::span<double> values, double stddev) {
   constexpr double kSteps = 1024;  // per standard deviation
-  const double step = stddev / kSteps;
-  // Adding 0 turns -0 into +0, whose sign would tell from which side the sum was rounded.
-  for (double& value : values) value = (std::rint(value / step + kSteps * normal()) + 0.0) * step;
+  const double step = stddev / kSteps, per_step = kSteps / stddev;
+  const Ziggurat& ziggurat = the_ziggurat();
+  if (forks_ != fork_count) refill();
+  for (double& value : values) {
+    const bool is_quick = next_ < words_.size() && ziggurat.is_inside(words_[next_]);  // the usual case of normal()
+    const double noise = is_quick ? ziggurat.position(words_[next_++]) : normal();
+    // Adding 0 turns -0 into +0, whose sign would tell from which side the sum was rounded.
+    value = (std::rint(value * per_step + kSteps * noise) + 0.0) * step;
+  }
 }
 
 }  // namespace agon

@@ -139,7 +139,8 @@ def layer(spec, shape):
     if isinstance(spec, str):
         kind, *numbers = spec.split()
         first = {"dense": "units", "dropout": "rate", "average_pool2d": "kernel", "max_pool2d": "kernel", "upsample": "factor",
-                 "scale": "factor", "class_embedding": "classes", "concatenate_class": "classes", "conditional_batch_norm": "classes"}
+                 "scale": "factor", "class_embedding": "classes", "concatenate_class": "classes", "conditional_batch_norm": "classes",
+                 "group_norm": "groups"}
         spec = {"layer": kind, **dict(zip([first.get(kind, "slope")], map(float, numbers)))}
     kind = spec["layer"]
     get = lambda key, default=None: int(spec.get(key, default))  # noqa: E731
