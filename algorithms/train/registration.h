@@ -25,7 +25,7 @@ struct RunManifest {
   std::string settings;                ///< resolved settings as TOML; world.ranks places each worker on its site
   bool resumes = false;                ///< resume from the latest checkpoint
 
-  /// Serializes the manifest. Bump the protocol version (engine/comm/grpc) if the format changes.
+  /// Serializes the manifest. Bump VERSION_CURRENT in protocol.proto if the format changes.
   std::string to_json() const;
   /// Parses untrusted output of to_json(). Throws Error(kData) if it is malformed.
   static RunManifest from_json(const std::string& text);
@@ -55,7 +55,7 @@ struct RunOffer {
   int64_t missing_sites = 0;            ///< for a check before the start: how many more there will be
   std::optional<RunManifest> manifest;  ///< once the run has started
 
-  /// Serializes the offer. Bump the protocol version (engine/comm/grpc) if the format changes.
+  /// Serializes the offer. Bump VERSION_CURRENT in protocol.proto if the format changes.
   std::string to_json() const;
   /// Parses untrusted output of to_json(). Throws Error(kData) if it is malformed, and Error(kUsage) for invalid
   /// settings.
