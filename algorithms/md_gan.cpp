@@ -6,6 +6,7 @@
 
 #include "algorithms/multi_discriminator/class_aware.h"
 #include "algorithms/multi_discriminator/feedback.h"
+#include "algorithms/multi_discriminator/pipelined_scatter.h"
 #include "algorithms/multi_discriminator/server_generator.h"
 #include "algorithms/multi_discriminator/swaps.h"
 
@@ -44,27 +45,33 @@ class MdGan final : public Algorithm {
   void iterate() override {
     // Server: generate k batches, at most one per discriminator, and send two of them to each worker.
     const int64_t k = std::min(kappa_, std::ssize(workers().owners()));
-    const Batch X = G_.generate(k);
-    if (class_aware_) {  // X_n^(d) = X_n^(g) = X^(n mod k), which has worker n's classes.
-      world().scatter(X, {{.shift = 0, .to = D_.fake_batch()}}, compression_);
-      copy(world().device(), D_.fake_batch(), D_.feedback_batch());
-    } else {  // X_n^(d) = X^((n + 1) mod k) and X_n^(g) = X^(n mod k), with workers numbered from 1 and batches from 0.
-      world().scatter(X, {{.shift = 1, .to = D_.fake_batch()}, {.shift = 0, .to = D_.feedback_batch()}}, compression_);
-    }
+    scatter_.send(G_.generate(k), targets(), compression_);
+    if (class_aware_) copy(world().device(), D_.fake_batch(), D_.feedback_batch());
     G_.generate_ahead();  // with algorithm.overlap: the next X, while the workers process this one
+    scatter_.send_ahead(G_.peek(k), targets(), compression_);
 
     // Workers: L steps on X^(d) and a fresh X^(r) each (the paper reuses one X^(r)), then the feedback F_n on X^(g).
     D_.train_step();
     const Tensor F = D_.feedback();
 
     // Server: Delta w = 1/(N b) * sum over n and i of e_ni dx_i/dw, then one optimizer step.
-    G_.train_step(feedback_.gather(F, k, class_aware_ ? class_aware_->feedback_weights() : std::vector<double>{}));
+    const Tensor sums = feedback_.gather(F, k, class_aware_ ? class_aware_->feedback_weights() : std::vector<double>{});
+    scatter_.receive_ahead(G_.peek(k), targets(), compression_);
+    G_.train_step(sums);
 
     if (swaps_.due()) swaps_.exchange(D_);  // SWAP(), every E epochs
   }
   const BatchedModel& eval_generators() const override { return G_.model(); }
 
  private:
+  /// Returns X_n^(d) = X^((n + 1) mod k) and X_n^(g) = X^(n mod k), with workers numbered from 1 and batches from 0.
+  /// With class-aware scatter, both are X^(n mod k), which has worker n's classes.
+  std::vector<ScatterTarget> targets() {
+    if (class_aware_) return {{.shift = 0, .to = D_.fake_batch()}};
+    return {{.shift = 1, .to = D_.fake_batch()}, {.shift = 0, .to = D_.feedback_batch()}};
+  }
+
+  PipelinedScatter scatter_{world()};
   Swaps swaps_;
   const ByzantineWorkers byzantine_;
   const std::unique_ptr<ClassAwareScatter> class_aware_;  // null: the paper's round-robin scatter

@@ -65,6 +65,10 @@ void ServerGenerator::generate_ahead() {
   if (world_.is_distributed()) world_.device().flush();  // start the work before blocking on other ranks
 }
 
+std::optional<Batch> ServerGenerator::peek(int64_t k) const {
+  return prefetched_ ? std::optional(prefetched_->as_replicas(batches_).replicas(0, k)) : std::nullopt;
+}
+
 void ServerGenerator::train_step(const Tensor& feedback) {
   if (!stashes_[0]) return latest_.model().optimizer().backward_and_step(feedback);
   BatchedModel& stash = stashes_[1 - next_]->model();

@@ -27,6 +27,8 @@ class ServerGenerator {
   /// Generates the next iteration's batches if algorithm.overlap is set. Call it after sending everything that the
   /// workers wait for.
   void generate_ahead();
+  /// Returns what the next generate(k) will return, or nothing unless generate_ahead() has produced it.
+  std::optional<Batch> peek(int64_t k) const;
   /// Backpropagates `feedback`, the loss gradient with respect to the output of generate(), and takes an optimizer
   /// step.
   void train_step(const Tensor& feedback);

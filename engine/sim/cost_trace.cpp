@@ -74,6 +74,7 @@ void CostTrace::record_compute(bool by_server, const std::string& network, doubl
 }
 
 void CostTrace::record_send(std::vector<Transfer> messages, bool broadcast) {
+  if (paused_) return;
   const int64_t workers = clock_.network().workers();
   for (const Transfer& message : messages) {
     for (const int64_t participant : {message.from, message.to})

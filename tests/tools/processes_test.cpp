@@ -97,6 +97,9 @@ TEST_F(Processes, MatchSingleProcessBitwise) {
                                       "--set algorithm.error_feedback=true --set world.crash='[\"4:3\"]'"},
         Row{"md-gan-strokes-mlp",
             images + "--set algorithm.overlap=true --set algorithm.kappa=2 --set world.server=alone"},
+        Row{"md-gan-strokes-mlp",
+            images + "--set algorithm.overlap=true --set algorithm.scatter=class-aware --set world.server=alone --set "
+                     "world.crash='[\"3:1\", \"7:0\"]' --set world.join='[\"9:1\"]'"},
         Row{"md-gan-ring-mlp",
             "--set algorithm.discriminators=3 --set algorithm.swap_optimizer_state=transfer --set "
             "algorithm.swap_epochs=0.02 --set gan.shared_init=false"},
