@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <map>
 #include <nlohmann/json.hpp>
+#include <string_view>
+#include <unordered_set>
 
 #include "algorithms/metrics/classifier.h"
 #include "algorithms/metrics/metrics.h"
@@ -41,20 +43,6 @@ Audit audit_quantized(AuditData data, const SampleUnits& units, const std::funct
   Audit result = audit(data);
   result.notes.push_back("The float samples were audited as images, with each channel's window in 256 levels.");
   return result;
-}
-
-/// Copies the images of `data` at `indices`. `labels` [data.count()] replaces their labels, and may be empty.
-Dataset copy_images(const Dataset& data, const std::vector<int32_t>& indices, const std::vector<int32_t>& labels) {
-  const int64_t size = data.values_per_item();
-  RawSplit split{.name = data.name(),
-                 .count = std::ssize(indices),
-                 .channels = data.channels(),
-                 .height = data.height(),
-                 .width = data.width(),
-                 .image = [&](int64_t i, uint8_t* to) { std::copy_n(data.images() + indices[i] * size, size, to); }};
-  if (!labels.empty())
-    for (const int32_t index : indices) split.labels.push_back(labels[index]);
-  return in_memory(split);
 }
 
 /// Maps each of `classes` sample classes to the real class of the same name, or to -1. Classes without a name are
@@ -228,6 +216,90 @@ void audit_utility(const std::shared_ptr<Device>& device, Audit& audit, const Au
         "--labels DATA` follows the real proportions.");
 }
 
+/// Returns the members and the non-members of `data`. Training images that no worker had (data.fraction) are the better
+/// non-members, because they have no distribution shift. An image that equals a member is no non-member.
+std::pair<MembershipCandidates::Subset, MembershipCandidates::Subset> split_by_membership(const AuditData& data) {
+  std::vector<bool> used(data.train.count(), data.workers.workers() == 0);
+  for (const std::vector<int32_t>& shard : data.workers.shards)
+    for (const int32_t i : shard) used[i] = true;
+  MembershipCandidates::Subset members{data.train}, others{data.train};
+  for (int32_t i = 0; i < data.train.count(); ++i) (used[i] ? members : others).indices.push_back(i);
+  const bool has_test = data.test && (data.test->classes() > 0 || data.train.classes() == 0);
+  if (has_test && std::ssize(others.indices) < std::min(data.test->count(), MembershipCandidates::kMaxImages))
+    others = {*data.test, index_range(0, data.test->count())};
+
+  const auto bytes = [](const Dataset& from, int64_t i) {
+    return std::string_view(reinterpret_cast<const char*>(from.images()) + i * from.values_per_item(),
+                            from.values_per_item());
+  };
+  std::unordered_set<std::string_view> known;
+  for (const int32_t i : members.indices) known.insert(bytes(data.train, i));
+  std::erase_if(others.indices, [&](int32_t i) { return known.contains(bytes(others.data, i)); });
+  return {std::move(members), std::move(others)};
+}
+
+/// Returns the label that the run's discriminators expect for each class of `real`: none if they take no labels, and
+/// nullopt if they lack a class.
+std::optional<std::vector<int32_t>> discriminator_labels(const AuditRun& run, const Dataset& real) {
+  if (!run.network->takes_labels()) return std::vector<int32_t>();
+  const std::vector<int32_t> matches = match_classes(run.class_names, run.classes, real);
+  std::vector<int32_t> labels;
+  for (int32_t c = 0; c < real.classes(); ++c)
+    labels.push_back(static_cast<int32_t>(std::ranges::find(matches, c) - matches.begin()));
+  if (labels.empty() || std::ranges::count(labels, run.classes) > 0) return std::nullopt;
+  return labels;
+}
+
+/// Runs the membership inference attacks. `data` has the images in their full size, as the discriminators saw them.
+void audit_membership(const std::shared_ptr<Device>& device, Audit& audit, const AuditData& data,
+                      const AuditOptions& options) {
+  const AuditRun& run = options.run;
+  const auto report = stage_progress(options, "inferring membership");
+  audit.privacy = run.privacy;
+  const auto [members, non_members] = split_by_membership(data);
+  const auto all = MembershipCandidates::draw(device, members, non_members, kAuditSide, options.seed);
+  if (!all) {
+    audit.membership_note = fmt::format(
+        "The attacks need at least {0} training images and {0} other images of the same classes. Add images that were "
+        "not trained on, as a folder test/ beside train/ or as NAME-test.safetensors.",
+        MembershipCandidates::kMinImages);
+    return;
+  }
+  audit.sample_attack = all->attack_samples(audit.samples);
+
+  audit.membership_note = run.note;
+  const auto add_note = [&](const std::string& note) {
+    audit.membership_note += (audit.membership_note.empty() ? "" : " ") + note;
+  };
+  if (run.discriminators.empty()) return;
+  const auto labels = discriminator_labels(run, data.train);
+  if (!labels)
+    return add_note("No discriminator was attacked: they take labels of other classes than these images have.");
+  BatchedModel model(device, run.network, {.split = true, .trains = false});
+  const int64_t count = std::ssize(run.discriminators);
+  for (int64_t i = 0; i < count; ++i) {
+    if (report) report(static_cast<double>(i + 1) / static_cast<double>(count + 1));
+    const AuditRun::Discriminator& one = run.discriminators[i];
+    const bool own_shard = run.own_shards && one.worker >= 0;
+    const auto candidates = own_shard
+                                ? MembershipCandidates::draw(device, {data.train, data.workers.shards[one.worker]},
+                                                             non_members, kAuditSide, options.seed)
+                                : all;
+    if (!candidates) {
+      add_note(
+          fmt::format("The discriminator of {} was not attacked: it has too few members or non-members.", one.name));
+      continue;
+    }
+    model.set_replica(0, one.weights, one.state);
+    audit.discriminator_attacks.push_back(
+        {one.name, own_shard, candidates->attack_discriminator(model, *labels, run.batch, count)});
+  }
+  // A flagged attack comes first even if a smaller shard has a higher AUC by chance.
+  std::ranges::stable_sort(audit.discriminator_attacks, std::greater<>(), [](const Audit::DiscriminatorAttack& one) {
+    return std::pair(one.attack.flagged(), one.attack.roc.auc.value);
+  });
+}
+
 /// Audits `samples`, which are already downscaled, and checks the first `checked` of them for memorization.
 Audit run_audit(const std::shared_ptr<Device>& device, Dataset samples, int64_t checked, const AuditData& data,
                 const AuditOptions& options) {
@@ -249,6 +321,7 @@ Audit run_audit(const std::shared_ptr<Device>& device, Dataset samples, int64_t 
         "{} of {} held-out images are nearly identical to training images. That inflates the accuracies, and as many "
         "copies among the samples pass the test. Remove the duplicates from the held-out images.",
         found.held_out_duplicates, found.held_out));
+  audit_membership(device, audit, data, options);
   audit_utility(device, audit, options);
   return audit;
 }
@@ -285,7 +358,7 @@ nlohmann::json utility_json(const Audit& audit) {
   json["workers"] = nlohmann::json::array();
   for (const Utility::Worker& worker : utility.alone) {
     nlohmann::json row = {{"worker", worker.worker},
-                          {"name", audit.worker_name(worker.worker)},
+                          {"name", audit.data.worker_name(worker.worker)},
                           {"train_images", worker.images},
                           {"classes", worker.classes}};
     put_accuracy(row, "alone", worker.accuracy);
@@ -309,10 +382,41 @@ nlohmann::json memorization_json(const Memorization& memorization) {
   return json;
 }
 
+nlohmann::json attack_json(const MembershipAttack& attack, const std::optional<PrivacyBound>& privacy) {
+  nlohmann::json json = {{"flagged", attack.flagged()},
+                         {"inconclusive", attack.inconclusive()},
+                         {"members", attack.members},
+                         {"non_members", attack.non_members},
+                         {"bound", nullptr}};
+  put_proportion(json, "auc", attack.roc.auc);
+  put_proportion(json, "tpr_at_1pct_fpr", attack.roc.tpr);
+  put_proportion(json, "blind_auc", attack.blind.auc);
+  if (privacy)
+    json["bound"] = {{"epsilon", privacy->epsilon},
+                     {"delta", privacy->delta},
+                     {"auc", privacy->auc()},
+                     {"tpr_at_1pct_fpr", privacy->tpr()},
+                     {"exceeded", !privacy->allows(attack.roc)}};
+  return json;
+}
+
+nlohmann::json membership_json(const Audit& audit) {
+  nlohmann::json json = nlohmann::json::object(), each;
+  if (audit.sample_attack) json["nearest_neighbor"] = attack_json(*audit.sample_attack, audit.privacy);
+  for (const Audit::DiscriminatorAttack& one : audit.discriminator_attacks) {
+    each.push_back(attack_json(one.attack, audit.privacy));
+    each.back().update({{"name", one.name}, {"own_shard", one.own_shard}});
+  }
+  if (each.empty()) return json;
+  json["discriminator"] = each.front();
+  json["discriminator"]["workers"] = each;
+  return json;
+}
+
 }  // namespace
 
-std::string Audit::worker_name(int64_t worker) const {
-  return data.worker_names.empty() ? fmt::format("worker {}", worker) : data.worker_names[worker];
+std::string AuditData::worker_name(int64_t worker) const {
+  return worker_names.empty() ? fmt::format("worker {}", worker) : worker_names[worker];
 }
 
 nlohmann::json Audit::to_json() const {
@@ -321,6 +425,8 @@ nlohmann::json Audit::to_json() const {
           {"workers", data.workers.workers()},
           {"utility", utility_json(*this)},
           {"memorization", memorization_json(memorization)},
+          {"membership", membership_json(*this)},
+          {"membership_note", membership_note},
           {"notes", notes}};
 }
 

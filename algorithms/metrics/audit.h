@@ -1,8 +1,8 @@
 #pragma once
 
-// Audits synthetic images before their release: are they useful, and do they copy training images? See
-// docs/concepts/metrics.md. Each part of an audit is a function in its own file, a field of Audit and a key of its
-// JSON.
+// Audits synthetic images before their release: are they useful, do they copy training images, and do they reveal which
+// images were trained on? See docs/concepts/metrics.md. Each part of an audit has its own file, a field of Audit and a
+// key of its JSON.
 
 #include <cstdint>
 #include <functional>
@@ -13,6 +13,7 @@
 
 #include <nlohmann/json_fwd.hpp>
 
+#include "algorithms/metrics/membership_inference.h"
 #include "algorithms/metrics/memorization.h"
 #include "algorithms/metrics/utility.h"
 #include "engine/nn/generator.h"
@@ -25,13 +26,37 @@ struct AuditData {
   std::optional<Dataset> test;            ///< images that it has not seen
   Partition workers;                      ///< each worker's indices into `train`; no shards if unknown
   std::vector<std::string> worker_names;  ///< [workers], or empty
+
+  /// Returns the name of a worker for display: "worker 3", or its site.
+  std::string worker_name(int64_t worker) const;
+};
+
+/// Holds what membership inference needs from the run that trained the generator.
+struct AuditRun {
+  /// Holds one trained discriminator.
+  struct Discriminator {
+    int64_t worker = 0;  ///< its owner; negative for the server
+    std::string name;    ///< of the owner, for display
+    std::vector<float> weights;
+    std::vector<float> state;
+  };
+
+  std::optional<PrivacyBound> privacy;        ///< empty without differential privacy
+  std::vector<Discriminator> discriminators;  ///< those to attack
+  std::string note;                           ///< why there are none, or not all
+  bool own_shards = false;                 ///< a worker's discriminator has seen only its shard of AuditData::workers
+  std::shared_ptr<const Network> network;  ///< of the discriminators
+  int64_t batch = 1;                       ///< batch size in training
+  int64_t classes = 0;                     ///< of the generator; 0: unconditional
+  std::vector<std::string> class_names;    ///< [classes], or empty
 };
 
 /// Configures audit_samples() and audit_generator().
 struct AuditOptions {
   int64_t samples = 0;     ///< samples to generate; 0: 20,000, or down to 2,000 if that takes more than 2 TFLOP
-  uint64_t seed = 1;       ///< for the samples
+  uint64_t seed = 1;       ///< for the samples, and the images that are attacked
   UtilityOptions utility;  ///< the classifiers
+  AuditRun run;            ///< empty if the run is unknown
   std::function<void(const std::string& stage, double fraction)> on_progress;  ///< optional
 };
 
@@ -45,6 +70,13 @@ struct Audit {
     int64_t samples = 0;  ///< number of samples with this label or, if they have none, with this prediction
   };
 
+  /// Holds the attack on one discriminator.
+  struct DiscriminatorAttack {
+    std::string name;        ///< of its owner
+    bool own_shard = false;  ///< the members are its owner's shard, and not all training images
+    MembershipAttack attack;
+  };
+
   AuditData data;   ///< as compared: downscaled to at most 64 x 64 pixels
   Dataset samples;  ///< downscaled likewise, with their own labels
 
@@ -53,10 +85,14 @@ struct Audit {
   std::vector<Class> classes;      ///< empty without `utility`
   int64_t test_images = 0;         ///< number of real images that the classifiers were tested on
   Memorization memorization;       ///< its neighbors refer to `samples` and `data.train`
+
+  std::optional<MembershipAttack> sample_attack;           ///< empty without enough non-members
+  std::vector<DiscriminatorAttack> discriminator_attacks;  ///< strongest first
+  std::optional<PrivacyBound> privacy;                     ///< the run's guarantee
+  std::string membership_note;                             ///< why attacks are missing; empty if none is
+
   std::vector<std::string> notes;  ///< caveats for the reader, as sentences
 
-  /// Returns the name of a worker for display: "worker 3", or its site.
-  std::string worker_name(int64_t worker) const;
   /// Returns the object that `agon audit --json` prints. It contains no images.
   nlohmann::json to_json() const;
 };

@@ -4,6 +4,7 @@
 #include <cmath>
 #include <numeric>
 
+#include "datasets/formats/reader.h"
 #include "engine/random.h"
 #include "kernels/error.h"
 
@@ -140,6 +141,19 @@ std::vector<std::vector<int32_t>> predict_classes(BatchedModel& model, const Dat
     }
   }
   return predictions;
+}
+
+Dataset copy_images(const Dataset& data, const std::vector<int32_t>& indices, const std::vector<int32_t>& labels) {
+  const int64_t size = data.values_per_item();
+  RawSplit split{.name = data.name(),
+                 .count = std::ssize(indices),
+                 .channels = data.channels(),
+                 .height = data.height(),
+                 .width = data.width(),
+                 .image = [&](int64_t i, uint8_t* to) { std::copy_n(data.images() + indices[i] * size, size, to); }};
+  if (!labels.empty())
+    for (const int32_t index : indices) split.labels.push_back(labels[index]);
+  return in_memory(split);
 }
 
 std::vector<int32_t> index_range(int64_t first, int64_t count) {

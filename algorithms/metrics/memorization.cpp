@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "algorithms/metrics/classifier.h"
+#include "kernels/error.h"
 
 namespace agon {
 namespace {
@@ -29,6 +30,9 @@ Memorization measure_memorization(std::shared_ptr<Device> device, const Dataset&
                                   const Dataset& train, const std::optional<Dataset>& held_out,
                                   const std::function<void(double)>& on_progress) {
   const NearestNeighbors index(std::move(device), train);
+  if (index.distinct().size() < 3)
+    fail(ErrorCode::kData, "expected at least 3 different training images to compare with, found {} in {}",
+         index.distinct().size(), train.name());
   const auto unseen_indices = evenly_spaced(index_range(0, held_out ? held_out->count() : 0), kCalibrationImages);
   const auto left_out_indices = evenly_spaced(index.distinct(), kCalibrationImages - std::ssize(unseen_indices));
   const std::vector<Neighbor> unseen = held_out ? index.search(*held_out, unseen_indices) : std::vector<Neighbor>();

@@ -7,8 +7,6 @@
 #include <string_view>
 #include <unordered_set>
 
-#include "kernels/error.h"
-
 namespace agon {
 namespace {
 
@@ -80,9 +78,6 @@ NearestNeighbors::NearestNeighbors(std::shared_ptr<Device> device, const Dataset
   for (int32_t i = 0; i < train.count(); ++i)
     if (seen.emplace(reinterpret_cast<const char*>(thumbnails_.images() + i * size), size).second)
       distinct_.push_back(i);
-  if (distinct_.size() < 3)
-    fail(ErrorCode::kData, "expected at least 3 different training images to compare with, found {} in {}",
-         distinct_.size(), train.name());
 }
 
 std::vector<Neighbor> NearestNeighbors::search(const Dataset& queries, std::span<const int32_t> indices,
@@ -150,6 +145,7 @@ std::vector<std::vector<int32_t>> NearestNeighbors::candidates(const Dataset& qu
 
 Neighbor NearestNeighbors::rerank(const uint8_t* image, const std::vector<int32_t>& candidates) const {
   constexpr int64_t kShifts = 9;
+  if (candidates.empty()) return {};
   const int64_t D = downscaler_.size();
   std::vector<uint8_t> thumbnail(D);
   std::vector<float> shifted(kShifts * D), other(D);
@@ -168,7 +164,7 @@ Neighbor NearestNeighbors::rerank(const uint8_t* image, const std::vector<int32_
   std::ranges::sort(distances);
   const auto [distance, index] = distances.front();
   const float scale = distances[std::min(kRatioRank, distances.size()) - 1].first;
-  return {.index = index, .distance = distance, .ratio = scale > 0 ? distance / scale : 0};
+  return {.index = index, .distance = distance, .scale = scale, .ratio = scale > 0 ? distance / scale : 0};
 }
 
 }  // namespace agon

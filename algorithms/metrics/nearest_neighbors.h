@@ -16,7 +16,8 @@ namespace agon {
 struct Neighbor {
   int32_t index = 0;   ///< into the training set
   float distance = 0;  ///< from 0 (equal) to 2 (inverted)
-  float ratio = 0;     ///< `distance` divided by the distance to the 10th nearest training image, in [0, 1]
+  float scale = 0;     ///< distance to the 10th nearest training image
+  float ratio = 0;     ///< `distance` divided by `scale`, in [0, 1]
 };
 
 /// Finds the nearest training images of query images.
@@ -30,7 +31,7 @@ class NearestNeighbors {
   /// Receives the number of queries done.
   using Callback = std::function<void(int64_t done)>;
 
-  /// Indexes the images `train`. Throws Error(kData) if fewer than three of them differ.
+  /// Indexes the images `train`.
   NearestNeighbors(std::shared_ptr<Device> device, const Dataset& train);
 
   /// Returns the index of the first occurrence of each distinct training image.
@@ -39,7 +40,8 @@ class NearestNeighbors {
   /// Returns the neighbor of each image of `queries` at `indices`. The images must have the shape of the training set.
   std::vector<Neighbor> search(const Dataset& queries, std::span<const int32_t> indices,
                                const Callback& on_progress = {}) const;
-  /// Returns the neighbor among the other training images for each of `indices`, a subset of distinct().
+  /// Returns the neighbor among the other training images for each of `indices`. An image that is not in
+  /// distinct() finds its first occurrence.
   std::vector<Neighbor> search_leave_one_out(std::span<const int32_t> indices, const Callback& on_progress = {}) const;
 
  private:
@@ -47,7 +49,7 @@ class NearestNeighbors {
                              const Callback& on_progress) const;
   /// Returns the training images that are nearest to each query without shifts, [indices][at most 64].
   std::vector<std::vector<int32_t>> candidates(const Dataset& queries, std::span<const int32_t> indices) const;
-  /// Returns the nearest of at least two `candidates` to `image` [C, H, W], with shifts.
+  /// Returns the nearest of `candidates` to `image` [C, H, W], with shifts.
   Neighbor rerank(const uint8_t* image, const std::vector<int32_t>& candidates) const;
 
   std::shared_ptr<Device> device_;

@@ -12,10 +12,10 @@ struct Proportion {
   double low = 0;
   double high = 1;
 
-  /// Returns `value` with the Wilson score interval (Wilson 1927) for `trials` > 0 independent trials.
-  static Proportion wilson(double value, double trials) {
-    constexpr double kZ = 1.959964;
-    const double shrink = kZ * kZ / trials, center = (value + shrink / 2) / (1 + shrink);
+  /// Returns `value` with the Wilson score interval (Wilson 1927) for `trials` > 0 independent trials. The normal
+  /// quantile `z` sets the confidence level.
+  static Proportion wilson(double value, double trials, double z = 1.959964) {
+    const double shrink = z * z / trials, center = (value + shrink / 2) / (1 + shrink);
     const double radius = std::sqrt(shrink * value * (1 - value) + shrink * shrink / 4) / (1 + shrink);
     return {value, std::clamp(center - radius, 0., value), std::clamp(center + radius, value, 1.)};
   }

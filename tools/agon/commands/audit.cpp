@@ -1,4 +1,4 @@
-// agon audit: measures whether samples are useful and whether they copy training images.
+// agon audit: measures whether samples are useful, and what they reveal about the training images.
 #include <CLI/CLI.hpp>
 #include <filesystem>
 #include <memory>
@@ -10,6 +10,7 @@
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/common/audit_data.h"
+#include "tools/agon/common/audit_run.h"
 #include "tools/agon/common/options.h"
 #include "tools/agon/common/progress.h"
 #include "tools/agon/common/samples.h"
@@ -43,6 +44,8 @@ void audit(AuditArguments arguments) {
   const std::string out = audit_page_path(arguments);
   const auto device = open_device(arguments.device, arguments.threads);
   const AuditSource real = open_audit_data(arguments.source, arguments.data, arguments.site, arguments.reading);
+  arguments.options.run =
+      open_audit_run(arguments.source, real.data, std::max<int64_t>(1, arguments.options.utility.max_workers));
   Progress progress;
   arguments.options.on_progress = [&](const std::string& stage, double done) { progress.show_stage(stage, done); };
 
@@ -73,8 +76,8 @@ void audit(AuditArguments arguments) {
 void add_audit(CLI::App& program) {
   const auto arguments = std::make_shared<AuditArguments>();
   AuditOptions& options = arguments->options;
-  CLI::App* command =
-      program.add_subcommand("audit", "Check whether samples are useful and whether they copy training images");
+  CLI::App* command = program.add_subcommand(
+      "audit", "Check whether samples are useful, and whether they copy or reveal training images");
   command
       ->add_option("RUN|SAMPLES", arguments->source,
                    "A run folder, a checkpoint in one, a generator file, a file of samples, or a folder of "
@@ -98,9 +101,10 @@ void add_audit(CLI::App& program) {
                      "Training steps of each classifier, with 100 images each (default: 600)", 1'000'000)
       ->type_name("N");
   add_integer_option(*command, "--max-workers", options.utility.max_workers, 0,
-                     "Most workers to train a classifier for on their own data alone (default: 4)")
+                     "Most workers to train a classifier for on their own data alone, and most discriminators to "
+                     "attack (default: 4)")
       ->type_name("N");
-  add_seed_option(*command, options.seed, "Seed of the samples and the classifiers (default: 1)");
+  add_seed_option(*command, options.seed, "Seed of the samples, the classifiers and the attacks (default: 1)");
   add_plugin_option(*command);
   command->add_option("--device", arguments->device, "Device: auto (default), cpu, cuda or cuda:K")
       ->type_name("DEVICE");
@@ -110,7 +114,7 @@ void add_audit(CLI::App& program) {
   add_read_options(*command, arguments->reading);
   command->footer(
       "The page shows real training images: do not release it. The exit code is 0 even if copies are found; scripts "
-      "should test memorization.flagged and memorization.inconclusive.\n"
+      "should test flagged and inconclusive, in memorization and in each attack of membership.\n"
       "Examples:\n"
       "  agon audit runs/md-gan-mnist-mlp-1\n"
       "  agon audit fake.safetensors --data mnist/ --out audit.html");

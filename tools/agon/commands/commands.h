@@ -29,7 +29,7 @@ void add_sample(CLI::App& program);
 void add_export(CLI::App& program);
 /// Adds `agon eval`, which computes quality scores.
 void add_eval(CLI::App& program);
-/// Adds `agon audit`, which measures the utility and memorization of samples.
+/// Adds `agon audit`, which measures the utility of samples and what they reveal about the training images.
 void add_audit(CLI::App& program);
 /// Adds `agon extractor`, which trains a feature extractor.
 void add_extractor(CLI::App& program);

@@ -124,7 +124,8 @@ AuditSource partitioned_data(const Settings& settings, const std::string& path, 
                     settings.text("data.path"), name));
   else if (data.sites)  // from data.site_column
     source.data = pooled_data(*data.sites), source.data.test = data.test;
-  else if (const int64_t workers = settings.integer("world.workers"); workers > 1)
+  else if (const int64_t workers = settings.integer("world.workers");
+           workers > 1 || settings.text("data.partition") == "diet")
     source.data.workers =
         partition(train.labels(), train.count(), train.classes(), workers, partition_options(settings));
   return source;

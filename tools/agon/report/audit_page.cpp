@@ -3,8 +3,10 @@
 #include <algorithm>
 #include <numeric>
 #include <set>
+#include <sstream>
 
 #include "datasets/image/image.h"
+#include "engine/text.h"
 #include "tools/agon/common/format.h"
 #include "tools/agon/report/chart.h"
 #include "tools/agon/report/report_page.h"
@@ -15,7 +17,7 @@ namespace {
 const char* const kAuditStyle = R"css(<style>
 body { max-width: 1000px; } p, li { max-width: 52rem; }
 .warning { max-width: none; padding: .7rem 1rem; border-left: 4px solid var(--c4); background: var(--card); color: var(--ink); }
-.findings p { margin: .3rem 0 .6rem; color: var(--ink); } .findings figcaption { font-size: 1.15rem; }
+.findings p { margin: .3rem 0 .6rem; color: var(--ink); white-space: pre-line; } .findings figcaption { font-size: 1.15rem; }
 td small { color: var(--soft); } td:first-child { white-space: normal; overflow-wrap: anywhere; }
 .bar { position: relative; width: 180px; height: 12px; background: var(--line); border-radius: 2px; margin: 2px 0; }
 .bar i { position: absolute; left: 0; height: 100%; background: currentColor; border-radius: 2px; }
@@ -125,8 +127,61 @@ AuditFinding memorization_finding(const Memorization& found) {
   return finding;
 }
 
+/// Returns the attacks with their names: that on the samples, then those on at most `max` discriminators.
+std::vector<std::pair<std::string, MembershipAttack>> named_attacks(const Audit& audit, size_t max) {
+  std::vector<std::pair<std::string, MembershipAttack>> attacks{{"the samples", *audit.sample_attack}};
+  for (const Audit::DiscriminatorAttack& one : audit.discriminator_attacks)
+    if (attacks.size() <= max) attacks.emplace_back("the discriminator of " + one.name, one.attack);
+  return attacks;
+}
+
+AuditFinding membership_finding(const Audit& audit) {
+  if (!audit.sample_attack) return {"Membership inference: not measured", audit.membership_note};
+  AuditFinding finding{"Membership inference: no attack beats guessing", "", "good"};
+  bool inconclusive = false, exceeded = false;
+  double flagged_auc = 0, blind_auc = 0;
+  std::vector<std::string> revealing;
+  for (const auto& [name, attack] : named_attacks(audit, 1)) {
+    const auto& [auc, tpr] = attack.roc;
+    finding.text += fmt::format("From {}: AUC {:.2f} ({:.2f} to {:.2f}), TPR {} ({} to {}) at 1% FPR.\n", name,
+                                auc.value, auc.low, auc.high, percent(tpr.value), percent(tpr.low), percent(tpr.high));
+    if (attack.flagged()) {
+      revealing.push_back(name);
+      flagged_auc = std::max(flagged_auc, auc.value);
+    }
+    if (attack.blind.auc.low > 0.5) blind_auc = std::max(blind_auc, attack.blind.auc.value);
+  }
+  for (const auto& [name, attack] : named_attacks(audit, audit.discriminator_attacks.size())) {
+    inconclusive |= attack.inconclusive();
+    exceeded |= audit.privacy && !audit.privacy->allows(attack.roc);
+  }
+  finding.text += "Guessing gives AUC 0.50 and TPR 1.0%. ";
+  finding.text += audit.privacy ? fmt::format("Epsilon {:.3g} with delta {:g} allows at most AUC {:.2f} and TPR {}.",
+                                              audit.privacy->epsilon, audit.privacy->delta, audit.privacy->auc(),
+                                              percent(audit.privacy->tpr()))
+                                : "No differential privacy is known that would bound them.";
+  if (blind_auc > 0)
+    finding.text += fmt::format(
+        "\nThe held-out images differ from the training images (AUC {:.2f} without any model), which widens the "
+        "intervals.",
+        blind_auc);
+  if (!audit.membership_note.empty()) finding.text += "\n" + audit.membership_note;
+
+  if (exceeded) {
+    finding.headline = "Membership inference: an attack exceeds the bound of differential privacy";
+    finding.style = "bad";
+  } else if (!revealing.empty()) {
+    finding.headline = "Membership inference: succeeds against " + format_list(revealing);
+    finding.style = flagged_auc < kStrongAttackAuc ? "c4" : "bad";
+  } else if (inconclusive) {
+    finding.headline = "Membership inference: inconclusive";
+    finding.style = "c4";
+  }
+  return finding;
+}
+
 std::vector<AuditFinding> audit_findings(const Audit& audit) {
-  return {utility_finding(audit), memorization_finding(audit.memorization)};
+  return {utility_finding(audit), memorization_finding(audit.memorization), membership_finding(audit)};
 }
 
 std::string accuracy_table(const Audit& audit) {
@@ -145,7 +200,7 @@ std::string accuracy_table(const Audit& audit) {
   if (utility.synthetic) add("the samples", samples, *utility.synthetic, 0);
   add("the real images", real, utility.real, 1);
   for (const Utility::Worker& worker : utility.alone)
-    add(fmt::format("{} alone ({} {})", audit.worker_name(worker.worker), worker.classes,
+    add(fmt::format("{} alone ({} {})", audit.data.worker_name(worker.worker), worker.classes,
                     worker.classes == 1 ? "class" : "classes"),
         worker.images, worker.accuracy, 6);
   std::string html = folded_table("<th>trained on<th>images<th>accuracy<th><th>balanced accuracy", rows);
@@ -268,11 +323,44 @@ std::string memorization_section(const Audit& audit) {
          image_pairs(audit, unselected);
 }
 
+std::string membership_section(const Audit& audit) {
+  if (!audit.sample_attack) return "";
+  std::vector<std::string> rows;
+  for (const auto& [name, attack] : named_attacks(audit, audit.discriminator_attacks.size())) {
+    const auto& [auc, tpr] = attack.roc;
+    rows.push_back(fmt::format("<td>{}<td>{}<td>{}<td>{:.2f} <small>{:.2f}–{:.2f}</small><td>{}<td>{}<td>{:.2f}",
+                               escape_html(name), format_count(attack.members), format_count(attack.non_members),
+                               auc.value, auc.low, auc.high, proportion_bar(auc, 0), percent_cell(tpr),
+                               attack.blind.auc.value));
+  }
+  const auto reference_row = [](const std::string& name, double auc, double tpr) {
+    return fmt::format("<td>{}<td><td><td>{:.2f}<td>{}<td>{}<td>", name, auc,
+                       proportion_bar(Proportion{auc, auc, auc}, 6), percent(tpr));
+  };
+  if (const auto& privacy = audit.privacy)
+    rows.insert(rows.begin(), reference_row(fmt::format("the bound for epsilon {:.3g}", privacy->epsilon),
+                                            privacy->auc(), privacy->tpr()));
+  rows.insert(rows.begin(), reference_row("guessing", 0.5, kLowFpr));
+  const bool own_shards = std::ranges::any_of(audit.discriminator_attacks, &Audit::DiscriminatorAttack::own_shard);
+  return fmt::format(
+             "<h2>Can an attacker tell which images were trained on?</h2>\n<p>The attacker has a real image and "
+             "guesses "
+             "whether it is a <i>member</i> of the training data: from its distance to the nearest sample, or from a "
+             "discriminator's output.{} The <i>AUC</i> is the probability that a member scores higher than a "
+             "non-member. The true-positive rate (<i>TPR</i>) is the fraction of the members that are found at 1% "
+             "false "
+             "positives (<i>FPR</i>). The small numbers are 95% confidence intervals. A <i>blind</i> attack sees only "
+             "the real images; whatever it gains over guessing is added to the intervals.</p>\n",
+             own_shards ? " The discriminators were not exchanged, so the members of each are its worker's images."
+                        : "") +
+         folded_table("<th>attack on<th>members<th>non-members<th>AUC<th><th>TPR at 1% FPR<th>blind AUC", rows);
+}
+
 const char* const kAuditLimits = R"html(<h2>What this audit cannot tell you</h2>
 <p><b>Passing is not a privacy guarantee.</b> The search finds copies of whole images, also with noise or another brightness,
 and many that are shifted by one pixel. It misses mirrored, rotated, cropped and partial copies, and new images of the same
-person. Samples can also reveal that somebody was in the training data without copying an image,
-and the generator's weights reveal more than its samples.</p>
+person. The membership inference attacks are simple ones, and measure an average over images. An attacker who trains
+shadow models, uses the generator's weights or sees the messages during training may do better, above all on unusual images.</p>
 <p>For a guarantee, train with differential privacy (<a href="https://arxiv.org/abs/1607.00133">DP-SGD</a>), which bounds what
 any one image can contribute. See <code>docs/how-to/differential-privacy.md</code> in agon's documentation.</p>
 )html";
@@ -291,13 +379,17 @@ std::string audit_page(const Audit& audit, const std::string& source, const std:
   html += "</div>\n<ul>\n";
   for (const std::string& note : audit.notes) html += "<li>" + escape_html(note) + "\n";
   html += "<li>Passing this audit is not a privacy guarantee; see the end of the page.\n</ul>\n";
-  return html_page("Audit of " + source, html + utility_section(audit) + memorization_section(audit) + kAuditLimits);
+  return html_page("Audit of " + source, html + utility_section(audit) + memorization_section(audit) +
+                                             membership_section(audit) + kAuditLimits);
 }
 
 std::string audit_summary(const Audit& audit) {
   std::string text;
-  for (const AuditFinding& finding : audit_findings(audit))
-    text += fmt::format("{}\n  {}\n", finding.headline, finding.text);
+  for (const AuditFinding& finding : audit_findings(audit)) {
+    text += finding.headline + "\n";
+    std::istringstream lines(finding.text);
+    for (std::string line; std::getline(lines, line);) text += "  " + line + "\n";
+  }
   for (const std::string& note : audit.notes) text += "Note: " + note + "\n";
   return text + "Passing this audit is not a privacy guarantee.\n";
 }
