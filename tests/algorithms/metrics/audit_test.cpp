@@ -64,6 +64,54 @@ TEST(Proportion, EqualsSciPysWilsonInterval) {
   EXPECT_NEAR(p.high, 0.94763, 1e-5);
 }
 
+TEST(Roc, EqualsScikitLearnWithTiesAndWeights) {
+  std::vector<float> positives, negatives;
+  std::vector<double> weights;
+  for (int i = 0; i < 300; ++i) positives.push_back(static_cast<float>(i * 37 % 101 + i % 7 * 9));
+  for (int j = 0; j < 1000; ++j) {
+    negatives.push_back(static_cast<float>(j * 53 % 89 + j % 11 * 4));
+    weights.push_back(1 + j % 3);
+  }
+  const Roc roc = compute_roc(positives, negatives, weights);
+  EXPECT_NEAR(roc.auc.value, 0.607480407, 1e-9);  // roc_auc_score()
+  EXPECT_NEAR(roc.tpr.value, 0.103333333, 1e-9);  // roc_curve()
+  EXPECT_NEAR(roc.auc.low, 0.568, 0.003);         // scipy.stats.bootstrap()
+  EXPECT_NEAR(roc.auc.high, 0.644, 0.003);
+  const Proportion of_ten = compute_roc(positives, negatives, weights, 10).auc;
+  EXPECT_NEAR((of_ten.high - of_ten.low) / (roc.auc.high - roc.auc.low), 2.807 / 1.960, 0.01);
+}
+
+TEST(Roc, IntervalsCoverTheTrueValues) {
+  // For N(1, 1) against N(0, 1), the AUC is Phi(1 / sqrt(2)) and the TPR is Phi(1 - 2.326).
+  HostRandom random(1, RandomStream::kNoise);
+  int auc_misses = 0, tpr_misses = 0;
+  for (int trial = 0; trial < 400; ++trial) {
+    std::vector<float> positives(200), negatives(600);
+    for (float& score : positives) score = static_cast<float>(random.normal() + 1);
+    for (float& score : negatives) score = static_cast<float>(random.normal());
+    const auto [auc, tpr] = compute_roc(positives, negatives, std::vector<double>(600, 1));
+    auc_misses += auc.low > 0.7602 || auc.high < 0.7602;
+    tpr_misses += tpr.low > 0.0924 || tpr.high < 0.0924;
+  }
+  EXPECT_NEAR(auc_misses, 20, 12);
+  EXPECT_LE(tpr_misses, 20);
+}
+
+TEST(Roc, FewSeparatedScoresGiveNoCertainty) {
+  const Roc roc = compute_roc(std::vector<float>(10, 1), std::vector<float>(20, 0), std::vector<double>(20, 1));
+  EXPECT_NEAR(roc.auc.value, 1, 1e-12);
+  EXPECT_NEAR(roc.auc.low, Proportion::of(10, 10).low, 1e-6);
+  EXPECT_EQ(roc.tpr.low, 0);
+}
+
+TEST(PrivacyBound, EqualsTheIntegralOfTheTradeOffCurve) {
+  const PrivacyBound strict{1, 1e-5}, weak{6, 0.01};
+  EXPECT_NEAR(strict.auc(), 0.73106396, 1e-8);  // scipy.integrate.quad()
+  EXPECT_NEAR(strict.tpr(), 0.02719282, 1e-8);
+  EXPECT_NEAR(weak.auc(), 0.99757658, 1e-8);
+  EXPECT_NEAR(weak.tpr(), 0.99757082, 1e-8);
+}
+
 TEST(Downscaler, AveragesBlocksAndReplicatesEdges) {
   const Dataset image = make_images(1, [](int64_t, int64_t p) { return 10. * p; }, {}, {}, {2, 5, 1});
   const Downscaler downscaler(image, 3);

@@ -86,9 +86,9 @@ void load_discriminators(AuditRun& run, const std::string& checkpoint, const std
   std::vector<StoredDiscriminator> stored = list_discriminators(checkpoint, absent);
   if (absent > 0)
     run.note = fmt::format(
-        "The discriminators of {} workers were not attacked: they stayed at the sites, in parts of the checkpoint that "
-        "are not in {}.",
-        absent, RunFolder::checkpoint_folder(folder));
+        "Discriminators that stayed at the sites ({} of {}) were not attacked: their parts of the checkpoint are not "
+        "in {}.",
+        absent, absent + std::ssize(stored), RunFolder::checkpoint_folder(folder));
   else if (stored.empty())
     run.note = "No discriminator was attacked: the checkpoint has none.";
   if (stored.empty()) return;

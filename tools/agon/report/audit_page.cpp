@@ -18,6 +18,7 @@ const char* const kAuditStyle = R"css(<style>
 body { max-width: 1000px; } p, li { max-width: 52rem; }
 .warning { max-width: none; padding: .7rem 1rem; border-left: 4px solid var(--c4); background: var(--card); color: var(--ink); }
 .findings p { margin: .3rem 0 .6rem; color: var(--ink); white-space: pre-line; } .findings figcaption { font-size: 1.15rem; }
+.findings figure:last-child { grid-column: 1 / -1; }
 td small { color: var(--soft); } td:first-child { white-space: normal; overflow-wrap: anywhere; }
 .bar { position: relative; width: 180px; height: 12px; background: var(--line); border-radius: 2px; margin: 2px 0; }
 .bar i { position: absolute; left: 0; height: 100%; background: currentColor; border-radius: 2px; }
@@ -159,7 +160,7 @@ AuditFinding membership_finding(const Audit& audit) {
   finding.text += audit.privacy ? fmt::format("Epsilon {:.3g} with delta {:g} allows at most AUC {:.2f} and TPR {}.",
                                               audit.privacy->epsilon, audit.privacy->delta, audit.privacy->auc(),
                                               percent(audit.privacy->tpr()))
-                                : "No differential privacy is known that would bound them.";
+                                : "No epsilon is known that would bound the attacks.";
   if (blind_auc > 0)
     finding.text += fmt::format(
         "\nThe held-out images differ from the training images (AUC {:.2f} without any model), which widens the "
@@ -177,6 +178,7 @@ AuditFinding membership_finding(const Audit& audit) {
     finding.headline = "Membership inference: inconclusive";
     finding.style = "c4";
   }
+  if (audit.privacy && !exceeded) finding.headline += ", within the bound of differential privacy";
   return finding;
 }
 
