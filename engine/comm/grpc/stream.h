@@ -29,7 +29,7 @@ class Stream : public Reactor, public Sink<Out> {
  public:
   void send(Out frame) override {
     const grpc::Slice bytes(frame.ByteSizeLong());
-    frame.SerializeWithCachedSizesToArray(const_cast<uint8_t*>(bytes.begin()));
+    (void)frame.SerializeWithCachedSizesToArray(const_cast<uint8_t*>(bytes.begin()));
     const std::lock_guard lock(mutex_);
     if (closed_ || writes_ended_) return;
     sent_[kind_name(frame)] += bytes.size();

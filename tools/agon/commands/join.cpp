@@ -390,6 +390,7 @@ void join(JoinArguments arguments) {
   std::signal(SIGPIPE, SIG_IGN);
   Address address = parse_address(arguments.server, arguments.credentials);
   check_join_arguments(arguments, address);
+  if (arguments.max_epsilon) flush_denormals();  // before any thread exists
   if (const std::string cache = cache_folder(); !cache.empty())
     try {  // before umask(), because the cache may be shared
       make_folder(cache);

@@ -1,6 +1,9 @@
 #include "tools/agon/common/site_policy.h"
 
 #include <unistd.h>
+#ifdef __x86_64__
+#include <pmmintrin.h>
+#endif
 
 #include <algorithm>
 #include <cmath>
@@ -74,7 +77,10 @@ SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own) {
   const auto workers = static_cast<double>(own.workers.size());
   const double generator = sizeof(float) * (number("/parameters/generator") + number("/parameters/embedding"));
   constexpr int kCheckpoints = 4;  // the server's two and an uncommitted one are kept while another is written
-  SiteCost cost{.memory = workers * number("/memory/per_worker") + 3 * generator,
+  // DP-SGD sums the clipped gradients on the host, in double precision.
+  const double sums =
+      estimate.contains("privacy") ? (sizeof(double) + sizeof(float)) * number("/parameters/discriminator") : 0;
+  SiteCost cost{.memory = workers * (number("/memory/per_worker") + sums) + 3 * generator,
                 .disk = workers * kCheckpoints * number("/memory/checkpoint_per_worker") + generator,
                 .received = generator,
                 .iterations = estimate["iterations"],
@@ -123,6 +129,13 @@ Watchdog::Watchdog(const char* resource, int64_t limit, std::function<int64_t()>
           std::_Exit(static_cast<int>(ErrorCode::kRun));
         }
       }) {}
+
+void flush_denormals() {
+#ifdef __x86_64__
+  _MM_SET_FLUSH_ZERO_MODE(_MM_FLUSH_ZERO_ON);
+  _MM_SET_DENORMALS_ZERO_MODE(_MM_DENORMALS_ZERO_ON);
+#endif
+}
 
 PrivacyPolicy::PrivacyPolicy(Site& site, PrivacyBudget budget, const std::string& folder, AuditLog log)
     : budget_(budget), log_(std::move(log)), sizes_(sizes_of(site.metadata.workers)) {

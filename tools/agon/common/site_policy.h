@@ -75,6 +75,11 @@ class Watchdog {
   std::jthread thread_;
 };
 
+/// Makes this thread, and all that it starts later, treat denormal numbers as zero. x86 processors are many times
+/// slower on them, so a server could choose weights that reveal an image by the duration of a step (Andrysco et al.
+/// 2015).
+void flush_denormals();
+
 /// Enforces --max-epsilon: lets only accounted Gaussian mechanisms read a site's data.
 class PrivacyPolicy {
  public:
