@@ -133,6 +133,10 @@ void write_seeds(const std::string& folder) {
       {"pixel.webp", "RIFF\x1a\0\0\0WEBPVP8L\x0d\0\0\0\x2f\0\0\0\x10\x07\x10\x11\x11\x88\x88\xfe\x07\0"s},
       {"volume.nii", nifti()}};
   for (const auto& [name, file] : images) agon::write_atomically(place("image_fuzz", name), file);
+  std::string choices;  // any bytes are valid here, but the fuzzer would take long to try inputs of this length
+  for (int i = 0; i < 400; ++i) choices += static_cast<char>(i * i / 7);
+  for (const char* target : {"hostile_server_fuzz", "hostile_sites_fuzz"})
+    agon::write_atomically(place(target, "choices"), choices);
 }
 
 }  // namespace

@@ -75,7 +75,7 @@ void Client::receive_chunk(int from, Chunks::mapped_type& chunks) {
   const bool acknowledges = link.consumed >= window_bytes(size_) / 2;
   if (acknowledges) link.consumed -= window_bytes(size_) / 2;
   lock.unlock();
-  std::ranges::copy(chunk, chunks.front().data());
+  chunk.copy(chunks.front().data(), chunk.size());
   chunks.pop_front();
   if (!acknowledges) return;
   ClientFrame frame;

@@ -1,7 +1,7 @@
 #pragma once
 
 #include <grpcpp/impl/call_op_set.h>
-#include <grpcpp/support/byte_buffer.h>
+#include <grpcpp/support/proto_buffer_reader.h>
 
 #include <array>
 #include <deque>
@@ -72,14 +72,12 @@ class Stream : public Reactor, public Sink<Out> {
   void OnReadDone(bool ok) override {
     if (!ok) return on_end();
     In frame;
-    grpc::Slice bytes;
-    if (!read_.DumpToSingleSlice(&bytes).ok() || !frame.ParseFromArray(bytes.begin(), static_cast<int>(bytes.size())))
-      frame.Clear();
-    read_.Clear();
+    if (grpc::ProtoBufferReader reader(&read_); !frame.ParseFromZeroCopyStream(&reader)) frame.Clear();
     {
       const std::lock_guard lock(mutex_);
-      received_[kind_name(frame)] += bytes.size();
+      received_[kind_name(frame)] += read_.Length();
     }
+    read_.Clear();
     on_frame(std::move(frame));
     read();
   }
