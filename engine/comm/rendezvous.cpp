@@ -9,7 +9,8 @@ const RendezvousPlugin& rendezvous_plugin() {
   const void* plugin = open_plugin("grpc", kRendezvousPluginEntry, reason);
   if (!plugin)
     fail(ErrorCode::kUsage,
-         "multi-process runs without MPI need gRPC, but {}; install libgrpc++-dev and rebuild agon: cmake --preset "
+         "multi-process runs without MPI need gRPC, but {}; install libgrpc++-dev, libprotobuf-dev and "
+         "protobuf-compiler, and rebuild agon: cmake --preset "
          "default && cmake --build --preset default",
          reason);
   return *static_cast<const RendezvousPlugin*>(plugin);
