@@ -33,7 +33,6 @@ LIMIT = 120  # seconds, for everything that waits
 SMALL = ["run.threads=1", "algorithm.batch_size=8", "run.evaluate_every=0", "run.sample_every=0", "run.log_every=0",
          "run.checkpoint_every=0", "run.iterations=100000000", "world.timeout=60", 'generator.layers=["dense 16", "dense 2"]',
          'discriminator.layers=["dense 128", "relu", "dense heads"]']
-SWAPS = "algorithm.swap_epochs=0.2"
 HONEST_RANK = 1  # of the site "a"
 
 
@@ -154,15 +153,26 @@ class Test(unittest.TestCase):
 class HostileSite(Test):
     def test_swaps_a_discriminator_of_the_wrong_length(self):
         def truncate(frame):
-            if frame.data.peer == HONEST_RANK and len(frame.data.chunks[0]) > 1000:
-                frame.data.chunks[0] = frame.data.chunks[0][4:]
+            for index, chunk in enumerate(frame.data.chunks):
+                if len(chunk) > 1000:  # only the weights are this long
+                    frame.data.chunks[index] = chunk[4:]
             return [frame]
 
-        run = Run(self, 2, SWAPS).join("a").join("b", up=each(truncate))
-        run.wait_for("server", 'banned "b" because it sent a message of the wrong size to rank 1')
+        run = Run(self, 2, "algorithm.swap_epochs=0.2").join("a").join("b", up=each(truncate))
+        run.wait_for("server", 'banned "b" because it sent a message of the wrong size')
         self.assertEqual(run.exit_code("b"), 2)
         self.assertIn("was banned from the run", run.log("b"))
         run.expect_to_finish_without("b")
+
+    def test_sends_another_site_the_wrong_length(self):
+        def extend(frame):  # while they set up, all ranks tell each other whether they have a GPU
+            if frame.data.peer == HONEST_RANK:
+                frame.data.chunks[0] += b"?"
+            return [frame]
+
+        run = Run(self, 2).join("a").join("b", up=each(extend))
+        run.wait_for("server", 'removed "b" because it sent a message of the wrong size to rank 1')
+        self.assertNotIn('"a" because', run.log("server"))
 
     def test_floods_another_site(self):
         run = Run(self, 2, "algorithm.swap_epochs=0.0").join("a")
@@ -198,20 +208,21 @@ class HostileSite(Test):
         def without(kind):
             return after_the_start(lambda frame: [] if frame.HasField(kind) else [frame])
 
-        starves_a = after_the_start(lambda frame: [] if frame.data.peer == HONEST_RANK else [frame])
         stall = "world.stall_timeout=10"  # also the time that an honest site has on a busy machine
         endless = [Run(self, 2, stall).join("a").join("b", up=without("data")),
-                   Run(self, 2, stall).join("a").join("b", up=without("progress")),
-                   Run(self, 2, stall, SWAPS).join("a").join("b", up=starves_a)]
+                   Run(self, 2, stall).join("a").join("b", up=without("progress"))]
+        starves_a = Run(self, 2, stall).join("a")
+        starves_a.join("b", up=each(lambda frame: [] if frame.data.peer == HONEST_RANK else [frame]))
         alone = Run(self, 1, stall).join("b", up=without("data"))
         never_ready = Run(self, 2, stall, "run.iterations=5").join("a").join("b", up=without("ready"))
         never_answers = Run(self, 3, stall, "run.log_every=10").join("a").join("b", up=without("iteration")).join("c")
         never_answers.wait_for("server", "10/")
         never_answers.processes["c"].kill()  # the checkpoint after a failure needs every rank's answer
         endless.append(never_answers)
-        for run in *endless, alone, never_ready:
+        for run in *endless, starves_a, alone, never_ready:
             run.wait_for("server", 'removed "b" because it held up the run for 10 s')
             run.processes["b"].kill()
+            self.assertNotIn('"a" because', run.log("server"))
             if run in endless:
                 run.expect_to_finish_without("b")
         alone.wait_for("server", "lost all sites")
