@@ -73,7 +73,8 @@ class Communicator {
   /// Bounds how many iterations a rank may run ahead of another. After a failure, all continue from rank 0's iteration.
   static constexpr int64_t kMaxLead = 10;
   /// Returns the highest-priority control request (save, stop) of any rank, in the same iteration on every rank, and 0
-  /// otherwise. Delivery may take a few iterations. Collective: call it before each iteration.
+  /// otherwise. Delivery may take a few iterations. A site's request counts only once all connected sites have made it.
+  /// Collective: call it before each iteration.
   ///   iteration: number of completed iterations;  request: this rank's ControlRequest, 0 for none; the largest wins
   virtual uint8_t sync_control([[maybe_unused]] int64_t iteration, uint8_t request) { return all_reduce_max(request); }
   /// Returns the ranks of the sites that rejoined at the last sync_control(). All ranks get the same list.
