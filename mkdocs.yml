@@ -44,6 +44,7 @@ nav:
       - concepts/auto.md
       - concepts/fault-tolerance.md
       - concepts/security.md
+      - concepts/screening.md
       - concepts/metrics.md
       - concepts/cost-model.md
       - concepts/cpu-backend.md

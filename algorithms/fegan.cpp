@@ -12,23 +12,17 @@ namespace {
 class FeGan final : public Algorithm {
  public:
   explicit FeGan(TrainContext& context)
-      : Algorithm(context),
-        schedule_(context),
-        gans_(context, Route::kServer),
-        average_(context, Place::kServer, {.batch = 1, .trains = false, .name = "average"}),
-        average_D_(context.add_model("average discriminator", gan().discriminator, {.trains = false}, Place::kServer,
-                                     workers().local_workers())) {
+      : Algorithm(context), schedule_(context), gans_(context, Route::kServer, /*restarts=*/true) {
     if (context.settings().integer("algorithm.workers_per_chunk") > 0)
       fail(ErrorCode::kUsage, "fegan does not support algorithm.workers_per_chunk; set it to 0");
     if (!gans_.has_rounds())
       fail(ErrorCode::kUsage,
            "fegan needs communication rounds; set algorithm.round_iterations or algorithm.swap_epochs above 0");
-    fetch_average(workers().alive().front());
   }
 
   void iterate() override {
     if (schedule_.clients().empty()) {  // all selected devices failed: others restart from the last average
-      gans_.restart_from(average_.model(), average_D_);
+      gans_.restart();
       schedule_.begin(schedule_.next());
       trace().mark_change_at(world().iteration() + 1);
     }
@@ -47,25 +41,15 @@ class FeGan final : public Algorithm {
       weights.push_back(trained ? std::exp(context().shards().divergence(i, workers().alive())) : 0);
       receives.push_back(std::binary_search(next.begin(), next.end(), i));
     }
-    const Mixing average = Mixing::average(workers().size(), weights, receives);
-    gans_.mix(average, average);
+    gans_.average(Mixing::average(workers().size(), weights, receives), std::ssize(S));
     schedule_.begin(next);
-    fetch_average(next.front());  // any device of the next round has the average now
   }
   void reset_workers(const std::vector<int64_t>& workers) override { schedule_.add_clients(workers); }
-  const BatchedModel& eval_generators() const override { return average_.model(); }
+  const BatchedModel& eval_generators() const override { return gans_.average_generator(); }
 
  private:
-  /// Copies the averaged G and D from `device` to the server.
-  void fetch_average(int64_t device) {
-    world().fetch(gans_.generators(), device, average_.model());
-    world().fetch(gans_.discriminators(), device, average_D_);
-  }
-
   BalancedSchedule schedule_;
   RoundGans gans_;
-  Generators average_;
-  BatchedModel& average_D_;
 };
 
 std::vector<Settings::Option> options() {

@@ -10,10 +10,7 @@ class FlGan final : public Algorithm {
   explicit FlGan(TrainContext& context)
       : Algorithm(context),
         weight_by_samples_(context.settings().text("algorithm.name") == "fedgan"),
-        gans_(context, Route::kServer),
-        average_(context, Place::kServer, {.batch = 1, .trains = false, .name = "average"}) {
-    world().fetch(gans_.generators(), workers().alive().front(), average_.model());
-  }
+        gans_(context, Route::kServer) {}
 
   void iterate() override {
     // Workers: one local GAN iteration.
@@ -21,18 +18,16 @@ class FlGan final : public Algorithm {
     // Server, every E epochs or K iterations: average all G and all D, and broadcast the averages.
     const Mixing average = Mixing::average(
         workers().size(), weight_by_samples_ ? gan().sample_counts(workers().alive()) : std::vector<double>{});
-    gans_.mix(average, average);
-    world().fetch(gans_.generators(), workers().alive().front(), average_.model());  // any worker has the average now
+    gans_.average(average, workers().size());
   }
   /// Returns the average of the last round, or the workers' generators if rounds are disabled.
   const BatchedModel& eval_generators() const override {
-    return gans_.has_rounds() ? average_.model() : gans_.generators();
+    return gans_.has_rounds() ? gans_.average_generator() : gans_.generators();
   }
 
  private:
   const bool weight_by_samples_;
   RoundGans gans_;
-  Generators average_;
 };
 
 const AlgorithmRegistration fl_gan{

@@ -5,6 +5,7 @@
 // device.
 #include <algorithm>
 
+#include "algorithms/core/aggregation.h"
 #include "algorithms/core/gan.h"
 #include "algorithms/federated/scheduling.h"
 
@@ -25,6 +26,7 @@ class Ren final : public Algorithm {
         generator_steps_(context.settings().integer("algorithm.generator_steps", 1, kMaxSteps - gan().local_steps)),
         model_precision_(read_model_bits(context.settings())),
         schedule_(context),
+        aggregation_(context, gan().workers, "round"),
         G_(context, Place::kServer, {.batch = server_batch(context)}),
         D_(context, Place::kServer),
         device_G_(context, Place::kWorkers, {.batch = gan().batch, .trains = false}),
@@ -76,9 +78,9 @@ class Ren final : public Algorithm {
     const auto m_k = static_cast<double>(gan().batch);
     for (const int64_t k : workers().alive())
       weights.push_back(std::binary_search(in_time.begin(), in_time.end(), k) ? m_k : 0);
-    world().mix(device_D_.model(), Mixing::average(workers().size(), weights), MessageKind::kDiscriminators,
-                Route::kServer, OptimizerState::kKeep, model_precision_);
-    world().fetch(device_D_.model(), workers().alive().front(), D_.model());  // every device has the average now
+    world().average(device_D_.model(), Mixing::average(workers().size(), weights), D_.model(),
+                    MessageKind::kDiscriminators,
+                    {.precision = model_precision_, .aggregation = aggregation_.over(std::ssize(in_time))});
   }
 
   /// Runs n_g generator steps against the global discriminator (Algorithm 3). Reuses the noise of the scheduled devices
@@ -94,6 +96,7 @@ class Ren final : public Algorithm {
   const int64_t generator_steps_;    // n_g
   const Precision model_precision_;  // of transmitted models
   const Schedule schedule_;
+  RobustAggregation aggregation_;
   Generators G_;             // theta
   Discriminators D_;         // phi, at the server
   Generators device_G_;      // theta, at the devices: broadcast, not trained
@@ -110,7 +113,8 @@ std::vector<Settings::Option> options() {
        "Time limit of a round in simulated seconds; uploads that miss it are left out of the average, and 0 means no "
        "limit."},
       model_bits_option()};
-  for (Settings::Option& option : Schedule::options()) list.push_back(std::move(option));
+  for (const std::vector<Settings::Option>& part : {Schedule::options(), RobustAggregation::options()})
+    list.insert(list.end(), part.begin(), part.end());
   return list;
 }
 

@@ -1,7 +1,9 @@
 #include "algorithms/coevolution/mixtures.h"
 
 #include <algorithm>
+#include <cmath>
 #include <nlohmann/json.hpp>
+#include <numeric>
 
 #include "algorithms/metrics/mixture_sampling.h"
 
@@ -31,14 +33,20 @@ void Mixtures::evolve(uint64_t tick, const std::function<HostRandom(int64_t r)>&
     const Evaluator::Features rows = evaluator_->features(*sampler_, gan_.seed, tick);
     samples.insert(samples.end(), rows.values.begin(), rows.values.end());
   }
-  samples = world_.all_gather(std::move(samples), blank.count * blank.width);
+  constexpr float kMaxFeature = 1e9f;
+  samples = world_.all_gather(std::move(samples), blank.count * blank.width, "sample features", -kMaxFeature,
+                              kMaxFeature, 0.f);
 
-  std::vector<Weights> weights;
-  for (int64_t r = 0; r < std::ssize(local); ++r) weights.push_back(evolved(mixture_of(local[r]), samples, draws(r)));
-  weights = world_.all_gather(std::move(weights));
+  constexpr int64_t kWidth = std::tuple_size_v<Weights>;
+  std::vector<double> weights;  // [cell][kWidth]
+  for (int64_t r = 0; r < std::ssize(local); ++r)
+    std::ranges::copy(evolved(mixture_of(local[r]), samples, draws(r)), std::back_inserter(weights));
+  weights = world_.all_gather(std::move(weights), kWidth, "mixture weights", 0.0, 1.0, 0.0);
   for (int64_t cell : world_.membership().alive()) {
     GeneratorMixture& now = by_cell_[cell] = mixture_of(cell);
-    std::copy_n(weights[world_.membership().owner_index(cell)].begin(), now.weights.size(), now.weights.begin());
+    const auto sent = weights.begin() + kWidth * world_.membership().owner_index(cell);
+    if (std::abs(std::accumulate(sent, sent + std::ssize(now.weights), 0.0) - 1) < 1e-9)  // unless they were dropped
+      std::copy_n(sent, now.weights.size(), now.weights.begin());
   }
 }
 

@@ -194,6 +194,23 @@ void warn_about_capped_counts(const Sites& sites) {
   }
 }
 
+/// Enables screening if world.screening asks for it. Without sites, every worker counts as one.
+void init_screening(const Settings& settings, const DataSource& data, World& world, StateRegistry& state) {
+  if (data.sites &&
+      std::ranges::any_of(data.sites->partition().shards, [](const auto& shard) { return shard.empty(); }))
+    check_no_simulated_attack(settings);  // Some sites are in other processes.
+  Screening::Options options{.clip_factor = settings.number("world.clip_factor", 1, 1000)};
+  if (const std::string mode = settings.text("world.screening"); mode == "off" || (mode == "auto" && !data.sites))
+    return;
+  for (int64_t worker = 0; worker < world.membership().workers(); ++worker)
+    options.sites.push_back(data.sites ? data.sites->site_of(worker) : fmt::format("worker {}", worker));
+  world.enable_screening(std::move(options));
+  Screening& screening = *world.screening();
+  state.add(
+      "screening", [&screening] { return screening.to_json(); },
+      [&screening](const nlohmann::json& saved) { screening.restore(saved); });
+}
+
 void check_batches(const Settings& settings, const GanConfig& gan) {
   const int64_t smallest = std::ranges::min(gan.shard_sizes), min = min_shard_size(settings, gan);
   if (smallest < min)
@@ -253,7 +270,16 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
     shards_ = std::make_unique<Shards>(device_, data.train, split, std::move(class_counts));
   }
   state_ = std::make_unique<StateRegistry>(*world_);
+  init_screening(settings_, data, *world_, *state_);
   init_dp_sgd();
+}
+
+void check_no_simulated_attack(const Settings& settings) {
+  if (const char* key = "algorithm.byzantine_workers"; settings.has(key) && settings.integer(key) > 0)
+    fail(ErrorCode::kUsage,
+         "{} is {}, which would make real sites attack the run; set it to 0, and use algorithm.byzantine_tolerance to "
+         "configure robust aggregation",
+         key, settings.integer(key));
 }
 
 void check_site_shards(const Settings& settings, const GanConfig& gan, const Sites& sites) {

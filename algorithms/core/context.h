@@ -91,6 +91,9 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
 /// another worker.
 void check_site_shards(const Settings& settings, const GanConfig& gan, const Sites& sites);
 
+/// Throws Error(kUsage) if the settings simulate Byzantine workers, which real sites must not do.
+void check_no_simulated_attack(const Settings& settings);
+
 /// Limits the optimizer steps per network and iteration, because each needs its own random keys. A key has room for
 /// 2^16 / Network::kMaxLayers steps.
 inline constexpr int64_t kMaxSteps = 250;

@@ -121,6 +121,13 @@ std::vector<Settings::Option> run_options() {
       {"world.stall_timeout", "300.0",
        "Seconds that agon serve waits for a site that is connected but holds up the run, before it removes the site. "
        "Allow for ten iterations at the slowest site."},
+      {"world.screening",
+       "\"auto\"",
+       "Whether the server distrusts the workers: it drops their non-finite feedback, gradients and models, clips "
+       "outsize ones, and removes sites that keep sending them; auto means on if the data are at sites.",
+       {"auto", "on", "off"}},
+      {"world.clip_factor", "10.0",
+       "Largest norm that screening accepts, as a multiple of the median norm over the sites, from 1 to 1000."},
       {"world.crash_every",
        "0",
        "Iterations between simulated fail-stop crashes of a random worker; 0 disables them, and \"auto\" means "

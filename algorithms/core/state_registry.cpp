@@ -4,6 +4,7 @@
 #include <cmath>
 #include <cstdlib>
 #include <cstring>
+#include <limits>
 #include <numeric>
 #include <utility>
 
@@ -131,17 +132,25 @@ std::vector<std::pair<int64_t, int64_t>> StateRegistry::replica_ranges(const std
 
 StateRegistry::Sums StateRegistry::sums_of(const MeanLoss& loss) const {
   Sums sums{loss.sums_.host(), loss.passes_};
-  if (loss.model_->on_server() || !world_.is_distributed()) return sums;
+  if (loss.model_->on_server() || !(world_.is_distributed() || world_.screening())) return sums;
   const size_t local = world_.membership().local_workers().size();
   sums.values.resize(local);
   std::vector<int64_t> passes(local, 0);
   if (local > 0) passes[0] = sums.passes;
-  passes = world_.all_gather(passes);
-  return {world_.all_gather(sums.values), std::accumulate(passes.begin(), passes.end(), int64_t{0})};
+  passes = world_.all_gather<int64_t>(passes, 1, "loss counts", 0, int64_t{1} << 40, 0);
+  constexpr float kMax = std::numeric_limits<float>::max();
+  return {world_.all_gather<float>(sums.values, 1, "losses", -kMax, kMax, NAN),
+          std::accumulate(passes.begin(), passes.end(), int64_t{0})};
 }
 
 void StateRegistry::drain(MeanLoss& loss) {
-  const Sums sums = sums_of(loss);
+  Sums sums = sums_of(loss);
+  if (world_.screening() && !loss.model_->on_server()) {  // The mean is over the workers whose losses were accepted.
+    const int64_t workers = std::ssize(sums.values);
+    std::erase_if(sums.values, [](float sum) { return std::isnan(sum); });
+    sums.passes = std::llround(static_cast<double>(sums.passes) * static_cast<double>(sums.values.size()) /
+                               static_cast<double>(workers));
+  }
   loss.total_ += std::accumulate(sums.values.begin(), sums.values.end(), 0.0);
   loss.count_ += sums.passes;
   loss.sums_.set(std::vector<float>(loss.sums_.size(), 0.f));

@@ -31,7 +31,9 @@ std::vector<Settings::Option> RoundGans::options(Route route, const std::string&
        "algorithm.optimizer_state = \"reset\". Weights are bitwise identical unless a worker fails mid-round or a run "
        "that ended mid-round is extended; scores and samples are those of the last round, and stragglers are slow for "
        "whole rounds."}};
-  if (route == Route::kServer) list.push_back(model_bits_option());
+  if (route == Route::kPeers) return list;
+  list.push_back(model_bits_option());
+  for (Settings::Option& option : RobustAggregation::options()) list.push_back(std::move(option));
   return list;
 }
 
@@ -64,9 +66,8 @@ int64_t read_chunk_size(const TrainContext& context) {
 
 }  // namespace
 
-RoundGans::RoundGans(TrainContext& context, Route route)
+RoundGans::RoundGans(TrainContext& context, Route route, bool restarts)
     : context_(context),
-      route_(route),
       optimizer_state_(context.settings().choice("algorithm.optimizer_state", kRoundOptimizerStateChoices)),
       model_precision_(route == Route::kServer ? read_model_bits(context.settings()) : Precision::kFp32),
       round_length_(read_round_length(context)),
@@ -74,13 +75,20 @@ RoundGans::RoundGans(TrainContext& context, Route route)
       last_iteration_(iterations_of(context.settings())),
       gans_(context, std::min(chunk_size_, std::ssize(context.membership().local_workers())),
             chunk_size_ > 0 ? StateRegistry::Lifetime::kIteration : StateRegistry::Lifetime::kRun) {
-  if (chunk_size_ == 0) return;
-  const auto add_stored = [&](const char* name, std::shared_ptr<const Network> network,
-                              ModelOptions options) -> BatchedModel& {
+  const auto add_stored = [&](const char* name, std::shared_ptr<const Network> network, ModelOptions options,
+                              Place place = Place::kWorkers) -> BatchedModel& {
     options.trains = false;
-    return context.add_model(name, std::move(network), options, Place::kWorkers, context.membership().local_workers());
+    return context.add_model(name, std::move(network), options, place, context.membership().local_workers());
   };
   const GanConfig& gan = context.gan();
+  if (route == Route::kServer) {
+    aggregation_.emplace(context, gan.workers, "round");
+    average_generator_ = &add_stored("average", gan.generator.network, gan.generator_options, Place::kServer);
+    if (restarts || context.world().screening() || aggregation_->rule() != Aggregation::Rule::kMean)
+      average_discriminator_ =
+          &add_stored("average discriminator", gan.discriminator, gan.discriminator_options, Place::kServer);
+  }
+  if (chunk_size_ == 0) return;
   stored_.emplace(Stored{add_stored("generators at rest", gan.generator.network, gan.generator_options),
                          add_stored("discriminators at rest", gan.discriminator, gan.discriminator_options)});
   context.state().add("trained until", trained_until_);
@@ -124,23 +132,41 @@ void RoundGans::train_in_chunks() {
   trained_until_ = now;
 }
 
-void RoundGans::mix(const Mixing& generators, const Mixing& discriminators) {
-  World& world = context_.world();
-  const bool reset = optimizer_state_ == OptimizerState::kReset;
-  const auto mix = [&](BatchedModel& model, const Mixing& matrix, MessageKind kind) {
-    world.mix(model, matrix, kind, route_, reset ? OptimizerState::kKeep : optimizer_state_, model_precision_);
-    if (reset && !stored_) model.optimizer().reset();  // also on workers that received nothing
+void RoundGans::end_round(const std::function<void(BatchedModel&, MessageKind)>& mix) {
+  const auto finish = [&](BatchedModel& models, MessageKind kind) {
+    mix(models, kind);
+    if (optimizer_state_ == OptimizerState::kReset && !stored_) models.optimizer().reset();  // also if nothing arrived
   };
-  world.trace().concurrently([&] {
-    mix(stored_ ? stored_->generators : gans_.generators(), generators, MessageKind::kGenerators);
-    mix(stored_ ? stored_->discriminators : gans_.discriminators(), discriminators, MessageKind::kDiscriminators);
+  context_.trace().concurrently([&] {
+    finish(stored_ ? stored_->generators : gans_.generators(), MessageKind::kGenerators);
+    finish(stored_ ? stored_->discriminators : gans_.discriminators(), MessageKind::kDiscriminators);
   });
 }
 
-void RoundGans::restart_from(const BatchedModel& generator, const BatchedModel& discriminator) {
-  context_.trace().concurrently([&] {
-    context_.world().broadcast(generator, gans_.generators(), MessageKind::kGenerators, model_precision_);
-    context_.world().broadcast(discriminator, gans_.discriminators(), MessageKind::kDiscriminators, model_precision_);
+void RoundGans::mix(const Mixing& generators, const Mixing& discriminators) {
+  end_round([&](BatchedModel& models, MessageKind kind) {
+    context_.world().mix(models, kind == MessageKind::kGenerators ? generators : discriminators, kind, Route::kPeers,
+                         optimizer_state_ == OptimizerState::kReset ? OptimizerState::kKeep : optimizer_state_);
+  });
+}
+
+void RoundGans::average(const Mixing& matrix, int64_t clients) {
+  const bool transfers = optimizer_state_ == OptimizerState::kTransfer;
+  const AverageOptions options{transfers, model_precision_, aggregation_->over(clients)};
+  end_round([&](BatchedModel& models, MessageKind kind) {
+    if (BatchedModel* const server = kind == MessageKind::kGenerators ? average_generator_ : average_discriminator_)
+      context_.world().average(models, matrix, *server, kind, options);
+    else
+      context_.world().mix(models, matrix, kind, Route::kServer, transfers ? optimizer_state_ : OptimizerState::kKeep,
+                           model_precision_);
+  });
+}
+
+void RoundGans::restart() {
+  World& world = context_.world();
+  world.trace().concurrently([&] {
+    world.broadcast(*average_generator_, gans_.generators(), MessageKind::kGenerators, model_precision_);
+    world.broadcast(*average_discriminator_, gans_.discriminators(), MessageKind::kDiscriminators, model_precision_);
   });
 }
 

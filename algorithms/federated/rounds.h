@@ -2,6 +2,7 @@
 
 #include <optional>
 
+#include "algorithms/core/aggregation.h"
 #include "algorithms/core/gan.h"
 
 namespace agon {
@@ -15,20 +16,24 @@ namespace agon {
 /// its last iteration; if it is extended, its optimizers restart there.
 class RoundGans {
  public:
-  /// Creates the GANs; `route` selects mixing through the server or between peers. Throws Error(kUsage) for settings
-  /// that chunked training does not support.
-  RoundGans(TrainContext& context, Route route);
+  /// Creates the GANs; `route` selects average() or mix(). The server holds the average generator and, if `restarts`,
+  /// the average discriminator. Throws Error(kUsage) for settings that chunked training does not support.
+  RoundGans(TrainContext& context, Route route, bool restarts = false);
   /// Returns the keys, with the given defaults (in TOML syntax) for K and E.
   static std::vector<Settings::Option> options(Route route, const std::string& round_iterations,
                                                const std::string& swap_epochs);
 
-  /// Runs one local iteration on every worker. Returns true if a round ends, in which case the caller calls mix().
+  /// Runs one local iteration on every worker. Returns true if a round ends, in which case mix() or average() follows.
   bool train_step();
   /// Applies one mixing matrix over the alive workers to the generators, and one to the discriminators. Collective.
   void mix(const Mixing& generators, const Mixing& discriminators);
 
-  /// Broadcasts the server's `generator` and `discriminator` to all workers. Collective.
-  void restart_from(const BatchedModel& generator, const BatchedModel& discriminator);
+  /// Performs FedAvg of both networks with a `matrix` from Mixing::average() over `clients` workers. Collective.
+  void average(const Mixing& matrix, int64_t clients);
+  /// Broadcasts the last averages to all workers. Requires `restarts`. Collective.
+  void restart();
+  /// Returns the server's average of the generators, which starts as the first worker's initial generator.
+  const BatchedModel& average_generator() const { return *average_generator_; }
 
   /// Returns the generators of all local workers.
   const BatchedModel& generators() const { return stored_ ? stored_->generators : gans_.generators(); }
@@ -38,11 +43,13 @@ class RoundGans {
   bool has_rounds() const { return round_length_ > 0; }
 
  private:
+  /// Calls `mix` with the generators and then the discriminators, and resets their optimizers if the settings say so.
+  void end_round(const std::function<void(BatchedModel& models, MessageKind kind)>& mix);
   /// Runs the iterations since the last round, one chunk of workers after another.
   void train_in_chunks();
 
   TrainContext& context_;
-  const Route route_;
+
   const OptimizerState optimizer_state_;
   const Precision model_precision_;
   const int64_t round_length_;  // K; 0: no rounds
@@ -55,7 +62,10 @@ class RoundGans {
     BatchedModel& discriminators;
   };
   std::optional<Stored> stored_;
-  int64_t trained_until_ = 0;  // chunked training: last iteration that all workers have run
+  std::optional<RobustAggregation> aggregation_;   // with Route::kServer
+  BatchedModel* average_generator_ = nullptr;      // with Route::kServer
+  BatchedModel* average_discriminator_ = nullptr;  // only where the server needs it
+  int64_t trained_until_ = 0;                      // chunked training: last iteration that all workers have run
 };
 
 }  // namespace agon

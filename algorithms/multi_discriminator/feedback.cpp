@@ -1,8 +1,8 @@
 // Compression, Byzantine attacks and aggregation of the workers' feedback.
 #include "algorithms/multi_discriminator/feedback.h"
 
-#include <spdlog/spdlog.h>
 #include <algorithm>
+#include <cmath>
 #include <numeric>
 
 #include "algorithms/core/choices.h"
@@ -12,7 +12,7 @@ namespace agon {
 
 ByzantineWorkers::ByzantineWorkers(const Settings& settings, int64_t workers, uint64_t seed)
     : kind_(settings.choice("algorithm.attack", kAttackChoices)),
-      scale_(static_cast<float>(settings.number("algorithm.attack_scale", -1e6, 1e6))) {
+      scale_(static_cast<float>(settings.number("algorithm.attack_scale", -1e30, 1e30))) {
   std::vector<int64_t> all(workers);
   std::iota(all.begin(), all.end(), 0);
   HostRandom random(seed, RandomStream::kAlgorithm);
@@ -45,6 +45,9 @@ void ByzantineWorkers::apply_attack(const World& world, const Tensor& feedback) 
       case Attack::kConstant:
         world.device().run(ops::Fill{.replicas = 1, .count = count, .y = row, .value = scale_});
         break;
+      case Attack::kNan:
+        world.device().run(ops::Fill{.replicas = 1, .count = count, .y = row, .value = NAN});
+        break;
       case Attack::kFreeRider:
         world.device().run(ops::Fill{.replicas = 1, .count = count, .y = row});
         break;
@@ -52,57 +55,29 @@ void ByzantineWorkers::apply_attack(const World& world, const Tensor& feedback) 
   }
 }
 
-namespace {
-
-/// Returns how many workers per batch the rule needs to tolerate `aggregation.tolerate` Byzantine ones.
-int64_t min_workers_per_batch(const Aggregation& aggregation) {
-  using Rule = Aggregation::Rule;
-  return aggregation.rule == Rule::kMean   ? 1
-         : aggregation.rule == Rule::kKrum ? 2 * aggregation.tolerate + 3
-                                           : 2 * aggregation.tolerate + 1;
-}
-
-/// Reads the aggregation rule. The server knows the number of Byzantine workers, but not their identities. Throws
-/// Error(kUsage) if `workers_per_batch` is too small to tolerate them.
-Aggregation read_aggregation(const Settings& settings, int64_t workers_per_batch) {
-  const Aggregation aggregation{settings.choice("algorithm.aggregation", kAggregationChoices),
-                                settings.integer("algorithm.byzantine_workers")};
-  const int64_t min = min_workers_per_batch(aggregation);
-  if (workers_per_batch < min)
-    fail(ErrorCode::kUsage,
-         "algorithm.aggregation \"{}\" with algorithm.byzantine_workers = {} needs {} workers per batch, but some "
-         "batches have {}; use more workers, a smaller algorithm.kappa or fewer Byzantine workers",
-         settings.text("algorithm.aggregation"), aggregation.tolerate, min, workers_per_batch);
-  return aggregation;
-}
-
-}  // namespace
-
 Compression read_compression(const Settings& settings, const std::string& key) {
   return {settings.choice(key, kCompressionChoices), settings.number("algorithm.topk_fraction", 1e-6, 1)};
 }
 
 std::vector<Settings::Option> Feedback::options() {
-  return {{"algorithm.compress_feedback", "\"none\"",
-           "Compression of the feedback that workers send: none (float32), bfloat16, int8 with one scale per sample, "
-           "or top-k sparsification.",
-           choice_names(kCompressionChoices)},
-          {"algorithm.topk_fraction", "0.1", "Fraction of each sample's feedback values that top-k compression keeps."},
-          {"algorithm.error_feedback", "false",
-           "Whether each worker adds the compression error of its feedback to its next message (error feedback)."},
-          {"algorithm.byzantine_workers", "0",
-           "Number of Byzantine workers, which are drawn from the seed and send corrupted feedback; robust aggregation "
-           "tolerates this many."},
-          {"algorithm.attack", "\"sign-flip\"",
-           "What Byzantine workers send, with s = algorithm.attack_scale: -s times their feedback, Gaussian noise with "
-           "standard deviation s, the constant s, or zeros without training (free-rider).",
-           choice_names(kAttackChoices)},
-          {"algorithm.attack_scale", "1.0",
-           "Scale s of the corrupted feedback that Byzantine workers send (see algorithm.attack)."},
-          {"algorithm.aggregation", "\"mean\"",
-           "Rule by which the server aggregates the feedback on one batch: the mean, or the Byzantine-robust "
-           "coordinate-wise median, trimmed mean or Krum.",
-           choice_names(kAggregationChoices)}};
+  std::vector<Settings::Option> list = {
+      {"algorithm.compress_feedback", "\"none\"",
+       "Compression of the feedback that workers send: none (float32), bfloat16, int8 with one scale per sample, "
+       "or top-k sparsification.",
+       choice_names(kCompressionChoices)},
+      {"algorithm.topk_fraction", "0.1", "Fraction of each sample's feedback values that top-k compression keeps."},
+      {"algorithm.error_feedback", "false",
+       "Whether each worker adds the compression error of its feedback to its next message (error feedback)."},
+      {"algorithm.byzantine_workers", "0",
+       "Number of simulated Byzantine workers, which are drawn from the seed and send corrupted feedback."},
+      {"algorithm.attack", "\"sign-flip\"",
+       "What Byzantine workers send, with s = algorithm.attack_scale: -s times their feedback, Gaussian noise with "
+       "standard deviation s, the constant s, NaN, or zeros without training (free-rider).",
+       choice_names(kAttackChoices)},
+      {"algorithm.attack_scale", "1.0",
+       "Scale s of the corrupted feedback that Byzantine workers send (see algorithm.attack)."}};
+  for (Settings::Option& option : RobustAggregation::options()) list.push_back(std::move(option));
+  return list;
 }
 
 Feedback::Feedback(TrainContext& context, const ByzantineWorkers& byzantine, const Discriminators& D, int64_t batches,
@@ -110,11 +85,11 @@ Feedback::Feedback(TrainContext& context, const ByzantineWorkers& byzantine, con
     : world_(context.world()),
       byzantine_(byzantine),
       compression_(read_compression(context.settings(), "algorithm.compress_feedback")),
-      aggregation_(read_aggregation(context.settings(), workers_per_batch)),
+      aggregation_(context, workers_per_batch, "batch"),
       aggregate_(context.device(), batches, context.gan().batch, context.gan().sample()) {
   using Rule = Aggregation::Rule;
   if (compression_.kind == Compression::Kind::kTopK && compression_.fraction <= 0.5 &&
-      (aggregation_.rule == Rule::kMedian || aggregation_.rule == Rule::kTrimmedMean))
+      (aggregation_.rule() == Rule::kMedian || aggregation_.rule() == Rule::kTrimmedMean))
     fail(ErrorCode::kUsage,
          "algorithm.compress_feedback \"top-k\" zeroes most values, so algorithm.aggregation \"{}\" would return "
          "mostly zeros; change one of them, or raise algorithm.topk_fraction above 0.5",
@@ -125,20 +100,12 @@ Feedback::Feedback(TrainContext& context, const ByzantineWorkers& byzantine, con
 }
 
 Tensor Feedback::gather(const Tensor& F, int64_t batches, std::vector<double> weights) {
-  if (const int64_t min = min_workers_per_batch(aggregation_),
-      workers_per_batch = std::ssize(world_.membership().owners()) / std::max<int64_t>(1, batches);
-      workers_per_batch < min && !warned_) {
-    warned_ = true;
-    if (world_.is_server())
-      spdlog::warn(
-          "iteration {}: a batch has {} workers left, but robust aggregation needs {} for algorithm.byzantine_workers "
-          "= {}; attacks can now affect the generator",
-          world_.iteration(), workers_per_batch, min, aggregation_.tolerate);
-  }
+  const Aggregation aggregation =
+      aggregation_.over(std::ssize(world_.membership().owners()) / std::max<int64_t>(1, batches));
   byzantine_.apply_attack(world_, F);
   const auto total_samples = static_cast<float>(std::ssize(world_.membership().owners()) * F.batch);
   world_.reduce(F, /*shift=*/0, 1.f / total_samples, aggregate_.view(), batches,
-                {compression_, residual_.view().block(), aggregation_, std::move(weights)});
+                {compression_, residual_.view().block(), aggregation, std::move(weights)});
   return aggregate_.view();
 }
 
@@ -167,9 +134,10 @@ Tensor WeightedFeedback::gather(Discriminators& D, const Labels& y, const Weight
                               .x = model.node_output(model.network().nodes().size() - 1).block(),
                               .y = heads_.view().block()});
   const Tensor logits{heads_.view().data, model.replicas(), b, {}, heads_.view().stride};
+  std::vector<bool> accepted;
   world_.trace().concurrently([&] {
-    world_.gather(F, feedback_.view());
-    world_.gather(logits, logits_.view());
+    accepted = world_.gather(F, feedback_.view());
+    world_.gather(logits, logits_.view(), /*screened=*/false);
   });
   if (!world_.is_server()) return aggregate_.view();
 
@@ -179,7 +147,7 @@ Tensor WeightedFeedback::gather(Discriminators& D, const Labels& y, const Weight
     for (int64_t n = 0; n < N; ++n) source.push_back(n * b + i);
   const StridedPtr<float> by_sample{by_sample_.view().data, d};
   device.run(ops::Mix{d, {feedback_.view().data, d}, by_sample, selection(source)});
-  weights_.set(weights(y, weight_fn));
+  weights_.set(weights(screened_logits(accepted), y, weight_fn));
   device.run(ops::Gemm{.replicas = b,
                        .m = 1,
                        .n = d,
@@ -190,8 +158,33 @@ Tensor WeightedFeedback::gather(Discriminators& D, const Labels& y, const Weight
   return aggregate_.view();
 }
 
-std::vector<float> WeightedFeedback::weights(const Labels& labels, const WeightFn& weight_fn) const {
-  const std::vector<float> logits = logits_.host();
+std::vector<float> WeightedFeedback::screened_logits(const std::vector<bool>& accepted) const {
+  std::vector<float> logits = logits_.host();
+  Screening* const screening = world_.screening();
+  if (!screening) return logits;
+  // Honest logits have no common scale: a worker that lacks a class rejects its samples by any margin. But above
+  // kMaxLogit, D(x) is 1 in float32, so that one worker could silence all others.
+  constexpr float kMaxLogit = 17, kNoSay = -1e30f;
+  const std::vector<int64_t>& owners = world_.membership().owners();
+  const auto row = [&](size_t n) { return std::span(logits).subspan(n * batch_, batch_); };
+  std::vector<Screening::Message> messages;
+  for (size_t n = 0; n < owners.size(); ++n) {
+    double largest = 0;
+    for (const float logit : row(n)) largest = std::isfinite(logit) ? std::max<double>(largest, logit) : INFINITY;
+    messages.push_back({owners[n], largest});
+  }
+  const std::vector<double> factors = screening->screen("logits", Screening::Bound::kAbsolute, messages);
+  for (size_t n = 0; n < owners.size(); ++n) {
+    if (factors[n] > 0 && messages[n].norm > kMaxLogit)
+      screening->report(owners[n], "dropped", "sent saturated logits");
+    for (float& logit : row(n))
+      if (!accepted[n] || factors[n] == 0 || logit > kMaxLogit) logit = kNoSay;
+  }
+  return logits;
+}
+
+std::vector<float> WeightedFeedback::weights(const std::vector<float>& logits, const Labels& labels,
+                                             const WeightFn& weight_fn) const {
   std::vector<int32_t> y(batch_, -1);
   if (labels) world_.device().download(y.data(), labels.data, y.size() * sizeof(int32_t));
   std::vector<float> all;

@@ -3,6 +3,7 @@
 #include <functional>
 #include <vector>
 
+#include "algorithms/core/aggregation.h"
 #include "algorithms/core/gan.h"
 
 namespace agon {
@@ -16,6 +17,7 @@ class ByzantineWorkers {
     kSignFlip,   ///< -scale F_n
     kRandom,     ///< scale N(0, 1)
     kConstant,   ///< scale in every element
+    kNan,        ///< NaN in every element
     kFreeRider,  ///< zeros, without training or computing feedback
   };
   /// Reads algorithm.byzantine_workers, algorithm.attack and algorithm.attack_scale, and picks the attackers among
@@ -40,6 +42,7 @@ inline constexpr Choice<ByzantineWorkers::Attack> kAttackChoices[] = {
     {"sign-flip", ByzantineWorkers::Attack::kSignFlip},
     {"random", ByzantineWorkers::Attack::kRandom},
     {"constant", ByzantineWorkers::Attack::kConstant},
+    {"nan", ByzantineWorkers::Attack::kNan},
     {"free-rider", ByzantineWorkers::Attack::kFreeRider}};
 
 /// Sends the workers' feedback F_n to the server and aggregates it, with optional compression (and error feedback),
@@ -62,10 +65,9 @@ class Feedback {
   World& world_;
   const ByzantineWorkers byzantine_;
   const Compression compression_;
-  const Aggregation aggregation_;
+  RobustAggregation aggregation_;
   TensorBuffer aggregate_;  // [k, b]
   TensorBuffer residual_;   // [N, b]: compression error; empty without algorithm.error_feedback
-  bool warned_ = false;     // about having too few workers left for robust aggregation
 };
 
 /// Aggregates feedback with a weight per worker and sample (UA-GAN, F2U). All workers receive the same batch, and send
@@ -82,8 +84,11 @@ class WeightedFeedback {
   Tensor gather(Discriminators& D, const Labels& y, const WeightFn& weight_fn);
 
  private:
-  /// Returns the weights [b, N] for the gathered logits.
-  std::vector<float> weights(const Labels& labels, const WeightFn& weight_fn) const;
+  /// Returns the gathered logits [N, b]. Those that screening drops, or whose feedback is not `accepted`, are replaced
+  /// with a large negative value, which stands for a discriminator that has no say.
+  std::vector<float> screened_logits(const std::vector<bool>& accepted) const;
+  /// Returns the weights [b, N] for `logits` [N, b].
+  std::vector<float> weights(const std::vector<float>& logits, const Labels& labels, const WeightFn& weight_fn) const;
 
   World& world_;
   const int64_t batch_;              // b

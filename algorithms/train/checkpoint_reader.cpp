@@ -299,7 +299,7 @@ bool find_workers_without_state(const World& world, bool part_missing, std::vect
   without_state.clear();
   bool can_continue = workers.alive().empty();
   for (const int64_t worker : workers.alive()) {
-    if (processes.any(part_missing && workers.rank_of(worker) == processes.rank()))
+    if (world.any_about(worker, part_missing && workers.rank_of(worker) == processes.rank()))
       without_state.push_back(worker);
     else if (processes.is_connected(workers.rank_of(worker)))
       can_continue = true;
@@ -327,7 +327,13 @@ bool read_checkpoint(const std::string& path, const CheckpointTarget& target, st
     if (error.code() != ErrorCode::kData) throw;  // Not caused by the file.
     damaged.push_back(error.what());
   }
-  if (world.processes().any(!loaded)) {
+  if (world.screening() && target.workers_without_state) {  // A site can do without its part, and so has no veto.
+    if (!world.processes().broadcast(int64_t{loaded})) {
+      if (loaded) damaged.push_back(fmt::format("{} is damaged on the server", path));
+      return false;
+    }
+    if (!loaded) fail(ErrorCode::kData, "{}", damaged.back());
+  } else if (world.processes().any(!loaded)) {
     if (loaded) damaged.push_back(fmt::format("{} or one of its parts is missing or damaged on another rank", path));
     return false;
   }

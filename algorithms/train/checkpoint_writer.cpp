@@ -4,6 +4,7 @@
 #include <cctype>
 #include <cmath>
 #include <filesystem>
+#include <limits>
 #include <map>
 
 #include "algorithms/train/checkpoint.h"
@@ -26,20 +27,20 @@ class Diverged : public Error {
 };
 
 /// Streams `count` floats from the device to a file in chunks, which avoids a host copy of a large model.
-/// Throws Diverged, with `what` in the message, at the first value that is not finite.
-void stream_floats(Device& device, const float* from, int64_t count, const std::string& what, int64_t iteration,
+/// If `checked`, throws Diverged, with `what` in the message, at the first value that is not finite.
+void stream_floats(const World& world, const float* from, int64_t count, bool checked, const std::string& what,
                    const SafetensorsWriter::Sink& sink) {
   constexpr int64_t kChunk = 1 << 18;
   std::vector<float> chunk(std::min(count, kChunk));
   for (int64_t begin = 0; begin < count; begin += kChunk) {
     const auto n = static_cast<size_t>(std::min(kChunk, count - begin));
-    device.download(chunk.data(), from + begin, n * sizeof(float));
-    for (size_t i = 0; i < n; ++i)
+    world.device().download(chunk.data(), from + begin, n * sizeof(float));
+    for (size_t i = 0; checked && i < n; ++i)
       if (!std::isfinite(chunk[i]))
         throw Diverged(ErrorCode::kRun,
                        fmt::format("training diverged: a value in {} is NaN or infinite at iteration {}; no checkpoint "
                                    "was written, and earlier ones are intact",
-                                   what, iteration));
+                                   what, world.iteration()));
     sink(chunk.data(), n * sizeof(float));
   }
 }
@@ -48,12 +49,13 @@ void stream_floats(Device& device, const float* from, int64_t count, const std::
 void add_model(SafetensorsWriter& writer, const std::string& name, const BatchedModel& model, const World& world) {
   const int64_t R =
       world.is_distributed() && !model.on_server() ? std::ssize(world.membership().local_workers()) : model.replicas();
+  const bool checked = model.on_server() || !world.screening();  // With screening, single workers may diverge.
   for (const BatchedModel::Arena& arena : model.arenas()) {
     const std::string what = fmt::format("the {} of the {}", arena.name, name);
     writer.add_streamed(name + "." + arena.name, "F32", {R, arena.count},
-                        [&world, arena, R, what](const SafetensorsWriter::Sink& sink) {
+                        [&world, arena, R, checked, what](const SafetensorsWriter::Sink& sink) {
                           for (int64_t r = 0; r < R; ++r)
-                            stream_floats(world.device(), arena.rows.at(r), arena.count, what, world.iteration(), sink);
+                            stream_floats(world, arena.rows.at(r), arena.count, checked, what, sink);
                         });
   }
 }
@@ -62,14 +64,16 @@ void add_model(SafetensorsWriter& writer, const std::string& name, const Batched
 void add_rows(SafetensorsWriter& writer, const StateRegistry::Rows& rows, const World& world) {
   const int64_t count = rows.count() * std::ssize(world.membership().local_workers());
   writer.add_streamed(rows.name, "F32", {count}, [&world, rows, count](const SafetensorsWriter::Sink& sink) {
-    stream_floats(world.device(), rows.values.data, count, "the " + rows.name, world.iteration(), sink);
+    stream_floats(world, rows.values.data, count, !world.screening(), "the " + rows.name, sink);
   });
 }
 
 /// Returns one value for each replica of `model` on any rank, given the values of the local replicas. Collective.
 template <class T>
-std::vector<T> all_gather_replicas(std::vector<T> values, const BatchedModel& model, const World& world) {
-  if (world.is_distributed() && !model.on_server()) return world.all_gather(std::move(values));
+std::vector<T> all_gather_replicas(std::vector<T> values, const BatchedModel& model, const World& world,
+                                   const std::string& subject, T fallback) {
+  if (world.is_distributed() && !model.on_server())
+    return world.all_gather<T>(std::move(values), 1, subject, 0, std::numeric_limits<T>::max(), fallback);
   values.resize(model.replicas());
   return values;
 }
@@ -104,8 +108,10 @@ void sanitize_error(PartStatus& status) {
 }
 
 /// Gathers the status of every rank on rank 0, and returns them by rank. On every rank, element 0 is rank 0's status
-/// with the first error that any rank reported. Collective.
-std::vector<PartStatus> exchange_status(Communicator& processes, const PartStatus& own) {
+/// with the first error that any rank reported. With screening, the checkpoint does without the parts that have failed,
+/// unless all have. Collective.
+std::vector<PartStatus> exchange_status(const World& world, const PartStatus& own) {
+  Communicator& processes = world.processes();
   std::vector<PartStatus> all(processes.size());
   all.front() = own;
   PartStatus outcome;
@@ -125,6 +131,13 @@ std::vector<PartStatus> exchange_status(Communicator& processes, const PartStatu
   for (PartStatus& status : all) {
     sanitize_error(status);
     if (!*outcome.error) outcome = status;
+  }
+  if (world.screening() && world.is_server()) {
+    std::vector<int64_t> failed = world.membership().owners();
+    std::erase_if(failed, [&](int64_t worker) { return !*all[world.membership().rank_of(worker)].error; });
+    if (failed.size() < world.membership().owners().size()) outcome = own;
+    for (const int64_t worker : failed)
+      world.screening()->report(worker, "dropped", "reported that its part of a checkpoint was not written");
   }
   outcome.checksum = own.checksum;
   outcome.keep_from = own.keep_from;
@@ -162,7 +175,7 @@ nlohmann::json write_parts(const std::string& path, TrainContext& context, const
     }
   }
   // If rank 0 fails before it answers, the part is kept, because the checkpoint may have been committed.
-  const std::vector<PartStatus> statuses = exchange_status(processes, status);
+  const std::vector<PartStatus> statuses = exchange_status(world, status);
   if (*statuses.front().error) {
     if (!world.is_server() && is_new) fs::remove(own_part, ignored);
     processes.barrier();  // Rank 0 must not end the run before every rank has cleaned up.
@@ -199,8 +212,11 @@ std::string write_checkpoint(const std::string& folder, TrainContext& context, c
     add_model(writer, name, *model, world);
     if (!model->trains()) continue;
     optimizers[name] = checkpoint_format::optimizer_json(model->optimizer().options(), world.iteration());
-    const auto& step = steps[name] = all_gather_replicas(model->optimizer().step_counts(), *model, world);
-    const auto& rate = rates[name] = all_gather_replicas(model->optimizer().learning_rates(), *model, world);
+    const auto& step = steps[name] =
+        all_gather_replicas(model->optimizer().step_counts(), *model, world, "step counts", 0);
+    const auto& rate = rates[name] =
+        all_gather_replicas(model->optimizer().learning_rates(), *model, world, "learning rates",
+                            static_cast<float>(model->optimizer().options().learning_rate));
     writer.add(name + ".steps", "I32", {std::ssize(step)}, step.data());
     writer.add(name + ".learning_rates", "F32", {std::ssize(rate)}, rate.data());
   }

@@ -33,15 +33,18 @@ std::vector<Event> parse_events(const Settings& settings, const std::string& key
 
 nlohmann::json to_json(const std::vector<Event>& events) {
   nlohmann::json list = nlohmann::json::array();
-  for (const Event& event : events)
+  for (const Event& event : events) {
     list.push_back({{"iteration", event.iteration}, {"worker", event.worker}, {"kind", event.kind}});
+    if (!event.site.empty()) list.back().update({{"site", event.site}, {"detail", event.detail}});
+  }
   return list;
 }
 
 std::vector<Event> events_from_json(const nlohmann::json& list) {
   std::vector<Event> events;
   for (const nlohmann::json& event : list)
-    events.push_back({event.at("iteration"), event.at("worker"), event.at("kind")});
+    events.push_back({event.at("iteration"), event.at("worker"), event.at("kind"), -1, event.value("site", ""),
+                      event.value("detail", "")});
   return events;
 }
 

@@ -11,15 +11,19 @@
 
 namespace agon {
 
-/// Describes a change of membership, simulated or real.
+/// Describes a change of membership, simulated or real, or a decision of the screening.
 struct Event {
-  int64_t iteration;    ///< The change takes effect after this iteration.
-  int64_t worker;       ///< From 0.
-  std::string kind;     ///< "lost": the worker failed, and its shard is gone. "joined": it joined or rejoined.
-  int64_t source = -1;  ///< For a join, the alive worker whose models were copied.
+  int64_t iteration;  ///< The change takes effect after this iteration.
+  int64_t worker;     ///< From 0.
+  /// Is "lost" if the worker failed and its shard is gone, and "joined" if it joined or rejoined. Screening adds
+  /// "clipped" and "dropped" for a message, "restarted" for a worker's models, and "removed" for its site.
+  std::string kind;
+  int64_t source = -1;      ///< For a join, the alive worker whose models were copied.
+  std::string site = {};    ///< For screening, on rank 0: the name of the worker's site.
+  std::string detail = {};  ///< For screening, on rank 0: continues the sentence "this site ...".
 };
 
-/// Returns events as [{"iteration", "worker", "kind"}, ...].
+/// Returns events as [{"iteration", "worker", "kind"}, ...], with "site" and "detail" where they are set.
 nlohmann::json to_json(const std::vector<Event>& events);
 /// Parses the output of to_json(). Throws nlohmann::json::exception if it is malformed.
 std::vector<Event> events_from_json(const nlohmann::json& list);

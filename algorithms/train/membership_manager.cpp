@@ -32,6 +32,77 @@ void MembershipManager::record(const Event& event) {
   for (const auto& observer : observers_) observer->on_event(event);
 }
 
+bool MembershipManager::is_removed(int64_t worker) const {
+  const Screening* const screening = context_.world().screening();
+  return screening && screening->is_removed(worker);
+}
+
+void MembershipManager::report_incidents() {
+  Screening* const screening = context_.world().screening();
+  if (!screening) return;
+  const int64_t iteration = context_.world().iteration();
+  for (const auto& [worker, kind, detail] : screening->take_incidents()) {
+    record({iteration, worker, kind, -1, screening->site_of(worker), detail});
+    spdlog::warn("iteration {}: {} {}; {}", iteration, screening->site_of(worker), detail,
+                 kind == "restarted" ? fmt::format("the models of worker {} are reinitialized", worker) : kind);
+  }
+}
+
+int64_t MembershipManager::next_to_ban() const {
+  const Membership& workers = context_.membership();
+  std::set<int> exempt = banned_ranks_;
+  exempt.insert(Membership::server_rank());
+  for (int64_t worker = 0; worker < workers.workers(); ++worker)
+    if (!is_removed(worker)) exempt.insert(workers.rank_of(worker));
+  for (int64_t worker = 0; worker < workers.workers(); ++worker)
+    if (!exempt.contains(workers.rank_of(worker)) && is_connected(worker)) return worker;
+  return -1;
+}
+
+void MembershipManager::review() {
+  World& world = context_.world();
+  Screening* const screening = world.screening();
+  if (!screening || world.iteration() % Screening::kReviewEvery != 0) return;
+  Communicator& processes = world.processes();
+  const Membership& workers = world.membership();
+  std::string verdicts = screening->verdicts();
+  const bool has_news = verdicts.find_first_not_of(Screening::kKeep) != std::string::npos || next_to_ban() >= 0;
+  if (!processes.broadcast(int64_t{has_news})) return;
+
+  context_.state().flush_losses();
+  report_incidents();
+  verdicts = processes.broadcast(verdicts);
+  verdicts.resize(workers.workers(), Screening::kKeep);
+  for (const int64_t worker : std::vector<int64_t>(workers.alive())) {
+    if (verdicts[worker] == Screening::kRemove && workers.size() > 1) {
+      Event event{world.iteration(), worker, "removed"};
+      if (world.is_server()) {
+        event.site = screening->site_of(worker);
+        event.detail = screening->removal_reason(worker);
+      }
+      record(event);
+      if (world.is_server() && !is_removed(worker))
+        spdlog::warn("iteration {}: {} {}; removed from the run", event.iteration, event.site, event.detail);
+      screening->record_removal(worker);
+      algorithm_.remove_worker(worker);
+    } else if (const Replica replica = workers.replica_of(worker); replica && verdicts[worker] == Screening::kRestart) {
+      for (const auto& [name, model] : context_.state().models())
+        if (!model->on_server()) World::restart(*model, replica);
+      for (const StateRegistry::Rows& rows : context_.state().rows())
+        world.device().run(ops::Fill{1, rows.count(), {rows.values.block().at(replica.index), 0}});
+    }
+  }
+  algorithm_.reset_workers(workers.alive());  // A ban has this effect, and results must not depend on the placement.
+  processes.barrier();  // If a process fails before all have carried out the verdicts, the review is repeated.
+  for (const int64_t worker : workers.alive())
+    if (verdicts[worker] == Screening::kRestart) screening->record_restart(worker);
+  for (int64_t worker = 0; world.is_server() && (worker = next_to_ban()) >= 0;) {
+    banned_ranks_.insert(workers.rank_of(worker));
+    processes.ban(workers.rank_of(worker), screening->removal_reason(worker));
+  }
+  processes.barrier();  // No rank begins an iteration that the ban would interrupt.
+}
+
 void MembershipManager::apply_schedule() {
   const World& world = context_.world();
   const Membership& workers = world.membership();
@@ -44,7 +115,8 @@ void MembershipManager::apply_schedule() {
     if (joins && is_alive && world.is_server())
       spdlog::warn("world.join is ignored at iteration {}: worker {} is already alive", world.iteration(),
                    event.worker);
-    if (joins == is_alive || workers.alive().empty() || !is_connected(event.worker)) continue;
+    if (joins == is_alive || workers.alive().empty() || !is_connected(event.worker) || is_removed(event.worker))
+      continue;
     if (joins)
       algorithm_.add_worker(event.worker, workers.is_alive(event.source) ? event.source : workers.alive().front());
     else
@@ -61,13 +133,18 @@ std::vector<int64_t> MembershipManager::resynchronize(const std::string& advice)
     try {
       processes.reconfigure();
       world.rng().set_iteration(processes.broadcast(world.iteration()));
-      std::vector<int64_t> removed;
-      for (int64_t worker = 0; worker < context_.gan().workers; ++worker)
-        if (processes.any(!workers.is_alive(worker))) removed.push_back(worker);
+      std::vector<int64_t> removed, alive;
+      for (int64_t worker = 0; worker < context_.gan().workers; ++worker) {
+        const bool is_gone = world.any_about(worker, !workers.is_alive(worker));
+        if (is_gone) removed.push_back(worker);
+        if (!is_gone || workers.is_alive(worker)) alive.push_back(worker);
+      }
+      if (alive != workers.alive()) world.set_alive(alive);  // This site was wrong about another site's worker.
       const std::vector<int64_t>& owners = workers.owners();
       const auto owners_hash =
           workers.roaming() ? static_cast<int64_t>(checksum64(owners.data(), owners.size() * sizeof(int64_t))) : 0;
-      const bool owners_differ = processes.any(processes.broadcast(owners_hash) != owners_hash);
+      bool owners_differ = processes.broadcast(owners_hash) != owners_hash;
+      if (!world.screening()) owners_differ = processes.any(owners_differ);  // A site can only end its own part.
       const nlohmann::json state = parse_untrusted_json(
           processes.broadcast(nlohmann::json{world.trace().to_json(), context_.state().values()}.dump()));
       world.trace().restore(state.at(0));
@@ -135,7 +212,7 @@ void MembershipManager::rejoin_workers(const std::function<bool(int rank)>& is_b
   const int64_t iteration = context_.world().iteration();
   const int64_t source = workers.alive().front();
   for (const int64_t worker : schedule_.alive(iteration + 1)) {
-    if (workers.is_alive(worker) || !is_back(workers.rank_of(worker))) continue;
+    if (workers.is_alive(worker) || !is_back(workers.rank_of(worker)) || is_removed(worker)) continue;
     algorithm_.add_worker(worker, source);
     record({iteration, worker, "joined", source});
   }

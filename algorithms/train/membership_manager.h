@@ -3,6 +3,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <set>
 #include <string>
 #include <utility>
 #include <vector>
@@ -21,7 +22,8 @@ class AllWorkersFailed : public Error {
 };
 
 /// Removes and adds workers during a run: simulated failures and joins from the FaultSchedule, real process failures
-/// (fail-stop), and sites that rejoin. All methods that change membership are collective.
+/// (fail-stop), sites that rejoin, and sites that the Screening removes. All methods that change membership are
+/// collective.
 class MembershipManager {
  public:
   /// Removes the workers that join later or are not connected, without reporting them. If the run `rolls_back`, the
@@ -32,6 +34,12 @@ class MembershipManager {
 
   /// Applies the failures and joins that are scheduled after the current iteration.
   void apply_schedule();
+
+  /// Carries out the screening's verdicts if a review is due: restarts workers, and removes and bans sites. Call it
+  /// before each iteration. Throws ProcessFailure if a site's process is banned.
+  void review();
+  /// Logs the screening's latest incidents and records them as events. Not a collective.
+  void report_incidents();
 
   /// Recovers from a ProcessFailure: removes the failed processes' workers with their shards, and abandons the
   /// interrupted iteration. Updates that were already applied are kept. All ranks continue from rank 0's iteration.
@@ -54,7 +62,7 @@ class MembershipManager {
   /// rank must call it. Throws Error(kRun) otherwise.
   void check_consistency() const;
 
-  /// Returns all failures and joins so far, in order.
+  /// Returns all events so far, in order.
   const std::vector<Event>& events() const { return events_; }
   /// Replaces the events with those of a checkpoint.
   void set_events(std::vector<Event> events) { events_ = std::move(events); }
@@ -67,6 +75,10 @@ class MembershipManager {
   void rejoin_workers(const std::function<bool(int rank)>& is_back);
   /// Returns whether the process of `worker` is connected.
   bool is_connected(int64_t worker) const;
+  /// Returns whether the screening has removed the site of `worker`.
+  bool is_removed(int64_t worker) const;
+  /// Returns a worker of a removed site whose process has yet to be banned, or -1.
+  int64_t next_to_ban() const;
   /// Stores an event and passes it to the observers.
   void record(const Event& event);
 
@@ -75,6 +87,7 @@ class MembershipManager {
   const Observers& observers_;
   const FaultSchedule schedule_;
   std::vector<Event> events_;
+  std::set<int> banned_ranks_;
 };
 
 }  // namespace agon

@@ -50,7 +50,7 @@ class Observer {
   virtual void on_before_checkpoint() {}
   /// Runs after a checkpoint is written, with the result that the run would have if it were interrupted there.
   virtual void on_checkpoint(const Summary& /*summary*/, const Generator& /*generator*/) {}
-  /// Runs when a worker fails or joins.
+  /// Runs when a worker fails, joins or is removed. On rank 0, it also runs for the other decisions of the screening.
   virtual void on_event(const Event& /*event*/) {}
   /// Runs when training has finished or was stopped. Sites receive the generator, so it runs there too.
   virtual void on_train_end(const Summary& /*summary*/, const Generator& /*generator*/) {}

@@ -283,8 +283,8 @@ std::string RunFolder::checked_path(const std::string& name) const {
 void RunFolder::on_best_generator(const Generator& generator) { generator.save(checked_path(kBestFile)); }
 
 void RunFolder::on_event(const Event& event) {
-  const json line = {
-      {"kind", "event"}, {"iteration", event.iteration}, {"worker", event.worker}, {"event", event.kind}};
+  json line = {{"kind", "event"}, {"iteration", event.iteration}, {"worker", event.worker}, {"event", event.kind}};
+  if (!event.site.empty()) line.update({{"site", event.site}, {"detail", event.detail}});
   metrics_->append(line.dump());
 }
 

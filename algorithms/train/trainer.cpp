@@ -145,12 +145,14 @@ struct Trainer::Impl {
   }
 
   void run_iteration() {
+    membership.review();
     if (privacy_record.needs_reservation()) untimed([&] { privacy_record.reserve(training_time.seconds()); });
     context.world().next_iteration();
     algorithm->run_iteration();
     context.device()->flush();
     context.trace().finish(context.membership().alive());
     membership.apply_schedule();
+    membership.report_incidents();
     saved = sampled = false;
     progress.publish_iteration();
   }
@@ -218,6 +220,7 @@ struct Trainer::Impl {
     saved = true;
     if (!checkpointer.enabled()) return;
     progress.publish_saving();
+    membership.report_incidents();
     nlohmann::json state = {{"seconds_training", training_time.seconds()}, {"events", to_json(membership.events())}};
     evaluator.save_state(state);
     checkpointer.save(state, [&] {
@@ -248,6 +251,7 @@ struct Trainer::Impl {
     result.summary = summarize(context, first);
     const double seconds = result.summary.seconds_training = training_time.seconds();
     if (seconds > 0) result.summary.iterations_per_second = static_cast<double>(iteration() - rejoined_at) / seconds;
+    membership.report_incidents();
     result.summary.events = membership.events();
     evaluator.add_to(result.summary);
     return result;

@@ -150,7 +150,7 @@ Tensor World::upload_feedback(const Tensor& feedback, const Tensor& out, const R
   return all;
 }
 
-void World::gather(const Tensor& feedback, const Tensor& out) {
+std::vector<bool> World::gather(const Tensor& feedback, const Tensor& out, bool screened) {
   std::vector<int64_t> identity(membership_.owners().size());
   std::iota(identity.begin(), identity.end(), 0);
   if (is_server() && out.replicas < std::ssize(identity))
@@ -158,6 +158,8 @@ void World::gather(const Tensor& feedback, const Tensor& out) {
          identity.size(), out.replicas);
   const Tensor all = upload_feedback(feedback, out, {});
   if (is_server()) device_->run(ops::Mix{out.size_per_replica(), all.block(), out.block(), selection(identity)});
+  return screened ? screen_gradients("feedback", membership_.owners(), out.block(), out.size_per_replica())
+                  : std::vector<bool>(identity.size(), true);
 }
 
 void World::reduce(const Tensor& feedback, int64_t shift, float scale, const Tensor& sums, int64_t batches,
@@ -172,6 +174,8 @@ void World::reduce(const Tensor& feedback, int64_t shift, float scale, const Ten
     fail(ErrorCode::kUsage, "reduce() expected the weights of the {} workers to have a positive sum, got {}", N, total);
   const Tensor all = upload_feedback(feedback, sums, options);
   if (!is_server()) return;
+  const std::vector<bool> accepted =
+      screen_gradients("feedback", membership_.owners(), all.block(), all.size_per_replica());
 
   auto rows = std::make_shared<ops::Mix::Rows>();
   bool has_empty_row = false;  // a batch that no worker received
@@ -179,7 +183,7 @@ void World::reduce(const Tensor& feedback, int64_t shift, float scale, const Ten
   for (int64_t k = 0; k < sums.replicas; ++k) {
     rows->begin.push_back(std::ssize(rows->column));
     for (int64_t r = 0; r < N; ++r)
-      if (batch_of(r, shift, batches) == k) {
+      if (batch_of(r, shift, batches) == k && accepted[r]) {
         rows->column.push_back(r);
         rows->weight.push_back(weights.empty() ? scale : scale * static_cast<float>(weights.at(r) / mean));
       }
@@ -188,17 +192,21 @@ void World::reduce(const Tensor& feedback, int64_t shift, float scale, const Ten
   rows->begin.push_back(std::ssize(rows->column));
   if (has_empty_row)
     device_->run(ops::Fill{.replicas = sums.replicas, .count = sums.size_per_replica(), .y = sums.block()});
+  aggregate(options.aggregation, sums.size_per_replica(), all.block(), sums.block(), rows);
+}
+
+void World::aggregate(const Aggregation& aggregation, int64_t count, StridedPtr<const float> in, StridedPtr<float> out,
+                      std::shared_ptr<const ops::Mix::Rows> rows) {
   using Rule = ops::RobustMix::Rule;
-  const Aggregation& aggregation = options.aggregation;
   if (aggregation.rule == Aggregation::Rule::kMean)
-    device_->run(ops::Mix{sums.size_per_replica(), all.block(), sums.block(), rows});
+    device_->run(ops::Mix{count, in, out, rows});
   else
     device_->run(ops::RobustMix{.rule = aggregation.rule == Aggregation::Rule::kMedian        ? Rule::kMedian
                                         : aggregation.rule == Aggregation::Rule::kTrimmedMean ? Rule::kTrimmedMean
                                                                                               : Rule::kKrum,
-                                .count = sums.size_per_replica(),
-                                .in = all.block(),
-                                .out = sums.block(),
+                                .count = count,
+                                .in = in,
+                                .out = out,
                                 .matrix = rows,
                                 .tolerate = aggregation.tolerate});
 }
@@ -215,33 +223,43 @@ void World::send(int64_t worker, const Batch& batch, bool labeled, const Batch& 
 Tensor World::recv(int64_t worker, const Tensor& feedback) {
   accounting_.record_gather({worker}, feedback, {});
   const int rank = membership_.rank_of(worker);
-  if (rank == kRoot) return feedback;
+  if (rank == kRoot && !screening_) return feedback;
   const int64_t floats = feedback.size_per_replica();
   float* const received = is_server() ? staging(floats) : nullptr;
   P2PBatch p2p(*transport_);
   p2p.add(rank, feedback.data, kRoot, received, replica_bytes(feedback));
   p2p.run();
+  screen_gradients("feedback", {worker}, {received, floats}, floats);
   return is_server() ? Tensor{received, 1, feedback.batch, feedback.shape, floats} : feedback;
 }
 
-void World::all_gather_bytes(const void* values, void* all, size_t bytes) const {
+void World::broadcast_bytes(void* data, size_t bytes) const {
+  std::vector<Communicator::Outgoing> out;
+  std::vector<Communicator::Incoming> in;
+  if (!is_server()) in.push_back({kRoot, data, bytes});
+  for (int to = 1; is_server() && to < processes_->size(); ++to)
+    if (processes_->is_connected(to)) out.push_back({to, data, bytes});
+  if (is_distributed()) processes_->exchange(out, in);
+}
+
+void World::all_gather_bytes(const void* values, void* all, size_t bytes, bool to_server_only) const {
   std::vector<Communicator::Outgoing> out;
   std::vector<Communicator::Incoming> in;
   const auto* next_local = static_cast<const std::byte*>(values);
   for (int64_t r = 0; r < std::ssize(membership_.owners()); ++r) {
     std::byte* const slot = static_cast<std::byte*>(all) + static_cast<size_t>(r) * bytes;
     const int from = membership_.owner_rank(r);
-    expect_from(*processes_, from, bytes);
+    if (!to_server_only) expect_from(*processes_, from, bytes);
     if (from != processes_->rank()) {
-      in.push_back({from, slot, bytes});
+      if (is_server() || !to_server_only) in.push_back({from, slot, bytes});
       continue;
     }
     std::memcpy(slot, next_local, bytes);
     next_local += bytes;
-    for (int to = 0; to < processes_->size(); ++to)
+    for (int to = 0; to < (to_server_only ? 1 : processes_->size()); ++to)
       if (to != processes_->rank() && processes_->is_connected(to)) out.push_back({to, slot, bytes});
   }
-  processes_->exchange(out, in);
+  if (is_distributed()) processes_->exchange(out, in);
 }
 
 }  // namespace agon

@@ -11,10 +11,6 @@
 namespace agon {
 namespace {
 
-Compression compression_of(Precision precision) {
-  return {precision == Precision::kBf16 ? Compression::Kind::kBf16 : Compression::Kind::kNone};
-}
-
 /// Adds to `p2p` the copy of a model and its optimizer state from replica `source` on rank `from` to replica `target`
 /// on rank `to`.
 void add_model_copy(P2PBatch& p2p, BatchedModel& models, int from, Replica source, int to, Replica target) {
@@ -122,8 +118,7 @@ void World::mix_array(StridedPtr<float> data, int64_t count, const Mixing& matri
     device_->copy(local_row(row, data.data, data.stride), pending(row), static_cast<size_t>(count) * sizeof(float));
 }
 
-void World::mix(BatchedModel& models, const Mixing& matrix, MessageKind kind, Route route,
-                OptimizerState optimizer_state, Precision precision) {
+void World::check_mixing(const BatchedModel& models, const Mixing& matrix) const {
   if (models.on_server())
     fail(ErrorCode::kUsage, "mix() expected a model of the workers, got the server's {}", models.network().name());
   if (matrix.workers() != std::ssize(membership_.owners()))
@@ -131,6 +126,16 @@ void World::mix(BatchedModel& models, const Mixing& matrix, MessageKind kind, Ro
          "mix() expected a matrix for the {} workers that hold a model now, got one for {}; size it with "
          "workers().owners()",
          membership_.owners().size(), matrix.workers());
+}
+
+void World::mix(BatchedModel& models, const Mixing& matrix, MessageKind kind, Route route,
+                OptimizerState optimizer_state, Precision precision) {
+  check_mixing(models, matrix);
+  if (screening_) {
+    screened_mix(models, matrix, optimizer_state, precision);
+    return accounting_.record_mix(matrix, models.model_floats(optimizer_state == OptimizerState::kTransfer), precision,
+                                  kind, route);
+  }
   std::optional<int> root;
   if (route == Route::kServer) root = Membership::server_rank();
   int64_t model_floats = 0;
@@ -197,7 +202,9 @@ void World::all_reduce(BatchedModel& models) {
   const int64_t P = models.network().parameters();
   const int64_t N = std::ssize(membership_.owners());
   const StridedPtr<float> gradients = models.gradients();
-  if (all_reduce_order_ == AllReduceOrder::kOrdered || !transport_->has_all_reduce()) {
+  if (screening_) {
+    screened_all_reduce(models);
+  } else if (all_reduce_order_ == AllReduceOrder::kOrdered || !transport_->has_all_reduce()) {
     mix_array(gradients, P, Mixing::average(N), membership_.owner_rank(0));
   } else {  // each rank contributes the terms of its own workers
     const int64_t local = std::ssize(membership_.local_workers());
@@ -214,7 +221,7 @@ void World::all_reduce(BatchedModel& models) {
   accounting_.record_all_reduce(P);
 }
 
-GeneratorWeights World::fetch(const BatchedModel& models, int64_t worker) const {
+GeneratorWeights World::fetch_unscreened(const BatchedModel& models, int64_t worker) const {
   const Replica replica = membership_.replica_of(worker);
   GeneratorWeights weights;
   if (replica) weights = {models.replica_weights(replica.index), models.replica_state(replica.index)};
@@ -236,6 +243,11 @@ GeneratorWeights World::fetch(const BatchedModel& models, int64_t worker) const 
 }
 
 void World::fetch(const BatchedModel& models, int64_t worker, BatchedModel& server) {
+  if (screening_) {
+    const GeneratorWeights weights = fetch(models, worker);
+    if (is_server()) server.set_replica(0, weights.weights, weights.state);
+    return;
+  }
   const std::vector<BatchedModel::Arena> from = models.arenas(), to = server.arenas();
   P2PBatch p2p(*transport_);
   for (size_t i = 0; i < from.size() && i < to.size(); ++i)  // weights, then buffers if there are any
@@ -246,13 +258,15 @@ void World::fetch(const BatchedModel& models, int64_t worker, BatchedModel& serv
   p2p.run();
 }
 
-void World::copy_model(BatchedModel& models, int64_t from, Replica source, int64_t to, Replica target) const {
+void World::copy_model(BatchedModel& models, int64_t from, Replica source, int64_t to, Replica target) {
+  if (screening_) return screened_copy(models, from, source, to, target);
   P2PBatch p2p(*transport_);
   add_model_copy(p2p, models, membership_.rank_of(from), source, membership_.rank_of(to), target);
   p2p.run();
 }
 
 void World::migrate(BatchedModel& models, std::vector<int64_t> new_owners, bool with_optimizer_state) {
+  if (screening_) return screened_migrate(models, std::move(new_owners), with_optimizer_state);
   if (!is_distributed()) {  // only the owners change
     accounting_.record_migration(new_owners, models.model_floats(with_optimizer_state));
     return set_owners(std::move(new_owners));
@@ -299,7 +313,8 @@ void World::migrate(BatchedModel& models, std::vector<int64_t> new_owners, bool 
   models.optimizer().set_learning_rates(rates);
 }
 
-void World::update_halo(const Neighbors& neighbors, BatchedModel& models) const {
+void World::update_halo(const Neighbors& neighbors, BatchedModel& models) {
+  if (screening_) return screened_halo(neighbors, models);
   P2PBatch p2p(*transport_);
   for (int to = 0; to < processes_->size(); ++to)
     for (int64_t slot = std::ssize(membership_.local_workers());

@@ -249,6 +249,7 @@ void serve(ServeArguments arguments) {
            "world.transport is \"nccl\", but sites connect only to the server; set it to \"auto\" or \"host\"");
     address.stall_timeout = settings.number("world.stall_timeout", 0.1, 1e9);
     // Fail early on everything that can be checked without the sites.
+    check_no_simulated_attack(settings);
     open_device(settings.text("run.device"));
     if (!resumes) check_weight_files(settings);
     if (!resumes && !settings.text("discriminator.init_from").empty())

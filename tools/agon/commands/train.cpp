@@ -36,6 +36,8 @@ void check_config_complete(const Settings& settings, const std::string& text, co
                                  "algorithm.scatter",  "algorithm.oversampling",
                                  "world.all_reduce",   "discriminator.init_from",
                                  "world.stall_timeout"};
+  added.insert({"world.screening", "world.clip_factor", "algorithm.byzantine_tolerance"});
+  if (settings.text("algorithm.name") != "md-gan") added.insert("algorithm.aggregation");
   for (const Settings::Option& option : read_keys()) added.insert(option.key);
   std::vector<std::string> missing;
   for (const auto& [section, keys] : all.items())
@@ -66,6 +68,11 @@ Settings settings_to_resume(const TrainArguments& arguments, const std::string& 
     fail(ErrorCode::kUsage, "{} was started with algorithm.name = {}; choose another --out to train {}", folder,
          recorded.dump(), algorithm.dump());
   check_config_complete(settings, text, config, overrides_of(arguments));
+  if (!parse_toml(text, config).contains("/world/screening"_json_pointer)) {  // Its checkpoints lack the state.
+    if (settings.text("world.screening") == "auto") settings.set_text("world.screening", "off");
+    if (!RunFolder::sites_of(folder).empty())
+      print_stderr("agon: warning: this run was started without screening of what the sites send\n");
+  }
   // Compare file names only, because the file may have moved.
   const auto name_of = [](const std::filesystem::path& path) { return (path / "").parent_path().filename(); };
   for (const char* key : {"generator.init_from", "discriminator.init_from"})

@@ -119,6 +119,7 @@ void Progress::on_evaluate(int64_t iteration, double, const Scores& scores) {
 
 void Progress::on_event(const Event& event) {
   clear();
+  if (!event.detail.empty()) return;  // It is logged as a warning.
   print_stderr("worker {} {} at iteration {}{}\n", event.worker, event.kind, format_count(event.iteration),
                sites_ ? fmt::format(" ({})", sites_->site_of(event.worker)) : "");
 }

@@ -18,6 +18,7 @@ set(AGON_PUBLIC_HEADERS
     engine/distributed/mixing.h
     engine/distributed/placement.h
     engine/distributed/replicas.h
+    engine/distributed/screening.h
     engine/distributed/world.h
     engine/io/checksum.h
     engine/io/files.h
@@ -52,6 +53,7 @@ set(AGON_PUBLIC_HEADERS
     datasets/partition/partition.h
     datasets/partition/shards.h
     datasets/synthetic/synthetic.h
+    algorithms/core/aggregation.h
     algorithms/core/algorithm.h
     algorithms/core/context.h
     algorithms/core/discriminators.h

@@ -1,0 +1,436 @@
+// Attacks of one site on the others, in every algorithm. Ranks are threads, and the attacker rewrites its messages.
+#include <spdlog/spdlog.h>
+
+#include <bit>
+#include <cmath>
+#include <cstring>
+#include <set>
+
+#include "datasets/sites.h"
+#include "engine/comm/threads.h"
+#include "tests/support/refused.h"
+#include "tests/support/training.h"
+
+namespace agon {
+namespace {
+
+using namespace training;
+using Overrides = std::vector<std::string>;
+
+/// Rewrites a message in place. Messages of one byte, such as those of barriers, arrive as an empty span.
+using Attack = std::function<void(std::span<float> message)>;
+
+/// Passes all messages on, after `attack` has rewritten them.
+class Relay final : public Communicator {
+ public:
+  explicit Relay(std::shared_ptr<Communicator> inner) : inner_(std::move(inner)) {}
+  std::string name() const override { return inner_->name(); }
+  int rank() const override { return inner_->rank(); }
+  int size() const override { return inner_->size(); }
+  void exchange(std::span<const Outgoing> out, std::span<const Incoming> in) override {
+    std::vector<Outgoing> sent(out.begin(), out.end());
+    std::vector<std::vector<float>> copies;
+    for (Outgoing& message : sent) {
+      if (!attack) break;
+      std::vector<float>& copy = copies.emplace_back(message.bytes / 4 + 1, 1e-45f);  // its first byte is 1
+      if (message.bytes > 1) std::memcpy(copy.data(), message.data, message.bytes);
+      attack({copy.data(), message.bytes / 4});
+      message.data = copy.data();
+    }
+    inner_->exchange(sent, in);
+  }
+  uint8_t sync_control(int64_t, uint8_t) override { return 0; }  // A site cannot stop the run.
+  void ban(int rank, const std::string&) override { banned.push_back(rank); }
+  void abort(int exit_code) override { std::_Exit(exit_code); }
+
+  Attack attack;  // An attacker also answers every yes-or-no question with yes.
+  std::vector<int> banned;
+
+ private:
+  std::shared_ptr<Communicator> inner_;
+};
+
+/// Returns an attack that overwrites the last value of every message with at least `min_size` values.
+Attack plant(float value, size_t min_size = 1) {
+  return [=](std::span<float> message) {
+    if (message.size() >= min_size) message.back() = value;
+  };
+}
+
+/// Returns sites named "a", "b" ... with the given numbers of workers.
+DataSource sites_of(const std::vector<int>& workers, const std::string& dataset = "ring") {
+  std::vector<Site> sites;
+  uint64_t seed = 0;
+  for (const int count : workers) {
+    std::vector<Dataset> shards;
+    while (std::ssize(shards) < count)
+      shards.push_back(synthesize(dataset, {.count = 20, .test_count = 10, .seed = ++seed}).train);
+    sites.push_back(make_site(std::string(1, static_cast<char>('a' + sites.size())), shards));
+  }
+  return sites_data_source(sites, nullptr);
+}
+
+/// Returns the settings of a run of 80 iterations, in which an epoch has 4.
+Settings run_settings(Overrides overrides, const std::string& toml = kRing) {
+  overrides.insert(overrides.begin(), {"run.iterations=80", "run.log_every=20", "run.checkpoint_every=35"});
+  return settings_of(toml, overrides);
+}
+
+struct Outcome {
+  Summary summary;
+  std::vector<int> banned;
+  float largest = 0;  // magnitude in the final generator and in the state of the server and the honest sites
+
+  /// Returns the sites that are named in events of `kinds`.
+  std::set<std::string> sites(const std::set<std::string>& kinds) const {
+    std::set<std::string> names;
+    for (const Event& event : summary.events)
+      if (kinds.contains(event.kind)) names.insert(event.site);
+    return names;
+  }
+  std::string events() const { return to_json(summary.events).dump(); }
+};
+
+/// Describes a run in which each site is a rank. Site "a" attacks, because rank 0 tends to ask the first worker.
+struct Federation {
+  Overrides overrides = {};
+  Attack attack = {};
+  std::vector<int> workers = {1, 1, 1};
+  std::string toml = kRing;
+  std::string resume_in = {};  // a folder of checkpoints
+
+  Outcome run() const {
+    std::vector<int> ranks;
+    for (size_t site = 0; site < workers.size(); ++site) ranks.insert(ranks.end(), workers[site], 1 + site);
+    Settings settings = run_settings(overrides, toml);
+    settings.set("world.ranks=" + nlohmann::json(ranks).dump());
+    const DataSource data = sites_of(workers, settings.text("data.path"));
+    std::optional<ScratchFolder> scratch;
+    const std::string folder = resume_in.empty() ? scratch.emplace() / "run" : resume_in;
+    Outcome outcome;
+    std::vector<std::vector<float>> values(1 + workers.size());
+    run_as_processes(1 + static_cast<int>(workers.size()), [&](std::shared_ptr<Communicator> inner) {
+      const auto relay = std::make_shared<Relay>(inner);
+      const int rank = relay->rank();
+      Trainer trainer(settings, data, relay);
+      if (rank == 1) relay->attack = attack;
+      trainer.set_checkpoint_folder(folder);
+      trainer.resume();
+      const Summary summary = trainer.fit();
+      const GeneratorWeights generator = trainer.algorithm().generator(0);
+      for (const auto& [name, model] : trainer.context().state().models())
+        for (const BatchedModel::Arena& arena : model->arenas())
+          for (int64_t r = 0; r < model->replicas() && rank != 1; ++r)
+            std::ranges::copy(to_host<float>(model->device(), arena.rows.at(r), arena.count),
+                              std::back_inserter(values[rank]));
+      if (rank != 0) return;
+      std::ranges::copy(generator.weights, std::back_inserter(values[0]));
+      outcome = {summary, relay->banned};
+    });
+    for (const std::vector<float>& own : values)
+      for (const float value : own)
+        outcome.largest = std::max(outcome.largest, std::isnan(value) ? INFINITY : std::abs(value));
+    return outcome;
+  }
+};
+
+/// Trains on the same sites as a Federation, in one process. Resumes from `folder` if it has a checkpoint.
+Outcome simulate(const Overrides& overrides, const std::vector<int>& workers = {1, 1, 1},
+                 const std::string& folder = "") {
+  Trainer trainer(run_settings(overrides), sites_of(workers), local_communicator());
+  trainer.set_checkpoint_folder(folder);
+  if (!folder.empty()) trainer.resume();
+  return {trainer.fit()};
+}
+
+const std::set<std::string> kAttacker = {"a"}, kNobody = {};
+
+class Screened : public testing::Test {
+ protected:
+  void SetUp() override { spdlog::set_level(spdlog::level::err); }
+};
+
+struct Row {
+  std::string name;
+  Overrides overrides;
+  bool removes = true;  // false if nothing that the attacker sends reaches training, or it cannot be told from a victim
+};
+
+const Row kRows[] = {
+    {"md_gan", {"algorithm.swap_epochs=0"}},
+    {"md_gan_swaps", {"algorithm.swap_epochs=0.25", "algorithm.swap_optimizer_state=transfer", "algorithm.kappa=2"}},
+    {"md_gan_swaps_reset", {"algorithm.swap=uniform", "algorithm.swap_optimizer_state=reset"}},
+    {"md_gan_class_aware", {"algorithm.scatter=class-aware", "gan.conditional=yes", "algorithm.overlap=true"}},
+    {"md_gan_top_k", {"algorithm.compress_feedback=top-k", "algorithm.error_feedback=true"}},
+    {"md_gan_median", {"algorithm.aggregation=median", "algorithm.byzantine_tolerance=1"}},
+    {"md_gan_join", {"world.join=[\"2:2\", \"4:2\", \"6:2\"]", "world.crash=[\"3:2\", \"5:2\"]"}},
+    {"md_gan_roaming", {"algorithm.discriminators=2", "algorithm.swap_optimizer_state=transfer"}, false},
+    {"md_gan_async", {"algorithm.name=md-gan-async"}},
+    {"ua_gan", {"algorithm.name=ua-gan"}},
+    {"f2u", {"algorithm.name=f2u"}},
+    {"all_reduce", {"algorithm.name=all-reduce", "generator.ema_decay=0.9"}},
+    {"fl_gan", {"algorithm.name=fl-gan"}},
+    {"fl_gan_chunks", {"algorithm.name=fl-gan", "algorithm.optimizer_state=reset", "algorithm.workers_per_chunk=1"}},
+    {"fedgan_16_bits",
+     {"algorithm.name=fedgan", "algorithm.round_iterations=3", "algorithm.optimizer_state=average",
+      "algorithm.model_bits=16"}},
+    {"fegan", {"algorithm.name=fegan", "algorithm.round_iterations=2"}},
+    {"gossip", {"algorithm.name=gossip", "algorithm.round_iterations=3"}},
+    {"gossip_ind", {"algorithm.name=gossip-ind", "algorithm.round_iterations=3", "algorithm.optimizer_state=average"}},
+    {"ren_serial", {"algorithm.name=ren-serial"}},
+    {"ren_parallel", {"algorithm.name=ren-parallel", "algorithm.aggregation=trimmed-mean"}},
+    {"lipizzaner", {"algorithm.name=lipizzaner", "run.iterations=20", "eval.samples=50"}},
+    {"local", {"algorithm.name=local"}, false},
+};
+
+class EveryAlgorithm : public Screened, public testing::WithParamInterface<Row> {};
+INSTANTIATE_TEST_SUITE_P(Rows, EveryAlgorithm, testing::ValuesIn(kRows),
+                         [](const auto& row) { return row.param.name + "_threads"; });
+
+TEST_P(EveryAlgorithm, SurvivesMalformedValuesInEveryMessage) {
+  for (const float value : {NAN, -1e18f}) {
+    SCOPED_TRACE(value);
+    const Outcome outcome = Federation{GetParam().overrides, plant(value)}.run();
+    EXPECT_FALSE(outcome.summary.interrupted);
+    EXPECT_LT(outcome.largest, 10);
+    EXPECT_TRUE(outcome.sites({"dropped", "clipped", "restarted"}).contains("a")) << outcome.events();
+    EXPECT_FALSE(outcome.sites({"dropped"}).contains("b") || outcome.sites({"dropped"}).contains("c"))
+        << outcome.events();
+    if (!GetParam().removes) continue;
+    EXPECT_EQ(outcome.sites({"removed"}), kAttacker) << outcome.events();
+    EXPECT_EQ(outcome.banned, std::vector{1});
+  }
+}
+
+TEST_P(EveryAlgorithm, HonestSitesGetTheResultOfOneProcess) {
+  const std::vector<int> workers = {2, 1, 2};
+  Overrides overrides = GetParam().overrides;
+  overrides.push_back("world.clip_factor=1.1");  // so that there is something to clip
+  Outcome apart = Federation{overrides, {}, workers}.run(), together = simulate(overrides, workers);
+  EXPECT_EQ(apart.summary.weights_hash, together.summary.weights_hash);
+  EXPECT_EQ(apart.events(), together.events());
+  EXPECT_EQ(apart.sites({"removed", "restarted"}), kNobody);
+
+  // Screening changes only what it reports, and the first message if sites take turns.
+  if (std::set<std::string>{"md_gan_async", "md_gan_roaming", "fegan"}.contains(GetParam().name)) return;
+  overrides.back() = "world.clip_factor=1000";
+  together = simulate(overrides, workers);
+  overrides.back() = "world.screening=off";
+  const Summary unscreened = simulate(overrides, workers).summary;
+  EXPECT_EQ(together.summary.weights_hash, unscreened.weights_hash) << together.events();
+  EXPECT_EQ(together.summary.comm_stats.to_json(), unscreened.comm_stats.to_json());
+}
+
+using Attacks = Screened;
+
+TEST_F(Attacks, HugeFeedbackFreezesTheGeneratorOnlyWithoutScreening_threads) {
+  const Overrides once = {"algorithm.swap_epochs=0"};
+  const auto huge_once = [] {
+    return [sent = 0](std::span<float> message) mutable {
+      if (message.size() == 10 && ++sent == 7) message[3] = 1e18f;
+    };
+  };
+  const Outcome outcome = Federation{once, huge_once()}.run();
+  EXPECT_LT(outcome.largest, 10);
+  EXPECT_EQ(outcome.events(),
+            R"([{"detail":"sent outsize feedback","iteration":7,"kind":"clipped","site":"a","worker":0}])");
+  EXPECT_GT((Federation{{once[0], "world.screening=off"}, huge_once()}.run().largest), 1e20) << "Adam's second moment";
+}
+
+TEST_F(Attacks, OneOfTwoSitesIsRemovedButCannotFrameTheOther_threads) {
+  for (const char* algorithm : {"algorithm.name=md-gan", "algorithm.name=fl-gan", "algorithm.name=all-reduce"}) {
+    SCOPED_TRACE(algorithm);
+    for (const float value : {NAN, 1e18f}) {
+      const Outcome outcome = Federation{{algorithm}, plant(value), {1, 1}}.run();
+      EXPECT_LT(outcome.largest, 10);
+      EXPECT_EQ(outcome.sites({"removed"}), kAttacker) << outcome.events();
+    }
+    const Attack zeros = [](std::span<float> message) { std::ranges::fill(message, 0.f); };
+    EXPECT_EQ((Federation{{algorithm}, zeros, {1, 1}}.run().sites({"removed"})), kNobody);
+  }
+}
+
+TEST_F(Attacks, ManyWorkersDoNotOwnTheMedian_threads) {
+  const Attack amplify = [](std::span<float> message) {
+    for (float& value : message) value *= message.size() == 70 ? 1e5f : 1;
+  };
+  const Outcome outcome = Federation{{"algorithm.swap_epochs=0"}, amplify, {7, 1, 1}}.run();
+  EXPECT_LT(outcome.largest, 10);
+  EXPECT_EQ(outcome.sites({"clipped"}), kAttacker);
+  EXPECT_EQ(outcome.sites({"removed"}), kAttacker);
+}
+
+TEST_F(Attacks, NanLossesAndFalseCheckpointErrorsAreOnlyReported_threads) {
+  const Attack lie = [](std::span<float> message) {
+    if (message.size() <= 2 || message.size() == 128) std::ranges::fill(message, std::bit_cast<float>(-1));
+  };
+  const ScratchFolder folder;
+  const Outcome outcome =
+      Federation{.overrides = {"run.iterations=50"}, .attack = lie, .resume_in = folder / "run"}.run();
+  EXPECT_EQ(outcome.sites({"dropped"}), kAttacker);
+  for (const char* subject : {"losses", "loss counts", "learning rates", "step counts", "part of a checkpoint"})
+    EXPECT_NE(outcome.events().find(subject), std::string::npos) << subject;
+  EXPECT_EQ(outcome.summary.weights_hash, simulate({"run.iterations=50"}).summary.weights_hash);
+
+  // When the run resumes, the attacker claims that the checkpoint is damaged and that every site's part is missing.
+  const Outcome resumed = Federation{.attack = lie, .resume_in = folder / "run"}.run();
+  EXPECT_EQ(resumed.summary.iterations, 80);
+  for (const Event& event : resumed.summary.events) EXPECT_EQ(event.worker, 0) << resumed.events();
+}
+
+TEST_F(Attacks, TheVictimOfAPoisonedDiscriminatorIsNotBlamed_threads) {
+  // These weights have an ordinary norm, but amplify the feedback a millionfold.
+  const Overrides overrides = {
+      R"(discriminator.layers=["dense 20", "dense 20", "dense 20", "dense 20", "dense 20", "dense heads"])",
+      "gan.loss=wasserstein", "algorithm.swap_epochs=3"};
+  const Attack poison = [](std::span<float> message) {
+    if (message.size() > 1000) std::ranges::fill(message, 0.9f);
+  };
+  const Outcome outcome = Federation{overrides, poison}.run();
+  EXPECT_LT(outcome.largest, 100);
+  EXPECT_EQ(outcome.sites({"removed", "dropped"}), kNobody) << outcome.events();
+  EXPECT_NE(outcome.events().find("sent outsize feedback, possibly because of a model from a"), std::string::npos);
+}
+
+TEST_F(Attacks, ImpossibleOptimizerStateAndEmptyModelsAreDropped_threads) {
+  const Overrides overrides = {"algorithm.swap_optimizer_state=transfer"};
+  // A discriminator travels as weights, first moments and second moments, of 41 values each.
+  for (const auto& [arena, value] : {std::pair{0, 0.f}, {2, 0.f}, {2, -1e-9f}}) {
+    const Attack attack = [arena = arena, value = value, sent = 0](std::span<float> message) mutable {
+      if (message.size() == 41 && sent++ % 3 == arena) std::ranges::fill(message, value);
+    };
+    const Outcome outcome = Federation{overrides, attack}.run();
+    EXPECT_LT(outcome.largest, 10);
+    EXPECT_EQ(outcome.sites({"dropped"}), kAttacker) << outcome.events();
+  }
+}
+
+TEST_F(Attacks, BuffersAreScreened_threads) {
+  const Attack attack = [](std::span<float> message) {
+    if (message.size() == 24) message.back() = NAN;  // the running means and variances
+  };
+  const Outcome outcome =
+      Federation{{"algorithm.name=fl-gan", R"(generator.layers=["dense 12", "batch_norm", "dense 2"])"}, attack}.run();
+  EXPECT_LT(outcome.largest, 100);
+  EXPECT_EQ(outcome.sites({"removed"}), kAttacker) << outcome.events();
+}
+
+TEST_F(Attacks, SaturatedLogitsDoNotSilenceTheOtherSites_threads) {
+  const auto logits_of = [](float logit) {
+    const Attack attack = [logit](std::span<float> message) {
+      if (message.size() == 5) std::ranges::fill(message, logit);
+    };
+    return Federation{{"algorithm.name=ua-gan"}, attack}.run().summary.weights_hash;
+  };
+  EXPECT_EQ(logits_of(100), logits_of(-1e30f));
+}
+
+TEST_F(Attacks, TheFirstSiteCannotSubstituteTheFinalGenerator_threads) {
+  const Attack substitute = [](std::span<float> message) {
+    if (message.size() == 86) message[0] = 0.5f;  // in gradients, too
+  };
+  const Outcome outcome = Federation{{"algorithm.name=all-reduce"}, substitute}.run();
+  EXPECT_NE(outcome.events().find("differs from the majority"), std::string::npos) << outcome.events();
+  EXPECT_EQ(outcome.sites({"dropped"}), kAttacker);
+}
+
+TEST_F(Attacks, AGeneratorThatOverflowsIsNotEvaluated_threads) {
+  const Attack overflow = [](std::span<float> message) {
+    if (message.size() > 1000) std::ranges::fill(message, 9000.f);
+  };
+  const std::string layers =
+      R"(["dense 20", "dense 20", "dense 20", "dense 20", "dense 20", "dense 20", "dense 20", "dense 2"])";
+  const Outcome outcome =
+      Federation{{"algorithm.name=local", "run.evaluate_every=80", "generator.layers=" + layers}, overflow}.run();
+  EXPECT_LT(outcome.largest, 100);
+  EXPECT_EQ(outcome.sites({"dropped"}), kAttacker);
+}
+
+TEST_F(Attacks, SimulatedAttackersAreRemovedAsInOneProcessAndAfterAResume_threads) {
+  for (const char* attack : {"algorithm.attack=nan", "algorithm.attack_scale=1e18"}) {
+    Overrides overrides = {"algorithm.byzantine_workers=1", attack, "algorithm.swap_epochs=0.25"};
+    const Outcome together = simulate(overrides);
+    const Outcome apart = Federation{overrides}.run();
+    EXPECT_EQ(together.sites({"removed"}).size(), 1u);
+    EXPECT_EQ(apart.summary.weights_hash, together.summary.weights_hash);
+    const ScratchFolder folder;
+    Outcome resumed;
+    for (const int iterations : {3, 10, 13, 80}) {
+      overrides.push_back(fmt::format("run.iterations={}", iterations));
+      resumed = simulate(overrides, {1, 1, 1}, folder / "run");
+    }
+    EXPECT_EQ(resumed.summary.weights_hash, together.summary.weights_hash);
+    EXPECT_EQ(resumed.sites({"removed"}), together.sites({"removed"}));
+  }
+}
+
+TEST_F(Screened, DivergenceIsStillReported) {
+  for (const char* algorithm : {"md-gan", "fl-gan", "gossip", "local"})
+    for (const std::vector<int>& workers : {std::vector{1}, {1, 1, 1}}) {
+      const Overrides overrides = {fmt::format("algorithm.name={}", algorithm), "discriminator.optimizer=sgd",
+                                   "discriminator.learning_rate=1000", "gan.loss=wasserstein"};
+      expect_refused({{algorithm, [&] { simulate(overrides, workers); }, "training diverged", ErrorCode::kRun}});
+    }
+}
+
+TEST_F(Screened, IsOffInSimulationsUnlessRequested) {
+  Overrides overrides = {"algorithm.byzantine_workers=1", "algorithm.attack=nan"};
+  expect_refused({{"unscreened", [&] { train(run_settings(overrides)); }, "training diverged", ErrorCode::kRun}});
+  overrides.push_back("world.screening=on");
+  EXPECT_EQ(Outcome{train(run_settings(overrides))}.sites({"removed"}).size(), 1u);
+}
+
+TEST_F(Screened, RealSitesRefuseToSimulateAttacks) {
+  const Site own = make_site("a", {synthesize("ring", {.count = 20, .test_count = 10, .seed = 1}).train});
+  Site remote{own.metadata, {}};
+  remote.metadata.site = "b";
+  const DataSource data = sites_data_source({own, remote}, nullptr);
+  expect_refused({{"byzantine_workers", [&] { Trainer(run_settings({"algorithm.byzantine_workers=1"}), data); },
+                   "would make real sites attack", ErrorCode::kUsage}});
+}
+
+TEST_F(Screened, NormsThatDifferByOrdersOfMagnitudeAreClippedWithoutRemoval) {
+  World world(open_device(test_device_name(), 1), 3, 1);
+  world.enable_screening({.sites = {"a", "b", "c"}});
+  TensorBuffer feedback(world.shared_device(), 3, 1, {1, 1, 1}), sum(world.shared_device(), 1, 1, {1, 1, 1});
+  for (int i = 0; i < 100; ++i) {
+    world.next_iteration();
+    feedback.set(std::vector<float>{1e-9f, 1e-3f, 50});
+    world.reduce(feedback, 0, 1, sum, 1);
+    ASSERT_NEAR(sum.host()[0], 1e-3 + 10 * 1e-3, 1e-7);
+  }
+  EXPECT_EQ(world.screening()->verdicts(), std::string(3, Screening::kKeep));
+  EXPECT_EQ(world.screening()->take_incidents().size(), 3u) << "the 1st, 10th and 100th";
+}
+
+TEST_F(Screened, FedAvgClipsUpdatesAndAggregatesRobustly) {
+  const auto average = [](bool screened, Aggregation aggregation) {
+    TrainContext context(settings_of(kRing, {screened ? "world.screening=on" : "world.screening=off"}),
+                         synthesize("ring", {.count = 50, .test_count = 10, .seed = 1}));
+    const auto add = [&](const char* name, Place place) -> BatchedModel& {
+      return context.add_model(name, context.gan().discriminator, {}, place, context.membership().local_workers());
+    };
+    BatchedModel &models = add("models", Place::kWorkers), &server = add("server", Place::kServer);
+    server.set_replica(0, std::vector(41, 100.f), {});
+    for (int64_t r = 0; const float update : {1.f, 2.f, 90.f, 3.f, 4.f})
+      models.set_replica(r++, std::vector(41, 100 + update), {});
+    context.world().next_iteration();
+    context.world().average(models, Mixing::average(5), server, MessageKind::kDiscriminators,
+                            {.aggregation = aggregation});
+    EXPECT_EQ(models.replica_weights(2), server.replica_weights(0));
+    return server.replica_weights(0)[7] - 100;
+  };
+  using Rule = Aggregation::Rule;
+  EXPECT_NEAR(average(false, {}), (10 + 90) / 5.0, 1e-4);
+  EXPECT_NEAR(average(true, {}), (10 + 30) / 5.0, 1e-4);
+  EXPECT_NEAR(average(false, {Rule::kMedian, 1}), 3, 1e-4);
+  EXPECT_NEAR(average(true, {Rule::kTrimmedMean, 1}), 3, 1e-4);
+  EXPECT_NEAR(average(false, {Rule::kKrum, 1}), 2, 1e-4);
+  expect_refused(
+      {{"too few",
+        start(kRing, {"algorithm.name=fl-gan", "algorithm.aggregation=median", "algorithm.byzantine_tolerance=3"}),
+        "needs 7 workers per round", ErrorCode::kUsage}});
+}
+
+}  // namespace
+}  // namespace agon
