@@ -174,6 +174,20 @@ class HostileSite(Test):
         run.wait_for("server", 'removed "b" because it sent a message of the wrong size to rank 1')
         self.assertNotIn('"a" because', run.log("server"))
 
+    def test_sends_nan(self):
+        def poison(frame):
+            for index, chunk in enumerate(frame.data.chunks):
+                if len(chunk) == 64 or len(chunk) > 1000:  # feedback and weights
+                    frame.data.chunks[index] = b"\xff" * 4 + chunk[4:]
+            return [frame]
+
+        for settings in [], ["algorithm.overlap=true"], ["algorithm.name=all-reduce"]:
+            run = Run(self, 2, "run.iterations=60", "run.log_every=20", *settings).join("a").join("b", up=each(poison))
+            self.assertEqual((run.exit_code("server"), run.exit_code("a")), (0, 0), run.log("server"))
+            self.assertRegex(run.log("server"), "iteration 10: b sent non-finite .* removed from the run")
+            self.assertNotEqual(run.exit_code("b"), 0)
+            self.assertIn("sent non-finite", run.log("b"))
+
     def test_floods_another_site(self):
         run = Run(self, 2, "algorithm.swap_epochs=0.0").join("a")
         run.join("b", up=once("progress", lambda frame: flood(wire.ClientFrame, HONEST_RANK)))
