@@ -65,6 +65,7 @@ void MembershipManager::review() {
   if (!screening || world.iteration() % Screening::kReviewEvery != 0) return;
   Communicator& processes = world.processes();
   const Membership& workers = world.membership();
+  world.check_divergence();
   std::string verdicts = screening->verdicts();
   const bool has_news = verdicts.find_first_not_of(Screening::kKeep) != std::string::npos || next_to_ban() >= 0;
   if (!processes.broadcast(int64_t{has_news})) return;

@@ -6,8 +6,6 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
-#include "kernels/error.h"
-
 namespace agon {
 namespace {
 
@@ -93,28 +91,29 @@ std::vector<double> Screening::screen(const std::string& subject, Bound bound, c
     report(worker, valid && clips ? "clipped" : "dropped", what);
   }
   if (std::ranges::none_of(membership_.alive(), [&](int64_t worker) { return entry_or_default(latest, worker).valid; }))
-    fail_unless_poisoned(subject);
+    record_divergence(subject);
   return factors;
 }
 
 void Screening::reject(const std::string& subject, const std::vector<int64_t>& workers) {
-  if (workers.size() == membership_.owners().size()) fail_unless_poisoned(subject);
+  if (workers.size() == membership_.owners().size()) record_divergence(subject);
   for (const int64_t worker : workers) report(worker, "dropped", "sent non-finite or invalid " + subject);
 }
 
-void Screening::fail_unless_poisoned(const std::string& subject) const {
+void Screening::record_divergence(const std::string& subject) {
+  if (!divergence_.empty()) return;
   for (const int64_t worker : membership_.alive())
     if (const Worker record = entry_or_default(workers_, worker);
         record.needs_restart && rng_.iteration() - record.received_at <= 2 * kReviewEvery)
       return;
-  fail(ErrorCode::kRun,
-       "training diverged: all workers sent NaN, infinite or huge {} at iteration {}; try a lower learning rate",
-       subject, rng_.iteration());
+  divergence_ = fmt::format(
+      "training diverged: all workers sent huge, NaN or infinite {} at iteration {}; try a lower learning rate",
+      subject, rng_.iteration());
 }
 
 void Screening::report(int64_t worker, const std::string& kind, const std::string& what) {
   const Worker record = entry_or_default(workers_, worker);
-  if (record.needs_restart) return;  // Its restart has been reported, and it may be the victim.
+  if (record.needs_restart || !divergence_.empty()) return;  // It may be a victim.
   const int64_t count = ++counts_[fmt::format("{} {} {}", worker, kind, what)];
   int64_t leading = count;
   while (leading % 10 == 0) leading /= 10;

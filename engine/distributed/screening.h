@@ -51,13 +51,16 @@ class Screening {
   };
   /// Returns the factor to apply to each message: 1 to accept it, less to clip it, and 0 to drop it. `subject` names
   /// the messages, as in "feedback"; only those of one subject are compared.
-  /// Throws Error(kRun) if the latest messages of all sites are invalid, which means that training has diverged.
+  /// Sets divergence() if the latest messages of all workers are invalid.
   std::vector<double> screen(const std::string& subject, Bound bound, const std::vector<Message>& messages);
   /// Reports that the `subject` of `workers` was invalid and has been dropped. Unlike screen(), it has no effect on
-  /// training, so it may depend on when the run logs or saves. Throws Error(kRun) if these are all model owners.
+  /// training, so it may depend on when the run logs or saves. Sets divergence() if these are all model owners.
   void reject(const std::string& subject, const std::vector<int64_t>& workers);
   /// Reports that `worker` has done `what`, without any effect on training. `kind` is as in Incident.
   void report(int64_t worker, const std::string& kind, const std::string& what);
+
+  /// Returns the error message if training has diverged, and otherwise "".
+  const std::string& divergence() const { return divergence_; }
 
   /// Records that `worker` now holds a model of `source`. If that model is from another site, a malformed message does
   /// not count against the worker's site, but restarts the worker.
@@ -121,8 +124,8 @@ class Screening {
   int64_t alive_sites() const;
   /// Counts a malformed message against the site of `worker`, or else schedules the worker's restart.
   void record_malformed(int64_t worker, const std::string& what);
-  /// Throws the error for divergence, unless a model that was just received may be the cause.
-  void fail_unless_poisoned(const std::string& subject) const;
+  /// Sets divergence(), unless a model that was just received may be the cause.
+  void record_divergence(const std::string& subject);
 
   const Options options_;
   const Membership& membership_;
@@ -132,6 +135,7 @@ class Screening {
   std::map<std::string, Site> sites_;
   std::map<std::string, int64_t> counts_;  // of incidents
   std::vector<Incident> incidents_;
+  std::string divergence_;
 };
 
 }  // namespace agon

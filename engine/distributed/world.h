@@ -125,7 +125,7 @@ class World {
     return all;
   }
   /// Works like all_gather(), but screens the values if screening is enabled: if one of a worker's values lies outside
-  /// [min, max], all of them are replaced with `fallback`. See Screening::reject() for `subject` and errors.
+  /// [min, max], all of them are replaced with `fallback`. `subject` names them. Throws like check_divergence().
   template <class T>
   std::vector<T> all_gather(std::vector<T> values, int64_t per_worker, const std::string& subject, T min, T max,
                             T fallback) const {
@@ -141,6 +141,7 @@ class World {
       invalid.push_back(membership_.owners()[r]);
     }
     if (is_server()) screening_->reject(subject, invalid);
+    check_divergence();
     broadcast_bytes(all.data(), all.size() * sizeof(T));
     return all;
   }
@@ -192,6 +193,8 @@ class World {
   void enable_screening(Screening::Options options) {
     screening_ = std::make_unique<Screening>(std::move(options), membership_, rng_);
   }
+  /// Throws Error(kRun) on every rank if the screening has found that training has diverged. Collective.
+  void check_divergence() const;
   /// Returns the screening, or null if the workers are trusted.
   Screening* screening() const { return screening_.get(); }
 

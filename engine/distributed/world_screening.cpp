@@ -7,6 +7,7 @@
 #include <numeric>
 
 #include "engine/distributed/message_batch.h"
+#include "engine/text.h"
 #include "kernels/common/mixing.h"
 
 namespace agon {
@@ -217,6 +218,13 @@ std::vector<bool> World::screen_models(const BatchedModel& models, const Arenas&
     }
   }
   return accepted;
+}
+
+void World::check_divergence() const {
+  if (!screening_ || !processes_->broadcast(int64_t{!screening_->divergence().empty()})) return;
+  const std::string message = printable(processes_->broadcast(screening_->divergence()));
+  processes_->barrier();  // Rank 0 must not end the run before every rank knows why.
+  fail(ErrorCode::kRun, "{}", message);
 }
 
 void World::restart(BatchedModel& models, Replica replica) {
@@ -489,6 +497,7 @@ GeneratorWeights World::fetch(const BatchedModel& models, int64_t worker, const 
     invalid.push_back(candidate);
   }
   if (is_server()) screening_->reject(subject, invalid);
+  check_divergence();
   return weights;
 }
 

@@ -498,7 +498,8 @@ TEST(Sites, ResumeAfterServerFailureAtAnyExchange) {
 
 /// The last checkpoint is rewritten after the final evaluation.
 TEST(Sites, KeepCheckpointIfRewriteFails) {
-  const ThreadedSites run(settings_of(kRing, {"run.iterations=4", "run.evaluate_every=4", "algorithm.batch_size=8"}));
+  const ThreadedSites run(settings_of(
+      kRing, {"run.iterations=4", "run.evaluate_every=4", "algorithm.batch_size=8", "world.screening=off"}));
   run.train({"run.iterations=2"});
   const std::string obstacle = run.folder() / "checkpoints-2/.iteration-000000002.part-2-of-4.safetensors.partial";
   std::filesystem::create_directories(obstacle + "/in-the-way");

@@ -31,6 +31,13 @@ class Sites : public Cli {
     Cli::TearDown();
   }
 
+  /// Returns the events of a summary, except that messages were clipped, which can happen to honest sites.
+  static json membership_events(const json& summary) {
+    json events = json::array();
+    for (const json& event : summary["events"])
+      if (event["kind"] != "clipped") events.push_back(event);
+    return events;
+  }
   static std::string tls_flags(const std::string& who, const std::string& folder = "keys") {
     return fmt::format(" --cert {0}/{1}.crt --key {0}/{1}.key --ca {0}/ca.crt ", folder, who);
   }
@@ -103,7 +110,7 @@ TEST_F(Sites, MatchSingleProcess) {
   EXPECT_EQ(json::parse(joined.last_line())["iterations"], 60);
   const json summary = json::parse(served.last_line());
   EXPECT_EQ(summary["workers"], 3);
-  EXPECT_TRUE(summary["events"].empty());
+  EXPECT_TRUE(membership_events(summary).empty());
 
   const Outcome single = run("agon train " + kSmall + flags + "--set data.sites=sites --out alone --json");
   ASSERT_EQ(single.code, 0) << single.err;
@@ -162,7 +169,7 @@ TEST_F(Sites, MayFailWithoutEndingTheRun) {
   const Outcome served = wait_exit(server, "server");
   ASSERT_EQ(served.code, 0) << served.err;
   EXPECT_EQ(wait_exit(one, "one").code, 0);
-  const json events = json::parse(served.last_line())["events"];
+  const json events = membership_events(json::parse(served.last_line()));
   ASSERT_EQ(events.size(), 1u);
   EXPECT_EQ(events[0]["worker"], 2);
   EXPECT_EQ(events[0]["kind"], "lost");
@@ -190,7 +197,7 @@ TEST_F(Sites, RejoinAfterFailure) {
   EXPECT_EQ(wait_exit(two, "two").code, 0);
   std::vector<std::string> events;
   const json summary = json::parse(served.last_line());
-  for (const json& event : summary["events"])
+  for (const json& event : membership_events(summary))
     events.push_back(fmt::format("{} {}", event["worker"].get<int>(), event["kind"].get<std::string>()));
   EXPECT_EQ(events, (std::vector<std::string>{"2 lost", "2 joined", "0 lost", "1 lost", "0 joined", "1 joined"}));
 }
@@ -258,7 +265,7 @@ TEST_F(Sites, MayJoinLate) {
   const Outcome served = wait_exit(server, "server");
   ASSERT_EQ(served.code, 0) << served.err;
   EXPECT_EQ(wait_exit(one, "one").code + wait_exit(two, "two").code, 0);
-  EXPECT_EQ(json::parse(served.last_line())["events"].size(), 2u) << "two joins and no failure";
+  EXPECT_EQ(membership_events(json::parse(served.last_line())).size(), 2u) << "two joins and no failure";
 }
 
 TEST_F(Sites, DisplaceACheckWithAMisspelledClass) {

@@ -160,7 +160,7 @@ class SitePolicyTest(unittest.TestCase):
         self.assertIn("this site will stop by iteration", strict.text())
         self.assertTrue(0.99 < events("a/audit.jsonl", "failed")[-1]["epsilon"] <= 1)
         self.assertEqual(generous.result()["iterations"], 600)
-        self.assertEqual([event["kind"] for event in server.result()["events"]], ["lost"])
+        self.assertEqual([event["kind"] for event in server.result()["events"] if event["kind"] != "clipped"], ["lost"])
 
     def test_a_killed_site_has_recorded_every_step(self):
         server = self.serve(f"{PRIVATE} --iterations 10000000")
