@@ -33,7 +33,9 @@ ServerGenerator::ServerGenerator(TrainContext& context, int64_t batches, const L
                                                                    .optimizes = false,
                                                                    .name = fmt::format("generator ahead {}", i),
                                                                    .sample_labels = sample_labels});
-  context.state().add("next generator ahead", next_);
+  context.state().add(
+      "next generator ahead", [this] { return nlohmann::json(next_); },
+      [this](const nlohmann::json& saved) { next_ = saved != 0; });  // a site gets it from the server
 }
 
 Batch ServerGenerator::generate(int64_t k) {

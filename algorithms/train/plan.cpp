@@ -251,15 +251,19 @@ void check_settings(const Settings& settings, const DataSource& data) {
   PretrainedWeights(estimate.context).load();
 }
 
-double flops_per_iteration(Settings settings, const DataShape& data) {
+Settings first_iterations(Settings settings) {
   constexpr int64_t kIterations = 48;  // a multiple of the usual periods of lazy regularization
   settings.set_integer("run.iterations", kIterations);
   for (const char* assignment :
        {"world.crash=[]", "world.join=[]", "world.crash_every=0", "generator.warmup=0", "discriminator.warmup=0"})
     settings.set(assignment);
-  DryRun run(settings, data);
+  return settings;
+}
+
+double flops_per_iteration(Settings settings, const DataShape& data) {
+  DryRun run(first_iterations(std::move(settings)), data);
   run.run();
-  return run.total.flops().flops() / kIterations;
+  return run.total.flops().flops() / static_cast<double>(run.iterations);
 }
 
 json plan(const Settings& settings, const DataShape& data, bool every_iteration) {

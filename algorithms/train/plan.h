@@ -18,6 +18,9 @@ void check_settings(const Settings& settings, const DataSource& data);
 /// longest period of a periodic action such as a swap, in iterations, or 0 if there is none.
 int64_t dry_run(const Settings& settings, const DataShape& data, int64_t iterations = 1);
 
+/// Returns `settings` for a few typical iterations, without scheduled failures or warm-up.
+Settings first_iterations(Settings settings);
+
 /// Returns the FLOPs of a mean iteration, of all participants together. Faster than plan(), because it ignores
 /// scheduled failures and looks only at the first iterations. Throws like check_settings().
 double flops_per_iteration(Settings settings, const DataShape& data);

@@ -318,6 +318,9 @@ TEST(Sites, RejectForgedState) {
       {"run ID", [] { RunOffer::from_json(R"({"run": "../x", "settings": "", "others": [], "missing_sites": 0})"); },
        "not a hexadecimal"},
   });
+  Trainer overlapping(settings_of(kRing, {"algorithm.overlap=true", "run.iterations=2"}), data_of(settings, 600));
+  overlapping.context().state().restore({{"next generator ahead", 123456789}});
+  EXPECT_EQ(overlapping.fit().iterations, 2);
   EXPECT_EQ(printable("a\x1b[2J\u009b\n\u00e9"), "a?[2J??\u00e9");
 }
 

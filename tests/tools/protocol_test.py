@@ -4,7 +4,9 @@
     protocol_test.py BUILD [TEST...]     a folder with bin/agon
 """
 import concurrent.futures
+import contextlib
 import itertools
+import json
 import os
 import pathlib
 import shutil
@@ -241,6 +243,30 @@ class HostileSite(Test):
                 run.expect_to_finish_without("b")
         alone.wait_for("server", "lost all sites")
         self.assertEqual((never_ready.exit_code("server"), never_ready.exit_code("a")), (0, 0), never_ready.log("server"))
+
+    def test_rejoins_stalls_and_leaves_in_time(self):
+        run = Run(self, 2, "world.stall_timeout=5", "run.log_every=10").join("a").join("b")
+        run.wait_for("server", "10/")
+        run.processes["b"].kill()
+        run.wait_for("server", "worker 1 lost")
+        events = map(json.loads, run.log("run/audit.jsonl").split("\n")[:-1])
+        metadata = next(event["metadata"] for event in events if event["event"] == "accepted" and event["peer"] == "b")
+        join = wire.Join(version=wire.VERSION_CURRENT, name=b"b", metadata=json.dumps(metadata).encode(), participates=True)
+
+        def heartbeats():
+            yield wire.ClientFrame(join=join)
+            while not time.sleep(0.1):
+                yield wire.ClientFrame(heartbeat=True)
+
+        deadline = time.monotonic() + LIMIT
+        while "repeatedly held up the run" not in run.log("server") and time.monotonic() < deadline:
+            responses = call(run.port, heartbeats())
+            with contextlib.suppress(grpc.RpcError):  # the last connection may still count as open
+                next(frame for frame in responses if frame.HasField("start"))
+                time.sleep(2)
+            responses.cancel()
+            time.sleep(0.1)
+        self.assertIn('"b" has repeatedly held up the run', run.log("server"))
 
     def test_speaks_another_protocol(self):
         run = Run(self, 1)

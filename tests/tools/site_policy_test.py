@@ -196,6 +196,19 @@ class SitePolicyTest(unittest.TestCase):
         self.assertIn("can reconstruct this site's images", other.wait())
         server.wait()
 
+    def test_consent_survives_a_restart_of_both_sides(self):
+        server = self.serve("--iterations 10000000")
+        consent = self.join("--trust-server --check --json").result()["settings_hash"]
+        site = self.join(f"--trust-server --consent {consent}")
+        self.assertTrue(wait_until(logged_iteration))
+        site.kill()
+        server.wait_for("lost all sites")  # from now on it offers the resolved settings
+        self.join(f"--trust-server --consent {consent}").wait_for("saving this site's checkpoints")
+
+    def test_a_site_cannot_bring_unexpected_classes(self):
+        self.serve("--classes cat,dog")
+        self.assertIn("expected only the classes cat and dog", self.join("--trust-server").wait(3))
+
     def test_class_counts_leave_with_noise_and_checksums_not_at_all(self):
         self.serve(PRIVATE).wait_for("waiting for 1 site")
         for policy in "--trust-server", "--max-epsilon 3", "--max-epsilon 3":

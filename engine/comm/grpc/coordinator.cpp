@@ -431,6 +431,7 @@ void Coordinator::penalize(PeerPtr peer, const std::string& reason) {
   if (!peer || !peer->connected || peer == root_) return;
   // Anybody may send a check request under a site's name, unless TLS is used.
   if (peer->rank < 0 && !peer->is_waiting) return refuse(peer, "it " + reason);
+  peer->stalled = {};
   const bool banned = ++(*options_.address.offenses)[peer->name] >= kMaxOffenses;
   spdlog::warn("{} \"{}\" because it {}", banned ? "banned" : "removed", peer->name, reason);
   remove(peer, reason, banned ? ErrorCode::kUsage : ErrorCode::kRun);
@@ -457,6 +458,14 @@ void Coordinator::disconnect(PeerPtr peer, const std::string& reason) {
   if (peer->rank < 0) return;
   members_[peer->rank].reset();
   if (stopping_) return;
+  // Leaving just before the timeout, again and again, would stall the run as well.
+  if (Seconds& stalled = unpunished_[peer->name];
+      !launched_ && (stalled += peer->stalled).count() > options_.address.stall_timeout) {
+    stalled = {};
+    const bool banned = ++(*options_.address.offenses)[peer->name] >= kMaxOffenses;
+    spdlog::warn("\"{}\" has repeatedly held up the run and then left{}", peer->name, banned ? ", and is banned" : "");
+    audit("removed", *peer, {{"reason", "repeatedly held up the run and then left"}, {"banned", banned}});
+  }
   // Some ranks may not know yet of the sites that are rejoining, so those sites have to reconnect.
   for (const PeerPtr& other : std::vector(peers_))
     if (!other->confirmed) {

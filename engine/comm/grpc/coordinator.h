@@ -136,7 +136,8 @@ class Coordinator {
   std::map<std::string, PeerPtr> waiting_;  ///< accepted, but not yet members; by name
   std::set<std::string> names_;             ///< of the sites that hold a slot; in rank order once the run has started
   std::vector<PeerPtr> members_;            ///< by rank; null for absent ranks; empty until the run starts
-  std::map<std::pair<int, int>, Link> links_;                   ///< by sender and receiver
+  std::map<std::pair<int, int>, Link> links_;  ///< by sender and receiver
+  std::map<std::string, Seconds> unpunished_;  ///< by name: time stalled on connections that ended before the timeout
   std::map<std::pair<std::string, std::string>, int> audited_;  ///< recent events, by kind and fingerprint
 
   Time::time_point now_, last_tick_, last_join_, last_flush_, aborted_at_;

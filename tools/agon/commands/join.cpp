@@ -158,9 +158,10 @@ class SiteSession {
         join_server(address_, {own_.metadata.site, own_.metadata.to_json(), /*participates=*/false}).payload);
     const RunManifest manifest = offer.manifest ? *offer.manifest : provisional_manifest(offer, own_.metadata);
     const RunSetup run = make_run_setup(manifest, own_, rank_in(manifest, own_.metadata.site), arguments_.device);
-    const SiteCost cost = estimate_site_cost(run, own_.metadata);
+    const SiteCost cost = estimate_site_cost(run, own_.metadata, /*whole_run=*/true);
     const std::string hash = settings_hash(offer.settings);
     if (!arguments_.json) print_terms(offer, run.settings, cost);
+    consent_.load(run_folder(offer));
     consent_.accept_offer(offer.run_id, offer.settings);
     if (offer.manifest) consent_.accept_manifest(manifest, run.settings);
     arguments_.limits.check(cost);
@@ -278,6 +279,7 @@ class SiteSession {
 
   void on_accepted(const std::string& payload) {
     RunOffer offer = RunOffer::from_json(payload);
+    consent_.load(run_folder(offer));
     consent_.accept_offer(offer.run_id, offer.settings);
     if (privacy_) privacy_->require_mechanism(offer.settings);
     say("taking part in {} with the settings {}{}", offer.settings.text("algorithm.name"),
@@ -285,14 +287,10 @@ class SiteSession {
     offer_ = std::move(offer);
   }
 
-  /// Creates the folder for this run. Only the owner may read it, because models leak training data.
-  std::string make_run_folder() const {
-    // A private run must not resume from models that were trained without its ledger.
-    const std::string path =
-        fmt::format("{}/{}{}", arguments_.out, offer_->run_id, privacy_ ? "-" + checksum_text(checksum_) : "");
-    make_folder(path);
-    std::filesystem::permissions(path, std::filesystem::perms::owner_all);
-    return path;
+  /// Returns the site's folder for a run. A private run must not resume from models that were trained without its
+  /// ledger.
+  std::string run_folder(const RunOffer& offer) const {
+    return fmt::format("{}/{}{}", arguments_.out, offer.run_id, privacy_ ? "-" + checksum_text(checksum_) : "");
   }
 
   /// Returns the setup of the run, once the site's policy has accepted it.
@@ -310,7 +308,7 @@ class SiteSession {
       log().write("consent", {{"run", offer_->run_id},
                               {"settings_hash", settings_hash(offer_->settings)},
                               {"settings", parse_toml(run.settings.to_toml(), "the run's settings")}});
-      cost_ = estimate_site_cost(run, own_.metadata);
+      cost_ = estimate_site_cost(run, own_.metadata, /*whole_run=*/privacy_.has_value());
     }
     arguments_.limits.check(*cost_);
     log().check();
@@ -321,10 +319,12 @@ class SiteSession {
   /// Trains until the run ends. Returns false if the connection breaks first.
   bool train(const JoinResponse& response) try {
     const RunSetup run = accept_run(response);
-    const std::string folder = make_run_folder();
+    const std::string folder = run_folder(*offer_);
+    make_folder(folder);
+    std::filesystem::permissions(folder, std::filesystem::perms::owner_all);  // models leak training data
     const Watchdog disk_watchdog(
         "disk", arguments_.limits.disk, [folder] { return folder_bytes(folder); }, log());
-    write_atomically(folder + "/config.toml", run.settings.to_toml());
+    consent_.save(folder);
     Trainer trainer(run.settings, run.data, response.processes);
     trainer.set_checkpoint_folder(folder);
     if (response.iteration >= 0)

@@ -38,6 +38,7 @@ struct ServeArguments : TrainArguments {
   int max_workers = 32;
   std::string listen;
   std::vector<std::string> allow;
+  std::vector<std::string> classes;
   Credentials credentials;
 };
 
@@ -80,6 +81,7 @@ class SiteRegistry {
            "site {} tried to rejoin its earlier run, but the server has started a different one; run agon join again "
            "to take part in it",
            request.name);
+    check_classes(site);
     if (!request.run_started) check_fits(site, request.participates);
     if (request.run_started && !known_.contains(request.name))
       fail(ErrorCode::kUsage, "the run has started without site {}, and new sites cannot be added to it", request.name);
@@ -138,6 +140,21 @@ class SiteRegistry {
   }
 
  private:
+  /// Throws Error(kData) for classes that the operator does not expect. They would enlarge every site's networks.
+  void check_classes(const DatasetMetadata& site) const {
+    constexpr size_t kMaxUnlisted = 1000;
+    const std::vector<std::string>& listed = arguments_.classes;
+    if (listed.empty()) {
+      if (site.classes.size() <= kMaxUnlisted) return;
+      fail(ErrorCode::kData, "site {} has {} classes, but the server allows {} unless --classes lists them", site.site,
+           site.classes.size(), kMaxUnlisted);
+    }
+    const std::set<std::string> expected(listed.begin(), listed.end());
+    const auto unknown = std::ranges::find_if(site.classes, [&](const auto& name) { return !expected.contains(name); });
+    if (site.classes.empty() || unknown != site.classes.end())
+      fail(ErrorCode::kData, "expected only the classes {:.300} (--classes), found {} at site {}", format_list(listed),
+           site.classes.empty() ? "no labels" : '"' + *unknown + '"', site.site);
+  }
   /// Throws Error(kData) unless `site` can train with the sites so far. A site that has only sent a check request
   /// yields to one that `participates`, and loses its registration.
   void check_fits(const DatasetMetadata& site, bool participates) {
@@ -354,6 +371,12 @@ void add_serve(CLI::App& program) {
   command
       ->add_option("--allow", arguments->allow,
                    "Names of the sites that may join (default: every certificate of the CA)")
+      ->delimiter(',')
+      ->allow_extra_args(false)
+      ->type_name("NAME,...");
+  command
+      ->add_option("--classes", arguments->classes,
+                   "Names of the classes that sites may have (default: any, up to 1,000)")
       ->delimiter(',')
       ->allow_extra_args(false)
       ->type_name("NAME,...");

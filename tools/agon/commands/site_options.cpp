@@ -53,7 +53,9 @@ std::string describe_site(const DatasetMetadata& site) {
                      : site.height * site.width == 1 ? "points"
                                                      : "float samples",
                      site.channels, site.height, site.width,
-                     site.classes.empty() ? "" : fmt::format(" in {} classes", site.classes.size()),
+                     site.classes.empty()
+                         ? ""
+                         : fmt::format(" in {} class{}", site.classes.size(), site.classes.size() == 1 ? "" : "es"),
                      site.workers.size(), site.workers.size() == 1 ? "" : "s");
 }
 

@@ -83,12 +83,14 @@ void Progress::on_train_begin(const Trainer& trainer) {
                format_count(gan.generator.network->parameters()), format_count(gan.discriminator->parameters()),
                format_count(shape_of(data).count), gan.sample().text());
   const DataShape shape = shape_of(data);
-  if (settings.number("run.tflop") > 0 || settings.text("generator.net") == "auto") {
+  is_site_ = !trainer.context().world().is_server();
+  if (!is_site_ && (settings.number("run.tflop") > 0 || settings.text("generator.net") == "auto")) {
     const int64_t iterations = iterations_of(settings);
     print_stderr("budget: {} iterations, {}; change it with --minutes or --set run.tflop\n", format_count(iterations),
                  format_flops(flops_per_iteration(settings, shape) * static_cast<double>(iterations)));
   }
-  for (const std::string& warning : auto_config_warnings(settings, shape)) print_stderr("warning: {}\n", warning);
+  if (!is_site_)
+    for (const std::string& warning : auto_config_warnings(settings, shape)) print_stderr("warning: {}\n", warning);
   if (trainer.iteration() > 0) print_stderr("resuming from iteration {}\n", format_count(trainer.iteration()));
 }
 
@@ -99,7 +101,7 @@ void Progress::on_log(const LogRecord& record) {
   show(fmt::format("{}/{}  {} it/s  loss D {} G {}{}  {} left", format_count(record.iteration),
                    format_count(record.iterations), format_number(record.iterations_per_second),
                    loss(record.losses.discriminator), loss(record.losses.generator),
-                   privacy_text(record.privacy) + (scores_.empty() ? "" : "  " + scores_),
+                   (is_site_ ? "" : privacy_text(record.privacy)) + (scores_.empty() ? "" : "  " + scores_),
                    format_duration(record.seconds_left)),
        fraction, record.iteration == record.iterations);
 }
@@ -129,7 +131,7 @@ void Progress::on_train_end(const Summary& summary, const Generator&) {
   if (summary.scores) scores_ = summary.scores->text();
   print_stderr("trained {} iterations in {}, {} it/s{}{}\n", format_count(summary.iterations),
                format_duration(summary.seconds_training), format_number(summary.iterations_per_second),
-               privacy_text(summary.privacy), scores_.empty() ? "" : "; " + scores_);
+               is_site_ ? "" : privacy_text(summary.privacy), scores_.empty() ? "" : "; " + scores_);
 }
 
 void Progress::show_stage(const std::string& stage, double fraction) {

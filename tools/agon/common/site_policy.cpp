@@ -13,6 +13,7 @@
 
 #include "algorithms/train/fingerprint.h"
 #include "algorithms/train/plan.h"
+#include "engine/io/files.h"
 #include "engine/text.h"
 #include "tools/agon/common/format.h"
 
@@ -41,6 +42,17 @@ std::vector<std::string> changed_keys(const Settings& agreed, const Settings& no
 }
 
 }  // namespace
+
+void Consent::save(const std::string& folder) const {
+  write_atomically(folder + "/config.toml", resolved_.value().to_toml());
+  write_atomically(folder + "/consent", hash_ + " " + settings_hash(*resolved_));
+}
+
+void Consent::load(const std::string& folder) {
+  if (resolved_ || hash_.empty() || !std::filesystem::exists(folder + "/consent")) return;
+  const Settings saved = resolve_settings(read_text(folder + "/config.toml"), folder + "/config.toml", {});
+  if (read_text(folder + "/consent") == hash_ + " " + settings_hash(saved)) resolved_ = saved;
+}
 
 void Consent::accept_offer(const std::string& run_id, const Settings& offer) {
   if (!run_id_.empty() && run_id != run_id_)
@@ -71,8 +83,8 @@ void Consent::accept_manifest(const RunManifest& manifest, const Settings& resol
   resolved_ = resolved;
 }
 
-SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own) {
-  const nlohmann::json estimate = plan(run.settings, shape_of(run.data));
+SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own, bool whole_run) {
+  const nlohmann::json estimate = plan(whole_run ? run.settings : first_iterations(run.settings), shape_of(run.data));
   const auto number = [&](const char* path) { return estimate.value(nlohmann::json::json_pointer(path), 0.0); };
   const auto workers = static_cast<double>(own.workers.size());
   const double generator = sizeof(float) * (number("/parameters/generator") + number("/parameters/embedding"));

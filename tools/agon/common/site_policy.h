@@ -23,6 +23,11 @@ class Consent {
   /// Creates the consent to the settings with this settings_hash(), or to the first ones offered if it is empty.
   explicit Consent(std::string hash) : hash_(std::move(hash)) {}
 
+  /// Writes the consent to the site's `folder` for this run. Call it after accept_manifest().
+  void save(const std::string& folder) const;
+  /// Recalls the resolved settings from `folder` if an earlier process saved the same consent there.
+  void load(const std::string& folder);
+
   /// Accepts the server's offer. Throws Error(kUsage) if the site has agreed to another run or other settings.
   void accept_offer(const std::string& run_id, const Settings& offer);
   /// Accepts the settings that the run is about to use. Throws Error(kUsage) unless they follow from the last offer and
@@ -47,8 +52,9 @@ struct SiteCost {
   double epsilon = 0;         ///< of this run alone, at its worker with the fewest samples
   double delta = 0;           ///< privacy.delta
 };
-/// Estimates the cost of `run` at the site `own` by a dry run. Throws Error(kUsage) for invalid settings.
-SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own);
+/// Estimates the cost of `run` at the site `own` by a dry run, which takes up to seconds. Unless `whole_run`, it covers
+/// only the first iterations, which suffices for memory and disk. Throws Error(kUsage) for invalid settings.
+SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own, bool whole_run);
 
 /// Holds the resources that a site grants a run.
 struct SiteLimits {
