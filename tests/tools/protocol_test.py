@@ -38,6 +38,9 @@ SMALL = ["run.threads=1", "algorithm.batch_size=8", "run.evaluate_every=0", "run
 HONEST_RANK = 1  # of the site "a"
 
 
+SITE_TO_SITE = "world.screening=off"  # with screening, all messages go to the server
+
+
 def once(kind, attack, skip=0):
     """Returns a rewrite that applies `attack` to one frame of `kind` in each connection, after `skip` others."""
     def rewrite(frames):
@@ -167,12 +170,12 @@ class HostileSite(Test):
         run.expect_to_finish_without("b")
 
     def test_sends_another_site_the_wrong_length(self):
-        def extend(frame):  # while they set up, all ranks tell each other whether they have a GPU
+        def extend(frame):
             if frame.data.peer == HONEST_RANK:
                 frame.data.chunks[0] += b"?"
             return [frame]
 
-        run = Run(self, 2).join("a").join("b", up=each(extend))
+        run = Run(self, 2, SITE_TO_SITE).join("a").join("b", up=each(extend))
         run.wait_for("server", 'removed "b" because it sent a message of the wrong size to rank 1')
         self.assertNotIn('"a" because', run.log("server"))
 
@@ -227,7 +230,7 @@ class HostileSite(Test):
         stall = "world.stall_timeout=10"  # also the time that an honest site has on a busy machine
         endless = [Run(self, 2, stall).join("a").join("b", up=without("data")),
                    Run(self, 2, stall).join("a").join("b", up=without("progress"))]
-        starves_a = Run(self, 2, stall).join("a")
+        starves_a = Run(self, 2, stall, SITE_TO_SITE).join("a")
         starves_a.join("b", up=each(lambda frame: [] if frame.data.peer == HONEST_RANK else [frame]))
         alone = Run(self, 1, stall).join("b", up=without("data"))
         never_ready = Run(self, 2, stall, "run.iterations=5").join("a").join("b", up=without("ready"))

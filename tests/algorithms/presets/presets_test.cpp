@@ -64,8 +64,12 @@ TEST(Presets, PublishedNamesKeepTheirSettings) {
     const std::string name = word.substr(0, equals);
     const Settings settings = resolve_settings(preset(name).toml, name, {});
     uint32_t hash = 2166136261u;  // FNV-1a
+    // The FedAvg algorithms got this key later, and its default is what they did before.
+    const auto is_new = [&](const std::string& key) {
+      return key == "algorithm.aggregation" && !settings.has("algorithm.attack") && settings.text(key) == "mean";
+    };
     for (const std::string& key : keys)
-      if (settings.has(key))
+      if (settings.has(key) && !is_new(key))
         for (const char c : key + "=" + settings.raw(key).dump() + "\n")
           hash = (hash ^ static_cast<uint8_t>(c)) * 16777619u;
     EXPECT_EQ(fmt::format("{}={:08x}", name, hash), word);
