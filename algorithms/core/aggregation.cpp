@@ -44,8 +44,7 @@ Aggregation RobustAggregation::over(int64_t workers) {
   if (workers < min_workers() && !std::exchange(warned_, true) && world_.is_server())
     spdlog::warn(
         "iteration {}: a {} has only {} workers, but robust aggregation needs {} to tolerate {} Byzantine ones; "
-        "attacks "
-        "can now affect the generator",
+        "attacks can now affect the generator",
         world_.iteration(), unit_, workers, min_workers(), aggregation_.tolerate);
   return aggregation_;
 }

@@ -174,14 +174,10 @@ class RemoteClient final
     arguments.SetMaxReceiveMessageSize(kMaxFrameBytes);
     arguments.SetInt(GRPC_ARG_HTTP2_STREAM_LOOKAHEAD_BYTES, kMaxFrameBytes);
     arguments.SetInt(GRPC_COMPRESSION_CHANNEL_ENABLED_ALGORITHMS_BITSET, 1 << GRPC_COMPRESS_NONE);
-    try {
-      const Connection connection = open_channel(address, arguments);
-      server_ = connection.server;
-      grpc::GenericStub(connection.channel).PrepareBidiStreamingCall(&context_.emplace(), kMethod, {}, this);
-    } catch (const Error& error) {
-      if (!dynamic_cast<const ServerUnreachable*>(&error)) audit("refused", {{"reason", error.what()}});
-      throw;
-    }
+    const Connection connection = open_channel(address, arguments);
+    server_ = connection.server;
+    grpc::GenericStub(connection.channel).PrepareBidiStreamingCall(&context_.emplace(), kMethod, {}, this);
+
     last_received_ = last_heartbeat_ = Time::now();
     AddHold();
     read();
