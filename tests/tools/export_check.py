@@ -27,6 +27,10 @@ import numpy as np  # noqa: E402
 import torch  # noqa: E402
 from torch import nn  # noqa: E402
 
+# The module behind agon.Generator.to_torch(). It needs nothing else of the package, which may not be built.
+sys.path.append(os.path.join(ROOT, "tools", "python", "agon"))
+from _torch import from_onnx  # noqa: E402
+
 
 def read(path):
     """Returns {name: tensor} and the metadata of a safetensors file."""
@@ -61,6 +65,16 @@ class ConcatenateClass(nn.Embedding):
 class Projection(nn.Module):
     def forward(self, x):
         return x[:, :1] + x.gather(1, 1 + Label.now[:, None])
+
+
+class MinibatchDiscrimination(nn.Module):
+    def __init__(self, features, kernels, dims):
+        super().__init__()
+        self.weight, self.kernels = nn.Parameter(torch.zeros(features, kernels * dims)), kernels
+
+    def forward(self, x):
+        m = (x @ self.weight).view(len(x), self.kernels, -1).transpose(0, 1)
+        return torch.cat([x, torch.exp(-torch.cdist(m, m, p=1)).sum(2).T - 1], dim=1)
 
 
 class BatchNorm(nn.modules.batchnorm._BatchNorm):
@@ -171,6 +185,7 @@ def layer(spec, shape):
         "concatenate_class": lambda: ConcatenateClass(get("classes"), get("features", 32)),
         "crop": lambda: Function(lambda x: x[:, :, :get("height"), :get("width")]),
         "projection": Projection,
+        "minibatch_discrimination": lambda: MinibatchDiscrimination(shape[0], get("kernels", 50), get("dims", 5)),
         "max_pool2d": lambda: pooling(nn.MaxPool2d),
         "average_pool2d": lambda: pooling(nn.AvgPool2d, count_include_pad=False),
         "upsample": lambda: nn.Upsample(scale_factor=get("factor", 2)),
@@ -264,9 +279,20 @@ def check(folder):
         wanted = wanted.transpose(0, 3, 1, 2)  # agon keeps channels last in memory
     wanted = wanted.reshape(y.shape)
     assert wanted.std(axis=0).mean() > 1e-3, "the expected samples do not depend on the noise"
-    errors = {"PyTorch": np.abs(y - wanted).max(), **onnx_error(folder, expected, wanted)}
+    errors = {"PyTorch": np.abs(y - wanted).max(), "to_torch": to_torch_error(folder, expected, wanted),
+              **onnx_error(folder, expected, wanted)}
     print(f"{os.path.basename(folder)}: largest difference " + ", ".join(f"{e:.1e} in {where}" for where, e in errors.items()))
     return all(error < 1e-5 * max(1, np.abs(wanted).max()) for error in errors.values())  # false for NaN
+
+
+def to_torch_error(folder, expected, wanted):
+    """Returns the largest error of the module that Generator.to_torch() returns, after checking that it is differentiable."""
+    with open(os.path.join(folder, "generator.onnx"), "rb") as file:
+        net = from_onnx(file.read())
+    generated = net(expected["z"].float(), expected["labels"] if net.conditional else None)
+    generated.sum().backward()
+    assert all(parameter.grad is not None for parameter in net.parameters()) and generated.shape == wanted.shape
+    return np.abs(generated.detach().numpy() - wanted).max()
 
 
 def onnx_error(folder, expected, wanted):

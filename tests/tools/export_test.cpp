@@ -58,6 +58,7 @@ const ExportCase kCases[] = {
      4},
     {"group-norm",
      R"(["dense 36", "group_norm 2", {"layer": "reshape", "height": 2, "width": 3, "channels": 6}, "group_norm 3"])"},
+    {"minibatch", R"(["dense 7", {"layer": "minibatch_discrimination", "kernels": 4, "dims": 3}, "dense 5"])"},
     {"projection", R"(["dense 7", "tanh", "dense 5", "projection"])", 4},
     {"images-of-one-pixel",
      R"([{"layer": "conditional_batch_norm", "classes": 4}, {"layer": "conv_transpose2d", "filters": 6, "kernel": 4}, "relu",

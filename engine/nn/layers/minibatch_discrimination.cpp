@@ -24,6 +24,19 @@ class MinibatchDiscrimination final : public Layer {
   bool keeps_output() const override { return true; }
   bool mixes_samples() const override { return true; }
 
+  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
+    const std::string m = graph.node("Gemm", {x, prefix + "weight"});
+    const std::string rows = graph.node("Reshape", {m, graph.constant(prefix + "rows", {-1, 1, kernels_, dims_})});
+    const std::string columns = graph.node("Transpose", {rows}, {{"perm", std::vector<int64_t>{1, 0, 2, 3}}});
+    const auto l1_norm = [&](const std::string& value, int64_t axis) {
+      return graph.node("ReduceL1", {value}, {{"axes", std::vector<int64_t>{axis}}, {"keepdims", 0}});
+    };
+    const std::string distances = l1_norm(graph.node("Sub", {rows, columns}), 3);  // [n, n, kernels]
+    const std::string sums = l1_norm(graph.node("Exp", {graph.node("Neg", {distances})}), 1);
+    const std::string itself = graph.constant(prefix + "one", {}, std::vector<float>{1});  // the term j = i
+    return graph.node("Concat", {x, graph.node("Sub", {sums, itself})}, {{"axis", 1}});
+  }
+
   void forward(const LayerContext& c) const override {
     c.device.run(ops::Gemm{.replicas = c.replicas,
                            .m = c.batch,

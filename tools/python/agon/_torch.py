@@ -1,0 +1,198 @@
+"""Converts a generator to a torch.nn.Module by way of its ONNX graph, so that no layer needs a second implementation."""
+from __future__ import annotations
+
+import collections
+import struct
+from typing import Any, Callable, NamedTuple
+
+import numpy as np
+
+try:
+    import torch
+except ModuleNotFoundError as error:
+    raise ModuleNotFoundError("to_torch() needs PyTorch; run pip install torch", name="torch") from error
+import torch.nn.functional as F
+
+
+def _gather(x, index, axis=0):
+    return x.index_select(axis, index)
+
+
+def _slice(x, starts, ends, axes):
+    for start, end, axis in zip(starts, ends, axes):
+        x = x.narrow(axis, start, end - start)
+    return x
+
+
+def _unsqueeze(x, axes):
+    for axis in axes:
+        x = x.unsqueeze(axis)
+    return x
+
+
+# The operators of ONNX opset 17, as far as agon's layers use them. Inputs are positional, attributes are keywords.
+_OPERATORS: dict[str, Callable[..., torch.Tensor]] = {
+    "Add": torch.add,
+    "AveragePool": lambda x, kernel_shape, strides, pads: F.avg_pool2d(
+        x, kernel_shape, strides, pads[:2], count_include_pad=False),
+    "BatchNormalization": lambda x, weight, bias, mean, variance, epsilon: F.batch_norm(
+        x, mean, variance, weight, bias, eps=epsilon),
+    "Concat": lambda *xs, axis: torch.cat(xs, axis),
+    "Conv": lambda x, weight, bias=None, *, strides, pads, group: F.conv2d(x, weight, bias, strides, pads[:2], groups=group),
+    "ConvTranspose": lambda x, weight, bias=None, *, strides, pads, group, output_padding=0: F.conv_transpose2d(
+        x, weight, bias, strides, pads[:2], output_padding, group),
+    "Elu": lambda x, alpha: F.elu(x, alpha),
+    "Exp": torch.exp,
+    "Flatten": lambda x: x.flatten(1),
+    "Floor": torch.floor,
+    "Gather": _gather,
+    "GatherElements": lambda x, index, axis: x.gather(axis, index),
+    "Gemm": lambda x, weight, bias=None, transB=0: F.linear(x, weight if transB else weight.T, bias),
+    "Identity": lambda x: x,
+    "LayerNormalization": lambda x, weight, bias, axis, epsilon: F.layer_norm(x, x.shape[axis:], weight, bias, epsilon),
+    "LeakyRelu": lambda x, alpha: F.leaky_relu(x, alpha),
+    "Less": torch.lt,
+    "MaxPool": lambda x, kernel_shape, strides, pads: F.max_pool2d(x, kernel_shape, strides, pads[:2]),
+    "Mul": torch.mul,
+    "Neg": torch.neg,
+    "ReduceL1": lambda x, axes, keepdims: x.abs().sum(axes, bool(keepdims)),
+    "Relu": torch.relu,
+    "Reshape": torch.reshape,
+    "Resize": lambda x, scales, mode, **_: F.interpolate(
+        x, [round(side * scale) for side, scale in zip(x.shape[2:], scales[2:])], mode=mode),
+    "Sigmoid": torch.sigmoid,
+    "Slice": _slice,
+    "Sub": torch.sub,
+    "Tanh": torch.tanh,
+    "Transpose": lambda x, perm: x.permute(perm),
+    "Unsqueeze": _unsqueeze,
+    "Where": torch.where,
+}
+_TAKE_LISTS = {"Reshape", "Resize", "Slice", "Unsqueeze"}  # in PyTorch, all their inputs but the first are Python lists
+
+
+def _fields(message: bytes) -> dict[int, list]:
+    """Decodes a protobuf message into lists of ints, floats and bytes, by field number."""
+    fields, at = collections.defaultdict(list), 0
+
+    def varint():
+        nonlocal at
+        value = shift = 0
+        while True:
+            byte, at = message[at], at + 1
+            value, shift = value | (byte & 127) << shift, shift + 7
+            if byte < 128:
+                return value - (value >> 63 << 64)  # two's complement
+
+    while at < len(message):
+        number, wire_type = divmod(varint(), 8)
+        if wire_type == 0:
+            fields[number].append(varint())
+            continue
+        size = 4 if wire_type == 5 else varint()
+        data, at = message[at:at + size], at + size
+        fields[number].append(struct.unpack("<f", data)[0] if wire_type == 5 else data)
+    return fields
+
+
+def _attribute(message: bytes) -> tuple[str, Any]:
+    """Returns the name and the value of an AttributeProto."""
+    fields = _fields(message)
+    values = fields[2] or fields[3] or [text.decode() for text in fields[4]] or [fields[8]]  # f, i, s, ints
+    return fields[1][0].decode(), values[0]
+
+
+def _initializer(message: bytes) -> tuple[str, np.ndarray]:
+    """Returns the name and the values of a TensorProto."""
+    fields = _fields(message)
+    dtype = {1: np.float32, 7: np.int64}[fields[2][0]]
+    return fields[8][0].decode(), np.frombuffer(fields[9][0], dtype).reshape(fields[1])
+
+
+class _Node(NamedTuple):
+    operator: str
+    inputs: list[str]  # names of tensors
+    lists: list[list]  # constant inputs that follow them
+    attributes: dict[str, Any]
+    output: str
+
+
+class TorchGenerator(torch.nn.Module):
+    """Computes a generator in PyTorch, from the ONNX model that agon writes for it.
+
+    Like that model, it always computes as in evaluation mode: dropout is off, batch norm uses fixed statistics, and
+    spectral normalization is folded into the weights. It is differentiable in the noise and in its parameters.
+
+    Attributes:
+        latent_dim: The length of a noise vector.
+        conditional: Whether `forward` needs labels.
+    """
+
+    def __init__(self, model: bytes):
+        super().__init__()
+        graph = _fields(_fields(model)[7][0])
+        noise, *others = graph[11]
+        for number in (2, 1, 2, 1):  # type.tensor_type.shape.dim[-1]
+            noise = _fields(noise)[number][-1]
+        self.latent_dim: int = _fields(noise)[1][0]
+        self.conditional: bool = bool(others)
+
+        arrays = dict(map(_initializer, graph[5]))
+        self._nodes = []
+        for node in map(_fields, graph[1]):
+            operator, inputs = node[4][0].decode(), [name.decode() for name in node[1] if name]
+            if operator not in _OPERATORS:
+                raise NotImplementedError(f"a layer of this generator uses the ONNX operator {operator}, expected one of "
+                                          f"{', '.join(_OPERATORS)}; run the exported model with onnxruntime instead")
+            tensors = 1 if operator in _TAKE_LISTS else len(inputs)
+            lists = [arrays[name].tolist() for name in inputs[tensors:]]
+            self._nodes.append(_Node(operator, inputs[:tensors], lists, dict(map(_attribute, node[5])), node[2][0].decode()))
+        used = {name for node in self._nodes for name in node.inputs}
+        for name, array in arrays.items():
+            if name in used:
+                self._register(name, torch.tensor(array))
+
+    def _register(self, name: str, tensor: torch.Tensor) -> None:
+        """Adds a parameter or a buffer under a dotted name."""
+        *path, leaf = name.split(".")
+        module: Any = self
+        for part in path:
+            if not hasattr(module, part):
+                module.add_module(part, torch.nn.Module())
+            module = getattr(module, part)
+        if leaf in ("weight", "bias"):
+            module.register_parameter(leaf, torch.nn.Parameter(tensor))
+        else:
+            module.register_buffer(leaf, tensor, persistent=leaf.startswith("running_"))
+
+    def forward(self, noise: torch.Tensor, label: torch.Tensor | None = None) -> torch.Tensor:
+        """Generates samples.
+
+        Args:
+            noise: Standard normal values, `[n, latent_dim]`.
+            label: Class indices, `[n]`, if and only if the generator is conditional.
+
+        Returns:
+            Images `[n, C, H, W]` in [-1, 1], or points `[n, features]`.
+
+        Raises:
+            ValueError: If a shape is wrong, or the labels are missing or superfluous.
+        """
+        if noise.dim() != 2 or noise.shape[1] != self.latent_dim:
+            raise ValueError(f"expected noise of shape [n, {self.latent_dim}], got {list(noise.shape)}")
+        if not self.conditional and label is not None:
+            raise ValueError("expected no label, because the generator is unconditional")
+        values = {"noise": noise, **dict(self.named_parameters()), **dict(self.named_buffers())}
+        if self.conditional:
+            if label is None or label.shape != noise.shape[:1] or label.is_floating_point():
+                found = "none" if label is None else f"{label.dtype} {list(label.shape)}"
+                raise ValueError(f"the generator is conditional: expected integer labels of shape [{len(noise)}], got {found}")
+            values["label"] = label.long()
+        for operator, inputs, lists, attributes, output in self._nodes:
+            values[output] = _OPERATORS[operator](*[values[name] for name in inputs], *lists, **attributes)
+        return values["image"]
+
+
+def from_onnx(model: bytes) -> TorchGenerator:
+    """Returns the module for the contents of a file that `agon export` wrote."""
+    return TorchGenerator(model).eval()
