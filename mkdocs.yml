@@ -22,6 +22,7 @@ nav:
   - Gallery: gallery.md
   - How-to guides:
       - how-to/install.md
+      - how-to/python.md
       - how-to/own-data.md
       - how-to/labels.md
       - how-to/arrays.md
@@ -60,6 +61,7 @@ nav:
       - results/davoudi.md
   - Reference:
       - reference/commands.md
+      - reference/python.md
       - reference/keys.md
       - reference/layers.md
       - reference/presets.md

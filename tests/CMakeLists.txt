@@ -156,6 +156,14 @@ add_dependencies(print_frames agon_data_plugins)
 add_test(NAME docs_test COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/docs/docs_test.py ${CMAKE_BINARY_DIR})
 set_tests_properties(docs_test PROPERTIES TIMEOUT 900 COST 150)
 
+# The Python package, from build/python.
+if(TARGET agon_python)
+  foreach(name api_test integrations_test)
+    add_test(NAME python_${name} COMMAND ${AGON_PYTHON} ${CMAKE_CURRENT_SOURCE_DIR}/python/${name}.py --verbose)
+    set_tests_properties(python_${name} PROPERTIES TIMEOUT 900 COST 100 ENVIRONMENT PYTHONPATH=${CMAKE_BINARY_DIR}/python)
+  endforeach()
+endif()
+
 # The direction of includes, and a test of that check.
 add_test(NAME check_includes COMMAND ${PROJECT_SOURCE_DIR}/tools/dev/check-includes ${PROJECT_SOURCE_DIR})
 add_test(NAME check_includes_catches COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/tools/check_includes_test.sh)

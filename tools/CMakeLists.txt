@@ -11,14 +11,19 @@ function(agon_unity_group target group)
 endfunction()
 
 # CLI11 is header-only and dominates the compile time, so the files that include it share few groups.
-add_executable(agon_cli)
+add_library(agon_commands OBJECT)
+agon_unity_group(agon_commands commands agon/commands/*.cpp)
+agon_unity_group(agon_commands support agon/common/*.cpp agon/report/*.cpp agon/sweep/*.cpp)
+target_link_libraries(agon_commands PUBLIC agon spdlog::spdlog PRIVATE CLI11::CLI11)
+target_compile_definitions(agon_commands PUBLIC AGON_VERSION="${PROJECT_VERSION}"
+                           PRIVATE AGON_BUILD_TYPE="${CMAKE_BUILD_TYPE}" AGON_COMPILER="${CMAKE_CXX_COMPILER_ID}")
+set_target_properties(agon_commands PROPERTIES CXX_VISIBILITY_PRESET hidden)  # the Python module must not export them
+
+add_executable(agon_cli agon/main.cpp)
 set_target_properties(agon_cli PROPERTIES OUTPUT_NAME agon)
-agon_unity_group(agon_cli commands agon/main.cpp agon/commands/*.cpp)
-agon_unity_group(agon_cli support agon/common/*.cpp agon/report/*.cpp agon/sweep/*.cpp)
-target_link_libraries(agon_cli PRIVATE agon spdlog::spdlog CLI11::CLI11)
+target_link_libraries(agon_cli PRIVATE agon_commands)
 add_dependencies(agon_cli agon_data_plugins)
-target_compile_definitions(agon_cli PRIVATE AGON_VERSION="${PROJECT_VERSION}" AGON_BUILD_TYPE="${CMAKE_BUILD_TYPE}"
-                                            AGON_COMPILER="${CMAKE_CXX_COMPILER_ID}")
+add_subdirectory(python)
 
 # The program and the plugins that it can use on this machine.
 add_custom_target(agon_with_plugins)

@@ -1,4 +1,4 @@
-// Entry point of `agon`: parses the command line, runs a command from commands/, and turns errors into exit codes
+// Entry point of `agon`: sets up the process, runs a command from commands/, and turns errors into exit codes
 // (0 success, 2 invalid usage or configuration, 3 invalid or missing data, 4 the run failed).
 #include <fcntl.h>
 #include <spdlog/sinks/stdout_color_sinks.h>
@@ -7,8 +7,6 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include <CLI/CLI.hpp>
-#include <algorithm>
 #include <cerrno>
 #include <chrono>
 #include <csignal>
@@ -16,180 +14,28 @@
 #include <cstdlib>
 #include <cstring>
 #include <exception>
-#include <filesystem>
-#include <new>
 #include <string>
 #include <system_error>
 #include <thread>
-#include <vector>
 
 #include "engine/comm/communicator.h"
 #include "engine/comm/environment.h"
-#include "engine/config/renamed.h"
-#include "engine/text.h"
 #include "kernels/error.h"
-#include "tools/agon/commands/commands.h"
+#include "tools/agon/commands/program.h"
 #include "tools/agon/common/format.h"
 
 namespace agon::cli {
 
 namespace {
 
-/// Returns the names of the subcommands that are not hidden.
-std::vector<std::string> command_names(const CLI::App& app) {
-  std::vector<std::string> names;
-  for (const CLI::App* command : app.get_subcommands([](const CLI::App*) { return true; }))
-    if (!command->get_group().empty()) names.push_back(command->get_name());
-  return names;
-}
-
-/// Returns the innermost parsed subcommand, and appends its full name ("agon data convert") to `path`.
-const CLI::App& chosen_command(const CLI::App& app, std::string& path) {
-  const auto chosen = app.get_subcommands();
-  path += (path.empty() ? "" : " ") + app.get_name();
-  return chosen.empty() ? app : chosen_command(*chosen.front(), path);
-}
-
-/// Turns a CLI11 parse error into a one-line message that suggests the closest valid flag or command.
-std::string parse_error_message(const CLI::App& program, const CLI::ParseError& error,
-                                const std::vector<std::string>& arguments) {
-  std::string path;
-  const CLI::App& command = chosen_command(program, path);
-  const std::vector<std::string> commands = command_names(command);
-  const auto extra =
-      dynamic_cast<const CLI::ExtrasError*>(&error) ? program.remaining(true) : std::vector<std::string>{};
-  const auto flag =
-      std::find_if(extra.begin(), extra.end(), [](const std::string& word) { return word.rfind('-', 0) == 0; });
-  if (flag != extra.end()) {
-    std::vector<std::string> known;
-    for (const CLI::Option* option : command.get_options())
-      for (const std::string& name : option->get_lnames()) known.push_back("--" + name);
-    const std::string word = flag->substr(0, flag->find('='));
-    return fmt::format("{} has no option {}; did you mean {}? See {} --help", path, word, nearest(word, known), path);
-  }
-  if (!commands.empty()) {
-    // The unknown subcommand is the first positional argument after the command's name.
-    const auto own = std::find(arguments.begin(), arguments.end(), command.get_name());
-    const auto word = std::find_if(own == arguments.end() ? arguments.begin() : own + 1, arguments.end(),
-                                   [](const std::string& argument) { return argument.rfind('-', 0) != 0; });
-    if (word == arguments.end()) {
-      const std::string before = own == arguments.end() && !arguments.empty()
-                                     ? fmt::format("{} has no option {} and", path, arguments.front())
-                                     : path;
-      return fmt::format("{} expects a command: {}", before, format_list(commands, "or"));
-    }
-    return fmt::format("{} has no command \"{}\"; did you mean \"{}\"? The commands are {}", path, *word,
-                       nearest(*word, commands), format_list(commands));
-  }
-  if (!extra.empty())
-    return fmt::format("{} got an unexpected argument \"{}\"; see {} --help", path, extra.front(), path);
-  if (const auto* mismatch = dynamic_cast<const CLI::ArgumentMismatch*>(&error)) {  // "--seed: 1 required S missing"
-    const std::string text = mismatch->what();
-    return fmt::format("{}: {} expects a value, got none; see {} --help", path, text.substr(0, text.find(':')), path);
-  }
-  if (dynamic_cast<const CLI::ConversionError*>(&error)) {  // "Could not convert: --size = nan"
-    const std::string text = error.what();
-    const size_t name = text.find(": "), value = text.find(" = ");
-    if (name < value && value != std::string::npos)
-      return fmt::format("{} expects a valid number, got {}; see {} --help", text.substr(name + 2, value - name - 2),
-                         text.substr(value + 3), path);
-  }
-  std::string reason = error.what();
-  std::replace(reason.begin(), reason.end(), '\n', ' ');
-  return fmt::format("{}: {}; see {} --help", path, reason, path);
-}
-
-/// Makes the last value of a repeated option win. Rejects empty values, so that an unset shell variable does not
-/// silently select the default.
-void configure_options(CLI::App& command) {
-  for (CLI::Option* option : command.get_options()) {
-    if (!option->get_lnames().empty() && option->get_expected_max() == 1) option->take_last();
-    option->check([name = option->get_name()](const std::string& value) {
-      if (value.empty()) fail(ErrorCode::kUsage, "{} is empty, expected a value", name);
-      return std::string();
-    });
-  }
-  for (CLI::App* below : command.get_subcommands([](const CLI::App*) { return true; })) configure_options(*below);
-}
-
-/// Replaces a deprecated command and deprecated flags with their current names, and warns once about each.
-std::vector<std::string> with_current_names(std::vector<std::string> words) {
-  if (!words.empty()) words.front() = upgrade_name(NameKind::kCommand, words.front(), "command line", "agon");
-  for (std::string& word : words) {
-    if (word == "--") break;  // `agon launch` passes the rest on unchanged.
-    const std::string flag = word.substr(0, word.find('='));
-    word.replace(0, flag.size(), upgrade_name(NameKind::kFlag, flag, "command line", "agon"));
-  }
-  return words;
-}
-
-/// Rewrites `--set a.b=1 c.d=2` as `--set a.b=1 --set c.d=2`, and likewise for --plugin. CLI11 takes only one value per
-/// occurrence, because a positional argument may follow.
-std::vector<std::string> with_options_repeated(const std::vector<std::string>& words) {
-  const auto is_value = [](const std::string& option, const std::string& word) {
-    const size_t equals = word.find('=');
-    return option == "--plugin" ? word.ends_with(".so")
-                                : equals != word.npos && word.find('.') < equals && word.find('/') > equals;
-  };
-  std::vector<std::string> all;
-  std::string option;  // The option that may receive more values.
-  for (const std::string& word : words) {
-    const bool has_value = !all.empty() && all.back() != option;
-    if (const std::string name = word.substr(0, word.find('=')); name == "--set" || name == "--plugin")
-      option = name;
-    else if (has_value && !option.empty() && is_value(option, word))
-      all.push_back(option);
-    else if (has_value)
-      option.clear();
-    all.push_back(word);
-  }
-  return all;
-}
-
-int run(int count, char** values) {
-  CLI::App program("Train GANs on distributed data, with MD-GAN, FedAvg, gossip and other algorithms.", "agon");
-  // Newer versions of CLI11 would rewrap the examples in footers. Subcommands inherit this setting.
-  const auto keep_lines = [](auto& format) {
-    if constexpr (requires { format.enable_footer_formatting(false); }) format.enable_footer_formatting(false);
-  };
-  keep_lines(*program.get_formatter());
-  program.require_subcommand(1);
-  program.set_version_flag("--version", std::string("agon ") + AGON_VERSION)->description("Print the version and exit");
-  for (const auto add : {add_train,     add_plan, add_check,        add_sample, add_export, add_eval,     add_audit,
-                         add_extractor, add_data, add_presets,      add_report, add_sweep,  add_compare,  add_launch,
-                         add_serve,     add_join, add_certificates, add_layers, add_info,   add_reference})
-    add(program);
-  configure_options(program);
-  // Set last, because subcommands inherit the footer when they are added.
-  program.footer(
-      "First steps:\n"
-      "  agon presets                                      list the built-in configurations\n"
-      "  agon train md-gan-ring-mlp                        train on built-in 2D data\n"
-      "  agon train md-gan-mnist-mlp --data mnist/         train MD-GAN on MNIST with ten workers\n"
-      "  agon report runs/md-gan-mnist-mlp-1 --out r.html  plot its curves, samples and traffic\n"
-      "Exit codes: 0 success, 2 invalid usage or configuration, 3 invalid or missing data, 4 the run failed.");
-  const std::vector<std::string> arguments = with_options_repeated(with_current_names({values + 1, values + count}));
-  if (arguments.empty()) {
-    fmt::print("{}", program.help());
-    return 0;
-  }
-  try {
-    program.parse(std::vector<std::string>(arguments.rbegin(), arguments.rend()));
-    return 0;
-  } catch (const CLI::ParseError& error) {
-    if (error.get_exit_code() == 0) return program.exit(error);  // --help, --version
-    fail(ErrorCode::kUsage, "{}", parse_error_message(program, error, arguments));
-  }
-}
-
-/// Calls run(), and throws Error(kRun) if its output could not be written to stdout.
+/// Calls run_command(), and throws Error(kRun) if its output could not be written to stdout.
 int run_and_print(int count, char** values) {
   const auto fail_output = [](int error) {
     fail(ErrorCode::kRun, "cannot write to stdout: {}; redirect it to a writable file", std::strerror(error));
   };
   int code = 0;
   try {
-    code = run(count, values);
+    code = run_command({values + 1, values + count});
   } catch (const std::system_error& error) {  // Thrown by fmt::print.
     if (!std::ferror(stdout)) throw;
     fail_output(error.code().value());
@@ -275,23 +121,8 @@ int main(int count, char** values) {
     agon::communicator()->abort(error.exit_code());
   } catch (const agon::RootFailure& error) {
     return agon::cli::exit_with_error(error.exit_code(), error.what(), /*all_ranks_failed=*/true);
-  } catch (const agon::Error& error) {
+  } catch (const std::exception&) {
+    const agon::Error error = agon::cli::current_error();
     return agon::cli::exit_with_error(error.exit_code(), error.what());
-  } catch (const std::filesystem::filesystem_error& error) {  // Usually a missing permission.
-    return agon::cli::exit_with_error(
-        static_cast<int>(agon::ErrorCode::kData),
-        fmt::format("cannot access {}: {}", error.path1().string(), error.code().message()));
-  } catch (const std::system_error& error) {
-    const bool limited = error.code() == std::errc::resource_unavailable_try_again;
-    return agon::cli::exit_with_error(static_cast<int>(agon::ErrorCode::kRun),
-                                      limited
-                                          ? "cannot create more threads; check the limits `ulimit -u` and `ulimit -v`"
-                                          : fmt::format("internal error, please report it: {}", error.what()));
-  } catch (const std::bad_alloc&) {
-    return agon::cli::exit_with_error(static_cast<int>(agon::ErrorCode::kRun),
-                                      "out of memory; `agon plan` estimates how much a run needs");
-  } catch (const std::exception& error) {
-    return agon::cli::exit_with_error(static_cast<int>(agon::ErrorCode::kRun),
-                                      fmt::format("internal error, please report it: {}", error.what()));
   }
 }

@@ -11,6 +11,7 @@
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/common/audit_data.h"
 #include "tools/agon/common/audit_run.h"
+#include "tools/agon/common/format.h"
 #include "tools/agon/common/options.h"
 #include "tools/agon/common/progress.h"
 #include "tools/agon/common/samples.h"
@@ -66,7 +67,7 @@ void audit(AuditArguments arguments) {
   if (arguments.json) {
     nlohmann::json json = result.to_json();
     json["page"] = out;
-    return fmt::print("{}\n", json_text(json));
+    return print_stdout("{}\n", json_text(json));
   }
   fmt::print("{}wrote {}; it shows real training images, so do not release it\n", audit_summary(result), out);
 }

@@ -83,7 +83,7 @@ void evaluate(const EvalArguments& arguments) {
   const DataSource data = open_dataset(arguments.data, options, arguments.seed);
   std::optional<Dataset> generated = load_samples(arguments.source, data.train, options);
   const auto print = [&](const Scores& scores) {
-    arguments.json ? fmt::print("{}\n", json_text(scores.complete_json())) : print_scores(scores);
+    arguments.json ? print_stdout("{}\n", json_text(scores.complete_json())) : print_scores(scores);
   };
   // Report mismatches before spending time on training a feature extractor.
   if (data.train.is_points() && !arguments.extractor.empty())

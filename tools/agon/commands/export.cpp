@@ -5,6 +5,7 @@
 
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
+#include "tools/agon/common/format.h"
 #include "tools/agon/common/options.h"
 #include "tools/agon/common/sources.h"
 
@@ -18,7 +19,7 @@ void export_generator(const std::string& source, const std::string& out) {
   const Generator generator = open_generator(open_device("cpu"), source);
   generator.save_onnx(out);
   if (const SampleUnits& units = generator.spec().units; !units.empty())
-    fmt::print(
+    print_stdout(
         "The output `image` has its channels first and is scaled: in the data's units, a value is low + (image + 1) / "
         "2 "
         "* (high - low).\nThe shape of one sample in the data, and [low, high] of each channel: {}\n",

@@ -118,7 +118,7 @@ void add_plan(CLI::App& program) {
     for (const std::string& warning : auto_config_warnings(settings, shape)) print_stderr("warning: {}\n", warning);
     const nlohmann::json result = plan(settings, shape);
     if (arguments->json)
-      fmt::print("{}\n", json_text(result));
+      print_stdout("{}\n", json_text(result));
     else
       print_plan(result, settings);
   });

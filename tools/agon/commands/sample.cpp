@@ -1,4 +1,6 @@
 // agon sample: generates images or float samples with a trained generator.
+#include "tools/agon/commands/sample.h"
+
 #include <CLI/CLI.hpp>
 #include <charconv>
 #include <chrono>
@@ -37,68 +39,12 @@ struct SampleArguments {
 constexpr int64_t kMaxGridImages = 10000;
 constexpr int64_t kMaxSamples = 10'000'000;
 
-/// Returns the label of each sample: cycling through the classes, constant, or drawn from a dataset's labels.
-std::vector<int32_t> labels_of(const SampleArguments& arguments, const GeneratorSpec& spec) {
-  std::vector<int32_t> labels(arguments.count, 0);
-  if (spec.classes == 0) {
-    if (arguments.labels != "cycle" && !find_dataset(arguments.labels))
-      fail(ErrorCode::kUsage, "--labels {} selects a class, but this generator is unconditional; remove --labels",
-           arguments.labels);
-    return labels;
-  }
-  if (arguments.labels == "cycle") {
-    for (size_t i = 0; i < labels.size(); ++i) labels[i] = static_cast<int32_t>(i % static_cast<size_t>(spec.classes));
-    return labels;
-  }
-  int32_t wanted = -1;
-  for (size_t i = 0; i < spec.class_names.size(); ++i)
-    if (spec.class_names[i] == arguments.labels) wanted = static_cast<int32_t>(i);
-  const char* end = arguments.labels.data() + arguments.labels.size();
-  if (wanted < 0 && std::from_chars(arguments.labels.data(), end, wanted).ptr != end) wanted = -1;
-  if (const std::optional<DataSource> source = wanted < 0 ? find_dataset(arguments.labels) : std::nullopt) {
-    const Dataset& data = source->train;
-    const std::vector<int32_t> numbers = data.label_mapping(spec.class_names, spec.classes);
-    if (numbers.empty())
-      fail(ErrorCode::kUsage, "--labels is {}, which has {} classes, but the generator has {}", arguments.labels,
-           data.classes() == spec.classes ? "other" : std::to_string(data.classes()),
-           spec.class_names.empty() ? std::to_string(spec.classes) : format_list(spec.class_names));
-    HostRandom random(arguments.seed, RandomStream::kSampling, kServerRandomId);
-    for (int32_t& label : labels) label = numbers[data.labels()[random.randint(data.count())]];
-    return labels;
-  }
-  if (wanted < 0 || wanted >= spec.classes)
-    fail(ErrorCode::kUsage, "--labels is {}, expected cycle, a class from 0 to {}, or a dataset with the same classes",
-         arguments.labels, spec.classes - 1);
-  std::fill(labels.begin(), labels.end(), wanted);
-  return labels;
-}
-
-/// Converts NHWC to NCHW, the layout of packed datasets.
-std::vector<uint8_t> channels_first(const std::vector<uint8_t>& images, const Shape& shape) {
-  if (shape.channels == 1) return images;
-  std::vector<uint8_t> planar(images.size());
-  const auto pixels = static_cast<size_t>(shape.height * shape.width), channels = static_cast<size_t>(shape.channels);
-  for (size_t i = 0; i < images.size(); ++i) {
-    const size_t image = i / (pixels * channels), pixel = i / channels % pixels, channel = i % channels;
-    planar[(image * channels + channel) * pixels + pixel] = images[i];
-  }
-  return planar;
-}
-
 /// Replicates the channel of grayscale images, for tools that accept only RGB.
 std::vector<uint8_t> to_rgb(const std::vector<uint8_t>& images) {
   std::vector<uint8_t> color;
   color.reserve(3 * images.size());
   for (const uint8_t gray : images) color.insert(color.end(), 3, gray);
   return color;
-}
-
-/// Returns a name for each class of a generator, which is its number if it has none.
-std::vector<std::string> names_of_classes(const GeneratorSpec& spec) {
-  std::vector<std::string> names = spec.class_names;
-  while (std::ssize(names) < spec.classes) names.push_back(std::to_string(names.size()));
-  names.resize(spec.classes);
-  return names;
 }
 
 /// Writes one PNG per image, for clean-fid, pytorch-fid and torch-fidelity, and their labels as StyleGAN's
@@ -166,8 +112,7 @@ void sample(const SampleArguments& arguments) {
     fail(ErrorCode::kUsage,
          "--out is {}, expected a name that ends in .png, .safetensors, .npz, .npy or, for a folder of images, /",
          arguments.out);
-  if (arguments.count < 1 || arguments.count > kMaxSamples)
-    fail(ErrorCode::kUsage, "--count is {}, expected 1 to {}", arguments.count, format_count(kMaxSamples));
+  check_sample_count(arguments.count);
   if (extension == ".safetensors") check_no_test_split(arguments.out, "a set of samples");
   if (extension == "/" && std::filesystem::is_directory(arguments.out) && has_images(arguments.out))
     fail(ErrorCode::kUsage, "{} already contains images, which would be mixed with the new ones; choose another folder",
@@ -176,7 +121,7 @@ void sample(const SampleArguments& arguments) {
   Generator generator = open_generator(open_device(arguments.device), arguments.source);
   const GeneratorSpec& spec = generator.spec();
   const Shape& shape = spec.sample;
-  const bool is_float = !spec.units.empty() || shape == Shape{1, 1, 2};
+  const bool is_float = generates_floats(spec);
   if (extension == ".png" && !(is_float && shape.flat()) && arguments.count > kMaxGridImages)
     fail(ErrorCode::kUsage, "--count is {}, but a PNG grid holds at most {} images; write a .safetensors file instead",
          arguments.count, format_count(kMaxGridImages));
@@ -184,7 +129,7 @@ void sample(const SampleArguments& arguments) {
     fail(ErrorCode::kUsage,
          "--out is {}, but samples of {} do not fit into PNG files; expected .npy, .npz or .safetensors", arguments.out,
          shape.text());
-  const std::vector<int32_t> labels = labels_of(arguments, spec);
+  const std::vector<int32_t> labels = labels_of(arguments.labels, arguments.count, arguments.seed, spec);
   const std::string name = "samples of " + arguments.source;
   // Each column shows one class, and the classes repeat until the grid is nearly square.
   const int64_t cycle = arguments.labels == "cycle" && spec.classes > 1 ? std::min<int64_t>(spec.classes, 50) : 0;
@@ -221,6 +166,66 @@ void sample(const SampleArguments& arguments) {
 }
 
 }  // namespace
+
+void check_sample_count(int64_t count) {
+  if (count < 1 || count > kMaxSamples)
+    fail(ErrorCode::kUsage, "--count is {}, expected 1 to {}", count, format_count(kMaxSamples));
+}
+
+std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_t seed, const GeneratorSpec& spec) {
+  std::vector<int32_t> labels(count, 0);
+  if (spec.classes == 0) {
+    if (choice != "cycle" && !find_dataset(choice))
+      fail(ErrorCode::kUsage, "--labels {} selects a class, but this generator is unconditional; remove --labels",
+           choice);
+    return labels;
+  }
+  if (choice == "cycle") {
+    for (size_t i = 0; i < labels.size(); ++i) labels[i] = static_cast<int32_t>(i % static_cast<size_t>(spec.classes));
+    return labels;
+  }
+  int32_t wanted = -1;
+  for (size_t i = 0; i < spec.class_names.size(); ++i)
+    if (spec.class_names[i] == choice) wanted = static_cast<int32_t>(i);
+  const char* end = choice.data() + choice.size();
+  if (wanted < 0 && std::from_chars(choice.data(), end, wanted).ptr != end) wanted = -1;
+  if (const std::optional<DataSource> source = wanted < 0 ? find_dataset(choice) : std::nullopt) {
+    const Dataset& data = source->train;
+    const std::vector<int32_t> numbers = data.label_mapping(spec.class_names, spec.classes);
+    if (numbers.empty())
+      fail(ErrorCode::kUsage, "--labels is {}, which has {} classes, but the generator has {}", choice,
+           data.classes() == spec.classes ? "other" : std::to_string(data.classes()),
+           spec.class_names.empty() ? std::to_string(spec.classes) : format_list(spec.class_names));
+    HostRandom random(seed, RandomStream::kSampling, kServerRandomId);
+    for (int32_t& label : labels) label = numbers[data.labels()[random.randint(data.count())]];
+    return labels;
+  }
+  if (wanted < 0 || wanted >= spec.classes)
+    fail(ErrorCode::kUsage, "--labels is {}, expected cycle, a class from 0 to {}, or a dataset with the same classes",
+         choice, spec.classes - 1);
+  std::fill(labels.begin(), labels.end(), wanted);
+  return labels;
+}
+
+std::vector<std::string> names_of_classes(const GeneratorSpec& spec) {
+  std::vector<std::string> names = spec.class_names;
+  while (std::ssize(names) < spec.classes) names.push_back(std::to_string(names.size()));
+  names.resize(spec.classes);
+  return names;
+}
+
+bool generates_floats(const GeneratorSpec& spec) { return !spec.units.empty() || spec.sample == Shape{1, 1, 2}; }
+
+std::vector<uint8_t> channels_first(const std::vector<uint8_t>& images, const Shape& shape) {
+  if (shape.channels == 1) return images;
+  std::vector<uint8_t> planar(images.size());
+  const auto pixels = static_cast<size_t>(shape.height * shape.width), channels = static_cast<size_t>(shape.channels);
+  for (size_t i = 0; i < images.size(); ++i) {
+    const size_t image = i / (pixels * channels), pixel = i / channels % pixels, channel = i % channels;
+    planar[(image * channels + channel) * pixels + pixel] = images[i];
+  }
+  return planar;
+}
 
 void add_sample(CLI::App& program) {
   const auto arguments = std::make_shared<SampleArguments>();

@@ -176,8 +176,9 @@ void train(TrainArguments arguments, const DataProvider& provide_data, std::shar
     data = provide_data(settings, resumes, *record);
   }
   const std::string resume_hint =
-      provide_data ? "resume with the same command and --resume"
-                   : fmt::format("resume with: agon train --resume --out {}", shell_quote(arguments.out));
+      current_session ? fmt::format("resume with the same call and out={}, resume=True", json_text(arguments.out))
+      : provide_data  ? "resume with the same command and --resume"
+                      : fmt::format("resume with: agon train --resume --out {}", shell_quote(arguments.out));
   install_stop_handlers(resume_hint, [folder = arguments.out, prints = arguments.json && is_root] {
     const std::string summary = folder + "/summary.json";
     if (!std::filesystem::exists(summary)) return false;

@@ -95,7 +95,7 @@ AuditSource all_sites_data(const Settings& settings, const std::string& path) {
       own ? evaluation_data(settings)
           : open_dataset(path, data_options(settings), static_cast<uint64_t>(settings.integer("run.seed", 0)));
   const DataSource all =
-      sites_data_source(load_sites(folder, data_options(settings)), eval_data ? &*eval_data : nullptr);
+      sites_data_source(open_sites(folder, data_options(settings)), eval_data ? &*eval_data : nullptr);
   AuditSource source{.data = pooled_data(*all.sites), .name = folder};
   if (all.test && !mostly_contained(*all.test, source.data.train)) source.data.test = all.test;
   if (!source.data.test) source.notes.push_back("With data.sites, the held-out images come from --data or data.path.");

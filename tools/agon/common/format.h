@@ -9,12 +9,29 @@
 #include <utility>
 #include <vector>
 
+#include "tools/agon/common/session.h"
+
 namespace agon::cli {
 
-/// Prints to stderr and ignores write errors, so that a closed terminal or a full disk does not stop a run.
+/// Prints a command's result to stdout, or to the current session. Throws std::system_error if it cannot be written.
+template <class... Values>
+void print_stdout(fmt::format_string<Values...> message, Values&&... values) {
+  const std::string text = fmt::format(message, std::forward<Values>(values)...);
+  if (current_session)
+    current_session->output += text;
+  else
+    fmt::print("{}", text);
+}
+
+/// Prints to stderr, or to the current session, and ignores write errors, so that a closed terminal or a full disk does
+/// not stop a run.
 template <class... Values>
 void print_stderr(fmt::format_string<Values...> message, Values&&... values) {
-  std::fputs(fmt::format(message, std::forward<Values>(values)...).c_str(), stderr);
+  const std::string text = fmt::format(message, std::forward<Values>(values)...);
+  if (current_session)
+    current_session->write_stderr(text);
+  else
+    std::fputs(text.c_str(), stderr);
 }
 
 /// Quotes `text` for a POSIX shell if necessary: a b -> 'a b'.

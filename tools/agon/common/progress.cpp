@@ -19,6 +19,7 @@ namespace {
 using Clock = std::chrono::steady_clock;
 
 int terminal_columns() {
+  if (current_session) return current_session->columns;
   winsize size{};
   return ioctl(STDERR_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_col > 0 ? size.ws_col : 80;
 }
@@ -29,6 +30,7 @@ std::string privacy_text(const std::optional<DpSgd::Spent>& spent) {
 
 /// Returns true if stderr is a terminal that can erase a line.
 bool is_terminal() {
+  if (current_session) return current_session->columns > 0;
   const char* kind = std::getenv("TERM");
   return isatty(STDERR_FILENO) == 1 && kind && std::string_view(kind) != "dumb";
 }
@@ -43,6 +45,7 @@ void Progress::clear() {
 }
 
 void Progress::show(const std::string& line, double fraction, bool force) {
+  if (current_session && current_session->cancel) throw std::runtime_error("the command was canceled");
   const auto now = Clock::now();
   if (!force && now - last_shown_ < (terminal_ ? std::chrono::milliseconds(100) : std::chrono::milliseconds(5000)))
     return;

@@ -67,6 +67,16 @@ bool path_exists(const fs::path& path) {
   return fs::exists(path, ignored);
 }
 
+bool is_in_session(const std::string& name) {
+  return name == kSessionData && current_session && current_session->load_data;
+}
+
+[[noreturn]] void fail_without_arrays() {
+  fail(ErrorCode::kData,
+       "this run was trained on arrays in Python, which its folder does not hold; pass them again, or save them with "
+       "numpy.savez() and pass the file with --data (for sites, their folder with --set data.sites=DIR)");
+}
+
 bool is_path(const std::string& name) { return name.find('/') != std::string::npos || path_exists(name); }
 
 /// Returns the absolute path of a dataset. Returns `name` if it does not exist, or if the path is not UTF-8, which TOML
@@ -162,7 +172,10 @@ void add_read_options(CLI::App& command, std::vector<std::string>& assignments) 
 }
 
 void hide_read_progress() {
-  if (spdlog::should_log(spdlog::level::info)) spdlog::set_level(spdlog::level::warn);
+  if (current_session)
+    current_session->quiet = true;
+  else if (spdlog::should_log(spdlog::level::info))
+    spdlog::set_level(spdlog::level::warn);
 }
 
 ReadOptions data_options(const Settings& settings) {
@@ -210,6 +223,7 @@ std::string require_data_path(const std::string& name) {
   if (name.empty())
     fail(ErrorCode::kData, "no dataset was given; pass --data with a file, a folder, {}",
          format_list(synthetic_names(), "or"));
+  if (name == kSessionData) fail_without_arrays();
   if (is_synthetic(name) || is_path(name)) return name;
   const std::string found = find_data(name);
   if (found.empty())
@@ -221,11 +235,13 @@ std::string require_data_path(const std::string& name) {
 }
 
 DataSource open_dataset(const std::string& name, const ReadOptions& options, uint64_t seed) {
+  if (is_in_session(name)) return current_session->load_data(options);
   return load_with_test(require_data_path(name), seed, options);
 }
 
 std::optional<DataSource> find_dataset(const std::string& name, const ReadOptions& options, uint64_t seed) {
-  if (name.empty() || (!is_synthetic(name) && !is_path(name) && find_data(name).empty())) return std::nullopt;
+  if (name.empty() || (!is_synthetic(name) && !is_in_session(name) && !is_path(name) && find_data(name).empty()))
+    return std::nullopt;
   return open_dataset(name, options, seed);
 }
 
@@ -234,12 +250,18 @@ std::optional<DataSource> evaluation_data(const Settings& settings) {
                       static_cast<uint64_t>(settings.integer("run.seed", 0)));
 }
 
+std::vector<Site> open_sites(const std::string& folder, const ReadOptions& options) {
+  if (folder != kSessionData) return load_sites(folder, options);
+  if (!current_session || !current_session->load_sites) fail_without_arrays();
+  return current_session->load_sites(options);
+}
+
 DataSource open_data(const Settings& settings) {
   if (!settings.has("data.sites") || settings.text("data.sites").empty())
     return open_dataset(settings.text("data.path"), data_options(settings),
                         static_cast<uint64_t>(settings.integer("run.seed", 0)));
   const std::optional<DataSource> eval_data = evaluation_data(settings);
-  return sites_data_source(load_sites(settings.text("data.sites"), data_options(settings)),
+  return sites_data_source(open_sites(settings.text("data.sites"), data_options(settings)),
                            eval_data ? &*eval_data : nullptr);
 }
 
@@ -263,6 +285,7 @@ std::optional<DataShape> known_shape(const std::string& name) {
 DataShape data_shape(const Settings& settings) {
   if (!(settings.text("data.sites") + settings.text("data.site_column")).empty()) return shape_of(open_data(settings));
   const std::string name = settings.text("data.path");
+  if (is_in_session(name)) return shape_of(open_data(settings));
   const ReadOptions options = data_options(settings);
   if (is_synthetic(name)) {
     if (options.size > 0 || options.channels > 0) return shape_of(open_data(settings));

@@ -76,6 +76,9 @@ DataSource open_dataset(const std::string& name, const ReadOptions& options, uin
 /// Works like open_dataset(), but returns nullopt for an empty name or a bare name that is not found.
 std::optional<DataSource> find_dataset(const std::string& name, const ReadOptions& options = {}, uint64_t seed = 1);
 
+/// Loads the sites that data.sites names. Throws Error(kData) if they are missing or invalid.
+std::vector<Site> open_sites(const std::string& folder, const ReadOptions& options);
+
 /// Opens the training data of a run: data.sites if it is set, otherwise data.path.
 DataSource open_data(const Settings& settings);
 

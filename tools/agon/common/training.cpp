@@ -125,6 +125,7 @@ void check_outside_dataset(const std::string& folder, const std::string& data) {
 }
 
 void install_stop_handlers(const std::string& resume_hint, const std::function<bool()>& print_result) {
+  if (current_session) return;  // The signals belong to its program.
   // Initialize the function-local statics before a signal handler can use them.
   stop_requested();
   requests();
@@ -183,12 +184,13 @@ Summary train_into(const std::string& folder, const Settings& settings, const Da
         "agon launch\n");
   if (is_root) trainer.add_observer(record);
   if (observer) trainer.add_observer(std::move(observer));
+  if (current_session && current_session->observer) trainer.add_observer(current_session->observer);
   if (is_root && !quiet) {
     const auto progress = std::make_shared<Progress>();
     trainer.add_observer(progress);
     trainer.set_extractor_callback(progress->extractor_watch());
   }
-  return trainer.fit(stop_requested());
+  return trainer.fit(current_session ? current_session->stop : stop_requested());
 }
 
 }  // namespace agon::cli

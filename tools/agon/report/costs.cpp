@@ -15,7 +15,7 @@ namespace agon::cli {
 using nlohmann::json;
 
 double training_seconds(const json& plan, const Settings& settings) {
-  static std::map<std::string, Speed> known;  // By device, threads and precision.
+  thread_local std::map<std::string, Speed> known;  // By device, threads and precision.
   const std::string precision = settings.text("run.precision"), device = settings.text("run.device");
   const int64_t threads = settings.integer("run.threads", 0, 4096);
   Speed& speed = known[fmt::format("{} {} {}", device, threads, precision)];

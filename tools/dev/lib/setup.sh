@@ -22,7 +22,7 @@ packages_of() {
       python3-grpcio python3-protobuf ;;
     extra) echo clang libclang-rt-dev libomp-dev shellcheck python3-torch ;;
     data) echo dataset-fashion-mnist ;;
-    venv) echo python3-venv ;;  # for what comes from PyPI
+    venv) echo python3-venv python3-dev ;;  # for what comes from PyPI, and the Python module
     plots) echo python3-matplotlib python3-scipy ;;
     *) echo "setup: unknown package group '$1'; the groups are build, test, docs, bundle, ci, extra, data, venv, plots" >&2; return 2 ;;
   esac
@@ -150,16 +150,17 @@ build_preset() {
   flock build/.lock cmake --preset default && flock build/.lock cmake --build --preset "$1"
 }
 
-# Creates a virtual environment in the given folder with the reference implementations that tests compare against and
-# Debian lacks. NumPy keeps the major version that the system's PyTorch and SciPy were built for.
+# Creates a virtual environment in the given folder with what the Python module and the tests need and Debian lacks.
+# NumPy keeps the major version that the system's PyTorch and SciPy were built for; newer PyArrow refuses NumPy 1.
 install_references() {
-  [ -e "$1/installed" ] && return
-  echo "setup: installing onnx, onnxruntime and tensorboard into $1"
-  local major
+  local major packages=(nanobind onnx onnxruntime tensorboard datasets mlflow-skinny optuna mypy)
+  [ "$(cat "$1/installed" 2>/dev/null)" = "${packages[*]}" ] && return
+  echo "setup: installing ${packages[*]} into $1"
   major=$(/usr/bin/python3 -c 'import numpy; print(numpy.__version__.split(".")[0])') &&
     /usr/bin/python3 -m venv --system-site-packages "$1" &&
-    "$1/bin/pip" install --quiet --disable-pip-version-check --retries 1 "numpy==$major.*" onnx onnxruntime tensorboard &&
-    touch "$1/installed" ||
+    "$1/bin/pip" install --quiet --disable-pip-version-check --retries 1 --no-compile "numpy==$major.*" \
+      "pyarrow<$((major == 1 ? 22 : 1000))" "${packages[@]}" &&
+    echo "${packages[*]}" >"$1/installed" ||
     echo "setup: could not install them; the tests that need them will be SKIPPED"
 }
 

@@ -1,0 +1,29 @@
+// The parts of `agon sample` that the Python module shares.
+#pragma once
+
+#include <cstdint>
+#include <string>
+#include <vector>
+
+#include "engine/nn/generator.h"
+
+namespace agon::cli {
+
+/// Throws Error(kUsage) unless `count` samples may be generated at once.
+void check_sample_count(int64_t count);
+
+/// Returns the labels [count] that `choice` selects: "cycle" through the classes, one class by name or index, or those
+/// of a dataset, drawn with `seed`. Returns zeros for an unconditional generator. Throws Error(kUsage) for other
+/// choices.
+std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_t seed, const GeneratorSpec& spec);
+
+/// Returns a name for each class of a generator, which is its number if it has none.
+std::vector<std::string> names_of_classes(const GeneratorSpec& spec);
+
+/// Returns true if a generator was trained on float samples or points, not on 8-bit images.
+bool generates_floats(const GeneratorSpec& spec);
+
+/// Converts images [count, H, W, C] to [count, C, H, W], the layout of packed datasets.
+std::vector<uint8_t> channels_first(const std::vector<uint8_t>& images, const Shape& shape);
+
+}  // namespace agon::cli

@@ -1,0 +1,205 @@
+"""Training: in this process, or as the server or a site of a federated run."""
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import os
+import pathlib
+import tempfile
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Union
+
+import numpy as np
+
+from . import _core, _engine
+from ._arguments import to_arguments
+from ._data import Data, is_path, to_data
+from ._errors import DataError, UsageError
+from ._results import Metrics, PathLike, Run
+
+Config = Union[PathLike, Mapping[str, Any], None]
+Callback = Callable[[Metrics], object]
+
+
+def train(images: Any = None, labels: Any = None, *, workers: int | None = None, out: PathLike | None = None,
+          config: Config = None, preset: PathLike | None = None, eval_data: Any = None, callback: Callback | None = None,
+          **settings: Any) -> Run:
+    """Train a GAN, like `agon train` and with bitwise the same result.
+
+    Other Python threads keep running meanwhile. Ctrl-C saves a checkpoint and raises `KeyboardInterrupt`.
+
+    Args:
+        images: An array or DLPack tensor [N, C, H, W], [N, H, W, C] or [N, H, W], of integers or floats; a PyTorch or
+            Hugging Face dataset; a path or the name of a built-in dataset; or sites, as a list or dict of
+            `(images, labels)`. Do not modify arrays while the run uses them.
+        labels: Integers or strings [N], or one-hot rows [N, classes]. For a Hugging Face dataset, the name of a column;
+            for a path, "FILE:COLUMN". "none" ignores the labels of a dataset.
+        workers: Number of workers that the data are partitioned among: 10, unless a preset says otherwise. Sites bring
+            one worker each.
+        out: The run folder; by default a new one, `runs/run-N`.
+        config: Settings as a dict, by key (`{"data.alpha": 0.1}`) or by section (`{"data": {"alpha": 0.1}}`); or what
+            `preset` accepts.
+        preset: A preset, a TOML file or a run folder to take the settings from; by default they follow from the data.
+        eval_data: `(images, labels)` or a dataset that scores are computed on. By default a tenth of `images` is held
+            out for this, and a run on sites has no scores.
+        callback: A function that receives each `Metrics` as it is written, in the calling thread. If it returns True,
+            the run saves a checkpoint and stops. If it raises an exception, so does `train()`, after the checkpoint.
+        **settings: Flags of `agon train` (`minutes=2`, `iterations=1000`, `seed=1`, `device="cuda"`, `resume=True`,
+            `quiet=True`) and configuration keys (`generator_learning_rate=2e-4`). A key's section may be left out if
+            that is unambiguous (`batch_size=32`), and `algorithm` stands for `algorithm.name`.
+
+    Returns:
+        The run. It keeps a reference to the arrays, for `audit()` and `evaluate()`.
+
+    Raises:
+        UsageError: If a setting is unknown or invalid.
+        DataError: If the data are missing or malformed.
+        RunError: If training diverges, or its files cannot be written.
+    """
+    words, data = _command_line("train", images, labels, eval_data, config, preset, {"workers": workers, **settings})
+    with _run_folder(out, "--resume" in words) as folder:
+        arguments = [_engine.encode(word) for word in (*words, "--out", folder)]
+        _engine.execute(lambda session: session.run(arguments), data, monitor=_monitor(folder, callback), is_training=True)
+    run = Run(folder)
+    run._data = data
+    return run
+
+
+def plan(images: Any = None, labels: Any = None, *, workers: int | None = None, config: Config = None,
+         preset: PathLike | None = None, eval_data: Any = None, **settings: Any) -> dict[str, Any]:
+    """Estimate the cost of a run without training, like `agon plan`. The arguments are those of `train()`.
+
+    Returns:
+        `iterations`, `parameters`, `flops`, `memory` and `traffic` (both in bytes), and with DP-SGD also `privacy`.
+    """
+    words, data = _command_line("plan", images, labels, eval_data, config, preset, {"workers": workers, **settings})
+    return json.loads(_engine.call(*words, "--json", data=data))
+
+
+def serve(listen: str, sites: int, *, out: PathLike | None = None, config: Config = None, preset: PathLike | None = None,
+          eval_data: Any = None, callback: Callback | None = None, **settings: Any) -> Run:
+    """Run the server of a federated run in a child process, like `agon serve`, and wait for its end.
+
+    The other arguments are those of `train()`. The run does not wait for `callback`, so it stops a little later.
+
+    Args:
+        listen: "HOST:PORT" to listen on.
+        sites: Number of sites that take part, each with `join()` or `agon join`.
+        **settings: Flags of `agon serve`, such as `cert`, `key`, `ca` and `allow=["a", "b"]`, and configuration keys.
+    """
+    words, _ = _command_line("serve", None, None, None, config, preset, {"listen": listen, "sites": sites, **settings})
+    with _run_folder(out, "--resume" in words) as folder, _as_file(to_data(eval_data)) as data:
+        _engine.spawn([*words, *data, "--out", os.fspath(folder)], _monitor(folder, callback))
+    return Run(folder)
+
+
+def join(server: str, images: Any, labels: Any = None, *, max_epsilon: float | None = None, trust_server: bool = False,
+         **options: Any) -> dict[str, Any]:
+    """Take part in a federated run as a site, in a child process, like `agon join`, and wait for its end.
+
+    Args:
+        server: "HOST:PORT" of the server. The site waits for a server that has not started yet.
+        images: This site's data, as for `train()`. Arrays are stored in a private temporary file during the run.
+        labels: Their labels [N].
+        max_epsilon: Take part only with differential privacy, and stop before the data have spent this epsilon.
+        trust_server: Take part without a privacy budget; the server's operator can then reconstruct the images.
+            Exactly one of `max_epsilon` and `trust_server` is required.
+        **options: Flags of `agon join`, such as `cert`, `key`, `ca`, `out` and `check=True`. To resume a run later,
+            a site with arrays needs a `name` or a certificate.
+
+    Returns:
+        `site`, `iterations`, `traffic`, `privacy`, and as `generator` the path of this site's copy, for `load()`. With
+        `check=True`, the run's settings and costs instead.
+    """
+    words = to_arguments("join", {"max_epsilon": max_epsilon, "trust_server": trust_server, **options})
+    with _as_file(to_data(images, labels)) as data:
+        return json.loads(_engine.spawn(["join", server, *data, *words, "--json"]))
+
+
+def _command_line(command: str, images: Any, labels: Any, eval_data: Any, config: Config, preset: PathLike | None,
+                  settings: dict[str, Any]) -> tuple[list[str], Data]:
+    sources = [preset] if preset is not None else []
+    if is_path(images) and (os.fsdecode(images).endswith(".toml") or isinstance(images, str) and _core.has_preset(images)):
+        sources, images = [*sources, images], None
+    if config is None or isinstance(config, Mapping):
+        keys = to_arguments(command, config or {})
+    elif is_path(config):
+        sources, keys = [*sources, config], []
+    else:
+        raise UsageError(f"expected a dict, a preset or a path as config, got {type(config).__name__}")
+    if len(sources) > 1:
+        raise UsageError(f"expected one preset or settings file, got {sources}")
+    flags = to_arguments(command, settings)  # Before the data, whose reading may take long.
+    data = to_data(images, labels, eval_data)
+    return [command, *map(os.fsdecode, sources), *keys, *flags, *data.arguments], data
+
+
+@contextlib.contextmanager
+def _run_folder(out: PathLike | None, resumes: bool) -> Iterator[pathlib.Path]:
+    """Yield the absolute path of `out`, or of a new folder that is removed again if it stays empty."""
+    if out is not None:
+        if not os.fspath(out):
+            raise UsageError("out is empty, expected the path of a folder")
+        yield pathlib.Path(os.fsdecode(out)).absolute()
+        return
+    if resumes:
+        raise UsageError("resume=True needs the folder of the run; pass it as out")
+    for number in itertools.count(1):
+        folder = pathlib.Path("runs", f"run-{number}").absolute()
+        try:
+            folder.mkdir(parents=True)
+            break
+        except OSError as error:
+            if not os.path.lexists(folder):
+                raise UsageError(f"cannot create {folder}: {error.strerror}; choose another folder with out") from None
+    try:
+        yield folder
+    finally:
+        with contextlib.suppress(OSError):
+            folder.rmdir()
+
+
+@contextlib.contextmanager
+def _as_file(data: Data) -> Iterator[list[str]]:
+    """Yield the arguments with which a child process reads `data`."""
+    if data.sites:
+        raise DataError("expected one dataset, got a list of sites; each site calls join() with its own")
+    if not data.arrays:
+        yield data.arguments
+        return
+    with tempfile.TemporaryDirectory(prefix="agon-") as folder:
+        path = os.path.join(folder, f"arrays-{os.urandom(4).hex()}.npz")  # Part of the default name of a local site.
+        np.savez(path, **data.arrays)  # type: ignore[arg-type]
+        yield ["--data", path]
+
+
+def _monitor(folder: pathlib.Path, callback: Callback | None) -> _engine.Monitor | None:
+    """Return a function that passes the lines that are new in metrics.jsonl to `callback`."""
+    if callback is None:
+        return None
+    if not callable(callback):
+        raise UsageError(f"expected a function as callback, got {type(callback).__name__}")
+    seen: set[bytes] = set()
+    inode = offset = 0
+
+    def new_lines() -> list[bytes]:
+        nonlocal inode, offset
+        try:
+            with open(folder / "metrics.jsonl", "rb") as file:
+                replaced = inode != (inode := os.fstat(file.fileno()).st_ino)  # Resuming rewrites the file.
+                offset = file.seek(0 if replaced else offset)
+                lines = [line for line in file if line.endswith(b"\n")]
+        except OSError:
+            return []
+        offset += sum(map(len, lines))
+        lines = [line for line in lines if not (replaced and line in seen)]
+        seen.update(lines)
+        return lines
+
+    def monitor() -> bool:
+        answers = [callback(Metrics(json.loads(line))) for line in new_lines()]
+        return any(answer is True or answer is np.True_ for answer in answers)
+
+    new_lines()  # Skips those of the run that is resumed.
+    return monitor
