@@ -172,7 +172,7 @@ class Data(Case):
                            "big-endian": (IMAGES.astype(">i8"), LABELS.astype(float)), "one-hot": (IMAGES, np.eye(3)[LABELS]),
                            "strings": (IMAGES, np.array(["a", "b", "c"], object)[LABELS]), "DLPack": (DLPackOnly(), LABELS),
                            "list": (list(IMAGES), LABELS), "pair": ((IMAGES, LABELS),), "dataset": (Dataset(),),
-                           "items": (list(zip(IMAGES, LABELS)),)}.items():
+                           "items": (list(zip(IMAGES, LABELS)),), "one-hot items": (list(zip(IMAGES, np.eye(3)[LABELS])),)}.items():
             with self.subTest(name):
                 self.assertEqual(weights(*data), expected)
 
@@ -198,6 +198,7 @@ class Data(Case):
                 (agon.DataError, "Python objects", (IMAGES.astype(object),), {}),
                 (agon.DataError, "real numbers", (IMAGES.astype("M8[s]"),), {}),
                 (agon.DataError, "NaN", (with_nan,), {}),
+                (agon.DataError, "masked", (np.ma.masked_equal(IMAGES, 7),), {}),
                 (agon.DataError, r"\[samples, \.\.\.\]", (LABELS,), {}),
                 (agon.DataError, r"\[samples, \.\.\.\]", (IMAGES[:0], LABELS[:0]), {}),
                 (agon.DataError, r"\[samples, \.\.\.\]", (np.array(1),), {}),
@@ -304,8 +305,8 @@ class Control(Case):
             train(IMAGES, out="taken", callback=lambda _: train(IMAGES, out="taken", resume=True))
 
     def test_import_is_light_and_ignores_launchers(self):
-        script = ("import agon, sys; assert not {'torch', 'PIL', 'datasets', 'IPython'} & set(sys.modules)\n"
-                  "agon.train('md-gan-ring-mlp', iterations=2, quiet=True)")
+        script = ("import agon, sys; assert not {'torch', 'numpy'} & set(sys.modules)\n"
+                  "agon.train('md-gan-ring-mlp', iterations=2, quiet=True); assert 'torch' not in sys.modules")
         launcher = {"RANK": "1", "WORLD_SIZE": "2", "MASTER_ADDR": "localhost", "MASTER_PORT": "1"}
         result = subprocess.run([sys.executable, "-c", script], env={**os.environ, **launcher}, capture_output=True, timeout=LIMIT)
         self.assertEqual((result.returncode, result.stdout, result.stderr), (0, b"", b""))

@@ -158,7 +158,7 @@ install_references() {
   echo "setup: installing ${packages[*]} into $1"
   major=$(/usr/bin/python3 -c 'import numpy; print(numpy.__version__.split(".")[0])') &&
     /usr/bin/python3 -m venv --system-site-packages "$1" &&
-    "$1/bin/pip" install --quiet --disable-pip-version-check --retries 1 --no-compile "numpy==$major.*" \
+    "$1/bin/pip" install --quiet --disable-pip-version-check --retries 1 "numpy==$major.*" \
       "pyarrow<$((major == 1 ? 22 : 1000))" "${packages[@]}" &&
     echo "${packages[*]}" >"$1/installed" ||
     echo "setup: could not install them; the tests that need them will be SKIPPED"

@@ -3,10 +3,24 @@
     run = agon.train(images, labels, workers=10, minutes=2)
     images, labels = run.sample(1000)
 """
+import importlib
+from typing import TYPE_CHECKING
+
 from ._core import VERSION as __version__
 from ._errors import DataError, Error, RunError, UsageError
-from ._results import Generator, Metrics, Run, load
-from ._training import join, plan, serve, train
+
+if TYPE_CHECKING:
+    from ._results import Generator, Metrics, Run, load
+    from ._training import join, plan, serve, train
+else:
+    def __getattr__(name):  # NumPy is imported on first use, because the command `agon` imports this package too.
+        if name not in __all__:
+            raise AttributeError(f"module 'agon' has no attribute {name!r}")
+        module = "._training" if name in ("train", "plan", "serve", "join") else "._results"
+        return getattr(importlib.import_module(module, __name__), name)
+
+    def __dir__():
+        return sorted({*globals(), *__all__})
 
 __all__ = ["train", "plan", "load", "serve", "join", "Run", "Generator", "Metrics", "Error", "UsageError", "DataError",
            "RunError"]

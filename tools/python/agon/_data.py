@@ -63,6 +63,8 @@ def to_data(images: Any, labels: Any = None, eval_data: Any = None) -> Data:
 
 def as_array(value: Any) -> np.ndarray:
     """Return `value` as an array in C order, which shares its memory if possible."""
+    if type(value) is not np.ndarray and np.ma.isMaskedArray(value) and np.ma.is_masked(value):
+        raise DataError("expected an array without masked values; replace them with its method filled()")
     try:
         if hasattr(value, "detach"):  # PyTorch exports no tensor that requires gradients, and NumPy lacks bfloat16.
             value = value.detach().cpu()
@@ -107,6 +109,8 @@ def _sites_of(value: Any) -> dict[str, tuple[Any, Any]]:
             raise DataError(f"expected a dict with a split 'train', or with (images, labels) for each site, got the keys {list(value)}")
         named = {str(name): site for name, site in value.items()}
     elif isinstance(value, (tuple, list)) and all(map(is_site, value)):
+        if all(_is_pair(item) and len(as_array(item[0])) <= 4 for item in value):
+            return {}  # These are images [C, H, W], each with an array as its label.
         named = {f"site-{number}": site for number, site in enumerate(value, 1)}
     else:
         return {}

@@ -5,7 +5,6 @@ keeps its OpenMP settings, which the engine changes in the threads that it uses.
 """
 from __future__ import annotations
 
-import concurrent.futures
 import contextlib
 import os
 import queue
@@ -69,34 +68,37 @@ def execute(work: Callable[[_core.Session], T], data: Data | None = None, *, mon
     KeyboardInterrupt arrives meanwhile, it is raised once the checkpoint is saved; a second one is raised at once.
     """
     console = _Console(silent)
+    # KeyboardInterrupt cannot leave a SimpleQueue locked, unlike a Future or a Semaphore.
     events: queue.SimpleQueue[str | None] = queue.SimpleQueue()  # Text to print, or None for new metrics.
-    monitored, failing = threading.Semaphore(0), threading.Event()
-    result: concurrent.futures.Future[T] = concurrent.futures.Future()
+    monitored: queue.SimpleQueue[None] = queue.SimpleQueue()
+    result: list[T] = []
+    failure: list[BaseException] = []
+    failing = False
 
     def on_new_metrics() -> None:
-        if not failing.is_set():
+        if not failing:
             events.put(None)
-            monitored.acquire()
+            monitored.get()
 
     def run() -> None:
         try:
-            result.set_result(work(session))
+            result.append(work(session))
         except BaseException as error:
-            result.set_exception(error)
+            failure.append(error)
         events.put("")
 
     def wait() -> None:
-        while not (result.done() and events.empty()):
+        while not ((result or failure) and events.empty()):
             try:
                 event = events.get(timeout=_POLL_SECONDS)
             except queue.Empty:
                 continue
             if event is not None:
                 console.write(event)
-            elif monitor and not failing.is_set():
+            elif monitor and not failing:
                 if monitor():
                     session.stop()
-                monitored.release()
+                monitored.put(None)
 
     session = _core.Session(events.put, console.columns)
     if data:
@@ -109,8 +111,8 @@ def execute(work: Callable[[_core.Session], T], data: Data | None = None, *, mon
         wait()
     except BaseException as error:
         session.stop()
-        failing.set()
-        monitored.release()
+        failing = True
+        monitored.put(None)
         try:
             if is_training and thread.is_alive():
                 if isinstance(error, KeyboardInterrupt):
@@ -118,10 +120,12 @@ def execute(work: Callable[[_core.Session], T], data: Data | None = None, *, mon
                 wait()
         finally:
             session.cancel()
-        if is_training and result.done() and result.exception():
-            console.write(f"agon: {result.exception()}\n")
+        if is_training and failure:
+            console.write(f"agon: {failure[0]}\n")
         raise
-    return result.result()
+    if failure:
+        raise failure.pop()
+    return result[0]
 
 
 def spawn(words: list[str], monitor: Monitor | None = None) -> str:
