@@ -50,6 +50,8 @@ class Algorithm {
   /// Receives the run's evaluator, which outlives the training loop.
   virtual void set_evaluator(Evaluator& evaluator) { (void)evaluator; }
 
+  /// Returns whether the remaining iterations need a worker. If not, a run across sites continues when all have left.
+  virtual bool needs_workers() const { return true; }
   /// Removes a failed worker, with its models and data.
   void remove_worker(int64_t worker) { context_.state().remove_worker(worker); }
   /// Adds a joining worker, with a copy of the models of worker `source`.
@@ -90,6 +92,7 @@ struct AlgorithmKind {
   std::vector<Settings::Option> options;                      ///< its own keys, and its defaults for shared keys
   std::unique_ptr<Algorithm> (*make)(TrainContext& context);  ///< throws Error(kUsage) for unsupported settings
   std::vector<std::string> check_overrides = {};  ///< key=value overrides for the short runs of `agon check`
+  bool has_discriminators = true;                 ///< false: the discriminator.* keys have no effect
 };
 /// Constructs a `Kind`; use `make<MyAlgorithm>` as AlgorithmKind::make.
 template <class Kind>

@@ -8,6 +8,7 @@
 #include <nlohmann/json.hpp>
 #include <numeric>
 
+#include "algorithms/core/algorithm.h"
 #include "algorithms/core/choices.h"
 #include "algorithms/core/options.h"
 #include "datasets/float_samples.h"
@@ -32,6 +33,21 @@ Penalty read_penalty(const Settings& settings, const Network& discriminator) {
          "discriminator.penalty to \"none\"",
          settings.text("discriminator.penalty"), layer->where);
   return penalty;
+}
+
+/// Returns the number of class logits that follow the discriminator's real/fake logit. Throws Error(kUsage) if its
+/// output does not fit the loss.
+int64_t class_heads(const Network& discriminator, int64_t classes) {
+  const Network::Node& last = discriminator.nodes().back();
+  if (const auto activation = last.layer->activation(); activation && activation->first == Activation::kSigmoid)
+    fail(ErrorCode::kUsage, "{}: the losses take logits and apply the sigmoid themselves; remove this layer",
+         last.where);
+  if (discriminator.takes_labels() && discriminator.output() == Shape{1, 1, 1}) return 0;  // projection
+  if (discriminator.output() != Shape{1, 1, 1 + classes})
+    fail(ErrorCode::kUsage,
+         "the discriminator outputs {}, expected {} (real/fake{}); end its layers with \"dense heads\"",
+         discriminator.output().text(), 1 + classes, classes ? fmt::format(" and {} classes", classes) : "");
+  return classes;
 }
 
 bool is_conditional(const Settings& settings, int64_t classes) {
@@ -88,14 +104,11 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
                            sample.height, sample.width, sample.channels)
              : "leave out the preset to get networks that fit the data, choose a generator.net (or generator.layers) "
                "for this shape, or resize the images with --size and --channels");
-  const std::vector<LayerSpec> discriminator_layers =
-      parse_layers(layer_list(settings, "discriminator"), "discriminator", 1 + classes);
-  gan.discriminator = std::make_shared<Network>("discriminator", sample, discriminator_layers);
-  const Network::Node& last = gan.discriminator->nodes().back();
-  if (const auto activation = last.layer->activation(); activation && activation->first == Activation::kSigmoid)
-    fail(ErrorCode::kUsage, "{}: the losses take logits and apply the sigmoid themselves; remove this layer",
-         last.where);
+  if (algorithm_kind(settings.text("algorithm.name")).has_discriminators)
+    gan.discriminator = std::make_shared<Network>(
+        "discriminator", sample, parse_layers(layer_list(settings, "discriminator"), "discriminator", 1 + classes));
   for (const Network* network : {spec.network.get(), gan.discriminator.get()}) {
+    if (!network) continue;
     const Network::Node* const flat_batch_norm =
         network->find([](const Network::Node& node) { return node.in.flat() && node.layer->uses_batch_statistics(); });
     if (flat_batch_norm && gan.batch == 1)
@@ -111,15 +124,10 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
       fail(ErrorCode::kUsage, "{} takes class labels, but {}", mismatched->where,
            data_classes > 0 ? "gan.conditional is \"no\"" : "the data have none");
   }
-  // A discriminator that takes labels and has a single output (projection) needs no class head.
-  const bool is_projection = gan.discriminator->takes_labels() && gan.discriminator->output() == Shape{1, 1, 1};
-  gan.loss.classes = is_projection ? 0 : classes;
-  if (gan.discriminator->output() != Shape{1, 1, 1 + gan.loss.classes})
-    fail(ErrorCode::kUsage,
-         "the discriminator outputs {}, expected {} (real/fake{}); end its layers with \"dense heads\"",
-         gan.discriminator->output().text(), 1 + classes, classes ? fmt::format(" and {} classes", classes) : "");
-
-  gan.penalty = read_penalty(settings, *gan.discriminator);
+  if (gan.discriminator) {
+    gan.loss.classes = class_heads(*gan.discriminator, classes);
+    gan.penalty = read_penalty(settings, *gan.discriminator);
+  }
 
   const auto model_options = [&](const char* network, uint32_t stream) {
     return ModelOptions{.precision = gan.precision,
@@ -147,7 +155,7 @@ double GanConfig::mean_shard_size() const {
   return std::floor(total / static_cast<double>(workers));
 }
 
-DpSgd::Setup GanConfig::dp_sgd_setup() const {
+PrivacyEngine::Setup GanConfig::privacy_setup() const {
   return {.discriminator = discriminator,
           .shard_sizes = shard_sizes,
           .batch = batch,
@@ -179,7 +187,7 @@ Settings with_site_workers(Settings settings, const DataShape& data) {
 /// Returns the fewest samples that a worker needs. Batches wrap around a small shard, except for the Poisson samples of
 /// DP-SGD.
 int64_t min_shard_size(const Settings& settings, const GanConfig& gan) {
-  return settings.number("privacy.noise_multiplier") > 0 ? gan.batch : 1;
+  return is_private(settings) && gan.discriminator ? gan.batch : 1;
 }
 
 void warn_about_capped_counts(const Sites& sites) {
@@ -216,7 +224,7 @@ void check_batches(const Settings& settings, const GanConfig& gan) {
   if (smallest < min)
     fail(ErrorCode::kUsage, "the smallest of the {} shards has {} samples, expected at least {}; use fewer workers{}",
          gan.workers, smallest, min, min > 1 ? " or, for DP-SGD, a smaller algorithm.batch_size" : "");
-  if (const int64_t largest = std::ranges::max(gan.shard_sizes); largest < gan.batch)
+  if (const int64_t largest = std::ranges::max(gan.shard_sizes); gan.discriminator && largest < gan.batch)
     fail(ErrorCode::kUsage,
          "algorithm.batch_size is {}, but even the largest of the {} shards has {} samples; use fewer workers or a "
          "smaller batch",
@@ -271,7 +279,7 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
   }
   state_ = std::make_unique<StateRegistry>(*world_);
   init_screening(settings_, data, *world_, *state_);
-  init_dp_sgd();
+  init_privacy();
 }
 
 void check_no_simulated_attack(const Settings& settings) {
@@ -289,15 +297,15 @@ void check_site_shards(const Settings& settings, const GanConfig& gan, const Sit
       fail(ErrorCode::kUsage,
            "a worker at site {} has {} samples, expected at least {}; with DP-SGD, use a smaller algorithm.batch_size",
            sites.site_of(worker), size, min_shard_size(settings, gan));
-  DpSgd::Setup setup = gan.dp_sgd_setup();
+  PrivacyEngine::Setup setup = gan.privacy_setup();
   setup.shard_sizes = sizes;
-  if (!DpSgd::enabled(settings, setup)) return;
+  if (!PrivacyEngine::enabled(settings, setup)) return;
   std::map<uint64_t, int64_t> owners;  // by checksum; sites that withhold theirs have a ledger instead
   for (int64_t worker = 0; worker < std::ssize(sizes); ++worker)
     if (const auto [owner, is_new] = owners.emplace(sites.all().checksums[worker], worker);
         !is_new && owner->first != 0)
       fail(ErrorCode::kUsage,
-           "worker {} at {} has the same data as worker {} at {}, but DP-SGD accounting assumes that each sample is at "
+           "worker {} at {} has the same data as worker {} at {}, but privacy accounting assumes that each sample is at "
            "one worker; remove the duplicate",
            worker, sites.site_of(worker), owner->second, sites.site_of(owner->second));
 }
@@ -315,14 +323,16 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data)
                                    gan_.links);
   shards_ = std::make_unique<Shards>(device_, data.sample, class_counts);
   state_ = std::make_unique<StateRegistry>(*world_);
-  init_dp_sgd();
+  init_privacy();
 }
 
-void TrainContext::init_dp_sgd() {
-  privacy_ = DpSgd::make(settings_, gan_.dp_sgd_setup(), device_);
+void TrainContext::init_privacy() {
+  privacy_ = PrivacyEngine::make(settings_, gan_.privacy_setup(), device_);
   if (!privacy_) return;
   shards_->seal();
   state_->add_per_worker("private steps", privacy_->steps());
+  // All ranks must agree on the iteration at which the budget ends.
+  if (settings_.number("privacy.epsilon") > 0) state_->add("private steps per iteration", privacy_->steps_per_iteration());
 }
 
 BatchedModel& TrainContext::add_model(const std::string& name, std::shared_ptr<const Network> network,

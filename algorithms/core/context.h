@@ -3,7 +3,7 @@
 #include <memory>
 
 #include "algorithms/core/state_registry.h"
-#include "algorithms/privacy/dp_sgd.h"
+#include "algorithms/privacy/privacy_engine.h"
 #include "datasets/dataset.h"
 #include "datasets/partition/shards.h"
 #include "engine/config/settings.h"
@@ -49,7 +49,7 @@ struct Penalty {
 /// Holds the networks, the loss and the hyperparameters that all algorithms share.
 struct GanConfig {
   GeneratorSpec generator;
-  std::shared_ptr<const Network> discriminator;
+  std::shared_ptr<const Network> discriminator;  ///< null unless AlgorithmKind::has_discriminators
   ops::GanLoss loss;          ///< only `kind` and `classes` are set
   bool relativistic = false;  ///< the loss takes differences of real and generated logits
   Penalty penalty;
@@ -74,8 +74,10 @@ struct GanConfig {
   double mean_shard_size() const;
   /// Returns the samples that count of each of `workers`, for use as unnormalized FedAvg weights.
   std::vector<double> sample_counts(const std::vector<int64_t>& workers) const;
-  /// Returns the part of this configuration that DP-SGD depends on.
-  DpSgd::Setup dp_sgd_setup() const;
+  /// Returns the number of parameters of one discriminator, or 0 if there is none.
+  int64_t discriminator_parameters() const { return discriminator ? discriminator->parameters() : 0; }
+  /// Returns the part of this configuration that differential privacy depends on.
+  PrivacyEngine::Setup privacy_setup() const;
 };
 
 /// Returns the key algorithm.model_bits, for algorithms that send models through the server.
@@ -134,14 +136,13 @@ class TrainContext {
   /// Returns the registry of everything that is checkpointed.
   StateRegistry& state() { return *state_; }
   const StateRegistry& state() const { return *state_; }
-  /// Returns the DP-SGD state, or null if privacy.noise_multiplier is 0.
-  DpSgd* privacy() const { return privacy_.get(); }
+  /// Returns the mechanisms and the accountant of differential privacy, or null unless is_private().
+  PrivacyEngine* privacy() const { return privacy_.get(); }
   /// Returns whether a worker that has lost its models can rejoin with copies of another worker's.
   bool allows_rejoin() const { return allows_rejoin_; }
   /// Declares that workers cannot rejoin. Call it while the algorithm is constructed.
   void forbid_rejoin() { allows_rejoin_ = false; }
-  /// Declares that the generator's labels are not uniform, see GeneratorSpec::label_weights. Call it while the
-  /// algorithm is constructed.
+  /// Declares that the generator's labels are not uniform, see GeneratorSpec::label_weights.
   void set_label_weights(std::vector<double> weights) { gan_.generator.label_weights = std::move(weights); }
 
   /// Creates a batched model and registers it under `name`. It has one replica on the server, or one for each of the
@@ -152,7 +153,7 @@ class TrainContext {
                           StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun);
 
  private:
-  void init_dp_sgd();
+  void init_privacy();
 
   Settings settings_;
   std::shared_ptr<Device> device_;
@@ -160,7 +161,7 @@ class TrainContext {
   std::unique_ptr<World> world_;
   std::unique_ptr<Shards> shards_;
   std::unique_ptr<StateRegistry> state_;
-  std::unique_ptr<DpSgd> privacy_;
+  std::unique_ptr<PrivacyEngine> privacy_;
   bool allows_rejoin_ = true;
 };
 

@@ -142,11 +142,11 @@ ops::GanLoss Discriminators::loss(ops::GanRole role, const Tensor& logits, const
 
 void Discriminators::dp_sgd_step(int64_t l, const GradHook& grad_hook) {
   Device& device = *context_.device();
-  DpSgd& privacy = *context_.privacy();
+  PrivacyEngine& privacy = *context_.privacy();
   privacy.account(context_.trace().active_workers(), context_.world().iteration());
   const int64_t first = first_worker_ + model_.first(), R = model_.replicas();
   const auto local = context_.membership().local_workers().begin() + first;
-  const DpSgd::PoissonBatch drawn = privacy.sample({local, local + R});
+  const PrivacyEngine::PoissonBatch drawn = privacy.sample({local, local + R});
   const auto load = [&](int64_t index, const Tensor& x, const Labels& labels) {
     context_.shards().sample_at({drawn.positions.data + index, drawn.positions.stride}, key(RandomStream::kSamples, l),
                                 {x, labels});
@@ -156,7 +156,7 @@ void Discriminators::dp_sgd_step(int64_t l, const GradHook& grad_hook) {
   real_loss.role = ops::GanRole::kReal;
   std::vector<double> sums =
       clipping_.clipped_sum({drawn.sizes, privacy.max_rows(), load}, real_loss, privacy.max_grad_norm());
-  // Add the noise before the unclipped gradient of the generated samples, which can be large enough to absorb the noise
+  // Add the noise before the gradient of the generated samples, which can be large enough to absorb the noise
   // in rounding. Everything after that is post-processing.
   const int64_t P = model_.network().parameters();
   const StridedPtr<float> noisy_mean = model_.reserve(noisy_mean_, P, &BatchedModel::Memory::gradients);
@@ -167,13 +167,37 @@ void Discriminators::dp_sgd_step(int64_t l, const GradHook& grad_hook) {
   const Tensor fake_logits = model_.forward(fake.x, {.labels = fake.y, .key = key(RandomStream::kDropout, l)});
   // The cost trace, which all processes must agree on, counts b real samples.
   const PassFlops& flops = model_.pass_flops();
-  model_.record_compute(flops.forward + flops.backward[static_cast<int>(Grads::kParams)], 2);
+  const double per_sample_flops = flops.forward + flops.backward[static_cast<int>(Grads::kParams)];
+  model_.record_compute(per_sample_flops, 2);
   if (R > 0) device.run(loss(ops::GanRole::kFake, fake_logits, model_.output_gradient(), fake.y));
   loss_.count_pass();
-  model_.backward(Grads::kParams);
+  if (privacy.clips_fakes()) {
+    model_.record_compute(per_sample_flops, 2);
+    set_clipped_gradients(fake);
+  } else {
+    model_.backward(Grads::kParams);
+  }
   if (R > 0) device.run(ops::Axpby{.replicas = R, .count = P, .x = noisy_mean, .y = model_.gradients()});
   if (grad_hook) grad_hook(model_);
   model_.optimizer().step();
+}
+
+void Discriminators::set_clipped_gradients(const Batch& fake) {
+  Device& device = *context_.device();
+  PrivacyEngine& privacy = *context_.privacy();
+  const auto load = [&](int64_t index, const Tensor& x, const Labels& labels) {
+    copy(device, fake.rows(index, 1), {x, labels});
+    return privacy.secret_key();
+  };
+  ops::GanLoss fake_loss = context_.gan().loss;
+  fake_loss.role = ops::GanRole::kFake;
+  const std::vector<double> sums =
+      clipping_.clipped_sum({std::vector(model_.replicas(), batch_), batch_, load}, fake_loss, privacy.max_grad_norm());
+  std::vector<float> means;
+  for (const double sum : sums) means.push_back(static_cast<float>(sum / static_cast<double>(batch_)));
+  const int64_t P = model_.network().parameters();
+  for (int64_t r = 0; r * P < std::ssize(means); ++r)
+    device.upload(model_.gradients().at(r), &means[r * P], P * sizeof(float));
 }
 
 Tensor Discriminators::feedback(const Batch& fake, int64_t draw, const uint32_t* rng_ids) {

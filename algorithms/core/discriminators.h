@@ -75,6 +75,8 @@ class Discriminators {
   std::vector<int64_t> active_workers() const;
   /// Takes step `l` with DP-SGD: Poisson-samples X^(r), clips its per-sample gradients, and adds noise to their sum.
   void dp_sgd_step(int64_t l, const GradHook& grad_hook);
+  /// Overwrites the model's gradients with the mean of the clipped per-sample gradients of `fake` [N, b, ...].
+  void set_clipped_gradients(const Batch& fake);
   /// Returns the op that computes the loss of `logits` and writes its `gradient`.
   ops::GanLoss loss(ops::GanRole role, const Tensor& logits, const Tensor& gradient, const Labels& labels) const;
 

@@ -38,6 +38,8 @@ class Generators {
   Batch generate(uint32_t draw = 0);
   /// Returns G(z) for the latents that `worker` would draw; for a server that knows the worker's seed.
   Batch generate_as(int64_t worker, uint32_t draw);
+  /// Returns the latents z [R, batch, latent] of the last generate().
+  Tensor latents() const { return noise_.view(model_.replicas()).x; }
   /// Backpropagates `feedback` [R, batch, ...], the loss gradient with respect to the last generate(), and takes an
   /// optimizer step with the summed gradient times `scale`. Overwrites `feedback`.
   void train_step(const Tensor& feedback, double scale = 1.0, const GradHook& grad_hook = {});

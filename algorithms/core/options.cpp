@@ -3,7 +3,7 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/core/choices.h"
-#include "algorithms/privacy/dp_sgd.h"
+#include "algorithms/privacy/privacy_engine.h"
 #include "datasets/read_options.h"
 #include "engine/nn/network.h"
 
@@ -80,7 +80,7 @@ std::vector<Settings::Option> run_options() {
        "\"auto\"; 0 means a default that depends on the data."},
       {"run.minutes", "0.0",
        "Training budget in minutes, which a short timing on this machine converts to run.tflop if that is 0."},
-      {"run.seed", "1", "Seed of all random numbers, except the sampling and noise of DP-SGD."},
+      {"run.seed", "1", "Seed of all random numbers, except the sampling and noise of differential privacy."},
       {"run.device", "\"auto\"",
        "Device to train on: auto, cpu, cuda or cuda:K; with cuda, each process on a machine takes a GPU of its own."},
       {"run.precision", "\"fp32\"",
@@ -186,7 +186,7 @@ std::vector<Settings::Option> run_options() {
                      "regularization; StyleGAN2 uses 16)."});
   for (Settings::Option& option : read_keys()) options.push_back(std::move(option));
   for (Settings::Option& option : sim_keys()) options.push_back(std::move(option));
-  for (Settings::Option& option : DpSgd::options()) options.push_back(std::move(option));
+  for (Settings::Option& option : PrivacyEngine::options()) options.push_back(std::move(option));
   options.push_back(
       {"algorithm.name", "\"md-gan\"",
        "Name of the training algorithm (listed by `agon info`), which determines the other algorithm.* keys."});
@@ -198,10 +198,10 @@ std::vector<Settings::Option> run_options() {
 int64_t iterations_of(const Settings& settings) { return settings.integer("run.iterations", 1, 999'999'999); }
 
 PartitionOptions partition_options(const Settings& settings) {
-  if (settings.text("data.partition") == "diet" && settings.number("privacy.noise_multiplier") > 0 &&
+  if (settings.text("data.partition") == "diet" && is_private(settings) &&
       settings.integer("world.workers") > 1)
     fail(ErrorCode::kUsage,
-         "data.partition \"diet\" gives a sample to several workers, but DP-SGD accounting assumes that each sample is "
+         "data.partition \"diet\" gives a sample to several workers, but privacy accounting assumes that each sample is "
          "at one worker; choose another partition");
   return {.kind = settings.text("data.partition"),
           .skew = settings.number("data.skew", 0, 100),

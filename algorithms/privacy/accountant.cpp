@@ -101,6 +101,20 @@ double Accountant::epsilon(double delta) const {
   return std::max(0.0, min);
 }
 
+int64_t Accountant::affordable_steps(const Accountant& step, const PrivacyBudget& budget) const {
+  int64_t steps = 0;
+  for (int64_t bit = int64_t{1} << 50; bit > 0; bit /= 2)
+    if (Accountant(*this).compose(step, steps + bit).epsilon(budget.delta) <= budget.epsilon) steps += bit;
+  return steps;
+}
+
+double default_delta(int64_t samples) { return samples < 100'000 ? 1e-5 : 0.5 / static_cast<double>(samples); }
+
+GaussianMechanism class_count_mechanism(const PrivacyBudget& budget) {
+  // Five times the noise that would spend the whole budget costs 4% of it. More accurate counts than 10 are of no use.
+  return {1, std::max(10.0, 5 * calibrate_noise(budget.epsilon, budget.delta))};
+}
+
 double calibrate_noise(double epsilon, double delta, double sample_rate, int64_t steps, const Accountant& spent) {
   const auto suffices = [&](double noise) {
     return Accountant(spent).compose({sample_rate, noise}, steps).epsilon(delta) <= epsilon;

@@ -14,6 +14,15 @@ struct GaussianMechanism {
   auto operator<=>(const GaussianMechanism&) const = default;
 };
 
+/// Holds the most privacy that a dataset may lose.
+struct PrivacyBudget {
+  double epsilon = 0;
+  double delta = 0;
+};
+
+/// Returns the usual delta of 1e-5 if that is less than 1 / `samples`, and otherwise 0.5 / `samples`.
+double default_delta(int64_t samples);
+
 /// Computes epsilon for the Poisson-subsampled Gaussian mechanism by Renyi differential privacy (RDP; Mironov, Talwar &
 /// Zhang 2019). Matches the RdpAccountant of Google's dp-accounting.
 class Accountant {
@@ -32,6 +41,8 @@ class Accountant {
   double epsilon(double delta) const;
   /// Returns the epsilon of `times` repetitions.
   double epsilon(int64_t times, double delta) const { return Accountant().compose(*this, times).epsilon(delta); }
+  /// Returns how many repetitions of `step` can be added within `budget`.
+  int64_t affordable_steps(const Accountant& step, const PrivacyBudget& budget) const;
 
  private:
   std::vector<double> divergences_;  // per order
@@ -41,5 +52,8 @@ class Accountant {
 /// (`epsilon`, `delta`). Returns infinity if no multiplier up to 1e6 does.
 double calibrate_noise(double epsilon, double delta, double sample_rate = 1, int64_t steps = 1,
                        const Accountant& spent = {});
+
+/// Returns the mechanism with which a site that has this `budget` sends its class counts when it joins a run.
+GaussianMechanism class_count_mechanism(const PrivacyBudget& budget);
 
 }  // namespace agon

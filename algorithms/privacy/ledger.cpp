@@ -136,21 +136,15 @@ Accountant PrivacyLedger::spent() {
   return total;
 }
 
-double PrivacyLedger::epsilon(const GaussianMechanism& mechanism, int64_t steps) {
+double PrivacyLedger::epsilon(const Accountant& planned) {
   const LedgerLock lock(folder_);
-  return spent().compose(step(mechanism), steps).epsilon(budget_.delta);
+  return spent().compose(planned).epsilon(budget_.delta);
 }
 
-int64_t PrivacyLedger::affordable_steps(const Accountant& spent, const GaussianMechanism& mechanism) {
-  int64_t steps = 0;
-  for (int64_t bit = int64_t{1} << 50; bit > 0; bit /= 2)
-    if (Accountant(spent).compose(step(mechanism), steps + bit).epsilon(budget_.delta) <= budget_.epsilon) steps += bit;
-  return steps;
-}
-
-int64_t PrivacyLedger::affordable_steps(const GaussianMechanism& mechanism) {
+int64_t PrivacyLedger::affordable_steps(const GaussianMechanism& mechanism, const Accountant& planned) {
   const LedgerLock lock(folder_);
-  return affordable_steps(spent(), mechanism) + (mechanism == mechanism_ ? reserved_ - taken_ : 0);
+  return spent().compose(planned).affordable_steps(step(mechanism), budget_) +
+         (mechanism == mechanism_ ? reserved_ - taken_ : 0);
 }
 
 bool PrivacyLedger::spend(const GaussianMechanism& mechanism, const std::string& purpose) {
@@ -159,7 +153,7 @@ bool PrivacyLedger::spend(const GaussianMechanism& mechanism, const std::string&
   if (reserves) {
     const LedgerLock lock(folder_);
     const Accountant before = spent();
-    const int64_t block = std::min(1 + taken_ / 32, affordable_steps(before, mechanism));
+    const int64_t block = std::min(1 + taken_ / 32, before.affordable_steps(step(mechanism), budget_));
     if (block == 0)
       fail(ErrorCode::kRun,
            "the privacy budget of {} is used up: epsilon is {:.4g}, and another step would exceed --max-epsilon {:g}",
@@ -197,10 +191,9 @@ std::vector<int64_t> PrivacyLedger::noisy_class_counts(const std::vector<std::st
   json ledger = read_ledger(path());
   for (const json& entry : ledger["releases"])
     if (entry.value("classes", json()) == classes) return entry.at("counts");
-  // Five times the noise that would spend the whole budget costs 4% of it. More accurate counts than 10 are of no use.
-  const GaussianMechanism mechanism{1, std::max(10.0, 5 * calibrate_noise(budget_.epsilon, budget_.delta))};
+  const GaussianMechanism mechanism = class_count_mechanism(budget_);
   const Accountant before = spent();
-  if (affordable_steps(before, mechanism) == 0)
+  if (before.affordable_steps(step(mechanism), budget_) == 0)
     fail(ErrorCode::kUsage,
          "{} has already spent epsilon {:.4g}, so --max-epsilon {:g} does not allow its class counts to be sent; see "
          "the ledger {}",

@@ -10,11 +10,6 @@
 
 namespace agon {
 
-/// Holds the most privacy that a dataset may lose, over all runs.
-struct PrivacyBudget {
-  double epsilon = 0;
-  double delta = 0;
-};
 
 /// Records every differentially private release of one dataset on disk before it happens, and refuses those that would
 /// exceed the budget.
@@ -31,12 +26,12 @@ class PrivacyLedger {
   PrivacyLedger(const PrivacyLedger&) = delete;
   PrivacyLedger& operator=(const PrivacyLedger&) = delete;
 
-  /// Returns the epsilon spent so far, including reserved steps, plus that of `steps` further steps of `mechanism`.
-  double epsilon(const GaussianMechanism& mechanism = {}, int64_t steps = 0);
-  /// Returns how many more steps of `mechanism` the budget allows.
-  int64_t affordable_steps(const GaussianMechanism& mechanism);
+  /// Returns the epsilon spent so far, including reserved steps, plus that of `planned`.
+  double epsilon(const Accountant& planned = {});
+  /// Returns how many more steps of `mechanism` the budget allows after `planned`.
+  int64_t affordable_steps(const GaussianMechanism& mechanism, const Accountant& planned = {});
 
-  /// Pays for one step of `mechanism`. Call it before the step reads any sample. To save writes, steps are reserved in
+  /// Pays for one step of `mechanism`. Call it before the step releases anything. To save writes, steps are reserved in
   /// blocks of 1/32 of those taken so far, which a crash forfeits. Returns whether it has reserved a new block.
   /// Throws Error(kRun) if the step would exceed the budget.
   ///   purpose: a note for the reader of the file, such as the run's ID
@@ -58,8 +53,7 @@ class PrivacyLedger {
   const Accountant& step(const GaussianMechanism& mechanism);
   /// Returns whether the version `name` shares enough samples with this one.
   bool overlaps(const std::string& name);
-  /// Returns how many steps of `mechanism` fit between `spent` and the budget.
-  int64_t affordable_steps(const Accountant& spent, const GaussianMechanism& mechanism);
+
 
   const std::string folder_;
   const std::string name_;    // the dataset's checksum

@@ -6,8 +6,10 @@
 #include <cmath>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "algorithms/train/plan.h"
+#include "algorithms/train/resolve_settings.h"
 #include "engine/config/toml.h"
 
 namespace agon {
@@ -24,7 +26,9 @@ struct Problem {
   int64_t classes;  ///< 0: unconditional
   int64_t count;    ///< training images of all workers
   double tflop;     ///< budget
-  bool is_private;  ///< DP-SGD
+  bool is_private;  ///< differential privacy
+  bool has_target;  ///< privacy.epsilon
+  bool is_gan;      ///< false: dp-merf
   bool is_iid;      ///< the workers' shards are known to be alike
   bool is_float;    ///< the samples are floats, not pixels
 
@@ -46,7 +50,7 @@ struct Problem {
 
 /// 10 TFLOP take about three minutes on two cores. Larger images get more: 23 for 64 x 64, and 91 for 256 x 256. Very
 /// small datasets get less, because longer training would only memorize them.
-double default_tflop(const DataShape& data) {
+double default_gan_tflop(const DataShape& data) {
   if (data.sample.flat()) return 0.1;
   if (data.value_bytes > 1 && data.sample.height == 1)  // signals: as many iterations as for images
     return std::clamp(std::round(static_cast<double>(data.sample.width) / 100), 1.0, 100.0);
@@ -55,8 +59,21 @@ double default_tflop(const DataShape& data) {
                     std::clamp(static_cast<double>(data.count) / 500, 0.2, 1.0));
 }
 
-/// A discriminator that sees only a few hundred images overfits them, so small datasets get fewer workers.
-int64_t default_workers(const Problem& problem) { return std::clamp<int64_t>(problem.count / 500, 1, 10); }
+bool has_discriminators(const Settings& settings) {
+  return algorithm_kind(settings.text("algorithm.name")).has_discriminators;
+}
+
+/// dp-merf fits its generator in a few thousand steps, however many samples there are.
+double default_tflop(const Settings& settings, const DataShape& data) {
+  if (has_discriminators(settings)) return default_gan_tflop(data);
+  return data.sample.flat() ? 0.1 : std::ceil(static_cast<double>(data.sample.height * data.sample.width) / kMnistPixels);
+}
+
+/// A discriminator that sees only a few hundred images overfits them, so small datasets get fewer workers. For a target
+/// epsilon there is one, because each adds its own noise.
+int64_t default_workers(const Problem& problem) {
+  return problem.has_target ? 1 : std::clamp<int64_t>(problem.count / 500, 1, 10);
+}
 
 /// Aims at 100 images per iteration over all workers (MNIST: 93.2, against 92.5 with 50). Larger images get fewer, so
 /// that the default budget still buys thousands of iterations.
@@ -73,7 +90,7 @@ int64_t batch_size(const Problem& problem, int64_t workers) {
 /// extrapolated.
 int64_t channels_at(const Problem& problem, int64_t level) {
   const double budget = problem.relative_tflop();
-  const int64_t width = budget < 2 ? 8 : budget < 50 ? 16 : budget < 800 ? 32 : 64;
+  const int64_t width = problem.has_target || !problem.is_gan ? 16 : budget < 2 ? 8 : budget < 50 ? 16 : budget < 800 ? 32 : 64;
   return width << std::min<int64_t>(level - 1, 2);
 }
 
@@ -88,6 +105,8 @@ json auto_generator(const Problem& problem) {
   if (problem.classes > 0) layers.push_back({{"layer", "concatenate_class"}, {"classes", problem.classes}});
   const int64_t levels = problem.levels();
   if (levels == 0) add({"dense 128", "relu", "dense 128", "relu"});  // points, or images too small for convolutions
+  // A hidden layer lets each class have its own linear map from z, which is what quadratic features describe.
+  if (levels > 0 && (problem.has_target || !problem.is_gan)) add({"dense 128", "batch_norm", "relu"});
   start_image(problem.at(levels), levels > 0 ? channels_at(problem, levels) : problem.image.channels);
   for (int64_t level = levels - 1; level >= 0; --level) {
     const int64_t filters = level > 0 ? channels_at(problem, level) : problem.image.channels;
@@ -124,12 +143,12 @@ json auto_discriminator(const Problem& problem) {
   // very long runs (1,450 epochs: 0.5% against 10%). Larger images need it sooner: without it, X-rays of 64 x 64 have
   // stripes and lack ribs. A TFLOP buys about 70,000 images of 28 x 28.
   const double epochs = 70'000 * problem.relative_tflop() / static_cast<double>(problem.count);
-  if (!problem.is_float && problem.levels() > 0 && epochs > (problem.levels() > 3 ? 100 : 500))
+  if (!problem.is_float && !problem.has_target && problem.levels() > 0 && epochs > (problem.levels() > 3 ? 100 : 500))
     layers.push_back({{"layer", "augment"}, {"color", 0.5}, {"translation", 0.06}, {"cutout", 0}});
   for (int64_t level = 1; level <= problem.levels(); ++level) {
     const Size2d in = problem.at(level - 1);  // a kernel of 3 rounds an odd side up
     json conv = {{"layer", "conv2d"},
-                 {"filters", channels_at(problem, level)},
+                 {"filters", channels_at(problem, level) / (problem.has_target ? 2 : 1)},
                  {"kernel", 4 - in.height % 2},
                  {"kernel_width", 4 - in.width % 2},
                  {"stride", 2},
@@ -141,7 +160,9 @@ json auto_discriminator(const Problem& problem) {
   layers.push_back("flatten");
   if (problem.levels() == 0) add({"dense 128", "leaky_relu 0.2"});
   // A hidden layer is better than a third convolution, with fewer FLOPs (MNIST at 5 TFLOP: 95.3 against 94.4).
-  add({"dense 64", "leaky_relu 0.2", "dense heads"});
+  // DP-SGD adds noise to every weight, and that layer has most of them.
+  if (!problem.has_target) add({"dense 64", "leaky_relu 0.2"});
+  layers.push_back("dense heads");
   if (problem.classes > 0) layers.push_back("projection");
   return layers;
 }
@@ -160,17 +181,26 @@ bool is_open(const Settings& settings, const std::string& network) {
   return settings.text(network + ".net") == "auto" && settings.raw(network + ".layers").empty();
 }
 
+int64_t smallest_shard(const Settings& settings, const DataShape& data) {
+  return std::ranges::min(sizes_of(worker_class_counts(settings, data)));
+}
+
 void choose_hyperparameters(Settings& settings, const Problem& problem, const DataShape& data) {
   const auto choose = [&](const std::string& key, const json& value) { set_default(settings, key, value); };
   const bool one_class = settings.text("data.partition") == "one-class";
   choose("world.workers", one_class ? std::max<int64_t>(1, data.classes) : default_workers(problem));
-  const int64_t batch = batch_size(problem, settings.integer("world.workers", 1));
-  choose("algorithm.batch_size",
-         problem.is_private
-             ? std::clamp<int64_t>(std::ranges::min(sizes_of(worker_class_counts(settings, data))), 1, batch)
-             : batch);
   choose("eval.extractor", "random");  // training one takes about as long as the GAN
   choose("eval.extended", false);
+  if (!problem.is_gan) {
+    choose("gan.latent_dim", 32);
+    choose("generator.learning_rate", 1e-2);
+    choose("generator.beta1", 0.9);
+    choose("generator.beta2", 0.99);
+    choose("generator.schedule", "linear");
+    return;
+  }
+  const int64_t batch = batch_size(problem, settings.integer("world.workers", 1));
+  choose("algorithm.batch_size", problem.is_private ? std::clamp<int64_t>(smallest_shard(settings, data), 1, batch) : batch);
   if (settings.text("algorithm.name") == "lipizzaner") return;  // evolves its own learning rates
   choose("gan.latent_dim", 64);                                 // MNIST: 92.5 with 16, 93.5 with 64, 93.3 with 160
   // MNIST loses about a point if either rate is halved, if both are raised two- to threefold, or with beta1 = 0.5.
@@ -201,20 +231,134 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   choose("discriminator.penalty_every", 4);
 }
 
+// ---- A target epsilon -----------------------------------------------------------------------------------------------
+
+constexpr const char* kEmbeddingNoise = "privacy.embedding_noise_multiplier";
+
+bool needs_noise(const Settings& settings) {
+  return settings.number("privacy.epsilon") > 0 && settings.number("privacy.noise_multiplier") == 0;
+}
+
+/// Returns privacy.epsilon, and privacy.delta or its default. Throws Error(kUsage) if they make no sense for `data`.
+PrivacyBudget privacy_target(const Settings& settings, const DataShape& data) {
+  const double epsilon = settings.number("privacy.epsilon", 0, 1e6), delta = settings.number("privacy.delta", 0, 0.5);
+  if (epsilon < 0.01)
+    fail(ErrorCode::kUsage,
+         "privacy.epsilon is {:g}, which cannot be reached; expected at least 0.01 (1 is strict, and 10 is weak)", epsilon);
+  if (delta * static_cast<double>(data.count) >= 1)
+    fail(ErrorCode::kUsage,
+         "privacy.delta is {}, expected less than 1 / {} (the number of samples); a larger delta allows a whole sample "
+         "to leak",
+         delta, data.count);
+  return {epsilon, delta > 0 ? delta : default_delta(data.count)};
+}
+
+/// Returns the samples per class over the noise in a sum over all workers, if one release spent the whole budget. The
+/// quality of a private generator depends mostly on this ratio.
+double signal_to_noise(const Settings& settings, const DataShape& data, int64_t workers) {
+  const auto [epsilon, delta] = privacy_target(settings, data);
+  const int64_t classes = settings.text("gan.conditional") == "no" ? 1 : std::max<int64_t>(1, data.classes);
+  return static_cast<double>(data.count) / static_cast<double>(classes) /
+         (calibrate_noise(epsilon, delta) * std::sqrt(static_cast<double>(workers)));
+}
+
+/// Returns `settings` with the keys of the algorithm that suits the target epsilon.
+Settings with_private_algorithm(const Settings& settings, const DataShape&) {
+  std::string toml;
+  for (const Settings::Option& option : settings.options())
+    if (settings.is_set(option.key)) toml += fmt::format("{} = {}\n", option.key, to_toml(settings.raw(option.key)));
+  return resolve_settings(toml + "algorithm.name = \"dp-merf\"", "the run's settings", {});
+}
+
+/// Sets `key` to `noise`, rounded up to four digits. Throws Error(kUsage) if it is infinite.
+void set_noise(Settings& settings, const char* key, double noise) {
+  if (!(noise < 1e5))
+    fail(ErrorCode::kUsage, "privacy.epsilon = {:g} cannot be reached at privacy.delta = {:g} with any {}; raise one of them{}",
+         settings.number("privacy.epsilon"), settings.number("privacy.delta"), key,
+         settings.has(kEmbeddingNoise) ? fmt::format(", or {}", kEmbeddingNoise) : "");
+  const double unit = std::pow(10, std::floor(std::log10(noise)) - 3);
+  settings.set(fmt::format("{}={:.3e}", key, std::ceil(noise / unit) * unit));
+}
+
+/// Chooses everything about privacy that the length of the run depends on, and sets a provisional noise multiplier.
+void choose_privacy_keys(Settings& settings, const DataShape& data) {
+  constexpr double kEmbeddingShare = 0.2;  // of the Renyi divergence
+  const PrivacyBudget target = privacy_target(settings, data);
+  settings.set("privacy.delta=" + to_toml(target.delta));
+  const double noise = calibrate_noise(target.epsilon, target.delta);
+  set_noise(settings, "privacy.noise_multiplier", noise);
+  if (settings.has(kEmbeddingNoise) && settings.number(kEmbeddingNoise) == 0)
+    set_noise(settings, kEmbeddingNoise, noise / std::sqrt(settings.integer("algorithm.warm_start") > 0 ? kEmbeddingShare : 0.01));
+  set_default(settings, "run.evaluate_every", 0);  // Epsilon does not cover scores.
+  if (!has_discriminators(settings)) return;
+  if (settings.number("privacy.max_grad_norm") == 0) settings.set("privacy.max_grad_norm=0.1");
+  set_default(settings, "privacy.clip_fakes", true);
+  const int64_t smallest = smallest_shard(settings, data);
+  set_default(settings, "algorithm.batch_size", std::clamp<int64_t>(smallest / 80, std::min<int64_t>(smallest, 16), 1024));
+}
+
+/// Sets the smallest noise multiplier with which the whole run stays within the target.
+void calibrate(Settings& settings, const DataShape& data) {
+  const PrivacyBudget target = privacy_target(settings, data);
+  Accountant others;
+  const auto add = [&](const GaussianMechanism& other) { others.compose({other.sample_rate, other.noise_multiplier}); };
+  // A site that allows exactly this epsilon has spent a little of it when it joins.
+  if (!data.workers.empty() && data.classes > 1) add(class_count_mechanism(target));
+  if (settings.has(kEmbeddingNoise)) add({1, settings.number(kEmbeddingNoise)});
+  double sample_rate = 1;
+  int64_t steps = 1;
+  if (has_discriminators(settings)) {
+    Settings unlimited = settings;
+    unlimited.set("privacy.epsilon=0");
+    const json dp_sgd = plan(unlimited, data)["privacy"]["mechanisms"].back();
+    sample_rate = dp_sgd["sample_rate"];
+    steps = dp_sgd["steps"];
+    // If workers take turns, the budget must still allow a turn of the busiest in the last iterations.
+    const int64_t L = settings.integer("algorithm.local_steps");
+    if (steps != L * iterations_of(settings)) steps += 2 * L;
+  }
+  set_noise(settings, "privacy.noise_multiplier", calibrate_noise(target.epsilon, target.delta, sample_rate, steps, others));
+}
+
+/// Returns what a user should know before a run spends its privacy budget.
+std::vector<std::string> privacy_warnings(const Settings& settings, const DataShape& data) {
+  constexpr double kMinSignalToNoise = 50;
+  std::vector<std::string> warnings;
+  if (settings.integer("run.evaluate_every") > 0 && data.workers.empty())
+    warnings.push_back(
+        "the scores compare with real samples, which epsilon does not cover; do not release them, or set "
+        "run.evaluate_every to 0");
+  if (settings.number("privacy.epsilon") == 0) return warnings;
+  const int64_t workers = data.workers.empty() ? settings.integer("world.workers") : std::ssize(data.workers);
+  if (const double ratio = signal_to_noise(settings, data, workers); ratio < kMinSignalToNoise)
+    warnings.push_back(fmt::format(
+        "{} samples are too few for privacy.epsilon = {:g}, so expect mostly noise; useful samples need about {:.0f}, "
+        "or a larger epsilon{}",
+        data.count, settings.number("privacy.epsilon"),
+        100 * std::ceil(static_cast<double>(data.count) * kMinSignalToNoise / ratio / 100),
+        workers > 1 ? fmt::format(", or fewer than {} workers, each of which adds its own noise", workers) : ""));
+  return warnings;
+}
+
 }  // namespace
 
 bool needs_auto_config(const Settings& settings) {
-  return settings.is_text("run.iterations") || is_open(settings, "generator") || is_open(settings, "discriminator");
+  return settings.is_text("run.iterations") || is_open(settings, "generator") || is_open(settings, "discriminator") || needs_noise(settings);
 }
 
 Settings auto_config(Settings settings, const DataShape& data) {
   if (!needs_auto_config(settings)) return settings;
+  const bool calibrates = needs_noise(settings);
+  if (calibrates && !settings.is_set("algorithm.name") && is_open(settings, "discriminator"))
+    settings = with_private_algorithm(settings, data);
   const double given = settings.number("run.tflop", 0, 1e9);
   const Problem problem{.image = data.sample,
                         .classes = settings.text("gan.conditional") == "no" ? 0 : data.classes,
                         .count = data.count,
-                        .tflop = given > 0 ? given : default_tflop(data),
-                        .is_private = settings.number("privacy.noise_multiplier") > 0,
+                        .tflop = given > 0 ? given : default_tflop(settings, data),
+                        .is_private = is_private(settings),
+                        .has_target = settings.number("privacy.epsilon") > 0,
+                        .is_gan = has_discriminators(settings),
                         .is_iid = data.workers.empty() && settings.text("data.partition") == "iid",
                         .is_float = data.value_bytes > 1};
   const bool chooses_networks = is_open(settings, "generator") || is_open(settings, "discriminator");
@@ -234,22 +378,27 @@ Settings auto_config(Settings settings, const DataShape& data) {
     if (is_open(settings, "discriminator"))
       settings.set("discriminator.layers=" + to_toml(auto_discriminator(problem)));
   }
+  if (calibrates) choose_privacy_keys(settings, data);
   if (settings.is_text("run.iterations")) {
-    const double each = flops_per_iteration(settings, data) / 1e12;
-    if (each > problem.tflop) {
-      const double minutes = settings.number("run.minutes"), enough = std::max(each, default_tflop(data));
+    const FlopEstimate flops = estimate_flops(settings, data);
+    const double once = flops.once / 1e12, each = flops.per_iteration / 1e12;
+    if (once + each > problem.tflop) {
+      const double minutes = settings.number("run.minutes"), enough = std::max(once + each, default_tflop(settings, data));
       fail(ErrorCode::kUsage,
            "the budget is {:g} TFLOP, but one iteration takes {:.3g}; raise run.tflop to about {:.3g}, or --minutes to "
            "about {:g} ({})",
-           problem.tflop, each, enough, std::ceil(enough * (minutes > 0 ? minutes / problem.tflop : 0.3)),
+           problem.tflop, once + each, enough, std::ceil(enough * (minutes > 0 ? minutes / problem.tflop : 0.3)),
            minutes > 0 ? "on this machine" : "on two CPU cores");
     }
-    settings.set_integer("run.iterations", std::llround(std::min(999'999'999.0, std::floor(problem.tflop / each))));
+    const double max = problem.is_gan ? 999'999'999 : 10'000;  // By then dp-merf has converged.
+    settings.set_integer("run.iterations", std::llround(std::min(max, std::floor((problem.tflop - once) / each))));
     settings.set(fmt::format("run.tflop={}", problem.tflop));
   }
+  if (calibrates) calibrate(settings, data);
   if (chooses_networks) {  // An evaluation costs as much as a few iterations.
     const int64_t tenth = (settings.integer("run.iterations", 1) + 999) / 1000 * 100;
-    for (const char* key : {"run.evaluate_every", "run.sample_every"}) set_default(settings, key, tenth);
+    set_default(settings, "run.evaluate_every", problem.is_private ? 0 : tenth);
+    set_default(settings, "run.sample_every", tenth);
     set_default(settings, "run.log_every", problem.pixels() > 64 * 64 ? 20 : 100);
     set_default(settings, "eval.samples", problem.pixels() > 64 * 64 ? 200 : 500);
   }
@@ -259,24 +408,26 @@ Settings auto_config(Settings settings, const DataShape& data) {
 std::vector<std::string> auto_config_warnings(const Settings& settings, const DataShape& data) {
   constexpr int64_t kMinIterations = 500, kMinImages = 200, kMinPerClass = 10;
   std::vector<std::string> warnings;
+  if (is_private(settings)) warnings = privacy_warnings(settings, data);
   const std::vector<int64_t> sizes = sizes_of(data.workers);  // empty without sites
   const int64_t min_size = std::max(kMinPerClass, settings.integer("algorithm.batch_size"));
   if (const auto tiny = std::ranges::count_if(sizes, [&](int64_t size) { return size < min_size; });
-      tiny > 0 && settings.number("privacy.noise_multiplier") == 0)
+      tiny > 0 && !is_private(settings) && has_discriminators(settings))
     warnings.push_back(fmt::format(
         "{} of the sites' {} workers {} fewer than {} images (the smallest has {}); they take part with repeated "
         "images, which the generator is likely to copy; run `agon audit` there before releasing samples",
         tiny, sizes.size(), tiny == 1 ? "has" : "have", min_size, std::ranges::min(sizes)));
   if (settings.text("generator.net") != "auto") return warnings;
-  if (const int64_t iterations = settings.integer("run.iterations"); iterations < kMinIterations)
+  if (const int64_t iterations = settings.integer("run.iterations"); iterations < kMinIterations && !(settings.has("algorithm.warm_start") && settings.integer("algorithm.warm_start") > 0))
     warnings.push_back(fmt::format(
         "{} iterations are too few for recognizable samples, which take at least {}; raise --minutes or run.tflop",
         iterations, kMinIterations));
+  if (is_private(settings)) return warnings;
   if (data.count < kMinImages)
     warnings.push_back(fmt::format(
         "with only {} training images, the generator is likely to copy them; run `agon audit` before releasing samples",
         data.count));
-  if (settings.number("privacy.noise_multiplier") > 0 || settings.text("gan.conditional") == "no") return warnings;
+  if (settings.text("gan.conditional") == "no") return warnings;
   std::vector<int64_t> counts(data.classes);
   for (const std::vector<int64_t>& worker : worker_class_counts(settings, data))
     for (size_t y = 0; y < std::min(counts.size(), worker.size()); ++y) counts[y] += worker[y];

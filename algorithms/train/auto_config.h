@@ -14,12 +14,14 @@ bool needs_auto_config(const Settings& settings);
 ///   generator.net or discriminator.net = "auto"  chooses that network, and the defaults of the batch size, the number
 ///                                                of workers, the optimizers, EMA, evaluation and MD-GAN's keys
 ///   run.iterations = "auto"                      spends run.tflop, or a default budget if that is 0
+///   privacy.epsilon > 0                          calibrates the noise, and chooses the defaults of the other privacy
+///                                                keys, the batch size and, with automatic networks, the algorithm
 /// Ignores run.minutes; see convert_minutes(). Throws Error(kData) for images larger than 256 x 256 pixels, and
-/// Error(kUsage) if the budget is too small for one iteration.
+/// Error(kUsage) if the budget is too small for one iteration or privacy.epsilon cannot be reached.
 Settings auto_config(Settings settings, const DataShape& data);
 
-/// Returns what to do if the data or the budget are too small for a useful result, one message each. Takes the result
-/// of auto_config(), and returns nothing unless that has chosen the generator.
+/// Returns what to do if the data or the budgets are too small for a useful result, one message each. Takes the result
+/// of auto_config().
 std::vector<std::string> auto_config_warnings(const Settings& settings, const DataShape& data);
 
 }  // namespace agon

@@ -27,6 +27,11 @@ bool MembershipManager::is_connected(int64_t worker) const {
   return context_.world().processes().is_connected(context_.membership().rank_of(worker));
 }
 
+bool MembershipManager::outlives_workers() const {
+  const bool has_sites = !context_.gan().count_scales.empty();
+  return has_sites && !algorithm_.needs_workers();
+}
+
 void MembershipManager::record(const Event& event) {
   events_.push_back(event);
   for (const auto& observer : observers_) observer->on_event(event);
@@ -168,7 +173,7 @@ void MembershipManager::remove_failed_workers(const std::string& last_checkpoint
   algorithm_.reset_workers(alive);  // It is unknown which messages of the interrupted iteration have arrived.
   for (const int64_t worker : alive) {
     if (is_connected(worker) && !std::ranges::binary_search(removed, worker)) continue;
-    if (context_.membership().size() == 1)
+    if (context_.membership().size() == 1 && !outlives_workers())
       throw AllWorkersFailed(ErrorCode::kRun,
                              fmt::format("the last worker's process failed at iteration {}{}", iteration, advice));
     algorithm_.remove_worker(worker);
@@ -200,10 +205,14 @@ void MembershipManager::readmit(const std::vector<int>& ranks) {
     if (!std::ranges::binary_search(alive, worker)) algorithm_.remove_worker(worker);
   const std::vector<int64_t> local = world.membership().local_workers();  // those that have replicas here
   world.set_alive(alive);
-  if (alive.empty() || (world.membership().local_workers() != local))
-    fail(ErrorCode::kData, "the server's list of alive workers contradicts this site's; contact the server's operator");
+  const auto check = [](bool is_consistent) {
+    if (!is_consistent)
+      fail(ErrorCode::kData, "the server's list of alive workers contradicts this site's; contact the server's operator");
+  };
+  check(world.membership().local_workers() == local);
   world.trace().restore(state.at(1));
   context_.state().restore(state.at(2));
+  check(can_continue());
   rejoin_workers([&](int rank) { return std::ranges::count(ranks, rank) > 0; });
   processes.barrier();
 }
@@ -211,7 +220,7 @@ void MembershipManager::readmit(const std::vector<int>& ranks) {
 void MembershipManager::rejoin_workers(const std::function<bool(int rank)>& is_back) {
   const Membership& workers = context_.membership();
   const int64_t iteration = context_.world().iteration();
-  const int64_t source = workers.alive().front();
+  const int64_t source = workers.alive().empty() ? -1 : workers.alive().front();  // -1: there are no models to copy
   for (const int64_t worker : schedule_.alive(iteration + 1)) {
     if (workers.is_alive(worker) || !is_back(workers.rank_of(worker)) || is_removed(worker)) continue;
     algorithm_.add_worker(worker, source);

@@ -32,6 +32,9 @@ class MembershipManager {
   MembershipManager(const Settings& settings, TrainContext& context, Algorithm& algorithm, const Observers& observers,
                     bool rolls_back);
 
+  /// Returns whether the run has a worker, or runs across sites with an algorithm that needs none anymore.
+  bool can_continue() const { return context_.membership().size() > 0 || outlives_workers(); }
+
   /// Applies the failures and joins that are scheduled after the current iteration.
   void apply_schedule();
 
@@ -73,6 +76,8 @@ class MembershipManager {
   std::vector<int64_t> resynchronize(const std::string& advice);
   /// Adds the removed workers of the ranks that `is_back` selects, unless the schedule excludes them.
   void rejoin_workers(const std::function<bool(int rank)>& is_back);
+  /// Returns whether the run continues if all sites leave.
+  bool outlives_workers() const;
   /// Returns whether the process of `worker` is connected.
   bool is_connected(int64_t worker) const;
   /// Returns whether the screening has removed the site of `worker`.

@@ -21,7 +21,7 @@ struct LogRecord {
   double seconds_left = 0;                   ///< Remaining training time at that throughput.
   double seconds_simulated = 0;              ///< Time so far on the simulated machines and links (sim.*).
   StateRegistry::Losses losses;              ///< Mean losses since the previous record.
-  std::optional<DpSgd::Spent> privacy = {};  ///< Privacy budget spent so far; empty without DP-SGD.
+  std::optional<PrivacyEngine::Spent> privacy = {};  ///< Privacy budget spent so far; empty if not private.
 };
 
 /// Receives callbacks from Trainer::fit(). Override the ones you need; the defaults do nothing.

@@ -13,6 +13,8 @@ OutputGenerator::OutputGenerator(TrainContext& context, const Algorithm& algorit
 GeneratorWeights OutputGenerator::fetch(int64_t index) {
   GeneratorWeights weights = algorithm_.generator(index);
   if (!context_.world().is_server()) return weights;
+  if (const GeneratorSpec& spec = context_.gan().generator; spec.label_weights != model_->spec().label_weights)
+    model_.emplace(context_.device(), spec);
   return model_->recalibrate(std::move(weights));
 }
 
@@ -38,22 +40,15 @@ void OutputGenerator::broadcast(std::vector<MixtureComponent>& components) {
   if (count < 1 || count > max)
     fail(ErrorCode::kData, "expected a mixture of 1 to {} generators from the server, got {}", max, count);
   components.resize(count);
-  std::vector<Communicator::Outgoing> out;
-  std::vector<Communicator::Incoming> in;
-  const auto add = [&](void* data, size_t bytes) {
-    if (!context_.world().is_server()) return in.push_back({0, data, bytes});
-    for (int to = 1; to < processes.size(); ++to)
-      if (processes.is_connected(to)) out.push_back({to, data, bytes});
-  };
+
   const Network& network = *context_.gan().generator.network;
   for (auto& [generator, weight] : components) {
     generator.weights.resize(network.parameters());
     generator.state.resize(network.state());
-    add(generator.weights.data(), generator.weights.size() * sizeof(float));
-    add(generator.state.data(), generator.state.size() * sizeof(float));
-    add(&weight, sizeof(weight));
+    processes.broadcast(generator.weights.data(), generator.weights.size() * sizeof(float));
+    processes.broadcast(generator.state.data(), generator.state.size() * sizeof(float));
+    processes.broadcast(&weight, sizeof(weight));
   }
-  processes.exchange(out, in);
 }
 
 Generator& OutputGenerator::load(std::vector<MixtureComponent> components) {

@@ -255,15 +255,24 @@ Settings first_iterations(Settings settings) {
   constexpr int64_t kIterations = 48;  // a multiple of the usual periods of lazy regularization
   settings.set_integer("run.iterations", kIterations);
   for (const char* assignment :
-       {"world.crash=[]", "world.join=[]", "world.crash_every=0", "generator.warmup=0", "discriminator.warmup=0"})
+       {"world.crash=[]", "world.join=[]", "world.crash_every=0", "generator.warmup=0", "discriminator.warmup=0", "privacy.epsilon=0"})
     settings.set(assignment);
   return settings;
 }
 
-double flops_per_iteration(Settings settings, const DataShape& data) {
-  DryRun run(first_iterations(std::move(settings)), data);
-  run.run();
-  return run.total.flops().flops() / static_cast<double>(run.iterations);
+FlopEstimate estimate_flops(const Settings& settings, const DataShape& data) {
+  Settings trial = first_iterations(settings);
+  const auto flops_of = [&](int64_t iterations) {
+    trial.set_integer("run.iterations", iterations);
+    DryRun run(trial, data);
+    run.run();
+    return run.total.flops().flops();
+  };
+  const int64_t count = iterations_of(trial);
+  const double first = flops_of(count);
+  // Only a mean embedding makes the first iteration differ from the others.
+  const double later = settings.has("algorithm.features") ? flops_of(2 * count) - first : first;
+  return {.once = first - later, .per_iteration = later / static_cast<double>(count)};
 }
 
 json plan(const Settings& settings, const DataShape& data, bool every_iteration) {
@@ -280,17 +289,24 @@ json plan(const Settings& settings, const DataShape& data, bool every_iteration)
   result["iterations"] = run.iterations;
   result["parameters"] = {{"generator", gan.generator.network->parameters() - tables},
                           {"embedding", tables},
-                          {"discriminator", gan.discriminator->parameters()}};
+                          {"discriminator", gan.discriminator_parameters()}};
   result["flops"] = flops_json(run.total.flops(), run.completed);
   result["flops"]["generator"] = std::llround(count_flops(gan.generator.network).forward);
-  result["flops"]["discriminator"] = std::llround(count_flops(gan.discriminator).forward);
+  result["flops"]["discriminator"] = gan.discriminator ? std::llround(count_flops(gan.discriminator).forward) : 0;
   const Cost each = run.cost * (1 / static_cast<double>(run.completed));
   result["device"] = {{"flops", each.flops}, {"bytes", each.bytes}, {"launches", each.launches}};
   if (run.estimated) result["estimated"] = true;
-  if (DpSgd* privacy = run.context.privacy())
-    result["privacy"] = {{"epsilon", privacy->spent().epsilon},
-                         {"delta", privacy->spent().delta},
-                         {"steps", std::ranges::max(privacy->steps())}};
+  if (PrivacyEngine* privacy = run.context.privacy()) {
+    const PrivacyEngine::Spent spent = privacy->spent();
+    if (const double target = settings.number("privacy.epsilon"); target > 0 && spent.epsilon > target)
+      fail(ErrorCode::kUsage,
+           "privacy.epsilon is {:g}, but {} iterations with privacy.noise_multiplier = {:g} would spend {:.4g}; raise "
+           "privacy.epsilon or lower run.iterations, or start a new run with privacy.noise_multiplier = 0, which derives "
+           "the noise",
+           target, run.iterations, settings.number("privacy.noise_multiplier"), spent.epsilon);
+    result["privacy"] = spent.to_json();
+    result["privacy"]["steps"] = std::ranges::max(privacy->steps());
+  }
   result["seconds_simulated"] = run.seconds;
   result["memory"] = memory_json(run.context, data);
   const BatchedModel::Memory at_workers = run.context.state().memory(/*with_server=*/false);

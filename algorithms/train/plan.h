@@ -18,25 +18,33 @@ void check_settings(const Settings& settings, const DataSource& data);
 /// longest period of a periodic action such as a swap, in iterations, or 0 if there is none.
 int64_t dry_run(const Settings& settings, const DataShape& data, int64_t iterations = 1);
 
-/// Returns `settings` for a few typical iterations, without scheduled failures or warm-up.
+/// Returns `settings` for a few typical iterations, without scheduled failures, warm-up or a target epsilon.
 Settings first_iterations(Settings settings);
 
-/// Returns the FLOPs of a mean iteration, of all participants together. Faster than plan(), because it ignores
-/// scheduled failures and looks only at the first iterations. Throws like check_settings().
-double flops_per_iteration(Settings settings, const DataShape& data);
+/// Holds the FLOPs of all participants together.
+struct FlopEstimate {
+  double once;           ///< at the start of the run
+  double per_iteration;  ///< of a mean iteration
+
+  /// Returns the FLOPs of a run of `iterations`.
+  double total(int64_t iterations) const { return once + per_iteration * static_cast<double>(iterations); }
+};
+/// Estimates the FLOPs of a run. Faster than plan(), because it ignores scheduled failures and looks only at the first
+/// iterations. Throws like check_settings().
+FlopEstimate estimate_flops(const Settings& settings, const DataShape& data);
 
 /// Estimates the cost of a run by a dry run, and returns the output of `agon plan --json`:
 ///   parameters         {generator, embedding, discriminator}
 ///   flops              flops_json(), and {generator, discriminator} for the forward pass of one sample
 ///   device             {flops, bytes, launches} of a mean iteration in a single process
-///   privacy            {epsilon, delta, steps of the busiest worker}, only with DP-SGD
+///   privacy            PrivacyEngine::Spent::to_json(), and {steps} of the busiest worker; only if is_private()
 ///   seconds_simulated  time of the whole run on the simulated machines and links (sim.*)
 ///   memory             memory_json(), and {per_worker, checkpoint_per_worker} for the models of a mean worker
 ///   traffic            {per_iteration, per_exchange: {kind: bytes per worker}, total: {kind: {bytes, messages}},
 ///                      server, worker}
 ///   estimated          true if totals and seconds are extrapolated, which happens for long runs with many messages
 /// A sequence of identical iterations is executed once and multiplied. `every_iteration` turns this off, for tests.
-/// Throws like check_settings().
+/// Throws like check_settings(), and Error(kUsage) if the run would exceed privacy.epsilon.
 nlohmann::json plan(const Settings& settings, const DataShape& data, bool every_iteration = false);
 
 /// Returns the FLOPs of a mean iteration: per_iteration for all participants together, server_per_iteration, and

@@ -24,7 +24,10 @@ namespace fs = std::filesystem;
 const std::string kNetworkNames[] = {"generator", "discriminator"};
 
 const Network& network_named(const GanConfig& gan, const std::string& name) {
-  return name == "generator" ? *gan.generator.network : *gan.discriminator;
+  if (name == "generator") return *gan.generator.network;
+  if (!gan.discriminator)
+    fail(ErrorCode::kUsage, "discriminator.init_from is set, but the algorithm has no discriminator; remove it");
+  return *gan.discriminator;
 }
 
 /// Throws Error(kData) with a remedy if `path` is in a format for weights other than safetensors.

@@ -51,13 +51,13 @@ void PrivacyRecord::write(int64_t iteration) {
   reserved_ = iteration;
   const std::string file = path();
   if (file.empty()) return;
-  const DpSgd& privacy = *context_.privacy();
+  const PrivacyEngine& privacy = *context_.privacy();
   make_folder(folder_);
   write_atomically(file, fmt::format("{} {}", iteration + privacy.replayed_iterations(), privacy.fingerprint()));
 }
 
 void PrivacyRecord::load() {
-  DpSgd* privacy = context_.privacy();
+  PrivacyEngine* privacy = context_.privacy();
   if (!privacy) return;
   const std::string file = path();
   const int64_t iteration = context_.world().iteration();
@@ -71,18 +71,20 @@ void PrivacyRecord::reserve(double seconds_training) {
   constexpr double kSecondsAhead = 10;
   constexpr double kMaxIterationsAhead = 100;
   const double ahead = kSecondsAhead * static_cast<double>(context_.world().iteration()) / (seconds_training + 1e-3);
-  write(furthest_iteration() + static_cast<int64_t>(std::clamp(ahead, 1.0, kMaxIterationsAhead)));
+  write(std::min(furthest_iteration() + static_cast<int64_t>(std::clamp(ahead, 1.0, kMaxIterationsAhead)),
+                 context_.world().iteration() + context_.privacy()->affordable_iterations()));  // No rank passes this.
 }
 
 void PrivacyRecord::account_for_failure() {
-  DpSgd* privacy = context_.privacy();
+  PrivacyEngine* privacy = context_.privacy();
   if (!privacy) return;
-  privacy->set_replayed_iterations(privacy->replayed_iterations() + Communicator::kMaxLead);
-  write(reserved_);
+  privacy->set_replayed_iterations(privacy->replayed_iterations() +
+                                   std::min<int64_t>(Communicator::kMaxLead, privacy->affordable_iterations()));
+  write(std::min(reserved_, context_.world().iteration() + privacy->affordable_iterations()));
 }
 
 void PrivacyRecord::broadcast() {
-  if (DpSgd* privacy = context_.privacy())
+  if (PrivacyEngine* privacy = context_.privacy())
     privacy->set_replayed_iterations(context_.world().processes().broadcast(privacy->replayed_iterations()));
 }
 

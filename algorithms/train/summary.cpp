@@ -29,7 +29,7 @@ nlohmann::json Summary::to_json() const {
                          {"interrupted", interrupted}};
   if (best) json["best"] = *best;
   if (!collapse.empty()) json["collapse"] = collapse;
-  if (privacy) json["privacy"] = {{"epsilon", privacy->epsilon}, {"delta", privacy->delta}};
+  if (privacy) json["privacy"] = privacy->to_json();
   return json;
 }
 
@@ -42,14 +42,14 @@ Summary summarize(TrainContext& context, const GeneratorWeights& generator) {
   summary.workers = gan.workers;
   summary.embedding_parameters = gan.generator.network->table_parameters();
   summary.generator_parameters = gan.generator.network->parameters() - summary.embedding_parameters;
-  summary.discriminator_parameters = gan.discriminator->parameters();
+  summary.discriminator_parameters = gan.discriminator_parameters();
   summary.comm_stats = context.world().comm_stats();
   if (summary.comm_stats.busiest_worker_bytes() == 0 && context.membership().size() > 1)
     summary.first_exchange = context.trace().longest_period();
   summary.weights_hash = weights_hash(generator);
   summary.device = fmt::format("{}: {}", context.device()->name(), context.device()->description());
   summary.transport = context.world().transport().name();
-  if (const DpSgd* privacy = context.privacy()) summary.privacy = privacy->spent();
+  if (const PrivacyEngine* privacy = context.privacy()) summary.privacy = privacy->spent();
   return summary;
 }
 

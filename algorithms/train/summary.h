@@ -39,7 +39,8 @@ struct Summary {
   std::string device;                   ///< Device name and description.
   std::string transport;                ///< Transport::name(): "local", "mpi", "grpc" or "nccl".
   std::vector<Event> events;            ///< Worker failures and joins, in order.
-  std::optional<DpSgd::Spent> privacy;  ///< Privacy budget spent; empty without DP-SGD.
+  std::optional<PrivacyEngine::Spent> privacy;  ///< Privacy budget spent; empty without differential privacy.
+  bool budget_spent = false;  ///< Whether privacy.epsilon ended the run early, which replayed iterations can cause.
   std::string collapse;                 ///< Why the final generator is unusable; empty if nothing suggests that it is.
   bool interrupted = false;             ///< Whether the run stopped early and can be resumed.
 

@@ -86,7 +86,10 @@ struct Trainer::Impl {
         pretrained(context) {
     if (data.test && !data.sites) check_alike(data.train, data.train.name(), *data.test, data.test->name());
     check_ranks_agree(processes(), settings, fingerprint);
-    if (context.privacy()) dry_run(settings, shape_of(data));  // Rejects algorithms that bypass DP-SGD.
+    if (settings.number("privacy.epsilon") > 0)
+      plan(settings, shape_of(data));  // Also rejects a run that would exceed it.
+    else if (context.privacy())
+      dry_run(settings, shape_of(data));  // Rejects algorithms that bypass DP-SGD.
   }
 
   // ---- The loop -----------------------------------------------------------------------------------------------------
@@ -110,6 +113,7 @@ struct Trainer::Impl {
       }
     }
     result->summary.interrupted = unfinished();
+    result->summary.budget_spent = is_budget_spent();
     if (context.world().is_server() || data.sites) notify(&Observer::on_train_end, *result);
     return result->summary;
   }
@@ -268,7 +272,11 @@ struct Trainer::Impl {
   Communicator& processes() const { return context.world().processes(); }
   Transport& transport() const { return context.world().transport(); }
   int64_t iteration() const { return context.world().iteration(); }
-  bool unfinished() const { return iteration() < iterations && context.world().membership().size() > 0; }
+  bool unfinished() const { return iteration() < iterations && membership.can_continue() && !is_budget_spent(); }
+  /// Returns whether replayed iterations have used up privacy.epsilon before the end of the run.
+  bool is_budget_spent() const {
+    return iteration() < iterations && context.privacy() && context.privacy()->affordable_iterations() == 0;
+  }
   bool due(int64_t interval) const { return interval > 0 && iteration() % interval == 0; }
   /// Returns whether a site that has lost its models can continue with copies of another site's.
   bool sites_can_rejoin() const { return data.sites && context.world().is_distributed() && context.allows_rejoin(); }
@@ -334,6 +342,7 @@ void Trainer::set_checkpoint_folder(const std::string& folder) {
   impl_->inputs.checkpoint_folder = folder;
   impl_->checkpointer.set_folder(folder);
   impl_->privacy_record.set_folder(folder);
+  if (PrivacyEngine* privacy = impl_->context.privacy()) privacy->set_release_folder(folder, impl_->fingerprint);
   impl_->evaluator.set_extractor_folder(folder);
 }
 

@@ -94,7 +94,7 @@ void Shards::check_not_sealed() const {
   if (sealed_)
     fail(ErrorCode::kUsage,
          "the algorithm reads the workers' data outside of the discriminators' steps, where DP-SGD does not protect "
-         "them; set privacy.noise_multiplier to 0, or use another algorithm");
+         "them; use another algorithm, or train without differential privacy");
 }
 
 void Shards::sample(const RandomKey& key, uint32_t draws, const Batch& to) const {

@@ -65,6 +65,8 @@ class Communicator {
   bool any(bool flag) { return all_reduce_max(flag ? 1 : 0) != 0; }
   /// Blocks until every rank has called it. Collective.
   void barrier() { any(false); }
+  /// Overwrites `data` in host memory on every rank with rank 0's. Collective.
+  void broadcast(void* data, size_t bytes);
   /// Returns rank 0's `value` on every rank. Collective.
   int64_t broadcast(int64_t value);
   /// Returns rank 0's `text` on every rank. Collective. Throws Error(kData) if it exceeds 256 MiB.
@@ -111,10 +113,6 @@ class Communicator {
   /// Blocks until rank 0 has finished, so that no rank reports success before the results are written. Call it before a
   /// normal exit. Throws RootFailure.
   virtual void wait_for_root() {}
-
- private:
-  /// Overwrites `data` on every rank with rank 0's bytes.
-  void broadcast(void* data, size_t bytes);
 };
 
 /// Returns a communicator for a single-process run.

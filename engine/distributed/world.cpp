@@ -233,15 +233,6 @@ Tensor World::recv(int64_t worker, const Tensor& feedback) {
   return is_server() ? Tensor{received, 1, feedback.batch, feedback.shape, floats} : feedback;
 }
 
-void World::broadcast_bytes(void* data, size_t bytes) const {
-  std::vector<Communicator::Outgoing> out;
-  std::vector<Communicator::Incoming> in;
-  if (!is_server()) in.push_back({kRoot, data, bytes});
-  for (int to = 1; is_server() && to < processes_->size(); ++to)
-    if (processes_->is_connected(to)) out.push_back({to, data, bytes});
-  if (is_distributed()) processes_->exchange(out, in);
-}
-
 void World::all_gather_bytes(const void* values, void* all, size_t bytes, bool to_server_only) const {
   std::vector<Communicator::Outgoing> out;
   std::vector<Communicator::Incoming> in;

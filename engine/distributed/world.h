@@ -111,6 +111,11 @@ class World {
   void send(int64_t worker, const Batch& batch, bool labeled, const Batch& to);
   /// Returns on the server the `feedback` [1, b, ...] of `worker`. The result is valid until the next collective.
   Tensor recv(int64_t worker, const Tensor& feedback);
+  /// Gathers on the server a statistic of `count` host values from each of `workers`, which must be alive. Calls
+  /// `statistic` for the local ones, except in a dry run.
+  /// Returns [workers, count] on the server, and nothing elsewhere or in a dry run. Screening clips or zeroes rows.
+  std::vector<float> gather_statistics(const std::vector<int64_t>& workers, int64_t count,
+                                       const std::function<std::vector<float>(int64_t worker)>& statistic);
   /// Gathers host values from all workers on every rank. Not recorded.
   ///   values [local workers, per_worker] -> [workers, per_worker]
   template <class T>
@@ -142,7 +147,7 @@ class World {
     }
     if (is_server()) screening_->reject(subject, invalid);
     check_divergence();
-    broadcast_bytes(all.data(), all.size() * sizeof(T));
+    processes_->broadcast(all.data(), all.size() * sizeof(T));
     return all;
   }
   /// Returns whether `flag` is true on any rank. With screening, only the server and the rank of `worker` count.
@@ -252,8 +257,7 @@ class World {
   Tensor upload_feedback(const Tensor& feedback, const Tensor& out, const ReduceOptions& options);
   /// Performs all_gather() across ranks, with `bytes` per worker.
   void all_gather_bytes(const void* values, void* all, size_t bytes, bool to_server_only = false) const;
-  /// Overwrites `data` in host memory with the server's.
-  void broadcast_bytes(void* data, size_t bytes) const;
+
   /// Queues out = `rows` in, with the sums replaced as `aggregation` says.
   void aggregate(const Aggregation& aggregation, int64_t count, StridedPtr<const float> in, StridedPtr<float> out,
                  std::shared_ptr<const ops::Mix::Rows> rows);

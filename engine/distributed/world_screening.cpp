@@ -178,6 +178,43 @@ std::vector<bool> World::screen_gradients(const std::string& subject, const std:
   return accepted;
 }
 
+std::vector<float> World::gather_statistics(const std::vector<int64_t>& workers, int64_t count,
+                                            const std::function<std::vector<float>(int64_t worker)>& statistic) {
+  const size_t bytes = static_cast<size_t>(count) * sizeof(float);
+  std::vector<Transfer> transfers;
+  for (const int64_t worker : workers)
+    transfers.push_back({MessageKind::kStatistics, worker, kServer, static_cast<int64_t>(bytes)});
+  trace().record_send(std::move(transfers));
+  if (!device_->holds_data()) return {};
+
+  std::vector<float> rows;
+  for (const int64_t worker : workers) {
+    const bool is_local = membership_.rank_of(worker) == processes_->rank();
+    if (!is_local && !is_server()) continue;
+    const std::vector<float> row = is_local ? statistic(worker) : std::vector<float>(count);
+    if (std::ssize(row) != count)
+      fail(ErrorCode::kUsage, "gather_statistics() expected {} values from worker {}, got {}", count, worker, row.size());
+    rows.insert(rows.end(), row.begin(), row.end());
+  }
+  std::vector<Communicator::Outgoing> out;
+  std::vector<Communicator::Incoming> in;
+  for (int64_t r = 0; r * count < std::ssize(rows); ++r)
+    if (!is_server())
+      out.push_back({Membership::server_rank(), &rows[r * count], bytes});
+    else if (const int from = membership_.rank_of(workers[r]); from != processes_->rank())
+      in.push_back({from, &rows[r * count], bytes});
+  if (is_distributed()) processes_->exchange(out, in);
+  if (!is_server()) return {};
+  if (!screening_) return rows;
+
+  std::vector<Screening::Message> messages;
+  for (int64_t r = 0; r < std::ssize(workers); ++r) messages.push_back({workers[r], rms_of(&rows[r * count], count)});
+  const std::vector<double> factors = screening_->screen("statistics", Screening::Bound::kGradient, messages);
+  for (int64_t i = 0; i < std::ssize(rows); ++i)
+    rows[i] = factors[i / count] > 0 ? static_cast<float>(factors[i / count] * rows[i]) : 0;
+  return rows;
+}
+
 std::vector<bool> World::screen_models(const BatchedModel& models, const Arenas& received,
                                        const std::vector<int64_t>& senders, Screening::Bound bound,
                                        const BatchedModel* average) {
@@ -393,7 +430,7 @@ void World::screened_mix(BatchedModel& models, const Mixing& matrix, OptimizerSt
     }
     if (averages && mixed->rows() > 0) mix_rows(received, mixed, std::ssize(senders), {}, precision);
   }
-  broadcast_bytes(changes.data(), changes.size());
+  processes_->broadcast(changes.data(), changes.size());
 
   std::vector<Location> targets;
   for (Location target : locations_of(receivers)) {

@@ -23,6 +23,8 @@ std::string name(MessageKind kind) {
       return "control";
     case MessageKind::kGradients:
       return "gradients";
+    case MessageKind::kStatistics:
+      return "statistics";
   }
   return "unknown";
 }

@@ -1,6 +1,6 @@
 // The parts of a DP-SGD step: the clipped sum and its sensitivity under hostile settings, what else a step reveals, and
 // the distributions of the noise and of Poisson sampling.
-#include "algorithms/privacy/dp_sgd.h"
+#include "algorithms/privacy/privacy_engine.h"
 
 #include <numeric>
 
@@ -475,7 +475,7 @@ TEST(DpSgdStep, PoissonSamplingIsUniformAndIndependent) {
   std::vector<int> times(40);
   double squared_deviations = 0;
   for (int draw = 0; draw < kDraws; ++draw) {
-    const DpSgd::PoissonBatch drawn = context.privacy()->sample({1, 3});
+    const PrivacyEngine::PoissonBatch drawn = context.privacy()->sample({1, 3});
     const auto count = static_cast<double>(drawn.sizes[1]);
     for (const int32_t position : to_host(*context.device(), drawn.positions.at(1), drawn.sizes[1]))
       ++times.at(position);

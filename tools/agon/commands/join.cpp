@@ -12,6 +12,7 @@
 #include <optional>
 #include <thread>
 
+#include "algorithms/train/auto_config.h"
 #include "algorithms/train/registration.h"
 #include "engine/comm/rendezvous.h"
 #include "engine/config/toml.h"
@@ -89,7 +90,7 @@ void check_join_arguments(const JoinArguments& arguments, const Address& address
 
 PrivacyBudget privacy_budget(const JoinArguments& arguments, const DatasetMetadata& site) {
   const int64_t samples = std::ranges::max(sizes_of(site.workers));
-  const double delta = arguments.delta.value_or(std::min(1e-5, 0.5 / static_cast<double>(samples)));
+  const double delta = arguments.delta.value_or(default_delta(samples));
   if (!(delta > 0 && delta * static_cast<double>(samples) < 1))
     fail(ErrorCode::kUsage,
          "--delta is {}, expected more than 0 and less than 1 / {} (the number of samples); a larger delta allows a "
@@ -175,9 +176,9 @@ class SiteSession {
         {"memory", std::llround(cost.memory)},
         {"disk", std::llround(cost.disk)},
         {"traffic", {{"sent_bytes", std::llround(cost.sent)}, {"received_bytes", std::llround(cost.received)}}}};
-    if (cost.private_steps > 0) result["privacy"] = {{"epsilon", cost.epsilon}, {"delta", cost.delta}};
+    if (cost.delta > 0) result["privacy"] = {{"epsilon", cost.epsilon}, {"delta", cost.delta}};
     if (privacy_) {
-      const PrivacyPolicy::Forecast forecast = forecast_privacy(run.settings, cost, /*iteration=*/0);
+      const PrivacyPolicy::Forecast forecast = forecast_privacy(run.settings, cost, run_folder(offer), /*iteration=*/0);
       result["privacy"] = {{"epsilon", forecast.final},
                            {"delta", privacy_->budget().delta},
                            {"spent", forecast.spent},
@@ -253,7 +254,7 @@ class SiteSession {
     fmt::print("disk       {} of {} (--max-disk)\n", format_bytes(cost.disk), format_bytes(limits.disk));
     fmt::print("threads    {} (--threads)\n", limits.threads);
     fmt::print("traffic    {} out, {} in\n", format_bytes(cost.sent), format_bytes(cost.received));
-    if (cost.private_steps == 0)
+    if (cost.delta == 0)
       fmt::print("privacy    none: epsilon is unbounded\n");
     else if (!privacy_)
       fmt::print("privacy    epsilon {:.3g} at delta {:g}, which this site does not enforce\n", cost.epsilon,
@@ -266,8 +267,9 @@ class SiteSession {
                        forecast.final, forecast.spent, privacy_->budget().epsilon, privacy_->budget().delta);
   }
 
-  /// Calls PrivacyPolicy::check(), and warns if the budget ends before the run.
-  PrivacyPolicy::Forecast forecast_privacy(const Settings& settings, const SiteCost& cost, int64_t iteration) {
+  /// Calls PrivacyPolicy::check(), and warns if the budget ends before the run. `folder` is the run's.
+  PrivacyPolicy::Forecast forecast_privacy(const Settings& settings, SiteCost cost, const std::string& folder, int64_t iteration) {
+    if (PrivacyEngine::has_releases(folder)) cost.release_noise = 0;  // sending it again is free
     const PrivacyPolicy::Forecast forecast = privacy_->check(settings, cost, iteration);
     if (forecast.iterations < cost.iterations)
       print_stderr(
@@ -282,7 +284,8 @@ class SiteSession {
     consent_.load(run_folder(offer));
     consent_.accept_offer(offer.run_id, offer.settings);
     if (privacy_) privacy_->require_mechanism(offer.settings);
-    say("taking part in {} with the settings {}{}", offer.settings.text("algorithm.name"),
+    const bool is_open = needs_auto_config(offer.settings) && is_private(offer.settings) && !offer.settings.is_set("algorithm.name");
+    say("taking part in {} with the settings {}{}", is_open ? "a private run" : offer.settings.text("algorithm.name"),
         settings_hash(offer.settings), offer.manifest ? "" : "; waiting for the other sites");
     offer_ = std::move(offer);
   }
@@ -333,11 +336,14 @@ class SiteSession {
       trainer.resume();
     std::atomic<bool> budget_ends = false;
     if (privacy_) {
-      const PrivacyPolicy::Forecast forecast = forecast_privacy(run.settings, *cost_, trainer.iteration());
+      const PrivacyPolicy::Forecast forecast = forecast_privacy(run.settings, *cost_, folder, trainer.iteration());
       say("{}", describe_forecast(forecast));
       privacy_->guard(trainer, forecast, fmt::format("run {} at {}", offer_->run_id, arguments_.server), budget_ends);
     }
     say("saving this site's checkpoints in {}; keep them until the run has finished", folder);
+    if (!trainer.context().gan().discriminator)
+      say("this run needs one message from this site; once progress is shown, you may leave with Ctrl-C, or stay to "
+          "receive the generator");
     const auto saver = std::make_shared<GeneratorSaver>(folder + "/generator.safetensors");
     trainer.add_observer(saver);
     if (!arguments_.quiet) trainer.add_observer(std::make_shared<Progress>());
@@ -446,7 +452,7 @@ void add_join(CLI::App& program) {
                     "Take part without a privacy budget; the server's operator can then reconstruct the images");
   command
       ->add_option("--delta", arguments->delta,
-                   "Delta for --max-epsilon (default: 1e-5, or 0.5 / samples if that is smaller)")
+                   "Delta for --max-epsilon (default: 1e-5, or 0.5 / samples from 100,000 samples on)")
       ->type_name("D");
   command
       ->add_option("--ledger", arguments->ledger,

@@ -68,9 +68,14 @@ void print_plan(const json& plan, const Settings& settings) {
   fmt::print("training time               about {} on this machine\n",
              format_duration(training_seconds(plan, settings)));
 
-  if (plan.contains("privacy"))
-    fmt::print("privacy (DP-SGD)            epsilon {:.3g} at delta {:g}\n", plan["privacy"]["epsilon"].get<double>(),
+  if (plan.contains("privacy")) {
+    fmt::print("privacy                     epsilon {:.3g} at delta {:g}\n", plan["privacy"]["epsilon"].get<double>(),
                plan["privacy"]["delta"].get<double>());
+    for (const json& use : plan["privacy"]["mechanisms"])
+      fmt::print("  {:<26}noise multiplier {:g}, sample rate {:.3g}, {} step{}\n", use["name"].get<std::string>(),
+                 use["noise_multiplier"].get<double>(), use["sample_rate"].get<double>(),
+                 format_count(integer(use, "steps")), use["steps"] == 1 ? "" : "s");
+  }
 
   fmt::print("\nmemory\n");
   for (const std::string name : {"weights", "gradients", "moments", "activations", "data", "total"})

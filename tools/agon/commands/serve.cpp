@@ -281,7 +281,7 @@ void serve(ServeArguments arguments) {
     if (eval_data) {
       const DataShape shape = shape_of(*eval_data);
       const Settings resolved = auto_config(settings, shape);
-      DpSgd::enabled(resolved, make_gan_config(resolved, shape.sample, shape.classes).dp_sgd_setup());
+      PrivacyEngine::enabled(resolved, make_gan_config(resolved, shape.sample, shape.classes).privacy_setup());
     }
     std::vector<DatasetMetadata> previous;  // the sites of the run being resumed
     std::vector<std::string> names;
@@ -385,7 +385,7 @@ void add_serve(CLI::App& program) {
       ->type_name("N");
   add_tls_options(*command, arguments->credentials);
   command->footer(
-      "Without DP-SGD (privacy.noise_multiplier), the server's operator can reconstruct the sites' images.\n"
+      "Without differential privacy (privacy.epsilon), the server's operator can reconstruct the sites' images.\n"
       "Create the TLS files with agon certificates. Without them, all sites must run on this machine,\n"
       "unless the server and all sites pass --insecure.\n\n"
       "Examples:\n"

@@ -36,7 +36,7 @@ void check_config_complete(const Settings& settings, const std::string& text, co
                                  "algorithm.scatter",  "algorithm.oversampling",
                                  "world.all_reduce",   "discriminator.init_from",
                                  "world.stall_timeout"};
-  added.insert({"world.screening", "world.clip_factor", "algorithm.byzantine_tolerance"});
+  added.insert({"world.screening", "world.clip_factor", "algorithm.byzantine_tolerance", "privacy.epsilon", "privacy.clip_fakes"});
   if (settings.text("algorithm.name") != "md-gan") added.insert("algorithm.aggregation");
   for (const Settings::Option& option : read_keys()) added.insert(option.key);
   std::vector<std::string> missing;
@@ -85,7 +85,7 @@ Settings settings_to_resume(const TrainArguments& arguments, const std::string& 
   locate_data(named);
   for (const char* key :
        {"algorithm.name", "generator.net", "generator.layers", "discriminator.net", "discriminator.layers"})
-    if (settings.raw(key) != named.raw(key) && !(needs_auto_config(named) && named.raw(key).empty()))
+    if (settings.raw(key) != named.raw(key) && !(needs_auto_config(named) && !named.is_set(key)))
       fail(ErrorCode::kUsage, "{} was started with {} = {}, but {} sets {}; choose another --out, or resume without {}",
            folder, key, settings.raw(key).dump(), source.origin, named.raw(key).dump(), arguments.source);
   if (arguments.quiet || communicator()->rank() != 0 || needs_auto_config(named)) return settings;
@@ -209,8 +209,9 @@ void train(TrainArguments arguments, const DataProvider& provide_data, std::shar
     else
       print_stderr("written to {}\n", arguments.out);
     if (!summary.interrupted && summary.iterations < summary.planned_iterations)
-      print_stderr("stopped after iteration {} of {}, because no worker was left\n", summary.iterations,
-                   summary.planned_iterations);
+      print_stderr("stopped after iteration {} of {}, because {}\n", summary.iterations,
+                   summary.planned_iterations,
+                   summary.budget_spent ? "iterations that ran twice have used up privacy.epsilon" : "no worker was left");
     if (summary.first_exchange > summary.iterations)
       print_stderr("warning: the workers never exchanged models; the first exchange is at iteration {}\n",
                    summary.first_exchange);

@@ -24,7 +24,7 @@ int terminal_columns() {
   return ioctl(STDERR_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_col > 0 ? size.ws_col : 80;
 }
 
-std::string privacy_text(const std::optional<DpSgd::Spent>& spent) {
+std::string privacy_text(const std::optional<PrivacyEngine::Spent>& spent) {
   return spent ? fmt::format("  epsilon {}", format_number(spent->epsilon)) : "";
 }
 
@@ -83,15 +83,18 @@ void Progress::on_train_begin(const Trainer& trainer) {
   if (const World& world = trainer.context().world(); world.is_distributed())
     print_stderr("processes: {}, transport: {}\n", connected_ranks(world.processes()).size(), world.transport().name());
   print_stderr("parameters: generator {}, discriminator {}; {} training samples of {}\n",
-               format_count(gan.generator.network->parameters()), format_count(gan.discriminator->parameters()),
+               format_count(gan.generator.network->parameters()), format_count(gan.discriminator_parameters()),
                format_count(shape_of(data).count), gan.sample().text());
   const DataShape shape = shape_of(data);
   is_site_ = !trainer.context().world().is_server();
   if (!is_site_ && (settings.number("run.tflop") > 0 || settings.text("generator.net") == "auto")) {
     const int64_t iterations = iterations_of(settings);
     print_stderr("budget: {} iterations, {}; change it with --minutes or --set run.tflop\n", format_count(iterations),
-                 format_flops(flops_per_iteration(settings, shape) * static_cast<double>(iterations)));
+                 format_flops(estimate_flops(settings, shape).total(iterations)));
   }
+  if (const double epsilon = settings.number("privacy.epsilon"); !is_site_ && epsilon > 0)
+    print_stderr("privacy: epsilon at most {:g} at delta {:g}, with noise multiplier {:g}\n", epsilon,
+                 settings.number("privacy.delta"), settings.number("privacy.noise_multiplier"));
   if (!is_site_)
     for (const std::string& warning : auto_config_warnings(settings, shape)) print_stderr("warning: {}\n", warning);
   if (trainer.iteration() > 0) print_stderr("resuming from iteration {}\n", format_count(trainer.iteration()));

@@ -99,6 +99,8 @@ SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own, boo
                 .private_steps = std::llround(number("/privacy/steps")),
                 .epsilon = number("/privacy/epsilon"),
                 .delta = number("/privacy/delta")};
+  for (const nlohmann::json& use : estimate.value("/privacy/mechanisms"_json_pointer, nlohmann::json::array()))
+    if (use["name"] == "embedding") cost.release_noise = use["noise_multiplier"];
   for (const nlohmann::json& kind : estimate["traffic"]["worker"]["total"]) {
     cost.sent += workers * kind["sent_bytes"].get<double>();
     cost.received += workers * kind["received_bytes"].get<double>();
@@ -160,10 +162,10 @@ PrivacyPolicy::PrivacyPolicy(Site& site, PrivacyBudget budget, const std::string
 }
 
 void PrivacyPolicy::require_mechanism(const Settings& settings) const {
-  if (settings.number("privacy.noise_multiplier") == 0)
+  if (!is_private(settings))
     fail(ErrorCode::kUsage,
          "this site requires differential privacy (--max-epsilon {:g}), but the run does not use it; ask the server's "
-         "operator to turn it on, or pass --trust-server if the operator may see the images",
+         "operator to set privacy.epsilon, or pass --trust-server if the operator may see the images",
          budget_.epsilon);
 }
 
@@ -172,21 +174,25 @@ PrivacyPolicy::Forecast PrivacyPolicy::check(const Settings& settings, const Sit
   const double noise = settings.number("privacy.noise_multiplier");
   const double per_iteration = static_cast<double>(cost.private_steps) / static_cast<double>(cost.iterations);
   const int64_t remaining = std::max<int64_t>(0, cost.iterations - iteration);
+  const int64_t steps = std::llround(per_iteration * static_cast<double>(remaining));
+  const Accountant release = cost.release_noise > 0 ? Accountant(1, cost.release_noise) : Accountant();
   Forecast forecast{.iterations = cost.iterations};
   for (size_t n = 0; n < ledgers_.size(); ++n) {
     const GaussianMechanism step{settings.number("algorithm.batch_size") / static_cast<double>(sizes_[n]), noise};
-    const int64_t steps = std::llround(per_iteration * static_cast<double>(remaining));
     forecast.spent = std::max(forecast.spent, ledgers_[n].epsilon());
-    forecast.final = std::max(forecast.final, ledgers_[n].epsilon(step, steps));
-    if (const int64_t affordable = ledgers_[n].affordable_steps(step); affordable < steps)
+    forecast.final = std::max(
+        forecast.final, ledgers_[n].epsilon(Accountant(release).compose({step.sample_rate, noise}, steps)));
+    if (cost.release_noise > 0 && ledgers_[n].epsilon(release) > budget_.epsilon)
+      forecast.iterations = 0;
+    else if (const int64_t affordable = ledgers_[n].affordable_steps(step, release); affordable < steps)
       forecast.iterations = std::min(forecast.iterations,
                                      iteration + static_cast<int64_t>(static_cast<double>(affordable) / per_iteration));
   }
   if (remaining > 0 && forecast.iterations <= iteration)
     fail(ErrorCode::kUsage,
-         "this site's data have spent epsilon {:.4g}, and one iteration of the run would exceed --max-epsilon {:g}; "
-         "the ledger is {}",
-         forecast.spent, budget_.epsilon, ledgers_.front().path());
+         "this site's data have spent epsilon {:.4g}, and one iteration of the run would exceed --max-epsilon {:g} "
+         "(the whole run needs {:.4g} at delta {:g}); the ledger is {}",
+         forecast.spent, budget_.epsilon, forecast.final, budget_.delta, ledgers_.front().path());
   return forecast;
 }
 

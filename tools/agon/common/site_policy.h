@@ -49,8 +49,9 @@ struct SiteCost {
   double received = 0;        ///< bytes over the whole run
   int64_t iterations = 0;     ///< run.iterations
   int64_t private_steps = 0;  ///< DP-SGD steps of a worker over the whole run; 0 without DP-SGD
+  double release_noise = 0;   ///< noise multiplier of a worker's one release; 0 if there is none, or if it was made
   double epsilon = 0;         ///< of this run alone, at its worker with the fewest samples
-  double delta = 0;           ///< privacy.delta
+  double delta = 0;           ///< privacy.delta; 0 without differential privacy
 };
 /// Estimates the cost of `run` at the site `own` by a dry run, which takes up to seconds. Unless `whole_run`, it covers
 /// only the first iterations, which suffices for memory and disk. Throws Error(kUsage) for invalid settings.
@@ -102,11 +103,11 @@ class PrivacyPolicy {
     double final = 0;        ///< epsilon after the whole run
     int64_t iterations = 0;  ///< last iteration that the budget allows
   };
-  /// Returns the forecast for a run that has completed `iteration`. Throws Error(kUsage) if the run does not use
-  /// DP-SGD, or if the budget does not allow a single iteration.
+  /// Returns the forecast for a run that has completed `iteration`. Throws Error(kUsage) if the run is not
+  /// private, or if the budget does not allow a single iteration.
   Forecast check(const Settings& settings, const SiteCost& cost, int64_t iteration);
 
-  /// Makes every DP-SGD step of `trainer` pay first. Sets `stop` shortly before the budget ends, and makes the step
+  /// Makes every mechanism of `trainer` pay first. Sets `stop` shortly before the budget ends, and makes the step
   /// throw Error(kRun) when it has. `purpose` is as in PrivacyLedger::spend().
   void guard(Trainer& trainer, const Forecast& forecast, const std::string& purpose, std::atomic<bool>& stop);
   /// Gives back the steps that were reserved but not taken, and returns the epsilon spent.

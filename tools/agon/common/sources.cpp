@@ -181,8 +181,7 @@ void hide_read_progress() {
 ReadOptions data_options(const Settings& settings) {
   ReadOptions options = read_options(settings);
   const bool has_sites = settings.has("data.sites") && !(settings.text("data.sites") + options.site_column).empty();
-  const bool is_private = settings.has("privacy.noise_multiplier") && settings.number("privacy.noise_multiplier") > 0;
-  options.data_dependent = !has_sites && !is_private;
+  options.data_dependent = !has_sites && !(settings.has("privacy.epsilon") && is_private(settings));
   return options;
 }
 

@@ -68,12 +68,14 @@ set(AGON_PUBLIC_HEADERS
     algorithms/metrics/evaluation.h
     algorithms/metrics/extractor.h
     algorithms/metrics/metrics.h
+    algorithms/mean_embedding/features.h
+    algorithms/mean_embedding/mean_embedding.h
     algorithms/multi_discriminator/feedback.h
     algorithms/multi_discriminator/server_generator.h
     algorithms/multi_discriminator/swaps.h
     algorithms/presets/presets.h
     algorithms/privacy/accountant.h
-    algorithms/privacy/dp_sgd.h
+    algorithms/privacy/privacy_engine.h
     algorithms/privacy/secure_random.h
     algorithms/train/conformance.h
     algorithms/train/faults.h

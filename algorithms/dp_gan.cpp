@@ -1,0 +1,143 @@
+// A GAN for differential privacy, after Bie, Kamath & Zhang (TMLR 2023): noise slows the discriminator down, so it
+// takes several DP-SGD steps on fresh fakes for each step of the generator.
+//
+// The generator is on the server, as in MD-GAN, and starts from DP-MERF's. The same message gives the noisy class
+// counts by which each worker receives fakes of its own classes.
+#include <algorithm>
+#include <numeric>
+
+#include "algorithms/mean_embedding/mean_embedding.h"
+
+namespace agon {
+namespace {
+
+class DpGan final : public Algorithm {
+ public:
+  explicit DpGan(TrainContext& context)
+      : Algorithm(context),
+        warm_start_steps_(context.settings().integer("algorithm.warm_start", 0, 100'000)),
+        shares_discriminator_(context.settings().flag("algorithm.shared_discriminator")),
+        embedding_(context, warm_start_steps_ > 0 ? MeanEmbedding::make_features(context) : nullptr),
+        G_(context, Place::kServer,
+           {.batch = gan().workers * gan().batch, .sample_labels = [this](const Labels& y) { sample_labels(y); }}),
+        warm_G_(context, Place::kServer,
+                {.batch = kWarmStartBatch,
+                 .lifetime = StateRegistry::Lifetime::kIteration,
+                 .name = "warm start",
+                 .sample_labels = [this](const Labels& y) { embedding_.sample_labels(y); }}),
+        D_(context),
+        feedback_(context.device(), gan().workers, gan().batch, gan().sample()) {
+    if (shares_discriminator_ && !context.settings().flag("gan.shared_init"))
+      fail(ErrorCode::kUsage, "algorithm.shared_discriminator needs identical models; set gan.shared_init to true");
+    context.state().add(
+        "label weights", [this] { return nlohmann::json(gan().generator.label_weights); },
+        [&context](const nlohmann::json& saved) { context.set_label_weights(saved); });
+  }
+
+  void iterate() override {
+    // Once: the workers' noisy class counts and mean embeddings, and from them the first generator.
+    const bool is_first = embedding_.empty();
+    if (embedding_.gather()) update_label_weights();
+    if (is_first) warm_start();
+
+    // Workers: L steps of DP-SGD, each on new fakes. A shared discriminator averages the gradients, and so their noise.
+    const int64_t N = std::ssize(workers().owners());
+    const GradHook all_reduce = [&](BatchedModel& D) { world().all_reduce(D); };
+    for (step_ = 0; step_ < gan().local_steps; ++step_) {
+      const Batch X = G_.generate(static_cast<uint32_t>(step_)).as_replicas(gan().workers).replicas(0, N);
+      world().scatter(X, {{.shift = N - 1, .to = D_.fake_batch()}});  // the n-th worker gets the n-th batch
+      D_.step(step_, shares_discriminator_ && N > 1 ? all_reduce : GradHook());
+    }
+
+    // Server: one step with the workers' feedback on the last fakes, which is post-processing.
+    copy(world().device(), D_.fake_batch(), D_.feedback_batch());
+    world().reduce(D_.feedback(), N - 1, 1.f / static_cast<float>(N * gan().batch), feedback_, N);
+    G_.train_step(feedback_);
+  }
+  const BatchedModel& eval_generators() const override { return G_.model(); }
+
+ private:
+  static constexpr int64_t kWarmStartBatch = 100;
+
+  /// Fits the generator to the mean embedding, as dp-merf does, with an optimizer of its own.
+  void warm_start() {
+    constexpr double kLearningRate = 5e-3;
+    constexpr int64_t kFirstKey = 2'000'000'000;  // The random numbers are those of iterations that no run reaches.
+    BatchedModel &model = warm_G_.model(), &G = G_.model();
+    model.copy_from(G, 0, G.replicas());
+    const LrSchedule schedule{.kind = LrSchedule::Kind::kLinear, .iterations = warm_start_steps_};
+    for (int64_t step = 1; step <= warm_start_steps_; ++step)
+      rng().with_iteration(kFirstKey + step, [&] {
+        model.optimizer().set_learning_rates(
+            std::vector(model.capacity(), static_cast<float>(schedule.rate(kLearningRate, step))));
+        const Batch X = warm_G_.generate();
+        warm_G_.train_step(embedding_.gradient(warm_G_.latents(), X), 1.0 / kWarmStartBatch);
+      });
+    G.copy_from(model, 0, G.replicas());
+  }
+
+  /// Returns the class frequencies [classes] of `worker`, from its noisy counts.
+  std::vector<double> frequencies(int64_t worker) const {
+    std::vector<double> p;
+    for (const float count : embedding_.class_counts(worker)) p.push_back(std::max(count, 1e-3f));
+    const double total = std::accumulate(p.begin(), p.end(), 0.0);
+    for (double& value : p) value /= total;
+    return p;
+  }
+
+  /// Fills `labels` [1, N b] so that each worker's batch has its class frequencies, by systematic sampling.
+  void sample_labels(const Labels& labels) {
+    HostRandom random(gan().seed, RandomStream::kLabels, kServerRandomId, world().iteration(), static_cast<uint32_t>(step_));
+    const std::vector<int64_t>& owners = workers().owners();
+    std::vector<int32_t> values;
+    for (int64_t n = 0; n < gan().workers; ++n) {
+      std::vector<double> cumulative = frequencies(owners[n % std::ssize(owners)]);
+      std::partial_sum(cumulative.begin(), cumulative.end(), cumulative.begin());
+      const double offset = random.uniform();
+      for (int64_t i = 0; i < gan().batch; ++i) {
+        const double quantile = (static_cast<double>(i) + offset) / static_cast<double>(gan().batch);
+        values.push_back(static_cast<int32_t>(std::upper_bound(cumulative.begin(), cumulative.end() - 1, quantile) - cumulative.begin()));
+      }
+    }
+    world().device().upload(labels.data, values.data(), values.size() * sizeof(int32_t));
+  }
+
+  void update_label_weights() {
+    std::vector<double> weights(gan().generator.classes);
+    for (const int64_t worker : workers().owners())
+      std::ranges::transform(weights, frequencies(worker), weights.begin(), std::plus());
+    context().set_label_weights(std::move(weights));
+  }
+
+  const int64_t warm_start_steps_;
+  const bool shares_discriminator_;
+  MeanEmbedding embedding_;
+  Generators G_;
+  Generators warm_G_;
+  Discriminators D_;
+  TensorBuffer feedback_;  // [N, b], at the server
+  int64_t step_ = 0;       // l
+};
+
+std::vector<Settings::Option> options() {
+  std::vector<Settings::Option> list = MeanEmbedding::options();
+  list.insert(list.end(),
+              {{"algorithm.local_steps", "3", "Number of discriminator steps L, each on new fakes, per generator step."},
+               {"algorithm.warm_start", "600",
+                "Number of DP-MERF steps that initialize the generator; with 0, the workers release only class counts."},
+               {"algorithm.shared_discriminator", "true",
+                "Whether the workers train one discriminator, by an all-reduce of their noisy gradients, instead of one "
+                "each."},
+               PrivacyEngine::release_option()});
+  return list;
+}
+
+const AlgorithmRegistration registration{
+    {"dp-gan",
+     "DP-GAN: a start from DP-MERF, then several DP-SGD steps per generator step (Bie et al. 2023)",
+     options(),
+     make<DpGan>,
+     {"algorithm.warm_start=3", "algorithm.local_steps=2"}}};
+
+}  // namespace
+}  // namespace agon

@@ -1,0 +1,51 @@
+// DP-MERF: differentially private mean embeddings with random features (Harder, Adamczewski & Park, AISTATS 2021).
+//
+// The paper has one curator. Here each worker releases the embedding of its own shard, once, and the server adds them
+// up. Everything after that is post-processing, so the generator can train for any time at no further privacy cost.
+// Images get quadratic features by default, which train better classifiers than the paper's.
+#include "algorithms/mean_embedding/mean_embedding.h"
+
+namespace agon {
+namespace {
+
+class DpMerf final : public Algorithm {
+ public:
+  explicit DpMerf(TrainContext& context)
+      : Algorithm(context),
+        embedding_(context, MeanEmbedding::make_features(context)),
+        G_(context, Place::kServer,
+           {.batch = gan().batch, .sample_labels = [this](const Labels& y) { embedding_.sample_labels(y); }}),
+        loss_(context.state().add_loss(MeanLoss::Role::kGenerator, G_.model())) {}
+
+  void iterate() override {
+    // Workers, once: per class, the noisy sum of unit-norm features and the noisy count. Server: add, and divide.
+    embedding_.gather();
+
+    // Server: one step that moves the mean features of G's samples toward those of the data.
+    const Batch X = G_.generate();
+    G_.train_step(embedding_.gradient(G_.latents(), X, &loss_), 1.0 / static_cast<double>(gan().batch));
+  }
+  const BatchedModel& eval_generators() const override { return G_.model(); }
+  bool needs_workers() const override { return embedding_.empty(); }
+
+ private:
+  MeanEmbedding embedding_;
+  Generators G_;
+  MeanLoss& loss_;
+};
+
+std::vector<Settings::Option> options() {
+  std::vector<Settings::Option> list = MeanEmbedding::options();
+  list.push_back({"algorithm.batch_size", "100", "Batch size of the server's generator steps, in samples."});
+  return list;
+}
+
+const AlgorithmRegistration registration{
+    {.name = "dp-merf",
+     .description = "DP-MERF: each worker sends one noisy summary, to which the server fits the generator (Harder et al. 2021)",
+     .options = options(),
+     .make = make<DpMerf>,
+     .has_discriminators = false}};
+
+}  // namespace
+}  // namespace agon

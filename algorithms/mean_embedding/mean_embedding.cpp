@@ -1,0 +1,203 @@
+#include "algorithms/mean_embedding/mean_embedding.h"
+
+#include <Eigen/Core>
+#include <algorithm>
+#include <cmath>
+#include <numeric>
+
+namespace agon {
+namespace {
+
+constexpr int64_t kMaxMessageValues = 1 << 21;
+
+/// Returns the standard deviation of the noise in the sum of the messages of `workers` workers.
+double pooled_noise(const TrainContext& context, int64_t workers) {
+  return context.privacy() ? context.privacy()->release_noise() * std::sqrt(static_cast<double>(workers)) : 0;
+}
+
+/// Returns how many DCT coefficients the data can support. More of them give sharper images, until their covariance
+/// drowns in noise. The rule was fitted on MNIST and Fashion-MNIST.
+int64_t default_coefficients(const TrainContext& context) {
+  const GanConfig& gan = context.gan();
+  const auto classes = static_cast<double>(std::max<int64_t>(1, gan.generator.classes));
+  const double per_class = gan.mean_shard_size() * static_cast<double>(gan.workers) / classes;
+  const double k = 11 * std::cbrt(per_class / std::max(pooled_noise(context, gan.workers), 0.25));
+  return std::max<int64_t>(1, std::llround(std::min(std::clamp(k, 16.0, 256.0), std::sqrt(2 * kMaxMessageValues / classes) - 3)));
+}
+
+}  // namespace
+
+std::vector<Settings::Option> MeanEmbedding::options() {
+  return {{"algorithm.features",
+           "\"auto\"",
+           "Features whose class means the workers send: random Fourier features, as in Harder et al. 2021, or products "
+           "of low-frequency DCT coefficients (quadratic); auto means quadratic for images and signals, and fourier for "
+           "points.",
+           {"auto", "fourier", "quadratic"}},
+          {"algorithm.frequencies", "0",
+           "Number of random Fourier frequencies, or of DCT coefficients, at most 2000; 0 means 1000, or 16 to 256 "
+           "depending on the samples per class and the noise."}};
+}
+
+std::unique_ptr<FeatureMap> MeanEmbedding::make_features(const TrainContext& context) {
+  const GanConfig& gan = context.gan();
+  const std::string kind = context.settings().text("algorithm.features");
+  const int64_t count = context.settings().integer("algorithm.frequencies", 0, 2000);
+  if (kind == "fourier" || (kind == "auto" && gan.sample().flat()))
+    return fourier_features(gan.sample(), count > 0 ? count : 1000, gan.seed);
+  const auto& nodes = gan.generator.network->nodes();
+  const auto last = std::find_if(nodes.rbegin(), nodes.rend(), [](const Network::Node& node) {
+    return node.kind != "reshape" && node.kind != "crop";
+  });
+  return quadratic_features(gan.sample(), count > 0 ? count : default_coefficients(context),
+                            last != nodes.rend() && last->kind == "tanh");
+}
+
+MeanEmbedding::MeanEmbedding(TrainContext& context, std::unique_ptr<FeatureMap> features)
+    : context_(context),
+      features_(std::move(features)),
+      classes_(std::max<int64_t>(1, context.gan().generator.classes)),
+      has_sent_(context.gan().workers),
+      counts_(context.gan().workers * classes_),
+      distance_(context.device(), 1) {
+  if (classes_ * width() > kMaxMessageValues)
+    fail(ErrorCode::kUsage,
+         "the mean embedding has {} features for each of {} classes, expected at most {} values in all; lower "
+         "algorithm.frequencies",
+         width() - 1, classes_, kMaxMessageValues);
+  sums_.resize(classes_ * width());
+  const auto save = [this] { return nlohmann::json{{"has_sent", has_sent_}, {"counts", counts_}, {"sums", sums_}}; };
+  context.state().add("mean embedding", save, [this](const nlohmann::json& saved) {
+    const auto restore = [&](const char* key, auto& values) {
+      if (saved.at(key).size() != values.size())
+        fail(ErrorCode::kUsage,
+             "the saved mean embedding has {} {}, but the current settings need {}; resume with the run's original "
+             "settings",
+             saved.at(key).size(), key, values.size());
+      saved.at(key).get_to(values);
+    };
+    restore("has_sent", has_sent_);
+    restore("counts", counts_);
+    restore("sums", sums_);
+    has_target_ = false;
+  });
+}
+
+bool MeanEmbedding::empty() const { return std::ranges::count(has_sent_, true) == 0; }
+
+std::vector<double> MeanEmbedding::class_sums(int64_t worker) {
+  constexpr int64_t kChunk = 64;
+  const GanConfig& gan = context_.gan();
+  Device& device = *context_.device();
+  const int64_t m = gan.shard_sizes[worker], D = gan.sample().size();
+  // The rounding errors of two sums of m terms differ by less than this.
+  const double margin = 0x1p-52 * static_cast<double>(m * m + width());
+  const double count = count_weight() / (1 + margin), max_norm = std::sqrt(1 - count_weight() * count_weight()) / (1 + margin);
+
+  const BatchBuffer buffer(context_.device(), 1, kChunk, gan.sample(), gan.conditional());
+  Buffer<int32_t> positions(context_.device(), kChunk);
+  std::vector<double> sums(classes_ * width()), phi(width() - 1);
+  const Eigen::Map<const Eigen::VectorXd> features(phi.data(), std::ssize(phi));
+  std::vector<float> x(D);  // Always the same address, so that the rounding depends on no other sample.
+  for (int64_t first = 0; first < m; first += kChunk) {
+    std::vector<int32_t> chunk(std::min(kChunk, m - first));
+    std::iota(chunk.begin(), chunk.end(), static_cast<int32_t>(first));
+    positions.set(chunk);
+    const Batch batch = buffer.view().rows(0, std::ssize(chunk));
+    context_.shards().sample_at({positions.data(), 0}, context_.rng().key_for_worker(worker, RandomStream::kSamples), batch);
+    const std::vector<float> samples = to_host(device, batch.x);
+    const std::vector<int32_t> labels = batch.y ? to_host<int32_t>(device, batch.y.data, batch.y.batch) : std::vector<int32_t>(chunk.size());
+    for (size_t i = 0; i < chunk.size(); ++i) {
+      double* const row = &sums.at(labels[i] * width());
+      row[0] += count;
+      if (!features_) continue;
+      std::copy_n(&samples[i * D], D, x.begin());
+      features_->embed(x, phi);
+      // The bound must not rely on the feature map. A sample whose features are not finite is only counted.
+      if (const double norm = features.norm(); std::isfinite(norm))
+        Eigen::Map<Eigen::VectorXd>(row + 1, features.size()) += max_norm / std::max(1.0, norm) * features;
+    }
+  }
+  return sums;
+}
+
+bool MeanEmbedding::gather() {
+  std::vector<int64_t> senders = context_.membership().owners();
+  std::erase_if(senders, [&](int64_t worker) { return has_sent_[worker]; });
+  if (senders.empty()) return false;
+  const GanConfig& gan = context_.gan();
+  CostTrace& trace = context_.trace();
+  for (const int64_t worker : senders) {
+    trace.set_active_workers({worker});
+    if (features_)
+      trace.record_compute(false, "features", static_cast<double>(gan.shard_sizes[worker]) * features_->embed_flops(), 0);
+  }
+  trace.set_active_workers(context_.membership().owners());
+
+  const int64_t size = std::ssize(sums_);
+  const auto unit = static_cast<float>(std::max(1.0, gan.mean_shard_size()));  // screening expects values below about 1
+  const std::vector<float> messages = context_.world().gather_statistics(senders, size, [&](int64_t worker) {
+    std::vector<float> message;
+    if (PrivacyEngine* privacy = context_.privacy())
+      message = privacy->release(worker, size, [&] { return class_sums(worker); });
+    else
+      std::ranges::copy(class_sums(worker), std::back_inserter(message));
+    for (float& value : message) value /= unit;
+    return message;
+  });
+  for (int64_t r = 0; r * size < std::ssize(messages); ++r) {
+    const float* const message = &messages[r * size];
+    for (int64_t i = 0; i < size; ++i) sums_[i] += unit * message[i];
+    for (int64_t y = 0; y < classes_; ++y)
+      counts_[senders[r] * classes_ + y] = static_cast<float>(unit * message[y * width()] / count_weight());
+  }
+  for (const int64_t worker : senders) has_sent_[worker] = true;
+  has_target_ = false;
+  return true;
+}
+
+void MeanEmbedding::update_target() {
+  const double noise = pooled_noise(context_, std::ranges::count(has_sent_, true));
+  std::vector<double> means, errors;
+  for (int64_t y = 0; y < classes_; ++y) {
+    const float* const row = &sums_[y * width()];
+    // A count that cannot be told from 0 would blow up the noise.
+    const double count = std::max({double{row[0]}, 3 * noise, count_weight()}) / count_weight();
+    const double divisor = count * std::sqrt(1 - count_weight() * count_weight());
+    for (int64_t i = 1; i < width(); ++i) means.push_back(row[i] / divisor);
+    errors.push_back(noise / divisor);
+  }
+  features_->set_target(means, errors);
+  has_target_ = true;
+}
+
+void MeanEmbedding::sample_labels(const Labels& labels) const {
+  std::vector<int32_t> order(classes_), values(labels.batch);
+  std::iota(order.begin(), order.end(), 0);
+  context_.rng().shared_random(RandomStream::kLabels).shuffle(order);
+  const int64_t distinct = std::clamp<int64_t>(labels.batch / 2, 1, classes_);
+  for (int64_t i = 0; i < labels.batch; ++i) values[i] = order[i % distinct];
+  context_.device()->upload(labels.data, values.data(), values.size() * sizeof(int32_t));
+}
+
+Tensor MeanEmbedding::gradient(const Tensor& z, const Batch& X, MeanLoss* loss) {
+  Device& device = *context_.device();
+  const int64_t B = z.batch;
+  if (gradient_.view().batch != B) gradient_ = TensorBuffer(context_.device(), 1, B, context_.gan().sample());
+  context_.trace().record_compute(true, "features", static_cast<double>(B) * features_->loss_flops(), 0);
+  if (!context_.world().is_server() || !device.holds_data()) return gradient_;
+  if (!has_target_) update_target();
+  const FeatureMap::Generated batch{to_host(device, z), to_host(device, X.x),
+                                    X.y ? to_host<int32_t>(device, X.y.data, B) : std::vector<int32_t>(B)};
+  std::vector<float> values(batch.samples.size());
+  const float distance = features_->loss(batch, values);
+  gradient_.set(values);
+  if (loss) {
+    distance_.set(std::span(&distance, 1));
+    device.run(ops::Axpby{.replicas = 1, .count = 1, .x = {distance_.data(), 1}, .y = loss->sums()});
+    loss->count_pass();
+  }
+  return gradient_;
+}
+
+}  // namespace agon

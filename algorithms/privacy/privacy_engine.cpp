@@ -1,0 +1,250 @@
+#include "algorithms/privacy/privacy_engine.h"
+
+#include <algorithm>
+#include <cmath>
+#include <filesystem>
+#include <nlohmann/json.hpp>
+#include <utility>
+
+#include "engine/io/safetensors.h"
+
+namespace agon {
+namespace {
+
+// These keep the squared clipping norm and the noise far above the range where float underflows.
+constexpr double kMinClip = 1e-12, kMinNoise = 1e-3;
+constexpr const char* kReleaseNoiseKey = "privacy.embedding_noise_multiplier";
+constexpr const char* kReleasePrefix = "release-of-worker-";
+
+/// Returns an upper bound on the size of a Poisson sample with mean `batch`, from Bernstein's inequality.
+int64_t max_batch_size(int64_t batch) {
+  return batch + static_cast<int64_t>(12 * std::sqrt(static_cast<double>(batch))) + 24;
+}
+
+/// Throws Error(kUsage) if DP-SGD cannot train the discriminator.
+void check_dp_sgd(const Settings& settings, const PrivacyEngine::Setup& setup) {
+  settings.number("privacy.max_grad_norm", kMinClip, 1e6);
+  if (setup.precision != Precision::kFp32)
+    fail(ErrorCode::kUsage,
+         "run.precision is \"{}\", but DP-SGD needs \"fp32\", the only precision of its per-sample gradients",
+         settings.text("run.precision"));
+  if (setup.has_penalty || setup.relativistic)
+    fail(ErrorCode::kUsage,
+         "DP-SGD does not support gradient penalties or the relativistic loss, which use real samples outside the "
+         "clipped per-sample gradients; change discriminator.penalty or gan.loss");
+  if (const Network::Node* const node =
+          setup.discriminator->find([](const Network::Node& node) { return node.layer->mixes_samples(); }))
+    fail(ErrorCode::kUsage,
+         "{} mixes the samples of a batch, but DP-SGD needs the gradient of each sample alone; remove that layer, or "
+         "use group_norm or layer_norm",
+         node->where);
+}
+
+}  // namespace
+
+bool is_private(const Settings& settings) {
+  return settings.number("privacy.epsilon", 0, 1e6) > 0 || settings.number("privacy.noise_multiplier", 0, 1e6) > 0;
+}
+
+std::vector<Settings::Option> PrivacyEngine::options() {
+  return {{"privacy.epsilon", "0.0",
+           "Epsilon that the run may spend, from 0.01; the noise, and the other privacy keys that are not set, follow "
+           "from it. 1 is strict, 10 is weak, and 0 sets no target."},
+          {"privacy.delta", "0.0",
+           "Delta of the (epsilon, delta) guarantee, which must be less than 1 / samples. With privacy.epsilon, 0 means "
+           "1e-5, or 0.5 / samples from 100,000 samples on; without, it must be set."},
+          {"privacy.noise_multiplier", "0.0",
+           "Standard deviation of the Gaussian noise, as a multiple of privacy.max_grad_norm in DP-SGD, and of the "
+           "sensitivity in dp-merf; 0 derives it from privacy.epsilon, or disables differential privacy if that is 0."},
+          {"privacy.max_grad_norm", "0.0",
+           "L2 norm to which DP-SGD clips the gradient of each sample; must be set unless privacy.epsilon is."},
+          {"privacy.clip_fakes", "false",
+           "Whether DP-SGD clips the gradients of generated samples like those of real ones, which keeps the two in "
+           "balance; privacy.epsilon turns it on by default."}};
+}
+
+Settings::Option PrivacyEngine::release_option() {
+  return {kReleaseNoiseKey, "0.0",
+          "Standard deviation of the noise on the workers' mean embeddings and class counts, as a multiple of their "
+          "sensitivity; 0 derives it from privacy.epsilon. DP-SGD gets the rest of the budget."};
+}
+
+bool PrivacyEngine::enabled(const Settings& settings, const Setup& setup) {
+  if (!is_private(settings)) return false;
+  if (settings.number("privacy.noise_multiplier") == 0)
+    fail(ErrorCode::kUsage, "privacy.epsilon is set, but privacy.noise_multiplier is still 0; call auto_config() first");
+  std::vector<const char*> required = {"privacy.delta"};
+  if (setup.discriminator) required.insert(required.begin(), "privacy.max_grad_norm");
+  if (settings.has(kReleaseNoiseKey)) required.push_back(kReleaseNoiseKey);
+  for (const char* key : required)
+    if (settings.number(key, 0, 1e6) == 0)
+      fail(ErrorCode::kUsage,
+           "privacy.noise_multiplier needs {}, which is 0; set it, or set privacy.epsilon instead, from which all "
+           "privacy keys follow",
+           key);
+  for (const char* key : {"privacy.noise_multiplier", kReleaseNoiseKey})
+    if (settings.has(key)) settings.number(key, kMinNoise, 1e6);
+  const double delta = settings.number("privacy.delta", 0, 0.5);
+  for (const int64_t samples : setup.shard_sizes)
+    if (delta * static_cast<double>(samples) >= 1)
+      fail(ErrorCode::kUsage,
+           "privacy.delta is {}, expected less than 1 / {} (a worker's sample count); a larger delta allows a whole "
+           "sample to leak",
+           delta, samples);
+  if (setup.discriminator) check_dp_sgd(settings, setup);
+  return true;
+}
+
+std::unique_ptr<PrivacyEngine> PrivacyEngine::make(const Settings& settings, const Setup& setup,
+                                                   std::shared_ptr<Device> device) {
+  if (!enabled(settings, setup)) return nullptr;
+  return std::unique_ptr<PrivacyEngine>(new PrivacyEngine(settings, setup, std::move(device)));
+}
+
+PrivacyEngine::PrivacyEngine(const Settings& settings, const Setup& setup, std::shared_ptr<Device> device)
+    : shard_sizes_(setup.shard_sizes),
+      batch_(setup.batch),
+      local_steps_(setup.discriminator ? setup.local_steps : 0),
+      max_rows_(max_batch_size(setup.batch)),
+      delta_(settings.number("privacy.delta")),
+      max_grad_norm_(static_cast<float>(settings.number("privacy.max_grad_norm"))),
+      clips_fakes_(settings.flag("privacy.clip_fakes")),
+      step_{static_cast<double>(batch_) / static_cast<double>(std::ranges::min(shard_sizes_)),
+            settings.number("privacy.noise_multiplier")},
+      release_noise_(!setup.discriminator             ? step_.noise_multiplier
+                     : settings.has(kReleaseNoiseKey) ? settings.number(kReleaseNoiseKey)
+                                                      : 0),
+      device_(std::move(device)),
+      positions_(device_, std::ssize(shard_sizes_) * max_rows_),
+      steps_(shard_sizes_.size()),
+      steps_per_iteration_(local_steps_) {
+  if (release_noise_ > 0) release_cost_ = Accountant(1, release_noise_);
+  if (local_steps_ == 0) return;
+  step_cost_ = Accountant(step_.sample_rate, step_.noise_multiplier);
+  if (const double target = settings.number("privacy.epsilon"); target > 0)
+    step_limit_ = release_cost_.affordable_steps(step_cost_, {target, delta_});
+}
+
+PrivacyEngine::PoissonBatch PrivacyEngine::sample(const std::vector<int64_t>& workers) {
+  std::vector<std::vector<int32_t>> drawn;
+  int64_t rows = 0;
+  for (const int64_t worker : workers) {
+    const auto m = static_cast<double>(shard_sizes_[worker]);
+    if (budget_guard_) budget_guard_(worker, {static_cast<double>(batch_) / m, step_.noise_multiplier});
+    const double log_skip_probability = std::log1p(-static_cast<double>(batch_) / m);
+    std::vector<int32_t>& positions = drawn.emplace_back();
+    // The gap between two selected samples is geometrically distributed.
+    for (double at = 0; std::ssize(positions) < max_rows_; ++at) {
+      at += std::floor(std::log(random_.uniform()) / log_skip_probability);
+      if (at >= m) break;
+      positions.push_back(static_cast<int32_t>(at));
+    }
+    rows = std::max(rows, std::ssize(positions));
+  }
+  PoissonBatch batches{.positions = {positions_.data(), rows}};
+  std::vector<int32_t> positions;
+  for (std::vector<int32_t>& batch : drawn) {
+    batches.sizes.push_back(std::ssize(batch));
+    batch.resize(rows, 0);
+    positions.insert(positions.end(), batch.begin(), batch.end());
+  }
+  device_->upload(positions_.data(), positions.data(), positions.size() * sizeof(int32_t));
+  return batches;
+}
+
+RandomKey PrivacyEngine::secret_key() {
+  return {.seed = random_.bits(), .stream = static_cast<uint32_t>(RandomStream::kPrivacy)};
+}
+
+std::vector<float> PrivacyEngine::noisy_mean(std::span<double> sum) {
+  random_.add_noise(sum, step_.noise_multiplier * max_grad_norm_);
+  std::vector<float> mean(sum.size());
+  for (size_t i = 0; i < sum.size(); ++i) mean[i] = static_cast<float>(sum[i] / static_cast<double>(batch_));
+  return mean;
+}
+
+void PrivacyEngine::set_release_folder(std::string folder, std::string run_fingerprint) {
+  release_folder_ = std::move(folder);
+  run_fingerprint_ = std::move(run_fingerprint);
+}
+
+bool PrivacyEngine::has_releases(const std::string& folder) {
+  std::error_code missing;
+  return std::ranges::any_of(std::filesystem::directory_iterator(folder, missing), [](const auto& file) {
+    return file.path().filename().string().starts_with(kReleasePrefix) && file.path().extension() == ".safetensors";
+  });
+}
+
+std::vector<float> PrivacyEngine::release(int64_t worker, int64_t size,
+                                          const std::function<std::vector<double>()>& statistic) {
+  if (release_noise_ == 0)
+    fail(ErrorCode::kUsage, "the algorithm releases a statistic, but does not declare {}", kReleaseNoiseKey);
+  if (const auto known = releases_.find(worker); known != releases_.end()) return known->second;
+  const std::string path =
+      release_folder_.empty() ? "" : fmt::format("{}/{}{}.safetensors", release_folder_, kReleasePrefix, worker);
+  if (std::filesystem::exists(path)) {
+    const SafetensorsFile file = SafetensorsFile::open(path);
+    file.verify();
+    if (file.metadata("run") != run_fingerprint_ || file.at("values").shape != std::vector{size})
+      fail(ErrorCode::kUsage,
+           "{} was released with other settings or data; the privacy budget already spent cannot be reset: use the "
+           "same ones, or start in another folder",
+           path);
+    return releases_[worker] = file.at("values", "F32", {size}).values<float>();
+  }
+  std::vector<double> exact = statistic();  // first, so that a kill during a long computation forfeits no budget
+  if (std::ssize(exact) != size)
+    fail(ErrorCode::kUsage, "release() expected a statistic of {} values, got {}", size, exact.size());
+  if (budget_guard_) budget_guard_(worker, {1, release_noise_});
+  random_.add_noise(exact, release_noise_);
+  const std::vector<float> noisy(exact.begin(), exact.end());
+  if (!path.empty()) {
+    SafetensorsWriter file;
+    file.add("values", "F32", {size}, noisy.data());
+    file.metadata("run", run_fingerprint_);
+    make_folder(release_folder_);
+    file.write(path);
+  }
+  return releases_[worker] = noisy;
+}
+
+void PrivacyEngine::account(const std::vector<int64_t>& workers, int64_t iteration) {
+  if (std::exchange(last_iteration_, iteration) != iteration) steps_before_ = steps_;
+  for (const int64_t worker : workers)
+    steps_per_iteration_ = std::max(steps_per_iteration_, ++steps_[worker] - steps_before_[worker]);
+}
+
+std::string PrivacyEngine::fingerprint() const {
+  if (local_steps_ == 0) return fmt::format("privacy.noise_multiplier {} in one release", release_noise_);
+  return fmt::format("privacy.noise_multiplier {} in {} steps of {} from {} samples{}", step_.noise_multiplier,
+                     local_steps_, batch_, std::ranges::min(shard_sizes_),
+                     release_noise_ > 0 ? fmt::format(" and {} in one release", release_noise_) : "");
+}
+
+int64_t PrivacyEngine::accounted_steps() const { return std::ranges::max(steps_) + replayed_ * steps_per_iteration_; }
+
+int64_t PrivacyEngine::affordable_iterations() const {
+  constexpr int64_t kUnlimited = int64_t{1} << 40;
+  if (step_limit_ == INT64_MAX) return kUnlimited;
+  return std::clamp<int64_t>((step_limit_ - accounted_steps()) / std::max(steps_per_iteration_, local_steps_), 0,
+                             kUnlimited);
+}
+
+PrivacyEngine::Spent PrivacyEngine::spent() const {
+  Spent spent{Accountant(release_cost_).compose(step_cost_, accounted_steps()).epsilon(delta_), delta_};
+  if (release_noise_ > 0) spent.mechanisms.push_back({"embedding", {1, release_noise_}, 1});
+  if (local_steps_ > 0) spent.mechanisms.push_back({"dp-sgd", step_, accounted_steps()});
+  return spent;
+}
+
+nlohmann::json PrivacyEngine::Spent::to_json() const {
+  nlohmann::json list = nlohmann::json::array();
+  for (const Use& use : mechanisms)
+    list.push_back({{"name", use.name},
+                    {"sample_rate", use.mechanism.sample_rate},
+                    {"noise_multiplier", use.mechanism.noise_multiplier},
+                    {"steps", use.steps}});
+  return {{"epsilon", epsilon}, {"delta", delta}, {"mechanisms", list}};
+}
+
+}  // namespace agon

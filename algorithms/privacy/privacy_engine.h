@@ -1,0 +1,163 @@
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <map>
+#include <memory>
+#include <nlohmann/json_fwd.hpp>
+#include <span>
+#include <string>
+#include <vector>
+
+#include "algorithms/privacy/accountant.h"
+#include "algorithms/privacy/secure_random.h"
+#include "engine/config/settings.h"
+#include "engine/nn/batched_model.h"
+
+namespace agon {
+
+/// Returns whether `settings` ask for differential privacy, by a target epsilon or by a noise multiplier.
+bool is_private(const Settings& settings);
+
+/// Holds the sampling, noise and accounting of all Gaussian mechanisms of a run, like Opacus's class of the same name.
+///
+/// There are two mechanisms. In a step of DP-SGD (Abadi et al. 2016), each sample of a shard of m samples takes part
+/// with probability b/m (Poisson sampling), its gradient is clipped, and noise is added to the sum; see
+/// Discriminators::dp_sgd_step(). In a release, a worker adds noise to one statistic of its whole shard, once in a run.
+/// Sampling and noise come from a SecureRandom, which no checkpoint holds, because run.seed is public.
+class PrivacyEngine {
+ public:
+  /// Describes the training run.
+  struct Setup {
+    std::shared_ptr<const Network> discriminator;  ///< null if the algorithm has none, and so takes no DP-SGD steps
+    std::vector<int64_t> shard_sizes;              ///< [N] samples per worker
+    int64_t batch;                                 ///< b, the expected batch size
+    int64_t local_steps;                           ///< L, discriminator steps per iteration
+    Precision precision;                           ///< must be fp32 for DP-SGD
+    bool has_penalty;                              ///< gradient penalties are not supported
+    bool relativistic;                             ///< the relativistic loss is not supported
+  };
+
+  /// Returns the privacy.* keys of all algorithms.
+  static std::vector<Settings::Option> options();
+  /// Returns the key privacy.embedding_noise_multiplier, which an algorithm declares if it uses both mechanisms.
+  /// Without discriminators, release() uses privacy.noise_multiplier.
+  static Settings::Option release_option();
+
+  /// Returns is_private(settings). Throws Error(kUsage) if that is true, but the guarantee would not hold.
+  static bool enabled(const Settings& settings, const Setup& setup);
+  /// Returns the engine of a run, or null if it is not enabled().
+  static std::unique_ptr<PrivacyEngine> make(const Settings& settings, const Setup& setup,
+                                             std::shared_ptr<Device> device);
+
+  // DP-SGD.
+
+  /// Describes the Poisson-sampled real batches of R workers.
+  struct PoissonBatch {
+    std::vector<int64_t> sizes;           ///< [R] samples in each batch
+    StridedPtr<const int32_t> positions;  ///< [R, largest size] indices into the shards, padded with 0
+  };
+  /// Draws one batch for each of `workers`. The result is valid until the next call.
+  PoissonBatch sample(const std::vector<int64_t>& workers);
+  /// Returns the maximum batch size. Larger draws are truncated; their probability is below 1e-20, negligible next to
+  /// delta.
+  int64_t max_rows() const { return max_rows_; }
+  /// Returns the L2 norm to which each sample's gradient is clipped.
+  float max_grad_norm() const { return max_grad_norm_; }
+  /// Returns whether the gradients of generated samples are clipped, too.
+  bool clips_fakes() const { return clips_fakes_; }
+  /// Returns a fresh secret key for the dropout and augmentation of one sample.
+  RandomKey secret_key();
+  /// Adds fresh noise to a sum of clipped gradients [P], in place, and returns it divided by b. Only this result may be
+  /// used: everything that is computed from it is post-processing.
+  std::vector<float> noisy_mean(std::span<double> sum);
+
+  // Releases.
+
+  /// Returns the standard deviation of the noise of release(), or 0 if the run has no release.
+  double release_noise() const { return release_noise_; }
+  /// Returns the `size` values of `statistic` with noise. Adding or removing a sample of the local `worker` must change
+  /// them by at most 1 in the L2 norm. Only the first call for a worker evaluates `statistic`. Later calls return the
+  /// same values, also after a crash, and so cost no privacy.
+  /// Throws Error(kUsage) if the run has no release, or if the stored one was made with other settings or data.
+  std::vector<float> release(int64_t worker, int64_t size, const std::function<std::vector<double>()>& statistic);
+  /// Sets the folder in which release() stores its results, and the fingerprint of the run that they belong to.
+  void set_release_folder(std::string folder, std::string run_fingerprint);
+  /// Returns whether release() has stored a result in `folder`.
+  static bool has_releases(const std::string& folder);
+
+  // Accounting.
+
+  /// Runs before a mechanism is applied to a local worker's samples. It throws to prevent that.
+  using BudgetGuard = std::function<void(int64_t worker, const GaussianMechanism& step)>;
+  /// Sets the guard, through which a site keeps its own account. The step counts below are shared with the server.
+  void set_budget_guard(BudgetGuard guard) { budget_guard_ = std::move(guard); }
+
+  /// Accounts one DP-SGD step to each of `workers` in `iteration`.
+  void account(const std::vector<int64_t>& workers, int64_t iteration);
+  /// Returns the parameters that determine epsilon, except the step count. Stored in checkpoints: do not reword it.
+  std::string fingerprint() const;
+  /// Sets the number of iterations that ran before an interruption and will run again; they count twice toward epsilon.
+  void set_replayed_iterations(int64_t iterations) { replayed_ = iterations; }
+  /// Returns the value of set_replayed_iterations().
+  int64_t replayed_iterations() const { return replayed_; }
+  /// Returns the step counts [N] of the workers, for checkpoints.
+  std::vector<int64_t>& steps() { return steps_; }
+  /// Returns the most steps that any worker has taken in one iteration, for checkpoints.
+  int64_t& steps_per_iteration() { return steps_per_iteration_; }
+  /// Returns how many more iterations are certain to stay within privacy.epsilon; a huge number if that is 0.
+  int64_t affordable_iterations() const;
+
+  /// Holds a spent privacy budget.
+  struct Spent {
+    /// Describes the repetitions of one mechanism.
+    struct Use {
+      std::string name;  ///< "embedding" or "dp-sgd"
+      GaussianMechanism mechanism;
+      int64_t steps;
+    };
+    double epsilon;
+    double delta;
+    std::vector<Use> mechanisms = {};  ///< their composition gives epsilon
+
+    /// Returns {epsilon, delta, mechanisms: [{name, sample_rate, noise_multiplier, steps}]}.
+    nlohmann::json to_json() const;
+  };
+  /// Returns the budget spent so far, which holds for any one sample of any worker: it combines the largest step count
+  /// with the smallest shard. A release counts from the start.
+  Spent spent() const;
+
+ private:
+  PrivacyEngine(const Settings& settings, const Setup& setup, std::shared_ptr<Device> device);
+
+  /// Returns the DP-SGD steps of the busiest worker, including replayed ones.
+  int64_t accounted_steps() const;
+
+
+  const std::vector<int64_t> shard_sizes_;
+  const int64_t batch_;
+  const int64_t local_steps_;  // 0 without DP-SGD
+  const int64_t max_rows_;
+  const double delta_;
+  const float max_grad_norm_;
+  const bool clips_fakes_;
+  const GaussianMechanism step_;  // at the smallest shard
+  const double release_noise_;
+  Accountant step_cost_;
+  Accountant release_cost_;
+  int64_t step_limit_ = INT64_MAX;  // follows from privacy.epsilon
+  SecureRandom random_;
+  BudgetGuard budget_guard_;
+  std::shared_ptr<Device> device_;
+  Buffer<int32_t> positions_;          // [N, max_rows]
+  std::vector<int64_t> steps_;         // [N]
+  std::vector<int64_t> steps_before_;  // [N], before last_iteration_
+  int64_t last_iteration_ = -1;
+  int64_t steps_per_iteration_;
+  int64_t replayed_ = 0;
+  std::string release_folder_;
+  std::string run_fingerprint_;
+  std::map<int64_t, std::vector<float>> releases_;  // by worker
+};
+
+}  // namespace agon
