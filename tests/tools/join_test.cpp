@@ -54,11 +54,11 @@ class Sites : public Cli {
     return fmt::format("join 127.0.0.1:{} --data {} --out {}-parts {} {}", port_, data, fs::path(data).stem().string(),
                        more.find("--max-epsilon") == std::string::npos ? "--trust-server" : "", more);
   }
-  /// Waits for a child to exit. Fails if it logs nothing for 30 seconds.
+  /// Waits for a child to exit. Fails if it logs nothing for two minutes; a dry run under the sanitizers can take one.
   Outcome wait_exit(pid_t child, const std::string& name) {
     using namespace std::chrono_literals;
     size_t log = 0;
-    for (auto silent = 0ms; !has_ended(child) && silent < 30s; silent += 5ms) {
+    for (auto silent = 0ms; !has_ended(child) && silent < 120s; silent += 5ms) {
       std::this_thread::sleep_for(5ms);
       if (const size_t now = contents(folder_ / (name + ".err")).size(); now != log) {
         log = now;
@@ -245,8 +245,11 @@ TEST_F(Sites, RejoinOnlyTheirOwnRun) {
   EXPECT_EQ(parts(), 2);
 }
 
+// Without swaps all iterations are alike, so the dry run of --check traces only a few of them.
+const std::string kEndless = "--set run.iterations=100000000 --set algorithm.swap_epochs=0";
+
 TEST_F(Sites, MayJoinLate) {
-  const pid_t server = serve("--late 1 --set run.iterations=100000000 --set run.log_every=100");
+  const pid_t server = serve("--late 1 --set run.log_every=100 " + kEndless);
   const pid_t two = spawn("two", join("sites/site-2.safetensors", "--name second"));
   ASSERT_TRUE(logs("server", "second connected"));
   // A check request does not affect a connected site of the same name.
@@ -327,7 +330,7 @@ TEST_F(Sites, ReconnectAfterTotalOutage) {
 }
 
 TEST_F(Sites, WaitForASiteWithTheLastCheckpoint) {
-  const pid_t server = serve("--late 1 --set run.iterations=100000000 --set run.checkpoint_every=50");
+  const pid_t server = serve("--late 1 --set run.checkpoint_every=50 " + kEndless);
   ASSERT_EQ(wait_exit(spawn("two", join("sites/site-2.safetensors", "--check")), "two").code, 0);
   const pid_t lost = spawn("one", join("sites/site-1", ""));
   ASSERT_TRUE(wait_for_checkpoint(150));
