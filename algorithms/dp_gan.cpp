@@ -16,6 +16,7 @@ class DpGan final : public Algorithm {
   explicit DpGan(TrainContext& context)
       : Algorithm(context),
         warm_start_steps_(context.settings().integer("algorithm.warm_start", 0, 100'000)),
+        embedding_weight_(warm_start_steps_ > 0 ? context.settings().number("algorithm.embedding_weight", 0, 1e6) : 0),
         shares_discriminator_(context.settings().flag("algorithm.shared_discriminator")),
         embedding_(context, warm_start_steps_ > 0 ? MeanEmbedding::make_features(context) : nullptr),
         G_(context, Place::kServer,
@@ -43,15 +44,18 @@ class DpGan final : public Algorithm {
     // Workers: L steps of DP-SGD, each on new fakes. A shared discriminator averages the gradients, and so their noise.
     const int64_t N = std::ssize(workers().owners());
     const GradHook all_reduce = [&](BatchedModel& D) { world().all_reduce(D); };
+    Batch X;
     for (step_ = 0; step_ < gan().local_steps; ++step_) {
-      const Batch X = G_.generate(static_cast<uint32_t>(step_)).as_replicas(gan().workers).replicas(0, N);
-      world().scatter(X, {{.shift = N - 1, .to = D_.fake_batch()}});  // the n-th worker gets the n-th batch
+      X = G_.generate(static_cast<uint32_t>(step_));
+      // The n-th worker gets the n-th batch.
+      world().scatter(X.as_replicas(gan().workers).replicas(0, N), {{.shift = N - 1, .to = D_.fake_batch()}});
       D_.step(step_, shares_discriminator_ && N > 1 ? all_reduce : GradHook());
     }
 
     // Server: one step with the workers' feedback on the last fakes, which is post-processing.
     copy(world().device(), D_.fake_batch(), D_.feedback_batch());
     world().reduce(D_.feedback(), N - 1, 1.f / static_cast<float>(N * gan().batch), feedback_, N);
+    if (embedding_weight_ > 0) add_embedding_gradient(X);
     G_.train_step(feedback_);
   }
   const BatchedModel& eval_generators() const override { return G_.model(); }
@@ -76,6 +80,17 @@ class DpGan final : public Algorithm {
     G.copy_from(model, 0, G.replicas());
   }
 
+  /// Adds the gradient of DP-MERF's loss to the feedback on `X`. It keeps a noisy discriminator from collapsing G.
+  void add_embedding_gradient(const Batch& X) {
+    const Tensor gradient = embedding_.gradient(G_.latents(), X);
+    if (!world().is_server()) return;
+    world().device().run(ops::Axpby{.replicas = 1,
+                                    .count = gradient.size_per_replica(),
+                                    .x = gradient.block(),
+                                    .y = feedback_.view().block(),
+                                    .b = static_cast<float>(embedding_weight_ / static_cast<double>(gradient.batch))});
+  }
+
   /// Returns the class frequencies [classes] of `worker`, from its noisy counts.
   std::vector<double> frequencies(int64_t worker) const {
     std::vector<double> p;
@@ -87,7 +102,8 @@ class DpGan final : public Algorithm {
 
   /// Fills `labels` [1, N b] so that each worker's batch has its class frequencies, by systematic sampling.
   void sample_labels(const Labels& labels) {
-    HostRandom random(gan().seed, RandomStream::kLabels, kServerRandomId, world().iteration(), static_cast<uint32_t>(step_));
+    HostRandom random(gan().seed, RandomStream::kLabels, kServerRandomId, world().iteration(),
+                      static_cast<uint32_t>(step_));
     const std::vector<int64_t>& owners = workers().owners();
     std::vector<int32_t> values;
     for (int64_t n = 0; n < gan().workers; ++n) {
@@ -96,7 +112,8 @@ class DpGan final : public Algorithm {
       const double offset = random.uniform();
       for (int64_t i = 0; i < gan().batch; ++i) {
         const double quantile = (static_cast<double>(i) + offset) / static_cast<double>(gan().batch);
-        values.push_back(static_cast<int32_t>(std::upper_bound(cumulative.begin(), cumulative.end() - 1, quantile) - cumulative.begin()));
+        values.push_back(static_cast<int32_t>(std::upper_bound(cumulative.begin(), cumulative.end() - 1, quantile) -
+                                              cumulative.begin()));
       }
     }
     world().device().upload(labels.data, values.data(), values.size() * sizeof(int32_t));
@@ -110,6 +127,7 @@ class DpGan final : public Algorithm {
   }
 
   const int64_t warm_start_steps_;
+  const double embedding_weight_;
   const bool shares_discriminator_;
   MeanEmbedding embedding_;
   Generators G_;
@@ -121,14 +139,17 @@ class DpGan final : public Algorithm {
 
 std::vector<Settings::Option> options() {
   std::vector<Settings::Option> list = MeanEmbedding::options();
-  list.insert(list.end(),
-              {{"algorithm.local_steps", "3", "Number of discriminator steps L, each on new fakes, per generator step."},
-               {"algorithm.warm_start", "600",
-                "Number of DP-MERF steps that initialize the generator; with 0, the workers release only class counts."},
-               {"algorithm.shared_discriminator", "true",
-                "Whether the workers train one discriminator, by an all-reduce of their noisy gradients, instead of one "
-                "each."},
-               PrivacyEngine::release_option()});
+  list.insert(
+      list.end(),
+      {{"algorithm.local_steps", "3", "Number of discriminator steps L, each on new fakes, per generator step."},
+       {"algorithm.warm_start", "600",
+        "Number of DP-MERF steps that initialize the generator; with 0, the workers release only class counts."},
+       {"algorithm.embedding_weight", "0.0",
+        "Weight with which DP-MERF's loss stays in the generator's objective after a warm start."},
+       {"algorithm.shared_discriminator", "true",
+        "Whether the workers train one discriminator, by an all-reduce of their noisy gradients, instead of one "
+        "each."},
+       PrivacyEngine::release_option()});
   return list;
 }
 

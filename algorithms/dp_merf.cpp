@@ -42,7 +42,8 @@ std::vector<Settings::Option> options() {
 
 const AlgorithmRegistration registration{
     {.name = "dp-merf",
-     .description = "DP-MERF: each worker sends one noisy summary, to which the server fits the generator (Harder et al. 2021)",
+     .description =
+         "DP-MERF: each worker sends one noisy summary, to which the server fits the generator (Harder et al. 2021)",
      .options = options(),
      .make = make<DpMerf>,
      .has_discriminators = false}};

@@ -161,7 +161,7 @@ PrivacyEngine::Setup GanConfig::privacy_setup() const {
           .batch = batch,
           .local_steps = local_steps,
           .precision = precision,
-          .has_penalty = static_cast<bool>(penalty),
+          .has_penalty = penalty && penalty.at != Penalty::At::kGenerated,  // R2 reads no real sample
           .relativistic = relativistic};
 }
 
@@ -304,10 +304,11 @@ void check_site_shards(const Settings& settings, const GanConfig& gan, const Sit
   for (int64_t worker = 0; worker < std::ssize(sizes); ++worker)
     if (const auto [owner, is_new] = owners.emplace(sites.all().checksums[worker], worker);
         !is_new && owner->first != 0)
-      fail(ErrorCode::kUsage,
-           "worker {} at {} has the same data as worker {} at {}, but privacy accounting assumes that each sample is at "
-           "one worker; remove the duplicate",
-           worker, sites.site_of(worker), owner->second, sites.site_of(owner->second));
+      fail(
+          ErrorCode::kUsage,
+          "worker {} at {} has the same data as worker {} at {}, but privacy accounting assumes that each sample is at "
+          "one worker; remove the duplicate",
+          worker, sites.site_of(worker), owner->second, sites.site_of(owner->second));
 }
 
 TrainContext::TrainContext(const Settings& settings, const DataShape& data)
@@ -332,7 +333,8 @@ void TrainContext::init_privacy() {
   shards_->seal();
   state_->add_per_worker("private steps", privacy_->steps());
   // All ranks must agree on the iteration at which the budget ends.
-  if (settings_.number("privacy.epsilon") > 0) state_->add("private steps per iteration", privacy_->steps_per_iteration());
+  if (settings_.number("privacy.epsilon") > 0)
+    state_->add("private steps per iteration", privacy_->steps_per_iteration());
 }
 
 BatchedModel& TrainContext::add_model(const std::string& name, std::shared_ptr<const Network> network,

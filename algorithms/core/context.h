@@ -50,8 +50,8 @@ struct Penalty {
 struct GanConfig {
   GeneratorSpec generator;
   std::shared_ptr<const Network> discriminator;  ///< null unless AlgorithmKind::has_discriminators
-  ops::GanLoss loss;          ///< only `kind` and `classes` are set
-  bool relativistic = false;  ///< the loss takes differences of real and generated logits
+  ops::GanLoss loss;                             ///< only `kind` and `classes` are set
+  bool relativistic = false;                     ///< the loss takes differences of real and generated logits
   Penalty penalty;
   Precision precision;
   int64_t batch;        ///< b, samples per batch

@@ -178,6 +178,7 @@ void Discriminators::dp_sgd_step(int64_t l, const GradHook& grad_hook) {
     model_.backward(Grads::kParams);
   }
   if (R > 0) device.run(ops::Axpby{.replicas = R, .count = P, .x = noisy_mean, .y = model_.gradients()});
+  if (is_penalized()) penalize(l);  // at generated samples only
   if (grad_hook) grad_hook(model_);
   model_.optimizer().step();
 }

@@ -198,11 +198,11 @@ std::vector<Settings::Option> run_options() {
 int64_t iterations_of(const Settings& settings) { return settings.integer("run.iterations", 1, 999'999'999); }
 
 PartitionOptions partition_options(const Settings& settings) {
-  if (settings.text("data.partition") == "diet" && is_private(settings) &&
-      settings.integer("world.workers") > 1)
-    fail(ErrorCode::kUsage,
-         "data.partition \"diet\" gives a sample to several workers, but privacy accounting assumes that each sample is "
-         "at one worker; choose another partition");
+  if (settings.text("data.partition") == "diet" && is_private(settings) && settings.integer("world.workers") > 1)
+    fail(
+        ErrorCode::kUsage,
+        "data.partition \"diet\" gives a sample to several workers, but privacy accounting assumes that each sample is "
+        "at one worker; choose another partition");
   return {.kind = settings.text("data.partition"),
           .skew = settings.number("data.skew", 0, 100),
           .alpha = settings.number("data.alpha", 1e-6, 1e6),

@@ -47,7 +47,8 @@ class FourierFeatures final : public FeatureMap {
       const auto others = static_cast<float>(members.size() - 1);
       for (const int64_t i : members) {
         // Leaving sample i out of the mean removes the bias toward too little variety.
-        const Eigen::RowVectorXf error = (others > 0 ? Eigen::RowVectorXf((sum - phi.row(i)) / others) : sum) - means_.row(y);
+        const Eigen::RowVectorXf error =
+            (others > 0 ? Eigen::RowVectorXf((sum - phi.row(i)) / others) : sum) - means_.row(y);
         total += error.dot(phi.row(i) - means_.row(y));
         dphases.row(i) = 2 * (error.tail(count_).cwiseProduct(phi.row(i).head(count_)) -
                               error.head(count_).cwiseProduct(phi.row(i).tail(count_)));
@@ -104,7 +105,8 @@ class LowFrequencies {
       for (int64_t i = 0; i < std::min(H, count); ++i)
         for (int64_t j = 0; j < std::min(W, count); ++j) {
           const double frequency = 1 + cycles(i, H) * cycles(i, H) + cycles(j, W) * cycles(j, W);
-          all.push_back({frequency * (c > 0 ? 4 : 1), frequency, i, j, c});  // chroma has half the resolution, as in JPEG
+          all.push_back(
+              {frequency * (c > 0 ? 4 : 1), frequency, i, j, c});  // chroma has half the resolution, as in JPEG
         }
     std::ranges::stable_sort(all, {}, &Coefficient::rank);
     all.resize(count);

@@ -22,21 +22,23 @@ int64_t default_coefficients(const TrainContext& context) {
   const auto classes = static_cast<double>(std::max<int64_t>(1, gan.generator.classes));
   const double per_class = gan.mean_shard_size() * static_cast<double>(gan.workers) / classes;
   const double k = 11 * std::cbrt(per_class / std::max(pooled_noise(context, gan.workers), 0.25));
-  return std::max<int64_t>(1, std::llround(std::min(std::clamp(k, 16.0, 256.0), std::sqrt(2 * kMaxMessageValues / classes) - 3)));
+  return std::max<int64_t>(
+      1, std::llround(std::min(std::clamp(k, 16.0, 256.0), std::sqrt(2 * kMaxMessageValues / classes) - 3)));
 }
 
 }  // namespace
 
 std::vector<Settings::Option> MeanEmbedding::options() {
-  return {{"algorithm.features",
-           "\"auto\"",
-           "Features whose class means the workers send: random Fourier features, as in Harder et al. 2021, or products "
-           "of low-frequency DCT coefficients (quadratic); auto means quadratic for images and signals, and fourier for "
-           "points.",
-           {"auto", "fourier", "quadratic"}},
-          {"algorithm.frequencies", "0",
-           "Number of random Fourier frequencies, or of DCT coefficients, at most 2000; 0 means 1000, or 16 to 256 "
-           "depending on the samples per class and the noise."}};
+  return {
+      {"algorithm.features",
+       "\"auto\"",
+       "Features whose class means the workers send: random Fourier features, as in Harder et al. 2021, or products "
+       "of low-frequency DCT coefficients (quadratic); auto means quadratic for images and signals, and fourier for "
+       "points.",
+       {"auto", "fourier", "quadratic"}},
+      {"algorithm.frequencies", "0",
+       "Number of random Fourier frequencies, or of DCT coefficients, at most 2000; 0 means 1000, or 16 to 256 "
+       "depending on the samples per class and the noise."}};
 }
 
 std::unique_ptr<FeatureMap> MeanEmbedding::make_features(const TrainContext& context) {
@@ -92,7 +94,8 @@ std::vector<double> MeanEmbedding::class_sums(int64_t worker) {
   const int64_t m = gan.shard_sizes[worker], D = gan.sample().size();
   // The rounding errors of two sums of m terms differ by less than this.
   const double margin = 0x1p-52 * static_cast<double>(m * m + width());
-  const double count = count_weight() / (1 + margin), max_norm = std::sqrt(1 - count_weight() * count_weight()) / (1 + margin);
+  const double count = count_weight() / (1 + margin),
+               max_norm = std::sqrt(1 - count_weight() * count_weight()) / (1 + margin);
 
   const BatchBuffer buffer(context_.device(), 1, kChunk, gan.sample(), gan.conditional());
   Buffer<int32_t> positions(context_.device(), kChunk);
@@ -104,9 +107,11 @@ std::vector<double> MeanEmbedding::class_sums(int64_t worker) {
     std::iota(chunk.begin(), chunk.end(), static_cast<int32_t>(first));
     positions.set(chunk);
     const Batch batch = buffer.view().rows(0, std::ssize(chunk));
-    context_.shards().sample_at({positions.data(), 0}, context_.rng().key_for_worker(worker, RandomStream::kSamples), batch);
+    context_.shards().sample_at({positions.data(), 0}, context_.rng().key_for_worker(worker, RandomStream::kSamples),
+                                batch);
     const std::vector<float> samples = to_host(device, batch.x);
-    const std::vector<int32_t> labels = batch.y ? to_host<int32_t>(device, batch.y.data, batch.y.batch) : std::vector<int32_t>(chunk.size());
+    const std::vector<int32_t> labels =
+        batch.y ? to_host<int32_t>(device, batch.y.data, batch.y.batch) : std::vector<int32_t>(chunk.size());
     for (size_t i = 0; i < chunk.size(); ++i) {
       double* const row = &sums.at(labels[i] * width());
       row[0] += count;
@@ -130,7 +135,8 @@ bool MeanEmbedding::gather() {
   for (const int64_t worker : senders) {
     trace.set_active_workers({worker});
     if (features_)
-      trace.record_compute(false, "features", static_cast<double>(gan.shard_sizes[worker]) * features_->embed_flops(), 0);
+      trace.record_compute(false, "features", static_cast<double>(gan.shard_sizes[worker]) * features_->embed_flops(),
+                           0);
   }
   trace.set_active_workers(context_.membership().owners());
 

@@ -30,7 +30,9 @@ class MeanEmbedding {
   /// Returns whether no worker has sent its message.
   bool empty() const;
   /// Returns the noisy class counts [classes] of `worker`, which may be negative. Valid on the server.
-  std::span<const float> class_counts(int64_t worker) const { return std::span(counts_).subspan(worker * classes_, classes_); }
+  std::span<const float> class_counts(int64_t worker) const {
+    return std::span(counts_).subspan(worker * classes_, classes_);
+  }
 
   /// Fills `labels` [1, B] evenly, so that each label occurs at least twice.
   void sample_labels(const Labels& labels) const;

@@ -10,7 +10,6 @@
 
 namespace agon {
 
-
 /// Records every differentially private release of one dataset on disk before it happens, and refuses those that would
 /// exceed the budget.
 ///
@@ -53,7 +52,6 @@ class PrivacyLedger {
   const Accountant& step(const GaussianMechanism& mechanism);
   /// Returns whether the version `name` shares enough samples with this one.
   bool overlaps(const std::string& name);
-
 
   const std::string folder_;
   const std::string name_;    // the dataset's checksum

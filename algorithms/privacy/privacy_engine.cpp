@@ -30,7 +30,8 @@ void check_dp_sgd(const Settings& settings, const PrivacyEngine::Setup& setup) {
          settings.text("run.precision"));
   if (setup.has_penalty || setup.relativistic)
     fail(ErrorCode::kUsage,
-         "DP-SGD does not support gradient penalties or the relativistic loss, which use real samples outside the "
+         "DP-SGD does not support gradient penalties other than \"r2\" or the relativistic loss, which use real "
+         "samples outside the "
          "clipped per-sample gradients; change discriminator.penalty or gan.loss");
   if (const Network::Node* const node =
           setup.discriminator->find([](const Network::Node& node) { return node.layer->mixes_samples(); }))
@@ -47,20 +48,21 @@ bool is_private(const Settings& settings) {
 }
 
 std::vector<Settings::Option> PrivacyEngine::options() {
-  return {{"privacy.epsilon", "0.0",
-           "Epsilon that the run may spend, from 0.01; the noise, and the other privacy keys that are not set, follow "
-           "from it. 1 is strict, 10 is weak, and 0 sets no target."},
-          {"privacy.delta", "0.0",
-           "Delta of the (epsilon, delta) guarantee, which must be less than 1 / samples. With privacy.epsilon, 0 means "
-           "1e-5, or 0.5 / samples from 100,000 samples on; without, it must be set."},
-          {"privacy.noise_multiplier", "0.0",
-           "Standard deviation of the Gaussian noise, as a multiple of privacy.max_grad_norm in DP-SGD, and of the "
-           "sensitivity in dp-merf; 0 derives it from privacy.epsilon, or disables differential privacy if that is 0."},
-          {"privacy.max_grad_norm", "0.0",
-           "L2 norm to which DP-SGD clips the gradient of each sample; must be set unless privacy.epsilon is."},
-          {"privacy.clip_fakes", "false",
-           "Whether DP-SGD clips the gradients of generated samples like those of real ones, which keeps the two in "
-           "balance; privacy.epsilon turns it on by default."}};
+  return {
+      {"privacy.epsilon", "0.0",
+       "Epsilon that the run may spend, from 0.01; the noise, and the other privacy keys that are not set, follow "
+       "from it. 1 is strict, 10 is weak, and 0 sets no target."},
+      {"privacy.delta", "0.0",
+       "Delta of the (epsilon, delta) guarantee, which must be less than 1 / samples. With privacy.epsilon, 0 means "
+       "1e-5, or 0.5 / samples from 100,000 samples on; without, it must be set."},
+      {"privacy.noise_multiplier", "0.0",
+       "Standard deviation of the Gaussian noise, as a multiple of privacy.max_grad_norm in DP-SGD, and of the "
+       "sensitivity in dp-merf; 0 derives it from privacy.epsilon, or disables differential privacy if that is 0."},
+      {"privacy.max_grad_norm", "0.0",
+       "L2 norm to which DP-SGD clips the gradient of each sample; must be set unless privacy.epsilon is."},
+      {"privacy.clip_fakes", "false",
+       "Whether DP-SGD clips the gradients of generated samples like those of real ones, which keeps the two in "
+       "balance; privacy.epsilon turns it on by default."}};
 }
 
 Settings::Option PrivacyEngine::release_option() {
@@ -72,7 +74,8 @@ Settings::Option PrivacyEngine::release_option() {
 bool PrivacyEngine::enabled(const Settings& settings, const Setup& setup) {
   if (!is_private(settings)) return false;
   if (settings.number("privacy.noise_multiplier") == 0)
-    fail(ErrorCode::kUsage, "privacy.epsilon is set, but privacy.noise_multiplier is still 0; call auto_config() first");
+    fail(ErrorCode::kUsage,
+         "privacy.epsilon is set, but privacy.noise_multiplier is still 0; call auto_config() first");
   std::vector<const char*> required = {"privacy.delta"};
   if (setup.discriminator) required.insert(required.begin(), "privacy.max_grad_norm");
   if (settings.has(kReleaseNoiseKey)) required.push_back(kReleaseNoiseKey);

@@ -34,7 +34,7 @@ class PrivacyEngine {
     int64_t batch;                                 ///< b, the expected batch size
     int64_t local_steps;                           ///< L, discriminator steps per iteration
     Precision precision;                           ///< must be fp32 for DP-SGD
-    bool has_penalty;                              ///< gradient penalties are not supported
+    bool has_penalty;                              ///< a gradient penalty reads real samples, which is not supported
     bool relativistic;                             ///< the relativistic loss is not supported
   };
 
@@ -132,7 +132,6 @@ class PrivacyEngine {
 
   /// Returns the DP-SGD steps of the busiest worker, including replayed ones.
   int64_t accounted_steps() const;
-
 
   const std::vector<int64_t> shard_sizes_;
   const int64_t batch_;

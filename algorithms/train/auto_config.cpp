@@ -66,7 +66,8 @@ bool has_discriminators(const Settings& settings) {
 /// dp-merf fits its generator in a few thousand steps, however many samples there are.
 double default_tflop(const Settings& settings, const DataShape& data) {
   if (has_discriminators(settings)) return default_gan_tflop(data);
-  return data.sample.flat() ? 0.1 : std::ceil(static_cast<double>(data.sample.height * data.sample.width) / kMnistPixels);
+  return data.sample.flat() ? 0.1
+                            : std::ceil(static_cast<double>(data.sample.height * data.sample.width) / kMnistPixels);
 }
 
 /// A discriminator that sees only a few hundred images overfits them, so small datasets get fewer workers. For a target
@@ -90,7 +91,11 @@ int64_t batch_size(const Problem& problem, int64_t workers) {
 /// extrapolated.
 int64_t channels_at(const Problem& problem, int64_t level) {
   const double budget = problem.relative_tflop();
-  const int64_t width = problem.has_target || !problem.is_gan ? 16 : budget < 2 ? 8 : budget < 50 ? 16 : budget < 800 ? 32 : 64;
+  const int64_t width = problem.has_target || !problem.is_gan ? 16
+                        : budget < 2                          ? 8
+                        : budget < 50                         ? 16
+                        : budget < 800                        ? 32
+                                                              : 64;
   return width << std::min<int64_t>(level - 1, 2);
 }
 
@@ -200,7 +205,8 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
     return;
   }
   const int64_t batch = batch_size(problem, settings.integer("world.workers", 1));
-  choose("algorithm.batch_size", problem.is_private ? std::clamp<int64_t>(smallest_shard(settings, data), 1, batch) : batch);
+  choose("algorithm.batch_size",
+         problem.is_private ? std::clamp<int64_t>(smallest_shard(settings, data), 1, batch) : batch);
   if (settings.text("algorithm.name") == "lipizzaner") return;  // evolves its own learning rates
   choose("gan.latent_dim", 64);                                 // MNIST: 92.5 with 16, 93.5 with 64, 93.3 with 160
   // MNIST loses about a point if either rate is halved, if both are raised two- to threefold, or with beta1 = 0.5.
@@ -244,7 +250,8 @@ PrivacyBudget privacy_target(const Settings& settings, const DataShape& data) {
   const double epsilon = settings.number("privacy.epsilon", 0, 1e6), delta = settings.number("privacy.delta", 0, 0.5);
   if (epsilon < 0.01)
     fail(ErrorCode::kUsage,
-         "privacy.epsilon is {:g}, which cannot be reached; expected at least 0.01 (1 is strict, and 10 is weak)", epsilon);
+         "privacy.epsilon is {:g}, which cannot be reached; expected at least 0.01 (1 is strict, and 10 is weak)",
+         epsilon);
   if (delta * static_cast<double>(data.count) >= 1)
     fail(ErrorCode::kUsage,
          "privacy.delta is {}, expected less than 1 / {} (the number of samples); a larger delta allows a whole sample "
@@ -273,7 +280,8 @@ Settings with_private_algorithm(const Settings& settings, const DataShape&) {
 /// Sets `key` to `noise`, rounded up to four digits. Throws Error(kUsage) if it is infinite.
 void set_noise(Settings& settings, const char* key, double noise) {
   if (!(noise < 1e5))
-    fail(ErrorCode::kUsage, "privacy.epsilon = {:g} cannot be reached at privacy.delta = {:g} with any {}; raise one of them{}",
+    fail(ErrorCode::kUsage,
+         "privacy.epsilon = {:g} cannot be reached at privacy.delta = {:g} with any {}; raise one of them{}",
          settings.number("privacy.epsilon"), settings.number("privacy.delta"), key,
          settings.has(kEmbeddingNoise) ? fmt::format(", or {}", kEmbeddingNoise) : "");
   const double unit = std::pow(10, std::floor(std::log10(noise)) - 3);
@@ -288,13 +296,15 @@ void choose_privacy_keys(Settings& settings, const DataShape& data) {
   const double noise = calibrate_noise(target.epsilon, target.delta);
   set_noise(settings, "privacy.noise_multiplier", noise);
   if (settings.has(kEmbeddingNoise) && settings.number(kEmbeddingNoise) == 0)
-    set_noise(settings, kEmbeddingNoise, noise / std::sqrt(settings.integer("algorithm.warm_start") > 0 ? kEmbeddingShare : 0.01));
+    set_noise(settings, kEmbeddingNoise,
+              noise / std::sqrt(settings.integer("algorithm.warm_start") > 0 ? kEmbeddingShare : 0.01));
   set_default(settings, "run.evaluate_every", 0);  // Epsilon does not cover scores.
   if (!has_discriminators(settings)) return;
   if (settings.number("privacy.max_grad_norm") == 0) settings.set("privacy.max_grad_norm=0.1");
   set_default(settings, "privacy.clip_fakes", true);
   const int64_t smallest = smallest_shard(settings, data);
-  set_default(settings, "algorithm.batch_size", std::clamp<int64_t>(smallest / 80, std::min<int64_t>(smallest, 16), 1024));
+  set_default(settings, "algorithm.batch_size",
+              std::clamp<int64_t>(smallest / 80, std::min<int64_t>(smallest, 16), 1024));
 }
 
 /// Sets the smallest noise multiplier with which the whole run stays within the target.
@@ -317,7 +327,8 @@ void calibrate(Settings& settings, const DataShape& data) {
     const int64_t L = settings.integer("algorithm.local_steps");
     if (steps != L * iterations_of(settings)) steps += 2 * L;
   }
-  set_noise(settings, "privacy.noise_multiplier", calibrate_noise(target.epsilon, target.delta, sample_rate, steps, others));
+  set_noise(settings, "privacy.noise_multiplier",
+            calibrate_noise(target.epsilon, target.delta, sample_rate, steps, others));
 }
 
 /// Returns what a user should know before a run spends its privacy budget.
@@ -343,7 +354,8 @@ std::vector<std::string> privacy_warnings(const Settings& settings, const DataSh
 }  // namespace
 
 bool needs_auto_config(const Settings& settings) {
-  return settings.is_text("run.iterations") || is_open(settings, "generator") || is_open(settings, "discriminator") || needs_noise(settings);
+  return settings.is_text("run.iterations") || is_open(settings, "generator") || is_open(settings, "discriminator") ||
+         needs_noise(settings);
 }
 
 Settings auto_config(Settings settings, const DataShape& data) {
@@ -383,7 +395,8 @@ Settings auto_config(Settings settings, const DataShape& data) {
     const FlopEstimate flops = estimate_flops(settings, data);
     const double once = flops.once / 1e12, each = flops.per_iteration / 1e12;
     if (once + each > problem.tflop) {
-      const double minutes = settings.number("run.minutes"), enough = std::max(once + each, default_tflop(settings, data));
+      const double minutes = settings.number("run.minutes"),
+                   enough = std::max(once + each, default_tflop(settings, data));
       fail(ErrorCode::kUsage,
            "the budget is {:g} TFLOP, but one iteration takes {:.3g}; raise run.tflop to about {:.3g}, or --minutes to "
            "about {:g} ({})",
@@ -418,7 +431,9 @@ std::vector<std::string> auto_config_warnings(const Settings& settings, const Da
         "images, which the generator is likely to copy; run `agon audit` there before releasing samples",
         tiny, sizes.size(), tiny == 1 ? "has" : "have", min_size, std::ranges::min(sizes)));
   if (settings.text("generator.net") != "auto") return warnings;
-  if (const int64_t iterations = settings.integer("run.iterations"); iterations < kMinIterations && !(settings.has("algorithm.warm_start") && settings.integer("algorithm.warm_start") > 0))
+  if (const int64_t iterations = settings.integer("run.iterations");
+      iterations < kMinIterations &&
+      !(settings.has("algorithm.warm_start") && settings.integer("algorithm.warm_start") > 0))
     warnings.push_back(fmt::format(
         "{} iterations are too few for recognizable samples, which take at least {}; raise --minutes or run.tflop",
         iterations, kMinIterations));

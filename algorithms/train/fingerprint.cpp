@@ -61,7 +61,8 @@ std::string run_fingerprint(const Settings& settings, const TrainContext& contex
   const std::string privacy = context.privacy() ? ", " + context.privacy()->fingerprint() : "";
   return fmt::format("{} with {} workers, batch {}, seed {}{}; generator {}; discriminator {}; data {:016x}",
                      settings.text("algorithm.name"), gan.workers, gan.batch, gan.seed, privacy,
-                     gan.generator.network->fingerprint(), gan.discriminator ? gan.discriminator->fingerprint() : "none",
+                     gan.generator.network->fingerprint(),
+                     gan.discriminator ? gan.discriminator->fingerprint() : "none",
                      data.sites ? data.sites->all().checksum : data.train.checksum());
 }
 

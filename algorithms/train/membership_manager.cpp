@@ -207,7 +207,8 @@ void MembershipManager::readmit(const std::vector<int>& ranks) {
   world.set_alive(alive);
   const auto check = [](bool is_consistent) {
     if (!is_consistent)
-      fail(ErrorCode::kData, "the server's list of alive workers contradicts this site's; contact the server's operator");
+      fail(ErrorCode::kData,
+           "the server's list of alive workers contradicts this site's; contact the server's operator");
   };
   check(world.membership().local_workers() == local);
   world.trace().restore(state.at(1));

@@ -14,13 +14,13 @@ class Trainer;
 
 /// Holds the metrics of one logging interval (run.log_every).
 struct LogRecord {
-  int64_t iteration = 0;                     ///< Iterations completed.
-  int64_t iterations = 0;                    ///< run.iterations.
-  double seconds_training = 0;               ///< Wall time so far, excluding setup, evaluation and checkpoints.
-  double iterations_per_second = 0;          ///< Throughput since the previous record.
-  double seconds_left = 0;                   ///< Remaining training time at that throughput.
-  double seconds_simulated = 0;              ///< Time so far on the simulated machines and links (sim.*).
-  StateRegistry::Losses losses;              ///< Mean losses since the previous record.
+  int64_t iteration = 0;                             ///< Iterations completed.
+  int64_t iterations = 0;                            ///< run.iterations.
+  double seconds_training = 0;                       ///< Wall time so far, excluding setup, evaluation and checkpoints.
+  double iterations_per_second = 0;                  ///< Throughput since the previous record.
+  double seconds_left = 0;                           ///< Remaining training time at that throughput.
+  double seconds_simulated = 0;                      ///< Time so far on the simulated machines and links (sim.*).
+  StateRegistry::Losses losses;                      ///< Mean losses since the previous record.
   std::optional<PrivacyEngine::Spent> privacy = {};  ///< Privacy budget spent so far; empty if not private.
 };
 

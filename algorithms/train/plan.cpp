@@ -254,8 +254,8 @@ void check_settings(const Settings& settings, const DataSource& data) {
 Settings first_iterations(Settings settings) {
   constexpr int64_t kIterations = 48;  // a multiple of the usual periods of lazy regularization
   settings.set_integer("run.iterations", kIterations);
-  for (const char* assignment :
-       {"world.crash=[]", "world.join=[]", "world.crash_every=0", "generator.warmup=0", "discriminator.warmup=0", "privacy.epsilon=0"})
+  for (const char* assignment : {"world.crash=[]", "world.join=[]", "world.crash_every=0", "generator.warmup=0",
+                                 "discriminator.warmup=0", "privacy.epsilon=0"})
     settings.set(assignment);
   return settings;
 }
@@ -301,7 +301,8 @@ json plan(const Settings& settings, const DataShape& data, bool every_iteration)
     if (const double target = settings.number("privacy.epsilon"); target > 0 && spent.epsilon > target)
       fail(ErrorCode::kUsage,
            "privacy.epsilon is {:g}, but {} iterations with privacy.noise_multiplier = {:g} would spend {:.4g}; raise "
-           "privacy.epsilon or lower run.iterations, or start a new run with privacy.noise_multiplier = 0, which derives "
+           "privacy.epsilon or lower run.iterations, or start a new run with privacy.noise_multiplier = 0, which "
+           "derives "
            "the noise",
            target, run.iterations, settings.number("privacy.noise_multiplier"), spent.epsilon);
     result["privacy"] = spent.to_json();

@@ -34,15 +34,15 @@ struct Summary {
   std::optional<Scores> scores;                       ///< Latest evaluation by this process.
   std::shared_ptr<const nlohmann::json> scores_json;  ///< Latest evaluation, even if it preceded a resume.
   std::shared_ptr<const nlohmann::json>
-      best;                             ///< {"iteration", "scores"} of the best generator; null if not evaluated.
-  std::string weights_hash;             ///< Hash of the first generator; equal for bitwise identical runs.
-  std::string device;                   ///< Device name and description.
-  std::string transport;                ///< Transport::name(): "local", "mpi", "grpc" or "nccl".
-  std::vector<Event> events;            ///< Worker failures and joins, in order.
+      best;                   ///< {"iteration", "scores"} of the best generator; null if not evaluated.
+  std::string weights_hash;   ///< Hash of the first generator; equal for bitwise identical runs.
+  std::string device;         ///< Device name and description.
+  std::string transport;      ///< Transport::name(): "local", "mpi", "grpc" or "nccl".
+  std::vector<Event> events;  ///< Worker failures and joins, in order.
   std::optional<PrivacyEngine::Spent> privacy;  ///< Privacy budget spent; empty without differential privacy.
   bool budget_spent = false;  ///< Whether privacy.epsilon ended the run early, which replayed iterations can cause.
-  std::string collapse;                 ///< Why the final generator is unusable; empty if nothing suggests that it is.
-  bool interrupted = false;             ///< Whether the run stopped early and can be resumed.
+  std::string collapse;       ///< Why the final generator is unusable; empty if nothing suggests that it is.
+  bool interrupted = false;   ///< Whether the run stopped early and can be resumed.
 
   /// Returns the JSON object that is stored as summary.json.
   nlohmann::json to_json() const;

@@ -193,7 +193,8 @@ std::vector<float> World::gather_statistics(const std::vector<int64_t>& workers,
     if (!is_local && !is_server()) continue;
     const std::vector<float> row = is_local ? statistic(worker) : std::vector<float>(count);
     if (std::ssize(row) != count)
-      fail(ErrorCode::kUsage, "gather_statistics() expected {} values from worker {}, got {}", count, worker, row.size());
+      fail(ErrorCode::kUsage, "gather_statistics() expected {} values from worker {}, got {}", count, worker,
+           row.size());
     rows.insert(rows.end(), row.begin(), row.end());
   }
   std::vector<Communicator::Outgoing> out;

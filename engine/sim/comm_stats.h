@@ -13,10 +13,19 @@
 namespace agon {
 
 /// Classifies messages by payload. The values are stored in checkpoints, so new kinds go at the end.
-enum class MessageKind { kBatches, kLabels, kFeedback, kDiscriminators, kGenerators, kControl, kGradients, kStatistics };
+enum class MessageKind {
+  kBatches,
+  kLabels,
+  kFeedback,
+  kDiscriminators,
+  kGenerators,
+  kControl,
+  kGradients,
+  kStatistics
+};
 /// Lists every MessageKind.
 inline constexpr std::array kMessageKinds = {
-    MessageKind::kBatches,    MessageKind::kLabels,  MessageKind::kFeedback, MessageKind::kDiscriminators,
+    MessageKind::kBatches,    MessageKind::kLabels,  MessageKind::kFeedback,  MessageKind::kDiscriminators,
     MessageKind::kGenerators, MessageKind::kControl, MessageKind::kGradients, MessageKind::kStatistics};
 /// Returns the name used in reports: "batches", "labels", "feedback", ...
 std::string name(MessageKind kind);

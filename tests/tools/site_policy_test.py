@@ -162,6 +162,36 @@ class SitePolicyTest(unittest.TestCase):
         self.assertEqual(generous.result()["iterations"], 600)
         self.assertEqual([event["kind"] for event in server.result()["events"] if event["kind"] != "clipped"], ["lost"])
 
+    def test_a_target_epsilon_fits_the_same_limit_at_the_sites(self):
+        for algorithm, more in ("dp-merf", ""), ("dp-gan", "--set algorithm.warm_start=5"):
+            server = self.serve(f"--set privacy.epsilon=1 --set algorithm.name={algorithm} {more}", sites=2, out=algorithm)
+            sites = [self.join(f"--max-epsilon 1 --json --ledger {algorithm}-ledger", name) for name in "ab"]
+            for site in sites:
+                self.assertEqual(site.result()["iterations"], 40)
+                self.assertTrue(0.99 < site.result()["privacy"]["epsilon"] <= 1, site.result())
+            self.assertEqual(server.result()["traffic"]["statistics"]["messages"], 2)
+        self.serve("--set privacy.epsilon=1 --set algorithm.name=dp-merf", out="again")
+        self.assertIn("would exceed --max-epsilon 1", self.join("--max-epsilon 1 --ledger dp-merf-ledger").wait(2))
+
+    def test_dp_merf_needs_a_site_only_for_one_message(self):
+        flags = "--set privacy.epsilon=1 --set algorithm.name=dp-merf --iterations 10000000"
+        server, site = self.serve(flags), self.join("--max-epsilon 1")
+        self.assertTrue(wait_until(logged_iteration))
+        server.kill()  # before its first checkpoint: the site sends the same message again
+        os.remove("run/metrics.jsonl")
+        server = self.serve(f"{flags} --resume")
+        self.assertTrue(wait_until(logged_iteration), site.text())
+        site.kill()
+        server.wait_for("worker 0 lost")
+        reached = logged_iteration()
+        self.assertTrue(wait_until(lambda: logged_iteration() > reached + 100), server.text())
+        site = self.join("--max-epsilon 1 --json")  # comes back for the generator
+        server.wait_for("worker 0 joined")
+        server.child.terminate()
+        self.assertTrue(os.path.exists(site.result()["generator"]))
+        self.assertEqual(self.recorded_steps(), 1)
+        server.wait()
+
     def test_a_killed_site_has_recorded_every_step(self):
         server = self.serve(f"{PRIVATE} --iterations 10000000")
         site = self.join("--max-epsilon 1000")

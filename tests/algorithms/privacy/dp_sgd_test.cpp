@@ -368,6 +368,21 @@ TEST(DpSgdStep, AHugeFakeGradientDoesNotAbsorbTheNoise) {
   EXPECT_GT(seen[kHuge - 0.125f], 0);
 }
 
+// The gradient of a linear critic is the sample itself. Once both are clipped, bright fakes cancel the real images.
+TEST(DpSgdStep, ClipsFakesLikeRealSamples) {
+  for (const bool clips : {false, true}) {
+    PrivateRun run(
+        kWhite, {},
+        {R"(discriminator.layers=["flatten", {layer = "dense", units = 1, bias = 0}])", "gan.loss=wasserstein",
+         "privacy.noise_multiplier=1e-3", fmt::format("privacy.clip_fakes={}", clips)});
+    run.set_fakes(std::vector(4 * 9, 10.f), 0);
+    run.D.step(0, [&](BatchedModel& model) {
+      for (const float value : to_host<float>(model.device(), model.gradients().at(1), 9))
+        EXPECT_NEAR(value, clips ? 0 : 10 - 1 / 3.0, 0.003);
+    });
+  }
+}
+
 TEST(DpSgdStep, RejectsGeneratedLabelsOutOfRange) {
   for (const char* layers : {R"(["flatten", "dense heads"])", R"(["flatten", "dense heads", "projection"])",
                              R"(["flatten", "class_embedding 3", "dense 1"])"})

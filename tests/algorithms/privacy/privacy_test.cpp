@@ -8,6 +8,7 @@
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/context.h"
+#include "algorithms/train/auto_config.h"
 #include "algorithms/train/checkpoint_files.h"
 #include "engine/comm/threads.h"
 #include "engine/io/files.h"
@@ -103,6 +104,7 @@ Settings settings_for(const std::string& algorithm) {
   Settings settings = settings_of(
       kStrokes, {"algorithm.name=" + algorithm, "run.iterations=8", "algorithm.batch_size=10", "run.device=cpu"});
   if (settings.has("algorithm.round_iterations")) settings.set_integer("algorithm.round_iterations", 3);
+  if (settings.has("algorithm.warm_start")) settings.set_integer("algorithm.warm_start", 2);
   return settings;
 }
 
@@ -233,7 +235,7 @@ TEST(DpSgd, EveryAlgorithmIsAccountedOrRejected) {
   expect_refused({{"ua-gan with a projection discriminator", [&] { Trainer(projection, data).fit(); }, message_part,
                    ErrorCode::kUsage}});
   for (const auto& [name, kind] : algorithm_kinds()) {
-    if (name == "standalone") continue;
+    if (name == "standalone" || name == "dp-merf" || name == "dp-gan") continue;  // for these, see TargetEpsilon
     SCOPED_TRACE(name);
     const Settings settings = private_settings(name);
     if (refused.contains(name)) {
@@ -341,6 +343,92 @@ TEST(DpSgd, RejectsResumeWithOtherParameters) {
     std::filesystem::remove(path);  // simulates a kill before the first checkpoint
   expect_refused({{"before a checkpoint", [&] { train({"privacy.noise_multiplier=2"}); },
                    "iterations with privacy.noise_multiplier 0.5", ErrorCode::kUsage}});
+}
+
+Settings target_settings(const std::string& algorithm, std::vector<std::string> more = {}) {
+  more.insert(more.begin(),
+              {"privacy.noise_multiplier=0", "privacy.max_grad_norm=0", "privacy.delta=0", "privacy.epsilon=2"});
+  return private_settings(algorithm, more);
+}
+
+TEST(TargetEpsilon, IsSpentButNotExceededByAnyAlgorithm) {
+  const DataSource data = canaries();
+  for (const auto& [name, kind] : algorithm_kinds()) {
+    if (name == "standalone" || name == "lipizzaner" || name == "fegan") continue;
+    SCOPED_TRACE(name);
+    const Summary summary = Trainer(target_settings(name), data).fit();
+    EXPECT_EQ(summary.iterations, 8);
+    EXPECT_EQ(summary.privacy->delta, 1e-5);
+    EXPECT_LE(summary.privacy->epsilon, 2);
+    EXPECT_GT(summary.privacy->epsilon, name == "md-gan-async" ? 1.5 : 1.98);
+  }
+}
+
+TEST(TargetEpsilon, ComposesTheReleaseAndDpSgdLikeDpAccounting) {
+  const Summary summary =
+      Trainer(private_settings("dp-gan", {"privacy.embedding_noise_multiplier=2", "algorithm.local_steps=3"}),
+              canaries())
+          .fit();
+  EXPECT_NEAR(summary.privacy->epsilon, 18.5830, 1e-3);
+  EXPECT_EQ(summary.to_json()["privacy"]["mechanisms"], R"([
+    {"name": "embedding", "sample_rate": 1, "noise_multiplier": 2, "steps": 1},
+    {"name": "dp-sgd", "sample_rate": 0.5, "noise_multiplier": 1, "steps": 24}])"_json);
+}
+
+TEST(TargetEpsilon, EndsARunWhoseIterationsWereReplayed) {
+  const DataSource data = canaries();
+  const ScratchFolder folder;
+  const auto run = [&](int64_t stop_after) {
+    struct Stopper : Observer {
+      void on_log(const LogRecord& record) override { stop = record.iteration == last; }
+      int64_t last = 0;
+      std::atomic<bool> stop = false;
+    };
+    Trainer trainer(target_settings("md-gan", {"run.checkpoint_every=2", "run.log_every=1"}), data);
+    trainer.set_checkpoint_folder(folder.path());
+    trainer.resume();
+    const auto stopper = std::make_shared<Stopper>();
+    stopper->last = stop_after;
+    trainer.add_observer(stopper);
+    return trainer.fit(stopper->stop);
+  };
+  EXPECT_TRUE(run(4).interrupted);
+  std::filesystem::remove(list_checkpoints(folder.path()).back());  // iterations 3 and 4 will run twice
+  for (int attempt = 0; attempt < 2; ++attempt) {
+    const Summary summary = run(0);
+    EXPECT_EQ(summary.iterations, 6);
+    EXPECT_TRUE(summary.budget_spent && !summary.interrupted);
+    EXPECT_NEAR(summary.privacy->epsilon, 1.99, 0.01);
+  }
+}
+
+TEST(TargetEpsilon, SelectsNoGeneratorByRealImages) {
+  const auto has_best = [](Settings settings) {
+    for (const char* key : {"run.evaluate_every=4", "eval.extractor=random", "eval.samples=100"}) settings.set(key);
+    return Trainer(settings, data_of(settings)).fit().best != nullptr;
+  };
+  EXPECT_TRUE(has_best(settings_for("dp-merf")));
+  EXPECT_FALSE(has_best(target_settings("dp-merf")));
+}
+
+TEST(TargetEpsilon, RejectsBadInputBeforeAnythingIsSpent) {
+  const DataSource data = canaries();
+  std::vector<BadInput> bad;
+  const auto rejects = [&](const std::vector<std::string>& keys, const std::string& expected) {
+    bad.push_back(
+        {keys.front(), [=, &data] { Trainer(target_settings("dp-gan", keys), data); }, expected, ErrorCode::kUsage});
+  };
+  rejects({"privacy.epsilon=0.001"}, "cannot be reached");
+  rejects({"privacy.epsilon=-1"}, "privacy.epsilon");
+  rejects({"privacy.delta=0.02"}, "expected less than 1 / 60 (the number of samples)");
+  rejects({"privacy.embedding_noise_multiplier=0.5"}, "cannot be reached");
+  rejects({"privacy.noise_multiplier=1", "privacy.embedding_noise_multiplier=9", "privacy.max_grad_norm=1",
+           "privacy.delta=1e-5"},
+          "privacy.epsilon is 2, but 8 iterations with privacy.noise_multiplier = 1 would spend");
+  rejects({R"(discriminator.layers=["flatten", "dense 8", "batch_norm", "dense heads"])"}, "mixes the samples");
+  bad.push_back({"uncalibrated", [&] { TrainContext(target_settings("md-gan"), data); }, "call auto_config()",
+                 ErrorCode::kUsage});
+  expect_refused(bad);
 }
 
 TEST(P2PBatch, SendsTheBytesThatCommStatsCounts) {

@@ -268,7 +268,8 @@ class SiteSession {
   }
 
   /// Calls PrivacyPolicy::check(), and warns if the budget ends before the run. `folder` is the run's.
-  PrivacyPolicy::Forecast forecast_privacy(const Settings& settings, SiteCost cost, const std::string& folder, int64_t iteration) {
+  PrivacyPolicy::Forecast forecast_privacy(const Settings& settings, SiteCost cost, const std::string& folder,
+                                           int64_t iteration) {
     if (PrivacyEngine::has_releases(folder)) cost.release_noise = 0;  // sending it again is free
     const PrivacyPolicy::Forecast forecast = privacy_->check(settings, cost, iteration);
     if (forecast.iterations < cost.iterations)
@@ -284,7 +285,8 @@ class SiteSession {
     consent_.load(run_folder(offer));
     consent_.accept_offer(offer.run_id, offer.settings);
     if (privacy_) privacy_->require_mechanism(offer.settings);
-    const bool is_open = needs_auto_config(offer.settings) && is_private(offer.settings) && !offer.settings.is_set("algorithm.name");
+    const bool is_open =
+        needs_auto_config(offer.settings) && is_private(offer.settings) && !offer.settings.is_set("algorithm.name");
     say("taking part in {} with the settings {}{}", is_open ? "a private run" : offer.settings.text("algorithm.name"),
         settings_hash(offer.settings), offer.manifest ? "" : "; waiting for the other sites");
     offer_ = std::move(offer);

@@ -36,7 +36,8 @@ void check_config_complete(const Settings& settings, const std::string& text, co
                                  "algorithm.scatter",  "algorithm.oversampling",
                                  "world.all_reduce",   "discriminator.init_from",
                                  "world.stall_timeout"};
-  added.insert({"world.screening", "world.clip_factor", "algorithm.byzantine_tolerance", "privacy.epsilon", "privacy.clip_fakes"});
+  added.insert({"world.screening", "world.clip_factor", "algorithm.byzantine_tolerance", "privacy.epsilon",
+                "privacy.clip_fakes"});
   if (settings.text("algorithm.name") != "md-gan") added.insert("algorithm.aggregation");
   for (const Settings::Option& option : read_keys()) added.insert(option.key);
   std::vector<std::string> missing;
@@ -209,9 +210,9 @@ void train(TrainArguments arguments, const DataProvider& provide_data, std::shar
     else
       print_stderr("written to {}\n", arguments.out);
     if (!summary.interrupted && summary.iterations < summary.planned_iterations)
-      print_stderr("stopped after iteration {} of {}, because {}\n", summary.iterations,
-                   summary.planned_iterations,
-                   summary.budget_spent ? "iterations that ran twice have used up privacy.epsilon" : "no worker was left");
+      print_stderr(
+          "stopped after iteration {} of {}, because {}\n", summary.iterations, summary.planned_iterations,
+          summary.budget_spent ? "iterations that ran twice have used up privacy.epsilon" : "no worker was left");
     if (summary.first_exchange > summary.iterations)
       print_stderr("warning: the workers never exchanged models; the first exchange is at iteration {}\n",
                    summary.first_exchange);

@@ -180,8 +180,8 @@ PrivacyPolicy::Forecast PrivacyPolicy::check(const Settings& settings, const Sit
   for (size_t n = 0; n < ledgers_.size(); ++n) {
     const GaussianMechanism step{settings.number("algorithm.batch_size") / static_cast<double>(sizes_[n]), noise};
     forecast.spent = std::max(forecast.spent, ledgers_[n].epsilon());
-    forecast.final = std::max(
-        forecast.final, ledgers_[n].epsilon(Accountant(release).compose({step.sample_rate, noise}, steps)));
+    forecast.final =
+        std::max(forecast.final, ledgers_[n].epsilon(Accountant(release).compose({step.sample_rate, noise}, steps)));
     if (cost.release_noise > 0 && ledgers_[n].epsilon(release) > budget_.epsilon)
       forecast.iterations = 0;
     else if (const int64_t affordable = ledgers_[n].affordable_steps(step, release); affordable < steps)
