@@ -68,6 +68,13 @@ std::string other_versions(const std::string& library) {
   return {};
 }
 
+/// Returns a hint for the error message if a plugin of the Python package misses one of NVIDIA's libraries.
+std::string install_hint(const fs::path& plugin, const std::string& library) {
+  const bool from_nvidia = library.starts_with("libcu") || library.starts_with("libnccl");
+  const bool in_package = fs::exists(plugin.parent_path() / "../__main__.py");
+  return from_nvidia && in_package ? "; for CUDA 12, pip install agon's wheel with the extra [cuda]" : "";
+}
+
 /// Calls dlopen(), loading missing dependencies from vendor_folders(). Returns null and sets `reason` on failure.
 void* open_library(const fs::path& path, int mode, std::string& reason) {
   for (std::set<std::string> searched;;) {
@@ -85,8 +92,8 @@ void* open_library(const fs::path& path, int mode, std::string& reason) {
     if (found) continue;
     reason = fmt::format(
         "it needs {}, which was not found (searched the system library path, the CUDA toolkit, conda and python3's "
-        "packages){}",
-        missing, other_versions(missing));
+        "packages){}{}",
+        missing, other_versions(missing), install_hint(path, missing));
     return nullptr;
   }
 }

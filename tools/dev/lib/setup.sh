@@ -6,6 +6,16 @@
 jobs=$(awk -v max="$(($(nproc) + 2))" '/^MemAvailable/ { n = int($2 / 1e6); print(n < 1 ? 1 : n < max ? n : max) }' /proc/meminfo)
 export CMAKE_BUILD_PARALLEL_LEVEL=${CMAKE_BUILD_PARALLEL_LEVEL:-$jobs}
 
+agon_cache=${XDG_CACHE_HOME:-$HOME/.cache}/agon
+
+# Shares ccache between build folders, and between checkouts in different folders. Runs in the repository's root. The other
+# settings are needed for precompiled headers.
+use_ccache() {
+  export CMAKE_CXX_COMPILER_LAUNCHER=ccache CMAKE_CUDA_COMPILER_LAUNCHER=ccache CXXFLAGS=-fpch-preprocess
+  export CCACHE_BASEDIR=$PWD CCACHE_NOHASHDIR=yes
+  export CCACHE_SLOPPINESS=pch_defines,time_macros,include_file_mtime,include_file_ctime,locale
+}
+
 # Prints the packages of a group; add new dependencies here and to environment.yml. All groups are required except `extra`, whose packages
 # are used by checks that are skipped without them, and `data`, for which the quickstart has a substitute.
 packages_of() {
@@ -20,11 +30,12 @@ packages_of() {
     ci) echo git ccache clang-format debootstrap libopenblas0-pthread python3-pil python3-nbclient \
       python3-ipykernel python3-pip python3-gdcm python3-h5py python3-nibabel python3-pydicom python3-skimage python3-tifffile \
       python3-grpcio python3-protobuf ;;
+    ccache) echo ccache ;;
     extra) echo clang libclang-rt-dev libomp-dev shellcheck python3-torch ;;
     data) echo dataset-fashion-mnist ;;
     venv) echo python3-venv python3-dev ;;  # for what comes from PyPI, and the Python module
     plots) echo python3-matplotlib python3-scipy ;;
-    *) echo "setup: unknown package group '$1'; the groups are build, test, docs, bundle, ci, extra, data, venv, plots" >&2; return 2 ;;
+    *) echo "setup: unknown package group '$1'; the groups are build, test, docs, bundle, ci, ccache, extra, data, venv, plots" >&2; return 2 ;;
   esac
 }
 
@@ -97,7 +108,7 @@ is_conda_active() { [[ ${CXX:-} == *-conda-* && -e ${CONDA_PREFIX:-}/include/dnn
 
 # Activates the environment of environment.yml in the cache folder. Creates it first if it is missing or outdated.
 activate_conda() {
-  local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/agon/conda specs script options=$-
+  local prefix=$agon_cache/conda specs script options=$-
   specs=$(grep -v '^ *#' environment.yml)
   if [ "$specs" != "$(cat "$prefix/agon-specs" 2>/dev/null)" ]; then
     echo "setup: installing environment.yml from conda-forge into $prefix; this downloads 2 GB"
@@ -112,6 +123,7 @@ activate_conda() {
   set +u  # the packages' scripts read unset variables
   # shellcheck source=/dev/null
   for script in "$prefix"/etc/conda/activate.d/*.sh; do source "$script" >/dev/null; done
+  export CXX=$GXX  # ccache does not recognize GCC by the name c++, and would reuse nothing that has a precompiled header
   [[ $options != *u* ]] || set -u
 }
 

@@ -1,0 +1,43 @@
+# The native files of the Python wheel (pyproject.toml): the module, and bin/ and lib/ as in the build tree.
+add_custom_target(agon_wheel)
+add_dependencies(agon_wheel agon_python)
+install(TARGETS agon_python LIBRARY DESTINATION . COMPONENT wheel)
+
+list(TRANSFORM AGON_CPU_LEVELS PREPEND agon_cpu_ OUTPUT_VARIABLE other_levels)
+get_target_property(data_plugins agon_data_plugins MANUALLY_ADDED_DEPENDENCIES)
+foreach(target agon agon_cli agon_cpu ${other_levels} agon_cuda agon_nccl agon_grpc agon_mpi ${data_plugins} agon-dicom-decoder)
+  if(NOT TARGET ${target})
+    continue()
+  endif()
+  get_target_property(type ${target} TYPE)
+  set(name $<TARGET_FILE_NAME:${target}>)
+  if(type STREQUAL EXECUTABLE)
+    get_target_property(folder ${target} RUNTIME_OUTPUT_DIRECTORY)
+  else()
+    get_target_property(folder ${target} LIBRARY_OUTPUT_DIRECTORY)
+  endif()
+  if(type STREQUAL SHARED_LIBRARY)  # wheels cannot hold symbolic links
+    set(name $<TARGET_SONAME_FILE_NAME:${target}>)
+  endif()
+  file(RELATIVE_PATH folder ${CMAKE_BINARY_DIR} ${folder})
+  add_dependencies(agon_wheel ${target})
+  install(PROGRAMS $<TARGET_FILE:${target}> DESTINATION ${folder} RENAME ${name} COMPONENT wheel)
+endforeach()
+
+file(GLOB skipped ${CMAKE_LIBRARY_OUTPUT_DIRECTORY}/libagon_*.skipped)
+foreach(path ${skipped})  # the advice must lead to a new wheel
+  file(READ ${path} reason)
+  string(REPLACE "AGON_CONDA=1 tools/quickstart" "tools/wheel" reason "${reason}")
+  string(REPLACE "tools/quickstart" "`pip install .` in agon's sources" reason "${reason}")
+  file(WRITE ${path} "${reason}")
+endforeach()
+install(FILES ${skipped} DESTINATION lib COMPONENT wheel)
+
+# NVIDIA's wheels, which the extra `cuda` installs, are in site-packages/nvidia.
+foreach(target agon_cuda agon_nccl)
+  if(TARGET ${target})
+    foreach(package cublas cuda_nvrtc cudnn nccl)
+      set_property(TARGET ${target} APPEND PROPERTY INSTALL_RPATH $ORIGIN/../../nvidia/${package}/lib)
+    endforeach()
+  endif()
+endforeach()

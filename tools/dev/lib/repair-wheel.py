@@ -1,0 +1,108 @@
+"""Makes a wheel from the conda environment a manylinux_2_28 wheel. Usage: repair-wheel.py WHEEL PREFIX OUTPUT_FOLDER
+
+auditwheel bundles the libraries and checks the result, but it expects libstdc++ to come from the system, and that of
+manylinux_2_28 (GCC 8) is too old for conda-forge's libraries. So the wheel gets a private libstdc++. It has another
+name and other symbol versions, which keeps it apart from the one that NumPy or PyTorch load into the same process.
+"""
+import fnmatch
+import io
+import json
+import pathlib
+import re
+import shutil
+import struct
+import subprocess
+import sys
+import tempfile
+
+from elftools.elf.elffile import ELFFile
+from elftools.elf.hash import ELFHashTable
+
+EXTERNAL = ["libcublas*", "libcudnn*", "libnccl*", "libmpi.*"]  # from NVIDIA's wheels; MPI must match the system's mpirun
+RENAMED = {b"libstdc++.so.6": b"libstdcxx.so.6", b"GLIBCXX_": b"AGONCXX_", b"CXXABI_": b"AGONCX_"}  # of equal lengths
+
+
+def run(*command):
+    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
+
+
+def is_elf(path):
+    return path.is_file() and path.read_bytes()[:4] == b"\x7fELF"
+
+
+def use_private_libstdcxx(path):
+    """Applies RENAMED to the dynamic string table of an ELF file, and updates the hashes of its symbol versions."""
+    data = bytearray(path.read_bytes())
+    elf = ELFFile(io.BytesIO(data))
+    strings = elf.get_section_by_name(".dynstr")
+    begin, end = strings["sh_offset"], strings["sh_offset"] + strings["sh_size"]
+    data[begin:end] = re.sub(b"(?<=\0)(%b)" % b"|".join(map(re.escape, RENAMED)), lambda old: RENAMED[bytes(old[0])], data[begin:end])
+
+    def set_hash(at, name):
+        struct.pack_into("<I", data, at, ELFHashTable.elf_hash(bytes(data[begin + name:data.index(0, begin + name)])))
+
+    for section in elf.iter_sections("SHT_GNU_verneed"):
+        at = section["sh_offset"]
+        for library, versions in section.iter_versions():
+            entry = at + library["vn_aux"]
+            for version in versions:
+                set_hash(entry, version["vna_name"])
+                entry += version["vna_next"]
+            at += library["vn_next"]
+    for section in elf.iter_sections("SHT_GNU_verdef"):
+        at = section["sh_offset"]
+        for version, names in section.iter_versions():
+            set_hash(at + 8, next(names)["vda_name"])  # vd_hash
+            at += version["vd_next"]
+    if path.name.startswith("libstdcxx"):
+        # The loader merges STB_GNU_UNIQUE symbols whatever their versions, so both libraries would number the same
+        # locale facets. Make them STB_WEAK.
+        symbols = elf.get_section_by_name(".dynsym")
+        for at in range(symbols["sh_offset"] + 4, symbols["sh_offset"] + symbols["sh_size"], symbols["sh_entsize"]):  # st_info
+            if data[at] >> 4 == 10:
+                data[at] = 2 << 4 | data[at] & 15
+    path.write_bytes(data)
+
+
+def copy_dependencies(files, prefix, folder):
+    """Copies the libraries that `files` need, directly or not, from the environment. Returns the originals' paths."""
+    originals, pending = set(), list(files)
+    while pending:
+        for name in run("patchelf", "--print-needed", pending.pop()).split():
+            library = prefix / "lib" / name
+            if library.exists() and library not in originals and not any(fnmatch.fnmatch(name, p) for p in EXTERNAL):
+                originals.add(library)
+                pending.append(library)
+                shutil.copyfile(library, folder / RENAMED.get(name.encode(), name.encode()).decode())
+    return originals
+
+
+def licenses(libraries, prefix):
+    """Returns one line for each conda package that the libraries belong to."""
+    files = {str(library.resolve().relative_to(prefix)) for library in libraries}
+    packages = [json.loads(path.read_text()) for path in sorted(prefix.glob("conda-meta/*.json"))]
+    return "".join(f"{p['name']} {p['version']}: {p['license']}\n" for p in packages if files.intersection(p["files"]))
+
+
+def repair(wheel, prefix, out, stage):
+    run("wheel", "unpack", wheel, "--dest", stage)
+    root, = stage.iterdir()
+    copies = stage / "lib"
+    copies.mkdir()
+    own = list(filter(is_elf, root.rglob("*")))
+    libraries = copy_dependencies(own, prefix, copies)
+    for path in [*own, *copies.iterdir()]:
+        run("strip", "--strip-unneeded", path)
+        use_private_libstdcxx(path)
+    for path in own:  # auditwheel must find the copies, not the originals
+        relative = [entry for entry in run("patchelf", "--print-rpath", path).split(":") if entry.startswith("$ORIGIN")]
+        run("patchelf", "--force-rpath", "--set-rpath", ":".join([*relative, str(copies)]), path)
+    (next(root.glob("*.dist-info")) / "licenses" / "bundled.txt").write_text(licenses(libraries, prefix))
+    run("wheel", "pack", root, "--dest-dir", stage)
+    run("auditwheel", "repair", stage / wheel.name, "--plat", "manylinux_2_28_x86_64", "--only-plat", "--wheel-dir", out,
+        *(f"--exclude={pattern}" for pattern in EXTERNAL))
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as scratch:
+        repair(*(pathlib.Path(path).resolve() for path in [*sys.argv[1:], scratch]))
