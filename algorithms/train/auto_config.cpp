@@ -150,6 +150,8 @@ json auto_discriminator(const Problem& problem) {
   const double epochs = 70'000 * problem.relative_tflop() / static_cast<double>(problem.count);
   if (!problem.is_float && !problem.has_target && problem.levels() > 0 && epochs > (problem.levels() > 3 ? 100 : 500))
     layers.push_back({{"layer", "augment"}, {"color", 0.5}, {"translation", 0.06}, {"cutout", 0}});
+  // Under DP-SGD, input dropout gives dp-gan more variety (MNIST, epsilon 10: Frechet distance 79 against 111).
+  if (!problem.is_float && problem.has_target && problem.levels() > 0) layers.push_back("dropout 0.2");
   for (int64_t level = 1; level <= problem.levels(); ++level) {
     const Size2d in = problem.at(level - 1);  // a kernel of 3 rounds an odd side up
     json conv = {{"layer", "conv2d"},
@@ -166,7 +168,7 @@ json auto_discriminator(const Problem& problem) {
   if (problem.levels() == 0) add({"dense 128", "leaky_relu 0.2"});
   // A hidden layer is better than a third convolution, with fewer FLOPs (MNIST at 5 TFLOP: 95.3 against 94.4).
   // DP-SGD adds noise to every weight, and that layer has most of them.
-  if (!problem.has_target) add({"dense 64", "leaky_relu 0.2"});
+  add({problem.has_target ? "dense 32" : "dense 64", "leaky_relu 0.2"});
   layers.push_back("dense heads");
   if (problem.classes > 0) layers.push_back("projection");
   return layers;
@@ -212,9 +214,10 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   // MNIST loses about a point if either rate is halved, if both are raised two- to threefold, or with beta1 = 0.5.
   // Deeper networks need lower rates: on X-rays (four levels) the discriminators' loss explodes at 5e-3, and not at
   // 2.5e-3. Lowering their rate alone, below the generator's, costs variety (Frechet distance 5.9 against 3.1).
-  const double depth = std::max(1.0, static_cast<double>(problem.levels()) / 2);
+  // Noisy gradients need lower rates too.
+  const double slowdown = std::max(1.0, static_cast<double>(problem.levels()) / 2) * (problem.has_target ? 2 : 1);
   for (const auto& [network, learning_rate] :
-       {std::pair{"generator.", 2e-3 / depth}, {"discriminator.", 5e-3 / depth}}) {
+       {std::pair{"generator.", 2e-3 / slowdown}, {"discriminator.", 5e-3 / slowdown}}) {
     choose(network + std::string("learning_rate"), learning_rate);
     choose(network + std::string("beta1"), 0.0);
     choose(network + std::string("beta2"), 0.99);
@@ -224,17 +227,18 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   // With labels, swaps only make discriminators relearn their classes (one digit per worker: 93.6 against 95.0).
   // Without, a swap in every iteration keeps the generator from blending the shards (Frechet distance 96 against 427).
   choose("algorithm.swap_epochs", problem.classes == 0 && !problem.is_iid ? 1e-9 : 0.0);
-  if (problem.is_private) return;  // DP-SGD covers neither class counts nor gradient penalties
-  // Class-aware scatter gives each worker its own batch, which rules out robust aggregation and a choice of kappa.
-  if (settings.has("algorithm.scatter") && settings.text("algorithm.aggregation") == "mean" &&
+  // Class-aware scatter needs exact class counts. It gives each worker its own batch, which rules out robust
+  // aggregation and a choice of kappa.
+  if (!problem.is_private && settings.has("algorithm.scatter") && settings.text("algorithm.aggregation") == "mean" &&
       settings.raw("algorithm.kappa") == 1)
     choose("algorithm.scatter", "class-aware");
   if (!is_open(settings, "discriminator")) return;  // another discriminator may not support penalties
   // R1 + R2 (Huang et al. 2024) is the largest single gain: Fashion-MNIST reaches 77.3, against 69.4 with spectral
   // normalization and 64.6 with neither. The weight is uncritical between 0.2 and 1 on MNIST.
-  choose("discriminator.penalty", "r1r2");
+  // R1 uses real samples, which DP-SGD does not allow.
+  choose("discriminator.penalty", problem.is_private ? "r2" : "r1r2");
   choose("discriminator.penalty_weight", problem.image.flat() ? 0.01 : 1.0);
-  choose("discriminator.penalty_every", 4);
+  choose("discriminator.penalty_every", problem.is_private ? 1 : 4);
 }
 
 // ---- A target epsilon -----------------------------------------------------------------------------------------------
@@ -269,8 +273,9 @@ double signal_to_noise(const Settings& settings, const DataShape& data, int64_t 
          (calibrate_noise(epsilon, delta) * std::sqrt(static_cast<double>(workers)));
 }
 
-/// Returns `settings` with the keys of the algorithm that suits the target epsilon.
-Settings with_private_algorithm(const Settings& settings, const DataShape&) {
+/// Returns `settings` with the keys of dp-merf, whose samples trained the best classifiers at every epsilon that was
+/// measured (docs/results/privacy.md).
+Settings with_dp_merf(const Settings& settings) {
   std::string toml;
   for (const Settings::Option& option : settings.options())
     if (settings.is_set(option.key)) toml += fmt::format("{} = {}\n", option.key, to_toml(settings.raw(option.key)));
@@ -289,7 +294,7 @@ void set_noise(Settings& settings, const char* key, double noise) {
 }
 
 /// Chooses everything about privacy that the length of the run depends on, and sets a provisional noise multiplier.
-void choose_privacy_keys(Settings& settings, const DataShape& data) {
+void choose_privacy_keys(Settings& settings, const Problem& problem, const DataShape& data) {
   constexpr double kEmbeddingShare = 0.2;  // of the Renyi divergence
   const PrivacyBudget target = privacy_target(settings, data);
   settings.set("privacy.delta=" + to_toml(target.delta));
@@ -299,12 +304,14 @@ void choose_privacy_keys(Settings& settings, const DataShape& data) {
     set_noise(settings, kEmbeddingNoise,
               noise / std::sqrt(settings.integer("algorithm.warm_start") > 0 ? kEmbeddingShare : 0.01));
   set_default(settings, "run.evaluate_every", 0);  // Epsilon does not cover scores.
-  if (!has_discriminators(settings)) return;
-  if (settings.number("privacy.max_grad_norm") == 0) settings.set("privacy.max_grad_norm=0.1");
+  if (!problem.is_gan) return;
+  if (settings.number("privacy.max_grad_norm") == 0) settings.set("privacy.max_grad_norm=2");
   set_default(settings, "privacy.clip_fakes", true);
+  // Larger batches have less noise per sample, so a larger budget buys those, and about 600 iterations of dp-gan.
   const int64_t smallest = smallest_shard(settings, data);
+  const auto affordable = static_cast<int64_t>(100 * problem.relative_tflop()) / settings.integer("world.workers", 1);
   set_default(settings, "algorithm.batch_size",
-              std::clamp<int64_t>(smallest / 80, std::min<int64_t>(smallest, 16), 1024));
+              std::clamp<int64_t>(std::min(affordable, smallest / 16), std::min<int64_t>(smallest, 16), 1024));
 }
 
 /// Sets the smallest noise multiplier with which the whole run stays within the target.
@@ -362,7 +369,7 @@ Settings auto_config(Settings settings, const DataShape& data) {
   if (!needs_auto_config(settings)) return settings;
   const bool calibrates = needs_noise(settings);
   if (calibrates && !settings.is_set("algorithm.name") && is_open(settings, "discriminator"))
-    settings = with_private_algorithm(settings, data);
+    settings = with_dp_merf(settings);
   const double given = settings.number("run.tflop", 0, 1e9);
   const Problem problem{.image = data.sample,
                         .classes = settings.text("gan.conditional") == "no" ? 0 : data.classes,
@@ -390,7 +397,7 @@ Settings auto_config(Settings settings, const DataShape& data) {
     if (is_open(settings, "discriminator"))
       settings.set("discriminator.layers=" + to_toml(auto_discriminator(problem)));
   }
-  if (calibrates) choose_privacy_keys(settings, data);
+  if (calibrates) choose_privacy_keys(settings, problem, data);
   if (settings.is_text("run.iterations")) {
     const FlopEstimate flops = estimate_flops(settings, data);
     const double once = flops.once / 1e12, each = flops.per_iteration / 1e12;

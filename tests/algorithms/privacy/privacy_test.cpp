@@ -104,7 +104,11 @@ Settings settings_for(const std::string& algorithm) {
   Settings settings = settings_of(
       kStrokes, {"algorithm.name=" + algorithm, "run.iterations=8", "algorithm.batch_size=10", "run.device=cpu"});
   if (settings.has("algorithm.round_iterations")) settings.set_integer("algorithm.round_iterations", 3);
-  if (settings.has("algorithm.warm_start")) settings.set_integer("algorithm.warm_start", 2);
+  if (algorithm == "dp-gan") {
+    settings.set_integer("algorithm.warm_start", 2);
+    // Its fakes have the worker's own classes, and the detector would take ten such labels for real ones.
+    settings.set_integer("algorithm.batch_size", 9);
+  }
   return settings;
 }
 

@@ -100,6 +100,33 @@ TEST(AutoConfig, FitsItsChoicesToThoseOfTheUser) {
        {.sample = {28, 28, 1}, .count = 903, .workers = {{900}, {3}}});
 }
 
+TEST(AutoConfig, ATargetEpsilonSelectsDpMerfAndIsSpent) {
+  const DataShape faces{.sample = {64, 48, 3}, .count = 9000};
+  for (const DataShape& data : {kMnist, faces})
+    for (const std::string algorithm : {"", "dp-gan", "md-gan"}) {
+      std::vector<std::string> overrides = {"privacy.epsilon=2", "world.workers=3"};
+      if (!algorithm.empty()) overrides.push_back("algorithm.name=" + algorithm);
+      const Settings settings = auto_config(unresolved(overrides), data);
+      EXPECT_EQ(settings.text("algorithm.name"), algorithm.empty() ? "dp-merf" : algorithm);
+      const double epsilon = plan(settings, data)["privacy"]["epsilon"];
+      EXPECT_LE(epsilon, 2) << algorithm;
+      EXPECT_GT(epsilon, 1.98) << algorithm;
+    }
+}
+
+TEST(AutoConfig, WarnsIfTheDataAreTooFewForTheEpsilon) {
+  const auto warns = [](int64_t count, int workers) {
+    const DataShape data{{28, 28, 1}, 10, count};
+    const Settings settings =
+        auto_config(unresolved({"privacy.epsilon=1", fmt::format("world.workers={}", workers)}), data);
+    return fmt::to_string(fmt::join(auto_config_warnings(settings, data), "\n")).find("too few for privacy.epsilon") !=
+           std::string::npos;
+  };
+  EXPECT_TRUE(warns(600, 1));
+  EXPECT_FALSE(warns(6000, 1));
+  EXPECT_TRUE(warns(6000, 30));
+}
+
 TEST(AutoConfig, SpendsTheBudgetOfAFile) {
   const Settings settings = resolve_settings("extends = \"md-gan-mnist-mlp\"\nrun.tflop = 2", "test", {});
   EXPECT_NEAR(planned_tflop(auto_config(settings, kMnist), kMnist), 2, 0.01);
