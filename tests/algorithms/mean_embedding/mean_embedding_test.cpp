@@ -68,7 +68,9 @@ TEST(MeanEmbedding, OneSampleChangesTheMessageByAtMostOne) {
                       features != "none"))
               .norm();
       EXPECT_LE(change, 1);
-      if (scale <= 1e4) EXPECT_GT(change, 0.999) << "a smaller sensitivity would waste signal";
+      if (scale <= 1e4) {
+        EXPECT_GT(change, 0.999) << "a smaller sensitivity would waste signal";
+      }
     }
 }
 

@@ -120,8 +120,8 @@ void add_plan(CLI::App& program) {
     Settings settings = resolve_settings(source.text, source.origin, overrides_of(*arguments));
     const DataShape shape = data_shape(settings);
     settings = auto_config(convert_minutes(settings, shape), shape);
-    for (const std::string& warning : auto_config_warnings(settings, shape)) print_stderr("warning: {}\n", warning);
     const nlohmann::json result = plan(settings, shape);
+    for (const std::string& warning : auto_config_warnings(settings, shape)) print_stderr("warning: {}\n", warning);
     if (arguments->json)
       print_stdout("{}\n", json_text(result));
     else
