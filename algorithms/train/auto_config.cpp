@@ -245,8 +245,12 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
 
 constexpr const char* kEmbeddingNoise = "privacy.embedding_noise_multiplier";
 
-bool needs_noise(const Settings& settings) {
-  return settings.number("privacy.epsilon") > 0 && settings.number("privacy.noise_multiplier") == 0;
+/// Returns whether there is a target epsilon, and a key that must still be derived from it.
+bool needs_privacy_keys(const Settings& settings) {
+  const auto is_missing = [&](const char* key) { return settings.has(key) && settings.number(key) == 0; };
+  return settings.number("privacy.epsilon") > 0 &&
+         (is_missing("privacy.noise_multiplier") || is_missing("privacy.delta") || is_missing(kEmbeddingNoise) ||
+          (is_missing("privacy.max_grad_norm") && has_discriminators(settings)));
 }
 
 /// Returns privacy.epsilon, and privacy.delta or its default. Throws Error(kUsage) if they make no sense for `data`.
@@ -299,7 +303,7 @@ void choose_privacy_keys(Settings& settings, const Problem& problem, const DataS
   const PrivacyBudget target = privacy_target(settings, data);
   settings.set("privacy.delta=" + to_toml(target.delta));
   const double noise = calibrate_noise(target.epsilon, target.delta);
-  set_noise(settings, "privacy.noise_multiplier", noise);
+  if (settings.number("privacy.noise_multiplier") == 0) set_noise(settings, "privacy.noise_multiplier", noise);
   if (settings.has(kEmbeddingNoise) && settings.number(kEmbeddingNoise) == 0)
     set_noise(settings, kEmbeddingNoise,
               noise / std::sqrt(settings.integer("algorithm.warm_start") > 0 ? kEmbeddingShare : 0.01));
@@ -362,13 +366,14 @@ std::vector<std::string> privacy_warnings(const Settings& settings, const DataSh
 
 bool needs_auto_config(const Settings& settings) {
   return settings.is_text("run.iterations") || is_open(settings, "generator") || is_open(settings, "discriminator") ||
-         needs_noise(settings);
+         needs_privacy_keys(settings);
 }
 
 Settings auto_config(Settings settings, const DataShape& data) {
   if (!needs_auto_config(settings)) return settings;
-  const bool calibrates = needs_noise(settings);
-  if (calibrates && !settings.is_set("algorithm.name") && is_open(settings, "discriminator"))
+  const bool chooses_privacy = needs_privacy_keys(settings);
+  const bool calibrates = chooses_privacy && settings.number("privacy.noise_multiplier") == 0;
+  if (chooses_privacy && !settings.is_set("algorithm.name") && is_open(settings, "discriminator"))
     settings = with_dp_merf(settings);
   const double given = settings.number("run.tflop", 0, 1e9);
   const Problem problem{.image = data.sample,
@@ -397,7 +402,7 @@ Settings auto_config(Settings settings, const DataShape& data) {
     if (is_open(settings, "discriminator"))
       settings.set("discriminator.layers=" + to_toml(auto_discriminator(problem)));
   }
-  if (calibrates) choose_privacy_keys(settings, problem, data);
+  if (chooses_privacy) choose_privacy_keys(settings, problem, data);
   if (settings.is_text("run.iterations")) {
     const FlopEstimate flops = estimate_flops(settings, data);
     const double once = flops.once / 1e12, each = flops.per_iteration / 1e12;
@@ -428,7 +433,10 @@ Settings auto_config(Settings settings, const DataShape& data) {
 std::vector<std::string> auto_config_warnings(const Settings& settings, const DataShape& data) {
   constexpr int64_t kMinIterations = 500, kMinImages = 200, kMinPerClass = 10;
   std::vector<std::string> warnings;
-  if (is_private(settings)) warnings = privacy_warnings(settings, data);
+  if (is_private(settings))
+    warnings = privacy_warnings(settings, data);
+  else if (const std::string name = settings.text("algorithm.name"); name.starts_with("dp-"))
+    warnings.push_back(name + " adds no noise without privacy.epsilon, so this run is not differentially private");
   const std::vector<int64_t> sizes = sizes_of(data.workers);  // empty without sites
   const int64_t min_size = std::max(kMinPerClass, settings.integer("algorithm.batch_size"));
   if (const auto tiny = std::ranges::count_if(sizes, [&](int64_t size) { return size < min_size; });

@@ -58,7 +58,12 @@ std::string describe_field(const FingerprintField& field, size_t index) {
 
 std::string run_fingerprint(const Settings& settings, const TrainContext& context, const DataSource& data) {
   const GanConfig& gan = context.gan();
-  const std::string privacy = context.privacy() ? ", " + context.privacy()->fingerprint() : "";
+  std::string privacy = context.privacy() ? ", " + context.privacy()->fingerprint() : "";
+  // Another partition would move samples to workers that have not yet spent the budget.
+  if (context.privacy() && settings.text("data.partition") != "iid")
+    for (const char* key :
+         {"data.partition", "data.skew", "data.alpha", "data.smallest_shard", "data.shards_per_worker"})
+      privacy += fmt::format(" {}={}", key, settings.raw(key).dump());
   return fmt::format("{} with {} workers, batch {}, seed {}{}; generator {}; discriminator {}; data {:016x}",
                      settings.text("algorithm.name"), gan.workers, gan.batch, gan.seed, privacy,
                      gan.generator.network->fingerprint(),

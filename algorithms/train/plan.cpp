@@ -301,10 +301,9 @@ json plan(const Settings& settings, const DataShape& data, bool every_iteration)
     if (const double target = settings.number("privacy.epsilon"); target > 0 && spent.epsilon > target)
       fail(ErrorCode::kUsage,
            "privacy.epsilon is {:g}, but {} iterations with privacy.noise_multiplier = {:g} would spend {:.4g}; raise "
-           "privacy.epsilon or lower run.iterations, or start a new run with privacy.noise_multiplier = 0, which "
-           "derives "
-           "the noise",
-           target, run.iterations, settings.number("privacy.noise_multiplier"), spent.epsilon);
+           "privacy.epsilon{}, or start a new run with privacy.noise_multiplier = 0, which derives the noise",
+           target, run.iterations, settings.number("privacy.noise_multiplier"), spent.epsilon,
+           gan.discriminator ? " or lower run.iterations" : "");
     result["privacy"] = spent.to_json();
     result["privacy"]["steps"] = std::ranges::max(privacy->steps());
   }

@@ -221,6 +221,15 @@ class ImageSet {
     }
   }
 
+  /// Notes, at a site or in a private run, that the shape tells whether the images differ in `property`.
+  void note_public_shape(const char* property, const char* flag) {
+    if (!options_.data_dependent)
+      notes_.push_back(fmt::format(
+          "The shape reveals that the images differ in {}, which differential privacy does not cover; {} fixes it in "
+          "advance.",
+          property, flag));
+  }
+
   /// Sets the channels and the size of the dataset's images.
   void choose_shape() {
     const auto color = std::ranges::count_if(files_, [](const File& file) { return file.header.channels >= 3; });
@@ -229,6 +238,7 @@ class ImageSet {
       notes_.push_back(
           fmt::format("All images are read as RGB, for {} in color among {} files; --channels 1 reads them as gray.",
                       color, files_.size()));
+    if (options_.channels == 0 && color > 0 && color < std::ssize(files_)) note_public_shape("color", "--channels");
     height_ = options_.size;
     width_ = options_.width > 0 ? options_.width : options_.size;
     if (options_.size > 0) {
@@ -253,6 +263,7 @@ class ImageSet {
       width_ = options_.default_width;
     } else if (!options_.data_dependent) {  // the same at all sites
       height_ = width_ = kDefaultSide;
+      note_public_shape("size", "--size");
     } else if (2 * common->second <= files_.size() || std::max(height_, width_) > kMaxCommonSide) {
       std::ranges::sort(sides);
       height_ = width_ = std::min(kDefaultSide, sides[sides.size() / 2]);

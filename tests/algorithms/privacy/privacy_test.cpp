@@ -104,11 +104,7 @@ Settings settings_for(const std::string& algorithm) {
   Settings settings = settings_of(
       kStrokes, {"algorithm.name=" + algorithm, "run.iterations=8", "algorithm.batch_size=10", "run.device=cpu"});
   if (settings.has("algorithm.round_iterations")) settings.set_integer("algorithm.round_iterations", 3);
-  if (algorithm == "dp-gan") {
-    settings.set_integer("algorithm.warm_start", 2);
-    // Its fakes have the worker's own classes, and the detector would take ten such labels for real ones.
-    settings.set_integer("algorithm.batch_size", 9);
-  }
+  if (settings.has("algorithm.warm_start")) settings.set_integer("algorithm.warm_start", 2);
   return settings;
 }
 
@@ -143,7 +139,10 @@ TEST(DpSgd, NoRealImageOrLabelEntersAMessage) {
     SCOPED_TRACE(name);
     ++algorithms;
     std::vector<Bytes> sent;
-    const Summary summary = train_distributed(settings_for(name), data, sent);
+    Settings settings = settings_for(name);
+    // The fakes of dp-gan have the worker's own classes, and the detector would take ten such labels for real ones.
+    if (name == "dp-gan") settings.set_integer("algorithm.batch_size", 9);
+    const Summary summary = train_distributed(settings, data, sent);
     EXPECT_EQ(summary.iterations, 8);
     EXPECT_FALSE(sent.empty());
     for (const Bytes& message : sent) ASSERT_FALSE(detector.finds(message)) << message.size() << " bytes";
@@ -338,6 +337,11 @@ TEST(DpSgd, RejectsResumeWithOtherParameters) {
                    ErrorCode::kData},
                   {"no noise", [&] { train({"privacy.noise_multiplier=0"}); },
                    "this run has no privacy.noise_multiplier", ErrorCode::kData},
+                  {"partition",
+                   [&] {
+                     train({"privacy.noise_multiplier=0.5", "data.partition=shards"});
+                   },
+                   "data.partition=\"shards\"", ErrorCode::kData},
                   {"steps",
                    [&] {
                      train({"privacy.noise_multiplier=0.5", "algorithm.local_steps=2"});
@@ -426,8 +430,7 @@ TEST(TargetEpsilon, RejectsBadInputBeforeAnythingIsSpent) {
   rejects({"privacy.epsilon=-1"}, "privacy.epsilon");
   rejects({"privacy.delta=0.02"}, "expected less than 1 / 60 (the number of samples)");
   rejects({"privacy.embedding_noise_multiplier=0.5"}, "cannot be reached");
-  rejects({"privacy.noise_multiplier=1", "privacy.embedding_noise_multiplier=9", "privacy.max_grad_norm=1",
-           "privacy.delta=1e-5"},
+  rejects({"privacy.noise_multiplier=1"},
           "privacy.epsilon is 2, but 8 iterations with privacy.noise_multiplier = 1 would spend");
   rejects({R"(discriminator.layers=["flatten", "dense 8", "batch_norm", "dense heads"])"}, "mixes the samples");
   bad.push_back({"uncalibrated", [&] { TrainContext(target_settings("md-gan"), data); }, "call auto_config()",

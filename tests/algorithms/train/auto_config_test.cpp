@@ -114,6 +114,21 @@ TEST(AutoConfig, ATargetEpsilonSelectsDpMerfAndIsSpent) {
     }
 }
 
+TEST(AutoConfig, KeepsAGivenNoiseBesideATargetEpsilon) {
+  const Settings settings = auto_config(unresolved({"privacy.epsilon=3", "privacy.noise_multiplier=5"}), kMnist);
+  EXPECT_EQ(settings.text("algorithm.name"), "dp-merf");
+  EXPECT_EQ(settings.number("privacy.noise_multiplier"), 5);
+  EXPECT_EQ(settings.number("privacy.delta"), 1e-5);
+  EXPECT_FALSE(needs_auto_config(settings));
+}
+
+TEST(AutoConfig, WarnsIfAPrivateAlgorithmRunsWithoutNoise) {
+  const std::vector<std::string> warnings =
+      auto_config_warnings(auto_config(unresolved({"algorithm.name=dp-merf"}), kMnist), kMnist);
+  ASSERT_EQ(warnings.size(), 1);
+  EXPECT_NE(warnings[0].find("not differentially private"), std::string::npos);
+}
+
 TEST(AutoConfig, WarnsIfTheDataAreTooFewForTheEpsilon) {
   const auto warns = [](int64_t count, int workers) {
     const DataShape data{{28, 28, 1}, 10, count};
