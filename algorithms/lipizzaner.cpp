@@ -2,6 +2,7 @@
 // Al-Dujaili, Schmiedlechner, Hemberg & O'Reilly 2018).
 //
 // Each cell is a worker with its own generator u and discriminator v. One iteration is one epoch of every cell.
+#include "algorithms/coevolution/cell_logging.h"
 #include "algorithms/coevolution/mixtures.h"
 #include "algorithms/coevolution/mustangs.h"
 #include "algorithms/coevolution/population.h"
@@ -9,7 +10,7 @@
 namespace agon {
 namespace {
 
-class Lipizzaner final : public Algorithm {
+class Lipizzaner final : public Algorithm, public CellMetricsSource {
  public:
   explicit Lipizzaner(TrainContext& context)
       : Algorithm(context),
@@ -61,6 +62,7 @@ class Lipizzaner final : public Algorithm {
   std::vector<GeneratorMixture> mixtures() const override { return mixtures_.all(); }
   bool needs_evaluator() const override { return true; }
   void set_evaluator(Evaluator& evaluator) override { mixtures_.set_evaluator(evaluator); }
+  std::vector<CellMetrics> cell_metrics() const override { return gather_cell_metrics(world(), U_, V_, mixtures()); }
 
  private:
   /// Takes one step of every u against a copy of its cell's v; the copy protects v's batch norm statistics.

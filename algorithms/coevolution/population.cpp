@@ -1,6 +1,8 @@
 // Selection, mutation and replacement in the cells of a grid.
 #include "algorithms/coevolution/population.h"
 
+#include <cmath>
+
 namespace agon {
 
 Population::Population(TrainContext& context, const LipizzanerOptions& options,
@@ -56,11 +58,18 @@ BatchedModel& Population::prepare_step() {
 void Population::replace(const FitnessEvaluator::Losses& members, const FitnessEvaluator::Losses& selected) {
   constexpr int64_t kKeepMember = -1;
   std::vector<int64_t> successors;
+  losses_.clear();
   for (size_t cell = 0; cell < members.size(); ++cell) {
     const bool better = members[cell].size() == 1 || selected[cell].front() < members[cell].front();
     successors.push_back(better ? static_cast<int64_t>(cell) : kKeepMember);
+    losses_[world_.membership().local_workers()[cell]] = (better ? selected : members)[cell].front();
   }
   copy_replicas(selected_, members_, successors, /*with_optimizer_state=*/true);
+}
+
+double Population::loss_of(int64_t cell) const {
+  const auto found = losses_.find(cell);
+  return found == losses_.end() ? NAN : found->second;
 }
 
 }  // namespace agon

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <map>
 #include <memory>
 #include <vector>
 
@@ -40,6 +41,8 @@ class Population {
   /// Replaces each member by the trained model if that has a lower loss. A cell without neighbors always replaces it,
   /// and so trains a plain GAN.
   void replace(const FitnessEvaluator::Losses& members, const FitnessEvaluator::Losses& selected);
+  /// Returns the loss of the member of local `cell` at the last replace(), or NaN if the cell was not part of it.
+  double loss_of(int64_t cell) const;
 
  private:
   BatchedModel& add_members(TrainContext& context) const;
@@ -50,8 +53,9 @@ class Population {
   const Kind kind_;
   BatchedModel& members_;
   BatchedModel& selected_;
-  std::vector<double> rates_;        // [N] current learning rates
-  std::vector<HostRandom> randoms_;  // [N] for their next mutations
+  std::vector<double> rates_;         // [N] current learning rates
+  std::vector<HostRandom> randoms_;   // [N] for their next mutations
+  std::map<int64_t, double> losses_;  // by cell; only logged
 };
 
 }  // namespace agon

@@ -6,11 +6,13 @@
 #include <optional>
 #include <vector>
 
+#include "algorithms/core/cell_metrics.h"
 #include "algorithms/train/summary.h"
 
 namespace agon {
 
 class Trainer;
+struct Image;
 
 /// Holds the metrics of one logging interval (run.log_every).
 struct LogRecord {
@@ -22,6 +24,7 @@ struct LogRecord {
   double seconds_simulated = 0;                      ///< Time so far on the simulated machines and links (sim.*).
   StateRegistry::Losses losses;                      ///< Mean losses since the previous record.
   std::optional<PrivacyEngine::Spent> privacy = {};  ///< Privacy budget spent so far; empty if not private.
+  std::vector<CellMetrics> cells = {};               ///< State of each alive cell; empty except for Lipizzaner.
 };
 
 /// Receives callbacks from Trainer::fit(). Override the ones you need; the defaults do nothing.
@@ -45,6 +48,8 @@ class Observer {
                                 int64_t /*columns*/) {}
   /// Receives sample points [count, 2] in place of images if the dataset consists of points (ring, grid).
   virtual void on_sample_points(int64_t /*iteration*/, const std::vector<float>& /*points*/) {}
+  /// Receives a small grid or scatter plot of samples from the generator of each cell (Lipizzaner), from fixed noise.
+  virtual void on_sample_cell(int64_t /*iteration*/, int64_t /*cell*/, const Image& /*plot*/) {}
   /// Runs before a checkpoint is written: flush whatever must survive together with it. Runs again if writing fails,
   /// so that an observer that knows the cause can throw a more precise Error.
   virtual void on_before_checkpoint() {}

@@ -18,7 +18,7 @@ GeneratorWeights OutputGenerator::fetch(int64_t index) {
   return model_->recalibrate(std::move(weights));
 }
 
-std::vector<MixtureComponent> OutputGenerator::gather() {
+std::vector<MixtureComponent> OutputGenerator::gather(const std::function<void(int64_t worker, Generator&)>& visit) {
   const std::vector<GeneratorMixture> mixtures = algorithm_.mixtures();
   if (mixtures.empty()) return {{fetch(0)}};
   const auto top = std::ranges::find(mixtures, top_mixture_, &GeneratorMixture::holder);
@@ -30,6 +30,9 @@ std::vector<MixtureComponent> OutputGenerator::gather() {
     for (size_t j = 0; j < components.size(); ++j)
       if (mixture.members[j] == i)
         components[j] = {context_.world().is_server() ? model_->recalibrate(weights) : weights, mixture.weights[j]};
+    if (!visit || !context_.world().is_server()) continue;
+    model_->set(model_->recalibrate(weights));
+    visit(context_.membership().owners()[i], *model_);
   }
   return components;
 }

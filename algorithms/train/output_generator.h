@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <optional>
 #include <vector>
 
@@ -19,8 +20,9 @@ class OutputGenerator {
   /// Returns the algorithm's generator `index` with recalibrated BatchNorm statistics, on rank 0.
   /// Collective: every rank must call it.
   GeneratorWeights fetch(int64_t index);
-  /// Returns the components of the output on rank 0. Collective: every rank must call it.
-  std::vector<MixtureComponent> gather();
+  /// Returns the components of the output on rank 0. Collective: every rank must call it. If the algorithm has
+  /// mixtures, rank 0 also passes the generator of each worker to `visit`.
+  std::vector<MixtureComponent> gather(const std::function<void(int64_t worker, Generator&)>& visit = {});
 
   /// Sends rank 0's `components` to the other ranks, which may then call load(). Collective: every rank must call it.
   /// Throws Error(kData) if they do not fit the generator.

@@ -4,7 +4,7 @@
 #include <cstdint>
 #include <string>
 
-#include "algorithms/core/context.h"
+#include "algorithms/core/algorithm.h"
 #include "algorithms/train/observer.h"
 
 namespace agon {
@@ -14,8 +14,8 @@ namespace agon {
 class ProgressLogger {
  public:
   /// Creates the logger of a run of `iterations` iterations. The arguments must outlive it.
-  ProgressLogger(TrainContext& context, const Observers& observers, int64_t iterations)
-      : context_(context), observers_(observers), iterations_(iterations) {}
+  ProgressLogger(TrainContext& context, const Algorithm& algorithm, const Observers& observers, int64_t iterations)
+      : context_(context), algorithm_(algorithm), observers_(observers), iterations_(iterations) {}
 
   /// Begins a logging interval at the current iteration.
   void begin_interval(double seconds_training);
@@ -36,6 +36,7 @@ class ProgressLogger {
   }
 
   TrainContext& context_;
+  const Algorithm& algorithm_;
   const Observers& observers_;
   const int64_t iterations_;
   std::atomic<int64_t>* counter_ = nullptr;

@@ -3,6 +3,8 @@
 #include <spdlog/spdlog.h>
 #include <algorithm>
 #include <cerrno>
+#include <cinttypes>
+#include <cstdio>
 #include <cstring>
 #include <filesystem>
 #include <nlohmann/json.hpp>
@@ -103,6 +105,32 @@ std::vector<std::string> list_samples(const std::string& run) {
   // 1000000.png comes after 999999.png.
   std::ranges::sort(files, {}, [](const std::string& file) { return std::pair(file.size(), file); });
   return files;
+}
+
+std::string cell_sample_name(int64_t iteration, int64_t cell) { return fmt::format("{:06}-{}.png", iteration, cell); }
+
+/// Returns the images in a run's cells/ folder. Ignores files with other names.
+std::vector<CellSample> list_cell_samples(const std::string& run) {
+  std::vector<CellSample> samples;
+  std::error_code ignored;
+  for (const auto& entry : fs::directory_iterator(run + "/cells", ignored)) {
+    const std::string name = entry.path().filename().string();
+    CellSample sample{.path = entry.path().string()};
+    if (std::sscanf(name.c_str(), "%18" SCNd64 "-%18" SCNd64, &sample.iteration, &sample.cell) == 2 &&
+        name == cell_sample_name(sample.iteration, sample.cell))
+      samples.push_back(std::move(sample));
+  }
+  return samples;
+}
+
+json cell_json(const CellMetrics& cell) {
+  json object = {
+      {"cell", cell.cell}, {"mixture_members", cell.mixture_members}, {"mixture_weights", cell.mixture_weights}};
+  if (cell.loss_generator) object["loss_generator"] = *cell.loss_generator;
+  if (cell.loss_discriminator) object["loss_discriminator"] = *cell.loss_discriminator;
+  if (cell.learning_rate_generator) object["learning_rate_generator"] = *cell.learning_rate_generator;
+  if (cell.learning_rate_discriminator) object["learning_rate_discriminator"] = *cell.learning_rate_discriminator;
+  return object;
 }
 
 /// Removes the snapshots of the best generator whose checkpoints have been deleted.
@@ -247,6 +275,8 @@ void RunFolder::on_train_begin(const Trainer& trainer) {
     fs::remove(checked_path(kBestFile), ignored);
   for (const std::string& image : list_samples(path_))
     if (std::atoll(fs::path(image).stem().c_str()) > trainer.iteration()) fs::remove(image, ignored);
+  for (const CellSample& sample : list_cell_samples(path_))
+    if (sample.iteration > trainer.iteration()) fs::remove(sample.path, ignored);
 }
 
 void RunFolder::on_log(const LogRecord& record) {
@@ -258,6 +288,7 @@ void RunFolder::on_log(const LogRecord& record) {
   if (record.losses.discriminator) line["loss_discriminator"] = *record.losses.discriminator;
   if (record.losses.generator) line["loss_generator"] = *record.losses.generator;
   if (record.privacy) line["epsilon"] = record.privacy->epsilon;
+  for (const CellMetrics& cell : record.cells) line["cells"].push_back(cell_json(cell));
   metrics_->append(line.dump());
 }
 
@@ -303,6 +334,11 @@ void RunFolder::on_sample_points(int64_t iteration, const std::vector<float>& po
   write_png(sample_path(iteration), scatter_plot(points, trainer_->data().train));
 }
 
+void RunFolder::on_sample_cell(int64_t iteration, int64_t cell, const Image& plot) {
+  make_folder(checked_path("cells"));
+  write_png(checked_path("cells/" + cell_sample_name(iteration, cell)), plot);
+}
+
 void RunFolder::on_before_checkpoint() {
   if (const std::string best = checked_path(kBestFile); fs::exists(best)) {
     const std::string snapshot = checked_path(best_snapshot(trainer_->iteration()));
@@ -343,6 +379,7 @@ RunRecord read_run(const std::string& path) {
     run.summary = std::make_unique<json>(std::move(summary));
   }
   run.samples = list_samples(path);
+  run.cell_samples = list_cell_samples(path);
   if (fs::exists(path + "/failure.txt")) run.failure = read_text(path + "/failure.txt");
   return run;
 }

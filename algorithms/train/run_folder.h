@@ -35,6 +35,7 @@ bool affects_results(const std::string& key);
 ///   config.toml                 all settings, resolved
 ///   metrics.jsonl               one line per log record, evaluation, event, and setting changed on resume
 ///   samples/001000.png          samples from fixed noise
+///   cells/000010-3.png          samples of cell 3 (Lipizzaner)
 ///   checkpoints/                written by the Trainer
 ///   generator.safetensors       the generator at the last checkpoint or at the end
 ///   generator-best.safetensors  the best generator of all evaluations
@@ -73,6 +74,8 @@ class RunFolder : public Observer {
                         int64_t columns) override;
   /// Writes a scatter plot to samples/.
   void on_sample_points(int64_t iteration, const std::vector<float>& points) override;
+  /// Writes a cell's plot to cells/.
+  void on_sample_cell(int64_t iteration, int64_t cell, const Image& plot) override;
   /// Syncs metrics.jsonl, and keeps a snapshot of the best generator with the checkpoint.
   void on_before_checkpoint() override;
   /// Writes generator.safetensors and summary.json, and removes the snapshots of deleted checkpoints.
@@ -97,6 +100,13 @@ class RunFolder : public Observer {
   int64_t last_evaluation_ = -1;  ///< Iteration of the last evaluation in metrics.jsonl.
 };
 
+/// Describes an image with samples of one cell (Lipizzaner).
+struct CellSample {
+  int64_t iteration = 0;
+  int64_t cell = 0;
+  std::string path;
+};
+
 /// Holds the contents of a run folder.
 struct RunRecord {
   std::string path;                         ///< As given to read_run().
@@ -105,6 +115,7 @@ struct RunRecord {
   std::unique_ptr<nlohmann::json> summary;  ///< Null if there is no summary.json.
   std::vector<nlohmann::json> metrics;      ///< Valid lines of metrics.jsonl.
   std::vector<std::string> samples;         ///< Paths of the sample images, ordered by iteration.
+  std::vector<CellSample> cell_samples;     ///< Images in cells/, in no particular order.
   std::string failure;                      ///< Text of failure.txt; empty unless the run has failed.
 };
 

@@ -9,6 +9,7 @@
 #include "algorithms/metrics/extractor.h"
 #include "datasets/float_samples.h"
 #include "datasets/image/image.h"
+#include "datasets/image/scatter_plot.h"
 
 namespace agon {
 
@@ -43,53 +44,69 @@ Dataset generate_floats(Generator& generator, const std::vector<int32_t>& labels
 }
 
 void SampleWriter::write() {
-  std::vector<MixtureComponent> components = output_.gather();
+  constexpr int64_t kPoints = 2000, kGridSide = 10;
+  std::vector<MixtureComponent> components = output_.gather([this](int64_t cell, Generator& generator) {
+    if (!observers_.empty()) write_cell(cell, generator);
+  });
   if (observers_.empty() || !context_.world().is_server()) return;
   Generator& generator = output_.load(std::move(components));
-  if (data_.train.is_points())
-    write_points(generator);
-  else
-    write_images(generator);
+  const int64_t iteration = context_.world().iteration();
+  if (data_.train.is_points()) {
+    const std::vector<float> points = sample_points(generator, kPoints);
+    for (const auto& observer : observers_) observer->on_sample_points(iteration, points);
+  } else if (const Grid grid = sample_grid(generator, kGridSide); !grid.images.empty()) {
+    for (const auto& observer : observers_)
+      observer->on_sample_images(iteration, grid.images, grid.shape, grid.columns);
+  }
 }
 
-void SampleWriter::write_points(Generator& generator) {
-  constexpr int64_t kPoints = 2000;
+void SampleWriter::write_cell(int64_t cell, Generator& generator) {
+  constexpr int64_t kPoints = 500, kGridSide = 4;
+  Image plot;
+  try {
+    if (data_.train.is_points())
+      plot = scatter_plot(sample_points(generator, kPoints), data_.train);
+    else if (const Grid grid = sample_grid(generator, kGridSide); !grid.images.empty())
+      plot = make_grid(grid.images.data(), std::ssize(grid.images) / grid.shape.size(), grid.shape.height,
+                       grid.shape.width, grid.shape.channels, {.columns = grid.columns, .scale = 1});
+  } catch (const Error& error) {  // A diverged cell has no samples, but the rest of the grid can continue.
+    if (error.code() != ErrorCode::kRun) throw;
+  }
+  if (plot.pixels.empty()) return;
+  for (const auto& observer : observers_) observer->on_sample_cell(context_.world().iteration(), cell, plot);
+}
+
+std::vector<float> SampleWriter::sample_points(Generator& generator, int64_t count) const {
   const int64_t classes = context_.gan().generator.classes;
-  std::vector<int32_t> labels(kPoints, 0);
-  for (int64_t i = 0; classes > 0 && i < kPoints; ++i) labels[i] = static_cast<int32_t>(i % classes);
-  const std::vector<float> points = plane_coordinates(generate_floats(generator, labels, context_.gan().seed), kPoints);
-  for (const auto& observer : observers_) observer->on_sample_points(context_.world().iteration(), points);
+  std::vector<int32_t> labels(count, 0);
+  for (int64_t i = 0; classes > 0 && i < count; ++i) labels[i] = static_cast<int32_t>(i % classes);
+  return plane_coordinates(generate_floats(generator, labels, context_.gan().seed), count);
 }
 
-void SampleWriter::write_images(Generator& generator) {
-  constexpr int64_t kGridSide = 10;
-  constexpr int64_t kMaxClassRows = 20;
+SampleWriter::Grid SampleWriter::sample_grid(Generator& generator, int64_t side) const {
   const GeneratorSpec& spec = context_.gan().generator;
   const bool floats = data_.train.is_float();
-  if (!floats && !is_drawable(spec.sample.channels)) return;
+  if (!floats && !is_drawable(spec.sample.channels)) return {};
   Shape shape = spec.sample;
   if (floats) {
     const auto [channels, height, width] = plot_shape(shape.channels, shape.height, shape.width);
     shape = {height, width, channels};
   }
-  const auto fitting = [](int64_t count, int64_t side) {
-    return std::min(count, kMaxGridSide / (side + 2 * GridOptions().border));
+  const auto fitting = [](int64_t count, int64_t pixels) {
+    return std::min(count, kMaxGridSide / (pixels + 2 * GridOptions().border));
   };
-  const int64_t columns = fitting(kGridSide, shape.width);
-  const int64_t rows =
-      fitting(spec.classes > 0 ? std::min<int64_t>(spec.classes, kMaxClassRows) : kGridSide, shape.height);
-  if (rows * columns == 0) return;
+  const int64_t columns = fitting(side, shape.width);
+  const int64_t rows = fitting(spec.classes > 0 ? std::min<int64_t>(spec.classes, 2 * side) : side, shape.height);
+  if (rows * columns == 0) return {};
   std::vector<int32_t> labels;
   for (int64_t i = 0; i < rows * columns; ++i)
     labels.push_back(spec.classes > 0 ? static_cast<int32_t>(i / columns) : 0);
   std::vector<int32_t> all(labels.size());
   std::iota(all.begin(), all.end(), 0);
   const uint64_t seed = context_.gan().seed;
-  const std::vector<uint8_t> images = floats
-                                          ? images_of(plot_samples(generate_floats(generator, labels, seed), all), all)
-                                          : generator.images(labels, seed, RandomStream::kSampling, 0);
-  for (const auto& observer : observers_)
-    observer->on_sample_images(context_.world().iteration(), images, shape, columns);
+  return {floats ? images_of(plot_samples(generate_floats(generator, labels, seed), all), all)
+                 : generator.images(labels, seed, RandomStream::kSampling, 0),
+          shape, columns};
 }
 
 }  // namespace agon

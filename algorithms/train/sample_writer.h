@@ -19,12 +19,21 @@ class SampleWriter {
   SampleWriter(TrainContext& context, const DataSource& data, OutputGenerator& output, const Observers& observers)
       : context_(context), data_(data), output_(output), observers_(observers) {}
 
-  /// Calls Observer::on_sample_images() or on_sample_points() on rank 0. Collective: every rank must call it.
+  /// Calls Observer::on_sample_images() or on_sample_points(), and on_sample_cell(), on rank 0. Collective: every rank
+  /// must call it.
   void write();
 
  private:
-  void write_points(Generator& generator);
-  void write_images(Generator& generator);
+  /// Holds images for a grid.
+  struct Grid {
+    std::vector<uint8_t> images;  ///< [count, H, W, C]; empty if the samples cannot be drawn
+    Shape shape = {};
+    int64_t columns = 0;
+  };
+  std::vector<float> sample_points(Generator& generator, int64_t count) const;
+  /// Generates up to `side` x `side` images; if conditional, one row for each of up to 2 * `side` classes.
+  Grid sample_grid(Generator& generator, int64_t side) const;
+  void write_cell(int64_t cell, Generator& generator);
 
   TrainContext& context_;
   const DataSource& data_;

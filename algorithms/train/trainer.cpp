@@ -81,7 +81,7 @@ struct Trainer::Impl {
         checkpointer(context, observers, fingerprint, settings.integer("run.keep_checkpoints", 1)),
         evaluator(settings, data, context, *algorithm, output, observers),
         samples(context, data, output, observers),
-        progress(context, observers, iterations),
+        progress(context, *algorithm, observers, iterations),
         privacy_record(context),
         pretrained(context) {
     if (data.test && !data.sites) check_alike(data.train, data.train.name(), *data.test, data.test->name());

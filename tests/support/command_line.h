@@ -36,13 +36,14 @@ inline std::string contents(const fs::path& path) {
   return text.str();
 }
 
-/// Returns [iteration, discriminator loss, generator loss] for each log line in a run's metrics.jsonl.
+/// Returns [iteration, discriminator loss, generator loss, cells] for each log line in a run's metrics.jsonl.
 inline std::vector<json> logged_losses(const fs::path& run) {
   std::vector<json> lines;
   std::istringstream metrics(contents(run / "metrics.jsonl"));
   for (std::string line; std::getline(metrics, line);)
     if (const json r = json::parse(line); r["kind"] == "log")
-      lines.push_back({r["iteration"], r.value("loss_discriminator", json()), r.value("loss_generator", json())});
+      lines.push_back({r["iteration"], r.value("loss_discriminator", json()), r.value("loss_generator", json()),
+                       r.value("cells", json())});
   return lines;
 }
 

@@ -146,6 +146,8 @@ class SequentialLipizzaner {
     const bool takes_u = s == 1 || sum_u / passes < fit_G[0];
     const bool takes_v = s == 1 || sum_v / passes + real_v / static_cast<double>(F_) < fit_D[0];
     replaced_ += (takes_u ? 1 : 0) + (takes_v ? 1 : 0), kept_ += (takes_u ? 0 : 1) + (takes_v ? 0 : 1);
+    losses_[cell] = {takes_u ? sum_u / passes : fit_G[0],
+                     takes_v ? sum_v / passes + real_v / static_cast<double>(F_) : fit_D[0]};
     next_G.push_back(takes_u ? std::move(u) : copy_of(*G_[cell]));
     next_D.push_back(takes_v ? std::move(v) : copy_of(*D_[cell]));
   }
@@ -265,6 +267,7 @@ class SequentialLipizzaner {
 
  public:
   int64_t replaced_ = 0, kept_ = 0;
+  std::map<int64_t, std::pair<double, double>> losses_;  // of each cell's G and D after the last epoch
 };
 
 const std::vector<std::string> kGrid = {"algorithm.name=lipizzaner", "data.partition=iid", "run.iterations=3",
@@ -297,6 +300,7 @@ TEST(Lipizzaner, EqualsCellsThatActOneByOne) {
     SequentialLipizzaner reference(s, data_of(s));
     for (int i = 0; i < 3; ++i) reference.iterate();
     const auto models = trainer.context().state().models();
+    const auto logged = dynamic_cast<const CellMetricsSource&>(trainer.algorithm()).cell_metrics();
     for (int64_t c = 0; c < s.integer("world.workers"); ++c) {
       const auto at = static_cast<size_t>(c);
       EXPECT_EQ(models.at("generators")->replica_weights(c), reference.G(c).replica_weights(0)) << "u of " << c;
@@ -308,6 +312,10 @@ TEST(Lipizzaner, EqualsCellsThatActOneByOne) {
                 reference.D(c).optimizer().learning_rates()[0]);
       EXPECT_EQ(models.at("discriminators")->optimizer().step_counts()[at],
                 reference.D(c).optimizer().step_counts()[0]);
+      EXPECT_EQ(logged.at(at).loss_generator, reference.losses_[c].first);
+      EXPECT_EQ(logged.at(at).loss_discriminator, reference.losses_[c].second);
+      EXPECT_EQ(logged.at(at).learning_rate_generator, reference.G(c).optimizer().learning_rates()[0]);
+      EXPECT_EQ(logged.at(at).learning_rate_discriminator, reference.D(c).optimizer().learning_rates()[0]);
     }
     replaced += reference.replaced_, kept += reference.kept_;
   }

@@ -86,11 +86,33 @@ void check_summary(const json& summary, const std::string& file) {
     }
 }
 
+/// Checks the "cells" of a log line.
+void check_cells(const json& line, const std::string& where) {
+  check_type(line, "cells", kArray, where);
+  for (const json& cell : line.value("cells", json::array())) {
+    if (!cell.is_object() || !cell.contains("cell"))
+      fail(ErrorCode::kData, "{}: cells contains {}, expected objects with a cell", where, cell.type_name());
+    check_type(cell, "cell", kInteger, where + ": cells");
+    const std::string in_cell = fmt::format("{}: cell {}", where, cell["cell"].dump());
+    for (const ScoreKind& kind : kCellMetrics) check_type(cell, kind.key, kNumber, in_cell);
+    for (const auto& [list, element] : {std::pair{"mixture_members", kInteger}, {"mixture_weights", kNumber}}) {
+      check_type(cell, list, kArray, in_cell);
+      for (const json& value : cell.value(list, json::array()))
+        if (!(value.*element.matches)())
+          fail(ErrorCode::kData, "{}: {} contains {}, expected {}", in_cell, list, value.type_name(), element.name);
+    }
+    const size_t members = cell.value("mixture_members", json()).size();
+    if (const size_t weights = cell.value("mixture_weights", json()).size(); weights != members)
+      fail(ErrorCode::kData, "{}: expected {} mixture_weights, one per member, got {}", in_cell, members, weights);
+  }
+}
+
 void check_metrics(const json& line, const std::string& file) {
   const std::string where = fmt::format("{}: iteration {}", file, line["iteration"].dump());
   for (const char* text : {"kind", "event"}) check_type(line, text, kString, where);
   check_type(line, "worker", kInteger, where);
   check_scores(line, where);
+  check_cells(line, where);
 }
 
 /// Removes the scores that are marked unreliable. They are recorded for scripts, but not displayed.

@@ -5,12 +5,12 @@
 #include <map>
 #include <set>
 
-#include "algorithms/coevolution/coevolution.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "tools/agon/common/format.h"
 #include "tools/agon/report/chart.h"
 #include "tools/agon/report/costs.h"
+#include "tools/agon/report/dashboard.h"
 #include "tools/agon/report/record.h"
 #include "tools/agon/report/scores.h"
 
@@ -58,8 +58,6 @@ table { border-collapse: collapse; font-variant-numeric: tabular-nums; min-width
 th, td { padding: .38rem 1.1rem .38rem 0; text-align: right; border-bottom: 1px solid var(--line); white-space: nowrap; }
 th { color: var(--soft); font-weight: 500; white-space: normal; vertical-align: bottom; }
 th:first-child, td:first-child { text-align: left; }
-table.cells td { padding: 1.1rem; text-align: center; border: 1px solid var(--line); }
-.cells small { display: block; color: var(--soft); } .cells { min-width: 0; margin: .6rem 0; }
 .images { display: flex; flex-wrap: wrap; align-items: flex-start; gap: 1rem; }
 .images figure { padding: .8rem; }
 .images img { display: block; border-radius: 4px; max-width: 100%; }
@@ -317,33 +315,6 @@ std::string events(const ReportedRun& run) {
                      html);
 }
 
-/// Draws Lipizzaner's grid as a heat map of the latest ranking of the cells' mixtures. Darker is better.
-std::string grid(const ReportedRun& run) {
-  json ranking;
-  for (const json& line : run.record.metrics) ranking = line.value("ranking", std::move(ranking));
-  const json algorithm = run.settings.value("algorithm", json::object());
-  if (!ranking.is_array() || algorithm.value("name", "") != "lipizzaner") return "";
-  const int64_t cells = run.settings["world"].value("workers", int64_t{0});
-  const int64_t rows = Torus(cells, algorithm.value("rows", int64_t{0})).rows();
-  std::vector<std::string> entries(cells, "<td>–");  // Failed cells keep the dash.
-  for (size_t rank = 0; rank < ranking.size(); ++rank) {
-    const json& cell = ranking[rank];
-    const auto number = cell.at("cell").get<int64_t>();
-    if (number < 0 || number >= cells) continue;  // From a grid of another size.
-    const std::string value =
-        cell.contains("fd") ? format_number(cell["fd"].get<double>()) : fmt::format("{} modes", cell.value("modes", 0));
-    entries[number] =
-        fmt::format("<td style=\"background: color-mix(in srgb, var(--c2) {}%, transparent)\">{}<small>{}</small>",
-                    75 * (ranking.size() - rank) / ranking.size(), value, number);
-  }
-  std::string html;
-  for (int64_t cell = 0; cell < cells; ++cell) html += (cell % (cells / rows) == 0 ? "\n<tr>" : "") + entries[cell];
-  return fmt::format(
-      "<figure><figcaption>{}<span>{} of each cell's mixture, darker is better</span></figcaption>"
-      "<table class=cells>{}</table></figure>\n",
-      escape_html(run.label), ranking.front().contains("fd") ? "Fréchet distance" : "modes covered", html);
-}
-
 std::string section(const std::string& title, const std::string& body) {
   return body.empty() ? "" : fmt::format("<h2>{}</h2>\n{}", title, body);
 }
@@ -392,11 +363,10 @@ std::string html_page(const std::string& title, const std::string& body, int rel
 
 std::string report_page(const std::vector<ReportedRun>& runs, int reload) {
   std::vector<std::string> labels;
-  std::string all_images, all_grids, all_traffic, all_events, configs;
+  std::string all_images, all_traffic, all_events, configs;
   for (const ReportedRun& run : runs) {
     labels.push_back(run.label);
     all_images += images(run);
-    all_grids += grid(run);
     all_traffic += traffic(run);
     all_events += events(run);
     configs += fmt::format("<details><summary>{}</summary><pre>{}</pre></details>\n", escape_html(run.label),
@@ -409,7 +379,7 @@ std::string report_page(const std::vector<ReportedRun>& runs, int reload) {
   page += section("Scores over iterations", charts(score_charts(runs, kIterations)));
   page += section("Scores over bytes sent", charts(score_charts(runs, kBytes)));
   page += section("Scores over simulated seconds", charts(score_charts(runs, kSeconds)));
-  page += section("Lipizzaner grid", charts(all_grids));
+  page += section("Lipizzaner grid", lipizzaner_dashboards(runs));
   page += section("Losses", charts(loss_charts(runs)));
   page += section("Traffic: measured and planned", all_traffic);
   page += section("Workers lost and joined", all_events);

@@ -28,4 +28,12 @@ inline constexpr ScoreKind kScores[] = {
     {"coverage", "Coverage", "fraction of real neighborhoods that contain a sample, higher is better", true, true},
 };
 
+/// Lists the scalars of each of Lipizzaner's cells in a log line.
+inline constexpr ScoreKind kCellMetrics[] = {
+    {"loss_generator", "Generator loss", "mean against the neighborhood", false},
+    {"loss_discriminator", "Discriminator loss", "mean against the neighborhood", false},
+    {"learning_rate_generator", "Generator learning rate", "after mutation", true},
+    {"learning_rate_discriminator", "Discriminator learning rate", "after mutation", true},
+};
+
 }  // namespace agon::cli

@@ -55,6 +55,7 @@ set(AGON_PUBLIC_HEADERS
     datasets/synthetic/synthetic.h
     algorithms/core/aggregation.h
     algorithms/core/algorithm.h
+    algorithms/core/cell_metrics.h
     algorithms/core/context.h
     algorithms/core/discriminators.h
     algorithms/core/gan.h

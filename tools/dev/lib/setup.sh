@@ -31,7 +31,7 @@ packages_of() {
       python3-ipykernel python3-pip python3-gdcm python3-h5py python3-nibabel python3-pydicom python3-skimage python3-tifffile \
       python3-grpcio python3-protobuf ;;
     ccache) echo ccache ;;
-    extra) echo clang libclang-rt-dev libomp-dev shellcheck python3-torch ;;
+    extra) echo clang libclang-rt-dev libomp-dev shellcheck python3-torch chromium chromium-driver python3-selenium ;;
     data) echo dataset-fashion-mnist ;;
     venv) echo python3-venv python3-dev ;;  # for what comes from PyPI, and the Python module
     plots) echo python3-matplotlib python3-scipy ;;

@@ -1,0 +1,251 @@
+#!/usr/bin/env python3
+"""Lipizzaner's dashboard in `agon report`: what Chromium shows must be what the run has recorded.
+
+    dashboard_test.py BUILD     a folder with bin/agon; exit code 77: no Selenium, Chromium or chromedriver here
+"""
+import base64
+import fcntl
+import json
+import os
+import pathlib
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import unittest
+
+ROOT = os.path.abspath(os.path.join(os.path.dirname(__file__), "../.."))
+sys.dont_write_bytecode = True
+sys.path.insert(0, os.path.join(ROOT, "tools", "dev", "lib"))
+import interpreter  # noqa: E402
+
+if not (interpreter.with_modules("selenium") and shutil.which("chromium") and shutil.which("chromedriver")):
+    print("skipped: needs the packages python3-selenium, chromium and chromium-driver")
+    sys.exit(77)
+interpreter.require("selenium")
+from selenium import webdriver  # noqa: E402
+from selenium.common.exceptions import WebDriverException  # noqa: E402
+from selenium.webdriver.chrome.service import Service  # noqa: E402
+from selenium.webdriver.common.by import By  # noqa: E402
+from selenium.webdriver.common.keys import Keys  # noqa: E402
+from selenium.webdriver.support.ui import WebDriverWait  # noqa: E402
+
+AGON = os.path.abspath(os.path.join(sys.argv.pop(1), "bin", "agon"))
+TIMEOUT = 200
+GRID = ["lipizzaner-ring-mlp", "--quiet", "--set", "run.threads=1", "world.workers=6", "algorithm.rows=2", "data.fraction=0.02",
+        "algorithm.fitness_batches=1", "algorithm.rate_mutation=0.05", "algorithm.mixture_sigma=0.2", "eval.samples=200",
+        "run.evaluate_every=2", "run.sample_every=2"]
+CELL_METRICS = ("loss_generator", "loss_discriminator", "learning_rate_generator", "learning_rate_discriminator")
+# Reads the page in one call, which a reload cannot split.
+READ_PAGE = """
+const all = (selector, root = document) => [...root.querySelectorAll(selector)];
+if (document.readyState === "loading") throw new Error("still loading");
+const image = document.querySelector(".cell-samples img");
+return {
+  epoch: Number(document.querySelector("output").value),
+  metric: document.querySelector("select").value,
+  epochs: Number(document.querySelector("input").max) + 1,
+  cell: all(".cells button").findIndex(button => button.getAttribute("aria-pressed") === "true"),
+  values: all(".cells span").map(span => span.textContent),
+  colors: all(".cells button").map(button => getComputedStyle(button).backgroundColor),
+  tops: all(".cells button").map(button => button.offsetTop),
+  image: image.hidden ? null : image.src,
+  legends: Object.fromEntries(all(".history figure").map(figure => [figure.dataset.key, all("b", figure).map(b => b.textContent)])),
+  lines: Object.fromEntries(all(".history figure").map(figure => [figure.dataset.key, figure.querySelector("g path").getAttribute("d")])),
+};"""
+
+
+def agon(*arguments):
+    subprocess.run([AGON, *map(str, arguments)], check=True, timeout=TIMEOUT, stdout=subprocess.DEVNULL)
+
+
+def lines_of(run):
+    return [json.loads(line) for line in (run / "metrics.jsonl").read_text().splitlines()]
+
+
+def recorded(run, key):
+    """Returns the lists `key` ("cells" or "ranking") as {epoch: {cell: metrics}}."""
+    return {line["iteration"]: {cell["cell"]: cell for cell in line[key]} for line in lines_of(run) if key in line}
+
+
+def write_lines(run, lines):
+    (run / "next").write_text("".join(json.dumps(line) + "\n" for line in lines))
+    (run / "next").replace(run / "metrics.jsonl")
+
+
+class Dashboard(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.folder = pathlib.Path(tempfile.mkdtemp())
+        cls.addClassCleanup(shutil.rmtree, cls.folder, ignore_errors=True)
+        cls.trained = cls.folder / "grid"
+        agon("train", *GRID, "--iterations", 6, "--out", cls.trained)
+        options = webdriver.ChromeOptions()
+        options.binary_location = shutil.which("chromium")
+        for flag in ("headless", "no-sandbox", "disable-gpu", "disable-dev-shm-usage", "no-proxy-server", "window-size=1300,1200"):
+            options.add_argument("--" + flag)
+        options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
+        for name in [name for name in os.environ if name.lower().endswith("_proxy")]:  # The driver is on localhost.
+            del os.environ[name]
+        cls.browser = webdriver.Chrome(service=Service(shutil.which("chromedriver")), options=options)
+        cls.addClassCleanup(cls.browser.quit)
+
+    def setUp(self):
+        self.page = self.folder / (self.id() + ".html")
+
+    def tearDown(self):
+        self.assertEqual([entry for entry in self.browser.get_log("browser") if entry["source"] in ("javascript", "network")], [])
+
+    def copy(self, name):
+        return shutil.copytree(self.trained, self.folder / name)
+
+    def open(self, *runs):
+        agon("report", *runs, "--out", self.page)
+        self.browser.get(self.page.as_uri())
+
+    def read(self):
+        return self.browser.execute_script(READ_PAGE)
+
+    def choose(self, cell, epoch, metric):
+        """Selects with the mouse and the keyboard, and returns what the page then shows."""
+        def find(selector):
+            return self.browser.find_element(By.CSS_SELECTOR, selector)
+        for key, value, action in (("metric", metric, lambda: find(f"option[value={metric}]").click()),
+                                   ("epoch", epoch, lambda: find("input").send_keys(Keys.HOME + Keys.RIGHT * (epoch - 1))),
+                                   ("cell", cell, lambda: find(f".cells button:nth-child({cell + 1})").click())):
+            self.wait_for(lambda: self.read()[key] == value or action())
+        return self.wait_for(self.read)
+
+    def wait_for(self, condition):
+        """Returns the first true result. Repeats a command that a reload has interrupted."""
+        return WebDriverWait(self.browser, TIMEOUT, 0.05, [WebDriverException]).until(lambda _: condition())
+
+    def assert_shows(self, texts, values):
+        self.assertEqual(len(texts), len(values))
+        for text, value in zip(texts, values):
+            self.assertAlmostEqual(float(text.split(": ")[-1]), value, delta=0.0051 * abs(value))  # three digits
+
+    def test_shows_the_recorded_values(self):
+        self.open(self.trained)
+        cells, rankings = recorded(self.trained, "cells"), recorded(self.trained, "ranking")
+        self.assertEqual([self.read()[key] for key in ("epoch", "epochs", "cell")], [6, 6, 0])
+
+        shown = self.choose(4, 3, "loss_generator")
+        self.assertEqual([top == shown["tops"][0] for top in shown["tops"]], [True] * 3 + [False] * 3)
+        losses = [cells[3][cell]["loss_generator"] for cell in range(6)]
+        self.assert_shows(shown["values"], losses)
+        opacities = [float(re.search(r"([\d.]+)\)$", color)[1]) for color in shown["colors"]]
+        self.assertEqual((opacities[losses.index(min(losses))], opacities[losses.index(max(losses))]), (0.7, 0.05))
+
+        for key in CELL_METRICS:
+            self.assert_shows(shown["legends"][key], [cells[3][4][key]])
+            heights = [-float(point.split()[1]) for point in shown["lines"][key][1:].split("L")]
+            history = [cells[epoch][4][key] for epoch in range(1, 7)]
+            low, high = min(history), max(history)
+            self.assertEqual(len(heights), 6)
+            for height, value in zip(heights, history):
+                self.assertAlmostEqual((height - min(heights)) * (high - low), (value - low) * (max(heights) - min(heights)), delta=0.2 * (high - low))
+        self.assertEqual([text.split(":")[0] for text in shown["legends"]["mixture"]], ["cell 4", "cell 1", "cell 3", "cell 5"])
+        self.assert_shows(shown["legends"]["mixture"], cells[3][4]["mixture_weights"])
+
+        # Scores and samples are from epoch 2, the latest that has them.
+        self.assert_shows(shown["legends"]["high_quality"], [rankings[2][4]["high_quality"]])
+        self.assertEqual(base64.b64decode(shown["image"].split(",")[1]), (self.trained / "cells/000002-4.png").read_bytes())
+        self.wait_for(lambda: self.browser.execute_script("return document.querySelector('.cell-samples img').naturalWidth"))
+        self.assert_shows(self.choose(4, 6, "high_quality")["values"], [rankings[6][cell]["high_quality"] for cell in range(6)])
+        shown = self.choose(4, 1, "high_quality")
+        self.assertEqual((shown["values"], shown["image"]), (["–"] * 6, None))
+
+    def test_selection_survives_follow(self):
+        run = self.copy("live")
+        lines = lines_of(run)
+        (run / "summary.json").unlink()
+        shutil.rmtree(run / "cells")
+
+        def train_to(epoch):
+            write_lines(run, [line for line in lines if line["iteration"] <= epoch])
+
+        def selection_with(epochs):
+            return self.wait_for(lambda: (shown := self.read())["epochs"] == epochs and (shown["cell"], shown["epoch"], shown["metric"]))
+
+        train_to(4)
+        with open(run / ".lock", "w", encoding="utf-8") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)  # as a trainer does
+            with subprocess.Popen([AGON, "report", run, "--out", self.page, "--follow"], stdout=subprocess.DEVNULL) as report:
+                try:
+                    self.wait_for(self.page.exists)
+                    self.browser.get(self.page.as_uri())
+                    self.choose(5, 2, "loss_discriminator")
+                    train_to(5)
+                    self.assertEqual(selection_with(epochs=5), (5, 2, "loss_discriminator"))
+                    self.choose(1, 5, "modes")
+                    train_to(6)
+                    report.terminate()  # It writes the page a last time.
+                    self.assertEqual(selection_with(epochs=6), (1, 6, "modes"))  # At its end, the slider follows the run.
+                finally:
+                    report.kill()
+
+    def test_failed_cell(self):
+        run = self.folder / "crash"
+        agon("train", *GRID, "world.crash_every=2", "--iterations", 3, "--out", run)
+        [failed] = [line["worker"] for line in lines_of(run) if line.get("event") == "lost"]
+        alive = [cell for cell in range(6) if cell != failed]
+        self.assertEqual(sorted(path.name for path in (run / "cells").glob("000003-*")), [f"000003-{cell}.png" for cell in alive])
+        for cell, metrics in recorded(run, "cells")[3].items():
+            self.assertEqual(metrics["mixture_members"][0], cell)
+            self.assertNotIn(failed, metrics["mixture_members"])
+        self.open(run)
+        self.assertEqual([cell for cell, text in enumerate(self.choose(failed, 3, "loss_generator")["values"]) if text != "–"], alive)
+        self.assertNotIn("–", self.choose(failed, 1, "loss_generator")["values"])
+
+    def test_resume_records_the_same(self):
+        run = self.folder / "resumed"
+        agon("train", *GRID, "--iterations", 4, "--out", run)
+        (run / "cells/000005-0.png").write_text("left by a run that was killed")
+        agon("train", *GRID, "--iterations", 6, "--out", run, "--resume")
+        self.assertEqual(recorded(run, "cells"), recorded(self.trained, "cells"))
+        images, expected = ({path.name: path.read_bytes() for path in (folder / "cells").iterdir()} for folder in (run, self.trained))
+        self.assertTrue(images == expected, sorted(images))
+        self.assertGreater(len({image for name, image in images.items() if name.startswith("000002")}), 1)
+
+    def test_hostile_run_folder(self):
+        attack = "<img src=x onerror=window.attacked=1>"
+        run = self.copy(attack)
+        lines = lines_of(run)
+        for cell in (cell for line in lines for cell in line.get("cells", []) + line.get("ranking", [])):
+            cell.update({"</script>" + attack: "</script>" + attack})
+        lines.append({"iteration": 7, "cells": [{"cell": -1, "loss_generator": 1}, {"cell": 2**62, "loss_generator": 1},
+                                                {"cell": 0, "loss_generator": 1e308}, {"cell": 1, "loss_generator": -1e308}]})
+        write_lines(run, lines)
+        (run / "cells/000002-0.png").write_text('"></script>' + attack)
+        (run / f"cells/000004-0{attack}.png").write_text("")
+        self.open(run, self.trained)
+        self.assertEqual(self.choose(0, 7, "loss_generator")["values"][:3], ["1e+308", "-1e+308", "–"])
+        self.assertEqual(self.choose(0, 2, "loss_generator")["epoch"], 2)
+        self.assertEqual([h3.text for h3 in self.browser.find_elements(By.CSS_SELECTOR, ".dashboard h3")], [attack, "Cell 0", "grid", "Cell 0"])
+        self.assertIsNone(self.browser.execute_script("return window.attacked"))
+
+    def test_corrupt_run_folder(self):
+        run = self.copy("corrupt")
+
+        def assert_refused(message):
+            result = subprocess.run([AGON, "report", run, "--out", self.page], capture_output=True, text=True, timeout=TIMEOUT)
+            self.assertEqual(result.returncode, 3, result.stderr)
+            self.assertIn(message, result.stderr)
+
+        config = (run / "config.toml").read_text()
+        (run / "config.toml").write_text(re.sub(r"(?m)^rows = 2", "rows = 4", config))
+        assert_refused("got 6 and 4")
+        (run / "config.toml").write_text(config)
+        for cells, message in (("</script>", "expected a list"), ([{}], "expected objects with a cell"), ([{"cell": "0"}], "expected an integer"),
+                               ([{"cell": 0, "loss_generator": "</script>"}], "cell 0: loss_generator is"),
+                               ([{"cell": 0, "mixture_members": ["</script>"], "mixture_weights": [1]}], "mixture_members contains string"),
+                               ([{"cell": 0, "mixture_members": [0], "mixture_weights": [[]]}], "mixture_weights contains array"),
+                               ([{"cell": 0, "mixture_weights": [1]}], "expected 0 mixture_weights")):
+            write_lines(run, [{"kind": "log", "iteration": 1, "cells": cells}])
+            assert_refused(message)
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -1,0 +1,152 @@
+// The style sheet and the script of Lipizzaner's dashboard. dashboard.cpp writes the elements and the data.
+#pragma once
+
+namespace agon::cli {
+
+inline constexpr const char* kDashboardStyle = R"css(
+.controls { display: flex; flex-wrap: wrap; gap: .5rem 2rem; padding: .6rem 0; position: sticky; top: 0; background: var(--ground); }
+.controls label { display: flex; align-items: center; gap: .6rem; }
+.controls label:last-child, .controls input { flex: 1 1 16rem; }
+.controls select { font: inherit; } .controls output { min-width: 3em; font-weight: 600; }
+.cells { display: grid; gap: 3px; margin: .6rem 0; padding: 3px; min-height: 340px; overflow-x: auto; }
+.cells button { padding: .2rem; border: 1px solid var(--line); border-radius: 4px; color: inherit; font: inherit; cursor: pointer; }
+.cells small { display: block; font-size: .75em; opacity: .7; }
+.cells [aria-pressed=true] { box-shadow: 0 0 0 3px var(--c1); }
+.cell-samples img:not([hidden]) { display: block; width: 100%; height: 340px; margin: .6rem 0; object-fit: contain; }
+.history { grid-template-columns: repeat(auto-fill, minmax(min(100%, 360px), 1fr)); }
+.history figcaption span { display: block; margin: 0; }
+.history .legend { gap: 0 .9rem; font-size: .85em; }
+svg .cursor { stroke: var(--c1); stroke-dasharray: 3 3; }
+)css";
+
+// Frames are [[epoch, {cell: value}], ...], sorted by epoch. The values are numbers, lists of numbers, or Base64.
+inline constexpr const char* kDashboardScript = R"js(
+"use strict";
+(() => {
+  const frameAt = (frames, epoch) => frames.filter(frame => frame[0] <= epoch).pop();
+  const pointsOf = (frames, cell) => frames.filter(frame => cell in frame[1]).map(frame => [frame[0], frame[1][cell]]);
+  const range = values => values.reduce(([min, max], v) => [Math.min(min, v), Math.max(max, v)], [Infinity, -Infinity]);
+
+  // Returns a formatter with enough digits to tell the values in [min, max] apart.
+  function formatter([min, max]) {
+    const extra = max > min ? Math.floor(Math.log10(Math.max(-min, max) / (max - min))) : 0;
+    return value => String(Number(value.toPrecision(3 + Math.min(Math.max(extra, 0), 5))));
+  }
+
+  // Returns a line chart over the epochs [first, last], with a cursor at `epoch`. A line is {name, points}.
+  function chart(key, title, note, lines, [first, last], epoch) {
+    const values = lines.flatMap(line => line.points.map(point => point[1]));
+    if (!values.length) return "";
+    const [min, max] = range(values), format = formatter([min, max]);
+    const ticks = max > min ? [min, min / 2 + max / 2, max] : [min];
+    const left = 14 + 7 * Math.max(...ticks.map(tick => format(tick).length));
+    const fraction = (value, low, high) => high > low ? (value - low) / (high - low) : 0.5;
+    const x = value => (left + (365 - left) * fraction(value, first, last)).toFixed(1);
+    const y = value => (150 - 140 * fraction(value, min, max)).toFixed(1);
+    const axes = ticks.map(tick => `<path class=grid d="M${left} ${y(tick)}H365"/>` +
+                                   `<text class=y x=${left - 6} y=${y(tick)} dy=4>${format(tick)}</text>`).join("") +
+        [first, last].map(tick => `<text class=x x=${x(tick)} y=170>${tick}</text>`).join("") +
+        `<text class=x x=${(left + 365) / 2} y=184>epochs</text><path class=cursor d="M${x(epoch)} 4V156"/>`;
+    const paths = lines.map(({points}, i) => {
+      const now = frameAt(points, epoch);
+      return `<g class=c${i % 8}><path d="M${points.map(point => x(point[0]) + " " + y(point[1])).join("L")}"/>` +
+             (now ? `<circle cx=${x(now[0])} cy=${y(now[1])} r="3"/>` : "") + "</g>";
+    });
+    const legend = lines.map(({name, points}, i) => {
+      const now = frameAt(points, epoch);
+      return `<span class=c${i % 8}><b>${name}: ${now ? format(now[1]) : "–"}</b></span>`;
+    });
+    return `<figure data-key=${key}><figcaption>${title}<span>${note}</span></figcaption>` +
+           `<svg viewBox="0 0 380 190">${axes}${paths.join("")}</svg><div class=legend>${legend.join("")}</div></figure>`;
+  }
+
+  // Returns one line for each cell that was ever in the mixture of `cell`.
+  function mixtureLines(data, cell) {
+    const lines = new Map(), members = new Map(pointsOf(data.members, cell));
+    for (const [epoch, weights] of pointsOf(data.weights, cell))
+      weights.forEach((weight, i) => {
+        const member = members.get(epoch)[i];
+        if (!lines.has(member)) lines.set(member, {name: `cell ${member}`, points: []});
+        lines.get(member).points.push([epoch, weight]);
+      });
+    return [...lines.values()];
+  }
+
+  function mount(root) {
+    const find = selector => root.querySelector(selector);
+    const data = JSON.parse(find("script").textContent);
+    const allFrames = [...data.metrics.flatMap(metric => metric.frames), ...data.samples];
+    const epochs = [...new Set(allFrames.map(frame => frame[0]))].sort((a, b) => a - b), last = epochs[epochs.length - 1];
+    const slider = find("input"), menu = find("select"), grid = find(".cells");
+
+    // The selection outlives the reloads of --follow. While its epoch is null, the slider follows the run.
+    const storageKey = `agon ${location.pathname} ${find("h3").textContent}`;
+    const selection = {cell: 0, epoch: null, metric: null};
+    try {
+      Object.assign(selection, JSON.parse(sessionStorage.getItem(storageKey)));
+    } catch {}  // The browser may deny storage.
+    if (!(selection.cell < data.rows * data.columns)) selection.cell = 0;
+    function select(change) {
+      Object.assign(selection, change);
+      try {
+        sessionStorage.setItem(storageKey, JSON.stringify(selection));
+      } catch {}
+      draw();
+    }
+
+    function drawHeatMap(metric, epoch) {
+      const [measured, values] = frameAt(metric.frames, epoch) ?? [null, {}];
+      const [min, max] = range([...grid.children].flatMap((_, cell) => values[cell] ?? [])), format = formatter([min, max]);
+      find(".heat-map figcaption").innerHTML = `${metric.title}<span>` + (measured === null ? "not measured yet" :
+          `epoch ${measured}, a stronger color is ${metric.ascending ? "higher" : "lower"}`) + "</span>";
+      [...grid.children].forEach((button, cell) => {
+        const value = values[cell], fraction = max > min ? (value - min) / (max - min) : 0.5;
+        const percent = cell in values ? 5 + 65 * (metric.ascending ? fraction : 1 - fraction) : 0;
+        button.style.background = `color-mix(in srgb, var(--c2) ${percent}%, transparent)`;
+        button.innerHTML = `<span>${cell in values ? format(value) : "–"}</span><small>cell ${cell}</small>`;
+        button.setAttribute("aria-pressed", cell === selection.cell);
+      });
+    }
+
+    function drawCell(cell, epoch) {
+      const sample = frameAt(pointsOf(data.samples, cell), epoch);
+      find(".cell-samples figcaption").innerHTML =
+          `Samples of cell ${cell}<span>${sample ? `epoch ${sample[0]}` : "none up to this epoch"}</span>`;
+      find("img").hidden = !sample;
+      if (sample) find("img").src = "data:image/png;base64," + sample[1];
+      const span = [epochs[0], last];
+      const charts = data.metrics.map(({key, title, note, frames}) =>
+          chart(key, title, note, [{name: `cell ${cell}`, points: pointsOf(frames, cell)}], span, epoch));
+      charts.push(chart("mixture", "Mixture weights", "of the neighborhood's generators", mixtureLines(data, cell), span, epoch));
+      find(".selection").textContent = `Cell ${cell}`;
+      find(".history").innerHTML = charts.join("");
+    }
+
+    function draw() {
+      const index = Math.max(0, epochs.filter(epoch => epoch <= (selection.epoch ?? last)).length - 1);
+      const metric = data.metrics.find(metric => metric.key === selection.metric) ?? data.metrics[0];
+      slider.value = index;
+      slider.setAttribute("aria-valuetext", epochs[index]);
+      find("output").value = epochs[index];
+      menu.value = metric.key;
+      drawHeatMap(metric, epochs[index]);
+      drawCell(selection.cell, epochs[index]);
+    }
+
+    slider.max = epochs.length - 1;
+    slider.autocomplete = menu.autocomplete = "off";  // Otherwise browsers restore their own values after a reload.
+    slider.oninput = () => select({epoch: slider.value === slider.max ? null : epochs[slider.value]});
+    menu.append(...data.metrics.map(metric => new Option(metric.title, metric.key)));
+    menu.onchange = () => select({metric: menu.value});
+    grid.style.gridTemplateColumns = `repeat(${data.columns}, 1fr)`;
+    if (data.columns > 5) grid.style.fontSize = "11px";
+    for (let cell = 0; cell < data.rows * data.columns; ++cell)
+      grid.appendChild(document.createElement("button")).onclick = () => select({cell});
+    draw();
+  }
+
+  document.querySelectorAll(".dashboard").forEach(mount);
+})();
+)js";
+
+}  // namespace agon::cli
