@@ -10,6 +10,7 @@ theme:
 
 markdown_extensions:
   - admonition
+  - md_in_html
   - toc: {permalink: true}
   - pymdownx.highlight
   - pymdownx.superfences:

@@ -157,6 +157,8 @@ def test_runs(folder):
     with open(os.path.join(folder, "results", "paper.md"), encoding="utf-8") as file:
         page = file.read()
     assert "| `learning-rate-0.001` is better than `learning-rate-0.0` |" in page and "not run" not in page, page
+    parts = ("## learns", "![learns](", "**Samples**", "<details", "| Claim |", "| Last fifth", "</details>")
+    assert sorted(parts, key=page.index) == list(parts), page
     with open(os.path.join(folder, "results", "index.md"), encoding="utf-8") as file:
         assert "| [learns](paper.md#learns) | 6 |" in file.read()
     assert os.path.getsize(os.path.join(folder, "results", "figures", "learns.png")) > 10000
