@@ -144,7 +144,7 @@ std::vector<Settings::Option> options() {
       {{"algorithm.local_steps", "3", "Number of discriminator steps L, each on new fakes, per generator step."},
        {"algorithm.warm_start", "600",
         "Number of DP-MERF steps that initialize the generator; with 0, the workers release only class counts."},
-       {"algorithm.embedding_weight", "0.005",
+       {"algorithm.embedding_weight", "0.03",
         "Weight with which DP-MERF's loss stays in the generator's objective after a warm start."},
        {"algorithm.shared_discriminator", "true",
         "Whether the workers train one discriminator, by an all-reduce of their noisy gradients, instead of one "

@@ -150,7 +150,7 @@ json auto_discriminator(const Problem& problem) {
   const double epochs = 70'000 * problem.relative_tflop() / static_cast<double>(problem.count);
   if (!problem.is_float && !problem.has_target && problem.levels() > 0 && epochs > (problem.levels() > 3 ? 100 : 500))
     layers.push_back({{"layer", "augment"}, {"color", 0.5}, {"translation", 0.06}, {"cutout", 0}});
-  // Under DP-SGD, input dropout gives dp-gan more variety (MNIST, epsilon 10: Frechet distance 79 against 111).
+  // Input dropout is among the best settings that were found for dp-gan (docs/results/privacy.md).
   if (!problem.is_float && problem.has_target && problem.levels() > 0) layers.push_back("dropout 0.2");
   for (int64_t level = 1; level <= problem.levels(); ++level) {
     const Size2d in = problem.at(level - 1);  // a kernel of 3 rounds an odd side up
