@@ -54,6 +54,7 @@ nav:
   - Results:
       - results/index.md
       - results/auto.md
+      - results/privacy.md
       - results/comparison.md
       - results/md-gan.md
       - results/gossip.md
