@@ -40,7 +40,7 @@ foreach(source ${AGON_TESTS_SOURCES})
   target_precompile_headers(${name} REUSE_FROM test_devices)
   add_dependencies(${name} agon_cuda_emulated agon_cuda_stale)
   add_test(NAME ${name} COMMAND ${name})
-  set_tests_properties(${name} PROPERTIES TIMEOUT 900)
+  set_tests_properties(${name} PROPERTIES TIMEOUT 1800)  # cli_test takes over ten minutes under the sanitizers on a busy machine
   file(STRINGS ${source} on_devices REGEX "#include \"tests/.*/(devices|guarded|model_case|training).h\"")
   if(on_devices AND NOT name MATCHES "^(cuda|mean_embedding|nccl|privacy|sites)_test$")
     # Use agon's own kernels, whose results do not depend on the number of replicas. Tests of threads, and of ranks
