@@ -104,10 +104,28 @@ class SameAsTheCommandLine(Case):
         options = {"steps": 10, "samples": 100, "max_workers": 1, "threads": 1}
         expected = command_json("audit", "cli", "--steps", 10, "--samples", 100, "--max-workers", 1, "--threads", 1)
         audit = run.audit(**options)
+        self.assertNotIn("not the arrays", str(audit["notes"]))
         for part in ("utility", "memorization", "membership"):
             self.assertEqual(audit[part], expected[part])
         with self.assertRaisesRegex(agon.DataError, "trained on arrays in Python"):
             agon.load(run.path).audit(**options)
+
+    def test_an_audit_after_load_notices_another_split(self):
+        test = make_data(30, seed=1)
+        run = agon.load(train(IMAGES, LABELS, eval_data=test).path)
+        options = {"steps": 10, "samples": 20, "max_workers": 0, "threads": 1}
+        same, other = run.audit(IMAGES, LABELS, eval_data=test, **options), run.audit(IMAGES, LABELS, **options)
+        self.assertEqual(same["membership"]["nearest_neighbor"]["non_members"], 30)
+        self.assertNotIn("not the arrays", str(same["notes"]))
+        self.assertIn("not the arrays", str(other["notes"]))
+
+    def test_a_target_epsilon(self):
+        run = train(IMAGES / 255, LABELS, privacy_epsilon=3, window=(0, 1))
+        self.assertAlmostEqual(run.summary["privacy"]["epsilon"], 2.99, delta=0.01)
+        self.assertGreaterEqual(run.sample(50)[0].min(), 0)
+        self.assertNotIn("not the arrays", str(run.audit(steps=10, samples=20, threads=1)["notes"]))
+        with self.assertRaisesRegex(agon.UsageError, "did you mean 'privacy_epsilon'"):
+            train(IMAGES, LABELS, target_epsilon=3)
 
     def test_arrays_that_are_used_in_place(self):
         test = make_data(30, seed=1)
@@ -125,6 +143,8 @@ class SameAsTheCommandLine(Case):
         expected = command_json("train", "--set", "data.sites=sites", "--iterations", 4, *QUICK_FLAGS, "--out", "cli")["weights_hash"]
         self.assertEqual(weights(sites), expected)
         self.assertEqual(weights({"b": sites[1], "a": sites[0]}), expected)
+        with self.assertRaisesRegex(agon.DataError, "sites without labels"):
+            train([images[:40, 0] for images, _ in sites])
         run = train(sites, eval_data=(IMAGES, LABELS), evaluate_every=4, extractor="random", samples=20)
         self.assertEqual((run.summary["workers"], run.metrics[-1]["kind"]), (2, "evaluation"))
 

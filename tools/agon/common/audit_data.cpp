@@ -1,5 +1,6 @@
 #include "tools/agon/common/audit_data.h"
 
+#include <spdlog/spdlog.h>
 #include <algorithm>
 #include <filesystem>
 #include <nlohmann/json.hpp>
@@ -7,6 +8,8 @@
 #include <unordered_set>
 
 #include "algorithms/core/options.h"
+#include "algorithms/train/checkpoint_files.h"
+#include "algorithms/train/checkpoint_format.h"
 #include "algorithms/train/run_folder.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"
@@ -16,6 +19,7 @@
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
 #include "tools/agon/common/samples.h"
+#include "tools/agon/common/session.h"
 #include "tools/agon/common/sources.h"
 
 namespace agon::cli {
@@ -111,6 +115,22 @@ bool was_trained_on(const Settings& settings, const std::string& path, const Dat
   return !data || data->train.checksum() == train.checksum();
 }
 
+/// Notes if the newest checkpoint of `run`, which was trained on arrays, was made for other images than `source`.
+void check_same_arrays(const std::string& run, AuditSource& source) {
+  const std::vector<std::string> checkpoints = list_checkpoints(RunFolder::checkpoint_folder(run));
+  if (checkpoints.empty()) return;
+  try {
+    const std::string fingerprint = SafetensorsFile::open(checkpoints.back()).metadata(checkpoint_format::kFingerprint);
+    if (fingerprint.ends_with(fmt::format("{:016x}", source.data.train.checksum()))) return;
+  } catch (const Error&) {
+    return;  // The attack on the discriminators reports a damaged checkpoint.
+  }
+  source.notes.push_back(
+      "These are not the arrays that the run was trained on, so the audit can miss copies and membership; pass the "
+      "same images, labels and eval_data as to train().");
+  spdlog::warn(source.notes.back());
+}
+
 /// Opens the data of a run that partitioned one dataset over its workers.
 AuditSource partitioned_data(const Settings& settings, const std::string& path, ReadOptions options) {
   options.data_dependent = data_options(settings).data_dependent;
@@ -162,7 +182,11 @@ AuditSource open_audit_data(const std::string& source, const std::string& path, 
   }
   const Settings settings = settings_of_run(run, reading);
   const std::string sites = settings.text("data.sites");
-  if (sites.empty()) return partitioned_data(settings, path, options);
+  if (sites.empty()) {
+    AuditSource data = partitioned_data(settings, path, options);
+    if (settings.text("data.path") == kSessionData) check_same_arrays(run, data);
+    return data;
+  }
   return path.empty() || fs::exists(sites) ? all_sites_data(settings, path) : site_data(path, {}, options);
 }
 

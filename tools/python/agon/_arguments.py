@@ -27,7 +27,7 @@ def to_arguments(command: str, keywords: Mapping[str, Any]) -> list[str]:
             for key, item in _assignments(name, value, list(flags)):
                 words += ["--set", f"{key}={_to_toml(item)}"]
         elif name not in flags:
-            raise _unknown(name, list(flags))
+            raise UsageError(f"unknown option {name!r}; expected one of {', '.join(sorted(flags))}")
         elif flags[name] == 0:
             if value not in (True, False):
                 raise UsageError(f"{name} is {value!r}, expected True or False")
@@ -55,7 +55,8 @@ def _assignments(name: str, value: Any, flags: list[str]) -> Iterator[tuple[str,
 
 
 def _unknown(name: str, known: list[str]) -> UsageError:
-    close = difflib.get_close_matches(name, known, 1)
+    # Adam's epsilon is often the closest name, and would give no privacy.
+    close = ["privacy_epsilon"] if "epsilon" in name else difflib.get_close_matches(name, known, 1)
     return UsageError(f"unknown setting {name!r}; " + (f"did you mean {close[0]!r}?" if close else "see help(agon.train)"))
 
 

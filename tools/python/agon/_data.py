@@ -98,6 +98,12 @@ def _is_pair(value: Any) -> bool:
     return images >= 2 and (value[1] is None or 1 <= labels and (labels < images or isinstance(value, tuple)))
 
 
+def _is_batch(value: Any) -> bool:
+    """Return whether `value` is an array [N, C, H, W] or [N, H, W], as opposed to one image of up to four channels."""
+    shape: tuple[int, ...] = getattr(value, "shape", ())
+    return len(shape) == 4 or len(shape) == 3 and min(shape[0], shape[2]) > 4
+
+
 def _sites_of(value: Any) -> dict[str, tuple[Any, Any]]:
     """Return the (images, labels) of each site by name, or nothing if `value` is one dataset."""
     def is_site(item: Any) -> bool:
@@ -112,6 +118,9 @@ def _sites_of(value: Any) -> dict[str, tuple[Any, Any]]:
         if all(_is_pair(item) and len(as_array(item[0])) <= 4 for item in value):
             return {}  # These are images [C, H, W], each with an array as its label.
         named = {f"site-{number}": site for number, site in enumerate(value, 1)}
+    elif isinstance(value, list) and all(map(_is_batch, value)):
+        raise DataError("expected a list of images or of (images, labels), got one of batches; for sites without labels "
+                        "pass [(images, None), ...], and for samples of more than four channels, one stacked array")
     else:
         return {}
     return {name: (site[0], site[1]) if _is_pair(site) else (site, None) for name, site in named.items()}

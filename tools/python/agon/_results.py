@@ -77,7 +77,7 @@ class Generator:
         else:
             raise UsageError(f"expected one label or an array [{n}], got an array {list(array.shape)}")
         path = _engine.encode(self.path)
-        images, indices, names = _engine.execute(lambda session: session.sample(path, n, choices, seed, device), self._data)
+        images, indices, names = _engine.execute(lambda session: session.sample(path, n, choices, seed, str(device)), self._data)
         if names and all(name.removeprefix("-").isdecimal() and len(name) < 19 and name == str(int(name)) for name in names):
             return images, np.array([int(name) for name in names], np.int64)[indices]
         return images, indices.astype(np.int64)
@@ -95,24 +95,29 @@ class Generator:
         """
         if images is None and isinstance(self, Run) and (path := self.config["data"]["path"]):
             data = Data(["--data", path], self._data.arrays)
+        elif images is None:
+            raise UsageError("there are no real data to compare with; pass them as evaluate(images, labels)")
         else:
             data = to_data(images, labels)
         return json.loads(_engine.call("eval", self.path, *data.arguments, "--json", data=data, **options))
 
-    def audit(self, images: Any = None, labels: Any = None, **options: Any) -> dict[str, Any]:
+    def audit(self, images: Any = None, labels: Any = None, *, eval_data: Any = None, **options: Any) -> dict[str, Any]:
         """Measure whether the samples are useful, and whether they copy or reveal training images, like `agon audit`.
 
         Args:
             images: The training data, as for `train()`; by default those of the run. A run folder holds no arrays, so
                 pass them again after `load()`.
             labels: Their labels [N].
+            eval_data: The same as for `train()`, if `images` is given. It determines which images were held out.
             **options: Flags of `agon audit`, such as `samples=5000` or `out="audit.html"`.
 
         Returns:
             `utility`, `memorization` and `membership`, and as `page` the path of a report. That page shows real
             training images, so do not release it.
         """
-        data = self._data if images is None else to_data(images, labels)
+        if images is None and eval_data is not None:
+            raise UsageError("expected eval_data together with the training images, got only eval_data")
+        data = self._data if images is None else to_data(images, labels, eval_data)
         words = [] if images is None or data.sites else data.arguments
         return json.loads(_engine.call("audit", self.path, *words, "--json", data=data, **options))
 

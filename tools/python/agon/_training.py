@@ -35,8 +35,8 @@ def train(images: Any = None, labels: Any = None, *, workers: int | None = None,
             `(images, labels)`. Do not modify arrays while the run uses them.
         labels: Integers or strings [N], or one-hot rows [N, classes]. For a Hugging Face dataset, the name of a column;
             for a path, "FILE:COLUMN". "none" ignores the labels of a dataset.
-        workers: Number of workers that the data are partitioned among: 10, unless a preset says otherwise. Sites bring
-            one worker each.
+        workers: Number of workers that the data are partitioned among; by default one per 500 images, at most 10, and
+            1 with `privacy_epsilon`. Sites bring one worker each.
         out: The run folder; by default a new one, `runs/run-N`.
         config: Settings as a dict, by key (`{"data.alpha": 0.1}`) or by section (`{"data": {"alpha": 0.1}}`); or what
             `preset` accepts.
@@ -71,7 +71,7 @@ def plan(images: Any = None, labels: Any = None, *, workers: int | None = None, 
     """Estimate the cost of a run without training, like `agon plan`. The arguments are those of `train()`.
 
     Returns:
-        `iterations`, `parameters`, `flops`, `memory` and `traffic` (both in bytes), and with DP-SGD also `privacy`.
+        `iterations`, `parameters`, `flops`, `memory` and `traffic` (both in bytes), and in a private run `privacy`.
     """
     words, data = _command_line("plan", images, labels, eval_data, config, preset, {"workers": workers, **settings})
     return json.loads(_engine.call(*words, "--json", data=data))
@@ -199,7 +199,8 @@ def _monitor(folder: pathlib.Path, callback: Callback | None) -> _engine.Monitor
 
     def monitor() -> bool:
         answers = [callback(Metrics(json.loads(line))) for line in new_lines()]
-        return any(answer is True or answer is np.True_ for answer in answers)
+        return any(answer is True or getattr(answer, "shape", None) == () and answer.item() is True  # type: ignore[attr-defined]
+                   for answer in answers)
 
     new_lines()  # Skips those of the run that is resumed.
     return monitor
