@@ -24,14 +24,16 @@ std::vector<MixtureComponent> OutputGenerator::gather(const std::function<void(i
   const auto top = std::ranges::find(mixtures, top_mixture_, &GeneratorMixture::holder);
   const GeneratorMixture& mixture = top == mixtures.end() ? mixtures.front() : *top;
   std::vector<MixtureComponent> components(mixture.members.size());
+  const bool is_server = context_.world().is_server();
   // Only rank 0 knows the ranking, so all generators are fetched.
   for (int64_t i = 0; i < algorithm_.num_generators(); ++i) {
-    const GeneratorWeights weights = algorithm_.generator(i);
+    GeneratorWeights weights = algorithm_.generator(i);
+    if (is_server && (visit || std::ranges::count(mixture.members, i) > 0))
+      weights = model_->recalibrate(std::move(weights));
     for (size_t j = 0; j < components.size(); ++j)
-      if (mixture.members[j] == i)
-        components[j] = {context_.world().is_server() ? model_->recalibrate(weights) : weights, mixture.weights[j]};
-    if (!visit || !context_.world().is_server()) continue;
-    model_->set(model_->recalibrate(weights));
+      if (mixture.members[j] == i) components[j] = {weights, mixture.weights[j]};
+    if (!visit || !is_server) continue;
+    model_->set(std::move(weights));
     visit(context_.membership().owners()[i], *model_);
   }
   return components;
