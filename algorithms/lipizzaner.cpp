@@ -1,7 +1,8 @@
 // Lipizzaner: spatial coevolution of GANs on a toroidal grid (Schmiedlechner, Ng, Al-Dujaili, Hemberg & O'Reilly 2018;
 // Al-Dujaili, Schmiedlechner, Hemberg & O'Reilly 2018).
 //
-// Each cell is a worker with its own generator u and discriminator v. One iteration is one epoch of every cell.
+// Each cell is a worker with its own generator u and discriminator v. One iteration is one epoch of every cell, or
+// with algorithm.asynchronous, of the cells that are ready for one.
 #include "algorithms/coevolution/cell_logging.h"
 #include "algorithms/coevolution/mixtures.h"
 #include "algorithms/coevolution/mustangs.h"
@@ -10,13 +11,14 @@
 namespace agon {
 namespace {
 
-class Lipizzaner final : public Algorithm, public CellMetricsSource {
+class Lipizzaner final : public Algorithm {
  public:
   explicit Lipizzaner(TrainContext& context)
       : Algorithm(context),
         options_(context.settings(), gan().workers),
         batches_(epoch_iterations(context.gan().mean_shard_size(), 1, gan().batch)),
-        fitness_(context, options_),
+        schedule_(context, options_),
+        fitness_(context, options_, schedule_),
         U_(context, options_, fitness_,
            {"generators", gan().generator.network, gan().generator_options, Draw::kTournamentG, Draw::kRatesG}),
         V_(context, options_, fitness_,
@@ -29,14 +31,16 @@ class Lipizzaner final : public Algorithm, public CellMetricsSource {
   /// Runs steps 1 to 4 of section 3.
   void iterate() override {
     // Step 1: each cell gathers the generators and discriminators of its neighborhood. The initial ones follow from the
-    // seed; later ones were sent at the end of the previous epoch.
+    // seed. Synchronous cells sent the later ones at the end of the previous epoch; asynchronous cells fetch them now.
+    schedule_.begin();
+    if (options_.asynchronous && world().iteration() > 1) trace().one_sided([&] { record_exchange(); });
     fitness_.begin_epoch(batches_);
     loss_u_.begin_epoch();
     U_.gather();
     V_.gather();
 
     // Step 2: evaluate every generator against every discriminator of each neighborhood.
-    const FitnessEvaluator::Fitness members = fitness_.evaluate_neighborhoods(U_.members(), V_.members());
+    const FitnessEvaluator::Fitness members = fitness_.evaluate_neighborhoods(U_.versions(), V_.versions());
 
     // Step 3: select u and v by tournament, and train them against each other with mutating learning rates.
     U_.select(members.u);
@@ -50,10 +54,11 @@ class Lipizzaner final : public Algorithm, public CellMetricsSource {
       train_discriminators();
     }
     const FitnessEvaluator::Fitness trained =
-        fitness_.evaluate_pairs(U_.selected(), V_.selected(), U_.members(), V_.members());
-    U_.replace(members.u, trained.u);
-    V_.replace(members.v, trained.v);
-    send_to_neighbors();
+        fitness_.evaluate_pairs(U_.selected(), V_.selected(), U_.versions(), V_.versions());
+    U_.replace(members.u, trained.u, schedule_);
+    V_.replace(members.v, trained.v, schedule_);
+    if (!options_.asynchronous) trace().concurrently([&] { record_exchange(); });
+    schedule_.end();
 
     // Step 4: evolve the weights of each neighborhood's generator mixture.
     mixtures_.evolve(fitness_.now(), [&](int64_t r) { return fitness_.host_random(r, Draw::kMixture); });
@@ -94,19 +99,18 @@ class Lipizzaner final : public Algorithm, public CellMetricsSource {
     fitness_.advance_tick();
   }
 
-  /// Sends each cell's u and v to its neighbors, with optimizer state, step counts and learning rates.
-  void send_to_neighbors() {
+  /// Records that the training cells receive their neighbors' u and v, with optimizer state and learning rates.
+  void record_exchange() {
     constexpr int64_t kControlBytes = 4 * 4;
-    const Neighbors all = options_.neighborhoods(workers().alive());
-    trace().concurrently([&] {
-      world().accounting().record_neighbor_exchange(U_.members(), all, MessageKind::kGenerators);
-      world().accounting().record_neighbor_exchange(V_.members(), all, MessageKind::kDiscriminators);
-      world().accounting().record_neighbor_exchange(all, kControlBytes, MessageKind::kControl);
-    });
+    const Neighbors all = schedule_.neighborhoods();
+    world().accounting().record_neighbor_exchange(U_.members(), all, MessageKind::kGenerators);
+    world().accounting().record_neighbor_exchange(V_.members(), all, MessageKind::kDiscriminators);
+    world().accounting().record_neighbor_exchange(all, kControlBytes, MessageKind::kControl);
   }
 
   const LipizzanerOptions options_;
   const int64_t batches_;  // per epoch
+  EpochSchedule schedule_;
   FitnessEvaluator fitness_;
   Population U_, V_;  // generators and discriminators
   GeneratorLoss loss_u_;

@@ -14,11 +14,13 @@ struct FitnessEvaluator::Sums {
   static int64_t count(int64_t candidates, int64_t opponents) { return 2 * candidates * opponents + candidates + 1; }
 };
 
-FitnessEvaluator::FitnessEvaluator(TrainContext& context, const LipizzanerOptions& options)
+FitnessEvaluator::FitnessEvaluator(TrainContext& context, const LipizzanerOptions& options,
+                                   const EpochSchedule& schedule)
     : context_(context),
       world_(context.world()),
       gan_(context.gan()),
       options_(options),
+      schedule_(schedule),
       opponent_u_(add_opponents("rival generators", gan_.generator.network, gan_.generator_options, false)),
       opponent_v_(add_opponents("rival discriminators", gan_.discriminator, gan_.discriminator_options, true)),
       noise_(context.device(), cells(), gan_.batch, {1, 1, gan_.generator.latent}, gan_.conditional()),
@@ -44,6 +46,9 @@ BatchedModel& FitnessEvaluator::add_opponents(const char* name, std::shared_ptr<
 
 void FitnessEvaluator::begin_epoch(int64_t batches) {
   neighborhoods_ = world_.membership().replicas_of(options_.neighborhoods(world_.membership().alive()));
+  neighbor_ids_.clear();
+  for (const int64_t cell : world_.membership().local_workers())
+    neighbor_ids_.push_back(options_.torus.neighborhood(cell, world_.membership().alive(), options_.reference_impl));
   now_ = static_cast<uint64_t>(world_.iteration()) << 24;
   tick_.set(std::span<const uint64_t>(&now_, 1));
   const auto before_first = static_cast<uint64_t>(world_.iteration() * batches - 1);
@@ -124,12 +129,19 @@ void FitnessEvaluator::accumulate_real_losses(BatchedModel& v, float* sums) {
   }
 }
 
-/// Returns the replica index of member i of each cell's neighborhood; smaller neighborhoods are padded with the cell
-/// itself.
-std::vector<int64_t> FitnessEvaluator::members(int64_t i) const {
-  std::vector<int64_t> rows;
-  for (const auto& all : neighborhoods_) rows.push_back(i < std::ssize(all) ? all[i] : all[0]);
-  return rows;
+void FitnessEvaluator::load(const Members& members, const std::vector<int64_t>& positions, BatchedModel& to,
+                            bool with_optimizer_state) const {
+  std::vector<int64_t> newest(cells(), -1), previous(cells(), -1);  // -1 copies nothing
+  for (int64_t r = 0; r < cells(); ++r) {
+    const int64_t i = positions[r] < std::ssize(neighborhoods_[r]) ? positions[r] : 0;
+    (schedule_.sees_newest(neighbor_ids_[r][0], neighbor_ids_[r][i]) ? newest : previous)[r] = neighborhoods_[r][i];
+  }
+  copy_replicas(*members.newest, to, newest, with_optimizer_state);
+  if (members.previous) copy_replicas(*members.previous, to, previous, with_optimizer_state);
+}
+
+void FitnessEvaluator::load_opponents(const Members& members, int64_t position, BatchedModel& to) const {
+  load(members, std::vector<int64_t>(cells(), position), to, /*with_optimizer_state=*/false);
 }
 
 /// Returns zeroed sums, at the same device address in every call.
@@ -140,30 +152,29 @@ FitnessEvaluator::Sums FitnessEvaluator::zeroed_sums(int64_t candidates, int64_t
   return {candidates, opponents, u, v, real, real + candidates * N};
 }
 
-FitnessEvaluator::Fitness FitnessEvaluator::evaluate_neighborhoods(const BatchedModel& generators,
-                                                                   const BatchedModel& discriminators) {
+FitnessEvaluator::Fitness FitnessEvaluator::evaluate_neighborhoods(const Members& generators,
+                                                                   const Members& discriminators) {
   const int64_t n = largest_neighborhood(), N = cells();
   const Sums sums = zeroed_sums(n, n);
   for (int64_t j = 0; j < n; ++j) {
-    copy_replicas(discriminators, opponent_v_, members(j), false);
+    load_opponents(discriminators, j, opponent_v_);
     accumulate_real_losses(opponent_v_, sums.v_real + j * N);
     for (int64_t i = 0; i < n; ++i) {
-      copy_replicas(generators, opponent_u_, members(i), false);
+      load_opponents(generators, i, opponent_u_);
       accumulate_fake_losses(opponent_u_, opponent_v_, sums.u + (i * n + j) * N, sums.v + (j * n + i) * N);
     }
   }
   return fitness(sums);
 }
 
-FitnessEvaluator::Fitness FitnessEvaluator::evaluate_pairs(BatchedModel& u, BatchedModel& v,
-                                                           const BatchedModel& generators,
-                                                           const BatchedModel& discriminators) {
+FitnessEvaluator::Fitness FitnessEvaluator::evaluate_pairs(BatchedModel& u, BatchedModel& v, const Members& generators,
+                                                           const Members& discriminators) {
   const int64_t n = largest_neighborhood(), N = cells();
   const Sums sums = zeroed_sums(1, n);
   accumulate_real_losses(v, sums.v_real);
   for (int64_t k = 0; k < n; ++k) {
-    copy_replicas(discriminators, opponent_v_, members(k), false);
-    copy_replicas(generators, opponent_u_, members(k), false);
+    load_opponents(discriminators, k, opponent_v_);
+    load_opponents(generators, k, opponent_u_);
     accumulate_fake_losses(u, opponent_v_, sums.u + k * N, sums.discarded);
     accumulate_fake_losses(opponent_u_, v, sums.discarded, sums.v + k * N);
   }

@@ -3,13 +3,19 @@
 #include <optional>
 #include <vector>
 
-#include "algorithms/coevolution/lipizzaner_options.h"
+#include "algorithms/coevolution/epoch_schedule.h"
 #include "algorithms/core/gan.h"
 
 namespace agon {
 
 /// Names the independent host random streams of a cell.
 enum class Draw : uint32_t { kTournamentG, kTournamentD, kMixture, kLoss, kRatesG, kRatesD };
+
+/// Points to the members of a population: the local cells' replicas, followed by halo replicas of their neighbors.
+struct Members {
+  BatchedModel* newest;    ///< after each cell's last epoch
+  BatchedModel* previous;  ///< before that epoch; null if the cells are synchronous
+};
 
 /// Evaluates generators against discriminators for all N local cells at once; their losses are their fitness
 /// (Schmiedlechner et al. 2018). An epoch has many forward passes, so random numbers are keyed by a tick counter
@@ -18,12 +24,14 @@ class FitnessEvaluator {
  public:
   /// Allocates the opponents and buffers. Throws Error(kUsage) for gradient penalties, the relativistic loss and
   /// learning rate schedules.
-  FitnessEvaluator(TrainContext& context, const LipizzanerOptions& options);
+  FitnessEvaluator(TrainContext& context, const LipizzanerOptions& options, const EpochSchedule& schedule);
 
   /// Starts an epoch of `batches` training batches per cell.
   void begin_epoch(int64_t batches);
-  /// Returns each local cell's neighborhood (itself first) as replica indices into Population::members().
-  const Neighbors& neighborhoods() const { return neighborhoods_; }
+  /// Copies member `positions[r]` of local cell r's neighborhood to replica r of `to`, in the version that the cell
+  /// sees. Position 0, and any beyond the neighborhood, is the cell itself.
+  void load(const Members& members, const std::vector<int64_t>& positions, BatchedModel& to,
+            bool with_optimizer_state) const;
   /// Returns N, the number of local cells.
   int64_t cells() const { return std::ssize(world_.membership().local_workers()); }
   /// Advances to the next batch of the cells' data.
@@ -62,10 +70,9 @@ class FitnessEvaluator {
     Losses v;  ///< discriminators
   };
   /// Evaluates every generator of each neighborhood against every discriminator of it.
-  Fitness evaluate_neighborhoods(const BatchedModel& generators, const BatchedModel& discriminators);
+  Fitness evaluate_neighborhoods(const Members& generators, const Members& discriminators);
   /// Evaluates each cell's trained `u` and `v` against the same opponents and real samples as evaluate_neighborhoods().
-  Fitness evaluate_pairs(BatchedModel& u, BatchedModel& v, const BatchedModel& generators,
-                         const BatchedModel& discriminators);
+  Fitness evaluate_pairs(BatchedModel& u, BatchedModel& v, const Members& generators, const Members& discriminators);
 
   /// Returns N frozen scratch generators, to be overwritten with each cell's opponent.
   BatchedModel& opponent_generators() { return opponent_u_; }
@@ -82,13 +89,14 @@ class FitnessEvaluator {
   Fitness fitness(const Sums& sums) const;
   void accumulate_fake_losses(BatchedModel& u, BatchedModel& v, float* sums_u, float* sums_v);
   void accumulate_real_losses(BatchedModel& v, float* sums);
-  std::vector<int64_t> members(int64_t i) const;
+  void load_opponents(const Members& members, int64_t position, BatchedModel& to) const;
   int64_t largest_neighborhood() const { return options_.largest_neighborhood(world_.membership().alive()); }
 
   TrainContext& context_;
   World& world_;
   const GanConfig& gan_;
   const LipizzanerOptions& options_;
+  const EpochSchedule& schedule_;
   BatchedModel& opponent_u_;
   BatchedModel& opponent_v_;
   BatchBuffer noise_, real_;       // [N, b]
@@ -99,7 +107,8 @@ class FitnessEvaluator {
   Buffer<uint64_t> batch_number_;
   Buffer<uint32_t> first_cell_;  // [N] zeros
   uint64_t now_ = 0;
-  Neighbors neighborhoods_;
+  Neighbors neighborhoods_;  // of each local cell, as replicas of Members
+  Neighbors neighbor_ids_;   // the same, as worker IDs
 };
 
 }  // namespace agon

@@ -25,6 +25,10 @@ struct LipizzanerOptions {
         {"world.workers", "9", "Number of cells N in the grid, each of which is one worker."},
         {"algorithm.rows", "0",
          "Number of rows of the grid, which must divide world.workers; 0 makes the grid as square as possible."},
+        {"algorithm.asynchronous", "false",
+         "Whether each cell starts its next epoch without waiting for its neighbors, in simulated time; slow cells "
+         "then "
+         "skip some iterations."},
         {"algorithm.tournament", "2",
          "Number of neighborhood members in the tournament that selects which generator and discriminator a cell "
          "trains."},
@@ -49,6 +53,7 @@ struct LipizzanerOptions {
   explicit LipizzanerOptions(const Settings& settings, int64_t cells)
       : torus(cells, settings.integer("algorithm.rows", 0)),
         reference_impl(settings.flag("algorithm.reference_impl")),
+        asynchronous(settings.flag("algorithm.asynchronous")),
         mustangs(settings.flag("algorithm.mustangs")),
         tournament(settings.integer("algorithm.tournament", 1)),
         skip(settings.integer("algorithm.skip_discriminator", 0)),
@@ -96,6 +101,7 @@ struct LipizzanerOptions {
 
   const Torus torus;
   const bool reference_impl;      ///< follow the authors' code instead of the paper
+  const bool asynchronous;        ///< cells do not wait for their neighbors
   const bool mustangs;            ///< draw the generator loss every epoch
   const int64_t tournament;       ///< members per tournament
   const int64_t skip;             ///< batches that D skips after each step

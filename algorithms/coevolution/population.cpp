@@ -11,22 +11,26 @@ Population::Population(TrainContext& context, const LipizzanerOptions& options,
       options_(options),
       fitness_evaluator_(fitness_evaluator),
       kind_(std::move(kind)),
-      members_(add_members(context)),
+      members_{add_members(context, kind_.name),
+               options.asynchronous ? add_members(context, "previous " + kind_.name) : nullptr},
       selected_(context.add_model("trained " + kind_.name, kind_.network, kind_.options, Place::kWorkers,
                                   world_.membership().local_workers(), StateRegistry::Lifetime::kIteration)) {}
 
-BatchedModel& Population::add_members(TrainContext& context) const {
+BatchedModel* Population::add_members(TrainContext& context, const std::string& name) const {
   std::vector<int64_t> cells = world_.membership().local_workers();
   for (const int64_t neighbor : world_.membership().halo_workers(options_.neighborhoods(world_.membership().alive())))
     cells.push_back(neighbor);
   ModelOptions options = kind_.options;
   options.shared_init = options.shared_init || options_.reference_impl;
-  BatchedModel& members = context.add_model(kind_.name, kind_.network, options, Place::kWorkers, cells);
+  BatchedModel& members = context.add_model(name, kind_.network, options, Place::kWorkers, cells);
   members.set_replicas(fitness_evaluator_.cells());
-  return members;
+  return &members;
 }
 
-void Population::gather() { world_.update_halo(options_.neighborhoods(world_.membership().alive()), members_); }
+void Population::gather() {
+  for (BatchedModel* version : {members_.newest, members_.previous})
+    if (version) world_.update_halo(options_.neighborhoods(world_.membership().alive()), *version);
+}
 
 void Population::select(const FitnessEvaluator::Losses& members) {
   std::vector<int64_t> winners;
@@ -34,11 +38,10 @@ void Population::select(const FitnessEvaluator::Losses& members) {
   for (int64_t r = 0; r < fitness_evaluator_.cells(); ++r) {
     const auto cell = static_cast<size_t>(r);
     HostRandom random = fitness_evaluator_.host_random(r, kind_.tournament);
-    const int64_t winner = tournament(members[cell], options_.tournament, random);
-    winners.push_back(fitness_evaluator_.neighborhoods()[cell][winner]);
+    winners.push_back(tournament(members[cell], options_.tournament, random));
     randoms_.push_back(fitness_evaluator_.host_random(r, kind_.rates));
   }
-  copy_replicas(members_, selected_, winners, /*with_optimizer_state=*/true);
+  fitness_evaluator_.load(members_, winners, selected_, /*with_optimizer_state=*/true);
   const std::vector<float> rates = selected_.optimizer().learning_rates();
   rates_.assign(rates.begin(), rates.end());
 }
@@ -55,16 +58,20 @@ BatchedModel& Population::prepare_step() {
   return selected_;
 }
 
-void Population::replace(const FitnessEvaluator::Losses& members, const FitnessEvaluator::Losses& selected) {
+void Population::replace(const FitnessEvaluator::Losses& members, const FitnessEvaluator::Losses& selected,
+                         const EpochSchedule& schedule) {
   constexpr int64_t kKeepMember = -1;
-  std::vector<int64_t> successors;
+  std::vector<int64_t> trained, successors;
   losses_.clear();
   for (size_t cell = 0; cell < members.size(); ++cell) {
-    const bool better = members[cell].size() == 1 || selected[cell].front() < members[cell].front();
+    const bool trains = schedule.trains(world_.membership().local_workers()[cell]);
+    const bool better = trains && (members[cell].size() == 1 || selected[cell].front() < members[cell].front());
+    trained.push_back(trains ? static_cast<int64_t>(cell) : kKeepMember);
     successors.push_back(better ? static_cast<int64_t>(cell) : kKeepMember);
     losses_[world_.membership().local_workers()[cell]] = (better ? selected : members)[cell].front();
   }
-  copy_replicas(selected_, members_, successors, /*with_optimizer_state=*/true);
+  if (members_.previous) copy_replicas(*members_.newest, *members_.previous, trained, /*with_optimizer_state=*/true);
+  copy_replicas(selected_, *members_.newest, successors, /*with_optimizer_state=*/true);
 }
 
 double Population::loss_of(int64_t cell) const {

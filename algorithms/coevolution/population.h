@@ -26,7 +26,9 @@ class Population {
              Kind kind);
 
   /// Returns the local cells' members. Halo replicas of neighbors in other processes are stored after them.
-  const BatchedModel& members() const { return members_; }
+  const BatchedModel& members() const { return *members_.newest; }
+  /// Returns all versions of the members that a neighbor may see.
+  const Members& versions() const { return members_; }
   /// Returns the N models that the local cells train.
   BatchedModel& selected() { return selected_; }
 
@@ -39,19 +41,20 @@ class Population {
   /// Applies the current learning rates and returns selected().
   BatchedModel& prepare_step();
   /// Replaces each member by the trained model if that has a lower loss. A cell without neighbors always replaces it,
-  /// and so trains a plain GAN.
-  void replace(const FitnessEvaluator::Losses& members, const FitnessEvaluator::Losses& selected);
+  /// and so trains a plain GAN. Cells that do not train according to `schedule` are left unchanged.
+  void replace(const FitnessEvaluator::Losses& members, const FitnessEvaluator::Losses& selected,
+               const EpochSchedule& schedule);
   /// Returns the loss of the member of local `cell` at the last replace(), or NaN if the cell was not part of it.
   double loss_of(int64_t cell) const;
 
  private:
-  BatchedModel& add_members(TrainContext& context) const;
+  BatchedModel* add_members(TrainContext& context, const std::string& name) const;
 
   World& world_;
   const LipizzanerOptions& options_;
   const FitnessEvaluator& fitness_evaluator_;
   const Kind kind_;
-  BatchedModel& members_;
+  const Members members_;
   BatchedModel& selected_;
   std::vector<double> rates_;         // [N] current learning rates
   std::vector<HostRandom> randoms_;   // [N] for their next mutations

@@ -6,6 +6,7 @@
 #include <string>
 #include <vector>
 
+#include "algorithms/core/cell_metrics.h"
 #include "algorithms/core/context.h"
 #include "engine/config/settings.h"
 #include "engine/nn/ema.h"
@@ -45,6 +46,8 @@ class Algorithm {
 
   /// Returns mixtures of eval_generators(). If there are any, they are evaluated and ranked instead of the generators.
   virtual std::vector<GeneratorMixture> mixtures() const { return {}; }
+  /// Returns the metrics of each alive cell, if the workers form a coevolutionary grid. Collective.
+  virtual std::vector<CellMetrics> cell_metrics() const { return {}; }
   /// Returns whether iterate() computes scores, in which case set_evaluator() is called before the first iteration.
   virtual bool needs_evaluator() const { return false; }
   /// Receives the run's evaluator, which outlives the training loop.

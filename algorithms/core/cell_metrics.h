@@ -18,12 +18,4 @@ struct CellMetrics {
   std::vector<double> mixture_weights;                ///< one per member
 };
 
-/// Adds per-cell logging to an Algorithm that also derives from this class.
-class CellMetricsSource {
- public:
-  virtual ~CellMetricsSource() = default;
-  /// Returns the metrics of each alive cell. Collective: every rank must call it.
-  virtual std::vector<CellMetrics> cell_metrics() const = 0;
-};
-
 }  // namespace agon

@@ -27,7 +27,7 @@ void ProgressLogger::log(double seconds_training, const std::string& last_checkp
          discriminator_is_finite ? "generator" : "discriminator", iteration,
          last_checkpoint.empty() ? "" : " (the last good checkpoint is " + last_checkpoint + ")");
 
-  if (const auto* grid = dynamic_cast<const CellMetricsSource*>(&algorithm_)) record.cells = grid->cell_metrics();
+  record.cells = algorithm_.cell_metrics();
   if (const double elapsed = seconds_training - begin_seconds_; elapsed > 0)
     record.iterations_per_second = static_cast<double>(iteration - begin_iteration_) / elapsed;
   if (record.iterations_per_second > 0)

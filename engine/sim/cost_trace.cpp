@@ -70,7 +70,7 @@ void CostTrace::record_compute(bool by_server, const std::string& network, doubl
     event.model_bytes += model_bytes;
     return;
   }
-  entries_.push_back(ComputeEvent{participants, network, flops, model_bytes});
+  entries_.emplace_back(ComputeEvent{participants, network, flops, model_bytes});
 }
 
 void CostTrace::record_send(std::vector<Transfer> messages, bool broadcast) {

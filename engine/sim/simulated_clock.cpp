@@ -44,9 +44,10 @@ void SimulatedClock::advance(const Exchange& exchange, int64_t iteration) {
   const LinkSimulator& network = *network_;
   std::vector<const Transfer*> messages;
   for (const Transfer& message : exchange.messages) messages.push_back(&message);
-  std::stable_sort(messages.begin(), messages.end(), [&](const Transfer* a, const Transfer* b) {
-    return times_of(a->from).ready < times_of(b->from).ready;
-  });
+  const auto start = [&](const Transfer* message) {
+    return times_of(exchange.one_sided ? message->to : message->from).ready;
+  };
+  std::ranges::stable_sort(messages, {}, start);
   const Concurrency concurrent(network.cell() ? exchange.messages : std::vector<Transfer>{});
   double slowest = 0;  // bit/s of the slowest receiver of a broadcast
   if (network.cell() && exchange.broadcast)
@@ -59,7 +60,7 @@ void SimulatedClock::advance(const Exchange& exchange, int64_t iteration) {
   for (const Transfer* message : messages) {
     Times &from = times_of(message->from), &to = times_of(message->to);
     const double bits = 8.0 * static_cast<double>(message->bytes);
-    double begin = from.ready, seconds = 0;
+    double begin = start(message), seconds = 0;
     if (network.cell()) {
       if (message->from != kServer)
         seconds += bits / network.rate(message->from, iteration, Direction::kUp, concurrent.up);
@@ -73,7 +74,7 @@ void SimulatedClock::advance(const Exchange& exchange, int64_t iteration) {
     } else {
       const LinkSimulator::Options& o = network.options();
       const auto occupy = [&](double& busy, int64_t participant) {
-        busy = std::max(busy, from.ready) + bits / (participant == kServer ? o.server_bandwidth : o.bandwidth);
+        busy = std::max(busy, start(message)) + bits / (participant == kServer ? o.server_bandwidth : o.bandwidth);
       };
       occupy(from.sends, message->from);
       occupy(to.receives, message->to);

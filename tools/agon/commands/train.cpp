@@ -37,7 +37,7 @@ void check_config_complete(const Settings& settings, const std::string& text, co
                                  "world.all_reduce",   "discriminator.init_from",
                                  "world.stall_timeout"};
   added.insert({"world.screening", "world.clip_factor", "algorithm.byzantine_tolerance", "privacy.epsilon",
-                "privacy.clip_fakes"});
+                "privacy.clip_fakes", "algorithm.asynchronous"});
   if (settings.text("algorithm.name") != "md-gan") added.insert("algorithm.aggregation");
   for (const Settings::Option& option : read_keys()) added.insert(option.key);
   std::vector<std::string> missing;
