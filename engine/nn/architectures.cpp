@@ -8,20 +8,34 @@
 namespace agon {
 namespace {
 
+// The narrow variants of the papers' networks, which a CPU trains in minutes, have an eighth of the channels.
+constexpr int kNarrow = 8;
+
+// Returns `channels` divided by `divisor`, but at least 8.
+int divided(int channels, int divisor) { return std::max(8, channels / divisor); }
+
 // Six 3x3 convolutions of 16 .. 512 filters with strides 2, 1, 2, 1, 2, 1: MD-GAN's discriminator for all image
 // datasets (Hardy et al. 2019, section V.A.b). `before_head` optionally inserts mini-batch discrimination.
-std::string md_gan_discriminator(const std::string& before_head = "") {
+std::string md_gan_discriminator(const std::string& before_head = "", int divisor = 1) {
   std::string layers = "[";
   for (int filters = 16, stride = 2; filters <= 512; filters *= 2, stride = 3 - stride)
     layers += fmt::format(R"({{"layer":"conv2d","filters":{},"kernel":3,"stride":{},"pad":1}},"leaky_relu 0.2",)",
-                          filters, stride);
+                          divided(filters, divisor), stride);
   return layers + R"("flatten",)" + before_head + R"("dense heads"])";
 }
 
-// A 5x5 transposed convolution that doubles height and width.
-std::string up(int filters) {
-  return fmt::format(R"({{"layer":"conv_transpose2d","filters":{},"kernel":5,"stride":2,"pad":2,"output_pad":1}})",
-                     filters);
+// MD-GAN's generator: a dense layer for `side` x `side` x channels[0] values, then 5x5 transposed convolutions that
+// double height and width. `divisor` applies to all channels but the image's.
+std::string md_gan_generator(int side, std::vector<int> channels, int divisor = 1) {
+  for (size_t i = 0; i + 1 < channels.size(); ++i) channels[i] = divided(channels[i], divisor);
+  std::string layers =
+      fmt::format(R"(["dense {0}","relu",{{"layer":"reshape","height":{1},"width":{1},"channels":{2}}})",
+                  side * side * channels[0], side, channels[0]);
+  for (size_t i = 1; i < channels.size(); ++i)
+    layers +=
+        fmt::format(R"(,{{"layer":"conv_transpose2d","filters":{},"kernel":5,"stride":2,"pad":2,"output_pad":1}},"{}")",
+                    channels[i], i + 1 < channels.size() ? "relu" : "tanh");
+  return layers + "]";
 }
 
 // DCGAN's blocks (Radford et al. 2016): no biases, and no batch norm in the layers next to the image.
@@ -35,12 +49,12 @@ std::string dcgan_down(int filters, bool norm = true) {
 }
 
 // DCGAN for 64x64 images. With three channels it has the 3,576,704 and 2,765,568 parameters of Ren et al. (2021).
-Architecture dcgan64(const std::string& name, const std::string& description, int channels) {
+Architecture dcgan64(const std::string& name, const std::string& description, int channels, int divisor = 1) {
   std::string G = "[", D = "[";
-  D += dcgan_down(64, false);
+  D += dcgan_down(64 / divisor, false);
   for (int filters = 512; filters >= 64; filters /= 2)
-    G += dcgan_up(filters, filters == 512 ? 1 : 2, filters == 512 ? 0 : 1) + R"("batch_norm","relu",)";
-  for (int filters = 128; filters <= 512; filters *= 2) D += dcgan_down(filters);
+    G += dcgan_up(filters / divisor, filters == 512 ? 1 : 2, filters == 512 ? 0 : 1) + R"("batch_norm","relu",)";
+  for (int filters = 128; filters <= 512; filters *= 2) D += dcgan_down(filters / divisor);
   return {name, description, G + dcgan_up(channels, 2, 1) + R"("tanh"])",
           D + R"("flatten",{"layer":"dense","units":"heads","bias":0}])"};
 }
@@ -116,12 +130,10 @@ Architecture r3gan32() {
 
 std::vector<Architecture> make_architectures() {
   const std::string mbd = R"({"layer":"minibatch_discrimination","kernels":50,"dims":5},)";
-  const std::string mnist_cnn = R"(["dense 6272","relu",{"layer":"reshape","height":7,"width":7,"channels":128},)" +
-                                up(32) + R"(,"relu",)" + up(1) + R"(,"tanh"])";
-  const std::string cifar = R"(["dense 6144","relu",{"layer":"reshape","height":4,"width":4,"channels":384},)" +
-                            up(192) + R"(,"relu",)" + up(96) + R"(,"relu",)" + up(3) + R"(,"tanh"])";
-  const std::string celeba = R"(["dense 16384","relu",{"layer":"reshape","height":32,"width":32,"channels":16},)" +
-                             up(128) + R"(,"relu",)" + up(3) + R"(,"tanh"])";
+  const std::vector<int> mnist_channels = {128, 32, 1}, cifar_channels = {384, 192, 96, 3},
+                         celeba_channels = {16, 128, 3};
+  const std::string mnist_cnn = md_gan_generator(7, mnist_channels), cifar = md_gan_generator(4, cifar_channels);
+  const std::string narrow_discriminator = md_gan_discriminator("", kNarrow);
   const auto up4 = [](int filters) { return dcgan_up(filters, 2, 1) + R"("batch_norm","relu",)"; };
   const std::string tfgan_generator =
       R"([{"layer":"dense","units":1024,"bias":0},"batch_norm","relu",{"layer":"dense","units":6272,"bias":0},
@@ -148,14 +160,20 @@ std::vector<Architecture> make_architectures() {
        md_gan_discriminator()},
       {"mnist-cnn-mbd", "MD-GAN's CNNs for 28x28 images, with mini-batch discrimination", mnist_cnn,
        md_gan_discriminator(mbd)},
+      {"mnist-cnn-narrow", "mnist-cnn with an eighth of the channels, but at least 8",
+       md_gan_generator(7, mnist_channels, kNarrow), narrow_discriminator},
       {"cifar10-cnn", "MD-GAN's CNNs for 32x32 images: 2,932,035 and 1,662,891 parameters, as in Table IV", cifar,
        md_gan_discriminator()},
       {"cifar10-cnn-mbd", "MD-GAN's CNNs for 32x32 images, with mini-batch discrimination", cifar,
        md_gan_discriminator(mbd)},
+      {"cifar10-cnn-narrow", "cifar10-cnn with an eighth of the channels, but at least 8",
+       md_gan_generator(4, cifar_channels, kNarrow), narrow_discriminator},
       sngan32(),
       r3gan32(),
       r3gan_tiny(),
-      {"celeba-cnn", "MD-GAN's CNNs for 128x128 images", celeba, md_gan_discriminator()},
+      {"celeba-cnn", "MD-GAN's CNNs for 128x128 images", md_gan_generator(32, celeba_channels), md_gan_discriminator()},
+      {"celeba-cnn-narrow", "celeba-cnn for 64x64 images, with an eighth of the channels, but at least 8",
+       md_gan_generator(16, celeba_channels, kNarrow), narrow_discriminator},
       {"lipizzaner-mnist-mlp",
        "Lipizzaner's MLPs for 28x28 images: 283,920 and 267,009 parameters with a latent dimension of 64",
        R"(["dense 256","leaky_relu 0.2","dense 256","leaky_relu 0.2","dense 784","tanh",
@@ -169,6 +187,8 @@ std::vector<Architecture> make_architectures() {
        mnist_dcgan_discriminator},
       dcgan64("dcgan-64", "DCGANs for 64x64 color images: 3,576,704 and 2,765,568 parameters (Ren et al. 2021)", 3),
       dcgan64("dcgan-64-gray", "DCGANs for 64x64 grayscale images", 1),
+      dcgan64("dcgan-64-narrow", "dcgan-64 with an eighth of the channels", 3, kNarrow),
+      dcgan64("dcgan-64-gray-narrow", "dcgan-64-gray with an eighth of the channels", 1, kNarrow),
       {"ring-mlp", "small MLPs for the 2D toy datasets (ring, grid)",
        R"(["dense 128","relu","dense 128","relu","dense 2"])",
        R"(["dense 128","leaky_relu 0.2","dense 128","leaky_relu 0.2","dense heads"])"},
