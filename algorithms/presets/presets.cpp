@@ -132,7 +132,7 @@ const PresetCatalog& preset_catalog() {
         read_parts(file, all.networks);
       else if (file.path.ends_with("/variants"))
         read_parts(file, all.variants);
-      else if (file.path.starts_with("presets/"))
+      else if (file.path.starts_with("presets/") && !file.path.starts_with("presets/parts/"))
         all.files.push_back(read_whole_file(file));
     }
     return all;

@@ -8,6 +8,7 @@
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "algorithms/presets/preset_files.h"
 #include "algorithms/train/plan.h"
 #include "algorithms/train/resolve_settings.h"
 #include "engine/config/toml.h"
@@ -226,7 +227,8 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   choose("generator.ema_decay", 0.995);
   // With labels, swaps only make discriminators relearn their classes (one digit per worker: 93.6 against 95.0).
   // Without, a swap in every iteration keeps the generator from blending the shards (Frechet distance 96 against 427).
-  choose("algorithm.swap_epochs", problem.classes == 0 && !problem.is_iid ? 1e-9 : 0.0);
+  if (settings.has("algorithm.swap"))  // In FedAvg, the same key is the length of a round.
+    choose("algorithm.swap_epochs", problem.classes == 0 && !problem.is_iid ? 1e-9 : 0.0);
   // Class-aware scatter needs exact class counts. It gives each worker its own batch, which rules out robust
   // aggregation and a choice of kappa.
   if (!problem.is_private && settings.has("algorithm.scatter") && settings.text("algorithm.aggregation") == "mean" &&
@@ -239,6 +241,25 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   choose("discriminator.penalty", problem.is_private ? "r2" : "r1r2");
   choose("discriminator.penalty_weight", problem.image.flat() ? 0.01 : 1.0);
   choose("discriminator.penalty_every", problem.is_private ? 1 : 4);
+}
+
+/// Adjusts the defaults to what tuning has found for the algorithm (docs/results/benchmark.md).
+void apply_tuned_settings(Settings& settings, const Problem& problem) {
+  const PresetFile file = *std::ranges::find(preset_files(), "presets/parts/tuned", &PresetFile::path);
+  const json tuned =
+      parse_toml(std::string(file.text), "tuned.toml").value(settings.text("algorithm.name"), json::object());
+  const json factors = tuned.value("scale", json::object()), values = tuned.value("set", json::object());
+  const int64_t max_batch = std::max<int64_t>(1, problem.count / settings.integer("world.workers", 1));
+  for (const auto& [key, factor] : factors.items()) {
+    const double value = settings.number(key) * factor.get<double>();
+    set_default(settings, key,
+                key == "algorithm.batch_size"
+                    ? json(std::clamp<int64_t>(std::lround(value), std::min<int64_t>(2, max_batch), max_batch))
+                    : json(std::stod(fmt::format("{:.3g}", value))));
+  }
+  for (const auto& [key, value] : values.items())  // A round in iterations would override one that was set in epochs.
+    if (key != "algorithm.round_iterations" || !settings.is_set("algorithm.swap_epochs"))
+      set_default(settings, key, value);
 }
 
 // ---- A target epsilon -----------------------------------------------------------------------------------------------
@@ -398,6 +419,7 @@ Settings auto_config(Settings settings, const DataShape& data) {
            data.sample.text(), kMaxAutoSide);
     if (!data.workers.empty()) settings.set_integer("world.workers", std::ssize(data.workers));
     choose_hyperparameters(settings, problem, data);
+    if (!problem.is_private) apply_tuned_settings(settings, problem);  // The benchmark adds no noise.
     if (is_open(settings, "generator")) settings.set("generator.layers=" + to_toml(auto_generator(problem)));
     if (is_open(settings, "discriminator"))
       settings.set("discriminator.layers=" + to_toml(auto_discriminator(problem)));
@@ -447,7 +469,7 @@ std::vector<std::string> auto_config_warnings(const Settings& settings, const Da
         tiny, sizes.size(), tiny == 1 ? "has" : "have", min_size, std::ranges::min(sizes)));
   if (settings.text("generator.net") != "auto") return warnings;
   if (const int64_t iterations = settings.integer("run.iterations");
-      iterations < kMinIterations &&
+      iterations < kMinIterations && settings.text("algorithm.name") != "lipizzaner" &&  // Its iterations are epochs.
       !(settings.has("algorithm.warm_start") && settings.integer("algorithm.warm_start") > 0))
     warnings.push_back(fmt::format(
         "{} iterations are too few for recognizable samples, which take at least {}; raise --minutes or run.tflop",

@@ -150,11 +150,11 @@ class SameAsTheCommandLine(Case):
 
     def test_settings(self):
         layers = agon.train(IMAGES, LABELS, **QUICK, iterations=1).config["generator"]["layers"]
-        expected = weights(IMAGES, LABELS, algorithm="fl-gan", generator_learning_rate=np.float64(0.01), alpha=2)
-        for config in ({"algorithm.name": "fl-gan", "generator.learning_rate": 0.01},
-                       {"algorithm": {"name": "fl-gan"}, "generator": {"learning_rate": 0.01, "layers": layers}}):
+        expected = weights(IMAGES, LABELS, algorithm="all-reduce", generator_learning_rate=np.float64(0.01), alpha=2)
+        for config in ({"algorithm.name": "all-reduce", "generator.learning_rate": 0.01},
+                       {"algorithm": {"name": "all-reduce"}, "generator": {"learning_rate": 0.01, "layers": layers}}):
             self.assertEqual(weights(IMAGES, LABELS, config=config), expected)
-        self.assertNotEqual(weights(IMAGES, LABELS, algorithm="fl-gan"), expected)
+        self.assertNotEqual(weights(IMAGES, LABELS, algorithm="all-reduce"), expected)
         self.assertEqual(agon.plan("md-gan-mnist-mlp")["parameters"]["discriminator"], 670_219)
         self.assertEqual(train(config="md-gan-ring-mlp").sample(5)[0].shape, (5, 2))
         self.assertEqual(train(IMAGES, size=(4, 6)).sample(1)[0].shape, (1, 3, 4, 6))

@@ -3,12 +3,15 @@
 
 #include <fmt/ranges.h>
 
+#include <fstream>
+
 #include "algorithms/metrics/diversity.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/train/plan.h"
 #include "algorithms/train/speed.h"
 #include "algorithms/train/trainer.h"
 #include "datasets/synthetic/synthetic.h"
+#include "tests/support/folders.h"
 #include "tests/support/refused.h"
 
 namespace agon {
@@ -87,6 +90,34 @@ TEST(AutoConfig, WorksWithEveryAlgorithmAndWithDpSgd) {
   }
   const Settings with_dp = unresolved({"privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=1e-5"});
   EXPECT_NO_THROW(dry_run(auto_config(with_dp, kMnist), kMnist));
+}
+
+TEST(AutoConfig, EveryAlgorithmButTheBaselinesCommunicates) {
+  for (const auto& [name, kind] : algorithm_kinds()) {
+    if (name == "local" || name == "standalone") continue;
+    const Settings settings = auto_config(unresolved({"algorithm.name=" + name, "run.tflop=2"}), kMnist);
+    EXPECT_FALSE(plan(settings, kMnist)["traffic"]["total"].empty()) << name;
+  }
+}
+
+TEST(AutoConfig, DefaultsToTheSettingsThatTheBenchmarkChose) {
+  std::ifstream record(source_folder() + "/algorithms/experiments/comparison/benchmark.jsonl");
+  std::map<std::string, nlohmann::json> chosen;
+  for (std::string text; std::getline(record, text);)
+    if (const auto line = nlohmann::json::parse(text);
+        line.value("seed", 0) == 3 && algorithm_kinds().contains(line["algorithm"]))
+      chosen[line["algorithm"]] = line["settings"];
+  EXPECT_FALSE(chosen.empty());
+  for (const auto& [name, expected] : chosen) {
+    const std::string workers = name == "standalone" ? "world.workers=1" : "world.workers=10";
+    const Settings settings = auto_config(unresolved({"algorithm.name=" + name, "run.tflop=5", workers}), kMnist);
+    for (const auto& [key, value] : expected.items()) EXPECT_EQ(settings.raw(key), value) << name << " " << key;
+  }
+}
+
+TEST(AutoConfig, KeepsARoundThatIsGivenInEpochs) {
+  const Settings settings = auto_config(unresolved({"algorithm.name=fl-gan", "algorithm.swap_epochs=0.5"}), kMnist);
+  EXPECT_EQ(settings.integer("algorithm.round_iterations"), 0);
 }
 
 TEST(AutoConfig, FitsItsChoicesToThoseOfTheUser) {
