@@ -53,6 +53,7 @@ nav:
       - concepts/cuda-backend.md
   - Results:
       - results/index.md
+      - results/benchmark.md
       - results/auto.md
       - results/privacy.md
       - results/comparison.md

@@ -158,7 +158,7 @@ set_tests_properties(docs_test PROPERTIES TIMEOUT 900 COST 150)
 
 # The Python package, from build/python.
 if(TARGET agon_python)
-  foreach(name api_test integrations_test)
+  foreach(name api_test benchmark_test integrations_test)
     add_test(NAME python_${name} COMMAND ${AGON_PYTHON} ${CMAKE_CURRENT_SOURCE_DIR}/python/${name}.py --verbose)
     set_tests_properties(python_${name} PROPERTIES TIMEOUT 900 COST 100 ENVIRONMENT PYTHONPATH=${CMAKE_BINARY_DIR}/python)
   endforeach()
