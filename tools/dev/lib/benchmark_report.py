@@ -157,7 +157,7 @@ def write_page(pages, results, expected):
     lines = []
     if missing := [f"`{name}`" for name in expected if name not in results]:
         lines += [f"**Not run yet:** {', '.join(missing)}.", ""]
-    if DEFAULT in results:
+    if DEFAULT in results and len(results) > 1:
         better = [f"`{name}`" for name in challengers(results, DEFAULT)]
         lines += [f"More accurate than `{DEFAULT}` on both partitions, with no more traffic: {', '.join(better) or 'none of these'}.", ""]
     if results:
