@@ -45,10 +45,15 @@ BatchedModel& FitnessEvaluator::add_opponents(const char* name, std::shared_ptr<
 }
 
 void FitnessEvaluator::begin_epoch(int64_t batches) {
-  neighborhoods_ = world_.membership().replicas_of(options_.neighborhoods(world_.membership().alive()));
-  neighbor_ids_.clear();
-  for (const int64_t cell : world_.membership().local_workers())
-    neighbor_ids_.push_back(options_.torus.neighborhood(cell, world_.membership().alive(), options_.reference_impl));
+  const Membership& workers = world_.membership();
+  const Neighbors replicas = workers.replicas_of(options_.neighborhoods(workers.alive()));
+  neighborhoods_.assign(replicas.size(), {});
+  for (size_t r = 0; r < replicas.size(); ++r) {
+    const int64_t cell = workers.local_workers()[r];
+    const std::vector<int64_t> ids = options_.torus.neighborhood(cell, workers.alive(), options_.reference_impl);
+    for (size_t i = 0; i < ids.size(); ++i)
+      neighborhoods_[r].push_back({replicas[r][i], schedule_.sees_newest(cell, ids[i])});
+  }
   now_ = static_cast<uint64_t>(world_.iteration()) << 24;
   tick_.set(std::span<const uint64_t>(&now_, 1));
   const auto before_first = static_cast<uint64_t>(world_.iteration() * batches - 1);
@@ -133,8 +138,8 @@ void FitnessEvaluator::load(const Members& members, const std::vector<int64_t>& 
                             bool with_optimizer_state) const {
   std::vector<int64_t> newest(cells(), -1), previous(cells(), -1);  // -1 copies nothing
   for (int64_t r = 0; r < cells(); ++r) {
-    const int64_t i = positions[r] < std::ssize(neighborhoods_[r]) ? positions[r] : 0;
-    (schedule_.sees_newest(neighbor_ids_[r][0], neighbor_ids_[r][i]) ? newest : previous)[r] = neighborhoods_[r][i];
+    const Neighbor& member = neighborhoods_[r][positions[r] < std::ssize(neighborhoods_[r]) ? positions[r] : 0];
+    (member.is_newest ? newest : previous)[r] = member.replica;
   }
   copy_replicas(*members.newest, to, newest, with_optimizer_state);
   if (members.previous) copy_replicas(*members.previous, to, previous, with_optimizer_state);

@@ -107,8 +107,11 @@ class FitnessEvaluator {
   Buffer<uint64_t> batch_number_;
   Buffer<uint32_t> first_cell_;  // [N] zeros
   uint64_t now_ = 0;
-  Neighbors neighborhoods_;  // of each local cell, as replicas of Members
-  Neighbors neighbor_ids_;   // the same, as worker IDs
+  struct Neighbor {
+    int64_t replica;  // of Members
+    bool is_newest;   // false: the cell sees Members::previous
+  };
+  std::vector<std::vector<Neighbor>> neighborhoods_;  // of each local cell
 };
 
 }  // namespace agon

@@ -27,8 +27,7 @@ struct LipizzanerOptions {
          "Number of rows of the grid, which must divide world.workers; 0 makes the grid as square as possible."},
         {"algorithm.asynchronous", "false",
          "Whether each cell starts its next epoch without waiting for its neighbors, in simulated time; slow cells "
-         "then "
-         "skip some iterations."},
+         "then skip some iterations."},
         {"algorithm.tournament", "2",
          "Number of neighborhood members in the tournament that selects which generator and discriminator a cell "
          "trains."},
