@@ -6,7 +6,7 @@ import statistics
 DEFAULT = "md-gan"
 POOLED = "standalone"  # Needs all data in one place, so it is only a reference.
 IGNORES_PARTITION = (POOLED, "dp-merf")
-PARTITIONS = {"iid": "IID", "dirichlet": "Dirichlet 0.1"}
+PARTITIONS = {"dirichlet": "Dirichlet 0.1", "iid": "IID"}
 MIN_GAIN = 0.5  # Points of accuracy by which a trial must beat the first; the best of several equal trials gains about as much.
 SCALED = ("generator.learning_rate", "discriminator.learning_rate", "algorithm.batch_size")  # `auto` derives these from the data.
 SCORES = {"accuracy": ("downstream accuracy, %", 1), "fd": ("Fréchet distance", -1)}  # title, and 1 if higher is better
@@ -91,6 +91,7 @@ def draw(path, curves):
     import matplotlib
     matplotlib.use("Agg")
     import matplotlib.pyplot as plt
+    from matplotlib import ticker
     figure, axes = plt.subplots(len(SCORES), len(COSTS), figsize=(13, 7.5), sharex="col", sharey="row", layout="constrained")
     for row, (score, (score_title, _)) in zip(axes, SCORES.items()):
         for axis, (cost, (cost_title, unit)) in zip(row, COSTS.items()):
@@ -106,6 +107,11 @@ def draw(path, curves):
             elif cost == "seconds":
                 axis.set_xscale("log")
             axis.set(xlabel=cost_title, ylabel=score_title, yscale="log" if score == "fd" else "linear")
+            if score == "fd":
+                axis.yaxis.set_major_locator(ticker.LogLocator(subs=(1, 3)))
+            for scale in (axis.xaxis, axis.yaxis):
+                scale.set_major_formatter(ticker.StrMethodFormatter("{x:,g}"))
+                scale.set_minor_formatter(ticker.NullFormatter())
             axis.label_outer()
             axis.grid(alpha=0.3)
     figure.legend(*axis.get_legend_handles_labels(), loc="center left", bbox_to_anchor=(1, 0.5), frameon=False)
