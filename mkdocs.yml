@@ -27,6 +27,7 @@ nav:
       - how-to/own-data.md
       - how-to/labels.md
       - how-to/arrays.md
+      - how-to/choose-algorithm.md
       - how-to/own-networks.md
       - how-to/fine-tune.md
       - how-to/evaluate.md
