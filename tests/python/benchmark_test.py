@@ -4,9 +4,11 @@ import importlib.util
 import json
 import os
 import pathlib
+import signal
 import subprocess
 import sys
 import tempfile
+import time
 import unittest
 
 import agon
@@ -40,7 +42,7 @@ class Rules(unittest.TestCase):
             self.assertIs(report.Result(trials).chosen(), trials[expected])
 
     def test_the_compiled_defaults_follow_from_the_record(self):
-        results = report.finished(report.read(ROOT / "algorithms/experiments/comparison/benchmark.jsonl", 5), 3)
+        results = report.finished(report.read(ROOT / "algorithms/experiments/comparison/benchmark.jsonl"), 3)
         self.assertEqual((ROOT / "algorithms/presets/parts/tuned.toml").read_text(), report.tuned_defaults(results, report.STYLES))
 
 
@@ -65,14 +67,34 @@ class Command(unittest.TestCase):
             write_dataset(folder)
             record = folder / "out/benchmark.jsonl"
 
+            script = [sys.executable, ROOT / "tools/benchmark", "--out", record.parent]
+            command = [*script, "md-gan-weighted", "--plugin", plugin, "--data", folder, "--tune", "algorithm.local_steps=1:1:2",
+                       "--tflop", "0.01", "--trials", "2", "--samples", "100", "--steps", "10"]
+            environment = {**os.environ, "OMP_NUM_THREADS": "1"}
+
             def benchmark():
-                subprocess.run([sys.executable, ROOT / "tools/benchmark", "md-gan-weighted", "--plugin", plugin, "--data", folder,
-                                "--tune", "algorithm.local_steps=1:1:2", "--out", record.parent, "--tflop", "0.01", "--trials", "2",
-                                "--samples", "100", "--steps", "10"], check=True, timeout=400, env={**os.environ, "OMP_NUM_THREADS": "1"})
+                subprocess.run(command, check=True, timeout=400, env=environment)
                 return record.read_text().splitlines(keepends=True)
 
+            def expect_refused(arguments, message):
+                outcome = subprocess.run([*command, *arguments], timeout=400, env=environment, capture_output=True, text=True)
+                self.assertNotEqual(outcome.returncode, 0)
+                self.assertIn(message, outcome.stderr)
+                self.assertNotIn("Traceback", outcome.stderr)
+
+            killed = subprocess.Popen(command, env=environment, stderr=subprocess.PIPE)
+            deadline = time.monotonic() + 200
+            while not (record.exists() and report.read(record)) and time.monotonic() < deadline:
+                time.sleep(0.05)
+            killed.send_signal(signal.SIGSTOP)  # Keeps the lock, however soon its job finishes.
+            try:
+                expect_refused([], "another benchmark is writing")
+            finally:
+                killed.kill()
+            killed.communicate(timeout=30)  # Returns when the job, which shares the pipe, has ended too.
+
             lines = benchmark()
-            first, second, *runs = map(json.loads, lines)
+            _, first, second, *runs = map(json.loads, lines)
             self.assertEqual(first["settings"]["algorithm.local_steps"], 1)
             self.assertNotEqual(first["settings"], second["settings"])
             self.assertEqual(sorted((run["partition"], run["seed"]) for run in runs),
@@ -85,8 +107,18 @@ class Command(unittest.TestCase):
             self.assertEqual(page.count("| `md-gan-weighted` |"), 3)
             self.assertTrue((record.parent / "figures/benchmark-dirichlet.png").exists())
 
-            record.write_text("".join(lines[:-1]))
+            record.write_text("".join(lines)[:-40])
             self.assertEqual(benchmark(), lines)
+            subprocess.run([*script, "--draw"], check=True, timeout=400)
+            self.assertEqual((record.parent / "benchmark.md").read_text(), page)
+
+            expect_refused(["--steps", "20"], "--steps is 20, but was 10")
+            expect_refused(["--tflop", "0"], "expected a positive number")
+            expect_refused(["--out", record], "File exists")
+            (folder / "t10k-labels-idx1-ubyte.gz").write_bytes(gzip.compress(b"other"))
+            expect_refused([], "--data is ")
+            record.write_text("".join([*lines[:2], "{oops\n", *lines[2:]]))
+            expect_refused([], "line 3: expected a JSON object")
 
 
 if __name__ == "__main__":

@@ -41,13 +41,27 @@ class Result:
                 (run["partition"] == partition or run["algorithm"] in IGNORES_PARTITION)}
 
 
-def read(record, tflop):
-    """Returns the Result of each algorithm for runs of `tflop`."""
+def read_lines(record):
+    """Returns the complete lines of `record`: its protocol, then trials and runs. Raises ValueError for a corrupt line."""
+    lines = []
+    for number, text in enumerate(record.read_text(errors="replace").split("\n")[:-1], 1):
+        key = "algorithm" if lines else "protocol"
+        try:
+            line = json.loads(text)
+            line[key]
+        except (ValueError, LookupError, TypeError):
+            raise ValueError(f"{record}, line {number}: expected a JSON object with the key \"{key}\", found {text[:40]!r}; "
+                             "repair or delete that line, or use another --out") from None
+        lines.append(line)
+    return lines
+
+
+def read(record):
+    """Returns the Result of each algorithm."""
     results = {}
-    for line in map(json.loads, record.read_text().splitlines() if record.exists() else []):
-        if line["tflop"] == tflop:
-            result = results.setdefault(line["algorithm"], Result())
-            (result.finals if "seed" in line else result.trials).append(line)
+    for line in read_lines(record)[1:]:
+        result = results.setdefault(line["algorithm"], Result())
+        (result.finals if "seed" in line else result.trials).append(line)
     return results
 
 
