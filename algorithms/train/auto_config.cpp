@@ -73,7 +73,8 @@ double default_tflop(const Settings& settings, const DataShape& data) {
 
 /// A discriminator that sees only a few hundred images overfits them, so small datasets get fewer workers. For a target
 /// epsilon there is one, because each adds its own noise.
-int64_t default_workers(const Problem& problem) {
+int64_t default_workers(const Settings& settings, const Problem& problem) {
+  if (settings.text("algorithm.name") == "standalone") return 1;
   return problem.has_target ? 1 : std::clamp<int64_t>(problem.count / 500, 1, 10);
 }
 
@@ -196,7 +197,7 @@ int64_t smallest_shard(const Settings& settings, const DataShape& data) {
 void choose_hyperparameters(Settings& settings, const Problem& problem, const DataShape& data) {
   const auto choose = [&](const std::string& key, const json& value) { set_default(settings, key, value); };
   const bool one_class = settings.text("data.partition") == "one-class";
-  choose("world.workers", one_class ? std::max<int64_t>(1, data.classes) : default_workers(problem));
+  choose("world.workers", one_class ? std::max<int64_t>(1, data.classes) : default_workers(settings, problem));
   choose("eval.extractor", "random");  // training one takes about as long as the GAN
   choose("eval.extended", false);
   if (!problem.is_gan) {

@@ -451,6 +451,10 @@ TEST_F(Cli, PlanKeepsItsContract) {
   EXPECT_GT(plan["traffic"]["total"]["discriminators"]["bytes"], 0);
   for (const char* key : {"flops", "memory"}) EXPECT_TRUE(plan[key].is_object()) << key;
   EXPECT_NE(run("agon plan md-gan-cifar10-cnn").out.find("6.34 MiB"), std::string::npos);
+  // Ten iterations wait for two messages each.
+  EXPECT_NE(run("agon plan md-gan-ring-mlp --iterations 10 --set sim.latency=30")
+                .out.find("simulated time              10:00"),
+            std::string::npos);
 }
 
 TEST_F(Cli, RunFolderKeepsItsContract) {

@@ -84,7 +84,6 @@ TEST(AutoConfig, ItsResultNeedsNoData) {
 TEST(AutoConfig, WorksWithEveryAlgorithmAndWithDpSgd) {
   for (const auto& [name, kind] : algorithm_kinds()) {
     std::vector<std::string> overrides{"algorithm.name=" + name, "run.iterations=2"};
-    if (name == "standalone") overrides.push_back("world.workers=1");
     if (name == "lipizzaner") overrides.insert(overrides.end(), {"gan.conditional=no", "world.workers=9"});
     EXPECT_NO_THROW(dry_run(auto_config(unresolved(overrides), kMnist), kMnist)) << name;
   }

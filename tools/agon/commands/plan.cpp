@@ -67,6 +67,8 @@ void print_plan(const json& plan, const Settings& settings) {
 
   fmt::print("training time               about {} on this machine\n",
              format_duration(training_seconds(plan, settings)));
+  fmt::print("simulated time              {} on the machines and links of the sim.* keys\n",
+             format_duration(plan["seconds_simulated"].get<double>()));
 
   if (plan.contains("privacy")) {
     fmt::print("privacy                     epsilon {:.3g} at delta {:g}\n", plan["privacy"]["epsilon"].get<double>(),
