@@ -96,7 +96,7 @@ class MdGanAsync final : public Algorithm {
   /// Returns the in-flight F_n [1, b, ...], or an empty tensor if worker n is in another process.
   Tensor feedback_of(int64_t n) const {
     const Replica replica = workers().replica_of(n);
-    return Batch{F_.view(), {}}.replicas(replica ? replica.index : 0, replica ? 1 : 0).x;
+    return Batch{F_.view(), {}}.replicas(replica ? replica.index() : 0, replica ? 1 : 0).x;
   }
 
   Swaps swaps_;

@@ -145,8 +145,9 @@ void Discriminators::dp_sgd_step(int64_t l, const GradHook& grad_hook) {
   PrivacyEngine& privacy = *context_.privacy();
   privacy.account(context_.trace().active_workers(), context_.world().iteration());
   const int64_t first = first_worker_ + model_.first(), R = model_.replicas();
-  const auto local = context_.membership().local_workers().begin() + first;
-  const PrivacyEngine::PoissonBatch drawn = privacy.sample({local, local + R});
+  std::vector<int64_t> workers;
+  for (int64_t r = 0; r < R; ++r) workers.push_back(context_.membership().local_workers().at(first + r));
+  const PrivacyEngine::PoissonBatch drawn = privacy.sample(workers);
   const auto load = [&](int64_t index, const Tensor& x, const Labels& labels) {
     context_.shards().sample_at({drawn.positions.data + index, drawn.positions.stride}, key(RandomStream::kSamples, l),
                                 {x, labels});

@@ -119,10 +119,10 @@ std::vector<std::pair<int64_t, int64_t>> StateRegistry::replica_ranges(const std
   for (const int64_t worker : workers) {
     const Replica replica = world_.membership().replica_of(worker);
     if (!replica) continue;
-    if (!ranges.empty() && replica.index == ranges.back().first + ranges.back().second)
+    if (!ranges.empty() && replica.index() == ranges.back().first + ranges.back().second)
       ++ranges.back().second;
     else
-      ranges.emplace_back(replica.index, 1);
+      ranges.emplace_back(replica.index(), 1);
   }
   if (ranges.empty()) ranges.emplace_back(0, 0);
   return ranges;
@@ -217,13 +217,13 @@ void StateRegistry::realign_rows(const std::vector<int64_t>& local_before) {
   Device& device = world_.device();
   for (const Rows& rows : rows_) {
     const Buffer<float> before(world_.shared_device(), rows.values.replicas * rows.count());
+    const ReplicaRows<float> before_rows({before.data(), rows.count()}, rows.values.replicas);
     const auto bytes = static_cast<size_t>(rows.count()) * sizeof(float);
     device.copy(before.data(), rows.values.data, static_cast<size_t>(rows.values.replicas) * bytes);
     device.run(ops::Fill{rows.values.replicas, rows.count(), rows.values.block()});
     for (size_t now = 0; now < local.size(); ++now)
       if (const auto then = std::find(local_before.begin(), local_before.end(), local[now]); then != local_before.end())
-        device.copy(rows.values.data + static_cast<int64_t>(now) * rows.count(),
-                    before.data() + (then - local_before.begin()) * rows.count(), bytes);
+        device.copy(rows.at(static_cast<int64_t>(now)), before_rows.at(then - local_before.begin()), bytes);
     device.synchronize();  // before the temporary is freed
   }
 }
@@ -238,7 +238,7 @@ void StateRegistry::remove_worker(int64_t worker) {
          worker);
   if (const Replica failed = world_.membership().replica_of(worker))
     for (const auto& [name, model] : models()) {
-      if (!model->on_server()) erase_replica(*model, failed.index);
+      if (!model->on_server()) erase_replica(*model, failed.index());
     }
   const std::vector<int64_t> local = world_.membership().local_workers();
   world_.set_alive(std::move(alive));
@@ -259,15 +259,15 @@ void StateRegistry::add_worker(int64_t worker, int64_t source) {
       if (own) {
         resized.push_back(model);
         model->set_replicas(model->replicas() + 1);
-        for (int64_t r = model->replicas() - 1; r > own.index; --r) model->copy_replica(r - 1, r);
-        if (from.index >= own.index) ++from.index;  // it was shifted with the others
+        for (int64_t r = model->replicas() - 1; r > own.index(); --r) model->copy_replica(r - 1, r);
+        if (from && from.index() >= own.index()) from = from.index() + 1;  // it was shifted with the others
       }
       world_.copy_model(*model, source, from, worker, own);
       copies.push_back(
           {model->network().name() == "generator" ? MessageKind::kGenerators : MessageKind::kDiscriminators, source,
            worker, model->model_floats(/*with_optimizer_state=*/true) * static_cast<int64_t>(sizeof(float))});
     } catch (const ProcessFailure&) {  // roll back
-      for (BatchedModel* grown : resized) erase_replica(*grown, own.index);
+      for (BatchedModel* grown : resized) erase_replica(*grown, own.index());
       throw;
     }
   world_.trace().record_send(std::move(copies));

@@ -132,6 +132,8 @@ class StateRegistry {
     Tensor values;  ///< [local workers, ...]
     /// Returns the number of floats per worker.
     int64_t count() const { return values.size_per_replica(); }
+    /// Returns the row of a local replica. Throws Error(kUsage) if there is none.
+    float* at(int64_t replica) const { return replica_rows(values).at(replica); }
   };
   /// Returns the registered per-worker tensors.
   const std::vector<Rows>& rows() const { return rows_; }

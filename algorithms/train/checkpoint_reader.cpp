@@ -260,7 +260,7 @@ void read_model(const CheckpointReader& checkpoint, const std::string& name, Bat
 void read_rows(const CheckpointReader& checkpoint, const StateRegistry::Rows& rows, const World& world) {
   const Membership& workers = world.membership();
   for (const int64_t worker : workers.local_workers())
-    world.device().upload(rows.values.data + workers.replica_of(worker).index * rows.count(),
+    world.device().upload(rows.at(workers.replica_of(worker).index()),
                           checkpoint.worker_row(rows.name, workers, worker, rows.count(), /*flat=*/true),
                           static_cast<size_t>(rows.count()) * sizeof(float));
 }

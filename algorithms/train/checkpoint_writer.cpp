@@ -62,7 +62,8 @@ void add_model(SafetensorsWriter& writer, const std::string& name, const Batched
 
 /// Adds the local workers' rows of a per-worker tensor, flattened.
 void add_rows(SafetensorsWriter& writer, const StateRegistry::Rows& rows, const World& world) {
-  const int64_t count = rows.count() * std::ssize(world.membership().local_workers());
+  const int64_t count =
+      rows.count() * replica_rows(rows.values).slice(0, std::ssize(world.membership().local_workers())).replicas;
   writer.add_streamed(rows.name, "F32", {count}, [&world, rows, count](const SafetensorsWriter::Sink& sink) {
     stream_floats(world, rows.values.data, count, !world.screening(), "the " + rows.name, sink);
   });

@@ -95,7 +95,7 @@ void MembershipManager::review() {
       for (const auto& [name, model] : context_.state().models())
         if (!model->on_server()) World::restart(*model, replica);
       for (const StateRegistry::Rows& rows : context_.state().rows())
-        world.device().run(ops::Fill{1, rows.count(), {rows.values.block().at(replica.index), 0}});
+        world.device().run(ops::Fill{1, rows.count(), {rows.at(replica.index()), 0}});
     }
   }
   algorithm_.reset_workers(workers.alive());  // A ban has this effect, and results must not depend on the placement.

@@ -1,5 +1,7 @@
 #include "engine/distributed/batch.h"
 
+#include "engine/nn/replica_rows.h"
+
 namespace agon {
 
 Batch Batch::as_replicas(int64_t replicas) const {
@@ -14,7 +16,7 @@ Batch Batch::as_replicas(int64_t replicas) const {
 Batch Batch::replicas(int64_t first, int64_t count) const {
   Batch batch = *this;
   batch.x.replicas = batch.y.replicas = count;
-  if (x) batch.x.data += first * x.stride;
+  if (x) batch.x.data = replica_rows(x).slice(first, count).data;
   if (y) batch.y.data += first * y.stride;
   return batch;
 }

@@ -16,7 +16,7 @@ struct Batch {
   Batch rows(int64_t begin, int64_t count) const { return {x.rows(begin, count), y ? y.rows(begin, count) : Labels{}}; }
   /// Reshapes [1, batch, ...] to [replicas, batch / replicas, ...] without copying.
   Batch as_replicas(int64_t replicas) const;
-  /// Returns a view of replicas [first, first + count).
+  /// Returns a view of replicas [first, first + count). Throws Error(kUsage) unless they all exist.
   Batch replicas(int64_t first, int64_t count) const;
 };
 

@@ -11,12 +11,24 @@ namespace agon {
 
 /// Identifies a replica within this process's batched models. A distinct type, so that it cannot be confused with a
 /// worker ID, which is the same on every rank.
-struct Replica {
-  int64_t index = -1;  ///< -1 if the model is not in this process
+class Replica {
+ public:
+  /// Creates the value for a model that is not in this process.
+  Replica() = default;
+  /// Refers to replica number `index`, or to none if that is negative.
+  Replica(int64_t index) : index_(index) {}
 
+  /// Returns the replica's number. Throws Error(kUsage) if the model is not in this process.
+  int64_t index() const {
+    if (index_ < 0) fail(ErrorCode::kUsage, "replica index out of range: the model is not in this process");
+    return index_;
+  }
   /// Returns true if the model is in this process.
-  explicit operator bool() const { return index >= 0; }
+  explicit operator bool() const { return index_ >= 0; }
   bool operator==(const Replica&) const = default;
+
+ private:
+  int64_t index_ = -1;
 };
 
 /// Describes a communication graph: element i lists the neighbors of the i-th model owner, starting with i itself.

@@ -57,9 +57,9 @@ void World::next_iteration() {
   accounting_.begin_iteration(iteration());
 }
 
-float* World::local_row(int64_t owner, float* base, int64_t stride) const {
-  const Replica replica = membership_.replica_of(membership_.owners()[owner]);
-  return replica ? base + replica.index * stride : nullptr;
+float* World::local_row(int64_t owner, const ReplicaRows<float>& rows) const {
+  const Replica replica = membership_.replica_of(membership_.owners().at(owner));
+  return replica ? rows.at(replica.index()) : nullptr;
 }
 
 float* World::staging(int64_t floats) {
@@ -87,8 +87,9 @@ void World::scatter(const Batch& batches, const std::vector<ScatterTarget>& targ
         source.push_back(row_of(batch_of(membership_.owner_index(worker), target.shift, k)));
       if (source.empty()) return;
       const auto rows = selection(source);
-      device_->run(ops::Mix{floats, x, target.to.x.block(), rows});
-      if (y) device_->run(ops::Select{shape.batch, y, target.to.y.block(), rows});
+      const Batch to = target.to.replicas(0, std::ssize(source));
+      device_->run(ops::Mix{floats, x, to.x.block(), rows});
+      if (y) device_->run(ops::Select{shape.batch, y, to.y.block(), rows});
     }
   };
   if (is_server()) distribute(batches.x.block(), batches.y.block(), [](int64_t batch) { return batch; });
@@ -141,9 +142,9 @@ Tensor World::upload_feedback(const Tensor& feedback, const Tensor& out, const R
     if (is_server()) all = {staging(N * floats), N, feedback.batch, feedback.shape, floats};
     MessageBatch messages(*transport_, packed_, options.compression);
     for (int64_t r = 0; r < N; ++r)
-      messages.add(membership_.owner_rank(r), local_row(r, feedback.data, feedback.stride), kRoot,
+      messages.add(membership_.owner_rank(r), local_row(r, replica_rows(feedback)), kRoot,
                    is_server() ? all.data + r * floats : nullptr, feedback.batch, feedback.row_size(),
-                   options.error ? local_row(r, options.error.data, options.error.stride) : nullptr);
+                   options.error ? local_row(r, {options.error, feedback.replicas}) : nullptr);
     messages.gather();
   }
   if (is_server()) device_->set_exclusive(true);  // the workers are idle until the next scatter()

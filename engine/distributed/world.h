@@ -249,8 +249,8 @@ class World {
   /// Selects the random draw of stochastic rounding.
   enum class Leg : uint32_t { kUpload, kDownload };
 
-  /// Returns the row of `base` [local workers, stride] that belongs to owners()[owner], or null if it is remote.
-  float* local_row(int64_t owner, float* base, int64_t stride) const;
+  /// Returns the row of `rows` [local workers, ...] that belongs to owners()[owner], or null if it is remote.
+  float* local_row(int64_t owner, const ReplicaRows<float>& rows) const;
   /// Returns the start of staging_, which has at least `floats` elements.
   float* staging(int64_t floats);
   /// Compresses, records and sends the feedback of all workers. Returns it as [workers, b, ...] on the server.
@@ -268,11 +268,10 @@ class World {
   /// Throws Error(kUsage) unless `matrix` can be applied to `models`.
   void check_mixing(const BatchedModel& models, const Mixing& matrix) const;
   /// Rounds `models` [replicas, count] to `precision`. `first` is the offset of these columns within the whole model.
-  void round_to(Precision precision, Leg leg, StridedPtr<float> models, int64_t replicas, int64_t count,
-                int64_t first = 0);
+  void round_to(Precision precision, Leg leg, const ReplicaRows<float>& models, int64_t count, int64_t first = 0);
   /// Computes theta' = M theta over `data` [local workers, count]. Rank `root` computes all rows; without a root, each
   /// row is computed on the rank of its worker.
-  void mix_array(StridedPtr<float> data, int64_t count, const Mixing& matrix, std::optional<int> root,
+  void mix_array(const ReplicaRows<float>& data, int64_t count, const Mixing& matrix, std::optional<int> root,
                  Precision precision = Precision::kFp32);
   GeneratorWeights fetch_unscreened(const BatchedModel& models, int64_t worker) const;
 

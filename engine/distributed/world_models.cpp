@@ -12,10 +12,10 @@ namespace agon {
 namespace {
 
 /// Adds to `p2p` the copy of a model and its optimizer state from replica `source` on rank `from` to replica `target`
-/// on rank `to`.
-void add_model_copy(P2PBatch& p2p, BatchedModel& models, int from, Replica source, int to, Replica target) {
+/// on rank `to`. `rank` is that of this process.
+void add_model_copy(P2PBatch& p2p, int rank, BatchedModel& models, int from, Replica source, int to, Replica target) {
   const auto add = [&](const auto& rows, int64_t count) {
-    p2p.add(from, source ? rows.at(source.index) : nullptr, to, target ? rows.at(target.index) : nullptr,
+    p2p.add(from, from == rank ? rows.at(source.index()) : nullptr, to, to == rank ? rows.at(target.index()) : nullptr,
             static_cast<size_t>(count) * sizeof(*rows.data));
   };
   for (const BatchedModel::Arena& arena : models.arenas()) add(arena.rows, arena.count);
@@ -26,11 +26,10 @@ void add_model_copy(P2PBatch& p2p, BatchedModel& models, int from, Replica sourc
 
 }  // namespace
 
-void World::round_to(Precision precision, Leg leg, StridedPtr<float> models, int64_t replicas, int64_t count,
-                     int64_t first) {
-  if (precision != Precision::kBf16 || replicas == 0) return;
+void World::round_to(Precision precision, Leg leg, const ReplicaRows<float>& models, int64_t count, int64_t first) {
+  if (precision != Precision::kBf16 || models.replicas == 0) return;
   device_->run(ops::Compress{.codec = ops::Compress::Codec::kBf16Stochastic,
-                             .replicas = replicas,
+                             .replicas = models.replicas,
                              .rows = 1,
                              .cols = count,
                              .x = models,
@@ -38,7 +37,7 @@ void World::round_to(Precision precision, Leg leg, StridedPtr<float> models, int
                              .first = first});
 }
 
-void World::mix_array(StridedPtr<float> data, int64_t count, const Mixing& matrix, std::optional<int> root,
+void World::mix_array(const ReplicaRows<float>& data, int64_t count, const Mixing& matrix, std::optional<int> root,
                       Precision precision) {
   if (!is_distributed()) {
     device_->run(ops::Mix{count, data, data, matrix.shared_rows()});
@@ -94,7 +93,7 @@ void World::mix_array(StridedPtr<float> data, int64_t count, const Mixing& matri
   for (int64_t begin = 0; begin < count; begin += chunk) {
     const int64_t size = std::min(chunk, count - begin);
     const auto chunk_of = [&](int64_t owner) -> float* {
-      float* const model = local_row(owner, data.data, data.stride);
+      float* const model = local_row(owner, data);
       return model ? model + begin : nullptr;
     };
     MessageBatch p2p(*transport_, packed_, compression_of(precision));
@@ -105,7 +104,7 @@ void World::mix_array(StridedPtr<float> data, int64_t count, const Mixing& matri
       }
     p2p.exchange();
     if (!computed.empty()) device_->run(ops::Mix{size, {received, size}, {mixed_.data(), size}, own});
-    round_to(precision, Leg::kDownload, {mixed_.data(), size}, std::ssize(computed), size, begin);
+    round_to(precision, Leg::kDownload, {{mixed_.data(), size}, std::ssize(computed)}, size, begin);
     for (int64_t row : changed) {
       const auto slot = std::lower_bound(computed.begin(), computed.end(), row) - computed.begin();
       const float* const source = computing_rank(row) == rank ? mixed_.data() + slot * size : nullptr;
@@ -115,7 +114,7 @@ void World::mix_array(StridedPtr<float> data, int64_t count, const Mixing& matri
     p2p.exchange();
   }
   for (int64_t row : arriving)
-    device_->copy(local_row(row, data.data, data.stride), pending(row), static_cast<size_t>(count) * sizeof(float));
+    device_->copy(local_row(row, data), pending(row), static_cast<size_t>(count) * sizeof(float));
 }
 
 void World::check_mixing(const BatchedModel& models, const Mixing& matrix) const {
@@ -141,13 +140,13 @@ void World::mix(BatchedModel& models, const Mixing& matrix, MessageKind kind, Ro
   int64_t model_floats = 0;
   for (const BatchedModel::Arena& arena : models.arenas()) {
     if (!arena.moment || optimizer_state == OptimizerState::kTransfer) {
-      round_to(precision, Leg::kUpload, arena.rows, models.replicas(), arena.count);
+      round_to(precision, Leg::kUpload, arena.rows.slice(0, models.replicas()), arena.count);
       mix_array(arena.rows, arena.count, matrix, root, precision);
-      round_to(precision, Leg::kDownload, arena.rows, models.replicas(), arena.count);
+      round_to(precision, Leg::kDownload, arena.rows.slice(0, models.replicas()), arena.count);
       model_floats += arena.count;
     } else if (optimizer_state == OptimizerState::kReset) {
       for (int64_t i = 0; i < matrix.workers(); ++i)
-        if (float* const replica = local_row(i, arena.rows.data, arena.rows.stride); replica && !matrix.identity_row(i))
+        if (float* const replica = local_row(i, arena.rows); replica && !matrix.identity_row(i))
           device_->run(ops::Fill{.replicas = 1, .count = arena.count, .y = {replica, arena.count}});
     }
   }
@@ -163,7 +162,7 @@ void World::mix(BatchedModel& models, const Mixing& matrix, MessageKind kind, Ro
       const Replica replica = membership_.replica_of(membership_.owners()[i]);
       if (!replica || matrix.identity_row(i)) continue;
       const auto source = static_cast<size_t>(rows.column[rows.begin[i]]);
-      own[replica.index] = optimizer_state == OptimizerState::kReset ? 0 : before[source];
+      own.at(replica.index()) = optimizer_state == OptimizerState::kReset ? 0 : before[source];
     }
     models.optimizer().set_step_counts(own);
   }
@@ -184,15 +183,18 @@ void World::broadcast(const BatchedModel& server, BatchedModel& models, MessageK
     if (is_server() && is_distributed() && precision == Precision::kBf16) {  // round a copy, not the server's model
       source = staging(count);
       device_->copy(source, from[i].rows.data, static_cast<size_t>(count) * sizeof(float));
-      round_to(precision, Leg::kDownload, {source, count}, 1, count);
+      round_to(precision, Leg::kDownload, {{source, count}, 1}, count);
     }
     // Each rank receives the model once, into its first replica.
     MessageBatch messages(*transport_, packed_, compression_of(precision));
-    for (const int rank : receivers) messages.add(Membership::server_rank(), source, rank, to[i].rows.data, 1, count);
+    for (const int rank : receivers)
+      messages.add(Membership::server_rank(), source, rank, rank == processes_->rank() ? to[i].rows.at(0) : nullptr, 1,
+                   count);
     messages.broadcast();
     if (models.replicas() > (is_server() ? 0 : 1))
-      device_->run(ops::Mix{count, is_server() ? StridedPtr<float>{source, count} : to[i].rows, to[i].rows, copies});
-    round_to(precision, Leg::kDownload, to[i].rows, models.replicas(), count);
+      device_->run(ops::Mix{count, is_server() ? StridedPtr<float>{source, count} : StridedPtr<float>(to[i].rows),
+                            to[i].rows, copies});
+    round_to(precision, Leg::kDownload, to[i].rows.slice(0, models.replicas()), count);
     model_floats += count;
   }
   accounting_.record_broadcast(model_floats, precision, kind);
@@ -201,7 +203,7 @@ void World::broadcast(const BatchedModel& server, BatchedModel& models, MessageK
 void World::all_reduce(BatchedModel& models) {
   const int64_t P = models.network().parameters();
   const int64_t N = std::ssize(membership_.owners());
-  const StridedPtr<float> gradients = models.gradients();
+  const ReplicaRows<float> gradients(models.gradients(), models.replicas());
   if (screening_) {
     screened_all_reduce(models);
   } else if (all_reduce_order_ == AllReduceOrder::kOrdered || !transport_->has_all_reduce()) {
@@ -224,7 +226,7 @@ void World::all_reduce(BatchedModel& models) {
 GeneratorWeights World::fetch_unscreened(const BatchedModel& models, int64_t worker) const {
   const Replica replica = membership_.replica_of(worker);
   GeneratorWeights weights;
-  if (replica) weights = {models.replica_weights(replica.index), models.replica_state(replica.index)};
+  if (replica) weights = {models.replica_weights(replica.index()), models.replica_state(replica.index())};
   const int rank = membership_.rank_of(worker);
   if (rank == membership_.server_rank()) return is_server() ? weights : GeneratorWeights{};
   std::vector<Communicator::Outgoing> out;
@@ -252,8 +254,7 @@ void World::fetch(const BatchedModel& models, int64_t worker, BatchedModel& serv
   P2PBatch p2p(*transport_);
   for (size_t i = 0; i < from.size() && i < to.size(); ++i)  // weights, then buffers if there are any
     if (!from[i].moment && from[i].name == to[i].name)
-      p2p.add(membership_.rank_of(worker),
-              local_row(membership_.owner_index(worker), from[i].rows.data, from[i].rows.stride),
+      p2p.add(membership_.rank_of(worker), local_row(membership_.owner_index(worker), from[i].rows),
               membership_.server_rank(), to[i].rows.data, static_cast<size_t>(from[i].count) * sizeof(float));
   p2p.run();
 }
@@ -261,7 +262,7 @@ void World::fetch(const BatchedModel& models, int64_t worker, BatchedModel& serv
 void World::copy_model(BatchedModel& models, int64_t from, Replica source, int64_t to, Replica target) {
   if (screening_) return screened_copy(models, from, source, to, target);
   P2PBatch p2p(*transport_);
-  add_model_copy(p2p, models, membership_.rank_of(from), source, membership_.rank_of(to), target);
+  add_model_copy(p2p, processes_->rank(), models, membership_.rank_of(from), source, membership_.rank_of(to), target);
   p2p.run();
 }
 
@@ -285,8 +286,7 @@ void World::migrate(BatchedModel& models, std::vector<int64_t> new_owners, bool 
     P2PBatch p2p(*transport_);
     for (int64_t d = 0; d < std::ssize(new_owners); ++d) {
       const int to = membership_.rank_of(new_owners[d]);
-      p2p.add(membership_.owner_rank(d), local_row(d, arena.rows.data, arena.rows.stride), to,
-              to == rank ? next : nullptr, bytes);
+      p2p.add(membership_.owner_rank(d), local_row(d, arena.rows), to, to == rank ? next : nullptr, bytes);
       if (to == rank) next += arena.count;
     }
     p2p.run();
@@ -319,7 +319,8 @@ void World::update_halo(const Neighbors& neighbors, BatchedModel& models) {
   for (int to = 0; to < processes_->size(); ++to)
     for (int64_t slot = std::ssize(membership_.local_workers());
          const int64_t worker : membership_.halo_workers(neighbors, to))
-      add_model_copy(p2p, models, membership_.rank_of(worker), membership_.replica_of(worker), to, {slot++});
+      add_model_copy(p2p, processes_->rank(), models, membership_.rank_of(worker), membership_.replica_of(worker), to,
+                     {slot++});
   p2p.run();
 }
 

@@ -64,7 +64,8 @@ Arenas arenas_to_send(const BatchedModel& models, bool with_optimizer_state, boo
   Arenas arenas = models.arenas();
   if (!with_optimizer_state) std::erase_if(arenas, [](const BatchedModel::Arena& arena) { return arena.moment; });
   if (!with_optimizer_state || !models.trains()) return arenas;
-  arenas.push_back({"steps", 1, {reinterpret_cast<float*>(models.optimizer().step_counts_ptr().data), 1}, true});
+  const ReplicaRows<int32_t> steps = models.optimizer().step_counts_ptr();
+  arenas.push_back({"steps", 1, {{reinterpret_cast<float*>(steps.data), 1}, steps.replicas}, true});
   if (with_rates) arenas.push_back({"rates", 1, models.optimizer().learning_rates_ptr(), true});
   return arenas;
 }
@@ -76,7 +77,7 @@ Arenas arenas_in(Buffer<float>& storage, std::shared_ptr<Device> device, Arenas 
   if (storage.size() < floats) storage = Buffer<float>(std::move(device), floats);
   float* next = storage.data();
   for (BatchedModel::Arena& arena : arenas) {
-    arena.rows = {next, arena.count};
+    arena.rows = {{next, arena.count}, rows};
     next += rows * arena.count;
   }
   return arenas;
@@ -266,7 +267,7 @@ void World::check_divergence() const {
 }
 
 void World::restart(BatchedModel& models, Replica replica) {
-  reinitialize(models, arenas_to_send(models, true, true), replica.index);
+  reinitialize(models, arenas_to_send(models, true, true), replica.index());
 }
 
 // ---- Moving models through the server -------------------------------------------------------------------------------
@@ -284,9 +285,11 @@ Arenas World::gather_models(const Arenas& arenas, const std::vector<Location>& s
   MessageBatch messages(*transport_, packed_, compression_of(precision));
   for (size_t i = 0; i < arenas.size(); ++i) {
     if (!is_counter(arenas[i]))
-      round_to(precision, Leg::kUpload, arenas[i].rows, std::ssize(membership_.local_workers()), arenas[i].count);
+      round_to(precision, Leg::kUpload, arenas[i].rows.slice(0, std::ssize(membership_.local_workers())),
+               arenas[i].count);
     for (const auto& [rank, replica, row] : sources)
-      add_arena_row(messages, arenas[i], rank, rank == processes_->rank() ? arenas[i].rows.at(replica.index) : nullptr,
+      add_arena_row(messages, arenas[i], rank,
+                    rank == processes_->rank() ? arenas[i].rows.at(replica.index()) : nullptr,
                     Membership::server_rank(), is_server() ? received[i].rows.at(row) : nullptr);
   }
   messages.exchange();
@@ -296,14 +299,14 @@ Arenas World::gather_models(const Arenas& arenas, const std::vector<Location>& s
 void World::mix_rows(const Arenas& received, std::shared_ptr<const ops::Mix::Rows> rows, int64_t first,
                      const Aggregation& aggregation, Precision precision) {
   for (const BatchedModel::Arena& arena : received) {
-    const StridedPtr<float> out{arena.rows.at(first), arena.rows.stride};
+    const ReplicaRows<float> out = arena.rows.slice(first, rows->rows());
     if (is_counter(arena)) {  // Each row takes the count of its first source.
       for (int64_t i = 0; i < rows->rows(); ++i)
         device_->copy(out.at(i), arena.rows.at(rows->column[rows->begin[i]]), sizeof(float));
       continue;
     }
     aggregate(aggregation, arena.count, arena.rows, out, rows);
-    round_to(precision, Leg::kDownload, out, rows->rows(), arena.count);
+    round_to(precision, Leg::kDownload, out, arena.count);
   }
 }
 
@@ -327,7 +330,7 @@ void World::scatter_models(const Arenas& rows, const Arenas& arenas, const std::
   for (const auto& [rank, replica, row] : targets)
     if (rank == processes_->rank())
       copy_arenas(*device_, is_server() ? rows : pending, is_server() ? row : slots[{rank, row}], arenas,
-                  replica.index);
+                  replica.index());
 }
 
 // ---- Collectives ----------------------------------------------------------------------------------------------------
@@ -446,13 +449,13 @@ void World::screened_mix(BatchedModel& models, const Mixing& matrix, OptimizerSt
   for (const BatchedModel::Arena& arena : arenas_to_send(models, true))
     for (const Location& target : targets)
       if (arena.moment && target.replica)
-        device_->run(ops::Fill{.replicas = 1, .count = arena.count, .y = {arena.rows.at(target.replica.index), 0}});
+        device_->run(ops::Fill{.replicas = 1, .count = arena.count, .y = {arena.rows.at(target.replica.index()), 0}});
 }
 
 void World::screened_all_reduce(BatchedModel& models) {
   const std::vector<int64_t>& owners = membership_.owners();
   const int64_t P = models.network().parameters(), N = std::ssize(owners);
-  const Arenas arenas = {{"gradients", P, models.gradients(), false}};
+  const Arenas arenas = {{"gradients", P, {models.gradients(), models.replicas()}, false}};
   std::vector<Location> locations = locations_of(owners);
   const Arenas received = gather_models(arenas, locations, 1);
   if (is_server()) {
@@ -476,7 +479,7 @@ void World::screened_copy(BatchedModel& models, int64_t from, Replica source, in
   scatter_models(received, arenas, {{membership_.rank_of(to), target, 0}});
   if (!target || !models.trains()) return;
   std::vector<float> rates = models.optimizer().learning_rates();
-  rates[target.index] = static_cast<float>(models.optimizer().options().learning_rate);
+  rates.at(target.index()) = static_cast<float>(models.optimizer().options().learning_rate);
   models.optimizer().set_learning_rates(rates);
 }
 

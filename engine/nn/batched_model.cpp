@@ -11,10 +11,11 @@ namespace {
 /// Rounds a number of floats up to 128 bytes, a GPU's cache line, so that all replicas are aligned like the first.
 int64_t replica_stride(int64_t floats) { return (floats + 31) / 32 * 32; }
 
-/// Copies consecutive replicas of `floats` values each, with the padding between them.
-void copy_arena_rows(Device& device, float* to, const float* from, int64_t replicas, int64_t floats) {
-  if (replicas == 0 || floats == 0) return;
-  device.copy(to, from, static_cast<size_t>((replicas - 1) * replica_stride(floats) + floats) * sizeof(float));
+/// Copies the replicas `from`, of `floats` values each, with the padding between them. `to` has as many.
+void copy_arena_rows(Device& device, const ReplicaRows<float>& to, const ReplicaRows<float>& from, int64_t floats) {
+  if (from.replicas == 0 || floats == 0) return;
+  device.copy(to.data, from.data,
+              static_cast<size_t>((from.replicas - 1) * replica_stride(floats) + floats) * sizeof(float));
 }
 
 }  // namespace
@@ -80,14 +81,12 @@ StridedPtr<float> BatchedModel::reserve(Buffer<float>& buffer, int64_t count, in
   return active_rows(buffer);
 }
 
-StridedPtr<float> BatchedModel::all_rows(const Buffer<float>& buffer) const {
-  if (!buffer) return {};
-  return {buffer.data(), replica_stride(buffer.size() / capacity_)};
+ReplicaRows<float> BatchedModel::all_rows(const Buffer<float>& buffer) const {
+  return {{buffer.data(), buffer ? replica_stride(buffer.size() / capacity_) : 0}, capacity_};
 }
 
 StridedPtr<float> BatchedModel::active_rows(const Buffer<float>& buffer) const {
-  const StridedPtr<float> all = all_rows(buffer);
-  return {all.at(first_), all.stride};
+  return all_rows(buffer).slice(first_, replicas_);
 }
 
 StridedPtr<float> BatchedModel::weights() const { return active_rows(weights_); }
@@ -229,13 +228,15 @@ void BatchedModel::set_replica(int64_t replica, std::span<const float> weights, 
 }
 
 void BatchedModel::copy_from(const BatchedModel& other, int64_t first, int64_t count, int64_t to) {
-  copy_arena_rows(*device_, all_rows(weights_).at(to), other.all_rows(other.weights_).at(first), count,
+  copy_arena_rows(*device_, all_rows(weights_).slice(to, count), other.all_rows(other.weights_).slice(first, count),
                   network_->parameters());
-  copy_arena_rows(*device_, all_rows(state_).at(to), other.all_rows(other.state_).at(first), count, network_->state());
+  copy_arena_rows(*device_, all_rows(state_).slice(to, count), other.all_rows(other.state_).slice(first, count),
+                  network_->state());
 }
 
 void BatchedModel::copy_running_stats(const BatchedModel& other) {
-  copy_arena_rows(*device_, state_.data(), other.state_.data(), replicas_, network_->state());
+  copy_arena_rows(*device_, all_rows(state_).slice(0, replicas_), other.all_rows(other.state_).slice(0, replicas_),
+                  network_->state());
 }
 
 void BatchedModel::find_singular_vectors() {
@@ -259,7 +260,8 @@ void BatchedModel::set_replicas(int64_t replicas) {
 }
 
 void BatchedModel::copy_replica(int64_t from, int64_t to) {
-  for (const Arena& arena : arenas()) copy_arena_rows(*device_, arena.rows.at(to), arena.rows.at(from), 1, arena.count);
+  for (const Arena& arena : arenas())
+    copy_arena_rows(*device_, arena.rows.slice(to, 1), arena.rows.slice(from, 1), arena.count);
   if (options_.trains) optimizer_->copy_counters(from, to);
 }
 

@@ -115,10 +115,10 @@ class BatchedModel {
 
   /// Describes one per-replica array, for mixing, checkpoints and migration.
   struct Arena {
-    std::string name;        ///< "weights", "state", "moment1" or "moment2"; stored in checkpoints
-    int64_t count;           ///< floats per replica
-    StridedPtr<float> rows;  ///< [capacity, count]; the stride includes padding
-    bool moment;             ///< true for optimizer state
+    std::string name;         ///< "weights", "state", "moment1" or "moment2"; stored in checkpoints
+    int64_t count;            ///< floats per replica
+    ReplicaRows<float> rows;  ///< [capacity, count]; the stride includes padding
+    bool moment;              ///< true for optimizer state
   };
   /// Returns the weights, then the state and the optimizer's moments where they exist.
   std::vector<Arena> arenas() const;
@@ -193,7 +193,7 @@ class BatchedModel {
 
   BatchedModel& operator=(BatchedModel&&) noexcept;
   /// Returns the rows of all allocated replicas in a `buffer` from reserve(), or null if it is empty.
-  StridedPtr<float> all_rows(const Buffer<float>& buffer) const;
+  ReplicaRows<float> all_rows(const Buffer<float>& buffer) const;
   /// Returns the cached memory layout for a batch size.
   const Layout& layout(int64_t batch, int64_t groups);
 

@@ -34,9 +34,13 @@ Optimizer::Optimizer(BatchedModel& model, const OptimizerOptions& options) : mod
   step_counts_ = Buffer<int32_t>(model.shared_device(), R);
 }
 
-StridedPtr<int32_t> Optimizer::step_counts_ptr() const { return {step_counts_.data() + model_->first(), 1}; }
+ReplicaRows<int32_t> Optimizer::step_counts_ptr() const {
+  return {{step_counts_.data() + model_->first(), 1}, step_counts_.size() - model_->first()};
+}
 
-StridedPtr<float> Optimizer::learning_rates_ptr() const { return {learning_rates_.data() + model_->first(), 1}; }
+ReplicaRows<float> Optimizer::learning_rates_ptr() const {
+  return {{learning_rates_.data() + model_->first(), 1}, learning_rates_.size() - model_->first()};
+}
 
 ops::Optimizer Optimizer::begin_step(double grad_scale) {
   constexpr double kRmsPropAlpha = 0.99;  // PyTorch's default

@@ -4,7 +4,7 @@
 #include <vector>
 
 #include "engine/nn/lr_schedule.h"
-#include "engine/nn/tensor.h"
+#include "engine/nn/replica_rows.h"
 
 namespace agon {
 
@@ -72,9 +72,9 @@ class Optimizer {
   /// Uploads the learning rates.
   void set_learning_rates(const std::vector<float>& rates) { learning_rates_.set(rates); }
   /// Returns the step counts [R] of the active replicas, on the device.
-  StridedPtr<int32_t> step_counts_ptr() const;
+  ReplicaRows<int32_t> step_counts_ptr() const;
   /// Returns the learning rates [R] of the active replicas, on the device.
-  StridedPtr<float> learning_rates_ptr() const;
+  ReplicaRows<float> learning_rates_ptr() const;
 
  private:
   friend class BatchedModel;  // lists the moments among its arenas, and copies replicas

@@ -36,6 +36,7 @@ set(AGON_PUBLIC_HEADERS
     engine/nn/network.h
     engine/nn/optimizer.h
     engine/nn/per_sample_clipping.h
+    engine/nn/replica_rows.h
     engine/nn/tensor.h
     engine/nn/torch_layout.h
     engine/nn/weights.h
