@@ -32,7 +32,12 @@ class DpGan final : public Algorithm {
       fail(ErrorCode::kUsage, "algorithm.shared_discriminator needs identical models; set gan.shared_init to true");
     context.state().add(
         "label weights", [this] { return nlohmann::json(gan().generator.label_weights); },
-        [&context](const nlohmann::json& saved) { context.set_label_weights(saved); });
+        [&context](const UntrustedJson& saved) {
+          std::vector<double> weights;  // empty until the first class counts arrive
+          for (const UntrustedJson& weight : saved.list(saved.size() == 0 ? 0 : context.gan().generator.classes))
+            weights.push_back(weight.number(0, 1e30));
+          context.set_label_weights(std::move(weights));
+        });
   }
 
   void iterate() override {

@@ -16,7 +16,12 @@ class MdGanAsync final : public Algorithm {
         F_(context.device(), D_.model().capacity(), gan().batch, gan().sample()),
         turns_(static_cast<size_t>(gan().workers)) {
     context.state().add("feedback", F_.view());
-    context.state().add_per_worker("turns", turns_);
+    context.state().add(
+        "turns", [this] { return nlohmann::json(turns_); },
+        [this](const UntrustedJson& saved) {
+          for (size_t n = 0; const UntrustedJson& turn : saved.list(gan().workers))
+            turns_[n++] = {turn.at("dealt").integer(kIdle, INT32_MAX), turn.at("number").integer(0, INT32_MAX - 1)};
+        });
   }
 
   void iterate() override {
@@ -61,10 +66,6 @@ class MdGanAsync final : public Algorithm {
     // The JSON keys are part of the checkpoint format.
     friend void to_json(nlohmann::json& json, const Turn& turn) {
       json = {{"dealt", turn.version}, {"number", turn.number}};
-    }
-    friend void from_json(const nlohmann::json& json, Turn& turn) {
-      json.at("dealt").get_to(turn.version);
-      json.at("number").get_to(turn.number);
     }
   };
   Turn& turn_of(int64_t n) { return turns_[n]; }

@@ -11,7 +11,7 @@ EpochSchedule::EpochSchedule(TrainContext& context, const LipizzanerOptions& opt
   if (options.asynchronous)
     context.state().add(
         "epoch flops", [this] { return nlohmann::json(epoch_flops_); },
-        [this](const nlohmann::json& saved) { saved.get_to(epoch_flops_); });
+        [this](const UntrustedJson& saved) { epoch_flops_ = saved.number(0, 1e30); });
 }
 
 void EpochSchedule::begin() {

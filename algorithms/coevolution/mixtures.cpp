@@ -13,7 +13,7 @@ Mixtures::Mixtures(TrainContext& context, const LipizzanerOptions& options, cons
     : world_(context.world()), gan_(context.gan()), options_(options), generators_(generators) {
   if (!world_.membership().local_workers().empty()) sampler_.emplace(context.device(), gan_.generator);
   context.state().add(
-      "mixtures", [this] { return save(); }, [this](const nlohmann::json& saved) { restore(saved); });
+      "mixtures", [this] { return save(); }, [this](const UntrustedJson& saved) { restore(saved); });
 }
 
 void Mixtures::set_evaluator(Evaluator& evaluator) {
@@ -95,14 +95,16 @@ nlohmann::json Mixtures::save() const {
   return list;
 }
 
-void Mixtures::restore(const nlohmann::json& saved) {
+void Mixtures::restore(const UntrustedJson& saved) {
   by_cell_.clear();
-  for (const auto& entry : saved) {
-    const auto cell = entry.at(0).get<int64_t>();
-    by_cell_[cell] = {entry.at(1).get<std::vector<int64_t>>(), entry.at(2).get<std::vector<double>>(), cell};
-    if (entry[1].size() != entry[2].size())
-      fail(ErrorCode::kData, "expected {} weights for the mixture of cell {}, got {}", entry[1].size(), cell,
-           entry[2].size());
+  for (const UntrustedJson& entry : saved.list(0, gan_.workers)) {
+    const std::vector<UntrustedJson> fields = entry.list(3);
+    GeneratorMixture mixture{.holder = fields[0].integer(0, gan_.workers - 1)};
+    for (const UntrustedJson& member : fields[1].list(1, std::tuple_size_v<Weights>))
+      mixture.members.push_back(member.integer(0, gan_.workers - 1));
+    for (const UntrustedJson& weight : fields[2].list(std::ssize(mixture.members)))
+      mixture.weights.push_back(weight.number(0, 1));
+    by_cell_[mixture.holder] = mixture;
   }
 }
 

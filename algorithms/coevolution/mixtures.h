@@ -11,6 +11,7 @@
 #include "algorithms/coevolution/lipizzaner_options.h"
 #include "algorithms/core/context.h"
 #include "algorithms/metrics/evaluation.h"
+#include "engine/io/untrusted_json.h"
 
 namespace agon {
 
@@ -33,7 +34,7 @@ class Mixtures {
   using Weights = std::array<double, 5>;  // one per neighborhood member
 
   nlohmann::json save() const;
-  void restore(const nlohmann::json& saved);
+  void restore(const UntrustedJson& saved);
   GeneratorMixture mixture_of(int64_t cell) const;
   Weights evolved(const GeneratorMixture& parent, const std::vector<float>& samples, HostRandom random) const;
 

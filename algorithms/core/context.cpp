@@ -216,7 +216,7 @@ void init_screening(const Settings& settings, const DataSource& data, World& wor
   Screening& screening = *world.screening();
   state.add(
       "screening", [&screening] { return screening.to_json(); },
-      [&screening](const nlohmann::json& saved) { screening.restore(saved); });
+      [&screening](const UntrustedJson& saved) { screening.restore(saved); });
 }
 
 void check_batches(const Settings& settings, const GanConfig& gan) {
@@ -334,7 +334,7 @@ void TrainContext::init_privacy() {
   state_->add_per_worker("private steps", privacy_->steps());
   // All ranks must agree on the iteration at which the budget ends.
   if (settings_.number("privacy.epsilon") > 0)
-    state_->add("private steps per iteration", privacy_->steps_per_iteration());
+    state_->add("private steps per iteration", privacy_->steps_per_iteration(), 0, kMaxSteps * kMaxSteps);
 }
 
 BatchedModel& TrainContext::add_model(const std::string& name, std::shared_ptr<const Network> network,

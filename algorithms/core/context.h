@@ -138,10 +138,15 @@ class TrainContext {
   const StateRegistry& state() const { return *state_; }
   /// Returns the mechanisms and the accountant of differential privacy, or null unless is_private().
   PrivacyEngine* privacy() const { return privacy_.get(); }
+  /// Returns whether this process holds sites' data and not the server.
+  bool is_site() const { return !gan_.count_scales.empty() && !world_->is_server(); }
   /// Returns whether a worker that has lost its models can rejoin with copies of another worker's.
-  bool allows_rejoin() const { return allows_rejoin_; }
-  /// Declares that workers cannot rejoin. Call it while the algorithm is constructed.
-  void forbid_rejoin() { allows_rejoin_ = false; }
+  bool allows_rejoin() const { return fixed_models_ == 0; }
+  /// Returns the argument of fix_models(), or 0 if every alive worker holds a model.
+  int64_t fixed_models() const { return fixed_models_; }
+  /// Declares that at most `count` workers hold a model, so that no worker can rejoin with a copy. Call it while the
+  /// algorithm is constructed.
+  void fix_models(int64_t count) { fixed_models_ = count; }
   /// Declares that the generator's labels are not uniform, see GeneratorSpec::label_weights.
   void set_label_weights(std::vector<double> weights) { gan_.generator.label_weights = std::move(weights); }
 
@@ -162,7 +167,7 @@ class TrainContext {
   std::unique_ptr<Shards> shards_;
   std::unique_ptr<StateRegistry> state_;
   std::unique_ptr<PrivacyEngine> privacy_;
-  bool allows_rejoin_ = true;
+  int64_t fixed_models_ = 0;
 };
 
 /// Converts E `epochs` over shards of m = `mean_shard` samples to iterations: max(1, floor(m E / b)), or 0 (never) for

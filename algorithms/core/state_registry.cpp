@@ -2,8 +2,6 @@
 
 #include <algorithm>
 #include <cmath>
-#include <cstdlib>
-#include <cstring>
 #include <limits>
 #include <numeric>
 #include <utility>
@@ -16,25 +14,6 @@ void erase_replica(BatchedModel& model, int64_t replica) {
   const int64_t last = model.replicas() - 1;
   for (int64_t r = replica; r < last; ++r) model.copy_replica(r + 1, r);
   model.set_replicas(last);
-}
-
-constexpr const char* kNonFinitePrefix = "not in JSON: ";
-
-/// Encodes infinity and NaN as strings, because JSON cannot represent them.
-nlohmann::json encode_non_finite(nlohmann::json value) {
-  if (value.is_number_float() && !std::isfinite(value.get<double>()))
-    return kNonFinitePrefix + std::to_string(value.get<double>());
-  if (value.is_structured())
-    for (nlohmann::json& part : value) part = encode_non_finite(std::move(part));
-  return value;
-}
-nlohmann::json decode_non_finite(nlohmann::json value) {
-  if (value.is_string())
-    if (const std::string text = value.get<std::string>(); text.starts_with(kNonFinitePrefix))
-      return std::strtod(text.c_str() + std::strlen(kNonFinitePrefix), nullptr);
-  if (value.is_structured())
-    for (nlohmann::json& part : value) part = decode_non_finite(std::move(part));
-  return value;
 }
 
 }  // namespace
@@ -57,19 +36,32 @@ void StateRegistry::add(const std::string& name, const Tensor& rows) {
 void StateRegistry::add(const std::string& name, TensorBuffer& buffer) {
   add(
       name, [&buffer] { return nlohmann::json(buffer.host()); },
-      [name, &buffer](const nlohmann::json& saved) {
-        const auto values = saved.get<std::vector<float>>();
-        if (const int64_t size = buffer.view().size_per_replica() * buffer.view().replicas; std::ssize(values) != size)
+      [name, &buffer](const UntrustedJson& saved) {
+        const int64_t size = buffer.view().size_per_replica() * buffer.view().replicas;
+        if (saved.size() != size)
           fail(ErrorCode::kUsage,
                "the checkpoint has {} values for state \"{}\", but the current settings need {}; resume with the run's "
                "original settings",
-               values.size(), name, size);
-        buffer.set(values);
+               saved.size(), name, size);
+        const std::vector<double> values = saved.numbers(size);
+        buffer.set(std::vector<float>(values.begin(), values.end()));
       });
 }
 
+void StateRegistry::add(const std::string& name, int64_t& value, int64_t min, int64_t max) {
+  add(
+      name, [&value] { return nlohmann::json(value); },
+      [&value, min, max](const UntrustedJson& saved) { value = saved.integer(min, max); });
+}
+
+void StateRegistry::add_per_worker(const std::string& name, std::vector<int64_t>& counts, int64_t max) {
+  add(
+      name, [&counts] { return nlohmann::json(counts); },
+      [&counts, max](const UntrustedJson& saved) { counts = saved.integers(std::ssize(counts), 0, max); });
+}
+
 void StateRegistry::add(const std::string& name, std::function<nlohmann::json()> save,
-                        std::function<void(const nlohmann::json&)> restore) {
+                        std::function<void(const UntrustedJson&)> restore) {
   if (!values_.try_emplace(name, Value{std::move(save), std::move(restore)}).second)
     fail(ErrorCode::kUsage, "two state values are registered as \"{}\"; rename one of them", name);
 }
@@ -92,12 +84,12 @@ std::map<std::string, BatchedModel*> StateRegistry::models() {
 
 nlohmann::json StateRegistry::values() const {
   nlohmann::json all = nlohmann::json::object();
-  for (const auto& [name, value] : values_) all[name] = encode_non_finite(value.save());
+  for (const auto& [name, value] : values_) all[name] = UntrustedJson::encode_non_finite(value.save());
   return all;
 }
 
-void StateRegistry::restore(const nlohmann::json& values) {
-  for (const auto& [name, value] : values_) value.restore(decode_non_finite(values.at(name)));
+void StateRegistry::restore(const UntrustedJson& values) {
+  for (const auto& [name, value] : values_) value.restore(values.at(name));
   realign_rows(world_.membership().local_workers());
 }
 
@@ -137,7 +129,7 @@ StateRegistry::Sums StateRegistry::sums_of(const MeanLoss& loss) const {
   sums.values.resize(local);
   std::vector<int64_t> passes(local, 0);
   if (local > 0) passes[0] = sums.passes;
-  passes = world_.all_gather<int64_t>(passes, 1, "loss counts", 0, int64_t{1} << 40, 0);
+  passes = world_.all_gather<int64_t>(passes, 1, "loss counts", 0, int64_t{1} << 32, 0);
   constexpr float kMax = std::numeric_limits<float>::max();
   return {world_.all_gather<float>(sums.values, 1, "losses", -kMax, kMax, NAN),
           std::accumulate(passes.begin(), passes.end(), int64_t{0})};
@@ -185,23 +177,25 @@ nlohmann::json StateRegistry::losses() {
   return all;
 }
 
-void StateRegistry::restore_losses(const nlohmann::json& saved) {
-  for (size_t i = 0; i < std::min(losses_.size(), saved.size()); ++i) {
-    const nlohmann::json& total = saved[i].at(0);
-    losses_[i].total_ = total.is_null() ? NAN : total.get<double>();  // JSON has no NaN
-    losses_[i].count_ = saved[i].at(1).get<int64_t>();
-    restore_sums(losses_[i], saved[i].at(2), saved[i].at(3).get<int64_t>());
+void StateRegistry::restore_losses(const UntrustedJson& saved) {
+  constexpr int64_t kMaxLosses = 64, kMaxPasses = INT64_MAX / 256;
+  const std::vector<UntrustedJson> all = saved.list(0, kMaxLosses);
+  for (size_t i = 0; i < std::min(losses_.size(), all.size()); ++i) {
+    const std::vector<UntrustedJson> loss = all[i].list(4);
+    losses_[i].total_ = loss[0].number();
+    losses_[i].count_ = loss[1].integer(0, kMaxPasses);
+    restore_sums(losses_[i], loss[2].numbers(loss[2].size()), loss[3].integer(0, kMaxPasses));
   }
 }
 
-void StateRegistry::restore_sums(MeanLoss& loss, const nlohmann::json& values, int64_t passes) {
+void StateRegistry::restore_sums(MeanLoss& loss, const std::vector<double>& values, int64_t passes) {
   const bool on_server = loss.model_->on_server();
   const std::vector<int64_t>& local = world_.membership().local_workers();
   std::vector<float> sums(loss.sums_.size(), 0.f);
   for (size_t r = 0; r < (on_server ? sums.size() : std::min(sums.size(), local.size())); ++r)
     if (const auto owner = on_server ? r : static_cast<size_t>(world_.membership().owner_index(local[r]));
         owner < values.size())
-      sums[r] = values[owner].is_null() ? NAN : values[owner].get<float>();
+      sums[r] = static_cast<float>(values[owner]);
   loss.sums_.set(sums);
   loss.passes_ = on_server || (!local.empty() && world_.membership().owner_index(local.front()) == 0) ? passes : 0;
 }

@@ -58,27 +58,27 @@ class StateRegistry {
   void add(const std::string& name, const Tensor& rows);
   /// Registers a tensor of the server.
   void add(const std::string& name, TensorBuffer& buffer);
-  /// Registers a JSON-serializable host value, which must be identical in all processes and outlive the registry.
+  /// Registers a JSON-serializable host value, which must be identical in all processes and outlive the registry. A
+  /// site gets it from the server and checks only its type, so it must not determine an index, a size or a loop.
   template <class T>
   void add(const std::string& name, T& value) {
     add(
         name, [&value] { return nlohmann::json(value); },
-        [&value](const nlohmann::json& saved) { value = saved.get<T>(); });
-  }
-  /// Registers a host value [N] for each worker, as above. Restoring a list of another length throws Error(kData).
-  template <class T>
-  void add_per_worker(const std::string& name, std::vector<T>& values) {
-    add(
-        name, [&values] { return nlohmann::json(values); },
-        [&values, name](const nlohmann::json& saved) {
-          if (saved.size() != values.size())
-            fail(ErrorCode::kData, "expected \"{}\" for {} workers, got {}", name, values.size(), saved.size());
-          saved.get_to(values);
+        [&value](const UntrustedJson& saved) {
+          try {
+            value = saved.unchecked().get<T>();
+          } catch (const nlohmann::json::exception&) {
+            saved.reject("a value of the registered type");
+          }
         });
   }
+  /// Registers a host integer as above, which is always in [min, max].
+  void add(const std::string& name, int64_t& value, int64_t min, int64_t max);
+  /// Registers a non-negative host integer for each worker [N], as above.
+  void add_per_worker(const std::string& name, std::vector<int64_t>& counts, int64_t max = UntrustedJson::kMaxCount);
   /// Registers host state with custom serialization.
   void add(const std::string& name, std::function<nlohmann::json()> save,
-           std::function<void(const nlohmann::json&)> restore);
+           std::function<void(const UntrustedJson&)> restore);
   /// Returns a new loss accumulator for the replicas of `model`.
   MeanLoss& add_loss(MeanLoss::Role role, const BatchedModel& model);
 
@@ -104,7 +104,7 @@ class StateRegistry {
   /// Removes a failed worker's replicas and rows. The last worker's models are kept for inspection. Throws Error(kRun)
   /// if other workers remain but the only discriminator was on this one.
   void remove_worker(int64_t worker);
-  /// Adds `worker`, and sends it a copy of the models of worker `source`. Collective.
+  /// Adds `worker`, and sends it a copy of the models of worker `source`, which must hold them. Collective.
   void add_worker(int64_t worker, int64_t source);
   /// Moves the replicas of `model` to new `owners` (see World::migrate()). Collective.
   void migrate(BatchedModel& model, std::vector<int64_t> owners, bool with_optimizer_state);
@@ -121,8 +121,8 @@ class StateRegistry {
   /// Returns the loss accumulators for a checkpoint without flushing them, so that saving changes no logged value.
   /// Collective.
   nlohmann::json losses();
-  /// Restores the result of losses().
-  void restore_losses(const nlohmann::json& saved);
+  /// Restores the result of losses(). Throws InvalidState.
+  void restore_losses(const UntrustedJson& saved);
 
   /// Returns the models with Lifetime::kRun, by name.
   std::map<std::string, BatchedModel*> models();
@@ -139,8 +139,8 @@ class StateRegistry {
   const std::vector<Rows>& rows() const { return rows_; }
   /// Returns the registered host values and server tensors, by name.
   nlohmann::json values() const;
-  /// Restores the result of values().
-  void restore(const nlohmann::json& values);
+  /// Restores the result of values(). Throws InvalidState.
+  void restore(const UntrustedJson& values);
 
   /// Returns the memory use of the registered models: all of them, or only the workers'.
   BatchedModel::Memory memory(bool with_server = true) const;
@@ -153,7 +153,7 @@ class StateRegistry {
   };
   struct Value {
     std::function<nlohmann::json()> save;
-    std::function<void(const nlohmann::json&)> restore;
+    std::function<void(const UntrustedJson&)> restore;
   };
   /// Returns the local replicas of `workers` as (first, count) ranges, or one empty range if there are none.
   std::vector<std::pair<int64_t, int64_t>> replica_ranges(const std::vector<int64_t>& workers) const;
@@ -162,7 +162,7 @@ class StateRegistry {
     int64_t passes;
   };
   Sums sums_of(const MeanLoss& loss) const;
-  void restore_sums(MeanLoss& loss, const nlohmann::json& values, int64_t passes);
+  void restore_sums(MeanLoss& loss, const std::vector<double>& values, int64_t passes);
   void drain(MeanLoss& loss);
   /// Moves the per-worker rows to their workers' current local indices, and resizes the scratch models to match.
   void realign_rows(const std::vector<int64_t>& local_before);

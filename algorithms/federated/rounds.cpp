@@ -91,7 +91,7 @@ RoundGans::RoundGans(TrainContext& context, Route route, bool restarts)
   if (chunk_size_ == 0) return;
   stored_.emplace(Stored{add_stored("generators at rest", gan.generator.network, gan.generator_options),
                          add_stored("discriminators at rest", gan.discriminator, gan.discriminator_options)});
-  context.state().add("trained until", trained_until_);
+  context.state().add("trained until", trained_until_, 0, INT32_MAX);
 }
 
 bool RoundGans::train_step() {

@@ -108,10 +108,7 @@ BalancedSchedule::BalancedSchedule(TrainContext& context)
   context.state().add_per_worker("turns", turns_);
   context.state().add(
       "devices", [this] { return nlohmann::json(clients_); },
-      [this](const nlohmann::json& saved) {  // sorted and distinct, whatever the server sends
-        const auto distinct = saved.get<std::set<int64_t>>();
-        clients_.assign(distinct.begin(), distinct.end());
-      });
+      [this](const UntrustedJson& saved) { std::ranges::sort(clients_ = saved.worker_ids(context_.gan().workers)); });
   begin(next());
 }
 

@@ -69,18 +69,19 @@ MeanEmbedding::MeanEmbedding(TrainContext& context, std::unique_ptr<FeatureMap> 
          width() - 1, classes_, kMaxMessageValues);
   sums_.resize(classes_ * width());
   const auto save = [this] { return nlohmann::json{{"has_sent", has_sent_}, {"counts", counts_}, {"sums", sums_}}; };
-  context.state().add("mean embedding", save, [this](const nlohmann::json& saved) {
+  context.state().add("mean embedding", save, [this](const UntrustedJson& saved) {
     const auto restore = [&](const char* key, auto& values) {
-      if (saved.at(key).size() != values.size())
+      if (saved.at(key).size() != std::ssize(values))
         fail(ErrorCode::kUsage,
              "the saved mean embedding has {} {}, but the current settings need {}; resume with the run's original "
              "settings",
              saved.at(key).size(), key, values.size());
-      saved.at(key).get_to(values);
+      std::ranges::copy(saved.at(key).numbers(std::ssize(values)), values.begin());
     };
-    restore("has_sent", has_sent_);
     restore("counts", counts_);
     restore("sums", sums_);
+    for (size_t n = 0; const UntrustedJson& has_sent : saved.at("has_sent").list(std::ssize(has_sent_)))
+      has_sent_[n++] = has_sent.flag();
     has_target_ = false;
   });
 }

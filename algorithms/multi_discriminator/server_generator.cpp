@@ -35,7 +35,7 @@ ServerGenerator::ServerGenerator(TrainContext& context, int64_t batches, const L
                                                                    .sample_labels = sample_labels});
   context.state().add(
       "next generator ahead", [this] { return nlohmann::json(next_); },
-      [this](const nlohmann::json& saved) { next_ = saved != 0; });  // a site gets it from the server
+      [this](const UntrustedJson& saved) { next_ = saved.integer(0, 1); });
 }
 
 Batch ServerGenerator::generate(int64_t k) {

@@ -58,7 +58,7 @@ Swaps::Swaps(TrainContext& context)
       optimizer_state_(context.settings().choice("algorithm.swap_optimizer_state", kSwapOptimizerStateChoices)),
       discriminators_(read_discriminators(context.settings(), context.gan().workers)) {
   if (const char* key = "algorithm.discriminators"; context.settings().has(key) && context.settings().integer(key) > 0)
-    context.forbid_rejoin();  // Their number is fixed, so a worker cannot bring in a copy.
+    context.fix_models(discriminators_);
   if (discriminators_ == context.gan().workers) return;
   max_local_ = std::min(discriminators_, std::ssize(context.membership().local_workers()));
   context.world().set_owners(sample_owners(discriminators_));

@@ -40,14 +40,15 @@ std::string write_checkpoint(const std::string& folder, TrainContext& context, c
 struct CheckpointTarget {
   TrainContext& context;           ///< Receives the models and the algorithm's state.
   const std::string& fingerprint;  ///< Must equal the checkpoint's.
-  std::function<void(const nlohmann::json& trainer)> restore_trainer;  ///< Receives CheckpointInfo::trainer.
+  std::function<void(const UntrustedJson& trainer)> restore_trainer;  ///< Receives CheckpointInfo::trainer.
   /// Receives the workers that got no models because their part is missing or damaged. If null, all parts are required.
   std::vector<int64_t>* workers_without_state = nullptr;
 };
 
 /// Loads the checkpoint at `path`. If it is damaged, appends the reason to `damaged` and returns false; the target is
 /// then unusable until another checkpoint is loaded. Collective: every rank must call it.
-/// Throws Error(kData) if the checkpoint belongs to another run.
+/// Throws Error(kData) if the checkpoint belongs to another run, and InvalidState at a site whose server describes it
+/// in a way that the settings do not permit.
 bool read_checkpoint(const std::string& path, const CheckpointTarget& target, std::vector<std::string>& damaged);
 
 /// Loads the newest intact checkpoint in `folder` and returns its path, or "" if there is no checkpoint. Appends what

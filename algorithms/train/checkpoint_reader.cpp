@@ -2,6 +2,7 @@
 #include <spdlog/spdlog.h>
 #include <algorithm>
 #include <filesystem>
+#include <limits>
 #include <map>
 #include <numeric>
 #include <optional>
@@ -10,6 +11,7 @@
 #include "algorithms/train/checkpoint_files.h"
 #include "algorithms/train/checkpoint_format.h"
 #include "algorithms/train/fingerprint.h"
+#include "algorithms/train/run_state.h"
 #include "engine/comm/communicator.h"
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
@@ -45,53 +47,33 @@ int64_t num_rows(const SafetensorsFile& file, const std::string& name) {
 class CheckpointReader {
  public:
   /// Opens the main file on rank 0 and broadcasts its metadata. Collective.
-  CheckpointReader(const std::string& path, const CheckpointTarget& target) : path_(path) {
-    const World& world = target.context.world();
-    nlohmann::json header;
-    if (world.is_server()) {
-      try {
-        header = read_header(target);
-      } catch (const IncompatibleCheckpoint& error) {
-        header = {{"foreign", error.what()}};
-      } catch (const nlohmann::json::exception& error) {
-        header = {{"damaged", damaged_metadata_message(path, error)}};
-      } catch (const Error& error) {
-        if (error.code() == ErrorCode::kRun) throw;  // Not caused by the file.
-        header = {{"damaged", error.what()}};
-      }
-    }
-    header = parse_untrusted_json(world.processes().broadcast(json_text(header)));
-    if (header.contains("foreign"))
-      throw IncompatibleCheckpoint(ErrorCode::kData, header["foreign"].get<std::string>());
-    if (header.contains("damaged")) throw DamagedCheckpoint(ErrorCode::kData, header["damaged"].get<std::string>());
-    description_ = std::move(header["description"]);
-    steps_ = header["steps"].get<decltype(steps_)>();
-    rates_ = header["rates"].get<decltype(rates_)>();
-  }
+  CheckpointReader(const std::string& path, const CheckpointTarget& target)
+      : path_(path), header_(broadcast_header(target)), description_(header_.at("description")) {}
 
   const std::string& path() const { return path_; }
   /// Returns the main file. Rank 0 only.
-  const SafetensorsFile& main_file() const { return *main_file_; }
-  const nlohmann::json& description() const { return description_; }
-  std::vector<int64_t> alive() const { return description_.at(checkpoint_format::kAlive).get<std::vector<int64_t>>(); }
-  std::vector<int64_t> owners() const {
-    return description_.at(checkpoint_format::kOwners).get<std::vector<int64_t>>();
+  const SafetensorsFile& main_file() const { return main_file_.value(); }
+  const UntrustedJson& description() const { return description_; }
+  /// Returns the optimizer step counts of a model's replicas on all ranks, of which there are at least `replicas`.
+  std::vector<UntrustedJson> step_counts(const std::string& model, int64_t replicas) const {
+    return header_.at("steps").at(model).list(replicas, INT32_MAX);
   }
-  /// Returns the optimizer step counts of a model's replicas on all ranks.
-  const std::vector<int32_t>& step_counts(const std::string& model) const { return steps_.at(model); }
-  /// Returns the learning rates of a model's replicas on all ranks.
-  const std::vector<float>& learning_rates(const std::string& model) const { return rates_.at(model); }
+  /// Returns the learning rates like step_counts().
+  std::vector<UntrustedJson> learning_rates(const std::string& model, int64_t replicas) const {
+    return header_.at("rates").at(model).list(replicas, INT32_MAX);
+  }
   /// Returns whether open_parts() has found workers in the index of parts.
   bool has_parts() const { return !locations_.empty(); }
 
-  /// Opens and verifies the files that hold the rows of `workers`.
-  void open_parts(const std::vector<int64_t>& workers) {
-    const nlohmann::json parts = description_.value("parts", nlohmann::json::array());
+  /// Opens and verifies the files that hold the rows of the local workers.
+  void open_parts(const Membership& membership) {
+    const std::vector<int64_t>& workers = membership.local_workers();
+    const std::vector<UntrustedJson> parts = description_.at("parts").list(0, membership.workers());
     if (parts.empty() && !workers.empty()) open_main_file();
-    for (const nlohmann::json& part : parts) {
-      const auto stored = part.at("workers").get<std::vector<int64_t>>();
+    for (const UntrustedJson& part : parts) {
+      const std::vector<int64_t> stored = part.at("workers").worker_ids(membership.workers());
       if (std::ranges::find_first_of(stored, workers) == stored.end()) continue;
-      const std::string name = part.at("file").get<std::string>();
+      const std::string name = part.at("file").text(200), checksum = part.at("checksum").text(100);
       const int64_t index = name.empty() ? kMainFile : std::ssize(parts_);
       if (name.empty()) {
         open_main_file();
@@ -99,8 +81,7 @@ class CheckpointReader {
         const std::string path = (fs::path(path_).parent_path() / fs::path(name).filename()).string();
         const SafetensorsFile& file = parts_.emplace_back(SafetensorsFile::open(path));
         file.verify();
-        if (file.metadata("kind") != checkpoint_format::kPartKind ||
-            file.metadata("checksum") != part.at("checksum").get<std::string>())
+        if (file.metadata("kind") != checkpoint_format::kPartKind || file.metadata("checksum") != checksum)
           fail(ErrorCode::kData, "{} does not match the part that the checkpoint {} lists", path, path_);
       }
       for (int64_t row = 0; row < std::ssize(stored); ++row) locations_[stored[row]] = {index, row, std::ssize(stored)};
@@ -134,6 +115,29 @@ class CheckpointReader {
     if (main_file_) return;
     main_file_ = SafetensorsFile::open(path_);
     main_file_->verify();
+  }
+
+  /// Returns rank 0's result of read_header(), or throws its error. Collective.
+  UntrustedJson broadcast_header(const CheckpointTarget& target) {
+    const World& world = target.context.world();
+    nlohmann::json own;
+    try {
+      if (world.is_server()) own = read_header(target);
+    } catch (const IncompatibleCheckpoint& error) {
+      own = {{"foreign", error.what()}};
+    } catch (const nlohmann::json::exception& error) {
+      own = {{"damaged", damaged_metadata_message(path_, error)}};
+    } catch (const Error& error) {
+      if (error.code() == ErrorCode::kRun) throw;  // Not caused by the file.
+      own = {{"damaged", error.what()}};
+    }
+    const UntrustedJson header = UntrustedJson::parse(world.processes().broadcast(json_text(own)),
+                                                      target.context.is_site() ? "the server's checkpoint" : path_);
+    constexpr size_t kMaxMessage = 1 << 16;
+    if (header.contains("foreign"))
+      throw IncompatibleCheckpoint(ErrorCode::kData, header.at("foreign").text(kMaxMessage));
+    if (header.contains("damaged")) throw DamagedCheckpoint(ErrorCode::kData, header.at("damaged").text(kMaxMessage));
+    return header;
   }
 
   /// Checks the main file against the target, and returns what every rank needs: {"description", "steps", "rates"}.
@@ -190,16 +194,15 @@ class CheckpointReader {
 
   const std::string path_;
   std::optional<SafetensorsFile> main_file_;
-  nlohmann::json description_;
-  std::map<std::string, std::vector<int32_t>> steps_;
-  std::map<std::string, std::vector<float>> rates_;
+  const UntrustedJson header_;
+  const UntrustedJson description_;
   std::vector<SafetensorsFile> parts_;
   std::map<int64_t, RowLocation> locations_;  ///< By worker. Without parts, the main file has all owners in order.
 };
 
 /// Loads the local replicas of a model and their optimizer state. If `part_missing`, the workers' arenas are skipped.
 void read_model(const CheckpointReader& checkpoint, const std::string& name, BatchedModel& model, const World& world,
-                bool part_missing) {
+                int64_t iteration, bool part_missing) {
   const Membership& workers = world.membership();
   const bool by_worker = !model.on_server() && (world.is_distributed() || checkpoint.has_parts());
   std::vector<int64_t> local;  // Index of each local replica among the replicas of all ranks.
@@ -212,12 +215,11 @@ void read_model(const CheckpointReader& checkpoint, const std::string& name, Bat
   model.set_replicas(std::ssize(local));
 
   // If the settings name another optimizer than the checkpoint does, its state starts from zero.
-  const auto iteration = checkpoint.description().at("iteration").get<int64_t>();
   const nlohmann::json current =
       model.trains() ? checkpoint_format::optimizer_json(model.optimizer().options(), iteration) : nlohmann::json();
-  const nlohmann::json saved =
-      checkpoint.description().value(checkpoint_format::kOptimizers, nlohmann::json::object()).value(name, current);
-  const bool optimizer_changed = model.trains() && current["moments"] != saved["moments"];
+  const UntrustedJson optimizers = checkpoint.description().at(checkpoint_format::kOptimizers);
+  const UntrustedJson saved = optimizers.contains(name) ? optimizers.at(name) : UntrustedJson(current);
+  const bool optimizer_changed = model.trains() && current["moments"] != saved.at("moments").text(100);
 
   for (const BatchedModel::Arena& arena : model.arenas()) {
     if (by_worker && part_missing) break;
@@ -233,19 +235,18 @@ void read_model(const CheckpointReader& checkpoint, const std::string& name, Bat
   }
   if (!model.trains()) return;
 
-  const auto select_local = [&](const auto& all, auto values) {
-    for (size_t r = 0; r < local.size(); ++r) {
-      if (local[r] >= std::ssize(all))
-        fail(ErrorCode::kData, "{} has optimizer state for {} {}, expected at least {}", checkpoint.path(), all.size(),
-             name, local[r] + 1);
-      values[r] = all[local[r]];
-    }
-    return values;
-  };
-  model.optimizer().set_step_counts(select_local(checkpoint.step_counts(name), model.optimizer().step_counts()));
-  std::vector<float> rates = select_local(checkpoint.learning_rates(name), model.optimizer().learning_rates());
+  const int64_t replicas = local.empty() ? 0 : std::ranges::max(local) + 1;
+  const std::vector<UntrustedJson> all_steps = checkpoint.step_counts(name, replicas),
+                                   all_rates = checkpoint.learning_rates(name, replicas);
+  std::vector<int32_t> steps = model.optimizer().step_counts();
+  std::vector<float> rates = model.optimizer().learning_rates();
+  for (size_t r = 0; r < local.size(); ++r) {
+    steps[r] = static_cast<int32_t>(all_steps[local[r]].integer(0, INT32_MAX / 4 * 3));
+    rates[r] = static_cast<float>(all_rates[local[r]].number(0, std::numeric_limits<float>::max()));
+  }
+  model.optimizer().set_step_counts(steps);
   const auto new_rate = current["rate"].get<double>();
-  const auto old_rate = saved["rate"].get<double>();
+  const double old_rate = saved.at("rate").number(0, 1e30);
   if (new_rate != old_rate)
     for (float& rate : rates) {
       // A rate that the algorithm has mutated is scaled. Any other is replaced.
@@ -270,22 +271,24 @@ std::string read_local_state(const std::string& path, const CheckpointTarget& ta
   World& world = target.context.world();
   StateRegistry& state = target.context.state();
   CheckpointReader checkpoint(path, target);
-  world.set_alive(checkpoint.alive());
-  world.set_owners(checkpoint.owners());
+  const UntrustedJson& description = checkpoint.description();
+  const RunState saved(description, target.context);
+  world.set_alive(saved.alive());
+  world.set_owners(saved.owners());
   std::string part_error;
   try {
-    checkpoint.open_parts(world.membership().local_workers());
+    checkpoint.open_parts(world.membership());
+  } catch (const InvalidState&) {
+    throw;
   } catch (const Error& error) {
     if (!target.workers_without_state || error.code() == ErrorCode::kRun) throw;
     part_error = error.what();
   }
-  for (const auto& [name, model] : state.models()) read_model(checkpoint, name, *model, world, !part_error.empty());
+  for (const auto& [name, model] : state.models())
+    read_model(checkpoint, name, *model, world, saved.iteration(), !part_error.empty());
   if (part_error.empty())
     for (const StateRegistry::Rows& rows : state.rows()) read_rows(checkpoint, rows, world);
-  const nlohmann::json& description = checkpoint.description();
-  world.rng().set_iteration(description.at("iteration").get<int64_t>());
-  world.trace().restore(description.at(checkpoint_format::kTrace));
-  state.restore(description.at("algorithm"));
+  saved.restore();
   state.restore_losses(description.at("losses"));
   target.restore_trainer(description.at("trainer"));
   return part_error;
@@ -318,6 +321,9 @@ bool read_checkpoint(const std::string& path, const CheckpointTarget& target, st
     loaded = true;
   } catch (const nlohmann::json::exception& error) {
     damaged.push_back(damaged_metadata_message(path, error));
+  } catch (const InvalidState& error) {
+    if (target.context.is_site()) throw;  // It must not answer a server that lies.
+    damaged.push_back(fmt::format("damaged metadata: {}", error.what()));
   } catch (const IncompatibleCheckpoint&) {
     throw;
   } catch (const DamagedCheckpoint& error) {  // Every rank gets here, so there is nothing to agree on.
@@ -353,10 +359,12 @@ std::string read_newest_checkpoint(const std::string& folder, const CheckpointTa
   const World& world = target.context.world();
   Communicator& processes = world.processes();
   const std::vector<std::string> paths = world.is_server() ? list_checkpoints(folder) : std::vector<std::string>{};
-  const int64_t count = processes.broadcast(std::ssize(paths));
-  for (int64_t i = count - 1; i >= 0; --i) {
-    const std::string path =
-        checkpoint_path(folder, processes.broadcast(world.is_server() ? iteration_of(paths[i]) : 0));
+  std::vector<int64_t> iterations;
+  for (auto path = paths.rbegin(); path != paths.rend(); ++path) iterations.push_back(iteration_of(*path));
+  const UntrustedJson newest_first =
+      UntrustedJson::parse(processes.broadcast(nlohmann::json(iterations).dump()), "the list of checkpoints");
+  for (const UntrustedJson& iteration : newest_first.list(0, 1 << 20)) {
+    const std::string path = checkpoint_path(folder, iteration.count());
     if (read_checkpoint(path, target, damaged)) return path;
   }
   if (!damaged.empty()) fail(ErrorCode::kData, "no checkpoint in {} is intact: {}", folder, damaged.front());

@@ -10,6 +10,7 @@
 #include "algorithms/train/checkpoint.h"
 #include "algorithms/train/checkpoint_files.h"
 #include "algorithms/train/checkpoint_format.h"
+#include "algorithms/train/run_state.h"
 #include "engine/comm/communicator.h"
 #include "engine/io/checksum.h"
 #include "engine/io/files.h"
@@ -227,15 +228,9 @@ std::string write_checkpoint(const std::string& folder, TrainContext& context, c
       world.is_distributed() ? write_parts(path, context, info.fingerprint, keep) : nlohmann::json::array();
   if (!world.is_server()) return "";
 
-  const nlohmann::json description = {{"iteration", world.iteration()},
-                                      {checkpoint_format::kAlive, world.membership().alive()},
-                                      {checkpoint_format::kOwners, world.membership().owners()},
-                                      {"parts", parts},
-                                      {checkpoint_format::kOptimizers, optimizers},
-                                      {checkpoint_format::kTrace, world.trace().to_json()},
-                                      {"algorithm", context.state().values()},
-                                      {"losses", losses},
-                                      {"trainer", info.trainer}};
+  nlohmann::json description = RunState::save(context);
+  description.update(
+      {{"parts", parts}, {checkpoint_format::kOptimizers, optimizers}, {"losses", losses}, {"trainer", info.trainer}});
   writer.metadata("kind", checkpoint_format::kMainKind);
   writer.metadata(checkpoint_format::kFingerprint, info.fingerprint);
   writer.metadata("description", description.dump());

@@ -40,11 +40,14 @@ nlohmann::json to_json(const std::vector<Event>& events) {
   return list;
 }
 
-std::vector<Event> events_from_json(const nlohmann::json& list) {
+std::vector<Event> events_from_json(const UntrustedJson& list, int64_t workers) {
+  constexpr size_t kMaxText = 2000;
   std::vector<Event> events;
-  for (const nlohmann::json& event : list)
-    events.push_back({event.at("iteration"), event.at("worker"), event.at("kind"), -1, event.value("site", ""),
-                      event.value("detail", "")});
+  for (const UntrustedJson& event : list.list(0, UntrustedJson::kMaxCount)) {
+    const auto text = [&](const char* key) { return event.contains(key) ? event.at(key).text(kMaxText) : ""; };
+    events.push_back({event.at("iteration").count(), event.at("worker").integer(0, workers - 1),
+                      event.at("kind").text(kMaxText), -1, text("site"), text("detail")});
+  }
   return events;
 }
 

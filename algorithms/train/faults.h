@@ -8,6 +8,7 @@
 #include <nlohmann/json_fwd.hpp>
 
 #include "engine/config/settings.h"
+#include "engine/io/untrusted_json.h"
 
 namespace agon {
 
@@ -25,8 +26,8 @@ struct Event {
 
 /// Returns events as [{"iteration", "worker", "kind"}, ...], with "site" and "detail" where they are set.
 nlohmann::json to_json(const std::vector<Event>& events);
-/// Parses the output of to_json(). Throws nlohmann::json::exception if it is malformed.
-std::vector<Event> events_from_json(const nlohmann::json& list);
+/// Parses the output of to_json() in a run of `workers`. Throws InvalidState.
+std::vector<Event> events_from_json(const UntrustedJson& list, int64_t workers);
 
 /// Lists the simulated failures and joins of a run. They depend only on the settings and the seed, so every rank, a dry
 /// run and a resumed run agree on them.

@@ -5,9 +5,9 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/core/options.h"
+#include "algorithms/train/run_state.h"
 #include "engine/comm/communicator.h"
 #include "engine/io/checksum.h"
-#include "engine/text.h"
 
 namespace agon {
 
@@ -131,6 +131,14 @@ void MembershipManager::apply_schedule() {
   }
 }
 
+void MembershipManager::set_alive(const RunState& state, const std::vector<int64_t>& alive) {
+  Membership changed = context_.membership();
+  changed.set_alive(alive);
+  if (changed.local_workers() != context_.membership().local_workers())
+    state.reject_workers("that the same workers of this site hold a model as before");
+  context_.world().set_alive(alive);
+}
+
 std::vector<int64_t> MembershipManager::resynchronize(const std::string& advice) {
   World& world = context_.world();
   const Membership& workers = world.membership();
@@ -138,23 +146,18 @@ std::vector<int64_t> MembershipManager::resynchronize(const std::string& advice)
   while (true) {
     try {
       processes.reconfigure();
-      world.rng().set_iteration(processes.broadcast(world.iteration()));
+      const RunState state = RunState::broadcast(context_);
       std::vector<int64_t> removed, alive;
       for (int64_t worker = 0; worker < context_.gan().workers; ++worker) {
         const bool is_gone = world.any_about(worker, !workers.is_alive(worker));
         if (is_gone) removed.push_back(worker);
         if (!is_gone || workers.is_alive(worker)) alive.push_back(worker);
       }
-      if (alive != workers.alive()) world.set_alive(alive);  // This site was wrong about another site's worker.
-      const std::vector<int64_t>& owners = workers.owners();
-      const auto owners_hash =
-          workers.roaming() ? static_cast<int64_t>(checksum64(owners.data(), owners.size() * sizeof(int64_t))) : 0;
-      bool owners_differ = processes.broadcast(owners_hash) != owners_hash;
+      if (alive != workers.alive()) set_alive(state, alive);  // This site was wrong about another site's worker.
+      const bool roaming = state.owners().size() < state.alive().size();
+      bool owners_differ = roaming != workers.roaming() || (roaming && state.owners() != workers.owners());
       if (!world.screening()) owners_differ = processes.any(owners_differ);  // A site can only end its own part.
-      const nlohmann::json state = parse_untrusted_json(
-          processes.broadcast(nlohmann::json{world.trace().to_json(), context_.state().values()}.dump()));
-      world.trace().restore(state.at(0));
-      context_.state().restore(state.at(1));
+      state.restore();
       if (owners_differ)
         fail(ErrorCode::kRun, "a process failed while models were migrating between workers at iteration {}{}",
              world.iteration(), advice);
@@ -194,28 +197,19 @@ void MembershipManager::check_consistency() const {
 }
 
 void MembershipManager::readmit(const std::vector<int>& ranks) {
+  if (!context_.allows_rejoin())
+    throw InvalidState(
+        "expected no site to rejoin a run that sets algorithm.discriminators, but the server says one has");
   World& world = context_.world();
-  Communicator& processes = world.processes();
-  world.rng().set_iteration(processes.broadcast(world.iteration()));
-  const nlohmann::json state = parse_untrusted_json(processes.broadcast(
-      nlohmann::json{world.membership().alive(), world.trace().to_json(), context_.state().values()}.dump()));
+  const RunState state = RunState::broadcast(context_);
   // A rejoining rank starts from the initial membership, and workers may have failed or joined since.
-  const auto alive = state.at(0).get<std::vector<int64_t>>();
   for (const int64_t worker : std::vector<int64_t>(world.membership().alive()))
-    if (!std::ranges::binary_search(alive, worker)) algorithm_.remove_worker(worker);
-  const std::vector<int64_t> local = world.membership().local_workers();  // those that have replicas here
-  world.set_alive(alive);
-  const auto check = [](bool is_consistent) {
-    if (!is_consistent)
-      fail(ErrorCode::kData,
-           "the server's list of alive workers contradicts this site's; contact the server's operator");
-  };
-  check(world.membership().local_workers() == local);
-  world.trace().restore(state.at(1));
-  context_.state().restore(state.at(2));
-  check(can_continue());
+    if (!std::ranges::binary_search(state.alive(), worker)) algorithm_.remove_worker(worker);
+  set_alive(state, state.alive());
+  state.restore();
+  if (!can_continue()) state.reject_workers("at least one alive worker");
   rejoin_workers([&](int rank) { return std::ranges::count(ranks, rank) > 0; });
-  processes.barrier();
+  world.processes().barrier();
 }
 
 void MembershipManager::rejoin_workers(const std::function<bool(int rank)>& is_back) {

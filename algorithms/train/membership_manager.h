@@ -15,6 +15,8 @@
 
 namespace agon {
 
+class RunState;
+
 /// Reports that process failures have left the run without workers.
 class AllWorkersFailed : public Error {
  public:
@@ -51,7 +53,7 @@ class MembershipManager {
   void remove_failed_workers(const std::string& last_checkpoint);
 
   /// Readmits `ranks`, which have reconnected, between two iterations. Rank 0 broadcasts the run's state, and their
-  /// workers rejoin with copies of an alive worker's models.
+  /// workers rejoin with copies of an alive worker's models. Throws InvalidState if the settings do not permit that.
   void readmit(const std::vector<int>& ranks);
 
   /// Updates membership after a checkpoint was loaded: removes `workers_without_state` and the workers of disconnected
@@ -74,6 +76,9 @@ class MembershipManager {
   /// Makes the surviving ranks adopt rank 0's iteration and state. Returns the workers that any of them has already
   /// removed, sorted. `advice` is appended to an error message.
   std::vector<int64_t> resynchronize(const std::string& advice);
+  /// Takes over the server's opinion of which workers are `alive`. Throws InvalidState if that would change which local
+  /// workers have a replica.
+  void set_alive(const RunState& state, const std::vector<int64_t>& alive);
   /// Adds the removed workers of the ranks that `is_back` selects, unless the schedule excludes them.
   void rejoin_workers(const std::function<bool(int rank)>& is_back);
   /// Returns whether the run continues if all sites leave.

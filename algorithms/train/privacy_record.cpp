@@ -62,7 +62,9 @@ void PrivacyRecord::load() {
   const std::string file = path();
   const int64_t iteration = context_.world().iteration();
   const int64_t recorded = file.empty() ? iteration : read_recorded_iterations(file, iteration, privacy->fingerprint());
-  privacy->set_replayed_iterations(context_.world().processes().broadcast(recorded - iteration));
+  const UntrustedJson replayed(context_.world().processes().broadcast(recorded - iteration),
+                               "the count of replayed iterations");
+  privacy->set_replayed_iterations(replayed.integer(0, INT32_MAX));
 }
 
 bool PrivacyRecord::needs_reservation() const { return context_.privacy() && furthest_iteration() >= reserved_; }
@@ -81,11 +83,6 @@ void PrivacyRecord::account_for_failure() {
   privacy->set_replayed_iterations(privacy->replayed_iterations() +
                                    std::min<int64_t>(Communicator::kMaxLead, privacy->affordable_iterations()));
   write(std::min(reserved_, context_.world().iteration() + privacy->affordable_iterations()));
-}
-
-void PrivacyRecord::broadcast() {
-  if (PrivacyEngine* privacy = context_.privacy())
-    privacy->set_replayed_iterations(context_.world().processes().broadcast(privacy->replayed_iterations()));
 }
 
 }  // namespace agon

@@ -32,8 +32,6 @@ class PrivacyRecord {
 
   /// Accounts for iterations that ranks ahead of rank 0 will replay after a process failure.
   void account_for_failure();
-  /// Sends the count of replayed iterations to ranks that have rejoined. Collective: every rank must call it.
-  void broadcast();
 
  private:
   /// Returns the path of the file, or "" if this rank keeps none.

@@ -58,6 +58,20 @@ std::vector<std::string> metadata_texts(const std::vector<DatasetMetadata>& site
        utf8_text(reason.substr(0, 200)));
 }
 
+constexpr int64_t kMaxOfferedSites = 1 << 16;
+constexpr size_t kMaxSettingsBytes = 1 << 22, kMaxManifestBytes = 1 << 28;
+
+/// Parses the output of metadata_texts().
+std::vector<DatasetMetadata> parse_sites(const UntrustedJson& list) {
+  std::vector<DatasetMetadata> sites;
+  for (const UntrustedJson& entry : list.list(0, kMaxOfferedSites)) try {
+      sites.push_back(DatasetMetadata::from_json(entry.text(kMaxManifestBytes)));
+    } catch (const Error&) {
+      fail_malformed_manifest("invalid dataset metadata");
+    }
+  return sites;
+}
+
 /// Throws Error(kData) for a run manifest that contradicts what the site knows about itself.
 [[noreturn]] void fail_manifest_mismatch(const DatasetMetadata& own, const std::string& expected,
                                          const std::string& got) {
@@ -116,20 +130,11 @@ std::string RunManifest::to_json() const {
   return json_text({{"sites", metadata_texts(sites)}, {"settings", settings}, {"resumes", resumes}});
 }
 
-RunManifest RunManifest::from_json(const std::string& text) {
-  RunManifest manifest;
-  try {
-    const nlohmann::json json = nlohmann::json::parse(text);
-    for (const std::string& entry : json.at("sites").get<std::vector<std::string>>())
-      manifest.sites.push_back(DatasetMetadata::from_json(entry));
-    json.at("settings").get_to(manifest.settings);
-    json.at("resumes").get_to(manifest.resumes);
-  } catch (const nlohmann::json::exception& error) {
-    fail_malformed_manifest(error.what());
-  } catch (const Error&) {
-    fail_malformed_manifest("invalid dataset metadata");
-  }
-  return manifest;
+RunManifest RunManifest::from_json(const std::string& text) try {
+  const UntrustedJson json = UntrustedJson::parse(text, "the manifest");
+  return {parse_sites(json.at("sites")), json.at("settings").text(kMaxSettingsBytes), json.at("resumes").flag()};
+} catch (const InvalidState& error) {
+  fail_malformed_manifest(error.what());
 }
 
 Settings resolve_for_sites(const Settings& settings, const std::vector<DatasetMetadata>& sites) {
@@ -181,20 +186,17 @@ std::string RunOffer::to_json() const {
 }
 
 RunOffer RunOffer::from_json(const std::string& text) try {
-  constexpr int64_t kMaxSites = 1 << 16;
-  const nlohmann::json json = nlohmann::json::parse(text);
-  RunOffer offer{.run_id = json.at("run"),
-                 .settings = resolve_settings(json.at("settings").get<std::string>(), "the server's offer", {}),
-                 .missing_sites = std::clamp<int64_t>(json.at("missing_sites").get<int64_t>(), 0, kMaxSites)};
+  const UntrustedJson json = UntrustedJson::parse(text, "the offer");
+  RunOffer offer{.run_id = json.at("run").text(64),
+                 .settings = resolve_settings(json.at("settings").text(kMaxSettingsBytes), "the server's offer", {}),
+                 .others = parse_sites(json.at("others")),
+                 .missing_sites = json.at("missing_sites").integer(0, kMaxOfferedSites)};
   // The ID names a folder.
-  if (offer.run_id.empty() || offer.run_id.size() > 64 ||
-      offer.run_id.find_first_not_of("0123456789abcdef") != std::string::npos)
+  if (offer.run_id.empty() || offer.run_id.find_first_not_of("0123456789abcdef") != std::string::npos)
     fail_malformed_manifest("the run ID is not a hexadecimal number");
-  for (const std::string& entry : json.at("others").get<std::vector<std::string>>())
-    offer.others.push_back(DatasetMetadata::from_json(entry));
-  if (json.contains("manifest")) offer.manifest = RunManifest::from_json(json.at("manifest"));
+  if (json.contains("manifest")) offer.manifest = RunManifest::from_json(json.at("manifest").text(kMaxManifestBytes));
   return offer;
-} catch (const nlohmann::json::exception& error) {
+} catch (const InvalidState& error) {
   fail_malformed_manifest(error.what());
 }
 
@@ -217,23 +219,19 @@ RunManifest broadcast_manifest(Communicator& processes, const std::function<RunM
   return RunManifest::from_json(processes.broadcast(text));
 }
 
-RunManifest receive_manifest(Communicator& processes) {
+RunManifest receive_manifest(Communicator& processes) try {
   const std::string message = processes.broadcast(std::string());
-  // RunManifest::from_json() reports invalid JSON.
-  const nlohmann::json json = nlohmann::json::parse(message, nullptr, /*allow_exceptions=*/false);
-  if (json.contains("error")) {
-    if (!json.at("error").is_string() || !json.contains("exit_code") || !json.at("exit_code").is_number_integer() ||
-        json.at("exit_code") < 2 || json.at("exit_code") > 4)
-      fail_malformed_manifest("an error without a message or an exit code");
-
-    try {
-      processes.barrier();  // the server's abort may overtake the end of this barrier
-      processes.barrier();  // never completes: waits until the server aborts the run
-    } catch (const Error&) {
-    }
-    throw Error(json.at("exit_code").get<ErrorCode>(), json.at("error").get<std::string>());
+  const UntrustedJson json = UntrustedJson::parse(message, "the manifest");
+  if (!json.contains("error")) return RunManifest::from_json(message);
+  const Error reported(static_cast<ErrorCode>(json.at("exit_code").integer(2, 4)), json.at("error").text(1 << 16));
+  try {
+    processes.barrier();  // the server's abort may overtake the end of this barrier
+    processes.barrier();  // never completes: waits until the server aborts the run
+  } catch (const Error&) {
   }
-  return RunManifest::from_json(message);
+  throw reported;
+} catch (const InvalidState& error) {
+  fail_malformed_manifest(error.what());
 }
 
 namespace {

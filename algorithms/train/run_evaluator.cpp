@@ -152,13 +152,15 @@ void RunEvaluator::save_state(nlohmann::json& state) const {
   if (best_) state["best"] = {{"worth", best_->metric}, {"record", *best_->record}};
 }
 
-void RunEvaluator::load_state(const nlohmann::json& state) {
-  time_.set_seconds(state.at("seconds_evaluating").get<double>());
-  scores_json_ = upgraded_record(state.value("scores", nlohmann::json::object()));
-  output_.set_top_mixture(state.value("ranked_first", int64_t{-1}));
+void RunEvaluator::load_state(const UntrustedJson& state) {
+  time_.set_seconds(state.at("seconds_evaluating").number(0, 1e12));
+  output_.set_top_mixture(state.at("ranked_first").integer(-1, context_.gan().workers - 1));
+  if (!context_.world().is_server()) return;
+  scores_json_ = upgraded_record(state.at("scores").unchecked());
   best_.reset();
-  if (const auto best = state.find("best"); best != state.end())
-    best_ = Best{best->at("worth").get<Metric>(), upgraded_record(best->at("record"))};
+  if (!state.contains("best")) return;
+  const std::vector<double> metric = state.at("best").at("worth").numbers(2);
+  best_ = Best{{metric[0], metric[1]}, upgraded_record(state.at("best").at("record").unchecked())};
 }
 
 }  // namespace agon

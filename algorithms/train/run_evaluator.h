@@ -46,8 +46,8 @@ class RunEvaluator {
   void add_to(Summary& summary) const;
   /// Adds this object's state to the trainer's state in a checkpoint.
   void save_state(nlohmann::json& state) const;
-  /// Restores what save_state() has written. Throws nlohmann::json::exception if it is malformed.
-  void load_state(const nlohmann::json& state);
+  /// Restores what save_state() has written. Only rank 0 has scores. Throws InvalidState.
+  void load_state(const UntrustedJson& state);
 
  private:
   /// Ranks generators, see Scores::selection_metric(). Higher is better.

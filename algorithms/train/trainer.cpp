@@ -140,7 +140,6 @@ struct Trainer::Impl {
     if (const std::vector<int> ranks = processes().rejoined_ranks(); !ranks.empty())
       untimed([&] {
         membership.readmit(ranks);
-        privacy_record.broadcast();
         request = static_cast<uint8_t>(processes().broadcast(request));
         saved = sampled = false;
       });
@@ -236,10 +235,10 @@ struct Trainer::Impl {
   }
 
   CheckpointTarget checkpoint_target() {
-    const auto load_state = [this](const nlohmann::json& state) {
-      training_time.set_seconds(state.at("seconds_training").get<double>());
+    const auto load_state = [this](const UntrustedJson& state) {
+      training_time.set_seconds(state.at("seconds_training").number(0, 1e12));
       evaluator.load_state(state);
-      membership.set_events(events_from_json(state.at("events")));
+      membership.set_events(events_from_json(state.at("events"), context.gan().workers));
     };
     return {context, fingerprint, load_state, sites_can_rejoin() ? &workers_without_state : nullptr};
   }

@@ -188,17 +188,27 @@ nlohmann::json Screening::to_json() const {
   return {{"latest", latest}, {"workers", workers}, {"sites", sites}, {"incidents", counts_}};
 }
 
-void Screening::restore(const nlohmann::json& saved) {
+void Screening::restore(const UntrustedJson& saved) {
+  constexpr int64_t kMaxSubjects = 64, kMaxCount = UntrustedJson::kMaxCount;
+  constexpr size_t kMaxText = 1000;
+  const int64_t N = membership_.workers();
   latest_.clear();
   workers_.clear();
   sites_.clear();
-  for (const nlohmann::json& l : saved.at("latest"))
-    latest_[l.at(0).get<std::string>()][l.at(1).get<int64_t>()] = {l.at(2), l.at(3)};
-  for (const nlohmann::json& w : saved.at("workers"))
-    workers_[w.at(0).get<int64_t>()] = {w.at(1), w.at(2), w.at(3), w.at(4), w.at(5)};
-  for (const nlohmann::json& s : saved.at("sites"))
-    sites_[s.at(0).get<std::string>()] = {s.at(1), s.at(2), s.at(3), s.at(4)};
-  saved.at("incidents").get_to(counts_);
+  counts_.clear();
+  for (const UntrustedJson& entry : saved.at("latest").list(0, kMaxSubjects * N)) {
+    const std::vector<UntrustedJson> l = entry.list(4);
+    latest_[l[0].text(kMaxText)][l[1].integer(0, N - 1)] = {l[2].number(), l[3].flag()};
+  }
+  for (const UntrustedJson& entry : saved.at("workers").list(0, N)) {
+    const std::vector<UntrustedJson> w = entry.list(6);
+    workers_[w[0].integer(0, N - 1)] = {w[1].text(kMaxText), w[2].count(), w[3].count(), w[4].count(), w[5].flag()};
+  }
+  for (const UntrustedJson& entry : saved.at("sites").list(0, N)) {
+    const std::vector<UntrustedJson> s = entry.list(5);
+    sites_[s[0].text(kMaxText)] = {s[1].count(), s[2].integer(-1, kMaxCount), s[3].text(kMaxText), s[4].flag()};
+  }
+  for (const auto& [incident, count] : saved.at("incidents").members()) counts_[incident] = count.count();
 }
 
 }  // namespace agon

@@ -9,6 +9,7 @@
 
 #include "engine/distributed/iteration_rng.h"
 #include "engine/distributed/membership.h"
+#include "engine/io/untrusted_json.h"
 
 namespace agon {
 
@@ -96,8 +97,8 @@ class Screening {
 
   /// Returns the state for a checkpoint.
   nlohmann::json to_json() const;
-  /// Restores the result of to_json(). Throws nlohmann::json::exception if it is malformed.
-  void restore(const nlohmann::json& saved);
+  /// Restores the result of to_json(). Throws InvalidState.
+  void restore(const UntrustedJson& saved);
 
  private:
   struct Latest {

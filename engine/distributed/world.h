@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cstdint>
+#include <cstring>
 #include <functional>
 #include <memory>
 #include <optional>
@@ -130,7 +131,8 @@ class World {
     return all;
   }
   /// Works like all_gather(), but screens the values if screening is enabled: if one of a worker's values lies outside
-  /// [min, max], all of them are replaced with `fallback`. `subject` names them. Throws like check_divergence().
+  /// [min, max], all of them are replaced with `fallback`. `subject` names them. Throws like check_divergence(), and
+  /// InvalidState if the server passes on such a value.
   template <class T>
   std::vector<T> all_gather(std::vector<T> values, int64_t per_worker, const std::string& subject, T min, T max,
                             T fallback) const {
@@ -138,16 +140,20 @@ class World {
     const auto count = static_cast<size_t>(per_worker);
     std::vector<T> all(membership_.owners().size() * count);
     all_gather_bytes(values.data(), all.data(), count * sizeof(T), /*to_server_only=*/true);
+    const auto is_valid = [&](T value) { return value >= min && value <= max; };
     std::vector<int64_t> invalid;
     for (size_t r = 0; is_server() && r < membership_.owners().size(); ++r) {
       const std::span<T> own(all.data() + r * count, count);
-      if (std::ranges::all_of(own, [&](T value) { return value >= min && value <= max; })) continue;
+      if (std::ranges::all_of(own, is_valid)) continue;
       std::ranges::fill(own, fallback);
       invalid.push_back(membership_.owners()[r]);
     }
     if (is_server()) screening_->reject(subject, invalid);
     check_divergence();
     processes_->broadcast(all.data(), all.size() * sizeof(T));
+    for (const T value : all)
+      if (!is_valid(value) && std::memcmp(&value, &fallback, sizeof(T)) != 0)
+        throw InvalidState(fmt::format("expected {} from {} to {}, got {} from the server", subject, min, max, value));
     return all;
   }
   /// Returns whether `flag` is true on any rank. With screening, only the server and the rank of `worker` count.

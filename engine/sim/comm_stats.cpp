@@ -116,19 +116,21 @@ nlohmann::json CommStats::entries_json() const {
   return {{"messages", messages}, {"work", work}};
 }
 
-void CommStats::restore(const nlohmann::json& entries) {
+void CommStats::restore(const UntrustedJson& entries, int64_t workers) {
+  constexpr int64_t kKinds = std::ssize(kMessageKinds), kMaxNetworks = 64;
+  // The sum of all counters must not overflow.
+  const int64_t max = INT64_MAX / (4 * kKinds * (workers + 1));
   entries_.clear();
   flops_.clear();
-  for (const auto& entry : entries.at("messages")) {
-    const auto numbers = entry.get<std::vector<int64_t>>();
-    const auto kind = static_cast<MessageKind>(numbers.at(0));
-    if (numbers.size() == 5)  // older checkpoints store [kind, from, to, bytes, messages]
-      record({kind, numbers[1], numbers[2], numbers[3], numbers[4]});
-    else
-      entries_[{kind, numbers.at(1)}] = {{numbers.at(2), numbers.at(3)}, {numbers.at(4), numbers.at(5)}};
+  for (const UntrustedJson& entry : entries.at("messages").list(0, kKinds * (workers + 1))) {
+    const std::vector<UntrustedJson> e = entry.list(6);
+    entries_[{static_cast<MessageKind>(e[0].integer(0, kKinds - 1)), e[1].integer(kServer, workers - 1)}] = {
+        {e[2].integer(0, max), e[3].integer(0, max)}, {e[4].integer(0, max), e[5].integer(0, max)}};
   }
-  for (const auto& entry : entries.at("work"))
-    flops_[{entry.at(0).get<std::string>(), entry.at(1).get<int64_t>()}] = entry.at(2).get<double>();
+  for (const UntrustedJson& entry : entries.at("work").list(0, kMaxNetworks * (workers + 1))) {
+    const std::vector<UntrustedJson> e = entry.list(3);
+    flops_[{e[0].text(100), e[1].integer(kServer, workers - 1)}] = e[2].number(0, 1e30);
+  }
 }
 
 }  // namespace agon

@@ -10,6 +10,8 @@
 
 #include <nlohmann/json_fwd.hpp>
 
+#include "engine/io/untrusted_json.h"
+
 namespace agon {
 
 /// Classifies messages by payload. The values are stored in checkpoints, so new kinds go at the end.
@@ -136,8 +138,8 @@ class CommStats {
   nlohmann::json to_json() const;
   /// Serializes all counters for a checkpoint.
   nlohmann::json entries_json() const;
-  /// Replaces all counters with the output of entries_json().
-  void restore(const nlohmann::json& entries);
+  /// Replaces all counters with the output of entries_json() in a run of `workers`. Throws InvalidState.
+  void restore(const UntrustedJson& entries, int64_t workers);
 
  private:
   std::map<Key, Counters> entries_;

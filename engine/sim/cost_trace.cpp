@@ -133,10 +133,10 @@ nlohmann::json CostTrace::to_json() const {
   return {{"ledger", comm_stats_.entries_json()}, {"clock", clock_.to_json()}};
 }
 
-void CostTrace::restore(const nlohmann::json& state) {
+void CostTrace::restore(const UntrustedJson& state) {
   entries_.clear();
   flushed_ = 0;
-  comm_stats_.restore(state.at("ledger"));
+  comm_stats_.restore(state.at("ledger"), clock_.network().workers());
   clock_.restore(state.at("clock"));
 }
 

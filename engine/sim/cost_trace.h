@@ -11,6 +11,7 @@
 
 #include <nlohmann/json_fwd.hpp>
 
+#include "engine/io/untrusted_json.h"
 #include "engine/sim/comm_stats.h"
 #include "engine/sim/simulated_clock.h"
 
@@ -105,7 +106,7 @@ class CostTrace {
   /// Serializes the totals and the clock for a checkpoint.
   nlohmann::json to_json() const;
   /// Restores the output of to_json() and clears entries().
-  void restore(const nlohmann::json& state);
+  void restore(const UntrustedJson& state);
 
  private:
   /// Applies pending entries to the totals and the clock. A compute event may still grow until then.

@@ -116,11 +116,12 @@ nlohmann::json SimulatedClock::to_json() const {
   return {{"seconds", seconds_}, {"times", list}};
 }
 
-void SimulatedClock::restore(const nlohmann::json& state) {
-  seconds_ = state.at("seconds").get<double>();
-  for (size_t i = 0; i < times_.size(); ++i) {
-    const nlohmann::json& t = state.at("times").at(i);
-    times_[i] = {t.at(0).get<double>(), t.at(1).get<double>(), t.at(2).get<double>()};
+void SimulatedClock::restore(const UntrustedJson& state) {
+  constexpr double kMaxSeconds = 1e100;
+  seconds_ = state.at("seconds").number(0, kMaxSeconds);
+  for (size_t i = 0; const UntrustedJson& times : state.at("times").list(std::ssize(times_))) {
+    const std::vector<UntrustedJson> t = times.list(3);
+    times_[i++] = {t[0].number(0, kMaxSeconds), t[1].number(0, kMaxSeconds), t[2].number(0, kMaxSeconds)};
   }
 }
 

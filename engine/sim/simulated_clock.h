@@ -5,6 +5,7 @@
 
 #include <nlohmann/json_fwd.hpp>
 
+#include "engine/io/untrusted_json.h"
 #include "engine/sim/comm_stats.h"
 #include "engine/sim/link_simulator.h"
 
@@ -44,7 +45,7 @@ class SimulatedClock {
   /// Serializes the clocks for a checkpoint.
   nlohmann::json to_json() const;
   /// Restores the output of to_json().
-  void restore(const nlohmann::json& state);
+  void restore(const UntrustedJson& state);
 
  private:
   /// Holds the clocks of one participant, in seconds.

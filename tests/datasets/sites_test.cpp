@@ -311,16 +311,16 @@ TEST(Sites, RejectForgedState) {
       {"iteration", [&] { world.rng().set_iteration(-1); }, "expected an iteration"},
       {"step counts",
        [&] {
-         context.state().restore({{"private steps", {0}}});
+         context.state().restore(nlohmann::json{{"private steps", {0}}});
        },
-       "for 3 workers, got 1"},
+       "expected a list of 3 values, got [0] at /private steps"},
       {"nesting", [] { parse_untrusted_json(std::string(1000000, '[') + std::string(1000000, ']')); }, "levels"},
       {"run ID", [] { RunOffer::from_json(R"({"run": "../x", "settings": "", "others": [], "missing_sites": 0})"); },
        "not a hexadecimal"},
   });
   Trainer overlapping(settings_of(kRing, {"algorithm.overlap=true", "run.iterations=2"}), data_of(settings, 600));
-  overlapping.context().state().restore({{"next generator ahead", 123456789}});
-  EXPECT_EQ(overlapping.fit().iterations, 2);
+  EXPECT_THROW(overlapping.context().state().restore(nlohmann::json{{"next generator ahead", 123456789}}),
+               InvalidState);
   EXPECT_EQ(printable("a\x1b[2J\u009b\n\u00e9"), "a?[2J??\u00e9");
 }
 

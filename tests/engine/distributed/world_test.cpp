@@ -401,10 +401,9 @@ TEST(CommStats, CountsAndRestores) {
             nlohmann::json::parse(R"({"batches":{"bytes":157,"messages":3},"feedback":{"bytes":30,"messages":1}})"));
   CommStats restored;
   restored.record(MessageKind::kControl, 0, 1, 1);
-  restored.restore(comm_stats.entries_json());
+  restored.restore(comm_stats.entries_json(), 3);
   EXPECT_EQ(restored.entries(), comm_stats.entries());
-  restored.restore({{"messages", {{0, -1, 2, 150, 2}, {0, -1, 1, 7, 1}, {2, 2, -1, 30, 1}}}, {"work", {}}});
-  EXPECT_EQ(restored.entries(), comm_stats.entries()) << "the format of older checkpoints";
+  EXPECT_THROW(restored.restore(comm_stats.entries_json(), 2), InvalidState) << "worker 2 does not exist";
 }
 
 }  // namespace

@@ -306,5 +306,18 @@ TEST(BatchedModel, RejectsInvalidArguments) {
   expect_error([&] { model.backward(Grads::kBoth); }, "without a forward pass in training mode");
 }
 
+TEST(BatchedModel, RefusesViewsOfReplicasThatDoNotExist) {
+  const Case c({"net", R"(["dense 5","batch_norm","dense 3"])", {1, 1, 7}, 4, 2}, 2);
+  BatchedModel model(test_device(), c.network, {.replicas = 2});
+  std::vector<BadInput> bad;
+  for (const int64_t r : {int64_t{-1}, int64_t{2}, INT64_MAX, INT64_MIN})
+    for (const std::function<void()>& view : std::vector<std::function<void()>>{
+             [&, r] { model.arenas().front().rows.at(r); }, [&, r] { model.replica_weights(r); },
+             [&, r] { model.copy_replica(r, 0); }, [&, r] { model.copy_from(model, 0, 1, r); },
+             [&, r] { model.optimizer().step_counts_ptr().at(r); }})
+      bad.push_back({std::to_string(r), view, "replica index out of range", ErrorCode::kUsage});
+  expect_refused(bad);
+}
+
 }  // namespace
 }  // namespace agon

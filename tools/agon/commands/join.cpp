@@ -422,8 +422,9 @@ void join(JoinArguments arguments) {
   try {
     try {
       arguments.check ? session.check() : session.join();
-    } catch (const json::exception& error) {
-      fail(ErrorCode::kData, "the server sent a malformed message ({:.200}); contact its operator", error.what());
+    } catch (const InvalidState& error) {
+      fail(ErrorCode::kData, "{}; the server is faulty or has been modified, contact its operator before joining again",
+           error.what());
     }
   } catch (const Error& error) {
     session.record_error(error);

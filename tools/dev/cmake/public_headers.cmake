@@ -25,6 +25,7 @@ set(AGON_PUBLIC_HEADERS
     engine/io/onnx.h
     engine/io/safetensors.h
     engine/io/sample_units.h
+    engine/io/untrusted_json.h
     engine/nn/batched_model.h
     engine/nn/ema.h
     engine/nn/executor.h

@@ -1,0 +1,46 @@
+#pragma once
+
+#include <cstdint>
+#include <vector>
+
+#include "algorithms/core/context.h"
+#include "engine/io/untrusted_json.h"
+
+namespace agon {
+
+/// Holds the state that all ranks share between two iterations, apart from the models. It is what a rank takes over
+/// from rank 0 on a resume, a rejoin or a failure, and the only way for a server to change a site's membership.
+///
+/// An object exists only if the rank's own settings permit it: the owners are alive, there are as many as the algorithm
+/// has models, and each local one has a replica.
+class RunState {
+ public:
+  /// Returns the state of `context` as JSON, whose keys are part of the checkpoint format.
+  static nlohmann::json save(TrainContext& context);
+  /// Parses the output of save(). Throws InvalidState unless the settings of `context` permit it.
+  RunState(const UntrustedJson& saved, TrainContext& context);
+  /// Returns the state of rank 0. Collective. Throws like the constructor.
+  static RunState broadcast(TrainContext& context);
+
+  /// Returns the number of completed iterations.
+  int64_t iteration() const { return iteration_; }
+  /// Returns the alive workers, in ascending order.
+  const std::vector<int64_t>& alive() const { return alive_; }
+  /// Returns the workers that hold a model; see Membership::owners().
+  const std::vector<int64_t>& owners() const { return owners_; }
+
+  /// Restores the iteration, the cost trace and the algorithm's registered values. Throws InvalidState, or on rank 0
+  /// Error(kUsage) for values that were saved with other settings.
+  void restore() const;
+  /// Throws InvalidState, saying that the list of alive workers is not what was `expected`.
+  [[noreturn]] void reject_workers(const std::string& expected) const;
+
+ private:
+  const UntrustedJson saved_;
+  TrainContext& context_;
+  const int64_t iteration_;
+  const std::vector<int64_t> alive_;
+  const std::vector<int64_t> owners_;
+};
+
+}  // namespace agon
