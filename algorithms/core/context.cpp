@@ -331,6 +331,8 @@ void TrainContext::init_privacy() {
   privacy_ = PrivacyEngine::make(settings_, gan_.privacy_setup(), device_);
   if (!privacy_) return;
   shards_->seal();
+  world_->restrict_sources(
+      [state = state_.get()](const void* data, size_t bytes) { return state->is_releasable(data, bytes); });
   state_->add_per_worker("private steps", privacy_->steps());
   // All ranks must agree on the iteration at which the budget ends.
   if (settings_.number("privacy.epsilon") > 0)

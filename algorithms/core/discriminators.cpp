@@ -20,6 +20,7 @@ Discriminators::Discriminators(TrainContext& context, Place place, const Options
       loss_(context.state().add_loss(MeanLoss::Role::kDiscriminator, model_)),
       generator_loss_(context.state().add_loss(MeanLoss::Role::kGenerator, model_)) {
   if (!idle_.empty()) feedback_ = TensorBuffer(context.device(), model_.capacity(), batch_, context.gan().sample());
+  context.state().declare_releasable(feedback_);
   if (place == Place::kWorkers)
     model_.set_replicas(std::min(model_.capacity(), std::ssize(context.membership().local_workers())));
 }

@@ -75,6 +75,14 @@ MeanLoss& StateRegistry::add_loss(MeanLoss::Role role, const BatchedModel& model
   return loss;
 }
 
+bool StateRegistry::is_releasable(const void* data, size_t bytes) const {
+  return std::ranges::any_of(models_, [&](const Entry& entry) { return entry.model.contains(data, bytes); }) ||
+         std::ranges::any_of(releasable_, [&](const Tensor& x) {
+           return x.replicas > 0 &&
+                  lies_within(data, bytes, x.data, (x.replicas - 1) * x.stride + x.size_per_replica());
+         });
+}
+
 std::map<std::string, BatchedModel*> StateRegistry::models() {
   std::map<std::string, BatchedModel*> list;
   for (Entry& entry : models_)

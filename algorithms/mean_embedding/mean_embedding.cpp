@@ -5,6 +5,8 @@
 #include <cmath>
 #include <numeric>
 
+#include "engine/erase.h"
+
 namespace agon {
 namespace {
 
@@ -110,8 +112,8 @@ std::vector<double> MeanEmbedding::class_sums(int64_t worker) {
     const Batch batch = buffer.view().rows(0, std::ssize(chunk));
     context_.shards().sample_at({positions.data(), 0}, context_.rng().key_for_worker(worker, RandomStream::kSamples),
                                 batch);
-    const std::vector<float> samples = to_host(device, batch.x);
-    const std::vector<int32_t> labels =
+    std::vector<float> samples = to_host(device, batch.x);
+    std::vector<int32_t> labels =
         batch.y ? to_host<int32_t>(device, batch.y.data, batch.y.batch) : std::vector<int32_t>(chunk.size());
     for (size_t i = 0; i < chunk.size(); ++i) {
       double* const row = &sums.at(labels[i] * width());
@@ -123,7 +125,14 @@ std::vector<double> MeanEmbedding::class_sums(int64_t worker) {
       if (const double norm = features.norm(); std::isfinite(norm))
         Eigen::Map<Eigen::VectorXd>(row + 1, features.size()) += max_norm / std::max(1.0, norm) * features;
     }
+    erase_values(samples);
+    erase_values(labels);
   }
+  erase_values(x);
+  erase_values(phi);
+  device.run(ops::Fill{1, kChunk * D, buffer.view().x.block()});
+  if (buffer.view().y)
+    device.upload(buffer.view().y.data, std::vector<int32_t>(kChunk).data(), kChunk * sizeof(int32_t));
   return sums;
 }
 

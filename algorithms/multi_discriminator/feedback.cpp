@@ -119,7 +119,9 @@ WeightedFeedback::WeightedFeedback(TrainContext& context)
       logits_(context.device(), world_.membership().workers(), batch_, {}),
       by_sample_(context.device(), batch_, world_.membership().workers(), context.gan().sample()),
       aggregate_(context.device(), 1, batch_, context.gan().sample()),
-      weights_(context.device(), batch_ * world_.membership().workers()) {}
+      weights_(context.device(), batch_ * world_.membership().workers()) {
+  context.state().declare_releasable(heads_);
+}
 
 Tensor WeightedFeedback::gather(Discriminators& D, const Labels& y, const WeightFn& weight_fn) {
   Device& device = world_.device();

@@ -52,6 +52,13 @@ void World::set_owners(std::vector<int64_t> owners) {
   trace().set_active_workers(membership_.owners());
 }
 
+void World::restrict_sources(Transport::ReleaseTest is_releasable) {
+  if (is_server()) return;
+  transport_->restrict_sources([this, is_releasable = std::move(is_releasable)](const void* data, size_t bytes) {
+    return lies_within(data, bytes, mixed_) || is_releasable(data, bytes);
+  });
+}
+
 void World::next_iteration() {
   rng_.advance();
   accounting_.begin_iteration(iteration());

@@ -244,6 +244,9 @@ class World {
     transport_ = std::move(transport);
     all_reduce_order_ = order;
   }
+  /// Lets this rank send only memory that passes `is_releasable`, and averages of what it has received. Does not
+  /// restrict the server. Call it after set_transport().
+  void restrict_sources(Transport::ReleaseTest is_releasable);
   /// Returns the transport for device tensors.
   Transport& transport() const { return *transport_; }
   /// Returns this rank's device.

@@ -204,6 +204,12 @@ std::vector<BatchedModel::Arena> BatchedModel::arenas() const {
   return list;
 }
 
+bool BatchedModel::contains(const void* data, size_t bytes) const {
+  const auto any_contains = [&](const auto&... buffers) { return (lies_within(data, bytes, buffers) || ...); };
+  return any_contains(weights_, state_, gradients_, workspace_, optimizer_->moment1_, optimizer_->moment2_,
+                      optimizer_->step_counts_, optimizer_->learning_rates_);
+}
+
 int64_t BatchedModel::model_floats(bool with_optimizer_state) const {
   int64_t floats = 0;
   for (const Arena& arena : arenas())

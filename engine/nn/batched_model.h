@@ -122,6 +122,9 @@ class BatchedModel {
   };
   /// Returns the weights, then the state and the optimizer's moments where they exist.
   std::vector<Arena> arenas() const;
+  /// Returns whether `bytes` bytes at `data` lie within the model's weights, state, gradients, optimizer state or
+  /// activations. That excludes the memory of its training parts, such as PerSampleClipping.
+  bool contains(const void* data, size_t bytes) const;
   /// Returns the number of floats needed to send one replica.
   int64_t model_floats(bool with_optimizer_state) const;
 

@@ -4,6 +4,8 @@
 #include <cmath>
 #include <utility>
 
+#include "engine/erase.h"
+
 namespace agon {
 namespace {
 
@@ -45,6 +47,7 @@ class PerSampleClipping::Chunk {
     }
     const int64_t norms = planner.add(kChunkRows), sum = planner.add(begin);
     memory_ = model.reserve(buffer, planner.size, &BatchedModel::Memory::gradients);
+    size_ = planner.size;
     norms_ = advanced(memory_, norms);
     sum_ = advanced(memory_, sum);
   }
@@ -77,15 +80,20 @@ class PerSampleClipping::Chunk {
         if (!keep) erase(r, b);
       }
       device_.upload(norms_.at(r), values.data(), values.size() * sizeof(float));
+      erase_values(values);
     }
     for (const Factors& f : layers_)
       if (f.out > 0) divide_and_sum(f, rows);
     const int64_t P = model_.network().parameters();
     for (int64_t r = 0; r < R_ && device_.holds_data(); ++r) {
-      const std::vector<float> sum = to_host<float>(device_, sum_.at(r), P);
+      std::vector<float> sum = to_host<float>(device_, sum_.at(r), P);
       for (int64_t i = 0; i < P; ++i) sums[r * P + i] += sum[i];
+      erase_values(sum);
     }
   }
+
+  /// Zeroes all gradients, their norms and their sum.
+  void erase_all() const { device_.run(ops::Fill{R_, size_, memory_}); }
 
  private:
   struct Factors {
@@ -134,7 +142,8 @@ class PerSampleClipping::Chunk {
   Device& device_;
   const int64_t R_;
   std::vector<Factors> layers_;  // one per node
-  StridedPtr<float> memory_;
+  StridedPtr<float> memory_;     // [R, size_]
+  int64_t size_;
   StridedPtr<float> norms_;  // [R, kChunkRows]
   StridedPtr<float> sum_;    // [R, P]
 };
@@ -199,6 +208,9 @@ std::vector<double> PerSampleClipping::clipped_sum(const Samples& samples, ops::
     for (int64_t& n : used) n -= first;
     chunk.add_clipped(rows, used, max_norm / (1 + rounding_margin(samples.max_count)), sums);
   }
+  chunk.erase_all();
+  device.run(ops::Fill{R, planner.size, workspace});
+  labels_.set(std::vector<int32_t>(labels_.size()));
   return sums;
 }
 

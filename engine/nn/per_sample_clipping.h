@@ -12,8 +12,9 @@ namespace agon {
 ///
 /// Each sample has a forward and backward pass of its own, always with the same shapes and addresses. In a batch, the
 /// kernels' rounding would depend on the other samples, and a network can amplify rounding errors without limit. The
-/// passes use private memory and a copy of the model's buffers, so they leave no trace in the model. The gradient of a
-/// dense layer is kept as the two factors of an outer product (Goodfellow 2015).
+/// passes use private memory and a copy of the model's buffers, so they leave no trace in the model, and that memory is
+/// erased after each sum. The gradient of a dense layer is kept as the two factors of an outer product (Goodfellow
+/// 2015).
 class PerSampleClipping {
  public:
   /// Binds to `model`, which must outlive this object. Memory is allocated on first use and counted in model.memory().
