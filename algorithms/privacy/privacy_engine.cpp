@@ -60,6 +60,9 @@ std::vector<Settings::Option> PrivacyEngine::options() {
        "sensitivity in dp-merf; 0 derives it from privacy.epsilon, or disables differential privacy if that is 0."},
       {"privacy.max_grad_norm", "0.0",
        "L2 norm to which DP-SGD clips the gradient of each sample; must be set unless privacy.epsilon is."},
+      {"privacy.allow_hopeless", "false",
+       "Whether agon serve starts a run whose sites have too few samples for privacy.epsilon, so that they would "
+       "spend their budgets on noise."},
       {"privacy.clip_fakes", "false",
        "Whether DP-SGD clips the gradients of generated samples like those of real ones, which keeps the two in "
        "balance; privacy.epsilon turns it on by default."}};

@@ -292,11 +292,10 @@ PrivacyBudget privacy_target(const Settings& settings, const DataShape& data) {
 
 /// Returns the samples per class over the noise in a sum over all workers, if one release spent the whole budget. The
 /// quality of a private generator depends mostly on this ratio.
-double signal_to_noise(const Settings& settings, const DataShape& data, int64_t workers) {
-  const auto [epsilon, delta] = privacy_target(settings, data);
+double signal_to_noise(const Settings& settings, const DataShape& data, int64_t workers, PrivacyBudget budget) {
   const int64_t classes = settings.text("gan.conditional") == "no" ? 1 : std::max<int64_t>(1, data.classes);
   return static_cast<double>(data.count) / static_cast<double>(classes) /
-         (calibrate_noise(epsilon, delta) * std::sqrt(static_cast<double>(workers)));
+         (calibrate_noise(budget.epsilon, budget.delta) * std::sqrt(static_cast<double>(workers)));
 }
 
 /// Returns `settings` with the keys of dp-merf, whose samples trained the best classifiers at every epsilon that was
@@ -345,8 +344,6 @@ void calibrate(Settings& settings, const DataShape& data) {
   const PrivacyBudget target = privacy_target(settings, data);
   Accountant others;
   const auto add = [&](const GaussianMechanism& other) { others.compose({other.sample_rate, other.noise_multiplier}); };
-  // A site that allows exactly this epsilon has spent a little of it when it joins.
-  if (!data.workers.empty() && data.classes > 1) add(class_count_mechanism(target));
   if (settings.has(kEmbeddingNoise)) add({1, settings.number(kEmbeddingNoise)});
   double sample_rate = 1;
   int64_t steps = 1;
@@ -366,25 +363,30 @@ void calibrate(Settings& settings, const DataShape& data) {
 
 /// Returns what a user should know before a run spends its privacy budget.
 std::vector<std::string> privacy_warnings(const Settings& settings, const DataShape& data) {
-  constexpr double kMinSignalToNoise = 50;
   std::vector<std::string> warnings;
   if (settings.integer("run.evaluate_every") > 0 && data.workers.empty())
     warnings.push_back(
         "the scores compare with real samples, which epsilon does not cover; do not release them, or set "
         "run.evaluate_every to 0");
   if (settings.number("privacy.epsilon") == 0) return warnings;
-  const int64_t workers = data.workers.empty() ? settings.integer("world.workers") : std::ssize(data.workers);
-  if (const double ratio = signal_to_noise(settings, data, workers); ratio < kMinSignalToNoise)
-    warnings.push_back(fmt::format(
-        "{} samples are too few for privacy.epsilon = {:g}, so expect mostly noise; useful samples need about {:.0f}, "
-        "or a larger epsilon{}",
-        data.count, settings.number("privacy.epsilon"),
-        100 * std::ceil(static_cast<double>(data.count) * kMinSignalToNoise / ratio / 100),
-        workers > 1 ? fmt::format(", or fewer than {} workers, each of which adds its own noise", workers) : ""));
+  if (const std::string reason = too_few_samples(settings, data, privacy_target(settings, data)); !reason.empty())
+    warnings.push_back(reason);
   return warnings;
 }
 
 }  // namespace
+
+std::string too_few_samples(const Settings& settings, const DataShape& data, PrivacyBudget budget) {
+  constexpr double kMinSignalToNoise = 50;
+  const int64_t workers = data.workers.empty() ? settings.integer("world.workers") : std::ssize(data.workers);
+  const double ratio = signal_to_noise(settings, data, workers, budget);
+  if (ratio >= kMinSignalToNoise) return "";
+  return fmt::format(
+      "{} samples are too few for privacy.epsilon = {:.3g}, so expect mostly noise; useful samples need about {:.0f}, "
+      "or a larger epsilon{}",
+      data.count, budget.epsilon, 100 * std::ceil(static_cast<double>(data.count) * kMinSignalToNoise / ratio / 100),
+      workers > 1 ? fmt::format(", or fewer than {} workers, each of which adds its own noise", workers) : "");
+}
 
 bool needs_auto_config(const Settings& settings) {
   return settings.is_text("run.iterations") || is_open(settings, "generator") || is_open(settings, "discriminator") ||

@@ -20,6 +20,10 @@ bool needs_auto_config(const Settings& settings);
 /// Error(kUsage) if the budget is too small for one iteration or privacy.epsilon cannot be reached.
 Settings auto_config(Settings settings, const DataShape& data);
 
+/// Returns why a private run on `data` that spends `budget` will give mostly noise, or "" if it has enough samples.
+/// Uses only public counts.
+std::string too_few_samples(const Settings& settings, const DataShape& data, PrivacyBudget budget);
+
 /// Returns what to do if the data or the budgets are too small for a useful result, one message each. Takes the result
 /// of auto_config().
 std::vector<std::string> auto_config_warnings(const Settings& settings, const DataShape& data);

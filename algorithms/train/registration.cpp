@@ -158,6 +158,17 @@ RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Setti
   return {data.sites->metadata(), resolved.to_toml(), resumes};
 }
 
+void check_not_hopeless(const RunManifest& manifest) {
+  const RunSetup run = make_run_setup(manifest, std::nullopt);
+  const PrivacyBudget target{run.settings.number("privacy.epsilon"), run.settings.number("privacy.delta")};
+  if (target.epsilon == 0 || run.settings.flag("privacy.allow_hopeless")) return;
+  if (const std::string reason = too_few_samples(run.settings, shape_of(run.data), target); !reason.empty())
+    fail(ErrorCode::kUsage,
+         "{}; no privacy budget has been spent; to run all the same, the server's operator can set "
+         "privacy.allow_hopeless=true",
+         reason);
+}
+
 std::vector<DatasetMetadata> in_rank_order(std::vector<DatasetMetadata> sites) {
   std::ranges::sort(sites, {}, &DatasetMetadata::site);
   return sites;

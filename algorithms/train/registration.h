@@ -39,6 +39,10 @@ Settings resolve_for_sites(const Settings& settings, const std::vector<DatasetMe
 /// run with these settings and data.
 RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Settings& settings, bool resumes);
 
+/// Throws Error(kUsage) if the sites of `manifest` have too few samples for privacy.epsilon, unless
+/// privacy.allow_hopeless is set.
+void check_not_hopeless(const RunManifest& manifest);
+
 /// Returns the sites in rank order, which is the order of their names.
 std::vector<DatasetMetadata> in_rank_order(std::vector<DatasetMetadata> sites);
 /// Returns the rank of `site`, or 0 if the manifest does not list it.

@@ -325,7 +325,11 @@ void serve(ServeArguments arguments) {
     const auto processes = open_server(
         address, arguments.sites, [registry](const JoinRequest& request) { return registry->on_join(request); },
         [registry](const std::string& name) { return registry->on_leave(name); }, late, names);
-    const RunManifest manifest = broadcast_manifest(*processes, [&] { return registry->manifest(); });
+    const RunManifest manifest = broadcast_manifest(*processes, [&] {
+      RunManifest made = registry->manifest();
+      check_not_hopeless(made);
+      return made;
+    });
     if (previous.empty()) folder.save_sites(json_text(json::parse(manifest.to_json()).at("sites")));
     RunSetup run = make_run_setup(manifest, eval_data);
     settings = std::move(run.settings);
