@@ -325,6 +325,9 @@ Sites::Sites(std::vector<Site> sites) {
       std::iota(shard.begin(), shard.end(), next);
       next += static_cast<int32_t>(shard.size());
     }
+    if (!site.data.empty() && !local.empty() && site.budget != budget_)
+      fail(ErrorCode::kUsage, "site {} shares a process with a site that has another privacy budget", metadata.site);
+    if (!site.data.empty()) budget_ = site.budget;
     local.insert(local.end(), site.data.begin(), site.data.end());
   }
   if (!metadata_.empty()) all_ = merge_metadata(metadata_, places);

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <memory>
 #include <string>
 #include <vector>
 
@@ -30,11 +31,14 @@ struct DatasetMetadata {
   static DatasetMetadata from_json(const std::string& text);
 };
 
+class BudgetGuard;
+
 /// Holds the data of one site (a client, in federated learning terms).
 struct Site {
-  DatasetMetadata metadata;             ///< known to all processes
-  std::vector<Dataset> data;            ///< one dataset per worker; empty if the site is in another process
-  std::vector<std::string> paths = {};  ///< where load_site() has read each of `data`
+  DatasetMetadata metadata;                       ///< known to all processes
+  std::vector<Dataset> data;                      ///< one dataset per worker; empty if the site is in another process
+  std::vector<std::string> paths = {};            ///< where load_site() has read each of `data`
+  std::shared_ptr<BudgetGuard> budget = nullptr;  ///< if set, only private runs may read `data`, and they pay here
 };
 
 /// Loads the site at `path`: a dataset for one worker, or a folder with one packed file per worker, as `agon data
@@ -69,12 +73,15 @@ class Sites {
   const Dataset& local_dataset() const { return local_dataset_; }
   /// Returns each worker's indices into local_dataset(). The shards of remote workers are empty.
   const Partition& partition() const { return partition_; }
+  /// Returns Site::budget of the site in this process, or null.
+  const std::shared_ptr<BudgetGuard>& budget() const { return budget_; }
 
  private:
   std::vector<DatasetMetadata> metadata_;
   DatasetMetadata all_;
   Dataset local_dataset_;
   Partition partition_;
+  std::shared_ptr<BudgetGuard> budget_;
 };
 
 /// Builds the data source of a run that trains on `sites` and evaluates on `eval_data`, which may be null. Throws

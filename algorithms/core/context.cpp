@@ -279,7 +279,13 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
   }
   state_ = std::make_unique<StateRegistry>(*world_);
   init_screening(settings_, data, *world_, *state_);
-  init_privacy();
+  std::shared_ptr<BudgetGuard> guard = data.sites ? data.sites->budget() : nullptr;
+  if (guard && !is_private(settings_))
+    fail(ErrorCode::kUsage, "this site's data have a privacy budget, but the run does not use differential privacy");
+  if (!guard)
+    guard = std::make_shared<TargetGuard>(
+        PrivacyBudget{settings_.number("privacy.epsilon"), settings_.number("privacy.delta")});
+  init_privacy(std::move(guard));
 }
 
 void check_no_simulated_attack(const Settings& settings) {
@@ -324,11 +330,11 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data)
                                    gan_.links);
   shards_ = std::make_unique<Shards>(device_, data.sample, class_counts);
   state_ = std::make_unique<StateRegistry>(*world_);
-  init_privacy();
+  init_privacy(std::make_shared<TargetGuard>(PrivacyBudget{}));  // There are no samples.
 }
 
-void TrainContext::init_privacy() {
-  privacy_ = PrivacyEngine::make(settings_, gan_.privacy_setup(), device_);
+void TrainContext::init_privacy(std::shared_ptr<BudgetGuard> guard) {
+  privacy_ = PrivacyEngine::make(settings_, gan_.privacy_setup(), device_, std::move(guard));
   if (!privacy_) return;
   shards_->seal();
   world_->restrict_sources(

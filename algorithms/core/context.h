@@ -107,7 +107,7 @@ enum class Place { kServer, kWorkers };
 class TrainContext {
  public:
   /// Partitions `data` and sets up the World over `processes`, on `device` (null: run.device). Throws Error(kUsage) for
-  /// invalid settings.
+  /// invalid settings, and for a run without differential privacy on data that have a Site::budget.
   TrainContext(const Settings& settings, const DataSource& data,
                std::shared_ptr<Communicator> processes = communicator(), std::shared_ptr<Device> device = nullptr);
   /// Sets up a dry run: all participants in this process, on the counting device, without samples. Throws Error(kUsage)
@@ -158,7 +158,8 @@ class TrainContext {
                           StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun);
 
  private:
-  void init_privacy();
+  /// Sets up differential privacy if the settings ask for it, with `guard`.
+  void init_privacy(std::shared_ptr<BudgetGuard> guard);
 
   Settings settings_;
   std::shared_ptr<Device> device_;

@@ -158,6 +158,7 @@ void Discriminators::dp_sgd_step(int64_t l, const GradHook& grad_hook) {
   real_loss.role = ops::GanRole::kReal;
   std::vector<double> sums =
       clipping_.clipped_sum({drawn.sizes, privacy.max_rows(), load}, real_loss, privacy.max_grad_norm());
+  privacy.erase_positions();
   // Add the noise before the gradient of the generated samples, which can be large enough to absorb the noise
   // in rounding. Everything after that is post-processing.
   const int64_t P = model_.network().parameters();
@@ -181,6 +182,8 @@ void Discriminators::dp_sgd_step(int64_t l, const GradHook& grad_hook) {
   }
   if (R > 0) device.run(ops::Axpby{.replicas = R, .count = P, .x = noisy_mean, .y = model_.gradients()});
   if (is_penalized()) penalize(l);  // at generated samples only
+  for (int64_t r = 0; r < R; ++r)   // Generated samples alone would unbalance the discriminator.
+    if (drawn.repeats[r]) device.run(ops::Fill{1, P, {model_.gradients().at(r), 0}});
   if (grad_hook) grad_hook(model_);
   model_.optimizer().step();
 }

@@ -147,23 +147,46 @@ int64_t PrivacyLedger::affordable_steps(const GaussianMechanism& mechanism, cons
          (mechanism == mechanism_ ? reserved_ - taken_ : 0);
 }
 
-bool PrivacyLedger::spend(const GaussianMechanism& mechanism, const std::string& purpose) {
+Accountant PrivacyLedger::spent_in(const std::string& run_id) {
+  const json ledger = read_ledger(path());
+  Accountant total;
+  for (const json& entry : ledger["releases"])
+    if (entry.value("run", json()) == run_id)
+      total.compose(step({entry["sample_rate"], entry["noise_multiplier"]}), entry["steps"]);
+  return total;
+}
+
+int64_t PrivacyLedger::consented_steps(const GaussianMechanism& mechanism, const Run& run, const Accountant& planned) {
+  const LedgerLock lock(folder_);
+  return spent_in(run.id).compose(planned).affordable_steps(step(mechanism), {run.max_epsilon, budget_.delta}) +
+         (mechanism == mechanism_ ? reserved_ - taken_ : 0);
+}
+
+bool PrivacyLedger::spend(const GaussianMechanism& mechanism, const Run& run) {
   if (mechanism != mechanism_) release_reservation();
   const bool reserves = taken_ == reserved_;
   if (reserves) {
     const LedgerLock lock(folder_);
     const Accountant before = spent();
-    const int64_t block = std::min(1 + taken_ / 32, before.affordable_steps(step(mechanism), budget_));
-    if (block == 0)
+    const int64_t affordable = before.affordable_steps(step(mechanism), budget_);
+    if (affordable == 0)
       fail(ErrorCode::kRun,
            "the privacy budget of {} is used up: epsilon is {:.4g}, and another step would exceed --max-epsilon {:g}",
            source_, before.epsilon(budget_.delta), budget_.epsilon);
+    const int64_t consented = spent_in(run.id).affordable_steps(step(mechanism), {run.max_epsilon, budget_.delta});
+    if (consented == 0)
+      fail(
+          ErrorCode::kRun,
+          "the run has repeated so many iterations that another step would exceed the epsilon of {:.4g} that this site "
+          "agreed to; to allow more, join again with a larger --max-run-epsilon",
+          run.max_epsilon);
+    const int64_t block = std::min({1 + taken_ / 32, affordable, consented});
     json ledger = read_ledger(path());
     json& releases = ledger["releases"];
     const int64_t entry = entry_ < 0 ? std::ssize(releases) : entry_;
-    if (entry_ < 0) releases.push_back(ledger_entry(mechanism, purpose, 0));
+    if (entry_ < 0) releases.push_back(ledger_entry(mechanism, run.purpose, 0));
     if (entry >= std::ssize(releases)) fail_damaged_ledger(path());
-    releases[entry]["steps"] = reserved_ + block;
+    releases[entry].update({{"run", run.id}, {"steps", reserved_ + block}});
     write_ledger(path(), ledger);
     mechanism_ = mechanism;
     entry_ = entry;

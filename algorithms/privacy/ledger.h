@@ -30,11 +30,19 @@ class PrivacyLedger {
   /// Returns how many more steps of `mechanism` the budget allows after `planned`.
   int64_t affordable_steps(const GaussianMechanism& mechanism, const Accountant& planned = {});
 
+  /// Describes the run that the site has agreed to.
+  struct Run {
+    std::string id;          ///< its steps add up over all processes that have had this ID
+    std::string purpose;     ///< a note for the reader of the file
+    double max_epsilon = 0;  ///< what the run alone may spend
+  };
+  /// Returns how many more steps of `mechanism` the limit of `run` allows after `planned`.
+  int64_t consented_steps(const GaussianMechanism& mechanism, const Run& run, const Accountant& planned = {});
+
   /// Pays for one step of `mechanism`. Call it before the step releases anything. To save writes, steps are reserved in
   /// blocks of 1/32 of those taken so far, which a crash forfeits. Returns whether it has reserved a new block.
-  /// Throws Error(kRun) if the step would exceed the budget.
-  ///   purpose: a note for the reader of the file, such as the run's ID
-  bool spend(const GaussianMechanism& mechanism, const std::string& purpose);
+  /// Throws Error(kRun) if the step would exceed the budget or the limit of `run`.
+  bool spend(const GaussianMechanism& mechanism, const Run& run);
   /// Gives back the reserved steps that were not taken.
   void release_reservation();
 
@@ -48,6 +56,8 @@ class PrivacyLedger {
  private:
   /// Returns the composition of all recorded steps. The caller holds the folder's lock.
   Accountant spent();
+  /// Returns the composition of the recorded steps of a run on this version. The caller holds the lock.
+  Accountant spent_in(const std::string& run_id);
   /// Returns the cost of one step.
   const Accountant& step(const GaussianMechanism& mechanism);
   /// Returns whether the version `name` shares enough samples with this one.

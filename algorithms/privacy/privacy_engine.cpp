@@ -6,6 +6,7 @@
 #include <nlohmann/json.hpp>
 #include <utility>
 
+#include "engine/erase.h"
 #include "engine/io/safetensors.h"
 
 namespace agon {
@@ -102,12 +103,14 @@ bool PrivacyEngine::enabled(const Settings& settings, const Setup& setup) {
 }
 
 std::unique_ptr<PrivacyEngine> PrivacyEngine::make(const Settings& settings, const Setup& setup,
-                                                   std::shared_ptr<Device> device) {
+                                                   std::shared_ptr<Device> device, std::shared_ptr<BudgetGuard> guard) {
   if (!enabled(settings, setup)) return nullptr;
-  return std::unique_ptr<PrivacyEngine>(new PrivacyEngine(settings, setup, std::move(device)));
+  if (!guard) fail(ErrorCode::kUsage, "expected a budget guard for a private run, got none");
+  return std::unique_ptr<PrivacyEngine>(new PrivacyEngine(settings, setup, std::move(device), std::move(guard)));
 }
 
-PrivacyEngine::PrivacyEngine(const Settings& settings, const Setup& setup, std::shared_ptr<Device> device)
+PrivacyEngine::PrivacyEngine(const Settings& settings, const Setup& setup, std::shared_ptr<Device> device,
+                             std::shared_ptr<BudgetGuard> guard)
     : shard_sizes_(setup.shard_sizes),
       batch_(setup.batch),
       local_steps_(setup.discriminator ? setup.local_steps : 0),
@@ -120,6 +123,7 @@ PrivacyEngine::PrivacyEngine(const Settings& settings, const Setup& setup, std::
       release_noise_(!setup.discriminator             ? step_.noise_multiplier
                      : settings.has(kReleaseNoiseKey) ? settings.number(kReleaseNoiseKey)
                                                       : 0),
+      guard_(std::move(guard)),
       device_(std::move(device)),
       positions_(device_, std::ssize(shard_sizes_) * max_rows_),
       steps_(shard_sizes_.size()),
@@ -132,13 +136,20 @@ PrivacyEngine::PrivacyEngine(const Settings& settings, const Setup& setup, std::
 }
 
 PrivacyEngine::PoissonBatch PrivacyEngine::sample(const std::vector<int64_t>& workers) {
+  PoissonBatch batches;
   std::vector<std::vector<int32_t>> drawn;
   int64_t rows = 0;
   for (const int64_t worker : workers) {
-    const auto m = static_cast<double>(shard_sizes_[worker]);
-    if (budget_guard_) budget_guard_(worker, {static_cast<double>(batch_) / m, step_.noise_multiplier});
-    const double log_skip_probability = std::log1p(-static_cast<double>(batch_) / m);
     std::vector<int32_t>& positions = drawn.emplace_back();
+    const int64_t step = steps_.at(worker);
+    int64_t& taken = taken_.try_emplace(worker, step - 1 + skipped_iterations_ * steps_per_iteration_).first->second;
+    batches.repeats.push_back(step <= taken);
+    if (step <= taken) continue;
+    taken = step;
+    const auto m = static_cast<double>(shard_sizes_[worker]);
+    guard_->spend(worker, {static_cast<double>(batch_) / m, step_.noise_multiplier});
+    const double log_skip_probability = std::log1p(-static_cast<double>(batch_) / m);
+    positions.reserve(max_rows_);  // Growing would leave copies behind.
     // The gap between two selected samples is geometrically distributed.
     for (double at = 0; std::ssize(positions) < max_rows_; ++at) {
       at += std::floor(std::log(random_.uniform()) / log_skip_probability);
@@ -147,16 +158,20 @@ PrivacyEngine::PoissonBatch PrivacyEngine::sample(const std::vector<int64_t>& wo
     }
     rows = std::max(rows, std::ssize(positions));
   }
-  PoissonBatch batches{.positions = {positions_.data(), rows}};
-  std::vector<int32_t> positions;
-  for (std::vector<int32_t>& batch : drawn) {
-    batches.sizes.push_back(std::ssize(batch));
-    batch.resize(rows, 0);
-    positions.insert(positions.end(), batch.begin(), batch.end());
+  batches.positions = {positions_.data(), rows};
+  std::vector<int32_t> positions(drawn.size() * rows);
+  for (size_t r = 0; r < drawn.size(); ++r) {
+    batches.sizes.push_back(std::ssize(drawn[r]));
+    std::ranges::copy(drawn[r], positions.begin() + r * rows);
+    erase_values(drawn[r]);
   }
-  device_->upload(positions_.data(), positions.data(), positions.size() * sizeof(int32_t));
+  positions_.set(positions);
+  erase_values(positions);
+  drawn_values_ = std::ssize(positions);
   return batches;
 }
+
+void PrivacyEngine::erase_positions() { positions_.set(std::vector<int32_t>(drawn_values_)); }
 
 RandomKey PrivacyEngine::secret_key() {
   return {.seed = random_.bits(), .stream = static_cast<uint32_t>(RandomStream::kPrivacy)};
@@ -201,7 +216,7 @@ std::vector<float> PrivacyEngine::release(int64_t worker, int64_t size,
   std::vector<double> exact = statistic();  // first, so that a kill during a long computation forfeits no budget
   if (std::ssize(exact) != size)
     fail(ErrorCode::kUsage, "release() expected a statistic of {} values, got {}", size, exact.size());
-  if (budget_guard_) budget_guard_(worker, {1, release_noise_});
+  guard_->spend(worker, {1, release_noise_});
   random_.add_noise(exact, release_noise_);
   const std::vector<float> noisy(exact.begin(), exact.end());
   if (!path.empty()) {
@@ -227,7 +242,13 @@ std::string PrivacyEngine::fingerprint() const {
                      release_noise_ > 0 ? fmt::format(" and {} in one release", release_noise_) : "");
 }
 
-int64_t PrivacyEngine::accounted_steps() const { return std::ranges::max(steps_) + replayed_ * steps_per_iteration_; }
+void PrivacyEngine::account_for_lead(int64_t iterations) {
+  lead_steps_ = std::max(lead_steps_, std::ranges::max(steps_) + iterations * steps_per_iteration_);
+}
+
+int64_t PrivacyEngine::accounted_steps(int64_t at_least) const {
+  return std::max(at_least, std::ranges::max(steps_)) + replayed_ * steps_per_iteration_;
+}
 
 int64_t PrivacyEngine::affordable_iterations() const {
   constexpr int64_t kUnlimited = int64_t{1} << 40;
@@ -237,9 +258,10 @@ int64_t PrivacyEngine::affordable_iterations() const {
 }
 
 PrivacyEngine::Spent PrivacyEngine::spent() const {
-  Spent spent{Accountant(release_cost_).compose(step_cost_, accounted_steps()).epsilon(delta_), delta_};
+  const int64_t steps = accounted_steps(lead_steps_);
+  Spent spent{Accountant(release_cost_).compose(step_cost_, steps).epsilon(delta_), delta_};
   if (release_noise_ > 0) spent.mechanisms.push_back({"embedding", {1, release_noise_}, 1});
-  if (local_steps_ > 0) spent.mechanisms.push_back({"dp-sgd", step_, accounted_steps()});
+  if (local_steps_ > 0) spent.mechanisms.push_back({"dp-sgd", step_, steps});
   return spent;
 }
 

@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "algorithms/privacy/accountant.h"
+#include "algorithms/privacy/budget_guard.h"
 #include "algorithms/privacy/secure_random.h"
 #include "engine/config/settings.h"
 #include "engine/nn/batched_model.h"
@@ -46,9 +47,10 @@ class PrivacyEngine {
 
   /// Returns is_private(settings). Throws Error(kUsage) if that is true, but the guarantee would not hold.
   static bool enabled(const Settings& settings, const Setup& setup);
-  /// Returns the engine of a run, or null if it is not enabled().
+  /// Returns the engine of a run, or null if it is not enabled(). Every mechanism pays `guard` first. Throws
+  /// Error(kUsage) if that is null.
   static std::unique_ptr<PrivacyEngine> make(const Settings& settings, const Setup& setup,
-                                             std::shared_ptr<Device> device);
+                                             std::shared_ptr<Device> device, std::shared_ptr<BudgetGuard> guard);
 
   // DP-SGD.
 
@@ -56,9 +58,14 @@ class PrivacyEngine {
   struct PoissonBatch {
     std::vector<int64_t> sizes;           ///< [R] samples in each batch
     StridedPtr<const int32_t> positions;  ///< [R, largest size] indices into the shards, padded with 0
+    std::vector<bool> repeats;            ///< [R] whether the step is a repetition, which has no samples
   };
-  /// Draws one batch for each of `workers`. The result is valid until the next call.
+  /// Draws one batch for each of `workers`, for the step that account() has just counted. A worker that has already
+  /// taken this step, because it was ahead when another process failed, does not read its samples again. The result is
+  /// valid until the next call.
   PoissonBatch sample(const std::vector<int64_t>& workers);
+  /// Erases the positions of the last batches.
+  void erase_positions();
   /// Returns the maximum batch size. Larger draws are truncated; their probability is below 1e-20, negligible next to
   /// delta.
   int64_t max_rows() const { return max_rows_; }
@@ -86,12 +93,7 @@ class PrivacyEngine {
   /// Returns whether release() has stored a result in `folder`.
   static bool has_releases(const std::string& folder);
 
-  // Accounting.
-
-  /// Runs before a mechanism is applied to a local worker's samples. It throws to prevent that.
-  using BudgetGuard = std::function<void(int64_t worker, const GaussianMechanism& step)>;
-  /// Sets the guard, through which a site keeps its own account. The step counts below are shared with the server.
-  void set_budget_guard(BudgetGuard guard) { budget_guard_ = std::move(guard); }
+  // Accounting. These counts are shared with the server, so a site relies on its BudgetGuard instead.
 
   /// Accounts one DP-SGD step to each of `workers` in `iteration`.
   void account(const std::vector<int64_t>& workers, int64_t iteration);
@@ -101,6 +103,12 @@ class PrivacyEngine {
   void set_replayed_iterations(int64_t iterations) { replayed_ = iterations; }
   /// Returns the value of set_replayed_iterations().
   int64_t replayed_iterations() const { return replayed_; }
+  /// Notes that workers may be up to `iterations` ahead of the step counts after a failure. spent() includes these
+  /// steps until the run has caught up with them.
+  void account_for_lead(int64_t iterations);
+  /// Treats the next `iterations` as repetitions at a site that rejoins, whose last process may have been that far
+  /// ahead.
+  void skip(int64_t iterations) { skipped_iterations_ = iterations; }
   /// Returns the step counts [N] of the workers, for checkpoints.
   std::vector<int64_t>& steps() { return steps_; }
   /// Returns the most steps that any worker has taken in one iteration, for checkpoints.
@@ -128,10 +136,11 @@ class PrivacyEngine {
   Spent spent() const;
 
  private:
-  PrivacyEngine(const Settings& settings, const Setup& setup, std::shared_ptr<Device> device);
+  PrivacyEngine(const Settings& settings, const Setup& setup, std::shared_ptr<Device> device,
+                std::shared_ptr<BudgetGuard> guard);
 
-  /// Returns the DP-SGD steps of the busiest worker, including replayed ones.
-  int64_t accounted_steps() const;
+  /// Returns the DP-SGD steps of the busiest worker, or `at_least`, plus the replayed ones.
+  int64_t accounted_steps(int64_t at_least = 0) const;
 
   const std::vector<int64_t> shard_sizes_;
   const int64_t batch_;
@@ -146,11 +155,15 @@ class PrivacyEngine {
   Accountant release_cost_;
   int64_t step_limit_ = INT64_MAX;  // follows from privacy.epsilon
   SecureRandom random_;
-  BudgetGuard budget_guard_;
+  const std::shared_ptr<BudgetGuard> guard_;
   std::shared_ptr<Device> device_;
   Buffer<int32_t> positions_;          // [N, max_rows]
+  int64_t drawn_values_ = 0;           // of positions_, in use
   std::vector<int64_t> steps_;         // [N]
   std::vector<int64_t> steps_before_;  // [N], before last_iteration_
+  std::map<int64_t, int64_t> taken_;   // by local worker, the highest step count at which it has read its samples
+  int64_t skipped_iterations_ = 0;
+  int64_t lead_steps_ = 0;  // steps that a worker may have taken before the last failure
   int64_t last_iteration_ = -1;
   int64_t steps_per_iteration_;
   int64_t replayed_ = 0;

@@ -6,7 +6,6 @@
 #include <filesystem>
 
 #include "algorithms/train/fingerprint.h"
-#include "engine/comm/communicator.h"
 #include "engine/io/files.h"
 #include "kernels/error.h"
 
@@ -44,7 +43,7 @@ std::string PrivacyRecord::path() const {
 
 int64_t PrivacyRecord::furthest_iteration() const {
   const World& world = context_.world();
-  return world.iteration() + (world.is_distributed() ? Communicator::kMaxLead + 2 : 0);
+  return world.iteration() + (world.is_distributed() ? kMaxLead : 0);
 }
 
 void PrivacyRecord::write(int64_t iteration) {
@@ -77,12 +76,14 @@ void PrivacyRecord::reserve(double seconds_training) {
                  context_.world().iteration() + context_.privacy()->affordable_iterations()));  // No rank passes this.
 }
 
-void PrivacyRecord::account_for_failure() {
+void PrivacyRecord::account_for_failure(int64_t last_iteration) {
   PrivacyEngine* privacy = context_.privacy();
   if (!privacy) return;
-  privacy->set_replayed_iterations(privacy->replayed_iterations() +
-                                   std::min<int64_t>(Communicator::kMaxLead, privacy->affordable_iterations()));
-  write(std::min(reserved_, context_.world().iteration() + privacy->affordable_iterations()));
+  const int64_t iteration = context_.world().iteration();
+  const int64_t lead =
+      std::max<int64_t>(0, std::min({kMaxLead, last_iteration - iteration, privacy->affordable_iterations()}));
+  privacy->account_for_lead(lead);
+  reached_ = std::max(reached_, iteration + lead);
 }
 
 }  // namespace agon

@@ -14,6 +14,9 @@ namespace agon {
 /// methods do nothing.
 class PrivacyRecord {
  public:
+  /// Bounds the iterations that a rank can have begun beyond those that rank 0 has completed.
+  static constexpr int64_t kMaxLead = Communicator::kMaxLead + 2;
+
   /// Creates the record of a run. `context` must outlive it.
   explicit PrivacyRecord(TrainContext& context) : context_(context) {}
 
@@ -28,10 +31,11 @@ class PrivacyRecord {
   /// Records about ten seconds' worth of iterations in advance, between 1 and 100.
   void reserve(double seconds_training);
   /// Gives back the reserved iterations that did not run, at the end of training.
-  void release() { write(context_.world().iteration()); }
+  void release() { write(std::max(reached_, context_.world().iteration())); }
 
-  /// Accounts for iterations that ranks ahead of rank 0 will replay after a process failure.
-  void account_for_failure();
+  /// Notes that ranks may have been ahead of rank 0 when a process failed. They repeat those iterations without their
+  /// samples, so this costs nothing unless the run stops within them. The run ends at `last_iteration`.
+  void account_for_failure(int64_t last_iteration);
 
  private:
   /// Returns the path of the file, or "" if this rank keeps none.
@@ -44,6 +48,7 @@ class PrivacyRecord {
   TrainContext& context_;
   std::string folder_;
   int64_t reserved_ = 0;  ///< Last iteration that the record covers.
+  int64_t reached_ = 0;   ///< Last iteration that a rank may have run before a failure.
 };
 
 }  // namespace agon

@@ -32,7 +32,8 @@ Dataset blank_dataset(const DataShape& data, int64_t count) {
 double training_flops(Settings settings, const DataShape& data) {
   constexpr double kSeconds = 1.5;
   if (!data.workers.empty()) settings.set_integer("world.workers", std::ssize(data.workers));
-  for (const char* assignment : {"data.partition=iid", "world.ranks=[]", "world.server=auto", "world.transport=host"})
+  for (const char* assignment :
+       {"privacy.epsilon=0", "data.partition=iid", "world.ranks=[]", "world.server=auto", "world.transport=host"})
     settings.set(assignment);
   if (settings.has("algorithm.warm_start")) settings.set("algorithm.warm_start=0");
   const int64_t count =

@@ -198,7 +198,7 @@ struct Trainer::Impl {
     training_time.stop();
     progress.publish_iteration();
     membership.remove_failed_workers(checkpointer.latest());
-    privacy_record.account_for_failure();
+    privacy_record.account_for_failure(iterations);
     // The ranks were interrupted at different points, so all of them must repeat these actions.
     saved = sampled = false;
     evaluated_at = -1;
@@ -374,6 +374,7 @@ void Trainer::resume_from(const std::string& checkpoint) {
 void Trainer::rejoin_at(int64_t iteration) {
   impl_->context.rng().set_iteration(iteration);
   impl_->rejoined_at = iteration;
+  if (PrivacyEngine* privacy = impl_->context.privacy()) privacy->skip(PrivacyRecord::kMaxLead);
 }
 
 Summary Trainer::fit(const std::atomic<bool>& stop) {

@@ -7,6 +7,7 @@ import json
 import os
 import shlex
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -28,6 +29,7 @@ generator = {layers = ["dense 16", "relu", "dense 2"]}
 discriminator = {layers = ["dense 16", "leaky_relu 0.2", "dense heads"]}
 """
 PRIVATE = "--set privacy.noise_multiplier=1.5 --set privacy.max_grad_norm=1 --set privacy.delta=1e-3"
+HOPELESS = "--set privacy.allow_hopeless=true"
 # Each SGD step adds one image to a linear discriminator, and the feedback shows its weights.
 COPYING = """
 run = {iterations = 50, threads = 1, evaluate_every = 0}
@@ -59,11 +61,11 @@ def logged_iteration():
 class Process:
     """Runs agon in the background, with its output in files."""
 
-    def __init__(self, command):
+    def __init__(self, command, prefix=()):
         self.out, self.err = (tempfile.NamedTemporaryFile(dir=".") for _ in range(2))
         environment = {**os.environ, "XDG_STATE_HOME": os.path.abspath("state"), "AGON_CACHE": os.path.abspath("cache"),
                        "CUDA_VISIBLE_DEVICES": ""}
-        self.child = subprocess.Popen([BUILD / "bin/agon", *shlex.split(command)], stdout=self.out, stderr=self.err,
+        self.child = subprocess.Popen([*prefix, BUILD / "bin/agon", *shlex.split(command)], stdout=self.out, stderr=self.err,
                                       env=environment)
 
     def text(self):
@@ -99,8 +101,8 @@ class SitePolicyTest(unittest.TestCase):
         for seed, name in enumerate("ab", 1):
             self.agon(f"data synth ring {name}.safetensors --count 400 --seed {seed}").wait()
 
-    def agon(self, command):
-        process = Process(command)
+    def agon(self, command, prefix=()):
+        process = Process(command, prefix)
         for cleanup in process.out.close, process.err.close, process.kill:
             self.addCleanup(cleanup)
         return process
@@ -113,7 +115,7 @@ class SitePolicyTest(unittest.TestCase):
 
     def recorded_steps(self):
         ledgers = [json.loads(path.read_text()) for path in Path("state/agon/ledger").glob("*.json")]
-        return sum(entry["steps"] for ledger in ledgers for entry in ledger["releases"] if "counts" not in entry)
+        return sum(entry["steps"] for ledger in ledgers for entry in ledger["releases"])
 
     def test_a_site_must_choose_a_policy(self):
         for flags, message in [("", "got neither"), ("--trust-server --max-epsilon 1", "got both"),
@@ -164,17 +166,17 @@ class SitePolicyTest(unittest.TestCase):
 
     def test_a_target_epsilon_fits_the_same_limit_at_the_sites(self):
         for algorithm, more in ("dp-merf", ""), ("dp-gan", "--set algorithm.warm_start=5"):
-            server = self.serve(f"--set privacy.epsilon=1 --set algorithm.name={algorithm} {more}", sites=2, out=algorithm)
+            server = self.serve(f"--set privacy.epsilon=1 {HOPELESS} --set algorithm.name={algorithm} {more}", sites=2, out=algorithm)
             sites = [self.join(f"--max-epsilon 1 --json --ledger {algorithm}-ledger", name) for name in "ab"]
             for site in sites:
                 self.assertEqual(site.result()["iterations"], 40)
                 self.assertTrue(0.99 < site.result()["privacy"]["epsilon"] <= 1, site.result())
             self.assertEqual(server.result()["traffic"]["statistics"]["messages"], 2)
-        self.serve("--set privacy.epsilon=1 --set algorithm.name=dp-merf", out="again")
+        self.serve(f"--set privacy.epsilon=1 {HOPELESS} --set algorithm.name=dp-merf", out="again")
         self.assertIn("would exceed --max-epsilon 1", self.join("--max-epsilon 1 --ledger dp-merf-ledger").wait(2))
 
     def test_dp_merf_needs_a_site_only_for_one_message(self):
-        flags = "--set privacy.epsilon=1 --set algorithm.name=dp-merf --iterations 10000000"
+        flags = f"--set privacy.epsilon=1 {HOPELESS} --set algorithm.name=dp-merf --iterations 10000000"
         server, site = self.serve(flags), self.join("--max-epsilon 1")
         self.assertTrue(wait_until(logged_iteration))
         server.kill()  # before its first checkpoint: the site sends the same message again
@@ -239,15 +241,92 @@ class SitePolicyTest(unittest.TestCase):
         self.serve("--classes cat,dog")
         self.assertIn("expected only the classes cat and dog", self.join("--trust-server").wait(3))
 
-    def test_class_counts_leave_with_noise_and_checksums_not_at_all(self):
+    def test_class_counts_and_checksums_stay_at_a_private_site(self):
         self.serve(PRIVATE).wait_for("waiting for 1 site")
-        for policy in "--trust-server", "--max-epsilon 3", "--max-epsilon 3":
-            self.join(f"{policy} --check").wait()
-        exact, noisy, again = (event["metadata"] for event in events("run/audit.jsonl", "checked"))
-        self.assertEqual(set(exact) - set(noisy), {"checksum", "checksums"})
-        self.assertNotEqual(noisy["workers"], exact["workers"])
-        self.assertEqual(sum(noisy["workers"][0]), 400)
-        self.assertEqual(noisy, again)  # asking again must not average the noise away
+        self.join("--trust-server --check").wait()
+        self.assertEqual(self.join("--max-epsilon 3 --check --json").result()["privacy"]["spent"], 0)
+        exact, private = (event["metadata"] for event in events("run/audit.jsonl", "checked"))
+        self.assertEqual(set(exact) - set(private), {"checksum", "checksums"})
+        self.assertEqual(private["workers"], [[400 // 8] * 8])
+
+    def test_restarts_cannot_spend_more_than_was_agreed(self):
+        """The operator keeps only the run's ID, and starts over shortly before the end."""
+        flags = f"{PRIVATE} --iterations 3000 --set run.checkpoint_every=0"
+        server, site = self.serve(flags), self.join("--max-epsilon 1000 --json")
+        self.assertTrue(wait_until(lambda: logged_iteration() >= 1000))
+        server.kill()
+        for out, more in ("again", ""), ("third", ""), ("fourth", "--max-run-epsilon 100"):
+            os.mkdir(out)
+            shutil.copy("run/.identity", out)
+            server = self.serve(flags, out=out)
+            if out == "again":
+                self.assertLess(site.result()["iterations"], 2400)
+                self.assertIn("the privacy budget (--max-run-epsilon) stopped the run", site.text())
+                self.assertTrue(3280 <= self.recorded_steps() <= 3300, self.recorded_steps())
+            elif not more:  # A new process does not renew the consent.
+                self.assertIn(self.join("--max-epsilon 1000").child.wait(LIMIT), (0, 2, 4))
+                self.assertLessEqual(self.recorded_steps(), 3300)
+            else:
+                self.assertEqual(self.join(f"--max-epsilon 1000 --json {more}").result()["iterations"], 3000)
+            server.kill()
+
+    def test_a_flaky_site_costs_the_others_no_budget(self):
+        # Between two rounds of FedAvg, a site runs ahead of the server, and must repeat those iterations after a failure.
+        flags = f"--set privacy.epsilon=1 {HOPELESS} --set algorithm.name=fl-gan --set algorithm.round_iterations=7"
+        server = self.serve(f"{flags} --iterations 6000", sites=2)
+        honest = self.join("--max-epsilon 1 --json")
+        for failures in 1, 2:
+            flaky = self.join("--trust-server", "b")
+            self.assertTrue(wait_until(lambda: logged_iteration() and server.text().count("worker 1 joined") == failures - 1))
+            honest.child.send_signal(signal.SIGSTOP)
+            flaky.kill()
+            honest.child.send_signal(signal.SIGCONT)
+            self.assertTrue(wait_until(lambda: server.text().count("worker 1 lost") == failures), server.text())
+        self.assertEqual(honest.result()["iterations"], 6000)
+        self.assertLessEqual(self.recorded_steps(), 6000)
+        self.assertEqual(server.result()["privacy"]["mechanisms"][0]["steps"], 6000)
+
+    def test_a_hopeless_run_is_announced_and_refused_before_anything_is_spent(self):
+        flags = "--set privacy.epsilon=1 --set algorithm.name=dp-merf"
+        server = self.serve(flags)
+        server.wait_for("waiting for 1 site")
+        check = self.join("--max-epsilon 1 --check --json")
+        self.assertTrue(check.result()["hopeless"])
+        self.assertIn("400 samples are too few for privacy.epsilon = 1, so expect mostly noise", check.text())
+        for process in self.join("--max-epsilon 1"), server:
+            self.assertIn("privacy.allow_hopeless", process.wait(2))
+        self.assertEqual(self.recorded_steps(), 0)
+        self.serve(f"{flags} {HOPELESS}", out="forced")
+        self.assertRegex(self.join("--max-epsilon 1").wait(), r"(?s)not worth its privacy budget.*saving this site's")
+
+    def test_the_administrator_overrides_flags(self):
+        prefix = ["unshare", "--map-root-user", "--mount", "sh", "-c", 'mount --bind etc /etc && exec "$@"', "sh"]
+        os.makedirs("etc/agon")
+        for name in "ld.so.cache", "alternatives":
+            subprocess.run(["cp", "-a", f"/etc/{name}", "etc"], check=False)
+        if not shutil.which("unshare") or subprocess.run([*prefix, "true"], check=False).returncode != 0:
+            self.skipTest("no mount namespaces here")
+
+        def join(policy, flags):
+            Path("etc/agon/policy.toml").write_text(policy)
+            return self.agon(f"join {self.address} --data a.safetensors --name a --out a --check {flags}", prefix)
+
+        self.serve(PRIVATE).wait_for("waiting for 1 site")
+        strict = f'max_epsilon = 2\nledger = "{os.path.abspath("shared-ledger")}"\nmax_memory_mb = 500\n'
+        for flags, epsilon in ("", 2), ("--trust-server", 2), ("--max-epsilon 9 --ledger mine --delta 1e-3", 2), ("--max-epsilon 1.5", 1.5):
+            self.assertIn("/etc/agon/policy.toml sets", join(strict, flags).wait())
+            event = events("a/audit.jsonl", "check")[-1]
+            self.assertEqual((event["policy"], event["limits"]["memory"]), ({"max_epsilon": epsilon, "delta": 1e-5}, 500 << 20))
+        self.assertEqual((os.path.exists("shared-ledger"), os.path.exists("mine")), (True, False))
+        for policy, message in [('servers = ["x:1"]', "expected a server that"), ("require_tls = true", "requires TLS"),
+                                ("max_epsilom = 1", 'got "max_epsilom"'), ("max_epsilon = 1", "both max_epsilon and ledger"),
+                                ("threads = 'many'", "expected an integer"), ("[", "administrator")]:
+            self.assertIn(message, join(policy, "--trust-server").wait(2))
+
+    def test_the_audit_log_counts_as_disk_space(self):
+        os.mkdir("a")
+        Path("a/audit.jsonl").write_text('{"event": "disconnected"}\n' * 50000)
+        self.assertIn("exceeded --max-disk", self.join("--trust-server --max-disk 1MB").wait(4))
 
     def test_huge_networks_are_refused(self):
         for out, units, flags, message in [("one", 100000, "", "--max-memory is 2"), ("two", 10000, "", "--max-disk is"),

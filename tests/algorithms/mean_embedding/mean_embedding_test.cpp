@@ -138,17 +138,22 @@ TEST(MeanEmbedding, EachWorkerAddsItsOwnNoiseAndSendsOneMessage) {
 
 TEST(MeanEmbedding, ARestartSendsTheSameMessageAtNoCost) {
   const ScratchFolder folder;
-  int releases = 0;
+  struct Counter : BudgetGuard {
+    void spend(int64_t, const GaussianMechanism&) override { ++releases; }
+    int releases = 0;
+  };
+  const auto counter = std::make_shared<Counter>();
   const auto run = [&](const DataSource& data) {
-    Trainer trainer(settings_for(kPrivate), data);
+    Site site = make_site("site", {data.train});
+    site.budget = counter;
+    Trainer trainer(settings_for(kPrivate), sites_data_source({site}, nullptr));
     trainer.set_checkpoint_folder(folder.path());
-    trainer.context().privacy()->set_budget_guard([&](int64_t, const GaussianMechanism&) { ++releases; });
     const Summary summary = trainer.fit();
     for (const std::string& path : list_checkpoints(folder.path())) std::filesystem::remove(path);  // as after a kill
     return std::pair{summary.weights_hash, summary.privacy->epsilon};
   };
   EXPECT_EQ(run(small_data()), run(small_data()));
-  EXPECT_EQ(releases, 1);
+  EXPECT_EQ(counter->releases, 1);
   expect_refused({{"other data",
                    [&] {
                      run(floats(normal_values(3 * kSample.size(), 1), {0, 1, 2}));

@@ -101,6 +101,44 @@ TEST(ClippedSum, EqualsTheClippedGradientsOfSingleSamples) {
   }
 }
 
+/// Remembers the allocations of another device.
+struct AllocationTracker final : Device {
+  std::string name() const override { return inner->name(); }
+  std::string description() const override { return inner->description(); }
+  void* allocate(size_t bytes) override { return blocks.emplace_back(inner->allocate(bytes), bytes).first; }
+  void release(void* memory) noexcept override { inner->release(memory); }
+  void upload(void* to, const void* from, size_t bytes) override { inner->upload(to, from, bytes); }
+  void download(void* to, const void* from, size_t bytes) override { inner->download(to, from, bytes); }
+  void copy(void* to, const void* from, size_t bytes) override { inner->copy(to, from, bytes); }
+  void flush() override { inner->flush(); }
+  void synchronize() override { inner->synchronize(); }
+#define AGON_FORWARD(Operation) \
+  void run(const ops::Operation& operation) override { inner->run(operation); }
+  AGON_OPERATIONS(AGON_FORWARD)
+#undef AGON_FORWARD
+
+  std::shared_ptr<Device> inner = test_device(1);
+  std::vector<std::pair<void*, size_t>> blocks;
+};
+
+TEST(ClippedSum, ErasesTheSamplesAndTheirGradients) {
+  const Case c({"net", R"([{"layer": "conv2d", "filters": 2, "kernel": 1}, "flatten", "dense heads"])", {2, 2, 1}, 3},
+               2);
+  const auto device = std::make_shared<AllocationTracker>();
+  BatchedModel model = make_model(c, device, false);
+  const RealSamples real{*device, c.x};
+  device->blocks.clear();
+  PerSampleClipping clipping(model);
+  EXPECT_GT(squared_norm(clipping.clipped_sum({{3, 2}, 3, std::bind_front(&RealSamples::load, &real)},
+                                              real_loss(*c.network, ops::GanLossKind::kLeastSquares), 1)),
+            0);
+  ASSERT_FALSE(device->blocks.empty());
+  for (const auto& [block, bytes] : device->blocks) {
+    EXPECT_EQ(to_host(*device, static_cast<const uint8_t*>(block), bytes), std::vector<uint8_t>(bytes));
+    EXPECT_FALSE(model.contains(block, 1)) << "it would be releasable";
+  }
+}
+
 /// Returns the distance between the clipped sums with and without sample `removed` of `count`, in units of `clip`.
 double sensitivity(BatchedModel& model, const RealSamples& real, int64_t count, int64_t removed, ops::GanLossKind loss,
                    double clip) {
@@ -490,6 +528,7 @@ TEST(DpSgdStep, PoissonSamplingIsUniformAndIndependent) {
   std::vector<int> times(40);
   double squared_deviations = 0;
   for (int draw = 0; draw < kDraws; ++draw) {
+    context.privacy()->account({1, 3}, draw);
     const PrivacyEngine::PoissonBatch drawn = context.privacy()->sample({1, 3});
     const auto count = static_cast<double>(drawn.sizes[1]);
     for (const int32_t position : to_host(*context.device(), drawn.positions.at(1), drawn.sizes[1]))

@@ -12,6 +12,7 @@ namespace {
 
 constexpr PrivacyBudget kBudget{2, 1e-5};
 constexpr GaussianMechanism kStep{0.02, 1.5};
+const PrivacyLedger::Run kRun{"1f", "test", 1e6};
 
 /// Returns the points `first` to `first` + `count` - 1 of the number line.
 Dataset points(int first, int count) {
@@ -33,7 +34,7 @@ double epsilon_of(int64_t steps) {
 TEST(PrivacyLedger, FollowsTheSamplesAndThePath) {
   const ScratchFolder folder;
   PrivacyLedger ledger(folder.path(), points(0, 1000), "a", kBudget);
-  for (int step = 0; step < 100; ++step) ledger.spend(kStep, "test");
+  for (int step = 0; step < 100; ++step) ledger.spend(kStep, kRun);
   ledger.release_reservation();
   const auto spent = [&](const Dataset& data, const char* path) {
     return PrivacyLedger(folder.path(), data, path, kBudget).epsilon();
@@ -55,7 +56,7 @@ TEST(PrivacyLedger, RecordsBeforeEachStepAndStopsAtTheLimit) {
   EXPECT_GT(epsilon_of(affordable + 1), kBudget.epsilon);
   int64_t steps = 0;
   for (int64_t attempt = 0; attempt < 2 * affordable; ++attempt) try {
-      (attempt % 2 ? one : two).spend(kStep, "test");
+      (attempt % 2 ? one : two).spend(kStep, kRun);
       ASSERT_GE(after_crash.epsilon() + 1e-12, epsilon_of(++steps));
     } catch (const Error& error) {
       ASSERT_NE(std::string(error.what()).find("is used up"), std::string::npos) << error.what();
@@ -69,7 +70,7 @@ TEST(PrivacyLedger, RefusesDamagedFiles) {
   const auto with_file = [&](const char* text) {
     return [&, text] {
       folder.put("other.json", text);
-      ledger.spend(kStep, "test");
+      ledger.spend(kStep, kRun);
     };
   };
   expect_refused(

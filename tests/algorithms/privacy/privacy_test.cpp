@@ -8,6 +8,7 @@
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/context.h"
+#include "algorithms/core/discriminators.h"
 #include "algorithms/train/auto_config.h"
 #include "algorithms/train/checkpoint_files.h"
 #include "engine/comm/threads.h"
@@ -436,6 +437,74 @@ TEST(TargetEpsilon, RejectsBadInputBeforeAnythingIsSpent) {
   bad.push_back({"uncalibrated", [&] { TrainContext(target_settings("md-gan"), data); }, "call auto_config()",
                  ErrorCode::kUsage});
   expect_refused(bad);
+}
+
+/// Counts the steps that it permits.
+struct CountingGuard : BudgetGuard {
+  void spend(int64_t, const GaussianMechanism&) override { ++steps; }
+  int steps = 0;
+};
+
+TEST(BudgetGuard, FollowsTheDataIntoEveryTrainer) {
+  Site site = make_site("a", {canaries().train});
+  const auto guard = std::make_shared<CountingGuard>();
+  site.budget = guard;
+  const DataSource data = sites_data_source({site}, nullptr);
+  for (const int total : {8, 16}) {
+    Trainer(private_settings("md-gan", {}), data).fit();
+    EXPECT_EQ(guard->steps, total);
+  }
+  const TrainContext context(private_settings("md-gan", {}), data);
+  expect_refused(
+      {{"no privacy", [&] { Trainer(settings_for("md-gan"), data); }, "have a privacy budget", ErrorCode::kUsage},
+       {"no guard",
+        [&] { PrivacyEngine::make(context.settings(), context.gan().privacy_setup(), context.device(), nullptr); },
+        "expected a budget guard", ErrorCode::kUsage}});
+}
+
+TEST(BudgetGuard, StopsALoopOfYourOwnAtTheTarget) {
+  const DataSource data = canaries();
+  TrainContext context(Trainer(target_settings("md-gan"), data).settings(), data);
+  Discriminators D(context);
+  for (int step = 0; step < 8; ++step) D.step(0);
+  expect_refused({{"the ninth step", [&] { D.step(0); }, "would exceed privacy.epsilon = 2", ErrorCode::kRun}});
+}
+
+TEST(DpSgd, AWorkerThatWasAheadDoesNotReadItsSamplesAgain) {
+  Site site = make_site("a", {canaries().train});
+  const auto guard = std::make_shared<CountingGuard>();
+  site.budget = guard;
+  TrainContext context(private_settings("md-gan", {}), sites_data_source({site}, nullptr));
+  Discriminators D(context);
+  const auto has_gradient = [&] {
+    std::vector<float> g;
+    D.step(0, [&](BatchedModel& m) { g = to_host<float>(m.device(), m.gradients().data, m.network().parameters()); });
+    return std::ranges::any_of(g, [](float value) { return value != 0; });
+  };
+  for (int step = 0; step < 5; ++step) EXPECT_TRUE(has_gradient());
+  context.privacy()->steps() = {3};  // as after a failure, when rank 0 was two steps behind
+  for (const bool expected : {false, false, true}) EXPECT_EQ(has_gradient(), expected);
+  EXPECT_EQ(guard->steps, 6);
+}
+
+TEST(DpSgd, WorkersSendOnlyReleasableMemory) {
+  const DataSource data = canaries();
+  for (const bool declares : {false, true}) {
+    std::atomic<int> refusals = 0;
+    const auto send = [&](std::shared_ptr<Communicator> processes) {
+      TrainContext context(private_settings("md-gan", {"world.ranks=[1, 1, 1]"}), data, processes);
+      const TensorBuffer own(context.device(), 3, 2, {}), received(context.device(), 3, 2, {});
+      if (declares) context.state().declare_releasable(own);
+      if (!declares && context.world().is_server()) return;  // Nothing will arrive.
+      try {
+        context.world().gather(own, received);
+      } catch (const Error& error) {
+        refusals += std::string(error.what()).find("not releasable") != std::string::npos;
+      }
+    };
+    run_as_processes(2, send);
+    EXPECT_EQ(refusals, declares ? 0 : 1);
+  }
 }
 
 TEST(P2PBatch, SendsTheBytesThatCommStatsCounts) {

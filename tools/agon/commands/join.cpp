@@ -45,6 +45,7 @@ struct JoinArguments {
   Credentials credentials;
   SiteLimits limits;
   std::optional<double> max_epsilon;
+  std::optional<double> max_run_epsilon;
   std::optional<double> delta;
   bool trust_server = false;
   bool check = false;
@@ -69,6 +70,32 @@ std::string state_folder(const char* flag) {
   fail(ErrorCode::kUsage, "expected HOME or XDG_STATE_HOME in the environment, found neither; pass {} DIR", flag);
 }
 
+/// Replaces the arguments that are weaker than the administrator's policy, and says so. Throws Error(kUsage) for a
+/// connection that it forbids.
+void apply_admin_policy(const AdminPolicy& policy, JoinArguments& arguments) {
+  const char* const path = AdminPolicy::kPath;
+  if (!policy.servers.empty() && std::ranges::count(policy.servers, arguments.server) == 0)
+    fail(ErrorCode::kUsage, "expected a server that {} lists ({}), got {}; ask this machine's administrator", path,
+         format_list(policy.servers), arguments.server);
+  if (policy.require_tls && arguments.credentials.certificate.empty())
+    fail(ErrorCode::kUsage, "{} requires TLS; pass --cert, --key and --ca", path);
+  std::vector<std::string> changes;
+  const auto cap = [&](const char* flag, auto& value, const auto& limit) {
+    if (!limit || (std::optional(value).has_value() && value <= *limit)) return;
+    value = *limit;
+    changes.push_back(fmt::format("{} {}", flag, *limit));
+  };
+  if (policy.max_epsilon && std::exchange(arguments.trust_server, false)) changes.push_back("no --trust-server");
+  cap("--max-epsilon", arguments.max_epsilon, policy.max_epsilon);
+  cap("--max-memory", arguments.limits.memory, policy.max_memory);
+  cap("--max-disk", arguments.limits.disk, policy.max_disk);
+  cap("--threads", arguments.limits.threads, policy.threads);
+  if (arguments.delta && policy.max_epsilon) cap("--delta", arguments.delta, std::optional(default_delta(1)));
+  if (policy.ledger && std::exchange(arguments.ledger, *policy.ledger) != *policy.ledger)
+    changes.push_back("--ledger " + *policy.ledger);
+  if (!changes.empty()) print_stderr("agon: {} sets {}\n", path, format_list(changes));
+}
+
 void check_join_arguments(const JoinArguments& arguments, const Address& address) {
   if (arguments.max_epsilon.has_value() == arguments.trust_server)
     fail(ErrorCode::kUsage,
@@ -77,8 +104,10 @@ void check_join_arguments(const JoinArguments& arguments, const Address& address
          arguments.trust_server ? "both" : "neither");
   if (const double epsilon = arguments.max_epsilon.value_or(1); !(epsilon >= 0.01 && epsilon <= 1e6))
     fail(ErrorCode::kUsage, "--max-epsilon is {}, expected 0.01 to 1e6; 1 is strict, and 10 is weak", epsilon);
-  if (arguments.trust_server && (arguments.delta || !arguments.ledger.empty()))
-    fail(ErrorCode::kUsage, "--delta and --ledger apply only with --max-epsilon; remove them");
+  if (const double epsilon = arguments.max_run_epsilon.value_or(1); !(epsilon >= 0.01 && epsilon <= 1e6))
+    fail(ErrorCode::kUsage, "--max-run-epsilon is {}, expected 0.01 to 1e6", epsilon);
+  if (arguments.trust_server && (arguments.delta || arguments.max_run_epsilon || !arguments.ledger.empty()))
+    fail(ErrorCode::kUsage, "--max-run-epsilon, --delta and --ledger apply only with --max-epsilon; remove them");
   if (arguments.credentials.certificate.empty() && !arguments.credentials.insecure && !is_localhost(address.host))
     fail(ErrorCode::kUsage,
          "{} is another machine, which requires TLS; pass --cert, --key and --ca, or --insecure to send everything "
@@ -115,6 +144,13 @@ void warn_about_rare_classes(const DatasetMetadata& site) {
       rare.size(), rare.front(), kMinImages);
 }
 
+/// Returns the size of the audit log in a site's `folder`, in bytes.
+int64_t audit_log_bytes(const std::string& folder) {
+  std::error_code missing;
+  const uintmax_t bytes = std::filesystem::file_size(folder + "/" + kAuditLogFile, missing);
+  return missing ? 0 : static_cast<int64_t>(bytes);
+}
+
 /// Saves the final generator in the site's folder.
 struct GeneratorSaver final : Observer {
   explicit GeneratorSaver(std::string file) : path(std::move(file)) {}
@@ -134,8 +170,9 @@ class SiteSession {
     if (arguments_.max_epsilon) {
       const PrivacyBudget budget = privacy_budget(arguments_, own_.metadata);
       warn_about_rare_classes(own_.metadata);
-      privacy_.emplace(own_, budget,
-                       arguments_.ledger.empty() ? state_folder("--ledger") + "/ledger" : arguments_.ledger, log());
+      privacy_ = PrivacyPolicy::attach(
+          own_, budget, arguments_.max_run_epsilon,
+          arguments_.ledger.empty() ? state_folder("--ledger") + "/ledger" : arguments_.ledger, log());
     } else {
       print_stderr(
           "agon: warning: with --trust-server, the server's operator can reconstruct this site's images unless the run "
@@ -166,9 +203,11 @@ class SiteSession {
     consent_.accept_offer(offer.run_id, offer.settings);
     if (offer.manifest) consent_.accept_manifest(manifest, run.settings);
     arguments_.limits.check(cost);
+    const bool is_hopeless = warn_if_hopeless(run, cost);
     json result = {
         {"site", own_.metadata.site},
         {"fits", true},
+        {"hopeless", is_hopeless},
         {"algorithm", run.settings.text("algorithm.name")},
         {"noise", run.settings.number("privacy.noise_multiplier")},
         {"settings", parse_toml(run.settings.to_toml(), "the run's settings")},
@@ -178,10 +217,11 @@ class SiteSession {
         {"traffic", {{"sent_bytes", std::llround(cost.sent)}, {"received_bytes", std::llround(cost.received)}}}};
     if (cost.delta > 0) result["privacy"] = {{"epsilon", cost.epsilon}, {"delta", cost.delta}};
     if (privacy_) {
-      const PrivacyPolicy::Forecast forecast = forecast_privacy(run.settings, cost, run_folder(offer), /*iteration=*/0);
+      const PrivacyPolicy::Forecast forecast = forecast_privacy(run.settings, cost, offer, /*iteration=*/0);
       result["privacy"] = {{"epsilon", forecast.final},
                            {"delta", privacy_->budget().delta},
                            {"spent", forecast.spent},
+                           {"max_run_epsilon", forecast.run_limit},
                            {"affordable_iterations", forecast.iterations}};
       if (!arguments_.json) fmt::print("privacy    {}\n", describe_forecast(forecast));
     }
@@ -263,21 +303,33 @@ class SiteSession {
   }
 
   std::string describe_forecast(const PrivacyPolicy::Forecast& forecast) const {
-    return fmt::format("epsilon {:.3g} after the run, {:.3g} so far, at most {:g} (--max-epsilon), at delta {:g}",
-                       forecast.final, forecast.spent, privacy_->budget().epsilon, privacy_->budget().delta);
+    return fmt::format(
+        "epsilon {:.3g} after the run, {:.3g} so far, at most {:g} (--max-epsilon), at delta {:g}; with repeated "
+        "iterations, this run alone may spend {:.3g} (--max-run-epsilon)",
+        forecast.final, forecast.spent, privacy_->budget().epsilon, privacy_->budget().delta, forecast.run_limit);
   }
 
-  /// Calls PrivacyPolicy::check(), and warns if the budget ends before the run. `folder` is the run's.
-  PrivacyPolicy::Forecast forecast_privacy(const Settings& settings, SiteCost cost, const std::string& folder,
+  /// Calls PrivacyPolicy::check(), and warns if a limit is reached before the end of the run.
+  PrivacyPolicy::Forecast forecast_privacy(const Settings& settings, const SiteCost& cost, const RunOffer& offer,
                                            int64_t iteration) {
-    if (PrivacyEngine::has_releases(folder)) cost.release_noise = 0;  // sending it again is free
-    const PrivacyPolicy::Forecast forecast = privacy_->check(settings, cost, iteration);
-    if (forecast.iterations < cost.iterations)
+    const PrivacyPolicy::Forecast forecast = privacy_->check(settings, cost, offer.run_id, arguments_.server, iteration,
+                                                             PrivacyEngine::has_releases(run_folder(offer)));
+    if (!forecast.limit.empty())
       print_stderr(
-          "agon: warning: the whole run would need epsilon {:.3g}, so this site will stop by iteration {} of {}; if "
-          "other sites continue, it will not receive the final generator\n",
-          forecast.final, format_count(forecast.iterations), format_count(cost.iterations));
+          "agon: warning: the whole run would need epsilon {:.3g}, so this site will stop by iteration {} of {} ({}); "
+          "if other sites continue, it will not receive the final generator\n",
+          forecast.final, format_count(forecast.iterations), format_count(cost.iterations), forecast.limit);
     return forecast;
+  }
+
+  /// Warns if the sites have too few samples for the run's epsilon, and returns whether they have.
+  static bool warn_if_hopeless(const RunSetup& run, const SiteCost& cost) {
+    if (cost.delta == 0) return false;
+    const double target = run.settings.number("privacy.epsilon");
+    const std::string reason =
+        too_few_samples(run.settings, shape_of(run.data), {target > 0 ? target : cost.epsilon, cost.delta});
+    if (!reason.empty()) print_stderr("agon: warning: this run is not worth its privacy budget: {}\n", reason);
+    return !reason.empty();
   }
 
   void on_accepted(const std::string& payload) {
@@ -313,7 +365,8 @@ class SiteSession {
       log().write("consent", {{"run", offer_->run_id},
                               {"settings_hash", settings_hash(offer_->settings)},
                               {"settings", parse_toml(run.settings.to_toml(), "the run's settings")}});
-      cost_ = estimate_site_cost(run, own_.metadata, /*whole_run=*/privacy_.has_value());
+      cost_ = estimate_site_cost(run, own_.metadata, /*whole_run=*/privacy_ != nullptr);
+      if (privacy_) warn_if_hopeless(run, *cost_);
     }
     arguments_.limits.check(*cost_);
     log().check();
@@ -328,7 +381,8 @@ class SiteSession {
     make_folder(folder);
     std::filesystem::permissions(folder, std::filesystem::perms::owner_all);  // models leak training data
     const Watchdog disk_watchdog(
-        "disk", arguments_.limits.disk, [folder] { return folder_bytes(folder); }, log());
+        "disk", arguments_.limits.disk,
+        [folder, logs = arguments_.out] { return folder_bytes(folder) + audit_log_bytes(logs); }, log());
     consent_.save(folder);
     Trainer trainer(run.settings, run.data, response.processes);
     trainer.set_checkpoint_folder(folder);
@@ -337,10 +391,13 @@ class SiteSession {
     else if (run.resumes)
       trainer.resume();
     std::atomic<bool> budget_ends = false;
+    std::optional<PrivacyPolicy::Permit> permit;
+    std::string limit;
     if (privacy_) {
-      const PrivacyPolicy::Forecast forecast = forecast_privacy(run.settings, *cost_, folder, trainer.iteration());
+      const PrivacyPolicy::Forecast forecast = forecast_privacy(run.settings, *cost_, *offer_, trainer.iteration());
       say("{}", describe_forecast(forecast));
-      privacy_->guard(trainer, forecast, fmt::format("run {} at {}", offer_->run_id, arguments_.server), budget_ends);
+      permit.emplace(*privacy_, trainer, forecast, budget_ends);
+      limit = forecast.limit;
     }
     say("saving this site's checkpoints in {}; keep them until the run has finished", folder);
     if (!trainer.context().gan().discriminator)
@@ -352,7 +409,7 @@ class SiteSession {
     const Summary summary = trainer.fit(budget_ends);
     response.processes->wait_for_root();  // the server may still fail to write the results, and resume later
     set_communicator(local_communicator());
-    report(summary, *run.data.sites, saver->path, summary.interrupted && budget_ends);
+    report(summary, *run.data.sites, saver->path, summary.interrupted && budget_ends ? limit : "");
     return true;
   } catch (const ProcessFailure&) {  // another site failed before training started
     return false;
@@ -363,7 +420,8 @@ class SiteSession {
     return false;
   }
 
-  void report(const Summary& summary, const Sites& sites, const std::string& generator, bool budget_ended) {
+  /// Prints and logs the result. `limit` is the flag that has stopped the run, if any.
+  void report(const Summary& summary, const Sites& sites, const std::string& generator, const std::string& limit) {
     json result = {{"site", own_.metadata.site},
                    {"iterations", summary.iterations},
                    {"interrupted", summary.interrupted},
@@ -374,7 +432,7 @@ class SiteSession {
     log().write("finished", result);
     log().check();
     say("{} after {} iterations; the generator is {}",
-        budget_ended          ? "the privacy budget (--max-epsilon) stopped the run"
+        !limit.empty()        ? fmt::format("the privacy budget ({}) stopped the run", limit)
         : summary.interrupted ? "the server interrupted the run"
                               : "the server finished the run",
         format_count(summary.iterations), generator);
@@ -389,14 +447,16 @@ class SiteSession {
   Site own_;
   const uint64_t checksum_;  // of the data; a private site removes it from own_.metadata
   Consent consent_;
-  std::optional<PrivacyPolicy> privacy_;  // empty with --trust-server
-  std::optional<RunOffer> offer_;         // the latest one
+  std::shared_ptr<PrivacyPolicy> privacy_;  // null with --trust-server
+  std::optional<RunOffer> offer_;           // the latest one
   std::optional<SiteCost> cost_;
 };
 
 void join(JoinArguments arguments) {
   std::signal(SIGPIPE, SIG_IGN);
   Address address = parse_address(arguments.server, arguments.credentials);
+  if (arguments.limits.threads == 0) arguments.limits.threads = std::max(1, available_cores() / 2);
+  apply_admin_policy(AdminPolicy::load(), arguments);
   check_join_arguments(arguments, address);
   if (arguments.max_epsilon) flush_denormals();  // before any thread exists
   if (const std::string cache = cache_folder(); !cache.empty())
@@ -411,7 +471,6 @@ void join(JoinArguments arguments) {
   DatasetMetadata::from_json(own.metadata.to_json());  // validates the names locally
   if (!arguments.quiet) print_stderr("agon: site {} with {}\n", own.metadata.site, describe_site(own.metadata));
   if (arguments.out.empty()) arguments.out = state_folder("--out") + "/sites/" + own.metadata.site;
-  if (arguments.limits.threads == 0) arguments.limits.threads = std::max(1, available_cores() / 2);
   address.log = AuditLog(arguments.out + "/" + kAuditLogFile);
   const std::shared_ptr<Device> device =
       open_device(arguments.device, arguments.limits.threads);  // loads its libraries
@@ -419,6 +478,8 @@ void join(JoinArguments arguments) {
   const Watchdog memory_watchdog(
       "memory", arguments.limits.memory, [before = resident_bytes()] { return resident_bytes() - before; },
       address.log);
+  const Watchdog log_watchdog(
+      "disk", arguments.limits.disk, [&] { return audit_log_bytes(arguments.out); }, address.log);
   try {
     try {
       arguments.check ? session.check() : session.join();
@@ -451,6 +512,11 @@ void add_join(CLI::App& program) {
                    "Take part only with differential privacy, and stop before this dataset has spent epsilon E over "
                    "all runs")
       ->type_name("E");
+  command
+      ->add_option("--max-run-epsilon", arguments->max_run_epsilon,
+                   "Epsilon that this run alone may spend, over all restarts (default: what it plans, with 10% more "
+                   "steps for iterations that are repeated after a crash)")
+      ->type_name("E");
   command->add_flag("--trust-server", arguments->trust_server,
                     "Take part without a privacy budget; the server's operator can then reconstruct the images");
   command
@@ -472,7 +538,8 @@ void add_join(CLI::App& program) {
   };
   add_size("--max-memory", arguments->limits.memory,
            "Memory that the run may use in addition to the dataset (default: 2GB)");
-  add_size("--max-disk", arguments->limits.disk, "Disk space for the run's checkpoints and generator (default: 512MB)");
+  add_size("--max-disk", arguments->limits.disk,
+           "Disk space for the run's checkpoints, its generator and the audit log (default: 512MB)");
   command->add_option("--threads", arguments->limits.threads, "Number of CPU threads (default: half of the cores)")
       ->check(CLI::Range(1, 4096).description(""))
       ->type_name("N");
@@ -495,7 +562,7 @@ void add_join(CLI::App& program) {
   add_read_options(*command, arguments->reading);
   command->footer(
       "Either --max-epsilon or --trust-server is required. Ctrl-C leaves the run, which continues without this "
-      "site.\n\n"
+      "site.\nIf /etc/agon/policy.toml exists, it overrides weaker flags.\n\n"
       "Examples:\n"
       "  agon join server.example.org:7000 --data xrays.safetensors --max-epsilon 3 --check \\\n"
       "    --cert site-1.crt --key site-1.key --ca ca.crt");

@@ -13,6 +13,8 @@
 
 #include "algorithms/train/fingerprint.h"
 #include "algorithms/train/plan.h"
+#include "algorithms/train/privacy_record.h"
+#include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "tools/agon/common/format.h"
@@ -136,8 +138,9 @@ Watchdog::Watchdog(const char* resource, int64_t limit, std::function<int64_t()>
         for (; !stop.stop_requested(); std::this_thread::sleep_for(std::chrono::milliseconds(20))) {
           if (used() <= limit) continue;
           const std::string reason = fmt::format(
-              "the run has exceeded --max-{} ({}); raise it, or ask the server's operator for smaller networks",
-              resource, format_bytes(static_cast<double>(limit)));
+              "the run has exceeded --max-{} ({}); raise it{}, or ask the server's operator for smaller networks",
+              resource, format_bytes(static_cast<double>(limit)),
+              resource == std::string_view("disk") ? ", archive the audit log" : "");
           log.write("refused", {{"reason", reason}});
           print_stderr("agon: {}\n", reason);
           std::_Exit(static_cast<int>(ErrorCode::kRun));
@@ -151,14 +154,21 @@ void flush_denormals() {
 #endif
 }
 
-PrivacyPolicy::PrivacyPolicy(Site& site, PrivacyBudget budget, const std::string& folder, AuditLog log)
-    : budget_(budget), log_(std::move(log)), sizes_(sizes_of(site.metadata.workers)) {
+std::shared_ptr<PrivacyPolicy> PrivacyPolicy::attach(Site& site, PrivacyBudget budget,
+                                                     std::optional<double> max_run_epsilon, const std::string& folder,
+                                                     AuditLog log) {
+  const std::shared_ptr<PrivacyPolicy> policy(new PrivacyPolicy(budget, max_run_epsilon, std::move(log)));
   DatasetMetadata& metadata = site.metadata;
-  for (size_t n = 0; n < site.data.size(); ++n)
-    metadata.workers[n] = ledgers_.emplace_back(folder, site.data[n], site.paths.at(n), budget)
-                              .noisy_class_counts(metadata.classes, metadata.workers[n]);
+  policy->sizes_ = sizes_of(metadata.workers);
+  for (size_t n = 0; n < site.data.size(); ++n) {
+    policy->ledgers_.emplace_back(folder, site.data[n], site.paths.at(n), budget);
+    std::vector<int64_t>& counts = metadata.workers[n];
+    for (int64_t y = 0; y < std::ssize(counts); ++y) counts[y] = (policy->sizes_[n] + y) / std::ssize(counts);
+  }
   metadata.checksum = 0;
   std::ranges::fill(metadata.checksums, 0);
+  site.budget = policy;
+  return policy;
 }
 
 void PrivacyPolicy::require_mechanism(const Settings& settings) const {
@@ -169,53 +179,79 @@ void PrivacyPolicy::require_mechanism(const Settings& settings) const {
          budget_.epsilon);
 }
 
-PrivacyPolicy::Forecast PrivacyPolicy::check(const Settings& settings, const SiteCost& cost, int64_t iteration) {
+PrivacyPolicy::Forecast PrivacyPolicy::check(const Settings& settings, const SiteCost& cost, const std::string& run_id,
+                                             const std::string& server, int64_t iteration, bool has_released) {
   require_mechanism(settings);
   const double noise = settings.number("privacy.noise_multiplier");
   const double per_iteration = static_cast<double>(cost.private_steps) / static_cast<double>(cost.iterations);
   const int64_t remaining = std::max<int64_t>(0, cost.iterations - iteration);
   const int64_t steps = std::llround(per_iteration * static_cast<double>(remaining));
-  const Accountant release = cost.release_noise > 0 ? Accountant(1, cost.release_noise) : Accountant();
+  const auto allowance = static_cast<int64_t>(std::ceil(kCrashAllowance * static_cast<double>(cost.private_steps)));
+  const GaussianMechanism release{1, cost.release_noise};
+  const Accountant release_cost = cost.release_noise > 0 ? Accountant(1, cost.release_noise) : Accountant();
+  const bool releases = cost.release_noise > 0 && !has_released;  // Sending it again is free.
+  const Accountant before_steps = releases ? release_cost : Accountant();
   Forecast forecast{.iterations = cost.iterations};
+  runs_.clear();
   for (size_t n = 0; n < ledgers_.size(); ++n) {
+    PrivacyLedger& ledger = ledgers_[n];
     const GaussianMechanism step{settings.number("algorithm.batch_size") / static_cast<double>(sizes_[n]), noise};
-    forecast.spent = std::max(forecast.spent, ledgers_[n].epsilon());
-    forecast.final =
-        std::max(forecast.final, ledgers_[n].epsilon(Accountant(release).compose({step.sample_rate, noise}, steps)));
-    if (cost.release_noise > 0 && ledgers_[n].epsilon(release) > budget_.epsilon)
-      forecast.iterations = 0;
-    else if (const int64_t affordable = ledgers_[n].affordable_steps(step, release); affordable < steps)
-      forecast.iterations = std::min(forecast.iterations,
-                                     iteration + static_cast<int64_t>(static_cast<double>(affordable) / per_iteration));
+    const Accountant step_cost(step.sample_rate, noise);
+    const double planned =
+        Accountant(release_cost).compose(step_cost, cost.private_steps + allowance).epsilon(budget_.delta);
+    const PrivacyLedger::Run& run = runs_.emplace_back(PrivacyLedger::Run{
+        run_id, fmt::format("run {} at {}", run_id, server), max_run_epsilon_.value_or(planned * (1 + 1e-9))});
+    forecast.spent = std::max(forecast.spent, ledger.epsilon());
+    forecast.final = std::max(forecast.final, ledger.epsilon(Accountant(before_steps).compose(step_cost, steps)));
+    forecast.run_limit = std::max(forecast.run_limit, run.max_epsilon);
+    const auto apply = [&](const char* flag, const auto& steps_left) {
+      int64_t last = cost.iterations;
+      if (releases && steps_left(release, Accountant()) == 0)
+        last = 0;
+      else if (const int64_t left = steps_left(step, before_steps); left < steps)
+        last = iteration + static_cast<int64_t>(static_cast<double>(left) / per_iteration);
+      if (last >= forecast.iterations) return;
+      forecast.iterations = last;
+      forecast.limit = flag;
+    };
+    apply("--max-epsilon",
+          [&](const auto& mechanism, const auto& first) { return ledger.affordable_steps(mechanism, first); });
+    apply("--max-run-epsilon",
+          [&](const auto& mechanism, const auto& first) { return ledger.consented_steps(mechanism, run, first); });
   }
-  if (remaining > 0 && forecast.iterations <= iteration)
+  if (remaining == 0 || forecast.iterations > iteration) return forecast;
+  if (forecast.limit == "--max-run-epsilon")
     fail(ErrorCode::kUsage,
-         "this site's data have spent epsilon {:.4g}, and one iteration of the run would exceed --max-epsilon {:g} "
-         "(the whole run needs {:.4g} at delta {:g}); the ledger is {}",
-         forecast.spent, budget_.epsilon, forecast.final, budget_.delta, ledgers_.front().path());
-  return forecast;
+         "this site agreed to spend epsilon {:.4g} on this run, and one more iteration would exceed that; the rest of "
+         "the "
+         "run would bring its total from {:.4g} to {:.4g}; to allow that, join again with a larger --max-run-epsilon",
+         forecast.run_limit, forecast.spent, forecast.final);
+  fail(ErrorCode::kUsage,
+       "this site's data have spent epsilon {:.4g}, and one iteration of the run would exceed --max-epsilon {:g} "
+       "(the whole run needs {:.4g} at delta {:g}); the ledger is {}",
+       forecast.spent, budget_.epsilon, forecast.final, budget_.delta, ledgers_.front().path());
 }
 
-void PrivacyPolicy::guard(Trainer& trainer, const Forecast& forecast, const std::string& purpose,
-                          std::atomic<bool>& stop) {
-  require_mechanism(trainer.settings());
-  const bool ends_early = forecast.iterations < trainer.settings().integer("run.iterations");
+PrivacyPolicy::Permit::Permit(PrivacyPolicy& policy, const Trainer& trainer, const Forecast& forecast,
+                              std::atomic<bool>& stop)
+    : policy_(policy), trainer_(trainer), stop_(stop) {
   // A stop request takes effect when the fastest rank has received it.
-  const int64_t stop_at = ends_early ? forecast.iterations - Communicator::kMaxLead - 2 : INT64_MAX;
-  const Membership& membership = trainer.context().membership();
-  int64_t first = 0;
-  while (membership.rank_of(first) != trainer.context().world().processes().rank()) ++first;
-  trainer.context().privacy()->set_budget_guard(
-      [this, &trainer, &stop, first, stop_at, purpose](int64_t worker, const GaussianMechanism& step) {
-        PrivacyLedger& ledger = ledgers_.at(worker - first);
-        if (trainer.iteration() >= stop_at) stop = true;
-        if (!ledger.spend(step, purpose)) return;
-        log_.write("privacy", {{"iteration", trainer.iteration()},
-                               {"worker", worker},
-                               {"epsilon", ledger.epsilon()},
-                               {"delta", budget_.delta}});
-        log_.check();
-      });
+  if (!forecast.limit.empty()) stop_at_ = forecast.iterations - PrivacyRecord::kMaxLead;
+  const TrainContext& context = trainer.context();
+  while (context.membership().rank_of(first_worker_) != context.world().processes().rank()) ++first_worker_;
+  policy.permit_ = this;
+}
+
+void PrivacyPolicy::spend(int64_t worker, const GaussianMechanism& mechanism) {
+  if (!permit_)
+    fail(ErrorCode::kRun, "a mechanism was about to read this site's data before the site agreed to the run");
+  const int64_t n = worker - permit_->first_worker_, iteration = permit_->trainer_.iteration();
+  if (iteration >= permit_->stop_at_) permit_->stop_ = true;
+  PrivacyLedger& ledger = ledgers_.at(n);
+  if (!ledger.spend(mechanism, runs_.at(n))) return;
+  log_.write("privacy",
+             {{"iteration", iteration}, {"worker", worker}, {"epsilon", ledger.epsilon()}, {"delta", budget_.delta}});
+  log_.check();
 }
 
 double PrivacyPolicy::settle() {
@@ -223,6 +259,42 @@ double PrivacyPolicy::settle() {
   for (PrivacyLedger& ledger : ledgers_) ledger.release_reservation();
   for (PrivacyLedger& ledger : ledgers_) epsilon = std::max(epsilon, ledger.epsilon());
   return epsilon;
+}
+
+AdminPolicy AdminPolicy::load() try {
+  std::error_code error;
+  if (std::filesystem::symlink_status(kPath, error).type() == std::filesystem::file_type::not_found) return {};
+  AdminPolicy policy;
+  const UntrustedJson file(parse_toml(read_text(kPath), kPath), kPath);
+  constexpr int64_t kMaxMebibytes = int64_t{1} << 40;
+  for (const auto& [key, value] : file.members()) {
+    if (key == "max_epsilon")
+      policy.max_epsilon = value.number(0.01, 1e6);
+    else if (key == "ledger")
+      policy.ledger = value.text(4096);
+    else if (key == "max_memory_mb")
+      policy.max_memory = value.integer(1, kMaxMebibytes) << 20;
+    else if (key == "max_disk_mb")
+      policy.max_disk = value.integer(1, kMaxMebibytes) << 20;
+    else if (key == "threads")
+      policy.threads = static_cast<int>(value.integer(1, 4096));
+    else if (key == "require_tls")
+      policy.require_tls = value.flag();
+    else if (key == "servers")
+      for (const UntrustedJson& server : value.list(1, 1000)) policy.servers.push_back(server.text(300));
+    else
+      fail(ErrorCode::kUsage,
+           "expected max_epsilon, ledger, max_memory_mb, max_disk_mb, threads, require_tls or "
+           "servers, got \"{}\" in {}",
+           key, kPath);
+  }
+  if (policy.ledger && !policy.ledger->starts_with('/')) file.at("ledger").reject("an absolute path");
+  // With a ledger of their own choice, users could start every run from zero.
+  if (policy.max_epsilon.has_value() != policy.ledger.has_value())
+    fail(ErrorCode::kUsage, "expected both max_epsilon and ledger in {}, or neither", kPath);
+  return policy;
+} catch (const Error& error) {
+  fail(ErrorCode::kUsage, "{}; ask this machine's administrator to fix the policy", error.what());
 }
 
 }  // namespace agon::cli

@@ -10,6 +10,7 @@
 #include <string>
 #include <thread>
 
+#include "algorithms/privacy/budget_guard.h"
 #include "algorithms/privacy/ledger.h"
 #include "algorithms/train/registration.h"
 #include "algorithms/train/trainer.h"
@@ -49,7 +50,7 @@ struct SiteCost {
   double received = 0;        ///< bytes over the whole run
   int64_t iterations = 0;     ///< run.iterations
   int64_t private_steps = 0;  ///< DP-SGD steps of a worker over the whole run; 0 without DP-SGD
-  double release_noise = 0;   ///< noise multiplier of a worker's one release; 0 if there is none, or if it was made
+  double release_noise = 0;   ///< noise multiplier of a worker's one release; 0 if there is none
   double epsilon = 0;         ///< of this run alone, at its worker with the fewest samples
   double delta = 0;           ///< privacy.delta; 0 without differential privacy
 };
@@ -60,7 +61,7 @@ SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own, boo
 /// Holds the resources that a site grants a run.
 struct SiteLimits {
   int64_t memory = int64_t{2} << 30;  ///< bytes, in addition to the dataset
-  int64_t disk = int64_t{512} << 20;  ///< bytes
+  int64_t disk = int64_t{512} << 20;  ///< bytes, for the run's folder and the audit log
   int threads = 0;                    ///< 0: half of the available cores
 
   /// Throws Error(kUsage) if `cost` exceeds a limit.
@@ -87,12 +88,17 @@ class Watchdog {
 /// 2015).
 void flush_denormals();
 
-/// Enforces --max-epsilon: lets only accounted Gaussian mechanisms read a site's data.
-class PrivacyPolicy {
+/// Enforces --max-epsilon and --max-run-epsilon: lets only accounted Gaussian mechanisms read a site's data.
+class PrivacyPolicy final : public BudgetGuard {
  public:
-  /// Opens a ledger in `folder` for each dataset of `site`. Replaces the class counts in its metadata with noisy ones,
-  /// and removes the checksums. Throws like PrivacyLedger.
-  PrivacyPolicy(Site& site, PrivacyBudget budget, const std::string& folder, AuditLog log);
+  /// Bounds the DP-SGD steps that a run may repeat after crashes, as a fraction of those that it plans.
+  static constexpr double kCrashAllowance = 0.1;
+
+  /// Opens a ledger in `folder` for each dataset of `site`, and becomes its Site::budget. Removes the checksums from
+  /// its metadata, and spreads each worker's samples evenly over the classes, because private runs use only the totals.
+  /// Without `max_run_epsilon`, a run may spend what it plans, plus kCrashAllowance. Throws like PrivacyLedger.
+  static std::shared_ptr<PrivacyPolicy> attach(Site& site, PrivacyBudget budget, std::optional<double> max_run_epsilon,
+                                               const std::string& folder, AuditLog log);
 
   /// Throws Error(kUsage) unless `settings` turn on differential privacy.
   void require_mechanism(const Settings& settings) const;
@@ -101,15 +107,34 @@ class PrivacyPolicy {
   struct Forecast {
     double spent = 0;        ///< epsilon so far
     double final = 0;        ///< epsilon after the whole run
-    int64_t iterations = 0;  ///< last iteration that the budget allows
+    double run_limit = 0;    ///< the most that this run alone may spend, with repeated iterations
+    int64_t iterations = 0;  ///< last iteration that the limits allow
+    std::string limit = {};  ///< the flag that ends the run early; empty if none does
   };
-  /// Returns the forecast for a run that has completed `iteration`. Throws Error(kUsage) if the run is not
-  /// private, or if the budget does not allow a single iteration.
-  Forecast check(const Settings& settings, const SiteCost& cost, int64_t iteration);
+  /// Sets the limits of the run `run_id`, and returns the forecast for when it has completed `iteration`. Throws
+  /// Error(kUsage) if the run is not private, or if the limits do not allow a single iteration.
+  ///   has_released: the run's one release has been made;  server: for the ledger's reader
+  Forecast check(const Settings& settings, const SiteCost& cost, const std::string& run_id, const std::string& server,
+                 int64_t iteration, bool has_released);
 
-  /// Makes every mechanism of `trainer` pay first. Sets `stop` shortly before the budget ends, and makes the step
-  /// throw Error(kRun) when it has. `purpose` is as in PrivacyLedger::spend().
-  void guard(Trainer& trainer, const Forecast& forecast, const std::string& purpose, std::atomic<bool>& stop);
+  /// Lets the mechanisms of a trainer run while it exists. At other times spend() refuses everything.
+  class Permit {
+   public:
+    /// Permits the steps of `trainer`, which check() has returned `forecast` for.
+    Permit(PrivacyPolicy& policy, const Trainer& trainer, const Forecast& forecast, std::atomic<bool>& stop);
+    ~Permit() { policy_.permit_ = nullptr; }
+    Permit(const Permit&) = delete;
+
+   private:
+    friend class PrivacyPolicy;
+    PrivacyPolicy& policy_;
+    const Trainer& trainer_;
+    std::atomic<bool>& stop_;  // set shortly before a limit is reached
+    int64_t stop_at_ = INT64_MAX;
+    int64_t first_worker_ = 0;
+  };
+  /// Writes the step to the ledger. Throws Error(kRun) without a Permit, or if a limit does not allow the step.
+  void spend(int64_t worker, const GaussianMechanism& mechanism) override;
   /// Gives back the steps that were reserved but not taken, and returns the epsilon spent.
   double settle();
 
@@ -117,10 +142,32 @@ class PrivacyPolicy {
   const PrivacyBudget& budget() const { return budget_; }
 
  private:
+  PrivacyPolicy(PrivacyBudget budget, std::optional<double> max_run_epsilon, AuditLog log)
+      : budget_(budget), max_run_epsilon_(max_run_epsilon), log_(std::move(log)) {}
+
   const PrivacyBudget budget_;
+  const std::optional<double> max_run_epsilon_;
   const AuditLog log_;
-  std::vector<int64_t> sizes_;         // [local workers]
-  std::deque<PrivacyLedger> ledgers_;  // [local workers]
+  std::vector<int64_t> sizes_;            // [local workers]
+  std::deque<PrivacyLedger> ledgers_;     // [local workers]
+  std::vector<PrivacyLedger::Run> runs_;  // [local workers]
+  const Permit* permit_ = nullptr;
+};
+
+/// Holds what a machine's administrator requires of every `agon join`. Flags can only be stricter.
+struct AdminPolicy {
+  /// Names the file. No flag or variable changes it.
+  static constexpr const char* kPath = "/etc/agon/policy.toml";
+  /// Reads the file, or returns an empty policy if there is none. Throws Error(kUsage) if it is unreadable or invalid.
+  static AdminPolicy load();
+
+  std::optional<double> max_epsilon;  ///< also rules out --trust-server, and a --delta above the default
+  std::optional<std::string> ledger;  ///< the only folder
+  std::optional<int64_t> max_memory;  ///< bytes
+  std::optional<int64_t> max_disk;    ///< bytes
+  std::optional<int> threads;         ///< the most
+  std::vector<std::string> servers;   ///< the only HOST:PORTs; empty: any
+  bool require_tls = false;           ///< also on this machine
 };
 
 }  // namespace agon::cli

@@ -78,6 +78,7 @@ set(AGON_PUBLIC_HEADERS
     algorithms/multi_discriminator/swaps.h
     algorithms/presets/presets.h
     algorithms/privacy/accountant.h
+    algorithms/privacy/budget_guard.h
     algorithms/privacy/privacy_engine.h
     algorithms/privacy/secure_random.h
     algorithms/train/conformance.h

@@ -104,7 +104,7 @@ def join(server: str, images: Any, labels: Any = None, *, max_epsilon: float | N
         labels: Their labels [N].
         max_epsilon: Take part only with differential privacy, and stop before the data have spent this epsilon.
         trust_server: Take part without a privacy budget; the server's operator can then reconstruct the images.
-            Exactly one of `max_epsilon` and `trust_server` is required.
+            Exactly one of `max_epsilon` and `trust_server` is required, unless the machine has a policy.
         **options: Flags of `agon join`, such as `cert`, `key`, `ca`, `out` and `check=True`. To resume a run later,
             a site with arrays needs a `name` or a certificate.
 
