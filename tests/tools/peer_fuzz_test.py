@@ -1,0 +1,489 @@
+#!/usr/bin/python3
+"""Structure-aware fuzzing of a whole `agon join` and a whole `agon serve`. CI also runs it under the sanitizers.
+
+    peer_fuzz_test.py BUILD [TEST...]     a folder with bin/agon
+
+To play the server, the fuzzer records honest runs with starts, swaps, checkpoints, failures, rejoins and resumes, and
+replays them to a site with mutated JSON, integers, tensors and control frames, or with invented failures and rejoins.
+To play a site, it mutates the frames of a real one. AGON_FUZZ_CASES is the number of cases for each recording, and
+AGON_FUZZ_SEED their seed.
+"""
+import collections
+import concurrent.futures
+import contextlib
+import copy
+import json
+import os
+import random
+import re
+import shutil
+import socket
+import struct
+import subprocess
+import tempfile
+import time
+import unittest
+from pathlib import Path
+
+from protocol_test import BUILD, LIMIT, call, grpc, serialize, wire
+
+CASES = int(os.environ.get("AGON_FUZZ_CASES", 5))
+SEED = os.environ.get("AGON_FUZZ_SEED", "1")
+
+SMALL = """
+run = {threads = 1, evaluate_every = 0, sample_every = 0, iterations = 60, log_every = 20, checkpoint_every = 10, keep_checkpoints = 99}
+world.timeout = 60
+algorithm.batch_size = 8
+gan.latent_dim = 4
+generator.layers = ["dense 8", "relu", "dense 2"]
+discriminator.layers = ["dense 40", "leaky_relu 0.2", "dense heads"]
+"""
+PRIVATE = ["privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=1e-5"]
+SWAPS = ["algorithm.swap_epochs=0.2", "algorithm.swap_optimizer_state=transfer"]
+SCENARIOS = {
+    "swaps": PRIVATE + SWAPS + ["algorithm.compress_feedback=top-k"],
+    "roaming": PRIVATE + SWAPS + ["algorithm.discriminators=1"],
+    "unscreened": PRIVATE + SWAPS + ["world.screening=off"],
+    "async": PRIVATE + SWAPS + ["algorithm.name=md-gan-async"],
+    "fedavg": PRIVATE + ["algorithm.name=fl-gan", "algorithm.round_iterations=4"],
+    "dp-gan": PRIVATE + ["algorithm.name=dp-gan", "algorithm.warm_start=2", "algorithm.frequencies=8",
+                         "privacy.embedding_noise_multiplier=1"],
+    "fegan": ["algorithm.name=fegan", "algorithm.round_iterations=4"],
+}
+WORKERS = {"a": [0, 1], "b": [2]}
+CHECKPOINT_STATUS_BYTES = 512  # one more message, the end of a barrier, completes the checkpoint
+# A sanitizer has fired, or something got past the boundary and was stopped only by a later barrier.
+FAULT = re.compile("Sanitizer|runtime error:|replica index out of range|not releasable|internal error|threw \"|"
+                   "json\\.exception|_M_range_check|terminate called")
+INTEGERS = [-1, 0, 1, 2, 3, 4, 255, 10**6, 2**31 - 1, 2**31, 2**53, 2**63 - 1, -2**63]
+
+Message = collections.namedtuple("Message", "peer generation data")
+TRAINING = object()  # in a transcript: the site has reported its first iteration
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + LIMIT
+    while not condition():
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.01)
+
+
+class Agon:
+    """A process in `folder`, with its output in a file."""
+
+    def __init__(self, stack, folder, name, *words):
+        self.path = folder / f"{name}.log"
+        with open(self.path, "w") as log:
+            self.process = subprocess.Popen([BUILD / "bin/agon", *map(str, words)], cwd=folder, stdout=log, stderr=log,
+                                            env=dict(os.environ, XDG_STATE_HOME=str(folder / "state")))
+        stack.callback(self.kill)
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
+    def log(self):
+        return self.path.read_text(errors="replace")
+
+    def exit_code(self):
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            return self.process.wait(LIMIT)
+        raise AssertionError(f"{self.path.stem} hangs:\n{self.log()}")
+
+    def wait_until_idle(self):
+        """Returns when the process has ended, or when all its threads have slept for a while."""
+        def is_idle():
+            with contextlib.suppress(OSError):
+                threads = Path(f"/proc/{self.process.pid}/task").glob("*/stat")
+                return all(path.read_text().rpartition(")")[2].split()[0] == "S" for path in threads)
+
+        polls = collections.deque(maxlen=4)
+        wait_until(lambda: self.process.poll() is not None or (polls.append(is_idle()) or sum(polls) == 4))
+
+
+def listen(stack, handler):
+    """Serves the coordinator's method with `handler`, and returns the port."""
+    method = grpc.stream_stream_rpc_method_handler(handler, wire.ClientFrame.FromString, serialize)
+    server = grpc.server(concurrent.futures.ThreadPoolExecutor(4),
+                         [grpc.method_handlers_generic_handler("agon.wire.Coordinator", {"Run": method})],
+                         options=[("grpc.so_reuseport", 0)])
+    port = server.add_insecure_port("127.0.0.1:0")
+    server.start()
+    stack.callback(server.stop, 0)
+    return port
+
+
+def relay(stack, port, up=iter, down=iter):
+    """Returns the port of a relay to `port`. `up` and `down` rewrite the streams of frames."""
+    def handler(requests, context):
+        responses = call(port, up(requests))
+        context.add_callback(responses.cancel)
+        try:
+            yield from down(responses)
+        except grpc.RpcError as error:
+            context.abort(error.code(), error.details())
+    return listen(stack, handler)
+
+
+class Federation:
+    """The folder of a server and its sites."""
+
+    def __init__(self, stack, scenario):
+        self.stack, self.settings = stack, SCENARIOS[scenario]
+        self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        (self.folder / "small.toml").write_text(SMALL)
+        reserved = stack.enter_context(socket.socket())  # keeps other tests from being given the port
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("127.0.0.1", 0))
+        self.port = reserved.getsockname()[1]
+
+    def serve(self, *words, sites=2):
+        sets = [word for setting in self.settings for word in ("--set", setting)]
+        return Agon(self.stack, self.folder, "server", "serve", "small.toml", "--sites", sites, "--listen",
+                    f"127.0.0.1:{self.port}", "--out", "run", "--json", *sets, *words)
+
+    def join(self, name, port=None, folder=None, stack=None):
+        private = ["--max-epsilon", 1000, "--max-run-epsilon", 1000, "--ledger", f"{name}/ledger"]
+        policy = private if PRIVATE[0] in self.settings else ["--trust-server"]
+        return Agon(stack or self.stack, folder or self.folder, name, "join", f"127.0.0.1:{port or self.port}", "--data",
+                    DATA / name, "--name", name, "--out", name, "--device", "cpu", "--threads", 1, *policy)
+
+    def checkpoint_state(self, iteration):
+        file = (self.folder / f"run/checkpoints/iteration-{iteration:09}.safetensors").read_bytes()
+        header = json.loads(file[8:8 + struct.unpack_from("<Q", file)[0]])
+        description = json.loads(header["__metadata__"]["description"])
+        return {key: description[key] for key in ("iteration", "living", "hosts", "journal", "algorithm")}
+
+
+class Recording:
+    """What one connection of a site has received, and the site's folder before it."""
+
+    def __init__(self, federation, site, on_checkpoint=lambda recording: None):
+        self.federation, self.site, self.items, self.held = federation, site, [], None
+        self.before = Path(federation.stack.enter_context(tempfile.TemporaryDirectory()))
+        if (federation.folder / site).exists():
+            shutil.copytree(federation.folder / site, self.before / site)
+        self.state = None  # of the server at the first checkpoint
+
+        def up(frames):
+            for frame in frames:
+                if frame.HasField("progress") and TRAINING not in self.items:
+                    self.items.append(TRAINING)
+                yield frame
+
+        def down(frames):
+            for frame in frames:
+                if self.held is not None and frame.HasField("data"):
+                    self.held.append(frame)
+                    continue
+                batch = [frame]
+                if self.held is not None and frame.decision.rejoined:
+                    batch, self.held = [frame, *self.held], None
+                for passed in batch:
+                    if passed.HasField("data"):
+                        self.items += [Message(passed.data.peer, passed.data.generation, chunk) for chunk in passed.data.chunks]
+                    elif not passed.HasField("heartbeat"):
+                        self.items.append(passed)
+                    yield passed
+                if any(len(chunk) == CHECKPOINT_STATUS_BYTES for chunk in frame.data.chunks):
+                    on_checkpoint(self)
+
+        self.process = federation.join(site, relay(federation.stack, federation.port, up, down))
+
+    def replay(self, items):
+        """Plays the server with `items`. Returns the site's exit code and output, and the messages that it has sent."""
+        sent, calls = [], []
+
+        def read(requests):
+            with contextlib.suppress(grpc.RpcError):
+                for frame in requests:
+                    sent.extend(frame.data.chunks)
+
+        def play(requests, context):
+            calls.append(context)
+            if len(calls) == 1:
+                readers.submit(read, requests)
+                yield from frames_of(items, lambda: site.wait_until_idle())
+                site.wait_until_idle()
+            context.abort(grpc.StatusCode.PERMISSION_DENIED, "the fuzzer has ended")
+
+        with concurrent.futures.ThreadPoolExecutor(1) as readers, contextlib.ExitStack() as stack:
+            folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            shutil.copytree(self.before, folder, dirs_exist_ok=True)
+            site = self.federation.join(self.site, listen(stack, play), folder, stack)
+            code = site.exit_code()
+            last = json.loads((folder / self.site / "audit.jsonl").read_text().splitlines()[-1])
+            return code, site.log(), sent, last
+
+
+def frames_of(items, wait_for_site):
+    """Yields the frames of a transcript. Decisions are sent as early as possible, so that timing does not matter."""
+    def is_kind(item, kind):
+        return isinstance(item, wire.ServerFrame) and item.HasField(kind)
+
+    trains = False
+    for index, item in enumerate(items):
+        if item is TRAINING or is_kind(item, "failure"):
+            wait_for_site()
+            trains |= item is TRAINING
+            if item is not TRAINING:
+                yield item
+            for later in items[index + 1:] if trains else []:
+                if is_kind(later, "failure"):
+                    break
+                if is_kind(later, "decision"):
+                    yield from (wire.ServerFrame(query=True), later)
+        elif isinstance(item, Message):
+            yield wire.ServerFrame(data=wire.Data(peer=item.peer, generation=item.generation, chunks=[item.data]))
+        elif not (is_kind(item, "query") or (trains and is_kind(item, "decision"))):
+            yield item
+
+
+def record(stack, scenario):
+    """Returns recordings of a start in which the other site fails and rejoins, of that rejoin, and of a resume."""
+    federation, recordings, checkpoints = Federation(stack, scenario), {}, []
+
+    def disturb(start):
+        checkpoints.append(start)
+        has_failed = any(isinstance(item, wire.ServerFrame) and item.HasField("failure") for item in start.items)
+        if len(checkpoints) == 2:
+            other.kill()
+        elif has_failed and "rejoin" not in recordings:
+            start.held = []  # The run waits for the other site.
+            recordings["rejoin"] = Recording(federation, "b")
+
+    def finish(server, name, first_checkpoint):
+        assert server.exit_code() == 0, server.log()
+        for recording in recordings.values():
+            assert recording.process.exit_code() == 0, recording.process.log()
+        recordings[name].state = federation.checkpoint_state(first_checkpoint)
+
+    server, other = federation.serve(), federation.join("b")
+    recordings["start"] = Recording(federation, "a", *([] if scenario == "roaming" else [disturb]))
+    finish(server, "start", 10)
+    other.exit_code()
+    server, other = federation.serve("--resume", "--iterations", 75), federation.join("b")
+    recordings["resume"] = Recording(federation, "a")
+    finish(server, "resume", 70)
+    return recordings
+
+
+# ---- Mutations -------------------------------------------------------------------------------------------------------
+
+def parse_json(text):
+    with contextlib.suppress(ValueError):
+        if text[:1] in ("{", "[", b"{", b"["):
+            return json.loads(text)
+
+
+def mutated_json(value, rng):
+    """Returns `value` with one change at some depth. JSON and TOML within strings are changed in the same way."""
+    if isinstance(value, (dict, list)) and value and rng.random() < (0.95 if isinstance(value, dict) else 0.5):
+        value = copy.copy(value)
+        key = rng.choice(list(value) if isinstance(value, dict) else range(len(value)))
+        value[key] = mutated_json(value[key], rng)
+        return value
+    if rng.random() < 0.1:
+        return rng.choice([None, "", "\x1b[2J", [], {}, 0.5, True, json.loads("[" * 200 + "]" * 200)])
+    if isinstance(value, list):
+        return rng.choice([value[1:], value[:-1], value + value[:1], value * 50, value[::-1], rng.sample(range(3), rng.randint(1, 3))])
+    if isinstance(value, str) and parse_json(value) is not None:
+        return json.dumps(mutated_json(parse_json(value), rng))
+    if isinstance(value, str) and (numbers := list(re.finditer(r"(?<== )[\d.]+", value))):
+        number = rng.choice(numbers)
+        return value[:number.start()] + str(rng.choice(INTEGERS)) + value[number.end():]
+    if isinstance(value, str):
+        return rng.choice(["", "../" + value, value * 300, "not in JSON: nan"])
+    if isinstance(value, dict):
+        return dict(list(value.items())[1:])
+    return (not value) if isinstance(value, bool) else rng.choice(INTEGERS + [1e308, -1.0] * isinstance(value, float))
+
+
+def mutated_bytes(data, rng):
+    at = rng.randrange(len(data) // 4 or 1) * 4
+    word = rng.choice([b"\xff\xff\xff\xff", b"\xff\xff\xff\x7f", b"\0\0\x80\x7f", b"\xff\xff\x7f\x7f", b"\x09\0\0\0"])
+    same_size = [rng.randbytes(len(data)), (data[:at] + word + data[at + 4:])[:len(data)], (word * len(data))[:len(data)]]
+    integers = [struct.pack("<q", rng.choice(INTEGERS)) for _ in range(9)] if len(data) == 8 else []
+    return rng.choice(3 * same_size + integers + [data[1:], data + b"?"])
+
+
+def mutated_frame(frame, rng):
+    """Returns a copy of a control frame with one field changed."""
+    frame = copy.deepcopy(frame)
+    parent, (field, value) = frame, frame.ListFields()[0]
+    if field.message_type:
+        parent, field = value, rng.choice(list(field.message_type.fields))
+    value = getattr(parent, field.name)
+    with contextlib.suppress(ValueError, TypeError):  # The integer does not fit.
+        if isinstance(value, bytes) and parse_json(value) is not None:
+            setattr(parent, field.name, json.dumps(mutated_json(parse_json(value), rng)).encode())
+        elif field.label == field.LABEL_REPEATED:
+            value[:] = rng.sample(range(-1, 4), rng.randint(0, 2))
+        else:
+            setattr(parent, field.name, rng.choice(INTEGERS))
+    return frame
+
+
+def text_messages(value, generation=0):
+    """Returns the messages of Communicator::broadcast() for JSON."""
+    text = json.dumps(value).encode()
+    return [Message(0, generation, struct.pack("<q", len(text))), Message(0, generation, text)]
+
+
+def json_indices(items):
+    return [i for i, item in enumerate(items) if isinstance(item, Message) and parse_json(item.data) is not None
+            and isinstance(items[i - 1], Message) and items[i - 1].data == struct.pack("<q", len(item.data))]
+
+
+def with_json(items, index, value):
+    return items[:index - 1] + text_messages(value, items[index].generation) + items[index + 1:]
+
+
+def after_first_checkpoint(items):
+    messages = [i for i, item in enumerate(items) if isinstance(item, Message)]
+    status = next(n for n, i in enumerate(messages) if len(items[i].data) == CHECKPOINT_STATUS_BYTES)
+    return messages[status + 1] + 1
+
+
+def with_rejoin(items, state, ranks):
+    """Returns a transcript in which `ranks` rejoin after the first checkpoint, where the server claims `state`."""
+    at = after_first_checkpoint(items)
+    decision = wire.ServerFrame(decision=wire.Decision(iteration=state["iteration"], rejoined=ranks))
+    return items[:at] + [decision] + text_messages(state) + items[at:]
+
+
+def with_failure(items, state, ranks, gone):
+    """Returns a transcript in which `ranks` fail after the first checkpoint. `gone` has a flag for each worker."""
+    at = after_first_checkpoint(items)
+    rest = [item._replace(generation=1) for item in items[at:] if isinstance(item, Message) and item.generation == 0]
+    return (items[:at] + [wire.ServerFrame(failure=wire.Failure(absent=ranks))] + text_messages(state, 1) +
+            [Message(0, 1, struct.pack("<q", flag)) for flag in gone] + [wire.ServerFrame(progress=1000)] + rest)
+
+
+def mutated_transcript(recording, rng):
+    items = recording.items
+    kind = rng.choice(["json"] * 4 + ["bytes", "bytes", "frame", "order"] + ["rejoin", "rejoin", "failure"] * bool(recording.state))
+    if kind == "json":
+        index = rng.choice(json_indices(items)[-2:] * 3 + json_indices(items))  # The last ones hold the run's state.
+        return with_json(items, index, mutated_json(parse_json(items[index].data), rng))
+    if kind in ("rejoin", "failure"):
+        alive = sorted(rng.sample(range(3), rng.randint(1, 3)))
+        state = dict(recording.state, living=alive, hosts=rng.choice([alive, alive[-1:], recording.state["hosts"]]))
+        if rng.random() < 0.3:
+            state = dict(mutated_json(state, rng) or {}, iteration=state["iteration"]) if rng.random() < 0.5 else recording.state
+        if kind == "rejoin":
+            return with_rejoin(items, state, rng.choice([[2], [1], [1, 2]]))
+        return with_failure(items, state, rng.choice([[], [2]]), [worker not in alive for worker in range(3)])
+    groups = collections.defaultdict(list)  # Rare kinds of item are chosen as often as frequent ones.
+    for index, item in enumerate(items):
+        if item is not TRAINING and (kind == "order" or isinstance(item, Message) == (kind == "bytes")):
+            groups[len(item.data) if isinstance(item, Message) else item.WhichOneof("kind")].append(index)
+    index = rng.choice(rng.choice(list(groups.values())))
+    item = items[index]
+    changed = (rng.choice([[], [item, item]]) if kind == "order" else
+               [item._replace(data=mutated_bytes(item.data, rng)) if kind == "bytes" else mutated_frame(item, rng)])
+    return items[:index] + changed + items[index + 1:]
+
+
+# ---- Tests -----------------------------------------------------------------------------------------------------------
+
+def setUpModule():
+    global DATA
+    DATA = Path(tempfile.mkdtemp())
+    unittest.addModuleCleanup(shutil.rmtree, DATA)
+    for site, workers in {**WORKERS, "c": [3]}.items():
+        (DATA / site).mkdir()
+        for worker in workers:
+            subprocess.run([BUILD / "bin/agon", "data", "synth", "ring", DATA / f"{site}/worker-{worker}.safetensors", "--count",
+                            "200", "--seed", str(worker + 1)], check=True, capture_output=True, timeout=LIMIT)
+            (DATA / f"{site}/worker-{worker}-test.safetensors").unlink(missing_ok=True)
+
+
+class HostileServer(unittest.TestCase):
+    def replay(self, recording, items):
+        code, log, sent, last_event = recording.replay(items)
+        self.assertIn(code, (0, 2, 3, 4), log)
+        self.assertNotRegex(log, FAULT)
+        self.assertNotIn("\x1b", log)
+        self.assertEqual(last_event["event"] == "finished", code == 0, log)
+        return code, log, sent
+
+    def test_fuzz(self):
+        codes = collections.Counter()
+        for scenario in SCENARIOS:
+            with self.subTest(scenario), contextlib.ExitStack() as stack:
+                for name, recording in record(stack, scenario).items():
+                    code, log, _ = self.replay(recording, recording.items)
+                    self.assertEqual(code, 0, f"the unchanged {name} must run to its end:\n{log}")
+                    for case in range(CASES):
+                        seed = f"{SEED} {scenario} {name} {case}"
+                        with self.subTest(seed):
+                            codes[self.replay(recording, mutated_transcript(recording, random.Random(seed)))[0]] += 1
+        print("cases by exit code:", dict(codes))
+
+    def test_asks_for_the_model_of_a_worker_that_has_none(self):
+        """The site must notice, say so, and send nothing more: it once sent the memory before its models."""
+        with contextlib.ExitStack() as stack:
+            recordings = record(stack, "roaming")
+            for recording in recordings.values():
+                at = after_first_checkpoint(recording.items)
+                honest = self.replay(recording, recording.items[:at])[2]
+                state = dict(recording.state, living=sorted({0, *recording.state["hosts"]}))
+                code, log, sent = self.replay(recording, with_rejoin(recording.items[:at], state, [1, 2]))
+                self.assertEqual(code, 3, log)
+                self.assertIn("expected no site to rejoin", log)
+                self.assertLessEqual(len(sent), len(honest))
+
+            resume = recordings["resume"]
+            index = json_indices(resume.items)[-1]
+            for hosts, living in ([0, 1, 2], [0, 1, 2]), ([2], [0, 1]), ([-1], [0, 1, 2]), ([], [0, 1, 2]):
+                header = parse_json(resume.items[index].data)
+                header["description"].update(hosts=hosts, living=living)
+                honest = self.replay(resume, resume.items[:index])[2]
+                code, log, sent = self.replay(resume, with_json(resume.items, index, header))
+                self.assertEqual(code, 3, log)
+                self.assertRegex(log, "at /description/hosts.* the server is faulty or has been modified")
+                self.assertLessEqual(len(sent), len(honest))
+
+
+class HostileSite(unittest.TestCase):
+    def test_fuzz(self):
+        for scenario in sorted(set(SCENARIOS) - {"roaming", "unscreened"}):  # These trust the sites to stay, or to be honest.
+            for case in range(max(1, CASES // 5)):
+                seed = f"{SEED} {scenario} {case}"
+                with self.subTest(seed), contextlib.ExitStack() as stack:
+                    self.fuzz(Federation(stack, scenario), random.Random(seed))
+
+    def fuzz(self, federation, rng):
+        rate = rng.choice([0.02, 0.1, 0.5])
+
+        def up(frames):
+            trains = False
+            for frame in frames:
+                if frame.HasField("join"):  # Lies about the data are sent as checks, which take no part in the run.
+                    for _ in range(3):
+                        check = wire.Join(version=frame.join.version, name=frame.join.name, metadata=json.dumps(
+                            mutated_json(json.loads(frame.join.metadata), rng)).encode())
+                        with contextlib.suppress(grpc.RpcError):
+                            next(call(federation.port, iter([wire.ClientFrame(join=check)])), None)
+                elif trains and frame.HasField("data") and rng.random() < rate:
+                    index = rng.randrange(len(frame.data.chunks))
+                    frame.data.chunks[index] = mutated_bytes(frame.data.chunks[index], rng)
+                elif trains and not frame.HasField("heartbeat") and rng.random() < rate / 10:
+                    yield mutated_frame(frame, rng)
+                trains |= frame.HasField("progress")
+                yield frame
+
+        server = federation.serve("--set", "world.stall_timeout=20", sites=3)
+        honest = [federation.join(name) for name in "ac"]
+        federation.join("b", relay(federation.stack, federation.port, up))
+        for process in server, *honest:
+            self.assertEqual(process.exit_code(), 0, process.log())
+            self.assertNotRegex(process.log(), FAULT)
+        result = json.loads(server.log().splitlines()[-1])
+        self.assertEqual(result["iterations"], 60)
+        self.assertEqual([event for event in result["events"] if event["kind"] in ("lost", "removed") and event["worker"] != 2], [])
+
+
+if __name__ == "__main__":
+    unittest.main()
