@@ -138,6 +138,20 @@ DatasetMetadata metadata_of(const Dataset& data) {
   return one;
 }
 
+// Metadata from a peer is only a claim, so everything that is allocated from it has a bound.
+constexpr int64_t kMaxMetadataBytes = 1 << 20;
+constexpr int64_t kMaxClaimedValues = 1 << 24;
+constexpr int64_t kMaxClaimedClasses = 1 << 15;
+constexpr int64_t kMaxClaimedWorkers = 1 << 12;
+constexpr int64_t kMaxClassCounts = 1 << 22;  // of all sites together
+
+/// Throws Error(kData) if sites have more than `max` of `what`.
+void check_claim(const char* what, double count, int64_t max) {
+  if (count > static_cast<double>(max))
+    fail(ErrorCode::kData, "expected at most {} {} in the dataset metadata of sites, got {:.0f}; use a smaller dataset",
+         max, what, count);
+}
+
 /// Returns the classes of all `parts`: the longest list if the others are its beginnings, else the sorted union. Throws
 /// Error(kData) if names are evidently not meant to differ. `places` [parts] are for messages.
 ClassNames common_classes(const std::vector<DatasetMetadata>& parts, const std::vector<std::string>& places) {
@@ -172,6 +186,10 @@ DatasetMetadata merge_metadata(const std::vector<DatasetMetadata>& parts, const 
   for (size_t i = 1; i < parts.size(); ++i) check_compatible(parts.front(), places.front(), parts[i], places[i]);
   DatasetMetadata all = parts.front();
   all.classes = common_classes(parts, places);
+  double workers = 0;
+  for (const DatasetMetadata& part : parts) workers += static_cast<double>(part.workers.size());
+  check_claim("class counts (workers times classes)", workers * static_cast<double>(all.classes.size()),
+              kMaxClassCounts);
   all.workers.clear();
   all.checksums.clear();
   const auto add_checksum = [&](uint64_t more) {
@@ -224,6 +242,7 @@ std::string DatasetMetadata::to_json() const {
 }
 
 DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
+  check_claim("bytes of metadata", static_cast<double>(text.size()), kMaxMetadataBytes);
   DatasetMetadata parsed;
   int64_t total = 0;
   bool valid = true;
@@ -241,6 +260,11 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
     parsed.checksum = json.value("checksum", uint64_t{0});
     parsed.checksums.resize(parsed.workers.size());
     if (parsed.checksum != 0) json.at("checksums").get_to(parsed.checksums);
+    check_claim("values in a sample",
+                static_cast<double>(shape[0]) * static_cast<double>(shape[1]) * static_cast<double>(shape[2]),
+                kMaxClaimedValues);
+    check_claim("classes", static_cast<double>(parsed.classes.size()), kMaxClaimedClasses);
+    check_claim("workers", static_cast<double>(parsed.workers.size()), kMaxClaimedWorkers);
     parsed.units =
         SampleUnits::from_json(json.value("units", ""), shape[0], shape[1], shape[2], "the metadata of a site");
     valid = parsed.checksums.size() == parsed.workers.size();

@@ -5,6 +5,7 @@
 #include <cmath>
 #include <map>
 #include <numbers>
+#include <optional>
 
 #include "engine/random.h"
 
@@ -101,9 +102,10 @@ class LowFrequencies {
       return static_cast<double>(index) * side / static_cast<double>(size);
     };
     std::vector<Coefficient> all;
+    // A coefficient ranks after all that have no higher index, so it needs (c + 1) (i + 1) (j + 1) <= count.
     for (int64_t c = 0; c < std::min(C, count); ++c)
-      for (int64_t i = 0; i < std::min(H, count); ++i)
-        for (int64_t j = 0; j < std::min(W, count); ++j) {
+      for (int64_t i = 0; i < std::min(H, count / (c + 1)); ++i)
+        for (int64_t j = 0; j < std::min(W, count / (c + 1) / (i + 1)); ++j) {
           const double frequency = 1 + cycles(i, H) * cycles(i, H) + cycles(j, W) * cycles(j, W);
           all.push_back(
               {frequency * (c > 0 ? 4 : 1), frequency, i, j, c});  // chroma has half the resolution, as in JPEG
@@ -157,7 +159,7 @@ class LowFrequencies {
 class QuadraticFeatures final : public FeatureMap {
  public:
   QuadraticFeatures(const Shape& sample, int64_t coefficients, bool ends_in_tanh)
-      : sample_(sample), k_(std::min(coefficients, sample.size())), ends_in_tanh_(ends_in_tanh), basis_(sample, k_) {}
+      : sample_(sample), k_(std::min(coefficients, sample.size())), ends_in_tanh_(ends_in_tanh) {}
 
   int64_t size() const override { return (k_ + 1) * (k_ + 2) / 2; }
   double embed_flops() const override { return transform_flops() + 2 * static_cast<double>(size()); }
@@ -167,7 +169,7 @@ class QuadraticFeatures final : public FeatureMap {
   /// two, so they are multiplied by sqrt(2).
   void embed(std::span<const float> x, std::span<double> features) override {
     Eigen::VectorXd u(k_ + 1);
-    u << kOffset, basis_.project(x).cast<double>();
+    u << kOffset, basis().project(x).cast<double>();
     u.normalize();
     for (int64_t i = 0, at = 0; i <= k_; at += ++i) {
       Eigen::Map<Eigen::VectorXd>(&features[at], i) = std::numbers::sqrt2 * u[i] * u.head(i);
@@ -189,7 +191,7 @@ class QuadraticFeatures final : public FeatureMap {
     for (int64_t i = 0; i < B; ++i) {
       const Gaussian& gaussian = gaussians_[batch.labels[i]];
       Matrix target =
-          basis_.reconstruct(gaussian.mean + gaussian.axes.leftCols(rank) * latents.row(i).head(rank).transpose());
+          basis().reconstruct(gaussian.mean + gaussian.axes.leftCols(rank) * latents.row(i).head(rank).transpose());
       if (ends_in_tanh_) target = target.cwiseMax(-kMaxTarget).cwiseMin(kMaxTarget);
       const Eigen::Map<const Eigen::ArrayXf> x(&batch.samples[i * D], D);
       Eigen::Map<Eigen::ArrayXf> dx(&gradient[i * D], D);
@@ -209,6 +211,9 @@ class QuadraticFeatures final : public FeatureMap {
     Eigen::VectorXf mean;  // [k]
     Eigen::MatrixXf axes;  // [k, k]: the principal axes times their standard deviations, largest first
   };
+
+  /// Returns the basis, computed on first use because a dry run does not need it.
+  const LowFrequencies& basis() { return basis_ ? *basis_ : basis_.emplace(sample_, k_); }
 
   double transform_flops() const {
     const double rows = std::min(static_cast<double>(sample_.height), std::sqrt(static_cast<double>(k_)));
@@ -237,7 +242,7 @@ class QuadraticFeatures final : public FeatureMap {
   const Shape sample_;
   const int64_t k_;
   const bool ends_in_tanh_;
-  const LowFrequencies basis_;
+  std::optional<LowFrequencies> basis_;
   std::vector<Gaussian> gaussians_;  // [classes]
 };
 
