@@ -7,8 +7,8 @@
 
 namespace agon {
 
-/// Marks a Communicator through which all messages pass: rank 0 over gRPC. It holds senders to the lengths that its own
-/// schedule gives, so every collective in which two other ranks exchange messages must announce them to it.
+/// Marks a Communicator through which all messages pass: rank 0 over gRPC. It delivers a site's message only once its
+/// own schedule calls for it, so every collective in which two other ranks exchange messages must announce them to it.
 class Relay {
  public:
   /// Describes a message.

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <chrono>
 #include <cstdint>
 #include <functional>
 #include <map>
@@ -26,6 +27,14 @@ inline bool is_localhost(const std::string& host) {
   return host == "localhost" || host == "[::1]" || host.starts_with("127.");
 }
 
+/// Records how a site has disturbed a run.
+struct SiteConduct {
+  int offenses = 0;          ///< removals for violating the protocol or stalling
+  double interruptions = 0;  ///< departures from the run that are not yet forgiven
+  double stalled = 0;        ///< seconds for which it held up the run before departures, and is not yet forgiven
+  std::chrono::steady_clock::time_point backoff_end;  ///< when it may rejoin
+};
+
 /// Describes where rank 0 listens and how to connect to it.
 struct Address {
   std::string host;         ///< host name or IP address
@@ -34,11 +43,14 @@ struct Address {
   /// Marks ranks that one launcher started (environment.h), as opposed to independent sites. Their rendezvous times
   /// out, any of them may stop the run, and only one logs.
   bool launched = false;
-  double stall_timeout = 300;  ///< seconds that the server waits for a site that is connected but holds up the run
-  AuditLog log = {};           ///< receives connections, refusals and traffic
-  /// Counts how often the server has removed each site for misbehaving. Copies share it, so that a ban still holds when
-  /// open_server() is called again.
-  std::shared_ptr<std::map<std::string, int>> offenses = std::make_shared<std::map<std::string, int>>();
+  /// Gives the seconds that the server waits for a site that is connected but holds up the run, and that a site waits
+  /// for the answer to its join request.
+  double stall_timeout = 300;
+  AuditLog log = {};        ///< receives connections, refusals and traffic
+  double rejoin_delay = 1;  ///< seconds that a site waits after its second interruption; doubles with each further one
+  /// Holds the server's record of each site. Copies share it, so that a ban still holds when open_server() is called
+  /// again.
+  std::shared_ptr<std::map<std::string, SiteConduct>> conduct = std::make_shared<std::map<std::string, SiteConduct>>();
 };
 
 /// Holds what a site sends to the server when it connects.
@@ -50,7 +62,7 @@ struct JoinRequest {
 };
 
 /// Handles a join request on the server and returns the payload of the response. To reject the site, throw Error: the
-/// site then throws the same message and code. Runs on a network thread, one request at a time.
+/// site then throws the same message and code. Runs on a thread of its own, one request at a time, and may be slow.
 using OnJoin = std::function<std::string(const JoinRequest&)>;
 
 /// Handles an accepted site that disconnects before the run starts. Returns whether to keep its slot so that it can

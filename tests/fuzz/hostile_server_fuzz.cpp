@@ -7,7 +7,7 @@ namespace {
 
 ServerFrame next_frame(FrameSource& source) {
   ServerFrame frame;
-  switch (source.pick(12)) {
+  switch (source.pick(13)) {
     case 0:
       frame.set_accept("{}");
       break;
@@ -40,6 +40,9 @@ ServerFrame next_frame(FrameSource& source) {
       break;
     case 8:
       frame.set_abort(source.number());
+      break;
+    case 9:
+      frame.set_backoff(source.number());
       break;
     default:
       source.fill(frame);

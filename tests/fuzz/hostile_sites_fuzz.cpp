@@ -11,12 +11,16 @@ namespace {
 /// Delivers frames to an honest client, or drops them if there is none.
 struct TestSink final : Sink<ServerFrame> {
   void send(ServerFrame frame) override {
+    if (frame.has_query() || frame.has_decision()) is_deciding = frame.has_query();
+    if (frame.has_progress()) slowest = frame.progress();
     if (client) client->on_frame(std::move(frame));
   }
   void close(const Error& reason) override {
     if (client) throw reason;  // ends the fuzzer
   }
   Client* client = nullptr;
+  bool is_deciding = false;
+  int64_t slowest = 0;
 };
 
 Coordinator::PeerPtr make_peer(Client* client = nullptr) {
@@ -64,7 +68,7 @@ void run(FrameSource source) {
   RecordingClient clients[] = {RecordingClient(/*is_root=*/true), RecordingClient(/*is_root=*/false)};
   Coordinator::PeerPtr peers[] = {make_peer(&clients[0]), make_peer(&clients[1]), make_peer(), make_peer()};  // by rank
   const char* const names[] = {"", "a", "b", "c"};
-  Coordinator coordinator({.address = {.stall_timeout = 0.5},
+  Coordinator coordinator({.address = {.stall_timeout = 0.5, .rejoin_delay = source.pick(2) * 0.1},
                            .sites = 3,
                            .on_join = [](const JoinRequest&) { return std::string(); },
                            .on_abort = [](int) { std::abort(); },
@@ -74,15 +78,21 @@ void run(FrameSource source) {
   for (const int rank : {1, 2, 3}) {
     coordinator.on_connect(peers[rank], "");
     coordinator.on_frame(peers[rank], join_frame(names[rank]));
+    coordinator.review_request();
   }
   for (Client& client : clients) client.sync_control(0, 0);
   for (int64_t iteration = 0; source.remaining_bytes() > 0;) {
     for (const int rank : {0, 1}) {
       for (auto& sent = clients[rank].sent; !sent.empty(); sent.pop_front())
         coordinator.on_frame(peers[rank], sent.front());
-      clients[rank].reconfigure();
-      clients[rank].check_failures(/*wait=*/false);  // throws after a violation
     }
+    for (Client& client : clients) try {
+        client.check_failures(/*wait=*/false);  // throws Evicted after a violation
+      } catch (const ProcessFailure&) {
+        client.reconfigure();
+      }
+    if (clients[0].reconfigurations() != clients[1].reconfigurations()) std::abort();
+    coordinator.review_request();
     const int hostile = 2 + source.pick(2), generation = clients[0].reconfigurations();
     const auto send_honestly = [&](const ClientFrame& frame) {
       for (const int rank : {0, 1}) coordinator.on_frame(peers[rank], frame);
@@ -105,13 +115,19 @@ void run(FrameSource source) {
         coordinator.expect({{{hostile, source.pick(4), static_cast<size_t>(source.pick(3))}}}, generation);
         break;
       case 4:
-        send_honestly(make_frame(&ClientFrame::set_progress, iteration += 5));
+        if (const auto& sink = static_cast<TestSink&>(*peers[0]->sink);
+            sink.is_deciding || iteration >= sink.slowest + Communicator::kMaxLead)
+          break;  // the clients would block
+        ++iteration;
+        if (clients[0].sync_control(iteration, 0) != clients[1].sync_control(iteration, 0) ||
+            clients[0].rejoined_ranks() != clients[1].rejoined_ranks())
+          std::abort();
         break;
       case 5:
         coordinator.on_frame(peers[0], make_frame(&ClientFrame::set_request, 1));
         break;
       case 6:
-        coordinator.confirm_rejoined();
+        coordinator.confirm_rejoined(clients[0].rejoined_ranks(), generation);
         break;
       case 7:
         send_honestly(make_frame(&ClientFrame::set_ready, generation));

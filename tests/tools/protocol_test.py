@@ -74,10 +74,29 @@ def call(port, frames, method="/agon.wire.Coordinator/Run", **options):
     return stream(frames, wait_for_ready=True, timeout=LIMIT, **options)
 
 
+def heartbeats(join):
+    yield wire.ClientFrame(join=join)
+    while not time.sleep(0.1):
+        yield wire.ClientFrame(heartbeat=True)
+
+
+def visit(port, join, until):
+    """Joins, and leaves at the first frame of the kind `until`. Returns the frames so far, or the refusal's text."""
+    responses, frames = call(port, heartbeats(join)), []
+    try:
+        while not frames or not frames[-1].HasField(until):
+            frames.append(next(responses))
+        return frames
+    except grpc.RpcError as error:
+        return error.details()
+    finally:
+        responses.cancel()
+
+
 class Run:
     """A server and its sites, each with its stderr in a file."""
 
-    def __init__(self, test, sites, *settings):
+    def __init__(self, test, sites, *settings, preset="md-gan-ring-mlp", defaults=SMALL, flags=()):
         self.test, self.processes = test, {}
         self.folder = pathlib.Path(tempfile.mkdtemp())
         test.addCleanup(shutil.rmtree, self.folder)
@@ -86,9 +105,9 @@ class Run:
         self.reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         self.reserved.bind(("127.0.0.1", 0))
         self.port = self.reserved.getsockname()[1]
-        sets = [word for setting in SMALL + list(settings) for word in ("--set", setting)]
-        self.start("server", "serve", "md-gan-ring-mlp", "--sites", sites, "--listen", f"127.0.0.1:{self.port}",
-                   "--out", "run", "--json", *sets)
+        sets = [word for setting in defaults + list(settings) for word in ("--set", setting)]
+        self.start("server", "serve", preset, "--sites", sites, "--listen", f"127.0.0.1:{self.port}",
+                   "--out", "run", "--json", *sets, *flags)
 
     def start(self, name, *words):
         environment = dict(os.environ, XDG_STATE_HOME=str(self.folder / "state"))
@@ -99,7 +118,7 @@ class Run:
         self.test.addCleanup(process.wait)
         self.test.addCleanup(process.kill)
 
-    def join(self, name, up=None, down=None):
+    def join(self, name, up=None, down=None, policy=("--trust-server",)):
         """Starts a site. With `up` or `down`, which rewrite a stream of frames, it connects through a relay."""
         def relay(requests, context):
             responses = call(self.port, up(requests) if up else requests)
@@ -121,11 +140,17 @@ class Run:
             server.start()
             self.test.addCleanup(server.stop, 0)
         self.start(name, "join", f"127.0.0.1:{port}", "--data", self.test.data, "--name", name, "--out", name + "-parts",
-                   "--trust-server", "--device", "cpu")
+                   *policy, "--device", "cpu")
         return self
 
     def log(self, name):
         return (self.folder / name).read_text(errors="replace")
+
+    def join_request(self, name):
+        """Returns the join request that the server has accepted from the site `name`."""
+        events = map(json.loads, self.log("run/audit.jsonl").split("\n")[:-1])
+        metadata = next(event["metadata"] for event in events if event["event"] == "accepted" and event["peer"] == name)
+        return wire.Join(version=wire.VERSION_CURRENT, name=name.encode(), metadata=json.dumps(metadata).encode(), participates=True)
 
     def wait_for(self, name, text):
         deadline = time.monotonic() + LIMIT
@@ -194,10 +219,66 @@ class HostileSite(Test):
             self.assertIn("sent non-finite", run.log("b"))
 
     def test_floods_another_site(self):
-        run = Run(self, 2, "algorithm.swap_epochs=0.0").join("a")
+        senders = set()
+
+        def record(frame):
+            senders.add(frame.data.peer)
+            return [frame]
+
+        run = Run(self, 2, "algorithm.swap_epochs=0.0").join("a", down=each(record))
         run.join("b", up=once("progress", lambda frame: flood(wire.ClientFrame, HONEST_RANK)))
         run.wait_for("server", 'removed "b" because it sent more data than the receiver has asked for')
         run.expect_to_finish_without("b")
+        self.assertEqual(senders, {0})
+
+    def rejoin_storm(self, *settings, policy=("--trust-server",), **options):
+        """The site "b" leaves whenever it is readmitted, until it is banned. Returns the run, which has ended."""
+        run = Run(self, 2, "run.log_every=10", *settings, flags=["--rejoin-delay", 0.002], **options)
+        run.join("a", policy=policy).join("b", policy=policy).wait_for("server", "10/")
+        run.processes["b"].kill()
+        run.wait_for("server", "worker 1 lost")
+        join, visits, deadline = run.join_request("b"), [], time.monotonic() + LIMIT
+        while "it is banned" not in (frames := visit(run.port, join, "start")) and time.monotonic() < deadline:
+            visits += [] if isinstance(frames, str) else [frames]  # the last connection may still count as open
+        self.assertIn('banned "b" because it has left the run 12 times', run.log("server"))
+        self.assertEqual(len(visits), 11)
+        self.assertTrue(any(frame.backoff for frames in visits for frame in frames))
+        self.assertNotIn('"a"', run.log("server"))
+        run.expect_to_finish_without("b")
+        return run
+
+    def test_rejoins_and_leaves_again_and_again(self):
+        self.rejoin_storm()
+
+    def test_leaves_before_it_is_readmitted(self):
+        kinds = []
+        run = Run(self, 2, "run.log_every=10", flags=["--rejoin-delay", 60])
+        run.join("a", down=each(lambda frame: kinds.append(frame.WhichOneof("kind")) or [frame])).join("b")
+        run.wait_for("server", "10/")
+        run.processes["b"].kill()
+        run.wait_for("server", "worker 1 lost")
+        for _ in range(10):
+            visit(run.port, run.join_request("b"), "accept")
+        run.expect_to_finish_without("b")
+        self.assertEqual(kinds.count("failure"), 1)
+
+    def test_claims_a_huge_dataset_and_floods_with_checks(self):
+        run = Run(self, 2, "privacy.epsilon=1", preset="auto", defaults=["run.threads=1"])
+
+        def check(shape, classes=("x", "y"), count=1000):
+            claim = {"site": "c", "shape": shape, "points": False, "classes": classes, "workers": [[count] * len(classes)]}
+            return visit(run.port, wire.Join(version=wire.VERSION_CURRENT, name=b"c", metadata=json.dumps(claim).encode()), "accept")
+
+        self.assertIn("values in a sample", check([2**31 - 1] * 3))
+        self.assertIn("bytes of metadata", check([1, 8, 8], ["x" * 200] * 10000))
+        for channels in 16, 256:
+            check([channels, 256, 256], count=10**9)
+        peak = pathlib.Path(f"/proc/{run.processes['server'].pid}/status").read_text().split("VmHWM:")[1].split()[0]
+        self.assertLess(int(peak), 500 << 10)  # kB
+        names = [f"{k:0250}" for k in range(1000)]
+        check([1, 8, 8], names)
+        self.assertTrue(any("too many requests" in check([0, 8, 8], names) for _ in range(60)))
+        self.assertLess(len(run.log("run/audit.jsonl") + run.log("server")), 50000)
 
     def test_forges_frames(self):
         rounds = [[(wire.ClientFrame(abort=0), "an abort"),
@@ -252,18 +333,10 @@ class HostileSite(Test):
         run.wait_for("server", "10/")
         run.processes["b"].kill()
         run.wait_for("server", "worker 1 lost")
-        events = map(json.loads, run.log("run/audit.jsonl").split("\n")[:-1])
-        metadata = next(event["metadata"] for event in events if event["event"] == "accepted" and event["peer"] == "b")
-        join = wire.Join(version=wire.VERSION_CURRENT, name=b"b", metadata=json.dumps(metadata).encode(), participates=True)
-
-        def heartbeats():
-            yield wire.ClientFrame(join=join)
-            while not time.sleep(0.1):
-                yield wire.ClientFrame(heartbeat=True)
-
+        join = run.join_request("b")
         deadline = time.monotonic() + LIMIT
         while "repeatedly held up the run" not in run.log("server") and time.monotonic() < deadline:
-            responses = call(run.port, heartbeats())
+            responses = call(run.port, heartbeats(join))
             with contextlib.suppress(grpc.RpcError):  # the last connection may still count as open
                 next(frame for frame in responses if frame.HasField("start"))
                 time.sleep(2)
@@ -293,7 +366,14 @@ class HostileServer(Test):
             frame.start.rank = 0
             return [frame]
 
+        def extend(frame):
+            frame.data.chunks[0] += b"?"
+            return [frame]
+
         for kind, attack, violation in [
+                ("data", extend, "a message of the wrong size"),
+                ("start", lambda frame: [frame, wire.ServerFrame(failure=wire.Failure())], "a failure that contradicts"),
+                ("accept", lambda frame: [frame, wire.ServerFrame(backoff=-1)], "an invalid backoff"),
                 ("start", give_rank_0, "an invalid rank"),
                 ("start", lambda frame: [frame, frame], "a frame that is malformed or out of order"),
                 ("start", lambda frame: [frame, *flood(wire.ServerFrame, 1)], "more data than this process has asked for"),

@@ -8,9 +8,11 @@ import contextlib
 import os
 import pathlib
 import re
+import resource
 import select
 import shutil
 import socket
+import ssl
 import subprocess
 import sys
 import tempfile
@@ -114,14 +116,15 @@ def setUpModule():
 
 
 class Tls(unittest.TestCase):
-    def serve(self, flags=tls("keys/server")):
+    def serve(self, flags=tls("keys/server"), max_files=None):
         """Starts a server that waits for sites, and returns its port."""
         with socket.create_server(("127.0.0.1", 0)) as unused:
             port = unused.getsockname()[1]
         self.out = tempfile.mkdtemp(dir=".")
         with open(f"{self.out}.log", "w") as log:
             server = subprocess.Popen([AGON, *f"serve md-gan-ring-mlp --sites 2 --listen 127.0.0.1:{port} --out {self.out} {flags}".split()],
-                                      stdout=log, stderr=log)
+                                      stdout=log, stderr=log,
+                                      preexec_fn=max_files and (lambda: resource.setrlimit(resource.RLIMIT_NOFILE, [max_files] * 2)))
         self.addCleanup(server.wait)
         self.addCleanup(server.kill)
 
@@ -194,11 +197,18 @@ class Tls(unittest.TestCase):
         port = self.serve(f"{tls('own/server', 'own/ca')} --crl own/ca.crl")
         check = lambda k, more="": self.check(port, f"{tls(f'own/site-{k}', 'own/ca')} {more}")
         self.assert_accepted(check(1))
+        site = subprocess.Popen([AGON, *f"join 127.0.0.1:{port} --data ring.safetensors --trust-server {tls('own/site-1', 'own/ca')}".split()],
+                                stderr=subprocess.PIPE, text=True)
+        self.addCleanup(site.kill)
+        self.wait_for(lambda: "site-1 connected" in self.server_log())
         for k in (1, 2, 2):
             must(f"agon certificates own --revoke own/site-{k}.crt")
         self.assert_refused(run("agon certificates own --revoke keys/site-1.crt"), "expected a certificate that own/ca.crt has issued")
+        self.assertIn("uses a certificate that has been revoked", site.communicate(timeout=LIMIT)[1])
+        self.assertEqual(site.returncode, 2)
         for k in (1, 2):
-            self.assert_refused(check(k), "the site's certificate has been revoked")
+            self.assert_refused(check(k), "whether it has been revoked")
+            self.assertIn(f'rejected "site-{k}", whose TLS handshake failed: the site\'s certificate has been revoked', self.server_log())
         self.assert_accepted(check(3))
 
         must("agon certificates own --revoke own/server.crt")
@@ -207,6 +217,25 @@ class Tls(unittest.TestCase):
         for damage in (lambda: shutil.copy("keys/ca.crl", "own/ca.crl"), lambda: os.remove("own/ca.crl")):
             damage()
             self.assert_refused(check(1), "the server cannot verify certificates")
+
+    def test_idle_connections_are_closed_and_lock_nobody_out(self):
+        port = self.serve(max_files=128)
+        context = ssl.create_default_context(cafile="keys/ca.crt")
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        context.load_cert_chain("keys/site-2.crt", "keys/site-2.key")
+        context.set_alpn_protocols(["h2"])
+        connect = lambda: socket.create_connection(("127.0.0.1", port), LIMIT)
+        idle = [connect() for _ in range(200)]
+        for _ in range(40):
+            idle.append(context.wrap_socket(connect(), server_hostname="server"))
+            idle[-1].sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0")
+        self.assert_accepted(self.check(port))
+        for connection in idle:
+            with connection, contextlib.suppress(ConnectionError, ssl.SSLError):
+                while connection.recv(4096):
+                    pass
+        self.assertIn("idle connection", self.server_log())
+        self.assertLess(self.server_log().count("\n"), 40)
 
     def test_unusable_files(self):
         sign(f"-gencrl -crl_lastupdate {PAST} -crl_nextupdate 20200202000000Z -out old.crl")

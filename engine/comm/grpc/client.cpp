@@ -4,9 +4,24 @@
 #include <cstdlib>
 
 namespace agon {
+namespace {
+
+/// Returns `ranks` as a set, or nothing if one is repeated or not a client's in a run of `size` ranks.
+std::optional<std::set<int>> client_ranks(const google::protobuf::RepeatedField<int32_t>& ranks, int size) {
+  std::set<int> distinct;
+  for (const int rank : ranks)
+    if (!is_between(rank, 1, size - 1) || !distinct.insert(rank).second) return std::nullopt;
+  return distinct;
+}
+
+}  // namespace
+
+void Client::post(ClientFrame frame) {
+  if (state_ != ConnectionState::kViolated) send_frame(std::move(frame));
+}
 
 void Client::wait(std::unique_lock<std::mutex>& lock, const auto& ready) {
-  while (!ready()) {
+  while (state_ == ConnectionState::kViolated || !ready()) {
     if (has_failure()) throw_failure();
     changed_.wait(lock);
   }
@@ -55,7 +70,7 @@ void Client::send_chunks(int to, Chunks::mapped_type& chunks) {
   std::unique_lock lock(mutex_);
   links_[{generation_, to}].sent += cost;
   lock.unlock();
-  send_frame(std::move(frame));
+  post(std::move(frame));
 }
 
 void Client::receive_chunk(int from, Chunks::mapped_type& chunks) {
@@ -64,8 +79,11 @@ void Client::receive_chunk(int from, Chunks::mapped_type& chunks) {
   const std::string chunk = std::move(link.inbox.front());
   link.inbox.pop_front();
   if (chunk.size() != chunks.front().size()) {
-    // The coordinator finds the same mismatch and removes the sender, so no site has to accuse another.
-    if (has_sites_ && from != 0) wait(lock, [] { return false; });
+    if (is_site()) {  // the coordinator checks the size of what it relays
+      reject(lock, fmt::format("a message of the wrong size (expected a chunk of {} bytes from rank {}, got {})",
+                               chunks.front().size(), from, chunk.size()));
+      throw_failure();
+    }
     fail(ErrorCode::kUsage,
          "rank {} expected {} bytes from rank {}, got {}; check that all processes use the same settings and data",
          rank_, chunks.front().size(), from, chunk.size());
@@ -81,18 +99,19 @@ void Client::receive_chunk(int from, Chunks::mapped_type& chunks) {
   ClientFrame frame;
   frame.mutable_credit()->set_peer(from);
   frame.mutable_credit()->set_generation(generation_);
-  send_frame(std::move(frame));
+  post(std::move(frame));
 }
 
 uint8_t Client::sync_control(int64_t iteration, uint8_t request) {
   rejoined_.clear();
   std::unique_lock lock(mutex_);
   iteration_ = iteration;  // a query may follow the first progress immediately
+  furthest_ = std::max(furthest_, iteration);
   rejoining_ = false;
   lock.unlock();
-  if (request > pending_request_) send_frame(make_frame(&ClientFrame::set_request, pending_request_ = request));
+  if (request > pending_request_) post(make_frame(&ClientFrame::set_request, pending_request_ = request));
   if (iteration < reported_progress_ || iteration >= reported_progress_ + kMaxLead / 2)
-    send_frame(make_frame(&ClientFrame::set_progress, reported_progress_ = iteration));
+    post(make_frame(&ClientFrame::set_progress, reported_progress_ = iteration));
   lock.lock();
   wait(lock, [&] { return !awaiting_decision_ && iteration <= slowest_ + kMaxLead; });
   if (has_failure()) throw_failure();
@@ -110,7 +129,7 @@ uint8_t Client::sync_control(int64_t iteration, uint8_t request) {
 
 void Client::final_barrier() {
   rejoined_.clear();
-  send_frame(make_frame(&ClientFrame::set_ready, generation_));
+  post(make_frame(&ClientFrame::set_ready, generation_));
   std::unique_lock lock(mutex_);
   wait(lock, [&] { return all_ready_; });
 }
@@ -119,6 +138,7 @@ void Client::reconfigure() {
   const std::lock_guard lock(mutex_);
   generation_ = failures_;
   absent_ = failed_;
+  rejoined_.clear();  // the failure has cancelled their rejoin
   std::erase_if(links_, [&](const auto& link) { return link.first.first != generation_; });
 }
 
@@ -140,7 +160,8 @@ void Client::check_failures(bool wait) {
 }
 
 void Client::throw_failure() const {
-  if (state_ == ConnectionState::kEvicted) throw Evicted(close_reason_->code(), close_reason_->what());
+  if (state_ == ConnectionState::kEvicted || state_ == ConnectionState::kViolated)
+    throw Evicted(close_reason_->code(), close_reason_->what());
   if (state_ == ConnectionState::kBroken)
     throw RootFailure(ErrorCode::kRun, "lost the connection to the server (rank 0); restart the run with --resume");
   throw ProcessFailure();
@@ -149,7 +170,7 @@ void Client::throw_failure() const {
 void Client::abort(int exit_code) {
   std::fflush(nullptr);
   if (!is_site() && state_ == ConnectionState::kConnected) {
-    send_frame(make_frame(&ClientFrame::set_abort, exit_code));
+    post(make_frame(&ClientFrame::set_abort, exit_code));
     std::unique_lock lock(mutex_);  // the coordinator's abort normally terminates this process first
     changed_.wait_for(lock, std::chrono::seconds(3), [&] { return state_ != ConnectionState::kConnected; });
   }
@@ -159,21 +180,22 @@ void Client::abort(int exit_code) {
 std::string Client::wait_for_response() {
   std::unique_lock lock(mutex_);
   changed_.wait(lock, [&] { return payload_ || close_reason_; });
-  if (!payload_) throw *close_reason_;
+  if (!payload_ || state_ == ConnectionState::kViolated) throw *close_reason_;
   return *payload_;
 }
 
 int64_t Client::wait_for_start() {
   std::unique_lock lock(mutex_);
   changed_.wait(lock, [&] { return size_ > 0 || close_reason_; });
-  if (size_ == 0) throw *close_reason_;
+  if (size_ == 0 || state_ == ConnectionState::kViolated) throw *close_reason_;
   return iteration_;
 }
 
 void Client::wait_for_root() {
   std::unique_lock lock(mutex_);
   changed_.wait(lock, [&] { return done_ || state_ != ConnectionState::kConnected; });
-  if (state_ == ConnectionState::kBroken && !done_) throw_failure();  // eviction after the final barrier is harmless
+  // Eviction after the final barrier is harmless.
+  if (state_ == ConnectionState::kViolated || (state_ == ConnectionState::kBroken && !done_)) throw_failure();
 }
 
 Error Client::on_close(const Error& reason, bool evicted) {
@@ -185,26 +207,66 @@ Error Client::on_close(const Error& reason, bool evicted) {
   return reason;
 }
 
+void Client::reject(std::unique_lock<std::mutex>& lock, const std::string& violation) {
+  close_reason_.emplace(ErrorCode::kData,
+                        fmt::format("the server violated the protocol: it sent {}; contact its operator", violation));
+  state_ = ConnectionState::kViolated;
+  const Error reason = *close_reason_;
+  lock.unlock();
+  hang_up(reason);
+  changed_.notify_all();
+}
+
 void Client::on_frame(ServerFrame frame) {
   std::unique_lock lock(mutex_);
   if (close_reason_ || frame.has_heartbeat()) return;
-  const char* const violation = apply(frame);
-  const int64_t iteration = iteration_;
+  if (const char* const violation = apply(frame)) return reject(lock, violation);
+  const int64_t answer = answer_;
   lock.unlock();
   changed_.notify_all();
-  if (violation)
-    on_close({ErrorCode::kData,
-              fmt::format("the server violated the protocol: it sent {}; contact its operator", violation)},
-             /*evicted=*/true);
-  else if (frame.has_query())
-    send_frame(make_frame(&ClientFrame::set_iteration, iteration));
+  if (frame.has_query()) post(make_frame(&ClientFrame::set_iteration, answer));
+}
+
+const char* Client::apply(const wire::Decision& decision) {
+  constexpr size_t kMaxDecisions = 256;            // far more than can be pending or repeated
+  constexpr int64_t kMaxDistance = 10 * kMaxLead;  // see Coordinator::advance()
+  const int64_t iteration = decision.iteration();
+  const std::optional<std::set<int>> rejoined = client_ranks(decision.rejoined(), size_);
+  if (!std::exchange(awaiting_decision_, false) || !is_between(iteration, decided_ + 1, kMaxIteration) ||
+      !is_between(decision.request(), 0, UINT8_MAX) || !rejoined)
+    return "an invalid decision";
+  if (answer_ < 0) {  // the one that readmits this site; Start has already counted its ranks as connected
+    if (iteration != slowest_ || !rejoined->contains(rank_) ||
+        std::ranges::any_of(*rejoined, [&](int rank) { return away_.contains(rank); }))
+      return "a decision that contradicts its start";
+  } else if (is_site()) {
+    if (!is_between(iteration - answer_, 0, kMaxDistance)) return "a decision for an iteration that is out of range";
+    if (!std::ranges::includes(away_, *rejoined)) return "a decision to readmit a rank that has not left";
+  }
+  for (const int rank : *rejoined) away_.erase(rank);
+  wire::Decision& stored = decisions_[decided_ = iteration];  // without the unknown fields, which may be large
+  stored.set_request(decision.request());
+  stored.mutable_rejoined()->Add(rejoined->begin(), rejoined->end());
+  if (decisions_.size() > kMaxDecisions) decisions_.erase(decisions_.begin());
+  return nullptr;
+}
+
+const char* Client::apply(const wire::Failure& failure) {
+  const std::optional<std::set<int>> absent = client_ranks(failure.absent(), size_);
+  if (!absent || absent->contains(rank_) || failures_ == INT32_MAX) return "an invalid list of failed ranks";
+  if (is_site() && (all_ready_ || *absent == away_ || !std::ranges::includes(*absent, away_)))
+    return "a failure that contradicts its earlier frames";
+  away_ = failed_ = *absent;
+  ++failures_;
+  std::erase_if(links_, [&](const auto& link) { return link.first.first != generation_; });
+  for (auto& [iteration, decision] : decisions_) {
+    auto& ranks = *decision.mutable_rejoined();
+    ranks.erase(std::remove_if(ranks.begin(), ranks.end(), [&](int r) { return failed_.contains(r); }), ranks.end());
+  }
+  return nullptr;
 }
 
 const char* Client::apply(ServerFrame& frame) {
-  constexpr size_t kMaxDecisions = 256;  // far more than can be pending or repeated
-  const auto are_clients = [](const auto& ranks, int size) {
-    return ranks.size() < size && std::ranges::all_of(ranks, [&](int rank) { return is_between(rank, 1, size - 1); });
-  };
   const auto find_link = [&](const auto& route) {
     const bool is_current = route.generation() == generation_ || route.generation() == failures_;
     return is_current && is_between(route.peer(), 0, size_ - 1) ? &links_[{route.generation(), route.peer()}] : nullptr;
@@ -212,26 +274,31 @@ const char* Client::apply(ServerFrame& frame) {
   // Data may have been overtaken by the Failure frame that ends its generation.
   if (frame.has_data() && is_between(frame.data().generation(), 0, failures_ - 1) && !find_link(frame.data()))
     return nullptr;
-  if (frame.has_accept() != (!payload_ && !is_root_) || (!frame.has_accept() && frame.has_start() != (size_ == 0)))
+  const bool precedes_run = frame.has_start() || frame.has_backoff();
+  if (frame.has_accept() != (!payload_ && !is_root_) || (!frame.has_accept() && precedes_run != (size_ == 0)))
     return "a frame that is malformed or out of order";
   switch (frame.kind_case()) {
     case ServerFrame::kAccept:
       payload_ = frame.accept();
       return nullptr;
+    case ServerFrame::kBackoff:
+      return std::exchange(backing_off_, true) || frame.backoff() < 1 ? "an invalid backoff" : nullptr;
     case ServerFrame::kStart: {
       const wire::Start& start = frame.start();
       if (!is_between(start.size(), 1, kMaxRanks) || !is_between(start.rank(), is_root_ ? 0 : 1, start.size() - 1))
         return "an invalid rank";
-      if (!is_between(start.iteration(), -1, kMaxIteration) || !is_between(start.generation(), 0, INT32_MAX / 2) ||
-          !are_clients(start.absent(), start.size()) || std::ranges::count(start.absent(), start.rank()) > 0)
+      const std::optional<std::set<int>> absent = client_ranks(start.absent(), start.size());
+      if (!is_between(start.iteration(), -1, kMaxIteration) ||
+          !is_between(start.generation(), 0, start.iteration() < 0 ? 0 : INT32_MAX / 2) || !absent ||
+          absent->contains(start.rank()))
         return "an invalid start";
       rank_ = start.rank();
       size_ = start.size();
       failures_ = generation_ = start.generation();
-      iteration_ = start.iteration();
+      furthest_ = iteration_ = start.iteration();
       slowest_ = std::max(slowest_, iteration_);
       awaiting_decision_ = rejoining_ = iteration_ >= 0;
-      absent_ = failed_ = {start.absent().begin(), start.absent().end()};
+      absent_ = failed_ = away_ = *absent;
       return nullptr;
     }
     case ServerFrame::kData: {
@@ -253,37 +320,19 @@ const char* Client::apply(ServerFrame& frame) {
       link->sent -= window_bytes(size_) / 2;
       return nullptr;
     }
-    case ServerFrame::kFailure: {
-      const auto& absent = frame.failure().absent();
-      if (!are_clients(absent, size_) || std::ranges::count(absent, rank_) > 0 || failures_ == INT32_MAX)
-        return "an invalid list of failed ranks";
-      failed_ = {absent.begin(), absent.end()};
-      ++failures_;
-      std::erase_if(links_, [&](const auto& link) { return link.first.first != generation_; });
-      for (auto& [iteration, decision] : decisions_) {
-        auto& ranks = *decision.mutable_rejoined();
-        ranks.erase(std::remove_if(ranks.begin(), ranks.end(), [&](int r) { return failed_.contains(r); }),
-                    ranks.end());
-      }
-      return nullptr;
-    }
-    case ServerFrame::kProgress:
-      if (!is_between(frame.progress(), 0, kMaxIteration)) return "an invalid iteration";
+    case ServerFrame::kFailure:
+      return apply(frame.failure());
+    case ServerFrame::kProgress:  // this rank is one of those whose minimum it is
+      if (!is_between(frame.progress(), 0, furthest_) || (awaiting_decision_ && answer_ < 0))
+        return "an invalid iteration";
       slowest_ = frame.progress();
       return nullptr;
     case ServerFrame::kQuery:
-      return std::exchange(awaiting_decision_, true) || iteration_ < 0 ? "a query out of order" : nullptr;
-    case ServerFrame::kDecision: {
-      const wire::Decision& decision = frame.decision();
-      if (!std::exchange(awaiting_decision_, false) || !is_between(decision.iteration(), 0, kMaxIteration) ||
-          !is_between(decision.request(), 0, UINT8_MAX) || !are_clients(decision.rejoined(), size_))
-        return "an invalid decision";
-      wire::Decision& stored = decisions_[decision.iteration()];  // without the unknown fields, which may be large
-      stored.set_request(decision.request());
-      *stored.mutable_rejoined() = decision.rejoined();
-      if (decisions_.size() > kMaxDecisions) decisions_.erase(decisions_.begin());
+      if (std::exchange(awaiting_decision_, true) || iteration_ < 0) return "a query out of order";
+      answer_ = iteration_;
       return nullptr;
-    }
+    case ServerFrame::kDecision:
+      return apply(frame.decision());
     case ServerFrame::kAllReady:
       all_ready_ = true;
       return nullptr;

@@ -50,13 +50,17 @@ class Client : public Communicator {
  protected:
   /// Sends a frame to the coordinator. Is never called with mutex_ locked.
   virtual void send_frame(ClientFrame frame) = 0;
+  /// Ends the connection after a violation of the protocol, and drops the frames that are queued.
+  virtual void hang_up([[maybe_unused]] const Error& reason) {}
+  /// Returns whether the connection has not ended.
+  bool is_open() const { return state_ == ConnectionState::kConnected; }
   /// Returns whether this process is a site.
   bool is_site() const { return has_sites_ && !is_root_; }
 
   std::atomic<Seconds> timeout_ = kInitialTimeout;
 
  private:
-  enum class ConnectionState { kConnected, kBroken, kEvicted };
+  enum class ConnectionState { kConnected, kBroken, kEvicted, kViolated };
   /// Holds the data exchanged with one rank in one generation. Amounts are window costs.
   struct Link {
     std::deque<std::string> inbox;
@@ -69,6 +73,14 @@ class Client : public Communicator {
 
   /// Applies a frame. Returns how it violates the protocol, or null.
   const char* apply(ServerFrame& frame);
+  /// Applies a Decision or a Failure frame, like apply().
+  const char* apply(const wire::Decision& decision);
+  const char* apply(const wire::Failure& failure);
+  /// Ends the connection because the coordinator has sent `violation`, and unlocks `lock`. From then on nothing is
+  /// sent, and every call that communicates throws Evicted with the code kData.
+  void reject(std::unique_lock<std::mutex>& lock, const std::string& violation);
+  /// Calls send_frame(), unless the coordinator has violated the protocol.
+  void post(ClientFrame frame);
   /// Sends the first of `chunks` in one frame, and removes them.
   void send_chunks(int to, Chunks::mapped_type& chunks);
   /// Moves the next chunk in the inbox to the first of `chunks`, and removes that.
@@ -91,12 +103,17 @@ class Client : public Communicator {
   std::atomic<int> size_ = 0;                    ///< 0 until the run starts
   std::map<std::pair<int, int>, Link> links_;    ///< by generation (generation_ or failures_) and rank
   std::set<int> failed_;                         ///< latest list from the coordinator
+  std::set<int> away_;                           ///< failed_, without the ranks that a decision has readmitted since
   std::atomic<int> failures_ = 0;                ///< the coordinator's generation
   std::map<int64_t, wire::Decision> decisions_;  ///< by iteration; kept, because a failure may repeat iterations
   int64_t iteration_ = -1;                       ///< the answer to a query
   int64_t slowest_ = 0;                          ///< last known iteration of the slowest rank
+  int64_t furthest_ = -1;                        ///< the highest iteration that the coordinator knows of this rank
+  int64_t answer_ = -1;                          ///< the answer to the last query
+  int64_t decided_ = -1;                         ///< the iteration of the last decision
   bool awaiting_decision_ = false;
-  bool rejoining_ = false;  ///< has rejoined, but not yet called sync_control()
+  bool backing_off_ = false;  ///< has been told how long to wait
+  bool rejoining_ = false;    ///< has rejoined, but not yet called sync_control()
   bool all_ready_ = false;
   bool done_ = false;
 

@@ -3,18 +3,24 @@
 #include <fmt/ranges.h>
 #include <spdlog/spdlog.h>
 
+#include <cmath>
+
 namespace agon {
 namespace {
 
-constexpr Seconds kJoinTimeout(5);         // from connecting to the join request
-constexpr Seconds kStallWarning(30);       // see check_stalls()
-constexpr Seconds kAuditInterval(10);      // see audit()
-constexpr int kMaxOffenses = 3;            // the last one bans a site
-constexpr int kMaxStrangers = 64;          // connections beyond one for each site
-constexpr size_t kMaxUnmatched = 1 << 20;  // chunks in Link::sent
+constexpr Seconds kJoinTimeout(5);       // from connecting to the join request
+constexpr Seconds kStallWarning(30);     // see check_stalls()
+constexpr Seconds kAuditInterval(60);    // see audit()
+constexpr Seconds kRequestInterval(10);  // between a site's join requests, or its checks, after a burst
+constexpr Seconds kForgivenAfter(30);    // taking part for this long makes up for one interruption
+constexpr int kRequestBurst = 30;
+constexpr int kMaxOffenses = 3;        // the last one bans a site
+constexpr int kMaxInterruptions = 12;  // so does the last of these
+constexpr int kMaxStrangers = 64;      // streams beyond one for each site
 constexpr int64_t kMaxLead = Communicator::kMaxLead;
 
-int max_audited(int sites) { return 20 + 2 * sites; }
+bool has_request(const Coordinator::PeerPtr& peer) { return peer->request_to_review.has_value(); }
+bool is_stranger(const Coordinator::PeerPtr& peer) { return peer->rank < 0 && !peer->is_waiting; }
 
 }  // namespace
 
@@ -46,9 +52,13 @@ void Coordinator::on_connect(const PeerPtr& peer, const std::string& refusal) {
   peers_.push_back(peer);
   if (!refusal.empty()) return refuse(peer, refusal, ErrorCode::kUsage, "");
   if (std::ssize(peers_) <= options_.sites + kMaxStrangers) return;
-  // The oldest gives way, so that idle connections cannot lock the sites out.
-  const auto is_stranger = [&](const PeerPtr& other) { return other->rank < 0 && !other->is_waiting; };
-  refuse(*std::ranges::find_if(peers_, is_stranger), "it was idle while too many were connected", ErrorCode::kRun);
+  // The oldest of the certificate that has the most gives way, so that nobody can lock the sites out.
+  std::map<std::string, int> streams;
+  for (const PeerPtr& other : peers_) streams[other->fingerprint] += is_stranger(other);
+  const auto crowding = [&](const PeerPtr& other) {
+    return std::pair(is_stranger(other) ? streams[other->fingerprint] : 0, !has_request(other));
+  };
+  refuse(*std::ranges::max_element(peers_, {}, crowding), "it was idle while too many were connected", ErrorCode::kRun);
 }
 
 void Coordinator::on_frame(const PeerPtr& peer, ClientFrame frame) {
@@ -57,7 +67,7 @@ void Coordinator::on_frame(const PeerPtr& peer, ClientFrame frame) {
   if (!peer->connected || frame.has_heartbeat() || (stopping_ && !frame.has_data())) return;
   if (peer->rank >= 0) {
     if (const char* violation = apply(peer, frame)) penalize(peer, fmt::format("sent {}", violation));
-  } else if (peer->accepted) {
+  } else if (peer->accepted || has_request(peer)) {
     penalize(peer, "sent a frame before the run had started for it");
   } else if (frame.has_join()) {
     handle_join(peer, frame.join());
@@ -69,6 +79,7 @@ void Coordinator::on_frame(const PeerPtr& peer, ClientFrame frame) {
 void Coordinator::on_close(const PeerPtr& peer) {
   const auto lock = enter();
   if (!peer->connected) return;
+  if (has_request(peer)) return refuse(peer, "it disconnected before its join request was answered");
   if (!peer->accepted) return refuse(peer, "it disconnected without sending a join request");
   const auto is_responsive = [&](const PeerPtr& other) { return other != peer && other->last_seen > resumed_at_; };
   if (launched_ && peer->rank >= 0 && !done_ && !stopping_ && overslept_ && now_ - resumed_at_ < Seconds(2) &&
@@ -89,7 +100,7 @@ void Coordinator::tick() {
   if (stopping_) return;
   for (const PeerPtr& peer : std::vector(peers_)) {
     if (!peer->connected) continue;
-    if (peer->rank < 0 && !peer->is_waiting) {
+    if (is_stranger(peer) && !has_request(peer)) {
       if (now_ - peer->connected_at > kJoinTimeout)
         refuse(peer, "it did not ask to take part in time", ErrorCode::kRun);
     } else if (now_ - peer->last_seen > timeout_ && !(launched_ && peer->is_waiting)) {
@@ -101,12 +112,14 @@ void Coordinator::tick() {
     }
   }
   const auto unrequested = std::ranges::find_if(links_, [&](const auto& link) {
-    const auto& sent = link.second.sent;
-    return !sent.empty() && (sent.size() > kMaxUnmatched || root_->progress > sent.front().second + 3 * kMaxLead);
+    const auto& held = link.second.held;
+    return !held.empty() && link.second.expected.empty() && root_->progress > held.front().second + 3 * kMaxLead;
   });
   if (unrequested != links_.end() && !launched_) penalize(members_[unrequested->first.first], "sent unrequested data");
   if (!members_.empty() && !all_ready_ && !done_) check_stalls(elapsed);
+  if (!members_.empty() && !waiting_.empty()) advance();  // a backoff may have ended
   if (now_ - last_flush_ > kAuditInterval) flush_audit();
+  std::erase_if(request_limits_, [&](const auto& site) { return site.second.is_full(now_); });
   if (const Seconds limit = rendezvous_timeout(options_.address);
       launched_ && members_.empty() && now_ - last_join_ > limit)
     root_->sink->close({ErrorCode::kRun,
@@ -156,48 +169,74 @@ const char* Coordinator::relay(int from, ClientFrame& frame) {
   const int generation = frame.has_data() ? frame.data().generation() : frame.credit().generation();
   if (!is_between(to, 0, size() - 1) || !is_between(generation, 0, generation_)) return "an invalid rank or generation";
   if (generation < generation_ || !members_[to]) return nullptr;
-  ServerFrame relayed;  // built anew, so that unknown fields stay behind
   if (frame.has_credit()) {
-    int64_t& in_flight = links_[{to, from}].in_flight;
-    if (in_flight < window_bytes(size()) / 2) return "credit for data that it has not received";
-    in_flight -= window_bytes(size()) / 2;
-    relayed.mutable_credit()->set_peer(from);
-    relayed.mutable_credit()->set_generation(generation);
-  } else {
-    Link& link = links_[{from, to}];
-    const int64_t cost = window_cost(frame.data());
-    if (cost == 0) return "malformed data";
-    if (link.in_flight >= window_bytes(size())) return "more data than the receiver has asked for";
-    link.in_flight += cost;
-    for (const std::string& chunk : frame.data().chunks()) link.sent.emplace_back(chunk.size(), root_->progress);
-    match(from, to);
-    if (!members_[from]) return nullptr;
-    relayed.mutable_data()->set_peer(from);
-    relayed.mutable_data()->set_generation(generation);
-    relayed.mutable_data()->mutable_chunks()->Swap(frame.mutable_data()->mutable_chunks());
+    Link& link = links_[{to, from}];
+    if (link.delivered < window_bytes(size()) / 2) return "credit for data that it has not received";
+    link.in_flight -= window_bytes(size()) / 2;
+    link.delivered -= window_bytes(size()) / 2;
+    ServerFrame credit;  // built anew, so that unknown fields stay behind
+    credit.mutable_credit()->set_peer(from);
+    credit.mutable_credit()->set_generation(generation);
+    members_[to]->sink->send(std::move(credit));
+    deliver(to, from);
+    return nullptr;
   }
-  members_[to]->sink->send(std::move(relayed));
+  Link& link = links_[{from, to}];
+  const int64_t cost = window_cost(frame.data());
+  if (cost == 0) return "malformed data";
+  if (link.in_flight >= window_bytes(size())) return "more data than the receiver has asked for";
+  link.in_flight += cost;
+  for (std::string& chunk : *frame.mutable_data()->mutable_chunks())
+    link.held.emplace_back(std::move(chunk), root_->progress);
+  deliver(from, to);
   return nullptr;
 }
 
 void Coordinator::expect(std::span<const Relay::Message> messages, int generation) {
   const auto lock = enter();
   ++collectives_;
+  if (generation != generation_) return;
   for (const Relay::Message& message : messages) {
-    if (generation != generation_) return;
-    auto& expected = links_[{message.from, message.to}].expected;
-    for_each_chunk(message.bytes, [&](size_t, size_t size) { expected.emplace_back(size, collectives_); });
-    match(message.from, message.to);
+    Link& link = links_[{message.from, message.to}];
+    for_each_chunk(message.bytes, [&](size_t, size_t size) {
+      if (link.unannounced > 0)
+        --link.unannounced;
+      else
+        link.expected.emplace_back(size, collectives_);
+    });
   }
+  for (const Relay::Message& message : messages) deliver(message.from, message.to);
 }
 
-void Coordinator::match(int from, int to) {
-  Link& link = links_[{from, to}];
-  for (; !link.expected.empty() && !link.sent.empty(); link.expected.pop_front(), link.sent.pop_front())
-    if (const size_t got = link.sent.front().first, due = link.expected.front().first; got != due && !launched_)
-      return penalize(members_[from], fmt::format("sent a message of the wrong size to rank {} (expected a chunk of {} "
-                                                  "bytes, got {})",
-                                                  to, due, got));
+// Frames are put together anew, and each must arrive while the receiver's window is open.
+void Coordinator::deliver(int from, int to) {
+  const auto found = links_.find({from, to});
+  if (found == links_.end() || !members_.at(to)) return;
+  Link& link = found->second;
+  const auto is_due = [&] { return !link.held.empty() && (launched_ || !link.expected.empty()); };
+  while (is_due() && link.delivered < window_bytes(size())) {
+    ServerFrame frame;
+    wire::Data& data = *frame.mutable_data();
+    data.set_peer(from);
+    data.set_generation(generation_);
+    for (const int64_t begin = link.delivered; is_due() && link.delivered - begin < kChunkBytes;
+         link.held.pop_front()) {
+      std::string& chunk = link.held.front().first;
+      if (link.expected.empty()) {
+        ++link.unannounced;
+      } else if (const size_t due = link.expected.front().first; chunk.size() == due || launched_) {
+        link.expected.pop_front();
+      } else {
+        return penalize(
+            members_[from],
+            fmt::format("sent a message of the wrong size to rank {} (expected a chunk of {} bytes, got {})", to, due,
+                        chunk.size()));
+      }
+      link.delivered += std::ssize(chunk) + kChunkOverhead;
+      data.add_chunks(std::move(chunk));
+    }
+    members_[to]->sink->send(std::move(frame));
+  }
 }
 
 // Blames only the members that wait for nobody else. A query is answered at once. Without one, all ranks can enter the
@@ -210,7 +249,7 @@ void Coordinator::check_stalls(Seconds elapsed) {
   std::set<int> owing;
   for (const auto& [ranks, link] : links_)
     if (!link.expected.empty() && link.expected.front().second == first)
-      owing.insert(link.in_flight < window_bytes(size()) ? ranks.first : ranks.second);
+      owing.insert(link.delivered < window_bytes(size()) ? ranks.first : ranks.second);
   const auto holds_up = [&](const Peer& peer) {
     if (querying_) return peer.iteration < 0;
     if (!owing.empty()) return owing.contains(peer.rank);
@@ -236,7 +275,6 @@ void Coordinator::check_stalls(Seconds elapsed) {
 
 void Coordinator::handle_join(const PeerPtr& peer, const wire::Join& join) {
   const std::string& name = peer->name = peer_text(join.name().substr(0, 256));
-  const bool started = !members_.empty(), ended = all_ready_ || done_;
   if (join.version() != kProtocolVersion)
     return refuse(peer, fmt::format("it uses protocol version {} (the server expects protocol version {}; install the "
                                     "same agon release on both machines)",
@@ -246,39 +284,112 @@ void Coordinator::handle_join(const PeerPtr& peer, const wire::Join& join) {
     return refuse(peer, fmt::format("it uses the name \"{}\", but its certificate was issued to \"{}\" (CN); pass that "
                                     "name with --name",
                                     name, peer_text(peer->common_name)));
-  if (is_banned(name)) return refuse(peer, "it is banned from this run; contact the server's operator");
-  if (join.participates()) {
+  if (!has_place(peer, join.participates())) return;
+  RateLimit& limit =
+      request_limits_.try_emplace({name, join.participates()}, kRequestBurst, kRequestInterval).first->second;
+  if (!launched_ && !limit.try_take(now_))
+    return refuse(peer,
+                  fmt::format("it has sent too many requests; try again in {} s", std::ceil(limit.delay(now_).count())),
+                  ErrorCode::kRun);
+  peer->request_to_review = {name, join.metadata(), join.participates()};
+  requested_.notify_one();
+}
+
+bool Coordinator::has_place(const PeerPtr& peer, bool participates) {
+  const std::string& name = peer->name;
+  const bool started = !members_.empty(), ended = all_ready_ || done_;
+  const auto no = [&](const std::string& reason, ErrorCode code = ErrorCode::kUsage) {
+    refuse(peer, reason, code);
+    return false;
+  };
+  if (participates && !is_banned(name)) {
     if (ended || (started && !names_.contains(name)))
-      return refuse(peer,
-                    fmt::format("it tried to join as \"{}\" after the run had {}", name, ended ? "ended" : "started"));
+      return no(fmt::format("it tried to join as \"{}\" after the run had {}", name, ended ? "ended" : "started"));
     // This may be the same site reconnecting before its old connection has timed out. With a certificate as proof it
     // replaces a silent connection; otherwise it has to retry.
     const PeerPtr other = waiting_.contains(name) ? waiting_[name] : started ? members_[rank_of(name)] : nullptr;
     if (other && (peer->common_name.empty() || now_ - other->last_seen < timeout_ / 2))
-      return refuse(peer, fmt::format("it tried to join as \"{}\", which is already connected", name), ErrorCode::kRun);
+      return no(fmt::format("it tried to join as \"{}\", which is already connected", name), ErrorCode::kRun);
     if (other) remove(other, "was replaced by another one with this site's certificate", ErrorCode::kUsage);
   }
-  const bool needs_slot = !started && (join.participates() || options_.late > 0);
-  if (needs_slot && std::ssize(names_) == options_.sites && !names_.contains(name))
-    return refuse(
-        peer, fmt::format("it tried to join as \"{}\", but all {} slots (--sites) are taken", name, options_.sites));
-  ServerFrame response;
+  if (is_banned(name)) return no("it is banned from this run; contact the server's operator");
+  // Only review_request() can tell, because a review may take a slot or free one.
+  if (!has_request(peer) || started || (!participates && options_.late == 0)) return true;
+  if (std::ssize(names_) < options_.sites || names_.contains(name)) return true;
+  return no(fmt::format("it tried to join as \"{}\", but all {} slots (--sites) are taken", name, options_.sites));
+}
+
+bool Coordinator::wait_for_request(std::stop_token stop) {
+  std::unique_lock lock(mutex_);
+  return requested_.wait(lock, stop, [&] { return !stopping_ && std::ranges::any_of(peers_, has_request); });
+}
+
+void Coordinator::review_request() {
+  auto lock = enter();
+  const auto oldest = std::ranges::find_if(peers_, has_request);
+  if (stopping_ || oldest == peers_.end()) return;
+  const PeerPtr peer = *oldest;
+  JoinRequest request = *peer->request_to_review;
+  if (!has_place(peer, request.participates)) return;
+  request.run_started = !members_.empty();  // only this thread starts the run
+  const auto begin = now_;
+  reviewing_ = true;
+  lock.unlock();
+  std::string payload;
+  std::optional<Error> refusal;
   try {
-    response.set_accept(options_.on_join({name, join.metadata(), join.participates(), started}));
+    payload = options_.on_join(request);
   } catch (const std::exception& error) {
     const auto* const known = dynamic_cast<const Error*>(&error);
-    return refuse(peer, peer_text(error.what()), known ? known->code() : ErrorCode::kData, "");
+    refusal.emplace(known ? known->code() : ErrorCode::kData, peer_text(error.what()));
   }
-  peer->accepted = true;
-  audit("connected", *peer, {{"participates", join.participates()}});
-  peer->sink->send(std::move(response));
-  if ((peer->is_waiting = join.participates())) waiting_[name] = peer;
-  last_join_ = now_;
-  if (started) return advance();
+  lock = enter();
+  reviewing_ = false;
+  if (stopping_) return;
+  // Every second counts as another request, so that a site cannot keep this thread busy.
+  request_limits_.try_emplace({request.name, request.participates}, kRequestBurst, kRequestInterval)
+      .first->second.take(now_, std::floor(Seconds(now_ - begin).count()));
+  if (!refusal && !peer->connected && request.participates && !request.run_started) departed_.push_back(request.name);
+  release_slots();
+  if (refusal) {
+    if (peer->connected) refuse(peer, refusal->what(), refusal->code(), "");
+  } else if (!request.run_started || (peer->connected && has_place(peer, request.participates))) {
+    accept(peer, request.participates, std::move(payload));
+  }
+}
+
+void Coordinator::release_slots() {
+  if (reviewing_) return;
+  for (const std::string& name : std::exchange(departed_, {}))
+    if (!(options_.on_leave && options_.on_leave(name))) names_.erase(name);
+}
+
+void Coordinator::accept(const PeerPtr& peer, bool participates, std::string payload) {
+  const std::string& name = peer->name;
+  if (peer->connected) {
+    peer->request_to_review.reset();
+    peer->accepted = true;
+    peer->connected_at = last_join_ = now_;
+    audit("connected", *peer, {{"participates", participates}});
+    ServerFrame response;
+    response.set_accept(std::move(payload));
+    peer->sink->send(std::move(response));
+    if ((peer->is_waiting = participates)) waiting_[name] = peer;
+  }
+  if (!members_.empty()) {
+    if (!participates) return;
+    // A site that leaves again at once, as it does if it refuses the settings, has then interrupted nobody.
+    const auto earliest = now_ + std::chrono::duration_cast<Time::duration>(Seconds(options_.address.rejoin_delay / 2));
+    peer->admitted_at = std::max(earliest, (*options_.address.conduct)[name].backoff_end);
+    if (peer->admitted_at > earliest)
+      peer->sink->send(make_frame(&ServerFrame::set_backoff,
+                                  std::chrono::ceil<std::chrono::duration<int32_t>>(peer->admitted_at - now_).count()));
+    return advance();
+  }
   if (options_.on_leave)  // on_join may have cancelled the registration of an absent site
     std::erase_if(
         names_, [&](const auto& site) { return site != name && !waiting_.contains(site) && !options_.on_leave(site); });
-  if (needs_slot) names_.insert(name);
+  if (participates ? peer->connected : options_.late > 0) names_.insert(name);
   const int64_t banned = std::ranges::count_if(names_, [&](const std::string& site) { return is_banned(site); });
   if (std::ssize(names_) < options_.sites || waiting_.empty() ||
       std::ssize(waiting_) + std::max<int64_t>(options_.late, banned) < options_.sites)
@@ -290,12 +401,14 @@ void Coordinator::handle_join(const PeerPtr& peer, const wire::Join& join) {
 
 std::vector<int> Coordinator::admit_waiting(int64_t iteration) {
   std::vector<int> ranks;
-  for (const auto& [name, peer] : std::exchange(waiting_, {})) {
+  for (const auto& [name, peer] : std::map(waiting_)) {
+    if (peer->admitted_at > now_) continue;
+    waiting_.erase(name);
     members_[peer->rank = ranks.emplace_back(rank_of(name))] = peer;
     peer->is_waiting = false;
     peer->confirmed = iteration < 0;
     peer->progress = iteration;
-    peer->last_seen = now_;
+    peer->last_seen = peer->admitted_at = now_;
   }
   if (iteration < 0) ranks.push_back(0);
   ServerFrame frame;
@@ -326,6 +439,8 @@ void Coordinator::advance() {
     all_answered &= peer->iteration >= 0;
   }
   const int request = launched_ ? highest : root_->request > 0 ? root_->request : unanimous;
+  const bool readmits =
+      !all_ready && std::ranges::any_of(waiting_, [&](const auto& site) { return site.second->admitted_at <= now_; });
   if (slowest >= 0 && slowest != slowest_) broadcast(make_frame(&ServerFrame::set_progress, slowest_ = slowest));
   if (all_ready && !std::exchange(all_ready_, true)) broadcast(make_frame(&ServerFrame::set_all_ready, true));
   if (querying_ && all_answered) {
@@ -339,7 +454,7 @@ void Coordinator::advance() {
     frame.mutable_decision()->set_request(request);
     for (const int rank : admit_waiting(decided_)) frame.mutable_decision()->add_rejoined(rank);
     broadcast(frame);
-  } else if (!querying_ && (request > 0 || !waiting_.empty()) && slowest >= 0 &&
+  } else if (!querying_ && (request > 0 || readmits) && slowest >= 0 &&
              (launched_ || decided_ < root_->progress + 4 * kMaxLead)) {  // sites must not pile up decisions
     querying_ = true;
     for (const PeerPtr& peer : members_)
@@ -369,15 +484,33 @@ void Coordinator::enable_fault_tolerance(Seconds timeout) {
   fault_tolerant_ = true;
 }
 
-void Coordinator::confirm_rejoined() {
+// Other sites may already be admitted for a later iteration, and after a failure so may the same ones.
+void Coordinator::confirm_rejoined(std::span<const int> ranks, int generation) {
   const auto lock = enter();
-  for (const PeerPtr& peer : peers_) peer->confirmed = true;
+  for (const int rank : ranks)
+    if (generation == generation_ && members_.at(rank)) members_[rank]->confirmed = true;
+}
+
+std::vector<std::string> Coordinator::addresses_in_use() {
+  const std::lock_guard lock(mutex_);
+  std::vector<std::string> addresses;
+  for (const PeerPtr& peer : peers_)
+    if (peer->accepted || has_request(peer)) addresses.push_back(peer->address);
+  return addresses;
+}
+
+void Coordinator::revoke(const PeerPtr& peer) {
+  const auto lock = enter();
+  if (!peer->connected) return;
+  if (is_stranger(peer)) return refuse(peer, "its certificate has been revoked");
+  spdlog::warn("removed \"{}\" because its certificate has been revoked", peer->name);
+  remove(peer, "uses a certificate that has been revoked", ErrorCode::kUsage);
 }
 
 void Coordinator::ban(int rank, const std::string& reason) {
   const auto lock = enter();
   if (launched_ || !is_between(rank, 1, size() - 1)) return;
-  (*options_.address.offenses)[*std::next(names_.begin(), rank - 1)] = kMaxOffenses;
+  (*options_.address.conduct)[*std::next(names_.begin(), rank - 1)].offenses = kMaxOffenses;
   const auto waiting = waiting_.find(*std::next(names_.begin(), rank - 1));  // it may have left and come back meanwhile
   penalize(waiting == waiting_.end() ? members_[rank] : waiting->second, reason);
 }
@@ -423,16 +556,17 @@ void Coordinator::refuse(PeerPtr peer, const std::string& reason, ErrorCode code
 }
 
 bool Coordinator::is_banned(const std::string& name) const {
-  const auto found = options_.address.offenses->find(name);
-  return found != options_.address.offenses->end() && found->second >= kMaxOffenses;
+  const auto found = options_.address.conduct->find(name);
+  return found != options_.address.conduct->end() && found->second.offenses >= kMaxOffenses;
 }
 
 void Coordinator::penalize(PeerPtr peer, const std::string& reason) {
   if (!peer || !peer->connected || peer == root_) return;
   // Anybody may send a check request under a site's name, unless TLS is used.
-  if (peer->rank < 0 && !peer->is_waiting) return refuse(peer, "it " + reason);
+  if (is_stranger(peer)) return refuse(peer, "it " + reason);
+  peer->admitted_at = now_;  // this connection makes up for nothing
   peer->stalled = {};
-  const bool banned = ++(*options_.address.offenses)[peer->name] >= kMaxOffenses;
+  const bool banned = ++(*options_.address.conduct)[peer->name].offenses >= kMaxOffenses;
   spdlog::warn("{} \"{}\" because it {}", banned ? "banned" : "removed", peer->name, reason);
   remove(peer, reason, banned ? ErrorCode::kUsage : ErrorCode::kRun);
 }
@@ -452,20 +586,12 @@ void Coordinator::disconnect(PeerPtr peer, const std::string& reason) {
   if (peer->accepted) audit("disconnected", *peer, {{"reason", reason}, {"bytes", peer->sink->traffic()}});
   if (peer->is_waiting) {
     waiting_.erase(peer->name);
-    if (members_.empty() && !stopping_ && !(options_.on_leave && options_.on_leave(peer->name)))
-      names_.erase(peer->name);
+    if (members_.empty() && !stopping_) departed_.push_back(peer->name);
+    release_slots();
   }
   if (peer->rank < 0) return;
   members_[peer->rank].reset();
   if (stopping_) return;
-  // Leaving just before the timeout, again and again, would stall the run as well.
-  if (Seconds& stalled = unpunished_[peer->name];
-      !launched_ && (stalled += peer->stalled).count() > options_.address.stall_timeout) {
-    stalled = {};
-    const bool banned = ++(*options_.address.offenses)[peer->name] >= kMaxOffenses;
-    spdlog::warn("\"{}\" has repeatedly held up the run and then left{}", peer->name, banned ? ", and is banned" : "");
-    audit("removed", *peer, {{"reason", "repeatedly held up the run and then left"}, {"banned", banned}});
-  }
   // Some ranks may not know yet of the sites that are rejoining, so those sites have to reconnect.
   for (const PeerPtr& other : std::vector(peers_))
     if (!other->confirmed) {
@@ -473,6 +599,7 @@ void Coordinator::disconnect(PeerPtr peer, const std::string& reason) {
       remove(other, "was rejoining when another site failed");
     }
   if (all_ready_ || done_) return;
+  if (!launched_) charge_departure(*peer);
   if (!fault_tolerant_) {
     spdlog::error("\"{}\" {} before training started", peer->name, reason);
     if (launched_) return abort(static_cast<int>(ErrorCode::kRun));
@@ -480,13 +607,57 @@ void Coordinator::disconnect(PeerPtr peer, const std::string& reason) {
   }
   ++generation_;
   links_.clear();
+  for (const PeerPtr& member : members_)
+    if (member) member->sink->drop_data();  // or else the next generation's data would pile up behind it
   broadcast(failure_frame());
   advance();
 }
 
+// Time spent taking part makes up for earlier departures, so that a site on a flaky link gets through a long run.
+void Coordinator::charge_departure(const Peer& peer) {
+  SiteConduct& conduct = (*options_.address.conduct)[peer.name];
+  if (is_banned(peer.name)) return;
+  const Seconds took_part = std::max<Seconds>(Seconds::zero(), now_ - peer.admitted_at - peer.stalled);
+  conduct.interruptions = std::max(0.0, conduct.interruptions - took_part / kForgivenAfter) + 1;
+  conduct.stalled = std::max(0.0, conduct.stalled - took_part.count() / 2) + peer.stalled.count();
+  // Leaving just before the timeout, again and again, would stall the run as well.
+  if (conduct.stalled > options_.address.stall_timeout) {
+    conduct.stalled = 0;
+    const bool banned = ++conduct.offenses >= kMaxOffenses;
+    spdlog::warn("\"{}\" has repeatedly held up the run and then left{}", peer.name, banned ? ", and is banned" : "");
+    audit("removed", peer, {{"reason", "repeatedly held up the run and then left"}, {"banned", banned}});
+    if (banned) return;
+  }
+  if (all_disconnected()) {  // nobody is left to interrupt, and the fault is probably the server's
+    for (const std::string& name : names_) {
+      double& interruptions = (*options_.address.conduct)[name].interruptions;
+      interruptions = std::max(0.0, interruptions - 1);
+    }
+    return;
+  }
+  const int count = static_cast<int>(std::ceil(conduct.interruptions));
+  if (count < 2) return;
+  const std::string reason = fmt::format("has left the run {} times in quick succession", count);
+  if (count >= kMaxInterruptions) {
+    conduct.offenses = kMaxOffenses;
+    spdlog::warn("banned \"{}\" because it {}", peer.name, reason);
+    audit("banned", peer, {{"reason", reason}});
+    return;
+  }
+  const Seconds backoff(std::ldexp(options_.address.rejoin_delay, count - 2));
+  conduct.backoff_end = now_ + std::chrono::duration_cast<Time::duration>(backoff);
+  if (audit("backoff", peer, {{"reason", reason}, {"seconds", backoff.count()}}))
+    spdlog::warn("\"{}\" {}, and may rejoin in {:g} s", peer.name, reason, backoff.count());
+}
+
 // Counts per certificate, so that one peer's flood hides no events of another.
 bool Coordinator::audit(const std::string& event, const Peer& peer, nlohmann::json fields) {
-  if (++audited_[{event, peer.fingerprint}] > max_audited(options_.sites)) return false;
+  const AuditQuota fresh{{20 + 2 * options_.sites, kAuditInterval}};
+  AuditQuota& quota = audited_.try_emplace({event, peer.fingerprint}, fresh).first->second;
+  if (!quota.limit.try_take(now_)) {
+    ++quota.omitted;
+    return false;
+  }
   fields.update({{"peer", peer.common_name.empty() ? peer.name : peer.common_name},
                  {"address", peer.address},
                  {"fingerprint", peer.fingerprint}});
@@ -496,10 +667,11 @@ bool Coordinator::audit(const std::string& event, const Peer& peer, nlohmann::js
 
 void Coordinator::flush_audit() {
   last_flush_ = now_;
-  for (const auto& [key, count] : std::exchange(audited_, {}))
-    if (const int omitted = count - max_audited(options_.sites); omitted > 0)
+  for (auto& [key, quota] : audited_)
+    if (const int64_t omitted = std::exchange(quota.omitted, 0); omitted > 0)
       options_.address.log.write(key.first,
                                  {{"fingerprint", key.second}, {"count", omitted}, {"reason", "too many to list"}});
+  std::erase_if(audited_, [&](const auto& entry) { return entry.second.limit.is_full(now_); });
 }
 
 }  // namespace agon

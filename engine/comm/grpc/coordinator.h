@@ -1,12 +1,14 @@
 #pragma once
 
+#include <condition_variable>
 #include <deque>
 #include <map>
 #include <mutex>
 #include <optional>
 #include <set>
+#include <stop_token>
 
-#include "engine/comm/grpc/protocol.h"
+#include "engine/comm/grpc/rate_limit.h"
 #include "engine/comm/relay.h"
 
 namespace agon {
@@ -29,21 +31,23 @@ class Coordinator {
   /// Holds the state of one connection, before and after it has joined.
   struct Peer {
     std::shared_ptr<Sink<ServerFrame>> sink;
-    std::string address;      ///< as gRPC reports it
-    std::string common_name;  ///< of its certificate; empty without TLS
-    std::string fingerprint;  ///< of its certificate
-    std::string name;         ///< from its join request
+    std::string address;                           ///< as gRPC reports it
+    std::string common_name;                       ///< of its certificate; empty without TLS
+    std::string fingerprint;                       ///< of its certificate
+    std::string name;                              ///< from its join request
+    std::optional<JoinRequest> request_to_review;  ///< until it is answered
     bool connected = true;
     bool accepted = false;
     bool is_waiting = false;  ///< is in waiting_
     bool confirmed = true;    ///< false from rejoining until confirm_rejoined()
     int rank = -1;            ///< -1 until it is a member of the run
     Time::time_point connected_at, last_seen;
-    Seconds stalled{};       ///< how long it has held up the run at its current position
-    int64_t progress = -1;   ///< its last ClientFrame::progress
-    int64_t iteration = -1;  ///< its answer to the last query
-    int ready = -1;          ///< its last ClientFrame::ready
-    int request = 0;         ///< its highest request that has not been granted
+    Time::time_point admitted_at;  ///< when it became a member; while it waits to rejoin, the earliest time for that
+    Seconds stalled{};             ///< how long it has held up the run at its current position
+    int64_t progress = -1;         ///< its last ClientFrame::progress
+    int64_t iteration = -1;        ///< its answer to the last query
+    int ready = -1;                ///< its last ClientFrame::ready
+    int request = 0;               ///< its highest request that has not been granted
   };
   using PeerPtr = std::shared_ptr<Peer>;
 
@@ -59,12 +63,22 @@ class Coordinator {
   /// Sends heartbeats and enforces all timeouts. Call it every kHeartbeatInterval.
   void tick();
 
+  /// Blocks until there is a join request to review and returns true, or until `stop` is requested.
+  bool wait_for_request(std::stop_token stop);
+  /// Accepts or refuses the oldest join request, if there is one. Other events go on while Options::on_join runs. Only
+  /// one thread may call it.
+  void review_request();
+  /// Returns Peer::address of the connections that carry a site, or a join request that is not yet answered.
+  std::vector<std::string> addresses_in_use();
+  /// Removes a peer whose certificate has been revoked.
+  void revoke(const PeerPtr& peer);
+
   /// Appends the messages of one collective to the schedule, unless `generation` has ended.
   void expect(std::span<const Relay::Message> messages, int generation);
   /// Sets the heartbeat timeout and lets the run continue after failures.
   void enable_fault_tolerance(Seconds timeout);
-  /// Notes that all ranks now know of the sites that have rejoined.
-  void confirm_rejoined();
+  /// Notes that all ranks have readmitted `ranks`, unless `generation` has ended.
+  void confirm_rejoined(std::span<const int> ranks, int generation);
   /// Implements Communicator::ban().
   void ban(int rank, const std::string& reason);
   /// Tells all ranks that the results are written.
@@ -78,9 +92,16 @@ class Coordinator {
   /// Holds the traffic from one rank to another in the current generation. Sites may run ahead of rank 0 or behind it,
   /// so a chunk waits in one of the two queues until its counterpart arrives.
   struct Link {
-    std::deque<std::pair<size_t, int64_t>> expected;  ///< size, and the number of the collective
-    std::deque<std::pair<size_t, int64_t>> sent;      ///< size, and the progress of rank 0 when it arrived
-    int64_t in_flight = 0;                            ///< window cost that the receiver has not acknowledged
+    std::deque<std::pair<size_t, int64_t>> expected;   ///< size, and the number of the collective
+    std::deque<std::pair<std::string, int64_t>> held;  ///< chunk, and the progress of rank 0 when it arrived
+    int64_t in_flight = 0;                             ///< window cost that the receiver has not acknowledged
+    int64_t delivered = 0;                             ///< the part of in_flight that is no longer held
+    int64_t unannounced = 0;  ///< chunks of a launched rank that were delivered before rank 0 expected them
+  };
+  /// Limits the audit log's events of one kind for one certificate.
+  struct AuditQuota {
+    RateLimit limit;
+    int64_t omitted = 0;
   };
 
   /// Locks the coordinator and reads the clock.
@@ -89,11 +110,18 @@ class Coordinator {
   const char* apply(const PeerPtr& peer, ClientFrame& frame);
   /// Applies a Data or Credit frame, like apply().
   const char* relay(int from, ClientFrame& frame);
-  /// Compares the chunks that `from` has sent to `to` with the schedule, and penalizes it for a difference.
-  void match(int from, int to);
-  /// Accepts or refuses a join request.
+  /// Delivers the chunks from `from` to `to` that the schedule calls for, and penalizes the sender for a wrong size.
+  void deliver(int from, int to);
+  /// Refuses a join request, or queues it for review_request().
   void handle_join(const PeerPtr& peer, const wire::Join& join);
-  /// Makes the waiting sites members from `iteration` on (-1: from the start), and returns their ranks.
+  /// Returns whether the run has a place for `peer`, and refuses it if not.
+  bool has_place(const PeerPtr& peer, bool participates);
+  /// Accepts a peer, and starts the run if it was the last one missing.
+  void accept(const PeerPtr& peer, bool participates, std::string payload);
+  /// Calls Options::on_leave for the sites in departed_ and frees their slots, unless Options::on_join is running.
+  void release_slots();
+  /// Makes the waiting sites members from `iteration` on (-1: from the start), and returns their ranks. Sites that are
+  /// backing off go on waiting.
   std::vector<int> admit_waiting(int64_t iteration);
   /// Advances the slowest iteration, the final barrier, and the agreement on requests and rejoins.
   void advance();
@@ -111,6 +139,8 @@ class Coordinator {
   void remove(PeerPtr peer, const std::string& reason, ErrorCode code = ErrorCode::kRun);
   /// Forgets a peer whose connection is closed. If it was a member, notifies the other ranks.
   void disconnect(PeerPtr peer, const std::string& reason);
+  /// Charges a member that has left for the interruption: with a backoff, and in the end with a ban.
+  void charge_departure(const Peer& peer);
   /// Writes an event to the audit log and returns true, or only counts it if there are too many of its kind.
   bool audit(const std::string& event, const Peer& peer, nlohmann::json fields);
   /// Writes the numbers of the events that audit() has only counted.
@@ -136,9 +166,12 @@ class Coordinator {
   std::map<std::string, PeerPtr> waiting_;  ///< accepted, but not yet members; by name
   std::set<std::string> names_;             ///< of the sites that hold a slot; in rank order once the run has started
   std::vector<PeerPtr> members_;            ///< by rank; null for absent ranks; empty until the run starts
-  std::map<std::pair<int, int>, Link> links_;  ///< by sender and receiver
-  std::map<std::string, Seconds> unpunished_;  ///< by name: time stalled on connections that ended before the timeout
-  std::map<std::pair<std::string, std::string>, int> audited_;  ///< recent events, by kind and fingerprint
+  std::map<std::pair<int, int>, Link> links_;                          ///< by sender and receiver
+  std::map<std::pair<std::string, std::string>, AuditQuota> audited_;  ///< by kind and fingerprint
+  std::map<std::pair<std::string, bool>, RateLimit> request_limits_;   ///< by name and JoinRequest::participates
+  std::vector<std::string> departed_;      ///< the sites that left before the start, until release_slots()
+  std::condition_variable_any requested_;  ///< signals a new join request
+  bool reviewing_ = false;                 ///< Options::on_join is running
 
   Time::time_point now_, last_tick_, last_join_, last_flush_, aborted_at_;
   Time::time_point resumed_at_;  ///< when this process last woke from a suspension

@@ -12,25 +12,19 @@
 #endif
 
 #include <cstdlib>
+#include <map>
 #include <mutex>
 #include <nlohmann/json.hpp>
 #include <thread>
 #include <utility>
 
+#include "engine/comm/grpc/rate_limit.h"
 #include "engine/io/files.h"
 
 namespace agon {
 namespace {
 
 using WallClock = std::chrono::system_clock;  // of gRPC's deadlines
-
-/// Returns the peer's certificate, followed by the intermediate CAs that it sent.
-std::string peer_certificates(const grpc::AuthContext& context) {
-  std::string pem;
-  for (const char* property : {GRPC_X509_PEM_CERT_PROPERTY_NAME, GRPC_X509_PEM_CERT_CHAIN_PROPERTY_NAME})
-    for (const grpc::string_ref& value : context.FindPropertyValues(property)) pem.append(value.data(), value.size());
-  return pem;
-}
 
 /// Fails a call before it sends anything, unless the server has the certificate that the trial connection verified.
 /// gRPC's own check is weaker: it accepts a site's common name as a host name, and ignores revocations.
@@ -74,8 +68,8 @@ Connection try_connect(const Address& address, const std::string& endpoint, grpc
   return {channel, route.server};
 }
 
-/// Reports the server's failed handshakes, which only gRPC's log shows. Reports at most 20 a minute and counts the
-/// rest, because anybody can cause them.
+/// Reports the server's failed handshakes, most of which only gRPC's log shows. Reports 20 and then one a minute for
+/// each revoked certificate and for all other peers together, and counts the rest, because anybody can cause them.
 struct HandshakeFailures {
   static HandshakeFailures& instance() {
     static auto* const failures = new HandshakeFailures;  // never freed, since gRPC's threads outlive main()
@@ -83,32 +77,58 @@ struct HandshakeFailures {
   }
   void on_log(std::string_view line) {
     if (!line.starts_with("Handshake failed with")) return;
+    if (const size_t at = line.find("::"); at != line.npos) line.remove_prefix(at + 2);  // leaves OpenSSL's reason
+    report({.refusal = std::string(line)});
+  }
+  void report(const PeerIdentity& peer) {
     const std::lock_guard lock(mutex);
     if (!log) return;
-    if (const auto now = std::chrono::steady_clock::now(); now >= window_end) {
-      window_end = now + std::chrono::minutes(1);
-      count = 0;
-    }
-    if (++count > 20) {
-      ++omitted;
+    Quota& quota = quotas[peer.fingerprint];
+    if (!quota.limit.try_take(Time::now())) {
+      ++quota.omitted;
       return;
     }
-    if (const size_t at = line.find("::"); at != line.npos) line.remove_prefix(at + 2);  // leaves OpenSSL's reason
-    spdlog::warn("rejected an unauthenticated peer, whose TLS handshake failed: {}", line);
-    log->write("refused", {{"reason", fmt::format("the TLS handshake failed: {}", line)},
-                           {"omitted_before", std::exchange(omitted, 0)}});
+    nlohmann::json fields = {{"reason", "the TLS handshake failed: " + peer.refusal},
+                             {"omitted_before", std::exchange(quota.omitted, 0)}};
+    if (peer.is_revoked) fields.update({{"peer", peer.common_name}, {"fingerprint", peer.fingerprint}});
+    spdlog::warn("rejected {}, whose TLS handshake failed: {}",
+                 peer.is_revoked ? '"' + peer_text(peer.common_name) + '"' : "an unauthenticated peer", peer.refusal);
+    log->write("refused", fields);
   }
 
+  struct Quota {
+    RateLimit limit{20, Seconds(60)};
+    int64_t omitted = 0;
+  };
   std::mutex mutex;
-  std::optional<AuditLog> log;  // empty on a site
-  std::chrono::steady_clock::time_point window_end;
-  int64_t count = 0, omitted = 0;
+  std::optional<AuditLog> log;          // empty on a site
+  std::map<std::string, Quota> quotas;  // by fingerprint
+};
+
+/// Fails the handshake of a revoked certificate. Other refusals wait for the stream, where the site learns the reason.
+struct RevocationCheck final : grpc::experimental::ExternalCertificateVerifier {
+  using Request = grpc::experimental::TlsCustomVerificationCheckRequest;
+  explicit RevocationCheck(Credentials credentials) : files(std::move(credentials)) {}
+  bool Verify(Request* request, std::function<void(grpc::Status)>, grpc::Status* result) override {
+    std::string pem;
+    for (const grpc::string_ref& part : {request->peer_cert(), request->peer_cert_full_chain()})
+      pem.append(part.begin(), part.end());
+    const PeerIdentity site = verify_site(pem, files);
+    if (site.is_revoked) HandshakeFailures::instance().report(site);
+    *result = site.is_revoked ? grpc::Status(grpc::StatusCode::UNAUTHENTICATED, site.refusal) : grpc::Status::OK;
+    return true;  // is done
+  }
+  void Cancel(Request*) override {}
+  const Credentials files;
 };
 
 }  // namespace
 
-PeerIdentity peer_identity(const grpc::AuthContext& context, const Credentials& files) {
-  return files.certificate.empty() ? PeerIdentity() : verify_site(peer_certificates(context), files);
+std::string peer_certificates(const grpc::AuthContext& context) {
+  std::string pem;
+  for (const char* property : {GRPC_X509_PEM_CERT_PROPERTY_NAME, GRPC_X509_PEM_CERT_CHAIN_PROPERTY_NAME})
+    for (const grpc::string_ref& value : context.FindPropertyValues(property)) pem.append(value.data(), value.size());
+  return pem;
 }
 
 Connection open_channel(const Address& address, grpc::ChannelArguments arguments) {
@@ -142,10 +162,16 @@ std::shared_ptr<grpc::ServerCredentials> server_credentials(const Address& addre
     const std::lock_guard lock(HandshakeFailures::instance().mutex);
     HandshakeFailures::instance().log = address.log;
   }
-  grpc::SslServerCredentialsOptions options(GRPC_SSL_REQUEST_AND_REQUIRE_CLIENT_CERTIFICATE_AND_VERIFY);
-  options.pem_root_certs = read_text(files.authority);
-  options.pem_key_cert_pairs = {{read_text(files.key), read_text(files.certificate)}};
-  return grpc::SslServerCredentials(options);
+  namespace tls = grpc::experimental;
+  tls::TlsServerCredentialsOptions options(std::make_shared<tls::StaticDataCertificateProvider>(
+      read_text(files.authority),
+      std::vector<tls::IdentityKeyCertPair>{{read_text(files.key), read_text(files.certificate)}}));
+  options.watch_root_certs();
+  options.watch_identity_key_cert_pairs();
+  options.set_cert_request_type(GRPC_SSL_REQUEST_AND_REQUIRE_CLIENT_CERTIFICATE_AND_VERIFY);
+  if (!files.revocations.empty())
+    options.set_certificate_verifier(tls::ExternalCertificateVerifier::Create<RevocationCheck>(files));
+  return tls::TlsServerCredentials(options);
 }
 
 std::string probe_address(const Address& address, bool listen) {

@@ -9,8 +9,8 @@
 
 namespace agon {
 
-/// Identifies a client on the server, and checks it against Credentials::revocations. Does not throw.
-PeerIdentity peer_identity(const grpc::AuthContext& context, const Credentials& files);
+/// Returns the peer's certificate in PEM format, followed by the intermediate CAs that it sent.
+std::string peer_certificates(const grpc::AuthContext& context);
 
 /// Holds a client's connection to the server.
 struct Connection {
@@ -23,7 +23,7 @@ struct Connection {
 Connection open_channel(const Address& address, grpc::ChannelArguments arguments);
 
 /// Returns the server's mutual TLS credentials, or insecure ones if no files are given. Throws Error if one is
-/// unusable. Failed handshakes go to Address::log from now on.
+/// unusable. A revoked certificate fails the handshake. Failed handshakes go to Address::log from now on.
 std::shared_ptr<grpc::ServerCredentials> server_credentials(const Address& address);
 
 /// Tries to bind (`listen`) or connect a plain TCP socket to `address`. Returns the system's error text, or "" on

@@ -2,6 +2,8 @@
 #include <grpcpp/generic/async_generic_service.h>
 #include <grpcpp/generic/generic_stub.h>
 #include <grpcpp/grpcpp.h>
+#include <spdlog/spdlog.h>
+#include <sys/stat.h>
 
 #include <thread>
 
@@ -9,6 +11,7 @@
 #include "engine/comm/grpc/client.h"
 #include "engine/comm/grpc/coordinator.h"
 #include "engine/comm/grpc/credentials.h"
+#include "engine/comm/grpc/listener.h"
 #include "engine/comm/grpc/stream.h"
 
 namespace agon {
@@ -59,32 +62,89 @@ class ServerStream final : public Stream<grpc::ServerGenericBidiReactor, ClientF
   Coordinator::PeerPtr peer_;
 };
 
+/// Verifies the certificates of the open streams again whenever the CRL changes. Thread-safe.
+class RevocationWatch {
+ public:
+  explicit RevocationWatch(Credentials files) : files_(std::move(files)) {}
+
+  /// Watches the certificates in `pem` for as long as `peer` exists.
+  void watch(const Coordinator::PeerPtr& peer, const std::string& pem) {
+    const std::lock_guard lock(mutex_);
+    watched_.push_back({peer, pem});
+  }
+  /// Returns the peers that have been revoked since the last call. An unusable CRL revokes nobody.
+  std::vector<Coordinator::PeerPtr> take_revoked() {
+    struct stat file {};
+    stat(files_.revocations.c_str(), &file);
+    const Version version{file.st_ino, file.st_size, file.st_ctim.tv_sec, file.st_ctim.tv_nsec};
+    const std::lock_guard lock(mutex_);
+    std::erase_if(watched_, [](const Watched& entry) { return entry.peer.expired(); });
+    std::vector<Coordinator::PeerPtr> revoked;
+    for (Watched& entry : watched_)
+      if (std::exchange(entry.version, version) != version && verify_site(entry.pem, files_).is_revoked)
+        if (const auto peer = entry.peer.lock()) revoked.push_back(peer);
+    return revoked;
+  }
+
+ private:
+  using Version = std::tuple<ino_t, off_t, time_t, long>;  // of the CRL's file
+  struct Watched {
+    std::weak_ptr<Coordinator::Peer> peer;
+    std::string pem;
+    Version version = {};  // the last that it was verified with
+  };
+  const Credentials files_;
+  std::mutex mutex_;
+  std::vector<Watched> watched_;
+};
+
 /// Implements rank 0, which listens for the other ranks, and exchanges frames with the coordinator by function calls.
 class RootClient final : public Client, public Relay, private grpc::CallbackGenericService {
  public:
   explicit RootClient(const Coordinator::Options& options)
       : Client(/*is_root=*/true, !options.address.launched),
         credentials_(options.address.credentials),
+        revocations_(credentials_),
         peer_(new Coordinator::Peer{.sink = std::make_shared<LocalSink>(*this)}),
         coordinator_(options, peer_) {
     grpc::ServerBuilder builder;
     int port = 0;
     const std::string endpoint = fmt::format("{}:{}", options.address.host, options.address.port);
-    builder.AddListeningPort(endpoint, server_credentials(options.address), &port);
+    const auto credentials = server_credentials(options.address);
+    if (options.address.launched)
+      builder.AddListeningPort(endpoint, credentials, &port);
+    else
+      acceptor_ = builder.experimental().AddExternalConnectionAcceptor(
+          grpc::ServerBuilder::experimental_type::ExternalConnectionType::FROM_FD, credentials);
     builder.RegisterCallbackGenericService(this);
     builder.SetMaxReceiveMessageSize(kMaxFrameBytes);
     builder.AddChannelArgument(GRPC_ARG_ALLOW_REUSEPORT, 0);
-    builder.AddChannelArgument(GRPC_ARG_SERVER_HANDSHAKE_TIMEOUT_MS, 5000);
+    if (!acceptor_) builder.AddChannelArgument(GRPC_ARG_SERVER_HANDSHAKE_TIMEOUT_MS, 5000);
     builder.AddChannelArgument(GRPC_ARG_HTTP2_STREAM_LOOKAHEAD_BYTES, kMaxFrameBytes);
     for (const auto algorithm : {GRPC_COMPRESS_DEFLATE, GRPC_COMPRESS_GZIP})  // a small frame must stay small
       builder.SetCompressionAlgorithmSupportStatus(algorithm, false);
     server_ = builder.BuildAndStart();
-    if (!server_ || port == 0) {
+    if (!server_ || (!acceptor_ && port == 0)) {
       const std::string problem = probe_address(options.address, /*listen=*/true);
       fail(ErrorCode::kUsage, "the server cannot listen at {}: {}", endpoint,
            problem.empty() ? "check that --key matches --cert" : problem);
     }
+    const auto hand_over = [this](int listener, int file) {
+      grpc::experimental::ExternalConnectionAcceptor::NewConnectionParameters connection;
+      connection.listener_fd = listener;
+      connection.fd = file;
+      acceptor_->HandleNewConnection(&connection);
+    };
+    if (acceptor_)
+      listener_.emplace(options.address, options.sites, hand_over, [this] { return coordinator_.addresses_in_use(); });
     ticker_ = start_ticking([this] { coordinator_.tick(); });
+    reviewer_ = std::jthread([this](std::stop_token stop) {
+      while (coordinator_.wait_for_request(stop)) coordinator_.review_request();
+    });
+    if (!credentials_.revocations.empty())
+      revoker_ = start_ticking([this] {
+        for (const Coordinator::PeerPtr& peer : revocations_.take_revoked()) coordinator_.revoke(peer);
+      });
   }
   ~RootClient() override { shut_down(); }
 
@@ -101,11 +161,11 @@ class RootClient final : public Client, public Relay, private grpc::CallbackGene
     coordinator_.expect(messages, reconfigurations());
   }
   uint8_t sync_control(int64_t iteration, uint8_t request) override {
-    if (!rejoined_ranks().empty()) coordinator_.confirm_rejoined();
+    if (!rejoined_ranks().empty()) coordinator_.confirm_rejoined(rejoined_ranks(), reconfigurations());
     return Client::sync_control(iteration, request);
   }
   void final_barrier() override {
-    if (!rejoined_ranks().empty()) coordinator_.confirm_rejoined();
+    if (!rejoined_ranks().empty()) coordinator_.confirm_rejoined(rejoined_ranks(), reconfigurations());
     Client::final_barrier();
   }
   void enable_fault_tolerance(double timeout) override {
@@ -133,8 +193,10 @@ class RootClient final : public Client, public Relay, private grpc::CallbackGene
   void send_frame(ClientFrame frame) override { coordinator_.on_frame(peer_, std::move(frame)); }
 
   grpc::ServerGenericBidiReactor* CreateReactor(grpc::GenericCallbackServerContext* context) override {
-    auto [common_name, fingerprint, refusal] = peer_identity(*context->auth_context(), credentials_);
     const std::string address = context->peer();
+    const std::string pem = credentials_.certificate.empty() ? "" : peer_certificates(*context->auth_context());
+    const PeerIdentity site = credentials_.certificate.empty() ? PeerIdentity() : verify_site(pem, credentials_);
+    std::string refusal = site.refusal;
     if (context->method() != kMethod)
       refusal = fmt::format(
           "expected protocol version {}, got an earlier one; install the same agon release on the "
@@ -143,24 +205,32 @@ class RootClient final : public Client, public Relay, private grpc::CallbackGene
     if (credentials_.certificate.empty() && !credentials_.insecure && !address.starts_with("ipv4:127.") &&
         !address.starts_with("ipv6:[::1]") && !address.starts_with("ipv6:%5B::1%5D"))
       refusal = "a site on another machine than the server needs a certificate";
-    const auto peer = std::make_shared<Coordinator::Peer>(Coordinator::Peer{{}, address, common_name, fingerprint});
+    const auto peer =
+        std::make_shared<Coordinator::Peer>(Coordinator::Peer{{}, address, site.common_name, site.fingerprint});
     const auto stream = std::make_shared<ServerStream>(coordinator_, peer);
     peer->sink = stream;
     coordinator_.on_connect(peer, refusal);
+    if (refusal.empty() && !credentials_.revocations.empty()) revocations_.watch(peer, pem);
     stream->read();
     return stream.get();
   }
   void shut_down() {
+    listener_.reset();
     ticker_ = {};
+    revoker_ = {};
     coordinator_.stop();
+    reviewer_ = {};
     if (server_) std::exchange(server_, nullptr)->Shutdown(std::chrono::system_clock::now());
   }
 
   const Credentials credentials_;
+  RevocationWatch revocations_;
   const Coordinator::PeerPtr peer_;
   Coordinator coordinator_;
+  std::unique_ptr<grpc::experimental::ExternalConnectionAcceptor> acceptor_;  // null for launched ranks
   std::unique_ptr<grpc::Server> server_;
-  std::jthread ticker_;
+  std::optional<Listener> listener_;
+  std::jthread ticker_, reviewer_, revoker_;
 };
 
 /// Implements every rank other than 0: a site, or a process that a launcher started.
@@ -178,7 +248,7 @@ class RemoteClient final
     server_ = connection.server;
     grpc::GenericStub(connection.channel).PrepareBidiStreamingCall(&context_.emplace(), kMethod, {}, this);
 
-    last_received_ = last_heartbeat_ = Time::now();
+    last_received_ = last_heartbeat_ = connected_at_ = Time::now();
     AddHold();
     read();
     ClientFrame frame;
@@ -211,9 +281,14 @@ class RemoteClient final
   void send_frame(ClientFrame frame) override { send(std::move(frame)); }
   void on_frame(ServerFrame frame) override {
     last_received_ = Time::now();
-    if (frame.has_accept() && !std::exchange(accepted_, true)) audit("connected", nlohmann::json::object());
+    if (frame.has_accept() && !accepted_.exchange(true)) audit("connected", nlohmann::json::object());
+    const int backoff = frame.backoff();
     Client::on_frame(std::move(frame));
+    if (backoff > 0 && is_open())
+      spdlog::warn("this site has left the run repeatedly, so the server readmits it in {} s; check the network",
+                   backoff);
   }
+  void hang_up(const Error& reason) override { close(reason); }
   void on_end() override {
     close_once([&] { RemoveHold(); });
   }
@@ -254,6 +329,10 @@ class RemoteClient final
     send(make_frame(&ClientFrame::set_heartbeat, true));
     if (now - last_received_.load() > 2 * timeout_.load() || (is_site() && backlog() > max_backlog(size())))
       close({ErrorCode::kRun, "lost the connection to the server (it does not respond)"});
+    if (!accepted_ && now - connected_at_ > Seconds(address_.stall_timeout))
+      close({ErrorCode::kRun,
+             fmt::format("the server has not answered the join request within {} s; contact its operator",
+                         address_.stall_timeout)});
   }
   /// Releases the connection now, because OpenSSL cleans up at exit before static destructors run.
   void leave() {
@@ -272,10 +351,11 @@ class RemoteClient final
   const Address address_;
   PeerIdentity server_;
   std::optional<grpc::ClientContext> context_;
+  Time::time_point connected_at_;
   std::atomic<Time::time_point> last_received_, last_heartbeat_;
   std::atomic<bool> overslept_ = false;  // this process was suspended beyond the timeout
   std::atomic<bool> ended_ = false;      // gRPC has called OnDone()
-  bool accepted_ = false;
+  std::atomic<bool> accepted_ = false;
   std::jthread ticker_;
 };
 
@@ -287,8 +367,23 @@ std::shared_ptr<Communicator> open_server(const Address& address, int sites, OnJ
   return root;
 }
 
-JoinResponse join_server(const Address& address, const JoinRequest& request, const OnAccepted& on_accepted) {
+/// Opens a connection, but after a burst only one every 30 s. Each writes to the site's logs, and the server decides
+/// when it ends.
+std::shared_ptr<RemoteClient> connect_paced(const Address& address, const JoinRequest& request) {
+  static std::mutex mutex;
+  static RateLimit limit(30, Seconds(30));
+  std::unique_lock lock(mutex);
+  const Seconds delay = address.launched ? Seconds() : limit.delay(Time::now());
+  lock.unlock();
+  std::this_thread::sleep_for(delay);
   auto client = std::make_shared<RemoteClient>(address, request);
+  lock.lock();
+  limit.take(Time::now());
+  return client;
+}
+
+JoinResponse join_server(const Address& address, const JoinRequest& request, const OnAccepted& on_accepted) {
+  auto client = connect_paced(address, request);
   JoinResponse response{client->wait_for_response(), nullptr};
   if (!request.participates) return response;
   if (on_accepted) on_accepted(response.payload);

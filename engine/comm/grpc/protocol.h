@@ -75,6 +75,8 @@ class Sink {
   virtual void send(Frame frame) = 0;
   /// Ends the connection. A client throws `reason`. Queued and later frames are dropped.
   virtual void close(const Error& reason) = 0;
+  /// Drops the Data frames that are queued.
+  virtual void drop_data() {}
   /// Returns the bytes that are queued.
   virtual int64_t backlog() { return 0; }
   /// Returns the bytes so far, by kind of frame: {"sent": {"data": ...}, "received": {...}}.

@@ -19,7 +19,7 @@ inline const char* kind_name(const ClientFrame& frame) {
 }
 inline const char* kind_name(const ServerFrame& frame) {
   return std::array{"malformed", "accept",    "heartbeat", "data",  "credit",  "progress", "query",
-                    "decision",  "all_ready", "abort",     "start", "failure", "done"}
+                    "decision",  "all_ready", "abort",     "start", "failure", "done",     "backoff"}
       .at(frame.kind_case());
 }
 
@@ -36,6 +36,10 @@ class Stream : public Reactor, public Sink<Out> {
     backlog_ += bytes.size() + kChunkOverhead;
     (frame.has_data() ? data_ : control_).push_back(bytes);
     if (writing_ == 0) write();
+  }
+  void drop_data() override {
+    const std::lock_guard lock(mutex_);
+    for (const grpc::Slice& bytes : std::exchange(data_, {})) backlog_ -= bytes.size() + kChunkOverhead;
   }
   int64_t backlog() override {
     const std::lock_guard lock(mutex_);

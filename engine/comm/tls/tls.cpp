@@ -262,8 +262,10 @@ PeerIdentity verify_site(const std::string& pem, const Credentials& files) {
   const Owned<Certificates> chain = parse_certificates(pem);
   PeerIdentity site = identify(sk_X509_value(chain.get(), 0));
   try {
-    if (const std::string problem = Verifier(files).problem(chain.get(), X509_PURPOSE_SSL_CLIENT); !problem.empty())
-      site.refusal = "the site's certificate " + problem;
+    int code = X509_V_OK;
+    const std::string problem = Verifier(files).problem(chain.get(), X509_PURPOSE_SSL_CLIENT, &code);
+    if (!problem.empty()) site.refusal = "the site's certificate " + problem;
+    site.is_revoked = code == X509_V_ERR_CERT_REVOKED;
   } catch (const Error& error) {
     site.refusal = fmt::format("the server cannot verify certificates until its operator fixes this: {}", error.what());
   }
@@ -318,7 +320,9 @@ void probe_tls(const Address& address, Route& route) {
   }
   const std::string problem = verifier.problem(read_certificates(files.certificate).get(), X509_PURPOSE_SSL_CLIENT);
   fail(ErrorCode::kUsage, "the server rejects the certificate {}, which {}", files.certificate,
-       !problem.empty() ? problem : "is valid here; check that the server's --ca has its CA, and the server's clock");
+       !problem.empty() ? problem
+                        : "is valid here; ask the server's operator whether it has been revoked, and to check that the "
+                          "server's --ca has its CA, and the server's clock");
 }
 
 bool speaks_tls(const Address& address) {

@@ -15,6 +15,7 @@ struct PeerIdentity {
   std::string common_name;  ///< the certificate's CN
   std::string fingerprint;  ///< SHA-256 of the certificate, as `openssl x509 -fingerprint -sha256` prints it
   std::string refusal;      ///< why the peer must be refused although the TLS handshake succeeded, or ""
+  bool is_revoked = false;  ///< the refusal is that the CRL lists the certificate
 };
 
 /// Returns the PeerIdentity::fingerprint of the first certificate in `pem`, or "" if there is none.

@@ -18,6 +18,7 @@
 #include <vector>
 
 #include "engine/comm/environment.h"
+#include "engine/comm/relay.h"
 #include "tests/support/command_line.h"
 #include "tests/support/refused.h"
 
@@ -88,6 +89,8 @@ bool all_to_all(Communicator& processes, const std::vector<size_t>& sizes) {
       out.push_back({other, sent.emplace_back(message(processes.rank(), other, i, sizes[i])).data(), sizes[i]});
       in.push_back({other, got.emplace_back(sizes[i]).data(), sizes[i]});
     }
+  for (int from = 1; from < processes.size(); ++from)
+    for (size_t i = 0; i < sizes.size() && processes.is_connected(from); ++i) expect_from(processes, from, sizes[i]);
   processes.exchange(out, in);
   for (size_t m = 0; m < in.size(); ++m)
     if (got[m] != message(in[m].from, processes.rank(), m % sizes.size(), in[m].bytes)) return false;
@@ -215,6 +218,23 @@ TEST_F(GrpcCommunicator, AssignsRanksInNameOrder) {
     response.processes->wait_for_root();
     return ok;
   }));
+}
+
+/// The server goes on sending heartbeats while it reviews a request, and the site does not wait for ever.
+TEST_F(GrpcCommunicator, SiteGivesUpOnAnUnansweredRequest) {
+  const Address address{.host = "127.0.0.1", .port = free_port(), .stall_timeout = 1};
+  const auto children = fork_all(2, [&](int rank) {
+    try {
+      if (rank == 0) open_server(address, 1, [](const JoinRequest&) { return std::to_string(pause()); });
+      join_server(address, {"Aachen", ""});
+    } catch (const Error& error) {
+      return std::string(error.what()).find("has not answered the join request within 1 s") != std::string::npos;
+    }
+    return false;
+  });
+  expect_success({children[1]});
+  kill(children[0], SIGKILL);
+  waitpid(children[0], nullptr, 0);
 }
 
 /// Opens a plain TCP connection to a local port.

@@ -36,6 +36,7 @@ struct ServeArguments : TrainArguments {
   int sites = 0;
   int late = 0;
   int max_workers = 32;
+  double rejoin_delay = Address().rejoin_delay;
   std::string listen;
   std::vector<std::string> allow;
   std::vector<std::string> classes;
@@ -113,8 +114,11 @@ class SiteRegistry {
                     : joins_late         ? "may join late"
                                          : "passed the check",
                     describe_site(site)));
+    constexpr size_t kMaxLoggedBytes = 4096;
+    const std::string text = site.to_json();
     audit_.write(request.participates ? "accepted" : "checked",
-                 {{"peer", request.name}, {"metadata", json::parse(site.to_json())}});
+                 {{"peer", request.name},
+                  {"metadata", text.size() <= kMaxLoggedBytes ? json::parse(text) : json(describe_site(site))}});
     RunOffer offer{run_id_, settings_};
     if (request.run_started) {
       offer.manifest = cached_manifest();
@@ -170,8 +174,9 @@ class SiteRegistry {
         all.pop_back();
         known_.erase(other.site);
         may_join_late_.erase(other.site);
-        audit_.write("refused", {{"peer", other.site}, {"reason", error.what()}});
-        print_stderr("agon: warning: site {} must run --check again: {}\n", other.site, printable(error.what()));
+        const std::string reason = printable(std::string(error.what()).substr(0, 1000));
+        audit_.write("refused", {{"peer", other.site}, {"reason", reason}});
+        print_stderr("agon: warning: site {} must run --check again: {}\n", other.site, reason);
       }
   }
   const RunManifest& cached_manifest() {
@@ -228,17 +233,12 @@ struct AuditObserver final : Observer {
   std::shared_ptr<const Sites> sites;
 };
 
-/// Raises the file descriptor limit, so that unauthenticated connections cannot stop the run from writing its files.
-void raise_file_limit(const std::string& host) {
+/// Raises the limit on open files as far as possible, because every connection takes two.
+void raise_file_limit() {
   rlimit limit{};
   if (getrlimit(RLIMIT_NOFILE, &limit) != 0) return;
   limit.rlim_cur = limit.rlim_max;
   setrlimit(RLIMIT_NOFILE, &limit);
-  if (constexpr rlim_t kRecommended = 1 << 16; !is_localhost(host) && limit.rlim_max < kRecommended)
-    print_stderr(
-        "agon: warning: the limit of {} open files could be exhausted by unauthenticated connections; raise it (ulimit "
-        "-Hn), or allow only the sites' addresses in the firewall\n",
-        limit.rlim_max);
 }
 
 void serve(ServeArguments arguments) {
@@ -247,6 +247,8 @@ void serve(ServeArguments arguments) {
     fail(ErrorCode::kUsage,
          "--late is {}, expected at least 0 and less than --sites ({}), because one site must be present at the start",
          arguments.late, arguments.sites);
+  if (!(arguments.rejoin_delay >= 0 && arguments.rejoin_delay <= 3600))
+    fail(ErrorCode::kUsage, "--rejoin-delay is {}, expected 0 to 3600 seconds", arguments.rejoin_delay);
   if (!arguments.workers.empty())
     fail(ErrorCode::kUsage, "--workers does not apply to agon serve, where the sites bring the workers; use --sites");
   if (const std::set<std::string> allowed(arguments.allow.begin(), arguments.allow.end());
@@ -254,7 +256,8 @@ void serve(ServeArguments arguments) {
     fail(ErrorCode::kUsage, "--sites is {}, but --allow names only {}", arguments.sites, format_list(arguments.allow));
   Address address = parse_address(arguments.listen, arguments.credentials);
   const auto audit = std::make_shared<AuditObserver>();
-  raise_file_limit(address.host);
+  address.rejoin_delay = arguments.rejoin_delay;
+  raise_file_limit();
   bool all_disconnected = false;
   const auto wait_for_sites = [&](Settings& settings, bool resumes, const RunFolder& folder) {
     if (!settings.text("data.sites").empty())
@@ -387,6 +390,10 @@ void add_serve(CLI::App& program) {
   command
       ->add_option("--max-workers", arguments->max_workers, "Number of workers that one site may bring (default: 32)")
       ->type_name("N");
+  command
+      ->add_option("--rejoin-delay", arguments->rejoin_delay,
+                   "Time that a site waits after leaving twice in quick succession; doubles each time (default: 1)")
+      ->type_name("SECONDS");
   add_tls_options(*command, arguments->credentials);
   command->footer(
       "Without differential privacy (privacy.epsilon), the server's operator can reconstruct the sites' images.\n"
