@@ -164,7 +164,7 @@ std::vector<std::string> convert(const std::string& kind, const std::string& sou
   if (!options.site_column.empty())
     fail(ErrorCode::kUsage,
          "a packed file holds one site; use agon data split with --site-column to write one per site");
-  RawSource raw = hold_out(read_raw(format, source, options));
+  RawSource raw = hold_out(read_raw(format, source, options), options);
   std::atomic<int64_t> dark = 0, white = 0;
   if (!raw.train.is_float())
     raw.train.image = [&, image = raw.train.image](int64_t index, uint8_t* pixels) {
@@ -249,7 +249,7 @@ std::string split(const Dataset& data, const std::string& folder, int64_t worker
 
 std::string split_sites(const std::string& source, const std::string& folder, ReadOptions options) {
   options.data_dependent = false;
-  const RawSource raw = hold_out(read_raw(detect_format(source), source, options));
+  const RawSource raw = hold_out(read_raw(detect_format(source), source, options), options);
   std::map<std::string, RawSplit> sites = split_by_site(raw.train), tests;
   if (raw.test) tests = split_by_site(*raw.test);
   if (sites.empty()) fail(ErrorCode::kUsage, "--site-column applies to image files with a table, not to {}", source);

@@ -19,13 +19,16 @@ DataSource load_data(const std::string& path_or_name, uint64_t seed, const ReadO
 /// Loads data like load_data(), and applies hold_out() to images that have no test split.
 DataSource load_with_test(const std::string& path_or_name, uint64_t seed, const ReadOptions& options = {});
 
-/// Returns the training split that load_with_test() would produce, without decoding images; nullopt for points,
-/// and for a packed file whose shape `options` change.
+/// Returns the training split that a run with `options` would load, without keeping images in memory; nullopt for
+/// points, and for a packed file that `options` change.
 std::optional<RawSplit> training_split(const std::string& path, const ReadOptions& options = {});
 
-/// Creates a stratified test split if there is none: a tenth of each class, at most 10,000 images, drawn with a fixed
-/// seed. Each of RawSplit::groups stays on one side. Datasets of fewer than 20 images are not split.
+/// Creates a test split if there is none. An image is held out, with probability 1/10, by a keyed hash of its group or
+/// its pixels (RawSplit::keys), so its side depends on no other image. Datasets of fewer than 20 images, or of which
+/// nothing would remain, are not split. Warns if the result is of little use.
 RawSource hold_out(RawSource source);
+/// Applies hold_out() if options.holds_out(). Throws Error(kData) if options.per_record forbids the result.
+RawSource hold_out(RawSource source, const ReadOptions& options);
 
 /// Returns for each image whether hold_out() moves it to the test split, or an empty vector if it would not split.
 std::vector<bool> held_out_mask(const RawSplit& all);

@@ -4,15 +4,16 @@
 #include <cstring>
 #include <filesystem>
 #include <map>
-#include <numeric>
+#include <set>
 
 #include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"
+#include "datasets/formats/per_record.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
 #include "datasets/sites.h"
 #include "datasets/synthetic/synthetic.h"
-#include "engine/random.h"
+#include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -21,74 +22,40 @@ namespace {
 
 namespace fs = std::filesystem;
 
-constexpr int64_t kMinImagesToSplit = 20, kHeldOutDivisor = 10,
-                  kMaxHeldOut = 10'000;           // the MD-GAN paper holds out 10,000 of CelebA
+constexpr int64_t kMinImagesToSplit = 20, kMinUsefulHeldOut = 10;
 constexpr int64_t kMaxCopied = int64_t{4} << 30;  // bytes; larger packed files are not copied to be split
 
-/// Selects `held` images by stratified sampling, never the last image of a class. Positions are random because the
-/// order of a dataset may be meaningful.
-std::vector<bool> draw_held_out(const RawSplit& all, int64_t held) {
-  std::vector<int64_t> order(all.count);
-  std::iota(order.begin(), order.end(), 0);
-  if (!all.labels.empty())
-    std::stable_sort(order.begin(), order.end(), [&](int64_t a, int64_t b) { return all.labels[a] < all.labels[b]; });
-  std::map<int32_t, int64_t> left;  // remaining images per class
-  for (const int32_t label : all.labels) ++left[label];
-  std::vector<bool> chosen(order.size());
-  HostRandom random(0, RandomStream::kPartition);
-  for (int64_t part = 0; part < held; ++part) {
-    const int64_t begin = all.count * part / held, end = all.count * (part + 1) / held;
-    const int64_t one = order[begin + random.randint(end - begin)];
-    chosen[one] = all.labels.empty() || --left[all.labels[one]] > 0;
+/// Returns for each image whether its key puts it into the held-out tenth.
+std::vector<bool> hashed_tenth(const RawSplit& all) {
+  constexpr uint64_t kHashKey = 0x68656c642d6f7574;  // "held-out"; another value would change every split
+  std::vector<bool> chosen;
+  for (const uint64_t key : split_keys(all)) {
+    const uint64_t both[] = {kHashKey, key};
+    chosen.push_back(checksum64(both, sizeof(both)) % 10 == 0);
   }
   return chosen;
 }
 
-/// Selects whole groups of about `held` images in all, and of about the same fraction of each class. Never selects the
-/// last images of a class or a site, or more than half of all images.
-std::vector<bool> draw_held_out_groups(const RawSplit& all, int64_t held) {
-  struct Group {
-    std::vector<int64_t> images;
-    std::map<int32_t, int64_t> classes, sites;  // numbers of images
+/// Warns if the held-out split is too small or too large, or takes all images of a class or a site.
+void warn_about_split(const RawSplit& train, const RawSplit& test) {
+  constexpr const char* kAdvice = "provide a test split, or pass --hold-out no";
+  const int64_t all = train.count + test.count;
+  if (test.count < kMinUsefulHeldOut)
+    spdlog::warn("{}: only {} of its {} images {} held out, too few for reliable scores and audits; {}", train.name,
+                 test.count, all, test.count == 1 ? "is" : "are", kAdvice);
+  else if (4 * test.count > all)
+    spdlog::warn("{} has so few patients or volumes that {} of its {} images are held out; {}", train.name, test.count,
+                 all, kAdvice);
+  const auto check = [&](const char* kind, const std::vector<int32_t>& trained, const std::vector<int32_t>& held,
+                         const std::vector<std::string>& names) {
+    std::set<int32_t> lost(held.begin(), held.end());
+    for (const int32_t index : trained) lost.erase(index);
+    if (!lost.empty())
+      spdlog::warn("{}: all images of the {} \"{}\"{} are held out; {}", train.name, kind, names[*lost.begin()],
+                   lost.size() > 1 ? fmt::format(" and of {} more", lost.size() - 1) : "", kAdvice);
   };
-  std::map<int64_t, Group> by_number;
-  Group whole, taken;
-  for (int64_t i = 0; i < all.count; ++i)
-    for (Group* group : {&by_number[all.groups.empty() ? i : all.groups[i]], &whole}) {
-      group->images.push_back(i);
-      ++group->classes[all.labels.empty() ? 0 : all.labels[i]];
-      ++group->sites[all.sites.empty() ? 0 : all.sites[i]];
-    }
-  std::vector<const Group*> groups;
-  for (const auto& [number, group] : by_number) groups.push_back(&group);
-  HostRandom(0, RandomStream::kPartition).shuffle(groups);
-
-  std::vector<bool> chosen(all.count);
-  const auto take = [&](const Group& group) {
-    if (chosen[group.images.front()] || 2 * std::ssize(taken.images) + 2 * std::ssize(group.images) > all.count) return;
-    for (const auto counts : {&Group::classes, &Group::sites})
-      for (const auto& [key, count] : group.*counts)
-        if ((taken.*counts)[key] + count == (whole.*counts)[key]) return;
-    for (const auto counts : {&Group::classes, &Group::sites})
-      for (const auto& [key, count] : group.*counts) (taken.*counts)[key] += count;
-    for (const int64_t i : group.images) chosen[i] = true;
-    taken.images.insert(taken.images.end(), group.images.begin(), group.images.end());
-  };
-  // Take the groups that reduce the squared distance to the wanted class counts.
-  const double fraction = static_cast<double>(held) / static_cast<double>(all.count);
-  for (const Group* group : groups) {
-    double change = 0;
-    for (const auto& [label, count] : group->classes)
-      change += count * (count + 2 * (taken.classes[label] - fraction * whole.classes[label]));
-    if (change < 0) take(*group);
-  }
-  // Groups that are large for their classes never do: fill up with the smallest ones, from classes that have none.
-  std::ranges::stable_sort(groups, {}, [](const Group* group) { return group->images.size(); });
-  for (const Group* group : groups) {
-    const bool fits = std::ssize(taken.images) + std::ssize(group->images) / 2 < held;
-    if (taken.images.size() < 2 || (fits && taken.classes[group->classes.begin()->first] == 0)) take(*group);
-  }
-  return chosen;
+  check("class", train.labels, test.labels, train.class_names);
+  check("site", train.sites, test.sites, train.site_names);
 }
 
 /// Returns the chosen images if `held_out` is true, and all others if it is false.
@@ -98,11 +65,18 @@ RawSplit part_of_split(const RawSplit& all, const std::vector<bool>& chosen, boo
     if (chosen[i] == held_out) items.push_back(i);
   RawSplit part = all;
   part.count = std::ssize(items);
-  for (const auto values : {&RawSplit::labels, &RawSplit::groups, &RawSplit::sites}) {
+  for (const auto values : {&RawSplit::labels, &RawSplit::sites}) {
     if ((all.*values).empty()) continue;
     (part.*values).clear();
     for (const int64_t i : items) (part.*values).push_back((all.*values)[i]);
   }
+  if (all.keys)
+    part.keys = [items, all_keys = all.keys] {
+      const std::vector<uint64_t> keys = all_keys();
+      std::vector<uint64_t> own;
+      for (const int64_t i : items) own.push_back(keys[i]);
+      return own;
+    };
   part.image = [items = std::move(items), image = all.image](int64_t index, uint8_t* pixels) {
     image(items[index], pixels);
   };
@@ -122,13 +96,41 @@ bool changes_shape(const Dataset& data, const ReadOptions& options) {
          (options.channels > 0 && data.channels() != options.channels);
 }
 
+/// Returns `data` with the class list `classes`. The samples are not copied.
+Dataset with_classes(const Dataset& data, const std::vector<std::string>& classes) {
+  DatasetContents contents{.name = data.name(),
+                           .count = data.count(),
+                           .channels = data.channels(),
+                           .height = data.height(),
+                           .width = data.width(),
+                           .images = data.images(),
+                           .floats = data.floats(),
+                           .labels = data.labels(),
+                           .class_names = data.class_names(),
+                           .centers = data.centers(),
+                           .spread = data.spread(),
+                           .storage = std::make_shared<Dataset>(data),
+                           .windows = data.windows(),
+                           .sample_shape = data.sample_shape(),
+                           .notes = data.notes()};
+  apply_classes(classes, data.name(), contents.labels, contents.class_names, contents.notes);
+  return Dataset(std::move(contents));
+}
+
 /// Applies `options` to a packed or built-in dataset.
 DataSource with_options(DataSource source, const std::string& path, const ReadOptions& options) {
   const Dataset& train = source.train;
-  check_notes_allowed(train.notes(), options, path);
+  if (!options.classes.empty()) {
+    if (train.classes() == 0) fail(ErrorCode::kData, "--classes lists classes, but {} has no labels; remove it", path);
+    source.train = with_classes(train, options.classes);
+    if (source.test) source.test = with_classes(*source.test, options.classes);
+  }
   if (options.window || !(options.labels + options.group_column + options.site_column).empty())
     spdlog::warn("{} is already converted, so --window, --labels and columns have no effect on it", path);
-  if (!changes_shape(train, options)) return source;
+  if (!changes_shape(train, options)) {
+    check_notes_allowed(train.notes(), options, path);
+    return source;
+  }
   if (train.is_float())
     fail(ErrorCode::kUsage, "--size and --channels apply to images, but {} contains floats; remove them", path);
   const auto read = [&](const fs::path&, const ReadOptions&) {
@@ -142,7 +144,7 @@ DataSource load_packed(const std::string& path, bool with_test) {
   const std::string sibling = test_sibling(path);
   if (!fs::exists(sibling)) {
     const bool unscaled = source.train.is_float() && source.train.windows().empty();
-    if (!with_test || unscaled || source.train.count() < kMinImagesToSplit) return source;
+    if (!with_test || unscaled) return source;
     if (source.train.count() * source.train.values_per_item() <= kMaxCopied)
       return in_memory(hold_out({.train = unpacked(source.train)}));
     spdlog::warn("there is no {}, and {} is too large to split automatically: scores are computed on training images",
@@ -170,8 +172,8 @@ DataSource load(const std::string& path_or_name, uint64_t seed, const ReadOption
   const fs::path path(path_or_name);
   if (is_packed_file(path, options)) return with_options(load_packed(path, with_test), path, options);
   RawSource raw = read_raw(detect_format(path), path, options);
-  if (!with_test) return in_memory(raw);
-  raw = hold_out(std::move(raw));
+  if (with_test) raw = hold_out(std::move(raw));
+  if (options.per_record) check_per_record(raw.train.notes, path);
   const DataSource source = in_memory(raw);
   if (raw.train.sites.empty()) return source;
   raw.train.image = unpacked(source.train).image;  // decoded already
@@ -184,12 +186,12 @@ DataSource load(const std::string& path_or_name, uint64_t seed, const ReadOption
 
 std::optional<RawSplit> training_split(const std::string& path, const ReadOptions& options) {
   check_exists(path);
-  if (!is_packed_file(path, options)) return hold_out(read_raw(detect_format(path), path, options)).train;
+  if (!is_packed_file(path, options)) return hold_out(read_raw(detect_format(path), path, options), options).train;
   const Dataset packed = read_packed(path);
+  if (packed.is_float() || changes_shape(packed, options) || !options.classes.empty()) return std::nullopt;
   check_notes_allowed(packed.notes(), options, path);
-  if (packed.is_float() || changes_shape(packed, options)) return std::nullopt;
   const bool whole = fs::exists(test_sibling(path)) || packed.count() * packed.values_per_item() > kMaxCopied;
-  return whole ? unpacked(packed) : hold_out({.train = unpacked(packed)}).train;
+  return whole ? unpacked(packed) : hold_out({.train = unpacked(packed)}, options).train;
 }
 
 DataSource load_data(const std::string& path_or_name, uint64_t seed) { return load_data(path_or_name, seed, {}); }
@@ -202,28 +204,37 @@ DataSource load_with_test(const std::string& path_or_name, uint64_t seed, const 
 
 std::vector<bool> held_out_mask(const RawSplit& all) {
   if (all.count < kMinImagesToSplit) return {};
-  const int64_t held = std::min(all.count / kHeldOutDivisor, kMaxHeldOut);
-  std::vector<bool> chosen =
-      all.groups.empty() && all.sites.empty() ? draw_held_out(all, held) : draw_held_out_groups(all, held);
-  if (std::ranges::count(chosen, true) < 2) return {};  // too few to evaluate on
-  return chosen;
+  const std::vector<bool> chosen = hashed_tenth(all);
+  const auto held = std::ranges::count(chosen, true);
+  return held == 0 || held == all.count ? std::vector<bool>() : chosen;
 }
 
 RawSource hold_out(RawSource source) {
-  const RawSplit& all = source.train;
-  if (source.test || all.count < kMinImagesToSplit) return source;
+  RawSplit& all = source.train;
+  if (source.test || all.count < kMinImagesToSplit - 1) return source;
+  const std::vector<bool> chosen = hashed_tenth(all);
+  const auto held = std::ranges::count(chosen, true);
+  if (held == 0 || held == all.count || all.count < kMinImagesToSplit) {
+    if (held > 0)
+      all.notes.push_back(
+          dependence_note("Nothing is held out, but with one more record several images may be", "--hold-out no"));
+    if (all.count >= kMinImagesToSplit)
+      spdlog::warn("{} has too few distinct images or patients to hold any out: scores are computed on training images",
+                   all.name);
+    return source;
+  }
   // Name all classes now, because the highest label may end up in only one of the splits.
   const int64_t classes = classes_of(all.name, all.count, all.labels, all.class_names);
-  for (int64_t c = std::ssize(all.class_names); c < classes; ++c) source.train.class_names.push_back(std::to_string(c));
-  const std::vector<bool> chosen = held_out_mask(all);
-  if (chosen.empty() && !all.groups.empty())
-    spdlog::warn("{} has too few patients or volumes to hold one out: scores are computed on training images",
-                 all.name);
-  if (chosen.empty()) return source;
-  if (const auto held = std::ranges::count(chosen, true); 4 * held > all.count)
-    spdlog::warn("{} has so few patients or volumes that {} of its {} images are held out for scoring", all.name, held,
-                 all.count);
-  return {.train = part_of_split(all, chosen, false), .test = part_of_split(all, chosen, true)};
+  for (int64_t c = std::ssize(all.class_names); c < classes; ++c) all.class_names.push_back(std::to_string(c));
+  RawSource split{.train = part_of_split(all, chosen, false), .test = part_of_split(all, chosen, true)};
+  warn_about_split(split.train, *split.test);
+  return split;
+}
+
+RawSource hold_out(RawSource source, const ReadOptions& options) {
+  if (options.holds_out()) source = hold_out(std::move(source));
+  if (options.per_record) check_per_record(source.train.notes, source.train.name);
+  return source;
 }
 
 std::map<std::string, RawSplit> split_by_site(const RawSplit& all) {

@@ -1,8 +1,10 @@
 // The keys and flags that determine how a dataset is read.
 #include "datasets/read_options.h"
 
+#include <algorithm>
 #include <charconv>
 #include <cmath>
+#include <sstream>
 
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -31,6 +33,19 @@ Window parse_window(const std::string& text) {
   return window;
 }
 
+std::vector<std::string> parse_classes(const std::string& text) {
+  std::vector<std::string> names;
+  std::istringstream list(text);
+  for (std::string name; std::getline(list, name, ',');) {
+    name = trimmed(name);
+    if (name.empty() || std::ranges::count(names, name) > 0)
+      fail(ErrorCode::kUsage, "--classes is {}, expected distinct names with commas between them, such as cat,dog",
+           text);
+    names.push_back(name);
+  }
+  return names;
+}
+
 }  // namespace
 
 std::vector<Settings::Option> read_keys() {
@@ -54,6 +69,14 @@ std::vector<Settings::Option> read_keys() {
       {"data.group_column", "\"\"",
        "Column of the labels file, such as a patient ID, whose images stay on one side of the held-out split."},
       {"data.site_column", "\"\"", "Column of the labels file that names each image's site."},
+      {"data.classes", "\"\"",
+       "Names of all classes, separated by commas, in the order of their labels; by default, those that the data "
+       "have."},
+      {"data.hold_out",
+       "\"auto\"",
+       "Whether about a tenth of data without a test split is held out for scores and audits: yes, no, or auto, which "
+       "means no in a private run and at a site, and else yes.",
+       {"auto", "yes", "no"}},
   };
 }
 
@@ -73,6 +96,8 @@ ReadOptions read_options(const Settings& settings) {
   }
   if (!settings.text("data.resize").empty()) options.resize = settings.choice("data.resize", kResizeChoices);
   if (const std::string window = settings.text("data.window"); !window.empty()) options.window = parse_window(window);
+  options.classes = parse_classes(settings.text("data.classes"));
+  if (const std::string choice = settings.text("data.hold_out"); choice != "auto") options.hold_out = choice == "yes";
   return options;
 }
 

@@ -303,7 +303,9 @@ Site load_site(const std::string& path, std::string name, ReadOptions options) {
   }
   if (files.empty()) files = {path};
   std::vector<Dataset> data;
-  for (const std::string& file : files) data.push_back(load_data(file, /*seed=*/1, options).train);
+  for (const std::string& file : files)
+    data.push_back(options.hold_out.value_or(false) ? load_with_test(file, /*seed=*/1, options).train
+                                                    : load_data(file, /*seed=*/1, options).train);
   Site site = make_site(name.empty() ? name_of(path) : name, std::move(data));
   site.paths = std::move(files);
   return site;

@@ -12,6 +12,7 @@
 #include "algorithms/core/choices.h"
 #include "algorithms/core/options.h"
 #include "datasets/float_samples.h"
+#include "datasets/formats/per_record.h"
 #include "kernels/runtime/counting_device.h"
 
 namespace agon {
@@ -235,6 +236,9 @@ void check_batches(const Settings& settings, const GanConfig& gan) {
 
 std::vector<std::vector<int64_t>> worker_class_counts(const Settings& settings, const DataShape& data) {
   if (!data.workers.empty()) return data.workers;
+  if (is_private(settings))
+    return PerRecordPartition(data.classes, settings.integer("world.workers"), partition_options(settings))
+        .expected_counts(data.count);
   std::vector<int32_t> labels = data.labels;
   if (labels.empty() && data.classes > 0)
     for (int64_t i = 0; i < data.count; ++i) labels.push_back(static_cast<int32_t>(i % data.classes));
@@ -258,10 +262,10 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
     check_site_shards(settings, gan_, *data.sites);
     if (processes->rank() == 0) warn_about_capped_counts(*data.sites);
   } else {
-    const Dataset& train = data.train;
-    split = partition(train.labels(), train.count(), train.classes(), gan_.workers, partition_options(settings));
-    for (const auto& shard : split.shards) gan_.shard_sizes.push_back(std::ssize(shard));
+    if (is_private(settings_)) check_per_record(data.train.notes(), data.train.name());
+    gan_.shard_sizes = sizes_of(worker_class_counts(settings_, shape_of(data)));
     check_batches(settings_, gan_);
+    split = partition_of_run(settings_, data.train);
   }
   world_ = std::make_unique<World>(device_, gan_.seed, processes,
                                    placement_of(settings, gan_.workers, processes->size()), gan_.links);
@@ -336,7 +340,8 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data)
 void TrainContext::init_privacy(std::shared_ptr<BudgetGuard> guard) {
   privacy_ = PrivacyEngine::make(settings_, gan_.privacy_setup(), device_, std::move(guard));
   if (!privacy_) return;
-  shards_->seal();
+  shards_->seal(gan_.shard_sizes);
+  privacy_->set_positions(shards_->positions());
   world_->restrict_sources(
       [state = state_.get()](const void* data, size_t bytes) { return state->is_releasable(data, bytes); });
   state_->add_per_worker("private steps", privacy_->steps());

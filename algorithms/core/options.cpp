@@ -198,11 +198,6 @@ std::vector<Settings::Option> run_options() {
 int64_t iterations_of(const Settings& settings) { return settings.integer("run.iterations", 1, 999'999'999); }
 
 PartitionOptions partition_options(const Settings& settings) {
-  if (settings.text("data.partition") == "diet" && is_private(settings) && settings.integer("world.workers") > 1)
-    fail(
-        ErrorCode::kUsage,
-        "data.partition \"diet\" gives a sample to several workers, but privacy accounting assumes that each sample is "
-        "at one worker; choose another partition");
   return {.kind = settings.text("data.partition"),
           .skew = settings.number("data.skew", 0, 100),
           .alpha = settings.number("data.alpha", 1e-6, 1e6),
@@ -210,6 +205,13 @@ PartitionOptions partition_options(const Settings& settings) {
           .shards_per_worker = settings.integer("data.shards_per_worker", 1),
           .fraction = settings.number("data.fraction", 1e-9, 1),
           .seed = static_cast<uint64_t>(settings.integer("run.seed", 0))};
+}
+
+Partition partition_of_run(const Settings& settings, const Dataset& train) {
+  const int64_t workers = settings.integer("world.workers");
+  if (is_private(settings))
+    return PerRecordPartition(train.classes(), workers, partition_options(settings)).assign(train);
+  return partition(train.labels(), train.count(), train.classes(), workers, partition_options(settings));
 }
 
 OptimizerOptions optimizer_options(const Settings& settings, const std::string& network) {

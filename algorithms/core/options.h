@@ -13,9 +13,11 @@ std::vector<Settings::Option> run_options();
 /// Returns run.iterations. Throws Error(kUsage) above nine digits, the width of checkpoint file names.
 int64_t iterations_of(const Settings& settings);
 
-/// Returns how the data are partitioned among workers (data.* and run.seed). Throws Error(kUsage) for overlapping
-/// shards with DP-SGD.
+/// Returns how the data are partitioned among workers (data.* and run.seed).
 PartitionOptions partition_options(const Settings& settings);
+
+/// Returns the shards that a run with `settings` makes of `train`. A private run uses a PerRecordPartition.
+Partition partition_of_run(const Settings& settings, const Dataset& train);
 
 /// Returns the optimizer settings of `network`, which is "generator" or "discriminator".
 OptimizerOptions optimizer_options(const Settings& settings, const std::string& network);

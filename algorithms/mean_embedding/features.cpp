@@ -162,6 +162,7 @@ class QuadraticFeatures final : public FeatureMap {
       : sample_(sample), k_(std::min(coefficients, sample.size())), ends_in_tanh_(ends_in_tanh) {}
 
   int64_t size() const override { return (k_ + 1) * (k_ + 2) / 2; }
+  bool has_nonnegative_kernel() const override { return true; }  // it is (u . v)^2
   double embed_flops() const override { return transform_flops() + 2 * static_cast<double>(size()); }
   double loss_flops() const override { return transform_flops() + 2 * static_cast<double>(k_ * k_); }
 

@@ -17,6 +17,8 @@ class FeatureMap {
 
   /// Returns F, the number of features.
   virtual int64_t size() const = 0;
+  /// Returns true if the features of two samples never have a negative inner product.
+  virtual bool has_nonnegative_kernel() const { return false; }
   /// Returns the FLOPs of embed().
   virtual double embed_flops() const = 0;
   /// Returns the FLOPs of loss(), per sample.

@@ -3,6 +3,7 @@
 #include <Eigen/Core>
 #include <algorithm>
 #include <cmath>
+#include <numbers>
 #include <numeric>
 
 #include "engine/erase.h"
@@ -70,6 +71,9 @@ MeanEmbedding::MeanEmbedding(TrainContext& context, std::unique_ptr<FeatureMap> 
          "algorithm.frequencies",
          width() - 1, classes_, kMaxMessageValues);
   sums_.resize(classes_ * width());
+  // Two vectors of at most unit norm, at no more than a right angle, are at most sqrt(2) apart.
+  if (context.privacy() && (!features_ || features_->has_nonnegative_kernel()))
+    context.privacy()->set_replace_sensitivity(std::numbers::sqrt2);
   const auto save = [this] { return nlohmann::json{{"has_sent", has_sent_}, {"counts", counts_}, {"sums", sums_}}; };
   context.state().add("mean embedding", save, [this](const UntrustedJson& saved) {
     const auto restore = [&](const char* key, auto& values) {
@@ -94,9 +98,11 @@ std::vector<double> MeanEmbedding::class_sums(int64_t worker) {
   constexpr int64_t kChunk = 64;
   const GanConfig& gan = context_.gan();
   Device& device = *context_.device();
-  const int64_t m = gan.shard_sizes[worker], D = gan.sample().size();
-  // The rounding errors of two sums of m terms differ by less than this.
-  const double margin = 0x1p-52 * static_cast<double>(m * m + width());
+  const int64_t m = context_.shards().positions()[worker], D = gan.sample().size();
+  // The rounding errors of two sums of at most this many terms differ by less than the margin. It scales every term, so
+  // in a private run it follows the public size.
+  const int64_t terms = std::max(m, context_.privacy() ? 2 * gan.shard_sizes[worker] : 0);
+  const double margin = 0x1p-52 * static_cast<double>(terms * terms + width());
   const double count = count_weight() / (1 + margin),
                max_norm = std::sqrt(1 - count_weight() * count_weight()) / (1 + margin);
 

@@ -9,6 +9,7 @@
 #include "algorithms/metrics/classifier.h"
 #include "algorithms/metrics/metrics.h"
 #include "datasets/float_samples.h"
+#include "datasets/formats/packed.h"
 #include "datasets/held_out.h"
 #include "engine/text.h"
 
@@ -150,7 +151,7 @@ Dataset with_real_labels(Audit& audit) {
 /// Moves a tenth of the training images to a test split, as hold_out() does. Returns no test split if they are too few.
 AuditData split_training_images(const AuditData& data) {
   const std::vector<int32_t>& labels = data.train.labels();
-  const std::vector<bool> held = held_out_mask({.count = data.train.count(), .labels = labels});
+  const std::vector<bool> held = held_out_mask(unpacked(data.train));
   if (held.empty()) return {};
   std::vector<int32_t> train, test, position;  // position: the new index of each image, or -1
   for (int32_t i = 0; i < data.train.count(); ++i) {

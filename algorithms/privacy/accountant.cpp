@@ -71,28 +71,12 @@ double renyi_divergence(double q, double sigma, double order) {
   return (is_integer ? log_moment(q, sigma, static_cast<int>(order)) : log_moment(q, sigma, order)) / (order - 1);
 }
 
-}  // namespace
-
-Accountant::Accountant() : divergences_(renyi_orders().size()) {}
-
-Accountant::Accountant(double sample_rate, double noise_multiplier) {
-  for (const double order : renyi_orders()) {
-    // Rounding must neither refund budget nor hide an order's cost.
-    const double divergence = renyi_divergence(sample_rate, noise_multiplier, order);
-    divergences_.push_back(std::isnan(divergence) ? kInfinity : std::max(divergence, 0.0));
-  }
-}
-
-Accountant& Accountant::compose(const Accountant& other, int64_t times) {
-  for (size_t i = 0; times > 0 && i < divergences_.size(); ++i)
-    divergences_[i] += static_cast<double>(times) * other.divergences_[i];
-  return *this;
-}
-
-double Accountant::epsilon(double delta) const {
+/// Returns the epsilon that follows from the `divergences` at `scale` times each of renyi_orders().
+double epsilon_from(const std::vector<double>& divergences, double scale, double delta) {
   double min = kInfinity;
-  for (size_t i = 0; i < divergences_.size(); ++i) {
-    const double order = renyi_orders()[i], divergence = divergences_[i];
+  for (size_t i = 0; i < divergences.size(); ++i) {
+    const double order = scale * renyi_orders()[i], divergence = divergences[i];
+    if (order <= 1) continue;
     // Epsilon is 0 if the bound sqrt(1 - exp(-KL)) is already below delta. Otherwise use Proposition 12 of Canonne,
     // Kamath & Steinke (2020).
     if (delta * delta + std::expm1(-divergence) > 0) return 0;
@@ -100,6 +84,44 @@ double Accountant::epsilon(double delta) const {
   }
   return std::max(0.0, min);
 }
+
+}  // namespace
+
+Accountant::Accountant() : divergences_(renyi_orders().size()), replaced_(renyi_orders().size()) {}
+
+Accountant::Accountant(double sample_rate, double noise_multiplier, double replace_sensitivity) {
+  const std::vector<double>& orders = renyi_orders();
+  for (const double order : orders) {
+    // Rounding must neither refund budget nor hide an order's cost.
+    const double divergence = renyi_divergence(sample_rate, noise_multiplier, order);
+    divergences_.push_back(std::isnan(divergence) ? kInfinity : std::max(divergence, 0.0));
+  }
+  for (size_t i = 0; i < orders.size(); ++i) {
+    const double alpha = orders[i] / 2;
+    if (alpha <= 1) {
+      replaced_.push_back(0);  // not used
+    } else if (sample_rate >= 1) {
+      replaced_.push_back(divergences_[i] / 2 * std::max(2.0, replace_sensitivity * replace_sensitivity));
+    } else {
+      // To replace is to remove and to add. By the weak triangle inequality (Mironov 2017, Corollary 4), D(alpha) is at
+      // most (alpha - 1/2) / (alpha - 1) D(2 alpha) + D(2 alpha - 1). Divergences grow with the order.
+      const auto below = std::ranges::lower_bound(orders, orders[i] - 1 - 1e-9) - orders.begin();
+      replaced_.push_back((alpha - 0.5) / (alpha - 1) * divergences_[i] + divergences_[below]);
+    }
+  }
+}
+
+Accountant& Accountant::compose(const Accountant& other, int64_t times) {
+  for (size_t i = 0; times > 0 && i < divergences_.size(); ++i) {
+    divergences_[i] += static_cast<double>(times) * other.divergences_[i];
+    replaced_[i] += static_cast<double>(times) * other.replaced_[i];
+  }
+  return *this;
+}
+
+double Accountant::epsilon(double delta) const { return epsilon_from(divergences_, 1, delta); }
+
+double Accountant::epsilon_replace(double delta) const { return epsilon_from(replaced_, 0.5, delta); }
 
 int64_t Accountant::affordable_steps(const Accountant& step, const PrivacyBudget& budget) const {
   int64_t steps = 0;
@@ -112,7 +134,7 @@ double default_delta(int64_t samples) { return samples < 100'000 ? 1e-5 : 0.5 / 
 
 GaussianMechanism class_count_mechanism(const PrivacyBudget& budget) {
   // Five times the noise that would spend the whole budget costs 4% of it. More accurate counts than 10 are of no use.
-  return {1, std::max(10.0, 5 * calibrate_noise(budget.epsilon, budget.delta))};
+  return {1, std::max(10.0, 5 * calibrate_noise(budget.epsilon, budget.delta)), std::numbers::sqrt2};
 }
 
 double calibrate_noise(double epsilon, double delta, double sample_rate, int64_t steps, const Accountant& spent) {

@@ -41,7 +41,8 @@ json read_ledger(const std::string& path) {
     const auto at_least = [&](const char* key, double min) {
       return entry.contains(key) && entry[key].is_number() && entry[key] >= min;
     };
-    return at_least("sample_rate", 1e-300) && at_least("noise_multiplier", 1e-300) && at_least("steps", 0);
+    return at_least("sample_rate", 1e-300) && at_least("noise_multiplier", 1e-300) && at_least("steps", 0) &&
+           (!entry.contains("replace_sensitivity") || at_least("replace_sensitivity", 1));
   };
   const auto has_list = [&](const char* key) { return ledger.contains(key) && ledger[key].is_array(); };
   if (!has_list("paths") || !has_list("releases") || !std::ranges::all_of(ledger["releases"], is_valid))
@@ -56,6 +57,7 @@ json ledger_entry(const GaussianMechanism& mechanism, const std::string& purpose
           {"purpose", utf8_text(purpose)},
           {"sample_rate", mechanism.sample_rate},
           {"noise_multiplier", mechanism.noise_multiplier},
+          {"replace_sensitivity", mechanism.replace_sensitivity},
           {"steps", steps}};
 }
 
@@ -106,7 +108,8 @@ PrivacyLedger::PrivacyLedger(std::string folder, const Dataset& data, const std:
 }
 
 const Accountant& PrivacyLedger::step(const GaussianMechanism& mechanism) {
-  return steps_.try_emplace(mechanism, mechanism.sample_rate, mechanism.noise_multiplier).first->second;
+  return steps_.try_emplace(mechanism, mechanism.sample_rate, mechanism.noise_multiplier, mechanism.replace_sensitivity)
+      .first->second;
 }
 
 bool PrivacyLedger::overlaps(const std::string& name) {
@@ -131,7 +134,8 @@ Accountant PrivacyLedger::spent() {
         !overlaps(file.path().stem().string()))
       continue;
     for (const json& entry : ledger["releases"])
-      total.compose(step({entry["sample_rate"], entry["noise_multiplier"]}), entry["steps"]);
+      total.compose(step({entry["sample_rate"], entry["noise_multiplier"], entry.value("replace_sensitivity", 2.0)}),
+                    entry["steps"]);
   }
   return total;
 }
@@ -139,6 +143,11 @@ Accountant PrivacyLedger::spent() {
 double PrivacyLedger::epsilon(const Accountant& planned) {
   const LedgerLock lock(folder_);
   return spent().compose(planned).epsilon(budget_.delta);
+}
+
+double PrivacyLedger::epsilon_replace(const Accountant& planned) {
+  const LedgerLock lock(folder_);
+  return spent().compose(planned).epsilon_replace(budget_.delta);
 }
 
 int64_t PrivacyLedger::affordable_steps(const GaussianMechanism& mechanism, const Accountant& planned) {

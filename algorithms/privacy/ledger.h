@@ -27,6 +27,8 @@ class PrivacyLedger {
 
   /// Returns the epsilon spent so far, including reserved steps, plus that of `planned`.
   double epsilon(const Accountant& planned = {});
+  /// Works like epsilon(), for replacing a sample instead of adding or removing one.
+  double epsilon_replace(const Accountant& planned = {});
   /// Returns how many more steps of `mechanism` the budget allows after `planned`.
   int64_t affordable_steps(const GaussianMechanism& mechanism, const Accountant& planned = {});
 

@@ -135,6 +135,25 @@ PrivacyEngine::PrivacyEngine(const Settings& settings, const Setup& setup, std::
     step_limit_ = release_cost_.affordable_steps(step_cost_, {target, delta_});
 }
 
+void PrivacyEngine::set_positions(std::vector<int64_t> counts) {
+  population_ = std::move(counts);
+  for (size_t n = 0; local_steps_ > 0 && n < population_.size(); ++n) {
+    if (population_[n] <= std::max(max_rows_, shard_sizes_[n])) continue;
+    const double rate = static_cast<double>(batch_) / static_cast<double>(shard_sizes_[n]);
+    const double mean = rate * static_cast<double>(population_[n]), room = static_cast<double>(max_rows_) - mean;
+    if (room <= 0 || room * room < 2 * std::log(1e20) * (mean * (1 - rate) + room / 3))  // Bernstein's inequality
+      fail(ErrorCode::kUsage,
+           "worker {} has {} samples, but DP-SGD expects about {}, as with balanced classes; use data.partition = "
+           "\"iid\", or write the shards with agon data split and train with data.sites",
+           n, population_[n], shard_sizes_[n]);
+  }
+}
+
+void PrivacyEngine::set_replace_sensitivity(double sensitivity) {
+  replace_sensitivity_ = sensitivity;
+  if (release_noise_ > 0) release_cost_ = Accountant(1, release_noise_, sensitivity);
+}
+
 PrivacyEngine::PoissonBatch PrivacyEngine::sample(const std::vector<int64_t>& workers) {
   PoissonBatch batches;
   std::vector<std::vector<int32_t>> drawn;
@@ -153,7 +172,7 @@ PrivacyEngine::PoissonBatch PrivacyEngine::sample(const std::vector<int64_t>& wo
     // The gap between two selected samples is geometrically distributed.
     for (double at = 0; std::ssize(positions) < max_rows_; ++at) {
       at += std::floor(std::log(random_.uniform()) / log_skip_probability);
-      if (at >= m) break;
+      if (at >= static_cast<double>(population_[worker])) break;
       positions.push_back(static_cast<int32_t>(at));
     }
     rows = std::max(rows, std::ssize(positions));
@@ -216,7 +235,7 @@ std::vector<float> PrivacyEngine::release(int64_t worker, int64_t size,
   std::vector<double> exact = statistic();  // first, so that a kill during a long computation forfeits no budget
   if (std::ssize(exact) != size)
     fail(ErrorCode::kUsage, "release() expected a statistic of {} values, got {}", size, exact.size());
-  guard_->spend(worker, {1, release_noise_});
+  guard_->spend(worker, {1, release_noise_, replace_sensitivity_});
   random_.add_noise(exact, release_noise_);
   const std::vector<float> noisy(exact.begin(), exact.end());
   if (!path.empty()) {
@@ -259,8 +278,9 @@ int64_t PrivacyEngine::affordable_iterations() const {
 
 PrivacyEngine::Spent PrivacyEngine::spent() const {
   const int64_t steps = accounted_steps(lead_steps_);
-  Spent spent{Accountant(release_cost_).compose(step_cost_, steps).epsilon(delta_), delta_};
-  if (release_noise_ > 0) spent.mechanisms.push_back({"embedding", {1, release_noise_}, 1});
+  const Accountant total = Accountant(release_cost_).compose(step_cost_, steps);
+  Spent spent{.epsilon = total.epsilon(delta_), .delta = delta_, .epsilon_replace = total.epsilon_replace(delta_)};
+  if (release_noise_ > 0) spent.mechanisms.push_back({"embedding", {1, release_noise_, replace_sensitivity_}, 1});
   if (local_steps_ > 0) spent.mechanisms.push_back({"dp-sgd", step_, steps});
   return spent;
 }
@@ -271,8 +291,9 @@ nlohmann::json PrivacyEngine::Spent::to_json() const {
     list.push_back({{"name", use.name},
                     {"sample_rate", use.mechanism.sample_rate},
                     {"noise_multiplier", use.mechanism.noise_multiplier},
+                    {"replace_sensitivity", use.mechanism.replace_sensitivity},
                     {"steps", use.steps}});
-  return {{"epsilon", epsilon}, {"delta", delta}, {"mechanisms", list}};
+  return {{"epsilon", epsilon}, {"epsilon_replace", epsilon_replace}, {"delta", delta}, {"mechanisms", list}};
 }
 
 }  // namespace agon

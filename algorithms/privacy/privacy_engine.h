@@ -31,7 +31,7 @@ class PrivacyEngine {
   /// Describes the training run.
   struct Setup {
     std::shared_ptr<const Network> discriminator;  ///< null if the algorithm has none, and so takes no DP-SGD steps
-    std::vector<int64_t> shard_sizes;              ///< [N] samples per worker
+    std::vector<int64_t> shard_sizes;              ///< [N] public numbers of samples, which give the rates
     int64_t batch;                                 ///< b, the expected batch size
     int64_t local_steps;                           ///< L, discriminator steps per iteration
     Precision precision;                           ///< must be fp32 for DP-SGD
@@ -60,6 +60,9 @@ class PrivacyEngine {
     StridedPtr<const int32_t> positions;  ///< [R, largest size] indices into the shards, padded with 0
     std::vector<bool> repeats;            ///< [R] whether the step is a repetition, which has no samples
   };
+  /// Sets how many samples [N] the shards really have, by default Setup::shard_sizes. The sample rates stay. Throws
+  /// Error(kUsage) if a batch could then exceed max_rows().
+  void set_positions(std::vector<int64_t> counts);
   /// Draws one batch for each of `workers`, for the step that account() has just counted. A worker that has already
   /// taken this step, because it was ahead when another process failed, does not read its samples again. The result is
   /// valid until the next call.
@@ -88,6 +91,8 @@ class PrivacyEngine {
   /// same values, also after a crash, and so cost no privacy.
   /// Throws Error(kUsage) if the run has no release, or if the stored one was made with other settings or data.
   std::vector<float> release(int64_t worker, int64_t size, const std::function<std::vector<double>()>& statistic);
+  /// Declares GaussianMechanism::replace_sensitivity of the statistic of release().
+  void set_replace_sensitivity(double sensitivity);
   /// Sets the folder in which release() stores its results, and the fingerprint of the run that they belong to.
   void set_release_folder(std::string folder, std::string run_fingerprint);
   /// Returns whether release() has stored a result in `folder`.
@@ -127,8 +132,10 @@ class PrivacyEngine {
     double epsilon;
     double delta;
     std::vector<Use> mechanisms = {};  ///< their composition gives epsilon
+    double epsilon_replace = 0;        ///< for replacing a sample; `epsilon` is for adding or removing one
 
-    /// Returns {epsilon, delta, mechanisms: [{name, sample_rate, noise_multiplier, steps}]}.
+    /// Returns {epsilon, epsilon_replace, delta, mechanisms: [{name, sample_rate, noise_multiplier,
+    /// replace_sensitivity, steps}]}.
     nlohmann::json to_json() const;
   };
   /// Returns the budget spent so far, which holds for any one sample of any worker: it combines the largest step count
@@ -151,6 +158,8 @@ class PrivacyEngine {
   const bool clips_fakes_;
   const GaussianMechanism step_;  // at the smallest shard
   const double release_noise_;
+  double replace_sensitivity_ = 2;                  // of the release
+  std::vector<int64_t> population_ = shard_sizes_;  // [N], see set_positions()
   Accountant step_cost_;
   Accountant release_cost_;
   int64_t step_limit_ = INT64_MAX;  // follows from privacy.epsilon

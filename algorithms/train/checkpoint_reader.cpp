@@ -154,7 +154,8 @@ class CheckpointReader {
     if (fingerprint != target.fingerprint)
       throw IncompatibleCheckpoint(
           ErrorCode::kData,
-          fmt::format("{} belongs to another run: {}", path_, fingerprint_difference(fingerprint, target.fingerprint)));
+          fmt::format("{} belongs to another run: {}{}", path_, fingerprint_difference(fingerprint, target.fingerprint),
+                      changed_data_advice(fingerprint, target.fingerprint)));
 
     nlohmann::json description = file.metadata_json("description");
     for (const char* key : {"iteration", checkpoint_format::kAlive, checkpoint_format::kOwners,

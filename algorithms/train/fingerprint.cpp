@@ -97,6 +97,13 @@ std::string fingerprint_difference(const std::string& stored, const std::string&
   return fmt::format("it was made for {}, but this run has {}", format_list(expected), format_list(got));
 }
 
+std::string changed_data_advice(const std::string& stored, const std::string& current) {
+  if (fingerprint_fields(stored).back() == fingerprint_fields(current).back()) return "";
+  return ". The training data, or the options for reading them, have changed. Restore them to resume. To continue on "
+         "the new data, start a run with another --out and --set generator.init_from=RUN --set "
+         "discriminator.init_from=RUN, where RUN is this run's folder; images keep their side of the held-out split";
+}
+
 bool is_machine_specific(const std::string& key) {
   static const std::set<std::string> keys = {
       "run.device", "run.threads",    "run.plugins",         "run.keep_checkpoints",    "data.path",

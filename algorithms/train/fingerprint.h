@@ -21,6 +21,9 @@ std::string upgrade_fingerprint(const std::string& stored);
 /// names the first layer that differs.
 std::string fingerprint_difference(const std::string& stored, const std::string& current);
 
+/// Returns what to do, beginning with ". ", if two fingerprints differ in their data; otherwise nothing.
+std::string changed_data_advice(const std::string& stored, const std::string& current);
+
 /// Checks that this rank has rank 0's fingerprint and settings, except for per-machine keys such as run.device.
 /// Collective: every rank must call it. Throws Error(kData) or Error(kUsage), respectively.
 void check_ranks_agree(Communicator& processes, const Settings& settings, const std::string& fingerprint);

@@ -287,7 +287,8 @@ void RunFolder::on_log(const LogRecord& record) {
                {"seconds_simulated", record.seconds_simulated}};
   if (record.losses.discriminator) line["loss_discriminator"] = *record.losses.discriminator;
   if (record.losses.generator) line["loss_generator"] = *record.losses.generator;
-  if (record.privacy) line["epsilon"] = record.privacy->epsilon;
+  if (record.privacy)
+    line.update({{"epsilon", record.privacy->epsilon}, {"epsilon_replace", record.privacy->epsilon_replace}});
   for (const CellMetrics& cell : record.cells) line["cells"].push_back(cell_json(cell));
   metrics_->append(line.dump());
 }

@@ -205,11 +205,14 @@ RawSource read_sample_files(const fs::path& path, const ReadOptions& options) {
   ReadOptions stacked = options;
   stacked.labels = stacked.group_column = stacked.site_column = "";
   RawSource source = read_arrays(arrays, path, stacked);
-  for (int32_t own = static_cast<int32_t>(files.train.size() + files.test.size());
-       const ImageFiles::Entry& entry : files.train) {
-    source.train.groups.push_back(entry.group >= 0 ? entry.group : own++);
+  for (const ImageFiles::Entry& entry : files.train)
     if (entry.site >= 0) source.train.sites.push_back(entry.site);
-  }
+  source.train.keys = [ungrouped = source.train, entries = files.train] {
+    std::vector<uint64_t> keys = split_keys(ungrouped);
+    for (size_t i = 0; i < keys.size(); ++i)
+      if (entries[i].group != 0) keys[i] = entries[i].group;
+    return keys;
+  };
   source.train.site_names = files.site_names;
   source.train.notes.insert(source.train.notes.begin(), "Each .npy file is one sample.");
   source.train.notes.insert(source.train.notes.end(), files.notes.begin(), files.notes.end());

@@ -13,6 +13,8 @@
 #include <utility>
 
 #include "datasets/float_samples.h"
+#include "datasets/formats/parallel.h"
+#include "datasets/formats/per_record.h"
 #include "datasets/formats/window.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -175,6 +177,17 @@ class SampleReader {
   std::vector<int64_t> offsets_;
 };
 
+/// Returns the image_key() of each sample.
+std::vector<uint64_t> sample_keys(const SampleReader& reader, int64_t channels, const std::string& path) {
+  std::vector<uint64_t> keys(reader.count());
+  ParallelPass("choosing the held-out samples of " + path, reader.count()).run(reader.count(), [&](int64_t n) {
+    std::vector<float> values(reader.size());
+    for (int64_t i = 0; i < reader.size(); ++i) values[i] = static_cast<float>(reader.value(n, i));
+    keys[n] = image_key(values, channels);
+  });
+  return keys;
+}
+
 /// Holds one split while it is being read.
 struct ArraySplit {
   const NamedArray* samples = nullptr;
@@ -241,8 +254,11 @@ std::vector<Window> float_windows(const std::vector<Window>& ranges, const Eleme
   // One window for all channels preserves the colors of images.
   for (const Window usual : {Window{0, 1}, Window{-1, 1}, Window{0, 255}})
     if (axes.is_image() && lies_within(all, usual) && 2 * (all.high - all.low) > usual.high - usual.low &&
-        std::ranges::all_of(ranges, [&](Window one) { return 4 * (one.high - one.low) > usual.high - usual.low; }))
+        std::ranges::all_of(ranges, [&](Window one) { return 4 * (one.high - one.low) > usual.high - usual.low; })) {
+      if (usual != Window{0, 1})  // as only one range is free of this note, neighbors without it agree
+        notes.push_back(dependence_note("One sample can change the range that is taken as usual", "--window"));
       return common(usual, "the usual range of float images");
+    }
   std::vector<std::string> texts;
   for (size_t c = 0; c < std::min<size_t>(ranges.size(), 8); ++c)
     texts.push_back(fmt::format("{:g} to {:g}", ranges[c].low, ranges[c].high));
@@ -302,6 +318,7 @@ void read_as_pixels(std::vector<ArraySplit>& splits, const std::string& path, co
   const Window window = pixel_window(splits, path, options, notes);
   for (ArraySplit& split : splits) {
     const bool plain = split.samples->type.kind == ElementType::kUnsigned && split.samples->type.bytes == 1;
+    if (plain) split.raw.keys = nullptr;  // the pixels give the same keys, faster
     split.raw.image = [reader = split.reader, window, plain](int64_t index, uint8_t* pixels) {
       if (plain) return reader->copy(index, pixels);
       for (int64_t i = 0; i < reader->size(); ++i) pixels[i] = window_pixel(reader->value(index, i), window);
@@ -370,7 +387,7 @@ void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, std
       fail(ErrorCode::kData, "expected labels of one type, found {} in {}",
            list_arrays({splits[0].labels, split.labels}), path);
     labels.back() = read_array_labels(*split.labels, split.raw.count, column, path);
-    for (const ArrayLabel& label : labels.back()) classes[label];
+    for (const ArrayLabel& label : labels.back()) ++classes[label];  // counts, until they are numbered
   }
   const int64_t lowest = classes.begin()->first.first, highest = classes.rbegin()->first.first;
   std::vector<std::string> class_names;
@@ -382,6 +399,8 @@ void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, std
            path, lowest < 0 ? lowest : highest);
     for (auto& [label, index] : classes) index = static_cast<int32_t>(label.first);
   } else {
+    if (std::ranges::any_of(classes, [](const auto& one) { return one.second == 1; }))
+      notes.push_back(class_dependence_note());
     for (auto& [label, index] : classes) {
       index = static_cast<int32_t>(class_names.size());
       class_names.push_back(strings ? label.second : std::to_string(label.first));
@@ -480,6 +499,9 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
     split.reader = std::make_shared<const SampleReader>(*split.samples, axes, path);
     split.raw = {
         .name = path, .count = shape[0], .channels = axes.channels, .height = axes.height, .width = axes.width};
+    split.raw.keys = [reader = split.reader, channels = axes.channels, path] {
+      return sample_keys(*reader, channels, path);
+    };
     used.insert(used.end(), {split.samples, split.labels});
   }
   const bool pixels = !samples.type.is_float() && axes.is_image();

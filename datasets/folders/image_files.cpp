@@ -1,5 +1,5 @@
 // Turns a list of image files into a dataset. Headers are read first, and pixels are decoded on demand. Files are
-// decoded ahead only to find all bad ones, to choose a window, or to look for transparency.
+// decoded ahead only to find all bad ones, to choose the held-out ones or a window, or to look for transparency.
 #include "datasets/folders/image_files.h"
 
 #include <fmt/ranges.h>
@@ -13,10 +13,12 @@
 #include <random>
 
 #include "datasets/formats/parallel.h"
+#include "datasets/formats/per_record.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
 #include "datasets/image/decode.h"
 #include "datasets/image/image.h"
+#include "engine/io/checksum.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -79,7 +81,7 @@ class ImageSet {
     choose_shape();
     RawSource source{.train = make_split(self, /*is_test=*/false), .skipped = std::move(listing_.skipped)};
     if (files_.back().is_test) source.test = make_split(self, /*is_test=*/true);
-    choose_window(source.test ? std::vector<bool>() : held_out_mask(source.train));
+    choose_window(source);
     note_transparency();
     source.train.notes = notes_;
     return source;
@@ -90,8 +92,8 @@ class ImageSet {
     const ImageFiles::Entry* entry = nullptr;
     bool is_test = false;
     ImageHeader header;
-    int32_t group = -1;  // see RawSplit::groups
-    int64_t first = 0;   // index of its first frame in its split
+    uint64_t key = 0;   // see RawSplit::keys; 0 until hash_files() if the file is in no group
+    int64_t first = 0;  // index of its first frame in its split
     std::string error;
 
     bool is_bad() const { return !error.empty(); }
@@ -163,22 +165,49 @@ class ImageSet {
       notes_.push_back(fmt::format("In {} {}, {}.", count, count == 1 ? "file" : "files", note));
   }
 
-  /// Sets the files' groups: those of the listing, or else the patients in their headers, unless these are all the same
-  /// or all different.
+  /// Sets the keys of the files that are in a group: that of the listing, or else the patient in the header. A patient
+  /// that all headers share is a placeholder.
   void group_by_patient() {
-    std::map<uint64_t, int32_t> patients;
-    size_t known = 0;
-    for (File& file : files_) {
-      file.group = file.entry->group;
-      if (file.header.patient == 0) continue;
-      patients.emplace(file.header.patient, patients.size());
+    std::map<uint64_t, size_t> patients;  // numbers of files
+    size_t known = 0, most = 0;
+    for (const File& file : files_) {
+      if (file.entry->group != 0 || file.header.patient == 0) continue;
+      most = std::max(most, ++patients[file.header.patient]);
       ++known;
     }
-    const bool listed = std::ranges::any_of(files_, [](const File& file) { return file.group >= 0; });
-    if (listed || patients.size() < 2 || patients.size() == known) return;
     for (File& file : files_)
-      if (file.header.patient != 0) file.group = patients.at(file.header.patient);
-    if (!files_.back().is_test) notes_.push_back("The images of a patient stay on one side of the held-out split.");
+      file.key = file.entry->group != 0 || patients.size() < 2 ? file.entry->group : file.header.patient;
+    if (files_.back().is_test || patients.size() < 2) return;
+    if (patients.size() < known) notes_.push_back("The images of a patient stay on one side of the held-out split.");
+    if (known - most == 1 && options_.holds_out())
+      notes_.push_back(
+          dependence_note("All files but one name the same patient, which decides what is held out", "--hold-out no"));
+  }
+
+  /// Sets the keys of the files that are in no group, from the values of all their frames.
+  void hash_files() {
+    std::call_once(hashed_, [&] {
+      for_each_file("choosing the held-out images of", [&](File& file) {
+        if (file.key != 0) return;
+        const ImageHeader& header = file.header;
+        std::vector<uint64_t> keys;
+        decode_or_fail(file, [&](int64_t, Frame& frame) {
+          const int64_t area = header.height * header.width;
+          if (header.deep) {
+            std::vector<float> planes(frame.values.size());
+            for (int64_t i = 0; i < std::ssize(planes); ++i)
+              planes[i] = frame.values[i % area * header.channels + i / area];
+            return keys.push_back(image_key(planes, header.channels));
+          }
+          Image image{header.height, header.width, header.channels, std::move(frame.pixels)};
+          if (has_alpha(image.channels)) flatten_alpha(image);
+          std::vector<uint8_t> planes(image.pixels.size());
+          write_planes(image, image.channels, planes.data());
+          keys.push_back(image_key(planes, image.channels));
+        });
+        file.key = keys.size() == 1 ? keys.front() : checksum64(keys.data(), keys.size() * sizeof(uint64_t));
+      });
+    });
   }
 
   /// Decodes all files, because some damage does not show in a header.
@@ -221,15 +250,6 @@ class ImageSet {
     }
   }
 
-  /// Notes, at a site or in a private run, that the shape tells whether the images differ in `property`.
-  void note_public_shape(const char* property, const char* flag) {
-    if (!options_.data_dependent)
-      notes_.push_back(fmt::format(
-          "The shape reveals that the images differ in {}, which differential privacy does not cover; {} fixes it in "
-          "advance.",
-          property, flag));
-  }
-
   /// Sets the channels and the size of the dataset's images.
   void choose_shape() {
     const auto color = std::ranges::count_if(files_, [](const File& file) { return file.header.channels >= 3; });
@@ -238,7 +258,8 @@ class ImageSet {
       notes_.push_back(
           fmt::format("All images are read as RGB, for {} in color among {} files; --channels 1 reads them as gray.",
                       color, files_.size()));
-    if (options_.channels == 0 && color > 0 && color < std::ssize(files_)) note_public_shape("color", "--channels");
+    if (options_.channels == 0 && color == 1 && files_.size() > 1)
+      notes_.push_back(dependence_note("One file in color makes all images RGB", "--channels"));
     height_ = options_.size;
     width_ = options_.width > 0 ? options_.width : options_.size;
     if (options_.size > 0) {
@@ -258,16 +279,23 @@ class ImageSet {
     const auto common = std::ranges::max_element(sizes, {}, [](const auto& size) { return size.second; });
     std::tie(height_, width_) = common->first;
     if (sizes.size() == 1) return;
+    const size_t count = files_.size(), same = common->second;
+    bool hangs_on_one = false;
     if (options_.default_height > 0) {
       height_ = options_.default_height;
       width_ = options_.default_width;
     } else if (!options_.data_dependent) {  // the same at all sites
       height_ = width_ = kDefaultSide;
-      note_public_shape("size", "--size");
-    } else if (2 * common->second <= files_.size() || std::max(height_, width_) > kMaxCommonSide) {
+    } else if (2 * same <= count || std::max(height_, width_) > kMaxCommonSide) {
       std::ranges::sort(sides);
-      height_ = width_ = std::min(kDefaultSide, sides[sides.size() / 2]);
+      const auto side = [&](size_t rank) { return std::min(kDefaultSide, sides[std::min(rank, count - 1)]); };
+      height_ = width_ = side(count / 2);
+      hangs_on_one = side(count / 2 - 1) != side(count / 2 + 1);
+    } else {
+      hangs_on_one = 2 * same <= count + 2;
     }
+    if (hangs_on_one || (same + 1 == count && std::pair(height_, width_) != common->first))
+      notes_.push_back(dependence_note("One file can change the size of all images", "--size"));
     notes_.push_back(fmt::format(
         "The images have {} different sizes, and were {} to {} x {} pixels; --size and --resize change this.",
         sizes.size(),
@@ -281,10 +309,7 @@ class ImageSet {
     RawSplit split{.name = listing_.name, .channels = channels_, .height = height_, .width = width_};
     const auto boundary = std::ranges::find_if(files_, &File::is_test);
     const std::span<File> files = is_test ? std::span(boundary, files_.end()) : std::span(files_.begin(), boundary);
-    const bool grouped =
-        std::ranges::any_of(files, [](const File& file) { return file.group >= 0 || file.header.frames > 1; });
-    int32_t last_group = -1;
-    for (const File& file : files_) last_group = std::max(last_group, file.group);
+    int64_t max_frames = 0;
     for (File& file : files) {
       const ImageFiles::Entry& entry = *file.entry;
       file.first = split.count;
@@ -296,7 +321,7 @@ class ImageSet {
       };
       if (entry.label >= 0) append(split.labels, entry.label);
       if (entry.site >= 0) append(split.sites, entry.site);
-      if (grouped) append(split.groups, file.group >= 0 ? file.group : ++last_group);
+      max_frames = std::max(max_frames, file.header.frames);
     }
     if (!split.labels.empty()) split.class_names = listing_.class_names;
     if (!split.sites.empty()) split.site_names = listing_.site_names;
@@ -304,6 +329,17 @@ class ImageSet {
       notes_.push_back(fmt::format("Each frame or slice is one image: the {} {} {} {} images.", files.size(),
                                    is_test ? "test" : "image", files.size() == 1 ? "file holds" : "files hold",
                                    split.count));
+    if (max_frames > 1 && !is_test)
+      notes_.push_back(privacy_caveat_note(fmt::format(
+          "epsilon holds for one frame or slice. A file has up to k = {} of them, and for it the guarantee is only (k "
+          "epsilon, k exp((k - 1) epsilon) delta).",
+          max_frames)));
+    split.keys = [self, files] {
+      self->hash_files();
+      std::vector<uint64_t> keys;
+      for (const File& file : files) keys.insert(keys.end(), file.header.frames, file.key);
+      return keys;
+    };
     split.image = [self, files](int64_t index, uint8_t* pixels) {
       const File& file = *std::prev(std::ranges::upper_bound(files, index, {}, &File::first));
       self->read_image(file, index - file.first, pixels);
@@ -311,8 +347,8 @@ class ImageSet {
     return split;
   }
 
-  /// Sets the window of deep frames that have none. `held_out` marks the training images that must not influence it.
-  void choose_window(const std::vector<bool>& held_out) {
+  /// Sets the window of deep frames that have none. Test images, and those that will be held out, do not influence it.
+  void choose_window(const RawSource& source) {
     int64_t deep = 0;
     for (const File& file : files_) deep += file.header.deep ? file.header.frames : 0;
     if (options_.window) {
@@ -323,6 +359,8 @@ class ImageSet {
     }
     if (options_.window || deep == 0) return;
 
+    const bool excludes = !source.test && options_.data_dependent && options_.holds_out();
+    const std::vector<bool> held_out = excludes ? held_out_mask(source.train) : std::vector<bool>();
     const int64_t per_frame = std::max<int64_t>(16, kWindowSamples / deep);
     std::mutex guard;
     std::vector<float> sample;  // its order depends on the threads, but not its percentiles
@@ -429,7 +467,7 @@ class ImageSet {
   ImageFiles listing_;
   const ReadOptions options_;
   std::vector<File> files_;  // training files first
-  std::once_flag checked_;
+  std::once_flag checked_, hashed_;
   int64_t channels_ = 0, height_ = 0, width_ = 0;
   Window window_;
   std::vector<std::string> notes_ = listing_.notes;

@@ -22,7 +22,7 @@ struct ImageFiles {
   struct Entry {
     std::string name;    ///< path, for messages and for `read`
     int32_t label = -1;  ///< index into `class_names`; -1: unlabeled
-    int32_t group = -1;  ///< see RawSplit::groups; -1: the file is its own group
+    uint64_t group = 0;  ///< hash of the name of its group, such as a patient; 0: none
     int32_t site = -1;   ///< index into `site_names`; -1: none
   };
   std::string name;  ///< the source, for messages

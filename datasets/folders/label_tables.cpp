@@ -13,6 +13,7 @@
 #include "datasets/class_names.h"
 #include "datasets/folders/listing.h"
 #include "datasets/folders/table.h"
+#include "datasets/formats/per_record.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -314,7 +315,8 @@ class RowValues {
       else if (with_splits && row.split.empty())
         image.skipped = "without a split";
     }
-    for (const std::string& warning : warnings_) spdlog::warn("{}", warning);
+    for (const std::string& warning : warnings_)
+      if (!listing.is_trial) spdlog::warn("{}", warning);
     std::vector<std::string> notes = notes_;
     if (with_labels) {
       classes.erase("");
@@ -395,7 +397,7 @@ std::vector<std::string> candidate_tables(const Listing& listing) {
   return paths;
 }
 
-void warn_not_read(const MatchedTable& table, const std::string& reason) {
+void log_not_read(const MatchedTable& table, const std::string& reason) {
   spdlog::warn("{} was not read: {}. To take labels from it, pass --labels {}:COLUMN{}", table.name, reason, table.path,
                table.table.columns.empty() ? "" : "; its columns are " + table.column_list());
 }
@@ -418,6 +420,9 @@ bool read_label_tables(const FileTree& tree, const ReadOptions& options, Listing
   const std::vector<std::string> paths = named ? tables_named(request.file, tree, listing) : candidate_tables(listing);
   if (!request.is_explicit() && (paths.empty() || !request.wants_labels)) return false;
 
+  const auto warn_not_read = [&](const MatchedTable& table, const std::string& reason) {
+    if (!listing.is_trial) log_not_read(table, reason);
+  };
   const ImageIndex index(listing.images);
   std::vector<MatchedTable> tables;
   bool declared_unlabeled = false;
@@ -471,6 +476,8 @@ bool read_label_tables(const FileTree& tree, const ReadOptions& options, Listing
   }
   if (!doubt.empty())
     for (const MatchedTable& table : tables) warn_not_read(table, doubt);
+  if (!doubt.empty() && !tables.empty())
+    listing.dependences.push_back(dependence_note("A table is ignored, which one row or file can change", "--labels"));
   if (!doubt.empty() || tables.empty()) {
     if (declared_unlabeled)
       for (ListedImage& image : listing.images) image.label.clear();

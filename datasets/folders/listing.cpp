@@ -9,7 +9,9 @@
 #include <span>
 
 #include "datasets/class_names.h"
+#include "datasets/formats/per_record.h"
 #include "datasets/image/decode.h"
+#include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -179,6 +181,7 @@ std::string file_start(const FileTree& tree, const std::string& path, size_t lim
 
 /// Returns true if the first, middle or last image is DICOM or NIfTI.
 bool is_medical(const FileTree& tree, const PlacedImages& images) {
+  if (images.empty()) return false;
   return std::ranges::any_of(std::array{size_t{0}, images.size() / 2, images.size() - 1}, [&](size_t i) {
     const std::string start = file_start(tree, images[i].image->path, kFormatPrefix);
     const std::string format = image_format(std::as_bytes(std::span(start)));
@@ -397,6 +400,48 @@ void interpret(const FileTree& tree, const ReadOptions& options, Listing& listin
   } else {
     use_class_folders(tree, train, roles, requested, listing);
   }
+  // These guesses rest on a majority of the folders, or on a sample of the files.
+  if (!by_table && options.labels.empty() && !folders_at(train, roles.level).empty() &&
+      (roles.no_classes || roles.medical))
+    listing.dependences.push_back(
+        dependence_note("Whether the folders are classes is a guess", "--labels folders or --labels none"));
+}
+
+/// Returns true if the even and the odd images of `listed`, each interpreted without the others, get the training
+/// split, labels, groups and sites that they have in `result`. If one file decides what the folders or tables mean, the
+/// half without it differs.
+bool halves_agree(const FileTree& tree, const ReadOptions& options, const Listing& listed, const Listing& result) {
+  const auto trains = [](const ListedImage& image) { return !image.skipped && !is_held_out(image); };
+  for (size_t first = 0; first < 2 && listed.images.size() > 1; ++first) {
+    Listing half{.other_files = listed.other_files, .is_trial = true};
+    for (size_t i = first; i < listed.images.size(); i += 2) half.images.push_back(listed.images[i]);
+    try {
+      interpret(tree, options, half);
+    } catch (const Error&) {  // such data would be refused, not read differently
+      continue;
+    }
+    for (size_t i = 0; i < half.images.size(); ++i) {
+      const ListedImage &a = half.images[i], &b = result.images[first + 2 * i];
+      if (trains(a) != trains(b) ||
+          (trains(a) && std::tie(a.label, a.group, a.site) != std::tie(b.label, b.group, b.site)))
+        return false;
+    }
+  }
+  return true;
+}
+
+/// Notes the choices that a single file can change. `listed` is `listing` before interpret().
+void note_dependences(const FileTree& tree, const ReadOptions& options, const Listing& listed, Listing& listing) {
+  if (listing.dependences.empty() && !halves_agree(tree, options, listed, listing))
+    listing.dependences.push_back(
+        dependence_note("A few files change what the folders or tables mean for the others",
+                        "the same layout for all files, with at least two in each folder of a split or class"));
+  std::map<std::string, int64_t> classes, sites;
+  for (const ListedImage& image : listing.images) ++classes[image.label], ++sites[image.site];
+  if (std::ranges::any_of(listing.class_names, [&](const std::string& name) { return classes[name] == 1; }))
+    listing.dependences.push_back(class_dependence_note());
+  if (std::ranges::any_of(sites, [](const auto& site) { return !site.first.empty() && site.second == 1; }))
+    listing.dependences.push_back(dependence_note("A site has a single file", "at least two for each site"));
 }
 
 /// Skips the images without a label, unless they are a whole test split, and notes groups that are in both splits.
@@ -425,9 +470,9 @@ void check_listing(Listing& listing) {
         shared, groups[1].size()));
 }
 
-/// Converts the images that are not skipped to entries, numbering their classes, groups and sites.
+/// Converts the images that are not skipped to entries, numbering their classes and sites.
 void add_entries(const Listing& listing, const std::string& prefix, ImageFiles& files) {
-  std::map<std::string, int32_t> labels, groups, sites;
+  std::map<std::string, int32_t> labels, sites;
   for (const std::string& name : listing.class_names) labels.emplace(name, &name - listing.class_names.data());
   for (const ListedImage& image : listing.images) {
     if (image.skipped) {
@@ -436,7 +481,7 @@ void add_entries(const Listing& listing, const std::string& prefix, ImageFiles& 
     }
     ImageFiles::Entry entry{.name = prefix + image.path};
     if (const auto label = labels.find(image.label); label != labels.end()) entry.label = label->second;
-    if (!image.group.empty()) entry.group = groups.emplace(image.group, groups.size()).first->second;
+    if (!image.group.empty()) entry.group = checksum64(image.group.data(), image.group.size());
     if (!image.site.empty()) entry.site = sites.emplace(image.site, sites.size()).first->second;
     if (entry.site == std::ssize(files.site_names)) files.site_names.push_back(image.site);
     (is_held_out(image) ? files.test : files.train).push_back(std::move(entry));
@@ -497,7 +542,9 @@ ImageFiles list_image_files(FileTree tree, const ReadOptions& options, std::stri
   if (listing.images.empty())
     fail(ErrorCode::kData, "expected image files in {}, found none among its {} files{}", tree.name, tree.files.size(),
          errors.empty() ? "; if it is an archive of arrays, unpack it first" : "; " + errors.begin()->second);
+  const Listing listed = listing;
   interpret(tree, options, listing);
+  note_dependences(tree, options, listed, listing);
   check_listing(listing);
 
   ImageFiles files{.name = tree.name, .skipped = std::move(tree.skipped)};
@@ -515,6 +562,7 @@ ImageFiles list_image_files(FileTree tree, const ReadOptions& options, std::stri
     return read(name.substr(skip), SIZE_MAX);
   };
   for (const std::string& note : listing.notes) files.notes.push_back(note + ".");
+  files.notes.insert(files.notes.end(), listing.dependences.begin(), listing.dependences.end());
   return files;
 }
 

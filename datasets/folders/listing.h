@@ -26,6 +26,8 @@ struct Listing {
   std::vector<std::string> other_files;  ///< files that are neither images nor tables in use
   std::vector<std::string> class_names;  ///< in order; empty for unlabeled data
   std::vector<std::string> notes;        ///< recorded in outputs, so they never name a patient's file or folder
+  std::vector<std::string> dependences;  ///< see dependence_note()
+  bool is_trial = false;                 ///< it only tests how stable the result is, so nothing is logged
 };
 
 /// Lists the images of `tree` with their splits, labels, groups and sites. Throws Error(kData) if there are no images,

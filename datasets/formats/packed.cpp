@@ -8,6 +8,7 @@
 #include <nlohmann/json.hpp>
 
 #include "datasets/float_samples.h"
+#include "datasets/formats/per_record.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -104,6 +105,9 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
                            .storage = std::move(storage),
                            .notes = file.names("notes")};
   if (file.contains("labels")) contents.labels = read_labels(file);
+  if (const auto& labels = contents.labels;
+      contents.class_names.empty() && !labels.empty() && std::ranges::count(labels, std::ranges::max(labels)) == 1)
+    contents.notes.push_back(class_dependence_note());
   if (images.dtype == "F32") {
     contents.floats = reinterpret_cast<const float*>(images.data);
     if (images.bytes == 0 || reinterpret_cast<uintptr_t>(images.data) % alignof(float) != 0) {
@@ -153,8 +157,13 @@ void write_packed(AtomicFile& file, const Dataset& data, const std::string& spli
     labels.clear();
     for (int32_t index : *subset) labels.push_back(data.labels()[index]);
   }
+  std::vector<std::string> notes = data.notes();
+  if (subset != nullptr)
+    notes.push_back(privacy_caveat_note(
+        "epsilon holds for the samples of this shard, but not for the dataset that it was cut from, in which one "
+        "sample decides where others go."));
   SafetensorsWriter writer;
-  add_description(writer, data.name(), data.class_names(), data.notes(), split, labels);
+  add_description(writer, data.name(), data.class_names(), notes, split, labels);
 
   const int64_t count = subset != nullptr ? static_cast<int64_t>(subset->size()) : data.count();
   if (!data.windows().empty()) writer.metadata("units", units_of(data).to_json());

@@ -5,13 +5,16 @@
 #include <spdlog/spdlog.h>
 #include <unistd.h>
 #include <algorithm>
+#include <cmath>
 #include <future>
 #include <map>
 
 #include "datasets/formats/parallel.h"
+#include "datasets/formats/per_record.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
+#include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -86,7 +89,8 @@ std::string skipped_count(size_t count, const std::string& reason) {
 /// Logs the notes of a source, and its skipped files with a few names for each reason.
 void log_report(const RawSource& source) {
   constexpr size_t kMaxNames = 5;
-  for (const std::string& note : source.train.notes) spdlog::warn("{}: {}", source.train.name, note);
+  for (const std::string& note : source.train.notes)
+    if (!is_privacy_note(note)) spdlog::warn("{}: {}", source.train.name, note);
   for (auto& [reason, names] : by_reason(source.skipped)) {
     const size_t count = names.size();
     names.resize(std::min(count, kMaxNames));
@@ -95,7 +99,49 @@ void log_report(const RawSource& source) {
   }
 }
 
+template <class Value>
+uint64_t hash_planes(std::span<const Value> planes, int64_t channels) {
+  const size_t area = planes.size() / channels;
+  const bool is_gray = channels == 3 && std::ranges::equal(planes.first(2 * area), planes.subspan(area));
+  return checksum64(planes.data(), (is_gray ? area : planes.size()) * sizeof(Value));
+}
+
 }  // namespace
+
+uint64_t image_key(std::span<const uint8_t> planes, int64_t channels) { return hash_planes(planes, channels); }
+
+uint64_t image_key(std::span<const float> planes, int64_t channels) {
+  const auto is_byte = [](float value) { return value >= 0 && value <= 255 && value == std::floor(value); };
+  if (!std::ranges::all_of(planes, is_byte)) return hash_planes(planes, channels);
+  return image_key(std::vector<uint8_t>(planes.begin(), planes.end()), channels);
+}
+
+std::vector<uint64_t> split_keys(const RawSplit& split) {
+  if (split.keys) return split.keys();
+  std::vector<uint64_t> keys(split.count);
+  ParallelPass("choosing the held-out images of " + split.name, split.count).run(split.count, [&](int64_t i) {
+    std::vector<uint8_t> image(split.image_bytes());
+    split.image(i, image.data());
+    keys[i] = image_key(image, split.channels);
+  });
+  return keys;
+}
+
+void apply_classes(const std::vector<std::string>& classes, const std::string& source, std::vector<int32_t>& labels,
+                   std::vector<std::string>& names, std::vector<std::string>& notes) {
+  std::map<std::string, int32_t> numbers;
+  for (const std::string& name : classes) numbers.emplace(name, numbers.size());
+  for (int32_t& label : labels) {
+    const std::string name = names.empty() ? std::to_string(label) : names[label];
+    const auto found = numbers.find(name);
+    if (found == numbers.end())
+      fail(ErrorCode::kData, "expected only the classes {:.300} (--classes), found \"{}\" in {}; list it, or remove it",
+           format_list(classes), name, source);
+    label = found->second;
+  }
+  if (!labels.empty()) names = classes;
+  std::erase(notes, class_dependence_note());
+}
 
 RegisterReader::RegisterReader(Reader reader) {
   auto& list = reader_registry();
@@ -134,7 +180,12 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
   const int64_t max = std::max(source.train.channels, source.test ? source.test->channels : 0);
   for (RawSplit* split : {&source.train, source.test ? &*source.test : nullptr}) {
     if (!split) continue;
-    classes_of(split->name, split->count, split->labels, split->class_names);
+    const int64_t classes = classes_of(split->name, split->count, split->labels, split->class_names);
+    if (split->class_names.empty() && std::ranges::count(split->labels, classes - 1) == 1)
+      split->notes.push_back(class_dependence_note());
+    if (!options.classes.empty())
+      apply_classes(options.classes, split->name, split->labels, split->class_names, split->notes);
+    if (!split->keys) split->keys = [original = *split] { return split_keys(original); };
     if (split->is_float()) continue;
     *split = scaled(in_channels(std::move(*split), options.channels > 0 ? options.channels : max), options);
     if (options.channels > 0 && split->channels != options.channels)
@@ -142,6 +193,11 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
            split->name, options.channels);
   }
   if (source.test) check_alike(source.train, source.train.name, *source.test, source.test->name);
+  if (!options.classes.empty() && source.train.labels.empty())
+    fail(ErrorCode::kData, "--classes lists classes, but {} has no labels; remove it", source.train.name);
+  if (source.test && source.test->count == 1 && options.holds_out())
+    source.train.notes.push_back(dependence_note("One test image keeps others from being held out", "--hold-out no"));
+  check_notes_allowed(source.train.notes, options, path);
 
   options.on_read ? options.on_read(source) : log_report(source);
   for (const auto& [reason, names] : by_reason(source.skipped))  // no names, which may identify patients

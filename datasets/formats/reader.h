@@ -3,6 +3,7 @@
 #include <filesystem>
 #include <functional>
 #include <optional>
+#include <span>
 #include <string>
 #include <vector>
 
@@ -35,6 +36,14 @@ struct ReadOptions {
   int64_t default_width = 0;     ///< pixels
   /// Receives the notes and skipped files of a source, which are logged if this is null.
   std::function<void(const RawSource&)> on_read;
+  std::vector<std::string> classes;  ///< names of all classes, in the order of their labels; empty: from the data
+  std::optional<bool> hold_out;      ///< data.hold_out; empty for "auto"
+  /// Is true in private runs: data are refused if one record may affect how others are read. It never changes how
+  /// accepted data are read.
+  bool per_record = false;
+
+  /// Returns whether a run holds out a test split if its data have none. Sites do so only if `hold_out` is true.
+  bool holds_out() const { return hold_out.value_or(!per_record); }
 };
 
 /// Describes a file that is not part of the dataset.
@@ -53,8 +62,10 @@ struct RawSplit {
   std::vector<int32_t> labels;  ///< [count], or empty for unlabeled data
   std::vector<std::string> class_names;
   std::function<void(int64_t index, uint8_t* pixels)> image;  ///< writes [channels, height, width]; thread-safe
-  std::vector<int32_t> groups;  ///< [count] or empty; hold_out() keeps each group on one side
-  std::vector<int32_t> sites;   ///< [count] or empty; indices into `site_names`
+  /// Returns the keys [count] from which hold_out() decides: a hash of each image's group, such as its patient, or else
+  /// its image_key() before any option is applied. If it is null, split_keys() hashes what `image` writes.
+  std::function<std::vector<uint64_t>()> keys;
+  std::vector<int32_t> sites;  ///< [count] or empty; indices into `site_names`
   std::vector<std::string> site_names;
   std::vector<std::string> notes;  ///< see Dataset::notes()
 
@@ -67,6 +78,14 @@ struct RawSplit {
   /// Returns the size of one decoded image, in bytes.
   int64_t image_bytes() const { return channels * height * width * (is_float() ? 4 : 1); }
 };
+
+/// Returns a hash of an image [channels, height, width]. It is the same for gray and for RGB with equal channels, and
+/// for bytes and for floats with the same values.
+uint64_t image_key(std::span<const uint8_t> planes, int64_t channels);
+uint64_t image_key(std::span<const float> planes, int64_t channels);
+
+/// Returns the keys [count] of a split; see RawSplit::keys. May decode all images.
+std::vector<uint64_t> split_keys(const RawSplit& split);
 
 /// Holds the splits that a reader found.
 struct RawSource {
@@ -102,6 +121,11 @@ const Reader& detect_format(const std::filesystem::path& path);
 /// Reads a dataset, applies `options`, and reports what was changed or left out. Throws Error(kData) for file system
 /// errors, invalid labels, or splits that do not match.
 RawSource read_raw(const Reader& reader, const std::filesystem::path& path, const ReadOptions& options);
+
+/// Renumbers `labels` for the list `classes`, which replaces `names` (empty: the labels are the names), and drops the
+/// note that the list depends on the data. Throws Error(kData), naming `source`, if a label's class is not listed.
+void apply_classes(const std::vector<std::string>& classes, const std::string& source, std::vector<int32_t>& labels,
+                   std::vector<std::string>& names, std::vector<std::string>& notes);
 
 /// Decodes all images in parallel and passes them to `take` in order, in blocks of a few MiB per core. `take` runs on
 /// another thread.

@@ -42,8 +42,14 @@ class Shards {
   /// Sorts every shard by class, so that the labels that sample() draws follow from class_counts() alone, and makes
   /// each sample of class y occur repeats[y] times in an epoch. Does not change size() or class_counts().
   void sort_by_class(const std::vector<int64_t>& repeats);
-  /// Restricts access for DP-SGD: afterwards only sample_at() and the shard sizes are available.
-  void seal() { sealed_ = true; }
+  /// Restricts access for a private run: afterwards only sample_at() reads data, and size() returns `public_sizes`
+  /// [workers].
+  void seal(std::vector<int64_t> public_sizes) {
+    sealed_ = true;
+    sizes_ = std::move(public_sizes);
+  }
+  /// Returns the numbers of positions [workers] that sample_at() accepts. Only private mechanisms may depend on them.
+  std::vector<int64_t> positions() const { return sizes_of(class_counts_); }
   /// Throws Error(kUsage) after seal().
   void check_not_sealed() const;
 

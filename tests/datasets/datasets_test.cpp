@@ -1,4 +1,7 @@
 // Tests dataset readers on valid files, and their error messages on invalid ones.
+#include <cstring>
+#include <numeric>
+
 #include "datasets/arrays/cifar.h"
 #include "datasets/arrays/idx.h"
 #include "datasets/commands.h"
@@ -503,8 +506,8 @@ TEST(HeldOut, IsATenthOfWhatHasNoTestSplit) {
   EXPECT_EQ(load_data(folder.path(), 1).train.count(), 42);  // a site keeps all
   const DataSource raw = load_with_test(folder.path(), 1);
   ASSERT_TRUE(raw.test.has_value());
-  EXPECT_EQ(raw.train.count(), 38);
-  ASSERT_EQ(raw.test->count(), 4);
+  ASSERT_EQ(raw.train.count() + raw.test->count(), 42);
+  EXPECT_LT(raw.test->count(), 12);
   std::vector<int> seen;
   for (const Dataset* part : {&raw.train, &*raw.test}) {
     for (int64_t i = 0; i < part->count(); ++i) seen.push_back(part->images()[4 * i]);
@@ -541,46 +544,37 @@ TEST(HeldOut, HasTheClassesOfTheTrainingSet) {
   refused({"cat", "dog", "owl"}, "found \"owl\"");
 }
 
-TEST(HeldOut, HasATenthOfEachClassInWhateverOrder) {
-  RawSplit split{.count = 500, .channels = 1, .height = 1, .width = 1};
-  for (int32_t i = 0; i < 500; ++i) split.labels.push_back(i % 10);  // as `agon sample` writes them
-  const RawSource source = hold_out({.train = split});
-  for (int32_t label = 0; label < 10; ++label)
-    EXPECT_EQ(std::count(source.test->labels.begin(), source.test->labels.end(), label), 5) << label;
+/// Returns a split of images of 1 x 4 pixels, whose bytes are the `values`.
+RawSplit split_of_values(std::vector<uint32_t> values) {
+  return {.count = std::ssize(values),
+          .channels = 1,
+          .height = 1,
+          .width = 4,
+          .image = [values](int64_t index, uint8_t* pixels) { std::memcpy(pixels, &values[index], 4); }};
 }
 
-TEST(HeldOut, IsTenThousandAtMostAndNothingOfAFewImages) {
-  RawSplit split{.count = 202'599, .channels = 1, .height = 1, .width = 1};
-  const RawSource celeba = hold_out({.train = split});
-  EXPECT_EQ(celeba.train.count, 192'599);  // as in the MD-GAN paper
-  EXPECT_EQ(celeba.test->count, 10'000);
-  split.count = 19;
-  EXPECT_FALSE(hold_out({.train = split}).test.has_value());
-  for (int i = 0; i < 40; ++i) split.labels.push_back(i);
-  split.count = 40;
-  EXPECT_FALSE(hold_out({.train = split}).test.has_value()) << "nobody's only image is held out";
-  std::fill(split.labels.begin() + 30, split.labels.end(), 30);
-  EXPECT_FALSE(hold_out({.train = split}).test.has_value()) << "one image is too few to score with";
+TEST(HeldOut, DependsOnEachImageAlone) {
+  std::vector<uint32_t> values(5000);
+  std::iota(values.begin(), values.end(), 0);
+  const std::vector<bool> all = held_out_mask(split_of_values(values));
+  EXPECT_NEAR(std::ranges::count(all, true), 500, 85);  // four standard deviations
+  // Fewer images, in another order, each of them twice.
+  values.clear();
+  for (uint32_t i = 0; i < 600; ++i) values.push_back(4999 - 7 * (i / 2));
+  const std::vector<bool> some = held_out_mask(split_of_values(values));
+  ASSERT_EQ(some.size(), values.size());
+  for (size_t i = 0; i < values.size(); ++i) EXPECT_EQ(some[i], all[values[i]]) << i;
 }
 
-TEST(HeldOut, KeepsGroupsTogetherAndClassesBalanced) {
-  RawSplit split{.count = 1000, .channels = 1, .height = 1, .width = 1};
-  for (int32_t i = 0; i < 1000; ++i) {
-    split.groups.push_back(i % 200);
-    split.labels.push_back(i % 200 < 40);
+TEST(HeldOut, IsNothingOfAFewImagesOrOfOneGroup) {
+  std::vector<uint32_t> values(19);
+  std::iota(values.begin(), values.end(), 0);
+  EXPECT_FALSE(hold_out({.train = split_of_values(values)}).test.has_value());
+  RawSplit split = split_of_values(std::vector<uint32_t>(40));
+  for (uint64_t group = 0; group < 50; ++group) {
+    split.keys = [group] { return std::vector(40, group); };
+    EXPECT_FALSE(hold_out({.train = split}).test.has_value());
   }
-  const RawSource source = hold_out({.train = split});
-  ASSERT_TRUE(source.test.has_value());
-  EXPECT_EQ(std::ranges::count(source.test->labels, 0), 80);
-  EXPECT_EQ(std::ranges::count(source.test->labels, 1), 20);
-  for (const int32_t group : source.test->groups) EXPECT_EQ(std::ranges::count(source.train.groups, group), 0);
-
-  split.groups = split.labels;
-  EXPECT_FALSE(hold_out({.train = split}).test.has_value()) << "a class keeps its only patient";
-  split.labels.clear();
-  EXPECT_EQ(hold_out({.train = split}).test.value().count, 200) << "the smaller of two volumes";
-  split.sites = split.groups;
-  EXPECT_FALSE(hold_out({.train = split}).test.has_value()) << "a site keeps its only patient";
 }
 
 TEST(Load, DoesNotWaitForAPipe) {

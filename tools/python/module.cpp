@@ -72,7 +72,7 @@ Dataset to_dataset(const RawSplit& split, const Arrays::mapped_type* array, cons
 
 void set_data(Session& session, const Arrays& arrays) {
   session.load_data = [arrays](const ReadOptions& options) {
-    const RawSource raw = hold_out(read_from_memory(arrays, kSessionData, options));
+    const RawSource raw = hold_out(read_from_memory(arrays, kSessionData, options), options);
     const auto test = arrays.find("test_images");
     DataSource data{.train = to_dataset(raw.train, &arrays.at("images"), options)};
     if (raw.test) data.test = to_dataset(*raw.test, test == arrays.end() ? nullptr : &test->second, options);
@@ -84,7 +84,9 @@ void set_sites(Session& session, const std::map<std::string, Arrays>& by_name) {
   session.load_sites = [by_name](const ReadOptions& options) {
     std::vector<Site> sites;
     for (const auto& [name, arrays] : by_name) {
-      const RawSplit split = read_from_memory(arrays, name, options).train;
+      RawSource raw = read_from_memory(arrays, name, options);
+      if (options.hold_out.value_or(false)) raw = hold_out(std::move(raw), options);
+      const RawSplit& split = raw.train;
       sites.push_back(make_site(name, {to_dataset(split, &arrays.at("images"), options)}));
     }
     return sites;

@@ -43,6 +43,22 @@ TEST(Accountant, ComposesAndCalibratesLikeDpAccounting) {
   EXPECT_EQ(calibrate_noise(0.1, 1e-5, 1, 1, Accountant(1, 20)), INFINITY);  // 0.18 is already spent
 }
 
+TEST(Accountant, BoundsReplacement) {
+  // dp-accounting's RdpAccountant, with the noise multiplier divided by the sensitivity.
+  EXPECT_NEAR(Accountant(1, 4.045, std::sqrt(2.0)).epsilon_replace(1e-5), 1.46014, 1e-3);
+  EXPECT_NEAR(Accountant(1, 4.045).epsilon_replace(1e-5), 2.13903, 1e-3);
+  // Its PLDAccountant with REPLACE_ONE, which is nearly exact, so no valid bound is lower.
+  for (const auto& [rate, noise, steps, exact] : {std::tuple{0.01, 1.1, 300, 1.2936},
+                                                  {0.05, 2, 100, 2.0043},
+                                                  {0.5, 1, 24, 28.233},
+                                                  {0.004, 0.8, 2000, 2.2455},
+                                                  {0.0625, 6.4, 600, 1.8979}}) {
+    const double bound = Accountant().compose({rate, noise}, steps).epsilon_replace(1e-5);
+    EXPECT_GT(bound, exact) << rate;
+    EXPECT_LT(bound, 1.2 * exact) << rate;
+  }
+}
+
 TEST(Accountant, IsZeroWithoutSteps) { EXPECT_EQ(Accountant(0.01, 1).epsilon(0, 1e-5), 0); }
 
 }  // namespace

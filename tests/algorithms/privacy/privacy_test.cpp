@@ -380,8 +380,8 @@ TEST(TargetEpsilon, ComposesTheReleaseAndDpSgdLikeDpAccounting) {
           .fit();
   EXPECT_NEAR(summary.privacy->epsilon, 18.5830, 1e-3);
   EXPECT_EQ(summary.to_json()["privacy"]["mechanisms"], R"([
-    {"name": "embedding", "sample_rate": 1, "noise_multiplier": 2, "steps": 1},
-    {"name": "dp-sgd", "sample_rate": 0.5, "noise_multiplier": 1, "steps": 24}])"_json);
+    {"name": "embedding", "sample_rate": 1, "noise_multiplier": 2, "replace_sensitivity": 1.4142135623730951, "steps": 1},
+    {"name": "dp-sgd", "sample_rate": 0.5, "noise_multiplier": 1, "replace_sensitivity": 2, "steps": 24}])"_json);
 }
 
 TEST(TargetEpsilon, EndsARunWhoseIterationsWereReplayed) {

@@ -215,10 +215,12 @@ class SiteSession {
         {"memory", std::llround(cost.memory)},
         {"disk", std::llround(cost.disk)},
         {"traffic", {{"sent_bytes", std::llround(cost.sent)}, {"received_bytes", std::llround(cost.received)}}}};
-    if (cost.delta > 0) result["privacy"] = {{"epsilon", cost.epsilon}, {"delta", cost.delta}};
+    if (cost.delta > 0)
+      result["privacy"] = {{"epsilon", cost.epsilon}, {"epsilon_replace", cost.epsilon_replace}, {"delta", cost.delta}};
     if (privacy_) {
       const PrivacyPolicy::Forecast forecast = forecast_privacy(run.settings, cost, offer, /*iteration=*/0);
       result["privacy"] = {{"epsilon", forecast.final},
+                           {"epsilon_replace", forecast.final_replace},
                            {"delta", privacy_->budget().delta},
                            {"spent", forecast.spent},
                            {"max_run_epsilon", forecast.run_limit},
@@ -297,16 +299,17 @@ class SiteSession {
     if (cost.delta == 0)
       fmt::print("privacy    none: epsilon is unbounded\n");
     else if (!privacy_)
-      fmt::print("privacy    epsilon {:.3g} at delta {:g}, which this site does not enforce\n", cost.epsilon,
-                 cost.delta);
+      fmt::print("privacy    epsilon {:.3g} (replace-one {:.3g}) at delta {:g}, which this site does not enforce\n",
+                 cost.epsilon, cost.epsilon_replace, cost.delta);
     std::fflush(stdout);
   }
 
   std::string describe_forecast(const PrivacyPolicy::Forecast& forecast) const {
     return fmt::format(
-        "epsilon {:.3g} after the run, {:.3g} so far, at most {:g} (--max-epsilon), at delta {:g}; with repeated "
-        "iterations, this run alone may spend {:.3g} (--max-run-epsilon)",
-        forecast.final, forecast.spent, privacy_->budget().epsilon, privacy_->budget().delta, forecast.run_limit);
+        "epsilon {:.3g} after the run, {:.3g} so far, at most {:g} (--max-epsilon), at delta {:g}; replace-one {:.3g} "
+        "after the run; with repeated iterations, this run alone may spend {:.3g} (--max-run-epsilon)",
+        forecast.final, forecast.spent, privacy_->budget().epsilon, privacy_->budget().delta, forecast.final_replace,
+        forecast.run_limit);
   }
 
   /// Calls PrivacyPolicy::check(), and warns if a limit is reached before the end of the run.
@@ -428,7 +431,10 @@ class SiteSession {
                    {"seconds_training", summary.seconds_training},
                    {"traffic", traffic_by_site(summary.comm_stats, sites)[own_.metadata.site]},
                    {"generator", generator}};
-    if (privacy_) result["privacy"] = {{"epsilon", privacy_->settle()}, {"delta", privacy_->budget().delta}};
+    if (privacy_)
+      result["privacy"] = {{"epsilon", privacy_->settle()},
+                           {"epsilon_replace", privacy_->epsilon_replace()},
+                           {"delta", privacy_->budget().delta}};
     log().write("finished", result);
     log().check();
     say("{} after {} iterations; the generator is {}",
@@ -437,8 +443,9 @@ class SiteSession {
                               : "the server finished the run",
         format_count(summary.iterations), generator);
     if (privacy_)
-      say("this site's data have spent epsilon {:.3g} of {:g}", result["privacy"]["epsilon"].get<double>(),
-          privacy_->budget().epsilon);
+      say("this site's data have spent epsilon {:.3g} of {:g} (replace-one {:.3g})",
+          result["privacy"]["epsilon"].get<double>(), privacy_->budget().epsilon,
+          result["privacy"]["epsilon_replace"].get<double>());
     if (arguments_.json) fmt::print("{}\n", json_text(result));
   }
 
@@ -466,7 +473,9 @@ void join(JoinArguments arguments) {
     }
   umask(077);  // checkpoints are private
   if (arguments.quiet) hide_read_progress();
-  Site own = load_site(arguments.data, arguments.name, data_options(arguments.reading));
+  ReadOptions reading = data_options(arguments.reading);
+  reading.per_record = arguments.max_epsilon.has_value();
+  Site own = load_site(arguments.data, arguments.name, reading);
   if (arguments.name.empty()) own.metadata.site = default_site_name(address, own.metadata.site);
   DatasetMetadata::from_json(own.metadata.to_json());  // validates the names locally
   if (!arguments.quiet) print_stderr("agon: site {} with {}\n", own.metadata.site, describe_site(own.metadata));

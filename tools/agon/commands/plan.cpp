@@ -71,8 +71,11 @@ void print_plan(const json& plan, const Settings& settings) {
              format_duration(plan["seconds_simulated"].get<double>()));
 
   if (plan.contains("privacy")) {
-    fmt::print("privacy                     epsilon {:.3g} at delta {:g}\n", plan["privacy"]["epsilon"].get<double>(),
-               plan["privacy"]["delta"].get<double>());
+    fmt::print(
+        "privacy                     epsilon {:.3g} at delta {:g} for adding or removing a sample, {:.3g} for "
+        "replacing one\n",
+        plan["privacy"]["epsilon"].get<double>(), plan["privacy"]["delta"].get<double>(),
+        plan["privacy"]["epsilon_replace"].get<double>());
     for (const json& use : plan["privacy"]["mechanisms"])
       fmt::print("  {:<26}noise multiplier {:g}, sample rate {:.3g}, {} step{}\n", use["name"].get<std::string>(),
                  use["noise_multiplier"].get<double>(), use["sample_rate"].get<double>(),

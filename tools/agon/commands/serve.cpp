@@ -224,7 +224,10 @@ struct AuditObserver final : Observer {
     json fields = {{"iteration", summary.iterations},
                    {"weights_hash", summary.weights_hash},
                    {"traffic", traffic_by_site(summary.comm_stats, *sites)}};
-    if (summary.privacy) fields.update({{"epsilon", summary.privacy->epsilon}, {"delta", summary.privacy->delta}});
+    if (summary.privacy)
+      fields.update({{"epsilon", summary.privacy->epsilon},
+                     {"epsilon_replace", summary.privacy->epsilon_replace},
+                     {"delta", summary.privacy->delta}});
     log.write(event, fields);
     log.check();
   }
@@ -381,6 +384,7 @@ void add_serve(CLI::App& program) {
       ->delimiter(',')
       ->allow_extra_args(false)
       ->type_name("NAME,...");
+  command->remove_option(command->get_option("--classes"));  // Here it limits the sites, not --data.
   command
       ->add_option("--classes", arguments->classes,
                    "Names of the classes that sites may have (default: any, up to 1,000)")

@@ -146,8 +146,7 @@ AuditSource partitioned_data(const Settings& settings, const std::string& path, 
     source.data = pooled_data(*data.sites), source.data.test = data.test;
   else if (const int64_t workers = settings.integer("world.workers");
            workers > 1 || settings.text("data.partition") == "diet")
-    source.data.workers =
-        partition(train.labels(), train.count(), train.classes(), workers, partition_options(settings));
+    source.data.workers = partition_of_run(settings, train);
   return source;
 }
 

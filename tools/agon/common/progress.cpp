@@ -25,7 +25,9 @@ int terminal_columns() {
 }
 
 std::string privacy_text(const std::optional<PrivacyEngine::Spent>& spent) {
-  return spent ? fmt::format("  epsilon {}", format_number(spent->epsilon)) : "";
+  return spent ? fmt::format("  epsilon {} (replace-one {})", format_number(spent->epsilon),
+                             format_number(spent->epsilon_replace))
+               : "";
 }
 
 /// Returns true if stderr is a terminal that can erase a line.
@@ -93,7 +95,8 @@ void Progress::on_train_begin(const Trainer& trainer) {
                  format_flops(estimate_flops(settings, shape).total(iterations)));
   }
   if (const double epsilon = settings.number("privacy.epsilon"); !is_site_ && epsilon > 0)
-    print_stderr("privacy: epsilon at most {:g} at delta {:g}, with noise multiplier {:g}\n", epsilon,
+    print_stderr("privacy: epsilon at most {:g} (replace-one {:.3g}) at delta {:g}, with noise multiplier {:g}\n",
+                 epsilon, plan(settings, shape)["privacy"]["epsilon_replace"].get<double>(),
                  settings.number("privacy.delta"), settings.number("privacy.noise_multiplier"));
   if (!is_site_)
     for (const std::string& warning : auto_config_warnings(settings, shape)) print_stderr("warning: {}\n", warning);

@@ -100,9 +100,13 @@ SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own, boo
                 .iterations = estimate["iterations"],
                 .private_steps = std::llround(number("/privacy/steps")),
                 .epsilon = number("/privacy/epsilon"),
-                .delta = number("/privacy/delta")};
+                .delta = number("/privacy/delta"),
+                .epsilon_replace = number("/privacy/epsilon_replace")};
   for (const nlohmann::json& use : estimate.value("/privacy/mechanisms"_json_pointer, nlohmann::json::array()))
-    if (use["name"] == "embedding") cost.release_noise = use["noise_multiplier"];
+    if (use["name"] == "embedding") {
+      cost.release_noise = use["noise_multiplier"];
+      cost.replace_sensitivity = use["replace_sensitivity"];
+    }
   for (const nlohmann::json& kind : estimate["traffic"]["worker"]["total"]) {
     cost.sent += workers * kind["sent_bytes"].get<double>();
     cost.received += workers * kind["received_bytes"].get<double>();
@@ -187,8 +191,9 @@ PrivacyPolicy::Forecast PrivacyPolicy::check(const Settings& settings, const Sit
   const int64_t remaining = std::max<int64_t>(0, cost.iterations - iteration);
   const int64_t steps = std::llround(per_iteration * static_cast<double>(remaining));
   const auto allowance = static_cast<int64_t>(std::ceil(kCrashAllowance * static_cast<double>(cost.private_steps)));
-  const GaussianMechanism release{1, cost.release_noise};
-  const Accountant release_cost = cost.release_noise > 0 ? Accountant(1, cost.release_noise) : Accountant();
+  const GaussianMechanism release{1, cost.release_noise, cost.replace_sensitivity};
+  const Accountant release_cost =
+      cost.release_noise > 0 ? Accountant(1, cost.release_noise, cost.replace_sensitivity) : Accountant();
   const bool releases = cost.release_noise > 0 && !has_released;  // Sending it again is free.
   const Accountant before_steps = releases ? release_cost : Accountant();
   Forecast forecast{.iterations = cost.iterations};
@@ -202,7 +207,9 @@ PrivacyPolicy::Forecast PrivacyPolicy::check(const Settings& settings, const Sit
     const PrivacyLedger::Run& run = runs_.emplace_back(PrivacyLedger::Run{
         run_id, fmt::format("run {} at {}", run_id, server), max_run_epsilon_.value_or(planned * (1 + 1e-9))});
     forecast.spent = std::max(forecast.spent, ledger.epsilon());
-    forecast.final = std::max(forecast.final, ledger.epsilon(Accountant(before_steps).compose(step_cost, steps)));
+    const Accountant rest = Accountant(before_steps).compose(step_cost, steps);
+    forecast.final = std::max(forecast.final, ledger.epsilon(rest));
+    forecast.final_replace = std::max(forecast.final_replace, ledger.epsilon_replace(rest));
     forecast.run_limit = std::max(forecast.run_limit, run.max_epsilon);
     const auto apply = [&](const char* flag, const auto& steps_left) {
       int64_t last = cost.iterations;
@@ -223,8 +230,8 @@ PrivacyPolicy::Forecast PrivacyPolicy::check(const Settings& settings, const Sit
   if (forecast.limit == "--max-run-epsilon")
     fail(ErrorCode::kUsage,
          "this site agreed to spend epsilon {:.4g} on this run, and one more iteration would exceed that; the rest of "
-         "the "
-         "run would bring its total from {:.4g} to {:.4g}; to allow that, join again with a larger --max-run-epsilon",
+         "the run would bring its total from {:.4g} to {:.4g}; to allow that, join again with a larger "
+         "--max-run-epsilon",
          forecast.run_limit, forecast.spent, forecast.final);
   fail(ErrorCode::kUsage,
        "this site's data have spent epsilon {:.4g}, and one iteration of the run would exceed --max-epsilon {:g} "
@@ -249,8 +256,11 @@ void PrivacyPolicy::spend(int64_t worker, const GaussianMechanism& mechanism) {
   if (iteration >= permit_->stop_at_) permit_->stop_ = true;
   PrivacyLedger& ledger = ledgers_.at(n);
   if (!ledger.spend(mechanism, runs_.at(n))) return;
-  log_.write("privacy",
-             {{"iteration", iteration}, {"worker", worker}, {"epsilon", ledger.epsilon()}, {"delta", budget_.delta}});
+  log_.write("privacy", {{"iteration", iteration},
+                         {"worker", worker},
+                         {"epsilon", ledger.epsilon()},
+                         {"epsilon_replace", ledger.epsilon_replace()},
+                         {"delta", budget_.delta}});
   log_.check();
 }
 
@@ -258,6 +268,12 @@ double PrivacyPolicy::settle() {
   double epsilon = 0;
   for (PrivacyLedger& ledger : ledgers_) ledger.release_reservation();
   for (PrivacyLedger& ledger : ledgers_) epsilon = std::max(epsilon, ledger.epsilon());
+  return epsilon;
+}
+
+double PrivacyPolicy::epsilon_replace() {
+  double epsilon = 0;
+  for (PrivacyLedger& ledger : ledgers_) epsilon = std::max(epsilon, ledger.epsilon_replace());
   return epsilon;
 }
 
@@ -283,10 +299,10 @@ AdminPolicy AdminPolicy::load() try {
     else if (key == "servers")
       for (const UntrustedJson& server : value.list(1, 1000)) policy.servers.push_back(server.text(300));
     else
-      fail(ErrorCode::kUsage,
-           "expected max_epsilon, ledger, max_memory_mb, max_disk_mb, threads, require_tls or "
-           "servers, got \"{}\" in {}",
-           key, kPath);
+      fail(
+          ErrorCode::kUsage,
+          "expected max_epsilon, ledger, max_memory_mb, max_disk_mb, threads, require_tls or servers, got \"{}\" in {}",
+          key, kPath);
   }
   if (policy.ledger && !policy.ledger->starts_with('/')) file.at("ledger").reject("an absolute path");
   // With a ledger of their own choice, users could start every run from zero.

@@ -44,15 +44,17 @@ class Consent {
 
 /// Holds what a run costs one site.
 struct SiteCost {
-  double memory = 0;          ///< bytes for models, optimizer state and activations
-  double disk = 0;            ///< bytes for checkpoints and the final generator
-  double sent = 0;            ///< bytes over the whole run
-  double received = 0;        ///< bytes over the whole run
-  int64_t iterations = 0;     ///< run.iterations
-  int64_t private_steps = 0;  ///< DP-SGD steps of a worker over the whole run; 0 without DP-SGD
-  double release_noise = 0;   ///< noise multiplier of a worker's one release; 0 if there is none
-  double epsilon = 0;         ///< of this run alone, at its worker with the fewest samples
-  double delta = 0;           ///< privacy.delta; 0 without differential privacy
+  double memory = 0;               ///< bytes for models, optimizer state and activations
+  double disk = 0;                 ///< bytes for checkpoints and the final generator
+  double sent = 0;                 ///< bytes over the whole run
+  double received = 0;             ///< bytes over the whole run
+  int64_t iterations = 0;          ///< run.iterations
+  int64_t private_steps = 0;       ///< DP-SGD steps of a worker over the whole run; 0 without DP-SGD
+  double release_noise = 0;        ///< noise multiplier of a worker's one release; 0 if there is none
+  double epsilon = 0;              ///< of this run alone, at its worker with the fewest samples
+  double delta = 0;                ///< privacy.delta; 0 without differential privacy
+  double epsilon_replace = 0;      ///< like `epsilon`, for replacing a sample
+  double replace_sensitivity = 2;  ///< of the release; see GaussianMechanism
 };
 /// Estimates the cost of `run` at the site `own` by a dry run, which takes up to seconds. Unless `whole_run`, it covers
 /// only the first iterations, which suffices for memory and disk. Throws Error(kUsage) for invalid settings.
@@ -105,11 +107,12 @@ class PrivacyPolicy final : public BudgetGuard {
 
   /// Holds the effect of a run on the budget. All numbers are those of the worker that is worst off.
   struct Forecast {
-    double spent = 0;        ///< epsilon so far
-    double final = 0;        ///< epsilon after the whole run
-    double run_limit = 0;    ///< the most that this run alone may spend, with repeated iterations
-    int64_t iterations = 0;  ///< last iteration that the limits allow
-    std::string limit = {};  ///< the flag that ends the run early; empty if none does
+    double spent = 0;          ///< epsilon so far
+    double final = 0;          ///< epsilon after the whole run
+    double run_limit = 0;      ///< the most that this run alone may spend, with repeated iterations
+    int64_t iterations = 0;    ///< last iteration that the limits allow
+    std::string limit = {};    ///< the flag that ends the run early; empty if none does
+    double final_replace = 0;  ///< like `final`, for replacing a sample
   };
   /// Sets the limits of the run `run_id`, and returns the forecast for when it has completed `iteration`. Throws
   /// Error(kUsage) if the run is not private, or if the limits do not allow a single iteration.
@@ -137,6 +140,8 @@ class PrivacyPolicy final : public BudgetGuard {
   void spend(int64_t worker, const GaussianMechanism& mechanism) override;
   /// Gives back the steps that were reserved but not taken, and returns the epsilon spent.
   double settle();
+  /// Returns the epsilon spent so far for replacing a sample.
+  double epsilon_replace();
 
   /// Returns the budget.
   const PrivacyBudget& budget() const { return budget_; }

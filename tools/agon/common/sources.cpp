@@ -155,9 +155,9 @@ void add_plugin_option(CLI::App& command) {
 }
 
 void add_read_options(CLI::App& command, std::vector<std::string>& assignments) {
-  const std::map<std::string, std::string> value_names = {{"--size", "N|HxW"},      {"--resize", "MODE"},
-                                                          {"--channels", "1|3|4"},  {"--window", "LOW:HIGH"},
-                                                          {"--slice-axis", "AXIS"}, {"--labels", "FILE:COLUMN"}};
+  const std::map<std::string, std::string> value_names = {
+      {"--size", "N|HxW"},      {"--resize", "MODE"},        {"--channels", "1|3|4"},   {"--window", "LOW:HIGH"},
+      {"--slice-axis", "AXIS"}, {"--labels", "FILE:COLUMN"}, {"--classes", "NAME,..."}, {"--hold-out", "auto|yes|no"}};
   for (const Settings::Option& option : read_keys()) {
     std::string flag = "--" + option.key.substr(option.key.find('.') + 1);
     std::ranges::replace(flag, '_', '-');
@@ -184,7 +184,8 @@ void hide_read_progress() {
 ReadOptions data_options(const Settings& settings) {
   ReadOptions options = read_options(settings);
   const bool has_sites = settings.has("data.sites") && !(settings.text("data.sites") + options.site_column).empty();
-  options.data_dependent = !has_sites && !(settings.has("privacy.epsilon") && is_private(settings));
+  options.per_record = settings.has("privacy.epsilon") && is_private(settings);
+  options.data_dependent = !has_sites && !options.per_record;
   return options;
 }
 
@@ -199,12 +200,16 @@ std::vector<std::string> read_like_run(const std::string& folder, const std::str
                                        const std::vector<std::string>& assignments) {
   if (folder.empty()) return assignments;
   const std::string config = folder + "/config.toml";
-  const json run =
-      parse_settings_toml(read_text(config), config, nullptr, /*quiet=*/true).value("data", json::object());
+  const json recorded = parse_settings_toml(read_text(config), config, nullptr, /*quiet=*/true);
+  json run = recorded.value("data", json::object());
+  const json privacy = recorded.value("privacy", json::object());
+  if (run.value("hold_out", json()) == "auto" &&
+      (privacy.value("epsilon", json(0)) > 0 || privacy.value("noise_multiplier", json(0)) > 0))
+    run["hold_out"] = "no";
   const fs::path own = run.contains("path") && run["path"].is_string() ? run["path"].get<std::string>() : "",
                  given = absolute_data_path(data);
   const bool is_own = data.empty() || given == own || (!path_exists(own) && given.filename() == own.filename());
-  const std::set<std::string> for_any_data = {"size", "resize", "channels", "window", "slice_axis"};
+  const std::set<std::string> for_any_data = {"size", "resize", "channels", "window", "slice_axis", "hold_out"};
   std::vector<std::string> all;
   for (const Settings::Option& option : read_keys())
     if (const std::string name = option.key.substr(option.key.find('.') + 1);
@@ -215,8 +220,8 @@ std::vector<std::string> read_like_run(const std::string& folder, const std::str
 }
 
 std::string data_cache_key(const Settings& settings) {
-  std::string key = fmt::format("{}\n{}\n{}", settings.text("data.path"), settings.text("data.sites"),
-                                data_options(settings).data_dependent);
+  std::string key = fmt::format("{}\n{}\n{} {}", settings.text("data.path"), settings.text("data.sites"),
+                                data_options(settings).data_dependent, data_options(settings).per_record);
   for (const Settings::Option& option : read_keys()) key += "\n" + json_text(settings.raw(option.key));
   return key;
 }
@@ -238,7 +243,8 @@ std::string require_data_path(const std::string& name) {
 
 DataSource open_dataset(const std::string& name, const ReadOptions& options, uint64_t seed) {
   if (is_in_session(name)) return current_session->load_data(options);
-  return load_with_test(require_data_path(name), seed, options);
+  const std::string path = require_data_path(name);
+  return options.holds_out() ? load_with_test(path, seed, options) : load_data(path, seed, options);
 }
 
 std::optional<DataSource> find_dataset(const std::string& name, const ReadOptions& options, uint64_t seed) {
@@ -248,8 +254,9 @@ std::optional<DataSource> find_dataset(const std::string& name, const ReadOption
 }
 
 std::optional<DataSource> evaluation_data(const Settings& settings) {
-  return find_dataset(settings.text("data.path"), data_options(settings),
-                      static_cast<uint64_t>(settings.integer("run.seed", 0)));
+  ReadOptions options = data_options(settings);
+  if (!settings.text("data.sites").empty()) options.per_record = false;  // Nothing trains on these data.
+  return find_dataset(settings.text("data.path"), options, static_cast<uint64_t>(settings.integer("run.seed", 0)));
 }
 
 std::vector<Site> open_sites(const std::string& folder, const ReadOptions& options) {
@@ -290,7 +297,7 @@ DataShape data_shape(const Settings& settings) {
   if (is_in_session(name)) return shape_of(open_data(settings));
   const ReadOptions options = data_options(settings);
   if (is_synthetic(name)) {
-    if (options.size > 0 || options.channels > 0) return shape_of(open_data(settings));
+    if (options.size > 0 || options.channels > 0 || !options.classes.empty()) return shape_of(open_data(settings));
     if (settings.text("data.partition") != "iid") return shape_of(open_data(settings));  // Needs the labels.
     DataShape shape = shape_of(synthesize(name, {.count = 1, .test_count = 1}));         // One sample gives the shape.
     shape.count = synthetic_set(name).default_count;

@@ -180,7 +180,8 @@ json latest_summary(const RunRecord& run) {
     summary.erase(key);
     if (line.contains(key) && line[key].is_number()) summary[key] = line[key];
   }
-  if (line.contains("epsilon")) summary["privacy"]["epsilon"] = line["epsilon"];
+  for (const char* key : {"epsilon", "epsilon_replace"})
+    if (line.contains(key)) summary["privacy"][key] = line[key];
   return summary;
 }
 
@@ -200,7 +201,7 @@ std::string result_table(const std::vector<ReportedRun>& runs) {
   for (const ScoreKind& score : shown) html += fmt::format("<th>{}", score.title);
   const bool any_private =
       std::ranges::any_of(runs, [](const auto& run) { return latest_summary(run.record).contains("privacy"); });
-  if (any_private) html += "<th>epsilon<th>delta";
+  if (any_private) html += "<th>epsilon<th>delta<th>replace-one epsilon";
   html += "<th>it/s<th>training<th>evaluation<th>bytes sent<th>weights hash\n";
   for (const ReportedRun& run : runs) {
     const json summary = latest_summary(run.record), scores = last_scores(run);
@@ -211,7 +212,8 @@ std::string result_table(const std::vector<ReportedRun>& runs) {
                                                                         : "");
     for (const ScoreKind& score : shown) html += "<td>" + score_cell(scores, score.key);
     const json spent = summary.value("privacy", json::object());
-    if (any_private) html += "<td>" + cell(spent, "epsilon") + "<td>" + cell(spent, "delta");
+    if (any_private)
+      html += "<td>" + cell(spent, "epsilon") + "<td>" + cell(spent, "delta") + "<td>" + cell(spent, "epsilon_replace");
     html += fmt::format("<td>{}<td>{}<td>{}<td>{}<td><code>{}</code>\n", cell(summary, "iterations_per_second"),
                         format_duration(summary.value("seconds_training", -1.0)),
                         format_duration(summary.value("seconds_evaluating", -1.0)),

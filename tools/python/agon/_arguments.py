@@ -11,7 +11,7 @@ from . import _core
 from ._data import is_path
 from ._errors import UsageError
 
-_SEPARATORS = {"size": "x", "window": ":"}  # size=(48, 64) is --size 48x64
+_SEPARATORS = {"size": "x", "window": ":", "classes": ","}  # size=(48, 64) is --size 48x64
 
 
 def to_arguments(command: str, keywords: Mapping[str, Any]) -> list[str]:

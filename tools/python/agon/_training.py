@@ -42,7 +42,7 @@ def train(images: Any = None, labels: Any = None, *, workers: int | None = None,
             `preset` accepts.
         preset: A preset, a TOML file or a run folder to take the settings from; by default they follow from the data.
         eval_data: `(images, labels)` or a dataset that scores are computed on. By default a tenth of `images` is held
-            out for this, and a run on sites has no scores.
+            out for this, except in a private run, and a run on sites has no scores.
         callback: A function that receives each `Metrics` as it is written, in the calling thread. If it returns True,
             the run saves a checkpoint and stops. If it raises an exception, so does `train()`, after the checkpoint.
         **settings: Flags of `agon train` (`minutes=2`, `iterations=1000`, `seed=1`, `device="cuda"`, `resume=True`,

@@ -1,0 +1,71 @@
+// The partition of private runs, which treats each sample alone.
+#include <algorithm>
+#include <unordered_map>
+
+#include "datasets/partition/partition.h"
+#include "engine/io/checksum.h"
+#include "kernels/error.h"
+
+namespace agon {
+
+PerRecordPartition::PerRecordPartition(int64_t classes, int64_t workers, PartitionOptions options)
+    : classes_(std::max<int64_t>(1, classes)), workers_(workers), seed_(options.seed) {
+  constexpr int64_t kMinStandIn = 1 << 15, kMaxStandIn = 1 << 26;
+  // A multiple of both numbers, so that a scheme with equal shards gives exactly equal ones.
+  const int64_t unit = classes_ * std::max<int64_t>(1, workers), count = (kMinStandIn + unit - 1) / unit * unit;
+  if (count > kMaxStandIn)
+    fail(ErrorCode::kUsage,
+         "expected at most {} classes times workers in a private run, got {} x {}; use fewer workers", kMaxStandIn,
+         classes_, workers);
+  std::vector<int32_t> labels;
+  for (int64_t i = 0; classes > 0 && i < count; ++i) labels.push_back(static_cast<int32_t>(i % classes));
+  options.smallest_shard = 1;
+  const Partition stand_in = partition(labels, count, classes, workers, options);
+  owners_.assign(count, -1);
+  for (int32_t worker = 0; worker < workers; ++worker)
+    for (const int32_t member : stand_in.shards[worker]) {
+      if (owners_[member] >= 0)
+        fail(ErrorCode::kUsage,
+             "data.partition \"{}\" gives a sample to several workers, but privacy accounting assumes that each sample "
+             "is at one worker; choose another partition",
+             options.kind);
+      owners_[member] = worker;
+    }
+}
+
+std::vector<std::vector<int64_t>> PerRecordPartition::expected_counts(int64_t count) const {
+  std::vector counts(workers_, std::vector<int64_t>(classes_));
+  for (int64_t member = 0; member < std::ssize(owners_); ++member)
+    if (owners_[member] >= 0) ++counts[owners_[member]][member % classes_];
+  for (std::vector<int64_t>& worker : counts)
+    for (int64_t members = 0, given = 0; int64_t & of_class : worker) {  // rounds the running sum
+      members += of_class;
+      of_class = members * count / std::ssize(owners_) - given;
+      given += of_class;
+    }
+  return counts;
+}
+
+Partition PerRecordPartition::assign(const Dataset& data) const {
+  const size_t bytes = data.values_per_item() * (data.is_float() ? sizeof(float) : 1);
+  const uint8_t* samples = data.is_float() ? reinterpret_cast<const uint8_t*>(data.floats()) : data.images();
+  Partition result;
+  result.shards.resize(workers_);
+  // Equal samples are numbered, which spreads them. They are interchangeable, so one more of them moves no other.
+  std::unordered_map<uint64_t, uint64_t> copies;
+  for (int32_t i = 0; i < data.count(); ++i) {
+    const uint64_t label = data.labels().empty() ? 0 : data.labels()[i];
+    uint64_t key[] = {checksum64(samples + i * bytes, bytes), label, seed_, 0};
+    key[3] = copies[checksum64(key, sizeof(key))]++;
+    const uint64_t member = checksum64(key, sizeof(key)) % (owners_.size() / classes_);
+    if (const int32_t worker = owners_.at(member * classes_ + label); worker >= 0) result.shards[worker].push_back(i);
+  }
+  if (result.smallest() == 0)
+    fail(ErrorCode::kUsage,
+         "a private run assigns each sample by its hash, which leaves one of the {} workers without any of the {} "
+         "samples; use fewer workers",
+         workers_, data.count());
+  return result;
+}
+
+}  // namespace agon
