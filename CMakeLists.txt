@@ -65,6 +65,7 @@ find_package(PNG REQUIRED)
 find_package(LibArchive REQUIRED)
 find_library(XXHASH_LIBRARY xxhash REQUIRED)
 find_library(SODIUM_LIBRARY sodium REQUIRED)
+find_library(UTF8PROC_LIBRARY utf8proc REQUIRED)
 find_package(fmt REQUIRED)
 find_package(spdlog REQUIRED)
 find_package(Eigen3 REQUIRED NO_MODULE)
@@ -97,7 +98,7 @@ function(agon_component name)
   target_compile_definitions(${name} PRIVATE AGON_VERSION="${PROJECT_VERSION}")
   target_link_libraries(${name} PRIVATE fmt::fmt nlohmann_json::nlohmann_json Threads::Threads ZLIB::ZLIB JPEG::JPEG PNG::PNG
                                         LibArchive::LibArchive ${XXHASH_LIBRARY} ${SODIUM_LIBRARY} spdlog::spdlog Eigen3::Eigen
-                                        ${CMAKE_DL_LIBS})
+                                        ${UTF8PROC_LIBRARY} ${CMAKE_DL_LIBS})
   set_target_properties(${name} PROPERTIES UNITY_BUILD ${arg_UNITY} UNITY_BUILD_BATCH_SIZE 0)
   if(name STREQUAL agon_io)  # the first component; the others reuse its precompiled header
     target_precompile_headers(${name} PRIVATE <nlohmann/json.hpp> <fmt/format.h> <algorithm> <filesystem> <functional> <map> <memory>)

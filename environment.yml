@@ -24,6 +24,7 @@ dependencies:
   - libprotobuf
   - libsodium
   - libtiff>=4.5
+  - libutf8proc
   - libwebp-base
   - nlohmann_json
   - onednn 3.* omp*

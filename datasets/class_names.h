@@ -18,6 +18,28 @@ inline std::string ascii_lower(std::string_view text) {
   return lower;
 }
 
+/// Returns `name` in Unicode's normalization form C, in which names are stored and compared: macOS decomposes the
+/// letters of file names. Returns invalid UTF-8 unchanged.
+std::string normalized_name(std::string_view name);
+
+/// Returns a key that is the same for names that differ only in Unicode form, case, invisible characters, separators
+/// between words, or the zeros that pad a number.
+std::string name_key(std::string_view name);
+
+/// Returns the pairs of `names` that have the same name_key(), each as text for a message. The two cases of a single
+/// letter are not a pair.
+std::vector<std::string> look_alikes(const std::vector<std::string>& names);
+
+/// Returns a message for each kind of class name that is probably not meant as a class of its own: look_alikes(), marks
+/// of a missing label such as -1 and "None", and lists of labels.
+std::vector<std::string> class_warnings(const std::vector<std::string>& names);
+
+/// Returns a message that names the classes that only one of two places has. Returns "" if there are none, if a place
+/// has no classes, or if `subset_is_fine` and one place has all classes of the other.
+std::string class_difference(const std::vector<std::string>& one, const std::string& one_place,
+                             const std::vector<std::string>& other, const std::string& other_place,
+                             bool subset_is_fine);
+
 /// Returns true if a class is named by a number.
 inline bool is_numeric_class(const std::string& name) { return std::isfinite(parse_double(name)); }
 

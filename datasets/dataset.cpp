@@ -4,6 +4,7 @@
 #include <cmath>
 #include <numeric>
 
+#include "datasets/class_names.h"
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -57,6 +58,7 @@ Dataset::Dataset(DatasetContents contents) : contents_(std::move(contents)) {
   if (!std::all_of(contents_.floats, contents_.floats + values, [](float v) { return std::isfinite(v); }))
     fail(ErrorCode::kData, "expected finite values, found NaN or infinity in {}", name);
 
+  for (std::string& one : contents_.class_names) one = normalized_name(one);
   classes_ = classes_of(name, count(), contents_.labels, contents_.class_names);
   checksum_ = contents_.checksum ? *contents_.checksum : fingerprint(contents_);
 }
@@ -80,7 +82,7 @@ std::vector<int32_t> Dataset::label_mapping(const std::vector<std::string>& name
   std::iota(numbers.begin(), numbers.end(), 0);
   if (names.empty() || contents_.class_names.empty() || names == contents_.class_names) return numbers;
   std::vector<std::string> known;  // generator files store names as valid UTF-8
-  for (const std::string& name : names) known.push_back(utf8_text(name));
+  for (const std::string& name : names) known.push_back(utf8_text(normalized_name(name)));
   for (int32_t& number : numbers) {
     const auto found = std::find(known.begin(), known.end(), utf8_text(contents_.class_names[number]));
     if (found == known.end()) return {};

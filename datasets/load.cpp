@@ -6,9 +6,11 @@
 #include <map>
 #include <set>
 
+#include "datasets/class_names.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"
 #include "datasets/formats/per_record.h"
+#include "datasets/formats/pixel_info.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
 #include "datasets/sites.h"
@@ -129,6 +131,7 @@ DataSource with_options(DataSource source, const std::string& path, const ReadOp
     spdlog::warn("{} is already converted, so --window, --labels and columns have no effect on it", path);
   if (!changes_shape(train, options)) {
     check_notes_allowed(train.notes(), options, path);
+    for (const std::string& warning : class_warnings(train.class_names())) spdlog::warn("{}: {}", path, warning);
     return source;
   }
   if (train.is_float())
@@ -153,6 +156,7 @@ DataSource load_packed(const std::string& path, bool with_test) {
   }
   source.test = rescale(read_packed(sibling), units_of(source.train));
   check_alike(source.train, path, *source.test, sibling);
+  warn_about_pixels(pixel_info(source.train.notes()), path, pixel_info(source.test->notes()), sibling);
   return source;
 }
 

@@ -1,6 +1,7 @@
 // Datasets that belong to sites: loading, metadata, and compatibility checks.
 #include "datasets/sites.h"
 
+#include <spdlog/spdlog.h>
 #include <algorithm>
 #include <filesystem>
 #include <map>
@@ -42,7 +43,7 @@ std::vector<std::string> list_data_paths(const fs::path& folder) {
 std::string name_of(const std::string& path) {
   const fs::path file = fs::absolute(path).lexically_normal();
   const fs::path last = file.has_filename() ? file.filename() : file.parent_path().filename();
-  return utf8_text((is_packed(path) ? last.stem() : last).string());
+  return utf8_text(normalized_name((is_packed(path) ? last.stem() : last).string()));
 }
 
 using ClassNames = std::vector<std::string>;
@@ -133,7 +134,8 @@ DatasetMetadata metadata_of(const Dataset& data) {
                       .workers = {data.classes() > 0 ? data.class_counts() : std::vector{data.count()}},
                       .checksum = data.checksum(),
                       .checksums = {data.checksum()},
-                      .units = units_of(data)};
+                      .units = units_of(data),
+                      .pixels = pixel_info(data.notes())};
   one.classes = class_names_of(data);
   return one;
 }
@@ -163,14 +165,14 @@ ClassNames common_classes(const std::vector<DatasetMetadata>& parts, const std::
   };
   const auto named = std::ranges::find_if(parts, is_named);
   std::set<std::string> all;
-  std::map<std::string, std::pair<std::string, size_t>> spellings;  // by lowercase name: the first one, and its part
+  std::map<std::string, std::pair<std::string, size_t>> spellings;  // by name_key(): the first one, and its part
   for (size_t i = 0; i < parts.size(); ++i) {
     const ClassNames& own = parts[i].classes;
     if (named != parts.end() && std::ranges::all_of(own, is_numeric_class))
       fail(ErrorCode::kData, "expected class names such as \"{}\" in {}, found only numbers in {}; name its classes",
            named->classes.front(), places[named - parts.begin()], places[i]);
     for (const std::string& name : own) {
-      const auto& [first, part] = spellings.try_emplace(ascii_lower(name), name, i).first->second;
+      const auto& [first, part] = spellings.try_emplace(name_key(name), name, i).first->second;
       if (all.insert(name).second && part != i && std::ranges::count(own, first) == 0)
         fail(ErrorCode::kData,
              "found the class \"{}\" in {}, but \"{}\" in {}; classes are matched by name, so rename one", first,
@@ -211,6 +213,41 @@ DatasetMetadata merge_metadata(const std::vector<DatasetMetadata>& parts, const 
   return all;
 }
 
+/// Compares the parts of a run with each other, and logs a bounded number of warnings.
+class DifferenceFinder {
+ public:
+  /// Warns about the first earlier part from which `part` differs in its pixels, and about the first in its classes.
+  void add(const DatasetMetadata& part, const std::string& place) {
+    constexpr size_t kMaxKinds = 16;
+    const auto is_same = [&](const Part& seen) { return seen.pixels == part.pixels && seen.classes == part.classes; };
+    if (kinds_.size() == kMaxKinds || std::ranges::any_of(kinds_, is_same)) return;
+    std::vector<std::string> pixels;
+    std::string classes;
+    for (const Part& seen : kinds_) {
+      if (pixels.empty()) pixels = pixel_differences(seen.pixels, seen.place, part.pixels, place);
+      if (classes.empty())
+        classes = class_difference(seen.classes, seen.place, part.classes, place, /*subset_is_fine=*/true);
+    }
+    for (const std::string& message : pixels) spdlog::warn("warning: {}", message);
+    if (!classes.empty()) spdlog::warn("warning: {}", classes);
+    // Parts that agree with an earlier one, and have no other properties, tell nothing new.
+    const auto covers = [&](const Part& seen) {
+      return seen.classes.size() >= part.classes.size() &&
+             std::ranges::all_of(part.pixels, [&](const auto& one) { return seen.pixels.contains(one.first); });
+    };
+    if (!pixels.empty() || !classes.empty() || std::ranges::none_of(kinds_, covers))
+      kinds_.push_back({place, part.classes, part.pixels});
+  }
+
+ private:
+  struct Part {
+    std::string place;
+    ClassNames classes;
+    PixelInfo pixels;
+  };
+  std::vector<Part> kinds_;
+};
+
 /// Checks that a site's metadata describes its local datasets, if it has any.
 void check_metadata(const Site& site) {
   if (site.data.empty()) return;
@@ -238,6 +275,7 @@ std::string DatasetMetadata::to_json() const {
                        {"workers", workers}});
   if (checksum != 0) json.update({{"checksum", checksum}, {"checksums", checksums}});
   if (!units.empty()) json["units"] = units.to_json();
+  if (!pixels.empty()) json["pixels"] = pixels;
   return json_text(json);
 }
 
@@ -268,6 +306,8 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
     parsed.units =
         SampleUnits::from_json(json.value("units", ""), shape[0], shape[1], shape[2], "the metadata of a site");
     valid = parsed.checksums.size() == parsed.workers.size();
+    parsed.pixels = json.value("pixels", PixelInfo());
+    valid = valid && is_valid(parsed.pixels);
     for (const int64_t side : shape) valid = valid && in_range(side, 1);
   } catch (const nlohmann::json::exception&) {
     valid = false;
@@ -307,6 +347,8 @@ Site load_site(const std::string& path, std::string name, ReadOptions options) {
     data.push_back(options.hold_out.value_or(false) ? load_with_test(file, /*seed=*/1, options).train
                                                     : load_data(file, /*seed=*/1, options).train);
   Site site = make_site(name.empty() ? name_of(path) : name, std::move(data));
+  DifferenceFinder finder;
+  for (size_t n = 0; files.size() > 1 && n < files.size(); ++n) finder.add(metadata_of(site.data[n]), files[n]);
   site.paths = std::move(files);
   return site;
 }
@@ -401,6 +443,20 @@ DataSource sites_data_source(std::vector<Site> sites, const DataSource* eval_dat
   }
   source.sites = all;
   return source;
+}
+
+void warn_about_differences(const DataSource& source) {
+  if (!source.sites) return;
+  DifferenceFinder finder;
+  for (const DatasetMetadata& site : source.sites->metadata()) finder.add(site, "site " + site.site);
+  if (source.train.count() == 0) return;
+  const DatasetMetadata evaluation = metadata_of(source.train);
+  const DatasetMetadata& first = source.sites->metadata().front();
+  warn_about_pixels(first.pixels, "site " + first.site, evaluation.pixels, "the evaluation data");
+  if (const std::string message = class_difference(source.sites->all().classes, "the federation", evaluation.classes,
+                                                   "the evaluation data", /*subset_is_fine=*/false);
+      !message.empty())
+    spdlog::warn("warning: {}", message);
 }
 
 }  // namespace agon

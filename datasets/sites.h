@@ -6,6 +6,7 @@
 #include <vector>
 
 #include "datasets/dataset.h"
+#include "datasets/formats/pixel_info.h"
 #include "datasets/formats/reader.h"
 #include "datasets/partition/partition.h"
 #include "engine/io/sample_units.h"
@@ -24,6 +25,7 @@ struct DatasetMetadata {
   uint64_t checksum = 0;                      ///< checksum of all samples; 0 if the site withholds it
   std::vector<uint64_t> checksums;            ///< [workers], checksum of each worker's samples, or 0
   SampleUnits units;                          ///< of F32 samples
+  PixelInfo pixels;                           ///< what the values mean; only options_only() if the site withholds it
 
   /// Serializes the metadata for a join request or a run manifest.
   std::string to_json() const;
@@ -87,5 +89,9 @@ class Sites {
 /// Builds the data source of a run that trains on `sites` and evaluates on `eval_data`, which may be null. Throws
 /// Error(kData) if they are incompatible.
 DataSource sites_data_source(std::vector<Site> sites, const DataSource* eval_data);
+
+/// Logs a warning for each way in which the sites of `source`, or its evaluation data, may differ without their owners
+/// knowing it: in what their pixels mean, or in the names of their classes. Does nothing without sites.
+void warn_about_differences(const DataSource& source);
 
 }  // namespace agon

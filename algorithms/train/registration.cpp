@@ -264,12 +264,15 @@ RunSetup setup_from(const RunManifest& manifest, const std::vector<std::string>&
 }  // namespace
 
 RunSetup make_run_setup(const RunManifest& manifest, const std::optional<DataSource>& eval_data) {
-  return setup_from(manifest, {}, nullptr, eval_data ? &*eval_data : nullptr);
+  RunSetup run = setup_from(manifest, {}, nullptr, eval_data ? &*eval_data : nullptr);
+  warn_about_differences(run.data);
+  return run;
 }
 
 RunSetup make_run_setup(const RunManifest& manifest, const Site& own, int rank, const std::string& device) {
   RunSetup run = setup_from(manifest, {"run.device=" + device, "run.threads=0"}, &own, nullptr);
   check_own_placement(run, own.metadata, rank);
+  warn_about_differences(run.data);
   run.settings.set_text("data.path", "");
   if (run.settings.integer("run.keep_checkpoints") > 2)
     run.settings.set_integer("run.keep_checkpoints", 2);  // bounds the site's disk usage

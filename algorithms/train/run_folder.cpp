@@ -14,7 +14,9 @@
 #include <system_error>
 
 #include "algorithms/core/context.h"
+#include "algorithms/privacy/privacy_engine.h"
 #include "datasets/image/scatter_plot.h"
+#include "datasets/sites.h"
 #include "engine/config/renamed.h"
 #include "engine/io/audit_log.h"
 #include "engine/io/files.h"
@@ -75,9 +77,14 @@ std::vector<std::string> changed_settings(const std::string& before, const std::
 }
 
 /// Returns the notes of the training data, such as their window, as TOML comments.
-std::string data_comments(const DataSource& data) {
+std::string data_comments(const DataSource& data, const Settings& settings) {
+  std::vector<std::string> notes = data.train.notes();
+  PixelInfo pixels = data.sites ? data.sites->all().pixels : pixel_info(notes);
+  if (settings.has("privacy.epsilon") && is_private(settings)) pixels = options_only(pixels);
+  std::erase_if(notes, is_pixel_note);
+  if (!pixels.empty()) notes.push_back(pixel_note(pixels));
   std::string text;
-  for (std::string note : data.train.notes()) {
+  for (std::string& note : notes) {
     std::ranges::replace_if(
         note, [](unsigned char c) { return std::iscntrl(c); }, ' ');
     text += fmt::format("# Data: {}\n", utf8_text(note));
@@ -244,7 +251,8 @@ void RunFolder::on_train_begin(const Trainer& trainer) {
   }
   // The new files are written before the summary changes, so that a full disk leaves a finished run finished.
   AtomicFile config(path_ + "/config.toml"), metrics(file);
-  const std::string settings = data_comments(trainer.data()) + trainer.settings().to_toml(/*with_descriptions=*/true);
+  const std::string settings =
+      data_comments(trainer.data(), trainer.settings()) + trainer.settings().to_toml(/*with_descriptions=*/true);
   if (trainer.iteration() > 0)
     for (const std::string& change : changed_settings(read_text(path_ + "/config.toml"), settings))
       kept += json{{"kind", "settings"}, {"iteration", trainer.iteration()}, {"event", change}}.dump() + "\n";

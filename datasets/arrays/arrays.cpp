@@ -2,6 +2,7 @@
 #include "datasets/arrays/arrays.h"
 
 #include <fmt/ranges.h>
+#include <spdlog/spdlog.h>
 
 #include <algorithm>
 #include <cfloat>
@@ -12,9 +13,11 @@
 #include <numeric>
 #include <utility>
 
+#include "datasets/class_names.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/parallel.h"
 #include "datasets/formats/per_record.h"
+#include "datasets/formats/pixel_info.h"
 #include "datasets/formats/window.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -316,6 +319,10 @@ Window pixel_window(const std::vector<ArraySplit>& splits, const std::string& pa
 void read_as_pixels(std::vector<ArraySplit>& splits, const std::string& path, const ReadOptions& options,
                     std::vector<std::string>& notes) {
   const Window window = pixel_window(splits, path, options, notes);
+  const bool deep = splits[0].samples->type.bytes > 1;
+  if (options.window) set_pixel_info(notes, "--window", window_text(*options.window));
+  if (options.window && !deep) notes.push_back("--window has no effect, because the images have 8 bits.");
+  if (deep && window != Window{0, 255}) set_pixel_info(notes, "window", window_text(window));
   for (ArraySplit& split : splits) {
     const bool plain = split.samples->type.kind == ElementType::kUnsigned && split.samples->type.bytes == 1;
     if (plain) split.raw.keys = nullptr;  // the pixels give the same keys, faster
@@ -324,6 +331,39 @@ void read_as_pixels(std::vector<ArraySplit>& splits, const std::string& path, co
       for (int64_t i = 0; i < reader->size(); ++i) pixels[i] = window_pixel(reader->value(index, i), window);
     };
   }
+}
+
+/// Records the range of values, and warns if it differs between splits or samples, or does not suit the window. Looks
+/// at a part of each split.
+void survey_values(const std::vector<ArraySplit>& splits, const SampleAxes& axes, const std::string& path,
+                   const ReadOptions& options, std::vector<std::string>& notes) {
+  constexpr int64_t kSamples = 256, kValues = 1 << 14;
+  const ElementType& type = splits[0].samples->type;
+  const auto sample_ranges = [](const SampleReader& reader) {
+    std::vector<Window> ranges;
+    for (int64_t n = 0; n < reader.count(); n += reader.count() / kSamples | 1) {
+      Window& range = ranges.emplace_back(Window{INFINITY, -INFINITY});
+      for (int64_t i = 0; i < reader.size(); i += reader.size() / kValues | 1)
+        range = {std::min(range.low, reader.value(n, i)), std::max(range.high, reader.value(n, i))};
+    }
+    return ranges;
+  };
+  const std::vector<Window> ranges = sample_ranges(*splits[0].reader);
+  const Window all = overall_range(ranges);
+  if (type.bytes > 1) set_pixel_info(notes, "values", values_text(all));
+  if (splits.size() > 1)
+    warn_about_pixels({{"values", values_text(all)}}, "the training split of " + path,
+                      {{"values", values_text(overall_range(sample_ranges(*splits[1].reader)))}}, "its test split");
+  if (type.kind == ElementType::kBool || !(axes.is_image() || options.window)) return;
+  const Window window = splits[0].raw.is_float() ? overall_range(splits[0].raw.windows)
+                                                 : range_of(pixel_info(notes), "window").value_or(byte_range({}));
+  const auto narrow = std::ranges::count_if(ranges, [&](const Window& range) { return uses_little_of(range, window); });
+  if (axes.is_image() ? 5 * narrow >= std::ssize(ranges) : uses_little_of(all, window))
+    spdlog::warn(
+        "{}: {} of {} samples examined cover less than a twelfth of the window {:g}:{:g}, and are nearly uniform; "
+        "check "
+        "that all have the same units and bit depth, and that the window suits them",
+        path, narrow, ranges.size(), window.low, window.high);
 }
 
 // ---- Labels ---------------------------------------------------------------------------------------------------------
@@ -360,7 +400,7 @@ std::vector<ArrayLabel> read_array_labels(const NamedArray& array, int64_t count
              n, array.text(), path, array.name, array.name, columns - 1);
       labels.emplace_back(hot, "");
     } else if (array.type.is_string()) {
-      labels.emplace_back(0, elements.string(at(column.value_or(0))));
+      labels.emplace_back(0, normalized_name(elements.string(at(column.value_or(0)))));
     } else {
       const double value = elements.number(at(column.value_or(0)));
       if (value != std::floor(value) || std::abs(value) > 0x1p53)
@@ -374,9 +414,35 @@ std::vector<ArrayLabel> read_array_labels(const NamedArray& array, int64_t count
   return labels;
 }
 
-/// Sets the labels and class names of the splits. `names` lists the classes, or is null.
-void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, std::optional<int64_t> column,
-                   const std::string& path, std::vector<std::string>& notes) {
+std::vector<std::string> read_class_names(const NamedArray& array, const std::string& path) {
+  const ArrayElements elements(array, path);
+  std::vector<std::string> names;
+  for (int64_t i = 0; i < array.size(); ++i) names.push_back(normalized_name(elements.string(i)));
+  return names;
+}
+
+/// Turns `labels` from indices into the names `from` to indices into the names `to`.
+void renumber(std::vector<ArrayLabel>& labels, const NamedArray& from, const NamedArray& to, const std::string& path) {
+  const std::vector<std::string> own = read_class_names(from, path), names = read_class_names(to, path);
+  if (own == names) return;
+  std::map<std::string_view, int64_t> indices;
+  for (int64_t i = 0; i < std::ssize(names); ++i) indices.emplace(names[i], i);
+  for (ArrayLabel& label : labels) {
+    if (label.first < 0 || label.first >= std::ssize(own))
+      fail(ErrorCode::kData, "expected labels from 0 to {} for {} in {}, found {}", std::ssize(own) - 1, from.text(),
+           path, label.first);
+    const auto found = indices.find(own[label.first]);
+    if (found == indices.end())
+      fail(ErrorCode::kData, "class \"{}\" of the test split of {} is not among the classes of the training split",
+           own[label.first], path);
+    label.first = found->second;
+  }
+}
+
+/// Sets the labels and class names of the splits. `names` lists the classes, and `test_names` those of a test split
+/// that has its own list; either may be null.
+void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, const NamedArray* test_names,
+                   std::optional<int64_t> column, const std::string& path, std::vector<std::string>& notes) {
   std::vector<std::vector<ArrayLabel>> labels;
   std::map<ArrayLabel, int32_t> classes;
   const bool strings = splits[0].labels->type.is_string();
@@ -387,13 +453,13 @@ void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, std
       fail(ErrorCode::kData, "expected labels of one type, found {} in {}",
            list_arrays({splits[0].labels, split.labels}), path);
     labels.back() = read_array_labels(*split.labels, split.raw.count, column, path);
+    if (test_names && &split != &splits[0]) renumber(labels.back(), *test_names, *names, path);
     for (const ArrayLabel& label : labels.back()) ++classes[label];  // counts, until they are numbered
   }
   const int64_t lowest = classes.begin()->first.first, highest = classes.rbegin()->first.first;
   std::vector<std::string> class_names;
   if (names) {
-    const ArrayElements elements(*names, path);
-    for (int64_t i = 0; i < names->size(); ++i) class_names.push_back(elements.string(i));
+    class_names = read_class_names(*names, path);
     if (lowest < 0 || highest >= names->size())
       fail(ErrorCode::kData, "expected labels from 0 to {} for {} in {}, found {}", names->size() - 1, names->text(),
            path, lowest < 0 ? lowest : highest);
@@ -506,13 +572,17 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
   }
   const bool pixels = !samples.type.is_float() && axes.is_image();
   pixels ? read_as_pixels(splits, path, options, notes) : read_as_floats(splits, axes, path, options, notes);
+  survey_values(splits, axes, path, options, notes);
   if (labels) {
     const bool numbered = labels->type.is_number() && !column;
     const ArrayList names = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
       return name.role == ArrayName::kClassNames && array.type.is_string() && numbered;
     });
-    used.push_back(names.empty() ? nullptr : names[0]);
-    assign_labels(splits, used.back(), column, path, notes);
+    const ArrayList test_names = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
+      return name.split == ArrayName::kTest && name.rest == "classnames" && array.type.is_string() && !names.empty();
+    });
+    const auto use = [&](const ArrayList& found) { return used.emplace_back(found.empty() ? nullptr : found[0]); };
+    assign_labels(splits, use(names), use(test_names), column, path, notes);
   }
 
   std::erase_if(all, [&](const NamedArray* array) { return std::ranges::count(used, array) > 0; });

@@ -14,11 +14,13 @@
 
 #include "datasets/formats/parallel.h"
 #include "datasets/formats/per_record.h"
+#include "datasets/formats/pixel_info.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
 #include "datasets/image/decode.h"
 #include "datasets/image/image.h"
 #include "engine/io/checksum.h"
+#include "engine/text.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -28,6 +30,22 @@ constexpr int64_t kDefaultSide = 64;     // pixels, for images of mixed sizes
 constexpr int64_t kMaxCommonSide = 256;  // pixels; the largest that the preset `auto` trains on
 
 bool has_alpha(int64_t channels) { return channels % 2 == 0; }
+
+bool is_padding(const Frame& frame, float value) {
+  return frame.padding && value >= frame.padding->low && value <= frame.padding->high;
+}
+
+/// Lists the most frequent texts with their counts, such as "CT (12) and MR (3)".
+std::string most_frequent(const std::map<std::string, int64_t>& counts) {
+  constexpr size_t kShown = 4;
+  std::vector<std::pair<std::string, int64_t>> sorted(counts.begin(), counts.end());
+  std::ranges::stable_sort(sorted, {}, [](const auto& one) { return -one.second; });
+  std::vector<std::string> texts;
+  for (size_t i = 0; i < std::min(sorted.size(), kShown); ++i)
+    texts.push_back(fmt::format("{} ({})", sorted[i].first, sorted[i].second));
+  if (sorted.size() > kShown) texts.push_back(fmt::format("{} more", sorted.size() - kShown));
+  return format_list(texts);
+}
 
 /// Composites an image on white and drops its alpha channel. Blends without gamma correction, as browsers do.
 void flatten_alpha(Image& image) {
@@ -82,6 +100,9 @@ class ImageSet {
     RawSource source{.train = make_split(self, /*is_test=*/false), .skipped = std::move(listing_.skipped)};
     if (files_.back().is_test) source.test = make_split(self, /*is_test=*/true);
     choose_window(source);
+    note_windows();
+    survey_values();
+    note_properties();
     note_transparency();
     source.train.notes = notes_;
     return source;
@@ -156,11 +177,15 @@ class ImageSet {
     std::erase_if(files_, is_empty);
   }
 
-  /// Counts the files of which the decoder leaves something out, such as an animation.
+  /// Counts the files of which the decoder leaves something out, such as an animation, or has something to say.
   void note_unread_parts() {
     std::map<std::string, int64_t> counts;
-    for (const File& file : files_)
+    for (const File& file : files_) {
       if (!file.header.note.empty()) ++counts[file.header.note];
+      for (const std::string& remark : file.header.remarks) ++counts[remark];
+      if (std::abs(std::log(file.header.pixel_aspect)) > 0.05)
+        ++counts["the pixels are not square, and are not resampled, so shapes are distorted"];
+    }
     for (const auto& [note, count] : counts)
       notes_.push_back(fmt::format("In {} {}, {}.", count, count == 1 ? "file" : "files", note));
   }
@@ -372,7 +397,7 @@ class ImageSet {
         if (!frame.window) check_may_use_data(options_, file.entry->name);
         const std::lock_guard lock(guard);
         with_own += frame.window.has_value();
-        if (frame.window) return;
+        if (frame.window) return void(++own_windows_[window_text(*frame.window)]);
         type_range = !type_range || *type_range == frame.range ? frame.range : Window();
         if (file.is_test || (!held_out.empty() && held_out[file.first + index])) return;
         const int64_t channels = file.header.channels, colors = channels - has_alpha(channels);
@@ -380,7 +405,8 @@ class ImageSet {
         std::mt19937 random(static_cast<uint32_t>(file.first + index));
         for (int64_t k = 0; k < std::min(values, per_frame); ++k) {
           const int64_t i = values <= per_frame ? k : static_cast<int64_t>(random()) % values;
-          sample.push_back(frame.values[i / colors * channels + i % colors]);
+          if (const float value = frame.values[i / colors * channels + i % colors]; !is_padding(frame, value))
+            sample.push_back(value);
         }
       });
     });
@@ -395,6 +421,110 @@ class ImageSet {
            "only test images of {} have more than 8 bits and no window of their own; pass --window LOW:HIGH",
            listing_.name);
     window_ = percentile_window(std::move(sample), *type_range, options_, listing_.name, notes_);
+  }
+
+  /// Records the window, and notes if the images are not all mapped to pixels in the same way.
+  void note_windows() {
+    if (options_.window) set_pixel_info(notes_, "--window", window_text(*options_.window));
+    const auto deep = std::ranges::count_if(files_, [](const File& file) { return file.header.deep; });
+    if (deep == 0) return;
+    if (deep < std::ssize(files_))
+      notes_.push_back(
+          fmt::format("The bit depths differ: {} of the {} files have 8 bits and are not windowed, so their brightness "
+                      "may not match "
+                      "that of the others.",
+                      std::ssize(files_) - deep, files_.size()));
+    if (own_windows_.size() > 1)
+      notes_.push_back(
+          fmt::format("The files' own windows differ, so the same value becomes different pixels: {}. If the images "
+                      "share a unit, as "
+                      "in CT, pass one --window LOW:HIGH.",
+                      most_frequent(own_windows_)));
+    const bool has_common = window_ != Window();
+    set_pixel_info(notes_, "window",
+                   own_windows_.size() + has_common > 1 ? "each file's own"
+                   : has_common                         ? window_text(window_)
+                                                        : own_windows_.begin()->first);
+  }
+
+  /// Records the range of the values that share one window, and warns if it does not suit all of their files. Decodes
+  /// only some files of a large dataset.
+  void survey_values() {
+    constexpr int64_t kMaxPixels = 1 << 25, kMinFiles = 8;
+    if (window_ == Window()) return;
+    int64_t pixels = 0;
+    for (const File& file : files_) pixels += file.header.frames * file.header.height * file.header.width;
+    const int64_t step = std::min(pixels / kMaxPixels, std::ssize(files_) / kMinFiles) | 1;
+    std::mutex guard;
+    Window all{INFINITY, -INFINITY};
+    int64_t examined = 0, misfits = 0, inverted = 0;
+    for_each_file("examining the values in", [&](File& file) {
+      if (!file.header.deep || (&file - files_.data()) % step != 0) return;
+      const int64_t channels = file.header.channels, colors = channels - has_alpha(channels);
+      Window range{INFINITY, -INFINITY};
+      int64_t count = 0, above = 0;
+      bool is_inverted = false;
+      decode_or_fail(file, [&](int64_t, Frame& frame) {
+        if (frame.window && !options_.window) return;
+        is_inverted = frame.inverted;
+        for (auto pixel = frame.values.begin(); pixel != frame.values.end(); pixel += channels)
+          for (const float value : std::span(pixel, colors)) {
+            if (!std::isfinite(value) || is_padding(frame, value)) continue;
+            range = {std::min<double>(range.low, value), std::max<double>(range.high, value)};
+            ++count;
+            above += value > window_.high;
+          }
+      });
+      if (count == 0) return;
+      const std::lock_guard lock(guard);
+      all = {std::min(all.low, range.low), std::max(all.high, range.high)};
+      ++examined;
+      misfits += uses_little_of(range, window_) || 4 * above > 3 * count;
+      inverted += is_inverted;
+    });
+    if (examined > 0) set_pixel_info(notes_, "values", values_text(all));
+    if (misfits > 0)
+      spdlog::warn(
+          "{}: {} of {} files examined cover less than a twelfth of the window {}, or lie mostly above it; check that "
+          "all have the same units and bit depth, and that the window suits them",
+          listing_.name, misfits, examined, window_text(window_));
+    if (inverted > 0 && inverted < examined)
+      notes_.push_back(
+          "Files in which low values are white (MONOCHROME1) share a window with files in which they are black; their "
+          "brightness matches only if --window spans all stored values.");
+  }
+
+  /// Records what the headers declare about the images, and notes where the files disagree.
+  void note_properties() {
+    std::map<std::string, std::map<std::string, int64_t>> counts;  // by property and value
+    std::vector<double> fields;
+    for (const File& file : files_) {
+      for (const auto& [name, value] : file.header.properties) ++counts[name][value];
+      if (file.header.pixel_width > 0)
+        fields.push_back(file.header.pixel_width * static_cast<double>(file.header.width));
+    }
+    for (const auto& [name, values] : counts) {
+      set_pixel_info(notes_, name, values.size() > 1 ? "mixed" : values.begin()->first);
+      if (values.size() > 1)
+        notes_.push_back(
+            fmt::format("The files differ in {}, but are read as one kind of image: {}.", name, most_frequent(values)));
+    }
+    if (!fields.empty()) {
+      std::ranges::sort(fields);
+      set_pixel_info(notes_, "field of view", fmt::format("{:.3g}", fields[fields.size() / 2]));
+      if (fields.back() > 2 * fields.front())
+        notes_.push_back(fmt::format(
+            "By their pixel spacing, the images are from {:.3g} to {:.3g} mm wide; they are not brought to one scale.",
+            fields.front(), fields.back()));
+    }
+    if (options_.slice_axis != 2) set_pixel_info(notes_, "--slice-axis", std::to_string(options_.slice_axis));
+    if (channels_ > 1 && std::ranges::all_of(files_, [](const File& file) { return file.header.channels < 3; }))
+      set_pixel_info(notes_, "color", "gray");
+    const auto is_reshaped = [&](const File& file) {
+      return file.header.height * width_ != file.header.width * height_;
+    };
+    if (std::ranges::any_of(files_, is_reshaped))
+      set_pixel_info(notes_, "resize", resize_name(options_.resize.value_or(Resize::kCrop)));
   }
 
   /// Adds a note if alpha is dropped and any pixel is not opaque.
@@ -419,7 +549,9 @@ class ImageSet {
     const Window window = options_.window || !frame.window ? window_ : *frame.window;
     std::vector<uint8_t> pixels(frame.values.size());
     const Window mapping = frame.inverted ? Window{window.high, window.low} : window;
-    std::ranges::transform(frame.values, pixels.begin(), [&](float value) { return window_pixel(value, mapping); });
+    std::ranges::transform(frame.values, pixels.begin(), [&](float value) {
+      return is_padding(frame, value) ? uint8_t{0} : window_pixel(value, mapping);
+    });
     if (const auto step = static_cast<size_t>(file.header.channels); has_alpha(file.header.channels))
       for (size_t i = step - 1; i < pixels.size(); i += step) pixels[i] = window_pixel(frame.values[i], {0, 255});
     const auto is_nan = [](float value) { return std::isnan(value); };
@@ -469,7 +601,8 @@ class ImageSet {
   std::vector<File> files_;  // training files first
   std::once_flag checked_, hashed_;
   int64_t channels_ = 0, height_ = 0, width_ = 0;
-  Window window_;
+  Window window_;  // of the deep frames that have none of their own; {0, 0} if there are none
+  std::map<std::string, int64_t> own_windows_;  // numbers of frames, by window_text()
   std::vector<std::string> notes_ = listing_.notes;
   std::atomic<bool> warned_of_nan_ = false;
   const size_t max_cached_ = 4 * static_cast<size_t>(ParallelPass::threads());

@@ -38,7 +38,7 @@ class ImageIndex {
   };
 
   explicit ImageIndex(const std::vector<ListedImage>& images) {
-    for (const ListedImage& image : images) paths_.push_back("/" + image.path);
+    for (const ListedImage& image : images) paths_.push_back("/" + normalized_name(image.path));
     for (int32_t i = 0; i < std::ssize(paths_); ++i) {
       const std::string_view path = paths_[i];
       for (size_t at = 0;; at = path.find('/', at) + 1) {
@@ -52,7 +52,8 @@ class ImageIndex {
   }
 
   /// Returns the scope of the table at `path` in the tree.
-  Scope scope_of(const std::string& path) const {
+  Scope scope_of(std::string path) const {
+    path = normalized_name(path);
     const std::string folder = "/" + path.substr(0, path.rfind('/') + 1);
     for (const std::string& below : {folder + fs::path(path).stem().string() + "/", folder}) {
       const auto is_below = [&](const std::string& image) { return image.starts_with(below); };
@@ -65,6 +66,7 @@ class ImageIndex {
 
   /// Returns the images that a cell may name; several if it is ambiguous.
   ImageIndices files(std::string name, const Scope& scope) const {
+    name = normalized_name(name);
     std::ranges::replace(name, '\\', '/');
     const auto is_known = [&] { return files_.contains(std::string_view(name).substr(name.rfind('/') + 1)); };
     if (!is_known()) name.resize(without_image_suffix(name).size());  // the images may have been converted
@@ -78,7 +80,9 @@ class ImageIndex {
     return {};
   }
   /// Returns the images below the folders called `name`.
-  ImageIndices folder(const std::string& name, const Scope& scope) const { return find(folders_, name, scope); }
+  ImageIndices folder(const std::string& name, const Scope& scope) const {
+    return find(folders_, normalized_name(name), scope);
+  }
 
  private:
   using ByName = std::unordered_map<std::string_view, std::vector<int32_t>>;
@@ -117,7 +121,7 @@ struct MatchedTable {
   std::optional<size_t> find(const std::vector<std::string>& names) const {
     for (const std::string& wanted : names) {
       auto found = std::ranges::find(table.columns, wanted);
-      if (found == table.columns.end()) found = std::ranges::find(table.columns, ascii_lower(wanted), ascii_lower);
+      if (found == table.columns.end()) found = std::ranges::find(table.columns, name_key(wanted), name_key);
       if (found != table.columns.end()) return found - table.columns.begin();
     }
     return std::nullopt;
@@ -180,7 +184,8 @@ void match_rows(const ImageIndex& index, const std::string& label, MatchedTable&
 /// Returns a cell's value: empty if it is missing, and "1" for pandas's "1.0".
 std::string cell_value(const std::string& cell) {
   if (cell == "NA" || cell == "N/A" || ascii_lower(cell) == "nan") return {};
-  return cell.ends_with(".0") && std::isfinite(parse_double(cell)) ? cell.substr(0, cell.size() - 2) : cell;
+  return cell.ends_with(".0") && std::isfinite(parse_double(cell)) ? cell.substr(0, cell.size() - 2)
+                                                                   : normalized_name(cell);
 }
 
 /// Returns `cell` as a site's name, which must be a visible file name. Escapes like a URL.
@@ -248,7 +253,8 @@ class RowValues {
     for (size_t i = 0; i < matched.images.size(); ++i) {
       const std::vector<std::string>& cells = matched.table.rows[i];
       const auto value = [&](std::optional<size_t> column) { return column ? cell_value(cells[*column]) : ""; };
-      const Row row{value(label), value(group), value(site), split ? split_word(cells[*split]) : table_split};
+      Row row{value(label), name_key(value(group)), value(site), split ? split_word(cells[*split]) : table_split};
+      if (label && !matched.table.class_names.empty()) row.label = normalized_name(cells[*label]);  // even "NA"
       check_row(matched, i, row);
       for (const int32_t image : matched.images[i]) set(image, row, matched.name);
       if (matched.images[i].empty() && unmatched++ == 0)
@@ -261,6 +267,7 @@ class RowValues {
     if (label)
       label_notes_.push_back(fmt::format("The labels are from column {} of {}", matched.table.columns[*label], file));
     if (!matched.table.class_names.empty()) class_names_ = matched.table.class_names;
+    for (std::string& name : class_names_) name = normalized_name(name);
     if (const auto patient =
             matched.find({"patient_id", "patientid", "patient id", "patient", "subject_id", "lesion_id"});
         patient && patient != matched.key && !group)
@@ -292,7 +299,7 @@ class RowValues {
   /// Writes the values into `listing`, with or without the labels.
   void apply(bool with_labels, Listing& listing) const {
     const bool with_splits = gives_splits();
-    std::set<std::string> classes;
+    std::set<std::string> classes, sites;
     int64_t ungrouped = 0;
     bool test_has_sites = with_splits;
     for (size_t i = 0; i < rows_.size(); ++i)
@@ -304,7 +311,7 @@ class RowValues {
       if (with_labels) classes.insert(image.label = row.label);
       if (with_splits) image.split = row.split;
       if (!request_.group.empty()) ungrouped += (image.group = row.group).empty();
-      image.site = site_name(row.site);
+      sites.insert(image.site = site_name(row.site));
       const bool trains = !is_held_out(image);
       if (conflicts_.contains(i))
         image.skipped = "with conflicting rows in the table";
@@ -317,6 +324,9 @@ class RowValues {
     }
     for (const std::string& warning : warnings_)
       if (!listing.is_trial) spdlog::warn("{}", warning);
+    for (const std::string& pair : look_alikes({sites.begin(), sites.end()}))
+      if (!listing.is_trial)
+        spdlog::warn("{} in column {} are two sites; spell them alike if they are one", pair, request_.site);
     std::vector<std::string> notes = notes_;
     if (with_labels) {
       classes.erase("");

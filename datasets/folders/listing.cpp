@@ -314,7 +314,7 @@ void use_class_folders(const FileTree& tree, const PlacedImages& train, const Fo
       loose = one.image;
       continue;
     }
-    classes.emplace(folder);
+    classes.insert(normalized_name(folder));
     parents.emplace(path.data(), folder.data());
     nested |= folder.data() != one.folders.back().data() && !is_patient_name(one.folders.back());
   }
@@ -328,7 +328,7 @@ void use_class_folders(const FileTree& tree, const PlacedImages& train, const Fo
          *classes.begin(), tree.prefix, loose->path);
   for (const std::string& folder : tree.empty_folders)  // classes without local images
     if (const size_t name = folder.rfind('/') + 1; parents.contains(folder.substr(0, name)))
-      classes.insert(folder.substr(name));
+      classes.insert(normalized_name(folder.substr(name)));
   listing.class_names = {classes.begin(), classes.end()};
 
   for (ListedImage& image : listing.images) {
@@ -377,8 +377,8 @@ void interpret(const FileTree& tree, const ReadOptions& options, Listing& listin
   const std::string splits = requested ? "" : unrecognized_splits(train, roles.level);
   bool grouped = false;
   for (const PlacedImage& one : all) {
-    if (!unlabeled && !roles.no_classes) one.image->label = roles.class_of(one);
-    if (options.group_column.empty()) grouped |= !(one.image->group = roles.patient_of(one)).empty();
+    if (!unlabeled && !roles.no_classes) one.image->label = normalized_name(roles.class_of(one));
+    if (options.group_column.empty()) grouped |= !(one.image->group = normalized_name(roles.patient_of(one))).empty();
   }
   if (grouped) listing.notes.push_back("The images in a patient's folder stay on one side of the held-out split");
 

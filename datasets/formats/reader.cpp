@@ -9,8 +9,10 @@
 #include <future>
 #include <map>
 
+#include "datasets/class_names.h"
 #include "datasets/formats/parallel.h"
 #include "datasets/formats/per_record.h"
+#include "datasets/formats/pixel_info.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
@@ -49,6 +51,7 @@ RawSplit scaled(RawSplit split, const ReadOptions& options) {
   const int64_t to_height = options.size, to_width = options.width > 0 ? options.width : options.size;
   if (options.size == 0 || (height == to_height && width == to_width)) return split;
   note_cropping(height, width, options, split.notes);
+  note_resize_mode(height, width, options, split.notes);
   split.image = [=, mode = options.resize, original = std::move(split.image)](int64_t index, uint8_t* pixels) {
     std::vector<uint8_t> planes(channels * height * width);
     original(index, planes.data());
@@ -72,6 +75,7 @@ RawSplit in_channels(RawSplit split, int64_t channels) {
     convert_planes(image.data(), from, planes, channels, pixels);
   };
   split.channels = channels;
+  if (from == 1) set_pixel_info(split.notes, "color", "gray");
   return split;
 }
 
@@ -86,11 +90,24 @@ std::string skipped_count(size_t count, const std::string& reason) {
   return fmt::format("Left out {} {} ({})", count, count == 1 ? "file" : "files", reason);
 }
 
+/// Warns about classes that are probably not what the user means.
+void warn_about_classes(const RawSource& source) {
+  const RawSplit& train = source.train;
+  for (const std::string& warning : class_warnings(train.class_names)) spdlog::warn("{}: {}", train.name, warning);
+  if (!source.test || train.labels.empty()) return;
+  const std::set<int32_t> trained(train.labels.begin(), train.labels.end());
+  const auto unseen = std::ranges::find_if(source.test->labels, [&](int32_t one) { return !trained.contains(one); });
+  if (unseen != source.test->labels.end())
+    spdlog::warn(
+        "{}: class \"{}\" is only in the test split; check that both splits name and number their classes alike",
+        train.name, *unseen < std::ssize(train.class_names) ? train.class_names[*unseen] : std::to_string(*unseen));
+}
+
 /// Logs the notes of a source, and its skipped files with a few names for each reason.
 void log_report(const RawSource& source) {
   constexpr size_t kMaxNames = 5;
   for (const std::string& note : source.train.notes)
-    if (!is_privacy_note(note)) spdlog::warn("{}: {}", source.train.name, note);
+    if (!is_privacy_note(note) && !is_pixel_note(note)) spdlog::warn("{}: {}", source.train.name, note);
   for (auto& [reason, names] : by_reason(source.skipped)) {
     const size_t count = names.size();
     names.resize(std::min(count, kMaxNames));
@@ -199,6 +216,8 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
     source.train.notes.push_back(dependence_note("One test image keeps others from being held out", "--hold-out no"));
   check_notes_allowed(source.train.notes, options, path);
 
+  if (options.resize) set_pixel_info(source.train.notes, "--resize", resize_name(*options.resize));
+  warn_about_classes(source);
   options.on_read ? options.on_read(source) : log_report(source);
   for (const auto& [reason, names] : by_reason(source.skipped))  // no names, which may identify patients
     source.train.notes.push_back(skipped_count(names.size(), reason) + ".");

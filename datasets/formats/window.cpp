@@ -5,6 +5,7 @@
 #include <cmath>
 
 #include "datasets/formats/per_record.h"
+#include "datasets/formats/pixel_info.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -16,6 +17,11 @@ constexpr const char* kWhyNotFromData =
 }  // namespace
 
 std::string window_text(const Window& window) { return fmt::format("{}:{}", window.low, window.high); }
+
+bool uses_little_of(const Window& range, const Window& window) {
+  const double covered = std::min(range.high, window.high) - std::max(range.low, window.low);
+  return range.low < range.high && 12 * covered < window.high - window.low;
+}
 
 void check_may_use_data(const ReadOptions& options, const std::string& source) {
   if (!options.data_dependent)
@@ -72,6 +78,15 @@ double cropped_fraction(int64_t height, int64_t width, const ReadOptions& option
   const double ratio = static_cast<double>(height * (options.width > 0 ? options.width : options.size)) /
                        static_cast<double>(width * options.size);
   return 1 - std::min(ratio, 1 / ratio);
+}
+
+const char* resize_name(Resize mode) {
+  return mode == Resize::kPad ? "pad" : mode == Resize::kStretch ? "stretch" : "crop";
+}
+
+void note_resize_mode(int64_t height, int64_t width, const ReadOptions& options, std::vector<std::string>& notes) {
+  if (cropped_fraction(height, width, {.size = options.size, .width = options.width}) > 0)
+    set_pixel_info(notes, "resize", resize_name(options.resize.value_or(Resize::kCrop)));
 }
 
 void note_cropping(int64_t height, int64_t width, const ReadOptions& options, std::vector<std::string>& notes) {

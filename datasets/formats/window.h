@@ -27,6 +27,9 @@ inline uint8_t window_pixel(double value, const Window& window) {
 /// Formats a window as --window takes it.
 std::string window_text(const Window& window);
 
+/// Returns true if values in `range` are not constant, but cover less than a twelfth of `window`, as 12 bits do of 16.
+bool uses_little_of(const Window& range, const Window& window);
+
 /// Throws Error(kData), asking for --window, unless the window of `source` may be computed from its values.
 void check_may_use_data(const ReadOptions& options, const std::string& source);
 
@@ -43,6 +46,13 @@ Window percentile_window(std::vector<float> sample, const Window& type_range, co
 /// Returns the fraction of an image of `height` x `width` pixels that the size of `options` cuts off without having
 /// been asked to by --resize.
 double cropped_fraction(int64_t height, int64_t width, const ReadOptions& options);
+
+/// Returns a mode as --resize takes it.
+const char* resize_name(Resize mode);
+
+/// Records the resize mode (see pixel_info.h) if the size of `options` has another aspect ratio than `height` x
+/// `width`.
+void note_resize_mode(int64_t height, int64_t width, const ReadOptions& options, std::vector<std::string>& notes);
 
 /// Adds a note if cropped_fraction() is not zero.
 void note_cropping(int64_t height, int64_t width, const ReadOptions& options, std::vector<std::string>& notes);

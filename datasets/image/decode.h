@@ -3,6 +3,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <functional>
+#include <map>
 #include <optional>
 #include <span>
 #include <string>
@@ -29,15 +30,21 @@ struct ImageHeader {
   bool deep = false;     ///< the values are not display-ready 8-bit pixels, and come in Frame::values
   std::string note;  ///< what of the file is not decoded, or why it has no frames; the same phrase for all such files
   uint64_t patient = 0;  ///< DICOM: a hash of the patient's ID and name, or 0; for grouping files, never to be written
+  std::vector<std::string> remarks;  ///< what else the user must know; the same phrases for all such files
+  /// Holds what the file declares of the properties "modality", "units", "intent" and "orientation" (see pixel_info.h).
+  std::map<std::string, std::string> properties;
+  double pixel_aspect = 1;  ///< a pixel's height divided by its width
+  double pixel_width = 0;   ///< mm; 0: unknown
 };
 
 /// Holds one decoded frame [height, width, channels], in either `pixels` or `values`.
 struct Frame {
   std::vector<uint8_t> pixels;
-  std::vector<float> values;     ///< in the file's units, after rescaling, possibly NaN; alpha is in [0, 255]
-  std::optional<Window> window;  ///< the file's own window for `values`
-  Window range;                  ///< the lowest and highest value that the file's type can hold; {0, 0} for floats
-  bool inverted = false;         ///< the low end of the window is white (DICOM MONOCHROME1)
+  std::vector<float> values;      ///< in the file's units, after rescaling, possibly NaN; alpha is in [0, 255]
+  std::optional<Window> window;   ///< the file's own window for `values`
+  Window range;                   ///< the lowest and highest value that the file's type can hold; {0, 0} for floats
+  bool inverted = false;          ///< the low end of the window is white (DICOM MONOCHROME1)
+  std::optional<Window> padding;  ///< the `values`, both ends included, that mark pixels outside the image
 };
 
 /// Limits the prefix that image_format() looks at, in bytes.

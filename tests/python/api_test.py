@@ -208,6 +208,9 @@ class Data(Case):
         images, labels = run.sample(3, labels=np.array([10, 0, 10]))
         self.assertEqual(labels.tolist(), [10, 0, 10])
         np.testing.assert_array_equal(images[::2], run.sample(3, labels=10)[0][::2])
+        with self.assertRaisesRegex(agon.UsageError, "-10, 0 or 10"):
+            run.sample(1, labels=1)
+        self.assertEqual(train(IMAGES, np.array(["01", "02", "03"])[LABELS]).sample(2, [3, 1])[1].tolist(), [3, 1])
         run = train(IMAGES, np.array(["cat", "bee", "ant"])[LABELS])
         self.assertEqual((run.class_names, run.sample(2, ["cat", "ant"])[1].tolist()), (["ant", "bee", "cat"], [2, 0]))
 

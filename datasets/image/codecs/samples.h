@@ -3,6 +3,7 @@
 // Reads the numbers that image files are made of.
 
 #include <algorithm>
+#include <array>
 #include <bit>
 #include <cmath>
 #include <cstdint>
@@ -41,6 +42,22 @@ struct SampleType {
     return {std::min(low * slope, high * slope) + intercept, std::max(low * slope, high * slope) + intercept};
   }
 };
+
+/// Lists the directions in a patient: toward the left, right, posterior, anterior, superior and inferior.
+constexpr std::string_view kDirections = "LRPASI";
+
+/// Returns the index into kDirections that is closest to a vector in DICOM's coordinates (LPS); -1 if it is zero.
+inline int closest_direction(const std::array<double, 3>& vector) {
+  const auto longest = std::ranges::max_element(vector, {}, [](double value) { return std::abs(value); });
+  return std::abs(*longest) > 0 ? static_cast<int>(2 * (longest - vector.begin()) + (*longest < 0)) : -1;
+}
+
+/// Returns the property "orientation" of an image, such as "LP", from the indices into kDirections in which its columns
+/// and rows are counted; empty if one is not valid.
+inline std::string orientation_text(int right, int down) {
+  if (std::min(right, down) < 0 || std::max(right, down) >= std::ssize(kDirections)) return {};
+  return {kDirections[right], kDirections[down]};
+}
 
 /// Converts an IEEE 754 half-precision number.
 inline double from_float16(uint16_t bits) {

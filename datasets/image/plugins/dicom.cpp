@@ -12,6 +12,7 @@
 #include <mutex>
 
 #include "datasets/image/codecs/codec.h"
+#include "datasets/image/codecs/samples.h"
 #include "datasets/image/plugins/dicom_protocol.h"
 #include "kernels/error.h"
 
@@ -111,6 +112,34 @@ void check_status(DicomStatus status, const DecodeJob& job) {
   }
 }
 
+constexpr std::pair<DicomRemark, const char*> kRemarks[] = {
+    {kBurnedIn, "identifying text is declared to be burned into the pixels, and is not removed"},
+    {kNonlinearVoi, "a linear window replaces the VOI LUT or sigmoid"},
+    {kInverseShape, "MONOCHROME2 is inverted, because the Presentation LUT Shape is INVERSE"},
+    {kIdentityShape, "MONOCHROME1 is inverted, although the Presentation LUT Shape is IDENTITY"},
+    {kShiftedBits, "the values are taken from the upper bits, as High Bit declares"},
+    {kCtWithoutRescale, "a CT image has no Rescale Intercept, so its values may not be Hounsfield units"},
+    {kPadded, "pixels with the Pixel Padding Value are black, and do not count for the window"}};
+
+ImageHeader header_of(const DicomReply& reply) {
+  ImageHeader header{.frames = reply.frames,
+                     .height = reply.height,
+                     .width = reply.width,
+                     .channels = reply.channels == 3 ? 3 : 1,
+                     .deep = reply.deep != 0,
+                     .patient = reply.patient,
+                     .pixel_aspect = reply.pixel_aspect,
+                     .pixel_width = reply.pixel_width};
+  for (const auto& [bit, text] : kRemarks)
+    if (reply.remarks & bit) header.remarks.push_back(text);
+  for (const auto& [name, term] :
+       {std::pair{"modality", reply.modality}, {"units", reply.units}, {"intent", reply.intent}})
+    if (term > 0 && term < std::size(kDicomTerms)) header.properties[name] = kDicomTerms[term];
+  if (const std::string text = orientation_text(reply.right, reply.down); !text.empty())
+    header.properties["orientation"] = text;
+  return header;
+}
+
 void decode_with(const Decoder& decoder, DecodeJob& job, DicomReply& reply) {
   const auto check = [&](bool alive) {
     if (!alive) job.corrupt("GDCM crashed on it, or exceeded its limits of time and memory");
@@ -128,16 +157,7 @@ void decode_with(const Decoder& decoder, DecodeJob& job, DicomReply& reply) {
         kMaxPixelsPerByte);
     return;
   }
-  const ImageHeader header{.frames = reply.frames,
-                           .height = reply.height,
-                           .width = reply.width,
-                           .channels = reply.channels == 3 ? 3 : 1,
-                           .deep = reply.deep != 0,
-                           .note = reply.burned_in
-                                       ? "identifying text is declared to be burned into the pixels, and is not removed"
-                                   : reply.nonlinear_voi ? "a linear window replaces the VOI LUT or sigmoid"
-                                                         : "",
-                           .patient = reply.patient};
+  const ImageHeader header = header_of(reply);
   if (!job.start(header, kMaxPixelsPerByte)) return;
   const size_t samples = header.height * header.width * header.channels;
   for (int64_t i = 0; i < header.frames; ++i) {
@@ -147,7 +167,8 @@ void decode_with(const Decoder& decoder, DecodeJob& job, DicomReply& reply) {
                 .values = std::vector<float>(header.deep ? samples : 0),
                 .window = reply.window,
                 .range = reply.range,
-                .inverted = reply.inverted != 0};
+                .inverted = reply.inverted != 0,
+                .padding = reply.remarks & kPadded ? std::optional(reply.padding) : std::nullopt};
     check(receive_all(decoder.socket(), frame.pixels.data(), frame.pixels.size()) &&
           receive_all(decoder.socket(), frame.values.data(), frame.values.size() * sizeof(float)));
     job.emit(std::move(frame));

@@ -44,7 +44,12 @@ const Tag kSamplesPerPixel(0x0028, 0x0002), kPhotometricInterpretation(0x0028, 0
     kFrameVoiLutSequence(0x0028, 0x9132), kPixelValueTransformationSequence(0x0028, 0x9145),
     kSharedFunctionalGroups(0x5200, 0x9229), kPerFrameFunctionalGroups(0x5200, 0x9230), kFloatPixelData(0x7fe0, 0x0008),
     kDoubleFloatPixelData(0x7fe0, 0x0009), kPixelData(0x7fe0, 0x0010), kPatientName(0x0010, 0x0010),
-    kPatientId(0x0010, 0x0020), kBurnedInAnnotation(0x0028, 0x0301), kVoiLutSequence(0x0028, 0x3010);
+    kPatientId(0x0010, 0x0020), kBurnedInAnnotation(0x0028, 0x0301), kVoiLutSequence(0x0028, 0x3010),
+    kModality(0x0008, 0x0060), kPresentationIntentType(0x0008, 0x0068), kUnits(0x0054, 0x1001),
+    kHighBit(0x0028, 0x0102), kPixelPaddingValue(0x0028, 0x0120), kPixelPaddingRangeLimit(0x0028, 0x0121),
+    kPresentationLutShape(0x2050, 0x0020), kPixelSpacing(0x0028, 0x0030), kImagerPixelSpacing(0x0018, 0x1164),
+    kPixelAspectRatio(0x0028, 0x0034), kPixelMeasuresSequence(0x0028, 0x9110), kImageOrientation(0x0020, 0x0037),
+    kPatientOrientation(0x0020, 0x0020), kPlaneOrientationSequence(0x0020, 0x9116);
 
 /// Ends the decoding of a file with `status` unless `condition` holds.
 void require(bool condition, DicomStatus status) {
@@ -148,6 +153,56 @@ std::vector<DataSet> items_of(const DataSet& data, const Tag& tag) {
   return items;
 }
 
+/// Returns the values of an attribute of type DS or IS, up to the first that is not a number.
+std::vector<double> numbers_of(const DataSet& data, const Tag& tag) {
+  std::string text(bytes_of(data, tag).substr(0, 256));
+  std::ranges::replace(text, '\\', ' ');
+  std::istringstream stream(text);
+  std::vector<double> numbers;
+  for (double number; stream >> number;) numbers.push_back(number);
+  return numbers;
+}
+
+/// Returns numbers_of() an attribute, which enhanced files have in the functional group `group` (C.7.6.16).
+std::vector<double> frame_numbers(const DataSet& data, const Tag& group, const Tag& tag) {
+  if (data.FindDataElement(tag)) return numbers_of(data, tag);
+  for (const Tag& groups : {kSharedFunctionalGroups, kPerFrameFunctionalGroups})
+    if (const std::vector<DataSet> frames = items_of(data, groups); !frames.empty())
+      if (const std::vector<DataSet> items = items_of(frames[0], group); !items.empty())
+        return numbers_of(items[0], tag);
+  return {};
+}
+
+/// Sets what kind of image `data` is, and how it lies in the patient. Ignores attributes that are not valid.
+void describe_image(const DataSet& data, DicomReply& header) {
+  const auto term = [&](const Tag& tag) {
+    const auto found = std::ranges::find(kDicomTerms, first_text(data, tag));
+    return static_cast<uint32_t>(found == std::end(kDicomTerms) ? 0 : found - kDicomTerms);
+  };
+  header.modality = term(kModality);
+  header.units = term(kUnits);
+  header.intent = term(kPresentationIntentType);
+
+  const auto is_size = [](const std::vector<double>& size) { return size.size() == 2 && size[0] > 0 && size[1] > 0; };
+  std::vector<double> size = frame_numbers(data, kPixelMeasuresSequence, kPixelSpacing);  // vertical, horizontal
+  if (!is_size(size)) size = numbers_of(data, kImagerPixelSpacing);
+  if (is_size(size))
+    header.pixel_width = size[1];
+  else
+    size = numbers_of(data, kPixelAspectRatio);
+  if (is_size(size)) header.pixel_aspect = size[0] / size[1];
+
+  const std::string_view letters = bytes_of(data, kPatientOrientation);  // such as "L\F"
+  if (const auto axes = frame_numbers(data, kPlaneOrientationSequence, kImageOrientation); axes.size() == 6) {
+    header.right = closest_direction({axes[0], axes[1], axes[2]});
+    header.down = closest_direction({axes[3], axes[4], axes[5]});
+  } else if (const size_t second = letters.find('\\') + 1; second > 0 && second < letters.size()) {
+    constexpr std::string_view kLetters = "LRPAHF";  // in the order of kDirections
+    header.right = static_cast<int32_t>(kLetters.find(letters[0]));
+    header.down = static_cast<int32_t>(kLetters.find(letters[second]));
+  }
+}
+
 /// Holds a modality LUT (C.11.1.1.1) or one color of a palette (C.7.6.3.1.5).
 struct Lut {
   Lut(std::string_view descriptor, std::string_view data, bool is_signed) {
@@ -247,12 +302,15 @@ class DicomImage {
     if (const auto patient = std::string(first_text(data, kPatientId)).append(first_text(data, kPatientName));
         !patient.empty())
       header_.patient = std::hash<std::string>()(patient);
-    header_.burned_in = first_text(data, kBurnedInAnnotation) == "YES";
-    header_.nonlinear_voi = first_text(data, kVoiLutFunction) == "SIGMOID" ||
-                            (data.FindDataElement(kVoiLutSequence) && first_text(data, kWindowWidth).empty());
+    describe_image(data, header_);
+    remark(kBurnedIn, first_text(data, kBurnedInAnnotation) == "YES");
+    const std::string_view shape = first_text(data, kPresentationLutShape);
+    remark(kInverseShape, photometric_ == Photometric::MONOCHROME2 && shape == "INVERSE");
+    remark(kIdentityShape, photometric_ == Photometric::MONOCHROME1 && shape == "IDENTITY");
     header_.channels = palette_.empty() ? samples_ : 3;
     header_.deep = palette_.empty() && (stored_.bits > 8 || stored_.kind != SampleType::kUnsigned || modality_lut_ ||
                                         std::ranges::any_of(transforms_, changes_bytes));
+    if (header_.deep && !transforms_.empty() && stored_.kind != SampleType::kFloat) read_padding(data);
   }
 
   const DicomReply& header() const { return header_; }
@@ -266,12 +324,16 @@ class DicomImage {
       ybr_to_rgb(values, stored_.bits);
     if (!transforms_.empty()) {
       const GrayTransform& transform = transforms_[index];
-      for (double& value : values)
-        value = modality_lut_ ? (*modality_lut_)(value) : value * transform.slope + transform.intercept;
+      const auto rescaled = [&](double value) {
+        return modality_lut_ ? (*modality_lut_)(value) : value * transform.slope + transform.intercept;
+      };
+      for (double& value : values) value = rescaled(value);
+      const auto one = static_cast<float>(rescaled(padding_.low)), other = static_cast<float>(rescaled(padding_.high));
+      reply.padding = {std::min(one, other), std::max(one, other)};
       reply.range = modality_lut_ ? modality_lut_->range() : stored_.range(transform.slope, transform.intercept);
       if (header_.deep) reply.window = transform.window;
     }
-    const bool inverted = photometric_ == Photometric::MONOCHROME1;
+    const bool inverted = photometric_ == Photometric::MONOCHROME1 || (header_.remarks & kInverseShape);
     if (header_.deep) {
       reply.inverted = inverted;
       return send(reply, std::vector<float>(values.begin(), values.end()));
@@ -292,6 +354,22 @@ class DicomImage {
     return send_all(kSocket, &reply, sizeof reply) && send_all(kSocket, samples.data(), samples.size() * sizeof(T));
   }
 
+  void remark(DicomRemark bit, bool applies) {
+    if (applies) header_.remarks |= bit;
+  }
+
+  /// Reads the stored values that mark pixels outside the image (C.7.5.1.1.2).
+  void read_padding(const DataSet& data) {
+    if (bytes_of(data, kPixelPaddingValue).size() != 2) return;
+    const int value = unsigned_short(data, kPixelPaddingValue),
+              limit = unsigned_short(data, kPixelPaddingRangeLimit, value);
+    const auto stored = [&](int bits) -> double {
+      return stored_.kind == SampleType::kSigned ? static_cast<int16_t>(bits) : bits;
+    };
+    padding_ = {stored(value), stored(limit)};
+    remark(kPadded, true);
+  }
+
   void read_layout(const DataSet& data) {
     const double frames = std::max(first_number(data, kNumberOfFrames).value_or(1), 1.0);
     header_.height = unsigned_short(data, kRows);
@@ -307,6 +385,9 @@ class DicomImage {
       stored_ = {unsigned_short(data, kPixelRepresentation) == 1 ? SampleType::kSigned : SampleType::kUnsigned,
                  unsigned_short(data, kBitsStored, allocated_.bits)};
     require(stored_.bits >= 1 && stored_.bits <= allocated_.bits, DicomStatus::kInvalidAttributes);
+    if (const int used = unsigned_short(data, kHighBit) + 1; pixels_.GetByteValue() && used <= allocated_.bits)
+      shift_ = std::max(0, used - stored_.bits);
+    remark(kShiftedBits, shift_ > 0);
 
     const std::string name(first_text(data, kPhotometricInterpretation));
     photometric_ = !name.empty()   ? Photometric::GetPIType(name.c_str())
@@ -388,7 +469,11 @@ class DicomImage {
 
   /// Takes each frame's rescale and window from its own functional groups, the shared ones, or the data set (C.7.6.16).
   void read_gray_transforms(const DataSet& data) {
-    const auto update = [](GrayTransform& transform, const DataSet& source) {
+    bool rescales = false;
+    const auto update = [&](GrayTransform& transform, const DataSet& source) {
+      rescales |= !first_text(source, kRescaleIntercept).empty();
+      remark(kNonlinearVoi, first_text(source, kVoiLutFunction) == "SIGMOID" ||
+                                (source.FindDataElement(kVoiLutSequence) && first_text(source, kWindowWidth).empty()));
       transform.slope = first_number(source, kRescaleSlope).value_or(transform.slope);
       transform.intercept = first_number(source, kRescaleIntercept).value_or(transform.intercept);
       require(transform.slope != 0, DicomStatus::kInvalidAttributes);
@@ -409,6 +494,7 @@ class DicomImage {
         !luts.empty() && stored_.kind != SampleType::kFloat)
       modality_lut_.emplace(bytes_of(luts[0], kLutDescriptor), bytes_of(luts[0], kLutData),
                             stored_.kind == SampleType::kSigned);
+    remark(kCtWithoutRescale, first_text(data, kModality) == "CT" && stored_.bits > 8 && !rescales && !modality_lut_);
   }
 
   /// Returns the interleaved samples of a compressed frame, and sets `type`: a codec may use another size than
@@ -468,7 +554,7 @@ class DicomImage {
     values.resize(pixels * samples_);
     for_each_sample(bytes.data(), type, std::ssize(bytes) * 8 / type.bits, [&](int64_t i, double value) {
       if (type.kind != SampleType::kFloat) {  // the unused high bits may hold overlays
-        const int64_t size = int64_t{1} << stored_.bits, low_bits = static_cast<int64_t>(value) & (size - 1);
+        const int64_t size = int64_t{1} << stored_.bits, low_bits = static_cast<int64_t>(value) >> shift_ & (size - 1);
         value = static_cast<double>(stored_.kind == SampleType::kSigned && 2 * low_bits >= size ? low_bits - size
                                                                                                 : low_bits);
       }
@@ -491,7 +577,9 @@ class DicomImage {
   DicomReply header_;
   int samples_ = 1;       ///< per pixel
   SampleType allocated_;  ///< the cell that holds a sample
-  SampleType stored_;     ///< the sample in its low bits
+  SampleType stored_;     ///< the sample, in its low bits unless `shift_` is set
+  int shift_ = 0;         ///< number of unused bits below the sample
+  Window padding_;        ///< stored values, in either order
   Photometric::PIType photometric_ = Photometric::MONOCHROME2;
   bool planar_ = false;
   bool subsampled_ = false;

@@ -8,6 +8,7 @@
 
 #include <cerrno>
 #include <cstdint>
+#include <string_view>
 
 #include "datasets/dataset.h"
 
@@ -30,6 +31,49 @@ enum class DicomStatus : int32_t {
   kUnsupportedPixels,
 };
 
+/// Lists the defined terms that the decoder reports, by index, of Modality, Units and Presentation Intent Type.
+constexpr std::string_view kDicomTerms[] = {"",
+                                            "CR",
+                                            "CT",
+                                            "DX",
+                                            "ES",
+                                            "IO",
+                                            "IVUS",
+                                            "MG",
+                                            "MR",
+                                            "NM",
+                                            "OCT",
+                                            "OP",
+                                            "OPT",
+                                            "OT",
+                                            "PT",
+                                            "PX",
+                                            "RF",
+                                            "SEG",
+                                            "SM",
+                                            "US",
+                                            "XA",
+                                            "XC",
+                                            "RTDOSE",
+                                            "RTIMAGE",
+                                            "BQML",
+                                            "CNTS",
+                                            "GML",
+                                            "PROPCNTS",
+                                            "FOR PRESENTATION",
+                                            "FOR PROCESSING"};
+
+/// Lists the bits of DicomReply::remarks.
+enum DicomRemark : uint32_t {
+  kBurnedIn = 1,       ///< the file declares that its pixels contain identifying text
+  kNonlinearVoi = 2,   ///< it has a VOI LUT without a window, or a sigmoid window
+  kInverseShape = 4,   ///< MONOCHROME2 with the Presentation LUT Shape INVERSE
+  kIdentityShape = 8,  ///< MONOCHROME1 with the Presentation LUT Shape IDENTITY
+  kShiftedBits = 16,   ///< High Bit is above Bits Stored - 1
+  kCtWithoutRescale = 32,
+  kPadded = 64,  ///< DicomReply::padding is set
+};
+
 /// Describes a file, and then each of its frames.
 struct DicomReply {
   DicomStatus status = DicomStatus::kOk;
@@ -41,9 +85,13 @@ struct DicomReply {
   int64_t inverted = 0;
   Window window;  ///< {0, 0}: none
   Window range;
-  uint64_t patient = 0;       ///< see ImageHeader::patient
-  int32_t nonlinear_voi = 0;  ///< the file has a VOI LUT without a window, or a sigmoid window
-  int32_t burned_in = 0;      ///< the file declares that its pixels contain identifying text
+  uint64_t patient = 0;     ///< see ImageHeader::patient
+  Window padding;           ///< see Frame::padding
+  double pixel_aspect = 1;  ///< see ImageHeader
+  double pixel_width = 0;
+  uint32_t remarks = 0;
+  uint32_t modality = 0, units = 0, intent = 0;  ///< indices into kDicomTerms
+  int32_t right = -1, down = -1;                 ///< indices into kDirections
 };
 
 /// Sends `size` bytes. Returns false if the peer is gone.

@@ -53,8 +53,10 @@ struct Nifti {
   bool swapped = false;
   double slope = 1;
   double intercept = 0;
-  Window window;               ///< cal_min and cal_max
-  size_t extension_bytes = 0;  ///< between the header and the voxels
+  Window window;                              ///< cal_min and cal_max
+  std::array<double, 3> spacing{};            ///< of each axis, in mm
+  std::array<int, 3> directions{-1, -1, -1};  ///< of each axis, as indices into kDirections
+  size_t extension_bytes = 0;                 ///< between the header and the voxels
 };
 
 SampleType sample_type(int datatype, const DecodeJob& job) {
@@ -66,6 +68,28 @@ SampleType sample_type(int datatype, const DecodeJob& job) {
   if (is(DT_INT8, DT_INT16, DT_INT32, DT_INT64)) return {SampleType::kSigned, 8 * bytes};
   if (is(DT_FLOAT32, DT_FLOAT64)) return {SampleType::kFloat, 8 * bytes};
   job.unsupported(fmt::format("the data type {}", nifti_datatype_string(datatype)), "save it as float32");
+}
+
+/// Sets the spacing and the directions of the axes, from the sform or else the qform, as nibabel does.
+template <class Header>
+void read_geometry(const Header& header, Nifti& nifti) {
+  nifti_dmat44 affine{};
+  if (header.sform_code > 0) {
+    std::copy_n(header.srow_x, 3, affine.m[0]);
+    std::copy_n(header.srow_y, 3, affine.m[1]);
+    std::copy_n(header.srow_z, 3, affine.m[2]);
+  } else if (header.qform_code > 0) {
+    affine = nifti_quatern_to_dmat44(header.quatern_b, header.quatern_c, header.quatern_d, 0, 0, 0, 1, 1, 1,
+                                     header.pixdim[0]);
+  }
+  const int unit = XYZT_TO_SPACE(header.xyzt_units);
+  for (int axis = 0; axis < 3; ++axis) {
+    nifti.spacing[axis] = std::abs(header.pixdim[axis + 1]) * (unit == NIFTI_UNITS_METER    ? 1e3
+                                                               : unit == NIFTI_UNITS_MICRON ? 1e-3
+                                                                                            : 1);
+    nifti.directions[axis] =
+        closest_direction({-affine.m[0][axis], -affine.m[1][axis], affine.m[2][axis]});  // from RAS
+  }
 }
 
 /// Parses a header whose first four bytes, `start`, have been read.
@@ -92,6 +116,7 @@ Nifti read_header(const std::string& start, SequentialFile& file, const DecodeJo
     nifti.intercept = header.scl_inter;
   }
   nifti.window = {header.cal_min, header.cal_max};
+  read_geometry(header, nifti);
   const double offset = header.vox_offset == 0 ? sizeof header + 4 : static_cast<double>(header.vox_offset);
   if (!(offset >= sizeof header && offset <= kMaxVoxelOffset)) job.corrupt("invalid vox_offset");
   nifti.extension_bytes = static_cast<size_t>(offset) - sizeof header;
@@ -126,11 +151,20 @@ void decode(DecodeJob& job) {
   const int row_axis = axis == 0 ? 1 : 0, column_axis = axis == 2 ? 1 : 2;
   const bool plain_bytes = nifti.type == SampleType{} && nifti.slope == 1 && nifti.intercept == 0 &&
                            (!(nifti.window.low < nifti.window.high) || nifti.window == Window{0, 255});
-  const ImageHeader header{.frames = nifti.volumes * nifti.shape[axis],
-                           .height = nifti.shape[row_axis],
-                           .width = nifti.shape[column_axis],
-                           .channels = nifti.channels,
-                           .deep = nifti.channels == 1 && !plain_bytes};
+  ImageHeader header{.frames = nifti.volumes * nifti.shape[axis],
+                     .height = nifti.shape[row_axis],
+                     .width = nifti.shape[column_axis],
+                     .channels = nifti.channels,
+                     .deep = nifti.channels == 1 && !plain_bytes};
+  if (nifti.volumes > 1) header.remarks.push_back("the time points or contrasts of a 4D volume become separate images");
+  if (const std::string text = orientation_text(nifti.directions[column_axis], nifti.directions[row_axis]);
+      !text.empty())
+    header.properties["orientation"] = text;
+  if (const double height = nifti.spacing[row_axis], width = nifti.spacing[column_axis];
+      std::isnormal(height / width)) {
+    header.pixel_aspect = height / width;
+    header.pixel_width = width;
+  }
   if (!job.start(header, file.is_compressed() ? kMaxDeflateRatio : 1)) return;
 
   const int64_t voxel_bytes = nifti.channels * nifti.type.bits / 8;

@@ -302,6 +302,7 @@ Frame read_frame(TiffFile& file, const Page& page, const DecodeJob& job) {
 void decode(DecodeJob& job) {
   std::vector<Page> pages;
   std::string note;
+  std::vector<std::string> remarks;
   {
     TiffFile file(job);
     if (file.tag<const uint8_t*>(TIFFTAG_DNGVERSION)) job.unsupported("raw sensor data (DNG)");
@@ -309,6 +310,9 @@ void decode(DecodeJob& job) {
     if (TIFFLastDirectory(file.get()) && description.starts_with("ImageJ=") &&
         description.find("\nimages=") != description.npos && description.find("\nimages=1\n") == description.npos)
       note = "only the first image of an ImageJ stack without TIFF pages is read";
+    if (description.starts_with("ImageJ=") && description.find("\nchannels=") != description.npos &&
+        description.find("\nchannels=1\n") == description.npos && !TIFFLastDirectory(file.get()))
+      remarks.push_back("the channels of an ImageJ hyperstack become separate images");
     if (file.tag<uint32_t>(TIFFTAG_IMAGEDEPTH) > 1) job.unsupported("a volume in one page", "save one page per slice");
     do pages.push_back(describe_page(file));
     while (std::ssize(pages) <= kMaxFrames && file.next_page());
@@ -336,7 +340,8 @@ void decode(DecodeJob& job) {
                   .width = first.width,
                   .channels = first.channels(),
                   .deep = first.is_deep(),
-                  .note = note},
+                  .note = note,
+                  .remarks = remarks},
                  kMaxPixelsPerByte, first.orientation))
     return;
   TiffFile file(job);

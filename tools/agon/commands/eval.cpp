@@ -1,13 +1,18 @@
 // agon eval: computes the scores of a trained generator, or of samples from any source.
+#include <spdlog/spdlog.h>
 #include <CLI/CLI.hpp>
 #include <filesystem>
 #include <memory>
 #include <nlohmann/json.hpp>
+#include <sstream>
 
 #include "algorithms/metrics/evaluation.h"
 #include "algorithms/train/run_folder.h"
+#include "datasets/class_names.h"
 #include "datasets/float_samples.h"
+#include "datasets/formats/pixel_info.h"
 #include "datasets/read_options.h"
+#include "engine/io/files.h"
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/common/audit_data.h"
@@ -68,6 +73,26 @@ void print_scores(const Scores& scores) {
   }
 }
 
+/// Returns the properties of a run's training data, from the comments at the top of its config.toml.
+PixelInfo recorded_pixel_info(const std::string& run) {
+  constexpr std::string_view kStart = "# Data: ";
+  std::istringstream config(read_text(run + "/config.toml"));
+  std::vector<std::string> notes;
+  for (std::string line; std::getline(config, line) && line.starts_with(kStart);)
+    notes.push_back(line.substr(kStart.size()));
+  return pixel_info(notes);
+}
+
+/// Warns if the real data have other classes than the generator, or other pixels than the data of its run.
+void warn_about_other_data(const std::string& run, const GeneratorSpec& spec, const Dataset& real) {
+  if (!run.empty())
+    warn_about_pixels(recorded_pixel_info(run), "the run's training data", pixel_info(real.notes()), real.name());
+  if (const std::string message = class_difference(spec.class_names, "the generator", real.class_names(), real.name(),
+                                                   /*subset_is_fine=*/false);
+      !message.empty())
+    spdlog::warn("warning: {}", message);
+}
+
 void evaluate(const EvalArguments& arguments) {
   const Settings settings = eval_settings(arguments);
   if (!std::filesystem::exists(arguments.source)) generator_file(arguments.source);  // Throws "not found".
@@ -101,6 +126,7 @@ void evaluate(const EvalArguments& arguments) {
   }
   if (!generator) open();
   check_comparable(data.train, generator->spec());
+  warn_about_other_data(run_folder_of(arguments.source), generator->spec(), data.train);
   const DataSource real = rescale(data, generator->spec().units);
   print(Evaluator(device, settings, real, progress.extractor_watch()).evaluate(*generator, arguments.seed, 0));
 }

@@ -13,6 +13,7 @@
 #include "algorithms/train/run_folder.h"
 #include "algorithms/train/sample_writer.h"
 #include "datasets/arrays/npz.h"
+#include "datasets/class_names.h"
 #include "datasets/float_samples.h"
 #include "datasets/folders/folder.h"
 #include "datasets/formats/packed.h"
@@ -31,7 +32,7 @@ namespace agon::cli {
 namespace {
 
 struct SampleArguments {
-  std::string source, labels = "cycle", out, device = "auto";
+  std::string source, labels, out, device = "auto";
   int64_t count = 100;
   uint64_t seed = 1;
 };
@@ -105,6 +106,16 @@ void write_floats(const std::string& path, const Dataset& samples, const Generat
               samples.labels());
 }
 
+/// Returns the index of the class called `name`, or else of the only class with its name_key(), or else -1.
+int32_t class_called(const std::string& name, const std::vector<std::string>& names) {
+  if (name.empty()) return -1;
+  if (const auto found = std::ranges::find(names, utf8_text(normalized_name(name))); found != names.end())
+    return static_cast<int32_t>(found - names.begin());
+  const std::string key = name_key(name);
+  if (std::ranges::count(names, key, name_key) != 1) return -1;
+  return static_cast<int32_t>(std::ranges::find(names, key, name_key) - names.begin());
+}
+
 void sample(const SampleArguments& arguments) {
   const std::string extension =
       arguments.out.ends_with('/') ? "/" : std::filesystem::path(arguments.out).extension().string();
@@ -130,9 +141,15 @@ void sample(const SampleArguments& arguments) {
          "--out is {}, but samples of {} do not fit into PNG files; expected .npy, .npz or .safetensors", arguments.out,
          shape.text());
   const std::vector<int32_t> labels = labels_of(arguments.labels, arguments.count, arguments.seed, spec);
+  const std::vector<std::string> names = names_of_classes(spec);
+  const bool is_name = class_called(arguments.labels, names) >= 0;
+  const bool cycles = !is_name && (arguments.labels.empty() || arguments.labels == "cycle");
+  if (!is_name && !names.empty() && arguments.labels == std::to_string(labels.front()))
+    print_stderr("agon: --labels {} is the index, from 0, of the class \"{}\"\n", arguments.labels,
+                 printable(names[labels.front()]));
   const std::string name = "samples of " + arguments.source;
   // Each column shows one class, and the classes repeat until the grid is nearly square.
-  const int64_t cycle = arguments.labels == "cycle" && spec.classes > 1 ? std::min<int64_t>(spec.classes, 50) : 0;
+  const int64_t cycle = cycles && spec.classes > 1 ? std::min<int64_t>(spec.classes, 50) : 0;
   const GridOptions grid{
       .columns = cycle == 0 ? 0 : cycle * std::max<int64_t>(1, std::llround(std::sqrt(arguments.count) / cycle))};
   if (is_float && extension != "/")
@@ -175,20 +192,20 @@ void check_sample_count(int64_t count) {
 std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_t seed, const GeneratorSpec& spec) {
   std::vector<int32_t> labels(count, 0);
   if (spec.classes == 0) {
-    if (choice != "cycle" && !find_dataset(choice))
+    if (!choice.empty() && choice != "cycle" && !find_dataset(choice))
       fail(ErrorCode::kUsage, "--labels {} selects a class, but this generator is unconditional; remove --labels",
            choice);
     return labels;
   }
-  if (choice == "cycle") {
+  const std::vector<std::string> names = names_of_classes(spec);
+  int32_t wanted = class_called(choice, names);
+  if (wanted < 0 && (choice.empty() || choice == "cycle")) {
     for (size_t i = 0; i < labels.size(); ++i) labels[i] = static_cast<int32_t>(i % static_cast<size_t>(spec.classes));
     return labels;
   }
-  int32_t wanted = -1;
-  for (size_t i = 0; i < spec.class_names.size(); ++i)
-    if (spec.class_names[i] == choice) wanted = static_cast<int32_t>(i);
+  const bool takes_index = std::ranges::none_of(names, is_numeric_class);  // otherwise it would be ambiguous
   const char* end = choice.data() + choice.size();
-  if (wanted < 0 && std::from_chars(choice.data(), end, wanted).ptr != end) wanted = -1;
+  if (wanted < 0 && takes_index && std::from_chars(choice.data(), end, wanted).ptr != end) wanted = -1;
   if (const std::optional<DataSource> source = wanted < 0 ? find_dataset(choice) : std::nullopt) {
     const Dataset& data = source->train;
     const std::vector<int32_t> numbers = data.label_mapping(spec.class_names, spec.classes);
@@ -201,8 +218,9 @@ std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_
     return labels;
   }
   if (wanted < 0 || wanted >= spec.classes)
-    fail(ErrorCode::kUsage, "--labels is {}, expected cycle, a class from 0 to {}, or a dataset with the same classes",
-         choice, spec.classes - 1);
+    fail(ErrorCode::kUsage,
+         "--labels is {}, expected cycle, a dataset with the same classes, or one of the classes {:.1000}{}", choice,
+         printable(format_list(names, "or")), takes_index ? fmt::format(" (indices 0 to {})", spec.classes - 1) : "");
   std::fill(labels.begin(), labels.end(), wanted);
   return labels;
 }
@@ -235,7 +253,8 @@ void add_sample(CLI::App& program) {
   command->add_option("--count", arguments->count, "Number of samples")->type_name("N")->required();
   command
       ->add_option("--labels", arguments->labels,
-                   "Class labels: cycle through all classes (default), use one class by index or name, or follow the "
+                   "Class labels: cycle through all classes (default), use one class by name (or by index, if no class "
+                   "is named by a number), or follow the "
                    "class distribution of a dataset")
       ->type_name("cycle|K|DATA");
   command

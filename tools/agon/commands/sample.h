@@ -12,9 +12,9 @@ namespace agon::cli {
 /// Throws Error(kUsage) unless `count` samples may be generated at once.
 void check_sample_count(int64_t count);
 
-/// Returns the labels [count] that `choice` selects: "cycle" through the classes, one class by name or index, or those
-/// of a dataset, drawn with `seed`. Returns zeros for an unconditional generator. Throws Error(kUsage) for other
-/// choices.
+/// Returns the labels [count] that `choice` selects: one class by name, or by index if no class is named by a number;
+/// all classes in turn for "" and "cycle"; or those of a dataset, drawn with `seed`. Returns zeros for an unconditional
+/// generator. Throws Error(kUsage) for other choices.
 std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_t seed, const GeneratorSpec& spec);
 
 /// Returns a name for each class of a generator, which is its number if it has none.

@@ -17,6 +17,7 @@
 #include "algorithms/train/membership_manager.h"
 #include "algorithms/train/pretrained.h"
 #include "algorithms/train/registration.h"
+#include "datasets/class_names.h"
 #include "engine/comm/rendezvous.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
@@ -153,7 +154,8 @@ class SiteRegistry {
       fail(ErrorCode::kData, "site {} has {} classes, but the server allows {} unless --classes lists them", site.site,
            site.classes.size(), kMaxUnlisted);
     }
-    const std::set<std::string> expected(listed.begin(), listed.end());
+    std::set<std::string> expected;
+    for (const std::string& name : listed) expected.insert(normalized_name(name));
     const auto unknown = std::ranges::find_if(site.classes, [&](const auto& name) { return !expected.contains(name); });
     if (site.classes.empty() || unknown != site.classes.end())
       fail(ErrorCode::kData, "expected only the classes {:.300} (--classes), found {} at site {}", format_list(listed),

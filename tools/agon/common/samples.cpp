@@ -6,6 +6,8 @@
 #include <filesystem>
 
 #include "datasets/float_samples.h"
+#include "datasets/formats/packed.h"
+#include "datasets/formats/pixel_info.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
 #include "engine/io/safetensors.h"
@@ -33,15 +35,24 @@ Dataset with_channels(const Dataset& images, int64_t channels) {
                   .storage = values});
 }
 
-/// Converts float images from other programs to pixels.
-Dataset as_pixels(const Dataset& samples) {
+/// Converts float images from other programs to pixels. Values beyond the usual ranges get the window of the real
+/// images.
+Dataset as_pixels(const Dataset& samples, const std::optional<Window>& real_window) {
   if (samples.windows().empty()) return samples;
   const double low = std::ranges::min(samples.windows(), {}, &Window::low).low,
                high = std::ranges::max(samples.windows(), {}, &Window::high).high;
-  const Window window = high > 2 ? Window{0, 255} : Window{low < -0.25 ? -1. : 0., 1};
+  const Window usual = high > 2 ? Window{0, 255} : Window{low < -0.25 ? -1. : 0., 1};
+  const Window window = real_window && (low < -30 || high > 285) ? *real_window : usual;
   spdlog::warn("{} holds floats from {:g} to {:g}; {:g} is taken as black and {:g} as white", samples.name(), low, high,
                window.low, window.high);
   return quantize(rescale(samples, units_of(std::vector(samples.channels(), window), {})));
+}
+
+/// Returns true if the samples at `path` are images of more than 8 bits.
+bool needs_window(const std::string& path, ReadOptions options) {
+  if (is_packed_file(path, options)) return false;
+  options.on_read = [](const RawSource&) {};
+  return pixel_info(read_raw(detect_format(path), path, options).train.notes).contains("window");
 }
 
 }  // namespace
@@ -54,14 +65,18 @@ bool holds_generator(const std::string& source) {
 
 std::optional<Dataset> load_samples(const std::string& source, const Dataset& real, const ReadOptions& like) {
   if (holds_generator(source)) return std::nullopt;
-  ReadOptions options{.resize = like.resize, .skip_bad = like.skip_bad};
+  ReadOptions options{.resize = like.resize, .skip_bad = like.skip_bad, .slice_axis = like.slice_axis};
   if (!real.is_points() && detect_format(source).kind != "arrays") {
     options.size = real.height();
     options.width = real.width();
     options.channels = real.channels() == 4 ? 4 : 0;
   }
+  const PixelInfo real_pixels = pixel_info(real.notes());
+  const std::optional<Window> window = range_of(real_pixels, "window");
+  if (window && needs_window(source, options)) options.window = window;
   const Dataset samples = load_data(is_synthetic(source) ? "./" + source : source, /*seed=*/1, options).train;
-  if (!real.is_float()) return with_channels(as_pixels(samples), real.channels());
+  if (!real.is_float()) return with_channels(as_pixels(samples, window), real.channels());
+  if (samples.is_float()) warn_about_pixels(real_pixels, real.name(), pixel_info(samples.notes()), source);
   return samples.is_float() ? rescale(samples, units_of(real)) : samples;
 }
 

@@ -14,8 +14,8 @@ bool holds_generator(const std::string& source);
 
 /// Loads `source` as a set of samples with the channels of `real`, or returns nullopt if it is a run, a checkpoint or a
 /// generator. Images in a folder are resized to the size of the real ones, with the `resize` and `skip_bad` of `like`.
-/// Floats are scaled like the real ones, or become pixels if those are images. Throws Error(kData) if `source` is
-/// missing or malformed.
+/// Images of more than 8 bits get their window. Floats are scaled like the real ones, or become pixels if those are
+/// images. Throws Error(kData) if `source` is missing or malformed.
 std::optional<Dataset> load_samples(const std::string& source, const Dataset& real, const ReadOptions& like);
 
 }  // namespace agon::cli

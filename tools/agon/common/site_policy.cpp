@@ -169,6 +169,7 @@ std::shared_ptr<PrivacyPolicy> PrivacyPolicy::attach(Site& site, PrivacyBudget b
     std::vector<int64_t>& counts = metadata.workers[n];
     for (int64_t y = 0; y < std::ssize(counts); ++y) counts[y] = (policy->sizes_[n] + y) / std::ssize(counts);
   }
+  metadata.pixels = options_only(metadata.pixels);
   metadata.checksum = 0;
   std::ranges::fill(metadata.checksums, 0);
   site.budget = policy;

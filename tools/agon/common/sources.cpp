@@ -270,8 +270,10 @@ DataSource open_data(const Settings& settings) {
     return open_dataset(settings.text("data.path"), data_options(settings),
                         static_cast<uint64_t>(settings.integer("run.seed", 0)));
   const std::optional<DataSource> eval_data = evaluation_data(settings);
-  return sites_data_source(open_sites(settings.text("data.sites"), data_options(settings)),
-                           eval_data ? &*eval_data : nullptr);
+  const DataSource data = sites_data_source(open_sites(settings.text("data.sites"), data_options(settings)),
+                                            eval_data ? &*eval_data : nullptr);
+  warn_about_differences(data);
+  return data;
 }
 
 void locate_data(Settings& settings) {

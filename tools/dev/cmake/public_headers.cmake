@@ -50,6 +50,7 @@ set(AGON_PUBLIC_HEADERS
     datasets/held_out.h
     datasets/sites.h
     datasets/formats/packed.h
+    datasets/formats/pixel_info.h
     datasets/formats/reader.h
     datasets/image/image.h
     datasets/partition/partition.h

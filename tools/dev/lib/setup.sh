@@ -22,7 +22,7 @@ packages_of() {
   case "$1" in
     build) echo cmake ninja-build g++ libdnnl-dev libeigen3-dev libcli11-dev libtomlplusplus-dev nlohmann-json3-dev \
       libfmt-dev libspdlog-dev zlib1g-dev libjpeg-dev libpng-dev libarchive-dev libxxhash-dev libsodium-dev \
-      libstb-dev libtiff-dev libwebp-dev libgdcm-dev libnifti2-dev libniftiio-dev libhdf5-dev \
+      libutf8proc-dev libstb-dev libtiff-dev libwebp-dev libgdcm-dev libnifti2-dev libniftiio-dev libhdf5-dev \
       libbenchmark-dev libopenmpi-dev openmpi-bin libgrpc++-dev libprotobuf-dev protobuf-compiler libssl-dev openssl ;;
     test) echo libgtest-dev python3 ;;
     docs) echo mkdocs mkdocs-material ;;

@@ -11,7 +11,7 @@ import numpy as np
 from . import _core
 from ._errors import DataError, UsageError
 
-Arrays = dict[str, np.ndarray]  # images, and optionally labels, class_names, test_images and test_labels
+Arrays = dict[str, np.ndarray]  # images, and optionally labels, class_names, and the same with the prefix test_
 
 
 @dataclasses.dataclass
@@ -57,7 +57,7 @@ def to_data(images: Any, labels: Any = None, eval_data: Any = None) -> Data:
     arrays = _arrays_of(images, labels)
     if eval_data is not None:
         test = _arrays_of(eval_data, labels if isinstance(labels, str) else None)
-        arrays.update({"test_" + name: test[name] for name in ("images", "labels") if name in test})
+        arrays.update({"test_" + name: test[name] for name in test})
     return Data(["--data", _core.SESSION_DATA], arrays)
 
 

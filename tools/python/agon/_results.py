@@ -55,7 +55,8 @@ class Generator:
         Args:
             n: Number of samples.
             labels: None cycles through the classes. Otherwise one class for all samples, an array [n] with the class of
-                each, or the path of a dataset whose class distribution is followed. A class is a name or an index.
+                each, or the path of a dataset whose class distribution is followed. A class is a name, or an
+                index if no class is named by a number.
             seed: Seed of the latent vectors. The same seed gives the same samples.
             device: "auto", "cpu", "cuda" or "cuda:K".
 
@@ -71,15 +72,18 @@ class Generator:
         if not (abs(n) < 2**63 and 0 <= seed < 2**63):
             raise UsageError(f"expected n and seed from 0 to 2**63 - 1, got {n} and {seed}")
         if labels is None or is_path(labels):
-            choices = ["cycle" if labels is None else os.fsdecode(labels)]
+            choices = ["" if labels is None else os.fsdecode(labels)]
         elif (array := as_array(labels)).shape in ((), (n,)):
             choices = [str(label) for label in array.reshape(-1).tolist()]
         else:
             raise UsageError(f"expected one label or an array [{n}], got an array {list(array.shape)}")
+        if labels is not None and "" in choices:
+            raise UsageError("expected a class as each label, got an empty string")
         path = _engine.encode(self.path)
         images, indices, names = _engine.execute(lambda session: session.sample(path, n, choices, seed, str(device)), self._data)
-        if names and all(name.removeprefix("-").isdecimal() and len(name) < 19 and name == str(int(name)) for name in names):
-            return images, np.array([int(name) for name in names], np.int64)[indices]
+        numbers = [int(name) for name in names if name.isascii() and name.removeprefix("-").isdecimal() and len(name) < 19]
+        if names and len(set(numbers)) == len(names):
+            return images, np.array(numbers, np.int64)[indices]
         return images, indices.astype(np.int64)
 
     def evaluate(self, images: Any = None, labels: Any = None, **options: Any) -> dict[str, Any]:

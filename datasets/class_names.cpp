@@ -1,0 +1,124 @@
+// Compares names as people read them.
+#include "datasets/class_names.h"
+
+#include <fmt/format.h>
+#include <utf8proc.h>
+
+#include <cstdlib>
+#include <map>
+#include <memory>
+
+namespace agon {
+namespace {
+
+/// Composes `text` and applies further options of utf8proc. Returns invalid UTF-8 unchanged.
+std::string composed(std::string_view text, int options) {
+  utf8proc_uint8_t* result = nullptr;
+  const utf8proc_ssize_t size =
+      utf8proc_map(reinterpret_cast<const utf8proc_uint8_t*>(text.data()), std::ssize(text), &result,
+                   static_cast<utf8proc_option_t>(UTF8PROC_STABLE | UTF8PROC_COMPOSE | options));
+  const std::unique_ptr<utf8proc_uint8_t, void (*)(void*)> owner(result, std::free);
+  return size < 0 ? std::string(text) : std::string(reinterpret_cast<const char*>(result), size);
+}
+
+bool is_ascii(std::string_view text) {
+  return std::ranges::all_of(text, [](unsigned char c) { return c < 0x80; });
+}
+
+/// Removes the zeros and the sign that do not change a decimal number. Works on text, to keep long IDs apart.
+std::string without_padding(std::string number) {
+  const bool negative = number.starts_with('-');
+  if (negative || number.starts_with('+')) number.erase(0, 1);
+  if (number.find('.') != number.npos) number.erase(number.find_last_not_of('0') + 1);
+  if (number.ends_with('.')) number.pop_back();
+  number.erase(0, number.find_first_not_of('0'));
+  return number.empty() ? "0" : negative ? "-" + number : number;
+}
+
+/// Quotes the first few `names`.
+std::string quoted_names(const std::vector<std::string>& names) {
+  constexpr size_t kShown = 5;
+  std::vector<std::string> texts;
+  for (size_t i = 0; i < std::min(names.size(), kShown); ++i) texts.push_back('"' + printable(names[i]) + '"');
+  if (names.size() > kShown) texts.push_back(fmt::format("{} more", names.size() - kShown));
+  return format_list(texts);
+}
+
+}  // namespace
+
+std::string normalized_name(std::string_view name) { return is_ascii(name) ? std::string(name) : composed(name, 0); }
+
+std::string name_key(std::string_view name) {
+  const std::string text =
+      is_ascii(name) ? ascii_lower(name)
+                     : composed(utf8_text(std::string(name)), UTF8PROC_COMPAT | UTF8PROC_CASEFOLD | UTF8PROC_IGNORE);
+  std::string key;
+  for (size_t i = 0; i < text.size(); ++i) {
+    const bool is_hyphen = text[i] == '-' && !key.empty() && i + 1 < text.size();  // not a sign, as in -1 and HER2-
+    if (!is_hyphen && text[i] != '_' && static_cast<unsigned char>(text[i]) > ' ')
+      key += text[i];
+    else if (!key.empty() && !key.ends_with(' '))
+      key += ' ';
+  }
+  if (key.ends_with(' ')) key.pop_back();
+  const bool is_decimal = key.find_first_not_of("+-.0123456789") == key.npos && is_numeric_class(key);
+  return is_decimal ? without_padding(key) : key;
+}
+
+std::vector<std::string> look_alikes(const std::vector<std::string>& names) {
+  std::map<std::string, const std::string*> by_key;
+  std::vector<std::string> pairs;
+  for (const std::string& name : names) {
+    const auto [first, is_new] = by_key.try_emplace(name_key(name), &name);
+    const bool are_letters = name.size() == 1 && first->second->size() == 1 && name != *first->second;  // as in EMNIST
+    if (!is_new && !are_letters) pairs.push_back(quoted_names({*first->second, name}));
+  }
+  return pairs;
+}
+
+std::vector<std::string> class_warnings(const std::vector<std::string>& names) {
+  static const std::set<std::string> kMissing = {"",     "-",   "?",    "na",   "n/a",       "#n/a",
+                                                 "<na>", "nan", "none", "null", "unlabeled", "unlabelled"};
+  std::vector<std::string> warnings, missing, lists, negative;
+  if (const std::vector<std::string> pairs = look_alikes(names); !pairs.empty())
+    warnings.push_back(fmt::format(
+        "the classes {} differ at most in case, spacing, zeros or invisible characters, but are trained as two{}; "
+        "spell them alike if they are one",
+        pairs.front(), pairs.size() > 1 ? fmt::format(", and so are {} more pairs", pairs.size() - 1) : ""));
+  for (const std::string& name : names) {
+    if (kMissing.contains(name_key(name))) missing.push_back(name);
+    if (parse_double(name) < 0) negative.push_back(name);
+    if (name.find('|') != name.npos || name.starts_with('[')) lists.push_back(name);
+  }
+  if (negative.size() == 1 && names.size() > 2) missing.push_back(negative.front());  // -1 and 1 alone are classes
+  if (!missing.empty())
+    warnings.push_back(
+        fmt::format("{} may stand for a missing label, but is trained as a class; if so, remove those samples",
+                    quoted_names(missing)));
+  if (!lists.empty())
+    warnings.push_back(
+        fmt::format("labels such as {} look like lists, but each combination is trained as a class of its own",
+                    quoted_names({lists.front()})));
+  return warnings;
+}
+
+std::string class_difference(const std::vector<std::string>& one, const std::string& one_place,
+                             const std::vector<std::string>& other, const std::string& other_place,
+                             bool subset_is_fine) {
+  std::vector<std::string> texts;
+  const auto add = [&](const auto& names, const std::string& place, const auto& others) {
+    std::set<std::string> known;
+    for (const std::string& name : others) known.insert(utf8_text(name));
+    std::vector<std::string> own = names;
+    std::erase_if(own, [&](const std::string& name) { return known.contains(utf8_text(name)); });
+    if (!own.empty()) texts.push_back(fmt::format("only {} has {}", place, quoted_names(own)));
+  };
+  add(one, one_place, other);
+  add(other, other_place, one);
+  if (one.empty() || other.empty() || texts.size() < (subset_is_fine ? 2u : 1u)) return {};
+  return fmt::format(
+      "the classes of {} and {} differ: {}; classes are matched by name, so rename those that are the same", one_place,
+      other_place, format_list(texts));
+}
+
+}  // namespace agon

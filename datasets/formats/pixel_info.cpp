@@ -1,0 +1,155 @@
+#include "datasets/formats/pixel_info.h"
+
+#include <fmt/ranges.h>
+#include <spdlog/spdlog.h>
+
+#include <algorithm>
+#include <cmath>
+
+#include "engine/text.h"
+
+namespace agon {
+namespace {
+
+constexpr std::string_view kPixelNote = "Pixels: ";
+constexpr const char* kWithheld = "withheld";
+
+std::optional<Window> parse_range(const std::string& text) {
+  const size_t colon = text.find(':');
+  const Window range{parse_double(text.substr(0, colon)), parse_double(text.substr(colon + 1))};
+  return range.low < range.high && std::isfinite(range.high - range.low) ? std::optional(range) : std::nullopt;
+}
+
+bool texts_differ(const std::string& one, const std::string& other) { return one != other; }
+
+bool windows_differ(const std::string& one, const std::string& other) {
+  const std::optional<Window> a = parse_range(one), b = parse_range(other);
+  if (!a || !b) return one != other;
+  return std::max(std::abs(a->low - b->low), std::abs(a->high - b->high)) > 0.02 * (a->high - a->low);
+}
+
+/// Tells 0 to 1 from -1 to 1 and 0 to 255, 12 bits from 16, and Hounsfield units from stored values.
+bool scales_differ(const std::string& one, const std::string& other) {
+  const std::optional<Window> a = parse_range(one), b = parse_range(other);
+  if (!a || !b) return false;
+  const auto exceeds = [](const Window& x, const Window& y) {
+    return x.high - x.low > 10 * (y.high - y.low) || (x.low < -0.25 * std::abs(x.high) && y.low >= 0);
+  };
+  return exceeds(*a, *b) || exceeds(*b, *a);
+}
+
+bool sizes_differ(const std::string& one, const std::string& other) {
+  const double a = parse_double(one), b = parse_double(other);
+  return a > 2 * b || b > 2 * a;
+}
+
+struct PixelProperty {
+  const char* name;
+  const char* title;
+  const char* advice;
+  bool (*differ)(const std::string&, const std::string&) = texts_differ;
+  const char* absent = nullptr;  ///< the value of a dataset that lacks the property; null: unknown
+  bool is_substitute = false;    ///< compared only if the option's effect is withheld
+};
+
+constexpr const char *kOneWindow = "if their units are the same, read both with one --window",
+                     *kOneResize = "read both with one --resize",
+                     *kOneKind = "check that both hold the same kind of images";
+
+constexpr PixelProperty kPixelProperties[] = {
+    {"--window", "--window", kOneWindow, windows_differ, "not given", true},
+    {"--resize", "--resize", kOneResize, texts_differ, "crop", true},
+    {"--slice-axis", "--slice-axis", "check that both are cut in the same plane", texts_differ, "2"},
+    {"window", "the window", kOneWindow, windows_differ, "none (8-bit images)"},
+    {"resize", "the resize mode", kOneResize},
+    {"values", "the range of values", "check that both have the same units and bit depth", scales_differ},
+    {"color", "the source", "--channels 1 reads both as gray", texts_differ, "in color"},
+    {"modality", "the modality", kOneKind},
+    {"units", "the unit", "convert them to one unit"},
+    {"intent", "the presentation intent", kOneKind},
+    {"orientation", "the orientation (to the right, then down)", "reorient them, or check --slice-axis"},
+    {"field of view", "the field of view in mm", "crop them to the same region", sizes_differ},
+};
+
+bool is_option(const std::string& name) { return name.starts_with("--"); }
+
+bool is_valid_property(const std::string& name, const std::string& value) {
+  constexpr size_t kMaxBytes = 64;
+  const auto is_this = [&](const PixelProperty& property) { return name == property.name; };
+  return (name == kWithheld || std::ranges::any_of(kPixelProperties, is_this)) && value.size() <= kMaxBytes &&
+         printable(value) == value;
+}
+
+}  // namespace
+
+bool is_pixel_note(const std::string& note) { return note.starts_with(kPixelNote); }
+
+std::string pixel_note(const PixelInfo& info) {
+  std::vector<std::string> parts;
+  for (const auto& [name, value] : info) parts.push_back(name + " = " + value);
+  return fmt::format("{}{}", kPixelNote, fmt::join(parts, "; "));
+}
+
+PixelInfo pixel_info(const std::vector<std::string>& notes) {
+  PixelInfo info;
+  const auto note = std::ranges::find_if(notes, is_pixel_note);
+  if (note == notes.end()) return info;
+  for (size_t begin = kPixelNote.size(), end; begin < note->size(); begin = end + 2) {
+    end = std::min(note->find("; ", begin), note->size());
+    const std::string part = note->substr(begin, end - begin);
+    if (const size_t sign = part.find(" = ");
+        sign != part.npos && is_valid_property(part.substr(0, sign), part.substr(sign + 3)))
+      info[part.substr(0, sign)] = part.substr(sign + 3);
+  }
+  return info;
+}
+
+void set_pixel_info(std::vector<std::string>& notes, const std::string& name, const std::string& value) {
+  PixelInfo info = pixel_info(notes);
+  info[name] = value;
+  std::erase_if(notes, is_pixel_note);
+  notes.push_back(pixel_note(info));
+}
+
+bool is_valid(const PixelInfo& info) {
+  return std::ranges::all_of(info, [](const auto& one) { return is_valid_property(one.first, one.second); });
+}
+
+PixelInfo options_only(PixelInfo info) {
+  std::erase_if(info, [](const auto& one) { return !is_option(one.first); });
+  info[kWithheld] = "all but options";
+  return info;
+}
+
+std::optional<Window> range_of(const PixelInfo& info, const std::string& name) {
+  return info.contains(name) ? parse_range(info.at(name)) : std::nullopt;
+}
+
+std::string values_text(const Window& range) {
+  const auto rounded = [](double value) { return parse_double(fmt::format("{:.2g}", value)); };
+  return fmt::format("{:g}:{:g}", rounded(range.low), rounded(range.high));
+}
+
+std::vector<std::string> pixel_differences(const PixelInfo& one, const std::string& one_place, const PixelInfo& other,
+                                           const std::string& other_place) {
+  const bool withheld = one.contains(kWithheld) || other.contains(kWithheld);
+  std::vector<std::string> messages;
+  for (const PixelProperty& property : kPixelProperties) {
+    if (withheld ? !is_option(property.name) : property.is_substitute) continue;
+    const auto value = [&](const PixelInfo& info) {
+      return info.contains(property.name) ? info.at(property.name).c_str() : property.absent;
+    };
+    if (const char* a = value(one), *b = value(other); a && b && property.differ(a, b))
+      messages.push_back(fmt::format("{} is {} in {}, but {} in {}; {}", property.title, a, one_place, b, other_place,
+                                     property.advice));
+  }
+  return messages;
+}
+
+void warn_about_pixels(const PixelInfo& one, const std::string& one_place, const PixelInfo& other,
+                       const std::string& other_place) {
+  for (const std::string& message : pixel_differences(one, one_place, other, other_place))
+    spdlog::warn("warning: {}", message);
+}
+
+}  // namespace agon
