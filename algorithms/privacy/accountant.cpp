@@ -132,11 +132,6 @@ int64_t Accountant::affordable_steps(const Accountant& step, const PrivacyBudget
 
 double default_delta(int64_t samples) { return samples < 100'000 ? 1e-5 : 0.5 / static_cast<double>(samples); }
 
-GaussianMechanism class_count_mechanism(const PrivacyBudget& budget) {
-  // Five times the noise that would spend the whole budget costs 4% of it. More accurate counts than 10 are of no use.
-  return {1, std::max(10.0, 5 * calibrate_noise(budget.epsilon, budget.delta)), std::numbers::sqrt2};
-}
-
 double calibrate_noise(double epsilon, double delta, double sample_rate, int64_t steps, const Accountant& spent) {
   const auto suffices = [&](double noise) {
     return Accountant(spent).compose({sample_rate, noise}, steps).epsilon(delta) <= epsilon;

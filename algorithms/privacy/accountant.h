@@ -59,7 +59,4 @@ class Accountant {
 double calibrate_noise(double epsilon, double delta, double sample_rate = 1, int64_t steps = 1,
                        const Accountant& spent = {});
 
-/// Returns the mechanism with which a site that has this `budget` sends its class counts when it joins a run.
-GaussianMechanism class_count_mechanism(const PrivacyBudget& budget);
-
 }  // namespace agon

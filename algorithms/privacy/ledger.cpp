@@ -3,13 +3,10 @@
 #include <fmt/chrono.h>
 
 #include <algorithm>
-#include <cmath>
 #include <cstring>
 #include <filesystem>
 #include <nlohmann/json.hpp>
-#include <numeric>
 
-#include "algorithms/privacy/secure_random.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -69,22 +66,6 @@ std::vector<uint64_t> sample_hashes(const Dataset& data) {
   std::ranges::sort(hashes);
   hashes.erase(std::unique(hashes.begin(), hashes.end()), hashes.end());
   return hashes;
-}
-
-/// Returns the non-negative integers with the sum `total` that are about closest to `values` (Duchi et al. 2008).
-std::vector<int64_t> project_onto_simplex(const std::vector<double>& values, int64_t total) {
-  std::vector<double> sorted = values;
-  std::ranges::sort(sorted, std::greater());
-  double sum = 0, shift = -INFINITY;
-  for (size_t i = 0; i < sorted.size(); ++i)
-    shift = std::max(shift, ((sum += sorted[i]) - static_cast<double>(total)) / static_cast<double>(i + 1));
-  std::vector<int64_t> counts;
-  double exact = 0;  // rounding the running sum keeps the total
-  for (int64_t rounded = 0; const double value : values) {
-    counts.push_back(std::llround(exact += std::max(0.0, value - shift)) - rounded);
-    rounded += counts.back();
-  }
-  return counts;
 }
 
 }  // namespace
@@ -213,32 +194,6 @@ void PrivacyLedger::release_reservation() {
   if (entry >= std::ssize(ledger["releases"])) fail_damaged_ledger(path());
   ledger["releases"][entry]["steps"] = taken;
   write_ledger(path(), ledger);
-}
-
-std::vector<int64_t> PrivacyLedger::noisy_class_counts(const std::vector<std::string>& classes,
-                                                       const std::vector<int64_t>& counts) {
-  if (counts.size() < 2) return counts;  // the number of samples is public
-  const int64_t total = std::reduce(counts.begin(), counts.end());
-  const LedgerLock lock(folder_);
-  json ledger = read_ledger(path());
-  for (const json& entry : ledger["releases"])
-    if (entry.value("classes", json()) == classes) return entry.at("counts");
-  const GaussianMechanism mechanism = class_count_mechanism(budget_);
-  const Accountant before = spent();
-  if (before.affordable_steps(step(mechanism), budget_) == 0)
-    fail(ErrorCode::kUsage,
-         "{} has already spent epsilon {:.4g}, so --max-epsilon {:g} does not allow its class counts to be sent; see "
-         "the ledger {}",
-         source_, before.epsilon(budget_.delta), budget_.epsilon, folder_);
-  std::vector<double> values(counts.begin(), counts.end());
-  SecureRandom().add_noise(values, mechanism.noise_multiplier);
-  const std::vector<int64_t> noisy = project_onto_simplex(values, total);
-  json entry = ledger_entry(mechanism, "class counts", 1);
-  entry["classes"] = classes;
-  entry["counts"] = noisy;
-  ledger["releases"].push_back(entry);
-  write_ledger(path(), ledger);
-  return noisy;
 }
 
 }  // namespace agon

@@ -48,10 +48,6 @@ class PrivacyLedger {
   /// Gives back the reserved steps that were not taken.
   void release_reservation();
 
-  /// Returns `counts` [classes] with Gaussian noise, projected onto the non-negative integers with the same sum. Only
-  /// the first call for a dataset spends budget; later ones return the same numbers.
-  std::vector<int64_t> noisy_class_counts(const std::vector<std::string>& classes, const std::vector<int64_t>& counts);
-
   /// Returns the path of this version's file.
   std::string path() const { return folder_ + "/" + name_ + ".json"; }
 

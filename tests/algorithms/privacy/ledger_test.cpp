@@ -1,4 +1,4 @@
-// A site's privacy ledger: what counts as the same dataset, crashes, and noisy class counts.
+// A site's privacy ledger: what counts as the same dataset, and crashes.
 #include "algorithms/privacy/ledger.h"
 
 #include <cmath>
@@ -78,29 +78,6 @@ TEST(PrivacyLedger, RefusesDamagedFiles) {
        {"refund", with_file(R"({"paths": [], "releases": [{"sample_rate": 1, "noise_multiplier": 1, "steps": -5}]})"),
         "damaged"},
        {"no hashes", with_file(R"({"paths": [], "releases": []})"), "other.hashes is missing"}});
-}
-
-TEST(PrivacyLedger, AddsTheNoiseThatItAccountsToClassCounts) {
-  const ScratchFolder folder;
-  std::vector<std::string> classes;
-  for (int y = 0; y < 4000; ++y) classes.push_back(std::to_string(y));
-  const std::vector<int64_t> counts(classes.size(), 1000);
-  PrivacyLedger ledger(folder.path(), points(0, 10), "a", {1, 1e-5});
-  const std::vector<int64_t> noisy = ledger.noisy_class_counts(classes, counts);
-  double squares = 0;
-  for (const int64_t count : noisy) squares += std::pow(count - 1000, 2);
-  const double stddev = 5 * calibrate_noise(1, 1e-5);
-  EXPECT_NEAR(std::sqrt(squares / 4000), stddev, 0.07 * stddev);  // six standard errors
-  EXPECT_EQ(std::reduce(noisy.begin(), noisy.end()), 4'000'000);
-  EXPECT_EQ(ledger.noisy_class_counts(classes, counts), noisy);
-  EXPECT_EQ(ledger.epsilon(), Accountant(1, stddev).epsilon(1e-5));
-
-  classes.pop_back();
-  std::vector<int64_t> sparse(classes.size());
-  sparse.front() = 3;
-  sparse = ledger.noisy_class_counts(classes, sparse);
-  EXPECT_EQ(std::ranges::min(sparse), 0);
-  EXPECT_EQ(std::reduce(sparse.begin(), sparse.end()), 3);
 }
 
 }  // namespace
