@@ -7,6 +7,7 @@
 #include <unordered_set>
 
 #include "algorithms/metrics/classifier.h"
+#include "algorithms/metrics/downscale.h"
 #include "algorithms/metrics/metrics.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"
@@ -64,29 +65,6 @@ std::vector<int32_t> match_classes(const std::vector<std::string>& names, int64_
   if ((numbered || real_numbered) && std::ranges::count(matches, -1) == classes)
     for (int32_t c = 0; c < std::min(classes, real.classes()); ++c) matches[c] = c;
   return matches;
-}
-
-/// Returns `count` generator labels in the class proportions of `train`, or in equal ones if no class matches. A few
-/// of each class come first; the others are shuffled.
-std::vector<int32_t> audit_labels(const GeneratorSpec& spec, const Dataset& train, int64_t count, uint64_t seed) {
-  if (spec.classes == 0) return std::vector<int32_t>(count);
-  const std::vector<int64_t> real_counts = train.class_counts();
-  std::vector<double> fractions;
-  double total = 0;
-  for (const int32_t match : match_classes(spec.class_names, spec.classes, train))
-    total += fractions.emplace_back(match < 0 ? 0 : static_cast<double>(real_counts[match]));
-  for (double& fraction : fractions) fraction = total > 0 ? fraction / total : 1 / static_cast<double>(spec.classes);
-
-  std::vector<int32_t> labels, others;
-  for (int64_t i = 0; i < kMinSamplesPerClass * spec.classes; ++i)
-    if (fractions[i % spec.classes] > 0) labels.push_back(static_cast<int32_t>(i % spec.classes));
-  const std::vector<int64_t> parts = apportioned(count, fractions);
-  for (int32_t c = 0; c < spec.classes; ++c)
-    others.insert(others.end(), std::max<int64_t>(0, parts[c] - kMinSamplesPerClass), c);
-  HostRandom(seed, RandomStream::kLabels).shuffle(others);
-  labels.insert(labels.end(), others.begin(), others.end());
-  labels.resize(count);
-  return labels;
 }
 
 /// Generates one image per label and downscales it right away, so that large images are never all in memory.
@@ -181,12 +159,13 @@ void audit_utility(const std::shared_ptr<Device>& device, Audit& audit, const Au
   }
   const bool has_test = audit.data.test && audit.data.test->classes() > 0;
   const AuditData data = has_test ? audit.data : split_training_images(audit.data);
-  const char* const advice =
-      "Add labeled images that were not trained on, as a folder test/ beside train/ or as NAME-test.safetensors.";
+  const char* const advice = "Add labeled images that were not trained on, with --unseen.";
   if (!data.test) {
     audit.utility_note = fmt::format("There are no held-out images to test a classifier on. {}", advice);
     return;
   }
+  if (has_test && !audit.data.unknown.empty())
+    audit.notes.push_back("The generator may have seen the classifiers' test images, which can flatter the samples.");
   if (!has_test)
     audit.notes.push_back(fmt::format(
         "There are no held-out images, so the classifiers are tested on a tenth of the training images. The generator "
@@ -257,12 +236,14 @@ void audit_membership(const std::shared_ptr<Device>& device, Audit& audit, const
   const AuditRun& run = options.run;
   const auto report = stage_progress(options, "inferring membership");
   audit.privacy = run.privacy;
+  audit.membership_note = data.unknown;
+  if (!data.unknown.empty()) return;
   const auto [members, non_members] = split_by_membership(data);
   const auto all = MembershipCandidates::draw(device, members, non_members, kAuditSide, options.seed);
   if (!all) {
     audit.membership_note = fmt::format(
         "The attacks need at least {0} training images and {0} other images of the same classes. Add images that were "
-        "not trained on, as a folder test/ beside train/ or as NAME-test.safetensors.",
+        "not trained on, with --unseen.",
         MembershipCandidates::kMinImages);
     return;
   }
@@ -301,6 +282,61 @@ void audit_membership(const std::shared_ptr<Device>& device, Audit& audit, const
   });
 }
 
+/// Returns the images of `first` and then those of `second`, without labels.
+Dataset joined_images(const Dataset& first, const Dataset& second) {
+  const int64_t size = first.values_per_item(), count = first.count();
+  return in_memory(RawSplit{.name = first.name(),
+                            .count = count + second.count(),
+                            .channels = first.channels(),
+                            .height = first.height(),
+                            .width = first.width(),
+                            .image = [&](int64_t i, uint8_t* to) {
+                              std::copy_n(i < count ? first.images() + i * size : second.images() + (i - count) * size,
+                                          size, to);
+                            }});
+}
+
+void judge_memorization(Audit& audit, const AuditRun& run) {
+  const Memorization& found = audit.memorization;
+  const Verdict verdict = audit.memorization_verdict = found.verdict(/*may_be_real=*/!run.known);
+  const auto samples_are = [&](int64_t count) {
+    return fmt::format("{} of {} samples {}", count, found.matches.size(), count == 1 ? "is" : "are");
+  };
+  if (found.exact_copies > 0)
+    audit.add_reason(verdict, samples_are(found.exact_copies) + " identical to a training image.");
+  if (const int64_t altered = found.near_duplicates - found.exact_copies; altered > 0)
+    audit.add_reason(verdict, fmt::format("{} nearly identical to a training image{}.", samples_are(altered),
+                                          verdict == Verdict::kPass ? ", as are some of the real images" : ""));
+  if (verdict == Verdict::kFail && found.copies.low > found.expected.high)
+    audit.add_reason(verdict, fmt::format("{:.1f}% of the samples are unusually close to a training image, against "
+                                          "{:.1f}% of new real images.",
+                                          100 * found.copies.value, 100 * found.expected.value));
+  if (!audit.data.incomplete.empty()) audit.add_reason(Verdict::kReview, audit.data.incomplete);
+}
+
+void judge_membership(Audit& audit, const AuditRun& run) {
+  // A guarantee bounds the attacks that could not be run. Of samples from elsewhere, only copying can be asked.
+  const Verdict unmeasured = run.known && !run.privacy ? Verdict::kReview : Verdict::kPass;
+  const std::string question = "whether the samples reveal who was in the training data";
+  if (!audit.sample_attack)
+    return audit.add_reason(unmeasured, fmt::format("It was not measured {}. {}", question, audit.membership_note));
+  const auto exceeds = [&](const MembershipAttack& attack) { return run.privacy && !run.privacy->allows(attack.roc); };
+  const MembershipAttack& attack = *audit.sample_attack;
+  if (exceeds(attack) || std::ranges::any_of(audit.discriminator_attacks, exceeds, &Audit::DiscriminatorAttack::attack))
+    audit.add_reason(Verdict::kFail, "An attack succeeds more often than the recorded privacy guarantee allows.");
+  if (const bool strong = attack.roc.auc.value >= kStrongAttackAuc; attack.flagged())
+    audit.add_reason(strong ? Verdict::kFail : Verdict::kReview,
+                     fmt::format("Somebody who has a real image and the samples can tell {}better than by guessing "
+                                 "whether it was in the training data (AUC {:.2f}).",
+                                 strong ? "" : "slightly ", attack.roc.auc.value));
+  else if (attack.inconclusive())
+    audit.add_reason(unmeasured, fmt::format("There are too few unseen real images, or they differ too much from the "
+                                             "training images, to tell {}.",
+                                             question));
+  if (std::ranges::any_of(audit.discriminator_attacks, &MembershipAttack::flagged, &Audit::DiscriminatorAttack::attack))
+    audit.add_reason(Verdict::kPass, "The run's checkpoints reveal who was in the training data. Do not share them.");
+}
+
 /// Audits `samples`, which are already downscaled, and checks the first `checked` of them for memorization.
 Audit run_audit(const std::shared_ptr<Device>& device, Dataset samples, int64_t checked, const AuditData& data,
                 const AuditOptions& options) {
@@ -315,15 +351,20 @@ Audit run_audit(const std::shared_ptr<Device>& device, Dataset samples, int64_t 
     audit.notes.push_back(
         fmt::format("All images were downscaled from {} x {} to {} x {} pixels; finer detail is not audited.",
                     data.train.height(), data.train.width(), downscaler.height(), downscaler.width()));
-  audit.memorization = measure_memorization(device, audit.samples, checked, audit.data.train, audit.data.test,
+  const bool searches_test = data.test && !data.unknown.empty();
+  audit.searched = searches_test ? joined_images(audit.data.train, *audit.data.test) : audit.data.train;
+  audit.memorization = measure_memorization(device, audit.samples, checked, audit.searched,
+                                            searches_test ? std::nullopt : audit.data.test,
                                             stage_progress(options, "searching for copies"));
   if (const Memorization& found = audit.memorization; found.held_out_is_contaminated())
     audit.notes.push_back(fmt::format(
-        "{} of {} held-out images are nearly identical to training images. That inflates the accuracies, and as many "
-        "copies among the samples pass the test. Remove the duplicates from the held-out images.",
+        "{} of {} held-out images are nearly identical to training images. That inflates the accuracies; remove "
+        "the duplicates from the held-out images.",
         found.held_out_duplicates, found.held_out));
   audit_membership(device, audit, data, options);
   audit_utility(device, audit, options);
+  judge_memorization(audit, options.run);
+  judge_membership(audit, options.run);
   return audit;
 }
 
@@ -368,11 +409,14 @@ nlohmann::json utility_json(const Audit& audit) {
   return json;
 }
 
-nlohmann::json memorization_json(const Memorization& memorization) {
-  nlohmann::json json = {{"flagged", memorization.flagged},
-                         {"inconclusive", memorization.inconclusive()},
-                         {"samples", memorization.neighbors.size()},
+nlohmann::json memorization_json(const Audit& audit) {
+  const Memorization& memorization = audit.memorization;
+  nlohmann::json json = {{"verdict", name(audit.memorization_verdict)},
+                         {"samples", memorization.matches.size()},
+                         {"searched_images", audit.searched.count()},
+                         {"exact_copies", memorization.exact_copies},
                          {"near_duplicates", memorization.near_duplicates},
+                         {"real_duplicates", memorization.real_duplicates},
                          {"threshold", memorization.threshold},
                          {"held_out", memorization.held_out},
                          {"held_out_duplicates", memorization.held_out_duplicates},
@@ -420,15 +464,49 @@ std::string AuditData::worker_name(int64_t worker) const {
   return worker_names.empty() ? fmt::format("worker {}", worker) : worker_names[worker];
 }
 
+void Audit::add_reason(Verdict level, std::string text) {
+  reasons.insert(std::ranges::upper_bound(reasons, level, std::greater<>(), &Reason::verdict),
+                 {level, std::move(text)});
+  verdict = reasons.front().verdict;
+}
+
 nlohmann::json Audit::to_json() const {
-  return {{"samples", samples.count()},
+  nlohmann::json why = nlohmann::json::array(), not_measured = nlohmann::json::array();
+  for (const Reason& reason : reasons) why.push_back({{"verdict", name(reason.verdict)}, {"text", reason.text}});
+  if (!utility || !utility->synthetic) not_measured.push_back("utility");
+  if (!sample_attack) not_measured.push_back("membership");
+  return {{"verdict", name(verdict)},
+          {"reasons", why},
+          {"not_measured", not_measured},
+          {"samples", samples.count()},
           {"train_images", data.train.count()},
           {"workers", data.workers.workers()},
           {"utility", utility_json(*this)},
-          {"memorization", memorization_json(memorization)},
+          {"memorization", memorization_json(*this)},
           {"membership", membership_json(*this)},
           {"membership_note", membership_note},
           {"notes", notes}};
+}
+
+std::vector<int32_t> audit_labels(const GeneratorSpec& spec, const Dataset& train, int64_t count, uint64_t seed) {
+  if (spec.classes == 0) return std::vector<int32_t>(count);
+  const std::vector<int64_t> real_counts = train.class_counts();
+  std::vector<double> fractions;
+  double total = 0;
+  for (const int32_t match : match_classes(spec.class_names, spec.classes, train))
+    total += fractions.emplace_back(match < 0 ? 0 : static_cast<double>(real_counts[match]));
+  for (double& fraction : fractions) fraction = total > 0 ? fraction / total : 1 / static_cast<double>(spec.classes);
+
+  std::vector<int32_t> labels, others;
+  for (int64_t i = 0; i < kMinSamplesPerClass * spec.classes; ++i)
+    if (fractions[i % spec.classes] > 0) labels.push_back(static_cast<int32_t>(i % spec.classes));
+  const std::vector<int64_t> parts = apportioned(count, fractions);
+  for (int32_t c = 0; c < spec.classes; ++c)
+    others.insert(others.end(), std::max<int64_t>(0, parts[c] - kMinSamplesPerClass), c);
+  HostRandom(seed, RandomStream::kLabels).shuffle(others);
+  labels.insert(labels.end(), others.begin(), others.end());
+  labels.resize(count);
+  return labels;
 }
 
 Audit audit_samples(std::shared_ptr<Device> device, const Dataset& samples, const AuditData& data,
@@ -455,8 +533,14 @@ Audit audit_generator(std::shared_ptr<Device> device, Generator& generator, cons
       options.samples > 0 ? options.samples : std::clamp(affordable / 1000 * 1000, kMinAuditSamples, kAuditSamples);
   const Dataset samples = generate_downscaled(generator, audit_labels(spec, data.train, count, options.seed),
                                               Downscaler(data.train, kAuditSide), options);
-  Audit audit =
-      run_audit(device, samples, options.samples > 0 ? count : std::min(count, kCheckedSamples), data, options);
+  AuditOptions known = options;
+  known.run.known = true;
+  const int64_t checked = options.samples > 0 ? count : std::min(count, kCheckedSamples);
+  Audit audit = run_audit(device, samples, checked, data, known);
+  audit.add_reason(Verdict::kPass,
+                   fmt::format("{} new samples of the generator were searched for copies. Others may be "
+                               "copies, so audit the very file that you release.",
+                               checked));
   if (options.samples == 0 && count < kAuditSamples)
     audit.notes.push_back(fmt::format(
         "This generator is costly, so only {} samples were drawn. More (--samples) may raise their accuracy.", count));

@@ -26,12 +26,17 @@ struct AuditData {
   std::optional<Dataset> test;            ///< images that it has not seen
   Partition workers;                      ///< each worker's indices into `train`; no shards if unknown
   std::vector<std::string> worker_names;  ///< [workers], or empty
+  /// Says why `train` and `test` may not be the members and the non-members; empty if they are. If it is set, both are
+  /// searched for copies, and membership inference is not measured.
+  std::string unknown = {};
+  /// Says why samples may copy images that the audit does not have; empty if they cannot. Rules out Verdict::kPass.
+  std::string incomplete = {};
 
   /// Returns the name of a worker for display: "worker 3", or its site.
   std::string worker_name(int64_t worker) const;
 };
 
-/// Holds what membership inference needs from the run that trained the generator.
+/// Holds what the audit knows of the run that trained the generator.
 struct AuditRun {
   /// Holds one trained discriminator.
   struct Discriminator {
@@ -41,6 +46,7 @@ struct AuditRun {
     std::vector<float> state;
   };
 
+  bool known = false;                         ///< the samples are known to come from a generator
   std::optional<PrivacyBound> privacy;        ///< empty without differential privacy
   std::vector<Discriminator> discriminators;  ///< those to attack
   std::string note;                           ///< why there are none, or not all
@@ -77,25 +83,41 @@ struct Audit {
     MembershipAttack attack;
   };
 
-  AuditData data;   ///< as compared: downscaled to at most 64 x 64 pixels
-  Dataset samples;  ///< downscaled likewise, with their own labels
+  /// Holds a reason for the verdict.
+  struct Reason {
+    Verdict verdict;
+    std::string text;  ///< a sentence without names or paths
+  };
+
+  Verdict verdict = Verdict::kPass;  ///< the worst of `reasons`; about leaks only, not about utility
+  std::vector<Reason> reasons;       ///< worst first; those with kPass say what a pass does not cover
+  Verdict memorization_verdict = Verdict::kReview;
+
+  AuditData data;    ///< as compared: downscaled to at most 64 x 64 pixels
+  Dataset samples;   ///< downscaled likewise, with their own labels
+  Dataset searched;  ///< the real images that were searched for copies, downscaled likewise
 
   std::optional<Utility> utility;  ///< empty without labeled real images to train and test on
   std::string utility_note;        ///< why there is no Utility::synthetic and what to do; empty if there is
   std::vector<Class> classes;      ///< empty without `utility`
   int64_t test_images = 0;         ///< number of real images that the classifiers were tested on
-  Memorization memorization;       ///< its neighbors refer to `samples` and `data.train`
+  Memorization memorization;       ///< its matches refer to `samples` and `searched`
 
   std::optional<MembershipAttack> sample_attack;           ///< empty without enough non-members
   std::vector<DiscriminatorAttack> discriminator_attacks;  ///< strongest first
   std::optional<PrivacyBound> privacy;                     ///< the run's guarantee
   std::string membership_note;                             ///< why attacks are missing; empty if none is
 
-  std::vector<std::string> notes;  ///< caveats for the reader, as sentences
+  std::vector<std::string> notes;  ///< caveats for the reader, as sentences without names or paths
 
+  /// Adds a reason, and lowers the verdict to it.
+  void add_reason(Verdict level, std::string text);
   /// Returns the object that `agon audit --json` prints. It contains no images.
   nlohmann::json to_json() const;
 };
+
+/// Returns `count` labels for a generator, in the class proportions of `train` and with a few of each class.
+std::vector<int32_t> audit_labels(const GeneratorSpec& spec, const Dataset& train, int64_t count, uint64_t seed);
 
 /// Audits all of `samples`, whose classes are matched with the real ones by name. Deterministic.
 /// Throws Error(kUsage) for point data or samples of another shape, and Error(kData) for fewer than three different

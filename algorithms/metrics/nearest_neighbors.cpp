@@ -12,7 +12,7 @@ namespace {
 
 constexpr int64_t kThumbnailSide = 16;
 constexpr size_t kCandidates = 64;
-constexpr size_t kRatioRank = 10;  // tolerates nine near-duplicates of a training image
+constexpr size_t kScaleRank = 10;  // tolerates nine near-duplicates of a training image
 
 using FloatRow = Eigen::Map<Eigen::ArrayXf>;
 
@@ -80,18 +80,16 @@ NearestNeighbors::NearestNeighbors(std::shared_ptr<Device> device, const Dataset
       distinct_.push_back(i);
 }
 
-std::vector<Neighbor> NearestNeighbors::search(const Dataset& queries, std::span<const int32_t> indices,
-                                               const Callback& on_progress) const {
-  return find(queries, indices, false, on_progress);
+std::vector<Neighbor> NearestNeighbors::search(const Dataset& queries, std::span<const int32_t> indices) const {
+  return find(queries, indices, false);
 }
 
-std::vector<Neighbor> NearestNeighbors::search_leave_one_out(std::span<const int32_t> indices,
-                                                             const Callback& on_progress) const {
-  return find(train_, indices, true, on_progress);
+std::vector<Neighbor> NearestNeighbors::search_leave_one_out(std::span<const int32_t> indices) const {
+  return find(train_, indices, true);
 }
 
 std::vector<Neighbor> NearestNeighbors::find(const Dataset& queries, std::span<const int32_t> indices,
-                                             bool leave_one_out, const Callback& on_progress) const {
+                                             bool leave_one_out) const {
   constexpr size_t kGroup = 2048;  // queries per pass over the training set
   std::vector<Neighbor> neighbors;
   for (size_t first = 0; first < indices.size(); first += kGroup) {
@@ -101,7 +99,6 @@ std::vector<Neighbor> NearestNeighbors::find(const Dataset& queries, std::span<c
       if (leave_one_out) std::erase(nearest, query);
       neighbors.push_back(rerank(queries.images() + query * queries.values_per_item(), nearest));
     }
-    if (on_progress) on_progress(std::ssize(neighbors));
   }
   return neighbors;
 }
@@ -163,8 +160,8 @@ Neighbor NearestNeighbors::rerank(const uint8_t* image, const std::vector<int32_
   }
   std::ranges::sort(distances);
   const auto [distance, index] = distances.front();
-  const float scale = distances[std::min(kRatioRank, distances.size()) - 1].first;
-  return {.index = index, .distance = distance, .scale = scale, .ratio = scale > 0 ? distance / scale : 0};
+  const float scale = distances[std::min(kScaleRank, distances.size()) - 1].first;
+  return {.index = index, .distance = distance, .scale = scale};
 }
 
 }  // namespace agon

@@ -1,7 +1,6 @@
 #pragma once
 
 #include <cstdint>
-#include <functional>
 #include <memory>
 #include <span>
 #include <vector>
@@ -17,10 +16,9 @@ struct Neighbor {
   int32_t index = 0;   ///< into the training set
   float distance = 0;  ///< from 0 (equal) to 2 (inverted)
   float scale = 0;     ///< distance to the 10th nearest training image
-  float ratio = 0;     ///< `distance` divided by `scale`, in [0, 1]
 };
 
-/// Finds the nearest training images of query images.
+/// Finds the nearest training images of query images, for membership inference.
 ///
 /// The distance is the L2 distance of thumbnails of at most 16 x 16 pixels with zero mean and unit norm, minimized over
 /// shifts of the query by up to one pixel. It therefore ignores brightness and contrast, and most pixel noise. A GEMM
@@ -28,25 +26,17 @@ struct Neighbor {
 /// Training images with identical thumbnails count once.
 class NearestNeighbors {
  public:
-  /// Receives the number of queries done.
-  using Callback = std::function<void(int64_t done)>;
-
   /// Indexes the images `train`.
   NearestNeighbors(std::shared_ptr<Device> device, const Dataset& train);
 
-  /// Returns the index of the first occurrence of each distinct training image.
-  const std::vector<int32_t>& distinct() const { return distinct_; }
-
   /// Returns the neighbor of each image of `queries` at `indices`. The images must have the shape of the training set.
-  std::vector<Neighbor> search(const Dataset& queries, std::span<const int32_t> indices,
-                               const Callback& on_progress = {}) const;
-  /// Returns the neighbor among the other training images for each of `indices`. An image that is not in
-  /// distinct() finds its first occurrence.
-  std::vector<Neighbor> search_leave_one_out(std::span<const int32_t> indices, const Callback& on_progress = {}) const;
+  std::vector<Neighbor> search(const Dataset& queries, std::span<const int32_t> indices) const;
+  /// Returns the neighbor among the other training images for each of `indices`. A repeated image finds its
+  /// first occurrence.
+  std::vector<Neighbor> search_leave_one_out(std::span<const int32_t> indices) const;
 
  private:
-  std::vector<Neighbor> find(const Dataset& queries, std::span<const int32_t> indices, bool leave_one_out,
-                             const Callback& on_progress) const;
+  std::vector<Neighbor> find(const Dataset& queries, std::span<const int32_t> indices, bool leave_one_out) const;
   /// Returns the training images that are nearest to each query without shifts, [indices][at most 64].
   std::vector<std::vector<int32_t>> candidates(const Dataset& queries, std::span<const int32_t> indices) const;
   /// Returns the nearest of `candidates` to `image` [C, H, W], with shifts.

@@ -3,10 +3,12 @@
 #include <algorithm>
 #include <utility>
 
+#include "algorithms/train/provenance.h"
+
 namespace agon {
 
-OutputGenerator::OutputGenerator(TrainContext& context, const Algorithm& algorithm)
-    : context_(context), algorithm_(algorithm) {
+OutputGenerator::OutputGenerator(TrainContext& context, const Algorithm& algorithm, const DataSource& data)
+    : context_(context), algorithm_(algorithm), data_(data) {
   if (context.world().is_server()) model_.emplace(context.device(), context.gan().generator);
 }
 
@@ -59,7 +61,10 @@ void OutputGenerator::broadcast(std::vector<MixtureComponent>& components) {
 Generator& OutputGenerator::load(std::vector<MixtureComponent> components) {
   if (!context_.world().is_server()) model_.emplace(context_.device(), context_.gan().generator);
   model_->set(std::move(components));
+  model_->set_provenance(provenance());
   return *model_;
 }
+
+std::string OutputGenerator::provenance() const { return Provenance::of(context_, data_).to_json().dump(); }
 
 }  // namespace agon

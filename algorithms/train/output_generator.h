@@ -14,8 +14,8 @@ namespace agon {
 /// algorithm has mixtures, the top-ranked mixture. Rank 0 gathers the weights and holds a model for inference.
 class OutputGenerator {
  public:
-  /// Allocates the inference model on rank 0. `algorithm` must outlive this object.
-  OutputGenerator(TrainContext& context, const Algorithm& algorithm);
+  /// Allocates the inference model on rank 0. `algorithm` and `data` must outlive this object.
+  OutputGenerator(TrainContext& context, const Algorithm& algorithm, const DataSource& data);
 
   /// Returns the algorithm's generator `index` with recalibrated BatchNorm statistics, on rank 0.
   /// Collective: every rank must call it.
@@ -30,6 +30,8 @@ class OutputGenerator {
 
   /// Loads `components` into the inference model and returns it. Rank 0 only, or after broadcast().
   Generator& load(std::vector<MixtureComponent> components);
+  /// Returns GeneratorSpec::provenance for the current iteration. load() gives it to the model.
+  std::string provenance() const;
   /// Returns the inference model with the weights that were last loaded. Rank 0 only.
   Generator& model() { return *model_; }
 
@@ -41,6 +43,7 @@ class OutputGenerator {
  private:
   TrainContext& context_;
   const Algorithm& algorithm_;
+  const DataSource& data_;
   std::optional<Generator> model_;  ///< On rank 0.
   int64_t top_mixture_ = -1;
 };

@@ -73,7 +73,7 @@ struct Trainer::Impl {
         context(settings, data, std::move(ranks)),
         fingerprint(run_fingerprint(settings, context, data)),
         algorithm(make_algorithm(context)),
-        output(context, *algorithm),
+        output(context, *algorithm, data),
         membership(settings, context, *algorithm, observers, rolls_back),
         iterations(iterations_of(settings)),
         every{settings.integer("run.evaluate_every", 0), settings.integer("run.log_every", 0),
@@ -226,6 +226,7 @@ struct Trainer::Impl {
     membership.report_incidents();
     nlohmann::json state = {{"seconds_training", training_time.seconds()}, {"events", to_json(membership.events())}};
     evaluator.save_state(state);
+    state["provenance"] = output.provenance();
     checkpointer.save(state, [&] {
       Result result = gather_result();
       result.summary.interrupted = true;  // This is the result if the run never continues.
@@ -428,6 +429,7 @@ Summary Trainer::fit() {
 Generator Trainer::generator() const {
   Generator generator(impl_->context.device(), impl_->context.gan().generator);
   generator.set(impl_->output.gather());
+  generator.set_provenance(impl_->output.provenance());
   return generator;
 }
 

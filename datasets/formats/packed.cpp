@@ -147,11 +147,12 @@ Dataset read_packed(const std::string& path) {
 }
 
 void write_packed(const std::string& path, const Dataset& data, const std::string& split,
-                  const std::vector<int32_t>* subset) {
-  write_atomically(path, [&](AtomicFile& file) { write_packed(file, data, split, subset); });
+                  const std::vector<int32_t>* subset, const std::string& provenance) {
+  write_atomically(path, [&](AtomicFile& file) { write_packed(file, data, split, subset, provenance); });
 }
 
-void write_packed(AtomicFile& file, const Dataset& data, const std::string& split, const std::vector<int32_t>* subset) {
+void write_packed(AtomicFile& file, const Dataset& data, const std::string& split, const std::vector<int32_t>* subset,
+                  const std::string& provenance) {
   std::vector<int32_t> labels = data.labels();
   if (subset != nullptr && !labels.empty()) {
     labels.clear();
@@ -164,6 +165,7 @@ void write_packed(AtomicFile& file, const Dataset& data, const std::string& spli
         "sample decides where others go."));
   SafetensorsWriter writer;
   add_description(writer, data.name(), data.class_names(), notes, split, labels);
+  if (!provenance.empty()) writer.metadata("provenance", provenance);
 
   const int64_t count = subset != nullptr ? static_cast<int64_t>(subset->size()) : data.count();
   if (!data.windows().empty()) writer.metadata("units", units_of(data).to_json());

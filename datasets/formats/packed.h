@@ -25,12 +25,13 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
 RawSplit unpacked(const Dataset& data);
 
 /// Writes a dataset atomically in the packed format; with `subset`, only those samples, in that order. `split` is a
-/// description such as "train". Throws Error(kRun) on failure.
+/// description such as "train", and `provenance` that of the generator of synthetic samples. Throws Error(kRun) on
+/// failure.
 void write_packed(const std::string& path, const Dataset& data, const std::string& split,
-                  const std::vector<int32_t>* subset = nullptr);
+                  const std::vector<int32_t>* subset = nullptr, const std::string& provenance = "");
 /// Writes a dataset into an open file, which the caller commits.
 void write_packed(AtomicFile& file, const Dataset& data, const std::string& split,
-                  const std::vector<int32_t>* subset = nullptr);
+                  const std::vector<int32_t>* subset = nullptr, const std::string& provenance = "");
 /// Decodes and writes a split block by block, so it need not fit into memory.
 void write_packed(AtomicFile& file, const RawSplit& data, const std::string& split);
 

@@ -103,6 +103,10 @@ std::string OnnxGraph::as_image(const std::string& vector, const std::string& pr
   return node("Unsqueeze", {vector, constant(prefix + "sides", {2, 3})});
 }
 
+void OnnxGraph::metadata(const std::string& key, const std::string& value) {
+  metadata_ += Message().bytes(14, Message().bytes(1, key).bytes(2, value).text()).text();
+}
+
 void OnnxGraph::write(const std::string& path, const std::string& result, const std::vector<int64_t>& shape) {
   for (const auto& [name, sides, values] : constants_)
     if (used_.contains(name))
@@ -112,11 +116,12 @@ void OnnxGraph::write(const std::string& path, const std::string& result, const 
                             Message().bytes(12, value_info("image", shape, kFloats)).text();
   constexpr int64_t kFormat = 8, kOperators = 17;  // versions: onnx 1.12 and everything newer reads them
   write_atomically(path, Message()
-                             .number(1, kFormat)
-                             .bytes(2, "agon")
-                             .bytes(7, body_ + graph)
-                             .bytes(8, Message().bytes(1, "").number(2, kOperators).text())
-                             .text());
+                                 .number(1, kFormat)
+                                 .bytes(2, "agon")
+                                 .bytes(7, body_ + graph)
+                                 .bytes(8, Message().bytes(1, "").number(2, kOperators).text())
+                                 .text() +
+                             metadata_);
 }
 
 }  // namespace agon

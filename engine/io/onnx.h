@@ -31,6 +31,8 @@ class OnnxGraph {
   std::string as_vector(const std::string& image) { return node("Flatten", {image}); }
   /// Returns the values of a float32 initializer. Throws Error(kRun) if there is none of that name.
   std::span<const float> values(const std::string& constant) const;
+  /// Adds an entry to the model's metadata_props.
+  void metadata(const std::string& key, const std::string& value);
 
   /// Writes the model atomically, with the value `result` [n, shape...] as its output "image". Throws Error(kRun) on
   /// failure.
@@ -46,6 +48,7 @@ class OnnxGraph {
   std::set<std::string> used_;  // inputs of nodes
   std::string body_;            // serialized nodes and initializers
   std::string inputs_;
+  std::string metadata_;
   int64_t nodes_ = 0;
 };
 

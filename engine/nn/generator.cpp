@@ -98,6 +98,7 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
   spec.classes = metadata_integer(file, "classes", 0, 1 << 24);
   spec.layers = file.metadata("layers");
   spec.class_names = file.names("class_names");
+  spec.provenance = file.metadata("provenance");
   try {
     const auto layers = parse_layers(file.metadata_json("layers"), "generator", 1 + spec.classes);
     spec.network = std::make_shared<Network>("generator", Shape{1, 1, spec.latent}, layers);
@@ -149,6 +150,7 @@ void Generator::save_onnx(const std::string& path) const {
                                           generated});
     before += weight;
   }
+  if (!spec_.provenance.empty()) graph.metadata("provenance", spec_.provenance);
   graph.write(path, image,
               shape.flat() ? std::vector<int64_t>{shape.channels}
                            : std::vector<int64_t>{shape.channels, shape.height, shape.width});
@@ -162,6 +164,7 @@ void Generator::save(const std::string& path) const {
   writer.metadata("classes", std::to_string(spec_.classes));
   writer.metadata("class_names", json_text(spec_.class_names));
   if (!spec_.units.empty()) writer.metadata("units", spec_.units.to_json());
+  if (!spec_.provenance.empty()) writer.metadata("provenance", spec_.provenance);
   std::vector<double> mixture_weights;
   std::vector<TorchArray> arrays;
   for (size_t i = 0; i < mixture_.size(); ++i) {

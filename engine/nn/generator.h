@@ -21,6 +21,7 @@ struct GeneratorSpec {
   Shape sample;                            ///< shape of one generated sample
   std::vector<double> label_weights;       ///< [classes], relative frequency of labels in training; empty: uniform
   SampleUnits units;                       ///< of the float arrays that it was trained on; empty for images
+  std::string provenance = {};             ///< JSON: its privacy guarantee and its training data; empty if unknown
 };
 
 /// Describes a mixture of a run's generators: a sample comes from members[i] with probability weights[i].
@@ -57,6 +58,8 @@ class Generator {
   Device& device() const { return *device_; }
   /// Returns the number of generators in the mixture, 1 for a single generator.
   int64_t members() const { return std::ssize(mixture_); }
+  /// Replaces GeneratorSpec::provenance, which save() and save_onnx() store as the metadata entry "provenance".
+  void set_provenance(std::string json) { spec_.provenance = std::move(json); }
   /// Replaces the weights. Throws Error(kData) if the sizes are wrong.
   void set(const GeneratorWeights& weights);
   /// Replaces the weights by a non-empty mixture, whose mixture weights must be non-negative and not all zero.

@@ -1,5 +1,6 @@
 // Entry point of `agon`: sets up the process, runs a command from commands/, and turns errors into exit codes
-// (0 success, 2 invalid usage or configuration, 3 invalid or missing data, 4 the run failed).
+// (0 success, 2 invalid usage or configuration, 3 invalid or missing data, 4 the run failed, 5 an audit reached
+// --fail-on).
 #include <fcntl.h>
 #include <spdlog/sinks/stdout_color_sinks.h>
 #include <spdlog/spdlog.h>

@@ -25,6 +25,7 @@
 #include "tools/agon/commands/program.h"
 #include "tools/agon/commands/sample.h"
 #include "tools/agon/common/format.h"
+#include "tools/agon/common/sample_files.h"
 #include "tools/agon/common/sources.h"
 
 namespace nb = nanobind;
@@ -167,6 +168,13 @@ std::vector<std::string> class_names(Session& session, const nb::bytes& path) {
                   [file = text_of(path)] { return names_of_classes(open_generator(open_device("cpu"), file).spec()); });
 }
 
+std::string provenance(const nb::bytes& path) {
+  return released(nullptr, [file = text_of(path)] {
+    const std::optional<Provenance> found = Provenance::parse(stored_provenance(file), file);
+    return json_text(found ? found->to_json() : nlohmann::json());
+  });
+}
+
 nb::tuple sample(Session& session, const nb::bytes& path, int64_t count, const std::vector<std::string>& choices,
                  uint64_t seed, const std::string& device) {
   std::vector<int32_t> labels;
@@ -223,6 +231,7 @@ NB_MODULE(_core, module) {
   module.def("flags", flags_of);
   module.def("keys", keys);
   module.def("has_preset", [](const std::string& name) { return agon::has_preset(name); });
+  module.def("provenance", provenance);
   module.def("read_run", read_run_json);
   module.def("stop_with_parent", [] { prctl(PR_SET_PDEATHSIG, SIGTERM); });
   nb::class_<Session>(module, "Session")

@@ -24,6 +24,7 @@
 #include "tools/agon/commands/site_options.h"
 #include "tools/agon/common/format.h"
 #include "tools/agon/common/progress.h"
+#include "tools/agon/common/sample_files.h"
 #include "tools/agon/common/site_policy.h"
 #include "tools/agon/common/sources.h"
 #include "tools/agon/common/training.h"
@@ -387,6 +388,7 @@ class SiteSession {
         "disk", arguments_.limits.disk,
         [folder, logs = arguments_.out] { return folder_bytes(folder) + audit_log_bytes(logs); }, log());
     consent_.save(folder);
+    write_site_note(folder, own_);
     Trainer trainer(run.settings, run.data, response.processes);
     trainer.set_checkpoint_folder(folder);
     if (response.iteration >= 0)

@@ -146,7 +146,8 @@ void add_commands(CLI::App& program) {
       "  agon train md-gan-ring-mlp                        train on built-in 2D data\n"
       "  agon train md-gan-mnist-mlp --data mnist/         train MD-GAN on MNIST with ten workers\n"
       "  agon report runs/md-gan-mnist-mlp-1 --out r.html  plot its curves, samples and traffic\n"
-      "Exit codes: 0 success, 2 invalid usage or configuration, 3 invalid or missing data, 4 the run failed.");
+      "Exit codes: 0 success, 2 invalid usage or configuration, 3 invalid or missing data, 4 the run failed, 5 an "
+      "audit reached --fail-on.");
 }
 
 }  // namespace

@@ -10,6 +10,7 @@
 #include <nlohmann/json.hpp>
 #include <numeric>
 
+#include "algorithms/train/provenance.h"
 #include "algorithms/train/run_folder.h"
 #include "algorithms/train/sample_writer.h"
 #include "datasets/arrays/npz.h"
@@ -18,6 +19,7 @@
 #include "datasets/folders/folder.h"
 #include "datasets/formats/packed.h"
 #include "datasets/image/image.h"
+#include "datasets/image/png_text.h"
 #include "datasets/image/scatter_plot.h"
 #include "engine/io/files.h"
 #include "engine/random.h"
@@ -48,33 +50,53 @@ std::vector<uint8_t> to_rgb(const std::vector<uint8_t>& images) {
   return color;
 }
 
+/// Returns the text of the entry "privacy" of a PNG file: the generator's guarantee as JSON, "none" or "unknown".
+std::string privacy_text(const GeneratorSpec& spec) {
+  const std::optional<Provenance> provenance = Provenance::parse(spec.provenance, "the generator");
+  if (!provenance) return "unknown";
+  const nlohmann::json privacy = provenance->to_json().at("privacy");
+  return privacy.is_null() ? "none" : privacy.dump(-1, ' ', /*ensure_ascii=*/true);
+}
+
+void write_grid(const std::string& path, const Image& grid, const GeneratorSpec& spec) {
+  write_atomically(path, with_png_text(encode_png(grid.pixels.data(), grid.height, grid.width, grid.channels),
+                                       "privacy", privacy_text(spec)));
+}
+
 /// Writes one PNG per image, for clean-fid, pytorch-fid and torch-fidelity, and their labels as StyleGAN's
 /// dataset.json. The files appear only when all are written.
 void write_folder(const std::string& folder, const std::vector<uint8_t>& images, const GeneratorSpec& spec,
                   const std::vector<int32_t>& labels) {
   const Shape& shape = spec.sample;
   const int64_t count = std::ssize(labels);
+  const std::string privacy = privacy_text(spec);
   AtomicFileGroup draft(folder);
   nlohmann::json rows = nlohmann::json::array();
   auto last_progress = std::chrono::steady_clock::now();
   for (int64_t i = 0; i < count; ++i) {
     const std::string file = fmt::format("{:07}.png", i);
     rows.push_back(nlohmann::json::array({file, labels[i]}));
-    draft.write(file, encode_png(images.data() + i * shape.size(), shape.height, shape.width, shape.channels));
+    const uint8_t* image = images.data() + i * shape.size();
+    draft.write(file, with_png_text(encode_png(image, shape.height, shape.width, shape.channels), "privacy", privacy));
     if (const auto now = std::chrono::steady_clock::now(); now - last_progress > std::chrono::seconds(5)) {
       print_stderr("agon: {} of {} images\n", format_count(i + 1), format_count(count));
       last_progress = now;
     }
   }
-  if (spec.classes > 0)
-    draft.write("dataset.json", json_text({{"labels", rows}, {"class_names", names_of_classes(spec)}}));
+  nlohmann::json table = {{"labels", nullptr}, {"provenance", spec.provenance}};
+  if (spec.classes > 0) table.update({{"labels", rows}, {"class_names", names_of_classes(spec)}});
+  draft.write("dataset.json", json_text(table));
   draft.commit();
 }
 
 /// Writes samples as an .npy file, or as `arr_0` of an .npz file that also has their labels as `arr_1`.
 void write_numpy(const std::string& path, NumpyArray samples, const GeneratorSpec& spec,
                  const std::vector<int32_t>& labels) {
-  if (path.ends_with(".npy")) return write_npy(path, samples);
+  if (path.ends_with(".npy")) {
+    if (privacy_text(spec).starts_with('{'))
+      print_stderr("agon: an .npy file cannot record the samples' epsilon; an .npz file does\n");
+    return write_npy(path, samples);
+  }
   samples.name = "arr_0";
   std::vector<NumpyArray> arrays{samples};
   if (spec.classes > 0) arrays.push_back({"arr_1", "<i4", {std::ssize(labels)}, std::as_bytes(std::span(labels))});
@@ -84,20 +106,54 @@ void write_numpy(const std::string& path, NumpyArray samples, const GeneratorSpe
                       fmt::format("<U{}", std::ssize(names) / spec.classes),
                       {spec.classes},
                       std::as_bytes(std::span(names))});
+  const std::u32string provenance = numpy_strings({spec.provenance});
+  if (!spec.provenance.empty())
+    arrays.push_back({"provenance", fmt::format("<U{}", provenance.size()), {1}, std::as_bytes(std::span(provenance))});
   write_npz(path, arrays);
+}
+
+/// Writes `images` [labels, H, W, C] in the format that the end of `path` selects.
+void write_images(const std::string& path, const std::vector<uint8_t>& images, const GeneratorSpec& spec,
+                  const std::vector<int32_t>& labels, const std::string& name, const GridOptions& grid) {
+  const Shape& shape = spec.sample;
+  const int64_t count = std::ssize(labels);
+  if (path.ends_with(".png"))
+    return write_grid(path, make_grid(images.data(), count, shape.height, shape.width, shape.channels, grid), spec);
+  if (path.ends_with('/')) return write_folder(path, images, spec, labels);
+  if (!path.ends_with(".safetensors")) {
+    const bool replicate = path.ends_with(".npz") && shape.channels == 1;
+    const std::vector<uint8_t> rgb = replicate ? to_rgb(images) : std::vector<uint8_t>();
+    return write_numpy(path,
+                       {.type = "|u1",
+                        .shape = {count, shape.height, shape.width, replicate ? 3 : shape.channels},
+                        .elements = std::as_bytes(std::span(replicate ? rgb : images))},
+                       spec, labels);
+  }
+  const std::vector<uint8_t> planar = channels_first(images, shape);
+  write_packed(path,
+               Dataset({.name = name,
+                        .count = count,
+                        .channels = shape.channels,
+                        .height = shape.height,
+                        .width = shape.width,
+                        .images = planar.data(),
+                        .labels = spec.classes > 0 ? labels : std::vector<int32_t>(),
+                        .class_names = spec.class_names}),
+               "generated", nullptr, spec.provenance);
 }
 
 /// Writes float samples in the units and the shape of the training data, or plots them.
 void write_floats(const std::string& path, const Dataset& samples, const GeneratorSpec& spec, const GridOptions& grid) {
-  if (path.ends_with(".safetensors")) return write_packed(path, samples, "generated");
+  if (path.ends_with(".safetensors")) return write_packed(path, samples, "generated", nullptr, spec.provenance);
   if (path.ends_with(".png") && samples.is_points())
-    return write_png(path, scatter_plot(plane_coordinates(samples, samples.count()), Dataset()));
+    return write_grid(path, scatter_plot(plane_coordinates(samples, samples.count()), Dataset()), spec);
   if (path.ends_with(".png")) {
     std::vector<int32_t> all(samples.count());
     std::iota(all.begin(), all.end(), 0);
     const Dataset plots = plot_samples(samples, all);
-    return write_png(
-        path, make_grid_planar(plots.images(), plots.count(), plots.channels(), plots.height(), plots.width(), grid));
+    return write_grid(
+        path, make_grid_planar(plots.images(), plots.count(), plots.channels(), plots.height(), plots.width(), grid),
+        spec);
   }
   std::vector<int64_t> shape = spec.units.empty() ? std::vector{samples.channels()} : spec.units.shape;
   shape.insert(shape.begin(), samples.count());
@@ -155,34 +211,28 @@ void sample(const SampleArguments& arguments) {
   if (is_float && extension != "/")
     return write_floats(arguments.out, generate_floats(generator, labels, arguments.seed, name), spec, grid);
 
-  const std::vector<uint8_t> images = generator.images(labels, arguments.seed, RandomStream::kSampling, 0);
-  if (extension == ".png")
-    return write_png(arguments.out,
-                     make_grid(images.data(), arguments.count, shape.height, shape.width, shape.channels, grid));
-  if (extension == "/") return write_folder(arguments.out, images, spec, labels);
-  if (extension != ".safetensors") {
-    const bool replicate = extension == ".npz" && shape.channels == 1;
-    const std::vector<uint8_t> rgb = replicate ? to_rgb(images) : std::vector<uint8_t>();
-    return write_numpy(arguments.out,
-                       {.type = "|u1",
-                        .shape = {arguments.count, shape.height, shape.width, replicate ? 3 : shape.channels},
-                        .elements = std::as_bytes(std::span(replicate ? rgb : images))},
-                       spec, labels);
-  }
-  const std::vector<uint8_t> planar = channels_first(images, shape);
-  write_packed(arguments.out,
-               Dataset({.name = name,
-                        .count = arguments.count,
-                        .channels = shape.channels,
-                        .height = shape.height,
-                        .width = shape.width,
-                        .images = planar.data(),
-                        .labels = spec.classes > 0 ? labels : std::vector<int32_t>(),
-                        .class_names = spec.class_names}),
-               "generated");
+  write_images(arguments.out, generator.images(labels, arguments.seed, RandomStream::kSampling, 0), spec, labels, name,
+               grid);
 }
 
 }  // namespace
+
+void write_samples(const std::string& path, const Dataset& samples, const std::string& provenance) {
+  const GeneratorSpec spec{.classes = samples.classes(),
+                           .class_names = samples.class_names(),
+                           .sample = {samples.height(), samples.width(), samples.channels()},
+                           .units = units_of(samples),
+                           .provenance = provenance};
+  if (samples.is_float()) return write_floats(path, samples, spec, {});
+  const int64_t size = samples.values_per_item(), channels = samples.channels();
+  std::vector<uint8_t> images(samples.count() * size);
+  const uint8_t* from = samples.images();
+  for (int64_t first = 0; first < std::ssize(images); first += size)
+    for (int64_t c = 0; c < channels; ++c)
+      for (int64_t p = c; p < size; p += channels) images[first + p] = *from++;
+  write_images(path, images, spec, spec.classes > 0 ? samples.labels() : std::vector<int32_t>(samples.count()),
+               samples.name(), {});
+}
 
 void check_sample_count(int64_t count) {
   if (count < 1 || count > kMaxSamples)

@@ -1,13 +1,18 @@
-// The parts of `agon sample` that the Python module shares.
+// The parts of `agon sample` that the Python module and `agon audit` share.
 #pragma once
 
 #include <cstdint>
 #include <string>
 #include <vector>
 
+#include "datasets/dataset.h"
 #include "engine/nn/generator.h"
 
 namespace agon::cli {
+
+/// Writes `samples` with their `provenance` as `agon sample` does, to a .safetensors or .npz file or, unless they are
+/// floats, to a folder whose `path` ends in "/". Throws Error(kRun) on failure.
+void write_samples(const std::string& path, const Dataset& samples, const std::string& provenance);
 
 /// Throws Error(kUsage) unless `count` samples may be generated at once.
 void check_sample_count(int64_t count);

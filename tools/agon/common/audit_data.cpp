@@ -1,9 +1,7 @@
 #include "tools/agon/common/audit_data.h"
 
-#include <spdlog/spdlog.h>
 #include <algorithm>
 #include <filesystem>
-#include <nlohmann/json.hpp>
 #include <string_view>
 #include <unordered_set>
 
@@ -14,10 +12,11 @@
 #include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"
 #include "datasets/held_out.h"
-#include "datasets/partition/shards.h"
 #include "datasets/sites.h"
+#include "engine/io/checksum.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
+#include "tools/agon/common/sample_files.h"
 #include "tools/agon/common/samples.h"
 #include "tools/agon/common/session.h"
 #include "tools/agon/common/sources.h"
@@ -66,28 +65,58 @@ std::string only_dataset(const std::string& path) {
   return found;
 }
 
-/// Opens the data of one site as `agon join` does. `run_sites` describes the sites of the run, if they are known.
-AuditSource site_data(const std::string& name, const std::vector<DatasetMetadata>& run_sites, ReadOptions options) {
+/// Describes the data of each worker of `sites`, which must all be in this process.
+std::vector<Provenance::Part> parts_of(const Sites& sites) {
+  std::vector<Provenance::Part> parts;
+  for (size_t n = 0; n < sites.all().checksums.size(); ++n)
+    parts.push_back({std::ssize(sites.partition().shards[n]), checksum_text(sites.all().checksums[n])});
+  return parts;
+}
+
+/// Opens the data of one site as `agon join` does.
+AuditSource site_data(const std::string& name, ReadOptions options) {
   options.data_dependent = false;
   const std::string path = require_data_path(name);
   const Site site = load_site(path, "", options);
-  AuditSource source{.data = pooled_data(Sites({site})), .name = name};
+  const Sites sites({site});
+  AuditSource source{.data = pooled_data(sites), .name = name, .parts = parts_of(sites)};
   if (site.data.size() == 1) source.data.test = load_data(only_dataset(path), /*seed=*/1, options).test;
-
-  const auto own = std::ranges::find_if(run_sites, [&](const DatasetMetadata& other) {
-    // A site with --max-epsilon withholds its checksum.
-    return other.checksum ? other.checksum == site.metadata.checksum
-                          : sizes_of(other.workers) == sizes_of(site.metadata.workers);
-  });
-  if (!run_sites.empty() && own == run_sites.end())
-    source.notes.push_back(fmt::format(
-        "No site of this run trained on exactly {}. Copies are found only among the images given with --data.", name));
-  else if (run_sites.size() > 1)
-    source.notes.push_back(fmt::format(
-        "This audit covers only {}, one of {} sites: \"real images\" is what this site reaches alone, and copies of "
-        "other sites' images are not found. Every site must run its own audit.",
-        own->checksum ? own->site : name, run_sites.size()));
   return source;
+}
+
+AuditSource single_dataset(const DataSource& data, const std::string& name) {
+  return {.data = {.train = data.train, .test = data.test}, .name = name, .parts = {Provenance::Part::of(data.train)}};
+}
+
+/// Returns true if each of `given` is another one of `trained`.
+bool are_among(const std::vector<Provenance::Part>& given, std::vector<Provenance::Part> trained) {
+  for (const Provenance::Part& part : given) {
+    const auto found = std::ranges::find_if(trained, [&](const Provenance::Part& one) { return one.fits(part); });
+    if (found == trained.end()) return false;
+    trained.erase(found);
+  }
+  return true;
+}
+
+/// Opens the data of a generator or of samples that are not in a run folder.
+AuditSource data_without_run(const std::optional<Provenance>& provenance, const std::string& path,
+                             const ReadOptions& options) {
+  if (path == kSessionData) return single_dataset(open_dataset(path, options), path);
+  const std::string found = require_data_path(path);
+  if (provenance && provenance->sites > 0) {
+    // With data.site_column, the sites were parts of one dataset.
+    if (options.site_column.empty()) return site_data(path, options);
+    const DataSource data = load_with_test(found, /*seed=*/1, options);
+    AuditSource source = single_dataset(data, path);
+    if (data.sites) source.parts = parts_of(*data.sites);
+    return source;
+  }
+  if (only_dataset(found) != found) return site_data(path, options);
+  if (provenance && provenance->test_split)
+    if (AuditSource split = single_dataset(load_with_test(found, /*seed=*/1, options), path);
+        are_among(split.parts, provenance->data))
+      return split;
+  return single_dataset(load_data(found, /*seed=*/1, options), path);
 }
 
 /// Opens the data of a run with data.sites. `path` or data.path supplies the held-out images, as in training.
@@ -100,49 +129,37 @@ AuditSource all_sites_data(const Settings& settings, const std::string& path) {
           : open_dataset(path, data_options(settings), static_cast<uint64_t>(settings.integer("run.seed", 0)));
   const DataSource all =
       sites_data_source(open_sites(folder, data_options(settings)), eval_data ? &*eval_data : nullptr);
-  AuditSource source{.data = pooled_data(*all.sites), .name = folder};
+  AuditSource source{.data = pooled_data(*all.sites), .name = folder, .parts = parts_of(*all.sites)};
   if (all.test && !mostly_contained(*all.test, source.data.train)) source.data.test = all.test;
   if (!source.data.test) source.notes.push_back("With data.sites, the held-out images come from --data or data.path.");
   return source;
 }
 
-/// Returns false if the run's own data are available and differ from `train`.
-bool was_trained_on(const Settings& settings, const std::string& path, const Dataset& train) {
-  const std::string own = settings.text("data.path");
-  std::error_code ignored;
-  if (path.empty() || path == own || fs::equivalent(path, own, ignored)) return true;
-  const std::optional<DataSource> data = evaluation_data(settings);
-  return !data || data->train.checksum() == train.checksum();
-}
-
-/// Notes if the newest checkpoint of `run`, which was trained on arrays, was made for other images than `source`.
-void check_same_arrays(const std::string& run, AuditSource& source) {
+/// Returns false if the newest checkpoint of `run`, which partitioned one dataset, was made for other data than
+/// `train`, and nullopt if there is no intact checkpoint.
+std::optional<bool> checkpoint_fits(const std::string& run, const Provenance::Part& train) {
   const std::vector<std::string> checkpoints = list_checkpoints(RunFolder::checkpoint_folder(run));
-  if (checkpoints.empty()) return;
+  if (checkpoints.empty()) return std::nullopt;
   try {
-    const std::string fingerprint = SafetensorsFile::open(checkpoints.back()).metadata(checkpoint_format::kFingerprint);
-    if (fingerprint.ends_with(fmt::format("{:016x}", source.data.train.checksum()))) return;
+    return SafetensorsFile::open(checkpoints.back())
+        .metadata(checkpoint_format::kFingerprint)
+        .ends_with(train.checksum);
   } catch (const Error&) {
-    return;  // The attack on the discriminators reports a damaged checkpoint.
+    return std::nullopt;  // The attack on the discriminators reports a damaged checkpoint.
   }
-  source.notes.push_back(
-      "These are not the arrays that the run was trained on, so the audit can miss copies and membership; pass the "
-      "same images, labels and eval_data as to train().");
-  spdlog::warn(source.notes.back());
 }
 
 /// Opens the data of a run that partitioned one dataset over its workers.
-AuditSource partitioned_data(const Settings& settings, const std::string& path, ReadOptions options) {
+AuditSource partitioned_data(const Settings& settings, const Provenance& provenance, const std::string& path,
+                             ReadOptions options) {
   options.data_dependent = data_options(settings).data_dependent;
   const std::string name = path.empty() ? settings.text("data.path") : path;
   const DataSource data = open_dataset(name, options, static_cast<uint64_t>(settings.integer("run.seed", 0)));
   const Dataset& train = data.train;
-  AuditSource source{.data = {.train = train, .test = data.test}, .name = name};
-  if (!was_trained_on(settings, path, train))
-    source.notes.push_back(
-        fmt::format("The run was trained on {}, which differs from {}. Copies are found only among the latter.",
-                    settings.text("data.path"), name));
-  else if (data.sites)  // from data.site_column
+  AuditSource source = single_dataset(data, name);
+  if (data.sites) source.parts = parts_of(*data.sites);  // from data.site_column
+  if (!are_among(source.parts, provenance.data)) return source;
+  if (data.sites)
     source.data = pooled_data(*data.sites), source.data.test = data.test;
   else if (const int64_t workers = settings.integer("world.workers");
            workers > 1 || settings.text("data.partition") == "diet")
@@ -150,43 +167,78 @@ AuditSource partitioned_data(const Settings& settings, const std::string& path, 
   return source;
 }
 
+/// Compares `real` with what the generator was trained on, and records what the audit therefore cannot know. `folder`
+/// holds the generator, and `run` is that folder if it is a run's.
+void check_provenance(AuditSource& real, const Provenance& provenance, const std::string& folder,
+                      const std::string& run, bool has_unseen) {
+  // A private generator has no checksums, but a site's note and a run's checkpoint do.
+  const std::vector<Provenance::Part> noted = read_site_note(folder);
+  const std::optional<bool> fits = !noted.empty()                          ? are_among(real.parts, noted)
+                                   : !run.empty() && provenance.sites == 0 ? checkpoint_fits(run, real.parts.front())
+                                                                           : std::optional<bool>();
+  AuditData& data = real.data;
+  if (!are_among(real.parts, provenance.data) || fits == false) {
+    data.unknown = "It is not known which of these images were trained on.";
+    data.incomplete =
+        "The real images are not exactly those that the generator was trained on, so copies of others would not be "
+        "found. Audit with the unchanged training data, read with the same options.";
+    return;
+  }
+  if (!fits && provenance.data.front().checksum.empty())
+    real.notes.push_back(
+        "A private generator holds no checksum of its data. These images are taken to be the training images because "
+        "their number is the same.");
+  if (!provenance.all_used && data.workers.workers() == 0)
+    data.unknown = "Only some of these images were trained on, and only the run folder tells which.";
+  if (!provenance.pretrained) return;
+  data.incomplete =
+      "Training began with the weights of another model. Copies of the images that it was trained on would not be "
+      "found, so audit these samples against those images too.";
+  if (!has_unseen)
+    data.unknown = "The initial weights may have been trained on the held-out images; pass other images with --unseen.";
+}
+
 }  // namespace
 
 std::string run_folder_of(const std::string& source) {
-  if (fs::is_directory(source)) return fs::exists(fs::path(source) / "config.toml") ? source : "";
-  if (!is_generator_file(source)) return "";
-  fs::path folder = fs::absolute(source).parent_path();
-  if (folder.filename() == "checkpoints") folder = folder.parent_path();
-  return fs::exists(folder / "config.toml") ? folder.string() : "";
+  fs::path folder = source;
+  if (!fs::is_directory(source)) {
+    if (!is_generator_file(source)) return "";
+    folder = fs::absolute(source).parent_path();
+    if (folder.filename() == "checkpoints") folder = folder.parent_path();
+  }
+  // A site's folder has the run's settings too, but they describe the server's data.
+  return fs::exists(folder / "config.toml") && read_site_note(folder).empty() ? folder.string() : "";
 }
 
-AuditSource open_audit_data(const std::string& source, const std::string& path, bool at_site,
+AuditSource open_audit_data(const std::string& source, const std::optional<Provenance>& provenance,
+                            const std::string& path, const std::string& unseen,
                             const std::vector<std::string>& reading) {
   const std::string run = run_folder_of(source);
-  std::vector<DatasetMetadata> run_sites;
-  if (const std::string text = run.empty() ? "" : RunFolder::sites_of(run); !text.empty())
-    for (const nlohmann::json& site : nlohmann::json::parse(text, nullptr, /*allow_exceptions=*/false))
-      run_sites.push_back(DatasetMetadata::from_json(site.is_string() ? site.get<std::string>() : ""));
-  at_site |= !run_sites.empty();
-  if (path.empty() && (run.empty() || at_site))
+  const bool was_served = !run.empty() && !RunFolder::sites_of(run).empty();
+  if (path.empty() && (run.empty() || was_served))
     fail(ErrorCode::kUsage, "{}; pass the images that {} trained on with --data",
-         at_site ? "the training images stay at the sites" : source + " is not part of a run folder",
-         at_site ? "this site" : "the generator was");
-  const bool is_generator = is_generator_file(source) || is_generator_file(source + "/generator.safetensors");
+         was_served ? "the training images stay at the sites" : source + " is not part of a run folder",
+         was_served ? "this site" : "the generator was");
   const ReadOptions options = data_options(read_like_run(run, path, reading));
-  if (at_site || (run.empty() && is_generator)) return site_data(path, run_sites, options);
-  if (run.empty()) {
-    const DataSource data = open_dataset(path, options);
-    return {.data = {.train = data.train, .test = data.test}, .name = path};
+  AuditSource real = [&] {
+    if (run.empty() || was_served) return data_without_run(provenance, path, options);
+    const Settings settings = settings_of_run(run, reading);
+    const std::string sites = settings.text("data.sites");
+    if (sites.empty()) return partitioned_data(settings, provenance.value_or(Provenance()), path, options);
+    return path.empty() || fs::exists(sites) ? all_sites_data(settings, path) : site_data(path, options);
+  }();
+  if (!unseen.empty()) {
+    ReadOptions like = options;
+    like.labels = like.group_column = like.site_column = "";  // These describe the files of the training data.
+    real.data.test = load_data(require_data_path(unseen), /*seed=*/1, like).train;
   }
-  const Settings settings = settings_of_run(run, reading);
-  const std::string sites = settings.text("data.sites");
-  if (sites.empty()) {
-    AuditSource data = partitioned_data(settings, path, options);
-    if (settings.text("data.path") == kSessionData) check_same_arrays(run, data);
-    return data;
-  }
-  return path.empty() || fs::exists(sites) ? all_sites_data(settings, path) : site_data(path, {}, options);
+  if (provenance)
+    check_provenance(real, *provenance, fs::is_directory(source) ? source : fs::absolute(source).parent_path().string(),
+                     run, !unseen.empty());
+  else if (holds_generator(source))
+    real.data.unknown = real.data.incomplete = "The generator does not record which images it was trained on.";
+  return real;
 }
 
 }  // namespace agon::cli

@@ -136,8 +136,6 @@ AuditRun open_audit_run(const std::string& source, const AuditData& data, int64_
   };
   try {
     const nlohmann::json summary = nlohmann::json::parse(read_text(folder + "/summary.json"));
-    if (const nlohmann::json spent = summary.value("privacy", nlohmann::json()); spent.is_object())
-      run.privacy = {spent.at("epsilon").get<double>(), spent.at("delta").get<double>()};
     const std::string checkpoint = audited_checkpoint(source, folder);
     if (checkpoint.empty()) fail(ErrorCode::kData, "{} has no checkpoint", folder);
     load_discriminators(run, checkpoint, folder, summary, data, max_discriminators);

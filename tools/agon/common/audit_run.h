@@ -8,7 +8,7 @@
 
 namespace agon::cli {
 
-/// Returns the privacy guarantee and the discriminators of the run that `source` belongs to, if any. The discriminators
+/// Returns the discriminators of the run that `source` belongs to, if any. The discriminators
 /// come from `source` if it is a checkpoint, and else from the newest one: the server's, then those of the workers with
 /// the smallest shards in `data`, at most `max_discriminators` in all. If some or all are missing or unreadable,
 /// AuditRun::note says why.

@@ -63,7 +63,8 @@ bool holds_generator(const std::string& source) {
   return path.extension() == ".safetensors" && SafetensorsFile::open(source).metadata("kind").starts_with("agon ");
 }
 
-std::optional<Dataset> load_samples(const std::string& source, const Dataset& real, const ReadOptions& like) {
+std::optional<Dataset> load_samples(const std::string& source, const Dataset& real, const ReadOptions& like,
+                                    int64_t* left_out) {
   if (holds_generator(source)) return std::nullopt;
   ReadOptions options{.resize = like.resize, .skip_bad = like.skip_bad, .slice_axis = like.slice_axis};
   if (!real.is_points() && detect_format(source).kind != "arrays") {
@@ -74,7 +75,9 @@ std::optional<Dataset> load_samples(const std::string& source, const Dataset& re
   const PixelInfo real_pixels = pixel_info(real.notes());
   const std::optional<Window> window = range_of(real_pixels, "window");
   if (window && needs_window(source, options)) options.window = window;
-  const Dataset samples = load_data(is_synthetic(source) ? "./" + source : source, /*seed=*/1, options).train;
+  const DataSource splits = load_data(is_synthetic(source) ? "./" + source : source, /*seed=*/1, options);
+  const Dataset& samples = splits.train;
+  if (left_out) *left_out = splits.test && !source.ends_with(".safetensors") ? splits.test->count() : 0;
   if (!real.is_float()) return with_channels(as_pixels(samples, window), real.channels());
   if (samples.is_float()) warn_about_pixels(real_pixels, real.name(), pixel_info(samples.notes()), source);
   return samples.is_float() ? rescale(samples, units_of(real)) : samples;

@@ -16,6 +16,8 @@ bool holds_generator(const std::string& source);
 /// generator. Images in a folder are resized to the size of the real ones, with the `resize` and `skip_bad` of `like`.
 /// Images of more than 8 bits get their window. Floats are scaled like the real ones, or become pixels if those are
 /// images. Throws Error(kData) if `source` is missing or malformed.
-std::optional<Dataset> load_samples(const std::string& source, const Dataset& real, const ReadOptions& like);
+/// `left_out` receives the number of samples in a test split inside `source`, which is not loaded.
+std::optional<Dataset> load_samples(const std::string& source, const Dataset& real, const ReadOptions& like,
+                                    int64_t* left_out = nullptr);
 
 }  // namespace agon::cli

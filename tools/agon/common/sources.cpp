@@ -23,6 +23,7 @@
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/common/format.h"
+#include "tools/agon/common/sample_files.h"
 
 namespace agon::cli {
 
@@ -382,7 +383,9 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
   try {
     Trainer trainer(settings, open_data(settings));
     trainer.resume_from(file);
-    return mean ? mean_generator(trainer) : trainer.generator();
+    Generator generator = mean ? mean_generator(trainer) : trainer.generator();
+    generator.set_provenance(stored_provenance(file));  // The rebuilt trainer does not know of replayed iterations.
+    return generator;
   } catch (const Error& error) {
     const std::string latest = (run / "generator.safetensors").string();
     if (mean || error.code() != ErrorCode::kData || !fs::exists(latest)) throw;

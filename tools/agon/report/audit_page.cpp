@@ -25,6 +25,10 @@ td small { color: var(--soft); } td:first-child { white-space: normal; overflow-
 .bar b { position: absolute; top: 5px; height: 2px; background: var(--ink); }
 .pairs { display: flex; flex-wrap: wrap; gap: .6rem; } .pairs figure { padding: .5rem .5rem .2rem; text-align: center; }
 .pairs img { width: 78px; margin: 0 2px; image-rendering: pixelated; } .pairs small { display: block; }
+.advice { margin: 1rem 0; padding: 1rem 1.3rem .6rem; background: var(--card); border: 1px solid var(--line);
+  border-left: 6px solid currentColor; border-radius: 10px; }
+.advice h2 { margin: 0 0 .4rem; font-size: 1.35rem; } .advice p, .advice li, .advice h3 { color: var(--ink); }
+.advice h3 { margin: .9rem 0 .1rem; } .advice p, .advice ul { margin: .2rem 0 .4rem; }
 a { color: var(--c0); }
 </style>
 )css";
@@ -95,35 +99,26 @@ AuditFinding utility_finding(const Audit& audit) {
   return finding;
 }
 
-AuditFinding memorization_finding(const Memorization& found) {
+/// Returns the CSS class of a verdict.
+const char* verdict_style(Verdict verdict) { return std::array{"good", "c4", "bad"}[static_cast<int>(verdict)]; }
+
+AuditFinding memorization_finding(const Audit& audit) {
+  const Memorization& found = audit.memorization;
+  const Verdict verdict = audit.memorization_verdict;
   AuditFinding finding{
-      "Memorization: no sign of copying",
+      verdict == Verdict::kFail       ? "Memorization: the samples copy training images"
+      : verdict == Verdict::kReview   ? "Memorization: look at the closest samples"
+      : audit.data.incomplete.empty() ? "Memorization: no sign of copying"
+                                      : "Memorization: not measured for all training images",
       fmt::format("{} of {} samples are unusually close to a training image; {} of new real images would be.",
-                  percent(found.copies.value), format_count(std::ssize(found.neighbors)),
-                  percent(found.expected.value)),
-      "good"};
+                  percent(found.copies.value), format_count(std::ssize(found.matches)), percent(found.expected.value)),
+      verdict_style(std::max(verdict, audit.data.incomplete.empty() ? Verdict::kPass : Verdict::kReview))};
   if (found.near_duplicates > 0) {
-    finding.text += fmt::format(" {} {} nearly identical to a training image.", format_count(found.near_duplicates),
-                                found.near_duplicates == 1 ? "sample is" : "samples are");
-    if (found.held_out_duplicates > 0)
-      finding.text += fmt::format(" So are {} of {} held-out images.", format_count(found.held_out_duplicates),
-                                  format_count(found.held_out));
-  }
-  // Too few near-duplicates to flag the set still deserve a look, unless real images have as many.
-  const double usual =
-      found.held_out_duplicates > 0 ? Proportion::of(found.held_out_duplicates, found.held_out).high : 0;
-  if (Proportion::of(found.near_duplicates, std::ssize(found.neighbors)).value > usual) {
-    finding.headline = "Memorization: look at the closest samples";
-    finding.style = "c4";
-  }
-  if (found.inconclusive()) {
-    finding.headline = "Memorization: inconclusive";
-    finding.style = "c4";
-  }
-  if (found.flagged) {
-    finding.headline = "Memorization: the samples copy training images";
-    finding.text += " Do not release them.";
-    finding.style = "bad";
+    finding.text += fmt::format(" Identical to one: {}. Nearly identical: {}.", format_count(found.exact_copies),
+                                format_count(found.near_duplicates - found.exact_copies));
+    if (found.real_duplicates > 0)
+      finding.text += fmt::format(" So are {} of {} real images.", format_count(found.real_duplicates),
+                                  format_count(found.held_out + found.leave_one_out));
   }
   return finding;
 }
@@ -160,7 +155,7 @@ AuditFinding membership_finding(const Audit& audit) {
   finding.text += audit.privacy ? fmt::format("Epsilon {:.3g} with delta {:g} allows at most AUC {:.2f} and TPR {}.",
                                               audit.privacy->epsilon, audit.privacy->delta, audit.privacy->auc(),
                                               percent(audit.privacy->tpr()))
-                                : "No epsilon is known that would bound the attacks.";
+                                : "No privacy guarantee bounds the attacks.";
   if (blind_auc > 0)
     finding.text += fmt::format(
         "\nThe held-out images differ from the training images (AUC {:.2f} without any model), which widens the "
@@ -183,7 +178,77 @@ AuditFinding membership_finding(const Audit& audit) {
 }
 
 std::vector<AuditFinding> audit_findings(const Audit& audit) {
-  return {utility_finding(audit), memorization_finding(audit.memorization), membership_finding(audit)};
+  return {utility_finding(audit), memorization_finding(audit), membership_finding(audit)};
+}
+
+/// Returns the recommendation for a verdict, in words for people who decide on a release.
+AuditFinding release_advice(Verdict verdict) {
+  const char* const style = verdict_style(verdict);
+  if (verdict == Verdict::kFail)
+    return {
+        "Verdict: fail. Do not release these samples.",
+        "They repeat real images, or reveal whose images were used. Protect them, and the model that made them, like "
+        "the real images.",
+        style};
+  if (verdict == Verdict::kReview)
+    return {"Verdict: review. Do not release these samples yet.",
+            "The checks found signs of a leak, or could not be completed. Somebody who may see the real images must "
+            "resolve the points below first.",
+            style};
+  return {
+      "Verdict: pass. These checks found no reason against a release.",
+      "That is evidence, but no proof, that the samples are anonymous: the checks look for copies of whole images and "
+      "try simple attacks. The limits below apply.",
+      style};
+}
+
+/// Returns what differential privacy promises for these samples.
+std::string guarantee_text(const std::optional<Provenance>& provenance) {
+  if (!provenance) return "Unknown: the samples do not record how they were made. Assume that there is none.";
+  const nlohmann::json& spent = provenance->spent;
+  if (spent.is_null())
+    return "None. The model was trained without differential privacy, so nothing limits what the samples can reveal "
+           "about a person.";
+  const PrivacyBound bound{spent.at("epsilon").get<double>(), spent.at("delta").get<double>()};
+  const std::string unit = printable(spent.at("unit").get<std::string>());
+  std::string numbers = fmt::format("epsilon {:.3g} and delta {:g} for each {}", bound.epsilon, bound.delta, unit);
+  if (const nlohmann::json replace = spent.value("epsilon_replace", nlohmann::json()); replace.is_number())
+    numbers += fmt::format(" (epsilon {:.3g} if it is replaced, not removed)", replace.get<double>());
+  if (provenance->pretrained)
+    return fmt::format(
+        "None for the model as a whole. Its fine-tuning had differential privacy with {}. That does not cover the "
+        "images on which its initial weights were trained.",
+        numbers);
+  return fmt::format(
+      "The model records that it was trained with differential privacy, with {}. A test for whether an {} was used, if "
+      "it wrongly says yes for 1% of the unused ones, then finds at most {} of the used ones.{}",
+      numbers, unit == "image" ? "image" : "individual record", percent(bound.tpr()),
+      unit == "image" ? " A person with several images is protected less." : "");
+}
+
+std::string advice_section(const Audit& audit, const std::optional<Provenance>& provenance) {
+  const AuditFinding advice = release_advice(audit.verdict);
+  std::string html =
+      fmt::format("<section class=\"advice {}\"><h2>{}</h2>\n<p>{}</p>\n", advice.style, advice.headline, advice.text);
+  std::string reasons, limits;
+  for (const Audit::Reason& reason : audit.reasons)
+    (reason.verdict == Verdict::kPass ? limits : reasons) += "<li>" + escape_html(reason.text) + "\n";
+  if (!reasons.empty()) html += "<h3>Why</h3>\n<ul>\n" + reasons + "</ul>\n";
+  return html +
+         fmt::format(
+             "<h3>Mathematical guarantee</h3>\n<p>{}</p>\n<h3>Limits</h3>\n<ul>\n{}<li>Passing this audit is not a "
+             "privacy guarantee; see the end of the page.\n</ul></section>\n",
+             escape_html(guarantee_text(provenance)), limits);
+}
+
+std::string findings_section(const Audit& audit) {
+  std::string html = "<div class=\"charts findings\">\n";
+  for (const AuditFinding& finding : audit_findings(audit))
+    html += fmt::format("<figure><figcaption class=\"{}\">{}</figcaption><p>{}</p></figure>\n", finding.style,
+                        escape_html(finding.headline), escape_html(finding.text));
+  html += "</div>\n<ul>\n";
+  for (const std::string& note : audit.notes) html += "<li>" + escape_html(note) + "\n";
+  return html + "</ul>\n";
 }
 
 std::string accuracy_table(const Audit& audit) {
@@ -260,8 +325,12 @@ std::string utility_section(const Audit& audit) {
          "on "
          "real images that it has not seen. Balanced accuracy gives every class the same weight; rely on it if some "
          "classes are rare. The small numbers are 95% confidence intervals for the choice of test images.</p>\n" +
-         accuracy_table(audit) +
-         (audit.utility->synthetic ? class_accuracy_table(audit) : predicted_class_table(audit));
+         accuracy_table(audit);
+}
+
+std::string class_section(const Audit& audit) {
+  if (!audit.utility) return "";
+  return audit.utility->synthetic ? class_accuracy_table(audit) : predicted_class_table(audit);
 }
 
 /// Embeds one image of `data`. Shows only its first channel unless it is RGB or RGBA.
@@ -279,49 +348,51 @@ std::string embedded_image(const Dataset& data, int64_t index, const char* what)
 std::string image_pairs(const Audit& audit, const std::vector<int64_t>& samples) {
   std::string html = "<div class=pairs>\n";
   for (const int64_t sample : samples) {
-    const Neighbor& neighbor = audit.memorization.neighbors[sample];
+    const Match& match = audit.memorization.matches[sample];
     html += fmt::format("<figure>{}{}<small class={}>ratio {:.2f}</small></figure>\n",
                         embedded_image(audit.samples, sample, "sample"),
-                        embedded_image(audit.data.train, neighbor.index, "training image"),
-                        neighbor.ratio < audit.memorization.threshold ? "bad" : "soft", neighbor.ratio);
+                        embedded_image(audit.searched, match.index, "training image"),
+                        audit.memorization.is_copy(sample) ? "bad" : "soft", match.ratio);
   }
   return html + "</div>\n";
 }
 
 /// Returns the samples with the lowest ratios, at most one for each training image.
-std::vector<int64_t> closest_samples(const std::vector<Neighbor>& neighbors) {
-  std::vector<int64_t> order(neighbors.size()), closest;
+std::vector<int64_t> closest_samples(const std::vector<Match>& matches) {
+  std::vector<int64_t> order(matches.size()), closest;
   std::iota(order.begin(), order.end(), 0);
-  std::ranges::stable_sort(order, {}, [&](int64_t i) { return neighbors[i].ratio; });
+  std::ranges::stable_sort(order, {}, [&](int64_t i) { return matches[i].ratio; });
   std::set<int32_t> shown;
   for (const int64_t i : order)
-    if (closest.size() < kClosestPairs && shown.insert(neighbors[i].index).second) closest.push_back(i);
+    if (closest.size() < kClosestPairs && shown.insert(matches[i].index).second) closest.push_back(i);
   return closest;
 }
 
 std::string memorization_section(const Audit& audit) {
   const Memorization& found = audit.memorization;
-  const size_t count = found.neighbors.size(), shown = std::min(count, kUnselectedPairs);
-  std::vector<int64_t> unselected;
-  for (size_t i = 0; i < shown; ++i) unselected.push_back(static_cast<int64_t>(i * count / shown));
-  std::string html = fmt::format(
-      "<h2>Do the samples copy training images?</h2>\n<p>Each of {} samples is compared with all {} training images. "
-      "Its <i>ratio</i> is the distance to the nearest one, divided by the distance to the tenth nearest: 0 for an "
-      "exact "
-      "copy, and near 1 if no training image stands out. A sample is unusually close if its ratio is below {:.2f}. "
-      "That "
-      "threshold comes from {} held-out images{}.</p>\n",
-      format_count(std::ssize(found.neighbors)), format_count(audit.data.train.count()), found.threshold,
+  const std::string html = fmt::format(
+      "<h2>Do the samples copy training images?</h2>\n<p>Each of {} samples is looked up among all {} training images, "
+      "also mirrored, inverted, shifted, rotated and cropped. Its <i>ratio</i> is its distance to the best match, "
+      "divided "
+      "by the distance to the next four: 0 for an exact copy, and near 1 if no training image stands out. A sample is "
+      "unusually close if its ratio is below {:.2f}. That threshold comes from {} held-out images{}.</p>\n",
+      format_count(std::ssize(found.matches)), format_count(audit.searched.count()), found.threshold,
       format_count(found.held_out),
       found.leave_one_out == 0
           ? ""
           : fmt::format(" and {} training images, each compared with the others", format_count(found.leave_one_out)));
-  html += folded_table("<th><th>unusually close", {"<td>the samples<td>" + percent_cell(found.copies),
-                                                   "<td>new real images<td>" + percent_cell(found.expected)});
-  return html +
-         "<h3>The closest samples</h3>\n<p>Left: the sample. Right: its nearest training image. Some pairs look alike "
+  return html + folded_table("<th><th>unusually close", {"<td>the samples<td>" + percent_cell(found.copies),
+                                                         "<td>new real images<td>" + percent_cell(found.expected)});
+}
+
+std::string pairs_section(const Audit& audit) {
+  const Memorization& found = audit.memorization;
+  const size_t count = found.matches.size(), shown = std::min(count, kUnselectedPairs);
+  std::vector<int64_t> unselected;
+  for (size_t i = 0; i < shown; ++i) unselected.push_back(static_cast<int64_t>(i * count / shown));
+  return "<h3>The closest samples</h3>\n<p>Left: the sample. Right: its nearest training image. Some pairs look alike "
          "by chance. Check whether a sample repeats details that identify the real image.</p>\n" +
-         image_pairs(audit, closest_samples(found.neighbors)) + "<h3>Samples that were not selected</h3>\n" +
+         image_pairs(audit, closest_samples(found.matches)) + "<h3>Samples that were not selected</h3>\n" +
          image_pairs(audit, unselected);
 }
 
@@ -359,9 +430,9 @@ std::string membership_section(const Audit& audit) {
 }
 
 const char* const kAuditLimits = R"html(<h2>What this audit cannot tell you</h2>
-<p><b>Passing is not a privacy guarantee.</b> The search finds copies of whole images, also with noise or another brightness,
-and many that are shifted by one pixel. It misses mirrored, rotated, cropped and partial copies, and new images of the same
-person. The membership inference attacks are simple ones, and measure an average over images. An attacker who trains
+<p><b>Passing is not a privacy guarantee.</b> The search finds copies of whole images, also with noise, blur or
+another brightness, and if they are mirrored, inverted, shifted by up to a tenth, rotated by up to 10 degrees or cropped to 80%.
+It misses some of these, larger changes, copies of a part of an image, and new images of the same person. The membership inference attacks are simple ones, and measure an average over images. An attacker who trains
 shadow models, uses the generator's weights or sees the messages during training may do better, above all on unusual images.</p>
 <p>For a guarantee, train with differential privacy (<a href="https://arxiv.org/abs/1607.00133">DP-SGD</a>), which bounds what
 any one image can contribute. See <code>docs/how-to/differential-privacy.md</code> in agon's documentation.</p>
@@ -369,24 +440,41 @@ any one image can contribute. See <code>docs/how-to/differential-privacy.md</cod
 
 }  // namespace
 
-std::string audit_page(const Audit& audit, const std::string& source, const std::string& data) {
-  std::string html = kAuditStyle;
-  html += fmt::format(
-      "<p>{} samples, compared with {}</p>\n<p class=warning><b>Do not release this page.</b> It contains real "
-      "training images.</p>\n<div class=\"charts findings\">\n",
-      format_count(audit.samples.count()), escape_html(data));
-  for (const AuditFinding& finding : audit_findings(audit))
-    html += fmt::format("<figure><figcaption class=\"{}\">{}</figcaption><p>{}</p></figure>\n", finding.style,
-                        escape_html(finding.headline), escape_html(finding.text));
-  html += "</div>\n<ul>\n";
-  for (const std::string& note : audit.notes) html += "<li>" + escape_html(note) + "\n";
-  html += "<li>Passing this audit is not a privacy guarantee; see the end of the page.\n</ul>\n";
-  return html_page("Audit of " + source, html + utility_section(audit) + memorization_section(audit) +
+std::string audit_page(const Audit& audit, const std::optional<Provenance>& provenance, const std::string& source,
+                       const std::string& data) {
+  const std::string top = fmt::format("{}<p>{} samples, compared with {}</p>\n", kAuditStyle,
+                                      format_count(audit.samples.count()), escape_html(data));
+  const char* const warning =
+      "<p class=warning><b>Do not release this page.</b> It contains real training images. <code>--no-images</code> "
+      "writes one that you can share.</p>\n";
+  return html_page("Audit of " + source, top + warning + advice_section(audit, provenance) + findings_section(audit) +
+                                             utility_section(audit) + class_section(audit) +
+                                             memorization_section(audit) + pairs_section(audit) +
                                              membership_section(audit) + kAuditLimits);
 }
 
-std::string audit_summary(const Audit& audit) {
-  std::string text;
+std::string audit_page_without_images(Audit audit, const std::optional<Provenance>& provenance) {
+  // These texts may quote names and paths.
+  if (audit.utility && !audit.utility_note.empty())
+    audit.utility_note = "The samples have no labels of the real classes.";
+  if (audit.sample_attack) audit.membership_note.clear();
+  audit.data.worker_names.clear();
+  for (size_t i = 0; i < audit.discriminator_attacks.size(); ++i)
+    audit.discriminator_attacks[i].name = fmt::format("participant {}", i + 1);
+  const std::string top = fmt::format(
+      "{}<p>{} synthetic images (<i>samples</i>), compared with {} real images. This page shows no images and no "
+      "names. "
+      "Its numbers are averages over real images, which a privacy guarantee of the samples does not cover.</p>\n",
+      kAuditStyle, format_count(audit.samples.count()), format_count(audit.searched.count()));
+  return html_page("Audit of synthetic images", top + advice_section(audit, provenance) + findings_section(audit) +
+                                                    utility_section(audit) + memorization_section(audit) +
+                                                    membership_section(audit) + kAuditLimits);
+}
+
+std::string audit_summary(const Audit& audit, const std::optional<Provenance>& provenance) {
+  std::string text = release_advice(audit.verdict).headline + "\n";
+  for (const Audit::Reason& reason : audit.reasons) text += "  " + reason.text + "\n";
+  text += "Guarantee\n  " + guarantee_text(provenance) + "\n";
   for (const AuditFinding& finding : audit_findings(audit)) {
     text += finding.headline + "\n";
     std::istringstream lines(finding.text);

@@ -7,7 +7,7 @@ import importlib
 from typing import TYPE_CHECKING
 
 from ._core import VERSION as __version__
-from ._errors import DataError, Error, RunError, UsageError
+from ._errors import AuditError, DataError, Error, RunError, UsageError
 
 if TYPE_CHECKING:
     from ._results import Generator, Metrics, Run, load
@@ -23,7 +23,7 @@ else:
         return sorted({*globals(), *__all__})
 
 __all__ = ["train", "plan", "load", "serve", "join", "Run", "Generator", "Metrics", "Error", "UsageError", "DataError",
-           "RunError"]
+           "RunError", "AuditError"]
 
-for _type in (Error, UsageError, DataError, RunError):  # Tracebacks show agon.DataError, not the private module.
+for _type in (Error, UsageError, DataError, RunError, AuditError):  # Tracebacks show agon.DataError, not the module.
     _type.__module__ = __name__

@@ -19,6 +19,7 @@ def keys() -> list[str]:
 def has_preset(name: str, /) -> bool:
     """Return whether `agon presets` knows the name."""
 
+def provenance(path: bytes, /) -> str: ...
 def read_run(folder: bytes, /) -> str:
     """Return the `config`, `metrics` and `summary` of a run folder as a JSON object."""
 

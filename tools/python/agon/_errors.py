@@ -17,4 +17,8 @@ class RunError(Error, RuntimeError):
     """Raised if a run fails, for example because it diverges or the disk is full (exit code 4)."""
 
 
-BY_EXIT_CODE = {2: UsageError, 3: DataError, 4: RunError}
+class AuditError(Error):
+    """Raised if the verdict of an audit reaches `fail_on` (exit code 5)."""
+
+
+BY_EXIT_CODE = {2: UsageError, 3: DataError, 4: RunError, 5: AuditError}

@@ -49,6 +49,15 @@ class Generator:
         """Return the name of each class; empty if the generator is unconditional."""
         return _engine.execute(lambda session: session.class_names(_engine.encode(self.path)), self._data, silent=True)
 
+    @property
+    def provenance(self) -> dict[str, Any] | None:
+        """Return what the generator records about its training; None if its file has no such record.
+
+        Its field `privacy` holds the `epsilon`, `delta` and `unit` that cover the generator and all its samples, or is
+        None if nothing does. Arrays have no metadata, so store it beside the samples that you release.
+        """
+        return json.loads(_core.provenance(_engine.encode(self.path)))
+
     def sample(self, n: int, labels: Any = None, *, seed: int = 1, device: str = "auto") -> tuple[np.ndarray, np.ndarray]:
         """Generate samples, like `agon sample`.
 
@@ -113,11 +122,15 @@ class Generator:
                 pass them again after `load()`.
             labels: Their labels [N].
             eval_data: The same as for `train()`, if `images` is given. It determines which images were held out.
-            **options: Flags of `agon audit`, such as `samples=5000` or `out="audit.html"`.
+            **options: Flags of `agon audit`, such as `samples=5000`, `fail_on="review"`, `no_images=True` or
+                `without_copies="release.npz"`.
 
         Returns:
-            `utility`, `memorization` and `membership`, and as `page` the path of a report. That page shows real
-            training images, so do not release it.
+            The `verdict` ("pass", "review" or "fail") with its `reasons`, `utility`, `memorization`, `membership` and
+            `provenance`, and as `page` the path of a report. Without `no_images`, that page shows real training images.
+
+        Raises:
+            AuditError: If the verdict is at least `fail_on`.
         """
         if images is None and eval_data is not None:
             raise UsageError("expected eval_data together with the training images, got only eval_data")

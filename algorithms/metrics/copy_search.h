@@ -1,0 +1,73 @@
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <memory>
+#include <span>
+#include <string_view>
+#include <unordered_map>
+#include <vector>
+
+#include "datasets/dataset.h"
+#include "kernels/device.h"
+
+namespace agon {
+
+/// Describes the training image that a query image resembles most, after alignment.
+struct Match {
+  int32_t index = 0;   ///< into the training set
+  float distance = 1;  ///< norm of what the query does not explain of it, relative to its own: 0 for a copy, at most 1
+  float ratio = 1;     ///< `distance` divided by the mean of those of the next four matches, in [0, 1]
+  bool exact = false;  ///< no pixel differs by more than one level, apart from mirroring and inversion
+};
+
+/// Finds the training images of which query images may be altered copies: mirrored, inverted, shifted, rotated,
+/// cropped, blurred, or with another brightness. See docs/concepts/metrics.md.
+///
+/// Whitened thumbnails of each query under a grid of transforms are looked up in an inverted file of all training
+/// images (Jegou et al. 2011). The best candidates are then aligned by inverse compositional Gauss-Newton steps (Baker
+/// and Matthews 2004). Identical images are found by hashing, and are never missed.
+class CopySearch {
+ public:
+  /// Receives the number of queries done.
+  using Callback = std::function<void(int64_t done)>;
+
+  /// Indexes the images `train`.
+  CopySearch(std::shared_ptr<Device> device, const Dataset& train);
+
+  /// Returns the index of the first occurrence of each distinct training image.
+  const std::vector<int32_t>& distinct() const { return distinct_; }
+
+  /// Returns the match of each image of `queries` at `indices`. The images must have the shape of the training set.
+  /// With `leave_one_out`, `queries` is the training set, and an image of distinct() does not match itself.
+  std::vector<Match> search(const Dataset& queries, std::span<const int32_t> indices, bool leave_one_out = false,
+                            const Callback& on_progress = {}) const;
+
+ private:
+  class Shortlist;
+
+  /// Holds the training images that are nearest to one centroid.
+  struct Cell {
+    std::vector<int32_t> members;  ///< into distinct_
+    std::vector<float> features;   ///< [members, features]
+  };
+
+  /// Returns the best candidates for each of `planes` [queries, 32, 32].
+  std::vector<Shortlist> shortlists(std::span<const uint8_t> planes) const;
+  /// Aligns the candidates of `list` with `query` [C, H, W], whose `plane` is [32, 32], and returns the best.
+  Match best_match(const uint8_t* query, const uint8_t* plane, Shortlist& list) const;
+  /// Returns the rows of `features` [rows, features] that have each cell among their `probes` nearest, [cells][...].
+  std::vector<std::vector<int32_t>> assign(std::span<const float> features, size_t probes) const;
+
+  std::shared_ptr<Device> device_;
+  Dataset train_;
+  std::vector<int32_t> distinct_;
+  std::unordered_map<std::string_view, int32_t> by_pixels_;
+  std::vector<uint8_t> planes_;    // [distinct, 32, 32]
+  std::vector<float> projection_;  // [views, features, 16 * 16]
+  std::vector<float> tangents_;    // [distinct, 7, features]
+  std::vector<float> centroids_;   // [cells, features]
+  std::vector<Cell> cells_;
+};
+
+}  // namespace agon

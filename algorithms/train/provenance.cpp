@@ -1,0 +1,91 @@
+#include "algorithms/train/provenance.h"
+
+#include <cmath>
+#include <numeric>
+
+#include "algorithms/core/context.h"
+#include "datasets/partition/shards.h"
+#include "datasets/sites.h"
+#include "engine/io/checksum.h"
+#include "kernels/error.h"
+
+namespace agon {
+
+Provenance::Part Provenance::Part::of(const Dataset& data) { return {data.count(), checksum_text(data.checksum())}; }
+
+bool Provenance::Part::fits(const Part& other) const {
+  return images == other.images && (checksum.empty() || other.checksum.empty() || checksum == other.checksum);
+}
+
+Provenance Provenance::of(const TrainContext& context, const DataSource& data) {
+  Provenance result;
+  result.workers = context.gan().workers;
+  for (const char* key : {"generator.init_from", "discriminator.init_from"})
+    result.pretrained |= !context.settings().text(key).empty();
+  if (data.sites) {
+    const DatasetMetadata& all = data.sites->all();
+    const std::vector<int64_t> sizes = sizes_of(all.workers);
+    result.sites = std::ssize(data.sites->metadata());
+    for (size_t n = 0; n < sizes.size(); ++n)
+      result.data.push_back({sizes[n], all.checksums[n] == 0 ? "" : checksum_text(all.checksums[n])});
+  } else {
+    const std::vector<int64_t>& sizes = context.gan().shard_sizes;
+    result.data = {Part::of(data.train)};
+    result.test_split = data.test.has_value();
+    result.all_used = std::accumulate(sizes.begin(), sizes.end(), int64_t{0}) >= data.train.count() &&
+                      context.settings().text("data.partition") != "diet";
+  }
+  if (const PrivacyEngine* privacy = context.privacy()) {
+    result.spent = privacy->spent().to_json();
+    result.spent.emplace("unit", "image");
+    for (Part& part : result.data) part.checksum.clear();  // It would tell two neighboring datasets apart.
+  }
+  return result;
+}
+
+nlohmann::json Provenance::to_json() const {
+  nlohmann::json parts = nlohmann::json::array();
+  for (const Part& part : data) {
+    parts.push_back({{"images", part.images}});
+    if (!part.checksum.empty()) parts.back()["checksum"] = part.checksum;
+  }
+  nlohmann::json json = {{"privacy", pretrained ? nlohmann::json() : spent},
+                         {"pretrained", pretrained},
+                         {"data", parts},
+                         {"test_split", test_split},
+                         {"all_used", all_used},
+                         {"workers", workers},
+                         {"sites", sites}};
+  if (pretrained) json["fine_tuning_privacy"] = spent;
+  return json;
+}
+
+std::optional<Provenance> Provenance::parse(const std::string& text, const std::string& source) {
+  if (text.empty()) return std::nullopt;
+  constexpr int kMaxDepth = 8;  // Copying a deeply nested value would overflow the stack.
+  try {
+    const nlohmann::json json =
+        nlohmann::json::parse(text, [](int depth, auto, const auto&) { return depth <= kMaxDepth; });
+    Provenance result;
+    json.at("pretrained").get_to(result.pretrained);
+    result.spent = json.at(result.pretrained ? "fine_tuning_privacy" : "privacy");
+    json.at("test_split").get_to(result.test_split);
+    json.at("all_used").get_to(result.all_used);
+    json.at("workers").get_to(result.workers);
+    json.at("sites").get_to(result.sites);
+    bool valid = !json.at("data").empty();
+    for (const nlohmann::json& part : json.at("data")) {
+      result.data.push_back({part.at("images").get<int64_t>(), part.value("checksum", "")});
+      valid &= result.data.back().images >= 0 && result.data.back().images <= INT32_MAX;
+    }
+    if (const nlohmann::json& spent = result.spent; !spent.is_null())
+      valid &= spent.at("epsilon").get<double>() >= 0 && spent.at("delta").get<double>() >= 0 &&
+               spent.at("delta").get<double>() < 1 && spent.at("unit").is_string();
+    if (valid) return result;
+  } catch (const nlohmann::json::exception&) {  // reported below
+  }
+  fail(ErrorCode::kData, "the metadata entry \"provenance\" of {} is damaged; restore the file, or generate it again",
+       source);
+}
+
+}  // namespace agon
