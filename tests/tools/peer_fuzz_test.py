@@ -90,15 +90,15 @@ class Agon:
             return self.process.wait(LIMIT)
         raise AssertionError(f"{self.path.stem} hangs:\n{self.log()}")
 
-    def wait_until_idle(self):
-        """Returns when the process has ended, or when all its threads have slept for a while."""
+    def wait_until_idle(self, is_ready=lambda: False):
+        """Returns when `is_ready`, when the process has ended, or when all its threads have slept for a while."""
         def is_idle():
             with contextlib.suppress(OSError):
                 threads = Path(f"/proc/{self.process.pid}/task").glob("*/stat")
                 return all(path.read_text().rpartition(")")[2].split()[0] == "S" for path in threads)
 
         polls = collections.deque(maxlen=4)
-        wait_until(lambda: self.process.poll() is not None or (polls.append(is_idle()) or sum(polls) == 4))
+        wait_until(lambda: is_ready() or self.process.poll() is not None or (polls.append(is_idle()) or sum(polls) == 4))
 
 
 def listen(stack, handler):
@@ -192,19 +192,24 @@ class Recording:
 
     def replay(self, items):
         """Plays the server with `items`. Returns the site's exit code and output, and the messages that it has sent."""
-        sent, calls = [], []
+        sent, calls, progress = [], [], [-1]
 
         def read(requests):
             with contextlib.suppress(grpc.RpcError):
                 for frame in requests:
                     sent.extend(frame.data.chunks)
+                    if frame.HasField("progress"):
+                        progress.append(frame.progress)
+
+        def wait_for_site(iteration=float("inf")):
+            site.wait_until_idle(lambda: progress[-1] >= iteration)
 
         def play(requests, context):
             calls.append(context)
             if len(calls) == 1:
                 readers.submit(read, requests)
-                yield from frames_of(items, lambda: site.wait_until_idle())
-                site.wait_until_idle()
+                yield from frames_of(items, wait_for_site)
+                wait_for_site()
             context.abort(grpc.StatusCode.PERMISSION_DENIED, "the fuzzer has ended")
 
         with concurrent.futures.ThreadPoolExecutor(1) as readers, contextlib.ExitStack() as stack:
@@ -235,6 +240,9 @@ def frames_of(items, wait_for_site):
                     yield from (wire.ServerFrame(query=True), later)
         elif isinstance(item, Message):
             yield wire.ServerFrame(data=wire.Data(peer=item.peer, generation=item.generation, chunks=[item.data]))
+        elif is_kind(item, "progress"):  # must not be beyond the site's own
+            wait_for_site(item.progress)
+            yield item
         elif not (is_kind(item, "query") or (trains and is_kind(item, "decision"))):
             yield item
 
@@ -339,25 +347,17 @@ def with_json(items, index, value):
     return items[:index - 1] + text_messages(value, items[index].generation) + items[index + 1:]
 
 
-def after_first_checkpoint(items):
+def with_failure(items, state, gone, rejoin=None):
+    """Returns a transcript in which rank 2 fails just before the end of the first checkpoint, where the server claims
+    `state`, and that the workers `gone` have left. If it claims a state for a `rejoin`, the rank then comes back."""
     messages = [i for i, item in enumerate(items) if isinstance(item, Message)]
-    status = next(n for n, i in enumerate(messages) if len(items[i].data) == CHECKPOINT_STATUS_BYTES)
-    return messages[status + 1] + 1
-
-
-def with_rejoin(items, state, ranks):
-    """Returns a transcript in which `ranks` rejoin after the first checkpoint, where the server claims `state`."""
-    at = after_first_checkpoint(items)
-    decision = wire.ServerFrame(decision=wire.Decision(iteration=state["iteration"], rejoined=ranks))
-    return items[:at] + [decision] + text_messages(state) + items[at:]
-
-
-def with_failure(items, state, ranks, gone):
-    """Returns a transcript in which `ranks` fail after the first checkpoint. `gone` has a flag for each worker."""
-    at = after_first_checkpoint(items)
-    rest = [item._replace(generation=1) for item in items[at:] if isinstance(item, Message) and item.generation == 0]
-    return (items[:at] + [wire.ServerFrame(failure=wire.Failure(absent=ranks))] + text_messages(state, 1) +
-            [Message(0, 1, struct.pack("<q", flag)) for flag in gone] + [wire.ServerFrame(progress=1000)] + rest)
+    at = next(later for i, later in zip(messages, messages[1:]) if len(items[i].data) == CHECKPOINT_STATUS_BYTES)
+    episode = [wire.ServerFrame(failure=wire.Failure(absent=[2])), *text_messages(state, 1),
+               *(Message(0, 1, struct.pack("<q", worker in gone)) for worker in range(3))]
+    if rejoin:
+        episode += [wire.ServerFrame(decision=wire.Decision(iteration=state["iteration"], rejoined=[2])), *text_messages(rejoin, 1)]
+    rest = [item._replace(generation=item.generation + 1) if isinstance(item, Message) else item for item in items[at + 1:]]
+    return items[:at] + episode + rest
 
 
 def mutated_transcript(recording, rng):
@@ -370,10 +370,10 @@ def mutated_transcript(recording, rng):
         alive = sorted(rng.sample(range(3), rng.randint(1, 3)))
         state = dict(recording.state, living=alive, hosts=rng.choice([alive, alive[-1:], recording.state["hosts"]]))
         if rng.random() < 0.3:
-            state = dict(mutated_json(state, rng) or {}, iteration=state["iteration"]) if rng.random() < 0.5 else recording.state
+            state = mutated_json(state, rng)
         if kind == "rejoin":
-            return with_rejoin(items, state, rng.choice([[2], [1], [1, 2]]))
-        return with_failure(items, state, rng.choice([[], [2]]), [worker not in alive for worker in range(3)])
+            return with_failure(items, recording.state, [2], rejoin=state)
+        return with_failure(items, state, rng.sample(range(3), rng.randint(0, 2)))
     groups = collections.defaultdict(list)  # Rare kinds of item are chosen as often as frequent ones.
     for index, item in enumerate(items):
         if item is not TRAINING and (kind == "order" or isinstance(item, Message) == (kind == "bytes")):
@@ -425,14 +425,14 @@ class HostileServer(unittest.TestCase):
         """The site must notice, say so, and send nothing more: it once sent the memory before its models."""
         with contextlib.ExitStack() as stack:
             recordings = record(stack, "roaming")
-            for recording in recordings.values():
-                at = after_first_checkpoint(recording.items)
-                honest = self.replay(recording, recording.items[:at])[2]
-                state = dict(recording.state, living=sorted({0, *recording.state["hosts"]}))
-                code, log, sent = self.replay(recording, with_rejoin(recording.items[:at], state, [1, 2]))
+            vulnerable = [recording for recording in recordings.values() if recording.state["hosts"] == [1]]
+            self.assertTrue(vulnerable, "expected a checkpoint at which worker 0 has no model, and its site has one")
+            for recording in vulnerable:
+                items = with_failure(recording.items, recording.state, [2], rejoin=dict(recording.state, living=[0, 1]))
+                code, log, sent = self.replay(recording, items)
                 self.assertEqual(code, 3, log)
                 self.assertIn("expected no site to rejoin", log)
-                self.assertLessEqual(len(sent), len(honest))
+                self.assertLessEqual(len(sent), len(self.replay(recording, items[:json_indices(items)[-1] - 1])[2]))
 
             resume = recordings["resume"]
             index = json_indices(resume.items)[-1]
