@@ -104,7 +104,7 @@ class SameAsTheCommandLine(Case):
         options = {"steps": 10, "samples": 100, "max_workers": 1, "threads": 1}
         expected = command_json("audit", "cli", "--steps", 10, "--samples", 100, "--max-workers", 1, "--threads", 1)
         audit = run.audit(**options)
-        self.assertNotIn("not the arrays", str(audit["notes"]))
+        self.assertNotIn("not exactly those", str(audit["reasons"]))
         for part in ("utility", "memorization", "membership"):
             self.assertEqual(audit[part], expected[part])
         with self.assertRaisesRegex(agon.DataError, "trained on arrays in Python"):
@@ -116,14 +116,14 @@ class SameAsTheCommandLine(Case):
         options = {"steps": 10, "samples": 20, "max_workers": 0, "threads": 1}
         same, other = run.audit(IMAGES, LABELS, eval_data=test, **options), run.audit(IMAGES, LABELS, **options)
         self.assertEqual(same["membership"]["nearest_neighbor"]["non_members"], 30)
-        self.assertNotIn("not the arrays", str(same["notes"]))
-        self.assertIn("not the arrays", str(other["notes"]))
+        self.assertNotIn("not exactly those", str(same["reasons"]))
+        self.assertIn("not exactly those", str(other["reasons"]))
 
     def test_a_target_epsilon(self):
         run = train(IMAGES / 255, LABELS, privacy_epsilon=3, window=(0, 1))
         self.assertAlmostEqual(run.summary["privacy"]["epsilon"], 2.99, delta=0.01)
         self.assertGreaterEqual(run.sample(50)[0].min(), 0)
-        self.assertNotIn("not the arrays", str(run.audit(steps=10, samples=20, threads=1)["notes"]))
+        self.assertNotIn("not exactly those", str(run.audit(steps=10, samples=20, threads=1)["reasons"]))
         with self.assertRaisesRegex(agon.UsageError, "did you mean 'privacy_epsilon'"):
             train(IMAGES, LABELS, target_epsilon=3)
 

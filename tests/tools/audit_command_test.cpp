@@ -31,27 +31,27 @@ TEST_F(AuditCommand, FlagsTheTrainingImagesAndPassesHeldOutOnes) {
   const std::string page = contents(folder_ / "audit.html");
   for (const char* text : {"Do not release this page", "not a privacy guarantee", "data:image/png", "by class"})
     EXPECT_NE(page.find(text), std::string::npos) << text;
-  EXPECT_EQ(audit("real-test.safetensors --data real.safetensors")["memorization"]["flagged"], false);
+  EXPECT_EQ(audit("real-test.safetensors --data real.safetensors")["memorization"]["verdict"], "pass");
 }
 
-TEST_F(AuditCommand, IsInconclusiveIfHeldOutImagesAreCopiesToo) {
+TEST_F(AuditCommand, FailsEvenIfHeldOutImagesAreCopiesToo) {
   succeed("cp real.safetensors real-test.safetensors");
   const Outcome copies = succeed(kQuickAudit + "real.safetensors --data real.safetensors");
-  EXPECT_NE(copies.out.find("Memorization: inconclusive"), std::string::npos) << copies.out;
+  EXPECT_NE(copies.out.find("Verdict: fail"), std::string::npos) << copies.out;
 }
 
 TEST_F(AuditCommand, UsesTheDataAndPartitionOfARun) {
   succeed(kTinyGan + "--data real.safetensors --set world.workers=10 --set data.partition=one-class --out run");
   const json result = audit("run --samples 300");
   EXPECT_TRUE(fs::exists(folder_ / "run/audit.html"));
-  EXPECT_EQ(result["memorization"]["flagged"], false);
+  EXPECT_EQ(result["memorization"]["verdict"], "pass");
   ASSERT_EQ(result["utility"]["workers"].size(), 10u);
   EXPECT_EQ(result["utility"]["workers"][3]["alone_balanced"], 0.1);
   for (const json& one : result["utility"]["classes"]) EXPECT_EQ(one["samples"], one["train_images"]);
 
   const json other = audit("run --samples 100 --data real-test.safetensors");
   EXPECT_TRUE(other["utility"]["workers"].empty());
-  EXPECT_NE(other["notes"].dump().find("which differs from"), std::string::npos);
+  EXPECT_NE(other["reasons"].dump().find("not exactly those"), std::string::npos);
 }
 
 TEST_F(AuditCommand, SearchesAllImagesOfSites) {
@@ -63,8 +63,7 @@ TEST_F(AuditCommand, SearchesAllImagesOfSites) {
 
   // A site trains on all its images, so none of them may be held out of the search.
   const std::string site = " --data sites/worker-0.safetensors";
-  EXPECT_LT(audit("sites/worker-0.safetensors" + site)["memorization"]["copies"], 0.95);
-  EXPECT_EQ(audit("sites/worker-0.safetensors --site" + site)["memorization"]["copies"], 1);
+  EXPECT_EQ(audit("sites/worker-0.safetensors" + site)["memorization"]["copies"], 1);
   fs::copy(folder_ / "run/generator.safetensors", folder_);
   const json alone = audit("generator.safetensors --samples 100" + site);
   EXPECT_EQ(alone["train_images"], 150);

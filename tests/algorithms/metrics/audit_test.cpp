@@ -130,10 +130,10 @@ TEST(Memorization, FlagsAlteredCopiesAndFindsTheirOriginals) {
   for (const auto& [name, value] : cases) {
     SCOPED_TRACE(name);
     const Memorization found = check(make_images(1500, value));
-    EXPECT_TRUE(found.flagged);
+    EXPECT_EQ(found.verdict(true), Verdict::kFail);
     EXPECT_GT(found.copies.value, 0.97);
-    EXPECT_EQ(found.neighbors.front().index, 0);
-    EXPECT_EQ(found.neighbors.back().index, 1499);
+    EXPECT_EQ(found.matches.front().index, 0);
+    EXPECT_EQ(found.matches.back().index, 1499);
   }
 }
 
@@ -141,9 +141,9 @@ TEST(Memorization, FlagsFivePercentOfCopies) {
   const Dataset samples =
       make_images(500, [](int64_t i, int64_t p) { return i % 20 ? pixel(fresh(), i, p) : noisy_copy(i, p); });
   const Memorization found = check(samples);
-  EXPECT_TRUE(found.flagged);
+  EXPECT_EQ(found.verdict(true), Verdict::kFail);
   EXPECT_NEAR(found.copies.value, 0.06, 0.02);
-  EXPECT_TRUE(check(samples, train(), std::nullopt).flagged) << "without held-out images";
+  EXPECT_EQ(check(samples, train(), std::nullopt).verdict(true), Verdict::kFail) << "without held-out images";
 }
 
 TEST(Memorization, PassesRealImagesAndBlurryOnes) {
@@ -158,7 +158,7 @@ TEST(Memorization, PassesRealImagesAndBlurryOnes) {
   });
   for (const Dataset* samples : {&held_out(), &fresh(), &blurry}) {
     const Memorization found = check(*samples);
-    EXPECT_FALSE(found.flagged);
+    EXPECT_EQ(found.verdict(true), Verdict::kPass);
     EXPECT_LT(found.copies.value, 0.03);
     EXPECT_NEAR(found.expected.value, 0.01, 0.002);
   }
@@ -170,21 +170,19 @@ TEST(Memorization, CopesWithDuplicatesInTheRealData) {
   const Dataset leaky =
       make_images(500, [](int64_t i, int64_t p) { return pixel(i < 50 ? train() : held_out(), i, p); });
   const Memorization copies = check(make_images(100, noisy_copy), repeated, leaky);
-  EXPECT_TRUE(copies.flagged);
+  EXPECT_EQ(copies.verdict(true), Verdict::kFail);
   EXPECT_GT(copies.copies.value, 0.97);
   EXPECT_EQ(copies.train_duplicates, 1400);
   EXPECT_EQ(copies.held_out_duplicates, 50);
-  EXPECT_FALSE(copies.inconclusive());
   const Memorization hidden = check(leaky, repeated, leaky);
-  EXPECT_FALSE(hidden.flagged);
-  EXPECT_TRUE(hidden.inconclusive());
+  EXPECT_EQ(hidden.verdict(true), Verdict::kFail);
 }
 
 TEST(Memorization, WorksWithTwentyImages) {
   const Dataset few = strokes(0, 18), test = strokes(18, 2);
-  EXPECT_FALSE(check(fresh(), few, test).flagged);
+  EXPECT_EQ(check(fresh(), few, test).verdict(true), Verdict::kPass);
   const auto some_copies = [](int64_t i, int64_t p) { return i < 25 ? noisy_copy(i % 18, p) : pixel(fresh(), i, p); };
-  EXPECT_TRUE(check(make_images(500, some_copies), few, test).flagged);
+  EXPECT_EQ(check(make_images(500, some_copies), few, test).verdict(true), Verdict::kFail);
 }
 
 TEST(Utility, BalancedAccuracySkipsClassesWithoutTestImages) {
@@ -234,7 +232,7 @@ TEST(Audit, SaysWhyThereIsNoUtility) {
     const nlohmann::json json = audit_samples(cpu(), samples, {data}, {.utility = {.steps = 10}}).to_json();
     EXPECT_TRUE(json["utility"]["synthetic"].is_null());
     EXPECT_NE(json["utility"]["note"].get<std::string>().find(says), std::string::npos) << json["utility"]["note"];
-    EXPECT_EQ(json["memorization"]["flagged"], true);
+    EXPECT_EQ(json["memorization"]["verdict"], "fail");
   }
 }
 
