@@ -70,6 +70,20 @@ TEST_F(AuditCommand, SearchesAllImagesOfSites) {
   EXPECT_NE(alone["notes"].dump().find("may have seen these"), std::string::npos);
 }
 
+TEST_F(AuditCommand, CopiesFailAScriptAndThePageCanBeShared) {
+  EXPECT_EQ(run(kQuickAudit + "real.safetensors --data real.safetensors --fail-on fail --no-images").code, 5);
+  EXPECT_EQ(contents(folder_ / "audit.html").find("data:image/png"), std::string::npos);
+}
+
+TEST_F(AuditCommand, SamplesRecordEpsilonButNoChecksum) {
+  succeed(kTinyGan + "--data real.safetensors --set world.workers=2 --set privacy.noise_multiplier=2 "
+                     "--set privacy.max_grad_norm=1 --set privacy.delta=1e-5 --out run");
+  succeed("agon sample run --count 50 --out fake.safetensors");
+  const json result = audit("fake.safetensors --data real.safetensors");
+  EXPECT_GT(result.at("privacy").at("epsilon"), 0);
+  EXPECT_EQ(result["provenance"].dump().find("checksum"), std::string::npos);
+}
+
 TEST_F(AuditCommand, ExplainsMistakes) {
   succeed("agon train " + kSmall + "--iterations 1 --quiet --out points");
   expect_messages({{"agon audit nowhere", 3, {"nowhere"}},

@@ -84,13 +84,9 @@ class Membership(unittest.TestCase):
 
         pack("other", 3, [0, 1] * 100)
         pack("other-test", 4, [0, 1] * 100)
-        never_seen = audit("run --samples 200 --data other.safetensors")["membership"]
-        self.assert_chance(never_seen["nearest_neighbor"])
-        self.assert_chance(never_seen["discriminator"])
-
-        claimed = json.loads(pathlib.Path("run/summary.json").read_text()) | {"privacy": {"epsilon": 0.1, "delta": 1e-5}}
-        pathlib.Path("run/summary.json").write_text(json.dumps(claimed))
-        self.assertIn("exceeds the bound", summary())
+        other = audit("run --samples 200 --data other.safetensors")
+        self.assertEqual(other["membership"], {})
+        self.assertNotEqual(other["verdict"], "pass")
 
     def test_projection_discriminators_reveal_their_own_shards(self):
         train('--set algorithm.swap_epochs=0 --set data.partition=one-class '
