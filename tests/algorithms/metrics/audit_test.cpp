@@ -7,6 +7,7 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/metrics/classifier.h"
+#include "algorithms/metrics/downscale.h"
 #include "datasets/formats/reader.h"
 #include "datasets/synthetic/synthetic.h"
 #include "tests/support/refused.h"
