@@ -172,7 +172,7 @@ std::vector<float> thumbnails_of(std::span<const uint8_t> planes, int side) {
 std::vector<float> whitening_of(const std::shared_ptr<Device>& device, const std::vector<float>& patches) {
   constexpr int64_t kMaxPatches = 4096;  // enough for a covariance
   constexpr double kRidge = 5e-3;
-  constexpr float kTaper = 0.4f;  // weight of the border, which a crop may have cut off
+  constexpr float kTaper = 0.15f;  // weight of the border, which a crop may have cut off
   const int64_t total = std::ssize(patches) / kPatchArea, count = std::min(total, kMaxPatches);
   std::vector<float> taper, columns(kPatchArea * count), whitening;
   const auto weight = [](int i) { return i == 0 || i == kPatch - 1 ? kTaper : 1; };
