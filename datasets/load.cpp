@@ -43,8 +43,8 @@ void warn_about_split(const RawSplit& train, const RawSplit& test) {
   constexpr const char* kAdvice = "provide a test split, or pass --hold-out no";
   const int64_t all = train.count + test.count;
   if (test.count < kMinUsefulHeldOut)
-    spdlog::warn("{}: only {} of its {} images {} held out, too few for reliable scores and audits; {}", train.name,
-                 test.count, all, test.count == 1 ? "is" : "are", kAdvice);
+    spdlog::warn("{}: only {} of its {} images are held out, too few for reliable scores and audits; {}", train.name,
+                 test.count, all, kAdvice);
   else if (4 * test.count > all)
     spdlog::warn("{} has so few patients or volumes that {} of its {} images are held out; {}", train.name, test.count,
                  all, kAdvice);
@@ -210,7 +210,7 @@ std::vector<bool> held_out_mask(const RawSplit& all) {
   if (all.count < kMinImagesToSplit) return {};
   const std::vector<bool> chosen = hashed_tenth(all);
   const auto held = std::ranges::count(chosen, true);
-  return held == 0 || held == all.count ? std::vector<bool>() : chosen;
+  return held < 2 || held == all.count ? std::vector<bool>() : chosen;
 }
 
 RawSource hold_out(RawSource source) {
@@ -218,7 +218,7 @@ RawSource hold_out(RawSource source) {
   if (source.test || all.count < kMinImagesToSplit - 1) return source;
   const std::vector<bool> chosen = hashed_tenth(all);
   const auto held = std::ranges::count(chosen, true);
-  if (held == 0 || held == all.count || all.count < kMinImagesToSplit) {
+  if (held < 2 || held == all.count || all.count < kMinImagesToSplit) {  // one image is too few to score with
     if (held > 0)
       all.notes.push_back(
           dependence_note("Nothing is held out, but with one more record several images may be", "--hold-out no"));
