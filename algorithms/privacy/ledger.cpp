@@ -137,18 +137,18 @@ int64_t PrivacyLedger::affordable_steps(const GaussianMechanism& mechanism, cons
          (mechanism == mechanism_ ? reserved_ - taken_ : 0);
 }
 
-Accountant PrivacyLedger::spent_in(const std::string& run_id) {
+Accountant PrivacyLedger::spent_in(const Run& run) {
   const json ledger = read_ledger(path());
   Accountant total;
   for (const json& entry : ledger["releases"])
-    if (entry.value("run", json()) == run_id)
+    if (entry.value("run", json()) == run.id || entry.value("consent", json()) == run.consent)
       total.compose(step({entry["sample_rate"], entry["noise_multiplier"]}), entry["steps"]);
   return total;
 }
 
 int64_t PrivacyLedger::consented_steps(const GaussianMechanism& mechanism, const Run& run, const Accountant& planned) {
   const LedgerLock lock(folder_);
-  return spent_in(run.id).compose(planned).affordable_steps(step(mechanism), {run.max_epsilon, budget_.delta}) +
+  return spent_in(run).compose(planned).affordable_steps(step(mechanism), {run.max_epsilon, budget_.delta}) +
          (mechanism == mechanism_ ? reserved_ - taken_ : 0);
 }
 
@@ -163,7 +163,7 @@ bool PrivacyLedger::spend(const GaussianMechanism& mechanism, const Run& run) {
       fail(ErrorCode::kRun,
            "the privacy budget of {} is used up: epsilon is {:.4g}, and another step would exceed --max-epsilon {:g}",
            source_, before.epsilon(budget_.delta), budget_.epsilon);
-    const int64_t consented = spent_in(run.id).affordable_steps(step(mechanism), {run.max_epsilon, budget_.delta});
+    const int64_t consented = spent_in(run).affordable_steps(step(mechanism), {run.max_epsilon, budget_.delta});
     if (consented == 0)
       fail(
           ErrorCode::kRun,
@@ -177,6 +177,7 @@ bool PrivacyLedger::spend(const GaussianMechanism& mechanism, const Run& run) {
     if (entry_ < 0) releases.push_back(ledger_entry(mechanism, run.purpose, 0));
     if (entry >= std::ssize(releases)) fail_damaged_ledger(path());
     releases[entry].update({{"run", run.id}, {"steps", reserved_ + block}});
+    if (!run.consent.empty()) releases[entry]["consent"] = run.consent;
     write_ledger(path(), ledger);
     mechanism_ = mechanism;
     entry_ = entry;

@@ -37,6 +37,8 @@ class PrivacyLedger {
     std::string id;          ///< its steps add up over all processes that have had this ID
     std::string purpose;     ///< a note for the reader of the file
     double max_epsilon = 0;  ///< what the run alone may spend
+    /// The hash that was passed to --consent, if any. Runs that share it count as one, because the server chooses IDs.
+    std::string consent = {};
   };
   /// Returns how many more steps of `mechanism` the limit of `run` allows after `planned`.
   int64_t consented_steps(const GaussianMechanism& mechanism, const Run& run, const Accountant& planned = {});
@@ -55,7 +57,7 @@ class PrivacyLedger {
   /// Returns the composition of all recorded steps. The caller holds the folder's lock.
   Accountant spent();
   /// Returns the composition of the recorded steps of a run on this version. The caller holds the lock.
-  Accountant spent_in(const std::string& run_id);
+  Accountant spent_in(const Run& run);
   /// Returns the cost of one step.
   const Accountant& step(const GaussianMechanism& mechanism);
   /// Returns whether the version `name` shares enough samples with this one.

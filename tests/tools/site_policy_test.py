@@ -270,6 +270,23 @@ class SitePolicyTest(unittest.TestCase):
                 self.assertEqual(self.join(f"--max-epsilon 1000 --json {more}").result()["iterations"], 3000)
             server.kill()
 
+    def test_a_new_run_id_does_not_renew_the_consent(self):
+        """A service manager restarts the site with the same flags, and the operator offers the same run as a new one."""
+        server = self.serve(PRIVATE)
+        server.wait_for("waiting for 1 site")
+        consent = "--max-epsilon 1000 --consent " + self.join("--max-epsilon 1000 --check --json").result()["settings_hash"]
+        self.join(consent).wait()
+        server.wait()
+        self.serve(PRIVATE, out="again")
+        self.assertIn(self.join(consent).child.wait(LIMIT), (0, 2, 4))
+        self.assertLessEqual(self.recorded_steps(), 44)
+
+    def test_the_server_cannot_choose_epsilon_after_consent(self):
+        self.serve(f"{PRIVATE} --minutes 0.01").wait_for("waiting for 1 site")
+        for flags in "--check", "":
+            self.assertIn("do not bound its epsilon", self.join(f"--max-epsilon 1000 {flags}").wait(2))
+        self.assertEqual(self.recorded_steps(), 0)
+
     def test_a_flaky_site_costs_the_others_no_budget(self):
         # Between two rounds of FedAvg, a site runs ahead of the server, and must repeat those iterations after a failure.
         flags = f"--set privacy.epsilon=1 {HOPELESS} --set algorithm.name=fl-gan --set algorithm.round_iterations=7"

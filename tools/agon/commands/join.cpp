@@ -204,6 +204,7 @@ class SiteSession {
     consent_.accept_offer(offer.run_id, offer.settings);
     if (offer.manifest) consent_.accept_manifest(manifest, run.settings);
     arguments_.limits.check(cost);
+    if (privacy_) privacy_->require_known_epsilon(offer.settings);
     const bool is_hopeless = warn_if_hopeless(run, cost);
     json result = {
         {"site", own_.metadata.site},
@@ -316,8 +317,9 @@ class SiteSession {
   /// Calls PrivacyPolicy::check(), and warns if a limit is reached before the end of the run.
   PrivacyPolicy::Forecast forecast_privacy(const Settings& settings, const SiteCost& cost, const RunOffer& offer,
                                            int64_t iteration) {
-    const PrivacyPolicy::Forecast forecast = privacy_->check(settings, cost, offer.run_id, arguments_.server, iteration,
-                                                             PrivacyEngine::has_releases(run_folder(offer)));
+    const PrivacyPolicy::Forecast forecast =
+        privacy_->check(settings, cost, offer.run_id, arguments_.server, arguments_.consent, iteration,
+                        PrivacyEngine::has_releases(run_folder(offer)));
     if (!forecast.limit.empty())
       print_stderr(
           "agon: warning: the whole run would need epsilon {:.3g}, so this site will stop by iteration {} of {} ({}); "
@@ -340,7 +342,7 @@ class SiteSession {
     RunOffer offer = RunOffer::from_json(payload);
     consent_.load(run_folder(offer));
     consent_.accept_offer(offer.run_id, offer.settings);
-    if (privacy_) privacy_->require_mechanism(offer.settings);
+    if (privacy_) privacy_->require_known_epsilon(offer.settings);
     const bool is_open =
         needs_auto_config(offer.settings) && is_private(offer.settings) && !offer.settings.is_set("algorithm.name");
     say("taking part in {} with the settings {}{}", is_open ? "a private run" : offer.settings.text("algorithm.name"),

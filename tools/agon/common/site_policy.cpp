@@ -11,6 +11,7 @@
 #include <fstream>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/train/auto_config.h"
 #include "algorithms/train/fingerprint.h"
 #include "algorithms/train/plan.h"
 #include "algorithms/train/privacy_record.h"
@@ -184,8 +185,17 @@ void PrivacyPolicy::require_mechanism(const Settings& settings) const {
          budget_.epsilon);
 }
 
+void PrivacyPolicy::require_known_epsilon(const Settings& offer) const {
+  require_mechanism(offer);
+  if (max_run_epsilon_ || offer.number("privacy.epsilon") > 0 || !needs_auto_config(offer)) return;
+  fail(ErrorCode::kUsage,
+       "the settings fix the noise but leave the run's length or batch size to the server, so they do not bound its "
+       "epsilon; pass --max-run-epsilon, or ask the server's operator to set privacy.epsilon");
+}
+
 PrivacyPolicy::Forecast PrivacyPolicy::check(const Settings& settings, const SiteCost& cost, const std::string& run_id,
-                                             const std::string& server, int64_t iteration, bool has_released) {
+                                             const std::string& server, const std::string& consent, int64_t iteration,
+                                             bool has_released) {
   require_mechanism(settings);
   const double noise = settings.number("privacy.noise_multiplier");
   const double per_iteration = static_cast<double>(cost.private_steps) / static_cast<double>(cost.iterations);
@@ -206,7 +216,7 @@ PrivacyPolicy::Forecast PrivacyPolicy::check(const Settings& settings, const Sit
     const double planned =
         Accountant(release_cost).compose(step_cost, cost.private_steps + allowance).epsilon(budget_.delta);
     const PrivacyLedger::Run& run = runs_.emplace_back(PrivacyLedger::Run{
-        run_id, fmt::format("run {} at {}", run_id, server), max_run_epsilon_.value_or(planned * (1 + 1e-9))});
+        run_id, fmt::format("run {} at {}", run_id, server), max_run_epsilon_.value_or(planned * (1 + 1e-9)), consent});
     forecast.spent = std::max(forecast.spent, ledger.epsilon());
     const Accountant rest = Accountant(before_steps).compose(step_cost, steps);
     forecast.final = std::max(forecast.final, ledger.epsilon(rest));

@@ -104,6 +104,8 @@ class PrivacyPolicy final : public BudgetGuard {
 
   /// Throws Error(kUsage) unless `settings` turn on differential privacy.
   void require_mechanism(const Settings& settings) const;
+  /// Throws Error(kUsage) if the server could still choose the run's epsilon after the site has agreed to `offer`.
+  void require_known_epsilon(const Settings& offer) const;
 
   /// Holds the effect of a run on the budget. All numbers are those of the worker that is worst off.
   struct Forecast {
@@ -116,9 +118,9 @@ class PrivacyPolicy final : public BudgetGuard {
   };
   /// Sets the limits of the run `run_id`, and returns the forecast for when it has completed `iteration`. Throws
   /// Error(kUsage) if the run is not private, or if the limits do not allow a single iteration.
-  ///   has_released: the run's one release has been made;  server: for the ledger's reader
+  ///   has_released: the run's one release has been made;  server: for the ledger's reader;  consent: --consent
   Forecast check(const Settings& settings, const SiteCost& cost, const std::string& run_id, const std::string& server,
-                 int64_t iteration, bool has_released);
+                 const std::string& consent, int64_t iteration, bool has_released);
 
   /// Lets the mechanisms of a trainer run while it exists. At other times spend() refuses everything.
   class Permit {
