@@ -37,7 +37,7 @@ foreach(target ${targets})
   endif()
 endforeach()
 
-add_executable(agon_bench agon/common/sources.cpp)
+add_executable(agon_bench agon/common/sample_files.cpp agon/common/sources.cpp)
 set_target_properties(agon_bench PROPERTIES OUTPUT_NAME agon-bench)
 agon_unity_group(agon_bench bench bench/*.cpp)
 target_link_libraries(agon_bench PRIVATE agon agon_cpu spdlog::spdlog benchmark::benchmark CLI11::CLI11 JPEG::JPEG)
