@@ -415,8 +415,9 @@ TEST(DpSgdStep, ClipsFakesLikeRealSamples) {
          "privacy.noise_multiplier=1e-3", fmt::format("privacy.clip_fakes={}", clips)});
     run.set_fakes(std::vector(4 * 9, 10.f), 0);
     run.D.step(0, [&](BatchedModel& model) {
-      for (const float value : to_host<float>(model.device(), model.gradients().at(1), 9))
-        EXPECT_NEAR(value, clips ? 0 : 10 - 1 / 3.0, 0.003);
+      const auto of_worker = [&](int64_t r) { return to_host<float>(model.device(), model.gradients().at(r), 9); };
+      for (int i = 0; i < 9; ++i)  // The hashed partition need not give each worker exactly half of the images.
+        EXPECT_NEAR((of_worker(0)[i] + of_worker(1)[i]) / 2, clips ? 0 : 10 - 1 / 3.0, 0.003);
     });
   }
 }
