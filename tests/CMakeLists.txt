@@ -173,6 +173,8 @@ add_test(NAME nvidia_test COMMAND ${CMAKE_COMMAND} -P ${CMAKE_CURRENT_SOURCE_DIR
 # Exit code 77: no Python here has the script's packages.
 add_test(NAME image_formats_test COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/datasets/image_formats_test.py ${CMAKE_BINARY_DIR})
 set_tests_properties(image_formats_test PROPERTIES TIMEOUT 900 SKIP_RETURN_CODE 77)
+add_test(NAME weights_test COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/algorithms/presets/weights_test.py ${CMAKE_BINARY_DIR})
+set_tests_properties(weights_test PROPERTIES TIMEOUT 900 SKIP_RETURN_CODE 77)
 foreach(name arrays_test dashboard_test image_dataset_test layout_test meaning_test membership_test neighbors_test overlap_test peer_fuzz_test protocol_test reproduce_test site_policy_test tensorboard_test tls_test)
   add_test(NAME ${name} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/tools/${name}.py ${CMAKE_BINARY_DIR})
   set_tests_properties(${name} PROPERTIES TIMEOUT 900 SKIP_RETURN_CODE 77)
