@@ -145,7 +145,9 @@ agon_component(agon_families UNITY FOLDERS algorithms/coevolution algorithms/fed
 agon_component(agon_mean_embedding FOLDERS algorithms/mean_embedding)
 agon_component(agon_algorithms FOLDERS algorithms)
 agon_component(agon_metrics UNITY FOLDERS algorithms/metrics)
-agon_component(agon_train UNITY FOLDERS algorithms/presets algorithms/train)
+agon_component(agon_audit UNITY FOLDERS algorithms/audit)
+agon_component(agon_checkpoint UNITY FOLDERS algorithms/checkpoint)
+agon_component(agon_train UNITY FOLDERS algorithms/conformance algorithms/plan algorithms/presets algorithms/train)
 include(tools/dev/cmake/presets.cmake)
 # Compiled separately: the first changes with the plugin ABI, and compiler caches skip the second, which embeds a file.
 set_source_files_properties(kernels/runtime/open_plugin.cpp PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON

@@ -7,8 +7,8 @@
 
 #include <nlohmann/json_fwd.hpp>
 
+#include "algorithms/checkpoint/checkpoint.h"
 #include "algorithms/core/context.h"
-#include "algorithms/train/checkpoint.h"
 #include "algorithms/train/observer.h"
 
 namespace agon {

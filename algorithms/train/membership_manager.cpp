@@ -4,8 +4,8 @@
 #include <algorithm>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/checkpoint/run_state.h"
 #include "algorithms/core/options.h"
-#include "algorithms/train/run_state.h"
 #include "engine/comm/communicator.h"
 #include "engine/io/checksum.h"
 

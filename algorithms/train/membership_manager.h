@@ -9,7 +9,7 @@
 #include <vector>
 
 #include "algorithms/core/algorithm.h"
-#include "algorithms/train/faults.h"
+#include "algorithms/core/faults.h"
 #include "algorithms/train/observer.h"
 #include "kernels/error.h"
 

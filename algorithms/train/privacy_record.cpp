@@ -5,7 +5,7 @@
 #include <charconv>
 #include <filesystem>
 
-#include "algorithms/train/fingerprint.h"
+#include "algorithms/checkpoint/fingerprint.h"
 #include "engine/io/files.h"
 #include "kernels/error.h"
 

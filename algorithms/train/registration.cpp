@@ -8,11 +8,11 @@
 #include <algorithm>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/checkpoint/fingerprint.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
-#include "algorithms/train/auto_config.h"
-#include "algorithms/train/fingerprint.h"
-#include "algorithms/train/resolve_settings.h"
+#include "algorithms/presets/auto_config.h"
+#include "algorithms/presets/resolve_settings.h"
 #include "algorithms/train/speed.h"
 #include "engine/config/toml.h"
 #include "engine/text.h"

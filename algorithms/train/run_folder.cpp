@@ -95,7 +95,6 @@ std::string data_comments(const DataSource& data, const Settings& settings) {
 constexpr const char* kRunIdFile = ".identity";
 constexpr const char* kSitesFile = ".sites";
 constexpr const char* kBestPrefix = "generator-best";
-constexpr const char* kBestFile = "generator-best.safetensors";
 
 /// Returns the name of the snapshot of the best generator that belongs to a checkpoint. A resumed run restores it,
 /// because generator-best.safetensors may be from a later iteration.
@@ -278,9 +277,9 @@ void RunFolder::on_train_begin(const Trainer& trainer) {
   metrics_.emplace(file);
   std::error_code ignored;
   if (const std::string best = checked_path(best_snapshot(trainer.iteration())); fs::exists(best))
-    write_atomically(checked_path(kBestFile), read_text(best));
+    write_atomically(checked_path(kBestGeneratorFile), read_text(best));
   else
-    fs::remove(checked_path(kBestFile), ignored);
+    fs::remove(checked_path(kBestGeneratorFile), ignored);
   for (const std::string& image : list_samples(path_))
     if (std::atoll(fs::path(image).stem().c_str()) > trainer.iteration()) fs::remove(image, ignored);
   for (const CellSample& sample : list_cell_samples(path_))
@@ -320,7 +319,7 @@ std::string RunFolder::checked_path(const std::string& name) const {
   return path_ + "/" + name;
 }
 
-void RunFolder::on_best_generator(const Generator& generator) { generator.save(checked_path(kBestFile)); }
+void RunFolder::on_best_generator(const Generator& generator) { generator.save(checked_path(kBestGeneratorFile)); }
 
 void RunFolder::on_event(const Event& event) {
   json line = {{"kind", "event"}, {"iteration", event.iteration}, {"worker", event.worker}, {"event", event.kind}};
@@ -349,7 +348,7 @@ void RunFolder::on_sample_cell(int64_t iteration, int64_t cell, const Image& plo
 }
 
 void RunFolder::on_before_checkpoint() {
-  if (const std::string best = checked_path(kBestFile); fs::exists(best)) {
+  if (const std::string best = checked_path(kBestGeneratorFile); fs::exists(best)) {
     const std::string snapshot = checked_path(best_snapshot(trainer_->iteration()));
     std::error_code link_error;  // A hard link suffices, because the file is replaced and never modified in place.
     fs::create_hard_link(best, snapshot, link_error);
@@ -391,25 +390,6 @@ RunRecord read_run(const std::string& path) {
   run.cell_samples = list_cell_samples(path);
   if (fs::exists(path + "/failure.txt")) run.failure = read_text(path + "/failure.txt");
   return run;
-}
-
-std::string fallback_generator(const std::string& path) {
-  const std::string best = path + "/" + kBestFile, failure = path + "/failure.txt";
-  if (std::error_code ignored; !fs::exists(best, ignored)) return "";
-  if (fs::exists(failure)) return read_text(failure).find("diverged") == std::string::npos ? "" : best;
-  const json summary = read_summary(path);
-  if (!summary.contains("collapse") || !summary.contains("/best/iteration"_json_pointer)) return "";
-  return summary["best"]["iteration"] < summary.value("iterations", json()) ? best : "";
-}
-
-std::string generator_file(const std::string& path) {
-  if (!fs::exists(path)) fail(ErrorCode::kData, "there is no run folder or generator file {}", path);
-  if (!fs::is_directory(path)) return path;
-  if (std::string best = fallback_generator(path); !best.empty()) return best;
-  const std::string file = path + "/generator.safetensors";
-  if (!fs::exists(file))
-    fail(ErrorCode::kData, "{} holds no generator.safetensors; a run writes it at its first checkpoint", path);
-  return file;
 }
 
 }  // namespace agon

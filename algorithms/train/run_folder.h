@@ -9,6 +9,7 @@
 
 #include <nlohmann/json_fwd.hpp>
 
+#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/train/trainer.h"
 #include "engine/io/files.h"
 
@@ -50,8 +51,6 @@ class RunFolder : public Observer {
 
   /// Returns the path of the folder.
   const std::string& path() const { return path_; }
-  /// Returns the checkpoint folder of the run folder at `path`.
-  static std::string checkpoint_folder(const std::string& path) { return path + "/checkpoints"; }
   /// Returns the run's random ID. It is created on first use and survives a resume.
   std::string run_id() const;
   /// Returns the text given to save_sites(), or "" if there is none.
@@ -122,12 +121,5 @@ struct RunRecord {
 /// Reads a run folder, which may be in use. JSON fields have their current names, whichever release wrote them.
 /// Throws Error(kData) if `path` is not a run folder.
 RunRecord read_run(const std::string& path);
-
-/// Returns the file of a run's best generator if the run has since collapsed or diverged, and "" otherwise.
-std::string fallback_generator(const std::string& path);
-
-/// Returns the generator file of the run folder `path`, or `path` itself if it is a file. Prefers fallback_generator().
-/// Throws Error(kData) if there is no such file.
-std::string generator_file(const std::string& path);
 
 }  // namespace agon

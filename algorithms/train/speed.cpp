@@ -4,7 +4,7 @@
 #include <chrono>
 
 #include "algorithms/core/algorithm.h"
-#include "algorithms/train/auto_config.h"
+#include "algorithms/presets/auto_config.h"
 #include "algorithms/train/stopwatch.h"
 
 namespace agon {

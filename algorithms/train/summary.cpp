@@ -3,7 +3,7 @@
 #include <fmt/format.h>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/train/plan.h"
+#include "algorithms/plan/plan.h"
 
 namespace agon {
 

@@ -10,8 +10,8 @@
 #include <nlohmann/json_fwd.hpp>
 
 #include "algorithms/core/context.h"
+#include "algorithms/core/faults.h"
 #include "algorithms/metrics/evaluation.h"
-#include "algorithms/train/faults.h"
 
 namespace agon {
 

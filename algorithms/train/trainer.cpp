@@ -9,13 +9,13 @@
 #include <utility>
 #include <vector>
 
-#include "algorithms/train/auto_config.h"
+#include "algorithms/checkpoint/fingerprint.h"
+#include "algorithms/checkpoint/pretrained.h"
+#include "algorithms/plan/plan.h"
+#include "algorithms/presets/auto_config.h"
 #include "algorithms/train/checkpointer.h"
-#include "algorithms/train/fingerprint.h"
 #include "algorithms/train/membership_manager.h"
 #include "algorithms/train/output_generator.h"
-#include "algorithms/train/plan.h"
-#include "algorithms/train/pretrained.h"
 #include "algorithms/train/privacy_record.h"
 #include "algorithms/train/progress_logger.h"
 #include "algorithms/train/run_evaluator.h"

@@ -9,8 +9,8 @@
 #include <filesystem>
 #include <fstream>
 
+#include "algorithms/presets/auto_config.h"
 #include "algorithms/presets/presets.h"
-#include "algorithms/train/auto_config.h"
 #include "kernels/cuda/mixing_plan.h"
 #include "kernels/error.h"
 #include "kernels/runtime/missing_driver.h"

@@ -13,7 +13,7 @@
 #include "algorithms/core/context.h"
 #include "algorithms/core/options.h"
 #include "algorithms/presets/presets.h"
-#include "algorithms/train/resolve_settings.h"
+#include "algorithms/presets/resolve_settings.h"
 #include "engine/io/safetensors.h"
 #include "engine/nn/generator.h"
 #include "engine/nn/gradient_penalty.h"

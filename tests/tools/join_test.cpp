@@ -1,5 +1,5 @@
 // agon serve and agon join on this machine: results, admission of sites, and fault tolerance.
-#include "algorithms/train/checkpoint_files.h"
+#include "algorithms/checkpoint/checkpoint_files.h"
 #include "tests/support/command_line.h"
 
 namespace agon::command_line {

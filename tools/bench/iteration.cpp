@@ -10,8 +10,8 @@
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/context.h"
-#include "algorithms/train/auto_config.h"
-#include "algorithms/train/plan.h"
+#include "algorithms/plan/plan.h"
+#include "algorithms/presets/auto_config.h"
 #include "algorithms/train/trainer.h"
 #include "tools/agon/common/sources.h"
 #include "tools/bench/bench.h"

@@ -4,7 +4,7 @@
 #include <Eigen/Dense>
 #include <filesystem>
 
-#include "algorithms/train/checkpoint_files.h"
+#include "algorithms/checkpoint/checkpoint_files.h"
 #include "tests/support/refused.h"
 #include "tests/support/training.h"
 

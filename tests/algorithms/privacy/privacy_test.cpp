@@ -6,11 +6,11 @@
 #include <cstring>
 #include <unordered_map>
 
+#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/context.h"
 #include "algorithms/core/discriminators.h"
-#include "algorithms/train/auto_config.h"
-#include "algorithms/train/checkpoint_files.h"
+#include "algorithms/presets/auto_config.h"
 #include "engine/comm/threads.h"
 #include "engine/io/files.h"
 #include "tests/support/training.h"

@@ -3,7 +3,7 @@
 #include <filesystem>
 #include <fstream>
 
-#include "algorithms/train/checkpoint_files.h"
+#include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/train/run_folder.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
@@ -597,7 +597,7 @@ void downgrade_run_folder(const std::string& run) {
   };
   for (const char* name : {"/config.toml", "/metrics.jsonl", "/summary.json", "/checkpoints/charged-iterations"})
     if (std::filesystem::exists(run + name)) write_atomically(run + name, downgrade(read_text(run + name)));
-  for (const std::string& path : list_checkpoints(RunFolder::checkpoint_folder(run))) {
+  for (const std::string& path : list_checkpoints(checkpoint_folder(run))) {
     const SafetensorsFile file = SafetensorsFile::open(path);
     SafetensorsWriter writer;
     for (const SafeTensor& tensor : file.tensors()) writer.add(tensor.name, tensor.dtype, tensor.shape, tensor.data);
@@ -611,7 +611,7 @@ Summary resume_run_folder(const std::string& run, const std::vector<std::string>
   const Settings s = settings_of(kRing, overrides);
   Trainer trainer(s, data_of(s));
   trainer.add_observer(std::make_shared<RunFolder>(run, /*resume=*/true));
-  trainer.set_checkpoint_folder(RunFolder::checkpoint_folder(run));
+  trainer.set_checkpoint_folder(checkpoint_folder(run));
   trainer.resume();
   EXPECT_EQ(trainer.iteration(), from);
   return trainer.fit();

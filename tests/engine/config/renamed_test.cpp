@@ -8,7 +8,7 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/core/algorithm.h"
-#include "algorithms/train/resolve_settings.h"
+#include "algorithms/presets/resolve_settings.h"
 #include "engine/config/toml.h"
 #include "engine/nn/network.h"
 #include "tests/support/refused.h"

@@ -5,10 +5,10 @@
 
 #include <nlohmann/json.hpp>
 
+#include "algorithms/conformance/conformance.h"
 #include "algorithms/core/context.h"
 #include "algorithms/core/options.h"
-#include "algorithms/train/conformance.h"
-#include "algorithms/train/resolve_settings.h"
+#include "algorithms/presets/resolve_settings.h"
 #include "engine/config/toml.h"
 #include "engine/nn/batched_model.h"
 #include "tests/support/refused.h"

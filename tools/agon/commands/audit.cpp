@@ -4,7 +4,7 @@
 #include <memory>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/metrics/audit.h"
+#include "algorithms/audit/audit.h"
 #include "algorithms/train/run_folder.h"
 #include "algorithms/train/sample_writer.h"
 #include "datasets/float_samples.h"

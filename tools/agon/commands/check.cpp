@@ -6,7 +6,7 @@
 #include <cstdio>
 #include <memory>
 
-#include "algorithms/train/conformance.h"
+#include "algorithms/conformance/conformance.h"
 #include "algorithms/train/trainer.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"

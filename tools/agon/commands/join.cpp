@@ -12,7 +12,7 @@
 #include <optional>
 #include <thread>
 
-#include "algorithms/train/auto_config.h"
+#include "algorithms/presets/auto_config.h"
 #include "algorithms/train/registration.h"
 #include "engine/comm/rendezvous.h"
 #include "engine/config/toml.h"

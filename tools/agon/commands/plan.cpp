@@ -1,12 +1,12 @@
 // agon plan: estimates the parameters, FLOPs, memory and traffic of a run in a dry run.
-#include "algorithms/train/plan.h"
+#include "algorithms/plan/plan.h"
 
 #include <CLI/CLI.hpp>
 #include <memory>
 #include <nlohmann/json.hpp>
 #include <set>
 
-#include "algorithms/train/auto_config.h"
+#include "algorithms/presets/auto_config.h"
 #include "algorithms/train/speed.h"
 #include "algorithms/train/trainer.h"
 #include "engine/text.h"

@@ -8,7 +8,7 @@
 #include <algorithm>
 #include <memory>
 
-#include "algorithms/train/resolve_settings.h"
+#include "algorithms/presets/resolve_settings.h"
 #include "tools/agon/commands/commands.h"
 
 namespace agon::cli {

@@ -11,7 +11,7 @@
 #include <set>
 #include <thread>
 
-#include "algorithms/train/plan.h"
+#include "algorithms/plan/plan.h"
 #include "engine/io/files.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"

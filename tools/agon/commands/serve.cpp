@@ -11,11 +11,11 @@
 #include <set>
 #include <tuple>
 
-#include "algorithms/train/auto_config.h"
-#include "algorithms/train/checkpoint.h"
-#include "algorithms/train/checkpoint_files.h"
+#include "algorithms/checkpoint/checkpoint.h"
+#include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/checkpoint/pretrained.h"
+#include "algorithms/presets/auto_config.h"
 #include "algorithms/train/membership_manager.h"
-#include "algorithms/train/pretrained.h"
 #include "algorithms/train/registration.h"
 #include "datasets/class_names.h"
 #include "engine/comm/rendezvous.h"
@@ -305,7 +305,7 @@ void serve(ServeArguments arguments) {
              "some of them",
              arguments.sites, previous.size(), format_list(names));
       const Sites all(remote_sites(previous));
-      const std::vector<std::string> checkpoints = list_checkpoints(RunFolder::checkpoint_folder(arguments.out));
+      const std::vector<std::string> checkpoints = list_checkpoints(checkpoint_folder(arguments.out));
       for (const int64_t worker : workers_in_parts(checkpoints)) part_holders.insert(all.site_of(worker));
       if (!checkpoints.empty())
         for (const int64_t worker : workers_in_parts({checkpoints.back()})) latest.insert(all.site_of(worker));

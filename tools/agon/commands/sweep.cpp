@@ -10,9 +10,9 @@
 #include <memory>
 #include <optional>
 
+#include "algorithms/plan/plan.h"
+#include "algorithms/presets/auto_config.h"
 #include "algorithms/presets/presets.h"
-#include "algorithms/train/auto_config.h"
-#include "algorithms/train/plan.h"
 #include "engine/comm/communicator.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
@@ -167,7 +167,7 @@ bool train_all(const Sweep& sweep, std::vector<SweptRun>& runs, SharedData& data
         const Summary result = train_into(swept.folder, swept.settings, data.of(swept.settings), resumes, quiet);
         interrupted = result.interrupted;
         swept.summary = read_summary(swept.folder);
-        if (!interrupted) fs::remove_all(RunFolder::checkpoint_folder(swept.folder));  // Save disk space.
+        if (!interrupted) fs::remove_all(checkpoint_folder(swept.folder));  // Save disk space.
       });
     } catch (const Error& error) {
       const bool disk_is_full = std::ranges::any_of(std::array{ENOSPC, EDQUOT}, [&](int full) {

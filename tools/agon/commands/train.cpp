@@ -9,7 +9,7 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
-#include "algorithms/train/auto_config.h"
+#include "algorithms/presets/auto_config.h"
 #include "algorithms/train/membership_manager.h"
 #include "datasets/read_options.h"
 #include "engine/comm/communicator.h"

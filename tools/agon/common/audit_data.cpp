@@ -5,9 +5,9 @@
 #include <string_view>
 #include <unordered_set>
 
+#include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/checkpoint/checkpoint_format.h"
 #include "algorithms/core/options.h"
-#include "algorithms/train/checkpoint_files.h"
-#include "algorithms/train/checkpoint_format.h"
 #include "algorithms/train/run_folder.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"
@@ -138,7 +138,7 @@ AuditSource all_sites_data(const Settings& settings, const std::string& path) {
 /// Returns false if the newest checkpoint of `run`, which partitioned one dataset, was made for other data than
 /// `train`, and nullopt if there is no intact checkpoint.
 std::optional<bool> checkpoint_fits(const std::string& run, const Provenance::Part& train) {
-  const std::vector<std::string> checkpoints = list_checkpoints(RunFolder::checkpoint_folder(run));
+  const std::vector<std::string> checkpoints = list_checkpoints(checkpoint_folder(run));
   if (checkpoints.empty()) return std::nullopt;
   try {
     return SafetensorsFile::open(checkpoints.back())

@@ -5,7 +5,7 @@
 #include <string>
 #include <vector>
 
-#include "algorithms/metrics/audit.h"
+#include "algorithms/audit/audit.h"
 #include "algorithms/train/provenance.h"
 
 namespace agon::cli {

@@ -5,9 +5,9 @@
 #include <filesystem>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/checkpoint/checkpoint_format.h"
 #include "algorithms/core/context.h"
-#include "algorithms/train/checkpoint_files.h"
-#include "algorithms/train/checkpoint_format.h"
 #include "algorithms/train/run_folder.h"
 #include "engine/io/safetensors.h"
 #include "tools/agon/common/audit_data.h"
@@ -69,7 +69,7 @@ std::string audited_checkpoint(const std::string& source, const std::string& fol
   if (std::filesystem::is_regular_file(source) &&
       SafetensorsFile::open(source).metadata("kind") == checkpoint_format::kMainKind)
     return source;
-  const std::vector<std::string> all = list_checkpoints(RunFolder::checkpoint_folder(folder));
+  const std::vector<std::string> all = list_checkpoints(checkpoint_folder(folder));
   return all.empty() ? "" : all.back();
 }
 
@@ -88,7 +88,7 @@ void load_discriminators(AuditRun& run, const std::string& checkpoint, const std
     run.note = fmt::format(
         "Discriminators that stayed at the sites ({} of {}) were not attacked: their parts of the checkpoint are not "
         "in {}.",
-        absent, absent + std::ssize(stored), RunFolder::checkpoint_folder(folder));
+        absent, absent + std::ssize(stored), checkpoint_folder(folder));
   else if (stored.empty())
     run.note = "No discriminator was attacked: the checkpoint has none.";
   if (stored.empty()) return;

@@ -4,7 +4,7 @@
 #include <cstdint>
 #include <string>
 
-#include "algorithms/metrics/audit.h"
+#include "algorithms/audit/audit.h"
 
 namespace agon::cli {
 

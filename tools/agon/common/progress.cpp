@@ -9,8 +9,8 @@
 #include <string_view>
 
 #include "algorithms/core/context.h"
-#include "algorithms/train/auto_config.h"
-#include "algorithms/train/plan.h"
+#include "algorithms/plan/plan.h"
+#include "algorithms/presets/auto_config.h"
 #include "tools/agon/common/format.h"
 
 namespace agon::cli {

@@ -11,9 +11,9 @@
 #include <fstream>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/train/auto_config.h"
-#include "algorithms/train/fingerprint.h"
-#include "algorithms/train/plan.h"
+#include "algorithms/checkpoint/fingerprint.h"
+#include "algorithms/plan/plan.h"
+#include "algorithms/presets/auto_config.h"
 #include "algorithms/train/privacy_record.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"

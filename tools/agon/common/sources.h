@@ -6,7 +6,7 @@
 #include <string>
 #include <vector>
 
-#include "algorithms/train/plan.h"
+#include "algorithms/plan/plan.h"
 #include "algorithms/train/trainer.h"
 #include "datasets/dataset.h"
 #include "datasets/formats/reader.h"

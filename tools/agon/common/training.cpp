@@ -108,7 +108,7 @@ void resume(Trainer& trainer, const std::string& folder, bool is_logging_rank) {
     fail(ErrorCode::kData,
          "cannot resume {0}: it has results but no checkpoint, expected {1}/iteration-*.safetensors; restore the "
          "checkpoint, or start a new run with another --out (sweeps delete the checkpoints of finished runs)",
-         folder, RunFolder::checkpoint_folder(folder));
+         folder, checkpoint_folder(folder));
   if (is_logging_rank) print_stderr("agon: {} has no checkpoint yet; starting from scratch\n", folder);
 }
 
@@ -174,7 +174,7 @@ Summary train_into(const std::string& folder, const Settings& settings, const Da
   trainer.open_input_files(resumes);                 // Fail before the run folder is created.
   const bool is_root = communicator()->rank() == 0;  // Only rank 0 writes the run folder.
   if (is_root && !record) record = std::make_shared<RunFolder>(folder, resumes);
-  trainer.set_checkpoint_folder(RunFolder::checkpoint_folder(folder));
+  trainer.set_checkpoint_folder(checkpoint_folder(folder));
   trainer.set_progress_counter(progress());
   if (resumes) resume(trainer, folder, is_root && !quiet);
   if (is_root && !quiet && communicator()->name() == "mpi" && std::getenv("OMPI_COMM_WORLD_SIZE") &&

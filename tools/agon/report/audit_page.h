@@ -4,7 +4,7 @@
 #include <optional>
 #include <string>
 
-#include "algorithms/metrics/audit.h"
+#include "algorithms/audit/audit.h"
 #include "algorithms/train/provenance.h"
 
 namespace agon::cli {

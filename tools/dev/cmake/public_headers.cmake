@@ -56,6 +56,7 @@ set(AGON_PUBLIC_HEADERS
     datasets/partition/partition.h
     datasets/partition/shards.h
     datasets/synthetic/synthetic.h
+    algorithms/checkpoint/checkpoint_files.h
     algorithms/core/aggregation.h
     algorithms/core/algorithm.h
     algorithms/core/cell_metrics.h
@@ -82,11 +83,11 @@ set(AGON_PUBLIC_HEADERS
     algorithms/privacy/budget_guard.h
     algorithms/privacy/privacy_engine.h
     algorithms/privacy/secure_random.h
-    algorithms/train/conformance.h
-    algorithms/train/faults.h
+    algorithms/conformance/conformance.h
+    algorithms/core/faults.h
     algorithms/train/observer.h
-    algorithms/train/plan.h
-    algorithms/train/resolve_settings.h
+    algorithms/plan/plan.h
+    algorithms/presets/resolve_settings.h
     algorithms/train/run_folder.h
     algorithms/train/summary.h
     algorithms/train/trainer.h

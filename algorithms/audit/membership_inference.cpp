@@ -1,0 +1,152 @@
+#include "algorithms/audit/membership_inference.h"
+
+#include <algorithm>
+#include <cmath>
+#include <limits>
+#include <map>
+
+#include "algorithms/audit/nearest_neighbors.h"
+#include "algorithms/metrics/classifier.h"
+#include "datasets/formats/reader.h"
+#include "engine/random.h"
+
+namespace agon {
+namespace {
+
+constexpr float kMinDistance = 1e-6f;  // keeps the ratios of exact copies finite
+
+/// Returns the image at `index`, [C, H, W].
+const uint8_t* image_at(const Dataset& data, int64_t index) { return data.images() + index * data.values_per_item(); }
+
+/// Returns the distance from each of `images` to the 10th nearest other image in [first, first + count).
+std::vector<float> distances_to_group(const std::shared_ptr<Device>& device, const Dataset& images, int64_t first,
+                                      int64_t count) {
+  const NearestNeighbors group(device, copy_images(images, index_range(first, count), {}));
+  std::vector<float> distances;
+  for (const std::vector<Neighbor>& part :
+       {group.search(images, index_range(0, first)), group.search_leave_one_out(index_range(0, count)),
+        group.search(images, index_range(first + count, images.count() - first - count))})
+    for (const Neighbor& neighbor : part) distances.push_back(neighbor.scale + kMinDistance);
+  return distances;
+}
+
+/// Widens an interval on both sides by `bias`, if that is positive.
+Proportion widened(const Proportion& p, double bias) {
+  return bias > 0 ? Proportion{p.value, std::max(0., p.low - bias), std::min(1., p.high + bias)} : p;
+}
+
+}  // namespace
+
+std::optional<MembershipCandidates> MembershipCandidates::draw(std::shared_ptr<Device> device, Subset members,
+                                                               Subset non_members, int64_t max_side, uint64_t seed) {
+  const bool labeled = members.data.classes() > 0;
+  const auto label = [&](const Subset& group, int32_t i) { return labeled ? group.data.labels()[i] : 0; };
+  const auto class_counts = [&](const Subset& group) {
+    std::map<int32_t, double> counts;
+    for (const int32_t i : group.indices) ++counts[label(group, i)];
+    return counts;
+  };
+  const auto keep_classes_of = [&](const Subset& other, Subset& group) {
+    const auto counts = class_counts(other);
+    std::erase_if(group.indices, [&](int32_t i) { return !counts.contains(label(group, i)); });
+    group.indices.resize(std::min(kMaxImages, std::ssize(group.indices)));
+  };
+  HostRandom random(seed, RandomStream::kSamples);
+  random.shuffle(members.indices);
+  random.shuffle(non_members.indices);
+  keep_classes_of(non_members, members);
+  keep_classes_of(members, non_members);
+  keep_classes_of(non_members, members);  // The limit may have removed a rare class.
+  const int64_t m = std::ssize(members.indices), n = std::ssize(non_members.indices);
+  if (std::min(m, n) < kMinImages) return std::nullopt;
+
+  const Dataset& like = members.data;
+  RawSplit both{.name = like.name(),
+                .count = m + n,
+                .channels = like.channels(),
+                .height = like.height(),
+                .width = like.width(),
+                .image = [&](int64_t i, uint8_t* to) {
+                  std::copy_n(i < m ? image_at(members.data, members.indices[i])
+                                    : image_at(non_members.data, non_members.indices[i - m]),
+                              like.values_per_item(), to);
+                }};
+  for (const Subset* group : {&members, &non_members})
+    for (const int32_t i : group->indices) both.labels.push_back(label(*group, i));
+
+  MembershipCandidates result;
+  result.device_ = std::move(device);
+  result.images_ = in_memory(both);
+  result.downscaled_ = Downscaler(like, max_side).apply(result.images_);
+  result.members_ = m;
+  const auto wanted = class_counts(members), found = class_counts(non_members);
+  for (int64_t i = m; i < m + n; ++i) result.weights_.push_back(wanted.at(both.labels[i]) / found.at(both.labels[i]));
+  result.calibrate();
+  return result;
+}
+
+void MembershipCandidates::calibrate() {
+  const std::vector<float> to_members = distances_to_group(device_, downscaled_, 0, members_);
+  const std::vector<float> to_non_members = distances_to_group(device_, downscaled_, members_, std::ssize(weights_));
+  std::vector<float> blind_scores;
+  for (int64_t i = 0; i < images_.count(); ++i) {
+    // Under a shift, either group alone as the reference would bias the attack, in opposite directions.
+    reference_.push_back(std::sqrt(to_members[i] * to_non_members[i]));
+    blind_scores.push_back(to_non_members[i] / to_members[i]);
+  }
+  blind_ = roc_of(blind_scores, 1);
+}
+
+Roc MembershipCandidates::roc_of(std::span<const float> scores, int64_t comparisons) const {
+  return compute_roc(scores.first(members_), scores.subspan(members_), weights_, comparisons);
+}
+
+MembershipAttack MembershipCandidates::evaluate(std::span<const float> scores, int64_t comparisons) const {
+  const Roc roc = roc_of(scores, comparisons);
+  return {.roc = {widened(roc.auc, blind_.auc.value - 0.5), widened(roc.tpr, blind_.tpr.value - kLowFpr)},
+          .blind = blind_,
+          .members = members_,
+          .non_members = std::ssize(weights_)};
+}
+
+MembershipAttack MembershipCandidates::attack_samples(const Dataset& samples) const {
+  std::vector<float> scores;
+  for (const Neighbor& nearest :
+       NearestNeighbors(device_, samples).search(downscaled_, index_range(0, images_.count())))
+    scores.push_back(reference_[scores.size()] / (nearest.distance + kMinDistance));
+  return evaluate(scores, 1);
+}
+
+MembershipAttack MembershipCandidates::attack_discriminator(BatchedModel& discriminator,
+                                                            const std::vector<int32_t>& labels, int64_t batch,
+                                                            int64_t comparisons) const {
+  const int64_t count = images_.count(), size = images_.values_per_item(), channels = images_.channels();
+  // Some layers couple the images of a batch, so the batches must not depend on membership.
+  std::vector<int32_t> order = index_range(0, count);
+  HostRandom(0, RandomStream::kSamples).shuffle(order);
+  TensorBuffer input(device_, 1, batch, {images_.height(), images_.width(), channels});
+  LabelBuffer input_labels(device_, 1, batch);
+  std::vector<float> x(batch * size), scores(count);
+  std::vector<int32_t> y(batch);
+  for (int64_t first = 0; first < count; first += batch) {
+    for (int64_t i = 0; i < batch; ++i) {
+      const int32_t index = order[(first + i) % count];
+      const uint8_t* from = image_at(images_, index);
+      for (int64_t c = 0; c < channels; ++c)
+        for (int64_t p = c; p < size; p += channels) x[i * size + p] = *from++ / 127.5f - 1;
+      if (!labels.empty()) y[i] = labels[images_.labels()[index]];
+    }
+    input.set(x);
+    input_labels.set(y);
+    const Tensor logits =
+        discriminator.forward(input, {.training = false, .labels = labels.empty() ? Labels{} : input_labels.view()});
+    const std::vector<float> rows = to_host<float>(*device_, logits.data, logits.size_per_replica());
+    for (int64_t i = 0; i < std::min(batch, count - first); ++i) {
+      const float logit = rows[i * logits.shape.size()];
+      scores[order[first + i]] = std::isnan(logit) ? std::numeric_limits<float>::lowest() : logit;
+    }
+  }
+  return evaluate(scores, comparisons);
+}
+
+}  // namespace agon

@@ -1,0 +1,84 @@
+#pragma once
+
+// Membership inference: tells images that a model was trained on (members) from other real images (non-members).
+
+#include <cstdint>
+#include <memory>
+#include <optional>
+#include <span>
+#include <vector>
+
+#include "algorithms/audit/roc.h"
+#include "datasets/dataset.h"
+#include "engine/nn/batched_model.h"
+
+namespace agon {
+
+/// Marks an attack as strong if its AUC reaches this.
+constexpr double kStrongAttackAuc = 0.65;
+
+/// Holds the result of one attack.
+struct MembershipAttack {
+  Roc roc;                  ///< members are the positives; the intervals are widened by what `blind` gains over chance
+  Roc blind;                ///< of an attack that sees no model, which measures the distribution shift
+  int64_t members = 0;      ///< number of members tested
+  int64_t non_members = 0;  ///< number of non-members tested
+
+  /// Returns true if the attack is significantly better than guessing.
+  bool flagged() const { return roc.auc.low > 0.5 || roc.tpr.low > kLowFpr; }
+  /// Returns true if the attack is not flagged, but the interval leaves room for a strong one.
+  bool inconclusive() const { return !flagged() && roc.auc.high >= kStrongAttackAuc; }
+};
+
+/// Holds the members and non-members on which attacks are evaluated.
+///
+/// Only membership should tell the two groups apart. Non-members are therefore weighted to have the class proportions
+/// of the members. Any remaining shift, as between MNIST's training and test sets, is measured by a blind attack (Das
+/// et al. 2024), which compares an image's distances to the other members and to the other non-members.
+class MembershipCandidates {
+ public:
+  static constexpr int64_t kMinImages = 10;    ///< in each group
+  static constexpr int64_t kMaxImages = 2000;  ///< in each group
+
+  /// Refers to some images of a dataset.
+  struct Subset {
+    Dataset data;
+    std::vector<int32_t> indices;
+  };
+
+  /// Draws at most kMaxImages of each group, from the classes that both have. Returns nothing if that leaves fewer than
+  /// kMinImages. `non_members` must have labels if `members` have. Distances are those of images that are downscaled to
+  /// `max_side` pixels.
+  static std::optional<MembershipCandidates> draw(std::shared_ptr<Device> device, Subset members, Subset non_members,
+                                                  int64_t max_side, uint64_t seed);
+
+  /// Scores each image by the distance to the nearest of `samples`, relative to the distance to the other real images
+  /// (GAN-Leaks with calibration, Chen et al. 2020; a density ratio as in DOMIAS, van Breugel et al. 2023). `samples`
+  /// must be downscaled to `max_side`.
+  MembershipAttack attack_samples(const Dataset& samples) const;
+
+  /// Scores each image by the real/fake logit of `discriminator`, which has one replica (LOGAN, Hayes et al. 2019).
+  ///   labels       [classes]: the discriminator's label for each class; empty if it takes no labels
+  ///   batch        the batch size in training, on which minibatch discrimination depends
+  ///   comparisons  see compute_roc()
+  MembershipAttack attack_discriminator(BatchedModel& discriminator, const std::vector<int32_t>& labels, int64_t batch,
+                                        int64_t comparisons) const;
+
+ private:
+  MembershipCandidates() = default;
+  /// Sets reference_ and blind_.
+  void calibrate();
+  /// Returns the ROC of `scores` [members + non-members].
+  Roc roc_of(std::span<const float> scores, int64_t comparisons) const;
+  MembershipAttack evaluate(std::span<const float> scores, int64_t comparisons) const;
+
+  std::shared_ptr<Device> device_;
+  Dataset images_;  // the members, then the non-members
+  Dataset downscaled_;
+  int64_t members_ = 0;
+  std::vector<double> weights_;   // [non-members]
+  std::vector<float> reference_;  // [images]: the typical distance to other real images
+  Roc blind_;
+};
+
+}  // namespace agon

@@ -1,0 +1,100 @@
+#include "algorithms/audit/memorization.h"
+
+#include <algorithm>
+#include <cmath>
+
+#include "algorithms/metrics/classifier.h"
+#include "kernels/error.h"
+
+namespace agon {
+namespace {
+
+constexpr int64_t kCalibrationImages = 2000;
+constexpr double kFalsePositiveRate = 0.01;
+
+/// Returns at most `max` evenly spaced elements of `indices`.
+std::vector<int32_t> evenly_spaced(const std::vector<int32_t>& indices, int64_t max) {
+  const int64_t count = std::min(max, std::ssize(indices));
+  std::vector<int32_t> chosen;
+  for (int64_t i = 0; i < count; ++i) chosen.push_back(indices[i * std::ssize(indices) / count]);
+  return chosen;
+}
+
+int64_t count_below(const std::vector<Match>& matches, double ratio) {
+  return std::ranges::count_if(matches, [&](const Match& match) { return match.ratio < ratio; });
+}
+
+/// Returns the probability of at least `k` successes in `n` trials that succeed with probability `p` in (0, 1).
+double binomial_tail(int64_t k, int64_t n, double p) {
+  double sum = 0, log_term = static_cast<double>(n) * std::log(p);
+  for (int64_t i = n; i >= k; --i) {
+    sum += std::exp(log_term);
+    log_term += std::log(static_cast<double>(i) / static_cast<double>(n - i + 1) * (1 - p) / p);
+  }
+  return sum;
+}
+
+}  // namespace
+
+Verdict Memorization::verdict(bool may_be_real) const {
+  constexpr int64_t kMaxExcused = 3;
+  // Held-out images may be nearer to the training set than training images are to each other.
+  const bool many_copies = copies.low > expected.high && copies.value > held_out_copies;
+  // If samples are like real images, the near-duplicates of both are divided in proportion to their numbers.
+  const double fraction = static_cast<double>(matches.size()) / (matches.size() + held_out + leave_one_out);
+  const double p_value = binomial_tail(near_duplicates, near_duplicates + real_duplicates, fraction);
+  const bool many_duplicates = p_value < 0.01 && Proportion::of(near_duplicates, std::ssize(matches)).value >
+                                                     Proportion::of(held_out_duplicates, held_out).value;
+  if (exact_copies > 0 || many_copies || many_duplicates) return Verdict::kFail;
+  const bool excused = may_be_real && real_duplicates > 0 && near_duplicates <= kMaxExcused && p_value > 0.05;
+  return near_duplicates == 0 || excused ? Verdict::kPass : Verdict::kReview;
+}
+
+Memorization measure_memorization(std::shared_ptr<Device> device, const Dataset& samples, int64_t count,
+                                  const Dataset& train, const std::optional<Dataset>& held_out,
+                                  const std::function<void(double)>& on_progress) {
+  const CopySearch index(std::move(device), train);
+  if (index.distinct().size() < 3)
+    fail(ErrorCode::kData, "expected at least 3 different training images to compare with, found {} in {}",
+         index.distinct().size(), train.name());
+  const auto unseen_indices = evenly_spaced(index_range(0, held_out ? held_out->count() : 0), kCalibrationImages);
+  const auto left_out_indices = evenly_spaced(index.distinct(), kCalibrationImages - std::ssize(unseen_indices));
+  const std::vector<Match> unseen = held_out ? index.search(*held_out, unseen_indices) : std::vector<Match>();
+  const std::vector<Match> left_out = index.search(train, left_out_indices, /*leave_one_out=*/true);
+  const auto report = [&](int64_t done) {
+    const auto calibrated = static_cast<double>(unseen.size() + left_out.size());
+    if (on_progress) on_progress((calibrated + static_cast<double>(done)) / (calibrated + static_cast<double>(count)));
+  };
+  Memorization result{.matches = index.search(samples, index_range(0, count), /*leave_one_out=*/false, report),
+                      .held_out = std::ssize(unseen),
+                      .leave_one_out = std::ssize(left_out),
+                      .held_out_duplicates = count_below(unseen, kDuplicateRatio),
+                      .train_duplicates = train.count() - std::ssize(index.distinct())};
+  result.real_duplicates = result.held_out_duplicates + count_below(left_out, kDuplicateRatio);
+
+  // Duplicates in the real data would pull the threshold to 0 and hide noisy copies, so they are counted separately.
+  std::vector<float> ratios;
+  for (const std::vector<Match>* part : {&unseen, &left_out})
+    for (const Match& match : *part)
+      if (match.ratio >= kDuplicateRatio) ratios.push_back(match.ratio);
+  std::ranges::sort(ratios);
+  // A new real image falls below the j-th lowest of n ratios with probability j / (n + 1).
+  const int64_t n = std::ssize(ratios);
+  const int64_t j = std::max<int64_t>(1, std::llround(kFalsePositiveRate * static_cast<double>(n)));
+  result.threshold = n > 0 ? ratios[j - 1] : kDuplicateRatio;
+  const Proportion none{0, 0, 0}, by_chance = n > 0 ? Proportion::of(j, n + 1) : none;
+  const Proportion duplicates = result.real_duplicates > 0
+                                    ? Proportion::of(result.real_duplicates, result.held_out + result.leave_one_out)
+                                    : none;
+  const auto either = [](double a, double b) { return a + (1 - a) * b; };
+  result.expected = {either(duplicates.value, by_chance.value), either(duplicates.low, by_chance.low),
+                     either(duplicates.high, by_chance.high)};
+
+  result.copies = Proportion::of(count_below(result.matches, result.threshold), count);
+  result.near_duplicates = count_below(result.matches, kDuplicateRatio);
+  result.exact_copies = std::ranges::count_if(result.matches, &Match::exact);
+  result.held_out_copies = Proportion::of(count_below(unseen, result.threshold), result.held_out).value;
+  return result;
+}
+
+}  // namespace agon

@@ -1,0 +1,56 @@
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <memory>
+#include <optional>
+#include <vector>
+
+#include "algorithms/audit/copy_search.h"
+#include "algorithms/audit/proportion.h"
+#include "algorithms/audit/verdict.h"
+
+namespace agon {
+
+/// Marks an image as a near-duplicate of a training image if Match::ratio is below it.
+constexpr float kDuplicateRatio = 0.25f;
+
+/// Describes how close samples are to the training images, compared with real images that were not trained on.
+struct Memorization {
+  std::vector<Match> matches;   ///< [samples checked]
+  double threshold = 0;         ///< a sample counts as a copy if its Match::ratio is below this
+  Proportion copies;            ///< fraction of the samples that count as copies
+  Proportion expected;          ///< the same for new real images: about 1%, plus duplicates in the real data
+  int64_t exact_copies = 0;     ///< number of samples with Match::exact
+  int64_t near_duplicates = 0;  ///< number of samples below kDuplicateRatio, including the exact copies
+
+  int64_t held_out = 0;             ///< number of held-out images that calibrate the threshold
+  int64_t leave_one_out = 0;        ///< number of training images that were added to them
+  int64_t held_out_duplicates = 0;  ///< how many of the former are near-duplicates of training images
+  int64_t real_duplicates = 0;      ///< how many of both are
+  double held_out_copies = 0;       ///< fraction of the held-out images that count as copies
+  int64_t train_duplicates = 0;     ///< number of training images that repeat an earlier one
+
+  /// Returns true if a sample counts as a copy.
+  bool is_copy(int64_t sample) const { return matches[sample].ratio < threshold; }
+  /// Returns true if over 1% of the held-out images are near-duplicates.
+  bool held_out_is_contaminated() const { return 100 * held_out_duplicates > held_out; }
+
+  /// Returns kFail for one exact copy, and for significantly more copies or near-duplicates than real images have.
+  /// Returns kReview for any other near-duplicate. Only samples that `may_be_real` pass with a few of those, if the
+  /// real data have as many: archives often hold an image twice.
+  Verdict verdict(bool may_be_real) const;
+};
+
+/// Measures how many of the first `count` `samples` are copies of images in `train`. All images have the same shape.
+///
+/// The statistic is Match::ratio, as in Carlini et al. (2023, section 5.1): a copy is much nearer to one training
+/// image than to the others, whereas a blurry sample is near to many. The threshold is the first percentile of the
+/// ratios of 2,000 real images, near-duplicates excepted: those of `held_out`, and if these are too few, training
+/// images that are compared with the other training images. `on_progress` receives the fraction done.
+/// Throws Error(kData) if fewer than three training images differ.
+Memorization measure_memorization(std::shared_ptr<Device> device, const Dataset& samples, int64_t count,
+                                  const Dataset& train, const std::optional<Dataset>& held_out,
+                                  const std::function<void(double fraction)>& on_progress = {});
+
+}  // namespace agon

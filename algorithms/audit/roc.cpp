@@ -1,0 +1,91 @@
+#include "algorithms/audit/roc.h"
+
+#include <algorithm>
+#include <cmath>
+#include <numeric>
+#include <vector>
+
+namespace agon {
+namespace {
+
+/// Holds the empirical distribution of weighted scores.
+class ScoreDistribution {
+ public:
+  ScoreDistribution(std::span<const float> scores, std::span<const double> weights) {
+    const double total = std::accumulate(weights.begin(), weights.end(), 0.);
+    std::vector<std::pair<float, double>> sorted;
+    for (size_t i = 0; i < scores.size(); ++i) sorted.emplace_back(scores[i], weights[i] / total);
+    std::ranges::sort(sorted, std::greater<>());
+    for (const auto& [score, weight] : sorted) {
+      scores_.push_back(score);
+      mass_.push_back(mass_.back() + weight);
+      squared_weights_ += weight * weight;
+    }
+  }
+
+  /// Returns the effective sample size (Kish 1965).
+  double size() const { return 1 / squared_weights_; }
+  /// Returns the fraction of the scores above `score`.
+  double above(float score) const {
+    return std::min(1., mass_[std::ranges::lower_bound(scores_, score, std::greater<>()) - scores_.begin()]);
+  }
+  /// Works like above(), but counts half of the ties.
+  double placement(float score) const {
+    return (above(score) + mass_[std::ranges::upper_bound(scores_, score, std::greater<>()) - scores_.begin()]) / 2;
+  }
+  /// Returns the lowest score with at most `fraction` >= 0 of the scores above it.
+  float threshold(double fraction) const {
+    constexpr double kRounding = 1e-9;
+    return scores_[std::upper_bound(mass_.begin(), mass_.end() - 1, fraction + kRounding) - mass_.begin() - 1];
+  }
+  /// Returns the variance of the weighted mean of other.placement() over these scores, whose value is `mean`.
+  double placement_variance(const ScoreDistribution& other, double mean) const {
+    double sum = 0;
+    for (size_t i = 0; i < scores_.size(); ++i)
+      sum += std::pow((mass_[i + 1] - mass_[i]) * (other.placement(scores_[i]) - mean), 2);
+    return sum / (1 - squared_weights_);
+  }
+
+ private:
+  std::vector<float> scores_;    // descending
+  std::vector<double> mass_{0};  // mass_[i] is the weight of the first i scores
+  double squared_weights_ = 0;
+};
+
+/// Returns the z for which a standard normal variable exceeds |z| with probability `alpha`, by bisection.
+double two_sided_z(double alpha) {
+  double z = 0;
+  for (double step = 8; step > 1e-9; step /= 2)
+    if (std::erfc((z + step) / std::sqrt(2.)) > alpha) z += step;
+  return z;
+}
+
+}  // namespace
+
+Roc compute_roc(std::span<const float> positives, std::span<const float> negatives, std::span<const double> weights,
+                int64_t comparisons) {
+  const ScoreDistribution P(positives, std::vector<double>(positives.size(), 1)), N(negatives, weights);
+  const double z = two_sided_z(0.05 / static_cast<double>(comparisons));
+
+  double auc = 0;
+  for (const float score : positives) auc += (1 - N.placement(score)) / static_cast<double>(positives.size());
+  auc = std::clamp(auc, 0., 1.);
+  const double variance = P.placement_variance(N, 1 - auc) + N.placement_variance(P, auc);
+  // If the scores are separated or all equal, the estimate is 0. The upper bound auc (1 - auc) / min(m, n) replaces it.
+  const double trials = variance > 1e-20 ? auc * (1 - auc) / variance : std::min(P.size(), N.size());
+
+  // The threshold whose true FPR is kLowFpr has an observed FPR within `margin` of that.
+  const double margin = z * std::sqrt(kLowFpr * (1 - kLowFpr) / N.size());
+  const auto tpr_at = [&](double fpr) { return Proportion::wilson(P.above(N.threshold(fpr)), P.size(), z); };
+  return {.auc = Proportion::wilson(auc, trials, z),
+          .tpr = {tpr_at(kLowFpr).value, margin > kLowFpr ? 0 : tpr_at(kLowFpr - margin).low,
+                  tpr_at(kLowFpr + margin).high}};
+}
+
+double PrivacyBound::auc() const { return 1 - (1 - delta) * (1 - delta) / (1 + std::exp(epsilon)); }
+
+double PrivacyBound::tpr() const {
+  return std::min(std::exp(epsilon) * kLowFpr + delta, 1 - std::exp(-epsilon) * std::max(0., 1 - delta - kLowFpr));
+}
+
+}  // namespace agon

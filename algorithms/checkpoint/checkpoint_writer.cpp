@@ -1,0 +1,242 @@
+// Writes checkpoints, see checkpoint.h.
+#include <fmt/format.h>
+#include <algorithm>
+#include <cctype>
+#include <cmath>
+#include <filesystem>
+#include <limits>
+#include <map>
+
+#include "algorithms/checkpoint/checkpoint.h"
+#include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/checkpoint/checkpoint_format.h"
+#include "algorithms/checkpoint/run_state.h"
+#include "engine/comm/communicator.h"
+#include "engine/io/checksum.h"
+#include "engine/io/files.h"
+#include "engine/io/safetensors.h"
+
+namespace agon {
+namespace {
+
+namespace fs = std::filesystem;
+
+/// Reports a value that is NaN or infinite.
+class Diverged : public Error {
+ public:
+  using Error::Error;
+};
+
+/// Streams `count` floats from the device to a file in chunks, which avoids a host copy of a large model.
+/// If `checked`, throws Diverged, with `what` in the message, at the first value that is not finite.
+void stream_floats(const World& world, const float* from, int64_t count, bool checked, const std::string& what,
+                   const SafetensorsWriter::Sink& sink) {
+  constexpr int64_t kChunk = 1 << 18;
+  std::vector<float> chunk(std::min(count, kChunk));
+  for (int64_t begin = 0; begin < count; begin += kChunk) {
+    const auto n = static_cast<size_t>(std::min(kChunk, count - begin));
+    world.device().download(chunk.data(), from + begin, n * sizeof(float));
+    for (size_t i = 0; checked && i < n; ++i)
+      if (!std::isfinite(chunk[i]))
+        throw Diverged(ErrorCode::kRun,
+                       fmt::format("training diverged: a value in {} is NaN or infinite at iteration {}; no checkpoint "
+                                   "was written, and earlier ones are intact",
+                                   what, world.iteration()));
+    sink(chunk.data(), n * sizeof(float));
+  }
+}
+
+/// Adds the arenas of a model's replicas on this rank, each as a tensor [R, count].
+void add_model(SafetensorsWriter& writer, const std::string& name, const BatchedModel& model, const World& world) {
+  const int64_t R =
+      world.is_distributed() && !model.on_server() ? std::ssize(world.membership().local_workers()) : model.replicas();
+  const bool checked = model.on_server() || !world.screening();  // With screening, single workers may diverge.
+  for (const BatchedModel::Arena& arena : model.arenas()) {
+    const std::string what = fmt::format("the {} of the {}", arena.name, name);
+    writer.add_streamed(name + "." + arena.name, "F32", {R, arena.count},
+                        [&world, arena, R, checked, what](const SafetensorsWriter::Sink& sink) {
+                          for (int64_t r = 0; r < R; ++r)
+                            stream_floats(world, arena.rows.at(r), arena.count, checked, what, sink);
+                        });
+  }
+}
+
+/// Adds the local workers' rows of a per-worker tensor, flattened.
+void add_rows(SafetensorsWriter& writer, const StateRegistry::Rows& rows, const World& world) {
+  const int64_t count =
+      rows.count() * replica_rows(rows.values).slice(0, std::ssize(world.membership().local_workers())).replicas;
+  writer.add_streamed(rows.name, "F32", {count}, [&world, rows, count](const SafetensorsWriter::Sink& sink) {
+    stream_floats(world, rows.values.data, count, !world.screening(), "the " + rows.name, sink);
+  });
+}
+
+/// Returns one value for each replica of `model` on any rank, given the values of the local replicas. Collective.
+template <class T>
+std::vector<T> all_gather_replicas(std::vector<T> values, const BatchedModel& model, const World& world,
+                                   const std::string& subject, T fallback) {
+  if (world.is_distributed() && !model.on_server())
+    return world.all_gather<T>(std::move(values), 1, subject, 0, std::numeric_limits<T>::max(), fallback);
+  values.resize(model.replicas());
+  return values;
+}
+
+/// Writes the state of the local workers to `path`, and returns the file's checksum.
+uint64_t write_part(const std::string& path, TrainContext& context, const std::string& fingerprint) {
+  make_folder(fs::path(path).parent_path());
+  SafetensorsWriter writer;
+  for (const auto& [name, model] : context.state().models())
+    if (!model->on_server()) add_model(writer, name, *model, context.world());
+  for (const StateRegistry::Rows& rows : context.state().rows()) add_rows(writer, rows, context.world());
+  writer.metadata("kind", checkpoint_format::kPartKind);
+  writer.metadata(checkpoint_format::kFingerprint, fingerprint);
+  return writer.write(path);
+}
+
+/// Holds the outcome of writing one rank's part.
+struct PartStatus {
+  uint64_t checksum = 0;
+  int64_t keep_from = 0;  ///< Set by rank 0: checkpoints before this iteration are no longer needed.
+  char error[496] = "";   ///< Why the part was not written; empty on success.
+};
+static_assert(sizeof(PartStatus) == 512,
+              "PartStatus is sent as raw bytes: bump kProtocolVersion if its layout changes");
+
+/// Terminates an untrusted error text, and replaces its control characters, which a terminal would interpret.
+void sanitize_error(PartStatus& status) {
+  status.error[sizeof(status.error) - 1] = '\0';
+  for (char* c = status.error; *c; ++c)
+    if (std::iscntrl(static_cast<unsigned char>(*c)) || (*c == '\xc2' && static_cast<unsigned char>(c[1]) < 0xa0))
+      *c = '?';
+}
+
+/// Gathers the status of every rank on rank 0, and returns them by rank. On every rank, element 0 is rank 0's status
+/// with the first error that any rank reported. With screening, the checkpoint does without the parts that have failed,
+/// unless all have. Collective.
+std::vector<PartStatus> exchange_status(const World& world, const PartStatus& own) {
+  Communicator& processes = world.processes();
+  std::vector<PartStatus> all(processes.size());
+  all.front() = own;
+  PartStatus outcome;
+  std::vector<Communicator::Outgoing> status_sends, outcome_sends;
+  std::vector<Communicator::Incoming> status_receives, outcome_receives;
+  if (processes.rank() != 0) {
+    status_sends.push_back({0, &own, sizeof(own)});
+    outcome_receives.push_back({0, &outcome, sizeof(outcome)});
+  } else {
+    for (int rank = 1; rank < processes.size(); ++rank) {
+      if (!processes.is_connected(rank)) continue;
+      status_receives.push_back({rank, &all[rank], sizeof(PartStatus)});
+      outcome_sends.push_back({rank, &outcome, sizeof(outcome)});
+    }
+  }
+  processes.exchange(status_sends, status_receives);
+  for (PartStatus& status : all) {
+    sanitize_error(status);
+    if (!*outcome.error) outcome = status;
+  }
+  if (world.screening() && world.is_server()) {
+    std::vector<int64_t> failed = world.membership().owners();
+    std::erase_if(failed, [&](int64_t worker) { return !*all[world.membership().rank_of(worker)].error; });
+    if (failed.size() < world.membership().owners().size()) outcome = own;
+    for (const int64_t worker : failed)
+      world.screening()->report(worker, "dropped", "reported that its part of a checkpoint was not written");
+  }
+  outcome.checksum = own.checksum;
+  outcome.keep_from = own.keep_from;
+  processes.exchange(outcome_sends, outcome_receives);
+  outcome.error[sizeof(outcome.error) - 1] = '\0';  // The server is untrusted too.
+  all.front() = outcome;
+  return all;
+}
+
+/// Writes the parts of all ranks except rank 0, whose workers are in the main file. Returns the main file's index of
+/// parts on rank 0: [{"file", "checksum", "workers"}, ...]. Collective.
+nlohmann::json write_parts(const std::string& path, TrainContext& context, const std::string& fingerprint,
+                           int64_t keep) {
+  const World& world = context.world();
+  Communicator& processes = world.processes();
+  const std::string own_part = part_path(path, processes.rank(), processes.size());
+  PartStatus status;
+  if (world.is_server()) {
+    // The new checkpoint is not committed yet, so it does not count towards `keep`.
+    const std::vector<std::string> committed = list_checkpoints(fs::path(path).parent_path().string());
+    if (std::ssize(committed) >= keep)
+      status.keep_from = iteration_of(committed[committed.size() - static_cast<size_t>(keep)]);
+  }
+  processes.barrier();  // Rank 0 must have finished its previous cleanup, which removes partial files.
+  std::error_code ignored;
+  const bool is_new = !fs::exists(own_part, ignored);  // Otherwise an earlier checkpoint of this iteration needs it.
+  if (!world.is_server() && !world.membership().local_workers().empty()) {
+    try {
+      status.checksum = write_part(own_part, context, fingerprint);
+    } catch (const Error& error) {
+      // A site (which logs for itself) leaves on its own I/O error, and the run continues without it.
+      if (processes.is_logging_rank() && !dynamic_cast<const Diverged*>(&error))
+        fail(error.code(), "{}; this site is leaving the run, and can rejoin it later", error.what());
+      std::string(error.what()).copy(status.error, sizeof(status.error) - 1);
+    }
+  }
+  // If rank 0 fails before it answers, the part is kept, because the checkpoint may have been committed.
+  const std::vector<PartStatus> statuses = exchange_status(world, status);
+  if (*statuses.front().error) {
+    if (!world.is_server() && is_new) fs::remove(own_part, ignored);
+    processes.barrier();  // Rank 0 must not end the run before every rank has cleaned up.
+    fail(ErrorCode::kRun, "{}", statuses.front().error);
+  }
+  if (!world.is_server()) prune_parts(own_part, statuses.front().keep_from, keep);
+
+  std::map<int, std::vector<int64_t>> workers_by_rank;
+  for (const int64_t worker : world.membership().owners())
+    workers_by_rank[world.membership().rank_of(worker)].push_back(worker);
+  nlohmann::json parts = nlohmann::json::array();
+  for (const auto& [rank, workers] : workers_by_rank)
+    parts.push_back({{"file", rank == 0 ? "" : fs::path(part_path(path, rank, processes.size())).filename().string()},
+                     {"checksum", checksum_text(statuses[rank].checksum)},
+                     {"workers", workers}});
+  return parts;
+}
+
+}  // namespace
+
+std::string write_checkpoint(const std::string& folder, TrainContext& context, const CheckpointInfo& info,
+                             int64_t keep) {
+  World& world = context.world();
+  const std::string path = checkpoint_path(folder, world.iteration());
+  if (world.is_server()) {
+    make_folder(folder);
+    free_disk_space(folder, info.previous, keep);
+  }
+  SafetensorsWriter writer;
+  std::map<std::string, std::vector<int32_t>> steps;  // The writer points into these two until it has written.
+  std::map<std::string, std::vector<float>> rates;
+  nlohmann::json optimizers = nlohmann::json::object();
+  for (const auto& [name, model] : context.state().models()) {
+    add_model(writer, name, *model, world);
+    if (!model->trains()) continue;
+    optimizers[name] = checkpoint_format::optimizer_json(model->optimizer().options(), world.iteration());
+    const auto& step = steps[name] =
+        all_gather_replicas(model->optimizer().step_counts(), *model, world, "step counts", 0);
+    const auto& rate = rates[name] =
+        all_gather_replicas(model->optimizer().learning_rates(), *model, world, "learning rates",
+                            static_cast<float>(model->optimizer().options().learning_rate));
+    writer.add(name + ".steps", "I32", {std::ssize(step)}, step.data());
+    writer.add(name + ".learning_rates", "F32", {std::ssize(rate)}, rate.data());
+  }
+  for (const StateRegistry::Rows& rows : context.state().rows()) add_rows(writer, rows, world);
+  const nlohmann::json losses = context.state().losses();
+  const nlohmann::json parts =
+      world.is_distributed() ? write_parts(path, context, info.fingerprint, keep) : nlohmann::json::array();
+  if (!world.is_server()) return "";
+
+  nlohmann::json description = RunState::save(context);
+  description.update(
+      {{"parts", parts}, {checkpoint_format::kOptimizers, optimizers}, {"losses", losses}, {"trainer", info.trainer}});
+  writer.metadata("kind", checkpoint_format::kMainKind);
+  writer.metadata(checkpoint_format::kFingerprint, info.fingerprint);
+  writer.metadata("description", description.dump());
+  writer.write(path);
+  prune_checkpoints(path, keep, world.processes().size());
+  return path;
+}
+
+}  // namespace agon

@@ -1,0 +1,129 @@
+#include "algorithms/checkpoint/fingerprint.h"
+
+#include <fmt/format.h>
+#include <algorithm>
+#include <nlohmann/json.hpp>
+#include <set>
+#include <vector>
+
+#include "engine/config/renamed.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+
+namespace agon {
+namespace {
+
+/// One item of a fingerprint: {"10 workers"}, or a network's input and layers, {"generator 1x1x100", "dense ...", ...}.
+using FingerprintField = std::vector<std::string>;
+
+std::vector<std::string> split_at(const std::string& text, const std::string& separator) {
+  std::vector<std::string> pieces;
+  size_t begin = 0;
+  for (size_t end = text.find(separator); end != std::string::npos; end = text.find(separator, begin)) {
+    pieces.push_back(text.substr(begin, end - begin));
+    begin = end + separator.size();
+  }
+  pieces.push_back(text.substr(begin));
+  return pieces;
+}
+
+/// Splits a fingerprint into algorithm, workers, batch size, seed, privacy, generator, discriminator and data.
+std::vector<FingerprintField> fingerprint_fields(const std::string& fingerprint) {
+  std::vector<FingerprintField> sections;
+  for (const std::string& piece : split_at(fingerprint, "; ")) {
+    if (sections.empty() || piece.starts_with("generator ") || piece.starts_with("discriminator ") ||
+        piece.starts_with("data "))
+      sections.emplace_back();
+    sections.back().push_back(piece);
+  }
+  std::vector<FingerprintField> fields;
+  for (const std::string& half : split_at(sections.front().front(), " with "))
+    for (const std::string& item : split_at(half, ", ")) fields.push_back({item});
+  constexpr size_t kFieldsBeforePrivacy = 4;
+  if (fields.size() == kFieldsBeforePrivacy) fields.push_back({"no privacy.noise_multiplier"});
+  fields.insert(fields.end(), sections.begin() + 1, sections.end());
+  return fields;
+}
+
+/// Describes element `index` of a field: the field itself, or one layer of a network.
+std::string describe_field(const FingerprintField& field, size_t index) {
+  if (field.empty()) return "nothing";
+  if (index == 0) return field.front();
+  const std::string network = field.front().substr(0, field.front().find(' '));
+  return index < field.size() ? fmt::format("{}.layers[{}] \"{}\"", network, index - 1, field[index])
+                              : fmt::format("a {} of {} layers", network, field.size() - 1);
+}
+
+}  // namespace
+
+std::string run_fingerprint(const Settings& settings, const TrainContext& context, const DataSource& data) {
+  const GanConfig& gan = context.gan();
+  std::string privacy = context.privacy() ? ", " + context.privacy()->fingerprint() : "";
+  // Another partition would move samples to workers that have not yet spent the budget.
+  if (context.privacy() && settings.text("data.partition") != "iid")
+    for (const char* key :
+         {"data.partition", "data.skew", "data.alpha", "data.smallest_shard", "data.shards_per_worker"})
+      privacy += fmt::format(" {}={}", key, settings.raw(key).dump());
+  return fmt::format("{} with {} workers, batch {}, seed {}{}; generator {}; discriminator {}; data {:016x}",
+                     settings.text("algorithm.name"), gan.workers, gan.batch, gan.seed, privacy,
+                     gan.generator.network->fingerprint(),
+                     gan.discriminator ? gan.discriminator->fingerprint() : "none",
+                     data.sites ? data.sites->all().checksum : data.train.checksum());
+}
+
+std::string upgrade_fingerprint(const std::string& stored) {
+  // Keys occur only in the first section. In the networks after it, a dotted word would be a parameter's name.
+  const size_t end = std::min(stored.find(';'), stored.size());
+  std::string upgraded;
+  for (const std::string& word : split_at(stored.substr(0, end), " "))
+    upgraded += (word.find('.') == std::string::npos ? word : current_name(NameKind::kKey, word)) + ' ';
+  upgraded.pop_back();
+  return upgraded + stored.substr(end);
+}
+
+std::string fingerprint_difference(const std::string& stored, const std::string& current) {
+  std::vector<FingerprintField> before = fingerprint_fields(stored);
+  std::vector<FingerprintField> now = fingerprint_fields(current);
+  const size_t count = std::max(before.size(), now.size());
+  before.resize(count);
+  now.resize(count);
+  std::vector<std::string> expected, got;
+  for (size_t i = 0; i < count; ++i) {
+    if (before[i] == now[i]) continue;
+    const auto index = static_cast<size_t>(std::ranges::mismatch(before[i], now[i]).in1 - before[i].begin());
+    expected.push_back(describe_field(before[i], index));
+    got.push_back(describe_field(now[i], index));
+  }
+  return fmt::format("it was made for {}, but this run has {}", format_list(expected), format_list(got));
+}
+
+std::string changed_data_advice(const std::string& stored, const std::string& current) {
+  if (fingerprint_fields(stored).back() == fingerprint_fields(current).back()) return "";
+  return ". The training data, or the options for reading them, have changed. Restore them to resume. To continue on "
+         "the new data, start a run with another --out and --set generator.init_from=RUN --set "
+         "discriminator.init_from=RUN, where RUN is this run's folder; images keep their side of the held-out split";
+}
+
+bool is_machine_specific(const std::string& key) {
+  static const std::set<std::string> keys = {
+      "run.device", "run.threads",    "run.plugins",         "run.keep_checkpoints",    "data.path",
+      "data.sites", "eval.extractor", "generator.init_from", "discriminator.init_from", "data.labels"};
+  return keys.contains(key);
+}
+
+void check_ranks_agree(Communicator& processes, const Settings& settings, const std::string& fingerprint) {
+  // Each rank derives the timing of collectives from its data and settings, so a mismatch would deadlock.
+  if (const std::string root = processes.broadcast(fingerprint); root != fingerprint)
+    fail(ErrorCode::kData, "rank {} does not see the same data and settings as the run on rank 0: {}", processes.rank(),
+         fingerprint_difference(root, fingerprint));
+  if (processes.size() == 1) return;
+
+  Settings root = settings;
+  root.read_toml(processes.broadcast(settings.to_toml()), "the settings of rank 0");
+  for (const Settings::Option& option : settings.options())
+    if (!is_machine_specific(option.key) && root.raw(option.key) != settings.raw(option.key))
+      fail(ErrorCode::kUsage, "{} is {} on rank {}, but {} on rank 0; start all ranks with the same settings",
+           option.key, settings.raw(option.key).dump(), processes.rank(), root.raw(option.key).dump());
+}
+
+}  // namespace agon

@@ -1,0 +1,241 @@
+#include "algorithms/checkpoint/pretrained.h"
+
+#include <spdlog/spdlog.h>
+
+#include <algorithm>
+#include <cmath>
+#include <cstring>
+#include <filesystem>
+#include <fstream>
+#include <nlohmann/json.hpp>
+
+#include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/checkpoint/checkpoint_format.h"
+#include "engine/comm/communicator.h"
+#include "engine/config/renamed.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+
+namespace agon {
+namespace {
+
+namespace fs = std::filesystem;
+
+const std::string kNetworkNames[] = {"generator", "discriminator"};
+
+const Network& network_named(const GanConfig& gan, const std::string& name) {
+  if (name == "generator") return *gan.generator.network;
+  if (!gan.discriminator)
+    fail(ErrorCode::kUsage, "discriminator.init_from is set, but the algorithm has no discriminator; remove it");
+  return *gan.discriminator;
+}
+
+/// Throws Error(kData) with a remedy if `path` is in a format for weights other than safetensors.
+void reject_other_formats(const std::string& path) {
+  if (path.ends_with(".onnx"))
+    fail(ErrorCode::kData,
+         "{} is an ONNX model, expected weights to train; pass the run folder or the generator.safetensors that it was "
+         "exported from",
+         path);
+  char magic[2] = "";
+  std::ifstream(path, std::ios::binary).read(magic, sizeof magic);
+  const bool is_zip_or_pickle = (magic[0] == 'P' && magic[1] == 'K') || magic[0] == '\x80';
+  if (!is_zip_or_pickle || path.ends_with(".safetensors") || path.ends_with(".npz")) return;
+  fail(ErrorCode::kData,
+       "{0} is a PyTorch pickle, which agon does not read because it can execute code; convert it to safetensors:\n"
+       "  import torch, safetensors.torch\n"
+       "  def flat(d, p=''): return {{n: t for k, v in d.items() for n, t in (flat(v, f'{{p}}{{k}}.') if isinstance(v, "
+       "dict) else {{f'{{p}}{{k}}': v}}).items()}}\n"
+       "  tensors = flat(torch.load({1}, map_location='cpu', weights_only=True))\n"
+       "  safetensors.torch.save_file({{n: t.contiguous().clone() for n, t in tensors.items() if torch.is_tensor(t)}}, "
+       "{2})",
+       path, json_text(path), json_text(fs::path(path).replace_extension(".safetensors").string()));
+}
+
+/// Holds an open file with weights, and the prefix that selects one of its networks.
+struct WeightsFile {
+  SafetensorsFile file;
+  std::string prefix;
+};
+
+/// Opens what `NETWORK.init_from` names: RUN, FILE or FILE:PREFIX.
+WeightsFile open_weights(const Settings& settings, const std::string& network) {
+  std::string path = settings.text(network + ".init_from"), prefix;
+  if (const size_t colon = path.rfind(':'); colon != path.npos && !fs::exists(path)) {
+    prefix = path.substr(colon + 1);
+    path.resize(colon);
+  }
+  if (!fs::exists(path))
+    fail(ErrorCode::kData, "{}.init_from: there is no file or run folder {}", network,
+         settings.text(network + ".init_from"));
+  if (fs::is_directory(path) && network == "generator") {
+    path = generator_file(path);
+  } else if (fs::is_directory(path)) {
+    const std::vector<std::string> checkpoints = list_checkpoints(checkpoint_folder(path));
+    if (checkpoints.empty())
+      fail(ErrorCode::kData, "{} has no checkpoints/iteration-*.safetensors, which hold a run's discriminators", path);
+    path = checkpoints.back();
+  }
+  const SafetensorsFile file = [&] {
+    try {
+      return SafetensorsFile::open(path);
+    } catch (const Error&) {
+      reject_other_formats(path);
+      throw;
+    }
+  }();
+  if (network == "discriminator" && file.metadata("kind") == "agon generator")
+    fail(ErrorCode::kData, "{} holds only a generator; set discriminator.init_from to its run folder or a checkpoint",
+         path);
+  return {file, prefix};
+}
+
+/// Returns the first replica of `network` in a checkpoint, or of its average if the algorithm keeps one.
+StateDict read_replica(const SafetensorsFile& checkpoint, const Network& network) {
+  const std::string& name = network.name();
+  // A distributed run spreads its workers over parts. Those of sites are not on this machine.
+  std::vector<SafetensorsFile> files;
+  if (checkpoint.metadata("kind") == checkpoint_format::kMainKind)
+    for (const nlohmann::json& part : checkpoint.metadata_json("description").value("parts", nlohmann::json::array())) {
+      const fs::path file = fs::path(part.at("file").get<std::string>()).filename();
+      const fs::path path = fs::path(checkpoint.path()).parent_path() / file;
+      if (!file.empty() && !fs::exists(path)) continue;
+      files.push_back(file.empty() ? checkpoint : SafetensorsFile::open(path));
+      break;
+    }
+  files.push_back(checkpoint);
+  const std::string average = name == "generator" ? "average" : "average discriminator";
+  for (const std::string& model : {"average of " + name + "s", average, name, name + "s", name + "s at rest"})
+    for (const SafetensorsFile& file : files) {
+      const SafeTensor* const weights = file.find(model + ".weights");
+      if (!weights || weights->bytes == 0 || weights->shape.empty()) continue;
+      file.verify();
+      const auto first_row = [&](const char* arena, int64_t count) {
+        std::vector<float> row(count);
+        if (count > 0)
+          std::memcpy(row.data(), file.at(model + arena, "F32", {weights->shape[0], count}).data,
+                      count * sizeof(float));
+        return row;
+      };
+      return {fmt::format("{} ({}{})", file.path(), weights->shape[0] > 1 ? "first of the " : "", model),
+              to_torch(network, first_row(".weights", network.parameters()), first_row(".state", network.state()))};
+    }
+  fail(ErrorCode::kData,
+       "{} holds no {}: the workers' models are in the checkpoint's parts, which stay at the sites or on the other "
+       "machines; copy one next to it",
+       checkpoint.path(), name);
+}
+
+/// Reads a network from a checkpoint. The run folder around it describes its layers and classes; outside a run folder,
+/// it must have the layers of `own`.
+StateDict read_checkpoint_weights(const SafetensorsFile& checkpoint, const Network& own) try {
+  const std::string run = fs::absolute(checkpoint.path()).parent_path().parent_path();
+  GeneratorSpec spec;
+  std::shared_ptr<const Network> saved;
+  if (fs::exists(run + "/config.toml") && fs::exists(run + "/generator.safetensors")) {
+    spec = Generator::open(open_device("cpu", 1), run + "/generator.safetensors").spec();
+    saved = spec.network;
+    if (own.name() == "discriminator") {
+      const nlohmann::json keys =
+          parse_settings_toml(read_text(run + "/config.toml"), run + "/config.toml", nullptr, /*quiet=*/true)
+              .at(own.name());
+      const nlohmann::json layers =
+          keys.at("layers").empty()
+              ? nlohmann::json::parse(architecture(keys.at("net").get<std::string>()).discriminator)
+              : keys.at("layers");
+      saved = std::make_shared<Network>(own.name(), spec.sample, parse_layers(layers, own.name(), 1 + spec.classes));
+    }
+  }
+  const Network& network = saved ? *saved : own;
+  if (checkpoint.metadata(checkpoint_format::kFingerprint)
+          .find(fmt::format("; {} {}; ", network.name(), network.fingerprint())) == std::string::npos)
+    fail(ErrorCode::kData,
+         "cannot tell the layers of the {} in {}; expected the checkpoint in its run folder, with config.toml and "
+         "generator.safetensors",
+         own.name(), checkpoint.path());
+  StateDict dict = read_replica(checkpoint, network);
+  dict.class_names = spec.class_names;
+  return dict;
+} catch (const nlohmann::json::exception& error) {
+  fail(ErrorCode::kData, "{} or its run's config.toml is damaged ({})", checkpoint.path(), error.what());
+}
+
+StateDict read_weights(const Settings& settings, const Network& network) {
+  auto [file, prefix] = open_weights(settings, network.name());
+  if (file.metadata("kind").starts_with("agon checkpoint")) return read_checkpoint_weights(file, network);
+  file.verify();
+  const nlohmann::json mixture = nlohmann::json::parse(file.metadata("mixture"), nullptr, /*allow_exceptions=*/false);
+  if (prefix.empty() && mixture.is_array() && std::ranges::all_of(mixture, &nlohmann::json::is_number))
+    prefix = fmt::format("members.{}", std::max_element(mixture.begin(), mixture.end()) - mixture.begin());
+  return read_state_dict(file, network.name(), prefix);
+}
+
+/// Overwrites `values` with rank 0's, in chunks because the size of a message is limited. Collective.
+void broadcast_floats(Communicator& processes, std::span<float> values) {
+  constexpr size_t kChunk = 1 << 22;
+  for (size_t begin = 0; begin < values.size(); begin += kChunk) {
+    char* const bytes = reinterpret_cast<char*>(values.data() + begin);
+    const size_t size = std::min(kChunk, values.size() - begin) * sizeof(float);
+    processes.broadcast(std::string(bytes, size)).copy(bytes, size);
+  }
+}
+
+/// Copies `values` [P + S] into every replica of `model`, which keeps its own initial value wherever they are NaN.
+void copy_to_replicas(std::span<const float> values, BatchedModel& model) {
+  const auto is_missing = [](float value) { return std::isnan(value); };
+  const auto merged = [&](std::vector<float> own, std::span<const float> loaded) {
+    for (size_t i = 0; i < own.size(); ++i)
+      if (!is_missing(loaded[i])) own[i] = loaded[i];
+    return own;
+  };
+  for (int64_t r = 0; r < model.replicas(); ++r)
+    model.set_replica(r, merged(model.replica_weights(r), values),
+                      merged(model.replica_state(r), values.subspan(model.network().parameters())));
+  if (std::ranges::any_of(values, is_missing)) model.find_singular_vectors();
+}
+
+}  // namespace
+
+void check_weight_files(const Settings& settings) {
+  for (const std::string& name : kNetworkNames)
+    if (!settings.text(name + ".init_from").empty()) open_weights(settings, name);
+}
+
+const std::map<std::string, LoadedWeights>& PretrainedWeights::load() {
+  for (const std::string& name : kNetworkNames) {
+    if (!context_.world().is_server() || context_.settings().text(name + ".init_from").empty() ||
+        loaded_.contains(name))
+      continue;
+    const Network& network = network_named(context_.gan(), name);
+    loaded_.emplace(name,
+                    load_state_dict(read_weights(context_.settings(), network), network, context_.gan().generator));
+  }
+  return loaded_;
+}
+
+void PretrainedWeights::apply() {
+  load();
+  Communicator& processes = context_.world().processes();
+  int64_t given = 0;  // One bit per network. Only rank 0's settings count.
+  for (const int i : {0, 1}) given |= int64_t{loaded_.contains(kNetworkNames[i])} << i;
+  given = processes.broadcast(given);
+  for (const int i : {0, 1}) {
+    if (!(given >> i & 1)) continue;
+    const Network& network = network_named(context_.gan(), kNetworkNames[i]);
+    std::vector<BatchedModel*> models;
+    for (const auto& [name, model] : context_.state().models())
+      if (&model->network() == &network) models.push_back(model);
+    LoadedWeights& loaded = loaded_[network.name()];
+    loaded.values.resize(network.parameters() + network.state());
+    if (!std::ranges::all_of(models, &BatchedModel::on_server)) broadcast_floats(processes, loaded.values);
+    for (BatchedModel* model : models) copy_to_replicas(loaded.values, *model);
+    if (!context_.world().is_server()) continue;
+    spdlog::info("{}: {}", network.name(), loaded.summary);
+    for (const std::string& warning : loaded.warnings) spdlog::warn("{}: {}", network.name(), warning);
+    if (context_.privacy())
+      spdlog::warn("{}: epsilon does not cover the data on which the initial weights were trained", network.name());
+  }
+  loaded_.clear();
+}
+
+}  // namespace agon

@@ -1,0 +1,34 @@
+// Initial weights from files: generator.init_from and discriminator.init_from.
+#pragma once
+
+#include <map>
+#include <string>
+
+#include "algorithms/checkpoint/state_dict.h"
+#include "algorithms/core/context.h"
+
+namespace agon {
+
+/// Checks what can be checked about both init_from keys without knowing the networks. Throws Error(kData) if a file is
+/// missing or cannot hold weights.
+void check_weight_files(const Settings& settings);
+
+/// Initializes a run's networks from the run folders, checkpoints or state_dicts that the init_from keys name.
+class PretrainedWeights {
+ public:
+  /// Reads nothing yet. `context` must outlive this object.
+  explicit PretrainedWeights(TrainContext& context) : context_(context) {}
+
+  /// Reads the files on rank 0, at most once, and returns what they hold for "generator" and "discriminator". Throws
+  /// Error(kData) if a file is missing or damaged, or if none of its layers matches.
+  const std::map<std::string, LoadedWeights>& load();
+  /// Copies the weights into every replica, and logs what was not loaded. Other ranks receive only the networks that
+  /// workers have. Collective: every rank must call it.
+  void apply();
+
+ private:
+  TrainContext& context_;
+  std::map<std::string, LoadedWeights> loaded_;
+};
+
+}  // namespace agon

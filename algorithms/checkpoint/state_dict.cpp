@@ -1,0 +1,364 @@
+#include "algorithms/checkpoint/state_dict.h"
+
+#include <fmt/ranges.h>
+
+#include <algorithm>
+#include <bit>
+#include <cctype>
+#include <cmath>
+#include <cstring>
+#include <limits>
+#include <map>
+#include <numeric>
+#include <set>
+#include <utility>
+
+#include "engine/text.h"
+
+namespace agon {
+namespace {
+
+// ---- Reading --------------------------------------------------------------------------------------------------------
+
+float from_half(uint16_t bits) {
+  const int exponent = bits >> 10 & 31, fraction = bits & 1023;
+  const float magnitude = exponent == 31  ? std::numeric_limits<float>::infinity()  // or NaN: both are refused
+                          : exponent == 0 ? std::ldexp(static_cast<float>(fraction), -24)
+                                          : std::ldexp(static_cast<float>(1024 + fraction), exponent - 25);
+  return bits >> 15 ? -magnitude : magnitude;
+}
+
+/// Returns the tensor's values as float32, or nothing if they are integers.
+std::vector<float> floats_of(const SafeTensor& tensor) {
+  if (tensor.dtype == "F32") return tensor.values<float>();
+  std::vector<float> floats;
+  if (tensor.dtype == "F64")
+    for (const double value : tensor.values<double>()) floats.push_back(static_cast<float>(value));
+  if (tensor.dtype == "F16")
+    for (const uint16_t bits : tensor.values<uint16_t>()) floats.push_back(from_half(bits));
+  if (tensor.dtype == "BF16")
+    for (const uint16_t bits : tensor.values<uint16_t>()) floats.push_back(std::bit_cast<float>(uint32_t{bits} << 16));
+  return floats;
+}
+
+/// Returns the letters of `name`, in lowercase.
+std::string letters_of(std::string_view name) {
+  std::string letters;
+  for (const unsigned char c : name)
+    if (std::isalpha(c)) letters += static_cast<char>(std::tolower(c));
+  return letters;
+}
+
+/// Returns the network that a key such as "module.netG.main.0.weight" belongs to: "generator", "ema", "discriminator",
+/// or "" if the key does not say.
+std::string owner_of(std::string_view key) {
+  for (size_t dot; (dot = key.find('.')) != key.npos; key.remove_prefix(dot + 1)) {
+    std::string word = letters_of(key.substr(0, dot));
+    if (word.empty()) break;
+    for (const std::string_view filler : {"module", "origmod", "model", "network", "net", "state", "dict", "gan"})
+      if (const size_t at = word.find(filler); at != word.npos) word.erase(at, filler.size());
+    if (word.empty()) continue;
+    const auto is = [&](std::initializer_list<const char*> words) { return std::ranges::count(words, word) > 0; };
+    if (std::isdigit(static_cast<unsigned char>(key[dot - 1]))) break;  // "d1" is a layer
+    if (is({"g", "gen", "generator"})) return "generator";
+    if (is({"ema", "gema", "emag", "genema", "emagen", "generatorema", "emagenerator"})) return "ema";
+    if (is({"d", "dis", "disc", "discriminator", "critic"})) return "discriminator";
+    break;
+  }
+  return "";
+}
+
+// ---- Matching -------------------------------------------------------------------------------------------------------
+
+/// Holds the tensors of one torch.nn.Module without children.
+struct TorchModule {
+  std::string path;                                  ///< "main.0"
+  std::map<std::string, const TorchArray*> tensors;  ///< by "weight", "bias", "u", "v", "running_mean", ...
+  int64_t first_class_row = -1;  ///< the row of class 0: 0 in embeddings, 1 in the discriminator's head; -1: no classes
+  bool is_matrix = false;        ///< a dense layer or a convolution
+
+  const TorchArray* find(const std::string& name) const { return tensors.contains(name) ? tensors.at(name) : nullptr; }
+  /// Returns the tensor whose shape identifies the module, or null.
+  const TorchArray* main() const { return find("weight") ? find("weight") : find("running_mean"); }
+};
+
+int64_t row_size(const TorchArray& array) { return std::ssize(array.values) / array.shape.front(); }
+
+/// Adds `array` to the module that its name belongs to, and returns that module. Both implementations of PyTorch's
+/// spectral_norm get the same names.
+TorchModule& add_to_module(std::vector<TorchModule>& modules, const TorchArray& array) {
+  static const std::pair<std::string, std::string> kAliases[] = {{"parametrizations.weight.original", "weight"},
+                                                                 {"weight_orig", "weight"},
+                                                                 {"weight_bar", "weight"},
+                                                                 {"parametrizations.weight.0._u", "u"},
+                                                                 {"weight_u", "u"},
+                                                                 {"parametrizations.weight.0._v", "v"},
+                                                                 {"weight_v", "v"}};
+  const std::string key = "." + array.name;
+  size_t dot = key.rfind('.');
+  std::string name = key.substr(dot + 1);
+  for (const auto& [alias, meaning] : kAliases)
+    if (key.ends_with("." + alias)) {
+      dot = key.size() - alias.size() - 1;
+      name = meaning;
+    }
+  const std::string path = array.name.substr(0, std::max<size_t>(dot, 1) - 1);
+  auto module = std::ranges::find(modules, path, &TorchModule::path);
+  if (module == modules.end()) module = modules.insert(module, {path});
+  module->tensors[name] = &array;
+  return *module;
+}
+
+/// Groups `arrays`, the result of to_torch(), into modules in the order of the layers.
+std::vector<TorchModule> modules_of(const Network& network, const std::vector<TorchArray>& arrays, int64_t classes) {
+  using Role = Parameter::Role;
+  std::vector<TorchModule> modules;
+  auto array = arrays.begin();
+  for (const Network::Node& node : network.nodes())
+    for (const Parameter& parameter : node.parameters) {
+      TorchModule& module = add_to_module(modules, *array++);
+      if (parameter.role == Role::kWeight)
+        module.is_matrix = true;
+      else if (parameter.dims.size() == 2 && !parameter.flat)  // an embedding, also those of conditional batch norm
+        module.first_class_row = 0;
+    }
+  if (network.name() == "discriminator" && !modules.empty() && modules.back().is_matrix &&
+      modules.back().main()->shape.front() == 1 + classes)
+    modules.back().first_class_row = 1;
+  return modules;
+}
+
+/// Groups `arrays` into modules, ordered by name with "9" before "10". A safetensors file does not keep the order of
+/// the layers.
+std::vector<TorchModule> modules_of(const std::vector<TorchArray>& arrays) {
+  std::vector<TorchModule> modules;
+  for (const TorchArray& array : arrays)
+    if (!array.values.empty() && !array.shape.empty()) add_to_module(modules, array);
+  std::erase_if(modules, [](const TorchModule& module) { return !module.main(); });
+  std::ranges::sort(modules,
+                    [](const auto& a, const auto& b) { return strverscmp(a.path.c_str(), b.path.c_str()) < 0; });
+  return modules;
+}
+
+/// Returns true if the names of two modules differ only in their numbers, which then tell their order.
+bool in_same_sequence(const TorchModule& a, const TorchModule& b) { return letters_of(a.path) == letters_of(b.path); }
+
+/// Returns true if `source` has the name of `target` behind a prefix without numbers, such as "module.main.".
+bool has_name_of(const TorchModule& source, const TorchModule& target) {
+  return ("." + source.path).ends_with("." + target.path) &&
+         source.path.find_first_of("0123456789") >= source.path.size() - target.path.size();
+}
+
+using ModulePairs = std::map<const TorchModule*, const TorchModule*>;  // target -> source, in the order of the layers
+
+ModulePairs pair_modules(const std::vector<TorchModule>& targets, const std::vector<TorchModule>& sources,
+                         bool by_order) {
+  ModulePairs pairs;
+  std::set<const TorchModule*> used;
+  // Equal shapes come first, so that a layer with other classes cannot take the module of another layer.
+  for (const bool other_classes : {false, true}) {
+    const auto fits = [&](const TorchModule& target, const TorchModule& other) {
+      const TorchArray &a = *target.main(), &b = *other.main();
+      if (target.first_class_row < 0) return !other_classes && a.shape == b.shape;
+      // Rows are compared flattened: DCGAN's last convolution covers its whole input, and equals a dense layer.
+      return b.shape.size() > 1 && row_size(a) == row_size(b) && (other_classes || a.shape[0] == b.shape[0]);
+    };
+    const auto is_last = [&](const TorchModule& source) {
+      return std::none_of(&source + 1, sources.data() + sources.size(),
+                          [&](const TorchModule& later) { return in_same_sequence(source, later); });
+    };
+    for (const TorchModule& target : targets) {
+      if (pairs.contains(&target)) continue;
+      std::vector<const TorchModule*> alike, candidates;
+      for (const TorchModule& other : targets)
+        if (!pairs.contains(&other) && fits(target, other) && fits(other, target)) alike.push_back(&other);
+      for (const TorchModule& source : sources)
+        if (!used.contains(&source) && fits(target, source) &&
+            (!other_classes || target.first_class_row == 0 || is_last(source)))
+          candidates.push_back(&source);
+      const bool ordered = by_order && !candidates.empty() && candidates.size() == alike.size() &&
+                           std::ranges::all_of(candidates, [&](const auto* source) {
+                             return in_same_sequence(*source, *candidates[0]);
+                           });
+      if (ordered)
+        candidates = {candidates[std::ranges::find(alike, &target) - alike.begin()]};
+      else
+        std::erase_if(candidates, [&](const TorchModule* source) { return !has_name_of(*source, target); });
+      if (candidates.size() == 1) used.insert(pairs[&target] = candidates.front());
+    }
+  }
+  return pairs;
+}
+
+/// Returns false if `pairs` reorder a numbered sequence. DCGAN's discriminator, for example, has its generator's shapes
+/// in reverse.
+bool keeps_order(const ModulePairs& pairs) {
+  std::map<std::string, const TorchModule*> previous;
+  for (const auto& [target, source] : pairs)
+    if (const TorchModule* before = std::exchange(previous[letters_of(source->path)], source);
+        before && before > source)
+      return false;
+  return true;
+}
+
+// ---- Copying --------------------------------------------------------------------------------------------------------
+
+/// Returns u^T W v of a spectrally normalized module, or 0 if the sizes do not fit. `u` runs along dimension 0 of W, or
+/// along dimension 1 in transposed convolutions. If both fit, the wrong one gives a product near 0.
+double spectral_norm_of(const TorchArray& W, std::span<const float> u, std::span<const float> v) {
+  double sigma = 0;
+  size_t inner = W.values.size();
+  for (size_t dim = 0; dim < std::min<size_t>(2, W.shape.size()); ++dim) {
+    inner /= W.shape[dim];
+    if (W.shape[dim] != std::ssize(u) || u.size() * v.size() != W.values.size()) continue;
+    double sum = 0;
+    for (size_t i = 0; i < W.values.size(); ++i)
+      sum += double{u[i / inner % u.size()]} * W.values[i] * v[i / inner / u.size() * inner + i % inner];
+    if (std::abs(sum) > std::abs(sigma)) sigma = sum;
+  }
+  return sigma;
+}
+
+/// Returns the name of class `index`, which is its number if the classes have no names.
+std::string class_name(const std::vector<std::string>& names, int64_t index) {
+  return index < std::ssize(names) ? utf8_text(names[index]) : std::to_string(index);
+}
+
+/// Returns for each class of `spec` its index among the source's `count` classes, or -1. Classes are matched by
+/// position if there are equally many and one side only numbers them.
+std::vector<int64_t> match_classes(const GeneratorSpec& spec, std::vector<std::string> names, int64_t count) {
+  if (std::ssize(names) != count) names.clear();
+  const auto only_numbered = [](const std::vector<std::string>& list) {
+    for (size_t i = 0; i < list.size(); ++i)
+      if (list[i] != std::to_string(i)) return false;
+    return true;
+  };
+  std::map<std::string, int64_t> indices;
+  for (int64_t i = 0; i < count; ++i) indices[class_name(names, i)] = i;
+  std::vector<int64_t> matches;
+  for (int64_t i = 0; i < spec.classes; ++i) {
+    const auto found = indices.find(class_name(spec.class_names, i));
+    matches.push_back(found == indices.end() ? -1 : found->second);
+  }
+  if (count == spec.classes && std::ranges::count(matches, -1) == count &&
+      (only_numbered(names) || only_numbered(spec.class_names)))
+    std::iota(matches.begin(), matches.end(), 0);
+  return matches;
+}
+
+/// Joins the first few `items`, and counts the others.
+std::string format_some(std::vector<std::string> items) {
+  constexpr size_t kMax = 12;
+  if (const size_t count = items.size(); count > kMax) {
+    items.resize(kMax - 1);
+    items.push_back(fmt::format("{} more", count - items.size()));
+  }
+  return format_list(items);
+}
+
+/// Lists the names and shapes of the `arrays` that are not in `excluded`.
+std::string format_tensors(const std::vector<TorchArray>& arrays, const std::set<const TorchArray*>& excluded = {}) {
+  std::vector<std::string> items;
+  for (const TorchArray& array : arrays)
+    if (!excluded.contains(&array)) items.push_back(fmt::format("{} [{}]", array.name, fmt::join(array.shape, ", ")));
+  return items.empty() ? "" : format_some(std::move(items));
+}
+
+/// Returns the network's state_dict with, in place of each value, the bits of its index in LoadedWeights::values.
+std::vector<TorchArray> index_arrays(const Network& network) {
+  std::vector<float> indices(network.parameters() + network.state());
+  for (uint32_t i = 0; i < indices.size(); ++i) indices[i] = std::bit_cast<float>(i);
+  return to_torch(network, indices, std::span(indices).subspan(network.parameters()));
+}
+
+}  // namespace
+
+StateDict read_state_dict(const SafetensorsFile& file, const std::string& network, const std::string& prefix) {
+  std::set<std::string> owners;
+  for (const SafeTensor& tensor : file.tensors()) owners.insert(owner_of(tensor.name));
+  const std::string owner = network == "generator" && owners.contains("ema") ? "ema"
+                            : owners.contains(network)                       ? network
+                                                                             : "";
+  StateDict dict{.origin = file.path(), .class_names = file.names("class_names")};
+  const std::string start = prefix.ends_with('.') ? prefix : prefix + ".";
+  for (const SafeTensor& tensor : file.tensors()) {
+    if (prefix.empty() ? owner_of(tensor.name) != owner : !tensor.name.starts_with(start)) continue;
+    if (tensor.name.ends_with("num_batches_tracked")) continue;  // Unused, because BatchNorm's momentum is constant.
+    dict.tensors.push_back({tensor.name.substr(prefix.empty() ? 0 : start.size()), tensor.shape, floats_of(tensor)});
+  }
+  if (dict.tensors.empty())
+    fail(ErrorCode::kData, "{} has no tensors {}{}", file.path(),
+         prefix.empty() ? "of a " + network : "whose names start with " + start,
+         file.tensors().empty() ? "" : "; its first tensor is " + file.tensors().front().name);
+  if (!prefix.empty()) dict.origin += ":" + prefix;
+  if (prefix.empty() && owners.size() > 1)
+    dict.origin += fmt::format(" ({} and the others of that network)", dict.tensors.front().name);
+  return dict;
+}
+
+LoadedWeights load_state_dict(const StateDict& source, const Network& network, const GeneratorSpec& spec) {
+  const std::vector<TorchArray> arrays = index_arrays(network);
+  const std::vector<TorchModule> targets = modules_of(network, arrays, spec.classes);
+  const std::vector<TorchModule> sources = modules_of(source.tensors);
+  ModulePairs pairs = pair_modules(targets, sources, /*by_order=*/true);
+  if (!keeps_order(pairs)) pairs = pair_modules(targets, sources, /*by_order=*/false);
+  if (std::ranges::none_of(pairs, [](const auto& pair) { return pair.first->is_matrix; }))
+    fail(ErrorCode::kData,
+         "no layer of {0} matches the {1}: expected {2}; found {3}. Set {1}.layers to the file's architecture, or "
+         "select one of several networks in the file with FILE:PREFIX",
+         source.origin, network.name(), format_tensors(arrays), format_tensors(source.tensors));
+
+  LoadedWeights loaded;
+  loaded.values.assign(network.parameters() + network.state(), std::numeric_limits<float>::quiet_NaN());
+  std::set<const TorchArray*> done;  // on both sides
+  std::set<int64_t> new_classes;
+  for (const auto& [target, module] : pairs) {
+    // A layer without spectral normalization gets the weight that PyTorch would have computed.
+    double sigma = 0;
+    if (const TorchArray* u = module->find("u"), *v = module->find("v"); u && v && !target->find("u")) {
+      sigma = spectral_norm_of(*module->main(), u->values, v->values);
+      if (sigma != 0) done.insert({u, v});
+    }
+    for (const auto& [name, to] : target->tensors) {
+      const TorchArray* const from = module->find(name);
+      if (!from) continue;
+      std::vector<int64_t> rows = {0};  // the source's row for each row of `to`, or -1
+      int64_t size = std::ssize(to->values);
+      if (target->first_class_row >= 0 && name != "v") {
+        if (row_size(*from) != row_size(*to) || from->shape[0] != module->main()->shape[0]) continue;
+        size = row_size(*to);
+        rows.resize(target->first_class_row);
+        for (const int64_t match : match_classes(spec, source.class_names, from->shape[0] - target->first_class_row)) {
+          if (match < 0) new_classes.insert(std::ssize(rows) - target->first_class_row);
+          rows.push_back(match < 0 ? -1 : target->first_class_row + match);
+        }
+      } else if (from->shape != to->shape) {
+        continue;
+      }
+      for (int64_t i = 0; i < std::ssize(to->values); ++i) {
+        if (rows[i / size] < 0) continue;
+        float value = from->values[rows[i / size] * size + i % size];
+        if (name == "weight" && sigma != 0) value = static_cast<float>(value / sigma);
+        if (!std::isfinite(value))
+          fail(ErrorCode::kData, "{}: {} holds NaN or infinite values; use weights from before the training diverged",
+               source.origin, from->name);
+        loaded.values[std::bit_cast<uint32_t>(to->values[i])] = value;
+      }
+      done.insert({from, to});
+    }
+  }
+
+  const auto count = std::count_if(loaded.values.begin(), loaded.values.begin() + network.parameters(),
+                                   [](float value) { return !std::isnan(value); });
+  loaded.summary = fmt::format("loaded {} of {} parameters from {}", count, network.parameters(), source.origin);
+  std::vector<std::string> names;
+  for (const int64_t index : new_classes) names.push_back(class_name(spec.class_names, index));
+  if (!names.empty()) loaded.warnings.push_back("classes not in the file, initialized anew: " + format_some(names));
+  if (const std::string missing = format_tensors(arrays, done); !missing.empty())
+    loaded.warnings.push_back("not loaded, initialized anew: " + missing);
+  if (const std::string unused = format_tensors(source.tensors, done); !unused.empty())
+    loaded.warnings.push_back("in the file, but not loaded: " + unused);
+  return loaded;
+}
+
+}  // namespace agon

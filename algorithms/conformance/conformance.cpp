@@ -1,0 +1,386 @@
+#include "algorithms/conformance/conformance.h"
+
+#include <algorithm>
+#include <cmath>
+#include <filesystem>
+#include <map>
+#include <nlohmann/json.hpp>
+#include <regex>
+
+#include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/plan/plan.h"
+#include "algorithms/train/trainer.h"
+#include "datasets/synthetic/synthetic.h"
+#include "engine/comm/threads.h"
+#include "engine/io/checksum.h"
+#include "engine/text.h"
+
+namespace agon {
+namespace {
+
+using nlohmann::json;
+using Assignments = std::vector<std::string>;
+
+DataSource data_of(const Settings& settings, int64_t count = 200) {
+  return synthesize(settings.text("data.path"), {.count = count, .test_count = 100, .seed = 1});
+}
+
+/// Returns the settings of a small run. Later sources win: `toml`, the algorithm's check_overrides, `trial`,
+/// `overrides`.
+Settings small_run(const std::string& toml, const Assignments& overrides, const Assignments& trial = {}) {
+  const Settings named = resolve_settings(toml, "agon check", overrides);
+  const AlgorithmKind& kind = algorithm_kind(named.text("algorithm.name"));
+  Assignments all = kind.check_overrides;
+  all.insert(all.end(), trial.begin(), trial.end());
+  all.insert(all.end(), overrides.begin(), overrides.end());
+  return resolve_settings(toml, "agon check", all);
+}
+
+/// Returns the overrides that make the algorithm's periodic actions happen within a few iterations.
+Assignments short_periods(const Settings& settings) {
+  Assignments list = {"run.evaluate_every=0"};
+  for (const Settings::Option& option : algorithm_kind(settings.text("algorithm.name")).options)
+    if (!option.trial_value.empty()) list.push_back(option.key + "=" + option.trial_value);
+  return list;
+}
+
+/// The longest period of a periodic action that the checks cover, in iterations.
+constexpr int64_t kLongestPeriod = 200;
+
+/// Returns the number of iterations that covers all of the algorithm's periodic actions, at least 4.
+int64_t period_of(const Settings& settings) {
+  const int64_t period = dry_run(settings, shape_of(data_of(settings)), kLongestPeriod);
+  if (period > kLongestPeriod)
+    fail(ErrorCode::kUsage,
+         "the algorithm has an action with a period of {} iterations, expected at most {} in a check; shorten it in "
+         "AlgorithmKind::check_overrides, after make<Class>: {{\"algorithm.my_interval=10\"}}",
+         period, kLongestPeriod);
+  return std::max<int64_t>(4, period);
+}
+
+/// Maps the name of each registered piece of state to its hash.
+using StateHashes = std::map<std::string, uint64_t>;
+StateHashes hash_state(TrainContext& context) {
+  StateHashes parts;
+  const auto add = [&](const std::string& name, const float* values, int64_t count) {
+    const std::vector<float> host = to_host(*context.device(), values, count);
+    Checksum sum;
+    sum.add(&parts[name], sizeof(uint64_t));
+    sum.add(host.data(), host.size() * sizeof(float));
+    parts[name] = sum.value();
+  };
+  for (const auto& [name, model] : context.state().models()) {
+    for (const BatchedModel::Arena& arena : model->arenas())
+      for (int64_t r = 0; r < model->replicas(); ++r) add(name, arena.rows.at(r), arena.count);
+    if (!model->trains()) continue;
+    const std::vector<float> rates = model->optimizer().learning_rates();
+    const std::vector<int32_t> steps = model->optimizer().step_counts();
+    const auto count = static_cast<size_t>(model->replicas());
+    parts[name] ^= checksum64(rates.data(), count * sizeof(float)) ^ checksum64(steps.data(), count * sizeof(int32_t));
+  }
+  for (const auto& rows : context.state().rows())
+    add(rows.name, rows.values.data, std::ssize(context.membership().local_workers()) * rows.count());
+  const json values = context.state().values();
+  for (const auto& [name, value] : values.items()) {
+    const std::string text = value.dump();
+    parts[name] = checksum64(text.data(), text.size());
+  }
+  const std::string trace = context.trace().to_json().dump();
+  parts["messages and simulated time"] = checksum64(trace.data(), trace.size());
+  return parts;
+}
+
+/// Lists the names whose hashes differ: "discriminators" and "generator".
+std::string differing_names(const StateHashes& a, const StateHashes& b) {
+  std::vector<std::string> names;
+  for (const auto& [name, sum] : a)
+    if (const auto other = b.find(name); other == b.end() || other->second != sum) names.push_back('"' + name + '"');
+  return format_list(names);
+}
+
+// ---- Agreement with the plan ----------------------------------------------------------------------------------------
+
+std::string check_plan(const Settings& settings) {
+  const DataSource data = data_of(settings);
+  Settings longer = settings;
+  constexpr int64_t kMany = 10 * kLongestPeriod + 1;
+  longer.set_integer("run.iterations", kMany);
+  const json skipping = plan(longer, shape_of(data));
+  const json whole = plan(longer, shape_of(data), /*every_iteration=*/true);
+  if (skipping["traffic"]["total"] != whole["traffic"]["total"] && !skipping.contains("estimated"))
+    return fmt::format(
+        "agon plan predicts that {} iterations send {}, but they send {}; the plan skips iterations that look "
+        "identical, so use trace().due(K) for an action every K iterations, and call trace().mark_change_at(K) before "
+        "a change at iteration K",
+        kMany, skipping["traffic"]["total"].dump(), whole["traffic"]["total"].dump());
+  const json planned = plan(settings, shape_of(data));
+  Trainer trainer(settings, data);
+  const Summary summary = trainer.fit();
+  const char* const why =
+      "; agon plan runs iterate() on a device whose values are all 0, so computation and traffic may depend on the "
+      "settings, the iteration and rng().shared_random(), but not on learned values; after a random choice, call "
+      "trace().mark_change_at(world().iteration() + 1) so that the plan does not skip the next iteration";
+  if (const json sent = summary.comm_stats.to_json(); sent != planned["traffic"]["total"])
+    return fmt::format("a run sends {}, but the plan says {}{}", sent.dump(), planned["traffic"]["total"].dump(), why);
+  // The plan multiplies identical iterations, which rounds differently.
+  const double seconds = planned["seconds_simulated"];
+  if (std::abs(summary.seconds_simulated - seconds) > 1e-9 * seconds)
+    return fmt::format("a run takes {} simulated seconds, but the plan says {}{}", summary.seconds_simulated, seconds,
+                       why);
+  const json flops = summary.to_json()["flops"];
+  for (const auto& [name, count] : flops.items())
+    if (planned["flops"][name] != count)
+      return fmt::format("a run computes {} FLOPs ({}), but the plan says {}{}", count.dump(), name,
+                         planned["flops"][name].dump(), why);
+  const BatchedModel::Memory held = trainer.context().state().memory();
+  for (const auto& [name, bytes] : {std::pair{"weights", held.weights},
+                                    {"gradients", held.gradients},
+                                    {"moments", held.moments},
+                                    {"activations", held.activations}})
+    if (planned["memory"][name] != bytes)
+      return fmt::format(
+          "a run allocates {} bytes of {}, but the plan says {}; create all models in the algorithm's constructor",
+          bytes, name, planned["memory"][name].dump());
+  return "";
+}
+
+// ---- Threads and processes ------------------------------------------------------------------------------------------
+
+StateHashes state_after(const Settings& settings) {
+  Trainer trainer(settings, data_of(settings));
+  trainer.fit();
+  return hash_state(trainer.context());
+}
+
+std::string check_threads(const Settings& settings) {
+  const StateHashes one = state_after(settings);
+  for (const int64_t threads : {2, 3}) {
+    Settings more = settings;
+    more.set_integer("run.threads", threads);
+    if (const std::string parts = differing_names(one, state_after(more)); !parts.empty())
+      return fmt::format(
+          "the results with {} threads and with one differ in {}; use only the operations of kernels/ops.h, which are "
+          "deterministic, and random numbers from rng()",
+          threads, parts);
+  }
+  return "";
+}
+
+/// Hashes all workers' models on rank 0 at the end of a run.
+struct ModelHasher : Observer {
+  explicit ModelHasher(Trainer& trainer) : trainer(trainer) {}
+  void on_log(const LogRecord& record) override {
+    const World& world = trainer.context().world();
+    for (const auto& [name, model] : trainer.context().state().models())
+      for (const int64_t worker : world.membership().owners()) {
+        if (record.iteration < record.iterations || model->on_server()) break;
+        const GeneratorWeights weights = world.fetch(*model, worker);
+        if (world.is_server()) hashes.push_back(weights_hash(weights));
+      }
+  }
+  Trainer& trainer;
+  std::vector<std::string> hashes;
+};
+
+std::string check_processes(const Settings& base) {
+  Settings settings = base;
+  settings.set_text("run.device", "cpu");  // The ranks are threads here, which cannot share a GPU.
+  const DataSource data = data_of(settings);
+  std::vector<std::string> models_of_one;
+  const auto run = [&](std::shared_ptr<Communicator> ranks, std::vector<std::string>& hashes) {
+    Trainer trainer(settings, data, ranks);
+    const auto models = std::make_shared<ModelHasher>(trainer);
+    trainer.add_observer(models);
+    const Summary summary = trainer.fit();
+    if (trainer.context().world().is_server()) hashes = models->hashes;
+    return summary;
+  };
+  const Summary one = run(communicator(), models_of_one);
+  const int64_t workers = settings.integer("world.workers");
+  for (const int64_t processes : {workers / 2 + 1, workers + 1}) {
+    Summary several;
+    std::vector<std::string> models;
+    try {
+      run_as_processes(static_cast<int>(processes), [&](std::shared_ptr<Communicator> ranks) {
+        const Summary summary = run(ranks, models);
+        if (ranks->rank() == 0) several = summary;
+      });
+    } catch (const Error& error) {
+      return fmt::format("with {} processes: {}", processes, error.what());
+    }
+    const char* what = several.weights_hash != one.weights_hash                   ? "the generator's weights"
+                       : models != models_of_one                                  ? "the workers' weights"
+                       : several.comm_stats.entries() != one.comm_stats.entries() ? "the traffic"
+                       : several.seconds_simulated != one.seconds_simulated       ? "the simulated time"
+                                                                                  : nullptr;
+    if (what)
+      return fmt::format(
+          "the results with {} processes and with one differ in {}; a process holds only the models of its own "
+          "workers, workers().local_workers(), so all data between participants must go through world()",
+          processes, what);
+  }
+  return "";
+}
+
+// ---- Resuming from checkpoints --------------------------------------------------------------------------------------
+
+class TemporaryFolder {
+ public:
+  TemporaryFolder() {
+    path_ = (std::filesystem::temp_directory_path() / "agon-check-XXXXXX").string();
+    if (!mkdtemp(path_.data()))
+      fail(ErrorCode::kRun, "cannot create the temporary folder {}; set TMPDIR to a writable folder", path_);
+  }
+  ~TemporaryFolder() {
+    std::error_code ignored;
+    std::filesystem::remove_all(path_, ignored);
+  }
+  const std::string& path() const { return path_; }
+
+ private:
+  std::string path_;
+};
+
+/// Hashes the state after each iteration, and stops the run after iteration `last`.
+struct StateRecorder : Observer {
+  explicit StateRecorder(Trainer& trainer, int64_t last = INT64_MAX) : trainer(trainer), last(last) {}
+  void on_log(const LogRecord& record) override {
+    states[record.iteration] = hash_state(trainer.context());
+    stop = record.iteration >= last;
+  }
+  Trainer& trainer;
+  const int64_t last;
+  std::map<int64_t, StateHashes> states;
+  std::atomic<bool> stop{false};
+};
+
+/// Repeats every iteration in a new Trainer that has loaded only the checkpoint before it.
+std::string check_checkpoints(const Settings& base) {
+  Settings settings = base;
+  settings.set_integer("run.log_every", 1);
+  settings.set_integer("run.checkpoint_every", 1);
+  settings.set_integer("run.keep_checkpoints", settings.integer("run.iterations"));
+  const TemporaryFolder folder;
+  const DataSource data = data_of(settings);
+  Trainer whole(settings, data);
+  whole.set_checkpoint_folder(folder.path());
+  const auto all = std::make_shared<StateRecorder>(whole);
+  whole.add_observer(all);
+  whole.fit();
+  for (const std::string& checkpoint : list_checkpoints(folder.path())) {
+    Trainer next(settings, data);
+    next.resume_from(checkpoint);
+    const int64_t iteration = next.iteration();
+    if (iteration >= settings.integer("run.iterations")) break;
+    const auto one = std::make_shared<StateRecorder>(next, iteration + 1);
+    next.add_observer(one);
+    next.fit(one->stop);
+    if (const std::string parts = differing_names(all->states[iteration + 1], one->states[iteration + 1]);
+        !parts.empty())
+      return fmt::format(
+          "iteration {} differs in {} after resuming from the checkpoint of iteration {}; the algorithm keeps state "
+          "between iterations that is not in the checkpoint: register members and buffers in the constructor with "
+          "context.state().add(\"name\", member)",
+          iteration + 1, parts, iteration);
+  }
+  return "";
+}
+
+// ---- The checks -----------------------------------------------------------------------------------------------------
+
+/// Runs a check on unlabeled points and on labeled images.
+template <std::string (*check)(const Settings&)>
+std::string on_points_and_images(const Assignments& overrides) {
+  const bool penalized = std::any_of(overrides.begin(), overrides.end(), [](const std::string& assignment) {
+    return assignment.starts_with("discriminator.penalty=") && !assignment.ends_with("none");
+  });
+  std::string strokes = kSmallStrokes;
+  if (penalized)
+    strokes = std::regex_replace(strokes, std::regex("\\{layer = \"minibatch[^}]*\\}, "),
+                                 "");  // Incompatible with penalties.
+  for (const std::string& toml : {kSmallRing, strokes}) {
+    Assignments trial = short_periods(small_run(toml, overrides));
+    const int64_t period = period_of(small_run(toml, overrides, trial));
+    trial.push_back(fmt::format("run.iterations={}", toml == kSmallRing ? 3 * period : period + 2));
+    if (const std::string found = check(small_run(toml, overrides, trial)); !found.empty()) return found;
+  }
+  return "";
+}
+
+std::string check_faults(const Assignments& overrides) {
+  Assignments trial = short_periods(small_run(kSmallRing, overrides));
+  if (small_run(kSmallRing, overrides).integer("world.workers") < 2) return "";
+  const int64_t period = period_of(small_run(kSmallRing, overrides, trial));
+  trial.insert(trial.end(),
+               {fmt::format("run.iterations={}", 3 * period), fmt::format("world.crash=[\"{}:1\"]", period),
+                fmt::format("world.join=[\"{}:1\"]", 2 * period)});
+  const Settings settings = small_run(kSmallRing, overrides, trial);
+  for (const auto check : {check_plan, check_processes, check_checkpoints})
+    if (const std::string found = check(settings); !found.empty())
+      return fmt::format("when worker 1 fails after iteration {} and rejoins after iteration {}, {}", period,
+                         2 * period, found);
+  return "";
+}
+
+/// Stops a run at the first evaluation that covers the ring. Small GANs cycle through its modes, so the last iteration
+/// alone says little.
+struct ModeCoverageGoal : Observer {
+  std::atomic<bool> reached{false};
+  std::string best;
+  int64_t max = -1;
+  void on_evaluate(int64_t, double, const Scores& scores) override {
+    if (scores.modes.value_or(0) > max) {
+      max = *scores.modes;
+      best = scores.text();
+    }
+    if (scores.modes.value_or(0) >= 7 && scores.high_quality.value_or(0) >= 0.2) reached = true;
+  }
+};
+
+std::string check_learning(const Assignments& overrides) {
+  const std::string ring = R"(
+    run       = {evaluate_every = 250, sample_every = 0, checkpoint_every = 0, iterations = 6000, threads = 1}
+    world     = {workers = 3}
+    data      = {path = "ring"}
+    gan       = {latent_dim = 8, conditional = "no"}
+    generator = {layers = ["dense 64", "relu", "dense 64", "relu", "dense 2"], learning_rate = 1e-3}
+    discriminator.layers = ["dense 64", "leaky_relu 0.2", "dense 64", "leaky_relu 0.2", "dense heads"]
+    discriminator.learning_rate = 1e-3
+    eval      = {samples = 1000}
+    algorithm = {batch_size = 64}
+  )";
+  const Settings settings = small_run(ring, overrides);
+  Trainer trainer(settings, data_of(settings, 6000));
+  const auto goal = std::make_shared<ModeCoverageGoal>();
+  trainer.add_observer(goal);
+  const Summary summary = trainer.fit(goal->reached);
+  if (goal->reached) return "";
+  return fmt::format(
+      "after {} iterations the generator has not covered 7 of the ring's 8 modes; the best evaluation was {}",
+      summary.iterations, goal->best);
+}
+
+}  // namespace
+
+std::string ConformanceCheck::check(const std::vector<std::string>& settings) const {
+  const TemporaryFolder probe;  // Outside the try block: this failure is not the algorithm's fault.
+  try {
+    return run(settings);
+  } catch (const std::exception& error) {
+    return error.what();
+  }
+}
+
+const std::vector<ConformanceCheck>& conformance_checks() {
+  static const std::vector<ConformanceCheck> list = {
+      {"plan", "traffic, FLOPs, memory and simulated time match agon plan", on_points_and_images<check_plan>},
+      {"threads", "results are bitwise identical with any number of threads", on_points_and_images<check_threads>},
+      {"processes", "results are bitwise identical with any number of processes",
+       on_points_and_images<check_processes>},
+      {"checkpoints", "resuming from any checkpoint is bitwise identical", on_points_and_images<check_checkpoints>},
+      {"faults", "the plan, processes and checkpoints checks pass when a worker fails and rejoins", check_faults},
+      {"learning", "the generator learns the ring dataset", check_learning}};
+  return list;
+}
+
+}  // namespace agon

@@ -1,0 +1,332 @@
+#include "algorithms/plan/plan.h"
+
+#include <algorithm>
+#include <cmath>
+#include <map>
+#include <nlohmann/json.hpp>
+
+#include "algorithms/checkpoint/pretrained.h"
+#include "algorithms/core/algorithm.h"
+#include "algorithms/core/faults.h"
+#include "algorithms/core/options.h"
+#include "kernels/runtime/counting_device.h"
+
+namespace agon {
+namespace {
+
+using nlohmann::json;
+
+/// Accumulates the traffic and FLOPs of a run's segments, each multiplied by an extrapolation factor.
+class WeightedStats {
+ public:
+  void add(const CommStats& part, double times) {
+    for (const auto& [key, sides] : part.entries()) {
+      Sides& own = traffic_[key];
+      own.sent.add(sides.sent, times);
+      own.received.add(sides.received, times);
+    }
+    flops_.add_flops(part, times);
+  }
+  const CommStats& flops() const { return flops_; }
+
+  /// Returns the totals by message kind: {"batches": {"bytes", "messages"}, ...}.
+  json traffic() const {
+    std::map<MessageKind, Sum> all;
+    for (const auto& [key, entry] : traffic_) {
+      all[key.first].bytes += entry.sent.bytes;
+      all[key.first].messages += entry.sent.messages;
+    }
+    json list = json::object();
+    for (const auto& [kind, sum] : all)
+      if (sum.messages > 0)
+        list[name(kind)] = {{"bytes", std::llround(sum.bytes)}, {"messages", std::llround(sum.messages)}};
+    return list;
+  }
+  /// Returns the bytes that one participant sends and receives, by message kind.
+  json sides(int64_t participant) const {
+    json list = json::object();
+    for (const MessageKind kind : kMessageKinds)
+      if (const auto found = traffic_.find({kind, participant}); found != traffic_.end())
+        list[name(kind)] = {{"received_bytes", std::llround(found->second.received.bytes)},
+                            {"sent_bytes", std::llround(found->second.sent.bytes)}};
+    return list;
+  }
+
+ private:
+  struct Sum {
+    double bytes = 0, messages = 0;
+    void add(const Traffic& traffic, double times) {
+      bytes += times * static_cast<double>(traffic.bytes);
+      messages += times * static_cast<double>(traffic.messages);
+    }
+  };
+  struct Sides {
+    Sum sent, received;
+  };
+  std::map<CommStats::Key, Sides> traffic_;
+  CommStats flops_;
+};
+
+/// Returns for each message kind the most bytes that any worker sends or receives. A swap may leave workers out.
+json max_worker_bytes_json(const CommStats& comm_stats) {
+  std::map<std::string, int64_t> max;
+  for (const auto& [key, sides] : comm_stats.entries()) {
+    if (key.second == kServer) continue;
+    int64_t& now = max[name(key.first)];
+    now = std::max({now, sides.sent.bytes, sides.received.bytes});
+  }
+  return max;
+}
+
+/// Runs an algorithm on the counting device, and accumulates its cost.
+class DryRun {
+ public:
+  DryRun(const Settings& settings, const DataShape& data, bool every_iteration = false)
+      : context(settings, data),
+        algorithm(make_algorithm(context)),
+        iterations(iterations_of(settings)),
+        faults(settings, context.gan().workers, iterations, context.gan().seed),
+        every_iteration_(every_iteration) {}
+
+  void run() {
+    for (int64_t worker = 0; worker < context.gan().workers; ++worker)
+      if (const auto initial = faults.alive(1); !std::binary_search(initial.begin(), initial.end(), worker))
+        algorithm->remove_worker(worker);
+    // Each segment ends at a scheduled failure or join.
+    const std::vector<Event>& events = faults.events();
+    size_t next = 0;
+    for (int64_t begin = 1; begin <= iterations && world().membership().size() > 0;) {
+      const int64_t last = next < events.size() ? events[next].iteration : iterations;
+      run_segment(begin, last, kMaxEffort / static_cast<double>(events.size() + 1));
+      completed = last;
+      for (; next < events.size() && events[next].iteration == last; ++next)
+        if (events[next].kind == "joined")
+          algorithm->add_worker(events[next].worker, events[next].source);
+        else
+          algorithm->remove_worker(events[next].worker);
+      accumulate(1);
+      begin = last + 1;
+    }
+    seconds += world().trace().clock().seconds();
+  }
+
+  TrainContext context;
+  const std::unique_ptr<Algorithm> algorithm;
+  const int64_t iterations;
+  const FaultSchedule faults;
+
+  int64_t completed = 0;  ///< Iterations run; fewer than `iterations` if all workers fail.
+  WeightedStats total;
+  CommStats ordinary;      ///< The iteration with the least traffic per worker.
+  CommStats exchange;      ///< The iteration with the most traffic per worker.
+  Cost cost;               ///< Total of all device operations.
+  double seconds = 0;      ///< Simulated time.
+  bool estimated = false;  ///< Whether a segment was extrapolated.
+
+ private:
+  // The dry run's own time is budgeted in units of about half a microsecond.
+  static constexpr double kMaxEffort = 3e6;
+  static constexpr double kOperation = 0.3;  ///< Effort of a device operation.
+  static constexpr double kMessage = 4;      ///< Effort of a message that the algorithm sends.
+  static constexpr double kTimed = 0.1;      ///< Effort of a message that is only replayed on the simulated clock.
+
+  World& world() { return context.world(); }
+  const Cost& counted() const { return static_cast<const CountingDevice&>(*context.device()).total(); }
+
+  /// Moves the statistics that the cost trace has collected into `total`, multiplied by `times`.
+  void accumulate(double times) { total.add(world().trace().take_comm_stats(), times); }
+
+  /// Runs iterations `begin` to `last`, which have the same workers. Extrapolates the rest once `max_effort` is spent.
+  void run_segment(int64_t begin, int64_t last, double max_effort) {
+    const double seconds_before = world().trace().clock().seconds();
+    const std::vector<int64_t> alive = world().membership().alive();
+    Cost segment_cost;
+    double effort = 0;
+    std::vector<int64_t> none;
+    std::vector<int64_t>& steps = context.privacy() ? context.privacy()->steps() : none;
+    const std::vector<int64_t> steps_before = steps;
+    int64_t i = begin;
+    while (i <= last && (effort < max_effort || !world().trace().ends_period())) {
+      const Cost before = counted();
+      const std::vector<int64_t> previous_steps = steps;
+      world().rng().set_iteration(i - 1);
+      world().next_iteration();
+      algorithm->run_iteration();
+      CostTrace& trace = world().trace();
+      trace.finish(alive);
+      const Cost step = counted() - before;
+      const int64_t messages = track_extremes(trace.entries());
+      // If this iteration equals the previous one, so do all until the next periodic action.
+      int64_t repeats = 1;
+      int64_t timed = 1;
+      if (trace.entries() == previous_ && !every_iteration_) {
+        repeats = std::min(trace.next_change() - 1, last) - i + 1;
+        timed += trace.repeat(repeats - 1, alive);
+      } else if (trace.next_change() > i + 1) {
+        previous_ = trace.entries();
+      }
+      effort += kOperation * static_cast<double>(step.launches) + kMessage * static_cast<double>(messages) +
+                kTimed * static_cast<double>((timed - 1) * messages);
+      segment_cost += step * static_cast<double>(repeats);
+      for (size_t n = 0; n < steps.size(); ++n) steps[n] += (repeats - 1) * (steps[n] - previous_steps[n]);
+      i += repeats;
+    }
+    const double times = static_cast<double>(last - begin + 1) / static_cast<double>(i - begin);
+    estimated = estimated || times > 1;
+    seconds += (times - 1) * (world().trace().clock().seconds() - seconds_before);
+    for (size_t n = 0; n < steps.size(); ++n)
+      steps[n] += std::llround((times - 1) * static_cast<double>(steps[n] - steps_before[n]));
+    cost += segment_cost * times;
+    accumulate(times);
+  }
+
+  /// Updates `ordinary` and `exchange` with one iteration's trace, and returns its number of messages.
+  int64_t track_extremes(const std::vector<CostTrace::Entry>& entries) {
+    int64_t messages = 0;
+    double bytes = 0;
+    for (const CostTrace::Entry& entry : entries)
+      if (const auto* sent = std::get_if<Exchange>(&entry))
+        for (const Transfer& transfer : sent->messages) {
+          ++messages;
+          bytes += static_cast<double>(transfer.bytes);
+        }
+    if (bytes * static_cast<double>(iterations) > 0x1p62)
+      fail(ErrorCode::kUsage,
+           "run.iterations is {}, so the run's traffic would overflow a 64-bit byte counter; use fewer iterations",
+           iterations);
+    bytes /= static_cast<double>(world().membership().size());
+    const auto keep = [&](CommStats& comm_stats, double& record) {
+      record = bytes;
+      comm_stats = {};
+      for (const CostTrace::Entry& entry : entries)
+        std::visit([&](const auto& event) { comm_stats.record(event); }, entry);
+    };
+    if (bytes < min_bytes_) keep(ordinary, min_bytes_);
+    if (bytes > max_bytes_) keep(exchange, max_bytes_);
+    return messages;
+  }
+
+  const bool every_iteration_;              ///< Turns off the skipping of identical iterations.
+  std::vector<CostTrace::Entry> previous_;  ///< Trace of the latest iteration that may repeat.
+  double min_bytes_ = INFINITY;             ///< Bytes per worker in `ordinary`.
+  double max_bytes_ = -1;                   ///< Bytes per worker in `exchange`.
+};
+
+}  // namespace
+
+json memory_json(const TrainContext& context, const DataShape& data) {
+  const BatchedModel::Memory sum = context.state().memory();
+  const int64_t resident = data.count * (data.sample.size() * data.value_bytes + 8);  // Plus an I32 label and index.
+  return {{"weights", sum.weights},         {"gradients", sum.gradients}, {"moments", sum.moments},
+          {"activations", sum.activations}, {"data", resident},           {"total", sum.total() + resident}};
+}
+
+json flops_json(const CommStats& comm_stats, int64_t iterations) {
+  const auto mean = [&](double flops) {
+    return std::llround(flops / static_cast<double>(std::max<int64_t>(1, iterations)));
+  };
+  return {{"per_iteration", mean(comm_stats.flops())},
+          {"server_per_iteration", mean(comm_stats.flops(kServer))},
+          {"worker_per_iteration", mean(comm_stats.busiest_worker_flops())},
+          {"generator_at_worker_per_iteration", mean(comm_stats.busiest_worker_flops("generator"))}};
+}
+
+void check_settings(const Settings& settings, const DataShape& data) { DryRun(settings, data); }
+
+int64_t dry_run(const Settings& settings, const DataShape& data, int64_t iterations) {
+  DryRun estimate(settings, data);
+  World& world = estimate.context.world();
+  int64_t longest = 0;
+  for (int64_t i = 0; i < iterations; ++i) {
+    world.next_iteration();
+    estimate.algorithm->run_iteration();
+    longest = std::max(longest, world.trace().longest_period());
+  }
+  return longest;
+}
+
+void check_settings(const Settings& settings, const DataSource& data) {
+  DryRun estimate(settings, shape_of(data));
+  if (data.sites) check_site_shards(settings, estimate.context.gan(), *data.sites);
+  PretrainedWeights(estimate.context).load();
+}
+
+Settings first_iterations(Settings settings) {
+  constexpr int64_t kIterations = 48;  // a multiple of the usual periods of lazy regularization
+  settings.set_integer("run.iterations", kIterations);
+  for (const char* assignment : {"world.crash=[]", "world.join=[]", "world.crash_every=0", "generator.warmup=0",
+                                 "discriminator.warmup=0", "privacy.epsilon=0"})
+    settings.set(assignment);
+  return settings;
+}
+
+FlopEstimate estimate_flops(const Settings& settings, const DataShape& data) {
+  Settings trial = first_iterations(settings);
+  const auto flops_of = [&](int64_t iterations) {
+    trial.set_integer("run.iterations", iterations);
+    DryRun run(trial, data);
+    run.run();
+    return run.total.flops().flops();
+  };
+  const int64_t count = iterations_of(trial);
+  const double first = flops_of(count);
+  // Only a mean embedding makes the first iteration differ from the others.
+  const double later = settings.has("algorithm.features") ? flops_of(2 * count) - first : first;
+  return {.once = first - later, .per_iteration = later / static_cast<double>(count)};
+}
+
+json plan(const Settings& settings, const DataShape& data, bool every_iteration) {
+  DryRun run(settings, data, every_iteration);
+  run.run();
+  const GanConfig& gan = run.context.gan();
+  const int64_t tables = gan.generator.network->table_parameters();
+  const std::vector<int64_t> initial_workers = run.faults.alive(1);
+
+  json result;
+  result["algorithm"] = settings.text("algorithm.name");
+  result["workers"] = gan.workers;
+  result["batch"] = gan.batch;
+  result["iterations"] = run.iterations;
+  result["parameters"] = {{"generator", gan.generator.network->parameters() - tables},
+                          {"embedding", tables},
+                          {"discriminator", gan.discriminator_parameters()}};
+  result["flops"] = flops_json(run.total.flops(), run.completed);
+  result["flops"]["generator"] = std::llround(count_flops(gan.generator.network).forward);
+  result["flops"]["discriminator"] = gan.discriminator ? std::llround(count_flops(gan.discriminator).forward) : 0;
+  const Cost each = run.cost * (1 / static_cast<double>(run.completed));
+  result["device"] = {{"flops", each.flops}, {"bytes", each.bytes}, {"launches", each.launches}};
+  if (run.estimated) result["estimated"] = true;
+  if (PrivacyEngine* privacy = run.context.privacy()) {
+    const PrivacyEngine::Spent spent = privacy->spent();
+    if (const double target = settings.number("privacy.epsilon"); target > 0 && spent.epsilon > target)
+      fail(ErrorCode::kUsage,
+           "privacy.epsilon is {:g}, but {} iterations with privacy.noise_multiplier = {:g} would spend {:.4g}; raise "
+           "privacy.epsilon{}, or start a new run with privacy.noise_multiplier = 0, which derives the noise",
+           target, run.iterations, settings.number("privacy.noise_multiplier"), spent.epsilon,
+           gan.discriminator ? " or lower run.iterations" : "");
+    result["privacy"] = spent.to_json();
+    result["privacy"]["steps"] = std::ranges::max(privacy->steps());
+  }
+  result["seconds_simulated"] = run.seconds;
+  result["memory"] = memory_json(run.context, data);
+  const BatchedModel::Memory at_workers = run.context.state().memory(/*with_server=*/false);
+  result["memory"]["per_worker"] = at_workers.total() / gan.workers;
+  result["memory"]["checkpoint_per_worker"] = (at_workers.weights + at_workers.moments) / gan.workers;
+
+  WeightedStats ordinary, exchange;
+  ordinary.add(run.ordinary, 1);
+  exchange.add(run.exchange, 1);
+  const auto sides = [&](int64_t participant) {
+    return json{{"per_iteration", ordinary.sides(participant)},
+                {"per_exchange", exchange.sides(participant)},
+                {"total", run.total.sides(participant)}};
+  };
+  result["traffic"] = {{"per_iteration", max_worker_bytes_json(run.ordinary)},
+                       {"per_exchange", max_worker_bytes_json(run.exchange)},
+                       {"total", run.total.traffic()},
+                       {"server", sides(kServer)},
+                       {"worker", sides(initial_workers.front())}};
+  return result;
+}
+
+}  // namespace agon

@@ -1,0 +1,501 @@
+// The rules of the preset `auto`. Accuracies beside them are those of a classifier that was trained on samples and
+// tested on real images, with 10 IID workers and one seed; docs/results/auto.md has the whole search.
+#include "algorithms/presets/auto_config.h"
+
+#include <algorithm>
+#include <cmath>
+#include <nlohmann/json.hpp>
+
+#include "algorithms/core/algorithm.h"
+#include "algorithms/core/options.h"
+#include "algorithms/plan/plan.h"
+#include "algorithms/presets/preset_files.h"
+#include "algorithms/presets/resolve_settings.h"
+#include "engine/config/toml.h"
+
+namespace agon {
+namespace {
+
+using nlohmann::json;
+
+constexpr int64_t kMaxAutoSide = 256;
+constexpr double kMnistPixels = 28 * 28;
+
+/// Holds what the rules depend on.
+struct Problem {
+  Shape image;
+  int64_t classes;  ///< 0: unconditional
+  int64_t count;    ///< training images of all workers
+  double tflop;     ///< budget
+  bool is_private;  ///< differential privacy
+  bool has_target;  ///< privacy.epsilon
+  bool is_gan;      ///< false: dp-merf
+  bool is_iid;      ///< the workers' shards are known to be alike
+  bool is_float;    ///< the samples are floats, not pixels
+
+  bool is_signal() const { return is_float && image.height == 1; }
+  double pixels() const { return static_cast<double>(image.height * image.width); }
+  /// Returns the budget that would buy as much for images of 28 x 28 pixels.
+  double relative_tflop() const { return tflop * kMnistPixels / std::max(pixels(), kMnistPixels); }
+  /// Returns how often the image is halved until both sides are below 8 pixels.
+  int64_t levels() const {
+    int64_t levels = 0;
+    while (std::max(at(levels).height, at(levels).width) >= 8) ++levels;
+    return levels;
+  }
+  /// Returns the size of the feature maps after `level` halvings, rounding up.
+  Size2d at(int64_t level) const { return {((image.height - 1) >> level) + 1, ((image.width - 1) >> level) + 1}; }
+};
+
+// ---- Budget and batch -----------------------------------------------------------------------------------------------
+
+/// 10 TFLOP take about three minutes on two cores. Larger images get more: 23 for 64 x 64, and 91 for 256 x 256. Very
+/// small datasets get less, because longer training would only memorize them.
+double default_gan_tflop(const DataShape& data) {
+  if (data.sample.flat()) return 0.1;
+  if (data.value_bytes > 1 && data.sample.height == 1)  // signals: as many iterations as for images
+    return std::clamp(std::round(static_cast<double>(data.sample.width) / 100), 1.0, 100.0);
+  const double pixels = std::max(kMnistPixels, static_cast<double>(data.sample.height * data.sample.width));
+  return std::round(10 * std::sqrt(pixels / kMnistPixels) *
+                    std::clamp(static_cast<double>(data.count) / 500, 0.2, 1.0));
+}
+
+bool has_discriminators(const Settings& settings) {
+  return algorithm_kind(settings.text("algorithm.name")).has_discriminators;
+}
+
+/// dp-merf fits its generator in a few thousand steps, however many samples there are.
+double default_tflop(const Settings& settings, const DataShape& data) {
+  if (has_discriminators(settings)) return default_gan_tflop(data);
+  return data.sample.flat() ? 0.1
+                            : std::ceil(static_cast<double>(data.sample.height * data.sample.width) / kMnistPixels);
+}
+
+/// A discriminator that sees only a few hundred images overfits them, so small datasets get fewer workers. For a target
+/// epsilon there is one, because each adds its own noise.
+int64_t default_workers(const Settings& settings, const Problem& problem) {
+  if (settings.text("algorithm.name") == "standalone") return 1;
+  return problem.has_target ? 1 : std::clamp<int64_t>(problem.count / 500, 1, 10);
+}
+
+/// Aims at 100 images per iteration over all workers (MNIST: 93.2, against 92.5 with 50). Larger images get fewer, so
+/// that the default budget still buys thousands of iterations.
+int64_t batch_size(const Problem& problem, int64_t workers) {
+  const double total = std::clamp(100 * std::sqrt(kMnistPixels / problem.pixels()), 16.0, 100.0);
+  const int64_t each = std::clamp<int64_t>(std::lround(total / static_cast<double>(workers)), 2, 32);
+  return std::clamp<int64_t>(problem.count / workers, 1, each);
+}
+
+// ---- Networks -------------------------------------------------------------------------------------------------------
+
+/// Returns the channels of the feature maps after `level` >= 1 halvings, in both networks. Iterations count for more
+/// than width: 16 channels with five times the budget of 8 gain under 2 points on MNIST. The steps above 16 are
+/// extrapolated.
+int64_t channels_at(const Problem& problem, int64_t level) {
+  const double budget = problem.relative_tflop();
+  const int64_t width = problem.has_target || !problem.is_gan ? 16
+                        : budget < 2                          ? 8
+                        : budget < 50                         ? 16
+                        : budget < 800                        ? 32
+                                                              : 64;
+  return width << std::min<int64_t>(level - 1, 2);
+}
+
+json auto_generator(const Problem& problem) {
+  json layers = json::array();
+  const auto add = [&](std::initializer_list<json> more) { std::ranges::copy(more, std::back_inserter(layers)); };
+  const auto start_image = [&](Size2d size, int64_t channels) {
+    add({{{"layer", "dense"}, {"units", size.area() * channels}},
+         {{"layer", "reshape"}, {"height", size.height}, {"width", size.width}, {"channels", channels}}});
+  };
+  // Conditional batch norm in addition gains nothing (MNIST: 92.8 against 93.2); no batch norm at all loses 2.5 points.
+  if (problem.classes > 0) layers.push_back({{"layer", "concatenate_class"}, {"classes", problem.classes}});
+  const int64_t levels = problem.levels();
+  if (levels == 0) add({"dense 128", "relu", "dense 128", "relu"});  // points, or images too small for convolutions
+  // A hidden layer lets each class have its own linear map from z, which is what quadratic features describe.
+  if (levels > 0 && (problem.has_target || !problem.is_gan)) add({"dense 128", "batch_norm", "relu"});
+  start_image(problem.at(levels), levels > 0 ? channels_at(problem, levels) : problem.image.channels);
+  for (int64_t level = levels - 1; level >= 0; --level) {
+    const int64_t filters = level > 0 ? channels_at(problem, level) : problem.image.channels;
+    if (problem.is_signal()) {
+      add({"batch_norm",
+           "relu",
+           {{"layer", "conv_transpose2d"},
+            {"filters", filters},
+            {"kernel", 1},
+            {"kernel_width", 8 - problem.at(level).width % 2},
+            {"stride", 2},
+            {"pad_width", 3}}});
+      continue;
+    }
+    // A transposed convolution alone leaves a checkerboard. One box blur after it equals nearest-neighbor upsampling
+    // with a 3x3 convolution at a quarter of the FLOPs, and is as accurate on MNIST (93.6 against 93.5). X-rays of 64 x
+    // 64 then still show a coarser grid, so their inner levels get a second blur (bilinear upsampling).
+    const int64_t blurs = level > 0 && levels > 2 ? 2 : 1;
+    add({"batch_norm",
+         "relu",
+         {{"layer", "conv_transpose2d"}, {"filters", filters}, {"kernel", 2 + blurs}, {"stride", 2}}});
+    for (int64_t i = 0; i < blurs; ++i) layers.push_back({{"layer", "average_pool2d"}, {"kernel", 2}, {"stride", 1}});
+    if (const Size2d size = problem.at(level); size.height % 2 || size.width % 2)
+      layers.push_back({{"layer", "crop"}, {"height", size.height}, {"width", size.width}});
+  }
+  if (!problem.image.flat()) layers.push_back("tanh");
+  return layers;
+}
+
+json auto_discriminator(const Problem& problem) {
+  json layers = json::array();
+  const auto add = [&](std::initializer_list<json> more) { std::ranges::copy(more, std::back_inserter(layers)); };
+  // On small images, augmentation costs accuracy (Fashion-MNIST, 290 epochs: 73.7 against 80.0), but prevents copies in
+  // very long runs (1,450 epochs: 0.5% against 10%). Larger images need it sooner: without it, X-rays of 64 x 64 have
+  // stripes and lack ribs. A TFLOP buys about 70,000 images of 28 x 28.
+  const double epochs = 70'000 * problem.relative_tflop() / static_cast<double>(problem.count);
+  if (!problem.is_float && !problem.has_target && problem.levels() > 0 && epochs > (problem.levels() > 3 ? 100 : 500))
+    layers.push_back({{"layer", "augment"}, {"color", 0.5}, {"translation", 0.06}, {"cutout", 0}});
+  // Input dropout is among the best settings that were found for dp-gan (docs/results/privacy.md).
+  if (!problem.is_float && problem.has_target && problem.levels() > 0) layers.push_back("dropout 0.2");
+  for (int64_t level = 1; level <= problem.levels(); ++level) {
+    const Size2d in = problem.at(level - 1);  // a kernel of 3 rounds an odd side up
+    json conv = {{"layer", "conv2d"},
+                 {"filters", channels_at(problem, level) / (problem.has_target ? 2 : 1)},
+                 {"kernel", 4 - in.height % 2},
+                 {"kernel_width", 4 - in.width % 2},
+                 {"stride", 2},
+                 {"pad", 1}};
+    if (problem.is_signal())
+      conv.update({{"kernel", 1}, {"kernel_width", 8 - in.width % 2}, {"pad", 0}, {"pad_width", 3}});
+    add({conv, "leaky_relu 0.2"});
+  }
+  layers.push_back("flatten");
+  if (problem.levels() == 0) add({"dense 128", "leaky_relu 0.2"});
+  // A hidden layer is better than a third convolution, with fewer FLOPs (MNIST at 5 TFLOP: 95.3 against 94.4).
+  // DP-SGD adds noise to every weight, and that layer has most of them.
+  add({problem.has_target ? "dense 32" : "dense 64", "leaky_relu 0.2"});
+  layers.push_back("dense heads");
+  if (problem.classes > 0) layers.push_back("projection");
+  return layers;
+}
+
+// ---- Applying the rules ---------------------------------------------------------------------------------------------
+
+/// Replaces the default of `key`, so that a value that was set explicitly stays. Ignores the keys of other algorithms.
+void set_default(Settings& settings, const std::string& key, const json& value) {
+  if (!settings.has(key)) return;
+  Settings::Option option = *std::ranges::find(settings.options(), key, &Settings::Option::key);
+  option.value = to_toml(value);
+  settings.declare({option});
+}
+
+bool is_open(const Settings& settings, const std::string& network) {
+  return settings.text(network + ".net") == "auto" && settings.raw(network + ".layers").empty();
+}
+
+int64_t smallest_shard(const Settings& settings, const DataShape& data) {
+  return std::ranges::min(sizes_of(worker_class_counts(settings, data)));
+}
+
+void choose_hyperparameters(Settings& settings, const Problem& problem, const DataShape& data) {
+  const auto choose = [&](const std::string& key, const json& value) { set_default(settings, key, value); };
+  const bool one_class = settings.text("data.partition") == "one-class";
+  choose("world.workers", one_class ? std::max<int64_t>(1, data.classes) : default_workers(settings, problem));
+  choose("eval.extractor", "random");  // training one takes about as long as the GAN
+  choose("eval.extended", false);
+  if (!problem.is_gan) {
+    choose("gan.latent_dim", 32);
+    choose("generator.learning_rate", 1e-2);
+    choose("generator.beta1", 0.9);
+    choose("generator.beta2", 0.99);
+    choose("generator.schedule", "linear");
+    return;
+  }
+  const int64_t batch = batch_size(problem, settings.integer("world.workers", 1));
+  choose("algorithm.batch_size",
+         problem.is_private ? std::clamp<int64_t>(smallest_shard(settings, data), 1, batch) : batch);
+  if (settings.text("algorithm.name") == "lipizzaner") return;  // evolves its own learning rates
+  choose("gan.latent_dim", 64);                                 // MNIST: 92.5 with 16, 93.5 with 64, 93.3 with 160
+  // MNIST loses about a point if either rate is halved, if both are raised two- to threefold, or with beta1 = 0.5.
+  // Deeper networks need lower rates: on X-rays (four levels) the discriminators' loss explodes at 5e-3, and not at
+  // 2.5e-3. Lowering their rate alone, below the generator's, costs variety (Frechet distance 5.9 against 3.1).
+  // Noisy gradients need lower rates too.
+  const double slowdown = std::max(1.0, static_cast<double>(problem.levels()) / 2) * (problem.has_target ? 2 : 1);
+  for (const auto& [network, learning_rate] :
+       {std::pair{"generator.", 2e-3 / slowdown}, {"discriminator.", 5e-3 / slowdown}}) {
+    choose(network + std::string("learning_rate"), learning_rate);
+    choose(network + std::string("beta1"), 0.0);
+    choose(network + std::string("beta2"), 0.99);
+    choose(network + std::string("schedule"), "linear");
+  }
+  choose("generator.ema_decay", 0.995);
+  // With labels, swaps only make discriminators relearn their classes (one digit per worker: 93.6 against 95.0).
+  // Without, a swap in every iteration keeps the generator from blending the shards (Frechet distance 96 against 427).
+  if (settings.has("algorithm.swap"))  // In FedAvg, the same key is the length of a round.
+    choose("algorithm.swap_epochs", problem.classes == 0 && !problem.is_iid ? 1e-9 : 0.0);
+  // Class-aware scatter needs exact class counts. It gives each worker its own batch, which rules out robust
+  // aggregation and a choice of kappa.
+  if (!problem.is_private && settings.has("algorithm.scatter") && settings.text("algorithm.aggregation") == "mean" &&
+      settings.raw("algorithm.kappa") == 1)
+    choose("algorithm.scatter", "class-aware");
+  if (!is_open(settings, "discriminator")) return;  // another discriminator may not support penalties
+  // R1 + R2 (Huang et al. 2024) is the largest single gain: Fashion-MNIST reaches 77.3, against 69.4 with spectral
+  // normalization and 64.6 with neither. The weight is uncritical between 0.2 and 1 on MNIST.
+  // R1 uses real samples, which DP-SGD does not allow.
+  choose("discriminator.penalty", problem.is_private ? "r2" : "r1r2");
+  choose("discriminator.penalty_weight", problem.image.flat() ? 0.01 : 1.0);
+  choose("discriminator.penalty_every", problem.is_private ? 1 : 4);
+}
+
+/// Adjusts the defaults to what tuning has found for the algorithm (docs/results/benchmark.md).
+void apply_tuned_settings(Settings& settings, const Problem& problem) {
+  const PresetFile file = *std::ranges::find(preset_files(), "presets/parts/tuned", &PresetFile::path);
+  const json tuned =
+      parse_toml(std::string(file.text), "tuned.toml").value(settings.text("algorithm.name"), json::object());
+  const json factors = tuned.value("scale", json::object()), values = tuned.value("set", json::object());
+  const int64_t max_batch = std::max<int64_t>(1, problem.count / settings.integer("world.workers", 1));
+  for (const auto& [key, factor] : factors.items()) {
+    const double value = settings.number(key) * factor.get<double>();
+    set_default(settings, key,
+                key == "algorithm.batch_size"
+                    ? json(std::clamp<int64_t>(std::lround(value), std::min<int64_t>(2, max_batch), max_batch))
+                    : json(std::stod(fmt::format("{:.3g}", value))));
+  }
+  for (const auto& [key, value] : values.items())  // A round in iterations would override one that was set in epochs.
+    if (key != "algorithm.round_iterations" || !settings.is_set("algorithm.swap_epochs"))
+      set_default(settings, key, value);
+}
+
+// ---- A target epsilon -----------------------------------------------------------------------------------------------
+
+constexpr const char* kEmbeddingNoise = "privacy.embedding_noise_multiplier";
+
+/// Returns whether there is a target epsilon, and a key that must still be derived from it.
+bool needs_privacy_keys(const Settings& settings) {
+  const auto is_missing = [&](const char* key) { return settings.has(key) && settings.number(key) == 0; };
+  return settings.number("privacy.epsilon") > 0 &&
+         (is_missing("privacy.noise_multiplier") || is_missing("privacy.delta") || is_missing(kEmbeddingNoise) ||
+          (is_missing("privacy.max_grad_norm") && has_discriminators(settings)));
+}
+
+/// Returns privacy.epsilon, and privacy.delta or its default. Throws Error(kUsage) if they make no sense for `data`.
+PrivacyBudget privacy_target(const Settings& settings, const DataShape& data) {
+  const double epsilon = settings.number("privacy.epsilon", 0, 1e6), delta = settings.number("privacy.delta", 0, 0.5);
+  if (epsilon < 0.01)
+    fail(ErrorCode::kUsage,
+         "privacy.epsilon is {:g}, which cannot be reached; expected at least 0.01 (1 is strict, and 10 is weak)",
+         epsilon);
+  if (delta * static_cast<double>(data.count) >= 1)
+    fail(ErrorCode::kUsage,
+         "privacy.delta is {}, expected less than 1 / {} (the number of samples); a larger delta allows a whole sample "
+         "to leak",
+         delta, data.count);
+  return {epsilon, delta > 0 ? delta : default_delta(data.count)};
+}
+
+/// Returns the samples per class over the noise in a sum over all workers, if one release spent the whole budget. The
+/// quality of a private generator depends mostly on this ratio.
+double signal_to_noise(const Settings& settings, const DataShape& data, int64_t workers, PrivacyBudget budget) {
+  const int64_t classes = settings.text("gan.conditional") == "no" ? 1 : std::max<int64_t>(1, data.classes);
+  return static_cast<double>(data.count) / static_cast<double>(classes) /
+         (calibrate_noise(budget.epsilon, budget.delta) * std::sqrt(static_cast<double>(workers)));
+}
+
+/// Returns `settings` with the keys of dp-merf, whose samples trained the best classifiers at every epsilon that was
+/// measured (docs/results/privacy.md).
+Settings with_dp_merf(const Settings& settings) {
+  std::string toml;
+  for (const Settings::Option& option : settings.options())
+    if (settings.is_set(option.key)) toml += fmt::format("{} = {}\n", option.key, to_toml(settings.raw(option.key)));
+  return resolve_settings(toml + "algorithm.name = \"dp-merf\"", "the run's settings", {});
+}
+
+/// Sets `key` to `noise`, rounded up to four digits. Throws Error(kUsage) if it is infinite.
+void set_noise(Settings& settings, const char* key, double noise) {
+  if (!(noise < 1e5))
+    fail(ErrorCode::kUsage,
+         "privacy.epsilon = {:g} cannot be reached at privacy.delta = {:g} with any {}; raise one of them{}",
+         settings.number("privacy.epsilon"), settings.number("privacy.delta"), key,
+         settings.has(kEmbeddingNoise) ? fmt::format(", or {}", kEmbeddingNoise) : "");
+  const double unit = std::pow(10, std::floor(std::log10(noise)) - 3);
+  settings.set(fmt::format("{}={:.3e}", key, std::ceil(noise / unit) * unit));
+}
+
+/// Chooses everything about privacy that the length of the run depends on, and sets a provisional noise multiplier.
+void choose_privacy_keys(Settings& settings, const Problem& problem, const DataShape& data) {
+  constexpr double kEmbeddingShare = 0.2;  // of the Renyi divergence
+  const PrivacyBudget target = privacy_target(settings, data);
+  settings.set("privacy.delta=" + to_toml(target.delta));
+  const double noise = calibrate_noise(target.epsilon, target.delta);
+  if (settings.number("privacy.noise_multiplier") == 0) set_noise(settings, "privacy.noise_multiplier", noise);
+  if (settings.has(kEmbeddingNoise) && settings.number(kEmbeddingNoise) == 0)
+    set_noise(settings, kEmbeddingNoise,
+              noise / std::sqrt(settings.integer("algorithm.warm_start") > 0 ? kEmbeddingShare : 0.01));
+  set_default(settings, "run.evaluate_every", 0);  // Epsilon does not cover scores.
+  if (!problem.is_gan) return;
+  if (settings.number("privacy.max_grad_norm") == 0) settings.set("privacy.max_grad_norm=2");
+  set_default(settings, "privacy.clip_fakes", true);
+  // Larger batches have less noise per sample, so a larger budget buys those, and about 600 iterations of dp-gan.
+  const int64_t smallest = smallest_shard(settings, data);
+  const auto affordable = static_cast<int64_t>(100 * problem.relative_tflop()) / settings.integer("world.workers", 1);
+  set_default(settings, "algorithm.batch_size",
+              std::clamp<int64_t>(std::min(affordable, smallest / 16), std::min<int64_t>(smallest, 16), 1024));
+}
+
+/// Sets the smallest noise multiplier with which the whole run stays within the target.
+void calibrate(Settings& settings, const DataShape& data) {
+  const PrivacyBudget target = privacy_target(settings, data);
+  Accountant others;
+  const auto add = [&](const GaussianMechanism& other) { others.compose({other.sample_rate, other.noise_multiplier}); };
+  if (settings.has(kEmbeddingNoise)) add({1, settings.number(kEmbeddingNoise)});
+  double sample_rate = 1;
+  int64_t steps = 1;
+  if (has_discriminators(settings)) {
+    Settings unlimited = settings;
+    unlimited.set("privacy.epsilon=0");
+    const json dp_sgd = plan(unlimited, data)["privacy"]["mechanisms"].back();
+    sample_rate = dp_sgd["sample_rate"];
+    steps = dp_sgd["steps"];
+    // If workers take turns, the budget must still allow a turn of the busiest in the last iterations.
+    const int64_t L = settings.integer("algorithm.local_steps");
+    if (steps != L * iterations_of(settings)) steps += 2 * L;
+  }
+  set_noise(settings, "privacy.noise_multiplier",
+            calibrate_noise(target.epsilon, target.delta, sample_rate, steps, others));
+}
+
+/// Returns what a user should know before a run spends its privacy budget.
+std::vector<std::string> privacy_warnings(const Settings& settings, const DataShape& data) {
+  std::vector<std::string> warnings;
+  if (settings.integer("run.evaluate_every") > 0 && data.workers.empty())
+    warnings.push_back(
+        "the scores compare with real samples, which epsilon does not cover; do not release them, or set "
+        "run.evaluate_every to 0");
+  if (settings.number("privacy.epsilon") == 0) return warnings;
+  if (const std::string reason = too_few_samples(settings, data, privacy_target(settings, data)); !reason.empty())
+    warnings.push_back(reason);
+  return warnings;
+}
+
+}  // namespace
+
+std::string too_few_samples(const Settings& settings, const DataShape& data, PrivacyBudget budget) {
+  constexpr double kMinSignalToNoise = 50;
+  const int64_t workers = data.workers.empty() ? settings.integer("world.workers") : std::ssize(data.workers);
+  const double ratio = signal_to_noise(settings, data, workers, budget);
+  if (ratio >= kMinSignalToNoise) return "";
+  return fmt::format(
+      "{} samples are too few for privacy.epsilon = {:.3g}, so expect mostly noise; useful samples need about {:.0f}, "
+      "or a larger epsilon{}",
+      data.count, budget.epsilon, 100 * std::ceil(static_cast<double>(data.count) * kMinSignalToNoise / ratio / 100),
+      workers > 1 ? fmt::format(", or fewer than {} workers, each of which adds its own noise", workers) : "");
+}
+
+bool needs_auto_config(const Settings& settings) {
+  return settings.is_text("run.iterations") || is_open(settings, "generator") || is_open(settings, "discriminator") ||
+         needs_privacy_keys(settings);
+}
+
+Settings auto_config(Settings settings, const DataShape& data) {
+  if (!needs_auto_config(settings)) return settings;
+  const bool chooses_privacy = needs_privacy_keys(settings);
+  const bool calibrates = chooses_privacy && settings.number("privacy.noise_multiplier") == 0;
+  if (chooses_privacy && !settings.is_set("algorithm.name") && is_open(settings, "discriminator"))
+    settings = with_dp_merf(settings);
+  const double given = settings.number("run.tflop", 0, 1e9);
+  const Problem problem{.image = data.sample,
+                        .classes = settings.text("gan.conditional") == "no" ? 0 : data.classes,
+                        .count = data.count,
+                        .tflop = given > 0 ? given : default_tflop(settings, data),
+                        .is_private = is_private(settings),
+                        .has_target = settings.number("privacy.epsilon") > 0,
+                        .is_gan = has_discriminators(settings),
+                        .is_iid = data.workers.empty() && settings.text("data.partition") == "iid",
+                        .is_float = data.value_bytes > 1};
+  const bool chooses_networks = is_open(settings, "generator") || is_open(settings, "discriminator");
+  if (chooses_networks) {
+    if (problem.is_float && problem.pixels() > kMaxAutoSide * kMaxAutoSide)
+      fail(ErrorCode::kData,
+           "the samples are {}, but automatic settings support at most {} values in a channel; cut or downsample them",
+           data.sample.text(), kMaxAutoSide * kMaxAutoSide);
+    if (!problem.is_float && std::max(data.sample.height, data.sample.width) > kMaxAutoSide)
+      fail(ErrorCode::kData,
+           "the images are {0}, but automatic settings support at most {1} x {1} pixels; shrink them with --size, such "
+           "as --size 64",
+           data.sample.text(), kMaxAutoSide);
+    if (!data.workers.empty()) settings.set_integer("world.workers", std::ssize(data.workers));
+    choose_hyperparameters(settings, problem, data);
+    if (!problem.is_private) apply_tuned_settings(settings, problem);  // The benchmark adds no noise.
+    if (is_open(settings, "generator")) settings.set("generator.layers=" + to_toml(auto_generator(problem)));
+    if (is_open(settings, "discriminator"))
+      settings.set("discriminator.layers=" + to_toml(auto_discriminator(problem)));
+  }
+  if (chooses_privacy) choose_privacy_keys(settings, problem, data);
+  if (settings.is_text("run.iterations")) {
+    const FlopEstimate flops = estimate_flops(settings, data);
+    const double once = flops.once / 1e12, each = flops.per_iteration / 1e12;
+    if (once + each > problem.tflop) {
+      const double minutes = settings.number("run.minutes"),
+                   enough = std::max(once + each, default_tflop(settings, data));
+      fail(ErrorCode::kUsage,
+           "the budget is {:g} TFLOP, but one iteration takes {:.3g}; raise run.tflop to about {:.3g}, or --minutes to "
+           "about {:g} ({})",
+           problem.tflop, once + each, enough, std::ceil(enough * (minutes > 0 ? minutes / problem.tflop : 0.3)),
+           minutes > 0 ? "on this machine" : "on two CPU cores");
+    }
+    const double max = problem.is_gan ? 999'999'999 : 10'000;  // By then dp-merf has converged.
+    settings.set_integer("run.iterations", std::llround(std::min(max, std::floor((problem.tflop - once) / each))));
+    settings.set(fmt::format("run.tflop={}", problem.tflop));
+  }
+  if (calibrates) calibrate(settings, data);
+  if (chooses_networks) {  // An evaluation costs as much as a few iterations.
+    const int64_t tenth = (settings.integer("run.iterations", 1) + 999) / 1000 * 100;
+    set_default(settings, "run.evaluate_every", problem.is_private ? 0 : tenth);
+    set_default(settings, "run.sample_every", tenth);
+    set_default(settings, "run.log_every", problem.pixels() > 64 * 64 ? 20 : 100);
+    set_default(settings, "eval.samples", problem.pixels() > 64 * 64 ? 200 : 500);
+  }
+  return settings;
+}
+
+std::vector<std::string> auto_config_warnings(const Settings& settings, const DataShape& data) {
+  constexpr int64_t kMinIterations = 500, kMinImages = 200, kMinPerClass = 10;
+  std::vector<std::string> warnings;
+  if (is_private(settings))
+    warnings = privacy_warnings(settings, data);
+  else if (const std::string name = settings.text("algorithm.name"); name.starts_with("dp-"))
+    warnings.push_back(name + " adds no noise without privacy.epsilon, so this run is not differentially private");
+  const std::vector<int64_t> sizes = sizes_of(data.workers);  // empty without sites
+  const int64_t min_size = std::max(kMinPerClass, settings.integer("algorithm.batch_size"));
+  if (const auto tiny = std::ranges::count_if(sizes, [&](int64_t size) { return size < min_size; });
+      tiny > 0 && !is_private(settings) && has_discriminators(settings))
+    warnings.push_back(fmt::format(
+        "{} of the sites' {} workers {} fewer than {} images (the smallest has {}); they take part with repeated "
+        "images, which the generator is likely to copy; run `agon audit` there before releasing samples",
+        tiny, sizes.size(), tiny == 1 ? "has" : "have", min_size, std::ranges::min(sizes)));
+  if (settings.text("generator.net") != "auto") return warnings;
+  if (const int64_t iterations = settings.integer("run.iterations");
+      iterations < kMinIterations && settings.text("algorithm.name") != "lipizzaner" &&  // Its iterations are epochs.
+      !(settings.has("algorithm.warm_start") && settings.integer("algorithm.warm_start") > 0))
+    warnings.push_back(fmt::format(
+        "{} iterations are too few for recognizable samples, which take at least {}; raise --minutes or run.tflop",
+        iterations, kMinIterations));
+  if (is_private(settings)) return warnings;
+  if (data.count < kMinImages)
+    warnings.push_back(fmt::format(
+        "with only {} training images, the generator is likely to copy them; run `agon audit` before releasing samples",
+        data.count));
+  if (settings.text("gan.conditional") == "no") return warnings;
+  std::vector<int64_t> counts(data.classes);
+  for (const std::vector<int64_t>& worker : worker_class_counts(settings, data))
+    for (size_t y = 0; y < std::min(counts.size(), worker.size()); ++y) counts[y] += worker[y];
+  const auto rare = std::ranges::count_if(counts, [](int64_t count) { return count < kMinPerClass; });
+  if (rare > 0) {
+    const size_t rarest = std::ranges::min_element(counts) - counts.begin();
+    warnings.push_back(fmt::format(
+        "{} of {} classes {} fewer than {} training images (\"{}\" has {}); expect copies or poor samples there, and "
+        "consider merging or removing such classes",
+        rare, counts.size(), rare == 1 ? "has" : "have", kMinPerClass,
+        rarest < data.class_names.size() ? data.class_names[rarest] : std::to_string(rarest), counts[rarest]));
+  }
+  return warnings;
+}
+
+}  // namespace agon

@@ -1,0 +1,71 @@
+#include "algorithms/presets/resolve_settings.h"
+
+#include <nlohmann/json.hpp>
+
+#include "algorithms/core/algorithm.h"
+#include "algorithms/core/options.h"
+#include "algorithms/core/plugins.h"
+#include "algorithms/metrics/evaluation.h"
+#include "algorithms/presets/presets.h"
+#include "engine/config/toml.h"
+
+namespace agon {
+namespace {
+
+/// Throws if the settings need a plugin and none is loaded. Plugins run native code and a settings file may be
+/// untrusted, so only --plugin loads them.
+void check_plugins(const nlohmann::json& named, const std::string& origin) {
+  if (named.empty() || !loaded_plugins().empty()) return;
+  std::string flags;
+  for (const nlohmann::json& file : named)
+    flags += " --plugin " + (file.is_string() ? file.get<std::string>() : file.dump());
+  fail(ErrorCode::kUsage, "{} uses a plugin, which is loaded only on request; if you trust it, add{}", origin, flags);
+}
+
+}  // namespace
+
+Settings resolve_settings(const std::string& toml, const std::string& origin, const std::vector<std::string>& overrides,
+                          const std::string& origin_of_overrides) {
+  const std::vector<TomlText> texts = with_bases(toml, origin);
+  Settings settings;
+  settings.declare(run_options());
+  settings.declare(evaluation_options());
+  // The set of keys depends on the algorithm, which may come from a plugin, so read these two keys first.
+  Settings naming = settings;
+  for (const TomlText& text : texts) {
+    const nlohmann::json table = parse_toml(text.text, text.origin);
+    for (const auto& [section, key] : {std::pair{"run", "plugins"}, {"algorithm", "name"}})
+      if (const auto found = table.find(section); found != table.end() && found->is_object() && found->contains(key))
+        naming.read_toml(fmt::format("{}.{} = {}", section, key, to_toml((*found)[key])), text.origin);
+  }
+  for (const std::string& assignment : overrides)
+    if (assignment.starts_with("algorithm.name") || assignment.starts_with("run.plugins"))
+      naming.set(assignment, origin_of_overrides);
+  check_plugins(naming.raw("run.plugins"), origin);
+  settings.declare(algorithm_kind(naming.text("algorithm.name")).options);
+  // Keys of other algorithms are not errors: a sweep may pass algorithm.kappa to both MD-GAN and FL-GAN.
+  for (const auto& [name, kind] : algorithm_kinds()) settings.declare_ignored(kind.options);
+  for (const TomlText& text : texts) settings.read_toml(text.text, text.origin, /*quiet=*/&text != &texts.back());
+  // A file that gives a budget and no iterations spends the budget, whatever the preset that it extends says.
+  const nlohmann::json run = parse_toml(toml, origin).value("run", nlohmann::json::object());
+  if (!run.contains("iterations") && (run.value("tflop", 0.0) > 0 || run.value("minutes", 0.0) > 0))
+    settings.set("run.iterations=auto");
+  const Settings base = settings;
+  for (const std::string& assignment : overrides) settings.set(assignment, origin_of_overrides);
+  // A run's length is given in minutes, which determine FLOPs, which determine iterations. Overriding one of them
+  // discards what the file says about those that follow from it.
+  const auto changed = [&](const char* key) { return settings.raw(key) != base.raw(key); };
+  const auto overridden = [&](const char* key) {
+    return std::ranges::any_of(overrides, [&](const std::string& assignment) { return assignment.starts_with(key); });
+  };
+  if (changed("run.minutes") && (overridden("run.tflop") || overridden("run.iterations")))
+    fail(ErrorCode::kUsage, "expected one budget, got both --minutes and {}; remove one of them",
+         overridden("run.tflop") ? "run.tflop" : "--iterations");
+  if (changed("run.minutes")) settings.set("run.tflop=0");
+  const bool has_new_budget = changed("run.minutes") || (overridden("run.tflop") && settings.number("run.tflop") > 0);
+  if (has_new_budget && !overridden("run.iterations")) settings.set("run.iterations=auto");
+  if (!loaded_plugins().empty()) settings.set("run.plugins=" + to_toml(loaded_plugins()));
+  return settings;
+}
+
+}  // namespace agon

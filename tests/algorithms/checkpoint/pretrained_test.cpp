@@ -1,0 +1,229 @@
+// generator.init_from and discriminator.init_from: PyTorch's state_dicts, agon's own files, and other classes.
+#include "algorithms/checkpoint/pretrained.h"
+
+#include <sys/wait.h>
+
+#include <cmath>
+
+#include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/conformance/conformance.h"
+#include "algorithms/train/run_folder.h"
+#include "algorithms/train/trainer.h"
+#include "engine/comm/threads.h"
+#include "tests/support/data_files.h"
+
+namespace agon {
+namespace {
+
+using namespace std::string_literals;
+using Names = std::vector<std::string>;
+
+Settings settings_of(const std::string& toml, Names overrides) {
+  overrides.insert(overrides.begin(), {"run.device=cpu", "run.threads=1"});
+  return resolve_settings(toml, "test", overrides);
+}
+
+Names init_from(const std::string& path, Names more = {}) {
+  more.insert(more.end(), {"generator.init_from=" + path, "discriminator.init_from=" + path});
+  return more;
+}
+
+/// Returns 60 images with these classes.
+DataSource images(const Names& classes, int64_t side = 28, int64_t channels = 1) {
+  const auto pixels = std::make_shared<std::string>(counting(60 * channels * side * side));
+  DatasetContents contents{.name = "images", .count = 60, .channels = channels, .height = side, .width = side};
+  contents.images = reinterpret_cast<const uint8_t*>(pixels->data());
+  contents.storage = pixels;
+  contents.class_names = classes;
+  for (int i = 0; i < 60 && !classes.empty(); ++i) contents.labels.push_back(i % classes.size());
+  return {.train = Dataset(contents)};
+}
+
+/// Trains into a run folder, and returns the generator's weights.
+std::vector<float> train_run(const std::string& folder, const Settings& settings, const DataSource& data,
+                             std::shared_ptr<Communicator> processes = local_communicator()) {
+  Trainer trainer(settings, data, processes);
+  if (processes->rank() == 0) trainer.add_observer(std::make_shared<RunFolder>(folder, false));
+  trainer.set_checkpoint_folder(checkpoint_folder(folder));
+  trainer.fit();
+  return trainer.algorithm().generator(0).weights;
+}
+
+std::map<std::string, LoadedWeights> load(const Settings& settings, const DataSource& data) {
+  TrainContext context(settings, shape_of(data));
+  return PretrainedWeights(context).load();
+}
+
+/// Returns the tensors of replica 0 by name.
+std::map<std::string, std::vector<float>> tensors_of(Trainer& trainer, const std::string& name) {
+  const BatchedModel& model = *trainer.context().state().models().at(name);
+  std::map<std::string, std::vector<float>> tensors;
+  for (const TorchArray& array : to_torch(model.network(), model.replica_weights(0), model.replica_state(0)))
+    tensors[array.name] = array.values;
+  return tensors;
+}
+
+TEST(InitFrom, ComputesWhatPyTorchComputes) {
+  const ScratchFolder scratch;
+  const int status = std::system(fmt::format("timeout 300 python3 '{}/tests/algorithms/checkpoint/state_dicts.py' '{}'",
+                                             source_folder(), scratch.path())
+                                     .c_str());
+  if (WEXITSTATUS(status) == 77 || WEXITSTATUS(status) == 127) GTEST_SKIP() << "no Python with PyTorch here";
+  ASSERT_EQ(status, 0);
+  for (const auto& entry : std::filesystem::directory_iterator(scratch.path())) {
+    const std::string folder = entry.path();
+    SCOPED_TRACE(folder);
+    const SafetensorsFile expected = SafetensorsFile::open(folder + "/expected.safetensors");
+    const Settings settings =
+        settings_of(read_text(folder + "/settings.toml"),
+                    init_from(folder + "/weights.safetensors", {"algorithm.name=md-gan", "world.workers=1"}));
+    Trainer trainer(settings, images({}, expected.at("x").shape[1], 3));
+    PretrainedWeights pretrained(trainer.context());
+    for (const auto& [name, loaded] : pretrained.load()) EXPECT_EQ(loaded.warnings, Names{}) << name;
+    pretrained.apply();
+    for (const auto& [name, in, out] : {std::tuple{"generator", "z", "x"}, {"discriminators", "x", "y"}}) {
+      BatchedModel& model = *trainer.context().state().models().at(name);
+      TensorBuffer input(model.shared_device(), 1, 2, model.network().input());
+      input.set(expected.at(in).values<float>());
+      const Tensor output = model.forward(input, {.training = false});
+      const std::vector<float> got = to_host<float>(model.device(), output.data, output.size_per_replica());
+      const std::vector<float> wanted = expected.at(out).values<float>();
+      ASSERT_EQ(got.size(), wanted.size());
+      for (size_t i = 0; i < got.size(); ++i) ASSERT_NEAR(got[i], wanted[i], 2e-5) << name << " " << i;
+    }
+  }
+}
+
+TEST(InitFrom, EveryAlgorithmWritesAndReadsBothNetworks) {
+  const DataSource data = images({"a", "b"});
+  std::vector<Names> variants = {{"generator.ema_decay=0.9"},
+                                 {"algorithm.name=fl-gan", "algorithm.optimizer_state=reset",
+                                  "algorithm.round_iterations=2", "algorithm.workers_per_chunk=2"}};
+  for (const auto& [name, kind] : algorithm_kinds())
+    if (kind.has_discriminators) {
+      variants.push_back({"algorithm.name=" + name});
+      std::ranges::copy(kind.check_overrides, std::back_inserter(variants.back()));
+    }
+  for (Names variant : variants) {
+    SCOPED_TRACE(variant.back());
+    const ScratchFolder folder;
+    variant.insert(variant.end(), {variant[0] == "algorithm.name=standalone" ? "world.workers=1" : "world.workers=4",
+                                   "run.iterations=2"});
+    train_run(folder / "run", settings_of(kSmallStrokes, variant), data);
+    variant.push_back("run.seed=9");
+    for (const std::string& path : {folder / "run", list_checkpoints(folder / "run/checkpoints").back()}) {
+      Trainer trainer(settings_of(kSmallStrokes, init_from(path, variant)), data);
+      PretrainedWeights pretrained(trainer.context());
+      const auto loaded = pretrained.load();
+      pretrained.apply();
+      for (const auto& [name, model] : trainer.context().state().models())
+        for (int64_t r = 0; r < model->replicas(); ++r) {
+          std::vector<float> values = model->replica_weights(r);
+          for (const float value : model->replica_state(r)) values.push_back(value);
+          EXPECT_EQ(values, loaded.at(model->network().name()).values) << name << " " << r;
+        }
+    }
+  }
+}
+
+TEST(InitFrom, DoesNotDependOnTheNumberOfProcesses) {
+  const ScratchFolder folder;
+  const DataSource data = images({"a", "b"});
+  std::vector<float> weights[2];
+  for (const int ranks : {1, 4}) {  // With 4, the discriminators are in the checkpoint's parts.
+    const std::string first = folder / fmt::format("first{}", ranks), second = folder / fmt::format("second{}", ranks);
+    run_as_processes(ranks, [&](auto processes) { train_run(first, settings_of(kSmallStrokes, {}), data, processes); });
+    run_as_processes(ranks, [&](auto processes) {
+      const Names keys = init_from(processes->rank() == 0 ? first : "only/rank/0/reads/it");
+      const std::vector<float> result = train_run(second, settings_of(kSmallStrokes, keys), data, processes);
+      if (processes->rank() == 0) weights[ranks > 1] = result;
+    });
+  }
+  EXPECT_EQ(weights[0], weights[1]);
+}
+
+TEST(InitFrom, MatchesClassesByName) {
+  const ScratchFolder folder;
+  Trainer before(settings_of(kSmallStrokes, {}), images({"cat", "dog", "eel", "fox"}));
+  before.add_observer(std::make_shared<RunFolder>(folder / "run", false));
+  before.set_checkpoint_folder(folder / "run/checkpoints");
+  before.fit();
+  Trainer after(settings_of(kSmallStrokes, init_from(folder / "run", {"run.seed=9"})), images({"fox", "owl", "cat"}));
+  const struct {
+    const char *model, *table;
+    std::vector<int64_t> rows;  ///< in `before`; -1: new
+  } cases[] = {{"generator", "embedding.weight", {3, -1, 0}}, {"discriminators", "5.weight", {0, 4, -1, 1}}};
+  const std::map fresh{std::pair{"generator"s, tensors_of(after, "generator")},
+                       std::pair{"discriminators"s, tensors_of(after, "discriminators")}};
+  PretrainedWeights pretrained(after.context());
+  for (const auto& [name, loaded] : pretrained.load())
+    EXPECT_EQ(loaded.warnings, Names{"classes not in the file, initialized anew: owl"}) << name;
+  pretrained.apply();
+  for (const auto& [model, table, rows] : cases) {
+    const auto old = tensors_of(before, model), now = tensors_of(after, model);
+    EXPECT_EQ(now.at("0.weight"), old.at("0.weight"));
+    const size_t size = now.at(table).size() / rows.size();
+    for (size_t i = 0; i < now.at(table).size(); ++i)
+      ASSERT_EQ(now.at(table)[i],
+                rows[i / size] < 0 ? fresh.at(model).at(table)[i] : old.at(table)[rows[i / size] * size + i % size])
+          << model << " " << i;
+  }
+}
+
+TEST(InitFrom, NamesWhatItCannotLoad) {
+  const ScratchFolder folder;
+  const auto file = [&](const std::map<std::string, std::vector<int64_t>>& shapes, float value = 1) {
+    const std::vector<float> values(1000, value);
+    SafetensorsWriter writer;
+    for (const auto& [name, shape] : shapes) writer.add(name, "F32", shape, values.data());
+    writer.write(folder / "w.safetensors");
+    return folder / "w.safetensors";
+  };
+  const auto warnings = [&](const std::string& path) {
+    const Names keys = {"generator.init_from=" + path, "gan.latent_dim=4", "world.workers=1",
+                        R"(generator.layers=["dense 5", "dense 5", "dense 5", "dense 4",
+                                             {layer = "reshape", height = 2, width = 2, channels = 1}])"};
+    const std::string toml = R"(discriminator.layers = ["flatten", "dense heads"])";
+    return load(settings_of(toml, keys), images({}, 2)).at("generator").warnings;
+  };
+  EXPECT_EQ(
+      warnings(file({{"in.weight", {5, 4}},
+                     {"in.bias", {5}},
+                     {"a.weight", {5, 5}},
+                     {"b.weight", {5, 5}},
+                     {"out.weight", {4, 5}}})),
+      (Names{"not loaded, initialized anew: 1.weight [5, 5], 1.bias [5], 2.weight [5, 5], 2.bias [5] and 3.bias [4]",
+             "in the file, but not loaded: a.weight [5, 5] and b.weight [5, 5]"}))
+      << "the order of a and b is unknown";
+  const std::map<std::string, std::vector<int64_t>> two = {{"a.fc.weight", {5, 4}}, {"b.fc.weight", {5, 4}}};
+  EXPECT_EQ(warnings(file(two) + ":b").size(), 1u);
+  expect_refused({
+      {"two networks", [&] { warnings(file(two)); }, "FILE:PREFIX"},
+      {"wrong prefix", [&] { warnings(file(two) + ":c"); }, "no tensors whose names start with c."},
+      {"other shapes",
+       [&] {
+         warnings(file({{"0.weight", {6, 4}}}));
+       },
+       "found 0.weight [6, 4]"},
+      {"reversed",
+       [&] {
+         warnings(file({{"fc1.weight", {4, 5}}, {"fc2.weight", {5, 4}}}));
+       },
+       "no layer of"},
+      {"other network",
+       [&] {
+         warnings(file({{"netD.0.weight", {5, 4}}}));
+       },
+       "no tensors of a generator"},
+      {"NaN",
+       [&] {
+         warnings(file({{"0.weight", {5, 4}}}, NAN));
+       },
+       "0.weight holds NaN"},
+      {"missing", [&] { warnings(folder / "none"); }, "there is no file or run folder"},
+      {"ONNX", [&] { warnings(folder.put("g.onnx", "\x08\x08")); }, "is an ONNX model"},
+  });
+}
+
+}  // namespace
+}  // namespace agon

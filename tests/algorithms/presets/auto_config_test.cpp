@@ -1,0 +1,262 @@
+// The preset `auto`: networks for every shape, budgets, explicit settings, warnings, and collapse.
+#include "algorithms/presets/auto_config.h"
+
+#include <fmt/ranges.h>
+
+#include <fstream>
+
+#include "algorithms/metrics/diversity.h"
+#include "algorithms/plan/plan.h"
+#include "algorithms/presets/presets.h"
+#include "algorithms/train/speed.h"
+#include "algorithms/train/trainer.h"
+#include "datasets/synthetic/synthetic.h"
+#include "tests/support/folders.h"
+#include "tests/support/refused.h"
+
+namespace agon {
+namespace {
+
+const DataShape kMnist{.sample = {28, 28, 1}, .classes = 10, .count = 60000};
+
+Settings unresolved(const std::vector<std::string>& overrides = {}) {
+  return resolve_settings(preset("auto").toml, "auto", overrides);
+}
+
+double planned_tflop(const Settings& settings, const DataShape& data) {
+  const nlohmann::json planned = plan(settings, data);
+  return planned["flops"]["per_iteration"].get<double>() * planned["iterations"].get<double>() / 1e12;
+}
+
+TEST(AutoConfig, NetworksFitEverySize) {
+  // make_gan_config() throws unless the generator outputs exactly this shape and the discriminator accepts it.
+  const auto check = [](Shape sample, int64_t classes) {
+    const Settings settings = auto_config(unresolved({"run.iterations=1"}), {sample, classes, /*count=*/1000});
+    EXPECT_NO_THROW(make_gan_config(settings, sample, classes)) << sample.text();
+  };
+  for (int64_t side = 1; side <= 256; ++side) {
+    check({side, side, 1 + side % 5}, side % 3);
+    check({side, 8 + side * 37 % 249, 3}, 0);
+    check({8, side, 1}, 1000);
+  }
+}
+
+TEST(AutoConfig, SpendsTheBudget) {
+  const DataShape faces{.sample = {218, 178, 3}, .count = 900};
+  for (const DataShape& data : {kMnist, faces})
+    for (const double tflop : {2.0, 10.0, 300.0}) {
+      const double spent = planned_tflop(auto_config(unresolved({fmt::format("run.tflop={}", tflop)}), data), data);
+      EXPECT_LE(spent, tflop * 1.001);
+      EXPECT_GT(spent, tflop * 0.98);
+    }
+  EXPECT_EQ(auto_config(unresolved(), kMnist).number("run.tflop"), 10);
+}
+
+TEST(AutoConfig, BudgetsApplyToOtherPresets) {
+  const Settings settings = resolve_settings(preset("md-gan-mnist-mlp").toml, "test", {"run.tflop=2"});
+  const Settings resolved = auto_config(settings, kMnist);
+  EXPECT_NEAR(planned_tflop(resolved, kMnist), 2, 0.01);
+  EXPECT_EQ(resolved.text("algorithm.scatter"), "round-robin");
+}
+
+TEST(AutoConfig, KeepsExplicitSettings) {
+  const Settings settings = auto_config(unresolved({"world.workers=4", "generator.learning_rate=2e-4",
+                                                    "algorithm.scatter=round-robin", "run.iterations=77"}),
+                                        kMnist);
+  EXPECT_EQ(settings.integer("world.workers"), 4);
+  EXPECT_EQ(settings.number("generator.learning_rate"), 2e-4);  // also the declared default
+  EXPECT_EQ(settings.text("algorithm.scatter"), "round-robin");
+  EXPECT_EQ(settings.integer("run.iterations"), 77);
+  EXPECT_EQ(settings.integer("algorithm.batch_size"), 25);
+}
+
+TEST(AutoConfig, ItsResultNeedsNoData) {
+  const std::string toml = auto_config(unresolved(), kMnist).to_toml();
+  const Settings again = resolve_settings(toml, "config.toml", {});
+  EXPECT_FALSE(needs_auto_config(again));
+  EXPECT_EQ(again.to_toml(), toml);
+  // Another budget extends the run, and keeps its networks.
+  const Settings longer = auto_config(resolve_settings(toml, "config.toml", {"run.tflop=100"}), kMnist);
+  EXPECT_EQ(longer.raw("generator.layers"), again.raw("generator.layers"));
+  EXPECT_EQ(longer.integer("run.iterations") / 10, again.integer("run.iterations"));
+}
+
+TEST(AutoConfig, WorksWithEveryAlgorithmAndWithDpSgd) {
+  for (const auto& [name, kind] : algorithm_kinds()) {
+    std::vector<std::string> overrides{"algorithm.name=" + name, "run.iterations=2"};
+    if (name == "lipizzaner") overrides.insert(overrides.end(), {"gan.conditional=no", "world.workers=9"});
+    EXPECT_NO_THROW(dry_run(auto_config(unresolved(overrides), kMnist), kMnist)) << name;
+  }
+  const Settings with_dp = unresolved({"privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=1e-5"});
+  EXPECT_NO_THROW(dry_run(auto_config(with_dp, kMnist), kMnist));
+}
+
+TEST(AutoConfig, EveryAlgorithmButTheBaselinesCommunicates) {
+  for (const auto& [name, kind] : algorithm_kinds()) {
+    if (name == "local" || name == "standalone") continue;
+    const Settings settings = auto_config(unresolved({"algorithm.name=" + name, "run.tflop=2"}), kMnist);
+    EXPECT_FALSE(plan(settings, kMnist)["traffic"]["total"].empty()) << name;
+  }
+}
+
+TEST(AutoConfig, DefaultsToTheSettingsThatTheBenchmarkChose) {
+  std::ifstream record(source_folder() + "/algorithms/experiments/comparison/benchmark.jsonl");
+  std::map<std::string, nlohmann::json> chosen;
+  for (std::string text; std::getline(record, text);)
+    if (const auto line = nlohmann::json::parse(text);
+        line.value("seed", 0) == 3 && algorithm_kinds().contains(line["algorithm"]))
+      chosen[line["algorithm"]] = line["settings"];
+  EXPECT_FALSE(chosen.empty());
+  for (const auto& [name, expected] : chosen) {
+    const std::string workers = name == "standalone" ? "world.workers=1" : "world.workers=10";
+    const Settings settings = auto_config(unresolved({"algorithm.name=" + name, "run.tflop=5", workers}), kMnist);
+    for (const auto& [key, value] : expected.items()) EXPECT_EQ(settings.raw(key), value) << name << " " << key;
+  }
+}
+
+TEST(AutoConfig, KeepsARoundThatIsGivenInEpochs) {
+  const Settings settings = auto_config(unresolved({"algorithm.name=fl-gan", "algorithm.swap_epochs=0.5"}), kMnist);
+  EXPECT_EQ(settings.integer("algorithm.round_iterations"), 0);
+}
+
+TEST(AutoConfig, FitsItsChoicesToThoseOfTheUser) {
+  const auto runs = [](const std::vector<std::string>& overrides, const DataShape& data) {
+    EXPECT_NO_THROW(dry_run(auto_config(unresolved(overrides), data), data)) << overrides.front();
+  };
+  runs({"algorithm.aggregation=median", "algorithm.byzantine_workers=2"}, kMnist);
+  runs({R"(discriminator.layers=["flatten", "dense 8", "batch_norm", "dense heads"])"}, kMnist);
+  runs({"data.partition=one-class"}, {{28, 28, 1}, 4, 100});
+  runs({"privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=1e-5"},
+       {.sample = {28, 28, 1}, .count = 903, .workers = {{900}, {3}}});
+}
+
+TEST(AutoConfig, ATargetEpsilonSelectsDpMerfAndIsSpent) {
+  const DataShape faces{.sample = {64, 48, 3}, .count = 9000};
+  for (const DataShape& data : {kMnist, faces})
+    for (const std::string algorithm : {"", "dp-gan", "md-gan"}) {
+      std::vector<std::string> overrides = {"privacy.epsilon=2", "world.workers=3"};
+      if (!algorithm.empty()) overrides.push_back("algorithm.name=" + algorithm);
+      const Settings settings = auto_config(unresolved(overrides), data);
+      EXPECT_EQ(settings.text("algorithm.name"), algorithm.empty() ? "dp-merf" : algorithm);
+      const double epsilon = plan(settings, data)["privacy"]["epsilon"];
+      EXPECT_LE(epsilon, 2) << algorithm;
+      EXPECT_GT(epsilon, 1.98) << algorithm;
+    }
+}
+
+TEST(AutoConfig, KeepsAGivenNoiseBesideATargetEpsilon) {
+  const Settings settings = auto_config(unresolved({"privacy.epsilon=3", "privacy.noise_multiplier=5"}), kMnist);
+  EXPECT_EQ(settings.text("algorithm.name"), "dp-merf");
+  EXPECT_EQ(settings.number("privacy.noise_multiplier"), 5);
+  EXPECT_EQ(settings.number("privacy.delta"), 1e-5);
+  EXPECT_FALSE(needs_auto_config(settings));
+}
+
+TEST(AutoConfig, WarnsIfAPrivateAlgorithmRunsWithoutNoise) {
+  const std::vector<std::string> warnings =
+      auto_config_warnings(auto_config(unresolved({"algorithm.name=dp-merf"}), kMnist), kMnist);
+  ASSERT_EQ(warnings.size(), 1);
+  EXPECT_NE(warnings[0].find("not differentially private"), std::string::npos);
+}
+
+TEST(AutoConfig, WarnsIfTheDataAreTooFewForTheEpsilon) {
+  const auto warns = [](int64_t count, int workers) {
+    const DataShape data{{28, 28, 1}, 10, count};
+    const Settings settings =
+        auto_config(unresolved({"privacy.epsilon=1", fmt::format("world.workers={}", workers)}), data);
+    return fmt::to_string(fmt::join(auto_config_warnings(settings, data), "\n")).find("too few for privacy.epsilon") !=
+           std::string::npos;
+  };
+  EXPECT_TRUE(warns(600, 1));
+  EXPECT_FALSE(warns(6000, 1));
+  EXPECT_TRUE(warns(6000, 30));
+}
+
+TEST(AutoConfig, SpendsTheBudgetOfAFile) {
+  const Settings settings = resolve_settings("extends = \"md-gan-mnist-mlp\"\nrun.tflop = 2", "test", {});
+  EXPECT_NEAR(planned_tflop(auto_config(settings, kMnist), kMnist), 2, 0.01);
+}
+
+TEST(AutoConfig, ABudgetOnTheCommandLineOverridesTheIterationsOfAFile) {
+  const std::string toml = "extends = \"md-gan-mnist-mlp\"\nrun.tflop = 2\nrun.iterations = 5";
+  EXPECT_NEAR(planned_tflop(auto_config(resolve_settings(toml, "test", {"run.tflop=2"}), kMnist), kMnist), 2, 0.01);
+}
+
+TEST(AutoConfig, AugmentsOnlyInRunsOfManyEpochs) {
+  const auto augments = [](int64_t side, int64_t count, int tflop) {
+    const Settings settings =
+        auto_config(unresolved({fmt::format("run.tflop={}", tflop)}), {{side, side, 1}, 10, count});
+    return settings.raw("discriminator.layers").dump().find("augment") != std::string::npos;
+  };
+  EXPECT_TRUE(augments(28, 200, 4));
+  EXPECT_FALSE(augments(28, 1000, 4));
+  EXPECT_TRUE(augments(64, 1000, 30));
+  EXPECT_FALSE(augments(64, 60'000, 30));
+}
+
+TEST(AutoConfig, KappaSelectsRoundRobinScatter) {
+  EXPECT_EQ(auto_config(unresolved(), kMnist).text("algorithm.scatter"), "class-aware");
+  EXPECT_EQ(auto_config(unresolved({"algorithm.kappa=2"}), kMnist).text("algorithm.scatter"), "round-robin");
+}
+
+TEST(AutoConfig, RefusesWhatCannotWork) {
+  expect_refused({{"large images",
+                   [] {
+                     auto_config(unresolved(), {{1024, 1024, 3}, 0, 100});
+                   },
+                   "--size 64", ErrorCode::kData},
+                  {"no iteration", [] { auto_config(unresolved({"run.tflop=1e-6"}), kMnist); },
+                   "but one iteration takes", ErrorCode::kUsage},
+                  {"a site that claims 2e9 images",
+                   [] {
+                     auto_config(
+                         unresolved(),
+                         {.sample = {8, 8, 1}, .classes = 2, .count = 2'000'000'001, .workers = {{2'000'000'000, 1}}});
+                   },
+                   "class-aware scatter supports", ErrorCode::kUsage},
+                  {"robust aggregation of single batches",
+                   [] {
+                     auto_config(unresolved({"algorithm.scatter=class-aware", "algorithm.aggregation=median"}), kMnist);
+                   },
+                   "needs several workers per batch", ErrorCode::kUsage},
+                  {"two budgets",
+                   [] {
+                     unresolved({"run.minutes=1", "run.tflop=1"});
+                   },
+                   "expected one budget", ErrorCode::kUsage}});
+}
+
+TEST(AutoConfig, WarnsOfTooLittleDataOrBudget) {
+  const auto warnings = [](const DataShape& data, const std::vector<std::string>& overrides = {}) {
+    return fmt::format("{}", fmt::join(auto_config_warnings(auto_config(unresolved(overrides), data), data), "\n"));
+  };
+  EXPECT_EQ(warnings(kMnist), "");
+  EXPECT_NE(warnings(kMnist, {"run.tflop=0.01"}).find("too few for recognizable samples"), std::string::npos);
+  EXPECT_NE(warnings({{28, 28, 1}, 0, 20}).find("only 20 training images"), std::string::npos);
+  const DataShape sites{.sample = {28, 28, 1},
+                        .classes = 2,
+                        .count = 901,
+                        .class_names = {"common", "rare"},
+                        .workers = {{400, 0}, {500, 1}}};
+  EXPECT_NE(warnings(sites).find("\"rare\" has 1"), std::string::npos);
+}
+
+TEST(Learning, MinutesAreConvertedOnce) {
+  const Settings converted = convert_minutes(unresolved({"run.minutes=0.5", "run.device=cpu"}), kMnist);
+  EXPECT_GT(converted.number("run.tflop"), 0);
+  EXPECT_EQ(convert_minutes(converted, kMnist).to_toml(), converted.to_toml());
+}
+
+TEST(Diversity, IsTheDifferenceWithinClasses) {
+  const std::vector<uint8_t> pixels{0, 0, 200, 200, 10, 10, 210, 210};  // four images of 1 x 2
+  const auto diversity = [&](std::vector<int32_t> labels) {
+    return pixel_diversity(
+        Dataset({.count = 4, .channels = 1, .height = 1, .width = 2, .images = pixels.data(), .labels = labels}));
+  };
+  EXPECT_EQ(diversity({0, 1, 0, 1}), 10);
+  EXPECT_EQ(diversity({0, 0, 1, 1}), 200);
+  EXPECT_EQ(diversity({0, 1, 2, 3}), std::nullopt);
+}
+
+}  // namespace
+}  // namespace agon
