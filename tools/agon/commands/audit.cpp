@@ -167,8 +167,8 @@ void audit(AuditArguments arguments) {
   }
   print_stdout("{}", arguments.json ? json_text(json) + "\n" : audit_summary(result, provenance) + written);
   if (!arguments.fail_on.empty() && result.verdict >= (arguments.fail_on == "fail" ? Verdict::kFail : Verdict::kReview))
-    fail(static_cast<ErrorCode>(5), "the verdict is {} (--fail-on {}): {} See {}", name(result.verdict),
-         arguments.fail_on, result.reasons.front().text, out);
+    fail(ErrorCode::kVerdict, "the verdict is {} (--fail-on {}): {} See {}", name(result.verdict), arguments.fail_on,
+         result.reasons.front().text, out);
 }
 
 }  // namespace
