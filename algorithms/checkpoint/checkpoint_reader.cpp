@@ -150,7 +150,7 @@ class CheckpointReader {
     if (file.metadata("kind") != checkpoint_format::kMainKind)
       fail(ErrorCode::kData, "{} is not a checkpoint of this version of agon", path_);
     file.verify();
-    const std::string fingerprint = upgrade_fingerprint(file.metadata(checkpoint_format::kFingerprint));
+    const std::string fingerprint = file.metadata(checkpoint_format::kFingerprint);
     if (fingerprint != target.fingerprint)
       throw IncompatibleCheckpoint(
           ErrorCode::kData,

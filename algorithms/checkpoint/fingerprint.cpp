@@ -6,7 +6,6 @@
 #include <set>
 #include <vector>
 
-#include "engine/config/renamed.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -69,16 +68,6 @@ std::string run_fingerprint(const Settings& settings, const TrainContext& contex
                      gan.generator.network->fingerprint(),
                      gan.discriminator ? gan.discriminator->fingerprint() : "none",
                      data.sites ? data.sites->all().checksum : data.train.checksum());
-}
-
-std::string upgrade_fingerprint(const std::string& stored) {
-  // Keys occur only in the first section. In the networks after it, a dotted word would be a parameter's name.
-  const size_t end = std::min(stored.find(';'), stored.size());
-  std::string upgraded;
-  for (const std::string& word : split_at(stored.substr(0, end), " "))
-    upgraded += (word.find('.') == std::string::npos ? word : current_name(NameKind::kKey, word)) + ' ';
-  upgraded.pop_back();
-  return upgraded + stored.substr(end);
 }
 
 std::string fingerprint_difference(const std::string& stored, const std::string& current) {

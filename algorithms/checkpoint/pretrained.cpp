@@ -12,7 +12,7 @@
 #include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/checkpoint/checkpoint_format.h"
 #include "engine/comm/communicator.h"
-#include "engine/config/renamed.h"
+#include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 
@@ -136,9 +136,7 @@ StateDict read_checkpoint_weights(const SafetensorsFile& checkpoint, const Netwo
     spec = Generator::open(open_device("cpu", 1), run + "/generator.safetensors").spec();
     saved = spec.network;
     if (own.name() == "discriminator") {
-      const nlohmann::json keys =
-          parse_settings_toml(read_text(run + "/config.toml"), run + "/config.toml", nullptr, /*quiet=*/true)
-              .at(own.name());
+      const nlohmann::json keys = parse_toml(read_text(run + "/config.toml"), run + "/config.toml").at(own.name());
       const nlohmann::json layers =
           keys.at("layers").empty()
               ? nlohmann::json::parse(architecture(keys.at("net").get<std::string>()).discriminator)

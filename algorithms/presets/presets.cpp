@@ -10,7 +10,6 @@
 
 #include "algorithms/core/options.h"
 #include "algorithms/presets/preset_files.h"
-#include "engine/config/renamed.h"
 #include "engine/config/toml.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -315,7 +314,7 @@ std::vector<TomlText> with_bases(const std::string& text, const std::string& ori
 
 std::string merged_toml(const std::vector<TomlText>& texts) {
   json merged = json::object();
-  for (const auto& [text, origin] : texts) merged.merge_patch(parse_settings_toml(text, origin));
+  for (const auto& [text, origin] : texts) merged.merge_patch(parse_toml(text, origin));
   merged.erase("extends");
   return format_settings(merged);
 }

@@ -5,7 +5,6 @@
 #include <charconv>
 #include <filesystem>
 
-#include "algorithms/checkpoint/fingerprint.h"
 #include "engine/io/files.h"
 #include "kernels/error.h"
 
@@ -20,7 +19,7 @@ int64_t read_recorded_iterations(const std::string& file, int64_t iteration, con
   const std::string text = exists ? read_text(file) : "";
   int64_t count = -1;
   const auto [end, error] = std::from_chars(text.data(), text.data() + text.size(), count);
-  const std::string recorded = upgrade_fingerprint(text.substr(static_cast<size_t>(end - text.data())));
+  const std::string recorded = text.substr(static_cast<size_t>(end - text.data()));
   const bool matches = recorded == " " + fingerprint;
   if (count >= iteration && recorded.starts_with(" privacy.noise_multiplier ") && !matches)
     fail(ErrorCode::kUsage,

@@ -4,16 +4,9 @@
 
 #include "algorithms/metrics/diversity.h"
 #include "datasets/float_samples.h"
-#include "engine/config/renamed.h"
 
 namespace agon {
 namespace {
-
-/// Returns a copy of scores from a checkpoint, with the field names of this release.
-std::shared_ptr<const nlohmann::json> upgraded_record(nlohmann::json record) {
-  upgrade_json_fields(record);
-  return std::make_shared<const nlohmann::json>(std::move(record));
-}
 
 /// Returns whether two evaluations used the same feature extractor and the same number of samples.
 bool are_comparable(const nlohmann::json& a, const nlohmann::json& b) {
@@ -156,11 +149,12 @@ void RunEvaluator::load_state(const UntrustedJson& state) {
   time_.set_seconds(state.at("seconds_evaluating").number(0, 1e12));
   output_.set_top_mixture(state.at("ranked_first").integer(-1, context_.gan().workers - 1));
   if (!context_.world().is_server()) return;
-  scores_json_ = upgraded_record(state.at("scores").unchecked());
+  scores_json_ = std::make_shared<const nlohmann::json>(state.at("scores").unchecked());
   best_.reset();
   if (!state.contains("best")) return;
   const std::vector<double> metric = state.at("best").at("worth").numbers(2);
-  best_ = Best{{metric[0], metric[1]}, upgraded_record(state.at("best").at("record").unchecked())};
+  best_ =
+      Best{{metric[0], metric[1]}, std::make_shared<const nlohmann::json>(state.at("best").at("record").unchecked())};
 }
 
 }  // namespace agon

@@ -17,7 +17,7 @@
 #include "algorithms/privacy/privacy_engine.h"
 #include "datasets/image/scatter_plot.h"
 #include "datasets/sites.h"
-#include "engine/config/renamed.h"
+#include "engine/config/toml.h"
 #include "engine/io/audit_log.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
@@ -41,7 +41,6 @@ std::vector<json> read_metrics(const std::string& path) {
     ++number;
     json object = json::parse(line, nullptr, /*allow_exceptions=*/false);
     if (object.is_object() && object.value("iteration", json()).is_number_integer()) {
-      upgrade_json_fields(object);
       lines.push_back(std::move(object));
     } else if (!text.eof() && warned.insert(fmt::format("{} {}", path, number)).second) {
       spdlog::warn("line {} of {} is damaged and was skipped", number, path);
@@ -50,12 +49,10 @@ std::vector<json> read_metrics(const std::string& path) {
   return lines;
 }
 
-/// Returns a run's summary.json, with current field names. The result is not an object if it is missing or damaged.
+/// Returns a run's summary.json. The result is not an object if it is missing or damaged.
 json read_summary(const std::string& folder) {
   const std::string file = folder + "/summary.json";
-  json summary = fs::exists(file) ? json::parse(read_text(file), nullptr, /*allow_exceptions=*/false) : json();
-  if (summary.is_object()) upgrade_json_fields(summary);
-  return summary;
+  return fs::exists(file) ? json::parse(read_text(file), nullptr, /*allow_exceptions=*/false) : json();
 }
 
 /// Describes each setting that differs between two TOML texts, for a run that resumes. Ignores the run's length, its
@@ -64,8 +61,8 @@ std::vector<std::string> changed_settings(const std::string& before, const std::
   static const std::set<std::string> ignored = {"run.iterations", "run.device", "run.plugins",
                                                 "data.path",      "data.sites", "data.labels"};
   std::vector<std::string> list;
-  const json old = parse_settings_toml(before, "config.toml");
-  const json settings = parse_settings_toml(now, "settings");
+  const json old = parse_toml(before, "config.toml");
+  const json settings = parse_toml(now, "settings");
   for (const auto& [section, keys] : settings.items())
     for (const auto& [name, value] : keys.items()) {
       const std::string key = section + "." + name;

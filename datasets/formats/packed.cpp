@@ -64,7 +64,7 @@ bool is_packed_file(const std::string& path, const ReadOptions& options) {
     const std::vector<int64_t>& shape = tensor.shape;
     if (tensor.name == "labels")
       return shape.size() == 1 && (tensor.dtype == "U8" || tensor.dtype == "I32" || tensor.dtype == "I64");
-    if (tensor.name != "images") return tensor.name == "centers" || tensor.name == "centres";
+    if (tensor.name != "images") return tensor.name == "centers";
     if (shape.size() != 4) return false;
     if (tensor.dtype == "U8") return shape[1] <= 4 || shape[3] > 4 || shape[2] == shape[3];  // channels first
     return tensor.dtype == "F32" && shape[1] == 2 && shape[2] == 1 && shape[3] == 1;
@@ -117,8 +117,7 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
     }
     set_units(contents, SampleUnits::from_json(file.metadata("units"), contents.channels, contents.height,
                                                contents.width, file.path()));
-    // Files written by earlier versions use the British spelling.
-    if (const SafeTensor* centers = file.find(file.contains("centers") ? "centers" : "centres")) {
+    if (const SafeTensor* centers = file.find("centers")) {
       contents.centers =
           file.at(centers->name, "F32", {centers->shape.empty() ? 0 : centers->shape[0], images.shape[1]})
               .values<float>();

@@ -11,7 +11,6 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
-#include "engine/config/renamed.h"
 #include "engine/config/toml.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -194,7 +193,7 @@ void Settings::declare_ignored(const std::vector<Option>& options) {
 
 void Settings::read_toml(std::string_view text, const std::string& origin, bool quiet) {
   std::map<std::string, int> lines;
-  const json table = parse_settings_toml(text, origin, &lines, quiet);
+  const json table = parse_toml(text, origin, &lines);
   std::vector<std::string> sections;
   for (const auto& option : options()) sections.push_back(section_of(option.key));
   for (const auto& [section, keys] : table.items()) {
@@ -221,15 +220,14 @@ void Settings::read_toml(std::string_view text, const std::string& origin, bool 
 
 void Settings::set(std::string_view assignment, const std::string& origin) {
   const auto equals = assignment.find('=');
-  const std::string key = upgrade_name(NameKind::kKey, trimmed(assignment.substr(0, equals)), origin);
+  const std::string key = trimmed(assignment.substr(0, equals));
   if (equals == std::string_view::npos || key.empty())
     fail(ErrorCode::kUsage, "{} expects key=value, got {}", origin, shown(std::string(assignment)));
   const std::string text = trimmed(assignment.substr(equals + 1));
   if (!has(key)) return impl_->put(key, text, origin);  // Unknown or ignored.
 
   const bool quoted = text.size() > 1 && text.front() == text.back() && (text[0] == '"' || text[0] == '\'');
-  if (impl_->find(key).fallback.is_string() && !quoted)
-    return impl_->put(key, upgrade_value(key, text, origin), origin);
+  if (impl_->find(key).fallback.is_string() && !quoted) return impl_->put(key, text, origin);
   json value = text;  // An unquoted string, unless it parses as TOML.
   try {
     const json table = parse_toml("value = " + text, origin + " " + key);
@@ -240,7 +238,7 @@ void Settings::set(std::string_view assignment, const std::string& origin) {
     if (const double number = parse_double(text); fallback.is_number() && !std::isnan(number))
       value = number;  // ".5" is not valid TOML.
   }
-  impl_->put(key, upgrade_value(key, std::move(value), origin), origin);
+  impl_->put(key, std::move(value), origin);
 }
 
 void Settings::set_integer(const std::string& key, int64_t value) { impl_->put(key, value, ""); }

@@ -30,8 +30,8 @@ std::vector<std::string> choice_names(const Choice<Enum> (&table)[N]) {
 /// Holds the configuration of a run: every key that a user may set, with its default, description and current value.
 ///
 /// Keys have the form "section.name" ("algorithm.kappa") and must be declared before use. Values come from the declared
-/// defaults, then a TOML file or preset, then `--set key=value`. Deprecated names (renamed.h) are accepted in user
-/// input with a warning. An unknown key or an invalid value throws Error(kUsage).
+/// defaults, then a TOML file or preset, then `--set key=value`. An unknown key or an invalid value throws
+/// Error(kUsage).
 class Settings {
  public:
   /// Describes one key.
@@ -58,7 +58,7 @@ class Settings {
   void declare_ignored(const std::vector<Option>& options);
 
   /// Reads values from a TOML text. `origin` (a file name) appears in error messages, with line numbers. If `quiet`,
-  /// ignored keys and deprecated names cause no warning.
+  /// ignored keys cause no warning.
   void read_toml(std::string_view text, const std::string& origin, bool quiet = false);
   /// Applies one `key=value` assignment. The value is in TOML syntax; strings need no quotes.
   void set(std::string_view assignment, const std::string& origin = "--set");

@@ -6,7 +6,6 @@
 #include <nlohmann/json.hpp>
 #include <sstream>
 
-#include "engine/config/renamed.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -194,7 +193,7 @@ LayerSpec parse_table(const nlohmann::json& table, const std::string& where, int
     if (!value.is_array() && std::count(lists.begin(), lists.end(), key) > 0)
       fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected a list of layers", where, key, value.dump());
     else if (value.is_number() && std::isfinite(value.get<double>()))
-      spec.numbers[current_name(NameKind::kLayerArgument, key, spec.type)] = value.get<double>();
+      spec.numbers[key] = value.get<double>();
     else if (value.is_boolean())
       spec.numbers[key] = value.get<bool>() ? 1 : 0;
     else if (value.is_array())

@@ -26,19 +26,17 @@ TEST(Packed, FilesOfOtherProgramsWithByteOrLongLabels) {
   }
 }
 
-TEST(Packed, ReadsCentersInBothSpellings) {
+TEST(Packed, ReadsCenters) {
   const ScratchFolder folder;
   const std::vector<float> point = {0.25f, -0.5f};
-  for (const char* name : {"centers", "centres"}) {
-    SafetensorsWriter writer;
-    writer.add("images", "F32", {1, 2, 1, 1}, point.data());
-    writer.add(name, "F32", {1, 2}, point.data());
-    writer.metadata("spread", "0.125");
-    writer.write(folder / "x.safetensors");
-    const Dataset data = load_data(folder / "x.safetensors", 1).train;
-    EXPECT_EQ(data.centers(), point) << name;
-    EXPECT_EQ(data.spread(), 0.125) << name;
-  }
+  SafetensorsWriter writer;
+  writer.add("images", "F32", {1, 2, 1, 1}, point.data());
+  writer.add("centers", "F32", {1, 2}, point.data());
+  writer.metadata("spread", "0.125");
+  writer.write(folder / "x.safetensors");
+  const Dataset data = load_data(folder / "x.safetensors", 1).train;
+  EXPECT_EQ(data.centers(), point);
+  EXPECT_EQ(data.spread(), 0.125);
 }
 
 TEST(Packed, BadFilesAreRefused) {

@@ -98,8 +98,8 @@ def run_page(page, shared, environment):
             pass
         log.seek(0)
         output = log.read()
-    # Background commands do not fail the script, and renamed keys only warn.
-    if status != 0 or re.search(r"(?m)^(agon: )?error\b|is deprecated", output):
+    # Background commands do not fail the script.
+    if status != 0 or re.search(r"(?m)^(agon: )?error\b", output):
         errors.append(f"exit status {status}:\n{output[-3000:]}")
     return errors, len(script)
 

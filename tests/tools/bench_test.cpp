@@ -111,14 +111,6 @@ TEST_F(BenchTest, EstimateCountsGraphNodesOfConvolutions) {
   }
 }
 
-TEST_F(BenchTest, DeprecatedFlagWorksWithOneWarning) {
-  const Outcome outcome = run(kBench + "iteration md-gan-ring-mlp --forecast --json");
-  ASSERT_EQ(outcome.code, 0) << outcome.err;
-  EXPECT_GT(json::parse(outcome.last_line())["nodes"], 0);
-  EXPECT_EQ(std::count(outcome.err.begin(), outcome.err.end(), '\n'), 1) << outcome.err;
-  EXPECT_NE(outcome.err.find("--estimate"), std::string::npos) << outcome.err;
-}
-
 // Runs device-check in a mock bundle whose agon-bench hangs.
 TEST_F(BenchTest, DeviceCheckKeepsPartialResultsOnTimeout) {
   const fs::path bundle = folder_ / "bundle", archive = folder_ / "out/device-check.tar.gz";

@@ -380,32 +380,11 @@ TEST_F(Cli, ReferencePagesAreUpToDate) {
   EXPECT_EQ(run("agon --help").out.find("\n  reference"), std::string::npos) << "the command must be hidden";
 }
 
-TEST_F(Cli, DeprecatedCommandsAndFlagsWorkWithOneWarning) {
-  const auto expect_alias = [&](const std::string& deprecated, const std::string& current, const std::string& name) {
-    SCOPED_TRACE(deprecated);
-    const Outcome expected = run(current), outcome = run(deprecated);
-    EXPECT_EQ(outcome.code, expected.code) << outcome.err;
-    EXPECT_EQ(outcome.out, expected.out);
-    const size_t end_of_warning = outcome.err.find('\n') + 1;
-    EXPECT_NE(outcome.err.substr(0, end_of_warning).find("use \"" + name + "\""), std::string::npos) << outcome.err;
-    EXPECT_EQ(outcome.err.substr(end_of_warning), expected.err);
-  };
-  expect_alias("agon scorer --help", "agon extractor --help", "extractor");
-  const std::string split = "agon data split ring --preview --partition diet ";
-  expect_alias(split + "--share 0.5 --share=0.25", split + "--fraction 0.25", "--fraction");
-  ASSERT_EQ(run("agon data synth ring points.safetensors --count 9").code, 0);
-  const std::string eval = "agon eval points.safetensors --data ring ";  // Fails, because points need no extractor.
-  expect_alias(eval + "--scorer x.safetensors", eval + "--extractor x.safetensors", "--extractor");
-}
-
-TEST_F(Cli, ReadsRunFoldersWithOldKeysAndFields) {
+TEST_F(Cli, CompareAndReportLeaveOutUnreliableScores) {
   ASSERT_EQ(run("agon train " + kSmall + "--iterations 2 --quiet --out new").code, 0);
   fs::copy(folder_ / "new", folder_ / "old", fs::copy_options::recursive);
-  std::string config = contents(folder_ / "new/config.toml");
-  config.replace(config.find("\nbatch_size = "), 11, "\nbatch");
-  std::ofstream(folder_ / "old/config.toml") << config;
-  json scores = json::parse(R"({"fd": 40.0, "ms": 9.0, "samples": 500, "scorer": "digits", "scorer_hash": "00ff",
-                                "withheld": ["ms"], "uncertainty": {"fd": 1.5}})");
+  json scores = json::parse(R"({"fd": 40.0, "ms": 9.0, "samples": 500, "extractor": "digits",
+                                "extractor_hash": "00ff", "unreliable": ["ms"], "stderr": {"fd": 1.5}})");
   json summary = json::parse(contents(folder_ / "new/summary.json"));
   summary["scores"] = scores;
   std::ofstream(folder_ / "old/summary.json") << summary;
@@ -422,8 +401,6 @@ TEST_F(Cli, ReadsRunFoldersWithOldKeysAndFields) {
   for (const char* part :
        {"40.00 ± 1.50", "feature extractor 00ff (trained on digits)", "unreliable on this dataset: ms"})
     EXPECT_NE(contents(folder_ / "r.html").find(part), std::string::npos) << part;
-  const Outcome resumed = run("agon train --resume --out old --iterations 4 --quiet");
-  EXPECT_EQ(resumed.code, 0) << resumed.err;
 }
 
 TEST_F(Cli, LayersDescribesEverythingItLists) {
@@ -614,7 +591,7 @@ TEST_F(Cli, FindsTheDataFromAnyWorkingDirectory) {
     return compared.out.find("data.path") != std::string::npos;
   };
   EXPECT_FALSE(reports_different_data());
-  // Earlier versions recorded the relative path. The dataset may also have moved.
+  // An edited config.toml may hold a relative path. The dataset may also have moved.
   const fs::path config = folder_ / "by-path/config.toml";
   std::string text = contents(config);
   text.replace(text.find(place), place.size(), "data/points.safetensors");

@@ -42,25 +42,6 @@ class SweepCli : public Cli {
   }
 };
 
-TEST_F(SweepCli, DeprecatedKeysWorkAndKeepTheirFolderNames) {
-  const std::string sweep = R"(
-    base = "md-gan-ring-mlp"
-    grid = {algorithm.batch = [8], algorithm.swap_moments = ["travel"]}
-    plot = {x = "algorithm.batch", score = "high_quality"}
-    [set]
-    run.iterations = 4
-    score.samples = 100
-  )";
-  put("old.toml", sweep);
-  const Outcome outcome = run("agon sweep old.toml --plan --json");
-  for (const char* part : {"batch-8_swap-moments-travel_seed-1", "eval.samples=100", "algorithm.batch_size=8",
-                           "algorithm.swap_optimizer_state=transfer"})
-    EXPECT_NE(outcome.out.find(part), std::string::npos) << outcome.out << outcome.err;
-  EXPECT_NE(outcome.err.find("use \"algorithm.batch_size\" instead (old.toml)"), std::string::npos) << outcome.err;
-  put("both.toml", sweep + "eval.samples = 100\n");
-  EXPECT_NE(run("agon sweep both.toml --plan").err.find("eval.samples is set twice"), std::string::npos);
-}
-
 TEST_F(SweepCli, RunsEveryPointForEverySeed) {
   put_small();
   EXPECT_EQ(run("agon sweep sweep.toml --plan").out,
@@ -407,7 +388,7 @@ TEST_F(SweepCli, TestsSignificanceOverSeeds) {
       page.find("ms is best with md-gan; a paired t-test over 4 seeds finds no significant difference from fl-gan"),
       std::string::npos);
 
-  // Two seeds are too few for a test. A failed run is counted, and a key that an older version lacked gets its default.
+  // Two seeds are too few for a test. A failed run is counted, and a missing key gets its default.
   fs::copy(folder_ / "runs/md-gan-3", folder_ / "runs/failed", fs::copy_options::recursive);
   fs::remove(folder_ / "runs/failed/summary.json");
   put("runs/failed/failure.txt", "the loss is not a number");

@@ -9,7 +9,6 @@
 #include <cstdlib>
 #include <string_view>
 
-#include "engine/config/renamed.h"
 #include "kernels/error.h"
 #include "tools/bench/bench.h"
 
@@ -128,12 +127,9 @@ int run(int argc, char** argv) {
       ->delimiter(',')
       ->check(CLI::Range(2, 64));
   collectives->callback([&] { add_collective_rows(kind, ranks); });
-  std::vector<std::string> arguments;  // CLI11 expects them in reverse order.
-  for (int i = argc - 1; i > 0; --i)
-    arguments.push_back(upgrade_name(NameKind::kFlag, argv[i], "command line", "agon-bench"));
   app.name("agon-bench");
   try {
-    app.parse(arguments);
+    app.parse(argc, argv);
   } catch (const CLI::ParseError& error) {
     if (error.get_exit_code() == 0) return app.exit(error);  // --help
     fail(ErrorCode::kUsage, "{}; see agon-bench --help", error.what());

@@ -493,7 +493,7 @@ void replace_in(const std::string& path, const std::string& old, const std::stri
   std::ofstream(path, std::ios::binary) << bytes.replace(at, old.size(), now);
 }
 
-/// Removes the header checksum, which older checkpoints do not have.
+/// Removes the header checksum, as a program that saves the file again would.
 void remove_header_checksum(const std::string& path) {
   const std::string bytes = read_text(path), name = ",\"header_checksum\":";
   const size_t at = bytes.find(name);
@@ -581,31 +581,6 @@ TEST(Checkpoint, StoredNamesDoNotChange) {
     EXPECT_TRUE(description.contains(nlohmann::json::json_pointer(key))) << key;
 }
 
-/// Rewrites the files of a run folder with the names that agon used before its keys and JSON fields were renamed.
-void downgrade_run_folder(const std::string& run) {
-  const auto downgrade = [](std::string text) {
-    for (const auto& [current, old] : std::vector<std::pair<std::string, std::string>>{
-             {"privacy.noise_multiplier", "privacy.noise"},
-             {"\nnoise_multiplier =", "\nnoise ="},
-             {"\nbatch_size =", "\nbatch ="},
-             {"\nswap_optimizer_state = \"keep\"", "\nswap_moments = \"stay\""},
-             {"[eval]", "[score]"},
-             {"\"stderr\"", "\"uncertainty\""}})
-      for (size_t at = text.find(current); at != std::string::npos; at = text.find(current, at + old.size()))
-        text.replace(at, current.size(), old);
-    return text;
-  };
-  for (const char* name : {"/config.toml", "/metrics.jsonl", "/summary.json", "/checkpoints/charged-iterations"})
-    if (std::filesystem::exists(run + name)) write_atomically(run + name, downgrade(read_text(run + name)));
-  for (const std::string& path : list_checkpoints(checkpoint_folder(run))) {
-    const SafetensorsFile file = SafetensorsFile::open(path);
-    SafetensorsWriter writer;
-    for (const SafeTensor& tensor : file.tensors()) writer.add(tensor.name, tensor.dtype, tensor.shape, tensor.data);
-    for (const char* key : {"kind", "signature", "description"}) writer.metadata(key, downgrade(file.metadata(key)));
-    writer.write(path);
-  }
-}
-
 /// Trains in a run folder as `agon train --resume` does, and checks the iteration that it resumes from.
 Summary resume_run_folder(const std::string& run, const std::vector<std::string>& overrides, int64_t from) {
   const Settings s = settings_of(kRing, overrides);
@@ -617,37 +592,15 @@ Summary resume_run_folder(const std::string& run, const std::vector<std::string>
   return trainer.fit();
 }
 
-TEST(Checkpoint, RunFolderWithDeprecatedNamesResumesBitwiseIdentically) {
+TEST(Checkpoint, RunFolderRecordsSettingsThatChangeOnResume) {
   const ScratchFolder folder;
   const std::string run = folder / "run";
-  const Summary expected = resume_run_folder(folder / "whole", {"run.evaluate_every=6"}, 0);
-  resume_run_folder(run, {"run.evaluate_every=6", "run.iterations=12"}, 0);
-  downgrade_run_folder(run);
-  ASSERT_NE(read_text(run + "/config.toml").find("swap_moments = \"stay\""), std::string::npos);
-
-  const Summary resumed = resume_run_folder(run, {"run.evaluate_every=6"}, 12);
-  EXPECT_EQ(resumed.weights_hash, expected.weights_hash);
-  EXPECT_EQ(resumed.to_json()["best"], expected.to_json()["best"]);
-  const std::string metrics = read_text(run + "/metrics.jsonl");
-  EXPECT_EQ(metrics.find("\"settings\""), std::string::npos) << "a renamed key or value is not a change";
-  EXPECT_EQ(metrics.find("\"uncertainty\""), std::string::npos);
-
-  downgrade_run_folder(run);
-  resume_run_folder(run, {"run.evaluate_every=6", "algorithm.swap_optimizer_state=reset"}, 24);
+  resume_run_folder(run, {"run.iterations=12"}, 0);
+  resume_run_folder(run, {}, 12);
+  EXPECT_EQ(read_text(run + "/metrics.jsonl").find("\"settings\""), std::string::npos);
+  resume_run_folder(run, {"algorithm.swap_optimizer_state=reset"}, 24);
   EXPECT_NE(read_text(run + "/metrics.jsonl").find(R"(swap_optimizer_state changed from \"keep\" to \"reset\")"),
             std::string::npos);
-}
-
-TEST(Checkpoint, PrivateRunFolderWithDeprecatedNamesKeepsItsBudget) {
-  const ScratchFolder folder;
-  const std::string run = folder / "run";
-  const std::vector<std::string> dp_sgd = {"privacy.noise_multiplier=1.5", "privacy.max_grad_norm=1",
-                                           "privacy.delta=1e-5"};
-  const Summary expected = resume_run_folder(folder / "whole", dp_sgd, 0);
-  resume_run_folder(run, plus(dp_sgd, {"run.iterations=12"}), 0);
-  downgrade_run_folder(run);
-  ASSERT_TRUE(read_text(run + "/checkpoints/charged-iterations").starts_with("12 privacy.noise 1.5 in"));
-  EXPECT_EQ(resume_run_folder(run, dp_sgd, 12).privacy->epsilon, expected.privacy->epsilon);
 }
 
 TEST(Checkpoint, SupersedesLaterOnes) {

@@ -103,7 +103,7 @@ TEST_F(SafetensorsTest, VerifyFindsEveryFlippedHeaderByte) {
   const std::string name = "header_checksum";
   const size_t field = good.find(name);
   for (size_t i = 0; i < good.size() - 4; ++i) {
-    if (i >= field && i < field + name.size()) continue;  // a file of earlier versions has no such field
+    if (i >= field && i < field + name.size()) continue;  // the field is optional
     std::string bad = good;
     bad[i] ^= 1;
     EXPECT_THROW(parse(bad).verify(), Error) << i << " " << bad;

@@ -6,7 +6,6 @@
 #include <new>
 #include <system_error>
 
-#include "engine/config/renamed.h"
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
 
@@ -90,17 +89,6 @@ void configure_options(CLI::App& command) {
   for (CLI::App* below : command.get_subcommands([](const CLI::App*) { return true; })) configure_options(*below);
 }
 
-/// Replaces a deprecated command and deprecated flags with their current names, and warns once about each.
-std::vector<std::string> with_current_names(std::vector<std::string> words) {
-  if (!words.empty()) words.front() = upgrade_name(NameKind::kCommand, words.front(), "command line", "agon");
-  for (std::string& word : words) {
-    if (word == "--") break;  // `agon launch` passes the rest on unchanged.
-    const std::string flag = word.substr(0, word.find('='));
-    word.replace(0, flag.size(), upgrade_name(NameKind::kFlag, flag, "command line", "agon"));
-  }
-  return words;
-}
-
 /// Rewrites `--set a.b=1 c.d=2` as `--set a.b=1 --set c.d=2`, and likewise for --plugin. CLI11 takes only one value per
 /// occurrence, because a positional argument may follow.
 std::vector<std::string> with_options_repeated(const std::vector<std::string>& words) {
@@ -155,7 +143,7 @@ void add_commands(CLI::App& program) {
 int run_command(const std::vector<std::string>& words) {
   CLI::App program;
   add_commands(program);
-  const std::vector<std::string> arguments = with_options_repeated(with_current_names(words));
+  const std::vector<std::string> arguments = with_options_repeated(words);
   if (arguments.empty()) {
     fmt::print("{}", program.help());
     return 0;

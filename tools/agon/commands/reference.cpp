@@ -17,7 +17,6 @@
 #include "algorithms/core/options.h"
 #include "algorithms/metrics/evaluation.h"
 #include "algorithms/presets/presets.h"
-#include "engine/config/renamed.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/nn/layer.h"
@@ -121,16 +120,6 @@ std::string keys_page() {
     body += fmt::format("### {}\n\n{}\n\n{}", name, description,
                         kind.options.empty() ? "It has no keys of its own.\n\n" : key_table(kind.options));
   }
-
-  std::vector<Cells> rows;
-  for (const Renamed& row : renamed_names())
-    rows.push_back(
-        {std::string(name_kind_text(row.kind)) + (row.scope.empty() ? "" : " of " + code(std::string(row.scope))),
-         code(std::string(row.old_name)), code(std::string(row.new_name))});
-  body +=
-      "## Renamed names\n\nOld names still work, with one warning that gives the new name. Old JSON fields are "
-      "translated silently when a run folder is read.\n\n" +
-      table({"Kind", "Old name", "New name"}, rows);
   return page("Configuration keys", body);
 }
 

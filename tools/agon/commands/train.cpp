@@ -13,7 +13,6 @@
 #include "algorithms/train/membership_manager.h"
 #include "datasets/read_options.h"
 #include "engine/comm/communicator.h"
-#include "engine/config/renamed.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
@@ -29,26 +28,15 @@ namespace {
 /// Throws Error(kData) if a run's config.toml lacks a key, which would otherwise silently fall back to its default.
 void check_config_complete(const Settings& settings, const std::string& text, const std::string& config,
                            const std::vector<std::string>& overrides) {
-  const nlohmann::json recorded = parse_settings_toml(text, config, nullptr, /*quiet=*/true);
+  const nlohmann::json recorded = parse_toml(text, config);
   const nlohmann::json all = parse_toml(settings.to_toml(), config);
-  // Runs of earlier versions lack these keys, and their defaults are what those versions did.
-  std::set<std::string> added = {"run.tflop",          "run.minutes",
-                                 "algorithm.scatter",  "algorithm.oversampling",
-                                 "world.all_reduce",   "discriminator.init_from",
-                                 "world.stall_timeout"};
-  added.insert({"world.screening", "world.clip_factor", "algorithm.byzantine_tolerance", "privacy.epsilon",
-                "privacy.clip_fakes", "algorithm.asynchronous"});
-  if (settings.text("algorithm.name") != "md-gan") added.insert("algorithm.aggregation");
-  for (const Settings::Option& option : read_keys()) added.insert(option.key);
   std::vector<std::string> missing;
   for (const auto& [section, keys] : all.items())
     for (const auto& [name, value] : keys.items()) {
       const std::string key = section + "." + name;
-      const bool given = std::ranges::any_of(overrides, [&](const std::string& assignment) {
-        return current_name(NameKind::kKey, assignment.substr(0, assignment.find('='))) == key;
-      });
-      if (!given && !added.contains(key) && !recorded.value(section, nlohmann::json::object()).contains(name))
-        missing.push_back(key);
+      const bool given = std::ranges::any_of(
+          overrides, [&](const std::string& assignment) { return assignment.substr(0, assignment.find('=')) == key; });
+      if (!given && !recorded.value(section, nlohmann::json::object()).contains(name)) missing.push_back(key);
     }
   if (!missing.empty())
     fail(
@@ -69,11 +57,6 @@ Settings settings_to_resume(const TrainArguments& arguments, const std::string& 
     fail(ErrorCode::kUsage, "{} was started with algorithm.name = {}; choose another --out to train {}", folder,
          recorded.dump(), algorithm.dump());
   check_config_complete(settings, text, config, overrides_of(arguments));
-  if (!parse_toml(text, config).contains("/world/screening"_json_pointer)) {  // Its checkpoints lack the state.
-    if (settings.text("world.screening") == "auto") settings.set_text("world.screening", "off");
-    if (!RunFolder::sites_of(folder).empty())
-      print_stderr("agon: warning: this run was started without screening of what the sites send\n");
-  }
   // Compare file names only, because the file may have moved.
   const auto name_of = [](const std::filesystem::path& path) { return (path / "").parent_path().filename(); };
   for (const char* key : {"generator.init_from", "discriminator.init_from"})

@@ -16,7 +16,6 @@
 #include "datasets/read_options.h"
 #include "datasets/sites.h"
 #include "datasets/synthetic/synthetic.h"
-#include "engine/config/renamed.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
@@ -131,7 +130,7 @@ Settings settings_of_config(const std::string& text, const std::string& config,
 
 json recorded_settings(const std::string& folder) {
   const std::string config = folder + "/config.toml", text = read_text(config);
-  json table = parse_settings_toml(text, config, nullptr, /*quiet=*/true);
+  json table = parse_toml(text, config);
   if (const json seed = table.value("/run/seed"_json_pointer, json()); !seed.is_number_integer())
     fail(ErrorCode::kData, "run.seed is {} in {}, expected an integer; the file is corrupt, restore it from a backup",
          seed.is_null() ? "missing" : to_toml(seed), config);
@@ -201,7 +200,7 @@ std::vector<std::string> read_like_run(const std::string& folder, const std::str
                                        const std::vector<std::string>& assignments) {
   if (folder.empty()) return assignments;
   const std::string config = folder + "/config.toml";
-  const json recorded = parse_settings_toml(read_text(config), config, nullptr, /*quiet=*/true);
+  const json recorded = parse_toml(read_text(config), config);
   json run = recorded.value("data", json::object());
   const json privacy = recorded.value("privacy", json::object());
   if (run.value("hold_out", json()) == "auto" &&

@@ -36,7 +36,7 @@ Settings settings_of_run(const std::string& folder, const std::vector<std::strin
 Settings settings_of_config(const std::string& text, const std::string& config,
                             const std::vector<std::string>& overrides);
 
-/// Returns a run's settings by section, for display. Keys that an older version did not write get their defaults. If
+/// Returns a run's settings by section, for display. Keys that config.toml lacks get their defaults. If
 /// the settings cannot be resolved, for example without the run's plugin, returns config.toml as written.
 nlohmann::json recorded_settings(const std::string& folder);
 

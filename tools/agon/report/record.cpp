@@ -9,7 +9,6 @@
 #include <set>
 
 #include "algorithms/metrics/metrics.h"
-#include "engine/config/renamed.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -129,20 +128,15 @@ std::string summary_file(const std::string& folder) { return folder + "/summary.
 RunRecord read_record(const std::string& folder) {
   RunRecord run = read_run(folder);
   if (run.summary) {
-    upgrade_json_fields(*run.summary);
     check_summary(*run.summary, summary_file(folder));
     *run.summary = without_unreliable_scores(std::move(*run.summary));
   }
-  for (json& line : run.metrics) {
-    upgrade_json_fields(line);
-    check_metrics(line, folder + "/metrics.jsonl");
-  }
+  for (const json& line : run.metrics) check_metrics(line, folder + "/metrics.jsonl");
   return run;
 }
 
 json read_summary(const std::string& folder) {
   json summary = json::parse(read_text(summary_file(folder)), nullptr, /*allow_exceptions=*/false);
-  upgrade_json_fields(summary);
   check_summary(summary, summary_file(folder));
   return without_unreliable_scores(std::move(summary));
 }

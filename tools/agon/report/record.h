@@ -1,5 +1,5 @@
-// Reads run folders and validates the type of every field that a command uses. Fields with old names are renamed. A
-// wrong type throws Error(kData), which names the file and the field.
+// Reads run folders and validates the type of every field that a command uses. A wrong type throws Error(kData), which
+// names the file and the field.
 #pragma once
 
 #include <string>

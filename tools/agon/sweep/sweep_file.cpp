@@ -2,9 +2,7 @@
 #include <algorithm>
 #include <map>
 #include <set>
-#include <tuple>
 
-#include "engine/config/renamed.h"
 #include "engine/config/toml.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -37,8 +35,7 @@ Pairs flattened_section(const json& file, const std::string& name, const std::st
   flatten(*found, "", pairs);
   std::set<std::string> keys;
   for (const auto& [key, value] : pairs)
-    if (const std::string current = current_name(NameKind::kKey, key); !keys.insert(current).second)
-      fail(ErrorCode::kUsage, "{} is set twice in {}, once under its old name; keep only {}", current, origin, current);
+    if (!keys.insert(key).second) fail(ErrorCode::kUsage, "{} is set twice in {}; keep only one", key, origin);
   return pairs;
 }
 
@@ -52,18 +49,6 @@ std::string string_field(const json& file, const std::string& key, const std::st
 /// Formats a value for --set: TOML, but strings without quotes.
 std::string assignment_value(const json& value) {
   return value.is_string() ? value.get<std::string>() : to_toml(value);
-}
-
-/// Returns the key and its value under their current names, with a warning for deprecated ones.
-std::pair<std::string, json> upgraded_setting(const std::string& key, const json& value, const std::string& origin) {
-  const std::string current = upgrade_name(NameKind::kKey, key, origin);
-  return {current, upgrade_value(current, value, origin)};
-}
-
-/// Returns "key=value" for --set, under the current names.
-std::string upgraded_assignment(const std::string& key, const json& value, const std::string& origin) {
-  const auto [current_key, current_value] = upgraded_setting(key, value, origin);
-  return current_key + "=" + assignment_value(current_value);
 }
 
 void append(std::vector<std::string>& list, const std::vector<std::string>& more) {
@@ -122,7 +107,7 @@ std::map<std::string, std::vector<std::string>> read_set_for(const json& file, c
       fail(ErrorCode::kUsage, "set_for.{} in {} does not match any base of the sweep; did you mean \"{}\"?",
            toml_key(base), origin, nearest(base, bases));
     for (const auto& [key, value] : flattened_section(tables, base, origin))
-      assignments[base].push_back(upgraded_assignment(key, value, origin));
+      assignments[base].push_back(key + "=" + assignment_value(value));
   }
   return assignments;
 }
@@ -133,7 +118,7 @@ void read_plot(const json& file, const std::string& origin, Sweep& sweep) {
     if (key != "x" && key != "score" && key != "fails_below")
       fail(ErrorCode::kUsage, "unknown key plot.{} in {}; did you mean \"plot.{}\"?", key, origin,
            nearest(key, {"x", "score", "fails_below"}));
-  sweep.x = upgrade_name(NameKind::kKey, string_field(file, "plot/x", origin), origin);
+  sweep.x = string_field(file, "plot/x", origin);
   sweep.score = string_field(file, "plot/score", origin);
   if (sweep.x.empty() || sweep.score.empty())
     fail(ErrorCode::kUsage, "[plot] in {} needs x, a key of the grid, and score, such as \"ms\"", origin);
@@ -184,20 +169,19 @@ Sweep read_sweep(const std::string& toml, const std::string& origin, const std::
       fail(ErrorCode::kUsage, "{} expands to more than {} runs; make its grid smaller", origin, kMaxRuns);
   }
   for (const std::string& assignment : sets) {
-    const std::string key = current_name(NameKind::kKey, assignment.substr(0, assignment.find('=')));
+    const std::string key = assignment.substr(0, assignment.find('='));
     if (key == "run.seed")
       fail(ErrorCode::kUsage, "{} sets run.seed for each run; use --seeds to change the seeds", origin);
-    if (std::ranges::any_of(grid, [&](const auto& axis) { return current_name(NameKind::kKey, axis.first) == key; }))
+    if (std::ranges::any_of(grid, [&](const auto& axis) { return axis.first == key; }))
       fail(ErrorCode::kUsage, "{} is in the grid of {}, so it cannot be set for all runs", key, origin);
   }
   if (bases.size() > 1) grid.insert(grid.begin(), {"base", json(bases)});
-  if (!sweep.x.empty() && std::none_of(grid.begin(), grid.end(),
-                                       [&](const auto& g) { return current_name(NameKind::kKey, g.first) == sweep.x; }))
+  if (!sweep.x.empty() && std::none_of(grid.begin(), grid.end(), [&](const auto& g) { return g.first == sweep.x; }))
     fail(ErrorCode::kUsage, "plot.x is \"{}\" in {}, which is not in its grid", sweep.x, origin);
 
   std::vector<std::string> common;
   for (const auto& [key, value] : flattened_section(file, "set", origin))
-    common.push_back(upgraded_assignment(key, value, origin));
+    common.push_back(key + "=" + assignment_value(value));
   const auto for_base = read_set_for(file, bases, origin);
   std::set<std::string> names;
   for (size_t index = 0; index < count / seeds.size(); ++index) {
@@ -209,10 +193,8 @@ Sweep read_sweep(const std::string& toml, const std::string& origin, const std::
       rest /= key->second.size();
     }
     std::string name;
-    for (auto& [key, value] : run.at) {
-      // Folder names keep the file's spelling, so that a sweep with deprecated names still finds its earlier runs.
+    for (const auto& [key, value] : run.at) {
       name += folder_name(key.substr(key.rfind('.') + 1)) + "-" + folder_name(assignment_value(value)) + "_";
-      std::tie(key, value) = upgraded_setting(key, value, origin);
       if (key == "base")
         run.preset = value.get<std::string>();
       else
