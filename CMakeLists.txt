@@ -149,6 +149,7 @@ agon_component(agon_audit UNITY FOLDERS algorithms/audit)
 agon_component(agon_checkpoint UNITY FOLDERS algorithms/checkpoint)
 agon_component(agon_train UNITY FOLDERS algorithms/conformance algorithms/plan algorithms/presets algorithms/train)
 include(tools/dev/cmake/presets.cmake)
+agon_component(agon_app UNITY FOLDERS tools/app)  # here, so that the sanitizers cover what it reads from peers
 # Compiled separately: the first changes with the plugin ABI, and compiler caches skip the second, which embeds a file.
 set_source_files_properties(kernels/runtime/open_plugin.cpp PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON
                             COMPILE_DEFINITIONS AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")

@@ -10,18 +10,20 @@ function(agon_unity_group target group)
   set_target_properties(${target} PROPERTIES UNITY_BUILD ON UNITY_BUILD_MODE GROUP)
 endfunction()
 
-# CLI11 is header-only and dominates the compile time, so the files that include it share few groups.
-add_library(agon_commands OBJECT)
-agon_unity_group(agon_commands commands agon/commands/*.cpp)
-agon_unity_group(agon_commands support agon/common/*.cpp agon/report/*.cpp agon/sweep/*.cpp)
-target_link_libraries(agon_commands PUBLIC agon spdlog::spdlog PRIVATE CLI11::CLI11)
-target_compile_definitions(agon_commands PUBLIC AGON_VERSION="${PROJECT_VERSION}"
-                           PRIVATE AGON_BUILD_TYPE="${CMAKE_BUILD_TYPE}" AGON_COMPILER="${CMAKE_CXX_COMPILER_ID}")
-set_target_properties(agon_commands PROPERTIES CXX_VISIBILITY_PRESET hidden)  # the Python module must not export them
+# The HTML pages, for the program and the Python module.
+add_library(agon_report OBJECT)
+agon_unity_group(agon_report report agon/report/*.cpp)
+target_link_libraries(agon_report PUBLIC agon)
+target_compile_definitions(agon_report PUBLIC AGON_VERSION="${PROJECT_VERSION}")
+set_target_properties(agon_report PROPERTIES CXX_VISIBILITY_PRESET hidden)  # the Python module must not export them
 
+# CLI11 is header-only and dominates the compile time, so the files that include it share one group.
 add_executable(agon_cli agon/main.cpp)
+agon_unity_group(agon_cli commands agon/commands/*.cpp)
+agon_unity_group(agon_cli sweep agon/sweep/*.cpp)
 set_target_properties(agon_cli PROPERTIES OUTPUT_NAME agon)
-target_link_libraries(agon_cli PRIVATE agon_commands)
+target_link_libraries(agon_cli PRIVATE agon_report spdlog::spdlog CLI11::CLI11)
+target_compile_definitions(agon_cli PRIVATE AGON_BUILD_TYPE="${CMAKE_BUILD_TYPE}" AGON_COMPILER="${CMAKE_CXX_COMPILER_ID}")
 add_dependencies(agon_cli agon_data_plugins)
 add_subdirectory(python)
 
@@ -40,4 +42,4 @@ endforeach()
 add_executable(agon_bench)
 set_target_properties(agon_bench PROPERTIES OUTPUT_NAME agon-bench)
 agon_unity_group(agon_bench bench bench/*.cpp)
-target_link_libraries(agon_bench PRIVATE agon_commands agon_cpu spdlog::spdlog benchmark::benchmark CLI11::CLI11 JPEG::JPEG)
+target_link_libraries(agon_bench PRIVATE agon agon_cpu spdlog::spdlog benchmark::benchmark CLI11::CLI11 JPEG::JPEG)

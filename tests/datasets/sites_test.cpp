@@ -1,15 +1,17 @@
 // Site datasets: worker numbering, compatibility checks, run manifests and checkpoint parts.
 #include "datasets/sites.h"
 
-#include "algorithms/train/registration.h"
 #include "datasets/commands.h"
 #include "datasets/formats/packed.h"
 #include "engine/comm/threads.h"
 #include "engine/text.h"
 #include "tests/support/training.h"
+#include "tools/app/registration.h"
 
 namespace agon::training {
 namespace {
+
+using namespace app;
 
 /// Returns `count` gray images of side x side pixels with alternating labels.
 DataSource images(int64_t count, int64_t side = 4, std::vector<std::string> names = {"cat", "dog"}) {

@@ -37,6 +37,9 @@ expect fail engine/distributed/world.cpp '#include <grpcpp/server.h>' 'private t
 expect fail engine/comm/open.cpp '#include "engine/comm/grpc/coordinator.h"' 'private to engine/comm/grpc'
 expect fail engine/distributed/world.cpp '#include "kernels/cpu/stream.h"' 'private to kernels'
 expect fail tools/agon/commands/info.cpp '#include "kernels/cpu/stream.h"' 'private to kernels'
+expect fail tools/app/train.cpp '#include <CLI/CLI.hpp>' 'private to tools/agon/commands'
+expect fail tools/app/audit.cpp '#include "tools/agon/report/audit_page.h"' 'private to tools/agon'
+expect fail tools/python/module.cpp '#include "tools/agon/commands/program.h"' 'private to tools/agon'
 expect fail engine/distributed/world.cpp '#include "../kernels/device.h"' 'relative to the root'
 
 rm -rf "${tree:?}"/*

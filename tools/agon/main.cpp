@@ -23,7 +23,8 @@
 #include "engine/comm/environment.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/program.h"
-#include "tools/agon/common/format.h"
+#include "tools/agon/commands/terminal.h"
+#include "tools/app/errors.h"
 
 namespace agon::cli {
 
@@ -123,7 +124,7 @@ int main(int count, char** values) {
   } catch (const agon::RootFailure& error) {
     return agon::cli::exit_with_error(error.exit_code(), error.what(), /*all_ranks_failed=*/true);
   } catch (const std::exception&) {
-    const agon::Error error = agon::cli::current_error();
+    const agon::Error error = agon::app::current_error();
     return agon::cli::exit_with_error(error.exit_code(), error.what());
   }
 }

@@ -13,7 +13,7 @@
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/auto_config.h"
 #include "algorithms/train/trainer.h"
-#include "tools/agon/common/sources.h"
+#include "tools/app/sources.h"
 #include "tools/bench/bench.h"
 
 namespace agon::bench {
@@ -77,7 +77,7 @@ struct IterationTiming {
 
 DataShape capped_data_shape(const Settings& settings) {
   constexpr int64_t kMaxItems = 20000;
-  DataShape shape = cli::data_shape(settings);
+  DataShape shape = app::data_shape(settings);
   shape.count = std::min(shape.count, kMaxItems);
   shape.labels.clear();
   return shape;
@@ -172,12 +172,12 @@ IterationTiming iterate(Settings settings, int iterations) {
 }  // namespace
 
 void run_iterations(const IterationOptions& run) {
-  const cli::SettingsSource source = cli::settings_source(run.source);
+  const app::SettingsSource source = app::settings_source(run.source);
   std::vector<std::string> overrides = run.assignments;
   overrides.push_back("run.device=" + run.device);
   overrides.push_back("run.threads=" + std::to_string(run.threads));
   Settings settings = resolve_settings(source.text, source.origin, overrides);
-  if (needs_auto_config(settings)) settings = auto_config(settings, cli::data_shape(settings));
+  if (needs_auto_config(settings)) settings = auto_config(settings, app::data_shape(settings));
   if (run.estimate) return print_estimate(source.name, settings, run.json);
   const IterationTiming measured = iterate(settings, run.iterations);
   // Measure the roofline afterward on a new device, so that its buffers do not count toward the run's memory.

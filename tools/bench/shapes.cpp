@@ -7,7 +7,7 @@
 #include "algorithms/core/context.h"
 #include "algorithms/core/options.h"
 #include "algorithms/train/trainer.h"
-#include "tools/agon/common/sources.h"
+#include "tools/app/sources.h"
 
 namespace agon::bench {
 namespace {
@@ -59,9 +59,9 @@ void add_network_shapes(Shapes& shapes, const std::string& name, const Network& 
 Shapes make_shapes() {
   Shapes shapes;
   for (const Paper& paper : kPapers) {
-    const cli::SettingsSource source = cli::settings_source(paper.preset);
+    const app::SettingsSource source = app::settings_source(paper.preset);
     const Settings settings = resolve_settings(source.text, source.origin, {});
-    const DataShape data = cli::known_shape(settings.text("data.path")).value();
+    const DataShape data = app::known_shape(settings.text("data.path")).value();
     const GanConfig gan = make_gan_config(settings, data.sample, data.classes);
     add_network_shapes(shapes, std::string(paper.name) + " D", *gan.discriminator);
     add_network_shapes(shapes, std::string(paper.name) + " G", *gan.generator.network);

@@ -1,9 +1,9 @@
-// agon._core: runs the commands of the program `agon` inside Python, on arrays in memory. agon/_core.pyi documents it.
+// agon._core: binds the calls of tools/app, also for arrays in memory. agon/_core.pyi documents it.
 #include <nanobind/nanobind.h>
 #include <nanobind/ndarray.h>
 #include <nanobind/stl/function.h>
 #include <nanobind/stl/map.h>
-#include <nanobind/stl/string.h>
+#include <nanobind/stl/optional.h>
 #include <nanobind/stl/tuple.h>
 #include <nanobind/stl/vector.h>
 #include <spdlog/details/null_mutex.h>
@@ -14,23 +14,43 @@
 #include <csignal>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/core/plugins.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/train/run_folder.h"
-#include "algorithms/train/sample_writer.h"
 #include "datasets/arrays/arrays.h"
-#include "datasets/float_samples.h"
 #include "datasets/held_out.h"
+#include "datasets/read_options.h"
 #include "datasets/sites.h"
 #include "engine/text.h"
-#include "tools/agon/commands/program.h"
-#include "tools/agon/commands/sample.h"
-#include "tools/agon/common/format.h"
-#include "tools/agon/common/sample_files.h"
-#include "tools/agon/common/sources.h"
+#include "tools/agon/report/audit_page.h"
+#include "tools/agon/report/report_page.h"
+#include "tools/app/errors.h"
+#include "tools/app/evaluate.h"
+#include "tools/app/sample.h"
+#include "tools/app/sample_files.h"
+#include "tools/app/sources.h"
+#include "tools/app/train.h"
 
 namespace nb = nanobind;
 
-namespace agon::cli {
+/// Converts strings. Paths arrive as bytes, because they need not be UTF-8; invalid UTF-8 in results is replaced.
+template <>
+struct nb::detail::type_caster<std::string> {
+  NB_TYPE_CASTER(std::string, const_name("str"))
+  bool from_python(handle source, uint32_t, cleanup_list*) noexcept {
+    const object encoded = steal(PyUnicode_Check(source.ptr()) ? PyUnicode_AsUTF8String(source.ptr()) : nullptr);
+    PyErr_Clear();
+    PyObject* const text = encoded.is_valid() ? encoded.ptr() : source.ptr();
+    if (PyBytes_Check(text)) value.assign(PyBytes_AsString(text), PyBytes_Size(text));
+    return PyBytes_Check(text);
+  }
+  static handle from_cpp(const std::string& text, rv_policy, cleanup_list*) noexcept {
+    const std::string valid = agon::utf8_text(text);
+    return PyUnicode_FromStringAndSize(valid.data(), std::ssize(valid));
+  }
+};
+
+namespace agon::app {
 namespace {
 
 // ---- Arrays in ------------------------------------------------------------------------------------------------------
@@ -71,9 +91,9 @@ Dataset to_dataset(const RawSplit& split, const Arrays::mapped_type* array, cons
                   .notes = split.notes});
 }
 
-void set_data(Session& session, const Arrays& arrays) {
-  session.load_data = [arrays](const ReadOptions& options) {
-    const RawSource raw = hold_out(read_from_memory(arrays, kSessionData, options), options);
+void set_data(Frontend& frontend, const Arrays& arrays) {
+  frontend.load_data = [arrays](const ReadOptions& options) {
+    const RawSource raw = hold_out(read_from_memory(arrays, kInMemory, options), options);
     const auto test = arrays.find("test_images");
     DataSource data{.train = to_dataset(raw.train, &arrays.at("images"), options)};
     if (raw.test) data.test = to_dataset(*raw.test, test == arrays.end() ? nullptr : &test->second, options);
@@ -81,8 +101,8 @@ void set_data(Session& session, const Arrays& arrays) {
   };
 }
 
-void set_sites(Session& session, const std::map<std::string, Arrays>& by_name) {
-  session.load_sites = [by_name](const ReadOptions& options) {
+void set_sites(Frontend& frontend, const std::map<std::string, Arrays>& by_name) {
+  frontend.load_sites = [by_name](const ReadOptions& options) {
     std::vector<Site> sites;
     for (const auto& [name, arrays] : by_name) {
       RawSource raw = read_from_memory(arrays, name, options);
@@ -94,15 +114,19 @@ void set_sites(Session& session, const std::map<std::string, Arrays>& by_name) {
   };
 }
 
-// ---- Commands -------------------------------------------------------------------------------------------------------
+// ---- Calls ----------------------------------------------------------------------------------------------------------
 
-/// Passes log messages to the session of their thread. Helper threads have none, and print their warnings themselves.
-struct SessionSink final : spdlog::sinks::base_sink<spdlog::details::null_mutex> {
+/// Passes the library's log messages to the caller that their thread works for. Helper threads print their warnings.
+struct CallerSink final : spdlog::sinks::base_sink<spdlog::details::null_mutex> {
   void sink_it_(const spdlog::details::log_msg& message) override {
-    if (message.level >= spdlog::level::warn || (current_session && !current_session->quiet))
-      print_stderr("agon: {}\n", std::string_view(message.payload.data(), message.payload.size()));
+    if (message.level < spdlog::level::warn && (!caller || quiet)) return;
+    const std::string text =
+        fmt::format("agon: {}\n", std::string_view(message.payload.data(), message.payload.size()));
+    caller ? caller->write(text) : void(std::fputs(text.c_str(), stderr));
   }
   void flush_() override {}
+  static inline thread_local const Frontend* caller = nullptr;
+  static inline thread_local bool quiet = false;
 };
 
 /// Calls a function whenever the run folder has added to metrics.jsonl.
@@ -114,12 +138,15 @@ struct MetricsObserver final : Observer {
   const std::function<void()> notify;
 };
 
-/// Calls `work` in `session`, which may be null, without the GIL. Throws only Error.
+/// Calls `work` without the GIL, and logs to `frontend`, which may be null. Throws only Error.
 template <class Work>
-auto released(Session* session, const Work& work) {
+auto released(const Frontend* frontend, const Work& work, bool quiet = false) {
   const nb::gil_scoped_release release;
-  const std::unique_ptr<Session, void (*)(Session*)> scope(current_session = session,
-                                                           [](Session*) { current_session = nullptr; });
+  const struct Scope {
+    ~Scope() { CallerSink::caller = nullptr; }
+  } scope;
+  CallerSink::caller = frontend;
+  CallerSink::quiet = quiet;
   try {
     return work();
   } catch (const std::exception&) {
@@ -127,13 +154,9 @@ auto released(Session* session, const Work& work) {
   }
 }
 
-std::string text_of(const nb::bytes& bytes) { return {bytes.c_str(), bytes.size()}; }
-
-std::string run(Session& session, const std::vector<nb::bytes>& arguments) {
-  std::vector<std::string> words;
-  for (const nb::bytes& argument : arguments) words.push_back(text_of(argument));
-  released(&session, [&] { return run_command(words); });
-  return utf8_text(session.output);
+template <class Arguments>
+void read_with(Arguments& arguments, const std::string& assignment) {
+  arguments.reading.push_back(assignment);
 }
 
 std::vector<std::string> keys() {
@@ -145,8 +168,8 @@ std::vector<std::string> keys() {
   return all;
 }
 
-std::string read_run_json(const nb::bytes& path) {
-  return released(nullptr, [folder = text_of(path)] {
+std::string read_run_json(const std::string& folder) {
+  return released(nullptr, [&] {
     const RunRecord run = read_run(folder);
     return json_text({{"config", recorded_settings(folder)},
                       {"metrics", run.metrics},
@@ -163,48 +186,19 @@ nb::object to_numpy(std::vector<T> values, const std::vector<size_t>& shape) {
   return nb::cast(nb::ndarray<nb::numpy, T>(owned->data(), shape.size(), shape.data(), owner));
 }
 
-std::vector<std::string> class_names(Session& session, const nb::bytes& path) {
-  return released(&session,
-                  [file = text_of(path)] { return names_of_classes(open_generator(open_device("cpu"), file).spec()); });
-}
-
-std::string provenance(const nb::bytes& path) {
-  return released(nullptr, [file = text_of(path)] {
+std::string provenance(const std::string& file) {
+  return released(nullptr, [&] {
     const std::optional<Provenance> found = Provenance::parse(stored_provenance(file), file);
     return json_text(found ? found->to_json() : nlohmann::json());
   });
 }
 
-nb::tuple sample(Session& session, const nb::bytes& path, int64_t count, const std::vector<std::string>& choices,
-                 uint64_t seed, const std::string& device) {
-  std::vector<int32_t> labels;
-  std::vector<uint8_t> pixels;
-  std::vector<float> floats;
-  std::vector<int64_t> shape;
-  const std::vector<std::string> names = released(&session, [&, file = text_of(path)] {
-    check_sample_count(count);
-    if (choices.size() != 1 && std::ssize(choices) != count)
-      fail(ErrorCode::kUsage, "expected one label, or one for each of the {} samples, got {}", count, choices.size());
-    Generator generator = open_generator(open_device(device), file);
-    const GeneratorSpec& spec = generator.spec();
-    for (const std::string& choice : choices)
-      std::ranges::copy(labels_of(choice, count / std::ssize(choices), seed, spec), std::back_inserter(labels));
-    shape = {spec.sample.channels, spec.sample.height, spec.sample.width};
-    if (!generates_floats(spec)) {
-      pixels = channels_first(generator.images(labels, seed, RandomStream::kSampling, 0), spec.sample);
-    } else if (const Dataset samples = generate_floats(generator, labels, seed); samples.height() > 1) {
-      const Dataset unscaled = rescale(samples, {});
-      floats.assign(unscaled.floats(), unscaled.floats() + count * unscaled.values_per_item());
-    } else {  // Tables and signals keep the shape of their array.
-      floats = denormalize(samples);
-      shape = spec.units.empty() ? std::vector{samples.channels()} : spec.units.shape;
-    }
-    return names_of_classes(spec);
-  });
-  shape.insert(shape.begin(), count);
-  const std::vector<size_t> sizes(shape.begin(), shape.end());
-  return nb::make_tuple(floats.empty() ? to_numpy(std::move(pixels), sizes) : to_numpy(std::move(floats), sizes),
-                        to_numpy(std::move(labels), {sizes[0]}), names);
+nb::tuple sample_arrays(const Frontend& frontend, const SampleArguments& arguments) {
+  Samples samples = released(&frontend, [&] { return sample(arguments, frontend); });
+  const std::vector<size_t> shape(samples.shape.begin(), samples.shape.end());
+  return nb::make_tuple(
+      samples.floats.empty() ? to_numpy(std::move(samples.pixels), shape) : to_numpy(std::move(samples.floats), shape),
+      to_numpy(std::move(samples.labels), {shape[0]}), samples.class_names);
 }
 
 void raise_error(const std::exception_ptr& exception, void*) {
@@ -217,37 +211,125 @@ void raise_error(const std::exception_ptr& exception, void*) {
 }
 
 }  // namespace
-}  // namespace agon::cli
+}  // namespace agon::app
 
 NB_MODULE(_core, module) {
-  using namespace agon::cli;
+  using namespace agon;
+  using namespace agon::app;
   agon::set_communicator(agon::local_communicator());  // RANK and SLURM's variables describe Python's processes.
-  spdlog::set_default_logger(std::make_shared<spdlog::logger>("agon", std::make_shared<SessionSink>()));
+  spdlog::set_default_logger(std::make_shared<spdlog::logger>("agon", std::make_shared<CallerSink>()));
   nb::register_exception_translator(raise_error);
-  nb::set_leak_warnings(false);  // A traceback may hold a session until the interpreter exits.
+  nb::set_leak_warnings(false);  // A traceback may hold a front end until the interpreter exits.
 
   module.attr("VERSION") = AGON_VERSION;
-  module.attr("SESSION_DATA") = kSessionData;
-  module.def("flags", flags_of);
+  module.attr("IN_MEMORY") = kInMemory;
+  module.def("read_keys", [] {
+    std::vector<std::string> all;
+    for (const Settings::Option& option : read_keys()) all.push_back(option.key);
+    return all;
+  });
+  module.def("load_plugin", [](const std::string& file) { released(nullptr, [&] { load_algorithm_plugin(file); }); });
   module.def("keys", keys);
   module.def("has_preset", [](const std::string& name) { return agon::has_preset(name); });
   module.def("provenance", provenance);
   module.def("read_run", read_run_json);
   module.def("stop_with_parent", [] { prctl(PR_SET_PDEATHSIG, SIGTERM); });
-  nb::class_<Session>(module, "Session")
+
+  nb::class_<Frontend>(module, "Frontend")
       .def("__init__",
-           [](Session* self, std::function<void(const std::string&)> write, int columns) {
-             new (self) Session{[write](const std::string& text) { write(agon::utf8_text(text)); }, columns};
+           [](Frontend* self, std::function<void(const std::string&)> write, int columns) {
+             new (self)
+                 Frontend{write, [columns] { return columns; },
+                          [](const std::string& folder) {
+                            return fmt::format("resume with the same call and out={}, resume=True", json_text(folder));
+                          }};
            })
       .def("set_data", set_data)
       .def("set_sites", set_sites)
       .def("set_observer",
-           [](Session& self, std::function<void()> notify) {
+           [](Frontend& self, std::function<void()> notify) {
              self.observer = std::make_shared<MetricsObserver>(notify);
            })
-      .def("stop", [](Session& self) { self.stop = true; })
-      .def("cancel", [](Session& self) { self.cancel = true; })
-      .def("run", run)
-      .def("class_names", class_names)
-      .def("sample", sample);
+      .def("stop", [](Frontend& self) { self.stop = true; })
+      .def("cancel", [](Frontend& self) { self.cancel = true; });
+  nb::class_<SettingsArguments>(module, "SettingsArguments")
+      .def(nb::init<>())
+      .def_rw("source", &SettingsArguments::source)
+      .def("assign", [](SettingsArguments& self, const std::string& text) { self.assignments.push_back(text); })
+      .def("read_with", read_with<SettingsArguments>)
+      .def_rw("data", &SettingsArguments::data)
+      .def_rw("device", &SettingsArguments::device)
+      .def_rw("seed", &SettingsArguments::seed)
+      .def_rw("iterations", &SettingsArguments::iterations)
+      .def_rw("minutes", &SettingsArguments::minutes)
+      .def_rw("workers", &SettingsArguments::workers);
+  nb::class_<TrainArguments, SettingsArguments>(module, "TrainArguments")
+      .def(nb::init<>())
+      .def_rw("out", &TrainArguments::out)
+      .def_rw("resume", &TrainArguments::resume)
+      .def_rw("quiet", &TrainArguments::quiet);
+  nb::class_<SampleArguments>(module, "SampleArguments")
+      .def(nb::init<>())
+      .def_rw("source", &SampleArguments::source)
+      .def_rw("count", &SampleArguments::count)
+      .def_rw("labels", &SampleArguments::labels)
+      .def_rw("seed", &SampleArguments::seed)
+      .def_rw("device", &SampleArguments::device);
+  nb::class_<EvalArguments>(module, "EvalArguments")
+      .def(nb::init<>())
+      .def_rw("source", &EvalArguments::source)
+      .def_rw("data", &EvalArguments::data)
+      .def("read_with", read_with<EvalArguments>)
+      .def_rw("extractor", &EvalArguments::extractor)
+      .def_rw("samples", &EvalArguments::samples)
+      .def_rw("mean", &EvalArguments::mean)
+      .def_rw("seed", &EvalArguments::seed)
+      .def_rw("device", &EvalArguments::device);
+  nb::class_<AuditArguments>(module, "AuditArguments")
+      .def(nb::init<>())
+      .def_rw("source", &AuditArguments::source)
+      .def_rw("data", &AuditArguments::data)
+      .def_rw("unseen", &AuditArguments::unseen)
+      .def("read_with", read_with<AuditArguments>)
+      .def_rw("out", &AuditArguments::out)
+      .def_rw("no_images", &AuditArguments::no_images)
+      .def_rw("without_copies", &AuditArguments::without_copies)
+      .def_rw("fail_on", &AuditArguments::fail_on)
+      .def_rw("samples", &AuditArguments::samples)
+      .def_rw("steps", &AuditArguments::steps)
+      .def_rw("max_workers", &AuditArguments::max_workers)
+      .def_rw("seed", &AuditArguments::seed)
+      .def_rw("device", &AuditArguments::device)
+      .def_rw("threads", &AuditArguments::threads);
+
+  module.def("train", [](Frontend& frontend, const TrainArguments& arguments) {
+    return released(
+        &frontend, [&] { return train(arguments, frontend).folder; }, arguments.quiet);
+  });
+  module.def("plan", [](const Frontend& frontend, const SettingsArguments& arguments) {
+    return released(&frontend, [&] { return json_text(plan_run(arguments, frontend).plan); });
+  });
+  module.def("sample", sample_arrays);
+  module.def("evaluate", [](const Frontend& frontend, const EvalArguments& arguments) {
+    return released(&frontend, [&] { return json_text(evaluate(arguments, frontend).complete_json()); });
+  });
+  module.def("audit", [](const Frontend& frontend, const AuditArguments& arguments) {
+    return released(&frontend, [&] {
+      const AuditResult result = audit(arguments, frontend);
+      cli::write_audit_page(arguments, result);
+      check_verdict(arguments, result);
+      return json_text(result.to_json());
+    });
+  });
+  module.def("export_onnx", [](const Frontend& frontend, const std::string& source, const std::string& out) {
+    released(&frontend, [&] { export_onnx(source, out, frontend); });
+  });
+  module.def("class_names", [](const Frontend& frontend, const std::string& source) {
+    return released(&frontend,
+                    [&] { return names_of_classes(open_generator(open_device("cpu"), source, frontend).spec()); });
+  });
+  module.def("report_page", [](const Frontend& frontend, const std::string& folder) {
+    cli::ShapeCache shapes;
+    return released(&frontend, [&] { return cli::report_page(cli::read_runs({folder}, shapes, frontend)); });
+  });
 }

@@ -10,7 +10,7 @@
 #include "algorithms/train/trainer.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/common/sources.h"
+#include "tools/agon/commands/options.h"
 
 namespace agon::cli {
 namespace {

@@ -11,14 +11,14 @@
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/common/format.h"
-#include "tools/agon/common/options.h"
-#include "tools/agon/common/sources.h"
+#include "tools/agon/commands/options.h"
 #include "tools/agon/report/costs.h"
 #include "tools/agon/report/record.h"
 #include "tools/agon/report/report_page.h"
 #include "tools/agon/report/scores.h"
 #include "tools/agon/sweep/sweep.h"
+#include "tools/app/format.h"
+#include "tools/app/sources.h"
 
 namespace agon::cli {
 namespace {
@@ -267,7 +267,7 @@ void add_compare(CLI::App& program) {
           "--out", arguments->out,
           "Also write NAME.html, NAME.csv and NAME.tex, with means, standard deviations and paired t-tests over seeds. "
           "These use each run's mean score over the last 20% of its iterations")
-      ->check(check_writable)
+      ->check(writable)
       ->type_name("NAME");
   command->footer(
       "Examples:\n"

@@ -8,8 +8,8 @@
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/common/options.h"
-#include "tools/agon/common/sources.h"
+#include "tools/agon/commands/options.h"
+#include "tools/app/sources.h"
 
 namespace agon::cli {
 namespace {
@@ -97,10 +97,7 @@ void add_preview(CLI::App& data) {
   CLI::App* command = data.add_subcommand("preview", "Write a PNG with one row of images per class");
   command->add_option("DATA", arguments->source, "Dataset file or folder, or a built-in dataset: strokes, ring, grid")
       ->required();
-  command->add_option("OUT,--out", arguments->out, "Output PNG file")
-      ->type_name("FILE")
-      ->check(check_writable)
-      ->required();
+  command->add_option("OUT,--out", arguments->out, "Output PNG file")->type_name("FILE")->check(writable)->required();
   command->add_option("--split", arguments->split, "Split to show: train (default) or test")->type_name("SPLIT");
   add_integer_option(*command, "--per-class", arguments->per_class, 1, "Number of images per class (default: 16)")
       ->type_name("N");
@@ -121,7 +118,7 @@ void add_synth(CLI::App& data) {
   command->add_option("NAME", arguments->name, "Dataset: " + format_list(synthetic_names(), "or"))->required();
   command->add_option("DST,--out", arguments->destination, "Output file (.safetensors)")
       ->type_name("FILE")
-      ->check(check_writable)
+      ->check(writable)
       ->required();
   add_integer_option(*command, "--count", arguments->options.count, 1, "Number of training samples")->type_name("N");
   add_integer_option(*command, "--test-count", arguments->options.test_count, 1, "Number of test samples")

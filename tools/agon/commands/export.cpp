@@ -1,25 +1,17 @@
 // agon export: writes a trained generator as an ONNX model.
 #include <CLI/CLI.hpp>
-#include <filesystem>
 #include <memory>
 
-#include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/common/format.h"
-#include "tools/agon/common/options.h"
-#include "tools/agon/common/sources.h"
+#include "tools/agon/commands/options.h"
+#include "tools/app/sample.h"
 
 namespace agon::cli {
 namespace {
 
 void export_generator(const std::string& source, const std::string& out) {
-  if (std::filesystem::path(out).extension() != ".onnx")
-    fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .onnx", out);
-  check_not_overwriting(out, source);
-  const Generator generator = open_generator(open_device("cpu"), source);
-  generator.save_onnx(out);
-  if (const SampleUnits& units = generator.spec().units; !units.empty())
-    print_stdout(
+  if (const SampleUnits units = export_onnx(source, out, terminal()).units; !units.empty())
+    fmt::print(
         "The output `image` has its channels first and is scaled: in the data's units, a value is low + (image + 1) / "
         "2 "
         "* (high - low).\nThe shape of one sample in the data, and [low, high] of each channel: {}\n",
@@ -32,7 +24,7 @@ void add_export(CLI::App& program) {
   const auto source = std::make_shared<std::string>(), out = std::make_shared<std::string>();
   CLI::App* command = program.add_subcommand("export", "Export a trained generator as an ONNX model");
   command->add_option("RUN|CHECKPOINT", *source, "A run folder, a checkpoint in one, or a generator file")->required();
-  command->add_option("--out", *out, "Output file")->type_name("FILE.onnx")->check(check_writable)->required();
+  command->add_option("--out", *out, "Output file")->type_name("FILE.onnx")->required();
   add_plugin_option(*command);
   command->footer(
       "Inputs: `noise` [n, latent_dim], standard normal, and `label` [n] if the generator is conditional.\n"

@@ -8,10 +8,10 @@
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/common/format.h"
-#include "tools/agon/common/options.h"
-#include "tools/agon/common/progress.h"
-#include "tools/agon/common/sources.h"
+#include "tools/agon/commands/options.h"
+#include "tools/app/format.h"
+#include "tools/app/progress.h"
+#include "tools/app/sources.h"
 
 namespace agon::cli {
 
@@ -30,15 +30,14 @@ void add_extractor(CLI::App& program) {
       ->type_name("PATH|NAME")
       ->required();
   command->add_option("--out", arguments->out, "Output file (.safetensors)")
-      ->check(check_writable)
+      ->check(writable)
       ->type_name("FILE")
       ->required();
   add_integer_option(*command, "--epochs", arguments->epochs, 1,
                      "Number of epochs (default: enough for about 3,000 steps)")
       ->type_name("N");
   add_seed_option(*command, arguments->seed, "Seed for initialization and shuffling (default: 1)");
-  command->add_option("--device", arguments->device, "Device: auto (default), cpu, cuda or cuda:K")
-      ->type_name("DEVICE");
+  add_device_option(*command, arguments->device);
   command->add_flag("--json", arguments->json, "Print accuracy and hash as JSON on one line");
   command->add_flag("--quiet", arguments->quiet, "Do not print progress");
   add_read_options(*command, arguments->reading);
@@ -53,7 +52,7 @@ void add_extractor(CLI::App& program) {
     if (arguments->quiet) hide_read_progress();
     const DataSource data = open_dataset(arguments->data, data_options(arguments->reading));
     AtomicFile file(arguments->out);  // Fail before training if the file cannot be created.
-    Progress progress;
+    Progress progress(terminal());
     const FeatureExtractor extractor =
         train_extractor(open_device(arguments->device), data, {.epochs = arguments->epochs, .seed = arguments->seed},
                         arguments->quiet ? ExtractorCallback() : progress.extractor_watch());

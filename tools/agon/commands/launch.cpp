@@ -27,8 +27,8 @@
 #include "kernels/error.h"
 #include "kernels/runtime/plugin.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/common/format.h"
-#include "tools/agon/common/stop_requests.h"
+#include "tools/agon/commands/stop_requests.h"
+#include "tools/agon/commands/terminal.h"
 
 namespace agon::cli {
 namespace {

@@ -1,20 +1,15 @@
 // agon plan: estimates the parameters, FLOPs, memory and traffic of a run in a dry run.
-#include "algorithms/plan/plan.h"
-
 #include <CLI/CLI.hpp>
 #include <memory>
 #include <nlohmann/json.hpp>
 #include <set>
 
-#include "algorithms/presets/auto_config.h"
-#include "algorithms/train/speed.h"
-#include "algorithms/train/trainer.h"
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/common/format.h"
-#include "tools/agon/common/sources.h"
-#include "tools/agon/common/training.h"
+#include "tools/agon/commands/options.h"
 #include "tools/agon/report/costs.h"
+#include "tools/app/format.h"
+#include "tools/app/train.h"
 
 namespace agon::cli {
 namespace {
@@ -106,31 +101,21 @@ void print_plan(const json& plan, const Settings& settings) {
 }  // namespace
 
 void add_plan(CLI::App& program) {
-  const auto arguments = std::make_shared<TrainArguments>();
+  const auto arguments = std::make_shared<SettingsArguments>();
   CLI::App* command =
       program.add_subcommand("plan", "Estimate the parameters, FLOPs, memory and traffic of a run (dry run)");
   add_settings_options(*command, *arguments);
   command->get_option("--data")->description("Dataset; mnist, cifar10 and celeba need not be on this machine");
-  command->add_flag("--json", arguments->json, "Print the plan as JSON on one line");
+  const auto as_json = add_json_flag(*command, "Print the plan as JSON on one line");
   command->footer(
       "Sizes are in MiB (1,048,576 bytes), which the MD-GAN paper calls MB.\n"
       "Examples:\n"
       "  agon plan --data my-images/ --minutes 10\n"
       "  agon plan md-gan-cifar10-cnn                      Tables III and IV of the MD-GAN paper\n"
       "  agon plan md-gan-mnist-mlp --set world.workers=50 --json");
-  command->callback([arguments] {
-    if (arguments->source.empty() && overrides_of(*arguments).empty())
-      fail(ErrorCode::kUsage, "agon plan expects --data PATH, a preset or a TOML file (agon presets lists them)");
-    const SettingsSource source = settings_source(arguments->source.empty() ? "auto" : arguments->source);
-    Settings settings = resolve_settings(source.text, source.origin, overrides_of(*arguments));
-    const DataShape shape = data_shape(settings);
-    settings = auto_config(convert_minutes(settings, shape), shape);
-    const nlohmann::json result = plan(settings, shape);
-    for (const std::string& warning : auto_config_warnings(settings, shape)) print_stderr("warning: {}\n", warning);
-    if (arguments->json)
-      print_stdout("{}\n", json_text(result));
-    else
-      print_plan(result, settings);
+  command->callback([arguments, as_json] {
+    const PlanResult result = plan_run(*arguments, terminal());
+    *as_json ? fmt::print("{}\n", json_text(result.plan)) : print_plan(result.plan, result.settings);
   });
 }
 

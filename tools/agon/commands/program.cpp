@@ -2,11 +2,9 @@
 
 #include <CLI/CLI.hpp>
 #include <algorithm>
-#include <filesystem>
-#include <new>
-#include <system_error>
 
 #include "engine/text.h"
+#include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
 
 namespace agon::cli {
@@ -130,6 +128,7 @@ void add_commands(CLI::App& program) {
   // Set last, because subcommands inherit the footer when they are added.
   program.footer(
       "First steps:\n"
+      "  agon train --data PATH                            train on your images, with automatic settings\n"
       "  agon presets                                      list the built-in configurations\n"
       "  agon train md-gan-ring-mlp                        train on built-in 2D data\n"
       "  agon train md-gan-mnist-mlp --data mnist/         train MD-GAN on MNIST with ten workers\n"
@@ -154,32 +153,6 @@ int run_command(const std::vector<std::string>& words) {
   } catch (const CLI::ParseError& error) {
     if (error.get_exit_code() == 0) return program.exit(error);  // --help, --version
     fail(ErrorCode::kUsage, "{}", parse_error_message(program, error, arguments));
-  }
-}
-
-std::map<std::string, int> flags_of(const std::string& command) {
-  CLI::App program;
-  add_commands(program);
-  std::map<std::string, int> flags;
-  for (const CLI::Option* option : program.get_subcommand(command)->get_options())
-    for (const std::string& name : option->get_lnames()) flags[name] = option->get_items_expected_max();
-  return flags;
-}
-
-Error current_error() {
-  try {
-    throw;
-  } catch (const Error& error) {
-    return error;
-  } catch (const std::filesystem::filesystem_error& error) {  // Usually a missing permission.
-    return {ErrorCode::kData, fmt::format("cannot access {}: {}", error.path1().string(), error.code().message())};
-  } catch (const std::bad_alloc&) {
-    return {ErrorCode::kRun, "out of memory; `agon plan` estimates how much a run needs"};
-  } catch (const std::exception& error) {
-    const auto* system = dynamic_cast<const std::system_error*>(&error);
-    if (system && system->code() == std::errc::resource_unavailable_try_again)
-      return {ErrorCode::kRun, "cannot create more threads; check the limits `ulimit -u` and `ulimit -v`"};
-    return {ErrorCode::kRun, fmt::format("internal error, please report it: {}", error.what())};
   }
 }
 

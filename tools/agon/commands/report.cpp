@@ -6,62 +6,23 @@
 #include <csignal>
 #include <cstdio>
 #include <filesystem>
-#include <map>
 #include <memory>
-#include <set>
 #include <thread>
 
-#include "algorithms/plan/plan.h"
 #include "engine/io/files.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/common/format.h"
-#include "tools/agon/common/options.h"
-#include "tools/agon/common/sources.h"
+#include "tools/agon/commands/options.h"
 #include "tools/agon/report/record.h"
 #include "tools/agon/report/report_page.h"
 
 namespace agon::cli {
 namespace {
 
-/// Caches dataset shapes by path, because reading them is slow.
-using ShapeCache = std::map<std::string, DataShape>;
-
-ReportedRun load_reported_run(const std::string& path, ShapeCache& shapes) {
-  ReportedRun run{.record = read_record(path)};
-  run.label = run.record.name;
-  std::vector<std::string> completed_iterations;
-  if (run.record.summary)
-    completed_iterations.push_back(
-        fmt::format("run.iterations={}", std::max<int64_t>(1, run.record.summary->value("iterations", int64_t{1}))));
-  run.settings = recorded_settings(path);
-  try {
-    // world.crash_every = "auto" depends on run.iterations, so override that key only for an interrupted run.
-    const bool whole = !run.record.summary || !run.record.summary->value("interrupted", false);
-    const Settings settings = settings_of_run(path, whole ? std::vector<std::string>{} : completed_iterations);
-    const std::string data = data_cache_key(settings);
-    if (!shapes.contains(data)) shapes[data] = data_shape(settings);
-    run.plan = plan(settings, shapes[data]);
-  } catch (const Error& error) {
-    run.plan_note = error.what();
-  }
-  return run;
-}
-
 /// Returns true if a trainer holds the run's lock and has not written its final summary.
 bool is_running(const std::string& run) {
   if (!is_locked(run + "/.lock")) return false;
   return !std::filesystem::exists(run + "/summary.json") || read_summary(run).value("interrupted", true);
-}
-
-std::vector<ReportedRun> read_runs(const std::vector<std::string>& paths, ShapeCache& shapes) {
-  std::vector<ReportedRun> runs;
-  std::set<std::string> labels;
-  for (const std::string& path : paths) {
-    runs.push_back(load_reported_run(path, shapes));
-    if (!labels.insert(runs.back().label).second) labels.insert(runs.back().label = path);
-  }
-  return runs;
 }
 
 /// Writes the report. With `follow`, rewrites it until all runs have finished; the final page does not auto-reload.
@@ -74,8 +35,8 @@ void report(const std::vector<std::string>& paths, const std::string& out, bool 
   for (bool first = true;; first = false) {
     const bool again = follow && !stop_requested &&
                        std::any_of(paths.begin(), paths.end(), is_running);  // Check before reading the runs.
-    write_atomically(out, report_page(read_runs(paths, shapes), again ? kSeconds : 0));
-    if (first) print_stdout("wrote {}{}\n", out, again ? "; updating it until the runs finish (Ctrl-C to stop)" : "");
+    write_atomically(out, report_page(read_runs(paths, shapes, terminal()), again ? kSeconds : 0));
+    if (first) fmt::print("wrote {}{}\n", out, again ? "; updating it until the runs finish (Ctrl-C to stop)" : "");
     if (!again) return;
     std::fflush(stdout);
     for (int tenths = 0; tenths < 10 * kSeconds && !stop_requested; ++tenths)
@@ -96,7 +57,7 @@ void add_report(CLI::App& program) {
       program.add_subcommand("report", "Write an HTML report with the curves, samples and traffic of runs");
   command->add_option("RUN", arguments->runs, "Run folders; several runs share the same charts")->required();
   command->add_option("--out", arguments->out, "Output file, a self-contained HTML page")
-      ->check(check_writable)
+      ->check(writable)
       ->type_name("FILE.html")
       ->required();
   command->add_flag("--follow", arguments->follow,

@@ -19,11 +19,12 @@
 #include "kernels/error.h"
 #include "kernels/runtime/cache_folder.h"
 #include "tools/agon/commands/commands.h"
-#include "tools/agon/common/format.h"
-#include "tools/agon/common/sources.h"
-#include "tools/agon/common/training.h"
+#include "tools/agon/commands/options.h"
 #include "tools/agon/report/costs.h"
 #include "tools/agon/report/record.h"
+#include "tools/app/format.h"
+#include "tools/app/sources.h"
+#include "tools/app/train.h"
 
 namespace agon::cli {
 namespace {
@@ -164,7 +165,8 @@ bool train_all(const Sweep& sweep, std::vector<SweptRun>& runs, SharedData& data
       with_run_context(sweep, swept.run, [&] {
         fs::remove(failure_file(swept.folder));
         const bool resumes = folder_state(swept.folder) == FolderState::kUnfinished;
-        const Summary result = train_into(swept.folder, swept.settings, data.of(swept.settings), resumes, quiet);
+        const Summary result =
+            train_into(swept.folder, swept.settings, data.of(swept.settings), resumes, quiet, terminal());
         interrupted = result.interrupted;
         swept.summary = read_summary(swept.folder);
         if (!interrupted) fs::remove_all(checkpoint_folder(swept.folder));  // Save disk space.

@@ -6,10 +6,11 @@
 #include <sstream>
 
 #include "datasets/image/image.h"
+#include "engine/io/files.h"
 #include "engine/text.h"
-#include "tools/agon/common/format.h"
 #include "tools/agon/report/chart.h"
 #include "tools/agon/report/report_page.h"
+#include "tools/app/format.h"
 
 namespace agon::cli {
 namespace {
@@ -438,8 +439,6 @@ shadow models, uses the generator's weights or sees the messages during training
 any one image can contribute. See <code>docs/how-to/differential-privacy.md</code> in agon's documentation.</p>
 )html";
 
-}  // namespace
-
 std::string audit_page(const Audit& audit, const std::optional<Provenance>& provenance, const std::string& source,
                        const std::string& data) {
   const std::string top = fmt::format("{}<p>{} samples, compared with {}</p>\n", kAuditStyle,
@@ -469,6 +468,14 @@ std::string audit_page_without_images(Audit audit, const std::optional<Provenanc
   return html_page("Audit of synthetic images", top + advice_section(audit, provenance) + findings_section(audit) +
                                                     utility_section(audit) + memorization_section(audit) +
                                                     membership_section(audit) + kAuditLimits);
+}
+
+}  // namespace
+
+void write_audit_page(const app::AuditArguments& arguments, const app::AuditResult& result) {
+  write_atomically(result.page, arguments.no_images
+                                    ? audit_page_without_images(result.audit, result.provenance)
+                                    : audit_page(result.audit, result.provenance, arguments.source, result.data));
 }
 
 std::string audit_summary(const Audit& audit, const std::optional<Provenance>& provenance) {

@@ -7,7 +7,7 @@
 #include <set>
 
 #include "engine/text.h"
-#include "tools/agon/common/format.h"
+#include "tools/app/format.h"
 
 namespace agon::cli {
 namespace {

@@ -8,7 +8,7 @@
 #include "algorithms/core/choices.h"
 #include "algorithms/train/speed.h"
 #include "algorithms/train/trainer.h"
-#include "tools/agon/common/format.h"
+#include "tools/app/format.h"
 
 namespace agon::cli {
 

@@ -12,8 +12,8 @@
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
-#include "tools/agon/common/format.h"
 #include "tools/agon/report/scores.h"
+#include "tools/app/format.h"
 
 namespace agon::cli {
 namespace {

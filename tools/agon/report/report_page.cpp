@@ -7,12 +7,13 @@
 
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
-#include "tools/agon/common/format.h"
 #include "tools/agon/report/chart.h"
 #include "tools/agon/report/costs.h"
 #include "tools/agon/report/dashboard.h"
 #include "tools/agon/report/record.h"
 #include "tools/agon/report/scores.h"
+#include "tools/app/format.h"
+#include "tools/app/sources.h"
 
 namespace agon::cli {
 namespace {
@@ -323,7 +324,39 @@ std::string section(const std::string& title, const std::string& body) {
 
 std::string charts(const std::string& body) { return body.empty() ? "" : "<div class=charts>\n" + body + "</div>\n"; }
 
+ReportedRun load_reported_run(const std::string& path, ShapeCache& shapes, const app::Frontend& frontend) {
+  ReportedRun run{.record = read_record(path)};
+  run.label = run.record.name;
+  std::vector<std::string> completed_iterations;
+  if (run.record.summary)
+    completed_iterations.push_back(
+        fmt::format("run.iterations={}", std::max<int64_t>(1, run.record.summary->value("iterations", int64_t{1}))));
+  run.settings = app::recorded_settings(path);
+  try {
+    // world.crash_every = "auto" depends on run.iterations, so override that key only for an interrupted run.
+    const bool whole = !run.record.summary || !run.record.summary->value("interrupted", false);
+    const Settings settings = app::settings_of_run(path, whole ? std::vector<std::string>{} : completed_iterations);
+    const std::string data = app::data_cache_key(settings);
+    if (!shapes.contains(data)) shapes[data] = app::data_shape(settings, frontend);
+    run.plan = plan(settings, shapes[data]);
+  } catch (const Error& error) {
+    run.plan_note = error.what();
+  }
+  return run;
+}
+
 }  // namespace
+
+std::vector<ReportedRun> read_runs(const std::vector<std::string>& paths, ShapeCache& shapes,
+                                   const app::Frontend& frontend) {
+  std::vector<ReportedRun> runs;
+  std::set<std::string> labels;
+  for (const std::string& path : paths) {
+    runs.push_back(load_reported_run(path, shapes, frontend));
+    if (!labels.insert(runs.back().label).second) labels.insert(runs.back().label = path);
+  }
+  return runs;
+}
 
 std::vector<std::pair<std::string, std::vector<std::string>>> differing_settings(const std::vector<json>& settings) {
   std::map<std::string, std::vector<std::string>> rows;

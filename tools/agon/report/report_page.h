@@ -1,12 +1,15 @@
 // Builds the HTML page of `agon report`.
 #pragma once
 
+#include <map>
 #include <string>
 #include <vector>
 
 #include <nlohmann/json.hpp>
 
+#include "algorithms/plan/plan.h"
 #include "algorithms/train/run_folder.h"
+#include "tools/app/frontend.h"
 
 namespace agon::cli {
 
@@ -18,6 +21,13 @@ struct ReportedRun {
   nlohmann::json plan;      ///< Result of plan() for the completed iterations; null if planning failed.
   std::string plan_note;    ///< Error message if planning failed.
 };
+
+/// Caches dataset shapes by path, because reading them is slow.
+using ShapeCache = std::map<std::string, DataShape>;
+
+/// Reads the run folders at `paths`, and plans their runs. Throws Error(kData) if one is not a run folder.
+std::vector<ReportedRun> read_runs(const std::vector<std::string>& paths, ShapeCache& shapes,
+                                   const app::Frontend& frontend);
 
 /// Returns the keys whose values differ between runs, each with its TOML value in every run ("–" if a run lacks it).
 std::vector<std::pair<std::string, std::vector<std::string>>> differing_settings(

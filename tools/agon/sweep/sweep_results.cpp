@@ -10,12 +10,12 @@
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "kernels/error.h"
-#include "tools/agon/common/format.h"
 #include "tools/agon/report/chart.h"
 #include "tools/agon/report/costs.h"
 #include "tools/agon/report/report_page.h"
 #include "tools/agon/report/scores.h"
 #include "tools/agon/sweep/sweep.h"
+#include "tools/app/format.h"
 
 namespace agon::cli {
 namespace {

@@ -1,10 +1,10 @@
-"""Turns keyword arguments into those of the command line."""
+"""Turns keyword arguments into the structs of tools/app, or into the flags of a child process."""
 from __future__ import annotations
 
 import difflib
 import json
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 from . import _core
@@ -12,30 +12,78 @@ from ._data import is_path
 from ._errors import UsageError
 
 _SEPARATORS = {"size": "x", "window": ":", "classes": ","}  # size=(48, 64) is --size 48x64
+_READ_KEYS = {key.split(".")[1]: key for key in _core.read_keys()}
 
 
-def to_arguments(command: str, keywords: Mapping[str, Any]) -> list[str]:
-    """Return the flags of `command` for `keywords`. Those that are no flag become --set; None means the default."""
-    flags = {flag.replace("-", "_"): count for flag, count in _core.flags(command).items() if flag not in ("help", "json")}
-    has_keys = flags.pop("set", None) is not None
+def encode(word: Any) -> bytes:
+    """Return a path or a string as the bytes that the engine expects."""
+    encoded = os.fsencode(word)
+    if b"\0" in encoded:
+        raise UsageError(f"expected an argument without null characters, got {word!r}")
+    return encoded
+
+
+def fields_of(struct: Any) -> list[str]:
+    """Return the keywords that `struct` accepts, other than configuration keys."""
+    own = [name for name in dir(struct) if name[0] != "_" and name not in ("source", "assign", "read_with")]
+    return [*own, "plugin", *_READ_KEYS]
+
+
+def fill(struct: Any, *keywords: Mapping[str, Any]) -> Any:
+    """Set the fields of `struct` and return it. Other keywords are configuration keys; None means the default."""
+    fields = fields_of(struct)
+    has_keys = isinstance(struct, _core.SettingsArguments)
+    for name, value in (item for mapping in keywords for item in mapping.items() if item[1] is not None):
+        if has_keys and (name not in fields or isinstance(value, Mapping)):
+            for key, item in _assignments(name, value, fields):
+                struct.assign(encode(f"{key}={_to_toml(item)}"))
+        elif name not in fields:
+            raise UsageError(f"unknown option {name!r}; expected one of {', '.join(sorted(fields))}")
+        elif name in _READ_KEYS:
+            struct.read_with(encode(f"{_READ_KEYS[name]}={_to_text(name, value)}"))
+        elif name == "plugin":
+            for file in value if isinstance(value, (list, tuple)) else [value]:
+                _core.load_plugin(encode(file))
+        else:
+            _set_field(struct, name, value)
+    return struct
+
+
+def to_flags(keywords: Mapping[str, Any], flags: Collection[str] | None = None) -> list[str]:
+    """Return `keywords` as a command line. If `flags` is given, all other keywords are configuration keys."""
     words = []
     for name, value in keywords.items():
         flag = "--" + name.replace("_", "-")
         if value is None:
             continue
-        if has_keys and (name not in flags or isinstance(value, Mapping)):
-            for key, item in _assignments(name, value, list(flags)):
-                words += ["--set", f"{key}={_to_toml(item)}"]
-        elif name not in flags:
-            raise UsageError(f"unknown option {name!r}; expected one of {', '.join(sorted(flags))}")
-        elif flags[name] == 0:
-            if value not in (True, False):
-                raise UsageError(f"{name} is {value!r}, expected True or False")
+        if flags is not None and (name not in flags or isinstance(value, Mapping)):
+            words += [f"--set={key}={_to_toml(item)}" for key, item in _assignments(name, value, list(flags))]
+        elif _is_bool(value):
             words += [flag] if value else []
         else:
-            for item in value if flags[name] > 1 and isinstance(value, (list, tuple)) else [value]:
+            for item in value if isinstance(value, (list, tuple)) and name not in _SEPARATORS else [value]:
                 words += [flag, _to_text(name, item)]
     return words
+
+
+def _set_field(struct: Any, name: str, value: Any) -> None:
+    default = getattr(struct, name)
+    if isinstance(default, str):
+        if not (text := _to_text(name, value)):
+            raise UsageError(f"{name} is empty, expected a value")
+        return setattr(struct, name, encode(text))
+    kind = bool if isinstance(default, bool) else float if name == "minutes" else int
+    try:
+        if kind is float or kind(value) == value or kind is int and isinstance(value, str):
+            return setattr(struct, name, kind(value))
+    except (OverflowError, TypeError, ValueError):
+        pass
+    expected = {bool: "True or False", float: "a number", int: "an integer from 0 to 2**63 - 1"}[kind]
+    raise UsageError(f"{name} is {value!r}, expected {expected}")
+
+
+def _is_bool(value: Any) -> bool:
+    return type(value).__name__ in ("bool", "bool_")  # Also NumPy's.
 
 
 def _assignments(name: str, value: Any, flags: list[str]) -> Iterator[tuple[str, Any]]:
@@ -63,7 +111,7 @@ def _unknown(name: str, known: list[str]) -> UsageError:
 def _to_text(name: str, value: Any) -> str:
     if name in _SEPARATORS and isinstance(value, (list, tuple)):
         return _SEPARATORS[name].join(map(str, value))
-    return os.fsdecode(value) if is_path(value) else str(value)
+    return os.fsdecode(value) if is_path(value) else str(value).lower() if _is_bool(value) else str(value)
 
 
 def _to_toml(value: Any) -> str:

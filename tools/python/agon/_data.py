@@ -16,18 +16,18 @@ Arrays = dict[str, np.ndarray]  # images, and optionally labels, class_names, an
 
 @dataclasses.dataclass
 class Data:
-    """Holds the data of a command: the arguments that name them, and those that are in memory."""
+    """Holds the data of a call: the keywords that name them, and those that are in memory."""
 
-    arguments: list[str] = dataclasses.field(default_factory=list)
+    keywords: dict[str, Any] = dataclasses.field(default_factory=dict)
     arrays: Arrays = dataclasses.field(default_factory=dict)
     sites: dict[str, Arrays] = dataclasses.field(default_factory=dict)
 
-    def attach(self, session: _core.Session) -> None:
-        """Give the session references to the arrays."""
+    def attach(self, frontend: _core.Frontend) -> None:
+        """Give the front end references to the arrays."""
         if self.arrays:
-            session.set_data(_as_bytes(self.arrays))
+            frontend.set_data(_as_bytes(self.arrays))
         if self.sites:
-            session.set_sites({name: _as_bytes(arrays) for name, arrays in self.sites.items()})
+            frontend.set_sites({name: _as_bytes(arrays) for name, arrays in self.sites.items()})
 
 
 def is_path(value: Any) -> bool:
@@ -43,13 +43,12 @@ def to_data(images: Any, labels: Any = None, eval_data: Any = None) -> Data:
         if data.sites:
             raise UsageError("expected one dataset as eval_data, got sites")
         data.sites = {name: _arrays_of(*site) for name, site in sites.items()}
-        data.arguments += ["--set", f"data.sites={_core.SESSION_DATA}"]
+        data.keywords["data.sites"] = _core.IN_MEMORY
         return data
     if images is None or is_path(images):
         if eval_data is not None or not (labels is None or is_path(labels)):
             raise UsageError("arrays of labels and eval_data need images in memory; with a path, pass labels='FILE:COLUMN'")
-        return Data([word for flag, path in (("--data", images), ("--labels", labels)) if path is not None
-                     for word in (flag, os.fsdecode(path))])
+        return Data({name: path for name, path in (("data", images), ("labels", labels)) if path is not None})
     if isinstance(images, Mapping) and "train" in images:  # A DatasetDict of Hugging Face.
         if eval_data is None:
             eval_data = images.get("test", images.get("validation"))
@@ -58,7 +57,7 @@ def to_data(images: Any, labels: Any = None, eval_data: Any = None) -> Data:
     if eval_data is not None:
         test = _arrays_of(eval_data, labels if isinstance(labels, str) else None)
         arrays.update({"test_" + name: test[name] for name in test})
-    return Data(["--data", _core.SESSION_DATA], arrays)
+    return Data({"data": _core.IN_MEMORY}, arrays)
 
 
 def as_array(value: Any) -> np.ndarray:

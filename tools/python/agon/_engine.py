@@ -1,4 +1,4 @@
-"""Runs commands: in a thread of this process, or in a child process.
+"""Runs calls in a thread of this process, and servers and sites in a child process.
 
 The calling thread only waits. It therefore sees Ctrl-C at once, runs the callbacks with its own thread-local state, and
 keeps its OpenMP settings, which the engine changes in the threads that it uses.
@@ -16,9 +16,9 @@ from collections.abc import Callable
 from typing import IO, Any, TypeVar
 
 from . import _core
-from ._arguments import to_arguments
+from ._arguments import encode
 from ._data import Data
-from ._errors import BY_EXIT_CODE, RunError, UsageError
+from ._errors import BY_EXIT_CODE, RunError
 
 T = TypeVar("T")
 Monitor = Callable[[], bool]  # Looks at new metrics, and returns True to stop the run.
@@ -26,14 +26,6 @@ Monitor = Callable[[], bool]  # Looks at new metrics, and returns True to stop t
 PROGRAM = os.path.join(os.path.dirname(__file__), "bin", "agon")
 _POLL_SECONDS = 0.1
 _ERASE_LINE = "\r\x1b[K"
-
-
-def encode(word: Any) -> bytes:
-    """Return a path or an argument as the bytes that a program receives."""
-    encoded = os.fsencode(word)
-    if b"\0" in encoded:
-        raise UsageError(f"expected an argument without null characters, got {word!r}")
-    return encoded
 
 
 class _Console:
@@ -54,15 +46,9 @@ class _Console:
                 self.stream.flush()
 
 
-def call(command: str, *words: Any, data: Data | None = None, silent: bool = False, **keywords: Any) -> str:
-    """Run a command in this process, and return what it prints to stdout."""
-    arguments = [encode(word) for word in (command, *words, *to_arguments(command, keywords))]
-    return execute(lambda session: session.run(arguments), data, silent=silent)
-
-
-def execute(work: Callable[[_core.Session], T], data: Data | None = None, *, monitor: Monitor | None = None,
+def execute(work: Callable[..., T], *arguments: Any, data: Data, monitor: Monitor | None = None,
             is_training: bool = False, silent: bool = False) -> T:
-    """Return work(session), which runs in a new thread.
+    """Return work(frontend, *arguments), which runs in a new thread.
 
     Training waits for `monitor`, so that it stops at the iteration that the monitor has seen. If an exception such as
     KeyboardInterrupt arrives meanwhile, it is raised once the checkpoint is saved; a second one is raised at once.
@@ -82,7 +68,7 @@ def execute(work: Callable[[_core.Session], T], data: Data | None = None, *, mon
 
     def run() -> None:
         try:
-            result.append(work(session))
+            result.append(work(frontend, *arguments))
         except BaseException as error:
             failure.append(error)
         events.put("")
@@ -97,20 +83,19 @@ def execute(work: Callable[[_core.Session], T], data: Data | None = None, *, mon
                 console.write(event)
             elif monitor and not failing:
                 if monitor():
-                    session.stop()
+                    frontend.stop()
                 monitored.put(None)
 
-    session = _core.Session(events.put, console.columns)
-    if data:
-        data.attach(session)
+    frontend = _core.Frontend(events.put, console.columns)
+    data.attach(frontend)
     if monitor:
-        session.set_observer(on_new_metrics)
+        frontend.set_observer(on_new_metrics)
     thread = threading.Thread(target=run, name="agon", daemon=False)
     try:
         thread.start()
         wait()
     except BaseException as error:
-        session.stop()
+        frontend.stop()
         failing = True
         monitored.put(None)
         try:
@@ -119,7 +104,7 @@ def execute(work: Callable[[_core.Session], T], data: Data | None = None, *, mon
                     console.write("\nagon: stopping after this iteration and saving a checkpoint; interrupt again not to wait\n")
                 wait()
         finally:
-            session.cancel()
+            frontend.cancel()
         if is_training and failure:
             console.write(f"agon: {failure[0]}\n")
         raise

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Union
 import numpy as np
 
 from . import _core, _engine
+from ._arguments import encode, fill
 from ._data import Data, as_array, is_path, to_data
 from ._errors import UsageError
 
@@ -47,7 +48,7 @@ class Generator:
     @property
     def class_names(self) -> list[str]:
         """Return the name of each class; empty if the generator is unconditional."""
-        return _engine.execute(lambda session: session.class_names(_engine.encode(self.path)), self._data, silent=True)
+        return _engine.execute(_core.class_names, encode(self.path), data=self._data, silent=True)
 
     @property
     def provenance(self) -> dict[str, Any] | None:
@@ -56,7 +57,7 @@ class Generator:
         Its field `privacy` holds the `epsilon`, `delta` and `unit` that cover the generator and all its samples, or is
         None if nothing does. Arrays have no metadata, so store it beside the samples that you release.
         """
-        return json.loads(_core.provenance(_engine.encode(self.path)))
+        return json.loads(_core.provenance(encode(self.path)))
 
     def sample(self, n: int, labels: Any = None, *, seed: int = 1, device: str = "auto") -> tuple[np.ndarray, np.ndarray]:
         """Generate samples, like `agon sample`.
@@ -88,8 +89,10 @@ class Generator:
             raise UsageError(f"expected one label or an array [{n}], got an array {list(array.shape)}")
         if labels is not None and "" in choices:
             raise UsageError("expected a class as each label, got an empty string")
-        path = _engine.encode(self.path)
-        images, indices, names = _engine.execute(lambda session: session.sample(path, n, choices, seed, str(device)), self._data)
+        arguments = _core.SampleArguments()
+        arguments.source, arguments.device = encode(self.path), str(device)
+        arguments.count, arguments.labels, arguments.seed = n, choices, seed
+        images, indices, names = _engine.execute(_core.sample, arguments, data=self._data)
         numbers = [int(name) for name in names if name.isascii() and name.removeprefix("-").isdecimal() and len(name) < 19]
         if names and len(set(numbers)) == len(names):
             return images, np.array(numbers, np.int64)[indices]
@@ -107,12 +110,14 @@ class Generator:
             The scores, such as `fd`, `kid`, `precision` and `recall`.
         """
         if images is None and isinstance(self, Run) and (path := self.config["data"]["path"]):
-            data = Data(["--data", path], self._data.arrays)
+            data = Data({"data": path}, self._data.arrays)
         elif images is None:
             raise UsageError("there are no real data to compare with; pass them as evaluate(images, labels)")
         else:
             data = to_data(images, labels)
-        return json.loads(_engine.call("eval", self.path, *data.arguments, "--json", data=data, **options))
+        arguments = fill(_core.EvalArguments(), data.keywords, options)
+        arguments.source = encode(self.path)
+        return json.loads(_engine.execute(_core.evaluate, arguments, data=data))
 
     def audit(self, images: Any = None, labels: Any = None, *, eval_data: Any = None, **options: Any) -> dict[str, Any]:
         """Measure whether the samples are useful, and whether they copy or reveal training images, like `agon audit`.
@@ -135,8 +140,9 @@ class Generator:
         if images is None and eval_data is not None:
             raise UsageError("expected eval_data together with the training images, got only eval_data")
         data = self._data if images is None else to_data(images, labels, eval_data)
-        words = [] if images is None or data.sites else data.arguments
-        return json.loads(_engine.call("audit", self.path, *words, "--json", data=data, **options))
+        arguments = fill(_core.AuditArguments(), {} if images is None or data.sites else data.keywords, options)
+        arguments.source = encode(self.path)
+        return json.loads(_engine.execute(_core.audit, arguments, data=data))
 
     def export(self, out: PathLike) -> None:
         """Write the generator as an ONNX model, like `agon export`.
@@ -144,7 +150,7 @@ class Generator:
         The model maps `noise` [n, latent_dim] and, if it is conditional, `label` [n] (indices into `class_names`) to
         `image` [n, C, H, W] in [-1, 1], also if the training data had other units.
         """
-        _engine.call("export", self.path, data=self._data, out=out)
+        _engine.execute(_core.export_onnx, encode(self.path), encode(out), data=self._data)
 
     def to_torch(self) -> torch.nn.Module:
         """Return a PyTorch module with the inputs and outputs of `export()`, in evaluation mode.
@@ -165,7 +171,7 @@ class Run(Generator):
     """
 
     def _read(self, part: str) -> Any:
-        return json.loads(_core.read_run(_engine.encode(self.path)))[part]
+        return json.loads(_core.read_run(encode(self.path)))[part]
 
     @property
     def config(self) -> dict[str, dict[str, Any]]:
@@ -190,10 +196,7 @@ class Run(Generator):
         return generator
 
     def _repr_html_(self) -> str:
-        with tempfile.TemporaryDirectory() as folder:
-            page = pathlib.Path(folder, "report.html")
-            _engine.call("report", self.path, data=self._data, silent=True, out=page)
-            source = html.escape(page.read_text(encoding="utf-8"))
+        source = html.escape(_engine.execute(_core.report_page, encode(self.path), data=self._data, silent=True))
         return f'<iframe srcdoc="{source}" style="width: 100%; height: 800px; border: 0"></iframe>'
 
 

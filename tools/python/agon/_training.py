@@ -13,13 +13,14 @@ from typing import Any, Union
 import numpy as np
 
 from . import _core, _engine
-from ._arguments import to_arguments
+from ._arguments import encode, fields_of, fill, to_flags
 from ._data import Data, is_path, to_data
 from ._errors import DataError, UsageError
 from ._results import Metrics, PathLike, Run
 
 Config = Union[PathLike, Mapping[str, Any], None]
 Callback = Callable[[Metrics], object]
+_SERVER_FLAGS = "listen sites late allow max_workers rejoin_delay cert key ca crl insecure".split()
 
 
 def train(images: Any = None, labels: Any = None, *, workers: int | None = None, out: PathLike | None = None,
@@ -57,10 +58,11 @@ def train(images: Any = None, labels: Any = None, *, workers: int | None = None,
         DataError: If the data are missing or malformed.
         RunError: If training diverges, or its files cannot be written.
     """
-    words, data = _command_line("train", images, labels, eval_data, config, preset, {"workers": workers, **settings})
-    with _run_folder(out, "--resume" in words) as folder:
-        arguments = [_engine.encode(word) for word in (*words, "--out", folder)]
-        _engine.execute(lambda session: session.run(arguments), data, monitor=_monitor(folder, callback), is_training=True)
+    arguments = _core.TrainArguments()
+    data = _fill_settings(arguments, images, labels, eval_data, config, preset, {"workers": workers, **settings})
+    with _run_folder(out, arguments.resume) as folder:
+        arguments.out = encode(folder)
+        _engine.execute(_core.train, arguments, data=data, monitor=_monitor(folder, callback), is_training=True)
     run = Run(folder)
     run._data = data
     return run
@@ -73,8 +75,9 @@ def plan(images: Any = None, labels: Any = None, *, workers: int | None = None, 
     Returns:
         `iterations`, `parameters`, `flops`, `memory` and `traffic` (both in bytes), and in a private run `privacy`.
     """
-    words, data = _command_line("plan", images, labels, eval_data, config, preset, {"workers": workers, **settings})
-    return json.loads(_engine.call(*words, "--json", data=data))
+    arguments = _core.SettingsArguments()
+    data = _fill_settings(arguments, images, labels, eval_data, config, preset, {"workers": workers, **settings})
+    return json.loads(_engine.execute(_core.plan, arguments, data=data))
 
 
 def serve(listen: str, sites: int, *, out: PathLike | None = None, config: Config = None, preset: PathLike | None = None,
@@ -88,7 +91,9 @@ def serve(listen: str, sites: int, *, out: PathLike | None = None, config: Confi
         sites: Number of sites that take part, each with `join()` or `agon join`.
         **settings: Flags of `agon serve`, such as `cert`, `key`, `ca` and `allow=["a", "b"]`, and configuration keys.
     """
-    words, _ = _command_line("serve", None, None, None, config, preset, {"listen": listen, "sites": sites, **settings})
+    source, keys = _source_and_keys(config, preset)
+    flags = fields_of(_core.TrainArguments) + _SERVER_FLAGS
+    words = ["serve", *source, *to_flags(keys, flags), *to_flags({"listen": listen, "sites": sites, **settings}, flags)]
     with _run_folder(out, "--resume" in words) as folder, _as_file(to_data(eval_data)) as data:
         _engine.spawn([*words, *data, "--out", os.fspath(folder)], _monitor(folder, callback))
     return Run(folder)
@@ -112,27 +117,31 @@ def join(server: str, images: Any, labels: Any = None, *, max_epsilon: float | N
         `site`, `iterations`, `traffic`, `privacy`, and as `generator` the path of this site's copy, for `load()`. With
         `check=True`, the run's settings and costs instead.
     """
-    words = to_arguments("join", {"max_epsilon": max_epsilon, "trust_server": trust_server, **options})
+    words = to_flags({"max_epsilon": max_epsilon, "trust_server": trust_server, **options})
     with _as_file(to_data(images, labels)) as data:
         return json.loads(_engine.spawn(["join", server, *data, *words, "--json"]))
 
 
-def _command_line(command: str, images: Any, labels: Any, eval_data: Any, config: Config, preset: PathLike | None,
-                  settings: dict[str, Any]) -> tuple[list[str], Data]:
-    sources = [preset] if preset is not None else []
-    if is_path(images) and (os.fsdecode(images).endswith(".toml") or isinstance(images, str) and _core.has_preset(images)):
-        sources, images = [*sources, images], None
-    if config is None or isinstance(config, Mapping):
-        keys = to_arguments(command, config or {})
-    elif is_path(config):
-        sources, keys = [*sources, config], []
-    else:
+def _source_and_keys(config: Config, *presets: Any) -> tuple[list[str], Mapping[str, Any]]:
+    """Return the preset or settings file, if there is one, and the keys of `config`."""
+    if not (config is None or isinstance(config, Mapping) or is_path(config)):
         raise UsageError(f"expected a dict, a preset or a path as config, got {type(config).__name__}")
-    if len(sources) > 1:
+    sources = [os.fsdecode(source) for source in (*presets, config) if source is not None and not isinstance(source, Mapping)]
+    if len(sources) > 1 or "" in sources:
         raise UsageError(f"expected one preset or settings file, got {sources}")
-    flags = to_arguments(command, settings)  # Before the data, whose reading may take long.
-    data = to_data(images, labels, eval_data)
-    return [command, *map(os.fsdecode, sources), *keys, *flags, *data.arguments], data
+    return sources, config if isinstance(config, Mapping) else {}
+
+
+def _fill_settings(arguments: _core.SettingsArguments, images: Any, labels: Any, eval_data: Any, config: Config,
+                   preset: PathLike | None, settings: dict[str, Any]) -> Data:
+    """Set the fields of `arguments`, and return the data."""
+    is_preset = is_path(images) and (os.fsdecode(images).endswith(".toml") or isinstance(images, str) and _core.has_preset(images))
+    sources, keys = _source_and_keys(config, preset, images if is_preset else None)
+    arguments.source = encode("".join(sources))
+    fill(arguments, keys, settings)  # Before the data, whose reading may take long.
+    data = to_data(None if is_preset else images, labels, eval_data)
+    fill(arguments, data.keywords)
+    return data
 
 
 @contextlib.contextmanager
@@ -166,7 +175,7 @@ def _as_file(data: Data) -> Iterator[list[str]]:
     if data.sites:
         raise DataError("expected one dataset, got a list of sites; each site calls join() with its own")
     if not data.arrays:
-        yield data.arguments
+        yield to_flags(data.keywords)
         return
     with tempfile.TemporaryDirectory(prefix="agon-") as folder:
         path = os.path.join(folder, f"arrays-{os.urandom(4).hex()}.npz")  # Part of the default name of a local site.

@@ -1,0 +1,179 @@
+// agon sample, agon eval and agon audit.
+#include "engine/text.h"
+#include "tools/agon/commands/commands.h"
+#include "tools/agon/commands/options.h"
+#include "tools/agon/report/audit_page.h"
+#include "tools/agon/report/scores.h"
+#include "tools/app/audit.h"
+#include "tools/app/evaluate.h"
+#include "tools/app/format.h"
+#include "tools/app/sample.h"
+
+namespace agon::cli {
+namespace {
+
+void print_scores(const Scores& scores) {
+  if (scores.real_samples > 0)
+    fmt::print("{} samples against {} real ones ({} split); scores are comparable only at equal sample counts\n",
+               format_count(scores.samples), format_count(scores.real_samples), scores.split);
+  else if (scores.samples > 0)
+    fmt::print("{} samples\n", format_count(scores.samples));
+  if (!scores.extractor.empty())
+    fmt::print("feature extractor trained on {}, {}hash {}\n", scores.extractor,
+               scores.extractor_accuracy ? fmt::format("accuracy {:.2f}%, ", 100 * *scores.extractor_accuracy) : "",
+               scores.extractor_hash);
+  if (const std::string remark = scores.caveat(); !remark.empty()) fmt::print("{}\n", remark);
+  const nlohmann::json values = scores.to_json();
+  for (const ScoreKind& score : kScores) {
+    if (!values.contains(score.key)) continue;
+    const std::string value = std::string_view(score.key) == "modes"
+                                  ? fmt::format("{}/{}", *scores.modes, scores.modes_total.value_or(0))
+                                  : format_number(values[score.key].get<double>());
+    const auto error = scores.standard_error.find(score.key);
+    fmt::print("  {:<14}{:>10} {:<10}   {}, {}\n", score.key, value,
+               error == scores.standard_error.end() ? "" : "± " + format_number(error->second), score.title,
+               score.note);
+  }
+}
+
+void print_audit(const AuditResult& result, bool no_images) {
+  fmt::print("{}wrote {}{}\n", audit_summary(result.audit, result.provenance), result.page,
+             no_images ? "" : "; it shows real training images, so do not release it");
+  if (!result.filtered) return;
+  if (const auto& [path, kept, total] = *result.filtered; kept > 0)
+    fmt::print("wrote {} with the {} of {} samples that are not copies; audit it again\n", path, kept, total);
+  else
+    fmt::print("did not write {}: all samples are copies\n", path);
+}
+
+}  // namespace
+
+void add_sample(CLI::App& program) {
+  const auto arguments = std::make_shared<SampleArguments>();
+  const auto out = std::make_shared<std::string>();
+  CLI::App* command = program.add_subcommand("sample", "Generate samples with a trained generator");
+  command->add_option("RUN|CHECKPOINT", arguments->source, "A run folder, a checkpoint in one, or a generator file")
+      ->required();
+  command->add_option("--count", arguments->count, "Number of samples")->type_name("N")->required();
+  command
+      ->add_option("--labels", arguments->labels.front(),
+                   "Class labels: cycle through all classes (default), use one class by name (or by index, if no class "
+                   "is named by a number), or follow the "
+                   "class distribution of a dataset")
+      ->type_name("cycle|K|DATA");
+  command
+      ->add_option("--out", *out,
+                   "Output: an image grid (.png), a packed dataset (.safetensors), NumPy arrays (.npz with labels, "
+                   ".npy without), or a folder of PNG "
+                   "files (a path that ends in /)")
+      ->type_name("PATH")
+      ->required();
+  add_seed_option(*command, arguments->seed, "Seed of the latent vectors (default: 1)");
+  add_plugin_option(*command);
+  add_device_option(*command, arguments->device);
+  command->footer(
+      "Every output but the grid can be used with --data, agon eval and agon audit. A folder can be read by clean-fid "
+      "or "
+      "torch-fidelity.\n"
+      "If the generator was trained on a float array, .npy and .npz files hold float32 in its units and shape.\n"
+      "Examples:\n"
+      "  agon sample runs/md-gan-mnist-mlp-1 --count 100 --out digits.png\n"
+      "  agon sample runs/md-gan-mnist-mlp-1 --count 60000 --out fake.safetensors\n"
+      "  agon sample runs/md-gan-mnist-mlp-1 --count 50000 --out fake/ --labels mnist/");
+  command->callback([=] { sample_into(*out, *arguments, terminal()); });
+}
+
+void add_eval(CLI::App& program) {
+  const auto arguments = std::make_shared<EvalArguments>();
+  CLI::App* command = program.add_subcommand("eval", "Evaluate a generator or its samples against real data");
+  command
+      ->add_option("RUN|CHECKPOINT", arguments->source,
+                   "A run folder, a checkpoint in one, a generator file, a file of samples, or a folder of "
+                   "images (resized to match the real ones)")
+      ->required();
+  command->add_option("--data", arguments->data, "Real dataset to compare with")->type_name("PATH|NAME")->required();
+  command
+      ->add_option("--extractor", arguments->extractor,
+                   "Feature extractor from `agon extractor` or `agon data convert inception` (default: train one on "
+                   "the dataset and cache it)")
+      ->type_name("FILE");
+  add_integer_option(*command, "--samples", arguments->samples, "Number of samples (default: 500, as in the papers)")
+      ->type_name("N");
+  command->add_flag("--mean", arguments->mean,
+                    "Evaluate the average of all workers' generator weights (FedAvg); needs a checkpoint");
+  add_seed_option(*command, arguments->seed, "Seed of the latent vectors (default: 1)");
+  add_plugin_option(*command);
+  add_device_option(*command, arguments->device);
+  const auto as_json = add_json_flag(*command, "Print the scores as JSON on one line");
+  add_read_options(*command, arguments->reading);
+  command->footer(
+      "The real data are read with the run's data.size, data.window and so on, unless flags override them.\n"
+      "Examples:\n"
+      "  agon eval runs/md-gan-mnist-mlp-1 --data mnist/ --samples 10000\n"
+      "  agon eval theirs/ --data mnist/                 images generated by another program");
+  command->callback([=] {
+    const Scores scores = evaluate(*arguments, terminal());
+    *as_json ? fmt::print("{}\n", json_text(scores.complete_json())) : print_scores(scores);
+  });
+}
+
+void add_audit(CLI::App& program) {
+  const auto arguments = std::make_shared<AuditArguments>();
+  CLI::App* command = program.add_subcommand(
+      "audit", "Check whether samples are useful, and whether they copy or reveal training images");
+  command
+      ->add_option("RUN|SAMPLES", arguments->source,
+                   "A run folder, a checkpoint in one, a generator file, a file of samples, or a folder of "
+                   "images with one sub-folder per class")
+      ->required();
+  command->add_option("--data", arguments->data, "Real dataset that was trained on (default: that of the run)")
+      ->type_name("PATH|NAME");
+  command
+      ->add_option("--unseen", arguments->unseen,
+                   "Real images from the same source that were never trained on (default: the test split of --data)")
+      ->type_name("PATH");
+  command
+      ->add_option("--out", arguments->out,
+                   "Output file, a self-contained HTML page (default: RUN/audit.html, or audit.html without a run)")
+      ->type_name("FILE.html");
+  command->add_flag(
+      "--no-images", arguments->no_images,
+      "Leave all images, paths, and names of classes and sites out of the page, so that it can be shared");
+  command->add_option("--fail-on", arguments->fail_on, "Exit with code 5 if the verdict is this one or worse")
+      ->type_name("review|fail");
+  command
+      ->add_option("--without-copies", arguments->without_copies,
+                   "Write the samples that do not count as copies, as .safetensors, .npz, or a folder that ends in /")
+      ->type_name("PATH");
+  add_integer_option(*command, "--samples", arguments->samples,
+                     "Number of samples to generate and check (default: 20,000, of which 5,000 are checked for "
+                     "copies; fewer for a costly generator; 5,000 with --without-copies)")
+      ->type_name("N");
+  add_integer_option(*command, "--steps", arguments->steps,
+                     "Training steps of each classifier, with 100 images each (default: 600)")
+      ->type_name("N");
+  add_integer_option(*command, "--max-workers", arguments->max_workers,
+                     "Most workers to train a classifier for on their own data alone, and most discriminators to "
+                     "attack (default: 4)")
+      ->type_name("N");
+  add_seed_option(*command, arguments->seed, "Seed of the samples, the classifiers and the attacks (default: 1)");
+  add_plugin_option(*command);
+  add_device_option(*command, arguments->device);
+  add_integer_option(*command, "--threads", arguments->threads, "CPU threads (default: 0, all cores)")->type_name("N");
+  const auto as_json = add_json_flag(*command, "Print the result as JSON on one line");
+  add_read_options(*command, arguments->reading);
+  command->footer(
+      "The verdict is pass, review or fail. Without --fail-on, the exit code is 0 for all three. Without --no-images, "
+      "the page shows real training images: do not release it.\n"
+      "Examples:\n"
+      "  agon audit runs/md-gan-mnist-mlp-1\n"
+      "  agon audit fake.safetensors --data mnist/ --fail-on review --no-images --out audit.html");
+  command->callback([=] {
+    const AuditResult result = audit(*arguments, terminal());
+    write_audit_page(*arguments, result);
+    *as_json ? fmt::print("{}\n", json_text(result.to_json())) : print_audit(result, arguments->no_images);
+    check_verdict(*arguments, result);
+  });
+}
+
+}  // namespace agon::cli

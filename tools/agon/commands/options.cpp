@@ -1,0 +1,84 @@
+#include "tools/agon/commands/options.h"
+
+#include <map>
+
+#include "algorithms/core/plugins.h"
+#include "datasets/read_options.h"
+
+namespace agon::cli {
+namespace {
+
+/// Adds a flag that stands for the numeric `key`, and is parsed like its value.
+template <class Number>
+CLI::Option* add_key_option(CLI::App& command, const std::string& key, std::optional<Number>& number,
+                            const std::string& description) {
+  const auto parse = [key, &number](const std::string& text) {
+    Settings settings;
+    settings.declare({{key, std::is_integral_v<Number> ? "0" : "0.0", ""}});
+    settings.set(key + "=" + text, "command line");
+    if constexpr (std::is_integral_v<Number>)
+      number = settings.integer(key);
+    else
+      number = settings.number(key);
+  };
+  return command.add_option_function<std::string>("--" + key.substr(key.find('.') + 1), parse, description);
+}
+
+}  // namespace
+
+void add_plugin_option(CLI::App& command) {
+  const auto open = [](const std::vector<std::string>& files) {
+    for (const std::string& file : files) load_algorithm_plugin(file);
+  };
+  command
+      .add_option_function<std::vector<std::string>>("--plugin", open,
+                                                     "Load custom algorithms from a shared library (repeatable)")
+      ->allow_extra_args(false)
+      ->type_name("FILE.so");
+}
+
+void add_read_options(CLI::App& command, std::vector<std::string>& assignments) {
+  const std::map<std::string, std::string> value_names = {
+      {"--size", "N|HxW"},      {"--resize", "MODE"},        {"--channels", "1|3|4"},   {"--window", "LOW:HIGH"},
+      {"--slice-axis", "AXIS"}, {"--labels", "FILE:COLUMN"}, {"--classes", "NAME,..."}, {"--hold-out", "auto|yes|no"}};
+  for (const Settings::Option& option : read_keys()) {
+    std::string flag = "--" + option.key.substr(option.key.find('.') + 1);
+    std::ranges::replace(flag, '_', '-');
+    const std::string help = option.description.substr(0, option.description.size() - 1);  // Without the period.
+    const auto assign = [&assignments, key = option.key](const std::string& value) {
+      assignments.push_back(key + "=" + value);
+    };
+    CLI::Option* added = option.value == "false"
+                             ? command.add_flag_callback(
+                                   flag, [assign] { assign("true"); }, help)
+                             : command.add_option_function<std::string>(flag, assign, help)
+                                   ->type_name(value_names.contains(flag) ? value_names.at(flag) : "COLUMN");
+    added->group("Reading the data");
+  }
+}
+
+void add_settings_options(CLI::App& command, SettingsArguments& arguments) {
+  command.add_option("PRESET|FILE.toml", arguments.source,
+                     "Preset (see `agon presets`), settings file or run folder (default: auto)");
+  command.add_option("--set", arguments.assignments, "Override a key, e.g. --set algorithm.kappa=log (repeatable)")
+      ->allow_extra_args(false)
+      ->type_name("KEY=VALUE");
+  add_plugin_option(command);
+  command.add_option("--data", arguments.data, "Dataset file or folder, or a built-in dataset: strokes, ring, grid")
+      ->type_name("PATH|NAME");
+  add_key_option(command, "world.workers", arguments.workers,
+                 "Number of workers that the data are partitioned among (sets world.workers)")
+      ->type_name("N");
+  add_key_option(command, "run.minutes", arguments.minutes,
+                 "Training time on this machine, converted once to run.tflop")
+      ->type_name("M");
+  command.add_option("--device", arguments.device, "Device: auto, cpu, cuda or cuda:K (sets run.device)")
+      ->type_name("DEVICE");
+  add_key_option(command, "run.seed", arguments.seed, "Random seed (sets run.seed)")->type_name("S");
+  add_key_option(command, "run.iterations", arguments.iterations,
+                 "Total number of iterations; raise it with --resume to extend a run")
+      ->type_name("I");
+  add_read_options(command, arguments.reading);
+}
+
+}  // namespace agon::cli

@@ -1,0 +1,70 @@
+// Flags and validators that several commands share.
+#pragma once
+
+#include <CLI/CLI.hpp>
+#include <charconv>
+#include <memory>
+#include <string>
+
+#include "tools/agon/commands/terminal.h"
+#include "tools/app/errors.h"
+#include "tools/app/train.h"
+
+namespace agon::cli {
+
+/// Adds an option that stores an integer in `number`. Parsing throws Error(kUsage) for a value outside [min, max].
+template <class Number>
+CLI::Option* add_integer_option(CLI::App& command, const std::string& name, Number& number, int64_t min,
+                                const std::string& description, int64_t max = INT64_MAX) {
+  const auto parse = [&number, name, min, max](const std::string& text) {
+    int64_t value = 0;
+    const auto [end, error] = std::from_chars(text.data(), text.data() + text.size(), value);
+    if (end != text.data() + text.size() || error == std::errc::invalid_argument)
+      fail(ErrorCode::kUsage, "{} expects an integer, got {}", name, text);
+    if (error != std::errc()) fail(ErrorCode::kUsage, "{} is {}, expected {} to {}", name, text, min, max);
+    check_range(name, value, min, max);
+    number = static_cast<Number>(value);
+  };
+  return command.add_option_function<std::string>(name, parse, description);
+}
+
+/// Works like the above for an argument whose range the application checks.
+template <class Number>
+CLI::Option* add_integer_option(CLI::App& command, const std::string& name, Number& number,
+                                const std::string& description) {
+  return add_integer_option(command, name, number, INT64_MIN, description);
+}
+
+/// Calls check_writable() as a validator of CLI11, to which "" means success.
+inline std::string writable(const std::string& path) {
+  check_writable(path);
+  return "";
+}
+
+/// Adds --json, and returns where parsing stores it.
+inline std::shared_ptr<bool> add_json_flag(CLI::App& command, const std::string& description) {
+  const auto as_json = std::make_shared<bool>();
+  command.add_flag("--json", *as_json, description);
+  return as_json;
+}
+
+/// Adds --seed, which accepts the same values as run.seed.
+inline void add_seed_option(CLI::App& command, uint64_t& seed, const std::string& description) {
+  add_integer_option(command, "--seed", seed, 0, description)->type_name("S");
+}
+
+/// Adds --device.
+inline void add_device_option(CLI::App& command, std::string& device) {
+  command.add_option("--device", device, "Device: auto (default), cpu, cuda or cuda:K")->type_name("DEVICE");
+}
+
+/// Adds --plugin, which loads a shared library of algorithms.
+void add_plugin_option(CLI::App& command);
+
+/// Adds one flag for each of read_keys(), such as --size. Parsing appends key=value to `assignments`.
+void add_read_options(CLI::App& command, std::vector<std::string>& assignments);
+
+/// Adds the flags that determine a run's settings to `command`. `arguments` must outlive the parsing.
+void add_settings_options(CLI::App& command, SettingsArguments& arguments);
+
+}  // namespace agon::cli

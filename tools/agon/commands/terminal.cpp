@@ -1,0 +1,120 @@
+#include "tools/agon/commands/terminal.h"
+
+#include <spdlog/spdlog.h>
+#include <sys/ioctl.h>
+#include <unistd.h>
+
+#include <chrono>
+#include <csignal>
+#include <cstdlib>
+#include <mutex>
+#include <thread>
+
+#include "engine/comm/communicator.h"
+#include "engine/comm/environment.h"
+#include "kernels/error.h"
+#include "tools/agon/commands/stop_requests.h"
+
+namespace agon::cli {
+namespace {
+
+/// Time without progress after a stop request until the current iteration is abandoned.
+constexpr std::chrono::milliseconds kStopTimeout(3500);
+
+/// Returns the width of stderr, or 0 unless it is a terminal that can erase a line.
+int terminal_columns() {
+  const char* kind = std::getenv("TERM");
+  if (isatty(STDERR_FILENO) != 1 || !kind || std::string_view(kind) == "dumb") return 0;
+  winsize size{};
+  return ioctl(STDERR_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_col > 0 ? size.ws_col : 80;
+}
+
+/// Returns a flag that is true on rank 0. Cached, because a signal handler cannot call communicator().
+bool& is_logging_rank() {
+  static bool flag = true;
+  return flag;
+}
+
+StopRequests& requests() {
+  static StopRequests all;
+  return all;
+}
+
+extern "C" void on_signal(int) {
+  if (!requests().record_signal()) return;
+  if (terminal().stop.exchange(true)) _exit(static_cast<int>(ErrorCode::kRun));
+  if (!is_logging_rank()) return;
+  const char message[] =
+      "\nagon: stopping after this iteration and saving a checkpoint; press Ctrl-C again to quit now\n";
+  [[maybe_unused]] const ssize_t written = write(STDERR_FILENO, message, sizeof(message) - 1);
+}
+
+/// Watchdog thread: waits for a stop request, then aborts all ranks unless the run stops in time. No cleanup is needed,
+/// because a run can be killed at any moment and resumed from its last checkpoint.
+void enforce_stop_timeout(const std::string& resume_hint, const std::function<bool()>& print_result) {
+  using namespace std::chrono_literals;
+  while (!terminal().stop) std::this_thread::sleep_for(50ms);
+  // Other ranks wait longer, so that rank 0 aborts them if it also received the signal.
+  const auto timeout = is_logging_rank() ? kStopTimeout : kStopTimeout + 500ms;
+  int64_t before = terminal().progress;
+  for (auto waited = 0ms; waited < timeout; waited += 50ms) {
+    std::this_thread::sleep_for(50ms);
+    if (const int64_t now = terminal().progress; now < 0 || now != before) before = now, waited = 0ms;
+  }
+  int exit_code = static_cast<int>(ErrorCode::kRun);
+  std::string state = "there is no checkpoint yet";
+  try {
+    if (print_result()) {
+      exit_code = 0;
+      state = "the last checkpoint is intact";
+    }
+  } catch (const std::exception& error) {  // An exception must not leave this thread.
+    state = fmt::format("cannot print the last checkpoint's result: {}", error.what());
+  }
+  report_exit_code(exit_code);
+  print_stderr("agon: aborted, because the current iteration, evaluation or startup did not finish in time; {}; {}\n",
+               state, resume_hint);
+  communicator()->abort(exit_code);
+}
+
+}  // namespace
+
+Frontend& terminal() {
+  // Never destroyed, because the watchdog thread outlives main().
+  static auto* const frontend =
+      new Frontend{.write = [](const std::string& text) { print_stderr("{}", text); }, .columns = terminal_columns};
+  return *frontend;
+}
+
+void hide_read_progress() {
+  if (spdlog::should_log(spdlog::level::info)) spdlog::set_level(spdlog::level::warn);
+}
+
+void install_stop_handlers(const std::string& resume_hint, const std::function<bool()>& print_result) {
+  // Initialize the function-local statics before a signal handler can use them.
+  terminal();
+  requests();
+  is_logging_rank() = communicator()->rank() == 0;
+  static std::once_flag watchdog_started;  // A server that restarts its run calls this function again.
+  std::call_once(watchdog_started, [&] { std::thread(enforce_stop_timeout, resume_hint, print_result).detach(); });
+  std::signal(SIGPIPE, SIG_IGN);  // Keep training if the reader of stderr exits.
+  struct sigaction action {};
+  action.sa_handler = on_signal;
+  sigemptyset(&action.sa_mask);
+  action.sa_flags = SA_RESTART;
+  for (int signal : {SIGINT, SIGTERM, SIGHUP, SIGUSR1}) {  // mpirun forwards SIGUSR1.
+    struct sigaction now {};
+    sigaction(signal, nullptr, &now);
+    if (now.sa_handler != SIG_IGN) sigaction(signal, &action, nullptr);  // Respect nohup and background jobs.
+  }
+}
+
+void reset_stop_handlers() {
+  for (int signal : {SIGINT, SIGTERM, SIGHUP, SIGUSR1}) {
+    struct sigaction now {};
+    sigaction(signal, nullptr, &now);
+    if (now.sa_handler == on_signal) std::signal(signal, SIG_DFL);
+  }
+}
+
+}  // namespace agon::cli

@@ -1,0 +1,35 @@
+// The command line as a front end of tools/app: messages and progress on stderr, and a graceful stop on signals.
+#pragma once
+
+#include <cstdio>
+
+#include "tools/app/frontend.h"
+
+namespace agon::cli {
+
+using namespace app;
+
+/// Prints to stderr and ignores write errors, so that a closed terminal or a full disk does not stop a run.
+template <class... Values>
+void print_stderr(fmt::format_string<Values...> message, Values&&... values) {
+  std::fputs(fmt::format(message, std::forward<Values>(values)...).c_str(), stderr);
+}
+
+/// Returns the front end of this process.
+Frontend& terminal();
+
+/// Turns off the progress messages of reading data, for --quiet.
+void hide_read_progress();
+
+/// Makes SIGINT, SIGTERM, SIGHUP and SIGUSR1 stop training after the current iteration, with a checkpoint. A second
+/// signal exits immediately.
+///
+/// If the iteration does not finish within a few seconds, the process abandons it, calls `print_result` to report the
+/// last checkpoint's result, prints `resume_hint` and exits. `print_result` returns false if there is no checkpoint;
+/// the exit code is then 4 instead of 0.
+void install_stop_handlers(const std::string& resume_hint, const std::function<bool()>& print_result);
+
+/// Restores the default signal handlers, until the next call of install_stop_handlers().
+void reset_stop_handlers();
+
+}  // namespace agon::cli

@@ -1,0 +1,244 @@
+// agon train, agon serve and agon join.
+#include <cerrno>
+#include <cstring>
+#include <filesystem>
+
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "tools/agon/commands/commands.h"
+#include "tools/agon/commands/options.h"
+#include "tools/app/format.h"
+#include "tools/app/join.h"
+#include "tools/app/serve.h"
+
+namespace agon::cli {
+namespace {
+
+/// Adds the flags that `agon train` and `agon serve` share, and returns where parsing stores --json.
+std::shared_ptr<bool> add_training_options(CLI::App& command, TrainArguments& arguments) {
+  add_settings_options(command, arguments);
+  command.add_option("--out", arguments.out, "Run folder (default: runs/PRESET-SEED)")->type_name("DIR");
+  command.add_flag("--resume", arguments.resume, "Resume from the latest checkpoint in the run folder");
+  const auto as_json = add_json_flag(command, "Print the summary as JSON on the last line of stdout");
+  command.add_flag("--quiet", arguments.quiet, "Do not print progress");
+  return as_json;
+}
+
+void add_tls_options(CLI::App& command, Credentials& files) {
+  command.add_option("--cert", files.certificate, "TLS certificate of this machine (PEM)")->type_name("FILE");
+  command.add_option("--key", files.key, "Private key for --cert (PEM)")->type_name("FILE");
+  command
+      .add_option("--ca", files.authority, "Certificate of the CA that signed the server's and the sites' certificates")
+      ->type_name("FILE");
+  command
+      .add_option("--crl", files.revocations,
+                  "List of the certificates that the CA has revoked (PEM or DER); read again for each connection")
+      ->type_name("FILE");
+  command.add_flag("--insecure", files.insecure,
+                   "Connect between machines without encryption or authentication; use only on a trusted network");
+}
+
+/// Calls `run`, which is train() or serve(), with signals as requests to stop. With `as_json`, prints the summary.
+void run_training(const TrainArguments& arguments, bool as_json, const std::function<TrainResult()>& run) {
+  if (arguments.quiet) hide_read_progress();
+  const bool prints = as_json && communicator()->rank() == 0;
+  terminal().on_waiting = reset_stop_handlers;
+  terminal().on_stoppable = [prints](const std::string& folder) {
+    install_stop_handlers(terminal().resume_hint(folder), [prints, summary = folder + "/summary.json"] {
+      if (!std::filesystem::exists(summary)) return false;
+      if (prints) fmt::print("{}\n", json_text(nlohmann::json::parse(read_text(summary))));
+      if (std::fflush(stdout) != 0) fail(ErrorCode::kRun, "cannot write to stdout: {}", std::strerror(errno));
+      return true;
+    });
+  };
+  const TrainResult result = run();
+  if (prints) fmt::print("{}\n", json_text(result.summary.to_json()));
+}
+
+void print_terms(const SiteTerms& terms) {
+  const auto& [site, offer, settings, cost, limits, budget] = terms;
+  fmt::print("{}\n", printable(settings.to_toml(), /*keep_newlines=*/true));
+  if (!offer.manifest && offer.settings.number("run.minutes") > 0)
+    fmt::print("The run's length follows from the server's speed; this assumes that of this machine.\n");
+  if (!offer.manifest && offer.missing_sites > 0)
+    fmt::print("Not all sites have joined; this assumes that the other {} have data like this one's.\n",
+               offer.missing_sites);
+  fmt::print("settings   {}\nsends      {}\n", settings_hash(offer.settings), printable(site.to_json()));
+  fmt::print("memory     {} of {} (--max-memory)\n", format_bytes(cost.memory), format_bytes(limits.memory));
+  fmt::print("disk       {} of {} (--max-disk)\n", format_bytes(cost.disk), format_bytes(limits.disk));
+  fmt::print("threads    {} (--threads)\n", limits.threads);
+  fmt::print("traffic    {} out, {} in\n", format_bytes(cost.sent), format_bytes(cost.received));
+  if (cost.delta == 0)
+    fmt::print("privacy    none: epsilon is unbounded\n");
+  else if (!budget)
+    fmt::print("privacy    epsilon {:.3g} (replace-one {:.3g}) at delta {:g}, which this site does not enforce\n",
+               cost.epsilon, cost.epsilon_replace, cost.delta);
+  std::fflush(stdout);
+}
+
+void print_check(const JoinArguments& arguments, bool as_json) {
+  const CheckResult result = check_site(arguments, terminal(), as_json ? nullptr : print_terms);
+  if (as_json)
+    fmt::print("{}\n", json_text(result.to_json()));
+  else if (result.forecast)
+    fmt::print("privacy    {}\n", describe_forecast(*result.forecast, *result.terms.budget));
+  std::fflush(stdout);
+  if (!arguments.quiet)
+    print_stderr("agon: the server accepts this dataset; to join only with these settings, pass --consent {}\n",
+                 settings_hash(result.terms.offer.settings));
+}
+
+}  // namespace
+
+void add_train(CLI::App& program) {
+  const auto arguments = std::make_shared<TrainArguments>();
+  CLI::App* command =
+      program.add_subcommand("train", "Train a GAN on a dataset, with automatic settings, a preset or a file");
+  const auto as_json = add_training_options(*command, *arguments);
+  command->footer(
+      "Ctrl-C stops the run within seconds; --resume continues from its latest checkpoint.\n"
+      "Examples:\n"
+      "  agon train --data my-images/\n"
+      "  agon train --data my-images/ --minutes 10 --workers 3\n"
+      "  agon train md-gan-mnist-mlp --data mnist/ --seed 1\n"
+      "  agon train md-gan-mnist-mlp --data mnist/ --set algorithm.kappa=1 --set world.workers=25 --out runs/k1\n"
+      "  agon train mine.toml --data strokes --iterations 2000\n"
+      "  agon train --resume --out runs/md-gan-mnist-mlp-1 --iterations 100000");
+  command->callback([=] {
+    terminal().resume_hint = [](const std::string& folder) {
+      return "resume with: agon train --resume --out " + shell_quote(folder);
+    };
+    run_training(*arguments, *as_json, [&] { return train(*arguments, terminal()); });
+  });
+}
+
+void add_serve(CLI::App& program) {
+  const auto arguments = std::make_shared<ServeArguments>();
+  CLI::App* command =
+      program.add_subcommand("serve", "Run the server for federated training; sites connect with agon join");
+  const auto as_json = add_training_options(*command, *arguments);
+  command->get_option("--data")->description(
+      "Dataset used only for evaluation (default: the preset's dataset, if it is found)");
+  command->add_option("--sites", arguments->sites, "Number of sites in the run")->required()->type_name("K");
+  command
+      ->add_option("--late", arguments->late,
+                   "Number of sites that may join after the start; each must first register with agon join --check")
+      ->type_name("L");
+  command->add_option("--listen", arguments->listen, "Address to listen on; use 0.0.0.0:PORT for all interfaces")
+      ->required()
+      ->type_name("HOST:PORT");
+  command
+      ->add_option("--allow", arguments->allow,
+                   "Names of the sites that may join (default: every certificate of the CA)")
+      ->delimiter(',')
+      ->allow_extra_args(false)
+      ->type_name("NAME,...");
+  command->remove_option(command->get_option("--classes"));  // Here it limits the sites, not --data.
+  command
+      ->add_option("--classes", arguments->classes,
+                   "Names of the classes that sites may have (default: any, up to 1,000)")
+      ->delimiter(',')
+      ->allow_extra_args(false)
+      ->type_name("NAME,...");
+  command
+      ->add_option("--max-workers", arguments->max_workers, "Number of workers that one site may bring (default: 32)")
+      ->type_name("N");
+  command
+      ->add_option("--rejoin-delay", arguments->rejoin_delay,
+                   "Time that a site waits after leaving twice in quick succession; doubles each time (default: 1)")
+      ->type_name("SECONDS");
+  add_tls_options(*command, arguments->credentials);
+  command->footer(
+      "Without differential privacy (privacy.epsilon), the server's operator can reconstruct the sites' images.\n"
+      "Create the TLS files with agon certificates. Without them, all sites must run on this machine,\n"
+      "unless the server and all sites pass --insecure.\n\n"
+      "Examples:\n"
+      "  agon serve --sites 3 --minutes 10 --listen 0.0.0.0:7000 \\\n"
+      "    --cert keys/server.crt --key keys/server.key --ca keys/ca.crt");
+  command->callback([=] {
+    terminal().resume_hint = [](const std::string&) { return "resume with the same command and --resume"; };
+    run_training(*arguments, *as_json, [&] { return serve(*arguments, terminal()); });
+  });
+}
+
+void add_join(CLI::App& program) {
+  const auto arguments = std::make_shared<JoinArguments>();
+  CLI::App* command = program.add_subcommand("join", "Join a run of agon serve as a site, and train on local data");
+  command
+      ->add_option("SERVER", arguments->server,
+                   "HOST:PORT of the server; the site opens one outbound connection and no port")
+      ->required();
+  command
+      ->add_option("--data", arguments->data,
+                   "Dataset file or folder; a folder of .safetensors files gives one worker per file")
+      ->required()
+      ->type_name("PATH");
+  command
+      ->add_option("--max-epsilon", arguments->max_epsilon,
+                   "Take part only with differential privacy, and stop before this dataset has spent epsilon E over "
+                   "all runs")
+      ->type_name("E");
+  command
+      ->add_option("--max-run-epsilon", arguments->max_run_epsilon,
+                   "Epsilon that this run alone may spend, over all restarts (default: what it plans, with 10% more "
+                   "steps for iterations that are repeated after a crash)")
+      ->type_name("E");
+  command->add_flag("--trust-server", arguments->trust_server,
+                    "Take part without a privacy budget; the server's operator can then reconstruct the images");
+  command
+      ->add_option("--delta", arguments->delta,
+                   "Delta for --max-epsilon (default: 1e-5, or 0.5 / samples from 100,000 samples on)")
+      ->type_name("D");
+  command
+      ->add_option("--ledger", arguments->ledger,
+                   "Folder that records the spent budget of all datasets (default: ~/.local/state/agon/ledger)")
+      ->type_name("DIR");
+  const auto only_checks = std::make_shared<bool>();
+  command->add_flag("--check", *only_checks,
+                    "Print the run's settings, final epsilon, memory and traffic, and exit without training");
+  command->add_option("--consent", arguments->consent, "Join only if the settings have this hash, which --check prints")
+      ->type_name("HASH");
+  const auto add_size = [&](const char* flag, int64_t& bytes, const char* description) {
+    command->add_option(flag, bytes, description)
+        ->transform(CLI::AsSizeValue(/*kb_is_1000=*/false).description(""))
+        ->type_name("SIZE");
+  };
+  add_size("--max-memory", arguments->limits.memory,
+           "Memory that the run may use in addition to the dataset (default: 2GB)");
+  add_size("--max-disk", arguments->limits.disk,
+           "Disk space for the run's checkpoints, its generator and the audit log (default: 512MB)");
+  command->add_option("--threads", arguments->limits.threads, "Number of CPU threads (default: half of the cores)")
+      ->check(CLI::Range(1, 4096).description(""))
+      ->type_name("N");
+  add_tls_options(*command, arguments->credentials);
+  command
+      ->add_option("--name", arguments->name,
+                   "Site name; must match the certificate's common name (default: the file name of --cert without its "
+                   "extension, or the host name)")
+      ->type_name("NAME");
+  add_plugin_option(*command);
+  command->add_option("--device", arguments->device, "Device to train on: auto, cpu, cuda or cuda:K")
+      ->type_name("DEVICE");
+  command
+      ->add_option("--out", arguments->out,
+                   "Folder for this site's audit log, checkpoints and copy of the generator (default: "
+                   "~/.local/state/agon/sites/NAME)")
+      ->type_name("DIR");
+  const auto as_json = add_json_flag(*command, "Print the result as JSON on the last line of stdout");
+  command->add_flag("--quiet", arguments->quiet, "Do not print progress");
+  add_read_options(*command, arguments->reading);
+  command->footer(
+      "Either --max-epsilon or --trust-server is required. Ctrl-C leaves the run, which continues without this "
+      "site.\nIf /etc/agon/policy.toml exists, it overrides weaker flags.\n\n"
+      "Examples:\n"
+      "  agon join server.example.org:7000 --data xrays.safetensors --max-epsilon 3 --check \\\n"
+      "    --cert site-1.crt --key site-1.key --ca ca.crt");
+  command->callback([=] {
+    if (arguments->quiet) hide_read_progress();
+    if (*only_checks) return print_check(*arguments, *as_json);
+    const JoinResult result = join(*arguments, terminal());
+    if (*as_json) fmt::print("{}\n", json_text(result.to_json()));
+  });
+}
+
+}  // namespace agon::cli

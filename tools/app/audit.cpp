@@ -1,0 +1,176 @@
+#include "tools/app/audit.h"
+
+#include <filesystem>
+#include <memory>
+#include <nlohmann/json.hpp>
+
+#include "algorithms/train/run_folder.h"
+#include "algorithms/train/sample_writer.h"
+#include "datasets/float_samples.h"
+#include "datasets/folders/folder.h"
+#include "datasets/formats/packed.h"
+#include "datasets/image/image.h"
+#include "engine/text.h"
+#include "tools/app/audit_data.h"
+#include "tools/app/audit_run.h"
+#include "tools/app/errors.h"
+#include "tools/app/progress.h"
+#include "tools/app/sample.h"
+#include "tools/app/sample_files.h"
+#include "tools/app/samples.h"
+#include "tools/app/sources.h"
+
+namespace agon::app {
+namespace {
+
+/// Returns the path of the page: --out, or audit.html in the run folder, or else in the current folder.
+std::string audit_page_path(const AuditArguments& arguments) {
+  const std::string out = arguments.out.empty()
+                              ? (std::filesystem::path(run_folder_of(arguments.source)) / "audit.html").string()
+                              : arguments.out;
+  if (!out.ends_with(".html") && !out.ends_with(".htm"))
+    fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .html", out);
+  check_writable(out);
+  return out;
+}
+
+void check_without_copies(const AuditArguments& arguments) {
+  const std::string& path = arguments.without_copies;
+  if (path.empty()) return;
+  check_writable(path);
+  if (!path.ends_with(".safetensors") && !path.ends_with(".npz") && !path.ends_with('/'))
+    fail(ErrorCode::kUsage, "--without-copies is {}, expected a name that ends in .safetensors, .npz or /", path);
+  std::error_code ignored;
+  const bool overwrites =
+      std::ranges::any_of(std::array{arguments.source, arguments.data, arguments.unseen},
+                          [&](const std::string& input) { return std::filesystem::equivalent(path, input, ignored); });
+  if (overwrites || (std::filesystem::is_directory(path) && has_images(path)))
+    fail(ErrorCode::kUsage,
+         "--without-copies {} would overwrite an input or mix with other images; choose another path", path);
+  if (path.ends_with(".safetensors")) check_no_test_split(path, "a set of samples");
+}
+
+/// Generates samples in their full size, with labels in the class proportions of `real`.
+Dataset draw_samples(Generator& generator, const Dataset& real, const AuditOptions& options) {
+  constexpr int64_t kDefaultCount = 5000;
+  const GeneratorSpec& spec = generator.spec();
+  const std::vector<int32_t> labels =
+      audit_labels(spec, real, options.samples > 0 ? options.samples : kDefaultCount, options.seed);
+  if (generates_floats(spec)) return generate_floats(generator, labels, options.seed);
+  const auto pixels = std::make_shared<const std::vector<uint8_t>>(
+      channels_first(generator.images(labels, options.seed, RandomStream::kSampling, 0), spec.sample));
+  return Dataset({.name = "the samples",
+                  .count = std::ssize(labels),
+                  .channels = spec.sample.channels,
+                  .height = spec.sample.height,
+                  .width = spec.sample.width,
+                  .images = pixels->data(),
+                  .labels = spec.classes > 0 ? labels : std::vector<int32_t>(),
+                  .class_names = spec.class_names,
+                  .storage = pixels});
+}
+
+/// Writes the samples that do not count as copies, and returns their number. Writes nothing if there are none.
+int64_t write_without_copies(const std::string& path, const Dataset& samples, const Memorization& found,
+                             const std::string& provenance, const Frontend& frontend) {
+  RawSplit kept = unpacked(samples);
+  kept.labels.clear();
+  kept.notes.clear();
+  std::vector<int64_t> indices;
+  for (int64_t i = 0; i < samples.count(); ++i) {
+    if (found.is_copy(i)) continue;
+    indices.push_back(i);
+    if (samples.classes() > 0) kept.labels.push_back(samples.labels()[i]);
+  }
+  kept.count = std::ssize(indices);
+  kept.image = [&, image = kept.image](int64_t i, uint8_t* to) { image(indices[i], to); };
+  if (kept.count > 0) write_samples(path, in_memory(kept), provenance, frontend);
+  return kept.count;
+}
+
+}  // namespace
+
+AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
+  check_range("--samples", arguments.samples, 1, 1'000'000);
+  check_range("--steps", arguments.steps, 10, 1'000'000);
+  check_range("--max-workers", arguments.max_workers, 0);
+  check_range("--threads", arguments.threads, 0, 4096);
+  if (!arguments.fail_on.empty() && arguments.fail_on != "review" && arguments.fail_on != "fail")
+    fail(ErrorCode::kUsage, "--fail-on is {}, expected review or fail", arguments.fail_on);
+  if (!std::filesystem::exists(arguments.source)) generator_file(arguments.source);  // Throws "not found".
+  const std::string out = audit_page_path(arguments);
+  check_without_copies(arguments);
+  const auto device = open_device(arguments.device, static_cast<int>(arguments.threads));
+  const std::string recorded = stored_provenance(arguments.source);
+  const std::optional<Provenance> provenance = Provenance::parse(recorded, arguments.source);
+  const AuditSource real =
+      open_audit_data(arguments.source, provenance, arguments.data, arguments.unseen, arguments.reading, frontend);
+  const Dataset& train = real.data.train;
+  if (arguments.without_copies.ends_with('/') && (train.is_float() || !is_drawable(train.channels())))
+    fail(ErrorCode::kUsage,
+         "--without-copies is {}, but these samples do not fit into PNG files; expected .npz or "
+         ".safetensors",
+         arguments.without_copies);
+  AuditOptions options{
+      .samples = arguments.samples.value_or(0),
+      .seed = arguments.seed,
+      .utility = {.steps = arguments.steps, .max_workers = arguments.max_workers, .seed = arguments.seed}};
+  options.run = open_audit_run(arguments.source, real.data, std::max<int64_t>(1, options.utility.max_workers));
+  options.run.known = provenance || holds_generator(arguments.source);
+  if (provenance && !provenance->pretrained && !provenance->spent.is_null())
+    options.run.privacy = {provenance->spent.at("epsilon").get<double>(), provenance->spent.at("delta").get<double>()};
+  Progress progress(frontend);
+  options.on_progress = [&](const std::string& stage, double done) { progress.show_stage(stage, done); };
+
+  Audit result;
+  int64_t left_out = 0;
+  std::optional<Dataset> samples = load_samples(arguments.source, train, data_options(arguments.reading), &left_out);
+  if (samples && options.samples > 0)
+    fail(ErrorCode::kUsage, "--samples applies to a generator, but {} contains samples; remove --samples",
+         arguments.source);
+  if (!samples) {
+    Generator generator = open_generator(device, arguments.source, frontend);
+    if (arguments.without_copies.empty())
+      result = audit_generator(device, generator, real.data, options);
+    else
+      samples = draw_samples(generator, train, options);
+  }
+  if (samples) result = audit_samples(device, *samples, real.data, options);
+  result.notes.insert(result.notes.begin(), real.notes.begin(), real.notes.end());
+  if (left_out > 0)
+    result.add_reason(
+        Verdict::kReview,
+        fmt::format("{} more samples form a test split, which was not audited. Audit it on its own.", left_out));
+  int64_t trained = 0;
+  for (const Provenance::Part& part : provenance ? provenance->data : real.parts) trained += part.images;
+  if (real.data.incomplete.empty() && trained > train.count())
+    result.add_reason(Verdict::kPass,
+                      fmt::format("This audit covers {} of the {} training images. Every other site must "
+                                  "run its own audit before a release.",
+                                  train.count(), trained));
+
+  std::optional<AuditResult::Filtered> filtered;
+  if (const std::string& path = arguments.without_copies; !path.empty())
+    filtered = {path, write_without_copies(path, *samples, result.memorization, recorded, frontend), samples->count()};
+  return {std::move(result), provenance, real.name, out, filtered};
+}
+
+nlohmann::json AuditResult::to_json() const {
+  nlohmann::json json = audit.to_json();
+  json["provenance"] = provenance ? provenance->to_json() : nlohmann::json();
+  json["privacy"] = provenance ? json["provenance"]["privacy"] : nlohmann::json();
+  json["page"] = page;
+  if (filtered)
+    json["without_copies"] = {{"path", filtered->kept > 0 ? nlohmann::json(filtered->path) : nlohmann::json()},
+                              {"samples", filtered->kept}};
+  return json;
+}
+
+void check_verdict(const AuditArguments& arguments, const AuditResult& result) {
+  const Audit& found = result.audit;
+  if (!arguments.fail_on.empty() && found.verdict >= (arguments.fail_on == "fail" ? Verdict::kFail : Verdict::kReview))
+    fail(ErrorCode::kVerdict, "the verdict is {} (--fail-on {}): {} See {}", name(found.verdict), arguments.fail_on,
+         found.reasons.front().text, result.page);
+}
+
+}  // namespace agon::app

@@ -1,0 +1,24 @@
+// Computes the scores of a trained generator, or of samples from any source.
+#pragma once
+
+#include "algorithms/metrics/evaluation.h"
+#include "tools/app/frontend.h"
+
+namespace agon::app {
+
+/// Holds the arguments of evaluate().
+struct EvalArguments {
+  std::string source;                ///< Run folder, checkpoint, generator file, or samples.
+  std::string data;                  ///< Real dataset.
+  std::vector<std::string> reading;  ///< key=value, for read_keys(); overrides how the run read its data.
+  std::string extractor;             ///< eval.extractor
+  std::optional<int64_t> samples;    ///< eval.samples
+  bool mean = false;                 ///< Score the average of a checkpoint's generators.
+  uint64_t seed = 1;
+  std::string device = "auto";
+};
+
+/// Scores `source` against real data. Throws Error(kUsage) for bad arguments, and Error(kData) if the two do not match.
+Scores evaluate(const EvalArguments& arguments, const Frontend& frontend);
+
+}  // namespace agon::app

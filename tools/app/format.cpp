@@ -1,0 +1,106 @@
+#include "tools/app/format.h"
+
+#include <fmt/format.h>
+
+#include <algorithm>
+#include <cmath>
+
+namespace agon {
+
+std::string shell_quote(const std::string& text) {
+  constexpr const char* kPlain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-+=.,/:@%";
+  if (!text.empty() && text.find_first_not_of(kPlain) == std::string::npos) return text;
+  std::string quoted = "'";
+  for (const char letter : text) quoted += letter == '\'' ? "'\\''" : std::string(1, letter);
+  return quoted + "'";
+}
+
+std::string format_count(int64_t number) {
+  std::string digits = fmt::format("{}", number);
+  const size_t first = number < 0 ? 1 : 0;
+  for (size_t at = digits.size(); at > first + 3;) digits.insert(at -= 3, 1, ',');
+  return digits;
+}
+
+std::string format_duration(double seconds) {
+  if (!(seconds >= 0 && seconds < 1e9)) return "?";
+  const auto total = static_cast<int64_t>(std::llround(seconds));
+  const int64_t hours = total / 3600, minutes = total / 60 % 60;
+  return hours ? fmt::format("{}:{:02}:{:02}", hours, minutes, total % 60)
+               : fmt::format("{}:{:02}", minutes, total % 60);
+}
+
+std::string format_bytes(double bytes) {
+  constexpr double kMiB = 1024.0 * 1024.0;
+  if (bytes < 1000) return fmt::format("{} B", static_cast<int64_t>(bytes));
+  if (bytes < 0.01 * kMiB) return fmt::format("{:.2f} KiB", bytes / 1024);
+  if (bytes < 1024 * kMiB) return fmt::format("{:.2f} MiB", bytes / kMiB);
+  return fmt::format("{:.2f} GiB", bytes / kMiB / 1024);
+}
+
+std::string elide_middle(const std::string& text) {
+  constexpr size_t kEnd = 13;
+  if (text.size() <= 2 * kEnd + 3) return text;
+  const auto begin = [&](size_t at) {  // Moves back to the start of a UTF-8 character.
+    while (at > 0 && (text[at] & 0xc0) == 0x80) --at;
+    return at;
+  };
+  return text.substr(0, begin(kEnd)) + "…" + text.substr(begin(text.size() - kEnd));
+}
+
+std::string format_number(double value) {
+  if (!std::isfinite(value)) return fmt::format("{}", value);
+  const double size = std::abs(value);
+  if (size >= 1e15) return fmt::format("{:.3g}", value);
+  if (size >= 1000) return format_count(std::llround(value));
+  if (size >= 100) return fmt::format("{:.1f}", value);
+  if (size >= 1) return fmt::format("{:.2f}", value);
+  return fmt::format("{:.3g}", value);
+}
+
+std::pair<std::string, std::string> format_mean_stddev(double mean, double stddev) {
+  const double digits = 1 - std::floor(std::log10(stddev));  // Decimals for two significant digits.
+  if (!(std::abs(mean) < 1e15 && digits <= 6)) return {format_number(mean), format_number(stddev)};
+  const auto rounded = [&](double value) {
+    const std::string text = fmt::format("{:.{}f}", std::abs(value), std::max(0, static_cast<int>(digits)));
+    const size_t point = std::min(text.find('.'), text.size());
+    return (value < 0 ? "-" : "") + format_count(std::stoll(text.substr(0, point))) + text.substr(point);
+  };
+  return {rounded(mean), rounded(stddev)};
+}
+
+std::string format_flops(double flops) {
+  const char* units[] = {"FLOP", "KFLOP", "MFLOP", "GFLOP", "TFLOP", "PFLOP"};
+  size_t unit = 0;
+  while (flops >= 1000 && unit + 1 < std::size(units)) {
+    flops /= 1000;
+    ++unit;
+  }
+  return fmt::format("{:.2f} {}", flops, units[unit]);
+}
+
+std::string format_table(const std::vector<std::vector<std::string>>& rows) {
+  const auto length = [](const std::string& cell) {  // Counts UTF-8 characters, not bytes.
+    return static_cast<size_t>(std::count_if(cell.begin(), cell.end(), [](char c) { return (c & 0xc0) != 0x80; }));
+  };
+  std::vector<size_t> widths(rows.front().size());
+  for (const auto& row : rows)
+    for (size_t c = 0; c < row.size(); ++c) widths[c] = std::max(widths[c], length(row[c]));
+  std::string text;
+  for (size_t r = 0; r < rows.size(); ++r) {
+    std::string line, rule;
+    for (size_t c = 0; c < rows[r].size(); ++c) {
+      const std::string pad(widths[c] - length(rows[r][c]), ' ');
+      const char* gap = c ? "  " : "";
+      line += gap;
+      line += c ? pad + rows[r][c] : rows[r][c] + pad;
+      rule += gap;
+      rule.append(widths[c], '-');
+    }
+    text += line + "\n";
+    if (r == 0) text += rule + "\n";
+  }
+  return text;
+}
+
+}  // namespace agon

@@ -1,0 +1,54 @@
+// Connects the calls of this library to the program that makes them, such as `agon` or Python.
+#pragma once
+
+#include <fmt/format.h>
+
+#include <atomic>
+#include <functional>
+#include <memory>
+#include <string>
+#include <vector>
+
+namespace agon {
+class Observer;
+struct DataSource;
+struct ReadOptions;
+struct Site;
+}  // namespace agon
+
+namespace agon::app {
+
+/// Names the data of a Frontend in data.path and data.sites.
+constexpr const char* kInMemory = "<arrays>";
+
+/// Holds the callbacks and stop flags of a call. The default one is silent. Concurrent calls need one each.
+struct Frontend {
+  /// Receives messages and progress. A site also calls it from other threads.
+  std::function<void(const std::string& text)> write = [](const std::string&) {};
+  /// Returns the width of the progress bar's line, or 0 for plain lines.
+  std::function<int()> columns = [] { return 0; };
+  /// Returns the advice on how to continue the interrupted run in `folder`.
+  std::function<std::string(const std::string& folder)> resume_hint = [](const std::string& folder) {
+    return "resume the run in " + folder;
+  };
+  /// Runs when train() or serve() starts to honor `stop`. Until then, there is nothing to save.
+  std::function<void(const std::string& folder)> on_stoppable = [](const std::string&) {};
+  /// Runs when serve() returns to waiting for its sites, and ignores `stop` again.
+  std::function<void()> on_waiting = [] {};
+  std::shared_ptr<Observer> observer;  ///< Observes train() and serve(), after the run folder; may be null.
+
+  std::function<DataSource(const ReadOptions&)> load_data;          ///< Opens data.path = kInMemory; may be empty.
+  std::function<std::vector<Site>(const ReadOptions&)> load_sites;  ///< Opens data.sites = kInMemory; may be empty.
+
+  std::atomic<bool> stop = false;     ///< Stops train() and serve() after the current iteration, with a checkpoint.
+  std::atomic<bool> cancel = false;   ///< Makes any call throw when it next reports progress.
+  std::atomic<int64_t> progress = 0;  ///< See Trainer::set_progress_counter(). Stays -1 once a stopped run has ended.
+
+  /// Formats a message and passes it to `write`.
+  template <class... Values>
+  void print(fmt::format_string<Values...> message, Values&&... values) const {
+    write(fmt::format(message, std::forward<Values>(values)...));
+  }
+};
+
+}  // namespace agon::app

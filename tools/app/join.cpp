@@ -1,0 +1,487 @@
+#include "tools/app/join.h"
+
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <chrono>
+#include <csignal>
+#include <filesystem>
+#include <memory>
+#include <nlohmann/json.hpp>
+#include <optional>
+#include <thread>
+
+#include "algorithms/presets/auto_config.h"
+#include "engine/comm/rendezvous.h"
+#include "engine/config/toml.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "kernels/available_cores.h"
+#include "kernels/runtime/cache_folder.h"
+#include "tools/app/format.h"
+#include "tools/app/progress.h"
+#include "tools/app/registration.h"
+#include "tools/app/sample_files.h"
+#include "tools/app/site_policy.h"
+#include "tools/app/sites.h"
+#include "tools/app/sources.h"
+
+namespace agon::app {
+namespace {
+
+using nlohmann::json;
+
+/// Returns the stem of the certificate's file name, which agon certificates also uses as the common name. Without TLS,
+/// returns the host name, followed by the dataset's name if the server is on this machine.
+std::string default_site_name(const Address& address, const std::string& data) {
+  if (const std::string& certificate = address.credentials.certificate; !certificate.empty())
+    return utf8_text(std::filesystem::path(certificate).stem().string());
+  char host[65] = "";
+  gethostname(host, sizeof(host) - 1);
+  return utf8_text(is_localhost(address.host) ? fmt::format("{}-{}", host, data) : host);
+}
+
+/// Returns the folder for what must outlive a cleaned cache. `flag` is the option that replaces it.
+std::string state_folder(const char* flag) {
+  if (const std::string state = env_var("XDG_STATE_HOME"); !state.empty()) return state + "/agon";
+  if (const std::string home = env_var("HOME"); !home.empty()) return home + "/.local/state/agon";
+  fail(ErrorCode::kUsage, "expected HOME or XDG_STATE_HOME in the environment, found neither; pass {} DIR", flag);
+}
+
+/// Replaces the arguments that are weaker than the administrator's policy, and says so. Throws Error(kUsage) for a
+/// connection that it forbids.
+void apply_admin_policy(const AdminPolicy& policy, JoinArguments& arguments, const Frontend& frontend) {
+  const char* const path = AdminPolicy::kPath;
+  if (!policy.servers.empty() && std::ranges::count(policy.servers, arguments.server) == 0)
+    fail(ErrorCode::kUsage, "expected a server that {} lists ({}), got {}; ask this machine's administrator", path,
+         format_list(policy.servers), arguments.server);
+  if (policy.require_tls && arguments.credentials.certificate.empty())
+    fail(ErrorCode::kUsage, "{} requires TLS; pass --cert, --key and --ca", path);
+  std::vector<std::string> changes;
+  const auto cap = [&](const char* flag, auto& value, const auto& limit) {
+    if (!limit || (std::optional(value).has_value() && value <= *limit)) return;
+    value = *limit;
+    changes.push_back(fmt::format("{} {}", flag, *limit));
+  };
+  if (policy.max_epsilon && std::exchange(arguments.trust_server, false)) changes.push_back("no --trust-server");
+  cap("--max-epsilon", arguments.max_epsilon, policy.max_epsilon);
+  cap("--max-memory", arguments.limits.memory, policy.max_memory);
+  cap("--max-disk", arguments.limits.disk, policy.max_disk);
+  cap("--threads", arguments.limits.threads, policy.threads);
+  if (arguments.delta && policy.max_epsilon) cap("--delta", arguments.delta, std::optional(default_delta(1)));
+  if (policy.ledger && std::exchange(arguments.ledger, *policy.ledger) != *policy.ledger)
+    changes.push_back("--ledger " + *policy.ledger);
+  if (!changes.empty()) frontend.print("agon: {} sets {}\n", path, format_list(changes));
+}
+
+void check_join_arguments(const JoinArguments& arguments, const Address& address) {
+  if (arguments.max_epsilon.has_value() == arguments.trust_server)
+    fail(ErrorCode::kUsage,
+         "expected either --max-epsilon E, which limits what anybody can learn about an image by differential privacy, "
+         "or --trust-server, which lets the server's operator read this site's images; got {}",
+         arguments.trust_server ? "both" : "neither");
+  if (const double epsilon = arguments.max_epsilon.value_or(1); !(epsilon >= 0.01 && epsilon <= 1e6))
+    fail(ErrorCode::kUsage, "--max-epsilon is {}, expected 0.01 to 1e6; 1 is strict, and 10 is weak", epsilon);
+  if (const double epsilon = arguments.max_run_epsilon.value_or(1); !(epsilon >= 0.01 && epsilon <= 1e6))
+    fail(ErrorCode::kUsage, "--max-run-epsilon is {}, expected 0.01 to 1e6", epsilon);
+  if (arguments.trust_server && (arguments.delta || arguments.max_run_epsilon || !arguments.ledger.empty()))
+    fail(ErrorCode::kUsage, "--max-run-epsilon, --delta and --ledger apply only with --max-epsilon; remove them");
+  if (arguments.credentials.certificate.empty() && !arguments.credentials.insecure && !is_localhost(address.host))
+    fail(ErrorCode::kUsage,
+         "{} is another machine, which requires TLS; pass --cert, --key and --ca, or --insecure to send everything "
+         "unencrypted",
+         address.host);
+  if (arguments.name.find('/') != std::string::npos || arguments.name.size() > 100)
+    fail(ErrorCode::kUsage, "--name is {}, expected at most 100 characters and no \"/\"", arguments.name);
+}
+
+PrivacyBudget privacy_budget(const JoinArguments& arguments, const DatasetMetadata& site) {
+  const int64_t samples = std::ranges::max(sizes_of(site.workers));
+  const double delta = arguments.delta.value_or(default_delta(samples));
+  if (!(delta > 0 && delta * static_cast<double>(samples) < 1))
+    fail(ErrorCode::kUsage,
+         "--delta is {}, expected more than 0 and less than 1 / {} (the number of samples); a larger delta allows a "
+         "whole sample to leak",
+         delta, samples);
+  return {*arguments.max_epsilon, delta};
+}
+
+/// Warns about class names that say something about a few images, as folders named after patients do.
+void warn_about_rare_classes(const DatasetMetadata& site, const Frontend& frontend) {
+  constexpr int64_t kMinImages = 10;
+  std::vector<std::string> rare;
+  for (size_t y = 0; y < site.classes.size(); ++y) {
+    int64_t count = 0;
+    for (const std::vector<int64_t>& worker : site.workers) count += worker[y];
+    if (count > 0 && count < kMinImages) rare.push_back(site.classes[y]);
+  }
+  if (rare.empty()) return;
+  frontend.print(
+      "agon: warning: class names are sent without noise, and {} of them, such as \"{}\", stand for fewer than {} "
+      "samples; merge or remove them if they identify people\n",
+      rare.size(), rare.front(), kMinImages);
+}
+
+/// Returns the size of the audit log in a site's `folder`, in bytes.
+int64_t audit_log_bytes(const std::string& folder) {
+  std::error_code missing;
+  const uintmax_t bytes = std::filesystem::file_size(folder + "/" + kAuditLogFile, missing);
+  return missing ? 0 : static_cast<int64_t>(bytes);
+}
+
+/// Saves the final generator in the site's folder.
+struct GeneratorSaver final : Observer {
+  explicit GeneratorSaver(std::string file) : path(std::move(file)) {}
+  void on_train_end(const Summary&, const Generator& generator) override { generator.save(path); }
+  const std::string path;
+};
+
+/// Takes part in one run, over any number of connections.
+class SiteSession {
+ public:
+  SiteSession(JoinArguments arguments, Address address, Site own, const Frontend& frontend, bool only_checks)
+      : frontend_(frontend),
+        arguments_(std::move(arguments)),
+        address_(std::move(address)),
+        own_(std::move(own)),
+        checksum_(own_.metadata.checksum),
+        consent_(arguments_.consent) {
+    if (arguments_.max_epsilon) {
+      const PrivacyBudget budget = privacy_budget(arguments_, own_.metadata);
+      warn_about_rare_classes(own_.metadata, frontend);
+      privacy_ = PrivacyPolicy::attach(
+          own_, budget, arguments_.max_run_epsilon,
+          arguments_.ledger.empty() ? state_folder("--ledger") + "/ledger" : arguments_.ledger, log());
+    } else {
+      frontend_.print(
+          "agon: warning: with --trust-server, the server's operator can reconstruct this site's images unless the run "
+          "uses differential privacy, and nothing limits its epsilon\n");
+    }
+    const SiteLimits& limits = arguments_.limits;
+    log().write(
+        only_checks ? "check" : "join",
+        {{"server", arguments_.server},
+         {"data", arguments_.data},
+         {"metadata", json::parse(own_.metadata.to_json())},
+         {"policy", privacy_ ? json{{"max_epsilon", privacy_->budget().epsilon}, {"delta", privacy_->budget().delta}}
+                             : json{{"trust_server", true}}},
+         {"limits", {{"memory", limits.memory}, {"disk", limits.disk}, {"threads", limits.threads}}}});
+    log().check();
+  }
+
+  /// Implements check_site().
+  CheckResult check(const std::function<void(const SiteTerms&)>& on_terms) {
+    const RunOffer offer = RunOffer::from_json(
+        join_server(address_, {own_.metadata.site, own_.metadata.to_json(), /*participates=*/false}).payload);
+    const RunManifest manifest = offer.manifest ? *offer.manifest : provisional_manifest(offer, own_.metadata);
+    const RunSetup run = make_run_setup(manifest, own_, rank_in(manifest, own_.metadata.site), arguments_.device);
+    const SiteCost cost = estimate_site_cost(run, own_.metadata, /*whole_run=*/true);
+    CheckResult result{.terms = {own_.metadata, offer, run.settings, cost, arguments_.limits}};
+    if (privacy_) result.terms.budget = privacy_->budget();
+    if (on_terms) on_terms(result.terms);
+    consent_.load(run_folder(offer));
+    consent_.accept_offer(offer.run_id, offer.settings);
+    if (offer.manifest) consent_.accept_manifest(manifest, run.settings);
+    arguments_.limits.check(cost);
+    if (privacy_) privacy_->require_known_epsilon(offer.settings);
+    result.hopeless = warn_if_hopeless(run, cost);
+    if (privacy_) result.forecast = forecast_privacy(run.settings, cost, offer, /*iteration=*/0);
+    return result;
+  }
+
+  /// Joins the run. Waits for a server that is not up yet, and reconnects after every network failure or restart.
+  JoinResult join() {
+    using Clock = std::chrono::steady_clock;
+    constexpr std::chrono::hours kReconnectTime(24);
+    Clock::time_point waiting_since = Clock::now();
+    std::string last_error, last_printed;
+    for (Clock::time_point next_attempt;; std::this_thread::sleep_until(next_attempt)) {
+      next_attempt = Clock::now() + std::chrono::seconds(1);
+      std::optional<JoinResponse> response;
+      try {
+        json metadata = json::parse(own_.metadata.to_json());
+        if (offer_) metadata["run"] = offer_->run_id;  // lets the server refuse before this site takes a slot
+        response = join_server(address_, {own_.metadata.site, json_text(metadata)},
+                               [this](const std::string& payload) { on_accepted(payload); });
+      } catch (const RootFailure&) {  // disconnected while waiting for the other sites
+      } catch (const Error& error) {
+        const bool may_pass =
+            dynamic_cast<const ServerUnreachable*>(&error) || (offer_ && error.code() == ErrorCode::kRun);
+        if (!may_pass || Clock::now() - waiting_since > kReconnectTime) throw;
+        const bool persists = std::exchange(last_error, error.what()) == error.what() || !offer_;
+        if (persists && last_printed != last_error)
+          frontend_.print("agon: {}; trying again for 24 hours (press Ctrl-C to give up)\n",
+                          printable(last_printed = last_error));
+        continue;
+      }
+      if (const auto result = response ? train(*response) : std::nullopt) return *result;
+      set_communicator(local_communicator());  // the server must see that the old connection is closed
+      waiting_since = Clock::now();
+      last_error = last_printed = "";
+      frontend_.print("agon: lost the connection to the server; reconnecting (press Ctrl-C to give up)\n");
+    }
+  }
+
+  /// Records why the site leaves without finishing.
+  void record_error(const Error& error) {
+    json fields = {{"reason", error.what()}, {"exit_code", error.exit_code()}};
+    try {
+      if (privacy_) fields["epsilon"] = privacy_->settle();
+    } catch (const Error&) {  // the ledger keeps the reservation, which is safe
+    }
+    log().write(error.code() == ErrorCode::kRun ? "failed" : "refused", fields);
+  }
+
+ private:
+  const AuditLog& log() const { return address_.log; }
+
+  template <class... Values>
+  void say(fmt::format_string<Values...> message, Values&&... values) const {
+    if (!arguments_.quiet) frontend_.print("agon: {}\n", fmt::format(message, std::forward<Values>(values)...));
+  }
+
+  /// Calls PrivacyPolicy::check(), and warns if a limit is reached before the end of the run.
+  PrivacyPolicy::Forecast forecast_privacy(const Settings& settings, const SiteCost& cost, const RunOffer& offer,
+                                           int64_t iteration) {
+    const PrivacyPolicy::Forecast forecast =
+        privacy_->check(settings, cost, offer.run_id, arguments_.server, arguments_.consent, iteration,
+                        PrivacyEngine::has_releases(run_folder(offer)));
+    if (!forecast.limit.empty())
+      frontend_.print(
+          "agon: warning: the whole run would need epsilon {:.3g}, so this site will stop by iteration {} of {} ({}); "
+          "if other sites continue, it will not receive the final generator\n",
+          forecast.final, format_count(forecast.iterations), format_count(cost.iterations), forecast.limit);
+    return forecast;
+  }
+
+  /// Warns if the sites have too few samples for the run's epsilon, and returns whether they have.
+  bool warn_if_hopeless(const RunSetup& run, const SiteCost& cost) const {
+    if (cost.delta == 0) return false;
+    const double target = run.settings.number("privacy.epsilon");
+    const std::string reason =
+        too_few_samples(run.settings, shape_of(run.data), {target > 0 ? target : cost.epsilon, cost.delta});
+    if (!reason.empty()) frontend_.print("agon: warning: this run is not worth its privacy budget: {}\n", reason);
+    return !reason.empty();
+  }
+
+  void on_accepted(const std::string& payload) {
+    RunOffer offer = RunOffer::from_json(payload);
+    consent_.load(run_folder(offer));
+    consent_.accept_offer(offer.run_id, offer.settings);
+    if (privacy_) privacy_->require_known_epsilon(offer.settings);
+    const bool is_open =
+        needs_auto_config(offer.settings) && is_private(offer.settings) && !offer.settings.is_set("algorithm.name");
+    say("taking part in {} with the settings {}{}", is_open ? "a private run" : offer.settings.text("algorithm.name"),
+        settings_hash(offer.settings), offer.manifest ? "" : "; waiting for the other sites");
+    offer_ = std::move(offer);
+  }
+
+  /// Returns the site's folder for a run. A private run must not resume from models that were trained without its
+  /// ledger.
+  std::string run_folder(const RunOffer& offer) const {
+    return fmt::format("{}/{}{}", arguments_.out, offer.run_id, privacy_ ? "-" + checksum_text(checksum_) : "");
+  }
+
+  /// Returns the setup of the run, once the site's policy has accepted it.
+  RunSetup accept_run(const JoinResponse& response) {
+    if (response.iteration >= 0 && !offer_->manifest)
+      fail(ErrorCode::kData, "expected a run manifest for a run in progress, got none; contact the server's operator");
+    const RunManifest manifest = response.iteration >= 0 ? *offer_->manifest : receive_manifest(*response.processes);
+    RunSetup run = make_run_setup(manifest, own_, response.processes->rank(), arguments_.device);
+    if (const int ranks = response.processes->size(); ranks != 1 + std::ssize(manifest.sites))
+      fail(ErrorCode::kData,
+           "expected a server and {} sites, as in the run manifest, got {} ranks; contact the server's operator",
+           manifest.sites.size(), ranks);
+    consent_.accept_manifest(manifest, run.settings);
+    if (!cost_) {
+      log().write("consent", {{"run", offer_->run_id},
+                              {"settings_hash", settings_hash(offer_->settings)},
+                              {"settings", parse_toml(run.settings.to_toml(), "the run's settings")}});
+      cost_ = estimate_site_cost(run, own_.metadata, /*whole_run=*/privacy_ != nullptr);
+      if (privacy_) warn_if_hopeless(run, *cost_);
+    }
+    arguments_.limits.check(*cost_);
+    log().check();
+    run.settings.set_integer("run.threads", arguments_.limits.threads);
+    return run;
+  }
+
+  /// Trains until the run ends. Returns nullopt if the connection breaks first.
+  std::optional<JoinResult> train(const JoinResponse& response) try {
+    const RunSetup run = accept_run(response);
+    const std::string folder = run_folder(*offer_);
+    make_folder(folder);
+    std::filesystem::permissions(folder, std::filesystem::perms::owner_all);  // models leak training data
+    const Watchdog disk_watchdog(
+        "disk", arguments_.limits.disk,
+        [folder, logs = arguments_.out] { return folder_bytes(folder) + audit_log_bytes(logs); }, log(), frontend_);
+    consent_.save(folder);
+    write_site_note(folder, own_);
+    Trainer trainer(run.settings, run.data, response.processes);
+    trainer.set_checkpoint_folder(folder);
+    if (response.iteration >= 0)
+      trainer.rejoin_at(response.iteration);
+    else if (run.resumes)
+      trainer.resume();
+    std::atomic<bool> budget_ends = false;
+    std::optional<PrivacyPolicy::Permit> permit;
+    std::string limit;
+    if (privacy_) {
+      const PrivacyPolicy::Forecast forecast = forecast_privacy(run.settings, *cost_, *offer_, trainer.iteration());
+      say("{}", describe_forecast(forecast, privacy_->budget()));
+      permit.emplace(*privacy_, trainer, forecast, budget_ends);
+      limit = forecast.limit;
+    }
+    say("saving this site's checkpoints in {}; keep them until the run has finished", folder);
+    if (!trainer.context().gan().discriminator)
+      say("this run needs one message from this site; once progress is shown, you may leave with Ctrl-C, or stay to "
+          "receive the generator");
+    const auto saver = std::make_shared<GeneratorSaver>(folder + "/generator.safetensors");
+    trainer.add_observer(saver);
+    if (!arguments_.quiet) trainer.add_observer(std::make_shared<Progress>(frontend_));
+    const Summary summary = trainer.fit(budget_ends);
+    response.processes->wait_for_root();  // the server may still fail to write the results, and resume later
+    set_communicator(local_communicator());
+    return report(summary, *run.data.sites, saver->path, summary.interrupted && budget_ends ? limit : "");
+  } catch (const ProcessFailure&) {  // another site failed before training started
+    return std::nullopt;
+  } catch (const RootFailure&) {
+    return std::nullopt;
+  } catch (const Evicted& error) {
+    if (error.code() != ErrorCode::kRun) throw;
+    return std::nullopt;
+  }
+
+  /// Logs and returns the result. `limit` is the flag that has stopped the run, if any.
+  JoinResult report(const Summary& summary, const Sites& sites, const std::string& generator,
+                    const std::string& limit) {
+    JoinResult result{own_.metadata.site, summary, traffic_by_site(summary.comm_stats, sites)[own_.metadata.site],
+                      generator};
+    if (privacy_) result.privacy = {privacy_->settle(), privacy_->epsilon_replace(), privacy_->budget().delta};
+    log().write("finished", result.to_json());
+    log().check();
+    say("{} after {} iterations; the generator is {}",
+        !limit.empty()        ? fmt::format("the privacy budget ({}) stopped the run", limit)
+        : summary.interrupted ? "the server interrupted the run"
+                              : "the server finished the run",
+        format_count(summary.iterations), generator);
+    if (privacy_)
+      say("this site's data have spent epsilon {:.3g} of {:g} (replace-one {:.3g})", result.privacy->epsilon,
+          privacy_->budget().epsilon, result.privacy->epsilon_replace);
+    return result;
+  }
+
+  const Frontend& frontend_;
+  const JoinArguments arguments_;
+  const Address address_;
+  Site own_;
+  const uint64_t checksum_;  // of the data; a private site removes it from own_.metadata
+  Consent consent_;
+  std::shared_ptr<PrivacyPolicy> privacy_;  // null with --trust-server
+  std::optional<RunOffer> offer_;           // the latest one
+  std::optional<SiteCost> cost_;
+};
+
+/// Restricts this process as the policy demands, loads the site, and returns work(session).
+template <class Work>
+auto with_session(JoinArguments arguments, const Frontend& frontend, bool only_checks, const Work& work) {
+  std::signal(SIGPIPE, SIG_IGN);
+  Address address = parse_address(arguments.server, arguments.credentials);
+  if (arguments.limits.threads == 0) arguments.limits.threads = std::max(1, available_cores() / 2);
+  apply_admin_policy(AdminPolicy::load(), arguments, frontend);
+  check_join_arguments(arguments, address);
+  if (arguments.max_epsilon) flush_denormals();  // before any thread exists
+  if (const std::string cache = cache_folder(); !cache.empty())
+    try {  // before umask(), because the cache may be shared
+      make_folder(cache);
+    } catch (const Error&) {
+    }
+  umask(077);  // checkpoints are private
+  ReadOptions reading = data_options(arguments.reading);
+  reading.per_record = arguments.max_epsilon.has_value();
+  Site own = load_site(arguments.data, arguments.name, reading);
+  if (arguments.name.empty()) own.metadata.site = default_site_name(address, own.metadata.site);
+  DatasetMetadata::from_json(own.metadata.to_json());  // validates the names locally
+  if (!arguments.quiet) frontend.print("agon: site {} with {}\n", own.metadata.site, describe_site(own.metadata));
+  if (arguments.out.empty()) arguments.out = state_folder("--out") + "/sites/" + own.metadata.site;
+  address.log = AuditLog(arguments.out + "/" + kAuditLogFile);
+  const std::shared_ptr<Device> device =
+      open_device(arguments.device, arguments.limits.threads);  // loads its libraries
+  SiteSession session(arguments, address, std::move(own), frontend, only_checks);
+  const Watchdog memory_watchdog(
+      "memory", arguments.limits.memory, [before = resident_bytes()] { return resident_bytes() - before; }, address.log,
+      frontend);
+  const Watchdog log_watchdog(
+      "disk", arguments.limits.disk, [&] { return audit_log_bytes(arguments.out); }, address.log, frontend);
+  try {
+    try {
+      return work(session);
+    } catch (const InvalidState& error) {
+      fail(ErrorCode::kData, "{}; the server is faulty or has been modified, contact its operator before joining again",
+           error.what());
+    }
+  } catch (const Error& error) {
+    session.record_error(error);
+    throw Error(error.code(), printable(error.what()));  // it may quote the server
+  }
+}
+
+}  // namespace
+
+std::string describe_forecast(const PrivacyPolicy::Forecast& forecast, const PrivacyBudget& budget) {
+  return fmt::format(
+      "epsilon {:.3g} after the run, {:.3g} so far, at most {:g} (--max-epsilon), at delta {:g}; replace-one {:.3g} "
+      "after the run; with repeated iterations, this run alone may spend {:.3g} (--max-run-epsilon)",
+      forecast.final, forecast.spent, budget.epsilon, budget.delta, forecast.final_replace, forecast.run_limit);
+}
+
+json CheckResult::to_json() const {
+  const SiteCost& cost = terms.cost;
+  json result = {
+      {"site", terms.site.site},
+      {"fits", true},
+      {"hopeless", hopeless},
+      {"algorithm", terms.settings.text("algorithm.name")},
+      {"noise", terms.settings.number("privacy.noise_multiplier")},
+      {"settings", parse_toml(terms.settings.to_toml(), "the run's settings")},
+      {"settings_hash", settings_hash(terms.offer.settings)},
+      {"memory", std::llround(cost.memory)},
+      {"disk", std::llround(cost.disk)},
+      {"traffic", {{"sent_bytes", std::llround(cost.sent)}, {"received_bytes", std::llround(cost.received)}}}};
+  if (cost.delta > 0)
+    result["privacy"] = {{"epsilon", cost.epsilon}, {"epsilon_replace", cost.epsilon_replace}, {"delta", cost.delta}};
+  if (forecast)
+    result["privacy"] = {{"epsilon", forecast->final},
+                         {"epsilon_replace", forecast->final_replace},
+                         {"delta", terms.budget->delta},
+                         {"spent", forecast->spent},
+                         {"max_run_epsilon", forecast->run_limit},
+                         {"affordable_iterations", forecast->iterations}};
+  return result;
+}
+
+json JoinResult::to_json() const {
+  json result = {{"site", site},
+                 {"iterations", summary.iterations},
+                 {"interrupted", summary.interrupted},
+                 {"seconds_training", summary.seconds_training},
+                 {"traffic", traffic},
+                 {"generator", generator}};
+  if (privacy)
+    result["privacy"] = {
+        {"epsilon", privacy->epsilon}, {"epsilon_replace", privacy->epsilon_replace}, {"delta", privacy->delta}};
+  return result;
+}
+
+CheckResult check_site(const JoinArguments& arguments, const Frontend& frontend,
+                       const std::function<void(const SiteTerms&)>& on_terms) {
+  return with_session(arguments, frontend, /*only_checks=*/true,
+                      [&](SiteSession& site) { return site.check(on_terms); });
+}
+
+JoinResult join(const JoinArguments& arguments, const Frontend& frontend) {
+  return with_session(arguments, frontend, /*only_checks=*/false, [](SiteSession& site) { return site.join(); });
+}
+
+}  // namespace agon::app

@@ -1,0 +1,92 @@
+#pragma once
+
+#include <functional>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "datasets/sites.h"
+#include "engine/comm/communicator.h"
+#include "engine/config/settings.h"
+
+namespace agon::app {
+
+/// Returns sites that have the given metadata and no local data.
+std::vector<Site> remote_sites(const std::vector<DatasetMetadata>& all);
+
+/// Checks that a run with `settings` can train on `sites`. Throws Error(kData) if their datasets are incompatible with
+/// each other, with `eval_data` or with the networks.
+void check_usable(const Settings& settings, const std::vector<DatasetMetadata>& sites,
+                  const std::optional<DataSource>& eval_data);
+
+/// Holds what the server sends to every site. A site can set up the run from it at any time, also when it rejoins.
+struct RunManifest {
+  std::vector<DatasetMetadata> sites;  ///< all sites, in worker order
+  std::string settings;                ///< resolved settings as TOML; world.ranks places each worker on its site
+  bool resumes = false;                ///< resume from the latest checkpoint
+
+  /// Serializes the manifest. Bump VERSION_CURRENT in protocol.proto if the format changes.
+  std::string to_json() const;
+  /// Parses untrusted output of to_json(). Throws Error(kData) if it is malformed.
+  static RunManifest from_json(const std::string& text);
+};
+
+/// Returns `settings` with nothing left to choose for `sites`, which are listed in rank order from rank 1. Apart from
+/// run.minutes, a pure function, so that a site can verify the server's result. Throws like auto_config().
+Settings resolve_for_sites(const Settings& settings, const std::vector<DatasetMetadata>& sites);
+
+/// Builds the manifest for `sites`, which are listed in rank order from rank 1. Throws Error if the algorithm cannot
+/// run with these settings and data.
+RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Settings& settings, bool resumes);
+
+/// Throws Error(kUsage) if the sites of `manifest` have too few samples for privacy.epsilon, unless
+/// privacy.allow_hopeless is set.
+void check_not_hopeless(const RunManifest& manifest);
+
+/// Returns the sites in rank order, which is the order of their names.
+std::vector<DatasetMetadata> in_rank_order(std::vector<DatasetMetadata> sites);
+/// Returns the rank of `site`, or 0 if the manifest does not list it.
+int rank_in(const RunManifest& manifest, const std::string& site);
+
+/// Returns the SHA-256 of the keys that are set, without those that are machine-specific, as 64 hexadecimal digits.
+std::string settings_hash(const Settings& settings);
+
+/// Holds the server's answer to a join request: what the site is asked to agree to.
+struct RunOffer {
+  std::string run_id;                   ///< hexadecimal
+  Settings settings;                    ///< as the operator gave them; `auto` is resolved when all sites have joined
+  std::vector<DatasetMetadata> others;  ///< for a check before the start: the other sites so far
+  int64_t missing_sites = 0;            ///< for a check before the start: how many more there will be
+  std::optional<RunManifest> manifest;  ///< once the run has started
+
+  /// Serializes the offer. Bump VERSION_CURRENT in protocol.proto if the format changes.
+  std::string to_json() const;
+  /// Parses untrusted output of to_json(). Throws Error(kData) if it is malformed, and Error(kUsage) for invalid
+  /// settings.
+  static RunOffer from_json(const std::string& text);
+};
+
+/// Returns the manifest that `offer` would lead to if the missing sites were like `own`. Throws like make_manifest().
+RunManifest provisional_manifest(const RunOffer& offer, const DatasetMetadata& own);
+
+/// Broadcasts the result of `make` from the server and returns it. Collective: the sites call receive_manifest(). If
+/// `make` throws, broadcasts the error instead and rethrows it.
+RunManifest broadcast_manifest(Communicator& processes, const std::function<RunManifest()>& make);
+/// Receives the manifest on a site. If the server sends an error instead, logs it and exits with its code. Throws
+/// Error(kData) if the message is malformed.
+RunManifest receive_manifest(Communicator& processes);
+
+/// Holds what one process needs to construct its Trainer in a run over sites.
+struct RunSetup {
+  Settings settings;     ///< the server's settings, with this process's overrides
+  DataSource data;       ///< metadata of all sites, and the samples in this process
+  bool resumes = false;  ///< resume from the latest checkpoint
+};
+
+/// Builds the server's setup.
+RunSetup make_run_setup(const RunManifest& manifest, const std::optional<DataSource>& eval_data);
+/// Builds the setup of the site `own`, which has `rank` and trains on `device`. The manifest is untrusted. Throws
+/// Error(kData) if it misstates the site's dataset or workers, or lists an incompatible dataset.
+RunSetup make_run_setup(const RunManifest& manifest, const Site& own, int rank, const std::string& device);
+
+}  // namespace agon::app

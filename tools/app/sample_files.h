@@ -1,0 +1,23 @@
+// Reads the provenance from the files of generators and samples.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "algorithms/train/provenance.h"
+#include "datasets/sites.h"
+
+namespace agon::app {
+
+/// Returns the provenance that a run folder, a checkpoint, a generator file, or samples of `agon sample` record, as
+/// JSON; "" if there is none. Throws Error(kData) if a file is malformed.
+std::string stored_provenance(const std::string& source);
+
+/// Records the checksums of a site's data in its `folder` for a run. They stay at the site, where they tell the audit
+/// whether the data have changed; a private generator must not hold them.
+void write_site_note(const std::string& folder, const Site& site);
+
+/// Returns what write_site_note() has recorded in `folder`; empty if there is no intact note.
+std::vector<Provenance::Part> read_site_note(const std::string& folder);
+
+}  // namespace agon::app

@@ -1,0 +1,357 @@
+#include "tools/app/serve.h"
+
+#include <sys/resource.h>
+
+#include <algorithm>
+#include <map>
+#include <memory>
+#include <mutex>
+#include <nlohmann/json.hpp>
+#include <optional>
+#include <set>
+#include <tuple>
+
+#include "algorithms/checkpoint/checkpoint.h"
+#include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/checkpoint/pretrained.h"
+#include "algorithms/presets/auto_config.h"
+#include "algorithms/train/membership_manager.h"
+#include "datasets/class_names.h"
+#include "engine/comm/rendezvous.h"
+#include "engine/config/toml.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "tools/app/registration.h"
+#include "tools/app/sites.h"
+#include "tools/app/sources.h"
+
+namespace agon::app {
+namespace {
+
+using nlohmann::json;
+
+/// Tracks the sites of a run and decides on their join requests. Thread-safe.
+class SiteRegistry {
+ public:
+  /// Creates the registry. On resume, `previous` lists the run's sites, and `part_holders` those with checkpoint parts.
+  SiteRegistry(ServeArguments arguments, Settings settings, std::string run_id, std::optional<DataSource> eval_data,
+               bool resumes, const std::vector<DatasetMetadata>& previous, std::set<std::string> part_holders, int late,
+               AuditLog audit, const Frontend& frontend)
+      : arguments_(std::move(arguments)),
+        settings_(std::move(settings)),
+        run_id_(std::move(run_id)),
+        eval_data_(std::move(eval_data)),
+        resumes_(resumes),
+        part_holders_(std::move(part_holders)),
+        late_(late),
+        audit_(std::move(audit)),
+        frontend_(frontend) {
+    for (const DatasetMetadata& site : previous) {
+      previous_[site.site] = site;
+      may_join_late_.insert(site.site);
+    }
+    known_ = previous_;
+  }
+
+  /// Returns the payload of the join response, or throws Error to reject the site.
+  std::string on_join(const JoinRequest& request) {
+    const std::lock_guard lock(mutex_);
+    if (!arguments_.allow.empty() && std::ranges::count(arguments_.allow, request.name) == 0)
+      fail(ErrorCode::kUsage, "site {} is not on the server's list of allowed sites (--allow); ask its operator",
+           request.name);
+    const DatasetMetadata site = DatasetMetadata::from_json(request.metadata);
+    if (std::ssize(site.workers) > arguments_.max_workers)
+      fail(ErrorCode::kUsage, "site {} has {} workers, but the server allows {} (--max-workers); merge their files",
+           request.name, site.workers.size(), arguments_.max_workers);
+    if (site.site != request.name)
+      fail(ErrorCode::kData, "expected the site name {} in the dataset metadata, got {}", request.name, site.site);
+    if (const json metadata = json::parse(request.metadata); metadata.contains("run") && metadata["run"] != run_id_)
+      fail(ErrorCode::kUsage,
+           "site {} tried to rejoin its earlier run, but the server has started a different one; run agon join again "
+           "to take part in it",
+           request.name);
+    check_classes(site);
+    if (!request.run_started) check_fits(site, request.participates);
+    if (request.run_started && !known_.contains(request.name))
+      fail(ErrorCode::kUsage, "the run has started without site {}, and new sites cannot be added to it", request.name);
+    const auto& pinned = request.run_started ? known_ : previous_;
+    if (const auto own = pinned.find(request.name); own != pinned.end() && own->second.to_json() != site.to_json())
+      fail(ErrorCode::kData,
+           "the dataset of site {} has changed since the run started; join with the original --data, and with "
+           "--max-epsilon or --trust-server as before",
+           request.name);
+    const auto is_available = [&](const std::string& name) {
+      return name == request.name || connected_.contains(name);
+    };
+    if (request.participates && !request.run_started && !part_holders_.empty() &&
+        std::none_of(part_holders_.begin(), part_holders_.end(), is_available))
+      fail(ErrorCode::kRun,
+           "the run resumes from a checkpoint with parts at {}, and site {} has none; join after one of those sites "
+           "has connected",
+           format_list({part_holders_.begin(), part_holders_.end()}), request.name);
+    if (request.participates) connected_.insert(request.name);
+    const bool joins_late =
+        !request.participates && !request.run_started && late_ > 0 && !connected_.contains(request.name);
+    if (const char* key = "algorithm.discriminators";
+        request.run_started && request.participates && settings_.has(key) && settings_.integer(key) > 0)
+      fail(ErrorCode::kUsage, "site {} cannot join after the start, because the run sets {}", request.name, key);
+    if (request.participates || joins_late) known_[request.name] = site;
+    if (joins_late) may_join_late_.insert(request.name);
+    log(fmt::format("site {} {}: {}", request.name,
+                    request.participates ? "connected"
+                    : joins_late         ? "may join late"
+                                         : "passed the check",
+                    describe_site(site)));
+    constexpr size_t kMaxLoggedBytes = 4096;
+    const std::string text = site.to_json();
+    audit_.write(request.participates ? "accepted" : "checked",
+                 {{"peer", request.name},
+                  {"metadata", text.size() <= kMaxLoggedBytes ? json::parse(text) : json(describe_site(site))}});
+    RunOffer offer{run_id_, settings_};
+    if (request.run_started) {
+      offer.manifest = cached_manifest();
+    } else if (!request.participates) {
+      for (const auto& [name, other] : known_)
+        if (name != request.name) offer.others.push_back(other);
+      offer.missing_sites = std::max<int64_t>(0, arguments_.sites - 1 - std::ssize(offer.others));
+    }
+    return offer.to_json();
+  }
+  /// Handles a site that disconnects before the run starts. Returns whether it may still join late.
+  bool on_leave(const std::string& name) {
+    const std::lock_guard lock(mutex_);
+    if (connected_.erase(name)) log(fmt::format("site {} disconnected before the run started", name));
+    if (may_join_late_.contains(name)) return true;
+    known_.erase(name);
+    return false;
+  }
+  /// Returns the run manifest. Call it only after the run has started.
+  RunManifest manifest() {
+    const std::lock_guard lock(mutex_);
+    return cached_manifest();
+  }
+
+ private:
+  /// Throws Error(kData) for classes that the operator does not expect. They would enlarge every site's networks.
+  void check_classes(const DatasetMetadata& site) const {
+    constexpr size_t kMaxUnlisted = 1000;
+    const std::vector<std::string>& listed = arguments_.classes;
+    if (listed.empty()) {
+      if (site.classes.size() <= kMaxUnlisted) return;
+      fail(ErrorCode::kData, "site {} has {} classes, but the server allows {} unless --classes lists them", site.site,
+           site.classes.size(), kMaxUnlisted);
+    }
+    std::set<std::string> expected;
+    for (const std::string& name : listed) expected.insert(normalized_name(name));
+    const auto unknown = std::ranges::find_if(site.classes, [&](const auto& name) { return !expected.contains(name); });
+    if (site.classes.empty() || unknown != site.classes.end())
+      fail(ErrorCode::kData, "expected only the classes {:.300} (--classes), found {} at site {}", format_list(listed),
+           site.classes.empty() ? "no labels" : '"' + *unknown + '"', site.site);
+  }
+  /// Throws Error(kData) unless `site` can train with the sites so far. A site that has only sent a check request
+  /// yields to one that `participates`, and loses its registration.
+  void check_fits(const DatasetMetadata& site, bool participates) {
+    std::vector<DatasetMetadata> all = {site}, tentative;
+    for (const auto& [name, other] : known_)
+      if (name != site.site)
+        (participates && !connected_.contains(name) && !previous_.contains(name) ? tentative : all).push_back(other);
+    check_usable(settings_, all, eval_data_);
+    for (const DatasetMetadata& other : tentative) try {
+        all.push_back(other);
+        check_usable(settings_, all, eval_data_);
+      } catch (const Error& error) {
+        all.pop_back();
+        known_.erase(other.site);
+        may_join_late_.erase(other.site);
+        const std::string reason = printable(std::string(error.what()).substr(0, 1000));
+        audit_.write("refused", {{"peer", other.site}, {"reason", reason}});
+        frontend_.print("agon: warning: site {} must run --check again: {}\n", other.site, reason);
+      }
+  }
+  const RunManifest& cached_manifest() {
+    if (manifest_) return *manifest_;
+    std::vector<DatasetMetadata> sites;  // name order is rank order
+    for (const auto& [name, site] : known_) sites.push_back(site);
+    return manifest_.emplace(make_manifest(sites, settings_, resumes_));
+  }
+  void log(const std::string& what) const {
+    if (!arguments_.quiet) frontend_.print("agon: {}\n", utf8_text(what));
+  }
+
+  const ServeArguments arguments_;
+  const Settings settings_;
+  const std::string run_id_;
+  const std::optional<DataSource> eval_data_;
+  const bool resumes_;
+  const std::set<std::string> part_holders_;
+  const int late_;
+  const AuditLog audit_;
+  const Frontend& frontend_;
+  std::mutex mutex_;
+  std::map<std::string, DatasetMetadata> previous_;  // the sites before a resume, by name
+  std::map<std::string, DatasetMetadata> known_;     // the sites that hold a slot, by name
+  std::set<std::string> connected_;                  // excludes sites that only sent a check request
+  std::set<std::string> may_join_late_;              // took part before a resume, or sent a check request
+  std::optional<RunManifest> manifest_;
+};
+
+/// Writes the events of training to the audit log.
+struct AuditObserver final : Observer {
+  void on_train_begin(const Trainer& trainer) override {
+    sites = trainer.data().sites;
+    log.write("training", {{"iteration", trainer.iteration()},
+                           {"settings", parse_toml(trainer.settings().to_toml(), "the run's settings")}});
+    log.check();
+  }
+  void on_event(const Event& event) override {
+    json fields = to_json(std::vector{event}).front();
+    fields["peer"] = sites->site_of(event.worker);
+    log.write("worker", fields);
+  }
+  void on_checkpoint(const Summary& summary, const Generator&) override { write_totals("checkpoint", summary); }
+  void on_train_end(const Summary& summary, const Generator&) override { write_totals("finished", summary); }
+  void write_totals(const std::string& event, const Summary& summary) const {
+    json fields = {{"iteration", summary.iterations},
+                   {"weights_hash", summary.weights_hash},
+                   {"traffic", traffic_by_site(summary.comm_stats, *sites)}};
+    if (summary.privacy)
+      fields.update({{"epsilon", summary.privacy->epsilon},
+                     {"epsilon_replace", summary.privacy->epsilon_replace},
+                     {"delta", summary.privacy->delta}});
+    log.write(event, fields);
+    log.check();
+  }
+
+  AuditLog log;
+  std::shared_ptr<const Sites> sites;
+};
+
+/// Raises the limit on open files as far as possible, because every connection takes two.
+void raise_file_limit() {
+  rlimit limit{};
+  if (getrlimit(RLIMIT_NOFILE, &limit) != 0) return;
+  limit.rlim_cur = limit.rlim_max;
+  setrlimit(RLIMIT_NOFILE, &limit);
+}
+
+}  // namespace
+
+TrainResult serve(ServeArguments arguments, Frontend& frontend) {
+  if (arguments.sites < 1) fail(ErrorCode::kUsage, "--sites is {}, expected at least 1", arguments.sites);
+  if (arguments.late < 0 || arguments.late >= arguments.sites)
+    fail(ErrorCode::kUsage,
+         "--late is {}, expected at least 0 and less than --sites ({}), because one site must be present at the start",
+         arguments.late, arguments.sites);
+  if (!(arguments.rejoin_delay >= 0 && arguments.rejoin_delay <= 3600))
+    fail(ErrorCode::kUsage, "--rejoin-delay is {}, expected 0 to 3600 seconds", arguments.rejoin_delay);
+  if (arguments.workers)
+    fail(ErrorCode::kUsage, "--workers does not apply to agon serve, where the sites bring the workers; use --sites");
+  if (const std::set<std::string> allowed(arguments.allow.begin(), arguments.allow.end());
+      !allowed.empty() && std::ssize(allowed) < arguments.sites)
+    fail(ErrorCode::kUsage, "--sites is {}, but --allow names only {}", arguments.sites, format_list(arguments.allow));
+  Address address = parse_address(arguments.listen, arguments.credentials);
+  const auto audit = std::make_shared<AuditObserver>();
+  address.rejoin_delay = arguments.rejoin_delay;
+  raise_file_limit();
+  bool all_disconnected = false;
+  const auto wait_for_sites = [&](Settings& settings, bool resumes, const RunFolder& folder) {
+    if (!settings.text("data.sites").empty())
+      fail(ErrorCode::kUsage,
+           "data.sites cannot be used with agon serve, where each site loads its own data; remove it, or use agon "
+           "train");
+    if (settings.text("world.transport") == "nccl")
+      fail(ErrorCode::kUsage,
+           "world.transport is \"nccl\", but sites connect only to the server; set it to \"auto\" or \"host\"");
+    address.stall_timeout = settings.number("world.stall_timeout", 0.1, 1e9);
+    // Fail early on everything that can be checked without the sites.
+    check_no_simulated_attack(settings);
+    open_device(settings.text("run.device"));
+    if (!resumes) check_weight_files(settings);
+    if (!resumes && !settings.text("discriminator.init_from").empty())
+      frontend.print(
+          "agon: warning: every site will receive the weights of discriminator.init_from, which can reveal the data "
+          "that they were trained on\n");
+    const std::optional<DataSource> eval_data =
+        arguments.data.empty() ? evaluation_data(settings, frontend) : open_data(settings, frontend);
+    if (!eval_data && !arguments.reading.empty())
+      fail(ErrorCode::kUsage,
+           "flags such as --size and --window apply to --data, which this server lacks; pass them to agon join");
+    if (eval_data) {
+      const DataShape shape = shape_of(*eval_data);
+      const Settings resolved = auto_config(settings, shape);
+      PrivacyEngine::enabled(resolved, make_gan_config(resolved, shape.sample, shape.classes).privacy_setup());
+    }
+    std::vector<DatasetMetadata> previous;  // the sites of the run being resumed
+    std::vector<std::string> names;
+    if (const std::string text = folder.sites(); resumes && !text.empty())
+      for (const json& site : json::parse(text))
+        names.push_back(previous.emplace_back(DatasetMetadata::from_json(site.get<std::string>())).site);
+    std::set<std::string> part_holders;  // sites with a part of any checkpoint
+    std::set<std::string> latest;        // sites with a part of the latest checkpoint
+    if (!previous.empty()) {
+      if (std::ssize(previous) != arguments.sites)
+        fail(ErrorCode::kUsage,
+             "--sites is {}, but this run started with {} ({}); keep that number, and use --late to resume without "
+             "some of them",
+             arguments.sites, previous.size(), format_list(names));
+      const Sites all(remote_sites(previous));
+      const std::vector<std::string> checkpoints = list_checkpoints(checkpoint_folder(arguments.out));
+      for (const int64_t worker : workers_in_parts(checkpoints)) part_holders.insert(all.site_of(worker));
+      if (!checkpoints.empty())
+        for (const int64_t worker : workers_in_parts({checkpoints.back()})) latest.insert(all.site_of(worker));
+    }
+    int late = arguments.late;
+    if (all_disconnected && !latest.empty()) {  // do not wait for sites that had already left before the outage
+      late = std::max(late, arguments.sites - static_cast<int>(latest.size()));
+      part_holders = std::move(latest);
+    }
+    address.log = audit->log = AuditLog(folder.path() + "/" + kAuditLogFile);
+    address.log.write("serve", {{"listen", arguments.listen},
+                                {"run", folder.run_id()},
+                                {"settings_hash", settings_hash(settings)},
+                                {"sites", arguments.sites},
+                                {"allow", arguments.allow}});
+    const auto registry =
+        std::make_shared<SiteRegistry>(arguments, settings, folder.run_id(), eval_data, resumes, previous,
+                                       std::move(part_holders), late, address.log, frontend);
+    if (!arguments.quiet)
+      frontend.print("agon: waiting for {} at {}\n",
+                     arguments.sites == 1 ? "1 site" : fmt::format("{} sites", arguments.sites), arguments.listen);
+    if (arguments.credentials.certificate.empty() && !arguments.credentials.insecure)
+      frontend.print("agon: no certificates given, so only sites on this machine can join\n");
+    if (!arguments.credentials.certificate.empty() && arguments.allow.empty())
+      frontend.print("agon: any certificate of the CA can join; name the sites with --allow\n");
+    const auto processes = open_server(
+        address, arguments.sites, [registry](const JoinRequest& request) { return registry->on_join(request); },
+        [registry](const std::string& name) { return registry->on_leave(name); }, late, names);
+    const RunManifest manifest = broadcast_manifest(*processes, [&] {
+      RunManifest made = registry->manifest();
+      check_not_hopeless(made);
+      return made;
+    });
+    if (previous.empty()) folder.save_sites(json_text(json::parse(manifest.to_json()).at("sites")));
+    RunSetup run = make_run_setup(manifest, eval_data);
+    settings = std::move(run.settings);
+    return run.data;
+  };
+  while (true) {
+    try {
+      return train(arguments, frontend, wait_for_sites, audit);
+    } catch (const AllWorkersFailed&) {  // the server's own network may be down
+      if (frontend.stop) throw;
+      all_disconnected = true;
+      frontend.print("agon: lost all sites; the run will resume from its last checkpoint when they reconnect\n");
+    } catch (const ProcessFailure&) {
+      if (frontend.stop) throw;
+      frontend.print("agon: lost a site before training started; waiting for all sites to join again\n");
+    } catch (const Error& error) {
+      audit->log.write("failed", {{"reason", error.what()}, {"exit_code", error.exit_code()}});
+      throw;
+    }
+    frontend.on_waiting();
+    set_communicator(local_communicator());  // closes the port
+    arguments.resume = true;
+  }
+}
+
+}  // namespace agon::app

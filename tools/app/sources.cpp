@@ -1,0 +1,350 @@
+#include "tools/app/sources.h"
+
+#include <algorithm>
+#include <cstdlib>
+#include <filesystem>
+#include <nlohmann/json.hpp>
+#include <set>
+
+#include "algorithms/presets/presets.h"
+#include "algorithms/train/run_folder.h"
+#include "datasets/held_out.h"
+#include "datasets/read_options.h"
+#include "datasets/sites.h"
+#include "datasets/synthetic/synthetic.h"
+#include "engine/config/toml.h"
+#include "engine/io/files.h"
+#include "engine/io/safetensors.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+#include "tools/app/sample_files.h"
+
+namespace agon::app {
+
+bool is_synthetic(const std::string& name) {
+  const auto names = synthetic_names();
+  return std::find(names.begin(), names.end(), name) != names.end();
+}
+
+namespace {
+
+namespace fs = std::filesystem;
+using nlohmann::json;
+
+/// Returns the path of the dataset with a bare name such as "mnist", or "" if it is not found.
+std::string find_data(const std::string& name) {
+  std::vector<fs::path> folders{"", "data"};
+  if (const char* folder = std::getenv("AGON_DATA"); folder && *folder) folders.emplace_back(folder);
+  std::error_code ignored;
+  for (const fs::path& folder : folders)
+    for (const std::string& candidate : {name, name + ".safetensors"})
+      if (fs::exists(folder / candidate, ignored)) return (folder / candidate).string();
+  return "";
+}
+
+/// Describes a training set from the papers, so that `agon plan` works without the data. The MD-GAN paper holds out
+/// 10,000 of CelebA's 202,599 images.
+struct KnownSet {
+  std::string name;
+  DataShape shape;
+};
+const std::vector<KnownSet> kKnownSets = {
+    {"mnist", {.sample = {28, 28, 1}, .classes = 10, .count = 60000}},
+    {"cifar10", {.sample = {32, 32, 3}, .classes = 10, .count = 50000}},
+    {"celeba", {.sample = {128, 128, 3}, .classes = 0, .count = 192599}},
+    {"celeba64", {.sample = {64, 64, 3}, .classes = 0, .count = 192599}},     // agon data convert celeba ... --size 64
+    {"cifar10-64", {.sample = {64, 64, 3}, .classes = 10, .count = 50000}},   // agon data convert cifar10 ... --size 64
+    {"cifar10-part", {.sample = {32, 32, 3}, .classes = 10, .count = 7728}},  // the parts of the scaled-down figures
+    {"cifar10-part-64", {.sample = {64, 64, 3}, .classes = 10, .count = 7728}},
+    {"celeba-part-64", {.sample = {64, 64, 3}, .classes = 0, .count = 900}},
+    {"chest-xray-64", {.sample = {64, 64, 1}, .classes = 3, .count = 1012}},
+};
+
+bool path_exists(const fs::path& path) {
+  std::error_code ignored;
+  return fs::exists(path, ignored);
+}
+
+bool is_in_memory(const std::string& name, const Frontend& frontend) { return name == kInMemory && frontend.load_data; }
+
+[[noreturn]] void fail_without_arrays() {
+  fail(ErrorCode::kData,
+       "this run was trained on arrays in Python, which its folder does not hold; pass them again, or save them with "
+       "numpy.savez() and pass the file with --data (for sites, their folder with --set data.sites=DIR)");
+}
+
+bool is_path(const std::string& name) { return name.find('/') != std::string::npos || path_exists(name); }
+
+/// Returns the absolute path of a dataset. Returns `name` if it does not exist, or if the path is not UTF-8, which TOML
+/// requires.
+std::string absolute_data_path(const std::string& name) {
+  if (name.empty() || is_synthetic(name)) return name;
+  const std::string found = is_path(name) ? name : find_data(name);
+  if (found.empty() || !path_exists(found)) return name;
+  std::string absolute = fs::absolute(found).lexically_normal().string();
+  if (absolute.size() > 1 && absolute.ends_with('/')) absolute.pop_back();
+  std::error_code ignored;
+  return is_utf8(absolute) && fs::equivalent(absolute, found, ignored) ? absolute : name;
+}
+
+}  // namespace
+
+SettingsSource settings_source(const std::string& name) {
+  std::error_code ignored;
+  const fs::path path(name);
+  if (has_preset(name)) return {preset(name).toml, "preset " + name, name};  // Use ./NAME for a folder of that name.
+  if (fs::is_directory(path, ignored)) {
+    const std::string config = (path / "config.toml").string();
+    if (!fs::exists(config, ignored))
+      fail(ErrorCode::kUsage, "{} is a folder without config.toml; expected a preset, a TOML file or a run folder",
+           name);
+    return {read_text(config), config, (fs::absolute(path) / "").lexically_normal().parent_path().filename().string()};
+  }
+  if (fs::exists(path, ignored)) return {read_text(name), name, path.stem().string()};
+  if (path.extension() == ".toml") fail(ErrorCode::kUsage, "the settings file {} does not exist", name);
+  preset(name);  // Throws, and suggests the closest name.
+  return {};
+}
+
+Settings settings_of_run(const std::string& folder, const std::vector<std::string>& overrides) {
+  const std::string config = folder + "/config.toml";
+  return settings_of_config(read_text(config), config, overrides);
+}
+
+Settings settings_of_config(const std::string& text, const std::string& config,
+                            const std::vector<std::string>& overrides) {
+  std::vector<std::string> all = overrides;
+  const fs::path data = resolve_settings(text, config, overrides).text("data.path");
+  if (data.is_absolute() && !path_exists(data)) all.insert(all.begin(), "data.path=" + data.filename().string());
+  Settings settings = resolve_settings(text, config, all);
+  locate_data(settings);
+  return settings;
+}
+
+json recorded_settings(const std::string& folder) {
+  const std::string config = folder + "/config.toml", text = read_text(config);
+  json table = parse_toml(text, config);
+  if (const json seed = table.value("/run/seed"_json_pointer, json()); !seed.is_number_integer())
+    fail(ErrorCode::kData, "run.seed is {} in {}, expected an integer; the file is corrupt, restore it from a backup",
+         seed.is_null() ? "missing" : to_toml(seed), config);
+  try {
+    table = parse_toml(resolve_settings(text, config, {}).to_toml(), config);
+  } catch (const Error&) {  // Unknown algorithm or key: show the file as written.
+  }
+  const auto data = "/data/path"_json_pointer;
+  if (table.contains(data) && table[data].is_string()) table[data] = absolute_data_path(table[data].get<std::string>());
+  return table;
+}
+
+ReadOptions data_options(const Settings& settings) {
+  ReadOptions options = read_options(settings);
+  const bool has_sites = settings.has("data.sites") && !(settings.text("data.sites") + options.site_column).empty();
+  options.per_record = settings.has("privacy.epsilon") && is_private(settings);
+  options.data_dependent = !has_sites && !options.per_record;
+  return options;
+}
+
+ReadOptions data_options(const std::vector<std::string>& assignments) {
+  Settings settings;
+  settings.declare(read_keys());
+  for (const std::string& assignment : assignments) settings.set(assignment, "command line");
+  return read_options(settings);
+}
+
+std::vector<std::string> read_like_run(const std::string& folder, const std::string& data,
+                                       const std::vector<std::string>& assignments) {
+  if (folder.empty()) return assignments;
+  const std::string config = folder + "/config.toml";
+  const json recorded = parse_toml(read_text(config), config);
+  json run = recorded.value("data", json::object());
+  const json privacy = recorded.value("privacy", json::object());
+  if (run.value("hold_out", json()) == "auto" &&
+      (privacy.value("epsilon", json(0)) > 0 || privacy.value("noise_multiplier", json(0)) > 0))
+    run["hold_out"] = "no";
+  const fs::path own = run.contains("path") && run["path"].is_string() ? run["path"].get<std::string>() : "",
+                 given = absolute_data_path(data);
+  const bool is_own = data.empty() || given == own || (!path_exists(own) && given.filename() == own.filename());
+  const std::set<std::string> for_any_data = {"size", "resize", "channels", "window", "slice_axis", "hold_out"};
+  std::vector<std::string> all;
+  for (const Settings::Option& option : read_keys())
+    if (const std::string name = option.key.substr(option.key.find('.') + 1);
+        run.contains(name) && (is_own || for_any_data.contains(name)))
+      all.push_back(option.key + "=" + to_toml(run[name]));
+  all.insert(all.end(), assignments.begin(), assignments.end());
+  return all;
+}
+
+std::string data_cache_key(const Settings& settings) {
+  std::string key = fmt::format("{}\n{}\n{} {}", settings.text("data.path"), settings.text("data.sites"),
+                                data_options(settings).data_dependent, data_options(settings).per_record);
+  for (const Settings::Option& option : read_keys()) key += "\n" + json_text(settings.raw(option.key));
+  return key;
+}
+
+std::string require_data_path(const std::string& name) {
+  if (name.empty())
+    fail(ErrorCode::kData, "no dataset was given; pass --data with a file, a folder, {}",
+         format_list(synthetic_names(), "or"));
+  if (name == kInMemory) fail_without_arrays();
+  if (is_synthetic(name) || is_path(name)) return name;
+  const std::string found = find_data(name);
+  if (found.empty())
+    fail(ErrorCode::kData,
+         "dataset \"{}\" was not found in the current folder, ./data or $AGON_DATA; pass its path with --data, or use "
+         "the built-in {}",
+         name, format_list(synthetic_names(), "or"));
+  return found;
+}
+
+DataSource open_dataset(const std::string& name, const ReadOptions& options, uint64_t seed, const Frontend& frontend) {
+  if (is_in_memory(name, frontend)) return frontend.load_data(options);
+  const std::string path = require_data_path(name);
+  return options.holds_out() ? load_with_test(path, seed, options) : load_data(path, seed, options);
+}
+
+std::optional<DataSource> find_dataset(const std::string& name, const ReadOptions& options, uint64_t seed,
+                                       const Frontend& frontend) {
+  if (name.empty() ||
+      (!is_synthetic(name) && !is_in_memory(name, frontend) && !is_path(name) && find_data(name).empty()))
+    return std::nullopt;
+  return open_dataset(name, options, seed, frontend);
+}
+
+std::optional<DataSource> evaluation_data(const Settings& settings, const Frontend& frontend) {
+  ReadOptions options = data_options(settings);
+  if (!settings.text("data.sites").empty()) options.per_record = false;  // Nothing trains on these data.
+  return find_dataset(settings.text("data.path"), options, static_cast<uint64_t>(settings.integer("run.seed", 0)),
+                      frontend);
+}
+
+std::vector<Site> open_sites(const std::string& folder, const ReadOptions& options, const Frontend& frontend) {
+  if (folder != kInMemory) return load_sites(folder, options);
+  if (!frontend.load_sites) fail_without_arrays();
+  return frontend.load_sites(options);
+}
+
+DataSource open_data(const Settings& settings, const Frontend& frontend) {
+  if (!settings.has("data.sites") || settings.text("data.sites").empty())
+    return open_dataset(settings.text("data.path"), data_options(settings),
+                        static_cast<uint64_t>(settings.integer("run.seed", 0)), frontend);
+  const std::optional<DataSource> eval_data = evaluation_data(settings, frontend);
+  const DataSource data = sites_data_source(open_sites(settings.text("data.sites"), data_options(settings), frontend),
+                                            eval_data ? &*eval_data : nullptr);
+  warn_about_differences(data);
+  return data;
+}
+
+void locate_data(Settings& settings) {
+  for (const char* key : {"data.path", "data.sites"}) settings.set_text(key, absolute_data_path(settings.text(key)));
+  const std::string labels = settings.text("data.labels"), table = labels.substr(0, labels.rfind(':'));
+  if (path_exists(table) && fs::path(table).has_extension())
+    settings.set_text("data.labels", absolute_data_path(table) + labels.substr(table.size()));
+  for (const char* key : {"generator.init_from", "discriminator.init_from", "eval.extractor"})
+    if (const std::string file = settings.text(key);
+        file.find('/') != std::string::npos || file.ends_with(".safetensors"))
+      settings.set_text(key, absolute_data_path(file));
+}
+
+std::optional<DataShape> known_shape(const std::string& name) {
+  const auto known =
+      std::find_if(kKnownSets.begin(), kKnownSets.end(), [&](const KnownSet& set) { return set.name == name; });
+  return known == kKnownSets.end() ? std::nullopt : std::optional(known->shape);
+}
+
+DataShape data_shape(const Settings& settings, const Frontend& frontend) {
+  if (!(settings.text("data.sites") + settings.text("data.site_column")).empty())
+    return shape_of(open_data(settings, frontend));
+  const std::string name = settings.text("data.path");
+  if (is_in_memory(name, frontend)) return shape_of(open_data(settings, frontend));
+  const ReadOptions options = data_options(settings);
+  if (is_synthetic(name)) {
+    if (options.size > 0 || options.channels > 0 || !options.classes.empty())
+      return shape_of(open_data(settings, frontend));
+    if (settings.text("data.partition") != "iid") return shape_of(open_data(settings, frontend));  // Needs the labels.
+    DataShape shape = shape_of(synthesize(name, {.count = 1, .test_count = 1}));  // One sample gives the shape.
+    shape.count = synthetic_set(name).default_count;
+    shape.labels.clear();
+    return shape;
+  }
+  if (const std::optional<DataShape> known = known_shape(name); known && find_data(name).empty()) return *known;
+  const std::optional<RawSplit> split = training_split(require_data_path(name), options);
+  if (!split) return shape_of(open_data(settings, frontend));
+  return {.sample = {split->height, split->width, split->channels},
+          .classes = classes_of(split->name, split->count, split->labels, split->class_names),
+          .count = split->count,
+          .value_bytes = split->is_float() ? 4 : 1,
+          .class_names = split->class_names,
+          .labels = split->labels};
+}
+
+namespace {
+
+/// Warns if the workers' generators differ, as after gossip: the run's scores are then means over all of them.
+void warn_of_other_generators(const std::string& run, const Frontend& frontend) {
+  if (!fs::exists(run + "/summary.json")) return;
+  const nlohmann::json summary = nlohmann::json::parse(read_text(run + "/summary.json"), nullptr, false);
+  const auto scores = summary.find("scores");
+  if (scores == summary.end() || !scores->contains("generators") || scores->contains("ranking") ||
+      (*scores)["generators"] == 1 || (scores->contains("fd_deviation") && (*scores)["fd_deviation"] == 0))
+    return;
+  frontend.print("agon: using the first of {} workers' generators; the best one is in generator-best.safetensors\n",
+                 (*scores)["generators"].dump());
+}
+
+/// Averages the weights and running statistics of all generators, like a round of FedAvg.
+Generator mean_generator(Trainer& trainer) {
+  if (!trainer.algorithm().mixtures().empty())
+    fail(ErrorCode::kUsage, "--mean averages weights, but this run's result is a mixture of generators; remove --mean");
+  const int64_t count = trainer.algorithm().num_generators();
+  GeneratorWeights mean;
+  const auto add = [count](std::vector<float>& to, const std::vector<float>& values) {
+    to.resize(values.size());
+    for (size_t i = 0; i < values.size(); ++i) to[i] += values[i] / static_cast<float>(count);
+  };
+  for (int64_t i = 0; i < count; ++i) {
+    const GeneratorWeights one = trainer.algorithm().generator(i);
+    add(mean.weights, one.weights), add(mean.state, one.state);
+  }
+  Generator generator = trainer.generator();
+  generator.set(mean);
+  return generator;
+}
+
+}  // namespace
+
+Generator open_generator(std::shared_ptr<Device> device, const std::string& path, const Frontend& frontend, bool mean) {
+  const std::string file = generator_file(path);
+  if (SafetensorsFile::open(file).metadata("kind").rfind("agon checkpoint", 0) != 0) {
+    if (mean)
+      fail(ErrorCode::kUsage,
+           "--mean needs all workers' generators, which {} does not contain; pass a checkpoint, "
+           "RUN/checkpoints/iteration-N.safetensors",
+           file);
+    if (!fallback_generator(path).empty())
+      frontend.print("agon: the run collapsed or diverged; using its best generator, {}\n", file);
+    else
+      warn_of_other_generators(path, frontend);
+    return Generator::open(std::move(device), file);
+  }
+
+  // The layout of a checkpoint depends on the algorithm, so rebuild the run's trainer to extract the generator.
+  const fs::path checkpoint = fs::absolute(file);
+  const fs::path run = checkpoint.parent_path().parent_path();
+  if (!fs::exists(run / "config.toml"))
+    fail(ErrorCode::kData, "{} is a checkpoint outside a run folder; expected config.toml in {}", path, run.string());
+  const Settings settings = settings_of_run(run.string(), {"run.device=" + device->name()});
+  try {
+    Trainer trainer(settings, open_data(settings, frontend));
+    trainer.resume_from(file);
+    Generator generator = mean ? mean_generator(trainer) : trainer.generator();
+    generator.set_provenance(stored_provenance(file));  // The rebuilt trainer does not know of replayed iterations.
+    return generator;
+  } catch (const Error& error) {
+    const std::string latest = (run / "generator.safetensors").string();
+    if (mean || error.code() != ErrorCode::kData || !fs::exists(latest)) throw;
+    fail(ErrorCode::kData, "{}; use the run's latest generator {} instead, which needs neither data nor sites",
+         error.what(), latest);
+  }
+}
+
+}  // namespace agon::app

@@ -1,0 +1,94 @@
+// Resolves the arguments of a call to settings, datasets and generators.
+#pragma once
+
+#include <memory>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "algorithms/plan/plan.h"
+#include "algorithms/train/trainer.h"
+#include "datasets/dataset.h"
+#include "datasets/formats/reader.h"
+#include "engine/nn/generator.h"
+#include "tools/app/frontend.h"
+
+namespace agon::app {
+
+/// Holds an unparsed settings file.
+struct SettingsSource {
+  std::string text;    ///< TOML text.
+  std::string origin;  ///< File name or "preset NAME", for error messages.
+  std::string name;    ///< Preset name, folder name or file stem; names the default run folder.
+};
+
+/// Reads a preset, a TOML file, or a run folder's config.toml. A preset takes precedence over a path of the same name.
+/// Throws Error(kUsage) if there is none.
+SettingsSource settings_source(const std::string& preset_or_file);
+
+/// Returns the settings of the run in `folder`, with key=value `overrides`. Looks up a dataset that has moved by name.
+Settings settings_of_run(const std::string& folder, const std::vector<std::string>& overrides = {});
+
+/// Works like settings_of_run(), given the `text` of the file `config`.
+Settings settings_of_config(const std::string& text, const std::string& config,
+                            const std::vector<std::string>& overrides);
+
+/// Returns a run's settings by section, for display. Keys that config.toml lacks get their defaults. If
+/// the settings cannot be resolved, for example without the run's plugin, returns config.toml as written.
+nlohmann::json recorded_settings(const std::string& folder);
+
+/// Returns the options with which a run reads its data. With sites or DP-SGD, they must not depend on the data.
+ReadOptions data_options(const Settings& settings);
+
+/// Returns the options that `assignments` select, each key=value for one of read_keys().
+ReadOptions data_options(const std::vector<std::string>& assignments);
+
+/// Returns the assignments that read `data` like the run in `folder`, followed by `assignments`. Those about single
+/// files and labels are included only for the run's own data. `folder` may be empty, and so may `data`, for the run's.
+std::vector<std::string> read_like_run(const std::string& folder, const std::string& data,
+                                       const std::vector<std::string>& assignments);
+
+/// Returns a text that differs between settings whose data are read from other paths or with other options.
+std::string data_cache_key(const Settings& settings);
+
+/// Returns true if `name` is a built-in synthetic dataset.
+bool is_synthetic(const std::string& name);
+
+/// Returns the path of a dataset, or the name of a synthetic one. Throws Error(kData) if it is not found.
+std::string require_data_path(const std::string& name);
+
+/// Opens a dataset: a path, a synthetic dataset generated from `seed`, or a name such as "mnist" that is looked up in
+/// the current folder, ./data and $AGON_DATA. kInMemory selects the data of `frontend`. Throws Error(kData) if it is
+/// missing or invalid.
+DataSource open_dataset(const std::string& name, const ReadOptions& options, uint64_t seed = 1,
+                        const Frontend& frontend = {});
+
+/// Works like open_dataset(), but returns nullopt for an empty name or a bare name that is not found.
+std::optional<DataSource> find_dataset(const std::string& name, const ReadOptions& options = {}, uint64_t seed = 1,
+                                       const Frontend& frontend = {});
+
+/// Loads the sites that data.sites names. Throws Error(kData) if they are missing or invalid.
+std::vector<Site> open_sites(const std::string& folder, const ReadOptions& options, const Frontend& frontend);
+
+/// Opens the training data of a run: data.sites if it is set, otherwise data.path.
+DataSource open_data(const Settings& settings, const Frontend& frontend = {});
+
+/// Opens data.path as the evaluation data of a multi-site run. Returns nullopt if it is a bare name, as in a preset,
+/// that is not found on this machine.
+std::optional<DataSource> evaluation_data(const Settings& settings, const Frontend& frontend = {});
+
+/// Makes the paths of existing input files absolute, so that config.toml does not depend on the working directory.
+void locate_data(Settings& settings);
+
+/// Returns the shape of a standard dataset ("mnist", "cifar10", "celeba", ...), or nullopt for other names.
+std::optional<DataShape> known_shape(const std::string& name);
+
+/// Returns the shape of a run's data, for plan(). Uses known_shape() if the dataset is not on this machine.
+DataShape data_shape(const Settings& settings, const Frontend& frontend = {});
+
+/// Loads a generator from a run folder, a checkpoint inside one, or a generator file. With `mean`, averages all
+/// generators of a checkpoint (FedAvg). Loading a checkpoint needs the run's data.
+Generator open_generator(std::shared_ptr<Device> device, const std::string& path, const Frontend& frontend,
+                         bool mean = false);
+
+}  // namespace agon::app

@@ -1,0 +1,284 @@
+// Trains from a preset or settings file into a run folder, or resumes a run.
+#include "tools/app/train.h"
+
+#include <algorithm>
+#include <filesystem>
+#include <memory>
+#include <nlohmann/json.hpp>
+#include <set>
+
+#include "algorithms/plan/plan.h"
+#include "algorithms/presets/auto_config.h"
+#include "algorithms/train/membership_manager.h"
+#include "algorithms/train/speed.h"
+#include "datasets/formats/reader.h"
+#include "datasets/read_options.h"
+#include "engine/comm/communicator.h"
+#include "engine/config/toml.h"
+#include "engine/io/files.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+#include "tools/app/progress.h"
+#include "tools/app/sources.h"
+
+namespace agon::app {
+namespace {
+
+/// Throws Error(kData) if a run's config.toml lacks a key, which would otherwise silently fall back to its default.
+void check_config_complete(const Settings& settings, const std::string& text, const std::string& config,
+                           const std::vector<std::string>& overrides) {
+  const nlohmann::json recorded = parse_toml(text, config);
+  const nlohmann::json all = parse_toml(settings.to_toml(), config);
+  std::vector<std::string> missing;
+  for (const auto& [section, keys] : all.items())
+    for (const auto& [name, value] : keys.items()) {
+      const std::string key = section + "." + name;
+      const bool given = std::ranges::any_of(
+          overrides, [&](const std::string& assignment) { return assignment.substr(0, assignment.find('=')) == key; });
+      if (!given && !recorded.value(section, nlohmann::json::object()).contains(name)) missing.push_back(key);
+    }
+  if (!missing.empty())
+    fail(
+        ErrorCode::kData,
+        "{} lacks {}{}: it is corrupt or from another version of agon; restore it, or pass the missing keys with --set",
+        config, missing.front(), missing.size() > 1 ? fmt::format(" and {} more keys", missing.size() - 1) : "");
+}
+
+/// Returns all overrides as key=value, in rising precedence.
+std::vector<std::string> overrides_of(const SettingsArguments& arguments) {
+  std::vector<std::string> all = arguments.assignments;
+  const auto add = [&](const char* key, const auto& value) {
+    if (value) all.push_back(fmt::format("{}={}", key, *value));
+  };
+  const auto names_sites = [](const std::string& assignment) {
+    return assignment.starts_with("data.sites") || assignment.starts_with("data.site_column");
+  };
+  if (arguments.workers && std::ranges::any_of(all, names_sites))
+    fail(ErrorCode::kUsage,
+         "--workers does not apply with data.sites or --site-column, where the sites bring the workers; remove it");
+  all.insert(all.end(), arguments.reading.begin(), arguments.reading.end());
+  if (!arguments.data.empty()) all.push_back("data.path=" + arguments.data);
+  if (!arguments.device.empty()) all.push_back("run.device=" + arguments.device);
+  add("run.seed", arguments.seed);
+  add("run.iterations", arguments.iterations);
+  add("run.minutes", arguments.minutes);
+  add("world.workers", arguments.workers);
+  return all;
+}
+
+/// Returns the settings for resuming: the run's config.toml (`text`) with the overrides. A preset among the
+/// arguments is not applied, but must name the same algorithm and networks.
+Settings settings_to_resume(const TrainArguments& arguments, const std::string& folder, const std::string& text,
+                            const Frontend& frontend) {
+  const std::string config = folder + "/config.toml";
+  Settings settings = settings_of_config(text, config, overrides_of(arguments));
+  const Settings before = settings_of_config(text, config, {});
+  const nlohmann::json algorithm = settings.raw("algorithm.name"),
+                       recorded = parse_toml(text, config).value("/algorithm/name"_json_pointer, algorithm);
+  if (algorithm != recorded)
+    fail(ErrorCode::kUsage, "{} was started with algorithm.name = {}; choose another --out to train {}", folder,
+         recorded.dump(), algorithm.dump());
+  check_config_complete(settings, text, config, overrides_of(arguments));
+  // Compare file names only, because the file may have moved.
+  const auto name_of = [](const std::filesystem::path& path) { return (path / "").parent_path().filename(); };
+  for (const char* key : {"generator.init_from", "discriminator.init_from"})
+    if (name_of(settings.text(key)) != name_of(before.text(key)))
+      fail(ErrorCode::kUsage, "{} applies only to new runs, but {} has already started; choose another --out", key,
+           folder);
+  if (arguments.source.empty()) return settings;
+  const SettingsSource source = settings_source(arguments.source);
+  Settings named = resolve_settings(source.text, source.origin, overrides_of(arguments));
+  locate_data(named);
+  for (const char* key :
+       {"algorithm.name", "generator.net", "generator.layers", "discriminator.net", "discriminator.layers"})
+    if (settings.raw(key) != named.raw(key) && !(needs_auto_config(named) && !named.is_set(key)))
+      fail(ErrorCode::kUsage, "{} was started with {} = {}, but {} sets {}; choose another --out, or resume without {}",
+           folder, key, settings.raw(key).dump(), source.origin, named.raw(key).dump(), arguments.source);
+  if (arguments.quiet || communicator()->rank() != 0 || needs_auto_config(named)) return settings;
+  // These routinely differ from the preset, because --data or the sites determine them.
+  const std::set<std::string> determined_elsewhere = {"data.path", "world.workers", "world.ranks", "world.transport"};
+  for (const Settings::Option& option : settings.options()) {
+    const std::string& key = option.key;
+    if (determined_elsewhere.contains(key)) continue;
+    if (named.has(key) && named.raw(key) != settings.raw(key))
+      frontend.print("agon: keeping the run's {} = {}, although {} sets {}\n", key, settings.raw(key).dump(),
+                     source.origin, named.raw(key).dump());
+  }
+  return settings;
+}
+
+/// Loads the latest checkpoint. A run that was killed before its first checkpoint starts from scratch.
+void resume(Trainer& trainer, const std::string& folder, bool is_logging_rank, const Frontend& frontend) {
+  const int64_t iterations = trainer.settings().integer("run.iterations");
+  if (trainer.resume()) {
+    if (trainer.iteration() > iterations)
+      fail(ErrorCode::kUsage,
+           "the run in {} is already at iteration {}, but run.iterations is {}; pass a larger --iterations", folder,
+           trainer.iteration(), iterations);
+    return;
+  }
+  if (has_results(folder))
+    fail(ErrorCode::kData,
+         "cannot resume {0}: it has results but no checkpoint, expected {1}/iteration-*.safetensors; restore the "
+         "checkpoint, or start a new run with another --out (sweeps delete the checkpoints of finished runs)",
+         folder, checkpoint_folder(folder));
+  if (is_logging_rank) frontend.print("agon: {} has no checkpoint yet; starting from scratch\n", folder);
+}
+
+/// Throws Error(kUsage) if `folder` is inside the image folder `data`, where its samples would become training data.
+void check_outside_dataset(const std::string& folder, const std::string& data) {
+  std::error_code ignored;
+  if (!std::filesystem::is_directory(data, ignored) || detect_format(data).kind != "folder") return;
+  const std::filesystem::path within = std::filesystem::proximate(std::filesystem::absolute(folder), data, ignored);
+  if (!within.is_absolute() && *within.begin() != "..")
+    fail(ErrorCode::kUsage,
+         "{} is inside the image folder {}, where its samples would become training data; choose another --out", folder,
+         data);
+}
+
+}  // namespace
+
+PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend) {
+  if (arguments.source.empty() && overrides_of(arguments).empty())
+    fail(ErrorCode::kUsage, "agon plan expects --data PATH, a preset or a TOML file (agon presets lists them)");
+  const SettingsSource source = settings_source(arguments.source.empty() ? "auto" : arguments.source);
+  Settings settings = resolve_settings(source.text, source.origin, overrides_of(arguments));
+  const DataShape shape = data_shape(settings, frontend);
+  settings = auto_config(convert_minutes(settings, shape), shape);
+  const nlohmann::json result = plan(settings, shape);
+  for (const std::string& warning : auto_config_warnings(settings, shape)) frontend.print("warning: {}\n", warning);
+  return {settings, result};
+}
+
+TrainResult train(TrainArguments arguments, Frontend& frontend, const DataProvider& provide_data,
+                  std::shared_ptr<Observer> observer) {
+  const auto is_data = [](const std::string& key) {
+    return key.starts_with("data.path") || key.starts_with("data.sites");
+  };
+  const bool can_start =
+      !arguments.source.empty() || provide_data || std::ranges::any_of(overrides_of(arguments), is_data);
+  if (!can_start && !(arguments.resume && !arguments.out.empty()))
+    fail(ErrorCode::kUsage,
+         "agon train expects --data PATH, a preset or a TOML file (agon presets lists them), or --resume with --out "
+         "RUN");
+
+  const auto fresh = [&] {
+    const SettingsSource source = settings_source(arguments.source.empty() ? "auto" : arguments.source);
+    Settings settings = resolve_settings(source.text, source.origin, overrides_of(arguments));
+    locate_data(settings);
+    if (!arguments.out.empty()) return settings;
+    const bool is_run = source.origin == (std::filesystem::path(arguments.source) / "config.toml").string();
+    arguments.out = arguments.resume && is_run  // Resume in place.
+                        ? arguments.source
+                        : fmt::format("runs/{}-{}", source.name, settings.integer("run.seed"));
+    return settings;
+  };
+  Settings settings = arguments.source.empty() && arguments.resume && !arguments.out.empty() ? Settings() : fresh();
+  // Rank 0 checks for an existing run and broadcasts the answer, before any rank starts a new one.
+  const std::shared_ptr<Communicator> processes = communicator();
+  const bool is_root = processes->rank() == 0;
+  const FolderState state = is_root ? folder_state(arguments.out) : FolderState::kEmpty;
+  const bool exists = state == FolderState::kUnfinished || state == FolderState::kFinished;
+  const bool resumes = processes->broadcast(arguments.resume && exists) != 0;
+  if (resumes) {
+    // Other ranks may not share rank 0's file system.
+    const std::string text = is_root ? read_text(arguments.out + "/config.toml") : "";
+    settings = settings_to_resume(arguments, arguments.out, processes->broadcast(text), frontend);
+  } else if (!can_start) {
+    fail(ErrorCode::kUsage, "there is no run in {} to resume; pass --data, a preset or a TOML file to start one",
+         arguments.out);
+  } else if (settings.options().empty()) {
+    settings = fresh();
+  }
+
+  if (resumes && is_root && !arguments.quiet && !arguments.assignments.empty() &&
+      settings_of_run(arguments.out).to_toml() != settings.to_toml())
+    frontend.print("agon: resuming with changed settings: {}\n", format_list(arguments.assignments));
+  std::optional<DataSource> data;
+  std::shared_ptr<RunFolder> record;
+  if (provide_data) {  // Open the run folder first, so that a bad --out fails before sites connect.
+    if (!resumes) check_outside_dataset(arguments.out, settings.text("data.path"));
+    record = std::make_shared<RunFolder>(arguments.out, resumes);
+    data = provide_data(settings, resumes, *record);
+  }
+  frontend.on_stoppable(arguments.out);
+  const Summary summary = [&] {
+    try {
+      return train_into(arguments.out, settings, data ? *data : open_data(settings, frontend), resumes, arguments.quiet,
+                        frontend, std::move(record), std::move(observer));
+    } catch (const ProcessFailure&) {  // Not recorded as a failure, because the run can be resumed.
+      throw;
+    } catch (const AllWorkersFailed&) {
+      throw;
+    } catch (const Error& error) {
+      if (!is_root || error.code() != ErrorCode::kRun) throw;
+      record_failure(arguments.out, error.what());
+      if (const std::string best = fallback_generator(arguments.out); !best.empty())
+        fail(ErrorCode::kRun, "{}; the best generator so far is {}", error.what(), best);
+      throw;
+    }
+  }();
+  if (!is_root) return {arguments.out, summary};
+  if (!arguments.quiet) {
+    if (summary.interrupted)
+      frontend.print("interrupted, checkpoint saved; {}\n", frontend.resume_hint(arguments.out));
+    else
+      frontend.print("written to {}\n", arguments.out);
+    if (!summary.interrupted && summary.iterations < summary.planned_iterations)
+      frontend.print(
+          "stopped after iteration {} of {}, because {}\n", summary.iterations, summary.planned_iterations,
+          summary.budget_spent ? "iterations that ran twice have used up privacy.epsilon" : "no worker was left");
+    if (summary.first_exchange > summary.iterations)
+      frontend.print("warning: the workers never exchanged models; the first exchange is at iteration {}\n",
+                     summary.first_exchange);
+  }
+  if (!summary.collapse.empty()) {
+    const std::string best = fallback_generator(arguments.out);
+    frontend.print("warning: {}; {}try another --seed or lower learning rates\n", summary.collapse,
+                   best.empty() ? "" : fmt::format("agon sample, audit and export use the best generator, {}; ", best));
+  }
+  return {arguments.out, summary};
+}
+
+std::string failure_file(const std::string& folder) { return folder + "/failure.txt"; }
+
+void record_failure(const std::string& folder, const std::string& reason) try {
+  if (folder_state(folder) == FolderState::kUnfinished) write_atomically(failure_file(folder), reason);
+} catch (const Error&) {  // The run may have failed because the disk is full.
+}
+
+Summary train_into(const std::string& folder, const Settings& settings, const DataSource& data, bool resumes,
+                   bool quiet, Frontend& frontend, std::shared_ptr<RunFolder> record,
+                   std::shared_ptr<Observer> observer) {
+  frontend.progress = 0;  // A sweep trains several runs in one process.
+  const struct AtEnd {
+    Frontend& frontend;
+    ~AtEnd() {
+      if (frontend.stop) frontend.progress = -1;
+    }
+  } at_end{frontend};
+  if (!resumes) check_outside_dataset(folder, settings.text("data.path"));
+  Trainer trainer(settings, data);
+  trainer.open_input_files(resumes);                 // Fail before the run folder is created.
+  const bool is_root = communicator()->rank() == 0;  // Only rank 0 writes the run folder.
+  if (is_root && !record) record = std::make_shared<RunFolder>(folder, resumes);
+  trainer.set_checkpoint_folder(checkpoint_folder(folder));
+  trainer.set_progress_counter(frontend.progress);
+  if (resumes) resume(trainer, folder, is_root && !quiet, frontend);
+  if (is_root && !quiet && communicator()->name() == "mpi" && std::getenv("OMPI_COMM_WORLD_SIZE") &&
+      !std::getenv("OMPI_MCA_orte_enable_recovery"))
+    frontend.print(
+        "agon: mpirun will abort the run if a process dies; for fault tolerance, use mpirun --enable-recovery or "
+        "agon launch\n");
+  if (is_root) trainer.add_observer(record);
+  if (observer) trainer.add_observer(std::move(observer));
+  if (frontend.observer) trainer.add_observer(frontend.observer);
+  if (is_root && !quiet) {
+    const auto progress = std::make_shared<Progress>(frontend);
+    trainer.add_observer(progress);
+    trainer.set_extractor_callback(progress->extractor_watch());
+  }
+  return trainer.fit(frontend.stop);
+}
+
+}  // namespace agon::app
