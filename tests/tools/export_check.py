@@ -263,7 +263,7 @@ def check(folder):
         return check_training(folder)
     tensors, metadata = read(os.path.join(folder, "generator.safetensors"))
     expected, _ = read(os.path.join(folder, "expected.safetensors"))
-    z, left = expected["z"], 1
+    z, y, left = expected["z"], None, 1
     for i, weight in enumerate(json.loads(metadata.get("mixture", "[1]"))):  # frac(4096 z[0]) selects the member
         begin = f"members.{i}."
         net = module({k.removeprefix(begin): v for k, v in tensors.items() if k.startswith(begin) or "mixture" not in metadata}, metadata)
@@ -271,7 +271,7 @@ def check(folder):
         with torch.no_grad():
             generated = net(z)
         chosen = 4096 * z[:, 0] % 1 >= 1 - left
-        y = torch.where(chosen.view(-1, *[1] * (generated.dim() - 1)), generated, y) if i else generated
+        y = generated if y is None else torch.where(chosen.view(-1, *[1] * (generated.dim() - 1)), generated, y)
         left -= weight
     y = y.numpy()
     wanted = expected["y"].numpy()

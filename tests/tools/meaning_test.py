@@ -367,7 +367,7 @@ class Sites(Case):
     def serve(self, flags):
         with socket.socket() as free:
             free.bind(("127.0.0.1", 0))
-            address = "127.0.0.1:%d" % free.getsockname()[1]
+            address = f"127.0.0.1:{free.getsockname()[1]}"
         return address, self.start(f"serve --sites 2 --listen {address} --out run {FAST} {flags}")
 
     @needs("grpc")

@@ -195,7 +195,9 @@ class Tls(unittest.TestCase):
     def test_revoked_site_is_refused_without_a_restart(self):
         must("agon certificates own --sites 3")
         port = self.serve(f"{tls('own/server', 'own/ca')} --crl own/ca.crl")
-        check = lambda k, more="": self.check(port, f"{tls(f'own/site-{k}', 'own/ca')} {more}")
+
+        def check(k, more=""):
+            return self.check(port, f"{tls(f'own/site-{k}', 'own/ca')} {more}")
         self.assert_accepted(check(1))
         site = subprocess.Popen([AGON, *f"join 127.0.0.1:{port} --data ring.safetensors --trust-server {tls('own/site-1', 'own/ca')}".split()],
                                 stderr=subprocess.PIPE, text=True)
@@ -224,7 +226,9 @@ class Tls(unittest.TestCase):
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         context.load_cert_chain("keys/site-2.crt", "keys/site-2.key")
         context.set_alpn_protocols(["h2"])
-        connect = lambda: socket.create_connection(("127.0.0.1", port), LIMIT)
+
+        def connect():
+            return socket.create_connection(("127.0.0.1", port), LIMIT)
         idle = [connect() for _ in range(200)]
         for _ in range(40):
             idle.append(context.wrap_socket(connect(), server_hostname="server"))

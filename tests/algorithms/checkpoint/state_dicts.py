@@ -74,7 +74,7 @@ def small(norm_G=lambda layer: layer, norm_D=lambda layer: layer):
 
 
 @torch.no_grad()
-def write_case(name, settings, networks, prefixes, dtype=torch.float32, others={}):
+def write_case(name, settings, networks, prefixes, dtype=torch.float32, others=()):
     G, D = networks
     for layer in [*G.modules(), *D.modules()]:
         if isinstance(layer, nn.BatchNorm2d):

@@ -6,7 +6,7 @@
 import importlib
 from typing import TYPE_CHECKING
 
-from ._core import VERSION as __version__
+from ._core import VERSION as __version__  # noqa: F401
 from ._errors import AuditError, DataError, Error, RunError, UsageError
 
 if TYPE_CHECKING:

@@ -211,8 +211,8 @@ def load(path: PathLike) -> Any:
     """
     if os.path.isfile(os.path.join(path, "config.toml")):
         run = Run(path)
-        run.summary  # Validates the folder.
+        _ = run.summary  # Validates the folder.
         return run
     generator = Generator(path)
-    generator.class_names  # Validates the file.
+    _ = generator.class_names  # Validates the file.
     return generator
