@@ -7,6 +7,11 @@ option(AGON_TESTS "Build the tests" ${PROJECT_IS_TOP_LEVEL})
 option(AGON_FUZZ "Build the libFuzzer targets (needs clang)" OFF)
 option(AGON_SANITIZE "Build the library alone, with AddressSanitizer and UndefinedBehaviorSanitizer" OFF)
 option(AGON_CUDA "Build the CUDA plugin where nvcc and cuBLAS are found" ON)
+option(AGON_UNITY "Compile groups of sources as one: a faster first build, but slower rebuilds" ON)
+option(AGON_WERROR "Treat the warnings of GCC 12, the compiler of CI, as errors" $ENV{AGON_WERROR})
+if(DEFINED ENV{AGON_CPU_LEVELS})
+  set(AGON_CPU_LEVELS $ENV{AGON_CPU_LEVELS} CACHE STRING "")
+endif()
 set(AGON_CPU_LEVELS baseline x86-64-v3 x86-64-v4 CACHE STRING "x86-64 levels that CPU kernels are compiled for")
 set(AGON_CUDA_ARCHITECTURES "$ENV{AGON_CUDA_ARCHITECTURES}" CACHE STRING
     "GPU architectures, such as 75;90, or all. Empty: those of this machine's GPUs, or all if it has none")
@@ -33,6 +38,10 @@ add_compile_options("$<$<COMPILE_LANGUAGE:CXX>:-Wall;-Wextra;-Wno-missing-field-
 add_compile_options($<$<COMPILE_LANG_AND_ID:CXX,GNU>:-Wno-subobject-linkage>)  # a source in a unity build looks like a header
 if(CMAKE_CXX_COMPILER_ID STREQUAL GNU AND CMAKE_CXX_COMPILER_VERSION VERSION_GREATER_EQUAL 13)
   add_compile_options($<$<COMPILE_LANGUAGE:CXX>:-Wno-dangling-reference>)  # it flags every lookup by a temporary name
+endif()
+# Other compilers have other warnings, and instrumentation causes false ones.
+if(AGON_WERROR AND CMAKE_CXX_COMPILER_ID STREQUAL GNU AND CMAKE_CXX_COMPILER_VERSION MATCHES "^12[.]" AND NOT AGON_SANITIZE)
+  add_compile_options($<$<COMPILE_LANGUAGE:CXX>:-Werror>)
 endif()
 if(AGON_SANITIZE)
   # AddressSanitizer reports null dereferences anyway, and UBSan's check for them costs a fifth of the compile time.
@@ -99,7 +108,9 @@ function(agon_component name)
   target_link_libraries(${name} PRIVATE fmt::fmt nlohmann_json::nlohmann_json Threads::Threads ZLIB::ZLIB JPEG::JPEG PNG::PNG
                                         LibArchive::LibArchive ${XXHASH_LIBRARY} ${SODIUM_LIBRARY} spdlog::spdlog Eigen3::Eigen
                                         ${UTF8PROC_LIBRARY} ${CMAKE_DL_LIBS})
-  set_target_properties(${name} PROPERTIES UNITY_BUILD ${arg_UNITY} UNITY_BUILD_BATCH_SIZE 0)
+  if(arg_UNITY)
+    set_target_properties(${name} PROPERTIES UNITY_BUILD ${AGON_UNITY} UNITY_BUILD_BATCH_SIZE 0)
+  endif()
   if(name STREQUAL agon_io)  # the first component; the others reuse its precompiled header
     target_precompile_headers(${name} PRIVATE <nlohmann/json.hpp> <fmt/format.h> <algorithm> <filesystem> <functional> <map> <memory>)
   else()

@@ -7,7 +7,7 @@ function(agon_unity_group target group)
   file(GLOB sources CONFIGURE_DEPENDS ${ARGN})
   target_sources(${target} PRIVATE ${sources})
   set_source_files_properties(${sources} PROPERTIES UNITY_GROUP ${group})
-  set_target_properties(${target} PROPERTIES UNITY_BUILD ON UNITY_BUILD_MODE GROUP)
+  set_target_properties(${target} PROPERTIES UNITY_BUILD ${AGON_UNITY} UNITY_BUILD_MODE GROUP)
 endfunction()
 
 # The HTML pages, for the program and the Python module.
@@ -24,6 +24,9 @@ agon_unity_group(agon_cli sweep agon/sweep/*.cpp)
 set_target_properties(agon_cli PROPERTIES OUTPUT_NAME agon)
 target_link_libraries(agon_cli PRIVATE agon_report spdlog::spdlog CLI11::CLI11)
 target_compile_definitions(agon_cli PRIVATE AGON_BUILD_TYPE="${CMAKE_BUILD_TYPE}" AGON_COMPILER="${CMAKE_CXX_COMPILER_ID}")
+if(NOT AGON_UNITY)
+  target_precompile_headers(agon_cli PRIVATE <CLI/CLI.hpp> <nlohmann/json.hpp> <fmt/format.h> <spdlog/spdlog.h>)
+endif()
 add_dependencies(agon_cli agon_data_plugins)
 add_subdirectory(python)
 

@@ -153,27 +153,31 @@ set_up_dependencies() {
   fi
 }
 
-# Configures build/ and builds a preset, one process at a time: ninja has no lock of its own.
-build_preset() {
+# Configures build/, one process at a time.
+configure_build() {
   mkdir -p build/bin
   if [ "$(is_conda_active && echo yes)" != "$(is_conda_build && echo yes)" ]; then  # the cache holds the other compiler
     rm -rf build/CMakeCache.txt build/CMakeFiles build/bin/mpirun
   fi
   if is_conda_active; then ln -sf "$CONDA_PREFIX/bin/mpirun" build/bin/; fi  # for agon launch outside the environment
-  flock build/.lock cmake --preset default && flock build/.lock cmake --build --preset "$1"
+  flock build/.lock cmake --preset default
 }
 
-# Creates a virtual environment in the given folder with what the Python module and the tests need and Debian lacks.
+# Configures build/ and builds a preset, one process at a time: ninja has no lock of its own.
+build_preset() { configure_build && flock build/.lock cmake --build --preset "$1"; }
+
+# install_references PACKAGE...: adds packages that Debian lacks from PyPI to the virtual environment build/references.
 # NumPy keeps the major version that the system's PyTorch and SciPy were built for; newer PyArrow refuses NumPy 1.
 install_references() {
-  local major packages=(nanobind onnx onnxruntime tensorboard datasets mlflow-skinny optuna mypy)
-  [ "$(cat "$1/installed" 2>/dev/null)" = "${packages[*]}" ] && return
-  echo "setup: installing ${packages[*]} into $1"
+  local folder=build/references package major missing=()
+  for package; do grep -qsw -- "$package" $folder/installed || missing+=("$package"); done
+  [ ${#missing[@]} -gt 0 ] || return 0
+  echo "setup: installing ${missing[*]} into $folder"
   major=$(/usr/bin/python3 -c 'import numpy; print(numpy.__version__.split(".")[0])') &&
-    /usr/bin/python3 -m venv --system-site-packages "$1" &&
-    "$1/bin/pip" install --quiet --disable-pip-version-check --retries 1 "numpy==$major.*" \
-      "pyarrow<$((major == 1 ? 22 : 1000))" "${packages[@]}" &&
-    echo "${packages[*]}" >"$1/installed" ||
+    /usr/bin/python3 -m venv --system-site-packages $folder &&
+    echo "pyarrow<$((major == 1 ? 22 : 1000))" >$folder/constraints &&
+    $folder/bin/pip install --quiet --disable-pip-version-check --retries 1 -c $folder/constraints "numpy==$major.*" "${missing[@]}" &&
+    echo "${missing[*]}" >>$folder/installed ||
     echo "setup: could not install them; the tests that need them will be SKIPPED"
 }
 
