@@ -17,7 +17,7 @@ class FeGan final : public Algorithm {
       fail(ErrorCode::kUsage, "fegan does not support algorithm.workers_per_chunk; set it to 0");
     if (!gans_.has_rounds())
       fail(ErrorCode::kUsage,
-           "fegan needs communication rounds; set algorithm.round_iterations or algorithm.swap_epochs above 0");
+           "fegan needs communication rounds; set algorithm.round_iterations or algorithm.round_epochs above 0");
   }
 
   void iterate() override {

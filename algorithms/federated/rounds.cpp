@@ -9,17 +9,17 @@
 namespace agon {
 
 std::vector<Settings::Option> RoundGans::options(Route route, const std::string& round_iterations,
-                                                 const std::string& swap_epochs) {
+                                                 const std::string& round_epochs) {
   std::vector<Settings::Option> list = {
-      {"algorithm.swap_epochs",
-       swap_epochs,
+      {"algorithm.round_epochs",
+       round_epochs,
        "Number of local epochs E per communication round, counting one batch per iteration; used only if "
        "algorithm.round_iterations is 0, and 0 then disables rounds.",
        {},
        /*trial_value=*/"0.5"},
       {"algorithm.round_iterations",
        round_iterations,
-       "Number of local iterations K per communication round; 0 uses algorithm.swap_epochs instead.",
+       "Number of local iterations K per communication round; 0 uses algorithm.round_epochs instead.",
        {},
        /*trial_value=*/"3"},
       {"algorithm.optimizer_state", "\"keep\"",
@@ -41,7 +41,7 @@ namespace {
 
 int64_t read_round_length(const TrainContext& context) {
   if (const int64_t K = context.settings().integer("algorithm.round_iterations", 0)) return K;
-  return epoch_iterations(context.gan().mean_shard_size(), context.settings().number("algorithm.swap_epochs", 0, 1e9),
+  return epoch_iterations(context.gan().mean_shard_size(), context.settings().number("algorithm.round_epochs", 0, 1e9),
                           context.gan().batch);
 }
 

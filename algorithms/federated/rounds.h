@@ -8,7 +8,7 @@
 namespace agon {
 
 /// Trains one GAN per worker and mixes the models (theta' = M theta) every K iterations: the common part of FedAvg and
-/// gossip. K is algorithm.round_iterations or, if that is 0, algorithm.swap_epochs epochs.
+/// gossip. K is algorithm.round_iterations or, if that is 0, algorithm.round_epochs epochs.
 ///
 /// With algorithm.workers_per_chunk = W, each process trains W workers at a time through a whole round, so gradients
 /// and optimizer state are allocated for only W workers. Results are bitwise identical, because random numbers depend
@@ -21,7 +21,7 @@ class RoundGans {
   RoundGans(TrainContext& context, Route route, bool restarts = false);
   /// Returns the keys, with the given defaults (in TOML syntax) for K and E.
   static std::vector<Settings::Option> options(Route route, const std::string& round_iterations,
-                                               const std::string& swap_epochs);
+                                               const std::string& round_epochs);
 
   /// Runs one local iteration on every worker. Returns true if a round ends, in which case mix() or average() follows.
   bool train_step();

@@ -10,7 +10,7 @@ std::vector<Settings::Option> Swaps::options() {
   return {{"algorithm.swap_epochs",
            "1.0",
            "Number of local epochs E between discriminator swaps, counting one batch per iteration; 0 disables swaps.",
-           {},
+           {"every-iteration"},
            /*trial_value=*/"0.5"},
           {"algorithm.swap", "\"derangement\"",
            "Where discriminators go in a swap if every worker has one: along a random cycle (derangement), within "
@@ -52,8 +52,10 @@ int64_t read_discriminators(const Settings& settings, int64_t workers) {
 
 Swaps::Swaps(TrainContext& context)
     : context_(context),
-      period_(epoch_iterations(context.gan().mean_shard_size(),
-                               context.settings().number("algorithm.swap_epochs", 0, 1e9), context.gan().batch)),
+      period_(context.settings().is_text("algorithm.swap_epochs")
+                  ? 1
+                  : epoch_iterations(context.gan().mean_shard_size(),
+                                     context.settings().number("algorithm.swap_epochs", 0, 1e9), context.gan().batch)),
       kind_(context.settings().choice("algorithm.swap", kSwapChoices)),
       optimizer_state_(context.settings().choice("algorithm.swap_optimizer_state", kSwapOptimizerStateChoices)),
       discriminators_(read_discriminators(context.settings(), context.gan().workers)) {

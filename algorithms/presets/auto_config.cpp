@@ -228,8 +228,8 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   choose("generator.ema_decay", 0.995);
   // With labels, swaps only make discriminators relearn their classes (one digit per worker: 93.6 against 95.0).
   // Without, a swap in every iteration keeps the generator from blending the shards (Frechet distance 96 against 427).
-  if (settings.has("algorithm.swap"))  // In FedAvg, the same key is the length of a round.
-    choose("algorithm.swap_epochs", problem.classes == 0 && !problem.is_iid ? 1e-9 : 0.0);
+  choose("algorithm.swap_epochs", 0.0);
+  if (problem.classes == 0 && !problem.is_iid) choose("algorithm.swap_epochs", "every-iteration");
   // Class-aware scatter needs exact class counts. It gives each worker its own batch, which rules out robust
   // aggregation and a choice of kappa.
   if (!problem.is_private && settings.has("algorithm.scatter") && settings.text("algorithm.aggregation") == "mean" &&
@@ -259,7 +259,7 @@ void apply_tuned_settings(Settings& settings, const Problem& problem) {
                     : json(std::stod(fmt::format("{:.3g}", value))));
   }
   for (const auto& [key, value] : values.items())  // A round in iterations would override one that was set in epochs.
-    if (key != "algorithm.round_iterations" || !settings.is_set("algorithm.swap_epochs"))
+    if (key != "algorithm.round_iterations" || !settings.is_set("algorithm.round_epochs"))
       set_default(settings, key, value);
 }
 

@@ -54,7 +54,7 @@ std::string name_of(const std::string& key) { return key.substr(key.rfind('.') +
 
 struct Settings::Impl {
   struct Value {
-    json fallback;  ///< The declared default.
+    json fallback;  ///< The first default, which determines the type.
     json current;
     bool set = false;  ///< True once a file, the command line or the program has set the key.
   };
@@ -174,11 +174,8 @@ void Settings::declare(const std::vector<Option>& options) {
       std::vector<std::string> words = option.choices.empty() ? known.choices : option.choices;
       known = option;
       known.choices = std::move(words);
-      old->second.fallback = fallback;
-      if (old->second.set)
-        old->second.current = impl_->checked(option.key, old->second.current, "");
-      else
-        old->second.current = fallback;
+      // The key keeps its type, even if its new default is one of the words that it accepts instead of a number.
+      if (!old->second.set) old->second.current = impl_->checked(option.key, fallback, "");
     } else {
       impl_->options.push_back(option);
       impl_->values[option.key] = {fallback, fallback, false};

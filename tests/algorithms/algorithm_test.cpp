@@ -21,6 +21,7 @@ struct Row {
 TEST(MdGan, EqualsAlgorithmOneStepByStep) {
   const Row rows[] = {
       {"ring, k = 1", kRing, {"algorithm.swap_epochs=0.25"}, 1, 2},
+      {"ring, always swapping", kRing, {"algorithm.swap_epochs=every-iteration"}, 1, 1},
       {"ring, L = 3", kRing, {"algorithm.local_steps=3", "gan.loss=minimax", "algorithm.swap_epochs=0.5"}, 1, 4},
       {"ring, L = 2, independent initialization",
        kRing,
@@ -57,7 +58,7 @@ TEST(FlGan, MatchesSequentialReference) {
   const Row rows[] = {
       {"no averages", kRing, {"algorithm.round_iterations=100", "gan.shared_init=false"}},
       {"a round of 2", kRing, {"algorithm.round_iterations=2", "algorithm.local_steps=2"}, 1, 2},
-      {"an epoch", kRing, {"algorithm.swap_epochs=0.5"}, 1, 4},
+      {"an epoch", kRing, {"algorithm.round_epochs=0.5"}, 1, 4},
       {"strokes, a round of 4", kStrokes, {"algorithm.round_iterations=4"}, 1, 4},
   };
   for (const Row& row : rows) {

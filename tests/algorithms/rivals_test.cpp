@@ -55,7 +55,7 @@ TEST(FedGan, WeightsByShardSize) {
 
 TEST(FlGan, EqualsLocalWithoutRounds) {
   const Settings alone = settings_of(kRing, {"algorithm.name=local"});
-  const Settings fl = settings_of(kRing, {"algorithm.name=fl-gan", "algorithm.swap_epochs=0"});
+  const Settings fl = settings_of(kRing, {"algorithm.name=fl-gan", "algorithm.round_epochs=0"});
   Trainer own(alone, data_of(alone)), never(fl, data_of(fl));
   own.fit(), never.fit();
   ASSERT_EQ(never.algorithm().num_generators(), own.algorithm().num_generators());

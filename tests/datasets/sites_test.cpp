@@ -204,7 +204,7 @@ TEST(Sites, CountWithAtMostTenTimesTheMedian) {
   const DataShape data =
       shape_of(sites_data_source({site("a", 200), site("b", 400), site("c", 2'000'000'000)}, nullptr));
   const Settings fl_gan =
-      settings_of(kRing, {"algorithm.name=fl-gan", "algorithm.batch_size=10", "algorithm.swap_epochs=1"});
+      settings_of(kRing, {"algorithm.name=fl-gan", "algorithm.batch_size=10", "algorithm.round_epochs=1"});
   EXPECT_EQ(dry_run(fl_gan, data), (200 + 400 + 4000) / 3 / 10);
   EXPECT_NEAR(TrainContext(fl_gan, data).gan().sample_counts({2}).front(), 4000, 1e-6);
   EXPECT_NO_THROW(dry_run(settings_of(kRing, {"algorithm.scatter=class-aware"}), data));

@@ -114,8 +114,17 @@ TEST(AutoConfig, DefaultsToTheSettingsThatTheBenchmarkChose) {
   }
 }
 
+TEST(AutoConfig, SwapsOnlyForUnlabeledDataThatMayBeNonIid) {
+  const auto swap_epochs = [](const std::vector<std::string>& overrides) {
+    return auto_config(unresolved(overrides), kMnist).raw("algorithm.swap_epochs");
+  };
+  EXPECT_EQ(swap_epochs({"data.partition=one-class"}), 0.0);
+  EXPECT_EQ(swap_epochs({"data.partition=one-class", "gan.conditional=no"}), "every-iteration");
+  EXPECT_EQ(swap_epochs({"data.partition=one-class", "gan.conditional=no", "algorithm.swap_epochs=0"}), 0.0);
+}
+
 TEST(AutoConfig, KeepsARoundThatIsGivenInEpochs) {
-  const Settings settings = auto_config(unresolved({"algorithm.name=fl-gan", "algorithm.swap_epochs=0.5"}), kMnist);
+  const Settings settings = auto_config(unresolved({"algorithm.name=fl-gan", "algorithm.round_epochs=0.5"}), kMnist);
   EXPECT_EQ(settings.integer("algorithm.round_iterations"), 0);
 }
 
