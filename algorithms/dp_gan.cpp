@@ -159,11 +159,14 @@ std::vector<Settings::Option> options() {
 }
 
 const AlgorithmRegistration registration{
-    {"dp-gan",
-     "DP-GAN: a start from DP-MERF, then several DP-SGD steps per generator step (Bie et al. 2023)",
-     options(),
-     make<DpGan>,
-     {"algorithm.warm_start=3", "algorithm.local_steps=2"}}};
+    {.name = "dp-gan",
+     .description = "DP-GAN: a start from DP-MERF, then several DP-SGD steps per generator step (Bie et al. 2023)",
+     .options = options(),
+     .make = make<DpGan>,
+     .check_overrides = {"algorithm.warm_start=3", "algorithm.local_steps=2"},
+     .expects_privacy = true,
+     .releases_statistic = true,
+     .warm_starts = true}};
 
 }  // namespace
 }  // namespace agon

@@ -46,7 +46,9 @@ const AlgorithmRegistration registration{
          "DP-MERF: each worker sends one noisy summary, to which the server fits the generator (Harder et al. 2021)",
      .options = options(),
      .make = make<DpMerf>,
-     .has_discriminators = false}};
+     .has_discriminators = false,
+     .expects_privacy = true,
+     .releases_statistic = true}};
 
 }  // namespace
 }  // namespace agon

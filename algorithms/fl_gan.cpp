@@ -7,10 +7,8 @@ namespace {
 
 class FlGan final : public Algorithm {
  public:
-  explicit FlGan(TrainContext& context)
-      : Algorithm(context),
-        weight_by_samples_(context.settings().text("algorithm.name") == "fedgan"),
-        gans_(context, Route::kServer) {}
+  FlGan(TrainContext& context, bool weight_by_samples)
+      : Algorithm(context), weight_by_samples_(weight_by_samples), gans_(context, Route::kServer) {}
 
   void iterate() override {
     // Workers: one local GAN iteration.
@@ -32,10 +30,10 @@ class FlGan final : public Algorithm {
 
 const AlgorithmRegistration fl_gan{
     {"fl-gan", "FL-GAN: FedAvg of generator and discriminator with equal weights (Hardy et al. 2019, section III.c)",
-     RoundGans::options(Route::kServer, "0", "1.0"), make<FlGan>}};
+     RoundGans::options(Route::kServer, "0", "1.0"), make<FlGan, /*weight_by_samples=*/false>}};
 const AlgorithmRegistration fedgan{
     {"fedgan", "FedGAN: FedAvg of generator and discriminator, weighted by shard size (Rasouli et al. 2020)",
-     RoundGans::options(Route::kServer, "20", "1.0"), make<FlGan>}};
+     RoundGans::options(Route::kServer, "20", "1.0"), make<FlGan, /*weight_by_samples=*/true>}};
 
 }  // namespace
 }  // namespace agon

@@ -7,10 +7,8 @@ namespace {
 
 class Gossip final : public Algorithm {
  public:
-  explicit Gossip(TrainContext& context)
-      : Algorithm(context),
-        independent_(context.settings().text("algorithm.name") == "gossip-ind"),
-        gans_(context, Route::kPeers) {}
+  Gossip(TrainContext& context, bool independent)
+      : Algorithm(context), independent_(independent), gans_(context, Route::kPeers) {}
 
   void iterate() override {
     if (!gans_.train_step()) return;
@@ -31,13 +29,13 @@ class Gossip final : public Algorithm {
 const AlgorithmRegistration gossip{{"gossip",
                                     "gossip averaging: each worker sends its GAN to a random peer (Hardy et al. 2018)",
                                     RoundGans::options(Route::kPeers, "200", "0.0"),
-                                    make<Gossip>,
+                                    make<Gossip, /*independent=*/false>,
                                     {"algorithm.round_iterations=50"}}};
 const AlgorithmRegistration gossip_ind{
     {"gossip-ind",
      "gossip averaging with different peers for generator and discriminator (Hardy et al. 2018)",
      RoundGans::options(Route::kPeers, "200", "0.0"),
-     make<Gossip>,
+     make<Gossip, /*independent=*/true>,
      {"algorithm.round_iterations=50"}}};
 
 }  // namespace

@@ -120,12 +120,15 @@ class Lipizzaner final : public Algorithm {
 };
 
 const AlgorithmRegistration registration{
-    {"lipizzaner",
-     "Lipizzaner: spatial coevolution of GANs on a toroidal grid (Schmiedlechner et al. 2018)",
-     LipizzanerOptions::options(),
-     make<Lipizzaner>,
-     {"world.workers=4", "gan.shared_init=false", "data.partition=diet", "data.fraction=0.07", "run.iterations=800",
-      "run.evaluate_every=25", "algorithm.skip_discriminator=0", "algorithm.fitness_batches=1"}}};
+    {.name = "lipizzaner",
+     .description = "Lipizzaner: spatial coevolution of GANs on a toroidal grid (Schmiedlechner et al. 2018)",
+     .options = LipizzanerOptions::options(),
+     .make = make<Lipizzaner>,
+     .check_overrides = {"world.workers=4", "gan.shared_init=false", "data.partition=diet", "data.fraction=0.07",
+                         "run.iterations=800", "run.evaluate_every=25", "algorithm.skip_discriminator=0",
+                         "algorithm.fitness_batches=1"},
+     .evolves_learning_rates = true,
+     .iterates_over_epochs = true}};
 
 }  // namespace
 }  // namespace agon

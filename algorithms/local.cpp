@@ -30,11 +30,12 @@ class Standalone final : public Local {
 const AlgorithmRegistration local{
     {"local", "baseline: one GAN per worker, without communication", {}, make<Local>, {"algorithm.local_steps=2"}}};
 const AlgorithmRegistration standalone{
-    {"standalone",
-     "baseline: one GAN trained on all data",
-     {{"world.workers", "1", "Number of workers N, which must be 1 for a standalone GAN."}},
-     make<Standalone>,
-     {"world.workers=1"}}};
+    {.name = "standalone",
+     .description = "baseline: one GAN trained on all data",
+     .options = {{"world.workers", "1", "Number of workers N, which must be 1 for a standalone GAN."}},
+     .make = make<Standalone>,
+     .check_overrides = {"world.workers=1"},
+     .single_worker = true}};
 
 }  // namespace
 }  // namespace agon

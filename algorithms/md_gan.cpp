@@ -103,9 +103,13 @@ std::vector<Settings::Option> options() {
 }
 
 const AlgorithmRegistration registration{
-    {"md-gan",
-     "MD-GAN: one generator on the server, one discriminator per worker, swapped periodically (Hardy et al. 2019)",
-     options(), make<MdGan>}};
+    {.name = "md-gan",
+     .description =
+         "MD-GAN: one generator on the server, one discriminator per worker, swapped periodically (Hardy et al. 2019)",
+     .options = options(),
+     .make = make<MdGan>,
+     .swaps_discriminators = true,
+     .scatters_by_class = true}};
 
 }  // namespace
 }  // namespace agon

@@ -109,12 +109,13 @@ class MdGanAsync final : public Algorithm {
 };
 
 const AlgorithmRegistration registration{
-    {"md-gan-async",
-     "asynchronous MD-GAN: the server applies each feedback as it arrives in simulated time",
-     Swaps::options(),
-     make<MdGanAsync>,
+    {.name = "md-gan-async",
+     .description = "asynchronous MD-GAN: the server applies each feedback as it arrives in simulated time",
+     .options = Swaps::options(),
+     .make = make<MdGanAsync>,
      // G takes about N steps per worker turn, so D needs more steps per turn.
-     {"algorithm.local_steps=3", "run.iterations=60000"}}};
+     .check_overrides = {"algorithm.local_steps=3", "run.iterations=60000"},
+     .swaps_discriminators = true}};
 
 }  // namespace
 }  // namespace agon

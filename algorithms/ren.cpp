@@ -20,9 +20,9 @@ int64_t server_batch(const TrainContext& context) {
 
 class Ren final : public Algorithm {
  public:
-  explicit Ren(TrainContext& context)
+  Ren(TrainContext& context, bool serial)
       : Algorithm(context),
-        serial_(context.settings().text("algorithm.name") == "ren-serial"),
+        serial_(serial),
         generator_steps_(context.settings().integer("algorithm.generator_steps", 1, kMaxSteps - gan().local_steps)),
         model_precision_(read_model_bits(context.settings())),
         schedule_(context),
@@ -121,13 +121,13 @@ std::vector<Settings::Option> options() {
 const AlgorithmRegistration serial{{"ren-serial",
                                     "FedAvg of discriminators, then generator steps on the server (Ren et al. 2021)",
                                     options(),
-                                    make<Ren>,
+                                    make<Ren, /*serial=*/true>,
                                     {"algorithm.local_steps=1", "algorithm.generator_steps=1"}}};
 const AlgorithmRegistration parallel{
     {"ren-parallel",
      "FedAvg of discriminators, concurrent with generator steps on the server (Ren et al. 2021)",
      options(),
-     make<Ren>,
+     make<Ren, /*serial=*/false>,
      {"algorithm.local_steps=2", "algorithm.generator_steps=1"}}};
 
 }  // namespace

@@ -29,7 +29,7 @@ DataSource data_of(const Settings& settings, int64_t count = 200) {
 /// `overrides`.
 Settings small_run(const std::string& toml, const Assignments& overrides, const Assignments& trial = {}) {
   const Settings named = resolve_settings(toml, "agon check", overrides);
-  const AlgorithmKind& kind = algorithm_kind(named.text("algorithm.name"));
+  const AlgorithmKind& kind = algorithm_of(named);
   Assignments all = kind.check_overrides;
   all.insert(all.end(), trial.begin(), trial.end());
   all.insert(all.end(), overrides.begin(), overrides.end());
@@ -39,7 +39,7 @@ Settings small_run(const std::string& toml, const Assignments& overrides, const 
 /// Returns the overrides that make the algorithm's periodic actions happen within a few iterations.
 Assignments short_periods(const Settings& settings) {
   Assignments list = {"run.evaluate_every=0"};
-  for (const Settings::Option& option : algorithm_kind(settings.text("algorithm.name")).options)
+  for (const Settings::Option& option : algorithm_of(settings).options)
     if (!option.trial_value.empty()) list.push_back(option.key + "=" + option.trial_value);
   return list;
 }

@@ -111,4 +111,6 @@ const AlgorithmKind& algorithm_kind(const std::string& name) {
        format_list(names));
 }
 
+const AlgorithmKind& algorithm_of(const Settings& settings) { return algorithm_kind(settings.text("algorithm.name")); }
+
 }  // namespace agon

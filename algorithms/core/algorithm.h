@@ -95,12 +95,22 @@ struct AlgorithmKind {
   std::vector<Settings::Option> options;                      ///< its own keys, and its defaults for shared keys
   std::unique_ptr<Algorithm> (*make)(TrainContext& context);  ///< throws Error(kUsage) for unsupported settings
   std::vector<std::string> check_overrides = {};  ///< key=value overrides for the short runs of `agon check`
-  bool has_discriminators = true;                 ///< false: the discriminator.* keys have no effect
+
+  // Traits: what automatic settings, estimates and privacy accounting must know before the algorithm is constructed.
+  bool has_discriminators = true;       ///< false: the discriminator.* keys have no effect
+  bool single_worker = false;           ///< trains on all data in one place
+  bool swaps_discriminators = false;    ///< uses Swaps
+  bool scatters_by_class = false;       ///< can use ClassAwareScatter
+  bool evolves_learning_rates = false;  ///< supports neither schedules, EMA nor gradient penalties
+  bool iterates_over_epochs = false;    ///< an iteration is an epoch, not a batch
+  bool expects_privacy = false;         ///< is meant for differential privacy, so a run without it gets a warning
+  bool releases_statistic = false;      ///< calls PrivacyEngine::release() in its first iteration
+  bool warm_starts = false;             ///< first fits the generator to that statistic, for algorithm.warm_start steps
 };
-/// Constructs a `Kind`; use `make<MyAlgorithm>` as AlgorithmKind::make.
-template <class Kind>
+/// Constructs a `Kind` from the context and `arguments`; use `make<MyAlgorithm>` as AlgorithmKind::make.
+template <class Kind, auto... arguments>
 std::unique_ptr<Algorithm> make(TrainContext& context) {
-  return std::make_unique<Kind>(context);
+  return std::make_unique<Kind>(context, arguments...);
 }
 /// Registers an algorithm when the program or plugin loads:
 ///   const AlgorithmRegistration registration{{"md-gan", ...}};
@@ -111,5 +121,7 @@ struct AlgorithmRegistration {
 const std::map<std::string, AlgorithmKind>& algorithm_kinds();
 /// Returns the algorithm called `name`. Throws Error(kUsage), suggesting the closest name, if there is none.
 const AlgorithmKind& algorithm_kind(const std::string& name);
+/// Returns the algorithm that algorithm.name selects. Throws like algorithm_kind().
+const AlgorithmKind& algorithm_of(const Settings& settings);
 
 }  // namespace agon

@@ -105,7 +105,7 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
                            sample.height, sample.width, sample.channels)
              : "leave out the preset to get networks that fit the data, choose a generator.net (or generator.layers) "
                "for this shape, or resize the images with --size and --channels");
-  if (algorithm_kind(settings.text("algorithm.name")).has_discriminators)
+  if (algorithm_of(settings).has_discriminators)
     gan.discriminator = std::make_shared<Network>(
         "discriminator", sample, parse_layers(layer_list(settings, "discriminator"), "discriminator", 1 + classes));
   for (const Network* network : {spec.network.get(), gan.discriminator.get()}) {
@@ -140,6 +140,7 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
   };
   gan.generator_options = model_options("generator", 1);
   gan.discriminator_options = model_options("discriminator", 2);
+  gan.releases_statistic = algorithm_of(settings).releases_statistic;
   gan.links = std::make_shared<LinkSimulator>(sim_options(settings), gan.workers, gan.seed);
   return gan;
 }
@@ -163,7 +164,8 @@ PrivacyEngine::Setup GanConfig::privacy_setup() const {
           .local_steps = local_steps,
           .precision = precision,
           .has_penalty = penalty && penalty.at != Penalty::At::kGenerated,  // R2 reads no real sample
-          .relativistic = relativistic};
+          .relativistic = relativistic,
+          .releases_statistic = releases_statistic};
 }
 
 namespace {

@@ -63,6 +63,7 @@ struct GanConfig {
   std::shared_ptr<const LinkSimulator> links;  ///< simulated machines and links
   std::vector<int64_t> shard_sizes;            ///< [N] samples per worker
   std::vector<double> count_scales;            ///< see DataShape::count_scales
+  bool releases_statistic = false;             ///< see AlgorithmKind
 
   /// Returns whether the generator takes class labels.
   bool conditional() const { return generator.classes > 0; }

@@ -270,8 +270,8 @@ FlopEstimate estimate_flops(const Settings& settings, const DataShape& data) {
   };
   const int64_t count = iterations_of(trial);
   const double first = flops_of(count);
-  // Only a mean embedding makes the first iteration differ from the others.
-  const double later = settings.has("algorithm.features") ? flops_of(2 * count) - first : first;
+  // Only a release makes the first iteration differ from the others.
+  const double later = algorithm_of(settings).releases_statistic ? flops_of(2 * count) - first : first;
   return {.once = first - later, .per_iteration = later / static_cast<double>(count)};
 }
 

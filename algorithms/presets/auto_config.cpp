@@ -60,13 +60,9 @@ double default_gan_tflop(const DataShape& data) {
                     std::clamp(static_cast<double>(data.count) / 500, 0.2, 1.0));
 }
 
-bool has_discriminators(const Settings& settings) {
-  return algorithm_kind(settings.text("algorithm.name")).has_discriminators;
-}
-
 /// dp-merf fits its generator in a few thousand steps, however many samples there are.
 double default_tflop(const Settings& settings, const DataShape& data) {
-  if (has_discriminators(settings)) return default_gan_tflop(data);
+  if (algorithm_of(settings).has_discriminators) return default_gan_tflop(data);
   return data.sample.flat() ? 0.1
                             : std::ceil(static_cast<double>(data.sample.height * data.sample.width) / kMnistPixels);
 }
@@ -74,7 +70,7 @@ double default_tflop(const Settings& settings, const DataShape& data) {
 /// A discriminator that sees only a few hundred images overfits them, so small datasets get fewer workers. For a target
 /// epsilon there is one, because each adds its own noise.
 int64_t default_workers(const Settings& settings, const Problem& problem) {
-  if (settings.text("algorithm.name") == "standalone") return 1;
+  if (algorithm_of(settings).single_worker) return 1;
   return problem.has_target ? 1 : std::clamp<int64_t>(problem.count / 500, 1, 10);
 }
 
@@ -178,9 +174,9 @@ json auto_discriminator(const Problem& problem) {
 
 // ---- Applying the rules ---------------------------------------------------------------------------------------------
 
-/// Replaces the default of `key`, so that a value that was set explicitly stays. Ignores the keys of other algorithms.
+/// Replaces the default of `key`, so that a value that was set explicitly stays.
 void set_default(Settings& settings, const std::string& key, const json& value) {
-  if (!settings.has(key)) return;
+  settings.raw(key);  // Throws if there is no such key.
   Settings::Option option = *std::ranges::find(settings.options(), key, &Settings::Option::key);
   option.value = to_toml(value);
   settings.declare({option});
@@ -196,6 +192,7 @@ int64_t smallest_shard(const Settings& settings, const DataShape& data) {
 
 void choose_hyperparameters(Settings& settings, const Problem& problem, const DataShape& data) {
   const auto choose = [&](const std::string& key, const json& value) { set_default(settings, key, value); };
+  const AlgorithmKind& algorithm = algorithm_of(settings);
   const bool one_class = settings.text("data.partition") == "one-class";
   choose("world.workers", one_class ? std::max<int64_t>(1, data.classes) : default_workers(settings, problem));
   choose("eval.extractor", "random");  // training one takes about as long as the GAN
@@ -211,8 +208,8 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   const int64_t batch = batch_size(problem, settings.integer("world.workers", 1));
   choose("algorithm.batch_size",
          problem.is_private ? std::clamp<int64_t>(smallest_shard(settings, data), 1, batch) : batch);
-  if (settings.text("algorithm.name") == "lipizzaner") return;  // evolves its own learning rates
-  choose("gan.latent_dim", 64);                                 // MNIST: 92.5 with 16, 93.5 with 64, 93.3 with 160
+  if (algorithm.evolves_learning_rates) return;
+  choose("gan.latent_dim", 64);  // MNIST: 92.5 with 16, 93.5 with 64, 93.3 with 160
   // MNIST loses about a point if either rate is halved, if both are raised two- to threefold, or with beta1 = 0.5.
   // Deeper networks need lower rates: on X-rays (four levels) the discriminators' loss explodes at 5e-3, and not at
   // 2.5e-3. Lowering their rate alone, below the generator's, costs variety (Frechet distance 5.9 against 3.1).
@@ -228,11 +225,11 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   choose("generator.ema_decay", 0.995);
   // With labels, swaps only make discriminators relearn their classes (one digit per worker: 93.6 against 95.0).
   // Without, a swap in every iteration keeps the generator from blending the shards (Frechet distance 96 against 427).
-  choose("algorithm.swap_epochs", 0.0);
-  if (problem.classes == 0 && !problem.is_iid) choose("algorithm.swap_epochs", "every-iteration");
+  if (algorithm.swaps_discriminators)
+    choose("algorithm.swap_epochs", problem.classes == 0 && !problem.is_iid ? json("every-iteration") : json(0.0));
   // Class-aware scatter needs exact class counts. It gives each worker its own batch, which rules out robust
   // aggregation and a choice of kappa.
-  if (!problem.is_private && settings.has("algorithm.scatter") && settings.text("algorithm.aggregation") == "mean" &&
+  if (!problem.is_private && algorithm.scatters_by_class && settings.text("algorithm.aggregation") == "mean" &&
       settings.raw("algorithm.kappa") == 1)
     choose("algorithm.scatter", "class-aware");
   if (!is_open(settings, "discriminator")) return;  // another discriminator may not support penalties
@@ -267,12 +264,22 @@ void apply_tuned_settings(Settings& settings, const Problem& problem) {
 
 constexpr const char* kEmbeddingNoise = "privacy.embedding_noise_multiplier";
 
+/// Returns whether the budget is split between a release and DP-SGD.
+bool splits_budget(const Settings& settings) {
+  return algorithm_of(settings).releases_statistic && algorithm_of(settings).has_discriminators;
+}
+
+/// Returns whether the generator is fitted to a released statistic before DP-SGD begins.
+bool has_warm_start(const Settings& settings) {
+  return algorithm_of(settings).warm_starts && settings.integer("algorithm.warm_start") > 0;
+}
+
 /// Returns whether there is a target epsilon, and a key that must still be derived from it.
 bool needs_privacy_keys(const Settings& settings) {
-  const auto is_missing = [&](const char* key) { return settings.has(key) && settings.number(key) == 0; };
   return settings.number("privacy.epsilon") > 0 &&
-         (is_missing("privacy.noise_multiplier") || is_missing("privacy.delta") || is_missing(kEmbeddingNoise) ||
-          (is_missing("privacy.max_grad_norm") && has_discriminators(settings)));
+         (settings.number("privacy.noise_multiplier") == 0 || settings.number("privacy.delta") == 0 ||
+          (splits_budget(settings) && settings.number(kEmbeddingNoise) == 0) ||
+          (algorithm_of(settings).has_discriminators && settings.number("privacy.max_grad_norm") == 0));
 }
 
 /// Returns privacy.epsilon, and privacy.delta or its default. Throws Error(kUsage) if they make no sense for `data`.
@@ -313,7 +320,7 @@ void set_noise(Settings& settings, const char* key, double noise) {
     fail(ErrorCode::kUsage,
          "privacy.epsilon = {:g} cannot be reached at privacy.delta = {:g} with any {}; raise one of them{}",
          settings.number("privacy.epsilon"), settings.number("privacy.delta"), key,
-         settings.has(kEmbeddingNoise) ? fmt::format(", or {}", kEmbeddingNoise) : "");
+         splits_budget(settings) ? fmt::format(", or {}", kEmbeddingNoise) : "");
   const double unit = std::pow(10, std::floor(std::log10(noise)) - 3);
   settings.set(fmt::format("{}={:.3e}", key, std::ceil(noise / unit) * unit));
 }
@@ -325,9 +332,8 @@ void choose_privacy_keys(Settings& settings, const Problem& problem, const DataS
   settings.set("privacy.delta=" + to_toml(target.delta));
   const double noise = calibrate_noise(target.epsilon, target.delta);
   if (settings.number("privacy.noise_multiplier") == 0) set_noise(settings, "privacy.noise_multiplier", noise);
-  if (settings.has(kEmbeddingNoise) && settings.number(kEmbeddingNoise) == 0)
-    set_noise(settings, kEmbeddingNoise,
-              noise / std::sqrt(settings.integer("algorithm.warm_start") > 0 ? kEmbeddingShare : 0.01));
+  if (splits_budget(settings) && settings.number(kEmbeddingNoise) == 0)
+    set_noise(settings, kEmbeddingNoise, noise / std::sqrt(has_warm_start(settings) ? kEmbeddingShare : 0.01));
   set_default(settings, "run.evaluate_every", 0);  // Epsilon does not cover scores.
   if (!problem.is_gan) return;
   if (settings.number("privacy.max_grad_norm") == 0) settings.set("privacy.max_grad_norm=2");
@@ -344,10 +350,10 @@ void calibrate(Settings& settings, const DataShape& data) {
   const PrivacyBudget target = privacy_target(settings, data);
   Accountant others;
   const auto add = [&](const GaussianMechanism& other) { others.compose({other.sample_rate, other.noise_multiplier}); };
-  if (settings.has(kEmbeddingNoise)) add({1, settings.number(kEmbeddingNoise)});
+  if (splits_budget(settings)) add({1, settings.number(kEmbeddingNoise)});
   double sample_rate = 1;
   int64_t steps = 1;
-  if (has_discriminators(settings)) {
+  if (algorithm_of(settings).has_discriminators) {
     Settings unlimited = settings;
     unlimited.set("privacy.epsilon=0");
     const json dp_sgd = plan(unlimited, data)["privacy"]["mechanisms"].back();
@@ -406,7 +412,7 @@ Settings auto_config(Settings settings, const DataShape& data) {
                         .tflop = given > 0 ? given : default_tflop(settings, data),
                         .is_private = is_private(settings),
                         .has_target = settings.number("privacy.epsilon") > 0,
-                        .is_gan = has_discriminators(settings),
+                        .is_gan = algorithm_of(settings).has_discriminators,
                         .is_iid = data.workers.empty() && settings.text("data.partition") == "iid",
                         .is_float = data.value_bytes > 1};
   const bool chooses_networks = is_open(settings, "generator") || is_open(settings, "discriminator");
@@ -460,20 +466,20 @@ std::vector<std::string> auto_config_warnings(const Settings& settings, const Da
   std::vector<std::string> warnings;
   if (is_private(settings))
     warnings = privacy_warnings(settings, data);
-  else if (const std::string name = settings.text("algorithm.name"); name.starts_with("dp-"))
-    warnings.push_back(name + " adds no noise without privacy.epsilon, so this run is not differentially private");
+  else if (const AlgorithmKind& algorithm = algorithm_of(settings); algorithm.expects_privacy)
+    warnings.push_back(algorithm.name +
+                       " adds no noise without privacy.epsilon, so this run is not differentially private");
   const std::vector<int64_t> sizes = sizes_of(data.workers);  // empty without sites
   const int64_t min_size = std::max(kMinPerClass, settings.integer("algorithm.batch_size"));
   if (const auto tiny = std::ranges::count_if(sizes, [&](int64_t size) { return size < min_size; });
-      tiny > 0 && !is_private(settings) && has_discriminators(settings))
+      tiny > 0 && !is_private(settings) && algorithm_of(settings).has_discriminators)
     warnings.push_back(fmt::format(
         "{} of the sites' {} workers {} fewer than {} images (the smallest has {}); they take part with repeated "
         "images, which the generator is likely to copy; run `agon audit` there before releasing samples",
         tiny, sizes.size(), tiny == 1 ? "has" : "have", min_size, std::ranges::min(sizes)));
   if (settings.text("generator.net") != "auto") return warnings;
   if (const int64_t iterations = settings.integer("run.iterations");
-      iterations < kMinIterations && settings.text("algorithm.name") != "lipizzaner" &&  // Its iterations are epochs.
-      !(settings.has("algorithm.warm_start") && settings.integer("algorithm.warm_start") > 0))
+      iterations < kMinIterations && !algorithm_of(settings).iterates_over_epochs && !has_warm_start(settings))
     warnings.push_back(fmt::format(
         "{} iterations are too few for recognizable samples, which take at least {}; raise --minutes or run.tflop",
         iterations, kMinIterations));

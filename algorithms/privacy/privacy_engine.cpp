@@ -82,7 +82,7 @@ bool PrivacyEngine::enabled(const Settings& settings, const Setup& setup) {
          "privacy.epsilon is set, but privacy.noise_multiplier is still 0; call auto_config() first");
   std::vector<const char*> required = {"privacy.delta"};
   if (setup.discriminator) required.insert(required.begin(), "privacy.max_grad_norm");
-  if (settings.has(kReleaseNoiseKey)) required.push_back(kReleaseNoiseKey);
+  if (setup.discriminator && setup.releases_statistic) required.push_back(kReleaseNoiseKey);
   for (const char* key : required)
     if (settings.number(key, 0, 1e6) == 0)
       fail(ErrorCode::kUsage,
@@ -120,9 +120,9 @@ PrivacyEngine::PrivacyEngine(const Settings& settings, const Setup& setup, std::
       clips_fakes_(settings.flag("privacy.clip_fakes")),
       step_{static_cast<double>(batch_) / static_cast<double>(std::ranges::min(shard_sizes_)),
             settings.number("privacy.noise_multiplier")},
-      release_noise_(!setup.discriminator             ? step_.noise_multiplier
-                     : settings.has(kReleaseNoiseKey) ? settings.number(kReleaseNoiseKey)
-                                                      : 0),
+      release_noise_(!setup.discriminator       ? step_.noise_multiplier
+                     : setup.releases_statistic ? settings.number(kReleaseNoiseKey)
+                                                : 0),
       guard_(std::move(guard)),
       device_(std::move(device)),
       positions_(device_, std::ssize(shard_sizes_) * max_rows_),
@@ -218,7 +218,9 @@ bool PrivacyEngine::has_releases(const std::string& folder) {
 std::vector<float> PrivacyEngine::release(int64_t worker, int64_t size,
                                           const std::function<std::vector<double>()>& statistic) {
   if (release_noise_ == 0)
-    fail(ErrorCode::kUsage, "the algorithm releases a statistic, but does not declare {}", kReleaseNoiseKey);
+    fail(ErrorCode::kUsage,
+         "the algorithm releases a statistic, but does not declare the trait releases_statistic and {}",
+         kReleaseNoiseKey);
   if (const auto known = releases_.find(worker); known != releases_.end()) return known->second;
   const std::string path =
       release_folder_.empty() ? "" : fmt::format("{}/{}{}.safetensors", release_folder_, kReleasePrefix, worker);

@@ -37,6 +37,7 @@ class PrivacyEngine {
     Precision precision;                           ///< must be fp32 for DP-SGD
     bool has_penalty;                              ///< a gradient penalty reads real samples, which is not supported
     bool relativistic;                             ///< the relativistic loss is not supported
+    bool releases_statistic;                       ///< the algorithm calls release()
   };
 
   /// Returns the privacy.* keys of all algorithms.

@@ -35,7 +35,7 @@ double training_flops(Settings settings, const DataShape& data) {
   for (const char* assignment :
        {"privacy.epsilon=0", "data.partition=iid", "world.ranks=[]", "world.server=auto", "world.transport=host"})
     settings.set(assignment);
-  if (settings.has("algorithm.warm_start")) settings.set("algorithm.warm_start=0");
+  if (algorithm_of(settings).warm_starts) settings.set("algorithm.warm_start=0");
   const int64_t count =
       settings.integer("world.workers", 1, 1 << 20) * settings.integer("algorithm.batch_size", 1, 1 << 20);
   TrainContext context(settings, DataSource{.train = blank_dataset(data, count)}, local_communicator());

@@ -30,7 +30,7 @@ namespace {
 /// Constructs the algorithm without data, to raise configuration errors before the run starts.
 void check_run(const Settings& settings, const DataSource& data) {
   TrainContext trial(settings, shape_of(data));
-  algorithm_kind(settings.text("algorithm.name")).make(trial);
+  algorithm_of(settings).make(trial);
 }
 
 /// Returns the keys that are set and not machine-specific as TOML, in alphabetical order.

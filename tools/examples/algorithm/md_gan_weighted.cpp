@@ -37,6 +37,9 @@ class MdGanWeighted final : public Algorithm {
   Swaps swaps_;
 };
 
-const AlgorithmRegistration registration{
-    {"md-gan-weighted", "MD-GAN with feedback weighted by shard size", Swaps::options(), make<MdGanWeighted>}};
+const AlgorithmRegistration registration{{.name = "md-gan-weighted",
+                                          .description = "MD-GAN with feedback weighted by shard size",
+                                          .options = Swaps::options(),
+                                          .make = make<MdGanWeighted>,
+                                          .swaps_discriminators = true}};
 }  // namespace
