@@ -2,6 +2,7 @@
 // averages the gradients before each step. Equivalent to one GAN with batch size N b, except that batch norm sees b
 // samples.
 #include "algorithms/core/gan.h"
+#include "algorithms/core/options.h"
 
 namespace agon {
 namespace {
@@ -9,7 +10,7 @@ namespace {
 class AllReduce final : public Algorithm {
  public:
   explicit AllReduce(TrainContext& context) : Algorithm(context), gans_(context) {
-    if (!context.settings().flag("gan.shared_init"))
+    if (!context.config().gan.shared_init)
       fail(ErrorCode::kUsage,
            "algorithm \"all-reduce\" needs identical models on all workers; set gan.shared_init to true");
   }

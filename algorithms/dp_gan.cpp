@@ -6,19 +6,34 @@
 #include <algorithm>
 #include <numeric>
 
+#include "algorithms/core/options.h"
 #include "algorithms/mean_embedding/mean_embedding.h"
 
 namespace agon {
 namespace {
 
+struct DpGanOptions {
+  Keys keys;
+  EmbeddingOptions embedding{keys};
+  int64_t local_steps = keys.integer("algorithm.local_steps", 3, {1, kMaxSteps},
+                                     "Number of discriminator steps L, each on new fakes, per generator step.");
+  WarmStartOptions warm_start{keys};
+  double embedding_weight =
+      keys.number("algorithm.embedding_weight", 0.03, {0, 1e6},
+                  "Weight with which DP-MERF's loss stays in the generator's objective after a warm start.");
+  bool shared_discriminator = keys.flag(
+      "algorithm.shared_discriminator", true,
+      "Whether the workers train one discriminator, by an all-reduce of their noisy gradients, instead of one each.");
+  double embedding_noise_multiplier = read_embedding_noise(keys);
+};
+
 class DpGan final : public Algorithm {
  public:
   explicit DpGan(TrainContext& context)
       : Algorithm(context),
-        warm_start_steps_(context.settings().integer("algorithm.warm_start", 0, 100'000)),
-        embedding_weight_(warm_start_steps_ > 0 ? context.settings().number("algorithm.embedding_weight", 0, 1e6) : 0),
-        shares_discriminator_(context.settings().flag("algorithm.shared_discriminator")),
-        embedding_(context, warm_start_steps_ > 0 ? MeanEmbedding::make_features(context) : nullptr),
+        options_(context.settings().get<DpGanOptions>()),
+        embedding_weight_(options_.warm_start.steps > 0 ? options_.embedding_weight : 0),
+        embedding_(context, options_.warm_start.steps > 0 ? MeanEmbedding::make_features(context) : nullptr),
         G_(context, Place::kServer,
            {.batch = gan().workers * gan().batch, .sample_labels = [this](const Labels& y) { sample_labels(y); }}),
         warm_G_(context, Place::kServer,
@@ -28,7 +43,7 @@ class DpGan final : public Algorithm {
                  .sample_labels = [this](const Labels& y) { embedding_.sample_labels(y); }}),
         D_(context),
         feedback_(context.device(), gan().workers, gan().batch, gan().sample()) {
-    if (shares_discriminator_ && !context.settings().flag("gan.shared_init"))
+    if (options_.shared_discriminator && !context.config().gan.shared_init)
       fail(ErrorCode::kUsage, "algorithm.shared_discriminator needs identical models; set gan.shared_init to true");
     context.state().add(
         "label weights", [this] { return nlohmann::json(gan().generator.label_weights); },
@@ -54,7 +69,7 @@ class DpGan final : public Algorithm {
       X = G_.generate(static_cast<uint32_t>(step_));
       // The n-th worker gets the n-th batch.
       world().scatter(X.as_replicas(gan().workers).replicas(0, N), {{.shift = N - 1, .to = D_.fake_batch()}});
-      D_.step(step_, shares_discriminator_ && N > 1 ? all_reduce : GradHook());
+      D_.step(step_, options_.shared_discriminator && N > 1 ? all_reduce : GradHook());
     }
 
     // Server: one step with the workers' feedback on the last fakes, which is post-processing.
@@ -74,8 +89,8 @@ class DpGan final : public Algorithm {
     constexpr int64_t kFirstKey = 2'000'000'000;  // The random numbers are those of iterations that no run reaches.
     BatchedModel &model = warm_G_.model(), &G = G_.model();
     model.copy_from(G, 0, G.replicas());
-    const LrSchedule schedule{.kind = LrSchedule::Kind::kLinear, .iterations = warm_start_steps_};
-    for (int64_t step = 1; step <= warm_start_steps_; ++step)
+    const LrSchedule schedule{.kind = LrSchedule::Kind::kLinear, .iterations = options_.warm_start.steps};
+    for (int64_t step = 1; step <= options_.warm_start.steps; ++step)
       rng().with_iteration(kFirstKey + step, [&] {
         model.optimizer().set_learning_rates(
             std::vector(model.capacity(), static_cast<float>(schedule.rate(kLearningRate, step))));
@@ -131,9 +146,8 @@ class DpGan final : public Algorithm {
     context().set_label_weights(std::move(weights));
   }
 
-  const int64_t warm_start_steps_;
+  const DpGanOptions& options_;
   const double embedding_weight_;
-  const bool shares_discriminator_;
   MeanEmbedding embedding_;
   Generators G_;
   Generators warm_G_;
@@ -142,26 +156,10 @@ class DpGan final : public Algorithm {
   int64_t step_ = 0;       // l
 };
 
-std::vector<Settings::Option> options() {
-  std::vector<Settings::Option> list = MeanEmbedding::options();
-  list.insert(
-      list.end(),
-      {{"algorithm.local_steps", "3", "Number of discriminator steps L, each on new fakes, per generator step."},
-       {"algorithm.warm_start", "600",
-        "Number of DP-MERF steps that initialize the generator; with 0, the workers release only class counts."},
-       {"algorithm.embedding_weight", "0.03",
-        "Weight with which DP-MERF's loss stays in the generator's objective after a warm start."},
-       {"algorithm.shared_discriminator", "true",
-        "Whether the workers train one discriminator, by an all-reduce of their noisy gradients, instead of one "
-        "each."},
-       PrivacyEngine::release_option()});
-  return list;
-}
-
 const AlgorithmRegistration registration{
     {.name = "dp-gan",
      .description = "DP-GAN: a start from DP-MERF, then several DP-SGD steps per generator step (Bie et al. 2023)",
-     .options = options(),
+     .options = keys_of<DpGanOptions>(),
      .make = make<DpGan>,
      .check_overrides = {"algorithm.warm_start=3", "algorithm.local_steps=2"},
      .expects_privacy = true,

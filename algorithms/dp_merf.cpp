@@ -34,17 +34,12 @@ class DpMerf final : public Algorithm {
   MeanLoss& loss_;
 };
 
-std::vector<Settings::Option> options() {
-  std::vector<Settings::Option> list = MeanEmbedding::options();
-  list.push_back({"algorithm.batch_size", "100", "Batch size of the server's generator steps, in samples."});
-  return list;
-}
-
 const AlgorithmRegistration registration{
     {.name = "dp-merf",
      .description =
          "DP-MERF: each worker sends one noisy summary, to which the server fits the generator (Harder et al. 2021)",
-     .options = options(),
+     .options = keys_of<EmbeddingOptions>(
+         {{"algorithm.batch_size", "100", "Batch size of the server's generator steps, in samples."}}),
      .make = make<DpMerf>,
      .has_discriminators = false,
      .expects_privacy = true,

@@ -3,6 +3,7 @@
 // class.
 #include <algorithm>
 
+#include "algorithms/core/options.h"
 #include "algorithms/multi_discriminator/feedback.h"
 
 namespace agon {
@@ -16,7 +17,7 @@ class F2u final : public Algorithm {
       fail(ErrorCode::kUsage,
            "f2u compares logits across discriminators, but with gan.loss = \"{}\" each has an arbitrary offset; choose "
            "another loss",
-           context.settings().text("gan.loss"));
+           context.config().gan.loss.name);
   }
 
   void iterate() override {

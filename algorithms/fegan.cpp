@@ -9,11 +9,18 @@
 namespace agon {
 namespace {
 
+struct FeGanOptions : FedAvgOptions {
+  double client_fraction =
+      keys.number("algorithm.client_fraction", 0.2, {1e-6, 1}, "Fraction C of the workers that train in each round.");
+};
+
 class FeGan final : public Algorithm {
  public:
   explicit FeGan(TrainContext& context)
-      : Algorithm(context), schedule_(context), gans_(context, Route::kServer, /*restarts=*/true) {
-    if (context.settings().integer("algorithm.workers_per_chunk") > 0)
+      : Algorithm(context),
+        schedule_(context, context.settings().get<FeGanOptions>().client_fraction),
+        gans_(context, Route::kServer, /*restarts=*/true) {
+    if (context.settings().get<FeGanOptions>().workers_per_chunk > 0)
       fail(ErrorCode::kUsage, "fegan does not support algorithm.workers_per_chunk; set it to 0");
     if (!gans_.has_rounds())
       fail(ErrorCode::kUsage,
@@ -52,17 +59,11 @@ class FeGan final : public Algorithm {
   RoundGans gans_;
 };
 
-std::vector<Settings::Option> options() {
-  std::vector<Settings::Option> list = RoundGans::options(Route::kServer, "30", "0.0");
-  list.push_back({"algorithm.client_fraction", "0.2", "Fraction C of the workers that train in each round."});
-  return list;
-}
-
 const std::vector<std::string> check_overrides = {"algorithm.client_fraction=0.67",
                                                   "data.partition=skew"};  // skew 0: balanced classes
 const AlgorithmRegistration registration{
-    {"fegan", "FeGAN: FedAvg with class-balanced client sampling and KL weighting (Guirguis et al. 2020)", options(),
-     make<FeGan>, check_overrides}};
+    {"fegan", "FeGAN: FedAvg with class-balanced client sampling and KL weighting (Guirguis et al. 2020)",
+     keys_of<FeGanOptions>({{"algorithm.round_iterations", "30"}}), make<FeGan>, check_overrides}};
 
 }  // namespace
 }  // namespace agon

@@ -30,10 +30,12 @@ class FlGan final : public Algorithm {
 
 const AlgorithmRegistration fl_gan{
     {"fl-gan", "FL-GAN: FedAvg of generator and discriminator with equal weights (Hardy et al. 2019, section III.c)",
-     RoundGans::options(Route::kServer, "0", "1.0"), make<FlGan, /*weight_by_samples=*/false>}};
+     keys_of<FedAvgOptions>({{"algorithm.round_iterations", "0"}, {"algorithm.round_epochs", "1.0"}}),
+     make<FlGan, /*weight_by_samples=*/false>}};
 const AlgorithmRegistration fedgan{
     {"fedgan", "FedGAN: FedAvg of generator and discriminator, weighted by shard size (Rasouli et al. 2020)",
-     RoundGans::options(Route::kServer, "20", "1.0"), make<FlGan, /*weight_by_samples=*/true>}};
+     keys_of<FedAvgOptions>({{"algorithm.round_iterations", "20"}, {"algorithm.round_epochs", "1.0"}}),
+     make<FlGan, /*weight_by_samples=*/true>}};
 
 }  // namespace
 }  // namespace agon

@@ -28,13 +28,13 @@ class Gossip final : public Algorithm {
 
 const AlgorithmRegistration gossip{{"gossip",
                                     "gossip averaging: each worker sends its GAN to a random peer (Hardy et al. 2018)",
-                                    RoundGans::options(Route::kPeers, "200", "0.0"),
+                                    keys_of<RoundOptions>(),
                                     make<Gossip, /*independent=*/false>,
                                     {"algorithm.round_iterations=50"}}};
 const AlgorithmRegistration gossip_ind{
     {"gossip-ind",
      "gossip averaging with different peers for generator and discriminator (Hardy et al. 2018)",
-     RoundGans::options(Route::kPeers, "200", "0.0"),
+     keys_of<RoundOptions>(),
      make<Gossip, /*independent=*/true>,
      {"algorithm.round_iterations=50"}}};
 

@@ -13,30 +13,41 @@
 namespace agon {
 namespace {
 
+struct MdGanOptions {
+  Keys keys;
+  ScatterOptions scatter{keys};
+  Compression::Kind compression = keys.choice("algorithm.compress_batches", "none", kBatchCompressionChoices,
+                                              "Compression of the generated batches that the server sends: none "
+                                              "(float32), bfloat16, or int8 with one scale per sample.");
+  OverlapOptions overlap{keys};
+  int64_t discriminators = keys.integer("algorithm.discriminators", 0, {0},
+                                        "Number of discriminators, which move to random workers at each swap if there "
+                                        "are fewer than workers; 0 means one per worker.");
+  SwapOptions swaps{keys};
+  FeedbackOptions feedback{keys};
+};
+
 /// Returns kappa, the number of batches per iteration: an integer, or max(1, floor(log N)) with the natural logarithm
 /// ("log") or that of the paper's section II ("log2").
-int64_t read_kappa(const Settings& settings, int64_t workers) {
-  const char* const key = "algorithm.kappa";
-  if (settings.is_text(key)) {
-    const auto N = static_cast<double>(workers);
-    return std::max<int64_t>(1, static_cast<int64_t>(settings.text(key) == "log" ? std::log(N) : std::log2(N)));
-  }
-  const int64_t kappa = settings.integer(key, 1);
-  if (kappa > workers)
-    fail(ErrorCode::kUsage, "{} is {}, expected at most the number of discriminators, {}", key, kappa, workers);
-  return kappa;
+int64_t resolve_kappa(const OrWord<int64_t>& kappa, int64_t workers) {
+  if (const auto N = static_cast<double>(workers); !kappa.word.empty())
+    return std::max<int64_t>(1, static_cast<int64_t>(kappa.word == "log" ? std::log(N) : std::log2(N)));
+  if (kappa.value > workers)
+    fail(ErrorCode::kUsage, "algorithm.kappa is {}, expected at most the number of discriminators, {}", kappa.value,
+         workers);
+  return kappa.value;
 }
 
 class MdGan final : public Algorithm {
  public:
   explicit MdGan(TrainContext& context)
       : Algorithm(context),
-        swaps_(context),
+        options_(context.settings().get<MdGanOptions>()),
+        swaps_(context, options_.discriminators),
         byzantine_(context.settings(), gan().workers, gan().seed),
-        class_aware_(ClassAwareScatter::enabled(context.settings()) ? std::make_unique<ClassAwareScatter>(context)
-                                                                    : nullptr),
-        kappa_(class_aware_ ? swaps_.discriminators() : read_kappa(context.settings(), swaps_.discriminators())),
-        compression_(read_compression(context.settings(), "algorithm.compress_batches")),
+        class_aware_(options_.scatter.class_aware ? std::make_unique<ClassAwareScatter>(context) : nullptr),
+        kappa_(class_aware_ ? swaps_.discriminators() : resolve_kappa(options_.scatter.kappa, swaps_.discriminators())),
+        compression_{options_.compression},
         G_(context, kappa_,
            class_aware_ ? [this](const Labels& y) { class_aware_->sample_labels(y); } : LabelSampler()),
         D_(context, Place::kWorkers, {.replicas = swaps_.max_local(), .idle = byzantine_.free_riders()}),
@@ -71,6 +82,7 @@ class MdGan final : public Algorithm {
     return {{.shift = 1, .to = D_.fake_batch()}, {.shift = 0, .to = D_.feedback_batch()}};
   }
 
+  const MdGanOptions& options_;
   PipelinedScatter scatter_{world()};
   Swaps swaps_;
   const ByzantineWorkers byzantine_;
@@ -82,31 +94,11 @@ class MdGan final : public Algorithm {
   Feedback feedback_;
 };
 
-std::vector<Settings::Option> options() {
-  std::vector<Settings::Option> list = {
-      {"algorithm.kappa",
-       "1",
-       "Number of distinct batches k that the server generates per iteration, at most the number of discriminators N; "
-       "\"log\" means floor(ln N) and \"log2\" means floor(log2 N).",
-       {"log", "log2"}},
-      {"algorithm.compress_batches",
-       "\"none\"",
-       "Compression of the generated batches that the server sends: none (float32), bfloat16, or int8 with one scale "
-       "per sample.",
-       {"none", "bf16", "int8"}},
-      ServerGenerator::option(),
-      Swaps::count_option()};
-  for (const std::vector<Settings::Option>& part :
-       {ClassAwareScatter::options(), Swaps::options(), Feedback::options()})
-    list.insert(list.end(), part.begin(), part.end());
-  return list;
-}
-
 const AlgorithmRegistration registration{
     {.name = "md-gan",
      .description =
          "MD-GAN: one generator on the server, one discriminator per worker, swapped periodically (Hardy et al. 2019)",
-     .options = options(),
+     .options = keys_of<MdGanOptions>(),
      .make = make<MdGan>,
      .swaps_discriminators = true,
      .scatters_by_class = true}};

@@ -111,7 +111,7 @@ class MdGanAsync final : public Algorithm {
 const AlgorithmRegistration registration{
     {.name = "md-gan-async",
      .description = "asynchronous MD-GAN: the server applies each feedback as it arrives in simulated time",
-     .options = Swaps::options(),
+     .options = keys_of<SwapOptions>(),
      .make = make<MdGanAsync>,
      // G takes about N steps per worker turn, so D needs more steps per turn.
      .check_overrides = {"algorithm.local_steps=3", "run.iterations=60000"},

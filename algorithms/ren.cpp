@@ -7,38 +7,48 @@
 
 #include "algorithms/core/aggregation.h"
 #include "algorithms/core/gan.h"
+#include "algorithms/core/options.h"
 #include "algorithms/federated/scheduling.h"
 
 namespace agon {
 namespace {
 
-/// Returns M, the batch size of the server's generator steps.
-int64_t server_batch(const TrainContext& context) {
-  const int64_t configured = context.settings().integer("algorithm.server_batch", 0, 1 << 20);
-  return configured > 0 ? configured : context.gan().batch;
-}
+struct RenOptions {
+  Keys keys;
+  int64_t local_steps = keys.integer("algorithm.local_steps", 5, {1, kMaxSteps},
+                                     "Number of discriminator steps n_d that each scheduled worker takes per round.");
+  int64_t generator_steps = keys.integer("algorithm.generator_steps", 5, {1, kMaxSteps},
+                                         "Number of generator steps n_g that the server takes per round.");
+  int64_t server_batch =
+      keys.integer("algorithm.server_batch", 0, {0, 1 << 20},
+                   "Batch size M of the server's generator steps, in samples; 0 uses algorithm.batch_size.");
+  double deadline = read_deadline(keys);
+  Precision model_precision = read_model_bits(keys);
+  ScheduleOptions schedule{keys};
+  AggregationOptions aggregation{keys};
+};
 
 class Ren final : public Algorithm {
  public:
   Ren(TrainContext& context, bool serial)
       : Algorithm(context),
         serial_(serial),
-        generator_steps_(context.settings().integer("algorithm.generator_steps", 1, kMaxSteps - gan().local_steps)),
-        model_precision_(read_model_bits(context.settings())),
+        options_(context.settings().get<RenOptions>()),
         schedule_(context),
         aggregation_(context, gan().workers, "round"),
-        G_(context, Place::kServer, {.batch = server_batch(context)}),
+        G_(context, Place::kServer, {.batch = options_.server_batch > 0 ? options_.server_batch : gan().batch}),
         D_(context, Place::kServer),
         device_G_(context, Place::kWorkers, {.batch = gan().batch, .trains = false}),
         device_D_(context) {
-    if (!context.settings().flag("gan.shared_init"))
+    at_most(kMaxSteps - options_.local_steps, "algorithm.generator_steps", options_.generator_steps);
+    if (!context.config().gan.shared_init)
       fail(ErrorCode::kUsage, "algorithm \"{}\" starts from one global GAN; set gan.shared_init to true",
-           context.settings().text("algorithm.name"));
+           context.config().algorithm.name);
     if (gan().relativistic)
       fail(
           ErrorCode::kUsage,
           "the relativistic loss needs real samples, which the server of \"{}\" does not have; choose another gan.loss",
-          context.settings().text("algorithm.name"));
+          context.config().algorithm.name);
   }
 
   /// Runs one communication round (section III.A).
@@ -53,7 +63,7 @@ class Ren final : public Algorithm {
     // Steps 3 to 5: upload, averaging, broadcast. The serial schedule updates the generator against the new average.
     average(S);
     if (serial_) update_generator(S);
-    world().broadcast(G_.model(), device_G_.model(), MessageKind::kGenerators, model_precision_);
+    world().broadcast(G_.model(), device_G_.model(), MessageKind::kGenerators, options_.model_precision);
   }
   const BatchedModel& eval_generators() const override { return G_.model(); }
 
@@ -71,30 +81,29 @@ class Ren final : public Algorithm {
   void average(const std::vector<int64_t>& S) {
     const int64_t floats = device_D_.model().model_floats(/*with_optimizer_state=*/false);
     const std::vector<int64_t> in_time =
-        trace().enforce_deadline(S, floats * (model_precision_ == Precision::kBf16 ? 2 : 4));
+        trace().enforce_deadline(S, floats * (options_.model_precision == Precision::kBf16 ? 2 : 4));
     if (in_time.empty())  // phi is unchanged
-      return world().broadcast(D_.model(), device_D_.model(), MessageKind::kDiscriminators, model_precision_);
+      return world().broadcast(D_.model(), device_D_.model(), MessageKind::kDiscriminators, options_.model_precision);
     std::vector<double> weights;
     const auto m_k = static_cast<double>(gan().batch);
     for (const int64_t k : workers().alive())
       weights.push_back(std::binary_search(in_time.begin(), in_time.end(), k) ? m_k : 0);
     world().average(device_D_.model(), Mixing::average(workers().size(), weights), D_.model(),
                     MessageKind::kDiscriminators,
-                    {.precision = model_precision_, .aggregation = aggregation_.over(std::ssize(in_time))});
+                    {.precision = options_.model_precision, .aggregation = aggregation_.over(std::ssize(in_time))});
   }
 
   /// Runs n_g generator steps against the global discriminator (Algorithm 3). Reuses the noise of the scheduled devices
   /// in turn; the server knows their seeds (section III.A).
   void update_generator(const std::vector<int64_t>& S) {
-    for (int64_t j = 0; j < generator_steps_; ++j) {
+    for (int64_t j = 0; j < options_.generator_steps; ++j) {
       const Batch fake = G_.generate_as(S[j % std::ssize(S)], static_cast<uint32_t>(j));
       G_.train_step(D_.feedback(fake, j), 1.0 / static_cast<double>(fake.x.batch));
     }
   }
 
   const bool serial_;
-  const int64_t generator_steps_;    // n_g
-  const Precision model_precision_;  // of transmitted models
+  const RenOptions& options_;
   const Schedule schedule_;
   RobustAggregation aggregation_;
   Generators G_;             // theta
@@ -103,30 +112,15 @@ class Ren final : public Algorithm {
   Discriminators device_D_;  // phi_k
 };
 
-std::vector<Settings::Option> options() {
-  std::vector<Settings::Option> list = {
-      {"algorithm.local_steps", "5", "Number of discriminator steps n_d that each scheduled worker takes per round."},
-      {"algorithm.generator_steps", "5", "Number of generator steps n_g that the server takes per round."},
-      {"algorithm.server_batch", "0",
-       "Batch size M of the server's generator steps, in samples; 0 uses algorithm.batch_size."},
-      {"sim.deadline", "0.0",
-       "Time limit of a round in simulated seconds; uploads that miss it are left out of the average, and 0 means no "
-       "limit."},
-      model_bits_option()};
-  for (const std::vector<Settings::Option>& part : {Schedule::options(), RobustAggregation::options()})
-    list.insert(list.end(), part.begin(), part.end());
-  return list;
-}
-
 const AlgorithmRegistration serial{{"ren-serial",
                                     "FedAvg of discriminators, then generator steps on the server (Ren et al. 2021)",
-                                    options(),
+                                    keys_of<RenOptions>(),
                                     make<Ren, /*serial=*/true>,
                                     {"algorithm.local_steps=1", "algorithm.generator_steps=1"}}};
 const AlgorithmRegistration parallel{
     {"ren-parallel",
      "FedAvg of discriminators, concurrent with generator steps on the server (Ren et al. 2021)",
-     options(),
+     keys_of<RenOptions>(),
      make<Ren, /*serial=*/false>,
      {"algorithm.local_steps=2", "algorithm.generator_steps=1"}}};
 

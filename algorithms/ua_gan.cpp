@@ -8,6 +8,7 @@
 #include <algorithm>
 #include <cmath>
 
+#include "algorithms/core/options.h"
 #include "algorithms/multi_discriminator/feedback.h"
 
 namespace agon {
@@ -22,7 +23,7 @@ class UaGan final : public Algorithm {
         feedback_(context) {
     if (gan().loss.kind != ops::GanLossKind::kNonSaturating || gan().relativistic)
       fail(ErrorCode::kUsage, "ua-gan aggregates the odds D / (1 - D): gan.loss is \"{}\", expected \"non-saturating\"",
-           context.settings().text("gan.loss"));
+           context.config().gan.loss.name);
   }
 
   // Algorithm 1: all workers receive the same batch X, train on it, and return their feedback on it.

@@ -12,8 +12,12 @@
 namespace agon {
 namespace {
 
-constexpr Choice<Resize> kResizeChoices[] = {
-    {"crop", Resize::kCrop}, {"pad", Resize::kPad}, {"stretch", Resize::kStretch}};
+Resize parse_resize(const std::string& text) {
+  if (text == "crop") return Resize::kCrop;
+  if (text == "pad") return Resize::kPad;
+  if (text == "stretch") return Resize::kStretch;
+  fail(ErrorCode::kUsage, "data.resize is \"{}\", expected crop, pad or stretch", text);
+}
 
 /// Parses `side`, which is all or part of the value `size` of data.size.
 int64_t parse_side(std::string_view side, const std::string& size) {
@@ -49,55 +53,55 @@ std::vector<std::string> parse_classes(const std::string& text) {
 }  // namespace
 
 std::vector<Settings::Option> read_keys() {
-  return {
-      {"data.size", "\"\"",
-       "Size to which images are resized, as N or HxW (height first), in pixels; by default, only images of mixed "
-       "sizes are resized."},
-      {"data.resize", "\"\"",
-       "How images of another aspect ratio are resized, with Pillow's bicubic filter: crop, pad (with black) or "
-       "stretch; by default they are cropped, and a square size uses the Mitchell filter."},
-      {"data.channels", "0",
-       "Number of channels: 1 (gray), 3 (RGB) or 4 (RGB and alpha); 0 means RGB if any image is in color, else gray."},
-      {"data.window", "\"\"",
-       "Values LOW:HIGH that become black and white in images of more than 8 bits; by default, each file's own window, "
-       "or else percentiles of the training split."},
-      {"data.slice_axis", "2", "Axis (0, 1 or 2) along which NIfTI volumes are cut into images."},
-      {"data.skip_bad", "false", "Whether to leave out files that cannot be decoded, instead of failing."},
-      {"data.labels", "\"\"",
-       "Source of the labels: FILE:COLUMN of a CSV or JSONL file, folders, folders:LEVEL or none; by default, an "
-       "obvious table or else the class folders."},
-      {"data.group_column", "\"\"",
-       "Column of the labels file, such as a patient ID, whose images stay on one side of the held-out split."},
-      {"data.site_column", "\"\"", "Column of the labels file that names each image's site."},
-      {"data.classes", "\"\"",
-       "Names of all classes, separated by commas, in the order of their labels; by default, those that the data "
-       "have."},
-      {"data.hold_out",
-       "\"auto\"",
-       "Whether about a tenth of data without a test split is held out for scores and audits: yes, no, or auto, which "
-       "means no in a private run and at a site, and else yes.",
-       {"auto", "yes", "no"}},
-  };
+  std::vector<Settings::Option> options;
+  read_options(Keys(options));
+  return options;
 }
 
-ReadOptions read_options(const Settings& settings) {
-  ReadOptions options{.channels = settings.integer("data.channels"),
-                      .skip_bad = settings.flag("data.skip_bad"),
-                      .labels = settings.text("data.labels"),
-                      .group_column = settings.text("data.group_column"),
-                      .site_column = settings.text("data.site_column"),
-                      .slice_axis = static_cast<int>(settings.integer("data.slice_axis", 0, 2))};
+ReadOptions read_options(const Keys& keys) {
+  ReadOptions options;
+  const std::string size = keys.text("data.size", "",
+                                     "Size to which images are resized, as N or HxW (height first), in pixels; by "
+                                     "default, only images of mixed sizes are resized.");
+  const std::string resize =
+      keys.text("data.resize", "",
+                "How images of another aspect ratio are resized, with Pillow's bicubic filter: crop, pad (with black) "
+                "or stretch; by default they are cropped, and a square size uses the Mitchell filter.");
+  options.channels = keys.integer(
+      "data.channels", 0, {},
+      "Number of channels: 1 (gray), 3 (RGB) or 4 (RGB and alpha); 0 means RGB if any image is in color, else gray.");
+  const std::string window = keys.text("data.window", "",
+                                       "Values LOW:HIGH that become black and white in images of more than 8 bits; by "
+                                       "default, each file's own window, or else percentiles of the training split.");
+  options.slice_axis = static_cast<int>(
+      keys.integer("data.slice_axis", 2, {0, 2}, "Axis (0, 1 or 2) along which NIfTI volumes are cut into images."));
+  options.skip_bad =
+      keys.flag("data.skip_bad", false, "Whether to leave out files that cannot be decoded, instead of failing.");
+  options.labels = keys.text("data.labels", "",
+                             "Source of the labels: FILE:COLUMN of a CSV or JSONL file, folders, folders:LEVEL or "
+                             "none; by default, an obvious table or else the class folders.");
+  options.group_column = keys.text(
+      "data.group_column", "",
+      "Column of the labels file, such as a patient ID, whose images stay on one side of the held-out split.");
+  options.site_column = keys.text("data.site_column", "", "Column of the labels file that names each image's site.");
+  options.classes = parse_classes(keys.text("data.classes", "",
+                                            "Names of all classes, separated by commas, in the order of their labels; "
+                                            "by default, those that the data have."));
+  const std::string hold_out =
+      keys.choice("data.hold_out", "auto", {"auto", "yes", "no"},
+                  "Whether about a tenth of data without a test split is held out for scores and audits: yes, no, or "
+                  "auto, which means no in a private run and at a site, and else yes.");
+
   if (options.channels < 0 || options.channels == 2 || options.channels > 4)
     fail(ErrorCode::kUsage, "--channels is {}, expected 1, 3 or 4", options.channels);
-  if (const std::string size = settings.text("data.size"); !size.empty()) {
+  if (!size.empty()) {
     const size_t cross = size.find('x');
     options.size = parse_side(size.substr(0, cross), size);
     if (cross != std::string::npos) options.width = parse_side(size.substr(cross + 1), size);
   }
-  if (!settings.text("data.resize").empty()) options.resize = settings.choice("data.resize", kResizeChoices);
-  if (const std::string window = settings.text("data.window"); !window.empty()) options.window = parse_window(window);
-  options.classes = parse_classes(settings.text("data.classes"));
-  if (const std::string choice = settings.text("data.hold_out"); choice != "auto") options.hold_out = choice == "yes";
+  if (!resize.empty()) options.resize = parse_resize(resize);
+  if (!window.empty()) options.window = parse_window(window);
+  if (hold_out != "auto") options.hold_out = hold_out == "yes";
   return options;
 }
 

@@ -10,7 +10,7 @@ namespace agon {
 /// Returns the data.* keys that determine how a dataset is read. Each is also a flag: data.skip_bad is --skip-bad.
 std::vector<Settings::Option> read_keys();
 
-/// Parses the read_keys() of `settings`. Throws Error(kUsage) for an invalid value.
-ReadOptions read_options(const Settings& settings);
+/// Declares and parses the read_keys(). Throws Error(kUsage) for an invalid value.
+ReadOptions read_options(const Keys& keys);
 
 }  // namespace agon

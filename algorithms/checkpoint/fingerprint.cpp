@@ -6,6 +6,7 @@
 #include <set>
 #include <vector>
 
+#include "algorithms/core/options.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -59,12 +60,12 @@ std::string run_fingerprint(const Settings& settings, const TrainContext& contex
   const GanConfig& gan = context.gan();
   std::string privacy = context.privacy() ? ", " + context.privacy()->fingerprint() : "";
   // Another partition would move samples to workers that have not yet spent the budget.
-  if (context.privacy() && settings.text("data.partition") != "iid")
+  if (context.privacy() && config_of(settings).data.partition.kind != "iid")
     for (const char* key :
          {"data.partition", "data.skew", "data.alpha", "data.smallest_shard", "data.shards_per_worker"})
       privacy += fmt::format(" {}={}", key, settings.raw(key).dump());
   return fmt::format("{} with {} workers, batch {}, seed {}{}; generator {}; discriminator {}; data {:016x}",
-                     settings.text("algorithm.name"), gan.workers, gan.batch, gan.seed, privacy,
+                     config_of(settings).algorithm.name, gan.workers, gan.batch, gan.seed, privacy,
                      gan.generator.network->fingerprint(),
                      gan.discriminator ? gan.discriminator->fingerprint() : "none",
                      data.sites ? data.sites->all().checksum : data.train.checksum());

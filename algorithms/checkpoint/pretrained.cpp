@@ -11,6 +11,7 @@
 
 #include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/checkpoint/checkpoint_format.h"
+#include "algorithms/core/options.h"
 #include "engine/comm/communicator.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
@@ -60,14 +61,14 @@ struct WeightsFile {
 
 /// Opens what `NETWORK.init_from` names: RUN, FILE or FILE:PREFIX.
 WeightsFile open_weights(const Settings& settings, const std::string& network) {
-  std::string path = settings.text(network + ".init_from"), prefix;
+  std::string path = config_of(settings).model(network).init_from, prefix;
   if (const size_t colon = path.rfind(':'); colon != path.npos && !fs::exists(path)) {
     prefix = path.substr(colon + 1);
     path.resize(colon);
   }
   if (!fs::exists(path))
     fail(ErrorCode::kData, "{}.init_from: there is no file or run folder {}", network,
-         settings.text(network + ".init_from"));
+         config_of(settings).model(network).init_from);
   if (fs::is_directory(path) && network == "generator") {
     path = generator_file(path);
   } else if (fs::is_directory(path)) {
@@ -196,13 +197,12 @@ void copy_to_replicas(std::span<const float> values, BatchedModel& model) {
 
 void check_weight_files(const Settings& settings) {
   for (const std::string& name : kNetworkNames)
-    if (!settings.text(name + ".init_from").empty()) open_weights(settings, name);
+    if (!config_of(settings).model(name).init_from.empty()) open_weights(settings, name);
 }
 
 const std::map<std::string, LoadedWeights>& PretrainedWeights::load() {
   for (const std::string& name : kNetworkNames) {
-    if (!context_.world().is_server() || context_.settings().text(name + ".init_from").empty() ||
-        loaded_.contains(name))
+    if (!context_.world().is_server() || context_.config().model(name).init_from.empty() || loaded_.contains(name))
       continue;
     const Network& network = network_named(context_.gan(), name);
     loaded_.emplace(name,

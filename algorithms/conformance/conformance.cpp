@@ -8,6 +8,7 @@
 #include <regex>
 
 #include "algorithms/checkpoint/checkpoint_files.h"
+#include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/train/trainer.h"
 #include "datasets/synthetic/synthetic.h"
@@ -22,7 +23,7 @@ using nlohmann::json;
 using Assignments = std::vector<std::string>;
 
 DataSource data_of(const Settings& settings, int64_t count = 200) {
-  return synthesize(settings.text("data.path"), {.count = count, .test_count = 100, .seed = 1});
+  return synthesize(config_of(settings).data.path, {.count = count, .test_count = 100, .seed = 1});
 }
 
 /// Returns the settings of a small run. Later sources win: `toml`, the algorithm's check_overrides, `trial`,
@@ -196,7 +197,7 @@ std::string check_processes(const Settings& base) {
     return summary;
   };
   const Summary one = run(communicator(), models_of_one);
-  const int64_t workers = settings.integer("world.workers");
+  const int64_t workers = config_of(settings).world.workers;
   for (const int64_t processes : {workers / 2 + 1, workers + 1}) {
     Summary several;
     std::vector<std::string> models;
@@ -259,7 +260,7 @@ std::string check_checkpoints(const Settings& base) {
   Settings settings = base;
   settings.set_integer("run.log_every", 1);
   settings.set_integer("run.checkpoint_every", 1);
-  settings.set_integer("run.keep_checkpoints", settings.integer("run.iterations"));
+  settings.set_integer("run.keep_checkpoints", iterations_of(settings));
   const TemporaryFolder folder;
   const DataSource data = data_of(settings);
   Trainer whole(settings, data);
@@ -271,7 +272,7 @@ std::string check_checkpoints(const Settings& base) {
     Trainer next(settings, data);
     next.resume_from(checkpoint);
     const int64_t iteration = next.iteration();
-    if (iteration >= settings.integer("run.iterations")) break;
+    if (iteration >= iterations_of(settings)) break;
     const auto one = std::make_shared<StateRecorder>(next, iteration + 1);
     next.add_observer(one);
     next.fit(one->stop);

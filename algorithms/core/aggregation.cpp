@@ -2,34 +2,21 @@
 
 #include <spdlog/spdlog.h>
 
-#include "algorithms/core/choices.h"
-
 namespace agon {
 
-std::vector<Settings::Option> RobustAggregation::options() {
-  return {
-      {"algorithm.aggregation", "\"mean\"",
-       "Rule by which the server aggregates the feedback on one batch, or the models of a round: the mean, or the "
-       "Byzantine-robust coordinate-wise median, trimmed mean or Krum, which weight all workers equally.",
-       choice_names(kAggregationChoices)},
-      {"algorithm.byzantine_tolerance", "0",
-       "Number of Byzantine workers f that robust aggregation withstands; 0 means algorithm.byzantine_workers where "
-       "that key exists, and 1 elsewhere."}};
-}
-
-RobustAggregation::RobustAggregation(const TrainContext& context, int64_t workers, std::string unit)
+RobustAggregation::RobustAggregation(const TrainContext& context, int64_t workers, std::string unit,
+                                     int64_t default_tolerance)
     : world_(context.world()), unit_(std::move(unit)) {
-  const Settings& settings = context.settings();
-  const char *const key = "algorithm.byzantine_tolerance", *const simulated = "algorithm.byzantine_workers";
-  aggregation_.rule = settings.choice("algorithm.aggregation", kAggregationChoices);
-  aggregation_.tolerate = settings.integer(key, 0, 1 << 20);
-  if (aggregation_.tolerate == 0) aggregation_.tolerate = settings.has(simulated) ? settings.integer(simulated) : 1;
+  const auto& options = context.settings().get<AggregationOptions>();
+  const char* const key = "algorithm.byzantine_tolerance";
+  aggregation_.rule = options.rule;
+  aggregation_.tolerate = options.tolerance > 0 ? options.tolerance : default_tolerance;
   if (workers < min_workers())
     fail(
         ErrorCode::kUsage,
         "algorithm.aggregation \"{}\" with {} = {} needs {} workers per {}, but there may be only {}; use more workers "
         "per {} or a smaller tolerance",
-        settings.text("algorithm.aggregation"), key, aggregation_.tolerate, min_workers(), unit_, workers, unit_);
+        options.rule.name, key, aggregation_.tolerate, min_workers(), unit_, workers, unit_);
   if (rule() == Aggregation::Rule::kTrimmedMean && aggregation_.tolerate == 0 && world_.screening() &&
       world_.is_server())
     spdlog::warn("algorithm.aggregation \"trimmed-mean\" trims nothing; set {} to at least 1", key);

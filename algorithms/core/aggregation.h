@@ -3,18 +3,28 @@
 #include <string>
 #include <vector>
 
-#include "algorithms/core/context.h"
+#include "algorithms/core/choices.h"
 
 namespace agon {
+
+/// Holds the keys of RobustAggregation.
+struct AggregationOptions {
+  Keys keys;
+  Choice<Aggregation::Rule> rule = keys.choice(
+      "algorithm.aggregation", "mean", kAggregationChoices,
+      "Rule by which the server aggregates the feedback on one batch, or the models of a round: the mean, or the "
+      "Byzantine-robust coordinate-wise median, trimmed mean or Krum, which weight all workers equally.");
+  int64_t tolerance = keys.integer("algorithm.byzantine_tolerance", 0, {0, 1 << 20},
+                                   "Number of Byzantine workers f that robust aggregation withstands; 0 means "
+                                   "algorithm.byzantine_workers where that key exists, and 1 elsewhere.");
+};
 
 /// Holds the rule by which the server aggregates feedback or models, and checks that it has enough workers.
 class RobustAggregation {
  public:
   /// Reads the keys. `workers` take part in each `unit`, which is "batch" or "round". Throws Error(kUsage) if they are
-  /// too few for the tolerance.
-  RobustAggregation(const TrainContext& context, int64_t workers, std::string unit);
-  /// Returns the keys algorithm.aggregation and algorithm.byzantine_tolerance.
-  static std::vector<Settings::Option> options();
+  /// too few for the tolerance, which is `default_tolerance` if its key is 0.
+  RobustAggregation(const TrainContext& context, int64_t workers, std::string unit, int64_t default_tolerance = 1);
 
   /// Returns the rule.
   Aggregation::Rule rule() const { return aggregation_.rule; }

@@ -1,6 +1,7 @@
 // The algorithm registry, and the code around every iterate().
 #include "algorithms/core/algorithm.h"
 
+#include "algorithms/core/options.h"
 #include "engine/comm/communicator.h"
 #include "engine/text.h"
 
@@ -15,7 +16,7 @@ std::map<std::string, AlgorithmKind>& registry() {
 }  // namespace
 
 std::unique_ptr<Algorithm> make_algorithm(TrainContext& context) {
-  const std::string name = context.settings().text("algorithm.name");
+  const std::string name = context.config().algorithm.name;
   std::unique_ptr<Algorithm> algorithm;
   try {
     algorithm = algorithm_kind(name).make(context);
@@ -33,12 +34,12 @@ std::unique_ptr<Algorithm> make_algorithm(TrainContext& context) {
 }
 
 void Algorithm::init_ema() {
-  const double decay = context_.settings().number("generator.ema_decay", 0, 1 - 1e-9);
+  const double decay = context_.config().generator.ema_decay;
   if (decay == 0) return;
   if (!mixtures().empty())
     fail(ErrorCode::kUsage,
          "generator.ema_decay is {}, but {} produces mixtures of generators, which have no EMA; set it to 0", decay,
-         context_.settings().text("algorithm.name"));
+         context_.config().algorithm.name);
   const BatchedModel& original = eval_generators();
   BatchedModel& average =
       context_.add_model("average of generators", original.shared_network(), {.trains = false},
@@ -67,8 +68,8 @@ GeneratorWeights Algorithm::generator(int64_t index) const {
 
 void Algorithm::run_iteration() {
   const auto fail_in_iterate = [&](ErrorCode code, const std::string& reason) {
-    fail(code, "algorithm \"{}\", iterate() at iteration {}: {}", context_.settings().text("algorithm.name"),
-         world().iteration(), reason);
+    fail(code, "algorithm \"{}\", iterate() at iteration {}: {}", context_.config().algorithm.name, world().iteration(),
+         reason);
   };
   try {
     for (const auto& [name, model] : context_.state().models()) model->optimizer().follow_schedule(world().iteration());
@@ -111,6 +112,8 @@ const AlgorithmKind& algorithm_kind(const std::string& name) {
        format_list(names));
 }
 
-const AlgorithmKind& algorithm_of(const Settings& settings) { return algorithm_kind(settings.text("algorithm.name")); }
+const AlgorithmKind& algorithm_of(const Settings& settings) {
+  return algorithm_kind(config_of(settings).algorithm.name);
+}
 
 }  // namespace agon

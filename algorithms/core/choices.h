@@ -1,4 +1,4 @@
-// The strings that select an enumerator in settings. Each table serves the key's declaration and its reading.
+// The strings that select an enumerator in settings.
 #pragma once
 
 #include "algorithms/core/context.h"
@@ -59,7 +59,11 @@ inline constexpr Choice<OptimizerState> kSwapOptimizerStateChoices[] = {
 inline constexpr Choice<OptimizerState> kRoundOptimizerStateChoices[] = {
     {"keep", OptimizerState::kKeep}, {"average", OptimizerState::kTransfer}, {"reset", OptimizerState::kReset}};
 
-/// Lists the values of algorithm.compress_feedback; algorithm.compress_batches accepts all but "top-k".
+/// Lists the values of algorithm.compress_batches.
+inline constexpr Choice<Compression::Kind> kBatchCompressionChoices[] = {
+    {"none", Compression::Kind::kNone}, {"bf16", Compression::Kind::kBf16}, {"int8", Compression::Kind::kInt8}};
+
+/// Lists the values of algorithm.compress_feedback.
 inline constexpr Choice<Compression::Kind> kCompressionChoices[] = {{"none", Compression::Kind::kNone},
                                                                     {"bf16", Compression::Kind::kBf16},
                                                                     {"int8", Compression::Kind::kInt8},

@@ -9,7 +9,6 @@
 #include <numeric>
 
 #include "algorithms/core/algorithm.h"
-#include "algorithms/core/choices.h"
 #include "algorithms/core/options.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/per_record.h"
@@ -22,17 +21,18 @@ namespace {
 /// WGAN-GP (Gulrajani et al. 2017) is (|grad_x D| - 1)^2 at interpolates.
 Penalty read_penalty(const Settings& settings, const Network& discriminator) {
   using At = Penalty::At;
-  const At at = settings.choice("discriminator.penalty", kPenaltyChoices);
+  const RunConfig::Discriminator& options = config_of(settings).discriminator;
+  const At at = options.penalty;
   const bool gp = at == At::kInterpolated;
-  const int64_t every = settings.integer("discriminator.penalty_every", 1, 1 << 30);
-  const double weight = settings.number("discriminator.penalty_weight", 0, 1e9) * static_cast<double>(every);
+  const int64_t every = options.penalty_every;
+  const double weight = options.penalty_weight * static_cast<double>(every);
   const Penalty penalty{.at = at, .weight = (gp ? 2 : 1) * weight, .target = gp ? 1. : 0., .every = every};
   if (const Network::Node* const layer = discriminator.find_not_piecewise_linear(); penalty && layer)
     fail(ErrorCode::kUsage,
          "discriminator.penalty \"{}\" needs double backward, which is implemented for dense and convolution layers, "
          "relu, leaky_relu, average pooling and dropout, but not for {}; remove that layer, or set "
          "discriminator.penalty to \"none\"",
-         settings.text("discriminator.penalty"), layer->where);
+         options.penalty.name, layer->where);
   return penalty;
 }
 
@@ -52,7 +52,7 @@ int64_t class_heads(const Network& discriminator, int64_t classes) {
 }
 
 bool is_conditional(const Settings& settings, int64_t classes) {
-  const std::string choice = settings.text("gan.conditional");
+  const std::string choice = config_of(settings).gan.conditional;
   if (choice == "yes" && classes == 0)
     fail(ErrorCode::kUsage,
          "gan.conditional is \"yes\", but the data have no labels; use labeled data, or set it to \"no\"");
@@ -61,31 +61,20 @@ bool is_conditional(const Settings& settings, int64_t classes) {
 
 }  // namespace
 
-Settings::Option model_bits_option() {
-  return {"algorithm.model_bits", "32",
-          "Bits per parameter when models are sent: 32 (float32) or 16 (bfloat16 with stochastic rounding)."};
-}
-
-Precision read_model_bits(const Settings& settings) {
-  const int64_t bits = settings.integer("algorithm.model_bits");
-  if (bits != 16 && bits != 32) fail(ErrorCode::kUsage, "algorithm.model_bits is {}, expected 32 or 16", bits);
-  return bits == 16 ? Precision::kBf16 : Precision::kFp32;
-}
-
 GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t data_classes) {
   const int64_t classes = is_conditional(settings, data_classes) ? data_classes : 0;
-  constexpr int64_t kLimit = 1 << 20;
-  GanConfig gan{.precision = settings.choice("run.precision", kPrecisionChoices),
-                .batch = settings.integer("algorithm.batch_size", 1, kLimit),
-                .local_steps = settings.integer("algorithm.local_steps", 1, kMaxSteps),
-                .workers = settings.integer("world.workers", 1, kLimit),
-                .seed = static_cast<uint64_t>(settings.integer("run.seed", 0))};
-  gan.relativistic = settings.text("gan.loss") == "relativistic";
-  gan.loss.kind = settings.choice("gan.loss", kLossChoices);
+  const RunConfig& config = config_of(settings);
+  GanConfig gan{.precision = config.run.precision,
+                .batch = config.algorithm.batch_size,
+                .local_steps = config.algorithm.local_steps,
+                .workers = config.world.workers,
+                .seed = config.run.seed};
+  gan.relativistic = config.gan.loss.name == "relativistic";
+  gan.loss.kind = config.gan.loss;
 
   nlohmann::json layers = layer_list(settings, "generator");
   GeneratorSpec& spec = gan.generator;
-  spec.latent = settings.integer("gan.latent_dim", 1, kLimit);
+  spec.latent = config.gan.latent_dim;
   spec.classes = classes;
   const auto make_generator = [&] {
     spec.network = std::make_shared<Network>("generator", Shape{1, 1, spec.latent},
@@ -131,17 +120,20 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
   }
 
   const auto model_options = [&](const char* network, uint32_t stream) {
+    OptimizerOptions optimizer = config.model(network).optimizer;
+    optimizer.schedule.iterations = iterations_of(settings);
+    at_most(optimizer.schedule.iterations, fmt::format("{}.warmup", network), optimizer.schedule.warmup);
     return ModelOptions{.precision = gan.precision,
-                        .optimizer = optimizer_options(settings, network),
-                        .init = settings.choice(std::string(network) + ".init", kInitChoices),
+                        .optimizer = optimizer,
+                        .init = config.model(network).init,
                         .seed = gan.seed,
                         .init_stream = stream,
-                        .shared_init = settings.flag("gan.shared_init")};
+                        .shared_init = config.gan.shared_init};
   };
   gan.generator_options = model_options("generator", 1);
   gan.discriminator_options = model_options("discriminator", 2);
   gan.releases_statistic = algorithm_of(settings).releases_statistic;
-  gan.links = std::make_shared<LinkSimulator>(sim_options(settings), gan.workers, gan.seed);
+  gan.links = std::make_shared<LinkSimulator>(config.sim, gan.workers, gan.seed);
   return gan;
 }
 
@@ -172,12 +164,12 @@ namespace {
 
 Placement placement_of(const Settings& settings, int64_t workers, int processes) {
   std::vector<int64_t> ranks;
-  for (const nlohmann::json& rank : settings.raw("world.ranks")) {
+  for (const nlohmann::json& rank : config_of(settings).world.ranks) {
     if (!rank.is_number_integer())
       fail(ErrorCode::kUsage, "world.ranks contains {}, expected integer ranks such as [0, 0, 1, 2]", rank.dump());
     ranks.push_back(rank.get<int64_t>());
   }
-  return ranks.empty() ? place_evenly(workers, processes, settings.choice("world.server", kServerChoices))
+  return ranks.empty() ? place_evenly(workers, processes, config_of(settings).world.server)
                        : place_listed(ranks, workers, processes);
 }
 
@@ -210,8 +202,8 @@ void init_screening(const Settings& settings, const DataSource& data, World& wor
   if (data.sites &&
       std::ranges::any_of(data.sites->partition().shards, [](const auto& shard) { return shard.empty(); }))
     check_no_simulated_attack(settings);  // Some sites are in other processes.
-  Screening::Options options{.clip_factor = settings.number("world.clip_factor", 1, 1000)};
-  if (const std::string mode = settings.text("world.screening"); mode == "off" || (mode == "auto" && !data.sites))
+  Screening::Options options{.clip_factor = config_of(settings).world.clip_factor};
+  if (const std::string mode = config_of(settings).world.screening; mode == "off" || (mode == "auto" && !data.sites))
     return;
   for (int64_t worker = 0; worker < world.membership().workers(); ++worker)
     options.sites.push_back(data.sites ? data.sites->site_of(worker) : fmt::format("worker {}", worker));
@@ -238,22 +230,22 @@ void check_batches(const Settings& settings, const GanConfig& gan) {
 
 std::vector<std::vector<int64_t>> worker_class_counts(const Settings& settings, const DataShape& data) {
   if (!data.workers.empty()) return data.workers;
+  const RunConfig& config = config_of(settings);
   if (is_private(settings))
-    return PerRecordPartition(data.classes, settings.integer("world.workers"), partition_options(settings))
-        .expected_counts(data.count);
+    return PerRecordPartition(data.classes, config.world.workers, config.data.partition).expected_counts(data.count);
   std::vector<int32_t> labels = data.labels;
   if (labels.empty() && data.classes > 0)
     for (int64_t i = 0; i < data.count; ++i) labels.push_back(static_cast<int32_t>(i % data.classes));
-  return partition(labels, data.count, data.classes, settings.integer("world.workers"), partition_options(settings))
+  return partition(labels, data.count, data.classes, config.world.workers, config.data.partition)
       .class_counts(labels, data.classes);
 }
+
+const RunConfig& TrainContext::config() const { return config_of(settings_); }
 
 TrainContext::TrainContext(const Settings& settings, const DataSource& data, std::shared_ptr<Communicator> processes,
                            std::shared_ptr<Device> device)
     : settings_(with_site_workers(settings, shape_of(data))),
-      device_(device ? std::move(device)
-                     : open_device(settings.text("run.device"),
-                                   static_cast<int>(settings.integer("run.threads", 0, 4096)))),
+      device_(device ? std::move(device) : open_device(config().run.device, static_cast<int>(config().run.threads))),
       gan_(make_gan_config(settings_, shape_of(data).sample, shape_of(data).classes)) {
   if (gan_.conditional()) gan_.generator.class_names = shape_of(data).class_names;
   gan_.generator.units = data.sites ? data.sites->all().units : units_of(data.train);
@@ -271,10 +263,9 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
   }
   world_ = std::make_unique<World>(device_, gan_.seed, processes,
                                    placement_of(settings, gan_.workers, processes->size()), gan_.links);
-  processes->enable_fault_tolerance(settings.number("world.timeout", 0.1, 86400));
-  world_->set_transport(
-      open_transport(settings.text("world.transport"), device_, processes),
-      settings.text("world.all_reduce") == "ordered" ? AllReduceOrder::kOrdered : AllReduceOrder::kAuto);
+  processes->enable_fault_tolerance(config().world.timeout);
+  world_->set_transport(open_transport(config().world.transport, device_, processes),
+                        config().world.all_reduce == "ordered" ? AllReduceOrder::kOrdered : AllReduceOrder::kAuto);
   if (data.sites) {
     shards_ = std::make_unique<Shards>(device_, *data.sites);
   } else {
@@ -288,9 +279,7 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
   std::shared_ptr<BudgetGuard> guard = data.sites ? data.sites->budget() : nullptr;
   if (guard && !is_private(settings_))
     fail(ErrorCode::kUsage, "this site's data have a privacy budget, but the run does not use differential privacy");
-  if (!guard)
-    guard = std::make_shared<TargetGuard>(
-        PrivacyBudget{settings_.number("privacy.epsilon"), settings_.number("privacy.delta")});
+  if (!guard) guard = std::make_shared<TargetGuard>(PrivacyBudget{config().privacy.epsilon, config().privacy.delta});
   init_privacy(std::move(guard));
 }
 
@@ -348,7 +337,7 @@ void TrainContext::init_privacy(std::shared_ptr<BudgetGuard> guard) {
       [state = state_.get()](const void* data, size_t bytes) { return state->is_releasable(data, bytes); });
   state_->add_per_worker("private steps", privacy_->steps());
   // All ranks must agree on the iteration at which the budget ends.
-  if (settings_.number("privacy.epsilon") > 0)
+  if (config().privacy.epsilon > 0)
     state_->add("private steps per iteration", privacy_->steps_per_iteration(), 0, kMaxSteps * kMaxSteps);
 }
 

@@ -14,6 +14,8 @@
 
 namespace agon {
 
+struct RunConfig;
+
 /// Describes a dataset without its samples, which is enough for a dry run.
 struct DataShape {
   Shape sample;             ///< of one sample
@@ -81,11 +83,6 @@ struct GanConfig {
   PrivacyEngine::Setup privacy_setup() const;
 };
 
-/// Returns the key algorithm.model_bits, for algorithms that send models through the server.
-Settings::Option model_bits_option();
-/// Returns the precision in which models are sent. Throws Error(kUsage) unless algorithm.model_bits is 16 or 32.
-Precision read_model_bits(const Settings& settings);
-
 /// Builds the networks for data of shape `sample` with `classes` classes (0: unlabeled). Leaves shard_sizes empty.
 /// Throws Error(kUsage) if generator, discriminator and data do not fit together.
 GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t classes);
@@ -117,6 +114,8 @@ class TrainContext {
 
   /// Returns the settings. With data at sites, world.workers is the sites' total number of workers.
   const Settings& settings() const { return settings_; }
+  /// Returns the values of the shared keys (options.h).
+  const RunConfig& config() const;
   /// Returns the networks, the loss and the shared hyperparameters.
   const GanConfig& gan() const { return gan_; }
   /// Returns the collectives.

@@ -4,6 +4,7 @@
 #include <cstdio>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/core/options.h"
 #include "engine/random.h"
 #include "kernels/error.h"
 
@@ -11,10 +12,10 @@ namespace agon {
 namespace {
 
 /// Parses the list ["ITERATION:WORKER", ...] of a settings key into events of one kind.
-std::vector<Event> parse_events(const Settings& settings, const std::string& key, const std::string& kind,
+std::vector<Event> parse_events(const nlohmann::json& list, const std::string& key, const std::string& kind,
                                 int64_t workers) {
   std::vector<Event> events;
-  for (const auto& entry : settings.raw(key)) {
+  for (const auto& entry : list) {
     const std::string text = entry.is_string() ? entry.get<std::string>() : entry.dump();
     long long iteration = 0, worker = 0;
     int used = 0;
@@ -52,18 +53,16 @@ std::vector<Event> events_from_json(const UntrustedJson& list, int64_t workers) 
 }
 
 FaultSchedule::FaultSchedule(const Settings& settings, int64_t workers, int64_t iterations, uint64_t seed) {
-  std::vector<Event> listed_events = parse_events(settings, "world.crash", "lost", workers);
-  for (Event& event : parse_events(settings, "world.join", "joined", workers))
+  const RunConfig::World& world = config_of(settings).world;
+  std::vector<Event> listed_events = parse_events(world.crash, "world.crash", "lost", workers);
+  for (Event& event : parse_events(world.join, "world.join", "joined", workers))
     listed_events.push_back(std::move(event));
   std::stable_sort(listed_events.begin(), listed_events.end(),
                    [](const Event& a, const Event& b) { return a.iteration < b.iteration; });
 
-  int64_t every = 0;  // Iterations between random failures; 0: none.
-  if (settings.is_text("world.crash_every")) {
-    every = std::max<int64_t>(1, iterations / workers);
-  } else {
-    every = settings.integer("world.crash_every", 0);
-  }
+  // Iterations between random failures; 0: none.
+  const int64_t every =
+      world.crash_every.word.empty() ? world.crash_every.value : std::max<int64_t>(1, iterations / workers);
 
   // A worker whose first event is a join is absent at the start.
   std::vector<bool> alive(workers, true), seen(static_cast<size_t>(workers), false);

@@ -1,29 +1,213 @@
+// The keys that all algorithms share.
 #pragma once
 
+#include <nlohmann/json.hpp>
+
+#include "algorithms/core/choices.h"
 #include "datasets/partition/partition.h"
-#include "engine/config/settings.h"
-#include "engine/nn/batched_model.h"
-#include "engine/sim/link_simulator.h"
 
 namespace agon {
 
-/// Returns the keys that all algorithms share, with their defaults and descriptions.
+/// Declares the data.* keys that say how the data are partitioned among workers.
+PartitionOptions partition_options(const Keys& keys, uint64_t seed);
+/// Declares the keys of a network's optimizer, in the section of `keys`. Leaves LrSchedule::iterations 0.
+OptimizerOptions optimizer_options(const Keys& keys);
+/// Declares the simulated machines and links (sim.*).
+LinkSimulator::Options sim_options(const Keys& keys);
+/// Declares sim.deadline, in seconds, for algorithms that call CostTrace::enforce_deadline().
+double read_deadline(const Keys& keys);
+/// Declares algorithm.model_bits, for algorithms that send models through the server, and returns their precision.
+/// Throws Error(kUsage) unless it is 16 or 32.
+Precision read_model_bits(const Keys& keys);
+
+/// Holds the values of the keys that all algorithms share, by section. See config_of().
+struct RunConfig {
+  struct Run {
+    Keys keys;
+    /// Is limited to nine digits, the width of checkpoint file names. See iterations_of().
+    OrWord<int64_t> iterations = keys.integer_or(
+        {"auto"}, "run.iterations", 50000, {1, 999'999'999},
+        "Number of global training iterations I (in MD-GAN, generator updates); \"auto\" spends run.tflop.");
+    double tflop = keys.number("run.tflop", 0, {0, 1e9},
+                               "Training budget in 10^12 FLOPs of all participants together, as `agon plan` counts "
+                               "them, for run.iterations = \"auto\"; 0 means a default that depends on the data.");
+    double minutes = keys.number(
+        "run.minutes", 0, {0, 1e7},
+        "Training budget in minutes, which a short timing on this machine converts to run.tflop if that is 0.");
+    uint64_t seed = keys.integer("run.seed", 1, {0},
+                                 "Seed of all random numbers, except the sampling and noise of differential privacy.");
+    std::string device = keys.text(
+        "run.device", "auto",
+        "Device to train on: auto, cpu, cuda or cuda:K; with cuda, each process on a machine takes a GPU of its own.");
+    Choice<Precision> precision = keys.choice("run.precision", "fp32", kPrecisionChoices,
+                                              "Precision of the matrix multiplications in dense and convolution "
+                                              "layers; tf32 applies only to GPUs and means fp32 elsewhere.");
+    int64_t threads = keys.integer("run.threads", 0, {0, 4096},
+                                   "Number of CPU threads; 0 uses all cores. Results do not depend on it.");
+    nlohmann::json plugins = keys.list(
+        "run.plugins",
+        "Plugins that the run was started with; only a record, because plugins are loaded only through --plugin.");
+    int64_t evaluate_every =
+        keys.integer("run.evaluate_every", 1000, {0}, "Iterations between evaluations; 0 disables evaluation.");
+    int64_t log_every =
+        keys.integer("run.log_every", 100, {0},
+                     "Iterations between log lines, at which losses are also checked for NaN; 0 disables logging.");
+    int64_t sample_every = keys.integer("run.sample_every", 1000, {0},
+                                        "Iterations between sample images; 0 writes samples only at the end.");
+    int64_t checkpoint_every = keys.integer("run.checkpoint_every", 5000, {0},
+                                            "Iterations between checkpoints; one is also written about every minute "
+                                            "(less often for large models) and at the end.");
+    int64_t keep_checkpoints =
+        keys.integer("run.keep_checkpoints", 2, {1}, "Number of most recent checkpoints to keep.");
+  };
+
+  struct World {
+    Keys keys;
+    int64_t workers = keys.integer(
+        "world.workers", 10, {1, 1 << 20},
+        "Number of workers N, each of which has one shard of the data; independent of the number of processes.");
+    ServerPlacement server = keys.choice("world.server", "auto", kServerChoices,
+                                         "Whether rank 0 runs the server together with workers (shared) or by itself "
+                                         "(alone); auto chooses alone if there is one more process than workers.");
+    nlohmann::json ranks = keys.list("world.ranks",
+                                     "Rank of the process that runs each worker, such as `[0, 0, 1, 2]`; an empty list "
+                                     "spreads the workers evenly according to world.server.");
+    std::string transport =
+        keys.choice("world.transport", "auto", {"auto", "host", "nccl"},
+                    "Transport for device tensors between processes: through host memory (host) or directly between "
+                    "GPUs (nccl); auto uses NCCL if every process has its own GPU.");
+    std::string all_reduce = keys.choice(
+        "world.all_reduce", "auto", {"auto", "ordered"},
+        "Order in which all-reduce sums gradients: ordered sums by worker, which is bitwise identical for any number "
+        "of processes; auto uses ncclAllReduce if the transport is NCCL, and is ordered otherwise.");
+    double timeout = keys.number("world.timeout", 10, {0.1, 86400},
+                                 "Heartbeat timeout in seconds, after which an unresponsive process counts as failed.");
+    double stall_timeout =
+        keys.number("world.stall_timeout", 300, {0.1, 1e9},
+                    "Seconds that agon serve waits for a site that is connected but holds up the run, before it "
+                    "removes the site. Allow for ten iterations at the slowest site.");
+    std::string screening = keys.choice(
+        "world.screening", "auto", {"auto", "on", "off"},
+        "Whether the server distrusts the workers: it drops their non-finite feedback, gradients and models, clips "
+        "outsize ones, and removes sites that keep sending them; auto means on if the data are at sites.");
+    double clip_factor =
+        keys.number("world.clip_factor", 10, {1, 1000},
+                    "Largest norm that screening accepts, as a multiple of the median norm over the sites.");
+    OrWord<int64_t> crash_every =
+        keys.integer_or({"auto"}, "world.crash_every", 0, {0},
+                        "Iterations between simulated fail-stop crashes of a random worker; 0 disables them, and "
+                        "\"auto\" means run.iterations / world.workers (Hardy et al. 2019, section V.B.3).");
+    nlohmann::json crash = keys.list(
+        "world.crash",
+        "Simulated fail-stop crashes, as a list of \"iteration:worker\" strings with workers numbered from 0.");
+    nlohmann::json join = keys.list("world.join",
+                                    "Workers that join during the run, as a list of \"iteration:worker\" strings; each "
+                                    "starts with a copy of another worker's models.");
+  };
+
+  struct Data {
+    Keys keys;
+    uint64_t seed;  ///< run.seed
+    std::string path = keys.text("data.path", "",
+                                 "Training data, as given by --data: a file, a folder, or one of the synthetic "
+                                 "datasets strokes, ring and grid.");
+    std::string sites = keys.text("data.sites", "",
+                                  "Folder with one dataset (file or folder) per site; the workers then train on these, "
+                                  "and data.path is used only for evaluation.");
+    PartitionOptions partition = partition_options(keys, seed);
+  };
+
+  struct Gan {
+    Keys keys;
+    int64_t latent_dim =
+        keys.integer("gan.latent_dim", 100, {1, 1 << 20}, "Dimension of the generator's latent vector.");
+    std::string conditional =
+        keys.choice("gan.conditional", "auto", {"auto", "yes", "no"},
+                    "Whether to train a class-conditional GAN (ACGAN); auto does so if the data have labels.");
+    Choice<ops::GanLossKind> loss = keys.choice("gan.loss", "non-saturating", kLossChoices,
+                                                "Adversarial loss; minimax is the log(1 - D) of the MD-GAN paper, and "
+                                                "relativistic pairs each generated sample with a real one.");
+    bool shared_init = keys.flag("gan.shared_init", true, "Whether all workers start from the same initial weights.");
+  };
+
+  /// Holds the keys that the generator and the discriminator have in common.
+  struct Model {
+    Keys keys;
+    std::string net =
+        keys.text("net", "mnist-mlp",
+                  "Name of a built-in architecture (listed by `agon info`), or auto to derive the network and its "
+                  "hyperparameters from the data and the budget; ignored if `layers` is set.");
+    nlohmann::json layers = keys.list("layers",
+                                      "Custom list of layers that replaces `net`, such as `[\"dense 512\", "
+                                      "\"leaky_relu 0.2\", {layer = \"conv2d\", filters = 16, kernel = 3}]`.");
+    Init init = keys.choice("init", "glorot", kInitChoices,
+                            "Weight initialization: Glorot uniform as in Keras (glorot), PyTorch's default (torch), or "
+                            "normal with standard deviation 0.02 as in DCGAN (normal).");
+    std::string init_from =
+        keys.text("init_from", "",
+                  "Run folder, checkpoint or PyTorch state_dict (FILE.safetensors, or FILE.safetensors:PREFIX for one "
+                  "of several networks) with the initial weights; what it lacks is initialized as `init` says.");
+    OptimizerOptions optimizer = optimizer_options(keys);
+  };
+
+  struct Generator : Model {
+    double ema_decay = keys.number(
+        "ema_decay", 0, {0, 1 - 1e-9},
+        "Decay of the exponential moving average (EMA) of the generator's weights, which evaluation, samples and "
+        "exports then use; 0 disables it. The decay warms up, and reaches 0.999 after 16,384 iterations.");
+  };
+
+  struct Discriminator : Model {
+    Choice<Penalty::At> penalty =
+        keys.choice("penalty", "none", kPenaltyChoices,
+                    "Gradient penalty on the discriminator: the squared input gradient norm at real samples (r1), "
+                    "generated samples (r2) or both (r1r2), or its squared distance from 1 at interpolates (wgan-gp).");
+    double penalty_weight = keys.number("penalty_weight", 10, {0, 1e9},
+                                        "Weight of the gradient penalty: gamma for R1 and R2, lambda for WGAN-GP.");
+    int64_t penalty_every = keys.integer("penalty_every", 1, {1, 1 << 30},
+                                         "Iterations between gradient penalties, whose weight is multiplied by the "
+                                         "same number (lazy regularization; StyleGAN2 uses 16).");
+  };
+
+  struct Algorithm {
+    Keys keys;
+    std::string name = keys.text(
+        "algorithm.name", "md-gan",
+        "Name of the training algorithm (listed by `agon info`), which determines the other algorithm.* keys.");
+    int64_t batch_size =
+        keys.integer("algorithm.batch_size", 10, {1, 1 << 20}, "Batch size b of each worker, in samples.");
+    int64_t local_steps =
+        keys.integer("algorithm.local_steps", 1, {1, kMaxSteps}, "Number of discriminator steps L per iteration.");
+  };
+
+  Keys keys;
+  Run run{keys};
+  World world{keys};
+  Data data{keys, run.seed};
+  Gan gan{keys};
+  Generator generator{{keys.section("generator")}};
+  Discriminator discriminator{{keys.section("discriminator")}};
+  LinkSimulator::Options sim = sim_options(keys);
+  PrivacyOptions privacy{keys};
+  Algorithm algorithm{keys};
+
+  /// Returns the section `name`, which is "generator" or "discriminator".
+  const Model& model(std::string_view name) const {
+    return name == "generator" ? static_cast<const Model&>(generator) : discriminator;
+  }
+};
+
+/// Returns settings.get<RunConfig>().
+const RunConfig& config_of(const Settings& settings);
+
+/// Returns the declarations of RunConfig and of read_keys().
 std::vector<Settings::Option> run_options();
 
-/// Returns run.iterations. Throws Error(kUsage) above nine digits, the width of checkpoint file names.
+/// Returns run.iterations. Throws Error(kUsage) if it is still "auto".
 int64_t iterations_of(const Settings& settings);
-
-/// Returns how the data are partitioned among workers (data.* and run.seed).
-PartitionOptions partition_options(const Settings& settings);
 
 /// Returns the shards that a run with `settings` makes of `train`. A private run uses a PerRecordPartition.
 Partition partition_of_run(const Settings& settings, const Dataset& train);
-
-/// Returns the optimizer settings of `network`, which is "generator" or "discriminator".
-OptimizerOptions optimizer_options(const Settings& settings, const std::string& network);
-
-/// Returns the simulated machines and links (sim.*).
-LinkSimulator::Options sim_options(const Settings& settings);
 
 /// Returns the layers of `network` ("generator" or "discriminator"): its `layers` key or, if that is empty, those of
 /// its `net`.

@@ -3,61 +3,28 @@
 
 #include <algorithm>
 
-#include "algorithms/core/choices.h"
-#include "algorithms/core/options.h"
-
 namespace agon {
-
-std::vector<Settings::Option> RoundGans::options(Route route, const std::string& round_iterations,
-                                                 const std::string& round_epochs) {
-  std::vector<Settings::Option> list = {
-      {"algorithm.round_epochs",
-       round_epochs,
-       "Number of local epochs E per communication round, counting one batch per iteration; used only if "
-       "algorithm.round_iterations is 0, and 0 then disables rounds.",
-       {},
-       /*trial_value=*/"0.5"},
-      {"algorithm.round_iterations",
-       round_iterations,
-       "Number of local iterations K per communication round; 0 uses algorithm.round_epochs instead.",
-       {},
-       /*trial_value=*/"3"},
-      {"algorithm.optimizer_state", "\"keep\"",
-       "What happens to the optimizer state when models are averaged: each worker keeps its own, it is averaged too, "
-       "or it is reset.",
-       choice_names(kRoundOptimizerStateChoices)},
-      {"algorithm.workers_per_chunk", "0",
-       "Number of workers that a process trains at a time, to save memory; 0 trains all at once. Requires "
-       "algorithm.optimizer_state = \"reset\". Weights are bitwise identical unless a worker fails mid-round or a run "
-       "that ended mid-round is extended; scores and samples are those of the last round, and stragglers are slow for "
-       "whole rounds."}};
-  if (route == Route::kPeers) return list;
-  list.push_back(model_bits_option());
-  for (Settings::Option& option : RobustAggregation::options()) list.push_back(std::move(option));
-  return list;
-}
-
 namespace {
 
 int64_t read_round_length(const TrainContext& context) {
-  if (const int64_t K = context.settings().integer("algorithm.round_iterations", 0)) return K;
-  return epoch_iterations(context.gan().mean_shard_size(), context.settings().number("algorithm.round_epochs", 0, 1e9),
-                          context.gan().batch);
+  const auto& options = context.settings().get<RoundOptions>();
+  if (options.iterations > 0) return options.iterations;
+  return epoch_iterations(context.gan().mean_shard_size(), options.epochs, context.gan().batch);
 }
 
 int64_t read_chunk_size(const TrainContext& context) {
-  const Settings& settings = context.settings();
-  const int64_t chunk_size = settings.integer("algorithm.workers_per_chunk", 0);
+  const auto& options = context.settings().get<RoundOptions>();
+  const int64_t chunk_size = options.workers_per_chunk;
   if (chunk_size >= context.gan().workers || chunk_size == 0) return 0;
   const auto reject = [&](const std::string& reason) {
     fail(ErrorCode::kUsage,
          "algorithm.workers_per_chunk is {}, which trains chunks of workers for a whole round at a time, but {}",
          chunk_size, reason);
   };
-  if (settings.text("algorithm.optimizer_state") != "reset") reject("algorithm.optimizer_state is not \"reset\"");
+  if (options.optimizer_state != OptimizerState::kReset) reject("algorithm.optimizer_state is not \"reset\"");
   if (read_round_length(context) == 0) reject("there are no rounds; set algorithm.round_iterations");
-  if (!settings.raw("world.join").empty()) reject("world.join lets workers join within a round");
-  if (settings.number("generator.ema_decay", 0, 1) > 0)
+  if (!context.config().world.join.empty()) reject("world.join lets workers join within a round");
+  if (context.config().generator.ema_decay > 0)
     reject("generator.ema_decay needs all generators after every iteration");
   if (const Penalty& penalty = context.gan().penalty; penalty && penalty.every > 1)
     reject("discriminator.penalty_every is not 1");
@@ -68,8 +35,8 @@ int64_t read_chunk_size(const TrainContext& context) {
 
 RoundGans::RoundGans(TrainContext& context, Route route, bool restarts)
     : context_(context),
-      optimizer_state_(context.settings().choice("algorithm.optimizer_state", kRoundOptimizerStateChoices)),
-      model_precision_(route == Route::kServer ? read_model_bits(context.settings()) : Precision::kFp32),
+      optimizer_state_(context.settings().get<RoundOptions>().optimizer_state),
+      model_precision_(read_model_bits(context.settings())),
       round_length_(read_round_length(context)),
       chunk_size_(read_chunk_size(context)),
       last_iteration_(iterations_of(context.settings())),

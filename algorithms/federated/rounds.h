@@ -4,8 +4,37 @@
 
 #include "algorithms/core/aggregation.h"
 #include "algorithms/core/gan.h"
+#include "algorithms/core/options.h"
 
 namespace agon {
+
+/// Holds the keys of RoundGans with Route::kPeers.
+struct RoundOptions {
+  Keys keys;
+  double epochs = keys.number("algorithm.round_epochs", 0, {0, 1e9},
+                              "Number of local epochs E per communication round, counting one batch per iteration; "
+                              "used only if algorithm.round_iterations is 0, and 0 then disables rounds.",
+                              /*trial_value=*/"0.5");
+  int64_t iterations =
+      keys.integer("algorithm.round_iterations", 200, {0},
+                   "Number of local iterations K per communication round; 0 uses algorithm.round_epochs instead.",
+                   /*trial_value=*/"3");
+  OptimizerState optimizer_state = keys.choice("algorithm.optimizer_state", "keep", kRoundOptimizerStateChoices,
+                                               "What happens to the optimizer state when models are averaged: each "
+                                               "worker keeps its own, it is averaged too, or it is reset.");
+  int64_t workers_per_chunk =
+      keys.integer("algorithm.workers_per_chunk", 0, {0},
+                   "Number of workers that a process trains at a time, to save memory; 0 trains all at once. Requires "
+                   "algorithm.optimizer_state = \"reset\". Weights are bitwise identical unless a worker fails "
+                   "mid-round or a run that ended mid-round is extended; scores and samples are those of the last "
+                   "round, and stragglers are slow for whole rounds.");
+};
+
+/// Holds the keys of RoundGans with Route::kServer.
+struct FedAvgOptions : RoundOptions {
+  Precision model_precision = read_model_bits(keys);
+  AggregationOptions aggregation{keys};
+};
 
 /// Trains one GAN per worker and mixes the models (theta' = M theta) every K iterations: the common part of FedAvg and
 /// gossip. K is algorithm.round_iterations or, if that is 0, algorithm.round_epochs epochs.
@@ -19,9 +48,6 @@ class RoundGans {
   /// Creates the GANs; `route` selects average() or mix(). The server holds the average generator and, if `restarts`,
   /// the average discriminator. Throws Error(kUsage) for settings that chunked training does not support.
   RoundGans(TrainContext& context, Route route, bool restarts = false);
-  /// Returns the keys, with the given defaults (in TOML syntax) for K and E.
-  static std::vector<Settings::Option> options(Route route, const std::string& round_iterations,
-                                               const std::string& round_epochs);
 
   /// Runs one local iteration on every worker. Returns true if a round ends, in which case mix() or average() follows.
   bool train_step();

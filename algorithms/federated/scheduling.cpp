@@ -43,18 +43,9 @@ std::vector<int64_t> select_clients(ScheduleKind kind, double fraction, int64_t 
   return chosen;
 }
 
-std::vector<Settings::Option> Schedule::options() {
-  return {
-      {"algorithm.schedule", "\"all\"",
-       "Policy that selects the workers of a round if algorithm.client_fraction is below 1; proportional-fair equals "
-       "round-robin unless sim.fading is on, and best-channels requires sim.kind = \"cell\".",
-       choice_names(kScheduleChoices)},
-      {"algorithm.client_fraction", "1.0", "Fraction of the workers that algorithm.schedule selects in each round."}};
-}
-
 Schedule::Schedule(const TrainContext& context)
-    : kind_(context.settings().choice("algorithm.schedule", kScheduleChoices)),
-      fraction_(context.settings().number("algorithm.client_fraction", 1e-6, 1)),
+    : kind_(context.settings().get<ScheduleOptions>().kind),
+      fraction_(context.settings().get<ScheduleOptions>().client_fraction),
       links_(*context.gan().links) {
   if (kind_ == ScheduleKind::kAll && fraction_ < 1)
     fail(ErrorCode::kUsage,
@@ -101,10 +92,8 @@ std::vector<int64_t> balanced_sample(double fraction, const std::vector<int64_t>
   return chosen;
 }
 
-BalancedSchedule::BalancedSchedule(TrainContext& context)
-    : context_(context),
-      fraction_(context.settings().number("algorithm.client_fraction", 1e-6, 1)),
-      turns_(static_cast<size_t>(context.gan().workers)) {
+BalancedSchedule::BalancedSchedule(TrainContext& context, double fraction)
+    : context_(context), fraction_(fraction), turns_(static_cast<size_t>(context.gan().workers)) {
   context.state().add_per_worker("turns", turns_);
   context.state().add(
       "devices", [this] { return nlohmann::json(clients_); },

@@ -26,13 +26,22 @@ inline constexpr Choice<ScheduleKind> kScheduleChoices[] = {{"all", ScheduleKind
 std::vector<int64_t> select_clients(ScheduleKind kind, double fraction, int64_t round,
                                     const std::vector<int64_t>& alive, const LinkSimulator& links);
 
-/// Selects workers according to algorithm.schedule and algorithm.client_fraction.
+/// Holds the keys of Schedule.
+struct ScheduleOptions {
+  Keys keys;
+  ScheduleKind kind = keys.choice(
+      "algorithm.schedule", "all", kScheduleChoices,
+      "Policy that selects the workers of a round if algorithm.client_fraction is below 1; proportional-fair equals "
+      "round-robin unless sim.fading is on, and best-channels requires sim.kind = \"cell\".");
+  double client_fraction = keys.number("algorithm.client_fraction", 1, {1e-6, 1},
+                                       "Fraction of the workers that algorithm.schedule selects in each round.");
+};
+
+/// Selects the workers of each round.
 class Schedule {
  public:
   /// Reads the keys. Throws Error(kUsage) if they contradict each other or sim.kind.
   explicit Schedule(const TrainContext& context);
-  /// Returns the keys algorithm.schedule and algorithm.client_fraction.
-  static std::vector<Settings::Option> options();
 
   /// Returns the workers selected for the current iteration, in ascending order.
   std::vector<int64_t> clients(World& world) const;
@@ -50,11 +59,11 @@ std::vector<int64_t> balanced_sample(double fraction, const std::vector<int64_t>
                                      const std::vector<std::vector<int64_t>>& class_counts,
                                      std::vector<int64_t>& turns);
 
-/// Tracks balanced sampling of algorithm.client_fraction of the workers across rounds.
+/// Tracks balanced sampling of a fraction of the workers across rounds.
 class BalancedSchedule {
  public:
   /// Registers its state and begins the first round.
-  explicit BalancedSchedule(TrainContext& context);
+  BalancedSchedule(TrainContext& context, double fraction);
   /// Returns the workers of the current round that are still alive.
   const std::vector<int64_t>& clients();
   /// Returns the workers for the next round, without beginning it.

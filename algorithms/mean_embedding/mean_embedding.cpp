@@ -31,23 +31,10 @@ int64_t default_coefficients(const TrainContext& context) {
 
 }  // namespace
 
-std::vector<Settings::Option> MeanEmbedding::options() {
-  return {
-      {"algorithm.features",
-       "\"auto\"",
-       "Features whose class means the workers send: random Fourier features, as in Harder et al. 2021, or products "
-       "of low-frequency DCT coefficients (quadratic); auto means quadratic for images and signals, and fourier for "
-       "points.",
-       {"auto", "fourier", "quadratic"}},
-      {"algorithm.frequencies", "0",
-       "Number of random Fourier frequencies, or of DCT coefficients, at most 2000; 0 means 1000, or 16 to 256 "
-       "depending on the samples per class and the noise."}};
-}
-
 std::unique_ptr<FeatureMap> MeanEmbedding::make_features(const TrainContext& context) {
   const GanConfig& gan = context.gan();
-  const std::string kind = context.settings().text("algorithm.features");
-  const int64_t count = context.settings().integer("algorithm.frequencies", 0, 2000);
+  const std::string kind = context.settings().get<EmbeddingOptions>().features;
+  const int64_t count = context.settings().get<EmbeddingOptions>().frequencies;
   if (kind == "fourier" || (kind == "auto" && gan.sample().flat()))
     return fourier_features(gan.sample(), count > 0 ? count : 1000, gan.seed);
   const auto& nodes = gan.generator.network->nodes();

@@ -9,6 +9,26 @@
 
 namespace agon {
 
+/// Holds the keys of MeanEmbedding::make_features().
+struct EmbeddingOptions {
+  Keys keys;
+  std::string features = keys.choice("algorithm.features", "auto", {"auto", "fourier", "quadratic"},
+                                     "Features whose class means the workers send: random Fourier features, as in "
+                                     "Harder et al. 2021, or products of low-frequency DCT coefficients (quadratic); "
+                                     "auto means quadratic for images and signals, and fourier for points.");
+  int64_t frequencies = keys.integer("algorithm.frequencies", 0, {0, 2000},
+                                     "Number of random Fourier frequencies, or of DCT coefficients; 0 means 1000, or "
+                                     "16 to 256 depending on the samples per class and the noise.");
+};
+
+/// Holds the key of algorithms with the trait AlgorithmKind::warm_starts.
+struct WarmStartOptions {
+  Keys keys;
+  int64_t steps = keys.integer(
+      "algorithm.warm_start", 600, {0, 100'000},
+      "Number of DP-MERF steps that initialize the generator; with 0, the workers release only class counts.");
+};
+
 /// Holds the kernel mean embedding of the workers' data, one mean feature vector per class (Harder et al. 2021).
 ///
 /// Each worker sends one message: per class, its count and the sum of its samples' features. A sample changes this
@@ -19,8 +39,6 @@ class MeanEmbedding {
   /// Registers the state with `context`. If `features` is null, the workers send only their class counts. Throws
   /// Error(kUsage) if the message would be too large.
   MeanEmbedding(TrainContext& context, std::unique_ptr<FeatureMap> features);
-  /// Returns the keys that make_features() reads.
-  static std::vector<Settings::Option> options();
   /// Returns the feature map that the settings select. It depends on the noise and the number of samples.
   static std::unique_ptr<FeatureMap> make_features(const TrainContext& context);
 

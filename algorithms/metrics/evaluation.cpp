@@ -130,19 +130,7 @@ std::vector<uint8_t> blend_images(std::span<const uint8_t> images, int64_t count
 
 }  // namespace
 
-std::vector<Settings::Option> evaluation_options() {
-  return {
-      {"eval.samples", "500",
-       "Number of generated samples per evaluation. They are compared with up to as many real samples."},
-      {"eval.extractor", "\"auto\"",
-       "Feature extractor for image scores: a file written by `agon extractor` or `agon data convert inception`, "
-       "`auto` to train one on the dataset and cache it, `random` for an untrained CNN (Frechet distance only), or "
-       "`none` to disable image scores."},
-      {"eval.extended", "true",
-       "Whether to also compute KID, precision, recall, density and coverage. The cost of the last four grows "
-       "quadratically with the number of samples."},
-  };
-}
+std::vector<Settings::Option> evaluation_options() { return keys_of<EvaluationOptions>(); }
 
 void check_comparable(const Dataset& real, const Dataset& generated) {
   const auto kind = [](const Dataset& data) {
@@ -390,11 +378,10 @@ Scores Evaluator::Impl::score(Generator& generator, uint64_t seed, uint64_t iter
 }
 
 void check_scorable(const Settings& settings, const DataSource& data) {
-  settings.integer("eval.samples", 2, 1'000'000);
   const Dataset& real = data.test ? *data.test : data.train;
   const bool points = real.is_points();  // point scores also use the training split
   if ((real.count() == 1 || (points && data.train.count() == 1)) &&
-      (points || settings.text("eval.extractor") != "none"))
+      (points || settings.get<EvaluationOptions>().extractor != "none"))
     fail(ErrorCode::kData, "expected at least 2 real {} in {} to score against, got 1", points ? "points" : "images",
          (real.count() == 1 ? real : data.train).name());
 }
@@ -406,8 +393,8 @@ Evaluator::Evaluator(std::shared_ptr<Device> device, const Settings& settings, c
   check_scorable(settings, data);
   Impl& e = *impl_;
   e.device = std::move(device);
-  e.samples = settings.integer("eval.samples");
-  e.extended = settings.flag("eval.extended");
+  e.samples = settings.get<EvaluationOptions>().samples;
+  e.extended = settings.get<EvaluationOptions>().extended;
   const bool test = data.test.has_value();
   e.real = test ? *data.test : data.train;
   e.base.split = test ? "test" : "train";
@@ -427,7 +414,7 @@ Evaluator::Evaluator(std::shared_ptr<Device> device, const Settings& settings, c
     return;
   }
   e.base.score_name = e.shape == Shape{28, 28, 1} && data.train.classes() == 10 ? "ms" : "is";
-  e.choose_extractor(settings.text("eval.extractor"), data, on_progress, fallback_folder);
+  e.choose_extractor(settings.get<EvaluationOptions>().extractor, data, on_progress, fallback_folder);
   if (!e.extractor) return;
   e.base.extractor = e.extractor->card().source;
   e.base.extractor_hash = e.extractor->hash();

@@ -102,10 +102,26 @@ Scores mean_scores(const std::vector<Scores>& each);
 /// Averages the scores of several mixtures and ranks the mixtures by selection_metric().
 Scores ranked_scores(const std::vector<Scores>& each, std::span<const GeneratorMixture> mixtures);
 
+/// Holds the `eval.*` keys.
+struct EvaluationOptions {
+  Keys keys;
+  int64_t samples =
+      keys.integer("eval.samples", 500, {2, 1'000'000},
+                   "Number of generated samples per evaluation. They are compared with up to as many real samples.");
+  std::string extractor =
+      keys.text("eval.extractor", "auto",
+                "Feature extractor for image scores: a file written by `agon extractor` or `agon data convert "
+                "inception`, `auto` to train one on the dataset and cache it, `random` for an untrained CNN (Frechet "
+                "distance only), or `none` to disable image scores.");
+  bool extended = keys.flag("eval.extended", true,
+                            "Whether to also compute KID, precision, recall, density and coverage. The cost of the "
+                            "last four grows quadratically with the number of samples.");
+};
+
 /// Returns the declarations of the `eval.*` keys.
 std::vector<Settings::Option> evaluation_options();
 
-/// Throws Error(kUsage) if `eval.samples` is out of range, and Error(kData) if there is only one real sample.
+/// Throws Error(kData) if there is only one real sample.
 void check_scorable(const Settings& settings, const DataSource& data);
 /// Throws Error(kUsage) if `generated` and `real` differ in shape, and Error(kData) for fewer than 2 generated samples.
 void check_comparable(const Dataset& real, const Dataset& generated);

@@ -4,6 +4,7 @@
 #include <cmath>
 #include <numeric>
 
+#include "algorithms/core/aggregation.h"
 #include "kernels/runtime/counting_device.h"
 
 namespace agon {
@@ -58,29 +59,13 @@ Shards shards_of_labels(std::shared_ptr<Device> device, const ClassCounts& count
 
 }  // namespace
 
-std::vector<Settings::Option> ClassAwareScatter::options() {
-  return {{"algorithm.scatter",
-           "\"round-robin\"",
-           "How generated batches reach the workers: two of algorithm.kappa batches with uniform labels, as in the "
-           "paper (round-robin), or one batch per worker with the labels of its own data, and feedback weighted by "
-           "shard size (class-aware).",
-           {"round-robin", "class-aware"}},
-          {"algorithm.oversampling", "0.5",
-           "Exponent with which class-aware scatter oversamples rare classes, at most tenfold: 0 keeps the class "
-           "frequencies, and 1 balances them."}};
-}
-
-bool ClassAwareScatter::enabled(const Settings& settings) {
-  return settings.text("algorithm.scatter") == "class-aware";
-}
-
 ClassAwareScatter::ClassAwareScatter(TrainContext& context) : context_(context) {
   const GanConfig& gan = context.gan();
-  if (const std::string rule = context.settings().text("algorithm.aggregation"); rule != "mean")
+  if (const auto rule = context.settings().get<AggregationOptions>().rule; rule.value != Aggregation::Rule::kMean)
     fail(ErrorCode::kUsage,
          "algorithm.aggregation \"{}\" needs several workers per batch, but algorithm.scatter \"class-aware\" gives "
          "each its own; set it to \"round-robin\"",
-         rule);
+         rule.name);
   for (int64_t n = 0; n < gan.workers; ++n) weights_.push_back(gan.sample_counts({n}).front());
   if (!gan.conditional()) return;
   if (context.privacy())
@@ -94,8 +79,7 @@ ClassAwareScatter::ClassAwareScatter(TrainContext& context) : context_(context) 
     if (const int64_t size = gan.shard_sizes[n]; gan.count_scale(n) < 1 && size > kMaxCappedImages)
       for (int64_t& count : counts[n]) count = (count * kMaxCappedImages + size - 1) / size;
   const std::vector<int64_t> distinct = sizes_of(counts);
-  const std::vector<int64_t> repeats =
-      repeat_factors(counts, context.settings().number("algorithm.oversampling", 0, 1));
+  const std::vector<int64_t> repeats = repeat_factors(counts, context.settings().get<ScatterOptions>().oversampling);
   context.shards().sort_by_class(repeats);
   for (std::vector<int64_t>& worker : counts)
     std::ranges::transform(worker, repeats, worker.begin(), std::multiplies());

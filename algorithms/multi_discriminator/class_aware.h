@@ -7,6 +7,22 @@
 
 namespace agon {
 
+/// Holds the keys that say which generated batches a worker receives.
+struct ScatterOptions {
+  Keys keys;
+  OrWord<int64_t> kappa =
+      keys.integer_or({"log", "log2"}, "algorithm.kappa", 1, {1},
+                      "Number of distinct batches k that the server generates per iteration, at most the number of "
+                      "discriminators N; \"log\" means floor(ln N) and \"log2\" means floor(log2 N).");
+  bool class_aware = keys.choice("algorithm.scatter", "round-robin", {"round-robin", "class-aware"},
+                                 "How generated batches reach the workers: two of algorithm.kappa batches with uniform "
+                                 "labels, as in the paper (round-robin), or one batch per worker with the labels of "
+                                 "its own data, and feedback weighted by shard size (class-aware).") == "class-aware";
+  double oversampling = keys.number("algorithm.oversampling", 0.5, {0, 1},
+                                    "Exponent with which class-aware scatter oversamples rare classes, at most "
+                                    "tenfold: 0 keeps the class frequencies, and 1 balances them.");
+};
+
 /// Implements class-aware scatter, which makes MD-GAN work on non-IID data.
 ///
 /// A discriminator that receives samples of a class that its worker lacks rejects them however good they are. Here
@@ -20,10 +36,6 @@ class ClassAwareScatter {
   /// Sorts the workers' shards by class and repeats the images of rare classes as algorithm.oversampling says. Throws
   /// Error(kUsage) with robust aggregation, and for a conditional GAN under DP-SGD, where class counts are private.
   explicit ClassAwareScatter(TrainContext& context);
-  /// Returns the keys algorithm.scatter and algorithm.oversampling.
-  static std::vector<Settings::Option> options();
-  /// Returns whether algorithm.scatter is "class-aware".
-  static bool enabled(const Settings& settings);
 
   /// Fills `labels` [1, at least owners * b] on the server, for batches that are scattered with shift 0.
   void sample_labels(const Labels& labels);

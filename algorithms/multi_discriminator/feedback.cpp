@@ -5,19 +5,19 @@
 #include <cmath>
 #include <numeric>
 
-#include "algorithms/core/choices.h"
 #include "kernels/common/mixing.h"
 
 namespace agon {
 
 ByzantineWorkers::ByzantineWorkers(const Settings& settings, int64_t workers, uint64_t seed)
-    : kind_(settings.choice("algorithm.attack", kAttackChoices)),
-      scale_(static_cast<float>(settings.number("algorithm.attack_scale", -1e30, 1e30))) {
+    : kind_(settings.get<FeedbackOptions>().attack),
+      scale_(static_cast<float>(settings.get<FeedbackOptions>().attack_scale)) {
   std::vector<int64_t> all(workers);
   std::iota(all.begin(), all.end(), 0);
   HostRandom random(seed, RandomStream::kAlgorithm);
   random.shuffle(all);
-  const int64_t count = settings.integer("algorithm.byzantine_workers", 0, workers);
+  const int64_t count =
+      at_most(workers, "algorithm.byzantine_workers", settings.get<FeedbackOptions>().byzantine_workers);
   byzantine_.assign(all.begin(), all.begin() + count);
   std::sort(byzantine_.begin(), byzantine_.end());
 }
@@ -55,46 +55,22 @@ void ByzantineWorkers::apply_attack(const World& world, const Tensor& feedback) 
   }
 }
 
-Compression read_compression(const Settings& settings, const std::string& key) {
-  return {settings.choice(key, kCompressionChoices), settings.number("algorithm.topk_fraction", 1e-6, 1)};
-}
-
-std::vector<Settings::Option> Feedback::options() {
-  std::vector<Settings::Option> list = {
-      {"algorithm.compress_feedback", "\"none\"",
-       "Compression of the feedback that workers send: none (float32), bfloat16, int8 with one scale per sample, "
-       "or top-k sparsification.",
-       choice_names(kCompressionChoices)},
-      {"algorithm.topk_fraction", "0.1", "Fraction of each sample's feedback values that top-k compression keeps."},
-      {"algorithm.error_feedback", "false",
-       "Whether each worker adds the compression error of its feedback to its next message (error feedback)."},
-      {"algorithm.byzantine_workers", "0",
-       "Number of simulated Byzantine workers, which are drawn from the seed and send corrupted feedback."},
-      {"algorithm.attack", "\"sign-flip\"",
-       "What Byzantine workers send, with s = algorithm.attack_scale: -s times their feedback, Gaussian noise with "
-       "standard deviation s, the constant s, NaN, or zeros without training (free-rider).",
-       choice_names(kAttackChoices)},
-      {"algorithm.attack_scale", "1.0",
-       "Scale s of the corrupted feedback that Byzantine workers send (see algorithm.attack)."}};
-  for (Settings::Option& option : RobustAggregation::options()) list.push_back(std::move(option));
-  return list;
-}
-
 Feedback::Feedback(TrainContext& context, const ByzantineWorkers& byzantine, const Discriminators& D, int64_t batches,
                    int64_t workers_per_batch)
     : world_(context.world()),
       byzantine_(byzantine),
-      compression_(read_compression(context.settings(), "algorithm.compress_feedback")),
-      aggregation_(context, workers_per_batch, "batch"),
+      compression_(context.settings().get<FeedbackOptions>().compression),
+      aggregation_(context, workers_per_batch, "batch", context.settings().get<FeedbackOptions>().byzantine_workers),
       aggregate_(context.device(), batches, context.gan().batch, context.gan().sample()) {
+  const auto& options = context.settings().get<FeedbackOptions>();
   using Rule = Aggregation::Rule;
   if (compression_.kind == Compression::Kind::kTopK && compression_.fraction <= 0.5 &&
       (aggregation_.rule() == Rule::kMedian || aggregation_.rule() == Rule::kTrimmedMean))
     fail(ErrorCode::kUsage,
          "algorithm.compress_feedback \"top-k\" zeroes most values, so algorithm.aggregation \"{}\" would return "
          "mostly zeros; change one of them, or raise algorithm.topk_fraction above 0.5",
-         context.settings().text("algorithm.aggregation"));
-  if (!context.settings().flag("algorithm.error_feedback") || compression_.kind == Compression::Kind::kNone) return;
+         options.aggregation.rule.name);
+  if (!options.error_feedback || compression_.kind == Compression::Kind::kNone) return;
   residual_ = TensorBuffer(context.device(), D.model().capacity(), context.gan().batch, context.gan().sample());
   context.state().add("lost feedback", residual_.view());
 }

@@ -45,6 +45,30 @@ inline constexpr Choice<ByzantineWorkers::Attack> kAttackChoices[] = {
     {"nan", ByzantineWorkers::Attack::kNan},
     {"free-rider", ByzantineWorkers::Attack::kFreeRider}};
 
+/// Holds the keys of Feedback and ByzantineWorkers.
+struct FeedbackOptions {
+  Keys keys;
+  Compression compression{keys.choice("algorithm.compress_feedback", "none", kCompressionChoices,
+                                      "Compression of the feedback that workers send: none (float32), bfloat16, int8 "
+                                      "with one scale per sample, or top-k sparsification."),
+                          keys.number("algorithm.topk_fraction", 0.1, {1e-6, 1},
+                                      "Fraction of each sample's feedback values that top-k compression keeps.")};
+  bool error_feedback =
+      keys.flag("algorithm.error_feedback", false,
+                "Whether each worker adds the compression error of its feedback to its next message (error feedback).");
+  int64_t byzantine_workers =
+      keys.integer("algorithm.byzantine_workers", 0, {0},
+                   "Number of simulated Byzantine workers, which are drawn from the seed and send corrupted feedback.");
+  ByzantineWorkers::Attack attack =
+      keys.choice("algorithm.attack", "sign-flip", kAttackChoices,
+                  "What Byzantine workers send, with s = algorithm.attack_scale: -s times their feedback, Gaussian "
+                  "noise with standard deviation s, the constant s, NaN, or zeros without training (free-rider).");
+  double attack_scale =
+      keys.number("algorithm.attack_scale", 1, {-1e30, 1e30},
+                  "Scale s of the corrupted feedback that Byzantine workers send (see algorithm.attack).");
+  AggregationOptions aggregation{keys};
+};
+
 /// Sends the workers' feedback F_n to the server and aggregates it, with optional compression (and error feedback),
 /// Byzantine attacks, and Byzantine-robust aggregation rules.
 class Feedback {
@@ -53,8 +77,6 @@ class Feedback {
   /// Throws Error(kUsage) if these are too few for the aggregation rule.
   Feedback(TrainContext& context, const ByzantineWorkers& byzantine, const Discriminators& D, int64_t batches,
            int64_t workers_per_batch);
-  /// Returns the keys for compression, attacks and aggregation.
-  static std::vector<Settings::Option> options();
 
   /// Returns [batches, b, ...] on the server: for each batch, 1/(N b) times the sum (or robust aggregate) of F_n over
   /// the workers that received it. May overwrite `F` [local workers, b, ...]. Collective.
@@ -99,8 +121,5 @@ class WeightedFeedback {
   TensorBuffer aggregate_;           // [1, b]
   Buffer<float> weights_;            // [b, N]
 };
-
-/// Returns the compression selected by `key`, with algorithm.topk_fraction.
-Compression read_compression(const Settings& settings, const std::string& key);
 
 }  // namespace agon

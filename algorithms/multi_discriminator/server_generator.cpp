@@ -4,12 +4,6 @@
 
 namespace agon {
 
-Settings::Option ServerGenerator::option() {
-  return {"algorithm.overlap", "false",
-          "Whether the server generates the next batches while the workers process the current ones, which makes the "
-          "feedback one update stale."};
-}
-
 ServerGenerator::ServerGenerator(TrainContext& context, int64_t batches, const LabelSampler& sample_labels)
     : world_(context.world()),
       batches_(batches),
@@ -17,7 +11,7 @@ ServerGenerator::ServerGenerator(TrainContext& context, int64_t batches, const L
               {.batch = batches * context.gan().batch,
                .groups = sample_labels ? 1 : batches,
                .sample_labels = sample_labels}) {
-  if (!context.settings().flag("algorithm.overlap")) return;
+  if (!context.settings().get<OverlapOptions>().enabled) return;
   // These layers are random or stateful, so a stashed pass could not be reproduced after a resume. The fingerprint
   // lists all layers and parameters, including nested ones.
   for (const auto& [part, layer] :

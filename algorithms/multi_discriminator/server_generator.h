@@ -8,6 +8,14 @@
 
 namespace agon {
 
+/// Holds the key of ServerGenerator.
+struct OverlapOptions {
+  Keys keys;
+  bool enabled = keys.flag("algorithm.overlap", false,
+                           "Whether the server generates the next batches while the workers process the current ones, "
+                           "which makes the feedback one update stale.");
+};
+
 /// Holds MD-GAN's generator.
 ///
 /// With algorithm.overlap, batches are generated one iteration ahead, while the workers process the current ones, and
@@ -19,8 +27,6 @@ class ServerGenerator {
   /// and therefore share their batch norm statistics. Throws Error(kUsage) if algorithm.overlap is set and the
   /// generator has dropout, augmentation or spectral normalization.
   ServerGenerator(TrainContext& context, int64_t batches, const LabelSampler& sample_labels = {});
-  /// Returns the key algorithm.overlap.
-  static Settings::Option option();
 
   /// Returns this iteration's batches [k, b, ...] on the server.
   Batch generate(int64_t k);

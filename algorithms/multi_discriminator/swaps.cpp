@@ -2,45 +2,21 @@
 
 #include <algorithm>
 
-#include "algorithms/core/choices.h"
+#include "algorithms/core/options.h"
 
 namespace agon {
-
-std::vector<Settings::Option> Swaps::options() {
-  return {{"algorithm.swap_epochs",
-           "1.0",
-           "Number of local epochs E between discriminator swaps, counting one batch per iteration; 0 disables swaps.",
-           {"every-iteration"},
-           /*trial_value=*/"0.5"},
-          {"algorithm.swap", "\"derangement\"",
-           "Where discriminators go in a swap if every worker has one: along a random cycle (derangement), within "
-           "random pairs, to the next worker (ring), or to independently drawn workers (uniform).",
-           choice_names(kSwapChoices)},
-          {"algorithm.swap_optimizer_state", "\"keep\"",
-           "What happens to a discriminator's optimizer state in a swap: the worker keeps it, it is transferred with "
-           "the weights, or it is reset.",
-           choice_names(kSwapOptimizerStateChoices)}};
-}
-
-Settings::Option Swaps::count_option() {
-  return {"algorithm.discriminators", "0",
-          "Number of discriminators, which move to random workers at each swap if there are fewer than workers; 0 "
-          "means one per worker."};
-}
-
 namespace {
 
-int64_t read_discriminators(const Settings& settings, int64_t workers) {
-  const char* const key = "algorithm.discriminators";
-  const int64_t count = settings.has(key) ? settings.integer(key, 0, workers) : 0;
-  if (count == 0 || count == workers) return workers;
-  if (settings.text("algorithm.swap_optimizer_state") == "keep")
+/// Returns `count`, or `workers` if that is 0. Throws Error(kUsage) if the settings do not allow so few discriminators.
+int64_t checked_count(const Settings& settings, int64_t count, int64_t workers) {
+  if (at_most(workers, "algorithm.discriminators", count) == 0 || count == workers) return workers;
+  if (settings.get<SwapOptions>().optimizer_state == OptimizerState::kKeep)
     fail(ErrorCode::kUsage,
          "algorithm.discriminators is {}, fewer than the {} workers, so a discriminator's next owner has no optimizer "
          "state for it; set algorithm.swap_optimizer_state to \"transfer\" or \"reset\"",
          count, workers);
-  if (!settings.raw("world.crash").empty() || !settings.raw("world.join").empty() ||
-      settings.is_text("world.crash_every") || settings.integer("world.crash_every", 0) > 0)
+  const RunConfig::World& world = config_of(settings).world;
+  if (!world.crash.empty() || !world.join.empty() || !world.crash_every.word.empty() || world.crash_every.value > 0)
     fail(ErrorCode::kUsage,
          "algorithm.discriminators is {}, fewer than the {} workers, which does not support scheduled failures or "
          "joins; remove world.crash, world.crash_every and world.join",
@@ -50,17 +26,14 @@ int64_t read_discriminators(const Settings& settings, int64_t workers) {
 
 }  // namespace
 
-Swaps::Swaps(TrainContext& context)
+Swaps::Swaps(TrainContext& context, int64_t discriminators)
     : context_(context),
-      period_(context.settings().is_text("algorithm.swap_epochs")
+      options_(context.settings().get<SwapOptions>()),
+      period_(options_.epochs.word == "every-iteration"
                   ? 1
-                  : epoch_iterations(context.gan().mean_shard_size(),
-                                     context.settings().number("algorithm.swap_epochs", 0, 1e9), context.gan().batch)),
-      kind_(context.settings().choice("algorithm.swap", kSwapChoices)),
-      optimizer_state_(context.settings().choice("algorithm.swap_optimizer_state", kSwapOptimizerStateChoices)),
-      discriminators_(read_discriminators(context.settings(), context.gan().workers)) {
-  if (const char* key = "algorithm.discriminators"; context.settings().has(key) && context.settings().integer(key) > 0)
-    context.fix_models(discriminators_);
+                  : epoch_iterations(context.gan().mean_shard_size(), options_.epochs.value, context.gan().batch)),
+      discriminators_(checked_count(context.settings(), discriminators, context.gan().workers)) {
+  if (discriminators > 0) context.fix_models(discriminators_);
   if (discriminators_ == context.gan().workers) return;
   max_local_ = std::min(discriminators_, std::ssize(context.membership().local_workers()));
   context.world().set_owners(sample_owners(discriminators_));
@@ -81,13 +54,13 @@ void Swaps::exchange(Discriminators& D) {
   World& world = context_.world();
   const int64_t count = std::ssize(world.membership().owners());
   if (discriminators_ < context_.gan().workers) {
-    context_.state().migrate(D.model(), sample_owners(count), optimizer_state_ == OptimizerState::kTransfer);
-    if (optimizer_state_ == OptimizerState::kReset) D.model().optimizer().reset();
+    context_.state().migrate(D.model(), sample_owners(count), options_.optimizer_state == OptimizerState::kTransfer);
+    if (options_.optimizer_state == OptimizerState::kReset) D.model().optimizer().reset();
     return;
   }
   HostRandom random = world.rng().shared_random(RandomStream::kMixing);
-  world.mix(D.model(), Mixing::swap(swap_targets(kind_, count, random)), MessageKind::kDiscriminators, Route::kPeers,
-            optimizer_state_);
+  world.mix(D.model(), Mixing::swap(swap_targets(options_.kind, count, random)), MessageKind::kDiscriminators,
+            Route::kPeers, options_.optimizer_state);
 }
 
 }  // namespace agon

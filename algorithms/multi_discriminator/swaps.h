@@ -2,21 +2,34 @@
 
 #include <vector>
 
+#include "algorithms/core/choices.h"
 #include "algorithms/core/gan.h"
 
 namespace agon {
 
-/// Moves discriminators between workers: SWAP() in Algorithm 1 of Hardy et al. 2019, configured by
-/// algorithm.swap_epochs, algorithm.swap and algorithm.swap_optimizer_state. If algorithm.discriminators is less than
-/// the number of workers, each swap moves the discriminators to a random subset of the workers.
+/// Holds the keys of Swaps.
+struct SwapOptions {
+  Keys keys;
+  OrWord<double> epochs = keys.number_or(
+      {"every-iteration"}, "algorithm.swap_epochs", 1, {0, 1e9},
+      "Number of local epochs E between discriminator swaps, counting one batch per iteration; 0 disables swaps.",
+      /*trial_value=*/"0.5");
+  SwapKind kind =
+      keys.choice("algorithm.swap", "derangement", kSwapChoices,
+                  "Where discriminators go in a swap if every worker has one: along a random cycle (derangement), "
+                  "within random pairs, to the next worker (ring), or to independently drawn workers (uniform).");
+  OptimizerState optimizer_state = keys.choice("algorithm.swap_optimizer_state", "keep", kSwapOptimizerStateChoices,
+                                               "What happens to a discriminator's optimizer state in a swap: the "
+                                               "worker keeps it, it is transferred with the weights, or it is reset.");
+};
+
+/// Moves discriminators between workers: SWAP() in Algorithm 1 of Hardy et al. 2019. If there are fewer
+/// discriminators than workers, each swap moves them to a random subset of the workers.
 class Swaps {
  public:
-  /// Reads the keys and, with fewer discriminators than workers, picks their initial owners. Throws Error(kUsage).
-  explicit Swaps(TrainContext& context);
-  /// Returns the algorithm.swap* keys.
-  static std::vector<Settings::Option> options();
-  /// Returns the key algorithm.discriminators, for algorithms that support it.
-  static Settings::Option count_option();
+  /// Reads SwapOptions and, with fewer `discriminators` than workers (0: one each), picks their initial owners. Throws
+  /// Error(kUsage).
+  explicit Swaps(TrainContext& context, int64_t discriminators = 0);
 
   /// Returns the number of discriminators n_D before any failure.
   int64_t discriminators() const { return discriminators_; }
@@ -34,9 +47,8 @@ class Swaps {
   std::vector<int64_t> sample_owners(int64_t count) const;
 
   TrainContext& context_;
+  const SwapOptions& options_;
   int64_t period_;  // iterations; 0: never
-  SwapKind kind_;
-  OptimizerState optimizer_state_;
   int64_t discriminators_;
   int64_t max_local_ = 0;
 };

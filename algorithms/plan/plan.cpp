@@ -283,7 +283,7 @@ json plan(const Settings& settings, const DataShape& data, bool every_iteration)
   const std::vector<int64_t> initial_workers = run.faults.alive(1);
 
   json result;
-  result["algorithm"] = settings.text("algorithm.name");
+  result["algorithm"] = config_of(settings).algorithm.name;
   result["workers"] = gan.workers;
   result["batch"] = gan.batch;
   result["iterations"] = run.iterations;
@@ -298,11 +298,11 @@ json plan(const Settings& settings, const DataShape& data, bool every_iteration)
   if (run.estimated) result["estimated"] = true;
   if (PrivacyEngine* privacy = run.context.privacy()) {
     const PrivacyEngine::Spent spent = privacy->spent();
-    if (const double target = settings.number("privacy.epsilon"); target > 0 && spent.epsilon > target)
+    if (const double target = config_of(settings).privacy.epsilon; target > 0 && spent.epsilon > target)
       fail(ErrorCode::kUsage,
            "privacy.epsilon is {:g}, but {} iterations with privacy.noise_multiplier = {:g} would spend {:.4g}; raise "
            "privacy.epsilon{}, or start a new run with privacy.noise_multiplier = 0, which derives the noise",
-           target, run.iterations, settings.number("privacy.noise_multiplier"), spent.epsilon,
+           target, run.iterations, config_of(settings).privacy.noise_multiplier, spent.epsilon,
            gan.discriminator ? " or lower run.iterations" : "");
     result["privacy"] = spent.to_json();
     result["privacy"]["steps"] = std::ranges::max(privacy->steps());

@@ -6,8 +6,11 @@
 #include <cmath>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/core/aggregation.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "algorithms/mean_embedding/mean_embedding.h"
+#include "algorithms/multi_discriminator/class_aware.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/preset_files.h"
 #include "algorithms/presets/resolve_settings.h"
@@ -177,13 +180,12 @@ json auto_discriminator(const Problem& problem) {
 /// Replaces the default of `key`, so that a value that was set explicitly stays.
 void set_default(Settings& settings, const std::string& key, const json& value) {
   settings.raw(key);  // Throws if there is no such key.
-  Settings::Option option = *std::ranges::find(settings.options(), key, &Settings::Option::key);
-  option.value = to_toml(value);
-  settings.declare({option});
+  settings.declare({{key, to_toml(value)}});
 }
 
 bool is_open(const Settings& settings, const std::string& network) {
-  return settings.text(network + ".net") == "auto" && settings.raw(network + ".layers").empty();
+  const RunConfig::Model& model = config_of(settings).model(network);
+  return model.net == "auto" && model.layers.empty();
 }
 
 int64_t smallest_shard(const Settings& settings, const DataShape& data) {
@@ -193,7 +195,7 @@ int64_t smallest_shard(const Settings& settings, const DataShape& data) {
 void choose_hyperparameters(Settings& settings, const Problem& problem, const DataShape& data) {
   const auto choose = [&](const std::string& key, const json& value) { set_default(settings, key, value); };
   const AlgorithmKind& algorithm = algorithm_of(settings);
-  const bool one_class = settings.text("data.partition") == "one-class";
+  const bool one_class = config_of(settings).data.partition.kind == "one-class";
   choose("world.workers", one_class ? std::max<int64_t>(1, data.classes) : default_workers(settings, problem));
   choose("eval.extractor", "random");  // training one takes about as long as the GAN
   choose("eval.extended", false);
@@ -205,7 +207,7 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
     choose("generator.schedule", "linear");
     return;
   }
-  const int64_t batch = batch_size(problem, settings.integer("world.workers", 1));
+  const int64_t batch = batch_size(problem, config_of(settings).world.workers);
   choose("algorithm.batch_size",
          problem.is_private ? std::clamp<int64_t>(smallest_shard(settings, data), 1, batch) : batch);
   if (algorithm.evolves_learning_rates) return;
@@ -229,8 +231,9 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
     choose("algorithm.swap_epochs", problem.classes == 0 && !problem.is_iid ? json("every-iteration") : json(0.0));
   // Class-aware scatter needs exact class counts. It gives each worker its own batch, which rules out robust
   // aggregation and a choice of kappa.
-  if (!problem.is_private && algorithm.scatters_by_class && settings.text("algorithm.aggregation") == "mean" &&
-      settings.raw("algorithm.kappa") == 1)
+  if (!problem.is_private && algorithm.scatters_by_class &&
+      settings.get<AggregationOptions>().rule.value == Aggregation::Rule::kMean &&
+      settings.get<ScatterOptions>().kappa.value == 1)
     choose("algorithm.scatter", "class-aware");
   if (!is_open(settings, "discriminator")) return;  // another discriminator may not support penalties
   // R1 + R2 (Huang et al. 2024) is the largest single gain: Fashion-MNIST reaches 77.3, against 69.4 with spectral
@@ -245,9 +248,9 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
 void apply_tuned_settings(Settings& settings, const Problem& problem) {
   const PresetFile file = *std::ranges::find(preset_files(), "presets/parts/tuned", &PresetFile::path);
   const json tuned =
-      parse_toml(std::string(file.text), "tuned.toml").value(settings.text("algorithm.name"), json::object());
+      parse_toml(std::string(file.text), "tuned.toml").value(config_of(settings).algorithm.name, json::object());
   const json factors = tuned.value("scale", json::object()), values = tuned.value("set", json::object());
-  const int64_t max_batch = std::max<int64_t>(1, problem.count / settings.integer("world.workers", 1));
+  const int64_t max_batch = std::max<int64_t>(1, problem.count / config_of(settings).world.workers);
   for (const auto& [key, factor] : factors.items()) {
     const double value = settings.number(key) * factor.get<double>();
     set_default(settings, key,
@@ -271,20 +274,20 @@ bool splits_budget(const Settings& settings) {
 
 /// Returns whether the generator is fitted to a released statistic before DP-SGD begins.
 bool has_warm_start(const Settings& settings) {
-  return algorithm_of(settings).warm_starts && settings.integer("algorithm.warm_start") > 0;
+  return algorithm_of(settings).warm_starts && settings.get<WarmStartOptions>().steps > 0;
 }
 
 /// Returns whether there is a target epsilon, and a key that must still be derived from it.
 bool needs_privacy_keys(const Settings& settings) {
-  return settings.number("privacy.epsilon") > 0 &&
-         (settings.number("privacy.noise_multiplier") == 0 || settings.number("privacy.delta") == 0 ||
-          (splits_budget(settings) && settings.number(kEmbeddingNoise) == 0) ||
-          (algorithm_of(settings).has_discriminators && settings.number("privacy.max_grad_norm") == 0));
+  const PrivacyOptions& privacy = config_of(settings).privacy;
+  return privacy.epsilon > 0 && (privacy.noise_multiplier == 0 || privacy.delta == 0 ||
+                                 (splits_budget(settings) && privacy.embedding_noise_multiplier == 0) ||
+                                 (algorithm_of(settings).has_discriminators && privacy.max_grad_norm == 0));
 }
 
 /// Returns privacy.epsilon, and privacy.delta or its default. Throws Error(kUsage) if they make no sense for `data`.
 PrivacyBudget privacy_target(const Settings& settings, const DataShape& data) {
-  const double epsilon = settings.number("privacy.epsilon", 0, 1e6), delta = settings.number("privacy.delta", 0, 0.5);
+  const double epsilon = config_of(settings).privacy.epsilon, delta = config_of(settings).privacy.delta;
   if (epsilon < 0.01)
     fail(ErrorCode::kUsage,
          "privacy.epsilon is {:g}, which cannot be reached; expected at least 0.01 (1 is strict, and 10 is weak)",
@@ -300,7 +303,7 @@ PrivacyBudget privacy_target(const Settings& settings, const DataShape& data) {
 /// Returns the samples per class over the noise in a sum over all workers, if one release spent the whole budget. The
 /// quality of a private generator depends mostly on this ratio.
 double signal_to_noise(const Settings& settings, const DataShape& data, int64_t workers, PrivacyBudget budget) {
-  const int64_t classes = settings.text("gan.conditional") == "no" ? 1 : std::max<int64_t>(1, data.classes);
+  const int64_t classes = config_of(settings).gan.conditional == "no" ? 1 : std::max<int64_t>(1, data.classes);
   return static_cast<double>(data.count) / static_cast<double>(classes) /
          (calibrate_noise(budget.epsilon, budget.delta) * std::sqrt(static_cast<double>(workers)));
 }
@@ -319,7 +322,7 @@ void set_noise(Settings& settings, const char* key, double noise) {
   if (!(noise < 1e5))
     fail(ErrorCode::kUsage,
          "privacy.epsilon = {:g} cannot be reached at privacy.delta = {:g} with any {}; raise one of them{}",
-         settings.number("privacy.epsilon"), settings.number("privacy.delta"), key,
+         config_of(settings).privacy.epsilon, config_of(settings).privacy.delta, key,
          splits_budget(settings) ? fmt::format(", or {}", kEmbeddingNoise) : "");
   const double unit = std::pow(10, std::floor(std::log10(noise)) - 3);
   settings.set(fmt::format("{}={:.3e}", key, std::ceil(noise / unit) * unit));
@@ -331,16 +334,16 @@ void choose_privacy_keys(Settings& settings, const Problem& problem, const DataS
   const PrivacyBudget target = privacy_target(settings, data);
   settings.set("privacy.delta=" + to_toml(target.delta));
   const double noise = calibrate_noise(target.epsilon, target.delta);
-  if (settings.number("privacy.noise_multiplier") == 0) set_noise(settings, "privacy.noise_multiplier", noise);
-  if (splits_budget(settings) && settings.number(kEmbeddingNoise) == 0)
+  if (config_of(settings).privacy.noise_multiplier == 0) set_noise(settings, "privacy.noise_multiplier", noise);
+  if (splits_budget(settings) && config_of(settings).privacy.embedding_noise_multiplier == 0)
     set_noise(settings, kEmbeddingNoise, noise / std::sqrt(has_warm_start(settings) ? kEmbeddingShare : 0.01));
   set_default(settings, "run.evaluate_every", 0);  // Epsilon does not cover scores.
   if (!problem.is_gan) return;
-  if (settings.number("privacy.max_grad_norm") == 0) settings.set("privacy.max_grad_norm=2");
+  if (config_of(settings).privacy.max_grad_norm == 0) settings.set("privacy.max_grad_norm=2");
   set_default(settings, "privacy.clip_fakes", true);
   // Larger batches have less noise per sample, so a larger budget buys those, and about 600 iterations of dp-gan.
   const int64_t smallest = smallest_shard(settings, data);
-  const auto affordable = static_cast<int64_t>(100 * problem.relative_tflop()) / settings.integer("world.workers", 1);
+  const auto affordable = static_cast<int64_t>(100 * problem.relative_tflop()) / config_of(settings).world.workers;
   set_default(settings, "algorithm.batch_size",
               std::clamp<int64_t>(std::min(affordable, smallest / 16), std::min<int64_t>(smallest, 16), 1024));
 }
@@ -350,7 +353,7 @@ void calibrate(Settings& settings, const DataShape& data) {
   const PrivacyBudget target = privacy_target(settings, data);
   Accountant others;
   const auto add = [&](const GaussianMechanism& other) { others.compose({other.sample_rate, other.noise_multiplier}); };
-  if (splits_budget(settings)) add({1, settings.number(kEmbeddingNoise)});
+  if (splits_budget(settings)) add({1, config_of(settings).privacy.embedding_noise_multiplier});
   double sample_rate = 1;
   int64_t steps = 1;
   if (algorithm_of(settings).has_discriminators) {
@@ -360,7 +363,7 @@ void calibrate(Settings& settings, const DataShape& data) {
     sample_rate = dp_sgd["sample_rate"];
     steps = dp_sgd["steps"];
     // If workers take turns, the budget must still allow a turn of the busiest in the last iterations.
-    const int64_t L = settings.integer("algorithm.local_steps");
+    const int64_t L = config_of(settings).algorithm.local_steps;
     if (steps != L * iterations_of(settings)) steps += 2 * L;
   }
   set_noise(settings, "privacy.noise_multiplier",
@@ -370,11 +373,11 @@ void calibrate(Settings& settings, const DataShape& data) {
 /// Returns what a user should know before a run spends its privacy budget.
 std::vector<std::string> privacy_warnings(const Settings& settings, const DataShape& data) {
   std::vector<std::string> warnings;
-  if (settings.integer("run.evaluate_every") > 0 && data.workers.empty())
+  if (config_of(settings).run.evaluate_every > 0 && data.workers.empty())
     warnings.push_back(
         "the scores compare with real samples, which epsilon does not cover; do not release them, or set "
         "run.evaluate_every to 0");
-  if (settings.number("privacy.epsilon") == 0) return warnings;
+  if (config_of(settings).privacy.epsilon == 0) return warnings;
   if (const std::string reason = too_few_samples(settings, data, privacy_target(settings, data)); !reason.empty())
     warnings.push_back(reason);
   return warnings;
@@ -384,7 +387,7 @@ std::vector<std::string> privacy_warnings(const Settings& settings, const DataSh
 
 std::string too_few_samples(const Settings& settings, const DataShape& data, PrivacyBudget budget) {
   constexpr double kMinSignalToNoise = 50;
-  const int64_t workers = data.workers.empty() ? settings.integer("world.workers") : std::ssize(data.workers);
+  const int64_t workers = data.workers.empty() ? config_of(settings).world.workers : std::ssize(data.workers);
   const double ratio = signal_to_noise(settings, data, workers, budget);
   if (ratio >= kMinSignalToNoise) return "";
   return fmt::format(
@@ -395,25 +398,25 @@ std::string too_few_samples(const Settings& settings, const DataShape& data, Pri
 }
 
 bool needs_auto_config(const Settings& settings) {
-  return settings.is_text("run.iterations") || is_open(settings, "generator") || is_open(settings, "discriminator") ||
-         needs_privacy_keys(settings);
+  return config_of(settings).run.iterations.word == "auto" || is_open(settings, "generator") ||
+         is_open(settings, "discriminator") || needs_privacy_keys(settings);
 }
 
 Settings auto_config(Settings settings, const DataShape& data) {
   if (!needs_auto_config(settings)) return settings;
   const bool chooses_privacy = needs_privacy_keys(settings);
-  const bool calibrates = chooses_privacy && settings.number("privacy.noise_multiplier") == 0;
+  const bool calibrates = chooses_privacy && config_of(settings).privacy.noise_multiplier == 0;
   if (chooses_privacy && !settings.is_set("algorithm.name") && is_open(settings, "discriminator"))
     settings = with_dp_merf(settings);
-  const double given = settings.number("run.tflop", 0, 1e9);
+  const double given = config_of(settings).run.tflop;
   const Problem problem{.image = data.sample,
-                        .classes = settings.text("gan.conditional") == "no" ? 0 : data.classes,
+                        .classes = config_of(settings).gan.conditional == "no" ? 0 : data.classes,
                         .count = data.count,
                         .tflop = given > 0 ? given : default_tflop(settings, data),
                         .is_private = is_private(settings),
-                        .has_target = settings.number("privacy.epsilon") > 0,
+                        .has_target = config_of(settings).privacy.epsilon > 0,
                         .is_gan = algorithm_of(settings).has_discriminators,
-                        .is_iid = data.workers.empty() && settings.text("data.partition") == "iid",
+                        .is_iid = data.workers.empty() && config_of(settings).data.partition.kind == "iid",
                         .is_float = data.value_bytes > 1};
   const bool chooses_networks = is_open(settings, "generator") || is_open(settings, "discriminator");
   if (chooses_networks) {
@@ -434,11 +437,11 @@ Settings auto_config(Settings settings, const DataShape& data) {
       settings.set("discriminator.layers=" + to_toml(auto_discriminator(problem)));
   }
   if (chooses_privacy) choose_privacy_keys(settings, problem, data);
-  if (settings.is_text("run.iterations")) {
+  if (config_of(settings).run.iterations.word == "auto") {
     const FlopEstimate flops = estimate_flops(settings, data);
     const double once = flops.once / 1e12, each = flops.per_iteration / 1e12;
     if (once + each > problem.tflop) {
-      const double minutes = settings.number("run.minutes"),
+      const double minutes = config_of(settings).run.minutes,
                    enough = std::max(once + each, default_tflop(settings, data));
       fail(ErrorCode::kUsage,
            "the budget is {:g} TFLOP, but one iteration takes {:.3g}; raise run.tflop to about {:.3g}, or --minutes to "
@@ -452,7 +455,7 @@ Settings auto_config(Settings settings, const DataShape& data) {
   }
   if (calibrates) calibrate(settings, data);
   if (chooses_networks) {  // An evaluation costs as much as a few iterations.
-    const int64_t tenth = (settings.integer("run.iterations", 1) + 999) / 1000 * 100;
+    const int64_t tenth = (iterations_of(settings) + 999) / 1000 * 100;
     set_default(settings, "run.evaluate_every", problem.is_private ? 0 : tenth);
     set_default(settings, "run.sample_every", tenth);
     set_default(settings, "run.log_every", problem.pixels() > 64 * 64 ? 20 : 100);
@@ -470,15 +473,15 @@ std::vector<std::string> auto_config_warnings(const Settings& settings, const Da
     warnings.push_back(algorithm.name +
                        " adds no noise without privacy.epsilon, so this run is not differentially private");
   const std::vector<int64_t> sizes = sizes_of(data.workers);  // empty without sites
-  const int64_t min_size = std::max(kMinPerClass, settings.integer("algorithm.batch_size"));
+  const int64_t min_size = std::max(kMinPerClass, config_of(settings).algorithm.batch_size);
   if (const auto tiny = std::ranges::count_if(sizes, [&](int64_t size) { return size < min_size; });
       tiny > 0 && !is_private(settings) && algorithm_of(settings).has_discriminators)
     warnings.push_back(fmt::format(
         "{} of the sites' {} workers {} fewer than {} images (the smallest has {}); they take part with repeated "
         "images, which the generator is likely to copy; run `agon audit` there before releasing samples",
         tiny, sizes.size(), tiny == 1 ? "has" : "have", min_size, std::ranges::min(sizes)));
-  if (settings.text("generator.net") != "auto") return warnings;
-  if (const int64_t iterations = settings.integer("run.iterations");
+  if (config_of(settings).generator.net != "auto") return warnings;
+  if (const int64_t iterations = iterations_of(settings);
       iterations < kMinIterations && !algorithm_of(settings).iterates_over_epochs && !has_warm_start(settings))
     warnings.push_back(fmt::format(
         "{} iterations are too few for recognizable samples, which take at least {}; raise --minutes or run.tflop",
@@ -488,7 +491,7 @@ std::vector<std::string> auto_config_warnings(const Settings& settings, const Da
     warnings.push_back(fmt::format(
         "with only {} training images, the generator is likely to copy them; run `agon audit` before releasing samples",
         data.count));
-  if (settings.text("gan.conditional") == "no") return warnings;
+  if (config_of(settings).gan.conditional == "no") return warnings;
   std::vector<int64_t> counts(data.classes);
   for (const std::vector<int64_t>& worker : worker_class_counts(settings, data))
     for (size_t y = 0; y < std::min(counts.size(), worker.size()); ++y) counts[y] += worker[y];

@@ -41,8 +41,8 @@ Settings resolve_settings(const std::string& toml, const std::string& origin, co
   for (const std::string& assignment : overrides)
     if (assignment.starts_with("algorithm.name") || assignment.starts_with("run.plugins"))
       naming.set(assignment, origin_of_overrides);
-  check_plugins(naming.raw("run.plugins"), origin);
-  settings.declare(algorithm_kind(naming.text("algorithm.name")).options);
+  check_plugins(config_of(naming).run.plugins, origin);
+  settings.declare(algorithm_of(naming).options);
   // Keys of other algorithms are not errors: a sweep may pass algorithm.kappa to both MD-GAN and FL-GAN.
   for (const auto& [name, kind] : algorithm_kinds()) settings.declare_ignored(kind.options);
   for (const TomlText& text : texts) settings.read_toml(text.text, text.origin, /*quiet=*/&text != &texts.back());
@@ -62,7 +62,7 @@ Settings resolve_settings(const std::string& toml, const std::string& origin, co
     fail(ErrorCode::kUsage, "expected one budget, got both --minutes and {}; remove one of them",
          overridden("run.tflop") ? "run.tflop" : "--iterations");
   if (changed("run.minutes")) settings.set("run.tflop=0");
-  const bool has_new_budget = changed("run.minutes") || (overridden("run.tflop") && settings.number("run.tflop") > 0);
+  const bool has_new_budget = changed("run.minutes") || (overridden("run.tflop") && config_of(settings).run.tflop > 0);
   if (has_new_budget && !overridden("run.iterations")) settings.set("run.iterations=auto");
   if (!loaded_plugins().empty()) settings.set("run.plugins=" + to_toml(loaded_plugins()));
   return settings;

@@ -24,7 +24,6 @@ int64_t max_batch_size(int64_t batch) {
 
 /// Throws Error(kUsage) if DP-SGD cannot train the discriminator.
 void check_dp_sgd(const Settings& settings, const PrivacyEngine::Setup& setup) {
-  settings.number("privacy.max_grad_norm", kMinClip, 1e6);
   if (setup.precision != Precision::kFp32)
     fail(ErrorCode::kUsage,
          "run.precision is \"{}\", but DP-SGD needs \"fp32\", the only precision of its per-sample gradients",
@@ -45,59 +44,42 @@ void check_dp_sgd(const Settings& settings, const PrivacyEngine::Setup& setup) {
 }  // namespace
 
 bool is_private(const Settings& settings) {
-  return settings.number("privacy.epsilon", 0, 1e6) > 0 || settings.number("privacy.noise_multiplier", 0, 1e6) > 0;
+  const auto& options = settings.get<PrivacyOptions>();
+  return options.epsilon > 0 || options.noise_multiplier > 0;
 }
 
-std::vector<Settings::Option> PrivacyEngine::options() {
-  return {
-      {"privacy.epsilon", "0.0",
-       "Epsilon that the run may spend, from 0.01; the noise, and the other privacy keys that are not set, follow "
-       "from it. 1 is strict, 10 is weak, and 0 sets no target."},
-      {"privacy.delta", "0.0",
-       "Delta of the (epsilon, delta) guarantee, which must be less than 1 / samples. With privacy.epsilon, 0 means "
-       "1e-5, or 0.5 / samples from 100,000 samples on; without, it must be set."},
-      {"privacy.noise_multiplier", "0.0",
-       "Standard deviation of the Gaussian noise, as a multiple of privacy.max_grad_norm in DP-SGD, and of the "
-       "sensitivity in dp-merf; 0 derives it from privacy.epsilon, or disables differential privacy if that is 0."},
-      {"privacy.max_grad_norm", "0.0",
-       "L2 norm to which DP-SGD clips the gradient of each sample; must be set unless privacy.epsilon is."},
-      {"privacy.allow_hopeless", "false",
-       "Whether agon serve starts a run whose sites have too few samples for privacy.epsilon, so that they would "
-       "spend their budgets on noise."},
-      {"privacy.clip_fakes", "false",
-       "Whether DP-SGD clips the gradients of generated samples like those of real ones, which keeps the two in "
-       "balance; privacy.epsilon turns it on by default."}};
-}
-
-Settings::Option PrivacyEngine::release_option() {
-  return {kReleaseNoiseKey, "0.0",
-          "Standard deviation of the noise on the workers' mean embeddings and class counts, as a multiple of their "
-          "sensitivity; 0 derives it from privacy.epsilon. DP-SGD gets the rest of the budget."};
+double read_embedding_noise(const Keys& keys) {
+  return keys.number(
+      kReleaseNoiseKey, 0, {0, 1e6},
+      "Standard deviation of the noise on the workers' mean embeddings and class counts, as a multiple of their "
+      "sensitivity; 0 derives it from privacy.epsilon. DP-SGD gets the rest of the budget.");
 }
 
 bool PrivacyEngine::enabled(const Settings& settings, const Setup& setup) {
   if (!is_private(settings)) return false;
-  if (settings.number("privacy.noise_multiplier") == 0)
+  const auto& options = settings.get<PrivacyOptions>();
+  if (options.noise_multiplier == 0)
     fail(ErrorCode::kUsage,
          "privacy.epsilon is set, but privacy.noise_multiplier is still 0; call auto_config() first");
-  std::vector<const char*> required = {"privacy.delta"};
-  if (setup.discriminator) required.insert(required.begin(), "privacy.max_grad_norm");
-  if (setup.discriminator && setup.releases_statistic) required.push_back(kReleaseNoiseKey);
-  for (const char* key : required)
-    if (settings.number(key, 0, 1e6) == 0)
+  const auto require = [](const char* key, double value, double min) {
+    if (value == 0)
       fail(ErrorCode::kUsage,
            "privacy.noise_multiplier needs {}, which is 0; set it, or set privacy.epsilon instead, from which all "
            "privacy keys follow",
            key);
-  for (const char* key : {"privacy.noise_multiplier", kReleaseNoiseKey})
-    if (settings.has(key)) settings.number(key, kMinNoise, 1e6);
-  const double delta = settings.number("privacy.delta", 0, 0.5);
+    if (value < min) fail(ErrorCode::kUsage, "{} is {}, expected at least {}", key, value, min);
+  };
+  if (setup.discriminator) require("privacy.max_grad_norm", options.max_grad_norm, kMinClip);
+  require("privacy.delta", options.delta, 0);
+  if (setup.discriminator && setup.releases_statistic)
+    require(kReleaseNoiseKey, options.embedding_noise_multiplier, kMinNoise);
+  require("privacy.noise_multiplier", options.noise_multiplier, kMinNoise);
   for (const int64_t samples : setup.shard_sizes)
-    if (delta * static_cast<double>(samples) >= 1)
+    if (options.delta * static_cast<double>(samples) >= 1)
       fail(ErrorCode::kUsage,
            "privacy.delta is {}, expected less than 1 / {} (a worker's sample count); a larger delta allows a whole "
            "sample to leak",
-           delta, samples);
+           options.delta, samples);
   if (setup.discriminator) check_dp_sgd(settings, setup);
   return true;
 }
@@ -106,22 +88,23 @@ std::unique_ptr<PrivacyEngine> PrivacyEngine::make(const Settings& settings, con
                                                    std::shared_ptr<Device> device, std::shared_ptr<BudgetGuard> guard) {
   if (!enabled(settings, setup)) return nullptr;
   if (!guard) fail(ErrorCode::kUsage, "expected a budget guard for a private run, got none");
-  return std::unique_ptr<PrivacyEngine>(new PrivacyEngine(settings, setup, std::move(device), std::move(guard)));
+  return std::unique_ptr<PrivacyEngine>(
+      new PrivacyEngine(settings.get<PrivacyOptions>(), setup, std::move(device), std::move(guard)));
 }
 
-PrivacyEngine::PrivacyEngine(const Settings& settings, const Setup& setup, std::shared_ptr<Device> device,
+PrivacyEngine::PrivacyEngine(const PrivacyOptions& options, const Setup& setup, std::shared_ptr<Device> device,
                              std::shared_ptr<BudgetGuard> guard)
     : shard_sizes_(setup.shard_sizes),
       batch_(setup.batch),
       local_steps_(setup.discriminator ? setup.local_steps : 0),
       max_rows_(max_batch_size(setup.batch)),
-      delta_(settings.number("privacy.delta")),
-      max_grad_norm_(static_cast<float>(settings.number("privacy.max_grad_norm"))),
-      clips_fakes_(settings.flag("privacy.clip_fakes")),
+      delta_(options.delta),
+      max_grad_norm_(static_cast<float>(options.max_grad_norm)),
+      clips_fakes_(options.clip_fakes),
       step_{static_cast<double>(batch_) / static_cast<double>(std::ranges::min(shard_sizes_)),
-            settings.number("privacy.noise_multiplier")},
+            options.noise_multiplier},
       release_noise_(!setup.discriminator       ? step_.noise_multiplier
-                     : setup.releases_statistic ? settings.number(kReleaseNoiseKey)
+                     : setup.releases_statistic ? options.embedding_noise_multiplier
                                                 : 0),
       guard_(std::move(guard)),
       device_(std::move(device)),
@@ -131,7 +114,7 @@ PrivacyEngine::PrivacyEngine(const Settings& settings, const Setup& setup, std::
   if (release_noise_ > 0) release_cost_ = Accountant(1, release_noise_);
   if (local_steps_ == 0) return;
   step_cost_ = Accountant(step_.sample_rate, step_.noise_multiplier);
-  if (const double target = settings.number("privacy.epsilon"); target > 0)
+  if (const double target = options.epsilon; target > 0)
     step_limit_ = release_cost_.affordable_steps(step_cost_, {target, delta_});
 }
 

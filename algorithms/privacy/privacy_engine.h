@@ -17,6 +17,36 @@
 
 namespace agon {
 
+/// Declares privacy.embedding_noise_multiplier, for an algorithm that both releases a statistic and takes steps of
+/// DP-SGD. Without discriminators, PrivacyEngine::release() uses privacy.noise_multiplier.
+double read_embedding_noise(const Keys& keys);
+
+/// Holds the privacy.* keys.
+struct PrivacyOptions {
+  Keys keys;
+  double epsilon = keys.number("privacy.epsilon", 0, {0, 1e6},
+                               "Epsilon that the run may spend, from 0.01; the noise, and the other privacy keys that "
+                               "are not set, follow from it. 1 is strict, 10 is weak, and 0 sets no target.");
+  double delta =
+      keys.number("privacy.delta", 0, {0, 0.5},
+                  "Delta of the (epsilon, delta) guarantee, which must be less than 1 / samples. With privacy.epsilon, "
+                  "0 means 1e-5, or 0.5 / samples from 100,000 samples on; without, it must be set.");
+  double noise_multiplier = keys.number(
+      "privacy.noise_multiplier", 0, {0, 1e6},
+      "Standard deviation of the Gaussian noise, as a multiple of privacy.max_grad_norm in DP-SGD, and of the "
+      "sensitivity in dp-merf; 0 derives it from privacy.epsilon, or disables differential privacy if that is 0.");
+  double max_grad_norm =
+      keys.number("privacy.max_grad_norm", 0, {0, 1e6},
+                  "L2 norm to which DP-SGD clips the gradient of each sample; must be set unless privacy.epsilon is.");
+  bool allow_hopeless = keys.flag("privacy.allow_hopeless", false,
+                                  "Whether agon serve starts a run whose sites have too few samples for "
+                                  "privacy.epsilon, so that they would spend their budgets on noise.");
+  bool clip_fakes = keys.flag("privacy.clip_fakes", false,
+                              "Whether DP-SGD clips the gradients of generated samples like those of real ones, which "
+                              "keeps the two in balance; privacy.epsilon turns it on by default.");
+  double embedding_noise_multiplier = read_embedding_noise(keys.read_only());
+};
+
 /// Returns whether `settings` ask for differential privacy, by a target epsilon or by a noise multiplier.
 bool is_private(const Settings& settings);
 
@@ -39,12 +69,6 @@ class PrivacyEngine {
     bool relativistic;                             ///< the relativistic loss is not supported
     bool releases_statistic;                       ///< the algorithm calls release()
   };
-
-  /// Returns the privacy.* keys of all algorithms.
-  static std::vector<Settings::Option> options();
-  /// Returns the key privacy.embedding_noise_multiplier, which an algorithm declares if it uses both mechanisms.
-  /// Without discriminators, release() uses privacy.noise_multiplier.
-  static Settings::Option release_option();
 
   /// Returns is_private(settings). Throws Error(kUsage) if that is true, but the guarantee would not hold.
   static bool enabled(const Settings& settings, const Setup& setup);
@@ -144,7 +168,7 @@ class PrivacyEngine {
   Spent spent() const;
 
  private:
-  PrivacyEngine(const Settings& settings, const Setup& setup, std::shared_ptr<Device> device,
+  PrivacyEngine(const PrivacyOptions& options, const Setup& setup, std::shared_ptr<Device> device,
                 std::shared_ptr<BudgetGuard> guard);
 
   /// Returns the DP-SGD steps of the busiest worker, or `at_least`, plus the replayed ones.

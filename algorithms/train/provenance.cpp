@@ -4,6 +4,7 @@
 #include <numeric>
 
 #include "algorithms/core/context.h"
+#include "algorithms/core/options.h"
 #include "datasets/partition/shards.h"
 #include "datasets/sites.h"
 #include "engine/io/checksum.h"
@@ -20,8 +21,8 @@ bool Provenance::Part::fits(const Part& other) const {
 Provenance Provenance::of(const TrainContext& context, const DataSource& data) {
   Provenance result;
   result.workers = context.gan().workers;
-  for (const char* key : {"generator.init_from", "discriminator.init_from"})
-    result.pretrained |= !context.settings().text(key).empty();
+  result.pretrained =
+      !context.config().generator.init_from.empty() || !context.config().discriminator.init_from.empty();
   if (data.sites) {
     const DatasetMetadata& all = data.sites->all();
     const std::vector<int64_t> sizes = sizes_of(all.workers);
@@ -33,7 +34,7 @@ Provenance Provenance::of(const TrainContext& context, const DataSource& data) {
     result.data = {Part::of(data.train)};
     result.test_split = data.test.has_value();
     result.all_used = std::accumulate(sizes.begin(), sizes.end(), int64_t{0}) >= data.train.count() &&
-                      context.settings().text("data.partition") != "diet";
+                      context.config().data.partition.kind != "diet";
   }
   if (const PrivacyEngine* privacy = context.privacy()) {
     result.spent = privacy->spent().to_json();

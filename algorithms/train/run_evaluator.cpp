@@ -3,6 +3,7 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/metrics/diversity.h"
+#include "algorithms/metrics/evaluation.h"
 #include "datasets/float_samples.h"
 
 namespace agon {
@@ -37,7 +38,7 @@ Evaluator& RunEvaluator::evaluator() {
 void RunEvaluator::open_input_files() {
   if (!context_.world().is_server()) return;
   check_scorable(settings_, data_);
-  const std::string extractor = settings_.text("eval.extractor");
+  const std::string extractor = settings_.get<EvaluationOptions>().extractor;
   if (extractor != "auto" && extractor != "random" && extractor != "none") evaluator();
 }
 

@@ -77,7 +77,7 @@ std::vector<std::string> changed_settings(const std::string& before, const std::
 std::string data_comments(const DataSource& data, const Settings& settings) {
   std::vector<std::string> notes = data.train.notes();
   PixelInfo pixels = data.sites ? data.sites->all().pixels : pixel_info(notes);
-  if (settings.has("privacy.epsilon") && is_private(settings)) pixels = options_only(pixels);
+  if (is_private(settings)) pixels = options_only(pixels);
   std::erase_if(notes, is_pixel_note);
   if (!pixels.empty()) notes.push_back(pixel_note(pixels));
   std::string text;

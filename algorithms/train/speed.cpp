@@ -4,6 +4,7 @@
 #include <chrono>
 
 #include "algorithms/core/algorithm.h"
+#include "algorithms/core/options.h"
 #include "algorithms/presets/auto_config.h"
 #include "algorithms/train/stopwatch.h"
 
@@ -36,8 +37,7 @@ double training_flops(Settings settings, const DataShape& data) {
        {"privacy.epsilon=0", "data.partition=iid", "world.ranks=[]", "world.server=auto", "world.transport=host"})
     settings.set(assignment);
   if (algorithm_of(settings).warm_starts) settings.set("algorithm.warm_start=0");
-  const int64_t count =
-      settings.integer("world.workers", 1, 1 << 20) * settings.integer("algorithm.batch_size", 1, 1 << 20);
+  const int64_t count = config_of(settings).world.workers * config_of(settings).algorithm.batch_size;
   TrainContext context(settings, DataSource{.train = blank_dataset(data, count)}, local_communicator());
   const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
   const auto iterate = [&] {
@@ -59,8 +59,8 @@ double training_flops(Settings settings, const DataShape& data) {
 }  // namespace
 
 Settings convert_minutes(Settings settings, const DataShape& data) {
-  const double seconds = 60 * settings.number("run.minutes", 0, 1e7);
-  if (seconds == 0 || settings.number("run.tflop") > 0) return settings;
+  const double seconds = 60 * config_of(settings).run.minutes;
+  if (seconds == 0 || config_of(settings).run.tflop > 0) return settings;
   // The networks depend on the budget, and the speed on the networks, so measure again if the first guess changes them.
   Settings trial = settings;
   trial.set_integer("run.iterations", 1'000'000);

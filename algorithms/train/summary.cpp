@@ -3,6 +3,7 @@
 #include <fmt/format.h>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
 
 namespace agon {
@@ -37,7 +38,7 @@ Summary summarize(TrainContext& context, const GeneratorWeights& generator) {
   const GanConfig& gan = context.gan();
   Summary summary;
   summary.iterations = context.world().iteration();
-  summary.planned_iterations = context.settings().integer("run.iterations");
+  summary.planned_iterations = iterations_of(context.settings());
   summary.seconds_simulated = context.trace().clock().seconds();
   summary.workers = gan.workers;
   summary.embedding_parameters = gan.generator.network->table_parameters();

@@ -11,6 +11,7 @@
 
 #include "algorithms/checkpoint/fingerprint.h"
 #include "algorithms/checkpoint/pretrained.h"
+#include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/auto_config.h"
 #include "algorithms/train/checkpointer.h"
@@ -44,11 +45,6 @@ struct Trainer::Impl {
   /// Lists what a rank can request between two iterations, by rising priority.
   enum ControlRequest : uint8_t { kContinue, kSave, kStop };
 
-  /// Holds the numbers of iterations between periodic actions; 0 means never.
-  struct Intervals {
-    int64_t evaluate, log, sample, checkpoint;
-  };
-
   /// Holds what the run has produced so far. It is complete on rank 0 only.
   struct Result {
     Summary summary;
@@ -76,9 +72,8 @@ struct Trainer::Impl {
         output(context, *algorithm, data),
         membership(settings, context, *algorithm, observers, rolls_back),
         iterations(iterations_of(settings)),
-        every{settings.integer("run.evaluate_every", 0), settings.integer("run.log_every", 0),
-              settings.integer("run.sample_every", 0), settings.integer("run.checkpoint_every", 0)},
-        checkpointer(context, observers, fingerprint, settings.integer("run.keep_checkpoints", 1)),
+        run(context.config().run),
+        checkpointer(context, observers, fingerprint, run.keep_checkpoints),
         evaluator(settings, data, context, *algorithm, output, observers),
         samples(context, data, output, observers),
         progress(context, *algorithm, observers, iterations),
@@ -86,7 +81,7 @@ struct Trainer::Impl {
         pretrained(context) {
     if (data.test && !data.sites) check_alike(data.train, data.train.name(), *data.test, data.test->name());
     check_ranks_agree(processes(), settings, fingerprint);
-    if (settings.number("privacy.epsilon") > 0)
+    if (config_of(settings).privacy.epsilon > 0)
       plan(settings, shape_of(data));  // Also rejects a run that would exceed it.
     else if (context.privacy())
       dry_run(settings, shape_of(data));  // Rejects algorithms that bypass DP-SGD.
@@ -161,23 +156,23 @@ struct Trainer::Impl {
   }
 
   void run_periodic_actions() {
-    const bool logs = due(every.log) || iteration() == iterations;
-    if (!logs && !due(every.evaluate) && !due(every.sample) && !due(every.checkpoint)) return;
+    const bool logs = due(run.log_every) || iteration() == iterations;
+    if (!logs && !due(run.evaluate_every) && !due(run.sample_every) && !due(run.checkpoint_every)) return;
     // A server without workers runs ahead. Waiting for them counts as training time. Behind the barrier, every rank
     // has received all its messages, so nothing that is logged or saved depends on an undelivered one.
     synchronize();
     if (context.world().is_distributed()) processes().barrier();
     if (logs) untimed([&] { progress.log(training_time.seconds(), checkpointer.latest()); });
-    if (due(every.evaluate)) untimed([&] { evaluate(); });
-    if (due(every.sample)) untimed([&] { write_samples(); });
-    if (due(every.checkpoint)) untimed([&] { save_checkpoint(); });
+    if (due(run.evaluate_every)) untimed([&] { evaluate(); });
+    if (due(run.sample_every)) untimed([&] { write_samples(); });
+    if (due(run.checkpoint_every)) untimed([&] { save_checkpoint(); });
   }
 
   /// Saves, evaluates and samples unless the last iteration already has, and returns the result.
   Result finish() {
     pause_timing();
     if (!saved) save_checkpoint();
-    if (!unfinished() && every.evaluate > 0 && evaluated_at != iteration()) {
+    if (!unfinished() && run.evaluate_every > 0 && evaluated_at != iteration()) {
       evaluate();
       save_checkpoint();  // Stores what the evaluation has selected: the top mixture and the best generator.
     }
@@ -310,7 +305,7 @@ struct Trainer::Impl {
   OutputGenerator output;
   MembershipManager membership;
   const int64_t iterations;
-  const Intervals every;
+  const RunConfig::Run& run;
 
   // The actions around the algorithm.
   Checkpointer checkpointer;
@@ -357,7 +352,7 @@ void Trainer::set_progress_counter(std::atomic<int64_t>& counter) {
 }
 
 void Trainer::open_input_files(bool resumes) {
-  if (impl_->every.evaluate > 0) impl_->evaluator.open_input_files();
+  if (impl_->run.evaluate_every > 0) impl_->evaluator.open_input_files();
   if (!resumes) impl_->pretrained.load();
 }
 

@@ -50,6 +50,22 @@ std::string section_of(const std::string& key) {
 
 std::string name_of(const std::string& key) { return key.substr(key.rfind('.') + 1); }
 
+/// Holds the structs that were parsed from one Settings object. A copy starts empty.
+struct ParsedStructs {
+  ParsedStructs() = default;
+  ParsedStructs(const ParsedStructs&) {}
+
+  std::recursive_mutex mutex;
+  std::map<std::shared_ptr<const void> (*)(const Settings&), const void*> current;  ///< By parser.
+  std::vector<std::shared_ptr<const void>> all;  ///< Includes outdated ones, to which references may remain.
+};
+
+template <class Number>
+OrWord<Number> number_or_word(const json& value) {
+  if (value.is_string()) return {.word = value.get<std::string>()};
+  return {.value = value.get<Number>()};
+}
+
 }  // namespace
 
 struct Settings::Impl {
@@ -62,6 +78,7 @@ struct Settings::Impl {
   std::vector<Option> options;
   std::map<std::string, Value> values;
   std::set<std::string> ignored;  ///< Keys that are accepted but have no effect.
+  ParsedStructs structs;
 
   const Option& option(const std::string& key) const {
     return *std::find_if(options.begin(), options.end(), [&](const Option& option) { return option.key == key; });
@@ -100,6 +117,7 @@ struct Settings::Impl {
   json checked(const std::string& key, json value, const std::string& where) const {
     const json& model = find(key).fallback;
     const auto& choices = option(key).choices;
+    const Range range = option(key).range;
     const std::string place = where.empty() ? "" : " (" + where + ")";
     const auto reject = [&](const std::string& expected, const std::string& hint = "") {
       fail(ErrorCode::kUsage, "{} is {}, expected {}{}{}", key, shown(value), expected, place, hint);
@@ -124,8 +142,9 @@ struct Settings::Impl {
     if (model.is_number_integer()) {
       if (value.is_number_float()) {  // Accept 5e4 for 50000.
         const double number = value.get<double>();
-        if (std::trunc(number) == number && std::abs(number) <= 0x1p53) return static_cast<int64_t>(number);
-        if (std::isfinite(number) && std::abs(number) > 0x1p53)
+        if (std::trunc(number) == number && std::abs(number) <= 0x1p53)
+          value = static_cast<int64_t>(number);
+        else if (std::isfinite(number) && std::abs(number) > 0x1p53)
           reject("an integer of at most 9007199254740992" + or_word);
       }
       if (!value.is_number_integer()) reject("an integer" + or_word);
@@ -134,8 +153,10 @@ struct Settings::Impl {
       if (!value.is_number()) reject("a number" + or_word);
       const double number = value.get<double>();
       if (!std::isfinite(number)) reject("a finite number" + or_word);
-      return number;
+      value = number;
     }
+    if (value.is_number() && value.get<double>() < range.min) reject(fmt::format("at least {}", range.min));
+    if (value.is_number() && value.get<double>() > range.max) reject(fmt::format("at most {}", range.max));
     return value;
   }
 
@@ -153,6 +174,7 @@ struct Settings::Impl {
     Value& entry = values[key];
     entry.current = std::move(good);
     entry.set = true;
+    structs.current.clear();
   }
 };
 
@@ -166,20 +188,27 @@ Settings::Settings(Settings&&) noexcept = default;
 Settings& Settings::operator=(Settings&&) noexcept = default;
 Settings::~Settings() = default;
 
-void Settings::declare(const std::vector<Option>& options) {
-  for (const auto& option : options) {
-    const json fallback = parse_toml("value = " + option.value, "the default of " + option.key)["value"];
-    if (const auto old = impl_->values.find(option.key); old != impl_->values.end()) {
-      Option& known = *std::ranges::find(impl_->options, option.key, &Option::key);
-      std::vector<std::string> words = option.choices.empty() ? known.choices : option.choices;
-      known = option;
-      known.choices = std::move(words);
-      // The key keeps its type, even if its new default is one of the words that it accepts instead of a number.
-      if (!old->second.set) old->second.current = impl_->checked(option.key, fallback, "");
-    } else {
-      impl_->options.push_back(option);
-      impl_->values[option.key] = {fallback, fallback, false};
+void merge_options(std::vector<Settings::Option>& options, const std::vector<Settings::Option>& defaults) {
+  for (const Settings::Option& option : defaults) {
+    const auto known = std::ranges::find(options, option.key, &Settings::Option::key);
+    if (known == options.end()) {
+      options.push_back(option);
+      continue;
     }
+    known->value = option.value;
+    if (!option.description.empty()) known->description = option.description;
+    known->range = {std::max(known->range.min, option.range.min), std::min(known->range.max, option.range.max)};
+  }
+}
+
+void Settings::declare(const std::vector<Option>& options) {
+  impl_->structs.current.clear();
+  for (const Option& option : options) {
+    const json fallback = parse_toml("value = " + option.value, "the default of " + option.key)["value"];
+    merge_options(impl_->options, {option});
+    const auto [entry, is_new] = impl_->values.try_emplace(option.key, Impl::Value{fallback, fallback});
+    if (Impl::Value& value = entry->second; !is_new)
+      value.current = impl_->checked(option.key, value.set ? value.current : fallback, "");
   }
 }
 
@@ -241,6 +270,14 @@ void Settings::set(std::string_view assignment, const std::string& origin) {
 void Settings::set_integer(const std::string& key, int64_t value) { impl_->put(key, value, ""); }
 void Settings::set_text(const std::string& key, const std::string& value) { impl_->put(key, value, ""); }
 
+const void* Settings::parsed(Parser parse) const {
+  ParsedStructs& structs = impl_->structs;
+  const std::lock_guard lock(structs.mutex);
+  const void*& current = structs.current[parse];
+  if (!current) current = structs.all.emplace_back(parse(*this)).get();
+  return current;
+}
+
 bool Settings::flag(const std::string& key) const {
   const json& value = raw(key);
   if (!value.is_boolean()) fail(ErrorCode::kUsage, "{} is {}, expected true or false", key, shown(value));
@@ -269,10 +306,6 @@ std::string Settings::text(const std::string& key) const {
   const json& value = raw(key);
   if (!value.is_string()) fail(ErrorCode::kUsage, "{} is {}, expected a string", key, shown(value));
   return value.get<std::string>();
-}
-
-void Settings::fail_choice(const std::string& key, const std::vector<std::string>& names) const {
-  fail(ErrorCode::kUsage, "{} is \"{}\", expected {}", key, text(key), format_list(names, "or"));
 }
 
 bool Settings::is_text(const std::string& key) const { return raw(key).is_string(); }
@@ -304,6 +337,77 @@ std::string Settings::to_toml(bool with_descriptions) const {
     }
   }
   return text;
+}
+
+json Keys::value(Settings::Option option, const json& fallback) const {
+  if (section_) option.key = fmt::format("{}.{}", section_, option.key);
+  if (settings_) return settings_->has(option.key) ? settings_->raw(option.key) : fallback;
+  option.value = to_toml(fallback);
+  if (options_) options_->push_back(std::move(option));
+  return fallback;
+}
+
+Keys Keys::read_only() const {
+  Keys keys = *this;
+  keys.options_ = nullptr;
+  return keys;
+}
+
+Keys Keys::section(const char* name) const {
+  Keys keys = *this;
+  keys.section_ = name;
+  return keys;
+}
+
+bool Keys::flag(const char* key, bool fallback, const char* description) const {
+  return value({key, "", description}, fallback);
+}
+
+int64_t Keys::integer(const char* key, int64_t fallback, Range range, const char* description,
+                      const char* trial_value) const {
+  return value({key, "", description, {}, range, trial_value}, fallback);
+}
+
+double Keys::number(const char* key, double fallback, Range range, const char* description,
+                    const char* trial_value) const {
+  return value({key, "", description, {}, range, trial_value}, fallback);
+}
+
+OrWord<int64_t> Keys::integer_or(std::initializer_list<const char*> words, const char* key, int64_t fallback,
+                                 Range range, const char* description) const {
+  return number_or_word<int64_t>(
+      value({key, "", description, std::vector<std::string>(words.begin(), words.end()), range}, fallback));
+}
+
+OrWord<double> Keys::number_or(std::initializer_list<const char*> words, const char* key, double fallback, Range range,
+                               const char* description, const char* trial_value) const {
+  return number_or_word<double>(value(
+      {key, "", description, std::vector<std::string>(words.begin(), words.end()), range, trial_value}, fallback));
+}
+
+std::string Keys::text(const char* key, const char* fallback, const char* description) const {
+  return choice(key, fallback, {}, description);
+}
+
+json Keys::list(const char* key, const char* description) const { return value({key, "", description}, json::array()); }
+
+std::string Keys::choice(const char* key, const char* fallback, const std::vector<std::string>& words,
+                         const char* description) const {
+  return value({key, "", description, words}, fallback);
+}
+
+size_t Keys::index(const char* key, const char* fallback, const std::string_view* names, size_t count,
+                   const char* description) const {
+  const std::vector<std::string> words(names, names + count);
+  const std::string word = choice(key, fallback, words, description);
+  const auto found = std::ranges::find(words, word);
+  if (found == words.end()) fail(ErrorCode::kUsage, "{} is \"{}\", expected {}", key, word, format_list(words, "or"));
+  return found - words.begin();
+}
+
+int64_t at_most(int64_t max, std::string_view key, int64_t value) {
+  if (value > max) fail(ErrorCode::kUsage, "{} is {}, expected at most {}", key, value, max);
+  return value;
 }
 
 }  // namespace agon

@@ -1,7 +1,9 @@
 #pragma once
 
+#include <cmath>
 #include <cstddef>
 #include <cstdint>
+#include <initializer_list>
 #include <memory>
 #include <string>
 #include <string_view>
@@ -11,36 +13,43 @@
 
 namespace agon {
 
-/// Pairs a string that a key accepts with the enumerator that it selects. One table of these serves both the key's
-/// declaration (choice_names()) and its reading (Settings::choice()), so the order of the enumerators is irrelevant.
+/// Bounds a numeric key, inclusively.
+struct Range {
+  double min = -INFINITY;
+  double max = INFINITY;
+};
+
+/// Pairs a string that a key accepts with the enumerator that it selects.
 template <class Enum>
 struct Choice {
   std::string_view name;
   Enum value;
+
+  constexpr operator Enum() const { return value; }
 };
 
-/// Returns the names in a table of choices, for Settings::Option::choices.
-template <class Enum, size_t N>
-std::vector<std::string> choice_names(const Choice<Enum> (&table)[N]) {
-  std::vector<std::string> names;
-  for (const Choice<Enum>& row : table) names.emplace_back(row.name);
-  return names;
-}
+/// Holds the value of a numeric key that also accepts words, such as run.iterations = "auto".
+template <class Number>
+struct OrWord {
+  Number value = 0;  ///< 0 if there is a word
+  std::string word;  ///< empty if there is a number
+};
 
 /// Holds the configuration of a run: every key that a user may set, with its default, description and current value.
 ///
-/// Keys have the form "section.name" ("algorithm.kappa") and must be declared before use. Values come from the declared
-/// defaults, then a TOML file or preset, then `--set key=value`. An unknown key or an invalid value throws
-/// Error(kUsage).
+/// Keys have the form "section.name" ("algorithm.kappa"). Values come from the declared defaults, then a TOML file or
+/// preset, then `--set key=value`. Each value is checked when it is set: an unknown key, a wrong type, or a value
+/// outside the key's range or choices throws Error(kUsage). Code declares and reads keys as typed structs; see Keys.
 class Settings {
  public:
   /// Describes one key.
   struct Option {
     std::string key;
-    std::string value;        ///< Default in TOML syntax (`10`, `2e-4`, `"iid"`, `true`, `[]`); determines the type.
-    std::string description;  ///< One sentence for the reference, with the unit.
+    std::string value;  ///< Default in TOML syntax (`10`, `2e-4`, `"iid"`, `true`, `[]`); determines the type.
+    std::string description = "";  ///< One sentence for the reference, with the unit.
     /// Allowed strings, or empty for any. A numeric key with choices accepts a number or one of these strings.
     std::vector<std::string> choices = {};
+    Range range = {};
     std::string trial_value = "";  ///< Value in the short trial runs of `agon check`; empty to keep the default.
   };
 
@@ -51,8 +60,8 @@ class Settings {
   Settings& operator=(Settings&&) noexcept;
   ~Settings();
 
-  /// Adds keys. Declaring a key again replaces its default and description, and its choices if new ones are given; an
-  /// algorithm uses this to change a default.
+  /// Adds keys. Declaring a key again replaces its default, and its description if there is a new one. The key keeps
+  /// its type and choices, and its range can only narrow.
   void declare(const std::vector<Option>& options);
   /// Adds keys that are accepted with a warning but have no effect, such as those of another algorithm.
   void declare_ignored(const std::vector<Option>& options);
@@ -67,6 +76,16 @@ class Settings {
   /// Sets a string key.
   void set_text(const std::string& key, const std::string& value);
 
+  /// Returns the values as a `Struct`, whose first member is a Keys. It is parsed on the first call after a change. The
+  /// result lives as long as these settings, but does not follow their later changes. Thread-safe.
+  template <class Struct>
+  const Struct& get() const {
+    return *static_cast<const Struct*>(
+        parsed([](const Settings& settings) { return std::shared_ptr<const void>(new Struct{settings}); }));
+  }
+
+  // Access by name, for code that treats all keys alike.
+
   /// Returns the value of a boolean key.
   bool flag(const std::string& key) const;
   /// Returns the value of an integer key. Throws Error(kUsage) if it is outside [min, max].
@@ -75,14 +94,6 @@ class Settings {
   double number(const std::string& key, double min = -1e300, double max = 1e300) const;
   /// Returns the value of a string key.
   std::string text(const std::string& key) const;
-  /// Returns the enumerator that `table` pairs with the key's value. Throws Error(kUsage) if there is none.
-  template <class Enum, size_t N>
-  Enum choice(const std::string& key, const Choice<Enum> (&table)[N]) const {
-    const std::string name = text(key);
-    for (const Choice<Enum>& row : table)
-      if (row.name == name) return row.value;
-    fail_choice(key, choice_names(table));
-  }
   /// Returns true if the value is a string, as in `algorithm.kappa = "log"`.
   bool is_text(const std::string& key) const;
   /// Returns the value as JSON. Use it for lists and tables, such as generator.layers.
@@ -98,10 +109,87 @@ class Settings {
   std::string to_toml(bool with_descriptions = false) const;
 
  private:
-  [[noreturn]] void fail_choice(const std::string& key, const std::vector<std::string>& names) const;
+  using Parser = std::shared_ptr<const void> (*)(const Settings&);
+  const void* parsed(Parser parse) const;
 
   struct Impl;
   std::unique_ptr<Impl> impl_;
 };
+
+/// Declares keys as the members of a struct. One initializer gives a member's key, default, range and description:
+///
+///   struct MyOptions {
+///     Keys keys;
+///     double temperature = keys.number("algorithm.temperature", 0.5, {0, 10}, "Temperature of the softmax.");
+///     SwapOptions swaps{keys};  // includes the keys of a part
+///   };
+///
+/// keys_of<MyOptions>() returns the declarations, and settings.get<MyOptions>() the values. A key that the settings do
+/// not declare has its default. A Keys is valid only while its struct is constructed.
+class Keys {
+ public:
+  /// Reads values from `settings`.
+  Keys(const Settings& settings) : settings_(&settings) {}
+  /// Appends declarations to `options`, and gives every key its default.
+  explicit Keys(std::vector<Settings::Option>& options) : options_(&options) {}
+  /// Returns a Keys that prefixes names with "`name`.", for a struct that serves several sections.
+  Keys section(const char* name) const;
+  /// Returns a Keys that declares nothing, for keys that only some algorithms declare.
+  Keys read_only() const;
+
+  /// Declares a boolean.
+  bool flag(const char* key, bool fallback, const char* description) const;
+  /// Declares an integer. See Settings::Option::trial_value.
+  int64_t integer(const char* key, int64_t fallback, Range range, const char* description,
+                  const char* trial_value = "") const;
+  /// Declares a finite floating-point number.
+  double number(const char* key, double fallback, Range range, const char* description,
+                const char* trial_value = "") const;
+  /// Declares an integer that may also be one of `words`.
+  OrWord<int64_t> integer_or(std::initializer_list<const char*> words, const char* key, int64_t fallback, Range range,
+                             const char* description) const;
+  /// Declares a floating-point number that may also be one of `words`.
+  OrWord<double> number_or(std::initializer_list<const char*> words, const char* key, double fallback, Range range,
+                           const char* description, const char* trial_value = "") const;
+  /// Declares a string.
+  std::string text(const char* key, const char* fallback, const char* description) const;
+  /// Declares a list, which is empty by default.
+  nlohmann::json list(const char* key, const char* description) const;
+  /// Declares a string that is one of `words`.
+  std::string choice(const char* key, const char* fallback, const std::vector<std::string>& words,
+                     const char* description) const;
+  /// Declares a string that is one of the names in `table`, and returns its row.
+  template <class Enum, size_t N>
+  Choice<Enum> choice(const char* key, const char* fallback, const Choice<Enum> (&table)[N],
+                      const char* description) const {
+    std::string_view names[N];
+    for (size_t i = 0; i < N; ++i) names[i] = table[i].name;
+    return table[index(key, fallback, names, N, description)];
+  }
+
+ private:
+  nlohmann::json value(Settings::Option option, const nlohmann::json& fallback) const;
+  size_t index(const char* key, const char* fallback, const std::string_view* names, size_t count,
+               const char* description) const;
+
+  const Settings* settings_ = nullptr;
+  std::vector<Settings::Option>* options_ = nullptr;
+  const char* section_ = nullptr;
+};
+
+/// Appends each of `defaults` to `options`, or merges it like Settings::declare() if its key is there.
+void merge_options(std::vector<Settings::Option>& options, const std::vector<Settings::Option>& defaults);
+
+/// Returns the declarations of `Struct`, merged with `defaults`: new defaults for its keys or for shared ones.
+template <class Struct>
+std::vector<Settings::Option> keys_of(const std::vector<Settings::Option>& defaults = {}) {
+  std::vector<Settings::Option> options;
+  [[maybe_unused]] const Struct declared{Keys(options)};
+  merge_options(options, defaults);
+  return options;
+}
+
+/// Returns `value`, or throws Error(kUsage) if it exceeds `max`. Use it for a bound that depends on other keys.
+int64_t at_most(int64_t max, std::string_view key, int64_t value);
 
 }  // namespace agon

@@ -33,7 +33,7 @@ TEST(Sites, MatchEquivalentPartition) {
   const ScratchFolder folder;
   const Settings settings = settings_of(kRing, {"world.workers=12", "run.iterations=30", "data.partition=quantity"});
   const DataSource all = data_of(settings, 2000);
-  split(all.train, folder.path(), 12, partition_options(settings));
+  split(all.train, folder.path(), 12, config_of(settings).data.partition);
   const DataSource sites = sites_data_source(load_sites(folder.path()), &all);
   EXPECT_EQ(sites.sites->metadata()[2].site, "worker-2");
   EXPECT_EQ(sites.sites->site_of(11), "worker-11");

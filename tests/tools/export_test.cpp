@@ -359,7 +359,7 @@ void add_networks(const std::string& name, std::vector<ExportCase>& generators,
   else
     text << preset(name).toml;
   const Settings settings = resolve_settings(text.str(), name, {});
-  const int64_t latent = settings.integer("gan.latent_dim", 1),
+  const int64_t latent = settings.integer("gan.latent_dim"),
                 classes = settings.text("gan.conditional") == "no" ? 0 : 10;
   const Shape sample =
       Network("generator", {1, 1, latent}, parse_layers(layer_list(settings, "generator"), "generator", 1 + classes))

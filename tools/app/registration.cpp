@@ -99,9 +99,9 @@ void check_own_placement(const RunSetup& run, const DatasetMetadata& own, int ra
   if (rank < 1) fail_manifest_mismatch(own, "a rank of at least 1 (rank 0 is the server)", std::to_string(rank));
   const Sites& sites = *run.data.sites;
   const int64_t workers = std::ssize(sites.all().workers);
-  if (const int64_t got = run.settings.integer("world.workers"); got != workers)
+  if (const int64_t got = config_of(run.settings).world.workers; got != workers)
     fail_manifest_mismatch(own, fmt::format("world.workers = {}", workers), std::to_string(got));
-  const nlohmann::json& ranks = run.settings.raw("world.ranks");
+  const nlohmann::json& ranks = config_of(run.settings).world.ranks;
   if (std::ssize(ranks) != workers)
     fail_manifest_mismatch(own, fmt::format("{} entries in world.ranks", workers), std::to_string(ranks.size()));
   for (int64_t worker = 0; worker < workers; ++worker) {
@@ -160,8 +160,8 @@ RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Setti
 
 void check_not_hopeless(const RunManifest& manifest) {
   const RunSetup run = make_run_setup(manifest, std::nullopt);
-  const PrivacyBudget target{run.settings.number("privacy.epsilon"), run.settings.number("privacy.delta")};
-  if (target.epsilon == 0 || run.settings.flag("privacy.allow_hopeless")) return;
+  const PrivacyBudget target{config_of(run.settings).privacy.epsilon, config_of(run.settings).privacy.delta};
+  if (target.epsilon == 0 || config_of(run.settings).privacy.allow_hopeless) return;
   if (const std::string reason = too_few_samples(run.settings, shape_of(run.data), target); !reason.empty())
     fail(ErrorCode::kUsage,
          "{}; no privacy budget has been spent; to run all the same, the server's operator can set "
@@ -274,7 +274,7 @@ RunSetup make_run_setup(const RunManifest& manifest, const Site& own, int rank, 
   check_own_placement(run, own.metadata, rank);
   warn_about_differences(run.data);
   run.settings.set_text("data.path", "");
-  if (run.settings.integer("run.keep_checkpoints") > 2)
+  if (config_of(run.settings).run.keep_checkpoints > 2)
     run.settings.set_integer("run.keep_checkpoints", 2);  // bounds the site's disk usage
   return run;
 }

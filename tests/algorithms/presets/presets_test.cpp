@@ -190,8 +190,8 @@ TEST(Presets, MatchTheOtherPapers) {
 
 TEST(Settings, ChoicesSelectTheirEnumerators) {
   const auto expect = [](const char* name, const std::string& key, const char* word, const auto& table, auto value) {
-    EXPECT_EQ(resolve_settings(preset(name).toml, name, {key + "=" + word}).choice(key, table), value)
-        << key << " " << word;
+    const Settings settings = resolve_settings(preset(name).toml, name, {key + "=" + word});
+    EXPECT_EQ(Keys(settings).choice(key.c_str(), "", table, "").value, value) << key << " " << word;
   };
   const char* const md_gan = "md-gan-ring-mlp";
   const char* const ren = "ren-serial-ring-mlp";

@@ -54,12 +54,10 @@ TEST(Settings, DefaultsThenFileThenCommandLine) {
 }
 
 TEST(Settings, RedeclaringKeepsTheChoices) {
-  constexpr Choice<int> kTable[] = {{"bf16", 1}, {"fp32", 0}};  // Not in the order of the declaration.
   Settings settings = example();
   settings.declare({{"run.precision", "\"bf16\"", "arithmetic"}});
-  EXPECT_EQ(settings.choice("run.precision", kTable), 1);
+  EXPECT_EQ(settings.text("run.precision"), "bf16");
   EXPECT_NE(message([&] { settings.set("run.precision=fp64"); }).find("fp32"), std::string::npos);
-  EXPECT_NE(message([&] { settings.choice("data.path", kTable); }).find("data.path is \"\""), std::string::npos);
 }
 
 TEST(Settings, CommandLineTakesBareWordsNumbersAndLists) {
@@ -137,14 +135,61 @@ TEST(Settings, ErrorsNameKeyPlaceAndWhatWasExpected) {
   EXPECT_NE(set("generator.layers=[1").find("is not valid TOML"), std::string::npos);
 }
 
-TEST(Settings, BoundsAreCheckedWhereTheyAreKnown) {
+constexpr Choice<int> kBits[] = {{"bf16", 16}, {"fp32", 32}};
+
+struct Part {
+  Keys keys;
+  double rate = keys.number("rate", 2e-4, {0, 1}, "learning rate");
+};
+
+struct Typed {
+  Keys keys;
+  int64_t batch = keys.integer("algorithm.batch_size", 10, {1, 999'999'999}, "b");
+  OrWord<int64_t> kappa = keys.integer_or({"log"}, "algorithm.kappa", 1, {1}, "k");
+  int bits = keys.choice("run.precision", "fp32", kBits, "arithmetic");
+  Part generator{keys.section("generator")};
+  bool optional = keys.read_only().flag("algorithm.optional", true, "of some algorithms");
+};
+
+Settings typed(const std::vector<Settings::Option>& defaults = {}) {
+  Settings settings;
+  settings.declare(keys_of<Typed>(defaults));
+  return settings;
+}
+
+TEST(Settings, AStructDeclaresAndReadsItsKeys) {
+  Settings settings = typed({{"algorithm.batch_size", "20"}});
+  EXPECT_EQ(settings.to_toml(true),
+            "[algorithm]\n# b\nbatch_size = 20\n# k (log)\nkappa = 1\n\n[run]\n# arithmetic (bf16 or fp32)\n"
+            "precision = \"fp32\"\n\n[generator]\n# learning rate\nrate = 0.0002\n");
+  const Typed& before = settings.get<Typed>();
+  EXPECT_EQ(&settings.get<Typed>(), &before) << "it is parsed once";
+  settings.read_toml("algorithm.kappa = 'log'\nrun.precision = 'bf16'\ngenerator.rate = 1", "my.toml");
+  const Typed& after = settings.get<Typed>();
+  EXPECT_EQ(after.batch, 20);
+  EXPECT_EQ(after.kappa.word, "log");
+  EXPECT_EQ(after.bits, 16);
+  EXPECT_EQ(after.generator.rate, 1.0);
+  EXPECT_TRUE(after.optional);
+  EXPECT_EQ(before.bits, 32);
+  settings.declare({{"algorithm.batch_size", "30"}});
+  EXPECT_EQ(settings.get<Typed>().batch, 30);
+}
+
+TEST(Settings, RangesAreCheckedWhenAValueIsSet) {
+  Settings settings = typed();
+  settings.declare({{.key = "generator.rate", .value = "0.5", .range = {0.1, 9}}});  // cannot widen it
+  EXPECT_EQ(message([&] { settings.read_toml("\nalgorithm.batch_size = 0", "my.toml"); }),
+            "algorithm.batch_size is 0, expected at least 1 (my.toml line 2)");
+  EXPECT_EQ(message([&] { settings.set("algorithm.batch_size=1e9"); }),
+            "algorithm.batch_size is 1000000000, expected at most 999999999 (--set)");
+  EXPECT_EQ(message([&] { settings.set_integer("algorithm.kappa", 0); }), "algorithm.kappa is 0, expected at least 1");
+  EXPECT_EQ(message([&] { settings.set("generator.rate=2"); }), "generator.rate is 2.0, expected at most 1 (--set)");
+  EXPECT_EQ(message([&] { settings.set("generator.rate=0"); }), "generator.rate is 0.0, expected at least 0.1 (--set)");
+}
+
+TEST(Settings, AccessByNameChecksKeyAndType) {
   Settings settings = example();
-  settings.set("algorithm.batch_size=0");
-  EXPECT_EQ(message([&] { settings.integer("algorithm.batch_size", 1); }),
-            "algorithm.batch_size is 0, expected at least 1");
-  EXPECT_EQ(message([&] { settings.integer("algorithm.batch_size", -9, -1); }),
-            "algorithm.batch_size is 0, expected at most -1");
-  EXPECT_EQ(message([&] { settings.number("algorithm.rate", 1.0); }), "algorithm.rate is 0.0002, expected at least 1");
   settings.set("algorithm.kappa=log");
   EXPECT_EQ(message([&] { settings.integer("algorithm.kappa"); }), "algorithm.kappa is \"log\", expected an integer");
   EXPECT_EQ(

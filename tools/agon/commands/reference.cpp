@@ -86,11 +86,18 @@ std::string key_type(const Settings::Option& option) {
   return std::string(value.is_number_integer() ? "int" : "float") + (option.choices.empty() ? "" : " or string");
 }
 
+/// Returns " Range: 0 to 1.", or nothing for an unbounded key.
+std::string range_text(Range range) {
+  if (std::isfinite(range.max)) return fmt::format(" Range: {} to {}.", range.min, range.max);
+  return std::isfinite(range.min) ? fmt::format(" Range: from {}.", range.min) : "";
+}
+
 std::string key_table(const std::vector<Settings::Option>& options) {
   std::vector<Cells> rows;
   for (const Settings::Option& option : options) {
     const std::string choices = option.choices.empty() ? "" : " Choices: " + code_list(option.choices) + ".";
-    rows.push_back({code(option.key), key_type(option), code(option.value), sentence(option.description) + choices});
+    rows.push_back({code(option.key), key_type(option), code(option.value),
+                    sentence(option.description) + range_text(option.range) + choices});
   }
   return table({"Key", "Type", "Default", "Description"}, rows);
 }

@@ -5,7 +5,7 @@
 #include <map>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/core/choices.h"
+#include "algorithms/core/options.h"
 #include "algorithms/train/speed.h"
 #include "algorithms/train/trainer.h"
 #include "tools/app/format.h"
@@ -16,12 +16,9 @@ using nlohmann::json;
 
 double training_seconds(const json& plan, const Settings& settings) {
   thread_local std::map<std::string, Speed> known;  // By device, threads and precision.
-  const std::string precision = settings.text("run.precision"), device = settings.text("run.device");
-  const int64_t threads = settings.integer("run.threads", 0, 4096);
-  Speed& speed = known[fmt::format("{} {} {}", device, threads, precision)];
-  if (speed.flops == 0)
-    speed = measure_speed(*open_device(device, static_cast<int>(threads)),
-                          settings.choice("run.precision", kPrecisionChoices));
+  const RunConfig::Run& run = config_of(settings).run;
+  Speed& speed = known[fmt::format("{} {} {}", run.device, run.threads, run.precision.name)];
+  if (speed.flops == 0) speed = measure_speed(*open_device(run.device, static_cast<int>(run.threads)), run.precision);
   const json& each = plan["device"];
   return speed.seconds({each["flops"], each["bytes"], each["launches"]}) * plan["iterations"].get<double>();
 }

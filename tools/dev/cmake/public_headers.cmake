@@ -60,6 +60,7 @@ set(AGON_PUBLIC_HEADERS
     algorithms/core/aggregation.h
     algorithms/core/algorithm.h
     algorithms/core/cell_metrics.h
+    algorithms/core/choices.h
     algorithms/core/context.h
     algorithms/core/discriminators.h
     algorithms/core/gan.h

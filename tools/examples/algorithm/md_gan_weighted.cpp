@@ -39,7 +39,7 @@ class MdGanWeighted final : public Algorithm {
 
 const AlgorithmRegistration registration{{.name = "md-gan-weighted",
                                           .description = "MD-GAN with feedback weighted by shard size",
-                                          .options = Swaps::options(),
+                                          .options = keys_of<SwapOptions>(),
                                           .make = make<MdGanWeighted>,
                                           .swaps_discriminators = true}};
 }  // namespace
