@@ -284,22 +284,16 @@ bool Settings::flag(const std::string& key) const {
   return value.get<bool>();
 }
 
-int64_t Settings::integer(const std::string& key, int64_t min, int64_t max) const {
+int64_t Settings::integer(const std::string& key) const {
   const json& value = raw(key);
   if (!value.is_number_integer()) fail(ErrorCode::kUsage, "{} is {}, expected an integer", key, shown(value));
-  const auto number = value.get<int64_t>();
-  if (number < min) fail(ErrorCode::kUsage, "{} is {}, expected at least {}", key, number, min);
-  if (number > max) fail(ErrorCode::kUsage, "{} is {}, expected at most {}", key, number, max);
-  return number;
+  return value.get<int64_t>();
 }
 
-double Settings::number(const std::string& key, double min, double max) const {
+double Settings::number(const std::string& key) const {
   const json& value = raw(key);
   if (!value.is_number()) fail(ErrorCode::kUsage, "{} is {}, expected a number", key, shown(value));
-  const auto number = value.get<double>();
-  if (!(number >= min)) fail(ErrorCode::kUsage, "{} is {}, expected at least {}", key, number, min);
-  if (!(number <= max)) fail(ErrorCode::kUsage, "{} is {}, expected at most {}", key, number, max);
-  return number;
+  return value.get<double>();
 }
 
 std::string Settings::text(const std::string& key) const {
@@ -308,7 +302,6 @@ std::string Settings::text(const std::string& key) const {
   return value.get<std::string>();
 }
 
-bool Settings::is_text(const std::string& key) const { return raw(key).is_string(); }
 const json& Settings::raw(const std::string& key) const { return impl_->find(key).current; }
 bool Settings::has(const std::string& key) const { return impl_->values.contains(key); }
 bool Settings::is_set(const std::string& key) const { return impl_->find(key).set; }
@@ -343,6 +336,9 @@ json Keys::value(Settings::Option option, const json& fallback) const {
   if (section_) option.key = fmt::format("{}.{}", section_, option.key);
   if (settings_) return settings_->has(option.key) ? settings_->raw(option.key) : fallback;
   option.value = to_toml(fallback);
+  if (fallback.is_number_float() && fallback > 1e6)  // 1e+12 reads better than its digits.
+    if (std::string brief = fmt::format("{:g}", fallback.get<double>()); parse_double(brief) == fallback.get<double>())
+      option.value = brief;
   if (options_) options_->push_back(std::move(option));
   return fallback;
 }

@@ -88,14 +88,12 @@ class Settings {
 
   /// Returns the value of a boolean key.
   bool flag(const std::string& key) const;
-  /// Returns the value of an integer key. Throws Error(kUsage) if it is outside [min, max].
-  int64_t integer(const std::string& key, int64_t min = INT64_MIN, int64_t max = INT64_MAX) const;
-  /// Returns the value of a numeric key. Throws Error(kUsage) if it is outside [min, max].
-  double number(const std::string& key, double min = -1e300, double max = 1e300) const;
+  /// Returns the value of an integer key.
+  int64_t integer(const std::string& key) const;
+  /// Returns the value of a numeric key.
+  double number(const std::string& key) const;
   /// Returns the value of a string key.
   std::string text(const std::string& key) const;
-  /// Returns true if the value is a string, as in `algorithm.kappa = "log"`.
-  bool is_text(const std::string& key) const;
   /// Returns the value as JSON. Use it for lists and tables, such as generator.layers.
   const nlohmann::json& raw(const std::string& key) const;
   /// Returns true if the key is declared.

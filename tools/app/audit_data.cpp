@@ -120,13 +120,12 @@ AuditSource data_without_run(const std::optional<Provenance>& provenance, const 
 
 /// Opens the data of a run with data.sites. `path` or data.path supplies the held-out images, as in training.
 AuditSource all_sites_data(const Settings& settings, const std::string& path, const Frontend& frontend) {
-  const std::string folder = settings.text("data.sites");
+  const std::string folder = config_of(settings).data.sites;
   std::error_code ignored;
   const bool own = path.empty() || fs::equivalent(path, folder, ignored);
   const std::optional<DataSource> eval_data =
       own ? evaluation_data(settings, frontend)
-          : open_dataset(path, data_options(settings), static_cast<uint64_t>(settings.integer("run.seed", 0)),
-                         frontend);
+          : open_dataset(path, data_options(settings), config_of(settings).run.seed, frontend);
   const DataSource all =
       sites_data_source(open_sites(folder, data_options(settings), frontend), eval_data ? &*eval_data : nullptr);
   AuditSource source{.data = pooled_data(*all.sites), .name = folder, .parts = parts_of(*all.sites)};
@@ -153,16 +152,16 @@ std::optional<bool> checkpoint_fits(const std::string& run, const Provenance::Pa
 AuditSource partitioned_data(const Settings& settings, const Provenance& provenance, const std::string& path,
                              ReadOptions options, const Frontend& frontend) {
   options.data_dependent = data_options(settings).data_dependent;
-  const std::string name = path.empty() ? settings.text("data.path") : path;
-  const DataSource data = open_dataset(name, options, static_cast<uint64_t>(settings.integer("run.seed", 0)), frontend);
+  const std::string name = path.empty() ? config_of(settings).data.path : path;
+  const DataSource data = open_dataset(name, options, config_of(settings).run.seed, frontend);
   const Dataset& train = data.train;
   AuditSource source = single_dataset(data, name);
   if (data.sites) source.parts = parts_of(*data.sites);  // from data.site_column
   if (!are_among(source.parts, provenance.data)) return source;
   if (data.sites)
     source.data = pooled_data(*data.sites), source.data.test = data.test;
-  else if (const int64_t workers = settings.integer("world.workers");
-           workers > 1 || settings.text("data.partition") == "diet")
+  else if (const int64_t workers = config_of(settings).world.workers;
+           workers > 1 || config_of(settings).data.partition.kind == "diet")
     source.data.workers = partition_of_run(settings, train);
   return source;
 }
@@ -224,7 +223,7 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
   AuditSource real = [&] {
     if (run.empty() || was_served) return data_without_run(provenance, path, options, frontend);
     const Settings settings = settings_of_run(run, reading);
-    const std::string sites = settings.text("data.sites");
+    const std::string sites = config_of(settings).data.sites;
     if (sites.empty()) return partitioned_data(settings, provenance.value_or(Provenance()), path, options, frontend);
     return path.empty() || fs::exists(sites) ? all_sites_data(settings, path, frontend) : site_data(path, options);
   }();

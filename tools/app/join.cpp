@@ -12,6 +12,7 @@
 #include <optional>
 #include <thread>
 
+#include "algorithms/core/options.h"
 #include "algorithms/presets/auto_config.h"
 #include "engine/comm/rendezvous.h"
 #include "engine/config/toml.h"
@@ -258,7 +259,7 @@ class SiteSession {
   /// Warns if the sites have too few samples for the run's epsilon, and returns whether they have.
   bool warn_if_hopeless(const RunSetup& run, const SiteCost& cost) const {
     if (cost.delta == 0) return false;
-    const double target = run.settings.number("privacy.epsilon");
+    const double target = config_of(run.settings).privacy.epsilon;
     const std::string reason =
         too_few_samples(run.settings, shape_of(run.data), {target > 0 ? target : cost.epsilon, cost.delta});
     if (!reason.empty()) frontend_.print("agon: warning: this run is not worth its privacy budget: {}\n", reason);
@@ -272,8 +273,9 @@ class SiteSession {
     if (privacy_) privacy_->require_known_epsilon(offer.settings);
     const bool is_open =
         needs_auto_config(offer.settings) && is_private(offer.settings) && !offer.settings.is_set("algorithm.name");
-    say("taking part in {} with the settings {}{}", is_open ? "a private run" : offer.settings.text("algorithm.name"),
-        settings_hash(offer.settings), offer.manifest ? "" : "; waiting for the other sites");
+    say("taking part in {} with the settings {}{}",
+        is_open ? "a private run" : config_of(offer.settings).algorithm.name, settings_hash(offer.settings),
+        offer.manifest ? "" : "; waiting for the other sites");
     offer_ = std::move(offer);
   }
 
@@ -442,8 +444,8 @@ json CheckResult::to_json() const {
       {"site", terms.site.site},
       {"fits", true},
       {"hopeless", hopeless},
-      {"algorithm", terms.settings.text("algorithm.name")},
-      {"noise", terms.settings.number("privacy.noise_multiplier")},
+      {"algorithm", config_of(terms.settings).algorithm.name},
+      {"noise", config_of(terms.settings).privacy.noise_multiplier},
       {"settings", parse_toml(terms.settings.to_toml(), "the run's settings")},
       {"settings_hash", settings_hash(terms.offer.settings)},
       {"memory", std::llround(cost.memory)},

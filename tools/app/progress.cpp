@@ -5,6 +5,7 @@
 #include <algorithm>
 
 #include "algorithms/core/context.h"
+#include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/auto_config.h"
 #include "tools/app/format.h"
@@ -57,7 +58,7 @@ void Progress::on_train_begin(const Trainer& trainer) {
   clear();
   const DataSource& data = trainer.data();
   sites_ = data.sites;
-  frontend_.print("{} on {}: {} {}, batch size {}, {}\n", settings.text("algorithm.name"),
+  frontend_.print("{} on {}: {} {}, batch size {}, {}\n", config_of(settings).algorithm.name,
                   !data.sites                          ? data.train.name()
                   : data.sites->metadata().size() == 1 ? "1 site"
                                                        : fmt::format("{} sites", data.sites->metadata().size()),
@@ -71,15 +72,15 @@ void Progress::on_train_begin(const Trainer& trainer) {
                   format_count(shape_of(data).count), gan.sample().text());
   const DataShape shape = shape_of(data);
   is_site_ = !trainer.context().world().is_server();
-  if (!is_site_ && (settings.number("run.tflop") > 0 || settings.text("generator.net") == "auto")) {
+  if (!is_site_ && (config_of(settings).run.tflop > 0 || config_of(settings).generator.net == "auto")) {
     const int64_t iterations = iterations_of(settings);
     frontend_.print("budget: {} iterations, {}; change it with --minutes or --set run.tflop\n",
                     format_count(iterations), format_flops(estimate_flops(settings, shape).total(iterations)));
   }
-  if (const double epsilon = settings.number("privacy.epsilon"); !is_site_ && epsilon > 0)
+  if (const double epsilon = config_of(settings).privacy.epsilon; !is_site_ && epsilon > 0)
     frontend_.print("privacy: epsilon at most {:g} (replace-one {:.3g}) at delta {:g}, with noise multiplier {:g}\n",
                     epsilon, plan(settings, shape)["privacy"]["epsilon_replace"].get<double>(),
-                    settings.number("privacy.delta"), settings.number("privacy.noise_multiplier"));
+                    config_of(settings).privacy.delta, config_of(settings).privacy.noise_multiplier);
   if (!is_site_)
     for (const std::string& warning : auto_config_warnings(settings, shape)) frontend_.print("warning: {}\n", warning);
   if (trainer.iteration() > 0) frontend_.print("resuming from iteration {}\n", format_count(trainer.iteration()));

@@ -14,6 +14,7 @@
 #include "algorithms/checkpoint/checkpoint.h"
 #include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/checkpoint/pretrained.h"
+#include "algorithms/core/options.h"
 #include "algorithms/presets/auto_config.h"
 #include "algorithms/train/membership_manager.h"
 #include "datasets/class_names.h"
@@ -255,19 +256,19 @@ TrainResult serve(ServeArguments arguments, Frontend& frontend) {
   raise_file_limit();
   bool all_disconnected = false;
   const auto wait_for_sites = [&](Settings& settings, bool resumes, const RunFolder& folder) {
-    if (!settings.text("data.sites").empty())
+    if (!config_of(settings).data.sites.empty())
       fail(ErrorCode::kUsage,
            "data.sites cannot be used with agon serve, where each site loads its own data; remove it, or use agon "
            "train");
-    if (settings.text("world.transport") == "nccl")
+    if (config_of(settings).world.transport == "nccl")
       fail(ErrorCode::kUsage,
            "world.transport is \"nccl\", but sites connect only to the server; set it to \"auto\" or \"host\"");
-    address.stall_timeout = settings.number("world.stall_timeout", 0.1, 1e9);
+    address.stall_timeout = config_of(settings).world.stall_timeout;
     // Fail early on everything that can be checked without the sites.
     check_no_simulated_attack(settings);
-    open_device(settings.text("run.device"));
+    open_device(config_of(settings).run.device);
     if (!resumes) check_weight_files(settings);
-    if (!resumes && !settings.text("discriminator.init_from").empty())
+    if (!resumes && !config_of(settings).discriminator.init_from.empty())
       frontend.print(
           "agon: warning: every site will receive the weights of discriminator.init_from, which can reveal the data "
           "that they were trained on\n");

@@ -12,6 +12,7 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/checkpoint/fingerprint.h"
+#include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/auto_config.h"
 #include "algorithms/train/privacy_record.h"
@@ -79,7 +80,7 @@ void Consent::accept_offer(const std::string& run_id, const Settings& offer) {
 
 void Consent::accept_manifest(const RunManifest& manifest, const Settings& resolved) {
   Settings offer = offer_.value();
-  if (offer.number("run.minutes") > 0 && offer.number("run.tflop") == 0)  // depends on the server's speed
+  if (config_of(offer).run.minutes > 0 && config_of(offer).run.tflop == 0)  // depends on the server's speed
     offer.set("run.tflop=" + resolved.raw("run.tflop").dump());
   const Settings expected = resolved_ ? *resolved_ : resolve_for_sites(offer, in_rank_order(manifest.sites));
   if (settings_hash(expected) != settings_hash(resolved)) fail_changed_settings(changed_keys(expected, resolved));
@@ -188,7 +189,7 @@ void PrivacyPolicy::require_mechanism(const Settings& settings) const {
 
 void PrivacyPolicy::require_known_epsilon(const Settings& offer) const {
   require_mechanism(offer);
-  if (max_run_epsilon_ || offer.number("privacy.epsilon") > 0 || !needs_auto_config(offer)) return;
+  if (max_run_epsilon_ || config_of(offer).privacy.epsilon > 0 || !needs_auto_config(offer)) return;
   fail(ErrorCode::kUsage,
        "the settings fix the noise but leave the run's length or batch size to the server, so they do not bound its "
        "epsilon; pass --max-run-epsilon, or ask the server's operator to set privacy.epsilon");
@@ -198,7 +199,7 @@ PrivacyPolicy::Forecast PrivacyPolicy::check(const Settings& settings, const Sit
                                              const std::string& server, const std::string& consent, int64_t iteration,
                                              bool has_released) {
   require_mechanism(settings);
-  const double noise = settings.number("privacy.noise_multiplier");
+  const double noise = config_of(settings).privacy.noise_multiplier;
   const double per_iteration = static_cast<double>(cost.private_steps) / static_cast<double>(cost.iterations);
   const int64_t remaining = std::max<int64_t>(0, cost.iterations - iteration);
   const int64_t steps = std::llround(per_iteration * static_cast<double>(remaining));
@@ -212,7 +213,8 @@ PrivacyPolicy::Forecast PrivacyPolicy::check(const Settings& settings, const Sit
   runs_.clear();
   for (size_t n = 0; n < ledgers_.size(); ++n) {
     PrivacyLedger& ledger = ledgers_[n];
-    const GaussianMechanism step{settings.number("algorithm.batch_size") / static_cast<double>(sizes_[n]), noise};
+    const GaussianMechanism step{
+        static_cast<double>(config_of(settings).algorithm.batch_size) / static_cast<double>(sizes_[n]), noise};
     const Accountant step_cost(step.sample_rate, noise);
     const double planned =
         Accountant(release_cost).compose(step_cost, cost.private_steps + allowance).epsilon(budget_.delta);

@@ -6,6 +6,7 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
+#include "algorithms/core/options.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/train/run_folder.h"
 #include "datasets/held_out.h"
@@ -114,7 +115,7 @@ Settings settings_of_run(const std::string& folder, const std::vector<std::strin
 Settings settings_of_config(const std::string& text, const std::string& config,
                             const std::vector<std::string>& overrides) {
   std::vector<std::string> all = overrides;
-  const fs::path data = resolve_settings(text, config, overrides).text("data.path");
+  const fs::path data = config_of(resolve_settings(text, config, overrides)).data.path;
   if (data.is_absolute() && !path_exists(data)) all.insert(all.begin(), "data.path=" + data.filename().string());
   Settings settings = resolve_settings(text, config, all);
   locate_data(settings);
@@ -138,8 +139,8 @@ json recorded_settings(const std::string& folder) {
 
 ReadOptions data_options(const Settings& settings) {
   ReadOptions options = read_options(settings);
-  const bool has_sites = settings.has("data.sites") && !(settings.text("data.sites") + options.site_column).empty();
-  options.per_record = settings.has("privacy.epsilon") && is_private(settings);
+  const bool has_sites = !(config_of(settings).data.sites + options.site_column).empty();
+  options.per_record = is_private(settings);
   options.data_dependent = !has_sites && !options.per_record;
   return options;
 }
@@ -175,7 +176,7 @@ std::vector<std::string> read_like_run(const std::string& folder, const std::str
 }
 
 std::string data_cache_key(const Settings& settings) {
-  std::string key = fmt::format("{}\n{}\n{} {}", settings.text("data.path"), settings.text("data.sites"),
+  std::string key = fmt::format("{}\n{}\n{} {}", config_of(settings).data.path, config_of(settings).data.sites,
                                 data_options(settings).data_dependent, data_options(settings).per_record);
   for (const Settings::Option& option : read_keys()) key += "\n" + json_text(settings.raw(option.key));
   return key;
@@ -212,9 +213,8 @@ std::optional<DataSource> find_dataset(const std::string& name, const ReadOption
 
 std::optional<DataSource> evaluation_data(const Settings& settings, const Frontend& frontend) {
   ReadOptions options = data_options(settings);
-  if (!settings.text("data.sites").empty()) options.per_record = false;  // Nothing trains on these data.
-  return find_dataset(settings.text("data.path"), options, static_cast<uint64_t>(settings.integer("run.seed", 0)),
-                      frontend);
+  if (!config_of(settings).data.sites.empty()) options.per_record = false;  // Nothing trains on these data.
+  return find_dataset(config_of(settings).data.path, options, config_of(settings).run.seed, frontend);
 }
 
 std::vector<Site> open_sites(const std::string& folder, const ReadOptions& options, const Frontend& frontend) {
@@ -224,19 +224,18 @@ std::vector<Site> open_sites(const std::string& folder, const ReadOptions& optio
 }
 
 DataSource open_data(const Settings& settings, const Frontend& frontend) {
-  if (!settings.has("data.sites") || settings.text("data.sites").empty())
-    return open_dataset(settings.text("data.path"), data_options(settings),
-                        static_cast<uint64_t>(settings.integer("run.seed", 0)), frontend);
+  if (config_of(settings).data.sites.empty())
+    return open_dataset(config_of(settings).data.path, data_options(settings), config_of(settings).run.seed, frontend);
   const std::optional<DataSource> eval_data = evaluation_data(settings, frontend);
-  const DataSource data = sites_data_source(open_sites(settings.text("data.sites"), data_options(settings), frontend),
-                                            eval_data ? &*eval_data : nullptr);
+  const DataSource data = sites_data_source(
+      open_sites(config_of(settings).data.sites, data_options(settings), frontend), eval_data ? &*eval_data : nullptr);
   warn_about_differences(data);
   return data;
 }
 
 void locate_data(Settings& settings) {
   for (const char* key : {"data.path", "data.sites"}) settings.set_text(key, absolute_data_path(settings.text(key)));
-  const std::string labels = settings.text("data.labels"), table = labels.substr(0, labels.rfind(':'));
+  const std::string labels = read_options(settings).labels, table = labels.substr(0, labels.rfind(':'));
   if (path_exists(table) && fs::path(table).has_extension())
     settings.set_text("data.labels", absolute_data_path(table) + labels.substr(table.size()));
   for (const char* key : {"generator.init_from", "discriminator.init_from", "eval.extractor"})
@@ -252,15 +251,16 @@ std::optional<DataShape> known_shape(const std::string& name) {
 }
 
 DataShape data_shape(const Settings& settings, const Frontend& frontend) {
-  if (!(settings.text("data.sites") + settings.text("data.site_column")).empty())
+  if (!(config_of(settings).data.sites + read_options(settings).site_column).empty())
     return shape_of(open_data(settings, frontend));
-  const std::string name = settings.text("data.path");
+  const std::string name = config_of(settings).data.path;
   if (is_in_memory(name, frontend)) return shape_of(open_data(settings, frontend));
   const ReadOptions options = data_options(settings);
   if (is_synthetic(name)) {
     if (options.size > 0 || options.channels > 0 || !options.classes.empty())
       return shape_of(open_data(settings, frontend));
-    if (settings.text("data.partition") != "iid") return shape_of(open_data(settings, frontend));  // Needs the labels.
+    if (config_of(settings).data.partition.kind != "iid")
+      return shape_of(open_data(settings, frontend));                             // Needs the labels.
     DataShape shape = shape_of(synthesize(name, {.count = 1, .test_count = 1}));  // One sample gives the shape.
     shape.count = synthetic_set(name).default_count;
     shape.labels.clear();

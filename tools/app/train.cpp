@@ -7,6 +7,7 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
+#include "algorithms/core/options.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/auto_config.h"
 #include "algorithms/train/membership_manager.h"
@@ -109,7 +110,7 @@ Settings settings_to_resume(const TrainArguments& arguments, const std::string& 
 
 /// Loads the latest checkpoint. A run that was killed before its first checkpoint starts from scratch.
 void resume(Trainer& trainer, const std::string& folder, bool is_logging_rank, const Frontend& frontend) {
-  const int64_t iterations = trainer.settings().integer("run.iterations");
+  const int64_t iterations = iterations_of(trainer.settings());
   if (trainer.resume()) {
     if (trainer.iteration() > iterations)
       fail(ErrorCode::kUsage,
@@ -170,7 +171,7 @@ TrainResult train(TrainArguments arguments, Frontend& frontend, const DataProvid
     const bool is_run = source.origin == (std::filesystem::path(arguments.source) / "config.toml").string();
     arguments.out = arguments.resume && is_run  // Resume in place.
                         ? arguments.source
-                        : fmt::format("runs/{}-{}", source.name, settings.integer("run.seed"));
+                        : fmt::format("runs/{}-{}", source.name, config_of(settings).run.seed);
     return settings;
   };
   Settings settings = arguments.source.empty() && arguments.resume && !arguments.out.empty() ? Settings() : fresh();
@@ -197,7 +198,7 @@ TrainResult train(TrainArguments arguments, Frontend& frontend, const DataProvid
   std::optional<DataSource> data;
   std::shared_ptr<RunFolder> record;
   if (provide_data) {  // Open the run folder first, so that a bad --out fails before sites connect.
-    if (!resumes) check_outside_dataset(arguments.out, settings.text("data.path"));
+    if (!resumes) check_outside_dataset(arguments.out, config_of(settings).data.path);
     record = std::make_shared<RunFolder>(arguments.out, resumes);
     data = provide_data(settings, resumes, *record);
   }
@@ -257,7 +258,7 @@ Summary train_into(const std::string& folder, const Settings& settings, const Da
       if (frontend.stop) frontend.progress = -1;
     }
   } at_end{frontend};
-  if (!resumes) check_outside_dataset(folder, settings.text("data.path"));
+  if (!resumes) check_outside_dataset(folder, config_of(settings).data.path);
   Trainer trainer(settings, data);
   trainer.open_input_files(resumes);                 // Fail before the run folder is created.
   const bool is_root = communicator()->rank() == 0;  // Only rank 0 writes the run folder.

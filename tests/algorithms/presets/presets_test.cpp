@@ -126,7 +126,7 @@ TEST(Presets, MatchTheMdGanPaper) {
   EXPECT_EQ(of("standalone-celeba-cnn").number("generator.learning_rate"), 0.003);
   EXPECT_EQ(of("md-gan-mnist-mlp-fig4-server-n25").integer("algorithm.batch_size"), 4);
   EXPECT_EQ(of("md-gan-mnist-mlp-fig4-workers-n50-noswap").number("algorithm.swap_epochs"), 0.0);
-  EXPECT_TRUE(of("md-gan-cifar10-cnn-crash").is_text("world.crash_every"));
+  EXPECT_EQ(of("md-gan-cifar10-cnn-crash").text("world.crash_every"), "auto");
 }
 
 TEST(Presets, MatchTheOtherPapers) {

@@ -63,7 +63,6 @@ TEST(Settings, RedeclaringKeepsTheChoices) {
 TEST(Settings, CommandLineTakesBareWordsNumbersAndLists) {
   Settings settings = example();
   settings.set("algorithm.kappa=log");
-  EXPECT_TRUE(settings.is_text("algorithm.kappa"));
   EXPECT_EQ(settings.text("algorithm.kappa"), "log");
   settings.set("algorithm.kappa = 3");
   EXPECT_EQ(settings.integer("algorithm.kappa"), 3);
@@ -241,11 +240,11 @@ TEST(Settings, TomlRoundTripIsBitwiseIdentical) {
     if (round == 3) value = 3.0;
     if (round == 4) value = 0.1 + 0.2;
     settings.set(fmt::format("algorithm.rate={:.17e}", value));
-    const double kept = settings.number("algorithm.rate", -INFINITY, INFINITY);
+    const double kept = settings.number("algorithm.rate");
     EXPECT_EQ(std::memcmp(&kept, &value, sizeof(value)), 0) << value;
     Settings copy = example();
     copy.read_toml(settings.to_toml(round % 2 == 0), "copy");
-    const double again = copy.number("algorithm.rate", -INFINITY, INFINITY);
+    const double again = copy.number("algorithm.rate");
     EXPECT_EQ(std::memcmp(&again, &value, sizeof(value)), 0) << value;
   }
 }

@@ -1,5 +1,7 @@
 // agon sweep: trains a grid of settings and seeds sequentially, and aggregates the results.
 #include "tools/agon/sweep/sweep.h"
+#include "algorithms/core/options.h"
+#include "datasets/read_options.h"
 
 #include <CLI/CLI.hpp>
 #include <algorithm>
@@ -78,7 +80,7 @@ class SharedData {
 
  private:
   static int64_t seed_of(const Settings& settings) {
-    return is_synthetic(settings.text("data.path")) ? settings.integer("run.seed") : 0;
+    return is_synthetic(config_of(settings).data.path) ? config_of(settings).run.seed : 0;
   }
 
   std::string path_;
@@ -103,7 +105,7 @@ void check_run(const Settings& settings, SharedData& data, bool plan) {
     check_settings(settings, data.with_any_seed(settings));
   } catch (const Error& error) {
     if (!plan || error.code() != ErrorCode::kData) throw;
-    if (const auto shape = known_shape(settings.text("data.path"))) check_settings(settings, *shape);
+    if (const auto shape = known_shape(config_of(settings).data.path)) check_settings(settings, *shape);
   }
 }
 
@@ -116,8 +118,8 @@ std::optional<json> finished_summary(const std::string& folder, const Settings& 
     fail(ErrorCode::kUsage, "{} is not empty and is not a run folder; choose another --out", folder);
   const Settings before = settings_of_run(folder);
   Settings now = settings;  // With data.sites, the data determines the number of workers.
-  if (!(now.text("data.sites") + now.text("data.site_column")).empty())
-    now.set_integer("world.workers", before.integer("world.workers"));
+  if (!(config_of(now).data.sites + read_options(now).site_column).empty())
+    now.set_integer("world.workers", config_of(before).world.workers);
   if (before.to_toml() != now.to_toml())
     fail(ErrorCode::kUsage, "{} contains a run with different settings than the sweep specifies; choose another --out",
          folder);
@@ -259,7 +261,7 @@ void sweep(SweepArguments arguments) {
                      arguments.only.empty() || std::ranges::count(arguments.only, run.name) > 0};
       locate_data(swept.settings);
       if (needs_auto_config(swept.settings)) {
-        if (swept.settings.number("run.minutes") > 0)
+        if (config_of(swept.settings).run.minutes > 0)
           fail(ErrorCode::kUsage, "run.minutes would give the runs of a sweep unequal budgets; set run.tflop instead");
         swept.settings = auto_config(swept.settings, data_shape(swept.settings));
       }

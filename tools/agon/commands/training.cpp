@@ -3,6 +3,7 @@
 #include <cstring>
 #include <filesystem>
 
+#include "algorithms/core/options.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
@@ -58,7 +59,7 @@ void run_training(const TrainArguments& arguments, bool as_json, const std::func
 void print_terms(const SiteTerms& terms) {
   const auto& [site, offer, settings, cost, limits, budget] = terms;
   fmt::print("{}\n", printable(settings.to_toml(), /*keep_newlines=*/true));
-  if (!offer.manifest && offer.settings.number("run.minutes") > 0)
+  if (!offer.manifest && config_of(offer.settings).run.minutes > 0)
     fmt::print("The run's length follows from the server's speed; this assumes that of this machine.\n");
   if (!offer.manifest && offer.missing_sites > 0)
     fmt::print("Not all sites have joined; this assumes that the other {} have data like this one's.\n",
