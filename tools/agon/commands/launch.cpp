@@ -29,6 +29,7 @@
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/stop_requests.h"
 #include "tools/agon/commands/terminal.h"
+#include "tools/app/format.h"
 
 namespace agon::cli {
 namespace {

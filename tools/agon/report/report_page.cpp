@@ -7,6 +7,7 @@
 
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
+#include "engine/text.h"
 #include "tools/agon/report/chart.h"
 #include "tools/agon/report/costs.h"
 #include "tools/agon/report/dashboard.h"
