@@ -581,6 +581,15 @@ void Coordinator::remove(PeerPtr peer, const std::string& reason, ErrorCode code
 }
 
 void Coordinator::disconnect(PeerPtr peer, const std::string& reason) {
+  forget(peer, reason);
+  if (peer->rank < 0 || stopping_) return;
+  cancel_rejoins();
+  if (all_ready_ || done_) return;
+  if (!launched_) charge_departure(*peer);
+  announce_failure(*peer, reason);
+}
+
+void Coordinator::forget(const PeerPtr& peer, const std::string& reason) {
   peer->connected = false;
   std::erase(peers_, peer);
   if (peer->accepted) audit("disconnected", *peer, {{"reason", reason}, {"bytes", peer->sink->traffic()}});
@@ -589,19 +598,20 @@ void Coordinator::disconnect(PeerPtr peer, const std::string& reason) {
     if (members_.empty() && !stopping_) departed_.push_back(peer->name);
     release_slots();
   }
-  if (peer->rank < 0) return;
-  members_[peer->rank].reset();
-  if (stopping_) return;
-  // Some ranks may not know yet of the sites that are rejoining, so those sites have to reconnect.
+  if (peer->rank >= 0) members_[peer->rank].reset();
+}
+
+void Coordinator::cancel_rejoins() {
   for (const PeerPtr& other : std::vector(peers_))
     if (!other->confirmed) {
       members_[std::exchange(other->rank, -1)].reset();
       remove(other, "was rejoining when another site failed");
     }
-  if (all_ready_ || done_) return;
-  if (!launched_) charge_departure(*peer);
+}
+
+void Coordinator::announce_failure(const Peer& peer, const std::string& reason) {
   if (!fault_tolerant_) {
-    spdlog::error("\"{}\" {} before training started", peer->name, reason);
+    spdlog::error("\"{}\" {} before training started", peer.name, reason);
     if (launched_) return abort(static_cast<int>(ErrorCode::kRun));
     return root_->sink->send(failure_frame());  // rank 0 restarts the rendezvous, and all sites join again
   }

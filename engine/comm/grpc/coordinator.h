@@ -137,10 +137,17 @@ class Coordinator {
   void penalize(PeerPtr peer, const std::string& reason);
   /// Removes an accepted peer, which may reconnect if `code` is kRun.
   void remove(PeerPtr peer, const std::string& reason, ErrorCode code = ErrorCode::kRun);
-  /// Forgets a peer whose connection is closed. If it was a member, notifies the other ranks.
+  /// Handles the end of a peer's connection. If it was a member, the run has to do without it.
   void disconnect(PeerPtr peer, const std::string& reason);
+  /// Takes a peer out of the connections, the waiting sites and the members.
+  void forget(const PeerPtr& peer, const std::string& reason);
+  /// Removes the sites that are rejoining, which have to reconnect: some ranks may not know of them yet.
+  void cancel_rejoins();
   /// Charges a member that has left for the interruption: with a backoff, and in the end with a ban.
   void charge_departure(const Peer& peer);
+  /// Tells the other ranks that a member has left, and begins a new generation. Before training has started, restarts
+  /// the rendezvous or ends a launched run.
+  void announce_failure(const Peer& peer, const std::string& reason);
   /// Writes an event to the audit log and returns true, or only counts it if there are too many of its kind.
   bool audit(const std::string& event, const Peer& peer, nlohmann::json fields);
   /// Writes the numbers of the events that audit() has only counted.
