@@ -47,50 +47,33 @@ class MdGan final : public Algorithm {
         byzantine_(context.settings(), gan().workers, gan().seed),
         class_aware_(options_.scatter.class_aware ? std::make_unique<ClassAwareScatter>(context) : nullptr),
         kappa_(class_aware_ ? swaps_.discriminators() : resolve_kappa(options_.scatter.kappa, swaps_.discriminators())),
-        compression_{options_.compression},
         G_(context, kappa_,
            class_aware_ ? [this](const Labels& y) { class_aware_->sample_labels(y); } : LabelSampler()),
         D_(context, Place::kWorkers, {.replicas = swaps_.max_local(), .idle = byzantine_.free_riders()}),
-        feedback_(context, byzantine_, D_, kappa_, /*workers_per_batch=*/swaps_.discriminators() / kappa_) {}
+        scatter_(world(), G_, Compression{options_.compression}, class_aware_.get()),
+        feedback_(context, byzantine_, D_, scatter_, kappa_, /*workers_per_batch=*/swaps_.discriminators() / kappa_) {}
 
+  /// Worker n gets X_n^(d) = X^((n + 1) mod k) and X_n^(g) = X^(n mod k), with workers numbered from 1 and batches from
+  /// 0. The paper reuses one X^(r) for all L steps.
   void iterate() override {
-    // Server: generate k batches, at most one per discriminator, and send two of them to each worker.
-    const int64_t k = std::min(kappa_, std::ssize(workers().owners()));
-    scatter_.send(G_.generate(k), targets(), compression_);
-    if (class_aware_) copy(world().device(), D_.fake_batch(), D_.feedback_batch());
-    G_.generate_ahead();  // with algorithm.overlap: the next X, while the workers process this one
-    scatter_.send_ahead(G_.peek(k), targets(), compression_);
-
-    // Workers: L steps on X^(d) and a fresh X^(r) each (the paper reuses one X^(r)), then the feedback F_n on X^(g).
-    D_.train_step();
-    const Tensor F = D_.feedback();
-
-    // Server: Delta w = 1/(N b) * sum over n and i of e_ni dx_i/dw, then one optimizer step.
-    const Tensor sums = feedback_.gather(F, k, class_aware_ ? class_aware_->feedback_weights() : std::vector<double>{});
-    scatter_.receive_ahead(G_.peek(k), targets(), compression_);
-    G_.train_step(sums);
-
+    const Batch X = G_.generate();  // server: k batches
+    scatter_.send(X, {{.shift = 1, .to = D_.fake_batch()}, {.shift = 0, .to = D_.feedback_batch()}});
+    D_.train_step();                        // workers: L steps on X^(d) and a fresh X^(r) each
+    const Tensor F = D_.feedback();         // workers: F_n, the gradients with respect to X^(g)
+    G_.train_step(feedback_.gather(F));     // server: Delta w from the mean of the F_n, one optimizer step
     if (swaps_.due()) swaps_.exchange(D_);  // SWAP(), every E epochs
   }
   const BatchedModel& eval_generators() const override { return G_.model(); }
 
  private:
-  /// Returns X_n^(d) = X^((n + 1) mod k) and X_n^(g) = X^(n mod k), with workers numbered from 1 and batches from 0.
-  /// With class-aware scatter, both are X^(n mod k), which has worker n's classes.
-  std::vector<ScatterTarget> targets() {
-    if (class_aware_) return {{.shift = 0, .to = D_.fake_batch()}};
-    return {{.shift = 1, .to = D_.fake_batch()}, {.shift = 0, .to = D_.feedback_batch()}};
-  }
-
   const MdGanOptions& options_;
-  PipelinedScatter scatter_{world()};
   Swaps swaps_;
   const ByzantineWorkers byzantine_;
   const std::unique_ptr<ClassAwareScatter> class_aware_;  // null: the paper's round-robin scatter
   const int64_t kappa_;
-  const Compression compression_;
   ServerGenerator G_;
   Discriminators D_;
+  PipelinedScatter scatter_;
   Feedback feedback_;
 };
 

@@ -5,6 +5,7 @@
 #include <cmath>
 #include <numeric>
 
+#include "algorithms/multi_discriminator/pipelined_scatter.h"
 #include "kernels/common/mixing.h"
 
 namespace agon {
@@ -55,9 +56,10 @@ void ByzantineWorkers::apply_attack(const World& world, const Tensor& feedback) 
   }
 }
 
-Feedback::Feedback(TrainContext& context, const ByzantineWorkers& byzantine, const Discriminators& D, int64_t batches,
-                   int64_t workers_per_batch)
+Feedback::Feedback(TrainContext& context, const ByzantineWorkers& byzantine, const Discriminators& D,
+                   PipelinedScatter& scatter, int64_t batches, int64_t workers_per_batch)
     : world_(context.world()),
+      scatter_(scatter),
       byzantine_(byzantine),
       compression_(context.settings().get<FeedbackOptions>().compression),
       aggregation_(context, workers_per_batch, "batch", context.settings().get<FeedbackOptions>().byzantine_workers),
@@ -75,13 +77,15 @@ Feedback::Feedback(TrainContext& context, const ByzantineWorkers& byzantine, con
   context.state().add("lost feedback", residual_.view());
 }
 
-Tensor Feedback::gather(const Tensor& F, int64_t batches, std::vector<double> weights) {
+Tensor Feedback::gather(const Tensor& F) {
+  const int64_t batches = scatter_.batches();
   const Aggregation aggregation =
       aggregation_.over(std::ssize(world_.membership().owners()) / std::max<int64_t>(1, batches));
   byzantine_.apply_attack(world_, F);
   const auto total_samples = static_cast<float>(std::ssize(world_.membership().owners()) * F.batch);
   world_.reduce(F, /*shift=*/0, 1.f / total_samples, aggregate_.view(), batches,
-                {compression_, residual_.view().block(), aggregation, std::move(weights)});
+                {compression_, residual_.view().block(), aggregation, scatter_.feedback_weights()});
+  scatter_.receive_ahead();
   return aggregate_.view();
 }
 

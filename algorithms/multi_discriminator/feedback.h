@@ -8,6 +8,8 @@
 
 namespace agon {
 
+class PipelinedScatter;
+
 /// Simulates Byzantine workers, which send corrupted feedback. They are drawn once from the seed, and train their
 /// discriminators normally (except for free riders).
 class ByzantineWorkers {
@@ -73,18 +75,18 @@ struct FeedbackOptions {
 /// Byzantine attacks, and Byzantine-robust aggregation rules.
 class Feedback {
  public:
-  /// Allocates for at most `batches` generated batches, each of which goes to at least `workers_per_batch` workers.
-  /// Throws Error(kUsage) if these are too few for the aggregation rule.
-  Feedback(TrainContext& context, const ByzantineWorkers& byzantine, const Discriminators& D, int64_t batches,
-           int64_t workers_per_batch);
+  /// Allocates for at most `batches` generated batches, each of which `scatter` sends to at least `workers_per_batch`
+  /// workers. Throws Error(kUsage) if these are too few for the aggregation rule.
+  Feedback(TrainContext& context, const ByzantineWorkers& byzantine, const Discriminators& D, PipelinedScatter& scatter,
+           int64_t batches, int64_t workers_per_batch);
 
   /// Returns [batches, b, ...] on the server: for each batch, 1/(N b) times the sum (or robust aggregate) of F_n over
-  /// the workers that received it. May overwrite `F` [local workers, b, ...]. Collective.
-  ///   weights [owners], relative weights of the F_n; empty for equal weights
-  Tensor gather(const Tensor& F, int64_t batches, std::vector<double> weights = {});
+  /// the workers that received it, with the scatter's weights. May overwrite `F` [local workers, b, ...]. Collective.
+  Tensor gather(const Tensor& F);
 
  private:
   World& world_;
+  PipelinedScatter& scatter_;
   const ByzantineWorkers byzantine_;
   const Compression compression_;
   RobustAggregation aggregation_;

@@ -1,34 +1,38 @@
 #pragma once
 
-#include <optional>
 #include <vector>
 
-#include "engine/distributed/world.h"
+#include "algorithms/multi_discriminator/class_aware.h"
+#include "algorithms/multi_discriminator/server_generator.h"
 
 namespace agon {
 
-/// Scatters the next iteration's batches before the server waits for this iteration's feedback, so that two iterations
-/// share one round trip of the network. Results, traffic and simulated time are those of World::scatter().
+/// Sends MD-GAN's generated batches to the workers. Results, traffic and simulated time are those of World::scatter().
 ///
-/// In each iteration, every rank calls send(), send_ahead() and receive_ahead(), and the workers send their feedback
-/// between the last two. The server must send them nothing else in between. Batches travel ahead only over gRPC, if
-/// they fit into its buffers (8 MiB for each of up to 8 ranks), and if the server's rank has no workers.
+/// With algorithm.overlap, the next iteration's batches leave before the server waits for this iteration's feedback, so
+/// that two iterations share one round trip of the network. In each iteration, every rank calls send() and
+/// receive_ahead(), and the workers send their feedback in between. The server must send them nothing else in between.
+/// Batches travel ahead only over gRPC, if they fit into its buffers (8 MiB for each of up to 8 ranks), and if the
+/// server's rank has no workers.
 class PipelinedScatter {
  public:
-  explicit PipelinedScatter(World& world) : world_(world) {}
+  /// Keeps references to its arguments. `class_aware` is null for the paper's round-robin scatter.
+  PipelinedScatter(World& world, ServerGenerator& G, const Compression& compression,
+                   const ClassAwareScatter* class_aware)
+      : world_(world), G_(G), compression_(compression), class_aware_(class_aware) {}
 
-  /// Performs World::scatter(), or only records it if the workers already have the batches.
-  void send(const Batch& batches, const std::vector<ScatterTarget>& targets, const Compression& compression);
-  /// Sends the next iteration's batches, if there are any. Does nothing on the workers' ranks.
-  void send_ahead(const std::optional<Batch>& next, const std::vector<ScatterTarget>& targets,
-                  const Compression& compression) {
-    if (world_.is_server()) scatter_ahead(next, targets, compression);
-  }
-  /// Overwrites `targets` with the batches of send_ahead(). Receives nothing on the server's rank.
-  void receive_ahead(const std::optional<Batch>& next, const std::vector<ScatterTarget>& targets,
-                     const Compression& compression) {
-    if (!world_.is_server()) scatter_ahead(next, targets, compression);
-    if (delivered_ != Delivery{}) world_.device().set_exclusive(false);  // the workers are not idle
+  /// Scatters the batches `X` of the generator, unless the workers already have them, and starts on the next ones.
+  /// Class-aware scatter ignores the shifts: it sends worker n only batch n mod k, which has its classes, and copies
+  /// that to all targets.
+  void send(const Batch& X, const std::vector<ScatterTarget>& targets);
+  /// Overwrites the targets of send() with the next iteration's batches, if those travel ahead.
+  void receive_ahead();
+
+  /// Returns k, the number of batches in this iteration.
+  int64_t batches() const { return G_.batches(); }
+  /// Returns the relative weight of each model owner's feedback, or nothing for equal weights.
+  std::vector<double> feedback_weights() const {
+    return class_aware_ ? class_aware_->feedback_weights() : std::vector<double>{};
   }
 
  private:
@@ -40,10 +44,14 @@ class PipelinedScatter {
     bool operator==(const Delivery&) const = default;
   };
   Delivery delivery_for(int64_t iteration) const;
-  void scatter_ahead(const std::optional<Batch>& next, const std::vector<ScatterTarget>& targets,
-                     const Compression& compression);
+  /// Performs this rank's side of scattering the next iteration's batches, if they can travel ahead.
+  void scatter_ahead();
 
   World& world_;
+  ServerGenerator& G_;
+  const Compression compression_;
+  const ClassAwareScatter* const class_aware_;
+  std::vector<ScatterTarget> targets_;  // that this iteration's messages go to
   Delivery delivered_;
 };
 

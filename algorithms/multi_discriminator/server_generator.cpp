@@ -32,11 +32,11 @@ ServerGenerator::ServerGenerator(TrainContext& context, int64_t batches, const L
       [this](const UntrustedJson& saved) { next_ = saved.integer(0, 1); });
 }
 
-Batch ServerGenerator::generate(int64_t k) {
-  if (!stashes_[0]) return latest_.generate().as_replicas(batches_).replicas(0, k);
+Batch ServerGenerator::generate() {
+  if (!stashes_[0]) return latest_.generate().as_replicas(batches_).replicas(0, batches());
   if (!prefetched_) prefetched_ = regenerate();
   next_ = 1 - next_;
-  return std::exchange(prefetched_, std::nullopt)->as_replicas(batches_).replicas(0, k);
+  return std::exchange(prefetched_, std::nullopt)->as_replicas(batches_).replicas(0, batches());
 }
 
 Batch ServerGenerator::regenerate() {
@@ -61,8 +61,8 @@ void ServerGenerator::generate_ahead() {
   if (world_.is_distributed()) world_.device().flush();  // start the work before blocking on other ranks
 }
 
-std::optional<Batch> ServerGenerator::peek(int64_t k) const {
-  return prefetched_ ? std::optional(prefetched_->as_replicas(batches_).replicas(0, k)) : std::nullopt;
+std::optional<Batch> ServerGenerator::peek() const {
+  return prefetched_ ? std::optional(prefetched_->as_replicas(batches_).replicas(0, batches())) : std::nullopt;
 }
 
 void ServerGenerator::train_step(const Tensor& feedback) {

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <array>
 #include <memory>
 #include <optional>
@@ -28,13 +29,15 @@ class ServerGenerator {
   /// generator has dropout, augmentation or spectral normalization.
   ServerGenerator(TrainContext& context, int64_t batches, const LabelSampler& sample_labels = {});
 
+  /// Returns k, the number of batches in this iteration: at most one per discriminator.
+  int64_t batches() const { return std::min(batches_, std::ssize(world_.membership().owners())); }
   /// Returns this iteration's batches [k, b, ...] on the server.
-  Batch generate(int64_t k);
+  Batch generate();
   /// Generates the next iteration's batches if algorithm.overlap is set. Call it after sending everything that the
   /// workers wait for.
   void generate_ahead();
-  /// Returns what the next generate(k) will return, or nothing unless generate_ahead() has produced it.
-  std::optional<Batch> peek(int64_t k) const;
+  /// Returns what the next generate() will return, or nothing unless generate_ahead() has produced it.
+  std::optional<Batch> peek() const;
   /// Backpropagates `feedback`, the loss gradient with respect to the output of generate(), and takes an optimizer
   /// step.
   void train_step(const Tensor& feedback);

@@ -4,6 +4,7 @@
 The ```sh blocks of a page run in order, as one `bash -e` script, in a fresh folder with small example data (see make_data).
 `agon` on the PATH is this script, which shortens training and calls the real program. A block after the line
 `<!-- not run: REASON -->` is not executed, but its agon commands and flags must exist.
+A block after the line `<!-- from: FILE -->` must be a part of that file, apart from its indentation.
 """
 import json
 import os
@@ -75,9 +76,19 @@ def unknown_flags(block, agon):
             yield from (f"unknown flag {flag}: agon {part}" for flag in re.findall(r"(?<!\S)--[a-z-]+", part) if flag not in result.stdout)
 
 
+def stale_excerpts(text):
+    """Yields an error for each block in `text` that differs from the file that it quotes."""
+    def unindented(lines):
+        return re.sub(r"(?m)^ +", "", lines)
+
+    for name, block in re.findall(r"(?ms)^<!-- from: (\S+) -->\n+```\w*\n(.*?)^```", text):
+        if unindented(block) not in unindented((ROOT / name).read_text()):
+            yield f"this block is not in {name}; copy it from there:\n{block}"
+
+
 def run_page(page, shared, environment):
     """Returns the errors of one page, and the number of blocks that were run."""
-    errors, script = [], []
+    errors, script = list(stale_excerpts(page.read_text())), []
     for not_run, block in re.findall(r"(?ms)^(<!-- not run: [^\n]+-->\n+)?```sh\n(.*?)^```", page.read_text()):
         if not_run:
             errors += unknown_flags(block, environment["AGON_UNDER_TEST"])
