@@ -303,7 +303,7 @@ bool find_workers_without_state(const World& world, bool part_missing, std::vect
   without_state.clear();
   bool can_continue = workers.alive().empty();
   for (const int64_t worker : workers.alive()) {
-    if (world.any_about(worker, part_missing && workers.rank_of(worker) == processes.rank()))
+    if (any_about(world, worker, part_missing && workers.rank_of(worker) == processes.rank()))
       without_state.push_back(worker);
     else if (processes.is_connected(workers.rank_of(worker)))
       can_continue = true;

@@ -75,7 +75,7 @@ template <class T>
 std::vector<T> all_gather_replicas(std::vector<T> values, const BatchedModel& model, const World& world,
                                    const std::string& subject, T fallback) {
   if (world.is_distributed() && !model.on_server())
-    return world.all_gather<T>(std::move(values), 1, subject, 0, std::numeric_limits<T>::max(), fallback);
+    return world.all_gather<T>(std::move(values), 1, {subject, 0, std::numeric_limits<T>::max(), fallback});
   values.resize(model.replicas());
   return values;
 }

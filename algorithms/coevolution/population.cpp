@@ -29,7 +29,7 @@ BatchedModel* Population::add_members(TrainContext& context, const std::string& 
 
 void Population::gather() {
   for (BatchedModel* version : {members_.newest, members_.previous})
-    if (version) world_.update_halo(options_.neighborhoods(world_.membership().alive()), *version);
+    if (version) update_halo(world_, options_.neighborhoods(world_.membership().alive()), *version);
 }
 
 void Population::select(const FitnessEvaluator::Losses& members) {

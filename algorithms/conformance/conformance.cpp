@@ -175,7 +175,7 @@ struct ModelHasher : Observer {
     for (const auto& [name, model] : trainer.context().state().models())
       for (const int64_t worker : world.membership().owners()) {
         if (record.iteration < record.iterations || model->on_server()) break;
-        const GeneratorWeights weights = world.fetch(*model, worker);
+        const GeneratorWeights weights = fetch_model(world, *model, worker);
         if (world.is_server()) hashes.push_back(weights_hash(weights));
       }
   }

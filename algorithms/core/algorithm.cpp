@@ -60,8 +60,8 @@ GeneratorWeights Algorithm::generator(int64_t index) const {
                                [](float value) { return std::abs(value) < 1e15f; });
   };
   if (!model.on_server())
-    return num_generators() == 1 ? world().fetch_replicated(model, gives_finite_samples)
-                                 : world().fetch(model, workers().owners()[index], gives_finite_samples);
+    return num_generators() == 1 ? fetch_replicated(world(), model, gives_finite_samples)
+                                 : fetch_model(world(), model, workers().owners()[index], gives_finite_samples);
   if (!world().is_server()) return {};
   return {model.replica_weights(0), model.replica_state(0)};
 }

@@ -12,6 +12,7 @@
 #include "algorithms/core/options.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/per_record.h"
+#include "engine/distributed/router.h"
 #include "kernels/runtime/counting_device.h"
 
 namespace agon {
@@ -333,7 +334,7 @@ void TrainContext::init_privacy(std::shared_ptr<BudgetGuard> guard) {
   if (!privacy_) return;
   shards_->seal(gan_.shard_sizes);
   privacy_->set_positions(shards_->positions());
-  world_->restrict_sources(
+  world_->router().restrict_sources(
       [state = state_.get()](const void* data, size_t bytes) { return state->is_releasable(data, bytes); });
   state_->add_per_worker("private steps", privacy_->steps());
   // All ranks must agree on the iteration at which the budget ends.

@@ -137,9 +137,9 @@ StateRegistry::Sums StateRegistry::sums_of(const MeanLoss& loss) const {
   sums.values.resize(local);
   std::vector<int64_t> passes(local, 0);
   if (local > 0) passes[0] = sums.passes;
-  passes = world_.all_gather<int64_t>(passes, 1, "loss counts", 0, int64_t{1} << 32, 0);
+  passes = world_.all_gather<int64_t>(passes, 1, {"loss counts", 0, int64_t{1} << 32, 0});
   constexpr float kMax = std::numeric_limits<float>::max();
-  return {world_.all_gather<float>(sums.values, 1, "losses", -kMax, kMax, NAN),
+  return {world_.all_gather<float>(sums.values, 1, {"losses", -kMax, kMax, NAN}),
           std::accumulate(passes.begin(), passes.end(), int64_t{0})};
 }
 
@@ -264,7 +264,7 @@ void StateRegistry::add_worker(int64_t worker, int64_t source) {
         for (int64_t r = model->replicas() - 1; r > own.index(); --r) model->copy_replica(r - 1, r);
         if (from && from.index() >= own.index()) from = from.index() + 1;  // it was shifted with the others
       }
-      world_.copy_model(*model, source, from, worker, own);
+      copy_model(world_, *model, source, from, worker, own);
       copies.push_back(
           {model->network().name() == "generator" ? MessageKind::kGenerators : MessageKind::kDiscriminators, source,
            worker, model->model_floats(/*with_optimizer_state=*/true) * static_cast<int64_t>(sizeof(float))});
@@ -280,7 +280,7 @@ void StateRegistry::add_worker(int64_t worker, int64_t source) {
 void StateRegistry::migrate(BatchedModel& model, std::vector<int64_t> owners, bool with_optimizer_state) {
   flush_losses();
   const std::vector<int64_t> local = world_.membership().local_workers();
-  world_.migrate(model, std::move(owners), with_optimizer_state);
+  migrate_models(world_, model, std::move(owners), with_optimizer_state);
   realign_rows(local);
 }
 

@@ -113,7 +113,7 @@ class StateRegistry {
   void remove_worker(int64_t worker);
   /// Adds `worker`, and sends it a copy of the models of worker `source`, which must hold them. Collective.
   void add_worker(int64_t worker, int64_t source);
-  /// Moves the replicas of `model` to new `owners` (see World::migrate()). Collective.
+  /// Moves the replicas of `model` to new `owners` (see migrate_models()). Collective.
   void migrate(BatchedModel& model, std::vector<int64_t> owners, bool with_optimizer_state);
 
   /// Holds mean losses; each is empty if no pass was counted.

@@ -70,7 +70,7 @@ void MembershipManager::review() {
   if (!screening || world.iteration() % Screening::kReviewEvery != 0) return;
   Communicator& processes = world.processes();
   const Membership& workers = world.membership();
-  world.check_divergence();
+  check_divergence(world);
   std::string verdicts = screening->verdicts();
   const bool has_news = verdicts.find_first_not_of(Screening::kKeep) != std::string::npos || next_to_ban() >= 0;
   if (!processes.broadcast(int64_t{has_news})) return;
@@ -93,7 +93,7 @@ void MembershipManager::review() {
       algorithm_.remove_worker(worker);
     } else if (const Replica replica = workers.replica_of(worker); replica && verdicts[worker] == Screening::kRestart) {
       for (const auto& [name, model] : context_.state().models())
-        if (!model->on_server()) World::restart(*model, replica);
+        if (!model->on_server()) restart_replica(*model, replica);
       for (const StateRegistry::Rows& rows : context_.state().rows())
         world.device().run(ops::Fill{1, rows.count(), {rows.at(replica.index()), 0}});
     }
@@ -149,7 +149,7 @@ std::vector<int64_t> MembershipManager::resynchronize(const std::string& advice)
       const RunState state = RunState::broadcast(context_);
       std::vector<int64_t> removed, alive;
       for (int64_t worker = 0; worker < context_.gan().workers; ++worker) {
-        const bool is_gone = world.any_about(worker, !workers.is_alive(worker));
+        const bool is_gone = any_about(world, worker, !workers.is_alive(worker));
         if (is_gone) removed.push_back(worker);
         if (!is_gone || workers.is_alive(worker)) alive.push_back(worker);
       }

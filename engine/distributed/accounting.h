@@ -50,7 +50,7 @@ class Accounting {
   void record_migration(const std::vector<int64_t>& new_owners, int64_t floats);
   /// Records `bytes` to every model owner from each of its neighbors.
   void record_neighbor_exchange(const Neighbors& neighbors, int64_t bytes, MessageKind kind);
-  /// Records a model with its optimizer state to every model owner from each of its neighbors. World::update_halo()
+  /// Records a model with its optimizer state to every model owner from each of its neighbors. update_halo()
   /// makes the copies.
   void record_neighbor_exchange(const BatchedModel& models, const Neighbors& neighbors, MessageKind kind);
 

@@ -27,9 +27,9 @@ class MessageBatch {
   void add(int from, const float* source, int to, float* target, int64_t rows, int64_t cols, float* error = nullptr) {
     push({from, source, to, target, rows, cols, from == to ? Compression{} : compression_, error});
   }
-  /// Adds an uncompressed copy of `count` labels.
-  void add(int from, const int32_t* source, int to, int32_t* target, int64_t count) {
-    push({from, source, to, target, 1, count});
+  /// Adds a copy of integers [rows, cols], which are never compressed.
+  void add(int from, const int32_t* source, int to, int32_t* target, int64_t rows, int64_t cols) {
+    push({from, source, to, target, 1, rows * cols});
   }
 
   /// Sends messages that all come from rank 0, as one buffer per rank.

@@ -1,30 +1,132 @@
 #include "engine/distributed/replicas.h"
 
 #include <algorithm>
+#include <map>
 
-#include "kernels/common/mixing.h"
+#include "engine/distributed/router.h"
 
 namespace agon {
+namespace {
+
+/// Returns the weights and state that `worker` sends to the server, and empty vectors on the other ranks.
+GeneratorWeights receive_weights(const World& world, const BatchedModel& models, int64_t worker) {
+  const Replica replica = world.membership().replica_of(worker);
+  GeneratorWeights weights;
+  if (replica) weights = {models.replica_weights(replica.index()), models.replica_state(replica.index())};
+  const int rank = world.membership().rank_of(worker);
+  if (rank == Membership::server_rank()) return world.is_server() ? weights : GeneratorWeights{};
+  std::vector<Communicator::Outgoing> out;
+  std::vector<Communicator::Incoming> in;
+  for (std::vector<float>* values : {&weights.weights, &weights.state}) {
+    if (world.is_server()) {
+      values->resize(
+          static_cast<size_t>(values == &weights.weights ? models.network().parameters() : models.network().state()));
+      in.push_back({rank, values->data(), values->size() * sizeof(float)});
+    } else if (replica) {
+      out.push_back({Membership::server_rank(), values->data(), values->size() * sizeof(float)});
+    }
+  }
+  world.processes().exchange(out, in);
+  return world.is_server() ? weights : GeneratorWeights{};
+}
+
+}  // namespace
 
 void copy_replicas(const BatchedModel& from, BatchedModel& to, const std::vector<int64_t>& source,
                    bool with_optimizer_state) {
-  if (source.empty()) return;
-  const auto rows = selection(source);
-  const std::vector<BatchedModel::Arena> sources = from.arenas();
-  for (const BatchedModel::Arena& arena : to.arenas()) {
-    const auto same = std::find_if(sources.begin(), sources.end(), [&](const auto& a) { return a.name == arena.name; });
-    if (arena.moment && !with_optimizer_state) continue;
-    to.device().run(ops::Mix{arena.count, same->rows, arena.rows, rows});
+  copy_rows(to.device(), ModelArrays::of(from, with_optimizer_state, with_optimizer_state),
+            ModelArrays::of(to, with_optimizer_state, with_optimizer_state), source);
+}
+
+void restart_replica(BatchedModel& models, Replica replica) {
+  reinitialize(models, ModelArrays::of(models, true, true), replica.index());
+}
+
+void copy_model(World& world, BatchedModel& models, int64_t from, Replica source, int64_t to, Replica target) {
+  const ModelArrays arrays = ModelArrays::of(models, true, /*with_rates=*/!world.screening());
+  Router::Models sent{arrays, {{world.membership().rank_of(from), source}}, {from}};
+  world.router().screen_or_replace(sent, models, Screening::Bound::kAbsolute, {to});
+  world.router().deliver(sent, arrays, {{0, {world.membership().rank_of(to), target}}});
+  if (!target || !models.trains() || arrays.rates.count > 0) return;
+  const auto rate = static_cast<float>(models.optimizer().options().learning_rate);
+  world.device().upload(models.optimizer().learning_rates_ptr().at(target.index()), &rate, sizeof(rate));
+}
+
+void migrate_models(World& world, BatchedModel& models, std::vector<int64_t> new_owners, bool with_optimizer_state) {
+  const ModelArrays arrays = ModelArrays::of(models, with_optimizer_state, /*with_rates=*/!world.screening());
+  std::vector<Router::Target> targets;
+  int64_t arriving = 0;
+  for (const int64_t worker : new_owners) {
+    const int rank = world.membership().rank_of(worker);
+    targets.push_back({std::ssize(targets), {rank, rank == world.processes().rank() ? arriving++ : -1}});
   }
-  if (with_optimizer_state) {
-    const auto selected = [&](const auto& values, auto result) {
-      for (size_t r = 0; r < source.size(); ++r)
-        if (source[r] >= 0) result[r] = values[source[r]];
-      return result;
-    };
-    to.optimizer().set_step_counts(selected(from.optimizer().step_counts(), to.optimizer().step_counts()));
-    to.optimizer().set_learning_rates(selected(from.optimizer().learning_rates(), to.optimizer().learning_rates()));
+  Router::Models sent = world.router().of_owners(arrays);
+  world.router().screen_or_replace(sent, models, Screening::Bound::kAbsolute, new_owners);
+  world.router().deliver(sent, arrays, targets, /*atomic=*/true);
+  world.accounting().record_migration(new_owners, models.model_floats(with_optimizer_state));
+  world.set_owners(std::move(new_owners));
+  models.set_replicas(arriving);
+}
+
+void update_halo(World& world, const Neighbors& neighbors, BatchedModel& models) {
+  const Membership& workers = world.membership();
+  const ModelArrays arrays = ModelArrays::of(models, true, /*with_rates=*/true);
+  Router::Models sent = world.router().of_owners(arrays);
+  // The owners get their screened models back, because neighbors in the same process read them directly.
+  std::vector<Router::Target> targets;
+  for (const Router::Location& own : sent.at) targets.push_back({std::ssize(targets), own});
+  for (int to = 0; to < world.processes().size(); ++to)
+    for (int64_t slot = std::ssize(workers.local_workers()); const int64_t worker : workers.halo_workers(neighbors, to))
+      targets.push_back({workers.owner_index(worker), {to, slot++}});
+  world.router().screen_or_replace(sent, models, Screening::Bound::kWeights);
+  world.router().deliver(sent, arrays, targets);
+}
+
+GeneratorWeights fetch_model(const World& world, const BatchedModel& models, int64_t worker, const ModelTest& works) {
+  if (!world.screening()) return receive_weights(world, models, worker);
+  const std::vector<int64_t>& owners = world.membership().owners();
+  const std::string subject = models.network().name() + " weights";
+  const auto is_within = [](const std::vector<float>& values, double max) {
+    return values.empty() || rms_of(values.data(), std::ssize(values)) <= max;
+  };
+  std::vector<int64_t> invalid;
+  GeneratorWeights weights;
+  for (size_t i = 0; i < owners.size(); ++i) {
+    const int64_t candidate = owners[(static_cast<size_t>(world.membership().owner_index(worker)) + i) % owners.size()];
+    weights = receive_weights(world, models, candidate);
+    const bool valid = is_within(weights.weights, Screening::kMaxNorm) &&
+                       is_within(weights.state, Screening::kMaxNorm * Screening::kMaxNorm) &&
+                       (!world.is_server() || !works || works(weights));
+    if (world.processes().broadcast(int64_t{valid})) break;
+    invalid.push_back(candidate);
   }
+  if (world.is_server()) world.screening()->reject(subject, invalid);
+  check_divergence(world);
+  return weights;
+}
+
+GeneratorWeights fetch_replicated(const World& world, const BatchedModel& models, const ModelTest& works) {
+  if (!world.screening()) return fetch_model(world, models, world.membership().owners().front());
+  std::map<std::string, GeneratorWeights> by_site;
+  std::vector<int64_t> voters;
+  for (const int64_t worker : world.membership().owners())
+    if (const std::string& site = world.screening()->site_of(worker); !by_site.contains(site)) {
+      by_site[site] = fetch_model(world, models, worker, works);
+      voters.push_back(worker);
+    }
+  const auto model_of = [&](int64_t worker) -> const GeneratorWeights& {
+    return by_site[world.screening()->site_of(worker)];
+  };
+  const auto votes = [&](int64_t worker) {
+    return std::ranges::count_if(voters,
+                                 [&](int64_t other) { return model_of(other).weights == model_of(worker).weights; });
+  };
+  const int64_t winner = std::ranges::max(voters, {}, votes);
+  for (const int64_t worker : voters)
+    if (2 * votes(winner) > std::ssize(voters) && model_of(worker).weights != model_of(winner).weights)
+      world.screening()->report(worker, "dropped",
+                                "sent a " + models.network().name() + " that differs from the majority's");
+  return model_of(winner);
 }
 
 }  // namespace agon

@@ -1,4 +1,4 @@
-// World's construction and its collectives on batches and feedback. See world_models.cpp for those on models.
+// World's collectives on batches, feedback and host values. See world_models.cpp for those on models.
 #include "engine/distributed/world.h"
 
 #include <algorithm>
@@ -7,7 +7,8 @@
 #include <set>
 
 #include "engine/comm/relay.h"
-#include "engine/distributed/message_batch.h"
+#include "engine/distributed/router.h"
+#include "engine/text.h"
 #include "kernels/common/mixing.h"
 
 namespace agon {
@@ -17,12 +18,6 @@ constexpr int kRoot = Membership::server_rank();
 
 /// Returns which of `batches` batches owners()[owner] gets. The paper's formula counts workers from 1.
 int64_t batch_of(int64_t owner, int64_t shift, int64_t batches) { return (owner + 1 + shift) % batches; }
-
-/// Returns the size in bytes of one replica of `x`.
-size_t replica_bytes(const Tensor& x) { return static_cast<size_t>(x.size_per_replica()) * sizeof(float); }
-
-/// Returns the size in bytes of the labels of one replica of `x`.
-size_t label_bytes(const Tensor& x) { return static_cast<size_t>(x.batch) * sizeof(int32_t); }
 
 }  // namespace
 
@@ -37,9 +32,12 @@ World::World(std::shared_ptr<Device> device, uint64_t seed, std::shared_ptr<Comm
       membership_(std::move(placement), processes_->rank(), processes_->size()),
       rng_(device_, seed, membership_.workers()),
       accounting_(membership_, std::move(network)),
-      transport_(host_transport(device_, processes_)) {
+      transport_(host_transport(device_, processes_)),
+      router_(std::make_unique<Router>(*this)) {
   set_alive(membership_.alive());
 }
+
+World::~World() = default;
 
 void World::set_alive(std::vector<int64_t> alive) {
   membership_.set_alive(std::move(alive));
@@ -52,26 +50,9 @@ void World::set_owners(std::vector<int64_t> owners) {
   trace().set_active_workers(membership_.owners());
 }
 
-void World::restrict_sources(Transport::ReleaseTest is_releasable) {
-  if (is_server()) return;
-  transport_->restrict_sources([this, is_releasable = std::move(is_releasable)](const void* data, size_t bytes) {
-    return lies_within(data, bytes, mixed_) || is_releasable(data, bytes);
-  });
-}
-
 void World::next_iteration() {
   rng_.advance();
   accounting_.begin_iteration(iteration());
-}
-
-float* World::local_row(int64_t owner, const ReplicaRows<float>& rows) const {
-  const Replica replica = membership_.replica_of(membership_.owners().at(owner));
-  return replica ? rows.at(replica.index()) : nullptr;
-}
-
-float* World::staging(int64_t floats) {
-  if (staging_.size() < floats) staging_ = Buffer<float>(device_, floats);
-  return staging_.data();
 }
 
 void World::scatter(const Batch& batches, const std::vector<ScatterTarget>& targets, const Compression& compression) {
@@ -83,11 +64,15 @@ void World::scatter(const Batch& batches, const std::vector<ScatterTarget>& targ
   const int64_t k = std::max<int64_t>(1, batches.x.replicas);  // a single batch has no replica on the other ranks
   const int rank = processes_->rank();
   const Tensor& shape = targets.front().to.x;
-  const int64_t floats = shape.size_per_replica();
   const bool labeled = batches.y || targets.front().to.y;  // a rank may have only one of the two
 
-  // Copies the batches at hand to the local workers. row_of(batch) is the row of x and y that holds a batch.
-  const auto distribute = [&](StridedPtr<const float> x, StridedPtr<const int32_t> y, auto row_of) {
+  // Calls function(buffer_of, columns) for each buffer [k, b, columns] of a batch.
+  const auto for_each_buffer = [&](auto function) {
+    function([](const Batch& batch) { return batch.x.block(); }, shape.row_size());
+    if (labeled) function([](const Batch& batch) { return batch.y.block(); }, int64_t{1});
+  };
+  // Copies the batches at hand to the local workers. row_of(batch) is the row of `from` that holds a batch.
+  const auto distribute = [&](const Batch& from, auto row_of) {
     for (const ScatterTarget& target : targets) {
       std::vector<int64_t> source;
       for (const int64_t worker : membership_.local_workers())
@@ -95,11 +80,12 @@ void World::scatter(const Batch& batches, const std::vector<ScatterTarget>& targ
       if (source.empty()) return;
       const auto rows = selection(source);
       const Batch to = target.to.replicas(0, std::ssize(source));
-      device_->run(ops::Mix{floats, x, to.x.block(), rows});
-      if (y) device_->run(ops::Select{shape.batch, y, to.y.block(), rows});
+      for_each_buffer([&](auto buffer_of, int64_t columns) {
+        if (buffer_of(from)) select_rows(*device_, shape.batch * columns, buffer_of(from), buffer_of(to), rows);
+      });
     }
   };
-  if (is_server()) distribute(batches.x.block(), batches.y.block(), [](int64_t batch) { return batch; });
+  if (is_server()) distribute(batches, [](int64_t batch) { return batch; });
   device_->set_exclusive(false);
 
   if (is_distributed()) {
@@ -108,22 +94,20 @@ void World::scatter(const Batch& batches, const std::vector<ScatterTarget>& targ
     for (const ScatterTarget& target : targets)
       for (int64_t r = 0; r < std::ssize(owners); ++r)
         if (const int to = membership_.owner_rank(r); to != kRoot) needed[to].insert(batch_of(r, target.shift, k));
-    const int64_t count = std::ssize(needed[rank]);
-    const StridedPtr<float> x{staging(count * (floats + shape.batch)), floats};
-    const StridedPtr<int32_t> y{labeled ? reinterpret_cast<int32_t*>(x.at(count)) : nullptr, shape.batch};
-    MessageBatch messages(*transport_, packed_, compression);
-    for (int to = 1; to < processes_->size(); ++to) {
-      const auto add = [&](const auto& source, const auto& received, auto... size) {
+    const int64_t count = std::ssize(needed[rank]), b = shape.batch, floats = shape.size_per_replica();
+    const Batch received{{router_->staging<float>(count * floats), count, b, shape.shape, floats},
+                         {labeled ? router_->staging<int32_t>(count * b) : nullptr, count, b, b}};
+    MessageBatch messages = router_->messages(compression);
+    for (int to = 1; to < processes_->size(); ++to)
+      for_each_buffer([&](auto buffer_of, int64_t columns) {
         for (int64_t row = 0; const int64_t batch : needed[to])
-          messages.add(kRoot, is_server() ? source.at(batch) : nullptr, to, to == rank ? received.at(row++) : nullptr,
-                       size...);
-      };
-      add(batches.x.block(), x, shape.batch, shape.row_size());
-      if (labeled) add(batches.y.block(), y, shape.batch);
-    }
+          messages.add(kRoot, is_server() ? buffer_of(batches).at(batch) : nullptr, to,
+                       to == rank ? buffer_of(received).at(row++) : nullptr, b, columns);
+      });
     messages.scatter();
     if (!is_server())
-      distribute(x, y, [&](int64_t batch) { return std::distance(needed[rank].begin(), needed[rank].find(batch)); });
+      distribute(received,
+                 [&](int64_t batch) { return std::distance(needed[rank].begin(), needed[rank].find(batch)); });
   }
 
   const int64_t local = std::ssize(membership_.local_workers());
@@ -146,8 +130,12 @@ Tensor World::upload_feedback(const Tensor& feedback, const Tensor& out, const R
 
   Tensor all = feedback;
   if (is_distributed()) {
-    if (is_server()) all = {staging(N * floats), N, feedback.batch, feedback.shape, floats};
-    MessageBatch messages(*transport_, packed_, options.compression);
+    if (is_server()) all = {router_->staging<float>(N * floats), N, feedback.batch, feedback.shape, floats};
+    const auto local_row = [&](int64_t owner, const ReplicaRows<float>& rows) {
+      const Replica replica = membership_.replica_of(membership_.owners().at(owner));
+      return replica ? rows.at(replica.index()) : nullptr;
+    };
+    MessageBatch messages = router_->messages(options.compression);
     for (int64_t r = 0; r < N; ++r)
       messages.add(membership_.owner_rank(r), local_row(r, replica_rows(feedback)), kRoot,
                    is_server() ? all.data + r * floats : nullptr, feedback.batch, feedback.row_size(),
@@ -166,7 +154,7 @@ std::vector<bool> World::gather(const Tensor& feedback, const Tensor& out, bool 
          identity.size(), out.replicas);
   const Tensor all = upload_feedback(feedback, out, {});
   if (is_server()) device_->run(ops::Mix{out.size_per_replica(), all.block(), out.block(), selection(identity)});
-  return screened ? screen_gradients("feedback", membership_.owners(), out.block(), out.size_per_replica())
+  return screened ? router_->screen_gradients("feedback", membership_.owners(), out.block(), out.size_per_replica())
                   : std::vector<bool>(identity.size(), true);
 }
 
@@ -183,7 +171,7 @@ void World::reduce(const Tensor& feedback, int64_t shift, float scale, const Ten
   const Tensor all = upload_feedback(feedback, sums, options);
   if (!is_server()) return;
   const std::vector<bool> accepted =
-      screen_gradients("feedback", membership_.owners(), all.block(), all.size_per_replica());
+      router_->screen_gradients("feedback", membership_.owners(), all.block(), all.size_per_replica());
 
   auto rows = std::make_shared<ops::Mix::Rows>();
   bool has_empty_row = false;  // a batch that no worker received
@@ -200,30 +188,14 @@ void World::reduce(const Tensor& feedback, int64_t shift, float scale, const Ten
   rows->begin.push_back(std::ssize(rows->column));
   if (has_empty_row)
     device_->run(ops::Fill{.replicas = sums.replicas, .count = sums.size_per_replica(), .y = sums.block()});
-  aggregate(options.aggregation, sums.size_per_replica(), all.block(), sums.block(), rows);
-}
-
-void World::aggregate(const Aggregation& aggregation, int64_t count, StridedPtr<const float> in, StridedPtr<float> out,
-                      std::shared_ptr<const ops::Mix::Rows> rows) {
-  using Rule = ops::RobustMix::Rule;
-  if (aggregation.rule == Aggregation::Rule::kMean)
-    device_->run(ops::Mix{count, in, out, rows});
-  else
-    device_->run(ops::RobustMix{.rule = aggregation.rule == Aggregation::Rule::kMedian        ? Rule::kMedian
-                                        : aggregation.rule == Aggregation::Rule::kTrimmedMean ? Rule::kTrimmedMean
-                                                                                              : Rule::kKrum,
-                                .count = count,
-                                .in = in,
-                                .out = out,
-                                .matrix = rows,
-                                .tolerate = aggregation.tolerate});
+  aggregate(*device_, options.aggregation, sums.size_per_replica(), all.block(), sums.block(), rows);
 }
 
 void World::send(int64_t worker, const Batch& batch, bool labeled, const Batch& to) {
   const int rank = membership_.rank_of(worker);
   P2PBatch p2p(*transport_);
-  p2p.add(kRoot, batch.x.data, rank, to.x.data, replica_bytes(to.x));
-  if (labeled) p2p.add(kRoot, batch.y.data, rank, to.y.data, label_bytes(to.x));
+  p2p.add(kRoot, batch.x.data, rank, to.x.data, static_cast<size_t>(to.x.size_per_replica()) * sizeof(float));
+  if (labeled) p2p.add(kRoot, batch.y.data, rank, to.y.data, static_cast<size_t>(to.x.batch) * sizeof(int32_t));
   p2p.run();
   accounting_.record_scatter({worker}, to.x, labeled, {});
 }
@@ -233,12 +205,50 @@ Tensor World::recv(int64_t worker, const Tensor& feedback) {
   const int rank = membership_.rank_of(worker);
   if (rank == kRoot && !screening_) return feedback;
   const int64_t floats = feedback.size_per_replica();
-  float* const received = is_server() ? staging(floats) : nullptr;
+  float* const received = is_server() ? router_->staging<float>(floats) : nullptr;
   P2PBatch p2p(*transport_);
-  p2p.add(rank, feedback.data, kRoot, received, replica_bytes(feedback));
+  p2p.add(rank, feedback.data, kRoot, received, static_cast<size_t>(floats) * sizeof(float));
   p2p.run();
-  screen_gradients("feedback", {worker}, {received, floats}, floats);
+  router_->screen_gradients("feedback", {worker}, {received, floats}, floats);
   return is_server() ? Tensor{received, 1, feedback.batch, feedback.shape, floats} : feedback;
+}
+
+std::vector<float> World::gather_statistics(const std::vector<int64_t>& workers, int64_t count,
+                                            const std::function<std::vector<float>(int64_t worker)>& statistic) {
+  const size_t bytes = static_cast<size_t>(count) * sizeof(float);
+  std::vector<Transfer> transfers;
+  for (const int64_t worker : workers)
+    transfers.push_back({MessageKind::kStatistics, worker, kServer, static_cast<int64_t>(bytes)});
+  trace().record_send(std::move(transfers));
+  if (!device_->holds_data()) return {};
+
+  std::vector<float> rows;
+  for (const int64_t worker : workers) {
+    const bool is_local = membership_.rank_of(worker) == processes_->rank();
+    if (!is_local && !is_server()) continue;
+    const std::vector<float> row = is_local ? statistic(worker) : std::vector<float>(count);
+    if (std::ssize(row) != count)
+      fail(ErrorCode::kUsage, "gather_statistics() expected {} values from worker {}, got {}", count, worker,
+           row.size());
+    rows.insert(rows.end(), row.begin(), row.end());
+  }
+  std::vector<Communicator::Outgoing> out;
+  std::vector<Communicator::Incoming> in;
+  for (int64_t r = 0; r * count < std::ssize(rows); ++r)
+    if (!is_server())
+      out.push_back({Membership::server_rank(), &rows[r * count], bytes});
+    else if (const int from = membership_.rank_of(workers[r]); from != processes_->rank())
+      in.push_back({from, &rows[r * count], bytes});
+  if (is_distributed()) processes_->exchange(out, in);
+  if (!is_server()) return {};
+  if (!screening_) return rows;
+
+  std::vector<Screening::Message> messages;
+  for (int64_t r = 0; r < std::ssize(workers); ++r) messages.push_back({workers[r], rms_of(&rows[r * count], count)});
+  const std::vector<double> factors = screening_->screen("statistics", Screening::Bound::kGradient, messages);
+  for (int64_t i = 0; i < std::ssize(rows); ++i)
+    rows[i] = factors[i / count] > 0 ? static_cast<float>(factors[i / count] * rows[i]) : 0;
+  return rows;
 }
 
 void World::all_gather_bytes(const void* values, void* all, size_t bytes, bool to_server_only) const {
@@ -259,6 +269,29 @@ void World::all_gather_bytes(const void* values, void* all, size_t bytes, bool t
       if (to != processes_->rank() && processes_->is_connected(to)) out.push_back({to, slot, bytes});
   }
   if (is_distributed()) processes_->exchange(out, in);
+}
+
+void check_divergence(const World& world) {
+  Communicator& processes = world.processes();
+  const Screening* const screening = world.screening();
+  if (!screening || !processes.broadcast(int64_t{!screening->divergence().empty()})) return;
+  const std::string message = printable(processes.broadcast(screening->divergence()));
+  processes.barrier();  // Rank 0 must not end the run before every rank knows why.
+  fail(ErrorCode::kRun, "{}", message);
+}
+
+bool any_about(const World& world, int64_t worker, bool flag) {
+  Communicator& processes = world.processes();
+  if (!world.screening()) return processes.any(flag);
+  uint8_t claim = flag;
+  std::vector<Communicator::Outgoing> out;
+  std::vector<Communicator::Incoming> in;
+  if (const int rank = world.membership().rank_of(worker); rank != 0 && processes.is_connected(rank)) {
+    if (world.is_server()) in.push_back({rank, &claim, 1});
+    if (processes.rank() == rank) out.push_back({0, &claim, 1});
+    processes.exchange(out, in);
+  }
+  return processes.broadcast(int64_t{flag || claim}) != 0;
 }
 
 }  // namespace agon

@@ -20,7 +20,6 @@
 #include "engine/distributed/replicas.h"
 #include "engine/distributed/screening.h"
 #include "engine/nn/batched_model.h"
-#include "engine/nn/weights.h"
 
 namespace agon {
 
@@ -59,15 +58,29 @@ struct ReduceOptions {
   std::vector<double> weights = {};  ///< [owners], relative weights in the mean; empty for equal weights
 };
 
-/// Tests a model that a worker has sent.
-using ModelTest = std::function<bool(const GeneratorWeights&)>;
-
 /// Holds the optional arguments of World::average().
 struct AverageOptions {
   bool with_optimizer_state = false;       ///< whether the moments are averaged, too
   Precision precision = Precision::kFp32;  ///< as in World::mix()
   Aggregation aggregation = {};            ///< the mean by default; the other rules ignore the weights
 };
+
+/// Describes the values that World::all_gather() accepts from untrusted workers.
+template <class T>
+struct ValidRange {
+  std::string subject;  ///< names the values in reports; empty to accept any value
+  T min, max;           ///< inclusive
+  T fallback;           ///< replaces all values of a worker that sends one out of range
+};
+
+class Router;
+class World;
+
+/// Throws Error(kRun) on every rank if the screening has found that training has diverged. Collective.
+void check_divergence(const World& world);
+/// Returns whether `flag` is true on any rank. With screening, only the server and the rank of `worker` count.
+/// Collective.
+bool any_about(const World& world, int64_t worker, bool flag);
 
 /// Provides the collectives between a server and N workers, like a process group of torch.distributed.
 ///
@@ -77,8 +90,8 @@ struct AverageOptions {
 /// means Membership::owners(), in that order. A collective throws ProcessFailure if a rank dies during the call (or
 /// earlier, if Transport::is_asynchronous()), and records its messages in trace() unless stated otherwise.
 ///
-/// After enable_screening(), everything that workers send passes through the server, which clips or drops it as
-/// Screening decides. The messages that trace() records stay the same.
+/// After enable_screening(), each collective begins with a stage in which the server clips or drops what the workers
+/// send, as Screening decides. The messages that trace() records stay the same.
 class World {
  public:
   /// Creates a single-process world with the default simulated network.
@@ -86,6 +99,7 @@ class World {
   /// Creates this rank's part of a world whose workers are spread over `processes` according to `placement`.
   World(std::shared_ptr<Device> device, uint64_t seed, std::shared_ptr<Communicator> processes, Placement placement,
         std::shared_ptr<const LinkSimulator> network);
+  ~World();
   World(const World&) = delete;
   World& operator=(const World&) = delete;
 
@@ -117,49 +131,37 @@ class World {
   /// Returns [workers, count] on the server, and nothing elsewhere or in a dry run. Screening clips or zeroes rows.
   std::vector<float> gather_statistics(const std::vector<int64_t>& workers, int64_t count,
                                        const std::function<std::vector<float>(int64_t worker)>& statistic);
-  /// Gathers host values from all workers on every rank. Not recorded.
+  /// Gathers host values from all workers on every rank. Not recorded. Screening enforces the `valid` range.
   ///   values [local workers, per_worker] -> [workers, per_worker]
+  /// Throws like check_divergence(), and InvalidState if the server passes on a value that is out of range.
   template <class T>
-  std::vector<T> all_gather(std::vector<T> values, int64_t per_worker = 1) const {
-    const size_t count = membership_.owners().size() * static_cast<size_t>(per_worker);
-    if (!is_distributed()) {
-      values.resize(count);
-      return values;
-    }
-    std::vector<T> all(count);
-    all_gather_bytes(values.data(), all.data(), static_cast<size_t>(per_worker) * sizeof(T));
-    return all;
-  }
-  /// Works like all_gather(), but screens the values if screening is enabled: if one of a worker's values lies outside
-  /// [min, max], all of them are replaced with `fallback`. `subject` names them. Throws like check_divergence(), and
-  /// InvalidState if the server passes on such a value.
-  template <class T>
-  std::vector<T> all_gather(std::vector<T> values, int64_t per_worker, const std::string& subject, T min, T max,
-                            T fallback) const {
-    if (!screening_) return all_gather(std::move(values), per_worker);
+  std::vector<T> all_gather(std::vector<T> values, int64_t per_worker = 1, const ValidRange<T>& valid = {}) const {
+    const bool screened = screening_ && !valid.subject.empty();
     const auto count = static_cast<size_t>(per_worker);
+    values.resize(membership_.local_workers().size() * count);
     std::vector<T> all(membership_.owners().size() * count);
-    all_gather_bytes(values.data(), all.data(), count * sizeof(T), /*to_server_only=*/true);
-    const auto is_valid = [&](T value) { return value >= min && value <= max; };
+    all_gather_bytes(values.data(), all.data(), count * sizeof(T), /*to_server_only=*/screened);
+    if (!screened) return all;
+
+    const auto is_valid = [&](T value) { return value >= valid.min && value <= valid.max; };
     std::vector<int64_t> invalid;
     for (size_t r = 0; is_server() && r < membership_.owners().size(); ++r) {
       const std::span<T> own(all.data() + r * count, count);
       if (std::ranges::all_of(own, is_valid)) continue;
-      std::ranges::fill(own, fallback);
+      std::ranges::fill(own, valid.fallback);
       invalid.push_back(membership_.owners()[r]);
     }
-    if (is_server()) screening_->reject(subject, invalid);
-    check_divergence();
+    if (is_server()) screening_->reject(valid.subject, invalid);
+    check_divergence(*this);
     processes_->broadcast(all.data(), all.size() * sizeof(T));
     for (const T value : all)
-      if (!is_valid(value) && std::memcmp(&value, &fallback, sizeof(T)) != 0)
-        throw InvalidState(fmt::format("expected {} from {} to {}, got {} from the server", subject, min, max, value));
+      if (!is_valid(value) && std::memcmp(&value, &valid.fallback, sizeof(T)) != 0)
+        throw InvalidState(fmt::format("expected {} from {} to {}, got {} from the server", valid.subject, valid.min,
+                                       valid.max, value));
     return all;
   }
-  /// Returns whether `flag` is true on any rank. With screening, only the server and the rank of `worker` count.
-  bool any_about(int64_t worker, bool flag) const;
 
-  // Collectives on models.
+  // Collectives on models. See replicas.h for evaluation, halos, and workers that join or move.
 
   /// Copies the weights and running statistics of the server's model to every worker. `precision` is as in mix().
   void broadcast(const BatchedModel& server, BatchedModel& models, MessageKind kind,
@@ -178,25 +180,6 @@ class World {
   /// Throws Error(kUsage) like mix().
   void average(BatchedModel& models, const Mixing& matrix, BatchedModel& server, MessageKind kind,
                const AverageOptions& options = {});
-  /// Moves the i-th discriminator from its owner to new_owners[i], and updates membership() and the replicas of
-  /// `models`.
-  void migrate(BatchedModel& models, std::vector<int64_t> new_owners, bool with_optimizer_state);
-  /// Performs the neighbor (halo) exchange: copies the models and optimizer state of Membership::halo_workers() to the
-  /// halo replicas of `models`. Not recorded; see Accounting::record_neighbor_exchange().
-  void update_halo(const Neighbors& neighbors, BatchedModel& models);
-  /// Returns the model of `worker` on the server's rank, and empty vectors on the others. Not recorded: use it for
-  /// evaluation, or for models that the server has already received. If screening drops it, which it also does
-  /// unless `works` is empty or returns true on the server, returns the next owner's.
-  GeneratorWeights fetch(const BatchedModel& models, int64_t worker, const ModelTest& works = {}) const;
-  /// Works like fetch() for `models` whose weights are the same on all workers. With screening, the sites vote.
-  GeneratorWeights fetch_replicated(const BatchedModel& models, const ModelTest& works = {}) const;
-  /// Copies the model of `worker` to the server's model, which must have the same network. Not recorded.
-  void fetch(const BatchedModel& models, int64_t worker, BatchedModel& server);
-  /// Copies the model and optimizer state of worker `from` to worker `to`. `source` and `target` are their replicas on
-  /// this rank, if any. Not recorded.
-  void copy_model(BatchedModel& models, int64_t from, Replica source, int64_t to, Replica target);
-  /// Reinitializes a local replica and its optimizer state. Not a collective.
-  static void restart(BatchedModel& models, Replica replica);
 
   // Screening.
 
@@ -204,8 +187,6 @@ class World {
   void enable_screening(Screening::Options options) {
     screening_ = std::make_unique<Screening>(std::move(options), membership_, rng_);
   }
-  /// Throws Error(kRun) on every rank if the screening has found that training has diverged. Collective.
-  void check_divergence() const;
   /// Returns the screening, or null if the workers are trusted.
   Screening* screening() const { return screening_.get(); }
 
@@ -244,9 +225,8 @@ class World {
     transport_ = std::move(transport);
     all_reduce_order_ = order;
   }
-  /// Lets this rank send only memory that passes `is_releasable`, and averages of what it has received. Does not
-  /// restrict the server. Call it after set_transport().
-  void restrict_sources(Transport::ReleaseTest is_releasable);
+  /// Returns the stages that the collectives consist of. Not a part of the public API.
+  Router& router() { return *router_; }
   /// Returns the transport for device tensors.
   Transport& transport() const { return *transport_; }
   /// Returns this rank's device.
@@ -255,71 +235,10 @@ class World {
   std::shared_ptr<Device> shared_device() const { return device_; }
 
  private:
-  /// Selects the random draw of stochastic rounding.
-  enum class Leg : uint32_t { kUpload, kDownload };
-
-  /// Returns the row of `rows` [local workers, ...] that belongs to owners()[owner], or null if it is remote.
-  float* local_row(int64_t owner, const ReplicaRows<float>& rows) const;
-  /// Returns the start of staging_, which has at least `floats` elements.
-  float* staging(int64_t floats);
   /// Compresses, records and sends the feedback of all workers. Returns it as [workers, b, ...] on the server.
   Tensor upload_feedback(const Tensor& feedback, const Tensor& out, const ReduceOptions& options);
   /// Performs all_gather() across ranks, with `bytes` per worker.
-  void all_gather_bytes(const void* values, void* all, size_t bytes, bool to_server_only = false) const;
-
-  /// Queues out = `rows` in, with the sums replaced as `aggregation` says.
-  void aggregate(const Aggregation& aggregation, int64_t count, StridedPtr<const float> in, StridedPtr<float> out,
-                 std::shared_ptr<const ops::Mix::Rows> rows);
-  /// Returns the codec for models that are sent in `precision`.
-  static Compression compression_of(Precision precision) {
-    return {precision == Precision::kBf16 ? Compression::Kind::kBf16 : Compression::Kind::kNone};
-  }
-  /// Throws Error(kUsage) unless `matrix` can be applied to `models`.
-  void check_mixing(const BatchedModel& models, const Mixing& matrix) const;
-  /// Rounds `models` [replicas, count] to `precision`. `first` is the offset of these columns within the whole model.
-  void round_to(Precision precision, Leg leg, const ReplicaRows<float>& models, int64_t count, int64_t first = 0);
-  /// Computes theta' = M theta over `data` [local workers, count]. Rank `root` computes all rows; without a root, each
-  /// row is computed on the rank of its worker.
-  void mix_array(const ReplicaRows<float>& data, int64_t count, const Mixing& matrix, std::optional<int> root,
-                 Precision precision = Precision::kFp32);
-  GeneratorWeights fetch_unscreened(const BatchedModel& models, int64_t worker) const;
-
-  // The route through the server (world_screening.cpp).
-
-  using Arenas = std::vector<BatchedModel::Arena>;
-  /// Connects a replica on some rank with a row on the server.
-  struct Location {
-    int rank;
-    Replica replica;  // valid on `rank` only
-    int64_t row;
-  };
-  /// Returns the locations of `workers`, with consecutive rows.
-  std::vector<Location> locations_of(const std::vector<int64_t>& workers) const;
-  /// Sends the `arenas` of `sources` to the server. Returns them there, followed by `spare_rows`, in staging_.
-  Arenas gather_models(const Arenas& arenas, const std::vector<Location>& sources, int64_t spare_rows = 0,
-                       Precision precision = Precision::kFp32);
-  /// Applies `rows` to the result of gather_models() on the server, and writes to its spare rows from `first` on.
-  void mix_rows(const Arenas& received, std::shared_ptr<const ops::Mix::Rows> rows, int64_t first,
-                const Aggregation& aggregation = {}, Precision precision = Precision::kFp32);
-  /// Sends the server's `rows` to the `arenas` of `targets`. If `atomic`, no rank changes them until all can.
-  void scatter_models(const Arenas& rows, const Arenas& arenas, const std::vector<Location>& targets,
-                      Precision precision = Precision::kFp32, bool atomic = false);
-  /// Clips `rows` [senders, count] in place, zeroes those that are dropped, and returns which are not. Without
-  /// screening, and on other ranks than the server's, accepts all.
-  std::vector<bool> screen_gradients(const std::string& subject, const std::vector<int64_t>& senders,
-                                     StridedPtr<float> rows, int64_t count);
-  /// Works like screen_gradients() on the result of gather_models(), but leaves dropped rows unchanged. `average` is
-  /// for Bound::kUpdate.
-  std::vector<bool> screen_models(const BatchedModel& models, const Arenas& received,
-                                  const std::vector<int64_t>& senders, Screening::Bound bound,
-                                  const BatchedModel* average = nullptr);
-  // These implement the public collectives. Where a receiver has no model of its own to keep, a model that is dropped
-  // is replaced with a newly initialized one.
-  void screened_mix(BatchedModel& models, const Mixing& matrix, OptimizerState optimizer_state, Precision precision);
-  void screened_all_reduce(BatchedModel& models);
-  void screened_copy(BatchedModel& models, int64_t from, Replica source, int64_t to, Replica target);
-  void screened_migrate(BatchedModel& models, std::vector<int64_t> new_owners, bool with_optimizer_state);
-  void screened_halo(const Neighbors& neighbors, BatchedModel& models);
+  void all_gather_bytes(const void* values, void* all, size_t bytes, bool to_server_only) const;
 
   std::shared_ptr<Device> device_;
   std::shared_ptr<Communicator> processes_;
@@ -329,10 +248,7 @@ class World {
   std::shared_ptr<Transport> transport_;
   AllReduceOrder all_reduce_order_ = AllReduceOrder::kAuto;
   std::unique_ptr<Screening> screening_;
-  Buffer<std::byte> packed_;  // storage of MessageBatch
-  Buffer<float> staging_;     // data received from other ranks
-  Buffer<float> mixed_;       // mixed rows to be sent back
-  Buffer<float> pending_;     // new models, until they are complete
+  std::unique_ptr<Router> router_;
 };
 
 }  // namespace agon

@@ -197,10 +197,10 @@ Tensor BatchedModel::backward(const Tensor& dy, Grads wanted) {
 std::vector<BatchedModel::Arena> BatchedModel::arenas() const {
   const int64_t P = network_->parameters();
   const int moments = options_.trains ? optimizer_->options().moments() : 0;
-  std::vector<Arena> list{{"weights", P, all_rows(weights_), false}};
-  if (network_->state() > 0) list.push_back({"state", network_->state(), all_rows(state_), false});
-  if (moments > 0) list.push_back({"moment1", P, all_rows(optimizer_->moment1_), true});
-  if (moments > 1) list.push_back({"moment2", P, all_rows(optimizer_->moment2_), true});
+  std::vector<Arena> list{{Arena::Kind::kWeights, "weights", P, all_rows(weights_), false}};
+  if (network_->state() > 0) list.push_back({Arena::Kind::kState, "state", network_->state(), all_rows(state_), false});
+  if (moments > 0) list.push_back({Arena::Kind::kMoment1, "moment1", P, all_rows(optimizer_->moment1_), true});
+  if (moments > 1) list.push_back({Arena::Kind::kMoment2, "moment2", P, all_rows(optimizer_->moment2_), true});
   return list;
 }
 

@@ -115,6 +115,9 @@ class BatchedModel {
 
   /// Describes one per-replica array, for mixing, checkpoints and migration.
   struct Arena {
+    /// Tells the arenas of a model apart.
+    enum class Kind { kWeights, kState, kMoment1, kMoment2 };
+    Kind kind;
     std::string name;         ///< "weights", "state", "moment1" or "moment2"; stored in checkpoints
     int64_t count;            ///< floats per replica
     ReplicaRows<float> rows;  ///< [capacity, count]; the stride includes padding
