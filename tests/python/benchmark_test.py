@@ -1,4 +1,4 @@
-"""Tests tools/benchmark: its rules on fixed numbers, and a tiny benchmark with a plugin."""
+"""Tests `tools/reproduce benchmark`: its rules on fixed numbers, and a tiny benchmark with a plugin."""
 import gzip
 import importlib.util
 import json
@@ -16,7 +16,7 @@ import numpy as np
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.dont_write_bytecode = True
-sys.path.insert(0, str(ROOT / "tools/dev/lib"))
+sys.path.insert(0, str(ROOT / "tools/experiments"))
 import benchmark_report as report  # noqa: E402
 
 
@@ -67,7 +67,7 @@ class Command(unittest.TestCase):
             write_dataset(folder)
             record = folder / "out/benchmark.jsonl"
 
-            script = [sys.executable, ROOT / "tools/benchmark", "--out", record.parent]
+            script = [sys.executable, ROOT / "tools/reproduce", "benchmark", "--out", record.parent]
             command = [*script, "md-gan-weighted", "--plugin", plugin, "--data", folder, "--tune", "algorithm.local_steps=1:1:2",
                        "--tflop", "0.01", "--trials", "2", "--samples", "100", "--steps", "10"]
             environment = {**os.environ, "OMP_NUM_THREADS": "1"}

@@ -20,7 +20,7 @@ sys.path.insert(0, os.path.join(ROOT, "tools", "dev", "lib"))
 import interpreter  # noqa: E402
 
 if not interpreter.with_modules("torch", "numpy"):
-    print("no Python here has torch and numpy (Debian's python3-torch, or tools/dev/compare-pytorch installs one)")
+    print("no Python here has torch and numpy (Debian's python3-torch, or tools/reproduce speed installs one)")
     sys.exit(77)
 interpreter.require("torch", "numpy")
 import numpy as np  # noqa: E402

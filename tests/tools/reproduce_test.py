@@ -4,10 +4,10 @@
     reproduce_test.py BUILD     BUILD contains bin/agon. Exits with 77 (skipped) if matplotlib or scipy is missing.
 """
 import filecmp
-import importlib.machinery
-import importlib.util
 import json
 import os
+import pathlib
+import runpy
 import signal
 import subprocess
 import sys
@@ -16,8 +16,8 @@ import time
 
 ROOT = os.path.abspath(os.path.join(os.path.dirname(__file__), "../.."))
 sys.dont_write_bytecode = True
-sys.path.insert(0, os.path.join(ROOT, "tools", "dev", "lib"))
-import interpreter  # noqa: E402
+sys.path.insert(0, os.path.join(ROOT, "tools", "experiments"))
+from common import BEGIN, END, interpreter, write_generated  # noqa: E402
 
 FIGURE = """
 about = "A ring, with and without learning"
@@ -38,12 +38,10 @@ better = [{}]
 
 
 def reproduce(folder):
-    """Loads the script as a module that uses the build, experiments and pages in `folder`."""
-    loader = importlib.machinery.SourceFileLoader("reproduce", os.path.join(ROOT, "tools", "reproduce"))
-    module = importlib.util.module_from_spec(importlib.util.spec_from_loader("reproduce", loader))
-    loader.exec_module(module)
-    module.BUILD, module.EXPERIMENTS, module.PAGES = (os.path.join(folder, name) for name in ("build", "experiments", "results"))
-    return module
+    """Returns the module of the figures, which then uses the build, experiments and pages in `folder`."""
+    import figures
+    figures.BUILD, figures.EXPERIMENTS, figures.PAGES = (pathlib.Path(folder, name) for name in ("build", "experiments", "results"))
+    return figures
 
 
 def start(folder, *arguments):
@@ -114,13 +112,10 @@ def test_machines(folder):
 
 
 def test_handwritten_text_is_kept(folder):
-    module = reproduce(folder)
-    path = os.path.join(folder, "results", "notes.md")
-    with open(path, "w", encoding="utf-8") as file:
-        file.write(f"before\n{module.BEGIN}old\n{module.END}after\n")
-    module.write_generated("notes", "new")
-    with open(path, encoding="utf-8") as file:
-        assert file.read() == f"before\n{module.BEGIN}\nnew\n{module.END}after\n"
+    path = pathlib.Path(folder, "results", "notes.md")
+    path.write_text(f"before\n{BEGIN}old\n{END}after\n")
+    write_generated(path, "new")
+    assert path.read_text() == f"before\n{BEGIN}\nnew\n{END}after\n"
 
 
 def test_x_values(folder, planned):
@@ -139,6 +134,18 @@ def test_x_values(folder, planned):
             assert f"the figure is drawn over {misspelt}" in str(error), error
         else:
             raise AssertionError(f"{misspelt} was accepted")
+
+
+def test_baseline(folder):
+    """The baseline of `speed` exits unless its networks have as many parameters as agon's."""
+    python, agon, run = interpreter.with_modules("torch"), os.path.join(folder, "build", "bin", "agon"), os.path.join(folder, "auto")
+    if not python:
+        return print("the baseline is skipped: no Python here has torch")
+    subprocess.run([agon, "train", "--data", "strokes", "--workers", "2", "--iterations", "1", "--out", run, "--quiet", "--set", "run.threads=1",
+                    "run.evaluate_every=0", "generator.ema_decay=0"], check=True, timeout=300, stdout=subprocess.DEVNULL)
+    for subject in (run, "md-gan-mnist-mlp"):
+        subprocess.run([python, os.path.join(ROOT, "tools", "dev", "lib", "torch_baseline.py"), subject, "--agon", agon, "--mode", "eager",
+                        "--threads", "1", "--warmup", "0", "--iterations", "1"], check=True, timeout=300)
 
 
 def test_runs(folder):
@@ -197,7 +204,8 @@ def main():
     if sys.argv[1] == "--reproduce":
         folder = sys.argv[2]
         sys.argv = ["reproduce", "--runs", os.path.join(folder, "runs"), *sys.argv[3:]]
-        return reproduce(folder).main()
+        reproduce(folder)
+        return runpy.run_path(os.path.join(ROOT, "tools", "reproduce"), run_name="__main__")
     if not interpreter.with_modules("matplotlib", "scipy", "tomllib"):
         print("skipped: no Python here has matplotlib and scipy: bash tools/dev/lib/setup.sh plots")
         sys.exit(77)
@@ -215,6 +223,7 @@ def main():
         test_verdicts(folder)
         test_machines(folder)
         test_handwritten_text_is_kept(folder)
+        test_baseline(folder)
         test_runs(folder)
     print("verdicts and figures are right")
     return None

@@ -7,7 +7,7 @@ import sys
 
 folder = sys.argv[1]
 STEPS = ("look", "tests", "speed", "pytorch", "train", "nccl", "bench", "sanitizer", "estimate")
-MODES = ("eager", "fused", "compiled", "graph", "vmap", "vmap-compiled", "vmap-graph")
+MODES = ("eager", "fused", "fused-compiled", "fused-graph", "grouped", "grouped-compiled", "grouped-graph")
 
 
 def lines(name):

@@ -6,7 +6,7 @@ import sys
 
 CACHE = os.environ.get("AGON_CACHE") or os.path.join(
     os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "agon")
-PYTORCH = os.path.join(CACHE, "pytorch", "bin", "python")  # installed by tools/dev/compare-pytorch
+PYTORCH = os.path.join(CACHE, "pytorch", "bin", "python")  # installed by tools/reproduce speed
 
 
 def with_modules(*modules):

@@ -1,14 +1,12 @@
-#!/usr/bin/env python3
 """Measures what a classifier learns from differentially private samples, and draws docs/results/figures/privacy.png.
 
 Each run trains a generator with `agon train --set privacy.epsilon=...` on IID shards, one per site. A small CNN is then
 trained on 10,000 samples and tested on the real test set. Results are appended to docs/results/privacy.jsonl, and runs
 that are already there are skipped; delete it and --out to repeat them, which takes about an hour of CPU time. Prints the
-table of docs/results/privacy.md. Needs PyTorch and Matplotlib.
+table of docs/results/privacy.md.
 
-    tools/dev/measure-privacy data/mnist data/fashion-mnist
+    tools/reproduce privacy data/mnist data/fashion-mnist
 """
-import argparse
 import concurrent.futures
 import itertools
 import json
@@ -16,15 +14,10 @@ import math
 import pathlib
 import shutil
 import statistics
-import subprocess
-import sys
 
-import matplotlib.pyplot as plt
-import numpy as np
-from lib.downstream import accuracy, read_split
+from common import AGON, PAGES, ROOT, charts, json_of, log, output_of, require, table
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
-RECORD, FIGURE = ROOT / "docs/results/privacy.jsonl", ROOT / "docs/results/figures/privacy.png"
+RECORD, FIGURE = PAGES / "privacy.jsonl", PAGES / "figures/privacy.png"
 EPSILONS, SITES = [1, 3, 10, math.inf], [1, 3, 10]
 # Accuracy at epsilon 1 and 10 with one curator, from DPImageBench (Gong et al. 2025).
 PUBLISHED = {"MNIST": {"DP-MERF": (80, 81), "DP-GAN": (92, 93)}, "Fashion-MNIST": {"DP-MERF": (62, 62), "DP-GAN": (72, 70)}}
@@ -54,27 +47,23 @@ def folder_of(run, options):
 
 
 def read_samples(folder):
+    import numpy as np
     samples = np.load(folder / "samples.npz")
     return samples["arr_0"][..., 0], samples["arr_1"]
 
 
 def measure(run, options):
-    def agon(*arguments):
-        done = subprocess.run([options.agon, *map(str, arguments)], capture_output=True, text=True)
-        if done.returncode != 0:
-            sys.exit(f"measure-privacy: {run} failed:\n{done.stderr}")
-        return done.stdout
-
+    from downstream import accuracy, read_split
     dataset, variant, epsilon, sites, seed = run
     data, folder = options.data[list(PUBLISHED).index(dataset)], folder_of(run, options)
     privacy = [] if epsilon == math.inf else [f"privacy.epsilon={epsilon}", "privacy.delta=1e-5"]
     if not (folder / "samples.npz").exists():
         shutil.rmtree(folder, ignore_errors=True)
-        agon("train", "--data", data, "--workers", sites, "--seed", seed, "--out", folder, "--set", "run.threads=1",
-             "run.evaluate_every=0", *VARIANTS[variant], *privacy)
-        agon("sample", folder, "--count", 10_000, "--labels", "cycle", "--out", folder / "samples.npz")
+        output_of(options.agon, "train", "--data", data, "--workers", sites, "--seed", seed, "--out", folder, "--set", "run.threads=1",
+                  "run.evaluate_every=0", *VARIANTS[variant], *privacy)
+        output_of(options.agon, "sample", folder, "--count", 10_000, "--labels", "cycle", "--out", folder / "samples.npz")
     summary = json.loads((folder / "summary.json").read_text())
-    scores = json.loads(agon("eval", folder / "generator.safetensors", "--data", data, "--samples", 1000, "--json"))
+    scores = json_of(options.agon, "eval", folder / "generator.safetensors", "--data", data, "--samples", 1000, "--json")
     return {"run": list(map(str, run)), "accuracy": accuracy(read_samples(folder), read_split(data, "t10k")),
             "fd": round(scores["fd"], 1), "epsilon_spent": summary.get("privacy", {}).get("epsilon"),
             "iterations": summary["iterations"], "bytes": sum(kind["bytes"] for kind in summary["traffic"].values())}
@@ -94,55 +83,53 @@ def mean(seeds, key="accuracy"):
 
 
 def print_table(results):
-    print("| Dataset | Algorithm | Epsilon | Sites | Seeds | Accuracy, % | Fréchet distance | MB sent |\n" + "| --- " * 8 + "|")
+    rows = []
     for (dataset, variant, epsilon, sites), seeds in sorted(results.items()):
         spread = f" ± {statistics.stdev(r['accuracy'] for r in seeds.values()):.1f}" if len(seeds) > 1 else ""
-        print(f"| {dataset} | {variant} | {epsilon:g} | {sites} | {len(seeds)} | {mean(seeds):.1f}{spread} | "
-              f"{mean(seeds, 'fd'):.0f} | {mean(seeds, 'bytes') / 1e6:,.1f} |".replace("| inf |", "| ∞ |"))
+        rows.append([dataset, variant, f"{epsilon:g}".replace("inf", "∞"), sites, len(seeds), f"{mean(seeds):.1f}{spread}",
+                     f"{mean(seeds, 'fd'):.0f}", f"{mean(seeds, 'bytes') / 1e6:,.1f}"])
+    print(*table(["Dataset", "Algorithm", "Epsilon", "Sites", "Seeds", "Accuracy, %", "Fréchet distance", "MB sent"], rows), sep="\n")
 
 
 def draw(results, options):
-    figure, axes = plt.subplots(2, 2, figsize=(10, 6.4), layout="constrained")
-    for dataset, curves, images in zip(PUBLISHED, *axes):
-        for sites in SITES:
-            curves.plot([mean(results[dataset, "dp-merf", epsilon, 3 if epsilon == math.inf else sites]) for epsilon in EPSILONS],
-                        "o-", label=f"dp-merf, {sites} site{'s' * (sites > 1)}")
-        curves.plot([0, 2], [mean(results[dataset, "dp-gan", epsilon, 3]) for epsilon in (1, 10)], "D", label="dp-gan, 3 sites")
-        for (name, values), marker in zip(PUBLISHED[dataset].items(), "x+"):
-            curves.plot([0, 2], values, "k" + marker, markersize=8, label=f"{name}, published, one curator")
-        curves.set(title=dataset, xlabel="ε", ylabel="accuracy on real images, %")
-        curves.set_xticks(range(4), ["1", "3", "10", "∞"])
-        curves.grid(alpha=0.3)
-        rows = [*(("dp-merf", epsilon) for epsilon in EPSILONS), ("dp-gan", 10)]
-        samples = np.stack([read_samples(folder_of((dataset, *row, 3, 1), options))[0][:10] for row in rows])
-        images.imshow(samples.reshape(-1, 10, 28, 28).transpose(0, 2, 1, 3).reshape(-1, 280), cmap="gray")
-        images.set_yticks(range(14, 28 * len(rows), 28), [f"{name}, ε = {epsilon}".replace("inf", "∞") for name, epsilon in rows])
-        images.set(xticks=[], xlabel="unselected samples, 3 sites")
-    figure.legend(*curves.get_legend_handles_labels(), loc="lower center", bbox_to_anchor=(0.5, 1), ncols=3, frameon=False)
-    figure.savefig(FIGURE, dpi=100, bbox_inches="tight")
+    import numpy as np
+    with charts(FIGURE, 2, 2, (10, 6.4)) as axes:
+        for dataset, curves, images in zip(PUBLISHED, *axes):
+            for sites in SITES:
+                curves.plot([mean(results[dataset, "dp-merf", epsilon, 3 if epsilon == math.inf else sites]) for epsilon in EPSILONS],
+                            "o-", label=f"dp-merf, {sites} site{'s' * (sites > 1)}")
+            curves.plot([0, 2], [mean(results[dataset, "dp-gan", epsilon, 3]) for epsilon in (1, 10)], "D", label="dp-gan, 3 sites")
+            for (name, values), marker in zip(PUBLISHED[dataset].items(), "x+"):
+                curves.plot([0, 2], values, "k" + marker, markersize=8, label=f"{name}, published, one curator")
+            curves.set(title=dataset, xlabel="ε", ylabel="accuracy on real images, %")
+            curves.set_xticks(range(4), ["1", "3", "10", "∞"])
+            rows = [*(("dp-merf", epsilon) for epsilon in EPSILONS), ("dp-gan", 10)]
+            samples = np.stack([read_samples(folder_of((dataset, *row, 3, 1), options))[0][:10] for row in rows])
+            images.imshow(samples.reshape(-1, 10, 28, 28).transpose(0, 2, 1, 3).reshape(-1, 280), cmap="gray")
+            images.set_yticks(range(14, 28 * len(rows), 28), [f"{name}, ε = {epsilon}".replace("inf", "∞") for name, epsilon in rows])
+            images.set(xticks=[], xlabel="unselected samples, 3 sites")
+            images.grid(False)
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+def add_arguments(parser):
     parser.add_argument("data", type=pathlib.Path, nargs=2, metavar="FOLDER", help="the .gz files of MNIST, and of Fashion-MNIST")
-    parser.add_argument("--agon", default=ROOT / "build/bin/agon", help="the program")
+    parser.add_argument("--agon", default=AGON, help="the program")
     parser.add_argument("--out", type=pathlib.Path, default=ROOT / "runs/privacy", help="folder of the runs")
     parser.add_argument("--jobs", type=int, default=2, help="number of runs at a time")
-    options = parser.parse_args()
+
+
+def run(options):
+    require("matplotlib", "torch")
     options.out.mkdir(parents=True, exist_ok=True)
     done = read_record()
     missing = [run for run in all_runs() if run[4] not in done.get(run[:4], {})]
     with concurrent.futures.ProcessPoolExecutor(options.jobs) as pool:
         for result in pool.map(measure, missing, itertools.repeat(options)):
-            print(result, file=sys.stderr)
+            log(result)
             with RECORD.open("a") as record:
                 print(json.dumps(result), file=record)
     print_table(read_record())
     if all((folder_of(run, options) / "samples.npz").exists() for run in all_runs()):
         draw(read_record(), options)
     else:
-        print(f"measure-privacy: {options.out} lacks the samples of some runs, so the figure is unchanged", file=sys.stderr)
-
-
-if __name__ == "__main__":
-    main()
+        log(f"{options.out} lacks the samples of some runs, so the figure is unchanged")

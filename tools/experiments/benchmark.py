@@ -1,13 +1,12 @@
-#!/usr/bin/env python3
 """Tunes every algorithm with the same budget, and compares them on Fashion-MNIST with ten workers.
 
-    tools/benchmark                                   run what is not recorded yet, and redraw docs/results/benchmark.md
-    tools/benchmark --out runs/again                  repeat everything (about ten hours of CPU time)
-    tools/benchmark mine --plugin libmine.so --tune algorithm.rounds=20:2:200    add an algorithm to the comparison
-    tools/benchmark --draw                            run nothing
+    tools/reproduce benchmark                     run what is not recorded yet, and redraw docs/results/benchmark.md
+    tools/reproduce benchmark --out runs/again    repeat everything (about ten hours of CPU time)
+    tools/reproduce benchmark --draw              run nothing
+    tools/reproduce benchmark mine --plugin libmine.so --tune algorithm.rounds=20:2:200    add an algorithm to the comparison
 
 Optuna chooses each algorithm's settings by the downstream accuracy on a part of the training set. The chosen settings
-then run with three fresh seeds on each partition, and are scored on the test set. The script can be interrupted at any
+then run with three fresh seeds on each partition, and are scored on the test set. The command can be interrupted at any
 time; the same command resumes.
 """
 import argparse
@@ -17,24 +16,22 @@ import fcntl
 import gzip
 import hashlib
 import importlib.machinery
-import importlib.util
 import io
 import json
 import math
 import multiprocessing
 import os
 import pathlib
-import subprocess
 import sys
 import tempfile
 import threading
 
-ROOT = pathlib.Path(__file__).resolve().parents[1]
-sys.path.insert(0, str(ROOT / "tools/dev/lib"))
+import benchmark_report
+from common import PAGES, ROOT, fail, log, require, set_up
+
 if (ROOT / f"build/python/agon/_core{importlib.machinery.EXTENSION_SUFFIXES[0]}").exists():  # Else an installed agon is used.
     sys.path.insert(0, str(ROOT / "build/python"))
 os.environ["OPENBLAS_NUM_THREADS"] = "1"  # Debian's PyTorch would start a thread per core in every job.
-import benchmark_report  # noqa: E402
 
 RECORD = ROOT / "algorithms/experiments/comparison/benchmark.jsonl"
 EXTRACTOR = RECORD.with_name("benchmark-extractor.safetensors")  # `agon extractor` gives another one on another CPU.
@@ -157,14 +154,14 @@ def benchmark(algorithm, options):
         settings = suggest(SPACES.get(algorithm, {**COMMON, **dict(options.tune)}), trials)
         accuracies = run_trial(algorithm, settings, options)
         record(settings=settings, validation=accuracies)
-        print(f"{algorithm}: trial {len(trials) + 1} of {options.trials}: {accuracies} with {settings}", file=sys.stderr)
+        log(f"{algorithm}: trial {len(trials) + 1} of {options.trials}: {accuracies} with {settings}")
     settings = recorded().chosen()["settings"]
     for seed in SEEDS:
         for partition in partitions_of(algorithm):
             if seed not in recorded().runs(partition):
-                run = run_seed(algorithm, settings, partition, seed, options)
-                record(settings=settings, partition=partition, seed=seed, **run)
-                print(f"{algorithm}: {partition}, seed {seed}: {run['points'][-1]}", file=sys.stderr)
+                result = run_seed(algorithm, settings, partition, seed, options)
+                record(settings=settings, partition=partition, seed=seed, **result)
+                log(f"{algorithm}: {partition}, seed {seed}: {result['points'][-1]}")
 
 
 def exit_with_parent():
@@ -192,7 +189,7 @@ def open_record(options):
         raise ValueError(f"another benchmark is writing {options.record}; wait for it, or use another --out") from None
     complete, newline, rest = options.record.read_bytes().rpartition(b"\n")
     if rest:
-        print(f"benchmark: the last line of {options.record} is incomplete; repeating its run", file=sys.stderr)
+        log(f"the last line of {options.record} is incomplete; repeating its run")
         file.truncate(len(complete + newline))
     lines = benchmark_report.read_lines(options.record)
     if len(lines) < 2:
@@ -224,22 +221,7 @@ def search_range(text):
     raise argparse.ArgumentTypeError(f"expected KEY=FIRST:LOW:HIGH with 0 < LOW <= FIRST <= HIGH, got {text}")
 
 
-def set_up(options):
-    """Restarts the script in build/references if this Python lacks a package, after installing and building what is needed."""
-    needed = ["matplotlib"] + ([] if options.draw else ["agon", "optuna", "torch", "PIL"])
-    missing = [name for name in needed if not importlib.util.find_spec(name)]
-    if not missing:
-        return
-    python = ROOT / "build/references/bin/python"
-    steps = "source tools/dev/lib/setup.sh; set_up_dependencies venv plots torch data; install_references nanobind optuna"
-    if os.environ.get("AGON_BENCHMARK_RESTARTED") or subprocess.run(
-            ["bash", "-ec", steps + ("" if options.draw else "; build_preset python")], cwd=ROOT, stdout=sys.stderr).returncode != 0:
-        sys.exit(f"benchmark: could not set up {', '.join(missing)}; install with: pip install . optuna torch matplotlib")
-    os.execve(python, [python, *sys.argv], {**os.environ, "AGON_BENCHMARK_RESTARTED": "1"})
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+def add_arguments(parser):
     parser.add_argument("algorithms", nargs="*", metavar="ALGORITHM", help="algorithms to run (default: all that are built in)")
     parser.add_argument("--plugin", action="append", default=[], metavar="FILE.so", help="plugin to load")
     parser.add_argument("--tune", action="append", default=[], type=search_range, metavar="KEY=FIRST:LOW:HIGH",
@@ -253,20 +235,23 @@ def main():
     parser.add_argument("--steps", type=positive(int), default=600, help="training steps of the classifier (default: 600)")
     parser.add_argument("--jobs", type=positive(int), default=len(os.sched_getaffinity(0)), help="algorithms at a time (default: one per core)")
     parser.add_argument("--draw", action="store_true", help="only redraw the page")
-    options = parser.parse_args()
-    if not options.out and any(getattr(options, name) != parser.get_default(name) for name in ("tflop", "trials", "samples", "steps")):
-        parser.error("results with other --tflop, --trials, --samples or --steps are not comparable with the project's; add --out")
+    parser.set_defaults(default_of=parser.get_default)
+
+
+def run(options):
+    default_of = vars(options).pop("default_of")  # The options are sent to other processes.
+    if not options.out and any(getattr(options, name) != default_of(name) for name in ("tflop", "trials", "samples", "steps")):
+        fail("results with other --tflop, --trials, --samples or --steps are not comparable with the project's; add --out")
     if options.tune and SPACES.keys() & set(options.algorithms or SPACES):
-        parser.error("--tune applies to a plugin's algorithm, but a built-in one would run; name only the plugin's")
-    set_up(options)
+        fail("--tune applies to a plugin's algorithm, but a built-in one would run; name only the plugin's")
+    require("matplotlib", *([] if options.draw else ["agon", "optuna", "torch", "PIL"]))
+    if not options.draw and options.data == default_of("data"):
+        set_up("install_packages data")
     if not options.draw and not (options.data / "train-images-idx3-ubyte.gz").exists():
-        parser.error(f"expected the .gz files of Fashion-MNIST in {options.data}; install dataset-fashion-mnist, or pass --data")
-    options.record, options.pages = (options.out / RECORD.name, options.out) if options.out else (RECORD, ROOT / "docs/results")
-    try:
-        with contextlib.nullcontext() if options.draw else open_record(options):
-            return run_and_draw(options)
-    except (OSError, EOFError, ValueError) as error:
-        sys.exit(f"benchmark: {error}")
+        fail(f"expected the .gz files of Fashion-MNIST in {options.data}; install dataset-fashion-mnist, or pass --data")
+    options.record, options.pages = (options.out / RECORD.name, options.out) if options.out else (RECORD, PAGES)
+    with contextlib.nullcontext() if options.draw else open_record(options):
+        return run_and_draw(options)
 
 
 def run_and_draw(options):
@@ -278,15 +263,15 @@ def run_and_draw(options):
         try:
             for future in concurrent.futures.as_completed(futures):
                 if error := future.exception():
-                    print(f"benchmark: {futures[future]} failed: {error}", file=sys.stderr)
+                    log(f"{futures[future]} failed: {error}")
                     failures += 1
         except KeyboardInterrupt:
             for child in multiprocessing.active_children():
                 child.kill()
-            sys.exit("benchmark: stopped; run the same command to resume")
+            fail("stopped; run the same command to resume")
     started = benchmark_report.read(options.record)
     if not started:
-        sys.exit(f"benchmark: {options.record} has no runs to draw")
+        fail(f"{options.record} has no runs to draw")
     results = benchmark_report.finished(started, len(SEEDS))
     print(f"wrote {benchmark_report.write_page(options.pages, results, started if options.out else SPACES)}")
     tuned = benchmark_report.tuned_defaults(results, SPACES)
@@ -294,7 +279,3 @@ def run_and_draw(options):
         TUNED.write_text(tuned)
         print(f"wrote {TUNED}; rebuild agon to use these defaults")
     return 1 if failures else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

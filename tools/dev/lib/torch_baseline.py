@@ -1,28 +1,38 @@
 #!/usr/bin/env python3
-"""Times the MD-GAN of an agon run in PyTorch, with networks built from the layer lists in its config.toml.
+"""Times MD-GAN (Hardy et al. 2019, Algorithm 1) in PyTorch, on a GPU if there is one: what agon is measured against.
 
-Networks, batches, steps, gradient penalty and EMA follow the run; data are noise. Exits if a layer is not supported, or if
-the number of parameters differs from the run's. Prints one JSON line: iterations per second of whole global iterations.
+Networks, batches, steps, gradient penalty and EMA follow a preset or a finished run; data are noise. Exits if a layer is not supported,
+or if the number of parameters differs from agon's. Prints one JSON line: iterations per second of whole global iterations.
 
-    run_torch.py runs/mnist --mode grouped --channels-last --threads 2
+    torch_baseline.py md-gan-mnist-cnn --agon build/bin/agon --mode fused
+    torch_baseline.py runs/mnist --mode grouped --channels-last --threads 2
 """
 import argparse
+import contextlib
 import json
 import math
-import os
+import pathlib
+import subprocess
 import sys
 import time
-import tomllib
 
 import torch
 import torch.nn.functional as F
 from torch import nn
 
+try:
+    import tomllib
+except ImportError:  # Before Python 3.11.
+    from pip._vendor import tomli as tomllib
+
 MODES = {
-    "fused": "a loop over N discriminators, with one Adam(fused=True)",
-    "grouped": "N discriminators stacked as grouped convolutions and batched GEMMs",
+    "eager": "a loop over N discriminators",
+    "fused": "the same with Adam(fused=True)",
+    "grouped": "as fused, with the discriminators stacked as grouped convolutions and batched GEMMs",
     "fused-compiled": "as fused, with the networks compiled by torch.compile",
     "grouped-compiled": "as grouped, compiled",
+    "fused-graph": "as fused, with a whole iteration captured in one CUDA graph",
+    "grouped-graph": "as grouped, captured",
 }
 # The option that the short form of a layer sets, as in "dense 128".
 FIRST_OPTION = {"dense": "units", "leaky_relu": "slope", "dropout": "rate", "upsample": "factor", "scale": "factor",
@@ -31,7 +41,7 @@ FIRST_OPTION = {"dense": "units", "leaky_relu": "slope", "dropout": "rate", "ups
 
 
 def fail(message):
-    sys.exit("run_torch.py: " + message)
+    sys.exit("torch_baseline.py: " + message)
 
 
 def parse_layer(layer):
@@ -46,22 +56,26 @@ def parse_layer(layer):
     return {"layer": name, FIRST_OPTION[name]: values[0] if values[0] == "heads" else json.loads(values[0])}
 
 
+def integers(end, *shape):
+    return torch.randint(end, shape, device=device)
+
+
 def augment(x, color, translation, cutout):
     """Applies DiffAugment (Zhao et al. 2020) to x [B, C, H, W]."""
     B, _, H, W = x.shape
     if color:
-        brightness, saturation, contrast = color * (torch.rand(3, B, 1, 1, 1) - 0.5)
+        brightness, saturation, contrast = color * (torch.rand(3, B, 1, 1, 1, device=device) - 0.5)
         x = x + brightness
         if x.shape[1] > 1:
             x = torch.lerp(x.mean(1, keepdim=True), x, 1 + 2 * saturation)
         x = torch.lerp(x.mean((1, 2, 3), keepdim=True), x, 1 + contrast)
     if translation:
         down, right = round(H * translation), round(W * translation)
-        rows, columns = torch.randint(2 * down + 1, (B, 1, 1)), torch.randint(2 * right + 1, (B, 1, 1))
-        index = (rows + torch.arange(H)[:, None]) * (W + 2 * right) + columns + torch.arange(W)
+        rows, columns = integers(2 * down + 1, B, 1, 1), integers(2 * right + 1, B, 1, 1)
+        index = (rows + torch.arange(H, device=device)[:, None]) * (W + 2 * right) + columns + torch.arange(W, device=device)
         x = F.pad(x, (right, right, down, down)).flatten(2).gather(2, index.view(B, 1, -1).expand(-1, x.shape[1], -1)).view(x.shape)
     if cutout:
-        in_rows, in_columns = ((torch.arange(side) - torch.randint(side, (B, 1))).abs() < cutout * side / 2 for side in (H, W))
+        in_rows, in_columns = ((torch.arange(side, device=device) - integers(side, B, 1)).abs() < cutout * side / 2 for side in (H, W))
         x = x * ~(in_rows[:, None, :, None] & in_columns[:, None, None, :])
     return x
 
@@ -192,13 +206,13 @@ def discriminator_loss(D, real, real_labels, fake, fake_labels, with_penalty):
 
 
 def iteration(number):
-    labels = torch.randint(max(classes, 1), (k, b))
+    labels = integers(max(classes, 1), k, b)
     with autocast():
-        X = forward(G, torch.randn(1, k * b, latent), labels.view(1, -1))
+        X = forward(G, torch.randn(1, k * b, latent, device=device), labels.view(1, -1))
     batches = X.detach().float().unflatten(0, (k, b))
     fake, fake_labels = batches[for_training], labels[for_training]
     for _ in range(algorithm["local_steps"]):
-        own = worker[:, None], torch.randint(SHARD, (N, b))
+        own = worker[:, None], integers(SHARD, N, b)
         with_penalty = penalty != "none" and number % config["discriminator"]["penalty_every"] == 0
         step_discriminators.zero_grad()
         for D, *samples in zip(discriminators, *(t.split(R) for t in (shards[own], shard_labels[own], fake, fake_labels))):
@@ -222,42 +236,90 @@ def forward(network, x, labels):
 
 
 def autocast():
-    return torch.autocast("cpu", torch.bfloat16, enabled=options.precision == "bf16")
+    return torch.autocast(device, torch.bfloat16, enabled=options.precision == "bf16")
 
 
 def adam(parameters):
-    return torch.optim.Adam(parameters, lr=2e-4, betas=(0.5, 0.999), fused=True)
+    return torch.optim.Adam(parameters, lr=2e-4, betas=(0.5, 0.999), fused=options.mode != "eager" or None, capturable=options.mode.endswith("graph"))
 
 
 def layers_of(network):
-    if not config[network]["layers"]:
-        fail(f"{network}.layers is empty; named networks ({network}.net) are not supported")
-    return [parse_layer(layer) for layer in config[network]["layers"]]
+    """Returns the layers of the "generator" or the "discriminator": those of the settings, or of the paper's named networks."""
+    def up(side, first, *channels):
+        layers = [f"dense {side * side * first}", "relu", {"layer": "reshape", "height": side, "width": side}]
+        for filters in channels:
+            layers += [{"layer": "conv_transpose2d", "filters": filters, "kernel": 5, "stride": 2, "pad": 2, "output_pad": 1}, "relu"]
+        return [*layers[:-1], "tanh"]
+
+    down = [layer for i in range(6) for layer in ({"layer": "conv2d", "filters": 16 << i, "kernel": 3, "stride": 2 - i % 2, "pad": 1}, "leaky_relu")]
+    hidden = 2 * ["dense 512", "leaky_relu"]
+    named = {"mnist-mlp": ([*hidden, "dense 784", "tanh", {"layer": "reshape", "height": 28, "width": 28}], ["flatten", *hidden, "dense heads"]),
+             "mnist-cnn": (up(7, 128, 32, 1), [*down, "flatten", "dense heads"]),
+             "cifar10-cnn": (up(4, 384, 192, 96, 3), [*down, "flatten", "dense heads"])}
+    settings = config[network]
+    if not settings["layers"] and settings["net"] not in named:
+        fail(f'expected {network}.layers, or a {network}.net among {", ".join(named)}, got "{settings["net"]}"')
+    return [parse_layer(layer) for layer in settings["layers"] or named[settings["net"]][network == "discriminator"]]
+
+
+def read_subject(name):
+    """Returns the resolved settings and the numbers of parameters of a run folder or a preset."""
+    def agon(*arguments):
+        done = subprocess.run([options.agon, *arguments], stdout=subprocess.PIPE, text=True)
+        return done.stdout if done.returncode == 0 else sys.exit(done.returncode)
+
+    run = pathlib.Path(name)
+    if run.is_dir():
+        return tomllib.loads((run / "config.toml").read_text()), json.loads((run / "summary.json").read_text())["parameters"]
+    return tomllib.loads(agon("presets", name, "--all")), json.loads(agon("plan", name, "--json"))["parameters"]
+
+
+def captured():
+    """Returns a function that replays an iteration as one CUDA graph."""
+    stream = torch.cuda.Stream()
+    stream.wait_stream(torch.cuda.current_stream())
+    with torch.cuda.stream(stream):
+        for _ in range(3):
+            iteration(0)
+    torch.cuda.current_stream().wait_stream(stream)
+    graph = torch.cuda.CUDAGraph()
+    with torch.cuda.graph(graph):
+        iteration(0)
+    return lambda _: graph.replay()
+
+
+def run(iterations):
+    for number in range(iterations):
+        step(number)
+    if device == "cuda":
+        torch.cuda.synchronize()
 
 
 def check_size(name, network, expected):
     found = sum(math.prod(p.shape) for p in network.parameters()) // network.replicas
     if found != expected:
-        fail(f"the {name} has {found} parameters, but the run's has {expected}")
+        fail(f"the {name} has {found} parameters, but agon's has {expected}")
 
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-parser.add_argument("run", help="folder with config.toml and summary.json")
+parser.add_argument("subject", metavar="PRESET|RUN")
+parser.add_argument("--agon", default="agon", help="the program, which describes presets")
 parser.add_argument("--mode", choices=MODES, default="grouped", help="; ".join(f"{mode}: {what}" for mode, what in MODES.items()))
-parser.add_argument("--precision", choices=["fp32", "bf16"], default="fp32", help="bf16: by autocast")
+parser.add_argument("--precision", choices=["fp32", "tf32", "bf16"], default="fp32", help="bf16: by autocast")
 parser.add_argument("--channels-last", action="store_true", help="memory layout of convolutions")
 parser.add_argument("--threads", type=int)
 parser.add_argument("--warmup", type=int, default=3, help="iterations before the clock starts")
 parser.add_argument("--iterations", type=int, default=20)
+parser.add_argument("--seconds", type=float, default=0, help="repeat the iterations for at least so long")
 options = parser.parse_args()
 
-with open(os.path.join(options.run, "config.toml"), "rb") as file:
-    config = tomllib.load(file)
-with open(os.path.join(options.run, "summary.json"), encoding="utf-8") as file:
-    sizes = json.load(file)["parameters"]
+config, sizes = read_subject(options.subject)
 algorithm, latent, penalty = config["algorithm"], config["gan"]["latent_dim"], config["discriminator"]["penalty"]
 if algorithm["name"] != "md-gan" or penalty == "wgan-gp":
     fail(f'expected md-gan without WGAN-GP, got {algorithm["name"]} with the penalty "{penalty}"')
+device = "cuda" if torch.cuda.is_available() else "cpu"
+torch.backends.cuda.matmul.allow_tf32 = torch.backends.cudnn.allow_tf32 = options.precision == "tf32"
+torch.backends.cudnn.benchmark = True
 torch.manual_seed(1)
 if options.threads:
     torch.set_num_threads(options.threads)
@@ -267,7 +329,7 @@ N, b = config["world"]["workers"], algorithm["batch_size"]
 R = N if options.mode.startswith("grouped") else 1
 if options.mode.endswith("compiled"):
     forward = torch.compile(forward, dynamic=False)
-worker = torch.arange(N)
+worker = torch.arange(N, device=device)
 if algorithm.get("scatter") == "class-aware":
     k, for_feedback, for_training = N, worker, worker
 else:
@@ -280,21 +342,22 @@ classes = max(layer.get("classes", 0) for layer in generator_layers)
 if not classes and sizes["embedding"]:  # agon conditions such a generator through its latent vector.
     classes = sizes["embedding"] // latent
     generator_layers.insert(0, {"layer": "class_embedding"})
-G = Network(generator_layers, (latent,), 1, classes).to(memory_format=layout)
-discriminators = [Network(layers_of("discriminator"), G.output_shape, R, classes).to(memory_format=layout) for _ in range(N // R)]
+SHARD = 100
+with torch.device(device) if device == "cuda" else contextlib.nullcontext():  # Only here: the context slows down every call.
+    G = Network(generator_layers, (latent,), 1, classes).to(memory_format=layout)
+    discriminators = [Network(layers_of("discriminator"), G.output_shape, R, classes).to(memory_format=layout) for _ in range(N // R)]
+    shards, shard_labels = torch.rand(N, SHARD, *G.output_shape) * 2 - 1, torch.randint(max(classes, 1), (N, SHARD))
+    signs = torch.tensor([1.0, -1.0]).repeat_interleave(b)
 check_size("generator", G, sizes["generator"] + sizes["embedding"])
 check_size("discriminator", discriminators[0], sizes["discriminator"])
 step_generator, step_discriminators = adam(G.parameters()), adam([p for D in discriminators for p in D.parameters()])
 ema = [p.detach().clone() for p in G.parameters()]
 
-SHARD = 100
-shards, shard_labels = torch.rand(N, SHARD, *G.output_shape) * 2 - 1, torch.randint(max(classes, 1), (N, SHARD))
-signs = torch.tensor([1.0, -1.0]).repeat_interleave(b)
-
-for number in range(options.warmup):
-    iteration(number)
-start = time.perf_counter()
-for number in range(options.iterations):
-    iteration(number)
-print(json.dumps({"peer": f"PyTorch {torch.__version__}", "device": "cpu", "mode": options.mode,
-                  "iters_per_s": options.iterations / (time.perf_counter() - start)}))
+step = captured() if options.mode.endswith("graph") else iteration
+run(options.warmup)
+start, done = time.perf_counter(), 0
+while not done or time.perf_counter() - start < options.seconds:
+    run(options.iterations)
+    done += options.iterations
+print(json.dumps({"peer": f"PyTorch {torch.__version__}", "device": device, "mode": options.mode,
+                  "iters_per_s": done / (time.perf_counter() - start)}))

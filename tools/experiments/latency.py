@@ -1,29 +1,24 @@
-#!/usr/bin/env python3
 """Measures how a network's round-trip time slows down a run of `agon serve` with three sites on this machine.
 
 The sites share the data evenly, train with the default configuration (`auto`), and connect with TLS through a relay
 that delays every byte by half the round-trip time. The relay limits no bandwidth, loses no packets and does not show
 TCP's slow start. Each row of the Markdown table on stdout gives the seconds of training and the utility of `agon audit`.
 
-    tools/dev/measure-latency data/mnist                          0 and 50 ms, with and without algorithm.overlap
-    tools/dev/measure-latency data/mnist --rtt 0 20 --overlap false --set run.tflop=2 algorithm.batch_size=128
-    tools/dev/measure-latency data/mnist --against old/bin/agon --set run.iterations=500
-                                                                  two programs in turn, over loopback without the relay
+    tools/reproduce latency data/mnist        0 and 50 ms, with and without algorithm.overlap
+    tools/reproduce latency data/mnist --rtt 0 20 --overlap false --set run.tflop=2 algorithm.batch_size=128
 """
-import argparse
 import contextlib
 import json
 import os
 import queue
 import socket
-import statistics
 import subprocess
-import sys
 import tempfile
 import threading
 import time
 
-ROOT = os.path.join(os.path.dirname(os.path.realpath(__file__)), "../..")
+from common import AGON, fail, json_of, output_of, row, table
+
 SITES = 3
 
 
@@ -69,34 +64,26 @@ def start_relay(port, rtt):
     return listener.getsockname()[1]
 
 
-def run(*command):
-    done = subprocess.run(command, capture_output=True, text=True)
-    if done.returncode != 0:
-        sys.exit(f"measure-latency: {' '.join(command)} failed:\n{done.stderr}")
-    return done.stdout
-
-
 def train(agon, settings, rtt):
-    """Returns the summary and the folder of a run over sites. With `rtt` None, the sites connect directly."""
+    """Returns the summary and the folder of a run over sites."""
     def tls(name):
         return ["--cert", f"keys/{name}.crt", "--key", f"keys/{name}.key", "--ca", "keys/ca.crt"]
 
     with socket.create_server(("127.0.0.1", 0)) as unused:
         port = unused.getsockname()[1]
     folder = tempfile.mkdtemp(dir=".")
-    consent = ["--trust-server"] if "--trust-server" in run(agon, "join", "--help") else []
-    address = f"127.0.0.1:{port if rtt is None else start_relay(port, rtt)}"
+    address = f"127.0.0.1:{start_relay(port, rtt)}"
     commands = [["serve", "--sites", str(SITES), "--listen", f"127.0.0.1:{port}", "--out", f"{folder}/run", "--json",
                  *tls("server"), "--set", "run.threads=1", "run.evaluate_every=0", *settings]]
     commands += [["join", address, "--data", f"shards/worker-{k}.safetensors", "--out", f"{folder}/site-{k + 1}", "--quiet",
-                  *tls(f"site-{k + 1}"), *consent] for k in range(SITES)]
+                  *tls(f"site-{k + 1}"), "--trust-server"] for k in range(SITES)]
     with open(f"{folder}/out", "w+") as out, open(f"{folder}/err", "a+") as err:
         processes = [subprocess.Popen([agon, *command], stdout=out, stderr=err) for command in commands]
         try:
             while set(codes := [process.poll() for process in processes]) != {0}:
                 if any(codes):
                     err.seek(0)
-                    sys.exit(f"measure-latency: the run failed:\n{err.read()}")
+                    fail(f"the run failed:\n{err.read()}")
                 time.sleep(0.2)
         finally:
             for process in processes:
@@ -106,7 +93,7 @@ def train(agon, settings, rtt):
 
 
 def measure_round_trips(options):
-    print("| Overlap | Round trip, ms | Iterations | Seconds | Slowdown | Utility, % | Weights hash |\n" + "| --- " * 7 + "|")
+    print(*table(["Overlap", "Round trip, ms", "Iterations", "Seconds", "Slowdown", "Utility, %", "Weights hash"]), sep="\n")
     utilities = {}  # by weights hash, which does not depend on the round-trip time
     for overlap in options.overlap:
         first = None
@@ -115,43 +102,26 @@ def measure_round_trips(options):
             weights, seconds = summary["weights_hash"], summary["seconds_training"]
             first = first or seconds
             if weights not in utilities and not options.no_audit:
-                audit = json.loads(run(options.agon, "audit", folder, "--data", options.data, "--max-workers", "0", "--json"))
+                audit = json_of(options.agon, "audit", folder, "--data", options.data, "--max-workers", "0", "--json")
                 utilities[weights] = f"{100 * audit['utility']['synthetic']:.1f}"
-            print(f"| {overlap} | {rtt:g} | {summary['iterations']} | {seconds:.1f} | {seconds / first:.2f} | "
-                  f"{utilities.get(weights, 'not measured')} | {weights} |", flush=True)
+            print(row([overlap, f"{rtt:g}", summary["iterations"], f"{seconds:.1f}", f"{seconds / first:.2f}",
+                       utilities.get(weights, "not measured"), weights]), flush=True)
 
 
-def compare_programs(options):
-    print("| Pair | Seconds, --against | Seconds, --agon | Ratio | Same weights |\n" + "| --- " * 5 + "|")
-    ratios = []
-    for pair in range(options.pairs):
-        order = -1 if pair % 2 else 1  # alternates, so that drift of the machine affects both
-        old, new = [train(agon, options.set, None)[0] for agon in (options.against, options.agon)[::order]][::order]
-        ratios.append(new["seconds_training"] / old["seconds_training"])
-        print(f"| {pair + 1} | {old['seconds_training']:.2f} | {new['seconds_training']:.2f} | {ratios[-1]:.3f} | "
-              f"{'yes' if old['weights_hash'] == new['weights_hash'] else 'no'} |", flush=True)
-    print(f"\nMedian ratio: {statistics.median(ratios):.3f}")
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+def add_arguments(parser):
     parser.add_argument("data", type=os.path.abspath, help="labeled images, such as MNIST")
-    parser.add_argument("--agon", type=os.path.abspath, default=os.path.join(ROOT, "build/bin/agon"), help="the program")
+    parser.add_argument("--agon", type=os.path.abspath, default=AGON, help="the program")
     parser.add_argument("--rtt", type=float, nargs="+", default=[0, 50], metavar="MS",
                         help="round-trip times; slowdowns are relative to the first")
     parser.add_argument("--overlap", nargs="+", choices=["false", "true"], default=["false", "true"])
     parser.add_argument("--set", nargs="+", default=[], metavar="KEY=VALUE", help="settings of the run")
     parser.add_argument("--no-audit", action="store_true", help="measure only the time")
-    parser.add_argument("--against", type=os.path.abspath, metavar="AGON", help="compare with this program instead")
-    parser.add_argument("--pairs", type=int, default=5, help="number of comparisons with --against")
-    options = parser.parse_args()
+
+
+def run(options):
     with tempfile.TemporaryDirectory() as folder:
         os.chdir(folder)
         os.environ.update(no_proxy="*", XDG_STATE_HOME=os.path.join(folder, "state"))
-        run(options.agon, "certificates", "keys", "--sites", str(SITES))
-        run(options.agon, "data", "split", options.data, "shards", "--workers", str(SITES), "--partition", "iid")
-        (compare_programs if options.against else measure_round_trips)(options)
-
-
-if __name__ == "__main__":
-    main()
+        output_of(options.agon, "certificates", "keys", "--sites", SITES)
+        output_of(options.agon, "data", "split", options.data, "shards", "--workers", SITES, "--partition", "iid")
+        measure_round_trips(options)
