@@ -66,6 +66,9 @@ enum class Precision {
 /// Selects an element-wise activation function (see kernels/common/formulas.h).
 enum class Activation { kNone, kRelu, kLeakyRelu, kTanh, kSigmoid, kElu };
 
+/// Selects a function of ops::MapReduce. At a kink, its derivatives are those of PyTorch's autograd.
+enum class Function { kIdentity, kRelu, kAbs, kExp, kRsqrt, kGelu, kSilu, kHardswish, kHardsigmoid };
+
 /// Identifies a sequence of counter-based random numbers. Each number is a pure function of (seed, stream, worker,
 /// iteration, draw, element); see kernels/common/philox.h.
 struct RandomKey {
@@ -106,6 +109,50 @@ struct Gemm {
   bool split = false;                      ///< intra-op parallelism
   Epilogue epilogue = {};                  ///< bias [R, n] and activation f
   bool operator==(const Gemm&) const = default;
+};
+
+/// Computes one matrix product per sample, as torch.bmm does: c = op(a) op(b), where op optionally transposes.
+struct BatchedGemm {
+  int64_t replicas;                        ///< R
+  int64_t batch;                           ///< B, products per replica
+  int64_t m;                               ///< rows of c
+  int64_t n;                               ///< columns of c
+  int64_t k;                               ///< length of the reduction
+  bool transpose_a = false;                ///< op(a) = a^T
+  bool transpose_b = false;                ///< op(b) = b^T
+  StridedPtr<const float> a;               ///< [R, B, m, k], or [R, B, k, m] if transpose_a
+  StridedPtr<const float> b;               ///< [R, B, k, n], or [R, B, n, k] if transpose_b
+  StridedPtr<float> c;                     ///< [R, B, m, n] output
+  bool accumulate = false;                 ///< adds the previous c
+  Precision precision = Precision::kFp32;  ///< rounding of the operands
+  bool split = false;                      ///< intra-op parallelism
+  bool operator==(const BatchedGemm&) const = default;
+};
+
+/// Computes y = alpha * sum of f(a) b over strided arrays of five axes. A stride of 0 broadcasts a or b along that
+/// axis, and in y it sums over the axis, in a fixed order. This covers permutations, broadcasting products, reductions
+/// and activations whose derivative depends on the input. Without a sum, y may be a or b, with the same strides.
+struct MapReduce {
+  static constexpr int kRank = 5;
+  /// Holds one number per axis.
+  struct Axes {
+    int64_t of[kRank];  ///< the last axis is usually the contiguous one
+    bool operator==(const Axes&) const = default;
+  };
+  int64_t replicas;                         ///< R
+  Axes sizes;                               ///< at least 1 each
+  StridedPtr<const float> a;                ///< [R, ...]
+  Axes a_strides;                           ///< elements, not negative
+  StridedPtr<const float> b;                ///< [R, ...], optional (default 1)
+  Axes b_strides;                           ///< elements, not negative
+  StridedPtr<float> y;                      ///< [R, ...] output
+  Axes y_strides;                           ///< elements, not negative
+  Function function = Function::kIdentity;  ///< f, or the function of which f is a derivative
+  int derivative = 0;                       ///< order of that derivative: 0, 1 or 2
+  float alpha = 1.f;                        ///< multiplies the result
+  bool accumulate = false;                  ///< adds the previous y
+  bool split = false;                       ///< intra-op parallelism
+  bool operator==(const MapReduce&) const = default;
 };
 
 /// Computes a 2-D convolution (cross-correlation, as torch.nn.functional.conv2d) or one of its gradients.
@@ -237,6 +284,31 @@ struct LayerNormGrad {
   bool operator==(const LayerNormGrad&) const = default;
 };
 
+/// Applies the softmax to each row: y = exp(scale x) / sum of exp(scale x).
+struct Softmax {
+  int64_t replicas;           ///< R
+  int64_t rows;               ///< vectors that are normalized separately
+  int64_t cols;               ///< elements per vector
+  StridedPtr<const float> x;  ///< [R, rows, cols]
+  StridedPtr<float> y;        ///< [R, rows, cols] output; may alias x
+  float scale = 1.f;          ///< inverse temperature, positive
+  bool split = false;         ///< intra-op parallelism
+  bool operator==(const Softmax&) const = default;
+};
+
+/// Computes the input gradient of Softmax: dx = scale y (dy - <y, dy>), for each row.
+struct SoftmaxGrad {
+  int64_t replicas;            ///< R
+  int64_t rows;                ///< vectors that were normalized separately
+  int64_t cols;                ///< elements per vector
+  StridedPtr<const float> y;   ///< [R, rows, cols] output of the forward pass
+  StridedPtr<const float> dy;  ///< [R, rows, cols]
+  StridedPtr<float> dx;        ///< [R, rows, cols] output; may alias dy
+  float scale = 1.f;           ///< inverse temperature, positive
+  bool split = false;          ///< intra-op parallelism
+  bool operator==(const SoftmaxGrad&) const = default;
+};
+
 /// Applies inverted dropout (Srivastava et al. 2014): y = x mask / (1 - rate). The mask depends only on the key, so the
 /// backward pass is the same operation applied to dy.
 struct Dropout {
@@ -250,10 +322,10 @@ struct Dropout {
   bool operator==(const Dropout&) const = default;
 };
 
-/// Applies 2-D max or average pooling. Padding is ignored, as with count_include_pad=False in PyTorch.
+/// Applies 2-D max or average pooling.
 struct Pool {
-  /// Selects the reduction over a window.
-  enum class Kind { kMax, kAverage };
+  /// Selects the reduction over a window. Only kPaddedAverage counts the padding, as count_include_pad does in PyTorch.
+  enum class Kind { kMax, kAverage, kPaddedAverage };
   Kind kind;                  ///< reduction
   int64_t replicas;           ///< R
   int64_t batch;              ///< B
@@ -268,6 +340,8 @@ struct Pool {
   StridedPtr<const float> x;  ///< [R, B, H, W, C]
   StridedPtr<float> y;        ///< [R, B, H', W', C] output
   bool split = false;         ///< intra-op parallelism
+  /// [R, B, H, W, C], optional, for kMax: y is then its value at the first maximum of x, a Jacobian-vector product.
+  StridedPtr<const float> tangent = {};
   bool operator==(const Pool&) const = default;
 };
 
@@ -318,6 +392,27 @@ struct UpsampleGrad {
   StridedPtr<float> dx;        ///< [R, B, H, W, C] output
   bool split = false;          ///< intra-op parallelism
   bool operator==(const UpsampleGrad&) const = default;
+};
+
+/// Resizes images as torch.nn.functional.interpolate(x, size, mode, align_corners=False) does, or computes the input
+/// gradient of that.
+struct Resize {
+  /// Selects the filter. kArea is adaptive average pooling.
+  enum class Mode { kNearest, kArea, kBilinear, kBicubic };
+  Mode mode;               ///< filter
+  bool antialias;          ///< as in PyTorch and Pillow; only with kBilinear and kBicubic
+  int64_t replicas;        ///< R
+  int64_t batch;           ///< B
+  int64_t height;          ///< H
+  int64_t width;           ///< W
+  int64_t channels;        ///< C
+  int64_t out_height;      ///< H'
+  int64_t out_width;       ///< W'
+  StridedPtr<float> x;     ///< [R, B, H, W, C] image, or its gradient
+  StridedPtr<float> y;     ///< [R, B, H', W', C] result, or its gradient
+  bool backwards = false;  ///< computes x from y by the transposed map, instead of y from x
+  bool split = false;      ///< intra-op parallelism
+  bool operator==(const Resize&) const = default;
 };
 
 /// Transposes the last two axes: y[r, b, j, i] = x[r, b, i, j]. Converts between channels-last images and PyTorch's
@@ -824,7 +919,7 @@ struct Advance {
   X(MinibatchDiscriminationGrad) X(GradientNorms) X(GanLoss) X(GradientPenalty) X(Blend) X(SoftmaxLoss) \
   X(SingularVector) X(Divide) X(SpectralGrad) X(Augment) X(Step) X(DenseStep) X(Count) X(Fill) \
   X(RandomFill) X(RandomLabels) X(Gather) X(Mix) X(Select) X(RobustMix) X(Compress) X(Decompress) \
-  X(Axpby) X(Advance)
+  X(Axpby) X(Advance) X(BatchedGemm) X(MapReduce) X(Softmax) X(SoftmaxGrad) X(Resize)
 // clang-format on
 
 }  // namespace agon
