@@ -21,8 +21,10 @@ void each_window(const Op& op, Body body) {
     }
 }
 
-template <class Window>
-float window_size(Window window) {
+/// Returns the divisor of an average.
+template <class Op, class Window>
+float window_size(const Op& op, Window window) {
+  if (op.kind == ops::Pool::Kind::kPaddedAverage) return static_cast<float>(op.kernel * op.kernel);
   float pixels = 0.f;
   window([&](int64_t) { pixels += 1.f; });
   return pixels;
@@ -31,7 +33,7 @@ float window_size(Window window) {
 /// Returns whether `op` is a box blur. Its windows are then whole, and adjacent in memory, so loops can run over rows.
 template <class Op>
 bool is_box_blur(const Op& op) {
-  return op.kind == ops::Pool::Kind::kAverage && op.stride == 1 && op.pad == 0;
+  return op.kind != ops::Pool::Kind::kMax && op.stride == 1 && op.pad == 0;
 }
 
 void box_blur(const ops::Pool& op, const float* x, float* y) {
@@ -63,6 +65,23 @@ void box_blur_grad(const ops::PoolGrad& op, const float* dy, float* dx) {
   }
 }
 
+/// Writes the tangent at the first maximum of each window.
+void max_tangent(const ops::Pool& op, const float* x, const float* tangent, float* y) {
+  const int64_t channels = op.channels;
+  float* const largest = scratch(kParameterSlot, channels);
+  each_window(op, [&](int64_t out, auto window) {
+    bool first = true;
+    window([&](int64_t in) {
+      for (int64_t c = 0; c < channels; ++c) {
+        if (!first && x[in + c] <= largest[c]) continue;
+        largest[c] = x[in + c];
+        y[out + c] = tangent[in + c];
+      }
+      first = false;
+    });
+  });
+}
+
 }  // namespace
 
 void enqueue(Stream& stream, const ops::Pool& op) {
@@ -70,6 +89,8 @@ void enqueue(Stream& stream, const ops::Pool& op) {
     const float* x = op.x.at(r) + b * op.height * op.width * op.channels;
     float* y = op.y.at(r) + b * op.out_height * op.out_width * op.channels;
     if (is_box_blur(op)) return box_blur(op, x, y);
+    if (op.tangent && op.kind == ops::Pool::Kind::kMax)
+      return max_tangent(op, x, op.tangent.at(r) + (x - op.x.at(r)), y);
     const int64_t channels = op.channels;
     each_window(op, [&](int64_t out, auto window) {
       float* __restrict to = y + out;
@@ -85,7 +106,7 @@ void enqueue(Stream& stream, const ops::Pool& op) {
           const float* __restrict from = x + in;
           for (int64_t c = 0; c < channels; ++c) to[c] += from[c];
         });
-        const float pixels = window_size(window);
+        const float pixels = window_size(op, window);
         for (int64_t c = 0; c < channels; ++c) to[c] /= pixels;
       }
     });
@@ -115,7 +136,7 @@ void enqueue(Stream& stream, const ops::PoolGrad& op) {
           }
         });
       } else {
-        const float pixels = window_size(window);
+        const float pixels = window_size(op, window);
         for (int64_t c = 0; c < channels; ++c) rest[c] = dy[out + c] / pixels;
         window([&](int64_t in) {
           float* __restrict to = dx + in;

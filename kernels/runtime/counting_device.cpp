@@ -35,6 +35,19 @@ Cost cost(const ops::Gemm& o) {
       o.replicas * o.m * o.n * o.k,
       o.replicas * (o.m * o.k + o.k * o.n + (o.accumulate ? 2 : 1) * o.m * o.n + if_given(o.epilogue.bias.data, o.n)));
 }
+Cost cost(const ops::BatchedGemm& o) {
+  const int64_t products = o.replicas * o.batch;
+  return gemm_cost(products * o.m * o.n * o.k, products * (o.m * o.k + o.k * o.n + (o.accumulate ? 2 : 1) * o.m * o.n));
+}
+Cost cost(const ops::MapReduce& o) {
+  const auto elements = [&](const ops::MapReduce::Axes& strides) {
+    int64_t count = o.replicas;
+    for (int i = 0; i < ops::MapReduce::kRank; ++i) count *= strides.of[i] == 0 ? 1 : o.sizes.of[i];
+    return count;
+  };
+  return memory_cost(elements(o.a_strides) + if_given(o.b.data, elements(o.b_strides)) +
+                     (o.accumulate ? 2 : 1) * elements(o.y_strides));
+}
 Cost cost(const ops::Convolution& o) {
   const int64_t weights = o.kernel.area() * o.in_channels / o.groups * o.out_channels,
                 map = o.batch * o.out_height * o.out_width;
@@ -57,9 +70,12 @@ Cost cost(const ops::LayerNorm& o) { return memory_cost(o.replicas * (2 * o.rows
 Cost cost(const ops::LayerNormGrad& o) {
   return memory_cost(o.replicas * ((2 + if_given(o.dx.data, 1)) * o.rows + 3) * o.cols);
 }
+Cost cost(const ops::Softmax& o) { return memory_cost(2 * o.replicas * o.rows * o.cols); }
+Cost cost(const ops::SoftmaxGrad& o) { return memory_cost(3 * o.replicas * o.rows * o.cols); }
 Cost cost(const ops::Dropout& o) { return memory_cost(2 * o.replicas * o.count); }
 Cost cost(const ops::Pool& o) {
-  return memory_cost(o.replicas * o.batch * o.channels * (o.height * o.width + o.out_height * o.out_width));
+  const int64_t inputs = (1 + if_given(o.tangent.data, 1)) * o.height * o.width;
+  return memory_cost(o.replicas * o.batch * o.channels * (inputs + o.out_height * o.out_width));
 }
 Cost cost(const ops::PoolGrad& o) {
   return memory_cost(2 * o.replicas * o.batch * o.channels * (o.height * o.width + o.out_height * o.out_width));
@@ -69,6 +85,9 @@ Cost cost(const ops::Upsample& o) {
 }
 Cost cost(const ops::UpsampleGrad& o) {
   return memory_cost(o.replicas * o.batch * o.height * o.width * o.channels * (1 + o.factor * o.factor));
+}
+Cost cost(const ops::Resize& o) {
+  return memory_cost(o.replicas * o.batch * o.channels * (o.height * o.width + o.out_height * o.out_width));
 }
 Cost cost(const ops::Transpose& o) { return memory_cost(2 * o.replicas * o.batch * o.rows * o.cols); }
 Cost cost(const ops::Embedding& o) {

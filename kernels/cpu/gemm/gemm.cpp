@@ -190,6 +190,32 @@ void enqueue(Stream& stream, const ops::Gemm& op) {
               }});
 }
 
+void enqueue(Stream& stream, const ops::BatchedGemm& op) {
+  constexpr int64_t kEnoughProducts = 4;  // fewer are partitioned further
+  const ops::Gemm first{.replicas = op.replicas,
+                        .m = op.m,
+                        .n = op.n,
+                        .k = op.k,
+                        .transpose_a = op.transpose_a,
+                        .transpose_b = op.transpose_b,
+                        .a = op.a,
+                        .b = op.b,
+                        .c = op.c,
+                        .accumulate = op.accumulate,
+                        .precision = op.precision,
+                        .split = op.split && op.batch < kEnoughProducts};
+  const GemmPlan plan(first);
+  const int64_t chunks = plan.partition().chunks;
+  each_item(stream, op.replicas, op.batch * chunks, op.split, [=](int64_t r, int64_t item) {
+    const int64_t sample = item / chunks, chunk = item % chunks;
+    GemmArgs gemm = gemm_args(first, plan.partition().block(chunk), r);
+    gemm.a += sample * first.m * first.k;
+    gemm.b += sample * first.k * first.n;
+    gemm.c += sample * first.m * first.n;
+    plan.run(chunk, gemm);
+  });
+}
+
 void enqueue(Stream& stream, const ops::DenseStep& op) {
   const ops::Gemm gradient{.replicas = op.replicas,  // the equivalent unfused GEMM
                            .m = op.in,

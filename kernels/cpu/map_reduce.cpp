@@ -1,0 +1,197 @@
+// MapReduce. Two axes of its loop nest are cut into tiles that fit the L1 cache. An operand's tile is copied unless it
+// is contiguous already, so all arithmetic runs in contiguous, vectorized loops. Sums are accumulated in double.
+#include "kernels/common/map_reduce.h"
+
+#include <array>
+#include <utility>
+
+#include "kernels/common/functions.h"
+#include "kernels/cpu/operations.h"
+#include "kernels/cpu/rows.h"
+
+namespace agon::cpu {
+namespace {
+
+constexpr int64_t kTileSize = 2048;  // elements
+
+/// Computes y [count] = f(x [count]), possibly in place.
+using Map = void (*)(const float* x, float* y, int64_t count);
+
+Map map_of(Function function, int derivative) {
+  constexpr size_t kOrders = 3, kFunctions = static_cast<size_t>(Function::kHardsigmoid) + 1;
+  static constexpr auto kMaps = []<size_t... kIndex>(std::index_sequence<kIndex...>) {
+    return std::array<Map, sizeof...(kIndex)>{[](const float* x, float* y, int64_t count) {
+      for (int64_t i = 0; i < count; ++i)
+        y[i] = formulas::evaluate(static_cast<Function>(kIndex / kOrders), kIndex % kOrders, x[i]);
+    }...};
+  }
+  (std::make_index_sequence<kFunctions * kOrders>());
+  return kMaps.at(static_cast<size_t>(function) * kOrders + derivative);
+}
+
+/// Describes one operand's part of a tile.
+struct View {
+  int64_t offset, rows, cols, row_stride, col_stride;
+  bool operator==(const View&) const = default;
+  int64_t size() const { return rows * cols; }
+  bool contiguous() const { return (cols == 1 || col_stride == 1) && (rows == 1 || row_stride == cols); }
+};
+
+/// Reads tiles of an input as contiguous arrays. A tile that is broadcast is copied only once.
+class TileReader {
+ public:
+  explicit TileReader(const float* data) : data_(data) {}
+
+  const float* read(const View& view) {
+    const float* __restrict from = data_ + view.offset;
+    if (view.contiguous()) return from;
+    if (std::exchange(copied_, view) == view) return copy_;
+    const int64_t cols = view.cols, stride = view.col_stride;
+    float* __restrict to = copy_;
+    for (int64_t i = 0; i < view.rows; ++i, from += view.row_stride, to += cols) {
+      if (stride == 0)
+        std::fill_n(to, cols, *from);
+      else if (stride == 1)
+        std::copy_n(from, cols, to);
+      else
+        for (int64_t j = 0; j < cols; ++j) to[j] = from[j * stride];
+    }
+    return copy_;
+  }
+
+ private:
+  const float* data_;
+  View copied_{};
+  alignas(64) float copy_[kTileSize];
+};
+
+/// Holds the position of a tile: its offsets in the operands, and its size.
+struct Tile {
+  int64_t a = 0, b = 0, y = 0, rows = 1, cols = 1;
+};
+
+/// Runs a MapReduce tile by tile. With a sum, one axis of a tile is summed over and the other is kept.
+class TiledLoops {
+ public:
+  explicit TiledLoops(const ops::MapReduce& op) : op_(op), nest_(op), sums_(!nest_.summed.empty()) {
+    if (op.function != Function::kIdentity || op.derivative != 0) map_ = map_of(op.function, op.derivative);
+    const auto pop = [](std::vector<LoopAxis>& axes) {
+      if (axes.empty()) return LoopAxis{};
+      const LoopAxis last = axes.back();
+      axes.pop_back();
+      return last;
+    };
+    cols_ = pop(nest_.sums_last ? nest_.summed : nest_.kept);
+    rows_ = pop(sums_rows() ? nest_.summed : nest_.kept);
+    tile_cols_ = std::min(cols_.size, kTileSize);
+    tile_rows_ = std::min(rows_.size, kTileSize / tile_cols_);
+    row_tiles_ = (rows_.size + tile_rows_ - 1) / tile_rows_;
+    col_tiles_ = (cols_.size + tile_cols_ - 1) / tile_cols_;
+  }
+
+  /// Returns the number of tiles of y.
+  int64_t outputs() const { return tiles(false); }
+  /// Returns the number of terms that a tile of y takes, at most.
+  int64_t work() const { return tiles(true) * tile_rows_ * tile_cols_; }
+
+  /// Computes tiles begin .. end - 1 of y.
+  void run(int64_t r, int64_t begin, int64_t end) const {
+    TileReader a(op_.a.at(r)), b(op_.b.at(r));
+    alignas(64) float buffer[kTileSize];
+    const auto terms = [&](const Tile& tile, float* to) {  // returns f(a) b, in `to` unless it is a itself
+      const int64_t count = tile.rows * tile.cols;
+      const float* values = a.read({tile.a, tile.rows, tile.cols, rows_.a, cols_.a});
+      if (map_) {
+        float* const mapped = op_.b ? buffer : to;  // `to` may be b
+        map_(values, mapped, count);
+        values = mapped;
+      }
+      if (!op_.b) return values;
+      const float* factors = b.read({tile.b, tile.rows, tile.cols, rows_.b, cols_.b});
+      for (int64_t i = 0; i < count; ++i) to[i] = values[i] * factors[i];
+      return static_cast<const float*>(to);
+    };
+    for (int64_t index = begin; index < end; ++index) {
+      const Tile tile = move({}, index, false);
+      const View view{tile.y, tile.rows, tile.cols, rows_.y, cols_.y};
+      float* const y = op_.y.at(r) + tile.y;
+      if (!sums_) {
+        const bool direct = view.contiguous() && !op_.accumulate && op_.alpha == 1.f;
+        if (const float* values = terms(tile, direct ? y : buffer); !direct || values != y) write(values, y, view);
+        continue;
+      }
+      double total[kTileSize];
+      std::fill_n(total, view.size(), 0.);
+      for (int64_t s = 0, count = tiles(true); s < count; ++s) {
+        const Tile part = move(tile, s, true);
+        const float* values = terms(part, buffer);
+        for (int64_t i = 0; i < part.rows; ++i, values += part.cols) {
+          if (nest_.sums_last)
+            total[i] += sum_over(part.cols, [=](int64_t j) { return values[j]; });
+          else
+            for (int64_t j = 0; j < part.cols; ++j) total[j] += values[j];
+        }
+      }
+      for (int64_t i = 0; i < view.size(); ++i) buffer[i] = static_cast<float>(total[i]);
+      write(buffer, y, view);
+    }
+  }
+
+ private:
+  bool sums_rows() const { return sums_ && !nest_.sums_last; }
+
+  /// Returns the number of tiles along the summed axes, or along the kept ones.
+  int64_t tiles(bool summed) const {
+    return iterations(summed ? nest_.summed : nest_.kept) * (sums_rows() == summed ? row_tiles_ : 1) *
+           (nest_.sums_last == summed ? col_tiles_ : 1);
+  }
+
+  /// Moves a tile to position `index` along those axes.
+  Tile move(Tile tile, int64_t index, bool summed) const {
+    const auto advance = [&](const LoopAxis& axis, int64_t pieces, int64_t step) {
+      const int64_t first = index % pieces * step;
+      index /= pieces;
+      tile.a += first * axis.a;
+      tile.b += first * axis.b;
+      tile.y += first * axis.y;
+      return std::min(step, axis.size - first);
+    };
+    if (nest_.sums_last == summed) tile.cols = advance(cols_, col_tiles_, tile_cols_);
+    if (sums_rows() == summed) tile.rows = advance(rows_, row_tiles_, tile_rows_);
+    const std::vector<LoopAxis>& outer = summed ? nest_.summed : nest_.kept;
+    for (auto axis = outer.rbegin(); axis != outer.rend(); ++axis) advance(*axis, axis->size, 1);
+    return tile;
+  }
+
+  /// Computes y = alpha values, or adds that to y.
+  void write(const float* values, float* y, View view) const {
+    if (view.contiguous()) view = {0, 1, view.size(), 0, 1};
+    const float alpha = op_.alpha;
+    const auto each = [&](int64_t stride) {
+      for (int64_t i = 0; i < view.rows; ++i, y += view.row_stride, values += view.cols) {
+        if (op_.accumulate)
+          for (int64_t j = 0; j < view.cols; ++j) y[j * stride] += alpha * values[j];
+        else
+          for (int64_t j = 0; j < view.cols; ++j) y[j * stride] = alpha * values[j];
+      }
+    };
+    view.col_stride == 1 ? each(1) : each(view.col_stride);
+  }
+
+  ops::MapReduce op_;
+  LoopNest nest_;  // without the two axes of a tile
+  bool sums_;
+  Map map_ = nullptr;  // null for the identity
+  LoopAxis rows_, cols_;
+  int64_t tile_rows_, tile_cols_, row_tiles_, col_tiles_;
+};
+
+}  // namespace
+
+void enqueue(Stream& stream, const ops::MapReduce& op) {
+  const TiledLoops loops(op);
+  each_row(stream, op.replicas, loops.outputs(), loops.work(), op.split,
+           [loops](int64_t r, int64_t begin, int64_t end) { loops.run(r, begin, end); });
+}
+
+}  // namespace agon::cpu
