@@ -7,22 +7,20 @@
 
 namespace agon::formulas {
 
-/// Holds the standard normal distribution at one point.
-struct Normal {
-  float cdf;      ///< cumulative probability, within 3e-7
-  float density;  ///< its derivative
-};
-
-/// Evaluates the standard normal distribution with the erfc of Abramowitz & Stegun (1964), formula 7.1.26.
-AGON_DEVICE_INLINE Normal standard_normal(float x) {
-  const float bell = exp(-0.5f * x * x), t = 1.f / std::fma(0.231641888f, absolute(x), 1.f);
-  float p = 0.5307027145f;
-  p = std::fma(p, t, -0.7265760135f);
-  p = std::fma(p, t, 0.7107068705f);
-  p = std::fma(p, t, -0.142248368f);
-  p = std::fma(p, t, 0.127414796f);
-  const float tail = p * t * bell;
-  return {x < 0.f ? tail : 1.f - tail, 0.398942280f * bell};
+/// Returns the standard normal distribution function, within 3e-7 (Abramowitz & Stegun 1964, formula 26.2.19).
+AGON_DEVICE_INLINE float normal_cdf(float x) {
+  const float z = absolute(x);
+  float p = 5.3830e-6f;
+  p = std::fma(p, z, 4.88906e-5f);
+  p = std::fma(p, z, 3.80036e-5f);
+  p = std::fma(p, z, 3.2776263e-3f);
+  p = std::fma(p, z, 2.11410061e-2f);
+  p = std::fma(p, z, 4.98673470e-2f) * z;
+  p *= p + 2.f;  // (1 + p)^2 - 1, which keeps the digits of a small p
+  p *= p + 2.f;
+  p = (p + 1.f) * (p + 1.f);
+  const float tail = 0.5f / (p * p);
+  return x < 0.f ? tail : 1.f - tail;
 }
 
 /// Returns derivative number `order` (0, 1 or 2) of a function at x. With constant selectors it has no branches.
@@ -44,8 +42,8 @@ AGON_DEVICE_INLINE Normal standard_normal(float x) {
       return select(y, -0.5f * cube, 0.75f * cube * y * y);
     }
     case Function::kGelu: {
-      const Normal n = standard_normal(x);
-      return select(x * n.cdf, std::fma(x, n.density, n.cdf), n.density * std::fma(-x, x, 2.f));
+      const float cdf = normal_cdf(x), density = 0.398942280f * exp(-0.5f * x * x);
+      return select(x * cdf, std::fma(x, density, cdf), density * std::fma(-x, x, 2.f));
     }
     case Function::kSilu: {
       const float s = sigmoid(x), rest = 1.f - s;

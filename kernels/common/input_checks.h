@@ -15,6 +15,12 @@ inline void check_key(const RandomKey& key) {
          kShuffleDraw - 1);
 }
 
+/// Throws Error(kRun) unless the order of the derivative is 0, 1 or 2.
+inline void check_derivative(const ops::MapReduce& op) {
+  if (op.derivative < 0 || op.derivative > 2)
+    fail(ErrorCode::kRun, "a MapReduce has derivative {}, expected 0, 1 or 2", op.derivative);
+}
+
 /// Formats a size as "3" (square) or "1x7".
 inline std::string text(const Size2d& e) {
   return e.height == e.width ? fmt::format("{}", e.height) : fmt::format("{}x{}", e.height, e.width);
@@ -29,6 +35,11 @@ inline void check_output_size(const ops::Convolution& op) {
          "a convolution of a {0} x {1} input with kernel {4}, stride {5} and padding {6} has a {2} x {3} output, "
          "expected {7} x {8}",
          op.height, op.width, height, width, text(op.kernel), op.stride, text(op.pad), op.out_height, op.out_width);
+}
+
+/// Returns true if a convolution has several groups of one input and one output channel each.
+inline bool is_depthwise(const ops::Convolution& op) {
+  return op.groups > 1 && op.groups == op.in_channels && op.groups == op.out_channels;
 }
 
 /// Throws Error(kData) for a label that is out of range. `where` is "class head" or "embedding".

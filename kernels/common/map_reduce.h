@@ -4,7 +4,6 @@
 
 #include <vector>
 
-#include "kernels/error.h"
 #include "kernels/ops.h"
 
 namespace agon {
@@ -23,10 +22,7 @@ struct LoopNest {
   std::vector<LoopAxis> summed;  ///< axes that are summed over
   bool sums_last = false;        ///< the innermost axis is summed over
 
-  /// Throws Error(kRun) unless the order of the derivative is 0, 1 or 2.
   explicit LoopNest(const ops::MapReduce& op) {
-    if (op.derivative < 0 || op.derivative > 2)
-      fail(ErrorCode::kRun, "a MapReduce has derivative {}, expected 0, 1 or 2", op.derivative);
     for (int i = 0; i < ops::MapReduce::kRank; ++i) {
       LoopAxis axis{op.sizes.of[i], op.a_strides.of[i], op.b ? op.b_strides.of[i] : 0, op.y_strides.of[i]};
       if (axis.size == 1) continue;

@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "kernels/common/functions.h"
+#include "kernels/common/input_checks.h"
 #include "kernels/cpu/operations.h"
 #include "kernels/cpu/rows.h"
 
@@ -189,6 +190,7 @@ class TiledLoops {
 }  // namespace
 
 void enqueue(Stream& stream, const ops::MapReduce& op) {
+  check_derivative(op);
   const TiledLoops loops(op);
   each_row(stream, op.replicas, loops.outputs(), loops.work(), op.split,
            [loops](int64_t r, int64_t begin, int64_t end) { loops.run(r, begin, end); });
