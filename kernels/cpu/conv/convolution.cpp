@@ -1,7 +1,6 @@
 // Convolution dispatch: selects the kernel for a shape and partitions the work for intra-op parallelism.
 #include "kernels/common/input_checks.h"
 #include "kernels/cpu/conv/dnnl_conv.h"
-#include "kernels/cpu/conv/im2col.h"
 #include "kernels/cpu/conv/tile_conv.h"
 #include "kernels/cpu/operations.h"
 
@@ -43,7 +42,7 @@ Partition make_partition(const ConvShape& s, bool split) {
   return {false, size, (size + chunks - 1) / chunks};
 }
 
-/// Runs one shape with the tiled kernels, oneDNN or im2col, in this order of preference.
+/// Runs one shape with the tiled kernels, or else with oneDNN.
 struct Plan {
   ConvShape shape;
   std::shared_ptr<const DnnlConv> dnnl;  // only in builds without tiled kernels
@@ -51,10 +50,7 @@ struct Plan {
   explicit Plan(const ConvShape& s) : shape(s), dnnl(has_tiles() ? nullptr : DnnlConv::get(s)) {}
   void run(Columns columns, float* x, float* w, float* y, const ReplicaEpilogue& epilogue = {}) const {
     if (has_tiles()) return tile_convolution(shape, columns, x, w, y, epilogue);
-    if (dnnl)
-      dnnl->run(x, w, y);
-    else
-      im2col_convolution(shape, x, w, y);
+    dnnl->run(x, w, y);
     if (shape.direction == Direction::kForward)
       epilogue.rows(y, shape.batch * shape.out_height * shape.out_width, shape.out_channels);
     if (shape.direction == Direction::kInputGrad)

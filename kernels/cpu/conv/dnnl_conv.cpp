@@ -39,12 +39,12 @@ std::string libraries() {
   return fmt::format("oneDNN {}.{}.{}", version->major, version->minor, version->patch);
 }
 
-DnnlConv::DnnlConv(const ConvShape& s) : shape_(s) {
+DnnlConv::DnnlConv(const ConvShape& s, bool emulates_bf16) : shape_(s), emulates_bf16_(emulates_bf16) {
   using namespace dnnl;
   using memory = dnnl::memory;
   using tag = memory::format_tag;
   constexpr auto kF32 = memory::data_type::f32;
-  const auto operand = s.precision == Precision::kBf16 ? memory::data_type::bf16 : kF32;
+  const auto operand = s.precision == Precision::kBf16 && !emulates_bf16 ? memory::data_type::bf16 : kF32;
   const auto type = [&](Direction output) { return s.direction == output ? kF32 : operand; };
 
   const auto image = [&](memory::data_type t) {
@@ -96,11 +96,15 @@ DnnlConv::DnnlConv(const ConvShape& s) : shape_(s) {
     pack_ = reorder(plain, packed);
 }
 
-std::shared_ptr<const DnnlConv> DnnlConv::make(const ConvShape& shape) try {
-  const auto conv = std::shared_ptr<const DnnlConv>(new DnnlConv(shape));
-  return conv->reference_ ? nullptr : conv;
-} catch (const dnnl::error&) {
-  return nullptr;  // not implemented for this shape, or for bf16 on this processor
+std::shared_ptr<const DnnlConv> DnnlConv::make(const ConvShape& shape) {
+  const bool bf16 = shape.precision == Precision::kBf16;
+  try {
+    if (const std::shared_ptr<const DnnlConv> native(new DnnlConv(shape, false)); !bf16 || native->is_optimized())
+      return native;
+  } catch (const dnnl::error& error) {  // most processors have no bf16 primitives
+    if (!bf16) fail(ErrorCode::kRun, "oneDNN cannot create a convolution: {}", error.what());
+  }
+  return std::shared_ptr<const DnnlConv>(new DnnlConv(shape, true));
 }
 
 std::shared_ptr<const DnnlConv> DnnlConv::get(const ConvShape& shape) {
@@ -108,9 +112,17 @@ std::shared_ptr<const DnnlConv> DnnlConv::get(const ConvShape& shape) {
   return cache.get(shape, make);
 }
 
+const float* DnnlConv::rounded(int slot, Direction output, const float* from, int64_t count) const {
+  if (!emulates_bf16_ || shape_.direction == output) return from;
+  float* const to = scratch(slot, count);
+  round_to_bfloat16(from, to, count);
+  return to;
+}
+
 dnnl::memory DnnlConv::activations(int slot, const dnnl::memory::desc& desc, Direction output,
                                    const float* from) const {
   if (shape_.precision == Precision::kFp32 || shape_.direction == output) return dnnl_memory(desc, from);
+  if (emulates_bf16_) return dnnl_memory(desc, rounded(slot, output, from, desc.get_size() / sizeof(float)));
   const int64_t count = static_cast<int64_t>(desc.get_size() / sizeof(Bfloat16));
   float* const to = scratch(slot, (count + 1) / 2);
   to_bfloat16(from, reinterpret_cast<Bfloat16*>(to), count);
@@ -119,7 +131,7 @@ dnnl::memory DnnlConv::activations(int slot, const dnnl::memory::desc& desc, Dir
 
 void DnnlConv::run(float* x, float* w, float* y) const {
   const bool weight_grad = shape_.direction == Direction::kWeightGrad, as_is = w_ == plain_;
-  dnnl::memory plain = dnnl_memory(plain_, w);
+  dnnl::memory plain = dnnl_memory(plain_, rounded(kScratchD, Direction::kWeightGrad, w, shape_.w_count()));
   dnnl::memory packed =
       as_is ? plain : dnnl_memory(w_, scratch(kScratchA, static_cast<int64_t>(w_.get_size() / sizeof(float)) + 1));
   if (!weight_grad && !as_is) pack_.execute(dnnl_stream(), plain, packed);
@@ -134,7 +146,7 @@ void DnnlConv::run(float* x, float* w, float* y) const {
 
 std::function<void()> plain_dnnl(const ops::Convolution& op) {
   const auto conv = op.groups == 1 ? DnnlConv::get(ConvShape::of(op)) : nullptr;
-  if (!conv) return nullptr;
+  if (!conv || !conv->is_optimized()) return nullptr;
   return [=] {
     omp_set_num_threads(1);
     conv->run(op.x.at(0), op.w.at(0), op.y.at(0));

@@ -10,17 +10,22 @@ namespace agon::cpu {
 /// Wraps a oneDNN convolution primitive for one shape. Weights are reordered to and from oneDNN's preferred layout.
 class DnnlConv {
  public:
-  /// Returns the cached primitive, or null if oneDNN lacks the shape or has only its slow reference implementation.
+  /// Returns the cached primitive. Where oneDNN has no fast bf16 kernel, it computes in fp32 on rounded operands.
   static std::shared_ptr<const DnnlConv> get(const ConvShape& shape);
 
   /// Computes the convolution; the direction selects which operand is overwritten.
   ///   x [B, H, W, Cin], w [Kh, Kw, Cin, Cout], y [B, H', W', Cout]
   void run(float* x, float* w, float* y) const;
+  /// Returns true unless bf16 is emulated or oneDNN has only its reference implementation.
+  bool is_optimized() const { return !emulates_bf16_ && !reference_; }
 
  private:
-  explicit DnnlConv(const ConvShape& shape);
+  DnnlConv(const ConvShape& shape, bool emulates_bf16);
   static std::shared_ptr<const DnnlConv> make(const ConvShape& shape);
-  /// Wraps x or y for oneDNN, converting it to bf16 if needed. `output` is the direction in which it is the output.
+  /// Returns an operand, or a copy that is rounded to emulate bf16. `output` is the direction in which it is the
+  /// output.
+  const float* rounded(int slot, ops::Convolution::Direction output, const float* from, int64_t count) const;
+  /// Wraps x or y for oneDNN, converting it to bf16 if needed.
   dnnl::memory activations(int slot, const dnnl::memory::desc& desc, ops::Convolution::Direction output,
                            const float* from) const;
 
@@ -29,7 +34,7 @@ class DnnlConv {
   dnnl::memory::desc x_, w_, y_, scratchpad_;
   dnnl::memory::desc plain_;  ///< layout of the weights in the arena
   dnnl::reorder pack_, unpack_;
-  bool reference_ = false;
+  bool emulates_bf16_, reference_ = false;
 };
 
 }  // namespace agon::cpu
