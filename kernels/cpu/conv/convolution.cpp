@@ -1,5 +1,6 @@
 // Convolution dispatch: selects the kernel for a shape and partitions the work for intra-op parallelism.
 #include "kernels/common/input_checks.h"
+#include "kernels/cpu/conv/depthwise.h"
 #include "kernels/cpu/conv/dnnl_conv.h"
 #include "kernels/cpu/conv/tile_conv.h"
 #include "kernels/cpu/operations.h"
@@ -119,6 +120,9 @@ void enqueue_groups(Stream& stream, const ops::Convolution& op) {
 
 void enqueue(Stream& stream, const ops::Convolution& op) {
   check_output_size(op);
+#if AGON_TILES
+  if (is_depthwise(op)) return enqueue_depthwise(stream, op);
+#endif
   if (op.groups > 1) return enqueue_groups(stream, op);
   const ConvShape whole = ConvShape::of(op);
   const Partition pieces = make_partition(whole, op.split);
