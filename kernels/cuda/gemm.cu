@@ -10,38 +10,43 @@
 namespace agon::cuda {
 namespace {
 
-/// Describes a dense GEMM as a Problem of tile_gemm.cuh.
+/// Describes a dense GEMM as a Problem of tile_gemm.cuh. Each replica has `batch` products, one after the other.
 template <bool kTransposeA, bool kTransposeB>
 struct DenseGemm {
   ops::Gemm op;
+  Divisor batch;
 
   struct Matrix {
     uint32_t rows, cols, depth;
     MatrixOperand<kTransposeA> a;
     MatrixOperand<!kTransposeB> b;
-    int64_t replica, first_col;
-    AGON_DEVICE_INLINE int64_t c_row(uint32_t i) const { return int64_t{i} * cols; }
+    int64_t replica, first_col, first_row;
+    AGON_DEVICE_INLINE int64_t c_row(uint32_t i) const { return (first_row + i) * cols; }
   };
-  AGON_DEVICE_INLINE Matrix at(int64_t r) const {
+  AGON_DEVICE_INLINE Matrix at(int64_t z) const {
+    auto r = static_cast<uint32_t>(z);
+    const int64_t sample = batch.divmod(r);
     return {static_cast<uint32_t>(op.m),
             static_cast<uint32_t>(op.n),
             static_cast<uint32_t>(op.k),
-            {op.a.at(r), kTransposeA ? op.m : op.k},
-            {op.b.at(r), kTransposeB ? op.k : op.n},
+            {op.a.at(r) + sample * op.m * op.k, kTransposeA ? op.m : op.k},
+            {op.b.at(r) + sample * op.k * op.n, kTransposeB ? op.k : op.n},
             r,
-            0};
+            0,
+            sample * op.m};
   }
 };
 
-void gemm_tiles(Context& context, const ops::Gemm& op, const ops::BiasActivationGrad& grad) {
+void gemm_tiles(Context& context, const ops::Gemm& op, const ops::BiasActivationGrad& grad, int64_t batch = 1) {
+  check_count(op.replicas * batch);
   const GemmOutput output{op.c, op.accumulate, op.epilogue, grad};
   const Packing packed{is_packed(op.a, op.transpose_a ? op.m : op.k), is_packed(op.b, op.transpose_b ? op.k : op.n),
                        output.packs(op.n)};
-  const TileGemm gemm{op.replicas, op.m, op.n, op.k, op.precision == Precision::kBf16, packed, output};
-  if (op.transpose_a && op.transpose_b) return run_tiles(context, gemm, DenseGemm<true, true>{op});
-  if (op.transpose_a) return run_tiles(context, gemm, DenseGemm<true, false>{op});
-  if (op.transpose_b) return run_tiles(context, gemm, DenseGemm<false, true>{op});
-  run_tiles(context, gemm, DenseGemm<false, false>{op});
+  const TileGemm gemm{op.replicas * batch, op.m, op.n, op.k, op.precision == Precision::kBf16, packed, output};
+  if (op.transpose_a && op.transpose_b) return run_tiles(context, gemm, DenseGemm<true, true>{op, Divisor(batch)});
+  if (op.transpose_a) return run_tiles(context, gemm, DenseGemm<true, false>{op, Divisor(batch)});
+  if (op.transpose_b) return run_tiles(context, gemm, DenseGemm<false, true>{op, Divisor(batch)});
+  run_tiles(context, gemm, DenseGemm<false, false>{op, Divisor(batch)});
 }
 
 void gemm_cublas(Context& context, const ops::Gemm& op) {
@@ -107,6 +112,21 @@ void launch(Context& context, const ops::Gemm& op, const ops::BiasActivationGrad
                             }},
                            {"tiles", [&] { gemm_tiles(context, op, grad); }}},
                           context, may_autotune);
+}
+
+void launch(Context& context, const ops::BatchedGemm& op) {
+  if (op.batch == 0) return;
+  ops::Gemm gemm{op.replicas, op.m, op.n, op.k,          op.transpose_a, op.transpose_b,
+                 op.a,        op.b, op.c, op.accumulate, op.precision};
+  const int64_t a = op.m * op.k, b = op.k * op.n, c = op.m * op.n;
+  const bool evenly_spaced =
+      op.replicas == 1 || (op.a.stride == op.batch * a && op.b.stride == op.batch * b && op.c.stride == op.batch * c);
+  if (!evenly_spaced) return gemm_tiles(context, gemm, {}, op.batch);  // cuBLAS has only one batch stride
+  gemm.replicas *= op.batch;
+  gemm.a.stride = a;
+  gemm.b.stride = b;
+  gemm.c.stride = c;
+  launch(context, gemm);
 }
 
 }  // namespace agon::cuda

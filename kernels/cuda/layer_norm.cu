@@ -1,39 +1,14 @@
 // Layer normalization (Ba et al. 2016), one warp per row.
 #include "kernels/cuda/rows.cuh"
+#include "kernels/cuda/warp.cuh"
 
 namespace agon::cuda {
 namespace {
 
-constexpr int64_t kWarp = 32, kRowsPerBlock = kThreads / kWarp;
-
-/// Returns the sum over the warp to every lane.
-__device__ float warp_sum(float value) {
-  for (int mask = kWarp / 2; mask > 0; mask /= 2) value += __shfl_xor_sync(0xffffffffu, value, mask);
-  return value;
-}
-
 /// Returns the mean of value(i) over i < count.
 template <class Value>
 __device__ float warp_mean(int64_t count, Value value) {
-  CompensatedSum sum;
-  for (int64_t i = threadIdx.x; i < count; i += kWarp) sum += value(i);
-  return warp_sum(sum.value()) / static_cast<float>(count);
-}
-
-/// Calls body(replica, row) with one warp per row.
-template <class Body>
-__global__ void __launch_bounds__(kThreads) each_row(int64_t replicas, int64_t rows, Body body) {
-  const int64_t row = static_cast<int64_t>(blockIdx.x) * blockDim.y + threadIdx.y;
-  if (row >= rows) return;
-  for (int64_t r = blockIdx.y; r < replicas; r += gridDim.y) body(r, row);
-}
-
-template <class Body>
-void launch_each_row(Context& context, int64_t replicas, int64_t rows, const Body& body) {
-  if (replicas * rows == 0) return;
-  launch_kernel(context, each_row<Body>,
-                dim3(static_cast<unsigned>(ceil_div(rows, kRowsPerBlock)), grid_rows(replicas)),
-                dim3(kWarp, kRowsPerBlock), replicas, rows, body);
+  return warp_sum(count, value) / static_cast<float>(count);
 }
 
 struct Forward {

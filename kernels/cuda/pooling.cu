@@ -31,7 +31,12 @@ struct Window {
         bottom(min_of(i * op.stride - op.pad + op.kernel, op.height)),
         left(max_of(j * op.stride - op.pad, 0)),
         right(min_of(j * op.stride - op.pad + op.kernel, op.width)) {}
-  AGON_DEVICE_INLINE float size() const { return static_cast<float>((bottom - top) * (right - left)); }
+  /// Returns the divisor of an average.
+  template <class Op>
+  AGON_DEVICE_INLINE float size(const Op& op) const {
+    const bool padded = op.kind == ops::Pool::Kind::kPaddedAverage;
+    return static_cast<float>(padded ? op.kernel * op.kernel : (bottom - top) * (right - left));
+  }
 };
 
 struct Pool {
@@ -40,18 +45,21 @@ struct Pool {
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
     const Coord p = out.coord(e);
     const Window window(op, p.h, p.w);
-    const float* x = op.x.at(r) + p.b * op.height * op.width * op.channels + p.c;
+    const auto index = [&](int64_t u, int64_t v) { return ((p.b * op.height + u) * op.width + v) * op.channels + p.c; };
     const bool maximum = op.kind == ops::Pool::Kind::kMax;
     float result = maximum ? -std::numeric_limits<float>::infinity() : 0.f;
+    int64_t largest = index(window.top, window.left);
     for (int64_t u = window.top; u < window.bottom; ++u)
       for (int64_t v = window.left; v < window.right; ++v) {
-        const float value = x[(u * op.width + v) * op.channels];
-        if (maximum)
-          result = value <= result ? result : value;  // a NaN replaces the running maximum
-        else
+        const float value = op.x.at(r)[index(u, v)];
+        if (!maximum) {
           result += value;
+        } else if (!(value <= result)) {  // a NaN replaces the running maximum
+          result = value;
+          largest = index(u, v);
+        }
       }
-    op.y.at(r)[e] = maximum ? result : result / window.size();
+    op.y.at(r)[e] = !maximum ? result / window.size(op) : op.tangent ? op.tangent.at(r)[largest] : result;
   }
 };
 
@@ -77,7 +85,7 @@ struct PoolGrad {
     const Window window(op, i, j);
     const int64_t out = ((p.b * op.out_height + i) * op.out_width + j) * op.channels + p.c;
     const float dy = op.dy.at(r)[out];
-    if (op.kind == ops::Pool::Kind::kAverage) return dy / window.size();
+    if (op.kind != ops::Pool::Kind::kMax) return dy / window.size(op);
     const float* x = op.x.at(r) + p.b * op.height * op.width * op.channels + p.c;
     const float largest = op.y.at(r)[out];
     if (x[(p.h * op.width + p.w) * op.channels] != largest) return 0.f;

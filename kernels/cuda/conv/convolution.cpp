@@ -1,6 +1,7 @@
 // Convolution dispatch: lists the candidate algorithms (implicit GEMM, im2col, cuDNN) for the autotuner.
 #include "kernels/common/input_checks.h"
 #include "kernels/cuda/conv/cudnn_conv.h"
+#include "kernels/cuda/conv/depthwise.h"
 #include "kernels/cuda/conv/im2col.h"
 #include "kernels/cuda/conv/implicit_gemm.h"
 #include "kernels/cuda/fusion.h"
@@ -24,7 +25,8 @@ void launch(Context& context, const ops::Convolution& op, const ops::BiasActivat
                                         forward ? op.y : op.x, op.epilogue});
     launch(context, grad);
   };
-  std::vector<Algo> algos{{"implicit", [&] { convolve_implicit_gemm(context, op, grad); }}};
+  const auto own_kernel = is_depthwise(op) ? convolve_depthwise : convolve_implicit_gemm;
+  std::vector<Algo> algos{{"implicit", [&] { own_kernel(context, op, grad); }}};
   if (op.groups == 1 && im2col_bytes(op) <= kMaxIm2colBytes)
     algos.push_back({"im2col", [&] {
                        convolve_im2col(context, op, grad);

@@ -92,6 +92,7 @@ class CudaDevice final : public Device {
   template <class Op>
   void add(Op op) {
     if constexpr (requires { op.key; }) check_key(op.key);
+    if constexpr (requires { op.derivative; }) check_derivative(op);
     queue_.emplace_back(std::move(op));
   }
 

@@ -1,0 +1,12 @@
+#pragma once
+
+// Depthwise convolution, in which every channel has a filter of its own.
+
+#include "kernels/cuda/runtime/context.h"
+
+namespace agon::cuda {
+
+/// Queues a convolution with groups = Cin = Cout, its epilogue and `grad` (see fusion.h) as one launch.
+void convolve_depthwise(Context& context, const ops::Convolution& op, const ops::BiasActivationGrad& grad);
+
+}  // namespace agon::cuda

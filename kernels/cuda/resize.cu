@@ -1,0 +1,71 @@
+// Resizing of channels-last images. One launch tabulates the filters of both axes, and a second applies them with one
+// thread per element.
+#include "kernels/common/resize.h"
+#include "kernels/cuda/launch.cuh"
+
+namespace agon::cuda {
+namespace {
+
+/// Holds the band matrix of one axis, in the workspace.
+struct Band {
+  ResizeAxis axis;
+  int64_t width = axis.bandwidth();
+  ResizeAxis::Range* ranges = nullptr;  // [targets]
+  float* weights = nullptr;             // [targets, width]
+
+  /// Returns the floats that the band occupies.
+  int64_t size() const { return axis.targets() * (2 + width); }
+  void place(float* memory) {
+    ranges = reinterpret_cast<ResizeAxis::Range*>(memory);
+    weights = memory + 2 * axis.targets();
+  }
+  AGON_DEVICE_INLINE void fill(int32_t target) const { ranges[target] = axis.row(target, weights + target * width); }
+};
+
+struct Tabulate {
+  Band rows, cols;
+  AGON_DEVICE_INLINE void operator()(int64_t, uint32_t index) const {
+    const auto target = static_cast<int32_t>(index);
+    if (target < rows.axis.targets()) rows.fill(target);
+    if (target < cols.axis.targets()) cols.fill(target);
+  }
+};
+
+struct Resize {
+  StridedPtr<const float> from;
+  StridedPtr<float> to;
+  Band rows, cols;
+  Divisor channels, width, height;  // of the target
+
+  AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
+    uint32_t sample = e;
+    const int64_t c = channels.divmod(sample), j = width.divmod(sample), i = height.divmod(sample);
+    const ResizeAxis::Range vertical = rows.ranges[i], horizontal = cols.ranges[j];
+    const int64_t pixel = channels.value(), line = pixel * cols.axis.sources();
+    const float* image = from.at(r) + line * rows.axis.sources() * sample + c;
+    float sum = 0.f;
+    for (int32_t u = vertical.begin; u < vertical.end; ++u) {
+      float row = 0.f;
+      for (int32_t v = horizontal.begin; v < horizontal.end; ++v)
+        row = std::fma(cols.weights[j * cols.width + v - horizontal.begin], image[u * line + v * pixel], row);
+      sum = std::fma(rows.weights[i * rows.width + u - vertical.begin], row, sum);
+    }
+    to.at(r)[e] = sum;
+  }
+};
+
+}  // namespace
+
+void launch(Context& context, const ops::Resize& op) {
+  Band rows{ResizeAxis(op, op.height, op.out_height)}, cols{ResizeAxis(op, op.width, op.out_width)};
+  float* const memory = context.scratch_of<float>(rows.size() + cols.size());
+  rows.place(memory);
+  cols.place(memory + rows.size());
+  const int64_t height = rows.axis.targets(), width = cols.axis.targets();
+  launch_each_index(context, 1, std::max(height, width), Tabulate{rows, cols});
+  launch_each_index(context, op.replicas, op.batch * height * width * op.channels,
+                    Resize{op.backwards ? op.y : op.x, op.backwards ? op.x : op.y, rows, cols, Divisor(op.channels),
+                           Divisor(width), Divisor(height)});
+}
+
+}  // namespace agon::cuda
