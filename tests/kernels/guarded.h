@@ -42,6 +42,10 @@ class Operands {
     operand.shared = shared;
     return operand;
   }
+  /// Returns `count` uniform parameters. With two replicas they are shared (stride 0), as frozen parameters are.
+  Operand parameters(int64_t count, float low = -1.f, float high = 1.f) {
+    return uniform(count, low, high, replicas_ == 2);
+  }
   /// Returns `count` labels in 0 .. classes - 1 per replica.
   Operand labels(int64_t count, int classes) {
     std::uniform_int_distribution<int32_t> draw(0, classes - 1);

@@ -23,6 +23,9 @@ const PoolRow kPools[] = {{3, 2, 5, 7, 3, 2, 2, 0},  {1, 5, 8, 8, 16, 2, 2, 0}, 
                           {2, 1, 4, 4, 5, 3, 1, 1},  {1, 1, 3, 3, 2, 3, 3, 0},  {2, 2, 9, 4, 33, 3, 2, 0},
                           {2, 2, 5, 19, 1, 2, 1, 0}, {1, 3, 6, 5, 7, 3, 1, 0}};
 
+constexpr ops::Pool::Kind kPoolKinds[] = {ops::Pool::Kind::kMax, ops::Pool::Kind::kAverage,
+                                          ops::Pool::Kind::kPaddedAverage};
+
 /// Calls visit(output index, input index) for every element of every window.
 void each_pair(const PoolRow& p, auto visit) {
   for (int64_t b = 0; b < p.batch; ++b)
@@ -38,13 +41,13 @@ void each_pair(const PoolRow& p, auto visit) {
             }
 }
 
-/// Holds, for each output, the index of its window's first maximum and the window's size.
+/// Holds, for each output, the index of its window's first maximum and the divisor of its average.
 struct Windows {
   std::vector<int64_t> first_largest, size;
-  Windows(const PoolRow& p, const std::vector<double>& x)
+  Windows(const PoolRow& p, const std::vector<double>& x, ops::Pool::Kind kind = ops::Pool::Kind::kMax)
       : first_largest(static_cast<size_t>(p.batch * p.out_size()), -1), size(first_largest.size()) {
     each_pair(p, [&](int64_t out, int64_t in) {
-      ++size[out];
+      size[out] = kind == ops::Pool::Kind::kPaddedAverage ? p.kernel * p.kernel : size[out] + 1;
       if (first_largest[out] < 0 || x[in] > x[first_largest[out]]) first_largest[out] = in;
     });
   }
@@ -58,7 +61,7 @@ Operand with_ties(Operand operand) {
 
 TEST(Pool, TakesMaximumAndAverage) {
   for (const PoolRow& p : kPools)
-    for (const auto kind : {ops::Pool::Kind::kMax, ops::Pool::Kind::kAverage}) {
+    for (const auto kind : kPoolKinds) {
       Operands make(p.R, 1);
       run_check({.name = p.name(),
                  .replicas = p.R,
@@ -70,7 +73,7 @@ TEST(Pool, TakesMaximumAndAverage) {
                      },
                  .reference =
                      [&](Values& v, int64_t) {
-                       const Windows windows(p, v[0]);
+                       const Windows windows(p, v[0], kind);
                        v[1].assign(v[1].size(), 0.);
                        if (kind == ops::Pool::Kind::kMax) {
                          for (size_t i = 0; i < v[1].size(); ++i) v[1][i] = v[0][windows.first_largest[i]];
@@ -83,9 +86,30 @@ TEST(Pool, TakesMaximumAndAverage) {
     }
 }
 
+TEST(Pool, TakesTheTangentAtTheFirstMaximum) {
+  for (const PoolRow& p : kPools) {
+    Operands make(p.R, 1);
+    run_check({.name = p.name(),
+               .replicas = p.R,
+               .operands = {with_ties(make.uniform(p.batch * p.in_size())), make.output(p.batch * p.out_size()),
+                            make.uniform(p.batch * p.in_size())},
+               .run =
+                   [&](Device& device, const Blocks& b, bool split) {
+                     device.run(ops::Pool{ops::Pool::Kind::kMax, p.R, p.batch, p.height, p.width, p.channels,
+                                          p.out_height(), p.out_width(), p.kernel, p.stride, p.pad, b[0], b[1], split,
+                                          b[2]});
+                   },
+               .reference =
+                   [&](Values& v, int64_t) {
+                     const Windows windows(p, v[0]);
+                     for (size_t i = 0; i < v[1].size(); ++i) v[1][i] = v[2][windows.first_largest[i]];
+                   }});
+  }
+}
+
 TEST(PoolGrad, GoesToTheFirstMaximumOrToAll) {
   for (const PoolRow& p : kPools)
-    for (const auto kind : {ops::Pool::Kind::kMax, ops::Pool::Kind::kAverage}) {
+    for (const auto kind : kPoolKinds) {
       Operands make(p.R, 2);
       const Operand x = with_ties(make.uniform(p.batch * p.in_size()));
       Operand y = make.uniform(p.batch * p.out_size());
@@ -107,7 +131,7 @@ TEST(PoolGrad, GoesToTheFirstMaximumOrToAll) {
                      },
                  .reference =
                      [&](Values& v, int64_t) {
-                       const Windows windows(p, v[0]);
+                       const Windows windows(p, v[0], kind);
                        v[3].assign(v[3].size(), 0.);
                        if (kind == ops::Pool::Kind::kMax) {
                          for (size_t i = 0; i < v[2].size(); ++i) v[3][windows.first_largest[i]] += v[2][i];
@@ -197,7 +221,7 @@ TEST(Embedding, LooksUpAndMultiplies) {
     Operands make(R, 5);
     run_check({.name = fmt::format("{}x{}x{} of {}", R, batch, cols, classes),
                .replicas = R,
-               .operands = {make.labels(batch, classes), make.uniform(classes * cols), make.uniform(batch * cols),
+               .operands = {make.labels(batch, classes), make.parameters(classes * cols), make.uniform(batch * cols),
                             make.output(batch * cols)},
                .run =
                    [&](Device& device, const Blocks& b, bool split) {
@@ -217,7 +241,7 @@ TEST(EmbeddingGrad, SumsOverTheSamplesOfALabel) {
       Operands make(R, 6);
       run_check({.name = fmt::format("{}x{}x{} of {}, dx {}", R, batch, cols, classes, with_dx),
                  .replicas = R,
-                 .operands = {make.labels(batch, classes), make.uniform(classes * cols), make.uniform(batch * cols),
+                 .operands = {make.labels(batch, classes), make.parameters(classes * cols), make.uniform(batch * cols),
                               make.uniform(batch * cols), make.output(classes * cols),
                               with_dx ? make.output(batch * cols) : make.uniform(1)},
                  .run =
@@ -249,8 +273,8 @@ TEST(Embedding, ScalesAndShiftsAllPixelsOfASample) {
     Operands make(s.R, 8);
     run_check({.name = fmt::format("{}x{}x{}", s.samples, s.pixels, s.cols),
                .replicas = s.R,
-               .operands = {make.labels(s.samples, s.classes), make.uniform(table), make.uniform(count),
-                            make.output(count), make.uniform(table)},
+               .operands = {make.labels(s.samples, s.classes), make.parameters(table), make.uniform(count),
+                            make.output(count), make.parameters(table)},
                .run =
                    [&](Device& device, const Blocks& b, bool split) {
                      device.run(ops::Embedding{s.R, batch, s.cols, s.classes, b.ints(0), b[1], b[2], b[3], split,
@@ -262,7 +286,7 @@ TEST(Embedding, ScalesAndShiftsAllPixelsOfASample) {
                    }});
     run_check({.name = fmt::format("{}x{}x{}, backward", s.samples, s.pixels, s.cols),
                .replicas = s.R,
-               .operands = {make.labels(s.samples, s.classes), make.uniform(table), make.uniform(count),
+               .operands = {make.labels(s.samples, s.classes), make.parameters(table), make.uniform(count),
                             make.uniform(count), make.output(table), make.output(count), make.output(table)},
                .run =
                    [&](Device& device, const Blocks& b, bool split) {

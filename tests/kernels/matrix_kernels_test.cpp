@@ -20,6 +20,7 @@ constexpr float kGuardWord = 12345.678f;
 struct Operand {
   int64_t replicas, count;
   std::vector<float> host;
+  bool shared = false;  ///< all replicas read block 0 (stride 0), as they do with frozen parameters
 
   Operand(int64_t replicas, int64_t count, uint32_t seed)
       : replicas(replicas), count(count), host(static_cast<size_t>(kGuard + replicas * stride()), kGuardWord) {
@@ -94,7 +95,7 @@ void on_device(int threads, std::initializer_list<Operand*> operands, Run run) {
   std::vector<StridedPtr<float>> blocks;
   for (Operand* operand : operands) {
     buffers.emplace_back(device, static_cast<int64_t>(operand->host.size()));
-    blocks.push_back({buffers.back().data() + kGuard, operand->stride()});
+    blocks.push_back({buffers.back().data() + kGuard, operand->shared ? 0 : operand->stride()});
   }
   const char* const algo = std::getenv("AGON_CUDA_ALGO");
   const bool replays = !device->reads_host_memory() && (!algo || std::string_view(algo) != "tiles");
@@ -189,15 +190,16 @@ struct GemmRun {
 class GemmTest : public testing::TestWithParam<GemmRow> {};
 class GemmInTf32Test : public GemmTest {};
 
-void expect_gemm(const GemmRow& row) {
+void expect_gemm(const GemmRow& row, bool shared = false) {
   const auto& [x, kind, precision, split] = row;
   GemmRun run(x);
+  run.b.shared = shared;
   const GemmRun before = run;
   run.execute(row);
   const bool ta = kind == Kind::kTN || kind == Kind::kTT, tb = kind == Kind::kNT || kind == Kind::kTT;
   for (int64_t r = 0; r < x.R; ++r) {
     Reference expected(x.m * x.n);
-    const float *const a = before.a.at(r), *const b = before.b.at(r);
+    const float *const a = before.a.at(r), *const b = before.b.at(shared ? 0 : r);
     for (int64_t i = 0; i < x.m; ++i)
       for (int64_t j = 0; j < x.n; ++j) {
         if (x.accumulate) expected.add(i * x.n + j, before.c.at(r)[i * x.n + j], 1);
@@ -211,7 +213,10 @@ void expect_gemm(const GemmRow& row) {
   expect_bitwise_equal(run.a, before.a);
   expect_bitwise_equal(run.b, before.b);
 }
-TEST_P(GemmTest, EqualsLoops) { expect_gemm(GetParam()); }
+TEST_P(GemmTest, EqualsLoops) {
+  expect_gemm(GetParam());
+  if (std::get<0>(GetParam()).R > 1) expect_gemm(GetParam(), true);
+}
 TEST_P(GemmInTf32Test, EqualsLoops) { expect_gemm(GetParam()); }
 
 TEST_P(GemmTest, FusedEpilogueEqualsSeparateOperation) {
@@ -241,6 +246,45 @@ TEST_P(GemmTest, DoesNotDependOnThreadsOrNeighbors) {
   for (int64_t r = 1; r < x.R; ++r)
     ASSERT_EQ(std::memcmp(poisoned.c.at(r), one.c.at(r), static_cast<size_t>(one.c.count) * sizeof(float)), 0);
   ASSERT_EQ(std::memcmp(last.c.at(0), one.c.at(x.R - 1), static_cast<size_t>(one.c.count) * sizeof(float)), 0);
+}
+
+TEST(BatchedGemm, EqualsLoops) {
+  struct Case {
+    int64_t R, B, m, n, k;
+    bool accumulate;
+  };
+  for (const Case& x : {Case{3, 2, 5, 7, 9, false}, Case{2, 5, 33, 33, 16, true}, Case{1, 3, 17, 8, 260, true},
+                        Case{2, 1, 1, 1, 1, false}, Case{1, 2, 130, 129, 64, false}})
+    for (const int variant : {0, 1, 2, 3}) {
+      const bool ta = variant & 1, tb = variant & 2;
+      const Precision precision = x.m == 33 && tb ? Precision::kBf16 : Precision::kFp32;
+      SCOPED_TRACE(testing::Message() << x.m << " x " << x.n << " x " << x.k << ", transposed " << ta << tb);
+      Operand a(x.R, x.B * x.m * x.k, 1), b(x.R, x.B * x.k * x.n, 2);
+      const Operand before(x.R, x.B * x.m * x.n, 3);
+      b.shared = x.R == 3 && ta;
+      const auto multiply = [&](int threads, bool split) {
+        Operand c = before;
+        on_device(threads, {&a, &b, &c}, [&](Device& device, auto a, auto b, auto c) {
+          device.run(ops::BatchedGemm{x.R, x.B, x.m, x.n, x.k, ta, tb, a, b, c, x.accumulate, precision, split});
+        });
+        return c;
+      };
+      const Operand c = multiply(1, ta == tb);
+      if (testing_cpu()) expect_bitwise_equal(c, multiply(3, ta == tb));
+      c.expect_guards();
+      for (int64_t r = 0; r < x.R; ++r) {
+        Reference expected(c.count);
+        for (int64_t e = 0; e < c.count; ++e) {
+          const int64_t sample = e / (x.m * x.n), i = e / x.n % x.m, j = e % x.n;
+          const float *left = a.at(r) + sample * x.m * x.k, *right = b.at(b.shared ? 0 : r) + sample * x.k * x.n;
+          if (x.accumulate) expected.add(e, before.at(r)[e], 1);
+          for (int64_t l = 0; l < x.k; ++l)
+            expected.add(e, operand_value(left[ta ? l * x.m + i : i * x.k + l], precision),
+                         operand_value(right[tb ? j * x.k + l : l * x.n + j], precision));
+        }
+        expect_close(c.at(r), expected, precision);
+      }
+    }
 }
 
 struct ConvCase {
@@ -308,6 +352,12 @@ const ConvCase kConvCases[] = {
     {"3 groups", 2, 2, 5, 7, 6, 9, 3, 2, 1, 3},
     {"4 groups of 16", 2, 2, 8, 8, 64, 64, 3, 1, 1, 4},
     {"3x1 by channel", 2, 2, 6, 5, 19, 19, {3, 1}, 1, {1, 0}, 19},
+    {"depthwise k3", 2, 2, 9, 11, 40, 40, 3, 1, 1, 40},
+    {"depthwise k3 s2", 2, 3, 15, 14, 24, 24, 3, 2, 1, 24},
+    {"depthwise k5 s2", 1, 2, 7, 9, 35, 35, 5, 2, 2, 35},
+    {"depthwise k7 beyond the image", 2, 2, 3, 4, 5, 5, 7, 1, 3, 5},
+    {"depthwise k2 s3 wide border", 2, 2, 10, 9, 16, 16, 2, 3, {3, 0}, 16},
+    {"depthwise bands", 1, 2, 23, 60, 96, 96, 3, 2, 1, 96},
 };
 
 using Direction = ops::Convolution::Direction;
@@ -403,20 +453,26 @@ Reference loops(const ConvCase& c, Direction direction, Precision precision, con
 class ConvolutionTest : public testing::TestWithParam<ConvRow> {};
 class ConvolutionInTf32Test : public ConvolutionTest {};
 
-void expect_convolution(const ConvRow& row) {
+void expect_convolution(const ConvRow& row, bool shared = false) {
   const auto& [c, direction, precision, split] = row;
   ConvRun run(c);
+  run.w.shared = shared;
   const ConvRun before = run;
   run.execute(row);
   for (int64_t r = 0; r < c.R; ++r)
     expect_close(run.output(direction).at(r),
-                 loops(c, direction, precision, before.x.at(r), before.w.at(r), before.y.at(r)), precision);
+                 loops(c, direction, precision, before.x.at(r), before.w.at(shared ? 0 : r), before.y.at(r)),
+                 precision);
   run.output(direction).expect_guards();
   if (direction != Direction::kInputGrad) expect_bitwise_equal(run.x, before.x);
   if (direction != Direction::kWeightGrad) expect_bitwise_equal(run.w, before.w);
   if (direction != Direction::kForward) expect_bitwise_equal(run.y, before.y);
 }
-TEST_P(ConvolutionTest, EqualsLoops) { expect_convolution(GetParam()); }
+TEST_P(ConvolutionTest, EqualsLoops) {
+  const auto& [c, direction, precision, split] = GetParam();
+  expect_convolution(GetParam());
+  if (c.R > 1 && direction != Direction::kWeightGrad) expect_convolution(GetParam(), true);
+}
 TEST_P(ConvolutionInTf32Test, EqualsLoops) { expect_convolution(GetParam()); }
 
 TEST_P(ConvolutionTest, FusedEpilogueEqualsSeparateOperation) {

@@ -83,8 +83,8 @@ TEST(BatchNorm, NormalizesEachGroupAndKeepsRunningStatistics) {
       const int64_t size = groups * rows * cols;
       run_check({.name = fmt::format("{}x{}x{}x{} mean {}", R, groups, rows, cols, mean),
                  .replicas = R,
-                 .operands = {make.uniform(size, mean - 1, mean + 1), make.output(size), make.uniform(cols),
-                              make.uniform(cols), make.uniform(cols), make.uniform(cols, 0.1f, 2),
+                 .operands = {make.uniform(size, mean - 1, mean + 1), make.output(size), make.parameters(cols),
+                              make.parameters(cols), make.uniform(cols), make.uniform(cols, 0.1f, 2),
                               make.output(groups * 2 * cols)},
                  .run =
                      [&](Device& device, const Blocks& b, bool split) {
@@ -119,8 +119,8 @@ TEST(BatchNorm, UsesRunningStatisticsOutsideTraining) {
       const int64_t size = groups * rows * cols;
       run_check({.name = fmt::format("{}x{}x{}x{} in place {}", R, groups, rows, cols, in_place),
                  .replicas = R,
-                 .operands = {make.uniform(size), in_place ? make.uniform(1) : make.output(size), make.uniform(cols),
-                              make.uniform(cols), make.uniform(cols), make.uniform(cols, 0.1f, 2)},
+                 .operands = {make.uniform(size), in_place ? make.uniform(1) : make.output(size), make.parameters(cols),
+                              make.parameters(cols), make.parameters(cols), make.parameters(cols, 0.1f, 2)},
                  .run =
                      [&](Device& device, const Blocks& b, bool split) {
                        device.run(ops::BatchNorm{R, groups, rows, cols, b[0], in_place ? b[0] : b[1], b[2], b[3], b[4],
@@ -160,7 +160,7 @@ TEST(BatchNormGrad, EqualsTheGradientOfTheFormula) {
         run_check(
             {.name = fmt::format("{}x{}x{}x{} dx {} parameters {}", R, groups, rows, cols, with_dx, with_parameters),
              .replicas = R,
-             .operands = {x, make.uniform(size), make.uniform(cols), saved,
+             .operands = {x, make.uniform(size), make.parameters(cols), saved,
                           with_dx ? make.output(size) : make.uniform(1),
                           with_parameters ? make.output(cols) : make.uniform(1),
                           with_parameters ? make.output(cols) : make.uniform(1)},
@@ -196,8 +196,8 @@ TEST(LayerNorm, NormalizesEachRow) {
     Operands make(R, 5);
     run_check({.name = fmt::format("{}x{}x{}", R, rows, cols),
                .replicas = R,
-               .operands = {make.uniform(rows * cols), make.output(rows * cols), make.uniform(cols), make.uniform(cols),
-                            make.output(rows * 2)},
+               .operands = {make.uniform(rows * cols), make.output(rows * cols), make.parameters(cols),
+                            make.parameters(cols), make.output(rows * 2)},
                .run =
                    [&](Device& device, const Blocks& b, bool split) {
                      device.run(ops::LayerNorm{R, rows, cols, b[0], b[1], b[2], b[3], b[4], 1e-5f, split});
@@ -235,7 +235,7 @@ TEST(LayerNormGrad, EqualsTheGradientOfTheFormula) {
         }
         run_check({.name = fmt::format("{}x{}x{} dx {} parameters {}", R, rows, cols, with_dx, with_parameters),
                    .replicas = R,
-                   .operands = {x, make.uniform(rows * cols), make.uniform(cols), saved,
+                   .operands = {x, make.uniform(rows * cols), make.parameters(cols), saved,
                                 with_dx ? make.output(rows * cols) : make.uniform(1),
                                 with_parameters ? make.output(cols) : make.uniform(1),
                                 with_parameters ? make.output(cols) : make.uniform(1)},

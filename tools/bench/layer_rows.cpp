@@ -1,4 +1,6 @@
 // The remaining layers, losses and batch sampling. These operations are small or memory-bound.
+#include <fmt/format.h>
+
 #include <numeric>
 
 #include "tools/bench/bench.h"
@@ -217,9 +219,56 @@ void add_regularizers(const Bench& bench, int64_t R) {
   });
 }
 
+/// Adds operations of DINOv2-S on one image, and the depthwise convolutions of MobileNet and EfficientNet on eight.
+void add_pretrained(const Bench& bench) {
+  constexpr int64_t kHeads = 6, kTokens = 257, kHead = 64, kScores = kHeads * kTokens * kTokens;
+  constexpr int64_t kKeys = kHeads * kTokens * kHead, kHidden = 4 * kKeys;
+  add_operation(bench, "attention scores", 2 * kKeys + kScores, [](Arena& a) {
+    const auto keys = a.floats(1, kKeys);
+    return ops::BatchedGemm{1, kHeads, kTokens, kTokens, kHead, false, true, keys, keys, a.floats(1, kScores)};
+  });
+  add_operation(bench, "softmax", 2 * kScores, [](Arena& a) {
+    return ops::Softmax{1, kHeads * kTokens, kTokens, a.floats(1, kScores), a.floats(1, kScores)};
+  });
+  add_operation(bench, "gelu", 2 * kHidden, [](Arena& a) {
+    const ops::MapReduce::Axes sizes{1, 1, 1, 1, kHidden}, dense{0, 0, 0, 0, 1};
+    return ops::MapReduce{1, sizes, a.floats(1, kHidden), dense, {}, {}, a.floats(1, kHidden), dense, Function::kGelu};
+  });
+  add_operation(bench, "resize 32 to 224", 3 * (32 * 32 + 224 * 224), [](Arena& a) {
+    const auto x = a.floats(1, 3 * 32 * 32), y = a.floats(1, 3 * 224 * 224);
+    return ops::Resize{ops::Resize::Mode::kBicubic, true, 1, 1, 32, 32, 3, 224, 224, x, y};
+  });
+  struct Depthwise {
+    int64_t side, channels, kernel, stride;
+  };
+  const char* const directions[] = {"forward", "input grad", "weight grad"};
+  for (const Depthwise s : {Depthwise{112, 32, 3, 1},
+                            {112, 96, 3, 2},
+                            {56, 144, 3, 1},
+                            {28, 88, 3, 1},
+                            {14, 480, 3, 1},
+                            {14, 672, 5, 1},
+                            {7, 1152, 3, 1}})
+    for (const int direction : {0, 1, 2}) {
+      const int64_t B = 8, C = s.channels, out = s.side / s.stride, x = B * s.side * s.side * C, y = B * out * out * C;
+      const std::string shape = fmt::format("{0}x{0}x{1} k{2} s{3}", s.side, C, s.kernel, s.stride);
+      add_operation(bench, "depthwise/" + shape + "/" + directions[direction], x + y, [=](Arena& a) {
+        const auto pass = static_cast<ops::Convolution::Direction>(direction);
+        ops::Convolution op{pass, 1, B, s.side, s.side, C, out, out, C, s.kernel, s.stride, s.kernel / 2};
+        op.x = a.floats(1, x);
+        op.w = a.floats(1, s.kernel * s.kernel * C);
+        op.y = a.floats(1, y);
+        op.split = true;
+        op.groups = C;
+        return op;
+      });
+    }
+}
+
 }  // namespace
 
 void add_layer_rows(const Bench& bench) {
+  add_pretrained(bench);
   for (const int64_t replicas : {1, 10, 100}) {
     add_images(bench, replicas);
     add_vectors(bench, replicas);
