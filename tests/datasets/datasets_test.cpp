@@ -676,7 +676,7 @@ TEST(RealData, CelebaPart) {
   if (path.empty()) GTEST_SKIP() << "no part of CelebA in ../shared/data or $AGON_DATA";
   convert("celeba", path, folder / "c.safetensors", {.size = 32});
   const Dataset data = load_data(folder / "c.safetensors", 1).train;
-  EXPECT_EQ(data.count(), 900);
+  EXPECT_NEAR(data.count(), 900, 30);  // a hash holds out about a tenth
   EXPECT_EQ(data.channels(), 3);
   EXPECT_EQ(data.height(), 32);
 }

@@ -70,7 +70,8 @@ class Documentation(Case):
     def test_how_to(self):
         from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
         os.environ["MLFLOW_TRACKING_URI"] = "sqlite:///" + os.path.abspath("mlflow.db")
-        scope = dict(zip(("images", "labels"), make_data(600)))
+        noise, labels = make_data(600)
+        scope = dict(images=noise[..., :2, :2].repeat(4, 2).repeat(4, 3), labels=labels)  # pure noise gets no scores
         for owner, name in ((agon, "train"), (agon.Generator, "evaluate"), (agon.Generator, "audit")):
             self.addCleanup(setattr, owner, name, getattr(owner, name))
         exec(SHORTEN, scope)

@@ -30,7 +30,7 @@ class AutoCommand : public Cli {
 
 TEST_F(AutoCommand, ConfigRepeatsTheRun) {
   const Outcome first = succeed(kTrain + "--workers 3 --set run.tflop=0.001");
-  for (const char* text : {"budget: ", "too few for recognizable samples", "only 90 training images"})
+  for (const char* text : {"budget: ", "too few for recognizable samples", "only 93 training images"})
     EXPECT_NE(first.err.find(text), std::string::npos) << first.err;
   EXPECT_FALSE(fs::exists(folder_ / "cache")) << "no feature extractor is trained";
   const json summary = json::parse(first.last_line());

@@ -164,7 +164,8 @@ TEST_F(Cli, CompareListsTheMostReliableScoreFirst) {
 /// Checks that a command exited with `code` and printed one line that contains `words`.
 void expect_message(const Outcome& outcome, int code, const std::string& words) {
   EXPECT_EQ(outcome.code, code) << outcome.err;
-  EXPECT_EQ(std::count(outcome.err.begin(), outcome.err.end(), '\n'), 1) << outcome.err;
+  const bool warns = outcome.err.find("too few for reliable scores") != std::string::npos;  // the tests' data are tiny
+  EXPECT_EQ(std::count(outcome.err.begin(), outcome.err.end(), '\n'), 1 + warns) << outcome.err;
   EXPECT_NE(outcome.err.find(words), std::string::npos) << outcome.err;
 }
 
@@ -336,7 +337,7 @@ TEST_F(Cli, NamesNeedNotBeUtf8) {
   const Outcome scored = run("agon eval color --data images --extractor 's\xff.safetensors'");
   EXPECT_EQ(scored.code, 0) << scored.err;
   EXPECT_EQ(scored.out.rfind(
-                "2 samples against 4 real ones (test split); scores are comparable only at equal sample counts\n", 0),
+                "2 samples against 7 real ones (test split); scores are comparable only at equal sample counts\n", 0),
             0u)
       << scored.out;
   const Outcome compared = run("agon compare --json 'r\xff'");

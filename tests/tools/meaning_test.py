@@ -328,7 +328,7 @@ class Sites(Case):
         for one, other, code, message in [(["ödem"], ["Ödem"], 3, "rename one"), (["cat"], ["cat "], 3, "rename one"),
                                           (["1", "2"], ["01", "02"], 3, "rename one"), (["cat"], ["\ufeffcat"], 3, "rename one"),
                                           (["ok", "tumor"], ["ok", "tumour"], 0, 'only site b.npz has "tumour"'),
-                                          ([0, 1, 2], [1, 2, 3], 0, 'only site a.npz has "0" and only site b has "3"'),
+                                          ([0, 1, 2], [1, 2, 3], 0, 'only site a.npz has "0" and only site b.npz has "3"'),
                                           (["a", "b", "c"], ["b", "c"], 0, None)]:
             with self.subTest(other):
                 for site, names in ("a", one), ("b", other):

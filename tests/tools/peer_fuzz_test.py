@@ -42,7 +42,7 @@ PRIVATE = ["privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.del
 SWAPS = ["algorithm.swap_epochs=0.2", "algorithm.swap_optimizer_state=transfer"]
 SCENARIOS = {
     "swaps": PRIVATE + SWAPS + ["algorithm.compress_feedback=top-k"],
-    "roaming": PRIVATE + SWAPS + ["algorithm.discriminators=1"],
+    "roaming": PRIVATE + SWAPS + ["algorithm.discriminators=1", "run.seed=2"],  # the model is at worker 1 at a checkpoint
     "unscreened": PRIVATE + SWAPS + ["world.screening=off"],
     "async": PRIVATE + SWAPS + ["algorithm.name=md-gan-async"],
     "fedavg": PRIVATE + ["algorithm.name=fl-gan", "algorithm.round_iterations=4"],

@@ -174,16 +174,21 @@ TEST(Memorization, CopesWithDuplicatesInTheRealData) {
   EXPECT_EQ(copies.verdict(true), Verdict::kFail);
   EXPECT_GT(copies.copies.value, 0.97);
   EXPECT_EQ(copies.train_duplicates, 1400);
-  EXPECT_EQ(copies.held_out_duplicates, 50);
+  EXPECT_NEAR(copies.held_out_duplicates, 52, 2);  // a few strokes are alike by chance
   const Memorization hidden = check(leaky, repeated, leaky);
   EXPECT_EQ(hidden.verdict(true), Verdict::kFail);
 }
 
+/// So few real images cannot show that near-duplicates are significant, so only exact copies fail.
 TEST(Memorization, WorksWithTwentyImages) {
   const Dataset few = strokes(0, 18), test = strokes(18, 2);
-  EXPECT_EQ(check(fresh(), few, test).verdict(true), Verdict::kPass);
+  const Memorization clean = check(fresh(), few, test);
+  EXPECT_NE(clean.verdict(true), Verdict::kFail);
   const auto some_copies = [](int64_t i, int64_t p) { return i < 25 ? noisy_copy(i % 18, p) : pixel(fresh(), i, p); };
-  EXPECT_EQ(check(make_images(500, some_copies), few, test).verdict(true), Verdict::kFail);
+  const Memorization copied = check(make_images(500, some_copies), few, test);
+  EXPECT_NE(copied.verdict(true), Verdict::kPass);
+  EXPECT_GE(copied.near_duplicates, clean.near_duplicates + 20);
+  EXPECT_EQ(check(few, few, test).verdict(true), Verdict::kFail);
 }
 
 TEST(Utility, BalancedAccuracySkipsClassesWithoutTestImages) {

@@ -526,7 +526,8 @@ TEST(DpSgdStep, PoissonSamplingIsUniformAndIndependent) {
   TrainContext context(settings, training::data_of(settings));  // 5 workers, of 40 samples each, b = 5
   constexpr int kDraws = 4000;
   constexpr double kRate = 5. / 40;
-  std::vector<int> times(40);
+  std::vector<int> times(context.shards().positions().at(3));  // about 40: a hash assigns the samples
+  const double mean = kRate * static_cast<double>(times.size());
   double squared_deviations = 0;
   for (int draw = 0; draw < kDraws; ++draw) {
     context.privacy()->account({1, 3}, draw);
@@ -534,10 +535,10 @@ TEST(DpSgdStep, PoissonSamplingIsUniformAndIndependent) {
     const auto count = static_cast<double>(drawn.sizes[1]);
     for (const int32_t position : to_host(*context.device(), drawn.positions.at(1), drawn.sizes[1]))
       ++times.at(position);
-    squared_deviations += (count - 5.) * (count - 5.);
+    squared_deviations += (count - mean) * (count - mean);
   }
   for (const int count : times) EXPECT_NEAR(count, kDraws * kRate, 6 * std::sqrt(kDraws * kRate * (1 - kRate)));
-  EXPECT_NEAR(squared_deviations / kDraws, 40 * kRate * (1 - kRate), 0.7)
+  EXPECT_NEAR(squared_deviations / kDraws, mean * (1 - kRate), 0.7)
       << "the variance of the batch size implies dependent draws";
 }
 

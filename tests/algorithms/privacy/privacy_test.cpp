@@ -264,7 +264,8 @@ TEST(DpSgd, IsPlannedForTheSmallestShard) {
   double equal = 0;
   for (const std::string kind : {"iid", "quantity", "dirichlet", "skew"}) {
     SCOPED_TRACE(kind);
-    const Settings settings = private_settings("md-gan", {"data.partition=" + kind});
+    const Settings settings =
+        private_settings("md-gan", {"data.partition=" + kind, kind == "skew" ? "data.skew=20" : "data.alpha=10"});
     const double epsilon = plan(settings, shape_of(data))["privacy"]["epsilon"];
     EXPECT_EQ(epsilon, Trainer(settings, data).fit().privacy->epsilon);
     if (kind == "iid") equal = epsilon;
@@ -340,9 +341,9 @@ TEST(DpSgd, RejectsResumeWithOtherParameters) {
                    "this run has no privacy.noise_multiplier", ErrorCode::kData},
                   {"partition",
                    [&] {
-                     train({"privacy.noise_multiplier=0.5", "data.partition=shards"});
+                     train({"privacy.noise_multiplier=0.5", "data.partition=dirichlet", "data.alpha=100"});
                    },
-                   "data.partition=\"shards\"", ErrorCode::kData},
+                   "data.partition=\"dirichlet\"", ErrorCode::kData},
                   {"steps",
                    [&] {
                      train({"privacy.noise_multiplier=0.5", "algorithm.local_steps=2"});
