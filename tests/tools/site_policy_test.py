@@ -281,6 +281,21 @@ class SitePolicyTest(unittest.TestCase):
         self.assertIn(self.join(consent).child.wait(LIMIT), (0, 2, 4))
         self.assertLessEqual(self.recorded_steps(), 44)
 
+    def test_a_decoy_site_cannot_make_the_run_look_cheap(self):
+        """The noise is calibrated to the smallest site, so a tiny one makes --check show a tiny epsilon."""
+        self.agon("data synth ring tiny.safetensors --count 16").wait()
+        server = self.serve(f"--set privacy.epsilon=3 --set algorithm.name=md-gan {HOPELESS}", sites=2)
+        decoy = self.join("--trust-server", "b", "tiny.safetensors")
+        server.wait_for("site b connected")
+        shown = self.join("--max-epsilon 10 --check --json").result()
+        self.assertLess(shown["privacy"]["max_run_epsilon"], 0.5)
+        decoy.kill()
+        self.assertTrue(wait_until(lambda: events("run/audit.jsonl", "disconnected")))
+        self.join("--trust-server", "b")
+        self.assertIn("agreed to spend", self.join(f"--max-epsilon 10 --consent {shown['settings_hash']}").wait(2))
+        self.assertEqual(self.recorded_steps(), 0)
+        self.assertIn("HASH:EPSILON", self.join("--max-epsilon 10 --consent 00:much").wait(2))
+
     def test_the_server_cannot_choose_epsilon_after_consent(self):
         self.serve(f"{PRIVATE} --minutes 0.01").wait_for("waiting for 1 site")
         for flags in "--check", "":

@@ -167,7 +167,8 @@ class SiteSession {
         address_(std::move(address)),
         own_(std::move(own)),
         checksum_(own_.metadata.checksum),
-        consent_(arguments_.consent) {
+        terms_(ConsentTerms::parse(arguments_.consent)),
+        consent_(terms_.hash) {
     if (arguments_.max_epsilon) {
       const PrivacyBudget budget = privacy_budget(arguments_, own_.metadata);
       warn_about_rare_classes(own_.metadata);
@@ -198,7 +199,7 @@ class SiteSession {
     const RunManifest manifest = offer.manifest ? *offer.manifest : provisional_manifest(offer, own_.metadata);
     const RunSetup run = make_run_setup(manifest, own_, rank_in(manifest, own_.metadata.site), arguments_.device);
     const SiteCost cost = estimate_site_cost(run, own_.metadata, /*whole_run=*/true);
-    const std::string hash = settings_hash(offer.settings);
+    ConsentTerms terms{settings_hash(offer.settings), std::nullopt};
     if (!arguments_.json) print_terms(offer, run.settings, cost);
     consent_.load(run_folder(offer));
     consent_.accept_offer(offer.run_id, offer.settings);
@@ -213,7 +214,6 @@ class SiteSession {
         {"algorithm", run.settings.text("algorithm.name")},
         {"noise", run.settings.number("privacy.noise_multiplier")},
         {"settings", parse_toml(run.settings.to_toml(), "the run's settings")},
-        {"settings_hash", hash},
         {"memory", std::llround(cost.memory)},
         {"disk", std::llround(cost.disk)},
         {"traffic", {{"sent_bytes", std::llround(cost.sent)}, {"received_bytes", std::llround(cost.received)}}}};
@@ -228,10 +228,12 @@ class SiteSession {
                            {"max_run_epsilon", forecast.run_limit},
                            {"affordable_iterations", forecast.iterations}};
       if (!arguments_.json) fmt::print("privacy    {}\n", describe_forecast(forecast));
+      terms.epsilon = forecast.run_limit;
     }
-    if (arguments_.json) fmt::print("{}\n", json_text(result));
+    result["settings_hash"] = terms.text();
+    fmt::print("{}\n", arguments_.json ? json_text(result) : "settings   " + terms.text());
     std::fflush(stdout);
-    say("the server accepts this dataset; to join only with these settings, pass --consent {}", hash);
+    say("the server accepts this dataset; to join only with these settings, pass --consent {}", terms.text());
   }
 
   /// Joins the run. Waits for a server that is not up yet, and reconnects after every network failure or restart.
@@ -293,7 +295,7 @@ class SiteSession {
       fmt::print("Not all sites have joined; this assumes that the other {} have data like this one's.\n",
                  offer.missing_sites);
     const SiteLimits& limits = arguments_.limits;
-    fmt::print("settings   {}\nsends      {}\n", settings_hash(offer.settings), printable(own_.metadata.to_json()));
+    fmt::print("sends      {}\n", printable(own_.metadata.to_json()));
     fmt::print("memory     {} of {} (--max-memory)\n", format_bytes(cost.memory), format_bytes(limits.memory));
     fmt::print("disk       {} of {} (--max-disk)\n", format_bytes(cost.disk), format_bytes(limits.disk));
     fmt::print("threads    {} (--threads)\n", limits.threads);
@@ -317,9 +319,8 @@ class SiteSession {
   /// Calls PrivacyPolicy::check(), and warns if a limit is reached before the end of the run.
   PrivacyPolicy::Forecast forecast_privacy(const Settings& settings, const SiteCost& cost, const RunOffer& offer,
                                            int64_t iteration) {
-    const PrivacyPolicy::Forecast forecast =
-        privacy_->check(settings, cost, offer.run_id, arguments_.server, arguments_.consent, iteration,
-                        PrivacyEngine::has_releases(run_folder(offer)));
+    const PrivacyPolicy::Forecast forecast = privacy_->check(settings, cost, offer.run_id, arguments_.server, terms_,
+                                                             iteration, PrivacyEngine::has_releases(run_folder(offer)));
     if (!forecast.limit.empty())
       print_stderr(
           "agon: warning: the whole run would need epsilon {:.3g}, so this site will stop by iteration {} of {} ({}); "
@@ -457,6 +458,7 @@ class SiteSession {
   const Address address_;
   Site own_;
   const uint64_t checksum_;  // of the data; a private site removes it from own_.metadata
+  const ConsentTerms terms_;
   Consent consent_;
   std::shared_ptr<PrivacyPolicy> privacy_;  // null with --trust-server
   std::optional<RunOffer> offer_;           // the latest one
@@ -542,7 +544,9 @@ void add_join(CLI::App& program) {
       ->type_name("DIR");
   command->add_flag("--check", arguments->check,
                     "Print the run's settings, final epsilon, memory and traffic, and exit without training");
-  command->add_option("--consent", arguments->consent, "Join only if the settings have this hash, which --check prints")
+  command
+      ->add_option("--consent", arguments->consent,
+                   "Join only with the settings and the cap on epsilon that --check has printed as this value")
       ->type_name("HASH");
   const auto add_size = [&](const char* flag, int64_t& bytes, const char* description) {
     command->add_option(flag, bytes, description)

@@ -46,6 +46,21 @@ std::vector<std::string> changed_keys(const Settings& agreed, const Settings& no
 
 }  // namespace
 
+ConsentTerms ConsentTerms::parse(const std::string& text) {
+  const size_t colon = text.find(':');
+  if (colon == text.npos) return {text, std::nullopt};
+  const double epsilon = parse_double(text.substr(colon + 1));
+  if (colon == 0 || !(epsilon > 0))
+    fail(ErrorCode::kUsage, "--consent is {}, expected HASH or HASH:EPSILON as --check prints it", text);
+  return {text.substr(0, colon), epsilon};
+}
+
+std::string ConsentTerms::text() const {
+  if (!epsilon) return hash;
+  const double cap = std::max(*epsilon, 1e-6), unit = std::pow(10, std::floor(std::log10(cap)) - 3);
+  return fmt::format("{}:{:.4g}", hash, std::ceil(cap / unit) * unit);
+}
+
 void Consent::save(const std::string& folder) const {
   write_atomically(folder + "/config.toml", resolved_.value().to_toml());
   write_atomically(folder + "/consent", hash_ + " " + settings_hash(*resolved_));
@@ -194,7 +209,7 @@ void PrivacyPolicy::require_known_epsilon(const Settings& offer) const {
 }
 
 PrivacyPolicy::Forecast PrivacyPolicy::check(const Settings& settings, const SiteCost& cost, const std::string& run_id,
-                                             const std::string& server, const std::string& consent, int64_t iteration,
+                                             const std::string& server, const ConsentTerms& consent, int64_t iteration,
                                              bool has_released) {
   require_mechanism(settings);
   const double noise = settings.number("privacy.noise_multiplier");
@@ -215,8 +230,9 @@ PrivacyPolicy::Forecast PrivacyPolicy::check(const Settings& settings, const Sit
     const Accountant step_cost(step.sample_rate, noise);
     const double planned =
         Accountant(release_cost).compose(step_cost, cost.private_steps + allowance).epsilon(budget_.delta);
-    const PrivacyLedger::Run& run = runs_.emplace_back(PrivacyLedger::Run{
-        run_id, fmt::format("run {} at {}", run_id, server), max_run_epsilon_.value_or(planned * (1 + 1e-9)), consent});
+    const double cap = max_run_epsilon_.value_or(std::min(planned * (1 + 1e-9), consent.epsilon.value_or(INFINITY)));
+    const PrivacyLedger::Run& run =
+        runs_.emplace_back(PrivacyLedger::Run{run_id, fmt::format("run {} at {}", run_id, server), cap, consent.hash});
     forecast.spent = std::max(forecast.spent, ledger.epsilon());
     const Accountant rest = Accountant(before_steps).compose(step_cost, steps);
     forecast.final = std::max(forecast.final, ledger.epsilon(rest));

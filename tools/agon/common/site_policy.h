@@ -18,6 +18,18 @@
 
 namespace agon::cli {
 
+/// Holds the value of --consent, HASH or HASH:EPSILON. The settings alone do not fix a site's epsilon, which also
+/// depends on the other sites, so the value includes the cap that --check has shown.
+struct ConsentTerms {
+  std::string hash;               ///< see settings_hash(); empty without --consent
+  std::optional<double> epsilon;  ///< the most that the run may spend
+
+  /// Parses `text`. Throws Error(kUsage) if its epsilon is not a positive number.
+  static ConsentTerms parse(const std::string& text);
+  /// Returns the value for --consent, with epsilon rounded up to four digits.
+  std::string text() const;
+};
+
 /// Binds a site to one run and its settings, across reconnections.
 class Consent {
  public:
@@ -98,7 +110,8 @@ class PrivacyPolicy final : public BudgetGuard {
 
   /// Opens a ledger in `folder` for each dataset of `site`, and becomes its Site::budget. Removes the checksums from
   /// its metadata, and spreads each worker's samples evenly over the classes, because private runs use only the totals.
-  /// Without `max_run_epsilon`, a run may spend what it plans, plus kCrashAllowance. Throws like PrivacyLedger.
+  /// Without `max_run_epsilon`, a run may spend what it plans, plus kCrashAllowance, up to ConsentTerms::epsilon.
+  /// Throws like PrivacyLedger.
   static std::shared_ptr<PrivacyPolicy> attach(Site& site, PrivacyBudget budget, std::optional<double> max_run_epsilon,
                                                const std::string& folder, AuditLog log);
 
@@ -120,7 +133,7 @@ class PrivacyPolicy final : public BudgetGuard {
   /// Error(kUsage) if the run is not private, or if the limits do not allow a single iteration.
   ///   has_released: the run's one release has been made;  server: for the ledger's reader;  consent: --consent
   Forecast check(const Settings& settings, const SiteCost& cost, const std::string& run_id, const std::string& server,
-                 const std::string& consent, int64_t iteration, bool has_released);
+                 const ConsentTerms& consent, int64_t iteration, bool has_released);
 
   /// Lets the mechanisms of a trainer run while it exists. At other times spend() refuses everything.
   class Permit {
