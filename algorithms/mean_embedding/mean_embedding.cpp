@@ -3,6 +3,7 @@
 #include <Eigen/Core>
 #include <algorithm>
 #include <cmath>
+#include <map>
 #include <numbers>
 #include <numeric>
 
@@ -13,9 +14,45 @@ namespace {
 
 constexpr int64_t kMaxMessageValues = 1 << 21;
 
-/// Returns the standard deviation of the noise in the sum of the messages of `workers` workers.
-double pooled_noise(const TrainContext& context, int64_t workers) {
-  return context.privacy() ? context.privacy()->release_noise() * std::sqrt(static_cast<double>(workers)) : 0;
+/// Returns the standard deviation of the noise in the sum of the messages of `workers` workers. A worker counts with
+/// the square of its GanConfig::count_scale().
+double pooled_noise(const TrainContext& context, double workers) {
+  return context.privacy() ? context.privacy()->release_noise() * std::sqrt(workers) : 0;
+}
+
+/// Scales down the `messages` [senders, classes, width] of each site whose sum is larger, in its norm or in its counts,
+/// than the samples that the site counts with and their noise can explain. Messages are in multiples of `unit`, in
+/// which a sample has norm 1 and adds `count_weight` to a count.
+void bound_by_site(const TrainContext& context, const std::vector<int64_t>& senders, int64_t width, double count_weight,
+                   double unit, std::vector<float>& messages) {
+  constexpr double kDeviations = 7, kRounding = 1.001;  // honest noise exceeds a bound with a probability of 1e-10
+  Screening* const screening = context.world().screening();
+  if (!screening || messages.empty()) return;
+  const GanConfig& gan = context.gan();
+  const int64_t size = std::ssize(messages) / std::ssize(senders);
+  const auto classes = static_cast<double>(size / width);
+  const auto message = [&](size_t r) { return Eigen::Map<Eigen::VectorXf>(&messages[r * size], size); };
+  std::map<std::string, std::vector<size_t>> sites;
+  for (size_t r = 0; r < senders.size(); ++r) sites[screening->site_of(senders[r])].push_back(r);
+  for (const auto& [name, rows] : sites) {
+    Eigen::VectorXd sum = Eigen::VectorXd::Zero(size);
+    double samples = 0, squared_scales = 0, counts = 0;
+    for (const size_t r : rows) {
+      const double scale = gan.count_scale(senders[r]);
+      sum += unit * message(r).cast<double>();
+      // The shards of simulated private workers have only expected sizes.
+      samples += scale * static_cast<double>(gan.count_scales.empty() ? context.shards().positions()[senders[r]]
+                                                                      : gan.shard_sizes[senders[r]]);
+      squared_scales += scale * scale;
+    }
+    for (int64_t i = 0; i < size; i += width) counts += std::abs(sum[i]);
+    const double noise = pooled_noise(context, squared_scales);
+    const double max_norm = samples + noise * (std::sqrt(static_cast<double>(size)) + kDeviations),
+                 max_counts = count_weight * samples + noise * (classes + kDeviations * std::sqrt(classes));
+    if (sum.norm() <= kRounding * max_norm && counts <= kRounding * max_counts) continue;
+    for (const size_t r : rows) message(r) *= static_cast<float>(std::min(max_norm / sum.norm(), max_counts / counts));
+    screening->report(senders[rows.front()], "clipped", "sent outsize statistics");
+  }
 }
 
 /// Returns how many DCT coefficients the data can support. More of them give sharper images, until their covariance
@@ -24,7 +61,7 @@ int64_t default_coefficients(const TrainContext& context) {
   const GanConfig& gan = context.gan();
   const auto classes = static_cast<double>(std::max<int64_t>(1, gan.generator.classes));
   const double per_class = gan.mean_shard_size() * static_cast<double>(gan.workers) / classes;
-  const double k = 11 * std::cbrt(per_class / std::max(pooled_noise(context, gan.workers), 0.25));
+  const double k = 11 * std::cbrt(per_class / std::max(pooled_noise(context, static_cast<double>(gan.workers)), 0.25));
   return std::max<int64_t>(
       1, std::llround(std::min(std::clamp(k, 16.0, 256.0), std::sqrt(2 * kMaxMessageValues / classes) - 3)));
 }
@@ -158,20 +195,22 @@ bool MeanEmbedding::gather() {
 
   const int64_t size = std::ssize(sums_);
   const auto unit = static_cast<float>(std::max(1.0, gan.mean_shard_size()));  // screening expects values below about 1
-  const std::vector<float> messages = context_.world().gather_statistics(senders, size, [&](int64_t worker) {
+  std::vector<float> messages = context_.world().gather_statistics(senders, size, [&](int64_t worker) {
     std::vector<float> message;
     if (PrivacyEngine* privacy = context_.privacy())
       message = privacy->release(worker, size, [&] { return class_sums(worker); });
     else
       std::ranges::copy(class_sums(worker), std::back_inserter(message));
-    for (float& value : message) value /= unit;
+    for (float& value : message) value /= static_cast<float>(unit / gan.count_scale(worker));
     return message;
   });
+  bound_by_site(context_, senders, width(), count_weight(), unit, messages);
   for (int64_t r = 0; r * size < std::ssize(messages); ++r) {
     const float* const message = &messages[r * size];
     for (int64_t i = 0; i < size; ++i) sums_[i] += unit * message[i];
     for (int64_t y = 0; y < classes_; ++y)
-      counts_[senders[r] * classes_ + y] = static_cast<float>(unit * message[y * width()] / count_weight());
+      counts_[senders[r] * classes_ + y] =
+          static_cast<float>(unit * message[y * width()] / count_weight() / gan.count_scale(senders[r]));
   }
   for (const int64_t worker : senders) has_sent_[worker] = true;
   has_target_ = false;
@@ -179,7 +218,10 @@ bool MeanEmbedding::gather() {
 }
 
 void MeanEmbedding::update_target() {
-  const double noise = pooled_noise(context_, std::ranges::count(has_sent_, true));
+  double workers = 0;
+  for (int64_t n = 0; n < std::ssize(has_sent_); ++n)
+    if (has_sent_[n]) workers += std::pow(context_.gan().count_scale(n), 2);
+  const double noise = pooled_noise(context_, workers);
   std::vector<double> means, errors;
   for (int64_t y = 0; y < classes_; ++y) {
     const float* const row = &sums_[y * width()];

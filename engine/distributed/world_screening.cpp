@@ -211,9 +211,10 @@ std::vector<float> World::gather_statistics(const std::vector<int64_t>& workers,
 
   std::vector<Screening::Message> messages;
   for (int64_t r = 0; r < std::ssize(workers); ++r) messages.push_back({workers[r], rms_of(&rows[r * count], count)});
-  const std::vector<double> factors = screening_->screen("statistics", Screening::Bound::kGradient, messages);
+  // A statistic is sent once, so a bound that depended on the other sites would let one of them erase it for good.
+  const std::vector<double> factors = screening_->screen("statistics", Screening::Bound::kAbsolute, messages);
   for (int64_t i = 0; i < std::ssize(rows); ++i)
-    rows[i] = factors[i / count] > 0 ? static_cast<float>(factors[i / count] * rows[i]) : 0;
+    if (factors[i / count] == 0) rows[i] = 0;
   return rows;
 }
 

@@ -6,8 +6,10 @@
 #include <cstring>
 #include <set>
 
+#include "algorithms/train/checkpoint_files.h"
 #include "datasets/sites.h"
 #include "engine/comm/threads.h"
+#include "engine/io/safetensors.h"
 #include "tests/support/refused.h"
 #include "tests/support/training.h"
 
@@ -258,6 +260,24 @@ TEST_F(Attacks, ManyWorkersDoNotOwnTheMedian_threads) {
   EXPECT_LT(outcome.largest, 10);
   EXPECT_EQ(outcome.sites({"clipped"}), kAttacker);
   EXPECT_EQ(outcome.sites({"removed"}), kAttacker);
+}
+
+TEST_F(Attacks, OneSiteCannotOutweighOrEraseTheSumsOfDpMerf_threads) {
+  const auto pooled_samples = [](float factor, const std::vector<int>& workers) {
+    constexpr size_t kWidth = 1 + 2 * 50;  // a count, and a sine and a cosine for each frequency
+    const Attack scale = [=](std::span<float> message) {
+      for (float& value : message) value *= message.size() == kWidth ? factor : 1;
+    };
+    const ScratchFolder folder;
+    const Overrides merf = {"algorithm.name=dp-merf", "algorithm.frequencies=50", "gan.conditional=no",
+                            "run.iterations=2"};
+    Federation{merf, scale, workers, kRing, folder / "run"}.run();
+    const nlohmann::json state =
+        SafetensorsFile::open(list_checkpoints(folder / "run").back()).metadata_json("description");
+    return state.at("algorithm").at("mean embedding").at("sums").at(0).get<double>() / 0.1;
+  };
+  for (const float factor : {1.f, 5.f}) EXPECT_NEAR(pooled_samples(factor, {60, 1, 1}), 1000 + 40, 0.1) << factor;
+  for (const float factor : {NAN, 0.f}) EXPECT_NEAR(pooled_samples(factor, {1, 1}), 20, 0.1) << factor;
 }
 
 TEST_F(Attacks, NanLossesAndFalseCheckpointErrorsAreOnlyReported_threads) {
