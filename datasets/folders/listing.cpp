@@ -417,8 +417,8 @@ bool halves_agree(const FileTree& tree, const ReadOptions& options, const Listin
     for (size_t i = first; i < listed.images.size(); i += 2) half.images.push_back(listed.images[i]);
     try {
       interpret(tree, options, half);
-    } catch (const Error&) {  // such data would be refused, not read differently
-      continue;
+    } catch (const Error&) {  // nothing is known about how this half is read
+      return false;
     }
     for (size_t i = 0; i < half.images.size(); ++i) {
       const ListedImage &a = half.images[i], &b = result.images[first + 2 * i];

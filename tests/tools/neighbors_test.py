@@ -144,6 +144,13 @@ class NeighborsTest(unittest.TestCase):
     def test_class_folders(self):
         self.check(write_files, class_folders(), NEW, HOSTILE)
 
+    def test_a_lone_file_in_train_beside_a_rare_class(self):
+        """The half of the files that lacks the rare class cannot be read, which once counted as agreement."""
+        records = [(f"set/{split}/{name}/{i}.png", png(pixels(i))) for split, counts in (("train", (30, 1, 31)), ("test", (4, 2, 4)))
+                   for name, count in zip(("a", "rare", "z"), counts) for i in range(count)]
+        self.release(write_files, records + [("train/a/x.png", NEW[1])], "--classes a,rare,z --labels folders", (3,))
+        self.assertIn("the same layout for all files", self.said)
+
     def test_given_options_accept_odd_files(self):
         flags = "--size 8 --channels 1 --window 0:4095 --classes 0,a,b,c"
         self.check(write_files, class_folders(), HOSTILE[2], flags=flags)
