@@ -464,6 +464,10 @@ bool read_label_tables(const FileTree& tree, const ReadOptions& options, Listing
       warn_not_read(matched, reason);
   }
   const bool standard = std::ranges::any_of(tables, &MatchedTable::is_standard);
+  if (!named && (request.wants_labels ? declared_unlabeled || !tables.empty() : standard && tables.size() > 1))
+    listing.dependences.push_back(dependence_note(
+        "A table that was not named describes other files",
+        request.wants_labels ? "--labels FILE:COLUMN, --labels folders or --labels none" : "a single table"));
   std::erase_if(tables, [&](const MatchedTable& table) {
     if (!standard || table.is_standard()) return false;
     warn_not_read(table, "dataset.json and metadata files take precedence");

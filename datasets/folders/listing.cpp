@@ -2,6 +2,8 @@
 // one folder per class, with its images at any depth below it.
 #include "datasets/folders/listing.h"
 
+#include <sys/stat.h>
+
 #include <algorithm>
 #include <charconv>
 #include <map>
@@ -430,12 +432,24 @@ bool halves_agree(const FileTree& tree, const ReadOptions& options, const Listin
   return true;
 }
 
+/// Returns true if links lead to one of the training images by several paths. An archive has no links to folders.
+bool reaches_a_file_twice(const FileTree& tree, const Listing& listing) {
+  std::set<std::pair<dev_t, ino_t>> seen;
+  return std::ranges::any_of(listing.images, [&](const ListedImage& image) {
+    struct stat status;
+    return !image.skipped && !is_held_out(image) && stat((tree.prefix + image.path).c_str(), &status) == 0 &&
+           !seen.emplace(status.st_dev, status.st_ino).second;
+  });
+}
+
 /// Notes the choices that a single file can change. `listed` is `listing` before interpret().
 void note_dependences(const FileTree& tree, const ReadOptions& options, const Listing& listed, Listing& listing) {
   if (listing.dependences.empty() && !halves_agree(tree, options, listed, listing))
     listing.dependences.push_back(
         dependence_note("A few files change what the folders or tables mean for the others",
                         "the same layout for all files, with at least two in each folder of a split or class"));
+  if (reaches_a_file_twice(tree, listing))
+    listing.dependences.push_back(dependence_note("Links repeat images", "one path to each file"));
   std::map<std::string, int64_t> classes, sites;
   for (const ListedImage& image : listing.images) ++classes[image.label], ++sites[image.site];
   if (std::ranges::any_of(listing.class_names, [&](const std::string& name) { return classes[name] == 1; }))

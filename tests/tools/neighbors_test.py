@@ -168,8 +168,19 @@ class NeighborsTest(unittest.TestCase):
             return write_files([record[:2] for record in records] + [("t.csv", f"file,label,patient\n{rows}".encode())])
         records = [(f"{i:03}.png", png(pixels(i)), "xy"[i % 2], f"P{(i + 1) // 2}") for i in range(COUNT)]
         hostile = [("n.png", NEW[1], label, "Q") for label in ("rare", "1.5")]
-        self.check(write, records, ("!.png", NEW[1], "x", "A"), hostile, "--workers 3 --hold-out yes --group-column patient")
-        self.check(write, records, ("!.png", NEW[1], "x", "A"), hostile, "")
+        self.check(write, records, ("!.png", NEW[1], "x", "A"), hostile, "--workers 3 --hold-out yes --labels t.csv:label --group-column patient")
+        self.check(write, records, ("!.png", NEW[1], "x", "A"), hostile, "--labels t.csv:label")
+
+    def test_an_added_table_or_link_cannot_change_other_files(self):
+        rows = "".join(f"{path},{'abc'[i // 20]}\n" for i, (path, _) in enumerate(class_folders()))
+        sums = self.release(write_files, class_folders(), "")[0]
+        for table in ("metadata.csv", f"file_name,label\n{rows}".encode()), ("dataset.json", b'{"labels": null}'):
+            self.release(write_files, class_folders() + [table], "", (3,))
+            self.assertIn("--labels FILE:COLUMN", self.said)
+            self.assertLess(np.linalg.norm(self.release(write_files, class_folders() + [table], "--labels folders")[0] - sums), SLACK)
+        os.symlink("../b", "data/a/link")
+        self.agon(f"{PRIVATE} --data data --labels folders --out linked", (3,))
+        self.assertIn("Links repeat images", self.said)
 
     def test_16_bits(self):
         hostile = [("a/hot.png", png(np.full((8, 8), 65535, np.uint16)))]
