@@ -11,6 +11,7 @@
 
 #include "datasets/class_names.h"
 #include "datasets/float_samples.h"
+#include "datasets/formats/mixed_folder.h"
 #include "datasets/formats/packed.h"
 #include "datasets/held_out.h"
 #include "engine/text.h"
@@ -341,7 +342,12 @@ Site load_site(const std::string& path, std::string name, ReadOptions options) {
              "expected only packed files (one per worker) in {}, found the folder {} as well; move it out", path,
              fs::path(other).filename().string());
   }
-  if (files.empty()) files = {path};
+  if (files.empty()) {
+    files = {path};
+  } else if (const OtherData other = find_other_data(path, "packed"); !other.message.empty()) {
+    if (options.per_record) fail_mixed_folder(path, other);
+    spdlog::warn("warning: {}: {}", path, other.message);
+  }
   std::vector<Dataset> data;
   for (const std::string& file : files)
     data.push_back(options.hold_out.value_or(false) ? load_with_test(file, /*seed=*/1, options).train

@@ -10,6 +10,7 @@
 #include <map>
 
 #include "datasets/class_names.h"
+#include "datasets/formats/mixed_folder.h"
 #include "datasets/formats/parallel.h"
 #include "datasets/formats/per_record.h"
 #include "datasets/formats/pixel_info.h"
@@ -182,7 +183,11 @@ const Reader& detect_format(const std::filesystem::path& path) {
   if (std::filesystem::is_directory(path)) readable([&] { return std::filesystem::directory_iterator(path); });
   std::vector<std::string> kinds;
   for (const Reader& candidate : readers()) {
-    if (readable([&] { return candidate.recognizes(path); })) return candidate;
+    if (readable([&] { return candidate.recognizes(path); })) {
+      const OtherData other = readable([&] { return find_other_data(path, candidate.kind); });
+      if (other.samples > 1) fail_mixed_folder(path, other);  // one image may be a preview; read_raw() warns of it
+      return candidate;
+    }
     kinds.push_back(candidate.expects);
   }
   fail(ErrorCode::kData, "cannot detect the data format of {}; expected a packed .safetensors file; {}", path.string(),
@@ -194,6 +199,10 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
     if (side < 0 || side > kMaxImageSide)
       fail(ErrorCode::kUsage, "expected a size from 1 to {} pixels, got {}", kMaxImageSide, side);
   RawSource source = readable([&] { return reader.read(path, options); });
+  if (const OtherData other = readable([&] { return find_other_data(path, reader.kind); }); !other.message.empty()) {
+    spdlog::warn("warning: {}: {}", path.string(), other.message);
+    source.train.notes.push_back(mixed_folder_note());
+  }
   const int64_t max = std::max(source.train.channels, source.test ? source.test->channels : 0);
   for (RawSplit* split : {&source.train, source.test ? &*source.test : nullptr}) {
     if (!split) continue;

@@ -182,6 +182,34 @@ class NeighborsTest(unittest.TestCase):
         self.agon(f"{PRIVATE} --data data --labels folders --out linked", (3,))
         self.assertIn("Links repeat images", self.said)
 
+    def test_a_stray_file_cannot_replace_the_images(self):
+        np.save("images.npy", [pixels(100 + i) for i in range(9)])
+        np.savez("x.npz", x=np.load("images.npy"))
+        self.agon("data convert x.npz x.safetensors")
+        write_files([(f"{i}.png", png(pixels(i))) for i in range(9)])
+        join, audit = "join localhost:1 --max-epsilon 1 --check", "audit x.npz"
+        for stray in "images.npy", "x.npz", "x.safetensors":
+            shutil.copy(stray, "data")
+            for command in (join, audit) if stray == "x.safetensors" else (join, audit, "data info"):
+                self.agon(f"{command} {'data' if command == 'data info' else '--data data'}", (3,))
+                self.assertIn("leaves out 9 image files", self.said)
+            os.remove(f"data/{stray}")
+        shutil.copy("x.safetensors", "data")
+        self.agon("data info data")  # as after a conversion
+
+        os.mkdir("arrays")
+        for file in "images.npy", "data/0.png":
+            shutil.copy(file, "arrays")
+        self.agon("data info arrays")
+        self.assertIn("leaves out 1 image file", self.said)
+        for command in join, audit:
+            self.agon(f"{command} --data arrays", (3,))
+        os.remove("arrays/images.npy")
+        for i in range(9):
+            np.save(f"arrays/{i}.npy", pixels(i))
+        self.agon("data info arrays", (3,))
+        self.assertIn("leaves out 9 .npy files", self.said)
+
     def test_16_bits(self):
         hostile = [("a/hot.png", png(np.full((8, 8), 65535, np.uint16)))]
         self.check(write_files, class_folders(high=4096), ("a/!.png", png(pixels(1000, high=4096))), hostile,

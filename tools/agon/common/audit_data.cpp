@@ -10,6 +10,7 @@
 #include "algorithms/train/checkpoint_format.h"
 #include "algorithms/train/run_folder.h"
 #include "datasets/float_samples.h"
+#include "datasets/formats/mixed_folder.h"
 #include "datasets/formats/packed.h"
 #include "datasets/held_out.h"
 #include "datasets/sites.h"
@@ -77,6 +78,8 @@ std::vector<Provenance::Part> parts_of(const Sites& sites) {
 AuditSource site_data(const std::string& name, ReadOptions options) {
   options.data_dependent = false;
   const std::string path = require_data_path(name);
+  if (only_dataset(path) != path)
+    if (const OtherData other = find_other_data(path, "packed"); !other.message.empty()) fail_mixed_folder(path, other);
   const Site site = load_site(path, "", options);
   const Sites sites({site});
   AuditSource source{.data = pooled_data(sites), .name = name, .parts = parts_of(sites)};
@@ -228,6 +231,8 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
     if (sites.empty()) return partitioned_data(settings, provenance.value_or(Provenance()), path, options);
     return path.empty() || fs::exists(sites) ? all_sites_data(settings, path) : site_data(path, options);
   }();
+  if (fs::is_directory(real.name) && std::ranges::count(real.data.train.notes(), mixed_folder_note()) > 0)
+    fail_mixed_folder(real.name, {"it holds two, and copies of what is left out would not be found"});
   if (!unseen.empty()) {
     ReadOptions like = options;
     like.labels = like.group_column = like.site_column = "";  // These describe the files of the training data.

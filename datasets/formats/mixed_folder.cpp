@@ -1,0 +1,74 @@
+#include "datasets/formats/mixed_folder.h"
+
+#include <algorithm>
+#include <set>
+
+#include "datasets/arrays/arrays.h"
+#include "datasets/folders/listing.h"
+#include "datasets/formats/per_record.h"
+#include "engine/text.h"
+#include "kernels/error.h"
+
+namespace agon {
+namespace {
+
+namespace fs = std::filesystem;
+
+/// Counts the files of one sample each in the folder `path` that the format `kind` may leave out: images, .npy files.
+std::pair<int64_t, int64_t> count_sample_files(const fs::path& path, const std::string& kind) {
+  const FileTree tree = open_file_tree(path);
+  std::vector<std::string> runs;
+  for (const FileTree::File& file : tree.files)
+    if (file.path.ends_with("/config.toml")) runs.push_back(fs::path(file.path).remove_filename());
+  const bool is_celeba = fs::absolute(path / "").lexically_normal().parent_path().filename() == "img_align_celeba";
+  int64_t images = 0, arrays = 0;
+  for (const FileTree::File& file : tree.files) try {
+      if (std::ranges::any_of(runs, [&](const std::string& run) { return file.path.starts_with(run); })) continue;
+      if (kind == "celeba" && (is_celeba || file.path.starts_with("img_align_celeba/"))) continue;
+      if (file.path.ends_with(".npy"))
+        arrays += kind != "arrays" || file.path.find('/') != std::string::npos ||
+                  ArrayName(fs::path(file.path).stem()).role == ArrayName::kUnknown;
+      else
+        images += is_image_file(tree, file);
+    } catch (const Error&) {  // an unreadable file is no data
+    }
+  return {images, arrays};
+}
+
+}  // namespace
+
+OtherData find_other_data(const fs::path& path, const std::string& kind) {
+  if (std::error_code ignored; kind.empty() || !fs::is_directory(path, ignored)) return {};
+  const auto [images, arrays] = count_sample_files(path, kind);
+  OtherData other;
+  std::vector<std::string> found;
+  if (kind != "folder" && images > 0) {
+    found.push_back(fmt::format("{} image file{}", images, images == 1 ? "" : "s"));
+    other.samples = images;
+  }
+  // Images may have an array each, such as a mask, and arrays a few companions, such as mean.npy and std.npy.
+  if (kind != "npy-folder" && arrays > (kind == "folder" ? 2 * images : kind == "arrays" ? 4 : 1)) {
+    found.push_back(fmt::format("{} .npy files", arrays));
+    other.samples += arrays;
+  }
+  const std::set<std::string> covered = {kind, "folder", "npy-folder", "celeba", "parquet", "mnist"};  // mnist is idx
+  for (const Reader& format : readers())
+    if (!covered.contains(format.kind) && !(kind == "mnist" && format.kind == "idx") && format.recognizes(path))
+      found.push_back("data in the format " + format.kind);
+  if (!found.empty())
+    other.message = fmt::format("reading it in the format {} leaves out {}", kind, format_list(found));
+  return other;
+}
+
+std::string mixed_folder_note() {
+  return dependence_note("The folder holds data in two formats", "each in a folder of its own");
+}
+
+void fail_mixed_folder(const fs::path& path, const OtherData& other) {
+  fail(ErrorCode::kData,
+       "expected data in one format in {}, but {}; move what does not belong out of the folder, or pass the file or "
+       "sub-folder that you mean",
+       path.string(), other.message);
+}
+
+}  // namespace agon

@@ -1,0 +1,27 @@
+#pragma once
+
+#include <cstdint>
+#include <filesystem>
+#include <string>
+
+// Finds folders that hold data in two formats, where one stray file would decide which of them is read.
+
+namespace agon {
+
+/// Describes the data that are left out when a folder is read in one format.
+struct OtherData {
+  std::string message;  ///< names the formats, but no files; empty if nothing is left out
+  int64_t samples = 0;  ///< number of image files, or of .npy files with one sample
+};
+
+/// Returns what is left out if `path` is read as `kind`, which is a Reader::kind or "packed". Ignores packed files,
+/// which `agon data convert` may write beside their source, and the images in run folders.
+OtherData find_other_data(const std::filesystem::path& path, const std::string& kind);
+
+/// Returns the dependence_note() of a dataset from a folder with other data.
+std::string mixed_folder_note();
+
+/// Throws Error(kData) for the `other` data in `path`.
+[[noreturn]] void fail_mixed_folder(const std::filesystem::path& path, const OtherData& other);
+
+}  // namespace agon
