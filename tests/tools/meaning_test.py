@@ -123,6 +123,43 @@ class Case(unittest.TestCase):
         return packed("out.safetensors")
 
 
+class Releases(Case):
+    """Releases with copies of training images where the audit may not look."""
+
+    def setUp(self):
+        super().setUp()
+        random = np.random.default_rng(1)
+        self.real, self.fresh = (random.integers(0, 256, (count, 8, 8), np.uint8) for count in (40, 30))
+        np.save("real.npy", self.real)
+
+    def audit(self, samples):
+        said = self.agon(f"audit {samples} --data real.npy --threads 1 --steps 10 --json")
+        return json.loads(next(line for line in said.splitlines() if line.startswith("{")))
+
+    def test_unread_samples_rule_out_a_pass(self):
+        for folder in "clean", "table", "split/train", "hidden", "animated":
+            for i, image in enumerate(self.fresh):
+                put(f"{folder}/{i}.png", image)
+        new("clean/README.md").write_text("samples")
+        for path in "table/copy.png", "split/more/x/copy.png", "hidden/.hidden/copy.png":
+            put(path, self.real[0])
+        new("table/metadata.csv").write_text("file_name,label\n" + "".join(f"{i}.png,{i % 2}\n" for i in range(30)))
+        Image.fromarray(self.fresh[0]).save("animated/0.png", save_all=True, append_images=[Image.fromarray(self.real[0])])
+        np.savez("two.npz", x_train=self.fresh, x_extra=self.real[:3])
+        np.savez("test.npz", x_train=self.fresh, x_test=self.real[:3])
+        np.savez("clean.npz", x=self.fresh, provenance="")
+        np.save(new("arrays/x.npy"), self.fresh)
+        np.savez(new("arrays/more/x.npz"), x=self.real)
+        for samples in "clean", "clean.npz":
+            self.assertEqual(self.audit(samples)["verdict"], "pass")
+        for samples in "table", "split", "hidden", "animated", "two.npz", "test.npz", "arrays":
+            with self.subTest(samples):
+                result = self.audit(samples)
+                self.assertEqual(result["verdict"], "review")
+                self.assertIn("not audited", result["reasons"][0]["text"])
+                self.assertIn(result["reasons"][0]["text"], pathlib.Path("audit.html").read_text("utf-8"))
+
+
 class Names(Case):
     def train(self, *names):
         np.savez("data.npz", x=noise(6 * len(names), 8, 8), y=np.array(names * 6))

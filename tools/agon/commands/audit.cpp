@@ -124,8 +124,8 @@ void audit(AuditArguments arguments) {
   options.on_progress = [&](const std::string& stage, double done) { progress.show_stage(stage, done); };
 
   Audit result;
-  int64_t left_out = 0;
-  std::optional<Dataset> samples = load_samples(arguments.source, train, data_options(arguments.reading), &left_out);
+  std::vector<std::string> doubts;
+  std::optional<Dataset> samples = load_samples(arguments.source, train, data_options(arguments.reading), &doubts);
   if (samples && options.samples > 0)
     fail(ErrorCode::kUsage, "--samples applies to a generator, but {} contains samples; remove --samples",
          arguments.source);
@@ -138,10 +138,7 @@ void audit(AuditArguments arguments) {
   }
   if (samples) result = audit_samples(device, *samples, real.data, options);
   result.notes.insert(result.notes.begin(), real.notes.begin(), real.notes.end());
-  if (left_out > 0)
-    result.add_reason(
-        Verdict::kReview,
-        fmt::format("{} more samples form a test split, which was not audited. Audit it on its own.", left_out));
+  for (const std::string& doubt : doubts) result.add_reason(Verdict::kReview, doubt);
   int64_t trained = 0;
   for (const Provenance::Part& part : provenance ? provenance->data : real.parts) trained += part.images;
   if (real.data.incomplete.empty() && trained > train.count())

@@ -4,9 +4,12 @@
 
 #include <algorithm>
 #include <filesystem>
+#include <set>
 
 #include "datasets/float_samples.h"
+#include "datasets/folders/file_tree.h"
 #include "datasets/formats/packed.h"
+#include "datasets/formats/per_record.h"
 #include "datasets/formats/pixel_info.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
@@ -55,6 +58,60 @@ bool needs_window(const std::string& path, ReadOptions options) {
   return pixel_info(read_raw(detect_format(path), path, options).train.notes).contains("window");
 }
 
+/// Returns false only for files that are known to hold no images.
+bool may_hold_images(const std::filesystem::path& file) {
+  static const std::set<std::string> kHarmless = {".csv",           ".tsv",        ".json",     ".jsonl",
+                                                  ".txt",           ".md",         ".DS_Store", ".gitignore",
+                                                  ".gitattributes", "desktop.ini", "LICENSE",   "README"};
+  return !kHarmless.contains(file.extension()) && !kHarmless.contains(file.filename());
+}
+
+/// Logs what the reader of the samples at `path` reports, and adds to `doubts` what it has not read.
+void note_unread_samples(const std::string& path, const RawSource& raw, std::vector<std::string>& doubts) {
+  std::vector<SkippedFile> unread = raw.skipped;
+  // The other readers pick files by name, and do not report the rest.
+  if (std::filesystem::is_directory(path))
+    if (const std::string& kind = detect_format(path).kind; kind != "folder" && kind != "npy-folder") {
+      const FileTree tree = open_file_tree(path);
+      unread = tree.skipped;
+      std::set<std::filesystem::path> stems;
+      for (const FileTree::File& one : tree.files) {
+        const std::filesystem::path file(one.path);
+        const bool is_array = std::set<std::string>{".npy", ".npz", ".h5", ".hdf5"}.contains(file.extension());
+        if (kind != "arrays" || !is_array || file.has_parent_path() || !stems.insert(file.stem()).second)
+          unread.push_back({tree.prefix + one.path, "not known to be read"});
+      }
+    }
+  std::erase_if(unread, [](const SkippedFile& file) { return !may_hold_images(file.name); });
+  if (!unread.empty()) {
+    spdlog::warn("{} was not audited ({}){}", unread.front().name, unread.front().reason,
+                 unread.size() > 1 ? fmt::format(", nor were {} more files", unread.size() - 1) : "");
+    doubts.push_back(
+        fmt::format("Files among the samples that may hold images were not audited: {}. Remove them, or "
+                    "audit them on their own.",
+                    unread.size()));
+  }
+  if (raw.test)
+    doubts.push_back(
+        fmt::format("{} more samples form a test split, which was not audited. Audit it on its own.", raw.test->count));
+  for (const std::string& note : raw.train.notes) {
+    const auto has = [&](const char* text) { return note.find(text) != note.npos; };
+    if (!is_privacy_note(note) && !is_pixel_note(note)) spdlog::warn("{}: {}", path, note);
+    if (note.starts_with("Not used: ") && (!note.starts_with("Not used: \"provenance\" (strings") || has(" and ")))
+      doubts.push_back(
+          "The samples come with other arrays, which were not audited. Remove them, or audit them on their own.");
+    if (note.starts_with("In ") && (has(", only the ") || has(" not read")) && !is_privacy_note(note))
+      doubts.push_back(note + " The rest was not audited.");
+  }
+}
+
+/// Returns true if the packed file at `path` has tensors that read_packed() ignores.
+bool has_other_tensors(const std::string& path) {
+  const SafetensorsFile file = SafetensorsFile::open(path);
+  return std::ranges::any_of(file.tensors(),
+                             [](const SafeTensor& one) { return one.name != "images" && one.name != "labels"; });
+}
+
 }  // namespace
 
 bool holds_generator(const std::string& source) {
@@ -64,7 +121,7 @@ bool holds_generator(const std::string& source) {
 }
 
 std::optional<Dataset> load_samples(const std::string& source, const Dataset& real, const ReadOptions& like,
-                                    int64_t* left_out) {
+                                    std::vector<std::string>* doubts) {
   if (holds_generator(source)) return std::nullopt;
   ReadOptions options{.resize = like.resize, .skip_bad = like.skip_bad, .slice_axis = like.slice_axis};
   if (!real.is_points() && detect_format(source).kind != "arrays") {
@@ -75,9 +132,12 @@ std::optional<Dataset> load_samples(const std::string& source, const Dataset& re
   const PixelInfo real_pixels = pixel_info(real.notes());
   const std::optional<Window> window = range_of(real_pixels, "window");
   if (window && needs_window(source, options)) options.window = window;
+  const bool is_packed = is_packed_file(source, options);
+  if (doubts && is_packed && has_other_tensors(source))
+    doubts->push_back("The samples come with other tensors, which were not audited. Remove them.");
+  if (doubts && !is_packed) options.on_read = [&](const RawSource& raw) { note_unread_samples(source, raw, *doubts); };
   const DataSource splits = load_data(is_synthetic(source) ? "./" + source : source, /*seed=*/1, options);
   const Dataset& samples = splits.train;
-  if (left_out) *left_out = splits.test && !source.ends_with(".safetensors") ? splits.test->count() : 0;
   if (!real.is_float()) return with_channels(as_pixels(samples, window), real.channels());
   if (samples.is_float()) warn_about_pixels(real_pixels, real.name(), pixel_info(samples.notes()), source);
   return samples.is_float() ? rescale(samples, units_of(real)) : samples;

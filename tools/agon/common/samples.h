@@ -3,6 +3,7 @@
 
 #include <optional>
 #include <string>
+#include <vector>
 
 #include "datasets/dataset.h"
 #include "datasets/formats/reader.h"
@@ -16,8 +17,9 @@ bool holds_generator(const std::string& source);
 /// generator. Images in a folder are resized to the size of the real ones, with the `resize` and `skip_bad` of `like`.
 /// Images of more than 8 bits get their window. Floats are scaled like the real ones, or become pixels if those are
 /// images. Throws Error(kData) if `source` is missing or malformed.
-/// `left_out` receives the number of samples in a test split inside `source`, which is not loaded.
+/// `doubts` receives a sentence, without names or paths, for each part of `source` that is not loaded or may be
+/// misread.
 std::optional<Dataset> load_samples(const std::string& source, const Dataset& real, const ReadOptions& like,
-                                    int64_t* left_out = nullptr);
+                                    std::vector<std::string>* doubts = nullptr);
 
 }  // namespace agon::cli
