@@ -159,6 +159,18 @@ class Releases(Case):
                 self.assertIn("not audited", result["reasons"][0]["text"])
                 self.assertIn(result["reasons"][0]["text"], pathlib.Path("audit.html").read_text("utf-8"))
 
+    def test_an_outlier_does_not_hide_copies_among_floats(self):
+        for low, high, outlier in (0, 1, 2.1), (0, 1, -0.3), (0, 1, 300), (-1, 1, 2.1), (0, 255, 300):
+            with self.subTest(low=low, high=high, outlier=outlier):
+                floats = low + np.concatenate([self.fresh, self.real[:3]]) / 255 * (high - low)
+                floats[0, 0, 0] = outlier
+                np.save("x.npy", floats)
+                self.assertEqual(self.audit("x.npy")["memorization"]["exact_copies"], 3)
+        np.save("x.npy", np.concatenate([self.fresh, self.real[:3] / 255]))
+        self.assertIn("ambiguous", str(self.audit("x.npy")["reasons"]))
+        np.save("x.npy", self.fresh / 255)
+        self.assertEqual(self.audit("x.npy")["verdict"], "pass")
+
 
 class Names(Case):
     def train(self, *names):

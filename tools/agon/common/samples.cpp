@@ -11,6 +11,7 @@
 #include "datasets/formats/packed.h"
 #include "datasets/formats/per_record.h"
 #include "datasets/formats/pixel_info.h"
+#include "datasets/formats/window.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
 #include "engine/io/safetensors.h"
@@ -38,16 +39,31 @@ Dataset with_channels(const Dataset& images, int64_t channels) {
                   .storage = values});
 }
 
-/// Converts float images from other programs to pixels. Values beyond the usual ranges get the window of the real
-/// images.
-Dataset as_pixels(const Dataset& samples, const std::optional<Window>& real_window) {
+/// Converts float images from other programs to pixels. Most samples decide the range, so that no outlier does. Values
+/// beyond the usual ranges get the window of the real images. Adds to `doubts` if the samples disagree.
+Dataset as_pixels(const Dataset& samples, const std::optional<Window>& real_window, std::vector<std::string>* doubts) {
   if (samples.windows().empty()) return samples;
-  const double low = std::ranges::min(samples.windows(), {}, &Window::low).low,
-               high = std::ranges::max(samples.windows(), {}, &Window::high).high;
-  const Window usual = high > 2 ? Window{0, 255} : Window{low < -0.25 ? -1. : 0., 1};
-  const Window window = real_window && (low < -30 || high > 285) ? *real_window : usual;
-  spdlog::warn("{} holds floats from {:g} to {:g}; {:g} is taken as black and {:g} as white", samples.name(), low, high,
-               window.low, window.high);
+  const std::vector<float> values = denormalize(samples);
+  const int64_t count = samples.count(), size = samples.values_per_item();
+  int64_t negative = 0, large = 0, small = 0, beyond = 0;  // numbers of samples
+  for (int64_t i = 0; i < count; ++i) {
+    const auto [low, high] = std::ranges::minmax(std::span(values).subspan(i * size, size));
+    const bool is_large = low < -30 || high > 2;
+    negative += low < -0.25;
+    large += is_large;
+    small += !is_large && low < high;  // a blank image fits any range
+    beyond += low < -30 || high > 285;
+  }
+  const bool is_wide = large > small, is_real = is_wide && real_window && 2 * beyond > large;
+  // Bright images in [-1, 1] have no negative values, so a minority suffices.
+  const Window window = is_real ? *real_window : is_wide ? Window{0, 255} : Window{10 * negative > count ? -1. : 0., 1};
+  const std::string choice = fmt::format("{:g} is taken as black and {:g} as white", window.low, window.high);
+  spdlog::warn("{} holds floats from {:g} to {:g}; {}", samples.name(), std::ranges::min(values),
+               std::ranges::max(values), choice);
+  if (doubts &&
+      ((large > 0 && small > 0) || (is_wide ? beyond > 0 && !is_real : negative > 0 && 2 * negative <= count)))
+    doubts->push_back(fmt::format(
+        "The range of the float samples is ambiguous: {}, which may hide copies. Audit them as 8-bit images.", choice));
   return quantize(rescale(samples, units_of(std::vector(samples.channels(), window), {})));
 }
 
@@ -102,6 +118,9 @@ void note_unread_samples(const std::string& path, const RawSource& raw, std::vec
           "The samples come with other arrays, which were not audited. Remove them, or audit them on their own.");
     if (note.starts_with("In ") && (has(", only the ") || has(" not read")) && !is_privacy_note(note))
       doubts.push_back(note + " The rest was not audited.");
+    if (!raw.train.is_float() && note.find(kFromData) != note.npos)
+      doubts.push_back(
+          "The window of the samples was computed from them, which may hide copies. Audit them as 8-bit images.");
   }
 }
 
@@ -138,7 +157,7 @@ std::optional<Dataset> load_samples(const std::string& source, const Dataset& re
   if (doubts && !is_packed) options.on_read = [&](const RawSource& raw) { note_unread_samples(source, raw, *doubts); };
   const DataSource splits = load_data(is_synthetic(source) ? "./" + source : source, /*seed=*/1, options);
   const Dataset& samples = splits.train;
-  if (!real.is_float()) return with_channels(as_pixels(samples, window), real.channels());
+  if (!real.is_float()) return with_channels(as_pixels(samples, window, doubts), real.channels());
   if (samples.is_float()) warn_about_pixels(real_pixels, real.name(), pixel_info(samples.notes()), source);
   return samples.is_float() ? rescale(samples, units_of(real)) : samples;
 }
