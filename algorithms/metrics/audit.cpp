@@ -315,8 +315,10 @@ void judge_memorization(Audit& audit, const AuditRun& run) {
 }
 
 void judge_membership(Audit& audit, const AuditRun& run) {
-  // A guarantee bounds the attacks that could not be run. Of samples from elsewhere, only copying can be asked.
-  const Verdict unmeasured = run.known && !run.privacy ? Verdict::kReview : Verdict::kPass;
+  // A strict guarantee bounds the attacks that could not be run. Of samples from elsewhere, only copying can be asked.
+  constexpr double kMaxUnmeasuredAuc = 0.75;  // epsilon 1.09; epsilon 3 already allows 0.95
+  const bool is_bounded = run.privacy && run.privacy->auc() <= kMaxUnmeasuredAuc;
+  const Verdict unmeasured = run.known && !is_bounded ? Verdict::kReview : Verdict::kPass;
   const std::string question = "whether the samples reveal who was in the training data";
   if (!audit.sample_attack)
     return audit.add_reason(unmeasured, fmt::format("It was not measured {}. {}", question, audit.membership_note));

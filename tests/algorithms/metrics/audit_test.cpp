@@ -259,6 +259,17 @@ TEST(Audit, HandlesAnyShapeAndManyClassesOnAnyNumberOfThreads) {
   }
 }
 
+TEST(Audit, OnlyAStrictEpsilonStandsInForAnAttack) {
+  for (const double epsilon : {1., 3., 1e6}) {
+    const AuditOptions options{.utility = {.steps = 10},
+                               .run = {.known = true, .privacy = PrivacyBound{epsilon, 1e-5}}};
+    const Dataset samples = make_images(50, [](int64_t i, int64_t p) { return 128 + 40 * noise(i, p); });
+    const Audit audit = audit_samples(cpu(), samples, {strokes(0, 100)}, options);
+    EXPECT_FALSE(audit.sample_attack);
+    EXPECT_EQ(audit.verdict, epsilon == 1 ? Verdict::kPass : Verdict::kReview) << epsilon;
+  }
+}
+
 TEST(Audit, RefusesBadInputs) {
   const Dataset small = make_images(5, noise, {}, {}, {8, 8, 1}), ring = synthesize("ring", {.count = 50}).train;
   expect_refused({{"shape", [&] { audit_samples(cpu(), small, {train()}); }, "got 8x8x1", ErrorCode::kUsage},
