@@ -237,6 +237,17 @@ class SitePolicyTest(unittest.TestCase):
         server.wait_for("lost all sites")  # from now on it offers the resolved settings
         self.join(f"--trust-server --consent {consent}").wait_for("saving this site's checkpoints")
 
+    def test_the_audit_at_a_site_invents_no_non_members_or_workers(self):
+        for name, count in ("a", 200), ("b", 30):
+            self.agon(f"data synth strokes {name}.safetensors --count {count} --seed {count}").wait()
+            os.remove(f"{name}-test.safetensors")
+        layers = '["dense 784", "tanh", {layer = "reshape", height = 28, width = 28, channels = 1}]'
+        self.serve(f"""--iterations 2 --set 'generator.layers={layers}' 'discriminator.layers=["flatten", "dense heads"]'""", sites=2)
+        site, _ = self.join("--trust-server --json"), self.join("--trust-server", "b")
+        audit = self.agon(f"audit {site.result()['generator']} --data a.safetensors --samples 50 --steps 10 --threads 1 --json").result()
+        self.assertEqual((audit["train_images"], audit["workers"], audit["membership"]), (200, 0, {}))
+        self.assertEqual((audit["verdict"], audit["not_measured"][-1]), ("review", "membership"))
+
     def test_a_site_cannot_bring_unexpected_classes(self):
         self.serve("--classes cat,dog")
         self.assertIn("expected only the classes cat and dog", self.join("--trust-server").wait(3))

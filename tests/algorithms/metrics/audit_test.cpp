@@ -270,6 +270,14 @@ TEST(Audit, OnlyAStrictEpsilonStandsInForAnAttack) {
   }
 }
 
+TEST(Audit, FailsIfAnAttackExceedsTheRecordedGuarantee) {
+  const AuditOptions options{.utility = {.steps = 10}, .run = {.known = true, .privacy = PrivacyBound{0.5, 1e-5}}};
+  const nlohmann::json json =
+      audit_samples(cpu(), make_images(200, noisy_copy), {strokes(0, 200), held_out()}, options).to_json();
+  EXPECT_EQ(json["membership"]["nearest_neighbor"]["bound"]["exceeded"], true);
+  EXPECT_NE(json["reasons"].dump().find("privacy guarantee allows.\",\"verdict\":\"fail"), std::string::npos);
+}
+
 TEST(Audit, RefusesBadInputs) {
   const Dataset small = make_images(5, noise, {}, {}, {8, 8, 1}), ring = synthesize("ring", {.count = 50}).train;
   expect_refused({{"shape", [&] { audit_samples(cpu(), small, {train()}); }, "got 8x8x1", ErrorCode::kUsage},
