@@ -35,6 +35,22 @@ std::string without_padding(std::string number) {
   return number.empty() ? "0" : negative ? "-" + number : number;
 }
 
+/// Works like name_key(), but also equates common Cyrillic letters with the Latin ones that they resemble in either
+/// case, all dashes, and booleans with numbers.
+std::string appearance_key(std::string_view name) {
+  static const std::map<std::string_view, char> kLatin = {
+      {"\u0430", 'a'}, {"\u0432", 'b'}, {"\u0441", 'c'}, {"\u0435", 'e'}, {"\u043d", 'h'},
+      {"\u0456", 'i'}, {"\u0458", 'j'}, {"\u043a", 'k'}, {"\u043c", 'm'}, {"\u043e", 'o'},
+      {"\u0440", 'p'}, {"\u0455", 's'}, {"\u0442", 't'}, {"\u0445", 'x'}, {"\u0443", 'y'},
+      {"\u2010", '-'}, {"\u2013", '-'}, {"\u2014", '-'}, {"\u2212", '-'}};
+  std::string key = name_key(name);
+  if (key == "true" || key == "false") return key == "true" ? "1" : "0";
+  if (is_ascii(key)) return key;
+  for (const auto& [other, latin] : kLatin)
+    for (size_t at; (at = key.find(other)) != key.npos;) key.replace(at, other.size(), 1, latin);
+  return name_key(key);
+}
+
 /// Quotes the first few `names`.
 std::string quoted_names(const std::vector<std::string>& names) {
   constexpr size_t kShown = 5;
@@ -69,7 +85,7 @@ std::vector<std::string> look_alikes(const std::vector<std::string>& names) {
   std::map<std::string, const std::string*> by_key;
   std::vector<std::string> pairs;
   for (const std::string& name : names) {
-    const auto [first, is_new] = by_key.try_emplace(name_key(name), &name);
+    const auto [first, is_new] = by_key.try_emplace(appearance_key(name), &name);
     const bool are_letters = name.size() == 1 && first->second->size() == 1 && name != *first->second;  // as in EMNIST
     if (!is_new && !are_letters) pairs.push_back(quoted_names({*first->second, name}));
   }
@@ -82,7 +98,7 @@ std::vector<std::string> class_warnings(const std::vector<std::string>& names) {
   std::vector<std::string> warnings, missing, lists, negative;
   if (const std::vector<std::string> pairs = look_alikes(names); !pairs.empty())
     warnings.push_back(fmt::format(
-        "the classes {} differ at most in case, spacing, zeros or invisible characters, but are trained as two{}; "
+        "the classes {} look alike or may mean the same, but are trained as two{}; "
         "spell them alike if they are one",
         pairs.front(), pairs.size() > 1 ? fmt::format(", and so are {} more pairs", pairs.size() - 1) : ""));
   for (const std::string& name : names) {

@@ -26,8 +26,8 @@ std::string normalized_name(std::string_view name);
 /// between words, or the zeros that pad a number.
 std::string name_key(std::string_view name);
 
-/// Returns the pairs of `names` that have the same name_key(), each as text for a message. The two cases of a single
-/// letter are not a pair.
+/// Returns the pairs of `names` that have the same name_key() or are easily confused, each as text for a message. The
+/// two cases of a single letter are not a pair.
 std::vector<std::string> look_alikes(const std::vector<std::string>& names);
 
 /// Returns a message for each kind of class name that is probably not meant as a class of its own: look_alikes(), marks

@@ -217,6 +217,8 @@ class Names(Case):
                                (["cat", "cat\u200b"], "trained as two"), (["no finding", "no\xa0finding"], "trained as two"),
                                (["a b", "a_b"], "trained as two"), (["1", "01"], "trained as two"), (["1", "1.0"], "trained as two"),
                                ([-1, 0, 1], '"-1" may stand for a missing'), (["a", "nan"], "missing label"), (["a", ""], "missing label"),
+                               (["cat", "\u0441at"], "trained as two"), (["HER2-", "HER2\u2212"], "trained as two"),
+                               (["True", "1"], "trained as two"), (["True", "False"], None),
                                (["Edema", "Edema|Mass"], "look like lists"),
                                ([-1, 1], None), (["A", "a"], None), (["HER2", "HER2-", "HER2+"], None), (["1", "10", "100"], None)]:
             with self.subTest(names):
