@@ -159,10 +159,11 @@ RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Setti
 }
 
 void check_not_hopeless(const RunManifest& manifest) {
-  const RunSetup run = make_run_setup(manifest, std::nullopt);
-  const PrivacyBudget target{run.settings.number("privacy.epsilon"), run.settings.number("privacy.delta")};
-  if (target.epsilon == 0 || run.settings.flag("privacy.allow_hopeless")) return;
-  if (const std::string reason = too_few_samples(run.settings, shape_of(run.data), target); !reason.empty())
+  const Settings settings = resolve_settings(manifest.settings, "the server's run manifest", {});
+  const PrivacyBudget target{settings.number("privacy.epsilon"), settings.number("privacy.delta")};
+  if (target.epsilon == 0 || settings.flag("privacy.allow_hopeless")) return;
+  const DataSource data = sites_data_source(remote_sites(manifest.sites), nullptr);
+  if (const std::string reason = too_few_samples(settings, shape_of(data), target); !reason.empty())
     fail(ErrorCode::kUsage,
          "{}; no privacy budget has been spent; to run all the same, the server's operator can set "
          "privacy.allow_hopeless=true",

@@ -430,6 +430,7 @@ class Sites(Case):
         for process in *sites, server:
             self.assertIn("the window is -1000:400 in site a, but -160:240 in site b", said := self.finish(process))
         self.assertIn("but 0:400 in the evaluation data", said)
+        self.assertEqual(said.count("-160:240 in site b"), 1, said)
 
     @needs("grpc")
     def test_a_private_site_sends_only_its_options(self):
