@@ -215,12 +215,13 @@ class SitePolicyTest(unittest.TestCase):
     def test_check_predicts_the_run_and_binds_consent(self):
         server = self.serve(f"{PRIVATE} --set run.tflop=0.0005 --set run.evaluate_every=0", sites=2, settings="auto")
         server.wait_for("waiting for 2 sites")
-        text = self.join("--max-epsilon 50 --check").wait()
+        text = self.join("--max-epsilon 50 --max-run-epsilon 40 --check").wait()
         for part in "[discriminator]", "noise_multiplier = 1.5", "memory ", "traffic ", "after the run":
             self.assertIn(part, text)
-        forecast = self.join("--max-epsilon 50 --check --json").result()
+        forecast = self.join("--max-epsilon 50 --max-run-epsilon 40 --check --json").result()
         self.assertIn("review them with --check", self.join(f"--max-epsilon 50 --consent {'0' * 64}").wait(2))
-        site, other = self.join(f"--max-epsilon 50 --json --consent {forecast['settings_hash']}"), self.join("--trust-server", "b")
+        site, other = (self.join(f"--max-epsilon 50 --max-run-epsilon 40 --json --consent {forecast['settings_hash']}"),
+                       self.join("--trust-server", "b"))
         result = site.result()
         self.assertEqual(result["iterations"], forecast["settings"]["run"]["iterations"])
         self.assertAlmostEqual(result["privacy"]["epsilon"], forecast["privacy"]["epsilon"])
