@@ -11,9 +11,9 @@
 
 #include "datasets/class_names.h"
 #include "datasets/float_samples.h"
-#include "datasets/formats/mixed_folder.h"
 #include "datasets/formats/packed.h"
 #include "datasets/held_out.h"
+#include "datasets/mixed_folder.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 

@@ -10,13 +10,13 @@
 #include <map>
 
 #include "datasets/class_names.h"
-#include "datasets/formats/mixed_folder.h"
 #include "datasets/formats/parallel.h"
 #include "datasets/formats/per_record.h"
 #include "datasets/formats/pixel_info.h"
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
+#include "datasets/mixed_folder.h"
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"

@@ -1,4 +1,4 @@
-#include "datasets/formats/mixed_folder.h"
+#include "datasets/mixed_folder.h"
 
 #include <algorithm>
 #include <set>
