@@ -16,6 +16,7 @@
 #include "datasets/formats/window.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
+#include "datasets/mixed_folder.h"
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -182,7 +183,11 @@ const Reader& detect_format(const std::filesystem::path& path) {
   if (std::filesystem::is_directory(path)) readable([&] { return std::filesystem::directory_iterator(path); });
   std::vector<std::string> kinds;
   for (const Reader& candidate : readers()) {
-    if (readable([&] { return candidate.recognizes(path); })) return candidate;
+    if (readable([&] { return candidate.recognizes(path); })) {
+      const OtherData other = readable([&] { return find_other_data(path, candidate.kind); });
+      if (other.samples > 1) fail_mixed_folder(path, other);  // one image may be a preview; read_raw() warns of it
+      return candidate;
+    }
     kinds.push_back(candidate.expects);
   }
   fail(ErrorCode::kData, "cannot detect the data format of {}; expected a packed .safetensors file; {}", path.string(),
@@ -194,6 +199,10 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
     if (side < 0 || side > kMaxImageSide)
       fail(ErrorCode::kUsage, "expected a size from 1 to {} pixels, got {}", kMaxImageSide, side);
   RawSource source = readable([&] { return reader.read(path, options); });
+  if (const OtherData other = readable([&] { return find_other_data(path, reader.kind); }); !other.message.empty()) {
+    spdlog::warn("warning: {}: {}", path.string(), other.message);
+    source.train.notes.push_back(mixed_folder_note());
+  }
   const int64_t max = std::max(source.train.channels, source.test ? source.test->channels : 0);
   for (RawSplit* split : {&source.train, source.test ? &*source.test : nullptr}) {
     if (!split) continue;

@@ -123,6 +123,55 @@ class Case(unittest.TestCase):
         return packed("out.safetensors")
 
 
+class Releases(Case):
+    """Releases with copies of training images where the audit may not look."""
+
+    def setUp(self):
+        super().setUp()
+        random = np.random.default_rng(1)
+        self.real, self.fresh = (random.integers(0, 256, (count, 8, 8), np.uint8) for count in (40, 30))
+        np.save("real.npy", self.real)
+
+    def audit(self, samples):
+        said = self.agon(f"audit {samples} --data real.npy --threads 1 --steps 10 --json")
+        return json.loads(next(line for line in said.splitlines() if line.startswith("{")))
+
+    def test_unread_samples_rule_out_a_pass(self):
+        for folder in "clean", "table", "split/train", "hidden", "animated":
+            for i, image in enumerate(self.fresh):
+                put(f"{folder}/{i}.png", image)
+        new("clean/README.md").write_text("samples")
+        for path in "table/copy.png", "split/more/x/copy.png", "hidden/.hidden/copy.png":
+            put(path, self.real[0])
+        new("table/metadata.csv").write_text("file_name,label\n" + "".join(f"{i}.png,{i % 2}\n" for i in range(30)))
+        Image.fromarray(self.fresh[0]).save("animated/0.png", save_all=True, append_images=[Image.fromarray(self.real[0])])
+        np.savez("two.npz", x_train=self.fresh, x_extra=self.real[:3])
+        np.savez("test.npz", x_train=self.fresh, x_test=self.real[:3])
+        np.savez("clean.npz", x=self.fresh, provenance="")
+        np.save(new("arrays/x.npy"), self.fresh)
+        np.savez(new("arrays/more/x.npz"), x=self.real)
+        for samples in "clean", "clean.npz":
+            self.assertEqual(self.audit(samples)["verdict"], "pass")
+        for samples in "table", "split", "hidden", "animated", "two.npz", "test.npz", "arrays":
+            with self.subTest(samples):
+                result = self.audit(samples)
+                self.assertEqual(result["verdict"], "review")
+                self.assertIn("not audited", result["reasons"][0]["text"])
+                self.assertIn(result["reasons"][0]["text"], pathlib.Path("audit.html").read_text("utf-8"))
+
+    def test_an_outlier_does_not_hide_copies_among_floats(self):
+        for low, high, outlier in (0, 1, 2.1), (0, 1, -0.3), (0, 1, 300), (-1, 1, 2.1), (0, 255, 300):
+            with self.subTest(low=low, high=high, outlier=outlier):
+                floats = low + np.concatenate([self.fresh, self.real[:3]]) / 255 * (high - low)
+                floats[0, 0, 0] = outlier
+                np.save("x.npy", floats)
+                self.assertEqual(self.audit("x.npy")["memorization"]["exact_copies"], 3)
+        np.save("x.npy", np.concatenate([self.fresh, self.real[:3] / 255]))
+        self.assertIn("ambiguous", str(self.audit("x.npy")["reasons"]))
+        np.save("x.npy", self.fresh / 255)
+        self.assertEqual(self.audit("x.npy")["verdict"], "pass")
+
+
 class Names(Case):
     def train(self, *names):
         np.savez("data.npz", x=noise(6 * len(names), 8, 8), y=np.array(names * 6))
@@ -168,6 +217,8 @@ class Names(Case):
                                (["cat", "cat\u200b"], "trained as two"), (["no finding", "no\xa0finding"], "trained as two"),
                                (["a b", "a_b"], "trained as two"), (["1", "01"], "trained as two"), (["1", "1.0"], "trained as two"),
                                ([-1, 0, 1], '"-1" may stand for a missing'), (["a", "nan"], "missing label"), (["a", ""], "missing label"),
+                               (["cat", "\u0441at"], "trained as two"), (["HER2-", "HER2\u2212"], "trained as two"),
+                               (["True", "1"], "trained as two"), (["True", "False"], None),
                                (["Edema", "Edema|Mass"], "look like lists"),
                                ([-1, 1], None), (["A", "a"], None), (["HER2", "HER2-", "HER2+"], None), (["1", "10", "100"], None)]:
             with self.subTest(names):
@@ -328,7 +379,7 @@ class Sites(Case):
         for one, other, code, message in [(["ödem"], ["Ödem"], 3, "rename one"), (["cat"], ["cat "], 3, "rename one"),
                                           (["1", "2"], ["01", "02"], 3, "rename one"), (["cat"], ["\ufeffcat"], 3, "rename one"),
                                           (["ok", "tumor"], ["ok", "tumour"], 0, 'only site b.npz has "tumour"'),
-                                          ([0, 1, 2], [1, 2, 3], 0, 'only site a.npz has "0" and only site b has "3"'),
+                                          ([0, 1, 2], [1, 2, 3], 0, 'only site a.npz has "0" and only site b.npz has "3"'),
                                           (["a", "b", "c"], ["b", "c"], 0, None)]:
             with self.subTest(other):
                 for site, names in ("a", one), ("b", other):
@@ -379,6 +430,7 @@ class Sites(Case):
         for process in *sites, server:
             self.assertIn("the window is -1000:400 in site a, but -160:240 in site b", said := self.finish(process))
         self.assertIn("but 0:400 in the evaluation data", said)
+        self.assertEqual(said.count("-160:240 in site b"), 1, said)
 
     @needs("grpc")
     def test_a_private_site_sends_only_its_options(self):

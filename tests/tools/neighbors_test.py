@@ -144,6 +144,13 @@ class NeighborsTest(unittest.TestCase):
     def test_class_folders(self):
         self.check(write_files, class_folders(), NEW, HOSTILE)
 
+    def test_a_lone_file_in_train_beside_a_rare_class(self):
+        """The half of the files that lacks the rare class cannot be read, which once counted as agreement."""
+        records = [(f"set/{split}/{name}/{i}.png", png(pixels(i))) for split, counts in (("train", (30, 1, 31)), ("test", (4, 2, 4)))
+                   for name, count in zip(("a", "rare", "z"), counts) for i in range(count)]
+        self.release(write_files, records + [("train/a/x.png", NEW[1])], "--classes a,rare,z --labels folders", (3,))
+        self.assertIn("the same layout for all files", self.said)
+
     def test_given_options_accept_odd_files(self):
         flags = "--size 8 --channels 1 --window 0:4095 --classes 0,a,b,c"
         self.check(write_files, class_folders(), HOSTILE[2], flags=flags)
@@ -161,8 +168,47 @@ class NeighborsTest(unittest.TestCase):
             return write_files([record[:2] for record in records] + [("t.csv", f"file,label,patient\n{rows}".encode())])
         records = [(f"{i:03}.png", png(pixels(i)), "xy"[i % 2], f"P{(i + 1) // 2}") for i in range(COUNT)]
         hostile = [("n.png", NEW[1], label, "Q") for label in ("rare", "1.5")]
-        self.check(write, records, ("!.png", NEW[1], "x", "A"), hostile, "--workers 3 --hold-out yes --group-column patient")
-        self.check(write, records, ("!.png", NEW[1], "x", "A"), hostile, "")
+        self.check(write, records, ("!.png", NEW[1], "x", "A"), hostile, "--workers 3 --hold-out yes --labels t.csv:label --group-column patient")
+        self.check(write, records, ("!.png", NEW[1], "x", "A"), hostile, "--labels t.csv:label")
+
+    def test_an_added_table_or_link_cannot_change_other_files(self):
+        rows = "".join(f"{path},{'abc'[i // 20]}\n" for i, (path, _) in enumerate(class_folders()))
+        sums = self.release(write_files, class_folders(), "")[0]
+        for table in ("metadata.csv", f"file_name,label\n{rows}".encode()), ("dataset.json", b'{"labels": null}'):
+            self.release(write_files, class_folders() + [table], "", (3,))
+            self.assertIn("--labels FILE:COLUMN", self.said)
+            self.assertLess(np.linalg.norm(self.release(write_files, class_folders() + [table], "--labels folders")[0] - sums), SLACK)
+        os.symlink("../b", "data/a/link")
+        self.agon(f"{PRIVATE} --data data --labels folders --out linked", (3,))
+        self.assertIn("Links repeat images", self.said)
+
+    def test_a_stray_file_cannot_replace_the_images(self):
+        np.save("images.npy", [pixels(100 + i) for i in range(9)])
+        np.savez("x.npz", x=np.load("images.npy"))
+        self.agon("data convert x.npz x.safetensors")
+        write_files([(f"{i}.png", png(pixels(i))) for i in range(9)])
+        join, audit = "join localhost:1 --max-epsilon 1 --check", "audit x.npz"
+        for stray in "images.npy", "x.npz", "x.safetensors":
+            shutil.copy(stray, "data")
+            for command in (join, audit) if stray == "x.safetensors" else (join, audit, "data info"):
+                self.agon(f"{command} {'data' if command == 'data info' else '--data data'}", (3,))
+                self.assertIn("leaves out 9 image files", self.said)
+            os.remove(f"data/{stray}")
+        shutil.copy("x.safetensors", "data")
+        self.agon("data info data")  # as after a conversion
+
+        os.mkdir("arrays")
+        for file in "images.npy", "data/0.png":
+            shutil.copy(file, "arrays")
+        self.agon("data info arrays")
+        self.assertIn("leaves out 1 image file", self.said)
+        for command in join, audit:
+            self.agon(f"{command} --data arrays", (3,))
+        os.remove("arrays/images.npy")
+        for i in range(9):
+            np.save(f"arrays/{i}.npy", pixels(i))
+        self.agon("data info arrays", (3,))
+        self.assertIn("leaves out 9 .npy files", self.said)
 
     def test_16_bits(self):
         hostile = [("a/hot.png", png(np.full((8, 8), 65535, np.uint16)))]

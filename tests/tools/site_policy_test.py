@@ -215,12 +215,13 @@ class SitePolicyTest(unittest.TestCase):
     def test_check_predicts_the_run_and_binds_consent(self):
         server = self.serve(f"{PRIVATE} --set run.tflop=0.0005 --set run.evaluate_every=0", sites=2, settings="auto")
         server.wait_for("waiting for 2 sites")
-        text = self.join("--max-epsilon 50 --check").wait()
+        text = self.join("--max-epsilon 50 --max-run-epsilon 40 --check").wait()
         for part in "[discriminator]", "noise_multiplier = 1.5", "memory ", "traffic ", "after the run":
             self.assertIn(part, text)
-        forecast = self.join("--max-epsilon 50 --check --json").result()
+        forecast = self.join("--max-epsilon 50 --max-run-epsilon 40 --check --json").result()
         self.assertIn("review them with --check", self.join(f"--max-epsilon 50 --consent {'0' * 64}").wait(2))
-        site, other = self.join(f"--max-epsilon 50 --json --consent {forecast['settings_hash']}"), self.join("--trust-server", "b")
+        site, other = (self.join(f"--max-epsilon 50 --max-run-epsilon 40 --json --consent {forecast['settings_hash']}"),
+                       self.join("--trust-server", "b"))
         result = site.result()
         self.assertEqual(result["iterations"], forecast["settings"]["run"]["iterations"])
         self.assertAlmostEqual(result["privacy"]["epsilon"], forecast["privacy"]["epsilon"])
@@ -236,6 +237,17 @@ class SitePolicyTest(unittest.TestCase):
         site.kill()
         server.wait_for("lost all sites")  # from now on it offers the resolved settings
         self.join(f"--trust-server --consent {consent}").wait_for("saving this site's checkpoints")
+
+    def test_the_audit_at_a_site_invents_no_non_members_or_workers(self):
+        for name, count in ("a", 200), ("b", 30):
+            self.agon(f"data synth strokes {name}.safetensors --count {count} --seed {count}").wait()
+            os.remove(f"{name}-test.safetensors")
+        layers = '["dense 784", "tanh", {layer = "reshape", height = 28, width = 28, channels = 1}]'
+        self.serve(f"""--iterations 2 --set 'generator.layers={layers}' 'discriminator.layers=["flatten", "dense heads"]'""", sites=2)
+        site, _ = self.join("--trust-server --json"), self.join("--trust-server", "b")
+        audit = self.agon(f"audit {site.result()['generator']} --data a.safetensors --samples 50 --steps 10 --threads 1 --json").result()
+        self.assertEqual((audit["train_images"], audit["workers"], audit["membership"]), (200, 0, {}))
+        self.assertEqual((audit["verdict"], audit["not_measured"][-1]), ("review", "membership"))
 
     def test_a_site_cannot_bring_unexpected_classes(self):
         self.serve("--classes cat,dog")
@@ -280,6 +292,21 @@ class SitePolicyTest(unittest.TestCase):
         self.serve(PRIVATE, out="again")
         self.assertIn(self.join(consent).child.wait(LIMIT), (0, 2, 4))
         self.assertLessEqual(self.recorded_steps(), 44)
+
+    def test_a_decoy_site_cannot_make_the_run_look_cheap(self):
+        """The noise is calibrated to the smallest site, so a tiny one makes --check show a tiny epsilon."""
+        self.agon("data synth ring tiny.safetensors --count 16").wait()
+        server = self.serve(f"--set privacy.epsilon=3 --set algorithm.name=md-gan {HOPELESS}", sites=2)
+        decoy = self.join("--trust-server", "b", "tiny.safetensors")
+        server.wait_for("site b connected")
+        shown = self.join("--max-epsilon 10 --check --json").result()
+        self.assertLess(shown["privacy"]["max_run_epsilon"], 0.5)
+        decoy.kill()
+        self.assertTrue(wait_until(lambda: events("run/audit.jsonl", "disconnected")))
+        self.join("--trust-server", "b")
+        self.assertIn("agreed to spend", self.join(f"--max-epsilon 10 --consent {shown['settings_hash']}").wait(2))
+        self.assertEqual(self.recorded_steps(), 0)
+        self.assertIn("HASH:EPSILON", self.join("--max-epsilon 10 --consent 00:much").wait(2))
 
     def test_the_server_cannot_choose_epsilon_after_consent(self):
         self.serve(f"{PRIVATE} --minutes 0.01").wait_for("waiting for 1 site")

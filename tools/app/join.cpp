@@ -147,7 +147,8 @@ class SiteSession {
         address_(std::move(address)),
         own_(std::move(own)),
         checksum_(own_.metadata.checksum),
-        consent_(arguments_.consent) {
+        terms_(ConsentTerms::parse(arguments_.consent)),
+        consent_(terms_.hash) {
     if (arguments_.max_epsilon) {
       const PrivacyBudget budget = privacy_budget(arguments_, own_.metadata);
       warn_about_rare_classes(own_.metadata, frontend);
@@ -245,9 +246,8 @@ class SiteSession {
   /// Calls PrivacyPolicy::check(), and warns if a limit is reached before the end of the run.
   PrivacyPolicy::Forecast forecast_privacy(const Settings& settings, const SiteCost& cost, const RunOffer& offer,
                                            int64_t iteration) {
-    const PrivacyPolicy::Forecast forecast =
-        privacy_->check(settings, cost, offer.run_id, arguments_.server, arguments_.consent, iteration,
-                        PrivacyEngine::has_releases(run_folder(offer)));
+    const PrivacyPolicy::Forecast forecast = privacy_->check(settings, cost, offer.run_id, arguments_.server, terms_,
+                                                             iteration, PrivacyEngine::has_releases(run_folder(offer)));
     if (!forecast.limit.empty())
       frontend_.print(
           "agon: warning: the whole run would need epsilon {:.3g}, so this site will stop by iteration {} of {} ({}); "
@@ -379,6 +379,7 @@ class SiteSession {
   const Address address_;
   Site own_;
   const uint64_t checksum_;  // of the data; a private site removes it from own_.metadata
+  const ConsentTerms terms_;
   Consent consent_;
   std::shared_ptr<PrivacyPolicy> privacy_;  // null with --trust-server
   std::optional<RunOffer> offer_;           // the latest one
@@ -438,6 +439,11 @@ std::string describe_forecast(const PrivacyPolicy::Forecast& forecast, const Pri
       forecast.final, forecast.spent, budget.epsilon, budget.delta, forecast.final_replace, forecast.run_limit);
 }
 
+std::string CheckResult::consent() const {
+  return ConsentTerms{settings_hash(terms.offer.settings), forecast ? std::optional(forecast->run_limit) : std::nullopt}
+      .text();
+}
+
 json CheckResult::to_json() const {
   const SiteCost& cost = terms.cost;
   json result = {
@@ -447,7 +453,7 @@ json CheckResult::to_json() const {
       {"algorithm", config_of(terms.settings).algorithm.name},
       {"noise", config_of(terms.settings).privacy.noise_multiplier},
       {"settings", parse_toml(terms.settings.to_toml(), "the run's settings")},
-      {"settings_hash", settings_hash(terms.offer.settings)},
+      {"settings_hash", consent()},
       {"memory", std::llround(cost.memory)},
       {"disk", std::llround(cost.disk)},
       {"traffic", {{"sent_bytes", std::llround(cost.sent)}, {"received_bytes", std::llround(cost.received)}}}};

@@ -63,6 +63,8 @@ struct CheckResult {
   bool hopeless = false;                            ///< The sites have too few samples for the run's epsilon.
   std::optional<PrivacyPolicy::Forecast> forecast;  ///< Empty with `trust_server`.
 
+  /// Returns the value of JoinArguments::consent that admits only these settings and this cap on epsilon.
+  std::string consent() const;
   /// Returns the result as `agon join --check --json` prints it.
   nlohmann::json to_json() const;
 };

@@ -174,16 +174,21 @@ TEST(Memorization, CopesWithDuplicatesInTheRealData) {
   EXPECT_EQ(copies.verdict(true), Verdict::kFail);
   EXPECT_GT(copies.copies.value, 0.97);
   EXPECT_EQ(copies.train_duplicates, 1400);
-  EXPECT_EQ(copies.held_out_duplicates, 50);
+  EXPECT_NEAR(copies.held_out_duplicates, 52, 2);  // a few strokes are alike by chance
   const Memorization hidden = check(leaky, repeated, leaky);
   EXPECT_EQ(hidden.verdict(true), Verdict::kFail);
 }
 
+/// So few real images cannot show that near-duplicates are significant, so only exact copies fail.
 TEST(Memorization, WorksWithTwentyImages) {
   const Dataset few = strokes(0, 18), test = strokes(18, 2);
-  EXPECT_EQ(check(fresh(), few, test).verdict(true), Verdict::kPass);
+  const Memorization clean = check(fresh(), few, test);
+  EXPECT_NE(clean.verdict(true), Verdict::kFail);
   const auto some_copies = [](int64_t i, int64_t p) { return i < 25 ? noisy_copy(i % 18, p) : pixel(fresh(), i, p); };
-  EXPECT_EQ(check(make_images(500, some_copies), few, test).verdict(true), Verdict::kFail);
+  const Memorization copied = check(make_images(500, some_copies), few, test);
+  EXPECT_NE(copied.verdict(true), Verdict::kPass);
+  EXPECT_GE(copied.near_duplicates, clean.near_duplicates + 20);
+  EXPECT_EQ(check(few, few, test).verdict(true), Verdict::kFail);
 }
 
 TEST(Utility, BalancedAccuracySkipsClassesWithoutTestImages) {
@@ -252,6 +257,25 @@ TEST(Audit, HandlesAnyShapeAndManyClassesOnAnyNumberOfThreads) {
     EXPECT_EQ(audit.memorization.copies.value, 1);
     EXPECT_EQ(audit.to_json(), audit_samples(open_device("cpu", 2), random(0, 30), data, options).to_json());
   }
+}
+
+TEST(Audit, OnlyAStrictEpsilonStandsInForAnAttack) {
+  for (const double epsilon : {1., 3., 1e6}) {
+    const AuditOptions options{.utility = {.steps = 10},
+                               .run = {.known = true, .privacy = PrivacyBound{epsilon, 1e-5}}};
+    const Dataset samples = make_images(50, [](int64_t i, int64_t p) { return 128 + 40 * noise(i, p); });
+    const Audit audit = audit_samples(cpu(), samples, {strokes(0, 100)}, options);
+    EXPECT_FALSE(audit.sample_attack);
+    EXPECT_EQ(audit.verdict, epsilon == 1 ? Verdict::kPass : Verdict::kReview) << epsilon;
+  }
+}
+
+TEST(Audit, FailsIfAnAttackExceedsTheRecordedGuarantee) {
+  const AuditOptions options{.utility = {.steps = 10}, .run = {.known = true, .privacy = PrivacyBound{0.5, 1e-5}}};
+  const nlohmann::json json =
+      audit_samples(cpu(), make_images(200, noisy_copy), {strokes(0, 200), held_out()}, options).to_json();
+  EXPECT_EQ(json["membership"]["nearest_neighbor"]["bound"]["exceeded"], true);
+  EXPECT_NE(json["reasons"].dump().find("privacy guarantee allows.\",\"verdict\":\"fail"), std::string::npos);
 }
 
 TEST(Audit, RefusesBadInputs) {

@@ -64,7 +64,7 @@ void print_terms(const SiteTerms& terms) {
   if (!offer.manifest && offer.missing_sites > 0)
     fmt::print("Not all sites have joined; this assumes that the other {} have data like this one's.\n",
                offer.missing_sites);
-  fmt::print("settings   {}\nsends      {}\n", settings_hash(offer.settings), printable(site.to_json()));
+  fmt::print("sends      {}\n", printable(site.to_json()));
   fmt::print("memory     {} of {} (--max-memory)\n", format_bytes(cost.memory), format_bytes(limits.memory));
   fmt::print("disk       {} of {} (--max-disk)\n", format_bytes(cost.disk), format_bytes(limits.disk));
   fmt::print("threads    {} (--threads)\n", limits.threads);
@@ -83,10 +83,11 @@ void print_check(const JoinArguments& arguments, bool as_json) {
     fmt::print("{}\n", json_text(result.to_json()));
   else if (result.forecast)
     fmt::print("privacy    {}\n", describe_forecast(*result.forecast, *result.terms.budget));
+  if (!as_json) fmt::print("settings   {}\n", result.consent());
   std::fflush(stdout);
   if (!arguments.quiet)
     print_stderr("agon: the server accepts this dataset; to join only with these settings, pass --consent {}\n",
-                 settings_hash(result.terms.offer.settings));
+                 result.consent());
 }
 
 }  // namespace
@@ -197,7 +198,9 @@ void add_join(CLI::App& program) {
   const auto only_checks = std::make_shared<bool>();
   command->add_flag("--check", *only_checks,
                     "Print the run's settings, final epsilon, memory and traffic, and exit without training");
-  command->add_option("--consent", arguments->consent, "Join only if the settings have this hash, which --check prints")
+  command
+      ->add_option("--consent", arguments->consent,
+                   "Join only with the settings and the cap on epsilon that --check has printed as this value")
       ->type_name("HASH");
   const auto add_size = [&](const char* flag, int64_t& bytes, const char* description) {
     command->add_option(flag, bytes, description)
