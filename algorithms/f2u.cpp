@@ -13,11 +13,13 @@ class F2u final : public Algorithm {
  public:
   explicit F2u(TrainContext& context)
       : Algorithm(context), G_(context, Place::kServer, {.batch = gan().batch}), D_(context), feedback_(context) {
-    if (gan().loss.kind == ops::GanLossKind::kWasserstein || gan().relativistic)
+    if (gan().objective.terms().front().term->pointwise_loss().value_or(ops::GanLossKind::kWasserstein) ==
+        ops::GanLossKind::kWasserstein)
       fail(ErrorCode::kUsage,
            "f2u compares logits across discriminators, but with gan.loss = \"{}\" each has an arbitrary offset; choose "
            "another loss",
-           context.config().gan.loss.name);
+           context.config().gan.loss);
+    gan().objective.pointwise_loss("f2u");
   }
 
   void iterate() override {

@@ -46,7 +46,9 @@ class MdGan final : public Algorithm {
         swaps_(context, options_.discriminators),
         byzantine_(context.settings(), gan().workers, gan().seed),
         class_aware_(options_.scatter.class_aware ? std::make_unique<ClassAwareScatter>(context) : nullptr),
-        kappa_(class_aware_ ? swaps_.discriminators() : resolve_kappa(options_.scatter.kappa, swaps_.discriminators())),
+        kappa_(class_aware_ || gan().generator.condition()
+                   ? swaps_.discriminators()
+                   : resolve_kappa(options_.scatter.kappa, swaps_.discriminators())),
         G_(context, kappa_,
            class_aware_ ? [this](const Labels& y) { class_aware_->sample_labels(y); } : LabelSampler()),
         D_(context, Place::kWorkers, {.replicas = swaps_.max_local(), .idle = byzantine_.free_riders()}),

@@ -44,11 +44,9 @@ class Ren final : public Algorithm {
     if (!context.config().gan.shared_init)
       fail(ErrorCode::kUsage, "algorithm \"{}\" starts from one global GAN; set gan.shared_init to true",
            context.config().algorithm.name);
-    if (gan().relativistic)
-      fail(
-          ErrorCode::kUsage,
-          "the relativistic loss needs real samples, which the server of \"{}\" does not have; choose another gan.loss",
-          context.config().algorithm.name);
+    if (const Objective::Entry* const term = gan().objective.loss_with_real_samples())
+      fail(ErrorCode::kUsage, "{} needs real samples, which the server of \"{}\" does not have; choose another loss",
+           term->where, context.config().algorithm.name);
   }
 
   /// Runs one communication round (section III.A).

@@ -19,11 +19,12 @@ class UaGan final : public Algorithm {
   explicit UaGan(TrainContext& context)
       : Algorithm(context),
         G_(context, Place::kServer, {.batch = gan().batch}),
-        D_(context, Place::kWorkers, {.objective = ops::GanLossKind::kWasserstein}),
+        D_(context, Place::kWorkers, {.generator_loss = "wasserstein"}),
         feedback_(context) {
-    if (gan().loss.kind != ops::GanLossKind::kNonSaturating || gan().relativistic)
+    if (context.config().gan.loss != "non-saturating")
       fail(ErrorCode::kUsage, "ua-gan aggregates the odds D / (1 - D): gan.loss is \"{}\", expected \"non-saturating\"",
-           context.config().gan.loss.name);
+           context.config().gan.loss);
+    gan().objective.pointwise_loss("ua-gan");
   }
 
   // Algorithm 1: all workers receive the same batch X, train on it, and return their feedback on it.

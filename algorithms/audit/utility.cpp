@@ -15,9 +15,9 @@ constexpr double kPeakLearningRate = 4e-3;
 
 std::shared_ptr<const Network> utility_network(const Dataset& data, int64_t classes) {
   const std::string layers = fmt::format(R"([
-      {{"layer": "conv2d", "filters": 16, "kernel": 4, "stride": 2, "pad": 1}}, "relu",
-      {{"layer": "conv2d", "filters": 32, "kernel": 4, "stride": 2, "pad": 1}}, "relu",
-      "flatten", "dropout 0.3", "dense 128", "relu", "dropout 0.3", "dense {}"])",
+      {{"layer": "conv2d", "out_channels": 16, "kernel_size": 4, "stride": 2, "padding": 1}}, "relu",
+      {{"layer": "conv2d", "out_channels": 32, "kernel_size": 4, "stride": 2, "padding": 1}}, "relu",
+      "flatten", "dropout 0.3", "linear 128", "relu", "dropout 0.3", "linear {}"])",
                                          classes);
   return std::make_shared<Network>("classifier", Shape{data.height(), data.width(), data.channels()},
                                    parse_layers(nlohmann::json::parse(layers), "classifier", classes));

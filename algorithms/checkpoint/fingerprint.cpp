@@ -13,7 +13,8 @@
 namespace agon {
 namespace {
 
-/// One item of a fingerprint: {"10 workers"}, or a network's input and layers, {"generator 1x1x100", "dense ...", ...}.
+/// One item of a fingerprint: {"10 workers"}, or a network's input and layers, {"generator 1x1x100", "linear ...",
+/// ...}.
 using FingerprintField = std::vector<std::string>;
 
 std::vector<std::string> split_at(const std::string& text, const std::string& separator) {
@@ -95,9 +96,18 @@ std::string changed_data_advice(const std::string& stored, const std::string& cu
 }
 
 bool is_machine_specific(const std::string& key) {
-  static const std::set<std::string> keys = {
-      "run.device", "run.threads",    "run.plugins",         "run.keep_checkpoints",    "data.path",
-      "data.sites", "eval.extractor", "generator.init_from", "discriminator.init_from", "data.labels"};
+  static const std::set<std::string> keys = {"run.device",
+                                             "run.threads",
+                                             "run.plugins",
+                                             "run.keep_checkpoints",
+                                             "data.path",
+                                             "data.sites",
+                                             "eval.extractor",
+                                             "generator.init_from",
+                                             "discriminator.init_from",
+                                             "generator.frozen_weights",
+                                             "discriminator.frozen_weights",
+                                             "data.labels"};
   return keys.contains(key);
 }
 

@@ -116,6 +116,7 @@ std::vector<TorchModule> modules_of(const Network& network, const std::vector<To
   auto array = arrays.begin();
   for (const Network::Node& node : network.nodes())
     for (const Parameter& parameter : node.parameters) {
+      if (parameter.frozen) continue;
       TorchModule& module = add_to_module(modules, *array++);
       if (parameter.role == Role::kWeight)
         module.is_matrix = true;

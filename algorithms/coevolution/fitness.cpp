@@ -30,11 +30,13 @@ FitnessEvaluator::FitnessEvaluator(TrainContext& context, const LipizzanerOption
       tick_(context.device(), 1),
       batch_number_(context.device(), 1),
       first_cell_(context.device(), cells()) {
-  if (gan_.penalty || gan_.relativistic || gan_.generator_options.optimizer.schedule.varies() ||
+  if (gan_.objective.terms().size() > 1 || !gan_.objective.terms().front().term->pointwise_loss() ||
+      gan_.generator.condition() || gan_.generator_options.optimizer.schedule.varies() ||
       gan_.discriminator_options.optimizer.schedule.varies())
     fail(ErrorCode::kUsage,
          "lipizzaner evolves its own losses and learning rates, and does not support discriminator.penalty, the "
-         "relativistic loss, learning rate schedules or warmup; remove them");
+         "relativistic loss, gan.terms, gan.condition_channels, learning rate schedules or warmup; remove them");
+  loss_ = gan_.objective.pointwise_loss("lipizzaner");
 }
 
 BatchedModel& FitnessEvaluator::add_opponents(const char* name, std::shared_ptr<const Network> network,
@@ -101,7 +103,7 @@ Tensor FitnessEvaluator::discriminate(BatchedModel& discriminators, const Batch&
 
 void FitnessEvaluator::loss(ops::GanRole role, const Tensor& logits, const Labels& labels, float* sums,
                             const Tensor& gradient, float scale, std::optional<ops::GanLossKind> kind) {
-  ops::GanLoss op = gan_.loss;
+  ops::GanLoss op = loss_;
   op.kind = kind.value_or(op.kind);
   op.role = role;
   op.replicas = cells();

@@ -95,6 +95,7 @@ class FitnessEvaluator {
   TrainContext& context_;
   World& world_;
   const GanConfig& gan_;
+  ops::GanLoss loss_;  // only `kind` and `classes` are set
   const LipizzanerOptions& options_;
   const EpochSchedule& schedule_;
   BatchedModel& opponent_u_;

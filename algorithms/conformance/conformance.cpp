@@ -5,7 +5,6 @@
 #include <filesystem>
 #include <map>
 #include <nlohmann/json.hpp>
-#include <regex>
 
 #include "algorithms/checkpoint/checkpoint_files.h"
 #include "algorithms/core/options.h"
@@ -292,14 +291,7 @@ std::string check_checkpoints(const Settings& base) {
 /// Runs a check on unlabeled points and on labeled images.
 template <std::string (*check)(const Settings&)>
 std::string on_points_and_images(const Assignments& overrides) {
-  const bool penalized = std::any_of(overrides.begin(), overrides.end(), [](const std::string& assignment) {
-    return assignment.starts_with("discriminator.penalty=") && !assignment.ends_with("none");
-  });
-  std::string strokes = kSmallStrokes;
-  if (penalized)
-    strokes = std::regex_replace(strokes, std::regex("\\{layer = \"minibatch[^}]*\\}, "),
-                                 "");  // Incompatible with penalties.
-  for (const std::string& toml : {kSmallRing, strokes}) {
+  for (const std::string& toml : {kSmallRing, kSmallStrokes}) {
     Assignments trial = short_periods(small_run(toml, overrides));
     const int64_t period = period_of(small_run(toml, overrides, trial));
     trial.push_back(fmt::format("run.iterations={}", toml == kSmallRing ? 3 * period : period + 2));
@@ -344,8 +336,8 @@ std::string check_learning(const Assignments& overrides) {
     world     = {workers = 3}
     data      = {path = "ring"}
     gan       = {latent_dim = 8, conditional = "no"}
-    generator = {layers = ["dense 64", "relu", "dense 64", "relu", "dense 2"], learning_rate = 1e-3}
-    discriminator.layers = ["dense 64", "leaky_relu 0.2", "dense 64", "leaky_relu 0.2", "dense heads"]
+    generator = {layers = ["linear 64", "relu", "linear 64", "relu", "linear 2"], learning_rate = 1e-3}
+    discriminator.layers = ["linear 64", "leaky_relu 0.2", "linear 64", "leaky_relu 0.2", "linear heads"]
     discriminator.learning_rate = 1e-3
     eval      = {samples = 1000}
     algorithm = {batch_size = 64}

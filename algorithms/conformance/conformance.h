@@ -12,8 +12,8 @@ inline const std::string kSmallRing = R"(
   world     = {workers = 5}
   data      = {path = "ring"}
   gan       = {latent_dim = 4, conditional = "no"}
-  generator = {layers = ["dense 12", "relu", "dense 2"], learning_rate = 1e-3}
-  discriminator = {layers = ["dense 10", "leaky_relu 0.2", "dense heads"], learning_rate = 1e-3}
+  generator = {layers = ["linear 12", "relu", "linear 2"], learning_rate = 1e-3}
+  discriminator = {layers = ["linear 10", "leaky_relu 0.2", "linear heads"], learning_rate = 1e-3}
   eval      = {samples = 500, extractor = "none"}
   algorithm = {batch_size = 5}
 )";
@@ -25,10 +25,10 @@ inline const std::string kSmallStrokes = R"(
   world     = {workers = 3}
   data      = {path = "strokes"}
   gan       = {latent_dim = 6}
-  generator.layers = ["dense 49", {layer = "reshape", height = 7, width = 7, channels = 1}, "batch_norm", "relu",
-    {layer = "upsample", factor = 2}, {layer = "conv_transpose2d", filters = 1, kernel = 4, stride = 2, pad = 1}, "tanh"]
-  discriminator.layers = [{layer = "conv2d", filters = 4, kernel = 3, stride = 4}, "leaky_relu 0.2", "dropout 0.3",
-    "flatten", {layer = "minibatch_discrimination", kernels = 3, dims = 2}, "dense heads"]
+  generator.layers = ["linear 49", {layer = "reshape", height = 7, width = 7, channels = 1}, "batch_norm", "relu",
+    {layer = "upsample", scale_factor = 2}, {layer = "conv_transpose2d", out_channels = 1, kernel_size = 4, stride = 2, padding = 1}, "tanh"]
+  discriminator.layers = [{layer = "conv2d", out_channels = 4, kernel_size = 3, stride = 4}, "leaky_relu 0.2", "dropout 0.3",
+    "flatten", {layer = "minibatch_discrimination", kernels = 3, dims = 2}, "linear heads"]
   eval      = {extractor = "none"}
   algorithm = {batch_size = 4}
 )";

@@ -15,12 +15,6 @@ inline constexpr Choice<Precision> kPrecisionChoices[] = {
 inline constexpr Choice<ServerPlacement> kServerChoices[] = {
     {"auto", ServerPlacement::kAuto}, {"shared", ServerPlacement::kShared}, {"alone", ServerPlacement::kAlone}};
 
-/// Lists the values of gan.loss. The relativistic loss is the non-saturating loss of a difference of logits.
-inline constexpr Choice<ops::GanLossKind> kLossChoices[] = {
-    {"non-saturating", ops::GanLossKind::kNonSaturating}, {"minimax", ops::GanLossKind::kMinimax},
-    {"least-squares", ops::GanLossKind::kLeastSquares},   {"hinge", ops::GanLossKind::kHinge},
-    {"wasserstein", ops::GanLossKind::kWasserstein},      {"relativistic", ops::GanLossKind::kNonSaturating}};
-
 /// Lists the values of generator.init and discriminator.init.
 inline constexpr Choice<Init> kInitChoices[] = {
     {"glorot", Init::kGlorot}, {"torch", Init::kTorch}, {"normal", Init::kNormal}};
@@ -33,13 +27,6 @@ inline constexpr Choice<OptimizerKind> kOptimizerChoices[] = {
 inline constexpr Choice<LrSchedule::Kind> kLrScheduleChoices[] = {{"constant", LrSchedule::Kind::kConstant},
                                                                   {"linear", LrSchedule::Kind::kLinear},
                                                                   {"cosine", LrSchedule::Kind::kCosine}};
-
-/// Lists the values of discriminator.penalty.
-inline constexpr Choice<Penalty::At> kPenaltyChoices[] = {{"none", Penalty::At::kNone},
-                                                          {"r1", Penalty::At::kReal},
-                                                          {"r2", Penalty::At::kGenerated},
-                                                          {"r1r2", Penalty::At::kBoth},
-                                                          {"wgan-gp", Penalty::At::kInterpolated}};
 
 /// Lists the values of sim.kind.
 inline constexpr Choice<LinkSimulator::Kind> kSimChoices[] = {{"links", LinkSimulator::Kind::kLinks},

@@ -13,43 +13,43 @@
 #include "datasets/float_samples.h"
 #include "datasets/formats/per_record.h"
 #include "engine/distributed/router.h"
+#include "engine/nn/torch_layout.h"
 #include "kernels/runtime/counting_device.h"
 
 namespace agon {
 namespace {
 
-/// Reads the gradient penalty. R1 and R2 (Mescheder et al. 2018) are |grad_x D|^2 / 2 at real and generated samples;
-/// WGAN-GP (Gulrajani et al. 2017) is (|grad_x D| - 1)^2 at interpolates.
-Penalty read_penalty(const Settings& settings, const Network& discriminator) {
-  using At = Penalty::At;
-  const RunConfig::Discriminator& options = config_of(settings).discriminator;
-  const At at = options.penalty;
-  const bool gp = at == At::kInterpolated;
-  const int64_t every = options.penalty_every;
-  const double weight = options.penalty_weight * static_cast<double>(every);
-  const Penalty penalty{.at = at, .weight = (gp ? 2 : 1) * weight, .target = gp ? 1. : 0., .every = every};
-  if (const Network::Node* const layer = discriminator.find_not_piecewise_linear(); penalty && layer)
-    fail(ErrorCode::kUsage,
-         "discriminator.penalty \"{}\" needs double backward, which is implemented for dense and convolution layers, "
-         "relu, leaky_relu, average pooling and dropout, but not for {}; remove that layer, or set "
-         "discriminator.penalty to \"none\"",
-         options.penalty.name, layer->where);
-  return penalty;
+/// Returns the terms of the objective: gan.loss, discriminator.penalty and gan.terms.
+std::vector<TermSpec> terms_of(const RunConfig& config) {
+  std::vector<TermSpec> terms{{{fmt::format("gan.loss \"{}\"", config.gan.loss)}, config.gan.loss}};
+  if (const RunConfig::Discriminator& D = config.discriminator; D.penalty != "none")
+    terms.push_back({{fmt::format("discriminator.penalty \"{}\"", D.penalty),
+                      {{"weight", D.penalty_weight}, {"every", D.penalty_every}}},
+                     D.penalty});
+  std::ranges::copy(parse_terms(config.gan.terms, "gan.terms"), std::back_inserter(terms));
+  return terms;
 }
 
-/// Returns the number of class logits that follow the discriminator's real/fake logit. Throws Error(kUsage) if its
-/// output does not fit the loss.
-int64_t class_heads(const Network& discriminator, int64_t classes) {
-  const Network::Node& last = discriminator.nodes().back();
-  if (const auto activation = last.layer->activation(); activation && activation->first == Activation::kSigmoid)
-    fail(ErrorCode::kUsage, "{}: the losses take logits and apply the sigmoid themselves; remove this layer",
-         last.where);
-  if (discriminator.takes_labels() && discriminator.output() == Shape{1, 1, 1}) return 0;  // projection
-  if (discriminator.output() != Shape{1, 1, 1 + classes})
+/// Builds the "generator" or the "discriminator". `options` must describe its initialization.
+std::shared_ptr<const Network> build_network(const Settings& settings, const std::string& name,
+                                             const nlohmann::json& layers, const std::vector<Network::Input>& inputs,
+                                             int64_t classes, const ModelOptions& options, bool is_penalized = false) {
+  const std::string path = config_of(settings).model(name).frozen_weights;
+  const auto frozen_values = [path, options](const Network& network) {
+    return path.empty() ? init_frozen(network, options.init, options.seed, options.init_stream)
+                        : frozen_from_torch(network, SafetensorsFile::open(path));
+  };
+  const auto network = std::make_shared<Network>(
+      name, inputs, parse_layers(layers, name, 1 + classes, settings.places(name + ".layers")),
+      NetworkOptions{is_penalized, frozen_values});
+  if (!path.empty() && network->frozen() == 0)
     fail(ErrorCode::kUsage,
-         "the discriminator outputs {}, expected {} (real/fake{}); end its layers with \"dense heads\"",
-         discriminator.output().text(), 1 + classes, classes ? fmt::format(" and {} classes", classes) : "");
-  return classes;
+         "{0}.frozen_weights is set, but no layer with weights has `frozen = true`; for initial weights, use "
+         "{0}.init_from",
+         name);
+  if (network->parameters() == 0 && network->frozen() > 0)
+    fail(ErrorCode::kUsage, "all weights of the {} are frozen; add a layer that is trained", name);
+  return network;
 }
 
 bool is_conditional(const Settings& settings, int64_t classes) {
@@ -70,56 +70,6 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
                 .local_steps = config.algorithm.local_steps,
                 .workers = config.world.workers,
                 .seed = config.run.seed};
-  gan.relativistic = config.gan.loss.name == "relativistic";
-  gan.loss.kind = config.gan.loss;
-
-  nlohmann::json layers = layer_list(settings, "generator");
-  GeneratorSpec& spec = gan.generator;
-  spec.latent = config.gan.latent_dim;
-  spec.classes = classes;
-  const auto make_generator = [&] {
-    spec.network = std::make_shared<Network>("generator", Shape{1, 1, spec.latent},
-                                             parse_layers(layers, "generator", 1 + classes));
-  };
-  make_generator();
-  if (classes > 0 && !spec.network->takes_labels()) {  // condition it through the latent vector
-    layers.insert(layers.begin(), nlohmann::json{{"layer", "class_embedding"}, {"classes", classes}});
-    make_generator();
-  }
-  spec.layers = layers.dump();
-  spec.sample = spec.network->output();
-  if (spec.sample != sample)
-    fail(ErrorCode::kUsage, "the generator outputs {}, but the data are {}; {}", spec.sample.text(), sample.text(),
-         spec.sample.size() == sample.size()
-             ? fmt::format("end its layers with {{layer = \"reshape\", height = {}, width = {}, channels = {}}}",
-                           sample.height, sample.width, sample.channels)
-             : "leave out the preset to get networks that fit the data, choose a generator.net (or generator.layers) "
-               "for this shape, or resize the images with --size and --channels");
-  if (algorithm_of(settings).has_discriminators)
-    gan.discriminator = std::make_shared<Network>(
-        "discriminator", sample, parse_layers(layer_list(settings, "discriminator"), "discriminator", 1 + classes));
-  for (const Network* network : {spec.network.get(), gan.discriminator.get()}) {
-    if (!network) continue;
-    const Network::Node* const flat_batch_norm =
-        network->find([](const Network::Node& node) { return node.in.flat() && node.layer->uses_batch_statistics(); });
-    if (flat_batch_norm && gan.batch == 1)
-      fail(ErrorCode::kUsage,
-           "{} normalizes over the batch, but algorithm.batch_size is 1; use a larger batch, or layer_norm",
-           flat_batch_norm->where);
-    const Network::Node* const mismatched = network->find(
-        [&](const Network::Node& node) { return node.layer->classes() > 0 && node.layer->classes() != classes; });
-    if (mismatched && classes > 0)
-      fail(ErrorCode::kUsage, "{} is for {} classes, but the data have {}", mismatched->where,
-           mismatched->layer->classes(), classes);
-    if (mismatched)
-      fail(ErrorCode::kUsage, "{} takes class labels, but {}", mismatched->where,
-           data_classes > 0 ? "gan.conditional is \"no\"" : "the data have none");
-  }
-  if (gan.discriminator) {
-    gan.loss.classes = class_heads(*gan.discriminator, classes);
-    gan.penalty = read_penalty(settings, *gan.discriminator);
-  }
-
   const auto model_options = [&](const char* network, uint32_t stream) {
     OptimizerOptions optimizer = config.model(network).optimizer;
     optimizer.schedule.iterations = iterations_of(settings);
@@ -133,6 +83,62 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
   };
   gan.generator_options = model_options("generator", 1);
   gan.discriminator_options = model_options("discriminator", 2);
+
+  GeneratorSpec& spec = gan.generator;
+  spec.latent = config.gan.latent_dim;
+  spec.classes = classes;
+  spec.sample = sample;
+  spec.condition_channels = at_most(sample.channels - 1, "gan.condition_channels", config.gan.condition_channels);
+  const Shape generated{sample.height, sample.width, sample.channels - spec.condition_channels};
+  nlohmann::json layers = layer_list(settings, "generator");
+  spec.network = build_network(settings, "generator", layers, spec.inputs(), classes, gan.generator_options);
+  if (classes > 0 && !spec.network->takes_labels()) {  // condition it through the latent vector
+    if (spec.latent == 0 || layers.front().contains("input") || layers.front().contains("inputs"))
+      fail(ErrorCode::kUsage,
+           "the data have classes, but no layer of the generator takes them; add one, such as conditional_batch_norm, "
+           "or set gan.conditional to \"no\"");
+    layers.insert(layers.begin(), nlohmann::json{{"layer", "class_embedding"}, {"classes", classes}});
+    spec.network = build_network(settings, "generator", layers, spec.inputs(), classes, gan.generator_options);
+  }
+  spec.layers = layers.dump();
+  if (spec.network->outputs().size() > 1)
+    fail(ErrorCode::kUsage, "{}: expected one output of the generator, its last layer; remove `output = true`",
+         spec.network->producer(spec.network->outputs()[1])->spec.where);
+  if (gan.sample() != generated)
+    fail(ErrorCode::kUsage, "the generator outputs {}, but the data are {}{}; {}", gan.sample().text(),
+         generated.text(), spec.condition() ? " without their condition" : "",
+         gan.sample().size() == generated.size()
+             ? fmt::format("end its layers with {{layer = \"reshape\", height = {}, width = {}, channels = {}}}",
+                           generated.height, generated.width, generated.channels)
+             : "leave out the preset to get networks that fit the data, choose a generator.net (or generator.layers) "
+               "for this shape, or resize the images with --size and --channels");
+  const std::vector<TermSpec> terms = terms_of(config);
+  if (algorithm_of(settings).has_discriminators) {
+    std::vector<Network::Input> inputs{{"input", generated}};
+    if (spec.condition()) inputs.push_back({"condition", *spec.condition()});
+    gan.discriminator = build_network(settings, "discriminator", layer_list(settings, "discriminator"), inputs, classes,
+                                      gan.discriminator_options, has_penalty(terms));
+  } else if (!config.gan.terms.empty()) {
+    fail(ErrorCode::kUsage, "gan.terms is set, but {} has an objective of its own; remove it", config.algorithm.name);
+  }
+  for (const Network* network : {spec.network.get(), gan.discriminator.get()}) {
+    if (!network) continue;
+    const Network::Node* const flat_batch_norm =
+        network->find([](const Network::Node& node) { return node.in.flat() && node.traits.batch_statistics; });
+    if (flat_batch_norm && gan.batch == 1)
+      fail(ErrorCode::kUsage,
+           "{} normalizes over the batch, but algorithm.batch_size is 1; use a larger batch, or layer_norm",
+           flat_batch_norm->spec.where);
+    const Network::Node* const mismatched = network->find(
+        [&](const Network::Node& node) { return node.traits.classes > 0 && node.traits.classes != classes; });
+    if (mismatched && classes > 0)
+      fail(ErrorCode::kUsage, "{} is for {} classes, but the data have {}", mismatched->spec.where,
+           mismatched->traits.classes, classes);
+    if (mismatched)
+      fail(ErrorCode::kUsage, "{} takes class labels, but {}", mismatched->spec.where,
+           data_classes > 0 ? "gan.conditional is \"no\"" : "the data have none");
+  }
+  if (gan.discriminator) gan.objective = Objective(terms, *gan.discriminator, classes);
   gan.releases_statistic = algorithm_of(settings).releases_statistic;
   gan.links = std::make_shared<LinkSimulator>(config.sim, gan.workers, gan.seed);
   return gan;
@@ -151,13 +157,13 @@ double GanConfig::mean_shard_size() const {
 }
 
 PrivacyEngine::Setup GanConfig::privacy_setup() const {
+  const Objective::Entry* const term = objective.find([](const auto& entry) { return entry.kind->needs_real_samples; });
   return {.discriminator = discriminator,
           .shard_sizes = shard_sizes,
           .batch = batch,
           .local_steps = local_steps,
           .precision = precision,
-          .has_penalty = penalty && penalty.at != Penalty::At::kGenerated,  // R2 reads no real sample
-          .relativistic = relativistic,
+          .term_with_real_samples = term ? term->where : "",
           .releases_statistic = releases_statistic};
 }
 
@@ -202,7 +208,7 @@ void warn_about_capped_counts(const Sites& sites) {
 void init_screening(const Settings& settings, const DataSource& data, World& world, StateRegistry& state) {
   if (data.sites &&
       std::ranges::any_of(data.sites->partition().shards, [](const auto& shard) { return shard.empty(); }))
-    check_no_simulated_attack(settings);  // Some sites are in other processes.
+    check_allowed_at_sites(settings);  // Some sites are in other processes.
   Screening::Options options{.clip_factor = config_of(settings).world.clip_factor};
   if (const std::string mode = config_of(settings).world.screening; mode == "off" || (mode == "auto" && !data.sites))
     return;
@@ -275,6 +281,11 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
       if (world_->membership().rank_of(worker) != processes->rank()) split.shards[worker].clear();
     shards_ = std::make_unique<Shards>(device_, data.train, split, std::move(class_counts));
   }
+  shards_->split_off_conditions(gan_.generator.condition_channels);
+  gan_.generator.conditions = conditions_of(data.test    ? *data.test
+                                            : data.sites ? data.sites->local_dataset()
+                                                         : data.train,
+                                            gan_.generator.condition_channels);
   state_ = std::make_unique<StateRegistry>(*world_);
   init_screening(settings_, data, *world_, *state_);
   std::shared_ptr<BudgetGuard> guard = data.sites ? data.sites->budget() : nullptr;
@@ -284,7 +295,17 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
   init_privacy(std::move(guard));
 }
 
-void check_no_simulated_attack(const Settings& settings) {
+void check_allowed_at_sites(const Settings& settings) {
+  const RunConfig& config = config_of(settings);
+  if (config.gan.condition_channels > 0)
+    fail(ErrorCode::kUsage,
+         "gan.condition_channels is {}, but the conditions are a part of the sites' data, which the server must not "
+         "see; set it to 0 to generate all channels",
+         config.gan.condition_channels);
+  for (const char* network : {"generator", "discriminator"})
+    if (!config.model(network).frozen_weights.empty())
+      fail(ErrorCode::kUsage, "{}.frozen_weights is set, but a site reads no file that the server names; remove it",
+           network);
   if (const char* key = "algorithm.byzantine_workers"; settings.has(key) && settings.integer(key) > 0)
     fail(ErrorCode::kUsage,
          "{} is {}, which would make real sites attack the run; set it to 0, and use algorithm.byzantine_tolerance to "
@@ -325,6 +346,7 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data)
   world_ = std::make_unique<World>(device_, gan_.seed, local_communicator(), placement_of(settings, gan_.workers, 1),
                                    gan_.links);
   shards_ = std::make_unique<Shards>(device_, data.sample, class_counts);
+  shards_->split_off_conditions(gan_.generator.condition_channels);
   state_ = std::make_unique<StateRegistry>(*world_);
   init_privacy(std::make_shared<TargetGuard>(PrivacyBudget{}));  // There are no samples.
 }

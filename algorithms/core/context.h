@@ -3,6 +3,7 @@
 #include <memory>
 
 #include "algorithms/core/state_registry.h"
+#include "algorithms/objectives/objective.h"
 #include "algorithms/privacy/privacy_engine.h"
 #include "datasets/dataset.h"
 #include "datasets/partition/shards.h"
@@ -34,27 +35,11 @@ DataShape shape_of(const DataSource& data);
 /// Unlabeled data have one column. Throws Error(kUsage) if the data cannot be split in that way.
 std::vector<std::vector<int64_t>> worker_class_counts(const Settings& settings, const DataShape& data);
 
-/// Describes the discriminator's gradient penalty, weight / 2 * (|grad_x D(x)| - target)^2.
-struct Penalty {
-  /// Lists the samples at which the penalty is evaluated: none, real (R1), generated (R2), both, or interpolates
-  /// (WGAN-GP).
-  enum class At { kNone, kReal, kGenerated, kBoth, kInterpolated };
-  At at = At::kNone;
-  double weight = 0;  ///< includes the factor `every` (lazy regularization)
-  double target = 0;  ///< gradient norm at which the penalty is zero
-  int64_t every = 1;  ///< iterations between applications
-
-  /// Returns whether there is a penalty.
-  explicit operator bool() const { return at != At::kNone; }
-};
-
 /// Holds the networks, the loss and the hyperparameters that all algorithms share.
 struct GanConfig {
   GeneratorSpec generator;
   std::shared_ptr<const Network> discriminator;  ///< null unless AlgorithmKind::has_discriminators
-  ops::GanLoss loss;                             ///< only `kind` and `classes` are set
-  bool relativistic = false;                     ///< the loss takes differences of real and generated logits
-  Penalty penalty;
+  Objective objective;                           ///< without terms if there is no discriminator
   Precision precision;
   int64_t batch;        ///< b, samples per batch
   int64_t local_steps;  ///< L, discriminator steps per iteration
@@ -69,8 +54,12 @@ struct GanConfig {
 
   /// Returns whether the generator takes class labels.
   bool conditional() const { return generator.classes > 0; }
-  /// Returns the shape of one sample.
-  const Shape& sample() const { return generator.sample; }
+  /// Returns the shape of one generated sample, without its condition.
+  const Shape& sample() const { return generator.network->output(); }
+  /// Allocates samples [replicas, size, ...] with their labels and conditions.
+  BatchBuffer make_batch(std::shared_ptr<Device> device, int64_t replicas, int64_t size) const {
+    return {std::move(device), replicas, size, sample(), conditional(), generator.condition()};
+  }
   /// Returns the fraction of a worker's samples that counts; see Sites::count_scales().
   double count_scale(int64_t worker) const { return count_scales.empty() ? 1 : count_scales[worker]; }
   /// Returns the mean shard size m = floor(|B| / N), of the samples that count.
@@ -91,11 +80,12 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
 /// another worker.
 void check_site_shards(const Settings& settings, const GanConfig& gan, const Sites& sites);
 
-/// Throws Error(kUsage) if the settings simulate Byzantine workers, which real sites must not do.
-void check_no_simulated_attack(const Settings& settings);
+/// Throws Error(kUsage) for settings that real sites must not follow: simulated Byzantine workers, conditions that
+/// would leave a site, and files that the server names.
+void check_allowed_at_sites(const Settings& settings);
 
 /// Limits the optimizer steps per network and iteration, because each needs its own random keys. A key has room for
-/// 2^16 / Network::kMaxLayers steps.
+/// 2^16 / Network::kMaxRandomLayers steps.
 inline constexpr int64_t kMaxSteps = 250;
 
 /// Says where a model lives: one replica on the server, or one on each worker.

@@ -9,14 +9,18 @@ Discriminators::Discriminators(TrainContext& context, Place place, const Options
       place_(place),
       batch_(context.gan().batch),
       idle_(options.idle),
-      objective_(options.objective),
+      objective_(context.gan().objective),
+      generator_objective_(options.generator_loss.empty()
+                               ? objective_
+                               : Objective({{{}, options.generator_loss}}, *context.gan().discriminator,
+                                           context.gan().generator.classes)),
       model_(context.add_model(!options.name.empty()     ? options.name
                                : place == Place::kServer ? "discriminator"
                                                          : "discriminators",
                                context.gan().discriminator,
                                with_distinct_init(context.gan().discriminator_options, options.name), place,
                                initial_workers(context.world(), options.replicas), options.lifetime)),
-      input_(context.device(), model_.capacity(), 2 * batch_, context.gan().sample(), context.gan().conditional()),
+      input_(context.gan().make_batch(context.device(), model_.capacity(), 2 * batch_)),
       loss_(context.state().add_loss(MeanLoss::Role::kDiscriminator, model_)),
       generator_loss_(context.state().add_loss(MeanLoss::Role::kGenerator, model_)) {
   if (!idle_.empty()) feedback_ = TensorBuffer(context.device(), model_.capacity(), batch_, context.gan().sample());
@@ -34,8 +38,7 @@ RandomKey Discriminators::key(RandomStream stream, int64_t draw) const {
 
 Batch Discriminators::feedback_batch() {
   if (feedback_batch_.view().x.batch == 0)
-    feedback_batch_ = BatchBuffer(context_.device(), model_.capacity(), batch_, context_.gan().sample(),
-                                  context_.gan().conditional());
+    feedback_batch_ = context_.gan().make_batch(context_.device(), model_.capacity(), batch_);
   return active_slice(feedback_batch_);
 }
 
@@ -55,35 +58,35 @@ void Discriminators::train_step() {
     context_.state().for_workers(active_workers(), steps);
 }
 
-bool Discriminators::is_penalized() const {
-  const Penalty& penalty = context_.gan().penalty;
-  if (!penalty || penalty.every == 1) return static_cast<bool>(penalty);
+std::vector<const Objective::Entry*> Discriminators::due_penalties() const {
   World& world = context_.world();
-  world.trace().mark_change_every(penalty.every);
-  return world.iteration() % penalty.every == 0;  // in md-gan-async, this is the worker's own turn count
+  std::vector<const Objective::Entry*> due;
+  for (const Objective::Entry& entry : objective_.terms()) {
+    if (entry.kind->role != TermKind::Role::kPenalty) continue;
+    if (entry.every > 1) world.trace().mark_change_every(entry.every);
+    if (world.iteration() % entry.every == 0) due.push_back(&entry);  // in md-gan-async, the worker's own turn count
+  }
+  return due;
 }
 
-void Discriminators::penalize(int64_t l) {
-  const Penalty& penalty = context_.gan().penalty;
-  const Batch both = active_slice(input_), real = both.rows(0, batch_), fake = both.rows(batch_, batch_);
-  Batch at = penalty.at == Penalty::At::kReal ? real : penalty.at == Penalty::At::kBoth ? both : fake;
-  if (penalty.at == Penalty::At::kInterpolated) {
-    if (interpolates_.view().batch == 0)
-      interpolates_ = TensorBuffer(context_.device(), model_.capacity(), batch_, context_.gan().sample());
-    at.x = Batch{interpolates_.view(), {}}.replicas(0, model_.replicas()).x;
-    copy(*context_.device(), {fake.x, {}}, {at.x, {}});
-    if (model_.replicas() > 0)
-      context_.device()->run(ops::Blend{.replicas = model_.replicas(),
-                                        .batch = batch_,
-                                        .cols = at.x.row_size(),
-                                        .x = real.x.block(),
-                                        .y = at.x.block(),
-                                        .key = key(RandomStream::kBlend, l)});
+void Discriminators::penalize(const std::vector<const Objective::Entry*>& penalties, int64_t l) {
+  for (const Objective::Entry* entry : penalties) {
+    const auto add = [&](const Batch& at, double factor, double target) {
+      const BatchedModel::Pass pass{.groups = at.x.batch == 2 * batch_ ? 2 : 1,
+                                    .labels = at.y,
+                                    .key = key(RandomStream::kPenalty, l),
+                                    .inputs = {at.condition}};
+      penalty_.accumulate(at.x, pass, factor * entry->weight * static_cast<double>(entry->every), target, loss_.sums(),
+                          entry->outputs);
+    };
+    scratch_.release();
+    entry->term->penalize({model_.math(scratch_), active_slice(input_), key(RandomStream::kBlend, l), add});
   }
-  // The mean over both batches is half of R1 + R2.
-  const double factor = penalty.at == Penalty::At::kBoth ? 2 : 1;
-  penalty_.accumulate(at.x, {.labels = at.y, .key = key(RandomStream::kPenalty, l)}, factor * penalty.weight,
-                      penalty.target, loss_.sums());
+}
+
+ScoredBatch Discriminators::score(const Batch& batch, const RandomKey& key, int64_t groups) {
+  model_.forward(batch.x, {.groups = groups, .labels = batch.y, .key = key, .inputs = {batch.condition}});
+  return model_.replicas() > 0 ? ScoredBatch::of(model_.executor(), batch) : ScoredBatch{batch};
 }
 
 void Discriminators::step(int64_t l, const GradHook& grad_hook) {
@@ -92,53 +95,27 @@ void Discriminators::step(int64_t l, const GradHook& grad_hook) {
          "the server's discriminator cannot be trained, because the server has no data; train the workers' "
          "discriminators and average them, as algorithms/ren.cpp does");
   if (context_.privacy()) return dp_sgd_step(l, grad_hook);
-  const GanConfig& gan = context_.gan();
-  const Batch both = active_slice(input_), real = both.rows(0, batch_), fake = both.rows(batch_, batch_);
-  context_.shards().sample(key(RandomStream::kSamples, l), static_cast<uint32_t>(gan.local_steps), real);
-  const Tensor logits = model_.forward(both.x, {.groups = 2, .labels = both.y, .key = key(RandomStream::kDropout, l)});
-  const Tensor gradient = model_.output_gradient();
-  if (model_.replicas() > 0) {
-    const Tensor real_logits = logits.rows(0, batch_), fake_logits = logits.rows(batch_, batch_);
-    ops::GanLoss real_loss = loss(ops::GanRole::kReal, real_logits, gradient.rows(0, batch_), real.y);
-    ops::GanLoss fake_loss = loss(ops::GanRole::kFake, fake_logits, gradient.rows(batch_, batch_), fake.y);
-    if (gan.relativistic) {
-      real_loss.paired_logits = fake_logits.block();
-      fake_loss.paired_logits = real_logits.block();
-    }
-    context_.device()->run(real_loss);
-    context_.device()->run(fake_loss);
-  }
+  context_.shards().sample(key(RandomStream::kSamples, l), static_cast<uint32_t>(context_.gan().local_steps), real());
+  const ScoredBatch both = score(active_slice(input_), key(RandomStream::kDropout, l), /*groups=*/2);
+  scratch_.release();
+  if (model_.replicas() > 0)
+    objective_.discriminator_loss(model_.math(scratch_), both.rows(0, batch_), both.rows(batch_, batch_),
+                                  1.f / static_cast<float>(batch_), loss_.sums());
   loss_.count_pass();
-  const bool penalized = is_penalized();
+  const std::vector<const Objective::Entry*> penalties = due_penalties();
   // The fused path needs no gradient buffer, but leaves no chance to modify the gradients.
-  if (!penalized && !grad_hook) return model_.optimizer().backward_and_step(model_.output_gradient(), 1.0);
+  if (penalties.empty() && !grad_hook) return model_.optimizer().backward_and_step(model_.output_gradient(), 1.0);
   model_.backward(model_.output_gradient(), Grads::kParams);
-  if (penalized) penalize(l);
+  penalize(penalties, l);
   if (grad_hook) grad_hook(model_);
   model_.optimizer().step(1.0);
 }
 
-void Discriminators::discriminate_real(const BatchedModel::Pass& pass) {
-  if (real_logits_.view().batch == 0)
-    real_logits_ = TensorBuffer(context_.device(), model_.capacity(), batch_, model_.network().output());
-  BatchedModel::Pass real_pass = pass;
-  real_pass.labels = real().y;
-  const Tensor logits = model_.forward(real().x, real_pass);
-  copy(*context_.device(), {logits, {}}, Batch{real_logits_.view(), {}}.replicas(0, model_.replicas()));
-}
-
-ops::GanLoss Discriminators::loss(ops::GanRole role, const Tensor& logits, const Tensor& gradient,
-                                  const Labels& labels) const {
-  ops::GanLoss op = context_.gan().loss;
-  op.role = role;
-  op.replicas = model_.replicas();
-  op.batch = logits.batch;
-  op.logits = logits.block();
-  op.labels = labels.block();
-  op.dlogits = gradient.block();
-  op.loss = loss_.sums();
-  op.scale = 1.f / static_cast<float>(batch_);
-  return op;
+PerSampleClipping::Loss Discriminators::per_sample_loss(bool is_real) const {
+  return [this, is_real](const Executor& pass, const Labels& labels) {
+    const ScoredBatch sample = ScoredBatch::of(pass, {pass.inputs.front(), labels}), absent;
+    objective_.discriminator_loss(pass.common.math(), is_real ? sample : absent, is_real ? absent : sample, 1, {});
+  };
 }
 
 void Discriminators::dp_sgd_step(int64_t l, const GradHook& grad_hook) {
@@ -154,10 +131,8 @@ void Discriminators::dp_sgd_step(int64_t l, const GradHook& grad_hook) {
                                 {x, labels});
     return privacy.secret_key();
   };
-  ops::GanLoss real_loss = context_.gan().loss;  // not logged, because it would leak
-  real_loss.role = ops::GanRole::kReal;
-  std::vector<double> sums =
-      clipping_.clipped_sum({drawn.sizes, privacy.max_rows(), load}, real_loss, privacy.max_grad_norm());
+  std::vector<double> sums = clipping_.clipped_sum({drawn.sizes, privacy.max_rows(), load},
+                                                   per_sample_loss(/*is_real=*/true), privacy.max_grad_norm());
   privacy.erase_positions();
   // Add the noise before the gradient of the generated samples, which can be large enough to absorb the noise
   // in rounding. Everything after that is post-processing.
@@ -167,12 +142,14 @@ void Discriminators::dp_sgd_step(int64_t l, const GradHook& grad_hook) {
     device.upload(noisy_mean.at(r), privacy.noisy_mean(std::span(sums).subspan(r * P, P)).data(), P * sizeof(float));
 
   const Batch fake = fake_batch();
-  const Tensor fake_logits = model_.forward(fake.x, {.labels = fake.y, .key = key(RandomStream::kDropout, l)});
+  const ScoredBatch scored = score(fake, key(RandomStream::kDropout, l));
   // The cost trace, which all processes must agree on, counts b real samples.
   const PassFlops& flops = model_.pass_flops();
   const double per_sample_flops = flops.forward + flops.backward[static_cast<int>(Grads::kParams)];
   model_.record_compute(per_sample_flops, 2);
-  if (R > 0) device.run(loss(ops::GanRole::kFake, fake_logits, model_.output_gradient(), fake.y));
+  scratch_.release();
+  if (R > 0)
+    objective_.discriminator_loss(model_.math(scratch_), {}, scored, 1.f / static_cast<float>(batch_), loss_.sums());
   loss_.count_pass();
   if (privacy.clips_fakes()) {
     model_.record_compute(per_sample_flops, 2);
@@ -181,8 +158,8 @@ void Discriminators::dp_sgd_step(int64_t l, const GradHook& grad_hook) {
     model_.backward(Grads::kParams);
   }
   if (R > 0) device.run(ops::Axpby{.replicas = R, .count = P, .x = noisy_mean, .y = model_.gradients()});
-  if (is_penalized()) penalize(l);  // at generated samples only
-  for (int64_t r = 0; r < R; ++r)   // Generated samples alone would unbalance the discriminator.
+  penalize(due_penalties(), l);    // at generated samples only
+  for (int64_t r = 0; r < R; ++r)  // Generated samples alone would unbalance the discriminator.
     if (drawn.repeats[r]) device.run(ops::Fill{1, P, {model_.gradients().at(r), 0}});
   if (grad_hook) grad_hook(model_);
   model_.optimizer().step();
@@ -195,10 +172,8 @@ void Discriminators::set_clipped_gradients(const Batch& fake) {
     copy(device, fake.rows(index, 1), {x, labels});
     return privacy.secret_key();
   };
-  ops::GanLoss fake_loss = context_.gan().loss;
-  fake_loss.role = ops::GanRole::kFake;
-  const std::vector<double> sums =
-      clipping_.clipped_sum({std::vector(model_.replicas(), batch_), batch_, load}, fake_loss, privacy.max_grad_norm());
+  const std::vector<double> sums = clipping_.clipped_sum({std::vector(model_.replicas(), batch_), batch_, load},
+                                                         per_sample_loss(/*is_real=*/false), privacy.max_grad_norm());
   std::vector<float> means;
   for (const double sum : sums) means.push_back(static_cast<float>(sum / static_cast<double>(batch_)));
   const int64_t P = model_.network().parameters();
@@ -206,23 +181,32 @@ void Discriminators::set_clipped_gradients(const Batch& fake) {
     device.upload(model_.gradients().at(r), &means[r * P], P * sizeof(float));
 }
 
+ScoredBatch Discriminators::score_real(const RandomKey& key) {
+  if (!generator_objective_.loss_with_real_samples()) return {};
+  const auto reads_outputs = [&](const Objective::Entry& entry) {
+    return entry.kind->role != TermKind::Role::kPenalty && entry.kind->needs_real_samples &&
+           entry.outputs.front() < model_.network().outputs().size();
+  };
+  if (!generator_objective_.find(reads_outputs)) return {real()};
+  const Math math = model_.math(scratch_);
+  ScoredBatch kept{real()};
+  for (const Tensor& output : score(real(), key).outputs)
+    math.assign(kept.outputs.emplace_back(math.temporary_like(output)), output);
+  return kept;
+}
+
 Tensor Discriminators::feedback(const Batch& fake, int64_t draw, const uint32_t* rng_ids) {
-  const GanConfig& gan = context_.gan();
-  BatchedModel::Pass pass{.labels = fake.y, .key = key(RandomStream::kDropout, gan.local_steps + draw)};
-  if (rng_ids) pass.key.workers = rng_ids;
-  if (gan.relativistic) discriminate_real(pass);
-  const Tensor logits = model_.forward(fake.x, pass);
-  if (model_.replicas() > 0) {
-    ops::GanLoss op = loss(ops::GanRole::kGenerator, logits, model_.output_gradient(), fake.y);
-    op.loss = generator_loss_.sums();
-    op.scale = 1.f;
-    op.kind = objective_.value_or(op.kind);
-    if (gan.relativistic) op.paired_logits = real_logits_.view().block();
-    context_.device()->run(op);
-  }
+  RandomKey dropout = key(RandomStream::kDropout, context_.gan().local_steps + draw);
+  if (rng_ids) dropout.workers = rng_ids;
+  scratch_.release();
+  const Math math = model_.math(scratch_);
+  const ScoredBatch real = score_real(dropout), scored = score(fake, dropout);
+  const Tensor direct =
+      math.replicas > 0 ? generator_objective_.generator_loss(math, real, scored, generator_loss_.sums()) : Tensor{};
   generator_loss_.count_pass();
   Tensor F = model_.backward(Grads::kInput);
   F.batch = fake.x.batch;
+  if (direct) math.add(F, direct);
   return F;
 }
 

@@ -1,6 +1,5 @@
 #pragma once
 
-#include <optional>
 #include <string>
 #include <vector>
 
@@ -20,8 +19,8 @@ class Discriminators {
     int64_t replicas = 0;            ///< maximum in this process; 0: one per local worker
     std::vector<int64_t> idle = {};  ///< workers that compute nothing, ascending
     StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun;
-    std::string name = "";  ///< state name of an additional set, which gets its own initial weights
-    std::optional<ops::GanLossKind> objective = {};  ///< generator loss in feedback(); default: gan.loss
+    std::string name = "";            ///< state name of an additional set, which gets its own initial weights
+    std::string generator_loss = "";  ///< name of a term that replaces the objective in feedback()
   };
   /// Creates the discriminators and registers them with the context's state.
   explicit Discriminators(TrainContext& context, Place place = Place::kWorkers)
@@ -63,12 +62,16 @@ class Discriminators {
 
  private:
   RandomKey key(RandomStream stream, int64_t draw) const;
-  /// Returns whether the gradient penalty applies in this iteration.
-  bool is_penalized() const;
-  /// Adds the gradient penalty's weight gradients to those of the loss.
-  void penalize(int64_t l);
-  /// Stores the logits of the last real batch, for the relativistic loss.
-  void discriminate_real(const BatchedModel::Pass& pass);
+  /// Returns the penalties that apply in this iteration.
+  std::vector<const Objective::Entry*> due_penalties() const;
+  /// Adds the weight gradients of `penalties` to those of the loss.
+  void penalize(const std::vector<const Objective::Entry*>& penalties, int64_t l);
+  /// Runs a forward pass over `batch`. The result has no outputs without replicas.
+  ScoredBatch score(const Batch& batch, const RandomKey& key, int64_t groups = 1);
+  /// Returns the last real batch with a copy of its outputs, as far as the generator's loss needs them.
+  ScoredBatch score_real(const RandomKey& key);
+  /// Returns the discriminator's loss on a single real or generated sample, for DP-SGD. It is not logged.
+  PerSampleClipping::Loss per_sample_loss(bool is_real) const;
   /// Returns the rows of `all` that belong to the model's current replica slice.
   Batch active_slice(const BatchBuffer& all) const { return all.view().replicas(model_.first(), model_.replicas()); }
   /// Returns the model owners that are not idle.
@@ -77,22 +80,20 @@ class Discriminators {
   void dp_sgd_step(int64_t l, const GradHook& grad_hook);
   /// Overwrites the model's gradients with the mean of the clipped per-sample gradients of `fake` [N, b, ...].
   void set_clipped_gradients(const Batch& fake);
-  /// Returns the op that computes the loss of `logits` and writes its `gradient`.
-  ops::GanLoss loss(ops::GanRole role, const Tensor& logits, const Tensor& gradient, const Labels& labels) const;
 
   TrainContext& context_;
   Place place_;
   const int64_t batch_;  // b
   const std::vector<int64_t> idle_;
-  const std::optional<ops::GanLossKind> objective_;
+  const Objective& objective_;
+  const Objective generator_objective_;
   BatchedModel& model_;
   int64_t first_worker_ = 0;
   BatchBuffer input_;           // [N, 2 b]: X^(r), which DP-SGD leaves unused, then X^(d)
   BatchBuffer feedback_batch_;  // [N, b]: X^(g); allocated on first use
   TensorBuffer feedback_;       // [N, b]: F_n; only if some workers are idle
-  TensorBuffer real_logits_;    // [N, b]; only for the relativistic loss
-  TensorBuffer interpolates_;   // [N, b]; only for WGAN-GP
   Buffer<float> noisy_mean_;    // [N, P]: the noisy mean of the clipped gradients, in DP-SGD
+  Scratch scratch_{model_};     // of the terms
   GradientPenalty penalty_{model_};
   PerSampleClipping clipping_{model_};
   MeanLoss& loss_;

@@ -1,14 +1,17 @@
 #include "algorithms/core/generators.h"
 
+#include "algorithms/core/options.h"
+
 namespace agon {
 
 void sample_latents(Device& device, const Batch& input, int64_t classes,
                     const std::function<RandomKey(RandomStream)>& key) {
   if (input.x.replicas == 0) return;
-  device.run(ops::RandomFill{.replicas = input.x.replicas,
-                             .count = input.x.size_per_replica(),
-                             .y = input.x.block(),
-                             .key = key(RandomStream::kNoise)});
+  if (input.x.row_size() > 0)
+    device.run(ops::RandomFill{.replicas = input.x.replicas,
+                               .count = input.x.size_per_replica(),
+                               .y = input.x.block(),
+                               .key = key(RandomStream::kNoise)});
   if (input.y)
     device.run(ops::RandomLabels{.replicas = input.y.replicas,
                                  .count = input.y.batch,
@@ -35,9 +38,25 @@ Generators::Generators(TrainContext& context, Place place, const Options& option
           }(),
           place, initial_workers(context.world(), options.replicas), options.lifetime)),
       noise_(context.device(), model_.capacity(), options.batch, {1, 1, context.gan().generator.latent},
-             context.gan().conditional()) {}
+             context.gan().conditional(), context.gan().generator.condition()) {
+  if (!context.gan().generator.condition()) return;
+  if (place == Place::kWorkers)
+    real_ = context.gan().make_batch(context.device(), model_.capacity(), options.batch);
+  else if (!options.gets_conditions)
+    fail(ErrorCode::kUsage,
+         "gan.condition_channels is set, but the generator of {} is on the server, which has no conditions; use "
+         "md-gan, or an algorithm with generators on the workers, such as fl-gan",
+         context.config().algorithm.name);
+}
 
 Batch Generators::generate(uint32_t draw) {
+  if (real_.view().condition) {
+    const auto steps = static_cast<uint32_t>(context_.gan().local_steps);
+    const Batch real = real_.view(model_.replicas());
+    context_.shards().sample(
+        context_.rng().worker_key(RandomStream::kSamples, std::min(draw, steps - 1), first_worker_ + model_.first()),
+        steps, {real.x, real.y, conditions()});
+  }
   return generate([&](RandomStream stream) {
     const World& world = context_.world();
     return place_ == Place::kServer ? world.rng().server_key(stream, draw)
@@ -52,9 +71,11 @@ Batch Generators::generate_as(int64_t worker, uint32_t draw) {
 Batch Generators::generate(const std::function<RandomKey(RandomStream)>& key) {
   const Batch noise = noise_.view(model_.replicas());
   sample_latents(*context_.device(), noise, context_.gan().generator.classes, key);
+  if (const Labels y = real_.view().y; y && noise.x.replicas > 0)  // A label belongs to its condition.
+    context_.device()->copy(noise.y.data, y.data, noise.y.replicas * noise.y.batch * sizeof(int32_t));
   if (sample_labels_ && noise.y && noise.x.replicas > 0) sample_labels_(noise.y);
   const BatchedModel::Pass pass{.groups = groups_, .labels = noise.y, .key = key(RandomStream::kGeneratorDropout)};
-  return {model_.forward(noise.x, pass), noise.y};
+  return {context_.gan().generator.forward(model_, noise.x, noise.condition, pass), noise.y, noise.condition};
 }
 
 void Generators::train_step(const Tensor& feedback, double scale, const GradHook& grad_hook) {

@@ -29,17 +29,21 @@ class Generators {
     StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun;
     std::string name = "";  ///< state name of an additional set; if it optimizes, it gets its own initial weights
     LabelSampler sample_labels = {};  ///< empty: uniform over the classes
+    bool gets_conditions = false;     ///< on the server: the algorithm fills conditions() before each generate()
   };
-  /// Creates the generators and registers them with the context's state.
+  /// Creates the generators and registers them with the context's state. Throws Error(kUsage) if they are on the server
+  /// and would lack their conditions.
   Generators(TrainContext& context, Place place, const Options& options);
 
   /// Returns G(z) [R, batch, ...] for latents and labels keyed by (iteration, `draw`). The result is valid until the
-  /// next call.
+  /// next call. A worker takes its conditions from the real batch of discriminator step `draw`, or of the last one.
   Batch generate(uint32_t draw = 0);
   /// Returns G(z) for the latents that `worker` would draw; for a server that knows the worker's seed.
   Batch generate_as(int64_t worker, uint32_t draw);
   /// Returns the latents z [R, batch, latent] of the last generate().
   Tensor latents() const { return noise_.view(model_.replicas()).x; }
+  /// Returns the buffer [R, batch, ...] for the conditions; null without gan.condition_channels.
+  Tensor conditions() const { return noise_.view(model_.replicas()).condition; }
   /// Backpropagates `feedback` [R, batch, ...], the loss gradient with respect to the last generate(), and takes an
   /// optimizer step with the summed gradient times `scale`. Overwrites `feedback`.
   void train_step(const Tensor& feedback, double scale = 1.0, const GradHook& grad_hook = {});
@@ -59,7 +63,8 @@ class Generators {
   LabelSampler sample_labels_;
   BatchedModel& model_;
   int64_t first_worker_ = 0;
-  BatchBuffer noise_;  // latents and labels
+  BatchBuffer noise_;  // latents, labels and conditions
+  BatchBuffer real_;   // the samples that a worker takes its conditions from
 };
 
 }  // namespace agon

@@ -18,6 +18,7 @@ void copy(Device& device, const Batch& from, const Batch& to) {
                         .y = to.x.block(),
                         .a = 0.f,
                         .b = 1.f});
+  if (from.condition && to.condition) copy(device, {from.condition, {}}, {to.condition, {}});
   if (!from.y) return;
   std::vector<int64_t> all(from.y.replicas);
   std::iota(all.begin(), all.end(), 0);

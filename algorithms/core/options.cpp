@@ -116,6 +116,12 @@ Partition partition_of_run(const Settings& settings, const Dataset& train) {
   return partition(train.labels(), train.count(), train.classes(), config.world.workers, config.data.partition);
 }
 
+std::vector<std::string> penalty_names() {
+  std::vector<std::string> names = term_names(TermKind::Role::kPenalty);
+  names.insert(names.begin(), "none");
+  return names;
+}
+
 nlohmann::json layer_list(const Settings& settings, const std::string& network) {
   const RunConfig::Model& model = config_of(settings).model(network);
   if (!model.layers.empty()) return model.layers;

@@ -20,6 +20,9 @@ double read_deadline(const Keys& keys);
 /// Throws Error(kUsage) unless it is 16 or 32.
 Precision read_model_bits(const Keys& keys);
 
+/// Returns the values of discriminator.penalty.
+std::vector<std::string> penalty_names();
+
 /// Holds the values of the keys that all algorithms share, by section. See config_of().
 struct RunConfig {
   struct Run {
@@ -120,13 +123,20 @@ struct RunConfig {
   struct Gan {
     Keys keys;
     int64_t latent_dim =
-        keys.integer("gan.latent_dim", 100, {1, 1 << 20}, "Dimension of the generator's latent vector.");
+        keys.integer("gan.latent_dim", 100, {0, 1 << 20},
+                     "Dimension of the generator's latent vector; 0 makes the condition its only input.");
     std::string conditional =
         keys.choice("gan.conditional", "auto", {"auto", "yes", "no"},
                     "Whether to train a class-conditional GAN (ACGAN); auto does so if the data have labels.");
-    Choice<ops::GanLossKind> loss = keys.choice("gan.loss", "non-saturating", kLossChoices,
-                                                "Adversarial loss; minimax is the log(1 - D) of the MD-GAN paper, and "
-                                                "relativistic pairs each generated sample with a real one.");
+    int64_t condition_channels = keys.integer("gan.condition_channels", 0, {0, 1 << 16},
+                                              "Number of last channels of each sample that are not generated, but "
+                                              "given to both networks as their input \"condition\", as in pix2pix.");
+    std::string loss = keys.choice("gan.loss", "non-saturating", term_names(TermKind::Role::kAdversarial),
+                                   "Adversarial loss; minimax is the log(1 - D) of the MD-GAN paper, and "
+                                   "relativistic pairs each generated sample with a real one.");
+    nlohmann::json terms = keys.list("gan.terms",
+                                     "Terms that are added to the objective, with their weights, such as `[\"l1 100\", "
+                                     "{term = \"moment-matching\", output = \"features\"}]`.");
     bool shared_init = keys.flag("gan.shared_init", true, "Whether all workers start from the same initial weights.");
   };
 
@@ -137,9 +147,10 @@ struct RunConfig {
         keys.text("net", "mnist-mlp",
                   "Name of a built-in architecture (listed by `agon info`), or auto to derive the network and its "
                   "hyperparameters from the data and the budget; ignored if `layers` is set.");
-    nlohmann::json layers = keys.list("layers",
-                                      "Custom list of layers that replaces `net`, such as `[\"dense 512\", "
-                                      "\"leaky_relu 0.2\", {layer = \"conv2d\", filters = 16, kernel = 3}]`.");
+    nlohmann::json layers =
+        keys.list("layers",
+                  "Custom list of layers that replaces `net`, such as `[\"linear 512\", "
+                  "\"leaky_relu 0.2\", {layer = \"conv2d\", out_channels = 16, kernel_size = 3}]`.");
     Init init = keys.choice("init", "glorot", kInitChoices,
                             "Weight initialization: Glorot uniform as in Keras (glorot), PyTorch's default (torch), or "
                             "normal with standard deviation 0.02 as in DCGAN (normal).");
@@ -147,6 +158,10 @@ struct RunConfig {
         keys.text("init_from", "",
                   "Run folder, checkpoint or PyTorch state_dict (FILE.safetensors, or FILE.safetensors:PREFIX for one "
                   "of several networks) with the initial weights; what it lacks is initialized as `init` says.");
+    std::string frozen_weights =
+        keys.text("frozen_weights", "",
+                  "PyTorch state_dict (FILE.safetensors) with the weights of the layers that have `frozen = true`, "
+                  "which each process reads itself; empty initializes them as `init` says.");
     OptimizerOptions optimizer = optimizer_options(keys);
   };
 
@@ -158,8 +173,8 @@ struct RunConfig {
   };
 
   struct Discriminator : Model {
-    Choice<Penalty::At> penalty =
-        keys.choice("penalty", "none", kPenaltyChoices,
+    std::string penalty =
+        keys.choice("penalty", "none", penalty_names(),
                     "Gradient penalty on the discriminator: the squared input gradient norm at real samples (r1), "
                     "generated samples (r2) or both (r1r2), or its squared distance from 1 at interpolates (wgan-gp).");
     double penalty_weight = keys.number("penalty_weight", 10, {0, 1e9},

@@ -30,7 +30,7 @@ std::vector<std::string>& opened() {
 
 const std::vector<std::string>& loaded_plugins() { return opened(); }
 
-void load_algorithm_plugin(const std::string& file) {
+void load_plugin(const std::string& file) {
   std::error_code ignored;
   if (!std::filesystem::is_regular_file(file, ignored))
     fail(ErrorCode::kUsage, "plugin {} does not exist; pass its path with --plugin FILE.so", file);
@@ -39,11 +39,12 @@ void load_algorithm_plugin(const std::string& file) {
   const std::string version = version_needed(path);
   if (version.empty())
     fail(ErrorCode::kUsage,
-         "{} is not an agon plugin; expected a shared library that defines an AlgorithmRegistration and links to "
-         "agon::agon",
+         "{} is not an agon plugin; expected a shared library that defines an AlgorithmRegistration, a "
+         "LayerRegistration or a TermRegistration, and links to agon::agon",
          file);
   if (std::find(opened().begin(), opened().end(), path) != opened().end()) return;
-  const size_t before = algorithm_kinds().size();
+  const auto registered = [] { return algorithm_kinds().size() + layer_kinds().size() + term_kinds().size(); };
+  const size_t before = registered();
   void* library = dlopen(path.c_str(), RTLD_NOW | RTLD_LOCAL);
   if (!library) {
     const std::string reason = dlerror();
@@ -55,8 +56,9 @@ void load_algorithm_plugin(const std::string& file) {
       fail(ErrorCode::kUsage, "the plugin {} is on a file system mounted noexec; copy it elsewhere", file);
     fail(ErrorCode::kUsage, "cannot load the plugin {}: {}", file, reason);
   }
-  if (algorithm_kinds().size() == before)
-    fail(ErrorCode::kUsage, "{} adds no algorithm: the names that it registers are already taken; choose other names",
+  if (registered() == before)
+    fail(ErrorCode::kUsage,
+         "{} adds no algorithm, layer or term: the names that it registers are already taken; choose other names",
          file);
   opened().push_back(path);
 }

@@ -6,9 +6,9 @@
 namespace agon {
 
 /// Loads a shared library that registers algorithms; it stays loaded until the program ends. Throws Error(kUsage) if
-/// the file is missing or adds no algorithm, or, before any of its code runs, if it was built for another version of
+/// the file is missing or registers nothing, or, before any of its code runs, if it was built for another version of
 /// agon: the loader resolves AlgorithmRegistration's constructor by symbol version (tools/dev/cmake/plugin_abi.cmake).
-void load_algorithm_plugin(const std::string& file);
+void load_plugin(const std::string& file);
 /// Returns the absolute paths of the loaded plugins.
 const std::vector<std::string>& loaded_plugins();
 

@@ -74,12 +74,8 @@ std::unique_ptr<FeatureMap> MeanEmbedding::make_features(const TrainContext& con
   const int64_t count = context.settings().get<EmbeddingOptions>().frequencies;
   if (kind == "fourier" || (kind == "auto" && gan.sample().flat()))
     return fourier_features(gan.sample(), count > 0 ? count : 1000, gan.seed);
-  const auto& nodes = gan.generator.network->nodes();
-  const auto last = std::find_if(nodes.rbegin(), nodes.rend(), [](const Network::Node& node) {
-    return node.kind != "reshape" && node.kind != "crop";
-  });
   return quadratic_features(gan.sample(), count > 0 ? count : default_coefficients(context),
-                            last != nodes.rend() && last->kind == "tanh");
+                            gan.generator.network->final_activation() == Activation::kTanh);
 }
 
 MeanEmbedding::MeanEmbedding(TrainContext& context, std::unique_ptr<FeatureMap> features)

@@ -37,24 +37,25 @@ nlohmann::json extractor_layers(const Shape& image, int64_t classes) {
   const auto side = [](int64_t s) { return (s + 1) / 2; };
   int64_t height = image.height, width = image.width, filters = 16;
   for (; std::max(height, width) > 32; height = side(height), width = side(width)) {
-    layers.push_back({{"layer", "conv2d"}, {"filters", filters}, {"kernel", 5}, {"stride", 2}, {"pad", 2}});
+    layers.push_back(
+        {{"layer", "conv2d"}, {"out_channels", filters}, {"kernel_size", 5}, {"stride", 2}, {"padding", 2}});
     layers.push_back("relu");
   }
   do {
-    layers.push_back({{"layer", "conv2d"}, {"filters", filters}, {"kernel", 5}, {"pad", 2}});
+    layers.push_back({{"layer", "conv2d"}, {"out_channels", filters}, {"kernel_size", 5}, {"padding", 2}});
     layers.push_back("relu");
     if (std::min(height, width) >= 4) {
-      layers.push_back({{"layer", "max_pool2d"}, {"kernel", 2}});
+      layers.push_back({{"layer", "max_pool2d"}, {"kernel_size", 2}});
       height /= 2;
       width /= 2;
     }
     filters = std::min<int64_t>(2 * filters, 128);
   } while (std::max(height, width) > 8 && std::min(height, width) >= 4);
   layers.push_back("flatten");
-  layers.push_back({{"layer", "dropout"}, {"rate", 0.25}});
-  layers.push_back({{"layer", "dense"}, {"units", 128}});
+  layers.push_back({{"layer", "dropout"}, {"p", 0.25}});
+  layers.push_back({{"layer", "linear"}, {"out_features", 128}});
   layers.push_back("relu");
-  layers.push_back({{"layer", "dense"}, {"units", classes}});
+  layers.push_back({{"layer", "linear"}, {"out_features", classes}});
   return layers;
 }
 
@@ -159,8 +160,9 @@ std::vector<float> truncate_logits(const Network& network, const BatchedModel& m
 }  // namespace
 
 std::shared_ptr<const Network> extractor_network(const ExtractorCard& card) {
-  return std::make_shared<Network>("feature extractor", card.input,
-                                   parse_layers(nlohmann::json::parse(card.layers), "feature extractor", card.classes));
+  std::vector<LayerSpec> layers = parse_layers(nlohmann::json::parse(card.layers), "feature extractor", card.classes);
+  if (layers.size() > 1) layers.end()[-2].is_output = true;  // the features
+  return std::make_shared<Network>("feature extractor", card.input, layers);
 }
 
 FeatureExtractor::FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard card, std::span<const float> weights)
@@ -193,7 +195,8 @@ FeatureExtractor FeatureExtractor::read(std::shared_ptr<Device> device, const Sa
         card.input.size() > kMaxValues || card.classes < 1 || (card.inception && card.input.channels != 3))
       fail(ErrorCode::kData, "its metadata declares images of shape {} in {} classes", card.input.text(), card.classes);
     const auto network = extractor_network(card);
-    if (network->output() != Shape{1, 1, card.classes} || network->nodes().size() < 2 || network->state() != 0)
+    if (network->output() != Shape{1, 1, card.classes} || network->outputs().size() != 2 ||
+        network->state() + network->frozen() != 0)
       fail(ErrorCode::kData, "its network outputs {}, expected one logit for each of {} classes",
            network->output().text(), card.classes);
     from_torch(*network, file, weights, state);
@@ -252,8 +255,7 @@ FeatureExtractor::Output FeatureExtractor::extract(std::span<const uint8_t> imag
   if (static_cast<int64_t>(images.size()) != count * size)
     fail(ErrorCode::kUsage, "expected {} images of {} for the feature extractor trained on {}, got {} bytes", count,
          image_shape_.text(), card_.source, images.size());
-  const size_t features_node = model_->network().nodes().size() - 2;
-  Output output{.count = count, .classes = card_.classes, .width = model_->network().nodes()[features_node].out.size()};
+  Output output{.count = count, .classes = card_.classes, .width = model_->network().output(1).size()};
   output.logits.resize(count * output.classes);
   output.features.resize(count * output.width);
   std::vector<float> chunk;
@@ -269,7 +271,7 @@ FeatureExtractor::Output FeatureExtractor::extract(std::span<const uint8_t> imag
     input_.set(chunk);
     // A partial last chunk is padded with stale images, whose outputs are ignored.
     const Tensor logits = model_->forward(input_, {.training = false});
-    const Tensor features = model_->node_output(features_node);
+    const Tensor features = model_->output(1);
     device_->download(&output.logits[first * output.classes], logits.data,
                       static_cast<size_t>(n * output.classes) * sizeof(float));
     device_->download(&output.features[first * output.width], features.data,

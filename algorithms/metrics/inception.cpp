@@ -30,16 +30,16 @@ struct Inception {
   Json conv(const std::string& name, int64_t filters, int64_t height, int64_t width, int64_t stride, bool pads) {
     names.push_back(block + name);
     return Json::array({{{"layer", "conv2d"},
-                         {"filters", filters},
-                         {"kernel", height},
-                         {"kernel_width", width},
+                         {"out_channels", filters},
+                         {"kernel_size", {height, width}},
                          {"stride", stride},
-                         {"pad", pads ? height / 2 : 0},
-                         {"pad_width", pads ? width / 2 : 0}},
+                         {"padding", {pads ? height / 2 : 0, pads ? width / 2 : 0}}},
                         "relu"});
   }
   static Json pool(const char* kind, int64_t stride) {
-    return Json::array({{{"layer", kind}, {"kernel", 3}, {"stride", stride}, {"pad", stride == 1 ? 1 : 0}}});
+    Json layer{{"layer", kind}, {"kernel_size", 3}, {"stride", stride}, {"padding", stride == 1 ? 1 : 0}};
+    if (layer["layer"] == "avg_pool2d") layer["count_include_pad"] = false;
+    return Json::array({layer});
   }
   static Json sequential(std::initializer_list<Json> parts) {
     Json list = Json::array();
@@ -47,7 +47,7 @@ struct Inception {
     return list;
   }
   static Json concatenate(std::initializer_list<Json> branches) {
-    return Json::array({{{"layer", "concatenate"}, {"branches", Json(std::vector<Json>(branches))}}});
+    return Json::array({{{"layer", "cat"}, {"branches", Json(std::vector<Json>(branches))}}});
   }
   void add(const Json& part) { layers.insert(layers.end(), part.begin(), part.end()); }
 
@@ -66,7 +66,7 @@ void Inception::block_a(const std::string& name, int64_t pooled) {
   add(concatenate(
       {conv("branch1x1", 64), sequential({conv("branch5x5_1", 48), conv("branch5x5_2", 64, 5, 5)}),
        sequential({conv("branch3x3dbl_1", 64), conv("branch3x3dbl_2", 96, 3, 3), conv("branch3x3dbl_3", 96, 3, 3)}),
-       sequential({pool("average_pool2d", 1), conv("branch_pool", pooled)})}));
+       sequential({pool("avg_pool2d", 1), conv("branch_pool", pooled)})}));
 }
 
 void Inception::block_b(const std::string& name) {
@@ -85,7 +85,7 @@ void Inception::block_c(const std::string& name, int64_t filters) {
        sequential({conv("branch7x7dbl_1", filters), conv("branch7x7dbl_2", filters, 7, 1),
                    conv("branch7x7dbl_3", filters, 1, 7), conv("branch7x7dbl_4", filters, 7, 1),
                    conv("branch7x7dbl_5", 192, 1, 7)}),
-       sequential({pool("average_pool2d", 1), conv("branch_pool", 192)})}));
+       sequential({pool("avg_pool2d", 1), conv("branch_pool", 192)})}));
 }
 
 void Inception::block_d(const std::string& name) {
@@ -123,11 +123,11 @@ Inception::Inception() {
   block_c("Mixed_6d", 160);
   block_c("Mixed_6e", 192);
   block_d("Mixed_7a");
-  block_e("Mixed_7b", "average_pool2d");
+  block_e("Mixed_7b", "avg_pool2d");
   block_e("Mixed_7c", "max_pool2d");
-  layers.push_back({{"layer", "average_pool2d"}, {"kernel", 8}});
+  layers.push_back({{"layer", "avg_pool2d"}, {"kernel_size", 8}});
   // The standard Inception score uses the logits without their bias.
-  layers.push_back({{"layer", "dense"}, {"units", kClasses}, {"bias", 0}});
+  layers.push_back({{"layer", "linear"}, {"out_features", kClasses}, {"bias", 0}});
 }
 
 /// Reads the convolution `name` and folds the following BatchNorm into its weight and bias.

@@ -113,7 +113,7 @@ Tensor WeightedFeedback::gather(Discriminators& D, const Labels& y, const Weight
                               .batch = 1,
                               .rows = b,
                               .cols = heads_.view().batch,
-                              .x = model.node_output(model.network().nodes().size() - 1).block(),
+                              .x = model.output().block(),
                               .y = heads_.view().block()});
   const Tensor logits{heads_.view().data, model.replicas(), b, {}, heads_.view().stride};
   std::vector<bool> accepted;

@@ -6,13 +6,15 @@
 namespace agon {
 
 void PipelinedScatter::send(const Batch& X, const std::vector<ScatterTarget>& targets) {
-  targets_ = class_aware_ ? std::vector<ScatterTarget>{{.shift = 0, .to = targets.front().to}} : targets;
+  targets_ = class_aware_ || G_.has_conditions() ? std::vector<ScatterTarget>{{.shift = 0, .to = targets.front().to}}
+                                                 : targets;
   if (std::exchange(delivered_, {}) != delivery_for(world_.iteration())) {
     world_.scatter(X, targets_, compression_);
   } else {
     for (const ScatterTarget& target : targets_)
       world_.accounting().record_scatter(world_.membership().owners(), target.to.x, X.y || target.to.y, compression_);
   }
+  if (const Tensor own = G_.worker_conditions()) copy(world_.device(), {own, {}}, {targets.front().to.condition, {}});
   for (size_t i = targets_.size(); i < targets.size(); ++i) copy(world_.device(), targets.front().to, targets[i].to);
   G_.generate_ahead();
   if (world_.is_server()) scatter_ahead();

@@ -23,7 +23,7 @@ class PipelinedScatter {
 
   /// Scatters the batches `X` of the generator, unless the workers already have them, and starts on the next ones.
   /// Class-aware scatter ignores the shifts: it sends worker n only batch n mod k, which has its classes, and copies
-  /// that to all targets.
+  /// that to all targets. So does a scatter of batches that were made for the workers' conditions.
   void send(const Batch& X, const std::vector<ScatterTarget>& targets);
   /// Overwrites the targets of send() with the next iteration's batches, if those travel ahead.
   void receive_ahead();

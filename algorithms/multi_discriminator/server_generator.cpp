@@ -2,24 +2,37 @@
 
 #include <utility>
 
+#include "kernels/common/mixing.h"
+
 namespace agon {
 
 ServerGenerator::ServerGenerator(TrainContext& context, int64_t batches, const LabelSampler& sample_labels)
-    : world_(context.world()),
+    : context_(context),
+      world_(context.world()),
       batches_(batches),
       latest_(context, Place::kServer,
               {.batch = batches * context.gan().batch,
                .groups = sample_labels ? 1 : batches,
-               .sample_labels = sample_labels}) {
-  if (!context.settings().get<OverlapOptions>().enabled) return;
-  // These layers are random or stateful, so a stashed pass could not be reproduced after a resume. The fingerprint
-  // lists all layers and parameters, including nested ones.
-  for (const auto& [part, layer] :
-       {std::pair{"dropout ", "dropout"}, {"augment ", "augment"}, {"parametrizations", "spectral_norm"}})
-    if (context.gan().generator.network->fingerprint().find(part) != std::string::npos)
+               .sample_labels = sample_labels,
+               .gets_conditions = true}) {
+  const GanConfig& gan = context.gan();
+  const bool overlaps = context.settings().get<OverlapOptions>().enabled;
+  if (has_conditions()) {
+    if (overlaps || gan.conditional() || batches < gan.workers)
       fail(ErrorCode::kUsage,
-           "algorithm.overlap does not support {} in the generator; remove it, or set algorithm.overlap to false",
-           layer);
+           "md-gan supports gan.condition_channels only with gan.conditional = \"no\", without algorithm.overlap, and "
+           "with a "
+           "discriminator for each worker; change these, or use fl-gan");
+    real_ = gan.make_batch(context.device(), std::ssize(world_.membership().local_workers()), gan.batch);
+    gathered_ = TensorBuffer(context.device(), world_.is_server() ? batches : 0, gan.batch, *gan.generator.condition());
+  }
+  if (!overlaps) return;
+  // A stashed pass through these layers could not be reproduced after a resume.
+  if (const Network::Node* const node = gan.generator.network->find(
+          [](const Network::Node& node) { return node.traits.random || node.traits.stateful; }))
+    fail(ErrorCode::kUsage,
+         "algorithm.overlap does not support {}{} in the generator; remove it, or set algorithm.overlap to false",
+         node->traits.stateful ? "spectral_norm of " : "", node->spec.where);
   for (size_t i = 0; i < stashes_.size(); ++i)
     stashes_[i] = std::make_unique<Generators>(context, Place::kServer,
                                                Generators::Options{.batch = batches * context.gan().batch,
@@ -32,7 +45,21 @@ ServerGenerator::ServerGenerator(TrainContext& context, int64_t batches, const L
       [this](const UntrustedJson& saved) { next_ = saved.integer(0, 1); });
 }
 
+void ServerGenerator::gather_conditions() {
+  const auto steps = static_cast<uint32_t>(context_.gan().local_steps);
+  const Batch real = real_.view(std::ssize(world_.membership().local_workers()));
+  context_.shards().sample(world_.rng().worker_key(RandomStream::kSamples, steps - 1), steps, real);
+  const Tensor& all = gathered_.view();
+  world_.gather({real.condition.data, real.x.replicas, all.batch, all.shape, all.stride}, all, /*screened=*/false);
+  if (!world_.is_server()) return;
+  std::vector<int64_t> owners;
+  for (int64_t batch = 0; batch < batches_; ++batch) owners.push_back((batch + batches() - 1) % batches());
+  world_.device().run(
+      ops::Mix{all.size_per_replica(), all.block(), {latest_.conditions().data, all.stride}, selection(owners)});
+}
+
 Batch ServerGenerator::generate() {
+  if (has_conditions()) gather_conditions();
   if (!stashes_[0]) return latest_.generate().as_replicas(batches_).replicas(0, batches());
   if (!prefetched_) prefetched_ = regenerate();
   next_ = 1 - next_;

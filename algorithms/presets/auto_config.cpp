@@ -104,15 +104,15 @@ json auto_generator(const Problem& problem) {
   json layers = json::array();
   const auto add = [&](std::initializer_list<json> more) { std::ranges::copy(more, std::back_inserter(layers)); };
   const auto start_image = [&](Size2d size, int64_t channels) {
-    add({{{"layer", "dense"}, {"units", size.area() * channels}},
+    add({{{"layer", "linear"}, {"out_features", size.area() * channels}},
          {{"layer", "reshape"}, {"height", size.height}, {"width", size.width}, {"channels", channels}}});
   };
   // Conditional batch norm in addition gains nothing (MNIST: 92.8 against 93.2); no batch norm at all loses 2.5 points.
   if (problem.classes > 0) layers.push_back({{"layer", "concatenate_class"}, {"classes", problem.classes}});
   const int64_t levels = problem.levels();
-  if (levels == 0) add({"dense 128", "relu", "dense 128", "relu"});  // points, or images too small for convolutions
+  if (levels == 0) add({"linear 128", "relu", "linear 128", "relu"});  // points, or images too small for convolutions
   // A hidden layer lets each class have its own linear map from z, which is what quadratic features describe.
-  if (levels > 0 && (problem.has_target || !problem.is_gan)) add({"dense 128", "batch_norm", "relu"});
+  if (levels > 0 && (problem.has_target || !problem.is_gan)) add({"linear 128", "batch_norm", "relu"});
   start_image(problem.at(levels), levels > 0 ? channels_at(problem, levels) : problem.image.channels);
   for (int64_t level = levels - 1; level >= 0; --level) {
     const int64_t filters = level > 0 ? channels_at(problem, level) : problem.image.channels;
@@ -120,11 +120,10 @@ json auto_generator(const Problem& problem) {
       add({"batch_norm",
            "relu",
            {{"layer", "conv_transpose2d"},
-            {"filters", filters},
-            {"kernel", 1},
-            {"kernel_width", 8 - problem.at(level).width % 2},
+            {"out_channels", filters},
+            {"kernel_size", {1, 8 - problem.at(level).width % 2}},
             {"stride", 2},
-            {"pad_width", 3}}});
+            {"padding", {0, 3}}}});
       continue;
     }
     // A transposed convolution alone leaves a checkerboard. One box blur after it equals nearest-neighbor upsampling
@@ -133,8 +132,8 @@ json auto_generator(const Problem& problem) {
     const int64_t blurs = level > 0 && levels > 2 ? 2 : 1;
     add({"batch_norm",
          "relu",
-         {{"layer", "conv_transpose2d"}, {"filters", filters}, {"kernel", 2 + blurs}, {"stride", 2}}});
-    for (int64_t i = 0; i < blurs; ++i) layers.push_back({{"layer", "average_pool2d"}, {"kernel", 2}, {"stride", 1}});
+         {{"layer", "conv_transpose2d"}, {"out_channels", filters}, {"kernel_size", 2 + blurs}, {"stride", 2}}});
+    for (int64_t i = 0; i < blurs; ++i) layers.push_back({{"layer", "avg_pool2d"}, {"kernel_size", 2}, {"stride", 1}});
     if (const Size2d size = problem.at(level); size.height % 2 || size.width % 2)
       layers.push_back({{"layer", "crop"}, {"height", size.height}, {"width", size.width}});
   }
@@ -156,21 +155,19 @@ json auto_discriminator(const Problem& problem) {
   for (int64_t level = 1; level <= problem.levels(); ++level) {
     const Size2d in = problem.at(level - 1);  // a kernel of 3 rounds an odd side up
     json conv = {{"layer", "conv2d"},
-                 {"filters", channels_at(problem, level) / (problem.has_target ? 2 : 1)},
-                 {"kernel", 4 - in.height % 2},
-                 {"kernel_width", 4 - in.width % 2},
+                 {"out_channels", channels_at(problem, level) / (problem.has_target ? 2 : 1)},
+                 {"kernel_size", {4 - in.height % 2, 4 - in.width % 2}},
                  {"stride", 2},
-                 {"pad", 1}};
-    if (problem.is_signal())
-      conv.update({{"kernel", 1}, {"kernel_width", 8 - in.width % 2}, {"pad", 0}, {"pad_width", 3}});
+                 {"padding", 1}};
+    if (problem.is_signal()) conv.update({{"kernel_size", {1, 8 - in.width % 2}}, {"padding", {0, 3}}});
     add({conv, "leaky_relu 0.2"});
   }
   layers.push_back("flatten");
-  if (problem.levels() == 0) add({"dense 128", "leaky_relu 0.2"});
+  if (problem.levels() == 0) add({"linear 128", "leaky_relu 0.2"});
   // A hidden layer is better than a third convolution, with fewer FLOPs (MNIST at 5 TFLOP: 95.3 against 94.4).
   // DP-SGD adds noise to every weight, and that layer has most of them.
-  add({problem.has_target ? "dense 32" : "dense 64", "leaky_relu 0.2"});
-  layers.push_back("dense heads");
+  add({problem.has_target ? "linear 32" : "linear 64", "leaky_relu 0.2"});
+  layers.push_back("linear heads");
   if (problem.classes > 0) layers.push_back("projection");
   return layers;
 }
@@ -235,7 +232,6 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
       settings.get<AggregationOptions>().rule.value == Aggregation::Rule::kMean &&
       settings.get<ScatterOptions>().kappa.value == 1)
     choose("algorithm.scatter", "class-aware");
-  if (!is_open(settings, "discriminator")) return;  // another discriminator may not support penalties
   // R1 + R2 (Huang et al. 2024) is the largest single gain: Fashion-MNIST reaches 77.3, against 69.4 with spectral
   // normalization and 64.6 with neither. The weight is uncritical between 0.2 and 1 on MNIST.
   // R1 uses real samples, which DP-SGD does not allow.

@@ -8,6 +8,7 @@
 
 #include "engine/erase.h"
 #include "engine/io/safetensors.h"
+#include "engine/nn/per_sample_clipping.h"
 
 namespace agon {
 namespace {
@@ -28,17 +29,18 @@ void check_dp_sgd(const Settings& settings, const PrivacyEngine::Setup& setup) {
     fail(ErrorCode::kUsage,
          "run.precision is \"{}\", but DP-SGD needs \"fp32\", the only precision of its per-sample gradients",
          settings.text("run.precision"));
-  if (setup.has_penalty || setup.relativistic)
+  if (!setup.term_with_real_samples.empty())
     fail(ErrorCode::kUsage,
-         "DP-SGD does not support gradient penalties other than \"r2\" or the relativistic loss, which use real "
-         "samples outside the "
-         "clipped per-sample gradients; change discriminator.penalty or gan.loss");
+         "DP-SGD does not support {}, which uses real samples outside the clipped per-sample gradients; choose a "
+         "pointwise loss and, of the gradient penalties, \"r2\"",
+         setup.term_with_real_samples);
+  PerSampleClipping::check(*setup.discriminator);
   if (const Network::Node* const node =
-          setup.discriminator->find([](const Network::Node& node) { return node.layer->mixes_samples(); }))
+          setup.discriminator->find([](const Network::Node& node) { return node.traits.mixes_samples; }))
     fail(ErrorCode::kUsage,
          "{} mixes the samples of a batch, but DP-SGD needs the gradient of each sample alone; remove that layer, or "
          "use group_norm or layer_norm",
-         node->where);
+         node->spec.where);
 }
 
 }  // namespace

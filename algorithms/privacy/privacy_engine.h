@@ -65,9 +65,8 @@ class PrivacyEngine {
     int64_t batch;                                 ///< b, the expected batch size
     int64_t local_steps;                           ///< L, discriminator steps per iteration
     Precision precision;                           ///< must be fp32 for DP-SGD
-    bool has_penalty;                              ///< a gradient penalty reads real samples, which is not supported
-    bool relativistic;                             ///< the relativistic loss is not supported
-    bool releases_statistic;                       ///< the algorithm calls release()
+    std::string term_with_real_samples;  ///< place of a term with TermKind::needs_real_samples, which DP-SGD rejects
+    bool releases_statistic;             ///< the algorithm calls release()
   };
 
   /// Returns is_private(settings). Throws Error(kUsage) if that is true, but the guarantee would not hold.

@@ -21,8 +21,9 @@ bool Provenance::Part::fits(const Part& other) const {
 Provenance Provenance::of(const TrainContext& context, const DataSource& data) {
   Provenance result;
   result.workers = context.gan().workers;
-  result.pretrained =
-      !context.config().generator.init_from.empty() || !context.config().discriminator.init_from.empty();
+  for (const char* network : {"generator", "discriminator"})
+    result.pretrained |=
+        !(context.config().model(network).init_from + context.config().model(network).frozen_weights).empty();
   if (data.sites) {
     const DatasetMetadata& all = data.sites->all();
     const std::vector<int64_t> sizes = sizes_of(all.workers);

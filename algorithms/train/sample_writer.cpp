@@ -86,8 +86,8 @@ std::vector<float> SampleWriter::sample_points(Generator& generator, int64_t cou
 SampleWriter::Grid SampleWriter::sample_grid(Generator& generator, int64_t side) const {
   const GeneratorSpec& spec = context_.gan().generator;
   const bool floats = data_.train.is_float();
-  if (!floats && !is_drawable(spec.sample.channels)) return {};
-  Shape shape = spec.sample;
+  Shape shape = floats ? spec.sample : context_.gan().sample();  // Images are shown without their conditions.
+  if (!floats && !is_drawable(shape.channels)) return {};
   if (floats) {
     const auto [channels, height, width] = plot_shape(shape.channels, shape.height, shape.width);
     shape = {height, width, channels};
@@ -104,9 +104,11 @@ SampleWriter::Grid SampleWriter::sample_grid(Generator& generator, int64_t side)
   std::vector<int32_t> all(labels.size());
   std::iota(all.begin(), all.end(), 0);
   const uint64_t seed = context_.gan().seed;
-  return {floats ? images_of(plot_samples(generate_floats(generator, labels, seed), all), all)
-                 : generator.images(labels, seed, RandomStream::kSampling, 0),
-          shape, columns};
+  if (floats) return {images_of(plot_samples(generate_floats(generator, labels, seed), all), all), shape, columns};
+  Grid grid{{}, shape, columns};
+  for (int64_t i = 0; const uint8_t value : generator.images(labels, seed, RandomStream::kSampling, 0))
+    if (i++ % spec.sample.channels < shape.channels) grid.images.push_back(value);
+  return grid;
 }
 
 }  // namespace agon

@@ -38,6 +38,17 @@ std::vector<int64_t> sizes_of(const std::vector<std::vector<int64_t>>& class_cou
   return sizes;
 }
 
+ConditionSource conditions_of(const Dataset& data, int64_t channels) {
+  if (channels == 0 || data.count() == 0) return {};
+  return [data, channels](int64_t index, float* condition) {
+    const int64_t pixels = data.height() * data.width();
+    const int64_t begin = (index % data.count() + 1) * data.values_per_item() - channels * pixels;
+    for (int64_t i = 0; i < channels * pixels; ++i)
+      condition[i % pixels * channels + i / pixels] =
+          data.is_float() ? data.floats()[begin + i] : static_cast<float>(data.images()[begin + i]) / 127.5f - 1;
+  };
+}
+
 Shards::Shards(std::shared_ptr<Device> device, const Dataset& data, const Partition& partition,
                std::vector<std::vector<int64_t>> class_counts)
     : device_(std::move(device)),
@@ -46,19 +57,37 @@ Shards::Shards(std::shared_ptr<Device> device, const Dataset& data, const Partit
       sizes_(sizes_of(class_counts)),
       class_counts_(std::move(class_counts)) {
   check_partition(data, partition, class_counts_);
-  const auto upload = [&](auto& buffer, const auto* values, int64_t count) {
-    buffer = std::remove_reference_t<decltype(buffer)>(device_, count);
-    buffer.set(std::span(values, static_cast<size_t>(count)));
-  };
-  const auto resident = [&](auto& buffer, const auto* values) {
-    if (!values || device_->reads_host_memory()) return values;
-    upload(buffer, values, data.count() * data.values_per_item());
-    return static_cast<decltype(values)>(buffer.data());
-  };
-  images_ = resident(image_buffer_, data.images());
-  points_ = resident(point_buffer_, data.floats());
-  if (!data.labels().empty()) upload(labels_, data.labels().data(), data.count());
+  samples_ = resident(0, sample_.channels);
+  if (!data.labels().empty()) {
+    labels_ = Buffer<int32_t>(device_, data.count());
+    labels_.set(data.labels());
+  }
   upload_indices(partition);
+}
+
+Shards::Resident Shards::resident(int64_t first_channel, int64_t channels) const {
+  const int64_t pixels = data_.height() * data_.width(), size = channels * pixels;
+  const auto place = [&]<class T>(const T* values, Buffer<T>& buffer) -> const T* {
+    const bool is_whole = channels == data_.channels();
+    if (!values || (is_whole && device_->reads_host_memory())) return values;
+    std::vector<T> part;
+    for (int64_t i = 0; i < data_.count() && !is_whole; ++i)
+      std::copy_n(values + i * data_.values_per_item() + first_channel * pixels, size, std::back_inserter(part));
+    buffer = Buffer<T>(device_, data_.count() * size);
+    buffer.set(std::span(is_whole ? values : part.data(), static_cast<size_t>(buffer.size())));
+    return buffer.data();
+  };
+  Resident result{channels};
+  result.images = place(data_.images(), result.image_buffer);
+  result.points = place(data_.floats(), result.point_buffer);
+  return result;
+}
+
+void Shards::split_off_conditions(int64_t channels) {
+  if (channels == 0) return;
+  sample_.channels -= channels;
+  samples_ = resident(0, sample_.channels);
+  conditions_ = resident(sample_.channels, channels);
 }
 
 void Shards::upload_indices(const Partition& partition) {
@@ -110,14 +139,20 @@ void Shards::read(const StridedPtr<const int32_t>& positions, const RandomKey& k
          "expected a batch buffer for samples of {}, got one for {} when reading dataset {}; allocate it "
          "with the dataset's sample shape",
          sample_.text(), to.x.shape.text(), data_.name());
+  gather(samples_, positions, key, draws, to);
+  if (to.condition) gather(conditions_, positions, key, draws, {to.condition, {}});
+}
+
+void Shards::gather(const Resident& from, const StridedPtr<const int32_t>& positions, const RandomKey& key,
+                    uint32_t draws, const Batch& to) const {
   // Scale pixels from [0, 255] to [-1, 1], the range of the generators' tanh.
   device_->run(ops::Gather{.replicas = to.x.replicas,
                            .batch = to.x.batch,
-                           .channels = sample_.channels,
+                           .channels = from.channels,
                            .height = sample_.height,
                            .width = sample_.width,
-                           .images = images_,
-                           .points = points_,
+                           .images = from.images,
+                           .points = from.points,
                            .labels = labels_.data(),
                            .indices = indices_.data(),
                            .begin = begin_.data(),

@@ -7,11 +7,15 @@
 #include "datasets/partition/partition.h"
 #include "datasets/sites.h"
 #include "engine/distributed/world.h"
+#include "engine/nn/generator.h"
 
 namespace agon {
 
 /// Returns each worker's number of samples, given `class_counts` [workers][classes].
 std::vector<int64_t> sizes_of(const std::vector<std::vector<int64_t>>& class_counts);
+
+/// Returns the last `channels` channels of the samples of `data`, in turn. Returns nothing if either is empty.
+ConditionSource conditions_of(const Dataset& data, int64_t channels);
 
 /// Holds a partitioned dataset on a device and samples batches from it. Images are stored as uint8 and converted to
 /// floats in [-1, 1] when sampled.
@@ -29,7 +33,8 @@ class Shards {
       : device_(std::move(device)),
         sample_(sample),
         sizes_(sizes_of(class_counts)),
-        class_counts_(std::move(class_counts)) {}
+        class_counts_(std::move(class_counts)),
+        samples_{sample.channels} {}
 
   /// Samples each worker's next batch into `to` [N, b, H, W, C], without replacement within an epoch. The position is a
   /// function of the key's iteration and draw, with `draws` batches per iteration. Throws Error(kUsage) after seal().
@@ -42,6 +47,8 @@ class Shards {
   /// Sorts every shard by class, so that the labels that sample() draws follow from class_counts() alone, and makes
   /// each sample of class y occur repeats[y] times in an epoch. Does not change size() or class_counts().
   void sort_by_class(const std::vector<int64_t>& repeats);
+  /// Makes the last `channels` channels of each sample its Batch::condition. Copies the data.
+  void split_off_conditions(int64_t channels);
   /// Restricts access for a private run: afterwards only sample_at() reads data, and size() returns `public_sizes`
   /// [workers].
   void seal(std::vector<int64_t> public_sizes) {
@@ -70,7 +77,18 @@ class Shards {
   Shape shape() const { return sample_; }
 
  private:
+  /// Holds some channels of all samples, where the device can read them.
+  struct Resident {
+    int64_t channels = 0;
+    const uint8_t* images = nullptr;  // image_buffer, or the dataset's own memory
+    const float* points = nullptr;
+    Buffer<uint8_t> image_buffer;
+    Buffer<float> point_buffer;
+  };
+  Resident resident(int64_t first_channel, int64_t channels) const;
   void upload_indices(const Partition& partition);
+  void gather(const Resident& from, const StridedPtr<const int32_t>& positions, const RandomKey& key, uint32_t draws,
+              const Batch& to) const;
   void read(const StridedPtr<const int32_t>& positions, const RandomKey& key, uint32_t draws, const Batch& to) const;
 
   bool sealed_ = false;
@@ -79,10 +97,7 @@ class Shards {
   Shape sample_;
   std::vector<int64_t> sizes_;
   std::vector<std::vector<int64_t>> class_counts_;  // [workers][classes]
-  const uint8_t* images_ = nullptr;                 // image_buffer_, or the dataset's own memory
-  const float* points_ = nullptr;
-  Buffer<uint8_t> image_buffer_;
-  Buffer<float> point_buffer_;
+  Resident samples_, conditions_;
   Buffer<int32_t> labels_, indices_;
   Buffer<int64_t> begin_;
 };

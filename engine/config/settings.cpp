@@ -72,7 +72,8 @@ struct Settings::Impl {
   struct Value {
     json fallback;  ///< The first default, which determines the type.
     json current;
-    bool set = false;  ///< True once a file, the command line or the program has set the key.
+    bool set = false;                      ///< True once a file, the command line or the program has set the key.
+    std::vector<std::string> places = {};  // of the entries of a list
   };
 
   std::vector<Option> options;
@@ -174,6 +175,7 @@ struct Settings::Impl {
     Value& entry = values[key];
     entry.current = std::move(good);
     entry.set = true;
+    entry.places.clear();
     structs.current.clear();
   }
 };
@@ -240,9 +242,13 @@ void Settings::read_toml(std::string_view text, const std::string& origin, bool 
       const std::string key = section + "." + name;
       if (quiet && impl_->ignored.contains(key)) continue;
       impl_->put(key, value, place(key));
+      for (size_t i = 0; value.is_array() && has(key) && i < value.size(); ++i)
+        impl_->values[key].places.push_back(place(fmt::format("{}[{}]", key, i)));
     }
   }
 }
+
+const std::vector<std::string>& Settings::places(const std::string& key) const { return impl_->find(key).places; }
 
 void Settings::set(std::string_view assignment, const std::string& origin) {
   const auto equals = assignment.find('=');

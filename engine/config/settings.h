@@ -96,6 +96,8 @@ class Settings {
   std::string text(const std::string& key) const;
   /// Returns the value as JSON. Use it for lists and tables, such as generator.layers.
   const nlohmann::json& raw(const std::string& key) const;
+  /// Returns the place of each entry of a list, such as "my.toml line 12", or nothing unless it was read from TOML.
+  const std::vector<std::string>& places(const std::string& key) const;
   /// Returns true if the key is declared.
   bool has(const std::string& key) const;
   /// Returns true if a file, the command line or the program has set the key, even to its default.

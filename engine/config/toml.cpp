@@ -38,6 +38,9 @@ class Reader {
     if (depth > kMaxNesting)
       fail(ErrorCode::kUsage, "{} is nested more than {} deep ({} line {})", key, kMaxNesting, origin_, line);
     if (lines_ && (depth == 1 || depth == 2)) lines_->emplace(key, line);
+    if (const auto* list = node.as_array(); list && lines_ && depth == 2)
+      for (size_t i = 0; i < list->size(); ++i)
+        lines_->emplace(fmt::format("{}[{}]", key, i), (*list)[i].source().begin.line);
     if (const auto* text = node.as_string()) return text->get();
     if (const auto* value = node.as_integer()) return value->get();
     if (const auto* value = node.as_floating_point()) return value->get();

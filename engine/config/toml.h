@@ -9,8 +9,8 @@
 namespace agon {
 
 /// Parses a TOML text into JSON; integers become int64 and other numbers double. `lines` receives the 1-based line
-/// number of each "section" and "section.key". Throws Error(kUsage), naming `origin`, if the text is invalid or too
-/// large.
+/// number of each "section", "section.key" and "section.key[index]". Throws Error(kUsage), naming `origin`, if the text
+/// is invalid or too large.
 nlohmann::json parse_toml(std::string_view text, const std::string& origin,
                           std::map<std::string, int>* lines = nullptr);
 

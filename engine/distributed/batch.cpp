@@ -4,12 +4,18 @@
 
 namespace agon {
 
+Batch Batch::rows(int64_t begin, int64_t count) const {
+  return {x.rows(begin, count), y ? y.rows(begin, count) : Labels{},
+          condition ? condition.rows(begin, count) : Tensor{}};
+}
+
 Batch Batch::as_replicas(int64_t replicas) const {
   Batch batch = *this;
   batch.x.replicas = batch.y.replicas = replicas;
   batch.x.batch = batch.y.batch = x.batch / replicas;
   batch.x.stride = batch.x.batch * x.row_size();
   batch.y.stride = batch.y.batch;
+  if (condition) batch.condition = Batch{condition, {}}.as_replicas(replicas).x;
   return batch;
 }
 
@@ -18,12 +24,15 @@ Batch Batch::replicas(int64_t first, int64_t count) const {
   batch.x.replicas = batch.y.replicas = count;
   if (x) batch.x.data = replica_rows(x).slice(first, count).data;
   if (y) batch.y.data += first * y.stride;
+  if (condition) batch.condition = Batch{condition, {}}.replicas(first, count).x;
   return batch;
 }
 
-BatchBuffer::BatchBuffer(std::shared_ptr<Device> device, int64_t replicas, int64_t batch, Shape shape, bool labeled)
+BatchBuffer::BatchBuffer(std::shared_ptr<Device> device, int64_t replicas, int64_t batch, Shape shape, bool labeled,
+                         std::optional<Shape> condition)
     : x_(device, replicas, batch, shape) {
   if (labeled) y_ = LabelBuffer(device, replicas, batch);
+  if (condition) condition_ = TensorBuffer(device, replicas, batch, *condition);
 }
 
 }  // namespace agon

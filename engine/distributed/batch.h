@@ -2,6 +2,7 @@
 
 #include <cstdint>
 #include <memory>
+#include <optional>
 
 #include "engine/nn/tensor.h"
 
@@ -9,11 +10,12 @@ namespace agon {
 
 /// Refers to samples and their class labels in device memory. Does not own the memory.
 struct Batch {
-  Tensor x;  ///< [replicas, batch, ...]
-  Labels y;  ///< [replicas, batch]; null for unlabeled samples
+  Tensor x;               ///< [replicas, batch, ...]
+  Labels y;               ///< [replicas, batch]; null for unlabeled samples
+  Tensor condition = {};  ///< [replicas, batch, ...]; null unless the samples are conditioned on a tensor
 
   /// Returns a view of samples [begin, begin + count) of every replica.
-  Batch rows(int64_t begin, int64_t count) const { return {x.rows(begin, count), y ? y.rows(begin, count) : Labels{}}; }
+  Batch rows(int64_t begin, int64_t count) const;
   /// Reshapes [1, batch, ...] to [replicas, batch / replicas, ...] without copying.
   Batch as_replicas(int64_t replicas) const;
   /// Returns a view of replicas [first, first + count). Throws Error(kUsage) unless they all exist.
@@ -25,17 +27,20 @@ class BatchBuffer {
  public:
   /// Creates an empty buffer.
   BatchBuffer() = default;
-  /// Allocates samples [replicas, batch, shape] and, if `labeled`, labels [replicas, batch].
-  BatchBuffer(std::shared_ptr<Device> device, int64_t replicas, int64_t batch, Shape shape, bool labeled);
+  /// Allocates samples [replicas, batch, shape] with, if `labeled`, labels [replicas, batch], and with conditions if
+  /// they have a shape.
+  BatchBuffer(std::shared_ptr<Device> device, int64_t replicas, int64_t batch, Shape shape, bool labeled,
+              std::optional<Shape> condition = {});
 
   /// Returns a view of all replicas.
-  Batch view() const { return {x_.view(), y_.view()}; }
+  Batch view() const { return {x_.view(), y_.view(), condition_.view()}; }
   /// Returns a view of the first `replicas` replicas.
   Batch view(int64_t replicas) const { return view().replicas(0, replicas); }
 
  private:
   TensorBuffer x_;
   LabelBuffer y_;
+  TensorBuffer condition_;
 };
 
 }  // namespace agon

@@ -78,7 +78,7 @@ std::span<const float> OnnxGraph::values(const std::string& constant) const {
 std::string OnnxGraph::node(const std::string& operation, const std::vector<std::string>& inputs,
                             const Attributes& attributes) {
   enum Type { kReal = 1, kNumber = 2, kText = 3, kNumbers = 7 };  // AttributeProto.AttributeType
-  const std::string output = "value" + std::to_string(++nodes_);
+  const std::string output = unique_name();
   Message node;
   for (const std::string& input : inputs) node.bytes(1, input);
   used_.insert(inputs.begin(), inputs.end());
@@ -97,10 +97,6 @@ std::string OnnxGraph::node(const std::string& operation, const std::vector<std:
   }
   body_ += Message().bytes(1, node.text()).text();
   return output;
-}
-
-std::string OnnxGraph::as_image(const std::string& vector, const std::string& prefix) {
-  return node("Unsqueeze", {vector, constant(prefix + "sides", {2, 3})});
 }
 
 void OnnxGraph::metadata(const std::string& key, const std::string& value) {

@@ -25,10 +25,10 @@ class OnnxGraph {
   /// Adds a node with one output and returns the output's name.
   std::string node(const std::string& operation, const std::vector<std::string>& inputs,
                    const Attributes& attributes = {});
-  /// Reshapes [n, C] to [n, C, 1, 1] and returns the result's name. `prefix` is the layer's unique name prefix.
-  std::string as_image(const std::string& vector, const std::string& prefix);
-  /// Flattens [n, C, H, W] to [n, C H W] and returns the result's name.
-  std::string as_vector(const std::string& image) { return node("Flatten", {image}); }
+  /// Reshapes [n, C] to [n, C, 1, 1] and returns the result's name.
+  std::string as_image(const std::string& vector) { return node("Unsqueeze", {vector, constant(unique_name(), {2, 3})}); }
+  /// Returns a new name for a value.
+  std::string unique_name() { return "value" + std::to_string(++values_); }
   /// Returns the values of a float32 initializer. Throws Error(kRun) if there is none of that name.
   std::span<const float> values(const std::string& constant) const;
   /// Adds an entry to the model's metadata_props.
@@ -49,7 +49,7 @@ class OnnxGraph {
   std::string body_;            // serialized nodes and initializers
   std::string inputs_;
   std::string metadata_;
-  int64_t nodes_ = 0;
+  int64_t values_ = 0;
 };
 
 }  // namespace agon

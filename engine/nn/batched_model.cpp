@@ -29,13 +29,15 @@ PassFlops count_flops(std::shared_ptr<const Network> network, int64_t batch, int
   BatchedModel model(device, network, {});
   const TensorBuffer x(device, 1, batch, network->input());
   const LabelBuffer labels(device, 1, batch);
-  const auto flops_of = [&](auto pass) {
+  BatchedModel::Pass pass{.groups = groups, .labels = labels};
+  for (size_t i = 1; i < network->inputs(); ++i) pass.inputs.push_back({x.view().data, 1, batch, network->input(i)});
+  const auto flops_of = [&](auto work) {
     const double before = device->total().flops;
-    pass();
+    work();
     return device->total().flops - before;
   };
   PassFlops flops;
-  flops.forward = flops_of([&] { model.forward(x, {.groups = groups, .labels = labels}); });
+  flops.forward = flops_of([&] { model.forward(x, pass); });
   for (const Grads wanted : {Grads::kInput, Grads::kParams, Grads::kBoth})
     flops.backward[static_cast<int>(wanted)] = flops_of([&] { model.backward(wanted); });
   return flops;
@@ -50,6 +52,8 @@ BatchedModel::BatchedModel(std::shared_ptr<Device> device, std::shared_ptr<const
       capacity_(options.replicas) {
   reserve(weights_, network_->parameters(), &Memory::weights);
   reserve(state_, network_->state(), &Memory::weights);
+  if (capacity_ > 0) frozen_ = network_->frozen_on(device_);
+  if (frozen_.use_count() == 1) memory_.weights += network_->frozen() * static_cast<int64_t>(sizeof(float));
   optimizer_ = std::make_unique<Optimizer>(*this, options.optimizer);
   if (!device_->holds_data()) return;
   std::vector<float> weights, state;
@@ -68,7 +72,7 @@ BatchedModel& BatchedModel::operator=(BatchedModel&&) noexcept = default;
 
 BatchedModel::BatchedModel(BatchedModel&& other) noexcept {
   *this = std::move(other);
-  optimizer_->model_ = this;
+  optimizer_->model_ = scratch_.model_ = this;
 }
 
 StridedPtr<float> BatchedModel::reserve(Buffer<float>& buffer, int64_t count, int64_t Memory::*category) {
@@ -119,25 +123,35 @@ Executor BatchedModel::executor() const {
                             .calibration_momentum = latest_pass_.calibration_momentum,
                             .split = options_.split,
                             .precision = options_.precision,
-                            .x = latest_input_,
+                            .scratch = scratch_,
                             .labels = latest_pass_.labels.block(),
                             .key = latest_pass_.key};
   const StridedPtr<float> workspace = active_rows(workspace_);
-  Executor executor{.network = *network_,
-                    .layout = *latest_,
-                    .common = common,
-                    .weights = weights(),
-                    .state = state(),
-                    .activations = workspace,
-                    .scratch = {workspace.data + latest_->activations, workspace.stride}};
-  executor.common.key.draw *= Network::kMaxLayers;  // each layer adds its own number
-  return executor;
+  return {.network = *network_,
+          .layout = *latest_,
+          .common = common,
+          .inputs = latest_pass_.inputs,
+          .weights = weights(),
+          .state = state(),
+          .frozen = frozen(),
+          .activations = workspace,
+          .gradients = {workspace.data + latest_->activations, workspace.stride}};
 }
 
 Tensor BatchedModel::forward(const Tensor& x, const Pass& pass) {
-  if (x.row_size() != network_->input().size() || (x.replicas != replicas_ && x.replicas != 1))
-    fail(ErrorCode::kUsage, "expected [{}, B, {}] as input of the {}, got [{}, {}, {}]", replicas_,
-         network_->input().text(), network_->name(), x.replicas, x.batch, x.shape.text());
+  std::vector<Tensor> inputs{x};
+  inputs.insert(inputs.end(), pass.inputs.begin(), pass.inputs.end());
+  inputs.resize(replicas_ > 0 ? network_->inputs() : 1);
+  for (size_t i = 0; i < inputs.size(); ++i) {
+    Tensor& input = inputs[i];
+    if (input.row_size() != network_->input(i).size() || input.batch != x.batch ||
+        (input.replicas != replicas_ && input.replicas != 1))
+      fail(ErrorCode::kUsage, "expected [{}, B, {}] as {} of the {}, got [{}, {}, {}]", replicas_,
+           network_->input(i).text(), network_->values()[i].name, network_->name(), input.replicas, input.batch,
+           input.shape.text());
+    if (input.replicas == 1 && replicas_ > 1) input.stride = 0;  // broadcast
+    input.shape = network_->input(i);
+  }
   if (network_->takes_labels() && !pass.labels && replicas_ > 0)
     fail(ErrorCode::kUsage, "the {} needs class labels, but was given none; set Pass::labels", network_->name());
   if (pass.groups < 1 || x.batch % pass.groups != 0)
@@ -146,23 +160,22 @@ Tensor BatchedModel::forward(const Tensor& x, const Pass& pass) {
   latest_ = &layout(x.batch, pass.groups);
   record_compute(latest_->flops.forward, 1);
   if (replicas_ == 0) return {nullptr, 0, x.batch, network_->output(), 0};
-  reserve(workspace_, latest_->activations + latest_->scratch, &Memory::activations);
-  latest_input_ = x;
-  latest_input_.shape = network_->input();
-  latest_input_.replicas = replicas_;
-  if (x.replicas == 1 && replicas_ > 1) latest_input_.stride = 0;  // broadcast
+  reserve(workspace_, latest_->activations + latest_->gradients, &Memory::activations);
   latest_pass_ = pass;
+  latest_pass_.inputs = std::move(inputs);
   const Executor current = executor();
   current.forward();
   return current.output();
 }
 
-Tensor BatchedModel::node_output(size_t index) const { return executor().output(index); }
+Tensor BatchedModel::output(size_t index) const {
+  return replicas_ > 0 ? executor().output(index) : Tensor{nullptr, 0, latest_->batch, network_->output(index), 0};
+}
 
-Tensor BatchedModel::output_gradient() {
+Tensor BatchedModel::output_gradient(size_t index) {
   if (replicas_ == 0) return {};
   check_training_pass(Grads::kInput);
-  return executor().output_gradient();
+  return executor().output_gradient(index);
 }
 
 void BatchedModel::check_training_pass(Grads wanted) const {
@@ -246,7 +259,7 @@ void BatchedModel::copy_running_stats(const BatchedModel& other) {
 }
 
 void BatchedModel::find_singular_vectors() {
-  if (!has_spectral_norm(*network_) || !device_->holds_data()) return;
+  if (!network_->find([](const Network::Node& node) { return node.traits.stateful; }) || !device_->holds_data()) return;
   for (int64_t r = 0; r < replicas_; ++r) {
     const std::vector<float> weights = replica_weights(r);
     std::vector<float> state = replica_state(r);

@@ -45,6 +45,7 @@ PassFlops count_flops(std::shared_ptr<const Network> network, int64_t batch = 1,
 ///
 /// Each kind of value lives in one arena, whose replica stride is padded to a multiple of 128 bytes:
 ///   weights [R, P]   state [R, S] (PyTorch's buffers)   gradients [R, P] (allocated on demand)
+/// Frozen parameters [F] are shared by all replicas, and by all models of the network on the device.
 ///
 /// Training is done by separate parts: Optimizer, Ema, GradientPenalty and PerSampleClipping.
 class BatchedModel {
@@ -85,19 +86,20 @@ class BatchedModel {
     float calibration_momentum = 0;  ///< see LayerContext::calibration_momentum
     Labels labels = {};              ///< [R, B]; required if the network takes labels
     RandomKey key = {};              ///< for dropout and augmentation
+    std::vector<Tensor> inputs = {};  ///< [R or 1, B, ...] the network's inputs after the first; a surplus is ignored
   };
   /// Runs a forward pass. A single input is broadcast to all replicas. The result is valid until the next forward pass.
-  ///   x [R or 1, B, input] -> [R, B, output]
+  ///   x [R or 1, B, input] -> [R, B, output], the first output
   /// Throws Error(kUsage) if the shapes do not match or labels are missing.
   Tensor forward(const Tensor& x, const Pass& pass);
   /// Runs a forward pass in training mode, without labels.
   Tensor forward(const Tensor& x) { return forward(x, Pass{}); }
-  /// Returns the output [R, B, ...] of network().nodes()[index] in the latest forward pass. A fused activation or an
-  /// in-place layer that follows the node has already been applied to it.
-  Tensor node_output(size_t index) const;
-  /// Returns the buffer [R, B, output] into which a loss writes d(loss)/d(output) for the latest forward pass.
-  Tensor output_gradient();
-  /// Backpropagates `dy` through the latest forward pass. Overwrites dy and, unlike PyTorch, also gradients().
+  /// Returns an output [R, B, ...] of the latest forward pass; see Network::outputs().
+  Tensor output(size_t index = 0) const;
+  /// Returns the buffer [R, B, ...] into which a loss writes d(loss)/d(output) for the latest forward pass.
+  Tensor output_gradient(size_t index = 0);
+  /// Backpropagates `dy`, and output_gradient() of each output but the first, through the latest forward pass.
+  /// Overwrites them and, unlike PyTorch, also gradients().
   ///   dy [R, B, output] -> dx [R, B, input], null for Grads::kParams
   /// Throws Error(kUsage) unless that pass was in training mode.
   Tensor backward(const Tensor& dy, Grads wanted);
@@ -161,7 +163,7 @@ class BatchedModel {
 
   /// Holds device memory use, in bytes, without the padding between replicas.
   struct Memory {
-    int64_t weights;      ///< including the state
+    int64_t weights;      ///< including the state and, in the first model to use them, frozen parameters
     int64_t gradients;    ///< including the buffers of gradient penalties and per-sample clipping
     int64_t moments;      ///< optimizer state
     int64_t activations;  ///< for the largest pass so far
@@ -175,6 +177,10 @@ class BatchedModel {
 
   /// Returns an executor for the latest forward pass. Requires at least one replica.
   Executor executor() const;
+  /// Returns arithmetic on the active replicas, with temporary memory from `scratch`.
+  Math math(Scratch& scratch) const { return {*device_, replicas_, options_.split, scratch}; }
+  /// Returns the frozen parameters [F], or null if there are none.
+  float* frozen() const { return frozen_ ? frozen_->data() : nullptr; }
   /// Records a backward pass in the cost trace and calls check_training_pass(). Returns false if there are no replicas.
   bool begin_backward(Grads wanted);
   /// Throws Error(kUsage) unless the latest forward pass allows computing these gradients.
@@ -213,14 +219,15 @@ class BatchedModel {
   Buffer<float> weights_;    // [capacity, P]
   Buffer<float> state_;      // [capacity, S]
   Buffer<float> gradients_;  // [capacity, at most P]
-  // [capacity, activations + scratch]. All batch sizes use the same stride: a thread may run several passes for one
+  std::shared_ptr<const Buffer<float>> frozen_;
+  // [capacity, activations + their gradients]. All batch sizes use the same stride: a thread may run several passes for one
   // replica before another thread starts on the next replica, so replicas must never overlap.
   Buffer<float> workspace_;
+  mutable Scratch scratch_{*this};  // of the layers
   std::unique_ptr<Optimizer> optimizer_;
   std::vector<std::unique_ptr<Layout>> layouts_;
   const Layout* latest_ = nullptr;
-  Tensor latest_input_;
-  Pass latest_pass_;
+  Pass latest_pass_;  // with all inputs
 };
 
 /// Restricts a model's passes and optimizer steps to replicas [first, first + count) for the lifetime of this object.

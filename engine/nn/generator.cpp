@@ -46,6 +46,28 @@ std::string prefix_of(size_t member, size_t members) { return members == 1 ? "" 
 
 }  // namespace
 
+std::optional<Shape> GeneratorSpec::condition() const {
+  return condition_channels > 0 ? std::optional(Shape{sample.height, sample.width, condition_channels}) : std::nullopt;
+}
+
+std::vector<Network::Input> GeneratorSpec::inputs() const {
+  std::vector<Network::Input> list;
+  if (latent > 0) list.push_back({"input", {1, 1, latent}});
+  if (condition()) list.push_back({"condition", *condition()});
+  if (list.empty()) fail(ErrorCode::kUsage, "gan.latent_dim is 0, expected at least 1 without gan.condition_channels");
+  return list;
+}
+
+Tensor GeneratorSpec::forward(BatchedModel& model, const Tensor& latents, const Tensor& condition,
+                              BatchedModel::Pass pass) const {
+  if (condition) pass.inputs = {condition};
+  // Without replicas, the condition is null, but the pass still counts its cost.
+  return model.forward(
+      latent > 0 ? latents
+                 : Tensor{condition.data, latents.replicas, latents.batch, network->input(), condition.stride},
+      pass);
+}
+
 Generator::Generator(std::shared_ptr<Device> device, GeneratorSpec spec)
     : device_(std::move(device)), spec_(std::move(spec)) {
   model_ = std::make_unique<BatchedModel>(device_, spec_.network,
@@ -68,7 +90,7 @@ GeneratorWeights Generator::recalibrate(GeneratorWeights weights) {
   model_->find_singular_vectors();
   constexpr int32_t kPasses = 8, kBatch = 64;
   const bool has_batch_norm =
-      spec_.network->find([](const Network::Node& node) { return node.layer->uses_batch_statistics(); });
+      spec_.network->find([](const Network::Node& node) { return node.traits.batch_statistics; });
   // The statistics depend on the mix of classes, so the labels must be distributed as in training.
   std::vector<double> cumulative = spec_.label_weights;
   std::partial_sum(cumulative.begin(), cumulative.end(), cumulative.begin());
@@ -94,20 +116,30 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
     fail(ErrorCode::kData, "{} is not an agon generator file; expected the generator.safetensors of a run", path);
   file.verify();
   GeneratorSpec spec;
-  spec.latent = metadata_integer(file, "latent", 1, 1 << 24);
+  spec.latent = metadata_integer(file, "latent", 0, 1 << 24);
   spec.classes = metadata_integer(file, "classes", 0, 1 << 24);
   spec.layers = file.metadata("layers");
   spec.class_names = file.names("class_names");
   spec.provenance = file.metadata("provenance");
+  if (!file.metadata("condition_channels").empty()) {
+    spec.condition_channels = metadata_integer(file, "condition_channels", 1, 1 << 16);
+    spec.sample = {metadata_integer(file, "height", 1, 1 << 16), metadata_integer(file, "width", 1, 1 << 16)};
+  }
   try {
     const auto layers = parse_layers(file.metadata_json("layers"), "generator", 1 + spec.classes);
-    spec.network = std::make_shared<Network>("generator", Shape{1, 1, spec.latent}, layers);
+    spec.network = std::make_shared<Network>(
+        "generator", spec.inputs(), layers,
+        NetworkOptions{.frozen_values = [file](const Network& network) { return frozen_from_torch(network, file); }});
+    if (const Shape& out = spec.network->output();
+        spec.condition() && Size2d(out.height, out.width) != Size2d(spec.sample.height, spec.sample.width))
+      fail(ErrorCode::kData, "the generator outputs {} for a condition of {}", out.text(), spec.condition()->text());
   } catch (const nlohmann::json::exception& error) {
     fail(ErrorCode::kData, "{}: cannot parse the layer list in its metadata ({})", path, error.what());
   } catch (const Error& error) {
     fail(ErrorCode::kData, "{}: {}", path, error.what());
   }
   spec.sample = spec.network->output();
+  spec.sample.channels += spec.condition_channels;
   spec.units =
       SampleUnits::from_json(file.metadata("units"), spec.sample.channels, spec.sample.height, spec.sample.width, path);
   std::vector<MixtureComponent> mixture;
@@ -123,16 +155,21 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
 
 void Generator::save_onnx(const std::string& path) const {
   OnnxGraph graph;
-  graph.input("noise", {spec_.latent});
+  const auto dimensions = [](const Shape& s) {
+    return s.flat() ? std::vector{s.channels} : std::vector{s.channels, s.height, s.width};
+  };
+  std::vector<std::string> inputs;
+  for (const auto& [name, shape] : spec_.inputs())
+    graph.input(inputs.emplace_back(name == "input" ? "noise" : name), dimensions(shape));
   if (spec_.classes > 0) graph.input("label", {}, /*integers=*/true);
-  const Shape& shape = spec_.sample;
+  const Shape& shape = spec_.network->output();
   // The graph has no random numbers of its own. A mixture selects its member by frac(4096 * noise[0]), which is nearly
   // uniform and too fine to have a visible effect on the image.
   const auto fraction = [&] {
     const std::string first = graph.node("Gather", {"noise", graph.constant("first", {0})}, {{"axis", int64_t{1}}});
     const std::string digits = graph.node("Mul", {first, graph.constant("shift", {1}, std::vector<float>{4096})});
     const std::string u = graph.node("Sub", {digits, graph.node("Floor", {digits})});
-    return shape.flat() ? u : graph.as_image(u, "chance.");
+    return shape.flat() ? u : graph.as_image(u);
   };
   const std::string u = mixture_.size() > 1 ? fraction() : "";
   double all = 0, before = 0;
@@ -141,9 +178,10 @@ void Generator::save_onnx(const std::string& path) const {
   for (size_t i = 0; i < mixture_.size(); ++i) {
     const auto& [generator, weight] = mixture_[i];
     const std::string prefix = prefix_of(i, mixture_.size());
-    for (const TorchArray& array : to_torch(*spec_.network, generator.weights, generator.state))
-      graph.constant(prefix + array.name, array.shape, array.values);
-    const std::string generated = spec_.network->to_onnx(graph, "noise", prefix);
+    for (const auto& arrays :
+         {to_torch(*spec_.network, generator.weights, generator.state), frozen_to_torch(*spec_.network)})
+      for (const TorchArray& array : arrays) graph.constant(prefix + array.name, array.shape, array.values);
+    const std::string generated = spec_.network->to_onnx(graph, inputs, prefix);
     const std::vector<float> from{static_cast<float>(before / all)};
     image = i == 0 ? generated
                    : graph.node("Where", {graph.node("Less", {u, graph.constant(prefix + "from", {1}, from)}), image,
@@ -151,9 +189,7 @@ void Generator::save_onnx(const std::string& path) const {
     before += weight;
   }
   if (!spec_.provenance.empty()) graph.metadata("provenance", spec_.provenance);
-  graph.write(path, image,
-              shape.flat() ? std::vector<int64_t>{shape.channels}
-                           : std::vector<int64_t>{shape.channels, shape.height, shape.width});
+  graph.write(path, image, dimensions(shape));
 }
 
 void Generator::save(const std::string& path) const {
@@ -163,10 +199,15 @@ void Generator::save(const std::string& path) const {
   writer.metadata("latent", std::to_string(spec_.latent));
   writer.metadata("classes", std::to_string(spec_.classes));
   writer.metadata("class_names", json_text(spec_.class_names));
+  if (spec_.condition()) {
+    writer.metadata("condition_channels", std::to_string(spec_.condition_channels));
+    writer.metadata("height", std::to_string(spec_.sample.height));
+    writer.metadata("width", std::to_string(spec_.sample.width));
+  }
   if (!spec_.units.empty()) writer.metadata("units", spec_.units.to_json());
   if (!spec_.provenance.empty()) writer.metadata("provenance", spec_.provenance);
   std::vector<double> mixture_weights;
-  std::vector<TorchArray> arrays;
+  std::vector<TorchArray> arrays = frozen_to_torch(*spec_.network);
   for (size_t i = 0; i < mixture_.size(); ++i) {
     const auto& [generator, weight] = mixture_[i];
     mixture_weights.push_back(weight);
@@ -188,6 +229,16 @@ void Generator::draw(const std::vector<int32_t>& labels, uint64_t seed, RandomSt
     labels_ = LabelBuffer(device_, 1, count);
     sample_ids_ = Buffer<uint32_t>(device_, count);
     iteration_ = Buffer<uint64_t>(device_, 1);
+    if (spec_.condition()) conditions_ = TensorBuffer(device_, 1, count, *spec_.condition());
+    if (spec_.condition()) pairs_ = TensorBuffer(device_, 1, count, spec_.sample);
+  }
+  if (const std::optional<Shape> shape = spec_.condition()) {
+    if (!spec_.conditions)
+      fail(ErrorCode::kUsage,
+           "the generator needs a condition of {} for each sample; use `agon sample --conditions DATA`", shape->text());
+    std::vector<float> values(count * shape->size());
+    for (int64_t i = 0; i < count; ++i) spec_.conditions(first + i, &values[i * shape->size()]);
+    conditions_.set(values);
   }
   // Each sample's index takes the place of the worker in the random key, making it independent of the other samples.
   std::vector<uint32_t> ids(count);
@@ -195,6 +246,7 @@ void Generator::draw(const std::vector<int32_t>& labels, uint64_t seed, RandomSt
   sample_ids_.set(ids);
   iteration_.set(std::span<const uint64_t>(&iteration, 1));
   labels_.set(labels);
+  if (spec_.latent == 0) return;
   device_->run(ops::RandomFill{.replicas = count,
                                .count = spec_.latent,
                                .y = {noise_.view().data, spec_.latent},
@@ -240,9 +292,15 @@ Tensor Generator::sample(const std::vector<int32_t>& labels, uint64_t seed, Rand
 }
 
 Tensor Generator::forward(float calibration_momentum) {
-  return model_->forward(noise_, {.training = calibration_momentum > 0,
-                                  .calibration_momentum = calibration_momentum,
-                                  .labels = spec_.network->takes_labels() ? labels_.view() : Labels{}});
+  const Tensor x = spec_.forward(
+      *model_, noise_, conditions_,
+      {.training = calibration_momentum > 0, .calibration_momentum = calibration_momentum, .labels = labels_});
+  if (!spec_.condition()) return x;
+  Scratch unused(*model_);
+  const View pairs(pairs_.view());
+  model_->math(unused).assign(pairs.narrow(3, 0, x.shape.channels), x);
+  model_->math(unused).assign(pairs.narrow(3, x.shape.channels, spec_.condition_channels), conditions_.view());
+  return pairs_;
 }
 
 std::vector<uint8_t> Generator::images(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream,

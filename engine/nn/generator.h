@@ -1,5 +1,6 @@
 #pragma once
 
+#include <functional>
 #include <iterator>
 #include <memory>
 #include <string>
@@ -11,17 +12,30 @@
 
 namespace agon {
 
+/// Writes the condition [H, W, channels] of sample number `index`, on the host.
+using ConditionSource = std::function<void(int64_t index, float* condition)>;
+
 /// Describes a generator apart from its weights.
 struct GeneratorSpec {
-  std::shared_ptr<const Network> network;  ///< maps a latent vector, and a label if conditional, to a sample
-  std::string layers;                      ///< layer list as JSON, saved so that the network can be rebuilt
-  int64_t latent = 100;                    ///< latent dimension
-  int64_t classes = 0;                     ///< 0: unconditional
-  std::vector<std::string> class_names;    ///< indexed by label
-  Shape sample;                            ///< shape of one generated sample
-  std::vector<double> label_weights;       ///< [classes], relative frequency of labels in training; empty: uniform
-  SampleUnits units;                       ///< of the float arrays that it was trained on; empty for images
-  std::string provenance = {};             ///< JSON: its privacy guarantee and its training data; empty if unknown
+  std::shared_ptr<const Network>
+      network;           ///< maps a latent vector, a label and a condition, as far as it has them, to a sample
+  std::string layers;    ///< layer list as JSON, saved so that the network can be rebuilt
+  int64_t latent = 100;  ///< latent dimension; 0: the condition is the only input
+  int64_t classes = 0;   ///< 0: unconditional
+  std::vector<std::string> class_names;  ///< indexed by label
+  Shape sample;                          ///< shape of one sample, including its condition
+  std::vector<double> label_weights;     ///< [classes], relative frequency of labels in training; empty: uniform
+  SampleUnits units;                     ///< of the float arrays that it was trained on; empty for images
+  std::string provenance = {};           ///< JSON: its privacy guarantee and its training data; empty if unknown
+  int64_t condition_channels = 0;        ///< number of last channels of `sample` that are given, and not generated
+  ConditionSource conditions = {};       ///< for sampling with `condition_channels`; not saved
+
+  /// Returns the shape of the tensor that the network is conditioned on, if there is one.
+  std::optional<Shape> condition() const;
+  /// Returns the network's inputs: "input", the latent vector, and "condition", as far as it has them.
+  std::vector<Network::Input> inputs() const;
+  /// Runs a forward pass of a `model` of the network, with those of `latents` and `condition` that it takes.
+  Tensor forward(BatchedModel& model, const Tensor& latents, const Tensor& condition, BatchedModel::Pass pass) const;
 };
 
 /// Describes a mixture of a run's generators: a sample comes from members[i] with probability weights[i].
@@ -49,7 +63,8 @@ class Generator {
   /// mixture start with "members.0.", "members.1.", ..., and its weights are in the metadata entry "mixture".
   void save(const std::string& path) const;
   /// Atomically writes an ONNX model. Throws Error(kUsage) if a layer cannot be exported.
-  ///   `noise` [n, latent] and, if conditional, `label` [n] (int64) -> `image` [n, C, H, W] in [-1, 1]
+  ///   `noise` [n, latent], `label` [n] (int64) and `condition` [n, C', H, W], as far as it takes them
+  ///   -> `image` [n, C, H, W] in [-1, 1]
   void save_onnx(const std::string& path) const;
 
   /// Returns the description.
@@ -60,6 +75,8 @@ class Generator {
   int64_t members() const { return std::ssize(mixture_); }
   /// Replaces GeneratorSpec::provenance, which save() and save_onnx() store as the metadata entry "provenance".
   void set_provenance(std::string json) { spec_.provenance = std::move(json); }
+  /// Replaces GeneratorSpec::conditions.
+  void set_conditions(ConditionSource conditions) { spec_.conditions = std::move(conditions); }
   /// Replaces the weights. Throws Error(kData) if the sizes are wrong.
   void set(const GeneratorWeights& weights);
   /// Replaces the weights by a non-empty mixture, whose mixture weights must be non-negative and not all zero.
@@ -69,7 +86,8 @@ class Generator {
   /// depends only on (seed, stream, iteration, first + i), so the result does not depend on how a request is split into
   /// chunks.
   ///   labels [count] -> [1, count, H, W, C], images in [-1, 1], on the device and valid until the next call
-  /// Throws Error(kUsage) if `labels` is empty or a label is out of range.
+  /// Samples end in the channels of their condition. Throws Error(kUsage) if `labels` is empty, a label is out of
+  /// range, or conditions are missing.
   Tensor sample(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream, uint64_t iteration,
                 int64_t first = 0);
   /// Returns the same samples as 8-bit images [count, H, W, C] on the host. Throws Error(kRun) if a pixel is not
@@ -84,7 +102,7 @@ class Generator {
 
  private:
   void load(const GeneratorWeights& weights);
-  /// Prepares the noise and labels of the next pass.
+  /// Prepares the noise, labels and conditions of the next pass.
   void draw(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream, uint64_t iteration, int64_t first);
   Tensor forward(float calibration_momentum = 0);
 
@@ -93,6 +111,8 @@ class Generator {
   std::unique_ptr<BatchedModel> model_;
   std::vector<MixtureComponent> mixture_;
   TensorBuffer noise_;           // [1, count, latent]
+  TensorBuffer conditions_;      // [1, count, H, W, condition_channels]
+  TensorBuffer pairs_;           // [1, count, H, W, C]: generated channels, then the condition
   TensorBuffer mixed_;           // [1, count, H, W, C]: the samples of a mixture
   LabelBuffer labels_;           // [1, count]
   Buffer<uint32_t> sample_ids_;  // [count]

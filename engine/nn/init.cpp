@@ -28,13 +28,12 @@ void init_parameter(const Parameter& p, Init init, HostRandom random, std::span<
       if (init == Init::kTorch) uniform(1.0 / std::sqrt(fan_in));
       break;
     case Parameter::Role::kTable:
-    case Parameter::Role::kFixedTable:
     case Parameter::Role::kSingularV:
       normal(1.0);
       break;
     case Parameter::Role::kGain:
     case Parameter::Role::kRunningVar:
-      std::fill(values.begin(), values.end(), 1.f);
+      std::fill(values.begin(), values.end(), p.initial);
       break;
     case Parameter::Role::kShift:
     case Parameter::Role::kRunningMean:
@@ -69,38 +68,47 @@ std::span<float> values_of_parameter(const Network::Node& node, size_t index, st
   return arena.subspan(static_cast<size_t>(node.offsets[index]), static_cast<size_t>(node.parameters[index].size()));
 }
 
-}  // namespace
-
-void init_parameters(const Network& network, Init init, uint64_t seed, uint32_t replica, uint32_t stream,
-                     std::vector<float>& weights, std::vector<float>& state) {
-  weights.assign(network.parameters(), 0.f);
-  state.assign(network.state(), 0.f);
-  uint32_t draw = 0;
+/// Runs power iteration for the layers that are `frozen`, or for the others.
+void power_iterate_layers(const Network& network, bool frozen, std::span<const float> weights, std::span<float> state) {
   for (const Network::Node& node : network.nodes())
-    for (size_t i = 0; i < node.parameters.size(); ++i, ++draw) {
-      const Parameter& p = node.parameters[i];
-      init_parameter(p, init, HostRandom(seed, RandomStream::kInit, replica, stream, draw),
-                     values_of_parameter(node, i, p.trained() ? weights : state));
-    }
-  power_iterate(network, weights, state);
-}
-
-bool has_spectral_norm(const Network& network) {
-  return network.find([](const Network::Node& node) {
-    return std::ranges::any_of(node.parameters,
-                               [](const Parameter& p) { return p.role == Parameter::Role::kSingularU; });
-  });
-}
-
-void power_iterate(const Network& network, std::span<const float> weights, std::span<float> state) {
-  for (const Network::Node& node : network.nodes())
-    for (size_t i = 0, weight = 0; i < node.parameters.size(); ++i) {
+    for (size_t i = 0, weight = 0; i < node.parameters.size() && node.spec.frozen == frozen; ++i) {
       const Parameter::Role role = node.parameters[i].role;
       if (role == Parameter::Role::kWeight) weight = i;
       if (role == Parameter::Role::kSingularU)
         power_iterate_matrix(weights.data() + node.offsets[weight], values_of_parameter(node, i, state),
                              values_of_parameter(node, i + 1, state));
     }
+}
+
+/// Initializes the layers that are `frozen`, or the others.
+void init_layers(const Network& network, bool frozen, Init init, uint64_t seed, uint32_t replica, uint32_t stream,
+                 std::span<float> weights, std::span<float> state) {
+  uint32_t draw = 0;
+  for (const Network::Node& node : network.nodes())
+    for (size_t i = 0; i < node.parameters.size(); ++i, ++draw)
+      if (const Parameter& p = node.parameters[i]; p.frozen == frozen)
+        init_parameter(p, init, HostRandom(seed, RandomStream::kInit, replica, stream, draw),
+                       values_of_parameter(node, i, p.trained() ? weights : state));
+  power_iterate_layers(network, frozen, weights, state);
+}
+
+}  // namespace
+
+void init_parameters(const Network& network, Init init, uint64_t seed, uint32_t replica, uint32_t stream,
+                     std::vector<float>& weights, std::vector<float>& state) {
+  weights.assign(network.parameters(), 0.f);
+  state.assign(network.state(), 0.f);
+  init_layers(network, /*frozen=*/false, init, seed, replica, stream, weights, state);
+}
+
+std::vector<float> init_frozen(const Network& network, Init init, uint64_t seed, uint32_t stream) {
+  std::vector<float> values(network.frozen());
+  init_layers(network, /*frozen=*/true, init, seed, 0, stream, values, values);
+  return values;
+}
+
+void power_iterate(const Network& network, std::span<const float> weights, std::span<float> state) {
+  power_iterate_layers(network, /*frozen=*/false, weights, state);
 }
 
 }  // namespace agon

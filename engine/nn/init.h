@@ -20,8 +20,8 @@ enum class Init {
 void init_parameters(const Network& network, Init init, uint64_t seed, uint32_t replica, uint32_t stream,
                      std::vector<float>& weights, std::vector<float>& state);
 
-/// Returns true if any layer uses spectral normalization.
-bool has_spectral_norm(const Network& network);
+/// Returns random values [F] for the frozen parameters, in the same way.
+std::vector<float> init_frozen(const Network& network, Init init, uint64_t seed, uint32_t stream);
 
 /// Recomputes the singular vectors of spectrally normalized layers in `state` [S] by power iteration on `weights` [P],
 /// starting from their current values.

@@ -2,14 +2,14 @@
 
 #include <fmt/ranges.h>
 #include <algorithm>
-#include <cmath>
-#include <nlohmann/json.hpp>
-#include <sstream>
+#include <mutex>
+#include <set>
 
+#include "engine/io/checksum.h"
+#include "engine/nn/init.h"
 #include "engine/text.h"
 
 namespace agon {
-
 namespace {
 
 /// Returns true if the product exceeds 2^31. Multiplies in floating point to avoid overflow.
@@ -22,54 +22,203 @@ bool exceeds_size_limit(const std::vector<int64_t>& factors) {
 
 }  // namespace
 
-Network::Network(std::string name, const Shape& input, const std::vector<LayerSpec>& layers)
-    : name_(std::move(name)), input_(input) {
-  if (layers.empty()) fail(ErrorCode::kUsage, "the {} has no layers", name_);
-  Shape shape = input;
-  int64_t index = 0;
-  for (LayerSpec spec : layers) {
-    spec.in = shape;
-    Node node{.layer = make_layer(spec),
-              .kind = spec.type,
-              .where = spec.where,
-              .index = -1,
-              .number = layers_++,
-              .in = shape};
-    // A leading class embedding is a separate module in PyTorch; all other layers are numbered as in nn.Sequential.
-    if (!nodes_.empty() || !node.layer->is_input_embedding()) node.index = index++;
-    for (const auto& inner : node.layer->subnetworks()) layers_ += inner->layers();
-    if (layers_ > kMaxLayers) fail(ErrorCode::kUsage, "the {} has more than {} layers", name_, kMaxLayers);
-    node.out = node.layer->output(shape);
-    if (exceeds_size_limit({node.out.height, node.out.width, node.out.channels}))
-      fail(ErrorCode::kUsage, "{}: an output of {} is too large; the limit is 2^31 values", spec.where,
-           node.out.text());
-    node.view = node.layer->is_view(shape);
-    if (const auto activation = node.layer->activation();
-        activation && !nodes_.empty() && nodes_.back().layer->fuse(activation->first, activation->second))
-      node.view = true;
-    node.parameters = node.layer->parameters(shape);
+/// Flattens layer lists into the nodes of a network.
+class Network::Builder final : public GraphBuilder {
+ public:
+  using Value = GraphBuilder::Value;
+
+  Builder(Network& network, const std::vector<Input>& inputs, const std::vector<LayerSpec>& layers)
+      : network_(network), values_(network.values_), nodes_(network.nodes_) {
+    for (const auto& [name, shape] : inputs) {
+      names_[name] = values_.size();
+      values_.push_back({.name = name, .shape = shape, .storage = values_.size(), .depends_on_input = values_.empty()});
+    }
+    declare(layers, nullptr);
+    const Value last = add_layers(layers, 0, "", false);
+    std::erase(network.outputs_, last);
+    network.outputs_.insert(network.outputs_.begin(), last);
+    const std::vector<int> readers = count_readers();
+    for (Node& node : nodes_) finish(node, readers);
+  }
+
+  Shape shape(Value value) const override { return values_[value].shape; }
+
+  Value add(LayerSpec spec, std::vector<Value> inputs) override {
+    const LayerKind& kind = layer_kind(spec.type, spec.where);
+    if (spec.lists.contains("branches.0")) {
+      if (inputs.size() > 1) fail(ErrorCode::kUsage, "{}: expected \"inputs\" or \"branches\", got both", spec.where);
+      const Value input = inputs.front();
+      inputs.clear();
+      for (std::string key; spec.lists.contains(key = fmt::format("branches.{}", inputs.size()));)
+        inputs.push_back(add_list(spec, key, input));
+    }
+    if (kind.inputs == LayerKind::kSeveral ? inputs.size() < 2 : std::ssize(inputs) != kind.inputs)
+      fail(ErrorCode::kUsage, "{}: expected {}, got {}", spec.where,
+           kind.inputs == 1 ? "one input"
+                            : fmt::format("{} \"inputs\" (names) or \"branches\" (lists of layers)",
+                                          kind.inputs == LayerKind::kSeveral ? "at least 2" : std::to_string(kind.inputs)),
+           inputs.size());
+    spec.shapes.clear();
+    for (const Value input : inputs) spec.shapes.push_back(shape(input));
+    spec.in = spec.shapes.front();
+    return kind.expand ? kind.expand(spec, inputs, *this) : add(spec, kind.make(spec), inputs);
+  }
+
+  Value add(LayerSpec spec, std::unique_ptr<Layer> layer, std::vector<Value> inputs) override {
+    if (nodes_.size() == kMaxLayers) fail(ErrorCode::kUsage, "the {} has more than {} layers", network_.name_, kMaxLayers);
+    const Shape in = shape(inputs.front()), out = layer->output(in);
+    if (exceeds_size_limit({out.height, out.width, out.channels}))
+      fail(ErrorCode::kUsage, "{}: an output of {} is too large; the limit is 2^31 values", spec.where, out.text());
+    spec.lists.clear();
+    const LayerTraits traits = layer->traits(in);
+    nodes_.push_back({std::move(layer), std::move(spec), std::move(inputs), values_.size(), in, out, traits});
+    values_.push_back({.shape = out, .storage = values_.size()});
+    return nodes_.back().output;
+  }
+
+  Value add_list(const LayerSpec& spec, const std::string& key, Value input) override {
+    const auto list = spec.lists.find(key);
+    return list == spec.lists.end() ? input : add_layers(list->second, input, spec.prefix + key + ".", spec.frozen);
+  }
+
+ private:
+  /// Records the names of all layers, and which layers each one takes, to explain names that are used too early.
+  void declare(const std::vector<LayerSpec>& layers, const LayerSpec* parent) {
+    const LayerSpec* previous = nullptr;
+    for (const LayerSpec& spec : layers) {
+      if (!spec.name.empty() && (names_.contains(spec.name) || !declared_.emplace(spec.name, &spec).second))
+        fail(ErrorCode::kUsage, "{}: the name \"{}\" is taken by {}; choose another", spec.where, spec.name,
+             names_.contains(spec.name) ? "an input" : declared_[spec.name]->where);
+      if (previous && spec.inputs.empty()) implicit_inputs_.emplace(&spec, previous);
+      for (const auto& [key, list] : spec.lists) declare(list, &spec);
+      previous = &spec;
+    }
+    if (parent && previous) implicit_inputs_.emplace(parent, previous);
+  }
+
+  bool depends_on(const LayerSpec& spec, const LayerSpec& other, std::set<const LayerSpec*>& seen) const {
+    if (&spec == &other) return true;
+    if (!seen.insert(&spec).second) return false;
+    for (auto [input, end] = implicit_inputs_.equal_range(&spec); input != end; ++input)
+      if (depends_on(*input->second, other, seen)) return true;
+    return std::ranges::any_of(spec.inputs, [&](const std::string& name) {
+      return declared_.contains(name) && depends_on(*declared_.at(name), other, seen);
+    });
+  }
+
+  Value look_up(const std::string& name, const LayerSpec& user) const {
+    if (names_.contains(name)) return names_.at(name);
+    if (std::set<const LayerSpec*> seen; declared_.contains(name))
+      fail(ErrorCode::kUsage, "{} takes \"{}\", {}, which {}", user.where, name, declared_.at(name)->where,
+           depends_on(*declared_.at(name), user, seen) ? "depends on it in turn; a network cannot have a cycle"
+                                                       : "comes later; layers run in the order of the list");
+    std::vector<std::string> known;
+    for (const auto& [other, value] : names_) known.push_back(other);
+    fail(ErrorCode::kUsage, "{}: unknown input \"{}\"; did you mean \"{}\"? The names so far are {}", user.where, name,
+         nearest(name, known), format_list(known));
+  }
+
+  Value add_layers(const std::vector<LayerSpec>& layers, Value value, const std::string& prefix, bool frozen) {
+    int64_t index = 0;  // as in nn.Sequential
+    for (const LayerSpec& entry : layers) {
+      LayerSpec spec = entry;
+      spec.frozen |= frozen;
+      spec.prefix = prefix + (entry.name.empty() ? std::to_string(index) : entry.name) + ".";
+      std::vector<Value> inputs;
+      for (const std::string& name : entry.inputs) inputs.push_back(look_up(name, entry));
+      value = add(std::move(spec), inputs.empty() ? std::vector{value} : inputs);
+      if (&entry == &layers.front() && entry.name.empty() && nodes_.back().traits.input_embedding)
+        nodes_.back().spec.prefix = prefix + "embedding.";
+      else
+        ++index;
+      if (!entry.name.empty()) values_[names_[entry.name] = value].name = entry.name;
+      if (entry.is_output) network_.outputs_.push_back(value);
+    }
+    return value;
+  }
+
+  /// Returns how many layers and outputs use each value. Throws Error(kUsage) if there are none.
+  std::vector<int> count_readers() const {
+    std::vector<int> readers(values_.size());
+    for (const Value output : network_.outputs_) ++readers[output];
+    for (const Node& node : nodes_)
+      for (const Value input : node.inputs) ++readers[input];
+    const Value unused = std::ranges::find(readers, 0) - readers.begin();
+    if (unused < network_.inputs())
+      fail(ErrorCode::kUsage, "{0}.layers: no layer uses the input \"{1}\" ({2}); give one `inputs = [..., \"{1}\"]`",
+           network_.name_, values_[unused].name, shape(unused).text());
+    if (unused < readers.size())
+      fail(ErrorCode::kUsage, "{}: no layer uses its output ({}); remove it, or give it a name for a later layer's inputs",
+           network_.producer(unused)->spec.where, shape(unused).text());
+    return readers;
+  }
+
+  /// Fuses an activation, and places the node's output and parameters.
+  void finish(Node& node, const std::vector<int>& readers) {
+    LayerTraits& traits = node.traits;
+    const Value input = node.inputs.front();
+    const bool twice = network_.twice_differentiable();
+    if (twice && !traits.view && traits.curvature == Curvature::kUnknown)
+      fail(ErrorCode::kUsage,
+           "{} has no second-order rule, which gradient penalties need; remove the layer or the penalty, or give the "
+           "layer a rule (see Layer::jvp())",
+           node.spec.where);
+    if (traits.activation && input >= network_.inputs() && readers[input] == 1 &&
+        !(twice && traits.curvature == Curvature::kCurved)) {
+      Node& before = nodes_[input - network_.inputs()];
+      traits.view = before.layer->fuse(traits.activation->first, traits.activation->second);
+      before.traits.keeps_output |= traits.view;
+    }
+    if (node.spec.frozen) traits.random = traits.stateful = traits.outer_product = false;
+    node.draw = random_layers_;
+    if ((random_layers_ += traits.random) > kMaxRandomLayers)
+      fail(ErrorCode::kUsage, "the {} has more than {} random layers", network_.name_, kMaxRandomLayers);
+    network_.takes_labels_ |= traits.classes > 0;
+
+    node.parameters = node.layer->parameters(node.in);
     for (Parameter& parameter : node.parameters) {
+      parameter.frozen = node.spec.frozen;
       if (parameter.to_torch.empty())
         for (size_t d = 0; d < parameter.dims.size(); ++d) parameter.to_torch.push_back(static_cast<int>(d));
-      int64_t& count = parameter.trained() ? parameters_ : state_;
+      int64_t& count = parameter.frozen ? network_.frozen_ : parameter.trained() ? network_.parameters_ : network_.state_;
       node.offsets.push_back(count);
       if (exceeds_size_limit(parameter.dims) || exceeds_size_limit({count += parameter.size()}))
-        fail(ErrorCode::kUsage, "{}: {} weights are too many; the limit is 2^31 per network", spec.where,
+        fail(ErrorCode::kUsage, "{}: {} weights are too many; the limit is 2^31 per network", node.spec.where,
              fmt::join(parameter.dims, " x "));
+      if (!keys_.insert(node.name_of(parameter)).second)
+        fail(ErrorCode::kUsage, "{}: another layer also has a parameter \"{}\"; choose another name", node.spec.where,
+             node.name_of(parameter));
     }
-    shape = node.out;
-    nodes_.push_back(std::move(node));
+
+    Network::Value& output = values_[node.output];
+    if (traits.view) output.storage = values_[input].storage;
+    output.depends_on_weights = node.weights().size() > 0;
+    for (const Value other : node.inputs) {
+      output.depends_on_input |= values_[other].depends_on_input;
+      output.depends_on_weights |= values_[other].depends_on_weights;
+    }
   }
-  takes_labels_ = find([](const Node& node) { return node.layer->classes() > 0; });
+
+  Network& network_;
+  std::vector<Network::Value>& values_;
+  std::vector<Node>& nodes_;
+  std::map<std::string, Value> names_;  // of the values so far
+  std::map<std::string, const LayerSpec*> declared_;
+  std::multimap<const LayerSpec*, const LayerSpec*> implicit_inputs_;
+  std::set<std::string> keys_;  // of the state_dict
+  uint32_t random_layers_ = 0;
+};
+
+Network::Network(std::string name, const std::vector<Input>& inputs, const std::vector<LayerSpec>& layers,
+                 NetworkOptions options)
+    : name_(std::move(name)), options_(std::move(options)) {
+  if (layers.empty()) fail(ErrorCode::kUsage, "the {} has no layers", name_);
+  Builder(*this, inputs, layers);
 }
 
-std::string Network::Node::name_of(const Parameter& parameter) const {
-  return index < 0 ? "embedding." + parameter.name : fmt::format("{}.{}", index, parameter.name);
-}
-
-WeightRange Network::Node::unfused_weights() const {
+WeightRange Network::Node::weights(size_t first) const {
   WeightRange range;  // a layer's trained parameters are contiguous in the arena
-  for (size_t p = layer->fuses_optimizer() ? 1 : 0; p < parameters.size(); ++p) {
+  for (size_t p = first; p < parameters.size(); ++p) {
     if (!parameters[p].trained()) continue;
     if (range.size() == 0) range.begin = offsets[p];
     range.end = offsets[p] + parameters[p].size();
@@ -79,8 +228,8 @@ WeightRange Network::Node::unfused_weights() const {
 
 std::vector<StridedPtr<float>> Network::Node::gradient_views(const StridedPtr<float>& memory,
                                                              const WeightRange& range) const {
-  std::vector<StridedPtr<float>> views(parameters.size());
-  for (size_t p = 0; p < parameters.size(); ++p)
+  std::vector<StridedPtr<float>> views(spec.frozen ? 0 : parameters.size());
+  for (size_t p = 0; p < views.size(); ++p)
     if (parameters[p].trained() && offsets[p] >= range.begin && offsets[p] < range.end)
       views[p] = {memory.data + (offsets[p] - range.begin), memory.stride};
   return views;
@@ -92,141 +241,65 @@ int64_t Network::max_unfused_weights() const {
   return largest;
 }
 
-const Shape& Network::output() const { return nodes_.back().out; }
-
 int64_t Network::table_parameters() const {
   int64_t count = 0;
   for (const Node& node : nodes_)
     for (const Parameter& parameter : node.parameters)
-      if (parameter.role == Parameter::Role::kTable) count += parameter.size();
+      if (parameter.role == Parameter::Role::kTable && parameter.trained()) count += parameter.size();
   return count;
 }
 
+Activation Network::final_activation(size_t output) const {
+  const Node* node = producer(outputs_[output]);
+  while (node && node->traits.rearranges) node = producer(node->inputs.front());
+  return node && node->traits.activation ? node->traits.activation->first : Activation::kNone;
+}
+
 const Network::Node* Network::find(const std::function<bool(const Node&)>& predicate) const {
+  const auto found = std::ranges::find_if(nodes_, predicate);
+  return found == nodes_.end() ? nullptr : &*found;
+}
+
+std::vector<float> Network::frozen_values() const {
+  if (frozen_ == 0) return {};
+  return options_.frozen_values ? options_.frozen_values(*this) : init_frozen(*this, Init::kTorch, 0, 0);
+}
+
+std::shared_ptr<const Buffer<float>> Network::frozen_on(const std::shared_ptr<Device>& device) const {
+  if (frozen_ == 0) return nullptr;
+  static std::mutex mutex;
+  const std::lock_guard lock(mutex);
+  std::erase_if(frozen_copies_, [](const auto& entry) { return entry.second.expired(); });
+  if (auto copy = frozen_copies_[device.get()].lock()) return copy;
+  const auto copy = std::make_shared<Buffer<float>>(device, frozen_);
+  if (device->holds_data()) copy->set(frozen_values());
+  frozen_copies_[device.get()] = copy;
+  return copy;
+}
+
+std::string Network::to_onnx(OnnxGraph& graph, std::vector<std::string> values, const std::string& prefix) const {
   for (const Node& node : nodes_) {
-    for (const auto& inner : node.layer->subnetworks())
-      if (const Node* found = inner->find(predicate)) return found;
-    if (predicate(node)) return &node;
+    OnnxContext o{graph, {}, values.at(node.inputs.front()), prefix + node.spec.prefix, node.in, node.out};
+    for (const size_t input : node.inputs) o.inputs.push_back(values.at(input));
+    values.push_back(node.layer->to_onnx(o));
+    if (values.back().empty()) fail(ErrorCode::kUsage, "{} cannot be exported to ONNX", node.spec.where);
   }
-  return nullptr;
+  return values[outputs_.front()];
 }
 
-const Network::Node* Network::find_not_piecewise_linear() const {
-  return find([](const Node& node) { return !node.layer->piecewise_linear(); });
-}
-
-std::string Network::to_onnx(OnnxGraph& graph, std::string x, const std::string& prefix) const {
+std::string Network::fingerprint() const {
+  std::string text = input().text();
+  for (size_t i = 1; i < inputs(); ++i) text += ", " + input(i).text();
   for (const Node& node : nodes_) {
-    const std::string module = node.index < 0 ? "embedding" : std::to_string(node.index);
-    x = node.layer->to_onnx(graph, x, prefix + module + ".", node.in);
-    if (x.empty()) fail(ErrorCode::kUsage, "{} cannot be exported to ONNX", node.where);
-  }
-  return x;
-}
-
-std::string Network::fingerprint(const std::string& separator) const {
-  std::string text = input_.text();
-  for (const Node& node : nodes_) {
-    text += fmt::format("{}{} {}", separator, node.kind, node.out.text());
-    for (const auto& inner : node.layer->subnetworks()) text += fmt::format(" ({})", inner->fingerprint(", "));
+    text += fmt::format("; {} {}", node.spec.type, node.out.text());
+    if (node.inputs != std::vector{node.output - 1}) text += fmt::format(" of {}", fmt::join(node.inputs, ","));
     for (const Parameter& parameter : node.parameters)
-      text += fmt::format(" {}[{}]", parameter.name, fmt::join(parameter.dims, ","));
+      text += fmt::format(" {}{}[{}]", parameter.frozen ? "frozen " : "", parameter.name, fmt::join(parameter.dims, ","));
   }
+  if (outputs_.size() > 1) text += fmt::format("; outputs {}", fmt::join(outputs_, ","));
+  if (const std::vector<float> values = frozen_values(); !values.empty())
+    text += "; frozen " + checksum_text(checksum64(values.data(), values.size() * sizeof(float)));
   return text;
-}
-
-namespace {
-
-/// Returns the option that the number sets in a short form such as "dense 512", or "" if there is none.
-std::string short_form_key(const std::string& type) {
-  const auto found = layer_kinds().find(type);
-  return found == layer_kinds().end() || found->second.numbers.empty() ? "" : found->second.numbers.front();
-}
-
-LayerSpec parse_text(const std::string& text, const std::string& where, int64_t heads) {
-  std::istringstream words(text);
-  std::string type, number, rest;
-  words >> type >> number >> rest;
-  if (type.empty() || !rest.empty())
-    fail(ErrorCode::kUsage, "{}: \"{}\" is not a layer; write \"dense 512\" or {{layer = \"dense\", units = 512}}",
-         where, text);
-  LayerSpec spec(type, {}, where);
-  if (number.empty() || !layer_kinds().contains(type)) return spec;  // make_layer() reports unknown layers
-  const std::string key = short_form_key(type);
-  if (key.empty()) fail(ErrorCode::kUsage, "{}: \"{}\" takes no number", where, type);
-  if (number == "heads") {
-    spec.numbers[key] = static_cast<double>(heads);
-    return spec;
-  }
-  const double value = parse_double(number);
-  if (!std::isfinite(value)) fail(ErrorCode::kUsage, "{}: \"{}\" is not a number", where, number);
-  spec.numbers[key] = value;
-  return spec;
-}
-
-/// Parses a layer list; `path` is its location in the configuration, for error messages.
-std::vector<LayerSpec> parse_layer_list(const nlohmann::json& list, const std::string& path, int64_t heads);
-
-/// Stores a list of layers under `key`, or a list of such lists under "key.0", "key.1", ...
-void parse_nested_lists(LayerSpec& spec, const std::string& key, const nlohmann::json& list, const std::string& path,
-                        int64_t heads) {
-  if (!list.empty() && !std::all_of(list.begin(), list.end(), [](const auto& entry) { return entry.is_array(); })) {
-    spec.lists[key] = parse_layer_list(list, path, heads);
-    return;
-  }
-  if (list.empty()) spec.lists[key] = {};
-  for (size_t i = 0; i < list.size(); ++i) {
-    std::vector<LayerSpec>& nested = spec.lists[fmt::format("{}.{}", key, i)];
-    if (!list[i].empty()) nested = parse_layer_list(list[i], fmt::format("{}[{}]", path, i), heads);
-  }
-}
-
-LayerSpec parse_table(const nlohmann::json& table, const std::string& where, int64_t heads) {
-  if (!table.contains("layer") || !table["layer"].is_string())
-    fail(ErrorCode::kUsage, "{}: expected {{layer = \"dense\", units = 512}}, found {}", where, table.dump());
-  LayerSpec spec(table["layer"].get<std::string>(), {}, where);
-  const auto kind = layer_kinds().find(spec.type);
-  const std::vector<std::string> lists =
-      kind == layer_kinds().end() ? std::vector<std::string>{} : kind->second.list_keys;
-  for (const auto& [key, value] : table.items()) {
-    if (key == "layer") continue;
-    if (!value.is_array() && std::count(lists.begin(), lists.end(), key) > 0)
-      fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected a list of layers", where, key, value.dump());
-    else if (value.is_number() && std::isfinite(value.get<double>()))
-      spec.numbers[key] = value.get<double>();
-    else if (value.is_boolean())
-      spec.numbers[key] = value.get<bool>() ? 1 : 0;
-    else if (value.is_array())
-      parse_nested_lists(spec, key, value, where + "." + key, heads);
-    else if (value == "heads")
-      spec.numbers[key] = static_cast<double>(heads);
-    else
-      fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected a number", where, key, value.dump());
-  }
-  return spec;
-}
-
-std::vector<LayerSpec> parse_layer_list(const nlohmann::json& list, const std::string& path, int64_t heads) {
-  std::vector<LayerSpec> specs;
-  for (const auto& entry : list) {
-    const std::string where = fmt::format("{}[{}]", path, specs.size());
-    if (entry.is_string())
-      specs.push_back(parse_text(entry.get<std::string>(), where, heads));
-    else if (entry.is_object())
-      specs.push_back(parse_table(entry, where, heads));
-    else
-      fail(ErrorCode::kUsage, "{}: expected a string or a table, found {}", where, entry.dump());
-    specs.back().where = fmt::format("{} \"{}\"", where, specs.back().type);
-  }
-  return specs;
-}
-
-}  // namespace
-
-std::vector<LayerSpec> parse_layers(const nlohmann::json& list, const std::string& network, int64_t heads) {
-  if (!list.is_array() || list.empty())
-    fail(ErrorCode::kUsage, "{}.layers is {}, expected a list such as [\"dense 512\", \"tanh\"]", network, list.dump());
-  return parse_layer_list(list, network + ".layers", heads);
 }
 
 }  // namespace agon

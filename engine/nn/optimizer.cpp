@@ -93,7 +93,7 @@ void Optimizer::backward_and_step(const Tensor& dy, double grad_scale) {
     model.executor().backward(dy, Grads::kParams, [&](const Network::Node& node, LayerContext& c) {
       const WeightRange unfused = node.unfused_weights();
       c.gradients = node.gradient_views(gradients, unfused);
-      if (node.layer->fuses_optimizer()) c.optimizer = update.from(node.offsets[0]);
+      if (node.traits.outer_product) c.optimizer = update.from(node.offsets[0]);
       node.layer->backward(c);
       if (c.optimizer || unfused.size() == 0) return;
       c.device.run(ops::Step{.replicas = c.replicas,

@@ -27,7 +27,7 @@ StridedPtr<float> advanced(const StridedPtr<float>& memory, int64_t floats) {
 }  // namespace
 
 /// Holds the gradients of up to kChunkRows samples. A layer's gradient is the outer product of x [in] and dy [out],
-/// followed by dy itself if `bias` is set. For layers other than dense ones, x is empty and dy is the whole gradient.
+/// followed by dy itself if `bias` is set. Without LayerTraits::outer_product, x is empty and dy is the whole gradient.
 class PerSampleClipping::Chunk {
  public:
   Chunk(BatchedModel& model, Buffer<float>& buffer) : model_(model), device_(model.device()), R_(model.replicas()) {
@@ -37,7 +37,7 @@ class PerSampleClipping::Chunk {
       Factors& f = layers_.emplace_back(Factors{.begin = begin});
       for (const Parameter& parameter : node.parameters) f.out += parameter.trained() ? parameter.size() : 0;
       begin += f.out;
-      if (node.kind == "dense" && node.layer->fuses_optimizer()) {  // not with spectral normalization
+      if (node.traits.outer_product) {
         f.in = node.in.size();
         f.out = node.out.size();
         f.bias = node.parameters.size() > 1;
@@ -59,7 +59,7 @@ class PerSampleClipping::Chunk {
   void backward(const Network::Node& node, LayerContext& c, int64_t row, const StridedPtr<float>& scratch) const {
     const Factors& f = layers_[&node - model_.network().nodes().data()];
     if (f.in == 0 && f.out > 0) c.gradients = node.gradient_views(scratch, {f.begin, f.begin + f.out});
-    node.layer->backward(c);  // a dense layer leaves the gradient of its pre-activation in c.dy
+    node.layer->backward(c);  // a linear layer leaves the gradient of its pre-activation in c.dy
     const auto store = [&](const StridedPtr<float>& from, int64_t to, int64_t count) {
       if (count > 0) device_.run(ops::Axpby{R_, count, from, advanced(memory_, to + row * count), /*a=*/0.f});
     };
@@ -149,45 +149,50 @@ class PerSampleClipping::Chunk {
 };
 
 double PerSampleClipping::rounding_margin(int64_t max_count) {
-  // With u = 2^-24, the norm of a clipped gradient is off by less than 256 u, for Network::kMaxLayers terms. In any
+  // With u = 2^-24, the norm of a clipped gradient is off by less than 256 u, for kMaxLayers terms. In any
   // order, a float sum of k products is off by about k u times the sum of their magnitudes (Higham 2002, section 3.1),
   // so each sample adds k u to the error of each of the two sums. One more u covers the higher orders, the additions
   // in double, and underflow.
-  return 0x1p-24 * static_cast<double>(2 * Network::kMaxLayers + 2 * max_count * (kChunkRows + 1));
+  return 0x1p-24 * static_cast<double>(2 * kMaxLayers + 2 * max_count * (kChunkRows + 1));
 }
 
-std::vector<double> PerSampleClipping::clipped_sum(const Samples& samples, ops::GanLoss loss, double max_norm) {
+void PerSampleClipping::check(const Network& network) {
+  if (std::ranges::count_if(network.nodes(), [](const auto& node) { return node.weights().size() > 0; }) > kMaxLayers)
+    fail(ErrorCode::kUsage, "DP-SGD supports at most {} layers with weights, but the {} has more", kMaxLayers,
+         network.name());
+  if (network.inputs() > 1) fail(ErrorCode::kUsage, "DP-SGD supports one input, but the {} has more", network.name());
+}
+
+std::vector<double> PerSampleClipping::clipped_sum(const Samples& samples, const Loss& loss, double max_norm) {
   const int64_t R = model_.replicas();
   if (R == 0) return {};
   Device& device = model_.device();
   const Network& network = model_.network();
+  check(network);
   const Chunk chunk(model_, chunk_);
   const PassLayout layout(network, 1, 1, true);
   ArrayPlanner planner;
   const int64_t input = planner.add(network.input().size()), state = planner.add(network.state()),
-                activations = planner.add(layout.activations), scratch = planner.add(layout.scratch),
+                activations = planner.add(layout.activations), gradients = planner.add(layout.gradients),
                 gradient = planner.add(chunk.scratch_floats());
   const StridedPtr<float> workspace = model_.reserve(workspace_, planner.size, &BatchedModel::Memory::activations);
   if (!labels_) labels_ = Buffer<int32_t>(model_.shared_device(), model_.capacity());
   const Tensor x{workspace.data + input, R, 1, network.input(), workspace.stride};
   const Labels labels{labels_.data(), R, 1, 1};
-  Executor executor{
-      .network = network,
-      .layout = layout,
-      .common =
-          {.device = device, .replicas = R, .batch = 1, .split = model_.split(), .x = x, .labels = labels.block()},
-      .weights = model_.weights(),
-      .state = advanced(workspace, state),
-      .activations = advanced(workspace, activations),
-      .scratch = advanced(workspace, scratch)};
-  loss = {.kind = loss.kind,
-          .role = loss.role,
-          .replicas = R,
-          .batch = 1,
-          .classes = loss.classes,
-          .logits = executor.output().block(),
-          .labels = labels.block(),
-          .dlogits = executor.output_gradient().block()};
+  Executor executor{.network = network,
+                    .layout = layout,
+                    .common = {.device = device,
+                               .replicas = R,
+                               .batch = 1,
+                               .split = model_.split(),
+                               .scratch = scratch_,
+                               .labels = labels.block()},
+                    .inputs = {x},
+                    .weights = model_.weights(),
+                    .state = advanced(workspace, state),
+                    .frozen = model_.frozen(),
+                    .activations = advanced(workspace, activations),
+                    .gradients = advanced(workspace, gradients)};
 
   std::vector<double> sums(device.holds_data() ? R * network.parameters() : 0);
   const int64_t count = std::ranges::max(samples.counts);
@@ -197,12 +202,12 @@ std::vector<double> PerSampleClipping::clipped_sum(const Samples& samples, ops::
       device.run(ops::Fill{R, planner.size, workspace});  // no layer can read what the previous sample left
       if (network.state() > 0) device.run(ops::Axpby{R, network.state(), model_.state(), executor.state, /*a=*/0.f});
       executor.common.key = samples.load(first + row, x, labels);
-      executor.common.key.draw *= Network::kMaxLayers;  // each layer adds its own number
       executor.forward();
-      device.run(loss);
+      loss(executor, labels);
       executor.backward(executor.output_gradient(), Grads::kParams, [&](const Network::Node& node, LayerContext& c) {
         chunk.backward(node, c, row, advanced(workspace, gradient));
       });
+      scratch_.erase();
     }
     std::vector<int64_t> used = samples.counts;
     for (int64_t& n : used) n -= first;

@@ -36,18 +36,18 @@ void each_element(const Parameter& p, Visit visit) {
   }
 }
 
+/// Calls visit(node, parameter, offset) for the parameters that are `frozen`, or for the others.
 template <class Visit>
-void each_parameter(const Network& network, Visit visit) {
+void each_parameter(const Network& network, bool frozen, Visit visit) {
   for (const Network::Node& node : network.nodes())
-    for (size_t i = 0; i < node.parameters.size(); ++i)
+    for (size_t i = 0; i < node.parameters.size() && node.spec.frozen == frozen; ++i)
       visit(node, node.parameters[i], static_cast<size_t>(node.offsets[i]));
 }
 
-}  // namespace
-
-std::vector<TorchArray> to_torch(const Network& network, std::span<const float> weights, std::span<const float> state) {
+std::vector<TorchArray> export_arrays(const Network& network, bool frozen, std::span<const float> weights,
+                                      std::span<const float> state) {
   std::vector<TorchArray> arrays;
-  each_parameter(network, [&](const Network::Node& node, const Parameter& p, size_t offset) {
+  each_parameter(network, frozen, [&](const Network::Node& node, const Parameter& p, size_t offset) {
     const float* from = (p.trained() ? weights : state).data() + offset;
     TorchArray array{node.name_of(p), shape_in_file(p), std::vector<float>(p.size())};
     each_element(p, [&](size_t torch, size_t arena) { array.values[torch] = from[arena]; });
@@ -56,17 +56,38 @@ std::vector<TorchArray> to_torch(const Network& network, std::span<const float> 
   return arrays;
 }
 
-void from_torch(const Network& network, const SafetensorsFile& file, std::vector<float>& weights,
-                std::vector<float>& state, const std::string& prefix) {
-  weights.assign(network.parameters(), 0.f);
-  state.assign(network.state(), 0.f);
-  each_parameter(network, [&](const Network::Node& node, const Parameter& p, size_t offset) {
+void import_arrays(const Network& network, bool frozen, const SafetensorsFile& file, const std::string& prefix,
+                   std::span<float> weights, std::span<float> state) {
+  each_parameter(network, frozen, [&](const Network::Node& node, const Parameter& p, size_t offset) {
     const SafeTensor& tensor = file.at(prefix + node.name_of(p), "F32", shape_in_file(p));
     float* to = (p.trained() ? weights : state).data() + offset;
     each_element(p, [&](size_t torch, size_t arena) {
       std::memcpy(to + arena, tensor.data + torch * sizeof(float), sizeof(float));
     });
   });
+}
+
+}  // namespace
+
+std::vector<TorchArray> to_torch(const Network& network, std::span<const float> weights, std::span<const float> state) {
+  return export_arrays(network, /*frozen=*/false, weights, state);
+}
+
+std::vector<TorchArray> frozen_to_torch(const Network& network) {
+  return export_arrays(network, /*frozen=*/true, {}, network.frozen_values());
+}
+
+void from_torch(const Network& network, const SafetensorsFile& file, std::vector<float>& weights,
+                std::vector<float>& state, const std::string& prefix) {
+  weights.assign(network.parameters(), 0.f);
+  state.assign(network.state(), 0.f);
+  import_arrays(network, /*frozen=*/false, file, prefix, weights, state);
+}
+
+std::vector<float> frozen_from_torch(const Network& network, const SafetensorsFile& file) {
+  std::vector<float> values(network.frozen());
+  import_arrays(network, /*frozen=*/true, file, "", {}, values);
+  return values;
 }
 
 }  // namespace agon

@@ -18,10 +18,14 @@ struct TorchArray {
 
 /// Converts one replica's `weights` [P] and `state` [S] to PyTorch's names and layouts.
 std::vector<TorchArray> to_torch(const Network& network, std::span<const float> weights, std::span<const float> state);
+/// Converts the frozen parameters, which to_torch() leaves out.
+std::vector<TorchArray> frozen_to_torch(const Network& network);
 
 /// Reads `weights` [P] and `state` [S] from a state_dict whose keys start with `prefix`; the inverse of to_torch().
 /// Throws Error(kData) naming a tensor that is missing or has the wrong shape.
 void from_torch(const Network& network, const SafetensorsFile& file, std::vector<float>& weights,
                 std::vector<float>& state, const std::string& prefix = "");
+/// Reads the frozen parameters [F] in the same way; the inverse of frozen_to_torch().
+std::vector<float> frozen_from_torch(const Network& network, const SafetensorsFile& file);
 
 }  // namespace agon

@@ -83,7 +83,7 @@ TEST(FlGan, RecalibratesBatchNormOfTheAverage) {
   // The last layer is batch norm, so samples must have mean 0 and standard deviation 1.
   const Settings s =
       settings_of(kRing, {"algorithm.name=fl-gan", "run.iterations=5", "algorithm.round_iterations=5",
-                          "gan.shared_init=false", R"(generator.layers=["dense 16","relu","dense 2","batch_norm"])"});
+                          "gan.shared_init=false", R"(generator.layers=["linear 16","relu","linear 2","batch_norm"])"});
   Trainer trainer(s, data_of(s));
   trainer.fit();
   Generator generator = trainer.generator();

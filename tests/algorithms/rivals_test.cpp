@@ -86,8 +86,8 @@ TEST(Gossip, MatricesByHand) {
   const auto device = std::make_shared<CountingDevice>();
   World world(device, 6, 1);
   world.set_alive({0, 1, 2, 5});
-  const auto network = std::make_shared<Network>("generator", Shape{1, 1, 4},
-                                                 parse_layers(nlohmann::json::parse(R"(["dense 2"])"), "generator", 1));
+  const auto network = std::make_shared<Network>(
+      "generator", Shape{1, 1, 4}, parse_layers(nlohmann::json::parse(R"(["linear 2"])"), "generator", 1));
   BatchedModel models(device, network, {.replicas = 4});
   world.mix(models, M, MessageKind::kGenerators, Route::kPeers, OptimizerState::kKeep);
   std::set<std::pair<int64_t, int64_t>> pairs;
@@ -287,13 +287,13 @@ TEST(WeightedFeedback, FollowsThePapersObjectives) {
            {"strokes, projection discriminator",
             kStrokes,
             {"data.partition=skew", "data.skew=80",
-             "discriminator.layers=[\"flatten\",\"dense 16\",\"leaky_relu 0.2\",\"dense heads\",\"projection\"]"}},
+             "discriminator.layers=[\"flatten\",\"linear 16\",\"leaky_relu 0.2\",\"linear heads\",\"projection\"]"}},
            {"strokes, each class on one worker",
             kStrokes,
             {"data.partition=skew", "data.skew=100", "gan.shared_init=false"}},
            {"strokes, augmented",
             kStrokes,
-            {"discriminator.layers=[\"augment\",\"flatten\",\"dense 16\",\"leaky_relu 0.2\",\"dense heads\"]"}}})
+            {"discriminator.layers=[\"augment\",\"flatten\",\"linear 16\",\"leaky_relu 0.2\",\"linear heads\"]"}}})
     for (const bool is_f2u : {false, true}) {
       SCOPED_TRACE(row.name + (is_f2u ? ", f2u" : ", ua-gan"));
       std::vector<std::string> overrides = row.overrides;

@@ -301,7 +301,7 @@ TEST_F(Attacks, NanLossesAndFalseCheckpointErrorsAreOnlyReported_threads) {
 TEST_F(Attacks, TheVictimOfAPoisonedDiscriminatorIsNotBlamed_threads) {
   // These weights have an ordinary norm, but amplify the feedback a millionfold.
   const Overrides overrides = {
-      R"(discriminator.layers=["dense 20", "dense 20", "dense 20", "dense 20", "dense 20", "dense heads"])",
+      R"(discriminator.layers=["linear 20", "linear 20", "linear 20", "linear 20", "linear 20", "linear heads"])",
       "gan.loss=wasserstein", "algorithm.swap_epochs=3"};
   const Attack poison = [](std::span<float> message) {
     if (message.size() > 1000) std::ranges::fill(message, 0.9f);
@@ -330,7 +330,8 @@ TEST_F(Attacks, BuffersAreScreened_threads) {
     if (message.size() == 24) message.back() = NAN;  // the running means and variances
   };
   const Outcome outcome =
-      Federation{{"algorithm.name=fl-gan", R"(generator.layers=["dense 12", "batch_norm", "dense 2"])"}, attack}.run();
+      Federation{{"algorithm.name=fl-gan", R"(generator.layers=["linear 12", "batch_norm", "linear 2"])"}, attack}
+          .run();
   EXPECT_LT(outcome.largest, 100);
   EXPECT_EQ(outcome.sites({"removed"}), kAttacker) << outcome.events();
 }
@@ -359,7 +360,7 @@ TEST_F(Attacks, AGeneratorThatOverflowsIsNotEvaluated_threads) {
     if (message.size() > 1000) std::ranges::fill(message, 9000.f);
   };
   const std::string layers =
-      R"(["dense 20", "dense 20", "dense 20", "dense 20", "dense 20", "dense 20", "dense 20", "dense 2"])";
+      R"(["linear 20", "linear 20", "linear 20", "linear 20", "linear 20", "linear 20", "linear 20", "linear 2"])";
   const Outcome outcome =
       Federation{{"algorithm.name=local", "run.evaluate_every=80", "generator.layers=" + layers}, overflow}.run();
   EXPECT_LT(outcome.largest, 100);

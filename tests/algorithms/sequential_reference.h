@@ -362,7 +362,7 @@ class SequentialReference {
   }
 
   void loss(ops::GanRole role, const Tensor& logits, const Tensor& gradient, const Labels& labels, float scale) {
-    ops::GanLoss op = gan_.loss;
+    ops::GanLoss op = gan_.objective.pointwise_loss("the reference");
     if (role == ops::GanRole::kGenerator) op.kind = generator_loss_.value_or(op.kind);
     op.role = role;
     op.replicas = 1;

@@ -132,7 +132,7 @@ TEST(Sites, RejectIncompatibleData) {
     for (const char* name : {"twice/a/0.safetensors", "twice/a/1.safetensors", "twice/b.safetensors"})
       write_packed(folder / name, images(std::string(name) == "twice/a/0.safetensors" ? 30 : 20, 28).train, "train");
     const Settings s =
-        settings_of(kStrokes, {"algorithm.batch_size=5", "discriminator.layers=[\"flatten\", \"dense heads\"]",
+        settings_of(kStrokes, {"algorithm.batch_size=5", "discriminator.layers=[\"flatten\", \"linear heads\"]",
                                "privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=0.001"});
     TrainContext(s, sites_data_source(load_sites(folder / "twice"), nullptr));
   };
@@ -290,7 +290,7 @@ TEST(Sites, RejectForgedManifests) {
       {"generator of another shape",
        [&] {
          RunSetup run = make_run_setup(RunManifest::from_json(honest.dump()), own, 2, "cpu");
-         run.settings.set(R"(generator.layers=["dense 1"])");
+         run.settings.set(R"(generator.layers=["linear 1"])");
          TrainContext(run.settings, run.data);
        },
        "but the data are", ErrorCode::kUsage},

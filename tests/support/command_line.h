@@ -162,8 +162,8 @@ class Cli : public testing::Test {
 inline const std::string kSmall =
     "md-gan-ring-mlp --set run.threads=1 --set world.workers=3 --set algorithm.batch_size=8 --set run.evaluate_every=0 "
     "--set run.sample_every=0 "
-    "--set generator.layers='[\"dense 16\", \"relu\", \"dense 2\"]' "
-    "--set discriminator.layers='[\"dense 16\", \"leaky_relu 0.2\", \"dense heads\"]' ";
+    "--set generator.layers='[\"linear 16\", \"relu\", \"linear 2\"]' "
+    "--set discriminator.layers='[\"linear 16\", \"leaky_relu 0.2\", \"linear heads\"]' ";
 
 /// Selects a small Lipizzaner run. Adding kForMinutes makes one iteration take minutes; kAgain undoes that.
 inline const std::string kEpochs =

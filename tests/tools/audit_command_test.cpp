@@ -7,8 +7,8 @@ namespace {
 const std::string kTinyGan =
     "agon train md-gan-mnist-mlp --iterations 2 --quiet --set run.threads=1 --set run.evaluate_every=0 "
     "--set eval.extractor=none --set algorithm.batch_size=4 "
-    "--set generator.layers='[\"dense 784\", \"tanh\", {layer = \"reshape\", height = 28, width = 28, channels = 1}]' "
-    "--set discriminator.layers='[\"flatten\", \"dense heads\"]' ";
+    "--set generator.layers='[\"linear 784\", \"tanh\", {layer = \"reshape\", height = 28, width = 28, channels = 1}]' "
+    "--set discriminator.layers='[\"flatten\", \"linear heads\"]' ";
 const std::string kQuickAudit = "agon audit --threads 1 --steps 10 ";
 
 class AuditCommand : public Cli {

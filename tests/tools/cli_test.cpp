@@ -235,8 +235,8 @@ TEST_F(Cli, TrainsOnFiveChannelImages) {
   const Outcome outcome =
       run("agon train md-gan-mnist-mlp --data five.safetensors --set world.workers=2 --iterations 2 --quiet --out run "
           "--set "
-          "generator.layers='[\"dense 80\", {layer = \"reshape\", height = 4, width = 4, channels = 5}, \"tanh\"]' "
-          "--set discriminator.layers='[\"flatten\", \"dense heads\"]'");
+          "generator.layers='[\"linear 80\", {layer = \"reshape\", height = 4, width = 4, channels = 5}, \"tanh\"]' "
+          "--set discriminator.layers='[\"flatten\", \"linear heads\"]'");
   EXPECT_EQ(outcome.code, 0) << outcome.err;
   EXPECT_TRUE(fs::exists(folder_ / "run/summary.json"));
 }

@@ -14,6 +14,7 @@
 #include "algorithms/core/options.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/presets/resolve_settings.h"
+#include "engine/config/toml.h"
 #include "engine/io/safetensors.h"
 #include "engine/nn/generator.h"
 #include "engine/nn/gradient_penalty.h"
@@ -34,39 +35,46 @@ struct ExportCase {
 };
 
 const ExportCase kCases[] = {
-    {"dense", R"(["dense 32", "leaky_relu 0.2", "dense 35", "tanh",
+    {"linear", R"(["linear 32", "leaky_relu 0.2", "linear 35", "tanh",
                   {"layer": "reshape", "height": 5, "width": 7, "channels": 1}])"},
     {"conditional-transposed",
-     R"([{"layer": "class_embedding", "classes": 10, "learned": 1}, "dense 96", "relu",
+     R"([{"layer": "class_embedding", "classes": 10}, "linear 96", "relu",
          {"layer": "reshape", "height": 3, "width": 4, "channels": 8},
-         {"layer": "conv_transpose2d", "filters": 6, "kernel": 5, "stride": 2, "pad": 2, "output_pad": 1},
-         "relu", {"layer": "conv_transpose2d", "filters": 3, "kernel": 4, "stride": 2, "pad": 1}, "tanh"])",
+         {"layer": "conv_transpose2d", "out_channels": 6, "kernel_size": 5, "stride": 2, "padding": 2, "output_padding": 1},
+         "relu", {"layer": "conv_transpose2d", "out_channels": 3, "kernel_size": 4, "stride": 2, "padding": 1}, "tanh"])",
      10},
     {"batch-norm-upsampling",
-     R"(["dense 60", "batch_norm", "elu", {"layer": "reshape", "height": 3, "width": 5, "channels": 4},
-         "upsample", {"layer": "conv2d", "filters": 5, "kernel": 3, "pad": 1, "bias": 0}, "batch_norm",
-         "relu", {"layer": "conv2d", "filters": 2, "kernel": 3, "stride": 2, "pad": 1}, "sigmoid"])"},
+     R"(["linear 60", "batch_norm", "elu", {"layer": "reshape", "height": 3, "width": 5, "channels": 4},
+         "upsample", {"layer": "conv2d", "out_channels": 5, "kernel_size": 3, "padding": 1, "bias": 0}, "batch_norm",
+         "relu", {"layer": "conv2d", "out_channels": 2, "kernel_size": 3, "stride": 2, "padding": 1}, "sigmoid"])"},
     {"conditional-batch-norm",
-     R"(["dense 60", {"layer": "conditional_batch_norm", "classes": 4}, {"layer": "reshape", "height": 3, "width": 5, "channels": 4},
+     R"(["linear 60", {"layer": "conditional_batch_norm", "classes": 4}, {"layer": "reshape", "height": 3, "width": 5, "channels": 4},
          {"layer": "conditional_batch_norm", "classes": 4}, "relu",
-         {"layer": "conv2d", "filters": 4, "kernel": 3, "kernel_width": 1, "pad": 1, "pad_width": 0, "groups": 2},
-         {"layer": "conv_transpose2d", "filters": 6, "kernel": 4, "stride": 2, "pad": 1, "groups": 2}, "tanh"])",
+         {"layer": "conv2d", "out_channels": 4, "kernel_size": [3, 1], "padding": [1, 0], "groups": 2},
+         {"layer": "conv_transpose2d", "out_channels": 6, "kernel_size": 4, "stride": 2, "padding": 1, "groups": 2}, "tanh"])",
      4},
     {"concatenated-class-and-crop",
-     R"([{"layer": "concatenate_class", "classes": 4, "features": 3}, "dense 60",
+     R"([{"layer": "concatenate_class", "classes": 4, "features": 3}, "linear 60",
          {"layer": "reshape", "height": 4, "width": 5, "channels": 3}, {"layer": "crop", "height": 3, "width": 4}])",
      4},
     {"group-norm",
-     R"(["dense 36", "group_norm 2", {"layer": "reshape", "height": 2, "width": 3, "channels": 6}, "group_norm 3"])"},
-    {"minibatch", R"(["dense 7", {"layer": "minibatch_discrimination", "kernels": 4, "dims": 3}, "dense 5"])"},
-    {"projection", R"(["dense 7", "tanh", "dense 5", "projection"])", 4},
+     R"(["linear 36", "group_norm 2", {"layer": "reshape", "height": 2, "width": 3, "channels": 6}, "group_norm 3"])"},
+    {"minibatch", R"(["linear 7", {"layer": "minibatch_discrimination", "kernels": 4, "dims": 3}, "linear 5"])"},
+    {"projection", R"(["linear 7", "tanh", "linear 5", "projection"])", 4},
     {"images-of-one-pixel",
-     R"([{"layer": "conditional_batch_norm", "classes": 4}, {"layer": "conv_transpose2d", "filters": 6, "kernel": 4}, "relu",
-         {"layer": "conv2d", "filters": 5, "kernel": 4}, "layer_norm", "dense 8", {"layer": "reshape", "height": 1, "width": 1, "channels": 8},
-         {"layer": "class_embedding", "classes": 4}, "upsample 3", "average_pool2d 3", "upsample 3", {"layer": "conv2d", "filters": 2, "kernel": 2}])",
+     R"([{"layer": "conditional_batch_norm", "classes": 4}, {"layer": "conv_transpose2d", "out_channels": 6, "kernel_size": 4}, "relu",
+         {"layer": "conv2d", "out_channels": 5, "kernel_size": 4}, "layer_norm", "linear 8", {"layer": "reshape", "height": 1, "width": 1, "channels": 8},
+         {"layer": "class_embedding", "classes": 4}, "upsample 3", "avg_pool2d 3", "upsample 3", {"layer": "conv2d", "out_channels": 2, "kernel_size": 2}])",
      4},
-    {"mixture", R"(["dense 35", "tanh", {"layer": "reshape", "height": 5, "width": 7, "channels": 1}])", 0, 13, 0.4},
-    {"mixture-of-points", R"(["dense 8", {"layer": "class_embedding", "classes": 3}, "elu", "dense 2"])", 3, 2, 0.7},
+    {"graph",
+     R"([{"layer": "linear", "out_features": 48, "frozen": true}, {"layer": "reshape", "height": 2, "width": 3, "channels": 8, "name": "low"},
+         "multihead_attention 2", "pixel_shuffle 2", {"layer": "interpolate", "size": [7, 5], "mode": "bicubic", "name": "high"},
+         {"layer": "adaptive_avg_pool2d", "output_size": 1, "input": "low"}, "linear 2", {"layer": "hardsigmoid", "name": "gate"},
+         {"layer": "mul", "inputs": ["high", "gate"]}, {"layer": "upsample", "mode": "bilinear"},
+         {"layer": "interpolate", "size": [5, 4], "mode": "bicubic", "antialias": true},
+         {"layer": "interpolate", "size": 3, "mode": "bilinear", "antialias": true}])"},
+    {"mixture", R"(["linear 35", "tanh", {"layer": "reshape", "height": 5, "width": 7, "channels": 1}])", 0, 13, 0.4},
+    {"mixture-of-points", R"(["linear 8", {"layer": "class_embedding", "classes": 3}, "elu", "linear 2"])", 3, 2, 0.7},
 };
 
 /// Exports a generator with random weights, and writes its outputs for fixed noise and labels.
@@ -144,47 +152,47 @@ struct TrainingCase {
 constexpr double kLargeEpsilon = 1e-3;
 
 const char* const kResidualDiscriminator =
-    R"([{"layer": "conv2d", "filters": 6, "kernel": 3, "pad": 1},
-        {"layer": "residual", "body": ["leaky_relu", {"layer": "conv2d", "filters": 8, "kernel": 3, "pad": 1}, "leaky_relu",
-                                       {"layer": "conv2d", "filters": 8, "kernel": 3, "pad": 1}, "average_pool2d"],
-                              "shortcut": ["average_pool2d", {"layer": "conv2d", "filters": 8, "kernel": 1}]},
-        {"layer": "concatenate", "branches": [[], [{"layer": "conv2d", "filters": 3, "kernel": 1}, "leaky_relu"]]},
-        "leaky_relu", "flatten", "dense 1"])";
+    R"([{"layer": "conv2d", "out_channels": 6, "kernel_size": 3, "padding": 1},
+        {"layer": "residual", "body": ["leaky_relu 0.2", {"layer": "conv2d", "out_channels": 8, "kernel_size": 3, "padding": 1}, "leaky_relu 0.2",
+                                       {"layer": "conv2d", "out_channels": 8, "kernel_size": 3, "padding": 1}, "avg_pool2d"],
+                              "shortcut": ["avg_pool2d", {"layer": "conv2d", "out_channels": 8, "kernel_size": 1}]},
+        {"layer": "cat", "branches": [[], [{"layer": "conv2d", "out_channels": 3, "kernel_size": 1}, "leaky_relu 0.2"]]},
+        "leaky_relu 0.2", "flatten", "linear 1"])";
 
 // Biases without effect are left out, because Adam would amplify the rounding errors in their gradients.
 const TrainingCase kTraining[] = {
-    {"plain", R"(["flatten", "dense 20", "leaky_relu", "dense 1"])", {4, 5, 1}},
+    {"plain", R"(["flatten", "linear 20", "leaky_relu 0.2", "linear 1"])", {4, 5, 1}},
     {"statistics",
-     R"([{"layer": "conv2d", "filters": 4, "kernel": 3, "pad": 1, "bias": 0}, "batch_norm", "leaky_relu", "flatten", "dense 1"])",
+     R"([{"layer": "conv2d", "out_channels": 4, "kernel_size": 3, "padding": 1, "bias": 0}, "batch_norm", "leaky_relu 0.2", "flatten", "linear 1"])",
      {4, 5, 2}},
     {"residual", kResidualDiscriminator, {6, 8, 3}},
     {"residual-r1", kResidualDiscriminator, {6, 8, 3}, 5.0},
     {"residual-gp", kResidualDiscriminator, {6, 8, 3}, 20.0, 1.0},
     {"relativistic-r1",
-     R"(["flatten", "dense 20", "leaky_relu", {"layer": "dense", "units": 1, "bias": 0}])",
+     R"(["flatten", "linear 20", "leaky_relu 0.2", {"layer": "linear", "out_features": 1, "bias": 0}])",
      {4, 5, 1},
      2.0,
      0.0,
      true},
     {"spectral",
-     R"([{"layer": "conv2d", "filters": 6, "kernel": 3, "pad": 1, "spectral_norm": 1}, "leaky_relu", "flatten",
-         {"layer": "dense", "units": 9, "spectral_norm": 1}, "relu", {"layer": "dense", "units": 1, "spectral_norm": 1}])",
+     R"([{"layer": "conv2d", "out_channels": 6, "kernel_size": 3, "padding": 1, "spectral_norm": 1}, "leaky_relu 0.2", "flatten",
+         {"layer": "linear", "out_features": 9, "spectral_norm": 1}, "relu", {"layer": "linear", "out_features": 1, "spectral_norm": 1}])",
      {4, 6, 2},
      3.0},
     {"groups-and-rectangles",
-     R"([{"layer": "conv2d", "filters": 6, "kernel": 1, "kernel_width": 7, "pad_width": 3, "spectral_norm": 1}, "leaky_relu",
-         {"layer": "conv2d", "filters": 6, "kernel": 3, "pad": 1, "groups": 3}, "leaky_relu",
-         {"layer": "conv2d", "filters": 4, "kernel": 3, "kernel_width": 1, "stride": 2, "groups": 2}, "flatten", "dense 1"])",
+     R"([{"layer": "conv2d", "out_channels": 6, "kernel_size": [1, 7], "spectral_norm": 1,"padding":[0,3]}, "leaky_relu 0.2",
+         {"layer": "conv2d", "out_channels": 6, "kernel_size": 3, "padding": 1, "groups": 3}, "leaky_relu 0.2",
+         {"layer": "conv2d", "out_channels": 4, "kernel_size": [3, 1], "stride": 2, "groups": 2}, "flatten", "linear 1"])",
      {6, 8, 2},
      3.0},
-    {"class-head", R"(["flatten", "dense 20", "leaky_relu", "dense 4"])", {4, 5, 1}},
+    {"class-head", R"(["flatten", "linear 20", "leaky_relu 0.2", "linear 4"])", {4, 5, 1}},
     {"projection-r1",
-     R"([{"layer": "conv2d", "filters": 4, "kernel": 3, "pad": 1}, "leaky_relu", "flatten", "dense 4", "projection"])",
+     R"([{"layer": "conv2d", "out_channels": 4, "kernel_size": 3, "padding": 1}, "leaky_relu 0.2", "flatten", "linear 4", "projection"])",
      {4, 5, 1},
      2.0},
     {"conditional-statistics",
-     R"([{"layer": "conv2d", "filters": 4, "kernel": 3, "bias": 0}, {"layer": "conditional_batch_norm", "classes": 3},
-         "leaky_relu", "flatten", "dense 1"])",
+     R"([{"layer": "conv2d", "out_channels": 4, "kernel_size": 3, "bias": 0}, {"layer": "conditional_batch_norm", "classes": 3},
+         "leaky_relu 0.2", "flatten", "linear 1"])",
      {4, 5, 2}},
 };
 
@@ -194,7 +202,8 @@ void write_case(const TrainingCase& c, const std::string& folder) {
   constexpr double kRate = 2e-3;
   const auto device = open_device("cpu", 1);
   const auto network = std::make_shared<Network>("discriminator", c.input,
-                                                 parse_layers(nlohmann::json::parse(c.layers), "discriminator", 1));
+                                                 parse_layers(nlohmann::json::parse(c.layers), "discriminator", 1),
+                                                 NetworkOptions{c.penalty_weight > 0});
   BatchedModel model(device, network,
                      {.optimizer = {.learning_rate = kRate, .beta1 = 0.5, .beta2 = 0.999, .epsilon = c.epsilon},
                       .init = Init::kTorch,
@@ -223,7 +232,8 @@ void write_case(const TrainingCase& c, const std::string& folder) {
                                           {"penalty_target", c.penalty_target},
                                           {"relativistic", c.relativistic}}
                                .dump());
-    const std::vector<TorchArray> arrays = to_torch(*network, model.replica_weights(0), model.replica_state(0));
+    std::vector<TorchArray> arrays = to_torch(*network, model.replica_weights(0), model.replica_state(0));
+    std::ranges::move(frozen_to_torch(*network), std::back_inserter(arrays));
     for (const TorchArray& array : arrays) file.add(array.name, "F32", array.shape, array.values.data());
     std::vector<float> channels_first;
     const Shape& s = c.input;
@@ -297,31 +307,47 @@ class RandomLayers {
   }
 
   nlohmann::json draw(const LayerKind& kind, const Shape& shape, int depth) {
-    // A large epsilon keeps normalization from amplifying rounding errors. export_check.py has no frozen embeddings.
-    static const std::map<std::string, std::vector<double>> kValues = {
-        {"bias", {0, 1}},      {"spectral_norm", {0, 1}}, {"learned", {1}},   {"classes", {kClasses}}, {"rate", {0}},
-        {"slope", {0.1, .3}},  {"momentum", {0.1, 0.4}},  {"epsilon", {0.1}}, {"factor", {1, 2}},      {"pad", {0, 1}},
-        {"pad_width", {0, 1}}, {"output_pad", {0, 1}},    {"stride", {1, 2}}};
+    // A large eps keeps normalization from amplifying rounding errors.
+    static const std::map<std::string, std::vector<double>> kValues = {{"bias", {0, 1}},
+                                                                       {"spectral_norm", {0, 1}},
+                                                                       {"learned", {0, 1}},
+                                                                       {"classes", {kClasses}},
+                                                                       {"p", {0}},
+                                                                       {"negative_slope", {0.1, .3}},
+                                                                       {"alpha", {0.5, 1}},
+                                                                       {"momentum", {0.1, 0.4}},
+                                                                       {"eps", {0.1}},
+                                                                       {"factor", {0.5, 2}},
+                                                                       {"scale_factor", {1, 2}},
+                                                                       {"padding", {0, 1}},
+                                                                       {"output_padding", {0, 1}},
+                                                                       {"stride", {1, 2}},
+                                                                       {"antialias", {0, 1}},
+                                                                       {"scale", {0.5, 2}},
+                                                                       {"count_include_pad", {0, 1}}};
     nlohmann::json layer{{"layer", kind.name}};
     for (const std::string& key : kind.numbers) {
       const auto values = kValues.find(key);
       layer[key] = values == kValues.end() ? static_cast<double>(from(1, 6))
                                            : values->second[random_.randint(std::ssize(values->second))];
     }
+    if (!kind.texts.empty()) layer["mode"] = std::array{"nearest", "bilinear", "bicubic"}[from(0, 2)];
     if (kind.list_keys.empty()) return layer;
     Shape inner_output = shape;  // all branches get the same layers, so that their output shapes match
     const nlohmann::json inner = layer_list_for(inner_output, from(1, 3), depth + 1);
-    for (const std::string& key : kind.list_keys) layer[key] = key == "branches" ? nlohmann::json{inner, inner} : inner;
+    for (const std::string& key : kind.list_keys)
+      layer[key] =
+          key == "branches" ? nlohmann::json(std::vector<nlohmann::json>(std::max(2, kind.inputs), inner)) : inner;
     return layer;
   }
 
   /// Rejects degenerate cases, such as 1x1 images, in which normalization or pooling would erase the input.
   static bool suits(const std::string& kind, const Shape& in, const Shape& out) {
-    const bool for_images = kind.ends_with("2d") || kind == "upsample";
+    const bool for_images = kind.ends_with("2d") || kind == "upsample" || kind == "interpolate";
     if (in.flat() ? for_images : out.flat() && kind != "flatten") return false;
     if (kind == "projection" && in.channels <= kClasses) return false;
-    if (kind == "layer_norm" && in.channels < 3) return false;  // would be almost constant
-    if (kind == "group_norm" && in.size() < 18) return false;   // likewise, in up to 6 groups
+    if ((kind == "layer_norm" || kind == "softmax") && in.channels < 3) return false;  // would be almost constant
+    if (kind == "group_norm" && in.size() < 18) return false;                          // likewise, in up to 6 groups
     return out.size() <= 300;
   }
 
@@ -336,21 +362,54 @@ void add_random(std::vector<ExportCase>& generators, std::vector<TrainingCase>& 
     Shape shape = image;
     nlohmann::json layers = random.layer_list_for(shape, 5);
     nlohmann::json generated{
-        {{"layer", "dense"}, {"units", image.size()}},
+        {{"layer", "linear"}, {"out_features", image.size()}},
         {{"layer", "reshape"}, {"height", image.height}, {"width", image.width}, {"channels", image.channels}}};
     generated.insert(generated.end(), layers.begin(), layers.end());
     generators.push_back({fmt::format("random-generator-{}", seed), generated.dump(), kClasses});
     if (!shape.flat()) layers.push_back("flatten");
-    layers.push_back("dense 1");
+    layers.push_back("linear 1");
     TrainingCase& last =
         discriminators.emplace_back(TrainingCase{fmt::format("random-discriminator-{}", seed), layers.dump(), image});
     last.epsilon = kLargeEpsilon;
+    last.penalty_weight = static_cast<double>(seed % 2);
+  }
+}
+
+/// Adds a gradient penalty through the example of every layer. The layer's input depends on weights, and its gradient
+/// on its output, so that every part of its second-order rule counts.
+void add_penalized_examples(std::vector<TrainingCase>& discriminators) {
+  using nlohmann::json;
+  std::vector<json> examples{json::parse(R"({"layer": "minibatch_discrimination", "kernels": 3, "dims": 2})"),
+                             json::parse(R"({"layer": "batch_norm", "frozen": true})"),
+                             json::parse(R"({"layer": "scale", "factor": 2, "learned": true})"),
+                             json::parse(R"({"layer": "reshape", "height": 4, "width": 4, "channels": 4})"),
+                             json::parse(R"({"layer": "avg_pool2d", "kernel_size": 3, "stride": 2, "padding": 1})"),
+                             json::parse(R"({"layer": "conv2d", "out_channels": 4, "kernel_size": 3, "groups": 4})"),
+                             "dropout 0"};
+  for (const auto& [name, kind] : layer_kinds())
+    if (!kind.torch.starts_with("none") && name != "dropout" && name != "reshape")
+      examples.push_back(parse_toml("layer = " + kind.example, name).at("layer"));
+  for (const json& example : examples) {
+    const Shape input{5, 4, 2};
+    json layers{json::parse(R"({"layer": "conv2d", "out_channels": 4, "kernel_size": 3, "padding": 1})"), "scale 3",
+                example};
+    try {
+      Network("example", input, parse_layers(layers, "example", 1));
+    } catch (const Error&) {
+      layers = {"flatten", "linear 64", "scale 3", example};
+    }
+    for (const char* layer : {"flatten", "linear 5", "tanh", "linear 1"}) layers.push_back(layer);
+    const std::string type = parse_layers(json::array({example}), "example", 1).front().type;
+    discriminators.push_back({.name = fmt::format("penalized-{}-{}", type, discriminators.size()),
+                              .layers = layers.dump(),
+                              .input = input,
+                              .penalty_weight = 20,
+                              .epsilon = 0.1});
   }
 }
 
 /// Adds the networks of a configuration file or preset. Among a million activations some are so close to ReLU's kink
-/// that rounding decides their derivative, so the discriminator is trained with the smooth ELU instead. A gradient
-/// penalty needs piecewise linear layers; it is tested with leaky ReLUs of slope 0.99, whose kink matters little.
+/// that rounding decides their derivative, so the discriminator is trained with the smooth ELU instead.
 void add_networks(const std::string& name, std::vector<ExportCase>& generators,
                   std::vector<TrainingCase>& discriminators) {
   std::ostringstream text;
@@ -373,21 +432,16 @@ void add_networks(const std::string& name, std::vector<ExportCase>& generators,
   const std::string layers =
       replaced(layer_list(settings, "discriminator").dump(), "\"heads\"|heads", std::to_string(1 + classes));
   TrainingCase smooth{short_name + "-discriminator", layers, sample};
-  smooth.relativistic = gan.relativistic;
+  smooth.relativistic = settings.text("gan.loss") == "relativistic";
   smooth.classes = std::max<int64_t>(1, classes);
   smooth.epsilon = kLargeEpsilon;
   smooth.tolerance = 1e-2;  // many layers
-  TrainingCase penalized = smooth;
-  smooth.layers =
-      replaced(replaced(layers, R"("(leaky_)?relu[^"]*")", R"("elu")"), R"("slope":[^,}]*)", R"("slope":1)");
+  smooth.layers = replaced(layers, R"("(leaky_)?relu[^"]*")", R"("elu")");
+  if (const std::string penalty = settings.text("discriminator.penalty"); penalty != "none") {
+    smooth.penalty_weight = settings.number("discriminator.penalty_weight");
+    smooth.penalty_target = penalty == "wgan-gp";
+  }
   discriminators.push_back(smooth);
-  if (!gan.penalty) return;
-  penalized.name += "-penalized";
-  penalized.layers = replaced(replaced(layers, R"("(leaky_)?relu[^"]*")", R"("leaky_relu 0.99")"), R"("slope":[^,}]*)",
-                              R"("slope":0.99)");
-  penalized.penalty_weight = gan.penalty.weight;
-  penalized.penalty_target = gan.penalty.target;
-  discriminators.push_back(penalized);
 }
 
 TEST(PyTorch, ComputesTheSame) {
@@ -400,6 +454,7 @@ TEST(PyTorch, ComputesTheSame) {
     generators.assign(std::begin(kCases), std::end(kCases));
     discriminators.assign(std::begin(kTraining), std::end(kTraining));
     add_random(generators, discriminators);
+    add_penalized_examples(discriminators);
   }
   const ScratchFolder scratch;
   std::string command = fmt::format("python3 '{}/tests/tools/export_check.py'", source_folder());

@@ -22,8 +22,8 @@ eval = {extractor = "none"}
 world = {workers = 2}
 gan = {latent_dim = 8}
 algorithm = {name = "md-gan", batch_size = 10}
-generator = {layers = ["dense 64", "tanh", {layer = "reshape", height = 8, width = 8, channels = 1}], learning_rate = 2e-3}
-discriminator = {layers = ["flatten", "dense 128", "relu", "dense heads"], learning_rate = 2e-3}
+generator = {layers = ["linear 64", "tanh", {layer = "reshape", height = 8, width = 8, channels = 1}], learning_rate = 2e-3}
+discriminator = {layers = ["flatten", "linear 128", "relu", "linear heads"], learning_rate = 2e-3}
 """
 
 
@@ -90,8 +90,8 @@ class Membership(unittest.TestCase):
 
     def test_projection_discriminators_reveal_their_own_shards(self):
         train('--set algorithm.swap_epochs=0 --set data.partition=one-class '
-              '--set discriminator.layers=["flatten",{layer="dense",units=128},"relu",'
-              '{layer="dense",units=3},"projection"]')
+              '--set discriminator.layers=["flatten",{layer="linear",out_features=128},"relu",'
+              '{layer="linear",out_features=3},"projection"]')
         workers = audit()["membership"]["discriminator"]["workers"]
         self.assertEqual([(one["members"], one["non_members"], one["flagged"]) for one in workers], [(50, 250, True)] * 2)
         self.assertIn("1 of 2 discriminators", audit("run --samples 200 --max-workers 1")["membership_note"])

@@ -35,8 +35,8 @@ run = {threads = 1, evaluate_every = 0, sample_every = 0, iterations = 60, log_e
 world.timeout = 60
 algorithm.batch_size = 8
 gan.latent_dim = 4
-generator.layers = ["dense 8", "relu", "dense 2"]
-discriminator.layers = ["dense 40", "leaky_relu 0.2", "dense heads"]
+generator.layers = ["linear 8", "relu", "linear 2"]
+discriminator.layers = ["linear 40", "leaky_relu 0.2", "linear heads"]
 """
 PRIVATE = ["privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=1e-5"]
 SWAPS = ["algorithm.swap_epochs=0.2", "algorithm.swap_optimizer_state=transfer"]

@@ -314,8 +314,8 @@ class OverNccl : public WithoutMpi {
 
 const std::string kTiny =
     "--set run.device=cuda-emulated --set run.sample_every=0 --set world.workers=4 --set algorithm.batch_size=4 "
-    "--set generator.layers='[\"dense 8\", \"relu\", \"dense 2\"]' "
-    "--set discriminator.layers='[\"dense 8\", \"leaky_relu 0.2\", \"dense heads\"]' ";
+    "--set generator.layers='[\"linear 8\", \"relu\", \"linear 2\"]' "
+    "--set discriminator.layers='[\"linear 8\", \"leaky_relu 0.2\", \"linear heads\"]' ";
 
 TEST_F(OverNccl, MatchesSingleProcessBitwise) {
   for (const char* row :

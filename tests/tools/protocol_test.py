@@ -33,8 +33,8 @@ with tempfile.TemporaryDirectory() as generated:
 
 LIMIT = 120  # seconds, for everything that waits
 SMALL = ["run.threads=1", "algorithm.batch_size=8", "run.evaluate_every=0", "run.sample_every=0", "run.log_every=0",
-         "run.checkpoint_every=0", "run.iterations=100000000", "world.timeout=60", 'generator.layers=["dense 16", "dense 2"]',
-         'discriminator.layers=["dense 128", "relu", "dense heads"]']
+         "run.checkpoint_every=0", "run.iterations=100000000", "world.timeout=60", 'generator.layers=["linear 16", "linear 2"]',
+         'discriminator.layers=["linear 128", "relu", "linear heads"]']
 HONEST_RANK = 1  # of the site "a"
 
 

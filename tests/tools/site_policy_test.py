@@ -25,8 +25,8 @@ LIMIT = 60  # seconds for anything to happen
 SMALL = """
 run = {threads = 1, evaluate_every = 0, sample_every = 0, iterations = 40, log_every = 20}
 algorithm = {batch_size = 8}
-generator = {layers = ["dense 16", "relu", "dense 2"]}
-discriminator = {layers = ["dense 16", "leaky_relu 0.2", "dense heads"]}
+generator = {layers = ["linear 16", "relu", "linear 2"]}
+discriminator = {layers = ["linear 16", "leaky_relu 0.2", "linear heads"]}
 """
 PRIVATE = "--set privacy.noise_multiplier=1.5 --set privacy.max_grad_norm=1 --set privacy.delta=1e-3"
 HOPELESS = "--set privacy.allow_hopeless=true"
@@ -35,8 +35,8 @@ COPYING = """
 run = {iterations = 50, threads = 1, evaluate_every = 0}
 algorithm = {name = "md-gan", batch_size = 1, swap_epochs = 0.0}
 gan = {loss = "wasserstein", latent_dim = 1, conditional = "no"}
-discriminator = {layers = ["flatten", "dense heads"], optimizer = "sgd", learning_rate = 1.0}
-generator = {learning_rate = 0.0, beta1 = 0.0, layers = ["dense 2"]}
+discriminator = {layers = ["flatten", "linear heads"], optimizer = "sgd", learning_rate = 1.0}
+generator = {learning_rate = 0.0, beta1 = 0.0, layers = ["linear 2"]}
 """
 
 
@@ -375,7 +375,7 @@ class SitePolicyTest(unittest.TestCase):
     def test_huge_networks_are_refused(self):
         for out, units, flags, message in [("one", 100000, "", "--max-memory is 2"), ("two", 10000, "", "--max-disk is"),
                                            ("three", 2000, "--max-memory 10MB", "--max-memory is 10")]:
-            server = self.serve(f"""--set 'discriminator.layers=["dense 2000", "dense {units}", "dense heads"]'""", out=out)
+            server = self.serve(f"""--set 'discriminator.layers=["linear 2000", "linear {units}", "linear heads"]'""", out=out)
             self.assertIn(message, self.join(f"--trust-server {flags}").wait(2))
             server.kill()
 

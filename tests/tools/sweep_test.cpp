@@ -17,8 +17,8 @@ class SweepCli : public Cli {
       extends = "md-gan-ring-mlp"
       run = {threads = 1, evaluate_every = 0, sample_every = 0, iterations = 30, log_every = 5, checkpoint_every = 10}
       world.workers = 3
-      generator.layers = ["dense 16", "relu", "dense 2"]
-      discriminator.layers = ["dense 16", "leaky_relu 0.2", "dense heads"]
+      generator.layers = ["linear 16", "relu", "linear 2"]
+      discriminator.layers = ["linear 16", "leaky_relu 0.2", "linear heads"]
       eval.samples = 100
     )");
     put("sweep.toml", R"(

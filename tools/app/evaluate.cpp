@@ -93,6 +93,7 @@ Scores evaluate(const EvalArguments& arguments, const Frontend& frontend) {
   check_comparable(data.train, generator->spec());
   warn_about_other_data(run_folder_of(arguments.source), generator->spec(), data.train);
   const DataSource real = rescale(data, generator->spec().units);
+  generator->set_conditions(conditions_of(real.test ? *real.test : real.train, generator->spec().condition_channels));
   return Evaluator(device, settings, real, progress.extractor_watch()).evaluate(*generator, arguments.seed, 0);
 }
 

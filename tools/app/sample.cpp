@@ -219,11 +219,29 @@ std::vector<int32_t> labels_of(const SampleArguments& arguments, const Generator
   return labels;
 }
 
+/// Opens the generator, and gives it its conditions.
+Generator open_for_sampling(const SampleArguments& arguments, const Frontend& frontend) {
+  Generator generator = open_generator(open_device(arguments.device), arguments.source, frontend);
+  if (arguments.conditions.empty()) return generator;
+  const GeneratorSpec& spec = generator.spec();
+  if (!spec.condition())
+    fail(ErrorCode::kUsage, "--conditions is set, but {} was trained without gan.condition_channels; remove it",
+         arguments.source);
+  DataSource data = open_dataset(arguments.conditions, {.hold_out = false}, arguments.seed, frontend);
+  const Shape shape = shape_of(data).sample;
+  const bool has_units = !spec.units.empty();  // They belong to all channels.
+  if (shape != spec.sample && (has_units || shape != spec.condition()))
+    fail(ErrorCode::kData, "expected samples of {}{} in {}, got {}", spec.sample.text(),
+         has_units ? "" : " or conditions of " + spec.condition()->text(), arguments.conditions, shape.text());
+  generator.set_conditions(conditions_of(rescale(data, spec.units).train, spec.condition_channels));
+  return generator;
+}
+
 }  // namespace
 
 Samples sample(const SampleArguments& arguments, const Frontend& frontend) {
   check_sample_count(arguments.count);
-  Generator generator = open_generator(open_device(arguments.device), arguments.source, frontend);
+  Generator generator = open_for_sampling(arguments, frontend);
   const GeneratorSpec& spec = generator.spec();
   Samples result{.shape = {spec.sample.channels, spec.sample.height, spec.sample.width},
                  .labels = labels_of(arguments, spec),
@@ -264,7 +282,7 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
     fail(ErrorCode::kUsage, "{} already contains images, which would be mixed with the new ones; choose another folder",
          out);
   check_not_overwriting(out, generator_file(arguments.source));
-  Generator generator = open_generator(open_device(arguments.device), arguments.source, frontend);
+  Generator generator = open_for_sampling(arguments, frontend);
   const GeneratorSpec& spec = generator.spec();
   const Shape& shape = spec.sample;
   const bool is_float = generates_floats(spec);

@@ -20,6 +20,8 @@ struct SampleArguments {
   std::vector<std::string> labels = {""};
   uint64_t seed = 1;
   std::string device = "auto";
+  /// A dataset whose samples give the conditions in turn, by their last channels; see gan.condition_channels.
+  std::string conditions = "";
 };
 
 /// Holds the result of sample().

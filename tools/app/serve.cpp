@@ -265,7 +265,7 @@ TrainResult serve(ServeArguments arguments, Frontend& frontend) {
            "world.transport is \"nccl\", but sites connect only to the server; set it to \"auto\" or \"host\"");
     address.stall_timeout = config_of(settings).world.stall_timeout;
     // Fail early on everything that can be checked without the sites.
-    check_no_simulated_attack(settings);
+    check_allowed_at_sites(settings);
     open_device(config_of(settings).run.device);
     if (!resumes) check_weight_files(settings);
     if (!resumes && !config_of(settings).discriminator.init_from.empty())

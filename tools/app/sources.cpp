@@ -238,7 +238,8 @@ void locate_data(Settings& settings) {
   const std::string labels = read_options(settings).labels, table = labels.substr(0, labels.rfind(':'));
   if (path_exists(table) && fs::path(table).has_extension())
     settings.set_text("data.labels", absolute_data_path(table) + labels.substr(table.size()));
-  for (const char* key : {"generator.init_from", "discriminator.init_from", "eval.extractor"})
+  for (const char* key : {"generator.init_from", "discriminator.init_from", "generator.frozen_weights",
+                          "discriminator.frozen_weights", "eval.extractor"})
     if (const std::string file = settings.text(key);
         file.find('/') != std::string::npos || file.ends_with(".safetensors"))
       settings.set_text(key, absolute_data_path(file));

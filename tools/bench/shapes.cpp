@@ -42,7 +42,7 @@ void add_unique(std::vector<Shape>& list, const Shape& shape) {
 void add_network_shapes(Shapes& shapes, const std::string& name, const Network& network) {
   int dense = 0, convolutions = 0;
   for (const Network::Node& node : network.nodes()) {
-    const std::optional<LayerGeometry> geometry = node.layer->geometry();
+    const std::optional<LayerGeometry> geometry = node.traits.geometry;
     if (!geometry) continue;
     if (geometry->kind == LayerGeometry::Kind::kDense) {
       add_unique<DenseShape>(shapes.dense, {name + std::to_string(++dense), node.in.size(), node.out.size()});

@@ -44,11 +44,11 @@ constexpr const char* kSettings = R"(
   gan       = {latent_dim = 8}
 
   [generator]
-  layers = ["dense 96", "relu", "dense 96", "relu", "dense 2"]
+  layers = ["linear 96", "relu", "linear 96", "relu", "linear 2"]
   learning_rate = 1e-3
 
   [discriminator]
-  layers = ["dense 96", "leaky_relu 0.2", {layer = "dense", units = 96}, "leaky_relu 0.2", "dense heads"]
+  layers = ["linear 96", "leaky_relu 0.2", {layer = "linear", out_features = 96}, "leaky_relu 0.2", "linear heads"]
   learning_rate = 1e-3
 )";
 

@@ -228,7 +228,7 @@ NB_MODULE(_core, module) {
     for (const Settings::Option& option : read_keys()) all.push_back(option.key);
     return all;
   });
-  module.def("load_plugin", [](const std::string& file) { released(nullptr, [&] { load_algorithm_plugin(file); }); });
+  module.def("load_plugin", [](const std::string& file) { released(nullptr, [&] { load_plugin(file); }); });
   module.def("keys", keys);
   module.def("has_preset", [](const std::string& name) { return agon::has_preset(name); });
   module.def("provenance", provenance);

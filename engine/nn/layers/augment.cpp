@@ -11,9 +11,9 @@ using Direction = ops::Augment::Direction;
 class Augment final : public Layer {
  public:
   explicit Augment(const LayerSpec& spec)
-      : color_(fraction(spec, "color", 1)),
-        translation_(fraction(spec, "translation", 0.125)),
-        cutout_(fraction(spec, "cutout", 0.5)),
+      : color_(static_cast<float>(spec.number("color", 1, 0, 1))),
+        translation_(static_cast<float>(spec.number("translation", 0.125, 0, 1))),
+        cutout_(static_cast<float>(spec.number("cutout", 0.5, 0, 1))),
         where_(spec.where) {}
 
   Shape output(const Shape& in) const override {
@@ -21,22 +21,13 @@ class Augment final : public Layer {
       fail(ErrorCode::kUsage, "{}: expected an image, got {}; put it before \"flatten\"", where_, in.text());
     return in;
   }
-  bool piecewise_linear() const override { return true; }
-  std::string to_onnx(OnnxGraph&, const std::string& x, const std::string&, const Shape&) const override { return x; }
-  void forward(const LayerContext& c) const override {
-    run(c, c.primal ? Direction::kLinear : Direction::kForward, c.x, c.y);
-  }
-  void backward(const LayerContext& c) const override {
-    if (c.dx) run(c, Direction::kBackward, c.dy, c.dx);
-  }
+  LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone, .random = true}; }
+  std::string to_onnx(const OnnxContext& o) const override { return o.x; }
+  void forward(const LayerContext& c) const override { run(c, Direction::kForward, c.x, c.y); }
+  void backward(const LayerContext& c) const override { run(c, Direction::kBackward, c.dy, c.dx); }
+  void jvp(const LayerContext& c) const override { run(c, Direction::kLinear, c.x, c.y); }
 
  private:
-  static float fraction(const LayerSpec& spec, const char* key, double fallback) {
-    const double value = spec.number(key, fallback);
-    if (!(value >= 0 && value <= 1))
-      fail(ErrorCode::kUsage, "{}: \"{}\" is {}, expected 0 to 1", spec.where, key, value);
-    return static_cast<float>(value);
-  }
   void run(const LayerContext& c, Direction direction, const Tensor& from, const Tensor& to) const {
     const bool on = c.training && c.calibration_momentum == 0;  // identity in evaluation and calibration
     c.device.run(ops::Augment{.direction = direction,
@@ -63,7 +54,7 @@ const LayerRegistration registration{
      "Applies differentiable augmentation (DiffAugment) to real and generated images during training. Options: color = "
      "1 "
      "(strength, 0 to 1), translation = 0.125 and cutout = 0.5 (fractions of the image side).",
-     [](const LayerSpec& spec) -> std::unique_ptr<Layer> { return std::make_unique<Augment>(spec); },
+     make_layer<Augment>,
      {},
      R"({layer = "augment", cutout = 0.3})",
      "none; see DiffAugment (Zhao et al. 2020)"}};

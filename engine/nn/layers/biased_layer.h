@@ -4,10 +4,14 @@
 
 namespace agon {
 
-/// Wraps a dense or convolution layer in spectral normalization (spectral_norm.cpp).
-std::unique_ptr<Layer> spectrally_normalized(std::unique_ptr<Layer> layer);
+/// Wraps a linear or convolution layer in spectral normalization if `spec` asks for it (spectral_norm.cpp).
+std::unique_ptr<Layer> with_spectral_norm(const LayerSpec& spec, std::unique_ptr<Layer> layer);
 
-/// Implements the epilogue shared by dense and convolution layers: a per-channel bias and the fused activation of the
+/// Multiplies `values` [R, B, out] in place by the derivative of the activation whose output is `y` (activation.cpp).
+void multiply_by_derivative(const LayerContext& c, const Tensor& values, const Tensor& y, Activation activation,
+                            float slope);
+
+/// Implements the epilogue shared by linear and convolution layers: a per-channel bias and the fused activation of the
 /// following layer, if there is one.
 ///   y = f(y + bias)   y [R, B, H, W, channels]   bias [R, channels], the second parameter
 class BiasedLayer : public Layer {
@@ -16,22 +20,26 @@ class BiasedLayer : public Layer {
     activation_ = activation, slope_ = slope;
     return true;
   }
-  bool keeps_output() const override { return activation_ != Activation::kNone; }
-  bool piecewise_linear() const override { return true; }  // a fused activation is still checked as its own node
+  void forward(const LayerContext& c) const override {
+    multiply(c, {bias_ ? c.parameters[1] : StridedPtr<float>{}, activation_, slope_});
+  }
+  void jvp(const LayerContext& c) const override {
+    multiply(c, {});
+    multiply_by_derivative(c, c.y, c.primal->y, activation_, slope_);
+  }
+  void double_backward(const LayerContext& c) const override {
+    LayerContext linearized = c;
+    linearized.y = c.primal->y;  // for the derivative of the activation
+    backward(linearized);
+  }
 
  protected:
-  explicit BiasedLayer(bool bias) : bias_(bias) {}
+  explicit BiasedLayer(const LayerSpec& spec) : bias_(spec.flag("bias", true)) {}
 
+  /// Queues the GEMM or convolution from c.x to c.y.
+  virtual void multiply(const LayerContext& c, const Epilogue& epilogue) const = 0;
   /// Returns true if the layer has a bias.
   bool has_bias() const { return bias_; }
-  /// Returns the epilogue of the forward GEMM or convolution; empty in a Jacobian-vector product.
-  Epilogue epilogue(const LayerContext& c) const {
-    return c.primal ? Epilogue{} : Epilogue{bias_ ? c.parameters[1] : StridedPtr<float>{}, activation_, slope_};
-  }
-  /// Applies the activation's derivative in place of the epilogue, if this is a Jacobian-vector product.
-  void end_forward(const LayerContext& c) const {
-    if (c.primal) multiply_by_derivative(c, c.y, activation_, slope_);
-  }
   /// Multiplies dy by f'(y) in place, and computes the bias gradient if it is needed.
   void begin_backward(const LayerContext& c) const {
     const bool bias_grad = bias_ && !c.gradients.empty();

@@ -15,39 +15,33 @@ using Direction = ops::Convolution::Direction;
 class ConvolutionBase : public BiasedLayer {
  public:
   explicit ConvolutionBase(const LayerSpec& spec)
-      : BiasedLayer(spec.number("bias", 1) != 0),
-        filters_(spec.integer("filters", 1)),
-        kernel_(spec.integer("kernel", 1)),
-        stride_(spec.integer("stride", 1, 1)),
-        pad_(spec.integer("pad", 0, 0)),
-        groups_(spec.integer("groups", 1, 1)),
+      : BiasedLayer(spec),
+        filters_(spec.integer("out_channels")),
+        kernel_(spec.pair("kernel_size")),
+        stride_(spec.integer("stride", 1)),
+        pad_(spec.pair("padding", 0, 0)),
+        groups_(spec.integer("groups", 1)),
         where_(spec.where) {
-    kernel_.width = spec.integer("kernel_width", kernel_.height, 1);
-    pad_.width = spec.integer("pad_width", pad_.height, 0);
     if (pad_.height >= kernel_.height || pad_.width >= kernel_.width)
-      fail(ErrorCode::kUsage, "{}: \"pad\" is {}, expected less than the kernel size {}", where_, text(pad_),
+      fail(ErrorCode::kUsage, "{}: \"padding\" is {}, expected less than the kernel size {}", where_, text(pad_),
            text(kernel_));
     for (const int64_t channels : {spec.in.channels, filters_})
       if (channels % groups_ != 0)
         fail(ErrorCode::kUsage, "{}: {} channels are not divisible into {} groups", where_, channels, groups_);
   }
 
-  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix,
-                      const Shape& in) const override {
-    std::vector<std::string> inputs{in.flat() ? graph.as_image(x, prefix) : x, prefix + "weight"};
-    if (has_bias()) inputs.push_back(prefix + "bias");
+  std::string to_onnx(const OnnxContext& o) const override {
+    std::vector<std::string> inputs{o.image(o.x, o.in), o.prefix + "weight"};
+    if (has_bias()) inputs.push_back(o.prefix + "bias");
     OnnxGraph::Attributes attributes{{"strides", std::vector<int64_t>{stride_, stride_}},
                                      {"pads", std::vector<int64_t>{pad_.height, pad_.width, pad_.height, pad_.width}},
                                      {"group", groups_}};
     if (output_pad_ > 0) attributes.push_back({"output_padding", std::vector<int64_t>{output_pad_, output_pad_}});
-    const std::string y =
-        graph.node(forward_direction() == Direction::kForward ? "Conv" : "ConvTranspose", inputs, attributes);
-    return output(in).flat() ? graph.as_vector(y) : y;
+    return o.from_image(o.node(forward_direction() == Direction::kForward ? "Conv" : "ConvTranspose", inputs, attributes));
   }
 
-  void forward(const LayerContext& c) const override {
-    run(c, forward_direction(), c.x, c.parameters[0], c.y, epilogue(c));
-    end_forward(c);
+  void multiply(const LayerContext& c, const Epilogue& epilogue) const override {
+    run(c, forward_direction(), c.x, c.parameters[0], c.y, epilogue);
   }
 
   void backward(const LayerContext& c) const override {
@@ -55,12 +49,10 @@ class ConvolutionBase : public BiasedLayer {
     if (!c.gradients.empty()) run(c, Direction::kWeightGrad, c.x, c.gradients[0], c.dy);
     if (c.dx) run(c, backward_direction(), c.dx, c.parameters[0], c.dy);
   }
-  std::optional<LayerGeometry> geometry() const override {
+  LayerTraits traits(const Shape&) const override {
     using Kind = LayerGeometry::Kind;
-    return LayerGeometry{.kind = forward_direction() == Direction::kForward ? Kind::kConv : Kind::kConvTranspose,
-                         .kernel = kernel_,
-                         .stride = stride_,
-                         .pad = pad_};
+    const Kind kind = forward_direction() == Direction::kForward ? Kind::kConv : Kind::kConvTranspose;
+    return {.curvature = Curvature::kNone, .geometry = LayerGeometry{kind, kernel_, stride_, pad_}};
   }
 
  protected:
@@ -121,7 +113,7 @@ class Conv2d final : public ConvolutionBase {
   Shape output(const Shape& in) const override {
     const int64_t h = in.height + 2 * pad_.height - kernel_.height, w = in.width + 2 * pad_.width - kernel_.width;
     if (h < 0 || w < 0)
-      fail(ErrorCode::kUsage, "{}: a {}x{} kernel with pad {} does not fit into an input of {}", where_, kernel_.height,
+      fail(ErrorCode::kUsage, "{}: a {}x{} kernel with padding {} does not fit into an input of {}", where_, kernel_.height,
            kernel_.width, text(pad_), in.text());
     return {h / stride_ + 1, w / stride_ + 1, filters_};
   }
@@ -132,26 +124,22 @@ class Conv2d final : public ConvolutionBase {
   Direction backward_direction() const override { return Direction::kInputGrad; }
   void run(const LayerContext& c, Direction direction, const Tensor& in, StridedPtr<float> w, const Tensor& out,
            const Epilogue& epilogue) const override {
-    run_between(c, direction, shaped(in, c.x.shape), w, shaped(out, c.y.shape), epilogue);
-  }
-  static Tensor shaped(Tensor t, const Shape& shape) {
-    t.shape = shape;
-    return t;
+    run_between(c, direction, in, w, out, epilogue);
   }
 };
 
 class ConvTranspose2d final : public ConvolutionBase {
  public:
   explicit ConvTranspose2d(const LayerSpec& spec) : ConvolutionBase(spec) {
-    output_pad_ = spec.integer("output_pad", 0, 0);
+    output_pad_ = spec.integer("output_padding", 0, 0);
     if (output_pad_ >= stride_)
-      fail(ErrorCode::kUsage, "{}: \"output_pad\" is {}, expected less than the stride {}", where_, output_pad_,
+      fail(ErrorCode::kUsage, "{}: \"output_padding\" is {}, expected less than the stride {}", where_, output_pad_,
            stride_);
   }
   Shape output(const Shape& in) const override {
     const int64_t h = side(in.height, kernel_.height, pad_.height), w = side(in.width, kernel_.width, pad_.width);
     if (h < 1 || w < 1)
-      fail(ErrorCode::kUsage, "{}: the output is empty for an input of {} with pad {}; use less padding", where_,
+      fail(ErrorCode::kUsage, "{}: the output is empty for an input of {} with padding {}; use less padding", where_,
            in.text(), text(pad_));
     return {h, w, filters_};
   }
@@ -165,36 +153,27 @@ class ConvTranspose2d final : public ConvolutionBase {
   Direction backward_direction() const override { return Direction::kForward; }
   void run(const LayerContext& c, Direction direction, const Tensor& in, StridedPtr<float> w, const Tensor& out,
            const Epilogue& epilogue) const override {
-    Tensor image = out, map = in;
-    image.shape = c.y.shape;
-    map.shape = c.x.shape;
-    run_between(c, direction, image, w, map, epilogue);
+    run_between(c, direction, out, w, in, epilogue);
   }
 };
 
-template <class Kind>
-std::unique_ptr<Layer> make(const LayerSpec& spec) {
-  if (spec.number("spectral_norm", 0) != 0) return spectrally_normalized(std::make_unique<Kind>(spec));
-  return std::make_unique<Kind>(spec);
-}
-
 const LayerRegistration convolution{
     {"conv2d",
-     {"filters", "kernel", "stride", "pad", "groups", "kernel_width", "pad_width", "bias", "spectral_norm"},
-     "Applies a 2D convolution. Options: filters (output channels, required), kernel (pixels, required), stride = 1, "
-     "pad = 0, groups = 1, kernel_width = kernel, pad_width = pad, bias = true, spectral_norm = false.",
-     make<Conv2d>,
+     {"out_channels", "kernel_size", "stride", "padding", "groups", "bias", "spectral_norm"},
+     "Applies a 2D convolution. Options: out_channels (required), kernel_size (pixels, or [height, width], required), "
+     "stride = 1, padding = 0 (or [height, width]), groups = 1, bias = true, spectral_norm = false.",
+     [](const LayerSpec& spec) { return with_spectral_norm(spec, make_layer<Conv2d>(spec)); },
      {},
-     R"({layer = "conv2d", filters = 16, kernel = 3, pad = 1})",
+     R"({layer = "conv2d", out_channels = 16, kernel_size = 3, padding = 1})",
      "nn.Conv2d(channels, 16, 3, padding=1)"}};
 const LayerRegistration transposed{
     {"conv_transpose2d",
-     {"filters", "kernel", "stride", "pad", "output_pad", "groups", "kernel_width", "pad_width", "bias"},
-     "Applies a 2D transposed convolution. Options: filters (output channels, required), kernel (pixels, required), "
-     "stride = 1, pad = 0, output_pad = 0, groups = 1, kernel_width = kernel, pad_width = pad, bias = true.",
-     make<ConvTranspose2d>,
+     {"out_channels", "kernel_size", "stride", "padding", "output_padding", "groups", "bias"},
+     "Applies a 2D transposed convolution. Options: out_channels (required), kernel_size (pixels, or [height, width], "
+     "required), stride = 1, padding = 0 (or [height, width]), output_padding = 0, groups = 1, bias = true.",
+     make_layer<ConvTranspose2d>,
      {},
-     R"({layer = "conv_transpose2d", filters = 16, kernel = 4, stride = 2, pad = 1})",
+     R"({layer = "conv_transpose2d", out_channels = 16, kernel_size = 4, stride = 2, padding = 1})",
      "nn.ConvTranspose2d(channels, 16, 4, stride=2, padding=1)"}};
 
 }  // namespace

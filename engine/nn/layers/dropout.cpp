@@ -6,16 +6,18 @@ namespace {
 
 class Dropout final : public Layer {
  public:
-  explicit Dropout(float rate) : rate_(rate) {}
+  explicit Dropout(const LayerSpec& spec) : rate_(static_cast<float>(spec.number("p", 0.5))) {
+    if (!(rate_ >= 0 && rate_ < 1))
+      fail(ErrorCode::kUsage, "{}: \"p\" is {}, expected a value in [0, 1)", spec.where, rate_);
+  }
 
   Shape output(const Shape& in) const override { return in; }
-  bool in_place() const override { return true; }
-  bool piecewise_linear() const override { return true; }
-  std::string to_onnx(OnnxGraph&, const std::string& x, const std::string&, const Shape&) const override { return x; }
-  void forward(const LayerContext& c) const override { run(c, c.x, c.y); }
-  void backward(const LayerContext& c) const override {
-    if (c.dx) run(c, c.dy, c.dx);
+  LayerTraits traits(const Shape&) const override {
+    return {.curvature = Curvature::kNone, .random = true, .in_place = true};
   }
+  std::string to_onnx(const OnnxContext& o) const override { return o.x; }
+  void forward(const LayerContext& c) const override { run(c, c.x, c.y); }
+  void backward(const LayerContext& c) const override { run(c, c.dy, c.dx); }
 
  private:
   void run(const LayerContext& c, const Tensor& from, const Tensor& to) const {
@@ -34,15 +36,9 @@ class Dropout final : public Layer {
 
 const LayerRegistration registration{
     {"dropout",
-     {"rate"},
-     "Zeroes each value with probability rate during training, and scales the others by 1 / (1 - rate). "
-     "Options: rate = 0.5.",
-     [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
-       const double rate = spec.number("rate", 0.5);
-       if (!(rate >= 0 && rate < 1))
-         fail(ErrorCode::kUsage, "{}: \"rate\" is {}, expected a value in [0, 1)", spec.where, rate);
-       return std::make_unique<Dropout>(static_cast<float>(rate));
-     },
+     {"p"},
+     "Zeroes each value with probability p during training, and scales the others by 1 / (1 - p). Options: p = 0.5.",
+     make_layer<Dropout>,
      {},
      R"("dropout 0.5")",
      "nn.Dropout(0.5)"}};

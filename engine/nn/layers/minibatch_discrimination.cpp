@@ -8,8 +8,8 @@ namespace {
 
 class MinibatchDiscrimination final : public Layer {
  public:
-  MinibatchDiscrimination(int64_t kernels, int64_t dims, std::string where)
-      : kernels_(kernels), dims_(dims), where_(std::move(where)) {}
+  explicit MinibatchDiscrimination(const LayerSpec& spec)
+      : kernels_(spec.integer("kernels", 50)), dims_(spec.integer("dims", 5)), where_(spec.where) {}
 
   Shape output(const Shape& in) const override {
     if (!in.flat())
@@ -21,32 +21,25 @@ class MinibatchDiscrimination final : public Layer {
   }
   /// Reserves the projection m = x T of every sample, and its gradient.
   int64_t saved_floats(const Shape&, int64_t batch, int64_t) const override { return 2 * batch * kernels_ * dims_; }
-  bool keeps_output() const override { return true; }
-  bool mixes_samples() const override { return true; }
+  LayerTraits traits(const Shape&) const override {
+    return {.curvature = Curvature::kCurved, .mixes_samples = true, .keeps_output = true};
+  }
 
-  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
-    const std::string m = graph.node("Gemm", {x, prefix + "weight"});
-    const std::string rows = graph.node("Reshape", {m, graph.constant(prefix + "rows", {-1, 1, kernels_, dims_})});
-    const std::string columns = graph.node("Transpose", {rows}, {{"perm", std::vector<int64_t>{1, 0, 2, 3}}});
+  std::string to_onnx(const OnnxContext& o) const override {
+    const std::string m = o.node("Gemm", {o.x, o.prefix + "weight"});
+    const std::string rows = o.node("Reshape", {m, o.integers({-1, 1, kernels_, dims_})});
+    const std::string columns = o.node("Transpose", {rows}, {{"perm", std::vector<int64_t>{1, 0, 2, 3}}});
     const auto l1_norm = [&](const std::string& value, int64_t axis) {
-      return graph.node("ReduceL1", {value}, {{"axes", std::vector<int64_t>{axis}}, {"keepdims", 0}});
+      return o.node("ReduceL1", {value}, {{"axes", std::vector<int64_t>{axis}}, {"keepdims", 0}});
     };
-    const std::string distances = l1_norm(graph.node("Sub", {rows, columns}), 3);  // [n, n, kernels]
-    const std::string sums = l1_norm(graph.node("Exp", {graph.node("Neg", {distances})}), 1);
-    const std::string itself = graph.constant(prefix + "one", {}, std::vector<float>{1});  // the term j = i
-    return graph.node("Concat", {x, graph.node("Sub", {sums, itself})}, {{"axis", 1}});
+    const std::string distances = l1_norm(o.node("Sub", {rows, columns}), 3);  // [n, n, kernels]
+    const std::string sums = l1_norm(o.node("Exp", {o.node("Neg", {distances})}), 1);
+    const std::string itself = o.floats({1});  // the term j = i
+    return o.node("Concat", {o.x, o.node("Sub", {sums, itself})}, {{"axis", 1}});
   }
 
   void forward(const LayerContext& c) const override {
-    c.device.run(ops::Gemm{.replicas = c.replicas,
-                           .m = c.batch,
-                           .n = kernels_ * dims_,
-                           .k = c.x.row_size(),
-                           .a = c.x.block(),
-                           .b = c.parameters[0],
-                           .c = c.saved,
-                           .precision = c.precision,
-                           .split = c.split});
+    project(c, c.saved);
     c.device.run(ops::MinibatchDiscrimination{.replicas = c.replicas,
                                               .groups = c.groups,
                                               .batch = c.batch / c.groups,
@@ -60,8 +53,7 @@ class MinibatchDiscrimination final : public Layer {
   }
 
   void backward(const LayerContext& c) const override {
-    const int64_t width = kernels_ * dims_;
-    const StridedPtr<float> dm{c.saved.data + c.batch * width, c.saved.stride};
+    const StridedPtr<float> dm{c.saved.data + c.batch * kernels_ * dims_, c.saved.stride};
     c.device.run(ops::MinibatchDiscriminationGrad{.replicas = c.replicas,
                                                   .groups = c.groups,
                                                   .batch = c.batch / c.groups,
@@ -74,32 +66,72 @@ class MinibatchDiscrimination final : public Layer {
                                                   .dm = dm,
                                                   .dx = c.dx.block(),
                                                   .split = c.split});
-    if (!c.gradients.empty())  // dT = x^T dm
-      c.device.run(ops::Gemm{.replicas = c.replicas,
-                             .m = c.x.row_size(),
-                             .n = width,
-                             .k = c.batch,
-                             .transpose_a = true,
-                             .a = c.x.block(),
-                             .b = dm,
-                             .c = c.gradients[0],
-                             .precision = c.precision,
-                             .split = c.split});
-    if (c.dx)  // dx += dm T^T
-      c.device.run(ops::Gemm{.replicas = c.replicas,
-                             .m = c.batch,
-                             .n = c.x.row_size(),
-                             .k = width,
-                             .transpose_b = true,
-                             .a = dm,
-                             .b = c.parameters[0],
-                             .c = c.dx.block(),
-                             .accumulate = true,
-                             .precision = c.precision,
-                             .split = c.split});
+    if (!c.gradients.empty()) weight_gradient(c, c.x, dm, /*accumulate=*/false);
+    if (c.dx) input_gradient(c, dm, c.dx, /*accumulate=*/true);
+  }
+
+  void jvp(const LayerContext& c) const override {
+    c.math().assign(View(c.y).narrow(3, 0, c.x.row_size()), c.x);
+    c.math().assign(appended(c, c.y), -1 * Factor(pairs(c).rates));
+  }
+
+  void double_backward(const LayerContext& c) const override {
+    const Math math = c.math();
+    const auto [signs, rates] = pairs(c);
+    const View weights = math.evaluate(rates.sizes, appended(c, c.dy) * rates);
+    math.add(weights, appended(c, c.dy).permute({0, 2, 1, 3, 4}) * rates);
+    const View dm = math.evaluate({c.groups, c.batch / c.groups, 1, kernels_, dims_}, signs * weights);
+    LayerContext linearized = c.at_primal();
+    linearized.x = c.x;
+    linearized.gradients = c.gradients;
+    backward(linearized);
+    if (!c.gradients.empty()) weight_gradient(c, c.primal->x, dm.data, /*accumulate=*/true);
+    if (c.dx) input_gradient(c, dm.data, c.curvature[0], /*accumulate=*/false);
   }
 
  private:
+  /// Describes all pairs (i, j) of samples in each group, with the distance s_ijk = |m_ik - m_jk|_1.
+  struct Pairs {
+    View signs;  // [groups, B, B, kernels, dims]: sign(m_i - m_j)
+    View rates;  // [groups, B, B, kernels, 1]: exp(-s) times the tangent of s
+  };
+  Pairs pairs(const LayerContext& c) const {
+    const Math math = c.math();
+    const int64_t B = c.batch / c.groups;
+    const auto differences = [&](const StridedPtr<float>& m) {
+      const View result = math.evaluate({c.groups, B, B, kernels_, dims_}, View(m, {c.groups, B, 1, kernels_, dims_}));
+      math.add(result, -1 * Factor(View(m, {c.groups, 1, B, kernels_, dims_})));
+      return result;
+    };
+    const View signs = differences(c.primal->saved);
+    const View exponents = math.evaluate({c.groups, B, B, kernels_, 1}, -1 * apply(Function::kAbs, signs));
+    math.assign(signs, apply(Function::kAbs, signs, 1));
+    project(c, c.saved);
+    const View rates = math.evaluate(exponents.sizes, signs * differences(c.saved));
+    math.assign(rates, apply(Function::kExp, exponents) * rates);
+    return {signs, rates};
+  }
+  /// Returns the appended features of `y` as [groups, B, 1, kernels, 1].
+  View appended(const LayerContext& c, const Tensor& y) const {
+    return View(y.block(), {c.groups, c.batch / c.groups, 1, y.row_size(), 1}).narrow(3, c.x.row_size(), kernels_);
+  }
+
+  /// Computes m = x T.
+  void project(const LayerContext& c, const StridedPtr<float>& m) const {
+    c.device.run(ops::Gemm{c.replicas, c.batch, kernels_ * dims_, c.x.row_size(), false, false, c.x.block(),
+                           c.parameters[0], m, false, c.precision, c.split});
+  }
+  /// Computes dT = x^T dm.
+  void weight_gradient(const LayerContext& c, const Tensor& x, const StridedPtr<float>& dm, bool accumulate) const {
+    c.device.run(ops::Gemm{c.replicas, x.row_size(), kernels_ * dims_, c.batch, /*transpose_a=*/true, false, x.block(), dm,
+                           c.gradients[0], accumulate, c.precision, c.split});
+  }
+  /// Computes dx = dm T^T.
+  void input_gradient(const LayerContext& c, const StridedPtr<float>& dm, const Tensor& dx, bool accumulate) const {
+    c.device.run(ops::Gemm{c.replicas, c.batch, dx.row_size(), kernels_ * dims_, false, /*transpose_b=*/true, dm,
+                           c.parameters[0], dx.block(), accumulate, c.precision, c.split});
+  }
+
   int64_t kernels_, dims_;
   std::string where_;
 };
@@ -109,10 +141,7 @@ const LayerRegistration registration{
      {"kernels", "dims"},
      "Appends features that measure each sample's similarity to the rest of its batch (Salimans et al. 2016). "
      "Options: kernels = 50 (features added), dims = 5 (dimensions per kernel).",
-     [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
-       return std::make_unique<MinibatchDiscrimination>(spec.integer("kernels", 50, 1), spec.integer("dims", 5, 1),
-                                                        spec.where);
-     },
+     make_layer<MinibatchDiscrimination>,
      {},
      R"({layer = "minibatch_discrimination", kernels = 50, dims = 5})",
      "none; see Salimans et al. 2016"}};

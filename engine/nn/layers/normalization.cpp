@@ -5,11 +5,103 @@
 namespace agon {
 namespace {
 
-class BatchNorm : public Layer {
+/// Implements the second-order rule of y = gain h + shift, where h = (x - mean) s and s = 1 / sqrt(var + eps).
+/// With m() the mean over the values that share their statistics, the Jacobian of h is symmetric:
+///   J v = s (v - m(v) - h m(v h))
+class Normalization : public Layer {
  public:
-  BatchNorm(float momentum, float epsilon) : momentum_(momentum), epsilon_(epsilon) {}
-
   Shape output(const Shape& in) const override { return in; }
+  LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kCurved}; }
+  std::vector<Parameter> parameters(const Shape& in) const override {
+    return {{"weight", Parameter::Role::kGain, {in.channels}}, {"bias", Parameter::Role::kShift, {in.channels}}};
+  }
+
+  void jvp(const LayerContext& c) const override {
+    const Tensor tangent = c.math().temporary_like(c.x);
+    Jacobian(c, statistics(*c.primal)).multiply(c.x, tangent);
+    apply_gain(c, tangent, c.y);
+  }
+
+  /// With t = J c.x and u = gain dy, the curvature term is -s (h m(u t) + J u m(c.x h) + t m(u h)).
+  void double_backward(const LayerContext& c) const override {
+    const Math math = c.math();
+    const Jacobian J(c, statistics(*c.primal));
+    const Tensor t = math.temporary_like(c.x), u = math.temporary_like(c.x);
+    const View xh = J.multiply(c.x, t);
+    if (!c.gradients.empty()) gain_gradient(c, t);
+    if (!c.dx) return;
+    apply_gain(c, c.dy, u);
+    const View uh = J.multiply(u, c.dx), curvature = J.view(c.curvature[0]);
+    math.assign(curvature, J.h * J.mean(J.view(u) * J.view(t)));
+    math.add(curvature, J.view(c.dx) * xh);
+    math.add(curvature, J.view(t) * uh);
+    math.assign(curvature, -1 * Factor(curvature) * J.statistics.inverse_std);
+  }
+
+ protected:
+  explicit Normalization(const LayerSpec& spec) : epsilon_(static_cast<float>(spec.number("eps", 1e-5))) {
+    if (const double value = spec.number("eps", 1e-5); !(value > 0 && value < 1))
+      fail(ErrorCode::kUsage, "{}: \"eps\" is {}, expected 0 to 1", spec.where, value);
+  }
+
+  /// Describes the statistics that a forward pass has saved.
+  struct Statistics {
+    /// Takes the `sizes` of x, and `saved` statistics that broadcast to them, apart from two entries on `axis`.
+    Statistics(std::vector<int64_t> sizes, const View& saved, size_t axis)
+        : sizes(std::move(sizes)), mean(saved.narrow(axis, 0, 1)), inverse_std(saved.narrow(axis, 1, 1)) {}
+
+    std::vector<int64_t> sizes;
+    View mean, inverse_std;
+  };
+  virtual Statistics statistics(const LayerContext& c) const = 0;
+  /// Computes to = gain from.
+  virtual void apply_gain(const LayerContext& c, const Tensor& from, const Tensor& to) const {
+    c.math().assign(to, from * View(c.parameters[0], {to.shape.channels}));
+  }
+  /// Computes the gradient of <c.dy, gain h> with respect to the gain.
+  virtual void gain_gradient(const LayerContext& c, const Tensor& h) const {
+    c.math().assign({c.gradients[0], {h.shape.channels}}, c.dy * h);
+  }
+
+  float epsilon_;
+
+ private:
+  struct Jacobian {
+    Jacobian(const LayerContext& c, Statistics saved) : math(c.math()), statistics(std::move(saved)) {
+      h = math.evaluate(statistics.sizes, view(c.primal->x));
+      math.add(h, -1 * Factor(statistics.mean));
+      math.assign(h, h * statistics.inverse_std);
+    }
+    View view(const Tensor& t) const { return {t.block(), statistics.sizes}; }
+    View mean(Product values) const {
+      for (size_t i = 0; i < h.sizes.size(); ++i)
+        values.first.alpha /= static_cast<float>(h.sizes[i] / statistics.mean.sizes[i]);
+      return math.evaluate(statistics.mean.sizes, values);
+    }
+    /// Computes result = J v, and returns m(v h).
+    View multiply(const Tensor& v, const Tensor& result) const {
+      const View vh = mean(view(v) * h), y = view(result);
+      math.assign(y, view(v));
+      math.add(y, -1 * Factor(mean(view(v))));
+      math.add(y, -1 * Factor(h) * vh);
+      math.assign(y, y * statistics.inverse_std);
+      return vh;
+    }
+
+    Math math;
+    Statistics statistics;
+    View h;
+  };
+};
+
+class BatchNorm : public Normalization {
+ public:
+  explicit BatchNorm(const LayerSpec& spec)
+      : Normalization(spec), momentum_(static_cast<float>(spec.number("momentum", 0.1, 0, 1))) {}
+
+  LayerTraits traits(const Shape&) const override {
+    return {.curvature = Curvature::kCurved, .batch_statistics = true, .mixes_samples = true};
+  }
   std::vector<Parameter> parameters(const Shape& in) const override {
     const int64_t c = in.channels;
     return {{"weight", Parameter::Role::kGain, {c}, {0}, c, c},
@@ -18,19 +110,17 @@ class BatchNorm : public Layer {
             {"running_var", Parameter::Role::kRunningVar, {c}, {0}, c, c}};
   }
   int64_t saved_floats(const Shape& in, int64_t, int64_t groups) const override { return groups * 2 * in.channels; }
-  bool uses_batch_statistics() const override { return true; }
 
-  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
-    return graph.node("BatchNormalization",
-                      {x, prefix + "weight", prefix + "bias", prefix + "running_mean", prefix + "running_var"},
+  std::string to_onnx(const OnnxContext& o) const override {
+    return o.node("BatchNormalization",
+                      {o.x, o.prefix + "weight", o.prefix + "bias", o.prefix + "running_mean", o.prefix + "running_var"},
                       {{"epsilon", epsilon_}});
   }
 
   void forward(const LayerContext& c) const override { normalize(c, c.y.block(), c.parameters[0], c.parameters[1]); }
   void backward(const LayerContext& c) const override {
     const bool param_grads = !c.gradients.empty();
-    if (param_grads || c.dx)
-      differentiate(c, c.dy.block(), c.parameters[0], param_grads ? c.gradients[0] : StridedPtr<float>{},
+    differentiate(c, c.dy.block(), c.parameters[0], param_grads ? c.gradients[0] : StridedPtr<float>{},
                     param_grads ? c.gradients[1] : StridedPtr<float>{});
   }
 
@@ -72,16 +162,42 @@ class BatchNorm : public Layer {
   static int64_t rows(const LayerContext& c, int64_t groups) {
     return c.batch / groups * c.x.shape.height * c.x.shape.width;
   }
+  Statistics statistics(const LayerContext& c) const override {
+    const int64_t C = c.x.shape.channels;
+    return {{c.groups, rows(c, c.groups), C}, View(c.saved, {c.groups, 2, C}), 1};
+  }
 
-  float momentum_, epsilon_;
+  float momentum_;
+};
+
+/// Applies batch normalization with fixed statistics, which is an affine map.
+class FrozenBatchNorm final : public BatchNorm {
+ public:
+  using BatchNorm::BatchNorm;
+
+  LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone, .in_place = true}; }
+  void backward(const LayerContext& c) const override { scale(c, c.dy, c.dx); }
+  void jvp(const LayerContext& c) const override { scale(c, c.x, c.y); }
+  void double_backward(const LayerContext& c) const override { backward(c); }
+
+ private:
+  void scale(const LayerContext& c, const Tensor& from, const Tensor& to) const {
+    const Math math = c.math();
+    const View factor = math.temporary({to.shape.channels});
+    c.device.run(ops::Fill{c.replicas, to.shape.channels, factor.data, epsilon_});
+    math.add(factor, View(c.parameters[3], factor.sizes));
+    math.assign(factor, apply(Function::kRsqrt, factor) * View(c.parameters[0], factor.sizes));
+    math.assign(to, from * factor);
+  }
 };
 
 /// Computes y = norm(x) * gain[label] + shift[label].
 ///   x, y [R, B, H, W, C]   gain, shift [R, classes, C]
 class ConditionalBatchNorm final : public BatchNorm {
  public:
-  ConditionalBatchNorm(int64_t classes, float momentum, float epsilon)
-      : BatchNorm(momentum, epsilon), classes_(classes) {}
+  explicit ConditionalBatchNorm(const LayerSpec& spec) : BatchNorm(spec), classes_(spec.integer("classes")) {
+    if (spec.frozen) fail(ErrorCode::kUsage, "{} cannot be frozen", spec.where);
+  }
 
   std::vector<Parameter> parameters(const Shape& in) const override {
     std::vector<Parameter> list = BatchNorm::parameters(in);
@@ -94,62 +210,73 @@ class ConditionalBatchNorm final : public BatchNorm {
     for (size_t i : {2, 3}) list[i].name = "norm." + list[i].name;
     return list;
   }
-  int64_t classes() const override { return classes_; }
+  LayerTraits traits(const Shape& in) const override {
+    LayerTraits traits = BatchNorm::traits(in);
+    traits.classes = classes_;
+    return traits;
+  }
   /// Reserves the batch statistics and norm(x).
   int64_t saved_floats(const Shape& in, int64_t batch, int64_t groups) const override {
     return BatchNorm::saved_floats(in, batch, groups) + batch * in.size();
   }
 
-  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix,
-                      const Shape& in) const override {
-    const std::vector<float> ones(in.channels, 1.f), zeros(ones.size());
-    const std::string shape = graph.constant(prefix + "shape", in.flat() ? std::vector<int64_t>{-1, in.channels}
-                                                                         : std::vector<int64_t>{-1, in.channels, 1, 1});
+  std::string to_onnx(const OnnxContext& o) const override {
+    const int64_t C = o.in.channels;
+    const std::string shape = o.in.flat() ? o.integers({-1, C}) : o.integers({-1, C, 1, 1});
     const auto lookup = [&](const char* table) {
-      return graph.node("Reshape", {graph.node("Gather", {prefix + table, "label"}), shape});
+      return o.node("Reshape", {o.node("Gather", {o.prefix + table, "label"}), shape});
     };
-    const std::string normalized = graph.node("BatchNormalization",
-                                              {x, graph.constant(prefix + "ones", {in.channels}, ones),
-                                               graph.constant(prefix + "zeros", {in.channels}, zeros),
-                                               prefix + "norm.running_mean", prefix + "norm.running_var"},
-                                              {{"epsilon", epsilon_}});
-    return graph.node("Add", {graph.node("Mul", {normalized, lookup("gain.weight")}), lookup("shift.weight")});
+    const std::string normalized = o.node("BatchNormalization",
+                                          {o.x, o.floats(std::vector(C, 1.f), {C}), o.floats(std::vector(C, 0.f), {C}),
+                                           o.prefix + "norm.running_mean", o.prefix + "norm.running_var"},
+                                          {{"epsilon", epsilon_}});
+    return o.node("Add", {o.node("Mul", {normalized, lookup("gain.weight")}), lookup("shift.weight")});
   }
 
   void forward(const LayerContext& c) const override {
     normalize(c, normalized(c), {}, {});
+    embed(c, normalized(c), c.y, c.parameters[1]);
+  }
+  void backward(const LayerContext& c) const override {
+    embed_backward(c, normalized(c), c.dx);
+    if (c.dx) differentiate(c, c.dx.block(), {}, {}, {});
+  }
+
+ private:
+  void apply_gain(const LayerContext& c, const Tensor& from, const Tensor& to) const override {
+    embed(c, from.block(), to, {});
+  }
+  void gain_gradient(const LayerContext& c, const Tensor& h) const override { embed_backward(c, h.block(), {}); }
+
+  void embed(const LayerContext& c, const StridedPtr<float>& h, const Tensor& y, const StridedPtr<float>& shift) const {
     c.device.run(ops::Embedding{.replicas = c.replicas,
                                 .batch = rows(c, 1),
                                 .cols = c.x.shape.channels,
                                 .classes = classes_,
                                 .labels = c.labels,
                                 .table = c.parameters[0],
-                                .x = normalized(c),
-                                .y = c.y.block(),
+                                .x = h,
+                                .y = y.block(),
                                 .split = c.split,
                                 .pixels = rows(c, c.batch),
-                                .shift = c.parameters[1]});
+                                .shift = shift});
   }
-  void backward(const LayerContext& c) const override {
+  void embed_backward(const LayerContext& c, const StridedPtr<float>& h, const Tensor& dh) const {
     const bool param_grads = !c.gradients.empty();
-    if (!param_grads && !c.dx) return;
     c.device.run(ops::EmbeddingGrad{.replicas = c.replicas,
                                     .batch = rows(c, 1),
                                     .cols = c.x.shape.channels,
                                     .classes = classes_,
                                     .labels = c.labels,
                                     .table = c.parameters[0],
-                                    .x = normalized(c),
+                                    .x = h,
                                     .dy = c.dy.block(),
                                     .dtable = param_grads ? c.gradients[0] : StridedPtr<float>{},
-                                    .dx = c.dx.block(),
+                                    .dx = dh.block(),
                                     .split = c.split,
                                     .pixels = rows(c, c.batch),
                                     .dshift = param_grads ? c.gradients[1] : StridedPtr<float>{}});
-    if (c.dx) differentiate(c, c.dx.block(), {}, {}, {});
   }
-
- private:
   StridedPtr<float> normalized(const LayerContext& c) const {
     return {c.saved.data + BatchNorm::saved_floats(c.x.shape, c.batch, c.groups), c.saved.stride};
   }
@@ -157,26 +284,16 @@ class ConditionalBatchNorm final : public BatchNorm {
   int64_t classes_;
 };
 
-class LayerNorm final : public Layer {
+class LayerNorm final : public Normalization {
  public:
-  explicit LayerNorm(float epsilon) : epsilon_(epsilon) {}
+  explicit LayerNorm(const LayerSpec& spec) : Normalization(spec) {}
 
-  Shape output(const Shape& in) const override { return in; }
-  std::vector<Parameter> parameters(const Shape& in) const override {
-    return {{"weight", Parameter::Role::kGain, {in.channels}, {0}, in.channels, in.channels},
-            {"bias", Parameter::Role::kShift, {in.channels}, {0}, in.channels, in.channels}};
-  }
   int64_t saved_floats(const Shape& in, int64_t batch, int64_t) const override {
     return 2 * batch * in.height * in.width;
   }
-  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix,
-                      const Shape& in) const override {
-    const auto permute = [&](const std::string& from, const std::vector<int64_t>& order) {  // NCHW <-> NHWC
-      return in.flat() ? from : graph.node("Transpose", {from}, {{"perm", order}});
-    };
-    return permute(graph.node("LayerNormalization", {permute(x, {0, 2, 3, 1}), prefix + "weight", prefix + "bias"},
-                              {{"axis", -1}, {"epsilon", epsilon_}}),
-                   {0, 3, 1, 2});
+  std::string to_onnx(const OnnxContext& o) const override {
+    return o.from_channels_last(o.node("LayerNormalization", {o.channels_last(o.x, o.in), o.prefix + "weight", o.prefix + "bias"},
+                                       {{"axis", -1}, {"epsilon", epsilon_}}));
   }
   void forward(const LayerContext& c) const override {
     c.device.run(ops::LayerNorm{.replicas = c.replicas,
@@ -192,7 +309,6 @@ class LayerNorm final : public Layer {
   }
   void backward(const LayerContext& c) const override {
     const bool param_grads = !c.gradients.empty();
-    if (!param_grads && !c.dx) return;
     c.device.run(ops::LayerNormGrad{.replicas = c.replicas,
                                     .rows = rows(c),
                                     .cols = c.x.shape.channels,
@@ -208,41 +324,36 @@ class LayerNorm final : public Layer {
 
  private:
   static int64_t rows(const LayerContext& c) { return c.batch * c.x.shape.height * c.x.shape.width; }
-  float epsilon_;
+  Statistics statistics(const LayerContext& c) const override {
+    return {{rows(c), c.x.shape.channels}, View(c.saved, {rows(c), 2}), 1};
+  }
 };
 
 /// Normalizes each group of channels of each sample (Wu & He 2018). With the channels first, a group is one row of
 /// ops::LayerNorm. The gain and shift are an ops::Embedding with a single class.
 ///   x, y [R, B, H, W, C]   weight, bias [R, C]
-class GroupNorm final : public Layer {
+class GroupNorm final : public Normalization {
  public:
-  GroupNorm(const LayerSpec& spec, float epsilon)
-      : in_(spec.in), groups_(spec.integer("groups", 1)), epsilon_(epsilon) {
+  explicit GroupNorm(const LayerSpec& spec) : Normalization(spec), in_(spec.in), groups_(spec.integer("num_groups")) {
     if (in_.channels % groups_ != 0)
       fail(ErrorCode::kUsage, "{}: {} channels are not divisible into {} groups", spec.where, in_.channels, groups_);
   }
 
-  Shape output(const Shape& in) const override { return in; }
-  std::vector<Parameter> parameters(const Shape& in) const override { return LayerNorm(epsilon_).parameters(in); }
   int64_t saved_floats(const Shape&, int64_t batch, int64_t) const override {
     return 2 * batch * (in_.size() + groups_) + 2 * cols() + batch;
   }
-  int64_t scratch_floats(int64_t batch, int64_t) const override { return 2 * batch * in_.size(); }
 
-  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix, const Shape&) const override {
-    const auto reshape = [&](const std::string& value, const char* name, std::vector<int64_t> shape) {
+  std::string to_onnx(const OnnxContext& o) const override {
+    const auto reshape = [&](const std::string& value, std::vector<int64_t> shape) {
       if (in_.flat() && shape.size() == 4) shape.resize(2);
-      return graph.node("Reshape", {value, graph.constant(prefix + name, shape)});
+      return o.node("Reshape", {value, o.integers(shape)});
     };
-    const std::string normalized = graph.node(
-        "LayerNormalization",
-        {reshape(x, "rows", {-1, cols()}), graph.constant(prefix + "ones", {cols()}, std::vector<float>(cols(), 1)),
-         graph.constant(prefix + "zeros", {cols()}, std::vector<float>(cols()))},
+    const std::string normalized = o.node("LayerNormalization",
+        {reshape(o.x, {-1, cols()}), o.floats(std::vector(cols(), 1.f), {cols()}), o.floats(std::vector(cols(), 0.f), {cols()})},
         {{"axis", -1}, {"epsilon", epsilon_}});
-    const std::string scaled =
-        graph.node("Mul", {reshape(normalized, "shape", {-1, in_.channels, in_.height, in_.width}),
-                           reshape(prefix + "weight", "weight_shape", {1, in_.channels, 1, 1})});
-    return graph.node("Add", {scaled, reshape(prefix + "bias", "bias_shape", {1, in_.channels, 1, 1})});
+    const std::string scaled = o.node("Mul", {reshape(normalized, {-1, in_.channels, in_.height, in_.width}),
+                                              reshape(o.prefix + "weight", {1, in_.channels, 1, 1})});
+    return o.node("Add", {scaled, reshape(o.prefix + "bias", {1, in_.channels, 1, 1})});
   }
 
   void forward(const LayerContext& c) const override {
@@ -276,7 +387,6 @@ class GroupNorm final : public Layer {
 
   void backward(const LayerContext& c) const override {
     const bool param_grads = !c.gradients.empty();
-    if (!param_grads && !c.dx) return;
     const Saved s = saved(c);
     c.device.run(ops::EmbeddingGrad{.replicas = c.replicas,
                                     .batch = c.batch * pixels(),
@@ -292,7 +402,7 @@ class GroupNorm final : public Layer {
                                     .pixels = pixels(),
                                     .dshift = param_grads ? c.gradients[1] : StridedPtr<float>{}});
     if (!c.dx) return;
-    const StridedPtr<float> dy = c.scratch, dx{dy.data + c.batch * in_.size(), dy.stride};  // [R, B, C, H, W]
+    const StridedPtr<float> dy = c.scratch.take(c.x.size_per_replica()), dx = c.scratch.take(c.x.size_per_replica());
     c.device.run(ops::Transpose{c.replicas, c.batch, pixels(), in_.channels, c.dx.block(), dy, c.split});
     c.device.run(ops::LayerNormGrad{.replicas = c.replicas,
                                     .rows = c.batch * groups_,
@@ -322,65 +432,50 @@ class GroupNorm final : public Layer {
     const int64_t size = c.batch * in_.size(), ones = 2 * (size + c.batch * groups_);
     return {at(0), at(size), at(2 * size), at(ones), at(ones + cols())};
   }
+  Statistics statistics(const LayerContext& c) const override {
+    return {{c.batch, pixels(), groups_, in_.channels / groups_}, View(saved(c).statistics, {c.batch, 1, groups_, 2}), 3};
+  }
   int64_t pixels() const { return in_.height * in_.width; }
   /// Returns the number of values in a group.
   int64_t cols() const { return in_.size() / groups_; }
 
   Shape in_;
   int64_t groups_;
-  float epsilon_;
 };
-
-float epsilon(const LayerSpec& spec) {
-  const double value = spec.number("epsilon", 1e-5);
-  if (!(value > 0 && value < 1)) fail(ErrorCode::kUsage, "{}: \"epsilon\" is {}, expected 0 to 1", spec.where, value);
-  return static_cast<float>(value);
-}
-
-float momentum(const LayerSpec& spec) {
-  const double value = spec.number("momentum", 0.1);
-  if (!(value >= 0 && value <= 1))
-    fail(ErrorCode::kUsage, "{}: \"momentum\" is {}, expected 0 to 1", spec.where, value);
-  return static_cast<float>(value);
-}
 
 const LayerRegistration batch_norm{
     {"batch_norm",
-     {"momentum", "epsilon"},
+     {"momentum", "eps"},
      "Applies batch normalization per channel; real and generated samples have separate batch statistics. "
-     "Options: momentum = 0.1, epsilon = 1e-5.",
-     [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
-       return std::make_unique<BatchNorm>(momentum(spec), epsilon(spec));
-     },
+     "Options: momentum = 0.1, eps = 1e-5.",
+     [](const LayerSpec& spec) { return spec.frozen ? make_layer<FrozenBatchNorm>(spec) : make_layer<BatchNorm>(spec); },
      {},
      R"("batch_norm")",
      "nn.BatchNorm2d(channels)"}};
 const LayerRegistration conditional_batch_norm{
     {"conditional_batch_norm",
-     {"classes", "momentum", "epsilon"},
+     {"classes", "momentum", "eps"},
      "Applies batch normalization with a learned gain and shift for each class. Options: classes (required), "
-     "momentum = 0.1, epsilon = 1e-5.",
-     [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
-       return std::make_unique<ConditionalBatchNorm>(spec.integer("classes", 1), momentum(spec), epsilon(spec));
-     },
+     "momentum = 0.1, eps = 1e-5.",
+     make_layer<ConditionalBatchNorm>,
      {},
      R"("conditional_batch_norm 10")",
      "norm(x) * gain(label) + shift(label): nn.BatchNorm2d(channels, affine=False), nn.Embedding(10, channels); "
      "gains start at 1, shifts at 0"}};
 const LayerRegistration group_norm{
     {"group_norm",
-     {"groups", "epsilon"},
+     {"num_groups", "eps"},
      "Applies group normalization over the pixels and a group of channels of each sample; unlike batch_norm, it works "
-     "with DP-SGD. Options: groups (required; divides the channels), epsilon = 1e-5.",
-     [](const LayerSpec& spec) -> std::unique_ptr<Layer> { return std::make_unique<GroupNorm>(spec, epsilon(spec)); },
+     "with DP-SGD. Options: num_groups (required; divides the channels), eps = 1e-5.",
+     make_layer<GroupNorm>,
      {},
      R"("group_norm 4")",
      "nn.GroupNorm(4, channels)"}};
 const LayerRegistration layer_norm{
     {"layer_norm",
-     {"epsilon"},
-     "Applies layer normalization over the channels of each pixel. Options: epsilon = 1e-5.",
-     [](const LayerSpec& spec) -> std::unique_ptr<Layer> { return std::make_unique<LayerNorm>(epsilon(spec)); },
+     {"eps"},
+     "Applies layer normalization over the channels of each pixel. Options: eps = 1e-5.",
+     make_layer<LayerNorm>,
      {},
      R"("layer_norm")",
      "nn.LayerNorm(channels), channels last"}};

@@ -10,12 +10,12 @@ class Pooling final : public Layer {
  public:
   Pooling(Kind kind, const LayerSpec& spec)
       : kind_(kind),
-        kernel_(spec.integer("kernel", 2, 1)),
-        stride_(spec.integer("stride", kernel_, 1)),
-        pad_(spec.integer("pad", 0, 0)),
+        kernel_(spec.integer("kernel_size", 2)),
+        stride_(spec.integer("stride", kernel_)),
+        pad_(spec.integer("padding", 0, 0)),
         where_(spec.where) {
     if (2 * pad_ > kernel_)
-      fail(ErrorCode::kUsage, "{}: \"pad\" is {}, expected at most half of the kernel size {}", where_, pad_, kernel_);
+      fail(ErrorCode::kUsage, "{}: \"padding\" is {}, expected at most half of the kernel size {}", where_, pad_, kernel_);
   }
   Shape output(const Shape& in) const override {
     const int64_t h = in.height + 2 * pad_ - kernel_, w = in.width + 2 * pad_ - kernel_;
@@ -24,38 +24,22 @@ class Pooling final : public Layer {
            in.text());
     return {h / stride_ + 1, w / stride_ + 1, in.channels};
   }
-  bool keeps_output() const override { return kind_ == Kind::kMax; }
-  bool piecewise_linear() const override { return kind_ == Kind::kAverage; }
-
-  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix,
-                      const Shape& in) const override {
-    const std::string y =
-        graph.node(kind_ == Kind::kMax ? "MaxPool" : "AveragePool", {in.flat() ? graph.as_image(x, prefix) : x},
-                   {{"kernel_shape", std::vector<int64_t>{kernel_, kernel_}},
-                    {"strides", std::vector<int64_t>{stride_, stride_}},
-                    {"pads", std::vector<int64_t>{pad_, pad_, pad_, pad_}}});
-    return output(in).flat() ? graph.as_vector(y) : y;
+  LayerTraits traits(const Shape&) const override {
+    return {.curvature = Curvature::kNone, .keeps_output = kind_ == Kind::kMax};
   }
 
-  void forward(const LayerContext& c) const override {
-    const Shape &in = c.x.shape, &out = c.y.shape;
-    c.device.run(ops::Pool{.kind = kind_,
-                           .replicas = c.replicas,
-                           .batch = c.batch,
-                           .height = in.height,
-                           .width = in.width,
-                           .channels = in.channels,
-                           .out_height = out.height,
-                           .out_width = out.width,
-                           .kernel = kernel_,
-                           .stride = stride_,
-                           .pad = pad_,
-                           .x = c.x.block(),
-                           .y = c.y.block(),
-                           .split = c.split});
+  std::string to_onnx(const OnnxContext& o) const override {
+    OnnxGraph::Attributes attributes{{"kernel_shape", std::vector<int64_t>{kernel_, kernel_}},
+                                     {"strides", std::vector<int64_t>{stride_, stride_}},
+                                     {"pads", std::vector<int64_t>{pad_, pad_, pad_, pad_}}};
+    if (kind_ == Kind::kPaddedAverage) attributes.push_back({"count_include_pad", 1});
+    return o.from_image(o.node(kind_ == Kind::kMax ? "MaxPool" : "AveragePool", {o.image(o.x, o.in)}, attributes));
   }
+
+  void forward(const LayerContext& c) const override { pool(c, c.x, {}); }
+  void jvp(const LayerContext& c) const override { kind_ == Kind::kMax ? pool(c, c.primal->x, c.x) : forward(c); }
+  void double_backward(const LayerContext& c) const override { backward(c.at_primal()); }
   void backward(const LayerContext& c) const override {
-    if (!c.dx) return;
     const Shape &in = c.x.shape, &out = c.y.shape;
     c.device.run(ops::PoolGrad{.kind = kind_,
                                .replicas = c.replicas,
@@ -76,32 +60,50 @@ class Pooling final : public Layer {
   }
 
  private:
+  void pool(const LayerContext& c, const Tensor& x, const Tensor& tangent) const {
+    const Shape &in = c.x.shape, &out = c.y.shape;
+    c.device.run(ops::Pool{.kind = kind_,
+                           .replicas = c.replicas,
+                           .batch = c.batch,
+                           .height = in.height,
+                           .width = in.width,
+                           .channels = in.channels,
+                           .out_height = out.height,
+                           .out_width = out.width,
+                           .kernel = kernel_,
+                           .stride = stride_,
+                           .pad = pad_,
+                           .x = x.block(),
+                           .y = c.y.block(),
+                           .split = c.split,
+                           .tangent = tangent.block()});
+  }
+
   Kind kind_;
   int64_t kernel_, stride_, pad_;
   std::string where_;
 };
 
-template <Kind kind>
-std::unique_ptr<Layer> make(const LayerSpec& spec) {
-  return std::make_unique<Pooling>(kind, spec);
-}
-
-const LayerRegistration maximum{{"max_pool2d",
-                                 {"kernel", "stride", "pad"},
-                                 "Applies 2D max pooling. Options, in pixels: kernel = 2, stride = kernel, pad = 0.",
-                                 make<Kind::kMax>,
-                                 {},
-                                 R"("max_pool2d 2")",
-                                 "nn.MaxPool2d(2)"}};
-const LayerRegistration average{
-    {"average_pool2d",
-     {"kernel", "stride", "pad"},
-     "Applies 2D average pooling; padding does not count in the mean. Options, in pixels: kernel = 2, "
-     "stride = kernel, pad = 0.",
-     make<Kind::kAverage>,
+const LayerRegistration maximum{
+    {"max_pool2d",
+     {"kernel_size", "stride", "padding"},
+     "Applies 2D max pooling. Options, in pixels: kernel_size = 2, stride = kernel_size, padding = 0.",
+     [](const LayerSpec& spec) -> std::unique_ptr<Layer> { return std::make_unique<Pooling>(Kind::kMax, spec); },
      {},
-     R"("average_pool2d 2")",
-     "nn.AvgPool2d(2, count_include_pad=False)"}};
+     R"("max_pool2d 2")",
+     "nn.MaxPool2d(2)"}};
+const LayerRegistration average{
+    {"avg_pool2d",
+     {"kernel_size", "stride", "padding", "count_include_pad"},
+     "Applies 2D average pooling. Options, in pixels: kernel_size = 2, stride = kernel_size, padding = 0; "
+     "count_include_pad = true.",
+     [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
+       const bool counts_padding = spec.flag("count_include_pad", true) && spec.number("padding", 0) > 0;
+       return std::make_unique<Pooling>(counts_padding ? Kind::kPaddedAverage : Kind::kAverage, spec);
+     },
+     {},
+     R"("avg_pool2d 2")",
+     "nn.AvgPool2d(2)"}};
 
 }  // namespace
 }  // namespace agon

@@ -31,34 +31,45 @@ class SpectralNorm final : public Layer {
   int64_t saved_floats(const Shape& in, int64_t, int64_t) const override { return Matrix(in, *layer_).floats(); }
 
   bool fuse(Activation activation, float slope) override { return layer_->fuse(activation, slope); }
-  bool keeps_output() const override { return layer_->keeps_output(); }
-  bool piecewise_linear() const override { return layer_->piecewise_linear(); }
-  std::optional<LayerGeometry> geometry() const override { return layer_->geometry(); }
+  LayerTraits traits(const Shape& in) const override {
+    LayerTraits traits = layer_->traits(in);
+    traits.stateful = true;
+    traits.outer_product = false;
+    return traits;
+  }
 
-  std::string to_onnx(OnnxGraph& graph, const std::string& x, const std::string& prefix,
-                      const Shape& in) const override {
-    const std::string names = prefix + "parametrizations.weight.";
-    const std::span<const float> W = graph.values(names + "original"), u = graph.values(names + "0._u"),
-                                 v = graph.values(names + "0._v");
+  std::string to_onnx(const OnnxContext& o) const override {
+    const std::string names = o.prefix + "parametrizations.weight.";
+    const std::span<const float> W = o.graph.values(names + "original"), u = o.graph.values(names + "0._u"),
+                                 v = o.graph.values(names + "0._v");
     double sigma = 0;
     for (size_t i = 0; i < u.size(); ++i)
       for (size_t j = 0; j < v.size(); ++j) sigma += double{u[i]} * W[i * v.size() + j] * v[j];
     std::vector<float> normalized(W.begin(), W.end());
     for (float& weight : normalized) weight = static_cast<float>(weight / (sigma == 0 ? 1 : sigma));
-    const Parameter weight = layer_->parameters(in).front();
+    const Parameter weight = layer_->parameters(o.in).front();
     std::vector<int64_t> shape;
     for (const int dimension : weight.to_torch) shape.push_back(weight.dims[dimension]);
-    graph.constant(prefix + "weight", shape, normalized);
-    return layer_->to_onnx(graph, x, prefix, in);
+    o.graph.constant(o.prefix + "weight", shape, normalized);
+    return layer_->to_onnx(o);
   }
 
   void forward(const LayerContext& c) const override {
-    if (!c.primal) normalize(c);
+    normalize(c);
     layer_->forward(with_normalized_weights(c));
   }
-
   void backward(const LayerContext& c) const override {
     layer_->backward(with_normalized_weights(c));
+    normalize_backward(c);
+  }
+  void jvp(const LayerContext& c) const override { layer_->jvp(with_normalized_weights(c)); }
+  void double_backward(const LayerContext& c) const override {
+    layer_->double_backward(with_normalized_weights(c));
+    normalize_backward(c);
+  }
+
+ private:
+  void normalize_backward(const LayerContext& c) const {
     if (c.gradients.empty()) return;
     const Matrix w(c.x.shape, *layer_);
     const StridedPtr<float> saved = saved_in(c), u = c.parameters.end()[-2], v = c.parameters.back();
@@ -72,7 +83,6 @@ class SpectralNorm final : public Layer {
                                    .sigma = w.sigma(saved)});
   }
 
- private:
   /// Describes W [rows, cols] and the layout of LayerContext::saved: W / sigma, sigma, one matrix-vector product.
   struct Matrix {
     Matrix(const Shape& in, const Layer& layer) {
@@ -126,8 +136,8 @@ class SpectralNorm final : public Layer {
 
 }  // namespace
 
-std::unique_ptr<Layer> spectrally_normalized(std::unique_ptr<Layer> layer) {
-  return std::make_unique<SpectralNorm>(std::move(layer));
+std::unique_ptr<Layer> with_spectral_norm(const LayerSpec& spec, std::unique_ptr<Layer> layer) {
+  return spec.flag("spectral_norm", false) ? std::make_unique<SpectralNorm>(std::move(layer)) : std::move(layer);
 }
 
 }  // namespace agon

@@ -181,9 +181,9 @@ TEST(InitFrom, NamesWhatItCannotLoad) {
   };
   const auto warnings = [&](const std::string& path) {
     const Names keys = {"generator.init_from=" + path, "gan.latent_dim=4", "world.workers=1",
-                        R"(generator.layers=["dense 5", "dense 5", "dense 5", "dense 4",
+                        R"(generator.layers=["linear 5", "linear 5", "linear 5", "linear 4",
                                              {layer = "reshape", height = 2, width = 2, channels = 1}])"};
-    const std::string toml = R"(discriminator.layers = ["flatten", "dense heads"])";
+    const std::string toml = R"(discriminator.layers = ["flatten", "linear heads"])";
     return load(settings_of(toml, keys), images({}, 2)).at("generator").warnings;
   };
   EXPECT_EQ(

@@ -23,11 +23,11 @@ from torch import nn  # noqa: E402
 
 DTYPES = {torch.float16: "F16", torch.bfloat16: "BF16", torch.float32: "F32", torch.float64: "F64", torch.int64: "I64"}
 DCGAN = 'generator.net = "dcgan-64"\ndiscriminator.net = "dcgan-64"\n'
-SMALL = '''generator.layers = [{layer = "conv_transpose2d", filters = 6, kernel = 4}, "batch_norm", "relu",
-  {layer = "conv_transpose2d", filters = 6, kernel = 4, stride = 2, pad = 1}, "batch_norm", "relu",
-  {layer = "conv_transpose2d", filters = 3, kernel = 3, pad = 1}, "tanh"]
-discriminator.layers = ["flatten", {layer = "dense", units = 7, spectral_norm = %d}, "leaky_relu 0.2",
-  "dense 7", "leaky_relu 0.2", "dense 7", "leaky_relu 0.2", "dense heads"]
+SMALL = '''generator.layers = [{layer = "conv_transpose2d", out_channels = 6, kernel_size = 4}, "batch_norm", "relu",
+  {layer = "conv_transpose2d", out_channels = 6, kernel_size = 4, stride = 2, padding = 1}, "batch_norm", "relu",
+  {layer = "conv_transpose2d", out_channels = 3, kernel_size = 3, padding = 1}, "tanh"]
+discriminator.layers = ["flatten", {layer = "linear", out_features = 7, spectral_norm = %d}, "leaky_relu 0.2",
+  "linear 7", "leaky_relu 0.2", "linear 7", "leaky_relu 0.2", "linear heads"]
 '''
 
 

@@ -240,7 +240,7 @@ class SequentialLipizzaner {
     return D.forward(x, {.groups = groups, .key = key(RandomStream::kDropout, 1)});
   }
   ops::GanLoss loss(ops::GanRole role, const Tensor& logits, const Labels& labels, const Tensor& dlogits) {
-    ops::GanLoss op = gan_.loss;
+    ops::GanLoss op = gan_.objective.pointwise_loss("the reference");
     op.role = role;
     op.replicas = 1;
     op.batch = logits.batch;

@@ -32,8 +32,8 @@ Settings settings_for(const std::vector<std::string>& overrides) {
     world     = {workers = 1}
     algorithm = {name = "dp-merf", batch_size = 6}
     gan       = {latent_dim = 2}
-    generator.layers = ["dense 24", {layer = "reshape", height = 4, width = 3, channels = 2}]
-    discriminator.layers = ["flatten", "dense heads", "projection"])",
+    generator.layers = ["linear 24", {layer = "reshape", height = 4, width = 3, channels = 2}]
+    discriminator.layers = ["flatten", "linear heads", "projection"])",
                      overrides);
 }
 
@@ -97,8 +97,8 @@ TEST(MeanEmbedding, QuadraticFeaturesTeachTheMeanAndCovarianceOfEachClass) {
   Trainer trainer(
       settings_for({"run.iterations=600", "algorithm.batch_size=30", "algorithm.frequencies=24", "world.workers=3",
                     "data.partition=one-class", "generator.learning_rate=0.01", "generator.schedule=linear",
-                    R"(generator.layers=[{layer = "concatenate_class", classes = 3}, "dense 64", "relu",
-                                   "dense 24", {layer = "reshape", height = 4, width = 3, channels = 2}, "tanh"])"}),
+                    R"(generator.layers=[{layer = "concatenate_class", classes = 3}, "linear 64", "relu",
+                                   "linear 24", {layer = "reshape", height = 4, width = 3, channels = 2}, "tanh"])"}),
       floats(values, labels));
   trainer.fit();
   Generator generator = trainer.generator();

@@ -61,12 +61,12 @@ Generator trained_on(const Dataset& images) {
     gan = {{latent_dim = 32, conditional = "no"}}
     eval.extractor = "none"
     [generator]
-    layers = ["dense 256", "leaky_relu 0.2", "dense {}", "tanh",
+    layers = ["linear 256", "leaky_relu 0.2", "linear {}", "tanh",
               {{layer = "reshape", height = {}, width = {}, channels = {}}}]
     learning_rate = 0.001
     ema_decay = 0.99
     [discriminator]
-    layers = ["flatten", "dense 256", "leaky_relu 0.2", "dense 1"]
+    layers = ["flatten", "linear 256", "leaky_relu 0.2", "linear 1"]
     learning_rate = 0.001
   )";
   const std::string toml =
@@ -174,7 +174,7 @@ TEST(Evaluation, DetectsCollapseToOneClass) {
 Generator small_generator(uint64_t seed) {
   GeneratorSpec spec;
   spec.layers =
-      R"(["class_embedding 10", "dense 784", "tanh", {"layer": "reshape", "height": 28, "width": 28, "channels": 1}])";
+      R"(["class_embedding 10", "linear 784", "tanh", {"layer": "reshape", "height": 28, "width": 28, "channels": 1}])";
   spec.latent = 8;
   spec.classes = 10;
   spec.network = std::make_shared<Network>("generator", Shape{1, 1, 8},

@@ -159,7 +159,7 @@ TEST(FeatureExtractor, RejectsInvalidFiles) {
   huge.add("0.weight", "F32", {1}, &number);
   huge.metadata("kind", "agon scorer");
   huge.metadata("card", R"({"height": 4000000000000, "width": 4000000000000, "channels": 1, "classes": 2,
-      "layers": "[\"flatten\", \"dense 2\"]", "source": "", "data_checksum": "", "accuracy": 1, "tested": 1, "tested_on": "test"})");
+      "layers": "[\"flatten\", \"linear 2\"]", "source": "", "data_checksum": "", "accuracy": 1, "tested": 1, "tested_on": "test"})");
   huge.write(folder / "huge.safetensors");
 
   const auto open = [&](const std::string& name) {

@@ -111,8 +111,8 @@ TEST(Learning, ClassAwareScatterCoversOneClassPerWorker) {
         settings_of(kRing, {scatter, "gan.conditional=yes", "world.workers=8", "data.partition=one-class",
                             "algorithm.swap_epochs=0", "run.iterations=1500", "run.evaluate_every=1500",
                             "algorithm.batch_size=16", "generator.schedule=linear",
-                            R"(generator.layers=["concatenate_class 8", "dense 32", "relu", "dense 2"])",
-                            R"(discriminator.layers=["dense 32", "leaky_relu 0.2", "dense heads", "projection"])",
+                            R"(generator.layers=["concatenate_class 8", "linear 32", "relu", "linear 2"])",
+                            R"(discriminator.layers=["linear 32", "leaky_relu 0.2", "linear heads", "projection"])",
                             "discriminator.learning_rate=5e-3"});
     return *Trainer(settings, data_of(settings, 2000)).fit().scores;
   };

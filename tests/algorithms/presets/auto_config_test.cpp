@@ -133,7 +133,7 @@ TEST(AutoConfig, FitsItsChoicesToThoseOfTheUser) {
     EXPECT_NO_THROW(dry_run(auto_config(unresolved(overrides), data), data)) << overrides.front();
   };
   runs({"algorithm.aggregation=median", "algorithm.byzantine_workers=2"}, kMnist);
-  runs({R"(discriminator.layers=["flatten", "dense 8", "batch_norm", "dense heads"])"}, kMnist);
+  runs({R"(discriminator.layers=["flatten", "linear 8", "batch_norm", "linear heads"])"}, kMnist);
   runs({"data.partition=one-class"}, {{28, 28, 1}, 4, 100});
   runs({"privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=1e-5"},
        {.sample = {28, 28, 1}, .count = 903, .workers = {{900}, {3}}});

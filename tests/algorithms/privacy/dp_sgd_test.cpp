@@ -25,8 +25,12 @@ double squared_norm(const std::vector<T>& values) {
 }
 
 /// Returns the loss on real samples for a network with or without a class head.
-ops::GanLoss real_loss(const Network& network, ops::GanLossKind kind) {
-  return {.kind = kind, .role = ops::GanRole::kReal, .classes = network.output().size() - 1};
+PerSampleClipping::Loss real_loss(ops::GanLossKind kind) {
+  return [kind](const Executor& pass, const Labels& labels) {
+    pass.common.device.run(ops::GanLoss{kind, ops::GanRole::kReal, pass.common.replicas, 1,
+                                        pass.network.output().size() - 1, pass.output().block(), labels.block(),
+                                        pass.output_gradient().block()});
+  };
 }
 
 /// Holds real samples, which all replicas share. Each has its own label and dropout key.
@@ -47,16 +51,16 @@ struct RealSamples {
 
 TEST(ClippedSum, EqualsTheClippedGradientsOfSingleSamples) {
   const Row rows[] = {
-      {"dense",
-       R"(["flatten", "dense 9", "leaky_relu 0.2", {"layer": "dense", "units": 5, "bias": 0}, "tanh", "dense heads"])",
+      {"linear",
+       R"(["flatten", "linear 9", "leaky_relu 0.2", {"layer": "linear", "out_features": 5, "bias": 0}, "tanh", "linear heads"])",
        {3, 3, 2}},
       {"convolutions",
-       R"(["augment", {"layer": "conv2d", "filters": 4, "kernel": 3, "stride": 2, "pad": 1}, "group_norm 2", "dropout 0.3",
-           {"layer": "conv_transpose2d", "filters": 2, "kernel": 2, "bias": 0}, "relu", "flatten", "dense heads"])",
+       R"(["augment", {"layer": "conv2d", "out_channels": 4, "kernel_size": 3, "stride": 2, "padding": 1}, "group_norm 2", "dropout 0.3",
+           {"layer": "conv_transpose2d", "out_channels": 2, "kernel_size": 2, "bias": 0}, "relu", "flatten", "linear heads"])",
        {4, 3, 2}},
       {"conditional",
        R"([{"layer": "concatenate_class", "classes": 3, "features": 2}, "layer_norm", "class_embedding 3",
-           {"layer": "residual", "body": [{"layer": "dense", "units": 6, "spectral_norm": 1}]}, "dense heads", "projection"])",
+           {"layer": "residual", "body": [{"layer": "linear", "out_features": 6, "spectral_norm": 1}]}, "linear heads", "projection"])",
        {1, 1, 4}}};
   const std::vector<int64_t> counts{2, testing_cpu() ? 35 : 3, 0};  // float sums have 16 terms
   const int64_t R = std::ssize(counts);
@@ -67,7 +71,7 @@ TEST(ClippedSum, EqualsTheClippedGradientsOfSingleSamples) {
     const auto device = test_device(1);
     BatchedModel model = make_model(c, device, false);
     const RealSamples real{*device, c.x};
-    ops::GanLoss loss = real_loss(*c.network, ops::GanLossKind::kLeastSquares);
+    const PerSampleClipping::Loss loss = real_loss(ops::GanLossKind::kLeastSquares);
     const int64_t P = c.network->parameters();
 
     std::vector<std::vector<std::vector<float>>> gradients;  // [samples][R][P]
@@ -75,12 +79,8 @@ TEST(ClippedSum, EqualsTheClippedGradientsOfSingleSamples) {
     const TensorBuffer x(device, R, 1, row.input);
     const LabelBuffer labels(device, R, 1);
     for (int64_t id = 0; id < row.batch; ++id) {
-      loss.replicas = R;
-      loss.batch = 1;
-      loss.logits = model.forward(x, {.labels = labels, .key = real.load(id, x, labels)}).block();
-      loss.labels = labels.view().block();
-      loss.dlogits = model.output_gradient().block();
-      device->run(loss);
+      model.forward(x, {.labels = labels, .key = real.load(id, x, labels)});
+      loss(model.executor(), labels);
       model.backward(Grads::kParams);
       gradients.push_back(host(*device, {model.gradients().data, R, 1, {1, 1, P}, model.gradients().stride}));
       norms.push_back(std::sqrt(squared_norm(gradients.back()[1])));
@@ -122,15 +122,16 @@ struct AllocationTracker final : Device {
 };
 
 TEST(ClippedSum, ErasesTheSamplesAndTheirGradients) {
-  const Case c({"net", R"([{"layer": "conv2d", "filters": 2, "kernel": 1}, "flatten", "dense heads"])", {2, 2, 1}, 3},
-               2);
+  const Case c(
+      {"net", R"([{"layer": "conv2d", "out_channels": 2, "kernel_size": 1}, "flatten", "linear heads"])", {2, 2, 1}, 3},
+      2);
   const auto device = std::make_shared<AllocationTracker>();
   BatchedModel model = make_model(c, device, false);
   const RealSamples real{*device, c.x};
   device->blocks.clear();
   PerSampleClipping clipping(model);
   EXPECT_GT(squared_norm(clipping.clipped_sum({{3, 2}, 3, std::bind_front(&RealSamples::load, &real)},
-                                              real_loss(*c.network, ops::GanLossKind::kLeastSquares), 1)),
+                                              real_loss(ops::GanLossKind::kLeastSquares), 1)),
             0);
   ASSERT_FALSE(device->blocks.empty());
   for (const auto& [block, bytes] : device->blocks) {
@@ -147,7 +148,7 @@ double sensitivity(BatchedModel& model, const RealSamples& real, int64_t count, 
     const auto load = [&](int64_t index, const Tensor& x, const Labels& labels) {
       return real.load(index + (!all && index >= removed), x, labels);
     };
-    return clipping.clipped_sum({{all ? count : count - 1}, count, load}, real_loss(model.network(), loss), clip);
+    return clipping.clipped_sum({{all ? count : count - 1}, count, load}, real_loss(loss), clip);
   };
   Doubles change = sum(true);
   std::ranges::transform(change, sum(false), change.begin(), std::minus());
@@ -170,10 +171,10 @@ class Attacker {
     for (;;) {
       Shape shape = input;
       json list = layers(shape, from(0, 3), 0);
-      if (from(0, 1)) append({"flatten", "dense 4"}, shape, list);
+      if (from(0, 1)) append({"flatten", "linear 4"}, shape, list);
       if (!append({draw(wanted, shape, 0)}, shape, list)) continue;
       for (const json& layer : layers(shape, from(0, 2), 0)) list.push_back(layer);
-      append({"flatten", "dense 4"}, shape, list);
+      append({"flatten", "linear 4"}, shape, list);
       if (from(0, 1)) list.push_back("projection");
       list.push_back({{"layer", "scale"}, {"factor", scale()}});
       return list;
@@ -208,7 +209,7 @@ class Attacker {
   static bool append(const std::vector<json>& more, Shape& shape, json& list) try {
     const Network network("hostile", shape, parse_layers(more, "hostile", 1 + kClasses));
     if (network.output().size() > (testing_cpu() ? 400 : 40)) return false;
-    if (network.find([](const auto& node) { return node.layer->classes() && node.layer->classes() != kClasses; }))
+    if (network.find([](const auto& node) { return node.traits.classes && node.traits.classes != kClasses; }))
       return false;
     shape = network.output();
     for (const json& layer : more) list.push_back(layer);
@@ -228,23 +229,38 @@ class Attacker {
   }
 
   json draw(const LayerKind& kind, const Shape& shape, int depth) {
-    static const std::map<std::string, std::vector<double>> kValues = {
-        {"bias", {0, 1}},        {"spectral_norm", {0, 0, 1}}, {"learned", {0, 1}},       {"classes", {kClasses}},
-        {"rate", {0.3, 0.9999}}, {"slope", {0, 0.2, 9e5}},     {"momentum", {0.1, 1}},    {"epsilon", {1e-60, 1e-5}},
-        {"pad", {0, 1}},         {"pad_width", {0, 1}},        {"output_pad", {0, 0, 1}}, {"stride", {1, 2}},
-        {"groups", {1, 1, 2}},   {"translation", {0, 0.3, 1}}, {"color", {0, 1}},         {"cutout", {0, 0.5}},
-        {"filters", {1, 2, 16}}, {"units", {1, 4, 6, 33, 130}}};
+    static const std::map<std::string, std::vector<double>> kValues = {{"bias", {0, 1}},
+                                                                       {"spectral_norm", {0, 0, 1}},
+                                                                       {"learned", {0, 1}},
+                                                                       {"classes", {kClasses}},
+                                                                       {"p", {0.3, 0.9999}},
+                                                                       {"negative_slope", {0, 0.2, 9e5}},
+                                                                       {"momentum", {0.1, 1}},
+                                                                       {"eps", {1e-60, 1e-5}},
+                                                                       {"padding", {0, 1}},
+                                                                       {"num_heads", {1, 2}},
+                                                                       {"alpha", {0, 1, 9e5}},
+                                                                       {"antialias", {0}},
+                                                                       {"output_padding", {0, 0, 1}},
+                                                                       {"stride", {1, 2}},
+                                                                       {"groups", {1, 1, 2}},
+                                                                       {"translation", {0, 0.3, 1}},
+                                                                       {"color", {0, 1}},
+                                                                       {"cutout", {0, 0.5}},
+                                                                       {"out_channels", {1, 2, 16}},
+                                                                       {"out_features", {1, 4, 6, 33, 130}}};
     json layer{{"layer", kind.name}};
     for (const std::string& key : kind.numbers) {
       const auto choices = kValues.find(key);
-      layer[key] = kind.name == "scale"       ? scale()
+      layer[key] = key == "factor"            ? scale()
                    : choices != kValues.end() ? one_of(choices->second)
                                               : static_cast<double>(from(1, 3));
     }
     if (kind.list_keys.empty()) return layer;
     Shape inner_shape = shape;  // all branches get the same layers, so that their outputs match
     const json inner = layers(inner_shape, from(1, 2), depth + 1);
-    for (const std::string& key : kind.list_keys) layer[key] = key == "branches" ? json::array({inner, inner}) : inner;
+    for (const std::string& key : kind.list_keys)
+      layer[key] = key == "branches" ? json(std::vector<json>(std::max(2, kind.inputs), inner)) : inner;
     return layer;
   }
 
@@ -283,7 +299,7 @@ TEST(ClippedSum, OneSampleChangesItByAtMostTheClipForHostileNetworks) {
 TEST(ClippedSum, AmplifiedRoundingErrorsDoNotCoupleSamples) {
   constexpr int64_t kPixels = 784, kUnits = 8, kHalf = kPixels * kUnits / 2;
   const auto device = test_device(1);
-  BatchedModel model(device, network_of({"dense 8", "scale 1e12", "tanh", "dense 4"}, {1, 1, kPixels}), {});
+  BatchedModel model(device, network_of({"linear 8", "scale 1e12", "tanh", "linear 4"}, {1, 1, kPixels}), {});
   std::vector<float> weights = model.replica_weights(0);
   for (int64_t i = 0; i < kHalf; ++i) weights[kHalf + i] = -weights[i];
   std::fill_n(weights.begin() + 2 * kHalf, kUnits, 0.f);
@@ -316,7 +332,7 @@ struct PrivateRun {
             run.threads = 1
             algorithm = {name = "md-gan", batch_size = 4}
             privacy = {noise_multiplier = 1.0, max_grad_norm = 1.0, delta = 1e-5}
-            generator.layers = ["dense 9", {layer = "reshape", height = 3, width = 3, channels = 1}])",
+            generator.layers = ["linear 9", {layer = "reshape", height = 3, width = 3, channels = 1}])",
                                       overrides),
                 data),
         D(context) {}
@@ -357,7 +373,7 @@ TEST(DpSgdStep, RealSamplesActOnlyThroughTheNoisyGradient) {
             {"discriminator.layers=" + to_toml(layers), "discriminator.optimizer=" + optimizer, "gan.loss=" + loss});
       };
       if (network_of(layers, kImage)->find([](const Network::Node& node) {
-            return node.kind.ends_with("batch_norm") || node.kind == "minibatch_discrimination";
+            return node.spec.type.ends_with("batch_norm") || node.spec.type == "minibatch_discrimination";
           })) {
         expect_refused({{layers.dump(), make, "mixes the samples of a batch", ErrorCode::kUsage}});
         return std::vector<float>();
@@ -378,7 +394,7 @@ TEST(DpSgdStep, RealSamplesActOnlyThroughTheNoisyGradient) {
       const Executor executor = model.executor();
       for (int64_t r = 0; r < 2; ++r) {
         add(feedback.block().at(r), feedback.size_per_replica());
-        add(executor.activations.at(r), executor.layout.activations + executor.layout.scratch);
+        add(executor.activations.at(r), executor.layout.activations + executor.layout.gradients);
         add(run.D.fake_batch().x.rows(-4, 8).block().at(r), 8 * 9);  // including the rows for X^(r)
       }
       return seen;
@@ -392,9 +408,10 @@ TEST(DpSgdStep, RealSamplesActOnlyThroughTheNoisyGradient) {
 // 1/16, and the noise is 0.01. Added in any other order, the noise would be rounded away, but not the real samples.
 TEST(DpSgdStep, AHugeFakeGradientDoesNotAbsorbTheNoise) {
   constexpr float kHuge = 0x1.8p20;
-  PrivateRun run(kWhite, kLabels,
-                 {R"(discriminator.layers=["flatten", {layer = "dense", units = 1, bias = 0}])", "gan.conditional=no",
-                  "gan.loss=wasserstein", "privacy.max_grad_norm=0.188", "privacy.noise_multiplier=0.2"});
+  PrivateRun run(
+      kWhite, kLabels,
+      {R"(discriminator.layers=["flatten", {layer = "linear", out_features = 1, bias = 0}])", "gan.conditional=no",
+       "gan.loss=wasserstein", "privacy.max_grad_norm=0.188", "privacy.noise_multiplier=0.2"});
   run.set_fakes(std::vector(4 * 9, kHuge), 0);
   std::map<float, int> seen;
   for (int step = 0; step < 3; ++step)
@@ -411,7 +428,7 @@ TEST(DpSgdStep, ClipsFakesLikeRealSamples) {
   for (const bool clips : {false, true}) {
     PrivateRun run(
         kWhite, {},
-        {R"(discriminator.layers=["flatten", {layer = "dense", units = 1, bias = 0}])", "gan.loss=wasserstein",
+        {R"(discriminator.layers=["flatten", {layer = "linear", out_features = 1, bias = 0}])", "gan.loss=wasserstein",
          "privacy.noise_multiplier=1e-3", fmt::format("privacy.clip_fakes={}", clips)});
     run.set_fakes(std::vector(4 * 9, 10.f), 0);
     run.D.step(0, [&](BatchedModel& model) {
@@ -423,8 +440,8 @@ TEST(DpSgdStep, ClipsFakesLikeRealSamples) {
 }
 
 TEST(DpSgdStep, RejectsGeneratedLabelsOutOfRange) {
-  for (const char* layers : {R"(["flatten", "dense heads"])", R"(["flatten", "dense heads", "projection"])",
-                             R"(["flatten", "class_embedding 3", "dense 1"])"})
+  for (const char* layers : {R"(["flatten", "linear heads"])", R"(["flatten", "linear heads", "projection"])",
+                             R"(["flatten", "class_embedding 3", "linear 1"])"})
     for (const int32_t label : {3, INT32_MIN}) {
       PrivateRun run(kWhite, kLabels, {std::string("discriminator.layers=") + layers});
       run.set_fakes(std::vector(4 * 9, 0.f), label);
@@ -459,8 +476,8 @@ TEST(DpSgdStep, ClipsUnderAdversarialScales) {
                                   fmt::format("privacy.max_grad_norm={:e}", clip),
                                   fmt::format("privacy.noise_multiplier={:e}", noise), "privacy.delta=1e-5"});
   };
-  const std::string dense = R"({layer = "dense", units = 1, bias = 0})",
-                    conv = R"({layer = "conv2d", filters = 1, kernel = 1, bias = 0})";
+  const std::string dense = R"({layer = "linear", out_features = 1, bias = 0})",
+                    conv = R"({layer = "conv2d", out_channels = 1, kernel_size = 1, bias = 0})";
   for (const std::string& layer : {dense, conv})
     for (const auto& attack : attacks) {
       SCOPED_TRACE(fmt::format("{}: {}", attack.name, layer));
@@ -492,7 +509,7 @@ TEST(DpSgdStep, ClipsUnderAdversarialScales) {
 TEST(DpSgdStep, AddsNewNoiseToEveryWeight) {
   const Settings settings = training::settings_of(
       training::kRing,
-      {R"(discriminator.layers=["dense 200", {layer = "conv2d", filters = 90, kernel = 1}, "dense heads", "scale 0"])",
+      {R"(discriminator.layers=["linear 200", {layer = "conv2d", out_channels = 90, kernel_size = 1}, "linear heads", "scale 0"])",
        "world.workers=2", "discriminator.optimizer=sgd", "discriminator.learning_rate=1",
        "privacy.noise_multiplier=2.5", "privacy.max_grad_norm=1", "privacy.delta=1e-5"});
   std::vector<std::vector<float>> noise;

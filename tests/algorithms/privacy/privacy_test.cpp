@@ -155,7 +155,7 @@ TEST(DpSgd, NoRealImageOrLabelEntersAMessage) {
 }
 
 Settings private_settings(const std::string& algorithm, std::vector<std::string> more = {}) {
-  for (const char* setting : {"discriminator.layers=[\"flatten\", \"dense 64\", \"leaky_relu 0.2\", \"dense heads\"]",
+  for (const char* setting : {"discriminator.layers=[\"flatten\", \"linear 64\", \"leaky_relu 0.2\", \"linear heads\"]",
                               "privacy.noise_multiplier=1", "privacy.max_grad_norm=1", "privacy.delta=1e-5"})
     more.insert(more.begin(), setting);
   Settings settings = settings_for(algorithm);
@@ -235,7 +235,7 @@ TEST(DpSgd, EveryAlgorithmIsAccountedOrRejected) {
   const std::map<std::string, std::string> refused = {{"lipizzaner", message_part}, {"fegan", message_part}};
   const Settings projection = private_settings(
       "ua-gan",
-      {"discriminator.layers=[\"flatten\", \"dense 64\", \"leaky_relu 0.2\", \"dense heads\", \"projection\"]"});
+      {"discriminator.layers=[\"flatten\", \"linear 64\", \"leaky_relu 0.2\", \"linear heads\", \"projection\"]"});
   expect_refused({{"ua-gan with a projection discriminator", [&] { Trainer(projection, data).fit(); }, message_part,
                    ErrorCode::kUsage}});
   for (const auto& [name, kind] : algorithm_kinds()) {
@@ -284,10 +284,10 @@ TEST(DpSgd, RejectsUnsupportedSettings) {
   rejects("privacy.delta=0", "privacy.noise_multiplier needs privacy.delta");
   rejects("run.precision=bf16", "run.precision is \"bf16\"");
   rejects("data.partition=diet", "gives a sample to several workers");
-  rejects("discriminator.layers=[\"flatten\", \"dense 8\", \"batch_norm\", \"dense heads\"]",
+  rejects("discriminator.layers=[\"flatten\", \"linear 8\", \"batch_norm\", \"linear heads\"]",
           "discriminator.layers[2] \"batch_norm\" mixes the samples");
   rejects(
-      "discriminator.layers=[\"flatten\", {layer=\"minibatch_discrimination\", kernels=3, dims=2}, \"dense heads\"]",
+      "discriminator.layers=[\"flatten\", {layer=\"minibatch_discrimination\", kernels=3, dims=2}, \"linear heads\"]",
       "discriminator.layers[1] \"minibatch_discrimination\" mixes the samples");
   expect_refused(bad);
 }
@@ -434,7 +434,7 @@ TEST(TargetEpsilon, RejectsBadInputBeforeAnythingIsSpent) {
   rejects({"privacy.embedding_noise_multiplier=0.5"}, "cannot be reached");
   rejects({"privacy.noise_multiplier=1"},
           "privacy.epsilon is 2, but 8 iterations with privacy.noise_multiplier = 1 would spend");
-  rejects({R"(discriminator.layers=["flatten", "dense 8", "batch_norm", "dense heads"])"}, "mixes the samples");
+  rejects({R"(discriminator.layers=["flatten", "linear 8", "batch_norm", "linear heads"])"}, "mixes the samples");
   bad.push_back({"uncalibrated", [&] { TrainContext(target_settings("md-gan"), data); }, "call auto_config()",
                  ErrorCode::kUsage});
   expect_refused(bad);

@@ -189,7 +189,7 @@ struct Models {
   Models(std::shared_ptr<Device> device, int64_t replicas)
       : network(std::make_shared<Network>(
             "discriminator", Shape{1, 1, 3},
-            parse_layers(nlohmann::json::parse(R"(["dense 2","batch_norm"])"), "discriminator", 1))),
+            parse_layers(nlohmann::json::parse(R"(["linear 2","batch_norm"])"), "discriminator", 1))),
         model(device, network, {.replicas = replicas}) {
     std::vector<int32_t> steps;
     int64_t a = 0;
@@ -274,7 +274,7 @@ TEST(World, AveragesThroughTheServer) {
 TEST(World, AveragingRecomputesSingularVectors) {
   const auto device = test_device(1);
   const nlohmann::json layers = nlohmann::json::parse(
-      R"([{"layer":"residual","body":[{"layer":"dense","units":6,"spectral_norm":1}]},"dense 1"])");
+      R"([{"layer":"residual","body":[{"layer":"linear","out_features":6,"spectral_norm":1}]},"linear 1"])");
   const auto network =
       std::make_shared<Network>("discriminator", Shape{1, 1, 6}, parse_layers(layers, "discriminator", 1));
   BatchedModel model(device, network, {.replicas = 3, .seed = 4, .shared_init = false});

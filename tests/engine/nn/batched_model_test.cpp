@@ -18,7 +18,7 @@ namespace {
 using namespace models;
 
 TEST(BatchedModel, AllocatesOnlyWhatItNeeds) {
-  const Case c({"net", R"(["dense 5","batch_norm","relu","dense 3"])", {1, 1, 7}, 4, 2}, 3);
+  const Case c({"net", R"(["linear 5","batch_norm","relu","linear 3"])", {1, 1, 7}, 4, 2}, 3);
   const int64_t P = (7 * 5 + 5) + 2 * 5 + (5 * 3 + 3), S = 2 * 5, of_three = 3 * sizeof(float);
   for (const std::string optimizer : {"adam", "sgd", "momentum", "rmsprop"})
     for (const bool trains : {true, false}) {
@@ -79,7 +79,7 @@ class SignalStorm {
 
 // oneDNN's GEMM kernels keep data at the stack pointer, where a signal handler would overwrite it.
 TEST(BatchedModel, IsUnaffectedBySignals) {
-  const Case c({"net", R"(["dense 128","relu","dense 128","relu","dense 2"])", {1, 1, 96}, 200}, 4);
+  const Case c({"net", R"(["linear 128","relu","linear 128","relu","linear 2"])", {1, 1, 96}, 200}, 4);
   const auto device = test_device(2);
   if (device->name() != "cpu") GTEST_SKIP() << "only the CPU backend uses oneDNN";
   BatchedModel model = make_model(c, device, false);
@@ -98,7 +98,11 @@ TEST(BatchedModel, IsUnaffectedBySignals) {
 }
 
 TEST(BatchedModel, BroadcastsOneInputToAllReplicas) {
-  Case c({"net", R"([{"layer":"conv2d","filters":2,"kernel":3,"pad":1},"relu","flatten","dense 2"])", {5, 7, 2}, 2}, 3);
+  Case c({"net",
+          R"([{"layer":"conv2d","out_channels":2,"kernel_size":3,"padding":1},"relu","flatten","linear 2"])",
+          {5, 7, 2},
+          2},
+         3);
   const std::vector<float> first(c.x.begin(), c.x.begin() + static_cast<std::ptrdiff_t>(c.x.size() / 3));
   c.x.clear();
   for (int r = 0; r < 3; ++r) c.x.insert(c.x.end(), first.begin(), first.end());
@@ -118,7 +122,7 @@ TEST(BatchedModel, BroadcastsOneInputToAllReplicas) {
 }
 
 TEST(BatchedModel, EmaOfEqualWeightsDoesNotDrift) {
-  const Case c({"net", R"(["dense 2"])", {1, 1, 3}}, 2);
+  const Case c({"net", R"(["linear 2"])", {1, 1, 3}}, 2);
   const auto device = test_device(1);
   const BatchedModel model = make_model(c, device, false);
   BatchedModel average = make_model(c, device, false);
@@ -128,7 +132,7 @@ TEST(BatchedModel, EmaOfEqualWeightsDoesNotDrift) {
 }
 
 TEST(BatchedModel, OutputGradientMatchesExternalBuffer) {
-  const Case c({"net", R"(["dense 6","tanh","dense 3"])", {1, 1, 5}, 4}, 2);
+  const Case c({"net", R"(["linear 6","tanh","linear 3"])", {1, 1, 5}, 4}, 2);
   const Outcome expected = run(c);
   const auto device = test_device(1);
   BatchedModel model = make_model(c, device, false);
@@ -170,7 +174,7 @@ TEST(BatchedModel, DropoutReusesItsMaskInBackward) {
 }
 
 TEST(BatchedModel, EachReplicaStepsAtItsOwnRate) {
-  const Case c({"net", R"(["dense 2"])", {1, 1, 3}, 2}, 3);
+  const Case c({"net", R"(["linear 2"])", {1, 1, 3}, 2}, 3);
   const auto device = test_device(2);
   ModelOptions options{.replicas = 3};
   options.optimizer = {.kind = OptimizerKind::kSgd, .learning_rate = 0.5};
@@ -191,8 +195,8 @@ TEST(BatchedModel, EachReplicaStepsAtItsOwnRate) {
 
 TEST(BatchedModel, FusedStepMatchesBackwardThenStep) {
   const std::string layers[] = {
-      R"(["dense 40","leaky_relu 0.2","dense 17","layer_norm",{"layer":"dense","units":9,"bias":0},"tanh","dense 3"])",
-      R"([{"layer":"conv2d","filters":4,"kernel":3,"pad":1},"batch_norm","relu","flatten","dense 5"])",
+      R"(["linear 40","leaky_relu 0.2","linear 17","layer_norm",{"layer":"linear","out_features":9,"bias":0},"tanh","linear 3"])",
+      R"([{"layer":"conv2d","out_channels":4,"kernel_size":3,"padding":1},"batch_norm","relu","flatten","linear 5"])",
   };
   for (const std::string& list : layers)
     for (const Precision precision : {Precision::kFp32, Precision::kBf16}) {
@@ -230,7 +234,7 @@ TEST(BatchedModel, FusedStepMatchesBackwardThenStep) {
 TEST(BatchedModel, InitializesSharedOrIndependentWeights) {
   const auto device = test_device(1);
   const auto network = std::make_shared<Network>(
-      "network", Shape{1, 1, 8}, parse_layers(nlohmann::json::parse(R"(["dense 4","batch_norm"])"), "network", 1));
+      "network", Shape{1, 1, 8}, parse_layers(nlohmann::json::parse(R"(["linear 4","batch_norm"])"), "network", 1));
   const auto weights = [&](ModelOptions options, int64_t r, std::vector<int64_t> ids = {}) {
     options.replicas = 3;
     return BatchedModel(device, network, options, ids).replica_weights(r);
@@ -252,7 +256,7 @@ TEST(BatchedModel, InitializesSharedOrIndependentWeights) {
 }
 
 TEST(BatchedModel, CopiesAndRemovesReplicas) {
-  const Case c({"net", R"(["dense 3","batch_norm"])", {1, 1, 4}, 4}, 3);
+  const Case c({"net", R"(["linear 3","batch_norm"])", {1, 1, 4}, 4}, 3);
   const auto device = test_device(2);
   BatchedModel model = make_model(c, device, false);
   pass(model, device, c, Grads::kBoth);
@@ -286,7 +290,7 @@ TEST(BatchedModel, RejectsInvalidArguments) {
   const auto device = test_device(1);
   const auto network = std::make_shared<Network>(
       "generator", Shape{1, 1, 8},
-      parse_layers(nlohmann::json::parse(R"([{"layer":"class_embedding","classes":3},"dense 4"])"), "generator", 1));
+      parse_layers(nlohmann::json::parse(R"([{"layer":"class_embedding","classes":3},"linear 4"])"), "generator", 1));
   BatchedModel model(device, network, {.replicas = 2});
   const auto expect_error = [](const std::function<void()>& use, const std::string& part,
                                ErrorCode code = ErrorCode::kUsage) {
@@ -307,7 +311,7 @@ TEST(BatchedModel, RejectsInvalidArguments) {
 }
 
 TEST(BatchedModel, RefusesViewsOfReplicasThatDoNotExist) {
-  const Case c({"net", R"(["dense 5","batch_norm","dense 3"])", {1, 1, 7}, 4, 2}, 2);
+  const Case c({"net", R"(["linear 5","batch_norm","linear 3"])", {1, 1, 7}, 4, 2}, 2);
   BatchedModel model(test_device(), c.network, {.replicas = 2});
   std::vector<BadInput> bad;
   for (const int64_t r : {int64_t{-1}, int64_t{2}, INT64_MAX, INT64_MIN})

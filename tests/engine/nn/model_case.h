@@ -30,9 +30,10 @@ struct Row {
 
 /// Holds a row's network with random weights, inputs and output gradients for R replicas.
 struct Case {
-  Case(const Row& row, int64_t replicas) : row(row), replicas(replicas) {
-    layers = parse_layers(nlohmann::json::parse(row.layers), "network", 4);
-    network = std::make_shared<Network>("network", row.input, layers);
+  Case(const Row& row, int64_t replicas, bool twice_differentiable = false) : row(row), replicas(replicas) {
+    network =
+        std::make_shared<Network>("network", row.input, parse_layers(nlohmann::json::parse(row.layers), "network", 4),
+                                  NetworkOptions{twice_differentiable});
     std::mt19937 random(7);
     const auto uniform = [&](double low, double high) {
       return static_cast<float>(std::uniform_real_distribution<double>(low, high)(random));
@@ -41,7 +42,7 @@ struct Case {
       std::vector<float>& w = weights.emplace_back(network->parameters());
       std::vector<float>& s = state.emplace_back(network->state());
       for (const Network::Node& node : network->nodes())
-        for (size_t i = 0; i < node.parameters.size(); ++i) {
+        for (size_t i = 0; i < node.parameters.size() && !node.spec.frozen; ++i) {
           const Parameter& p = node.parameters[i];
           float* values = (p.trained() ? w : s).data() + node.offsets[i];
           const double bound = 1.5 / std::sqrt(static_cast<double>(p.fan_in));
@@ -53,10 +54,8 @@ struct Case {
     }
     for (int64_t i = 0; i < replicas * row.batch * row.input.size(); ++i) x.push_back(uniform(-1.5, 1.5));
     for (int64_t i = 0; i < replicas * row.batch * network->output().size(); ++i) dy.push_back(uniform(-1, 1));
-    for (size_t i = 0; i < layers.size(); ++i) {
-      if (layers[i].numbers.contains("classes")) classes = static_cast<int32_t>(layers[i].number("classes"));
-      if (layers[i].type == "projection") classes = static_cast<int32_t>(network->nodes()[i].in.size()) - 1;
-    }
+    for (const Network::Node& node : network->nodes())
+      if (node.traits.classes > 0) classes = static_cast<int32_t>(node.traits.classes);
     for (int64_t i = 0; i < replicas * row.batch; ++i)
       labels.push_back(std::uniform_int_distribution<int32_t>(0, classes - 1)(random));
   }
@@ -78,7 +77,6 @@ struct Case {
   Row row;
   int64_t replicas;
   int32_t classes = 1;
-  std::vector<LayerSpec> layers;
   std::shared_ptr<const Network> network;
   std::vector<std::vector<float>> weights, state;  // [R][P], [R][S]
   std::vector<float> x, dy;                        // [R, B, ...]

@@ -22,16 +22,16 @@ Network network_of(const std::string& layers, const Shape& input, int64_t heads 
 
 TEST(Layers, ShortAndLongFormsAreTheSame) {
   const Shape input{8, 8, 2};
-  const Network brief = network_of(R"(["max_pool2d 2","flatten","dense 5","leaky_relu 0.1","dense heads"])", input);
+  const Network brief = network_of(R"(["max_pool2d 2","flatten","linear 5","leaky_relu 0.1","linear heads"])", input);
   const Network full = network_of(
-      R"([{"layer":"max_pool2d","kernel":2},{"layer":"flatten"},{"layer":"dense","units":5,"bias":true},
-          {"layer":"leaky_relu","slope":0.1},{"layer":"dense","units":"heads"}])",
+      R"([{"layer":"max_pool2d","kernel_size":2},{"layer":"flatten"},{"layer":"linear","out_features":5,"bias":true},
+          {"layer":"leaky_relu","negative_slope":0.1},{"layer":"linear","out_features":"heads"}])",
       input);
   EXPECT_EQ(brief.fingerprint(), full.fingerprint());
   EXPECT_EQ(brief.output(), (Shape{1, 1, 11}));
   EXPECT_EQ(brief.parameters(), (32 * 5 + 5) + (5 * 11 + 11));
-  EXPECT_NE(network_of(R"(["dense 5"])", {1, 1, 3}).fingerprint(),
-            network_of(R"([{"layer":"dense","units":5,"bias":false}])", {1, 1, 3}).fingerprint());
+  EXPECT_NE(network_of(R"(["linear 5"])", {1, 1, 3}).fingerprint(),
+            network_of(R"([{"layer":"linear","out_features":5,"bias":false}])", {1, 1, 3}).fingerprint());
 }
 
 TEST(Layers, InvalidListsGiveErrorMessages) {
@@ -43,64 +43,92 @@ TEST(Layers, InvalidListsGiveErrorMessages) {
   const Row rows[] = {
       {R"({})", "expected a list such as"},
       {R"([])", "expected a list such as"},
-      {R"([3])", "generator.layers[0]: expected a string or a table, found 3"},
-      {R"([""])", "is not a layer; write \"dense 512\""},
-      {R"(["dense 5 6"])", "\"dense 5 6\" is not a layer; write \"dense 512\""},
-      {R"(["flatten","dens 5"])", "generator.layers[1] \"dens\": unknown layer \"dens\"; did you mean \"dense\"?"},
+      {R"([3])", "generator.layers[0]: expected a string or a table"},
+      {R"([""])", "is not a layer; write \"linear 512\""},
+      {R"(["linear 5 6"])", "\"linear 5 6\" is not a layer; write \"linear 512\""},
+      {R"(["flatten","dense 5"])", "generator.layers[1] \"dense\": unknown layer \"dense\"; did you mean \"linear\"?"},
       {R"(["flatten 3"])", "\"flatten\" takes no number"},
-      {R"(["dense x"])", "\"x\" is not a number"},
-      {R"(["dense 1e999"])", "is not a number"},
-      {R"(["dense"])", "needs \"units\""},
-      {R"(["dense 5"])", "expected a flat input, got 4x6x3; put \"flatten\" before it"},
-      {R"(["flatten","dense 2.5"])", "\"units\" is 2.5, expected an integer of at least 1"},
-      {R"(["flatten","dense 0"])", "\"units\" is 0, expected an integer of at least 1"},
-      {R"(["flatten","dense -3"])", "\"units\" is -3"},
-      {R"(["flatten","dense 99999999999"])", "\"units\" is 99999999999, expected at most 16777216"},
-      {R"([{"units":5}])", "expected {layer = \"dense\", units = 512}, found {\"units\":5}"},
-      {R"([{"layer":"conv2d","filter":5,"kernel":3}])", "unknown setting \"filter\"; did you mean \"filters\"?"},
-      {R"([{"layer":"relu","slope":5}])", "\"slope\" is not a setting of relu, which has none"},
-      {R"([{"layer":"conv2d","filters":"many","kernel":3}])", "\"filters\" is \"many\", expected a number"},
-      {R"([{"layer":"conv2d","filters":5}])", "needs \"kernel\""},
-      {R"([{"layer":"conv2d","filters":5,"kernel":7}])", "a 7x7 kernel with pad 0 does not fit into an input of 4x6x3"},
-      {R"([{"layer":"conv2d","filters":5,"kernel":3,"pad":3}])", "\"pad\" is 3, expected less than the kernel size 3"},
-      {R"([{"layer":"conv2d","filters":5,"kernel":3,"stride":0}])", "\"stride\" is 0"},
-      {R"([{"layer":"conv2d","filters":6,"kernel":1,"kernel_width":3,"pad_width":3}])",
-       "\"pad\" is 0x3, expected less than the kernel size 1x3"},
-      {R"([{"layer":"conv2d","filters":6,"kernel":1,"groups":2}])", "3 channels are not divisible into 2 groups"},
-      {R"([{"layer":"conv_transpose2d","filters":5,"kernel":1,"groups":3}])",
+      {R"(["linear x"])", "\"x\" is not a number"},
+      {R"(["linear 1e999"])", "is not a number"},
+      {R"(["linear"])", "needs \"out_features\""},
+      {R"(["linear 5"])", "expected a flat input, got 4x6x3; put \"flatten\" before it"},
+      {R"(["flatten","linear 2.5"])", "\"out_features\" is 2.5, expected an integer of at least 1"},
+      {R"(["flatten","linear 0"])", "\"out_features\" is 0, expected an integer of at least 1"},
+      {R"(["flatten","linear -3"])", "\"out_features\" is -3"},
+      {R"(["flatten","linear 99999999999"])", "\"out_features\" is 99999999999, expected at most 16777216"},
+      {R"([{"out_features":5}])", "such as {layer = \"linear\", out_features = 512}, found {\"out_features\":5}"},
+      {R"([{"layer":"conv2d","filters":5,"kernel_size":3}])",
+       "unknown setting \"filters\"; did you mean \"out_channels\"?"},
+      {R"([{"layer":"relu","negative_slope":5}])", "\"negative_slope\" is not one of its settings"},
+      {R"([{"layer":"conv2d","out_channels":"many","kernel_size":3}])",
+       "\"out_channels\" is \"many\", expected a number"},
+      {R"([{"layer":"conv2d","out_channels":5}])", "needs \"kernel_size\""},
+      {R"([{"layer":"conv2d","out_channels":5,"kernel_size":7}])",
+       "a 7x7 kernel with padding 0 does not fit into an input of 4x6x3"},
+      {R"([{"layer":"conv2d","out_channels":5,"kernel_size":3,"padding":3}])",
+       "\"padding\" is 3, expected less than the kernel size 3"},
+      {R"([{"layer":"conv2d","out_channels":5,"kernel_size":3,"stride":0}])", "\"stride\" is 0"},
+      {R"([{"layer":"conv2d","out_channels":6,"kernel_size":[1,3],"padding":[0,3]}])",
+       "\"padding\" is 0x3, expected less than the kernel size 1x3"},
+      {R"([{"layer":"conv2d","out_channels":6,"kernel_size":1,"groups":2}])",
+       "3 channels are not divisible into 2 groups"},
+      {R"([{"layer":"conv_transpose2d","out_channels":5,"kernel_size":1,"groups":3}])",
        "5 channels are not divisible into 3 groups"},
       {R"([{"layer":"residual","body":["relu",{"layer":"residual","body":["max_pool2d 5"]}]}])",
        "generator.layers[0].body[1].body[0] \"max_pool2d\": a 5x5 window does not fit"},
-      {R"(["relu",{"layer":"concatenate","branches":[[],["tanh","dense 2"]]}])",
-       "generator.layers[1].branches[1][1] \"dense\": expected a flat input"},
+      {R"(["relu",{"layer":"cat","branches":[[],["tanh","linear 2"]]}])",
+       "generator.layers[1].branches[1][1] \"linear\": expected a flat input"},
       {R"([{"layer":"residual"}])", "needs \"body\", a list of layers"},
       {R"([{"layer":"residual","body":["max_pool2d"]}])",
-       "generator.layers[0] \"residual\": body ends with 2x3x3, but shortcut with 4x6x3; expected the same shape"},
-      {R"([{"layer":"concatenate","branches":[[],["flatten"]]}])",
-       "branches.0 ends with 4x6x3, but branches.1 with 72 features; expected the same height and width"},
+       "generator.layers[0] \"residual\": body has 2x3x3, but shortcut has 4x6x3; expected the same shape"},
+      {R"([{"layer":"cat","branches":[[],["flatten"]]}])",
+       "branches[0] has 4x6x3, but branches[1] has 72 features; expected the same height and width"},
+      {R"([{"layer":"relu","name":"a"},{"layer":"max_pool2d","name":"b"},{"layer":"add","inputs":["a","b"]}])",
+       "generator.layers[2] \"add\": \"a\" has 4x6x3, but \"b\" has 2x3x3; expected the same shape"},
+      {R"([{"layer":"add","inputs":["input","b"]},"relu",{"layer":"tanh","name":"b"}])",
+       "generator.layers[0] \"add\" takes \"b\", generator.layers[2] \"tanh\", which depends on it in turn; a network "
+       "cannot have a cycle"},
+      {R"([{"layer":"relu","name":"a","input":"a"}])", "cannot have a cycle"},
+      {R"([{"layer":"relu","input":"b"},{"layer":"tanh","name":"b","input":"input"}])", "which comes later"},
+      {R"([{"layer":"relu","input":"inptu"}])", "unknown input \"inptu\"; did you mean \"input\"?"},
+      {R"(["relu",{"layer":"tanh","input":"input"}])",
+       "generator.layers[0] \"relu\": no layer uses its output (4x6x3)"},
+      {R"([{"layer":"relu","name":"a"},{"layer":"relu","name":"a"}])",
+       "the name \"a\" is taken by generator.layers[0]"},
+      {R"([{"layer":"relu","name":"0"}])", "beginning with a letter"},
+      {R"([{"layer":"relu","inputs":["input","input"]}])", "expected one input, got 2"},
+      {R"(["mul"])", "expected 2 \"inputs\" (names) or \"branches\" (lists of layers), got 1"},
+      {R"(["multihead_attention 2"])", "3 channels are not divisible into 2 heads"},
+      {R"([{"layer":"scaled_dot_product_attention","branches":[[],[],["max_pool2d"]]}])",
+       "the key has 4x6x3, but the value has 2x3x3"},
+      {R"(["pixel_shuffle 2"])", "expected a multiple of 4 channels, got 4x6x3"},
+      {R"([{"layer":"upsample","mode":"cubic"}])", "\"mode\" is \"cubic\", expected one of"},
+      {R"([{"layer":"max_pool2d","stride":[1,2]}])", "\"stride\" is a pair, expected one number"},
       {R"(["projection"])", "expected 1 + classes input features, got 4x6x3"},
       {R"(["class_embedding 10"])", "expected a flat input, got 4x6x3"},
-      {R"([{"layer":"conv_transpose2d","filters":5,"kernel":3,"stride":2,"output_pad":2}])",
-       "\"output_pad\" is 2, expected less than the stride 2"},
-      {R"([{"layer":"conv_transpose2d","filters":5,"kernel":5,"pad":4}])", "the output is empty for an input of 4x6x3"},
-      {R"([{"layer":"max_pool2d","kernel":5}])", "a 5x5 window does not fit into an input of 4x6x3"},
-      {R"([{"layer":"max_pool2d","kernel":3,"pad":2}])", "\"pad\" is 2, expected at most half of the kernel size 3"},
+      {R"([{"layer":"conv_transpose2d","out_channels":5,"kernel_size":3,"stride":2,"output_padding":2}])",
+       "\"output_padding\" is 2, expected less than the stride 2"},
+      {R"([{"layer":"conv_transpose2d","out_channels":5,"kernel_size":5,"padding":4}])",
+       "the output is empty for an input of 4x6x3"},
+      {R"([{"layer":"max_pool2d","kernel_size":5}])", "a 5x5 window does not fit into an input of 4x6x3"},
+      {R"([{"layer":"max_pool2d","kernel_size":3,"padding":2}])",
+       "\"padding\" is 2, expected at most half of the kernel size 3"},
       {R"(["flatten",{"layer":"reshape","height":5,"width":5,"channels":3}])", "cannot reshape 72 features to 5x5x3"},
       {R"([{"layer":"reshape","height":6,"width":4,"channels":3}])", "expected a flat input, got 4x6x3"},
       {R"(["flatten",{"layer":"reshape","height":16777216,"width":16777216,"channels":16777216}])", "cannot reshape"},
       {R"(["flatten","minibatch_discrimination 0"])", "\"kernels\" is 0"},
       {R"(["minibatch_discrimination"])", "put \"flatten\" before it"},
-      {R"(["dropout 1"])", "\"rate\" is 1, expected a value in [0, 1)"},
-      {R"(["leaky_relu -0.2"])", "\"slope\" is -0.2, expected 0 or more"},
+      {R"(["dropout 1"])", "\"p\" is 1, expected a value in [0, 1)"},
+      {R"(["leaky_relu -0.2"])", "\"negative_slope\" is -0.2, expected 0 to"},
       {R"(["batch_norm 2"])", "\"momentum\" is 2, expected 0 to 1"},
       {R"(["flatten","augment"])", "expected an image, got 72 features; put it before \"flatten\""},
       {R"([{"layer":"residual","body":"relu"}])", "\"body\" is \"relu\", expected a list of layers"},
-      {R"([{"layer":"layer_norm","epsilon":0}])", "\"epsilon\" is 0"},
+      {R"([{"layer":"layer_norm","eps":0}])", "\"eps\" is 0"},
       {R"(["concatenate_class 10"])", "expected a flat input, got 4x6x3"},
       {R"([{"layer":"crop","height":5,"width":2}])", "expected an image of at least 5x2, got 4x6x3"},
       {R"(["upsample 16777216"])", "is too large"},
-      {R"(["flatten","dense 16777216","dense 16777216"])", "weights are too many"},
-      {R"([{"layer":"conv2d","filters":16777216,"kernel":16777216,"pad":16777215}])", "too"},
+      {R"(["flatten","linear 16777216","linear 16777216"])", "weights are too many"},
+      {R"([{"layer":"conv2d","out_channels":16777216,"kernel_size":16777216,"padding":16777215}])", "too"},
   };
   for (const Row& row : rows)
     expect_refused({{row.layers, [&] { network_of(row.layers, row.input); }, row.message, ErrorCode::kUsage}});
@@ -110,7 +138,13 @@ TEST(Layers, InvalidListsGiveErrorMessages) {
                    [&] {
                      network_of(many.dump(), {1, 1, 3});
                    },
-                   "more than 256 layers", ErrorCode::kUsage},
+                   "more than 2048 layers", ErrorCode::kUsage},
+                  {"unused input",
+                   [] {
+                     Network("generator", {{"input", {}}, {"condition", {2, 2, 1}}},
+                             parse_layers(nlohmann::json::array({"relu"}), "generator", 1));
+                   },
+                   "no layer uses the input \"condition\" (2x2x1)", ErrorCode::kUsage},
                   {"model", [] { architecture("mnist-mpl"); }, "did you mean \"mnist-mlp\"?", ErrorCode::kUsage}});
 }
 
@@ -120,29 +154,26 @@ TEST(Layers, ErrorsNameTheLayerThatDoesNotFitTheData) {
     int64_t classes;  ///< in the dataset
     std::string message;
   };
-  const std::string normalized = R"(generator.layers=["dense 9",{layer="residual",body=["conditional_batch_norm 10"]},
-                                     "dense 784",{layer="reshape",height=28,width=28,channels=1}])";
+  const std::string normalized = R"(generator.layers=["linear 9",{layer="residual",body=["conditional_batch_norm 10"]},
+                                     "linear 784",{layer="reshape",height=28,width=28,channels=1}])";
   const Row rows[] = {
       {{normalized},
        0,
        "generator.layers[1].body[0] \"conditional_batch_norm\" takes class labels, but the data have none"},
       {{normalized, "gan.conditional=no"}, 10, "takes class labels, but gan.conditional is \"no\""},
       {{normalized}, 3, "\"conditional_batch_norm\" is for 10 classes, but the data have 3"},
-      {{R"(discriminator.layers=["flatten","dense heads","projection"])"},
+      {{R"(discriminator.layers=["flatten","linear heads","projection"])"},
        0,
        "discriminator.layers[2] \"projection\": expected 1 + classes input features, got 1 "
        "feature"},
-      {{R"(discriminator.layers=["flatten","dense 7","projection"])"}, 10, "is for 6 classes, but the data have 10"},
-      {{R"(discriminator.layers=["flatten","dense heads","sigmoid"])"},
+      {{R"(discriminator.layers=["flatten","linear 7","projection"])"}, 10, "is for 6 classes, but the data have 10"},
+      {{R"(discriminator.layers=["flatten","linear heads","sigmoid"])"},
        10,
        "discriminator.layers[2] \"sigmoid\": the losses take logits"},
-      {{R"(discriminator.layers=["flatten","dense 8","batch_norm","dense heads"])", "algorithm.batch_size=1"},
+      {{R"(discriminator.layers=["flatten","linear 8","batch_norm","linear heads"])", "algorithm.batch_size=1"},
        10,
        "discriminator.layers[2] \"batch_norm\" normalizes over the batch, but algorithm.batch_size is 1"},
-      {{R"(discriminator.layers=["flatten","dense 7"])"}, 10, "the discriminator outputs 7 features, expected 11"},
-      {{R"(discriminator.layers=["flatten","batch_norm","dense heads"])", "discriminator.penalty=r1"},
-       10,
-       "but not for discriminator.layers[1] \"batch_norm\"; remove that layer"},
+      {{R"(discriminator.layers=["flatten","linear 7"])"}, 10, "the discriminator outputs 7 features, expected 11"},
   };
   for (const Row& row : rows)
     expect_refused({{row.message,
@@ -154,11 +185,11 @@ TEST(Layers, ErrorsNameTheLayerThatDoesNotFitTheData) {
 
 TEST(Layers, ArchitecturesHaveDistinctFingerprints) {
   const Shape input{8, 8, 4};
-  const std::string base = network_of(R"(["flatten","dense 4","relu"])", input).fingerprint();
-  for (const char* other : {R"(["flatten","dense 5","relu"])", R"(["flatten","dense 4","tanh"])",
-                            R"(["flatten","dense 4"])", R"(["flatten","dense 4","relu","relu"])"})
+  const std::string base = network_of(R"(["flatten","linear 4","relu"])", input).fingerprint();
+  for (const char* other : {R"(["flatten","linear 5","relu"])", R"(["flatten","linear 4","tanh"])",
+                            R"(["flatten","linear 4"])", R"(["flatten","linear 4","relu","relu"])"})
     EXPECT_NE(network_of(other, input).fingerprint(), base) << other;
-  EXPECT_NE(network_of(R"(["flatten","dense 4","relu"])", {8, 8, 3}).fingerprint(), base);
+  EXPECT_NE(network_of(R"(["flatten","linear 4","relu"])", {8, 8, 3}).fingerprint(), base);
 }
 
 struct CountRow {
@@ -171,17 +202,17 @@ struct CountRow {
 // Ren et al. 2021: a DCGAN for 64x64 images, no biases, batch norm on all layers but G's last, D's first and last.
 const char* const kDcganGenerator = R"([
   {"layer":"reshape","height":1,"width":1,"channels":100},
-  {"layer":"conv_transpose2d","filters":512,"kernel":4,"bias":0},"batch_norm","relu",
-  {"layer":"conv_transpose2d","filters":256,"kernel":4,"stride":2,"pad":1,"bias":0},"batch_norm","relu",
-  {"layer":"conv_transpose2d","filters":128,"kernel":4,"stride":2,"pad":1,"bias":0},"batch_norm","relu",
-  {"layer":"conv_transpose2d","filters":64,"kernel":4,"stride":2,"pad":1,"bias":0},"batch_norm","relu",
-  {"layer":"conv_transpose2d","filters":3,"kernel":4,"stride":2,"pad":1,"bias":0},"tanh"])";
+  {"layer":"conv_transpose2d","out_channels":512,"kernel_size":4,"bias":0},"batch_norm","relu",
+  {"layer":"conv_transpose2d","out_channels":256,"kernel_size":4,"stride":2,"padding":1,"bias":0},"batch_norm","relu",
+  {"layer":"conv_transpose2d","out_channels":128,"kernel_size":4,"stride":2,"padding":1,"bias":0},"batch_norm","relu",
+  {"layer":"conv_transpose2d","out_channels":64,"kernel_size":4,"stride":2,"padding":1,"bias":0},"batch_norm","relu",
+  {"layer":"conv_transpose2d","out_channels":3,"kernel_size":4,"stride":2,"padding":1,"bias":0},"tanh"])";
 const char* const kDcganDiscriminator = R"([
-  {"layer":"conv2d","filters":64,"kernel":4,"stride":2,"pad":1,"bias":0},"leaky_relu 0.2",
-  {"layer":"conv2d","filters":128,"kernel":4,"stride":2,"pad":1,"bias":0},"batch_norm","leaky_relu 0.2",
-  {"layer":"conv2d","filters":256,"kernel":4,"stride":2,"pad":1,"bias":0},"batch_norm","leaky_relu 0.2",
-  {"layer":"conv2d","filters":512,"kernel":4,"stride":2,"pad":1,"bias":0},"batch_norm","leaky_relu 0.2",
-  {"layer":"conv2d","filters":1,"kernel":4,"bias":0},"flatten"])";
+  {"layer":"conv2d","out_channels":64,"kernel_size":4,"stride":2,"padding":1,"bias":0},"leaky_relu 0.2",
+  {"layer":"conv2d","out_channels":128,"kernel_size":4,"stride":2,"padding":1,"bias":0},"batch_norm","leaky_relu 0.2",
+  {"layer":"conv2d","out_channels":256,"kernel_size":4,"stride":2,"padding":1,"bias":0},"batch_norm","leaky_relu 0.2",
+  {"layer":"conv2d","out_channels":512,"kernel_size":4,"stride":2,"padding":1,"bias":0},"batch_norm","leaky_relu 0.2",
+  {"layer":"conv2d","out_channels":1,"kernel_size":4,"bias":0},"flatten"])";
 
 TEST(Network, CountsThePapersParameters) {
   const Shape latent{1, 1, 100}, mnist{28, 28, 1}, cifar{32, 32, 3}, celeba{128, 128, 3};
@@ -213,29 +244,28 @@ TEST(Network, CountsThePapersParameters) {
 
 TEST(Network, CountsTablesAndOperations) {
   const auto flops = [](const Network& network) { return count_flops(std::make_shared<Network>(network)); };
-  const Network conditional = network_of(R"([{"layer":"class_embedding","classes":10},"dense 7","tanh"])", {1, 1, 100});
+  const Network conditional =
+      network_of(R"([{"layer":"class_embedding","classes":10},"linear 7","tanh"])", {1, 1, 100});
   EXPECT_EQ(conditional.table_parameters(), 1000);
   EXPECT_EQ(conditional.parameters(), 1000 + 707);
   EXPECT_TRUE(conditional.takes_labels());
   EXPECT_EQ(flops(conditional).forward, 2 * 100 * 7);
-  EXPECT_EQ(conditional.nodes()[0].index, -1);
-  EXPECT_EQ(conditional.nodes()[1].index, 0) << "the embedding is a module of its own in PyTorch";
-  const Network fixed =
-      network_of(R"([{"layer":"class_embedding","classes":10,"learned":false},"dense 7"])", {1, 1, 100});
-  EXPECT_EQ(fixed.table_parameters(), 0);
-  EXPECT_EQ(fixed.state(), 1000);
-  const Network conv = network_of(R"([{"layer":"conv2d","filters":4,"kernel":3,"stride":2,"pad":1}])", {5, 7, 2});
+  EXPECT_EQ(conditional.nodes()[0].spec.prefix, "embedding.");
+  EXPECT_EQ(conditional.nodes()[1].spec.prefix, "0.") << "the embedding is a module of its own in PyTorch";
+  const Network conv =
+      network_of(R"([{"layer":"conv2d","out_channels":4,"kernel_size":3,"stride":2,"padding":1}])", {5, 7, 2});
   EXPECT_EQ(conv.output(), (Shape{3, 4, 4}));
   EXPECT_EQ(flops(conv).forward, 2 * (3 * 4 * 4) * (3 * 3 * 2));
   const Network grouped =
-      network_of(R"([{"layer":"conv2d","filters":6,"kernel":1,"kernel_width":7,"pad_width":3,"groups":2}])", {5, 7, 4});
+      network_of(R"([{"layer":"conv2d","out_channels":6,"kernel_size":[1,7],"groups":2,"padding":[0,3]}])", {5, 7, 4});
   EXPECT_EQ(grouped.parameters(), 7 * 2 * 6 + 6);
   EXPECT_EQ(flops(grouped).forward, 2 * (5 * 7 * 6) * (7 * 2));
-  const Network back = network_of(R"([{"layer":"conv_transpose2d","filters":4,"kernel":3,"stride":2}])", {5, 7, 2});
+  const Network back =
+      network_of(R"([{"layer":"conv_transpose2d","out_channels":4,"kernel_size":3,"stride":2}])", {5, 7, 2});
   EXPECT_EQ(back.output(), (Shape{11, 15, 4}));
   EXPECT_EQ(flops(back).forward, 2 * (5 * 7 * 2) * (3 * 3 * 4));
   // Each of the two gradients costs as much as the forward pass; Grads::kParams skips the first layer's input gradient.
-  const auto two = std::make_shared<Network>(network_of(R"(["dense 7","relu","dense 3"])", {1, 1, 5}));
+  const auto two = std::make_shared<Network>(network_of(R"(["linear 7","relu","linear 3"])", {1, 1, 5}));
   const PassFlops of_two = count_flops(two, 4);
   const double first = 4 * 2 * 5 * 7, second = 4 * 2 * 7 * 3;
   EXPECT_EQ(of_two.forward, first + second);
@@ -252,9 +282,14 @@ TEST(Layers, EveryExampleIsALayer) {
     const auto layers = parse_layers(list, "network", 1);
     ASSERT_EQ(layers.size(), 1u);
     EXPECT_EQ(layers.front().type, name);
-    const bool image =
-        name.find("2d") != std::string::npos || name == "upsample" || name == "crop" || name == "augment";
-    EXPECT_NO_THROW(Network("network", image ? Shape{8, 8, 3} : Shape{1, 1, name == "reshape" ? 6272 : 64}, layers));
+    const auto fits = [&](const Shape& input) {
+      try {
+        return Network("network", input, layers, {.twice_differentiable = true}).output().size() > 0;
+      } catch (const Error&) {
+        return false;
+      }
+    };
+    EXPECT_TRUE(fits({8, 8, 4}) || fits({1, 1, 64}) || fits({1, 1, 6272}));
   }
 }
 

@@ -28,23 +28,18 @@ struct Pass {
   bool training = true;
 };
 
-/// Holds the offsets of a nested network's parameters.
-struct Begin {
-  int64_t weights = 0, state = 0;
-};
-
 /// Holds the arguments of one layer's forward pass.
 struct LayerWork {
   const LayerSpec& spec;
   const Network::Node& node;
   const Pass& pass;
   Replica& replica;
-  Begin begin;
+  Doubles& frozen;
 
   /// Returns element j of the layer's i-th parameter.
   double& parameter(size_t i, int64_t j) const {
-    Doubles& arena = node.parameters[i].trained() ? replica.weights : replica.state;
-    return arena[(node.parameters[i].trained() ? begin.weights : begin.state) + node.offsets[i] + j];
+    const Parameter& p = node.parameters[i];
+    return (p.frozen ? frozen : p.trained() ? replica.weights : replica.state)[node.offsets[i] + j];
   }
   double number(const char* key, double otherwise) const { return spec.number(key, otherwise); }
   int64_t integer(const char* key, int64_t otherwise) const {
@@ -56,7 +51,7 @@ inline int64_t at(const Shape& s, int64_t b, int64_t i, int64_t j, int64_t c) {
   return ((b * s.height + i) * s.width + j) * s.channels + c;
 }
 
-inline Doubles dense(const LayerWork& w, const Doubles& x) {
+inline Doubles linear(const LayerWork& w, const Doubles& x) {
   const int64_t in = w.node.in.size(), out = w.node.out.size();
   const bool bias = w.integer("bias", 1) != 0;
   Doubles y(w.pass.batch * out);
@@ -71,8 +66,9 @@ inline Doubles dense(const LayerWork& w, const Doubles& x) {
 
 /// Calls visit(image index, map index, weight index) for every multiply-add of one sample's convolution.
 inline void each_product(const LayerWork& w, const Shape& image, const Shape& map, auto visit) {
-  const int64_t K = w.integer("kernel", 0), stride = w.integer("stride", 1), pad = w.integer("pad", 0);
-  const int64_t across = w.integer("kernel_width", K), side = w.integer("pad_width", pad);
+  const auto [K, across] = w.spec.pair("kernel_size");
+  const auto [pad, side] = w.spec.pair("padding", 0, 0);
+  const int64_t stride = w.integer("stride", 1);
   const int64_t groups = w.integer("groups", 1), in = image.channels / groups, out = map.channels / groups;
   for (int64_t i = 0; i < map.height; ++i)
     for (int64_t j = 0; j < map.width; ++j)
@@ -107,7 +103,7 @@ inline Doubles convolution(const LayerWork& w, const Doubles& x, bool transposed
 
 inline Doubles activation(const LayerWork& w, const Doubles& x) {
   const std::string& kind = w.spec.type;
-  const double slope = w.number("slope", kind == "elu" ? 1.0 : 0.2);
+  const double slope = kind == "elu" ? w.number("alpha", 1) : w.number("negative_slope", 0.01);
   Doubles y = x;
   for (double& v : y) {
     if (kind == "relu") v = std::max(v, 0.0);
@@ -122,7 +118,7 @@ inline Doubles activation(const LayerWork& w, const Doubles& x) {
 inline Doubles batch_norm(const LayerWork& w, const Doubles& x) {
   const int64_t C = w.node.in.channels, groups = w.pass.training ? w.pass.groups : 1;
   const int64_t rows = static_cast<int64_t>(x.size()) / C / groups;
-  const double momentum = w.number("momentum", 0.1), epsilon = w.number("epsilon", 1e-5);
+  const double momentum = w.number("momentum", 0.1), epsilon = w.number("eps", 1e-5);
   const bool conditional = w.spec.type == "conditional_batch_norm";
   Doubles y(x.size());
   for (int64_t g = 0; g < groups; ++g)
@@ -155,29 +151,29 @@ inline Doubles layer_norm(const LayerWork& w, const Doubles& x) {
     for (int64_t c = 0; c < C; ++c) mean += x[first + c] / static_cast<double>(C);
     for (int64_t c = 0; c < C; ++c) variance += std::pow(x[first + c] - mean, 2) / static_cast<double>(C);
     for (int64_t c = 0; c < C; ++c)
-      y[first + c] = (x[first + c] - mean) / std::sqrt(variance + w.number("epsilon", 1e-5)) * w.parameter(0, c) +
-                     w.parameter(1, c);
+      y[first + c] =
+          (x[first + c] - mean) / std::sqrt(variance + w.number("eps", 1e-5)) * w.parameter(0, c) + w.parameter(1, c);
   }
   return y;
 }
 
 inline Doubles group_norm(const LayerWork& w, const Doubles& x) {
-  const int64_t C = w.node.in.channels, size = w.node.in.size(), G = w.integer("groups", 1);
+  const int64_t C = w.node.in.channels, size = w.node.in.size(), G = w.integer("num_groups", 1);
   const auto group_of = [&](int64_t i) { return i / size * G + i % C / (C / G); };
   const auto count = static_cast<double>(size / G);
   Doubles mean(w.pass.batch * G), variance(mean.size()), y(x.size());
   for (int64_t i = 0; i < std::ssize(x); ++i) mean[group_of(i)] += x[i] / count;
   for (int64_t i = 0; i < std::ssize(x); ++i) variance[group_of(i)] += std::pow(x[i] - mean[group_of(i)], 2) / count;
   for (int64_t i = 0; i < std::ssize(x); ++i)
-    y[i] = (x[i] - mean[group_of(i)]) / std::sqrt(variance[group_of(i)] + w.number("epsilon", 1e-5)) *
-               w.parameter(0, i % C) +
-           w.parameter(1, i % C);
+    y[i] =
+        (x[i] - mean[group_of(i)]) / std::sqrt(variance[group_of(i)] + w.number("eps", 1e-5)) * w.parameter(0, i % C) +
+        w.parameter(1, i % C);
   return y;
 }
 
 inline Doubles pool(const LayerWork& w, const Doubles& x) {
   const Shape &in = w.node.in, &out = w.node.out;
-  const int64_t K = w.integer("kernel", 2), stride = w.integer("stride", K), pad = w.integer("pad", 0);
+  const int64_t K = w.integer("kernel_size", 2), stride = w.integer("stride", K), pad = w.integer("padding", 0);
   const bool maximum = w.spec.type == "max_pool2d";
   Doubles y(w.pass.batch * out.size());
   for (int64_t b = 0; b < w.pass.batch; ++b)
@@ -213,7 +209,7 @@ inline Doubles reorder(const LayerWork& w, const Doubles& x, const Shape& image,
 }
 
 inline Doubles upsample(const LayerWork& w, const Doubles& x) {
-  const int64_t f = w.integer("factor", 2);
+  const int64_t f = w.integer("scale_factor", 2);
   const Shape &in = w.node.in, &out = w.node.out;
   Doubles y(w.pass.batch * out.size());
   for (int64_t b = 0; b < w.pass.batch; ++b)
@@ -282,47 +278,28 @@ inline Doubles projection(const LayerWork& w, const Doubles& x) {
   return y;
 }
 
-inline Doubles forward(const std::vector<LayerSpec>& layers, const Network& network, const Pass& pass, Replica& replica,
-                       Doubles values, Begin begin);
-
-/// Sums or concatenates the outputs of a layer's subnetworks.
-inline Doubles branches(const LayerWork& w, const Doubles& x) {
-  const bool sums = w.spec.type == "residual";
-  Begin begin = w.begin;
-  for (size_t i = w.node.parameters.size(); i-- > 0;)  // in reverse, to end with the first offset in each arena
-    (w.node.parameters[i].trained() ? begin.weights : begin.state) =
-        (w.node.parameters[i].trained() ? w.begin.weights : w.begin.state) + w.node.offsets[i];
-  const auto networks = w.node.layer->subnetworks();
-  size_t network = 0;
+/// Sums the inputs, or concatenates them along the channels.
+inline Doubles merge(const LayerWork& w, const std::vector<Doubles>& inputs) {
   Doubles y(w.pass.batch * w.node.out.size());
-  int64_t channel = 0;
-  for (const auto& [name, layers] : w.spec.lists) {
-    Doubles result = x;
-    Shape out = w.node.in;
-    if (!layers.empty()) {
-      const Network& inner = *networks[network++];
-      result = forward(layers, inner, w.pass, w.replica, x, begin);
-      begin.weights += inner.parameters(), begin.state += inner.state(), out = inner.output();
-    }
-    for (size_t i = 0; i < result.size(); ++i)
-      y[i / out.channels * w.node.out.channels + channel + i % out.channels] += result[i];
-    if (!sums) channel += out.channels;
+  for (size_t j = 0, channel = 0; j < inputs.size(); ++j) {
+    const size_t C = w.spec.shapes[j].channels;
+    for (size_t i = 0; i < inputs[j].size(); ++i) y[i / C * w.node.out.channels + channel + i % C] += inputs[j][i];
+    if (w.spec.type == "cat") channel += C;
   }
-  if (sums && !w.spec.lists.contains("shortcut"))
-    for (size_t i = 0; i < x.size(); ++i) y[i] += x[i];
   return y;
 }
 
-inline Doubles apply(const LayerWork& w, const Doubles& x) {
+inline Doubles apply(const LayerWork& w, const std::vector<Doubles>& inputs) {
   const std::string& kind = w.spec.type;
-  if (kind == "residual" || kind == "concatenate") return branches(w, x);
-  if (kind == "dense") return dense(w, x);
+  const Doubles& x = inputs.front();
+  if (kind == "residual" || kind == "add" || kind == "cat") return merge(w, inputs);
+  if (kind == "linear") return linear(w, x);
   if (kind == "conv2d" || kind == "conv_transpose2d") return convolution(w, x, kind == "conv_transpose2d");
   if (kind == "batch_norm" || kind == "conditional_batch_norm") return batch_norm(w, x);
   if (kind == "projection") return projection(w, x);
   if (kind == "group_norm") return group_norm(w, x);
   if (kind == "layer_norm") return layer_norm(w, x);
-  if (kind == "max_pool2d" || kind == "average_pool2d") return pool(w, x);
+  if (kind == "max_pool2d" || kind == "avg_pool2d") return pool(w, x);
   if (kind == "flatten") return reorder(w, x, w.node.in, true);
   if (kind == "reshape") return reorder(w, x, w.node.out, false);
   if (kind == "upsample") return upsample(w, x);
@@ -330,22 +307,23 @@ inline Doubles apply(const LayerWork& w, const Doubles& x) {
   if (kind == "concatenate_class") return concatenate_class(w, x);
   if (kind == "crop") return crop(w, x);
   if (kind == "minibatch_discrimination") return minibatch_discrimination(w, x);
-  if (kind == "dropout" && (!w.pass.training || w.number("rate", 0.5) == 0)) return x;
+  if (kind == "dropout" && (!w.pass.training || w.number("p", 0.5) == 0)) return x;
   if (kind == "relu" || kind == "leaky_relu" || kind == "tanh" || kind == "sigmoid" || kind == "elu")
     return activation(w, x);
   fail(ErrorCode::kUsage, "the reference knows no layer \"{}\"", kind);
 }
 
-/// Applies a network to `values`, and updates the running statistics in `replica.state`.
-inline Doubles forward(const std::vector<LayerSpec>& layers, const Network& network, const Pass& pass, Replica& replica,
-                       Doubles values, Begin begin) {
-  for (size_t i = 0; i < layers.size(); ++i)
-    values = apply({layers[i], network.nodes()[i], pass, replica, begin}, values);
-  return values;
-}
-inline Doubles forward(const std::vector<LayerSpec>& layers, const Network& network, const Pass& pass,
-                       Replica& replica) {
-  return forward(layers, network, pass, replica, replica.x, {});
+/// Applies a network to `replica.x`, and updates the running statistics in `replica.state`.
+inline Doubles forward(const Network& network, const Pass& pass, Replica& replica) {
+  const std::vector<float> floats = network.frozen_values();
+  Doubles frozen(floats.begin(), floats.end());
+  std::vector<Doubles> values{replica.x};
+  for (const Network::Node& node : network.nodes()) {
+    std::vector<Doubles> inputs;
+    for (const size_t input : node.inputs) inputs.push_back(values[input]);
+    values.push_back(apply({node.spec, node, pass, replica, frozen}, inputs));
+  }
+  return values[network.outputs().front()];
 }
 
 /// Returns df/d(value) by fourth-order central differences; f reads `value` by reference. A large step may cross a kink
@@ -373,12 +351,12 @@ inline double derivative(double& value, const std::function<double()>& f) {
 }
 
 /// Returns the gradient of sum(dy * y) with respect to `values`, a member of `replica`.
-inline Doubles gradient(const std::vector<LayerSpec>& layers, const Network& network, const Pass& pass, Replica replica,
-                        Doubles Replica::*values, const Doubles& dy) {
+inline Doubles gradient(const Network& network, const Pass& pass, Replica replica, Doubles Replica::*values,
+                        const Doubles& dy) {
   const Doubles state = replica.state;
   const auto objective = [&] {
     replica.state = state;
-    const Doubles y = forward(layers, network, pass, replica);
+    const Doubles y = forward(network, pass, replica);
     double sum = 0;
     for (size_t i = 0; i < y.size(); ++i) sum += dy[i] * y[i];
     return sum;

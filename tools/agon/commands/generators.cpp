@@ -62,6 +62,10 @@ void add_sample(CLI::App& program) {
                    "class distribution of a dataset")
       ->type_name("cycle|K|DATA");
   command
+      ->add_option("--conditions", arguments->conditions,
+                   "Dataset that gives the conditions in turn, for a generator with gan.condition_channels")
+      ->type_name("DATA");
+  command
       ->add_option("--out", *out,
                    "Output: an image grid (.png), a packed dataset (.safetensors), NumPy arrays (.npz with labels, "
                    ".npy without), or a folder of PNG "

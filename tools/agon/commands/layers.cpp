@@ -13,38 +13,17 @@
 namespace agon::cli {
 
 const std::vector<KeyEquivalents>& torch_equivalents() {
-  static const std::string d_loss = "d_loss = softplus(-D(real)).mean() + softplus(D(fake)).mean(); ";
-  static const auto input_gradient = [](const std::string& x) {
-    return "torch.autograd.grad(D(" + x + ").sum(), " + x + ", create_graph=True)[0]";
+  const auto terms = [](TermKind::Role role, const std::vector<std::string>& keys) {
+    std::vector<TorchEquivalent> values;
+    for (const auto& [name, kind] : term_kinds())
+      if (kind.role == role) values.push_back({name, keys, kind.torch, kind.description});
+    return values;
   };
-  static const auto squared = [](const std::string& x) {
-    return " weight / 2 * " + input_gradient(x) + ".flatten(1).square().sum(1).mean()";
-  };
-  static const std::vector<std::string> penalty_keys = {"discriminator.penalty_weight", "discriminator.penalty_every"};
   static const std::vector<KeyEquivalents> list = {
-      {"gan.loss",
-       {{"non-saturating", {}, d_loss + "g_loss = softplus(-D(fake)).mean()"},
-        {"minimax", {}, d_loss + "g_loss = -softplus(D(fake)).mean()"},
-        {"least-squares",
-         {},
-         "d_loss = ((D(real) - 1) ** 2).mean() / 2 + (D(fake) ** 2).mean() / 2; "
-         "g_loss = ((D(fake) - 1) ** 2).mean() / 2"},
-        {"hinge", {}, "d_loss = relu(1 - D(real)).mean() + relu(1 + D(fake)).mean(); g_loss = -D(fake).mean()"},
-        {"wasserstein",
-         {"discriminator.weight_clip"},
-         "d_loss = D(fake).mean() - D(real).mean(); g_loss = -D(fake).mean()"},
-        {"relativistic",
-         {},
-         "d_loss = softplus(D(fake) - D(real)).mean(); g_loss = softplus(D(real) - D(fake)).mean()"}}},
+      {"gan.loss", terms(TermKind::Role::kAdversarial, {})},
       {"discriminator.penalty",
-       {{"none", {}, "d_loss += 0"},
-        {"r1", penalty_keys, "real.requires_grad_(); d_loss +=" + squared("real")},
-        {"r2", penalty_keys, "fake.requires_grad_(); d_loss +=" + squared("fake")},
-        {"r1r2", penalty_keys,
-         "real.requires_grad_(); fake.requires_grad_(); d_loss +=" + squared("real") + " +" + squared("fake")},
-        {"wgan-gp", penalty_keys,
-         "x = torch.lerp(fake, real, torch.rand(b, 1, 1, 1)).requires_grad_(); d_loss += weight * (" +
-             input_gradient("x") + ".flatten(1).norm(dim=1) - 1).square().mean()"}}},
+       terms(TermKind::Role::kPenalty, {"discriminator.penalty_weight", "discriminator.penalty_every"})},
+      {"gan.terms", terms(TermKind::Role::kGenerator, {})},
       {"generator.optimizer",
        {{"adam",
          {"generator.learning_rate", "generator.beta1", "generator.beta2", "generator.epsilon"},
@@ -73,7 +52,10 @@ void list_layers() {
   for (const auto& [name, kind] : layer_kinds()) fmt::print("{:<25} {}\n", name, kind.description);
   for (const auto& [key, values] : torch_equivalents()) {
     const Settings::Option option = run_option(key);
-    fmt::print("\n{} = {}\n  {}\n", key, format_list(option.choices), option.description);
+    std::vector<std::string> names;
+    for (const TorchEquivalent& value : values) names.push_back(value.name);
+    fmt::print("\n{} = {}\n  {}\n", key, format_list(option.choices.empty() ? names : option.choices),
+               option.description);
   }
   fmt::print("\n`agon layers NAME` describes one of these, with an example and its PyTorch equivalent.\n");
 }
@@ -88,8 +70,9 @@ void describe_layer(const std::string& name) {
   for (const auto& [key, values] : torch_equivalents())
     for (const TorchEquivalent& value : values) {
       if (value.name == name) {
-        fmt::print("{} is a value of {}: {}\n  example  --set {}={}\n", name, key, run_option(key).description, key,
-                   name);
+        fmt::print("{} is a value of {}: {}\n  example  --set {}={}\n", name, key,
+                   value.description.empty() ? run_option(key).description : value.description, key,
+                   key == "gan.terms" ? fmt::format("'[\"{} 1.0\"]'", name) : name);
         for (const std::string& other : value.keys)
           fmt::print("  related  {} = {}: {}\n", other, run_option(other).value, run_option(other).description);
         return fmt::print("  PyTorch  {}\n", value.torch);

@@ -10,9 +10,10 @@ namespace agon::cli {
 
 /// Describes one value of a settings key in terms of PyTorch.
 struct TorchEquivalent {
-  const char* name;               ///< The value: "wgan-gp".
+  std::string name;               ///< The value: "wgan-gp".
   std::vector<std::string> keys;  ///< Keys that configure it.
   std::string torch;              ///< Equivalent PyTorch code.
+  std::string description = "";   ///< Empty if that of the key suffices.
 };
 
 /// Describes all values of one key.

@@ -28,11 +28,11 @@ CLI::Option* add_key_option(CLI::App& command, const std::string& key, std::opti
 
 void add_plugin_option(CLI::App& command) {
   const auto open = [](const std::vector<std::string>& files) {
-    for (const std::string& file : files) load_algorithm_plugin(file);
+    for (const std::string& file : files) load_plugin(file);
   };
   command
-      .add_option_function<std::vector<std::string>>("--plugin", open,
-                                                     "Load custom algorithms from a shared library (repeatable)")
+      .add_option_function<std::vector<std::string>>(
+          "--plugin", open, "Load custom algorithms, layers or terms from a shared library (repeatable)")
       ->allow_extra_args(false)
       ->type_name("FILE.so");
 }

@@ -217,6 +217,7 @@ std::string layers_page() {
       "networks](../how-to/own-networks.md). `agon layers NAME` prints one entry of this page.\n\n## Layers\n\n";
   for (const auto& [name, kind] : layer_kinds()) {
     Cells arguments = kind.numbers;
+    arguments.insert(arguments.end(), kind.texts.begin(), kind.texts.end());
     arguments.insert(arguments.end(), kind.list_keys.begin(), kind.list_keys.end());
     body += fmt::format("### {}\n\n{}\n\n- Arguments: {}\n", name, sentence(kind.description),
                         arguments.empty() ? "none" : code_list(arguments));
@@ -233,7 +234,8 @@ std::string layers_page() {
   for (const auto& [key, values] : torch_equivalents()) {
     std::vector<Cells> rows;
     for (const TorchEquivalent& value : values)
-      rows.push_back({code(value.name), code(value.torch), code_list(value.keys)});
+      rows.push_back({code(value.name) + (value.description.empty() ? "" : ": " + prose(value.description)),
+                      code(value.torch), code_list(value.keys)});
     body += fmt::format("### {}\n\n{}\n\n{}", key, sentence(run_option(key).description),
                         table({"Value", "PyTorch", "Related keys"}, rows));
   }

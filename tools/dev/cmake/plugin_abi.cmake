@@ -17,11 +17,11 @@ agon_abi(backend_abi kernels/device.h kernels/error.h kernels/ops.h kernels/runt
                      engine/comm/transport.h engine/comm/communicator.h engine/comm/rendezvous.h)
 set(AGON_PLUGIN_ABI "${PROJECT_VERSION} (${backend_abi})")
 
-# Algorithm plugins (agon --plugin) use the public headers. AlgorithmRegistration's constructor has a symbol version, so the
+# Plugins (agon --plugin) use the public headers. The constructors of their registrations have a symbol version, so the
 # dynamic loader rejects an incompatible library before any of its code runs.
 agon_abi(algorithm_abi ${AGON_PUBLIC_HEADERS})
 set(version_script ${PROJECT_BINARY_DIR}/generated/agon.version)
 file(CONFIGURE OUTPUT ${version_script}
-     CONTENT "AGON_ALGORITHMS_${PROJECT_VERSION}_${algorithm_abi} { global: _ZN4agon21AlgorithmRegistrationC*; };\n")
+     CONTENT "AGON_ALGORITHMS_${PROJECT_VERSION}_${algorithm_abi} { global: _ZN4agon21AlgorithmRegistrationC*; _ZN4agon17LayerRegistrationC*; _ZN4agon16TermRegistrationC*; };\n")
 target_link_options(agon PRIVATE -Wl,--version-script=${version_script})
 set_property(TARGET agon APPEND PROPERTY LINK_DEPENDS ${version_script})

@@ -31,6 +31,10 @@ set(AGON_PUBLIC_HEADERS
     engine/nn/executor.h
     engine/nn/generator.h
     engine/nn/gradient_penalty.h
+    engine/nn/layer_spec.h
+    engine/nn/math.h
+    algorithms/objectives/objective.h
+    algorithms/objectives/term.h
     engine/nn/init.h
     engine/nn/layer.h
     engine/nn/lr_schedule.h
@@ -42,6 +46,8 @@ set(AGON_PUBLIC_HEADERS
     engine/nn/torch_layout.h
     engine/nn/weights.h
     engine/nn/layers/biased_layer.h
+    engine/nn/layers/bilinear_layer.h
+    engine/nn/layers/rearrangement.h
     engine/sim/comm_stats.h
     engine/sim/cost_trace.h
     engine/sim/link_simulator.h

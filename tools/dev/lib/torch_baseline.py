@@ -34,10 +34,10 @@ MODES = {
     "fused-graph": "as fused, with a whole iteration captured in one CUDA graph",
     "grouped-graph": "as grouped, captured",
 }
-# The option that the short form of a layer sets, as in "dense 128".
-FIRST_OPTION = {"dense": "units", "leaky_relu": "slope", "dropout": "rate", "upsample": "factor", "scale": "factor",
+# The option that the short form of a layer sets, as in "linear 128".
+FIRST_OPTION = {"linear": "out_features", "leaky_relu": "negative_slope", "dropout": "p", "upsample": "scale_factor", "scale": "factor",
                 "conditional_batch_norm": "classes", "concatenate_class": "classes", "class_embedding": "classes",
-                "average_pool2d": "kernel", "max_pool2d": "kernel"}
+                "avg_pool2d": "kernel_size", "max_pool2d": "kernel_size"}
 
 
 def fail(message):
@@ -123,20 +123,20 @@ class Network(nn.Module):
         """Returns a layer as a function of its input, which is shaped like x, and the labels."""
         R, name, get = self.replicas, options["layer"], options.get
         channels = x.shape[1] // R if x.dim() == 4 else x.shape[2]
-        if name == "dense":
-            units = 1 + self.classes if options["units"] == "heads" else options["units"]
+        if name == "linear":
+            units = 1 + self.classes if options["out_features"] == "heads" else options["out_features"]
             w = self.weight(options, R, channels, units)
             bias = self.parameter(R, 1, units) if get("bias", True) else torch.zeros(())
             return lambda x, _: torch.baddbmm(bias, x, w())
         if name in ("conv2d", "conv_transpose2d"):
-            filters, stride, groups = options["filters"], get("stride", 1), get("groups", 1)
-            kernel, pad = (options["kernel"], get("kernel_width", options["kernel"])), (get("pad", 0), get("pad_width", get("pad", 0)))
+            filters, stride, groups = options["out_channels"], get("stride", 1), get("groups", 1)
+            kernel, pad = nn.modules.utils._pair(options["kernel_size"]), get("padding", 0)
             bias = self.parameter(R * filters) if get("bias", True) else None
             if name == "conv2d":
                 w = self.weight(options, R * filters, channels // groups, *kernel)
                 return lambda x, _: F.conv2d(x, w(), bias, stride, pad, groups=R * groups)
             w = self.weight(options, R * channels, filters // groups, *kernel)
-            return lambda x, _: F.conv_transpose2d(x, w(), bias, stride, pad, get("output_pad", 0), R * groups)
+            return lambda x, _: F.conv_transpose2d(x, w(), bias, stride, pad, get("output_padding", 0), R * groups)
         if name == "batch_norm" and x.dim() == 4:
             self.parts.append(norm := nn.BatchNorm2d(R * channels))
             return lambda x, _: norm(x)
@@ -156,15 +156,15 @@ class Network(nn.Module):
         if name == "augment":
             strengths = get("color", 1), get("translation", 0.125), get("cutout", 0.5)
             return lambda x, _: augment(x.reshape(-1, channels, *x.shape[2:]), *strengths).reshape(x.shape).contiguous(memory_format=layout)
-        pool = get("kernel", 2), get("stride", get("kernel", 2)), get("pad", 0)
+        pool = get("kernel_size", 2), get("stride", get("kernel_size", 2)), get("padding", 0)
         steps = {
             "relu": lambda x, _: F.relu(x, inplace=True),
-            "leaky_relu": lambda x, _: F.leaky_relu(x, get("slope", 0.2), inplace=True),
+            "leaky_relu": lambda x, _: F.leaky_relu(x, get("negative_slope", 0.01), inplace=True),
             "tanh": lambda x, _: x.tanh(),
-            "dropout": lambda x, _: F.dropout(x, options["rate"]),
+            "dropout": lambda x, _: F.dropout(x, options["p"]),
             "scale": lambda x, _: x * options["factor"],
-            "upsample": lambda x, _: F.interpolate(x, scale_factor=get("factor", 2)),
-            "average_pool2d": lambda x, _: F.avg_pool2d(x, *pool, count_include_pad=False),
+            "upsample": lambda x, _: F.interpolate(x, scale_factor=get("scale_factor", 2)),
+            "avg_pool2d": lambda x, _: F.avg_pool2d(x, *pool, count_include_pad=bool(get("count_include_pad", True))),
             "max_pool2d": lambda x, _: F.max_pool2d(x, *pool),
             "crop": lambda x, _: x[:, :, :options["height"], :options["width"]],
             "flatten": lambda x, _: x.reshape(len(x), R, -1).transpose(0, 1),
@@ -246,16 +246,16 @@ def adam(parameters):
 def layers_of(network):
     """Returns the layers of the "generator" or the "discriminator": those of the settings, or of the paper's named networks."""
     def up(side, first, *channels):
-        layers = [f"dense {side * side * first}", "relu", {"layer": "reshape", "height": side, "width": side}]
+        layers = [f"linear {side * side * first}", "relu", {"layer": "reshape", "height": side, "width": side}]
         for filters in channels:
-            layers += [{"layer": "conv_transpose2d", "filters": filters, "kernel": 5, "stride": 2, "pad": 2, "output_pad": 1}, "relu"]
+            layers += [{"layer": "conv_transpose2d", "out_channels": filters, "kernel_size": 5, "stride": 2, "padding": 2, "output_padding": 1}, "relu"]
         return [*layers[:-1], "tanh"]
 
-    down = [layer for i in range(6) for layer in ({"layer": "conv2d", "filters": 16 << i, "kernel": 3, "stride": 2 - i % 2, "pad": 1}, "leaky_relu")]
-    hidden = 2 * ["dense 512", "leaky_relu"]
-    named = {"mnist-mlp": ([*hidden, "dense 784", "tanh", {"layer": "reshape", "height": 28, "width": 28}], ["flatten", *hidden, "dense heads"]),
-             "mnist-cnn": (up(7, 128, 32, 1), [*down, "flatten", "dense heads"]),
-             "cifar10-cnn": (up(4, 384, 192, 96, 3), [*down, "flatten", "dense heads"])}
+    down = [layer for i in range(6) for layer in ({"layer": "conv2d", "out_channels": 16 << i, "kernel_size": 3, "stride": 2 - i % 2, "padding": 1}, "leaky_relu 0.2")]
+    hidden = 2 * ["linear 512", "leaky_relu 0.2"]
+    named = {"mnist-mlp": ([*hidden, "linear 784", "tanh", {"layer": "reshape", "height": 28, "width": 28}], ["flatten", *hidden, "linear heads"]),
+             "mnist-cnn": (up(7, 128, 32, 1), [*down, "flatten", "linear heads"]),
+             "cifar10-cnn": (up(4, 384, 192, 96, 3), [*down, "flatten", "linear heads"])}
     settings = config[network]
     if not settings["layers"] and settings["net"] not in named:
         fail(f'expected {network}.layers, or a {network}.net among {", ".join(named)}, got "{settings["net"]}"')

@@ -33,8 +33,8 @@ def _unsqueeze(x, axes):
 # The operators of ONNX opset 17, as far as agon's layers use them. Inputs are positional, attributes are keywords.
 _OPERATORS: dict[str, Callable[..., torch.Tensor]] = {
     "Add": torch.add,
-    "AveragePool": lambda x, kernel_shape, strides, pads: F.avg_pool2d(
-        x, kernel_shape, strides, pads[:2], count_include_pad=False),
+    "AveragePool": lambda x, kernel_shape, strides, pads, count_include_pad=0: F.avg_pool2d(
+        x, kernel_shape, strides, pads[:2], count_include_pad=bool(count_include_pad)),
     "BatchNormalization": lambda x, weight, bias, mean, variance, epsilon: F.batch_norm(
         x, mean, variance, weight, bias, eps=epsilon),
     "Concat": lambda *xs, axis: torch.cat(xs, axis),
@@ -42,16 +42,20 @@ _OPERATORS: dict[str, Callable[..., torch.Tensor]] = {
     "ConvTranspose": lambda x, weight, bias=None, *, strides, pads, group, output_padding=0: F.conv_transpose2d(
         x, weight, bias, strides, pads[:2], output_padding, group),
     "Elu": lambda x, alpha: F.elu(x, alpha),
+    "Erf": torch.erf,
     "Exp": torch.exp,
     "Flatten": lambda x: x.flatten(1),
     "Floor": torch.floor,
     "Gather": _gather,
     "GatherElements": lambda x, index, axis: x.gather(axis, index),
     "Gemm": lambda x, weight, bias=None, transB=0: F.linear(x, weight if transB else weight.T, bias),
+    "HardSigmoid": lambda x, alpha, beta: (alpha * x + beta).clamp(0, 1),
+    "HardSwish": F.hardswish,
     "Identity": lambda x: x,
     "LayerNormalization": lambda x, weight, bias, axis, epsilon: F.layer_norm(x, x.shape[axis:], weight, bias, epsilon),
     "LeakyRelu": lambda x, alpha: F.leaky_relu(x, alpha),
     "Less": torch.lt,
+    "MatMul": torch.matmul,
     "MaxPool": lambda x, kernel_shape, strides, pads: F.max_pool2d(x, kernel_shape, strides, pads[:2]),
     "Mul": torch.mul,
     "Neg": torch.neg,
@@ -62,6 +66,7 @@ _OPERATORS: dict[str, Callable[..., torch.Tensor]] = {
         x, [round(side * scale) for side, scale in zip(x.shape[2:], scales[2:])], mode=mode),
     "Sigmoid": torch.sigmoid,
     "Slice": _slice,
+    "Softmax": lambda x, axis: x.softmax(axis),
     "Sub": torch.sub,
     "Tanh": torch.tanh,
     "Transpose": lambda x, perm: x.permute(perm),
@@ -131,22 +136,25 @@ class TorchGenerator(torch.nn.Module):
     def __init__(self, model: bytes):
         super().__init__()
         graph = _fields(_fields(model)[7][0])
-        noise, *others = graph[11]
-        for number in (2, 1, 2, 1):  # type.tensor_type.shape.dim[-1]
-            noise = _fields(noise)[number][-1]
-        self.latent_dim: int = _fields(noise)[1][0]
-        self.conditional: bool = bool(others)
+        inputs = {_fields(value)[1][0].decode(): value for value in graph[11]}
+        self.latent_dim: int = 0
+        if noise := inputs.get("noise"):
+            for number in (2, 1, 2, 1):  # type.tensor_type.shape.dim[-1]
+                noise = _fields(noise)[number][-1]
+            self.latent_dim = _fields(noise)[1][0]
+        self.conditional: bool = "label" in inputs
+        self._takes_condition = "condition" in inputs
 
         arrays = dict(map(_initializer, graph[5]))
         self._nodes = []
         for node in map(_fields, graph[1]):
-            operator, inputs = node[4][0].decode(), [name.decode() for name in node[1] if name]
+            operator, names = node[4][0].decode(), [name.decode() for name in node[1] if name]
             if operator not in _OPERATORS:
                 raise NotImplementedError(f"a layer of this generator uses the ONNX operator {operator}, expected one of "
                                           f"{', '.join(_OPERATORS)}; run the exported model with onnxruntime instead")
-            tensors = 1 if operator in _TAKE_LISTS else len(inputs)
-            lists = [arrays[name].tolist() for name in inputs[tensors:]]
-            self._nodes.append(_Node(operator, inputs[:tensors], lists, dict(map(_attribute, node[5])), node[2][0].decode()))
+            tensors = 1 if operator in _TAKE_LISTS else len(names)
+            lists = [arrays[name].tolist() for name in names[tensors:]]
+            self._nodes.append(_Node(operator, names[:tensors], lists, dict(map(_attribute, node[5])), node[2][0].decode()))
         used = {name for node in self._nodes for name in node.inputs}
         for name, array in arrays.items():
             if name in used:
@@ -160,17 +168,18 @@ class TorchGenerator(torch.nn.Module):
             if not hasattr(module, part):
                 module.add_module(part, torch.nn.Module())
             module = getattr(module, part)
-        if leaf in ("weight", "bias"):
+        if leaf.endswith(("weight", "bias")):
             module.register_parameter(leaf, torch.nn.Parameter(tensor))
         else:
             module.register_buffer(leaf, tensor, persistent=leaf.startswith("running_"))
 
-    def forward(self, noise: torch.Tensor, label: torch.Tensor | None = None) -> torch.Tensor:
+    def forward(self, noise: torch.Tensor, label: torch.Tensor | None = None, condition: torch.Tensor | None = None) -> torch.Tensor:
         """Generates samples.
 
         Args:
             noise: Standard normal values, `[n, latent_dim]`.
             label: Class indices, `[n]`, if and only if the generator is conditional.
+            condition: Values `[n, C, H, W]` in [-1, 1], if and only if it was trained with `gan.condition_channels`.
 
         Returns:
             Images `[n, C, H, W]` in [-1, 1], or points `[n, features]`.
@@ -182,7 +191,9 @@ class TorchGenerator(torch.nn.Module):
             raise ValueError(f"expected noise of shape [n, {self.latent_dim}], got {list(noise.shape)}")
         if not self.conditional and label is not None:
             raise ValueError("expected no label, because the generator is unconditional")
-        values = {"noise": noise, **dict(self.named_parameters()), **dict(self.named_buffers())}
+        if self._takes_condition != (condition is not None):
+            raise ValueError("expected a condition" if self._takes_condition else "expected no condition")
+        values: dict[str, Any] = {"noise": noise, "condition": condition, **dict(self.named_parameters()), **dict(self.named_buffers())}
         if self.conditional:
             if label is None or label.shape != noise.shape[:1] or label.is_floating_point():
                 found = "none" if label is None else f"{label.dtype} {list(label.shape)}"

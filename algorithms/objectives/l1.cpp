@@ -1,0 +1,30 @@
+// The mean absolute difference between each generated sample and the real one that has the same condition (Isola et al.
+// 2017) or, on an output of the discriminator, between their features (Wang et al. 2018).
+#include "algorithms/objectives/term.h"
+
+namespace agon {
+namespace {
+
+class L1 final : public Term {
+ public:
+  void generator_loss(const LossContext& c) const override {
+    const Tensor& difference = c.fake.gradient;
+    const float mean = 1 / static_cast<float>(difference.row_size());
+    c.math.assign(difference, c.fake.values);
+    c.math.add(difference, -1 * Factor(c.real.values));
+    c.math.add({c.loss, {1}}, mean / static_cast<float>(difference.batch) * apply(Function::kAbs, difference));
+    c.math.assign(c.fake.gradient, c.scale * mean * apply(Function::kAbs, difference, /*derivative=*/1));
+  }
+};
+
+const TermRegistration l1_registration{
+    {.name = "l1",
+     .role = TermKind::Role::kGenerator,
+     .needs_real_samples = true,
+     .description = "Pulls each generated sample toward the real one that has the same condition (see "
+                    "gan.condition_channels), by the mean absolute difference.",
+     .torch = "g_loss += weight * F.l1_loss(fake, real)",
+     .make = [](const Arguments&) { return std::make_unique<L1>(); }}};
+
+}  // namespace
+}  // namespace agon

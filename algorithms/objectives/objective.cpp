@@ -1,0 +1,207 @@
+#include "algorithms/objectives/objective.h"
+
+#include <algorithm>
+#include <nlohmann/json.hpp>
+#include <sstream>
+
+#include "engine/text.h"
+
+namespace agon {
+namespace {
+
+using TermRole = TermKind::Role;
+
+std::map<std::string, TermKind>& term_registry() {
+  static std::map<std::string, TermKind> kinds;
+  return kinds;
+}
+
+const TermKind& term_kind(const TermSpec& spec) {
+  const auto found = term_kinds().find(spec.type);
+  if (found == term_kinds().end()) {
+    std::vector<std::string> names;
+    for (const auto& [name, kind] : term_kinds()) names.push_back(name);
+    fail(ErrorCode::kUsage, "{}: unknown term \"{}\"; did you mean \"{}\"?", spec.where, spec.type,
+         nearest(spec.type, names));
+  }
+  if (!found->second.make)
+    fail(ErrorCode::kUsage, "{}: two terms are registered as \"{}\"; rename yours", spec.where, spec.type);
+  return found->second;
+}
+
+/// Returns the index of the output that the argument "output" names.
+size_t output_index(const TermSpec& spec, const Network& discriminator) {
+  std::vector<std::string> names;
+  for (const size_t output : discriminator.outputs()) names.push_back(discriminator.values()[output].name);
+  const std::string& name = spec.texts.at("output");
+  if (const auto found = std::ranges::find(names, name); found != names.end() && !name.empty()) return found - names.begin();
+  fail(ErrorCode::kUsage, "{0}: the discriminator has no output \"{1}\"; give one of its layers `name = \"{1}\", output = true`",
+       spec.where, name);
+}
+
+/// Throws Error(kUsage) unless each of the `outputs` holds logits, and something tells the classes apart.
+void check_logits(const Network& discriminator, const std::vector<size_t>& outputs, int64_t classes) {
+  const auto has_heads = [&](size_t output) { return discriminator.output(output) == Shape{1, 1, 1 + classes}; };
+  const bool sees_classes = classes == 0 || discriminator.takes_labels() || std::ranges::any_of(outputs, has_heads);
+  for (const size_t output : outputs) {
+    const std::string& where = discriminator.producer(discriminator.outputs()[output])->spec.where;
+    if (discriminator.final_activation(output) == Activation::kSigmoid)
+      fail(ErrorCode::kUsage, "{}: the losses take logits and apply the sigmoid themselves; remove this layer", where);
+    if (!has_heads(output) && !(sees_classes && discriminator.output(output).channels == 1))
+      fail(ErrorCode::kUsage,
+           "the discriminator outputs {}, expected {} (real/fake{}); end its layers with \"linear heads\" after {}, or "
+           "for patches with one channel{}",
+           discriminator.output(output).text(), 1 + classes, classes ? fmt::format(" and {} classes", classes) : "", where,
+           sees_classes ? "" : " and gan.conditional = \"no\"");
+  }
+}
+
+}  // namespace
+
+TermRegistration::TermRegistration(TermKind kind) {
+  const auto [entry, is_new] = term_registry().emplace(kind.name, kind);
+  if (!is_new) entry->second.make = nullptr;  // term_kind() reports the duplicate
+}
+
+const std::map<std::string, TermKind>& term_kinds() { return term_registry(); }
+
+std::vector<std::string> term_names(TermKind::Role role) {
+  std::vector<std::string> names;
+  for (const auto& [name, kind] : term_kinds())
+    if (kind.role == role) names.push_back(name);
+  return names;
+}
+
+std::vector<TermSpec> parse_terms(const nlohmann::json& list, const std::string& key) {
+  std::vector<TermSpec> specs;
+  for (nlohmann::json entry : list) {
+    const std::string place = fmt::format("{}[{}]", key, specs.size()), given = entry.dump();
+    if (entry.is_string()) {
+      std::istringstream words(entry.get<std::string>());
+      std::string type, weight = "1", rest;
+      words >> type >> weight >> rest;
+      if (rest.empty()) entry = {{"term", type}, {"weight", parse_double(weight)}};
+    }
+    if (!entry.is_object() || !entry["term"].is_string())
+      fail(ErrorCode::kUsage, "{}: expected \"l1 100\" or {{term = \"l1\", weight = 100}}, found {}", place, given);
+    TermSpec& spec = specs.emplace_back();
+    spec.type = entry["term"];
+    spec.where = fmt::format("{} \"{}\"", place, spec.type);
+    for (const auto& [name, value] : entry.items())
+      if (name != "term") spec.set(name, value);
+  }
+  return specs;
+}
+
+bool has_penalty(const std::vector<TermSpec>& terms) {
+  return std::ranges::any_of(terms, [](const TermSpec& spec) { return term_kind(spec).role == TermRole::kPenalty; });
+}
+
+ScoredBatch ScoredBatch::of(const Executor& pass, const Batch& batch) {
+  ScoredBatch scored{batch};
+  for (size_t i = 0; i < pass.network.outputs().size(); ++i) {
+    scored.outputs.push_back(pass.output(i));
+    scored.gradients.push_back(pass.output_gradient(i));
+  }
+  return scored;
+}
+
+ScoredBatch ScoredBatch::rows(int64_t begin, int64_t count) const {
+  ScoredBatch part{batch.rows(begin, count)};
+  for (const Tensor& output : outputs) part.outputs.push_back(output.rows(begin, count));
+  for (const Tensor& gradient : gradients) part.gradients.push_back(gradient.rows(begin, count));
+  return part;
+}
+
+Objective::Objective(const std::vector<TermSpec>& terms, const Network& discriminator, int64_t classes) {
+  std::vector<size_t> logits;
+  for (size_t i = 0; i < discriminator.outputs().size(); ++i) logits.push_back(i), shapes_.push_back(discriminator.output(i));
+  for (const TermSpec& spec : terms) {
+    const TermKind& kind = term_kind(spec);
+    std::vector<std::string> numbers = kind.numbers;
+    numbers.push_back("weight");
+    if (kind.role == TermRole::kPenalty) numbers.push_back("every");
+    spec.check(numbers, {"output"});
+    Entry entry{&kind, kind.make(spec), spec.where, spec.number("weight", 1, 0, 1e9), spec.integer("every", 1)};
+    if (spec.texts.contains("output"))
+      entry.outputs = {output_index(spec, discriminator)};
+    else if (kind.role == TermRole::kGenerator)
+      entry.outputs = {shapes_.size()};
+    if (kind.role == TermRole::kGenerator && entry.outputs.front() > 0) std::erase(logits, entry.outputs.front());
+    terms_.push_back(std::move(entry));
+  }
+  for (Entry& entry : terms_) {
+    if (entry.outputs.empty()) entry.outputs = logits;
+    if (entry.kind->role == TermRole::kAdversarial) check_logits(discriminator, entry.outputs, classes);
+  }
+}
+
+const Objective::Entry* Objective::find(const std::function<bool(const Entry&)>& predicate) const {
+  const auto found = std::ranges::find_if(terms_, predicate);
+  return found == terms_.end() ? nullptr : &*found;
+}
+
+const Objective::Entry* Objective::loss_with_real_samples() const {
+  return find([](const Entry& entry) { return entry.kind->role != TermRole::kPenalty && entry.kind->needs_real_samples; });
+}
+
+ops::GanLoss Objective::pointwise_loss(const std::string& algorithm) const {
+  const Entry& first = terms_.at(0);
+  if (const Entry* other = find([&](const Entry& entry) {
+        return &entry == &first ? !entry.term->pointwise_loss() || entry.weight != 1 : entry.kind->role != TermRole::kPenalty;
+      }))
+    fail(ErrorCode::kUsage, "{} needs one loss of each sample's logit, and does not support {}; choose another",
+         algorithm, other->where);
+  if (shapes_.size() > 1 || !shapes_.front().flat())
+    fail(ErrorCode::kUsage, "{} needs one logit for each sample, but the discriminator has {}", algorithm,
+         shapes_.size() > 1 ? "several outputs" : "patches of " + shapes_.front().text());
+  return {.kind = *first.term->pointwise_loss(), .classes = shapes_.front().channels - 1};
+}
+
+void Objective::discriminator_loss(const Math& math, const ScoredBatch& real, const ScoredBatch& fake, float scale,
+                                   const StridedPtr<float>& loss) const {
+  add_losses(/*of_generator=*/false, math, real, fake, scale, loss ? loss : math.scratch.take(1));
+}
+
+Tensor Objective::generator_loss(const Math& math, const ScoredBatch& real, const ScoredBatch& fake,
+                                 const StridedPtr<float>& loss) const {
+  return add_losses(/*of_generator=*/true, math, {real.batch, real.outputs}, fake, 1, loss);
+}
+
+Tensor Objective::add_losses(bool of_generator, const Math& math, ScoredBatch real, ScoredBatch fake, float scale,
+                             const StridedPtr<float>& loss) const {
+  const size_t samples = shapes_.size();
+  for (ScoredBatch* scored : {&real, &fake}) {
+    scored->outputs.resize(samples);
+    scored->outputs.push_back(scored->batch.x);
+    scored->gradients.resize(samples + 1);
+  }
+  std::vector<bool> is_written(samples + 1);
+  for (const Entry& entry : terms_) {
+    if (entry.kind->role != TermRole::kAdversarial && !(of_generator && entry.kind->role == TermRole::kGenerator)) continue;
+    for (const size_t i : entry.outputs) {
+      if (i == samples && !is_written[i]) fake.gradients[i] = math.temporary_like(fake.batch.x);
+      LossContext c{math, {real.outputs[i], real.batch.y, real.gradients[i]}, {fake.outputs[i], fake.batch.y, fake.gradients[i]}, scale, loss};
+      const bool writes_in_place = entry.weight == 1 && !is_written[i];
+      if (!writes_in_place) {
+        for (Tensor* gradient : {&c.real.gradient, &c.fake.gradient})
+          if (*gradient) *gradient = math.temporary_like(*gradient);
+        math.device.run(ops::Fill{math.replicas, 1, c.loss = math.scratch.take(1)});
+      }
+      of_generator ? entry.term->generator_loss(c) : entry.term->discriminator_loss(c);
+      if (!writes_in_place) {
+        const auto weight = static_cast<float>(entry.weight);
+        if (c.real.gradient) math.run(real.gradients[i], weight * Factor(c.real.gradient), is_written[i]);
+        if (c.fake.gradient) math.run(fake.gradients[i], weight * Factor(c.fake.gradient), is_written[i]);
+        math.add({loss, {1}}, weight * Factor(View(c.loss, {1})));
+      }
+      is_written[i] = true;
+    }
+  }
+  for (size_t i = 0; i < samples; ++i)
+    for (const Tensor& gradient : {real.gradients[i], fake.gradients[i]})
+      if (gradient && !is_written[i]) math.device.run(ops::Fill{math.replicas, gradient.size_per_replica(), gradient.block()});
+  return fake.gradients[samples];
+}
+
+}  // namespace agon

@@ -1,0 +1,79 @@
+#pragma once
+
+#include "algorithms/objectives/term.h"
+#include "engine/nn/gradient_penalty.h"
+
+namespace agon {
+
+/// Holds one parsed entry of gan.terms, such as {term = "l1", weight = 100}.
+struct TermSpec : Arguments {
+  std::string type;  ///< registered name
+};
+
+/// Parses a list of terms. Entries are strings ("l1", or "l1 100" with the weight) or tables. `key` names the list in
+/// error messages. Throws Error(kUsage) if an entry is malformed.
+std::vector<TermSpec> parse_terms(const nlohmann::json& list, const std::string& key);
+
+/// Returns true if one of `terms` is a penalty, which needs NetworkOptions::twice_differentiable.
+bool has_penalty(const std::vector<TermSpec>& terms);
+
+/// Holds a discriminator's pass over one batch.
+struct ScoredBatch {
+  Batch batch;                         ///< [R, b, ...]; null if the batch is absent
+  std::vector<Tensor> outputs = {};    ///< [R, b, ...] each
+  std::vector<Tensor> gradients = {};  ///< one per output, to be overwritten; may be empty
+
+  /// Returns the outputs and output gradients of a forward `pass` over `batch`.
+  static ScoredBatch of(const Executor& pass, const Batch& batch);
+  /// Returns samples [begin, begin + count) of each replica.
+  ScoredBatch rows(int64_t begin, int64_t count) const;
+};
+
+/// Holds the weighted sum of terms that trains a GAN. It is immutable.
+class Objective {
+ public:
+  /// Holds one term.
+  struct Entry {
+    const TermKind* kind;
+    std::shared_ptr<const Term> term;
+    std::string where;            ///< location for error messages
+    double weight;                ///< multiplies the term
+    int64_t every;                ///< iterations between applications of a penalty, which multiply its weight
+    std::vector<size_t> outputs;  ///< what it reads; the number of the discriminator's outputs stands for the samples
+  };
+
+  /// Creates an objective without terms, for an algorithm without discriminators.
+  Objective() = default;
+  /// Binds `terms` to the outputs of `discriminator`, for data with `classes` classes (0: unconditional). Logits are
+  /// [1 + classes] with an auxiliary classifier, or else one per sample or patch. Throws Error(kUsage) for an unknown
+  /// term or argument, and for outputs that do not fit.
+  Objective(const std::vector<TermSpec>& terms, const Network& discriminator, int64_t classes);
+
+  /// Returns the terms.
+  const std::vector<Entry>& terms() const { return terms_; }
+  /// Returns the first term that satisfies `predicate`, or null.
+  const Entry* find(const std::function<bool(const Entry&)>& predicate) const;
+  /// Returns the first loss with TermKind::needs_real_samples, or null. Penalties do not count.
+  const Entry* loss_with_real_samples() const;
+  /// Returns the `kind` and `classes` of the one loss, for an algorithm that relies on its formula. Throws
+  /// Error(kUsage), naming `algorithm`, unless it is pointwise, has weight 1, and there is one logit per sample.
+  ops::GanLoss pointwise_loss(const std::string& algorithm) const;
+
+  /// Queues the discriminator's loss, adds its mean to `loss` [R] unless that is null, and writes `scale` times each
+  /// sample's output gradients. One of the batches may be absent unless loss_with_real_samples().
+  void discriminator_loss(const Math& math, const ScoredBatch& real, const ScoredBatch& fake, float scale,
+                          const StridedPtr<float>& loss) const;
+  /// Queues the generator's loss, adds its mean to `loss` [R], and writes each generated sample's output gradients.
+  /// Returns the part [R, b, ...] of the samples' gradients that bypasses the discriminator, or null if there is none.
+  Tensor generator_loss(const Math& math, const ScoredBatch& real, const ScoredBatch& fake,
+                        const StridedPtr<float>& loss) const;
+
+ private:
+  Tensor add_losses(bool of_generator, const Math& math, ScoredBatch real, ScoredBatch fake, float scale,
+                    const StridedPtr<float>& loss) const;
+
+  std::vector<Entry> terms_;
+  std::vector<Shape> shapes_;  // of the discriminator's outputs
+};
+
+}  // namespace agon

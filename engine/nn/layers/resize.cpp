@@ -1,0 +1,114 @@
+// Upsampling, interpolation and adaptive average pooling. x [R, B, H, W, C] -> y [R, B, H', W', C]
+#include "engine/nn/layer.h"
+
+namespace agon {
+namespace {
+
+class Resize final : public Layer {
+ public:
+  using Mode = ops::Resize::Mode;
+
+  Resize(Size2d size, Mode mode, bool antialias = false) : size_(size), mode_(mode), antialias_(antialias) {}
+
+  /// Reads the option "mode".
+  static Mode mode_of(const LayerSpec& spec) {
+    return static_cast<Mode>(spec.choice("mode", {"nearest", "area", "bilinear", "bicubic"}));
+  }
+
+  Shape output(const Shape& in) const override { return {size_.height, size_.width, in.channels}; }
+  LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone}; }
+
+  void forward(const LayerContext& c) const override {
+    const Shape& s = c.x.shape;
+    if (const int64_t f = repeats(s))
+      c.device.run(ops::Upsample{c.replicas, c.batch, s.height, s.width, s.channels, f, c.x.block(), c.y.block(), c.split});
+    else
+      c.device.run(op(c.x, c.y, false, c.split));
+  }
+  void backward(const LayerContext& c) const override {
+    const Shape& s = c.x.shape;
+    if (const int64_t f = repeats(s))
+      c.device.run(
+          ops::UpsampleGrad{c.replicas, c.batch, s.height, s.width, s.channels, f, c.dy.block(), c.dx.block(), c.split});
+    else
+      c.device.run(op(c.dx, c.dy, true, c.split));
+  }
+
+  /// ONNX's Resize has neither areas nor, in opset 17, antialiasing, so other modes become one matrix for each axis.
+  std::string to_onnx(const OnnxContext& o) const override {
+    const std::string x = o.image(o.x, o.in);
+    if (const auto f = static_cast<float>(repeats(o.in)); f > 0)
+      return o.from_image(
+          o.node("Resize", {x, "", o.floats({1, 1, f, f}, {4})},
+                 {{"mode", "nearest"}, {"coordinate_transformation_mode", "asymmetric"}, {"nearest_mode", "floor"}}));
+    const std::string rows = o.node("MatMul", {matrix(o, o.in.height, size_.height), x});
+    const std::string columns =
+        o.node("Transpose", {matrix(o, o.in.width, size_.width)}, {{"perm", std::vector<int64_t>{1, 0}}});
+    return o.from_image(o.node("MatMul", {rows, columns}));
+  }
+
+ private:
+  /// Returns f if the layer repeats each pixel f x f times, and otherwise 0.
+  int64_t repeats(const Shape& in) const {
+    const int64_t f = size_.height / in.height;
+    return mode_ == Mode::kNearest && size_ == Size2d(f * in.height, f * in.width) ? f : 0;
+  }
+  ops::Resize op(const Tensor& x, const Tensor& y, bool backwards, bool split) const {
+    return {mode_,   antialias_,     x.replicas,    x.batch,   x.shape.height, x.shape.width, x.shape.channels,
+            y.shape.height, y.shape.width, x.block(), y.block(), backwards, split};
+  }
+  /// Adds the matrix [to, from] that resizes one axis, which is the resized identity.
+  std::string matrix(const OnnxContext& o, int64_t from, int64_t to) const {
+    const std::shared_ptr<Device> cpu = open_device("cpu", 1);
+    TensorBuffer x(cpu, 1, 1, {from, 1, from}), y(cpu, 1, 1, {to, 1, from});
+    std::vector<float> identity(from * from);
+    for (int64_t i = 0; i < from; ++i) identity[i * from + i] = 1;
+    x.set(identity);
+    cpu->run(op(x, y, false, false));
+    return o.floats(y.host(), {to, from});
+  }
+
+  Size2d size_;
+  Mode mode_;
+  bool antialias_;
+};
+
+const LayerRegistration upsample_registration{
+    {.name = "upsample",
+     .numbers = {"scale_factor"},
+     .description = "Upsamples an image. Options: scale_factor = 2 (an integer), mode = \"nearest\" (or \"bilinear\", "
+                    "\"bicubic\").",
+     .make = [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
+       const int64_t f = spec.integer("scale_factor", 2);
+       return std::make_unique<Resize>(Size2d(f * spec.in.height, f * spec.in.width), Resize::mode_of(spec));
+     },
+     .example = R"("upsample 2")",
+     .torch = "nn.Upsample(scale_factor=2)",
+     .texts = {"mode"}}};
+const LayerRegistration interpolate_registration{
+    {.name = "interpolate",
+     .numbers = {"size", "antialias"},
+     .description = "Resizes an image. Options: size (pixels, or [height, width], required), mode = \"nearest\" (or "
+                    "\"bilinear\", \"bicubic\", \"area\"), antialias = false (for bilinear and bicubic).",
+     .make = [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
+       const Resize::Mode mode = Resize::mode_of(spec);
+       const bool antialias = spec.flag("antialias", false);
+       if (antialias && mode != Resize::Mode::kBilinear && mode != Resize::Mode::kBicubic)
+         fail(ErrorCode::kUsage, "{}: \"antialias\" needs the mode \"bilinear\" or \"bicubic\"", spec.where);
+       return std::make_unique<Resize>(spec.pair("size"), mode, antialias);
+     },
+     .example = R"({layer = "interpolate", size = 14, mode = "bicubic"})",
+     .torch = "F.interpolate(x, 14, mode=\"bicubic\")",
+     .texts = {"mode"}}};
+const LayerRegistration adaptive_pool_registration{
+    {.name = "adaptive_avg_pool2d",
+     .numbers = {"output_size"},
+     .description = "Applies 2D adaptive average pooling. Options: output_size (pixels, or [height, width], required).",
+     .make = [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
+       return std::make_unique<Resize>(spec.pair("output_size"), Resize::Mode::kArea);
+     },
+     .example = R"("adaptive_avg_pool2d 1")",
+     .torch = "nn.AdaptiveAvgPool2d(1)"}};
+
+}  // namespace
+}  // namespace agon
