@@ -136,6 +136,12 @@ add_library(md_gan_weighted MODULE ${PROJECT_SOURCE_DIR}/tools/examples/algorith
 target_link_libraries(md_gan_weighted PRIVATE agon)
 set_target_properties(md_gan_weighted PROPERTIES POSITION_INDEPENDENT_CODE ON)
 add_dependencies(plugin_test md_gan_weighted)
+# The example of a layer and a term in a plugin.
+file(GLOB sources ${PROJECT_SOURCE_DIR}/tools/examples/layer_and_term/*.cpp)
+add_library(layer_and_term MODULE ${sources})
+target_link_libraries(layer_and_term PRIVATE agon)
+set_target_properties(layer_and_term PROPERTIES POSITION_INDEPENDENT_CODE ON)
+add_dependencies(training_step_test layer_and_term)
 
 # Injects faults into a program's file system calls, through LD_PRELOAD.
 add_library(file_faults MODULE tools/file_faults.cpp)
@@ -182,7 +188,7 @@ add_test(NAME image_formats_test COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/datasets/im
 set_tests_properties(image_formats_test PROPERTIES TIMEOUT 900 SKIP_RETURN_CODE 77)
 add_test(NAME weights_test COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/algorithms/presets/weights_test.py ${CMAKE_BINARY_DIR})
 set_tests_properties(weights_test PROPERTIES TIMEOUT 900 SKIP_RETURN_CODE 77)
-foreach(name arrays_test dashboard_test image_dataset_test layout_test meaning_test membership_test neighbors_test overlap_test peer_fuzz_test protocol_test reproduce_test site_policy_test tls_test)
+foreach(name arrays_test dashboard_test image_dataset_test layout_test meaning_test membership_test neighbors_test networks_test overlap_test peer_fuzz_test protocol_test reproduce_test site_policy_test tls_test)
   add_test(NAME ${name} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/tools/${name}.py ${CMAKE_BINARY_DIR})
   set_tests_properties(${name} PROPERTIES TIMEOUT 900 SKIP_RETURN_CODE 77)
 endforeach()

@@ -1,4 +1,4 @@
-# A program of one's own, and algorithms of one's own, on top of an installed agon:
+# A program of one's own, and an algorithm, a layer and a term of one's own, on top of an installed agon:
 #   cmake --install build --prefix ~/agon
 #   cmake -S tools/examples -B my-build -DCMAKE_PREFIX_PATH=~/agon && cmake --build my-build
 cmake_minimum_required(VERSION 3.22)
@@ -11,3 +11,4 @@ find_package(agon REQUIRED)
 add_executable(ring_trainer ring_trainer.cpp)
 target_link_libraries(ring_trainer PRIVATE agon::agon)
 add_subdirectory(algorithm)
+add_subdirectory(layer_and_term)

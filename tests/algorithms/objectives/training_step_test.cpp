@@ -1,0 +1,126 @@
+// Takes one training step of the example networks, and has training_step.py repeat it with modules and losses that are
+// written by hand in PyTorch.
+#include <sys/wait.h>
+
+#include <regex>
+
+#include "algorithms/core/gan.h"
+#include "algorithms/core/plugins.h"
+#include "algorithms/presets/resolve_settings.h"
+#include "engine/io/files.h"
+#include "engine/nn/torch_layout.h"
+#include "tests/support/data_files.h"
+
+namespace agon {
+namespace {
+
+/// Has a frozen backbone with a head on each of two levels, every kind of term, and the examples of a plugin.
+constexpr const char* kFeatures = R"(
+  [gan]
+  latent_dim = 8
+  loss = "least-squares"
+  terms = [{term = "moment-matching", output = "features", weight = 3, covariance = 2}, {term = "l1", output = "features"},
+           "hinge 0.5", "total-variation 2", {term = "r2", weight = 3, output = "patches"}]
+  [generator]
+  layers = ["linear 192", {layer = "reshape", height = 4, width = 4, channels = 12}, "squared_relu", "pixel_shuffle 2", "tanh"]
+  [discriminator]
+  penalty = "r1"
+  layers = [
+    {layer = "conv2d", out_channels = 6, kernel_size = 3, frozen = true}, {layer = "batch_norm", frozen = true},
+    {layer = "hardswish", name = "features", output = true},
+    {layer = "conv2d", out_channels = 4, kernel_size = 3}, "squared_relu",
+    {layer = "conv2d", out_channels = 1, kernel_size = 1, name = "patches", output = true},
+    {layer = "conv2d", input = "features", out_channels = 5, kernel_size = 3}, "gelu",
+    {layer = "conv2d", out_channels = 5, kernel_size = 3, groups = 5, frozen = true}, "flatten", "linear 1"])";
+
+DataSource random_images(const Shape& shape) {
+  constexpr int64_t kCount = 8;
+  const auto pixels = std::make_shared<std::vector<uint8_t>>(kCount * shape.size());
+  HostRandom random(1, RandomStream::kSampling);
+  for (uint8_t& pixel : *pixels) pixel = static_cast<uint8_t>(random.randint(256));
+  return {Dataset({.name = "random",
+                   .count = kCount,
+                   .channels = shape.channels,
+                   .height = shape.height,
+                   .width = shape.width,
+                   .images = pixels->data(),
+                   .storage = pixels})};
+}
+
+/// Performs LocalGans::train_step(), and writes its inputs, gradients and results to `path`.
+void write_step(const std::string& toml, const Shape& sample, const std::string& path) {
+  // Adam's first step is the sign of the gradient, unless epsilon is large. Some gradients are only rounding errors.
+  const Settings settings = resolve_settings(
+      toml, path,
+      {"algorithm.name=standalone", "world.workers=1", "algorithm.batch_size=3", "run.device=cpu", "run.threads=1",
+       "generator.epsilon=1e-3", "discriminator.epsilon=1e-3", "generator.init=torch", "discriminator.init=torch"});
+  TrainContext context(settings, random_images(sample));
+  Discriminators D(context);
+  Generators G(context, Place::kWorkers, {.batch = 3});
+  Device& device = *context.device();
+  std::vector<TorchArray> arrays;
+  const auto add_arrays = [&](const std::string& prefix, std::vector<TorchArray> more) {
+    for (int i = 0; TorchArray & array : more) {
+      array.name = fmt::format("{}.{:03}.{}", prefix, i++, array.name);
+      arrays.push_back(std::move(array));
+    }
+  };
+  const auto add_model = [&](const std::string& prefix, BatchedModel& model, const std::vector<float>& weights) {
+    add_arrays(prefix, to_torch(model.network(), weights, model.replica_state(0)));
+  };
+  const auto add_tensor = [&](const std::string& name, const Tensor& t) {
+    if (t) arrays.push_back({name, {t.batch, t.shape.height, t.shape.width, t.shape.channels}, to_host(device, t)});
+  };
+  const auto gradients_as = [&](const char* prefix) {
+    return [&, prefix](BatchedModel& model) {
+      add_model(prefix, model, to_host<float>(device, model.gradients().data, model.network().parameters()));
+    };
+  };
+  HostRandom random(2, RandomStream::kInit);
+  for (const auto& [name, model] : {std::pair{"G", &G.model()}, {"D", &D.model()}}) {
+    std::vector<float> weights = model->replica_weights(0);
+    for (float& weight : weights)
+      if (weight == 0) weight = static_cast<float>(random.uniform());  // such as the gain of the attention
+    model->set_replica(0, weights, model->replica_state(0));
+    add_model(name, *model, weights);
+  }
+  add_arrays("frozen", frozen_to_torch(D.model().network()));
+
+  context.world().next_iteration();
+  copy(device, G.generate(0), D.fake_batch());
+  add_tensor("z0", G.latents());
+  D.step(0, gradients_as("D_gradient"));
+  add_tensor("real", D.real().x);
+  add_tensor("condition", D.real().condition);
+  const Batch fake = G.generate(1);
+  add_tensor("z1", G.latents());
+  G.train_step(D.feedback(fake), 1. / 3, gradients_as("G_gradient"));
+  add_model("D_after", D.model(), D.model().replica_weights(0));
+  add_model("G_after", G.model(), G.model().replica_weights(0));
+
+  SafetensorsWriter file;
+  for (const TorchArray& array : arrays) file.add(array.name, "F32", array.shape, array.values.data());
+  file.write(path);
+}
+
+TEST(TrainingStep, EqualsPyTorch) {
+  const ScratchFolder folder;
+  const auto example = [](const char* name) {  // PyTorch has other dropout masks.
+    const std::string text = read_text(fmt::format("{}/tools/examples/networks/{}.toml", source_folder(), name));
+    return std::regex_replace(text, std::regex("p = 0.5"), "p = 0");
+  };
+  write_step(example("r3gan"), {32, 32, 3}, folder / "r3gan");
+  write_step(example("sagan"), {32, 32, 3}, folder / "sagan");
+  write_step(example("pix2pix"), {64, 64, 4}, folder / "pix2pix");
+  load_plugin(build_folder() + "/lib/liblayer_and_term.so");
+  write_step(kFeatures, {8, 8, 3}, folder / "features");
+  const int status = std::system(
+      fmt::format("python3 '{}/tests/algorithms/objectives/training_step.py' '{}'", source_folder(), folder.path())
+          .c_str());
+  ASSERT_TRUE(WIFEXITED(status));
+  if (WEXITSTATUS(status) == 77 || WEXITSTATUS(status) == 127) GTEST_SKIP() << "no Python with PyTorch here";
+  EXPECT_EQ(WEXITSTATUS(status), 0);
+}
+
+}  // namespace
+}  // namespace agon

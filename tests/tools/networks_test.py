@@ -1,0 +1,135 @@
+#!/usr/bin/python3
+"""Trains graphs with tensor conditions, frozen layers and the layers of a plugin, through the program."""
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+import numpy as np
+
+BUILD = Path(sys.argv.pop(1)).resolve()
+QUIET = "run.threads = 1\nrun.evaluate_every = 0\nrun.sample_every = 0\nworld.workers = 3\nalgorithm.batch_size = 4\n"
+PAIRED = QUIET + """
+[gan]
+latent_dim = 0
+condition_channels = 1
+terms = ["l1 100"]
+[generator]
+learning_rate = 2e-2
+layers = [{layer = "conv2d", out_channels = 8, kernel_size = 1}, {layer = "gelu", name = "hidden"},
+          {layer = "cat", inputs = ["hidden", "condition"]}, {layer = "conv2d", out_channels = 3, kernel_size = 1}]
+[discriminator]
+penalty = "r1"
+layers = [{layer = "cat", inputs = ["input", "condition"]},
+          {layer = "conv2d", out_channels = 4, kernel_size = 3}, "silu", {layer = "conv2d", out_channels = 1, kernel_size = 3}]
+"""
+FROZEN = QUIET + """
+gan.latent_dim = 4
+generator.layers = ["linear 9", {layer = "linear", out_features = 256, frozen = true},
+                    {layer = "reshape", height = 8, width = 8, channels = 4}, "tanh"]
+discriminator.layers = ["flatten", {layer = "linear", out_features = 500, name = "backbone", frozen = true}, "relu", "linear 1"]
+"""
+
+
+def safetensors_header(path):
+    data = Path(path).read_bytes()
+    return json.loads(data[8:8 + int.from_bytes(data[:8], "little")])
+
+
+def write_backbone(path, seed):
+    values = np.random.default_rng(seed).normal(0, 0.1, 500 * 257).astype(np.float32)
+    header = json.dumps({"backbone.weight": {"dtype": "F32", "shape": [500, 256], "data_offsets": [0, 512000]},
+                         "backbone.bias": {"dtype": "F32", "shape": [500], "data_offsets": [512000, 514000]}}).ljust(248).encode()
+    Path(path).write_bytes(len(header).to_bytes(8, "little") + header + values.tobytes())
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        os.chdir(self.enterContext(tempfile.TemporaryDirectory()))
+        self.addCleanup(os.chdir, BUILD)
+        mask = np.random.default_rng(0).integers(256, size=(300, 1, 8, 8), dtype=np.uint8)
+        self.pairs = np.concatenate([255 - mask, mask // 2, mask, mask], 1)
+        np.savez("pairs.npz", images=self.pairs)
+        Path("paired.toml").write_text(PAIRED)
+        Path("frozen.toml").write_text(FROZEN)
+
+    def agon(self, command, code=0):
+        done = subprocess.run([BUILD / "bin/agon", *command.split()], capture_output=True, text=True, timeout=300)
+        self.assertEqual(done.returncode, code, done.stderr)
+        return json.loads(done.stdout.splitlines()[-1]) if "--json" in command else done.stderr
+
+    def train(self, arguments, launch=""):
+        return self.agon(f"{launch} train {arguments} --data pairs.npz --device cpu --quiet --json")
+
+
+class Conditions(Case):
+    def test_learns_the_mapping(self):
+        np.savez("masks.npz", images=self.pairs[:5, 3:])
+        for algorithm in "md-gan", "fl-gan":
+            with self.subTest(algorithm):
+                self.train(f"paired.toml --iterations 300 --set algorithm.name={algorithm} --set generator.schedule=linear --out {algorithm}")
+                self.agon(f"sample {algorithm} --count 5 --conditions masks.npz --out {algorithm}.npy")
+                samples = np.load(f"{algorithm}.npy").astype(int)
+                samples = samples if samples.shape[1] == 4 else samples.transpose(0, 3, 1, 2)
+                np.testing.assert_array_equal(samples[:, 3], self.pairs[:5, 3])
+                self.assertLess(np.abs(samples - self.pairs[:5]).mean(), 5)
+        self.assertTrue(list(Path("md-gan/samples").glob("*.png")))
+        self.assertIn("--conditions", self.agon("sample md-gan --count 5 --out x.npy", 2))
+        self.agon("eval md-gan --data pairs.npz --extractor random --samples 50")
+        self.agon("export md-gan --out generator.onnx")
+
+    def test_placement_and_resume(self):
+        run = "paired.toml --set world.crash=[\"3:1\"] --set algorithm.local_steps=2 --iterations"
+        expected = self.train(f"{run} 8 --out whole")["weights_hash"]
+        self.assertEqual(self.train(f"{run} 8 --out ranks", "launch --ranks 4 --over grpc --")["weights_hash"], expected)
+        self.train(f"{run} 5 --out parts")
+        self.assertEqual(self.agon("train --resume --out parts --iterations 8 --quiet --json")["weights_hash"], expected)
+
+    def test_refusals(self):
+        for settings, message in [("algorithm.name=f2u", "on the server, which has no conditions"),
+                                  ("algorithm.overlap=true", "without algorithm.overlap"),
+                                  ("privacy.epsilon=1", "DP-SGD"),
+                                  ("gan.condition_channels=4", "expected at most 3"),
+                                  ('gan.terms=["l2"]', 'gan.terms[0] "l2": unknown term "l2"; did you mean "l1"?'),
+                                  ('gan.terms=[{term="l1",output="x"}]', 'the discriminator has no output "x"')]:
+            with self.subTest(settings):
+                self.assertIn(message, self.agon(f"plan paired.toml --data pairs.npz --set {settings}", 2))
+        self.assertIn("the server must not see", self.agon("serve paired.toml --sites 2 --listen 127.0.0.1:0 --out s", 2))
+        Path("wrong.toml").write_text(PAIRED.replace('"hidden", "condition"', '"hiden", "condition"'))
+        self.assertIn('wrong.toml line 14: generator.layers[2] "cat": unknown input "hiden"; did you mean "hidden"?',
+                      self.agon("plan wrong.toml --data pairs.npz", 2))
+
+
+class FrozenLayers(Case):
+    def test_are_neither_sent_nor_checkpointed(self):
+        write_backbone("backbone.safetensors", 1)
+        run = "frozen.toml --set discriminator.frozen_weights=backbone.safetensors --set algorithm.swap_epochs=0.1 --iterations 6"
+        summary = self.train(f"{run} --out one")
+        swaps = summary["traffic"]["discriminators"]
+        self.assertEqual(swaps["bytes"], swaps["messages"] * 501 * 4)
+        self.assertLess(max(path.stat().st_size for path in Path("one/checkpoints").iterdir()), 100_000)
+        self.assertEqual(self.train(f"{run} --out two", "launch --ranks 2 --over grpc --")["weights_hash"], summary["weights_hash"])
+        self.assertIn("1.weight", safetensors_header("one/generator.safetensors"))
+        self.agon("sample one --count 2 --out samples.npy")
+
+        write_backbone("backbone.safetensors", 2)
+        self.assertNotEqual(self.train(f"{run} --out other")["weights_hash"], summary["weights_hash"])
+        self.assertIn("frozen", self.agon("train --resume --out one --iterations 8", 3))
+        self.assertIn("reads no file that the server names", self.agon(f"serve {run} --sites 2 --listen 127.0.0.1:0 --out s", 2))
+
+
+class Plugin(Case):
+    def test_layer_and_term(self):
+        plugin = f"--plugin {BUILD}/lib/liblayer_and_term.so"
+        Path("mine.toml").write_text(FROZEN.replace('"linear 9"', '"linear 9", "squared_relu"') + 'gan.terms = ["total-variation 0.1"]')
+        self.assertIn('unknown layer "squared_relu"', self.agon("plan mine.toml --data pairs.npz", 2))
+        self.train(f"mine.toml --iterations 3 --out run {plugin}")
+        self.agon(f"sample run --count 2 --out samples.npy {plugin}")
+        self.agon(f"export run --out generator.onnx {plugin}")
+
+
+if __name__ == "__main__":
+    unittest.main()
