@@ -6,7 +6,7 @@
 //   replicas  An operation processes the R replicas of a batched model at once. Operands are StridedPtrs.
 //   layout    Images are channels last, [R, B, H, W, C]. Matrices are row-major, without padding between rows.
 //   optional  An operand marked "optional" may be null. Outputs are overwritten unless their comment says otherwise.
-//   split     Enables intra-op parallelism on the CPU. It is set for a single network, such as the server's generator,
+//   intra_op  Enables intra-op parallelism on the CPU. It is set for a single network, such as the server's generator,
 //             and not for a batched model of many. It depends on the network's logical role and never on where the
 //             network runs, so rounding is independent of placement.
 //   order     A device runs operations in order, so consecutive operations need no synchronization.
@@ -106,7 +106,7 @@ struct Gemm {
   StridedPtr<float> c;                     ///< [R, m, n] output
   bool accumulate = false;                 ///< adds the previous c before the epilogue
   Precision precision = Precision::kFp32;  ///< rounding of the operands
-  bool split = false;                      ///< intra-op parallelism
+  bool intra_op = false;                   ///< intra-op parallelism
   Epilogue epilogue = {};                  ///< bias [R, n] and activation f
   bool operator==(const Gemm&) const = default;
 };
@@ -125,7 +125,7 @@ struct BatchedGemm {
   StridedPtr<float> c;                     ///< [R, B, m, n] output
   bool accumulate = false;                 ///< adds the previous c
   Precision precision = Precision::kFp32;  ///< rounding of the operands
-  bool split = false;                      ///< intra-op parallelism
+  bool intra_op = false;                   ///< intra-op parallelism
   bool operator==(const BatchedGemm&) const = default;
 };
 
@@ -151,7 +151,7 @@ struct MapReduce {
   int derivative = 0;                       ///< order of that derivative: 0, 1 or 2
   float alpha = 1.f;                        ///< multiplies the result
   bool accumulate = false;                  ///< adds the previous y
-  bool split = false;                       ///< intra-op parallelism
+  bool intra_op = false;                    ///< intra-op parallelism
   bool operator==(const MapReduce&) const = default;
 };
 
@@ -180,7 +180,7 @@ struct Convolution {
   StridedPtr<float> w;                     ///< [R, Kh, Kw, Cin / groups, Cout] weights, or their gradient
   StridedPtr<float> y;                     ///< [R, B, H', W', Cout] feature map, or its gradient
   Precision precision = Precision::kFp32;  ///< rounding of the operands
-  bool split = false;                      ///< intra-op parallelism
+  bool intra_op = false;                   ///< intra-op parallelism
   Epilogue epilogue = {};                  ///< bias [R, channels of the output] and activation f
   int64_t groups = 1;                      ///< independent groups of channels; divides Cin and Cout
   bool operator==(const Convolution&) const = default;
@@ -188,12 +188,12 @@ struct Convolution {
 
 /// Applies an epilogue in place, y <- f(y + bias), where it cannot be fused into a GEMM or convolution.
 struct BiasActivation {
-  int64_t replicas;     ///< R
-  int64_t rows;         ///< samples, or samples * H * W
-  int64_t cols;         ///< features or channels
-  StridedPtr<float> y;  ///< [R, rows, cols], updated in place
-  Epilogue epilogue;    ///< bias [R, cols] and activation f
-  bool split = false;   ///< intra-op parallelism
+  int64_t replicas;       ///< R
+  int64_t rows;           ///< samples, or samples * H * W
+  int64_t cols;           ///< features or channels
+  StridedPtr<float> y;    ///< [R, rows, cols], updated in place
+  Epilogue epilogue;      ///< bias [R, cols] and activation f
+  bool intra_op = false;  ///< intra-op parallelism
   bool operator==(const BiasActivation&) const = default;
 };
 
@@ -207,7 +207,7 @@ struct BiasActivationGrad {
   StridedPtr<float> dbias;    ///< [R, cols] output, optional
   Activation activation = Activation::kNone;  ///< f
   float slope = 0.2f;                         ///< negative slope of LeakyReLU, or alpha of ELU
-  bool split = false;                         ///< intra-op parallelism
+  bool intra_op = false;                      ///< intra-op parallelism
   bool operator==(const BiasActivationGrad&) const = default;
 };
 
@@ -230,7 +230,7 @@ struct BatchNorm {
   float momentum = 0.1f;    ///< weight of the batch statistics in the running ones
   float epsilon = 1e-5f;    ///< added to the variance
   bool training = true;     ///< false normalizes with the running statistics
-  bool split = false;       ///< intra-op parallelism
+  bool intra_op = false;    ///< intra-op parallelism
   bool operator==(const BatchNorm&) const = default;
 };
 
@@ -248,7 +248,7 @@ struct BatchNormGrad {
   StridedPtr<float> dx;           ///< [R, groups, rows, cols] output, optional
   StridedPtr<float> dgamma;       ///< [R, cols] output, optional
   StridedPtr<float> dbeta;        ///< [R, cols] output, null exactly if dgamma is
-  bool split = false;             ///< intra-op parallelism
+  bool intra_op = false;          ///< intra-op parallelism
   bool operator==(const BatchNormGrad&) const = default;
 };
 
@@ -263,7 +263,7 @@ struct LayerNorm {
   StridedPtr<const float> beta;   ///< [R, cols]
   StridedPtr<float> saved;        ///< [R, rows, 2] output: mean, 1 / sqrt(var + epsilon)
   float epsilon = 1e-5f;          ///< added to the variance
-  bool split = false;             ///< intra-op parallelism
+  bool intra_op = false;          ///< intra-op parallelism
   bool operator==(const LayerNorm&) const = default;
 };
 
@@ -280,7 +280,7 @@ struct LayerNormGrad {
   StridedPtr<float> dx;           ///< [R, rows, cols] output, optional
   StridedPtr<float> dgamma;       ///< [R, cols] output, optional
   StridedPtr<float> dbeta;        ///< [R, cols] output, null exactly if dgamma is
-  bool split = false;             ///< intra-op parallelism
+  bool intra_op = false;          ///< intra-op parallelism
   bool operator==(const LayerNormGrad&) const = default;
 };
 
@@ -292,7 +292,7 @@ struct Softmax {
   StridedPtr<const float> x;  ///< [R, rows, cols]
   StridedPtr<float> y;        ///< [R, rows, cols] output; may alias x
   float scale = 1.f;          ///< inverse temperature, positive
-  bool split = false;         ///< intra-op parallelism
+  bool intra_op = false;      ///< intra-op parallelism
   bool operator==(const Softmax&) const = default;
 };
 
@@ -305,7 +305,7 @@ struct SoftmaxGrad {
   StridedPtr<const float> dy;  ///< [R, rows, cols]
   StridedPtr<float> dx;        ///< [R, rows, cols] output; may alias dy
   float scale = 1.f;           ///< inverse temperature, positive
-  bool split = false;          ///< intra-op parallelism
+  bool intra_op = false;       ///< intra-op parallelism
   bool operator==(const SoftmaxGrad&) const = default;
 };
 
@@ -318,7 +318,7 @@ struct Dropout {
   StridedPtr<float> y;        ///< [R, count] output; may alias x
   float rate;                 ///< probability of zeroing an element, in [0, 1)
   RandomKey key;              ///< determines the mask
-  bool split = false;         ///< intra-op parallelism
+  bool intra_op = false;      ///< intra-op parallelism
   bool operator==(const Dropout&) const = default;
 };
 
@@ -339,7 +339,7 @@ struct Pool {
   int64_t pad;                ///< pixels on each side
   StridedPtr<const float> x;  ///< [R, B, H, W, C]
   StridedPtr<float> y;        ///< [R, B, H', W', C] output
-  bool split = false;         ///< intra-op parallelism
+  bool intra_op = false;      ///< intra-op parallelism
   /// [R, B, H, W, C], optional, for kMax: y is then its value at the first maximum of x, a Jacobian-vector product.
   StridedPtr<const float> tangent = {};
   bool operator==(const Pool&) const = default;
@@ -362,7 +362,7 @@ struct PoolGrad {
   StridedPtr<const float> y;   ///< [R, B, H', W', C] output of the forward pass
   StridedPtr<const float> dy;  ///< [R, B, H', W', C]
   StridedPtr<float> dx;        ///< [R, B, H, W, C] output
-  bool split = false;          ///< intra-op parallelism
+  bool intra_op = false;       ///< intra-op parallelism
   bool operator==(const PoolGrad&) const = default;
 };
 
@@ -376,7 +376,7 @@ struct Upsample {
   int64_t factor;             ///< f
   StridedPtr<const float> x;  ///< [R, B, H, W, C]
   StridedPtr<float> y;        ///< [R, B, H f, W f, C] output
-  bool split = false;         ///< intra-op parallelism
+  bool intra_op = false;      ///< intra-op parallelism
   bool operator==(const Upsample&) const = default;
 };
 
@@ -390,7 +390,7 @@ struct UpsampleGrad {
   int64_t factor;              ///< f
   StridedPtr<const float> dy;  ///< [R, B, H f, W f, C]
   StridedPtr<float> dx;        ///< [R, B, H, W, C] output
-  bool split = false;          ///< intra-op parallelism
+  bool intra_op = false;       ///< intra-op parallelism
   bool operator==(const UpsampleGrad&) const = default;
 };
 
@@ -411,7 +411,7 @@ struct Resize {
   StridedPtr<float> x;     ///< [R, B, H, W, C] image, or its gradient
   StridedPtr<float> y;     ///< [R, B, H', W', C] result, or its gradient
   bool backwards = false;  ///< computes x from y by the transposed map, instead of y from x
-  bool split = false;      ///< intra-op parallelism
+  bool intra_op = false;   ///< intra-op parallelism
   bool operator==(const Resize&) const = default;
 };
 
@@ -424,7 +424,7 @@ struct Transpose {
   int64_t cols;               ///< columns of x
   StridedPtr<const float> x;  ///< [R, B, rows, cols]
   StridedPtr<float> y;        ///< [R, B, cols, rows] output
-  bool split = false;         ///< intra-op parallelism
+  bool intra_op = false;      ///< intra-op parallelism
   bool operator==(const Transpose&) const = default;
 };
 
@@ -439,7 +439,7 @@ struct Embedding {
   StridedPtr<const float> table;       ///< [R, classes, cols]
   StridedPtr<const float> x;           ///< [R, B, cols]
   StridedPtr<float> y;                 ///< [R, B, cols] output
-  bool split = false;                  ///< intra-op parallelism
+  bool intra_op = false;               ///< intra-op parallelism
   int64_t pixels = 1;                  ///< consecutive rows that share a label
   StridedPtr<const float> shift = {};  ///< [R, classes, cols], optional
   bool operator==(const Embedding&) const = default;
@@ -458,7 +458,7 @@ struct EmbeddingGrad {
   StridedPtr<const float> dy;        ///< [R, B, cols]
   StridedPtr<float> dtable;          ///< [R, classes, cols] output, optional
   StridedPtr<float> dx;              ///< [R, B, cols] output, optional
-  bool split = false;                ///< intra-op parallelism
+  bool intra_op = false;             ///< intra-op parallelism
   int64_t pixels = 1;                ///< consecutive rows that share a label
   StridedPtr<float> dshift = {};     ///< [R, classes, cols] output, optional; requires dtable
   bool operator==(const EmbeddingGrad&) const = default;
@@ -489,7 +489,7 @@ struct MinibatchDiscrimination {
   StridedPtr<const float> x;  ///< [R, G, B, features]
   StridedPtr<const float> m;  ///< [R, G, B, kernels, dims], the projection x T
   StridedPtr<float> y;        ///< [R, G, B, features + kernels] output
-  bool split = false;         ///< intra-op parallelism
+  bool intra_op = false;      ///< intra-op parallelism
   bool operator==(const MinibatchDiscrimination&) const = default;
 };
 
@@ -507,7 +507,7 @@ struct MinibatchDiscriminationGrad {
   StridedPtr<const float> dy;  ///< [R, G, B, features + kernels]
   StridedPtr<float> dm;        ///< [R, G, B, kernels, dims] output
   StridedPtr<float> dx;        ///< [R, G, B, features] output, optional: the first columns of dy
-  bool split = false;          ///< intra-op parallelism
+  bool intra_op = false;       ///< intra-op parallelism
   bool operator==(const MinibatchDiscriminationGrad&) const = default;
 };
 
@@ -699,7 +699,7 @@ struct Step {
   int64_t count;              ///< weights per replica
   StridedPtr<const float> g;  ///< [R, count] gradients
   Optimizer optimizer;        ///< update rule, weights and state
-  bool split = false;         ///< intra-op parallelism
+  bool intra_op = false;      ///< intra-op parallelism
   bool operator==(const Step&) const = default;
 };
 
@@ -715,7 +715,7 @@ struct DenseStep {
   StridedPtr<const float> dbias;           ///< [R, out], optional: gradient of the biases, which are then updated too
   Optimizer optimizer;                     ///< its w is [R, in, out], followed by the `out` biases
   Precision precision = Precision::kFp32;  ///< rounding of the operands
-  bool split = false;                      ///< intra-op parallelism
+  bool intra_op = false;                   ///< intra-op parallelism
   bool operator==(const DenseStep&) const = default;
 };
 
@@ -760,7 +760,7 @@ struct RandomLabels {
 /// (iteration * draws + draw) * B + i and belongs to epoch position / m. Each epoch is shuffled by a permutation keyed
 /// by (seed, stream, worker, epoch), so it visits every sample once.
 /// An empty shard raises Error(kData), at the latest on the next synchronization.
-struct Gather {
+struct LoadBatch {
   int64_t replicas;                          ///< R
   int64_t batch;                             ///< B
   int64_t channels;                          ///< C
@@ -778,7 +778,7 @@ struct Gather {
   StridedPtr<float> x;                       ///< [R, B, H, W, C] output
   StridedPtr<int32_t> y;                     ///< [R, B] output labels, optional
   StridedPtr<const int32_t> positions = {};  ///< [R, B], optional: reads these positions of the shard, unshuffled
-  bool operator==(const Gather&) const = default;
+  bool operator==(const LoadBatch&) const = default;
 };
 
 /// Applies a sparse mixing matrix M: out[i] = sum over j of M[i][j] in[j], with terms added in the order listed.
@@ -895,7 +895,7 @@ struct Axpby {
   StridedPtr<float> y;        ///< [R, rows, count], updated in place
   float a = 1.f;              ///< multiplies y
   float b = 1.f;              ///< multiplies x
-  bool split = false;         ///< intra-op parallelism
+  bool intra_op = false;      ///< intra-op parallelism
   int64_t rows = 1;           ///< rows per replica
   int64_t x_step = 0;         ///< elements between rows of x
   int64_t y_step = 0;         ///< elements between rows of y
@@ -918,7 +918,7 @@ struct Advance {
   X(Transpose) X(Embedding) X(EmbeddingGrad) X(Projection) X(MinibatchDiscrimination) \
   X(MinibatchDiscriminationGrad) X(GradientNorms) X(GanLoss) X(GradientPenalty) X(Blend) X(SoftmaxLoss) \
   X(SingularVector) X(Divide) X(SpectralGrad) X(Augment) X(Step) X(DenseStep) X(Count) X(Fill) \
-  X(RandomFill) X(RandomLabels) X(Gather) X(Mix) X(Select) X(RobustMix) X(Compress) X(Decompress) \
+  X(RandomFill) X(RandomLabels) X(LoadBatch) X(Mix) X(Select) X(RobustMix) X(Compress) X(Decompress) \
   X(Axpby) X(Advance) X(BatchedGemm) X(MapReduce) X(Softmax) X(SoftmaxGrad) X(Resize)
 // clang-format on
 

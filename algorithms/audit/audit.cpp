@@ -257,7 +257,7 @@ void audit_membership(const std::shared_ptr<Device>& device, Audit& audit, const
   const auto labels = discriminator_labels(run, data.train);
   if (!labels)
     return add_note("No discriminator was attacked: they take labels of other classes than these images have.");
-  BatchedModel model(device, run.network, {.split = true, .trains = false});
+  BatchedModel model(device, run.network, {.intra_op = true, .trains = false});
   const int64_t count = std::ssize(run.discriminators);
   for (int64_t i = 0; i < count; ++i) {
     if (report) report(static_cast<double>(i + 1) / static_cast<double>(count + 1));

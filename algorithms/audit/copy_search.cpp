@@ -136,7 +136,7 @@ std::vector<float> row_products(const std::shared_ptr<Device>& device, std::span
                         .a = {left.data(), 0},
                         .b = {right.data(), 0},
                         .c = {products.data(), 0},
-                        .split = true});
+                        .intra_op = true});
   return products.host();
 }
 

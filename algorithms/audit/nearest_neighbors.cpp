@@ -131,7 +131,7 @@ std::vector<std::vector<int32_t>> NearestNeighbors::candidates(const Dataset& qu
                            .a = {q.data(), 0},
                            .b = {t.data(), 0},
                            .c = {products.data(), 0},
-                           .split = true});
+                           .intra_op = true});
     device_->download(scores.data(), products.data(), static_cast<size_t>(Q * T) * sizeof(float));
     for (int64_t i = 0; i < Q; ++i) top[i].add(&scores[i * T], &distinct_[first], T);
   }

@@ -370,7 +370,7 @@ BatchedModel& TrainContext::add_model(const std::string& name, std::shared_ptr<c
   options.on_server = place == Place::kServer;
   if (options.on_server) workers.assign(world_->is_server() ? 1 : 0, 0);
   options.replicas = std::ssize(workers);
-  options.split = options.on_server || gan_.workers == 1;
+  options.intra_op = options.on_server || gan_.workers == 1;
   options.trace = &world_->trace();
   return state_->add(name, BatchedModel(device_, std::move(network), options, workers), lifetime);
 }

@@ -42,20 +42,20 @@ class BatchLoader {
 
   /// Enqueues loading the next batch into x() and y().
   void next() {
-    device_->run(ops::Gather{.replicas = x().replicas,
-                             .batch = x().batch,
-                             .channels = x().shape.channels,
-                             .height = x().shape.height,
-                             .width = x().shape.width,
-                             .images = pixels_.data(),
-                             .labels = labels_.data(),
-                             .indices = indices_.data(),
-                             .begin = begin_.data(),
-                             .scale = kPixelScale,
-                             .shift = kPixelShift,
-                             .key = key(RandomStream::kSamples),
-                             .x = x().block(),
-                             .y = y().block()});
+    device_->run(ops::LoadBatch{.replicas = x().replicas,
+                                .batch = x().batch,
+                                .channels = x().shape.channels,
+                                .height = x().shape.height,
+                                .width = x().shape.width,
+                                .images = pixels_.data(),
+                                .labels = labels_.data(),
+                                .indices = indices_.data(),
+                                .begin = begin_.data(),
+                                .scale = kPixelScale,
+                                .shift = kPixelShift,
+                                .key = key(RandomStream::kSamples),
+                                .x = x().block(),
+                                .y = y().block()});
   }
   void advance() { device_->run(ops::Advance{iteration_.data()}); }
 

@@ -170,7 +170,7 @@ FeatureExtractor::FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard
       card_(std::move(card)),
       image_shape_(card_.input),
       model_(std::make_unique<BatchedModel>(device_, extractor_network(card_),
-                                            ModelOptions{.split = true, .trains = false})),
+                                            ModelOptions{.intra_op = true, .trains = false})),
       input_(device_, 1, card_.inception ? kInceptionChunk : kChunk, card_.input) {
   model_->set_replica(0, weights, {});
 }
@@ -377,7 +377,7 @@ FeatureExtractor train_extractor(std::shared_ptr<Device> device, const DataSourc
   const int64_t steps =
       options.epochs > 0 ? options.epochs * (train.count() / batch) : default_steps(images / batch, classes);
 
-  ModelOptions model_options{.split = true, .init = Init::kTorch, .seed = options.seed};
+  ModelOptions model_options{.intra_op = true, .init = Init::kTorch, .seed = options.seed};
   model_options.optimizer = {.learning_rate = options.learning_rate, .beta1 = 0.9};
   BatchedModel model(device, extractor_network(card), model_options);
   const auto cosine_decay = [&](int64_t step) {

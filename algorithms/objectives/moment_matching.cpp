@@ -31,14 +31,16 @@ class MomentMatching final : public Term {
     };
     const auto scatter_matrix = [&](const View& x) {  // n times the covariance
       const View result = math.temporary({F, F});
-      math.device.run(ops::Gemm{math.replicas, F, F, n, /*transpose_a=*/true, false, x.data, x.data, result.data, false, Precision::kFp32, math.split});
+      math.device.run(ops::Gemm{math.replicas, F, F, n, /*transpose_a=*/true, false, x.data, x.data, result.data, false,
+                                Precision::kFp32, math.intra_op});
       return result;
     };
     const View fake = centered(c.fake.values, fake_mean), difference = scatter_matrix(fake);
     math.add(difference, -1 * Factor(scatter_matrix(centered(c.real.values, real_mean))));
     math.add(loss, covariance_weight_ * mean * mean * Factor(difference) * difference);
     math.assign(difference, 4 * covariance_weight_ * scale * mean * Factor(difference));
-    math.device.run(ops::Gemm{math.replicas, n, F, F, false, false, fake.data, difference.data, gradient.data, /*accumulate=*/true, Precision::kFp32, math.split});
+    math.device.run(ops::Gemm{math.replicas, n, F, F, false, false, fake.data, difference.data, gradient.data,
+                              /*accumulate=*/true, Precision::kFp32, math.intra_op});
   }
 
  private:

@@ -7,7 +7,7 @@
 namespace agon {
 namespace {
 
-/// Checks the sizes and indices that ops::Gather relies on; the kernels do not check bounds.
+/// Checks the sizes and indices that ops::LoadBatch relies on; the kernels do not check bounds.
 void check_partition(const Dataset& data, const Partition& partition,
                      const std::vector<std::vector<int64_t>>& class_counts) {
   constexpr const char* kAdvice = "compute the partition and the class counts from this dataset";
@@ -17,7 +17,7 @@ void check_partition(const Dataset& data, const Partition& partition,
   const std::vector<int64_t> sizes = sizes_of(class_counts);
   for (size_t worker = 0; worker < sizes.size(); ++worker) {
     const std::vector<int32_t>& shard = partition.shards[worker];
-    if (shard.empty()) continue;  // a remote worker; ops::Gather rejects an empty shard
+    if (shard.empty()) continue;  // a remote worker; ops::LoadBatch rejects an empty shard
     if (sizes[worker] != std::ssize(shard) || std::ssize(class_counts[worker]) < data.classes())
       fail(ErrorCode::kData,
            "expected {} samples in {} classes, got {} in {} in the class counts of worker {} of dataset {}; {}",
@@ -146,23 +146,23 @@ void Shards::read(const StridedPtr<const int32_t>& positions, const RandomKey& k
 void Shards::gather(const Resident& from, const StridedPtr<const int32_t>& positions, const RandomKey& key,
                     uint32_t draws, const Batch& to) const {
   // Scale pixels from [0, 255] to [-1, 1], the range of the generators' tanh.
-  device_->run(ops::Gather{.replicas = to.x.replicas,
-                           .batch = to.x.batch,
-                           .channels = from.channels,
-                           .height = sample_.height,
-                           .width = sample_.width,
-                           .images = from.images,
-                           .points = from.points,
-                           .labels = labels_.data(),
-                           .indices = indices_.data(),
-                           .begin = begin_.data(),
-                           .scale = 1.f / 127.5f,
-                           .shift = -1.f,
-                           .draws = draws,
-                           .key = key,
-                           .x = to.x.block(),
-                           .y = to.y.block(),
-                           .positions = positions});
+  device_->run(ops::LoadBatch{.replicas = to.x.replicas,
+                              .batch = to.x.batch,
+                              .channels = from.channels,
+                              .height = sample_.height,
+                              .width = sample_.width,
+                              .images = from.images,
+                              .points = from.points,
+                              .labels = labels_.data(),
+                              .indices = indices_.data(),
+                              .begin = begin_.data(),
+                              .scale = 1.f / 127.5f,
+                              .shift = -1.f,
+                              .draws = draws,
+                              .key = key,
+                              .x = to.x.block(),
+                              .y = to.y.block(),
+                              .positions = positions});
 }
 
 double Shards::divergence(int64_t worker, const std::vector<int64_t>& workers) const {

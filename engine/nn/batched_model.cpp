@@ -121,7 +121,7 @@ Executor BatchedModel::executor() const {
                             .groups = latest_->groups,
                             .training = latest_pass_.training,
                             .calibration_momentum = latest_pass_.calibration_momentum,
-                            .split = options_.split,
+                            .intra_op = options_.intra_op,
                             .precision = options_.precision,
                             .scratch = scratch_,
                             .labels = latest_pass_.labels.block(),

@@ -16,8 +16,8 @@ class CostTrace;
 
 /// Configures a BatchedModel.
 struct ModelOptions {
-  int64_t replicas = 1;  ///< R, in this process; may be 0
-  bool split = false;    ///< parallelize within each operation; for models that have one replica in the whole run
+  int64_t replicas = 1;   ///< R, in this process; may be 0
+  bool intra_op = false;  ///< parallelize within each operation; for models that have one replica in the whole run
   Precision precision = Precision::kFp32;  ///< GEMM and convolution precision; weights are always stored in fp32
   OptimizerOptions optimizer;
   Init init = Init::kGlorot;
@@ -74,18 +74,18 @@ class BatchedModel {
   bool trains() const { return options_.trains; }
   /// Returns ModelOptions::on_server.
   bool on_server() const { return options_.on_server; }
-  /// Returns ModelOptions::split.
-  bool split() const { return options_.split; }
+  /// Returns ModelOptions::intra_op.
+  bool intra_op() const { return options_.intra_op; }
 
   // Forward and backward.
 
   /// Configures one forward pass.
   struct Pass {
-    int64_t groups = 1;              ///< equal parts of the batch with separate batch statistics
-    bool training = true;            ///< false: PyTorch's eval() mode
-    float calibration_momentum = 0;  ///< see LayerContext::calibration_momentum
-    Labels labels = {};              ///< [R, B]; required if the network takes labels
-    RandomKey key = {};              ///< for dropout and augmentation
+    int64_t groups = 1;               ///< equal parts of the batch with separate batch statistics
+    bool training = true;             ///< false: PyTorch's eval() mode
+    float calibration_momentum = 0;   ///< see LayerContext::calibration_momentum
+    Labels labels = {};               ///< [R, B]; required if the network takes labels
+    RandomKey key = {};               ///< for dropout and augmentation
     std::vector<Tensor> inputs = {};  ///< [R or 1, B, ...] the network's inputs after the first; a surplus is ignored
   };
   /// Runs a forward pass. A single input is broadcast to all replicas. The result is valid until the next forward pass.
@@ -178,7 +178,7 @@ class BatchedModel {
   /// Returns an executor for the latest forward pass. Requires at least one replica.
   Executor executor() const;
   /// Returns arithmetic on the active replicas, with temporary memory from `scratch`.
-  Math math(Scratch& scratch) const { return {*device_, replicas_, options_.split, scratch}; }
+  Math math(Scratch& scratch) const { return {*device_, replicas_, options_.intra_op, scratch}; }
   /// Returns the frozen parameters [F], or null if there are none.
   float* frozen() const { return frozen_ ? frozen_->data() : nullptr; }
   /// Records a backward pass in the cost trace and calls check_training_pass(). Returns false if there are no replicas.
@@ -220,8 +220,8 @@ class BatchedModel {
   Buffer<float> state_;      // [capacity, S]
   Buffer<float> gradients_;  // [capacity, at most P]
   std::shared_ptr<const Buffer<float>> frozen_;
-  // [capacity, activations + their gradients]. All batch sizes use the same stride: a thread may run several passes for one
-  // replica before another thread starts on the next replica, so replicas must never overlap.
+  // [capacity, activations + their gradients]. All batch sizes use the same stride: a thread may run several passes for
+  // one replica before another thread starts on the next replica, so replicas must never overlap.
   Buffer<float> workspace_;
   mutable Scratch scratch_{*this};  // of the layers
   std::unique_ptr<Optimizer> optimizer_;

@@ -14,7 +14,7 @@ void ema_update(BatchedModel& average, const BatchedModel& source, double decay)
                                   .y = average.weights(),
                                   .a = rounded,
                                   .b = 1.f - rounded,  // a + b must be exactly 1, or the average would drift
-                                  .split = average.split()});
+                                  .intra_op = average.intra_op()});
   average.copy_running_stats(source);
 }
 

@@ -12,8 +12,9 @@ class BufferPlanner {
   /// Returns the index of the smallest free buffer that is large enough, or else of the largest, or else of a new one.
   int64_t take(int64_t floats) {
     const int64_t size = (floats + 15) / 16 * 16;  // whole cache lines
-    const auto best = std::ranges::min_element(
-        free_, {}, [&](int64_t buffer) { return std::pair{sizes_[buffer] < size, std::abs(sizes_[buffer] - size)}; });
+    const auto best = std::ranges::min_element(free_, {}, [&](int64_t buffer) {
+      return std::pair{sizes_[buffer] < size, std::abs(sizes_[buffer] - size)};
+    });
     const int64_t buffer = best == free_.end() ? std::ssize(sizes_) : *best;
     if (best == free_.end()) sizes_.push_back(0);
     std::erase(free_, buffer);
@@ -161,7 +162,7 @@ Tensor Executor::backward(const Tensor& dy, Grads wanted, const Backward& run) c
                                    .count = common.batch * values[value].shape.size(),
                                    .x = gradient,
                                    .y = sum,
-                                   .split = common.split});
+                                   .intra_op = common.intra_op});
   };
   for (size_t i = 0; i < network.outputs().size(); ++i)
     add_gradient(network.outputs()[i], i == 0 ? dy.block() : output_gradient(i).block());

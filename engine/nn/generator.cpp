@@ -71,7 +71,7 @@ Tensor GeneratorSpec::forward(BatchedModel& model, const Tensor& latents, const 
 Generator::Generator(std::shared_ptr<Device> device, GeneratorSpec spec)
     : device_(std::move(device)), spec_(std::move(spec)) {
   model_ = std::make_unique<BatchedModel>(device_, spec_.network,
-                                          ModelOptions{.replicas = 1, .split = true, .trains = false});
+                                          ModelOptions{.replicas = 1, .intra_op = true, .trains = false});
 }
 
 void Generator::set(const GeneratorWeights& weights) { set(std::vector<MixtureComponent>{{weights}}); }

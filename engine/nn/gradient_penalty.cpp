@@ -60,7 +60,7 @@ void GradientPenalty::accumulate(const Tensor& x, const BatchedModel::Pass& pass
   linearized.forward();
 
   const StridedPtr<float> own = model_.reserve(gradients_, P, &BatchedModel::Memory::gradients);
-  const ops::Axpby add_own{.replicas = R, .count = P, .x = own, .y = model_.gradients(), .split = model_.split()};
+  const ops::Axpby add_own{.replicas = R, .count = P, .x = own, .y = model_.gradients(), .intra_op = model_.intra_op()};
   std::map<const Network::Node*, std::vector<Tensor>> curvature;
   linearized.backward(select_outputs(outputs), Grads::kParams, [&](const Network::Node& node, LayerContext& c) {
     c.gradients = node.gradient_views(own, {0, P});

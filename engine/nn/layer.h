@@ -67,7 +67,7 @@ struct LayerContext {
   /// If positive, this is a calibration pass: batch norm updates its running statistics with this momentum, and dropout
   /// and augmentation are off.
   float calibration_momentum = 0;
-  bool split = false;                      ///< see ModelOptions::split
+  bool intra_op = false;                   ///< see ModelOptions::intra_op
   Precision precision = Precision::kFp32;  ///< for GEMMs and convolutions
   Scratch& scratch;                        ///< temporary memory, valid during this call
   StridedPtr<const int32_t> labels;        ///< [R, B] or null
@@ -97,7 +97,7 @@ struct LayerContext {
   std::vector<Tensor> curvature;         ///< one output per input, to be overwritten; null where `dinputs` is
 
   /// Returns the arithmetic for this call.
-  Math math() const { return {device, replicas, split, scratch}; }
+  Math math() const { return {device, replicas, intra_op, scratch}; }
   /// Returns the arguments of an ordinary backward() at the primal inputs, from dy to `dinputs`.
   LayerContext at_primal() const;
 };

@@ -70,7 +70,7 @@ void Math::run(const View& y, const Product& value, bool accumulate) const {
                     .derivative = value.first.derivative,
                     .alpha = value.first.alpha,
                     .accumulate = accumulate,
-                    .split = split};
+                    .intra_op = intra_op};
   const auto align = [&](const View& view, ops::MapReduce::Axes& strides) {  // at the last axis
     const int64_t first = ops::MapReduce::kRank - std::ssize(view.sizes);
     for (size_t i = 0; i < view.sizes.size(); ++i) {

@@ -1,6 +1,7 @@
 // Array arithmetic with broadcasting, for layers and objectives. Each statement is one ops::MapReduce:
 //   math.assign(y, 2.f * a * b);                           y = 2 a b, broadcast as in NumPy
-//   math.add(sums, apply(Function::kExp, x));              sums += exp(x), summed over the axes on which `sums` has size 1
+//   math.add(sums, apply(Function::kExp, x));              sums += exp(x), summed over the axes on which `sums` has
+//   size 1
 #pragma once
 
 #include <deque>
@@ -85,7 +86,7 @@ class Scratch {
 struct Math {
   Device& device;
   int64_t replicas;  ///< R
-  bool split;        ///< see ModelOptions::split
+  bool intra_op;     ///< see ModelOptions::intra_op
   Scratch& scratch;
 
   /// Computes y = `value`, broadcast to the shape of y, and summed over the axes on which y has size 1. Without a sum,

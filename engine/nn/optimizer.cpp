@@ -75,7 +75,7 @@ void Optimizer::step_with(const StridedPtr<float>& gradients, double grad_scale)
                                  .count = model_->network().parameters(),
                                  .g = gradients,
                                  .optimizer = update,
-                                 .split = model_->split()});
+                                 .intra_op = model_->intra_op()});
 }
 
 void Optimizer::backward_and_step(double grad_scale) { backward_and_step(model_->output_gradient(), grad_scale); }
@@ -100,7 +100,7 @@ void Optimizer::backward_and_step(const Tensor& dy, double grad_scale) {
                              .count = unfused.size(),
                              .g = gradients,
                              .optimizer = update.from(unfused.begin),
-                             .split = c.split});
+                             .intra_op = c.intra_op});
     });
   }
   model.record_compute(0, 2 + 2 * options_.moments());  // reads and writes weights and moments

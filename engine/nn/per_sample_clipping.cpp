@@ -127,7 +127,7 @@ class PerSampleClipping::Chunk {
                             .a = x(f),
                             .b = dy(f),
                             .c = advanced(sum_, f.begin),
-                            .split = model_.split()});
+                            .intra_op = model_.intra_op()});
     if (f.bias)
       device_.run(ops::BiasActivationGrad{.replicas = R_,
                                           .rows = rows,
@@ -135,7 +135,7 @@ class PerSampleClipping::Chunk {
                                           .dy = dy(f),
                                           .y = dy(f),
                                           .dbias = advanced(sum_, f.begin + f.in * f.out),
-                                          .split = model_.split()});
+                                          .intra_op = model_.intra_op()});
   }
 
   const BatchedModel& model_;
@@ -184,7 +184,7 @@ std::vector<double> PerSampleClipping::clipped_sum(const Samples& samples, const
                     .common = {.device = device,
                                .replicas = R,
                                .batch = 1,
-                               .split = model_.split(),
+                               .intra_op = model_.intra_op(),
                                .scratch = scratch_,
                                .labels = labels.block()},
                     .inputs = {x},

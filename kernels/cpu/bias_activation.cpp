@@ -30,7 +30,7 @@ void ReplicaEpilogue::rows(float* y, int64_t rows, int64_t cols) const {
 
 void enqueue(Stream& stream, const ops::BiasActivation& op) {
   if (!op.epilogue) return;
-  each_row(stream, op.replicas, op.rows, op.cols, op.split, [op](int64_t r, int64_t begin, int64_t end) {
+  each_row(stream, op.replicas, op.rows, op.cols, op.intra_op, [op](int64_t r, int64_t begin, int64_t end) {
     ReplicaEpilogue(op.epilogue, r).rows(op.y.at(r) + begin * op.cols, end - begin, op.cols);
   });
 }
@@ -39,7 +39,7 @@ void enqueue(Stream& stream, const ops::BiasActivationGrad& op) {
   if (!op.dbias && op.activation == Activation::kNone) return;
   formulas::with_activation(op.activation, op.slope, [&](auto f) {
     if (!op.dbias) {
-      each_row(stream, op.replicas, op.rows, op.cols, op.split, [op, f](int64_t r, int64_t begin, int64_t end) {
+      each_row(stream, op.replicas, op.rows, op.cols, op.intra_op, [op, f](int64_t r, int64_t begin, int64_t end) {
         float* __restrict dy = op.dy.at(r);
         const float* __restrict y = op.y.at(r);
         const auto local = f;  // a local copy stays in registers, so the loop vectorizes
@@ -62,7 +62,7 @@ void enqueue(Stream& stream, const ops::BiasActivationGrad& op) {
         }
       });
     };
-    const RowSums sums = sum_rows(stream, shape, 1, op.split, add);
+    const RowSums sums = sum_rows(stream, shape, 1, op.intra_op, add);
     stream.add({op.replicas, 1, false, [=](int64_t r, int64_t) {
                   const double* sum = sums.at(r, 0);
                   for (int64_t i = 0; i < op.cols; ++i) op.dbias.at(r)[i] = static_cast<float>(sum[i]);

@@ -88,7 +88,7 @@ void unpack_row(Codec codec, const std::byte* from, int64_t cols, int64_t keep, 
 
 void enqueue(Stream& stream, const ops::Compress& op) {
   if (op.codec == Codec::kBf16Stochastic)
-    return each_element(stream, op.replicas, op.rows * op.cols, /*split=*/true,
+    return each_element(stream, op.replicas, op.rows * op.cols, /*intra_op=*/true,
                         [op](int64_t r, int64_t begin, int64_t end) {
                           round_stochastic(RandomWords(op.key, 0), op.first + begin, op.x.at(r) + begin, end - begin);
                         });

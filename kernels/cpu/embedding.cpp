@@ -63,7 +63,7 @@ void backward_rows(const ops::EmbeddingGrad& op, int64_t r, int64_t begin, int64
 }  // namespace
 
 void enqueue(Stream& stream, const ops::Embedding& op) {
-  each_row(stream, op.replicas, op.batch, op.cols, op.split, [op](int64_t r, int64_t begin, int64_t end) {
+  each_row(stream, op.replicas, op.batch, op.cols, op.intra_op, [op](int64_t r, int64_t begin, int64_t end) {
     const int64_t width = pixel_strip(op);
     float *const gain = scratch(kParameterSlot, 2 * width), *const shift = gain + width;
     for (int64_t sample = begin / op.pixels; sample * op.pixels < end; ++sample) {
@@ -92,7 +92,7 @@ void enqueue(Stream& stream, const ops::EmbeddingGrad& op) {
   const std::shared_ptr<float[]> sums = std::make_unique_for_overwrite<float[]>(op.replicas * runs * 2 * op.cols);
   const auto sums_of = [=](int64_t r, int64_t run) { return sums.get() + (r * runs + run) * 2 * op.cols; };
   const int64_t run_size = std::min(op.pixels, kFloatSumRows) * op.cols;
-  each_row(stream, op.replicas, runs, run_size, op.split, [=](int64_t r, int64_t begin, int64_t end) {
+  each_row(stream, op.replicas, runs, run_size, op.intra_op, [=](int64_t r, int64_t begin, int64_t end) {
     for (int64_t run = begin; run < end; ++run) {
       const int64_t sample = run / sample_runs, first = sample * op.pixels + run % sample_runs * kFloatSumRows;
       backward_rows(op, r, first, std::min(first + kFloatSumRows, (sample + 1) * op.pixels), sums_of(r, run));

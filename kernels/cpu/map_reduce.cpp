@@ -192,7 +192,7 @@ class TiledLoops {
 void enqueue(Stream& stream, const ops::MapReduce& op) {
   check_derivative(op);
   const TiledLoops loops(op);
-  each_row(stream, op.replicas, loops.outputs(), loops.work(), op.split,
+  each_row(stream, op.replicas, loops.outputs(), loops.work(), op.intra_op,
            [loops](int64_t r, int64_t begin, int64_t end) { loops.run(r, begin, end); });
 }
 

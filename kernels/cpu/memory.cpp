@@ -19,9 +19,9 @@ void enqueue(Stream& stream, const ops::Axpby& op) {
     }
   };
   if (op.rows == 1)
-    return each_element(stream, op.replicas, op.count, op.split,
+    return each_element(stream, op.replicas, op.count, op.intra_op,
                         [=](int64_t r, int64_t begin, int64_t end) { run(op.x.at(r), op.y.at(r), begin, end); });
-  each_row(stream, op.replicas, op.rows, op.count, op.split, [=](int64_t r, int64_t begin, int64_t end) {
+  each_row(stream, op.replicas, op.rows, op.count, op.intra_op, [=](int64_t r, int64_t begin, int64_t end) {
     for (int64_t row = begin; row < end; ++row)
       run(op.x.at(r) + row * op.x_step, op.y.at(r) + row * op.y_step, 0, op.count);
   });

@@ -58,7 +58,7 @@ void add_pair(const float* a, const float* b, const float* c, const float* doa, 
 }  // namespace
 
 void enqueue(Stream& stream, const ops::MinibatchDiscrimination& op) {
-  each_item(stream, op.replicas, op.groups, op.split, [op](int64_t r, int64_t g) {
+  each_item(stream, op.replicas, op.groups, op.intra_op, [op](int64_t r, int64_t g) {
     const int64_t cols = op.features + op.kernels;
     const Samples samples(op, r, g, 0);
     const float* x = op.x.at(r) + g * op.batch * op.features;
@@ -81,7 +81,7 @@ void enqueue(Stream& stream, const ops::MinibatchDiscrimination& op) {
 
 /// c_ijk occurs in o_ik and in o_jk, so dm_ikd = sum over j of -(do_ik + do_jk) c_ijk sign(m_ikd - m_jkd).
 void enqueue(Stream& stream, const ops::MinibatchDiscriminationGrad& op) {
-  each_item(stream, op.replicas, op.groups, op.split, [op](int64_t r, int64_t g) {
+  each_item(stream, op.replicas, op.groups, op.intra_op, [op](int64_t r, int64_t g) {
     const int64_t cols = op.features + op.kernels, size = op.kernels * op.dims;
     const float* dy = op.dy.at(r) + g * op.batch * cols;
     if (op.dx)

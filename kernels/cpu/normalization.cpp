@@ -44,7 +44,7 @@ T* saved_of(const StridedPtr<T>& saved, const Op& op, int64_t r, int64_t g, int6
 void batch_statistics(Stream& stream, const ops::BatchNorm& op) {
   const RowShape shape{op.replicas, op.groups, op.rows, op.cols};
   const RowSums sum =
-      sum_rows(stream, shape, 1, op.split, [op](int64_t r, int64_t g, int64_t begin, int64_t end, float* total) {
+      sum_rows(stream, shape, 1, op.intra_op, [op](int64_t r, int64_t g, int64_t begin, int64_t end, float* total) {
         const float* base = group_of(op.x, op, r, g);
         each_strip(begin, end, op.cols, [=](int64_t first, int64_t count) {
           const float* __restrict x = base + first;
@@ -59,7 +59,7 @@ void batch_statistics(Stream& stream, const ops::BatchNorm& op) {
                         static_cast<float>(sum.at(r, g)[j] / static_cast<double>(op.rows));
               }});
   const RowSums squares =
-      sum_rows(stream, shape, 1, op.split, [op](int64_t r, int64_t g, int64_t begin, int64_t end, float* total) {
+      sum_rows(stream, shape, 1, op.intra_op, [op](int64_t r, int64_t g, int64_t begin, int64_t end, float* total) {
         Strips mean(1, op.cols);
         mean.set(0, [&](int64_t j) { return saved_of(op.saved, op, r, g, 0)[j]; });
         const float* base = group_of(op.x, op, r, g);
@@ -95,7 +95,7 @@ void each_group(int64_t rows, int64_t begin, int64_t end, Body body) {
 
 void enqueue(Stream& stream, const ops::BatchNorm& op) {
   if (op.training) batch_statistics(stream, op);
-  each_row(stream, op.replicas, op.groups * op.rows, op.cols, op.split, [op](int64_t r, int64_t begin, int64_t end) {
+  each_row(stream, op.replicas, op.groups * op.rows, op.cols, op.intra_op, [op](int64_t r, int64_t begin, int64_t end) {
     each_group(op.rows, begin, end, [&](int64_t g, int64_t begin, int64_t end) {
       Strips parameters(3, op.cols);
       parameters.set(
@@ -134,7 +134,7 @@ void enqueue(Stream& stream, const ops::BatchNorm& op) {
 void enqueue(Stream& stream, const ops::BatchNormGrad& op) {
   const RowShape shape{op.replicas, op.groups, op.rows, op.cols};
   const RowSums sums =
-      sum_rows(stream, shape, 2, op.split, [op](int64_t r, int64_t g, int64_t begin, int64_t end, float* total) {
+      sum_rows(stream, shape, 2, op.intra_op, [op](int64_t r, int64_t g, int64_t begin, int64_t end, float* total) {
         Strips saved(2, op.cols);
         saved.set(0, [&](int64_t j) { return saved_of(op.saved, op, r, g, 0)[j]; });
         saved.set(1, [&](int64_t j) { return saved_of(op.saved, op, r, g, 1)[j]; });
@@ -164,7 +164,7 @@ void enqueue(Stream& stream, const ops::BatchNormGrad& op) {
                 }});
   }
   if (!op.dx) return;
-  each_row(stream, op.replicas, op.groups * op.rows, op.cols, op.split, [=](int64_t r, int64_t begin, int64_t end) {
+  each_row(stream, op.replicas, op.groups * op.rows, op.cols, op.intra_op, [=](int64_t r, int64_t begin, int64_t end) {
     each_group(op.rows, begin, end, [&](int64_t g, int64_t begin, int64_t end) {
       const float *mean = saved_of(op.saved, op, r, g, 0), *inverse = saved_of(op.saved, op, r, g, 1);
       const double *sum = sums.at(r, g), n = static_cast<double>(op.rows);
@@ -187,7 +187,7 @@ void enqueue(Stream& stream, const ops::BatchNormGrad& op) {
 }
 
 void enqueue(Stream& stream, const ops::LayerNorm& op) {
-  each_row(stream, op.replicas, op.rows, op.cols, op.split, [op](int64_t r, int64_t begin, int64_t end) {
+  each_row(stream, op.replicas, op.rows, op.cols, op.intra_op, [op](int64_t r, int64_t begin, int64_t end) {
     const float *gamma = op.gamma.at(r), *beta = op.beta.at(r);
     const double n = static_cast<double>(op.cols);
     for (int64_t row = begin; row < end; ++row) {
@@ -208,7 +208,7 @@ void enqueue(Stream& stream, const ops::LayerNormGrad& op) {
   if (op.dgamma) {
     const RowShape shape{op.replicas, 1, op.rows, op.cols};
     const RowSums sums =
-        sum_rows(stream, shape, 2, op.split, [op](int64_t r, int64_t, int64_t begin, int64_t end, float* total) {
+        sum_rows(stream, shape, 2, op.intra_op, [op](int64_t r, int64_t, int64_t begin, int64_t end, float* total) {
           float* __restrict dbeta = total, * __restrict dgamma = total + strip_width(op.cols);
           for (int64_t row = begin; row < end; ++row) {
             const float *x = op.x.at(r) + row * op.cols, *dy = op.dy.at(r) + row * op.cols;
@@ -227,7 +227,7 @@ void enqueue(Stream& stream, const ops::LayerNormGrad& op) {
                 }});
   }
   if (!op.dx) return;
-  each_row(stream, op.replicas, op.rows, op.cols, op.split, [op](int64_t r, int64_t begin, int64_t end) {
+  each_row(stream, op.replicas, op.rows, op.cols, op.intra_op, [op](int64_t r, int64_t begin, int64_t end) {
     const float* gamma = op.gamma.at(r);
     const double n = static_cast<double>(op.cols);
     for (int64_t row = begin; row < end; ++row) {

@@ -14,11 +14,12 @@ namespace agon::cpu {
 AGON_OPERATIONS(AGON_DECLARE)
 #undef AGON_DECLARE
 
-/// Queues body(replica, begin, end) over `count` elements per replica. With `split`, fixed-size blocks run in parallel.
+/// Queues body(replica, begin, end) over `count` elements per replica. With `intra_op`, fixed-size blocks run in
+/// parallel.
 template <class Body>
-void each_element(Stream& stream, int64_t replicas, int64_t count, bool split, Body body) {
+void each_element(Stream& stream, int64_t replicas, int64_t count, bool intra_op, Body body) {
   constexpr int64_t kBlock = 16384;
-  const int64_t blocks = split ? (count + kBlock - 1) / kBlock : 1;
+  const int64_t blocks = intra_op ? (count + kBlock - 1) / kBlock : 1;
   stream.add({replicas, blocks, false, [=](int64_t r, int64_t chunk) {
                 const int64_t begin = blocks == 1 ? 0 : chunk * kBlock;
                 const int64_t end = blocks == 1 ? count : std::min(count, begin + kBlock);
@@ -26,11 +27,11 @@ void each_element(Stream& stream, int64_t replicas, int64_t count, bool split, B
               }});
 }
 
-/// Queues body(replica, i) for i = 0 .. count - 1. With `split`, the items run in parallel.
+/// Queues body(replica, i) for i = 0 .. count - 1. With `intra_op`, the items run in parallel.
 template <class Body>
-void each_item(Stream& stream, int64_t replicas, int64_t count, bool split, Body body) {
-  stream.add({replicas, split ? count : 1, false, [=](int64_t r, int64_t chunk) {
-                if (split) return body(r, chunk);
+void each_item(Stream& stream, int64_t replicas, int64_t count, bool intra_op, Body body) {
+  stream.add({replicas, intra_op ? count : 1, false, [=](int64_t r, int64_t chunk) {
+                if (intra_op) return body(r, chunk);
                 for (int64_t i = 0; i < count; ++i) body(r, i);
               }});
 }

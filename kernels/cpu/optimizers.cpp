@@ -81,7 +81,7 @@ InterleavedStep::InterleavedStep(const Stepper& stepper, int64_t begin, int64_t 
 }
 
 void enqueue(Stream& stream, const ops::Step& op) {
-  each_element(stream, op.replicas, op.count, op.split, [op](int64_t r, int64_t begin, int64_t end) {
+  each_element(stream, op.replicas, op.count, op.intra_op, [op](int64_t r, int64_t begin, int64_t end) {
     const Stepper stepper(op.optimizer, r);
     stepper.step(begin, end - begin, op.g.at(r) + begin);
   });

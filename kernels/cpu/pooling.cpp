@@ -85,7 +85,7 @@ void max_tangent(const ops::Pool& op, const float* x, const float* tangent, floa
 }  // namespace
 
 void enqueue(Stream& stream, const ops::Pool& op) {
-  each_item(stream, op.replicas, op.batch, op.split, [op](int64_t r, int64_t b) {
+  each_item(stream, op.replicas, op.batch, op.intra_op, [op](int64_t r, int64_t b) {
     const float* x = op.x.at(r) + b * op.height * op.width * op.channels;
     float* y = op.y.at(r) + b * op.out_height * op.out_width * op.channels;
     if (is_box_blur(op)) return box_blur(op, x, y);
@@ -114,7 +114,7 @@ void enqueue(Stream& stream, const ops::Pool& op) {
 }
 
 void enqueue(Stream& stream, const ops::PoolGrad& op) {
-  each_item(stream, op.replicas, op.batch, op.split, [op](int64_t r, int64_t b) {
+  each_item(stream, op.replicas, op.batch, op.intra_op, [op](int64_t r, int64_t b) {
     const int64_t channels = op.channels, in_size = op.height * op.width * channels;
     const int64_t out_size = op.out_height * op.out_width * channels;
     const float *x = op.x.at(r) + b * in_size, *y = op.y.at(r) + b * out_size, *dy = op.dy.at(r) + b * out_size;
@@ -148,7 +148,7 @@ void enqueue(Stream& stream, const ops::PoolGrad& op) {
 }
 
 void enqueue(Stream& stream, const ops::Upsample& op) {
-  each_item(stream, op.replicas, op.batch, op.split, [op](int64_t r, int64_t b) {
+  each_item(stream, op.replicas, op.batch, op.intra_op, [op](int64_t r, int64_t b) {
     const int64_t f = op.factor, size = op.height * op.width * op.channels, out_width = op.width * f;
     const float* x = op.x.at(r) + b * size;
     float* y = op.y.at(r) + b * size * f * f;
@@ -163,7 +163,7 @@ void enqueue(Stream& stream, const ops::Upsample& op) {
 }
 
 void enqueue(Stream& stream, const ops::UpsampleGrad& op) {
-  each_item(stream, op.replicas, op.batch, op.split, [op](int64_t r, int64_t b) {
+  each_item(stream, op.replicas, op.batch, op.intra_op, [op](int64_t r, int64_t b) {
     const int64_t f = op.factor, size = op.height * op.width * op.channels, out_width = op.width * f;
     const float* dy = op.dy.at(r) + b * size * f * f;
     float* dx = op.dx.at(r) + b * size;

@@ -162,7 +162,7 @@ void enqueue(Stream& stream, const ops::RandomLabels& op) {
 
 void enqueue(Stream& stream, const ops::Dropout& op) {
   check_key(op.key);
-  each_element(stream, op.replicas, op.count, op.split, [op](int64_t r, int64_t begin, int64_t end) {
+  each_element(stream, op.replicas, op.count, op.intra_op, [op](int64_t r, int64_t begin, int64_t end) {
     constexpr int64_t kBlock = 1024;
     const RandomWords words(op.key, r);
     const float rate = op.rate, scale = 1.f / (1.f - rate);

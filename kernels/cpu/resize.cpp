@@ -44,7 +44,7 @@ struct Band {
 
 void enqueue(Stream& stream, const ops::Resize& op) {
   const Band rows(ResizeAxis(op, op.height, op.out_height)), cols(ResizeAxis(op, op.width, op.out_width));
-  each_item(stream, op.replicas, op.batch, op.split, [op, rows, cols](int64_t r, int64_t b) {
+  each_item(stream, op.replicas, op.batch, op.intra_op, [op, rows, cols](int64_t r, int64_t b) {
     const int64_t source_line = cols.sources * op.channels, target_line = cols.targets * op.channels;
     const float* from = (op.backwards ? op.y : op.x).at(r) + b * rows.sources * source_line;
     float* to = (op.backwards ? op.x : op.y).at(r) + b * rows.targets * target_line;

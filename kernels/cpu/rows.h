@@ -31,10 +31,10 @@ inline void fill_strip(float* strip, const float* values, int64_t cols) {
 /// Returns the rows per chunk of work.
 inline int64_t chunk_rows(int64_t cols) { return std::max<int64_t>(1, 16384 / cols); }
 
-/// Queues body(replica, begin, end) over all rows. With `split`, chunks of rows run in parallel.
+/// Queues body(replica, begin, end) over all rows. With `intra_op`, chunks of rows run in parallel.
 template <class Body>
-void each_row(Stream& stream, int64_t replicas, int64_t rows, int64_t cols, bool split, Body body) {
-  const int64_t step = split ? chunk_rows(cols) : std::max<int64_t>(rows, 1);
+void each_row(Stream& stream, int64_t replicas, int64_t rows, int64_t cols, bool intra_op, Body body) {
+  const int64_t step = intra_op ? chunk_rows(cols) : std::max<int64_t>(rows, 1);
   stream.add({replicas, (rows + step - 1) / step, false,
               [=](int64_t r, int64_t c) { body(r, c * step, std::min(rows, (c + 1) * step)); }});
 }
@@ -81,9 +81,9 @@ struct RowShape {
 
 /// Queues `sums` reductions over the rows of each group. add(replica, group, begin, end, total) must add rows begin ..
 /// end - 1 to total[sum * strip_width + position in the strip]. Short runs of rows are summed in float and their sums
-/// in double. The order depends only on the shape, not on `split`.
+/// in double. The order depends only on the shape, not on `intra_op`.
 template <class Add>
-RowSums sum_rows(Stream& stream, const RowShape& shape, int64_t sums, bool split, Add add) {
+RowSums sum_rows(Stream& stream, const RowShape& shape, int64_t sums, bool intra_op, Add add) {
   const int64_t cols = shape.cols, rows = shape.rows, groups = shape.groups, width = strip_width(cols);
   const int64_t block = 64 * (width / cols);
   const int64_t step = (chunk_rows(cols) + block - 1) / block * block;
@@ -109,7 +109,7 @@ RowSums sum_rows(Stream& stream, const RowShape& shape, int64_t sums, bool split
       for (int64_t chunk = 1; chunk < chunks; ++chunk)
         for (int64_t i = 0; i < size; ++i) result.at(r, group)[i] += result.at(r, group, chunk)[i];
   };
-  if (split) {
+  if (intra_op) {
     stream.add({shape.replicas, groups * chunks, false, sum_chunk});
     if (chunks > 1) stream.add({shape.replicas, 1, false, combine});
   } else {

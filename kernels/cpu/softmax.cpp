@@ -17,7 +17,7 @@ float maximum(const float* x, int64_t count) {
 }  // namespace
 
 void enqueue(Stream& stream, const ops::Softmax& op) {
-  each_row(stream, op.replicas, op.rows, op.cols, op.split, [op](int64_t r, int64_t begin, int64_t end) {
+  each_row(stream, op.replicas, op.rows, op.cols, op.intra_op, [op](int64_t r, int64_t begin, int64_t end) {
     const int64_t cols = op.cols;
     for (int64_t row = begin; row < end; ++row) {
       const float* x = op.x.at(r) + row * cols;
@@ -31,7 +31,7 @@ void enqueue(Stream& stream, const ops::Softmax& op) {
 }
 
 void enqueue(Stream& stream, const ops::SoftmaxGrad& op) {
-  each_row(stream, op.replicas, op.rows, op.cols, op.split, [op](int64_t r, int64_t begin, int64_t end) {
+  each_row(stream, op.replicas, op.rows, op.cols, op.intra_op, [op](int64_t r, int64_t begin, int64_t end) {
     const int64_t cols = op.cols;
     for (int64_t row = begin; row < end; ++row) {
       const float *y = op.y.at(r) + row * cols, *dy = op.dy.at(r) + row * cols;

@@ -7,7 +7,7 @@ namespace agon::cpu {
 
 void enqueue(Stream& stream, const ops::Transpose& op) {
   const int64_t size = op.rows * op.cols;
-  each_row(stream, op.replicas, op.batch, size, op.split, [op, size](int64_t r, int64_t begin, int64_t end) {
+  each_row(stream, op.replicas, op.batch, size, op.intra_op, [op, size](int64_t r, int64_t begin, int64_t end) {
     for (int64_t b = begin; b < end; ++b) {
       const float* __restrict x = op.x.at(r) + b * size;
       float* __restrict y = op.y.at(r) + b * size;

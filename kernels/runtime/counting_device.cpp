@@ -125,7 +125,7 @@ Cost cost(const ops::Count& o) { return memory_cost(2 * o.replicas); }
 Cost cost(const ops::Fill& o) { return memory_cost(o.replicas * o.count); }
 Cost cost(const ops::RandomFill& o) { return memory_cost(o.replicas * o.count); }
 Cost cost(const ops::RandomLabels& o) { return memory_cost(o.replicas * o.count); }
-Cost cost(const ops::Gather& o) {
+Cost cost(const ops::LoadBatch& o) {
   const int64_t values = o.replicas * o.batch * o.channels * o.height * o.width;
   Cost cost = memory_cost(values + o.replicas * o.batch * (1 + if_given(o.y.data, 2)));
   cost.bytes += static_cast<double>(values) * (o.points ? 4 : 1);

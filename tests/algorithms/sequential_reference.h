@@ -313,7 +313,7 @@ class SequentialReference {
   ModelPtr make_model(std::shared_ptr<const Network> network, ModelOptions options, int64_t id,
                       bool on_server = false) {
     options.replicas = 1;
-    options.split = on_server;
+    options.intra_op = on_server;
     return std::make_unique<BatchedModel>(device_, std::move(network), options, std::vector<int64_t>{id});
   }
 

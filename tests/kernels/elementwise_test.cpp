@@ -125,14 +125,14 @@ TEST(BiasActivation, EqualsItsFormula) {
                    .replicas = R,
                    .operands = {make.uniform(rows * cols, -3, 3), make.uniform(cols)},
                    .run =
-                       [&](Device& device, const Blocks& b, bool split) {
+                       [&](Device& device, const Blocks& b, bool intra_op) {
                          device.run(ops::BiasActivation{
                              R,
                              rows,
                              cols,
                              b[0],
                              {biased ? b[1] : StridedPtr<float>{}, a.kind, static_cast<float>(kSlope)},
-                             split});
+                             intra_op});
                        },
                    .reference =
                        [&](Values& v, int64_t) {
@@ -152,10 +152,10 @@ TEST(BiasActivationGrad, EqualsItsFormulaAndSumsTheBias) {
                    .replicas = R,
                    .operands = {make.uniform(rows * cols), y, biased ? make.output(cols) : make.uniform(cols)},
                    .run =
-                       [&](Device& device, const Blocks& b, bool split) {
+                       [&](Device& device, const Blocks& b, bool intra_op) {
                          device.run(ops::BiasActivationGrad{R, rows, cols, b[0], b[1],
                                                             biased ? b[2] : StridedPtr<float>{}, a.kind,
-                                                            static_cast<float>(kSlope), split});
+                                                            static_cast<float>(kSlope), intra_op});
                        },
                    .reference =
                        [&](Values& v, int64_t) {
@@ -214,8 +214,8 @@ TEST(Axpby, AddsAndReplaces) {
                  .replicas = 3,
                  .operands = {make.uniform(count), a == 0.f ? make.output(count) : make.uniform(count)},
                  .run =
-                     [&](Device& device, const Blocks& b, bool split) {
-                       device.run(ops::Axpby{3, count, b[0], b[1], a, 0.3f, split});
+                     [&](Device& device, const Blocks& b, bool intra_op) {
+                       device.run(ops::Axpby{3, count, b[0], b[1], a, 0.3f, intra_op});
                      },
                  .reference =
                      [&](Values& v, int64_t) {
@@ -234,8 +234,8 @@ TEST(Axpby, AddsRowsWithGaps) {
                  .replicas = 3,
                  .operands = {make.uniform(rows * x_step), make.uniform(rows * y_step)},
                  .run =
-                     [&](Device& device, const Blocks& b, bool split) {
-                       device.run(ops::Axpby{3, count, b[0], b[1], a, 1.f, split, rows, x_step, y_step});
+                     [&](Device& device, const Blocks& b, bool intra_op) {
+                       device.run(ops::Axpby{3, count, b[0], b[1], a, 1.f, intra_op, rows, x_step, y_step});
                      },
                  .reference =
                      [&](Values& v, int64_t) {

@@ -1,8 +1,8 @@
 #pragma once
 
 // A generic check for operations. It compares values with a double-precision reference, verifies guard words around
-// every replica, requires bitwise identical results for any thread count and `split`, and checks that NaN does not leak
-// between replicas.
+// every replica, requires bitwise identical results for any thread count and `intra_op`, and checks that NaN does not
+// leak between replicas.
 
 #include <fmt/format.h>
 #include <gtest/gtest.h>
@@ -94,13 +94,13 @@ using Values = std::vector<std::vector<double>>;
 
 /// Describes one test case.
 struct Check {
-  std::string name;                                             ///< shown on failure
-  int64_t replicas;                                             ///< R
-  std::vector<Operand> operands;                                ///< inputs and outputs
-  std::function<void(Device&, const Blocks&, bool split)> run;  ///< queues the operation
-  std::function<void(Values&, int64_t replica)> reference;      ///< computes the expected operands in place
-  double tolerance = 2e-6;                                      ///< relative (see Operand::scale)
-  bool mixes = false;                                           ///< replicas read each other, so NaN may spread
+  std::string name;                                                ///< shown on failure
+  int64_t replicas;                                                ///< R
+  std::vector<Operand> operands;                                   ///< inputs and outputs
+  std::function<void(Device&, const Blocks&, bool intra_op)> run;  ///< queues the operation
+  std::function<void(Values&, int64_t replica)> reference;         ///< computes the expected operands in place
+  double tolerance = 2e-6;                                         ///< relative (see Operand::scale)
+  bool mixes = false;                                              ///< replicas read each other, so NaN may spread
 };
 
 namespace detail {
@@ -113,11 +113,13 @@ inline int64_t count_of(const Check& check, const Operand& operand) {
 
 /// Runs the operation with guard words around each block, and returns the operands afterwards.
 inline std::vector<std::vector<float>> run(const Check& check, const std::vector<Operand>& operands, int threads,
-                                           bool split) {
+                                           bool intra_op) {
   const auto device = test_device(threads);
-  // GPUs ignore `split`, so there it selects aligned blocks instead, which allow 16-byte accesses. Otherwise
+  // GPUs ignore `intra_op`, so there it selects aligned blocks instead, which allow 16-byte accesses. Otherwise
   // neighboring operands differ in alignment, which forces the scalar kernels.
-  const auto guard_of = [&](size_t operand) -> int64_t { return testing_cpu() ? 19 : split ? 20 : 19 - operand % 2; };
+  const auto guard_of = [&](size_t operand) -> int64_t {
+    return testing_cpu() ? 19 : intra_op ? 20 : 19 - operand % 2;
+  };
   std::vector<Buffer<float>> buffers;
   std::vector<StridedPtr<float>> blocks;
   for (const Operand& operand : operands) {
@@ -130,7 +132,7 @@ inline std::vector<std::vector<float>> run(const Check& check, const std::vector
     buffers.back().set(image);
     blocks.push_back({buffers.back().data() + guard, operand.shared ? 0 : count + guard});
   }
-  check.run(*device, Blocks(blocks), split);
+  check.run(*device, Blocks(blocks), intra_op);
 
   std::vector<std::vector<float>> results;
   for (size_t o = 0; o < operands.size(); ++o) {
@@ -215,9 +217,9 @@ inline void run_check(const Check& check) {
   const auto first = detail::run(check, check.operands, 1, false);
   ASSERT_NO_FATAL_FAILURE(detail::expect_reference(check, first));
   for (const int threads : testing_cpu() ? std::vector{1, 3} : std::vector{1})
-    for (const bool split : {false, true}) {
-      const auto again = detail::run(check, check.operands, threads, split);
-      ASSERT_NO_FATAL_FAILURE(detail::expect_bitwise_equal(check, first, again, -1, split ? "split" : "on threads"));
+    for (const bool intra_op : {false, true}) {
+      const auto again = detail::run(check, check.operands, threads, intra_op);
+      ASSERT_NO_FATAL_FAILURE(detail::expect_bitwise_equal(check, first, again, -1, intra_op ? "split" : "on threads"));
     }
   if (check.replicas < 2 || check.mixes) return;
   std::vector<Operand> poisoned = check.operands;

@@ -67,9 +67,9 @@ TEST(Pool, TakesMaximumAndAverage) {
                  .replicas = p.R,
                  .operands = {make.uniform(p.batch * p.in_size()), make.output(p.batch * p.out_size())},
                  .run =
-                     [&](Device& device, const Blocks& b, bool split) {
+                     [&](Device& device, const Blocks& b, bool intra_op) {
                        device.run(ops::Pool{kind, p.R, p.batch, p.height, p.width, p.channels, p.out_height(),
-                                            p.out_width(), p.kernel, p.stride, p.pad, b[0], b[1], split});
+                                            p.out_width(), p.kernel, p.stride, p.pad, b[0], b[1], intra_op});
                      },
                  .reference =
                      [&](Values& v, int64_t) {
@@ -94,10 +94,10 @@ TEST(Pool, TakesTheTangentAtTheFirstMaximum) {
                .operands = {with_ties(make.uniform(p.batch * p.in_size())), make.output(p.batch * p.out_size()),
                             make.uniform(p.batch * p.in_size())},
                .run =
-                   [&](Device& device, const Blocks& b, bool split) {
+                   [&](Device& device, const Blocks& b, bool intra_op) {
                      device.run(ops::Pool{ops::Pool::Kind::kMax, p.R, p.batch, p.height, p.width, p.channels,
-                                          p.out_height(), p.out_width(), p.kernel, p.stride, p.pad, b[0], b[1], split,
-                                          b[2]});
+                                          p.out_height(), p.out_width(), p.kernel, p.stride, p.pad, b[0], b[1],
+                                          intra_op, b[2]});
                    },
                .reference =
                    [&](Values& v, int64_t) {
@@ -124,10 +124,10 @@ TEST(PoolGrad, GoesToTheFirstMaximumOrToAll) {
                  .replicas = p.R,
                  .operands = {x, y, make.uniform(out_all), make.output(in_all)},
                  .run =
-                     [&](Device& device, const Blocks& b, bool split) {
+                     [&](Device& device, const Blocks& b, bool intra_op) {
                        device.run(ops::PoolGrad{kind, p.R, p.batch, p.height, p.width, p.channels, p.out_height(),
                                                 p.out_width(), p.kernel, p.stride, p.pad, b[0], b[1], b[2], b[3],
-                                                split});
+                                                intra_op});
                      },
                  .reference =
                      [&](Values& v, int64_t) {
@@ -162,8 +162,8 @@ TEST(Upsample, RepeatsAndItsGradientSums) {
                .replicas = R,
                .operands = {make.uniform(in), make.output(out)},
                .run =
-                   [&](Device& device, const Blocks& b, bool split) {
-                     device.run(ops::Upsample{R, batch, height, width, channels, factor, b[0], b[1], split});
+                   [&](Device& device, const Blocks& b, bool intra_op) {
+                     device.run(ops::Upsample{R, batch, height, width, channels, factor, b[0], b[1], intra_op});
                    },
                .reference =
                    [&](Values& v, int64_t) {
@@ -174,8 +174,8 @@ TEST(Upsample, RepeatsAndItsGradientSums) {
                .replicas = R,
                .operands = {make.uniform(out), make.output(in)},
                .run =
-                   [&](Device& device, const Blocks& b, bool split) {
-                     device.run(ops::UpsampleGrad{R, batch, height, width, channels, factor, b[0], b[1], split});
+                   [&](Device& device, const Blocks& b, bool intra_op) {
+                     device.run(ops::UpsampleGrad{R, batch, height, width, channels, factor, b[0], b[1], intra_op});
                    },
                .reference =
                    [&](Values& v, int64_t) {
@@ -196,8 +196,8 @@ TEST(Transpose, ExchangesRowsAndColumns) {
                .replicas = R,
                .operands = {make.uniform(batch * rows * cols), make.output(batch * rows * cols)},
                .run =
-                   [&](Device& device, const Blocks& b, bool split) {
-                     device.run(ops::Transpose{R, batch, rows, cols, b[0], b[1], split});
+                   [&](Device& device, const Blocks& b, bool intra_op) {
+                     device.run(ops::Transpose{R, batch, rows, cols, b[0], b[1], intra_op});
                    },
                .reference =
                    [&](Values& v, int64_t) {
@@ -224,8 +224,8 @@ TEST(Embedding, LooksUpAndMultiplies) {
                .operands = {make.labels(batch, classes), make.parameters(classes * cols), make.uniform(batch * cols),
                             make.output(batch * cols)},
                .run =
-                   [&](Device& device, const Blocks& b, bool split) {
-                     device.run(ops::Embedding{R, batch, cols, classes, b.ints(0), b[1], b[2], b[3], split});
+                   [&](Device& device, const Blocks& b, bool intra_op) {
+                     device.run(ops::Embedding{R, batch, cols, classes, b.ints(0), b[1], b[2], b[3], intra_op});
                    },
                .reference =
                    [&](Values& v, int64_t) {
@@ -245,9 +245,9 @@ TEST(EmbeddingGrad, SumsOverTheSamplesOfALabel) {
                               make.uniform(batch * cols), make.output(classes * cols),
                               with_dx ? make.output(batch * cols) : make.uniform(1)},
                  .run =
-                     [&](Device& device, const Blocks& b, bool split) {
+                     [&](Device& device, const Blocks& b, bool intra_op) {
                        device.run(ops::EmbeddingGrad{R, batch, cols, classes, b.ints(0), b[1], b[2], b[3], b[4],
-                                                     with_dx ? b[5] : StridedPtr<float>{}, split});
+                                                     with_dx ? b[5] : StridedPtr<float>{}, intra_op});
                      },
                  .reference =
                      [&](Values& v, int64_t) {
@@ -276,8 +276,8 @@ TEST(Embedding, ScalesAndShiftsAllPixelsOfASample) {
                .operands = {make.labels(s.samples, s.classes), make.parameters(table), make.uniform(count),
                             make.output(count), make.parameters(table)},
                .run =
-                   [&](Device& device, const Blocks& b, bool split) {
-                     device.run(ops::Embedding{s.R, batch, s.cols, s.classes, b.ints(0), b[1], b[2], b[3], split,
+                   [&](Device& device, const Blocks& b, bool intra_op) {
+                     device.run(ops::Embedding{s.R, batch, s.cols, s.classes, b.ints(0), b[1], b[2], b[3], intra_op,
                                                s.pixels, b[4]});
                    },
                .reference =
@@ -289,9 +289,9 @@ TEST(Embedding, ScalesAndShiftsAllPixelsOfASample) {
                .operands = {make.labels(s.samples, s.classes), make.parameters(table), make.uniform(count),
                             make.uniform(count), make.output(table), make.output(count), make.output(table)},
                .run =
-                   [&](Device& device, const Blocks& b, bool split) {
+                   [&](Device& device, const Blocks& b, bool intra_op) {
                      device.run(ops::EmbeddingGrad{s.R, batch, s.cols, s.classes, b.ints(0), b[1], b[2], b[3], b[4],
-                                                   b[5], split, s.pixels, b[6]});
+                                                   b[5], intra_op, s.pixels, b[6]});
                    },
                .reference =
                    [&](Values& v, int64_t) {
@@ -394,9 +394,9 @@ TEST(MinibatchDiscrimination, SumsSimilarityToTheOthers) {
                .operands = {make.uniform(samples * s.features), make.uniform(samples * s.kernels * s.dims),
                             make.output(samples * (s.features + s.kernels))},
                .run =
-                   [&](Device& device, const Blocks& b, bool split) {
+                   [&](Device& device, const Blocks& b, bool intra_op) {
                      device.run(ops::MinibatchDiscrimination{s.R, s.groups, s.batch, s.features, s.kernels, s.dims,
-                                                             b[0], b[1], b[2], split});
+                                                             b[0], b[1], b[2], intra_op});
                    },
                .reference =
                    [&](Values& v, int64_t) {
@@ -432,10 +432,10 @@ TEST(MinibatchDiscriminationGrad, EqualsCentralDifferences) {
                               make.output(samples * s.kernels * s.dims, 1),
                               with_dx ? make.output(samples * s.features) : make.uniform(1)},
                  .run =
-                     [&](Device& device, const Blocks& b, bool split) {
+                     [&](Device& device, const Blocks& b, bool intra_op) {
                        device.run(ops::MinibatchDiscriminationGrad{s.R, s.groups, s.batch, s.features, s.kernels,
                                                                    s.dims, b[0], b[1], b[2], b[3],
-                                                                   with_dx ? b[4] : StridedPtr<float>{}, split});
+                                                                   with_dx ? b[4] : StridedPtr<float>{}, intra_op});
                      },
                  .reference =
                      [&](Values& v, int64_t) {

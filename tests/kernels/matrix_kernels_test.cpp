@@ -165,7 +165,7 @@ struct GemmRun {
   explicit GemmRun(const GemmCase& x) : a(x.R, x.m * x.k, 1), b(x.R, x.k * x.n, 2), c(x.R, x.m * x.n, 3) {}
 
   void execute(const GemmRow& row, int threads = 2, EpilogueMode mode = EpilogueMode::kNone) {
-    const auto& [x, kind, precision, split] = row;
+    const auto& [x, kind, precision, intra_op] = row;
     on_device(threads, {&a, &b, &c},
               [&](Device& device, StridedPtr<float> a, StridedPtr<float> b, StridedPtr<float> c) {
                 device.run(ops::Gemm{.replicas = this->a.replicas,
@@ -179,10 +179,10 @@ struct GemmRun {
                                      .c = c,
                                      .accumulate = x.accumulate,
                                      .precision = precision,
-                                     .split = split,
+                                     .intra_op = intra_op,
                                      .epilogue = mode == EpilogueMode::kFused ? epilogue_of(b) : Epilogue{}});
                 if (mode == EpilogueMode::kSeparate)
-                  device.run(ops::BiasActivation{this->a.replicas, x.m, x.n, c, epilogue_of(b), split});
+                  device.run(ops::BiasActivation{this->a.replicas, x.m, x.n, c, epilogue_of(b), intra_op});
               });
   }
 };
@@ -191,7 +191,7 @@ class GemmTest : public testing::TestWithParam<GemmRow> {};
 class GemmInTf32Test : public GemmTest {};
 
 void expect_gemm(const GemmRow& row, bool shared = false) {
-  const auto& [x, kind, precision, split] = row;
+  const auto& [x, kind, precision, intra_op] = row;
   GemmRun run(x);
   run.b.shared = shared;
   const GemmRun before = run;
@@ -262,10 +262,10 @@ TEST(BatchedGemm, EqualsLoops) {
       Operand a(x.R, x.B * x.m * x.k, 1), b(x.R, x.B * x.k * x.n, 2);
       const Operand before(x.R, x.B * x.m * x.n, 3);
       b.shared = x.R == 3 && ta;
-      const auto multiply = [&](int threads, bool split) {
+      const auto multiply = [&](int threads, bool intra_op) {
         Operand c = before;
         on_device(threads, {&a, &b, &c}, [&](Device& device, auto a, auto b, auto c) {
-          device.run(ops::BatchedGemm{x.R, x.B, x.m, x.n, x.k, ta, tb, a, b, c, x.accumulate, precision, split});
+          device.run(ops::BatchedGemm{x.R, x.B, x.m, x.n, x.k, ta, tb, a, b, c, x.accumulate, precision, intra_op});
         });
         return c;
       };
@@ -384,7 +384,7 @@ struct ConvRun {
   }
 
   void execute(const ConvRow& row, int threads = 2, EpilogueMode mode = EpilogueMode::kNone) {
-    const auto& [c, direction, precision, split] = row;
+    const auto& [c, direction, precision, intra_op] = row;
     on_device(threads, {&x, &w, &y},
               [&](Device& device, StridedPtr<float> x, StridedPtr<float> w, StridedPtr<float> y) {
                 device.run(ops::Convolution{.direction = direction,
@@ -403,14 +403,14 @@ struct ConvRun {
                                             .w = w,
                                             .y = y,
                                             .precision = precision,
-                                            .split = split,
+                                            .intra_op = intra_op,
                                             .epilogue = mode == EpilogueMode::kFused ? epilogue(w) : Epilogue{},
                                             .groups = c.groups});
                 if (mode != EpilogueMode::kSeparate) return;
                 const bool forward = direction == Direction::kForward;
                 const int64_t pixels = c.B * (forward ? c.out_height() * c.out_width() : c.H * c.W);
                 device.run(ops::BiasActivation{this->x.replicas, pixels, forward ? c.out : c.in, forward ? y : x,
-                                               epilogue(w), split});
+                                               epilogue(w), intra_op});
               });
   }
 };
@@ -454,7 +454,7 @@ class ConvolutionTest : public testing::TestWithParam<ConvRow> {};
 class ConvolutionInTf32Test : public ConvolutionTest {};
 
 void expect_convolution(const ConvRow& row, bool shared = false) {
-  const auto& [c, direction, precision, split] = row;
+  const auto& [c, direction, precision, intra_op] = row;
   ConvRun run(c);
   run.w.shared = shared;
   const ConvRun before = run;
@@ -469,14 +469,14 @@ void expect_convolution(const ConvRow& row, bool shared = false) {
   if (direction != Direction::kForward) expect_bitwise_equal(run.y, before.y);
 }
 TEST_P(ConvolutionTest, EqualsLoops) {
-  const auto& [c, direction, precision, split] = GetParam();
+  const auto& [c, direction, precision, intra_op] = GetParam();
   expect_convolution(GetParam());
   if (c.R > 1 && direction != Direction::kWeightGrad) expect_convolution(GetParam(), true);
 }
 TEST_P(ConvolutionInTf32Test, EqualsLoops) { expect_convolution(GetParam()); }
 
 TEST_P(ConvolutionTest, FusedEpilogueEqualsSeparateOperation) {
-  const auto& [c, direction, precision, split] = GetParam();
+  const auto& [c, direction, precision, intra_op] = GetParam();
   if (direction == Direction::kWeightGrad) return;  // has no epilogue
   // The CPU applies ReLU and leaky ReLU in registers, and other activations afterwards.
   std::vector<std::pair<Activation, bool>> epilogues{{Activation::kLeakyRelu, true}};
@@ -493,7 +493,7 @@ TEST_P(ConvolutionTest, FusedEpilogueEqualsSeparateOperation) {
 }
 
 TEST_P(ConvolutionTest, DoesNotDependOnThreadsOrNeighbors) {
-  const auto& [c, direction, precision, split] = GetParam();
+  const auto& [c, direction, precision, intra_op] = GetParam();
   ConvRun one(c), three(c);
   one.execute(GetParam(), 1);
   three.execute(GetParam(), 3);
@@ -536,28 +536,28 @@ TEST(Tf32, IsFp32OnTheCpu) {
 }
 
 /// Names a row. Rows with many multiply-adds end in "_large", and are left out of the slow PTX interpreter.
-std::string row_name(std::string name, const std::string& kind, Precision precision, bool split, int64_t products) {
+std::string row_name(std::string name, const std::string& kind, Precision precision, bool intra_op, int64_t products) {
   constexpr int64_t kLarge = 2'000'000;
   std::replace(name.begin(), name.end(), ' ', '_');
   const char* const precisions[] = {"_fp32", "_tf32", "_bf16"};
-  return name + "_" + kind + precisions[static_cast<int>(precision)] + (split ? "_split" : "") +
+  return name + "_" + kind + precisions[static_cast<int>(precision)] + (intra_op ? "_split" : "") +
          (products > kLarge ? "_large" : "");
 }
 
 std::string gemm_name(const testing::TestParamInfo<GemmRow>& info) {
-  const auto& [c, kind, precision, split] = info.param;
+  const auto& [c, kind, precision, intra_op] = info.param;
   const char* const kinds[] = {"NN", "NT", "TN", "TT"};
-  return row_name(c.name, kinds[static_cast<int>(kind)], precision, split, c.R * c.m * c.n * c.k);
+  return row_name(c.name, kinds[static_cast<int>(kind)], precision, intra_op, c.R * c.m * c.n * c.k);
 }
 
 std::string convolution_name(const testing::TestParamInfo<ConvRow>& info) {
-  const auto& [c, direction, precision, split] = info.param;
+  const auto& [c, direction, precision, intra_op] = info.param;
   const char* const directions[] = {"forward", "input_grad", "weight_grad"};
-  return row_name(c.name, directions[static_cast<int>(direction)], precision, split,
+  return row_name(c.name, directions[static_cast<int>(direction)], precision, intra_op,
                   c.R * c.B * c.out_height() * c.out_width() * c.w_count());
 }
 
-// `split` affects only the CPU.
+// `intra_op` affects only the CPU.
 const auto kSplits = testing::ValuesIn(testing_cpu() ? std::vector<bool>{false, true} : std::vector<bool>{false});
 const auto kPrecisions = testing::Values(Precision::kFp32, Precision::kBf16);
 const auto kKinds = testing::Values(Kind::kNN, Kind::kNT, Kind::kTN, Kind::kTT);

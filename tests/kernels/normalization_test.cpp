@@ -87,9 +87,9 @@ TEST(BatchNorm, NormalizesEachGroupAndKeepsRunningStatistics) {
                               make.parameters(cols), make.uniform(cols), make.uniform(cols, 0.1f, 2),
                               make.output(groups * 2 * cols)},
                  .run =
-                     [&](Device& device, const Blocks& b, bool split) {
+                     [&](Device& device, const Blocks& b, bool intra_op) {
                        device.run(ops::BatchNorm{R, groups, rows, cols, b[0], b[1], b[2], b[3], b[4], b[5], b[6], 0.1f,
-                                                 1e-5f, true, split});
+                                                 1e-5f, true, intra_op});
                      },
                  .reference =
                      [&](Values& v, int64_t) {
@@ -122,9 +122,9 @@ TEST(BatchNorm, UsesRunningStatisticsOutsideTraining) {
                  .operands = {make.uniform(size), in_place ? make.uniform(1) : make.output(size), make.parameters(cols),
                               make.parameters(cols), make.parameters(cols), make.parameters(cols, 0.1f, 2)},
                  .run =
-                     [&](Device& device, const Blocks& b, bool split) {
+                     [&](Device& device, const Blocks& b, bool intra_op) {
                        device.run(ops::BatchNorm{R, groups, rows, cols, b[0], in_place ? b[0] : b[1], b[2], b[3], b[4],
-                                                 b[5], StridedPtr<float>{}, 0.1f, 1e-5f, false, split});
+                                                 b[5], StridedPtr<float>{}, 0.1f, 1e-5f, false, intra_op});
                      },
                  .reference =
                      [&](Values& v, int64_t) {
@@ -165,11 +165,11 @@ TEST(BatchNormGrad, EqualsTheGradientOfTheFormula) {
                           with_parameters ? make.output(cols) : make.uniform(1),
                           with_parameters ? make.output(cols) : make.uniform(1)},
              .run =
-                 [&](Device& device, const Blocks& b, bool split) {
+                 [&](Device& device, const Blocks& b, bool intra_op) {
                    device.run(ops::BatchNormGrad{R, groups, rows, cols, b[0], b[1], b[2], b[3],
                                                  with_dx ? b[4] : StridedPtr<float>{},
                                                  with_parameters ? b[5] : StridedPtr<float>{},
-                                                 with_parameters ? b[6] : StridedPtr<float>{}, split});
+                                                 with_parameters ? b[6] : StridedPtr<float>{}, intra_op});
                  },
              .reference =
                  [&](Values& v, int64_t) {
@@ -199,8 +199,8 @@ TEST(LayerNorm, NormalizesEachRow) {
                .operands = {make.uniform(rows * cols), make.output(rows * cols), make.parameters(cols),
                             make.parameters(cols), make.output(rows * 2)},
                .run =
-                   [&](Device& device, const Blocks& b, bool split) {
-                     device.run(ops::LayerNorm{R, rows, cols, b[0], b[1], b[2], b[3], b[4], 1e-5f, split});
+                   [&](Device& device, const Blocks& b, bool intra_op) {
+                     device.run(ops::LayerNorm{R, rows, cols, b[0], b[1], b[2], b[3], b[4], 1e-5f, intra_op});
                    },
                .reference =
                    [&](Values& v, int64_t) {
@@ -240,11 +240,11 @@ TEST(LayerNormGrad, EqualsTheGradientOfTheFormula) {
                                 with_parameters ? make.output(cols) : make.uniform(1),
                                 with_parameters ? make.output(cols) : make.uniform(1)},
                    .run =
-                       [&](Device& device, const Blocks& b, bool split) {
+                       [&](Device& device, const Blocks& b, bool intra_op) {
                          device.run(ops::LayerNormGrad{R, rows, cols, b[0], b[1], b[2], b[3],
                                                        with_dx ? b[4] : StridedPtr<float>{},
                                                        with_parameters ? b[5] : StridedPtr<float>{},
-                                                       with_parameters ? b[6] : StridedPtr<float>{}, split});
+                                                       with_parameters ? b[6] : StridedPtr<float>{}, intra_op});
                        },
                    .reference =
                        [&](Values& v, int64_t) {

@@ -80,10 +80,10 @@ TEST(Step, FollowsTheFormulas) {
                  .replicas = R,
                  .operands = operands,
                  .run =
-                     [&](Device& device, const Blocks& b, bool split) {
+                     [&](Device& device, const Blocks& b, bool intra_op) {
                        for (int step = 0; step < kSteps; ++step) {
                          device.run(ops::Count{R, b.ints(4)});
-                         device.run(ops::Step{R, count, b[5], optimizer(row, b), split});
+                         device.run(ops::Step{R, count, b[5], optimizer(row, b), intra_op});
                        }
                      },
                  .reference =
@@ -109,7 +109,7 @@ std::vector<guarded::Operand> dense_operands(const DenseShape& s, Operands& make
   return operands;
 }
 
-ops::DenseStep dense_step(const DenseShape& s, const Row& row, const Blocks& b, bool split) {
+ops::DenseStep dense_step(const DenseShape& s, const Row& row, const Blocks& b, bool intra_op) {
   return {.replicas = s.R,
           .rows = s.rows,
           .in = s.in,
@@ -118,7 +118,7 @@ ops::DenseStep dense_step(const DenseShape& s, const Row& row, const Blocks& b, 
           .dy = b[7],
           .dbias = s.bias ? b[5] : StridedPtr<float>{},
           .optimizer = optimizer(row, b),
-          .split = split};
+          .intra_op = intra_op};
 }
 
 TEST(DenseStep, FollowsTheFormulas) {
@@ -129,9 +129,9 @@ TEST(DenseStep, FollowsTheFormulas) {
                  .replicas = s.R,
                  .operands = dense_operands(s, make),
                  .run =
-                     [&](Device& device, const Blocks& b, bool split) {
+                     [&](Device& device, const Blocks& b, bool intra_op) {
                        device.run(ops::Count{s.R, b.ints(4)});
-                       device.run(dense_step(s, row, b, split));
+                       device.run(dense_step(s, row, b, intra_op));
                      },
                  .reference =
                      [&](Values& v, int64_t) {
@@ -153,7 +153,7 @@ TEST(DenseStep, EqualsGemmAndStep) {
     if (s.rows >= 256) continue;  // GPUs use split-K for these
     for (const Precision precision : {Precision::kFp32, Precision::kBf16})
       for (const Row& row : {kRows[0], kRows[4]})  // the CPU interleaves Adam with the GEMM, but not RMSProp
-        for (const bool split : {false, true}) {
+        for (const bool intra_op : {false, true}) {
           const auto device = test_device(2);
           const auto weights_after = [&](bool at_once) {
             Operands make(s.R, 5);
@@ -165,7 +165,7 @@ TEST(DenseStep, EqualsGemmAndStep) {
             }
             const Blocks b(blocks);
             device->run(ops::Count{s.R, b.ints(4)});
-            ops::DenseStep op = dense_step(s, row, b, split);
+            ops::DenseStep op = dense_step(s, row, b, intra_op);
             op.precision = precision;
             if (at_once) {
               device->run(op);
@@ -183,15 +183,16 @@ TEST(DenseStep, EqualsGemmAndStep) {
                                   .b = op.dy,
                                   .c = g,
                                   .precision = precision,
-                                  .split = split});
+                                  .intra_op = intra_op});
             if (s.bias) device->run(ops::Axpby{s.R, s.out, op.dbias, {g.data + s.in * s.out, count}, 0.f, 1.f});
-            device->run(ops::Step{s.R, count, g, op.optimizer, split});
+            device->run(ops::Step{s.R, count, g, op.optimizer, intra_op});
             return buffers[0].host();
           };
           const std::vector<float> expected = weights_after(false), found = weights_after(true);
           for (size_t i = 0; i < expected.size(); ++i)
-            ASSERT_EQ(found[i], expected[i]) << row.name << ", " << s.in << " x " << s.out << ", precision "
-                                             << static_cast<int>(precision) << ", split " << split << ", weight " << i;
+            ASSERT_EQ(found[i], expected[i])
+                << row.name << ", " << s.in << " x " << s.out << ", precision " << static_cast<int>(precision)
+                << ", split " << intra_op << ", weight " << i;
         }
   }
 }

@@ -175,8 +175,8 @@ TEST(Dropout, DropsTheSameElementsForwardAndBackward) {
              .replicas = R,
              .operands = {make.uniform(count, 1, 2), in_place ? make.uniform(1) : make.output(count)},
              .run =
-                 [&](Device& device, const Blocks& b, bool split) {
-                   device.run(ops::Dropout{R, count, b[0], b[in_place ? 0 : 1], rate, {.seed = 5}, split});
+                 [&](Device& device, const Blocks& b, bool intra_op) {
+                   device.run(ops::Dropout{R, count, b[0], b[in_place ? 0 : 1], rate, {.seed = 5}, intra_op});
                  },
              .reference =
                  [&](Values& v, int64_t r) {
@@ -282,7 +282,7 @@ struct ShardsOnDevice {
   Buffer<float> points;
 };
 
-TEST(Gather, ReadsEachShardInItsOwnOrder) {
+TEST(LoadBatch, ReadsEachShardInItsOwnOrder) {
   for (const auto& [channels, height, width] :
        {std::array<int64_t, 3>{1, 5, 7}, std::array<int64_t, 3>{3, 4, 5}, std::array<int64_t, 3>{2, 1, 1}})
     for (const bool points : {false, true})
@@ -303,22 +303,22 @@ TEST(Gather, ReadsEachShardInItsOwnOrder) {
                    .operands = {make.output(batch * data.size()), make.labels(batch, 1)},
                    .run =
                        [&](Device& device, const Blocks& b, bool) {
-                         device.run(ops::Gather{.replicas = R,
-                                                .batch = batch,
-                                                .channels = channels,
-                                                .height = height,
-                                                .width = width,
-                                                .images = points ? nullptr : device_data.images.data(),
-                                                .points = points ? device_data.points.data() : nullptr,
-                                                .labels = device_data.labels.data(),
-                                                .indices = device_data.indices.data(),
-                                                .begin = device_data.begin.data(),
-                                                .scale = 2.f / 255,
-                                                .shift = -1.f,
-                                                .draws = kDraws,
-                                                .key = key,
-                                                .x = b[0],
-                                                .y = b.ints(1)});
+                         device.run(ops::LoadBatch{.replicas = R,
+                                                   .batch = batch,
+                                                   .channels = channels,
+                                                   .height = height,
+                                                   .width = width,
+                                                   .images = points ? nullptr : device_data.images.data(),
+                                                   .points = points ? device_data.points.data() : nullptr,
+                                                   .labels = device_data.labels.data(),
+                                                   .indices = device_data.indices.data(),
+                                                   .begin = device_data.begin.data(),
+                                                   .scale = 2.f / 255,
+                                                   .shift = -1.f,
+                                                   .draws = kDraws,
+                                                   .key = key,
+                                                   .x = b[0],
+                                                   .y = b.ints(1)});
                          device.synchronize();
                        },
                    .reference =
@@ -342,7 +342,7 @@ TEST(Gather, ReadsEachShardInItsOwnOrder) {
       }
 }
 
-TEST(Gather, ShowsEverySampleOncePerEpoch) {
+TEST(LoadBatch, ShowsEverySampleOncePerEpoch) {
   const Shards data(1, 1, 1);
   const auto device = test_device(2);
   constexpr int64_t kBatch = 3, kIterations = 28;  // 84 draws: 21 epochs of 4, 12 of 7, 84 of 1
@@ -355,18 +355,18 @@ TEST(Gather, ShowsEverySampleOncePerEpoch) {
   const Buffer<int32_t> identity = on_device(numbers);
   std::vector<std::vector<int32_t>> seen(3);
   for (int64_t i = 0; i < kIterations; ++i) {
-    device->run(ops::Gather{.replicas = 3,
-                            .batch = kBatch,
-                            .channels = 1,
-                            .height = 1,
-                            .width = 1,
-                            .images = device_data.images.data(),
-                            .labels = identity.data(),
-                            .indices = device_data.indices.data(),
-                            .begin = device_data.begin.data(),
-                            .key = {.seed = 1, .iteration = iteration.data()},
-                            .x = {x.data(), kBatch},
-                            .y = {y.data(), kBatch}});
+    device->run(ops::LoadBatch{.replicas = 3,
+                               .batch = kBatch,
+                               .channels = 1,
+                               .height = 1,
+                               .width = 1,
+                               .images = device_data.images.data(),
+                               .labels = identity.data(),
+                               .indices = device_data.indices.data(),
+                               .begin = device_data.begin.data(),
+                               .key = {.seed = 1, .iteration = iteration.data()},
+                               .x = {x.data(), kBatch},
+                               .y = {y.data(), kBatch}});
     device->run(ops::Advance{iteration.data()});
     const auto labels = y.host();
     for (int64_t r = 0; r < 3; ++r)
@@ -384,20 +384,20 @@ TEST(Gather, ShowsEverySampleOncePerEpoch) {
   }
 }
 
-TEST(Gather, RejectsAnEmptyShard) {
+TEST(LoadBatch, RejectsAnEmptyShard) {
   const ShardsOnDevice data(Shards(1, 1, 1));
   const Buffer<int64_t> begin = on_device<int64_t>({0, 0});
   const auto device = test_device(1);
   Buffer<float> x(device, 1);
-  device->run(ops::Gather{.replicas = 1,
-                          .batch = 1,
-                          .channels = 1,
-                          .height = 1,
-                          .width = 1,
-                          .images = data.images.data(),
-                          .indices = data.indices.data(),
-                          .begin = begin.data(),
-                          .x = {x.data(), 1}});
+  device->run(ops::LoadBatch{.replicas = 1,
+                             .batch = 1,
+                             .channels = 1,
+                             .height = 1,
+                             .width = 1,
+                             .images = data.images.data(),
+                             .indices = data.indices.data(),
+                             .begin = begin.data(),
+                             .x = {x.data(), 1}});
   EXPECT_THROW(device->synchronize(), Error);
 }
 

@@ -44,9 +44,10 @@ double derivative_of(Function function, int order, double x) {
   return (derivative_of(function, order - 1, x + kStep) - derivative_of(function, order - 1, x - kStep)) / (2 * kStep);
 }
 
-ops::MapReduce elementwise(int64_t replicas, int64_t count, const Blocks& b, Function function, int order, bool split) {
+ops::MapReduce elementwise(int64_t replicas, int64_t count, const Blocks& b, Function function, int order,
+                           bool intra_op) {
   const Axes dense{0, 0, 0, 0, 1};
-  return {replicas, {1, 1, 1, 1, count}, b[0], dense, {}, {}, b[1], dense, function, order, 1.f, false, split};
+  return {replicas, {1, 1, 1, 1, count}, b[0], dense, {}, {}, b[1], dense, function, order, 1.f, false, intra_op};
 }
 
 TEST(MapReduce, EvaluatesFunctionsAndTheirDerivatives) {
@@ -61,7 +62,7 @@ TEST(MapReduce, EvaluatesFunctionsAndTheirDerivatives) {
                  .replicas = 1,
                  .operands = {x, make.output(kCount, 1)},
                  .run = [&](Device& device, const Blocks& b,
-                            bool split) { device.run(elementwise(1, kCount, b, function, order, split)); },
+                            bool intra_op) { device.run(elementwise(1, kCount, b, function, order, intra_op)); },
                  .reference =
                      [&](Values& v, int64_t) {
                        for (int64_t i = 0; i < kCount; ++i) v[1][i] = derivative_of(function, order, v[0][i]);
@@ -82,7 +83,7 @@ TEST(MapReduce, HasTheDerivativesOfPyTorchAtKinksAndFarOut) {
                .replicas = 1,
                .operands = {{{-1e30f, -3.f, 0.f, 3.f, 1e30f}}, Operands(1, 1).output(5, 1)},
                .run = [&](Device& device, const Blocks& b,
-                          bool split) { device.run(elementwise(1, 5, b, row.first, 1, split)); },
+                          bool intra_op) { device.run(elementwise(1, 5, b, row.first, 1, intra_op)); },
                .reference = [&](Values& v, int64_t) { v[1] = row.second; }});
 }
 
@@ -137,9 +138,9 @@ TEST(MapReduce, BroadcastsPermutesAndSums) {
                  .operands = {make.uniform(a_count, -1, 2), make.uniform(b_count, -1, 2, b_count < y_count),
                               plain && out == 2 ? make.output(y_count) : make.uniform(y_count)},
                  .run =
-                     [&](Device& device, const Blocks& p, bool split) {
+                     [&](Device& device, const Blocks& p, bool intra_op) {
                        device.run(ops::MapReduce{R, c.sizes, p[0], a, c.b == "-" ? StridedPtr<float>{} : p[1], b,
-                                                 p[out], y, function, 0, alpha, !plain, split});
+                                                 p[out], y, function, 0, alpha, !plain, intra_op});
                      },
                  .reference =
                      [&](Values& v, int64_t) {
@@ -189,8 +190,8 @@ TEST(Softmax, NormalizesEachRowAndHasAGradient) {
            .replicas = s.R,
            .operands = {make.uniform(count, s.mean - 10, s.mean + 10), out ? make.output(count) : make.uniform(1)},
            .run =
-               [&](Device& device, const Blocks& b, bool split) {
-                 device.run(ops::Softmax{s.R, s.rows, s.cols, b[0], b[out], kScale, split});
+               [&](Device& device, const Blocks& b, bool intra_op) {
+                 device.run(ops::Softmax{s.R, s.rows, s.cols, b[0], b[out], kScale, intra_op});
                },
            .reference =
                [&](Values& v, int64_t) {
@@ -203,8 +204,8 @@ TEST(Softmax, NormalizesEachRowAndHasAGradient) {
                  .operands = {make.uniform(count), out ? make.output(count) : make.uniform(1),
                               make.uniform(count, 0, 0.5f / static_cast<float>(s.cols))},
                  .run =
-                     [&](Device& device, const Blocks& b, bool split) {
-                       device.run(ops::SoftmaxGrad{s.R, s.rows, s.cols, b[2], b[0], b[out], kScale, split});
+                     [&](Device& device, const Blocks& b, bool intra_op) {
+                       device.run(ops::SoftmaxGrad{s.R, s.rows, s.cols, b[2], b[0], b[out], kScale, intra_op});
                      },
                  .reference =
                      [&](Values& v, int64_t) {
@@ -269,9 +270,9 @@ void expect_resize(const ResizeRow& s, Mode mode, bool antialias, bool backwards
        .replicas = s.R,
        .operands = {backwards ? make.output(in) : make.uniform(in), backwards ? make.uniform(out) : make.output(out)},
        .run =
-           [&](Device& device, const Blocks& b, bool split) {
+           [&](Device& device, const Blocks& b, bool intra_op) {
              device.run(ops::Resize{mode, antialias, s.R, s.batch, s.height, s.width, s.channels, s.out_height,
-                                    s.out_width, b[0], b[1], backwards, split});
+                                    s.out_width, b[0], b[1], backwards, intra_op});
            },
        .reference = reference,
        .tolerance = 1e-5});  // coordinates are rounded to fp32

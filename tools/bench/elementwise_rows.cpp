@@ -14,7 +14,7 @@ void add_optimizers(const Bench& bench, int64_t R) {
   using Kind = ops::Optimizer::Kind;
   for (const auto& [name, kind] : {std::pair{"adam", Kind::kAdam}, {"sgd", Kind::kSgd}, {"rmsprop", Kind::kRmsProp}})
     add_operation(bench, with_replicas(name, R), (kind == Kind::kAdam ? 7 : 5) * R * P, [=, kind = kind](Arena& a) {
-      return ops::Step{R, P, a.floats(R, P), optimizer(a, kind, R, P), /*split=*/R == 1};
+      return ops::Step{R, P, a.floats(R, P), optimizer(a, kind, R, P), /*intra_op=*/R == 1};
     });
   add_operation(bench, with_replicas("fill", R), R * P, [=](Arena& a) {
     return ops::Fill{R, P, a.floats(R, P), 0.5f};
@@ -94,7 +94,7 @@ const MatrixRow kMatrices[] = {
 };
 
 void add_activations_and_norms(const Bench& bench, int64_t R) {
-  const bool split = R == 1;
+  const bool intra_op = R == 1;
   for (const MatrixRow& m : kMatrices) {
     if (R > m.max_replicas) continue;
     const int64_t n = m.rows * m.cols;
@@ -102,12 +102,12 @@ void add_activations_and_norms(const Bench& bench, int64_t R) {
     for (const auto& [name, activation] :
          {std::pair{"leaky relu/", Activation::kLeakyRelu}, std::pair{"tanh/", Activation::kTanh}}) {
       add_operation(bench, "bias + " + (name + shape), 2 * R * n, [=, activation = activation](Arena& a) {
-        return ops::BiasActivation{R,    m.rows, m.cols, a.floats(R, n), {a.floats(R, m.cols, 0.01f), activation, 0.2f},
-                                   split};
+        return ops::BiasActivation{
+            R, m.rows, m.cols, a.floats(R, n), {a.floats(R, m.cols, 0.01f), activation, 0.2f}, intra_op};
       });
       add_operation(bench, "bias grad + " + (name + shape), 3 * R * n, [=, activation = activation](Arena& a) {
         return ops::BiasActivationGrad{
-            R, m.rows, m.cols, a.floats(R, n, 0.f), a.floats(R, n), a.floats(R, m.cols), activation, 0.2f, split};
+            R, m.rows, m.cols, a.floats(R, n, 0.f), a.floats(R, n), a.floats(R, m.cols), activation, 0.2f, intra_op};
       });
     }
     add_operation(bench, "batch norm/" + shape, 4 * R * n, [=](Arena& a) {
@@ -117,7 +117,7 @@ void add_activations_and_norms(const Bench& bench, int64_t R) {
       op.saved = a.floats(R, 2 * m.cols);
       op.running_mean = a.floats(R, m.cols);
       op.running_var = a.floats(R, m.cols);
-      op.split = split;
+      op.intra_op = intra_op;
       return op;
     });
     add_operation(bench, "batch norm grad/" + shape, 5 * R * n, [=](Arena& a) {
@@ -127,11 +127,11 @@ void add_activations_and_norms(const Bench& bench, int64_t R) {
       op.dx = a.floats(R, n);
       op.dgamma = a.floats(R, m.cols);
       op.dbeta = a.floats(R, m.cols);
-      op.split = split;
+      op.intra_op = intra_op;
       return op;
     });
     add_operation(bench, "dropout/" + shape, 2 * R * n,
-                  [=](Arena& a) { return ops::Dropout{R, n, a.floats(R, n), a.floats(R, n), 0.3f, {}, split}; });
+                  [=](Arena& a) { return ops::Dropout{R, n, a.floats(R, n), a.floats(R, n), 0.3f, {}, intra_op}; });
   }
 }
 

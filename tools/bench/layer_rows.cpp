@@ -155,7 +155,7 @@ void add_batches(const Bench& bench, int64_t R) {
     std::iota(indices.begin(), indices.end(), 0);
     std::vector<int64_t> begin;
     for (int64_t n = 0; n <= R; ++n) begin.push_back(n * kItems / R);
-    ops::Gather op{.replicas = R, .batch = kBatch, .channels = 1, .height = kSide, .width = kSide};
+    ops::LoadBatch op{.replicas = R, .batch = kBatch, .channels = 1, .height = kSide, .width = kSide};
     op.images = a.values(std::vector<uint8_t>(kItems * kSide * kSide, 77));
     op.indices = a.values(indices);
     op.begin = a.values(begin);
@@ -258,7 +258,7 @@ void add_pretrained(const Bench& bench) {
         op.x = a.floats(1, x);
         op.w = a.floats(1, s.kernel * s.kernel * C);
         op.y = a.floats(1, y);
-        op.split = true;
+        op.intra_op = true;
         op.groups = C;
         return op;
       });

@@ -62,7 +62,7 @@ void add_gemm(const Bench& bench, const GemmRow& row, Precision precision, int64
                        .b = arena->floats(replicas, row.k * row.n),
                        .c = arena->floats(replicas, row.m * row.n),
                        .precision = precision,
-                       .split = replicas == 1};
+                       .intra_op = replicas == 1};
     if (plain_dnnl) {
       device->synchronize();
       const auto run = cpu::plain_dnnl(op);
@@ -88,7 +88,7 @@ void add_dense_step(const Bench& bench, const DenseShape& layer, int64_t R) {
                                     .x = arena->floats(R, kMatrixBatch * layer.in),
                                     .dy = arena->floats(R, kMatrixBatch * layer.out),
                                     .optimizer = optimizer(*arena, ops::Optimizer::Kind::kAdam, R, weights),
-                                    .split = R == 1};
+                                    .intra_op = R == 1};
             return [arena, op] { arena->device().run(op); };
           });
 }
@@ -120,7 +120,7 @@ void add_convolution(const Bench& bench, const ConvolutionShape& row, Direction 
                               .w = arena->floats(replicas, w),
                               .y = arena->floats(replicas, y),
                               .precision = precision,
-                              .split = replicas == 1};
+                              .intra_op = replicas == 1};
     device->synchronize();
     if (plain_dnnl) {
       const auto run = cpu::plain_dnnl(op);

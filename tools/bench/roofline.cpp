@@ -48,7 +48,7 @@ Roofline measure_roofline(Device& device) {
   const StridedPtr<float> a = arena.floats(1, n * n), b = arena.floats(1, n * n), c = arena.floats(1, n * n);
   for (const Precision precision : {Precision::kFp32, Precision::kTf32, Precision::kBf16}) {
     const ops::Gemm gemm{
-        .replicas = 1, .m = n, .n = n, .k = n, .a = a, .b = b, .c = c, .precision = precision, .split = true};
+        .replicas = 1, .m = n, .n = n, .k = n, .a = a, .b = b, .c = c, .precision = precision, .intra_op = true};
     const double seconds = best_seconds(
         device, [&] { device.run(gemm); }, 1);
     const double flops = 2. * static_cast<double>(n) * static_cast<double>(n) * static_cast<double>(n);

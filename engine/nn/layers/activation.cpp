@@ -15,7 +15,7 @@ void multiply_by_derivative(const LayerContext& c, const Tensor& values, const T
                                        .y = y.block(),
                                        .activation = activation,
                                        .slope = slope,
-                                       .split = c.split});
+                                       .intra_op = c.intra_op});
 }
 
 namespace {
@@ -41,7 +41,7 @@ class FusableActivation final : public Layer {
                                      .cols = c.x.row_size(),
                                      .y = c.y.block(),
                                      .epilogue = {.activation = kind_, .slope = slope_},
-                                     .split = c.split});
+                                     .intra_op = c.intra_op});
   }
   void backward(const LayerContext& c) const override { scale(c, c.dy, c.dx, c.y); }
   void jvp(const LayerContext& c) const override { scale(c, c.x, c.y, c.primal->y); }
@@ -49,7 +49,8 @@ class FusableActivation final : public Layer {
     if (is_curved()) {  // f'' / f' is -2 y for tanh, 1 - 2 y for the sigmoid, and 1 - [y > 0] for the ELU
       const Math math = c.math();
       const View product = math.evaluate(View(c.y).sizes, c.dy * c.y);
-      const Factor ratio = kind_ == Activation::kElu ? -1 * apply(Function::kRelu, c.primal->y, 1) : -2 * Factor(c.primal->y);
+      const Factor ratio =
+          kind_ == Activation::kElu ? -1 * apply(Function::kRelu, c.primal->y, 1) : -2 * Factor(c.primal->y);
       math.assign(c.curvature[0], ratio * product);
       if (kind_ != Activation::kTanh) math.add(c.curvature[0], product);
     }
@@ -116,7 +117,7 @@ class Softmax final : public Layer {
   }
 
   void forward(const LayerContext& c) const override {
-    c.device.run(ops::Softmax{c.replicas, rows(c), c.x.shape.channels, c.x.block(), c.y.block(), scale_, c.split});
+    c.device.run(ops::Softmax{c.replicas, rows(c), c.x.shape.channels, c.x.block(), c.y.block(), scale_, c.intra_op});
   }
   void backward(const LayerContext& c) const override { multiply_by_jacobian(c, c.y, c.dy, c.dx); }
   void jvp(const LayerContext& c) const override { multiply_by_jacobian(c, c.primal->y, c.x, c.y); }
@@ -124,7 +125,9 @@ class Softmax final : public Layer {
   void double_backward(const LayerContext& c) const override {
     const Math math = c.math();
     const Tensor &y = c.primal->y, &tangent = c.y;
-    const auto dot = [&](const Tensor& t) { return math.evaluate({c.batch, y.shape.height, y.shape.width, 1}, t * c.dy); };
+    const auto dot = [&](const Tensor& t) {
+      return math.evaluate({c.batch, y.shape.height, y.shape.width, 1}, t * c.dy);
+    };
     math.assign(c.curvature[0], scale_ * Factor(tangent) * c.dy);
     math.add(c.curvature[0], -scale_ * Factor(tangent) * dot(y));
     math.add(c.curvature[0], -scale_ * Factor(y) * dot(tangent));
@@ -138,8 +141,8 @@ class Softmax final : public Layer {
  private:
   static int64_t rows(const LayerContext& c) { return c.batch * c.x.shape.height * c.x.shape.width; }
   void multiply_by_jacobian(const LayerContext& c, const Tensor& y, const Tensor& from, const Tensor& to) const {
-    c.device.run(
-        ops::SoftmaxGrad{c.replicas, rows(c), y.shape.channels, y.block(), from.block(), to.block(), scale_, c.split});
+    c.device.run(ops::SoftmaxGrad{c.replicas, rows(c), y.shape.channels, y.block(), from.block(), to.block(), scale_,
+                                  c.intra_op});
   }
 
   float scale_;
@@ -149,7 +152,8 @@ template <Activation kind>
 std::unique_ptr<Layer> make_fusable(const LayerSpec& spec) {
   // The backward pass derives f' from the output, which must therefore have the sign of the input.
   const bool elu = kind == Activation::kElu;
-  return std::make_unique<FusableActivation>(kind, spec.number(elu ? "alpha" : "negative_slope", elu ? 1 : 0.01, 0, 1e6));
+  return std::make_unique<FusableActivation>(kind,
+                                             spec.number(elu ? "alpha" : "negative_slope", elu ? 1 : 0.01, 0, 1e6));
 }
 
 template <Function f>
@@ -157,25 +161,49 @@ std::unique_ptr<Layer> make_pointwise(const LayerSpec&) {
   return std::make_unique<Pointwise>(f);
 }
 
-LayerKind without_options(const char* name, const char* description, decltype(LayerKind::make) make, const char* torch) {
+LayerKind without_options(const char* name, const char* description, decltype(LayerKind::make) make,
+                          const char* torch) {
   return {name, {}, description, make, {}, fmt::format("\"{}\"", name), torch};
 }
 
 const LayerRegistration activations[] = {
-    LayerRegistration(without_options("relu", "Applies the rectified linear unit, max(x, 0).", make_fusable<Activation::kRelu>, "nn.ReLU()")),
-    LayerRegistration(without_options("tanh", "Applies the hyperbolic tangent.", make_fusable<Activation::kTanh>, "nn.Tanh()")),
-    LayerRegistration(without_options("sigmoid", "Applies the sigmoid, 1 / (1 + exp(-x)).", make_fusable<Activation::kSigmoid>, "nn.Sigmoid()")),
-    LayerRegistration(without_options("gelu", "Applies the Gaussian error linear unit, x Phi(x).", make_pointwise<Function::kGelu>, "nn.GELU()")),
-    LayerRegistration(without_options("silu", "Applies the SiLU, or swish, x sigmoid(x).", make_pointwise<Function::kSilu>, "nn.SiLU()")),
-    LayerRegistration(without_options("hardsigmoid", "Applies the hard sigmoid, clamp(x / 6 + 1 / 2, 0, 1).", make_pointwise<Function::kHardsigmoid>, "nn.Hardsigmoid()")),
-    LayerRegistration(without_options("hardswish", "Applies the hard swish, x hardsigmoid(x).", make_pointwise<Function::kHardswish>, "nn.Hardswish()")),
-    LayerRegistration({"leaky_relu", {"negative_slope"},
-     "Applies the leaky ReLU: x if x > 0, otherwise negative_slope * x. Options: negative_slope = 0.01.",
-     make_fusable<Activation::kLeakyRelu>, {}, R"("leaky_relu 0.2")", "nn.LeakyReLU(0.2)"}),
-    LayerRegistration({"elu", {"alpha"}, "Applies the ELU: x if x > 0, otherwise alpha * (exp(x) - 1). Options: alpha = 1.",
-     make_fusable<Activation::kElu>, {}, R"("elu")", "nn.ELU()"}),
-    LayerRegistration({"softmax", {"scale"}, "Applies the softmax over the channels of each pixel. Options: scale = 1 (multiplies the input).",
-     make_layer<Softmax>, {}, R"("softmax")", "nn.Softmax(dim=1)"})};
+    LayerRegistration(without_options("relu", "Applies the rectified linear unit, max(x, 0).",
+                                      make_fusable<Activation::kRelu>, "nn.ReLU()")),
+    LayerRegistration(
+        without_options("tanh", "Applies the hyperbolic tangent.", make_fusable<Activation::kTanh>, "nn.Tanh()")),
+    LayerRegistration(without_options("sigmoid", "Applies the sigmoid, 1 / (1 + exp(-x)).",
+                                      make_fusable<Activation::kSigmoid>, "nn.Sigmoid()")),
+    LayerRegistration(without_options("gelu", "Applies the Gaussian error linear unit, x Phi(x).",
+                                      make_pointwise<Function::kGelu>, "nn.GELU()")),
+    LayerRegistration(without_options("silu", "Applies the SiLU, or swish, x sigmoid(x).",
+                                      make_pointwise<Function::kSilu>, "nn.SiLU()")),
+    LayerRegistration(without_options("hardsigmoid", "Applies the hard sigmoid, clamp(x / 6 + 1 / 2, 0, 1).",
+                                      make_pointwise<Function::kHardsigmoid>, "nn.Hardsigmoid()")),
+    LayerRegistration(without_options("hardswish", "Applies the hard swish, x hardsigmoid(x).",
+                                      make_pointwise<Function::kHardswish>, "nn.Hardswish()")),
+    LayerRegistration(
+        {"leaky_relu",
+         {"negative_slope"},
+         "Applies the leaky ReLU: x if x > 0, otherwise negative_slope * x. Options: negative_slope = 0.01.",
+         make_fusable<Activation::kLeakyRelu>,
+         {},
+         R"("leaky_relu 0.2")",
+         "nn.LeakyReLU(0.2)"}),
+    LayerRegistration({"elu",
+                       {"alpha"},
+                       "Applies the ELU: x if x > 0, otherwise alpha * (exp(x) - 1). Options: alpha = 1.",
+                       make_fusable<Activation::kElu>,
+                       {},
+                       R"("elu")",
+                       "nn.ELU()"}),
+    LayerRegistration(
+        {"softmax",
+         {"scale"},
+         "Applies the softmax over the channels of each pixel. Options: scale = 1 (multiplies the input).",
+         make_layer<Softmax>,
+         {},
+         R"("softmax")",
+         "nn.Softmax(dim=1)"})};
 
 }  // namespace
 }  // namespace agon

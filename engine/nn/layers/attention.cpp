@@ -44,7 +44,7 @@ class MatMul final : public BilinearLayer {
                                   .c = result.block(),
                                   .accumulate = accumulate,
                                   .precision = c.precision,
-                                  .split = c.split});
+                                  .intra_op = c.intra_op});
   }
 
   Shape b_;
@@ -64,7 +64,8 @@ GraphBuilder::Value attend(const LayerSpec& spec, const std::vector<GraphBuilder
   using Value = GraphBuilder::Value;
   const int64_t heads = spec.integer("num_heads", 1), parts = inputs.size() == 1 ? 3 : 1;
   const auto rearrange = [&](Value x, std::vector<Rearrangement::Axis> axes, const Shape& out) {
-    return graph.add(spec, std::make_unique<Rearrangement>(std::move(axes), std::vector<int64_t>{0, 2, 1, 3}, out), {x});
+    return graph.add(spec, std::make_unique<Rearrangement>(std::move(axes), std::vector<int64_t>{0, 2, 1, 3}, out),
+                     {x});
   };
   const auto split_heads = [&](int64_t index) {  // -> [heads, pixels, features]
     const Value x = inputs[index % inputs.size()];
@@ -72,7 +73,8 @@ GraphBuilder::Value attend(const LayerSpec& spec, const std::vector<GraphBuilder
     const int64_t pixels = shape.height * shape.width, channels = shape.channels / parts, features = channels / heads;
     if (channels % heads != 0)
       fail(ErrorCode::kUsage, "{}: {} channels are not divisible into {} heads", spec.where, channels, heads);
-    return rearrange(x, {{pixels}, {parts * heads, heads, index % parts * heads}, {features}}, {heads, pixels, features});
+    return rearrange(x, {{pixels}, {parts * heads, heads, index % parts * heads}, {features}},
+                     {heads, pixels, features});
   };
   const auto matmul = [&](Value a, Value b, bool transposed) {
     return graph.add(spec, std::make_unique<MatMul>(graph.shape(b), transposed), {a, b});
@@ -82,15 +84,16 @@ GraphBuilder::Value attend(const LayerSpec& spec, const std::vector<GraphBuilder
   const Value weights = graph.add(part_of(spec, "softmax", {{"scale", scale}}, ""), {matmul(q, k, true)});
   const Value y = matmul(weights, v, false);
   const Shape shape = graph.shape(y);
-  return rearrange(y, {{heads}, {shape.width}, {shape.channels}}, {spec.in.height, spec.in.width, heads * shape.channels});
+  return rearrange(y, {{heads}, {shape.width}, {shape.channels}},
+                   {spec.in.height, spec.in.width, heads * shape.channels});
 }
 
 GraphBuilder::Value expand_dot_product_attention(const LayerSpec& spec, const std::vector<GraphBuilder::Value>& inputs,
                                                  GraphBuilder& graph) {
   const Shape &q = spec.shapes[0], &k = spec.shapes[1], &v = spec.shapes[2];
   if (q.channels != k.channels)
-    fail(ErrorCode::kUsage, "{}: the query has {}, but the key has {}; expected the same number of channels", spec.where,
-         q.text(), k.text());
+    fail(ErrorCode::kUsage, "{}: the query has {}, but the key has {}; expected the same number of channels",
+         spec.where, q.text(), k.text());
   if (k.height * k.width != v.height * v.width)
     fail(ErrorCode::kUsage, "{}: the key has {}, but the value has {}; expected the same number of pixels", spec.where,
          k.text(), v.text());

@@ -52,7 +52,7 @@ class BiasedLayer : public Layer {
                                          .dbias = bias_grad ? c.gradients[1] : StridedPtr<float>{},
                                          .activation = activation_,
                                          .slope = slope_,
-                                         .split = c.split});
+                                         .intra_op = c.intra_op});
   }
 
  private:

@@ -37,7 +37,8 @@ class ConvolutionBase : public BiasedLayer {
                                      {"pads", std::vector<int64_t>{pad_.height, pad_.width, pad_.height, pad_.width}},
                                      {"group", groups_}};
     if (output_pad_ > 0) attributes.push_back({"output_padding", std::vector<int64_t>{output_pad_, output_pad_}});
-    return o.from_image(o.node(forward_direction() == Direction::kForward ? "Conv" : "ConvTranspose", inputs, attributes));
+    return o.from_image(
+        o.node(forward_direction() == Direction::kForward ? "Conv" : "ConvTranspose", inputs, attributes));
   }
 
   void multiply(const LayerContext& c, const Epilogue& epilogue) const override {
@@ -80,7 +81,7 @@ class ConvolutionBase : public BiasedLayer {
                                   .w = w,
                                   .y = map.block(),
                                   .precision = c.precision,
-                                  .split = c.split,
+                                  .intra_op = c.intra_op,
                                   .epilogue = epilogue,
                                   .groups = groups_});
   }
@@ -113,8 +114,8 @@ class Conv2d final : public ConvolutionBase {
   Shape output(const Shape& in) const override {
     const int64_t h = in.height + 2 * pad_.height - kernel_.height, w = in.width + 2 * pad_.width - kernel_.width;
     if (h < 0 || w < 0)
-      fail(ErrorCode::kUsage, "{}: a {}x{} kernel with padding {} does not fit into an input of {}", where_, kernel_.height,
-           kernel_.width, text(pad_), in.text());
+      fail(ErrorCode::kUsage, "{}: a {}x{} kernel with padding {} does not fit into an input of {}", where_,
+           kernel_.height, kernel_.width, text(pad_), in.text());
     return {h / stride_ + 1, w / stride_ + 1, filters_};
   }
   std::vector<Parameter> parameters(const Shape& in) const override { return weight_and_bias(in.channels, filters_); }

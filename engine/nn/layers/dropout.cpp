@@ -29,7 +29,7 @@ class Dropout final : public Layer {
                               .y = to.block(),
                               .rate = rate,
                               .key = c.key,
-                              .split = c.split});
+                              .intra_op = c.intra_op});
   }
   float rate_;
 };

@@ -38,7 +38,7 @@ class ClassEmbedding final : public Layer {
                                 .table = c.parameters[0],
                                 .x = c.x.block(),
                                 .y = c.y.block(),
-                                .split = c.split});
+                                .intra_op = c.intra_op});
   }
   void backward(const LayerContext& c) const override {
     const bool param_grads = !c.gradients.empty();
@@ -52,7 +52,7 @@ class ClassEmbedding final : public Layer {
                                     .dy = c.dy.block(),
                                     .dtable = param_grads ? c.gradients[0] : StridedPtr<float>{},
                                     .dx = c.dx.block(),
-                                    .split = c.split});
+                                    .intra_op = c.intra_op});
   }
 
  private:

@@ -9,7 +9,8 @@ class Linear final : public BiasedLayer {
  public:
   explicit Linear(const LayerSpec& spec) : BiasedLayer(spec), out_(spec.integer("out_features")) {
     if (!spec.in.flat() && !spec.flag("channels_last", false))
-      fail(ErrorCode::kUsage, "{}: expected a flat input, got {}; put \"flatten\" before it", spec.where, spec.in.text());
+      fail(ErrorCode::kUsage, "{}: expected a flat input, got {}; put \"flatten\" before it", spec.where,
+           spec.in.text());
   }
 
   Shape output(const Shape& in) const override { return {in.height, in.width, out_}; }
@@ -39,7 +40,7 @@ class Linear final : public BiasedLayer {
                            .b = c.parameters[0],
                            .c = c.y.block(),
                            .precision = c.precision,
-                           .split = c.split,
+                           .intra_op = c.intra_op,
                            .epilogue = epilogue});
   }
 
@@ -55,7 +56,7 @@ class Linear final : public BiasedLayer {
                              .b = c.parameters[0],
                              .c = c.dx.block(),
                              .precision = c.precision,
-                             .split = c.split});
+                             .intra_op = c.intra_op});
     if (c.optimizer)
       c.device.run(ops::DenseStep{.replicas = c.replicas,
                                   .rows = rows(c),
@@ -66,7 +67,7 @@ class Linear final : public BiasedLayer {
                                   .dbias = has_bias() ? c.gradients[1] : StridedPtr<float>{},
                                   .optimizer = *c.optimizer,
                                   .precision = c.precision,
-                                  .split = c.split});
+                                  .intra_op = c.intra_op});
     else if (!c.gradients.empty())  // dW = x^T dy
       c.device.run(ops::Gemm{.replicas = c.replicas,
                              .m = c.x.shape.channels,
@@ -77,7 +78,7 @@ class Linear final : public BiasedLayer {
                              .b = c.dy.block(),
                              .c = c.gradients[0],
                              .precision = c.precision,
-                             .split = c.split});
+                             .intra_op = c.intra_op});
   }
 
  private:

@@ -49,7 +49,7 @@ class MinibatchDiscrimination final : public Layer {
                                               .x = c.x.block(),
                                               .m = c.saved,
                                               .y = c.y.block(),
-                                              .split = c.split});
+                                              .intra_op = c.intra_op});
   }
 
   void backward(const LayerContext& c) const override {
@@ -65,7 +65,7 @@ class MinibatchDiscrimination final : public Layer {
                                                   .dy = c.dy.block(),
                                                   .dm = dm,
                                                   .dx = c.dx.block(),
-                                                  .split = c.split});
+                                                  .intra_op = c.intra_op});
     if (!c.gradients.empty()) weight_gradient(c, c.x, dm, /*accumulate=*/false);
     if (c.dx) input_gradient(c, dm, c.dx, /*accumulate=*/true);
   }
@@ -119,17 +119,17 @@ class MinibatchDiscrimination final : public Layer {
   /// Computes m = x T.
   void project(const LayerContext& c, const StridedPtr<float>& m) const {
     c.device.run(ops::Gemm{c.replicas, c.batch, kernels_ * dims_, c.x.row_size(), false, false, c.x.block(),
-                           c.parameters[0], m, false, c.precision, c.split});
+                           c.parameters[0], m, false, c.precision, c.intra_op});
   }
   /// Computes dT = x^T dm.
   void weight_gradient(const LayerContext& c, const Tensor& x, const StridedPtr<float>& dm, bool accumulate) const {
-    c.device.run(ops::Gemm{c.replicas, x.row_size(), kernels_ * dims_, c.batch, /*transpose_a=*/true, false, x.block(), dm,
-                           c.gradients[0], accumulate, c.precision, c.split});
+    c.device.run(ops::Gemm{c.replicas, x.row_size(), kernels_ * dims_, c.batch, /*transpose_a=*/true, false, x.block(),
+                           dm, c.gradients[0], accumulate, c.precision, c.intra_op});
   }
   /// Computes dx = dm T^T.
   void input_gradient(const LayerContext& c, const StridedPtr<float>& dm, const Tensor& dx, bool accumulate) const {
     c.device.run(ops::Gemm{c.replicas, c.batch, dx.row_size(), kernels_ * dims_, false, /*transpose_b=*/true, dm,
-                           c.parameters[0], dx.block(), accumulate, c.precision, c.split});
+                           c.parameters[0], dx.block(), accumulate, c.precision, c.intra_op});
   }
 
   int64_t kernels_, dims_;

@@ -113,15 +113,15 @@ class BatchNorm : public Normalization {
 
   std::string to_onnx(const OnnxContext& o) const override {
     return o.node("BatchNormalization",
-                      {o.x, o.prefix + "weight", o.prefix + "bias", o.prefix + "running_mean", o.prefix + "running_var"},
-                      {{"epsilon", epsilon_}});
+                  {o.x, o.prefix + "weight", o.prefix + "bias", o.prefix + "running_mean", o.prefix + "running_var"},
+                  {{"epsilon", epsilon_}});
   }
 
   void forward(const LayerContext& c) const override { normalize(c, c.y.block(), c.parameters[0], c.parameters[1]); }
   void backward(const LayerContext& c) const override {
     const bool param_grads = !c.gradients.empty();
     differentiate(c, c.dy.block(), c.parameters[0], param_grads ? c.gradients[0] : StridedPtr<float>{},
-                    param_grads ? c.gradients[1] : StridedPtr<float>{});
+                  param_grads ? c.gradients[1] : StridedPtr<float>{});
   }
 
  protected:
@@ -142,7 +142,7 @@ class BatchNorm : public Normalization {
                                 .momentum = c.calibration_momentum > 0 ? c.calibration_momentum : momentum_,
                                 .epsilon = epsilon_,
                                 .training = c.training,
-                                .split = c.split});
+                                .intra_op = c.intra_op});
   }
   void differentiate(const LayerContext& c, const StridedPtr<float>& dy, const StridedPtr<float>& gamma,
                      const StridedPtr<float>& dgamma, const StridedPtr<float>& dbeta) const {
@@ -157,7 +157,7 @@ class BatchNorm : public Normalization {
                                     .dx = c.dx.block(),
                                     .dgamma = dgamma,
                                     .dbeta = dbeta,
-                                    .split = c.split});
+                                    .intra_op = c.intra_op});
   }
   static int64_t rows(const LayerContext& c, int64_t groups) {
     return c.batch / groups * c.x.shape.height * c.x.shape.width;
@@ -257,7 +257,7 @@ class ConditionalBatchNorm final : public BatchNorm {
                                 .table = c.parameters[0],
                                 .x = h,
                                 .y = y.block(),
-                                .split = c.split,
+                                .intra_op = c.intra_op,
                                 .pixels = rows(c, c.batch),
                                 .shift = shift});
   }
@@ -273,7 +273,7 @@ class ConditionalBatchNorm final : public BatchNorm {
                                     .dy = c.dy.block(),
                                     .dtable = param_grads ? c.gradients[0] : StridedPtr<float>{},
                                     .dx = dh.block(),
-                                    .split = c.split,
+                                    .intra_op = c.intra_op,
                                     .pixels = rows(c, c.batch),
                                     .dshift = param_grads ? c.gradients[1] : StridedPtr<float>{}});
   }
@@ -292,7 +292,8 @@ class LayerNorm final : public Normalization {
     return 2 * batch * in.height * in.width;
   }
   std::string to_onnx(const OnnxContext& o) const override {
-    return o.from_channels_last(o.node("LayerNormalization", {o.channels_last(o.x, o.in), o.prefix + "weight", o.prefix + "bias"},
+    return o.from_channels_last(o.node("LayerNormalization",
+                                       {o.channels_last(o.x, o.in), o.prefix + "weight", o.prefix + "bias"},
                                        {{"axis", -1}, {"epsilon", epsilon_}}));
   }
   void forward(const LayerContext& c) const override {
@@ -305,7 +306,7 @@ class LayerNorm final : public Normalization {
                                 .beta = c.parameters[1],
                                 .saved = c.saved,
                                 .epsilon = epsilon_,
-                                .split = c.split});
+                                .intra_op = c.intra_op});
   }
   void backward(const LayerContext& c) const override {
     const bool param_grads = !c.gradients.empty();
@@ -319,7 +320,7 @@ class LayerNorm final : public Normalization {
                                     .dx = c.dx.block(),
                                     .dgamma = param_grads ? c.gradients[0] : StridedPtr<float>{},
                                     .dbeta = param_grads ? c.gradients[1] : StridedPtr<float>{},
-                                    .split = c.split});
+                                    .intra_op = c.intra_op});
   }
 
  private:
@@ -349,8 +350,9 @@ class GroupNorm final : public Normalization {
       return o.node("Reshape", {value, o.integers(shape)});
     };
     const std::string normalized = o.node("LayerNormalization",
-        {reshape(o.x, {-1, cols()}), o.floats(std::vector(cols(), 1.f), {cols()}), o.floats(std::vector(cols(), 0.f), {cols()})},
-        {{"axis", -1}, {"epsilon", epsilon_}});
+                                          {reshape(o.x, {-1, cols()}), o.floats(std::vector(cols(), 1.f), {cols()}),
+                                           o.floats(std::vector(cols(), 0.f), {cols()})},
+                                          {{"axis", -1}, {"epsilon", epsilon_}});
     const std::string scaled = o.node("Mul", {reshape(normalized, {-1, in_.channels, in_.height, in_.width}),
                                               reshape(o.prefix + "weight", {1, in_.channels, 1, 1})});
     return o.node("Add", {scaled, reshape(o.prefix + "bias", {1, in_.channels, 1, 1})});
@@ -360,7 +362,7 @@ class GroupNorm final : public Normalization {
     const Saved s = saved(c);
     c.device.run(ops::Fill{c.replicas, cols(), s.ones, 1.f});
     c.device.run(ops::Fill{c.replicas, std::max(cols(), c.batch), s.zeros});
-    c.device.run(ops::Transpose{c.replicas, c.batch, pixels(), in_.channels, c.x.block(), s.x, c.split});
+    c.device.run(ops::Transpose{c.replicas, c.batch, pixels(), in_.channels, c.x.block(), s.x, c.intra_op});
     c.device.run(ops::LayerNorm{.replicas = c.replicas,
                                 .rows = c.batch * groups_,
                                 .cols = cols(),
@@ -370,8 +372,8 @@ class GroupNorm final : public Normalization {
                                 .beta = s.zeros,
                                 .saved = s.statistics,
                                 .epsilon = epsilon_,
-                                .split = c.split});
-    c.device.run(ops::Transpose{c.replicas, c.batch, in_.channels, pixels(), c.y.block(), s.normalized, c.split});
+                                .intra_op = c.intra_op});
+    c.device.run(ops::Transpose{c.replicas, c.batch, in_.channels, pixels(), c.y.block(), s.normalized, c.intra_op});
     c.device.run(ops::Embedding{.replicas = c.replicas,
                                 .batch = c.batch * pixels(),
                                 .cols = in_.channels,
@@ -380,7 +382,7 @@ class GroupNorm final : public Normalization {
                                 .table = c.parameters[0],
                                 .x = s.normalized,
                                 .y = c.y.block(),
-                                .split = c.split,
+                                .intra_op = c.intra_op,
                                 .pixels = pixels(),
                                 .shift = c.parameters[1]});
   }
@@ -398,12 +400,12 @@ class GroupNorm final : public Normalization {
                                     .dy = c.dy.block(),
                                     .dtable = param_grads ? c.gradients[0] : StridedPtr<float>{},
                                     .dx = c.dx.block(),
-                                    .split = c.split,
+                                    .intra_op = c.intra_op,
                                     .pixels = pixels(),
                                     .dshift = param_grads ? c.gradients[1] : StridedPtr<float>{}});
     if (!c.dx) return;
     const StridedPtr<float> dy = c.scratch.take(c.x.size_per_replica()), dx = c.scratch.take(c.x.size_per_replica());
-    c.device.run(ops::Transpose{c.replicas, c.batch, pixels(), in_.channels, c.dx.block(), dy, c.split});
+    c.device.run(ops::Transpose{c.replicas, c.batch, pixels(), in_.channels, c.dx.block(), dy, c.intra_op});
     c.device.run(ops::LayerNormGrad{.replicas = c.replicas,
                                     .rows = c.batch * groups_,
                                     .cols = cols(),
@@ -412,8 +414,8 @@ class GroupNorm final : public Normalization {
                                     .gamma = s.ones,
                                     .saved = s.statistics,
                                     .dx = dx,
-                                    .split = c.split});
-    c.device.run(ops::Transpose{c.replicas, c.batch, in_.channels, pixels(), dx, c.dx.block(), c.split});
+                                    .intra_op = c.intra_op});
+    c.device.run(ops::Transpose{c.replicas, c.batch, in_.channels, pixels(), dx, c.dx.block(), c.intra_op});
   }
 
  private:
@@ -433,7 +435,8 @@ class GroupNorm final : public Normalization {
     return {at(0), at(size), at(2 * size), at(ones), at(ones + cols())};
   }
   Statistics statistics(const LayerContext& c) const override {
-    return {{c.batch, pixels(), groups_, in_.channels / groups_}, View(saved(c).statistics, {c.batch, 1, groups_, 2}), 3};
+    return {
+        {c.batch, pixels(), groups_, in_.channels / groups_}, View(saved(c).statistics, {c.batch, 1, groups_, 2}), 3};
   }
   int64_t pixels() const { return in_.height * in_.width; }
   /// Returns the number of values in a group.
@@ -448,7 +451,9 @@ const LayerRegistration batch_norm{
      {"momentum", "eps"},
      "Applies batch normalization per channel; real and generated samples have separate batch statistics. "
      "Options: momentum = 0.1, eps = 1e-5.",
-     [](const LayerSpec& spec) { return spec.frozen ? make_layer<FrozenBatchNorm>(spec) : make_layer<BatchNorm>(spec); },
+     [](const LayerSpec& spec) {
+       return spec.frozen ? make_layer<FrozenBatchNorm>(spec) : make_layer<BatchNorm>(spec);
+     },
      {},
      R"("batch_norm")",
      "nn.BatchNorm2d(channels)"}};
@@ -471,14 +476,13 @@ const LayerRegistration group_norm{
      {},
      R"("group_norm 4")",
      "nn.GroupNorm(4, channels)"}};
-const LayerRegistration layer_norm{
-    {"layer_norm",
-     {"eps"},
-     "Applies layer normalization over the channels of each pixel. Options: eps = 1e-5.",
-     make_layer<LayerNorm>,
-     {},
-     R"("layer_norm")",
-     "nn.LayerNorm(channels), channels last"}};
+const LayerRegistration layer_norm{{"layer_norm",
+                                    {"eps"},
+                                    "Applies layer normalization over the channels of each pixel. Options: eps = 1e-5.",
+                                    make_layer<LayerNorm>,
+                                    {},
+                                    R"("layer_norm")",
+                                    "nn.LayerNorm(channels), channels last"}};
 
 }  // namespace
 }  // namespace agon

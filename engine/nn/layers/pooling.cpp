@@ -15,7 +15,8 @@ class Pooling final : public Layer {
         pad_(spec.integer("padding", 0, 0)),
         where_(spec.where) {
     if (2 * pad_ > kernel_)
-      fail(ErrorCode::kUsage, "{}: \"padding\" is {}, expected at most half of the kernel size {}", where_, pad_, kernel_);
+      fail(ErrorCode::kUsage, "{}: \"padding\" is {}, expected at most half of the kernel size {}", where_, pad_,
+           kernel_);
   }
   Shape output(const Shape& in) const override {
     const int64_t h = in.height + 2 * pad_ - kernel_, w = in.width + 2 * pad_ - kernel_;
@@ -56,7 +57,7 @@ class Pooling final : public Layer {
                                .y = c.y.block(),
                                .dy = c.dy.block(),
                                .dx = c.dx.block(),
-                               .split = c.split});
+                               .intra_op = c.intra_op});
   }
 
  private:
@@ -75,7 +76,7 @@ class Pooling final : public Layer {
                            .pad = pad_,
                            .x = x.block(),
                            .y = c.y.block(),
-                           .split = c.split,
+                           .intra_op = c.intra_op,
                            .tangent = tangent.block()});
   }
 

@@ -21,17 +21,18 @@ class Resize final : public Layer {
   void forward(const LayerContext& c) const override {
     const Shape& s = c.x.shape;
     if (const int64_t f = repeats(s))
-      c.device.run(ops::Upsample{c.replicas, c.batch, s.height, s.width, s.channels, f, c.x.block(), c.y.block(), c.split});
+      c.device.run(
+          ops::Upsample{c.replicas, c.batch, s.height, s.width, s.channels, f, c.x.block(), c.y.block(), c.intra_op});
     else
-      c.device.run(op(c.x, c.y, false, c.split));
+      c.device.run(op(c.x, c.y, false, c.intra_op));
   }
   void backward(const LayerContext& c) const override {
     const Shape& s = c.x.shape;
     if (const int64_t f = repeats(s))
-      c.device.run(
-          ops::UpsampleGrad{c.replicas, c.batch, s.height, s.width, s.channels, f, c.dy.block(), c.dx.block(), c.split});
+      c.device.run(ops::UpsampleGrad{c.replicas, c.batch, s.height, s.width, s.channels, f, c.dy.block(), c.dx.block(),
+                                     c.intra_op});
     else
-      c.device.run(op(c.dx, c.dy, true, c.split));
+      c.device.run(op(c.dx, c.dy, true, c.intra_op));
   }
 
   /// ONNX's Resize has neither areas nor, in opset 17, antialiasing, so other modes become one matrix for each axis.
@@ -53,9 +54,9 @@ class Resize final : public Layer {
     const int64_t f = size_.height / in.height;
     return mode_ == Mode::kNearest && size_ == Size2d(f * in.height, f * in.width) ? f : 0;
   }
-  ops::Resize op(const Tensor& x, const Tensor& y, bool backwards, bool split) const {
-    return {mode_,   antialias_,     x.replicas,    x.batch,   x.shape.height, x.shape.width, x.shape.channels,
-            y.shape.height, y.shape.width, x.block(), y.block(), backwards, split};
+  ops::Resize op(const Tensor& x, const Tensor& y, bool backwards, bool intra_op) const {
+    return {mode_,          antialias_,    x.replicas, x.batch,   x.shape.height, x.shape.width, x.shape.channels,
+            y.shape.height, y.shape.width, x.block(),  y.block(), backwards,      intra_op};
   }
   /// Adds the matrix [to, from] that resizes one axis, which is the resized identity.
   std::string matrix(const OnnxContext& o, int64_t from, int64_t to) const {

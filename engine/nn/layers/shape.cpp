@@ -25,7 +25,7 @@ class Reshape final : public Layer {
  private:
   void transpose(const LayerContext& c, const Tensor& from, const Tensor& to, bool from_image) const {
     const int64_t pixels = image_.height * image_.width, rows = from_image ? pixels : image_.channels;
-    c.device.run(ops::Transpose{c.replicas, c.batch, rows, image_.size() / rows, from.block(), to.block(), c.split});
+    c.device.run(ops::Transpose{c.replicas, c.batch, rows, image_.size() / rows, from.block(), to.block(), c.intra_op});
   }
 
   Shape image_;
@@ -47,15 +47,16 @@ std::unique_ptr<Layer> make_crop(const LayerSpec& spec) {
   if (in.height < out.height || in.width < out.width)
     fail(ErrorCode::kUsage, "{}: expected an image of at least {}x{}, got {}", spec.where, out.height, out.width,
          in.text());
-  return std::make_unique<Rearrangement>(Rearrangement({{in.height, out.height}, {in.width, out.width}, {in.channels}}, {0, 1, 2, 3}, out));
+  return std::make_unique<Rearrangement>(
+      Rearrangement({{in.height, out.height}, {in.width, out.width}, {in.channels}}, {0, 1, 2, 3}, out));
 }
 
 std::unique_ptr<Layer> make_pixel_shuffle(const LayerSpec& spec) {
   const int64_t r = spec.integer("upscale_factor"), channels = spec.in.channels / (r * r);
   if (spec.in.channels % (r * r) != 0)
     fail(ErrorCode::kUsage, "{}: expected a multiple of {} channels, got {}", spec.where, r * r, spec.in.text());
-  return std::make_unique<Rearrangement>(
-      Rearrangement({{spec.in.width}, {channels}, {r}, {r}}, {0, 3, 1, 4, 2}, {r * spec.in.height, r * spec.in.width, channels}));
+  return std::make_unique<Rearrangement>(Rearrangement({{spec.in.width}, {channels}, {r}, {r}}, {0, 3, 1, 4, 2},
+                                                       {r * spec.in.height, r * spec.in.width, channels}));
 }
 
 class Scale final : public Layer {
@@ -87,28 +88,48 @@ class Scale final : public Layer {
   bool learned_;
 };
 
-const LayerRegistration flatten{{"flatten", {},
+const LayerRegistration flatten{{"flatten",
+                                 {},
                                  "Flattens an image to a vector, in PyTorch's order (channel, row, column).",
-                                 [](const LayerSpec& spec) -> std::unique_ptr<Layer> { return std::make_unique<Reshape>(spec.in, /*flattens=*/true); },
-                                 {}, R"("flatten")", "nn.Flatten()"}};
+                                 [](const LayerSpec& spec) -> std::unique_ptr<Layer> {
+                                   return std::make_unique<Reshape>(spec.in, /*flattens=*/true);
+                                 },
+                                 {},
+                                 R"("flatten")",
+                                 "nn.Flatten()"}};
 const LayerRegistration reshape{
-    {"reshape", {"height", "width", "channels"},
+    {"reshape",
+     {"height", "width", "channels"},
      "Reshapes a vector to an image, in PyTorch's order. Options: height, width, channels (all required).",
-     make_reshape, {},
+     make_reshape,
+     {},
      R"({layer = "reshape", height = 7, width = 7, channels = 128})",
      "nn.Unflatten(1, (128, 7, 7))"}};
 const LayerRegistration crop{
-    {"crop", {"height", "width"},
+    {"crop",
+     {"height", "width"},
      "Keeps the top left part of an image, for example to reach an odd size after upsampling. Options, in pixels: "
      "height, width (both required).",
-     make_crop, {}, R"({layer = "crop", height = 5, width = 3})", "x[:, :, :5, :3]"}};
-const LayerRegistration pixel_shuffle{
-    {"pixel_shuffle", {"upscale_factor"},
-     "Moves groups of r * r channels into blocks of r x r pixels (Shi et al. 2016). Options: upscale_factor (r, required).",
-     make_pixel_shuffle, {}, R"("pixel_shuffle 2")", "nn.PixelShuffle(2)"}};
-const LayerRegistration scale{{"scale", {"factor", "learned"},
-                               "Multiplies the input by a number. Options: factor (required), learned = false (true makes it the initial value of a parameter).",
-                               make_layer<Scale>, {}, R"("scale 0.5")", "0.5 * x"}};
+     make_crop,
+     {},
+     R"({layer = "crop", height = 5, width = 3})",
+     "x[:, :, :5, :3]"}};
+const LayerRegistration pixel_shuffle{{"pixel_shuffle",
+                                       {"upscale_factor"},
+                                       "Moves groups of r * r channels into blocks of r x r pixels (Shi et al. 2016). "
+                                       "Options: upscale_factor (r, required).",
+                                       make_pixel_shuffle,
+                                       {},
+                                       R"("pixel_shuffle 2")",
+                                       "nn.PixelShuffle(2)"}};
+const LayerRegistration scale{{"scale",
+                               {"factor", "learned"},
+                               "Multiplies the input by a number. Options: factor (required), learned = false (true "
+                               "makes it the initial value of a parameter).",
+                               make_layer<Scale>,
+                               {},
+                               R"("scale 0.5")",
+                               "0.5 * x"}};
 
 }  // namespace
 }  // namespace agon

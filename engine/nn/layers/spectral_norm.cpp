@@ -120,7 +120,7 @@ class SpectralNorm final : public Layer {
                              .a = W,
                              .b = vector,
                              .c = product,
-                             .split = c.split});
+                             .intra_op = c.intra_op});
     };
     if (c.training) {
       multiply(true, v);

@@ -19,17 +19,17 @@ struct Partition {
   int64_t end(int64_t chunk) const { return std::min(size, begin(chunk) + step); }
 };
 
-Partition make_partition(const ConvShape& s, bool split) {
+Partition make_partition(const ConvShape& s, bool intra_op) {
   const int64_t vectors = all_columns(s).end;
   const bool weight_grad = s.direction == Direction::kWeightGrad;
   constexpr int64_t kMaxChunks = 8;
   // Chunks of samples each pack all weights or sum their own copy of the gradient, whereas chunks of columns each read
   // the whole input.
   const int64_t activations = s.x_count() + s.y_count();
-  const bool by_columns = weight_grad ? !split || s.batch == 1 || kMaxChunks * s.w_count() > activations
+  const bool by_columns = weight_grad ? !intra_op || s.batch == 1 || kMaxChunks * s.w_count() > activations
                                       : has_tiles() && vectors >= 4 && s.w_count() > activations;
   const int64_t size = by_columns ? vectors : s.batch;
-  if (!split) return {by_columns, size, size};
+  if (!intra_op) return {by_columns, size, size};
   if (by_columns) {
     const int64_t narrowest = size >= 4 ? 2 : 1;  // narrow chunks are less efficient
     return {true, size, std::max(narrowest, (size + kMaxChunks - 1) / kMaxChunks)};
@@ -113,7 +113,7 @@ void enqueue_groups(Stream& stream, const ops::Convolution& op) {
     plan.run(all_columns(s), x.packed, w.packed, y.packed, ReplicaEpilogue(epilogue, r));
     result.write();
   };
-  each_item(stream, op.replicas, op.groups, op.split, convolve);
+  each_item(stream, op.replicas, op.groups, op.intra_op, convolve);
 }
 
 }  // namespace
@@ -125,7 +125,7 @@ void enqueue(Stream& stream, const ops::Convolution& op) {
 #endif
   if (op.groups > 1) return enqueue_groups(stream, op);
   const ConvShape whole = ConvShape::of(op);
-  const Partition pieces = make_partition(whole, op.split);
+  const Partition pieces = make_partition(whole, op.intra_op);
   const bool tiles = has_tiles(), whole_shape = tiles && pieces.by_columns;
   const auto part = [&](int64_t chunk) {
     ConvShape s = whole;
@@ -161,7 +161,7 @@ void enqueue(Stream& stream, const ops::Convolution& op) {
                   run_slice(plan, whole.out_channels, begin * 16, x, w, y);
               }});
   if (partials == 0) return;
-  each_element(stream, op.replicas, count, op.split, [=](int64_t r, int64_t begin, int64_t end) {
+  each_element(stream, op.replicas, count, op.intra_op, [=](int64_t r, int64_t begin, int64_t end) {
     float* __restrict w = op.w.at(r);
     for (int64_t i = 0; i < partials; ++i) {
       const float* __restrict partial = partial_sum(r, i);

@@ -30,7 +30,7 @@ struct Partition {
   bool by_rows = true;
 
   Partition(const ops::Gemm& op) : m(op.m), n(op.n), by_rows(op.m > op.n) {
-    if (!op.split) return;
+    if (!op.intra_op) return;
     constexpr int64_t kMinWork = 1 << 19;  // multiply-adds per chunk
     constexpr int64_t kMinSide = 32, kMaxChunks = 16;
     const int64_t side = by_rows ? m : n;
@@ -203,10 +203,10 @@ void enqueue(Stream& stream, const ops::BatchedGemm& op) {
                         .c = op.c,
                         .accumulate = op.accumulate,
                         .precision = op.precision,
-                        .split = op.split && op.batch < kEnoughProducts};
+                        .intra_op = op.intra_op && op.batch < kEnoughProducts};
   const GemmPlan plan(first);
   const int64_t chunks = plan.partition().chunks;
-  each_item(stream, op.replicas, op.batch * chunks, op.split, [=](int64_t r, int64_t item) {
+  each_item(stream, op.replicas, op.batch * chunks, op.intra_op, [=](int64_t r, int64_t item) {
     const int64_t sample = item / chunks, chunk = item % chunks;
     GemmArgs gemm = gemm_args(first, plan.partition().block(chunk), r);
     gemm.a += sample * first.m * first.k;
@@ -226,11 +226,11 @@ void enqueue(Stream& stream, const ops::DenseStep& op) {
                            .b = op.dy,
                            .c = op.optimizer.w,  // never written
                            .precision = op.precision,
-                           .split = op.split};
+                           .intra_op = op.intra_op};
   const GemmPlan plan(gradient);
   const bool in_place = op.precision == Precision::kFp32 && plan.skinny();
   Partition partition = plan.partition();
-  if (in_place && op.split) {  // whole rows are contiguous; the result is independent of the partition
+  if (in_place && op.intra_op) {  // whole rows are contiguous; the result is independent of the partition
     constexpr int64_t kMinWeights = 1 << 15, kMaxChunks = 16;
     const int64_t max = std::min(kMaxChunks, (op.in + 15) / 16);
     partition.by_rows = true;

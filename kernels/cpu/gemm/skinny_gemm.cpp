@@ -356,7 +356,7 @@ bool is_skinny([[maybe_unused]] const ops::Gemm& op) {
   // With AVX-512, oneDNN's forward pass is usually as fast. bf16 instructions exist only with AVX-512.
   const bool fp32 = op.precision == Precision::kFp32, outer_products = AGON_TILES == 256 && fp32;
   if (op.k == 0 || op.n == 0) return false;
-  if (!fp32 && has_amx()) return !op.split && !op.accumulate && !(op.transpose_a && op.transpose_b);
+  if (!fp32 && has_amx()) return !op.intra_op && !op.accumulate && !(op.transpose_a && op.transpose_b);
   if (op.transpose_b) return !op.transpose_a && op.m <= kMaxRows && op.k >= kMinSum && (fp32 || has_fast_bf16());
   if (op.transpose_a) return fp32 && op.k <= kMaxSums;
   if (fills_lanes(op) && op.k * op.n > kMaxCached) return true;

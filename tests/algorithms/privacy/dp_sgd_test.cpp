@@ -282,7 +282,7 @@ TEST(ClippedSum, OneSampleChangesItByAtMostTheClipForHostileNetworks) {
     const Shape input{attacker.from(1, side), attacker.from(2, side), attacker.from(1, 3)};
     const json layers = attacker.discriminator(input);
     const auto device = test_device(1);
-    BatchedModel model(device, network_of(layers, input), {.split = attacker.from(0, 1) == 1});
+    BatchedModel model(device, network_of(layers, input), {.intra_op = attacker.from(0, 1) == 1});
     attacker.set_weights(model);
     const int64_t count = attacker.from(2, testing_cpu() ? 40 : 2), removed = attacker.from(0, count - 1);
     const RealSamples real{*device, attacker.values(count * input.size(), input.size())};

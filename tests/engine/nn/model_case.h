@@ -102,8 +102,8 @@ inline std::vector<std::vector<float>> host(Device& device, const Tensor& t) {
 inline constexpr float kUntouched = -1234.5f;
 
 /// Returns a model with the case's weights, and gradients filled with kUntouched.
-inline BatchedModel make_model(const Case& c, std::shared_ptr<Device> device, bool split) {
-  BatchedModel model(device, c.network, {.replicas = c.replicas, .split = split});
+inline BatchedModel make_model(const Case& c, std::shared_ptr<Device> device, bool intra_op) {
+  BatchedModel model(device, c.network, {.replicas = c.replicas, .intra_op = intra_op});
   for (int64_t r = 0; r < c.replicas; ++r) model.set_replica(r, c.weights[r], c.state[r]);
   if (const int64_t P = c.network->parameters(); P > 0)
     device->run(ops::Fill{c.replicas, P, model.gradients(), kUntouched});
@@ -131,9 +131,9 @@ inline Outcome pass(BatchedModel& model, std::shared_ptr<Device> device, const C
 }
 
 /// Runs the case on a new model.
-inline Outcome run(const Case& c, Grads grads = Grads::kBoth, int threads = 1, bool split = false) {
+inline Outcome run(const Case& c, Grads grads = Grads::kBoth, int threads = 1, bool intra_op = false) {
   const auto device = test_device(threads);
-  BatchedModel model = make_model(c, device, split);
+  BatchedModel model = make_model(c, device, intra_op);
   return pass(model, device, c, grads);
 }
 

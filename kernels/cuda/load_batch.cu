@@ -6,7 +6,7 @@ namespace agon::cuda {
 namespace {
 
 /// Returns the dataset index of sample i of replica r's batch. Reports a DeviceError and returns -1 for an empty shard.
-__device__ int64_t chosen(const ops::Gather& op, int64_t r, int64_t i, DeviceError* device_error) {
+__device__ int64_t chosen(const ops::LoadBatch& op, int64_t r, int64_t i, DeviceError* device_error) {
   const uint32_t worker = op.key.workers ? op.key.workers[r] : static_cast<uint32_t>(r);
   const uint64_t iteration = op.key.iteration ? *op.key.iteration : 0;
   const int64_t samples = op.begin[worker + 1] - op.begin[worker];
@@ -23,7 +23,7 @@ __device__ int64_t chosen(const ops::Gather& op, int64_t r, int64_t i, DeviceErr
   return op.indices[op.begin[worker] + order(static_cast<uint32_t>(position % count))];
 }
 
-__global__ void __launch_bounds__(kThreads) gather(ops::Gather op, Divisor channels, DeviceError* device_error) {
+__global__ void __launch_bounds__(kThreads) load_batch(ops::LoadBatch op, Divisor channels, DeviceError* device_error) {
   __shared__ int64_t sample;
   const int64_t i = blockIdx.x, pixels = op.height * op.width, size = op.channels * pixels;
   for (int64_t r = blockIdx.y; r < op.replicas; r += gridDim.y) {
@@ -45,10 +45,10 @@ __global__ void __launch_bounds__(kThreads) gather(ops::Gather op, Divisor chann
 
 }  // namespace
 
-void launch(Context& context, const ops::Gather& op) {
+void launch(Context& context, const ops::LoadBatch& op) {
   if (op.replicas == 0 || op.batch == 0) return;
   check_count(op.channels * op.height * op.width);
-  launch_kernel(context, gather, dim3(static_cast<unsigned>(op.batch), grid_rows(op.replicas)), dim3(kThreads), op,
+  launch_kernel(context, load_batch, dim3(static_cast<unsigned>(op.batch), grid_rows(op.replicas)), dim3(kThreads), op,
                 Divisor(op.channels), context.device_error());
 }
 

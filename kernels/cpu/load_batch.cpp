@@ -17,7 +17,7 @@ void unpack(const uint8_t* from, float* __restrict to, int64_t pixels, int64_t a
       to[p * channels + c] = std::fma(static_cast<float>(from[c * pixels + p]), scale, shift);
 }
 
-void gather_sample(const ops::Gather& op, int64_t sample, float* to) {
+void load_sample(const ops::LoadBatch& op, int64_t sample, float* to) {
   const int64_t pixels = op.height * op.width, size = op.channels * pixels;
   if (op.points) {
     const float* from = op.points + sample * size;
@@ -32,7 +32,7 @@ void gather_sample(const ops::Gather& op, int64_t sample, float* to) {
 
 }  // namespace
 
-void enqueue(Stream& stream, const ops::Gather& op) {
+void enqueue(Stream& stream, const ops::LoadBatch& op) {
   stream.add({op.replicas, 1, false, [op](int64_t r, int64_t) {
                 const uint32_t worker = op.key.workers ? op.key.workers[r] : static_cast<uint32_t>(r);
                 const uint64_t iteration = op.key.iteration ? *op.key.iteration : 0;
@@ -53,7 +53,7 @@ void enqueue(Stream& stream, const ops::Gather& op) {
                   const int64_t sample =
                       shard[op.positions ? static_cast<uint32_t>(op.positions.at(r)[i])
                                          : order(static_cast<uint32_t>(position % static_cast<uint64_t>(samples)))];
-                  gather_sample(op, sample, op.x.at(r) + i * op.channels * op.height * op.width);
+                  load_sample(op, sample, op.x.at(r) + i * op.channels * op.height * op.width);
                   if (op.y) op.y.at(r)[i] = op.labels ? op.labels[sample] : 0;
                 }
               }});
