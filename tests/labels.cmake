@@ -14,7 +14,8 @@ set(fast
 set(needs_check_includes "")
 set(needs_check_includes_catches "")
 set(needs_nvidia_test "")
-set(needs_docs_test build:agon_cli build:agon_bench build:transports build:emulated_devices build:md_gan_weighted build:layer_and_term)
+set(needs_docs_test build:agon_cli build:agon_bench build:transports build:emulated_devices build:md_gan_weighted build:layer_and_term
+    pip:onnx)  # for its NumPy
 set(needs_export_test build:export_test pip:onnx pip:onnxruntime)
 set(needs_image_formats_test build:print_frames)
 set(needs_networks_test build:agon_cli build:transports build:layer_and_term)

@@ -97,7 +97,7 @@ class Conditions(Case):
                                   ('gan.terms=[{term="l1",output="x"}]', 'the discriminator has no output "x"')]:
             with self.subTest(settings):
                 self.assertIn(message, self.agon(f"plan paired.toml --data pairs.npz --set {settings}", 2))
-        self.assertIn("the server must not see", self.agon("serve paired.toml --sites 2 --listen 127.0.0.1:0 --out s", 2))
+        self.assertIn("the server must not see", self.agon("serve paired.toml --sites 2 --listen 127.0.0.1:7431 --out s", 2))
         Path("wrong.toml").write_text(PAIRED.replace('"hidden", "condition"', '"hiden", "condition"'))
         self.assertIn('wrong.toml line 14: generator.layers[2] "cat": unknown input "hiden"; did you mean "hidden"?',
                       self.agon("plan wrong.toml --data pairs.npz", 2))
@@ -118,7 +118,7 @@ class FrozenLayers(Case):
         write_backbone("backbone.safetensors", 2)
         self.assertNotEqual(self.train(f"{run} --out other")["weights_hash"], summary["weights_hash"])
         self.assertIn("frozen", self.agon("train --resume --out one --iterations 8", 3))
-        self.assertIn("reads no file that the server names", self.agon(f"serve {run} --sites 2 --listen 127.0.0.1:0 --out s", 2))
+        self.assertIn("reads no file that the server names", self.agon(f"serve {run} --sites 2 --listen 127.0.0.1:7431 --out s", 2))
 
 
 class Plugin(Case):
