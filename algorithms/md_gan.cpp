@@ -53,7 +53,11 @@ class MdGan final : public Algorithm {
            class_aware_ ? [this](const Labels& y) { class_aware_->sample_labels(y); } : LabelSampler()),
         D_(context, Place::kWorkers, {.replicas = swaps_.max_local(), .idle = byzantine_.free_riders()}),
         scatter_(world(), G_, Compression{options_.compression}, class_aware_.get()),
-        feedback_(context, byzantine_, D_, scatter_, kappa_, /*workers_per_batch=*/swaps_.discriminators() / kappa_) {}
+        feedback_(context, byzantine_, D_, scatter_, kappa_, /*workers_per_batch=*/swaps_.discriminators() / kappa_) {
+    if (gan().generator.condition() && options_.scatter.kappa.value != 1)
+      fail(ErrorCode::kUsage,
+           "algorithm.kappa is set, but with gan.condition_channels each worker gets its own batch; remove it");
+  }
 
   /// Worker n gets X_n^(d) = X^((n + 1) mod k) and X_n^(g) = X^(n mod k), with workers numbered from 1 and batches from
   /// 0. The paper reuses one X^(r) for all L steps.

@@ -142,12 +142,16 @@ StateDict read_checkpoint_weights(const SafetensorsFile& checkpoint, const Netwo
           keys.at("layers").empty()
               ? nlohmann::json::parse(architecture(keys.at("net").get<std::string>()).discriminator)
               : keys.at("layers");
-      saved = std::make_shared<Network>(own.name(), spec.sample, parse_layers(layers, own.name(), 1 + spec.classes));
+      std::vector<Network::Input> inputs{{"input", spec.network->output()}};
+      if (spec.condition()) inputs.push_back({"condition", *spec.condition()});
+      saved = std::make_shared<Network>(own.name(), inputs, parse_layers(layers, own.name(), 1 + spec.classes));
     }
   }
   const Network& network = saved ? *saved : own;
+  const std::string layers = network.fingerprint();  // The values of frozen layers do not matter here.
   if (checkpoint.metadata(checkpoint_format::kFingerprint)
-          .find(fmt::format("; {} {}; ", network.name(), network.fingerprint())) == std::string::npos)
+          .find(fmt::format("; {} {}; ", network.name(), layers.substr(0, layers.find("; frozen ")))) ==
+      std::string::npos)
     fail(ErrorCode::kData,
          "cannot tell the layers of the {} in {}; expected the checkpoint in its run folder, with config.toml and "
          "generator.safetensors",

@@ -47,6 +47,11 @@ std::shared_ptr<const Network> build_network(const Settings& settings, const std
          "{0}.frozen_weights is set, but no layer with weights has `frozen = true`; for initial weights, use "
          "{0}.init_from",
          name);
+  if (path.empty() && network->frozen() > 0 && !config_of(settings).model(name).init_from.empty())
+    fail(ErrorCode::kUsage,
+         "{0}.init_from does not load frozen layers, which would stay random; set {0}.frozen_weights too, such as to "
+         "the same state_dict",
+         name);
   if (network->parameters() == 0 && network->frozen() > 0)
     fail(ErrorCode::kUsage, "all weights of the {} are frozen; add a layer that is trained", name);
   return network;
@@ -54,6 +59,13 @@ std::shared_ptr<const Network> build_network(const Settings& settings, const std
 
 bool is_conditional(const Settings& settings, int64_t classes) {
   const std::string choice = config_of(settings).gan.conditional;
+  if (config_of(settings).gan.condition_channels > 0) {
+    if (choice == "yes")
+      fail(ErrorCode::kUsage,
+           "gan.conditional is \"yes\" and gan.condition_channels is set, expected a class or a tensor as the "
+           "condition; remove one");
+    return false;
+  }
   if (choice == "yes" && classes == 0)
     fail(ErrorCode::kUsage,
          "gan.conditional is \"yes\", but the data have no labels; use labeled data, or set it to \"no\"");
@@ -93,7 +105,7 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
   nlohmann::json layers = layer_list(settings, "generator");
   spec.network = build_network(settings, "generator", layers, spec.inputs(), classes, gan.generator_options);
   if (classes > 0 && !spec.network->takes_labels()) {  // condition it through the latent vector
-    if (spec.latent == 0 || layers.front().contains("input") || layers.front().contains("inputs"))
+    if (layers.front().contains("input") || layers.front().contains("inputs"))
       fail(ErrorCode::kUsage,
            "the data have classes, but no layer of the generator takes them; add one, such as conditional_batch_norm, "
            "or set gan.conditional to \"no\"");
@@ -136,7 +148,9 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
            mismatched->traits.classes, classes);
     if (mismatched)
       fail(ErrorCode::kUsage, "{} takes class labels, but {}", mismatched->spec.where,
-           data_classes > 0 ? "gan.conditional is \"no\"" : "the data have none");
+           spec.condition()   ? "the condition is a tensor"
+           : data_classes > 0 ? "gan.conditional is \"no\""
+                              : "the data have none");
   }
   if (gan.discriminator) gan.objective = Objective(terms, *gan.discriminator, classes);
   gan.releases_statistic = algorithm_of(settings).releases_statistic;

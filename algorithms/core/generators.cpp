@@ -71,8 +71,6 @@ Batch Generators::generate_as(int64_t worker, uint32_t draw) {
 Batch Generators::generate(const std::function<RandomKey(RandomStream)>& key) {
   const Batch noise = noise_.view(model_.replicas());
   sample_latents(*context_.device(), noise, context_.gan().generator.classes, key);
-  if (const Labels y = real_.view().y; y && noise.x.replicas > 0)  // A label belongs to its condition.
-    context_.device()->copy(noise.y.data, y.data, noise.y.replicas * noise.y.batch * sizeof(int32_t));
   if (sample_labels_ && noise.y && noise.x.replicas > 0) sample_labels_(noise.y);
   const BatchedModel::Pass pass{.groups = groups_, .labels = noise.y, .key = key(RandomStream::kGeneratorDropout)};
   return {context_.gan().generator.forward(model_, noise.x, noise.condition, pass), noise.y, noise.condition};

@@ -24,6 +24,10 @@ class MomentMatching final : public Term {
     math.assign(gradient, 2 * scale * Factor(shift));
     if (covariance_weight_ == 0) return;
 
+    if (constexpr int64_t kMaxChannels = 1 << 14; F > kMaxChannels)
+      fail(ErrorCode::kUsage,
+           "moment-matching expected at most {} channels for their covariance, got {}; set covariance = 0",
+           kMaxChannels, F);
     const auto centered = [&](const Tensor& values, const View& center) {
       const View result = math.evaluate({n, F}, View(values.block(), {n, F}));
       math.add(result, -1 * Factor(center));

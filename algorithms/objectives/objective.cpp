@@ -1,6 +1,7 @@
 #include "algorithms/objectives/objective.h"
 
 #include <algorithm>
+#include <cmath>
 #include <nlohmann/json.hpp>
 #include <sstream>
 
@@ -34,8 +35,10 @@ size_t output_index(const TermSpec& spec, const Network& discriminator) {
   std::vector<std::string> names;
   for (const size_t output : discriminator.outputs()) names.push_back(discriminator.values()[output].name);
   const std::string& name = spec.texts.at("output");
-  if (const auto found = std::ranges::find(names, name); found != names.end() && !name.empty()) return found - names.begin();
-  fail(ErrorCode::kUsage, "{0}: the discriminator has no output \"{1}\"; give one of its layers `name = \"{1}\", output = true`",
+  if (const auto found = std::ranges::find(names, name); found != names.end() && !name.empty())
+    return found - names.begin();
+  fail(ErrorCode::kUsage,
+       "{0}: the discriminator has no output \"{1}\"; give one of its layers `name = \"{1}\", output = true`",
        spec.where, name);
 }
 
@@ -47,12 +50,17 @@ void check_logits(const Network& discriminator, const std::vector<size_t>& outpu
     const std::string& where = discriminator.producer(discriminator.outputs()[output])->spec.where;
     if (discriminator.final_activation(output) == Activation::kSigmoid)
       fail(ErrorCode::kUsage, "{}: the losses take logits and apply the sigmoid themselves; remove this layer", where);
+    if (output > 0 && !has_heads(output) && discriminator.output(output).channels > 1)
+      fail(ErrorCode::kUsage,
+           "{} outputs {}, which are no logits; name it as the `output` of a term in gan.terms, or remove `output = "
+           "true`",
+           where, discriminator.output(output).text());
     if (!has_heads(output) && !(sees_classes && discriminator.output(output).channels == 1))
       fail(ErrorCode::kUsage,
            "the discriminator outputs {}, expected {} (real/fake{}); end its layers with \"linear heads\" after {}, or "
            "for patches with one channel{}",
-           discriminator.output(output).text(), 1 + classes, classes ? fmt::format(" and {} classes", classes) : "", where,
-           sees_classes ? "" : " and gan.conditional = \"no\"");
+           discriminator.output(output).text(), 1 + classes, classes ? fmt::format(" and {} classes", classes) : "",
+           where, sees_classes ? "" : " and gan.conditional = \"no\"");
   }
 }
 
@@ -73,6 +81,8 @@ std::vector<std::string> term_names(TermKind::Role role) {
 }
 
 std::vector<TermSpec> parse_terms(const nlohmann::json& list, const std::string& key) {
+  if (constexpr size_t kMaxTerms = 64; list.size() > kMaxTerms)
+    fail(ErrorCode::kUsage, "{} has {} terms, expected at most {}", key, list.size(), kMaxTerms);
   std::vector<TermSpec> specs;
   for (nlohmann::json entry : list) {
     const std::string place = fmt::format("{}[{}]", key, specs.size()), given = entry.dump();
@@ -80,7 +90,8 @@ std::vector<TermSpec> parse_terms(const nlohmann::json& list, const std::string&
       std::istringstream words(entry.get<std::string>());
       std::string type, weight = "1", rest;
       words >> type >> weight >> rest;
-      if (rest.empty()) entry = {{"term", type}, {"weight", parse_double(weight)}};
+      if (rest.empty() && std::isfinite(parse_double(weight)))
+        entry = {{"term", type}, {"weight", parse_double(weight)}};
     }
     if (!entry.is_object() || !entry["term"].is_string())
       fail(ErrorCode::kUsage, "{}: expected \"l1 100\" or {{term = \"l1\", weight = 100}}, found {}", place, given);
@@ -115,7 +126,8 @@ ScoredBatch ScoredBatch::rows(int64_t begin, int64_t count) const {
 
 Objective::Objective(const std::vector<TermSpec>& terms, const Network& discriminator, int64_t classes) {
   std::vector<size_t> logits;
-  for (size_t i = 0; i < discriminator.outputs().size(); ++i) logits.push_back(i), shapes_.push_back(discriminator.output(i));
+  for (size_t i = 0; i < discriminator.outputs().size(); ++i)
+    logits.push_back(i), shapes_.push_back(discriminator.output(i));
   for (const TermSpec& spec : terms) {
     const TermKind& kind = term_kind(spec);
     std::vector<std::string> numbers = kind.numbers;
@@ -142,13 +154,15 @@ const Objective::Entry* Objective::find(const std::function<bool(const Entry&)>&
 }
 
 const Objective::Entry* Objective::loss_with_real_samples() const {
-  return find([](const Entry& entry) { return entry.kind->role != TermRole::kPenalty && entry.kind->needs_real_samples; });
+  return find(
+      [](const Entry& entry) { return entry.kind->role != TermRole::kPenalty && entry.kind->needs_real_samples; });
 }
 
 ops::GanLoss Objective::pointwise_loss(const std::string& algorithm) const {
   const Entry& first = terms_.at(0);
   if (const Entry* other = find([&](const Entry& entry) {
-        return &entry == &first ? !entry.term->pointwise_loss() || entry.weight != 1 : entry.kind->role != TermRole::kPenalty;
+        return &entry == &first ? !entry.term->pointwise_loss() || entry.weight != 1
+                                : entry.kind->role != TermRole::kPenalty;
       }))
     fail(ErrorCode::kUsage, "{} needs one loss of each sample's logit, and does not support {}; choose another",
          algorithm, other->where);
@@ -178,10 +192,15 @@ Tensor Objective::add_losses(bool of_generator, const Math& math, ScoredBatch re
   }
   std::vector<bool> is_written(samples + 1);
   for (const Entry& entry : terms_) {
-    if (entry.kind->role != TermRole::kAdversarial && !(of_generator && entry.kind->role == TermRole::kGenerator)) continue;
+    if (entry.kind->role != TermRole::kAdversarial && !(of_generator && entry.kind->role == TermRole::kGenerator))
+      continue;
     for (const size_t i : entry.outputs) {
       if (i == samples && !is_written[i]) fake.gradients[i] = math.temporary_like(fake.batch.x);
-      LossContext c{math, {real.outputs[i], real.batch.y, real.gradients[i]}, {fake.outputs[i], fake.batch.y, fake.gradients[i]}, scale, loss};
+      LossContext c{math,
+                    {real.outputs[i], real.batch.y, real.gradients[i]},
+                    {fake.outputs[i], fake.batch.y, fake.gradients[i]},
+                    scale,
+                    loss};
       const bool writes_in_place = entry.weight == 1 && !is_written[i];
       if (!writes_in_place) {
         for (Tensor* gradient : {&c.real.gradient, &c.fake.gradient})
@@ -200,7 +219,8 @@ Tensor Objective::add_losses(bool of_generator, const Math& math, ScoredBatch re
   }
   for (size_t i = 0; i < samples; ++i)
     for (const Tensor& gradient : {real.gradients[i], fake.gradients[i]})
-      if (gradient && !is_written[i]) math.device.run(ops::Fill{math.replicas, gradient.size_per_replica(), gradient.block()});
+      if (gradient && !is_written[i])
+        math.device.run(ops::Fill{math.replicas, gradient.size_per_replica(), gradient.block()});
   return fake.gradients[samples];
 }
 

@@ -290,6 +290,8 @@ json plan(const Settings& settings, const DataShape& data, bool every_iteration)
   result["parameters"] = {{"generator", gan.generator.network->parameters() - tables},
                           {"embedding", tables},
                           {"discriminator", gan.discriminator_parameters()}};
+  result["frozen"] = {{"generator", gan.generator.network->frozen()},
+                      {"discriminator", gan.discriminator ? gan.discriminator->frozen() : 0}};
   result["flops"] = flops_json(run.total.flops(), run.completed);
   result["flops"]["generator"] = std::llround(count_flops(gan.generator.network).forward);
   result["flops"]["discriminator"] = gan.discriminator ? std::llround(count_flops(gan.discriminator).forward) : 0;

@@ -416,6 +416,10 @@ Settings auto_config(Settings settings, const DataShape& data) {
                         .is_float = data.value_bytes > 1};
   const bool chooses_networks = is_open(settings, "generator") || is_open(settings, "discriminator");
   if (chooses_networks) {
+    if (config_of(settings).gan.condition_channels > 0)
+      fail(ErrorCode::kUsage,
+           "automatic settings have no networks for gan.condition_channels; give generator.layers and "
+           "discriminator.layers, as tools/examples/networks/pix2pix.toml does");
     if (problem.is_float && problem.pixels() > kMaxAutoSide * kMaxAutoSide)
       fail(ErrorCode::kData,
            "the samples are {}, but automatic settings support at most {} values in a channel; cut or downsample them",

@@ -196,6 +196,14 @@ std::vector<LayerSpec> parse_layers(const nlohmann::json& list, const std::strin
   if (!list.is_array() || list.empty())
     fail(ErrorCode::kUsage, "{}.layers is {}, expected a list such as [\"linear 512\", \"tanh\"]", network,
          list.dump());
+  // Bounds the work before any layer is built. A layer has a few dozen values at most.
+  constexpr size_t kMaxValues = 1 << 15;
+  std::vector<const nlohmann::json*> values{&list};
+  for (size_t i = 0; i < values.size() && values.size() <= kMaxValues; ++i)
+    if (values[i]->is_structured())
+      for (const nlohmann::json& value : *values[i]) values.push_back(&value);
+  if (values.size() > kMaxValues)
+    fail(ErrorCode::kUsage, "{}.layers has more than {} layers and arguments, expected fewer", network, kMaxValues);
   return parse_layer_list(list, network + ".layers", heads, places);
 }
 

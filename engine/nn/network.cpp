@@ -54,10 +54,13 @@ class Network::Builder final : public GraphBuilder {
     }
     if (kind.inputs == LayerKind::kSeveral ? inputs.size() < 2 : std::ssize(inputs) != kind.inputs)
       fail(ErrorCode::kUsage, "{}: expected {}, got {}", spec.where,
-           kind.inputs == 1 ? "one input"
-                            : fmt::format("{} \"inputs\" (names) or \"branches\" (lists of layers)",
-                                          kind.inputs == LayerKind::kSeveral ? "at least 2" : std::to_string(kind.inputs)),
+           kind.inputs == 1
+               ? "one input"
+               : fmt::format("{} \"inputs\" (names) or \"branches\" (lists of layers)",
+                             kind.inputs == LayerKind::kSeveral ? "at least 2" : std::to_string(kind.inputs)),
            inputs.size());
+    if (constexpr size_t kMaxInputs = 64; inputs.size() > kMaxInputs)
+      fail(ErrorCode::kUsage, "{}: expected at most {} inputs, got {}", spec.where, kMaxInputs, inputs.size());
     spec.shapes.clear();
     for (const Value input : inputs) spec.shapes.push_back(shape(input));
     spec.in = spec.shapes.front();
@@ -65,7 +68,8 @@ class Network::Builder final : public GraphBuilder {
   }
 
   Value add(LayerSpec spec, std::unique_ptr<Layer> layer, std::vector<Value> inputs) override {
-    if (nodes_.size() == kMaxLayers) fail(ErrorCode::kUsage, "the {} has more than {} layers", network_.name_, kMaxLayers);
+    if (nodes_.size() == kMaxLayers)
+      fail(ErrorCode::kUsage, "the {} has more than {} layers", network_.name_, kMaxLayers);
     const Shape in = shape(inputs.front()), out = layer->output(in);
     if (exceeds_size_limit({out.height, out.width, out.channels}))
       fail(ErrorCode::kUsage, "{}: an output of {} is too large; the limit is 2^31 values", spec.where, out.text());
@@ -86,6 +90,8 @@ class Network::Builder final : public GraphBuilder {
   void declare(const std::vector<LayerSpec>& layers, const LayerSpec* parent) {
     const LayerSpec* previous = nullptr;
     for (const LayerSpec& spec : layers) {
+      if (++entries_ > kMaxLayers)
+        fail(ErrorCode::kUsage, "the {} has more than {} layers", network_.name_, kMaxLayers);
       if (!spec.name.empty() && (names_.contains(spec.name) || !declared_.emplace(spec.name, &spec).second))
         fail(ErrorCode::kUsage, "{}: the name \"{}\" is taken by {}; choose another", spec.where, spec.name,
              names_.contains(spec.name) ? "an input" : declared_[spec.name]->where);
@@ -148,7 +154,8 @@ class Network::Builder final : public GraphBuilder {
       fail(ErrorCode::kUsage, "{0}.layers: no layer uses the input \"{1}\" ({2}); give one `inputs = [..., \"{1}\"]`",
            network_.name_, values_[unused].name, shape(unused).text());
     if (unused < readers.size())
-      fail(ErrorCode::kUsage, "{}: no layer uses its output ({}); remove it, or give it a name for a later layer's inputs",
+      fail(ErrorCode::kUsage,
+           "{}: no layer uses its output ({}); remove it, or give it a name for a later layer's inputs",
            network_.producer(unused)->spec.where, shape(unused).text());
     return readers;
   }
@@ -180,7 +187,9 @@ class Network::Builder final : public GraphBuilder {
       parameter.frozen = node.spec.frozen;
       if (parameter.to_torch.empty())
         for (size_t d = 0; d < parameter.dims.size(); ++d) parameter.to_torch.push_back(static_cast<int>(d));
-      int64_t& count = parameter.frozen ? network_.frozen_ : parameter.trained() ? network_.parameters_ : network_.state_;
+      int64_t& count = parameter.frozen      ? network_.frozen_
+                       : parameter.trained() ? network_.parameters_
+                                             : network_.state_;
       node.offsets.push_back(count);
       if (exceeds_size_limit(parameter.dims) || exceeds_size_limit({count += parameter.size()}))
         fail(ErrorCode::kUsage, "{}: {} weights are too many; the limit is 2^31 per network", node.spec.where,
@@ -206,6 +215,7 @@ class Network::Builder final : public GraphBuilder {
   std::map<std::string, const LayerSpec*> declared_;
   std::multimap<const LayerSpec*, const LayerSpec*> implicit_inputs_;
   std::set<std::string> keys_;  // of the state_dict
+  size_t entries_ = 0;
   uint32_t random_layers_ = 0;
 };
 
@@ -294,7 +304,8 @@ std::string Network::fingerprint() const {
     text += fmt::format("; {} {}", node.spec.type, node.out.text());
     if (node.inputs != std::vector{node.output - 1}) text += fmt::format(" of {}", fmt::join(node.inputs, ","));
     for (const Parameter& parameter : node.parameters)
-      text += fmt::format(" {}{}[{}]", parameter.frozen ? "frozen " : "", parameter.name, fmt::join(parameter.dims, ","));
+      text +=
+          fmt::format(" {}{}[{}]", parameter.frozen ? "frozen " : "", parameter.name, fmt::join(parameter.dims, ","));
   }
   if (outputs_.size() > 1) text += fmt::format("; outputs {}", fmt::join(outputs_, ","));
   if (const std::vector<float> values = frozen_values(); !values.empty())

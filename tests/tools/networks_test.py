@@ -78,6 +78,9 @@ class Conditions(Case):
                 self.assertLess(np.abs(samples - self.pairs[:5]).mean(), 5)
         self.assertTrue(list(Path("md-gan/samples").glob("*.png")))
         self.assertIn("--conditions", self.agon("sample md-gan --count 5 --out x.npy", 2))
+        self.agon("sample md-gan --count 1 --conditions pairs.npz --out x.png")
+        self.assertEqual(Path("x.png").read_bytes()[25], 2, "expected RGB, without the condition as alpha")
+        self.train("paired.toml --iterations 1 --set generator.init_from=md-gan --set discriminator.init_from=md-gan --out again")
         self.agon("eval md-gan --data pairs.npz --extractor random --samples 50")
         self.agon("export md-gan --out generator.onnx")
 
@@ -92,6 +95,8 @@ class Conditions(Case):
         for settings, message in [("algorithm.name=f2u", "on the server, which has no conditions"),
                                   ("algorithm.overlap=true", "without algorithm.overlap"),
                                   ("privacy.epsilon=1", "DP-SGD"),
+                                  ("gan.conditional=yes", "a class or a tensor"),
+                                  ("algorithm.kappa=2", "each worker gets its own batch"),
                                   ("gan.condition_channels=4", "expected at most 3"),
                                   ('gan.terms=["l2"]', 'gan.terms[0] "l2": unknown term "l2"; did you mean "l1"?'),
                                   ('gan.terms=[{term="l1",output="x"}]', 'the discriminator has no output "x"')]:
@@ -114,6 +119,9 @@ class FrozenLayers(Case):
         self.assertEqual(self.train(f"{run} --out two", "launch --ranks 2 --over grpc --")["weights_hash"], summary["weights_hash"])
         self.assertIn("1.weight", safetensors_header("one/generator.safetensors"))
         self.agon("sample one --count 2 --out samples.npy")
+        self.assertEqual(self.agon("plan frozen.toml --data pairs.npz --json")["frozen"], {"generator": 2560, "discriminator": 128500})
+        self.train(f"{run} --set discriminator.init_from=one --out tuned")
+        self.assertIn("would stay random", self.agon("plan frozen.toml --data pairs.npz --set generator.init_from=one", 2))
 
         write_backbone("backbone.safetensors", 2)
         self.assertNotEqual(self.train(f"{run} --out other")["weights_hash"], summary["weights_hash"])

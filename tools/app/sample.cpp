@@ -109,6 +109,15 @@ void write_images(const std::string& path, const std::vector<uint8_t>& images, c
                   const Frontend& frontend) {
   const Shape& shape = spec.sample;
   const int64_t count = std::ssize(labels);
+  if (spec.condition() && (path.ends_with(".png") || path.ends_with('/'))) {  // Pictures show the generated channels.
+    GeneratorSpec generated = spec;
+    generated.sample = spec.network->output();
+    generated.condition_channels = 0;
+    std::vector<uint8_t> pixels;
+    for (int64_t i = 0; i < std::ssize(images); ++i)
+      if (i % shape.channels < generated.sample.channels) pixels.push_back(images[i]);
+    return write_images(path, pixels, generated, labels, name, grid, frontend);
+  }
   if (path.ends_with(".png"))
     return write_grid(path, make_grid(images.data(), count, shape.height, shape.width, shape.channels, grid), spec);
   if (path.ends_with('/')) return write_folder(path, images, spec, labels, frontend);
@@ -284,7 +293,7 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
   check_not_overwriting(out, generator_file(arguments.source));
   Generator generator = open_for_sampling(arguments, frontend);
   const GeneratorSpec& spec = generator.spec();
-  const Shape& shape = spec.sample;
+  const Shape& shape = spec.network->output();
   const bool is_float = generates_floats(spec);
   if (extension == ".png" && !(is_float && shape.flat()) && arguments.count > kMaxGridImages)
     fail(ErrorCode::kUsage, "--count is {}, but a PNG grid holds at most {} images; write a .safetensors file instead",

@@ -107,12 +107,15 @@ SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own, boo
   const auto number = [&](const char* path) { return estimate.value(nlohmann::json::json_pointer(path), 0.0); };
   const auto workers = static_cast<double>(own.workers.size());
   const double generator = sizeof(float) * (number("/parameters/generator") + number("/parameters/embedding"));
+  // Frozen parameters are copied a few times while they are loaded, hashed and exported, but never sent.
+  const double frozen = sizeof(float) * number("/frozen/generator"),
+               all_frozen = frozen + sizeof(float) * number("/frozen/discriminator");
   constexpr int kCheckpoints = 4;  // the server's two and an uncommitted one are kept while another is written
   // DP-SGD sums the clipped gradients on the host, in double precision.
   const double sums =
       estimate.contains("privacy") ? (sizeof(double) + sizeof(float)) * number("/parameters/discriminator") : 0;
-  SiteCost cost{.memory = workers * (number("/memory/per_worker") + sums) + 3 * generator,
-                .disk = workers * kCheckpoints * number("/memory/checkpoint_per_worker") + generator,
+  SiteCost cost{.memory = workers * (number("/memory/per_worker") + sums) + 3 * generator + 4 * all_frozen,
+                .disk = workers * kCheckpoints * number("/memory/checkpoint_per_worker") + generator + frozen,
                 .received = generator,
                 .iterations = estimate["iterations"],
                 .private_steps = std::llround(number("/privacy/steps")),

@@ -273,6 +273,7 @@ NB_MODULE(_core, module) {
       .def_rw("source", &SampleArguments::source)
       .def_rw("count", &SampleArguments::count)
       .def_rw("labels", &SampleArguments::labels)
+      .def_rw("conditions", &SampleArguments::conditions)
       .def_rw("seed", &SampleArguments::seed)
       .def_rw("device", &SampleArguments::device);
   nb::class_<EvalArguments>(module, "EvalArguments")

@@ -98,6 +98,8 @@ TEST(Layers, InvalidListsGiveErrorMessages) {
       {R"([{"layer":"relu","name":"0"}])", "beginning with a letter"},
       {R"([{"layer":"relu","inputs":["input","input"]}])", "expected one input, got 2"},
       {R"(["mul"])", "expected 2 \"inputs\" (names) or \"branches\" (lists of layers), got 1"},
+      {nlohmann::json{{{"layer", "add"}, {"inputs", std::vector(65, "input")}}}.dump(), "expected at most 64 inputs"},
+      {nlohmann::json(std::vector(40000, "relu")).dump(), "more than 32768 layers and arguments"},
       {R"(["multihead_attention 2"])", "3 channels are not divisible into 2 heads"},
       {R"([{"layer":"scaled_dot_product_attention","branches":[[],[],["max_pool2d"]]}])",
        "the key has 4x6x3, but the value has 2x3x3"},

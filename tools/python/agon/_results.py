@@ -59,7 +59,8 @@ class Generator:
         """
         return json.loads(_core.provenance(encode(self.path)))
 
-    def sample(self, n: int, labels: Any = None, *, seed: int = 1, device: str = "auto") -> tuple[np.ndarray, np.ndarray]:
+    def sample(self, n: int, labels: Any = None, *, conditions: PathLike = "", seed: int = 1,
+               device: str = "auto") -> tuple[np.ndarray, np.ndarray]:
         """Generate samples, like `agon sample`.
 
         Args:
@@ -67,6 +68,7 @@ class Generator:
             labels: None cycles through the classes. Otherwise one class for all samples, an array [n] with the class of
                 each, or the path of a dataset whose class distribution is followed. A class is a name, or an
                 index if no class is named by a number.
+            conditions: Path of a dataset that gives the conditions in turn, for a generator with `gan.condition_channels`.
             seed: Seed of the latent vectors. The same seed gives the same samples.
             device: "auto", "cpu", "cuda" or "cuda:K".
 
@@ -92,6 +94,7 @@ class Generator:
         arguments = _core.SampleArguments()
         arguments.source, arguments.device = encode(self.path), str(device)
         arguments.count, arguments.labels, arguments.seed = n, choices, seed
+        arguments.conditions = encode(conditions)
         images, indices, names = _engine.execute(_core.sample, arguments, data=self._data)
         numbers = [int(name) for name in names if name.isascii() and name.removeprefix("-").isdecimal() and len(name) < 19]
         if names and len(set(numbers)) == len(names):
