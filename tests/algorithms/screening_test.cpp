@@ -6,7 +6,7 @@
 #include <cstring>
 #include <set>
 
-#include "algorithms/train/checkpoint_files.h"
+#include "algorithms/checkpoint/checkpoint_files.h"
 #include "datasets/sites.h"
 #include "engine/comm/threads.h"
 #include "engine/io/safetensors.h"

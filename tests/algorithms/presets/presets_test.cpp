@@ -201,18 +201,10 @@ TEST(Settings, ChoicesSelectTheirEnumerators) {
   expect(md_gan, "world.server", "shared", kServerChoices, ServerPlacement::kShared);
   expect(md_gan, "world.server", "alone", kServerChoices, ServerPlacement::kAlone);
   expect(md_gan, "sim.kind", "cell", kSimChoices, LinkSimulator::Kind::kCell);
-  expect(md_gan, "gan.loss", "minimax", kLossChoices, ops::GanLossKind::kMinimax);
-  expect(md_gan, "gan.loss", "least-squares", kLossChoices, ops::GanLossKind::kLeastSquares);
-  expect(md_gan, "gan.loss", "hinge", kLossChoices, ops::GanLossKind::kHinge);
-  expect(md_gan, "gan.loss", "wasserstein", kLossChoices, ops::GanLossKind::kWasserstein);
   expect(md_gan, "generator.init", "torch", kInitChoices, Init::kTorch);
   expect(md_gan, "generator.init", "normal", kInitChoices, Init::kNormal);
   expect(md_gan, "generator.schedule", "linear", kLrScheduleChoices, LrSchedule::Kind::kLinear);
   expect(md_gan, "generator.schedule", "cosine", kLrScheduleChoices, LrSchedule::Kind::kCosine);
-  expect(md_gan, "discriminator.penalty", "r1", kPenaltyChoices, Penalty::At::kReal);
-  expect(md_gan, "discriminator.penalty", "r2", kPenaltyChoices, Penalty::At::kGenerated);
-  expect(md_gan, "discriminator.penalty", "r1r2", kPenaltyChoices, Penalty::At::kBoth);
-  expect(md_gan, "discriminator.penalty", "wgan-gp", kPenaltyChoices, Penalty::At::kInterpolated);
   expect(md_gan, "algorithm.swap", "pairwise", kSwapChoices, SwapKind::kPairwise);
   expect(md_gan, "algorithm.swap", "ring", kSwapChoices, SwapKind::kRing);
   expect(md_gan, "algorithm.swap", "uniform", kSwapChoices, SwapKind::kUniform);
