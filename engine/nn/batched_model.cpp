@@ -165,6 +165,8 @@ Tensor BatchedModel::forward(const Tensor& x, const Pass& pass) {
   latest_pass_.inputs = std::move(inputs);
   const Executor current = executor();
   current.forward();
+  for (size_t i = 1; i < latest_->output_gradients.size(); ++i)  // An output that no loss reads has no gradient.
+    device_->run(ops::Fill{replicas_, x.batch * network_->output(i).size(), current.output_gradient(i).block()});
   return current.output();
 }
 

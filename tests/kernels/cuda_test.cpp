@@ -341,7 +341,7 @@ Settings auto_settings(const DataSource& data, const std::string& device) {
                                                     "world.workers=2", "algorithm.batch_size=3"}),
                   shape_of(data));
   const std::string layers = settings.raw("generator.layers").dump() + settings.raw("discriminator.layers").dump();
-  for (const char* layer : {"concatenate_class", "batch_norm", "average_pool2d", "crop", "augment", "projection"})
+  for (const char* layer : {"concatenate_class", "batch_norm", "avg_pool2d", "crop", "augment", "projection"})
     EXPECT_NE(layers.find(layer), std::string::npos) << layer;
   EXPECT_EQ(settings.text("discriminator.penalty"), "r1r2");
   EXPECT_EQ(settings.text("algorithm.scatter"), "class-aware");

@@ -64,11 +64,12 @@ class Command(unittest.TestCase):
         plugin = pathlib.Path(agon.__file__).parent / "lib/libmd_gan_weighted.so"
         with tempfile.TemporaryDirectory() as name:
             folder = pathlib.Path(name)
-            write_dataset(folder)
+            (folder / "data").mkdir()
+            write_dataset(folder / "data")
             record = folder / "out/benchmark.jsonl"
 
             script = [sys.executable, ROOT / "tools/reproduce", "benchmark", "--out", record.parent]
-            command = [*script, "md-gan-weighted", "--plugin", plugin, "--data", folder, "--tune", "algorithm.local_steps=1:1:2",
+            command = [*script, "md-gan-weighted", "--plugin", plugin, "--data", folder / "data", "--tune", "algorithm.local_steps=1:1:2",
                        "--tflop", "0.01", "--trials", "2", "--samples", "100", "--steps", "10"]
             environment = {**os.environ, "OMP_NUM_THREADS": "1"}
 

@@ -203,7 +203,7 @@ TEST(ByzantineWorkers, RobustAggregationIgnoresThem) {
         "needs 5 workers", ErrorCode::kUsage},
        {"overlap with dropout",
         start(kRing, {"algorithm.overlap=true", "generator.layers=[\"dropout 0.5\", \"linear 2\"]"}),
-        "does not support dropout", ErrorCode::kUsage},
+        "does not support generator.layers[0] \"dropout\"", ErrorCode::kUsage},
        {"overlap with spectral norm",
         start(kRing, {"algorithm.overlap=true",
                       "generator.layers=[{layer = \"linear\", out_features = 2, spectral_norm = 1}]"}),

@@ -392,6 +392,17 @@ TEST(Penalty, EqualsTheCpuForSingleReplicas) {
   }
 }
 
+TEST(Outputs, OneThatNoLossReadsChangesNoGradient) {
+  const auto twice = [](const char* flag) {
+    const Case c({"net", fmt::format(R"(["linear 9",{{"layer":"relu","output":{}}},"linear 2"])", flag), {1, 1, 5}}, 2);
+    const auto device = test_device(1);
+    BatchedModel model = make_model(c, device, false);
+    pass(model, device, c, Grads::kBoth);
+    return pass(model, device, c, Grads::kBoth);
+  };
+  EXPECT_EQ(twice("true").gradients, twice("false").gradients);
+}
+
 TEST(Frozen, ParametersHaveOneCopyAndNoGradients) {
   const Case c({"net", R"([{"layer":"linear","out_features":100,"frozen":true},"relu","linear 2"])", {1, 1, 50}}, 3);
   EXPECT_EQ(c.network->frozen(), 5100);
