@@ -412,8 +412,8 @@ TEST_F(GraphTest, ASwapLaunchesTheGraphAndThenTheRest) {
 TEST_F(GraphTest, AnEpochOfCoevolutionIsAGraphForEachPartThatRepeats) {
   // Four cells with shards of 50 samples and batches of 5. An epoch has ten generator steps, five discriminator steps
   // and two fitness evaluations. Selection depends on fitness and randomness, so it is not captured. When Mustangs
-  // draws a new loss, the new generator step runs eagerly once.
-  constexpr int64_t kEpochs = 4, kParts = 10 + 5 + 2, kSelections = 10, kNewSteps = 52;
+  // draws a new loss, the new generator step runs eagerly once. Each of four selections copies five arrays.
+  constexpr int64_t kEpochs = 4, kParts = 10 + 5 + 2, kSelections = 4 * 5, kNewSteps = 52;
   struct Row {
     std::string setting;
     int64_t kernels;  // maximum launches outside graphs, per epoch

@@ -242,8 +242,8 @@ class SitePolicyTest(unittest.TestCase):
         for name, count in ("a", 200), ("b", 30):
             self.agon(f"data synth strokes {name}.safetensors --count {count} --seed {count}").wait()
             os.remove(f"{name}-test.safetensors")
-        layers = '["dense 784", "tanh", {layer = "reshape", height = 28, width = 28, channels = 1}]'
-        self.serve(f"""--iterations 2 --set 'generator.layers={layers}' 'discriminator.layers=["flatten", "dense heads"]'""", sites=2)
+        layers = '["linear 784", "tanh", {layer = "reshape", height = 28, width = 28, channels = 1}]'
+        self.serve(f"""--iterations 2 --set 'generator.layers={layers}' 'discriminator.layers=["flatten", "linear heads"]'""", sites=2)
         site, _ = self.join("--trust-server --json"), self.join("--trust-server", "b")
         audit = self.agon(f"audit {site.result()['generator']} --data a.safetensors --samples 50 --steps 10 --threads 1 --json").result()
         self.assertEqual((audit["train_images"], audit["workers"], audit["membership"]), (200, 0, {}))
