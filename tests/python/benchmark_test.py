@@ -116,7 +116,7 @@ class Command(unittest.TestCase):
             expect_refused(["--steps", "20"], "--steps is 20, but was 10")
             expect_refused(["--tflop", "0"], "expected a positive number")
             expect_refused(["--out", record], "File exists")
-            (folder / "t10k-labels-idx1-ubyte.gz").write_bytes(gzip.compress(b"other"))
+            (folder / "data/t10k-labels-idx1-ubyte.gz").write_bytes(gzip.compress(b"other"))
             expect_refused([], "--data is ")
             record.write_text("".join([*lines[:2], "{oops\n", *lines[2:]]))
             expect_refused([], "line 3: expected a JSON object")

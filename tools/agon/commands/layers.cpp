@@ -60,27 +60,28 @@ void list_layers() {
   fmt::print("\n`agon layers NAME` describes one of these, with an example and its PyTorch equivalent.\n");
 }
 
+/// Describes all that has this name: "linear" is both a layer and a schedule.
 void describe_layer(const std::string& name) {
   std::vector<std::string> names;
   for (const auto& [known, kind] : layer_kinds()) {
-    if (known == name)
-      return fmt::print("{}: {}\n  example  {}\n  PyTorch  {}\n", name, kind.description, kind.example, kind.torch);
     names.push_back(known);
+    if (known == name)
+      fmt::print("{}: {}\n  example  {}\n  PyTorch  {}\n", name, kind.description, kind.example, kind.torch);
   }
   for (const auto& [key, values] : torch_equivalents())
     for (const TorchEquivalent& value : values) {
-      if (value.name == name) {
-        fmt::print("{} is a value of {}: {}\n  example  --set {}={}\n", name, key,
-                   value.description.empty() ? run_option(key).description : value.description, key,
-                   key == "gan.terms" ? fmt::format("'[\"{} 1.0\"]'", name) : name);
-        for (const std::string& other : value.keys)
-          fmt::print("  related  {} = {}: {}\n", other, run_option(other).value, run_option(other).description);
-        return fmt::print("  PyTorch  {}\n", value.torch);
-      }
       names.emplace_back(value.name);
+      if (value.name != name) continue;
+      fmt::print("{} is a value of {}: {}\n  example  --set {}={}\n", name, key,
+                 value.description.empty() ? run_option(key).description : value.description, key,
+                 key == "gan.terms" ? fmt::format("'[\"{} 1.0\"]'", name) : name);
+      for (const std::string& other : value.keys)
+        fmt::print("  related  {} = {}: {}\n", other, run_option(other).value, run_option(other).description);
+      fmt::print("  PyTorch  {}\n", value.torch);
     }
-  fail(ErrorCode::kUsage, "unknown layer, loss, penalty, optimizer or schedule \"{}\"; did you mean \"{}\"?", name,
-       nearest(name, names));
+  if (std::ranges::find(names, name) == names.end())
+    fail(ErrorCode::kUsage, "unknown layer, loss, penalty, optimizer or schedule \"{}\"; did you mean \"{}\"?", name,
+         nearest(name, names));
 }
 
 }  // namespace
