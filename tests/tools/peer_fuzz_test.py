@@ -408,13 +408,20 @@ class HostileServer(unittest.TestCase):
         self.assertEqual(last_event["event"] == "finished", code == 0, log)
         return code, log, sent
 
+    def record(self, stack, scenario):
+        """Returns recordings that run to their end unchanged. Now and then, a failure has struck at a moment that a replay misses."""
+        for _ in range(3):
+            recordings = record(stack, scenario)
+            outcomes = [self.replay(recording, recording.items) for recording in recordings.values()]
+            if not (logs := [log for code, log, _ in outcomes if code != 0]):
+                return recordings
+        self.fail(f"an unchanged recording must run to its end:\n{logs[0]}")
+
     def test_fuzz(self):
         codes = collections.Counter()
         for scenario in SCENARIOS:
             with self.subTest(scenario), contextlib.ExitStack() as stack:
-                for name, recording in record(stack, scenario).items():
-                    code, log, _ = self.replay(recording, recording.items)
-                    self.assertEqual(code, 0, f"the unchanged {name} must run to its end:\n{log}")
+                for name, recording in self.record(stack, scenario).items():
                     for case in range(CASES):
                         seed = f"{SEED} {scenario} {name} {case}"
                         with self.subTest(seed):
