@@ -27,7 +27,7 @@ from pathlib import Path
 
 from protocol_test import BUILD, LIMIT, call, grpc, serialize, wire
 
-CASES = int(os.environ.get("AGON_FUZZ_CASES", 5))
+CASES = int(os.environ.get("AGON_FUZZ_CASES", 7))
 SEED = os.environ.get("AGON_FUZZ_SEED", "1")
 
 SMALL = """
@@ -368,6 +368,8 @@ def mutated_transcript(recording, rng):
         return with_json(items, index, mutated_json(parse_json(items[index].data), rng))
     if kind in ("rejoin", "failure"):
         alive = sorted(rng.sample(range(3), rng.randint(1, 3)))
+        if kind == "rejoin" and len(alive) != 2:  # Most lies must be plausible to get past the first checks.
+            alive = WORKERS["a"]
         state = dict(recording.state, living=alive, hosts=rng.choice([alive, alive[-1:], recording.state["hosts"]]))
         if rng.random() < 0.3:
             state = mutated_json(state, rng)
