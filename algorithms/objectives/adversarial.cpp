@@ -61,9 +61,10 @@ const TermRegistration adversarial_losses[] = {
                 "g_loss = ((D(fake) - 1) ** 2).mean() / 2"),
     adversarial("hinge", ops::GanLossKind::kHinge, "Separates the logits by a margin (Lim & Ye 2017).",
                 "d_loss = relu(1 - D(real)).mean() + relu(1 + D(fake)).mean(); g_loss = -D(fake).mean()"),
-    adversarial("wasserstein", ops::GanLossKind::kWasserstein,
-                "Takes the difference of the mean logits (Arjovsky et al. 2017); needs wgan-gp or discriminator.weight_clip.",
-                "d_loss = D(fake).mean() - D(real).mean(); g_loss = -D(fake).mean()"),
+    adversarial(
+        "wasserstein", ops::GanLossKind::kWasserstein,
+        "Takes the difference of the mean logits (Arjovsky et al. 2017); needs wgan-gp or discriminator.weight_clip.",
+        "d_loss = D(fake).mean() - D(real).mean(); g_loss = -D(fake).mean()"),
     adversarial("relativistic", ops::GanLossKind::kNonSaturating,
                 "Pairs each generated sample with a real one (Jolicoeur-Martineau 2018).",
                 "d_loss = softplus(D(fake) - D(real)).mean(); g_loss = softplus(D(real) - D(fake)).mean()",

@@ -26,7 +26,9 @@ class OnnxGraph {
   std::string node(const std::string& operation, const std::vector<std::string>& inputs,
                    const Attributes& attributes = {});
   /// Reshapes [n, C] to [n, C, 1, 1] and returns the result's name.
-  std::string as_image(const std::string& vector) { return node("Unsqueeze", {vector, constant(unique_name(), {2, 3})}); }
+  std::string as_image(const std::string& vector) {
+    return node("Unsqueeze", {vector, constant(unique_name(), {2, 3})});
+  }
   /// Returns a new name for a value.
   std::string unique_name() { return "value" + std::to_string(++values_); }
   /// Returns the values of a float32 initializer. Throws Error(kRun) if there is none of that name.

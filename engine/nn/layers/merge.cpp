@@ -97,7 +97,9 @@ class Cat final : public Layer {
   std::string to_onnx(const OnnxContext& o) const override { return o.node("Concat", o.inputs, {{"axis", 1}}); }
 
  private:
-  View part(const View& all, size_t input) const { return all.narrow(3, begin_[input], begin_[input + 1] - begin_[input]); }
+  View part(const View& all, size_t input) const {
+    return all.narrow(3, begin_[input], begin_[input + 1] - begin_[input]);
+  }
 
   std::vector<int64_t> begin_{0};  // first channel of each input, then the total
 };
@@ -106,7 +108,8 @@ GraphBuilder::Value expand_residual(const LayerSpec& spec, const std::vector<Gra
                                     GraphBuilder& graph) {
   if (const auto body = spec.lists.find("body"); body == spec.lists.end() || body->second.empty())
     fail(ErrorCode::kUsage, "{} needs \"body\", a list of layers", spec.where);
-  const GraphBuilder::Value body = graph.add_list(spec, "body", x[0]), shortcut = graph.add_list(spec, "shortcut", x[0]);
+  const GraphBuilder::Value body = graph.add_list(spec, "body", x[0]),
+                            shortcut = graph.add_list(spec, "shortcut", x[0]);
   LayerSpec sum = spec;
   sum.shapes = {sum.in = graph.shape(body), graph.shape(shortcut)};
   if (sum.shapes[0] != sum.shapes[1]) fail_shapes(sum, 0, 1, "the same shape");

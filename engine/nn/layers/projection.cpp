@@ -1,5 +1,5 @@
-// Output layer of a projection discriminator (Miyato & Koyama 2018): y = x[0] + x[1 + label]. It follows "linear heads",
-// which has one unconditional unit and one unit per class.
+// Output layer of a projection discriminator (Miyato & Koyama 2018): y = x[0] + x[1 + label]. It follows "linear
+// heads", which has one unconditional unit and one unit per class.
 //   x [R, B, 1 + classes]   labels [R, B]   y [R, B, 1]
 #include "engine/nn/layer.h"
 
@@ -23,7 +23,7 @@ class Projection final : public Layer {
     const std::string label = o.node("Reshape", {"label", o.integers({-1, 1})}),
                       own = o.node("Add", {label, o.integers({1})});
     return o.node("Add", {o.node("Gather", {o.x, o.integers({0})}, {{"axis", 1}}),
-                              o.node("GatherElements", {o.x, own}, {{"axis", 1}})});
+                          o.node("GatherElements", {o.x, own}, {{"axis", 1}})});
   }
   void forward(const LayerContext& c) const override { run(c, c.x, c.y, false); }
   void backward(const LayerContext& c) const override { run(c, c.dx, c.dy, true); }

@@ -251,7 +251,8 @@ def layers_of(network):
             layers += [{"layer": "conv_transpose2d", "out_channels": filters, "kernel_size": 5, "stride": 2, "padding": 2, "output_padding": 1}, "relu"]
         return [*layers[:-1], "tanh"]
 
-    down = [layer for i in range(6) for layer in ({"layer": "conv2d", "out_channels": 16 << i, "kernel_size": 3, "stride": 2 - i % 2, "padding": 1}, "leaky_relu 0.2")]
+    down = [layer for i in range(6) for layer in ({"layer": "conv2d", "out_channels": 16 << i, "kernel_size": 3,
+                                                   "stride": 2 - i % 2, "padding": 1}, "leaky_relu 0.2")]
     hidden = 2 * ["linear 512", "leaky_relu 0.2"]
     named = {"mnist-mlp": ([*hidden, "linear 784", "tanh", {"layer": "reshape", "height": 28, "width": 28}], ["flatten", *hidden, "linear heads"]),
              "mnist-cnn": (up(7, 128, 32, 1), [*down, "flatten", "linear heads"]),
