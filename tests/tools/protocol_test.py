@@ -127,6 +127,8 @@ class Run:
                 yield from down(responses) if down else responses
             except grpc.RpcError as error:
                 context.abort(error.code(), error.details())
+            except ConnectionError as error:
+                context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
             except PermissionError as error:
                 context.abort(grpc.StatusCode.PERMISSION_DENIED, str(error))
 
@@ -393,6 +395,19 @@ class HostileServer(Test):
     def test_chooses_the_exit_code(self):
         run = Run(self, 1).join("a", down=once("start", lambda frame: [frame, wire.ServerFrame(abort=0)]))
         run.wait_for("a", "reconnecting")
+
+    def test_restarts_before_it_has_answered(self):
+        answers = []
+
+        def interrupt_once(frames):
+            answers.append(frames)
+            if len(answers) == 1:
+                raise ConnectionError("Cancelling all calls")
+            yield from frames
+
+        run = Run(self, 1, "run.iterations=20").join("a", down=interrupt_once)
+        self.assertEqual(run.exit_code("a"), 0, run.log("a"))
+        self.assertGreater(len(answers), 1)
 
     def test_sends_terminal_escapes(self):
         def refuse(_):

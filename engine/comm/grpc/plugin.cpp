@@ -277,6 +277,16 @@ class RemoteClient final
     Client::abort(exit_code);
   }
 
+  /// Returns the server's answer to the join request. Throws ServerUnreachable if the connection was interrupted first.
+  std::string wait_for_answer() {
+    try {
+      return wait_for_response();
+    } catch (const Error& error) {
+      if (interrupted_) throw ServerUnreachable(error.code(), error.what());
+      throw;
+    }
+  }
+
  private:
   void send_frame(ClientFrame frame) override { send(std::move(frame)); }
   void on_frame(ServerFrame frame) override {
@@ -293,6 +303,7 @@ class RemoteClient final
     close_once([&] { RemoveHold(); });
   }
   void close(const Error& reason) override {
+    has_hung_up_ = true;
     end_with(reason, /*dismissed=*/false);
     if (context_) context_->TryCancel();
     on_end();
@@ -307,6 +318,8 @@ class RemoteClient final
     const Error error = dismissed     ? Error(known->second, text)
                         : status.ok() ? Error(ErrorCode::kRun, "the server has closed the connection")
                                       : Error(ErrorCode::kRun, "lost the connection to the server (" + text + ")");
+    interrupted_ = !has_hung_up_ && (status.ok() || status.error_code() == grpc::StatusCode::UNAVAILABLE ||
+                                     status.error_code() == grpc::StatusCode::CANCELLED);
     const std::string reason = end_with(error, dismissed).what();
     if (accepted_) audit("disconnected", {{"reason", reason}, {"bytes", traffic()}});
     ended_ = true;
@@ -356,6 +369,8 @@ class RemoteClient final
   std::atomic<bool> overslept_ = false;  // this process was suspended beyond the timeout
   std::atomic<bool> ended_ = false;      // gRPC has called OnDone()
   std::atomic<bool> accepted_ = false;
+  std::atomic<bool> has_hung_up_ = false;  // this side has closed the connection
+  std::atomic<bool> interrupted_ = false;  // the network or a restart of the server has closed it
   std::jthread ticker_;
 };
 
@@ -384,7 +399,7 @@ std::shared_ptr<RemoteClient> connect_paced(const Address& address, const JoinRe
 
 JoinResponse join_server(const Address& address, const JoinRequest& request, const OnAccepted& on_accepted) {
   auto client = connect_paced(address, request);
-  JoinResponse response{client->wait_for_response(), nullptr};
+  JoinResponse response{client->wait_for_answer(), nullptr};
   if (!request.participates) return response;
   if (on_accepted) on_accepted(response.payload);
   try {
