@@ -30,6 +30,25 @@ std::vector<TermSpec> terms_of(const RunConfig& config) {
   return terms;
 }
 
+/// Finds a model for the discriminator. What scores a generator must not train it, or the scores would mean nothing.
+ModelFiles find_training_model(const std::string& name) {
+  ModelFiles files = find_model(name);
+  if (read_text(files.config).find("\"dinov2\"") != std::string::npos)
+    fail(ErrorCode::kUsage,
+         "discriminator.layers uses {}, but DINOv2 is reserved for scores, which training on it would inflate; use "
+         "another model, such as timm/mobilenetv3_small_100.lamb_in1k",
+         name);
+  return files;
+}
+
+/// Returns true if a layer list, or one nested in it, contains a pretrained network.
+bool has_pretrained_layer(const std::vector<LayerSpec>& layers) {
+  return std::ranges::any_of(layers, [](const LayerSpec& spec) {
+    return spec.type == "pretrained" ||
+           std::ranges::any_of(spec.lists, [](const auto& list) { return has_pretrained_layer(list.second); });
+  });
+}
+
 /// Builds the "generator" or the "discriminator". `options` must describe its initialization.
 std::shared_ptr<const Network> build_network(const Settings& settings, const std::string& name,
                                              const nlohmann::json& layers, const std::vector<Network::Input>& inputs,
@@ -41,13 +60,15 @@ std::shared_ptr<const Network> build_network(const Settings& settings, const std
   };
   const auto network = std::make_shared<Network>(
       name, inputs, parse_layers(layers, name, 1 + classes, settings.places(name + ".layers")),
-      NetworkOptions{is_penalized, frozen_values});
-  if (!path.empty() && network->frozen() == 0)
+      NetworkOptions{is_penalized, frozen_values, name == "discriminator" ? find_training_model : nullptr});
+  const bool needs_frozen_weights = network->find(
+      [](const Network::Node& node) { return node.spec.frozen && !node.parameters.empty() && !node.spec.values; });
+  if (!path.empty() && !needs_frozen_weights)
     fail(ErrorCode::kUsage,
          "{0}.frozen_weights is set, but no layer with weights has `frozen = true`; for initial weights, use "
          "{0}.init_from",
          name);
-  if (path.empty() && network->frozen() > 0 && !config_of(settings).model(name).init_from.empty())
+  if (path.empty() && needs_frozen_weights && !config_of(settings).model(name).init_from.empty())
     fail(ErrorCode::kUsage,
          "{0}.init_from does not load frozen layers, which would stay random; set {0}.frozen_weights too, such as to "
          "the same state_dict",
@@ -320,6 +341,10 @@ void check_allowed_at_sites(const Settings& settings) {
     if (!config.model(network).frozen_weights.empty())
       fail(ErrorCode::kUsage, "{}.frozen_weights is set, but a site reads no file that the server names; remove it",
            network);
+  if (const nlohmann::json& layers = config.discriminator.layers;
+      !layers.empty() && has_pretrained_layer(parse_layers(layers, "discriminator", 1)))
+    fail(ErrorCode::kUsage,
+         "discriminator.layers has a pretrained network, but a site loads no model that the server names; remove it");
   if (const char* key = "algorithm.byzantine_workers"; settings.has(key) && settings.integer(key) > 0)
     fail(ErrorCode::kUsage,
          "{} is {}, which would make real sites attack the run; set it to 0, and use algorithm.byzantine_tolerance to "

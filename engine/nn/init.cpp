@@ -86,7 +86,7 @@ void init_layers(const Network& network, bool frozen, Init init, uint64_t seed, 
   uint32_t draw = 0;
   for (const Network::Node& node : network.nodes())
     for (size_t i = 0; i < node.parameters.size(); ++i, ++draw)
-      if (const Parameter& p = node.parameters[i]; p.frozen == frozen)
+      if (const Parameter& p = node.parameters[i]; p.frozen == frozen && !node.spec.values)
         init_parameter(p, init, HostRandom(seed, RandomStream::kInit, replica, stream, draw),
                        values_of_parameter(node, i, p.trained() ? weights : state));
   power_iterate_layers(network, frozen, weights, state);

@@ -7,6 +7,7 @@
 #include <utility>
 #include <vector>
 
+#include "engine/io/model_hub.h"
 #include "engine/io/onnx.h"
 #include "engine/nn/layer_spec.h"
 #include "engine/nn/math.h"
@@ -223,6 +224,8 @@ class GraphBuilder {
   virtual Value add(LayerSpec spec, std::unique_ptr<Layer> layer, std::vector<Value> inputs) = 0;
   /// Adds the nested list `key` of `spec`, and returns its output. An empty or missing list returns `input`.
   virtual Value add_list(const LayerSpec& spec, const std::string& key, Value input) = 0;
+  /// Returns the files of the option "model" of `spec`. Throws Error(kUsage) if this network may not load models.
+  virtual ModelFiles find_model(const LayerSpec& spec) = 0;
 
  protected:
   ~GraphBuilder() = default;

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <functional>
 #include <map>
 #include <optional>
 #include <string>
@@ -51,6 +52,8 @@ struct LayerSpec : Arguments {
   bool frozen = false;              ///< see Parameter::frozen; it also runs in evaluation mode
   /// Nested layer lists by key: "body", "shortcut". A list of lists is stored as "branches.0", "branches.1", ...
   std::map<std::string, std::vector<LayerSpec>> lists;
+  /// Loads the parameters, in PyTorch's layout, of a frozen layer that is a part of a pretrained network.
+  std::function<std::vector<std::vector<float>>()> values;
 
   // Set by Network.
 

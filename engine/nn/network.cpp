@@ -7,6 +7,7 @@
 
 #include "engine/io/checksum.h"
 #include "engine/nn/init.h"
+#include "engine/nn/torch_layout.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -83,6 +84,14 @@ class Network::Builder final : public GraphBuilder {
   Value add_list(const LayerSpec& spec, const std::string& key, Value input) override {
     const auto list = spec.lists.find(key);
     return list == spec.lists.end() ? input : add_layers(list->second, input, spec.prefix + key + ".", spec.frozen);
+  }
+
+  ModelFiles find_model(const LayerSpec& spec) override {
+    if (!network_.options_.find_model)
+      fail(ErrorCode::kUsage, "{}: only a discriminator may contain a pretrained network", spec.where);
+    const auto [entry, is_new] = models_.try_emplace(spec.texts.at("model"));
+    if (is_new) entry->second = network_.options_.find_model(entry->first);
+    return entry->second;
   }
 
  private:
@@ -215,6 +224,7 @@ class Network::Builder final : public GraphBuilder {
   std::map<std::string, const LayerSpec*> declared_;
   std::multimap<const LayerSpec*, const LayerSpec*> implicit_inputs_;
   std::set<std::string> keys_;  // of the state_dict
+  std::map<std::string, ModelFiles> models_;
   size_t entries_ = 0;
   uint32_t random_layers_ = 0;
 };
@@ -272,7 +282,10 @@ const Network::Node* Network::find(const std::function<bool(const Node&)>& predi
 
 std::vector<float> Network::frozen_values() const {
   if (frozen_ == 0) return {};
-  return options_.frozen_values ? options_.frozen_values(*this) : init_frozen(*this, Init::kTorch, 0, 0);
+  std::vector<float> values =
+      options_.frozen_values ? options_.frozen_values(*this) : init_frozen(*this, Init::kTorch, 0, 0);
+  load_pretrained_values(*this, values);
+  return values;
 }
 
 std::shared_ptr<const Buffer<float>> Network::frozen_on(const std::shared_ptr<Device>& device) const {

@@ -27,6 +27,9 @@ struct NetworkOptions {
   bool twice_differentiable = false;
   /// Returns the values [F] of the frozen parameters; always the same. Empty: they are initialized at random.
   std::function<std::vector<float>(const Network&)> frozen_values = {};
+  /// Finds the models of `pretrained` layers. Empty: they are rejected, so that a layer list from a file or a peer
+  /// cannot start a download or read a folder.
+  std::function<ModelFiles(const std::string& name)> find_model = {};
 };
 
 /// Describes an architecture: a validated static graph of layers with named inputs and outputs, their shapes and their

@@ -1,5 +1,7 @@
 #include "engine/nn/torch_layout.h"
 
+#include <algorithm>
+#include <cmath>
 #include <cstring>
 
 namespace agon {
@@ -40,7 +42,7 @@ void each_element(const Parameter& p, Visit visit) {
 template <class Visit>
 void each_parameter(const Network& network, bool frozen, Visit visit) {
   for (const Network::Node& node : network.nodes())
-    for (size_t i = 0; i < node.parameters.size() && node.spec.frozen == frozen; ++i)
+    for (size_t i = 0; i < node.parameters.size() && node.spec.frozen == frozen && !node.spec.values; ++i)
       visit(node, node.parameters[i], static_cast<size_t>(node.offsets[i]));
 }
 
@@ -88,6 +90,21 @@ std::vector<float> frozen_from_torch(const Network& network, const SafetensorsFi
   std::vector<float> values(network.frozen());
   import_arrays(network, /*frozen=*/true, file, "", {}, values);
   return values;
+}
+
+void load_pretrained_values(const Network& network, std::span<float> frozen) {
+  for (const Network::Node& node : network.nodes()) {
+    if (!node.spec.values) continue;
+    const std::vector<std::vector<float>> arrays = node.spec.values();
+    for (size_t i = 0; i < node.parameters.size(); ++i) {
+      const Parameter& p = node.parameters[i];
+      const std::vector<float>& array = arrays.at(i);
+      if (std::ssize(array) != p.size() || !std::ranges::all_of(array, [](float v) { return std::isfinite(v); }))
+        fail(ErrorCode::kData, "{}: expected {} finite values as its {}; the model's file is corrupt", node.spec.where,
+             p.size(), p.name);
+      each_element(p, [&](size_t torch, size_t arena) { frozen[node.offsets[i] + arena] = array[torch]; });
+    }
+  }
 }
 
 }  // namespace agon

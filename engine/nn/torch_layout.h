@@ -27,5 +27,8 @@ void from_torch(const Network& network, const SafetensorsFile& file, std::vector
                 std::vector<float>& state, const std::string& prefix = "");
 /// Reads the frozen parameters [F] in the same way; the inverse of frozen_to_torch().
 std::vector<float> frozen_from_torch(const Network& network, const SafetensorsFile& file);
+/// Fills in the part of the `frozen` parameters [F] that the functions above leave out: those with LayerSpec::values.
+/// Throws Error(kData) if one has the wrong size or is not finite.
+void load_pretrained_values(const Network& network, std::span<float> frozen);
 
 }  // namespace agon

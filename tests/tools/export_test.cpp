@@ -387,7 +387,7 @@ void add_penalized_examples(std::vector<TrainingCase>& discriminators) {
                              json::parse(R"({"layer": "conv2d", "out_channels": 4, "kernel_size": 3, "groups": 4})"),
                              "dropout 0"};
   for (const auto& [name, kind] : layer_kinds())
-    if (!kind.torch.starts_with("none") && name != "dropout" && name != "reshape")
+    if (!kind.torch.starts_with("none") && name != "dropout" && name != "reshape" && name != "pretrained")
       examples.push_back(parse_toml("layer = " + kind.example, name).at("layer"));
   for (const json& example : examples) {
     const Shape input{5, 4, 2};

@@ -27,6 +27,14 @@ std::vector<Site> remote_sites(const std::vector<DatasetMetadata>& all) {
 
 namespace {
 
+/// Parses a server's settings. They are checked at once, because even a plan builds their networks.
+Settings settings_from_server(const std::string& toml, const std::string& source,
+                              const std::vector<std::string>& overrides) {
+  Settings settings = resolve_settings(toml, source, overrides);
+  check_allowed_at_sites(settings);
+  return settings;
+}
+
 /// Constructs the algorithm without data, to raise configuration errors before the run starts.
 void check_run(const Settings& settings, const DataSource& data) {
   TrainContext trial(settings, shape_of(data));
@@ -159,7 +167,7 @@ RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Setti
 }
 
 void check_not_hopeless(const RunManifest& manifest) {
-  const Settings settings = resolve_settings(manifest.settings, "the server's run manifest", {});
+  const Settings settings = settings_from_server(manifest.settings, "the server's run manifest", {});
   const PrivacyBudget target{config_of(settings).privacy.epsilon, config_of(settings).privacy.delta};
   if (target.epsilon == 0 || config_of(settings).privacy.allow_hopeless) return;
   const DataSource data = sites_data_source(remote_sites(manifest.sites), nullptr);
@@ -199,10 +207,11 @@ std::string RunOffer::to_json() const {
 
 RunOffer RunOffer::from_json(const std::string& text) try {
   const UntrustedJson json = UntrustedJson::parse(text, "the offer");
-  RunOffer offer{.run_id = json.at("run").text(64),
-                 .settings = resolve_settings(json.at("settings").text(kMaxSettingsBytes), "the server's offer", {}),
-                 .others = parse_sites(json.at("others")),
-                 .missing_sites = json.at("missing_sites").integer(0, kMaxOfferedSites)};
+  RunOffer offer{
+      .run_id = json.at("run").text(64),
+      .settings = settings_from_server(json.at("settings").text(kMaxSettingsBytes), "the server's offer", {}),
+      .others = parse_sites(json.at("others")),
+      .missing_sites = json.at("missing_sites").integer(0, kMaxOfferedSites)};
   // The ID names a folder.
   if (offer.run_id.empty() || offer.run_id.find_first_not_of("0123456789abcdef") != std::string::npos)
     fail_malformed_manifest("the run ID is not a hexadecimal number");
@@ -258,7 +267,7 @@ RunSetup setup_from(const RunManifest& manifest, const std::vector<std::string>&
     for (Site& site : sites)
       if (site.metadata.site == own->metadata.site) site = *own;
   }
-  return {resolve_settings(manifest.settings, "the server's run manifest", overrides),
+  return {settings_from_server(manifest.settings, "the server's run manifest", overrides),
           sites_data_source(std::move(sites), eval_data), manifest.resumes};
 }
 

@@ -203,7 +203,11 @@ class Attacker {
   }
 
  private:
-  static const LayerKind& kind(int64_t index) { return std::next(layer_kinds().begin(), index)->second; }
+  /// A pretrained network needs files, and consists of the other layers.
+  static const LayerKind& kind(int64_t index) {
+    const LayerKind& found = std::next(layer_kinds().begin(), index)->second;
+    return found.name == "pretrained" ? layer_kinds().at("conv2d") : found;
+  }
 
   /// Appends `more` to `list` if it fits an input of `shape`, and updates the shape.
   static bool append(const std::vector<json>& more, Shape& shape, json& list) try {

@@ -285,6 +285,7 @@ TEST(Layers, EveryExampleIsALayer) {
     const auto layers = parse_layers(list, "network", 1);
     ASSERT_EQ(layers.size(), 1u);
     EXPECT_EQ(layers.front().type, name);
+    if (name == "pretrained") continue;  // backbones_test
     const auto fits = [&](const Shape& input) {
       try {
         return Network("network", input, layers, {.twice_differentiable = true}).output().size() > 0;

@@ -23,7 +23,8 @@ packages_of() {
     build) echo cmake ninja-build g++ libdnnl-dev libeigen3-dev libcli11-dev libtomlplusplus-dev nlohmann-json3-dev \
       libfmt-dev libspdlog-dev zlib1g-dev libjpeg-dev libpng-dev libarchive-dev libxxhash-dev libsodium-dev \
       libutf8proc-dev libstb-dev libtiff-dev libwebp-dev libgdcm-dev libnifti2-dev libniftiio-dev libhdf5-dev \
-      libbenchmark-dev libopenmpi-dev openmpi-bin libgrpc++-dev libprotobuf-dev protobuf-compiler libssl-dev openssl ;;
+      libbenchmark-dev libopenmpi-dev openmpi-bin libgrpc++-dev libprotobuf-dev protobuf-compiler libssl-dev openssl \
+      curl ca-certificates ;;
     test) echo libgtest-dev python3 ;;
     docs) echo mkdocs mkdocs-material ;;
     bundle) echo patchelf pigz python3 ;;

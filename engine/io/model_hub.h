@@ -1,0 +1,25 @@
+// Finds pretrained models by their name on the Hugging Face Hub, or in a folder.
+#pragma once
+
+#include <string>
+
+namespace agon {
+
+/// Holds the paths of a pretrained model's files.
+struct ModelFiles {
+  std::string name;     ///< as it was asked for
+  std::string config;   ///< config.json
+  std::string weights;  ///< model.safetensors
+};
+
+/// Returns true if `name` is a folder, or has the form OWNER/MODEL and is neither a file nor named like one.
+bool is_model_name(const std::string& name);
+
+/// Returns the files of the model in the folder `name`, or else of the Hub's model `name`, such as
+/// "facebook/dinov2-small". Downloads it with curl unless it is in the cache, which is shared with huggingface_hub.
+/// Models that agon is tested with are pinned to a revision and checked against SHA-256 hashes. Reads HF_HOME,
+/// HF_HUB_CACHE, HF_ENDPOINT, HF_HUB_OFFLINE, HF_TOKEN, HF_HUB_DOWNLOAD_TIMEOUT and HF_HUB_DISABLE_PROGRESS_BARS.
+/// Throws Error(kData) if the model cannot be had, or has the wrong hash.
+ModelFiles find_model(const std::string& name);
+
+}  // namespace agon
