@@ -30,6 +30,7 @@ nav:
       - how-to/choose-algorithm.md
       - how-to/own-networks.md
       - how-to/own-layer.md
+      - how-to/pretrained.md
       - how-to/fine-tune.md
       - how-to/evaluate.md
       - how-to/audit.md

@@ -430,6 +430,25 @@ class HostileServer(unittest.TestCase):
                             codes[self.replay(recording, mutated_transcript(recording, random.Random(seed)))[0]] += 1
         print("cases by exit code:", dict(codes))
 
+    def test_names_a_pretrained_model(self):
+        """A site that planned such a run would download the model, or read one of its own folders."""
+        def down(frames):
+            for frame in frames:
+                if frame.WhichOneof("kind") == "accept":
+                    offer = json.loads(frame.accept)
+                    offer["settings"] = ('discriminator.layers = [{layer = "residual", body = '
+                                         '[{layer = "pretrained", model = "/"}]}, "linear 1"]')
+                    frame.accept = json.dumps(offer).encode()
+                yield frame
+
+        with contextlib.ExitStack() as stack:
+            federation = Federation(stack, "roaming")
+            server = federation.serve()
+            wait_until(lambda: "waiting for" in server.log())
+            site = federation.join("a", relay(stack, federation.port, down=down))
+            self.assertEqual(site.exit_code(), 2, site.log())
+            self.assertIn("loads no model that the server names", site.log())
+
     def test_asks_for_the_model_of_a_worker_that_has_none(self):
         """The site must notice, say so, and send nothing more: it once sent the memory before its models."""
         with contextlib.ExitStack() as stack:
