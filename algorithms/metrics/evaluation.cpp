@@ -15,7 +15,7 @@ namespace agon {
 namespace {
 
 constexpr int64_t kNeighbors = 5;           // k of precision, recall, density and coverage
-constexpr int64_t kInceptionNeighbors = 3;  // as in Kynkaanniemi et al. (2019)
+constexpr int64_t kPublishedNeighbors = 3;  // as in Kynkaanniemi et al. (2019)
 // As in the literature, the Inception score is averaged over splits of 5,000 images and KID over subsets of 1,000.
 constexpr int64_t kInceptionGroup = 5000, kKernelGroup = 1000;
 constexpr int64_t kMaxModes = 1000;
@@ -93,8 +93,9 @@ double mean_over_groups(int64_t count, int64_t min, Score score) {
 struct Statistics {
   explicit Statistics(const FeatureExtractor::Output& output)
       : features(feature_statistics(output.features, output.count, output.width)),
-        logits(feature_statistics(output.logits, output.count, output.classes)),
-        classes(output.class_counts()) {}
+        logits(output.classes > 0 ? feature_statistics(output.logits, output.count, output.classes)
+                                  : FeatureStatistics{}),
+        classes(output.classes > 0 ? output.class_counts() : std::vector<int64_t>{}) {}
 
   FeatureStatistics features, logits;
   std::vector<int64_t> classes;  // [classes], histogram of the predictions
@@ -114,6 +115,27 @@ struct Reference {
   std::optional<Statistics> all;
   std::vector<Statistics> leave_one_out;
 };
+
+/// Returns the class names of the images at `indices`, or nothing without labels.
+std::vector<std::string> class_names_at(const Dataset& data, const std::vector<int32_t>& indices) {
+  std::vector<std::string> names;
+  if (!data.labels().empty())
+    for (const int32_t index : indices) names.push_back(data.class_name(data.labels()[index]));
+  return names;
+}
+
+/// Returns the statistics of each class that has enough images. `names` [count] holds their classes.
+std::map<std::string, FeatureStatistics> class_statistics(const FeatureExtractor::Output& output,
+                                                          const std::vector<std::string>& names) {
+  constexpr int64_t kMinPerClass = 10;
+  std::map<std::string, std::vector<float>> features;
+  for (size_t i = 0; i < names.size(); ++i) append_row(features[names[i]], output.features, i, output.width);
+  std::map<std::string, FeatureStatistics> statistics;
+  for (const auto& [name, rows] : features)
+    if (const int64_t count = std::ssize(rows) / output.width; count >= kMinPerClass)
+      statistics[name] = feature_statistics(rows, count, output.width);
+  return statistics;
+}
 
 /// Blends each image, with weight `times`, with the `others` images that follow it, with weight 1 each.
 std::vector<uint8_t> blend_images(std::span<const uint8_t> images, int64_t count, int times, int others) {
@@ -151,7 +173,20 @@ void check_comparable(const Dataset& real, const GeneratorSpec& generator) {
          generator.sample.text(), real.name(), shape_of(real).text());
 }
 
+FeatureExtractor open_extractor(std::shared_ptr<Device> device, const EvaluationOptions& options, const Shape& shape) {
+  const std::string& choice = options.extractor;
+  if (choice == "auto" || choice == "none")
+    fail(ErrorCode::kUsage, "expected a model or a file as the feature extractor, got \"{}\"; pass --extractor",
+         choice);
+  if (choice == "random") return random_extractor(std::move(device), shape);
+  FeatureExtractor extractor = is_model_name(choice) ? FeatureExtractor::pretrained(device, choice, options.size)
+                                                     : FeatureExtractor::open(device, choice);
+  extractor.set_image_shape(shape);
+  return extractor;
+}
+
 struct Evaluator::Impl {
+  EvaluationScope scope;
   std::shared_ptr<Device> device;
   int64_t samples;
   bool extended;
@@ -164,62 +199,73 @@ struct Evaluator::Impl {
   Reference reference;                // at most `samples` images
   std::vector<int64_t> real_classes;  // [classes], label histogram; if empty, predictions are used
   FeatureStatistics training;         // features of training images, or training points themselves
-  Dataset train_data;                 // the training data
+  std::map<std::string, FeatureStatistics> real_by_class;
+  Dataset train_data;  // the training data
 
   void prepare_reference(const Dataset& train);
   std::vector<std::string> run_sanity_check(std::span<const uint8_t> images);
-  void choose_extractor(const std::string& choice, const DataSource& data, const ExtractorCallback& on_progress,
+  void choose_extractor(const EvaluationOptions& options, const DataSource& data, const ExtractorCallback& on_progress,
                         const std::string& folder);
   Scores compare(const FeatureExtractor::Output& output, const Statistics& statistics,
                  const Statistics& real_statistics) const;
   Scores overlap_with(const FeatureExtractor::Output& output, const FeatureExtractor::Output& real_output) const;
   Scores score(const FeatureExtractor::Output& output, const Reference& target) const;
-  Scores score_images(std::span<const uint8_t> images, int64_t count);
+  Scores score_images(const FeatureExtractor::Output& output, const std::vector<std::string>& classes);
   Scores score_points(std::span<const float> points, int64_t count) const;
   /// Holds generated images or points.
   struct Samples {
     std::vector<uint8_t> images;
     std::vector<float> points;
+    std::vector<std::string> classes;  ///< names; may be empty
   };
   Samples generate(Generator& generator, uint64_t seed, uint64_t iteration);
   Scores score(const Samples& generated);
   Scores score(Generator& generator, uint64_t seed, uint64_t iteration);
 };
 
-void Evaluator::Impl::choose_extractor(const std::string& choice, const DataSource& data,
+void Evaluator::Impl::choose_extractor(const EvaluationOptions& options, const DataSource& data,
                                        const ExtractorCallback& on_progress, const std::string& folder) {
-  if (choice == "none") {
+  if (options.extractor == "none")
     base.note = "no scores: eval.extractor is \"none\"";
-  } else if (choice == "random" || (choice == "auto" && shape.flat())) {  // vectors have no pretext task
+  else if (options.extractor != "auto")
+    extractor = open_extractor(device, options, shape);
+  else if (shape.flat())  // vectors have no pretext task
     extractor = random_extractor(device, shape);
-  } else if (choice != "auto") {
-    extractor = FeatureExtractor::open(device, choice);
-    extractor->set_image_shape(shape);
-  } else {
+  else
     extractor = cached_extractor(device, data, on_progress, folder);
-  }
+  if (extractor) extractor->watch(on_progress);
 }
 
 void Evaluator::Impl::prepare_reference(const Dataset& train) {
-  std::vector<uint8_t> images;
-  const auto extract_from = [&](const Dataset& data) {
-    const std::vector<int32_t> chosen = sample_indices(data, samples);
-    images = images_of(data, chosen);
-    return extractor->extract(images, static_cast<int64_t>(chosen.size()));
+  std::vector<int32_t> chosen;
+  std::vector<std::string> names;
+  FeatureExtractor::Output output;
+  const auto add_features = [&](const Dataset& data) {
+    chosen = sample_indices(data, scope.all_real ? data.count() : samples);
+    const FeatureExtractor::Output more = extractor->extract(data, chosen);
+    output.count += more.count, output.classes = more.classes, output.width = more.width;
+    output.logits.insert(output.logits.end(), more.logits.begin(), more.logits.end());
+    output.features.insert(output.features.end(), more.features.begin(), more.features.end());
+    std::ranges::copy(class_names_at(data, chosen), std::back_inserter(names));
   };
-  FeatureExtractor::Output output = extract_from(train);
+  add_features(train);
   training = feature_statistics(output.features, output.count, output.width);
-  if (base.split == "test") output = extract_from(real);
-  // Inception-v3's scores are reported as in the literature, without sanity check or (slow) standard errors.
-  const bool inception = extractor->card().inception;
-  reference = Reference(std::move(output), /*jackknife=*/!inception);
-  if (inception) return;
+  if (base.split == "test") {
+    if (!scope.all_real) output = {}, names.clear();
+    add_features(real);
+  }
+  if (scope.all_real) base.split = "all";
+  if (scope.by_class) real_by_class = class_statistics(output, names);
+  // These scores are reported as in the literature, without sanity check or (slow) standard errors.
+  const bool as_published = extractor->card().is_published() || scope.all_real;
+  reference = Reference(std::move(output), /*jackknife=*/!as_published);
+  if (as_published) return;
   // If the extractor's classes differ from the dataset's, real_classes stays empty and its predictions are used.
   if (const ExtractorCard& card = extractor->card(); !card.unlabeled) {
     const bool same_data = card.checksum == train_data.checksum();  // same data: match classes by index
     real_classes = real.class_counts_in_order(same_data ? std::vector<std::string>() : card.class_names, card.classes);
   }
-  base.unreliable = run_sanity_check(images);
+  base.unreliable = run_sanity_check(images_of(real, chosen));
 }
 
 /// Runs the sanity check. Scores four sets of known quality against one half of the real images: the other half, the
@@ -266,7 +312,7 @@ Scores Evaluator::Impl::overlap_with(const FeatureExtractor::Output& output,
                y = group_of(output.features, output.width, g, groups);
     return kernel_distance(x, std::ssize(x) / output.width, y, std::ssize(y) / output.width, output.width);
   });
-  const int64_t neighbors = extractor->card().inception ? kInceptionNeighbors : kNeighbors;
+  const int64_t neighbors = extractor->card().is_published() ? kPublishedNeighbors : kNeighbors;
   if (std::min(output.count, real_output.count) <= neighbors) return s;
   const PrecisionRecall o =
       precision_recall(real_output.features, real_output.count, output.features, output.count, output.width, neighbors);
@@ -305,8 +351,15 @@ Scores Evaluator::Impl::score(const FeatureExtractor::Output& output, const Refe
   return s;
 }
 
-Scores Evaluator::Impl::score_images(std::span<const uint8_t> images, int64_t count) {
-  Scores s = score(extractor->extract(images, count), reference);
+Scores Evaluator::Impl::score_images(const FeatureExtractor::Output& output, const std::vector<std::string>& classes) {
+  Scores s = score(output, reference);
+  if (!real_by_class.empty()) {
+    std::vector<double> distances;
+    for (const auto& [name, statistics] : class_statistics(output, classes))
+      if (real_by_class.contains(name))
+        distances.push_back(s.fd_by_class[name] = frechet_distance(statistics, real_by_class.at(name)));
+    if (!distances.empty()) s.intra_fd = mean_of(distances);
+  }
   s.mark_unreliable(base.unreliable);
   return s;
 }
@@ -359,6 +412,9 @@ Evaluator::Impl::Samples Evaluator::Impl::generate(Generator& generator, uint64_
       for (int64_t at = random.randint(all); at >= wanted[label]; ++label) at -= wanted[label];
 
   Samples generated;
+  if (scope.by_class && spec.classes > 0)
+    for (const int32_t label : labels)
+      generated.classes.push_back(spec.class_names.empty() ? std::to_string(label) : spec.class_names[label]);
   if (!real.is_points()) {
     generated.images = generator.images(labels, seed, RandomStream::kEvaluation, iteration);
   } else {
@@ -369,7 +425,8 @@ Evaluator::Impl::Samples Evaluator::Impl::generate(Generator& generator, uint64_
 }
 
 Scores Evaluator::Impl::score(const Samples& generated) {
-  return real.is_points() ? score_points(generated.points, samples) : score_images(generated.images, samples);
+  return real.is_points() ? score_points(generated.points, samples)
+                          : score_images(extractor->extract(generated.images, samples), generated.classes);
 }
 
 Scores Evaluator::Impl::score(Generator& generator, uint64_t seed, uint64_t iteration) {
@@ -387,11 +444,12 @@ void check_scorable(const Settings& settings, const DataSource& data) {
 }
 
 Evaluator::Evaluator(std::shared_ptr<Device> device, const Settings& settings, const DataSource& source,
-                     const ExtractorCallback& on_progress, const std::string& fallback_folder)
+                     const ExtractorCallback& on_progress, const std::string& fallback_folder, EvaluationScope scope)
     : impl_(std::make_unique<Impl>()) {
   const DataSource data = quantize(source);
   check_scorable(settings, data);
   Impl& e = *impl_;
+  e.scope = scope;
   e.device = std::move(device);
   e.samples = settings.get<EvaluationOptions>().samples;
   e.extended = settings.get<EvaluationOptions>().extended;
@@ -414,10 +472,11 @@ Evaluator::Evaluator(std::shared_ptr<Device> device, const Settings& settings, c
     return;
   }
   e.base.score_name = e.shape == Shape{28, 28, 1} && data.train.classes() == 10 ? "ms" : "is";
-  e.choose_extractor(settings.get<EvaluationOptions>().extractor, data, on_progress, fallback_folder);
+  e.choose_extractor(settings.get<EvaluationOptions>(), data, on_progress, fallback_folder);
   if (!e.extractor) return;
   e.base.extractor = e.extractor->card().source;
   e.base.extractor_hash = e.extractor->hash();
+  e.base.pretrained = e.extractor->card().pretrained;
   if (e.extractor->card().inception) {
     e.base.inception = true;
     e.base.score_name = "is";
@@ -428,6 +487,8 @@ Evaluator::Evaluator(std::shared_ptr<Device> device, const Settings& settings, c
 }
 
 Evaluator::~Evaluator() = default;
+
+const FeatureStatistics& Evaluator::real_statistics() const { return impl_->reference.all->features; }
 
 const FeatureExtractor* Evaluator::extractor() const { return impl_->extractor ? &*impl_->extractor : nullptr; }
 
@@ -491,9 +552,8 @@ Scores Evaluator::evaluate(const Dataset& samples) {
   check_comparable(e.real, generated);
   if (!e.base.note.empty()) return e.base;
   const std::vector<int32_t> chosen = sample_indices(generated, e.samples);
-  const auto count = static_cast<int64_t>(chosen.size());
-  if (!generated.is_points()) return e.score_images(images_of(generated, chosen), count);
-  return e.score_points(points_of(generated, chosen), count);
+  if (generated.is_points()) return e.score_points(points_of(generated, chosen), std::ssize(chosen));
+  return e.score_images(e.extractor->extract(generated, chosen), class_names_at(generated, chosen));
 }
 
 }  // namespace agon

@@ -13,6 +13,7 @@
 #include <nlohmann/json_fwd.hpp>
 
 #include "algorithms/metrics/extractor.h"
+#include "algorithms/metrics/metrics.h"
 #include "engine/config/settings.h"
 #include "engine/nn/generator.h"
 
@@ -46,21 +47,24 @@ struct Scores {
   std::optional<double> recall;        ///< see PrecisionRecall
   std::optional<double> density;       ///< see PrecisionRecall
   std::optional<double> coverage;      ///< see PrecisionRecall
+  std::optional<double> intra_fd;      ///< mean of fd_by_class (Miyato & Koyama 2018)
   std::optional<int64_t> modes;        ///< point data: number of modes covered
   std::optional<int64_t> modes_total;  ///< point data: number of modes
   std::optional<double> high_quality;  ///< point data: fraction within 3 standard deviations of a mode
 
+  std::map<std::string, double> fd_by_class;        ///< by name, for classes with 10 real and 10 generated images
   std::map<std::string, double> standard_error;     ///< sampling error by JSON key; "stderr" in JSON
   std::vector<std::string> unreliable;              ///< keys of scores that failed or skipped the sanity check
   std::map<std::string, double> unreliable_values;  ///< values of those scores
 
   int64_t samples = 0;                       ///< number of generated samples
   int64_t real_samples = 0;                  ///< number of real images
-  std::string split;                         ///< source of the real samples: "test" or "train"
+  std::string split;                         ///< source of the real samples: "test", "train" or "all"
   std::string extractor;                     ///< name of the data that the feature extractor was trained on
   std::string extractor_hash;                ///< hash of its weights
   std::optional<double> extractor_accuracy;  ///< in [0, 1]
   bool inception = false;                    ///< the extractor is Inception-v3, so `fd` is the FID
+  bool pretrained = false;                   ///< `extractor` is the name of a pretrained model
   std::string note;                          ///< why there are no scores; empty if there are
 
   int64_t generators = 1;                 ///< if more than 1 (local, gossip), the scores above are means
@@ -110,9 +114,13 @@ struct EvaluationOptions {
                    "Number of generated samples per evaluation. They are compared with up to as many real samples.");
   std::string extractor =
       keys.text("eval.extractor", "auto",
-                "Feature extractor for image scores: a file written by `agon extractor` or `agon data convert "
+                "Feature extractor for image scores: a pretrained model such as `facebook/dinov2-small` or its folder, "
+                "a file written by `agon extractor` or `agon data convert "
                 "inception`, `auto` to train one on the dataset and cache it, `random` for an untrained CNN (Frechet "
                 "distance only), or `none` to disable image scores.");
+  int64_t size = keys.integer("eval.size", 224, {14, 1024},
+                              "Side in pixels to which images are resized for a pretrained model. 98 is five times as "
+                              "fast as 224, which papers use.");
   bool extended = keys.flag("eval.extended", true,
                             "Whether to also compute KID, precision, recall, density and coverage. The cost of the "
                             "last four grows quadratically with the number of samples.");
@@ -127,6 +135,16 @@ void check_scorable(const Settings& settings, const DataSource& data);
 void check_comparable(const Dataset& real, const Dataset& generated);
 /// Throws Error(kUsage) if the generator's samples and `real` differ in shape.
 void check_comparable(const Dataset& real, const GeneratorSpec& generator);
+
+/// Opens the feature extractor that `options` names, for images of `shape`. Throws Error(kUsage) if it is "auto" or
+/// "none", or does not fit them.
+FeatureExtractor open_extractor(std::shared_ptr<Device> device, const EvaluationOptions& options, const Shape& shape);
+
+/// Selects what an Evaluator does beyond the scores of a run.
+struct EvaluationScope {
+  bool by_class = false;  ///< computes Scores::fd_by_class
+  bool all_real = false;  ///< compares with all training and held-out images, without standard errors or a sanity check
+};
 
 /// Scores generators against real data, in the same way for every algorithm. Reported scores use the held-out split if
 /// there is one; model selection uses only training data.
@@ -143,7 +161,8 @@ class Evaluator {
   /// the sanity check of find_unreliable(). This is slow: construct one per run. `on_progress` and `fallback_folder`
   /// are as in cached_extractor().
   Evaluator(std::shared_ptr<Device> device, const Settings& settings, const DataSource& data,
-            const ExtractorCallback& on_progress = {}, const std::string& fallback_folder = "");
+            const ExtractorCallback& on_progress = {}, const std::string& fallback_folder = "",
+            EvaluationScope scope = {});
   ~Evaluator();
 
   /// Scores `eval.samples` generated images (quantized to 8 bits) or points. Noise and labels depend only on `seed` and
@@ -165,6 +184,8 @@ class Evaluator {
   /// Returns the Frechet distance between `features` and the training data, or NaN if a value is not finite.
   double train_distance(const Features& features) const;
 
+  /// Returns the statistics of the real features that `fd` compares with. Requires extractor().
+  const FeatureStatistics& real_statistics() const;
   /// Returns the feature extractor, or null for point data and for eval.extractor = "none".
   const FeatureExtractor* extractor() const;
 

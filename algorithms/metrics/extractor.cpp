@@ -23,7 +23,7 @@ namespace {
 constexpr const char* kFileKind = "agon scorer";
 constexpr const char* kUnlabeledKey = "unlabelled";
 // Images per forward pass. A fixed size needs only one plan and little memory.
-constexpr int64_t kChunk = 100, kInceptionChunk = 8;
+constexpr int64_t kChunk = 100, kPublishedChunk = 8;
 constexpr int64_t kMaxSide = 1 << 14, kMaxValues = 1 << 22;  // per image; more means a corrupt file
 constexpr int64_t kMaxEpochs = 1'000'000;
 constexpr int64_t kTargetSteps = 3000, kMinSteps = 400;
@@ -92,7 +92,7 @@ int64_t rotated_index(int64_t row, int64_t column, int64_t height, int64_t width
   return to[quarters][0] * width + to[quarters][1];
 }
 
-/// Resizes an image for Inception-v3, replicating a gray channel three times.
+/// Resizes an image for a published network, replicating a gray channel three times.
 void resize(const uint8_t* image, const Shape& from, float* to, const Shape& size) {
   resize_cubic(image, from.height, from.width, from.channels, to, size.height, size.width);
   for (int64_t i = size.height * size.width; i-- > 0 && from.channels == 1;) {
@@ -165,14 +165,33 @@ std::shared_ptr<const Network> extractor_network(const ExtractorCard& card) {
   return std::make_shared<Network>("feature extractor", card.input, layers);
 }
 
-FeatureExtractor::FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard card, std::span<const float> weights)
+FeatureExtractor::FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard card,
+                                   std::shared_ptr<const Network> network)
     : device_(std::move(device)),
       card_(std::move(card)),
       image_shape_(card_.input),
-      model_(std::make_unique<BatchedModel>(device_, extractor_network(card_),
-                                            ModelOptions{.intra_op = true, .trains = false})),
-      input_(device_, 1, card_.inception ? kInceptionChunk : kChunk, card_.input) {
+      model_(std::make_unique<BatchedModel>(device_, network, ModelOptions{.intra_op = true, .trains = false})),
+      input_(device_, 1, card_.is_published() ? kPublishedChunk : kChunk, card_.input) {}
+
+FeatureExtractor::FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard card, std::span<const float> weights)
+    : FeatureExtractor(std::move(device), card, extractor_network(card)) {
   model_->set_replica(0, weights, {});
+}
+
+FeatureExtractor FeatureExtractor::pretrained(std::shared_ptr<Device> device, const std::string& model, int64_t side) {
+  const ModelFiles files = find_model(model);
+  const ExtractorCard card{.input = {side, side, 3}, .unlabeled = true, .source = model, .pretrained = true};
+  std::vector<LayerSpec> layers{{"pretrained", {}, "eval.extractor"}};
+  layers.front().texts["model"] = model;
+  const auto build = [&] {
+    return std::make_shared<Network>("feature extractor", card.input, layers,
+                                     NetworkOptions{.find_model = [files](const std::string&) { return files; }});
+  };
+  if (const Shape out = build()->output(); out.height < out.width)  // a row of tokens
+    layers.push_back({"crop", {{"height", 1}, {"width", 1}}, "eval.extractor"});
+  else
+    layers.push_back({"adaptive_avg_pool2d", {{"output_size", 1}}, "eval.extractor"});
+  return {std::move(device), card, build()};
 }
 
 FeatureExtractor FeatureExtractor::open(std::shared_ptr<Device> device, const std::string& path) {
@@ -225,7 +244,10 @@ void write_extractor(AtomicFile& file, const ExtractorCard& card, const std::vec
 }
 
 void FeatureExtractor::set_image_shape(const Shape& images) {
-  const bool fits = card_.inception ? images.channels == 1 || images.channels == 3 : images == card_.input;
+  const bool fits = card_.is_published() ? images.channels == 1 || images.channels == 3 : images == card_.input;
+  if (!fits && card_.pretrained)
+    fail(ErrorCode::kUsage, "{} expects images of 1 or 3 channels, got {}; use the extractor \"auto\"", card_.source,
+         images.text());
   if (!fits)
     fail(ErrorCode::kUsage,
          "the feature extractor trained on {} expects images of {}, got {}; use one trained on this dataset, or set "
@@ -235,7 +257,9 @@ void FeatureExtractor::set_image_shape(const Shape& images) {
 }
 
 std::string FeatureExtractor::hash() const {
-  const std::vector<float> weights = model_->replica_weights(0);
+  const std::vector<float> weights = card_.pretrained ? model_->network().frozen_values() : model_->replica_weights(0);
+  if (card_.pretrained)  // The size of the images changes the features, too.
+    return checksum_text(checksum64(weights.data(), weights.size() * sizeof(float)) + card_.input.height);
   return checksum_text(checksum64(weights.data(), weights.size() * sizeof(float)));
 }
 
@@ -251,31 +275,47 @@ int64_t FeatureExtractor::Output::predicted_class(int64_t i) const {
 }
 
 FeatureExtractor::Output FeatureExtractor::extract(std::span<const uint8_t> images, int64_t count) {
-  const int64_t size = image_shape_.size(), input = card_.input.size(), max = input_.view().batch;
+  const int64_t size = image_shape_.size();
   if (static_cast<int64_t>(images.size()) != count * size)
     fail(ErrorCode::kUsage, "expected {} images of {} for the feature extractor trained on {}, got {} bytes", count,
          image_shape_.text(), card_.source, images.size());
-  Output output{.count = count, .classes = card_.classes, .width = model_->network().output(1).size()};
+  return run(count, [&](int64_t i) { return images.data() + i * size; });
+}
+
+FeatureExtractor::Output FeatureExtractor::extract(const Dataset& data, std::span<const int32_t> indices) {
+  if (const Shape shape{data.height(), data.width(), data.channels()}; shape != image_shape_)
+    fail(ErrorCode::kUsage, "expected images of {} for the feature extractor trained on {}, got {} in {}",
+         image_shape_.text(), card_.source, shape.text(), data.name());
+  std::vector<uint8_t> image;
+  return run(std::ssize(indices), [&](int64_t i) { return (image = images_of(data, indices.subspan(i, 1))).data(); });
+}
+
+FeatureExtractor::Output FeatureExtractor::run(int64_t count, const std::function<const uint8_t*(int64_t)>& image) {
+  const int64_t input = card_.input.size(), max = input_.view().batch;
+  const size_t features = model_->network().outputs().size() - 1;
+  const float scale = card_.pretrained ? 1 / 127.5f : kPixelScale, shift = card_.pretrained ? -1 : kPixelShift;
+  Output output{.count = count, .classes = card_.classes, .width = model_->network().output(features).size()};
   output.logits.resize(count * output.classes);
   output.features.resize(count * output.width);
   std::vector<float> chunk;
   for (int64_t first = 0; first < count; first += max) {
     const int64_t n = std::min(max, count - first);
     chunk.resize(n * input);
-    if (card_.inception)
-      for (int64_t i = 0; i < n; ++i)
-        resize(images.data() + (first + i) * size, image_shape_, chunk.data() + i * input, card_.input);
-    else
-      std::copy_n(images.begin() + first * size, n * size, chunk.begin());
-    for (float& value : chunk) value = value * kPixelScale + kPixelShift;
+    for (int64_t i = 0; i < n; ++i)
+      if (card_.is_published())
+        resize(image(first + i), image_shape_, chunk.data() + i * input, card_.input);
+      else
+        std::copy_n(image(first + i), input, chunk.begin() + i * input);
+    for (float& value : chunk) value = value * scale + shift;
     input_.set(chunk);
     // A partial last chunk is padded with stale images, whose outputs are ignored.
     const Tensor logits = model_->forward(input_, {.training = false});
-    const Tensor features = model_->output(1);
-    device_->download(&output.logits[first * output.classes], logits.data,
-                      static_cast<size_t>(n * output.classes) * sizeof(float));
-    device_->download(&output.features[first * output.width], features.data,
+    if (output.classes > 0)
+      device_->download(&output.logits[first * output.classes], logits.data,
+                        static_cast<size_t>(n * output.classes) * sizeof(float));
+    device_->download(&output.features[first * output.width], model_->output(features).data,
                       static_cast<size_t>(n * output.width) * sizeof(float));
+    if (on_progress_ && card_.is_published()) on_progress_({.step = first + n, .steps = count, .trains = false});
   }
   return output;
 }
@@ -283,15 +323,9 @@ FeatureExtractor::Output FeatureExtractor::extract(std::span<const uint8_t> imag
 double FeatureExtractor::accuracy(const Dataset& data) {
   if (data.labels().empty())
     fail(ErrorCode::kUsage, "cannot measure the feature extractor's accuracy on {}: it has no labels", data.name());
-  constexpr int64_t kImages = 10 * kChunk;
+  const Output output = extract(data, index_range(0, data.count()));
   int64_t correct = 0;
-  std::vector<int32_t> indices;
-  for (int64_t first = 0; first < data.count(); first += kImages) {
-    indices.resize(std::min(kImages, data.count() - first));
-    std::iota(indices.begin(), indices.end(), static_cast<int32_t>(first));
-    const Output output = extract(images_of(data, indices), static_cast<int64_t>(indices.size()));
-    for (int64_t i = 0; i < output.count; ++i) correct += output.predicted_class(i) == data.labels()[first + i];
-  }
+  for (int64_t i = 0; i < output.count; ++i) correct += output.predicted_class(i) == data.labels()[i];
   return static_cast<double>(correct) / static_cast<double>(data.count());
 }
 

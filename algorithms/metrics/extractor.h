@@ -24,11 +24,12 @@ struct ExtractorOptions {
   uint64_t seed = 1;            ///< for the initial weights, data order and dropout
 };
 
-/// Describes the progress of train_extractor().
+/// Describes the progress of train_extractor(), or of FeatureExtractor::extract().
 struct ExtractorProgress {
-  int64_t step = 0;   ///< steps done
-  int64_t steps = 0;  ///< steps in total
-  double loss = 0;    ///< mean cross-entropy since the last report
+  int64_t step = 0;    ///< steps done
+  int64_t steps = 0;   ///< steps in total
+  double loss = 0;     ///< mean cross-entropy since the last report
+  bool trains = true;  ///< false: the steps are images whose features are computed
 };
 /// Receives a progress report every 50 steps and after the last.
 using ExtractorCallback = std::function<void(const ExtractorProgress&)>;
@@ -46,10 +47,15 @@ struct ExtractorCard {
   int64_t tested = 0;                         ///< number of images that `accuracy` was measured on
   std::string tested_on;                      ///< "test", or "train" if there is no test split
   bool inception = false;                     ///< Inception-v3 with the FID weights; resizes images to `input`
+  bool pretrained = false;                    ///< `source` names a model of find_model(); it has no logits
+
+  /// Returns true for a network from the literature, which takes gray or RGB images of any size.
+  bool is_published() const { return inception || pretrained; }
 };
 
-/// Computes the features and logits that the scores are based on, with a small CNN from train_extractor() or with
-/// Inception-v3 from convert_inception(). Normalizes pixels as (uint8 - 128) / 128, as the MD-GAN authors' script does.
+/// Computes the features and logits that the scores are based on, with a small CNN from train_extractor(), with
+/// Inception-v3 from convert_inception(), or with a pretrained network. The first two normalize pixels as
+/// (uint8 - 128) / 128, as the MD-GAN authors' script does.
 class FeatureExtractor {
  public:
   /// Holds the activations for a batch of images, on the host.
@@ -68,6 +74,9 @@ class FeatureExtractor {
 
   /// Builds the network of `card` with `weights` [Network::parameters()].
   FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard card, std::span<const float> weights);
+  /// Loads a model of find_model(). Images are resized bicubically to `side` pixels, as by Stein et al. (2023). The
+  /// features are the class token of DINOv2, or else the mean of the last feature map. Throws Error(kData) on failure.
+  static FeatureExtractor pretrained(std::shared_ptr<Device> device, const std::string& model, int64_t side);
   /// Loads a file written by save(). Throws Error(kData) if it is corrupt or not a feature extractor.
   static FeatureExtractor open(std::shared_ptr<Device> device, const std::string& path);
   /// Loads an already opened file, like open().
@@ -87,10 +96,19 @@ class FeatureExtractor {
 
   /// Runs the network on `images`, uint8 [count, H, W, C]. Throws Error(kUsage) if their size is wrong.
   Output extract(std::span<const uint8_t> images, int64_t count);
+  /// Runs the network on the images of `data` at `indices`.
+  Output extract(const Dataset& data, std::span<const int32_t> indices);
+  /// Reports the progress of each later extract() by a published network, in images.
+  void watch(ExtractorCallback on_progress) { on_progress_ = std::move(on_progress); }
   /// Returns the top-1 accuracy on `data`. Throws Error(kUsage) if it has no labels.
   double accuracy(const Dataset& data);
 
  private:
+  FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard card, std::shared_ptr<const Network> network);
+  /// Runs the network on `count` images, of which image(i) returns one, valid until the next call.
+  Output run(int64_t count, const std::function<const uint8_t*(int64_t)>& image);
+
+  ExtractorCallback on_progress_;
   std::shared_ptr<Device> device_;
   ExtractorCard card_;
   Shape image_shape_;

@@ -150,6 +150,22 @@ FeatureStatistics feature_statistics(std::span<const float> features, int64_t co
   return {count, width, {mean.begin(), mean.end()}, {x.data(), x.data() + x.size()}};
 }
 
+std::vector<double> covariance_of(const FeatureStatistics& s) {
+  const Matrix rows = Eigen::Map<const Matrix>(s.factor.data(), s.width, std::min(s.count, s.width)).transpose();
+  const Matrix covariance = product(rows, rows);
+  return {covariance.data(), covariance.data() + covariance.size()};
+}
+
+FeatureStatistics statistics_from_moments(std::vector<double> mean, std::span<const double> covariance) {
+  const int64_t width = std::ssize(mean);
+  if (width < 1 || std::ssize(covariance) != width * width)
+    fail(ErrorCode::kUsage, "expected a covariance of {0} x {0} values, got {1}", width, covariance.size());
+  // Unlike a Cholesky factor, this root is stable if rounding has made a singular covariance indefinite.
+  const Eigen::SelfAdjointEigenSolver<Matrix> solver(Eigen::Map<const Matrix>(covariance.data(), width, width));
+  const Matrix factor = solver.eigenvectors() * root_of_spectrum(solver.eigenvalues()).asDiagonal();
+  return {width, width, std::move(mean), {factor.data(), factor.data() + factor.size()}};
+}
+
 double frechet_distance(const FeatureStatistics& a, const FeatureStatistics& b) {
   if (a.width != b.width || a.width < 1)
     fail(ErrorCode::kUsage, "expected feature statistics of equal width, got widths {} and {}", a.width, b.width);

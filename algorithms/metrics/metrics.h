@@ -28,6 +28,10 @@ struct FeatureStatistics {
 };
 /// Computes the statistics of `features` [count, width], with count >= 2.
 FeatureStatistics feature_statistics(std::span<const float> features, int64_t count, int64_t width);
+/// Returns the covariance [width, width] of `statistics`.
+std::vector<double> covariance_of(const FeatureStatistics& statistics);
+/// Returns the statistics with this `mean` [width] and symmetric `covariance` [width, width]. Their count is `width`.
+FeatureStatistics statistics_from_moments(std::vector<double> mean, std::span<const double> covariance);
 
 /// Computes the Frechet distance between two Gaussians, as in FID (Heusel et al. 2017, equation 6):
 /// |m1 - m2|^2 + tr(S1 + S2 - 2 (S1^1/2 S2 S1^1/2)^1/2). The covariances may be rank-deficient.

@@ -25,6 +25,7 @@ struct ScoreField {
 constexpr ScoreField kScoreFields[] = {
     {"fd", &Scores::fd},
     {nullptr, &Scores::score, true},
+    {"intra_fd", &Scores::intra_fd},
     {"fd_logits", &Scores::fd_logits},
     {"tvd", &Scores::tvd},
     {"kid", &Scores::kid},
@@ -168,6 +169,8 @@ nlohmann::json Scores::to_json() const {
     json["modes"] = *modes;
     json["modes_total"] = modes_total.value_or(0);
   }
+  if (!fd_by_class.empty()) json["fd_by_class"] = fd_by_class;
+  if (pretrained) json["pretrained"] = true;
   if (!standard_error.empty()) json["stderr"] = standard_error;
   if (!unreliable.empty()) json["unreliable"] = unreliable;
   json["samples"] = samples;

@@ -8,12 +8,15 @@ namespace agon::app {
 
 /// Holds the arguments of evaluate().
 struct EvalArguments {
-  std::string source;                ///< Run folder, checkpoint, generator file, or samples.
-  std::string data;                  ///< Real dataset.
-  std::vector<std::string> reading;  ///< key=value, for read_keys(); overrides how the run read its data.
-  std::string extractor;             ///< eval.extractor
-  std::optional<int64_t> samples;    ///< eval.samples
-  bool mean = false;                 ///< Score the average of a checkpoint's generators.
+  std::string source;                     ///< Run folder, checkpoint, generator file, or samples.
+  std::string data;                       ///< Real dataset, or an .npz file with its `mu` and `sigma`.
+  std::vector<std::string> reading;       ///< key=value, for read_keys(); overrides how the run read its data.
+  std::string extractor;                  ///< eval.extractor
+  std::optional<int64_t> samples;         ///< eval.samples
+  std::optional<int64_t> extractor_size;  ///< eval.size
+  bool all = false;        ///< Compare with all real images; without `samples`, use all samples of a file too.
+  std::string save_stats;  ///< .npz file for the `mu` and `sigma` of all real images; implies `all`.
+  bool mean = false;       ///< Score the average of a checkpoint's generators.
   uint64_t seed = 1;
   std::string device = "auto";
 };

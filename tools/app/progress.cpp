@@ -133,6 +133,9 @@ void Progress::show_stage(const std::string& stage, double fraction) {
 
 ExtractorCallback Progress::extractor_watch() {
   return [this](const ExtractorProgress& progress) {
+    if (!progress.trains)
+      return show_stage(fmt::format("computing the features of {} images", format_count(progress.steps)),
+                        static_cast<double>(progress.step) / static_cast<double>(progress.steps));
     show(fmt::format("training the feature extractor (once per dataset): step {}/{}  loss {:.3f}",
                      format_count(progress.step), format_count(progress.steps), progress.loss),
          progress.steps > 0 ? static_cast<double>(progress.step) / static_cast<double>(progress.steps) : 0);

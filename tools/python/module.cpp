@@ -283,6 +283,9 @@ NB_MODULE(_core, module) {
       .def("read_with", read_with<EvalArguments>)
       .def_rw("extractor", &EvalArguments::extractor)
       .def_rw("samples", &EvalArguments::samples)
+      .def_rw("extractor_size", &EvalArguments::extractor_size)
+      .def_rw("all", &EvalArguments::all)
+      .def_rw("save_stats", &EvalArguments::save_stats)
       .def_rw("mean", &EvalArguments::mean)
       .def_rw("seed", &EvalArguments::seed)
       .def_rw("device", &EvalArguments::device);

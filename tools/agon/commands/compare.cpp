@@ -124,13 +124,15 @@ std::string format_result(const std::string& name, const json& value) {
 }
 
 /// Gives runs the same data.path if they used the same dataset in different locations. Datasets count as equal if their
-/// file names and extractor hashes are, unless the extractor is Inception-v3, which was not trained on them.
+/// file names and extractor hashes are, unless the extractor is pretrained, and so was not trained on them.
 std::vector<ComparedRun> unify_data_paths(std::vector<ComparedRun> runs) {
   std::map<std::pair<std::string, std::string>, json> first;
   for (ComparedRun& run : runs) {
     const json scores = run.summary.value("scores", json::object());
     json& path = run.settings["data"]["path"];
-    if (!path.is_string() || !scores.contains("extractor_hash") || scores.contains("fid")) continue;
+    if (!path.is_string() || !scores.contains("extractor_hash") || scores.contains("fid") ||
+        scores.contains("pretrained"))
+      continue;
     const std::string name = fs::path(path.get<std::string>()).filename().string();
     path = first.try_emplace({name, scores["extractor_hash"].get<std::string>()}, path).first->second;
   }

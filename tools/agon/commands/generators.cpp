@@ -19,7 +19,7 @@ void print_scores(const Scores& scores) {
   else if (scores.samples > 0)
     fmt::print("{} samples\n", format_count(scores.samples));
   if (!scores.extractor.empty())
-    fmt::print("feature extractor trained on {}, {}hash {}\n", scores.extractor,
+    fmt::print("feature extractor {}{}, {}hash {}\n", scores.pretrained ? "" : "trained on ", scores.extractor,
                scores.extractor_accuracy ? fmt::format("accuracy {:.2f}%, ", 100 * *scores.extractor_accuracy) : "",
                scores.extractor_hash);
   if (const std::string remark = scores.caveat(); !remark.empty()) fmt::print("{}\n", remark);
@@ -34,6 +34,9 @@ void print_scores(const Scores& scores) {
                error == scores.standard_error.end() ? "" : "± " + format_number(error->second), score.title,
                score.note);
   }
+  if (scores.intra_fd)
+    for (const auto& [name, distance] : scores.fd_by_class)
+      fmt::print("  fd of class {}: {}\n", printable(name), format_number(distance));
 }
 
 void print_audit(const AuditResult& result, bool no_images) {
@@ -95,12 +98,21 @@ void add_eval(CLI::App& program) {
                    "A run folder, a checkpoint in one, a generator file, a file of samples, or a folder of "
                    "images (resized to match the real ones)")
       ->required();
-  command->add_option("--data", arguments->data, "Real dataset to compare with")->type_name("PATH|NAME")->required();
+  command->add_option("--data", arguments->data, "Real dataset to compare with, or an .npz file with its mu and sigma")
+      ->type_name("PATH|NAME")
+      ->required();
   command
       ->add_option("--extractor", arguments->extractor,
-                   "Feature extractor from `agon extractor` or `agon data convert inception` (default: train one on "
-                   "the dataset and cache it)")
-      ->type_name("FILE");
+                   "Pretrained model such as facebook/dinov2-small, its folder, or a file from `agon extractor` or "
+                   "`agon data convert inception` (default: train one on the dataset and cache it)")
+      ->type_name("FILE|HUB_NAME");
+  add_integer_option(*command, "--extractor-size", arguments->extractor_size,
+                     "Side in pixels to which images are resized for a pretrained model (default: 224)")
+      ->type_name("N");
+  command->add_flag("--all", arguments->all,
+                    "Compare with all real images, training and held-out, and use all samples of a file");
+  command->add_option("--save-stats", arguments->save_stats, "Save mu and sigma of all real images; implies --all")
+      ->type_name("FILE.npz");
   add_integer_option(*command, "--samples", arguments->samples, "Number of samples (default: 500, as in the papers)")
       ->type_name("N");
   command->add_flag("--mean", arguments->mean,

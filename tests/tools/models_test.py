@@ -1,0 +1,203 @@
+#!/usr/bin/python3
+"""Downloads a tiny model from an imitation of the Hugging Face Hub, trains on its features and scores with them."""
+import hashlib
+import http.server
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import threading
+import unittest
+from pathlib import Path
+
+import numpy as np
+
+BUILD = Path(sys.argv.pop(1)).resolve()
+REVISION = "ab" * 20
+CONFIG = {"architecture": "resnet18", "pretrained_cfg": {"mean": [0.5, 0.4, 0.3], "std": [0.2, 0.2, 0.3]}}
+HEADS = """
+run = {threads = 1, evaluate_every = 0, sample_every = 0}
+world.workers = 3
+algorithm.batch_size = 4
+generator.net = "auto"
+[discriminator]
+layers = [{layer = "pretrained", model = "lab/tiny", last_stage = 1, size = 32, name = "features"},
+          {layer = "conv2d", out_channels = 1, kernel_size = 3, output = true},
+          {layer = "flatten", input = "input"}, "linear heads", "projection"]
+"""
+
+
+def tiny_resnet():
+    """Returns the state_dict of a ResNet with one block of 6 channels in each stage."""
+    random, tensors = np.random.default_rng(0), {}
+
+    def add(conv, norm, channels, kernel):
+        tensors[f"{conv}.weight"] = random.normal(0, 0.2, (6, channels, kernel, kernel))
+        for name in "weight", "bias", "running_mean", "running_var":
+            tensors[f"{norm}.{name}"] = random.uniform(0.5, 1, 6) - 0.6 * (name == "running_mean")
+
+    add("conv1", "bn1", 3, 7)
+    for block in (f"layer{stage}.0." for stage in range(1, 5)):
+        for conv, norm, kernel in ("conv1", "bn1", 3), ("conv2", "bn2", 3), ("downsample.0", "downsample.1", 1):
+            add(block + conv, block + norm, 6, kernel)
+    return tensors
+
+
+def safetensors(tensors):
+    header, data = {}, b""
+    for name, values in tensors.items():
+        header[name] = {"dtype": "F32", "shape": values.shape, "data_offsets": [len(data), len(data) + 4 * values.size]}
+        data += values.astype("<f4").tobytes()
+    text = json.dumps(header).encode()
+    return len(text).to_bytes(8, "little") + text + data
+
+
+class Hub(http.server.BaseHTTPRequestHandler):
+    """Serves the same files for every model but lab/unknown. As on the Hub, the weights are behind a redirect."""
+
+    def do_GET(self):
+        self.server.requests.append((self.path, self.headers["Authorization"]))
+        weights = safetensors(tiny_resnet())
+        status, headers, body = 200, {"X-Repo-Commit": REVISION}, json.dumps(CONFIG).encode()
+        if "unknown" in self.path:
+            status = 404
+        elif self.path == "/blob":
+            headers, body = {"ETag": '"other"'}, self.server.damage(weights)
+        elif self.path.endswith(".safetensors"):
+            status, body = 302, b""
+            headers.update({"Location": "/blob", "X-Linked-ETag": f'"{hashlib.sha256(weights).hexdigest()}"'})
+        self.send_response(status)
+        for name, value in {**headers, "Content-Length": len(body)}.items():
+            self.send_header(name, value)
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *_):
+        pass
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        os.chdir(self.enterContext(tempfile.TemporaryDirectory()))
+        self.addCleanup(os.chdir, BUILD)
+        self.hub = self.enterContext(http.server.ThreadingHTTPServer(("127.0.0.1", 0), Hub))
+        self.hub.requests, self.hub.damage = [], bytes
+        threading.Thread(target=self.hub.serve_forever, args=[0.01], daemon=True).start()
+        self.addCleanup(self.hub.shutdown)
+        self.environment = {**os.environ, "HF_ENDPOINT": f"http://127.0.0.1:{self.hub.server_port}", "HF_HUB_CACHE": "cache",
+                            "HF_HUB_OFFLINE": "", "HF_TOKEN": "", "no_proxy": "127.0.0.1"}
+        random, self.labels = np.random.default_rng(0), np.arange(600) % 3
+        self.real, self.fake = (random.integers(0, 60, (2, 600, 16, 16)) + 90 * self.labels[:, None, None]).astype(np.uint8)
+        np.savez("real.npz", x=self.real, y=self.labels)
+        np.savez("fake.npz", x=self.fake, y=self.labels)
+
+    def agon(self, command, code=0, **variables):
+        done = subprocess.run([BUILD / "bin/agon", *command.split()], capture_output=True, text=True, timeout=300,
+                              env={**self.environment, **variables})
+        self.assertEqual(done.returncode, code, done.stderr)
+        return json.loads(done.stdout.splitlines()[-1]) if code == 0 and "--json" in command else done.stderr
+
+    def score(self, more="", code=0, model="lab/tiny", samples="fake.npz", data="real.npz", size=32, **variables):
+        return self.agon(f"eval {samples} --data {data} --extractor {model} --extractor-size {size} --json {more}", code, **variables)
+
+
+class Downloads(Case):
+    def test_happen_once_and_equal_a_folder(self):
+        self.assertIn("HF_HUB_OFFLINE", self.score(code=3, HF_HUB_OFFLINE="1"))
+        scores = self.score(HF_TOKEN="secret")
+        self.assertEqual(self.hub.requests[:2], [("/lab/tiny/resolve/main/config.json", "Bearer secret"),
+                                                 (f"/lab/tiny/resolve/{REVISION}/model.safetensors", "Bearer secret")])
+        self.assertEqual(Path("cache/models--lab--tiny/refs/main").read_text(), REVISION)
+        self.hub.requests.clear()
+        self.assertEqual(self.score(), scores)
+        self.assertEqual(self.score(model=f"cache/models--lab--tiny/snapshots/{REVISION}")["fd"], scores["fd"])
+        self.assertEqual(self.hub.requests, [])
+
+    def test_failures_leave_no_model(self):
+        self.assertRegex(self.score(code=3, model="lab/unknown"), "404.* pass a folder")
+        self.assertIn("pass a folder", self.score(code=3, HF_ENDPOINT="http://127.0.0.1:1"))
+        self.assertIn("install it", self.score(code=3, PATH="/nonexistent"))
+        self.assertIn("SHA-256 hash a15887d3", self.score(code=3, model="timm/resnet18.a1_in1k"))  # pinned
+        self.assertEqual(list(Path("cache").iterdir()), [])
+        self.hub.damage = lambda weights: weights[:-1] + b"x"
+        self.assertIn("SHA-256", self.score(code=3))
+        self.hub.damage = bytes
+        self.score()
+
+    def test_broken_models(self):
+        good = tiny_resnet()
+        Path("model").mkdir()
+        for config, weights, message in [
+                (CONFIG, safetensors(good)[:-9], "cannot load the model model"),
+                (CONFIG, safetensors({k: v for k, v in good.items() if "layer3" not in k}), "layer3.0.conv1.weight"),
+                (CONFIG, safetensors({**good, "bn1.bias": np.zeros(5)}), "bn1.bias"),
+                (CONFIG, safetensors({**good, "conv1.weight": np.zeros((0, 3, 7, 7))}), "not empty"),
+                (CONFIG, safetensors({**good, "conv1.weight": np.zeros((6, 3, 7, 5))}), "corrupt"),
+                (CONFIG, safetensors({**good, "bn1.running_var": -np.ones(6)}), "finite"),
+                ({**CONFIG, "architecture": "convnext_tiny"}, safetensors(good), '"convnext_tiny", expected timm'),
+                ({"architecture": "resnet18"}, safetensors(good), "config.json is invalid"),
+                ([], safetensors(good), "config.json is invalid")]:
+            with self.subTest(message):
+                Path("model/config.json").write_text(json.dumps(config))
+                Path("model/model.safetensors").write_bytes(weights)
+                self.assertIn(message, self.score(code=3, model="model"))
+        np.savez("five.npz", images=np.zeros((50, 5, 16, 16), np.uint8))
+        self.assertIn("1 or 3 channels", self.score(code=2, samples="five.npz", data="five.npz"))
+
+
+class Scores(Case):
+    def test_tell_wrong_labels_apart(self):
+        np.savez("wrong.npz", x=self.fake, y=(self.labels + 1) % 3)
+        right, wrong = self.score(), self.score(samples="wrong.npz")
+        self.assertEqual(right["fd"], wrong["fd"])
+        self.assertEqual(sorted(right["fd_by_class"]), ["0", "1", "2"])
+        self.assertGreater(wrong["intra_fd"], 20 * right["intra_fd"])
+
+    def test_statistics_in_and_out(self):
+        np.savez("brighter.npz", x=self.fake + 9)
+        scores = self.score("--save-stats real-stats.npz", samples="brighter.npz")
+        self.assertEqual((scores["samples"], scores["real_samples"], scores["split"]), (600, 600, "all"))
+        self.score("--save-stats brighter-stats.npz", data="brighter.npz")
+        a, b = np.load("real-stats.npz"), np.load("brighter-stats.npz")
+        expected = (np.square(a["mu"] - b["mu"]).sum() + np.trace(a["sigma"] + b["sigma"])
+                    - 2 * np.sqrt(np.linalg.eigvals(a["sigma"] @ b["sigma"]).real.clip(0)).sum())  # as in pytorch-fid
+        np.savez_compressed("theirs.npz", mu=a["mu"], sigma=a["sigma"])
+        for data in "real-stats.npz", "theirs.npz":
+            self.assertAlmostEqual(self.score(samples="brighter.npz", data=data)["fd"] / expected, 1, 3)
+        self.assertAlmostEqual(scores["fd"] / expected, 1, 3)
+
+        self.assertIn("--extractor-size", self.score(code=3, data="real-stats.npz", size=48))
+        self.assertIn("pass --extractor", self.agon("eval fake.npz --data theirs.npz", 2))
+        for mu, sigma, message in (np.zeros(7), np.eye(7), "7 features"), (np.zeros(6), np.eye(5), "sigma [D, D]"), \
+                                  (np.zeros(6), np.full((6, 6), np.nan), "finite"):
+            np.savez("bad.npz", mu=mu, sigma=sigma)
+            self.assertIn(message, self.score(code=3, data="bad.npz"))
+
+
+class Training(Case):
+    def test_heads_on_frozen_features(self):
+        Path("heads.toml").write_text(HEADS)
+        run = "train heads.toml --data real.npz --quiet --json --iterations"
+        expected = self.agon(f"launch --ranks 3 --over grpc -- {run} 6 --out ranks")["weights_hash"]
+        self.assertEqual(len(self.hub.requests), 3, "expected one download for all ranks")
+        self.assertEqual(self.agon(f"{run} 6 --out one")["weights_hash"], expected)
+        self.agon(f"{run} 1 --set discriminator.init_from=one --out tuned")
+        self.agon("train --resume --out one --iterations 8 --quiet")
+        self.score("--save-stats stats.npz --samples 60", samples="one")
+        self.assertEqual(self.score("--samples 60", samples="one", data="stats.npz")["samples"], 60)
+
+    def test_refusals_download_nothing(self):
+        Path("heads.toml").write_text(HEADS)
+        self.assertIn("loads no model that the server names", self.agon("serve heads.toml --sites 2 --listen 127.0.0.1:7432 --out s", 2))
+        Path("generator.toml").write_text(HEADS.replace('generator.net = "auto"', "").replace("[discriminator]", "[generator]"))
+        self.assertIn("only a discriminator", self.agon("plan generator.toml --data real.npz", 2))
+        Path("dino").mkdir()
+        Path("dino/config.json").write_text('{"model_type": "dinov2"}')
+        Path("dino.toml").write_text(HEADS.replace("lab/tiny", "dino"))
+        self.assertIn("reserved for scores", self.agon("plan dino.toml --data real.npz", 2))
+        self.assertEqual(self.hub.requests, [])
+
+
+if __name__ == "__main__":
+    unittest.main()
