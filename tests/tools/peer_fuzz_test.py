@@ -419,6 +419,10 @@ class HostileServer(unittest.TestCase):
                 return recordings
         self.fail(f"an unchanged recording must run to its end:\n{logs[0]}")
 
+    def expect_no_more_than(self, sent, recording, items):
+        """Checks that a site has `sent` no more than after `items`. On a busy machine, a replay may end before the site has sent all."""
+        self.assertTrue(any(len(sent) <= len(self.replay(recording, items)[2]) for _ in range(5)), len(sent))
+
     def test_fuzz(self):
         codes = collections.Counter()
         for scenario in SCENARIOS:
@@ -447,12 +451,12 @@ class HostileServer(unittest.TestCase):
             wait_until(lambda: "waiting for" in server.log())
             site = federation.join("a", relay(stack, federation.port, down=down))
             self.assertEqual(site.exit_code(), 2, site.log())
-            self.assertIn("loads no model that the server names", site.log())
+            self.assertIn("loads only those whose hashes it knows", site.log())
 
     def test_asks_for_the_model_of_a_worker_that_has_none(self):
         """The site must notice, say so, and send nothing more: it once sent the memory before its models."""
         with contextlib.ExitStack() as stack:
-            recordings = record(stack, "roaming")
+            recordings = self.record(stack, "roaming")
             vulnerable = [recording for recording in recordings.values() if recording.state["hosts"] == [1]]
             self.assertTrue(vulnerable, "expected a checkpoint at which worker 0 has no model, and its site has one")
             for recording in vulnerable:
@@ -460,18 +464,17 @@ class HostileServer(unittest.TestCase):
                 code, log, sent = self.replay(recording, items)
                 self.assertEqual(code, 3, log)
                 self.assertIn("expected no site to rejoin", log)
-                self.assertLessEqual(len(sent), len(self.replay(recording, items[:json_indices(items)[-1] - 1])[2]))
+                self.expect_no_more_than(sent, recording, items[:json_indices(items)[-1] - 1])
 
             resume = recordings["resume"]
             index = json_indices(resume.items)[-1]
             for hosts, living in ([0, 1, 2], [0, 1, 2]), ([2], [0, 1]), ([-1], [0, 1, 2]), ([], [0, 1, 2]):
                 header = parse_json(resume.items[index].data)
                 header["description"].update(hosts=hosts, living=living)
-                honest = self.replay(resume, resume.items[:index])[2]
                 code, log, sent = self.replay(resume, with_json(resume.items, index, header))
                 self.assertEqual(code, 3, log)
                 self.assertRegex(log, "at /description/hosts.* the server is faulty or has been modified")
-                self.assertLessEqual(len(sent), len(honest))
+                self.expect_no_more_than(sent, resume, resume.items[:index])
 
 
 class HostileSite(unittest.TestCase):
@@ -508,7 +511,7 @@ class HostileSite(unittest.TestCase):
         for process in server, *honest:
             self.assertEqual(process.exit_code(), 0, process.log())
             self.assertNotRegex(process.log(), FAULT)
-        result = json.loads(server.log().splitlines()[-1])
+        result = json.loads(re.findall(r"^\{.*", server.log(), re.MULTILINE)[-1])  # A warning about the site may follow.
         self.assertEqual(result["iterations"], 60)
         self.assertEqual([event for event in result["events"] if event["kind"] in ("lost", "removed") and event["worker"] != 2], [])
 

@@ -255,7 +255,7 @@ class HostileSite(Test):
     def test_rejoins_a_private_run_again_and_again(self):
         run = self.rejoin_storm("privacy.noise_multiplier=2", "privacy.max_grad_norm=1", "privacy.delta=1e-5",
                                 "run.iterations=1000000", policy=("--max-epsilon", "1000000"))
-        result = json.loads(run.log("server").splitlines()[-1])
+        result = json.loads(next(line for line in run.log("server").splitlines() if line.startswith("{")))
         self.assertLessEqual(result["privacy"]["mechanisms"][0]["steps"], result["iterations"] + 12)  # the lead at the stop
 
     def test_leaves_before_it_is_readmitted(self):
