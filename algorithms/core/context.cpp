@@ -14,6 +14,7 @@
 #include "datasets/formats/per_record.h"
 #include "engine/distributed/router.h"
 #include "engine/nn/torch_layout.h"
+#include "engine/text.h"
 #include "kernels/runtime/counting_device.h"
 
 namespace agon {
@@ -41,12 +42,14 @@ ModelFiles find_training_model(const std::string& name) {
   return files;
 }
 
-/// Returns true if a layer list, or one nested in it, contains a pretrained network.
-bool has_pretrained_layer(const std::vector<LayerSpec>& layers) {
-  return std::ranges::any_of(layers, [](const LayerSpec& spec) {
-    return spec.type == "pretrained" ||
-           std::ranges::any_of(spec.lists, [](const auto& list) { return has_pretrained_layer(list.second); });
-  });
+/// Throws Error(kUsage) if a layer list, or one nested in it, names a model that is not pinned.
+void check_models_are_pinned(const std::vector<LayerSpec>& layers) {
+  for (const LayerSpec& spec : layers) {
+    if (spec.texts.contains("model") && std::ranges::count(pinned_models(), spec.texts.at("model")) == 0)
+      fail(ErrorCode::kUsage, "{} names the model \"{}\", but a site loads only those whose hashes it knows: {}",
+           spec.where, printable(spec.texts.at("model")), format_list(pinned_models()));
+    for (const auto& [key, list] : spec.lists) check_models_are_pinned(list);
+  }
 }
 
 /// Builds the "generator" or the "discriminator". `options` must describe its initialization.
@@ -341,10 +344,8 @@ void check_allowed_at_sites(const Settings& settings) {
     if (!config.model(network).frozen_weights.empty())
       fail(ErrorCode::kUsage, "{}.frozen_weights is set, but a site reads no file that the server names; remove it",
            network);
-  if (const nlohmann::json& layers = config.discriminator.layers;
-      !layers.empty() && has_pretrained_layer(parse_layers(layers, "discriminator", 1)))
-    fail(ErrorCode::kUsage,
-         "discriminator.layers has a pretrained network, but a site loads no model that the server names; remove it");
+  if (const nlohmann::json& layers = config.discriminator.layers; !layers.empty())
+    check_models_are_pinned(parse_layers(layers, "discriminator", 1));
   if (const char* key = "algorithm.byzantine_workers"; settings.has(key) && settings.integer(key) > 0)
     fail(ErrorCode::kUsage,
          "{} is {}, which would make real sites attack the run; set it to 0, and use algorithm.byzantine_tolerance to "

@@ -28,8 +28,12 @@ struct Pin {
   std::string revision, config, weights;
 };
 
-/// Returns the pin of a model, which is empty unless agon is tested with it.
-Pin pin_of(const std::string& name) {
+constexpr const char* kConfig = "config.json";
+constexpr const char* kWeights = "model.safetensors";
+constexpr size_t kMaxPinnedBytes = 110'000'000;
+
+/// Returns the models that agon is tested with.
+const std::map<std::string, Pin>& model_pins() {
   static const std::map<std::string, Pin> pins = {
       {"facebook/dinov2-small",
        {"ed25f3a31f01632728cabb09d1542f84ab7b0056", "1809f83e3bdb1609a501a610ad4a742f4fd8ae44d72ca4aa0df52d1f2ac8628d",
@@ -46,7 +50,14 @@ Pin pin_of(const std::string& name) {
       {"timm/resnet50.a1_in1k",
        {"767268603ca0cb0bfe326fa87277f19c419566ef", "ff00d936f02c3b5f9f80a169d651ed28f9b6dc9cb1fd0464f92da4761caaac50",
         "773525d5821de224f8f30c33377b7a795d7863e08522698200d3217d3f2a41bb"}}};
-  return pins.contains(name) ? pins.at(name) : Pin{};
+  return pins;
+}
+
+Pin pin_of(const std::string& name) { return model_pins().contains(name) ? model_pins().at(name) : Pin{}; }
+
+ModelSource& model_source() {
+  static ModelSource source;
+  return source;
 }
 
 bool is_hex(const std::string& text, size_t digits) {
@@ -76,25 +87,33 @@ bool env_flag(const char* name) {
   return value == "1" || value == "on" || value == "yes" || value == "true";
 }
 
-std::string sha256_of_file(const std::string& path) {
-  const MappedFile file(path);
+std::string sha256_of(std::span<const std::byte> bytes) {
   unsigned char hash[crypto_hash_sha256_BYTES];
-  crypto_hash_sha256(hash, reinterpret_cast<const unsigned char*>(file.bytes().data()), file.bytes().size());
+  crypto_hash_sha256(hash, reinterpret_cast<const unsigned char*>(bytes.data()), bytes.size());
   char text[2 * sizeof(hash) + 1];
   return sodium_bin2hex(text, sizeof(text), hash, sizeof(hash));
 }
 
-/// Holds one model's folder in the cache.
+std::string sha256_of_file(const std::string& path) { return sha256_of(MappedFile(path).bytes()); }
+
+/// Holds one model's folder in the cache. A folder that has the name of a pinned model takes the cache's place.
 class CachedModel {
  public:
   explicit CachedModel(const std::string& name) : name_(name), pin_(pin_of(name)), revision_(pin_.revision) {
     const std::string home = env_or("HF_HOME", env_or("XDG_CACHE_HOME", env_var("HOME") + "/.cache") + "/huggingface");
     folder_ = env_or("HF_HUB_CACHE", home + "/hub") + "/models--" + std::string(name).replace(name.find('/'), 1, "--");
+    std::error_code ignored;
+    if ((is_local_ = std::filesystem::is_directory(name, ignored))) folder_ = name;
+  }
+
+  std::string path(const char* file) const {
+    return is_local_ ? folder_ + "/" + file : fmt::format("{}/snapshots/{}/{}", folder_, revision_, file);
   }
 
   ModelFiles files() {
-    if (!is_complete()) {
-      if (env_flag("HF_HUB_OFFLINE")) fail_download("it is not in " + folder_ + ", and HF_HUB_OFFLINE is set");
+    if (!is_local_ && !is_complete()) {
+      if (!model_source() && env_flag("HF_HUB_OFFLINE"))
+        fail_download("it is not in " + folder_ + ", and HF_HUB_OFFLINE is set");
       if (std::error_code error; !std::filesystem::create_directories(folder_, error) && error)
         fail_download(
             fmt::format("cannot create {} ({}); HF_HUB_CACHE selects another cache", folder_, error.message()));
@@ -109,11 +128,6 @@ class CachedModel {
   }
 
  private:
-  static constexpr const char* kConfig = "config.json";
-  static constexpr const char* kWeights = "model.safetensors";
-
-  std::string path(const char* file) const { return fmt::format("{}/snapshots/{}/{}", folder_, revision_, file); }
-
   bool is_complete() {
     std::error_code ignored;
     if (pin_.revision.empty() && std::filesystem::exists(folder_ + "/refs/main", ignored))
@@ -131,13 +145,26 @@ class CachedModel {
   }
 
   void download_all() {
-    spdlog::warn("downloading {} into {}", name_, folder_);
+    spdlog::warn("downloading {}{} into {}", name_, model_source() ? " from the server" : "", folder_);
+    if (model_source()) return receive(kConfig, pin_.config), receive(kWeights, pin_.weights);
     if (!is_hex(revision_, 40)) revision_ = "main";
     download(kConfig, pin_.config);
     download(kWeights, pin_.weights);
     if (!pin_.revision.empty()) return;
     make_folder(folder_ + "/refs");
     write_atomically(folder_ + "/refs/main", revision_);
+  }
+
+  /// Takes a pinned file from the model_source().
+  void receive(const char* file, const std::string& hash) {
+    std::string bytes;
+    for (int64_t part = 0; std::ssize(bytes) == part * kModelPartBytes && bytes.size() < kMaxPinnedBytes; ++part)
+      bytes += model_source()(hash, part);
+    if (const std::string found = sha256_of(std::as_bytes(std::span(bytes))); found != hash)
+      fail_download(fmt::format("expected its {} to have the SHA-256 hash {}, but the server sent one with {}", file,
+                                hash, found));
+    make_folder(folder_ + "/snapshots/" + revision_);
+    write_atomically(path(file), bytes);
   }
 
   /// Downloads a file, and checks it against `hash`, or else against the one that the Hub reports.
@@ -208,6 +235,7 @@ class CachedModel {
   Pin pin_;
   std::string revision_;
   std::string folder_;
+  bool is_local_;
 };
 
 }  // namespace
@@ -219,6 +247,10 @@ bool is_model_name(const std::string& name) {
 }
 
 ModelFiles find_model(const std::string& name) {
+  if (model_pins().contains(name)) return CachedModel(name).files();
+  if (model_source())
+    fail(ErrorCode::kUsage, "expected one of the pinned models {}, got \"{}\"; a site loads no other",
+         format_list(pinned_models()), printable(name));
   if (std::error_code ignored; std::filesystem::is_directory(name, ignored))
     return {name, name + "/config.json", name + "/model.safetensors"};
   if (!is_hub_name(name))
@@ -228,5 +260,35 @@ ModelFiles find_model(const std::string& name) {
          name);
   return CachedModel(name).files();
 }
+
+std::string model_problem(const std::string& name) try {
+  find_model(name);
+  return "";
+} catch (const Error& error) {
+  if (error.code() != ErrorCode::kData) throw;
+  return error.what();
+}
+
+std::vector<std::string> pinned_models() {
+  std::vector<std::string> names;
+  for (const auto& [name, pin] : model_pins()) names.push_back(name);
+  return names;
+}
+
+std::string read_model_part(const std::string& hash, int64_t part) {
+  for (const auto& [name, pin] : model_pins()) {
+    const std::string path = CachedModel(name).path(hash == pin.config ? kConfig : kWeights);
+    if (std::error_code ignored; (hash != pin.config && hash != pin.weights) || !std::filesystem::exists(path, ignored))
+      continue;
+    const MappedFile file(path);
+    const int64_t size = std::ssize(file.bytes());
+    if (part < 0 || part > size / kModelPartBytes) return "";
+    return {reinterpret_cast<const char*>(file.bytes().data()) + part * kModelPartBytes,
+            static_cast<size_t>(std::min(kModelPartBytes, size - part * kModelPartBytes))};
+  }
+  fail(ErrorCode::kData, "the server has no pinned model with the hash {}", printable(hash));
+}
+
+void set_model_source(ModelSource source) { model_source() = std::move(source); }
 
 }  // namespace agon

@@ -1,7 +1,10 @@
 // Finds pretrained models by their name on the Hugging Face Hub, or in a folder.
 #pragma once
 
+#include <cstdint>
+#include <functional>
 #include <string>
+#include <vector>
 
 namespace agon {
 
@@ -21,5 +24,25 @@ bool is_model_name(const std::string& name);
 /// HF_HUB_CACHE, HF_ENDPOINT, HF_HUB_OFFLINE, HF_TOKEN, HF_HUB_DOWNLOAD_TIMEOUT and HF_HUB_DISABLE_PROGRESS_BARS.
 /// Throws Error(kData) if the model cannot be had, or has the wrong hash.
 ModelFiles find_model(const std::string& name);
+
+/// Returns why find_model() fails for `name`, or "" if it succeeds.
+std::string model_problem(const std::string& name);
+
+/// Returns the names of the models that are pinned.
+std::vector<std::string> pinned_models();
+
+/// Gives the bytes in each part of a pinned file; only the last part has fewer, possibly none.
+inline constexpr int64_t kModelPartBytes = 3 << 20;
+
+/// Returns part number `part` of the pinned file with the SHA-256 `hash`. Downloads nothing. Throws Error(kData) if
+/// this machine does not have the file.
+std::string read_model_part(const std::string& hash, int64_t part);
+
+/// Returns what read_model_part() returns on another machine, which is not trusted.
+using ModelSource = std::function<std::string(const std::string& hash, int64_t part)>;
+
+/// Makes find_model() accept only pinned models, and take those that the cache lacks from `source` in place of the Hub.
+/// An empty `source` undoes that.
+void set_model_source(ModelSource source);
 
 }  // namespace agon

@@ -23,6 +23,7 @@ import subprocess
 import tempfile
 import time
 import unittest
+import unittest.mock
 from pathlib import Path
 
 from protocol_test import BUILD, LIMIT, call, grpc, serialize, wire
@@ -452,6 +453,21 @@ class HostileServer(unittest.TestCase):
             site = federation.join("a", relay(stack, federation.port, down=down))
             self.assertEqual(site.exit_code(), 2, site.log())
             self.assertIn("loads only those whose hashes it knows", site.log())
+
+    def test_sends_another_model_than_the_pinned_one(self):
+        def play(requests, context):
+            offer = {"run": "ab", "others": [], "missing_sites": 0,
+                     "settings": 'generator.layers = ["linear 2"]\ndiscriminator.layers = [{layer = "pretrained", model = "timm/resnet18.a1_in1k"}]'}
+            yield wire.ServerFrame(accept=b"{}" if b"model_file" in next(requests).join.metadata else json.dumps(offer).encode())
+            list(requests)
+
+        with contextlib.ExitStack() as stack:
+            folder = Federation(stack, "fegan").folder
+            stack.enter_context(unittest.mock.patch.dict(os.environ, HF_HUB_CACHE=str(folder / "cache")))
+            site = Agon(stack, folder, "a", "join", f"127.0.0.1:{listen(stack, play)}", "--data", DATA / "a", "--trust-server", "--check")
+            self.assertEqual(site.exit_code(), 3, site.log())
+            self.assertIn("but the server sent one with", site.log())
+            self.assertEqual([path for path in (folder / "cache").rglob("*") if path.is_file()], [])
 
     def test_asks_for_the_model_of_a_worker_that_has_none(self):
         """The site must notice, say so, and send nothing more: it once sent the memory before its models."""

@@ -288,6 +288,14 @@ class HostileSite(Test):
         self.assertTrue(any("too many requests" in check([0, 8, 8], names) for _ in range(60)))
         self.assertLess(len(run.log("run/audit.jsonl") + run.log("server")), 50000)
 
+    def test_asks_for_other_files_than_pinned_models(self):
+        run = Run(self, 1)
+        for name, part, message in ("../../etc/passwd", 0, "no pinned model"), ("0" * 64, -1, "/part"), (7, 0, "/model_file"):
+            metadata = json.dumps({"model_file": name, "part": part}, separators=(",", ":")).encode()
+            with self.assertRaises(grpc.RpcError) as refusal:
+                next(call(run.port, heartbeats(wire.Join(version=wire.VERSION_CURRENT, name=b"a", metadata=metadata))))
+            self.assertIn(message, refusal.exception.details())
+
     def test_forges_frames(self):
         rounds = [[(wire.ClientFrame(abort=0), "an abort"),
                    (b"\xff\xff", "a frame that is malformed"),

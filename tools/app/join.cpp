@@ -170,7 +170,12 @@ class SiteSession {
                              : json{{"trust_server", true}}},
          {"limits", {{"memory", limits.memory}, {"disk", limits.disk}, {"threads", limits.threads}}}});
     log().check();
+    set_model_source([this](const std::string& hash, int64_t part) {
+      return join_server(address_, {own_.metadata.site, ModelRequest{hash, part}.to_json(), /*participates=*/false})
+          .payload;
+    });
   }
+  ~SiteSession() { set_model_source({}); }
 
   /// Implements check_site().
   CheckResult check(const std::function<void(const SiteTerms&)>& on_terms) {

@@ -221,6 +221,14 @@ RunOffer RunOffer::from_json(const std::string& text) try {
   fail_malformed_manifest(error.what());
 }
 
+std::string ModelRequest::to_json() const { return json_text({{"model_file", hash}, {"part", part}}); }
+
+std::optional<ModelRequest> ModelRequest::from_json(const std::string& text) {
+  if (!text.starts_with(R"({"model_file":)")) return std::nullopt;
+  const UntrustedJson json = UntrustedJson::parse(text, "the request for a model");
+  return ModelRequest{json.at("model_file").text(64), json.at("part").integer(0, 1000)};
+}
+
 RunManifest provisional_manifest(const RunOffer& offer, const DatasetMetadata& own) {
   std::vector<DatasetMetadata> sites = offer.others;
   sites.push_back(own);

@@ -66,6 +66,18 @@ struct RunOffer {
   static RunOffer from_json(const std::string& text);
 };
 
+/// Holds a site's request for a part of a pinned model. It takes the place of the dataset metadata in a check, and the
+/// server answers with read_model_part().
+struct ModelRequest {
+  std::string hash;  ///< SHA-256 of the file
+  int64_t part = 0;
+
+  /// Serializes the request.
+  std::string to_json() const;
+  /// Parses untrusted output of to_json(), and returns nothing for other JSON. Throws Error(kData) if it is malformed.
+  static std::optional<ModelRequest> from_json(const std::string& text);
+};
+
 /// Returns the manifest that `offer` would lead to if the missing sites were like `own`. Throws like make_manifest().
 RunManifest provisional_manifest(const RunOffer& offer, const DatasetMetadata& own);
 

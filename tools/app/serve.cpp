@@ -60,6 +60,10 @@ class SiteRegistry {
     if (!arguments_.allow.empty() && std::ranges::count(arguments_.allow, request.name) == 0)
       fail(ErrorCode::kUsage, "site {} is not on the server's list of allowed sites (--allow); ask its operator",
            request.name);
+    if (const std::optional<ModelRequest> wanted = ModelRequest::from_json(request.metadata)) {
+      if (request.participates) fail(ErrorCode::kData, "expected dataset metadata, got a request for a model");
+      return read_model_part(wanted->hash, wanted->part);
+    }
     const DatasetMetadata site = DatasetMetadata::from_json(request.metadata);
     if (std::ssize(site.workers) > arguments_.max_workers)
       fail(ErrorCode::kUsage, "site {} has {} workers, but the server allows {} (--max-workers); merge their files",
