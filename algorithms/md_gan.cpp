@@ -51,7 +51,10 @@ class MdGan final : public Algorithm {
                    : resolve_kappa(options_.scatter.kappa, swaps_.discriminators())),
         G_(context, kappa_,
            class_aware_ ? [this](const Labels& y) { class_aware_->sample_labels(y); } : LabelSampler()),
-        D_(context, Place::kWorkers, {.replicas = swaps_.max_local(), .idle = byzantine_.free_riders()}),
+        D_(context, Place::kWorkers,
+           {.replicas = swaps_.max_local(),
+            .idle = byzantine_.free_riders(),
+            .has_one_batch = class_aware_ != nullptr}),
         scatter_(world(), G_, Compression{options_.compression}, class_aware_.get()),
         feedback_(context, byzantine_, D_, scatter_, kappa_, /*workers_per_batch=*/swaps_.discriminators() / kappa_) {
     if (gan().generator.condition() && options_.scatter.kappa.value != 1)

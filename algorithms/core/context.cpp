@@ -81,6 +81,14 @@ std::shared_ptr<const Network> build_network(const Settings& settings, const std
   return network;
 }
 
+/// Returns GanConfig::split.
+std::optional<BackboneSplit> split_discriminator(const GanConfig& gan) {
+  const auto penalizes_frozen_layers = [&](const Objective::Entry& entry) {
+    return entry.part && entry.part->find([](const Network::Node& node) { return node.spec.frozen; });
+  };
+  return gan.objective.find(penalizes_frozen_layers) ? std::nullopt : BackboneSplit::of(gan.discriminator);
+}
+
 bool is_conditional(const Settings& settings, int64_t classes) {
   const std::string choice = config_of(settings).gan.conditional;
   if (config_of(settings).gan.condition_channels > 0) {
@@ -176,7 +184,17 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
            : data_classes > 0 ? "gan.conditional is \"no\""
                               : "the data have none");
   }
-  if (gan.discriminator) gan.objective = Objective(terms, *gan.discriminator, classes);
+  if (gan.discriminator) gan.objective = Objective(terms, gan.discriminator, classes);
+  if (gan.discriminator && !is_private(settings)) gan.split = split_discriminator(gan);
+  if (const double start = config.discriminator.backbone_start; start > 0 && gan.discriminator) {
+    if (!gan.split || !gan.split->beside)
+      fail(ErrorCode::kUsage,
+           "discriminator.backbone_start is {:g}, which needs frozen layers on the input, a last layer and penalties "
+           "that do not depend on them, and no DP-SGD; set it to 0",
+           start);
+    gan.backbone_start += std::llround(start * static_cast<double>(iterations_of(settings)));
+  }
+  gan.feature_cache = config.discriminator.feature_cache * 1'000'000;
   gan.releases_statistic = algorithm_of(settings).releases_statistic;
   gan.links = std::make_shared<LinkSimulator>(config.sim, gan.workers, gan.seed);
   return gan;
@@ -192,6 +210,12 @@ double GanConfig::mean_shard_size() const {
   double total = 0;
   for (int64_t worker = 0; worker < workers; ++worker) total += std::round(sample_counts({worker}).front());
   return std::floor(total / static_cast<double>(workers));
+}
+
+int64_t GanConfig::cached_bytes_per_sample() const {
+  const int64_t bytes = split ? split->feature_floats() * int64_t{sizeof(float)} : 0;
+  const double samples = std::accumulate(shard_sizes.begin(), shard_sizes.end(), 0.0);
+  return samples * static_cast<double>(bytes) <= static_cast<double>(feature_cache) ? bytes : 0;
 }
 
 PrivacyEngine::Setup GanConfig::privacy_setup() const {

@@ -9,6 +9,7 @@
 #include "datasets/partition/shards.h"
 #include "engine/config/settings.h"
 #include "engine/distributed/world.h"
+#include "engine/nn/frozen_backbone.h"
 #include "engine/nn/generator.h"
 #include "engine/sim/link_simulator.h"
 #include "kernels/ops.h"
@@ -40,6 +41,11 @@ struct GanConfig {
   GeneratorSpec generator;
   std::shared_ptr<const Network> discriminator;  ///< null unless AlgorithmKind::has_discriminators
   Objective objective;                           ///< without terms if there is no discriminator
+  /// Holds the discriminator's parts if its passes can share frozen features: without DP-SGD, and if no penalty
+  /// depends on them.
+  std::optional<BackboneSplit> split;
+  int64_t backbone_start = 1;  ///< first iteration that computes more than BackboneSplit::beside
+  int64_t feature_cache = 0;   ///< discriminator.feature_cache, in bytes
   Precision precision;
   int64_t batch;        ///< b, samples per batch
   int64_t local_steps;  ///< L, discriminator steps per iteration
@@ -68,6 +74,8 @@ struct GanConfig {
   std::vector<double> sample_counts(const std::vector<int64_t>& workers) const;
   /// Returns the number of parameters of one discriminator, or 0 if there is none.
   int64_t discriminator_parameters() const { return discriminator ? discriminator->parameters() : 0; }
+  /// Returns the bytes of frozen features that are kept for each real sample, or 0 if they do not fit.
+  int64_t cached_bytes_per_sample() const;
   /// Returns the part of this configuration that differential privacy depends on.
   PrivacyEngine::Setup privacy_setup() const;
 };

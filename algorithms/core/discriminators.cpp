@@ -1,6 +1,8 @@
 #include "algorithms/core/discriminators.h"
 
 #include <algorithm>
+#include <numeric>
+#include <utility>
 
 namespace agon {
 
@@ -9,11 +11,11 @@ Discriminators::Discriminators(TrainContext& context, Place place, const Options
       place_(place),
       batch_(context.gan().batch),
       idle_(options.idle),
-      objective_(context.gan().objective),
-      generator_objective_(options.generator_loss.empty()
-                               ? objective_
-                               : Objective({{{}, options.generator_loss}}, *context.gan().discriminator,
-                                           context.gan().generator.classes)),
+      has_one_batch_(options.has_one_batch && idle_.empty()),
+      phase_{context.gan().objective, options.generator_loss.empty()
+                                          ? context.gan().objective
+                                          : Objective({{{}, options.generator_loss}}, context.gan().discriminator,
+                                                      context.gan().generator.classes)},
       model_(context.add_model(!options.name.empty()     ? options.name
                                : place == Place::kServer ? "discriminator"
                                                          : "discriminators",
@@ -27,6 +29,68 @@ Discriminators::Discriminators(TrainContext& context, Place place, const Options
   context.state().declare_releasable(feedback_);
   if (place == Place::kWorkers)
     model_.set_replicas(std::min(model_.capacity(), std::ssize(context.membership().local_workers())));
+  if (context.gan().split) prepare_features();
+}
+
+void Discriminators::prepare_features() {
+  const GanConfig& gan = context_.gan();
+  const std::shared_ptr<const Network>& backbone = gan.split->backbone;
+  backbone_.emplace(model_, backbone);
+  phase_.part = gan.split->heads;
+  early_ = {phase_.objective.restricted_to(gan.split->outputs_beside),
+            phase_.generator_objective.restricted_to(gan.split->outputs_beside), gan.split->beside};
+  if (place_ == Place::kServer) return;
+  for (size_t i = 0; i < backbone->outputs().size(); ++i)
+    features_.emplace_back(context_.device(), model_.capacity(), 2 * batch_, backbone->output(i), /*labeled=*/false);
+}
+
+void Discriminators::cache_features() {
+  if (std::exchange(has_cache_, true)) return;
+  const GanConfig& gan = context_.gan();
+  const std::shared_ptr<const Network>& backbone = gan.split->backbone;
+  BatchedModel extractor(context_.device(), backbone,
+                         {.replicas = batch_, .precision = gan.precision, .trains = false});
+  context_.shards().cache_features(batch_, [&](const Tensor& samples) {
+    extractor.set_replicas(samples.replicas);
+    extractor.forward(samples);
+    std::vector<Tensor> features;
+    for (size_t i = 0; i < backbone->outputs().size(); ++i) features.push_back(extractor.output(i));
+    return features;
+  });
+}
+
+bool Discriminators::is_early() const {
+  CostTrace& trace = context_.trace();  // It has the run's iteration, also in md-gan-async.
+  const int64_t start = context_.gan().backbone_start;
+  if (start == 1 || trace.iteration() >= start) return false;
+  trace.mark_change_at(start);
+  return true;
+}
+
+std::vector<Tensor> Discriminators::features(int64_t begin, int64_t count) const {
+  std::vector<Tensor> rows;
+  for (const BatchBuffer& all : features_)
+    if (model_.replicas() > 0) rows.push_back(active_slice(all).x.rows(begin, count));
+  return rows;
+}
+
+void Discriminators::load_features(int64_t l) {
+  const GanConfig& gan = context_.gan();
+  const auto compute = [&](int64_t begin) {
+    const std::vector<Tensor> from = backbone_->forward(active_slice(input_).x.rows(begin, batch_));
+    const std::vector<Tensor> to = features(begin, batch_);
+    for (size_t i = 0; i < to.size(); ++i) model_.math(scratch_).assign(to[i], from[i]);
+  };
+  if (gan.cached_bytes_per_sample() == 0) {
+    compute(0);
+  } else {
+    cache_features();
+    if (context_.trace().iteration() == gan.backbone_start && l == 0)  // not counted again after a resume
+      model_.record_compute(gan.mean_shard_size() * count_flops(gan.split->backbone).forward, 0);
+    context_.shards().sample_features(key(RandomStream::kSamples, l), static_cast<uint32_t>(gan.local_steps),
+                                      features(0, batch_));
+  }
+  compute(batch_);
 }
 
 RandomKey Discriminators::key(RandomStream stream, int64_t draw) const {
@@ -61,7 +125,7 @@ void Discriminators::train_step() {
 std::vector<const Objective::Entry*> Discriminators::due_penalties() const {
   World& world = context_.world();
   std::vector<const Objective::Entry*> due;
-  for (const Objective::Entry& entry : objective_.terms()) {
+  for (const Objective::Entry& entry : phase().objective.terms()) {
     if (entry.kind->role != TermKind::Role::kPenalty) continue;
     if (entry.every > 1) world.trace().mark_change_every(entry.every);
     if (world.iteration() % entry.every == 0) due.push_back(&entry);  // in md-gan-async, the worker's own turn count
@@ -71,21 +135,29 @@ std::vector<const Objective::Entry*> Discriminators::due_penalties() const {
 
 void Discriminators::penalize(const std::vector<const Objective::Entry*>& penalties, int64_t l) {
   for (const Objective::Entry* entry : penalties) {
+    std::vector<size_t> outputs = entry->outputs;
+    if (backbone_) std::iota(outputs.begin(), outputs.end(), 0);
     const auto add = [&](const Batch& at, double factor, double target) {
       const BatchedModel::Pass pass{.groups = at.x.batch == 2 * batch_ ? 2 : 1,
                                     .labels = at.y,
                                     .key = key(RandomStream::kPenalty, l),
-                                    .inputs = {at.condition}};
+                                    .inputs = {at.condition},
+                                    .part = backbone_ ? entry->part : nullptr};
       penalty_.accumulate(at.x, pass, factor * entry->weight * static_cast<double>(entry->every), target, loss_.sums(),
-                          entry->outputs);
+                          outputs);
     };
     scratch_.release();
     entry->term->penalize({model_.math(scratch_), active_slice(input_), key(RandomStream::kBlend, l), add});
   }
 }
 
-ScoredBatch Discriminators::score(const Batch& batch, const RandomKey& key, int64_t groups) {
-  model_.forward(batch.x, {.groups = groups, .labels = batch.y, .key = key, .inputs = {batch.condition}});
+ScoredBatch Discriminators::score(const Batch& batch, const std::vector<Tensor>& features, const RandomKey& key,
+                                  int64_t groups) {
+  model_.forward(batch.x, {.groups = groups,
+                           .labels = batch.y,
+                           .key = key,
+                           .inputs = backbone_ ? features : std::vector{batch.condition},
+                           .part = phase().part});
   return model_.replicas() > 0 ? ScoredBatch::of(model_.executor(), batch) : ScoredBatch{batch};
 }
 
@@ -96,15 +168,19 @@ void Discriminators::step(int64_t l, const GradHook& grad_hook) {
          "discriminators and average them, as algorithms/ren.cpp does");
   if (context_.privacy()) return dp_sgd_step(l, grad_hook);
   context_.shards().sample(key(RandomStream::kSamples, l), static_cast<uint32_t>(context_.gan().local_steps), real());
-  const ScoredBatch both = score(active_slice(input_), key(RandomStream::kDropout, l), /*groups=*/2);
+  if (uses_backbone()) load_features(l);
+  const ScoredBatch both =
+      score(active_slice(input_), features(0, 2 * batch_), key(RandomStream::kDropout, l), /*groups=*/2);
   scratch_.release();
   if (model_.replicas() > 0)
-    objective_.discriminator_loss(model_.math(scratch_), both.rows(0, batch_), both.rows(batch_, batch_),
-                                  1.f / static_cast<float>(batch_), loss_.sums());
+    phase().objective.discriminator_loss(model_.math(scratch_), both.rows(0, batch_), both.rows(batch_, batch_),
+                                         1.f / static_cast<float>(batch_), loss_.sums());
   loss_.count_pass();
   const std::vector<const Objective::Entry*> penalties = due_penalties();
   // The fused path needs no gradient buffer, but leaves no chance to modify the gradients.
   if (penalties.empty() && !grad_hook) return model_.optimizer().backward_and_step(model_.output_gradient(), 1.0);
+  if (is_early() && model_.replicas() > 0)  // The heads get no gradients.
+    model_.device().run(ops::Fill{model_.replicas(), model_.network().parameters(), model_.gradients()});
   model_.backward(model_.output_gradient(), Grads::kParams);
   penalize(penalties, l);
   if (grad_hook) grad_hook(model_);
@@ -114,7 +190,8 @@ void Discriminators::step(int64_t l, const GradHook& grad_hook) {
 PerSampleClipping::Loss Discriminators::per_sample_loss(bool is_real) const {
   return [this, is_real](const Executor& pass, const Labels& labels) {
     const ScoredBatch sample = ScoredBatch::of(pass, {pass.inputs.front(), labels}), absent;
-    objective_.discriminator_loss(pass.common.math(), is_real ? sample : absent, is_real ? absent : sample, 1, {});
+    phase().objective.discriminator_loss(pass.common.math(), is_real ? sample : absent, is_real ? absent : sample, 1,
+                                         {});
   };
 }
 
@@ -142,14 +219,15 @@ void Discriminators::dp_sgd_step(int64_t l, const GradHook& grad_hook) {
     device.upload(noisy_mean.at(r), privacy.noisy_mean(std::span(sums).subspan(r * P, P)).data(), P * sizeof(float));
 
   const Batch fake = fake_batch();
-  const ScoredBatch scored = score(fake, key(RandomStream::kDropout, l));
+  const ScoredBatch scored = score(fake, {}, key(RandomStream::kDropout, l));
   // The cost trace, which all processes must agree on, counts b real samples.
   const PassFlops& flops = model_.pass_flops();
   const double per_sample_flops = flops.forward + flops.backward[static_cast<int>(Grads::kParams)];
   model_.record_compute(per_sample_flops, 2);
   scratch_.release();
   if (R > 0)
-    objective_.discriminator_loss(model_.math(scratch_), {}, scored, 1.f / static_cast<float>(batch_), loss_.sums());
+    phase().objective.discriminator_loss(model_.math(scratch_), {}, scored, 1.f / static_cast<float>(batch_),
+                                         loss_.sums());
   loss_.count_pass();
   if (privacy.clips_fakes()) {
     model_.record_compute(per_sample_flops, 2);
@@ -182,15 +260,15 @@ void Discriminators::set_clipped_gradients(const Batch& fake) {
 }
 
 ScoredBatch Discriminators::score_real(const RandomKey& key) {
-  if (!generator_objective_.loss_with_real_samples()) return {};
+  if (!phase().generator_objective.loss_with_real_samples()) return {};
   const auto reads_outputs = [&](const Objective::Entry& entry) {
     return entry.kind->role != TermKind::Role::kPenalty && entry.kind->needs_real_samples &&
-           entry.outputs.front() < model_.network().outputs().size();
+           entry.outputs.front() < (phase().part ? *phase().part : model_.network()).outputs().size();
   };
-  if (!generator_objective_.find(reads_outputs)) return {real()};
+  if (!phase().generator_objective.find(reads_outputs)) return {real()};
   const Math math = model_.math(scratch_);
   ScoredBatch kept{real()};
-  for (const Tensor& output : score(real(), key).outputs)
+  for (const Tensor& output : score(real(), features(0, batch_), key).outputs)
     math.assign(kept.outputs.emplace_back(math.temporary_like(output)), output);
   return kept;
 }
@@ -198,13 +276,19 @@ ScoredBatch Discriminators::score_real(const RandomKey& key) {
 Tensor Discriminators::feedback(const Batch& fake, int64_t draw, const uint32_t* rng_ids) {
   RandomKey dropout = key(RandomStream::kDropout, context_.gan().local_steps + draw);
   if (rng_ids) dropout.workers = rng_ids;
+  return feedback(fake, uses_backbone() ? backbone_->forward(fake.x) : std::vector<Tensor>{}, dropout);
+}
+
+Tensor Discriminators::feedback(const Batch& fake, const std::vector<Tensor>& features, const RandomKey& key) {
   scratch_.release();
   const Math math = model_.math(scratch_);
-  const ScoredBatch real = score_real(dropout), scored = score(fake, dropout);
-  const Tensor direct =
-      math.replicas > 0 ? generator_objective_.generator_loss(math, real, scored, generator_loss_.sums()) : Tensor{};
+  const ScoredBatch real = score_real(key), scored = score(fake, features, key);
+  const Tensor direct = math.replicas > 0
+                            ? phase().generator_objective.generator_loss(math, real, scored, generator_loss_.sums())
+                            : Tensor{};
   generator_loss_.count_pass();
   Tensor F = model_.backward(Grads::kInput);
+  if (const Tensor whole = uses_backbone() ? backbone_->backward() : Tensor{}) F = whole;
   F.batch = fake.x.batch;
   if (direct) math.add(F, direct);
   return F;
@@ -212,10 +296,14 @@ Tensor Discriminators::feedback(const Batch& fake, int64_t draw, const uint32_t*
 
 Tensor Discriminators::feedback() {
   context_.world().accounting().expect_feedback();
-  if (idle_.empty()) return feedback(feedback_batch());
+  const auto compute = [&] {
+    if (!uses_backbone() || !has_one_batch_) return feedback(feedback_batch());
+    return feedback(feedback_batch(), backbone_->features(), key(RandomStream::kDropout, context_.gan().local_steps));
+  };
+  if (idle_.empty()) return compute();
   context_.state().for_workers(active_workers(), [&] {
     const Batch all{feedback_.view(), {}};
-    copy(*context_.device(), {feedback(feedback_batch()), {}}, all.replicas(model_.first(), model_.replicas()));
+    copy(*context_.device(), {compute(), {}}, all.replicas(model_.first(), model_.replicas()));
   });
   return Batch{feedback_.view(), {}}.replicas(0, model_.replicas()).x;
 }

@@ -21,6 +21,7 @@ class Discriminators {
     StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun;
     std::string name = "";            ///< state name of an additional set, which gets its own initial weights
     std::string generator_loss = "";  ///< name of a term that replaces the objective in feedback()
+    bool has_one_batch = false;       ///< feedback_batch() always equals fake_batch(), so they share frozen features
   };
   /// Creates the discriminators and registers them with the context's state.
   explicit Discriminators(TrainContext& context, Place place = Place::kWorkers)
@@ -61,13 +62,35 @@ class Discriminators {
   }
 
  private:
+  /// Holds what the discriminators compute and minimize in one part of the run.
+  struct Phase {
+    Objective objective;
+    Objective generator_objective;
+    std::shared_ptr<const Network> part = nullptr;  ///< of the network; null: all of it
+  };
+
   RandomKey key(RandomStream stream, int64_t draw) const;
+  /// Returns whether this iteration comes before GanConfig::backbone_start.
+  bool is_early() const;
+  bool uses_backbone() const { return backbone_ && !is_early(); }
+  const Phase& phase() const { return is_early() ? early_ : phase_; }
   /// Returns the penalties that apply in this iteration.
   std::vector<const Objective::Entry*> due_penalties() const;
   /// Adds the weight gradients of `penalties` to those of the loss.
   void penalize(const std::vector<const Objective::Entry*>& penalties, int64_t l);
-  /// Runs a forward pass over `batch`. The result has no outputs without replicas.
-  ScoredBatch score(const Batch& batch, const RandomKey& key, int64_t groups = 1);
+  /// Runs a forward pass over `batch`, which has the frozen `features` if uses_backbone(). The result has no
+  /// outputs without replicas.
+  ScoredBatch score(const Batch& batch, const std::vector<Tensor>& features, const RandomKey& key, int64_t groups = 1);
+  /// Sets up the backbone, the phases and the memory for frozen features.
+  void prepare_features();
+  /// Computes the frozen features of all real samples, at the first call.
+  void cache_features();
+  /// Returns rows [begin, begin + count) of the frozen features of X^(r) and X^(d); none without a backbone.
+  std::vector<Tensor> features(int64_t begin, int64_t count) const;
+  /// Fills features() for step `l`.
+  void load_features(int64_t l);
+  /// Implements feedback(), given the frozen features of `fake`, from the backbone's latest pass.
+  Tensor feedback(const Batch& fake, const std::vector<Tensor>& features, const RandomKey& key);
   /// Returns the last real batch with a copy of its outputs, as far as the generator's loss needs them.
   ScoredBatch score_real(const RandomKey& key);
   /// Returns the discriminator's loss on a single real or generated sample, for DP-SGD. It is not logged.
@@ -85,8 +108,9 @@ class Discriminators {
   Place place_;
   const int64_t batch_;  // b
   const std::vector<int64_t> idle_;
-  const Objective& objective_;
-  const Objective generator_objective_;
+  const bool has_one_batch_;
+  Phase phase_;
+  Phase early_;  // if is_early()
   BatchedModel& model_;
   int64_t first_worker_ = 0;
   BatchBuffer input_;           // [N, 2 b]: X^(r), which DP-SGD leaves unused, then X^(d)
@@ -94,6 +118,9 @@ class Discriminators {
   TensorBuffer feedback_;       // [N, b]: F_n; only if some workers are idle
   Buffer<float> noisy_mean_;    // [N, P]: the noisy mean of the clipped gradients, in DP-SGD
   Scratch scratch_{model_};     // of the terms
+  std::optional<FrozenBackbone> backbone_;
+  std::vector<BatchBuffer> features_;  // [N, 2 b] each, of input_
+  bool has_cache_ = false;
   GradientPenalty penalty_{model_};
   PerSampleClipping clipping_{model_};
   MeanLoss& loss_;

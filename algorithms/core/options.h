@@ -182,6 +182,16 @@ struct RunConfig {
     int64_t penalty_every = keys.integer("penalty_every", 1, {1, 1 << 30},
                                          "Iterations between gradient penalties, whose weight is multiplied by the "
                                          "same number (lazy regularization; StyleGAN2 uses 16).");
+    std::string backbone = keys.text(
+        "backbone", "auto",
+        "Pretrained model on whose frozen features the automatic discriminator gets heads: a name on the Hugging Face "
+        "Hub, a folder, none, or auto, which means MobileNetV3 for md-gan on color images, if it can be had.");
+    double backbone_start = keys.number("backbone_start", 0, {0, 1},
+                                        "Fraction of the iterations for which the outputs that depend on frozen layers "
+                                        "are neither computed nor trained.");
+    int64_t feature_cache = keys.integer("feature_cache", 1500, {0, 1 << 24},
+                                         "Megabytes, over all workers, up to which the frozen layers' features of the "
+                                         "real samples are computed once and kept; larger ones are computed anew.");
   };
 
   struct Algorithm {

@@ -124,7 +124,9 @@ ScoredBatch ScoredBatch::rows(int64_t begin, int64_t count) const {
   return part;
 }
 
-Objective::Objective(const std::vector<TermSpec>& terms, const Network& discriminator, int64_t classes) {
+Objective::Objective(const std::vector<TermSpec>& terms, const std::shared_ptr<const Network>& network,
+                     int64_t classes) {
+  const Network& discriminator = *network;
   std::vector<size_t> logits;
   for (size_t i = 0; i < discriminator.outputs().size(); ++i)
     logits.push_back(i), shapes_.push_back(discriminator.output(i));
@@ -139,13 +141,32 @@ Objective::Objective(const std::vector<TermSpec>& terms, const Network& discrimi
       entry.outputs = {output_index(spec, discriminator)};
     else if (kind.role == TermRole::kGenerator)
       entry.outputs = {shapes_.size()};
-    if (kind.role == TermRole::kGenerator && entry.outputs.front() > 0) std::erase(logits, entry.outputs.front());
+    if (kind.role != TermRole::kPenalty && !entry.outputs.empty() && entry.outputs.front() > 0)
+      std::erase(logits, entry.outputs.front());
     terms_.push_back(std::move(entry));
   }
   for (Entry& entry : terms_) {
     if (entry.outputs.empty()) entry.outputs = logits;
     if (entry.kind->role == TermRole::kAdversarial) check_logits(discriminator, entry.outputs, classes);
+    if (entry.kind->role != TermRole::kPenalty) continue;
+    std::vector<size_t> values;
+    for (const size_t output : entry.outputs) values.push_back(discriminator.outputs()[output]);
+    entry.part = std::make_shared<Network>(network, values);
   }
+}
+
+Objective Objective::restricted_to(const std::vector<size_t>& outputs) const {
+  Objective part;
+  for (const size_t output : outputs) part.shapes_.push_back(shapes_[output]);
+  for (const Entry& entry : terms_) {
+    Entry kept = entry;
+    kept.outputs.clear();
+    for (const size_t output : entry.outputs)
+      if (const auto found = std::ranges::find(outputs, output); found != outputs.end() || output == shapes_.size())
+        kept.outputs.push_back(found - outputs.begin());
+    if (!kept.outputs.empty()) part.terms_.push_back(std::move(kept));
+  }
+  return part;
 }
 
 const Objective::Entry* Objective::find(const std::function<bool(const Entry&)>& predicate) const {

@@ -40,17 +40,21 @@ class Objective {
     double weight;                ///< multiplies the term
     int64_t every;                ///< iterations between applications of a penalty, which multiply its weight
     std::vector<size_t> outputs;  ///< what it reads; the number of the discriminator's outputs stands for the samples
+    std::shared_ptr<const Network>
+        part;  ///< of the discriminator, which computes the `outputs` of a penalty; else null
   };
 
   /// Creates an objective without terms, for an algorithm without discriminators.
   Objective() = default;
-  /// Binds `terms` to the outputs of `discriminator`, for data with `classes` classes (0: unconditional). Logits are
-  /// [1 + classes] with an auxiliary classifier, or else one per sample or patch. Throws Error(kUsage) for an unknown
-  /// term or argument, and for outputs that do not fit.
-  Objective(const std::vector<TermSpec>& terms, const Network& discriminator, int64_t classes);
+  /// Binds `terms` to the outputs of the discriminator `network`, for data with `classes` classes (0: unconditional).
+  /// Logits are [1 + classes] with an auxiliary classifier, or else one per sample or patch. Throws Error(kUsage) for
+  /// an unknown term or argument, and for outputs that do not fit.
+  Objective(const std::vector<TermSpec>& terms, const std::shared_ptr<const Network>& network, int64_t classes);
 
   /// Returns the terms.
   const std::vector<Entry>& terms() const { return terms_; }
+  /// Returns the objective of a discriminator that has only these `outputs`, without the terms on the others.
+  Objective restricted_to(const std::vector<size_t>& outputs) const;
   /// Returns the first term that satisfies `predicate`, or null.
   const Entry* find(const std::function<bool(const Entry&)>& predicate) const;
   /// Returns the first loss with TermKind::needs_real_samples, or null. Penalties do not count.

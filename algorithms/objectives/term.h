@@ -70,7 +70,7 @@ class Term {
 struct TermKind {
   /// Says what a term trains, and what it reads unless its argument `output` names an output of the discriminator.
   enum class Role {
-    kAdversarial,  ///< a loss of both networks, on each output that no term of the generator reads; fits gan.loss
+    kAdversarial,  ///< a loss of both networks, on each output that no other loss names; fits gan.loss
     kGenerator,    ///< a loss of the generator alone, on the samples
     kPenalty,      ///< a penalty on the discriminator, at the same outputs as kAdversarial; fits discriminator.penalty
   };

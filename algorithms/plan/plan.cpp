@@ -216,7 +216,8 @@ class DryRun {
 
 json memory_json(const TrainContext& context, const DataShape& data) {
   const BatchedModel::Memory sum = context.state().memory();
-  const int64_t resident = data.count * (data.sample.size() * data.value_bytes + 8);  // Plus an I32 label and index.
+  const int64_t resident = data.count * (data.sample.size() * data.value_bytes + 8 +  // an I32 label and index
+                                         context.gan().cached_bytes_per_sample());
   return {{"weights", sum.weights},         {"gradients", sum.gradients}, {"moments", sum.moments},
           {"activations", sum.activations}, {"data", resident},           {"total", sum.total() + resident}};
 }
@@ -262,16 +263,17 @@ Settings first_iterations(Settings settings) {
 
 FlopEstimate estimate_flops(const Settings& settings, const DataShape& data) {
   Settings trial = first_iterations(settings);
+  bool has_first_step = algorithm_of(settings).releases_statistic;  // that makes the first iteration cost more
   const auto flops_of = [&](int64_t iterations) {
     trial.set_integer("run.iterations", iterations);
     DryRun run(trial, data);
+    has_first_step |= run.context.gan().cached_bytes_per_sample() > 0;
     run.run();
     return run.total.flops().flops();
   };
   const int64_t count = iterations_of(trial);
   const double first = flops_of(count);
-  // Only a release makes the first iteration differ from the others.
-  const double later = algorithm_of(settings).releases_statistic ? flops_of(2 * count) - first : first;
+  const double later = has_first_step ? flops_of(2 * count) - first : first;
   return {.once = first - later, .per_iteration = later / static_cast<double>(count)};
 }
 
@@ -313,6 +315,7 @@ json plan(const Settings& settings, const DataShape& data, bool every_iteration)
   result["memory"] = memory_json(run.context, data);
   const BatchedModel::Memory at_workers = run.context.state().memory(/*with_server=*/false);
   result["memory"]["per_worker"] = at_workers.total() / gan.workers;
+  if (const int64_t bytes = gan.cached_bytes_per_sample()) result["memory"]["features_per_sample"] = bytes;
   result["memory"]["checkpoint_per_worker"] = (at_workers.weights + at_workers.moments) / gan.workers;
 
   WeightedStats ordinary, exchange;

@@ -1,5 +1,7 @@
 #include "datasets/partition/shards.h"
 
+#include <spdlog/spdlog.h>
+
 #include <algorithm>
 #include <cmath>
 #include <numeric>
@@ -101,6 +103,65 @@ void Shards::upload_indices(const Partition& partition) {
   indices_.set(indices);
   begin_ = Buffer<int64_t>(device_, std::ssize(begin));
   begin_.set(begin);
+  if (!cached_.empty()) upload_feature_indices();
+}
+
+void Shards::upload_feature_indices() {
+  std::vector<int32_t> indices = indices_.host();
+  for (int32_t& index : indices)
+    index = static_cast<int32_t>(std::ranges::lower_bound(cached_, index) - cached_.begin());
+  feature_indices_ = Buffer<int32_t>(device_, std::ssize(indices));
+  feature_indices_.set(indices);
+}
+
+void Shards::cache_features(int64_t replicas, const Extractor& extract) {
+  check_not_sealed();
+  if (!cached_.empty() || indices_.size() == 0 || !device_->holds_data()) return;
+  cached_ = indices_.host();
+  std::ranges::sort(cached_);
+  cached_.erase(std::unique(cached_.begin(), cached_.end()), cached_.end());
+  const int64_t count = std::ssize(cached_);
+  spdlog::info("computing the frozen features of {} samples", count);
+
+  std::vector<int64_t> offsets(count + 1);  // of shards with one sample each
+  std::iota(offsets.begin(), offsets.end(), 0);
+  Buffer<int64_t> begin(device_, count + 1);
+  begin.set(offsets);
+  Buffer<int32_t> indices(device_, count);
+  indices.set(cached_);
+  const BatchBuffer chunk(device_, replicas, 1, sample_, /*labeled=*/false);
+  for (int64_t first = 0; first < count; first += replicas) {
+    const Batch samples = chunk.view(std::min(replicas, count - first));
+    ops::LoadBatch op = load(samples_, samples);
+    op.indices = indices.data();
+    op.begin = begin.data() + first;
+    device_->run(op);
+    const std::vector<Tensor> features = extract(samples.x);
+    for (size_t i = 0; i < features.size(); ++i) {
+      const int64_t size = features[i].row_size();
+      if (first == 0) features_.emplace_back(device_, count * size);
+      device_->run(
+          ops::Axpby{op.replicas, size, features[i].block(), {features_[i].data() + first * size, size}, /*a=*/0.f});
+    }
+    device_->synchronize();
+  }
+  upload_feature_indices();
+}
+
+void Shards::sample_features(const RandomKey& key, uint32_t draws, const std::vector<Tensor>& to) const {
+  check_not_sealed();
+  for (size_t i = 0; i < to.size(); ++i)
+    device_->run(ops::LoadBatch{.replicas = to[i].replicas,
+                                .batch = to[i].batch,
+                                .channels = 1,
+                                .height = 1,
+                                .width = to[i].row_size(),
+                                .points = device_->holds_data() ? features_.at(i).data() : nullptr,
+                                .indices = feature_indices_.data(),
+                                .begin = begin_.data(),
+                                .draws = draws,
+                                .key = key,
+                                .x = to[i].block()});
 }
 
 void Shards::sort_by_class(const std::vector<int64_t>& repeats) {
@@ -143,26 +204,31 @@ void Shards::read(const StridedPtr<const int32_t>& positions, const RandomKey& k
   if (to.condition) gather(conditions_, positions, key, draws, {to.condition, {}});
 }
 
+ops::LoadBatch Shards::load(const Resident& from, const Batch& to) const {
+  // Scale pixels from [0, 255] to [-1, 1], the range of the generators' tanh.
+  return {.replicas = to.x.replicas,
+          .batch = to.x.batch,
+          .channels = from.channels,
+          .height = sample_.height,
+          .width = sample_.width,
+          .images = from.images,
+          .points = from.points,
+          .labels = labels_.data(),
+          .indices = indices_.data(),
+          .begin = begin_.data(),
+          .scale = 1.f / 127.5f,
+          .shift = -1.f,
+          .x = to.x.block(),
+          .y = to.y.block()};
+}
+
 void Shards::gather(const Resident& from, const StridedPtr<const int32_t>& positions, const RandomKey& key,
                     uint32_t draws, const Batch& to) const {
-  // Scale pixels from [0, 255] to [-1, 1], the range of the generators' tanh.
-  device_->run(ops::LoadBatch{.replicas = to.x.replicas,
-                              .batch = to.x.batch,
-                              .channels = from.channels,
-                              .height = sample_.height,
-                              .width = sample_.width,
-                              .images = from.images,
-                              .points = from.points,
-                              .labels = labels_.data(),
-                              .indices = indices_.data(),
-                              .begin = begin_.data(),
-                              .scale = 1.f / 127.5f,
-                              .shift = -1.f,
-                              .draws = draws,
-                              .key = key,
-                              .x = to.x.block(),
-                              .y = to.y.block(),
-                              .positions = positions});
+  ops::LoadBatch op = load(from, to);
+  op.draws = draws;
+  op.key = key;
+  op.positions = positions;
+  device_->run(op);
 }
 
 double Shards::divergence(int64_t worker, const std::vector<int64_t>& workers) const {

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <functional>
 #include <memory>
 #include <vector>
 
@@ -47,6 +48,14 @@ class Shards {
   /// Sorts every shard by class, so that the labels that sample() draws follow from class_counts() alone, and makes
   /// each sample of class y occur repeats[y] times in an epoch. Does not change size() or class_counts().
   void sort_by_class(const std::vector<int64_t>& repeats);
+  /// Maps samples [R, 1, H, W, C] to their features, [R, 1, ...] each.
+  using Extractor = std::function<std::vector<Tensor>(const Tensor& samples)>;
+  /// Computes and keeps the features of all local shards, unless they are kept already. Each sample is a replica of its
+  /// own, so that its features do not depend on the others; `extract` gets at most `replicas` at once. Throws
+  /// Error(kUsage) after seal().
+  void cache_features(int64_t replicas, const Extractor& extract);
+  /// Overwrites `to`, [N, b, ...] each, with the cached features of the batch that sample() draws with these arguments.
+  void sample_features(const RandomKey& key, uint32_t draws, const std::vector<Tensor>& to) const;
   /// Makes the last `channels` channels of each sample its Batch::condition. Copies the data.
   void split_off_conditions(int64_t channels);
   /// Restricts access for a private run: afterwards only sample_at() reads data, and size() returns `public_sizes`
@@ -87,6 +96,9 @@ class Shards {
   };
   Resident resident(int64_t first_channel, int64_t channels) const;
   void upload_indices(const Partition& partition);
+  void upload_feature_indices();
+  /// Returns the operation that reads `to` from `from`, without a key.
+  ops::LoadBatch load(const Resident& from, const Batch& to) const;
   void gather(const Resident& from, const StridedPtr<const int32_t>& positions, const RandomKey& key, uint32_t draws,
               const Batch& to) const;
   void read(const StridedPtr<const int32_t>& positions, const RandomKey& key, uint32_t draws, const Batch& to) const;
@@ -100,6 +112,9 @@ class Shards {
   Resident samples_, conditions_;
   Buffer<int32_t> labels_, indices_;
   Buffer<int64_t> begin_;
+  std::vector<int32_t> cached_;          // the samples that have features, ascending
+  std::vector<Buffer<float>> features_;  // [cached_.size(), ...] each
+  Buffer<int32_t> feature_indices_;      // as indices_, but into cached_
 };
 
 }  // namespace agon

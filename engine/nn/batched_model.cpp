@@ -21,7 +21,8 @@ void copy_arena_rows(Device& device, const ReplicaRows<float>& to, const Replica
 }  // namespace
 
 struct BatchedModel::Layout : PassLayout {
-  PassFlops flops = {};  // counted only if there is a cost trace
+  std::shared_ptr<const Network> network;  // the model's, or a part of it
+  PassFlops flops = {};                    // counted only if there is a cost trace
 };
 
 PassFlops count_flops(std::shared_ptr<const Network> network, int64_t batch, int64_t groups) {
@@ -105,12 +106,13 @@ void BatchedModel::record_compute(double flops, int64_t floats_per_weight) const
   options_.trace->record_compute(options_.on_server, network_->name(), flops, bytes);
 }
 
-const BatchedModel::Layout& BatchedModel::layout(int64_t batch, int64_t groups) {
+const BatchedModel::Layout& BatchedModel::layout(const std::shared_ptr<const Network>& network, int64_t batch,
+                                                 int64_t groups) {
   for (const auto& cached : layouts_)
-    if (cached->batch == batch && cached->groups == groups) return *cached;
+    if (cached->network == network && cached->batch == batch && cached->groups == groups) return *cached;
   layouts_.push_back(
-      std::make_unique<Layout>(Layout{{*network_, batch, groups, options_.trains || options_.differentiable}}));
-  if (options_.trace) layouts_.back()->flops = count_flops(network_, batch, groups);
+      std::make_unique<Layout>(Layout{{*network, batch, groups, options_.trains || options_.differentiable}, network}));
+  if (options_.trace) layouts_.back()->flops = count_flops(network, batch, groups);
   return *layouts_.back();
 }
 
@@ -127,7 +129,7 @@ Executor BatchedModel::executor() const {
                             .labels = latest_pass_.labels.block(),
                             .key = latest_pass_.key};
   const StridedPtr<float> workspace = active_rows(workspace_);
-  return {.network = *network_,
+  return {.network = *latest_->network,
           .layout = *latest_,
           .common = common,
           .inputs = latest_pass_.inputs,
@@ -139,39 +141,41 @@ Executor BatchedModel::executor() const {
 }
 
 Tensor BatchedModel::forward(const Tensor& x, const Pass& pass) {
+  const std::shared_ptr<const Network>& network = pass.part ? pass.part : network_;
   std::vector<Tensor> inputs{x};
   inputs.insert(inputs.end(), pass.inputs.begin(), pass.inputs.end());
-  inputs.resize(replicas_ > 0 ? network_->inputs() : 1);
+  inputs.resize(replicas_ > 0 ? network->inputs() : 1);
   for (size_t i = 0; i < inputs.size(); ++i) {
     Tensor& input = inputs[i];
-    if (input.row_size() != network_->input(i).size() || input.batch != x.batch ||
+    if (input.row_size() != network->input(i).size() || input.batch != x.batch ||
         (input.replicas != replicas_ && input.replicas != 1))
       fail(ErrorCode::kUsage, "expected [{}, B, {}] as {} of the {}, got [{}, {}, {}]", replicas_,
-           network_->input(i).text(), network_->values()[i].name, network_->name(), input.replicas, input.batch,
+           network->input(i).text(), network->values()[i].name, network->name(), input.replicas, input.batch,
            input.shape.text());
     if (input.replicas == 1 && replicas_ > 1) input.stride = 0;  // broadcast
-    input.shape = network_->input(i);
+    input.shape = network->input(i);
   }
-  if (network_->takes_labels() && !pass.labels && replicas_ > 0)
-    fail(ErrorCode::kUsage, "the {} needs class labels, but was given none; set Pass::labels", network_->name());
+  if (network->takes_labels() && !pass.labels && replicas_ > 0)
+    fail(ErrorCode::kUsage, "the {} needs class labels, but was given none; set Pass::labels", network->name());
   if (pass.groups < 1 || x.batch % pass.groups != 0)
     fail(ErrorCode::kUsage, "cannot split a batch of {} samples into {} equal groups in the {}", x.batch, pass.groups,
-         network_->name());
-  latest_ = &layout(x.batch, pass.groups);
+         network->name());
+  latest_ = &layout(network, x.batch, pass.groups);
   record_compute(latest_->flops.forward, 1);
-  if (replicas_ == 0) return {nullptr, 0, x.batch, network_->output(), 0};
+  if (replicas_ == 0) return {nullptr, 0, x.batch, network->output(), 0};
   reserve(workspace_, latest_->activations + latest_->gradients, &Memory::activations);
   latest_pass_ = pass;
   latest_pass_.inputs = std::move(inputs);
   const Executor current = executor();
   current.forward();
   for (size_t i = 1; i < latest_->output_gradients.size(); ++i)  // An output that no loss reads has no gradient.
-    device_->run(ops::Fill{replicas_, x.batch * network_->output(i).size(), current.output_gradient(i).block()});
+    device_->run(ops::Fill{replicas_, x.batch * network->output(i).size(), current.output_gradient(i).block()});
   return current.output();
 }
 
 Tensor BatchedModel::output(size_t index) const {
-  return replicas_ > 0 ? executor().output(index) : Tensor{nullptr, 0, latest_->batch, network_->output(index), 0};
+  return replicas_ > 0 ? executor().output(index)
+                       : Tensor{nullptr, 0, latest_->batch, latest_->network->output(index), 0};
 }
 
 Tensor BatchedModel::output_gradient(size_t index) {
@@ -203,10 +207,11 @@ bool BatchedModel::begin_backward(Grads wanted) {
 Tensor BatchedModel::backward(const Tensor& dy, Grads wanted) {
   if (!begin_backward(wanted)) return {nullptr, 0, dy.batch, network_->input(), 0};
   check_output_gradient(dy);
-  return executor().backward(dy, wanted, [&](const Network::Node& node, LayerContext& c) {
+  input_gradients_ = executor().backward(dy, wanted, [&](const Network::Node& node, LayerContext& c) {
     if (wanted != Grads::kInput) c.gradients = node.gradient_views(gradients(), {0, network_->parameters()});
     node.layer->backward(c);
   });
+  return input_gradients_.front();
 }
 
 std::vector<BatchedModel::Arena> BatchedModel::arenas() const {

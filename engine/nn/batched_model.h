@@ -76,6 +76,8 @@ class BatchedModel {
   bool on_server() const { return options_.on_server; }
   /// Returns ModelOptions::intra_op.
   bool intra_op() const { return options_.intra_op; }
+  /// Returns ModelOptions::precision.
+  Precision precision() const { return options_.precision; }
 
   // Forward and backward.
 
@@ -87,6 +89,8 @@ class BatchedModel {
     Labels labels = {};               ///< [R, B]; required if the network takes labels
     RandomKey key = {};               ///< for dropout and augmentation
     std::vector<Tensor> inputs = {};  ///< [R or 1, B, ...] the network's inputs after the first; a surplus is ignored
+    /// If set, this part of network() runs in its place. The backward pass leaves the other layers' gradients alone.
+    std::shared_ptr<const Network> part = nullptr;
   };
   /// Runs a forward pass. A single input is broadcast to all replicas. The result is valid until the next forward pass.
   ///   x [R or 1, B, input] -> [R, B, output], the first output
@@ -105,6 +109,8 @@ class BatchedModel {
   Tensor backward(const Tensor& dy, Grads wanted);
   /// Backpropagates output_gradient().
   Tensor backward(Grads wanted) { return backward(output_gradient(), wanted); }
+  /// Returns the gradient [R, B, ...] of an input after backward(), or null if it got none. Requires a replica.
+  Tensor input_gradient(size_t index) const { return input_gradients_.at(index); }
 
   // Parameters and buffers.
 
@@ -207,7 +213,7 @@ class BatchedModel {
   /// Returns the rows of all allocated replicas in a `buffer` from reserve(), or null if it is empty.
   ReplicaRows<float> all_rows(const Buffer<float>& buffer) const;
   /// Returns the cached memory layout for a batch size.
-  const Layout& layout(int64_t batch, int64_t groups);
+  const Layout& layout(const std::shared_ptr<const Network>& network, int64_t batch, int64_t groups);
 
   std::shared_ptr<Device> device_;
   std::shared_ptr<const Network> network_;
@@ -228,6 +234,7 @@ class BatchedModel {
   std::vector<std::unique_ptr<Layout>> layouts_;
   const Layout* latest_ = nullptr;
   Pass latest_pass_;  // with all inputs
+  std::vector<Tensor> input_gradients_;
 };
 
 /// Restricts a model's passes and optimizer steps to replicas [first, first + count) for the lifetime of this object.

@@ -147,7 +147,7 @@ void Executor::forward() const {
   }
 }
 
-Tensor Executor::backward(const Tensor& dy, Grads wanted, const Backward& run) const {
+std::vector<Tensor> Executor::backward(const Tensor& dy, Grads wanted, const Backward& run) const {
   const std::vector<Network::Value>& values = network.values();
   const auto is_needed = [&](size_t value) {
     return (wanted != Grads::kParams && values[value].depends_on_input) ||
@@ -183,7 +183,9 @@ Tensor Executor::backward(const Tensor& dy, Grads wanted, const Backward& run) c
     for (size_t i = 0; i < c.dinputs.size(); ++i)
       if (c.dinputs[i]) add_gradient(node->inputs[i], c.dinputs[i].block());
   }
-  return wanted == Grads::kParams ? Tensor{} : tensor(sums.front(), 0, network.input());
+  std::vector<Tensor> dx(inputs.size());
+  for (size_t i = 0; i < dx.size() && wanted != Grads::kParams; ++i) dx[i] = tensor(sums[i], 0, network.input(i));
+  return dx;
 }
 
 }  // namespace agon

@@ -59,8 +59,8 @@ struct Executor {
   using Backward = std::function<void(const Network::Node&, LayerContext&)>;
   /// Calls `run` for the nodes that contribute to the `wanted` gradients, in reverse order. `dy` belongs to the first
   /// output, and output_gradient() to each other one. Overwrites all of them.
-  ///   dy [R, B, output] -> dx [R, B, input] of the first input, null for Grads::kParams
-  Tensor backward(const Tensor& dy, Grads wanted, const Backward& run) const;
+  ///   dy [R, B, output] -> dx [R, B, ...] of each input; null for Grads::kParams, and where no gradient arrives
+  std::vector<Tensor> backward(const Tensor& dy, Grads wanted, const Backward& run) const;
 
  private:
   Tensor value(size_t index) const;

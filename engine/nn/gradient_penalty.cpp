@@ -10,7 +10,7 @@ Tensor GradientPenalty::select_outputs(const std::vector<size_t>& outputs) {
     one_ = Buffer<float>(model_.shared_device(), 1);
     one_.set(std::vector<float>{1.f});
   }
-  for (size_t i = 0; i < model_.network().outputs().size(); ++i) {
+  for (size_t i = 0; i < model_.executor().network.outputs().size(); ++i) {
     const Tensor e = model_.output_gradient(i);
     model_.device().run(ops::Fill{.replicas = e.replicas, .count = e.size_per_replica(), .y = e.block()});
     if (std::ranges::count(outputs, i) > 0)
@@ -24,7 +24,7 @@ Tensor GradientPenalty::select_outputs(const std::vector<size_t>& outputs) {
 // linearized network. The weights enter it directly, and through the inputs of the layers whose Jacobians vary.
 void GradientPenalty::accumulate(const Tensor& x, const BatchedModel::Pass& pass, double weight, double target,
                                  const StridedPtr<float>& value, const std::vector<size_t>& outputs) {
-  const Network& network = model_.network();
+  const Network& network = pass.part ? *pass.part : model_.network();
   if (!network.twice_differentiable())
     fail(ErrorCode::kUsage, "a gradient penalty needs NetworkOptions::twice_differentiable for the {}", network.name());
   const auto is_curved = [](const Network::Node& node) { return node.traits.curvature == Curvature::kCurved; };
@@ -72,16 +72,16 @@ void GradientPenalty::accumulate(const Tensor& x, const BatchedModel::Pass& pass
     node.layer->double_backward(c);
   });
   device.run(add_own);
-  if (!has_curvature) return;
-
-  primal.backward(select_outputs({}), Grads::kParams, [&](const Network::Node& node, LayerContext& c) {
-    c.gradients = node.gradient_views(own, {0, P});
-    node.layer->backward(c);
-    for (size_t i = 0; i < curvature[&node].size(); ++i)
-      if (c.dinputs[i]) math.add(c.dinputs[i], curvature[&node][i]);
-  });
-  device.run(add_own);
-  device.run(ops::Fill{R, P, own});
+  if (has_curvature) {
+    primal.backward(select_outputs({}), Grads::kParams, [&](const Network::Node& node, LayerContext& c) {
+      c.gradients = node.gradient_views(own, {0, P});
+      node.layer->backward(c);
+      for (size_t i = 0; i < curvature[&node].size(); ++i)
+        if (c.dinputs[i]) math.add(c.dinputs[i], curvature[&node][i]);
+    });
+    device.run(add_own);
+  }
+  if (has_curvature || pass.part) device.run(ops::Fill{R, P, own});
 }
 
 }  // namespace agon

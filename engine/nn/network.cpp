@@ -236,6 +236,38 @@ Network::Network(std::string name, const std::vector<Input>& inputs, const std::
   Builder(*this, inputs, layers);
 }
 
+Network::Network(std::shared_ptr<const Network> whole, const std::vector<size_t>& outputs,
+                 const std::vector<size_t>& given)
+    : name_(whole->name_), options_(whole->options_), whole_(whole), frozen_(whole->frozen_) {
+  std::map<size_t, size_t> renumbered;
+  const auto add_input = [&](size_t value, bool gets_gradient) {
+    renumbered[value] = values_.size();
+    values_.push_back({whole->values_[value].name, whole->values_[value].shape, values_.size(), gets_gradient});
+  };
+  for (size_t value = 0; value < whole->inputs(); ++value) add_input(value, whole->values_[value].depends_on_input);
+  for (const size_t value : given) add_input(value, true);
+
+  std::set<size_t> needed(outputs.begin(), outputs.end());
+  const auto is_computed = [&](const Node& node) {
+    return needed.contains(node.output) && !renumbered.contains(node.output);
+  };
+  for (auto node = whole->nodes_.rbegin(); node != whole->nodes_.rend(); ++node)
+    if (is_computed(*node)) needed.insert(node->inputs.begin(), node->inputs.end());
+  for (Node node : whole->nodes_) {
+    if (!is_computed(node)) continue;
+    Value output = whole->values_[node.output];
+    for (size_t& input : node.inputs) input = renumbered.at(input);
+    node.output = renumbered[node.output] = values_.size();
+    output.storage = node.traits.view ? values_[node.inputs.front()].storage : node.output;
+    takes_labels_ |= node.traits.classes > 0;
+    if (output.depends_on_weights) parameters_ = whole->parameters_;
+    if (!node.spec.frozen) state_ = whole->state_;
+    values_.push_back(std::move(output));
+    nodes_.push_back(std::move(node));
+  }
+  for (const size_t value : outputs) outputs_.push_back(renumbered.at(value));
+}
+
 WeightRange Network::Node::weights(size_t first) const {
   WeightRange range;  // a layer's trained parameters are contiguous in the arena
   for (size_t p = first; p < parameters.size(); ++p) {
@@ -282,6 +314,7 @@ const Network::Node* Network::find(const std::function<bool(const Node&)>& predi
 
 std::vector<float> Network::frozen_values() const {
   if (frozen_ == 0) return {};
+  if (whole_) return whole_->frozen_values();
   std::vector<float> values =
       options_.frozen_values ? options_.frozen_values(*this) : init_frozen(*this, Init::kTorch, 0, 0);
   load_pretrained_values(*this, values);
@@ -290,6 +323,7 @@ std::vector<float> Network::frozen_values() const {
 
 std::shared_ptr<const Buffer<float>> Network::frozen_on(const std::shared_ptr<Device>& device) const {
   if (frozen_ == 0) return nullptr;
+  if (whole_) return whole_->frozen_on(device);
   static std::mutex mutex;
   const std::lock_guard lock(mutex);
   std::erase_if(frozen_copies_, [](const auto& entry) { return entry.second.expired(); });

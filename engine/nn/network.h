@@ -52,7 +52,7 @@ class Network {
     std::string name;  ///< may be empty
     Shape shape;       ///< of one sample
     size_t storage;    ///< index of the value whose memory this one uses: its own, unless it comes from a view
-    bool depends_on_input = false;    ///< on the network's first input
+    bool depends_on_input = false;    ///< on an input that gets a gradient
     bool depends_on_weights = false;  ///< on a trained parameter
   };
 
@@ -87,6 +87,11 @@ class Network {
   /// Builds a network with one input, which is called "input".
   Network(std::string name, const Shape& input, const std::vector<LayerSpec>& layers, NetworkOptions options = {})
       : Network(std::move(name), std::vector<Input>{{"input", input}}, layers, std::move(options)) {}
+  /// Builds the part of `whole` that computes the values `outputs`, as torchvision's create_feature_extractor() does.
+  /// The values `given` are not computed, but become further inputs, which get gradients as the first one does. The
+  /// part uses the parameters of `whole`, at the same offsets; see BatchedModel::Pass::part.
+  Network(std::shared_ptr<const Network> whole, const std::vector<size_t>& outputs,
+          const std::vector<size_t>& given = {});
 
   /// Returns the name.
   const std::string& name() const { return name_; }
@@ -140,6 +145,7 @@ class Network {
 
   std::string name_;
   NetworkOptions options_;
+  std::shared_ptr<const Network> whole_;  // null unless this is a part
   std::vector<Value> values_;
   std::vector<Node> nodes_;
   std::vector<size_t> outputs_;

@@ -32,6 +32,27 @@ generator.layers = ["linear 9", {layer = "linear", out_features = 256, frozen = 
                     {layer = "reshape", height = 8, width = 8, channels = 4}, "tanh"]
 discriminator.layers = ["flatten", {layer = "linear", out_features = 500, name = "backbone", frozen = true}, "relu", "linear 1"]
 """
+# SGD keeps rounding errors small, where Adam would turn them into steps.
+HEADS = QUIET + """
+[gan]
+latent_dim = 4
+[generator]
+optimizer = "sgd"
+learning_rate = 0.05
+layers = ["linear 256", {layer = "reshape", height = 8, width = 8, channels = 4}, "tanh"]
+[discriminator]
+optimizer = "sgd"
+learning_rate = 0.05
+penalty = "r1r2"
+penalty_weight = 0.1
+penalty_every = 2
+layers = [{layer = "conv2d", out_channels = 24, kernel_size = 3, frozen = true}, {layer = "silu", frozen = true, name = "fine", output = true},
+          {layer = "conv2d", out_channels = 8, kernel_size = 3, frozen = true}, {layer = "relu", name = "coarse"},
+          {layer = "conv2d", out_channels = 1, kernel_size = 1, input = "fine", name = "a", output = true},
+          {layer = "conv2d", out_channels = 1, kernel_size = 4, input = "coarse", name = "b", output = true},
+          {layer = "flatten", input = "input"}, "linear 8", "leaky_relu 0.2", "linear 1"]
+"""
+TERMS = '{term="hinge",output="a",weight=0.5},{term="hinge",output="b"},{term="moment-matching",output="fine"}'
 
 
 def safetensors_header(path):
@@ -127,6 +148,65 @@ class FrozenLayers(Case):
         self.assertNotEqual(self.train(f"{run} --out other")["weights_hash"], summary["weights_hash"])
         self.assertIn("frozen", self.agon("train --resume --out one --iterations 8", 3))
         self.assertIn("reads no file that the server names", self.agon(f"serve {run} --sites 2 --listen 127.0.0.1:7431 --out s", 2))
+
+
+class SharedFeatures(Case):
+    def setUp(self):
+        super().setUp()
+        Path("heads.toml").write_text(HEADS)
+
+    def heads(self, out, settings="", terms=TERMS, launch="", iterations=6):
+        """Returns the summary of a run, and its generator's weights."""
+        summary = self.train(f"heads.toml --iterations {iterations} --out {out} --set gan.terms=[{terms}] {settings}", launch)
+        file = Path(out, "generator.safetensors")
+        data, (begin, end) = file.read_bytes(), safetensors_header(file)["0.weight"]["data_offsets"]
+        return summary, np.frombuffer(data[8 + int.from_bytes(data[:8], "little"):][begin:end], np.float32)
+
+    def test_equal_passes_through_the_whole_network(self):
+        whole = ',{term="r1",output="a",weight=0,every=1000}'  # A penalty on a head keeps the network in one piece.
+        without_moments = TERMS.rpartition(",{")[0]
+        Path("ren.toml").write_text(HEADS.replace('name = "fine", output = true', 'name = "fine"'))
+        for number, settings in enumerate(["algorithm.scatter=class-aware algorithm.local_steps=2", "algorithm.kappa=2",
+                                           "algorithm.byzantine_workers=1 algorithm.attack=free-rider algorithm.scatter=class-aware",
+                                           "algorithm.name=md-gan-async", "algorithm.name=fl-gan algorithm.round_iterations=2",
+                                           "algorithm.name=fegan algorithm.round_iterations=2", "algorithm.name=ren-serial"]):
+            terms = TERMS
+            if "ren" in settings:  # Its server has no real samples.
+                terms = without_moments
+                Path("ren.toml").replace("heads.toml")
+            with self.subTest(settings):
+                _, expected = self.heads(f"whole{number}", settings, terms + whole)
+                # In md-gan-async, the simulated time for the cache changes the order of the turns.
+                for cache in [0] if "async" in settings else [0, 100]:
+                    _, weights = self.heads(f"split{number}-{cache}", f"{settings} discriminator.feature_cache={cache}", terms)
+                    np.testing.assert_allclose(weights, expected, atol=2e-6)
+                _, other = self.heads(f"other{number}", settings, terms.replace("0.5", "0.6"))
+                self.assertGreater(np.abs(other - expected).max(), 2e-5, "expected the heads to matter")
+
+    def test_the_backbone_runs_once_for_each_generated_sample(self):
+        def flops(settings):
+            plan = self.agon(f"plan heads.toml --data pairs.npz --json --iterations 1000 --set gan.terms=[{TERMS}] {settings}")
+            return plan["flops"]["per_iteration"]
+        forward = 12 * 2 * (6 * 6 * 9 * 4 * 24 + 4 * 4 * 9 * 24 * 8)  # of all workers' batches
+        once = flops("algorithm.scatter=class-aware")
+        self.assertAlmostEqual((flops("algorithm.scatter=class-aware discriminator.feature_cache=0") - once) / forward, 1, delta=0.1)
+        self.assertAlmostEqual((flops("algorithm.kappa=3") - once) / forward, 1, delta=0.1)
+
+    def test_late_start(self):
+        never = [self.heads(f"never{i}", "discriminator.backbone_start=1", TERMS.replace("0.5", weight))[0] for i, weight in enumerate(("0.5", "9"))]
+        self.assertEqual(never[0]["weights_hash"], never[1]["weights_hash"])
+        late = "discriminator.backbone_start=0.5 algorithm.scatter=class-aware run.checkpoint_every=1 run.keep_checkpoints=9"
+        expected = self.heads("late", late, iterations=8)[0]
+        planned = self.agon(f"plan heads.toml --data pairs.npz --json --iterations 8 --set gan.terms=[{TERMS}] {late}")
+        self.assertEqual(planned["flops"]["per_iteration"], expected["flops"]["per_iteration"])
+        self.assertGreater(expected["flops"]["per_iteration"], 5 * never[0]["flops"]["per_iteration"])
+        self.assertEqual(self.heads("ranks", late, launch="launch --ranks 4 --over grpc --", iterations=8)[0]["weights_hash"], expected["weights_hash"])
+        for kept in 6, 2:
+            for path in sorted(Path("late/checkpoints").glob("iteration-*"))[kept:]:
+                path.unlink()
+            resumed = self.agon("train --resume --out late --quiet --json")
+            self.assertEqual((resumed["weights_hash"], resumed["flops"]), (expected["weights_hash"], expected["flops"]))
+        self.assertIn("set it to 0", self.agon("plan frozen.toml --data pairs.npz --set discriminator.backbone_start=0.5", 2))
 
 
 class Plugin(Case):

@@ -122,6 +122,8 @@ SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own, boo
                 .epsilon = number("/privacy/epsilon"),
                 .delta = number("/privacy/delta"),
                 .epsilon_replace = number("/privacy/epsilon_replace")};
+  for (const int64_t samples : sizes_of(own.workers))
+    cost.memory += static_cast<double>(samples) * number("/memory/features_per_sample");
   for (const nlohmann::json& use : estimate.value("/privacy/mechanisms"_json_pointer, nlohmann::json::array()))
     if (use["name"] == "embedding") {
       cost.release_noise = use["noise_multiplier"];

@@ -524,7 +524,8 @@ TEST(P2PBatch, SendsTheBytesThatCommStatsCounts) {
     double bytes = 0;
     for (const Bytes& message : sent) bytes += static_cast<double>(message.size());
     EXPECT_GE(bytes, comm_stats);
-    EXPECT_LE(bytes, 1.02 * comm_stats);
+    EXPECT_LE(bytes, 1.02 * comm_stats + static_cast<double>(settings.to_toml().size()))
+        << "the settings are sent once";
   }
 }
 
