@@ -151,7 +151,9 @@ class CheckpointReader {
       fail(ErrorCode::kData, "{} is not a checkpoint of this version of agon", path_);
     file.verify();
     const std::string fingerprint = file.metadata(checkpoint_format::kFingerprint);
-    if (fingerprint != target.fingerprint)
+    // Per-worker state, such as feedback on its way, has the size of a batch.
+    if (target.context.state().rows().empty() ? !is_resumable(fingerprint, target.fingerprint)
+                                              : fingerprint != target.fingerprint)
       throw IncompatibleCheckpoint(
           ErrorCode::kData,
           fmt::format("{} belongs to another run: {}{}", path_, fingerprint_difference(fingerprint, target.fingerprint),

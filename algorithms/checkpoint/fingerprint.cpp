@@ -17,6 +17,8 @@ namespace {
 /// ...}.
 using FingerprintField = std::vector<std::string>;
 
+constexpr const char* kNoPrivacy = "no privacy.noise_multiplier";
+
 std::vector<std::string> split_at(const std::string& text, const std::string& separator) {
   std::vector<std::string> pieces;
   size_t begin = 0;
@@ -41,7 +43,7 @@ std::vector<FingerprintField> fingerprint_fields(const std::string& fingerprint)
   for (const std::string& half : split_at(sections.front().front(), " with "))
     for (const std::string& item : split_at(half, ", ")) fields.push_back({item});
   constexpr size_t kFieldsBeforePrivacy = 4;
-  if (fields.size() == kFieldsBeforePrivacy) fields.push_back({"no privacy.noise_multiplier"});
+  if (fields.size() == kFieldsBeforePrivacy) fields.push_back({kNoPrivacy});
   fields.insert(fields.end(), sections.begin() + 1, sections.end());
   return fields;
 }
@@ -70,6 +72,14 @@ std::string run_fingerprint(const Settings& settings, const TrainContext& contex
                      gan.generator.network->fingerprint(),
                      gan.discriminator ? gan.discriminator->fingerprint() : "none",
                      data.sites ? data.sites->all().checksum : data.train.checksum());
+}
+
+bool is_resumable(const std::string& stored, const std::string& current) {
+  constexpr size_t kBatch = 2, kPrivacy = 4;
+  std::vector<FingerprintField> before = fingerprint_fields(stored);
+  const std::vector<FingerprintField> now = fingerprint_fields(current);
+  if (before.size() > kPrivacy && now.at(kPrivacy).front() == kNoPrivacy) before[kBatch] = now[kBatch];
+  return before == now;
 }
 
 std::string fingerprint_difference(const std::string& stored, const std::string& current) {

@@ -14,6 +14,10 @@ namespace agon {
 /// "md-gan with 10 workers, batch 10, seed 1; generator 1x1x100; dense ...; discriminator ...; data 0123456789abcdef".
 std::string run_fingerprint(const Settings& settings, const TrainContext& context, const DataSource& data);
 
+/// Returns whether a run may resume from a checkpoint with the fingerprint `stored`. Its batch size may differ, unless
+/// it is private, because the accounting depends on that.
+bool is_resumable(const std::string& stored, const std::string& current);
+
 /// Describes how two fingerprints differ: "it was made for 10 workers, but this run has 5 workers". For a network, it
 /// names the first layer that differs.
 std::string fingerprint_difference(const std::string& stored, const std::string& current);

@@ -626,15 +626,19 @@ TEST(Checkpoint, RejectsAnotherRun) {
       trainer.resume();
     };
   };
-  expect_refused({{"algorithm", resume({"algorithm.name=fl-gan"}), "made for md-gan, but this run has fl-gan"},
-                  {"network", resume({"generator.layers=[\"linear 13\", \"relu\", \"linear 2\"]"}),
-                   "generator.layers[0] \"linear 13"},
-                  {"activation", resume({"generator.layers=[\"linear 12\", \"elu\", \"linear 2\"]"}), "\"elu 12"},
-                  {"fewer layers", resume({"generator.layers=[\"linear 12\", \"relu\", \"linear 2\", \"tanh\"]"}),
-                   "made for a generator of 3 layers, but this run has generator.layers[3] \"tanh"},
-                  {"workers and seed", resume({"world.workers=4", "run.seed=4"}),
-                   "it was made for 5 workers and seed 3, but this run has 4 workers and seed 4"},
-                  {"batch", resume({"algorithm.batch_size=6"}), "it was made for batch 5, but this run has batch 6"}});
+  expect_refused(
+      {{"algorithm", resume({"algorithm.name=fl-gan"}), "made for md-gan, but this run has fl-gan"},
+       {"network", resume({"generator.layers=[\"linear 13\", \"relu\", \"linear 2\"]"}),
+        "generator.layers[0] \"linear 13"},
+       {"activation", resume({"generator.layers=[\"linear 12\", \"elu\", \"linear 2\"]"}), "\"elu 12"},
+       {"fewer layers", resume({"generator.layers=[\"linear 12\", \"relu\", \"linear 2\", \"tanh\"]"}),
+        "made for a generator of 3 layers, but this run has generator.layers[3] \"tanh"},
+       {"workers and seed", resume({"world.workers=4", "run.seed=4"}),
+        "it was made for 5 workers and seed 3, but this run has 4 workers and seed 4"},
+       {"batch, with feedback that waits",
+        resume({"algorithm.batch_size=6", "algorithm.compress_feedback=int8", "algorithm.error_feedback=true"}),
+        "it was made for batch 5, but this run has batch 6"}});
+  EXPECT_NO_THROW(resume({"algorithm.batch_size=6"})());
   ScratchFolder empty;
   Trainer trainer(s, data_of(s));
   trainer.set_checkpoint_folder(empty / "not there");
