@@ -16,6 +16,9 @@
 
 namespace agon {
 
+/// Names the pretrained model that scores images by default. Nothing is trained on it.
+inline constexpr const char* kDinov2 = "facebook/dinov2-small";
+
 /// Configures the training of a feature extractor: Adam with cosine decay to 0, reshuffling every epoch.
 struct ExtractorOptions {
   int64_t epochs = 0;           ///< 0: about 3,000 steps, within 4 to 40 epochs; 400 steps without labels

@@ -44,6 +44,19 @@ Settings eval_settings(const EvalArguments& arguments) {
   return settings;
 }
 
+/// Makes DINOv2 the feature extractor for `real` images, unless they are tiny and gray, or the model cannot be had.
+void prefer_dinov2(Settings& settings, const Dataset& real, const Frontend& frontend) {
+  const int64_t side = std::min(real.height(), real.width());
+  if (real.is_float() || !(real.channels() == 3 ? side >= 16 : real.channels() == 1 && side >= 32)) return;
+  if (const std::string reason = model_problem(kDinov2); reason.empty())
+    settings.set_text("eval.extractor", kDinov2);
+  else
+    frontend.print(
+        "agon: scoring with a small network trained on these data, which overlooks faults that DINOv2 and people see: "
+        "{}. `--extractor auto` silences this\n",
+        reason);
+}
+
 /// Returns the properties of a run's training data, from the comments at the top of its config.toml.
 PixelInfo recorded_pixel_info(const std::string& run) {
   constexpr std::string_view kStart = "# Data: ";
@@ -160,8 +173,10 @@ Scores evaluate(const EvalArguments& arguments, const Frontend& frontend) {
   Settings settings = eval_settings(arguments);
   if (!std::filesystem::exists(arguments.source)) generator_file(arguments.source);  // Throws "not found".
   ReadOptions options = read_options(settings);
-  if (const std::optional<StatisticsFile> real = StatisticsFile::read(arguments.data))
+  if (const std::optional<StatisticsFile> real = StatisticsFile::read(arguments.data)) {
+    if (arguments.extractor.empty()) settings.set_text("eval.extractor", kDinov2);
     return compare_with_statistics(arguments, settings.get<EvaluationOptions>(), *real, options, frontend);
+  }
   const auto device = open_device(arguments.device);
   std::optional<Generator> generator;
   const auto open = [&] { generator.emplace(open_generator(device, arguments.source, frontend, arguments.mean)); };
@@ -178,6 +193,7 @@ Scores evaluate(const EvalArguments& arguments, const Frontend& frontend) {
          arguments.data);
   if (!data.train.windows().empty())
     frontend.print("agon: float samples are scored as images, with each channel's window in 256 levels\n");
+  if (arguments.extractor.empty()) prefer_dinov2(settings, data.train, frontend);
   Progress progress(frontend);
   const EvaluationScope scope{.by_class = true, .all_real = arguments.all || !arguments.save_stats.empty()};
   const auto make_evaluator = [&](const DataSource& real) {

@@ -63,13 +63,13 @@ def require(*modules):
     os.execve(python, [python, *sys.argv], {**os.environ, "AGON_RESTARTED": "1"})
 
 
-def install_pytorch(*packages):
-    """Installs or upgrades PyTorch and `packages` in the environment of interpreter.PYTORCH. Works offline if they are installed."""
+def install_pytorch():
+    """Installs or upgrades PyTorch in the environment of interpreter.PYTORCH. Works offline if it is installed."""
     if not os.path.exists(interpreter.PYTORCH):
         set_up("install_packages venv")
         output_of(sys.executable, "-m", "venv", "--clear", pathlib.Path(interpreter.PYTORCH).parents[1])
     log("looking for the newest PyTorch")
-    subprocess.run([interpreter.PYTORCH, "-m", "pip", "install", "--quiet", "--upgrade", "torch", "numpy", *packages], stdout=sys.stderr)
+    subprocess.run([interpreter.PYTORCH, "-m", "pip", "install", "--quiet", "--upgrade", "torch", "numpy"], stdout=sys.stderr)
 
 
 def number(value, digits=3, sign=""):

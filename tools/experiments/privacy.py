@@ -63,7 +63,7 @@ def measure(run, options):
                   "run.evaluate_every=0", *VARIANTS[variant], *privacy)
         output_of(options.agon, "sample", folder, "--count", 10_000, "--labels", "cycle", "--out", folder / "samples.npz")
     summary = json.loads((folder / "summary.json").read_text())
-    scores = json_of(options.agon, "eval", folder / "generator.safetensors", "--data", data, "--samples", 1000, "--json")
+    scores = json_of(options.agon, "eval", folder / "generator.safetensors", "--data", data, "--samples", 1000, "--extractor", "auto", "--json")
     return {"run": list(map(str, run)), "accuracy": accuracy(read_samples(folder), read_split(data, "t10k")),
             "fd": round(scores["fd"], 1), "epsilon_spent": summary.get("privacy", {}).get("epsilon"),
             "iterations": summary["iterations"], "bytes": sum(kind["bytes"] for kind in summary["traffic"].values())}

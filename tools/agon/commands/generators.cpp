@@ -103,8 +103,9 @@ void add_eval(CLI::App& program) {
       ->required();
   command
       ->add_option("--extractor", arguments->extractor,
-                   "Pretrained model such as facebook/dinov2-small, its folder, or a file from `agon extractor` or "
-                   "`agon data convert inception` (default: train one on the dataset and cache it)")
+                   "Pretrained model, its folder, a file from `agon extractor` or `agon data convert inception`, or "
+                   "auto to train one on the dataset and cache it (default: facebook/dinov2-small if it can be had; "
+                   "auto for gray images below 32 x 32)")
       ->type_name("FILE|HUB_NAME");
   add_integer_option(*command, "--extractor-size", arguments->extractor_size,
                      "Side in pixels to which images are resized for a pretrained model (default: 224)")
