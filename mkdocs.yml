@@ -58,6 +58,7 @@ nav:
       - results/index.md
       - results/benchmark.md
       - results/auto.md
+      - results/color.md
       - results/privacy.md
       - results/comparison.md
       - results/md-gan.md

@@ -206,6 +206,13 @@ void check_weight_files(const Settings& settings) {
     if (!config_of(settings).model(name).init_from.empty()) open_weights(settings, name);
 }
 
+std::optional<GeneratorSpec> initial_generator(const Settings& settings) {
+  if (config_of(settings).generator.init_from.empty()) return std::nullopt;
+  const SafetensorsFile file = open_weights(settings, "generator").file;
+  if (file.metadata("kind") != "agon generator") return std::nullopt;
+  return Generator::open(open_device("cpu", 1), file.path()).spec();
+}
+
 const std::map<std::string, LoadedWeights>& PretrainedWeights::load() {
   for (const std::string& name : kNetworkNames) {
     if (!context_.world().is_server() || context_.config().model(name).init_from.empty() || loaded_.contains(name))

@@ -2,6 +2,7 @@
 #pragma once
 
 #include <map>
+#include <optional>
 #include <string>
 
 #include "algorithms/checkpoint/state_dict.h"
@@ -12,6 +13,10 @@ namespace agon {
 /// Checks what can be checked about both init_from keys without knowing the networks. Throws Error(kData) if a file is
 /// missing or cannot hold weights.
 void check_weight_files(const Settings& settings);
+
+/// Returns the generator that generator.init_from names, if that is a run or a generator file; otherwise nothing.
+/// Throws like check_weight_files().
+std::optional<GeneratorSpec> initial_generator(const Settings& settings);
 
 /// Initializes a run's networks from the run folders, checkpoints or state_dicts that the init_from keys name.
 class PretrainedWeights {

@@ -2,10 +2,13 @@
 // tested on real images, with 10 IID workers and one seed; docs/results/auto.md has the whole search.
 #include "algorithms/presets/auto_config.h"
 
+#include <spdlog/spdlog.h>
+
 #include <algorithm>
 #include <cmath>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/checkpoint/pretrained.h"
 #include "algorithms/core/aggregation.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
@@ -21,8 +24,14 @@ namespace {
 
 using nlohmann::json;
 
-constexpr int64_t kMaxAutoSide = 256;
+constexpr int64_t kMaxAutoSide = 512, kMaxAutoValues = 256 * 256;
 constexpr double kMnistPixels = 28 * 28;
+
+/// Describes one level of an automatic generator.
+struct Level {
+  int64_t channels;  ///< of its input
+  int64_t kernel;    ///< of its transposed convolution
+};
 
 /// Holds what the rules depend on.
 struct Problem {
@@ -35,6 +44,9 @@ struct Problem {
   bool is_gan;      ///< false: dp-merf
   bool is_iid;      ///< the workers' shards are known to be alike
   bool is_float;    ///< the samples are floats, not pixels
+  /// The rules of docs/results/color.md apply: MD-GAN without privacy, on RGB images of at least 32 x 32 pixels.
+  bool is_color;
+  std::vector<Level> inherited = {};  ///< the levels of the generator that the run starts from, coarsest first
 
   bool is_signal() const { return is_float && image.height == 1; }
   double pixels() const { return static_cast<double>(image.height * image.width); }
@@ -74,13 +86,16 @@ double default_tflop(const Settings& settings, const DataShape& data) {
 /// epsilon there is one, because each adds its own noise.
 int64_t default_workers(const Settings& settings, const Problem& problem) {
   if (algorithm_of(settings).single_worker) return 1;
-  return problem.has_target ? 1 : std::clamp<int64_t>(problem.count / 500, 1, 10);
+  return problem.has_target ? 1 : std::clamp<int64_t>(problem.count / 500, 1, problem.is_color ? 4 : 10);
 }
 
 /// Aims at 100 images per iteration over all workers (MNIST: 93.2, against 92.5 with 50). Larger images get fewer, so
-/// that the default budget still buys thousands of iterations.
-int64_t batch_size(const Problem& problem, int64_t workers) {
-  const double total = std::clamp(100 * std::sqrt(kMnistPixels / problem.pixels()), 16.0, 100.0);
+/// that the default budget still buys thousands of iterations. Color images need iterations more than anything
+/// (blood cells at 5 TFLOP: Frechet distance 2,148 with 44 images, 1,187 with 16 and 1,030 with 8), but at sites each
+/// iteration is a round trip.
+int64_t batch_size(const Problem& problem, int64_t workers, bool at_sites) {
+  const double total =
+      problem.is_color && !at_sites ? 8 : std::clamp(100 * std::sqrt(kMnistPixels / problem.pixels()), 16.0, 100.0);
   const int64_t each = std::clamp<int64_t>(std::lround(total / static_cast<double>(workers)), 2, 32);
   return std::clamp<int64_t>(problem.count / workers, 1, each);
 }
@@ -89,8 +104,11 @@ int64_t batch_size(const Problem& problem, int64_t workers) {
 
 /// Returns the channels of the feature maps after `level` >= 1 halvings, in both networks. Iterations count for more
 /// than width: 16 channels with five times the budget of 8 gain under 2 points on MNIST. The steps above 16 are
-/// extrapolated.
+/// extrapolated. A run that continues another keeps its channels, and halves them for each further level.
 int64_t channels_at(const Problem& problem, int64_t level) {
+  if (const int64_t depth = problem.levels() - level, known = std::ssize(problem.inherited); known > 0)
+    return depth < known ? problem.inherited[depth].channels
+                         : std::max<int64_t>(8, problem.inherited.back().channels >> (depth - known + 1));
   const double budget = problem.relative_tflop();
   const int64_t width = problem.has_target || !problem.is_gan ? 16
                         : budget < 2                          ? 8
@@ -98,6 +116,22 @@ int64_t channels_at(const Problem& problem, int64_t level) {
                         : budget < 800                        ? 32
                                                               : 64;
   return width << std::min<int64_t>(level - 1, 2);
+}
+
+/// Returns the levels of the generator in generator.init_from, if `auto` made it for these or for smaller images.
+std::vector<Level> inherited_levels(const Settings& settings, const Problem& problem) {
+  const std::optional<GeneratorSpec> source = initial_generator(settings);
+  std::vector<Level> levels;
+  if (!source || problem.is_signal()) return levels;
+  for (const Network::Node& node : source->network->nodes()) {
+    if (node.spec.type != "conv_transpose2d") continue;
+    const int64_t level = problem.levels() - std::ssize(levels), kernel = node.traits.geometry->kernel.height;
+    if (level < 1 || node.in.height != problem.at(level).height || node.in.width != problem.at(level).width ||
+        kernel < 3 || kernel > 4)
+      return {};
+    levels.push_back({node.in.channels, kernel});
+  }
+  return levels;
 }
 
 json auto_generator(const Problem& problem) {
@@ -129,7 +163,10 @@ json auto_generator(const Problem& problem) {
     // A transposed convolution alone leaves a checkerboard. One box blur after it equals nearest-neighbor upsampling
     // with a 3x3 convolution at a quarter of the FLOPs, and is as accurate on MNIST (93.6 against 93.5). X-rays of 64 x
     // 64 then still show a coarser grid, so their inner levels get a second blur (bilinear upsampling).
-    const int64_t blurs = level > 0 && levels > 2 ? 2 : 1;
+    const size_t depth = levels - 1 - level;
+    const int64_t blurs = depth + 1 < problem.inherited.size() ? problem.inherited[depth].kernel - 2
+                          : level > 0 && levels > 2            ? 2
+                                                               : 1;
     add({"batch_norm",
          "relu",
          {{"layer", "conv_transpose2d"}, {"out_channels", filters}, {"kernel_size", 2 + blurs}, {"stride", 2}}});
@@ -139,6 +176,14 @@ json auto_generator(const Problem& problem) {
   }
   if (!problem.image.flat()) layers.push_back("tanh");
   return layers;
+}
+
+/// For color images, the discriminator's FLOPs are better spent on iterations. DP-SGD adds noise to every weight.
+int64_t discriminator_channels(const Problem& problem, int64_t level) {
+  const int64_t channels = channels_at(problem, level);
+  if (problem.has_target) return channels / 2;
+  return problem.is_color && channels_at(problem, problem.levels()) > 32 ? std::max<int64_t>(8, channels / 2)
+                                                                         : channels;
 }
 
 json auto_discriminator(const Problem& problem) {
@@ -155,7 +200,7 @@ json auto_discriminator(const Problem& problem) {
   for (int64_t level = 1; level <= problem.levels(); ++level) {
     const Size2d in = problem.at(level - 1);  // a kernel of 3 rounds an odd side up
     json conv = {{"layer", "conv2d"},
-                 {"out_channels", channels_at(problem, level) / (problem.has_target ? 2 : 1)},
+                 {"out_channels", discriminator_channels(problem, level)},
                  {"kernel_size", {4 - in.height % 2, 4 - in.width % 2}},
                  {"stride", 2},
                  {"padding", 1}};
@@ -169,6 +214,40 @@ json auto_discriminator(const Problem& problem) {
   add({problem.has_target ? "linear 32" : "linear 64", "leaky_relu 0.2"});
   layers.push_back("linear heads");
   if (problem.classes > 0) layers.push_back("projection");
+  return layers;
+}
+
+/// Returns stages 2 to 4 of the pretrained `model`, and a small head on each (Sauer et al. 2021), as the outputs
+/// "head2" to "head4". The first judges patches, and the others whole images with their class.
+json backbone_with_heads(const Problem& problem, const std::string& model) {
+  // Small images are enlarged, because the model has learned objects of a hundred pixels.
+  const int64_t side = std::max(problem.image.height, problem.image.width);
+  const int64_t wanted = side > 128 ? std::min<int64_t>(side, 256) : std::clamp<int64_t>(2 * side, 96, 128);
+  const auto scaled = [&](int64_t pixels) { return std::max<int64_t>(48, pixels * wanted / side); };
+  json layers = json::array();
+  const auto add = [&](std::initializer_list<json> more) { std::ranges::copy(more, std::back_inserter(layers)); };
+  for (const int stage : {2, 3, 4})
+    layers.push_back({{"layer", "pretrained"},
+                      {"model", model},
+                      {"first_stage", stage == 2 ? 0 : stage},
+                      {"last_stage", stage},
+                      {"name", fmt::format("stage{}", stage)}});
+  layers.front()["size"] = {scaled(problem.image.height), scaled(problem.image.width)};
+  const auto conv = [](int channels, int kernel, int stride) {
+    return json{{"layer", "conv2d"}, {"out_channels", channels},    {"kernel_size", kernel},
+                {"stride", stride},  {"padding", (kernel - 1) / 2}, {"spectral_norm", true}};
+  };
+  for (const int stage : {2, 3, 4}) {
+    layers.push_back({{"layer", "group_norm"}, {"num_groups", 1}, {"input", fmt::format("stage{}", stage)}});
+    if (stage < 4) add({conv(32, stage == 2 ? 4 : 3, 2), "leaky_relu 0.2"});
+    if (stage > 2) add({conv(64, 1, 1), "leaky_relu 0.2"});
+    if (stage == 2)
+      layers.push_back({{"layer", "conv2d"}, {"out_channels", 1}, {"kernel_size", 3}});
+    else
+      add({"flatten", {{"layer", "linear"}, {"out_features", "heads"}}});
+    if (stage > 2 && problem.classes > 0) layers.push_back({{"layer", "projection"}});
+    layers.back().update({{"name", fmt::format("head{}", stage)}, {"output", true}});
+  }
   return layers;
 }
 
@@ -204,7 +283,7 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
     choose("generator.schedule", "linear");
     return;
   }
-  const int64_t batch = batch_size(problem, config_of(settings).world.workers);
+  const int64_t batch = batch_size(problem, config_of(settings).world.workers, !data.workers.empty());
   choose("algorithm.batch_size",
          problem.is_private ? std::clamp<int64_t>(smallest_shard(settings, data), 1, batch) : batch);
   if (algorithm.evolves_learning_rates) return;
@@ -238,6 +317,45 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   choose("discriminator.penalty", problem.is_private ? "r2" : "r1r2");
   choose("discriminator.penalty_weight", problem.image.flat() ? 0.01 : 1.0);
   choose("discriminator.penalty_every", problem.is_private ? 1 : 4);
+}
+
+/// Returns the model of discriminator.backbone, or "" for none. Warns once if the default cannot be had.
+std::string choose_backbone(const Settings& settings, const Problem& problem) {
+  constexpr const char* kDefault = "timm/mobilenetv3_small_100.lamb_in1k";
+  const RunConfig& config = config_of(settings);
+  if (config.discriminator.backbone != "auto")
+    return config.discriminator.backbone == "none" ? "" : config.discriminator.backbone;
+  // In a short run, computing the features of the real images would take most of the time.
+  const bool is_short =
+      config.run.iterations.word.empty() ? config.run.iterations.value < 1000 : problem.relative_tflop() < 0.5;
+  static bool is_missing = false;  // Each try may wait for the network.
+  if (!problem.is_color || is_short || is_missing) return "";
+  const std::string reason = model_problem(kDefault);
+  if (reason.empty()) return kDefault;
+  is_missing = true;
+  spdlog::warn(
+      "warning: training without a pretrained backbone, with which color samples are much sharper (a Frechet distance "
+      "that is lower by a third to three quarters): {}. Name the folder as discriminator.backbone, or set that to "
+      "none",
+      reason);
+  return "";
+}
+
+/// Puts heads on the frozen `model` beside the `pixel` discriminator, late in the run, as Kumari et al.
+/// (2022) do. From the start, or with the full weight, they make the generator collapse. Returns all layers.
+json add_heads(Settings& settings, const Problem& problem, const std::string& model, json pixel) {
+  json layers = backbone_with_heads(problem, model), terms = config_of(settings).gan.terms;
+  if (problem.is_private) fail(ErrorCode::kUsage, "discriminator.backbone is not for private runs; remove it");
+  if (problem.levels() == 0)
+    fail(ErrorCode::kUsage, "discriminator.backbone needs images of at least 8 x 8 pixels, got {}; remove it",
+         problem.image.text());
+  pixel.front()["input"] = "input";
+  layers.insert(layers.end(), pixel.begin(), pixel.end());
+  for (const char* head : {"head2", "head3", "head4"})
+    terms.push_back({{"term", "hinge"}, {"output", head}, {"weight", 0.1}});
+  settings.set("gan.terms=" + to_toml(terms));
+  set_default(settings, "discriminator.backbone_start", 0.625);
+  return layers;
 }
 
 /// Adjusts the defaults to what tuning has found for the algorithm (docs/results/benchmark.md).
@@ -405,36 +523,44 @@ Settings auto_config(Settings settings, const DataShape& data) {
   if (chooses_privacy && !settings.is_set("algorithm.name") && is_open(settings, "discriminator"))
     settings = with_dp_merf(settings);
   const double given = config_of(settings).run.tflop;
-  const Problem problem{.image = data.sample,
-                        .classes = config_of(settings).gan.conditional == "no" ? 0 : data.classes,
-                        .count = data.count,
-                        .tflop = given > 0 ? given : default_tflop(settings, data),
-                        .is_private = is_private(settings),
-                        .has_target = config_of(settings).privacy.epsilon > 0,
-                        .is_gan = algorithm_of(settings).has_discriminators,
-                        .is_iid = data.workers.empty() && config_of(settings).data.partition.kind == "iid",
-                        .is_float = data.value_bytes > 1};
+  Problem problem{.image = data.sample,
+                  .classes = config_of(settings).gan.conditional == "no" ? 0 : data.classes,
+                  .count = data.count,
+                  .tflop = given > 0 ? given : default_tflop(settings, data),
+                  .is_private = is_private(settings),
+                  .has_target = config_of(settings).privacy.epsilon > 0,
+                  .is_gan = algorithm_of(settings).has_discriminators,
+                  .is_iid = data.workers.empty() && config_of(settings).data.partition.kind == "iid",
+                  .is_float = data.value_bytes > 1,
+                  .is_color = config_of(settings).algorithm.name == "md-gan" && !is_private(settings) &&
+                              data.value_bytes == 1 && data.sample.channels == 3 &&
+                              std::min(data.sample.height, data.sample.width) >= 32};
   const bool chooses_networks = is_open(settings, "generator") || is_open(settings, "discriminator");
   if (chooses_networks) {
     if (config_of(settings).gan.condition_channels > 0)
       fail(ErrorCode::kUsage,
            "automatic settings have no networks for gan.condition_channels; give generator.layers and "
            "discriminator.layers, as tools/examples/networks/pix2pix.toml does");
-    if (problem.is_float && problem.pixels() > kMaxAutoSide * kMaxAutoSide)
+    if (problem.is_float && problem.pixels() > kMaxAutoValues)
       fail(ErrorCode::kData,
            "the samples are {}, but automatic settings support at most {} values in a channel; cut or downsample them",
-           data.sample.text(), kMaxAutoSide * kMaxAutoSide);
+           data.sample.text(), kMaxAutoValues);
     if (!problem.is_float && std::max(data.sample.height, data.sample.width) > kMaxAutoSide)
       fail(ErrorCode::kData,
            "the images are {0}, but automatic settings support at most {1} x {1} pixels; shrink them with --size, such "
            "as --size 64",
            data.sample.text(), kMaxAutoSide);
     if (!data.workers.empty()) settings.set_integer("world.workers", std::ssize(data.workers));
+    problem.inherited = inherited_levels(settings, problem);
     choose_hyperparameters(settings, problem, data);
     if (!problem.is_private) apply_tuned_settings(settings, problem);  // The benchmark adds no noise.
     if (is_open(settings, "generator")) settings.set("generator.layers=" + to_toml(auto_generator(problem)));
-    if (is_open(settings, "discriminator"))
-      settings.set("discriminator.layers=" + to_toml(auto_discriminator(problem)));
+    if (is_open(settings, "discriminator")) {
+      json layers = auto_discriminator(problem);
+      if (const std::string model = problem.is_gan ? choose_backbone(settings, problem) : ""; !model.empty())
+        layers = add_heads(settings, problem, model, std::move(layers));
+      settings.set("discriminator.layers=" + to_toml(layers));
+    }
   }
   if (chooses_privacy) choose_privacy_keys(settings, problem, data);
   if (config_of(settings).run.iterations.word == "auto") {

@@ -4,6 +4,8 @@ import hashlib
 import http.server
 import json
 import os
+import re
+import socket
 import subprocess
 import sys
 import tempfile
@@ -168,7 +170,7 @@ class Scores(Case):
         self.assertAlmostEqual(scores["fd"] / expected, 1, 3)
 
         self.assertIn("--extractor-size", self.score(code=3, data="real-stats.npz", size=48))
-        self.assertIn("pass --extractor", self.agon("eval fake.npz --data theirs.npz", 2))
+        self.assertIn("pass --extractor", self.agon("eval fake.npz --data theirs.npz --extractor auto", 2))
         for mu, sigma, message in (np.zeros(7), np.eye(7), "7 features"), (np.zeros(6), np.eye(5), "sigma [D, D]"), \
                                   (np.zeros(6), np.full((6, 6), np.nan), "finite"):
             np.savez("bad.npz", mu=mu, sigma=sigma)
@@ -189,7 +191,7 @@ class Training(Case):
 
     def test_refusals_download_nothing(self):
         Path("heads.toml").write_text(HEADS)
-        self.assertIn("loads no model that the server names", self.agon("serve heads.toml --sites 2 --listen 127.0.0.1:7432 --out s", 2))
+        self.assertIn("loads only those whose hashes it knows", self.agon("serve heads.toml --sites 2 --listen 127.0.0.1:7432 --out s", 2))
         Path("generator.toml").write_text(HEADS.replace('generator.net = "auto"', "").replace("[discriminator]", "[generator]"))
         self.assertIn("only a discriminator", self.agon("plan generator.toml --data real.npz", 2))
         Path("dino").mkdir()
@@ -197,6 +199,68 @@ class Training(Case):
         Path("dino.toml").write_text(HEADS.replace("lab/tiny", "dino"))
         self.assertIn("reserved for scores", self.agon("plan dino.toml --data real.npz", 2))
         self.assertEqual(self.hub.requests, [])
+
+
+class Automatic(Case):
+    FAST = "--set run.threads=1 run.evaluate_every=0 run.sample_every=0"
+
+    def images(self, name, side, channels=3, count=60):
+        np.savez(name, x=np.random.default_rng(0).integers(256, size=(count, side, side, channels), dtype=np.uint8), y=np.arange(count) % 2)
+        return f"--data {name}"
+
+    def test_works_without_the_default_models(self):
+        data = self.images("color.npz", 32)
+        self.assertIn("without a pretrained backbone", self.agon(f"plan {data}", HF_HUB_OFFLINE="1"))
+        self.assertIn("SHA-256", self.agon(f"plan {data}"), "expected the imitation to be told from the pinned model")
+        for quiet in f"{data} --set discriminator.backbone=none", f"{data} --iterations 20", "--data real.npz":
+            self.assertNotIn("backbone", self.agon(f"plan {quiet}", HF_HUB_OFFLINE="1"))
+        self.assertIn("scoring with a small network", self.agon(f"eval color.npz {data}", HF_HUB_OFFLINE="1", AGON_CACHE="extractors"))
+
+    def test_takes_a_backbone_by_name(self):
+        train = f"--iterations 4 {self.FAST} discriminator.backbone=lab/tiny"
+        for name, side, channels in ("gray", 16, 1), ("odd", 45, 3):
+            self.assertIn("computing the frozen features", self.agon(f"train {self.images(name + '.npz', side, channels)} {train} --out {name}"))
+        self.assertIn("1 or 3 channels", self.agon(f"train {self.images('five.npz', 16, 5)} {train} --out five", 2))
+        self.assertIn("at least 8 x 8", self.agon(f"train {self.images('tiny.npz', 6)} {train} --out tiny", 2))
+        self.assertIn("cannot get the model", self.agon(f"plan --data gray.npz {self.FAST} discriminator.backbone=lab/unknown", 3))
+
+    def test_continues_at_twice_the_size(self):
+        for side, channels in (28, 1), (64, 3):
+            data = self.images(f"{side}.npz", side, channels)
+            self.agon(f"train {data} --iterations 1 {self.FAST} run.tflop=20 --out small{side}")
+            log = self.agon(f"train {data} --size {2 * side} --iterations 1 {self.FAST} generator.init_from=small{side} "
+                            f"discriminator.init_from=small{side} --out large{side}")
+            counts = re.findall(r"loaded (\d+) of (\d+) parameters", log)
+            self.assertEqual([int(loaded) > 0.9 * int(all) for loaded, all in counts], [True, True], log)
+        self.agon(f"train {self.images('512.npz', 512, count=12)} --iterations 1 {self.FAST} --out largest")
+        self.assertIn("at most 512 x 512", self.agon("plan --data 512.npz --size 513", 3))
+
+
+class Sites(Case):
+    MODEL = "timm/mobilenetv3_small_100.lamb_in1k"
+
+    def test_get_a_pinned_model_from_the_server(self):
+        Path("heads.toml").write_text(HEADS.replace("lab/tiny", self.MODEL))
+        plan = subprocess.run([BUILD / "bin/agon", "plan", "heads.toml", "--data", "real.npz"], capture_output=True, text=True, timeout=300)
+        if "cannot get the model" in plan.stderr:
+            self.skipTest(plan.stderr)
+        reserved = self.enterContext(socket.socket())  # keeps other tests from being given the port
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{reserved.getsockname()[1]}"
+        serve = f"serve heads.toml --sites 1 --iterations 3 --listen {address} --out run --quiet"
+        server = self.enterContext(subprocess.Popen([BUILD / "bin/agon", *serve.split()]))
+        self.addCleanup(server.kill)
+        log = self.agon(f"join {address} --data real.npz --trust-server --name a --out a", XDG_STATE_HOME=os.path.abspath("state"))
+        self.assertIn(f"downloading {self.MODEL} from the server", log)
+        self.assertEqual((server.wait(300), self.hub.requests), (0, []))
+
+        # The files may also be in a folder with the model's name, where they are checked as well.
+        Path("timm").mkdir()
+        next(Path("cache").glob("*/snapshots/*")).rename(self.MODEL)
+        self.agon("plan heads.toml --data real.npz", HF_HUB_OFFLINE="1")
+        Path(self.MODEL, "config.json").write_text("{}")
+        self.assertIn("is corrupt", self.agon("plan heads.toml --data real.npz", 3))
 
 
 if __name__ == "__main__":
