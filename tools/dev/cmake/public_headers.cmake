@@ -22,6 +22,7 @@ set(AGON_PUBLIC_HEADERS
     engine/distributed/world.h
     engine/io/checksum.h
     engine/io/files.h
+    engine/io/model_hub.h
     engine/io/onnx.h
     engine/io/safetensors.h
     engine/io/sample_units.h
@@ -29,6 +30,7 @@ set(AGON_PUBLIC_HEADERS
     engine/nn/batched_model.h
     engine/nn/ema.h
     engine/nn/executor.h
+    engine/nn/frozen_backbone.h
     engine/nn/generator.h
     engine/nn/gradient_penalty.h
     engine/nn/layer_spec.h
