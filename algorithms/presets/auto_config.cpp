@@ -342,7 +342,7 @@ std::string choose_backbone(const Settings& settings, const Problem& problem) {
 }
 
 /// Puts heads on the frozen `model` beside the `pixel` discriminator, late in the run, as Kumari et al.
-/// (2022) do. From the start, or with the full weight, they make the generator collapse. Returns all layers.
+/// (2022) do. From the start and with the full weight, they made the generator collapse. Returns all layers.
 json add_heads(Settings& settings, const Problem& problem, const std::string& model, json pixel) {
   json layers = backbone_with_heads(problem, model), terms = config_of(settings).gan.terms;
   if (problem.is_private) fail(ErrorCode::kUsage, "discriminator.backbone is not for private runs; remove it");
