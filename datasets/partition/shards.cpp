@@ -129,9 +129,10 @@ void Shards::cache_features(int64_t replicas, const Extractor& extract) {
   begin.set(offsets);
   Buffer<int32_t> indices(device_, count);
   indices.set(cached_);
-  const BatchBuffer chunk(device_, replicas, 1, sample_, /*labeled=*/false);
+  const TensorBuffer chunk(device_, replicas, 1, sample_);
   for (int64_t first = 0; first < count; first += replicas) {
-    const Batch samples = chunk.view(std::min(replicas, count - first));
+    Batch samples{chunk.view(), {}};
+    samples.x.replicas = std::min(replicas, count - first);
     ops::LoadBatch op = load(samples_, samples);
     op.indices = indices.data();
     op.begin = begin.data() + first;
