@@ -10,14 +10,6 @@
 
 namespace agon {
 
-/// Returns `text` with ASCII letters in lowercase.
-inline std::string ascii_lower(std::string_view text) {
-  std::string lower(text);
-  for (char& c : lower)
-    if (c >= 'A' && c <= 'Z') c += 'a' - 'A';
-  return lower;
-}
-
 /// Returns `name` in Unicode's normalization form C, in which names are stored and compared: macOS decomposes the
 /// letters of file names. Returns invalid UTF-8 unchanged.
 std::string normalized_name(std::string_view name);

@@ -21,6 +21,9 @@ std::string format_list(const std::vector<std::string>& items, std::string_view 
 /// Returns `text` without leading and trailing whitespace.
 std::string trimmed(std::string_view text);
 
+/// Returns `text` with ASCII letters in lowercase.
+std::string ascii_lower(std::string_view text);
+
 /// Parses all of `text` as a number, independently of the locale. Returns NaN if it is not a number.
 double parse_double(std::string_view text);
 

@@ -6,6 +6,7 @@
 #include <sodium.h>
 #include <spawn.h>
 #include <spdlog/spdlog.h>
+#include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -13,6 +14,7 @@
 #include <cstring>
 #include <filesystem>
 #include <map>
+#include <mutex>
 #include <sstream>
 
 #include "engine/io/files.h"
@@ -77,13 +79,8 @@ std::string env_or(const char* name, const std::string& otherwise) {
   return env_var(name).empty() ? otherwise : env_var(name);
 }
 
-std::string lower_ascii(std::string text) {
-  for (char& c : text) c = static_cast<char>(std::tolower(static_cast<unsigned char>(c)));
-  return text;
-}
-
 bool env_flag(const char* name) {
-  const std::string value = lower_ascii(env_var(name));
+  const std::string value = ascii_lower(env_var(name));
   return value == "1" || value == "on" || value == "yes" || value == "true";
 }
 
@@ -95,6 +92,17 @@ std::string sha256_of(std::span<const std::byte> bytes) {
 }
 
 std::string sha256_of_file(const std::string& path) { return sha256_of(MappedFile(path).bytes()); }
+
+/// Returns sha256_of_file(), which is computed again only if the file has changed. Every network that is built asks.
+std::string remembered_sha256(const std::string& path) {
+  static std::mutex mutex;
+  static std::map<std::tuple<dev_t, ino_t, time_t, long>, std::string> hashes;
+  struct stat status;
+  if (stat(path.c_str(), &status) != 0) return sha256_of_file(path);
+  const std::scoped_lock lock(mutex);
+  std::string& hash = hashes[{status.st_dev, status.st_ino, status.st_ctim.tv_sec, status.st_ctim.tv_nsec}];
+  return hash.empty() ? hash = sha256_of_file(path) : hash;
+}
 
 /// Holds one model's folder in the cache. A folder that has the name of a pinned model takes the cache's place.
 class CachedModel {
@@ -121,7 +129,7 @@ class CachedModel {
       if (!is_complete()) download_all();
     }
     for (const auto& [file, hash] : {std::pair{kConfig, pin_.config}, {kWeights, pin_.weights}})
-      if (const std::string found = hash.empty() ? "" : sha256_of_file(path(file)); found != hash)
+      if (const std::string found = hash.empty() ? "" : remembered_sha256(path(file)); found != hash)
         fail(ErrorCode::kData, "{} is corrupt: expected the SHA-256 hash {}, found {}; remove {} to download it again",
              path(file), hash, found, folder_);
     return {name_, path(kConfig), path(kWeights)};
@@ -226,7 +234,7 @@ class CachedModel {
       if (const size_t colon = line.find(':'); colon != std::string::npos) {
         std::string value = trimmed(line.substr(colon + 1));
         std::erase(value, '"');
-        headers.emplace(lower_ascii(line.substr(0, colon)), value);
+        headers.emplace(ascii_lower(line.substr(0, colon)), value);
       }
     return headers;
   }

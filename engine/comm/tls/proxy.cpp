@@ -11,6 +11,7 @@
 #include <sstream>
 
 #include "engine/comm/rendezvous.h"
+#include "engine/text.h"
 
 namespace agon {
 namespace {
@@ -27,11 +28,6 @@ template <class Number>
 bool parse_digits(std::string_view text, Number& number, int base = 10) {
   const auto [end, error] = std::from_chars(text.data(), text.data() + text.size(), number, base);
   return error == std::errc() && end == text.data() + text.size();
-}
-
-std::string lowercase_ascii(std::string text) {
-  for (char& c : text) c = static_cast<char>(std::tolower(static_cast<unsigned char>(c)));
-  return text;
 }
 
 /// Returns whether an entry of no_proxy covers `host`. An entry is a domain, an IP address, or a CIDR block.
@@ -56,12 +52,12 @@ bool covers(std::string entry, std::string host) {
 
 bool bypasses_proxy(const std::string& host) {
   const char* const variable = first_variable({"no_proxy", "NO_PROXY"});
-  std::string list = variable ? lowercase_ascii(std::getenv(variable)) : "";
+  std::string list = variable ? ascii_lower(std::getenv(variable)) : "";
   if (list == "*") return true;
   std::ranges::replace(list, ',', ' ');
   std::istringstream entries(list);
   for (std::string entry; entries >> entry;)
-    if (covers(entry, lowercase_ascii(without_brackets(host)))) return true;
+    if (covers(entry, ascii_lower(without_brackets(host)))) return true;
   return false;
 }
 
@@ -86,7 +82,7 @@ std::optional<Proxy> find_proxy(const std::string& host) {
   proxy.variable = variable;
   std::string url = std::getenv(variable);  // may contain a password, so errors do not quote it
   if (const size_t end = url.find("://"); end != std::string::npos && end == url.find(':')) {
-    if (const std::string scheme = lowercase_ascii(url.substr(0, end)); scheme != "http")
+    if (const std::string scheme = ascii_lower(url.substr(0, end)); scheme != "http")
       fail(
           ErrorCode::kUsage,
           "expected an http:// proxy in ${}, got {}://, which agon does not support; set https_proxy to an HTTP proxy, "
