@@ -36,4 +36,34 @@ void each_item(Stream& stream, int64_t replicas, int64_t count, bool intra_op, B
               }});
 }
 
+/// Holds the parts of a sum [R, count] that chunks compute in parallel. The first writes to the sum itself.
+class PartialSums {
+ public:
+  PartialSums(StridedPtr<float> sum, int64_t replicas, int64_t chunks, int64_t count)
+      : sum_(sum), replicas_(replicas), others_(chunks - 1), count_(count) {
+    if (others_ > 0) parts_ = std::make_unique_for_overwrite<float[]>(replicas * others_ * count);
+  }
+
+  /// Returns where `chunk` writes its part [count] for replica `r`.
+  float* of(int64_t r, int64_t chunk) const {
+    return chunk == 0 ? sum_.at(r) : parts_.get() + (r * others_ + chunk - 1) * count_;
+  }
+  /// Queues the addition of the other parts to the first, in order.
+  void enqueue_sum(Stream& stream, bool intra_op) const {
+    if (others_ == 0) return;
+    each_element(stream, replicas_, count_, intra_op, [*this](int64_t r, int64_t begin, int64_t end) {
+      float* __restrict sum = of(r, 0);
+      for (int64_t chunk = 1; chunk <= others_; ++chunk) {
+        const float* __restrict part = of(r, chunk);
+        for (int64_t i = begin; i < end; ++i) sum[i] += part[i];
+      }
+    });
+  }
+
+ private:
+  StridedPtr<float> sum_;
+  int64_t replicas_, others_, count_;
+  std::shared_ptr<float[]> parts_;  // [R, others, count]
+};
+
 }  // namespace agon::cpu

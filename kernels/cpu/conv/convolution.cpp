@@ -1,8 +1,11 @@
 // Convolution dispatch: selects the kernel for a shape and partitions the work for intra-op parallelism.
+#include <optional>
+
 #include "kernels/common/input_checks.h"
 #include "kernels/cpu/conv/depthwise.h"
 #include "kernels/cpu/conv/dnnl_conv.h"
 #include "kernels/cpu/conv/tile_conv.h"
+#include "kernels/cpu/gemm/skinny_gemm.h"
 #include "kernels/cpu/operations.h"
 
 namespace agon::cpu {
@@ -116,6 +119,28 @@ void enqueue_groups(Stream& stream, const ops::Convolution& op) {
   each_item(stream, op.replicas, op.groups, op.intra_op, convolve);
 }
 
+/// Returns the matrix product that a pointwise convolution of few pixels equals, if the skinny GEMM can compute it.
+/// That reads the weights in place, whereas packing them would take longer than multiplying.
+std::optional<ops::Gemm> as_skinny_gemm(const ops::Convolution& op) {
+  constexpr int64_t kMaxPixels = 32;
+  const bool forward = op.direction == Direction::kForward;
+  const ops::Gemm gemm{.replicas = op.replicas,
+                       .m = op.batch * op.height * op.width,
+                       .n = forward ? op.out_channels : op.in_channels,
+                       .k = forward ? op.in_channels : op.out_channels,
+                       .transpose_b = !forward,
+                       .a = forward ? op.x : op.y,
+                       .b = op.w,
+                       .c = forward ? op.y : op.x,
+                       .precision = op.precision,
+                       .intra_op = op.intra_op,
+                       .epilogue = op.epilogue};
+  const bool is_pointwise = op.kernel.area() == 1 && op.stride == 1 && op.pad == Size2d(0, 0);
+  if (!is_pointwise || op.direction == Direction::kWeightGrad || gemm.m > kMaxPixels || !is_skinny(gemm))
+    return std::nullopt;
+  return gemm;
+}
+
 }  // namespace
 
 void enqueue(Stream& stream, const ops::Convolution& op) {
@@ -124,6 +149,7 @@ void enqueue(Stream& stream, const ops::Convolution& op) {
   if (is_depthwise(op)) return enqueue_depthwise(stream, op);
 #endif
   if (op.groups > 1) return enqueue_groups(stream, op);
+  if (const std::optional<ops::Gemm> gemm = as_skinny_gemm(op)) return enqueue(stream, *gemm);
   const ConvShape whole = ConvShape::of(op);
   const Partition pieces = make_partition(whole, op.intra_op);
   const bool tiles = has_tiles(), whole_shape = tiles && pieces.by_columns;
@@ -137,17 +163,13 @@ void enqueue(Stream& stream, const ops::Convolution& op) {
   };
   // All chunks but the last have the same shape.
   const Plan first(part(0)), last(part(pieces.chunks() - 1));
-  // Chunks of samples after the first write their weight gradients to partial_sums [R, chunks - 1, Kh, Kw, Cin, Cout].
-  const int64_t count = whole.w_count();
-  const int64_t partials = op.direction == Direction::kWeightGrad && !pieces.by_columns ? pieces.chunks() - 1 : 0;
-  std::shared_ptr<float[]> partial_sums;
-  if (partials > 0) partial_sums = std::make_unique_for_overwrite<float[]>(op.replicas * partials * count);
-  const auto partial_sum = [=](int64_t r, int64_t i) { return partial_sums.get() + (r * partials + i) * count; };
+  const bool sums_chunks = op.direction == Direction::kWeightGrad && !pieces.by_columns;
+  const PartialSums sums(op.w, op.replicas, sums_chunks ? pieces.chunks() : 1, whole.w_count());
 
   stream.add({op.replicas, pieces.chunks(), false, [=](int64_t r, int64_t chunk) {
                 const Plan& plan = chunk == pieces.chunks() - 1 ? last : first;
                 float *const x = op.x.at(r), *const y = op.y.at(r);
-                float* const w = partials > 0 && chunk > 0 ? partial_sum(r, chunk - 1) : op.w.at(r);
+                float* const w = sums.of(r, sums_chunks ? chunk : 0);
                 const int64_t begin = pieces.begin(chunk);
                 const ReplicaEpilogue epilogue(op.epilogue, r);
                 if (whole_shape)
@@ -160,14 +182,7 @@ void enqueue(Stream& stream, const ops::Convolution& op) {
                 else
                   run_slice(plan, whole.out_channels, begin * 16, x, w, y);
               }});
-  if (partials == 0) return;
-  each_element(stream, op.replicas, count, op.intra_op, [=](int64_t r, int64_t begin, int64_t end) {
-    float* __restrict w = op.w.at(r);
-    for (int64_t i = 0; i < partials; ++i) {
-      const float* __restrict partial = partial_sum(r, i);
-      for (int64_t j = begin; j < end; ++j) w[j] += partial[j];
-    }
-  });
+  sums.enqueue_sum(stream, op.intra_op);
 }
 
 }  // namespace agon::cpu

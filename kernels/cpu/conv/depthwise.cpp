@@ -256,27 +256,16 @@ void enqueue_depthwise(Stream& stream, const ops::Convolution& op) {
   const Depthwise plan(op);
   if (op.direction != Direction::kWeightGrad)
     return each_item(stream, op.replicas, plan.bands(), op.intra_op, [plan](int64_t r, int64_t i) { plan.run(r, i); });
-  // Chunks of bands after the first write their weight gradients to partial [R, chunks - 1, Kh, Kw, C].
   constexpr int64_t kMaxChunks = 8;
   const int64_t count = op.kernel.area() * op.in_channels;
   const int64_t chunks = op.intra_op ? std::clamp(plan.bands(), int64_t{1}, kMaxChunks) : 1;
-  const std::shared_ptr<float[]> partial = std::make_unique_for_overwrite<float[]>(op.replicas * (chunks - 1) * count);
-  const auto sum_of = [=](int64_t r, int64_t chunk) {
-    return chunk == 0 ? op.w.at(r) : partial.get() + (r * (chunks - 1) + chunk - 1) * count;
-  };
+  const PartialSums sums(op.w, op.replicas, chunks, count);
   each_item(stream, op.replicas, chunks, op.intra_op, [=](int64_t r, int64_t chunk) {
-    std::fill_n(sum_of(r, chunk), count, 0.f);
+    std::fill_n(sums.of(r, chunk), count, 0.f);
     for (int64_t i = plan.bands() * chunk / chunks; i < plan.bands() * (chunk + 1) / chunks; ++i)
-      plan.run(r, i, sum_of(r, chunk));
+      plan.run(r, i, sums.of(r, chunk));
   });
-  if (chunks == 1) return;
-  each_element(stream, op.replicas, count, op.intra_op, [=](int64_t r, int64_t begin, int64_t end) {
-    float* const w = op.w.at(r);
-    for (int64_t chunk = 1; chunk < chunks; ++chunk) {
-      const float* const more = sum_of(r, chunk);
-      for (int64_t i = begin; i < end; ++i) w[i] += more[i];
-    }
-  });
+  sums.enqueue_sum(stream, op.intra_op);
 }
 
 }  // namespace agon::cpu
