@@ -188,6 +188,10 @@ void Generator::save_onnx(const std::string& path) const {
                                           generated});
     before += weight;
   }
+  if (const bool has_pixels = spec_.units.empty() && !shape.flat();
+      has_pixels && spec_.network->final_activation() != Activation::kTanh)  // as images() does
+    image = graph.node(
+        "Clip", {image, graph.constant("black", {}, std::vector{-1.f}), graph.constant("white", {}, std::vector{1.f})});
   if (!spec_.provenance.empty()) graph.metadata("provenance", spec_.provenance);
   graph.write(path, image, dimensions(shape));
 }

@@ -371,7 +371,7 @@ def onnx_error(folder, expected, wanted):
     session = onnxruntime.InferenceSession(path)
     inputs = {"noise": expected["z"].numpy().astype(np.float32), "label": expected["labels"].numpy()}
     generated, = session.run(["image"], {entry.name: inputs[entry.name] for entry in session.get_inputs()})
-    return {"onnxruntime": np.abs(generated - wanted).max()}
+    return {"onnxruntime": np.abs(generated - (wanted.clip(-1, 1) if wanted.ndim == 4 else wanted)).max()}  # pixels are clamped
 
 
 if __name__ == "__main__":

@@ -37,6 +37,7 @@ _OPERATORS: dict[str, Callable[..., torch.Tensor]] = {
         x, kernel_shape, strides, pads[:2], count_include_pad=bool(count_include_pad)),
     "BatchNormalization": lambda x, weight, bias, mean, variance, epsilon: F.batch_norm(
         x, mean, variance, weight, bias, eps=epsilon),
+    "Clip": torch.clamp,
     "Concat": lambda *xs, axis: torch.cat(xs, axis),
     "Conv": lambda x, weight, bias=None, *, strides, pads, group: F.conv2d(x, weight, bias, strides, pads[:2], groups=group),
     "ConvTranspose": lambda x, weight, bias=None, *, strides, pads, group, output_padding=0: F.conv_transpose2d(
