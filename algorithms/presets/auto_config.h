@@ -16,7 +16,7 @@ bool needs_auto_config(const Settings& settings);
 ///   run.iterations = "auto"                      spends run.tflop, or a default budget if that is 0
 ///   privacy.epsilon > 0                          calibrates the noise, and chooses the defaults of the other privacy
 ///                                                keys, the batch size and, with automatic networks, the algorithm
-/// Ignores run.minutes; see convert_minutes(). Throws Error(kData) for images larger than 256 x 256 pixels, and
+/// Ignores run.minutes; see convert_minutes(). Throws Error(kData) for images larger than 512 x 512 pixels, and
 /// Error(kUsage) if the budget is too small for one iteration or privacy.epsilon cannot be reached.
 Settings auto_config(Settings settings, const DataShape& data);
 

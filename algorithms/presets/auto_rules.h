@@ -1,0 +1,84 @@
+// The parts of the preset `auto`, which auto_config() puts together.
+#pragma once
+
+#include <algorithm>
+#include <nlohmann/json_fwd.hpp>
+#include <optional>
+
+#include "algorithms/presets/auto_config.h"
+
+namespace agon::auto_rules {
+
+constexpr double kMnistPixels = 28 * 28;
+
+/// Describes one level of an automatic generator.
+struct Level {
+  int64_t channels;  ///< of its input
+  int64_t kernel;    ///< of its transposed convolution
+};
+
+/// Holds what the rules depend on.
+struct Problem {
+  Shape image;
+  int64_t classes;  ///< 0: unconditional
+  int64_t count;    ///< training images of all workers
+  double tflop;     ///< budget
+  bool is_private;  ///< differential privacy
+  bool has_target;  ///< privacy.epsilon
+  bool is_gan;      ///< false: dp-merf
+  bool is_iid;      ///< the workers' shards are known to be alike
+  bool is_float;    ///< the samples are floats, not pixels
+  /// The rules of docs/results/color.md apply: MD-GAN without privacy, on RGB images of at least 32 x 32 pixels.
+  bool is_color;
+  std::vector<Level> inherited = {};  ///< the levels of the generator that the run starts from, coarsest first
+
+  bool is_signal() const { return is_float && image.height == 1; }
+  double pixels() const { return static_cast<double>(image.height * image.width); }
+  /// Returns the budget that would buy as much for images of 28 x 28 pixels.
+  double relative_tflop() const { return tflop * kMnistPixels / std::max(pixels(), kMnistPixels); }
+  /// Returns how often the image is halved until both sides are below 8 pixels.
+  int64_t levels() const {
+    int64_t levels = 0;
+    while (std::max(at(levels).height, at(levels).width) >= 8) ++levels;
+    return levels;
+  }
+  /// Returns the size of the feature maps after `level` halvings, rounding up.
+  Size2d at(int64_t level) const { return {((image.height - 1) >> level) + 1, ((image.width - 1) >> level) + 1}; }
+};
+
+/// Replaces the default of `key`, so that a value that was set explicitly stays.
+void set_default(Settings& settings, const std::string& key, const nlohmann::json& value);
+/// Returns the number of samples of the worker that has the fewest.
+int64_t smallest_shard(const Settings& settings, const DataShape& data);
+
+// ---- Networks -------------------------------------------------------------------------------------------------------
+
+/// Returns the channels of the feature maps after `level` >= 1 halvings.
+int64_t channels_at(const Problem& problem, int64_t level);
+/// Returns the levels of the generator in generator.init_from, if `auto` made it for these or for smaller images.
+std::vector<Level> inherited_levels(const Settings& settings, const Problem& problem);
+/// Returns the generator's layers.
+nlohmann::json auto_generator(const Problem& problem);
+/// Returns the layers of the discriminator on pixels.
+nlohmann::json auto_discriminator(const Problem& problem);
+/// Returns stages 2 to 4 of the pretrained `model`, and a small head on each (Sauer et al. 2021), as the outputs
+/// "head2" to "head4". The first judges patches, and the others whole images with their class.
+nlohmann::json backbone_with_heads(const Problem& problem, const std::string& model);
+
+// ---- A target epsilon -----------------------------------------------------------------------------------------------
+
+/// Returns whether the generator is fitted to a released statistic before DP-SGD begins.
+bool has_warm_start(const Settings& settings);
+/// Returns whether there is a target epsilon, and a key that must still be derived from it.
+bool needs_privacy_keys(const Settings& settings);
+/// Returns `settings` with the keys of dp-merf, whose samples trained the best classifiers at every epsilon that was
+/// measured (docs/results/privacy.md).
+Settings with_dp_merf(const Settings& settings);
+/// Chooses everything about privacy that the length of the run depends on, and sets a provisional noise multiplier.
+void choose_privacy_keys(Settings& settings, const Problem& problem, const DataShape& data);
+/// Sets the smallest noise multiplier with which the whole run stays within the target.
+void calibrate(Settings& settings, const DataShape& data);
+/// Returns what a user should know before a run spends its privacy budget.
+std::vector<std::string> privacy_warnings(const Settings& settings, const DataShape& data);
+
+}  // namespace agon::auto_rules
