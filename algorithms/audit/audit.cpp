@@ -22,11 +22,21 @@ constexpr int64_t kAuditSamples = 20'000, kMinAuditSamples = 2'000, kCheckedSamp
 constexpr double kSamplingFlops = 2e12;
 constexpr int64_t kMinSamplesPerClass = 5;  // rare classes are the likeliest to be memorized
 constexpr int64_t kFewTestImages = 100;
+constexpr int64_t kFeatureSearchSide = 70;  // every training image passes the extractor, so 224 would take hours
 
 std::function<void(double)> stage_progress(const AuditOptions& options, const std::string& stage) {
   if (!options.on_progress) return {};
   options.on_progress(stage, 0);
   return [&options, stage](double fraction) { options.on_progress(stage, fraction); };
+}
+
+/// Reports the passes of a feature extractor as one stage, which has `images` images in all.
+ExtractorCallback extractor_progress(const AuditOptions& options, std::string stage, int64_t images) {
+  if (!options.on_progress) return {};
+  return [&options, stage, images, before = std::make_shared<int64_t>(0)](const ExtractorProgress& now) {
+    options.on_progress(stage, std::min(1.0, static_cast<double>(*before + now.step) / static_cast<double>(images)));
+    if (now.step == now.steps) *before += now.steps;
+  };
 }
 
 void check_auditable(const Dataset& train, const Shape& sample, bool points) {
@@ -296,6 +306,36 @@ Dataset joined_images(const Dataset& first, const Dataset& second) {
                             }});
 }
 
+/// Searches the first `checked` samples for copies of audit.searched.
+Memorization search_for_copies(const std::shared_ptr<Device>& device, const Audit& audit, int64_t checked,
+                               const std::optional<Dataset>& held_out, const AuditOptions& options) {
+  std::optional<FeatureExtractor> extractor;
+  if (!options.extractor.empty()) {
+    extractor = FeatureExtractor::pretrained(device, options.extractor, kFeatureSearchSide);
+    extractor->set_image_shape({audit.samples.height(), audit.samples.width(), audit.samples.channels()});
+    const int64_t images = audit.searched.count() + checked + (held_out ? held_out->count() : 0);
+    extractor->watch(extractor_progress(options, "searching for copies in features", images));
+  }
+  return measure_memorization(device, audit.samples, checked, audit.searched, held_out,
+                              stage_progress(options, "searching for copies"), extractor ? &*extractor : nullptr);
+}
+
+/// Scores the samples as `agon eval` does, against the held-out images if there are enough.
+Scores audit_scores(const std::shared_ptr<Device>& device, const Audit& audit, const AuditOptions& options) {
+  Settings settings;
+  settings.declare(evaluation_options());
+  settings.set_text("eval.extractor", options.extractor);
+  const bool has_test = audit.data.test && audit.data.test->count() >= kFewTestImages;
+  const Dataset& real = has_test ? *audit.data.test : audit.data.train;
+  const int64_t max = settings.get<EvaluationOptions>().samples,
+                images = std::min(max, real.count()) + std::min(max, audit.samples.count());
+  Evaluator evaluator(device, settings, {.train = real}, extractor_progress(options, "scoring the samples", images), "",
+                      {.by_class = true});
+  Scores scores = evaluator.evaluate(audit.samples);
+  scores.split = has_test ? "test" : "train";
+  return scores;
+}
+
 void judge_memorization(Audit& audit, const AuditRun& run) {
   const Memorization& found = audit.memorization;
   const Verdict verdict = audit.memorization_verdict = found.verdict(/*may_be_real=*/!run.known);
@@ -343,7 +383,7 @@ void judge_membership(Audit& audit, const AuditRun& run) {
 Audit run_audit(const std::shared_ptr<Device>& device, Dataset samples, int64_t checked, const AuditData& data,
                 const AuditOptions& options) {
   const Downscaler downscaler(data.train, kAuditSide);
-  Audit audit{.data = data, .samples = std::move(samples)};
+  Audit audit{.data = data, .samples = std::move(samples), .extractor = options.extractor};
   audit.data.train = downscaler.apply(data.train);
   if (data.test) {
     check_alike(data.train, data.train.name(), *data.test, data.test->name());
@@ -355,9 +395,8 @@ Audit run_audit(const std::shared_ptr<Device>& device, Dataset samples, int64_t 
                     data.train.height(), data.train.width(), downscaler.height(), downscaler.width()));
   const bool searches_test = data.test && !data.unknown.empty();
   audit.searched = searches_test ? joined_images(audit.data.train, *audit.data.test) : audit.data.train;
-  audit.memorization = measure_memorization(device, audit.samples, checked, audit.searched,
-                                            searches_test ? std::nullopt : audit.data.test,
-                                            stage_progress(options, "searching for copies"));
+  audit.memorization =
+      search_for_copies(device, audit, checked, searches_test ? std::nullopt : audit.data.test, options);
   if (const Memorization& found = audit.memorization; found.held_out_is_contaminated())
     audit.notes.push_back(fmt::format(
         "{} of {} held-out images are nearly identical to training images. That inflates the accuracies; remove "
@@ -365,6 +404,7 @@ Audit run_audit(const std::shared_ptr<Device>& device, Dataset samples, int64_t 
         found.held_out_duplicates, found.held_out));
   audit_membership(device, audit, data, options);
   audit_utility(device, audit, options);
+  if (!options.extractor.empty() && audit.samples.count() > 1) audit.scores = audit_scores(device, audit, options);
   judge_memorization(audit, options.run);
   judge_membership(audit, options.run);
   return audit;
@@ -419,6 +459,7 @@ nlohmann::json memorization_json(const Audit& audit) {
                          {"exact_copies", memorization.exact_copies},
                          {"near_duplicates", memorization.near_duplicates},
                          {"real_duplicates", memorization.real_duplicates},
+                         {"extractor", audit.extractor.empty() ? nlohmann::json() : nlohmann::json(audit.extractor)},
                          {"threshold", memorization.threshold},
                          {"held_out", memorization.held_out},
                          {"held_out_duplicates", memorization.held_out_duplicates},
@@ -484,6 +525,7 @@ nlohmann::json Audit::to_json() const {
           {"train_images", data.train.count()},
           {"workers", data.workers.workers()},
           {"utility", utility_json(*this)},
+          {"scores", scores ? scores->to_json() : nlohmann::json()},
           {"memorization", memorization_json(*this)},
           {"membership", membership_json(*this)},
           {"membership_note", membership_note},

@@ -16,6 +16,7 @@
 #include "algorithms/audit/membership_inference.h"
 #include "algorithms/audit/memorization.h"
 #include "algorithms/audit/utility.h"
+#include "algorithms/metrics/evaluation.h"
 #include "engine/nn/generator.h"
 
 namespace agon {
@@ -62,6 +63,7 @@ struct AuditOptions {
   int64_t samples = 0;     ///< samples to generate; 0: 20,000, or down to 2,000 if that takes more than 2 TFLOP
   uint64_t seed = 1;       ///< for the samples, and the images that are attacked
   UtilityOptions utility;  ///< the classifiers
+  std::string extractor;   ///< a model of find_model() that scores the samples and finds copies; empty: none
   AuditRun run;            ///< empty if the run is unknown
   std::function<void(const std::string& stage, double fraction)> on_progress;  ///< optional
 };
@@ -93,14 +95,16 @@ struct Audit {
   std::vector<Reason> reasons;       ///< worst first; those with kPass say what a pass does not cover
   Verdict memorization_verdict = Verdict::kReview;
 
-  AuditData data;    ///< as compared: downscaled to at most 64 x 64 pixels
-  Dataset samples;   ///< downscaled likewise, with their own labels
-  Dataset searched;  ///< the real images that were searched for copies, downscaled likewise
+  AuditData data;         ///< as compared: downscaled to at most 64 x 64 pixels
+  Dataset samples;        ///< downscaled likewise, with their own labels
+  Dataset searched;       ///< the real images that were searched for copies, downscaled likewise
+  std::string extractor;  ///< AuditOptions::extractor
 
   std::optional<Utility> utility;  ///< empty without labeled real images to train and test on
   std::string utility_note;        ///< why there is no Utility::synthetic and what to do; empty if there is
   std::vector<Class> classes;      ///< empty without `utility`
   int64_t test_images = 0;         ///< number of real images that the classifiers were tested on
+  std::optional<Scores> scores;    ///< in the features of AuditOptions::extractor; empty without one
   Memorization memorization;       ///< its matches refer to `samples` and `searched`
 
   std::optional<MembershipAttack> sample_attack;           ///< empty without enough non-members

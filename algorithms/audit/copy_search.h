@@ -19,6 +19,7 @@ struct Match {
   float distance = 1;  ///< norm of what the query does not explain of it, relative to its own: 0 for a copy, at most 1
   float ratio = 1;     ///< `distance` divided by the mean of those of the next four matches, in [0, 1]
   bool exact = false;  ///< no pixel differs by more than one level, apart from mirroring and inversion
+  bool in_features = false;  ///< found by FeatureSearch
 };
 
 /// Finds the training images of which query images may be altered copies: mirrored, inverted, shifted, rotated,

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cmath>
 
+#include "algorithms/audit/feature_search.h"
 #include "algorithms/metrics/classifier.h"
 #include "kernels/error.h"
 
@@ -10,7 +11,7 @@ namespace agon {
 namespace {
 
 constexpr int64_t kCalibrationImages = 2000;
-constexpr double kFalsePositiveRate = 0.01;
+constexpr double kFalsePositiveRate = 0.01, kFeatureFalsePositiveRate = 0.0025;
 
 /// Returns at most `max` evenly spaced elements of `indices`.
 std::vector<int32_t> evenly_spaced(const std::vector<int32_t>& indices, int64_t max) {
@@ -34,6 +35,44 @@ double binomial_tail(int64_t k, int64_t n, double p) {
   return sum;
 }
 
+/// Holds the matches of the real images that calibrate a search, and those of the samples.
+struct Matches {
+  std::vector<Match> unseen, left_out, samples;
+
+  /// Returns the ratios of the real images, ascending. Duplicates among them would pull a threshold to 0 and hide noisy
+  /// copies, so they are left out.
+  std::vector<float> real_ratios() const {
+    std::vector<float> ratios;
+    for (const std::vector<Match>* part : {&unseen, &left_out})
+      for (const Match& match : *part)
+        if (match.ratio >= kDuplicateRatio) ratios.push_back(match.ratio);
+    std::ranges::sort(ratios);
+    return ratios;
+  }
+
+  /// Returns the ratio that the fraction `rate` of new real images fall below.
+  float threshold(double rate) const {
+    const std::vector<float> ratios = real_ratios();
+    if (ratios.empty()) return kDuplicateRatio;
+    return ratios[std::max<int64_t>(1, std::llround(rate * static_cast<double>(ratios.size()))) - 1];
+  }
+
+  /// Takes the matches of `other` that have a lower ratio, after mapping its threshold `from` to the threshold `to`.
+  /// The map is piecewise linear, and keeps kDuplicateRatio and 1.
+  void merge(const Matches& other, float from, float to) {
+    const auto rescaled = [&](float ratio) {
+      if (ratio < kDuplicateRatio) return ratio;
+      if (ratio < from) return std::lerp(kDuplicateRatio, to, (ratio - kDuplicateRatio) / (from - kDuplicateRatio));
+      return from < 1 ? std::lerp(to, 1.f, (ratio - from) / (1 - from)) : 1.f;
+    };
+    for (const auto part : {&Matches::unseen, &Matches::left_out, &Matches::samples})
+      for (size_t i = 0; Match match : other.*part) {
+        match.ratio = rescaled(match.ratio);
+        if (Match& kept = (this->*part)[i++]; match.ratio < kept.ratio) kept = match;
+      }
+  }
+};
+
 }  // namespace
 
 Verdict Memorization::verdict(bool may_be_real) const {
@@ -52,36 +91,42 @@ Verdict Memorization::verdict(bool may_be_real) const {
 
 Memorization measure_memorization(std::shared_ptr<Device> device, const Dataset& samples, int64_t count,
                                   const Dataset& train, const std::optional<Dataset>& held_out,
-                                  const std::function<void(double)>& on_progress) {
+                                  const std::function<void(double)>& on_progress, FeatureExtractor* extractor) {
   const CopySearch index(std::move(device), train);
   if (index.distinct().size() < 3)
     fail(ErrorCode::kData, "expected at least 3 different training images to compare with, found {} in {}",
          index.distinct().size(), train.name());
   const auto unseen_indices = evenly_spaced(index_range(0, held_out ? held_out->count() : 0), kCalibrationImages);
   const auto left_out_indices = evenly_spaced(index.distinct(), kCalibrationImages - std::ssize(unseen_indices));
-  const std::vector<Match> unseen = held_out ? index.search(*held_out, unseen_indices) : std::vector<Match>();
-  const std::vector<Match> left_out = index.search(train, left_out_indices, /*leave_one_out=*/true);
+  Matches found{held_out ? index.search(*held_out, unseen_indices) : std::vector<Match>(),
+                index.search(train, left_out_indices, /*leave_one_out=*/true)};
+  const std::vector<Match>&unseen = found.unseen, &left_out = found.left_out;
   const auto report = [&](int64_t done) {
     const auto calibrated = static_cast<double>(unseen.size() + left_out.size());
     if (on_progress) on_progress((calibrated + static_cast<double>(done)) / (calibrated + static_cast<double>(count)));
   };
-  Memorization result{.matches = index.search(samples, index_range(0, count), /*leave_one_out=*/false, report),
+  found.samples = index.search(samples, index_range(0, count), /*leave_one_out=*/false, report);
+  const float threshold = found.threshold(kFalsePositiveRate);
+  if (extractor) {
+    const FeatureSearch features(*extractor, train, index.distinct());
+    const Matches more{held_out ? features.search(*held_out, unseen_indices) : std::vector<Match>(),
+                       features.search_leave_one_out(left_out_indices),
+                       features.search(samples, index_range(0, count))};
+    found.merge(more, more.threshold(kFeatureFalsePositiveRate), threshold);
+  }
+  Memorization result{.matches = std::move(found.samples),
+                      .threshold = threshold,
                       .held_out = std::ssize(unseen),
                       .leave_one_out = std::ssize(left_out),
                       .held_out_duplicates = count_below(unseen, kDuplicateRatio),
                       .train_duplicates = train.count() - std::ssize(index.distinct())};
   result.real_duplicates = result.held_out_duplicates + count_below(left_out, kDuplicateRatio);
 
-  // Duplicates in the real data would pull the threshold to 0 and hide noisy copies, so they are counted separately.
-  std::vector<float> ratios;
-  for (const std::vector<Match>* part : {&unseen, &left_out})
-    for (const Match& match : *part)
-      if (match.ratio >= kDuplicateRatio) ratios.push_back(match.ratio);
-  std::ranges::sort(ratios);
-  // A new real image falls below the j-th lowest of n ratios with probability j / (n + 1).
-  const int64_t n = std::ssize(ratios);
-  const int64_t j = std::max<int64_t>(1, std::llround(kFalsePositiveRate * static_cast<double>(n)));
-  result.threshold = n > 0 ? ratios[j - 1] : kDuplicateRatio;
+  // A new real image falls below the j-th lowest of n ratios with probability j / (n + 1). Each search has one
+  // ratio at the threshold.
+  const std::vector<float> ratios = found.real_ratios();
+  const int64_t n = std::ssize(ratios),
+                j = std::ranges::lower_bound(ratios, threshold) - ratios.begin() + (extractor ? 2 : 1);
   const Proportion none{0, 0, 0}, by_chance = n > 0 ? Proportion::of(j, n + 1) : none;
   const Proportion duplicates = result.real_duplicates > 0
                                     ? Proportion::of(result.real_duplicates, result.held_out + result.leave_one_out)

@@ -12,6 +12,8 @@
 
 namespace agon {
 
+class FeatureExtractor;
+
 /// Marks an image as a near-duplicate of a training image if Match::ratio is below it.
 constexpr float kDuplicateRatio = 0.25f;
 
@@ -48,9 +50,13 @@ struct Memorization {
 /// image than to the others, whereas a blurry sample is near to many. The threshold is the first percentile of the
 /// ratios of 2,000 real images, near-duplicates excepted: those of `held_out`, and if these are too few, training
 /// images that are compared with the other training images. `on_progress` receives the fraction done.
+///
+/// With an `extractor`, FeatureSearch looks for copies too. It has its own threshold, which a quarter of a percent of
+/// the real images fall below. Its ratios are rescaled to the other threshold, and each image gets the lower ratio.
 /// Throws Error(kData) if fewer than three training images differ.
 Memorization measure_memorization(std::shared_ptr<Device> device, const Dataset& samples, int64_t count,
                                   const Dataset& train, const std::optional<Dataset>& held_out,
-                                  const std::function<void(double fraction)>& on_progress = {});
+                                  const std::function<void(double fraction)>& on_progress = {},
+                                  FeatureExtractor* extractor = nullptr);
 
 }  // namespace agon

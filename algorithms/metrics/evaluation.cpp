@@ -22,16 +22,6 @@ constexpr int64_t kMaxModes = 1000;
 constexpr int64_t kFolds = 10;                 // for the jackknife
 constexpr int64_t kMaxQuadraticSamples = 500;  // samples in the jackknife of scores with quadratic cost
 
-/// Returns up to `wanted` random indices. They do not depend on the run's seed, which keeps scores comparable.
-std::vector<int32_t> sample_indices(const Dataset& data, int64_t wanted) {
-  std::vector<int32_t> indices(data.count());
-  std::iota(indices.begin(), indices.end(), 0);
-  HostRandom random(0, RandomStream::kEvaluation, kServerRandomId);
-  random.shuffle(indices);
-  indices.resize(std::min(wanted, data.count()));
-  return indices;
-}
-
 Shape shape_of(const Dataset& data) { return {data.height(), data.width(), data.channels()}; }
 
 /// Returns the points at `indices` as [indices, channels].
@@ -154,6 +144,27 @@ std::vector<uint8_t> blend_images(std::span<const uint8_t> images, int64_t count
 
 std::vector<Settings::Option> evaluation_options() { return keys_of<EvaluationOptions>(); }
 
+std::vector<int32_t> evaluation_indices(const Dataset& data, int64_t wanted) {
+  std::vector<int32_t> indices(data.count());
+  std::iota(indices.begin(), indices.end(), 0);
+  HostRandom random(0, RandomStream::kEvaluation, kServerRandomId);
+  random.shuffle(indices);
+  indices.resize(std::min(wanted, data.count()));
+  return indices;
+}
+
+void Scores::describe(const FeatureExtractor& source) {
+  const ExtractorCard& card = source.card();
+  extractor = card.source;
+  extractor_hash = source.hash();
+  pretrained = card.pretrained;
+  inception = card.inception;
+  if (inception)
+    score_name = "is";
+  else if (card.tested > 0)
+    extractor_accuracy = card.accuracy;
+}
+
 void check_comparable(const Dataset& real, const Dataset& generated) {
   const auto kind = [](const Dataset& data) {
     return data.is_points() ? "points" : data.is_float() ? "floats" : "images";
@@ -241,7 +252,7 @@ void Evaluator::Impl::prepare_reference(const Dataset& train) {
   std::vector<std::string> names;
   FeatureExtractor::Output output;
   const auto add_features = [&](const Dataset& data) {
-    chosen = sample_indices(data, scope.all_real ? data.count() : samples);
+    chosen = evaluation_indices(data, scope.all_real ? data.count() : samples);
     const FeatureExtractor::Output more = extractor->extract(data, chosen);
     output.count += more.count, output.classes = more.classes, output.width = more.width;
     output.logits.insert(output.logits.end(), more.logits.begin(), more.logits.end());
@@ -467,22 +478,14 @@ Evaluator::Evaluator(std::shared_ptr<Device> device, const Settings& settings, c
     if (modes < 1) e.base.note = fmt::format("no scores: {} holds points without known centers", e.real.name());
     if (modes > kMaxModes)
       fail(ErrorCode::kData, "expected at most {} modes in {}, got {}", kMaxModes, e.real.name(), modes);
-    e.training = feature_statistics(points_of(data.train, sample_indices(data.train, e.samples)),
+    e.training = feature_statistics(points_of(data.train, evaluation_indices(data.train, e.samples)),
                                     std::min(e.samples, data.train.count()), e.shape.channels);
     return;
   }
   e.base.score_name = e.shape == Shape{28, 28, 1} && data.train.classes() == 10 ? "ms" : "is";
   e.choose_extractor(settings.get<EvaluationOptions>(), data, on_progress, fallback_folder);
   if (!e.extractor) return;
-  e.base.extractor = e.extractor->card().source;
-  e.base.extractor_hash = e.extractor->hash();
-  e.base.pretrained = e.extractor->card().pretrained;
-  if (e.extractor->card().inception) {
-    e.base.inception = true;
-    e.base.score_name = "is";
-  } else if (e.extractor->card().tested > 0) {
-    e.base.extractor_accuracy = e.extractor->card().accuracy;
-  }
+  e.base.describe(*e.extractor);
   e.prepare_reference(data.train);
 }
 
@@ -551,7 +554,7 @@ Scores Evaluator::evaluate(const Dataset& samples) {
   const Dataset generated = quantize(samples);
   check_comparable(e.real, generated);
   if (!e.base.note.empty()) return e.base;
-  const std::vector<int32_t> chosen = sample_indices(generated, e.samples);
+  const std::vector<int32_t> chosen = evaluation_indices(generated, e.samples);
   if (generated.is_points()) return e.score_points(points_of(generated, chosen), std::ssize(chosen));
   return e.score_images(e.extractor->extract(generated, chosen), class_names_at(generated, chosen));
 }

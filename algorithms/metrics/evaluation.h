@@ -88,6 +88,8 @@ struct Scores {
   /// points, or nullopt without scores.
   std::optional<std::pair<double, double>> selection_metric() const;
 
+  /// Sets the fields that name the feature extractor.
+  void describe(const FeatureExtractor& source);
   /// Sets the jackknife standard error of each score present in all of `leave_one_out`, the scores obtained by omitting
   /// each of several equal folds in turn. `fraction` is the fraction of the samples that the folds cover.
   void estimate_standard_errors(const std::vector<Scores>& leave_one_out, double fraction = 1);
@@ -128,6 +130,9 @@ struct EvaluationOptions {
 
 /// Returns the declarations of the `eval.*` keys.
 std::vector<Settings::Option> evaluation_options();
+
+/// Returns up to `wanted` random indices. They do not depend on the run's seed, which keeps scores comparable.
+std::vector<int32_t> evaluation_indices(const Dataset& data, int64_t wanted);
 
 /// Throws Error(kData) if there is only one real sample.
 void check_scorable(const Settings& settings, const DataSource& data);

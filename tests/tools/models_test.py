@@ -16,6 +16,7 @@ from pathlib import Path
 import numpy as np
 
 BUILD = Path(sys.argv.pop(1)).resolve()
+MOBILENET = "timm/mobilenetv3_small_100.lamb_in1k"
 REVISION = "ab" * 20
 CONFIG = {"architecture": "resnet18", "pretrained_cfg": {"mean": [0.5, 0.4, 0.3], "std": [0.2, 0.2, 0.3]}}
 HEADS = """
@@ -177,6 +178,45 @@ class Scores(Case):
             self.assertIn(message, self.score(code=3, data="bad.npz"))
 
 
+class Audits(Case):
+    def audit(self, samples, more="", code=0, **variables):
+        return self.agon(f"audit {samples}.npz --data train.npz --unseen unseen.npz {more}", code, **variables)
+
+    def setUp(self):
+        super().setUp()
+        random, (y, x) = np.random.default_rng(0), np.mgrid[:32, :32]
+
+        def stripes(kinds):  # two colors, an angle and a frequency. The phase is random, so pixels show no copy.
+            angle, frequency = np.pi * kinds[:, 6, None, None], 1.5 + kinds[:, 7, None, None]
+            wave = np.sin(frequency * (x * np.cos(angle) + y * np.sin(angle)) + random.uniform(0, 7, angle.shape))[..., None] / 2 + 0.5
+            colors = wave * kinds[:, None, None, :3] + (1 - wave) * kinds[:, None, None, 3:6]
+            return (240 * colors + random.integers(0, 4, colors.shape)).astype(np.uint8)
+
+        kinds = random.random((500, 8))
+        for name, part in {"train": kinds[:200], "unseen": kinds[200:400], "copies": kinds[:60], "new": kinds[400:]}.items():
+            np.savez(f"{name}.npz", images=stripes(part))
+
+    def test_find_copies_that_only_features_show(self):
+        self.environment = dict(os.environ)  # the real Hub
+        done = subprocess.run([BUILD / "bin/agon", "eval", "new.npz", "--data", "unseen.npz", "--extractor", MOBILENET, "--json"],
+                              capture_output=True, text=True, timeout=300)
+        if "cannot get the model" in done.stderr:
+            self.skipTest(done.stderr)
+        pixels, both, new = (self.audit(samples, f"--extractor {model} --json")
+                             for samples, model in [("copies", "none"), ("copies", MOBILENET), ("new", MOBILENET)])
+        self.assertEqual((pixels["scores"], pixels["memorization"]["extractor"]), (None, None))
+        self.assertGreater(both["memorization"]["copies"], pixels["memorization"]["copies"] + 0.5)
+        self.assertEqual([result["memorization"]["verdict"] == "fail" for result in (pixels, both, new)], [False, True, False])
+        self.assertAlmostEqual(new["memorization"]["expected"], pixels["memorization"]["expected"], delta=0.02)
+
+    def test_score_as_eval_does(self):
+        expected = self.agon("eval new.npz --data unseen.npz --all --extractor lab/tiny --json")
+        self.assertAlmostEqual(self.audit("new", "--extractor lab/tiny --json")["scores"]["fd"] / expected["fd"], 1, 3)
+        self.assertIn("Quality: Frechet distance", Path("audit.html").read_text())
+        self.assertIn("cannot get the model", self.audit("new", "--extractor lab/unknown", 3))
+        self.assertIn("auditing without DINOv2", self.audit("new", HF_HUB_OFFLINE="1"))
+
+
 class Training(Case):
     def test_heads_on_frozen_features(self):
         Path("heads.toml").write_text(HEADS)
@@ -237,10 +277,8 @@ class Automatic(Case):
 
 
 class Sites(Case):
-    MODEL = "timm/mobilenetv3_small_100.lamb_in1k"
-
     def test_get_a_pinned_model_from_the_server(self):
-        Path("heads.toml").write_text(HEADS.replace("lab/tiny", self.MODEL))
+        Path("heads.toml").write_text(HEADS.replace("lab/tiny", MOBILENET))
         plan = subprocess.run([BUILD / "bin/agon", "plan", "heads.toml", "--data", "real.npz"], capture_output=True, text=True, timeout=300)
         if "cannot get the model" in plan.stderr:
             self.skipTest(plan.stderr)
@@ -252,14 +290,14 @@ class Sites(Case):
         server = self.enterContext(subprocess.Popen([BUILD / "bin/agon", *serve.split()]))
         self.addCleanup(server.kill)
         log = self.agon(f"join {address} --data real.npz --trust-server --name a --out a", XDG_STATE_HOME=os.path.abspath("state"))
-        self.assertIn(f"downloading {self.MODEL} from the server", log)
+        self.assertIn(f"downloading {MOBILENET} from the server", log)
         self.assertEqual((server.wait(300), self.hub.requests), (0, []))
 
         # The files may also be in a folder with the model's name, where they are checked as well.
         Path("timm").mkdir()
-        next(Path("cache").glob("*/snapshots/*")).rename(self.MODEL)
+        next(Path("cache").glob("*/snapshots/*")).rename(MOBILENET)
         self.agon("plan heads.toml --data real.npz", HF_HUB_OFFLINE="1")
-        Path(self.MODEL, "config.json").write_text("{}")
+        Path(MOBILENET, "config.json").write_text("{}")
         self.assertIn("is corrupt", self.agon("plan heads.toml --data real.npz", 3))
 
 

@@ -14,6 +14,7 @@
 #include "tools/app/audit_data.h"
 #include "tools/app/audit_run.h"
 #include "tools/app/errors.h"
+#include "tools/app/evaluate.h"
 #include "tools/app/progress.h"
 #include "tools/app/sample.h"
 #include "tools/app/sample_files.h"
@@ -115,6 +116,12 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
       .samples = arguments.samples.value_or(0),
       .seed = arguments.seed,
       .utility = {.steps = arguments.steps, .max_workers = arguments.max_workers, .seed = arguments.seed}};
+  if (arguments.extractor.empty())
+    options.extractor = default_extractor(
+        train, "auditing without DINOv2 (`--extractor none` silences this), which finds more kinds of copies",
+        frontend);
+  else if (arguments.extractor != "none")
+    options.extractor = find_model(arguments.extractor).name;
   options.run = open_audit_run(arguments.source, real.data, std::max<int64_t>(1, options.utility.max_workers));
   options.run.known = provenance || holds_generator(arguments.source);
   if (provenance && !provenance->pretrained && !provenance->spent.is_null())

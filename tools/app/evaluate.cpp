@@ -8,7 +8,6 @@
 #include <nlohmann/json.hpp>
 #include <sstream>
 
-#include "algorithms/metrics/classifier.h"
 #include "algorithms/metrics/evaluation.h"
 #include "algorithms/metrics/metrics.h"
 #include "algorithms/train/run_folder.h"
@@ -42,19 +41,6 @@ Settings eval_settings(const EvalArguments& arguments) {
   if (arguments.extractor_size) settings.set_integer("eval.size", *arguments.extractor_size);
   if (!arguments.extractor.empty()) settings.set_text("eval.extractor", arguments.extractor);
   return settings;
-}
-
-/// Makes DINOv2 the feature extractor for `real` images, unless they are tiny and gray, or the model cannot be had.
-void prefer_dinov2(Settings& settings, const Dataset& real, const Frontend& frontend) {
-  const int64_t side = std::min(real.height(), real.width());
-  if (real.is_float() || !(real.channels() == 3 ? side >= 16 : real.channels() == 1 && side >= 32)) return;
-  if (const std::string reason = model_problem(kDinov2); reason.empty())
-    settings.set_text("eval.extractor", kDinov2);
-  else
-    frontend.print(
-        "agon: scoring with a small network trained on these data, which overlooks faults that DINOv2 and people see: "
-        "{}. `--extractor auto` silences this\n",
-        reason);
 }
 
 /// Returns the properties of a run's training data, from the comments at the top of its config.toml.
@@ -126,10 +112,7 @@ Scores compare_with_statistics(const EvalArguments& arguments, const EvaluationO
   const auto open = [&](const Shape& shape) {
     FeatureExtractor extractor = open_extractor(device, options, shape);
     extractor.watch(progress.extractor_watch());
-    scores.extractor = extractor.card().source;
-    scores.extractor_hash = extractor.hash();
-    scores.inception = extractor.card().inception;
-    scores.pretrained = extractor.card().pretrained;
+    scores.describe(extractor);
     if (!real.extractor_hash.empty() && real.extractor_hash != scores.extractor_hash)
       fail(ErrorCode::kData,
            "{} comes from the feature extractor with the hash {}, but this one has {}; pass the --extractor and "
@@ -149,9 +132,7 @@ Scores compare_with_statistics(const EvalArguments& arguments, const EvaluationO
     ReadOptions whole = reading;
     whole.hold_out = false;
     const Dataset samples = quantize(open_dataset(arguments.source, whole, arguments.seed, frontend)).train;
-    std::vector<int32_t> indices = index_range(0, samples.count());
-    HostRandom(0, RandomStream::kEvaluation, kServerRandomId).shuffle(indices);
-    indices.resize(std::min(samples.count(), arguments.samples.value_or(samples.count())));
+    const std::vector<int32_t> indices = evaluation_indices(samples, arguments.samples.value_or(samples.count()));
     output = open({samples.height(), samples.width(), samples.channels()}).extract(samples, indices);
   }
   if (output.width != real.statistics.width)
@@ -165,6 +146,15 @@ Scores compare_with_statistics(const EvalArguments& arguments, const EvaluationO
 }
 
 }  // namespace
+
+std::string default_extractor(const Dataset& real, const std::string& without, const Frontend& frontend) {
+  const int64_t side = std::min(real.height(), real.width());
+  if (real.is_float() || !(real.channels() == 3 ? side >= 16 : real.channels() == 1 && side >= 32)) return "";
+  const std::string reason = model_problem(kDinov2);
+  if (reason.empty()) return kDinov2;
+  frontend.print("agon: {}: {}\n", without, reason);
+  return "";
+}
 
 Scores evaluate(const EvalArguments& arguments, const Frontend& frontend) {
   check_range("--samples", arguments.samples, 2);
@@ -193,7 +183,14 @@ Scores evaluate(const EvalArguments& arguments, const Frontend& frontend) {
          arguments.data);
   if (!data.train.windows().empty())
     frontend.print("agon: float samples are scored as images, with each channel's window in 256 levels\n");
-  if (arguments.extractor.empty()) prefer_dinov2(settings, data.train, frontend);
+  if (arguments.extractor.empty())
+    if (const std::string model = default_extractor(
+            data.train,
+            "scoring with a small network trained on these data (`--extractor auto` silences this), which overlooks "
+            "faults that DINOv2 and people see",
+            frontend);
+        !model.empty())
+      settings.set_text("eval.extractor", model);
   Progress progress(frontend);
   const EvaluationScope scope{.by_class = true, .all_real = arguments.all || !arguments.save_stats.empty()};
   const auto make_evaluator = [&](const DataSource& real) {

@@ -21,6 +21,10 @@ struct EvalArguments {
   std::string device = "auto";
 };
 
+/// Returns the name of DINOv2 if it suits the `real` images, which it does unless they are tiny and gray, or else "".
+/// If the model cannot be had, prints `without` and the reason, and returns "".
+std::string default_extractor(const Dataset& real, const std::string& without, const Frontend& frontend);
+
 /// Scores `source` against real data. Throws Error(kUsage) for bad arguments, and Error(kData) if the two do not match.
 Scores evaluate(const EvalArguments& arguments, const Frontend& frontend);
 

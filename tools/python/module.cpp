@@ -299,6 +299,7 @@ NB_MODULE(_core, module) {
       .def_rw("no_images", &AuditArguments::no_images)
       .def_rw("without_copies", &AuditArguments::without_copies)
       .def_rw("fail_on", &AuditArguments::fail_on)
+      .def_rw("extractor", &AuditArguments::extractor)
       .def_rw("samples", &AuditArguments::samples)
       .def_rw("steps", &AuditArguments::steps)
       .def_rw("max_workers", &AuditArguments::max_workers)

@@ -162,6 +162,11 @@ void add_audit(CLI::App& program) {
       ->add_option("--without-copies", arguments->without_copies,
                    "Write the samples that do not count as copies, as .safetensors, .npz, or a folder that ends in /")
       ->type_name("PATH");
+  command
+      ->add_option("--extractor", arguments->extractor,
+                   "Pretrained model, by name or folder, that scores the samples and searches for copies too; none is "
+                   "faster (default: facebook/dinov2-small for color images and for gray ones of at least 32 x 32)")
+      ->type_name("MODEL|none");
   add_integer_option(*command, "--samples", arguments->samples,
                      "Number of samples to generate and check (default: 20,000, of which 5,000 are checked for "
                      "copies; fewer for a costly generator; 5,000 with --without-copies)")

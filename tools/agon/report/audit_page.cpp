@@ -19,7 +19,7 @@ const char* const kAuditStyle = R"css(<style>
 body { max-width: 1000px; } p, li { max-width: 52rem; }
 .warning { max-width: none; padding: .7rem 1rem; border-left: 4px solid var(--c4); background: var(--card); color: var(--ink); }
 .findings p { margin: .3rem 0 .6rem; color: var(--ink); white-space: pre-line; } .findings figcaption { font-size: 1.15rem; }
-.findings figure:last-child { grid-column: 1 / -1; }
+.findings figure:last-child:nth-child(odd) { grid-column: 1 / -1; }
 td small { color: var(--soft); } td:first-child { white-space: normal; overflow-wrap: anywhere; }
 .bar { position: relative; width: 180px; height: 12px; background: var(--line); border-radius: 2px; margin: 2px 0; }
 .bar i { position: absolute; left: 0; height: 100%; background: currentColor; border-radius: 2px; }
@@ -97,6 +97,20 @@ AuditFinding utility_finding(const Audit& audit) {
     finding.text += " The samples are not measurably better than guessing.";
     finding.style = "bad";
   }
+  return finding;
+}
+
+AuditFinding quality_finding(const Scores& scores) {
+  AuditFinding finding{
+      fmt::format("Quality: Frechet distance {:.0f}", scores.fd.value_or(0)),
+      fmt::format("This compares {} samples with {} {} images in a pretrained network's features; lower is better.",
+                  format_count(scores.samples), format_count(scores.real_samples),
+                  scores.split == "test" ? "held-out" : "training")};
+  if (scores.precision && scores.recall)
+    finding.text += fmt::format(
+        " {} of the samples resemble real images (precision), and {} of the real images "
+        "resemble samples (recall).",
+        percent(*scores.precision), percent(*scores.recall));
   return finding;
 }
 
@@ -179,7 +193,9 @@ AuditFinding membership_finding(const Audit& audit) {
 }
 
 std::vector<AuditFinding> audit_findings(const Audit& audit) {
-  return {utility_finding(audit), memorization_finding(audit), membership_finding(audit)};
+  std::vector findings{utility_finding(audit), memorization_finding(audit), membership_finding(audit)};
+  if (audit.scores) findings.insert(findings.begin(), quality_finding(*audit.scores));
+  return findings;
 }
 
 /// Returns the recommendation for a verdict, in words for people who decide on a release.
@@ -350,10 +366,10 @@ std::string image_pairs(const Audit& audit, const std::vector<int64_t>& samples)
   std::string html = "<div class=pairs>\n";
   for (const int64_t sample : samples) {
     const Match& match = audit.memorization.matches[sample];
-    html += fmt::format("<figure>{}{}<small class={}>ratio {:.2f}</small></figure>\n",
-                        embedded_image(audit.samples, sample, "sample"),
-                        embedded_image(audit.searched, match.index, "training image"),
-                        audit.memorization.is_copy(sample) ? "bad" : "soft", match.ratio);
+    html += fmt::format(
+        "<figure>{}{}<small class={}>ratio {:.2f}{}</small></figure>\n",
+        embedded_image(audit.samples, sample, "sample"), embedded_image(audit.searched, match.index, "training image"),
+        audit.memorization.is_copy(sample) ? "bad" : "soft", match.ratio, match.in_features ? " in features" : "");
   }
   return html + "</div>\n";
 }
@@ -376,12 +392,15 @@ std::string memorization_section(const Audit& audit) {
       "also mirrored, inverted, shifted, rotated and cropped. Its <i>ratio</i> is its distance to the best match, "
       "divided "
       "by the distance to the next four: 0 for an exact copy, and near 1 if no training image stands out. A sample is "
-      "unusually close if its ratio is below {:.2f}. That threshold comes from {} held-out images{}.</p>\n",
+      "unusually close if its ratio is below {:.2f}. That threshold comes from {} held-out images{}.{}</p>\n",
       format_count(std::ssize(found.matches)), format_count(audit.searched.count()), found.threshold,
       format_count(found.held_out),
       found.leave_one_out == 0
           ? ""
-          : fmt::format(" and {} training images, each compared with the others", format_count(found.leave_one_out)));
+          : fmt::format(" and {} training images, each compared with the others", format_count(found.leave_one_out)),
+      audit.extractor.empty()
+          ? ""
+          : " A second search compares the features of a pretrained network, and the lower of the two ratios counts.");
   return html + folded_table("<th><th>unusually close", {"<td>the samples<td>" + percent_cell(found.copies),
                                                          "<td>new real images<td>" + percent_cell(found.expected)});
 }

@@ -134,8 +134,9 @@ class Generator:
                 `without_copies="release.npz"`.
 
         Returns:
-            The `verdict` ("pass", "review" or "fail") with its `reasons`, `utility`, `memorization`, `membership` and
-            `provenance`, and as `page` the path of a report. Without `no_images`, that page shows real training images.
+            The `verdict` ("pass", "review" or "fail") with its `reasons`, `scores`, `utility`, `memorization`,
+            `membership` and `provenance`, and as `page` the path of a report. Without `no_images`, that page shows real
+            training images.
 
         Raises:
             AuditError: If the verdict is at least `fail_on`.
