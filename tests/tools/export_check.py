@@ -343,8 +343,9 @@ def check(folder):
         wanted = wanted.transpose(0, 3, 1, 2)  # agon keeps channels last in memory
     wanted = wanted.reshape(y.shape)
     assert wanted.std(axis=0).mean() > (0 if "random" in folder else 1e-3), "the expected samples do not depend on the noise"
-    errors = {"PyTorch": np.abs(y - wanted).max(), "to_torch": to_torch_error(folder, expected, wanted),
-              **onnx_error(folder, expected, wanted)}
+    exported = wanted.clip(-1, 1) if wanted.ndim == 4 else wanted  # pixels are clamped
+    errors = {"PyTorch": np.abs(y - wanted).max(), "to_torch": to_torch_error(folder, expected, exported),
+              **onnx_error(folder, expected, exported)}
     print(f"{os.path.basename(folder)}: largest difference " + ", ".join(f"{e:.1e} in {where}" for where, e in errors.items()))
     return all(error < 1e-5 * max(1, np.abs(wanted).max()) for error in errors.values())  # false for NaN
 
@@ -371,7 +372,7 @@ def onnx_error(folder, expected, wanted):
     session = onnxruntime.InferenceSession(path)
     inputs = {"noise": expected["z"].numpy().astype(np.float32), "label": expected["labels"].numpy()}
     generated, = session.run(["image"], {entry.name: inputs[entry.name] for entry in session.get_inputs()})
-    return {"onnxruntime": np.abs(generated - (wanted.clip(-1, 1) if wanted.ndim == 4 else wanted)).max()}  # pixels are clamped
+    return {"onnxruntime": np.abs(generated - wanted).max()}
 
 
 if __name__ == "__main__":
