@@ -101,9 +101,12 @@ json auto_discriminator(const Problem& problem) {
   // On small images, augmentation costs accuracy (Fashion-MNIST, 290 epochs: 73.7 against 80.0), but prevents copies in
   // very long runs (1,450 epochs: 0.5% against 10%). Larger images need it sooner: without it, X-rays of 64 x 64 have
   // stripes and lack ribs. A TFLOP buys about 70,000 images of 28 x 28.
+  // With the rules for color, translation made the generator of blood cells collapse.
   const double epochs = 70'000 * problem.relative_tflop() / static_cast<double>(problem.count);
-  if (!problem.is_float && !problem.has_target && problem.levels() > 0 && epochs > (problem.levels() > 3 ? 100 : 500))
-    layers.push_back({{"layer", "augment"}, {"color", 0.5}, {"translation", 0.06}, {"cutout", 0}});
+  if (!problem.is_float && !problem.has_target && problem.levels() > 0 &&
+      epochs > (problem.levels() > 3 && !problem.is_color ? 100 : 500))
+    layers.push_back(
+        {{"layer", "augment"}, {"color", 0.5}, {"translation", problem.is_color ? 0.0 : 0.06}, {"cutout", 0}});
   // Input dropout is among the best settings that were found for dp-gan (docs/results/privacy.md).
   if (!problem.is_float && problem.has_target && problem.levels() > 0) layers.push_back("dropout 0.2");
   for (int64_t level = 1; level <= problem.levels(); ++level) {

@@ -203,6 +203,16 @@ TEST(AutoConfig, AugmentsOnlyInRunsOfManyEpochs) {
   EXPECT_FALSE(augments(64, 60'000, 30));
 }
 
+TEST(AutoConfig, NeverTranslatesColorImages) {
+  const auto first_layer = [](int64_t count) {
+    const Settings settings = unresolved({"run.tflop=80", "discriminator.backbone=\"none\""});
+    return nlohmann::json(auto_config(settings, {{64, 64, 3}, 8, count}).raw("discriminator.layers").front());
+  };
+  EXPECT_EQ(first_layer(8000)["layer"], "conv2d");
+  EXPECT_EQ(first_layer(500)["layer"], "augment");
+  EXPECT_EQ(first_layer(500)["translation"], 0);
+}
+
 TEST(AutoConfig, KappaSelectsRoundRobinScatter) {
   EXPECT_EQ(auto_config(unresolved(), kMnist).text("algorithm.scatter"), "class-aware");
   EXPECT_EQ(auto_config(unresolved({"algorithm.kappa=2"}), kMnist).text("algorithm.scatter"), "round-robin");
