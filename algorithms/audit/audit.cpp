@@ -312,7 +312,6 @@ Memorization search_for_copies(const std::shared_ptr<Device>& device, const Audi
   std::optional<FeatureExtractor> extractor;
   if (!options.extractor.empty()) {
     extractor = FeatureExtractor::pretrained(device, options.extractor, kFeatureSearchSide);
-    extractor->set_image_shape({audit.samples.height(), audit.samples.width(), audit.samples.channels()});
     const int64_t images = audit.searched.count() + checked + (held_out ? held_out->count() : 0);
     extractor->watch(extractor_progress(options, "searching for copies in features", images));
   }

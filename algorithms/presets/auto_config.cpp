@@ -107,7 +107,7 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   // MNIST loses about a point if either rate is halved, if both are raised two- to threefold, or with beta1 = 0.5.
   // Deeper networks need lower rates: on X-rays (four levels) the discriminators' loss explodes at 5e-3, and not at
   // 2.5e-3. Lowering their rate alone, below the generator's, costs variety (Frechet distance 5.9 against 3.1).
-  // Noisy gradients need lower rates too, and so do wide generators of color images, which else collapse.
+  // Noisy gradients need lower rates too. Wide generators of color images get them as a precaution against collapse.
   const double slowdown =
       std::max(1.0, static_cast<double>(problem.levels()) / 2) * (problem.has_target ? 2 : 1) *
       (problem.is_color ? std::sqrt(std::max(1.0, static_cast<double>(channels_at(problem, problem.levels())) / 64))
