@@ -182,7 +182,8 @@ class Recording:
                     batch, self.held = [frame, *self.held], None
                 for passed in batch:
                     if passed.HasField("data"):
-                        self.items += [Message(passed.data.peer, passed.data.generation, chunk) for chunk in passed.data.chunks]
+                        for chunk in passed.data.chunks:
+                            self.add(Message(passed.data.peer, passed.data.generation, chunk))
                     elif not passed.HasField("heartbeat"):
                         self.items.append(passed)
                     yield passed
@@ -190,6 +191,13 @@ class Recording:
                     on_checkpoint(self)
 
         self.process = federation.join(site, relay(federation.stack, federation.port, up, down))
+
+    def add(self, message):
+        """Records a message. JSON goes right after its size, even if a control frame has come between them."""
+        size = message._replace(data=struct.pack("<q", len(message.data)))
+        last = max((i for i, item in enumerate(self.items) if isinstance(item, Message) and item.peer == message.peer), default=None)
+        follows_size = last is not None and self.items[last] == size and parse_json(message.data) is not None
+        self.items.insert(last + 1 if follows_size else len(self.items), message)
 
     def replay(self, items):
         """Plays the server with `items`. Returns the site's exit code and output, and the messages that it has sent."""
@@ -417,8 +425,9 @@ class HostileServer(unittest.TestCase):
             recordings = record(stack, scenario)
             outcomes = [self.replay(recording, recording.items) for recording in recordings.values()]
             if not (logs := [log for code, log, _ in outcomes if code != 0]):
-                return recordings
-        self.fail(f"an unchanged recording must run to its end:\n{logs[0]}")
+                if all(json_indices(recording.items) for recording in recordings.values()):
+                    return recordings
+        self.fail(f"an unchanged recording must hold the run's state, and run to its end:\n{logs[:1]}")
 
     def expect_no_more_than(self, sent, recording, items):
         """Checks that a site has `sent` no more than after `items`. On a busy machine, a replay may end before the site has sent all."""
