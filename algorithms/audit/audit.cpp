@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <map>
-#include <nlohmann/json.hpp>
 #include <string_view>
 #include <unordered_set>
 
@@ -409,97 +408,6 @@ Audit run_audit(const std::shared_ptr<Device>& device, Dataset samples, int64_t 
   return audit;
 }
 
-nlohmann::json interval_json(const Proportion& proportion) { return {proportion.low, proportion.high}; }
-
-/// Sets `key` to the value and `key`_interval to [low, high], or both to null.
-void put_proportion(nlohmann::json& json, const std::string& key, const std::optional<Proportion>& proportion) {
-  json[key] = proportion ? nlohmann::json(proportion->value) : nlohmann::json();
-  json[key + "_interval"] = proportion ? interval_json(*proportion) : nlohmann::json();
-}
-
-nlohmann::json utility_json(const Audit& audit) {
-  nlohmann::json json = {{"synthetic", nullptr}, {"real", nullptr}};
-  if (!audit.utility_note.empty()) json["note"] = audit.utility_note;
-  if (!audit.utility) return json;
-  const Utility& utility = *audit.utility;
-  json["test_images"] = audit.test_images;
-  json["majority"] = utility.majority;
-  const auto put_accuracy = [](nlohmann::json& to, const std::string& key, const Accuracy& accuracy) {
-    put_proportion(to, key, accuracy.overall);
-    put_proportion(to, key + "_balanced", accuracy.balanced);
-  };
-  put_accuracy(json, "real", utility.real);
-  if (utility.synthetic) put_accuracy(json, "synthetic", *utility.synthetic);
-  for (size_t c = 0; c < audit.classes.size(); ++c) {
-    const Audit::Class& one = audit.classes[c];
-    nlohmann::json row = {
-        {"name", one.name}, {"train_images", one.train}, {"test_images", one.test}, {"samples", one.samples}};
-    put_proportion(row, "real", utility.real.by_class[c]);
-    put_proportion(row, "synthetic", utility.synthetic ? utility.synthetic->by_class[c] : std::nullopt);
-    json["classes"].push_back(std::move(row));
-  }
-  json["workers"] = nlohmann::json::array();
-  for (const Utility::Worker& worker : utility.alone) {
-    nlohmann::json row = {{"worker", worker.worker},
-                          {"name", audit.data.worker_name(worker.worker)},
-                          {"train_images", worker.images},
-                          {"classes", worker.classes}};
-    put_accuracy(row, "alone", worker.accuracy);
-    json["workers"].push_back(std::move(row));
-  }
-  return json;
-}
-
-nlohmann::json memorization_json(const Audit& audit) {
-  const Memorization& memorization = audit.memorization;
-  nlohmann::json json = {{"verdict", name(audit.memorization_verdict)},
-                         {"samples", memorization.matches.size()},
-                         {"searched_images", audit.searched.count()},
-                         {"exact_copies", memorization.exact_copies},
-                         {"near_duplicates", memorization.near_duplicates},
-                         {"real_duplicates", memorization.real_duplicates},
-                         {"extractor", audit.extractor.empty() ? nlohmann::json() : nlohmann::json(audit.extractor)},
-                         {"threshold", memorization.threshold},
-                         {"held_out", memorization.held_out},
-                         {"held_out_duplicates", memorization.held_out_duplicates},
-                         {"leave_one_out", memorization.leave_one_out},
-                         {"train_duplicates", memorization.train_duplicates}};
-  put_proportion(json, "copies", memorization.copies);
-  put_proportion(json, "expected", memorization.expected);
-  return json;
-}
-
-nlohmann::json attack_json(const MembershipAttack& attack, const std::optional<PrivacyBound>& privacy) {
-  nlohmann::json json = {{"flagged", attack.flagged()},
-                         {"inconclusive", attack.inconclusive()},
-                         {"members", attack.members},
-                         {"non_members", attack.non_members},
-                         {"bound", nullptr}};
-  put_proportion(json, "auc", attack.roc.auc);
-  put_proportion(json, "tpr_at_1pct_fpr", attack.roc.tpr);
-  put_proportion(json, "blind_auc", attack.blind.auc);
-  if (privacy)
-    json["bound"] = {{"epsilon", privacy->epsilon},
-                     {"delta", privacy->delta},
-                     {"auc", privacy->auc()},
-                     {"tpr_at_1pct_fpr", privacy->tpr()},
-                     {"exceeded", !privacy->allows(attack.roc)}};
-  return json;
-}
-
-nlohmann::json membership_json(const Audit& audit) {
-  nlohmann::json json = nlohmann::json::object(), each;
-  if (audit.sample_attack) json["nearest_neighbor"] = attack_json(*audit.sample_attack, audit.privacy);
-  for (const Audit::DiscriminatorAttack& one : audit.discriminator_attacks) {
-    each.push_back(attack_json(one.attack, audit.privacy));
-    each.back().update({{"name", one.name}, {"own_shard", one.own_shard}});
-  }
-  if (each.empty()) return json;
-  json["discriminator"] = each.front();
-  json["discriminator"]["workers"] = each;
-  return json;
-}
-
 }  // namespace
 
 std::string AuditData::worker_name(int64_t worker) const {
@@ -510,25 +418,6 @@ void Audit::add_reason(Verdict level, std::string text) {
   reasons.insert(std::ranges::upper_bound(reasons, level, std::greater<>(), &Reason::verdict),
                  {level, std::move(text)});
   verdict = reasons.front().verdict;
-}
-
-nlohmann::json Audit::to_json() const {
-  nlohmann::json why = nlohmann::json::array(), not_measured = nlohmann::json::array();
-  for (const Reason& reason : reasons) why.push_back({{"verdict", name(reason.verdict)}, {"text", reason.text}});
-  if (!utility || !utility->synthetic) not_measured.push_back("utility");
-  if (!sample_attack) not_measured.push_back("membership");
-  return {{"verdict", name(verdict)},
-          {"reasons", why},
-          {"not_measured", not_measured},
-          {"samples", samples.count()},
-          {"train_images", data.train.count()},
-          {"workers", data.workers.workers()},
-          {"utility", utility_json(*this)},
-          {"scores", scores ? scores->to_json() : nlohmann::json()},
-          {"memorization", memorization_json(*this)},
-          {"membership", membership_json(*this)},
-          {"membership_note", membership_note},
-          {"notes", notes}};
 }
 
 std::vector<int32_t> audit_labels(const GeneratorSpec& spec, const Dataset& train, int64_t count, uint64_t seed) {

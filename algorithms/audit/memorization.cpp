@@ -38,6 +38,7 @@ double binomial_tail(int64_t k, int64_t n, double p) {
 /// Holds the matches of the real images that calibrate a search, and those of the samples.
 struct Matches {
   std::vector<Match> unseen, left_out, samples;
+  int64_t searches = 1;  ///< that have been merged; each has one real image at the threshold
 
   /// Returns the ratios of the real images, ascending. Duplicates among them would pull a threshold to 0 and hide noisy
   /// copies, so they are left out.
@@ -70,6 +71,7 @@ struct Matches {
         match.ratio = rescaled(match.ratio);
         if (Match& kept = (this->*part)[i++]; match.ratio < kept.ratio) kept = match;
       }
+    searches += other.searches;
   }
 };
 
@@ -122,11 +124,10 @@ Memorization measure_memorization(std::shared_ptr<Device> device, const Dataset&
                       .train_duplicates = train.count() - std::ssize(index.distinct())};
   result.real_duplicates = result.held_out_duplicates + count_below(left_out, kDuplicateRatio);
 
-  // A new real image falls below the j-th lowest of n ratios with probability j / (n + 1). Each search has one
-  // ratio at the threshold.
+  // A new real image falls below the j-th lowest of n ratios with probability j / (n + 1).
   const std::vector<float> ratios = found.real_ratios();
   const int64_t n = std::ssize(ratios),
-                j = std::ranges::lower_bound(ratios, threshold) - ratios.begin() + (extractor ? 2 : 1);
+                j = std::ranges::lower_bound(ratios, threshold) - ratios.begin() + found.searches;
   const Proportion none{0, 0, 0}, by_chance = n > 0 ? Proportion::of(j, n + 1) : none;
   const Proportion duplicates = result.real_duplicates > 0
                                     ? Proportion::of(result.real_duplicates, result.held_out + result.leave_one_out)
