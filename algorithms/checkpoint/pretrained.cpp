@@ -144,9 +144,8 @@ StateDict read_checkpoint_weights(const SafetensorsFile& checkpoint, const Netwo
               : keys.at("layers");
       std::vector<Network::Input> inputs{{"input", spec.network->output()}};
       if (spec.condition()) inputs.push_back({"condition", *spec.condition()});
-      const bool has_models = own.find([](const Network::Node& node) { return node.spec.values != nullptr; });
       saved = std::make_shared<Network>(own.name(), inputs, parse_layers(layers, own.name(), 1 + spec.classes),
-                                        NetworkOptions{.find_model = has_models ? find_model : nullptr});
+                                        NetworkOptions{.find_model = find_model});
     }
   }
   const Network& network = saved ? *saved : own;

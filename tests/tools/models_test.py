@@ -264,6 +264,12 @@ class Automatic(Case):
         self.assertIn("at least 8 x 8", self.agon(f"train {self.images('tiny.npz', 6)} {train} --out tiny", 2))
         self.assertIn("cannot get the model", self.agon(f"plan --data gray.npz {self.FAST} discriminator.backbone=lab/unknown", 3))
 
+    def test_starts_without_heads_from_a_run_with_them(self):
+        train = f"train {self.images('color.npz', 32)} --iterations 1 {self.FAST}"
+        self.agon(f"{train} discriminator.backbone=lab/tiny --out heads")
+        log = self.agon(f"{train} discriminator.backbone=none discriminator.init_from=heads --out plain")
+        self.assertRegex(log, r"loaded (\d+) of \1 parameters")
+
     def test_continues_at_twice_the_size(self):
         for side, channels in (28, 1), (64, 3):
             data = self.images(f"{side}.npz", side, channels)
