@@ -35,7 +35,8 @@ FitnessEvaluator::FitnessEvaluator(TrainContext& context, const LipizzanerOption
       gan_.discriminator_options.optimizer.schedule.varies())
     fail(ErrorCode::kUsage,
          "lipizzaner evolves its own losses and learning rates, and does not support discriminator.penalty, the "
-         "relativistic loss, gan.terms, gan.condition_channels, learning rate schedules or warmup; remove them");
+         "relativistic loss, discriminator.backbone, gan.terms, gan.condition_channels, learning rate schedules or "
+         "warmup; remove them");
   loss_ = gan_.objective.pointwise_loss("lipizzaner");
 }
 

@@ -52,6 +52,20 @@ void check_models_are_pinned(const std::vector<LayerSpec>& layers) {
   }
 }
 
+/// Throws Error(kUsage) if discriminator.backbone contradicts the layers, on which it has no effect once they are set.
+void check_backbone(const Settings& settings) {
+  const std::string& backbone = config_of(settings).discriminator.backbone;
+  if (backbone == "auto") return;
+  const std::string layers =
+      algorithm_of(settings).has_discriminators ? json_text(layer_list(settings, "discriminator")) : "";
+  const auto has = [&](const std::string& text) { return layers.find(text) != std::string::npos; };
+  if (backbone == "none" ? has("\"model\":") : !has(json_text(backbone)))
+    fail(ErrorCode::kUsage,
+         "discriminator.backbone is {}, but it applies only to the automatic discriminator of a new run; remove it, or "
+         "start a run without a preset, in which generator.init_from may name an earlier one",
+         printable(backbone));
+}
+
 /// Builds the "generator" or the "discriminator". `options` must describe its initialization.
 std::shared_ptr<const Network> build_network(const Settings& settings, const std::string& name,
                                              const nlohmann::json& layers, const std::vector<Network::Input>& inputs,
@@ -156,6 +170,7 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
                            generated.height, generated.width, generated.channels)
              : "leave out the preset to get networks that fit the data, choose a generator.net (or generator.layers) "
                "for this shape, or resize the images with --size and --channels");
+  check_backbone(settings);
   const std::vector<TermSpec> terms = terms_of(config);
   if (algorithm_of(settings).has_discriminators) {
     std::vector<Network::Input> inputs{{"input", generated}};

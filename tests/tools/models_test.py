@@ -270,6 +270,15 @@ class Automatic(Case):
         log = self.agon(f"{train} discriminator.backbone=none discriminator.init_from=heads --out plain")
         self.assertRegex(log, r"loaded (\d+) of \1 parameters")
 
+    def test_never_ignores_the_backbone(self):
+        train = f"train {self.images('color.npz', 32)} --iterations 1 {self.FAST}"
+        self.agon(f"{train} discriminator.backbone=lab/tiny --out heads")
+        self.agon(f"{train} --out plain")
+        for run, backbone in ("heads", "none"), ("heads", "lab/other"), ("plain", "lab/tiny"):
+            self.assertIn("of a new run", self.agon(f"train --resume --out {run} --iterations 2 --set discriminator.backbone={backbone}", 2))
+        self.assertIn("without a preset", self.agon("plan md-gan-strokes-mlp --set discriminator.backbone=lab/tiny", 2))
+        self.assertIn("discriminator.backbone", self.agon(f"{train} discriminator.backbone=lab/tiny algorithm.name=lipizzaner --out grid", 2))
+
     def test_continues_at_twice_the_size(self):
         for side, channels in (28, 1), (64, 3):
             data = self.images(f"{side}.npz", side, channels)
