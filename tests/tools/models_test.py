@@ -279,6 +279,18 @@ class Automatic(Case):
         self.assertIn("without a preset", self.agon("plan md-gan-strokes-mlp --set discriminator.backbone=lab/tiny", 2))
         self.assertIn("discriminator.backbone", self.agon(f"{train} discriminator.backbone=lab/tiny algorithm.name=lipizzaner --out grid", 2))
 
+    def test_finds_a_models_folder_from_elsewhere(self):
+        Path("lab/own").mkdir(parents=True)
+        Path("lab/own/config.json").write_text(json.dumps(CONFIG))
+        Path("lab/own/model.safetensors").write_bytes(safetensors(tiny_resnet()))
+        Path("heads.toml").write_text(HEADS.replace("lab/tiny", "lab/own"))
+        self.agon(f"train --data real.npz --iterations 1 {self.FAST} discriminator.backbone=lab/own --out runs/automatic")
+        self.agon("train heads.toml --data real.npz --iterations 1 --out runs/written")
+        os.chdir("runs")
+        for run in "automatic", "written":
+            self.agon(f"train --resume --out {run} --iterations 2")
+        self.assertEqual(self.hub.requests, [])
+
     def test_continues_at_twice_the_size(self):
         for side, channels in (28, 1), (64, 3):
             data = self.images(f"{side}.npz", side, channels)

@@ -15,6 +15,7 @@
 #include "datasets/synthetic/synthetic.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
+#include "engine/io/model_hub.h"
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -86,6 +87,21 @@ std::string absolute_data_path(const std::string& name) {
   if (absolute.size() > 1 && absolute.ends_with('/')) absolute.pop_back();
   std::error_code ignored;
   return is_utf8(absolute) && fs::equivalent(absolute, found, ignored) ? absolute : name;
+}
+
+/// Returns the absolute path of a model's folder. Returns `name` if it is a keyword, or the name of a model on the Hub.
+std::string absolute_model_path(const std::string& name) {
+  std::vector<std::string> names = pinned_models();
+  names.insert(names.end(), {"auto", "none", "random"});
+  std::error_code ignored;
+  return fs::is_directory(name, ignored) && std::ranges::count(names, name) == 0 ? absolute_data_path(name) : name;
+}
+
+/// Applies absolute_model_path() to the models in a list of layers, and in those nested in it.
+void locate_models(json& layers) {
+  if (!layers.is_structured()) return;
+  if (layers.contains("model") && layers["model"].is_string()) layers["model"] = absolute_model_path(layers["model"]);
+  for (json& nested : layers) locate_models(nested);
 }
 
 }  // namespace
@@ -243,6 +259,12 @@ void locate_data(Settings& settings) {
     if (const std::string file = settings.text(key);
         file.find('/') != std::string::npos || file.ends_with(".safetensors"))
       settings.set_text(key, absolute_data_path(file));
+  for (const char* key : {"discriminator.backbone", "eval.extractor"})
+    if (const std::string model = absolute_model_path(settings.text(key)); model != settings.text(key))
+      settings.set_text(key, model);
+  json layers = settings.raw("discriminator.layers");
+  locate_models(layers);
+  if (layers != settings.raw("discriminator.layers")) settings.set("discriminator.layers=" + to_toml(layers));
 }
 
 std::optional<DataShape> known_shape(const std::string& name) {
