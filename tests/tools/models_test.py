@@ -291,6 +291,11 @@ class Automatic(Case):
             self.agon(f"train --resume --out {run} --iterations 2")
         self.assertEqual(self.hub.requests, [])
 
+    def test_keeps_the_heads_when_a_run_is_extended(self):
+        self.agon(f"train --data real.npz --iterations 8 {self.FAST} discriminator.backbone=lab/tiny --out run")
+        self.agon("train --resume --out run --iterations 20")
+        self.assertIn("backbone_start = 0.25\n", Path("run/config.toml").read_text())  # after 5 iterations, as before
+
     def test_continues_at_twice_the_size(self):
         for side, channels in (28, 1), (64, 3):
             data = self.images(f"{side}.npz", side, channels)
