@@ -171,7 +171,9 @@ FeatureExtractor::FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard
       card_(std::move(card)),
       image_shape_(card_.input),
       model_(std::make_unique<BatchedModel>(device_, network, ModelOptions{.intra_op = true, .trains = false})),
-      input_(device_, 1, card_.is_published() ? kPublishedChunk : kChunk, card_.input) {}
+      input_(device_, 1,
+             card_.is_published() ? kPublishedChunk : std::clamp<int64_t>(kMaxValues / card_.input.size(), 1, kChunk),
+             card_.input) {}
 
 FeatureExtractor::FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard card, std::span<const float> weights)
     : FeatureExtractor(std::move(device), card, extractor_network(card)) {

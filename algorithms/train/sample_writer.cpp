@@ -95,8 +95,11 @@ SampleWriter::Grid SampleWriter::sample_grid(Generator& generator, int64_t side)
   const auto fitting = [](int64_t count, int64_t pixels) {
     return std::min(count, kMaxGridSide / (pixels + 2 * GridOptions().border));
   };
-  const int64_t columns = fitting(side, shape.width);
-  const int64_t rows = fitting(spec.classes > 0 ? std::min<int64_t>(spec.classes, 2 * side) : side, shape.height);
+  constexpr int64_t kPreviewSide = 2048;  // pixels; a hundred large images would take longer than many iterations
+  const auto shown = [&](int64_t pixels) { return std::min(side, std::max<int64_t>(2, kPreviewSide / pixels)); };
+  const int64_t columns = fitting(shown(shape.width), shape.width);
+  const int64_t rows =
+      fitting(spec.classes > 0 ? std::min<int64_t>(spec.classes, 2 * side) : shown(shape.height), shape.height);
   if (rows * columns == 0) return {};
   std::vector<int32_t> labels;
   for (int64_t i = 0; i < rows * columns; ++i)

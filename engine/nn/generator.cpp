@@ -13,6 +13,7 @@
 namespace agon {
 namespace {
 
+constexpr int64_t kChunkValues = 1 << 22;  // of the samples in one pass, which bounds the memory for large images
 constexpr const char* kFileKind = "agon generator";
 
 int64_t metadata_integer(const SafetensorsFile& file, const std::string& key, int64_t min, int64_t max) {
@@ -88,21 +89,22 @@ GeneratorWeights Generator::recalibrate(GeneratorWeights weights) {
   if (weights.state.empty()) return weights;
   load(weights);
   model_->find_singular_vectors();
-  constexpr int32_t kPasses = 8, kBatch = 64;
+  constexpr int32_t kPasses = 8;
+  const auto batch = static_cast<int32_t>(std::clamp<int64_t>(kChunkValues / spec_.sample.size(), 16, 64));
   const bool has_batch_norm =
       spec_.network->find([](const Network::Node& node) { return node.traits.batch_statistics; });
   // The statistics depend on the mix of classes, so the labels must be distributed as in training.
   std::vector<double> cumulative = spec_.label_weights;
   std::partial_sum(cumulative.begin(), cumulative.end(), cumulative.begin());
   const auto label_of = [&](int32_t pass, int32_t i) -> int64_t {
-    if (cumulative.empty()) return (pass * kBatch + i) % spec_.classes;
-    const double quantile = (i * kPasses + pass + 0.5) / (kPasses * kBatch);
+    if (cumulative.empty()) return (pass * batch + i) % spec_.classes;
+    const double quantile = (i * kPasses + pass + 0.5) / (kPasses * batch);
     return std::ranges::upper_bound(cumulative, quantile * cumulative.back()) - cumulative.begin();
   };
   for (int32_t pass = 0; has_batch_norm && pass < kPasses; ++pass) {
-    std::vector<int32_t> labels(kBatch, 0);
-    for (int32_t i = 0; i < kBatch && spec_.classes > 0; ++i) labels[i] = static_cast<int32_t>(label_of(pass, i));
-    draw(labels, 0, RandomStream::kEvaluation, 0, pass * kBatch);
+    std::vector<int32_t> labels(batch, 0);
+    for (int32_t i = 0; i < batch && spec_.classes > 0; ++i) labels[i] = static_cast<int32_t>(label_of(pass, i));
+    draw(labels, 0, RandomStream::kEvaluation, 0, pass * batch);
     forward(/*calibration_momentum=*/1.f / static_cast<float>(pass + 1));  // cumulative mean over the passes
   }
   weights.state = model_->replica_state(0);
@@ -309,12 +311,12 @@ Tensor Generator::forward(float calibration_momentum) {
 
 std::vector<uint8_t> Generator::images(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream,
                                        uint64_t iteration) {
-  constexpr size_t kChunk = 128;
+  const size_t max = std::clamp<int64_t>(kChunkValues / spec_.sample.size(), 1, 128);
   std::vector<uint8_t> images;
-  for (size_t begin = 0; begin < labels.size(); begin += kChunk) {
+  for (size_t begin = 0; begin < labels.size(); begin += max) {
     const std::vector<int32_t> chunk(
         labels.begin() + static_cast<std::ptrdiff_t>(begin),
-        labels.begin() + static_cast<std::ptrdiff_t>(std::min(labels.size(), begin + kChunk)));
+        labels.begin() + static_cast<std::ptrdiff_t>(std::min(labels.size(), begin + max)));
     const Tensor x = sample(chunk, seed, stream, iteration, static_cast<int64_t>(begin));
     for (const float v : to_host<float>(*device_, x.data, x.size_per_replica())) {
       if (!std::isfinite(v))
