@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <filesystem>
 #include <nlohmann/json.hpp>
 #include <numeric>
 
@@ -190,6 +191,12 @@ FeatureExtractor open_extractor(std::shared_ptr<Device> device, const Evaluation
     fail(ErrorCode::kUsage, "expected a model or a file as the feature extractor, got \"{}\"; pass --extractor",
          choice);
   if (choice == "random") return random_extractor(std::move(device), shape);
+  if (std::error_code error; !is_model_name(choice) && !std::filesystem::exists(choice, error) && !error)
+    fail(
+        ErrorCode::kData,
+        "cannot read {}: No such file or directory; expected the file of a feature extractor, a model's folder, or its "
+        "name, such as {}",
+        choice, kDinov2);
   FeatureExtractor extractor = is_model_name(choice) ? FeatureExtractor::pretrained(device, choice, options.size)
                                                      : FeatureExtractor::open(device, choice);
   extractor.set_image_shape(shape);

@@ -221,9 +221,8 @@ std::string Scores::text() const {
 std::string Scores::caveat() const {
   if (!note.empty()) return note;
   if (fd && too_few_real_samples())
-    return fmt::format(
-        "scores are approximate and some are omitted: expected at least 40 real images to compare with, got {}",
-        real_samples);
+    return fmt::format("scores are approximate{}: expected at least 40 real images to compare with, got {}",
+                       unreliable.empty() ? "" : " and some are omitted", real_samples);
   if (unreliable.empty()) return "";
   return fmt::format("unreliable scores omitted (on this dataset they do not rank real images above degraded ones): {}",
                      fmt::join(unreliable, ", "));

@@ -145,6 +145,9 @@ class Downloads(Case):
                 Path("model/config.json").write_text(json.dumps(config))
                 Path("model/model.safetensors").write_bytes(weights)
                 self.assertIn(message, self.score(code=3, model="model"))
+        Path("model/config.json").write_text('{"architecture": "res')
+        self.assertIn("expected JSON in model/config.json", self.score(code=3, model="model"))
+        self.assertIn("such as facebook/dinov2-small", self.score(code=3, model="resnet18"))
         np.savez("five.npz", images=np.zeros((50, 5, 16, 16), np.uint8))
         self.assertIn("1 or 3 channels", self.score(code=2, samples="five.npz", data="five.npz"))
 

@@ -15,6 +15,13 @@ using Arrays = std::vector<std::vector<float>>;
 
 constexpr int64_t kLastStage = 4;
 
+/// Reads a model's config.json. Throws Error(kData) if it is not JSON.
+nlohmann::json read_config(const std::string& path) {
+  const std::string text = read_text(path);
+  if (!nlohmann::json::accept(text)) fail(ErrorCode::kData, "its config.json is invalid: expected JSON in {}", path);
+  return parse_untrusted_json(text);
+}
+
 /// Prepends the class token to the patches and adds the position embeddings, whose first row holds that token.
 ///   x [R, B, H, W, C]   positions [1 + H W, C]   y [R, B, 1, 1 + H W, C]
 class Tokens final : public Layer {
@@ -46,7 +53,7 @@ class Backbone {
   Backbone(const LayerSpec& spec, const ModelFiles& files, Value input, GraphBuilder& graph)
       : spec_(spec),
         graph_(graph),
-        config_(parse_untrusted_json(read_text(files.config))),
+        config_(read_config(files.config)),
         file_(SafetensorsFile::open(files.weights)),
         first_(spec.integer("first_stage", 0, 0)),
         last_(spec.integer("last_stage", kLastStage, 0)),
@@ -205,7 +212,9 @@ class Backbone {
   void normalize(const nlohmann::json& statistics) {
     const int64_t channels = graph_.shape(x_).channels;
     if (channels != 1 && channels != 3)
-      fail(ErrorCode::kUsage, "{}: expected images with 1 or 3 channels, got {}; convert them with --channels",
+      fail(ErrorCode::kUsage,
+           "{}: expected images with 1 or 3 channels, got {}; do without the model, or read images with an alpha "
+           "channel with --channels 3",
            spec_.where, graph_.shape(x_).text());
     Arrays values{std::vector<float>(3 * channels), std::vector<float>(3)};
     for (int64_t c = 0; c < 3; ++c) {
