@@ -401,10 +401,10 @@ TEST_F(Sites, MustBeUnchangedOnResume) {
 }
 
 TEST_F(Sites, LeaveIfTheAlgorithmChanges) {
-  const pid_t server = serve("--set run.iterations=100000000");
+  const pid_t server = serve("--set run.iterations=100000000 --set run.log_every=100");
   const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
   for (const char* site : {"one", "two"}) ASSERT_TRUE(logs(site, "taking part in md-gan"));
-  ASSERT_TRUE(wait_for([&] { return fs::exists(folder_ / "run/metrics.jsonl"); }));
+  ASSERT_TRUE(logs("server", "100/")) << "by now, the sites have the resolved settings";
   kill(server, SIGKILL);
   wait_exit(server, "server");
   std::string config = contents(folder_ / "run/config.toml");
