@@ -20,8 +20,9 @@ int64_t discriminator_channels(const Problem& problem, int64_t level) {
 }  // namespace
 
 // Returns the channels of the feature maps after `level` >= 1 halvings, in both networks. Iterations count for more
-// than width: 16 channels with five times the budget of 8 gain under 2 points on MNIST. The steps above 16 are
-// extrapolated. A run that continues another keeps its channels, and halves them for each further level.
+// than width: 16 channels with five times the budget of 8 gain under 2 points on MNIST. Color images were
+// measured up to 32 (docs/results/color.md); the other steps above 16 are extrapolated. A run that continues another
+// keeps its channels, and halves them for each further level.
 int64_t channels_at(const Problem& problem, int64_t level) {
   if (const int64_t depth = problem.levels() - level, known = std::ssize(problem.inherited); known > 0)
     return depth < known ? problem.inherited[depth].channels
