@@ -557,10 +557,10 @@ TEST_F(Sites, MayStopTogetherWithTheServer) {
 TEST_F(Sites, LeaveIfDpSgdIsDisabled) {
   const pid_t server = serve(
       "--set run.iterations=100000000 --set privacy.noise_multiplier=1 --set privacy.max_grad_norm=1 --set "
-      "privacy.delta=1e-5");
+      "privacy.delta=1e-5 --set run.log_every=100");
   const pid_t one = spawn("one", join("sites/site-1", "")), two = spawn("two", join("sites/site-2.safetensors", ""));
   for (const char* site : {"one", "two"}) ASSERT_TRUE(logs(site, "taking part in md-gan"));
-  ASSERT_TRUE(wait_for([&] { return fs::exists(folder_ / "run/metrics.jsonl"); }));
+  ASSERT_TRUE(logs("server", "100/")) << "by now, the sites have the resolved settings";
   kill(server, SIGKILL);
   wait_exit(server, "server");
   std::string config = contents(folder_ / "run/config.toml");
