@@ -42,24 +42,34 @@ ModelFiles find_training_model(const std::string& name) {
   return files;
 }
 
-/// Throws Error(kUsage) if a layer list, or one nested in it, names a model that is not pinned.
-void check_models_are_pinned(const std::vector<LayerSpec>& layers) {
+/// Returns the layers that name a pretrained model, in a list and in those nested in it.
+std::vector<LayerSpec> layers_with_models(const std::vector<LayerSpec>& layers) {
+  std::vector<LayerSpec> found;
   for (const LayerSpec& spec : layers) {
-    if (spec.texts.contains("model") && std::ranges::count(pinned_models(), spec.texts.at("model")) == 0)
+    if (spec.texts.contains("model")) found.push_back(spec);
+    for (const auto& [key, list] : spec.lists) std::ranges::copy(layers_with_models(list), std::back_inserter(found));
+  }
+  return found;
+}
+
+/// Throws Error(kUsage) if a layer names a model that is not pinned.
+void check_models_are_pinned(const std::vector<LayerSpec>& layers) {
+  for (const LayerSpec& spec : layers_with_models(layers))
+    if (std::ranges::count(pinned_models(), spec.texts.at("model")) == 0)
       fail(ErrorCode::kUsage, "{} names the model \"{}\", but a site loads only those whose hashes it knows: {}",
            spec.where, printable(spec.texts.at("model")), format_list(pinned_models()));
-    for (const auto& [key, list] : spec.lists) check_models_are_pinned(list);
-  }
 }
 
 /// Throws Error(kUsage) if discriminator.backbone contradicts the layers, on which it has no effect once they are set.
-void check_backbone(const Settings& settings) {
+void check_backbone(const Settings& settings, int64_t classes) {
   const std::string& backbone = config_of(settings).discriminator.backbone;
   if (backbone == "auto") return;
-  const std::string layers =
-      algorithm_of(settings).has_discriminators ? json_text(layer_list(settings, "discriminator")) : "";
-  const auto has = [&](const std::string& text) { return layers.find(text) != std::string::npos; };
-  if (backbone == "none" ? has("\"model\":") : !has(json_text(backbone)))
+  std::vector<LayerSpec> found;
+  if (algorithm_of(settings).has_discriminators)
+    found = layers_with_models(parse_layers(layer_list(settings, "discriminator"), "discriminator", 1 + classes,
+                                            settings.places("discriminator.layers")));
+  const auto is_backbone = [&](const LayerSpec& spec) { return spec.texts.at("model") == backbone; };
+  if (backbone == "none" ? !found.empty() : std::ranges::none_of(found, is_backbone))
     fail(ErrorCode::kUsage,
          "discriminator.backbone is {}, but it applies only to the automatic discriminator of a new run; remove it, or "
          "start a run without a preset, in which generator.init_from may name an earlier one",
@@ -170,7 +180,7 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
                            generated.height, generated.width, generated.channels)
              : "leave out the preset to get networks that fit the data, choose a generator.net (or generator.layers) "
                "for this shape, or resize the images with --size and --channels");
-  check_backbone(settings);
+  check_backbone(settings, classes);
   const std::vector<TermSpec> terms = terms_of(config);
   if (algorithm_of(settings).has_discriminators) {
     std::vector<Network::Input> inputs{{"input", generated}};
