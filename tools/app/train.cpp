@@ -70,13 +70,13 @@ std::vector<std::string> overrides_of(const SettingsArguments& arguments) {
 /// Keeps the iteration at which the heads join if a run is extended, which would otherwise switch them off again.
 void keep_backbone_start(Settings& settings, const Settings& before) {
   const RunConfig &now = config_of(settings), &then = config_of(before);
+  const double start = then.discriminator.backbone_start;
+  if (start == 0 || start == 1 || now.discriminator.backbone_start != start) return;
   const double growth = now.run.iterations.word.empty()
                             ? static_cast<double>(now.run.iterations.value) / static_cast<double>(iterations_of(before))
                         : then.run.tflop > 0 ? now.run.tflop / then.run.tflop
                                              : 1;
-  const double start = then.discriminator.backbone_start;
-  if (growth > 1 && start < 1 && now.discriminator.backbone_start == start)
-    settings.set(fmt::format("discriminator.backbone_start={}", start / growth));
+  if (growth > 1) settings.set(fmt::format("discriminator.backbone_start={}", start / growth));
 }
 
 /// Returns the settings for resuming: the run's config.toml (`text`) with the overrides. A preset among the
@@ -92,7 +92,7 @@ Settings settings_to_resume(const TrainArguments& arguments, const std::string& 
     fail(ErrorCode::kUsage, "{} was started with algorithm.name = {}; choose another --out to train {}", folder,
          recorded.dump(), algorithm.dump());
   check_config_complete(settings, text, config, overrides_of(arguments));
-  if (config_of(before).discriminator.backbone_start > 0) keep_backbone_start(settings, before);
+  keep_backbone_start(settings, before);
   // Compare file names only, because the file may have moved.
   const auto name_of = [](const std::filesystem::path& path) { return (path / "").parent_path().filename(); };
   for (const char* key : {"generator.init_from", "discriminator.init_from"})
