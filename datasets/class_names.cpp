@@ -115,6 +115,11 @@ std::vector<std::string> class_warnings(const std::vector<std::string>& names) {
     warnings.push_back(
         fmt::format("labels such as {} look like lists, but each combination is trained as a class of its own",
                     quoted_names({lists.front()})));
+  if (names.size() > 20 && std::ranges::all_of(names, is_numeric_class) &&
+      parse_double(names.back()) > std::ssize(names))
+    warnings.push_back(
+        "each number is trained as a class of its own; if they are quantities, pass their column or array as "
+        "--attributes");
   return warnings;
 }
 

@@ -1,6 +1,7 @@
 // The commands convert, synth, info, preview and split.
 #include "datasets/commands.h"
 
+#include <fmt/ranges.h>
 #include <spdlog/spdlog.h>
 
 #include <algorithm>
@@ -10,6 +11,7 @@
 #include <unordered_map>
 
 #include "datasets/float_samples.h"
+#include "datasets/formats/masks.h"
 #include "datasets/formats/packed.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
@@ -75,6 +77,26 @@ std::string class_summary(const DataSource& source) {
     text += fmt::format("  {:<20} {:>8}", source.train.class_name(static_cast<int64_t>(c)), count);
     text += c < test.size() ? fmt::format(" {:>8} test\n", test[c]) : "\n";
   }
+  return text;
+}
+
+/// Describes the masks, attributes and groups of `data`, as far as it has them.
+std::string annotation_summary(const Dataset& data) {
+  const Annotations& annotations = data.annotations();
+  std::string text;
+  if (annotations.masks) text += fmt::format("masks with the values {}\n", fmt::join(annotations.mask_values, ", "));
+  for (const uint8_t value : annotations.mask_values)
+    text += fmt::format("  {:<20} {:>7.3g}% of the pixels\n", value,
+                        100. * std::ranges::count(*annotations.masks, value) / std::ssize(*annotations.masks));
+  if (const size_t count = annotations.attribute_names.size())
+    text += fmt::format("{} attribute{}\n", count, count == 1 ? "" : "s");
+  for (const AnnotationInfo::Attribute& one : AnnotationInfo::of(annotations, data.labels()).attributes)
+    text +=
+        fmt::format("  {:<20} {}\n", printable(one.name),
+                    one.is_number ? fmt::format("{:g} to {:g}, mean {:.4g}", one.low, one.high, one.mean)
+                                  : fmt::format("{:>8}", std::llround(one.mean * static_cast<double>(data.count()))));
+  if (!annotations.groups.empty())
+    text += fmt::format("{} groups (patients or volumes)\n", std::ranges::max(annotations.groups) + 1);
   return text;
 }
 
@@ -158,8 +180,8 @@ std::vector<std::string> convert(const std::string& kind, const std::string& sou
   const std::string expected = kind.empty() ? "a dataset" : reader(kind).expects;
   if (!fs::exists(source)) fail(ErrorCode::kData, "there is no file or folder {}; expected {}", source, expected);
   const Reader& format = kind.empty() ? detect_format(source) : reader(kind);
-  if (format.kind != "celeba" && !(options.attribute + options.attributes).empty())
-    fail(ErrorCode::kUsage, "--attribute and --attributes are for celeba, but the format is {}; leave them out",
+  if (format.kind != "celeba" && !(options.attribute + options.attribute_file).empty())
+    fail(ErrorCode::kUsage, "--attribute and --attribute-file are for celeba, but the format is {}; leave them out",
          format.kind);
   if (!options.site_column.empty())
     fail(ErrorCode::kUsage,
@@ -191,7 +213,7 @@ std::vector<std::string> synth(const std::string& name, const std::string& desti
 std::string describe(const DataSource& source) {
   std::string text = fmt::format("source {}\n", source.train.name()) + summary("train", source.train);
   if (source.test) text += summary("test", *source.test);
-  text += class_summary(source);
+  text += class_summary(source) + annotation_summary(source.train);
   for (const std::string& note : source.train.notes()) text += fmt::format("note: {}\n", note);
   return text + flaw_warnings(source);
 }
@@ -200,6 +222,7 @@ void preview(const Dataset& data, const std::string& path, int64_t per_class) {
   constexpr int64_t kUnlabeled = 256, kPoints = 2000;
   if (per_class < 1) fail(ErrorCode::kUsage, "expected at least one image to preview");
   if (!path.ends_with(".png")) fail(ErrorCode::kUsage, "expected a preview file name that ends in .png, got {}", path);
+  if (data.annotations().masks) return preview(overlay_masks(quantize(data)), path, per_class);
   if (!data.is_float() && !is_drawable(data.channels()))
     fail(ErrorCode::kData, "expected images of 1, 3 or 4 channels to preview, found {} in {}", data.channels(),
          data.name());

@@ -1,5 +1,7 @@
 #include "datasets/dataset.h"
 
+#include <fmt/ranges.h>
+
 #include <algorithm>
 #include <cmath>
 #include <numeric>
@@ -19,13 +21,42 @@ uint64_t fingerprint(const DatasetContents& contents) {
   const auto values = static_cast<size_t>(contents.count * contents.channels * contents.height * contents.width);
   Checksum sum;
   sum.add(contents.labels.data(), contents.labels.size() * sizeof(int32_t));
+  const Annotations& annotations = contents.annotations;  // in the order of a packed file
+  sum.add(annotations.groups.data(), annotations.groups.size() * sizeof(int32_t));
+  sum.add(annotations.attributes.data(), annotations.attributes.size() * sizeof(float));
   if (contents.floats != nullptr) {
     sum.add(contents.floats, values * sizeof(float));
     sum.add(contents.centers.data(), contents.centers.size() * sizeof(float));
   } else {
     sum.add(contents.images, values);
   }
+  if (annotations.masks) sum.add(annotations.masks->data(), annotations.masks->size());
   return sum.value();
+}
+
+void check_annotations(const DatasetContents& contents) {
+  const auto& [masks, mask_values, attributes, names, groups] = contents.annotations;
+  const auto check = [&](bool is_valid, const std::string& expected) {
+    if (!is_valid) fail(ErrorCode::kData, "expected {} in {}", expected, contents.name);
+  };
+  check(std::ssize(names) <= kMaxAttributes && std::set(names.begin(), names.end()).size() == names.size(),
+        fmt::format("at most {} attributes, with distinct names,", kMaxAttributes));
+  check(std::ssize(attributes) == contents.count * std::ssize(names) &&
+            std::ranges::all_of(attributes, [](float value) { return std::isfinite(value); }),
+        "a finite value of each attribute for each sample");
+  check((groups.empty() || std::ssize(groups) == contents.count) &&
+            std::ranges::all_of(groups, [&](int32_t group) { return group >= 0 && group < contents.count; }),
+        "a group for each sample, numbered from 0,");
+  check(masks ? std::ssize(*masks) == contents.count * contents.height * contents.width : mask_values.empty(),
+        "a mask of the images' size for each sample");
+  if (!masks) return;
+  check(!mask_values.empty() && mask_values.front() == 0 && std::ssize(mask_values) <= kMaxMaskClasses &&
+            std::ranges::adjacent_find(mask_values, std::greater_equal<>()) == mask_values.end(),
+        fmt::format("at most {} ascending values of the masks, beginning with 0,", kMaxMaskClasses));
+  std::array<bool, 256> is_listed{};
+  for (const uint8_t value : mask_values) is_listed[value] = true;
+  check(std::ranges::all_of(*masks, [&](uint8_t value) { return is_listed[value]; }),
+        fmt::format("masks with only the values {}", fmt::join(mask_values, ", ")));
 }
 
 }  // namespace
@@ -58,6 +89,7 @@ Dataset::Dataset(DatasetContents contents) : contents_(std::move(contents)) {
   if (!std::all_of(contents_.floats, contents_.floats + values, [](float v) { return std::isfinite(v); }))
     fail(ErrorCode::kData, "expected finite values, found NaN or infinity in {}", name);
 
+  check_annotations(contents_);
   for (std::string& one : contents_.class_names) one = normalized_name(one);
   classes_ = classes_of(name, count(), contents_.labels, contents_.class_names);
   checksum_ = contents_.checksum ? *contents_.checksum : fingerprint(contents_);
@@ -69,6 +101,12 @@ Dataset Dataset::placeholder(const std::string& name, int64_t channels, int64_t 
   data.contents_ = {.name = name, .channels = channels, .height = height, .width = width};
   if (floats) data.contents_.floats = &kNoValue;
   return data;
+}
+
+DatasetContents Dataset::contents() const {
+  DatasetContents copy = contents_;
+  copy.checksum.reset();
+  return copy;
 }
 
 std::string Dataset::class_name(int64_t label) const {

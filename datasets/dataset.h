@@ -6,6 +6,8 @@
 #include <string>
 #include <vector>
 
+#include "engine/io/annotations.h"
+
 namespace agon {
 
 /// Describes the range of source values, in their own units, that is mapped linearly to pixels from 0 to 255, or to
@@ -35,6 +37,7 @@ struct DatasetContents {
   std::vector<Window> windows;           ///< [channels], the source's units of `floats`; empty: they were not scaled
   std::vector<int64_t> sample_shape;     ///< one sample's shape in the source array, if not [channels, height, width]
   std::vector<std::string> notes;        ///< how the source was changed or filtered, one sentence each
+  Annotations annotations;               ///< masks, attributes and groups
 };
 
 /// Returns the number of classes: the size of `names`, or else the highest label + 1, or 0 without labels. Throws
@@ -43,11 +46,12 @@ int64_t classes_of(const std::string& source, int64_t count, const std::vector<i
                    const std::vector<std::string>& names);
 
 /// Holds one split of a dataset: uint8 images or float32 samples [count, channels, height, width], with optional labels
-/// in [0, classes). Copies share the underlying memory.
+/// in [0, classes) and Annotations. Copies share the underlying memory.
 class Dataset {
  public:
   Dataset() = default;
-  /// Validates `contents`. Throws Error(kData) for an empty dataset, invalid sizes or labels, or non-finite values.
+  /// Validates `contents`. Throws Error(kData) for an empty dataset, invalid sizes, labels or annotations, or
+  /// non-finite values.
   explicit Dataset(DatasetContents contents);
   /// Returns a dataset with this sample shape and no samples, as a placeholder for data held by other sites.
   static Dataset placeholder(const std::string& name, int64_t channels, int64_t height, int64_t width, bool floats);
@@ -78,6 +82,11 @@ class Dataset {
   /// Returns how the source was changed or filtered while it was read, such as its window or skipped files.
   const std::vector<std::string>& notes() const { return contents_.notes; }
 
+  /// Returns the masks, attributes and groups.
+  const Annotations& annotations() const { return contents_.annotations; }
+  /// Returns what the dataset was constructed from, without its checksum, for constructing a variant.
+  DatasetContents contents() const;
+
   /// Returns the number of classes; 0 for unlabeled data.
   int64_t classes() const { return classes_; }
   /// Returns the labels [count]; empty for unlabeled data.
@@ -99,7 +108,8 @@ class Dataset {
   /// Returns the standard deviation of each component of a synthetic Gaussian mixture.
   double spread() const { return contents_.spread; }
 
-  /// Returns the XXH64 hash of labels, samples and centers, which is the same for the raw and the packed form.
+  /// Returns the XXH64 hash of labels, annotations, samples and centers, which is the same for the raw and the packed
+  /// form.
   uint64_t checksum() const { return checksum_; }
 
  private:

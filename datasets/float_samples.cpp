@@ -17,7 +17,8 @@ DatasetContents description_of(const Dataset& data) {
           .width = data.width(),
           .labels = data.labels(),
           .class_names = data.class_names(),
-          .notes = data.notes()};
+          .notes = data.notes(),
+          .annotations = data.annotations()};
 }
 
 /// Returns the value in the source's units that `value` of a channel stands for.

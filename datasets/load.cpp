@@ -62,27 +62,10 @@ void warn_about_split(const RawSplit& train, const RawSplit& test) {
 
 /// Returns the chosen images if `held_out` is true, and all others if it is false.
 RawSplit part_of_split(const RawSplit& all, const std::vector<bool>& chosen, bool held_out) {
-  std::vector<int64_t> items;
-  for (int64_t i = 0; i < all.count; ++i)
+  std::vector<int32_t> items;
+  for (int32_t i = 0; i < all.count; ++i)
     if (chosen[i] == held_out) items.push_back(i);
-  RawSplit part = all;
-  part.count = std::ssize(items);
-  for (const auto values : {&RawSplit::labels, &RawSplit::sites}) {
-    if ((all.*values).empty()) continue;
-    (part.*values).clear();
-    for (const int64_t i : items) (part.*values).push_back((all.*values)[i]);
-  }
-  if (all.keys)
-    part.keys = [items, all_keys = all.keys] {
-      const std::vector<uint64_t> keys = all_keys();
-      std::vector<uint64_t> own;
-      for (const int64_t i : items) own.push_back(keys[i]);
-      return own;
-    };
-  part.image = [items = std::move(items), image = all.image](int64_t index, uint8_t* pixels) {
-    image(items[index], pixels);
-  };
-  return part;
+  return subset(all, std::move(items));
 }
 
 DataSource in_memory(const RawSource& raw) {
@@ -98,23 +81,23 @@ bool changes_shape(const Dataset& data, const ReadOptions& options) {
          (options.channels > 0 && data.channels() != options.channels);
 }
 
+/// Returns true if `options` ask for another shape, or for other masks or attributes, than packed `data` have.
+bool changes_samples(const Dataset& data, const ReadOptions& options) {
+  return changes_shape(data, options) || !(options.masks + options.attributes).empty();
+}
+
+/// Holds out a part of a packed file. It has numbered its groups, so their sides depend on the records before them.
+RawSource hold_out_packed(const Dataset& packed) {
+  RawSource source = hold_out({.train = unpacked(packed)});
+  if (source.test && !packed.annotations().groups.empty())
+    source.train.notes.push_back(
+        dependence_note("The groups of a packed file are held out by number", "--hold-out no"));
+  return source;
+}
+
 /// Returns `data` with the class list `classes`. The samples are not copied.
 Dataset with_classes(const Dataset& data, const std::vector<std::string>& classes) {
-  DatasetContents contents{.name = data.name(),
-                           .count = data.count(),
-                           .channels = data.channels(),
-                           .height = data.height(),
-                           .width = data.width(),
-                           .images = data.images(),
-                           .floats = data.floats(),
-                           .labels = data.labels(),
-                           .class_names = data.class_names(),
-                           .centers = data.centers(),
-                           .spread = data.spread(),
-                           .storage = std::make_shared<Dataset>(data),
-                           .windows = data.windows(),
-                           .sample_shape = data.sample_shape(),
-                           .notes = data.notes()};
+  DatasetContents contents = data.contents();
   apply_classes(classes, data.name(), contents.labels, contents.class_names, contents.notes);
   return Dataset(std::move(contents));
 }
@@ -127,14 +110,18 @@ DataSource with_options(DataSource source, const std::string& path, const ReadOp
     source.train = with_classes(train, options.classes);
     if (source.test) source.test = with_classes(*source.test, options.classes);
   }
-  if (options.window || !(options.labels + options.group_column + options.site_column).empty())
-    spdlog::warn("{} is already converted, so --window, --labels and columns have no effect on it", path);
-  if (!changes_shape(train, options)) {
+  if (options.window || !(options.labels + options.group_column + options.site_column).empty() ||
+      options.mask_threshold || !options.mask_classes.empty())
+    spdlog::warn(
+        "{} is already converted, so --window, --labels, --mask-classes, --mask-threshold and columns have no effect "
+        "on it",
+        path);
+  if (!changes_samples(train, options)) {
     check_notes_allowed(train.notes(), options, path);
     for (const std::string& warning : class_warnings(train.class_names())) spdlog::warn("{}: {}", path, warning);
     return source;
   }
-  if (train.is_float())
+  if (train.is_float() && changes_shape(train, options))
     fail(ErrorCode::kUsage, "--size and --channels apply to images, but {} contains floats; remove them", path);
   const auto read = [&](const fs::path&, const ReadOptions&) {
     return RawSource{unpacked(train), source.test ? std::optional(unpacked(*source.test)) : std::nullopt};
@@ -149,7 +136,7 @@ DataSource load_packed(const std::string& path, bool with_test) {
     const bool unscaled = source.train.is_float() && source.train.windows().empty();
     if (!with_test || unscaled) return source;
     if (source.train.count() * source.train.values_per_item() <= kMaxCopied)
-      return in_memory(hold_out({.train = unpacked(source.train)}));
+      return in_memory(hold_out_packed(source.train));
     spdlog::warn("there is no {}, and {} is too large to split automatically: scores are computed on training images",
                  sibling, path);
     return source;
@@ -192,10 +179,13 @@ std::optional<RawSplit> training_split(const std::string& path, const ReadOption
   check_exists(path);
   if (!is_packed_file(path, options)) return hold_out(read_raw(detect_format(path), path, options), options).train;
   const Dataset packed = read_packed(path);
-  if (packed.is_float() || changes_shape(packed, options) || !options.classes.empty()) return std::nullopt;
+  if (packed.is_float() || changes_samples(packed, options) || !options.classes.empty()) return std::nullopt;
   check_notes_allowed(packed.notes(), options, path);
   const bool whole = fs::exists(test_sibling(path)) || packed.count() * packed.values_per_item() > kMaxCopied;
-  return whole ? unpacked(packed) : hold_out({.train = unpacked(packed)}, options).train;
+  if (whole) return unpacked(packed);
+  const RawSplit train = options.holds_out() ? hold_out_packed(packed).train : unpacked(packed);
+  if (options.per_record) check_per_record(train.notes, train.name);
+  return train;
 }
 
 DataSource load_data(const std::string& path_or_name, uint64_t seed) { return load_data(path_or_name, seed, {}); }

@@ -6,6 +6,7 @@
 #include <cmath>
 #include <sstream>
 
+#include "datasets/formats/masks.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -50,6 +51,27 @@ std::vector<std::string> parse_classes(const std::string& text) {
   return names;
 }
 
+std::vector<int32_t> parse_mask_classes(const std::string& text) {
+  std::vector<int32_t> values;
+  std::istringstream list(text);
+  for (std::string item; std::getline(list, item, ',');) {
+    item = trimmed(item);
+    const bool is_color = item.starts_with('#') && item.size() == 7;
+    int32_t value = 0;
+    const auto [end, error] =
+        std::from_chars(item.data() + is_color, item.data() + item.size(), value, is_color ? 16 : 10);
+    if (is_color) value = mask_color(value >> 16, value >> 8 & 255, value & 255);
+    if (error != std::errc() || *end != '\0' || std::ranges::count(values, value) > 0 ||
+        std::ssize(values) == kMaxMaskClasses)
+      fail(ErrorCode::kUsage,
+           "--mask-classes is {}, expected up to {} distinct integers or colors with the background first, such as "
+           "0,1,2,4 or '#000000,#ff0000'",
+           text, kMaxMaskClasses);
+    values.push_back(value);
+  }
+  return values;
+}
+
 }  // namespace
 
 std::vector<Settings::Option> read_keys() {
@@ -80,13 +102,28 @@ ReadOptions read_options(const Keys& keys) {
   options.labels = keys.text("data.labels", "",
                              "Source of the labels: FILE:COLUMN of a CSV or JSONL file, folders, folders:LEVEL or "
                              "none; by default, an obvious table or else the class folders.");
-  options.group_column = keys.text(
-      "data.group_column", "",
-      "Column of the labels file, such as a patient ID, whose images stay on one side of the held-out split.");
+  options.group_column =
+      keys.text("data.group_column", "",
+                "Column of the labels file or name of an array, such as a patient ID, whose images stay on one side of "
+                "the held-out split; the word folder means each image's folder.");
   options.site_column = keys.text("data.site_column", "", "Column of the labels file that names each image's site.");
   options.classes = parse_classes(keys.text("data.classes", "",
                                             "Names of all classes, separated by commas, in the order of their labels; "
                                             "by default, those that the data have."));
+  options.masks =
+      keys.text("data.masks", "",
+                "Source of the segmentation masks: the name of an array, last-channel, or none; by default, "
+                "files and arrays with the usual names, such as masks/ beside images/, or NAME_mask.png.");
+  options.mask_classes = parse_mask_classes(
+      keys.text("data.mask_classes", "",
+                "Values or colors (#rrggbb) of all classes in the masks, separated by commas, background first; they "
+                "become 0, 1, and so on. By default, the values that the masks have, with 0 as the background."));
+  const std::string threshold = keys.text(
+      "data.mask_threshold", "", "Value from which on a pixel of a mask is foreground, which makes masks binary.");
+  options.attributes = keys.text("data.attributes", "",
+                                 "Source of attributes, which are numbers or several labels for each image: "
+                                 "[FILE:]COLUMN,... of a table, names of arrays, or none; by default, an array "
+                                 "called attributes, and labels that are lists or decimals.");
   const std::string hold_out =
       keys.choice("data.hold_out", "auto", {"auto", "yes", "no"},
                   "Whether about a tenth of data without a test split is held out for scores and audits: yes, no, or "
@@ -101,6 +138,9 @@ ReadOptions read_options(const Keys& keys) {
   }
   if (!resize.empty()) options.resize = parse_resize(resize);
   if (!window.empty()) options.window = parse_window(window);
+  if (!threshold.empty()) options.mask_threshold = parse_double(threshold);
+  if (!threshold.empty() && (!std::isfinite(*options.mask_threshold) || !options.mask_classes.empty()))
+    fail(ErrorCode::kUsage, "--mask-threshold is {}, expected a number, and no --mask-classes with it", threshold);
   if (hold_out != "auto") options.hold_out = hold_out == "yes";
   return options;
 }

@@ -1,8 +1,10 @@
 // Datasets that belong to sites: loading, metadata, and compatibility checks.
 #include "datasets/sites.h"
 
+#include <fmt/ranges.h>
 #include <spdlog/spdlog.h>
 #include <algorithm>
+#include <cmath>
 #include <filesystem>
 #include <map>
 #include <nlohmann/json.hpp>
@@ -72,10 +74,36 @@ std::vector<int32_t> labels_in(const ClassNames& own, const ClassNames& all) {
   return labels;
 }
 
-/// Concatenates datasets, with labels that refer to `classes`. The samples of a single dataset are not copied.
-Dataset concatenate(const std::vector<Dataset>& parts, const ClassNames& classes) {
+/// Concatenates the annotations of `parts`, with the mask values and the attributes of `info`.
+Annotations concatenate_annotations(const std::vector<Dataset>& parts, const AnnotationInfo& info) {
+  Annotations all{.mask_values = info.mask_values, .attribute_names = info.attribute_names()};
+  if (!info.mask_values.empty()) all.masks = std::make_shared<std::vector<uint8_t>>();
+  std::vector<uint64_t> keys;
+  for (const Dataset& part : parts) {
+    const Annotations& own = part.annotations();
+    const bool is_binary = info.mask_values.size() == 2;  // with 1 or 255
+    for (size_t p = 0; all.masks && own.masks && p < own.masks->size(); ++p)
+      all.masks->push_back(is_binary && (*own.masks)[p] > 0 ? info.mask_values[1] : (*own.masks)[p]);
+    std::vector<size_t> columns;
+    for (const std::string& name : all.attribute_names)
+      columns.push_back(std::ranges::find(own.attribute_names, name) - own.attribute_names.begin());
+    for (size_t i = 0, A = own.attribute_names.size(), before = keys.size(); std::cmp_less(i, part.count()); ++i) {
+      for (const size_t column : columns) all.attributes.push_back(column < A ? own.attributes[i * A + column] : 0);
+      keys.push_back(own.groups.empty() ? 0 : 1 + before + own.groups[i]);
+    }
+  }
+  if (std::ranges::max(keys) > 0) all.groups = number_groups(keys);
+  return all;
+}
+
+/// Concatenates datasets, with the classes and annotations of `merged`. The samples of a single one are not copied.
+Dataset concatenate(const std::vector<Dataset>& parts, const DatasetMetadata& merged) {
   const Dataset& first = parts.front();
-  if (parts.size() == 1 && keeps_labels(class_names_of(first), classes)) return first;
+  const ClassNames& classes = merged.classes;
+  if (parts.size() == 1 && keeps_labels(class_names_of(first), classes) &&
+      first.annotations().mask_values == merged.annotations.mask_values &&
+      first.annotations().attribute_names == merged.annotations.attribute_names())
+    return first;
   DatasetContents all{.name = first.name(),
                       .channels = first.channels(),
                       .height = first.height(),
@@ -99,6 +127,7 @@ Dataset concatenate(const std::vector<Dataset>& parts, const ClassNames& classes
     all.storage = memory;
   };
   set_units(all, units_of(first));
+  all.annotations = concatenate_annotations(parts, merged.annotations);
   if (first.is_float())
     append(all.floats, [](const Dataset& part) { return part.floats(); });
   else
@@ -136,7 +165,8 @@ DatasetMetadata metadata_of(const Dataset& data) {
                       .checksum = data.checksum(),
                       .checksums = {data.checksum()},
                       .units = units_of(data),
-                      .pixels = pixel_info(data.notes())};
+                      .pixels = pixel_info(data.notes()),
+                      .annotations = AnnotationInfo::of(data.annotations(), data.labels())};
   one.classes = class_names_of(data);
   return one;
 }
@@ -183,12 +213,94 @@ ClassNames common_classes(const std::vector<DatasetMetadata>& parts, const std::
   return sorted_class_names(all);
 }
 
+/// Returns the values of the masks of all `parts`. Throws Error(kData) unless they evidently mean the same.
+std::vector<uint8_t> common_mask_values(const std::vector<DatasetMetadata>& parts,
+                                        const std::vector<std::string>& places) {
+  const auto values_of = [&](size_t i) -> const std::vector<uint8_t>& { return parts[i].annotations.mask_values; };
+  const auto is_binary = [](const std::vector<uint8_t>& values) {
+    return values.size() == 2 && (values[1] == 1 || values[1] == 255);
+  };
+  size_t fullest = 0;
+  for (size_t i = 0; i < parts.size(); ++i)
+    if (values_of(i).size() > values_of(fullest).size()) fullest = i;
+  std::vector<uint8_t> common = values_of(fullest);
+  for (size_t i = 0; i < parts.size(); ++i) {
+    const std::vector<uint8_t>& own = values_of(i);
+    if (own == common || own.size() == 1) continue;  // Without foreground, there is nothing to disagree on.
+    if (own.empty())
+      fail(ErrorCode::kData, "expected masks as in {}, found none in {}; add them, or pass --masks none everywhere",
+           places[fullest], places[i]);
+    if (!is_binary(own) || !is_binary(common))
+      fail(
+          ErrorCode::kData,
+          "the masks of {} have the values {}, but those of {} have {}; at each, list the values of all classes in one "
+          "order with --mask-classes, also of those that it lacks, or merge them with --mask-threshold 1",
+          places[fullest], fmt::join(values_of(fullest), ","), places[i], fmt::join(own, ","));
+    common[1] = 1;
+  }
+  return common;
+}
+
+/// Returns the annotations of all `parts` together, whose labels refer to `classes`. Attributes are matched by name,
+/// and a binary one is 0 in a part that lacks it. Throws Error(kData) if the parts are incompatible.
+AnnotationInfo merge_annotations(const std::vector<DatasetMetadata>& parts, const ClassNames& classes,
+                                 const std::vector<std::string>& places) {
+  using Attribute = AnnotationInfo::Attribute;
+  if (parts.size() == 1) return parts.front().annotations;
+  AnnotationInfo all{.mask_values = common_mask_values(parts, places)};
+  const auto index_in = [](const AnnotationInfo& info, const std::string& name) -> size_t {
+    return std::ranges::find(info.attributes, name, &Attribute::name) - info.attributes.begin();
+  };
+  double total = 0, components = 0;
+  for (const DatasetMetadata& part : parts) {
+    for (const AnnotationInfo::Component& component : part.annotations.components)
+      total += component.count, ++components;
+    for (const Attribute& own : part.annotations.attributes) {
+      const size_t a = index_in(all, own.name);
+      if (a == all.attributes.size()) all.attributes.push_back({.name = own.name, .low = own.low, .high = own.high});
+      check_claim("attributes", static_cast<double>(all.attributes.size()), kMaxAttributes);
+      all.attributes[a].is_number |= own.is_number;
+    }
+  }
+  check_claim("combinations of attributes", components, kMaxClaimedClasses);
+  for (size_t i = 0; i < parts.size() && !all.attributes.empty(); ++i) {
+    const AnnotationInfo& own = parts[i].annotations;
+    const std::vector<int32_t> labels =
+        parts[i].classes.empty() ? std::vector{0} : labels_in(parts[i].classes, classes);
+    const size_t first = all.components.size();
+    double share = 0;
+    for (const AnnotationInfo::Component& component : own.components) {
+      all.components.push_back({labels.at(component.label), component.count});
+      share += component.count / total;
+    }
+    for (Attribute& merged : all.attributes) {
+      const size_t a = index_in(own, merged.name);
+      const bool is_present = a < own.attributes.size();
+      if (!is_present && (merged.is_number || own.attributes.empty()))
+        fail(ErrorCode::kData,
+             "expected the attribute \"{}\" in {} as in the others; add it, or pass --attributes none everywhere",
+             merged.name, places[i]);
+      const Attribute one = is_present ? own.attributes[a] : Attribute();
+      merged.mean += share * one.mean;
+      merged.deviation += share * (one.deviation * one.deviation + one.mean * one.mean);  // the mean square, for now
+      merged.low = std::min(merged.low, one.low);
+      merged.high = std::max(merged.high, one.high);
+      for (size_t c = 0; c < own.components.size(); ++c)
+        all.components[first + c].means.push_back(is_present ? own.components[c].means[a] : 0);
+    }
+  }
+  for (Attribute& merged : all.attributes)
+    merged.deviation = std::sqrt(std::max(0.0, merged.deviation - merged.mean * merged.mean));
+  return all;
+}
+
 /// Returns metadata with the workers of all `parts`, whose class counts refer to common_classes(). Throws Error(kData)
 /// if the parts are incompatible.
 DatasetMetadata merge_metadata(const std::vector<DatasetMetadata>& parts, const std::vector<std::string>& places) {
   for (size_t i = 1; i < parts.size(); ++i) check_compatible(parts.front(), places.front(), parts[i], places[i]);
   DatasetMetadata all = parts.front();
   all.classes = common_classes(parts, places);
+  all.annotations = merge_annotations(parts, all.classes, places);
   double workers = 0;
   for (const DatasetMetadata& part : parts) workers += static_cast<double>(part.workers.size());
   check_claim("class counts (workers times classes)", workers * static_cast<double>(all.classes.size()),
@@ -277,6 +389,7 @@ std::string DatasetMetadata::to_json() const {
   if (checksum != 0) json.update({{"checksum", checksum}, {"checksums", checksums}});
   if (!units.empty()) json["units"] = units.to_json();
   if (!pixels.empty()) json["pixels"] = pixels;
+  if (const std::string text = annotations.to_json(); !text.empty()) json["annotations"] = text;
   return json_text(json);
 }
 
@@ -306,7 +419,10 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
     check_claim("workers", static_cast<double>(parsed.workers.size()), kMaxClaimedWorkers);
     parsed.units =
         SampleUnits::from_json(json.value("units", ""), shape[0], shape[1], shape[2], "the metadata of a site");
+    parsed.annotations = AnnotationInfo::from_json(json.value("annotations", ""), "the metadata of a site");
     valid = parsed.checksums.size() == parsed.workers.size();
+    for (const AnnotationInfo::Component& component : parsed.annotations.components)
+      valid = valid && component.label < std::max<int64_t>(1, std::ssize(parsed.classes));
     parsed.pixels = json.value("pixels", PixelInfo());
     valid = valid && is_valid(parsed.pixels);
     for (const int64_t side : shape) valid = valid && in_range(side, 1);
@@ -405,7 +521,7 @@ Sites::Sites(std::vector<Site> sites) {
     local.insert(local.end(), site.data.begin(), site.data.end());
   }
   if (!metadata_.empty()) all_ = merge_metadata(metadata_, places);
-  if (!local.empty()) local_dataset_ = concatenate(local, all_.classes);
+  if (!local.empty()) local_dataset_ = concatenate(local, all_);
 }
 
 const std::string& Sites::site_of(int64_t worker) const {
@@ -455,6 +571,17 @@ void warn_about_differences(const DataSource& source) {
   if (!source.sites) return;
   DifferenceFinder finder;
   for (const DatasetMetadata& site : source.sites->metadata()) finder.add(site, "site " + site.site);
+  const AnnotationInfo& all = source.sites->all().annotations;
+  for (const DatasetMetadata& site : source.sites->metadata()) {
+    if (site.annotations.mask_values.size() == 1)
+      spdlog::warn(
+          "warning: all masks of site {} are empty; if its images were not annotated, they teach that what they "
+          "show is background",
+          site.site);
+    if (const size_t lacking = all.attributes.size() - site.annotations.attributes.size())
+      spdlog::warn("warning: site {} lacks {} of the attributes {:.200}, which are taken as 0 there", site.site,
+                   lacking, format_list(all.attribute_names()));
+  }
   if (source.train.count() == 0) return;
   const DatasetMetadata evaluation = metadata_of(source.train);
   const DatasetMetadata& first = source.sites->metadata().front();

@@ -26,6 +26,7 @@ struct DatasetMetadata {
   std::vector<uint64_t> checksums;            ///< [workers], checksum of each worker's samples, or 0
   SampleUnits units;                          ///< of F32 samples
   PixelInfo pixels;                           ///< what the values mean; only options_only() if the site withholds it
+  AnnotationInfo annotations;                 ///< of its masks and attributes
 
   /// Serializes the metadata for a join request or a run manifest.
   std::string to_json() const;
@@ -57,7 +58,7 @@ std::vector<Site> load_sites(const std::string& folder, const ReadOptions& optio
 class Sites {
  public:
   /// Sorts and merges `sites`. Classes are matched by name; a site may lack some. Throws Error(kData) if the sites
-  /// differ in sample shape or in having labels, or share a name.
+  /// differ in sample shape, in having labels, masks or attributes, or in the values of their masks, or share a name.
   explicit Sites(std::vector<Site> sites);
 
   /// Returns the metadata of each site, in worker order.

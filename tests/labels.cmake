@@ -3,7 +3,7 @@
 
 # Each takes at most about three seconds and needs no further packages. Together they must stay well under a minute.
 set(fast
-    accountant_test algorithm_test available_cores_test batched_model_test check_includes class_aware_test
+    accountant_test algorithm_test annotations_test available_cores_test batched_model_test check_includes class_aware_test
     coevolution_test counting_device_test datasets_test dp_sgd_test elementwise_test image_test layer_kernels_test
     layers_test ledger_test link_simulator_test lipizzaner_test loss_test mean_embedding_test metrics_test network_test
     normalization_test optimizers_test packed_test partition_test placement_test presets_test random_test rivals_test
@@ -18,6 +18,7 @@ set(needs_docs_test build:agon_cli build:agon_bench build:transports build:emula
     pip:onnx)  # for its NumPy
 set(needs_export_test build:export_test pip:onnx pip:onnxruntime)
 set(needs_image_formats_test build:print_frames)
+set(needs_masks_test build:agon_cli build:transports pip:onnx pip:onnxruntime)
 set(needs_networks_test build:agon_cli build:transports build:layer_and_term)
 set(needs_reproduce_test build:agon_cli apt:plots)
 set(needs_python_api_test build:transports pip:nanobind)

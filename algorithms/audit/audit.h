@@ -56,6 +56,7 @@ struct AuditRun {
   int64_t batch = 1;                       ///< batch size in training
   int64_t classes = 0;                     ///< of the generator; 0: unconditional
   std::vector<std::string> class_names;    ///< [classes], or empty
+  std::vector<uint8_t> mask_values;        ///< of the masks that the discriminators take, if they do
 };
 
 /// Configures audit_samples() and audit_generator().
@@ -100,12 +101,13 @@ struct Audit {
   Dataset searched;       ///< the real images that were searched for copies, downscaled likewise
   std::string extractor;  ///< AuditOptions::extractor
 
-  std::optional<Utility> utility;  ///< empty without labeled real images to train and test on
-  std::string utility_note;        ///< why there is no Utility::synthetic and what to do; empty if there is
-  std::vector<Class> classes;      ///< empty without `utility`
-  int64_t test_images = 0;         ///< number of real images that the classifiers were tested on
-  std::optional<Scores> scores;    ///< in the features of AuditOptions::extractor; empty without one
-  Memorization memorization;       ///< its matches refer to `samples` and `searched`
+  std::optional<Utility> utility;       ///< empty without labeled real images to train and test on
+  std::string utility_note;             ///< why there is no Utility::synthetic and what to do; empty if there is
+  std::vector<Class> classes;           ///< empty without `utility`
+  int64_t test_images = 0;              ///< number of real images that the classifiers were tested on
+  std::optional<Benefit> segmentation;  ///< in Dice; empty unless the samples and the held-out images have masks
+  std::optional<Scores> scores;         ///< in the features of AuditOptions::extractor; empty without one
+  Memorization memorization;            ///< its matches refer to `samples` and `searched`
 
   std::optional<MembershipAttack> sample_attack;           ///< empty without enough non-members
   std::vector<DiscriminatorAttack> discriminator_attacks;  ///< strongest first

@@ -6,15 +6,15 @@
 #include <optional>
 #include <vector>
 
-#include "algorithms/audit/proportion.h"
+#include "algorithms/audit/benefit.h"
 #include "datasets/dataset.h"
 #include "datasets/partition/partition.h"
 #include "kernels/device.h"
 
 namespace agon {
 
-/// Holds the top-1 accuracy of a classifier on held-out images. The intervals cover the sampling of these images, not
-/// the randomness of training.
+/// Holds the top-1 accuracy of a classifier on held-out images. The intervals cover the sampling of these images, or
+/// of their patients, but not the randomness of training.
 struct Accuracy {
   Proportion overall;
   Proportion balanced;                              ///< mean over the classes that have held-out images
@@ -46,11 +46,18 @@ struct Utility {
   std::vector<Worker> alone;          ///< in the order of the workers
   double majority = 0;                ///< accuracy of always predicting the most frequent training class
   std::vector<int64_t> predicted;     ///< [classes] unlabeled samples that the real classifier assigns to each class
+  std::optional<Benefit> benefit;     ///< in accuracy, if the samples have labels
 };
 
+/// Returns at most `max` of `workers`, evenly spaced from the largest shard of `partition` to the smallest, ascending.
+std::vector<int32_t> spread_by_size(const Partition& partition, std::vector<int32_t> workers, int64_t max);
+
+/// Returns the learning rate of torch.optim.lr_scheduler.OneCycleLR with its defaults (Smith and Topin 2019).
+double one_cycle(double peak_rate, int64_t step, int64_t steps);
+
 /// Trains a small CNN on `samples` and tests it on `test` (train on synthetic, test on real, TSTR; Esteban et al.
-/// 2017), and does the same for `train` and for shards of it. The classifiers are replicas of one model. Workers with a
-/// single class need none, and do not count toward options.max_workers.
+/// 2017), and does the same for `train` and for shards of it, alone and with the samples. The classifiers are replicas
+/// of one model. Workers with a single class need none, and do not count toward options.max_workers.
 ///   train, test: labeled images of at least 4 x 4 pixels;  samples: the same shape, with labels of `train` or none
 ///   workers: indices into `train`; may have no shards
 /// `on_progress` receives the fraction done. Throws Error(kRun) if training diverges.

@@ -103,6 +103,7 @@ struct AlgorithmKind {
   bool scatters_by_class = false;       ///< can use ClassAwareScatter
   bool evolves_learning_rates = false;  ///< supports neither schedules, EMA nor gradient penalties
   bool iterates_over_epochs = false;    ///< an iteration is an epoch, not a batch
+  bool takes_turns = false;             ///< an iteration is algorithm.local_steps steps of one worker
   bool expects_privacy = false;         ///< is meant for differential privacy, so a run without it gets a warning
   bool releases_statistic = false;      ///< calls PrivacyEngine::release() in its first iteration
   bool warm_starts = false;             ///< first fits the generator to that statistic, for algorithm.warm_start steps

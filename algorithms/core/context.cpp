@@ -7,10 +7,12 @@
 #include <map>
 #include <nlohmann/json.hpp>
 #include <numeric>
+#include <utility>
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "datasets/float_samples.h"
+#include "datasets/formats/masks.h"
 #include "datasets/formats/per_record.h"
 #include "engine/distributed/router.h"
 #include "engine/nn/torch_layout.h"
@@ -76,17 +78,30 @@ void check_backbone(const Settings& settings, int64_t classes) {
          printable(backbone));
 }
 
+/// Tells the layers that treat a network's input as colors that its last `channels` channels are masks.
+std::vector<LayerSpec> with_mask_option(std::vector<LayerSpec> layers, int64_t channels) {
+  for (LayerSpec& spec : layers)
+    if (channels > 0 && (spec.type == "augment" || spec.type == "pretrained") &&
+        (spec.inputs.empty() ? &spec == &layers.front() || (&spec)[-1].numbers.contains("mask_channels")
+                             : spec.inputs.front() == "input") &&
+        spec.number("first_stage", 0) == 0)
+      spec.numbers.emplace("mask_channels", channels);
+  return layers;
+}
+
 /// Builds the "generator" or the "discriminator". `options` must describe its initialization.
 std::shared_ptr<const Network> build_network(const Settings& settings, const std::string& name,
                                              const nlohmann::json& layers, const std::vector<Network::Input>& inputs,
-                                             int64_t classes, const ModelOptions& options, bool is_penalized = false) {
+                                             int64_t classes, const ModelOptions& options, bool is_penalized = false,
+                                             int64_t mask_channels = 0) {
   const std::string path = config_of(settings).model(name).frozen_weights;
   const auto frozen_values = [path, options](const Network& network) {
     return path.empty() ? init_frozen(network, options.init, options.seed, options.init_stream)
                         : frozen_from_torch(network, SafetensorsFile::open(path));
   };
   const auto network = std::make_shared<Network>(
-      name, inputs, parse_layers(layers, name, 1 + classes, settings.places(name + ".layers")),
+      name, inputs,
+      with_mask_option(parse_layers(layers, name, 1 + classes, settings.places(name + ".layers")), mask_channels),
       NetworkOptions{is_penalized, frozen_values, name == "discriminator" ? find_training_model : nullptr});
   const bool needs_frozen_weights = network->find(
       [](const Network::Node& node) { return node.spec.frozen && !node.parameters.empty() && !node.spec.values; });
@@ -115,11 +130,11 @@ std::optional<BackboneSplit> split_discriminator(const GanConfig& gan) {
 
 bool is_conditional(const Settings& settings, int64_t classes) {
   const std::string choice = config_of(settings).gan.conditional;
-  if (config_of(settings).gan.condition_channels > 0) {
+  if (const RunConfig::Gan& gan = config_of(settings).gan; gan.condition_channels > 0 || gan.given_masks) {
     if (choice == "yes")
       fail(ErrorCode::kUsage,
-           "gan.conditional is \"yes\" and gan.condition_channels is set, expected a class or a tensor as the "
-           "condition; remove one");
+           "gan.conditional is \"yes\" and {} is set, expected a class or a tensor as the condition; remove one",
+           gan.given_masks ? "gan.masks" : "gan.condition_channels");
     return false;
   }
   if (choice == "yes" && classes == 0)
@@ -128,9 +143,77 @@ bool is_conditional(const Settings& settings, int64_t classes) {
   return choice == "yes" || (choice == "auto" && classes > 0);
 }
 
+std::string site_attribute(const std::string& site) { return "site=" + site; }
+
+/// Returns the annotations of `data` with a binary attribute for each site. Within a class, the other attributes are
+/// taken to be alike at all sites.
+AnnotationInfo with_site_attributes(const DataShape& data) {
+  std::map<std::string, std::vector<double>> counts;  // by site, [classes]
+  std::vector<double> totals(data.workers.front().size());
+  for (size_t n = 0; n < data.workers.size(); ++n) {
+    std::vector<double>& own = counts.try_emplace(data.worker_sites[n], totals.size()).first->second;
+    for (size_t y = 0; y < totals.size(); ++y) {
+      const double count = static_cast<double>(data.workers[n][y]) * data.count_scales[n];
+      own[y] += count;
+      totals[y] += count;
+    }
+  }
+  AnnotationInfo info = data.annotations;
+  std::vector<AnnotationInfo::Component> pooled = std::exchange(info.components, {});
+  for (size_t y = 0; y < totals.size() && info.attributes.empty(); ++y)
+    pooled.push_back({static_cast<int32_t>(y), totals[y]});
+  constexpr size_t kMaxComponents = 1 << 14;
+  if (info.attributes.size() + counts.size() > kMaxAttributes || pooled.size() * counts.size() > kMaxComponents)
+    fail(ErrorCode::kUsage, "{} sites are too many for gan.site_condition with these classes and attributes; remove it",
+         counts.size());
+  const size_t size = info.attributes.size() + counts.size();
+  for (const auto& [site, own] : counts) {
+    if (std::ranges::count(info.attribute_names(), site_attribute(site)) > 0)
+      fail(ErrorCode::kUsage, "gan.site_condition is set, but the data have the attribute {}; remove one",
+           site_attribute(site));
+    for (AnnotationInfo::Component component : pooled) {
+      if (own[component.label] == 0) continue;
+      component.count = std::max(1e-6, component.count * own[component.label] / totals[component.label]);
+      component.means.resize(size);
+      component.means[info.attributes.size()] = 1;
+      info.components.push_back(std::move(component));
+    }
+    info.attributes.push_back({.name = site_attribute(site), .high = 1});
+  }
+  return info;
+}
+
+/// Sets what `spec` says about masks and attributes. Throws Error(kUsage) if the settings do not suit them.
+void describe_annotations(GeneratorSpec& spec, const Settings& settings, const DataShape& data) {
+  const RunConfig::Gan& gan = config_of(settings).gan;
+  spec.annotations = gan.site_condition && !data.worker_sites.empty() ? with_site_attributes(data) : data.annotations;
+  spec.given_masks = gan.given_masks;
+  const bool has_masks = !spec.annotations.mask_values.empty(), has_attributes = !spec.annotations.attributes.empty();
+  if (gan.given_masks && !has_masks)
+    fail(ErrorCode::kUsage, "gan.masks is \"condition\", but the data have no masks; remove it");
+  if (has_masks && gan.condition_channels > 0)
+    fail(ErrorCode::kUsage,
+         "gan.condition_channels is set, but the data have masks; use gan.masks=condition, or --masks none");
+  if (has_attributes && (gan.given_masks || gan.condition_channels > 0 || is_private(settings)))
+    fail(ErrorCode::kUsage, "{} cannot be combined with attributes; pass --attributes none, and no gan.site_condition",
+         is_private(settings) ? "differential privacy" : "a given mask or channel");
+}
+
+/// Throws Error(kUsage) if custom `layers` do not read the attributes or masks that are their condition.
+void check_reads_condition(const nlohmann::json& layers, const char* network, const GeneratorSpec& spec) {
+  if (spec.condition() && spec.condition_channels == 0 && layers.dump().find("\"condition\"") == std::string::npos)
+    fail(ErrorCode::kUsage,
+         "no layer of the {} takes the input \"condition\", which holds the {}; leave out the preset to get networks "
+         "that do, or {}",
+         network, spec.given_masks ? "masks" : "attributes",
+         spec.given_masks ? "remove gan.masks" : "pass --attributes none");
+}
+
 }  // namespace
 
-GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t data_classes) {
+GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
+  const Shape& sample = data.sample;
+  const int64_t data_classes = data.classes;
   const int64_t classes = is_conditional(settings, data_classes) ? data_classes : 0;
   const RunConfig& config = config_of(settings);
   GanConfig gan{.precision = config.run.precision,
@@ -157,8 +240,12 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
   spec.classes = classes;
   spec.sample = sample;
   spec.condition_channels = at_most(sample.channels - 1, "gan.condition_channels", config.gan.condition_channels);
-  const Shape generated{sample.height, sample.width, sample.channels - spec.condition_channels};
+  if (classes > 0) spec.class_names = data.class_names;
+  describe_annotations(spec, settings, data);
+  const int64_t masks = spec.generated_mask_channels();
+  const Shape generated{sample.height, sample.width, sample.channels - spec.condition_channels + masks};
   nlohmann::json layers = layer_list(settings, "generator");
+  check_reads_condition(layers, "generator", spec);
   spec.network = build_network(settings, "generator", layers, spec.inputs(), classes, gan.generator_options);
   if (classes > 0 && !spec.network->takes_labels()) {  // condition it through the latent vector
     if (layers.front().contains("input") || layers.front().contains("inputs"))
@@ -174,7 +261,10 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
          spec.network->producer(spec.network->outputs()[1])->spec.where);
   if (gan.sample() != generated)
     fail(ErrorCode::kUsage, "the generator outputs {}, but the data are {}{}; {}", gan.sample().text(),
-         generated.text(), spec.condition() ? " without their condition" : "",
+         generated.text(),
+         masks > 0                     ? " with the channels of their masks"
+         : spec.condition_channels > 0 ? " without their condition"
+                                       : "",
          gan.sample().size() == generated.size()
              ? fmt::format("end its layers with {{layer = \"reshape\", height = {}, width = {}, channels = {}}}",
                            generated.height, generated.width, generated.channels)
@@ -185,8 +275,9 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
   if (algorithm_of(settings).has_discriminators) {
     std::vector<Network::Input> inputs{{"input", generated}};
     if (spec.condition()) inputs.push_back({"condition", *spec.condition()});
+    check_reads_condition(layer_list(settings, "discriminator"), "discriminator", spec);
     gan.discriminator = build_network(settings, "discriminator", layer_list(settings, "discriminator"), inputs, classes,
-                                      gan.discriminator_options, has_penalty(terms));
+                                      gan.discriminator_options, has_penalty(terms), masks);
   } else if (!config.gan.terms.empty()) {
     fail(ErrorCode::kUsage, "gan.terms is set, but {} has an objective of its own; remove it", config.algorithm.name);
   }
@@ -205,9 +296,9 @@ GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t
            mismatched->traits.classes, classes);
     if (mismatched)
       fail(ErrorCode::kUsage, "{} takes class labels, but {}", mismatched->spec.where,
-           spec.condition()   ? "the condition is a tensor"
-           : data_classes > 0 ? "gan.conditional is \"no\""
-                              : "the data have none");
+           spec.given_channels() > 0 ? "the condition is a tensor"
+           : data_classes > 0        ? "gan.conditional is \"no\""
+                                     : "the data have none");
   }
   if (gan.discriminator) gan.objective = Objective(terms, gan.discriminator, classes);
   if (gan.discriminator && !is_private(settings)) gan.split = split_discriminator(gan);
@@ -340,8 +431,10 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
                            std::shared_ptr<Device> device)
     : settings_(with_site_workers(settings, shape_of(data))),
       device_(device ? std::move(device) : open_device(config().run.device, static_cast<int>(config().run.threads))),
-      gan_(make_gan_config(settings_, shape_of(data).sample, shape_of(data).classes)) {
-  if (gan_.conditional()) gan_.generator.class_names = shape_of(data).class_names;
+      gan_(make_gan_config(settings_, shape_of(data))) {
+  if (config().gan.site_condition && !data.sites)
+    fail(ErrorCode::kUsage,
+         "gan.site_condition is set, but the data are not at sites; use data.sites or --site-column");
   gan_.generator.units = data.sites ? data.sites->all().units : units_of(data.train);
   Partition split;
   if (data.sites) {
@@ -361,18 +454,18 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
   world_->set_transport(open_transport(config().world.transport, device_, processes),
                         config().world.all_reduce == "ordered" ? AllReduceOrder::kOrdered : AllReduceOrder::kAuto);
   if (data.sites) {
-    shards_ = std::make_unique<Shards>(device_, *data.sites);
+    init_shards(data.sites->local_dataset(), data.sites->partition(), data.sites->all().workers,
+                shape_of(data).worker_sites);
   } else {
     std::vector<std::vector<int64_t>> class_counts = split.class_counts(data.train.labels(), data.train.classes());
     for (int64_t worker = 0; worker < gan_.workers; ++worker)  // as at sites, a process has only its own shards
       if (world_->membership().rank_of(worker) != processes->rank()) split.shards[worker].clear();
-    shards_ = std::make_unique<Shards>(device_, data.train, split, std::move(class_counts));
+    init_shards(data.train, split, std::move(class_counts), {});
   }
-  shards_->split_off_conditions(gan_.generator.condition_channels);
   gan_.generator.conditions = conditions_of(data.test    ? *data.test
                                             : data.sites ? data.sites->local_dataset()
                                                          : data.train,
-                                            gan_.generator.condition_channels);
+                                            gan_.generator);
   state_ = std::make_unique<StateRegistry>(*world_);
   init_screening(settings_, data, *world_, *state_);
   std::shared_ptr<BudgetGuard> guard = data.sites ? data.sites->budget() : nullptr;
@@ -382,8 +475,31 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
   init_privacy(std::move(guard));
 }
 
+void TrainContext::init_shards(const Dataset& data, const Partition& partition,
+                               std::vector<std::vector<int64_t>> class_counts,
+                               const std::vector<std::string>& worker_sites) {
+  const AnnotationInfo& info = gan_.generator.annotations;
+  shards_ =
+      std::make_unique<Shards>(device_, with_mask_channels(data, info.mask_values), partition, std::move(class_counts));
+  shards_->split_off_conditions(gan_.generator.given_channels());
+  if (info.attributes.empty()) return;
+  const size_t all = info.attributes.size(), own = data.annotations().attribute_names.size();  // The sites come last.
+  std::vector<float> values(data.count() * all);
+  for (size_t n = 0; n < partition.shards.size(); ++n)
+    for (size_t a = 0; a < all; ++a) {
+      const bool is_own_site = a >= own && info.attributes[a].name == site_attribute(worker_sites.at(n));
+      for (const int32_t i : partition.shards[n])
+        values[i * all + a] =
+            info.attributes[a].normalize(a < own ? data.annotations().attributes[i * own + a] : is_own_site);
+    }
+  shards_->set_conditions(std::ssize(info.attributes), values);
+}
+
 void check_allowed_at_sites(const Settings& settings) {
   const RunConfig& config = config_of(settings);
+  if (config.gan.given_masks)
+    fail(ErrorCode::kUsage,
+         "gan.masks is \"condition\", but the server must not see the sites' masks; set it to \"generate\"");
   if (config.gan.condition_channels > 0)
     fail(ErrorCode::kUsage,
          "gan.condition_channels is {}, but the conditions are a part of the sites' data, which the server must not "
@@ -426,16 +542,19 @@ void check_site_shards(const Settings& settings, const GanConfig& gan, const Sit
 TrainContext::TrainContext(const Settings& settings, const DataShape& data)
     : settings_(with_site_workers(settings, data)),
       device_(std::make_shared<CountingDevice>()),
-      gan_(make_gan_config(settings_, data.sample, data.classes)) {
-  if (gan_.conditional()) gan_.generator.class_names = data.class_names;
+      gan_(make_gan_config(settings_, data)) {
   const std::vector<std::vector<int64_t>> class_counts = worker_class_counts(settings_, data);
   gan_.shard_sizes = sizes_of(class_counts);
   gan_.count_scales = data.count_scales;
   if (data.workers.empty() || min_shard_size(settings_, gan_) > 1) check_batches(settings_, gan_);  // sites may be tiny
   world_ = std::make_unique<World>(device_, gan_.seed, local_communicator(), placement_of(settings, gan_.workers, 1),
                                    gan_.links);
-  shards_ = std::make_unique<Shards>(device_, data.sample, class_counts);
-  shards_->split_off_conditions(gan_.generator.condition_channels);
+  const GeneratorSpec& spec = gan_.generator;
+  Shape sample = data.sample;
+  sample.channels += spec.annotations.mask_channels();
+  shards_ = std::make_unique<Shards>(device_, sample, class_counts);
+  shards_->split_off_conditions(spec.given_channels());
+  if (!spec.annotations.attributes.empty()) shards_->set_conditions(std::ssize(spec.annotations.attributes), {});
   state_ = std::make_unique<StateRegistry>(*world_);
   init_privacy(std::make_shared<TargetGuard>(PrivacyBudget{}));  // There are no samples.
 }
@@ -471,7 +590,9 @@ DataShape shape_of(const DataSource& data) {
                   .count = train.count(),
                   .value_bytes = train.is_float() ? 4 : 1,
                   .class_names = train.class_names(),
-                  .labels = train.labels()};
+                  .labels = train.labels(),
+                  .annotations = data.sites ? data.sites->all().annotations
+                                            : AnnotationInfo::of(train.annotations(), train.labels())};
   if (!data.sites) return shape;
   const DatasetMetadata& all = data.sites->all();
   const std::vector<int64_t> sizes = sizes_of(all.workers);
@@ -480,6 +601,8 @@ DataShape shape_of(const DataSource& data) {
   shape.count = std::accumulate(sizes.begin(), sizes.end(), int64_t{0});
   shape.workers = all.workers;
   shape.count_scales = data.sites->count_scales();
+  for (const DatasetMetadata& site : data.sites->metadata())
+    shape.worker_sites.insert(shape.worker_sites.end(), site.workers.size(), site.site);
   return shape;
 }
 

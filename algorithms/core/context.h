@@ -29,6 +29,8 @@ struct DataShape {
   /// Holds the sample counts [worker][class] of data at sites. Empty: data.partition decides.
   std::vector<std::vector<int64_t>> workers = {};
   std::vector<double> count_scales = {};  ///< [worker], see Sites::count_scales(); empty without sites
+  AnnotationInfo annotations = {};
+  std::vector<std::string> worker_sites = {};  ///< [worker], the name of its site; empty without sites
 };
 /// Returns the shape of the training data, over all sites if there are any.
 DataShape shape_of(const DataSource& data);
@@ -60,7 +62,7 @@ struct GanConfig {
 
   /// Returns whether the generator takes class labels.
   bool conditional() const { return generator.classes > 0; }
-  /// Returns the shape of one generated sample, without its condition.
+  /// Returns the shape of one generated sample, with the channels of its mask but without its condition.
   const Shape& sample() const { return generator.network->output(); }
   /// Allocates samples [replicas, size, ...] with their labels and conditions.
   BatchBuffer make_batch(std::shared_ptr<Device> device, int64_t replicas, int64_t size) const {
@@ -80,9 +82,9 @@ struct GanConfig {
   PrivacyEngine::Setup privacy_setup() const;
 };
 
-/// Builds the networks for data of shape `sample` with `classes` classes (0: unlabeled). Leaves shard_sizes empty.
-/// Throws Error(kUsage) if generator, discriminator and data do not fit together.
-GanConfig make_gan_config(const Settings& settings, const Shape& sample, int64_t classes);
+/// Builds the networks for `data`. Leaves shard_sizes empty. Throws Error(kUsage) if generator, discriminator and data
+/// do not fit together.
+GanConfig make_gan_config(const Settings& settings, const DataShape& data);
 
 /// Throws Error(kUsage) if a worker at a site has no samples or, with DP-SGD, fewer than a batch or the same data as
 /// another worker.
@@ -156,6 +158,9 @@ class TrainContext {
                           StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun);
 
  private:
+  /// Uploads `data`, the samples of this process, with their masks and conditions as the networks take them.
+  void init_shards(const Dataset& data, const Partition& partition, std::vector<std::vector<int64_t>> class_counts,
+                   const std::vector<std::string>& worker_sites);
   /// Sets up differential privacy if the settings ask for it, with `guard`.
   void init_privacy(std::shared_ptr<BudgetGuard> guard);
 

@@ -12,6 +12,7 @@ Discriminators::Discriminators(TrainContext& context, Place place, const Options
       batch_(context.gan().batch),
       idle_(options.idle),
       has_one_batch_(options.has_one_batch && idle_.empty()),
+      counts_steps_(options.counts_steps),
       phase_{context.gan().objective, options.generator_loss.empty()
                                           ? context.gan().objective
                                           : Objective({{{}, options.generator_loss}}, context.gan().discriminator,
@@ -85,8 +86,10 @@ void Discriminators::load_features(int64_t l) {
     compute(0);
   } else {
     cache_features();
-    if (context_.trace().iteration() == gan.backbone_start && l == 0)  // not counted again after a resume
-      model_.record_compute(gan.mean_shard_size() * count_flops(gan.split->backbone).forward, 0);
+    if (context_.trace().iteration() == gan.backbone_start && l == 0) {           // not counted again after a resume
+      const double turns = counts_steps_ ? static_cast<double>(gan.workers) : 1;  // One worker is charged for all.
+      model_.record_compute(turns * gan.mean_shard_size() * count_flops(gan.split->backbone).forward, 0);
+    }
     context_.shards().sample_features(key(RandomStream::kSamples, l), static_cast<uint32_t>(gan.local_steps),
                                       features(0, batch_));
   }
@@ -122,13 +125,16 @@ void Discriminators::train_step() {
     context_.state().for_workers(active_workers(), steps);
 }
 
-std::vector<const Objective::Entry*> Discriminators::due_penalties() const {
+std::vector<const Objective::Entry*> Discriminators::due_penalties(int64_t l) const {
   World& world = context_.world();
+  // In md-gan-async, the iteration is the worker's own turn count.
+  const int64_t count =
+      counts_steps_ ? (world.iteration() - 1) * context_.gan().local_steps + l + 1 : world.iteration();
   std::vector<const Objective::Entry*> due;
   for (const Objective::Entry& entry : phase().objective.terms()) {
     if (entry.kind->role != TermKind::Role::kPenalty) continue;
     if (entry.every > 1) world.trace().mark_change_every(entry.every);
-    if (world.iteration() % entry.every == 0) due.push_back(&entry);  // in md-gan-async, the worker's own turn count
+    if (count % entry.every == 0) due.push_back(&entry);
   }
   return due;
 }
@@ -153,11 +159,9 @@ void Discriminators::penalize(const std::vector<const Objective::Entry*>& penalt
 
 ScoredBatch Discriminators::score(const Batch& batch, const std::vector<Tensor>& features, const RandomKey& key,
                                   int64_t groups) {
-  model_.forward(batch.x, {.groups = groups,
-                           .labels = batch.y,
-                           .key = key,
-                           .inputs = backbone_ ? features : std::vector{batch.condition},
-                           .part = phase().part});
+  std::vector<Tensor> inputs = uses_backbone() ? features : std::vector<Tensor>();
+  inputs.push_back(batch.condition);
+  model_.forward(batch.x, {.groups = groups, .labels = batch.y, .key = key, .inputs = inputs, .part = phase().part});
   return model_.replicas() > 0 ? ScoredBatch::of(model_.executor(), batch) : ScoredBatch{batch};
 }
 
@@ -176,7 +180,7 @@ void Discriminators::step(int64_t l, const GradHook& grad_hook) {
     phase().objective.discriminator_loss(model_.math(scratch_), both.rows(0, batch_), both.rows(batch_, batch_),
                                          1.f / static_cast<float>(batch_), loss_.sums());
   loss_.count_pass();
-  const std::vector<const Objective::Entry*> penalties = due_penalties();
+  const std::vector<const Objective::Entry*> penalties = due_penalties(l);
   // The fused path needs no gradient buffer, but leaves no chance to modify the gradients.
   if (penalties.empty() && !grad_hook) return model_.optimizer().backward_and_step(model_.output_gradient(), 1.0);
   if (is_early() && model_.replicas() > 0)  // The heads get no gradients.
@@ -185,6 +189,13 @@ void Discriminators::step(int64_t l, const GradHook& grad_hook) {
   penalize(penalties, l);
   if (grad_hook) grad_hook(model_);
   model_.optimizer().step(1.0);
+}
+
+Tensor Discriminators::step_and_feedback(const Batch& fake, int64_t l) {
+  copy(*context_.device(), fake, fake_batch());
+  step(l);
+  return feedback(fake, uses_backbone() ? backbone_->features() : std::vector<Tensor>{},
+                  key(RandomStream::kDropout, l));
 }
 
 PerSampleClipping::Loss Discriminators::per_sample_loss(bool is_real) const {
@@ -236,7 +247,7 @@ void Discriminators::dp_sgd_step(int64_t l, const GradHook& grad_hook) {
     model_.backward(Grads::kParams);
   }
   if (R > 0) device.run(ops::Axpby{.replicas = R, .count = P, .x = noisy_mean, .y = model_.gradients()});
-  penalize(due_penalties(), l);    // at generated samples only
+  penalize(due_penalties(l), l);   // at generated samples only
   for (int64_t r = 0; r < R; ++r)  // Generated samples alone would unbalance the discriminator.
     if (drawn.repeats[r]) device.run(ops::Fill{1, P, {model_.gradients().at(r), 0}});
   if (grad_hook) grad_hook(model_);

@@ -22,6 +22,7 @@ class Discriminators {
     std::string name = "";            ///< state name of an additional set, which gets its own initial weights
     std::string generator_loss = "";  ///< name of a term that replaces the objective in feedback()
     bool has_one_batch = false;       ///< feedback_batch() always equals fake_batch(), so they share frozen features
+    bool counts_steps = false;        ///< lazy penalties count steps, and not iterations
   };
   /// Creates the discriminators and registers them with the context's state.
   explicit Discriminators(TrainContext& context, Place place = Place::kWorkers)
@@ -43,6 +44,9 @@ class Discriminators {
   void train_step();
   /// Takes step `l` of the L steps, with DP-SGD if it is enabled. Throws Error(kUsage) on the server.
   void step(int64_t l, const GradHook& grad_hook = {});
+  /// Takes step `l` on `fake` [N, b, ...], and then returns feedback() on the same batch, whose frozen features are
+  /// computed once.
+  Tensor step_and_feedback(const Batch& fake, int64_t l);
   /// Returns the feedback F_n [N, b, ...]: the gradient of the generator's loss with respect to each sample of `fake`,
   /// not divided by b. Computes no weight gradients. The result is valid until the model's next pass.
   ///   draw     distinguishes the random numbers of several calls in one iteration
@@ -74,8 +78,8 @@ class Discriminators {
   bool is_early() const;
   bool uses_backbone() const { return backbone_ && !is_early(); }
   const Phase& phase() const { return is_early() ? early_ : phase_; }
-  /// Returns the penalties that apply in this iteration.
-  std::vector<const Objective::Entry*> due_penalties() const;
+  /// Returns the penalties that apply in step `l` of this iteration.
+  std::vector<const Objective::Entry*> due_penalties(int64_t l) const;
   /// Adds the weight gradients of `penalties` to those of the loss.
   void penalize(const std::vector<const Objective::Entry*>& penalties, int64_t l);
   /// Runs a forward pass over `batch`, which has the frozen `features` if uses_backbone(). The result has no
@@ -109,6 +113,7 @@ class Discriminators {
   const int64_t batch_;  // b
   const std::vector<int64_t> idle_;
   const bool has_one_batch_;
+  const bool counts_steps_;
   Phase phase_;
   Phase early_;  // if is_early()
   BatchedModel& model_;

@@ -24,6 +24,8 @@ Generators::Generators(TrainContext& context, Place place, const Options& option
     : context_(context),
       place_(place),
       groups_(options.groups),
+      follows_labels_(place == Place::kWorkers && context.gan().conditional() &&
+                      (options.follows_labels || context.gan().generator.condition())),
       sample_labels_(options.sample_labels),
       model_(context.add_model(
           !options.name.empty()     ? options.name
@@ -39,23 +41,25 @@ Generators::Generators(TrainContext& context, Place place, const Options& option
           place, initial_workers(context.world(), options.replicas), options.lifetime)),
       noise_(context.device(), model_.capacity(), options.batch, {1, 1, context.gan().generator.latent},
              context.gan().conditional(), context.gan().generator.condition()) {
-  if (!context.gan().generator.condition()) return;
+  if (!context.gan().generator.condition() && !follows_labels_) return;
   if (place == Place::kWorkers)
     real_ = context.gan().make_batch(context.device(), model_.capacity(), options.batch);
   else if (!options.gets_conditions)
     fail(ErrorCode::kUsage,
-         "gan.condition_channels is set, but the generator of {} is on the server, which has no conditions; use "
-         "md-gan, or an algorithm with generators on the workers, such as fl-gan",
+         "{}, but the generator of {} is on the server, which has no conditions; use "
+         "md-gan, or an algorithm with generators on the workers, such as cyclic or fl-gan",
+         context.gan().generator.condition_channels > 0 ? "gan.condition_channels is set"
+                                                        : "there are attributes or given masks",
          context.config().algorithm.name);
 }
 
 Batch Generators::generate(uint32_t draw) {
-  if (real_.view().condition) {
+  if (real_.view().condition || follows_labels_) {
     const auto steps = static_cast<uint32_t>(context_.gan().local_steps);
     const Batch real = real_.view(model_.replicas());
     context_.shards().sample(
         context_.rng().worker_key(RandomStream::kSamples, std::min(draw, steps - 1), first_worker_ + model_.first()),
-        steps, {real.x, real.y, conditions()});
+        steps, {real.x, follows_labels_ ? noise_.view(model_.replicas()).y : real.y, conditions()});
   }
   return generate([&](RandomStream stream) {
     const World& world = context_.world();
@@ -70,7 +74,8 @@ Batch Generators::generate_as(int64_t worker, uint32_t draw) {
 
 Batch Generators::generate(const std::function<RandomKey(RandomStream)>& key) {
   const Batch noise = noise_.view(model_.replicas());
-  sample_latents(*context_.device(), noise, context_.gan().generator.classes, key);
+  sample_latents(*context_.device(), {noise.x, follows_labels_ ? Labels{} : noise.y}, context_.gan().generator.classes,
+                 key);
   if (sample_labels_ && noise.y && noise.x.replicas > 0) sample_labels_(noise.y);
   const BatchedModel::Pass pass{.groups = groups_, .labels = noise.y, .key = key(RandomStream::kGeneratorDropout)};
   return {context_.gan().generator.forward(model_, noise.x, noise.condition, pass), noise.y, noise.condition};

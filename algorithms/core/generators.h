@@ -30,6 +30,7 @@ class Generators {
     std::string name = "";  ///< state name of an additional set; if it optimizes, it gets its own initial weights
     LabelSampler sample_labels = {};  ///< empty: uniform over the classes
     bool gets_conditions = false;     ///< on the server: the algorithm fills conditions() before each generate()
+    bool follows_labels = false;      ///< on workers: takes the labels of the real batch, as it does with attributes
   };
   /// Creates the generators and registers them with the context's state. Throws Error(kUsage) if they are on the server
   /// and would lack their conditions.
@@ -42,7 +43,7 @@ class Generators {
   Batch generate_as(int64_t worker, uint32_t draw);
   /// Returns the latents z [R, batch, latent] of the last generate().
   Tensor latents() const { return noise_.view(model_.replicas()).x; }
-  /// Returns the buffer [R, batch, ...] for the conditions; null without gan.condition_channels.
+  /// Returns the buffer [R, batch, ...] for the conditions; null if the generator has none.
   Tensor conditions() const { return noise_.view(model_.replicas()).condition; }
   /// Backpropagates `feedback` [R, batch, ...], the loss gradient with respect to the last generate(), and takes an
   /// optimizer step with the summed gradient times `scale`. Overwrites `feedback`.
@@ -60,11 +61,12 @@ class Generators {
   TrainContext& context_;
   Place place_;
   int64_t groups_;
+  bool follows_labels_;
   LabelSampler sample_labels_;
   BatchedModel& model_;
   int64_t first_worker_ = 0;
   BatchBuffer noise_;  // latents, labels and conditions
-  BatchBuffer real_;   // the samples that a worker takes its conditions from
+  BatchBuffer real_;   // the samples that a worker takes its conditions or labels from
 };
 
 }  // namespace agon

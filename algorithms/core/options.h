@@ -131,6 +131,11 @@ struct RunConfig {
     int64_t condition_channels = keys.integer("gan.condition_channels", 0, {0, 1 << 16},
                                               "Number of last channels of each sample that are not generated, but "
                                               "given to both networks as their input \"condition\", as in pix2pix.");
+    bool given_masks = keys.choice("gan.masks", "generate", {"generate", "condition"},
+                                   "Whether the masks of data that have them are generated together with the images, "
+                                   "or are given, so that the generator draws an image for a mask.") == "condition";
+    bool site_condition = keys.flag("gan.site_condition", false,
+                                    "Whether each image's site is an attribute, so that samples can be drawn for one.");
     std::string loss = keys.choice("gan.loss", "non-saturating", term_names(TermKind::Role::kAdversarial),
                                    "Adversarial loss; minimax is the log(1 - D) of the MD-GAN paper, and "
                                    "relativistic pairs each generated sample with a real one.");
@@ -185,7 +190,8 @@ struct RunConfig {
     std::string backbone = keys.text(
         "backbone", "auto",
         "Pretrained model on whose frozen features the automatic discriminator gets heads: a name on the Hugging Face "
-        "Hub, a folder, none, or auto, which means MobileNetV3 for md-gan on color images, if it can be had.");
+        "Hub, a folder, none, or auto, which means MobileNetV3 for md-gan and cyclic on color images, if it can be "
+        "had.");
     double backbone_start = keys.number("backbone_start", 0, {0, 1},
                                         "Fraction of the iterations for which the outputs that depend on frozen layers "
                                         "are neither computed nor trained.");
@@ -202,7 +208,8 @@ struct RunConfig {
     int64_t batch_size =
         keys.integer("algorithm.batch_size", 10, {1, 1 << 20}, "Batch size b of each worker, in samples.");
     int64_t local_steps =
-        keys.integer("algorithm.local_steps", 1, {1, kMaxSteps}, "Number of discriminator steps L per iteration.");
+        keys.integer("algorithm.local_steps", 1, {1, kMaxSteps},
+                     "Number of discriminator steps L per iteration; in cyclic, of both networks' steps in a turn.");
   };
 
   Keys keys;

@@ -153,6 +153,7 @@ Dataset copy_images(const Dataset& data, const std::vector<int32_t>& indices, co
                  .image = [&](int64_t i, uint8_t* to) { std::copy_n(data.images() + indices[i] * size, size, to); }};
   if (!labels.empty())
     for (const int32_t index : indices) split.labels.push_back(labels[index]);
+  split.annotations = data.annotations().subset(indices, data.count());
   return in_memory(split);
 }
 

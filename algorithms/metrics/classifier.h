@@ -36,7 +36,8 @@ void train_classifiers(BatchedModel& model, const std::vector<Dataset>& data, co
 /// Returns the class that each replica of `model` predicts for each image, [R][data.count()].
 std::vector<std::vector<int32_t>> predict_classes(BatchedModel& model, const Dataset& data);
 
-/// Copies the images of `data` at `indices`. `labels` [data.count()] replaces their labels, and may be empty.
+/// Copies the images of `data` at `indices`, with their annotations. `labels` [data.count()] replaces their labels, and
+/// may be empty.
 Dataset copy_images(const Dataset& data, const std::vector<int32_t>& indices, const std::vector<int32_t>& labels);
 
 /// Returns the indices first, first + 1, ..., first + count - 1.

@@ -12,20 +12,6 @@ namespace {
 
 using ClassCounts = std::vector<std::vector<int64_t>>;  // [workers][classes]
 
-/// Returns how often each class's images occur in an epoch: (largest class / this class) ^ `exponent`, rounded, as in
-/// repeat factor sampling (Gupta et al. 2019). The limit keeps a handful of images from being memorized.
-std::vector<int64_t> repeat_factors(const ClassCounts& counts, double exponent) {
-  constexpr int64_t kMaxRepeats = 10;
-  std::vector<double> pooled(counts.front().size());
-  for (const std::vector<int64_t>& worker : counts)
-    for (size_t y = 0; y < pooled.size(); ++y) pooled[y] += static_cast<double>(worker[y]);
-  const double largest = std::ranges::max(pooled);
-  std::vector<int64_t> repeats;
-  for (const double count : pooled)
-    repeats.push_back(std::min<int64_t>(kMaxRepeats, std::lround(std::pow(largest / std::max(count, 1.0), exponent))));
-  return repeats;
-}
-
 /// Returns shards that have the same labels at the same positions as the workers' sorted shards.
 Shards shards_of_labels(std::shared_ptr<Device> device, const ClassCounts& counts) {
   // The table has an entry per image, and a site's counts are only claims.
@@ -58,6 +44,24 @@ Shards shards_of_labels(std::shared_ptr<Device> device, const ClassCounts& count
 }
 
 }  // namespace
+
+double read_oversampling(const Keys& keys) {
+  return keys.number("algorithm.oversampling", 0.5, {0, 1},
+                     "Exponent with which class-aware scatter and cyclic oversample rare classes, at most tenfold: 0 "
+                     "keeps the class frequencies, and 1 balances them.");
+}
+
+std::vector<int64_t> repeat_factors(const ClassCounts& counts, double exponent) {
+  constexpr int64_t kMaxRepeats = 10;
+  std::vector<double> pooled(counts.front().size());
+  for (const std::vector<int64_t>& worker : counts)
+    for (size_t y = 0; y < pooled.size(); ++y) pooled[y] += static_cast<double>(worker[y]);
+  const double largest = std::ranges::max(pooled);
+  std::vector<int64_t> repeats;
+  for (const double count : pooled)
+    repeats.push_back(std::min<int64_t>(kMaxRepeats, std::lround(std::pow(largest / std::max(count, 1.0), exponent))));
+  return repeats;
+}
 
 ClassAwareScatter::ClassAwareScatter(TrainContext& context) : context_(context) {
   const GanConfig& gan = context.gan();

@@ -7,6 +7,14 @@
 
 namespace agon {
 
+/// Declares and reads algorithm.oversampling.
+double read_oversampling(const Keys& keys);
+
+/// Returns how often each class's images occur in an epoch, given `counts` [workers][classes]: (largest class / this
+/// class) ^ `exponent`, rounded, as in repeat factor sampling (Gupta et al. 2019). A limit keeps a handful of images
+/// from being memorized.
+std::vector<int64_t> repeat_factors(const std::vector<std::vector<int64_t>>& counts, double exponent);
+
 /// Holds the keys that say which generated batches a worker receives.
 struct ScatterOptions {
   Keys keys;
@@ -18,9 +26,7 @@ struct ScatterOptions {
                                  "How generated batches reach the workers: two of algorithm.kappa batches with uniform "
                                  "labels, as in the paper (round-robin), or one batch per worker with the labels of "
                                  "its own data, and feedback weighted by shard size (class-aware).") == "class-aware";
-  double oversampling = keys.number("algorithm.oversampling", 0.5, {0, 1},
-                                    "Exponent with which class-aware scatter oversamples rare classes, at most "
-                                    "tenfold: 0 keeps the class frequencies, and 1 balances them.");
+  double oversampling = read_oversampling(keys);
 };
 
 /// Implements class-aware scatter, which makes MD-GAN work on non-IID data.

@@ -18,9 +18,14 @@ ServerGenerator::ServerGenerator(TrainContext& context, int64_t batches, const L
   const GanConfig& gan = context.gan();
   const bool overlaps = context.settings().get<OverlapOptions>().enabled;
   if (has_conditions()) {
+    if (!gan.generator.annotations.attributes.empty() && !gan.count_scales.empty())
+      fail(ErrorCode::kUsage,
+           "md-gan would send the attributes of each image to the server, but they must stay at the sites; use cyclic, "
+           "or pass --attributes none");
     if (overlaps || batches < gan.workers)
       fail(ErrorCode::kUsage,
-           "md-gan supports gan.condition_channels only without algorithm.overlap, and with a discriminator for each "
+           "md-gan supports attributes, given masks and gan.condition_channels only without algorithm.overlap, and "
+           "with a discriminator for each "
            "worker; change these, or use fl-gan");
     real_ = gan.make_batch(context.device(), std::ssize(world_.membership().local_workers()), gan.batch);
     gathered_ = TensorBuffer(context.device(), world_.is_server() ? batches : 0, gan.batch, *gan.generator.condition());

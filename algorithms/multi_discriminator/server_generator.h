@@ -39,7 +39,7 @@ class ServerGenerator {
   /// Returns the conditions [local workers, b, ...] that the workers sent for generate(); null if there are none.
   Tensor worker_conditions() const { return real_.view(std::ssize(world_.membership().local_workers())).condition; }
   /// Returns whether each batch is made for one worker.
-  bool has_conditions() const { return context_.gan().generator.condition_channels > 0; }
+  bool has_conditions() const { return context_.gan().generator.condition().has_value(); }
   /// Generates the next iteration's batches if algorithm.overlap is set. Call it after sending everything that the
   /// workers wait for.
   void generate_ahead();

@@ -331,6 +331,8 @@ json plan(const Settings& settings, const DataShape& data, bool every_iteration)
                        {"total", run.total.traffic()},
                        {"server", sides(kServer)},
                        {"worker", sides(initial_workers.front())}};
+  for (int64_t worker = 0; worker < std::ssize(data.workers); ++worker)  // At sites, workers may get unequal turns.
+    result["traffic"]["by_worker"].push_back(run.total.sides(worker));
   return result;
 }
 

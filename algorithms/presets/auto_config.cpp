@@ -15,6 +15,7 @@
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/auto_rules.h"
 #include "algorithms/presets/preset_files.h"
+#include "algorithms/presets/resolve_settings.h"
 #include "engine/config/toml.h"
 
 namespace agon {
@@ -38,6 +39,35 @@ using namespace auto_rules;
 using nlohmann::json;
 
 constexpr int64_t kMaxAutoSide = 512, kMaxAutoValues = 256 * 256;
+
+// ---- The algorithm ------------------------------------------------------------------------------------------------
+
+/// Returns `settings` with the keys of the algorithm `name`.
+Settings with_algorithm(const Settings& settings, const std::string& name) {
+  std::string toml;
+  for (const Settings::Option& option : settings.options())
+    if (settings.is_set(option.key)) toml += fmt::format("{} = {}\n", option.key, to_toml(settings.raw(option.key)));
+  return resolve_settings(fmt::format("{}algorithm.name = \"{}\"", toml, name), "the run's settings", {});
+}
+
+/// Returns true if the rules for color images suit `data`; see Problem::is_color.
+bool is_color_or_masked(const DataShape& data) {
+  return data.value_bytes == 1 && (data.sample.channels == 3 || data.annotations.mask_channels() > 0) &&
+         std::min(data.sample.height, data.sample.width) >= 32;
+}
+
+/// Returns true if cyclic should replace md-gan, which over sites sends 35 times the bytes for color images
+/// (docs/results/sites.md), and cannot keep attributes there. A key that only md-gan has, such as
+/// algorithm.aggregation, asks for md-gan.
+bool prefers_cyclic(const Settings& settings, const DataShape& data) {
+  const std::vector<Settings::Option>& shared = algorithm_kind("cyclic").options;
+  const auto asks_for_md_gan = [&](const Settings::Option& option) {
+    return settings.is_set(option.key) && std::ranges::count(shared, option.key, &Settings::Option::key) == 0;
+  };
+  const bool is_annotated = data.annotations != AnnotationInfo() || config_of(settings).gan.site_condition;
+  return !data.workers.empty() && !is_private(settings) && (is_color_or_masked(data) || is_annotated) &&
+         std::ranges::none_of(algorithm_of(settings).options, asks_for_md_gan);
+}
 
 // ---- Budget and batch -----------------------------------------------------------------------------------------------
 
@@ -99,7 +129,9 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
     choose("generator.schedule", "linear");
     return;
   }
-  const int64_t batch = batch_size(problem, config_of(settings).world.workers, !data.workers.empty());
+  const int64_t batch = algorithm.takes_turns
+                            ? batch_size(problem, 1, /*at_sites=*/false)
+                            : batch_size(problem, config_of(settings).world.workers, !data.workers.empty());
   choose("algorithm.batch_size",
          problem.is_private ? std::clamp<int64_t>(smallest_shard(settings, data), 1, batch) : batch);
   if (algorithm.evolves_learning_rates) return;
@@ -119,7 +151,9 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
     choose(network + std::string("beta2"), 0.99);
     choose(network + std::string("schedule"), "linear");
   }
-  choose("generator.ema_decay", 0.995);
+  choose("generator.ema_decay", algorithm.takes_turns ? 0.9 : 0.995);
+  if (algorithm.takes_turns) choose("algorithm.model_bits", 16);
+  if (problem.mask_channels > 0 && settings.has("algorithm.oversampling")) choose("algorithm.oversampling", 1.0);
   // With labels, swaps only make discriminators relearn their classes (one digit per worker: 93.6 against 95.0).
   // Without, a swap in every iteration keeps the generator from blending the shards (Frechet distance 96 against 427).
   if (algorithm.swaps_discriminators)
@@ -145,10 +179,11 @@ std::string choose_backbone(const Settings& settings, const Problem& problem) {
   if (config.discriminator.backbone != "auto")
     return config.discriminator.backbone == "none" ? "" : config.discriminator.backbone;
   // In a short run, computing the features of the real images would take most of the time.
-  const bool is_short =
-      config.run.iterations.word.empty() ? config.run.iterations.value < 1000 : problem.relative_tflop() < 0.5;
+  const bool is_short = config.run.iterations.word.empty()
+                            ? config.run.iterations.value < (algorithm_of(settings).takes_turns ? 50 : 1000)
+                            : problem.relative_tflop() < 0.5;
   static bool is_missing = false;  // Each try may wait for the network.
-  if (!problem.is_color || is_short || is_missing) return "";
+  if (!problem.is_color || problem.image.channels != 3 || is_short || is_missing) return "";
   const std::string reason = model_problem(kDefault);
   if (reason.empty()) return kDefault;
   is_missing = true;
@@ -168,7 +203,7 @@ json add_heads(Settings& settings, const Problem& problem, const std::string& mo
   if (problem.levels() == 0)
     fail(ErrorCode::kUsage, "discriminator.backbone needs images of at least 8 x 8 pixels, got {}; remove it",
          problem.image.text());
-  pixel.front()["input"] = "input";
+  if (!pixel.front().contains("inputs")) pixel.front()["input"] = "input";
   layers.insert(layers.end(), pixel.begin(), pixel.end());
   for (const char* head : {"head2", "head3", "head4"})
     terms.push_back({{"term", "hinge"}, {"output", head}, {"weight", 0.1}});
@@ -196,6 +231,31 @@ void apply_tuned_settings(Settings& settings, const Problem& problem) {
       set_default(settings, key, value);
 }
 
+/// Returns the FLOPs of a run with `settings`. Those of a turn are estimated from single steps, which takes less time.
+FlopEstimate run_flops(Settings settings, const DataShape& data) {
+  if (!algorithm_of(settings).takes_turns) return estimate_flops(settings, data);
+  const auto steps = static_cast<double>(config_of(settings).algorithm.local_steps);
+  settings.set_integer("algorithm.local_steps", 1);
+  const FlopEstimate flops = estimate_flops(settings, data);
+  return {.once = flops.once, .per_iteration = steps * flops.per_iteration};
+}
+
+/// Makes turns as short as the traffic allows, because the networks forget the other sites during a long one.
+void choose_turn_length(Settings& settings, const Problem& problem, const DataShape& data) {
+  constexpr double kMinTurns = 100;
+  // 24 MB for a TFLOP take 4 seconds at 50 Mbit/s, and the TFLOP itself 20 to 40 on a CPU core. Sites that differ in
+  // their classes need that; those with masks have all classes.
+  const double bytes_per_flop = problem.mask_channels > 0 ? 6e-6 : 24e-6;
+  set_default(settings, "algorithm.local_steps", 1);
+  if (settings.is_set("algorithm.local_steps")) return;
+  const GanConfig gan = make_gan_config(first_iterations(settings), data);
+  const double step = run_flops(settings, data).per_iteration;
+  const auto bytes = static_cast<double>(2 * (gan.generator.network->parameters() + gan.discriminator_parameters()) *
+                                         settings.integer("algorithm.model_bits") / 8);
+  const double steps = std::min(bytes / (bytes_per_flop * step), problem.tflop * 1e12 / step / kMinTurns);
+  set_default(settings, "algorithm.local_steps", std::clamp<int64_t>(std::llround(steps), 1, kMaxSteps));
+}
+
 }  // namespace
 
 bool needs_auto_config(const Settings& settings) {
@@ -207,11 +267,15 @@ Settings auto_config(Settings settings, const DataShape& data) {
   if (!needs_auto_config(settings)) return settings;
   const bool chooses_privacy = needs_privacy_keys(settings);
   const bool calibrates = chooses_privacy && config_of(settings).privacy.noise_multiplier == 0;
-  if (chooses_privacy && !settings.is_set("algorithm.name") && is_open(settings, "discriminator"))
-    settings = with_dp_merf(settings);
+  if (!settings.is_set("algorithm.name") && is_open(settings, "discriminator")) {
+    // The samples of dp-merf trained the best classifiers at every epsilon (docs/results/privacy.md).
+    if (chooses_privacy) settings = with_algorithm(settings, "dp-merf");
+    if (prefers_cyclic(settings, data)) settings = with_algorithm(settings, "cyclic");
+  }
+  const bool given_masks = config_of(settings).gan.given_masks, takes_turns = algorithm_of(settings).takes_turns;
   const double given = config_of(settings).run.tflop;
   Problem problem{.image = data.sample,
-                  .classes = config_of(settings).gan.conditional == "no" ? 0 : data.classes,
+                  .classes = config_of(settings).gan.conditional == "no" || given_masks ? 0 : data.classes,
                   .count = data.count,
                   .tflop = given > 0 ? given : default_tflop(settings, data),
                   .is_private = is_private(settings),
@@ -219,9 +283,12 @@ Settings auto_config(Settings settings, const DataShape& data) {
                   .is_gan = algorithm_of(settings).has_discriminators,
                   .is_iid = data.workers.empty() && config_of(settings).data.partition.kind == "iid",
                   .is_float = data.value_bytes > 1,
-                  .is_color = config_of(settings).algorithm.name == "md-gan" && !is_private(settings) &&
-                              data.value_bytes == 1 && data.sample.channels == 3 &&
-                              std::min(data.sample.height, data.sample.width) >= 32};
+                  .is_color = (config_of(settings).algorithm.name == "md-gan" || takes_turns) &&
+                              !is_private(settings) && is_color_or_masked(data),
+                  .mask_channels = given_masks ? 0 : data.annotations.mask_channels(),
+                  .given_masks = given_masks,
+                  .has_attributes = !data.annotations.attributes.empty() ||
+                                    (config_of(settings).gan.site_condition && !data.worker_sites.empty())};
   const bool chooses_networks = is_open(settings, "generator") || is_open(settings, "discriminator");
   if (chooses_networks) {
     if (config_of(settings).gan.condition_channels > 0)
@@ -248,10 +315,11 @@ Settings auto_config(Settings settings, const DataShape& data) {
         layers = add_heads(settings, problem, model, std::move(layers));
       settings.set("discriminator.layers=" + to_toml(layers));
     }
+    if (takes_turns) choose_turn_length(settings, problem, data);
   }
   if (chooses_privacy) choose_privacy_keys(settings, problem, data);
   if (config_of(settings).run.iterations.word == "auto") {
-    const FlopEstimate flops = estimate_flops(settings, data);
+    const FlopEstimate flops = run_flops(settings, data);
     const double once = flops.once / 1e12, each = flops.per_iteration / 1e12;
     if (once + each > problem.tflop) {
       const double minutes = config_of(settings).run.minutes,
@@ -268,10 +336,10 @@ Settings auto_config(Settings settings, const DataShape& data) {
   }
   if (calibrates) calibrate(settings, data);
   if (chooses_networks) {  // An evaluation costs as much as a few iterations.
-    const int64_t tenth = (iterations_of(settings) + 999) / 1000 * 100;
+    const int64_t unit = takes_turns ? 10 : 100, tenth = (iterations_of(settings) + 10 * unit - 1) / (10 * unit) * unit;
     set_default(settings, "run.evaluate_every", problem.is_private ? 0 : tenth);
     set_default(settings, "run.sample_every", tenth);
-    set_default(settings, "run.log_every", problem.pixels() > 64 * 64 ? 20 : 100);
+    set_default(settings, "run.log_every", problem.pixels() > 64 * 64 ? unit / 5 : unit);
     set_default(settings, "eval.samples", problem.pixels() > 64 * 64 ? 200 : 500);
   }
   return settings;
@@ -294,11 +362,12 @@ std::vector<std::string> auto_config_warnings(const Settings& settings, const Da
         "images, which the generator is likely to copy; run `agon audit` there before releasing samples",
         tiny, sizes.size(), tiny == 1 ? "has" : "have", min_size, std::ranges::min(sizes)));
   if (config_of(settings).generator.net != "auto") return warnings;
+  const int64_t steps = algorithm_of(settings).takes_turns ? config_of(settings).algorithm.local_steps : 1;
   if (const int64_t iterations = iterations_of(settings);
-      iterations < kMinIterations && !algorithm_of(settings).iterates_over_epochs && !has_warm_start(settings))
+      iterations * steps < kMinIterations && !algorithm_of(settings).iterates_over_epochs && !has_warm_start(settings))
     warnings.push_back(fmt::format(
         "{} iterations are too few for recognizable samples, which take at least {}; raise --minutes or run.tflop",
-        iterations, kMinIterations));
+        iterations, (kMinIterations + steps - 1) / steps));
   if (is_private(settings)) return warnings;
   if (data.count < kMinImages)
     warnings.push_back(fmt::format(

@@ -58,15 +58,32 @@ json auto_generator(const Problem& problem) {
     add({{{"layer", "linear"}, {"out_features", size.area() * channels}},
          {{"layer", "reshape"}, {"height", size.height}, {"width", size.width}, {"channels", channels}}});
   };
+  const int64_t channels = problem.image.channels + problem.mask_channels;
+  if (problem.has_attributes || (problem.given_masks && problem.levels() == 0)) {
+    layers.push_back({{"layer", "flatten"}, {"input", "condition"}, {"name", "given"}});
+    layers.push_back({{"layer", "cat"}, {"inputs", {"input", "given"}}});
+  }
   // Conditional batch norm in addition gains nothing (MNIST: 92.8 against 93.2); no batch norm at all loses 2.5 points.
   if (problem.classes > 0) layers.push_back({{"layer", "concatenate_class"}, {"classes", problem.classes}});
   const int64_t levels = problem.levels();
   if (levels == 0) add({"linear 128", "relu", "linear 128", "relu"});  // points, or images too small for convolutions
   // A hidden layer lets each class have its own linear map from z, which is what quadratic features describe.
   if (levels > 0 && (problem.has_target || !problem.is_gan)) add({"linear 128", "batch_norm", "relu"});
-  start_image(problem.at(levels), levels > 0 ? channels_at(problem, levels) : problem.image.channels);
+  start_image(problem.at(levels), levels > 0 ? channels_at(problem, levels) : channels);
   for (int64_t level = levels - 1; level >= 0; --level) {
-    const int64_t filters = level > 0 ? channels_at(problem, level) : problem.image.channels;
+    const int64_t filters = level > 0 ? channels_at(problem, level) : channels;
+    if (problem.given_masks) {  // Every level sees the mask, as in SPADE (Park et al. 2019).
+      const Size2d size = problem.at(level + 1);
+      const std::string features = fmt::format("features{}", level), mask = fmt::format("mask{}", level);
+      layers.back()["name"] = features;
+      add({{{"layer", "adaptive_avg_pool2d"}, {"output_size", {size.height, size.width}}, {"input", "condition"}},
+           {{"layer", "conv2d"},
+            {"out_channels", channels_at(problem, level + 1)},
+            {"kernel_size", 3},
+            {"padding", 1},
+            {"name", mask}},
+           {{"layer", "add"}, {"inputs", {features, mask}}}});
+    }
     if (problem.is_signal()) {
       add({"batch_norm",
            "relu",
@@ -106,8 +123,14 @@ json auto_discriminator(const Problem& problem) {
   const double epochs = 70'000 * problem.relative_tflop() / static_cast<double>(problem.count);
   if (!problem.is_float && !problem.has_target && problem.levels() > 0 &&
       epochs > (problem.levels() > 3 && !problem.is_color ? 100 : 500))
-    layers.push_back(
-        {{"layer", "augment"}, {"color", 0.5}, {"translation", problem.is_color ? 0.0 : 0.06}, {"cutout", 0}});
+    layers.push_back({{"layer", "augment"},
+                      {"color", 0.5},
+                      {"translation", problem.is_color || problem.given_masks ? 0.0 : 0.06},
+                      {"cutout", 0}});
+  if (problem.given_masks) {
+    if (!layers.empty()) layers.back()["name"] = "augmented";
+    layers.push_back({{"layer", "cat"}, {"inputs", {layers.empty() ? "input" : "augmented", "condition"}}});
+  }
   // Input dropout is among the best settings that were found for dp-gan (docs/results/privacy.md).
   if (!problem.is_float && problem.has_target && problem.levels() > 0) layers.push_back("dropout 0.2");
   for (int64_t level = 1; level <= problem.levels(); ++level) {
@@ -125,6 +148,11 @@ json auto_discriminator(const Problem& problem) {
   // A hidden layer is better than a third convolution, with fewer FLOPs (MNIST at 5 TFLOP: 95.3 against 94.4).
   // DP-SGD adds noise to every weight, and that layer has most of them.
   add({problem.has_target ? "linear 32" : "linear 64", "leaky_relu 0.2"});
+  if (problem.has_attributes)  // Features times an embedding of the attributes, as a projection does for a class.
+    add({{{"layer", "flatten"}, {"name", "features"}},
+         {{"layer", "linear"}, {"out_features", 64}, {"input", "condition"}, {"name", "embedding"}},
+         {{"layer", "mul"}, {"inputs", {"features", "embedding"}}, {"name", "product"}},
+         {{"layer", "cat"}, {"inputs", {"features", "product"}}}});
   layers.push_back("linear heads");
   if (problem.classes > 0) layers.push_back("projection");
   return layers;
@@ -144,6 +172,7 @@ json backbone_with_heads(const Problem& problem, const std::string& model) {
                       {"last_stage", stage},
                       {"name", fmt::format("stage{}", stage)}});
   layers.front()["size"] = {scaled(problem.image.height), scaled(problem.image.width)};
+  if (problem.mask_channels > 0) layers.front()["mask_channels"] = problem.mask_channels;
   const auto conv = [](int channels, int kernel, int stride) {
     return json{{"layer", "conv2d"}, {"out_channels", channels},    {"kernel_size", kernel},
                 {"stride", stride},  {"padding", (kernel - 1) / 2}, {"spectral_norm", true}};

@@ -70,13 +70,6 @@ bool needs_privacy_keys(const Settings& settings) {
                                  (algorithm_of(settings).has_discriminators && privacy.max_grad_norm == 0));
 }
 
-Settings with_dp_merf(const Settings& settings) {
-  std::string toml;
-  for (const Settings::Option& option : settings.options())
-    if (settings.is_set(option.key)) toml += fmt::format("{} = {}\n", option.key, to_toml(settings.raw(option.key)));
-  return resolve_settings(toml + "algorithm.name = \"dp-merf\"", "the run's settings", {});
-}
-
 void choose_privacy_keys(Settings& settings, const Problem& problem, const DataShape& data) {
   constexpr double kEmbeddingShare = 0.2;  // of the Renyi divergence
   const PrivacyBudget target = privacy_target(settings, data);

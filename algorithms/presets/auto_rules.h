@@ -28,8 +28,12 @@ struct Problem {
   bool is_gan;      ///< false: dp-merf
   bool is_iid;      ///< the workers' shards are known to be alike
   bool is_float;    ///< the samples are floats, not pixels
-  /// The rules of docs/results/color.md apply: MD-GAN without privacy, on RGB images of at least 32 x 32 pixels.
+  /// The rules of docs/results/color.md apply: md-gan or cyclic without privacy, on images of at least 32 x 32 pixels
+  /// that are RGB or have masks.
   bool is_color;
+  int64_t mask_channels = 0;  ///< that are generated, after those of `image`
+  bool given_masks = false;
+  bool has_attributes = false;
   std::vector<Level> inherited = {};  ///< the levels of the generator that the run starts from, coarsest first
 
   bool is_signal() const { return is_float && image.height == 1; }
@@ -71,9 +75,6 @@ nlohmann::json backbone_with_heads(const Problem& problem, const std::string& mo
 bool has_warm_start(const Settings& settings);
 /// Returns whether there is a target epsilon, and a key that must still be derived from it.
 bool needs_privacy_keys(const Settings& settings);
-/// Returns `settings` with the keys of dp-merf, whose samples trained the best classifiers at every epsilon that was
-/// measured (docs/results/privacy.md).
-Settings with_dp_merf(const Settings& settings);
 /// Chooses everything about privacy that the length of the run depends on, and sets a provisional noise multiplier.
 void choose_privacy_keys(Settings& settings, const Problem& problem, const DataShape& data);
 /// Sets the smallest noise multiplier with which the whole run stays within the target.

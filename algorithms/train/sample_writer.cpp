@@ -8,6 +8,7 @@
 
 #include "algorithms/metrics/extractor.h"
 #include "datasets/float_samples.h"
+#include "datasets/formats/masks.h"
 #include "datasets/image/image.h"
 #include "datasets/image/scatter_plot.h"
 
@@ -20,9 +21,11 @@ Dataset generate_floats(Generator& generator, const std::vector<int32_t>& labels
   const int64_t chunk = spec.sample.flat() ? 4096 : 128;
   const auto values = std::make_shared<std::vector<float>>();  // [count, C, H, W]
   values->reserve(count * size);
+  Annotations annotations;
   for (int64_t first = 0; first < count; first += chunk) {
     const Tensor x = generator.sample({labels.begin() + first, labels.begin() + std::min(count, first + chunk)}, seed,
                                       RandomStream::kSampling, 0, first);
+    generator.append_annotations(annotations);
     const std::vector<float> batch = to_host<float>(generator.device(), x.data, x.size_per_replica());  // NHWC
     for (int64_t begin = 0; begin < std::ssize(batch); begin += size)
       for (int64_t c = 0; c < channels; ++c)
@@ -38,7 +41,8 @@ Dataset generate_floats(Generator& generator, const std::vector<int32_t>& labels
                            .floats = values->data(),
                            .labels = spec.classes > 0 ? labels : std::vector<int32_t>(),
                            .class_names = spec.class_names,
-                           .storage = values};
+                           .storage = values,
+                           .annotations = std::move(annotations)};
   set_units(contents, spec.units);
   return Dataset(std::move(contents));
 }
@@ -86,9 +90,12 @@ std::vector<float> SampleWriter::sample_points(Generator& generator, int64_t cou
 SampleWriter::Grid SampleWriter::sample_grid(Generator& generator, int64_t side) const {
   const GeneratorSpec& spec = context_.gan().generator;
   const bool floats = data_.train.is_float();
-  Shape shape = floats ? spec.sample : context_.gan().sample();  // Images are shown without their conditions.
+  const bool has_masks = !spec.annotations.mask_values.empty();
+  Shape shape = spec.sample;
+  if (has_masks) shape.channels = 3;
+  if (!floats) shape.channels -= spec.condition_channels;  // Images are shown without their conditions.
   if (!floats && !is_drawable(shape.channels)) return {};
-  if (floats) {
+  if (floats && !has_masks) {
     const auto [channels, height, width] = plot_shape(shape.channels, shape.height, shape.width);
     shape = {height, width, channels};
   }
@@ -107,6 +114,11 @@ SampleWriter::Grid SampleWriter::sample_grid(Generator& generator, int64_t side)
   std::vector<int32_t> all(labels.size());
   std::iota(all.begin(), all.end(), 0);
   const uint64_t seed = context_.gan().seed;
+  if (has_masks) {
+    Annotations annotations;
+    const std::vector<uint8_t> images = generator.images(labels, seed, RandomStream::kSampling, 0, &annotations);
+    return {overlay_masks(images, shape.height, shape.width, spec.sample.channels, annotations), shape, columns};
+  }
   if (floats) return {images_of(plot_samples(generate_floats(generator, labels, seed), all), all), shape, columns};
   Grid grid{{}, shape, columns};
   for (int64_t i = 0; const uint8_t value : generator.images(labels, seed, RandomStream::kSampling, 0))

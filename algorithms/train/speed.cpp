@@ -11,8 +11,8 @@
 namespace agon {
 namespace {
 
-/// Returns `count` blank samples with the shape and the classes of `data`.
-Dataset blank_dataset(const DataShape& data, int64_t count) {
+/// Returns `count` blank samples with the shape and the classes of `data`, and the attributes of `gan`.
+Dataset blank_dataset(const DataShape& data, const GanConfig& gan, int64_t count) {
   const bool points = data.value_bytes == sizeof(float);
   const auto zeros = std::make_shared<std::vector<float>>(count * data.sample.size());
   DatasetContents contents{.name = "blank data",
@@ -26,6 +26,12 @@ Dataset blank_dataset(const DataShape& data, int64_t count) {
   for (int64_t y = 0; y < data.classes; ++y) contents.class_names.push_back(std::to_string(y));
   for (int64_t i = 0; i < count && data.classes > 0; ++i)
     contents.labels.push_back(static_cast<int32_t>(i % data.classes));
+  Annotations& annotations = contents.annotations;
+  annotations.mask_values = data.annotations.mask_values;
+  if (!annotations.mask_values.empty())
+    annotations.masks = std::make_shared<std::vector<uint8_t>>(count * data.sample.height * data.sample.width);
+  annotations.attribute_names = gan.generator.annotations.attribute_names();
+  annotations.attributes.resize(count * annotations.attribute_names.size());
   return Dataset(std::move(contents));
 }
 
@@ -38,7 +44,9 @@ double training_flops(Settings settings, const DataShape& data) {
     settings.set(assignment);
   if (algorithm_of(settings).warm_starts) settings.set("algorithm.warm_start=0");
   const int64_t count = config_of(settings).world.workers * config_of(settings).algorithm.batch_size;
-  TrainContext context(settings, DataSource{.train = blank_dataset(data, count)}, local_communicator());
+  const DataSource blank{.train = blank_dataset(data, make_gan_config(settings, data), count)};
+  settings.set("gan.site_condition=false");  // The blank data have those attributes.
+  TrainContext context(settings, blank, local_communicator());
   const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
   const auto iterate = [&] {
     context.world().next_iteration();

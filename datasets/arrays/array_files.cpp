@@ -81,15 +81,16 @@ std::vector<fs::path> array_files(const fs::path& folder, const Keep& keep) {
 
 bool names_images(const ArrayName& name) { return name.word == "x" || name.word.starts_with("im"); }
 
-/// Adds the files that belong to `path`: labels.npy to images.npy, and y_train, x_test and y_test to x_train.
+/// Adds the files that belong to `path`: labels.npy and masks.npy to images.npy, and y_train, x_test and y_test to
+/// x_train.
 void add_sibling_files(std::vector<NamedArray>& arrays, const fs::path& path) {
   const ArrayName own(path.stem());
   const std::string labels = !names_images(own) ? own.word : own.word == "x" ? "y" : "labels";
   const auto belongs = [&](const ArrayName& name) {
     if (name.rest != own.rest) return false;
-    if (name.split == own.split) return name.word == labels && name.word != own.word;
-    return own.split == ArrayName::kTrain && name.split != ArrayName::kNone &&
-           (name.word == own.word || name.word == labels);
+    const bool is_target = name.word == labels || (name.role == ArrayName::kMasks && names_images(own));
+    if (name.split == own.split) return is_target && name.word != own.word;
+    return own.split == ArrayName::kTrain && name.split != ArrayName::kNone && (name.word == own.word || is_target);
   };
   for (const fs::path& file : array_files(path.parent_path(), belongs))
     if (file.extension() == path.extension()) add_array_file(arrays, file);
@@ -203,7 +204,7 @@ RawSource read_sample_files(const fs::path& path, const ReadOptions& options) {
   if (!files.class_names.empty())
     arrays.push_back(string_array("class_names", {files.class_names.begin(), files.class_names.end()}, path));
   ReadOptions stacked = options;
-  stacked.labels = stacked.group_column = stacked.site_column = "";
+  stacked.labels = stacked.group_column = stacked.site_column = stacked.attributes = "";
   RawSource source = read_arrays(arrays, path, stacked);
   for (const ImageFiles::Entry& entry : files.train)
     if (entry.site >= 0) source.train.sites.push_back(entry.site);
@@ -214,6 +215,10 @@ RawSource read_sample_files(const fs::path& path, const ReadOptions& options) {
     return keys;
   };
   source.train.site_names = files.site_names;
+  for (RawSplit* split : source.splits()) {
+    const std::vector<ImageFiles::Entry>& entries = split == &source.train ? files.train : files.test;
+    split->annotations = annotations_of(files, entries, std::vector<int64_t>(entries.size(), 1));
+  }
   source.train.notes.insert(source.train.notes.begin(), "Each .npy file is one sample.");
   source.train.notes.insert(source.train.notes.end(), files.notes.begin(), files.notes.end());
   source.skipped = std::move(files.skipped);

@@ -11,14 +11,18 @@
 #include <cstring>
 #include <map>
 #include <numeric>
+#include <set>
+#include <sstream>
 #include <utility>
 
 #include "datasets/class_names.h"
 #include "datasets/float_samples.h"
+#include "datasets/formats/masks.h"
 #include "datasets/formats/parallel.h"
 #include "datasets/formats/per_record.h"
 #include "datasets/formats/pixel_info.h"
 #include "datasets/formats/window.h"
+#include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -395,8 +399,8 @@ std::vector<ArrayLabel> read_array_labels(const NamedArray& array, int64_t count
       }
       if (ones != 1 || zeros != columns - 1)
         fail(ErrorCode::kData,
-             "expected one class for each sample, but row {} of {} in {} is not one-hot; multi-label data are not "
-             "supported, so choose a column with --labels {}:0 to {}:{}, or pass --labels none",
+             "expected one class for each sample, but row {} of {} in {} is not one-hot; "
+             "choose a column with --labels {}:0 to {}:{}, or pass --labels none",
              n, array.text(), path, array.name, array.name, columns - 1);
       labels.emplace_back(hot, "");
     } else if (array.type.is_string()) {
@@ -481,6 +485,126 @@ void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, con
   }
 }
 
+// ---- Masks, attributes and groups -----------------------------------------------------------------------------------
+
+/// Returns the array called `wanted` or, if that is empty, the only one with `role` for `samples`; else null. `flag`
+/// is where `wanted` comes from.
+const NamedArray* choose_annotation(const ArrayList& all, const NamedArray& samples, ArrayName::Role role,
+                                    const std::string& wanted, const char* flag, const std::string& path) {
+  if (wanted == "none" || wanted == "last-channel") return nullptr;
+  const ArrayName::Split split = std::max(ArrayName(samples.name).split, ArrayName::kTrain);
+  const ArrayList found = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
+    if (!wanted.empty()) return array.name == wanted;
+    return &array != &samples && name.role == role && std::max(name.split, ArrayName::kTrain) == split &&
+           (role != ArrayName::kGroups || name.rest.empty() || name.rest == "id" || name.rest == "ids");
+  });
+  if (found.size() > 1 || (found.empty() && !wanted.empty()))
+    fail(ErrorCode::kData, "expected one array for {} {} in {}, found {}; choose one with {} NAME", flag, wanted, path,
+         list_arrays(found.empty() ? all : found), flag);
+  return found.empty() ? nullptr : found[0];
+}
+
+/// Reads masks [count, height, width], which may have a further axis of size 1.
+void read_masks(const NamedArray& array, MaskDecoder& decoder, RawSplit& split, const std::string& path) {
+  std::vector<int64_t> shape = array.shape, expected{split.count, split.height, split.width};
+  if (std::erase(shape, 1), std::erase(expected, 1);
+      shape != expected || !array.type.is_number() || array.shape.size() < 2 || array.shape[0] != split.count)
+    fail(
+        ErrorCode::kData,
+        "expected masks of numbers [{}, {}, {}], one for each image, found {} in {}; take the argmax of one-hot masks, "
+        "or pass --masks none",
+        split.count, split.height, split.width, array.text(), path);
+  const SampleReader reader(array, {}, path);
+  const auto masks = split.annotations.masks = std::make_shared<std::vector<uint8_t>>(split.count * reader.size());
+  ParallelPass("reading the masks of " + path, split.count).run(split.count, [&](int64_t n) {
+    std::vector<double> values(reader.size());
+    for (int64_t i = 0; i < reader.size(); ++i) values[i] = reader.value(n, i);
+    std::ranges::copy(decoder.decode(values, split.width, false, fmt::format("{}[{}] of {}", array.name, n, path)),
+                      masks->begin() + n * reader.size());
+  });
+}
+
+/// Warns if the last channel of 8-bit images has as few values as a mask, while the first has many.
+void warn_about_mask_channel(const SampleReader& reader, const SampleAxes& axes, const std::string& path) {
+  constexpr size_t kFewValues = 8;
+  const int64_t area = axes.height * axes.width;
+  std::set<double> first, last;
+  for (int64_t n = 0; n < reader.count() && last.size() <= kFewValues; n += reader.count() / 64 | 1)
+    for (int64_t i = 0; i < area; ++i)
+      first.insert(reader.value(n, i)), last.insert(reader.value(n, reader.size() - 1 - i));
+  if (first.size() > kFewValues && last.size() > 1 && last.size() <= kFewValues && last.contains(0))
+    spdlog::warn(
+        "{}: the last channel has only the values {}; if it is a mask, pass --masks last-channel, which keeps "
+        "generated masks discrete",
+        path, fmt::join(last, ", "));
+}
+
+/// Returns true if `labels` are no classes: decimals, or several labels for a sample.
+bool holds_attributes(const NamedArray& labels, const std::string& path) {
+  if (!labels.type.is_number() || labels.shape.empty() || labels.shape.size() > 2 || labels.size() < 1) return false;
+  const ArrayElements elements(labels, path);
+  const int64_t columns = labels.size() / labels.shape[0];
+  const std::vector<int64_t> strides = labels.strides();
+  for (int64_t n = 0; n < labels.shape[0] && labels.shape[0] > 1; ++n) {
+    double sum = 0;
+    for (int64_t k = 0; k < columns; ++k) {
+      const double value = elements.number(n * strides[0] + k * strides.back());
+      if (std::isfinite(value) && value != std::floor(value)) return true;
+      sum += std::abs(value);
+    }
+    if (columns > 1 && sum != 1) return true;
+  }
+  return false;
+}
+
+/// Reads attributes from arrays [count] or [count, columns]. `names` lists the columns of a single array, or is null.
+void read_attributes(const ArrayList& arrays, const NamedArray* names, RawSplit& split, const std::string& path) {
+  Annotations& annotations = split.annotations;
+  std::vector<std::vector<float>> columns;
+  for (const NamedArray* array : arrays) {
+    if (!array->type.is_number() || array->shape.empty() || array->shape.size() > 2 || array->shape[0] != split.count ||
+        array->size() < 1 || array->size() / split.count > kMaxAttributes)
+      fail(
+          ErrorCode::kData,
+          "expected attributes as numbers [{0}] or [{0}, up to {1}], found {2} in {3}; choose others with --attributes "
+          "NAME, or --attributes none",
+          split.count, kMaxAttributes, array->text(), path);
+    const ArrayElements elements(*array, path);
+    const std::vector<int64_t> strides = array->strides();
+    const ArrayName parts(array->name);
+    const std::string name = parts.split == ArrayName::kNone ? array->name : parts.rest + parts.word;
+    for (int64_t k = 0, count = array->size() / split.count; k < count; ++k) {
+      annotations.attribute_names.push_back(count == 1 ? name : fmt::format("{}_{}", name, k));
+      std::vector<float>& column = columns.emplace_back();
+      for (int64_t n = 0; n < split.count; ++n)
+        if (const double value = elements.number(n * strides[0] + k * strides.back()); std::abs(value) <= FLT_MAX)
+          column.push_back(static_cast<float>(value));
+        else
+          fail(ErrorCode::kData, "expected finite attributes, found {} for sample {} in {} of {}; remove that sample",
+               value, n, array->text(), path);
+    }
+  }
+  if (names && names->size() == std::ssize(columns)) annotations.attribute_names = read_class_names(*names, path);
+  for (int64_t n = 0; n < split.count; ++n)
+    for (const std::vector<float>& column : columns) annotations.attributes.push_back(column[n]);
+}
+
+/// Reads the group of each sample, which then decides its side of the held-out split.
+void read_groups(const NamedArray& array, RawSplit& split, const std::string& path) {
+  if (array.size() != split.count)
+    fail(ErrorCode::kData, "expected {} groups, one for each sample, found {} in {}; or pass --group-column none",
+         split.count, array.text(), path);
+  const ArrayElements elements(array, path);
+  std::vector<uint64_t> keys;
+  for (int64_t n = 0; n < split.count; ++n) {
+    const std::string name =
+        array.type.is_string() ? name_key(elements.string(n)) : fmt::format("{}", elements.number(n));
+    keys.push_back(checksum64(name.data(), name.size()));
+  }
+  split.annotations.groups = number_groups(keys);
+  split.keys = [keys] { return keys; };
+}
+
 /// Splits "NAME:COLUMN" into its parts.
 std::pair<std::string, std::optional<int64_t>> split_column(const std::string& labels) {
   const size_t colon = labels.rfind(':');
@@ -497,10 +621,13 @@ ArrayName::ArrayName(const std::string& name) {
   static const std::map<std::string, Split> kSplits = {
       {"train", kTrain},      {"training", kTrain},       {"test", kTest}, {"testing", kTest}, {"val", kValidation},
       {"valid", kValidation}, {"validation", kValidation}};
-  static const std::map<std::string, Role> kRoles = {{"x", kSamples},       {"image", kSamples}, {"images", kSamples},
-                                                     {"imgs", kSamples},    {"data", kSamples},  {"samples", kSamples},
-                                                     {"signals", kSamples}, {"y", kLabels},      {"label", kLabels},
-                                                     {"labels", kLabels},   {"target", kLabels}, {"targets", kLabels}};
+  static const std::map<std::string, Role> kRoles = {
+      {"x", kSamples},           {"image", kSamples},         {"images", kSamples},  {"imgs", kSamples},
+      {"data", kSamples},        {"samples", kSamples},       {"signals", kSamples}, {"y", kLabels},
+      {"label", kLabels},        {"labels", kLabels},         {"target", kLabels},   {"targets", kLabels},
+      {"mask", kMasks},          {"masks", kMasks},           {"seg", kMasks},       {"segmentation", kMasks},
+      {"segmentations", kMasks}, {"attributes", kAttributes}, {"group", kGroups},    {"groups", kGroups},
+      {"patient", kGroups},      {"patients", kGroups},       {"subject", kGroups},  {"subjects", kGroups}};
   if (name == "arr_0" || name == "arr_1") {  // numpy.savez(file, samples, labels)
     role = name == "arr_0" ? kSamples : kLabels;
     word = name;
@@ -508,6 +635,10 @@ ArrayName::ArrayName(const std::string& name) {
   }
   if (name == "class_names" || name == "label_names" || name == "classes") {
     role = kClassNames;
+    return;
+  }
+  if (name == "attribute_names") {
+    role = kAttributeNames;
     return;
   }
   std::vector<std::string> words(1);
@@ -530,14 +661,28 @@ ArrayName::ArrayName(const std::string& name) {
 }
 
 RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& path, const ReadOptions& options) {
-  if (!(options.group_column + options.site_column).empty())
-    fail(ErrorCode::kUsage,
-         "--group-column and --site-column apply to image files with a table, not to the arrays of {}", path);
+  if (!options.site_column.empty())
+    fail(ErrorCode::kUsage, "--site-column applies to image files with a table, not to the arrays of {}", path);
   ArrayList all;
   for (const NamedArray& array : arrays) all.push_back(&array);
   const auto [wanted, column] = split_column(options.labels);
   const NamedArray& samples = choose_samples(all, wanted, path);
   const NamedArray* labels = choose_labels(all, samples, wanted, path);
+  const NamedArray* masks = choose_annotation(all, samples, ArrayName::kMasks, options.masks, "--masks", path);
+  const NamedArray* groups =
+      choose_annotation(all, samples, ArrayName::kGroups, options.group_column, "--group-column", path);
+  ArrayList attributes;
+  std::istringstream listed(options.attributes + ",");
+  for (std::string name; std::getline(listed, name, ',');)
+    if (const NamedArray* one = choose_annotation(all, samples, ArrayName::kAttributes, name, "--attributes", path))
+      attributes.push_back(one);
+  // Segmentation and regression sets call their targets labels, too.
+  if (labels && !masks && labels->shape.size() > 2 && labels->size() > labels->shape[0])
+    masks = std::exchange(labels, nullptr);
+  if (labels && std::ranges::count(attributes, labels) > 0) labels = nullptr;
+  if (labels && !column && holds_attributes(*labels, path)) attributes.push_back(std::exchange(labels, nullptr));
+  if (options.masks == "none") masks = nullptr;
+  if (options.attributes == "none") attributes.clear();
   std::vector<ArraySplit> splits{{&samples, labels}};
   for (const ArrayName::Split split : {ArrayName::kTest, ArrayName::kValidation})
     if (const NamedArray* test = counterpart(all, samples, split); test && splits.size() == 1)
@@ -585,12 +730,36 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
     assign_labels(splits, use(names), use(test_names), column, path, notes);
   }
 
+  const auto attribute_names = std::ranges::find_if(all, [&](const NamedArray* array) {
+    return ArrayName(array->name).role == ArrayName::kAttributeNames && array->type.is_string() && !attributes.empty();
+  });
+  const NamedArray* const names = used.emplace_back(attribute_names == all.end() ? nullptr : *attribute_names);
+  MaskDecoder decoder(options);
+  for (ArraySplit& split : splits) {
+    const auto own = [&](const NamedArray* array) {
+      const bool is_train = split.samples == &samples;
+      return used.emplace_back(!array || is_train ? array
+                                                  : counterpart(all, *array, ArrayName(split.samples->name).split));
+    };
+    if (const NamedArray* array = own(masks)) read_masks(*array, decoder, split.raw, path);
+    if (const NamedArray* array = own(groups)) read_groups(*array, split.raw, path);
+    ArrayList columns;
+    std::ranges::transform(attributes, std::back_inserter(columns), own);
+    if (std::ranges::count(columns, nullptr) == 0) read_attributes(columns, names, split.raw, path);
+  }
+  if (masks) notes.push_back(fmt::format("The masks are {}.", masks->text()));
+  if (!attributes.empty()) notes.push_back(fmt::format("The attributes are {}.", list_arrays(attributes)));
+  if (groups) notes.push_back(fmt::format("The groups {} stay on one side of the held-out split.", groups->text()));
+  if (pixels && !masks && options.masks.empty() && axes.channels > 1)
+    warn_about_mask_channel(*splits[0].reader, axes, path);
+
   std::erase_if(all, [&](const NamedArray* array) { return std::ranges::count(used, array) > 0; });
   if (!all.empty())
     notes.push_back(fmt::format("Not used: {}{}.", list_arrays(all), labels ? "" : "; --labels NAME selects labels"));
   splits[0].raw.notes = std::move(notes);
   RawSource source{.train = std::move(splits[0].raw)};
   if (splits.size() > 1) source.test = std::move(splits[1].raw);
+  if (masks) decoder.finish(source);
   return source;
 }
 

@@ -84,7 +84,7 @@ RawSource read_celeba(const fs::path& path, const ReadOptions& options) {
     fail(ErrorCode::kUsage, "expected either --attribute or --labels, got both");
   ImageFiles images = list_image_files(open_file_tree(folder), options);
 
-  const std::string list = options.attributes.empty() ? attribute_list(path) : options.attributes;
+  const std::string list = options.attribute_file.empty() ? attribute_list(path) : options.attribute_file;
   if (!options.attribute.empty()) {
     if (list.empty())
       fail(ErrorCode::kData, "expected list_attr_celeba.txt in {} to label by \"{}\", found none", path.string(),
@@ -99,7 +99,7 @@ RawSource read_celeba(const fs::path& path, const ReadOptions& options) {
         entry.label = value->second;
       }
     images.class_names = {"not " + options.attribute, options.attribute};
-  } else if (!options.attributes.empty()) {
+  } else if (!options.attribute_file.empty()) {
     fail(ErrorCode::kUsage,
          "the attribute file {} was given without the attribute to use as the label; pass --attribute, e.g. Smiling",
          list);

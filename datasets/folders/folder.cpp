@@ -4,6 +4,7 @@
 #include <algorithm>
 
 #include "datasets/folders/listing.h"
+#include "datasets/folders/mask_pairs.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -35,7 +36,9 @@ bool holds_images(const fs::path& path) {
 }
 
 RawSource read_folder(const fs::path& path, const ReadOptions& options) {
-  return read_image_files(list_image_files(open_file_tree(path), options), options);
+  ImageFiles files = list_image_files(open_file_tree(path), options);
+  return files.train.front().mask.empty() || options.masks == "none" ? read_image_files(std::move(files), options)
+                                                                     : read_mask_pairs(std::move(files), options);
 }
 
 const RegisterReader kFolder({.kind = "folder",

@@ -135,13 +135,14 @@ class ImageSet {
       if (!as_in_header) fail(ErrorCode::kData, "{} does not match its header, or changed while it was read", name);
     };
     const FileBytes contents = listing_.read(name);
+    const int64_t first = listing_.volume * header.frames, all = listing_.volumes * header.frames;
     int64_t index = 0;
     decode_frames(contents.bytes, name, {.slice_axis = options_.slice_axis}, [&](Frame& frame) {
       const int64_t size = header.deep ? std::ssize(frame.values) : std::ssize(frame.pixels);
-      check(index < header.frames && size == header.height * header.width * header.channels);
-      take(index++, frame);
+      check(index < all && size == header.height * header.width * header.channels);
+      if (const int64_t own = index++ - first; own >= 0 && own < header.frames) take(own, frame);
     });
-    check(index == header.frames);
+    check(index == all);
   }
 
   /// Calls `inspect` for each file, in parallel.
@@ -166,6 +167,9 @@ class ImageSet {
     try_each_file("reading the headers in", [&](File& file) {
       const FileBytes contents = listing_.read(file.entry->name);
       file.header = read_image_header(contents.bytes, file.entry->name, {.slice_axis = options_.slice_axis});
+      file.header.frames /= listing_.volumes;
+      if (listing_.volumes > 1)
+        std::erase_if(file.header.remarks, [](const std::string& remark) { return remark.find("4D") != remark.npos; });
     });
   }
 
@@ -334,6 +338,8 @@ class ImageSet {
     RawSplit split{.name = listing_.name, .channels = channels_, .height = height_, .width = width_};
     const auto boundary = std::ranges::find_if(files_, &File::is_test);
     const std::span<File> files = is_test ? std::span(boundary, files_.end()) : std::span(files_.begin(), boundary);
+    std::vector<ImageFiles::Entry> entries;
+    std::vector<int64_t> frames;
     int64_t max_frames = 0;
     for (File& file : files) {
       const ImageFiles::Entry& entry = *file.entry;
@@ -347,7 +353,10 @@ class ImageSet {
       if (entry.label >= 0) append(split.labels, entry.label);
       if (entry.site >= 0) append(split.sites, entry.site);
       max_frames = std::max(max_frames, file.header.frames);
+      entries.push_back({.group = file.key, .attributes = entry.attributes});
+      frames.push_back(file.header.frames);
     }
+    split.annotations = annotations_of(listing_, entries, frames);
     if (!split.labels.empty()) split.class_names = listing_.class_names;
     if (!split.sites.empty()) split.site_names = listing_.site_names;
     if (split.count > std::ssize(files))
@@ -611,6 +620,24 @@ class ImageSet {
 };
 
 }  // namespace
+
+Annotations annotations_of(const ImageFiles& files, std::span<const ImageFiles::Entry> entries,
+                           const std::vector<int64_t>& frames) {
+  Annotations annotations;
+  std::vector<uint64_t> keys;
+  bool has_groups = false, has_attributes = true;
+  for (size_t i = 0; i < entries.size(); ++i) {
+    const ImageFiles::Entry& entry = entries[i];
+    has_groups |= entry.group != 0 || frames[i] > 1;
+    has_attributes &= !entry.attributes.empty();
+    keys.insert(keys.end(), frames[i], entry.group != 0 ? entry.group : 1 + i);
+    for (int64_t frame = 0; frame < frames[i]; ++frame)
+      annotations.attributes.insert(annotations.attributes.end(), entry.attributes.begin(), entry.attributes.end());
+  }
+  if (has_groups) annotations.groups = number_groups(keys);
+  has_attributes ? void(annotations.attribute_names = files.attribute_names) : annotations.attributes.clear();
+  return annotations;
+}
 
 RawSource read_image_files(ImageFiles files, const ReadOptions& options) {
   const auto images = std::make_shared<ImageSet>(std::move(files), options);

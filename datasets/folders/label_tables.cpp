@@ -1,4 +1,4 @@
-// Matches the rows of tables to image files, and takes labels, groups, sites and splits from their columns.
+// Matches the rows of tables to image files, and takes labels, attributes, groups, sites and splits from their columns.
 #include <spdlog/spdlog.h>
 
 #include <algorithm>
@@ -7,6 +7,7 @@
 #include <optional>
 #include <set>
 #include <span>
+#include <sstream>
 #include <unordered_map>
 #include <unordered_set>
 
@@ -196,12 +197,84 @@ std::string site_name(const std::string& cell) {
   return name;
 }
 
+/// Splits `text` at `separator`, and trims the parts.
+std::vector<std::string> items_of(const std::string& text, char separator) {
+  std::vector<std::string> items;
+  std::istringstream list(text);
+  for (std::string item; std::getline(list, item, separator);) items.push_back(trimmed(item));
+  return items;
+}
+
+/// Reads one column of a table as attributes: a number or a yes or no as one, and a vector or a list of names as
+/// several.
+class AttributeColumn {
+ public:
+  using Values = std::map<std::string, float>;
+
+  AttributeColumn(const Table& table, size_t column) : column_(column), name_(normalized_name(table.columns[column])) {
+    std::set<size_t> lengths;
+    for (const std::vector<std::string>& row : table.rows) {
+      const std::string cell = cell_value(row[column]);
+      if (cell.empty()) continue;
+      is_list_ |= cell.starts_with('[') || cell.find('|') != cell.npos;
+      const std::vector<std::string> items = items_in(cell);
+      lengths.insert(items.size());
+      for (const std::string& item : items) {
+        const double number = number_in(item);
+        is_numeric_ &= std::isfinite(number);
+        has_decimals_ |= std::isfinite(number) && number != std::floor(number);
+        are_signs_ &= std::abs(number) == 1;
+      }
+    }
+    is_numeric_ &= lengths.size() <= 1;
+  }
+
+  /// Returns true if the column cannot be one class for each image.
+  bool is_no_class() const { return is_list_ || (is_numeric_ && (has_decimals_ || name_key(name_) == "age")); }
+  /// Adds the attributes of a row to `values`. Returns false if they are missing.
+  bool read(const std::vector<std::string>& row, Values& values) const {
+    const std::string cell = cell_value(row[column_]);
+    if (cell == Table::kNested)
+      fail(ErrorCode::kData, "expected numbers or names in the column {}, found {}; choose another column", name_,
+           cell);
+    const std::vector<std::string> items = items_in(cell);
+    for (size_t i = 0; i < items.size(); ++i)
+      if (is_numeric_)
+        values[is_list_ ? fmt::format("{}_{}", name_, i) : name_] =
+            are_signs_ ? number_in(items[i]) > 0 : static_cast<float>(number_in(items[i]));
+      else if (const std::string key = name_key(items[i]); !is_list_)
+        values[name_ + "=" + items[i]] = 1;
+      else if (!key.empty() && key != "none" && key != name_key("no finding"))
+        values[items[i]] = 1;
+    return !cell.empty() || (is_list_ && !is_numeric_);
+  }
+
+ private:
+  static std::vector<std::string> items_in(std::string cell) {
+    if (!cell.starts_with('[') || !cell.ends_with(']')) return items_of(cell, '|');
+    std::ranges::replace(cell, ',', '|');  // as pandas writes lists
+    std::erase_if(cell, [](char c) { return c == '\'' || c == '"'; });
+    return items_of(cell.substr(1, cell.size() - 2), '|');
+  }
+  static double number_in(const std::string& item) {
+    const std::string word = ascii_lower(item);
+    return word == "true" || word == "yes" ? 1 : word == "false" || word == "no" ? 0 : parse_double(item);
+  }
+
+  size_t column_;
+  std::string name_;
+  bool is_list_ = false, is_numeric_ = true, has_decimals_ = false, are_signs_ = true;
+};
+
 /// Holds the parts of ReadOptions::labels, and the other columns that the user named.
 struct TableRequest {
   std::string file, label, group, site;
   bool wants_labels = true;
+  bool wants_attributes = true;
+  std::vector<std::string> attributes = {};
 
-  bool is_explicit() const { return !(file + label + group + site).empty(); }
+  bool has_columns() const { return !(label + group + site).empty() || !attributes.empty(); }
+  bool is_explicit() const { return !file.empty() || has_columns(); }
 };
 
 /// Returns the files of the tree that `file` names, as a path of the file system or as the end of a path in the tree.
@@ -218,6 +291,14 @@ std::vector<std::string> tables_named(const std::string& file, const FileTree& t
 
 TableRequest table_request(const ReadOptions& options, const FileTree& tree, const Listing& listing) {
   TableRequest request{.group = options.group_column, .site = options.site_column};
+  request.wants_attributes = options.attributes != "none";
+  if (const size_t colon = options.attributes.rfind(':'); request.wants_attributes) {
+    request.attributes = items_of(options.attributes.substr(colon + 1), ',');
+    if (colon != std::string::npos) request.file = options.attributes.substr(0, colon);
+    if (!request.file.empty() && tables_named(request.file, tree, listing).empty())
+      fail(ErrorCode::kData, "--attributes is {}, but there is no file {} in the current folder or in {}",
+           options.attributes, request.file, tree.name);
+  }
   const std::string& text = options.labels;
   request.wants_labels = text != "none" && text != "folders" && !text.starts_with("folders:");
   if (!request.wants_labels || text.empty()) return request;
@@ -246,6 +327,24 @@ class RowValues {
     const auto group = matched.require(request_.group), site = matched.require(request_.site);
     if (!label && request_.wants_labels && matched.obvious_label() != group && matched.obvious_label() != site)
       label = matched.obvious_label();
+    std::vector<AttributeColumn> attributes;
+    std::vector<std::string> attribute_columns;
+    bool labels_are_attributes = false;
+    const auto add_attributes = [&](size_t column) {
+      labels_are_attributes |= label.value_or(SIZE_MAX) == column;
+      if (!request_.wants_attributes) return;
+      attributes.emplace_back(matched.table, column);
+      attribute_columns.push_back(matched.table.columns[column]);
+    };
+    for (const std::string& name : request_.attributes)
+      if (const std::optional<size_t> column = matched.require(name)) add_attributes(*column);
+    if (const size_t column = label.value_or(0); label && !labels_are_attributes && matched.table.class_names.empty() &&
+                                                 AttributeColumn(matched.table, column).is_no_class())
+      add_attributes(column);
+    const bool has_label = label && !labels_are_attributes;
+    const size_t label_column = label.value_or(0);
+    replaces_labels_ |= labels_are_attributes;
+    has_attributes_ |= !attributes.empty();
     const auto split = matched.find({"split"});
     const std::string table_split = split_word(fs::path(matched.name).stem().string());
     const std::string file = fs::path(matched.name).filename();
@@ -253,9 +352,13 @@ class RowValues {
     for (size_t i = 0; i < matched.images.size(); ++i) {
       const std::vector<std::string>& cells = matched.table.rows[i];
       const auto value = [&](std::optional<size_t> column) { return column ? cell_value(cells[*column]) : ""; };
-      Row row{value(label), name_key(value(group)), value(site), split ? split_word(cells[*split]) : table_split};
-      if (label && !matched.table.class_names.empty()) row.label = normalized_name(cells[*label]);  // even "NA"
-      check_row(matched, i, row);
+      Row row{has_label ? cell_value(cells[label_column]) : "", name_key(value(group)), value(site),
+              split ? split_word(cells[*split]) : table_split};
+      if (has_label && !matched.table.class_names.empty())
+        row.label = normalized_name(cells[label_column]);  // even "NA"
+      row.has_attributes = std::ranges::all_of(
+          attributes, [&](const AttributeColumn& column) { return column.read(cells, row.attributes); });
+      check_row(matched, i);
       for (const int32_t image : matched.images[i]) set(image, row, matched.name);
       if (matched.images[i].empty() && unmatched++ == 0)
         warnings_.push_back(
@@ -264,8 +367,11 @@ class RowValues {
     if (unmatched > 0)
       notes_.push_back(
           fmt::format("{} of the {} rows of {} have no image file", unmatched, matched.images.size(), file));
-    if (label)
-      label_notes_.push_back(fmt::format("The labels are from column {} of {}", matched.table.columns[*label], file));
+    if (!attributes.empty())
+      notes_.push_back(fmt::format("The attributes are from {} of {}", format_list(attribute_columns), file));
+    if (has_label)
+      label_notes_.push_back(
+          fmt::format("The labels are from column {} of {}", matched.table.columns[label_column], file));
     if (!matched.table.class_names.empty()) class_names_ = matched.table.class_names;
     for (std::string& name : class_names_) name = normalized_name(name);
     if (const auto patient =
@@ -276,6 +382,8 @@ class RowValues {
   }
 
   bool has_labels() const { return !label_notes_.empty(); }
+  /// Returns true if a column was read as attributes, or was meant to give the labels but is no class.
+  bool has_attributes() const { return has_attributes_ || replaces_labels_; }
   /// Returns the fraction of the training images that have a row.
   double coverage() const {
     double all = 0, covered = 0;
@@ -299,7 +407,7 @@ class RowValues {
   /// Writes the values into `listing`, with or without the labels.
   void apply(bool with_labels, Listing& listing) const {
     const bool with_splits = gives_splits();
-    std::set<std::string> classes, sites;
+    std::set<std::string> classes, sites, attributes;
     int64_t ungrouped = 0;
     bool test_has_sites = with_splits;
     for (size_t i = 0; i < rows_.size(); ++i)
@@ -312,16 +420,25 @@ class RowValues {
       if (with_splits) image.split = row.split;
       if (!request_.group.empty()) ungrouped += (image.group = row.group).empty();
       sites.insert(image.site = site_name(row.site));
+      image.has_attributes = has_attributes_ && row.has_attributes;
+      if (image.has_attributes) image.attributes = row.attributes;
+      for (const auto& [name, value] : image.attributes) attributes.insert(name);
       const bool trains = !is_held_out(image);
       if (conflicts_.contains(i))
         image.skipped = "with conflicting rows in the table";
-      else if (!rows_[i] && trains && (with_labels || with_splits || !request_.site.empty()))
+      else if (!rows_[i] && trains && (with_labels || with_splits || has_attributes_ || !request_.site.empty()))
         image.skipped = "without a row in the table";
+      else if (has_attributes_ && !row.has_attributes && trains)
+        image.skipped = "with a missing attribute";
       else if (row.site.empty() && !request_.site.empty() && (trains || test_has_sites))
         image.skipped = "without a site";
       else if (with_splits && row.split.empty())
         image.skipped = "without a split";
     }
+    if (std::ssize(attributes) > kMaxAttributes)
+      fail(ErrorCode::kData, "expected at most {} attributes in {}, found {}, such as \"{}\"; choose other columns",
+           kMaxAttributes, tree_.name, attributes.size(), *attributes.begin());
+    listing.attribute_names = {attributes.begin(), attributes.end()};
     for (const std::string& warning : warnings_)
       if (!listing.is_trial) spdlog::warn("{}", warning);
     for (const std::string& pair : look_alikes({sites.begin(), sites.end()}))
@@ -344,23 +461,19 @@ class RowValues {
  private:
   struct Row {
     std::string label, group, site, split;
+    AttributeColumn::Values attributes = {};
+    bool has_attributes = false;
 
     bool operator==(const Row&) const = default;
     std::string text() const { return trimmed(fmt::format("{} {} {} {}", label, group, site, split)); }
   };
 
-  void check_row(const MatchedTable& matched, size_t i, const Row& row) const {
+  void check_row(const MatchedTable& matched, size_t i) const {
     const ImageIndices images = matched.images[i];
     const std::string& key = matched.table.rows[i][matched.key];
     if (images.size() > 1 && !matched.by_folder)
       fail(ErrorCode::kData, "{} in {} may be {} or {}; list the paths of the images", key, matched.name,
            listing_.images[images[0]].path, listing_.images[images[1]].path);
-    const double number = parse_double(row.label);
-    if (row.label == Table::kNested || (std::isfinite(number) && number != std::floor(number)))
-      fail(ErrorCode::kData,
-           "expected one class as the label of {} in {}, found {}; choose another column, or pass "
-           "--labels none",
-           key, matched.name, row.label);
   }
 
   void set(size_t image, const Row& row, const std::string& table) {
@@ -390,6 +503,7 @@ class RowValues {
   const Listing& listing_;
   std::vector<std::optional<Row>> rows_;  // [images]
   std::set<size_t> conflicts_;
+  bool has_attributes_ = false, replaces_labels_ = false;
   std::vector<std::string> class_names_, notes_, label_notes_;
   std::vector<std::string> warnings_;  // may name patients, so they are not recorded
 };
@@ -415,7 +529,9 @@ void log_not_read(const MatchedTable& table, const std::string& reason) {
 /// Returns why a table that the user did not name is not used; empty if it is.
 std::string reason_to_ignore(const MatchedTable& table, const TableRequest& request) {
   if (table.images.empty()) return "no column names the image files";
-  for (const std::string& column : {request.label, request.group, request.site})
+  std::vector<std::string> columns = request.attributes;
+  columns.insert(columns.begin(), {request.label, request.group, request.site});
+  for (const std::string& column : columns)
     if (!column.empty() && !table.find({column})) return fmt::format("it has no column \"{}\"", column);
   if (request.is_explicit()) return {};
   if (table.by_folder) return "it names folders, not image files";
@@ -473,7 +589,7 @@ bool read_label_tables(const FileTree& tree, const ReadOptions& options, Listing
     warn_not_read(table, "dataset.json and metadata files take precedence");
     return true;
   });
-  if (tables.empty() && !(request.label + request.group + request.site).empty())
+  if (tables.empty() && request.has_columns())
     fail(ErrorCode::kData,
          "expected a CSV or JSONL file in {} that names the images and has the columns that were "
          "given, found none; name the file with --labels FILE:COLUMN",
@@ -497,7 +613,7 @@ bool read_label_tables(const FileTree& tree, const ReadOptions& options, Listing
       for (ListedImage& image : listing.images) image.label.clear();
     return declared_unlabeled;
   }
-  if (named && !values.has_labels() && (request.group + request.site).empty())
+  if (named && !values.has_labels() && !values.has_attributes() && (request.group + request.site).empty())
     fail(ErrorCode::kUsage, "expected --labels {}:COLUMN, with one of the columns {}", request.file,
          tables.front().column_list());
   // Class folders that a table only repeats keep their names and order.

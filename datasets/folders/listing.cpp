@@ -11,6 +11,7 @@
 #include <span>
 
 #include "datasets/class_names.h"
+#include "datasets/folders/mask_pairs.h"
 #include "datasets/formats/per_record.h"
 #include "datasets/image/decode.h"
 #include "engine/io/checksum.h"
@@ -354,17 +355,25 @@ void use_class_folders(const FileTree& tree, const PlacedImages& train, const Fo
         "The sub-folders of each class folder are merged; pass --labels folders:{} if they are the classes, or use "
         "--set data.sites=FOLDER instead of --data if the top folders are sites",
         roles.level + 2));
-  if (classes.contains("images") && (classes.contains("masks") || classes.contains("labels")))
-    listing.notes.push_back("The folder \"images\" and those beside it are classes; pass that folder to use it alone");
 }
 
 /// Determines the splits, labels and groups of `listing`, from its folders and tables.
-void interpret(const FileTree& tree, const ReadOptions& options, Listing& listing) {
+void interpret(const FileTree& tree, ReadOptions options, Listing& listing) {
+  const bool groups_by_folder = options.group_column == "folder";
+  if (groups_by_folder) options.group_column.clear();
   PlacedImages all;
   for (ListedImage& image : listing.images) {
     Words folders = pieces_of(image.path, "/");
     const std::string_view file = folders.back();
     folders.pop_back();
+    if (!image.mask.empty()) {
+      for (std::string_view& folder : folders) folder = without_role(folder);
+      std::erase(folders, "");
+    }
+    if (groups_by_folder && !folders.empty()) {
+      image.group = normalized_name(folders.back());
+      folders.pop_back();
+    }
     all.push_back({&image, std::move(folders), file});
   }
   find_splits(all);
@@ -380,7 +389,8 @@ void interpret(const FileTree& tree, const ReadOptions& options, Listing& listin
   bool grouped = false;
   for (const PlacedImage& one : all) {
     if (!unlabeled && !roles.no_classes) one.image->label = normalized_name(roles.class_of(one));
-    if (options.group_column.empty()) grouped |= !(one.image->group = normalized_name(roles.patient_of(one))).empty();
+    if (options.group_column.empty() && !groups_by_folder) one.image->group = normalized_name(roles.patient_of(one));
+    grouped |= !one.image->group.empty();
   }
   if (grouped) listing.notes.push_back("The images in a patient's folder stay on one side of the held-out split");
 
@@ -494,6 +504,11 @@ void add_entries(const Listing& listing, const std::string& prefix, ImageFiles& 
       continue;
     }
     ImageFiles::Entry entry{.name = prefix + image.path};
+    if (!image.mask.empty()) entry.mask = prefix + image.mask;
+    for (const std::string& path : image.contrasts) entry.contrasts.push_back(prefix + path);
+    for (const std::string& name : listing.attribute_names)
+      if (image.has_attributes)
+        entry.attributes.push_back(image.attributes.contains(name) ? image.attributes.at(name) : 0);
     if (const auto label = labels.find(image.label); label != labels.end()) entry.label = label->second;
     if (!image.group.empty()) entry.group = checksum64(image.group.data(), image.group.size());
     if (!image.site.empty()) entry.site = sites.emplace(image.site, sites.size()).first->second;
@@ -501,6 +516,7 @@ void add_entries(const Listing& listing, const std::string& prefix, ImageFiles& 
     (is_held_out(image) ? files.test : files.train).push_back(std::move(entry));
   }
   files.class_names = listing.class_names;
+  files.attribute_names = listing.attribute_names;
 }
 
 }  // namespace
@@ -556,6 +572,7 @@ ImageFiles list_image_files(FileTree tree, const ReadOptions& options, std::stri
   if (listing.images.empty())
     fail(ErrorCode::kData, "expected image files in {}, found none among its {} files{}", tree.name, tree.files.size(),
          errors.empty() ? "; if it is an archive of arrays, unpack it first" : "; " + errors.begin()->second);
+  if (suffix.empty()) pair_masks(tree, options, listing);
   const Listing listed = listing;
   interpret(tree, options, listing);
   note_dependences(tree, options, listed, listing);

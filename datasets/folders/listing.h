@@ -1,5 +1,6 @@
 #pragma once
 
+#include <map>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -17,7 +18,11 @@ struct ListedImage {
   std::string label;
   std::string group;
   std::string site;
-  const char* skipped = nullptr;  ///< why the image is left out
+  const char* skipped = nullptr;                 ///< why the image is left out
+  std::string mask = {};                         ///< path of its mask
+  std::vector<std::string> contrasts = {};       ///< paths of its further channels
+  std::map<std::string, float> attributes = {};  ///< by name; those that are missing are 0
+  bool has_attributes = false;
 };
 
 /// Holds the images of a FileTree while their splits and labels are determined.
@@ -27,16 +32,17 @@ struct Listing {
   std::vector<std::string> class_names;  ///< in order; empty for unlabeled data
   std::vector<std::string> notes;        ///< recorded in outputs, so they never name a patient's file or folder
   std::vector<std::string> dependences;  ///< see dependence_note()
-  bool is_trial = false;                 ///< it only tests how stable the result is, so nothing is logged
+  std::vector<std::string> attribute_names = {};
+  bool is_trial = false;  ///< it only tests how stable the result is, so nothing is logged
 };
 
 /// Lists the images of `tree` with their splits, labels, groups and sites. Throws Error(kData) if there are no images,
 /// or if the layout or a table is contradictory. With a `suffix`, lists the files that have it instead of images.
 ImageFiles list_image_files(FileTree tree, const ReadOptions& options, std::string_view suffix = {});
 
-/// Takes labels, groups, sites and splits from the tables that `options` name, or from an obvious one. Returns true if
-/// they determine the labels, or that there are none; otherwise the labels from the folders stay. Warns about tables
-/// that are not read. Throws Error(kData) if a required table is missing, malformed or contradictory.
+/// Takes labels, attributes, groups, sites and splits from the tables that `options` name, or from an obvious one.
+/// Returns true if they determine the labels, or that there are none; otherwise the labels from the folders stay. Warns
+/// about tables that are not read. Throws Error(kData) if a required table is missing, malformed or contradictory.
 bool read_label_tables(const FileTree& tree, const ReadOptions& options, Listing& listing);
 
 /// Returns true if `file` has the suffix or the content of an image.

@@ -94,6 +94,11 @@ Table parse_csv(std::string_view text, const std::string& path) {
 }
 
 std::string cell_text(const nlohmann::json& value) {
+  if (value.is_array() && std::ranges::none_of(value, &nlohmann::json::is_structured)) {
+    std::string items;
+    for (const nlohmann::json& item : value) items += (items.empty() ? "" : "|") + cell_text(item);
+    return "[" + items + "]";
+  }
   if (value.is_structured()) return std::string(Table::kNested);
   return value.is_string() ? trimmed(value.get<std::string>()) : value.is_null() ? "" : value.dump();
 }
@@ -154,9 +159,16 @@ Table parse_json_table(std::string_view text, const std::string& path) {
   if (const auto names = json.find("class_names"); names != json.end() && names->is_array())
     for (const nlohmann::json& name : *names) table.class_names.push_back(cell_text(name));
   for (const nlohmann::json& pair : *labels) {
-    if (!pair.is_array() || pair.size() != 2 || !pair[0].is_string())
+    if (!pair.is_array() || pair.size() < 2 || !pair[0].is_string())
       fail(ErrorCode::kData, "expected [file, label] as element {} of \"labels\" in {}", table.rows.size(), path);
     const bool is_named = !table.class_names.empty();
+    if (!is_named && pair.size() > 2 &&
+        std::ranges::none_of(pair, &nlohmann::json::is_structured)) {  // [file, 0, 1, ...]
+      table.rows.push_back({cell_text(pair[0]), cell_text(nlohmann::json(pair.begin() + 1, pair.end()))});
+      continue;
+    }
+    if (pair.size() > 2)
+      fail(ErrorCode::kData, "expected [file, label] as element {} of \"labels\" in {}", table.rows.size(), path);
     if (is_named && (!pair[1].is_number_unsigned() || pair[1].get<uint64_t>() >= table.class_names.size()))
       fail(ErrorCode::kData, "expected a label from 0 to {} for {} in {}, found {}", table.class_names.size() - 1,
            cell_text(pair[0]), path, cell_text(pair[1]));

@@ -8,7 +8,7 @@ namespace agon {
 
 /// Holds a table of text cells.
 struct Table {
-  /// Stands for a JSON list or object in a cell.
+  /// Stands for a JSON object or a nested list in a cell. A flat list has its items between brackets, separated by "|".
   static constexpr std::string_view kNested = "[...]";
 
   std::vector<std::string> columns;

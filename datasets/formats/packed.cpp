@@ -9,6 +9,7 @@
 
 #include "datasets/float_samples.h"
 #include "datasets/formats/per_record.h"
+#include "engine/io/untrusted_json.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -40,6 +41,35 @@ std::vector<int32_t> read_labels(const SafetensorsFile& file) {
   }
   fail(ErrorCode::kData, "expected \"labels\" as a list of U8, I32 or I64, found {} [{}] in {}", tensor.dtype,
        fmt::join(tensor.shape, ", "), file.path());
+}
+
+Annotations read_annotations(const SafetensorsFile& file, const DatasetContents& data) {
+  Annotations annotations{.attribute_names = file.names("attribute_names")};
+  if (file.contains("groups")) annotations.groups = file.at("groups", "I32", {data.count}).values<int32_t>();
+  if (file.contains("attributes"))
+    annotations.attributes =
+        file.at("attributes", "F32", {data.count, std::ssize(annotations.attribute_names)}).values<float>();
+  if (!file.contains("masks")) return annotations;
+  annotations.masks = std::make_shared<std::vector<uint8_t>>(
+      file.at("masks", "U8", {data.count, data.height, data.width}).values<uint8_t>());
+  for (const UntrustedJson& value :
+       UntrustedJson::parse(file.metadata("mask_values"), "the mask_values of " + file.path()).list(1, kMaxMaskClasses))
+    annotations.mask_values.push_back(static_cast<uint8_t>(value.integer(0, 255)));
+  return annotations;
+}
+
+/// Adds the samples [count, channels, height, width] that `produce` writes, and their annotations.
+void add_samples(SafetensorsWriter& writer, bool is_float, const std::vector<int64_t>& shape,
+                 const Annotations& annotations, std::function<void(const SafetensorsWriter::Sink&)> produce) {
+  if (!annotations.groups.empty()) writer.add("groups", "I32", {shape[0]}, annotations.groups.data());
+  if (const std::vector<std::string>& names = annotations.attribute_names; !names.empty()) {
+    writer.add("attributes", "F32", {shape[0], std::ssize(names)}, annotations.attributes.data());
+    writer.metadata("attribute_names", json_text(names));
+  }
+  writer.add_streamed("images", is_float ? "F32" : "U8", shape, std::move(produce));
+  if (!annotations.masks) return;
+  writer.add("masks", "U8", {shape[0], shape[2], shape[3]}, annotations.masks->data());
+  writer.metadata("mask_values", json_text(annotations.mask_values));
 }
 
 /// Adds the labels and the metadata.
@@ -82,7 +112,10 @@ RawSplit unpacked(const Dataset& data) {
                  .class_names = data.class_names(),
                  .notes = data.notes(),
                  .windows = data.windows(),
-                 .sample_shape = data.sample_shape()};
+                 .sample_shape = data.sample_shape(),
+                 .annotations = data.annotations()};
+  if (const std::vector<int32_t>& groups = data.annotations().groups; !groups.empty())
+    split.keys = [groups] { return std::vector<uint64_t>(groups.begin(), groups.end()); };
   split.image = [data, bytes = split.image_bytes()](int64_t index, uint8_t* to) {
     const uint8_t* samples = data.is_float() ? reinterpret_cast<const uint8_t*>(data.floats()) : data.images();
     std::copy_n(samples + index * bytes, bytes, to);
@@ -104,6 +137,7 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
                            .class_names = file.names("class_names"),
                            .storage = std::move(storage),
                            .notes = file.names("notes")};
+  contents.annotations = read_annotations(file, contents);
   if (file.contains("labels")) contents.labels = read_labels(file);
   if (const auto& labels = contents.labels;
       contents.class_names.empty() && !labels.empty() && std::ranges::count(labels, std::ranges::max(labels)) == 1)
@@ -171,11 +205,12 @@ void write_packed(AtomicFile& file, const Dataset& data, const std::string& spli
   const auto* items = data.is_float() ? reinterpret_cast<const std::byte*>(data.floats())
                                       : reinterpret_cast<const std::byte*>(data.images());
   const size_t item_bytes = static_cast<size_t>(data.values_per_item()) * (data.is_float() ? sizeof(float) : 1);
-  writer.add_streamed("images", data.is_float() ? "F32" : "U8", {count, data.channels(), data.height(), data.width()},
-                      [&](const SafetensorsWriter::Sink& sink) {
-                        if (subset == nullptr) return sink(items, static_cast<size_t>(count) * item_bytes);
-                        for (int32_t index : *subset) sink(items + static_cast<size_t>(index) * item_bytes, item_bytes);
-                      });
+  const Annotations annotations = subset ? data.annotations().subset(*subset, data.count()) : data.annotations();
+  add_samples(writer, data.is_float(), {count, data.channels(), data.height(), data.width()}, annotations,
+              [&](const SafetensorsWriter::Sink& sink) {
+                if (subset == nullptr) return sink(items, static_cast<size_t>(count) * item_bytes);
+                for (int32_t index : *subset) sink(items + static_cast<size_t>(index) * item_bytes, item_bytes);
+              });
   if (!data.centers().empty()) {
     const auto modes = static_cast<int64_t>(data.centers().size()) / data.channels();
     writer.add("centers", "F32", {modes, data.channels()}, data.centers().data());
@@ -188,12 +223,12 @@ void write_packed(AtomicFile& file, const RawSplit& data, const std::string& spl
   SafetensorsWriter writer;
   add_description(writer, data.name, data.class_names, data.notes, split, data.labels);
   if (data.is_float()) writer.metadata("units", units_of(data.windows, data.sample_shape).to_json());
-  writer.add_streamed("images", data.is_float() ? "F32" : "U8", {data.count, data.channels, data.height, data.width},
-                      [&](const SafetensorsWriter::Sink& sink) {
-                        for_each_block(data, [&](const uint8_t* pixels, int64_t images) {
-                          sink(pixels, static_cast<size_t>(images * data.image_bytes()));
-                        });
-                      });
+  add_samples(writer, data.is_float(), {data.count, data.channels, data.height, data.width}, data.annotations,
+              [&](const SafetensorsWriter::Sink& sink) {
+                for_each_block(data, [&](const uint8_t* pixels, int64_t images) {
+                  sink(pixels, static_cast<size_t>(images * data.image_bytes()));
+                });
+              });
   writer.write(file);
 }
 

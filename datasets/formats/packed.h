@@ -15,7 +15,8 @@ namespace agon {
 bool is_packed_file(const std::string& path, const ReadOptions& options);
 
 /// Memory-maps one split in the packed format, a .safetensors file with `images` U8 or F32 [N, C, H, W], optional
-/// `labels` [N] (I32, U8 or I64), and optional `centers` F32 [modes, C]. Checksums are verified if the
+/// `labels` [N] (I32, U8 or I64), `masks` U8 [N, H, W], `attributes` F32 [N, A], `groups` I32 [N] and `centers` F32
+/// [modes, C]. Checksums are verified if the
 /// images have at most 1 GiB. Throws Error(kData) if the file is malformed.
 Dataset read_packed(const std::string& path);
 /// Reads a packed split from an open file, without verifying checksums. `storage` must keep the file's memory alive.

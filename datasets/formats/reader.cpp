@@ -10,6 +10,7 @@
 #include <map>
 
 #include "datasets/class_names.h"
+#include "datasets/formats/masks.h"
 #include "datasets/formats/parallel.h"
 #include "datasets/formats/per_record.h"
 #include "datasets/formats/pixel_info.h"
@@ -61,6 +62,7 @@ RawSplit scaled(RawSplit split, const ReadOptions& options) {
       pixels = std::ranges::copy(resized.pixels, pixels).out;
     }
   };
+  split.annotations = resize_masks(std::move(split.annotations), height, width, to_height, to_width, options.resize);
   split.height = to_height;
   split.width = to_width;
   return split;
@@ -117,6 +119,30 @@ void log_report(const RawSource& source) {
   }
 }
 
+/// Applies options.masks and options.attributes as far as the reader has not.
+void select_annotations(RawSource& source, const ReadOptions& options) {
+  if (options.masks == "last-channel") split_off_masks(source, options);
+  for (RawSplit* split : source.splits()) {
+    Annotations& annotations = split->annotations;
+    if (options.masks == "none") annotations.masks = nullptr, annotations.mask_values.clear();
+    if (options.attributes == "none") annotations.attributes.clear(), annotations.attribute_names.clear();
+  }
+  const Annotations& found = source.train.annotations;
+  if (!found.masks && options.masks != "none" &&
+      (!options.masks.empty() || !options.mask_classes.empty() || options.mask_threshold))
+    fail(ErrorCode::kData,
+         "expected masks in {}, found none: a folder masks/ beside images/, NAME_mask.png beside NAME.png, or an array "
+         "\"masks\"; add them, or remove --masks, --mask-classes and --mask-threshold",
+         source.train.name);
+  if (found.attributes.empty() && !options.attributes.empty() && options.attributes != "none")
+    fail(ErrorCode::kData, "--attributes applies to arrays, and to image files with a table, but not to {}; remove it",
+         source.train.name);
+  const std::string note =
+      dependence_note("The range and the frequencies of attributes are shared", "--attributes none");
+  std::erase(source.train.notes, note);
+  if (!found.attributes.empty()) source.train.notes.push_back(note);
+}
+
 template <class Value>
 uint64_t hash_planes(std::span<const Value> planes, int64_t channels) {
   const size_t area = planes.size() / channels;
@@ -125,6 +151,28 @@ uint64_t hash_planes(std::span<const Value> planes, int64_t channels) {
 }
 
 }  // namespace
+
+RawSplit subset(const RawSplit& split, std::vector<int32_t> indices) {
+  RawSplit part = split;
+  part.count = std::ssize(indices);
+  for (const auto values : {&RawSplit::labels, &RawSplit::sites}) {
+    if ((split.*values).empty()) continue;
+    (part.*values).clear();
+    for (const int32_t i : indices) (part.*values).push_back((split.*values)[i]);
+  }
+  part.annotations = split.annotations.subset(indices, split.count);
+  if (split.keys)
+    part.keys = [indices, all_keys = split.keys] {
+      const std::vector<uint64_t> keys = all_keys();
+      std::vector<uint64_t> own;
+      for (const int32_t i : indices) own.push_back(keys[i]);
+      return own;
+    };
+  part.image = [indices = std::move(indices), image = split.image](int64_t index, uint8_t* pixels) {
+    image(indices[index], pixels);
+  };
+  return part;
+}
 
 uint64_t image_key(std::span<const uint8_t> planes, int64_t channels) { return hash_planes(planes, channels); }
 
@@ -203,20 +251,24 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
     spdlog::warn("warning: {}: {}", path.string(), other.message);
     source.train.notes.push_back(mixed_folder_note());
   }
-  const int64_t max = std::max(source.train.channels, source.test ? source.test->channels : 0);
-  for (RawSplit* split : {&source.train, source.test ? &*source.test : nullptr}) {
-    if (!split) continue;
-    const int64_t classes = classes_of(split->name, split->count, split->labels, split->class_names);
-    if (split->class_names.empty() && std::ranges::count(split->labels, classes - 1) == 1)
-      split->notes.push_back(class_dependence_note());
-    if (!options.classes.empty())
-      apply_classes(options.classes, split->name, split->labels, split->class_names, split->notes);
+  for (RawSplit* split : source.splits())
     if (!split->keys) split->keys = [original = *split] { return split_keys(original); };
+  select_annotations(source, options);
+  const int64_t max = std::max(source.train.channels, source.test ? source.test->channels : 0);
+  for (RawSplit* split : source.splits()) {
     if (split->is_float()) continue;
     *split = scaled(in_channels(std::move(*split), options.channels > 0 ? options.channels : max), options);
     if (options.channels > 0 && split->channels != options.channels)
       fail(ErrorCode::kData, "cannot convert the {} channels of {} to {}; remove --channels", split->channels,
            split->name, options.channels);
+  }
+  label_by_foreground(source);
+  for (RawSplit* split : source.splits()) {
+    const int64_t classes = classes_of(split->name, split->count, split->labels, split->class_names);
+    if (split->class_names.empty() && std::ranges::count(split->labels, classes - 1) == 1)
+      split->notes.push_back(class_dependence_note());
+    if (!options.classes.empty())
+      apply_classes(options.classes, split->name, split->labels, split->class_names, split->notes);
   }
   if (source.test) check_alike(source.train, source.train.name, *source.test, source.test->name);
   if (!options.classes.empty() && source.train.labels.empty())
@@ -274,7 +326,8 @@ Dataset in_memory(const RawSplit& split) {
                   .storage = pixels,
                   .windows = split.windows,
                   .sample_shape = split.sample_shape,
-                  .notes = split.notes});
+                  .notes = split.notes,
+                  .annotations = split.annotations});
 }
 
 }  // namespace agon

@@ -23,7 +23,7 @@ struct ReadOptions {
   int64_t width = 0;             ///< pixels; 0: the same as `size`
   std::optional<Resize> resize;  ///< see resize()
   int64_t channels = 0;          ///< 1: gray, 3: RGB, 4: RGB and alpha; 0: RGB if any image is in color, else gray
-  std::string attributes;        ///< celeba: the file list_attr_celeba.txt
+  std::string attribute_file;    ///< celeba: the file list_attr_celeba.txt
   std::string attribute;         ///< celeba: the column that becomes the label, e.g. Smiling
   std::optional<Window> window;  ///< for values of more than 8 bits; default: the file's own, or from the data
   bool data_dependent = true;    ///< false for sites and private runs: the window must not be computed from the data
@@ -41,6 +41,10 @@ struct ReadOptions {
   /// Is true in private runs: data are refused if one record may affect how others are read. It never changes how
   /// accepted data are read.
   bool per_record = false;
+  std::string masks;                     ///< "none", "last-channel" or the name of an array; empty: by the usual names
+  std::vector<int32_t> mask_classes;     ///< values or mask_color()s that become 0, 1, ...; empty: values are kept
+  std::optional<double> mask_threshold;  ///< values from this one on become 1, and the others 0
+  std::string attributes;                ///< "none", or [FILE:]COLUMN,... or names of arrays; empty: by the labels
 
   /// Returns whether a run holds out a test split if its data have none. Sites do so only if `hold_out` is true.
   bool holds_out() const { return hold_out.value_or(!per_record); }
@@ -72,12 +76,16 @@ struct RawSplit {
   /// Holds the source's units [channels] of float samples. If it is not empty, `image` writes float32 in [-1, 1].
   std::vector<Window> windows;
   std::vector<int64_t> sample_shape;  ///< see Dataset::sample_shape()
+  Annotations annotations;            ///< in memory
 
   /// Returns true if the samples are floats, not uint8 images.
   bool is_float() const { return !windows.empty(); }
   /// Returns the size of one decoded image, in bytes.
   int64_t image_bytes() const { return channels * height * width * (is_float() ? 4 : 1); }
 };
+
+/// Returns the samples of `split` at `indices`.
+RawSplit subset(const RawSplit& split, std::vector<int32_t> indices);
 
 /// Returns a hash of an image [channels, height, width]. It is the same for gray and for RGB with equal channels, and
 /// for bytes and for floats with the same values.
@@ -92,6 +100,9 @@ struct RawSource {
   RawSplit train;
   std::optional<RawSplit> test;
   std::vector<SkippedFile> skipped;
+
+  /// Returns the training split and, if there is one, the test split.
+  std::vector<RawSplit*> splits() { return test ? std::vector{&train, &*test} : std::vector{&train}; }
 };
 
 /// Describes an input format. To add one, define a file-scope `const RegisterReader` in a new file.

@@ -6,6 +6,8 @@
 #include <cmath>
 #include <numeric>
 
+#include "datasets/formats/masks.h"
+
 namespace agon {
 namespace {
 
@@ -40,8 +42,10 @@ std::vector<int64_t> sizes_of(const std::vector<std::vector<int64_t>>& class_cou
   return sizes;
 }
 
-ConditionSource conditions_of(const Dataset& data, int64_t channels) {
-  if (channels == 0 || data.count() == 0) return {};
+ConditionSource conditions_of(const Dataset& source, const GeneratorSpec& spec) {
+  const int64_t channels = spec.given_channels();
+  if (channels == 0 || source.count() == 0 || (spec.given_masks && !source.annotations().masks)) return {};
+  const Dataset data = spec.given_masks ? with_mask_channels(source, spec.annotations.mask_values) : source;
   return [data, channels](int64_t index, float* condition) {
     const int64_t pixels = data.height() * data.width();
     const int64_t begin = (index % data.count() + 1) * data.values_per_item() - channels * pixels;
@@ -79,7 +83,7 @@ Shards::Resident Shards::resident(int64_t first_channel, int64_t channels) const
     buffer.set(std::span(is_whole ? values : part.data(), static_cast<size_t>(buffer.size())));
     return buffer.data();
   };
-  Resident result{channels};
+  Resident result{{sample_.height, sample_.width, channels}};
   result.images = place(data_.images(), result.image_buffer);
   result.points = place(data_.floats(), result.point_buffer);
   return result;
@@ -90,6 +94,12 @@ void Shards::split_off_conditions(int64_t channels) {
   sample_.channels -= channels;
   samples_ = resident(0, sample_.channels);
   conditions_ = resident(sample_.channels, channels);
+}
+
+void Shards::set_conditions(int64_t count, const std::vector<float>& values) {
+  conditions_ = {.shape = {1, 1, count}, .point_buffer = Buffer<float>(device_, std::ssize(values))};
+  conditions_.point_buffer.set(values);
+  conditions_.points = conditions_.point_buffer.data();
 }
 
 void Shards::upload_indices(const Partition& partition) {
@@ -209,9 +219,9 @@ ops::LoadBatch Shards::load(const Resident& from, const Batch& to) const {
   // Scale pixels from [0, 255] to [-1, 1], the range of the generators' tanh.
   return {.replicas = to.x.replicas,
           .batch = to.x.batch,
-          .channels = from.channels,
-          .height = sample_.height,
-          .width = sample_.width,
+          .channels = from.shape.channels,
+          .height = from.shape.height,
+          .width = from.shape.width,
           .images = from.images,
           .points = from.points,
           .labels = labels_.data(),

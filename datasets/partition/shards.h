@@ -15,8 +15,9 @@ namespace agon {
 /// Returns each worker's number of samples, given `class_counts` [workers][classes].
 std::vector<int64_t> sizes_of(const std::vector<std::vector<int64_t>>& class_counts);
 
-/// Returns the last `channels` channels of the samples of `data`, in turn. Returns nothing if either is empty.
-ConditionSource conditions_of(const Dataset& data, int64_t channels);
+/// Returns the given masks, or the last channels, of the samples of `data` in turn, as `spec` needs them. Returns
+/// nothing if it needs none, or if `data` have none.
+ConditionSource conditions_of(const Dataset& data, const GeneratorSpec& spec);
 
 /// Holds a partitioned dataset on a device and samples batches from it. Images are stored as uint8 and converted to
 /// floats in [-1, 1] when sampled.
@@ -35,7 +36,7 @@ class Shards {
         sample_(sample),
         sizes_(sizes_of(class_counts)),
         class_counts_(std::move(class_counts)),
-        samples_{sample.channels} {}
+        samples_{sample} {}
 
   /// Samples each worker's next batch into `to` [N, b, H, W, C], without replacement within an epoch. The position is a
   /// function of the key's iteration and draw, with `draws` batches per iteration. Throws Error(kUsage) after seal().
@@ -58,6 +59,8 @@ class Shards {
   void sample_features(const RandomKey& key, uint32_t draws, const std::vector<Tensor>& to) const;
   /// Makes the last `channels` channels of each sample its Batch::condition. Copies the data.
   void split_off_conditions(int64_t channels);
+  /// Makes `values` [samples, count] each sample's Batch::condition. They are empty if this process has no samples.
+  void set_conditions(int64_t count, const std::vector<float>& values);
   /// Restricts access for a private run: afterwards only sample_at() reads data, and size() returns `public_sizes`
   /// [workers].
   void seal(std::vector<int64_t> public_sizes) {
@@ -88,7 +91,7 @@ class Shards {
  private:
   /// Holds some channels of all samples, where the device can read them.
   struct Resident {
-    int64_t channels = 0;
+    Shape shape;
     const uint8_t* images = nullptr;  // image_buffer, or the dataset's own memory
     const float* points = nullptr;
     Buffer<uint8_t> image_buffer;

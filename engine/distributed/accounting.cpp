@@ -45,6 +45,10 @@ void Accounting::record_broadcast(int64_t floats, Precision precision, MessageKi
   trace_.record_send(std::move(sent), /*broadcast=*/true);
 }
 
+void Accounting::record_model(int64_t from, int64_t to, int64_t floats, Precision precision, MessageKind kind) {
+  trace_.record_send({{kind, from, to, message_bytes(floats, precision)}});
+}
+
 void Accounting::record_all_reduce(int64_t floats) {
   const std::vector<int64_t>& owners = membership_.owners();
   const int64_t N = std::ssize(owners);

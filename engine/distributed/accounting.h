@@ -40,6 +40,8 @@ class Accounting {
   void record_gather(const std::vector<int64_t>& workers, const Tensor& feedback, const Compression& compression);
   /// Records one broadcast of `floats` values at `precision` from the server to all model owners.
   void record_broadcast(int64_t floats, Precision precision, MessageKind kind);
+  /// Records one model of `floats` values at `precision` between two participants.
+  void record_model(int64_t from, int64_t to, int64_t floats, Precision precision, MessageKind kind);
   /// Records a ring all-reduce of `floats` gradients: each of the N model owners sends 2 (N - 1) chunks to the next
   /// (Patarasuk & Yuan 2009).
   void record_all_reduce(int64_t floats);

@@ -166,6 +166,11 @@ class World {
   /// Copies the weights and running statistics of the server's model to every worker. `precision` is as in mix().
   void broadcast(const BatchedModel& server, BatchedModel& models, MessageKind kind,
                  Precision precision = Precision::kFp32);
+  /// Copies the weights and running statistics of the server's model to the replica of `worker`. `precision` is as in
+  /// mix(), and the server's model is rounded to it.
+  void send(int64_t worker, BatchedModel& server, BatchedModel& models, MessageKind kind, Precision precision);
+  /// Copies the replica of `worker` back to the server's model. Screening clips their difference, or drops it.
+  void recv(int64_t worker, BatchedModel& models, BatchedModel& server, MessageKind kind, Precision precision);
   /// Replaces every worker's gradients with the mean over all workers, as DistributedDataParallel does.
   /// set_transport() selects the order of the sum. Recorded as a ring all-reduce.
   void all_reduce(BatchedModel& models);

@@ -100,6 +100,24 @@ void World::average(BatchedModel& models, const Mixing& matrix, BatchedModel& se
                          Route::kServer);
 }
 
+void World::send(int64_t worker, BatchedModel& server, BatchedModel& models, MessageKind kind, Precision precision) {
+  const ModelArrays from = ModelArrays::of(server, /*with_optimizer_state=*/false);
+  router_->round_to(precision, Router::Leg::kDownload, from, server.replicas());
+  router_->deliver({.arrays = from, .at = {{Membership::server_rank(), 0}}, .precision = precision, .is_copy = true},
+                   ModelArrays::of(models, /*with_optimizer_state=*/false), {{0, router_->location_of(worker)}});
+  accounting_.record_model(kServer, worker, models.model_floats(/*with_optimizer_state=*/false), precision, kind);
+}
+
+void World::recv(int64_t worker, BatchedModel& models, BatchedModel& server, MessageKind kind, Precision precision) {
+  const int64_t sender = membership_.owner_index(worker);
+  Router::Models sent = router_->of_owners(ModelArrays::of(models, /*with_optimizer_state=*/false), precision);
+  const bool accepted = router_->screen(sent, {sender}, models, Screening::Bound::kUpdate, &server).front();
+  const Router::Models received = router_->combine(sent, *selection({sender}), {Membership::server_rank()});
+  if (is_server() && accepted)
+    copy_rows(*device_, received.arrays, ModelArrays::of(server, /*with_optimizer_state=*/false), {0});
+  accounting_.record_model(worker, kServer, models.model_floats(/*with_optimizer_state=*/false), precision, kind);
+}
+
 void World::all_reduce(BatchedModel& models) {
   const int64_t P = models.network().parameters();
   const int64_t N = std::ssize(membership_.owners());

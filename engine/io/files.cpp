@@ -218,6 +218,8 @@ AtomicFileGroup::~AtomicFileGroup() {
 
 std::string AtomicFileGroup::path(const std::string& name) {
   check_replaceable(folder_ + "/" + name);
+  if (const std::string inner = name.substr(0, name.rfind('/') + 1); !inner.empty())
+    for (const std::string& top : {folder_, hidden_}) make_folder(top + "/" + inner);
   names_.push_back(name);
   return hidden_ + "/" + name;
 }

@@ -36,6 +36,8 @@ class OnnxGraph {
   /// Adds an entry to the model's metadata_props.
   void metadata(const std::string& key, const std::string& value);
 
+  /// Adds `value` [n, shape...] as a further output, after "image".
+  void output(const std::string& name, const std::string& value, const std::vector<int64_t>& shape);
   /// Writes the model atomically, with the value `result` [n, shape...] as its output "image". Throws Error(kRun) on
   /// failure.
   void write(const std::string& path, const std::string& result, const std::vector<int64_t>& shape);
@@ -50,6 +52,7 @@ class OnnxGraph {
   std::set<std::string> used_;  // inputs of nodes
   std::string body_;            // serialized nodes and initializers
   std::string inputs_;
+  std::string outputs_;
   std::string metadata_;
   int64_t values_ = 0;
 };

@@ -19,8 +19,7 @@ std::optional<BackboneSplit> BackboneSplit::of(const std::shared_ptr<const Netwo
   std::ranges::copy_if(read, std::back_inserter(features),
                        [&](size_t value) { return value > 0 && fixed.contains(value); });
   const auto backbone = std::make_shared<Network>(network, features);
-  if (network->inputs() > 1 || !backbone->find([](const Network::Node& node) { return !node.parameters.empty(); }))
-    return std::nullopt;
+  if (!backbone->find([](const Network::Node& node) { return !node.parameters.empty(); })) return std::nullopt;
   BackboneSplit split{backbone, std::make_shared<Network>(network, network->outputs(), features)};
 
   std::set<size_t> after(features.begin(), features.end());

@@ -13,14 +13,14 @@ namespace agon {
 /// share them.
 struct BackboneSplit {
   /// Splits `network` after the frozen layers that depend only on one sample of its input. Returns nothing if these
-  /// have no weights, or if the network has several inputs.
+  /// have no weights.
   static std::optional<BackboneSplit> of(const std::shared_ptr<const Network>& network);
 
   /// Returns the number of floats in the features of one sample.
   int64_t feature_floats() const;
 
   std::shared_ptr<const Network> backbone;  ///< input -> features
-  std::shared_ptr<const Network> heads;     ///< input, features -> the network's outputs
+  std::shared_ptr<const Network> heads;     ///< input, features, other inputs -> the network's outputs
   /// Maps the input to those outputs that need no features. Null unless the first output is among them.
   std::shared_ptr<const Network> beside;
   std::vector<size_t> outputs_beside;  ///< their indices among the network's outputs

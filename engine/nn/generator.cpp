@@ -48,7 +48,9 @@ std::string prefix_of(size_t member, size_t members) { return members == 1 ? "" 
 }  // namespace
 
 std::optional<Shape> GeneratorSpec::condition() const {
-  return condition_channels > 0 ? std::optional(Shape{sample.height, sample.width, condition_channels}) : std::nullopt;
+  if (given_channels() > 0) return Shape{sample.height, sample.width, given_channels()};
+  if (!annotations.attributes.empty()) return Shape{1, 1, std::ssize(annotations.attributes)};
+  return std::nullopt;
 }
 
 std::vector<Network::Input> GeneratorSpec::inputs() const {
@@ -123,8 +125,13 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
   spec.layers = file.metadata("layers");
   spec.class_names = file.names("class_names");
   spec.provenance = file.metadata("provenance");
-  if (!file.metadata("condition_channels").empty()) {
+  spec.annotations = AnnotationInfo::from_json(file.metadata("annotations"), path);
+  spec.given_masks = !file.metadata("given_masks").empty() && !spec.annotations.mask_values.empty();
+  if (!file.metadata("condition_channels").empty())
     spec.condition_channels = metadata_integer(file, "condition_channels", 1, 1 << 16);
+  if ((spec.condition_channels > 0) + spec.given_masks + !spec.annotations.attributes.empty() > 1)
+    fail(ErrorCode::kData, "{}: expected one kind of condition in its metadata, found several", path);
+  if (spec.given_channels() > 0) {
     spec.sample = {metadata_integer(file, "height", 1, 1 << 16), metadata_integer(file, "width", 1, 1 << 16)};
   }
   try {
@@ -133,7 +140,7 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
         "generator", spec.inputs(), layers,
         NetworkOptions{.frozen_values = [file](const Network& network) { return frozen_from_torch(network, file); }});
     if (const Shape& out = spec.network->output();
-        spec.condition() && Size2d(out.height, out.width) != Size2d(spec.sample.height, spec.sample.width))
+        spec.given_channels() > 0 && Size2d(out.height, out.width) != Size2d(spec.sample.height, spec.sample.width))
       fail(ErrorCode::kData, "the generator outputs {} for a condition of {}", out.text(), spec.condition()->text());
   } catch (const nlohmann::json::exception& error) {
     fail(ErrorCode::kData, "{}: cannot parse the layer list in its metadata ({})", path, error.what());
@@ -141,7 +148,9 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
     fail(ErrorCode::kData, "{}: {}", path, error.what());
   }
   spec.sample = spec.network->output();
-  spec.sample.channels += spec.condition_channels;
+  if (spec.sample.channels <= spec.generated_mask_channels())
+    fail(ErrorCode::kData, "{}: the generator outputs {}, too few channels for its masks", path, spec.sample.text());
+  spec.sample.channels += spec.condition_channels - spec.generated_mask_channels();
   spec.units =
       SampleUnits::from_json(file.metadata("units"), spec.sample.channels, spec.sample.height, spec.sample.width, path);
   std::vector<MixtureComponent> mixture;
@@ -164,7 +173,7 @@ void Generator::save_onnx(const std::string& path) const {
   for (const auto& [name, shape] : spec_.inputs())
     graph.input(inputs.emplace_back(name == "input" ? "noise" : name), dimensions(shape));
   if (spec_.classes > 0) graph.input("label", {}, /*integers=*/true);
-  const Shape& shape = spec_.network->output();
+  Shape shape = spec_.network->output();
   // The graph has no random numbers of its own. A mixture selects its member by frac(4096 * noise[0]), which is nearly
   // uniform and too fine to have a visible effect on the image.
   const auto fraction = [&] {
@@ -190,6 +199,16 @@ void Generator::save_onnx(const std::string& path) const {
                                           generated});
     before += weight;
   }
+  if (const int64_t masks = spec_.generated_mask_channels(); masks > 0) {
+    const auto channels = [&](int64_t begin, int64_t end) {
+      const auto list = [&](int64_t value) { return graph.constant(graph.unique_name(), {value}); };
+      return graph.node("Slice", {image, list(begin), list(end), list(1)});
+    };
+    shape.channels -= masks;
+    graph.output("mask", channels(shape.channels, shape.channels + masks), {masks, shape.height, shape.width});
+    image = channels(0, shape.channels);
+  }
+  if (const std::string text = spec_.annotations.to_json(); !text.empty()) graph.metadata("annotations", text);
   if (const bool has_pixels = spec_.units.empty() && !shape.flat();
       has_pixels && spec_.network->final_activation() != Activation::kTanh)  // as images() does
     image = graph.node(
@@ -205,8 +224,10 @@ void Generator::save(const std::string& path) const {
   writer.metadata("latent", std::to_string(spec_.latent));
   writer.metadata("classes", std::to_string(spec_.classes));
   writer.metadata("class_names", json_text(spec_.class_names));
-  if (spec_.condition()) {
-    writer.metadata("condition_channels", std::to_string(spec_.condition_channels));
+  if (const std::string text = spec_.annotations.to_json(); !text.empty()) writer.metadata("annotations", text);
+  if (spec_.given_masks) writer.metadata("given_masks", "true");
+  if (spec_.condition_channels > 0) writer.metadata("condition_channels", std::to_string(spec_.condition_channels));
+  if (spec_.given_channels() > 0) {
     writer.metadata("height", std::to_string(spec_.sample.height));
     writer.metadata("width", std::to_string(spec_.sample.width));
   }
@@ -236,9 +257,19 @@ void Generator::draw(const std::vector<int32_t>& labels, uint64_t seed, RandomSt
     sample_ids_ = Buffer<uint32_t>(device_, count);
     iteration_ = Buffer<uint64_t>(device_, 1);
     if (spec_.condition()) conditions_ = TensorBuffer(device_, 1, count, *spec_.condition());
-    if (spec_.condition()) pairs_ = TensorBuffer(device_, 1, count, spec_.sample);
+    if (spec_.sample != spec_.network->output()) samples_ = TensorBuffer(device_, 1, count, spec_.sample);
   }
-  if (const std::optional<Shape> shape = spec_.condition()) {
+  if (const AnnotationInfo& info = spec_.annotations; !info.attributes.empty()) {
+    attributes_.clear();
+    for (int64_t i = 0; i < count; ++i)
+      std::ranges::copy(info.draw(spec_.classes > 0 ? labels[i] : -1, fixed_attributes_,
+                                  HostRandom(seed, stream, static_cast<uint32_t>(first + i), iteration, /*draw=*/2)),
+                        std::back_inserter(attributes_));
+    std::vector<float> values = attributes_;
+    for (size_t i = 0; i < values.size(); ++i)
+      values[i] = info.attributes[i % info.attributes.size()].normalize(values[i]);
+    conditions_.set(values);
+  } else if (const std::optional<Shape> shape = spec_.condition()) {
     if (!spec_.conditions)
       fail(ErrorCode::kUsage,
            "the generator needs a condition of {} for each sample; use `agon sample --conditions DATA`", shape->text());
@@ -272,9 +303,37 @@ Tensor Generator::sample(const std::vector<int32_t>& labels, uint64_t seed, Rand
         fail(ErrorCode::kUsage, "class {} is out of range; the generator has classes 0 to {}", label,
              spec_.classes - 1);
   draw(labels, seed, stream, iteration, first);
-  if (mixture_.size() == 1) return forward();
+  output_ = mixture_.size() == 1 ? forward() : forward_mixture(seed, stream, iteration, first);
+  if (spec_.sample == spec_.network->output()) return output_;
+  Scratch unused(*model_);
+  const Math math = model_->math(unused);
+  const View samples(samples_.view());
+  const int64_t generated = spec_.sample.channels - spec_.condition_channels;
+  math.assign(samples.narrow(3, 0, generated), View(output_).narrow(3, 0, generated));
+  if (spec_.condition_channels > 0)
+    math.assign(samples.narrow(3, generated, spec_.condition_channels), conditions_.view());
+  return samples_;
+}
 
-  // Assign each sample to a member at random. Each member generates the whole batch, and its own samples are kept.
+void Generator::append_annotations(Annotations& annotations) const {
+  const AnnotationInfo& info = spec_.annotations;
+  annotations.attribute_names = info.attribute_names();
+  annotations.attributes.insert(annotations.attributes.end(), attributes_.begin(), attributes_.end());
+  annotations.mask_values = info.mask_values;
+  if (info.mask_values.empty()) return;
+  if (!annotations.masks) annotations.masks = std::make_shared<std::vector<uint8_t>>();
+  const Tensor& source = spec_.given_masks ? conditions_.view() : output_;
+  const std::vector<float> values = to_host<float>(*device_, source.data, source.size_per_replica());
+  for (auto end = values.begin(); end != values.end();) {
+    end += source.shape.channels;
+    const auto begin = end - info.mask_channels(), best = std::max_element(begin, end);
+    annotations.masks->push_back(*best > 0 && info.mask_values.size() > 1 ? info.mask_values[1 + (best - begin)] : 0);
+  }
+}
+
+// Each member generates the whole batch, and its own samples are kept.
+Tensor Generator::forward_mixture(uint64_t seed, RandomStream stream, uint64_t iteration, int64_t first) {
+  const int64_t count = labels_.view().batch;
   double total = 0;
   for (const MixtureComponent& member : mixture_) total += member.weight;
   std::vector<size_t> from;
@@ -284,8 +343,8 @@ Tensor Generator::sample(const std::vector<int32_t>& labels, uint64_t seed, Rand
     while (member + 1 < mixture_.size() && u >= mixture_[member].weight) u -= mixture_[member++].weight;
     from.push_back(member);
   }
-  mixed_ = TensorBuffer(device_, 1, count, spec_.sample);
-  const auto size = static_cast<size_t>(spec_.sample.size());
+  mixed_ = TensorBuffer(device_, 1, count, spec_.network->output());
+  const auto size = static_cast<size_t>(spec_.network->output().size());
   for (size_t member = 0; member < mixture_.size(); ++member) {
     if (std::find(from.begin(), from.end(), member) == from.end()) continue;
     load(mixture_[member].generator);
@@ -298,19 +357,13 @@ Tensor Generator::sample(const std::vector<int32_t>& labels, uint64_t seed, Rand
 }
 
 Tensor Generator::forward(float calibration_momentum) {
-  const Tensor x = spec_.forward(
+  return spec_.forward(
       *model_, noise_, conditions_,
       {.training = calibration_momentum > 0, .calibration_momentum = calibration_momentum, .labels = labels_});
-  if (!spec_.condition()) return x;
-  Scratch unused(*model_);
-  const View pairs(pairs_.view());
-  model_->math(unused).assign(pairs.narrow(3, 0, x.shape.channels), x);
-  model_->math(unused).assign(pairs.narrow(3, x.shape.channels, spec_.condition_channels), conditions_.view());
-  return pairs_;
 }
 
 std::vector<uint8_t> Generator::images(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream,
-                                       uint64_t iteration) {
+                                       uint64_t iteration, Annotations* annotations) {
   const size_t max = std::clamp<int64_t>(kChunkValues / spec_.sample.size(), 1, 128);
   std::vector<uint8_t> images;
   for (size_t begin = 0; begin < labels.size(); begin += max) {
@@ -318,6 +371,7 @@ std::vector<uint8_t> Generator::images(const std::vector<int32_t>& labels, uint6
         labels.begin() + static_cast<std::ptrdiff_t>(begin),
         labels.begin() + static_cast<std::ptrdiff_t>(std::min(labels.size(), begin + max)));
     const Tensor x = sample(chunk, seed, stream, iteration, static_cast<int64_t>(begin));
+    if (annotations) append_annotations(*annotations);
     for (const float v : to_host<float>(*device_, x.data, x.size_per_replica())) {
       if (!std::isfinite(v))
         fail(ErrorCode::kRun, "the generator outputs NaN or infinite pixels: its training has diverged");

@@ -2,10 +2,12 @@
 
 #include <functional>
 #include <iterator>
+#include <map>
 #include <memory>
 #include <string>
 #include <vector>
 
+#include "engine/io/annotations.h"
 #include "engine/io/sample_units.h"
 #include "engine/nn/batched_model.h"
 #include "engine/nn/weights.h"
@@ -23,13 +25,19 @@ struct GeneratorSpec {
   int64_t latent = 100;  ///< latent dimension; 0: the condition is the only input
   int64_t classes = 0;   ///< 0: unconditional
   std::vector<std::string> class_names;  ///< indexed by label
-  Shape sample;                          ///< shape of one sample, including its condition
+  Shape sample;                          ///< of one sample, with `condition_channels` but without its mask
   std::vector<double> label_weights;     ///< [classes], relative frequency of labels in training; empty: uniform
   SampleUnits units;                     ///< of the float arrays that it was trained on; empty for images
   std::string provenance = {};           ///< JSON: its privacy guarantee and its training data; empty if unknown
   int64_t condition_channels = 0;        ///< number of last channels of `sample` that are given, and not generated
-  ConditionSource conditions = {};       ///< for sampling with `condition_channels`; not saved
+  ConditionSource conditions = {};       ///< for sampling with `condition_channels` or `given_masks`; not saved
+  AnnotationInfo annotations = {};       ///< masks follow the image's channels, and attributes are the condition
+  bool given_masks = false;              ///< the masks are the condition, and not generated
 
+  /// Returns the number of last channels of the network's output that stand for the mask.
+  int64_t generated_mask_channels() const { return given_masks ? 0 : annotations.mask_channels(); }
+  /// Returns the number of channels of a condition that is a part of the training data's images or masks.
+  int64_t given_channels() const { return given_masks ? annotations.mask_channels() : condition_channels; }
   /// Returns the shape of the tensor that the network is conditioned on, if there is one.
   std::optional<Shape> condition() const;
   /// Returns the network's inputs: "input", the latent vector, and "condition", as far as it has them.
@@ -64,7 +72,9 @@ class Generator {
   void save(const std::string& path) const;
   /// Atomically writes an ONNX model. Throws Error(kUsage) if a layer cannot be exported.
   ///   `noise` [n, latent], `label` [n] (int64) and `condition` [n, C', H, W], as far as it takes them
-  ///   -> `image` [n, C, H, W] in [-1, 1]
+  ///   -> `image` [n, C, H, W] in [-1, 1] and, if it generates masks, `mask` [n, classes - 1, H, W]: a pixel belongs to
+  ///   the class with the largest value, or to the background if none is above 0
+  /// Attributes are a `condition` [n, A]; see AnnotationInfo::Attribute::normalize().
   void save_onnx(const std::string& path) const;
 
   /// Returns the description.
@@ -77,6 +87,8 @@ class Generator {
   void set_provenance(std::string json) { spec_.provenance = std::move(json); }
   /// Replaces GeneratorSpec::conditions.
   void set_conditions(ConditionSource conditions) { spec_.conditions = std::move(conditions); }
+  /// Fixes attributes, by index, for all further samples. The others are drawn; see AnnotationInfo::draw().
+  void fix_attributes(std::map<int64_t, double> values) { fixed_attributes_ = std::move(values); }
   /// Replaces the weights. Throws Error(kData) if the sizes are wrong.
   void set(const GeneratorWeights& weights);
   /// Replaces the weights by a non-empty mixture, whose mixture weights must be non-negative and not all zero.
@@ -90,10 +102,12 @@ class Generator {
   /// range, or conditions are missing.
   Tensor sample(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream, uint64_t iteration,
                 int64_t first = 0);
-  /// Returns the same samples as 8-bit images [count, H, W, C] on the host. Throws Error(kRun) if a pixel is not
-  /// finite.
+  /// Appends the masks and the attributes of the last sample(), as far as it has any, to `annotations`.
+  void append_annotations(Annotations& annotations) const;
+  /// Returns the same samples as 8-bit images [count, H, W, C] on the host, and appends to `annotations` unless that is
+  /// null. Throws Error(kRun) if a pixel is not finite.
   std::vector<uint8_t> images(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream,
-                              uint64_t iteration);
+                              uint64_t iteration, Annotations* annotations = nullptr);
 
   /// Returns `weights` with batch norm statistics recomputed from fresh samples ("standing statistics", Brock et al.
   /// 2019) and recomputed spectral norm vectors. Running statistics lag behind training, and after FedAvg or EMA they
@@ -105,18 +119,23 @@ class Generator {
   /// Prepares the noise, labels and conditions of the next pass.
   void draw(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream, uint64_t iteration, int64_t first);
   Tensor forward(float calibration_momentum = 0);
+  /// Returns the network's output for the prepared pass, with each sample from a random member of the mixture.
+  Tensor forward_mixture(uint64_t seed, RandomStream stream, uint64_t iteration, int64_t first);
 
   std::shared_ptr<Device> device_;
   GeneratorSpec spec_;
   std::unique_ptr<BatchedModel> model_;
   std::vector<MixtureComponent> mixture_;
-  TensorBuffer noise_;           // [1, count, latent]
-  TensorBuffer conditions_;      // [1, count, H, W, condition_channels]
-  TensorBuffer pairs_;           // [1, count, H, W, C]: generated channels, then the condition
-  TensorBuffer mixed_;           // [1, count, H, W, C]: the samples of a mixture
-  LabelBuffer labels_;           // [1, count]
-  Buffer<uint32_t> sample_ids_;  // [count]
-  Buffer<uint64_t> iteration_;   // [1]
+  TensorBuffer noise_;       // [1, count, latent]
+  TensorBuffer conditions_;  // [1, count, ...]
+  std::map<int64_t, double> fixed_attributes_;
+  std::vector<float> attributes_;  // [count, A], in their own units
+  Tensor output_;                  // of the network, in the last sample()
+  TensorBuffer samples_;           // [1, count, H, W, C], if that is not the network's output
+  TensorBuffer mixed_;             // [1, count, ...]: the output of a mixture
+  LabelBuffer labels_;             // [1, count]
+  Buffer<uint32_t> sample_ids_;    // [count]
+  Buffer<uint64_t> iteration_;     // [1]
 };
 
 /// Returns the XXH64 hash of the weights and state, as 16 hex digits.

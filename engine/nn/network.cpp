@@ -244,7 +244,7 @@ Network::Network(std::shared_ptr<const Network> whole, const std::vector<size_t>
     renumbered[value] = values_.size();
     values_.push_back({whole->values_[value].name, whole->values_[value].shape, values_.size(), gets_gradient});
   };
-  for (size_t value = 0; value < whole->inputs(); ++value) add_input(value, whole->values_[value].depends_on_input);
+  add_input(0, whole->values_[0].depends_on_input);
   for (const size_t value : given) add_input(value, true);
 
   std::set<size_t> needed(outputs.begin(), outputs.end());
@@ -253,6 +253,8 @@ Network::Network(std::shared_ptr<const Network> whole, const std::vector<size_t>
   };
   for (auto node = whole->nodes_.rbegin(); node != whole->nodes_.rend(); ++node)
     if (is_computed(*node)) needed.insert(node->inputs.begin(), node->inputs.end());
+  for (size_t value = 1; needed.lower_bound(value) != needed.lower_bound(whole->inputs()); ++value)
+    add_input(value, whole->values_[value].depends_on_input);
   for (Node node : whole->nodes_) {
     if (!is_computed(node)) continue;
     Value output = whole->values_[node.output];

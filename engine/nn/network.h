@@ -88,8 +88,9 @@ class Network {
   Network(std::string name, const Shape& input, const std::vector<LayerSpec>& layers, NetworkOptions options = {})
       : Network(std::move(name), std::vector<Input>{{"input", input}}, layers, std::move(options)) {}
   /// Builds the part of `whole` that computes the values `outputs`, as torchvision's create_feature_extractor() does.
-  /// The values `given` are not computed, but become further inputs, which get gradients as the first one does. The
-  /// part uses the parameters of `whole`, at the same offsets; see BatchedModel::Pass::part.
+  /// The values `given` are not computed, but become the inputs after the first, and get gradients as that does. The
+  /// other inputs of `whole` follow, up to the last that is needed. The part uses the parameters of `whole`, at the
+  /// same offsets; see BatchedModel::Pass::part.
   Network(std::shared_ptr<const Network> whole, const std::vector<size_t>& outputs,
           const std::vector<size_t>& given = {});
 

@@ -453,19 +453,21 @@ TEST(Celeba, AttributesBecomeLabels) {
   EXPECT_EQ(smiling.labels(), (std::vector<int32_t>{1, 0}));
   EXPECT_EQ(smiling.class_names(), (std::vector<std::string>{"not Smiling", "Smiling"}));
   EXPECT_EQ(smiling.width(), 8);
-  EXPECT_EQ(read({.size = 8, .attributes = commas, .attribute = "Smiling"}).labels(), (std::vector<int32_t>{0, 1}));
+  EXPECT_EQ(read({.size = 8, .attribute_file = commas, .attribute = "Smiling"}).labels(), (std::vector<int32_t>{0, 1}));
   const std::string other = folder.put("y.csv", "file,Male,Smiling\n000001.png,1,0\n000002.png,0,1\n");
-  EXPECT_EQ(read({.size = 8, .attributes = other, .attribute = "Smiling"}).labels(), (std::vector<int32_t>{0, 1}));
+  EXPECT_EQ(read({.size = 8, .attribute_file = other, .attribute = "Smiling"}).labels(), (std::vector<int32_t>{0, 1}));
   const std::string bare = folder.put("bare.csv", "Male,Smiling\n000001.png,1,-1\n000002.png,-1,1\n");
-  EXPECT_EQ(read({.size = 8, .attributes = bare, .attribute = "Smiling"}).labels(), (std::vector<int32_t>{0, 1}));
+  EXPECT_EQ(read({.size = 8, .attribute_file = bare, .attribute = "Smiling"}).labels(), (std::vector<int32_t>{0, 1}));
   const std::string gap = folder.put("z.csv", "file,Male,Smiling\n000001.png,,0\n000002.png,0,1\n");
   expect_refused({
-      {"an empty field", [&] { read({.attributes = gap, .attribute = "Male"}); }, "expected 1 or -1"},
+      {"an empty field", [&] { read({.attribute_file = gap, .attribute = "Male"}); }, "expected 1 or -1"},
       {"unknown attribute", [&] { read({.attribute = "Smilling"}); }, "did you mean \"Smiling\""},
-      {"an image without a line", [&] { read({.attributes = short_list, .attribute = "Male"}); },
+      {"an image without a line", [&] { read({.attribute_file = short_list, .attribute = "Male"}); },
        "no line for 000002.png"},
-      {"a line without the value", [&] { read({.attributes = broken, .attribute = "Smiling"}); }, "expected 1 or -1"},
-      {"a file but no attribute", [&] { read({.attributes = commas}); }, "without the attribute", ErrorCode::kUsage},
+      {"a line without the value", [&] { read({.attribute_file = broken, .attribute = "Smiling"}); },
+       "expected 1 or -1"},
+      {"a file but no attribute", [&] { read({.attribute_file = commas}); }, "without the attribute",
+       ErrorCode::kUsage},
   });
 }
 

@@ -17,6 +17,9 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
     packed.class_counts();
     if (packed.images() != nullptr)
       sum.add(packed.images(), static_cast<size_t>(packed.count() * packed.values_per_item()));
+    agon::AnnotationInfo::of(packed.annotations(), packed.labels());
+    if (const auto info = agon::AnnotationInfo::from_json(file.metadata("annotations"), "it"); !info.attributes.empty())
+      info.draw(0, {}, agon::HostRandom(1, agon::RandomStream::kSampling));
     file.verify();
   } catch (const agon::Error&) {
   }

@@ -115,6 +115,13 @@ void write_seeds(const std::string& folder) {
   writer.add("labels", "U8", {2}, "\0\1");
   writer.metadata("class_names", "[\"a\", \"b\"]");
   writer.write(place("safetensors_fuzz", "images.safetensors"));
+  writer.add("masks", "U8", {2, 2, 2}, "\0\1\0\1\0\0\0\4");
+  writer.add("groups", "I32", {2}, "\0\0\0\0\1\0\0\0");
+  writer.add("attributes", "F32", {2, 1}, "abcdefgh");
+  writer.metadata("mask_values", "[0, 1, 4]");
+  writer.metadata("attribute_names", "[\"age\"]");
+  writer.metadata("annotations", agon::AnnotationInfo::of({nullptr, {0, 1}, {1, 2}, {"age"}}, {}).to_json());
+  writer.write(place("safetensors_fuzz", "masks.safetensors"));
   const std::vector<uint8_t> pixels(12, 77);
   agon::write_png(place("image_fuzz", "gray.png"), pixels.data(), 3, 4, 1);
   agon::write_png(place("image_fuzz", "rgb.png"), pixels.data(), 2, 2, 3);

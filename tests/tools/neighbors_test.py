@@ -134,6 +134,16 @@ class NeighborsTest(unittest.TestCase):
                     self.assertLess(distances[-1], bound + SLACK)
         self.assertGreater(max(distances), 0.9)  # the sums do show a record
 
+    def test_masks(self):
+        def pair(name, seed, top=255):
+            return name, png(pixels(seed)), png((pixels(seed) > (200 if seed % 2 else 255)).astype(np.uint8) * top)
+
+        def write_pairs(records):
+            return write_files([(f"{kind}/{name}", file) for name, *files in records for kind, file in zip(("images", "masks"), files) if file])
+
+        hostile = [pair("x.png", 1001, top=7), (*pair("x.png", 1001)[:2], None), (*pair("x.png", 1001)[:2], png(pixels(1, (8, 8, 3)) // 255))]
+        self.check(write_pairs, [pair(f"{i:03}.png", i) for i in range(COUNT)], pair("!.png", 1003), hostile)
+
     def converted(self, write, flags=""):
         def write_packed(records):
             source = write(records).split()[1]

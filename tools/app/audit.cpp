@@ -58,8 +58,9 @@ Dataset draw_samples(Generator& generator, const Dataset& real, const AuditOptio
   const std::vector<int32_t> labels =
       audit_labels(spec, real, options.samples > 0 ? options.samples : kDefaultCount, options.seed);
   if (generates_floats(spec)) return generate_floats(generator, labels, options.seed);
+  Annotations annotations;
   const auto pixels = std::make_shared<const std::vector<uint8_t>>(
-      channels_first(generator.images(labels, options.seed, RandomStream::kSampling, 0), spec.sample));
+      channels_first(generator.images(labels, options.seed, RandomStream::kSampling, 0, &annotations), spec.sample));
   return Dataset({.name = "the samples",
                   .count = std::ssize(labels),
                   .channels = spec.sample.channels,
@@ -68,23 +69,18 @@ Dataset draw_samples(Generator& generator, const Dataset& real, const AuditOptio
                   .images = pixels->data(),
                   .labels = spec.classes > 0 ? labels : std::vector<int32_t>(),
                   .class_names = spec.class_names,
-                  .storage = pixels});
+                  .storage = pixels,
+                  .annotations = std::move(annotations)});
 }
 
 /// Writes the samples that do not count as copies, and returns their number. Writes nothing if there are none.
 int64_t write_without_copies(const std::string& path, const Dataset& samples, const Memorization& found,
                              const std::string& provenance, const Frontend& frontend) {
-  RawSplit kept = unpacked(samples);
-  kept.labels.clear();
+  std::vector<int32_t> indices;
+  for (int32_t i = 0; i < samples.count(); ++i)
+    if (!found.is_copy(i)) indices.push_back(i);
+  RawSplit kept = subset(unpacked(samples), std::move(indices));
   kept.notes.clear();
-  std::vector<int64_t> indices;
-  for (int64_t i = 0; i < samples.count(); ++i) {
-    if (found.is_copy(i)) continue;
-    indices.push_back(i);
-    if (samples.classes() > 0) kept.labels.push_back(samples.labels()[i]);
-  }
-  kept.count = std::ssize(indices);
-  kept.image = [&, image = kept.image](int64_t i, uint8_t* to) { image(indices[i], to); };
   if (kept.count > 0) write_samples(path, in_memory(kept), provenance, frontend);
   return kept.count;
 }
@@ -137,6 +133,7 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
          arguments.source);
   if (!samples) {
     Generator generator = open_generator(device, arguments.source, frontend);
+    if (generator.spec().given_masks) generator.set_conditions(conditions_of(train, generator.spec()));
     if (arguments.without_copies.empty())
       result = audit_generator(device, generator, real.data, options);
     else

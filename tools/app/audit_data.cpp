@@ -234,7 +234,9 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
     fail_mixed_folder(real.name, {"it holds two, and copies of what is left out would not be found"});
   if (!unseen.empty()) {
     ReadOptions like = options;
-    like.labels = like.group_column = like.site_column = "";  // These describe the files of the training data.
+    like.labels = like.site_column = "";  // These describe the files of the training data.
+    if (like.group_column != "folder") like.group_column = "";
+    like.attributes = "none";
     real.data.test = load_data(require_data_path(unseen), /*seed=*/1, like).train;
   }
   if (provenance)

@@ -111,8 +111,13 @@ void load_discriminators(AuditRun& run, const std::string& checkpoint, const std
   const SafetensorsFile generator = SafetensorsFile::open(folder + "/generator.safetensors");
   run.class_names = generator.names("class_names");
   run.classes = generator.metadata_json("classes").get<int64_t>();
+  const AnnotationInfo annotations = AnnotationInfo::from_json(generator.metadata("annotations"), generator.path());
   const GanConfig gan = make_gan_config(settings_of_run(folder),
-                                        {data.train.height(), data.train.width(), data.train.channels()}, run.classes);
+                                        {.sample = {data.train.height(), data.train.width(), data.train.channels()},
+                                         .classes = run.classes,
+                                         .annotations = annotations});
+  if (gan.generator.condition()) fail(ErrorCode::kUsage, "they take attributes or other conditions");
+  run.mask_values = annotations.mask_values;
   run.network = gan.discriminator;
   run.batch = gan.batch;
   for (const StoredDiscriminator& one : stored) {

@@ -214,7 +214,7 @@ Scores evaluate(const EvalArguments& arguments, const Frontend& frontend) {
   check_comparable(data.train, generator->spec());
   warn_about_other_data(run_folder_of(arguments.source), generator->spec(), data.train);
   const DataSource real = rescale(data, generator->spec().units);
-  generator->set_conditions(conditions_of(real.test ? *real.test : real.train, generator->spec().condition_channels));
+  generator->set_conditions(conditions_of(real.test ? *real.test : real.train, generator->spec()));
   return make_evaluator(real)->evaluate(*generator, arguments.seed, 0);
 }
 

@@ -128,7 +128,7 @@ void check_usable(const Settings& settings, const std::vector<DatasetMetadata>& 
   try {
     const DataShape shape = shape_of(data);
     const Settings resolved = auto_config(settings, shape);
-    check_site_shards(resolved, make_gan_config(resolved, shape.sample, shape.classes), *data.sites);
+    check_site_shards(resolved, make_gan_config(resolved, shape), *data.sites);
   } catch (const Error& error) {
     throw Error(ErrorCode::kData, error.what());
   }

@@ -1,12 +1,16 @@
 #include "tools/app/sample.h"
 
+#include <fmt/ranges.h>
+
 #include <charconv>
 #include <chrono>
 #include <cmath>
+#include <deque>
 #include <filesystem>
 #include <memory>
 #include <nlohmann/json.hpp>
 #include <numeric>
+#include <sstream>
 
 #include "algorithms/train/provenance.h"
 #include "algorithms/train/run_folder.h"
@@ -15,7 +19,9 @@
 #include "datasets/class_names.h"
 #include "datasets/float_samples.h"
 #include "datasets/folders/folder.h"
+#include "datasets/formats/masks.h"
 #include "datasets/formats/packed.h"
+#include "datasets/held_out.h"
 #include "datasets/image/image.h"
 #include "datasets/image/png_text.h"
 #include "datasets/image/scatter_plot.h"
@@ -54,83 +60,167 @@ void write_grid(const std::string& path, const Image& grid, const GeneratorSpec&
                                        "privacy", privacy_text(spec)));
 }
 
+/// Holds what is known about samples beside their images.
+struct Targets {
+  std::vector<int32_t> labels;  ///< [count]; zeros without classes
+  Annotations annotations = {};
+
+  bool is_annotated() const { return annotations.masks || !annotations.attributes.empty(); }
+};
+
+/// Returns the attributes of the samples in `files` as a table.
+std::string attribute_table(const std::vector<std::string>& files, const Annotations& annotations) {
+  std::string text = "file";
+  for (std::string name : annotations.attribute_names) {
+    std::ranges::replace(name, '"', '\'');
+    text += ",\"" + name + "\"";
+  }
+  const size_t count = annotations.attribute_names.size();
+  for (size_t i = 0; i < files.size(); ++i)
+    text +=
+        fmt::format("\n{},{}", files[i], fmt::join(std::span(annotations.attributes).subspan(i * count, count), ","));
+  return text + "\n";
+}
+
+/// Returns the dataset.json of nnU-Net v2, whose classes must be consecutive.
+nlohmann::json nnunet_description(int64_t channels, int64_t count, const std::vector<uint8_t>& mask_values) {
+  nlohmann::json table = {{"numTraining", count}, {"file_ending", ".png"}};
+  for (int64_t c = 0; c < channels; ++c) table["channel_names"][std::to_string(c)] = fmt::format("channel {}", c);
+  for (size_t k = 0; k < mask_values.size(); ++k)
+    table["labels"][k == 0 ? "background" : fmt::format("value {}", mask_values[k])] = k;
+  return table;
+}
+
 /// Writes one PNG per image, for clean-fid, pytorch-fid and torch-fidelity, and their labels as StyleGAN's
-/// dataset.json. The files appear only when all are written.
+/// dataset.json. With masks, there are the folders images/ and masks/, or those of `nnunet`, which like images of other
+/// than 1 or 3 channels has a file for each channel. The files appear only when all are written.
 void write_folder(const std::string& folder, const std::vector<uint8_t>& images, const GeneratorSpec& spec,
-                  const std::vector<int32_t>& labels, const Frontend& frontend) {
+                  const Targets& targets, bool nnunet, const Frontend& frontend) {
   const Shape& shape = spec.sample;
-  const int64_t count = std::ssize(labels);
-  const std::string privacy = privacy_text(spec);
+  const Annotations& annotations = targets.annotations;
+  const int64_t count = std::ssize(targets.labels), area = shape.height * shape.width;
+  const bool splits_channels = nnunet || (annotations.masks && shape.channels != 1 && shape.channels != 3);
+  const std::string privacy = privacy_text(spec), prefix = nnunet ? "imagesTr/" : annotations.masks ? "images/" : "";
   AtomicFileGroup draft(folder);
+  const auto write = [&](const std::string& file, const uint8_t* pixels, int64_t channels) {
+    draft.write(file, with_png_text(encode_png(pixels, shape.height, shape.width, channels), "privacy", privacy));
+  };
   nlohmann::json rows = nlohmann::json::array();
+  std::vector<std::string> files;
+  std::vector<uint8_t> plane(area);
   auto last_progress = std::chrono::steady_clock::now();
   for (int64_t i = 0; i < count; ++i) {
-    const std::string file = fmt::format("{:07}.png", i);
-    rows.push_back(nlohmann::json::array({file, labels[i]}));
+    const std::string name = fmt::format("{}{:07}", nnunet ? "sample_" : "", i);
+    files.push_back(prefix + name + (splits_channels ? "_0000.png" : ".png"));
+    rows.push_back(nlohmann::json::array({files.back(), targets.labels[i]}));
     const uint8_t* image = images.data() + i * shape.size();
-    draft.write(file, with_png_text(encode_png(image, shape.height, shape.width, shape.channels), "privacy", privacy));
+    if (!splits_channels) write(files.back(), image, shape.channels);
+    for (int64_t c = 0; splits_channels && c < shape.channels; ++c) {
+      for (int64_t p = 0; p < area; ++p) plane[p] = image[p * shape.channels + c];
+      write(fmt::format("{}{}_{:04}.png", prefix, name, c), plane.data(), 1);
+    }
+    if (annotations.masks) {
+      const std::vector<uint8_t>& values = annotations.mask_values;
+      std::transform(&(*annotations.masks)[i * area], &(*annotations.masks)[i * area] + area, plane.begin(),
+                     [&](uint8_t value) {
+                       return nnunet ? static_cast<uint8_t>(std::ranges::find(values, value) - values.begin()) : value;
+                     });
+      write(fmt::format("{}/{}.png", nnunet ? "labelsTr" : "masks", name), plane.data(), 1);
+    }
     if (const auto now = std::chrono::steady_clock::now(); now - last_progress > std::chrono::seconds(5)) {
       frontend.print("agon: {} of {} images\n", format_count(i + 1), format_count(count));
       last_progress = now;
     }
   }
+  if (!annotations.attributes.empty()) draft.write("attributes.csv", attribute_table(files, annotations));
   nlohmann::json table = {{"labels", nullptr}, {"provenance", spec.provenance}};
-  if (spec.classes > 0) table.update({{"labels", rows}, {"class_names", names_of_classes(spec)}});
+  if (nnunet)
+    table.update(nnunet_description(shape.channels, count, annotations.mask_values));
+  else if (spec.classes > 0)
+    table.update({{"labels", rows}, {"class_names", names_of_classes(spec)}});
   draft.write("dataset.json", json_text(table));
   draft.commit();
 }
 
-/// Writes samples as an .npy file, or as `arr_0` of an .npz file that also has their labels as `arr_1`.
-void write_numpy(const std::string& path, NumpyArray samples, const GeneratorSpec& spec,
-                 const std::vector<int32_t>& labels, const Frontend& frontend) {
+/// Writes samples as an .npy file, or as `arr_0` of an .npz file that also has their labels as `arr_1`. Beside masks or
+/// attributes, these arrays are called images and labels.
+void write_numpy(const std::string& path, NumpyArray samples, const GeneratorSpec& spec, const Targets& targets,
+                 const Frontend& frontend) {
+  const Annotations& annotations = targets.annotations;
+  const int64_t count = std::ssize(targets.labels);
   if (path.ends_with(".npy")) {
     if (privacy_text(spec).starts_with('{'))
       frontend.print("agon: an .npy file cannot record the samples' epsilon; an .npz file does\n");
+    if (targets.is_annotated())
+      frontend.print("agon: an .npy file has no room for {}; an .npz file does\n",
+                     annotations.masks ? "masks" : "attributes");
     return write_npy(path, samples);
   }
-  samples.name = "arr_0";
+  samples.name = targets.is_annotated() ? "images" : "arr_0";
   std::vector<NumpyArray> arrays{samples};
-  if (spec.classes > 0) arrays.push_back({"arr_1", "<i4", {std::ssize(labels)}, std::as_bytes(std::span(labels))});
-  const std::u32string names = numpy_strings(names_of_classes(spec));
-  if (spec.classes > 0)
-    arrays.push_back({"class_names",
-                      fmt::format("<U{}", std::ssize(names) / spec.classes),
-                      {spec.classes},
-                      std::as_bytes(std::span(names))});
-  const std::u32string provenance = numpy_strings({spec.provenance});
-  if (!spec.provenance.empty())
-    arrays.push_back({"provenance", fmt::format("<U{}", provenance.size()), {1}, std::as_bytes(std::span(provenance))});
+  std::deque<std::u32string> texts;
+  const auto add_texts = [&](const char* name, const std::vector<std::string>& strings) {
+    const std::u32string& text = texts.emplace_back(numpy_strings(strings));
+    arrays.push_back({name,
+                      fmt::format("<U{}", text.size() / strings.size()),
+                      {std::ssize(strings)},
+                      std::as_bytes(std::span(text))});
+  };
+  if (spec.classes > 0) {
+    arrays.push_back(
+        {targets.is_annotated() ? "labels" : "arr_1", "<i4", {count}, std::as_bytes(std::span(targets.labels))});
+    add_texts("class_names", names_of_classes(spec));
+  }
+  if (annotations.masks)
+    arrays.push_back(
+        {"masks", "|u1", {count, spec.sample.height, spec.sample.width}, std::as_bytes(std::span(*annotations.masks))});
+  if (const std::vector<std::string>& names = annotations.attribute_names; !names.empty()) {
+    arrays.push_back(
+        {"attributes", "<f4", {count, std::ssize(names)}, std::as_bytes(std::span(annotations.attributes))});
+    add_texts("attribute_names", names);
+  }
+  if (!spec.provenance.empty()) add_texts("provenance", {spec.provenance});
   write_npz(path, arrays);
 }
 
 /// Writes `images` [labels, H, W, C] in the format that the end of `path` selects.
 void write_images(const std::string& path, const std::vector<uint8_t>& images, const GeneratorSpec& spec,
-                  const std::vector<int32_t>& labels, const std::string& name, const GridOptions& grid,
-                  const Frontend& frontend) {
+                  const Targets& targets, const std::string& name, const GridOptions& grid, const Frontend& frontend) {
   const Shape& shape = spec.sample;
+  const std::vector<int32_t>& labels = targets.labels;
   const int64_t count = std::ssize(labels);
-  if (spec.condition() && (path.ends_with(".png") || path.ends_with('/'))) {  // Pictures show the generated channels.
+  if (spec.condition_channels > 0 &&
+      (path.ends_with(".png") || path.ends_with('/'))) {  // Pictures show the generated channels.
     GeneratorSpec generated = spec;
     generated.sample = spec.network->output();
     generated.condition_channels = 0;
     std::vector<uint8_t> pixels;
     for (int64_t i = 0; i < std::ssize(images); ++i)
       if (i % shape.channels < generated.sample.channels) pixels.push_back(images[i]);
-    return write_images(path, pixels, generated, labels, name, grid, frontend);
+    return write_images(path, pixels, generated, targets, name, grid, frontend);
+  }
+  if (path.ends_with(".png") && targets.annotations.masks) {
+    const std::vector<uint8_t> shown =
+        overlay_masks(images, shape.height, shape.width, shape.channels, targets.annotations);
+    return write_grid(path, make_grid(shown.data(), count, shape.height, shape.width, 3, grid), spec);
   }
   if (path.ends_with(".png"))
     return write_grid(path, make_grid(images.data(), count, shape.height, shape.width, shape.channels, grid), spec);
-  if (path.ends_with('/')) return write_folder(path, images, spec, labels, frontend);
-  if (!path.ends_with(".safetensors")) {
+  if (path.ends_with('/')) return write_folder(path, images, spec, targets, /*nnunet=*/false, frontend);
+  if (!path.ends_with(".safetensors") && !targets.is_annotated()) {
     const bool replicate = path.ends_with(".npz") && shape.channels == 1;
     const std::vector<uint8_t> rgb = replicate ? to_rgb(images) : std::vector<uint8_t>();
     return write_numpy(path,
                        {.type = "|u1",
                         .shape = {count, shape.height, shape.width, replicate ? 3 : shape.channels},
                         .elements = std::as_bytes(std::span(replicate ? rgb : images))},
-                       spec, labels, frontend);
+                       spec, targets, frontend);
   }
   const std::vector<uint8_t> planar = channels_first(images, shape);
+  if (!path.ends_with(".safetensors"))
+    return write_numpy(
+        path, {"", "|u1", {count, shape.channels, shape.height, shape.width}, std::as_bytes(std::span(planar))}, spec,
+        targets, frontend);
   write_packed(path,
                Dataset({.name = name,
                         .count = count,
@@ -139,7 +229,8 @@ void write_images(const std::string& path, const std::vector<uint8_t>& images, c
                         .width = shape.width,
                         .images = planar.data(),
                         .labels = spec.classes > 0 ? labels : std::vector<int32_t>(),
-                        .class_names = spec.class_names}),
+                        .class_names = spec.class_names,
+                        .annotations = targets.annotations}),
                "generated", nullptr, spec.provenance);
 }
 
@@ -152,7 +243,7 @@ void write_floats(const std::string& path, const Dataset& samples, const Generat
   if (path.ends_with(".png")) {
     std::vector<int32_t> all(samples.count());
     std::iota(all.begin(), all.end(), 0);
-    const Dataset plots = plot_samples(samples, all);
+    const Dataset plots = samples.annotations().masks ? overlay_masks(quantize(samples)) : plot_samples(samples, all);
     return write_grid(
         path, make_grid_planar(plots.images(), plots.count(), plots.channels(), plots.height(), plots.width(), grid),
         spec);
@@ -161,7 +252,8 @@ void write_floats(const std::string& path, const Dataset& samples, const Generat
   shape.insert(shape.begin(), samples.count());
   const std::vector<float> values = denormalize(samples);
   write_numpy(path, {.type = "<f4", .shape = shape, .elements = std::as_bytes(std::span(values))}, spec,
-              samples.labels(), frontend);
+              {spec.classes > 0 ? samples.labels() : std::vector<int32_t>(samples.count()), samples.annotations()},
+              frontend);
 }
 
 /// Returns the index of the class called `name`, or else of the only class with its name_key(), or else -1.
@@ -228,21 +320,85 @@ std::vector<int32_t> labels_of(const SampleArguments& arguments, const Generator
   return labels;
 }
 
+/// Parses SampleArguments::attributes. Returns the values by index.
+std::map<int64_t, double> parse_attributes(const std::string& text, const AnnotationInfo& info,
+                                           const Frontend& frontend) {
+  std::map<int64_t, double> values;
+  const std::vector<std::string> names = info.attribute_names();
+  std::istringstream list(text);
+  for (std::string item; std::getline(list, item, ',');) {
+    // A name alone means 1, and may itself contain "=", as in site=A.
+    int32_t index = class_called(trimmed(item), names);
+    double value = 1;
+    if (const size_t sign = item.rfind('='); index < 0 && sign != item.npos) {
+      index = class_called(trimmed(item.substr(0, sign)), names);
+      value = parse_double(trimmed(item.substr(sign + 1)));
+    }
+    if (index < 0)
+      fail(ErrorCode::kUsage, "--attributes has \"{}\", but the generator has {}", printable(item),
+           names.empty() ? "no attributes; remove it" : fmt::format("the attributes {:.1000}", format_list(names)));
+    const AnnotationInfo::Attribute& attribute = info.attributes[index];
+    if (attribute.is_number ? !(std::abs(value) < 1e30) : value != 0 && value != 1)
+      fail(ErrorCode::kUsage, "--attributes has \"{}\", expected {}={}", printable(item), attribute.name,
+           attribute.is_number ? "NUMBER" : "0 or 1");
+    if (value < attribute.low || value > attribute.high)
+      frontend.print("agon: warning: {} is {:g}, but the training data have only {:g} to {:g}\n", attribute.name, value,
+                     attribute.low, attribute.high);
+    values[index] = value;
+  }
+  return values;
+}
+
+/// Returns the dataset `name` with masks that suit `spec`. If it has none, its images are the masks.
+Dataset open_given_masks(const std::string& name, const GeneratorSpec& spec) {
+  const Shape& shape = spec.sample;
+  const std::vector<uint8_t>& values = spec.annotations.mask_values;
+  DatasetContents data = load_data(require_data_path(name), /*seed=*/1, {}).train.contents();
+  Annotations& annotations = data.annotations;
+  if (!annotations.masks && (data.channels != 1 || !data.images))
+    fail(ErrorCode::kData, "expected images with masks, or masks alone as gray images, in {}", name);
+  if (!annotations.masks)
+    annotations.masks =
+        std::make_shared<std::vector<uint8_t>>(data.images, data.images + data.count * data.height * data.width);
+  for (uint8_t& value : *annotations.masks) {
+    if (values.size() == 2 && (value == 1 || value == 255)) value = values[1];
+    if (std::ranges::count(values, value) == 0)
+      fail(ErrorCode::kData, "expected masks with the values {}, found {} in {}; convert them with --mask-classes",
+           fmt::join(values, ", "), value, name);
+  }
+  const auto blank = std::make_shared<std::vector<uint8_t>>(data.count * shape.height * shape.width);
+  return Dataset({.name = name,
+                  .count = data.count,
+                  .channels = 1,
+                  .height = shape.height,
+                  .width = shape.width,
+                  .images = blank->data(),
+                  .storage = blank,
+                  .annotations = resize_masks({annotations.masks, values}, data.height, data.width, shape.height,
+                                              shape.width, {})});
+}
+
 /// Opens the generator, and gives it its conditions.
 Generator open_for_sampling(const SampleArguments& arguments, const Frontend& frontend) {
   Generator generator = open_generator(open_device(arguments.device), arguments.source, frontend);
-  if (arguments.conditions.empty()) return generator;
   const GeneratorSpec& spec = generator.spec();
-  if (!spec.condition())
-    fail(ErrorCode::kUsage, "--conditions is set, but {} was trained without gan.condition_channels; remove it",
+  generator.fix_attributes(parse_attributes(arguments.attributes, spec.annotations, frontend));
+  if (arguments.conditions.empty()) return generator;
+  if (spec.given_channels() == 0)
+    fail(ErrorCode::kUsage,
+         "--conditions is set, but {} was trained without gan.condition_channels or gan.masks=condition; remove it",
          arguments.source);
+  if (spec.given_masks) {
+    generator.set_conditions(conditions_of(open_given_masks(arguments.conditions, spec), spec));
+    return generator;
+  }
   DataSource data = open_dataset(arguments.conditions, {.hold_out = false}, arguments.seed, frontend);
   const Shape shape = shape_of(data).sample;
   const bool has_units = !spec.units.empty();  // They belong to all channels.
   if (shape != spec.sample && (has_units || shape != spec.condition()))
     fail(ErrorCode::kData, "expected samples of {}{} in {}, got {}", spec.sample.text(),
          has_units ? "" : " or conditions of " + spec.condition()->text(), arguments.conditions, shape.text());
-  generator.set_conditions(conditions_of(rescale(data, spec.units).train, spec.condition_channels));
+  generator.set_conditions(conditions_of(rescale(data, spec.units).train, spec));
   return generator;
 }
 
@@ -256,13 +412,15 @@ Samples sample(const SampleArguments& arguments, const Frontend& frontend) {
                  .labels = labels_of(arguments, spec),
                  .class_names = names_of_classes(spec)};
   if (!generates_floats(spec)) {
-    result.pixels =
-        channels_first(generator.images(result.labels, arguments.seed, RandomStream::kSampling, 0), spec.sample);
+    result.pixels = channels_first(
+        generator.images(result.labels, arguments.seed, RandomStream::kSampling, 0, &result.annotations), spec.sample);
   } else if (const Dataset samples = generate_floats(generator, result.labels, arguments.seed); samples.height() > 1) {
     const Dataset unscaled = rescale(samples, {});
+    result.annotations = samples.annotations();
     result.floats.assign(unscaled.floats(), unscaled.floats() + arguments.count * unscaled.values_per_item());
   } else {
     result.floats = denormalize(samples);
+    result.annotations = samples.annotations();
     result.shape = spec.units.empty() ? std::vector{samples.channels()} : spec.units.shape;
   }
   result.shape.insert(result.shape.begin(), arguments.count);
@@ -287,18 +445,22 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
          "--out is {}, expected a name that ends in .png, .safetensors, .npz, .npy or, for a folder of images, /", out);
   check_sample_count(arguments.count);
   if (extension == ".safetensors") check_no_test_split(out, "a set of samples");
-  if (extension == "/" && std::filesystem::is_directory(out) && has_images(out))
-    fail(ErrorCode::kUsage, "{} already contains images, which would be mixed with the new ones; choose another folder",
-         out);
+  for (const char* inner : {"", "images", "masks", "imagesTr", "labelsTr"})
+    if (extension == "/" && std::filesystem::is_directory(out + inner) && has_images(out + inner))
+      fail(ErrorCode::kUsage,
+           "{} already contains images, which would be mixed with the new ones; choose another folder", out);
   check_not_overwriting(out, generator_file(arguments.source));
   Generator generator = open_for_sampling(arguments, frontend);
   const GeneratorSpec& spec = generator.spec();
-  const Shape& shape = spec.network->output();
-  const bool is_float = generates_floats(spec);
+  const Shape shape{spec.sample.height, spec.sample.width, spec.sample.channels - spec.condition_channels};
+  const bool is_float = generates_floats(spec), has_masks = !spec.annotations.mask_values.empty();
+  if (!arguments.layout.empty() && (arguments.layout != "nnunet" || extension != "/" || !has_masks))
+    fail(ErrorCode::kUsage, "--layout is {}, expected nnunet, with an --out that ends in / and a generator of masks",
+         arguments.layout);
   if (extension == ".png" && !(is_float && shape.flat()) && arguments.count > kMaxGridImages)
     fail(ErrorCode::kUsage, "--count is {}, but a PNG grid holds at most {} images; write a .safetensors file instead",
          arguments.count, format_count(kMaxGridImages));
-  if (extension == "/" && (!is_drawable(shape.channels) || (is_float && shape.height == 1)))
+  if (extension == "/" && ((!is_drawable(shape.channels) && !has_masks) || (is_float && shape.height == 1)))
     fail(ErrorCode::kUsage,
          "--out is {}, but samples of {} do not fit into PNG files; expected .npy, .npz or .safetensors", out,
          shape.text());
@@ -318,8 +480,11 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
   if (is_float && extension != "/")
     return write_floats(out, generate_floats(generator, labels, arguments.seed, name), spec, grid, frontend);
 
-  write_images(out, generator.images(labels, arguments.seed, RandomStream::kSampling, 0), spec, labels, name, grid,
-               frontend);
+  Targets targets{labels};
+  const std::vector<uint8_t> images =
+      generator.images(labels, arguments.seed, RandomStream::kSampling, 0, &targets.annotations);
+  if (!arguments.layout.empty()) return write_folder(out, images, spec, targets, /*nnunet=*/true, frontend);
+  write_images(out, images, spec, targets, name, grid, frontend);
 }
 
 void write_samples(const std::string& path, const Dataset& samples, const std::string& provenance,
@@ -336,7 +501,8 @@ void write_samples(const std::string& path, const Dataset& samples, const std::s
   for (int64_t first = 0; first < std::ssize(images); first += size)
     for (int64_t c = 0; c < channels; ++c)
       for (int64_t p = c; p < size; p += channels) images[first + p] = *from++;
-  write_images(path, images, spec, spec.classes > 0 ? samples.labels() : std::vector<int32_t>(samples.count()),
+  write_images(path, images, spec,
+               {spec.classes > 0 ? samples.labels() : std::vector<int32_t>(samples.count()), samples.annotations()},
                samples.name(), {}, frontend);
 }
 

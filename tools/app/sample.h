@@ -20,8 +20,11 @@ struct SampleArguments {
   std::vector<std::string> labels = {""};
   uint64_t seed = 1;
   std::string device = "auto";
-  /// A dataset whose samples give the conditions in turn, by their last channels; see gan.condition_channels.
+  /// A dataset whose samples give the conditions in turn, by their masks or last channels, or that consists of masks;
+  /// see gan.masks and gan.condition_channels.
   std::string conditions = "";
+  std::string attributes = "";  ///< NAME=VALUE,...; the others are drawn as in the training data.
+  std::string layout = "";      ///< Of a folder: "" or "nnunet".
 };
 
 /// Holds the result of sample().
@@ -31,6 +34,7 @@ struct Samples {
   std::vector<float> floats;             ///< In the units of the training data; empty for 8-bit images.
   std::vector<int32_t> labels;           ///< [count]; zeros for an unconditional generator.
   std::vector<std::string> class_names;  ///< See names_of_classes().
+  Annotations annotations;               ///< Masks and attributes.
 };
 
 /// Generates samples in memory. Throws Error(kUsage) for a bad count or label, and Error(kData) for a bad source.

@@ -28,15 +28,11 @@ Dataset with_channels(const Dataset& images, int64_t channels) {
   const auto values = std::make_shared<std::vector<uint8_t>>(images.count() * channels * pixels);
   for (int64_t i = 0; i < images.count(); ++i)
     convert_planes(images.images() + i * from * pixels, from, values->data() + i * channels * pixels, channels, pixels);
-  return Dataset({.name = images.name(),
-                  .count = images.count(),
-                  .channels = channels,
-                  .height = images.height(),
-                  .width = images.width(),
-                  .images = values->data(),
-                  .labels = images.labels(),
-                  .class_names = images.class_names(),
-                  .storage = values});
+  DatasetContents contents = images.contents();
+  contents.channels = channels;
+  contents.images = values->data();
+  contents.storage = values;
+  return Dataset(std::move(contents));
 }
 
 /// Converts float images from other programs to pixels. Most samples decide the range, so that no outlier does. Values
@@ -127,8 +123,8 @@ void note_unread_samples(const std::string& path, const RawSource& raw, std::vec
 /// Returns true if the packed file at `path` has tensors that read_packed() ignores.
 bool has_other_tensors(const std::string& path) {
   const SafetensorsFile file = SafetensorsFile::open(path);
-  return std::ranges::any_of(file.tensors(),
-                             [](const SafeTensor& one) { return one.name != "images" && one.name != "labels"; });
+  static const std::set<std::string> kKnown = {"images", "labels", "masks", "attributes"};
+  return std::ranges::any_of(file.tensors(), [](const SafeTensor& one) { return !kKnown.contains(one.name); });
 }
 
 }  // namespace

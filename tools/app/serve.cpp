@@ -284,7 +284,7 @@ TrainResult serve(ServeArguments arguments, Frontend& frontend) {
     if (eval_data) {
       const DataShape shape = shape_of(*eval_data);
       const Settings resolved = auto_config(settings, shape);
-      PrivacyEngine::enabled(resolved, make_gan_config(resolved, shape.sample, shape.classes).privacy_setup());
+      PrivacyEngine::enabled(resolved, make_gan_config(resolved, shape).privacy_setup());
     }
     std::vector<DatasetMetadata> previous;  // the sites of the run being resumed
     std::vector<std::string> names;

@@ -129,9 +129,12 @@ SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own, boo
       cost.release_noise = use["noise_multiplier"];
       cost.replace_sensitivity = use["replace_sensitivity"];
     }
-  for (const nlohmann::json& kind : estimate["traffic"]["worker"]["total"]) {
-    cost.sent += workers * kind["sent_bytes"].get<double>();
-    cost.received += workers * kind["received_bytes"].get<double>();
+  for (int64_t worker = 0; const nlohmann::json& traffic : estimate["traffic"]["by_worker"]) {
+    if (run.data.sites->site_of(worker++) != own.site) continue;
+    for (const nlohmann::json& kind : traffic) {
+      cost.sent += kind["sent_bytes"].get<double>();
+      cost.received += kind["received_bytes"].get<double>();
+    }
   }
   return cost;
 }
@@ -193,6 +196,9 @@ std::shared_ptr<PrivacyPolicy> PrivacyPolicy::attach(Site& site, PrivacyBudget b
     for (int64_t y = 0; y < std::ssize(counts); ++y) counts[y] = (policy->sizes_[n] + y) / std::ssize(counts);
   }
   metadata.pixels = options_only(metadata.pixels);
+  if (!metadata.annotations.attributes.empty())
+    fail(ErrorCode::kData,
+         "the data have attributes, whose statistics would be sent without noise; pass --attributes none");
   metadata.checksum = 0;
   std::ranges::fill(metadata.checksums, 0);
   site.budget = policy;

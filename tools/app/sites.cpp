@@ -33,7 +33,7 @@ std::string describe_site(const DatasetMetadata& site) {
   int64_t samples = 0;
   for (const auto& counts : site.workers)
     for (const int64_t count : counts) samples += count;
-  return fmt::format("{} {} of {} x {} x {}{} for {} worker{}", format_count(samples),
+  return fmt::format("{} {} of {} x {} x {}{}{}{} for {} worker{}", format_count(samples),
                      !site.points                    ? "images"
                      : site.height * site.width == 1 ? "points"
                                                      : "float samples",
@@ -41,7 +41,9 @@ std::string describe_site(const DatasetMetadata& site) {
                      site.classes.empty()
                          ? ""
                          : fmt::format(" in {} class{}", site.classes.size(), site.classes.size() == 1 ? "" : "es"),
-                     site.workers.size(), site.workers.size() == 1 ? "" : "s");
+                     site.annotations.mask_values.empty() ? "" : ", with masks,",
+                     site.annotations.attributes.empty() ? "" : " with attributes", site.workers.size(),
+                     site.workers.size() == 1 ? "" : "s");
 }
 
 nlohmann::json traffic_by_site(const CommStats& comm_stats, const Sites& sites) {

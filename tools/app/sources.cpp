@@ -297,7 +297,8 @@ DataShape data_shape(const Settings& settings, const Frontend& frontend) {
           .count = split->count,
           .value_bytes = split->is_float() ? 4 : 1,
           .class_names = split->class_names,
-          .labels = split->labels};
+          .labels = split->labels,
+          .annotations = AnnotationInfo::of(split->annotations, split->labels)};
 }
 
 namespace {

@@ -74,7 +74,8 @@ RawSource read_from_memory(const Arrays& arrays, const std::string& source, cons
 
 /// Returns `split` as a dataset. It shares the memory of `array` if that holds just its images, in the engine's layout.
 Dataset to_dataset(const RawSplit& split, const Arrays::mapped_type* array, const ReadOptions& options) {
-  if (!array || split.is_float() || options.size > 0 || options.channels > 0) return in_memory(split);
+  if (!array || split.is_float() || options.size > 0 || options.channels > 0 || options.masks == "last-channel")
+    return in_memory(split);
   const auto& [type, shape, bytes] = *array;
   const int64_t n = split.count, c = split.channels, h = split.height, w = split.width;
   const bool is_planar = c == 1 ? shape[0] == n : shape == std::vector{n, c, h, w} && c != w;
@@ -88,7 +89,8 @@ Dataset to_dataset(const RawSplit& split, const Arrays::mapped_type* array, cons
                   .labels = split.labels,
                   .class_names = split.class_names,
                   .storage = std::make_shared<Bytes>(bytes),
-                  .notes = split.notes});
+                  .notes = split.notes,
+                  .annotations = split.annotations});
 }
 
 void set_data(Frontend& frontend, const Arrays& arrays) {
@@ -196,9 +198,17 @@ std::string provenance(const std::string& file) {
 nb::tuple sample_arrays(const Frontend& frontend, const SampleArguments& arguments) {
   Samples samples = released(&frontend, [&] { return sample(arguments, frontend); });
   const std::vector<size_t> shape(samples.shape.begin(), samples.shape.end());
+  Annotations& annotations = samples.annotations;
+  nb::dict more;
+  if (annotations.masks)
+    more["masks"] = to_numpy(std::move(*annotations.masks), {shape[0], shape[shape.size() - 2], shape.back()});
+  if (const size_t count = annotations.attribute_names.size()) {
+    more["attributes"] = to_numpy(std::move(annotations.attributes), {shape[0], count});
+    more["attribute_names"] = annotations.attribute_names;
+  }
   return nb::make_tuple(
       samples.floats.empty() ? to_numpy(std::move(samples.pixels), shape) : to_numpy(std::move(samples.floats), shape),
-      to_numpy(std::move(samples.labels), {shape[0]}), samples.class_names);
+      to_numpy(std::move(samples.labels), {shape[0]}), samples.class_names, more);
 }
 
 void raise_error(const std::exception_ptr& exception, void*) {
@@ -274,6 +284,7 @@ NB_MODULE(_core, module) {
       .def_rw("count", &SampleArguments::count)
       .def_rw("labels", &SampleArguments::labels)
       .def_rw("conditions", &SampleArguments::conditions)
+      .def_rw("attributes", &SampleArguments::attributes)
       .def_rw("seed", &SampleArguments::seed)
       .def_rw("device", &SampleArguments::device);
   nb::class_<EvalArguments>(module, "EvalArguments")

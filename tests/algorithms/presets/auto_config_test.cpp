@@ -32,7 +32,7 @@ TEST(AutoConfig, NetworksFitEverySize) {
   // make_gan_config() throws unless the generator outputs exactly this shape and the discriminator accepts it.
   const auto check = [](Shape sample, int64_t classes) {
     const Settings settings = auto_config(unresolved({"run.iterations=1"}), {sample, classes, /*count=*/1000});
-    EXPECT_NO_THROW(make_gan_config(settings, sample, classes)) << sample.text();
+    EXPECT_NO_THROW(make_gan_config(settings, {sample, classes})) << sample.text();
   };
   for (int64_t side = 1; side <= 256; ++side) {
     check({side, side, 1 + side % 5}, side % 3);

@@ -179,11 +179,12 @@ TEST(Layers, ErrorsNameTheLayerThatDoesNotFitTheData) {
       {{R"(discriminator.layers=["flatten","linear 7"])"}, 10, "the discriminator outputs 7 features, expected 11"},
   };
   for (const Row& row : rows)
-    expect_refused({{row.message,
-                     [&] {
-                       make_gan_config(resolve_settings(kSmallStrokes, "test", row.settings), {28, 28, 1}, row.classes);
-                     },
-                     row.message, ErrorCode::kUsage}});
+    expect_refused(
+        {{row.message,
+          [&] {
+            make_gan_config(resolve_settings(kSmallStrokes, "test", row.settings), {{28, 28, 1}, row.classes});
+          },
+          row.message, ErrorCode::kUsage}});
 }
 
 TEST(Layers, ArchitecturesHaveDistinctFingerprints) {

@@ -27,7 +27,7 @@ const Dataset& chosen_split(const DataSource& source, const std::string& name) {
 
 void add_convert(CLI::App& data) {
   struct Arguments {
-    std::string kind, source, destination, attributes, attribute;
+    std::string kind, source, destination, attribute_file, attribute;
     std::vector<std::string> assignments;
   };
   const auto arguments = std::make_shared<Arguments>();
@@ -39,7 +39,7 @@ void add_convert(CLI::App& data) {
   command->add_option("DST", arguments->destination,
                       "Output file NAME.safetensors; a test split goes to NAME-test.safetensors");
   add_read_options(*command, arguments->assignments);
-  command->add_option("--attributes", arguments->attributes, "For celeba: path of list_attr_celeba.txt")
+  command->add_option("--attribute-file", arguments->attribute_file, "For celeba: path of list_attr_celeba.txt")
       ->type_name("FILE");
   command->add_option("--attribute", arguments->attribute, "For celeba: attribute to use as the label")
       ->type_name("NAME");
@@ -58,10 +58,10 @@ void add_convert(CLI::App& data) {
            destination.empty() ? "no DST" : destination);
     check_writable(destination);
     ReadOptions options = data_options(arguments->assignments);
-    options.attributes = arguments->attributes;
+    options.attribute_file = arguments->attribute_file;
     options.attribute = arguments->attribute;
     if (kind != "inception") return print_files(convert(kind, source, destination, options));
-    if (!arguments->assignments.empty() || !(options.attribute + options.attributes).empty())
+    if (!arguments->assignments.empty() || !(options.attribute + options.attribute_file).empty())
       fail(ErrorCode::kUsage, "flags such as --size apply to datasets, not to inception; remove them");
     convert_inception(source, destination);
     print_files({destination});

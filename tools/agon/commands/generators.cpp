@@ -66,8 +66,15 @@ void add_sample(CLI::App& program) {
       ->type_name("cycle|K|DATA");
   command
       ->add_option("--conditions", arguments->conditions,
-                   "Dataset that gives the conditions in turn, for a generator with gan.condition_channels")
+                   "Dataset that gives the conditions in turn, for a generator with gan.condition_channels, or the "
+                   "masks, for one with gan.masks=condition")
       ->type_name("DATA");
+  command
+      ->add_option("--attributes", arguments->attributes,
+                   "Attributes to set, such as age=60,edema=1 or site=A; the others are drawn as in the training data")
+      ->type_name("NAME=VALUE,...");
+  command->add_option("--layout", arguments->layout, "Write a folder of images and masks as nnU-Net v2 reads it")
+      ->type_name("nnunet");
   command
       ->add_option("--out", *out,
                    "Output: an image grid (.png), a packed dataset (.safetensors), NumPy arrays (.npz with labels, "
@@ -83,6 +90,8 @@ void add_sample(CLI::App& program) {
       "or "
       "torch-fidelity.\n"
       "If the generator was trained on a float array, .npy and .npz files hold float32 in its units and shape.\n"
+      "Masks and attributes are arrays beside `images`, or the folder masks/ and attributes.csv; a grid outlines "
+      "masks.\n"
       "Examples:\n"
       "  agon sample runs/md-gan-mnist-mlp-1 --count 100 --out digits.png\n"
       "  agon sample runs/md-gan-mnist-mlp-1 --count 60000 --out fake.safetensors\n"
@@ -171,8 +180,9 @@ void add_audit(CLI::App& program) {
                      "Number of samples to generate and check (default: 20,000, of which 5,000 are checked for "
                      "copies; fewer for a costly generator; 5,000 with --without-copies)")
       ->type_name("N");
-  add_integer_option(*command, "--steps", arguments->steps,
-                     "Training steps of each classifier, with 100 images each (default: 600)")
+  add_integer_option(
+      *command, "--steps", arguments->steps,
+      "Training steps of each classifier, with 100 images each, and of each U-Net, with 24 (default: 600)")
       ->type_name("N");
   add_integer_option(*command, "--max-workers", arguments->max_workers,
                      "Most workers to train a classifier for on their own data alone, and most discriminators to "

@@ -38,9 +38,12 @@ void add_plugin_option(CLI::App& command) {
 }
 
 void add_read_options(CLI::App& command, std::vector<std::string>& assignments) {
-  const std::map<std::string, std::string> value_names = {
-      {"--size", "N|HxW"},      {"--resize", "MODE"},        {"--channels", "1|3|4"},   {"--window", "LOW:HIGH"},
-      {"--slice-axis", "AXIS"}, {"--labels", "FILE:COLUMN"}, {"--classes", "NAME,..."}, {"--hold-out", "auto|yes|no"}};
+  const std::map<std::string, std::string> value_names = {{"--size", "N|HxW"},       {"--resize", "MODE"},
+                                                          {"--channels", "1|3|4"},   {"--window", "LOW:HIGH"},
+                                                          {"--slice-axis", "AXIS"},  {"--labels", "FILE:COLUMN"},
+                                                          {"--classes", "NAME,..."}, {"--hold-out", "auto|yes|no"},
+                                                          {"--masks", "SOURCE"},     {"--mask-classes", "VALUE,..."},
+                                                          {"--mask-threshold", "T"}, {"--attributes", "COLUMN,..."}};
   for (const Settings::Option& option : read_keys()) {
     std::string flag = "--" + option.key.substr(option.key.find('.') + 1);
     std::ranges::replace(flag, '_', '-');

@@ -20,6 +20,7 @@ set(AGON_PUBLIC_HEADERS
     engine/distributed/replicas.h
     engine/distributed/screening.h
     engine/distributed/world.h
+    engine/io/annotations.h
     engine/io/checksum.h
     engine/io/files.h
     engine/io/model_hub.h

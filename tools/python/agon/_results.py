@@ -7,6 +7,7 @@ import operator
 import os
 import pathlib
 import tempfile
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Union
 
 import numpy as np
@@ -59,8 +60,8 @@ class Generator:
         """
         return json.loads(_core.provenance(encode(self.path)))
 
-    def sample(self, n: int, labels: Any = None, *, conditions: PathLike = "", seed: int = 1,
-               device: str = "auto") -> tuple[np.ndarray, np.ndarray]:
+    def sample(self, n: int, labels: Any = None, *, conditions: PathLike = "", attributes: Mapping[str, float] | None = None,
+               seed: int = 1, device: str = "auto") -> tuple[np.ndarray, np.ndarray]:
         """Generate samples, like `agon sample`.
 
         Args:
@@ -68,7 +69,9 @@ class Generator:
             labels: None cycles through the classes. Otherwise one class for all samples, an array [n] with the class of
                 each, or the path of a dataset whose class distribution is followed. A class is a name, or an
                 index if no class is named by a number.
-            conditions: Path of a dataset that gives the conditions in turn, for a generator with `gan.condition_channels`.
+            conditions: Path of a dataset that gives the conditions in turn, for a generator with `gan.condition_channels`
+                or `gan.masks="condition"`.
+            attributes: Values of attributes, such as `{"age": 60, "site=A": 1}`; the others are drawn as in the training data.
             seed: Seed of the latent vectors. The same seed gives the same samples.
             device: "auto", "cpu", "cuda" or "cuda:K".
 
@@ -79,6 +82,17 @@ class Generator:
 
         Raises:
             UsageError: If `n` is not positive, or the generator lacks a class.
+        """
+        arrays = self.sample_arrays(n, labels, conditions=conditions, attributes=attributes, seed=seed, device=device)
+        return arrays["images"], arrays["labels"]
+
+    def sample_arrays(self, n: int, labels: Any = None, *, conditions: PathLike = "", attributes: Mapping[str, float] | None = None,
+                      seed: int = 1, device: str = "auto") -> dict[str, Any]:
+        """Generate samples with their masks and attributes. The arguments are those of `sample()`.
+
+        Returns:
+            `images` and `labels` as from `sample()` and, as far as the generator has them, uint8 `masks` [n, H, W],
+            float32 `attributes` [n, A] and the list `attribute_names`.
         """
         n, seed = operator.index(n), operator.index(seed)
         if not (abs(n) < 2**63 and 0 <= seed < 2**63):
@@ -95,11 +109,11 @@ class Generator:
         arguments.source, arguments.device = encode(self.path), str(device)
         arguments.count, arguments.labels, arguments.seed = n, choices, seed
         arguments.conditions = encode(conditions)
-        images, indices, names = _engine.execute(_core.sample, arguments, data=self._data)
+        arguments.attributes = ",".join(f"{name}={float(value)!r}" for name, value in (attributes or {}).items())
+        images, indices, names, annotations = _engine.execute(_core.sample, arguments, data=self._data)
         numbers = [int(name) for name in names if name.isascii() and name.removeprefix("-").isdecimal() and len(name) < 19]
-        if names and len(set(numbers)) == len(names):
-            return images, np.array(numbers, np.int64)[indices]
-        return images, indices.astype(np.int64)
+        is_numbered = names and len(set(numbers)) == len(names)
+        return {"images": images, "labels": np.array(numbers, np.int64)[indices] if is_numbered else indices.astype(np.int64), **annotations}
 
     def evaluate(self, images: Any = None, labels: Any = None, **options: Any) -> dict[str, Any]:
         """Score the generator against real data, like `agon eval`.

@@ -174,16 +174,18 @@ class TorchGenerator(torch.nn.Module):
         else:
             module.register_buffer(leaf, tensor, persistent=leaf.startswith("running_"))
 
-    def forward(self, noise: torch.Tensor, label: torch.Tensor | None = None, condition: torch.Tensor | None = None) -> torch.Tensor:
+    def forward(self, noise: torch.Tensor, label: torch.Tensor | None = None, condition: torch.Tensor | None = None) -> Any:
         """Generates samples.
 
         Args:
             noise: Standard normal values, `[n, latent_dim]`.
             label: Class indices, `[n]`, if and only if the generator is conditional.
-            condition: Values `[n, C, H, W]` in [-1, 1], if and only if it was trained with `gan.condition_channels`.
+            condition: Values `[n, C, H, W]` in [-1, 1], if and only if it was trained with `gan.condition_channels` or
+                given masks; or normalized attributes `[n, A]`, as the input "condition" of the ONNX model.
 
         Returns:
-            Images `[n, C, H, W]` in [-1, 1], or points `[n, features]`.
+            Images `[n, C, H, W]` in [-1, 1], or points `[n, features]`. A generator of masks returns a pair of images
+            and scores `[n, classes - 1, H, W]`, as the output "mask" of the ONNX model.
 
         Raises:
             ValueError: If a shape is wrong, or the labels are missing or superfluous.
@@ -202,7 +204,7 @@ class TorchGenerator(torch.nn.Module):
             values["label"] = label.long()
         for operator, inputs, lists, attributes, output in self._nodes:
             values[output] = _OPERATORS[operator](*[values[name] for name in inputs], *lists, **attributes)
-        return values["image"]
+        return (values["image"], values["mask"]) if "mask" in values else values["image"]
 
 
 def from_onnx(model: bytes) -> TorchGenerator:

@@ -14,7 +14,7 @@ import numpy as np
 
 from . import _core, _engine
 from ._arguments import encode, fields_of, fill, to_flags
-from ._data import Data, is_path, to_data
+from ._data import ANNOTATIONS, Data, as_array, is_path, to_data
 from ._errors import DataError, UsageError
 from ._results import Metrics, PathLike, Run
 
@@ -48,7 +48,8 @@ def train(images: Any = None, labels: Any = None, *, workers: int | None = None,
             the run saves a checkpoint and stops. If it raises an exception, so does `train()`, after the checkpoint.
         **settings: Flags of `agon train` (`minutes=2`, `iterations=1000`, `seed=1`, `device="cuda"`, `resume=True`,
             `quiet=True`) and configuration keys (`generator_learning_rate=2e-4`). A key's section may be left out if
-            that is unambiguous (`batch_size=32`), and `algorithm` stands for `algorithm.name`.
+            that is unambiguous (`batch_size=32`), and `algorithm` stands for `algorithm.name`. Beside an array of
+            images, `masks` [N, H, W], `attributes` [N, A], `attribute_names` [A] and `groups` [N] may be arrays.
 
     Returns:
         The run. It keeps a reference to the arrays, for `audit()` and `evaluate()`.
@@ -138,8 +139,12 @@ def _fill_settings(arguments: _core.SettingsArguments, images: Any, labels: Any,
     is_preset = is_path(images) and (os.fsdecode(images).endswith(".toml") or isinstance(images, str) and _core.has_preset(images))
     sources, keys = _source_and_keys(config, preset, images if is_preset else None)
     arguments.source = encode("".join(sources))
+    annotations = {name: settings.pop(name) for name in ANNOTATIONS if not isinstance(settings.get(name, ""), (str, type(None)))}
     fill(arguments, keys, settings)  # Before the data, whose reading may take long.
     data = to_data(None if is_preset else images, labels, eval_data)
+    if annotations and not data.arrays or annotations and data.sites:
+        raise UsageError(f"arrays of {' and '.join(annotations)} need one array of images; for sites, use .npz files and data_sites=FOLDER")
+    data.arrays.update({name: as_array(value) for name, value in annotations.items()})
     fill(arguments, data.keywords)
     return data
 

@@ -1,0 +1,22 @@
+// Image files that have their segmentation masks, and perhaps further contrasts, in other files.
+#pragma once
+
+#include "datasets/folders/listing.h"
+
+namespace agon {
+
+/// Returns the name of a folder or a file without a first or last word that marks images or masks: "train" for
+/// "train_images", and "" for "imagesTr". The result is a part of `name`.
+std::string_view without_role(std::string_view name);
+
+/// Moves the masks among the images of `listing` to ListedImage::mask, and further contrasts to ListedImage::contrasts.
+/// Files belong together if their paths are equal without_role(): images/1.png and masks/1.png, or 1.png and
+/// 1_mask.png. Contrasts have one more word: 1_0000.nii.gz and 1_0001.nii.gz, or 1_flair.nii and 1_t2.nii. Changes
+/// nothing if the paths show no masks. Throws Error(kData) if an image or a mask is alone, unless options.skip_bad.
+void pair_masks(FileTree& tree, const ReadOptions& options, Listing& listing);
+
+/// Works like read_image_files() for entries with masks. Contrasts, also those in a 4D volume, become channels with a
+/// window each. Throws Error(kData) if an image and its mask differ in size.
+RawSource read_mask_pairs(ImageFiles files, const ReadOptions& options);
+
+}  // namespace agon

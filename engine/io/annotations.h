@@ -1,0 +1,83 @@
+// Segmentation masks, attributes and groups: their values for a set of samples, and their description in a generator's
+// file and in a site's metadata.
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <span>
+#include <string>
+#include <vector>
+
+#include "engine/random.h"
+
+namespace agon {
+
+/// Limits the classes of a mask, including the background. Each of the others is a channel of the networks.
+constexpr int64_t kMaxMaskClasses = 32;
+/// Limits the number of attributes of a sample.
+constexpr int64_t kMaxAttributes = 256;
+
+/// Holds what a set of `count` samples has beside its images and labels. Every part is optional. Copies share the
+/// masks.
+struct Annotations {
+  std::shared_ptr<std::vector<uint8_t>> masks;  ///< [count, height, width], each one of `mask_values`
+  std::vector<uint8_t> mask_values;             ///< ascending, beginning with the background, 0
+  std::vector<float> attributes;                ///< [count, A]: numbers in their own units, or 0 and 1
+  std::vector<std::string> attribute_names;     ///< [A]
+  std::vector<int32_t> groups;                  ///< [count], such as patients, numbered as they first occur
+
+  /// Returns the annotations of the samples at `indices`, out of `count`. Renumbers the groups.
+  Annotations subset(std::span<const int32_t> indices, int64_t count) const;
+};
+
+/// Returns Annotations::groups for samples that have these `keys`. A sample with the key 0 is a group of its own.
+std::vector<int32_t> number_groups(const std::vector<uint64_t>& keys);
+
+/// Describes the masks and the attributes of a dataset, without any one sample.
+struct AnnotationInfo {
+  /// Describes the values of one attribute.
+  struct Attribute {
+    std::string name;
+    bool is_number = false;  ///< false: 0 or 1
+    double mean = 0;
+    double deviation = 0;  ///< standard deviation
+    double low = 0;        ///< lowest value
+    double high = 0;       ///< highest value
+
+    bool operator==(const Attribute&) const = default;
+    /// Returns a value as the networks get it: a number is standardized, and 0 and 1 become -1 and 1.
+    float normalize(double value) const;
+  };
+  /// Describes the samples of one class that agree in their binary attributes, or all of its rare combinations.
+  struct Component {
+    int32_t label = 0;
+    double count = 0;           ///< number of samples
+    std::vector<double> means;  ///< [A]
+
+    bool operator==(const Component&) const = default;
+  };
+
+  std::vector<uint8_t> mask_values;   ///< see Annotations; empty without masks
+  std::vector<Attribute> attributes;  ///< [A]
+  std::vector<Component> components;  ///< the attributes' distribution, as a mixture; empty without attributes
+
+  bool operator==(const AnnotationInfo&) const = default;
+
+  /// Describes `annotations`, whose samples have `labels` [count], or none.
+  static AnnotationInfo of(const Annotations& annotations, const std::vector<int32_t>& labels);
+  /// Parses untrusted output of to_json(). Throws Error(kData), naming `source`, if it is invalid.
+  static AnnotationInfo from_json(const std::string& text, const std::string& source);
+  /// Returns JSON, or "" if there are neither masks nor attributes.
+  std::string to_json() const;
+
+  /// Returns the number of channels that stand for a mask in a network: one for each class but the background.
+  int64_t mask_channels() const;
+  /// Returns the names of the attributes.
+  std::vector<std::string> attribute_names() const;
+  /// Draws the attributes [A] of a sample of class `label`, or of any class if that is negative. Those in `fixed`, by
+  /// index, get their value, and the others are drawn as they occur together with these.
+  std::vector<float> draw(int32_t label, const std::map<int64_t, double>& fixed, HostRandom random) const;
+};
+
+}  // namespace agon
