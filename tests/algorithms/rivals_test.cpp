@@ -378,6 +378,29 @@ TEST(UaGan, NoSampleOutweighsTheBatch) {
   EXPECT_NO_THROW(trainer.fit());  // divergence would throw
 }
 
+TEST(Cyclic, MatchesSequentialReference) {
+  const std::vector<int64_t> turns = {3, 1, 4, 2, 0, 3};  // floor(5 frac(i phi)), for five equal shards
+  size_t i = 0;
+  expect_same(
+      {"ring", kRing, {"algorithm.name=cyclic", "algorithm.local_steps=3", "gan.conditional=no"}},
+      [&](SequentialReference& r) { r.cyclic_turn(i == 0 ? 0 : turns[i - 1], turns[i]), ++i; }, "generators",
+      "discriminators");
+}
+
+TEST(Cyclic, GivesTurnsInProportionToSamplesAndSendsTwoMessagesForEach) {
+  const Settings s = settings_of(kRing, {"algorithm.name=cyclic", "algorithm.local_steps=1", "algorithm.model_bits=16",
+                                         "data.partition=quantity", "run.iterations=200"});
+  Trainer trainer(s, data_of(s));
+  const Summary summary = trainer.fit();
+  const GanConfig& gan = trainer.context().gan();
+  ASSERT_GT(std::ranges::max(gan.shard_sizes), 2 * std::ranges::min(gan.shard_sizes));
+  EXPECT_EQ(summary.comm_stats.total(MessageKind::kGenerators),
+            (Traffic{400 * 2 * gan.generator.network->parameters(), 400}));
+  for (int64_t n = 0; n < gan.workers; ++n)
+    EXPECT_NEAR(summary.comm_stats.entries().at({MessageKind::kGenerators, n}).sent.messages,
+                200. * gan.shard_sizes[n] / data_of(s).train.count(), 3);
+}
+
 TEST(FeGan, MatchesSequentialReference) {
   for (const Row& row : std::vector<Row>{
            {"ring", kRing, {"algorithm.client_fraction=0.4"}},

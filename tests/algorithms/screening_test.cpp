@@ -177,6 +177,7 @@ const Row kRows[] = {
      {"algorithm.name=fedgan", "algorithm.round_iterations=3", "algorithm.optimizer_state=average",
       "algorithm.model_bits=16"}},
     {"fegan", {"algorithm.name=fegan", "algorithm.round_iterations=2"}},
+    {"cyclic", {"algorithm.name=cyclic", "algorithm.local_steps=2", "algorithm.model_bits=16"}},
     {"gossip", {"algorithm.name=gossip", "algorithm.round_iterations=3"}},
     {"gossip_ind", {"algorithm.name=gossip-ind", "algorithm.round_iterations=3", "algorithm.optimizer_state=average"}},
     {"ren_serial", {"algorithm.name=ren-serial"}},
@@ -214,7 +215,7 @@ TEST_P(EveryAlgorithm, HonestSitesGetTheResultOfOneProcess) {
   EXPECT_EQ(apart.sites({"removed", "restarted"}), kNobody);
 
   // Screening changes only what it reports, and the first message if sites take turns.
-  if (std::set<std::string>{"md_gan_async", "md_gan_roaming", "fegan"}.contains(GetParam().name)) return;
+  if (std::set<std::string>{"md_gan_async", "md_gan_roaming", "fegan", "cyclic"}.contains(GetParam().name)) return;
   overrides.back() = "world.clip_factor=1000";
   together = simulate(overrides, workers);
   overrides.back() = "world.screening=off";

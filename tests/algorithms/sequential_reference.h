@@ -138,6 +138,20 @@ class SequentialReference {
     mix(G_, M), mix(D_, M);
   }
 
+  /// Runs one turn of cyclic weight transfer (Chang et al. 2018), in which worker `n` continues from `previous`.
+  void cyclic_turn(int64_t previous, int64_t n) {
+    context_.world().next_iteration();
+    for (auto* models : {&G_, &D_})
+      (*models)[n]->set_replica(0, (*models)[previous]->replica_weights(0), (*models)[previous]->replica_state(0));
+    for (uint32_t l = 0; l < gan_.local_steps; ++l) {
+      const Batch z = noise(static_cast<uint32_t>(n), b_, l);
+      const Samples X = generate(*G_[n], z);
+      discriminator_gradient(n, X, l);
+      D_[n]->optimizer().step();
+      step(*G_[n], gradient(*G_[n], z, feedback(n, X)), 1.0 / static_cast<double>(b_));
+    }
+  }
+
   /// Runs one FeGAN round (Guirguis et al. 2020): `now` train for K iterations, and `next` receive the average.
   void fegan_round(int64_t K, const std::vector<int64_t>& now, const std::vector<double>& weights,
                    const std::vector<int64_t>& next) {

@@ -49,6 +49,7 @@ SCENARIOS = {
     "fedavg": PRIVATE + ["algorithm.name=fl-gan", "algorithm.round_iterations=4"],
     "dp-gan": PRIVATE + ["algorithm.name=dp-gan", "algorithm.warm_start=2", "algorithm.frequencies=8",
                          "privacy.embedding_noise_multiplier=1"],
+    "cyclic": ["algorithm.name=cyclic", "algorithm.local_steps=2", "algorithm.model_bits=16"],
     "fegan": ["algorithm.name=fegan", "algorithm.round_iterations=4"],
 }
 WORKERS = {"a": [0, 1], "b": [2]}

@@ -127,6 +127,7 @@ TEST_F(Processes, MatchSingleProcessBitwise) {
             images + "--set data.partition=skew --set data.skew=60 --set world.ranks=[2,1,0,1,2] --set "
                      "world.crash='[\"4:3\"]' --set world.join='[\"9:1\"]'"},
         Row{"f2u-ring-mlp", "--set world.server=alone"},
+        Row{"f2u-ring-mlp", "--set algorithm.name=cyclic --set algorithm.model_bits=16", kMany},
         Row{"fegan-ring-mlp", "--set algorithm.round_iterations=3 --set algorithm.client_fraction=0.4", kMany},
         Row{"lipizzaner-ring-mlp", grid + "--set algorithm.rate_mutation=0.3 --set algorithm.mixture_sigma=0.3", kMany},
         Row{"lipizzaner-ring-mlp", grid +

@@ -48,6 +48,7 @@ REN = {**COMMON, "algorithm.local_steps": (5, 1, 5), "algorithm.server_batch": (
 SPACES = {
     "md-gan": COMMON,
     "fedgan": {**COMMON, "algorithm.round_iterations": (20, 2, 600)},
+    "cyclic": {**COMMON, "algorithm.batch_size": (32, 8, 64), "algorithm.local_steps": (40, 4, 250)},
     "all-reduce": COMMON,
     "ua-gan": COMMON,
     "dp-merf": {"generator.learning_rate": (1e-2, 1e-3, 3e-2), "algorithm.batch_size": (100, 50, 400)},

@@ -232,7 +232,8 @@ TEST(DpSgd, NoiseHidesTheSamplesOfAGradient) {
 TEST(DpSgd, EveryAlgorithmIsAccountedOrRejected) {
   const DataSource data = canaries();
   const std::string message_part = "outside of the discriminators' steps";
-  const std::map<std::string, std::string> refused = {{"lipizzaner", message_part}, {"fegan", message_part}};
+  const std::map<std::string, std::string> refused = {
+      {"lipizzaner", message_part}, {"fegan", message_part}, {"cyclic", "which DP-SGD does not protect"}};
   const Settings projection = private_settings(
       "ua-gan",
       {"discriminator.layers=[\"flatten\", \"linear 64\", \"leaky_relu 0.2\", \"linear heads\", \"projection\"]"});
@@ -364,7 +365,7 @@ Settings target_settings(const std::string& algorithm, std::vector<std::string> 
 TEST(TargetEpsilon, IsSpentButNotExceededByAnyAlgorithm) {
   const DataSource data = canaries();
   for (const auto& [name, kind] : algorithm_kinds()) {
-    if (name == "standalone" || name == "lipizzaner" || name == "fegan") continue;
+    if (name == "standalone" || name == "lipizzaner" || name == "fegan" || name == "cyclic") continue;
     SCOPED_TRACE(name);
     const Summary summary = Trainer(target_settings(name), data).fit();
     EXPECT_EQ(summary.iterations, 8);
