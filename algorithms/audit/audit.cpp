@@ -6,9 +6,11 @@
 #include <unordered_set>
 
 #include "algorithms/audit/downscale.h"
+#include "algorithms/audit/segmentation.h"
 #include "algorithms/metrics/classifier.h"
 #include "algorithms/metrics/metrics.h"
 #include "datasets/float_samples.h"
+#include "datasets/formats/masks.h"
 #include "datasets/formats/packed.h"
 #include "datasets/held_out.h"
 #include "engine/text.h"
@@ -85,11 +87,15 @@ Dataset generate_downscaled(Generator& generator, const std::vector<int32_t>& la
   const auto report = stage_progress(options, "generating samples");
   const auto pixels = std::make_shared<std::vector<uint8_t>>(count * downscaler.size());
   std::vector<uint8_t> planes(size);
+  Annotations masks{.mask_values = spec.annotations.mask_values};
+  if (!masks.mask_values.empty()) masks.masks = std::make_shared<std::vector<uint8_t>>();
   for (int64_t first = 0; first < count; first += kBatch) {
     const int64_t end = std::min(count, first + kBatch);
+    Annotations annotations;
     const std::vector<uint8_t> images =  // [end - first, H, W, C]
-        generator.images({labels.begin() + first, labels.begin() + end}, options.seed, RandomStream::kEvaluation,
-                         first);
+        generator.images({labels.begin() + first, labels.begin() + end}, options.seed, RandomStream::kEvaluation, first,
+                         &annotations);
+    if (masks.masks) std::ranges::copy(*downscaler.apply(annotations).masks, std::back_inserter(*masks.masks));
     const uint8_t* from = images.data();
     for (int64_t i = first; i < end; ++i) {
       for (int64_t p = 0, area = size / channels; p < area; ++p)
@@ -106,7 +112,8 @@ Dataset generate_downscaled(Generator& generator, const std::vector<int32_t>& la
                   .images = pixels->data(),
                   .labels = spec.classes > 0 ? labels : std::vector<int32_t>(),
                   .class_names = spec.class_names,
-                  .storage = pixels});
+                  .storage = pixels,
+                  .annotations = std::move(masks)});
 }
 
 /// Returns the samples that belong to a real class, with that class as their label. If there are none, returns all
@@ -205,6 +212,24 @@ void audit_utility(const std::shared_ptr<Device>& device, Audit& audit, const Au
         "--labels DATA` follows the real proportions.");
 }
 
+void audit_segmentation(const std::shared_ptr<Device>& device, Audit& audit, const AuditOptions& options) {
+  if (!audit.data.train.annotations().masks) return;
+  const bool has_test = audit.data.test && audit.data.test->annotations().masks;
+  const AuditData data = has_test ? audit.data : split_training_images(audit.data);
+  if (audit.samples.annotations().masks && data.test)
+    audit.segmentation = measure_segmentation(device, audit.samples, data.train, *data.test, data.workers,
+                                              options.utility, stage_progress(options, "training U-Nets"));
+  if (!audit.segmentation)
+    audit.notes.push_back(
+        audit.samples.annotations().masks
+            ? "Segmentation was not measured: no held-out image has any foreground. Add some with --unseen."
+            : "Segmentation was not measured: the samples have no masks.");
+  else if (!has_test || !audit.data.unknown.empty())
+    audit.notes.push_back(
+        "The generator may have seen the U-Nets' test images, which can flatter the samples. Add "
+        "patients that were not trained on, with --unseen.");
+}
+
 /// Returns the members and the non-members of `data`. Training images that no worker had (data.fraction) are the better
 /// non-members, because they have no distribution shift. An image that equals a member is no non-member.
 std::pair<MembershipCandidates::Subset, MembershipCandidates::Subset> split_by_membership(const AuditData& data) {
@@ -247,8 +272,8 @@ void audit_membership(const std::shared_ptr<Device>& device, Audit& audit, const
   audit.privacy = run.privacy;
   audit.membership_note = data.unknown;
   if (!data.unknown.empty()) return;
-  const auto [members, non_members] = split_by_membership(data);
-  const auto all = MembershipCandidates::draw(device, members, non_members, kAuditSide, options.seed);
+  auto [members, non_members] = split_by_membership(data);
+  auto all = MembershipCandidates::draw(device, members, non_members, kAuditSide, options.seed);
   if (!all) {
     audit.membership_note = fmt::format(
         "The attacks need at least {0} training images and {0} other images of the same classes. Add images that were "
@@ -266,6 +291,12 @@ void audit_membership(const std::shared_ptr<Device>& device, Audit& audit, const
   const auto labels = discriminator_labels(run, data.train);
   if (!labels)
     return add_note("No discriminator was attacked: they take labels of other classes than these images have.");
+  if (!run.mask_values.empty()) {
+    if (!members.data.annotations().masks || !non_members.data.annotations().masks)
+      return add_note("No discriminator was attacked: they take masks, which these images lack.");
+    for (auto* subset : {&members, &non_members}) subset->data = with_mask_channels(subset->data, run.mask_values);
+    all = MembershipCandidates::draw(device, members, non_members, kAuditSide, options.seed);
+  }
   BatchedModel model(device, run.network, {.intra_op = true, .trains = false});
   const int64_t count = std::ssize(run.discriminators);
   for (int64_t i = 0; i < count; ++i) {
@@ -273,7 +304,7 @@ void audit_membership(const std::shared_ptr<Device>& device, Audit& audit, const
     const AuditRun::Discriminator& one = run.discriminators[i];
     const bool own_shard = run.own_shards && one.worker >= 0;
     const auto candidates = own_shard
-                                ? MembershipCandidates::draw(device, {data.train, data.workers.shards[one.worker]},
+                                ? MembershipCandidates::draw(device, {members.data, data.workers.shards[one.worker]},
                                                              non_members, kAuditSide, options.seed)
                                 : all;
     if (!candidates) {
@@ -402,6 +433,7 @@ Audit run_audit(const std::shared_ptr<Device>& device, Dataset samples, int64_t 
         found.held_out_duplicates, found.held_out));
   audit_membership(device, audit, data, options);
   audit_utility(device, audit, options);
+  audit_segmentation(device, audit, options);
   if (!options.extractor.empty() && audit.samples.count() > 1) audit.scores = audit_scores(device, audit, options);
   judge_memorization(audit, options.run);
   judge_membership(audit, options.run);

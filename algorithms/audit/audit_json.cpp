@@ -47,6 +47,22 @@ nlohmann::json utility_json(const Audit& audit) {
   return json;
 }
 
+nlohmann::json benefit_json(const Audit& audit, const std::optional<Benefit>& benefit) {
+  if (!benefit) return nullptr;
+  nlohmann::json json = {{"test_patients", benefit->test_patients}};
+  put_proportion(json, "samples", benefit->samples);
+  for (const Benefit::Site& site : benefit->sites) {
+    nlohmann::json row = {{"name", site.worker < 0 ? "all" : audit.data.worker_name(site.worker)},
+                          {"train_images", site.images},
+                          {"pays", site.pays()}};
+    put_proportion(row, "own", site.own);
+    put_proportion(row, "both", site.both);
+    put_proportion(row, "gain", site.gain);
+    json["sites"].push_back(std::move(row));
+  }
+  return json;
+}
+
 nlohmann::json memorization_json(const Audit& audit) {
   const Memorization& memorization = audit.memorization;
   nlohmann::json json = {{"verdict", name(audit.memorization_verdict)},
@@ -111,6 +127,9 @@ nlohmann::json Audit::to_json() const {
           {"train_images", data.train.count()},
           {"workers", data.workers.workers()},
           {"utility", utility_json(*this)},
+          {"joining",
+           {{"classification", benefit_json(*this, utility ? utility->benefit : std::nullopt)},
+            {"segmentation", benefit_json(*this, segmentation)}}},
           {"scores", scores ? scores->to_json() : nlohmann::json()},
           {"memorization", memorization_json(*this)},
           {"membership", membership_json(*this)},

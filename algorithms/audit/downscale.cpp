@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-#include "datasets/formats/reader.h"
+#include "datasets/formats/masks.h"
 
 namespace agon {
 
@@ -43,7 +43,12 @@ Dataset Downscaler::apply(const Dataset& data) const {
       .width = width(),
       .labels = data.labels(),
       .class_names = data.class_names(),
-      .image = [&](int64_t index, uint8_t* pixels) { apply(data.images() + index * data.values_per_item(), pixels); }});
+      .image = [&](int64_t index, uint8_t* pixels) { apply(data.images() + index * data.values_per_item(), pixels); },
+      .annotations = apply(data.annotations())});
+}
+
+Annotations Downscaler::apply(Annotations annotations) const {
+  return resize_masks(std::move(annotations), from_height_, from_width_, height(), width(), Resize::kStretch);
 }
 
 }  // namespace agon

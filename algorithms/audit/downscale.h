@@ -24,6 +24,8 @@ class Downscaler {
   void apply(const uint8_t* image, uint8_t* to, int64_t dy = 0, int64_t dx = 0) const;
   /// Returns `data` with all images shrunk. Copies nothing if they are small enough.
   Dataset apply(const Dataset& data) const;
+  /// Downscales masks.
+  Annotations apply(Annotations annotations) const;
 
  private:
   int64_t channels_, from_height_, from_width_, block_height_, block_width_;

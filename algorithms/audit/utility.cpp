@@ -23,27 +23,38 @@ std::shared_ptr<const Network> utility_network(const Dataset& data, int64_t clas
                                    parse_layers(nlohmann::json::parse(layers), "classifier", classes));
 }
 
-/// Returns the learning rate of torch.optim.lr_scheduler.OneCycleLR with its defaults (Smith and Topin 2019).
-double one_cycle(int64_t step, int64_t steps) {
-  const auto anneal = [](double from, double to, double fraction) {
-    return to + (from - to) * (1 + std::cos(std::numbers::pi * fraction)) / 2;
-  };
-  constexpr double kInitial = kPeakLearningRate / 25, kFinal = kInitial / 1e4;
-  const double now = static_cast<double>(step), peak = 0.3 * static_cast<double>(steps) - 1;
-  return now < peak ? anneal(kInitial, kPeakLearningRate, now / peak)
-                    : anneal(kPeakLearningRate, kFinal, (now - peak) / (static_cast<double>(steps - 1) - peak));
-}
-
-/// Returns at most `max` of `workers`, evenly spaced from the largest shard to the smallest.
-std::vector<Utility::Worker> spread_by_size(std::vector<Utility::Worker> workers, int64_t max) {
-  if (std::ssize(workers) <= max) return workers;
-  std::ranges::stable_sort(workers, std::greater<>(), &Utility::Worker::images);
-  std::vector<Utility::Worker> chosen;
-  for (int64_t i = 0; i < max; ++i) chosen.push_back(workers[i * (workers.size() - 1) / std::max<int64_t>(1, max - 1)]);
-  return chosen;
+/// Returns the correct `predictions` of each patient of `test`.
+PatientScores accuracy_by_patient(const std::vector<int32_t>& predictions, const Dataset& test) {
+  const std::vector<int32_t> groups =
+      test.annotations().groups.empty() ? index_range(0, test.count()) : test.annotations().groups;
+  const std::vector<double> zeros(std::ranges::max(groups) + 1);
+  PatientScores scores{zeros, zeros};
+  for (size_t i = 0; i < groups.size(); ++i) {
+    scores.sums[groups[i]] += predictions[i] == test.labels()[i];
+    ++scores.weights[groups[i]];
+  }
+  return scores;
 }
 
 }  // namespace
+
+double one_cycle(double peak_rate, int64_t step, int64_t steps) {
+  const auto anneal = [](double from, double to, double fraction) {
+    return to + (from - to) * (1 + std::cos(std::numbers::pi * fraction)) / 2;
+  };
+  const double initial = peak_rate / 25, now = static_cast<double>(step), peak = 0.3 * static_cast<double>(steps) - 1;
+  return now < peak ? anneal(initial, peak_rate, now / peak)
+                    : anneal(peak_rate, initial / 1e4, (now - peak) / (static_cast<double>(steps - 1) - peak));
+}
+
+std::vector<int32_t> spread_by_size(const Partition& partition, std::vector<int32_t> workers, int64_t max) {
+  if (std::ssize(workers) <= max) return workers;
+  std::ranges::stable_sort(workers, std::greater<>(), [&](int32_t n) { return partition.shards[n].size(); });
+  std::vector<int32_t> chosen;
+  for (int64_t i = 0; i < max; ++i) chosen.push_back(workers[i * (workers.size() - 1) / std::max<int64_t>(1, max - 1)]);
+  std::ranges::sort(chosen);
+  return chosen;
+}
 
 Accuracy accuracy_of(const std::vector<int32_t>& predictions, const std::vector<int32_t>& labels, int64_t classes) {
   std::vector<int64_t> correct(classes), tested(classes);
@@ -72,7 +83,12 @@ Utility measure_utility(std::shared_ptr<Device> device, const Dataset& samples, 
                         const std::function<void(double)>& on_progress) {
   const int64_t classes = std::max({train.classes(), test.classes(), samples.classes()});
   const auto score = [&](const std::vector<int32_t>& predictions) {
-    return accuracy_of(predictions, test.labels(), classes);
+    Accuracy accuracy = accuracy_of(predictions, test.labels(), classes);
+    if (test.annotations().groups.empty()) return accuracy;
+    const Proportion clustered = accuracy_by_patient(predictions, test).mean();
+    accuracy.overall.low = std::min(accuracy.overall.low, clustered.low);
+    accuracy.overall.high = std::max(accuracy.overall.high, clustered.high);
+    return accuracy;
   };
   const auto score_constant = [&](int64_t label) {
     return score(std::vector<int32_t>(test.count(), static_cast<int32_t>(label)));
@@ -80,20 +96,19 @@ Utility measure_utility(std::shared_ptr<Device> device, const Dataset& samples, 
   const std::vector<int64_t> counts = train.class_counts();
   Utility utility{.majority = score_constant(std::ranges::max_element(counts) - counts.begin()).overall.value};
 
-  std::vector<Utility::Worker> trained;
+  std::vector<int32_t> trained;
   const auto worker_counts = workers.class_counts(train.labels(), train.classes());
-  for (int64_t n = 0; n < workers.workers() && options.max_workers > 0; ++n) {
+  const auto classes_at = [&](int32_t n) { return train.classes() - std::ranges::count(worker_counts[n], 0); };
+  for (int32_t n = 0; n < workers.workers() && options.max_workers > 0; ++n) {
     const std::vector<int32_t>& shard = workers.shards[n];
-    Utility::Worker worker{
-        .worker = n, .images = std::ssize(shard), .classes = train.classes() - std::ranges::count(worker_counts[n], 0)};
-    if (worker.classes > 1) trained.push_back(worker);
-    if (worker.classes != 1) continue;
-    worker.accuracy = score_constant(train.labels()[shard.front()]);
-    utility.alone.push_back(std::move(worker));
+    if (classes_at(n) > 1) trained.push_back(n);
+    if (classes_at(n) == 1)
+      utility.alone.push_back({n, std::ssize(shard), 1, score_constant(train.labels()[shard.front()])});
   }
-  trained = spread_by_size(std::move(trained), options.max_workers);
+  trained = spread_by_size(workers, std::move(trained), options.max_workers);
 
-  // Replicas: the real training set, the samples if they have labels, then the workers.
+  // Replicas: the real training set, the samples if they have labels, the workers, and then, if the samples have
+  // labels, the real training set and each worker together with them.
   const bool labeled = samples.classes() > 0;
   std::vector<Dataset> data{train};
   Partition shards{.shards = {index_range(0, train.count())}};
@@ -101,7 +116,10 @@ Utility measure_utility(std::shared_ptr<Device> device, const Dataset& samples, 
     data.push_back(samples);
     shards.shards.push_back(index_range(train.count(), samples.count()));
   }
-  for (const Utility::Worker& worker : trained) shards.shards.push_back(workers.shards[worker.worker]);
+  for (const int32_t n : trained) shards.shards.push_back(workers.shards[n]);
+  const int64_t first_mixed = shards.workers();
+  for (int64_t r = 0; labeled && r < first_mixed; ++r)
+    if (r != 1) shards.shards.push_back(half_and_half(shards.shards[r], shards.shards[1]));
 
   BatchedModel model(
       std::move(device), utility_network(train, classes),
@@ -114,16 +132,23 @@ Utility measure_utility(std::shared_ptr<Device> device, const Dataset& samples, 
                      .steps = options.steps,
                      .batch = kUtilityBatch,
                      .seed = options.seed,
-                     .learning_rate = [&](int64_t step) { return one_cycle(step, options.steps); },
+                     .learning_rate = [&](int64_t step) { return one_cycle(kPeakLearningRate, step, options.steps); },
                      .report = report});
 
   const std::vector<std::vector<int32_t>> predictions = predict_classes(model, test);
   auto next = predictions.begin();
   utility.real = score(*next++);
   if (labeled) utility.synthetic = score(*next++);
-  for (Utility::Worker& worker : trained) {
-    worker.accuracy = score(*next++);
-    utility.alone.push_back(std::move(worker));
+  for (const int32_t n : trained)
+    utility.alone.push_back({n, std::ssize(workers.shards[n]), classes_at(n), score(*next++)});
+  if (labeled) {
+    const PatientScores synthetic = accuracy_by_patient(predictions[1], test);
+    utility.benefit = {.test_patients = std::ssize(synthetic.sums), .samples = synthetic.mean()};
+    for (int64_t r = 0; r < first_mixed; ++r)
+      if (r != 1)
+        utility.benefit->sites.push_back(Benefit::Site::of(r == 0 ? -1 : trained[r - 2], std::ssize(shards.shards[r]),
+                                                           accuracy_by_patient(predictions[r], test),
+                                                           accuracy_by_patient(*next++, test)));
   }
   std::ranges::sort(utility.alone, {}, &Utility::Worker::worker);
   if (!labeled) {

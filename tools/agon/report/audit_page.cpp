@@ -4,7 +4,9 @@
 #include <numeric>
 #include <set>
 #include <sstream>
+#include <utility>
 
+#include "datasets/formats/masks.h"
 #include "datasets/image/image.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
@@ -192,8 +194,49 @@ AuditFinding membership_finding(const Audit& audit) {
   return finding;
 }
 
+/// Returns the tasks for which the benefit of the samples was measured, each with the name of its score.
+std::vector<std::pair<std::string, Benefit>> measured_benefits(const Audit& audit) {
+  std::vector<std::pair<std::string, Benefit>> tasks;
+  if (audit.segmentation) tasks.emplace_back("segmentation (Dice)", *audit.segmentation);
+  if (audit.utility && audit.utility->benefit) tasks.emplace_back("classification (accuracy)", *audit.utility->benefit);
+  return tasks;
+}
+
+std::string site_title(const Audit& audit, const Benefit::Site& site) {
+  return site.worker >= 0                   ? audit.data.worker_name(site.worker)
+         : audit.data.workers.workers() > 1 ? "all together"
+                                            : "these images";
+}
+
+AuditFinding benefit_finding(const Audit& audit, const std::string& task, const Benefit& benefit) {
+  // With several sites, the question is theirs, and not that of the pooled images.
+  const std::span sites = std::span(benefit.sites).subspan(benefit.sites.size() > 1);
+  const auto count = [&](std::string_view answer) {
+    return std::ranges::count(sites, answer, [](const auto& site) { return std::string_view(site.pays()); });
+  };
+  const int64_t gains = count("yes"), losses = count("no");
+  AuditFinding finding{
+      fmt::format("Joining, for {}: {}", task,
+                  sites.size() > 1 ? fmt::format("{} of {} gain measurably, and {} lose", gains, sites.size(), losses)
+                  : gains > 0      ? "the samples add to these images"
+                  : losses > 0     ? "the samples make the model worse"
+                                   : "no measurable gain"),
+      fmt::format("Samples alone give {} on {} held-out patients, or images where patients are not known.",
+                  percent(benefit.samples.value), format_count(benefit.test_patients)),
+      losses > 0                   ? "bad"
+      : gains == std::ssize(sites) ? "good"
+                                   : ""};
+  for (const Benefit::Site& site : sites)
+    finding.text +=
+        fmt::format("\n{}: {} alone, {} with samples ({:+.1f} to {:+.1f} points).", site_title(audit, site),
+                    percent(site.own.value), percent(site.both.value), 100 * site.gain.low, 100 * site.gain.high);
+  return finding;
+}
+
 std::vector<AuditFinding> audit_findings(const Audit& audit) {
   std::vector findings{utility_finding(audit), memorization_finding(audit), membership_finding(audit)};
+  for (const auto& [task, benefit] : measured_benefits(audit))
+    findings.insert(findings.end() - 2, benefit_finding(audit, task, benefit));
   if (audit.scores) findings.insert(findings.begin(), quality_finding(*audit.scores));
   return findings;
 }
@@ -345,18 +388,43 @@ std::string utility_section(const Audit& audit) {
          accuracy_table(audit);
 }
 
+std::string benefit_section(const Audit& audit) {
+  std::string html;
+  for (const auto& [task, benefit] : measured_benefits(audit)) {
+    std::vector<std::string> rows;
+    for (const Benefit::Site& site : benefit.sites)
+      rows.push_back(fmt::format("<td>{}<td>{}<td>{}<td>{}<td>{}<td>{:+.1f} <small>{:+.1f} to {:+.1f}</small><td>{}",
+                                 escape_html(site_title(audit, site)), format_count(site.images),
+                                 percent_cell(site.own), percent_cell(benefit.samples), percent_cell(site.both),
+                                 100 * site.gain.value, 100 * site.gain.low, 100 * site.gain.high, site.pays()));
+    html += fmt::format("<h3>For {}</h3>\n", task) +
+            folded_table("<th>site<th>images<th>own images<th>samples alone<th>both<th>gain, points<th>pays", rows);
+  }
+  if (html.empty()) return html;
+  return "<h2>Should we join?</h2>\n<p>A small model is trained on a site's own images, on the samples, and on batches "
+         "that "
+         "are half of each. The small numbers are 95% confidence intervals for the choice of held-out patients; they "
+         "do "
+         "not cover the randomness of training. Joining <i>pays</i> if the gain's interval lies above 0.</p>\n" +
+         html;
+}
+
 std::string class_section(const Audit& audit) {
   if (!audit.utility) return "";
   return audit.utility->synthetic ? class_accuracy_table(audit) : predicted_class_table(audit);
 }
 
-/// Embeds one image of `data`. Shows only its first channel unless it is RGB or RGBA.
+/// Embeds one image of `data`, with the outline of its mask. Shows only its first channel unless it is RGB or RGBA.
 std::string embedded_image(const Dataset& data, int64_t index, const char* what) {
-  const int64_t area = data.height() * data.width(), channels = is_drawable(data.channels()) ? data.channels() : 1;
+  const int64_t area = data.height() * data.width();
+  int64_t channels = is_drawable(data.channels()) ? data.channels() : 1;
   const uint8_t* planes = data.images() + index * data.values_per_item();
   std::vector<uint8_t> pixels;
   for (int64_t p = 0; p < area; ++p)
     for (int64_t c = 0; c < channels; ++c) pixels.push_back(planes[c * area + p]);
+  if (data.annotations().masks)
+    pixels = overlay_masks(pixels, data.height(), data.width(), std::exchange(channels, 3),
+                           data.annotations().subset(std::array{static_cast<int32_t>(index)}, data.count()));
   return fmt::format("<img alt=\"{0} {1}\" title=\"{0} {1}\" src=\"data:image/png;base64,{2}\">", what, index,
                      base64(encode_png(pixels.data(), data.height(), data.width(), channels)));
 }
@@ -466,7 +534,7 @@ std::string audit_page(const Audit& audit, const std::optional<Provenance>& prov
       "<p class=warning><b>Do not release this page.</b> It contains real training images. <code>--no-images</code> "
       "writes one that you can share.</p>\n";
   return html_page("Audit of " + source, top + warning + advice_section(audit, provenance) + findings_section(audit) +
-                                             utility_section(audit) + class_section(audit) +
+                                             benefit_section(audit) + utility_section(audit) + class_section(audit) +
                                              memorization_section(audit) + pairs_section(audit) +
                                              membership_section(audit) + kAuditLimits);
 }
@@ -484,9 +552,9 @@ std::string audit_page_without_images(Audit audit, const std::optional<Provenanc
       "names. "
       "Its numbers are averages over real images, which a privacy guarantee of the samples does not cover.</p>\n",
       kAuditStyle, format_count(audit.samples.count()), format_count(audit.searched.count()));
-  return html_page("Audit of synthetic images", top + advice_section(audit, provenance) + findings_section(audit) +
-                                                    utility_section(audit) + memorization_section(audit) +
-                                                    membership_section(audit) + kAuditLimits);
+  return html_page("Audit of synthetic images",
+                   top + advice_section(audit, provenance) + findings_section(audit) + benefit_section(audit) +
+                       utility_section(audit) + memorization_section(audit) + membership_section(audit) + kAuditLimits);
 }
 
 }  // namespace

@@ -1,0 +1,336 @@
+#!/usr/bin/env python3
+"""Images with masks and attributes: reading, training, sampling, sites, and the audit's "should we join?".
+
+    masks_test.py BUILD [TEST...]     a folder with bin/agon; exit code 77: no Python with Pillow, nibabel and onnxruntime here
+"""
+import json
+import os
+import pathlib
+import socket
+import struct
+import subprocess
+import sys
+import tempfile
+import unittest
+
+ROOT = os.path.abspath(os.path.join(os.path.dirname(__file__), "../.."))
+sys.dont_write_bytecode = True
+sys.path.insert(0, os.path.join(ROOT, "tools", "dev", "lib"))
+import interpreter  # noqa: E402
+
+if not interpreter.with_modules("PIL", "numpy", "nibabel", "onnxruntime"):
+    print("skipped: no Python here has Pillow, nibabel and onnxruntime")
+    sys.exit(77)
+interpreter.require("PIL", "numpy", "nibabel", "onnxruntime")
+import nibabel  # noqa: E402
+import numpy as np  # noqa: E402
+import onnxruntime  # noqa: E402
+from PIL import Image  # noqa: E402
+
+AGON = os.path.abspath(os.path.join(sys.argv.pop(1), "bin", "agon"))
+FAST = "--device cpu --quiet --set run.threads=1 --set run.evaluate_every=0 --set run.sample_every=0"
+
+
+def disks(count, side=16, seed=0, share=1.0, gain=120):
+    """Returns images [count, side, side], of which `share` have a bright disk, and their masks of 0 and 1."""
+    random = np.random.default_rng(seed)
+    y, x = np.mgrid[:side, :side]
+    masks = np.stack([(np.hypot(x - a, y - b) < side / 4.5) & (random.random() < share)
+                      for a, b in random.uniform(side / 4, 3 * side / 4, (count, 2))])
+    return (random.integers(50, 70, masks.shape) + gain * masks).astype(np.uint8), masks.astype(np.uint8)
+
+
+def dice(a, b):
+    return 2 * (a & b).sum() / (a.sum() + b.sum())
+
+
+def put(path, values, **options):
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    if ".nii" in path:
+        nibabel.save(nibabel.Nifti1Image(values, np.eye(4)), path)
+    else:
+        Image.fromarray(values).save(path, **options)
+
+
+def put_pairs(folder, images, masks, image="images/{}.png", mask="masks/{}.png", **options):
+    for i, (one, other) in enumerate(zip(images, masks)):
+        put(f"{folder}/{image.format(f'{i:03}')}", one)
+        put(f"{folder}/{mask.format(f'{i:03}')}", other, **options)
+
+
+def packed(path):
+    """Returns the tensors and the metadata of a safetensors file."""
+    data = pathlib.Path(path).read_bytes()
+    start = 8 + struct.unpack_from("<Q", data)[0]
+    header = json.loads(data[8:start])
+    types = {"U8": "u1", "I32": "<i4", "F32": "<f4"}
+    return header.pop("__metadata__") | {
+        name: np.frombuffer(data[start:][slice(*one["data_offsets"])], types[one["dtype"]]).reshape(one["shape"]) for name, one in header.items()}
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        self.addCleanup(os.chdir, ROOT)
+        os.chdir(folder.name)
+        self.environment = {**os.environ, "XDG_CACHE_HOME": os.path.abspath("cache"), "XDG_STATE_HOME": os.path.abspath("state")}
+
+    def agon(self, command, code=0, says=""):
+        done = subprocess.run([AGON, *command.split()], capture_output=True, text=True, timeout=300, env=self.environment)
+        self.assertEqual(done.returncode, code, done.stderr)
+        self.assertIn(says, done.stdout + done.stderr)
+        return done.stdout
+
+    def read(self, source, says=""):
+        self.agon(f"data convert {source.split()[0]} out.safetensors --hold-out no {' '.join(source.split()[1:])}", says=says)
+        return packed("out.safetensors")
+
+    def sample(self, flags):
+        self.agon(f"sample run --device cpu --out samples.npz {flags}")
+        return dict(np.load("samples.npz"))
+
+
+class ReadingTest(Case):
+    def test_layouts(self):
+        images, masks = disks(6, share=0.7)
+        layouts = [("images/{}.png", "masks/{}.png"), ("{}.png", "{}_mask.png"), ("img/{}.bmp", "labels/{}.tif"),
+                   ("train/{}.png", "train_masks/{}_mask.png"), ("x/image-{}.png", "x/segmentation-{}.png"),
+                   ("imagesTr/case_{}_0000.png", "labelsTr/case_{}.png")]
+        for n, (image, mask) in enumerate(layouts):
+            with self.subTest(image):
+                put_pairs(f"d{n}", images, 255 * masks, image, mask)
+                data = self.read(f"d{n}")
+                np.testing.assert_array_equal(data["images"][:, 0], images)
+                np.testing.assert_array_equal(data["masks"], 255 * masks)
+        data = self.read("d0")
+        self.assertEqual(json.loads(data["class_names"]), ["background", "foreground"])
+        np.testing.assert_array_equal(data["labels"], masks.any((1, 2)))
+        self.assertEqual({"images"}, {"images", "masks", "labels"} & set(data := self.read("d0 --masks none")))
+        self.assertEqual(len(data["images"]), 6)
+
+    def test_class_and_patient_folders(self):
+        for name in "benign", "malignant":
+            put_pairs(f"d/{name}", *disks(3), "{}.png", "{}_mask.png")
+        self.assertEqual(json.loads(self.read("d")["class_names"]), ["benign", "malignant"])
+        np.testing.assert_array_equal(self.read("d --group-column folder")["groups"], [0, 0, 0, 1, 1, 1])
+
+    def test_classes_that_are_called_mask(self):
+        for name in "with_mask", "without_mask", "other":
+            for i, image in enumerate(disks(3)[0]):
+                put(f"faces/{name}/{i}.png", image)
+        self.assertEqual(len(self.read("faces")["images"]), 9)
+
+    def test_contrasts_become_channels(self):
+        random = np.random.default_rng(0)
+        volumes, labels = random.integers(0, 256, (2, 8, 9, 5, 3), np.uint8), random.choice(np.int16([0, 1, 2, 4]), (2, 8, 9, 5))
+        for n in range(2):
+            put(f"brats/case_{n}/case_{n}_seg.nii.gz", labels[n])
+            put(f"decathlon/labelsTr/x_{n}.nii.gz", labels[n].astype(np.float32))
+            put(f"decathlon/imagesTr/x_{n}.nii.gz", volumes[n])
+            for c, name in enumerate(["flair", "t1", "t2"]):
+                put(f"brats/case_{n}/case_{n}_{name}.nii.gz", volumes[n, ..., c])
+        for folder in "brats", "decathlon":
+            data = self.read(folder)
+            np.testing.assert_array_equal(data["images"], volumes.transpose(0, 3, 4, 1, 2).reshape(10, 3, 8, 9))
+            np.testing.assert_array_equal(data["masks"], labels.transpose(0, 3, 1, 2).reshape(10, 8, 9))
+            np.testing.assert_array_equal(data["groups"], [0] * 5 + [1] * 5)
+        os.remove("brats/case_1/case_1_t1.nii.gz")
+        self.agon("data info brats", 3, "is one of")
+
+    def test_arrays(self):
+        images, masks = disks(60)
+        patients = np.repeat([f"p{i}" for i in range(20)], 3)
+        np.savez("a.npz", images=images, masks=masks > 0, patient=patients)
+        np.savez("b.npz", x=images[..., None], y=masks[..., None].astype(np.float32))
+        np.save("c.npy", np.stack([images, masks], 1))
+        for source in "a.npz", "b.npz", "c.npy --masks last-channel":
+            data = self.read(source)
+            np.testing.assert_array_equal(data["images"][:, 0], images)
+            np.testing.assert_array_equal(data["masks"], masks)
+        self.read("c.npy", says="pass --masks last-channel")
+        self.agon("data convert a.npz split.safetensors")
+        held = packed("split-test.safetensors")
+        self.assertEqual(set(np.bincount(held["groups"])), {3})
+        self.assertIn(held["checksum"], self.agon("data info a.npz"))
+
+    def test_resizing_keeps_small_structures(self):
+        images, masks = disks(4, side=64)
+        masks[:, 3, 60] = 2
+        put_pairs("d", images, masks)
+        np.savez("d.npz", images=images, masks=masks)
+        for source in "d", "d.npz":
+            data = self.read(f"{source} --size 16")
+            self.assertEqual((data["masks"][:, 0, 15] == 2).tolist(), [True] * 4)
+            self.assertGreater(dice(data["masks"] == 1, data["images"][:, 0] > 120), 0.97)
+
+    def test_jpeg_and_color(self):
+        images, masks = disks(4, side=32)
+        put_pairs("jpeg", images, 255 * masks, mask="masks/{}.jpg", quality=70)
+        np.testing.assert_array_equal(self.read("jpeg", says="JPEG masks")["masks"], 255 * masks)
+        palette = np.uint8([[0, 0, 0], [255, 0, 0], [0, 128, 0]])
+        put_pairs("red", images, palette[masks])
+        np.testing.assert_array_equal(self.read("red")["masks"], masks)
+        masks[:, :6, :6] = 2
+        put_pairs("two", images, palette[masks])
+        self.agon("data info two", 3, "--mask-classes '0,#008000,#ff0000'")
+        np.testing.assert_array_equal(self.read("two --mask-classes 0,#ff0000,#008000")["masks"], masks)
+        put_pairs("levels", images, np.uint8([0, 255, 128])[masks], mask="masks/{}.jpg")
+        self.agon("data info levels", 3, "cannot be told from noise")
+
+    def test_doubts_are_errors(self):
+        images, masks = disks(4)
+        ramp = np.arange(256, dtype=np.uint8).reshape(16, 16)
+        for n, (change, says) in enumerate([
+                (lambda d: os.remove(f"{d}/masks/001.png"), "001.png has no mask"),
+                (lambda d: os.remove(f"{d}/images/001.png"), "001.png has no image"),
+                (lambda d: put(f"{d}/masks/001.png", masks[0, :8]), "but its mask 1 x 8 x 16"),
+                (lambda d: put(f"{d}/masks/001.bmp", masks[0]), "has several masks"),
+                (lambda d: pathlib.Path(f"{d}/masks/001.png").write_bytes(b"\x89PNG"), "001.png"),
+                (lambda d: put(f"{d}/masks/001.png", 255 * masks[0]), "the same as 1"),
+                (lambda d: put(f"{d}/masks/001.png", ramp), "soft edges")]):
+            with self.subTest(says):
+                put_pairs(f"d{n}", images, masks)
+                change(f"d{n}")
+                self.agon(f"data info d{n}", 3, says)
+                self.assertEqual(len(self.read(f"d{n} " + ("--skip-bad" if n < 5 else "--mask-threshold 1"))["masks"]), 3 + (n >= 5))
+
+    def test_attributes(self):
+        has = np.random.default_rng(0).random((12, 3)) < 0.5
+        names = np.array(["edema", "effusion", "mass"])
+        for folder in "pipes", "vector", "tuple":
+            for i, image in enumerate(disks(12)[0]):
+                put(f"{folder}/{i:02}.png", image)
+        rows = [f"{i:02}.png,{'|'.join(names[row]) or 'none'},{20 + i},{i / 2}\n" for i, row in enumerate(has)]
+        pathlib.Path("pipes/table.csv").write_text("file,labels,age,angle\n" + "".join(rows))
+        lists = list(enumerate(has.astype(int).tolist()))
+        pathlib.Path("vector/dataset.json").write_text(json.dumps({"labels": [[f"{i:02}.png", row] for i, row in lists]}))
+        pathlib.Path("tuple/dataset.json").write_text(json.dumps({"labels": [[f"{i:02}.png", *row] for i, row in lists]}))
+        np.savez("hot.npz", train_images=disks(12)[0], train_labels=has.astype(np.uint8))
+        for source in "pipes", "vector", "tuple", "hot.npz":
+            np.testing.assert_array_equal(self.read(source)["attributes"], has)
+        np.testing.assert_array_equal(self.read("pipes --labels table.csv:angle")["attributes"][:, 0], np.arange(12) / 2)
+        data = self.read("pipes --attributes age")
+        self.assertEqual(json.loads(data["attribute_names"]), ["age", *names])
+        self.agon(f"train {FAST} --data hot.npz --set privacy.epsilon=8 --out run", 3, "--attributes none")
+
+
+class TrainingTest(Case):
+    def test_masks_are_discrete_and_fit_their_images(self):
+        images, masks = disks(600, share=0.1)
+        np.savez("d.npz", images=images, masks=7 * masks)
+        self.agon(f"train {FAST} --data d.npz --workers 1 --set run.tflop=0.1 --out run")
+        samples = self.sample("--count 200 --labels foreground")
+        self.assertEqual(set(np.unique(samples["masks"])), {0, 7})
+        self.assertGreater(samples["masks"].any((1, 2)).mean(), 0.9)
+        self.assertGreater(dice(samples["masks"] > 0, samples["images"][:, 0] > 120), 0.85)
+
+        for out in "folder/", "nnunet/ --layout nnunet", "packed.safetensors", "grid.png":
+            self.agon(f"sample run --device cpu --count 200 --labels foreground --out {out}")
+        for source, top in ("folder", 7), ("nnunet", 1), ("packed.safetensors", 7):
+            data = self.read(source)
+            np.testing.assert_array_equal(data["images"], samples["images"])
+            np.testing.assert_array_equal(data["masks"], samples["masks"] // 7 * top)
+        self.assertEqual(json.loads(pathlib.Path("nnunet/dataset.json").read_text())["labels"], {"background": 0, "value 7": 1})
+        for picture in "grid.png", *pathlib.Path("run/samples").glob("*.png"):
+            self.assertTrue((np.asarray(Image.open(picture)) == (255, 0, 0)).all(2).any())
+
+        self.agon("export run --out model.onnx")
+        noise = np.random.default_rng(0).standard_normal((50, 64), np.float32)
+        image, mask = onnxruntime.InferenceSession("model.onnx").run(["image", "mask"], {"noise": noise, "label": np.ones(50, np.int64)})
+        self.assertGreater(dice(mask > 0, image > 120 / 127.5 - 1), 0.85)
+
+    def test_an_image_for_a_given_mask(self):
+        images, masks = disks(400)
+        np.savez("d.npz", images=images, masks=masks)
+        self.agon(f"train {FAST} --data d.npz --workers 2 --set gan.masks=condition --set run.tflop=0.05 --out run")
+        wanted = disks(20, seed=1)[1]
+        for i, mask in enumerate(wanted):
+            put(f"wanted/{i:02}.png", 255 * mask)
+        samples = self.sample("--count 20 --conditions wanted")
+        np.testing.assert_array_equal(samples["masks"], wanted)
+        self.assertGreater(dice(wanted > 0, samples["images"][:, 0] > 120), 0.8)
+
+    def test_attributes_and_sites_can_be_set(self):
+        random = np.random.default_rng(0)
+        os.mkdir("sites")
+        for name, count, offset in ("a", 500, 0), ("b", 150, 80):  # Age brightens the top, and a finding the bottom left.
+            values = np.stack([random.uniform(20, 80, count), random.random(count) < 0.3], 1)
+            images = random.integers(20, 30, (count, 8, 8)).astype(float)
+            images[:, :4] += 2 * values[:, 0, None, None]
+            images[:, 4:, :4] += 120 * values[:, 1, None, None]
+            images[:, 4:, 4:] += offset
+            np.savez(f"sites/{name}.npz", images=images.astype(np.uint8), attributes=values, attribute_names=["age", "edema"])
+        self.agon(f"train {FAST} --set data.sites=sites --set gan.site_condition=true --set run.tflop=0.02 --out run")
+        for setting, expected in ("age=30,edema=1,site=a.npz", (85, 145, 25)), ("age=70,edema=0,site=b.npz", (165, 25, 105)):
+            x = self.sample(f"--count 100 --attributes {setting}")["images"][:, 0]
+            np.testing.assert_allclose([x[:, :4].mean(), x[:, 4:, :4].mean(), x[:, 4:, 4:].mean()], expected, atol=20)
+        drawn = self.sample("--count 2000")
+        np.testing.assert_allclose(drawn["attributes"].mean(0), [50, 0.3, 500 / 650, 150 / 650], rtol=0.15)
+        self.agon("sample run --count 1 --out x.npz --attributes edema=2", 2, "0 or 1")
+        self.agon("sample run --count 1 --out x.npz --attributes weight=2", 2, "age, edema")
+        self.agon(f"train {FAST} --set data.sites=sites --set algorithm.name=md-gan --out other", 2, "must stay at the sites")
+
+
+class SitesTest(Case):
+    def put_sites(self, **tops):
+        os.makedirs("sites", exist_ok=True)
+        for n, (name, top) in enumerate(tops.items()):
+            images, masks = disks(30 + 20 * n, seed=n, share=0.5)
+            masks[:, 0, 0] = 2 * (top == "two")
+            put_pairs(f"sites/{name}", images, masks * (1 if top == "two" else top))
+
+    def test_mask_values_must_agree(self):
+        self.put_sites(a=1, b=255, c=0)
+        self.agon(f"train {FAST} --set data.sites=sites --iterations 2 --out run", says="all masks of site c are empty")
+        self.put_sites(a=1, b="two")
+        self.agon("plan --set data.sites=sites", 3, "--mask-classes")
+        self.agon("plan --set data.sites=sites --mask-classes 0,1,2", says="cyclic")
+        self.put_sites(a=1, b=2)
+        self.agon("plan --set data.sites=sites", 3, "--mask-classes")
+
+    def test_serve_and_join_equal_one_process(self):
+        self.put_sites(a=1, b=255)
+        flags = "--iterations 12 --set algorithm.local_steps=3 --set gan.site_condition=true --json"
+        together = json.loads(self.agon(f"train {FAST} --set data.sites=sites {flags} --out run"))
+        with socket.create_server(("127.0.0.1", 0)) as probe:
+            address = f"127.0.0.1:{probe.getsockname()[1]}"
+        sites = [subprocess.Popen([AGON, *f"join {address} --data sites/{name} --name {name} --trust-server --device cpu --quiet".split()],
+                                  env=self.environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) for name in "ab"]
+        for site in sites:
+            self.addCleanup(site.wait)
+            self.addCleanup(site.kill)
+        apart = json.loads(self.agon(f"serve {FAST} --sites 2 --listen {address} {flags} --out served").splitlines()[-1])
+        self.assertEqual(apart["weights_hash"], together["weights_hash"])
+        self.assertEqual(apart["events"], [])
+        self.assertEqual([site.wait(60) for site in sites], [0, 0])
+
+
+class AuditTest(Case):
+    def joining(self, images, masks):
+        np.savez("samples.npz", images=images, masks=masks)
+        out = self.agon("audit samples.npz --data own.npz --unseen test.npz --extractor none --steps 60 --device cpu --threads 1 --json")
+        return json.loads(out)["joining"]["segmentation"]
+
+    def test_gain_is_found_only_where_it_is(self):
+        """The site has seen only bright disks, and its future patients have dark ones too."""
+        def both_kinds(count, seed):
+            return [np.concatenate(parts) for parts in zip(disks(count, seed=seed), disks(count, seed=seed + 1, gain=-45))]
+
+        np.savez("own.npz", **dict(zip(("images", "masks"), disks(60))))
+        images, masks = both_kinds(40, seed=1)
+        np.savez("test.npz", images=images, masks=masks, patient=np.arange(80) // 4)
+        useful = self.joining(*both_kinds(50, seed=3))
+        site = useful["sites"][0]
+        self.assertEqual((useful["test_patients"], site["pays"]), (20, "yes"))
+        self.assertAlmostEqual(site["own"], 0.5, delta=0.1)
+        self.assertGreater(min(site["both"], useful["samples"]), 0.8)
+        # Ten patients score about 1 and ten about 0, so Student's interval has the radius 2.093 * 0.513 / sqrt(20).
+        self.assertAlmostEqual(site["own_interval"][1] - site["own"], 0.24, delta=0.04)
+        self.assertIn("Should we join?", pathlib.Path("audit.html").read_text())
+        images, masks = disks(100, seed=5)
+        self.assertNotEqual(self.joining(images, masks[::-1])["sites"][0]["pays"], "yes")
+
+
+if __name__ == "__main__":
+    unittest.main()
