@@ -353,6 +353,9 @@ std::vector<std::string> auto_config_warnings(const Settings& settings, const Da
   else if (const AlgorithmKind& algorithm = algorithm_of(settings); algorithm.expects_privacy)
     warnings.push_back(algorithm.name +
                        " adds no noise without privacy.epsilon, so this run is not differentially private");
+  if (!algorithm_of(settings).has_discriminators && !data.annotations.mask_values.empty())
+    warnings.push_back(algorithm_of(settings).name +
+                       " draws only smooth images, so small structures will be missing from the masks; look at them");
   const std::vector<int64_t> sizes = sizes_of(data.workers);  // empty without sites
   const int64_t min_size = std::max(kMinPerClass, config_of(settings).algorithm.batch_size);
   if (const auto tiny = std::ranges::count_if(sizes, [&](int64_t size) { return size < min_size; });
