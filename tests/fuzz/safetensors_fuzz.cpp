@@ -4,6 +4,7 @@
 #include <cstdint>
 
 #include "datasets/formats/packed.h"
+#include "engine/io/annotations.h"
 #include "engine/io/safetensors.h"
 #include "kernels/error.h"
 

@@ -9,6 +9,7 @@
 #include "datasets/arrays/npz.h"
 #include "datasets/commands.h"
 #include "datasets/image/image.h"
+#include "engine/io/annotations.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
 #include "kernels/error.h"

@@ -226,7 +226,7 @@ class Data(Case):
                 (agon.DataError, r"\[samples, \.\.\.\]", (IMAGES[:0], LABELS[:0]), {}),
                 (agon.DataError, r"\[samples, \.\.\.\]", (np.array(1),), {}),
                 (agon.DataError, "expected 120 labels", (IMAGES, LABELS[1:]), {}),
-                (agon.DataError, "integers or strings as labels", (IMAGES, LABELS + 0.5), {}),
+                (agon.DataError, "integers or strings as labels", (IMAGES, LABELS * np.nan), {}),
                 (agon.DataError, "in item 1", ([IMAGES[0], IMAGES[1, :, 1:]],), {}),
                 (agon.DataError, "empty", ([],), {}),
                 (agon.DataError, "got int", (5,), {}),

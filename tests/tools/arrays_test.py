@@ -159,7 +159,8 @@ class Reading(Case):
             self.check("x.npz", x, labels, names)
         np.savez("x.npz", images=x, labels=[[1, 1], [0, 1], [1, 0]], grade=[2, 1, 1])
         np.save("other.npy", [0, 0, 1])
-        self.refused("x.npz", "multi-label", "--labels labels:0")
+        self.assertRegex(self.check("x.npz", x, None), "The attributes are ..labels")
+        np.testing.assert_array_equal(load_safetensors("out.safetensors")["attributes"], [[1, 1], [0, 1], [1, 0]])
         self.refused("x.npz --labels grad", "grade")
         for option, labels in [("labels:1", [1, 1, 0]), ("grade", [1, 0, 0]), ("other.npy", [0, 0, 1]), ("none", None)]:
             self.check(f"x.npz --labels {option}", x, labels)

@@ -280,7 +280,7 @@ class LayoutTest(unittest.TestCase):
         put_images("d", ["a/0.png", "a/1.png", "b/1.png"])
         for text, message in [("f,kinds\n0,a", 'did you mean "kinds"'), ("f,kind\n0,a\n0,b", "conflicting rows"),
                               ("f,kind\n1.png,a", "may be a/1.png or b/1.png"), ('f,kind\n0,"a', "never closed"),
-                              ("f,kind\n0,x,y", "line 2"), ("f,kind\n7,x", "names the images"), ("f,kind\n0,0.5", "one class")]:
+                              ("f,kind\n0,x,y", "line 2"), ("f,kind\n7,x", "names the images")]:
             put("t.csv", text)
             self.refuse("d", message, "--labels t.csv:kind")
         self.refuse("d", "no file u.csv", "--labels u.csv:kind")

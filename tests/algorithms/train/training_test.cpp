@@ -189,7 +189,8 @@ void expect_planned(const nlohmann::json& planned, Trainer& trainer, const Summa
   const nlohmann::json flops = summary.to_json()["flops"];
   for (const auto& [name, count] : flops.items()) EXPECT_EQ(planned["flops"][name], count) << name;
   const bool server_generates = trainer.context().state().models().contains("generator");
-  EXPECT_EQ(server_generates && !trainer.settings().text("algorithm.name").starts_with("ren"),
+  const std::string algorithm = trainer.settings().text("algorithm.name");
+  EXPECT_EQ(server_generates && !algorithm.starts_with("ren") && algorithm != "cyclic",
             summary.comm_stats.total(MessageKind::kFeedback).bytes > 0);
   EXPECT_EQ(planned["parameters"]["generator"], summary.generator_parameters);
   const BatchedModel::Memory held = trainer.context().state().memory();
