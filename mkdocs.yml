@@ -27,6 +27,8 @@ nav:
       - how-to/own-data.md
       - how-to/labels.md
       - how-to/arrays.md
+      - how-to/masks.md
+      - how-to/attributes.md
       - how-to/choose-algorithm.md
       - how-to/own-networks.md
       - how-to/own-layer.md
@@ -59,6 +61,7 @@ nav:
       - results/benchmark.md
       - results/auto.md
       - results/color.md
+      - results/sites.md
       - results/privacy.md
       - results/comparison.md
       - results/md-gan.md
