@@ -126,8 +126,9 @@ TEST(Evaluation, GivesRealImagesGoodScores) {
 TEST(Evaluation, GivesTheReferenceImagesPerfectScores) {
   Evaluator e = evaluator({"eval.samples=1000"});
   const Scores s = e.evaluate(*strokes().test), bad = e.evaluate(noise({28, 28, 1}, 500));
-  EXPECT_NEAR(*s.fd, 0, 1e-6);
-  EXPECT_NEAR(*s.fd_logits, 0, 1e-6);
+  // Relative limits: a direction with 1e-7 of the largest variance counts as rounding error, and remains in the sum.
+  EXPECT_NEAR(*s.fd, 0, 1e-6 * *bad.fd);
+  EXPECT_NEAR(*s.fd_logits, 0, 1e-6 * *bad.fd_logits);
   EXPECT_LT(*s.tvd, 0.02);
   EXPECT_EQ(*s.precision, 1);
   EXPECT_EQ(*s.recall, 1);
