@@ -635,7 +635,10 @@ Annotations annotations_of(const ImageFiles& files, std::span<const ImageFiles::
       annotations.attributes.insert(annotations.attributes.end(), entry.attributes.begin(), entry.attributes.end());
   }
   if (has_groups) annotations.groups = number_groups(keys);
-  has_attributes ? void(annotations.attribute_names = files.attribute_names) : annotations.attributes.clear();
+  if (has_attributes)
+    annotations.attribute_names = files.attribute_names;
+  else
+    annotations.attributes.clear();
   return annotations;
 }
 

@@ -166,10 +166,11 @@ RawSource read_contrasts(const ImageFiles& files, const ReadOptions& options) {
   RawSource source = read_image_files(files, options);
   for (int64_t c = 1; c < count; ++c) {
     ImageFiles other = files;
-    other.volume = files.volumes > 1 ? c : 0;
-    for (auto* entries : {&other.train, &other.test})
-      for (ImageFiles::Entry& entry : *entries)
-        if (files.volumes == 1) entry.name = entry.contrasts[c - 1];
+    if (files.volumes > 1)
+      other.volume = c;
+    else
+      for (auto* entries : {&other.train, &other.test})
+        for (ImageFiles::Entry& entry : *entries) entry.name = entry.contrasts[c - 1];
     const RawSource more = read_image_files(std::move(other), options);
     append_channels(source.train, more.train);
     if (source.test) append_channels(*source.test, *more.test);

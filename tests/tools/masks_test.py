@@ -232,8 +232,8 @@ class TrainingTest(Case):
             np.testing.assert_array_equal(data["images"], samples["images"])
             np.testing.assert_array_equal(data["masks"], samples["masks"] // 7 * top)
         self.assertEqual(json.loads(pathlib.Path("nnunet/dataset.json").read_text())["labels"], {"background": 0, "value 7": 1})
-        for picture in "grid.png", *pathlib.Path("run/samples").glob("*.png"):
-            self.assertTrue((np.asarray(Image.open(picture)) == (255, 0, 0)).all(2).any())
+        for grid in "grid.png", *pathlib.Path("run/samples").glob("*.png"):
+            self.assertTrue((np.asarray(Image.open(grid)) == (255, 0, 0)).all(2).any())
 
         self.agon("export run --out model.onnx")
         noise = np.random.default_rng(0).standard_normal((50, 64), np.float32)

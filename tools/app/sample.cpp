@@ -68,6 +68,10 @@ struct Targets {
   bool is_annotated() const { return annotations.masks || !annotations.attributes.empty(); }
 };
 
+Targets targets_of(const Dataset& samples, const GeneratorSpec& spec) {
+  return {spec.classes > 0 ? samples.labels() : std::vector<int32_t>(samples.count()), samples.annotations()};
+}
+
 /// Returns the attributes of the samples in `files` as a table.
 std::string attribute_table(const std::vector<std::string>& files, const Annotations& annotations) {
   std::string text = "file";
@@ -189,8 +193,8 @@ void write_images(const std::string& path, const std::vector<uint8_t>& images, c
   const Shape& shape = spec.sample;
   const std::vector<int32_t>& labels = targets.labels;
   const int64_t count = std::ssize(labels);
-  if (spec.condition_channels > 0 &&
-      (path.ends_with(".png") || path.ends_with('/'))) {  // Pictures show the generated channels.
+  // PNG files show only the generated channels.
+  if (spec.condition_channels > 0 && (path.ends_with(".png") || path.ends_with('/'))) {
     GeneratorSpec generated = spec;
     generated.sample = spec.network->output();
     generated.condition_channels = 0;
@@ -252,8 +256,7 @@ void write_floats(const std::string& path, const Dataset& samples, const Generat
   shape.insert(shape.begin(), samples.count());
   const std::vector<float> values = denormalize(samples);
   write_numpy(path, {.type = "<f4", .shape = shape, .elements = std::as_bytes(std::span(values))}, spec,
-              {spec.classes > 0 ? samples.labels() : std::vector<int32_t>(samples.count()), samples.annotations()},
-              frontend);
+              targets_of(samples, spec), frontend);
 }
 
 /// Returns the index of the class called `name`, or else of the only class with its name_key(), or else -1.
@@ -501,9 +504,7 @@ void write_samples(const std::string& path, const Dataset& samples, const std::s
   for (int64_t first = 0; first < std::ssize(images); first += size)
     for (int64_t c = 0; c < channels; ++c)
       for (int64_t p = c; p < size; p += channels) images[first + p] = *from++;
-  write_images(path, images, spec,
-               {spec.classes > 0 ? samples.labels() : std::vector<int32_t>(samples.count()), samples.annotations()},
-               samples.name(), {}, frontend);
+  write_images(path, images, spec, targets_of(samples, spec), samples.name(), {}, frontend);
 }
 
 std::vector<std::string> names_of_classes(const GeneratorSpec& spec) {

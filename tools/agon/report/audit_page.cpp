@@ -402,10 +402,9 @@ std::string benefit_section(const Audit& audit) {
   }
   if (html.empty()) return html;
   return "<h2>Should we join?</h2>\n<p>A small model is trained on a site's own images, on the samples, and on batches "
-         "that "
-         "are half of each. The small numbers are 95% confidence intervals for the choice of held-out patients; they "
-         "do "
-         "not cover the randomness of training. Joining <i>pays</i> if the gain's interval lies above 0.</p>\n" +
+         "that are half of each. The small numbers are 95% confidence intervals for the choice of held-out patients; "
+         "they do not cover the randomness of training. Joining <i>pays</i> if the gain's interval lies above "
+         "0.</p>\n" +
          html;
 }
 
