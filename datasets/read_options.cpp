@@ -4,7 +4,6 @@
 #include <algorithm>
 #include <charconv>
 #include <cmath>
-#include <sstream>
 
 #include "datasets/formats/masks.h"
 #include "engine/text.h"
@@ -40,9 +39,7 @@ Window parse_window(const std::string& text) {
 
 std::vector<std::string> parse_classes(const std::string& text) {
   std::vector<std::string> names;
-  std::istringstream list(text);
-  for (std::string name; std::getline(list, name, ',');) {
-    name = trimmed(name);
+  for (const std::string& name : split_list(text)) {
     if (name.empty() || std::ranges::count(names, name) > 0)
       fail(ErrorCode::kUsage, "--classes is {}, expected distinct names with commas between them, such as cat,dog",
            text);
@@ -53,9 +50,7 @@ std::vector<std::string> parse_classes(const std::string& text) {
 
 std::vector<int32_t> parse_mask_classes(const std::string& text) {
   std::vector<int32_t> values;
-  std::istringstream list(text);
-  for (std::string item; std::getline(list, item, ',');) {
-    item = trimmed(item);
+  for (const std::string& item : split_list(text)) {
     const bool is_color = item.starts_with('#') && item.size() == 7;
     int32_t value = 0;
     const auto [end, error] =

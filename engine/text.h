@@ -21,6 +21,9 @@ std::string format_list(const std::vector<std::string>& items, std::string_view 
 /// Returns `text` without leading and trailing whitespace.
 std::string trimmed(std::string_view text);
 
+/// Splits `text` at each `separator`, and trims the items. An empty last item is dropped, so "" has none.
+std::vector<std::string> split_list(const std::string& text, char separator = ',');
+
 /// Returns `text` with ASCII letters in lowercase.
 std::string ascii_lower(std::string_view text);
 

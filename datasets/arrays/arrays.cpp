@@ -12,7 +12,6 @@
 #include <map>
 #include <numeric>
 #include <set>
-#include <sstream>
 #include <utility>
 
 #include "datasets/class_names.h"
@@ -672,8 +671,7 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
   const NamedArray* groups =
       choose_annotation(all, samples, ArrayName::kGroups, options.group_column, "--group-column", path);
   ArrayList attributes;
-  std::istringstream listed(options.attributes + ",");
-  for (std::string name; std::getline(listed, name, ',');)
+  for (const std::string& name : split_list(options.attributes + ","))
     if (const NamedArray* one = choose_annotation(all, samples, ArrayName::kAttributes, name, "--attributes", path))
       attributes.push_back(one);
   // Segmentation and regression sets call their targets labels, too.

@@ -7,7 +7,6 @@
 #include <optional>
 #include <set>
 #include <span>
-#include <sstream>
 #include <unordered_map>
 #include <unordered_set>
 
@@ -197,14 +196,6 @@ std::string site_name(const std::string& cell) {
   return name;
 }
 
-/// Splits `text` at `separator`, and trims the parts.
-std::vector<std::string> items_of(const std::string& text, char separator) {
-  std::vector<std::string> items;
-  std::istringstream list(text);
-  for (std::string item; std::getline(list, item, separator);) items.push_back(trimmed(item));
-  return items;
-}
-
 /// Reads one column of a table as attributes: a number or a yes or no as one, and a vector or a list of names as
 /// several.
 class AttributeColumn {
@@ -251,10 +242,10 @@ class AttributeColumn {
 
  private:
   static std::vector<std::string> items_in(std::string cell) {
-    if (!cell.starts_with('[') || !cell.ends_with(']')) return items_of(cell, '|');
+    if (!cell.starts_with('[') || !cell.ends_with(']')) return split_list(cell, '|');
     std::ranges::replace(cell, ',', '|');  // as pandas writes lists
     std::erase_if(cell, [](char c) { return c == '\'' || c == '"'; });
-    return items_of(cell.substr(1, cell.size() - 2), '|');
+    return split_list(cell.substr(1, cell.size() - 2), '|');
   }
   static double number_in(const std::string& item) {
     const std::string word = ascii_lower(item);
@@ -293,7 +284,7 @@ TableRequest table_request(const ReadOptions& options, const FileTree& tree, con
   TableRequest request{.group = options.group_column, .site = options.site_column};
   request.wants_attributes = options.attributes != "none";
   if (const size_t colon = options.attributes.rfind(':'); request.wants_attributes) {
-    request.attributes = items_of(options.attributes.substr(colon + 1), ',');
+    request.attributes = split_list(options.attributes.substr(colon + 1));
     if (colon != std::string::npos) request.file = options.attributes.substr(0, colon);
     if (!request.file.empty() && tables_named(request.file, tree, listing).empty())
       fail(ErrorCode::kData, "--attributes is {}, but there is no file {} in the current folder or in {}",

@@ -10,7 +10,6 @@
 #include <memory>
 #include <nlohmann/json.hpp>
 #include <numeric>
-#include <sstream>
 
 #include "algorithms/train/provenance.h"
 #include "algorithms/train/run_folder.h"
@@ -328,10 +327,9 @@ std::map<int64_t, double> parse_attributes(const std::string& text, const Annota
                                            const Frontend& frontend) {
   std::map<int64_t, double> values;
   const std::vector<std::string> names = info.attribute_names();
-  std::istringstream list(text);
-  for (std::string item; std::getline(list, item, ',');) {
+  for (const std::string& item : split_list(text)) {
     // A name alone means 1, and may itself contain "=", as in site=A.
-    int32_t index = class_called(trimmed(item), names);
+    int32_t index = class_called(item, names);
     double value = 1;
     if (const size_t sign = item.rfind('='); index < 0 && sign != item.npos) {
       index = class_called(trimmed(item.substr(0, sign)), names);
