@@ -13,6 +13,7 @@
 
 #include "datasets/class_names.h"
 #include "datasets/float_samples.h"
+#include "datasets/formats/masks.h"
 #include "datasets/formats/packed.h"
 #include "datasets/held_out.h"
 #include "datasets/mixed_folder.h"
@@ -81,9 +82,8 @@ Annotations concatenate_annotations(const std::vector<Dataset>& parts, const Ann
   std::vector<uint64_t> keys;
   for (const Dataset& part : parts) {
     const Annotations& own = part.annotations();
-    const bool is_binary = info.mask_values.size() == 2;  // with 1 or 255
     for (size_t p = 0; all.masks && own.masks && p < own.masks->size(); ++p)
-      all.masks->push_back(is_binary && (*own.masks)[p] > 0 ? info.mask_values[1] : (*own.masks)[p]);
+      all.masks->push_back(respell_mask_value((*own.masks)[p], info.mask_values));
     std::vector<size_t> columns;
     for (const std::string& name : all.attribute_names)
       columns.push_back(std::ranges::find(own.attribute_names, name) - own.attribute_names.begin());
@@ -217,9 +217,6 @@ ClassNames common_classes(const std::vector<DatasetMetadata>& parts, const std::
 std::vector<uint8_t> common_mask_values(const std::vector<DatasetMetadata>& parts,
                                         const std::vector<std::string>& places) {
   const auto values_of = [&](size_t i) -> const std::vector<uint8_t>& { return parts[i].annotations.mask_values; };
-  const auto is_binary = [](const std::vector<uint8_t>& values) {
-    return values.size() == 2 && (values[1] == 1 || values[1] == 255);
-  };
   size_t fullest = 0;
   for (size_t i = 0; i < parts.size(); ++i)
     if (values_of(i).size() > values_of(fullest).size()) fullest = i;
@@ -230,7 +227,7 @@ std::vector<uint8_t> common_mask_values(const std::vector<DatasetMetadata>& part
     if (own.empty())
       fail(ErrorCode::kData, "expected masks as in {}, found none in {}; add them, or pass --masks none everywhere",
            places[fullest], places[i]);
-    if (!is_binary(own) || !is_binary(common))
+    if (!is_binary_mask(own) || !is_binary_mask(common))
       fail(
           ErrorCode::kData,
           "the masks of {} have the values {}, but those of {} have {}; at each, list the values of all classes in one "

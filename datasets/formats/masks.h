@@ -13,6 +13,15 @@ constexpr int32_t mask_color(int red, int green, int blue) {
   return red == green && red == blue ? red : 1 << 24 | red << 16 | green << 8 | blue;
 }
 
+/// Returns true if `mask_values` are 0 and 1, or 0 and 255, which are two ways to write the same mask.
+inline bool is_binary_mask(const std::vector<uint8_t>& mask_values) {
+  return mask_values.size() == 2 && (mask_values[1] == 1 || mask_values[1] == 255);
+}
+/// Returns a mask's `value` as masks with `mask_values` write it; see is_binary_mask().
+inline uint8_t respell_mask_value(uint8_t value, const std::vector<uint8_t>& mask_values) {
+  return mask_values.size() == 2 && (value == 1 || value == 255) ? mask_values[1] : value;
+}
+
 /// Turns the values of a source's masks into classes, as `options` say. Refuses values that could mean several things.
 class MaskDecoder {
  public:

@@ -362,7 +362,7 @@ Dataset open_given_masks(const std::string& name, const GeneratorSpec& spec) {
     annotations.masks =
         std::make_shared<std::vector<uint8_t>>(data.images, data.images + data.count * data.height * data.width);
   for (uint8_t& value : *annotations.masks) {
-    if (values.size() == 2 && (value == 1 || value == 255)) value = values[1];
+    value = respell_mask_value(value, values);
     if (std::ranges::count(values, value) == 0)
       fail(ErrorCode::kData, "expected masks with the values {}, found {} in {}; convert them with --mask-classes",
            fmt::join(values, ", "), value, name);
