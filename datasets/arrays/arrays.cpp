@@ -14,6 +14,7 @@
 #include <set>
 #include <utility>
 
+#include "datasets/arrays/array_annotations.h"
 #include "datasets/class_names.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/masks.h"
@@ -102,16 +103,6 @@ const NamedArray* counterpart(const ArrayList& all, const NamedArray& train, Arr
 
 // ---- Axes -----------------------------------------------------------------------------------------------------------
 
-/// Describes how the axes of a sample map to [channels, height, width].
-struct SampleAxes {
-  int64_t channels = 1, height = 1, width = 1;
-  bool channels_last = false;
-  std::string names;  ///< of the array's axes
-  std::string hint;   ///< how to get another interpretation, if one is plausible
-
-  bool is_image() const { return height > 1 && channels <= 4; }
-};
-
 SampleAxes interpret_axes(const NamedArray& array, const std::string& path) {
   if (array.shape.size() < 2 || array.size() < 1 || array.size() / array.shape[0] > kMaxSampleValues)
     fail(ErrorCode::kData, "expected an array [samples, ...] with 1 to {} values in a sample, found {} in {}",
@@ -149,39 +140,6 @@ SampleAxes interpret_axes(const NamedArray& array, const std::string& path) {
   return {size / shape[rank - 2] / shape[rank - 1], shape[rank - 2], shape[rank - 1], false,
           "[N, channels..., height, width]"};
 }
-
-/// Reads the samples of an array in the order [channels, height, width].
-class SampleReader {
- public:
-  SampleReader(const NamedArray& array, const SampleAxes& axes, const std::string& path)
-      : elements_(array, path), count_(array.shape[0]), stride_(array.strides()[0]), offsets_{0} {
-    std::vector<size_t> order(array.shape.size() - 1);
-    std::iota(order.begin(), order.end(), 1);
-    if (axes.channels_last) std::rotate(order.begin(), order.end() - 1, order.end());
-    const std::vector<int64_t> strides = array.strides();
-    for (const size_t axis : order) {
-      std::vector<int64_t> finer;
-      for (const int64_t offset : offsets_)
-        for (int64_t i = 0; i < array.shape[axis]; ++i) finer.push_back(offset + i * strides[axis]);
-      offsets_ = std::move(finer);
-    }
-  }
-
-  int64_t count() const { return count_; }
-  /// Returns the number of values in a sample.
-  int64_t size() const { return std::ssize(offsets_); }
-  double value(int64_t sample, int64_t i) const { return elements_.number(sample * stride_ + offsets_[i]); }
-  /// Copies a sample of uint8 values.
-  void copy(int64_t sample, uint8_t* to) const {
-    const std::byte* from = elements_.at(sample * stride_);
-    for (const int64_t offset : offsets_) *to++ = std::to_integer<uint8_t>(from[offset]);
-  }
-
- private:
-  ArrayElements elements_;
-  int64_t count_, stride_;
-  std::vector<int64_t> offsets_;
-};
 
 /// Returns the image_key() of each sample.
 std::vector<uint64_t> sample_keys(const SampleReader& reader, int64_t channels, const std::string& path) {
@@ -417,13 +375,6 @@ std::vector<ArrayLabel> read_array_labels(const NamedArray& array, int64_t count
   return labels;
 }
 
-std::vector<std::string> read_class_names(const NamedArray& array, const std::string& path) {
-  const ArrayElements elements(array, path);
-  std::vector<std::string> names;
-  for (int64_t i = 0; i < array.size(); ++i) names.push_back(normalized_name(elements.string(i)));
-  return names;
-}
-
 /// Turns `labels` from indices into the names `from` to indices into the names `to`.
 void renumber(std::vector<ArrayLabel>& labels, const NamedArray& from, const NamedArray& to, const std::string& path) {
   const std::vector<std::string> own = read_class_names(from, path), names = read_class_names(to, path);
@@ -501,107 +452,6 @@ const NamedArray* choose_annotation(const ArrayList& all, const NamedArray& samp
     fail(ErrorCode::kData, "expected one array for {} {} in {}, found {}; choose one with {} NAME", flag, wanted, path,
          list_arrays(found.empty() ? all : found), flag);
   return found.empty() ? nullptr : found[0];
-}
-
-/// Reads masks [count, height, width], which may have a further axis of size 1.
-void read_masks(const NamedArray& array, MaskDecoder& decoder, RawSplit& split, const std::string& path) {
-  std::vector<int64_t> shape = array.shape, expected{split.count, split.height, split.width};
-  if (std::erase(shape, 1), std::erase(expected, 1);
-      shape != expected || !array.type.is_number() || array.shape.size() < 2 || array.shape[0] != split.count)
-    fail(
-        ErrorCode::kData,
-        "expected masks of numbers [{}, {}, {}], one for each image, found {} in {}; take the argmax of one-hot masks, "
-        "or pass --masks none",
-        split.count, split.height, split.width, array.text(), path);
-  const SampleReader reader(array, {}, path);
-  const auto masks = split.annotations.masks = std::make_shared<std::vector<uint8_t>>(split.count * reader.size());
-  ParallelPass("reading the masks of " + path, split.count).run(split.count, [&](int64_t n) {
-    std::vector<double> values(reader.size());
-    for (int64_t i = 0; i < reader.size(); ++i) values[i] = reader.value(n, i);
-    std::ranges::copy(decoder.decode(values, split.width, false, fmt::format("{}[{}] of {}", array.name, n, path)),
-                      masks->begin() + n * reader.size());
-  });
-}
-
-/// Warns if the last channel of 8-bit images has as few values as a mask, while the first has many.
-void warn_about_mask_channel(const SampleReader& reader, const SampleAxes& axes, const std::string& path) {
-  constexpr size_t kFewValues = 8;
-  const int64_t area = axes.height * axes.width;
-  std::set<double> first, last;
-  for (int64_t n = 0; n < reader.count() && last.size() <= kFewValues; n += reader.count() / 64 | 1)
-    for (int64_t i = 0; i < area; ++i)
-      first.insert(reader.value(n, i)), last.insert(reader.value(n, reader.size() - 1 - i));
-  if (first.size() > kFewValues && last.size() > 1 && last.size() <= kFewValues && last.contains(0))
-    spdlog::warn(
-        "{}: the last channel has only the values {}; if it is a mask, pass --masks last-channel, which keeps "
-        "generated masks discrete",
-        path, fmt::join(last, ", "));
-}
-
-/// Returns true if `labels` are no classes: decimals, or several labels for a sample.
-bool holds_attributes(const NamedArray& labels, const std::string& path) {
-  if (!labels.type.is_number() || labels.shape.empty() || labels.shape.size() > 2 || labels.size() < 1) return false;
-  const ArrayElements elements(labels, path);
-  const int64_t columns = labels.size() / labels.shape[0];
-  const std::vector<int64_t> strides = labels.strides();
-  for (int64_t n = 0; n < labels.shape[0] && labels.shape[0] > 1; ++n) {
-    double sum = 0;
-    for (int64_t k = 0; k < columns; ++k) {
-      const double value = elements.number(n * strides[0] + k * strides.back());
-      if (std::isfinite(value) && value != std::floor(value)) return true;
-      sum += std::abs(value);
-    }
-    if (columns > 1 && sum != 1) return true;
-  }
-  return false;
-}
-
-/// Reads attributes from arrays [count] or [count, columns]. `names` lists the columns of a single array, or is null.
-void read_attributes(const ArrayList& arrays, const NamedArray* names, RawSplit& split, const std::string& path) {
-  Annotations& annotations = split.annotations;
-  std::vector<std::vector<float>> columns;
-  for (const NamedArray* array : arrays) {
-    if (!array->type.is_number() || array->shape.empty() || array->shape.size() > 2 || array->shape[0] != split.count ||
-        array->size() < 1 || array->size() / split.count > kMaxAttributes)
-      fail(
-          ErrorCode::kData,
-          "expected attributes as numbers [{0}] or [{0}, up to {1}], found {2} in {3}; choose others with --attributes "
-          "NAME, or --attributes none",
-          split.count, kMaxAttributes, array->text(), path);
-    const ArrayElements elements(*array, path);
-    const std::vector<int64_t> strides = array->strides();
-    const ArrayName parts(array->name);
-    const std::string name = parts.split == ArrayName::kNone ? array->name : parts.rest + parts.word;
-    for (int64_t k = 0, count = array->size() / split.count; k < count; ++k) {
-      annotations.attribute_names.push_back(count == 1 ? name : fmt::format("{}_{}", name, k));
-      std::vector<float>& column = columns.emplace_back();
-      for (int64_t n = 0; n < split.count; ++n)
-        if (const double value = elements.number(n * strides[0] + k * strides.back()); std::abs(value) <= FLT_MAX)
-          column.push_back(static_cast<float>(value));
-        else
-          fail(ErrorCode::kData, "expected finite attributes, found {} for sample {} in {} of {}; remove that sample",
-               value, n, array->text(), path);
-    }
-  }
-  if (names && names->size() == std::ssize(columns)) annotations.attribute_names = read_class_names(*names, path);
-  for (int64_t n = 0; n < split.count; ++n)
-    for (const std::vector<float>& column : columns) annotations.attributes.push_back(column[n]);
-}
-
-/// Reads the group of each sample, which then decides its side of the held-out split.
-void read_groups(const NamedArray& array, RawSplit& split, const std::string& path) {
-  if (array.size() != split.count)
-    fail(ErrorCode::kData, "expected {} groups, one for each sample, found {} in {}; or pass --group-column none",
-         split.count, array.text(), path);
-  const ArrayElements elements(array, path);
-  std::vector<uint64_t> keys;
-  for (int64_t n = 0; n < split.count; ++n) {
-    const std::string name =
-        array.type.is_string() ? name_key(elements.string(n)) : fmt::format("{}", elements.number(n));
-    keys.push_back(checksum64(name.data(), name.size()));
-  }
-  split.annotations.groups = number_groups(keys);
-  split.keys = [keys] { return keys; };
 }
 
 /// Splits "NAME:COLUMN" into its parts.
