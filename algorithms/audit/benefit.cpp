@@ -2,15 +2,10 @@
 
 #include <numeric>
 
+#include "algorithms/metrics/student.h"
+
 namespace agon {
 namespace {
-
-/// Returns the quantile 0.975 of Student's t distribution, within 0.3% (Abramowitz & Stegun 1964, 26.7.5).
-double student_quantile(double freedom) {
-  constexpr double kFirst[] = {12.706, 4.303, 3.182, 2.776};
-  return freedom < 5 ? kFirst[static_cast<int>(freedom) - 1]
-                     : 1.959964 + 2.3723 / freedom + 2.8225 / std::pow(freedom, 2) + 2.5558 / std::pow(freedom, 3);
-}
 
 /// Returns the ratio of the totals of `sums` and `weights`, with its interval within [lowest, 1].
 Proportion clustered_mean(const std::vector<double>& sums, const std::vector<double>& weights, double lowest) {
@@ -20,7 +15,7 @@ Proportion clustered_mean(const std::vector<double>& sums, const std::vector<dou
   if (clusters < 2) return {mean, lowest, 1};
   double variance = 0;
   for (size_t i = 0; i < sums.size(); ++i) variance += std::pow((sums[i] - mean * weights[i]) / total, 2);
-  const double radius = student_quantile(clusters - 1) * std::sqrt(variance * clusters / (clusters - 1));
+  const double radius = student_radius(std::ssize(sums) - 1) * std::sqrt(variance * clusters / (clusters - 1));
   return {mean, std::max(lowest, mean - radius), std::min(1.0, mean + radius)};
 }
 

@@ -3,10 +3,10 @@
 #include <algorithm>
 #include <cmath>
 #include <map>
-#include <numbers>
 #include <set>
 
 #include "algorithms/metrics/metrics.h"
+#include "algorithms/metrics/student.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "kernels/error.h"
@@ -71,21 +71,12 @@ std::string csv_field(const std::string& text) {
 
 constexpr double kSignificanceLevel = 0.05;
 
-/// Returns the two-sided p-value of Student's t-test for a zero mean (Abramowitz and Stegun, 26.7).
+/// Returns the two-sided p-value of Student's t-test for a zero mean.
 std::optional<double> t_test_p_value(const std::vector<double>& differences) {
   const auto count = static_cast<double>(differences.size());
   const double mean = mean_of(differences), stddev = stddev_of(differences);
   if (!(stddev > 1e-9 * std::abs(mean))) return mean == 0 ? std::optional(1.) : std::nullopt;  // No variance.
-  const auto dof = std::ssize(differences) - 1;
-  const double angle = std::atan(std::abs(mean) / stddev * std::sqrt(count / static_cast<double>(dof)));
-  const bool odd = dof % 2 == 1;
-  double term = odd ? std::cos(angle) : 1, sum = 0;
-  for (int64_t i = odd ? 2 : 1; i < dof; i += 2) {
-    sum += term;
-    term *= std::cos(angle) * std::cos(angle) * static_cast<double>(i) / static_cast<double>(i + 1);
-  }
-  const double within = odd ? 2 / std::numbers::pi * (angle + std::sin(angle) * sum) : std::sin(angle) * sum;
-  return std::max(0., 1 - within);
+  return std::max(0., 1 - student_within(std::abs(mean) / stddev * std::sqrt(count), std::ssize(differences) - 1));
 }
 
 /// Returns a string that identifies everything that a run's scores depend on, other than its generator.

@@ -1,0 +1,30 @@
+// Student's t distribution with a whole number of degrees of freedom (Abramowitz & Stegun 1964, 26.7.3 and 26.7.4).
+#pragma once
+
+#include <cmath>
+#include <cstdint>
+#include <numbers>
+
+namespace agon {
+
+/// Returns the probability that a variable with `dof` >= 1 degrees of freedom lies between -t and t >= 0.
+inline double student_within(double t, int64_t dof) {
+  const double angle = std::atan(t / std::sqrt(static_cast<double>(dof))), cosine = std::cos(angle);
+  const bool odd = dof % 2 == 1;
+  double term = odd ? cosine : 1, sum = 0;
+  for (int64_t i = odd ? 2 : 1; i < dof; i += 2) {
+    sum += term;
+    term *= cosine * cosine * static_cast<double>(i) / static_cast<double>(i + 1);
+  }
+  return odd ? 2 / std::numbers::pi * (angle + std::sin(angle) * sum) : std::sin(angle) * sum;
+}
+
+/// Returns the t for which student_within() is 0.95.
+inline double student_radius(int64_t dof) {
+  double t = 0;
+  for (double step = 8; step > 1e-9; step /= 2)
+    if (student_within(t + step, dof) < 0.95) t += step;
+  return t;
+}
+
+}  // namespace agon
