@@ -92,11 +92,12 @@ class DryRun {
     for (int64_t worker = 0; worker < context.gan().workers; ++worker)
       if (const auto initial = faults.alive(1); !std::binary_search(initial.begin(), initial.end(), worker))
         algorithm->remove_worker(worker);
-    // Each segment ends at a scheduled failure or join.
+    // Each segment ends at a scheduled failure or join, or before the discriminators' heads start.
     const std::vector<Event>& events = faults.events();
     size_t next = 0;
     for (int64_t begin = 1; begin <= iterations && world().membership().size() > 0;) {
-      const int64_t last = next < events.size() ? events[next].iteration : iterations;
+      int64_t last = next < events.size() ? events[next].iteration : iterations;
+      if (const int64_t start = context.gan().backbone_start; begin < start) last = std::min(last, start - 1);
       run_segment(begin, last, kMaxEffort / static_cast<double>(events.size() + 1));
       completed = last;
       for (; next < events.size() && events[next].iteration == last; ++next)
