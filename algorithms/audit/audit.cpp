@@ -287,14 +287,26 @@ void audit_membership(const std::shared_ptr<Device>& device, Audit& audit, const
   const auto add_note = [&](const std::string& note) {
     audit.membership_note += (audit.membership_note.empty() ? "" : " ") + note;
   };
+  const bool has_masks = members.data.annotations().masks && non_members.data.annotations().masks;
+  const auto with_masks = [](const MembershipCandidates::Subset& subset, const std::vector<uint8_t>& values) {
+    return MembershipCandidates::Subset{with_mask_channels(subset.data, values), subset.indices};
+  };
+  if (const GeneratorSpec* spec = run.generator ? &run.generator->spec() : nullptr; spec && spec->segmenter) {
+    const std::vector<uint8_t>& values = spec->annotations.mask_values;
+    if (has_masks)
+      audit.segmenter_attack = MembershipCandidates::draw(device, with_masks(members, values),
+                                                          with_masks(non_members, values), kAuditSide, options.seed)
+                                   ->attack_segmenter(*run.generator);
+    else
+      add_note("The generator's segmenter was not attacked: these images lack masks.");
+  }
   if (run.discriminators.empty()) return;
   const auto labels = discriminator_labels(run, data.train);
   if (!labels)
     return add_note("No discriminator was attacked: they take labels of other classes than these images have.");
   if (!run.mask_values.empty()) {
-    if (!members.data.annotations().masks || !non_members.data.annotations().masks)
-      return add_note("No discriminator was attacked: they take masks, which these images lack.");
-    for (auto* subset : {&members, &non_members}) subset->data = with_mask_channels(subset->data, run.mask_values);
+    if (!has_masks) return add_note("No discriminator was attacked: they take masks, which these images lack.");
+    for (auto* subset : {&members, &non_members}) *subset = with_masks(*subset, run.mask_values);
     all = MembershipCandidates::draw(device, members, non_members, kAuditSide, options.seed);
   }
   BatchedModel model(device, run.network, {.intra_op = true, .trains = false});
@@ -404,6 +416,15 @@ void judge_membership(Audit& audit, const AuditRun& run) {
     audit.add_reason(unmeasured, fmt::format("There are too few unseen real images, or they differ too much from the "
                                              "training images, to tell {}.",
                                              question));
+  if (const auto& segmenter = audit.segmenter_attack; segmenter && segmenter->flagged())
+    audit.add_reason(Verdict::kReview,
+                     fmt::format("The segmenter in the generator's file reveals who was in the training data (AUC "
+                                 "{:.2f}). Release samples, and not the generator.",
+                                 segmenter->roc.auc.value));
+  else if (run.generator && run.generator->spec().segmenter && (!segmenter || segmenter->inconclusive()))
+    audit.add_reason(Verdict::kReview,
+                     "It could not be told whether the segmenter in the generator's file reveals who was in the "
+                     "training data. Add unseen images with masks, or release samples, and not the generator.");
   if (std::ranges::any_of(audit.discriminator_attacks, &MembershipAttack::flagged, &Audit::DiscriminatorAttack::attack))
     audit.add_reason(Verdict::kPass, "The run's checkpoints reveal who was in the training data. Do not share them.");
 }
@@ -499,6 +520,7 @@ Audit audit_generator(std::shared_ptr<Device> device, Generator& generator, cons
                                               Downscaler(data.train, kAuditSide), options);
   AuditOptions known = options;
   known.run.known = true;
+  known.run.generator = &generator;
   const int64_t checked = options.samples > 0 ? count : std::min(count, kCheckedSamples);
   Audit audit = run_audit(device, samples, checked, data, known);
   audit.add_reason(Verdict::kPass,

@@ -48,6 +48,7 @@ struct AuditRun {
   };
 
   bool known = false;                         ///< the samples are known to come from a generator
+  Generator* generator = nullptr;             ///< set by audit_generator()
   std::optional<PrivacyBound> privacy;        ///< empty without differential privacy
   std::vector<Discriminator> discriminators;  ///< those to attack
   std::string note;                           ///< why there are none, or not all
@@ -110,6 +111,7 @@ struct Audit {
   Memorization memorization;            ///< its matches refer to `samples` and `searched`
 
   std::optional<MembershipAttack> sample_attack;           ///< empty without enough non-members
+  std::optional<MembershipAttack> segmenter_attack;        ///< on the generator's segmenter, if it has one
   std::vector<DiscriminatorAttack> discriminator_attacks;  ///< strongest first
   std::optional<PrivacyBound> privacy;                     ///< the run's guarantee
   std::string membership_note;                             ///< why attacks are missing; empty if none is

@@ -103,6 +103,7 @@ nlohmann::json attack_json(const MembershipAttack& attack, const std::optional<P
 nlohmann::json membership_json(const Audit& audit) {
   nlohmann::json json = nlohmann::json::object(), each;
   if (audit.sample_attack) json["nearest_neighbor"] = attack_json(*audit.sample_attack, audit.privacy);
+  if (audit.segmenter_attack) json["segmenter"] = attack_json(*audit.segmenter_attack, audit.privacy);
   for (const Audit::DiscriminatorAttack& one : audit.discriminator_attacks) {
     each.push_back(attack_json(one.attack, audit.privacy));
     each.back().update({{"name", one.name}, {"own_shard", one.own_shard}});

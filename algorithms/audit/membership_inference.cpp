@@ -149,4 +149,26 @@ MembershipAttack MembershipCandidates::attack_discriminator(BatchedModel& discri
   return evaluate(scores, comparisons);
 }
 
+MembershipAttack MembershipCandidates::attack_segmenter(Generator& generator) const {
+  const Shape& image = generator.spec().sample;
+  const int64_t area = image.height * image.width, classes = images_.channels() - image.channels;
+  TensorBuffer input(device_, 1, 1, image);
+  std::vector<float> x(image.size()), scores;
+  for (int64_t i = 0; i < images_.count(); ++i) {
+    const uint8_t* from = image_at(images_, i);
+    for (int64_t c = 0; c < image.channels; ++c)
+      for (int64_t p = 0; p < area; ++p) x[p * image.channels + c] = *from++ / 127.5f - 1;
+    input.set(x);
+    const std::vector<float> logits = to_host<float>(*device_, generator.segment(input).data, area * classes);
+    double loss = 0;
+    for (int64_t k = 0; k < classes; ++k)
+      for (int64_t p = 0; p < area; ++p) {
+        const double margin = *from++ ? logits[p * classes + k] : -logits[p * classes + k];
+        loss += std::max(0., -margin) + std::log1p(std::exp(-std::abs(margin)));
+      }
+    scores.push_back(std::isnan(loss) ? std::numeric_limits<float>::lowest() : static_cast<float>(-loss));
+  }
+  return evaluate(scores, 1);
+}
+
 }  // namespace agon

@@ -10,7 +10,7 @@
 
 #include "algorithms/audit/roc.h"
 #include "datasets/dataset.h"
-#include "engine/nn/batched_model.h"
+#include "engine/nn/generator.h"
 
 namespace agon {
 
@@ -63,6 +63,10 @@ class MembershipCandidates {
   ///   comparisons  see compute_roc()
   MembershipAttack attack_discriminator(BatchedModel& discriminator, const std::vector<int32_t>& labels, int64_t batch,
                                         int64_t comparisons) const;
+
+  /// Scores each image by the cross-entropy of the segmenter of `generator` on its mask (Yeom et al. 2018). The images
+  /// must end in the channels of their masks; see with_mask_channels().
+  MembershipAttack attack_segmenter(Generator& generator) const;
 
  private:
   MembershipCandidates() = default;

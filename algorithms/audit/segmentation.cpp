@@ -6,6 +6,8 @@
 #include <set>
 
 #include "algorithms/metrics/classifier.h"
+#include "datasets/formats/masks.h"
+#include "engine/nn/segmenter.h"
 #include "engine/random.h"
 
 namespace agon {
@@ -13,35 +15,6 @@ namespace {
 
 constexpr int64_t kSegmentationBatch = 24;
 constexpr double kSegmentationRate = 1e-2;
-
-/// Returns a U-Net with one logit for each pixel and each of `classes` classes other than the background.
-std::shared_ptr<const Network> unet(const Dataset& data, int64_t classes) {
-  using nlohmann::json;
-  json layers = json::array();
-  const auto block = [&](int64_t channels, int64_t stride, const std::string& name) {
-    layers.push_back(
-        {{"layer", "conv2d"}, {"out_channels", channels}, {"kernel_size", 3}, {"stride", stride}, {"padding", 1}});
-    layers.push_back("batch_norm");
-    layers.push_back({{"layer", "relu"}, {"name", name}});
-  };
-  block(16, 2, "down1");
-  block(32, 2, "down2");
-  block(48, 2, "down3");
-  block(48, 1, "middle");
-  for (const int level : {2, 1}) {
-    const std::string larger = fmt::format("larger{}", level);
-    layers.push_back({{"layer", "interpolate"},
-                      {"size", {((data.height() - 1) >> level) + 1, ((data.width() - 1) >> level) + 1}},
-                      {"name", larger}});
-    layers.push_back({{"layer", "cat"}, {"inputs", json::array({larger, fmt::format("down{}", level)})}});
-    block(8 + 8 * level, 1, fmt::format("up{}", level));
-  }
-  layers.push_back({{"layer", "conv2d"}, {"out_channels", 4 * classes}, {"kernel_size", 1}});
-  layers.push_back("pixel_shuffle 2");
-  layers.push_back({{"layer", "crop"}, {"height", data.height()}, {"width", data.width()}});
-  return std::make_shared<Network>("U-Net", Shape{data.height(), data.width(), data.channels()},
-                                   parse_layers(layers, "U-Net", 1));
-}
 
 /// Holds a batch on the host.
 struct MaskedBatch {
@@ -62,30 +35,14 @@ struct MaskedBatch {
                                               : std::ranges::find(mask_values, value) - mask_values.begin() - 1));
     }
   }
-};
-
-/// Replaces `logits` [pixels, classes] by the gradient of their binary cross-entropy plus the soft Dice loss (Milletari
-/// et al. 2016), as a mean over the classes.
-void to_loss_gradient(std::vector<float>& logits, const std::vector<int8_t>& truth, int64_t classes) {
-  const auto pixels = static_cast<float>(truth.size());
-  for (int64_t k = 0; k < classes; ++k) {
-    double overlap = 1, total = 1;
-    for (size_t i = 0; i < truth.size(); ++i) {
-      float& p = logits[i * classes + k];
-      p = 1 / (1 + std::exp(-p));
-      overlap += truth[i] == k ? 2 * p : 0;
-      total += p + (truth[i] == k);
-    }
-    if (!std::isfinite(total)) fail(ErrorCode::kRun, "training the U-Nets of the audit diverged");
-    const auto outside = static_cast<float>(overlap / (total * total)),
-               inside = outside - static_cast<float>(2 / total);
-    for (size_t i = 0; i < truth.size(); ++i) {
-      float& p = logits[i * classes + k];
-      p = ((p - (truth[i] == k)) / pixels + (truth[i] == k ? inside : outside) * p * (1 - p)) /
-          static_cast<float>(classes);
-    }
+  /// Returns `truth` as [B, H, W, classes].
+  std::vector<float> one_hot(int64_t classes) const {
+    std::vector<float> values(truth.size() * classes);
+    for (size_t p = 0; p < truth.size(); ++p)
+      if (truth[p] >= 0) values[p * classes + truth[p]] = 1;
+    return values;
   }
-}
+};
 
 PatientScores dice_by_patient(BatchedModel& model, const Dataset& test, const std::vector<uint8_t>& mask_values) {
   const int64_t classes = model.network().output().channels, area = test.height() * test.width();
@@ -105,6 +62,7 @@ PatientScores dice_by_patient(BatchedModel& model, const Dataset& test, const st
     for (int64_t p = 0; p < std::min(kSegmentationBatch, test.count() - first) * area; ++p) {
       std::vector<Areas>& own = patients[groups.empty() ? first + p / area : groups[first + p / area]];
       const float *const row = &logits[p * classes], *const best = std::max_element(row, row + classes);
+      if (!std::isfinite(*best)) fail(ErrorCode::kRun, "training the U-Nets of the audit diverged");
       if (*best > 0) ++own[best - row].predicted;
       if (batch.truth[p] >= 0) ++own[batch.truth[p]].truth;
       if (*best > 0 && batch.truth[p] == best - row) ++own[best - row].overlap;
@@ -128,12 +86,18 @@ std::optional<Benefit> measure_segmentation(std::shared_ptr<Device> device, cons
                                             const std::function<void(double)>& on_progress) {
   if (std::ranges::max(*test.annotations().masks) == 0) return std::nullopt;
   std::set<uint8_t> all;
-  for (const Dataset* data : {&samples, &train, &test})
-    all.insert(data->annotations().mask_values.begin(), data->annotations().mask_values.end());
-  if (all == std::set<uint8_t>{0, 1, 255}) all.erase(255);  // two ways to write a binary mask
+  bool is_binary = true;
+  for (const Dataset* data : {&samples, &train, &test}) {
+    const std::vector<uint8_t>& values = data->annotations().mask_values;
+    all.insert(values.begin(), values.end());
+    is_binary &= values.size() == 1 || is_binary_mask(values);
+  }
+  if (is_binary) all = {0, 1};
   const std::vector<uint8_t> mask_values(all.begin(), all.end());
   const int64_t classes = std::ssize(mask_values) - 1;
-  const std::shared_ptr<const Network> network = unet(train, classes);
+  const Shape image{train.height(), train.width(), train.channels()};
+  const auto network =
+      std::make_shared<Network>("U-Net", image, parse_layers(unet_layers(image, classes, "batch_norm"), "U-Net", 1));
   std::vector<int32_t> sites = spread_by_size(workers, index_range(0, workers.workers()), options.max_workers);
   sites.insert(sites.begin(), -1);
 
@@ -142,7 +106,8 @@ std::optional<Benefit> measure_segmentation(std::shared_ptr<Device> device, cons
   const auto score = [&](const std::vector<int32_t>& own, bool with_samples) {
     BatchedModel model(device, network,
                        {.intra_op = true, .optimizer = {.beta1 = 0.9}, .init = Init::kTorch, .seed = options.seed});
-    TensorBuffer input(device, 1, kSegmentationBatch, network->input());
+    TensorBuffer input(device, 1, kSegmentationBatch, image), truth(device, 1, kSegmentationBatch, network->output());
+    Scratch scratch(model);
     HostRandom random(options.seed, RandomStream::kSamples);
     for (int64_t step = 0; step < options.steps; ++step) {
       MaskedBatch batch{mask_values};
@@ -153,10 +118,10 @@ std::optional<Benefit> measure_segmentation(std::shared_ptr<Device> device, cons
         else
           batch.add(train, own[random.randint(std::ssize(own))], flips);
       input.set(batch.x);
-      const Tensor y = model.forward(input);
-      std::vector<float> values = to_host<float>(*device, y.data, y.size_per_replica());
-      to_loss_gradient(values, batch.truth, classes);
-      device->upload(model.output_gradient().data, values.data(), values.size() * sizeof(float));
+      truth.set(batch.one_hot(classes));
+      const Tensor logits = model.forward(input);
+      scratch.release();
+      segmentation_loss_gradient(model.math(scratch), logits, truth, 1, model.output_gradient());
       model.optimizer().set_learning_rates(
           std::vector{static_cast<float>(one_cycle(kSegmentationRate, step, options.steps))});
       model.optimizer().backward_and_step();

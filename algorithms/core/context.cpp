@@ -10,6 +10,7 @@
 #include <utility>
 
 #include "algorithms/core/algorithm.h"
+#include "algorithms/core/annotated_data.h"
 #include "algorithms/core/options.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/masks.h"
@@ -143,72 +144,6 @@ bool is_conditional(const Settings& settings, int64_t classes) {
   return choice == "yes" || (choice == "auto" && classes > 0);
 }
 
-std::string site_attribute(const std::string& site) { return "site=" + site; }
-
-/// Returns the annotations of `data` with a binary attribute for each site. Within a class, the other attributes are
-/// taken to be alike at all sites.
-AnnotationInfo with_site_attributes(const DataShape& data) {
-  std::map<std::string, std::vector<double>> counts;  // by site, [classes]
-  std::vector<double> totals(data.workers.front().size());
-  for (size_t n = 0; n < data.workers.size(); ++n) {
-    std::vector<double>& own = counts.try_emplace(data.worker_sites[n], totals.size()).first->second;
-    for (size_t y = 0; y < totals.size(); ++y) {
-      const double count = static_cast<double>(data.workers[n][y]) * data.count_scales[n];
-      own[y] += count;
-      totals[y] += count;
-    }
-  }
-  AnnotationInfo info = data.annotations;
-  std::vector<AnnotationInfo::Component> pooled = std::exchange(info.components, {});
-  for (size_t y = 0; y < totals.size() && info.attributes.empty(); ++y)
-    pooled.push_back({static_cast<int32_t>(y), totals[y]});
-  constexpr size_t kMaxComponents = 1 << 14;
-  if (info.attributes.size() + counts.size() > kMaxAttributes || pooled.size() * counts.size() > kMaxComponents)
-    fail(ErrorCode::kUsage, "{} sites are too many for gan.site_condition with these classes and attributes; remove it",
-         counts.size());
-  const size_t size = info.attributes.size() + counts.size();
-  for (const auto& [site, own] : counts) {
-    if (std::ranges::count(info.attribute_names(), site_attribute(site)) > 0)
-      fail(ErrorCode::kUsage, "gan.site_condition is set, but the data have the attribute {}; remove one",
-           site_attribute(site));
-    for (AnnotationInfo::Component component : pooled) {
-      if (own[component.label] == 0) continue;
-      component.count = std::max(1e-6, component.count * own[component.label] / totals[component.label]);
-      component.means.resize(size);
-      component.means[info.attributes.size()] = 1;
-      info.components.push_back(std::move(component));
-    }
-    info.attributes.push_back({.name = site_attribute(site), .high = 1});
-  }
-  return info;
-}
-
-/// Sets what `spec` says about masks and attributes. Throws Error(kUsage) if the settings do not suit them.
-void describe_annotations(GeneratorSpec& spec, const Settings& settings, const DataShape& data) {
-  const RunConfig::Gan& gan = config_of(settings).gan;
-  spec.annotations = gan.site_condition && !data.worker_sites.empty() ? with_site_attributes(data) : data.annotations;
-  spec.given_masks = gan.given_masks;
-  const bool has_masks = !spec.annotations.mask_values.empty(), has_attributes = !spec.annotations.attributes.empty();
-  if (gan.given_masks && !has_masks)
-    fail(ErrorCode::kUsage, "gan.masks is \"condition\", but the data have no masks; remove it");
-  if (has_masks && gan.condition_channels > 0)
-    fail(ErrorCode::kUsage,
-         "gan.condition_channels is set, but the data have masks; use gan.masks=condition, or --masks none");
-  if (has_attributes && (gan.given_masks || gan.condition_channels > 0 || is_private(settings)))
-    fail(ErrorCode::kUsage, "{} cannot be combined with attributes; pass --attributes none, and no gan.site_condition",
-         is_private(settings) ? "differential privacy" : "a given mask or channel");
-}
-
-/// Throws Error(kUsage) if custom `layers` do not read the attributes or masks that are their condition.
-void check_reads_condition(const nlohmann::json& layers, const char* network, const GeneratorSpec& spec) {
-  if (spec.condition() && spec.condition_channels == 0 && layers.dump().find("\"condition\"") == std::string::npos)
-    fail(ErrorCode::kUsage,
-         "no layer of the {} takes the input \"condition\", which holds the {}; leave out the preset to get networks "
-         "that do, or {}",
-         network, spec.given_masks ? "masks" : "attributes",
-         spec.given_masks ? "remove gan.masks" : "pass --attributes none");
-}
-
 }  // namespace
 
 GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
@@ -242,7 +177,8 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
   spec.condition_channels = at_most(sample.channels - 1, "gan.condition_channels", config.gan.condition_channels);
   if (classes > 0) spec.class_names = data.class_names;
   describe_annotations(spec, settings, data);
-  const int64_t masks = spec.generated_mask_channels();
+  const bool segments = config.gan.masks == "segment";
+  const int64_t masks = segments ? 0 : spec.generated_mask_channels();
   const Shape generated{sample.height, sample.width, sample.channels - spec.condition_channels + masks};
   nlohmann::json layers = layer_list(settings, "generator");
   check_reads_condition(layers, "generator", spec);
@@ -255,7 +191,7 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
     layers.insert(layers.begin(), nlohmann::json{{"layer", "class_embedding"}, {"classes", classes}});
     spec.network = build_network(settings, "generator", layers, spec.inputs(), classes, gan.generator_options);
   }
-  spec.layers = layers.dump();
+  if (segments) spec.segmenter = SegmenterSplit::of(spec.network);
   if (spec.network->outputs().size() > 1)
     fail(ErrorCode::kUsage, "{}: expected one output of the generator, its last layer; remove `output = true`",
          spec.network->producer(spec.network->outputs()[1])->spec.where);
@@ -270,6 +206,18 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
                            generated.height, generated.width, generated.channels)
              : "leave out the preset to get networks that fit the data, choose a generator.net (or generator.layers) "
                "for this shape, or resize the images with --size and --channels");
+  if (segments && !spec.segmenter) {
+    layers.push_back(SegmenterSplit::layer(generated, spec.generated_mask_channels()));
+    spec.network = build_network(settings, "generator", layers, spec.inputs(), classes, gan.generator_options);
+    spec.segmenter = SegmenterSplit::of(spec.network);
+  }
+  if (segments && spec.segmenter->logits->output().channels != spec.generated_mask_channels())
+    fail(ErrorCode::kUsage,
+         "the generator's segmenter outputs {}, expected a channel for each of the masks' {} classes",
+         spec.segmenter->logits->output().text(), spec.generated_mask_channels());
+  if (!segments && masks > 0 && SegmenterSplit::of(spec.network))
+    fail(ErrorCode::kUsage, "the generator's last layer is a segmenter, but gan.masks is not \"segment\"; set it");
+  spec.layers = layers.dump();
   check_backbone(settings, classes);
   const std::vector<TermSpec> terms = terms_of(config);
   if (algorithm_of(settings).has_discriminators) {
@@ -482,6 +430,7 @@ void TrainContext::init_shards(const Dataset& data, const Partition& partition,
   shards_ =
       std::make_unique<Shards>(device_, with_mask_channels(data, info.mask_values), partition, std::move(class_counts));
   shards_->split_off_conditions(gan_.generator.given_channels());
+  if (gan_.generator.segmenter) shards_->split_off_masks(info.mask_channels());
   if (info.attributes.empty()) return;
   const size_t all = info.attributes.size(), own = data.annotations().attribute_names.size();  // The sites come last.
   std::vector<float> values(data.count() * all);
@@ -498,8 +447,7 @@ void TrainContext::init_shards(const Dataset& data, const Partition& partition,
 void check_allowed_at_sites(const Settings& settings) {
   const RunConfig& config = config_of(settings);
   if (config.gan.given_masks)
-    fail(ErrorCode::kUsage,
-         "gan.masks is \"condition\", but the server must not see the sites' masks; set it to \"generate\"");
+    fail(ErrorCode::kUsage, "gan.masks is \"condition\", but the server must not see the sites' masks; remove it");
   if (config.gan.condition_channels > 0)
     fail(ErrorCode::kUsage,
          "gan.condition_channels is {}, but the conditions are a part of the sites' data, which the server must not "
@@ -554,6 +502,7 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data)
   sample.channels += spec.annotations.mask_channels();
   shards_ = std::make_unique<Shards>(device_, sample, class_counts);
   shards_->split_off_conditions(spec.given_channels());
+  if (spec.segmenter) shards_->split_off_masks(spec.annotations.mask_channels());
   if (!spec.annotations.attributes.empty()) shards_->set_conditions(std::ssize(spec.annotations.attributes), {});
   state_ = std::make_unique<StateRegistry>(*world_);
   init_privacy(std::make_shared<TargetGuard>(PrivacyBudget{}));  // There are no samples.
@@ -578,7 +527,7 @@ BatchedModel& TrainContext::add_model(const std::string& name, std::shared_ptr<c
   options.on_server = place == Place::kServer;
   if (options.on_server) workers.assign(world_->is_server() ? 1 : 0, 0);
   options.replicas = std::ssize(workers);
-  options.intra_op = options.on_server || gan_.workers == 1;
+  options.intra_op = options.on_server || gan_.workers == 1 || algorithm_of(settings_).takes_turns;
   options.trace = &world_->trace();
   return state_->add(name, BatchedModel(device_, std::move(network), options, workers), lifetime);
 }

@@ -62,8 +62,11 @@ struct GanConfig {
 
   /// Returns whether the generator takes class labels.
   bool conditional() const { return generator.classes > 0; }
-  /// Returns the shape of one generated sample, with the channels of its mask but without its condition.
-  const Shape& sample() const { return generator.network->output(); }
+  /// Returns the shape of one sample that the discriminators judge: without its condition, and with the channels of its
+  /// mask unless a segmenter adds these.
+  const Shape& sample() const {
+    return (generator.segmenter ? generator.segmenter->image : generator.network)->output();
+  }
   /// Allocates samples [replicas, size, ...] with their labels and conditions.
   BatchBuffer make_batch(std::shared_ptr<Device> device, int64_t replicas, int64_t size) const {
     return {std::move(device), replicas, size, sample(), conditional(), generator.condition()};

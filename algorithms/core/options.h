@@ -131,9 +131,12 @@ struct RunConfig {
     int64_t condition_channels = keys.integer("gan.condition_channels", 0, {0, 1 << 16},
                                               "Number of last channels of each sample that are not generated, but "
                                               "given to both networks as their input \"condition\", as in pix2pix.");
-    bool given_masks = keys.choice("gan.masks", "generate", {"generate", "condition"},
-                                   "Whether the masks of data that have them are generated together with the images, "
-                                   "or are given, so that the generator draws an image for a mask.") == "condition";
+    std::string masks = keys.choice(
+        "gan.masks", "generate", {"generate", "segment", "condition"},
+        "Where masks come from, if the data have them: the generator draws them as further channels (generate); a "
+        "U-Net that the workers train on their real masks labels its images (segment, which automatic settings "
+        "prefer); or they are given, and the generator draws an image for a mask (condition).");
+    bool given_masks = masks == "condition";
     bool site_condition = keys.flag("gan.site_condition", false,
                                     "Whether each image's site is an attribute, so that samples can be drawn for one.");
     std::string loss = keys.choice("gan.loss", "non-saturating", term_names(TermKind::Role::kAdversarial),

@@ -42,6 +42,11 @@ constexpr int64_t kMaxAutoSide = 512, kMaxAutoValues = 256 * 256;
 
 // ---- The algorithm ------------------------------------------------------------------------------------------------
 
+bool is_open(const Settings& settings, const std::string& network) {
+  const RunConfig::Model& model = config_of(settings).model(network);
+  return model.net == "auto" && model.layers.empty();
+}
+
 /// Returns `settings` with the keys of the algorithm `name`.
 Settings with_algorithm(const Settings& settings, const std::string& name) {
   std::string toml;
@@ -56,16 +61,26 @@ bool is_color_or_masked(const DataShape& data) {
          std::min(data.sample.height, data.sample.width) >= 32;
 }
 
-/// Returns true if cyclic should replace md-gan, which over sites sends 35 times the bytes for color images
-/// (docs/results/sites.md), and cannot keep attributes there. A key that only md-gan has, such as
-/// algorithm.aggregation, asks for md-gan.
+/// Returns true if a segmenter should label the generator's images, if the algorithm allows it. Masks that the
+/// generator draws itself teach a U-Net next to nothing (docs/results/sites.md).
+bool prefers_segmenter(const Settings& settings, const DataShape& data) {
+  if (settings.is_set("gan.masks")) return config_of(settings).gan.masks == "segment";
+  return data.annotations.mask_channels() > 0 && !is_private(settings) && is_open(settings, "generator") &&
+         is_open(settings, "discriminator");
+}
+
+/// Returns true if cyclic should replace md-gan, which over sites sends 35 times the bytes for images of 64 x 64
+/// (docs/results/sites.md), cannot keep attributes there, and cannot train a segmenter. A key that only md-gan has,
+/// such as algorithm.aggregation, asks for md-gan.
 bool prefers_cyclic(const Settings& settings, const DataShape& data) {
   const std::vector<Settings::Option>& shared = algorithm_kind("cyclic").options;
   const auto asks_for_md_gan = [&](const Settings::Option& option) {
     return settings.is_set(option.key) && std::ranges::count(shared, option.key, &Settings::Option::key) == 0;
   };
   const bool is_annotated = data.annotations != AnnotationInfo() || config_of(settings).gan.site_condition;
-  return !data.workers.empty() && !is_private(settings) && (is_color_or_masked(data) || is_annotated) &&
+  const bool is_large = data.value_bytes == 1 && std::min(data.sample.height, data.sample.width) >= 32;
+  const bool saves_traffic = !data.workers.empty() && (is_large || is_annotated);
+  return !is_private(settings) && (saves_traffic || prefers_segmenter(settings, data)) &&
          std::ranges::none_of(algorithm_of(settings).options, asks_for_md_gan);
 }
 
@@ -92,7 +107,7 @@ double default_tflop(const Settings& settings, const DataShape& data) {
 /// A discriminator that sees only a few hundred images overfits them, so small datasets get fewer workers. For a target
 /// epsilon there is one, because each adds its own noise.
 int64_t default_workers(const Settings& settings, const Problem& problem) {
-  if (algorithm_of(settings).single_worker) return 1;
+  if (algorithm_of(settings).single_worker || algorithm_of(settings).takes_turns) return 1;
   return problem.has_target ? 1 : std::clamp<int64_t>(problem.count / 500, 1, problem.is_color ? 4 : 10);
 }
 
@@ -108,11 +123,6 @@ int64_t batch_size(const Problem& problem, int64_t workers, bool at_sites) {
 }
 
 // ---- Applying the rules ---------------------------------------------------------------------------------------------
-
-bool is_open(const Settings& settings, const std::string& network) {
-  const RunConfig::Model& model = config_of(settings).model(network);
-  return model.net == "auto" && model.layers.empty();
-}
 
 void choose_hyperparameters(Settings& settings, const Problem& problem, const DataShape& data) {
   const auto choose = [&](const std::string& key, const json& value) { set_default(settings, key, value); };
@@ -153,7 +163,7 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   }
   choose("generator.ema_decay", algorithm.takes_turns ? 0.9 : 0.995);
   if (algorithm.takes_turns) choose("algorithm.model_bits", 16);
-  if (problem.mask_channels > 0 && settings.has("algorithm.oversampling")) choose("algorithm.oversampling", 1.0);
+  if (problem.has_masks && settings.has("algorithm.oversampling")) choose("algorithm.oversampling", 1.0);
   // With labels, swaps only make discriminators relearn their classes (one digit per worker: 93.6 against 95.0).
   // Without, a swap in every iteration keeps the generator from blending the shards (Frechet distance 96 against 427).
   if (algorithm.swaps_discriminators)
@@ -245,7 +255,7 @@ void choose_turn_length(Settings& settings, const Problem& problem, const DataSh
   constexpr double kMinTurns = 100;
   // 24 MB for a TFLOP take 4 seconds at 50 Mbit/s, and the TFLOP itself 20 to 40 on a CPU core. Sites that differ in
   // their classes need that; those with masks have all classes.
-  const double bytes_per_flop = problem.mask_channels > 0 ? 6e-6 : 24e-6;
+  const double bytes_per_flop = problem.has_masks ? 6e-6 : 24e-6;
   set_default(settings, "algorithm.local_steps", 1);
   if (settings.is_set("algorithm.local_steps")) return;
   const GanConfig gan = make_gan_config(first_iterations(settings), data);
@@ -273,6 +283,7 @@ Settings auto_config(Settings settings, const DataShape& data) {
     if (prefers_cyclic(settings, data)) settings = with_algorithm(settings, "cyclic");
   }
   const bool given_masks = config_of(settings).gan.given_masks, takes_turns = algorithm_of(settings).takes_turns;
+  if (takes_turns && prefers_segmenter(settings, data)) set_default(settings, "gan.masks", "segment");
   const double given = config_of(settings).run.tflop;
   Problem problem{.image = data.sample,
                   .classes = config_of(settings).gan.conditional == "no" || given_masks ? 0 : data.classes,
@@ -285,7 +296,8 @@ Settings auto_config(Settings settings, const DataShape& data) {
                   .is_float = data.value_bytes > 1,
                   .is_color = (config_of(settings).algorithm.name == "md-gan" || takes_turns) &&
                               !is_private(settings) && is_color_or_masked(data),
-                  .mask_channels = given_masks ? 0 : data.annotations.mask_channels(),
+                  .has_masks = !given_masks && data.annotations.mask_channels() > 0,
+                  .mask_channels = config_of(settings).gan.masks == "generate" ? data.annotations.mask_channels() : 0,
                   .given_masks = given_masks,
                   .has_attributes = !data.annotations.attributes.empty() ||
                                     (config_of(settings).gan.site_condition && !data.worker_sites.empty())};

@@ -31,7 +31,8 @@ struct Problem {
   /// The rules of docs/results/color.md apply: md-gan or cyclic without privacy, on images of at least 32 x 32 pixels
   /// that are RGB or have masks.
   bool is_color;
-  int64_t mask_channels = 0;  ///< that are generated, after those of `image`
+  bool has_masks = false;     ///< samples get masks, from the generator or from its segmenter
+  int64_t mask_channels = 0;  ///< that the generator draws itself, after those of `image`
   bool given_masks = false;
   bool has_attributes = false;
   std::vector<Level> inherited = {};  ///< the levels of the generator that the run starts from, coarsest first

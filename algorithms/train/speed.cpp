@@ -4,6 +4,7 @@
 #include <chrono>
 
 #include "algorithms/core/algorithm.h"
+#include "algorithms/core/annotated_data.h"
 #include "algorithms/core/options.h"
 #include "algorithms/presets/auto_config.h"
 #include "algorithms/train/stopwatch.h"
@@ -12,7 +13,7 @@ namespace agon {
 namespace {
 
 /// Returns `count` blank samples with the shape and the classes of `data`, and the attributes of `gan`.
-Dataset blank_dataset(const DataShape& data, const GanConfig& gan, int64_t count) {
+Dataset blank_dataset(const DataShape& data, const Settings& settings, int64_t count) {
   const bool points = data.value_bytes == sizeof(float);
   const auto zeros = std::make_shared<std::vector<float>>(count * data.sample.size());
   DatasetContents contents{.name = "blank data",
@@ -30,7 +31,9 @@ Dataset blank_dataset(const DataShape& data, const GanConfig& gan, int64_t count
   annotations.mask_values = data.annotations.mask_values;
   if (!annotations.mask_values.empty())
     annotations.masks = std::make_shared<std::vector<uint8_t>>(count * data.sample.height * data.sample.width);
-  annotations.attribute_names = gan.generator.annotations.attribute_names();
+  GeneratorSpec spec;
+  describe_annotations(spec, settings, data);
+  annotations.attribute_names = spec.annotations.attribute_names();
   annotations.attributes.resize(count * annotations.attribute_names.size());
   return Dataset(std::move(contents));
 }
@@ -44,7 +47,7 @@ double training_flops(Settings settings, const DataShape& data) {
     settings.set(assignment);
   if (algorithm_of(settings).warm_starts) settings.set("algorithm.warm_start=0");
   const int64_t count = config_of(settings).world.workers * config_of(settings).algorithm.batch_size;
-  const DataSource blank{.train = blank_dataset(data, make_gan_config(settings, data), count)};
+  const DataSource blank{.train = blank_dataset(data, settings, count)};
   settings.set("gan.site_condition=false");  // The blank data have those attributes.
   TrainContext context(settings, blank, local_communicator());
   const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);

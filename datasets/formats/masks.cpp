@@ -235,38 +235,24 @@ Dataset with_mask_channels(const Dataset& data, const std::vector<uint8_t>& mask
   if (!annotations.masks || mask_values.empty()) return data;
   const int64_t height = data.height(), width = data.width(), size = data.values_per_item();
   const int64_t channels = AnnotationInfo{.mask_values = mask_values}.mask_channels();
-  // Half of a value is the mask, and half its blur. A generator cannot draw hard edges, by which a discriminator would
-  // otherwise tell its masks, while the sign still gives the mask exactly.
-  const auto value_at = [&](const uint8_t* mask, int64_t channel, int64_t y, int64_t x) {
-    const auto is_inside = [&](int64_t row, int64_t column) {
-      const uint8_t value =
-          mask[std::clamp<int64_t>(row, 0, height - 1) * width + std::clamp<int64_t>(column, 0, width - 1)];
-      return channels == 1 ? value > 0 : value == mask_values[1 + channel];
-    };
-    int sum = 0;
-    for (const int dy : {-1, 0, 1})
-      for (const int dx : {-1, 0, 1}) sum += is_inside(y + dy, x + dx) * (2 - dy * dy) * (2 - dx * dx);
-    return static_cast<float>(16 * is_inside(y, x) + sum) / 32;
-  };
   DatasetContents contents = data.contents();
   contents.channels += channels;
   contents.annotations.masks = nullptr;
   contents.annotations.mask_values.clear();
   contents.checksum = data.checksum();
-  const auto extend = [&]<class T>(const T*& samples, float low, float range) {
+  const auto extend = [&]<class T>(const T*& samples, T outside, T inside) {
     const auto all = std::make_shared<std::vector<T>>();
     all->reserve(data.count() * contents.channels * height * width);
     for (int64_t i = 0; i < data.count(); ++i) {
       all->insert(all->end(), samples + i * size, samples + (i + 1) * size);
       for (int64_t c = 0; c < channels; ++c)
-        for (int64_t y = 0; y < height; ++y)
-          for (int64_t x = 0; x < width; ++x)
-            all->push_back(static_cast<T>(low + range * value_at(&(*annotations.masks)[i * height * width], c, y, x)));
+        for (const uint8_t value : std::span(*annotations.masks).subspan(i * height * width, height * width))
+          all->push_back((channels == 1 ? value > 0 : value == mask_values[1 + c]) ? inside : outside);
     }
     samples = all->data();
     contents.storage = all;
   };
-  data.is_float() ? extend(contents.floats, -1, 2) : extend(contents.images, 0.5f, 255);
+  data.is_float() ? extend(contents.floats, -1.f, 1.f) : extend(contents.images, uint8_t{0}, uint8_t{255});
   return Dataset(std::move(contents));
 }
 

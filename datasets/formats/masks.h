@@ -56,8 +56,8 @@ void split_off_masks(RawSource& source, const ReadOptions& options);
 /// that takes this class cannot drop rare foreground, and can be asked for it.
 void label_by_foreground(RawSource& source);
 
-/// Returns `data` with AnnotationInfo::mask_channels() more channels, as the networks get them: each is positive where
-/// the mask has one of `mask_values` after the first. Returns data without masks unchanged.
+/// Returns `data` with AnnotationInfo::mask_channels() more channels, as the networks get them: each is white where
+/// the mask has one of `mask_values` after the first, and black elsewhere. Returns data without masks unchanged.
 Dataset with_mask_channels(const Dataset& data, const std::vector<uint8_t>& mask_values);
 
 /// Returns RGB images [count, height, width, 3] with the outline of each class of their masks in its own color.

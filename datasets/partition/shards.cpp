@@ -89,11 +89,11 @@ Shards::Resident Shards::resident(int64_t first_channel, int64_t channels) const
   return result;
 }
 
-void Shards::split_off_conditions(int64_t channels) {
+void Shards::split_off(int64_t channels, Resident& to) {
   if (channels == 0) return;
   sample_.channels -= channels;
   samples_ = resident(0, sample_.channels);
-  conditions_ = resident(sample_.channels, channels);
+  to = resident(sample_.channels, channels);
 }
 
 void Shards::set_conditions(int64_t count, const std::vector<float>& values) {
@@ -201,6 +201,11 @@ void Shards::check_not_sealed() const {
 void Shards::sample(const RandomKey& key, uint32_t draws, const Batch& to) const {
   check_not_sealed();
   read({}, key, draws, to);
+}
+
+void Shards::sample_masks(const RandomKey& key, uint32_t draws, const Tensor& to) const {
+  check_not_sealed();
+  if (to.replicas > 0) gather(masks_, {}, key, draws, {to, {}});
 }
 
 void Shards::read(const StridedPtr<const int32_t>& positions, const RandomKey& key, uint32_t draws,

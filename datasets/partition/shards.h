@@ -58,7 +58,11 @@ class Shards {
   /// Overwrites `to`, [N, b, ...] each, with the cached features of the batch that sample() draws with these arguments.
   void sample_features(const RandomKey& key, uint32_t draws, const std::vector<Tensor>& to) const;
   /// Makes the last `channels` channels of each sample its Batch::condition. Copies the data.
-  void split_off_conditions(int64_t channels);
+  void split_off_conditions(int64_t channels) { split_off(channels, conditions_); }
+  /// Keeps the last `channels` channels of each sample for sample_masks() alone. Copies the data.
+  void split_off_masks(int64_t channels) { split_off(channels, masks_); }
+  /// Overwrites `to` [N, b, H, W, channels] with the masks of the batch that sample() draws with these arguments.
+  void sample_masks(const RandomKey& key, uint32_t draws, const Tensor& to) const;
   /// Makes `values` [samples, count] each sample's Batch::condition. They are empty if this process has no samples.
   void set_conditions(int64_t count, const std::vector<float>& values);
   /// Restricts access for a private run: afterwards only sample_at() reads data, and size() returns `public_sizes`
@@ -98,6 +102,7 @@ class Shards {
     Buffer<float> point_buffer;
   };
   Resident resident(int64_t first_channel, int64_t channels) const;
+  void split_off(int64_t channels, Resident& to);
   void upload_indices(const Partition& partition);
   void upload_feature_indices();
   /// Returns the operation that reads `to` from `from`, without a key.
@@ -112,7 +117,7 @@ class Shards {
   Shape sample_;
   std::vector<int64_t> sizes_;
   std::vector<std::vector<int64_t>> class_counts_;  // [workers][classes]
-  Resident samples_, conditions_;
+  Resident samples_, conditions_, masks_;
   Buffer<int32_t> labels_, indices_;
   Buffer<int64_t> begin_;
   std::vector<int32_t> cached_;          // the samples that have features, ascending

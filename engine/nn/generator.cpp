@@ -151,6 +151,10 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
   if (spec.sample.channels <= spec.generated_mask_channels())
     fail(ErrorCode::kData, "{}: the generator outputs {}, too few channels for its masks", path, spec.sample.text());
   spec.sample.channels += spec.condition_channels - spec.generated_mask_channels();
+  if (spec.generated_mask_channels() > 0) spec.segmenter = SegmenterSplit::of(spec.network);
+  if (spec.segmenter && spec.segmenter->logits->output().channels != spec.generated_mask_channels())
+    fail(ErrorCode::kData, "{}: its segmenter outputs {}, expected {} channels for its masks", path,
+         spec.segmenter->logits->output().text(), spec.generated_mask_channels());
   spec.units =
       SampleUnits::from_json(file.metadata("units"), spec.sample.channels, spec.sample.height, spec.sample.width, path);
   std::vector<MixtureComponent> mixture;
@@ -329,6 +333,14 @@ void Generator::append_annotations(Annotations& annotations) const {
     const auto begin = end - info.mask_channels(), best = std::max_element(begin, end);
     annotations.masks->push_back(*best > 0 && info.mask_values.size() > 1 ? info.mask_values[1 + (best - begin)] : 0);
   }
+}
+
+Tensor Generator::segment(const Tensor& images) {
+  const TensorBuffer unused(device_, 1, images.batch, spec_.network->input());
+  const Tensor logits =
+      model_->forward(unused, {.training = false, .inputs = {images}, .part = spec_.segmenter.value().logits});
+  device_->synchronize();
+  return logits;
 }
 
 // Each member generates the whole batch, and its own samples are kept.

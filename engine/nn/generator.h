@@ -10,6 +10,7 @@
 #include "engine/io/annotations.h"
 #include "engine/io/sample_units.h"
 #include "engine/nn/batched_model.h"
+#include "engine/nn/segmenter.h"
 #include "engine/nn/weights.h"
 
 namespace agon {
@@ -33,6 +34,7 @@ struct GeneratorSpec {
   ConditionSource conditions = {};       ///< for sampling with `condition_channels` or `given_masks`; not saved
   AnnotationInfo annotations = {};       ///< masks follow the image's channels, and attributes are the condition
   bool given_masks = false;              ///< the masks are the condition, and not generated
+  std::optional<SegmenterSplit> segmenter = {};  ///< the parts of `network`, if a segmenter labels its images
 
   /// Returns the number of last channels of the network's output that stand for the mask.
   int64_t generated_mask_channels() const { return given_masks ? 0 : annotations.mask_channels(); }
@@ -104,6 +106,10 @@ class Generator {
                 int64_t first = 0);
   /// Appends the masks and the attributes of the last sample(), as far as it has any, to `annotations`.
   void append_annotations(Annotations& annotations) const;
+  /// Returns the logits of GeneratorSpec::segmenter, which must exist. They are valid until the next call of any
+  /// method.
+  ///   images [1, count, H, W, C] in [-1, 1] -> [1, count, H, W, classes - 1]
+  Tensor segment(const Tensor& images);
   /// Returns the same samples as 8-bit images [count, H, W, C] on the host, and appends to `annotations` unless that is
   /// null. Throws Error(kRun) if a pixel is not finite.
   std::vector<uint8_t> images(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream,

@@ -6,6 +6,7 @@
 import json
 import os
 import pathlib
+import shutil
 import socket
 import struct
 import subprocess
@@ -240,6 +241,33 @@ class TrainingTest(Case):
         image, mask = onnxruntime.InferenceSession("model.onnx").run(["image", "mask"], {"noise": noise, "label": np.ones(50, np.int64)})
         self.assertGreater(dice(mask > 0, image > 120 / 127.5 - 1), 0.85)
 
+    def test_every_source_of_masks(self):
+        images, masks = disks(300)
+        masks[:, :2] = 2 * masks[:, :2].max()  # A second class, which is a dark stripe.
+        images[:, :2] = 0
+        np.savez("d.npz", images=images, masks=masks)
+        for settings, has_segmenter in [("run.tflop=0.06", True), ("run.tflop=0.06 gan.masks=generate", False),
+                                        ("run.tflop=0.06 gan.masks=segment algorithm.name=all-reduce", True)]:
+            with self.subTest(settings):
+                shutil.rmtree("run", ignore_errors=True)
+                self.agon(f"train {FAST} --data d.npz --workers 2 --set {settings} --out run")
+                self.assertEqual("segmenter" in packed("run/generator.safetensors")["layers"], has_segmenter)
+                samples = self.sample("--count 100")
+                self.assertGreater(dice(samples["masks"] == 1, samples["images"][:, 0] > 120), 0.8)
+                self.assertGreater(dice(samples["masks"] == 2, samples["images"][:, 0] < 25), 0.8)
+        for settings, says in [("algorithm.name=md-gan", "which has no masks"), ("algorithm.name=lipizzaner", "gan.masks"),
+                               ("privacy.epsilon=8", "does not cover the segmenter")]:
+            self.agon(f"train {FAST} --data d.npz --workers 4 --set gan.masks=segment {settings} --out refused", 2, says)
+
+    def test_a_segmenter_resumes_and_initializes(self):
+        np.savez("d.npz", **dict(zip(("images", "masks"), disks(100, share=0.5))))
+        train = f"train {FAST} --data d.npz --workers 2 --iterations 6 --json --set algorithm.local_steps=3"
+        whole = json.loads(self.agon(f"{train} run.checkpoint_every=2 run.keep_checkpoints=9 --out run"))
+        self.agon(f"{train} generator.init_from=run discriminator.init_from=run --out next")
+        for late in sorted(pathlib.Path("run/checkpoints").iterdir())[1:]:
+            late.unlink()
+        self.assertEqual(json.loads(self.agon("train --resume run --quiet --json"))["weights_hash"], whole["weights_hash"])
+
     def test_an_image_for_a_given_mask(self):
         images, masks = disks(400)
         np.savez("d.npz", images=images, masks=masks)
@@ -289,6 +317,13 @@ class SitesTest(Case):
         self.put_sites(a=1, b=2)
         self.agon("plan --set data.sites=sites", 3, "--mask-classes")
 
+    def test_larger_images_take_turns(self):
+        os.mkdir("sites")
+        for side, algorithm in (28, "md-gan"), (32, "cyclic"):
+            for name in "ab":
+                np.savez(f"sites/{name}.npz", images=disks(40, side, seed=ord(name))[0])
+            self.assertEqual(json.loads(self.agon("plan --set data.sites=sites run.tflop=0.01 --json"))["algorithm"], algorithm)
+
     def test_serve_and_join_equal_one_process(self):
         self.put_sites(a=1, b=255)
         flags = "--iterations 12 --set algorithm.local_steps=3 --set gan.site_condition=true --json"
@@ -330,6 +365,17 @@ class AuditTest(Case):
         self.assertIn("Should we join?", pathlib.Path("audit.html").read_text())
         images, masks = disks(100, seed=5)
         self.assertNotEqual(self.joining(images, masks[::-1])["sites"][0]["pays"], "yes")
+
+    def test_a_segmenter_that_memorizes_is_found(self):
+        """The masks have nothing to do with the images, so the segmenter can only learn them by heart."""
+        for name, seed in ("own", 0), ("test", 2):
+            np.savez(f"{name}.npz", images=disks(40, seed=seed)[0], masks=disks(40, seed=seed + 1)[1])
+        self.agon(f"train {FAST} --data own.npz --hold-out no --set run.tflop=0.06 --out run")
+        audit = "--unseen test.npz --extractor none --steps 10 --samples 100 --device cpu --threads 1 --json"
+        result = json.loads(self.agon(f"audit run {audit}"))
+        self.assertGreater(result["membership"]["segmenter"]["auc"], 0.8)
+        self.assertIn("The segmenter in the generator's file reveals", str(result["reasons"]))
+        self.assertIn("discriminator", result["membership"])
 
 
 if __name__ == "__main__":

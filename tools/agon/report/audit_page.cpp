@@ -140,11 +140,14 @@ AuditFinding memorization_finding(const Audit& audit) {
   return finding;
 }
 
-/// Returns the attacks with their names: that on the samples, then those on at most `max` discriminators.
+/// Returns the attacks with their names: those on the samples and on the segmenter, then those on at most `max`
+/// discriminators.
 std::vector<std::pair<std::string, MembershipAttack>> named_attacks(const Audit& audit, size_t max) {
   std::vector<std::pair<std::string, MembershipAttack>> attacks{{"the samples", *audit.sample_attack}};
+  if (audit.segmenter_attack) attacks.emplace_back("the generator's segmenter", *audit.segmenter_attack);
+  max += attacks.size();
   for (const Audit::DiscriminatorAttack& one : audit.discriminator_attacks)
-    if (attacks.size() <= max) attacks.emplace_back("the discriminator of " + one.name, one.attack);
+    if (attacks.size() < max) attacks.emplace_back("the discriminator of " + one.name, one.attack);
   return attacks;
 }
 
