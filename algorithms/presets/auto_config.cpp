@@ -188,6 +188,8 @@ std::string choose_backbone(const Settings& settings, const Problem& problem) {
   const RunConfig& config = config_of(settings);
   if (config.discriminator.backbone != "auto")
     return config.discriminator.backbone == "none" ? "" : config.discriminator.backbone;
+  // Heads make brain scans sharper, but the generator then drops three quarters of the tumors.
+  if (config.gan.masks == "segment") return "";
   // In a short run, computing the features of the real images would take most of the time.
   const bool is_short = config.run.iterations.word.empty()
                             ? config.run.iterations.value < (algorithm_of(settings).takes_turns ? 50 : 1000)
@@ -264,6 +266,9 @@ void choose_turn_length(Settings& settings, const Problem& problem, const DataSh
                                          settings.integer("algorithm.model_bits") / 8);
   const double steps = std::min(bytes / (bytes_per_flop * step), problem.tflop * 1e12 / step / kMinTurns);
   set_default(settings, "algorithm.local_steps", std::clamp<int64_t>(std::llround(steps), 1, kMaxSteps));
+  if (steps <= kMaxSteps) return;
+  const int64_t larger = std::llround(static_cast<double>(gan.batch) * steps / kMaxSteps);  // instead of more steps
+  set_default(settings, "algorithm.batch_size", std::min(larger, std::max(gan.batch, problem.count / gan.workers)));
 }
 
 }  // namespace

@@ -17,6 +17,23 @@ int64_t discriminator_channels(const Problem& problem, int64_t level) {
                                                                          : channels;
 }
 
+/// Returns a layer that multiplies each channel's intensity by a smooth random gain, which it takes from the latent
+/// vector, like the bias field of an MRI scanner. A GAN varies its lesions too little to teach a U-Net where they end;
+/// the segmenter's masks of the perturbed images do (docs/results/sites.md).
+json bias_field(const Shape& image) {
+  constexpr int64_t kKnots = 7;
+  const int64_t height = std::min(kKnots, image.height), width = std::min(kKnots, image.width);
+  const json gain = json::array(
+      {{{"layer", "linear"}, {"out_features", height * width * image.channels}, {"input", "input"}},
+       {{"layer", "reshape"}, {"height", height}, {"width", width}, {"channels", image.channels}},
+       {{"layer", "group_norm"}, {"num_groups", 1}},
+       "scale 0.12",
+       {{"layer", "interpolate"}, {"size", {image.height, image.width}}, {"mode", "bilinear"}, {"name", "gain"}}});
+  const json copy = json::parse(R"([{"layer": "scale", "factor": 1, "input": "gain"}])"), same = json::array();
+  const json product = json::array({{{"layer", "mul"}, {"branches", json::array({same, copy})}}});
+  return {{"layer", "add"}, {"name", "bias_field"}, {"branches", json::array({same, gain, product})}};  // black is -1
+}
+
 }  // namespace
 
 // Returns the channels of the feature maps after `level` >= 1 halvings, in both networks. Iterations count for more
@@ -110,6 +127,8 @@ json auto_generator(const Problem& problem) {
   }
   // On photos, tanh leaves areas of pure black and white, where it passes no gradient. Sampling clamps the pixels.
   if (!problem.image.flat()) layers.push_back(problem.is_color ? "scale 0.3" : "tanh");
+  if (problem.has_masks && problem.mask_channels == 0 && !problem.image.flat())
+    layers.push_back(bias_field(problem.image));
   return layers;
 }
 

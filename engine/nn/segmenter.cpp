@@ -71,12 +71,16 @@ nlohmann::json SegmenterSplit::layer(const Shape& image, int64_t classes) {
       {"layer", "cat"}, {"name", "segmenter"}, {"branches", nlohmann::json::array({nlohmann::json::array(), unet})}};
 }
 
+// An `add` named "bias_field" directly before the segmenter belongs to neither part, so it is never trained.
 std::optional<SegmenterSplit> SegmenterSplit::of(const std::shared_ptr<const Network>& generator) {
   const Network::Node* const last = generator->producer(generator->outputs().front());
   if (!last || last->spec.type != "cat" || last->spec.name != "segmenter" || last->inputs.size() != 2)
     return std::nullopt;
   const std::vector<size_t> image{last->inputs[0]}, logits{last->inputs[1]};
-  return SegmenterSplit{std::make_shared<Network>(generator, image),
+  const Network::Node* const before = generator->producer(image.front());
+  const bool is_perturbed = before && before->spec.type == "add" && before->spec.name == "bias_field";
+  const std::vector<size_t> drawn{is_perturbed ? before->inputs.front() : image.front()};
+  return SegmenterSplit{std::make_shared<Network>(generator, drawn),
                         std::make_shared<Network>(generator, logits, image)};
 }
 
