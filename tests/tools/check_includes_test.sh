@@ -49,6 +49,12 @@ echo '#include "algorithms/core/algorithm.h"' >"$tree/algorithms/train/trainer.h
 echo '#include "algorithms/train/trainer.h"' >"$tree/algorithms/core/options.cpp"
 [[ $("$check" "$tree") == *"core/options.cpp:1:"*"part of the cycle"* ]] || { echo "a cycle must fail"; failures=$((failures + 1)); }
 
+rm "$tree/algorithms/core/options.cpp"
+mkdir -p "$tree/tools/dev/cmake"
+echo algorithms/train/trainer.h >"$tree/tools/dev/cmake/public_headers.cmake"
+[[ $("$check" "$tree") == *"trainer.h:1:"*"a public header needs it"* ]] ||
+  { echo "a public header that includes a private one must fail"; failures=$((failures + 1)); }
+
 rm -rf "${tree:?}"/*
 if "$check" "$tree" >/dev/null 2>&1; then echo "a folder without sources must not pass"; failures=$((failures + 1)); fi
 [ "$failures" -eq 0 ] && echo "all violations caught"

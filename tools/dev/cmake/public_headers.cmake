@@ -1,5 +1,5 @@
 # The public API: the headers that are installed, for training binaries and plugins. A public header may include only
-# public headers; .ci/run checks this.
+# public headers; tools/dev/check-includes checks this.
 set(AGON_PUBLIC_HEADERS
     kernels/device.h
     kernels/error.h
@@ -45,6 +45,7 @@ set(AGON_PUBLIC_HEADERS
     engine/nn/optimizer.h
     engine/nn/per_sample_clipping.h
     engine/nn/replica_rows.h
+    engine/nn/segmenter.h
     engine/nn/tensor.h
     engine/nn/torch_layout.h
     engine/nn/weights.h
