@@ -3,7 +3,6 @@
 #include "engine/io/model_hub.h"
 
 #include <fcntl.h>
-#include <sodium.h>
 #include <spawn.h>
 #include <spdlog/spdlog.h>
 #include <sys/stat.h>
@@ -17,6 +16,7 @@
 #include <mutex>
 #include <sstream>
 
+#include "engine/io/checksum.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -82,13 +82,6 @@ std::string env_or(const char* name, const std::string& otherwise) {
 bool env_flag(const char* name) {
   const std::string value = ascii_lower(env_var(name));
   return value == "1" || value == "on" || value == "yes" || value == "true";
-}
-
-std::string sha256_of(std::span<const std::byte> bytes) {
-  unsigned char hash[crypto_hash_sha256_BYTES];
-  crypto_hash_sha256(hash, reinterpret_cast<const unsigned char*>(bytes.data()), bytes.size());
-  char text[2 * sizeof(hash) + 1];
-  return sodium_bin2hex(text, sizeof(text), hash, sizeof(hash));
 }
 
 std::string sha256_of_file(const std::string& path) { return sha256_of(MappedFile(path).bytes()); }

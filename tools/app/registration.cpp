@@ -2,7 +2,6 @@
 #include "tools/app/registration.h"
 
 #include <fmt/ranges.h>
-#include <sodium.h>
 #include <spdlog/spdlog.h>
 
 #include <algorithm>
@@ -15,6 +14,7 @@
 #include "algorithms/presets/resolve_settings.h"
 #include "algorithms/train/speed.h"
 #include "engine/config/toml.h"
+#include "engine/io/checksum.h"
 #include "engine/text.h"
 
 namespace agon::app {
@@ -191,9 +191,7 @@ int rank_in(const RunManifest& manifest, const std::string& site) {
 
 std::string settings_hash(const Settings& settings) {
   const std::string text = shared_settings_toml(settings);
-  unsigned char hash[crypto_hash_sha256_BYTES];
-  crypto_hash_sha256(hash, reinterpret_cast<const unsigned char*>(text.data()), text.size());
-  return fmt::format("{:02x}", fmt::join(hash, ""));
+  return sha256_of(std::as_bytes(std::span(text)));
 }
 
 std::string RunOffer::to_json() const {
