@@ -328,7 +328,7 @@ void audit_membership(const std::shared_ptr<Device>& device, Audit& audit, const
     audit.discriminator_attacks.push_back(
         {one.name, own_shard, candidates->attack_discriminator(model, *labels, run.batch, count)});
   }
-  // A flagged attack comes first even if a smaller shard has a higher AUC by chance.
+  // A flagged attack comes first even if a smaller shard has a higher AUC within its error.
   std::ranges::stable_sort(audit.discriminator_attacks, std::greater<>(), [](const Audit::DiscriminatorAttack& one) {
     return std::pair(one.attack.flagged(), one.attack.roc.auc.value);
   });

@@ -117,58 +117,62 @@ MembershipAttack MembershipCandidates::attack_samples(const Dataset& samples) co
   return evaluate(scores, 1);
 }
 
+std::vector<float> MembershipCandidates::score_batches(int64_t batch, int64_t channels, const Model& model,
+                                                       const Score& score) const {
+  const int64_t count = images_.count(), area = images_.height() * images_.width();
+  // Some layers couple the images of a batch, so the batches must not depend on membership.
+  std::vector<int32_t> order = index_range(0, count), indices(batch);
+  HostRandom(0, RandomStream::kSamples).shuffle(order);
+  TensorBuffer input(device_, 1, batch, {images_.height(), images_.width(), channels});
+  std::vector<float> x(batch * area * channels), scores(count);
+  for (int64_t first = 0; first < count; first += batch) {
+    for (int64_t i = 0; i < batch; ++i) {
+      const uint8_t* from = image_at(images_, indices[i] = order[(first + i) % count]);
+      for (int64_t c = 0; c < channels; ++c)
+        for (int64_t p = 0; p < area; ++p) x[(i * area + p) * channels + c] = *from++ / 127.5f - 1;
+    }
+    input.set(x);
+    const Tensor output = model(input, indices);
+    const std::vector<float> rows = to_host<float>(*device_, output.data, output.size_per_replica());
+    for (int64_t i = 0; i < std::min(batch, count - first); ++i) {
+      const float value = score(&rows[i * output.shape.size()], indices[i]);
+      scores[indices[i]] = std::isnan(value) ? std::numeric_limits<float>::lowest() : value;
+    }
+  }
+  return scores;
+}
+
 MembershipAttack MembershipCandidates::attack_discriminator(BatchedModel& discriminator,
                                                             const std::vector<int32_t>& labels, int64_t batch,
                                                             int64_t comparisons) const {
-  const int64_t count = images_.count(), size = images_.values_per_item(), channels = images_.channels();
-  // Some layers couple the images of a batch, so the batches must not depend on membership.
-  std::vector<int32_t> order = index_range(0, count);
-  HostRandom(0, RandomStream::kSamples).shuffle(order);
-  TensorBuffer input(device_, 1, batch, {images_.height(), images_.width(), channels});
   LabelBuffer input_labels(device_, 1, batch);
-  std::vector<float> x(batch * size), scores(count);
-  std::vector<int32_t> y(batch);
-  for (int64_t first = 0; first < count; first += batch) {
-    for (int64_t i = 0; i < batch; ++i) {
-      const int32_t index = order[(first + i) % count];
-      const uint8_t* from = image_at(images_, index);
-      for (int64_t c = 0; c < channels; ++c)
-        for (int64_t p = c; p < size; p += channels) x[i * size + p] = *from++ / 127.5f - 1;
-      if (!labels.empty()) y[i] = labels[images_.labels()[index]];
-    }
-    input.set(x);
+  const auto discriminate = [&](const Tensor& images, std::vector<int32_t> y) {
+    if (labels.empty()) return discriminator.forward(images, {.training = false});
+    for (int32_t& index : y) index = labels[images_.labels()[index]];
     input_labels.set(y);
-    const Tensor logits =
-        discriminator.forward(input, {.training = false, .labels = labels.empty() ? Labels{} : input_labels.view()});
-    const std::vector<float> rows = to_host<float>(*device_, logits.data, logits.size_per_replica());
-    for (int64_t i = 0; i < std::min(batch, count - first); ++i) {
-      const float logit = rows[i * logits.shape.size()];
-      scores[order[first + i]] = std::isnan(logit) ? std::numeric_limits<float>::lowest() : logit;
-    }
-  }
-  return evaluate(scores, comparisons);
+    return discriminator.forward(images, {.training = false, .labels = input_labels.view()});
+  };
+  const auto real_logit = [](const float* logits, int32_t) { return logits[0]; };
+  return evaluate(score_batches(batch, images_.channels(), discriminate, real_logit), comparisons);
 }
 
 MembershipAttack MembershipCandidates::attack_segmenter(Generator& generator) const {
+  constexpr int64_t kBatchPixels = 1 << 17;
   const Shape& image = generator.spec().sample;
   const int64_t area = image.height * image.width, classes = images_.channels() - image.channels;
-  TensorBuffer input(device_, 1, 1, image);
-  std::vector<float> x(image.size()), scores;
-  for (int64_t i = 0; i < images_.count(); ++i) {
-    const uint8_t* from = image_at(images_, i);
-    for (int64_t c = 0; c < image.channels; ++c)
-      for (int64_t p = 0; p < area; ++p) x[p * image.channels + c] = *from++ / 127.5f - 1;
-    input.set(x);
-    const std::vector<float> logits = to_host<float>(*device_, generator.segment(input).data, area * classes);
+  const auto segment = [&](const Tensor& images, const std::vector<int32_t>&) { return generator.segment(images); };
+  const auto log_likelihood = [&](const float* logits, int32_t index) {
+    const uint8_t* mask = image_at(images_, index) + image.size();
     double loss = 0;
     for (int64_t k = 0; k < classes; ++k)
       for (int64_t p = 0; p < area; ++p) {
-        const double margin = *from++ ? logits[p * classes + k] : -logits[p * classes + k];
+        const double margin = *mask++ ? logits[p * classes + k] : -logits[p * classes + k];
         loss += std::max(0., -margin) + std::log1p(std::exp(-std::abs(margin)));
       }
-    scores.push_back(std::isnan(loss) ? std::numeric_limits<float>::lowest() : static_cast<float>(-loss));
-  }
-  return evaluate(scores, 1);
+    return static_cast<float>(-loss);
+  };
+  const int64_t batch = std::clamp<int64_t>(kBatchPixels / area, 1, 32);
+  return evaluate(score_batches(batch, image.channels, segment, log_likelihood), 1);
 }
 
 }  // namespace agon

@@ -3,6 +3,7 @@
 // Membership inference: tells images that a model was trained on (members) from other real images (non-members).
 
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <optional>
 #include <span>
@@ -69,7 +70,14 @@ class MembershipCandidates {
   MembershipAttack attack_segmenter(Generator& generator) const;
 
  private:
+  /// Maps images [1, batch, H, W, C] in [-1, 1], and their indices, to an output for each.
+  using Model = std::function<Tensor(const Tensor& images, const std::vector<int32_t>& indices)>;
+  /// Maps the output for the image at `index` to its score, which is higher for members.
+  using Score = std::function<float(const float* output, int32_t index)>;
+
   MembershipCandidates() = default;
+  /// Returns the scores [members + non-members] of `model`, which takes the first `channels` channels.
+  std::vector<float> score_batches(int64_t batch, int64_t channels, const Model& model, const Score& score) const;
   /// Sets reference_ and blind_.
   void calibrate();
   /// Returns the ROC of `scores` [members + non-members].
