@@ -142,7 +142,7 @@ StateDict read_checkpoint_weights(const SafetensorsFile& checkpoint, const Netwo
           keys.at("layers").empty()
               ? nlohmann::json::parse(architecture(keys.at("net").get<std::string>()).discriminator)
               : keys.at("layers");
-      std::vector<Network::Input> inputs{{"input", (spec.segmenter ? spec.segmenter->image : spec.network)->output()}};
+      std::vector<Network::Input> inputs{{"input", spec.adversarial_part()->output()}};
       if (spec.condition()) inputs.push_back({"condition", *spec.condition()});
       saved = std::make_shared<Network>(own.name(), inputs, parse_layers(layers, own.name(), 1 + spec.classes),
                                         NetworkOptions{.find_model = find_model});

@@ -52,21 +52,21 @@ AnnotationInfo with_site_attributes(const DataShape& data) {
 void describe_annotations(GeneratorSpec& spec, const Settings& settings, const DataShape& data) {
   const RunConfig::Gan& gan = config_of(settings).gan;
   spec.annotations = gan.site_condition && !data.worker_sites.empty() ? with_site_attributes(data) : data.annotations;
-  spec.given_masks = gan.given_masks;
+  spec.given_masks = gan.masks == MaskSource::kCondition;
   const bool has_masks = !spec.annotations.mask_values.empty(), has_attributes = !spec.annotations.attributes.empty();
-  if (gan.masks != "generate" && !has_masks)
-    fail(ErrorCode::kUsage, "gan.masks is \"{}\", but the data have no masks; remove it", gan.masks);
-  if (gan.masks == "segment" && is_private(settings))
+  if (gan.masks != MaskSource::kGenerate && !has_masks)
+    fail(ErrorCode::kUsage, "gan.masks is \"{}\", but the data have no masks; remove it", gan.masks.name);
+  if (gan.masks == MaskSource::kSegment && is_private(settings))
     fail(
         ErrorCode::kUsage,
         "gan.masks is \"segment\", but differential privacy does not cover the segmenter, which trains on real images; "
         "remove it");
-  if (gan.masks == "segment" && gan.latent_dim == 0)
+  if (gan.masks == MaskSource::kSegment && gan.latent_dim == 0)
     fail(ErrorCode::kUsage, "gan.masks is \"segment\", which needs a gan.latent_dim of at least 1, got 0");
   if (has_masks && gan.condition_channels > 0)
     fail(ErrorCode::kUsage,
          "gan.condition_channels is set, but the data have masks; use gan.masks=condition, or --masks none");
-  if (has_attributes && (gan.given_masks || gan.condition_channels > 0 || is_private(settings)))
+  if (has_attributes && (spec.given_masks || gan.condition_channels > 0 || is_private(settings)))
     fail(ErrorCode::kUsage, "{} cannot be combined with attributes; pass --attributes none, and no gan.site_condition",
          is_private(settings) ? "differential privacy" : "a given mask or channel");
 }

@@ -15,6 +15,13 @@ inline constexpr Choice<Precision> kPrecisionChoices[] = {
 inline constexpr Choice<ServerPlacement> kServerChoices[] = {
     {"auto", ServerPlacement::kAuto}, {"shared", ServerPlacement::kShared}, {"alone", ServerPlacement::kAlone}};
 
+/// Says where the masks of samples come from.
+enum class MaskSource { kGenerate, kSegment, kCondition };
+
+/// Lists the values of gan.masks.
+inline constexpr Choice<MaskSource> kMaskChoices[] = {
+    {"generate", MaskSource::kGenerate}, {"segment", MaskSource::kSegment}, {"condition", MaskSource::kCondition}};
+
 /// Lists the values of generator.init and discriminator.init.
 inline constexpr Choice<Init> kInitChoices[] = {
     {"glorot", Init::kGlorot}, {"torch", Init::kTorch}, {"normal", Init::kNormal}};

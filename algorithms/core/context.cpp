@@ -131,11 +131,12 @@ std::optional<BackboneSplit> split_discriminator(const GanConfig& gan) {
 
 bool is_conditional(const Settings& settings, int64_t classes) {
   const std::string choice = config_of(settings).gan.conditional;
-  if (const RunConfig::Gan& gan = config_of(settings).gan; gan.condition_channels > 0 || gan.given_masks) {
+  if (const RunConfig::Gan& gan = config_of(settings).gan;
+      gan.condition_channels > 0 || gan.masks == MaskSource::kCondition) {
     if (choice == "yes")
       fail(ErrorCode::kUsage,
            "gan.conditional is \"yes\" and {} is set, expected a class or a tensor as the condition; remove one",
-           gan.given_masks ? "gan.masks" : "gan.condition_channels");
+           gan.masks == MaskSource::kCondition ? "gan.masks" : "gan.condition_channels");
     return false;
   }
   if (choice == "yes" && classes == 0)
@@ -144,12 +145,70 @@ bool is_conditional(const Settings& settings, int64_t classes) {
   return choice == "yes" || (choice == "auto" && classes > 0);
 }
 
+/// Throws Error(kUsage) unless the generator has one output, and the discriminators would get samples of `shape`.
+void check_generator_output(const GeneratorSpec& spec, const Shape& shape, bool has_mask_channels) {
+  if (spec.network->outputs().size() > 1)
+    fail(ErrorCode::kUsage, "{}: expected one output of the generator, its last layer; remove `output = true`",
+         spec.network->producer(spec.network->outputs()[1])->spec.where);
+  if (const Shape& output = spec.adversarial_part()->output(); output != shape)
+    fail(ErrorCode::kUsage, "the generator outputs {}, but the data are {}{}; {}", output.text(), shape.text(),
+         has_mask_channels             ? " with the channels of their masks"
+         : spec.condition_channels > 0 ? " without their condition"
+                                       : "",
+         output.size() == shape.size()
+             ? fmt::format("end its layers with {{layer = \"reshape\", height = {}, width = {}, channels = {}}}",
+                           shape.height, shape.width, shape.channels)
+             : "leave out the preset to get networks that fit the data, choose a generator.net (or generator.layers) "
+               "for this shape, or resize the images with --size and --channels");
+}
+
+/// Builds the generator. Adds a class embedding and a segmenter if the run needs them and the layers have none.
+GeneratorSpec make_generator_spec(const Settings& settings, const DataShape& data, int64_t classes,
+                                  const ModelOptions& options) {
+  const RunConfig::Gan& gan = config_of(settings).gan;
+  GeneratorSpec spec{.latent = gan.latent_dim, .classes = classes, .sample = data.sample};
+  spec.condition_channels = at_most(data.sample.channels - 1, "gan.condition_channels", gan.condition_channels);
+  if (classes > 0) spec.class_names = data.class_names;
+  describe_annotations(spec, settings, data);
+  const int64_t masks = spec.generated_mask_channels(), drawn_masks = gan.masks == MaskSource::kGenerate ? masks : 0;
+  nlohmann::json layers = layer_list(settings, "generator");
+  const auto build = [&] {
+    spec.network = build_network(settings, "generator", layers, spec.inputs(), classes, options);
+    if (masks > 0) spec.segmenter = SegmenterSplit::of(spec.network, masks);
+  };
+  check_reads_condition(layers, "generator", spec);
+  build();
+  if (spec.segmenter && gan.masks != MaskSource::kSegment)
+    fail(ErrorCode::kUsage, "the generator's last layer is a segmenter, but gan.masks is not \"segment\"; set it");
+  if (classes > 0 && !spec.network->takes_labels()) {  // condition it through the latent vector
+    if (layers.front().contains("input") || layers.front().contains("inputs"))
+      fail(ErrorCode::kUsage,
+           "the data have classes, but no layer of the generator takes them; add one, such as conditional_batch_norm, "
+           "or set gan.conditional to \"no\"");
+    layers.insert(layers.begin(), nlohmann::json{{"layer", "class_embedding"}, {"classes", classes}});
+    build();
+  }
+  Shape generated = data.sample;
+  generated.channels += drawn_masks - spec.condition_channels;
+  check_generator_output(spec, generated, drawn_masks > 0);
+  if (gan.masks == MaskSource::kSegment && !spec.segmenter) {
+    layers.push_back(SegmenterSplit::layer(generated, masks));
+    build();
+  }
+  spec.layers = layers.dump();
+  return spec;
+}
+
+/// Separates the channels of `shards` that the discriminators do not judge.
+void split_off_channels(Shards& shards, const GeneratorSpec& spec) {
+  shards.split_off_conditions(spec.given_channels());
+  if (spec.segmenter) shards.split_off_masks(spec.annotations.mask_channels());
+}
+
 }  // namespace
 
 GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
-  const Shape& sample = data.sample;
-  const int64_t data_classes = data.classes;
-  const int64_t classes = is_conditional(settings, data_classes) ? data_classes : 0;
+  const int64_t classes = is_conditional(settings, data.classes) ? data.classes : 0;
   const RunConfig& config = config_of(settings);
   GanConfig gan{.precision = config.run.precision,
                 .batch = config.algorithm.batch_size,
@@ -170,62 +229,16 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
   gan.generator_options = model_options("generator", 1);
   gan.discriminator_options = model_options("discriminator", 2);
 
-  GeneratorSpec& spec = gan.generator;
-  spec.latent = config.gan.latent_dim;
-  spec.classes = classes;
-  spec.sample = sample;
-  spec.condition_channels = at_most(sample.channels - 1, "gan.condition_channels", config.gan.condition_channels);
-  if (classes > 0) spec.class_names = data.class_names;
-  describe_annotations(spec, settings, data);
-  const bool segments = config.gan.masks == "segment";
-  const int64_t masks = segments ? 0 : spec.generated_mask_channels();
-  const Shape generated{sample.height, sample.width, sample.channels - spec.condition_channels + masks};
-  nlohmann::json layers = layer_list(settings, "generator");
-  check_reads_condition(layers, "generator", spec);
-  spec.network = build_network(settings, "generator", layers, spec.inputs(), classes, gan.generator_options);
-  if (classes > 0 && !spec.network->takes_labels()) {  // condition it through the latent vector
-    if (layers.front().contains("input") || layers.front().contains("inputs"))
-      fail(ErrorCode::kUsage,
-           "the data have classes, but no layer of the generator takes them; add one, such as conditional_batch_norm, "
-           "or set gan.conditional to \"no\"");
-    layers.insert(layers.begin(), nlohmann::json{{"layer", "class_embedding"}, {"classes", classes}});
-    spec.network = build_network(settings, "generator", layers, spec.inputs(), classes, gan.generator_options);
-  }
-  if (segments) spec.segmenter = SegmenterSplit::of(spec.network);
-  if (spec.network->outputs().size() > 1)
-    fail(ErrorCode::kUsage, "{}: expected one output of the generator, its last layer; remove `output = true`",
-         spec.network->producer(spec.network->outputs()[1])->spec.where);
-  if (gan.sample() != generated)
-    fail(ErrorCode::kUsage, "the generator outputs {}, but the data are {}{}; {}", gan.sample().text(),
-         generated.text(),
-         masks > 0                     ? " with the channels of their masks"
-         : spec.condition_channels > 0 ? " without their condition"
-                                       : "",
-         gan.sample().size() == generated.size()
-             ? fmt::format("end its layers with {{layer = \"reshape\", height = {}, width = {}, channels = {}}}",
-                           generated.height, generated.width, generated.channels)
-             : "leave out the preset to get networks that fit the data, choose a generator.net (or generator.layers) "
-               "for this shape, or resize the images with --size and --channels");
-  if (segments && !spec.segmenter) {
-    layers.push_back(SegmenterSplit::layer(generated, spec.generated_mask_channels()));
-    spec.network = build_network(settings, "generator", layers, spec.inputs(), classes, gan.generator_options);
-    spec.segmenter = SegmenterSplit::of(spec.network);
-  }
-  if (segments && spec.segmenter->logits->output().channels != spec.generated_mask_channels())
-    fail(ErrorCode::kUsage,
-         "the generator's segmenter outputs {}, expected a channel for each of the masks' {} classes",
-         spec.segmenter->logits->output().text(), spec.generated_mask_channels());
-  if (!segments && masks > 0 && SegmenterSplit::of(spec.network))
-    fail(ErrorCode::kUsage, "the generator's last layer is a segmenter, but gan.masks is not \"segment\"; set it");
-  spec.layers = layers.dump();
+  const GeneratorSpec& spec = gan.generator = make_generator_spec(settings, data, classes, gan.generator_options);
   check_backbone(settings, classes);
   const std::vector<TermSpec> terms = terms_of(config);
   if (algorithm_of(settings).has_discriminators) {
-    std::vector<Network::Input> inputs{{"input", generated}};
+    std::vector<Network::Input> inputs{{"input", gan.sample()}};
     if (spec.condition()) inputs.push_back({"condition", *spec.condition()});
     check_reads_condition(layer_list(settings, "discriminator"), "discriminator", spec);
     gan.discriminator = build_network(settings, "discriminator", layer_list(settings, "discriminator"), inputs, classes,
-                                      gan.discriminator_options, has_penalty(terms), masks);
+                                      gan.discriminator_options, has_penalty(terms),
+                                      spec.segmenter ? 0 : spec.generated_mask_channels());
   } else if (!config.gan.terms.empty()) {
     fail(ErrorCode::kUsage, "gan.terms is set, but {} has an objective of its own; remove it", config.algorithm.name);
   }
@@ -245,7 +258,7 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
     if (mismatched)
       fail(ErrorCode::kUsage, "{} takes class labels, but {}", mismatched->spec.where,
            spec.given_channels() > 0 ? "the condition is a tensor"
-           : data_classes > 0        ? "gan.conditional is \"no\""
+           : data.classes > 0        ? "gan.conditional is \"no\""
                                      : "the data have none");
   }
   if (gan.discriminator) gan.objective = Objective(terms, gan.discriminator, classes);
@@ -429,8 +442,7 @@ void TrainContext::init_shards(const Dataset& data, const Partition& partition,
   const AnnotationInfo& info = gan_.generator.annotations;
   shards_ =
       std::make_unique<Shards>(device_, with_mask_channels(data, info.mask_values), partition, std::move(class_counts));
-  shards_->split_off_conditions(gan_.generator.given_channels());
-  if (gan_.generator.segmenter) shards_->split_off_masks(info.mask_channels());
+  split_off_channels(*shards_, gan_.generator);
   if (info.attributes.empty()) return;
   const size_t all = info.attributes.size(), own = data.annotations().attribute_names.size();  // The sites come last.
   std::vector<float> values(data.count() * all);
@@ -446,7 +458,7 @@ void TrainContext::init_shards(const Dataset& data, const Partition& partition,
 
 void check_allowed_at_sites(const Settings& settings) {
   const RunConfig& config = config_of(settings);
-  if (config.gan.given_masks)
+  if (config.gan.masks == MaskSource::kCondition)
     fail(ErrorCode::kUsage, "gan.masks is \"condition\", but the server must not see the sites' masks; remove it");
   if (config.gan.condition_channels > 0)
     fail(ErrorCode::kUsage,
@@ -501,8 +513,7 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data)
   Shape sample = data.sample;
   sample.channels += spec.annotations.mask_channels();
   shards_ = std::make_unique<Shards>(device_, sample, class_counts);
-  shards_->split_off_conditions(spec.given_channels());
-  if (spec.segmenter) shards_->split_off_masks(spec.annotations.mask_channels());
+  split_off_channels(*shards_, spec);
   if (!spec.annotations.attributes.empty()) shards_->set_conditions(std::ssize(spec.annotations.attributes), {});
   state_ = std::make_unique<StateRegistry>(*world_);
   init_privacy(std::make_shared<TargetGuard>(PrivacyBudget{}));  // There are no samples.

@@ -64,9 +64,7 @@ struct GanConfig {
   bool conditional() const { return generator.classes > 0; }
   /// Returns the shape of one sample that the discriminators judge: without its condition, and with the channels of its
   /// mask unless a segmenter adds these.
-  const Shape& sample() const {
-    return (generator.segmenter ? generator.segmenter->image : generator.network)->output();
-  }
+  const Shape& sample() const { return generator.adversarial_part()->output(); }
   /// Allocates samples [replicas, size, ...] with their labels and conditions.
   BatchBuffer make_batch(std::shared_ptr<Device> device, int64_t replicas, int64_t size) const {
     return {std::move(device), replicas, size, sample(), conditional(), generator.condition()};

@@ -131,12 +131,11 @@ struct RunConfig {
     int64_t condition_channels = keys.integer("gan.condition_channels", 0, {0, 1 << 16},
                                               "Number of last channels of each sample that are not generated, but "
                                               "given to both networks as their input \"condition\", as in pix2pix.");
-    std::string masks = keys.choice(
-        "gan.masks", "generate", {"generate", "segment", "condition"},
+    Choice<MaskSource> masks = keys.choice(
+        "gan.masks", "generate", kMaskChoices,
         "Where masks come from, if the data have them: the generator draws them as further channels (generate); a "
         "U-Net that the workers train on their real masks labels its images (segment, which automatic settings "
         "prefer); or they are given, and the generator draws an image for a mask (condition).");
-    bool given_masks = masks == "condition";
     bool site_condition = keys.flag("gan.site_condition", false,
                                     "Whether each image's site is an attribute, so that samples can be drawn for one.");
     std::string loss = keys.choice("gan.loss", "non-saturating", term_names(TermKind::Role::kAdversarial),
@@ -194,7 +193,7 @@ struct RunConfig {
         "backbone", "auto",
         "Pretrained model on whose frozen features the automatic discriminator gets heads: a name on the Hugging Face "
         "Hub, a folder, none, or auto, which means MobileNetV3 for md-gan and cyclic on color images, if it can be "
-        "had.");
+        "had, but none with a segmenter (gan.masks).");
     double backbone_start = keys.number("backbone_start", 0, {0, 1},
                                         "Fraction of the iterations for which the outputs that depend on frozen layers "
                                         "are neither computed nor trained.");

@@ -55,16 +55,20 @@ Settings with_algorithm(const Settings& settings, const std::string& name) {
   return resolve_settings(fmt::format("{}algorithm.name = \"{}\"", toml, name), "the run's settings", {});
 }
 
+/// Returns true for 8-bit images of at least 32 x 32 pixels.
+bool is_large_image(const DataShape& data) {
+  return data.value_bytes == 1 && std::min(data.sample.height, data.sample.width) >= 32;
+}
+
 /// Returns true if the rules for color images suit `data`; see Problem::is_color.
 bool is_color_or_masked(const DataShape& data) {
-  return data.value_bytes == 1 && (data.sample.channels == 3 || data.annotations.mask_channels() > 0) &&
-         std::min(data.sample.height, data.sample.width) >= 32;
+  return is_large_image(data) && (data.sample.channels == 3 || data.annotations.mask_channels() > 0);
 }
 
 /// Returns true if a segmenter should label the generator's images, if the algorithm allows it. Masks that the
 /// generator draws itself teach a U-Net next to nothing (docs/results/sites.md).
 bool prefers_segmenter(const Settings& settings, const DataShape& data) {
-  if (settings.is_set("gan.masks")) return config_of(settings).gan.masks == "segment";
+  if (settings.is_set("gan.masks")) return config_of(settings).gan.masks == MaskSource::kSegment;
   return data.annotations.mask_channels() > 0 && !is_private(settings) && is_open(settings, "generator") &&
          is_open(settings, "discriminator");
 }
@@ -78,8 +82,7 @@ bool prefers_cyclic(const Settings& settings, const DataShape& data) {
     return settings.is_set(option.key) && std::ranges::count(shared, option.key, &Settings::Option::key) == 0;
   };
   const bool is_annotated = data.annotations != AnnotationInfo() || config_of(settings).gan.site_condition;
-  const bool is_large = data.value_bytes == 1 && std::min(data.sample.height, data.sample.width) >= 32;
-  const bool saves_traffic = !data.workers.empty() && (is_large || is_annotated);
+  const bool saves_traffic = !data.workers.empty() && (is_large_image(data) || is_annotated);
   return !is_private(settings) && (saves_traffic || prefers_segmenter(settings, data)) &&
          std::ranges::none_of(algorithm_of(settings).options, asks_for_md_gan);
 }
@@ -189,7 +192,7 @@ std::string choose_backbone(const Settings& settings, const Problem& problem) {
   if (config.discriminator.backbone != "auto")
     return config.discriminator.backbone == "none" ? "" : config.discriminator.backbone;
   // Heads make brain scans sharper, but the generator then drops three quarters of the tumors.
-  if (config.gan.masks == "segment") return "";
+  if (config.gan.masks == MaskSource::kSegment) return "";
   // In a short run, computing the features of the real images would take most of the time.
   const bool is_short = config.run.iterations.word.empty()
                             ? config.run.iterations.value < (algorithm_of(settings).takes_turns ? 50 : 1000)
@@ -287,25 +290,27 @@ Settings auto_config(Settings settings, const DataShape& data) {
     if (chooses_privacy) settings = with_algorithm(settings, "dp-merf");
     if (prefers_cyclic(settings, data)) settings = with_algorithm(settings, "cyclic");
   }
-  const bool given_masks = config_of(settings).gan.given_masks, takes_turns = algorithm_of(settings).takes_turns;
+  const bool given_masks = config_of(settings).gan.masks == MaskSource::kCondition,
+             takes_turns = algorithm_of(settings).takes_turns;
   if (takes_turns && prefers_segmenter(settings, data)) set_default(settings, "gan.masks", "segment");
   const double given = config_of(settings).run.tflop;
-  Problem problem{.image = data.sample,
-                  .classes = config_of(settings).gan.conditional == "no" || given_masks ? 0 : data.classes,
-                  .count = data.count,
-                  .tflop = given > 0 ? given : default_tflop(settings, data),
-                  .is_private = is_private(settings),
-                  .has_target = config_of(settings).privacy.epsilon > 0,
-                  .is_gan = algorithm_of(settings).has_discriminators,
-                  .is_iid = data.workers.empty() && config_of(settings).data.partition.kind == "iid",
-                  .is_float = data.value_bytes > 1,
-                  .is_color = (config_of(settings).algorithm.name == "md-gan" || takes_turns) &&
-                              !is_private(settings) && is_color_or_masked(data),
-                  .has_masks = !given_masks && data.annotations.mask_channels() > 0,
-                  .mask_channels = config_of(settings).gan.masks == "generate" ? data.annotations.mask_channels() : 0,
-                  .given_masks = given_masks,
-                  .has_attributes = !data.annotations.attributes.empty() ||
-                                    (config_of(settings).gan.site_condition && !data.worker_sites.empty())};
+  Problem problem{
+      .image = data.sample,
+      .classes = config_of(settings).gan.conditional == "no" || given_masks ? 0 : data.classes,
+      .count = data.count,
+      .tflop = given > 0 ? given : default_tflop(settings, data),
+      .is_private = is_private(settings),
+      .has_target = config_of(settings).privacy.epsilon > 0,
+      .is_gan = algorithm_of(settings).has_discriminators,
+      .is_iid = data.workers.empty() && config_of(settings).data.partition.kind == "iid",
+      .is_float = data.value_bytes > 1,
+      .is_color = (config_of(settings).algorithm.name == "md-gan" || takes_turns) && !is_private(settings) &&
+                  is_color_or_masked(data),
+      .has_masks = !given_masks && data.annotations.mask_channels() > 0,
+      .mask_channels = config_of(settings).gan.masks == MaskSource::kGenerate ? data.annotations.mask_channels() : 0,
+      .given_masks = given_masks,
+      .has_attributes = !data.annotations.attributes.empty() ||
+                        (config_of(settings).gan.site_condition && !data.worker_sites.empty())};
   const bool chooses_networks = is_open(settings, "generator") || is_open(settings, "discriminator");
   if (chooses_networks) {
     if (config_of(settings).gan.condition_channels > 0)

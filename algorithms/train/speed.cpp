@@ -12,7 +12,7 @@
 namespace agon {
 namespace {
 
-/// Returns `count` blank samples with the shape and the classes of `data`, and the attributes of `gan`.
+/// Returns `count` blank samples with the shape and the classes of `data`, and the annotations that `settings` use.
 Dataset blank_dataset(const DataShape& data, const Settings& settings, int64_t count) {
   const bool points = data.value_bytes == sizeof(float);
   const auto zeros = std::make_shared<std::vector<float>>(count * data.sample.size());

@@ -142,6 +142,8 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
     if (const Shape& out = spec.network->output();
         spec.given_channels() > 0 && Size2d(out.height, out.width) != Size2d(spec.sample.height, spec.sample.width))
       fail(ErrorCode::kData, "the generator outputs {} for a condition of {}", out.text(), spec.condition()->text());
+    if (const int64_t masks = spec.generated_mask_channels(); masks > 0)
+      spec.segmenter = SegmenterSplit::of(spec.network, masks);
   } catch (const nlohmann::json::exception& error) {
     fail(ErrorCode::kData, "{}: cannot parse the layer list in its metadata ({})", path, error.what());
   } catch (const Error& error) {
@@ -151,10 +153,6 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
   if (spec.sample.channels <= spec.generated_mask_channels())
     fail(ErrorCode::kData, "{}: the generator outputs {}, too few channels for its masks", path, spec.sample.text());
   spec.sample.channels += spec.condition_channels - spec.generated_mask_channels();
-  if (spec.generated_mask_channels() > 0) spec.segmenter = SegmenterSplit::of(spec.network);
-  if (spec.segmenter && spec.segmenter->logits->output().channels != spec.generated_mask_channels())
-    fail(ErrorCode::kData, "{}: its segmenter outputs {}, expected {} channels for its masks", path,
-         spec.segmenter->logits->output().text(), spec.generated_mask_channels());
   spec.units =
       SampleUnits::from_json(file.metadata("units"), spec.sample.channels, spec.sample.height, spec.sample.width, path);
   std::vector<MixtureComponent> mixture;

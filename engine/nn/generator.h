@@ -36,6 +36,8 @@ struct GeneratorSpec {
   bool given_masks = false;              ///< the masks are the condition, and not generated
   std::optional<SegmenterSplit> segmenter = {};  ///< the parts of `network`, if a segmenter labels its images
 
+  /// Returns the part of `network` whose output the discriminators judge: all of it, unless it ends in a segmenter.
+  const std::shared_ptr<const Network>& adversarial_part() const { return segmenter ? segmenter->image : network; }
   /// Returns the number of last channels of the network's output that stand for the mask.
   int64_t generated_mask_channels() const { return given_masks ? 0 : annotations.mask_channels(); }
   /// Returns the number of channels of a condition that is a part of the training data's images or masks.

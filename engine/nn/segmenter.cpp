@@ -72,7 +72,7 @@ nlohmann::json SegmenterSplit::layer(const Shape& image, int64_t classes) {
 }
 
 // An `add` named "bias_field" directly before the segmenter belongs to neither part, so it is never trained.
-std::optional<SegmenterSplit> SegmenterSplit::of(const std::shared_ptr<const Network>& generator) {
+std::optional<SegmenterSplit> SegmenterSplit::of(const std::shared_ptr<const Network>& generator, int64_t classes) {
   const Network::Node* const last = generator->producer(generator->outputs().front());
   if (!last || last->spec.type != "cat" || last->spec.name != "segmenter" || last->inputs.size() != 2)
     return std::nullopt;
@@ -80,8 +80,13 @@ std::optional<SegmenterSplit> SegmenterSplit::of(const std::shared_ptr<const Net
   const Network::Node* const before = generator->producer(image.front());
   const bool is_perturbed = before && before->spec.type == "add" && before->spec.name == "bias_field";
   const std::vector<size_t> drawn{is_perturbed ? before->inputs.front() : image.front()};
-  return SegmenterSplit{std::make_shared<Network>(generator, drawn),
-                        std::make_shared<Network>(generator, logits, image)};
+  const SegmenterSplit split{std::make_shared<Network>(generator, drawn),
+                             std::make_shared<Network>(generator, logits, image)};
+  if (split.logits->output().channels != classes)
+    fail(ErrorCode::kUsage,
+         "the generator's segmenter outputs {}, expected a channel for each of the masks' {} classes",
+         split.logits->output().text(), classes);
+  return split;
 }
 
 }  // namespace agon

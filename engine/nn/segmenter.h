@@ -26,8 +26,9 @@ struct SegmenterSplit {
 
   /// Returns such a last layer, with a U-Net.
   static nlohmann::json layer(const Shape& image, int64_t classes);
-  /// Returns the parts of `generator`, or nothing if it has no such layer.
-  static std::optional<SegmenterSplit> of(const std::shared_ptr<const Network>& generator);
+  /// Returns the parts of `generator`, or nothing if it has no such layer. Throws Error(kUsage) unless the segmenter
+  /// outputs a channel for each of `classes` classes other than the background.
+  static std::optional<SegmenterSplit> of(const std::shared_ptr<const Network>& generator, int64_t classes);
 };
 
 }  // namespace agon

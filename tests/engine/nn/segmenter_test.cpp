@@ -62,10 +62,11 @@ TEST(Segmenter, ThePartsGiveTheChannelsOfTheWhole) {
   const Shape latent{1, 1, 4}, image{5, 6, 2};
   nlohmann::json layers =
       nlohmann::json::parse(R"(["linear 60", {"layer": "reshape", "height": 5, "width": 6, "channels": 2}, "tanh"])");
-  EXPECT_FALSE(SegmenterSplit::of(std::make_shared<Network>("G", latent, parse_layers(layers, "G", 1))));
+  EXPECT_FALSE(SegmenterSplit::of(std::make_shared<Network>("G", latent, parse_layers(layers, "G", 1)), 1));
   layers.push_back(SegmenterSplit::layer(image, 1));
   const auto network = std::make_shared<Network>("G", latent, parse_layers(layers, "G", 1));
-  const SegmenterSplit split = SegmenterSplit::of(network).value();
+  EXPECT_THROW(SegmenterSplit::of(network, 2), Error);
+  const SegmenterSplit split = SegmenterSplit::of(network, 1).value();
 
   BatchedModel model(device, network, {});
   TensorBuffer z(device, 1, 1, latent), x(device, 1, 1, image);
