@@ -276,11 +276,12 @@ class SiteSession {
     consent_.load(run_folder(offer));
     consent_.accept_offer(offer.run_id, offer.settings);
     if (privacy_) privacy_->require_known_epsilon(offer.settings);
-    const bool is_open =
-        needs_auto_config(offer.settings) && is_private(offer.settings) && !offer.settings.is_set("algorithm.name");
+    const bool is_open = needs_auto_config(offer.settings) && !offer.settings.is_set("algorithm.name");
     say("taking part in {} with the settings {}{}",
-        is_open ? "a private run" : config_of(offer.settings).algorithm.name, settings_hash(offer.settings),
-        offer.manifest ? "" : "; waiting for the other sites");
+        !is_open                     ? config_of(offer.settings).algorithm.name
+        : is_private(offer.settings) ? "a private run"
+                                     : "a run",
+        settings_hash(offer.settings), offer.manifest ? "" : "; waiting for the other sites");
     offer_ = std::move(offer);
   }
 

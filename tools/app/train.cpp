@@ -205,9 +205,15 @@ TrainResult train(TrainArguments arguments, Frontend& frontend, const DataProvid
     settings = fresh();
   }
 
-  if (resumes && is_root && !arguments.quiet && !arguments.assignments.empty() &&
-      settings_of_run(arguments.out).to_toml() != settings.to_toml())
-    frontend.print("agon: resuming with changed settings: {}\n", format_list(arguments.assignments));
+  if (resumes && is_root && !arguments.quiet) {
+    const Settings before = settings_of_run(arguments.out);
+    std::vector<std::string> changes = arguments.assignments;
+    std::erase_if(changes, [&](const std::string& assignment) {
+      const std::string key = trimmed(assignment.substr(0, assignment.find('=')));
+      return before.has(key) && settings.has(key) && before.raw(key) == settings.raw(key);
+    });
+    if (!changes.empty()) frontend.print("agon: resuming with changed settings: {}\n", format_list(changes));
+  }
   std::optional<DataSource> data;
   std::shared_ptr<RunFolder> record;
   if (provide_data) {  // Open the run folder first, so that a bad --out fails before sites connect.
