@@ -27,6 +27,7 @@ class AttributeColumn {
 
   AttributeColumn(const Table& table, size_t column) : column_(column), name_(normalized_name(table.columns[column])) {
     std::set<size_t> lengths;
+    std::set<std::string> numbers, words;
     for (const std::vector<std::string>& row : table.rows) {
       const std::string cell = cell_value(row[column]);
       if (cell.empty()) continue;
@@ -35,22 +36,35 @@ class AttributeColumn {
       lengths.insert(items.size());
       for (const std::string& item : items) {
         const double number = number_in(item);
+        std::string with_point = item;
+        std::ranges::replace(with_point, ',', '.');
+        (std::isfinite(parse_double(with_point)) ? numbers : words).insert(item);
+        if (!std::isfinite(number) && stray_.empty()) stray_ = item;
         is_numeric_ &= std::isfinite(number);
         has_decimals_ |= std::isfinite(number) && number != std::floor(number);
         are_signs_ &= std::abs(number) == 1;
       }
     }
     is_numeric_ &= lengths.size() <= 1;
+    constexpr size_t kMinNumbers = 10;  // Fewer may be categories, such as the stages 1, 2, 3a and 3b.
+    if (is_list_ || numbers.size() < std::max(kMinNumbers, words.size())) stray_.clear();
   }
 
   /// Returns true if the column cannot be one class for each image.
-  bool is_no_class() const { return is_list_ || (is_numeric_ && (has_decimals_ || name_key(name_) == "age")); }
+  bool is_no_class() const {
+    return is_list_ || (is_numeric_ && has_decimals_) || ((is_numeric_ || !stray_.empty()) && name_key(name_) == "age");
+  }
   /// Adds the attributes of a row to `values`. Returns false if they are missing.
   bool read(const std::vector<std::string>& row, Values& values) const {
     const std::string cell = cell_value(row[column_]);
     if (cell == Table::kNested)
       fail(ErrorCode::kData, "expected numbers or names in the column {}, found {}; choose another column", name_,
            cell);
+    if (!stray_.empty())
+      fail(ErrorCode::kData,
+           "expected numbers in the column {}, as most of its cells are, found \"{:.40}\"; write a number with a "
+           "decimal point there, or leave the cell empty",
+           name_, printable(stray_));
     const std::vector<std::string> items = items_in(cell);
     for (size_t i = 0; i < items.size(); ++i)
       if (is_numeric_)
@@ -77,6 +91,7 @@ class AttributeColumn {
 
   size_t column_;
   std::string name_;
+  std::string stray_;  // the first cell that is no number, in a column of numbers
   bool is_list_ = false, is_numeric_ = true, has_decimals_ = false, are_signs_ = true;
 };
 

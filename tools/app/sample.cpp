@@ -345,6 +345,11 @@ std::map<int64_t, double> parse_attributes(const std::string& text, const Annota
     if (value < attribute.low || value > attribute.high)
       frontend.print("agon: warning: {} is {:g}, but the training data have only {:g} to {:g}\n", attribute.name, value,
                      attribute.low, attribute.high);
+    const std::string column = attribute.name.substr(0, attribute.name.find('=') + 1);  // "site=", or empty
+    for (const auto& [other, is_set] : values)
+      if (other != index && value == 1 && is_set == 1 && !column.empty() && names[other].starts_with(column))
+        fail(ErrorCode::kUsage, "--attributes has both {} and {}, but an image has only one of them; remove one",
+             names[other], attribute.name);
     values[index] = value;
   }
   return values;
@@ -455,9 +460,11 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
   const GeneratorSpec& spec = generator.spec();
   const Shape shape{spec.sample.height, spec.sample.width, spec.sample.channels - spec.condition_channels};
   const bool is_float = generates_floats(spec), has_masks = !spec.annotations.mask_values.empty();
-  if (!arguments.layout.empty() && (arguments.layout != "nnunet" || extension != "/" || !has_masks))
-    fail(ErrorCode::kUsage, "--layout is {}, expected nnunet, with an --out that ends in / and a generator of masks",
-         arguments.layout);
+  if (!arguments.layout.empty() && arguments.layout != "nnunet")
+    fail(ErrorCode::kUsage, "--layout is {}, expected nnunet", arguments.layout);
+  if (!arguments.layout.empty() && (extension != "/" || !has_masks))
+    fail(ErrorCode::kUsage, "--layout nnunet {}",
+         has_masks ? "writes a folder; end --out in /" : "needs masks, but this generator has none; remove it");
   if (extension == ".png" && !(is_float && shape.flat()) && arguments.count > kMaxGridImages)
     fail(ErrorCode::kUsage, "--count is {}, but a PNG grid holds at most {} images; write a .safetensors file instead",
          arguments.count, format_count(kMaxGridImages));
