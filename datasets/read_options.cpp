@@ -107,7 +107,8 @@ ReadOptions read_options(const Keys& keys) {
                                             "by default, those that the data have."));
   options.masks =
       keys.text("data.masks", "",
-                "Source of the segmentation masks: the name of an array, last-channel, or none; by default, "
+                "Source of the segmentation masks: the name of an array, last-channel, none, or the paths of images "
+                "and masks with a * for what a pair has in common, as in `scans/*.png=truth/*_a.png`; by default, "
                 "files and arrays with the usual names, such as masks/ beside images/, or NAME_mask.png.");
   options.mask_classes = parse_mask_classes(
       keys.text("data.mask_classes", "",

@@ -294,6 +294,7 @@ AnnotationInfo merge_annotations(const std::vector<DatasetMetadata>& parts, cons
 /// Returns metadata with the workers of all `parts`, whose class counts refer to common_classes(). Throws Error(kData)
 /// if the parts are incompatible.
 DatasetMetadata merge_metadata(const std::vector<DatasetMetadata>& parts, const std::vector<std::string>& places) {
+  common_mask_values(parts, places);  // First, because a site without masks lacks the labels that they give, too.
   for (size_t i = 1; i < parts.size(); ++i) check_compatible(parts.front(), places.front(), parts[i], places[i]);
   DatasetMetadata all = parts.front();
   all.classes = common_classes(parts, places);
@@ -335,7 +336,7 @@ class DifferenceFinder {
     std::string classes;
     for (const Part& seen : kinds_) {
       if (pixels.empty()) pixels = pixel_differences(seen.pixels, seen.place, part.pixels, place);
-      if (classes.empty())
+      if (classes.empty() && !std::ranges::all_of(part.classes, is_foreground_class))
         classes = class_difference(seen.classes, seen.place, part.classes, place, /*subset_is_fine=*/true);
     }
     for (const std::string& message : pixels) spdlog::warn("warning: {}", message);
@@ -575,9 +576,11 @@ void warn_about_differences(const DataSource& source) {
           "warning: all masks of site {} are empty; if its images were not annotated, they teach that what they "
           "show is background",
           site.site);
-    if (const size_t lacking = all.attributes.size() - site.annotations.attributes.size())
-      spdlog::warn("warning: site {} lacks {} of the attributes {:.200}, which are taken as 0 there", site.site,
-                   lacking, format_list(all.attribute_names()));
+    std::vector<std::string> lacking = all.attribute_names();
+    for (const AnnotationInfo::Attribute& own : site.annotations.attributes) std::erase(lacking, own.name);
+    if (!lacking.empty())
+      spdlog::warn("warning: site {} lacks the attributes {:.200}, which are taken as 0 there", site.site,
+                   format_list(lacking));
   }
   if (source.train.count() == 0) return;
   const DatasetMetadata evaluation = metadata_of(source.train);

@@ -37,8 +37,10 @@ bool holds_images(const fs::path& path) {
 
 RawSource read_folder(const fs::path& path, const ReadOptions& options) {
   ImageFiles files = list_image_files(open_file_tree(path), options);
-  return files.train.front().mask.empty() || options.masks == "none" ? read_image_files(std::move(files), options)
-                                                                     : read_mask_pairs(std::move(files), options);
+  if (!files.train.front().mask.empty() && options.masks != "none") return read_mask_pairs(std::move(files), options);
+  RawSource source = read_image_files(files, options);
+  if (options.masks.empty()) warn_about_unpaired_masks(files, options);
+  return source;
 }
 
 const RegisterReader kFolder({.kind = "folder",

@@ -50,6 +50,13 @@ bool is_patient_name(std::string_view name) {
   return has_digit(name) && is_among(word, {"patient", "pat", "pid", "subject", "subj", "sub", "participant", "case"});
 }
 
+/// Returns "patient_03" for a file such as patient_03_slice12.png, and else an empty name.
+std::string_view patient_in_file_name(std::string_view file) {
+  const size_t number = file.find_first_of(kDigits), end = file.find_first_not_of(kDigits, number);
+  const bool has_slice = end != file.npos && has_digit(without_image_suffix(file.substr(end)));
+  return has_slice && is_patient_name(file) ? file.substr(0, end) : "";
+}
+
 /// Returns true for names such as study1 and series_3, and for DICOM UIDs.
 bool is_study_name(std::string_view name) {
   const std::string word = ascii_lower(name.substr(0, name.find_first_of("0123456789_- ")));
@@ -274,6 +281,7 @@ struct FolderRoles {
     if (const auto named = std::ranges::find_if(one.folders, is_patient_name); named != one.folders.end())
       return *named;
     if (patients) return class_of(one);
+    if (!one.image->mask.empty() && !patient_in_file_name(one.file).empty()) return patient_in_file_name(one.file);
     return medical && level >= 0 && std::ssize(one.folders) > level + 1 ? one.folders[level + 1] : "";
   }
 };
@@ -294,7 +302,12 @@ FolderRoles folder_roles(const FileTree& tree, const PlacedImages& train, const 
     ++roles.level;
   const auto folders = folders_at(train, roles.level);
   if (labels == "folders" || folders.empty()) return roles;
-  const auto is_numbered = [](const auto& one) { return is_patient_name(one.first) || is_study_name(one.first); };
+  const auto is_numbered = [](const auto& one) {
+    const auto& [name, first] = one;
+    const bool names_its_slices = !first->image->mask.empty() && first->file.starts_with(name) &&  // TCGA_CS_4941/...
+                                  std::ranges::count_if(name, [](char c) { return c >= '0' && c <= '9'; }) > 2;
+    return is_patient_name(name) || is_study_name(name) || names_its_slices;
+  };
   if (are_chunks(train, roles.level)) {
     roles.no_classes = "chunks of one dataset";
   } else if (2 * std::ranges::count_if(folders, is_numbered) > std::ssize(folders) ||
@@ -363,7 +376,7 @@ void interpret(const FileTree& tree, ReadOptions options, Listing& listing) {
   if (groups_by_folder) options.group_column.clear();
   PlacedImages all;
   for (ListedImage& image : listing.images) {
-    Words folders = pieces_of(image.path, "/");
+    Words folders = pieces_of(std::string_view(image.path).substr(listing.root), "/");
     const std::string_view file = folders.back();
     folders.pop_back();
     if (!image.mask.empty()) {
@@ -425,7 +438,7 @@ void interpret(const FileTree& tree, ReadOptions options, Listing& listing) {
 bool halves_agree(const FileTree& tree, const ReadOptions& options, const Listing& listed, const Listing& result) {
   const auto trains = [](const ListedImage& image) { return !image.skipped && !is_held_out(image); };
   for (size_t first = 0; first < 2 && listed.images.size() > 1; ++first) {
-    Listing half{.other_files = listed.other_files, .is_trial = true};
+    Listing half{.other_files = listed.other_files, .root = listed.root, .is_trial = true};
     for (size_t i = first; i < listed.images.size(); i += 2) half.images.push_back(listed.images[i]);
     try {
       interpret(tree, options, half);
@@ -594,6 +607,7 @@ ImageFiles list_image_files(FileTree tree, const ReadOptions& options, std::stri
   };
   for (const std::string& note : listing.notes) files.notes.push_back(note + ".");
   files.notes.insert(files.notes.end(), listing.dependences.begin(), listing.dependences.end());
+  for (const auto& [name, value] : listing.properties) set_pixel_info(files.notes, name, value);
   return files;
 }
 

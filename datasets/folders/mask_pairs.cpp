@@ -4,6 +4,9 @@
 #include <spdlog/spdlog.h>
 
 #include <algorithm>
+#include <cmath>
+#include <nlohmann/json.hpp>
+#include <numbers>
 #include <set>
 
 #include "datasets/formats/masks.h"
@@ -19,6 +22,7 @@ namespace agon {
 namespace {
 
 constexpr std::string_view kWordSeparators = "_-. ";
+constexpr const char* kPatternAdvice = "say which files are pairs, as in --masks 'scans/*.png=truth/*_a.png'";
 
 bool is_mask_word(std::string_view word) {
   static const std::set<std::string> kWords = {
@@ -58,18 +62,108 @@ struct PairKey {
   bool in_mask_folder = false;
   bool in_image_folder = false;
   bool is_mask = false;
+  bool is_ignored = false;  ///< the file matches neither pattern of --masks
 
-  explicit PairKey(std::string_view path) {
+  /// Returns the key of a file that is recognized by the words in its path.
+  static PairKey by_words(std::string_view path) {
+    PairKey key;
     for (size_t slash; (slash = path.find('/')) != path.npos; path.remove_prefix(slash + 1)) {
       const RoleName name(path.substr(0, slash));
-      if (name.rest.size() < slash) (name.is_mask ? in_mask_folder : in_image_folder) = true;
-      if (!name.rest.empty()) folder += std::string(name.rest) + "/";
+      if (name.rest.size() < slash) (name.is_mask ? key.in_mask_folder : key.in_image_folder) = true;
+      if (!name.rest.empty()) key.folder += std::string(name.rest) + "/";
     }
     const RoleName name(without_image_suffix(path));
-    stem = name.rest;
-    is_mask = in_mask_folder || name.is_mask;
+    key.stem = name.rest;
+    key.is_mask = key.in_mask_folder || name.is_mask;
+    return key;
   }
 };
+
+/// Holds the paths of `--masks IMAGES=MASKS`, in each of which one * stands for what a pair has in common.
+class PairPatterns {
+ public:
+  /// Returns nothing if `text` has no *. Throws Error(kUsage) if it is malformed.
+  static std::optional<PairPatterns> parse(const std::string& text) {
+    if (text.find('*') == text.npos) return std::nullopt;
+    const std::vector<std::string> both = split_list(text, '=');
+    if (both.size() != 2 || std::ranges::count(both[0], '*') != 1 || std::ranges::count(both[1], '*') != 1)
+      fail(ErrorCode::kUsage, "--masks is {}, expected two paths inside the dataset with one * in each; {}", text,
+           kPatternAdvice);
+    return PairPatterns(both[0], both[1]);
+  }
+
+  /// Returns the key of a file. If it matches both patterns, the longer one decides.
+  PairKey key_of(std::string_view path) const {
+    const std::optional<std::string_view> image = match(images_, path), mask = match(masks_, path);
+    const bool is_mask = mask && (!image || masks_.size() > images_.size());
+    const std::string_view common = is_mask ? *mask : image.value_or("");
+    const size_t name = common.rfind('/') + 1;
+    return {.folder = std::string(common.substr(0, name)),
+            .stem = std::string(without_image_suffix(common.substr(name))),
+            .is_mask = is_mask,
+            .is_ignored = !image && !mask};
+  }
+  /// Returns the length of the folders that all images have in common.
+  size_t root() const { return images_.rfind('/', images_.find('*')) + 1; }
+
+ private:
+  PairPatterns(std::string images, std::string masks) : images_(std::move(images)), masks_(std::move(masks)) {}
+
+  /// Returns what the * of `pattern` stands for in `path`.
+  static std::optional<std::string_view> match(std::string_view pattern, std::string_view path) {
+    const size_t star = pattern.find('*');
+    if (path.size() < pattern.size() || !path.starts_with(pattern.substr(0, star)) ||
+        !path.ends_with(pattern.substr(star + 1)))
+      return std::nullopt;
+    return path.substr(star, path.size() - pattern.size() + 1);
+  }
+
+  std::string images_, masks_;
+};
+
+/// Returns the key of each of `files`, by its path.
+std::map<std::string, PairKey> pair_keys(const std::vector<ListedImage>& files,
+                                         const std::optional<PairPatterns>& patterns) {
+  std::map<std::string, PairKey> keys;
+  std::set<std::string> masks;
+  for (const ListedImage& file : files)
+    if (const PairKey& key = keys[file.path] = patterns ? patterns->key_of(file.path) : PairKey::by_words(file.path);
+        key.is_mask)
+      masks.insert(key.folder + key.stem);
+  for (auto& [path, key] : keys) {  // 1_mask_2.png beside 1_mask.png is a further mask.
+    const std::string shorter = key.stem.substr(0, key.stem.find_last_of(kWordSeparators));
+    if (const RoleName name(shorter);
+        !patterns && !key.is_mask && name.is_mask && masks.contains(key.folder + std::string(name.rest)))
+      key.stem = name.rest, key.is_mask = true;
+  }
+  return keys;
+}
+
+/// Records the names that the dataset.json of nnU-Net or of the Medical Segmentation Decathlon gives to the contrasts
+/// and to the values of the masks.
+void read_declared_names(const FileTree& tree, const std::string& path, const ReadOptions& options,
+                         PixelInfo& properties) try {
+  const FileBytes file = tree.read(path, SIZE_MAX);
+  const nlohmann::json table =
+      parse_untrusted_json(std::string(reinterpret_cast<const char*>(file.bytes.data()), file.bytes.size()));
+  const auto names_in = [&](const char* key) {  // {"1": "liver"}, or {"liver": 1}
+    std::map<std::string, std::string> names;
+    if (const auto entries = table.find(key); entries != table.end() && entries->is_object())
+      for (const auto& [name, value] : entries->items())
+        value.is_string() ? names[name] = value.get<std::string>() : names[value.dump()] = name;
+    return names;
+  };
+  std::vector<std::string> contrasts, classes;
+  for (const char* key : {"channel_names", "modality"})
+    for (const auto& [index, name] : names_in(key)) contrasts.push_back(name);
+  for (const auto& [value, name] : names_in("labels"))
+    if (value != "0") classes.push_back(value + ":" + name);
+  if (!contrasts.empty()) properties["contrasts"] = names_text(contrasts);
+  if (!classes.empty() && options.mask_classes.empty() && !options.mask_threshold)
+    properties["mask classes"] = names_text(classes);
+} catch (const Error&) {
+  spdlog::warn("warning: {}{} cannot be read as JSON, and is ignored", tree.prefix, path);
+}
 
 /// Throws Error(kData) for `problems`, unless there are none or they may be skipped.
 void report_unpaired(std::vector<std::string> problems, const std::string& source, const ReadOptions& options) {
@@ -82,8 +176,8 @@ void report_unpaired(std::vector<std::string> problems, const std::string& sourc
   if (count > 0)
     fail(ErrorCode::kData,
          "expected one mask of the same size for each image in {}; fix these files, pass --skip-bad to leave them out, "
-         "or --masks none to use the images alone:\n  {}",
-         source, fmt::join(problems, "\n  "));
+         "--masks none to use the images alone, or {}:\n  {}",
+         source, kPatternAdvice, fmt::join(problems, "\n  "));
 }
 
 /// Passes the values [height, width] of each frame of a mask to `take`, as numbers or mask_color()s.
@@ -118,7 +212,26 @@ struct PairShape {
   ImageHeader mask;
   int64_t volumes = 1;  ///< frames of the image for each frame of the mask
   std::string problem;
+  bool is_displaced = false;  ///< the files put the same voxel at different places in the patient
 };
+
+/// Returns true if two volumes count their slices in opposite directions.
+bool have_opposite_slices(const ImageHeader& image, const ImageHeader& mask, int axis) {
+  double product = 0;
+  for (size_t row = 0; image.affine && mask.affine && row < 3; ++row)
+    product += (*image.affine)[row][axis] * (*mask.affine)[row][axis];
+  return product < 0 && mask.frames > 1;
+}
+
+/// Returns true if two volumes differ by more than 1% in their axes, or by more than half a voxel in their origins.
+bool are_displaced(const ImageHeader& image, const ImageHeader& mask) {
+  if (!image.affine || !mask.affine) return false;
+  const auto &a = *image.affine, &b = *mask.affine;
+  const auto length = [&](int i) { return std::hypot(a[0][i], a[1][i], a[2][i]); };
+  const auto distance = [&](int i) { return std::hypot(a[0][i] - b[0][i], a[1][i] - b[1][i], a[2][i] - b[2][i]); };
+  return std::ranges::any_of(std::array{0, 1, 2}, [&](int i) { return distance(i) > 0.01 * length(i); }) ||
+         distance(3) > 0.5 * std::max({length(0), length(1), length(2)});
+}
 
 PairShape inspect_pair(const ImageFiles& files, const ImageFiles::Entry& entry, const ReadOptions& options) try {
   const auto header_of = [&](const std::string& name) {
@@ -143,6 +256,9 @@ PairShape inspect_pair(const ImageFiles& files, const ImageFiles::Entry& entry, 
     const auto own = image.properties.find("orientation"), other = mask.properties.find("orientation");
     if (own != image.properties.end() && other != mask.properties.end() && own->second != other->second)
       return {.problem = fmt::format("{} has the orientation {}, but its mask {}", name, own->second, other->second)};
+    if (have_opposite_slices(image, mask, options.slice_axis))
+      return {.problem = name + " has its slices in the opposite order of its mask"};
+    shape.is_displaced |= are_displaced(image, mask);
   }
   return shape;
 } catch (const Error& error) {
@@ -192,18 +308,20 @@ void pair_masks(FileTree& tree, const ReadOptions& options, Listing& listing) {
     std::vector<std::string> masks;
     std::multimap<std::string, std::string> images;  // by the word that tells contrasts apart
   };
+  const std::optional<PairPatterns> patterns = PairPatterns::parse(options.masks);
+  const std::map<std::string, PairKey> keys = pair_keys(listing.images, patterns);
   std::map<std::string, Case> cases;
   std::set<std::string> mask_folders;
   for (const ListedImage& file : listing.images)
-    if (const PairKey key(file.path); key.is_mask) {
+    if (const PairKey& key = keys.at(file.path); key.is_mask) {
       cases[key.folder + key.stem].masks.push_back(file.path);
       if (key.in_mask_folder) mask_folders.insert(key.folder);
     }
   std::map<std::string, std::string> case_of;  // by the path of an image
   bool has_both_folders = false;
   for (const ListedImage& file : listing.images) {
-    const PairKey key(file.path);
-    if (key.is_mask) continue;
+    const PairKey& key = keys.at(file.path);
+    if (key.is_mask || key.is_ignored) continue;
     has_both_folders |= key.in_image_folder && mask_folders.contains(key.folder);
     const size_t last = key.stem.find_last_of(kWordSeparators);
     std::string name = key.folder + key.stem, contrast;
@@ -220,7 +338,7 @@ void pair_masks(FileTree& tree, const ReadOptions& options, Listing& listing) {
   const auto paired = std::ranges::count_if(cases, [](const auto& one) { return !one.second.images.empty(); });
   if (options.labels.starts_with("folders") && !has_both_folders && !mask_folders.empty() && options.masks.empty())
     return;
-  if (!has_both_folders && 2 * paired <= std::ssize(cases)) {
+  if (!patterns && !has_both_folders && 2 * paired <= std::ssize(cases)) {
     if (paired > 0)
       listing.dependences.push_back(dependence_note("Some files look like masks", "other names for them"));
     return;
@@ -251,7 +369,9 @@ void pair_masks(FileTree& tree, const ReadOptions& options, Listing& listing) {
       else if (one.images.empty())
         skip(path, "a mask without an image", "has no image");
   for (ListedImage& image : listing.images) {
-    if (PairKey(image.path).is_mask) continue;
+    const PairKey& key = keys.at(image.path);
+    if (key.is_ignored) skip(image.path, "matched by neither pattern of --masks");
+    if (key.is_mask || key.is_ignored) continue;
     const std::string path = "/" + ascii_lower(image.path);
     const bool is_test = path.find("/imagests/") != path.npos;  // nnU-Net's, which need no masks
     if (is_test || path.find("/imagestr/") != path.npos) image.split = is_test ? "test" : "train";
@@ -284,16 +404,57 @@ void pair_masks(FileTree& tree, const ReadOptions& options, Listing& listing) {
   listing.images = std::move(images);
   if (!uses_masks) return;
   listing.notes.push_back("Each image has its mask in a file of the same name");
-  if (usual.size() > 1) listing.notes.push_back("The channels are the files that end in " + format_list(usual));
+  if (patterns) listing.root = patterns->root();
+  if (usual.size() > 1) {
+    listing.notes.push_back("The channels are the files that end in " + format_list(usual));
+    listing.properties["contrasts"] = names_text(usual);
+  }
   if (votes.size() > 1)
     listing.dependences.push_back(dependence_note("Most files decide the contrasts", "the same for all"));
-  if (!listing.images.front().split.empty())
-    std::erase_if(listing.other_files, [](const std::string& path) { return ("/" + path).ends_with("/dataset.json"); });
+  if (listing.images.front().split.empty()) return;
+  const auto is_description = [](const std::string& path) { return ("/" + path).ends_with("/dataset.json"); };
+  if (const auto found = std::ranges::find_if(listing.other_files, is_description); found != listing.other_files.end())
+    read_declared_names(tree, *found, options, listing.properties);
+  std::erase_if(listing.other_files, is_description);
+}
+
+void warn_about_unpaired_masks(const ImageFiles& files, const ReadOptions& options) {
+  constexpr size_t kFiles = 16, kMaxBytes = 64 << 20, kMaxMaskValues = 8, kMinImageValues = 32;
+  if (files.train.size() < 8) return;
+  std::set<size_t> sample;  // The golden ratio avoids the period of alternating images and masks.
+  for (size_t i = 0; i < kFiles; ++i)
+    sample.insert(static_cast<size_t>(std::fmod(i * std::numbers::phi, 1) * static_cast<double>(files.train.size())));
+  std::vector<std::string> masks;
+  size_t images = 0;
+  for (const size_t i : sample) try {
+      const std::string& name = files.train[i].name;
+      const FileBytes file = files.read(name);
+      const std::string format = image_format(file.bytes.first(std::min(file.bytes.size(), kFormatPrefix)));
+      if (format == "JPEG" || format == "DICOM" || file.bytes.size() > kMaxBytes) {
+        ++images;
+        continue;
+      }
+      std::set<float> values;
+      const auto add = [&](const auto& all) {
+        for (size_t p = 0; p < all.size() && values.size() < kMinImageValues; ++p)
+          if (const auto value = static_cast<float>(all[p]); !std::isnan(value)) values.insert(value);
+      };
+      decode_frames(file.bytes, name, {.slice_axis = options.slice_axis},
+                    [&](Frame& frame) { add(frame.pixels), add(frame.values); });
+      images += values.size() == kMinImageValues;
+      if (values.size() > 1 && values.size() <= kMaxMaskValues) masks.push_back(name);
+    } catch (const Error&) {  // Reading the images reports it.
+    }
+  if (4 * std::min(images, masks.size()) >= sample.size())
+    spdlog::warn(
+        "warning: many files look like segmentation masks, such as {}, but are read as images; {}, or pass --masks "
+        "none if they are images",
+        masks.front(), kPatternAdvice);
 }
 
 RawSource read_mask_pairs(ImageFiles files, const ReadOptions& options) {
   std::map<std::string, ImageHeader> headers;  // by the name of a mask
-  std::vector<std::string> problems;
+  std::vector<std::string> problems, displaced;
   for (auto* entries : {&files.train, &files.test}) {
     std::vector<PairShape> shapes(entries->size());
     ParallelPass("reading the headers of the masks in " + files.name, std::ssize(shapes))
@@ -311,6 +472,7 @@ RawSource read_mask_pairs(ImageFiles files, const ReadOptions& options) {
         continue;
       }
       headers[entry.mask] = shapes[i].mask;
+      if (shapes[i].is_displaced) displaced.push_back(entry.mask);
       // Each contrast's window must leave out the same held-out images.
       if (entry.group == 0 && (files.volumes > 1 || !entry.contrasts.empty())) {
         const FileBytes file = files.read(entry.name);
@@ -321,6 +483,12 @@ RawSource read_mask_pairs(ImageFiles files, const ReadOptions& options) {
     *entries = std::move(kept);
   }
   report_unpaired(std::move(problems), files.name, files.train.empty() ? ReadOptions() : options);
+
+  if (!displaced.empty())
+    spdlog::warn(
+        "warning: {} masks, such as {}, have another spacing or origin than their images; they are matched voxel by "
+        "voxel, so check them with agon data preview",
+        displaced.size(), displaced.front());
 
   RawSource source = read_contrasts(files, options);
   MaskDecoder decoder(options);

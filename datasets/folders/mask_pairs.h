@@ -11,9 +11,13 @@ std::string_view without_role(std::string_view name);
 
 /// Moves the masks among the images of `listing` to ListedImage::mask, and further contrasts to ListedImage::contrasts.
 /// Files belong together if their paths are equal without_role(): images/1.png and masks/1.png, or 1.png and
-/// 1_mask.png. Contrasts have one more word: 1_0000.nii.gz and 1_0001.nii.gz, or 1_flair.nii and 1_t2.nii. Changes
-/// nothing if the paths show no masks. Throws Error(kData) if an image or a mask is alone, unless options.skip_bad.
+/// 1_mask.png. Contrasts have one more word: 1_0000.nii.gz and 1_0001.nii.gz, or 1_flair.nii and 1_t2.nii. Other
+/// paths need patterns in options.masks. Changes nothing if the paths show no masks. Throws Error(kData) if an image or
+/// a mask is alone, unless options.skip_bad.
 void pair_masks(FileTree& tree, const ReadOptions& options, Listing& listing);
+
+/// Logs a warning if, in a sample of `files`, many have only a few values, as masks do, and many others are images.
+void warn_about_unpaired_masks(const ImageFiles& files, const ReadOptions& options);
 
 /// Works like read_image_files() for entries with masks. Contrasts, also those in a 4D volume, become channels with a
 /// window each. Throws Error(kData) if an image and its mask differ in size.

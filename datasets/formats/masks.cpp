@@ -10,6 +10,7 @@
 #include "datasets/class_names.h"
 #include "datasets/formats/parallel.h"
 #include "datasets/formats/per_record.h"
+#include "datasets/formats/pixel_info.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -128,6 +129,7 @@ void MaskDecoder::finish(RawSource& source) const {
                         ? "All masks are empty."
                         : fmt::format("The masks have the values {}{}; 0 is the background.", mask_values_text(found),
                                       found.back() > 255 ? ", read as 0,1" : ""));
+    if (found.back() > 255) set_pixel_info(notes, "mask foreground", mask_values_text(std::array{found.back()}));
     if (std::ranges::any_of(masks_with_, [](const auto& value) { return value.second == 1; }))
       notes.push_back(dependence_note("A value occurs in a single mask", "--mask-classes VALUE,VALUE,..."));
   }

@@ -56,6 +56,11 @@ void split_off_masks(RawSource& source, const ReadOptions& options);
 /// that takes this class cannot drop rare foreground, and can be asked for it.
 void label_by_foreground(RawSource& source);
 
+/// Returns true for the names of the classes that label_by_foreground() gives.
+inline bool is_foreground_class(const std::string& name) {
+  return name == "background" || name.starts_with("foreground");
+}
+
 /// Returns `data` with AnnotationInfo::mask_channels() more channels, as the networks get them: each is white where
 /// the mask has one of `mask_values` after the first, and black elsewhere. Returns data without masks unchanged.
 Dataset with_mask_channels(const Dataset& data, const std::vector<uint8_t>& mask_values);

@@ -6,12 +6,14 @@
 #include <algorithm>
 #include <cmath>
 
+#include "engine/io/checksum.h"
 #include "engine/text.h"
 
 namespace agon {
 namespace {
 
 constexpr std::string_view kPixelNote = "Pixels: ";
+constexpr size_t kMaxPropertyBytes = 64;
 constexpr const char* kWithheld = "withheld";
 
 std::optional<Window> parse_range(const std::string& text) {
@@ -69,14 +71,18 @@ constexpr PixelProperty kPixelProperties[] = {
     {"intent", "the presentation intent", kOneKind},
     {"orientation", "the orientation (to the right, then down)", "reorient them, or check --slice-axis"},
     {"field of view", "the field of view in mm", "crop them to the same region", sizes_differ},
+    {"contrasts", "the list of contrasts", "channels are matched by position, so check that each means the same"},
+    {"mask classes", "the meaning of the masks' values",
+     "values are matched by number, so list them in one order with --mask-classes"},
+    {"mask foreground", "the masks' foreground",
+     "both are read as class 1; if they are two classes, list both at each with --mask-classes"},
 };
 
 bool is_option(const std::string& name) { return name.starts_with("--"); }
 
 bool is_valid_property(const std::string& name, const std::string& value) {
-  constexpr size_t kMaxBytes = 64;
   const auto is_this = [&](const PixelProperty& property) { return name == property.name; };
-  return (name == kWithheld || std::ranges::any_of(kPixelProperties, is_this)) && value.size() <= kMaxBytes &&
+  return (name == kWithheld || std::ranges::any_of(kPixelProperties, is_this)) && value.size() <= kMaxPropertyBytes &&
          printable(value) == value;
 }
 
@@ -128,6 +134,14 @@ std::optional<Window> range_of(const PixelInfo& info, const std::string& name) {
 std::string values_text(const Window& range) {
   const auto rounded = [](double value) { return parse_double(fmt::format("{:.2g}", value)); };
   return fmt::format("{:g}:{:g}", rounded(range.low), rounded(range.high));
+}
+
+std::string names_text(const std::vector<std::string>& names) {
+  std::string text = ascii_lower(fmt::format("{}", fmt::join(names, ",")));
+  const std::string hash = checksum_text(checksum64(text.data(), text.size()));
+  const auto erased = std::erase_if(text, [](char c) { return c < ' ' || c > '~' || c == ';'; });
+  if (erased == 0 && text.size() <= kMaxPropertyBytes) return text;
+  return text.substr(0, kMaxPropertyBytes - 3 - hash.size()) + "..." + hash;
 }
 
 std::vector<std::string> pixel_differences(const PixelInfo& one, const std::string& one_place, const PixelInfo& other,

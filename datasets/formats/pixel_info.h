@@ -33,6 +33,8 @@ PixelInfo options_only(PixelInfo info);
 std::optional<Window> range_of(const PixelInfo& info, const std::string& name);
 /// Formats the lowest and highest value of a dataset for the property "values", with two significant digits.
 std::string values_text(const Window& range);
+/// Formats names as a property, in lowercase. A list that is long or not ASCII is cut, and ends in its hash.
+std::string names_text(const std::vector<std::string>& names);
 
 /// Returns one message for each property in which two datasets differ so much that equal pixels mean different things.
 std::vector<std::string> pixel_differences(const PixelInfo& one, const std::string& one_place, const PixelInfo& other,

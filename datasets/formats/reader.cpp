@@ -132,7 +132,8 @@ void select_annotations(RawSource& source, const ReadOptions& options) {
       (!options.masks.empty() || !options.mask_classes.empty() || options.mask_threshold))
     fail(ErrorCode::kData,
          "expected masks in {}, found none: a folder masks/ beside images/, NAME_mask.png beside NAME.png, or an array "
-         "\"masks\"; add them, or remove --masks, --mask-classes and --mask-threshold",
+         "\"masks\"; add them, name other files as in --masks 'scans/*.png=truth/*_a.png', or remove --masks, "
+         "--mask-classes and --mask-threshold",
          source.train.name);
   if (found.attributes.empty() && !options.attributes.empty() && options.attributes != "none")
     fail(ErrorCode::kData, "--attributes applies to arrays, and to image files with a table, but not to {}; remove it",

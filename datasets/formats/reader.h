@@ -41,8 +41,8 @@ struct ReadOptions {
   /// Is true in private runs: data are refused if one record may affect how others are read. It never changes how
   /// accepted data are read.
   bool per_record = false;
-  std::string masks;                     ///< "none", "last-channel" or the name of an array; empty: by the usual names
-  std::vector<int32_t> mask_classes;     ///< values or mask_color()s that become 0, 1, ...; empty: values are kept
+  std::string masks;                  ///< "none", "last-channel", an array, or IMAGES=MASKS; empty: by the usual names
+  std::vector<int32_t> mask_classes;  ///< values or mask_color()s that become 0, 1, ...; empty: values are kept
   std::optional<double> mask_threshold;  ///< values from this one on become 1, and the others 0
   std::string attributes;                ///< "none", or [FILE:]COLUMN,... or names of arrays; empty: by the labels
 

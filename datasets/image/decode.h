@@ -1,5 +1,6 @@
 #pragma once
 
+#include <array>
 #include <cstddef>
 #include <cstdint>
 #include <functional>
@@ -35,6 +36,8 @@ struct ImageHeader {
   std::map<std::string, std::string> properties;
   double pixel_aspect = 1;  ///< a pixel's height divided by its width
   double pixel_width = 0;   ///< mm; 0: unknown
+  /// Maps the voxel (i, j, k, 1) of a NIfTI volume to its place in the patient, if the file says where that is.
+  std::optional<std::array<std::array<double, 4>, 3>> affine;
 };
 
 /// Holds one decoded frame [height, width, channels], in either `pixels` or `values`.

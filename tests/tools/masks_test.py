@@ -45,10 +45,10 @@ def dice(a, b):
     return 2 * (a & b).sum() / (a.sum() + b.sum())
 
 
-def put(path, values, **options):
+def put(path, values, affine=np.eye(4), **options):
     os.makedirs(os.path.dirname(path), exist_ok=True)
     if ".nii" in path:
-        nibabel.save(nibabel.Nifti1Image(values, np.eye(4)), path)
+        nibabel.save(nibabel.Nifti1Image(values, affine), path)
     else:
         Image.fromarray(values).save(path, **options)
 
@@ -81,6 +81,7 @@ class Case(unittest.TestCase):
         done = subprocess.run([AGON, *command.split()], capture_output=True, text=True, timeout=300, env=self.environment)
         self.assertEqual(done.returncode, code, done.stderr)
         self.assertIn(says, done.stdout + done.stderr)
+        self.stderr = done.stderr
         return done.stdout
 
     def read(self, source, says=""):
@@ -109,6 +110,48 @@ class ReadingTest(Case):
         np.testing.assert_array_equal(data["labels"], masks.any((1, 2)))
         self.assertEqual({"images"}, {"images", "masks", "labels"} & set(data := self.read("d0 --masks none")))
         self.assertEqual(len(data["images"]), 6)
+
+    def test_other_layouts_need_patterns(self):
+        images, masks = disks(12, share=0.8)
+        images += np.arange(16, dtype=np.uint8) * 4
+        layouts = [("CXR_png/C_{}_0.png", "masks/C_{}_0_mask.png"), ("Original/{}.png", "Truth/{}.png"), ("{}.png", "{}Mask.png"),
+                   ("images/{}.png", "annotations/trimaps/{}.png"), ("leftImg8bit/a_{}_leftImg8bit.png", "gtFine/a_{}_labelIds.png")]
+        for n, (image, mask) in enumerate(layouts):
+            with self.subTest(image):
+                put_pairs(f"d{n}", images, masks, image, mask)
+                self.read(f"d{n}", says="look like segmentation masks")
+                data = self.read(f"d{n} --masks {image.format('*')}={mask.format('*')}")
+                np.testing.assert_array_equal(data["images"][:, 0], images)
+                np.testing.assert_array_equal(data["masks"], masks)
+                self.assertEqual(json.loads(data["class_names"]), ["background", "foreground"])
+        for source in "d1 --masks none", "d1/Original", "d1/Truth":
+            self.read(source)
+            self.assertNotIn("warning", self.stderr)
+        self.agon("data info d1 --masks Truth/*.png", 2, "one * in each")
+        self.agon("data info d1 --masks a/*.png=b/*.png", 3, "no image has a mask")
+
+    def test_geometry_of_volumes(self):
+        images, masks = (part.transpose(1, 2, 0) for part in disks(4))
+        put("d/images/0.nii", images)
+        put("d/labels/0.nii", masks[..., ::-1], affine=np.diag([1.0, 1, -1, 1]))
+        self.agon("data info d", 3, "opposite order")
+        for affine in np.diag([2.0, 2, 2, 1]), np.eye(4) + 5 * np.eye(4, k=3):
+            put("d/labels/0.nii", masks, affine=affine)
+            self.read("d", says="another spacing or origin")
+        put("d/labels/0.nii", masks, affine=np.eye(4) + 0.01 * np.eye(4, k=3))
+        self.read("d")
+        self.assertNotIn("warning", self.stderr)
+
+    def test_patients_in_names(self):
+        for p in range(2):
+            put_pairs("flat", *disks(3), f"images/patient0{p}_slice{{}}.png", f"masks/patient0{p}_slice{{}}.png")
+            put_pairs(f"tcga/TCGA_CS_494{p}", *disks(3), f"TCGA_CS_494{p}_{{}}.tif", f"TCGA_CS_494{p}_{{}}_mask.tif")
+        for source in "flat", "tcga":
+            data = self.read(source)
+            np.testing.assert_array_equal(data["groups"], [0, 0, 0, 1, 1, 1])
+            self.assertEqual(json.loads(data["class_names"]), ["foreground"])
+        put("tcga/TCGA_CS_4940/TCGA_CS_4940_001_mask_1.tif", disks(1)[1][0])
+        self.agon("data info tcga", 3, "has several masks")
 
     def test_class_and_patient_folders(self):
         for name in "benign", "malignant":
@@ -213,6 +256,9 @@ class ReadingTest(Case):
         np.testing.assert_array_equal(self.read("pipes --labels table.csv:angle")["attributes"][:, 0], np.arange(12) / 2)
         data = self.read("pipes --attributes age")
         self.assertEqual(json.loads(data["attribute_names"]), ["age", *names])
+        for cell in ">89", '"31,5"':
+            pathlib.Path("pipes/table.csv").write_text("file,labels,age,angle\n" + "".join(rows).replace(",31,", f",{cell},"))
+            self.agon("data info pipes --attributes age", 3, cell)
         self.agon(f"train {FAST} --data hot.npz --set privacy.epsilon=8 --out run", 3, "--attributes none")
 
 
@@ -295,6 +341,7 @@ class TrainingTest(Case):
             np.testing.assert_allclose([x[:, :4].mean(), x[:, 4:, :4].mean(), x[:, 4:, 4:].mean()], expected, atol=20)
         drawn = self.sample("--count 2000")
         np.testing.assert_allclose(drawn["attributes"].mean(0), [50, 0.3, 500 / 650, 150 / 650], rtol=0.15)
+        self.agon("sample run --count 1 --out x.npz --attributes site=a.npz,site=b.npz", 2, "only one of them")
         self.agon("sample run --count 1 --out x.npz --attributes edema=2", 2, "0 or 1")
         self.agon("sample run --count 1 --out x.npz --attributes weight=2", 2, "age, edema")
         self.agon(f"train {FAST} --set data.sites=sites --set algorithm.name=md-gan --out other", 2, "must stay at the sites")
@@ -316,6 +363,19 @@ class SitesTest(Case):
         self.agon("plan --set data.sites=sites --mask-classes 0,1,2", says="cyclic")
         self.put_sites(a=1, b=2)
         self.agon("plan --set data.sites=sites", 3, "--mask-classes")
+
+    def test_different_meanings_are_noticed(self):
+        images, masks = disks(20)
+        for site, color, contrasts, value in ("a", [255, 0, 0], ("flair", "t1"), 1), ("b", [0, 255, 0], ("t1", "t2"), 2):
+            put_pairs(f"colors/{site}", images, np.uint8([[0, 0, 0], color])[masks])
+            for contrast in contrasts:
+                put_pairs(f"contrasts/{site}", images, masks, f"images/{{}}_{contrast}.png")
+            put_pairs(f"names/{site}", images, masks, "imagesTr/x_{}_0000.png", "labelsTr/x_{}.png")
+            pathlib.Path(f"names/{site}/dataset.json").write_text(json.dumps({"labels": {"background": 0, "liver": value, "tumor": 3 - value}}))
+        for sites, says in ("colors", "#ff0000 in site a, but #00ff00"), ("contrasts", "flair,t1 in site a, but t1,t2"), ("names", "but 1:tumor,2:liver"):
+            self.agon(f"train {FAST} --set data.sites={sites} --iterations 1 --out run-{sites}", says=says)
+        shutil.rmtree("colors/b/masks")
+        self.agon("plan --set data.sites=colors", 3, "expected masks as in site a")
 
     def test_larger_images_take_turns(self):
         os.mkdir("sites")

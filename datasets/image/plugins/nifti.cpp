@@ -57,6 +57,7 @@ struct Nifti {
   std::array<double, 3> spacing{};            ///< of each axis, in mm
   std::array<int, 3> directions{-1, -1, -1};  ///< of each axis, as indices into kDirections
   size_t extension_bytes = 0;                 ///< between the header and the voxels
+  decltype(ImageHeader::affine) affine;
 };
 
 SampleType sample_type(int datatype, const DecodeJob& job) {
@@ -70,18 +71,21 @@ SampleType sample_type(int datatype, const DecodeJob& job) {
   job.unsupported(fmt::format("the data type {}", nifti_datatype_string(datatype)), "save it as float32");
 }
 
-/// Sets the spacing and the directions of the axes, from the sform or else the qform, as nibabel does.
+/// Sets the affine, the spacing and the directions, from the sform or else the qform, as nibabel does.
 template <class Header>
 void read_geometry(const Header& header, Nifti& nifti) {
   nifti_dmat44 affine{};
   if (header.sform_code > 0) {
-    std::copy_n(header.srow_x, 3, affine.m[0]);
-    std::copy_n(header.srow_y, 3, affine.m[1]);
-    std::copy_n(header.srow_z, 3, affine.m[2]);
+    std::copy_n(header.srow_x, 4, affine.m[0]);
+    std::copy_n(header.srow_y, 4, affine.m[1]);
+    std::copy_n(header.srow_z, 4, affine.m[2]);
   } else if (header.qform_code > 0) {
-    affine = nifti_quatern_to_dmat44(header.quatern_b, header.quatern_c, header.quatern_d, 0, 0, 0, 1, 1, 1,
-                                     header.pixdim[0]);
+    affine = nifti_quatern_to_dmat44(header.quatern_b, header.quatern_c, header.quatern_d, header.qoffset_x,
+                                     header.qoffset_y, header.qoffset_z, header.pixdim[1], header.pixdim[2],
+                                     header.pixdim[3], header.pixdim[0]);
   }
+  if (header.sform_code > 0 || header.qform_code > 0)
+    nifti.affine = std::array{std::to_array(affine.m[0]), std::to_array(affine.m[1]), std::to_array(affine.m[2])};
   const int unit = XYZT_TO_SPACE(header.xyzt_units);
   for (int axis = 0; axis < 3; ++axis) {
     nifti.spacing[axis] = std::abs(header.pixdim[axis + 1]) * (unit == NIFTI_UNITS_METER    ? 1e3
@@ -156,6 +160,7 @@ void decode(DecodeJob& job) {
                      .width = nifti.shape[column_axis],
                      .channels = nifti.channels,
                      .deep = nifti.channels == 1 && !plain_bytes};
+  header.affine = nifti.affine;
   if (nifti.volumes > 1) header.remarks.push_back("the time points or contrasts of a 4D volume become separate images");
   if (const std::string text = orientation_text(nifti.directions[column_axis], nifti.directions[row_axis]);
       !text.empty())
