@@ -106,7 +106,7 @@ TEST(AutoConfig, DefaultsToTheSettingsThatTheBenchmarkChose) {
     if (const auto line = nlohmann::json::parse(text);
         line.value("seed", 0) == 3 && algorithm_kinds().contains(line["algorithm"]))
       chosen[line["algorithm"]] = line["settings"];
-  chosen.erase("cyclic");  // The length of its turns follows from the traffic.
+  chosen.at("cyclic").erase("algorithm.local_steps");  // The length of a turn follows from the traffic.
   EXPECT_FALSE(chosen.empty());
   for (const auto& [name, expected] : chosen) {
     const std::string workers = name == "standalone" ? "world.workers=1" : "world.workers=10";
