@@ -28,9 +28,15 @@ class TargetGuard final : public BudgetGuard {
   void spend(int64_t worker, const GaussianMechanism& mechanism) override;
 
  private:
+  struct Account {
+    Accountant spent;
+    GaussianMechanism latest;
+    int64_t left = 0;  // steps of `latest` that are known to fit
+  };
+
   const PrivacyBudget target_;
-  std::map<GaussianMechanism, Accountant> costs_;
-  std::map<int64_t, Accountant> spent_;  // by worker
+  std::map<int64_t, Account> accounts_;                                     // by worker
+  std::map<std::pair<Accountant, GaussianMechanism>, int64_t> affordable_;  // shared by workers that are alike
 };
 
 }  // namespace agon
