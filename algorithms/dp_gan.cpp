@@ -33,7 +33,7 @@ class DpGan final : public Algorithm {
       : Algorithm(context),
         options_(context.settings().get<DpGanOptions>()),
         embedding_weight_(options_.warm_start.steps > 0 ? options_.embedding_weight : 0),
-        embedding_(context, options_.warm_start.steps > 0 ? MeanEmbedding::make_features(context) : nullptr),
+        embedding_(context, /*has_features=*/options_.warm_start.steps > 0),
         G_(context, Place::kServer,
            {.batch = gan().workers * gan().batch, .sample_labels = [this](const Labels& y) { sample_labels(y); }}),
         warm_G_(context, Place::kServer,

@@ -2,19 +2,28 @@
 //
 // The paper has one curator. Here each worker releases the embedding of its own shard, once, and the server adds them
 // up. Everything after that is post-processing, so the generator can train for any time at no further privacy cost.
-// Images get quadratic features by default, which train better classifiers than the paper's.
+// Images get quadratic features by default, which train better classifiers than the paper's; those of a frozen
+// network make it DP-MEPF (Harder et al., TMLR 2023). The summaries may also come from files (agon summarize).
 #include "algorithms/mean_embedding/mean_embedding.h"
 
 namespace agon {
 namespace {
 
+struct DpMerfOptions {
+  Keys keys;
+  EmbeddingOptions embedding{keys};
+  RequestOptions request{keys};
+};
+
 class DpMerf final : public Algorithm {
  public:
   explicit DpMerf(TrainContext& context)
       : Algorithm(context),
-        embedding_(context, MeanEmbedding::make_features(context)),
+        embedding_(context),
         G_(context, Place::kServer,
-           {.batch = gan().batch, .sample_labels = [this](const Labels& y) { embedding_.sample_labels(y); }}),
+           {.batch = gan().batch,
+            .sample_labels = [this](const Labels& y) { embedding_.sample_labels(y); },
+            .gets_conditions = gan().generator.given_channels() == 0}),
         loss_(context.state().add_loss(MeanLoss::Role::kGenerator, G_.model())) {}
 
   void iterate() override {
@@ -22,13 +31,15 @@ class DpMerf final : public Algorithm {
     embedding_.gather();
 
     // Server: one step that moves the mean features of G's samples toward those of the data.
+    embedding_.sample_attributes(G_.conditions());
     const Batch X = G_.generate();
     G_.train_step(embedding_.gradient(G_.latents(), X, &loss_), 1.0 / static_cast<double>(gan().batch));
   }
   const BatchedModel& eval_generators() const override { return G_.model(); }
-  bool needs_workers() const override { return embedding_.empty(); }
+  bool needs_workers() const override { return embedding_.empty() && !has_files_; }
 
  private:
+  const bool has_files_ = !context().summaries().empty();
   MeanEmbedding embedding_;
   Generators G_;
   MeanLoss& loss_;
@@ -38,7 +49,7 @@ const AlgorithmRegistration registration{
     {.name = "dp-merf",
      .description =
          "DP-MERF: each worker sends one noisy summary, to which the server fits the generator (Harder et al. 2021)",
-     .options = keys_of<EmbeddingOptions>(
+     .options = keys_of<DpMerfOptions>(
          {{"algorithm.batch_size", "100", "Batch size of the server's generator steps, in samples."}}),
      .make = make<DpMerf>,
      .has_discriminators = false,

@@ -173,6 +173,20 @@ void preview_classes(const Dataset& data, const std::string& path, int64_t per_c
                                    {.columns = per_class}));
 }
 
+/// Partitions `data` so that each group stays together. A group counts as one sample of its first image's class.
+Partition partition_groups(const Dataset& data, int64_t workers, const PartitionOptions& options) {
+  if (data.annotations().groups.empty())
+    return partition(data.labels(), data.count(), data.classes(), workers, options);
+  std::vector<int32_t> all(data.count()), labels;
+  std::iota(all.begin(), all.end(), 0);
+  const std::vector<std::vector<int32_t>> groups = data.annotations().positions_by_group(all);
+  for (size_t g = 0; data.classes() > 0 && g < groups.size(); ++g) labels.push_back(data.labels()[groups[g].front()]);
+  Partition parts = partition(labels, std::ssize(groups), data.classes(), workers, options);
+  for (std::vector<int32_t>& shard : parts.shards)
+    for (const int32_t group : std::exchange(shard, {})) std::ranges::copy(groups[group], std::back_inserter(shard));
+  return parts;
+}
+
 }  // namespace
 
 std::vector<std::string> convert(const std::string& kind, const std::string& source, const std::string& destination,
@@ -255,7 +269,7 @@ static std::string class_table(const Dataset& data, const Partition& partition) 
 }
 
 std::string split(const Dataset& data, const std::string& folder, int64_t workers, const PartitionOptions& options) {
-  const Partition parts = partition(data.labels(), data.count(), data.classes(), workers, options);
+  const Partition parts = partition_groups(data, workers, options);
   if (folder.empty()) return class_table(data, parts);
   const auto name = [](int64_t worker) { return fmt::format("worker-{}.safetensors", worker); };
   // A leftover shard of an earlier, larger split would be mistaken for part of this one.

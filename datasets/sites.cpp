@@ -166,7 +166,8 @@ DatasetMetadata metadata_of(const Dataset& data) {
                       .checksums = {data.checksum()},
                       .units = units_of(data),
                       .pixels = pixel_info(data.notes()),
-                      .annotations = AnnotationInfo::of(data.annotations(), data.labels())};
+                      .annotations = AnnotationInfo::of(data.annotations(), data.labels()),
+                      .groups = {data.annotations().group_count()}};
   one.classes = class_names_of(data);
   return one;
 }
@@ -305,6 +306,7 @@ DatasetMetadata merge_metadata(const std::vector<DatasetMetadata>& parts, const 
               kMaxClassCounts);
   all.workers.clear();
   all.checksums.clear();
+  all.groups.clear();
   const auto add_checksum = [&](uint64_t more) {
     const uint64_t both[] = {all.checksum, more};
     all.checksum = checksum64(both, sizeof(both));
@@ -316,6 +318,8 @@ DatasetMetadata merge_metadata(const std::vector<DatasetMetadata>& parts, const 
       for (size_t label = 0; label < std::min(own.size(), labels.size()); ++label) counts[labels[label]] += own[label];
     }
     all.checksums.insert(all.checksums.end(), part.checksums.begin(), part.checksums.end());
+    all.groups.insert(all.groups.end(), part.groups.begin(), part.groups.end());
+    all.groups.resize(all.workers.size());
     if (&part != &parts.front()) add_checksum(part.checksum);
     // A renamed class may change the labels, and a resumed run must notice that.
     if (!keeps_labels(part.classes, all.classes))
@@ -378,6 +382,27 @@ void check_metadata(const Site& site) {
 
 }  // namespace
 
+std::vector<int64_t> even_counts(int64_t total, size_t classes) {
+  std::vector<int64_t> counts(classes);
+  for (int64_t y = 0; y < std::ssize(counts); ++y) counts[y] = (total + y) / std::ssize(counts);
+  return counts;
+}
+
+DatasetMetadata DatasetMetadata::without_statistics(bool per_group) const {
+  DatasetMetadata result = *this;
+  if (!per_group) result.groups.clear();
+  result.groups.resize(workers.size());
+  for (size_t n = 0; n < workers.size(); ++n) {
+    const int64_t images = std::accumulate(workers[n].begin(), workers[n].end(), int64_t{0});
+    result.workers[n] = even_counts(result.groups[n] > 0 ? result.groups[n] : images, workers[n].size());
+  }
+  result.pixels = options_only(pixels);
+  result.annotations = annotations.without_statistics("");
+  result.checksum = 0;
+  std::ranges::fill(result.checksums, 0);
+  return result;
+}
+
 std::string DatasetMetadata::to_json() const {
   nlohmann::json json({{"site", site},
                        {"shape", {channels, height, width}},
@@ -385,6 +410,7 @@ std::string DatasetMetadata::to_json() const {
                        {"classes", classes},
                        {"workers", workers}});
   if (checksum != 0) json.update({{"checksum", checksum}, {"checksums", checksums}});
+  if (std::ranges::any_of(groups, [](int64_t count) { return count > 0; })) json["groups"] = groups;
   if (!units.empty()) json["units"] = units.to_json();
   if (!pixels.empty()) json["pixels"] = pixels;
   if (const std::string text = annotations.to_json(); !text.empty()) json["annotations"] = text;
@@ -418,7 +444,8 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
     parsed.units =
         SampleUnits::from_json(json.value("units", ""), shape[0], shape[1], shape[2], "the metadata of a site");
     parsed.annotations = AnnotationInfo::from_json(json.value("annotations", ""), "the metadata of a site");
-    valid = parsed.checksums.size() == parsed.workers.size();
+    parsed.groups = json.value("groups", std::vector<int64_t>(parsed.workers.size()));
+    valid = parsed.checksums.size() == parsed.workers.size() && parsed.groups.size() == parsed.workers.size();
     for (const AnnotationInfo::Component& component : parsed.annotations.components)
       valid = valid && component.label < std::max<int64_t>(1, std::ssize(parsed.classes));
     parsed.pixels = json.value("pixels", PixelInfo());
@@ -427,9 +454,12 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
   } catch (const nlohmann::json::exception&) {
     valid = false;
   }
-  for (const std::vector<int64_t>& counts : parsed.workers) {
+  for (size_t n = 0; const std::vector<int64_t>& counts : parsed.workers) {
+    const int64_t before = total;
     valid = valid && counts.size() == std::max<size_t>(1, parsed.classes.size());
     for (const int64_t count : counts) valid = valid && in_range(count, 0) && in_range(total += count, 0);
+    valid = valid && parsed.groups[n] >= 0 && parsed.groups[n] <= total - before;
+    ++n;
   }
   // Names end up in messages and file names.
   const auto is_printable = [](const std::string& name) { return name.size() <= 255 && printable(name) == name; };

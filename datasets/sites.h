@@ -27,12 +27,19 @@ struct DatasetMetadata {
   SampleUnits units;                          ///< of F32 samples
   PixelInfo pixels;                           ///< what the values mean; only options_only() if the site withholds it
   AnnotationInfo annotations;                 ///< of its masks and attributes
+  std::vector<int64_t> groups = {};           ///< [workers], numbers of groups, such as patients; 0 if not known
 
+  /// Returns what a site with a privacy budget tells: no checksums, no statistics, and for each worker only the number
+  /// of its records, spread evenly over the classes. With `per_group`, these are its groups, if it knows them.
+  DatasetMetadata without_statistics(bool per_group) const;
   /// Serializes the metadata for a join request or a run manifest.
   std::string to_json() const;
   /// Parses and validates untrusted output of to_json(). Throws Error(kData) if it is invalid.
   static DatasetMetadata from_json(const std::string& text);
 };
+
+/// Returns `total` spread as evenly as possible over `classes` counts.
+std::vector<int64_t> even_counts(int64_t total, size_t classes);
 
 class BudgetGuard;
 

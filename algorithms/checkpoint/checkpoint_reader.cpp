@@ -280,7 +280,8 @@ std::string read_local_state(const std::string& path, const CheckpointTarget& ta
   world.set_owners(saved.owners());
   std::string part_error;
   try {
-    checkpoint.open_parts(world.membership());
+    // Workers whose summaries stand in for them have no state, and their parts may be at sites that are gone.
+    if (target.context.summaries().empty()) checkpoint.open_parts(world.membership());
   } catch (const InvalidState&) {
     throw;
   } catch (const Error& error) {

@@ -34,17 +34,6 @@ std::vector<TermSpec> terms_of(const RunConfig& config) {
   return terms;
 }
 
-/// Finds a model for the discriminator. What scores a generator must not train it, or the scores would mean nothing.
-ModelFiles find_training_model(const std::string& name) {
-  ModelFiles files = find_model(name);
-  if (read_text(files.config).find("\"dinov2\"") != std::string::npos)
-    fail(ErrorCode::kUsage,
-         "discriminator.layers uses {}, but DINOv2 is reserved for scores, which training on it would inflate; use "
-         "another model, such as timm/mobilenetv3_small_100.lamb_in1k",
-         name);
-  return files;
-}
-
 /// Returns the layers that name a pretrained model, in a list and in those nested in it.
 std::vector<LayerSpec> layers_with_models(const std::vector<LayerSpec>& layers) {
   std::vector<LayerSpec> found;
@@ -55,12 +44,11 @@ std::vector<LayerSpec> layers_with_models(const std::vector<LayerSpec>& layers) 
   return found;
 }
 
-/// Throws Error(kUsage) if a layer names a model that is not pinned.
-void check_models_are_pinned(const std::vector<LayerSpec>& layers) {
-  for (const LayerSpec& spec : layers_with_models(layers))
-    if (std::ranges::count(pinned_models(), spec.texts.at("model")) == 0)
-      fail(ErrorCode::kUsage, "{} names the model \"{}\", but a site loads only those whose hashes it knows: {}",
-           spec.where, printable(spec.texts.at("model")), format_list(pinned_models()));
+/// Throws Error(kUsage) if the `model` that is named at `where` is not pinned.
+void check_model_is_pinned(const std::string& model, const std::string& where) {
+  if (std::ranges::count(pinned_models(), model) == 0)
+    fail(ErrorCode::kUsage, "{} names the model \"{}\", but a site loads only those whose hashes it knows: {}", where,
+         printable(model), format_list(pinned_models()));
 }
 
 /// Throws Error(kUsage) if discriminator.backbone contradicts the layers, on which it has no effect once they are set.
@@ -207,6 +195,16 @@ void split_off_channels(Shards& shards, const GeneratorSpec& spec) {
 
 }  // namespace
 
+ModelFiles find_training_model(const std::string& name) {
+  ModelFiles files = find_model(name);
+  if (read_text(files.config).find("\"dinov2\"") != std::string::npos)
+    fail(ErrorCode::kUsage,
+         "the run trains with {}, but DINOv2 is reserved for scores, which training on it would inflate; use "
+         "another model, such as timm/mobilenetv3_small_100.lamb_in1k",
+         name);
+  return files;
+}
+
 GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
   const int64_t classes = is_conditional(settings, data.classes) ? data.classes : 0;
   const RunConfig& config = config_of(settings);
@@ -345,7 +343,7 @@ void warn_about_capped_counts(const Sites& sites) {
 
 /// Enables screening if world.screening asks for it. Without sites, every worker counts as one.
 void init_screening(const Settings& settings, const DataSource& data, World& world, StateRegistry& state) {
-  if (data.sites &&
+  if (data.sites && data.summaries.empty() &&
       std::ranges::any_of(data.sites->partition().shards, [](const auto& shard) { return shard.empty(); }))
     check_allowed_at_sites(settings);  // Some sites are in other processes.
   Screening::Options options{.clip_factor = config_of(settings).world.clip_factor};
@@ -363,8 +361,9 @@ void init_screening(const Settings& settings, const DataSource& data, World& wor
 void check_batches(const Settings& settings, const GanConfig& gan) {
   const int64_t smallest = std::ranges::min(gan.shard_sizes), min = min_shard_size(settings, gan);
   if (smallest < min)
-    fail(ErrorCode::kUsage, "the smallest of the {} shards has {} samples, expected at least {}; use fewer workers{}",
-         gan.workers, smallest, min, min > 1 ? " or, for DP-SGD, a smaller algorithm.batch_size" : "");
+    fail(ErrorCode::kUsage, "the smallest of the {} shards has {} {}, expected at least {}; use fewer workers{}",
+         gan.workers, smallest, is_private(settings) ? "records (images or groups)" : "samples", min,
+         min > 1 ? " or, for DP-SGD, a smaller algorithm.batch_size" : "");
   if (const int64_t largest = std::ranges::max(gan.shard_sizes); gan.discriminator && largest < gan.batch)
     fail(ErrorCode::kUsage,
          "algorithm.batch_size is {}, but even the largest of the {} shards has {} samples; use fewer workers or a "
@@ -374,11 +373,41 @@ void check_batches(const Settings& settings, const GanConfig& gan) {
 
 }  // namespace
 
+DataShape in_records(const Settings& settings, DataShape data) {
+  if (!is_private(settings)) return data;
+  const std::string& unit = config_of(settings).privacy.unit;
+  const std::vector<int64_t> sizes = sizes_of(data.workers);
+  data.worker_groups.resize(sizes.size());
+  for (size_t n = 0; n < sizes.size(); ++n) {
+    int64_t& groups = data.worker_groups[n];
+    if (unit == "image" && groups < sizes[n]) groups = 0;  // A site that protects its groups counts nothing else.
+    if (groups == 0) continue;
+    data.workers[n] = even_counts(groups, data.workers[n].size());
+    data.count -= sizes[n] - groups;
+  }
+  if (unit == "image" || !sizes.empty()) data.groups = 0;
+  if (data.groups > 0) {
+    data.count = data.groups;
+    data.labels.clear();
+  }
+  if (unit == "group" && !is_per_group(data))
+    fail(ErrorCode::kUsage,
+         "privacy.unit is \"group\", but {} do not say which images belong together; name the patients with "
+         "--group-column, or remove the key",
+         sizes.empty() ? "the data" : "the data of some sites");
+  return data;
+}
+
+bool is_per_group(const DataShape& records) {
+  return records.workers.empty() ? records.groups > 0 : std::ranges::count(records.worker_groups, 0) == 0;
+}
+
 std::vector<std::vector<int64_t>> worker_class_counts(const Settings& settings, const DataShape& data) {
-  if (!data.workers.empty()) return data.workers;
+  if (!data.workers.empty()) return in_records(settings, data).workers;
   const RunConfig& config = config_of(settings);
   if (is_private(settings))
-    return PerRecordPartition(data.classes, config.world.workers, config.data.partition).expected_counts(data.count);
+    return PerRecordPartition(data.classes, config.world.workers, config.data.partition)
+        .expected_counts(in_records(settings, data).count);
   std::vector<int32_t> labels = data.labels;
   if (labels.empty() && data.classes > 0)
     for (int64_t i = 0; i < data.count; ++i) labels.push_back(static_cast<int32_t>(i % data.classes));
@@ -392,14 +421,20 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
                            std::shared_ptr<Device> device)
     : settings_(with_site_workers(settings, shape_of(data))),
       device_(device ? std::move(device) : open_device(config().run.device, static_cast<int>(config().run.threads))),
-      gan_(make_gan_config(settings_, shape_of(data))) {
+      gan_(make_gan_config(settings_, shape_of(data))),
+      sites_(data.sites),
+      summaries_(data.summaries) {
+  if (!summaries_.empty() && (gan_.discriminator || !gan_.releases_statistic))
+    fail(ErrorCode::kUsage, "algorithm.name is {}, but only dp-merf trains on summaries; remove the key",
+         config().algorithm.name);
+  const DataShape records = in_records(settings_, shape_of(data));
   if (config().gan.site_condition && !data.sites)
     fail(ErrorCode::kUsage,
          "gan.site_condition is set, but the data are not at sites; use data.sites or --site-column");
   gan_.generator.units = data.sites ? data.sites->all().units : units_of(data.train);
   Partition split;
   if (data.sites) {
-    gan_.shard_sizes = sizes_of(data.sites->all().workers);
+    gan_.shard_sizes = sizes_of(records.workers);
     gan_.count_scales = data.sites->count_scales();
     check_site_shards(settings, gan_, *data.sites);
     if (processes->rank() == 0) warn_about_capped_counts(*data.sites);
@@ -414,26 +449,31 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
   processes->enable_fault_tolerance(config().world.timeout);
   world_->set_transport(open_transport(config().world.transport, device_, processes),
                         config().world.all_reduce == "ordered" ? AllReduceOrder::kOrdered : AllReduceOrder::kAuto);
+  std::map<int64_t, PrivacyEngine::Groups> groups;
+  const Dataset& local = data.sites ? data.sites->local_dataset() : data.train;
+  for (int64_t n = 0; is_private(settings_) && (data.sites || records.groups > 0) && n < gan_.workers; ++n)
+    if (const std::vector<int32_t>& shard = (data.sites ? data.sites->partition() : split).shards[n];
+        !shard.empty() && (!data.sites || records.worker_groups[n] > 0))
+      groups[n] = local.annotations().positions_by_group(shard);
   if (data.sites) {
-    init_shards(data.sites->local_dataset(), data.sites->partition(), data.sites->all().workers,
-                shape_of(data).worker_sites);
+    std::vector<std::vector<int64_t>> class_counts = data.sites->all().workers;
+    for (const auto& [n, own] : groups)  // The metadata may count groups.
+      class_counts[n] = even_counts(std::ssize(data.sites->partition().shards[n]), class_counts[n].size());
+    init_shards(local, data.sites->partition(), std::move(class_counts), records.worker_sites);
   } else {
     std::vector<std::vector<int64_t>> class_counts = split.class_counts(data.train.labels(), data.train.classes());
     for (int64_t worker = 0; worker < gan_.workers; ++worker)  // as at sites, a process has only its own shards
       if (world_->membership().rank_of(worker) != processes->rank()) split.shards[worker].clear();
     init_shards(data.train, split, std::move(class_counts), {});
   }
-  gan_.generator.conditions = conditions_of(data.test    ? *data.test
-                                            : data.sites ? data.sites->local_dataset()
-                                                         : data.train,
-                                            gan_.generator);
+  gan_.generator.conditions = conditions_of(data.test ? *data.test : local, gan_.generator);
   state_ = std::make_unique<StateRegistry>(*world_);
   init_screening(settings_, data, *world_, *state_);
   std::shared_ptr<BudgetGuard> guard = data.sites ? data.sites->budget() : nullptr;
   if (guard && !is_private(settings_))
     fail(ErrorCode::kUsage, "this site's data have a privacy budget, but the run does not use differential privacy");
   if (!guard) guard = std::make_shared<TargetGuard>(PrivacyBudget{config().privacy.epsilon, config().privacy.delta});
-  init_privacy(std::move(guard));
+  init_privacy(std::move(guard), records, std::move(groups));
 }
 
 void TrainContext::init_shards(const Dataset& data, const Partition& partition,
@@ -449,9 +489,16 @@ void TrainContext::init_shards(const Dataset& data, const Partition& partition,
   for (size_t n = 0; n < partition.shards.size(); ++n)
     for (size_t a = 0; a < all; ++a) {
       const bool is_own_site = a >= own && info.attributes[a].name == site_attribute(worker_sites.at(n));
-      for (const int32_t i : partition.shards[n])
-        values[i * all + a] =
-            info.attributes[a].normalize(a < own ? data.annotations().attributes[i * own + a] : is_own_site);
+      const AnnotationInfo::Attribute& attribute = info.attributes[a];
+      for (const int32_t i : partition.shards[n]) {
+        const double value = a < own ? data.annotations().attributes[i * own + a] : is_own_site;
+        if (!attribute.is_number && value != 0 && value != 1)
+          fail(ErrorCode::kData,
+               "the attribute {0} has other values than 0 and 1, so it needs a range that does not come from the data; "
+               "set privacy.attribute_ranges to \"{0}=LOW:HIGH\", or pass --attributes none",
+               attribute.name);
+        values[i * all + a] = attribute.normalize(std::clamp(value, attribute.low, attribute.high));
+      }
     }
   shards_->set_conditions(std::ssize(info.attributes), values);
 }
@@ -470,7 +517,10 @@ void check_allowed_at_sites(const Settings& settings) {
       fail(ErrorCode::kUsage, "{}.frozen_weights is set, but a site reads no file that the server names; remove it",
            network);
   if (const nlohmann::json& layers = config.discriminator.layers; !layers.empty())
-    check_models_are_pinned(parse_layers(layers, "discriminator", 1));
+    for (const LayerSpec& spec : layers_with_models(parse_layers(layers, "discriminator", 1)))
+      check_model_is_pinned(spec.texts.at("model"), spec.where);
+  if (const char* key = "algorithm.backbone"; settings.has(key) && settings.text(key) != "none")
+    check_model_is_pinned(settings.text(key), key);
   if (const char* key = "algorithm.byzantine_workers"; settings.has(key) && settings.integer(key) > 0)
     fail(ErrorCode::kUsage,
          "{} is {}, which would make real sites attack the run; set it to 0, and use algorithm.byzantine_tolerance to "
@@ -479,12 +529,14 @@ void check_allowed_at_sites(const Settings& settings) {
 }
 
 void check_site_shards(const Settings& settings, const GanConfig& gan, const Sites& sites) {
-  const std::vector<int64_t> sizes = sizes_of(sites.all().workers);
+  const std::vector<int64_t> sizes =
+      sizes_of(in_records(settings, {.workers = sites.all().workers, .worker_groups = sites.all().groups}).workers);
   for (int64_t worker = 0; worker < std::ssize(sizes); ++worker)
     if (const int64_t size = sizes[worker]; size < min_shard_size(settings, gan))
       fail(ErrorCode::kUsage,
-           "a worker at site {} has {} samples, expected at least {}; with DP-SGD, use a smaller algorithm.batch_size",
-           sites.site_of(worker), size, min_shard_size(settings, gan));
+           "a worker at site {} has {} {}, expected at least {}; with DP-SGD, use a smaller algorithm.batch_size",
+           sites.site_of(worker), size, size == sites.all().groups[worker] ? "groups" : "samples",
+           min_shard_size(settings, gan));
   PrivacyEngine::Setup setup = gan.privacy_setup();
   setup.shard_sizes = sizes;
   if (!PrivacyEngine::enabled(settings, setup)) return;
@@ -516,14 +568,19 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data)
   split_off_channels(*shards_, spec);
   if (!spec.annotations.attributes.empty()) shards_->set_conditions(std::ssize(spec.annotations.attributes), {});
   state_ = std::make_unique<StateRegistry>(*world_);
-  init_privacy(std::make_shared<TargetGuard>(PrivacyBudget{}));  // There are no samples.
+  init_privacy(std::make_shared<TargetGuard>(PrivacyBudget{}), in_records(settings_, data));  // There are no samples.
 }
 
-void TrainContext::init_privacy(std::shared_ptr<BudgetGuard> guard) {
+void TrainContext::init_privacy(std::shared_ptr<BudgetGuard> guard, const DataShape& records,
+                                std::map<int64_t, PrivacyEngine::Groups> groups) {
   privacy_ = PrivacyEngine::make(settings_, gan_.privacy_setup(), device_, std::move(guard));
   if (!privacy_) return;
   shards_->seal(gan_.shard_sizes);
-  privacy_->set_positions(shards_->positions());
+  privacy_->set_groups(std::move(groups), is_per_group(records));
+  std::vector<int64_t> positions = shards_->positions();
+  for (size_t n = 0; n < records.worker_groups.size(); ++n)
+    if (records.worker_groups[n] > 0) positions[n] = records.worker_groups[n];
+  privacy_->set_positions(std::move(positions));
   world_->router().restrict_sources(
       [state = state_.get()](const void* data, size_t bytes) { return state->is_releasable(data, bytes); });
   state_->add_per_worker("private steps", privacy_->steps());
@@ -552,9 +609,13 @@ DataShape shape_of(const DataSource& data) {
                   .class_names = train.class_names(),
                   .labels = train.labels(),
                   .annotations = data.sites ? data.sites->all().annotations
-                                            : AnnotationInfo::of(train.annotations(), train.labels())};
+                                            : AnnotationInfo::of(train.annotations(), train.labels()),
+                  .groups = data.sites ? 0 : train.annotations().group_count(),
+                  .largest_group = (data.sites ? data.sites->local_dataset() : train).annotations().largest_group()};
   if (!data.sites) return shape;
   const DatasetMetadata& all = data.sites->all();
+  shape.worker_groups = all.groups;
+  shape.summaries = std::ssize(data.summaries);
   const std::vector<int64_t> sizes = sizes_of(all.workers);
   shape.classes = std::ssize(all.classes);
   shape.class_names = all.classes;

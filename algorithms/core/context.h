@@ -31,10 +31,20 @@ struct DataShape {
   std::vector<double> count_scales = {};  ///< [worker], see Sites::count_scales(); empty without sites
   AnnotationInfo annotations = {};
   std::vector<std::string> worker_sites = {};  ///< [worker], the name of its site; empty without sites
+  int64_t groups = 0;                          ///< without sites, the number of groups; 0 if they are not known
+  std::vector<int64_t> worker_groups = {};     ///< [worker], the same at sites
+  int64_t largest_group = 1;                   ///< samples, among those in this process
+  int64_t summaries = 0;                       ///< see DataSource::summaries; each has the noise of one worker
 };
 /// Returns the shape of the training data, over all sites if there are any.
 DataShape shape_of(const DataSource& data);
-/// Returns the sample counts [worker][class] of the sites, or else of the split that data.partition describes.
+/// Returns `data` as differential privacy sees them: where privacy.unit makes groups the records, the counts are those
+/// of the groups, and elsewhere the groups are 0. Changes nothing without privacy, or when it is applied again. Throws
+/// Error(kUsage) if the unit is "group" and some data have none.
+DataShape in_records(const Settings& settings, DataShape data);
+/// Returns whether the result of in_records() has only groups as records.
+bool is_per_group(const DataShape& records);
+/// Returns the record counts [worker][class] of the sites, or else of the split that data.partition describes.
 /// Unlabeled data have one column. Throws Error(kUsage) if the data cannot be split in that way.
 std::vector<std::vector<int64_t>> worker_class_counts(const Settings& settings, const DataShape& data);
 
@@ -90,6 +100,9 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data);
 /// Throws Error(kUsage) if a worker at a site has no samples or, with DP-SGD, fewer than a batch or the same data as
 /// another worker.
 void check_site_shards(const Settings& settings, const GanConfig& gan, const Sites& sites);
+
+/// Works like find_model() for a model that trains a generator. Throws Error(kUsage) for one that scores generators.
+ModelFiles find_training_model(const std::string& name);
 
 /// Throws Error(kUsage) for settings that real sites must not follow: simulated Byzantine workers, conditions that
 /// would leave a site, and files that the server names.
@@ -150,6 +163,18 @@ class TrainContext {
   void fix_models(int64_t count) { fixed_models_ = count; }
   /// Declares that the generator's labels are not uniform, see GeneratorSpec::label_weights.
   void set_label_weights(std::vector<double> weights) { gan_.generator.label_weights = std::move(weights); }
+  /// Replaces the distribution from which the generator draws attributes, see AnnotationInfo::components.
+  void set_attribute_components(std::vector<AnnotationInfo::Component> components) {
+    gan_.generator.annotations.components = std::move(components);
+  }
+  /// Returns the sites of the run, or null.
+  const Sites* sites() const { return sites_.get(); }
+  /// Returns DataSource::summaries.
+  const std::vector<std::shared_ptr<const DataSummary>>& summaries() const { return summaries_; }
+  /// Returns the folder in which this process keeps the summaries that it sends or receives; empty for none.
+  const std::string& summary_folder() const { return summary_folder_; }
+  /// Sets summary_folder().
+  void set_summary_folder(std::string folder) { summary_folder_ = std::move(folder); }
 
   /// Creates a batched model and registers it under `name`. It has one replica on the server, or one for each of the
   /// local `workers`; without shared initialization, each replica gets its worker's initial weights. `options` describe
@@ -162,8 +187,9 @@ class TrainContext {
   /// Uploads `data`, the samples of this process, with their masks and conditions as the networks take them.
   void init_shards(const Dataset& data, const Partition& partition, std::vector<std::vector<int64_t>> class_counts,
                    const std::vector<std::string>& worker_sites);
-  /// Sets up differential privacy if the settings ask for it, with `guard`.
-  void init_privacy(std::shared_ptr<BudgetGuard> guard);
+  /// Sets up differential privacy if the settings ask for it, with `guard`, for the result of in_records().
+  void init_privacy(std::shared_ptr<BudgetGuard> guard, const DataShape& records,
+                    std::map<int64_t, PrivacyEngine::Groups> groups = {});
 
   Settings settings_;
   std::shared_ptr<Device> device_;
@@ -173,6 +199,9 @@ class TrainContext {
   std::unique_ptr<StateRegistry> state_;
   std::unique_ptr<PrivacyEngine> privacy_;
   int64_t fixed_models_ = 0;
+  std::shared_ptr<const Sites> sites_;
+  std::vector<std::shared_ptr<const DataSummary>> summaries_;
+  std::string summary_folder_;
 };
 
 /// Converts E `epochs` over shards of m = `mean_shard` samples to iterations: max(1, floor(m E / b)), or 0 (never) for

@@ -1,12 +1,13 @@
+// The feature maps whose loss is the maximum mean discrepancy.
 #include "algorithms/mean_embedding/features.h"
 
-#include <Eigen/Eigenvalues>
+#include <Eigen/Core>
 #include <algorithm>
 #include <cmath>
-#include <map>
-#include <numbers>
 #include <optional>
 
+#include "algorithms/core/model_utils.h"
+#include "engine/nn/batched_model.h"
 #include "engine/random.h"
 
 namespace agon {
@@ -18,45 +19,66 @@ Eigen::Map<const Matrix> as_rows(std::span<const float> values, int64_t rows) {
   return {values.data(), rows, std::ssize(values) / rows};
 }
 
+/// Returns the class means [classes, F], each shrunk toward the mean of all classes (James & Stein 1961).
+Matrix denoised_means(const FeatureMeans& noisy) {
+  Matrix means = as_rows(std::vector<float>(noisy.means.begin(), noisy.means.end()), std::ssize(noisy.counts));
+  const Eigen::RowVectorXf weights = Eigen::RowVectorXd::Map(noisy.counts.data(), means.rows()).cast<float>();
+  const Eigen::RowVectorXf common = weights * means / weights.sum();
+  for (int64_t y = 0; y < means.rows(); ++y) {
+    const Eigen::RowVectorXf deviation = means.row(y) - common;
+    const double noise = static_cast<double>(means.cols()) * std::pow(noisy.errors[y], 2);
+    means.row(y) = common + std::max(0.0, 1 - noise / (deviation.squaredNorm() + 1e-30)) * deviation;
+  }
+  return means;
+}
+
+/// Returns the gradient [B, F] of the squared distance between each class's mean of `phi` [B, F] and its row of
+/// `means`, and adds that distance to `loss`.
+Matrix mmd_gradient(const Matrix& phi, const std::vector<int32_t>& labels, const Matrix& means, float& loss) {
+  std::map<int32_t, std::vector<int64_t>> classes;
+  for (int64_t i = 0; i < phi.rows(); ++i) classes[labels[i]].push_back(i);
+  Matrix gradient(phi.rows(), phi.cols());
+  for (const auto& [y, members] : classes) {
+    const Eigen::RowVectorXf sum = phi(members, Eigen::all).colwise().sum();
+    const auto others = static_cast<float>(members.size() - 1);
+    for (const int64_t i : members) {
+      // Leaving sample i out of the mean removes the bias toward too little variety.
+      const Eigen::RowVectorXf error =
+          (others > 0 ? Eigen::RowVectorXf((sum - phi.row(i)) / others) : sum) - means.row(y);
+      loss += error.dot(phi.row(i) - means.row(y)) / static_cast<float>(phi.rows());
+      gradient.row(i) = 2 * error;
+    }
+  }
+  return gradient;
+}
+
 class FourierFeatures final : public FeatureMap {
  public:
-  FourierFeatures(const Shape& sample, int64_t frequencies, uint64_t seed)
-      : sample_(sample), count_(frequencies), seed_(seed) {}
+  explicit FourierFeatures(const FeatureSpec& spec)
+      : sample_(spec.sample), count_(spec.frequencies), seed_(spec.seed) {}
 
   int64_t size() const override { return 2 * count_; }
   double embed_flops() const override { return 2.0 * static_cast<double>(count_ * sample_.size()); }
   double loss_flops() const override { return 2 * embed_flops(); }
 
-  void embed(std::span<const float> x, std::span<double> features) override {
+  void embed(std::span<const float> x, std::span<const float>, std::span<double> features) override {
     const Eigen::VectorXf phases = frequencies() * as_rows(x, 1).row(0).transpose();
     Eigen::Map<Eigen::RowVectorXd>(features.data(), size()) = features_of(phases.transpose()).cast<double>();
   }
 
-  void set_target(const std::vector<double>& means, const std::vector<double>& noise) override {
-    means_ = as_rows(std::vector<float>(means.begin(), means.end()), std::ssize(noise));
+  void set_target(const std::map<std::string, FeatureMeans>& statistics) override {
+    means_ = denoised_means(statistics.at("fourier_features"));
   }
 
-  float loss(const Generated& batch, std::span<float> gradient) override {
+  float add_gradient(const Generated& batch, std::span<float> gradient) override {
     const int64_t B = std::ssize(batch.labels);
     const Matrix phi = features_of(as_rows(batch.samples, B) * frequencies().transpose());
-    std::map<int32_t, std::vector<int64_t>> classes;
-    for (int64_t i = 0; i < B; ++i) classes[batch.labels[i]].push_back(i);
-    Matrix dphases(B, count_);
-    float total = 0;
-    for (const auto& [y, members] : classes) {
-      const Eigen::RowVectorXf sum = phi(members, Eigen::all).colwise().sum();
-      const auto others = static_cast<float>(members.size() - 1);
-      for (const int64_t i : members) {
-        // Leaving sample i out of the mean removes the bias toward too little variety.
-        const Eigen::RowVectorXf error =
-            (others > 0 ? Eigen::RowVectorXf((sum - phi.row(i)) / others) : sum) - means_.row(y);
-        total += error.dot(phi.row(i) - means_.row(y));
-        dphases.row(i) = 2 * (error.tail(count_).cwiseProduct(phi.row(i).head(count_)) -
-                              error.head(count_).cwiseProduct(phi.row(i).tail(count_)));
-      }
-    }
-    Eigen::Map<Matrix>(gradient.data(), B, sample_.size()) = dphases * frequencies();
-    return total / static_cast<float>(B);
+    float loss = 0;
+    const Matrix dphi = mmd_gradient(phi, batch.labels, means_, loss);
+    const Matrix dphases = dphi.rightCols(count_).cwiseProduct(phi.leftCols(count_)) -
+                           dphi.leftCols(count_).cwiseProduct(phi.rightCols(count_));
+    Eigen::Map<Matrix>(gradient.data(), B, sample_.size()) += dphases * frequencies();
+    return loss;
   }
 
  private:
@@ -89,172 +111,132 @@ class FourierFeatures final : public FeatureMap {
   Matrix means_;  // [classes, 2 count]
 };
 
-/// Projects samples on their lowest spatial frequencies, by an orthonormal discrete cosine transform (DCT-II).
-class LowFrequencies {
+/// Returns stages 1 to 4 of `model` as outputs, each averaged over the cells of a grid.
+std::shared_ptr<const Network> pooled_stages(const FeatureSpec& spec, const ModelFiles& model) {
+  constexpr int64_t kMinSide = 64, kMaxSide = 128;
+  const Shape& image = spec.sample;
+  if (const int64_t colors = image.channels - spec.mask_channels;
+      (colors != 1 && colors != 3) || std::min(image.height, image.width) < 8)
+    fail(ErrorCode::kUsage, "algorithm.backbone needs gray or RGB images of at least 8 x 8 pixels, got {}; remove it",
+         image.text());
+  nlohmann::json layers = nlohmann::json::array();
+  for (const int stage : {1, 2, 3, 4})
+    layers.push_back({{"layer", "pretrained"},
+                      {"model", "backbone"},
+                      {"first_stage", stage == 1 ? 0 : stage},
+                      {"last_stage", stage},
+                      {"name", fmt::format("stage{}", stage)}});
+  layers.front()["size"] = {std::clamp(image.height, kMinSide, kMaxSide), std::clamp(image.width, kMinSide, kMaxSide)};
+  if (spec.mask_channels > 0) layers.front()["mask_channels"] = spec.mask_channels;
+  for (const int stage : {1, 2, 3, 4})
+    layers.push_back({{"layer", "adaptive_avg_pool2d"},
+                      {"output_size", stage < 3   ? 4
+                                      : stage < 4 ? 2
+                                                  : 1},
+                      {"input", fmt::format("stage{}", stage)},
+                      {"name", fmt::format("pooled{}", stage)},
+                      {"output", stage < 4}});
+  return std::make_shared<Network>("backbone", std::vector<Network::Input>{{"input", image}},
+                                   parse_layers(layers, "algorithm.backbone", 1),
+                                   NetworkOptions{.find_model = [model](const std::string&) { return model; }});
+}
+
+class BackboneFeatures final : public FeatureMap {
  public:
-  LowFrequencies(const Shape& sample, int64_t count) : sample_(sample), weights_(count) {
-    struct Coefficient {
-      double rank, frequency;
-      int64_t i, j, c;
-    };
-    const auto [H, W, C] = sample;
-    const auto cycles = [side = static_cast<double>(std::max(H, W))](int64_t index, int64_t size) {
-      return static_cast<double>(index) * side / static_cast<double>(size);
-    };
-    std::vector<Coefficient> all;
-    // A coefficient ranks after all that have no higher index, so it needs (c + 1) (i + 1) (j + 1) <= count.
-    for (int64_t c = 0; c < std::min(C, count); ++c)
-      for (int64_t i = 0; i < std::min(H, count / (c + 1)); ++i)
-        for (int64_t j = 0; j < std::min(W, count / (c + 1) / (i + 1)); ++j) {
-          const double frequency = 1 + cycles(i, H) * cycles(i, H) + cycles(j, W) * cycles(j, W);
-          all.push_back(
-              {frequency * (c > 0 ? 4 : 1), frequency, i, j, c});  // chroma has half the resolution, as in JPEG
-        }
-    std::ranges::stable_sort(all, {}, &Coefficient::rank);
-    all.resize(count);
+  BackboneFeatures(const FeatureSpec& spec, const ModelFiles& model, std::shared_ptr<Device> device)
+      : network_(pooled_stages(spec, model)), flops_(count_flops(network_)), device_(std::move(device)) {
+    for (const size_t output : network_->outputs())
+      count_ += sizes_.emplace_back(network_->values()[output].shape.size());
+  }
 
-    vertical_.resize(std::ranges::max(all, {}, &Coefficient::i).i + 1, H);
-    for (int64_t i = 0; i < vertical_.rows(); ++i) vertical_.row(i) = cosine(i, H);
-    horizontal_.resize(count, W * C);
-    for (int64_t k = 0; k < count; ++k) {
-      rows_.push_back(all[k].i);
-      Eigen::Map<Matrix>(horizontal_.row(k).data(), W, C) = cosine(all[k].j, W).transpose() * cosine(all[k].c, C);
-      // Amplitudes fall with the frequency. Undoing most of that spreads the signal evenly over the noisy features.
-      weights_[k] = static_cast<float>(std::pow(all[k].frequency, 0.375));
+  int64_t size() const override { return 2 * count_; }
+  double embed_flops() const override { return flops_.forward; }
+  double loss_flops() const override { return flops_.forward + flops_.backward[static_cast<int>(Grads::kInput)]; }
+
+  void embed(std::span<const float> x, std::span<const float>, std::span<double> features) override {
+    const Matrix phi = forward(x, 1).phi, squares = phi.array().square();
+    Eigen::Map<Eigen::RowVectorXd>(features.data(), size()) << phi.cast<double>(), squares.normalized().cast<double>();
+  }
+
+  void set_target(const std::map<std::string, FeatureMeans>& statistics) override {
+    means_ = denoised_means(statistics.at("backbone_features"));
+    squares_ = denoised_means(statistics.at("backbone_squares"));
+  }
+
+  float add_gradient(const Generated& batch, std::span<float> gradient) override {
+    // The root mean square of the gradient, which other losses meet with an error of that size in each pixel.
+    constexpr float kStep = 0.1f;
+    const int64_t B = std::ssize(batch.labels);
+    const auto [phi, norms] = forward(batch.samples, B);
+    const Eigen::VectorXf square_norms = phi.array().square().matrix().rowwise().norm().cwiseMax(kTiny);
+    const Matrix squares = phi.array().square().colwise() / square_norms.array();
+    float loss = 0;
+    const Matrix dsquares = through_norm(mmd_gradient(squares, batch.labels, squares_, loss), squares, square_norms);
+    const Matrix dphi = mmd_gradient(phi, batch.labels, means_, loss) + 2 * phi.cwiseProduct(dsquares);
+    for (int64_t stage = 0, first = 0; stage < std::ssize(sizes_); first += sizes_[stage++]) {
+      const Matrix unit = phi.middleCols(first, sizes_[stage]) / stage_weight();
+      const Matrix dy = through_norm(dphi.middleCols(first, sizes_[stage]), unit, norms.col(stage));
+      device_->upload(model_->output_gradient(stage).data, dy.data(), dy.size() * sizeof(float));
     }
-    weights_ /= std::sqrt(weights_.squaredNorm() / static_cast<float>(count) * static_cast<float>(sample.size()));
-  }
-
-  /// Maps x [H, W, C] to its weighted coefficients [count].
-  Eigen::VectorXf project(std::span<const float> x) const {
-    const Matrix partial = vertical_ * as_rows(x, sample_.height);
-    Eigen::VectorXf z(weights_.size());
-    for (int64_t k = 0; k < z.size(); ++k) z[k] = weights_[k] * partial.row(rows_[k]).dot(horizontal_.row(k));
-    return z;
-  }
-
-  /// Returns the sample [H, W C] that has the weighted coefficients `z` and no others.
-  Matrix reconstruct(const Eigen::VectorXf& z) const {
-    Matrix partial = Matrix::Zero(vertical_.rows(), horizontal_.cols());
-    for (int64_t k = 0; k < z.size(); ++k) partial.row(rows_[k]) += z[k] / weights_[k] * horizontal_.row(k);
-    return vertical_.transpose() * partial;
+    const std::vector<float> values = to_host(*device_, model_->backward(Grads::kInput));
+    const auto dx = Eigen::VectorXf::Map(values.data(), std::ssize(values));
+    if (const float norm = dx.stableNorm(); norm > 0 && std::isfinite(norm))
+      Eigen::VectorXf::Map(gradient.data(), dx.size()) +=
+          kStep * std::sqrt(static_cast<float>(dx.size())) * (dx / norm);
+    return loss;
   }
 
  private:
-  static Eigen::RowVectorXf cosine(int64_t index, int64_t size) {
-    Eigen::RowVectorXf wave(size);
-    for (int64_t t = 0; t < size; ++t)
-      wave[t] = static_cast<float>(std::cos(std::numbers::pi * (static_cast<double>(t) + 0.5) *
-                                            static_cast<double>(index) / static_cast<double>(size)));
-    return wave.normalized();
-  }
+  static constexpr float kTiny = 1e-20f;
 
-  const Shape sample_;
-  Matrix vertical_;            // [vertical frequencies, H]
-  Matrix horizontal_;          // [count, W C]
-  std::vector<int64_t> rows_;  // [count], into vertical_
-  Eigen::VectorXf weights_;    // [count]
-};
-
-class QuadraticFeatures final : public FeatureMap {
- public:
-  QuadraticFeatures(const Shape& sample, int64_t coefficients, bool ends_in_tanh)
-      : sample_(sample), k_(std::min(coefficients, sample.size())), ends_in_tanh_(ends_in_tanh) {}
-
-  int64_t size() const override { return (k_ + 1) * (k_ + 2) / 2; }
-  bool has_nonnegative_kernel() const override { return true; }  // it is (u . v)^2
-  double embed_flops() const override { return transform_flops() + 2 * static_cast<double>(size()); }
-  double loss_flops() const override { return transform_flops() + 2 * static_cast<double>(k_ * k_); }
-
-  /// Writes the lower triangle of u u^T for the unit vector u along (kOffset, z). Its off-diagonal entries stand for
-  /// two, so they are multiplied by sqrt(2).
-  void embed(std::span<const float> x, std::span<double> features) override {
-    Eigen::VectorXd u(k_ + 1);
-    u << kOffset, basis().project(x).cast<double>();
-    u.normalize();
-    for (int64_t i = 0, at = 0; i <= k_; at += ++i) {
-      Eigen::Map<Eigen::VectorXd>(&features[at], i) = std::numbers::sqrt2 * u[i] * u.head(i);
-      features[at + i] = u[i] * u[i];
-    }
-  }
-
-  void set_target(const std::vector<double>& means, const std::vector<double>& noise) override {
-    gaussians_.clear();
-    for (size_t y = 0; y < noise.size(); ++y) gaussians_.push_back(estimate(&means[y * size()], noise[y]));
-  }
-
-  float loss(const Generated& batch, std::span<float> gradient) override {
-    constexpr float kMaxTarget = 0.998f;  // within a quarter of a gray level of 1, but with a finite logit
-    const int64_t B = std::ssize(batch.labels), D = sample_.size();
-    const auto latents = as_rows(batch.latents, B);
-    const int64_t rank = std::min<int64_t>(k_, latents.cols());
-    float total = 0;
-    for (int64_t i = 0; i < B; ++i) {
-      const Gaussian& gaussian = gaussians_[batch.labels[i]];
-      Matrix target =
-          basis().reconstruct(gaussian.mean + gaussian.axes.leftCols(rank) * latents.row(i).head(rank).transpose());
-      if (ends_in_tanh_) target = target.cwiseMax(-kMaxTarget).cwiseMin(kMaxTarget);
-      const Eigen::Map<const Eigen::ArrayXf> x(&batch.samples[i * D], D);
-      Eigen::Map<Eigen::ArrayXf> dx(&gradient[i * D], D);
-      dx = x - Eigen::Map<const Eigen::ArrayXf>(target.data(), D);
-      total += dx.square().mean();
-      // Cancels the derivative of tanh. With the plain squared error, pixels that are mostly black stay black.
-      if (ends_in_tanh_) dx /= (1 - x.square()).max(1e-7f);
-    }
-    return total / static_cast<float>(B);
-  }
-
- private:
-  static constexpr double kOffset = 0.2;  // about half the norm of a typical z
-  static constexpr double kSpread = 1.2;  // makes up for the variance of the components that are left out
-
-  struct Gaussian {
-    Eigen::VectorXf mean;  // [k]
-    Eigen::MatrixXf axes;  // [k, k]: the principal axes times their standard deviations, largest first
+  struct Activations {
+    Matrix phi;    // [B, count]; the stages have equal norms, and together the norm 1
+    Matrix norms;  // [B, stages], before that
   };
 
-  /// Returns the basis, computed on first use because a dry run does not need it.
-  const LowFrequencies& basis() { return basis_ ? *basis_ : basis_.emplace(sample_, k_); }
-
-  double transform_flops() const {
-    const double rows = std::min(static_cast<double>(sample_.height), std::sqrt(static_cast<double>(k_)));
-    return 2 * std::round(rows * static_cast<double>(sample_.size())) +
-           2 * static_cast<double>(k_ * sample_.width * sample_.channels);
+  /// Returns the gradient for v, given that for `unit` = v / `norms`.
+  static Matrix through_norm(const Matrix& gradient, const Matrix& unit, const Eigen::VectorXf& norms) {
+    const Eigen::VectorXf along = gradient.cwiseProduct(unit).rowwise().sum();
+    return (gradient - along.asDiagonal() * unit).array().colwise() / norms.array();
   }
 
-  /// Returns the distribution of z that follows from the mean features of a class, whose errors have the standard
-  /// deviation `noise`.
-  Gaussian estimate(const double* features, double noise) const {
-    Eigen::MatrixXd moments(k_ + 1, k_ + 1);
-    for (int64_t i = 0; i <= k_; ++i)
-      for (int64_t j = 0; j <= i; ++j) moments(i, j) = moments(j, i) = *features++ / (i == j ? 1 : std::numbers::sqrt2);
-    const double mass = std::max({moments(0, 0), 3 * noise, 1e-9});
-    moments /= mass;
-    const Eigen::VectorXd mean = moments.col(0).tail(k_);
-    const Eigen::SelfAdjointEigenSolver<Eigen::MatrixXd> covariance(moments.bottomRightCorner(k_, k_) -
-                                                                    mean * mean.transpose());
-    // Noise alone has eigenvalues up to this edge (Wigner's semicircle law). The shrinkage removes them.
-    const double edge = std::sqrt(2 * static_cast<double>(k_)) * noise / mass;
-    const Eigen::VectorXd variances = (covariance.eigenvalues().array().max(edge).square() - edge * edge).max(0).sqrt();
-    const Eigen::MatrixXd axes = covariance.eigenvectors() * variances.cwiseSqrt().asDiagonal();
-    return {(kOffset * mean).cast<float>(), (kOffset * kSpread * axes.rowwise().reverse()).cast<float>()};
+  float stage_weight() const { return 1 / std::sqrt(static_cast<float>(sizes_.size())); }
+
+  Activations forward(std::span<const float> samples, int64_t B) {
+    if (!model_)  // on first use, because a dry run does not need it
+      model_.emplace(device_, network_, ModelOptions{.intra_op = true, .trains = false, .differentiable = true});
+    if (input_.view().batch != B) input_ = TensorBuffer(device_, 1, B, network_->input());
+    input_.set(samples);
+    model_->forward(input_);
+    Activations result{Matrix(B, count_), Matrix(B, sizes_.size())};
+    for (int64_t stage = 0, first = 0; stage < std::ssize(sizes_); first += sizes_[stage++]) {
+      const Matrix values = as_rows(to_host(*device_, model_->output(stage)), B);
+      result.norms.col(stage) = values.rowwise().norm().cwiseMax(kTiny);
+      result.phi.middleCols(first, sizes_[stage]) =
+          stage_weight() * (values.array().colwise() / result.norms.col(stage).array());
+    }
+    return result;
   }
 
-  const Shape sample_;
-  const int64_t k_;
-  const bool ends_in_tanh_;
-  std::optional<LowFrequencies> basis_;
-  std::vector<Gaussian> gaussians_;  // [classes]
+  const std::shared_ptr<const Network> network_;
+  const PassFlops flops_;
+  const std::shared_ptr<Device> device_;
+  std::vector<int64_t> sizes_;  // [stages]
+  int64_t count_ = 0;           // their sum
+  std::optional<BatchedModel> model_;
+  TensorBuffer input_;
+  Matrix means_, squares_;  // [classes, count]
 };
 
 }  // namespace
 
-std::unique_ptr<FeatureMap> fourier_features(const Shape& sample, int64_t frequencies, uint64_t seed) {
-  return std::make_unique<FourierFeatures>(sample, frequencies, seed);
+std::unique_ptr<FeatureMap> fourier_features(const FeatureSpec& spec) {
+  return std::make_unique<FourierFeatures>(spec);
 }
 
-std::unique_ptr<FeatureMap> quadratic_features(const Shape& sample, int64_t coefficients, bool ends_in_tanh) {
-  return std::make_unique<QuadraticFeatures>(sample, coefficients, ends_in_tanh);
+std::unique_ptr<FeatureMap> backbone_features(const FeatureSpec& spec, const ModelFiles& model,
+                                              std::shared_ptr<Device> device) {
+  return std::make_unique<BackboneFeatures>(spec, model, std::move(device));
 }
 
 }  // namespace agon

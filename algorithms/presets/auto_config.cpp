@@ -11,6 +11,7 @@
 #include "algorithms/core/aggregation.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "algorithms/mean_embedding/mean_embedding.h"
 #include "algorithms/multi_discriminator/class_aware.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/auto_rules.h"
@@ -100,9 +101,20 @@ double default_gan_tflop(const DataShape& data) {
                     std::clamp(static_cast<double>(data.count) / 500, 0.2, 1.0));
 }
 
+/// Returns Problem::is_gaussian.
+bool is_gaussian(const Settings& settings, const DataShape& data) {
+  if (algorithm_of(settings).has_discriminators || data.value_bytes > 1 || !is_open(settings, "generator"))
+    return false;
+  const std::string& features = settings.get<EmbeddingOptions>().features;
+  return features == "quadratic" || (features == "auto" && !data.sample.flat());
+}
+
 /// dp-merf fits its generator in a few thousand steps, however many samples there are.
 double default_tflop(const Settings& settings, const DataShape& data) {
   if (algorithm_of(settings).has_discriminators) return default_gan_tflop(data);
+  if (is_gaussian(settings, data))
+    return (settings.get<EmbeddingOptions>().backbone == "none" ? 0.75 : 2) *
+           std::ceil(static_cast<double>(data.sample.height * data.sample.width) / (128 * 128));
   return data.sample.flat() ? 0.1
                             : std::ceil(static_cast<double>(data.sample.height * data.sample.width) / kMnistPixels);
 }
@@ -135,8 +147,9 @@ void choose_hyperparameters(Settings& settings, const Problem& problem, const Da
   choose("eval.extractor", "random");  // training one takes about as long as the GAN
   choose("eval.extended", false);
   if (!problem.is_gan) {
-    choose("gan.latent_dim", 32);
-    choose("generator.learning_rate", 1e-2);
+    // With fewer latent variables than coefficients, a classifier tells the classes apart by the noise in their means.
+    choose("gan.latent_dim", problem.is_gaussian ? std::min<int64_t>(256, data.sample.size()) : 32);
+    choose("generator.learning_rate", problem.is_gaussian ? 3e-3 : 1e-2);
     choose("generator.beta1", 0.9);
     choose("generator.beta2", 0.99);
     choose("generator.schedule", "linear");
@@ -281,8 +294,9 @@ bool needs_auto_config(const Settings& settings) {
          is_open(settings, "discriminator") || needs_privacy_keys(settings);
 }
 
-Settings auto_config(Settings settings, const DataShape& data) {
+Settings auto_config(Settings settings, const DataShape& shape) {
   if (!needs_auto_config(settings)) return settings;
+  const DataShape data = in_records(settings, shape);
   const bool chooses_privacy = needs_privacy_keys(settings);
   const bool calibrates = chooses_privacy && config_of(settings).privacy.noise_multiplier == 0;
   if (!settings.is_set("algorithm.name") && is_open(settings, "discriminator")) {
@@ -310,7 +324,8 @@ Settings auto_config(Settings settings, const DataShape& data) {
       .mask_channels = config_of(settings).gan.masks == MaskSource::kGenerate ? data.annotations.mask_channels() : 0,
       .given_masks = given_masks,
       .has_attributes = !data.annotations.attributes.empty() ||
-                        (config_of(settings).gan.site_condition && !data.worker_sites.empty())};
+                        (config_of(settings).gan.site_condition && !data.worker_sites.empty()),
+      .is_gaussian = is_gaussian(settings, data)};
   const bool chooses_networks = is_open(settings, "generator") || is_open(settings, "discriminator");
   if (chooses_networks) {
     if (config_of(settings).gan.condition_channels > 0)
@@ -352,7 +367,9 @@ Settings auto_config(Settings settings, const DataShape& data) {
            problem.tflop, once + each, enough, std::ceil(enough * (minutes > 0 ? minutes / problem.tflop : 0.3)),
            minutes > 0 ? "on this machine" : "on two CPU cores");
     }
-    const double max = problem.is_gan ? 999'999'999 : 10'000;  // By then dp-merf has converged.
+    const double max = problem.is_gan                      ? 999'999'999
+                       : problem.is_gaussian && given == 0 ? 2'000
+                                                           : 10'000;  // By then dp-merf has converged.
     settings.set_integer("run.iterations", std::llround(std::min(max, std::floor((problem.tflop - once) / each))));
     settings.set(fmt::format("run.tflop={}", problem.tflop));
   }
@@ -377,7 +394,7 @@ std::vector<std::string> auto_config_warnings(const Settings& settings, const Da
                        " adds no noise without privacy.epsilon, so this run is not differentially private");
   if (!algorithm_of(settings).has_discriminators && !data.annotations.mask_values.empty())
     warnings.push_back(algorithm_of(settings).name +
-                       " draws only smooth images, so small structures will be missing from the masks; look at them");
+                       " draws only smooth images, and masks that are blobs of about the right area; look at them");
   const std::vector<int64_t> sizes = sizes_of(data.workers);  // empty without sites
   const int64_t min_size = std::max(kMinPerClass, config_of(settings).algorithm.batch_size);
   if (const auto tiny = std::ranges::count_if(sizes, [&](int64_t size) { return size < min_size; });

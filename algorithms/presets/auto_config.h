@@ -20,6 +20,9 @@ bool needs_auto_config(const Settings& settings);
 /// Error(kUsage) if the budget is too small for one iteration or privacy.epsilon cannot be reached.
 Settings auto_config(Settings settings, const DataShape& data);
 
+/// Returns the warning that `spent`, which is per image because of `cause`, protects the largest group much less.
+std::string unused_groups_warning(const Accountant& spent, double delta, int64_t largest_group, const char* cause);
+
 /// Returns why a private run on `data` that spends `budget` will give mostly noise, or "" if it has enough samples.
 /// Uses only public counts.
 std::string too_few_samples(const Settings& settings, const DataShape& data, PrivacyBudget budget);

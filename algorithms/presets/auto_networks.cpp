@@ -82,6 +82,17 @@ json auto_generator(const Problem& problem) {
   }
   // Conditional batch norm in addition gains nothing (MNIST: 92.8 against 93.2); no batch norm at all loses 2.5 points.
   if (problem.classes > 0) layers.push_back({{"layer", "concatenate_class"}, {"classes", problem.classes}});
+  if (problem.is_gaussian) {
+    // One linear map for each class, at the resolution that the summary has. It fits the Gaussians more closely
+    // than convolutions, with fewer FLOPs. Sampling clamps the pixels.
+    const auto [H, W, C] = problem.image;
+    const int64_t side = std::max(H, W), reduced = side > 32 ? 24 : side;
+    layers.push_back("linear 768");
+    if (problem.classes > 0) layers.push_back({{"layer", "class_embedding"}, {"classes", problem.classes}});
+    start_image({(H * reduced + side - 1) / side, (W * reduced + side - 1) / side}, channels);
+    if (reduced < side) layers.push_back({{"layer", "interpolate"}, {"size", {H, W}}, {"mode", "bilinear"}});
+    return layers;
+  }
   const int64_t levels = problem.levels();
   if (levels == 0) add({"linear 128", "relu", "linear 128", "relu"});  // points, or images too small for convolutions
   // A hidden layer lets each class have its own linear map from z, which is what quadratic features describe.

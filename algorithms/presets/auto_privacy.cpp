@@ -110,8 +110,16 @@ void calibrate(Settings& settings, const DataShape& data) {
             calibrate_noise(target.epsilon, target.delta, sample_rate, steps, others));
 }
 
-std::vector<std::string> privacy_warnings(const Settings& settings, const DataShape& data) {
+std::vector<std::string> privacy_warnings(const Settings& settings, const DataShape& shape) {
+  const DataShape data = in_records(settings, shape);
   std::vector<std::string> warnings;
+  if (config_of(settings).privacy.unit == "image" && data.largest_group > 1) {
+    const json spent = plan(settings, shape)["privacy"];
+    Accountant total;
+    for (const json& use : spent["mechanisms"])
+      total.compose({use["sample_rate"], use["noise_multiplier"]}, use["steps"]);
+    warnings.push_back(unused_groups_warning(total, spent["delta"], data.largest_group, "privacy.unit = \"image\""));
+  }
   if (config_of(settings).run.evaluate_every > 0 && data.workers.empty())
     warnings.push_back(
         "the scores compare with real samples, which epsilon does not cover; do not release them, or set "
@@ -124,15 +132,26 @@ std::vector<std::string> privacy_warnings(const Settings& settings, const DataSh
 
 }  // namespace auto_rules
 
-std::string too_few_samples(const Settings& settings, const DataShape& data, PrivacyBudget budget) {
+std::string unused_groups_warning(const Accountant& spent, double delta, int64_t largest_group, const char* cause) {
+  return fmt::format(
+      "with {}, epsilon {:.3g} holds for one image; for the largest group (patient), which has {} images, the bound is "
+      "{:.4g}; remove it to protect groups",
+      cause, spent.epsilon(delta), largest_group, spent.for_group_of(largest_group).epsilon(delta));
+}
+
+std::string too_few_samples(const Settings& settings, const DataShape& shape, PrivacyBudget budget) {
   constexpr double kMinSignalToNoise = 50;
-  const int64_t workers = data.workers.empty() ? config_of(settings).world.workers : std::ssize(data.workers);
+  const DataShape data = in_records(settings, shape);
+  const int64_t workers = data.summaries > 0     ? data.summaries
+                          : data.workers.empty() ? config_of(settings).world.workers
+                                                 : std::ssize(data.workers);
   const double ratio = auto_rules::signal_to_noise(settings, data, workers, budget);
   if (ratio >= kMinSignalToNoise) return "";
   return fmt::format(
-      "{} samples are too few for privacy.epsilon = {:.3g}, so expect mostly noise; useful samples need about {:.0f}, "
+      "{} {} are too few for privacy.epsilon = {:.3g}, so expect mostly noise; useful samples need about {:.0f}, "
       "or a larger epsilon{}",
-      data.count, budget.epsilon, 100 * std::ceil(static_cast<double>(data.count) * kMinSignalToNoise / ratio / 100),
+      data.count, is_per_group(data) ? "groups (patients)" : "samples", budget.epsilon,
+      100 * std::ceil(static_cast<double>(data.count) * kMinSignalToNoise / ratio / 100),
       workers > 1 ? fmt::format(", or fewer than {} workers, each of which adds its own noise", workers) : "");
 }
 

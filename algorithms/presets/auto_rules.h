@@ -35,6 +35,7 @@ struct Problem {
   int64_t mask_channels = 0;  ///< that the generator draws itself, after those of `image`
   bool given_masks = false;
   bool has_attributes = false;
+  bool is_gaussian = false;  ///< the generator is fitted to one Gaussian for each class: dp-merf on 8-bit images
   std::vector<Level> inherited = {};  ///< the levels of the generator that the run starts from, coarsest first
 
   bool is_signal() const { return is_float && image.height == 1; }

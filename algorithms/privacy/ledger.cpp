@@ -3,6 +3,7 @@
 #include <fmt/chrono.h>
 
 #include <algorithm>
+#include <cmath>
 #include <cstring>
 #include <filesystem>
 #include <nlohmann/json.hpp>
@@ -39,7 +40,9 @@ json read_ledger(const std::string& path) {
       return entry.contains(key) && entry[key].is_number() && entry[key] >= min;
     };
     return at_least("sample_rate", 1e-300) && at_least("noise_multiplier", 1e-300) && at_least("steps", 0) &&
-           (!entry.contains("replace_sensitivity") || at_least("replace_sensitivity", 1));
+           (!entry.contains("replace_sensitivity") || at_least("replace_sensitivity", 1)) &&
+           (!entry.contains("own_noise_multiplier") || at_least("own_noise_multiplier", 1e-300)) &&
+           (!entry.contains("unit") || entry["unit"] == "image" || entry["unit"] == "group");
   };
   const auto has_list = [&](const char* key) { return ledger.contains(key) && ledger[key].is_array(); };
   if (!has_list("paths") || !has_list("releases") || !std::ranges::all_of(ledger["releases"], is_valid))
@@ -70,11 +73,14 @@ std::vector<uint64_t> sample_hashes(const Dataset& data) {
 
 }  // namespace
 
-PrivacyLedger::PrivacyLedger(std::string folder, const Dataset& data, const std::string& path, PrivacyBudget budget)
+PrivacyLedger::PrivacyLedger(std::string folder, const Dataset& data, const std::string& path, PrivacyBudget budget,
+                             bool per_group)
     : folder_(std::move(folder)),
       name_(checksum_text(data.checksum())),
       source_(utf8_text(std::filesystem::weakly_canonical(std::filesystem::absolute(path)).string())),
       budget_(budget),
+      unit_(per_group ? "group" : "image"),
+      largest_group_(data.annotations().largest_group()),
       hashes_(sample_hashes(data)) {
   make_folder(folder_);
   const LedgerLock lock(folder_);
@@ -86,11 +92,6 @@ PrivacyLedger::PrivacyLedger(std::string folder, const Dataset& data, const std:
   if (std::ranges::count(ledger["paths"], json(source_)) > 0) return;
   ledger["paths"].push_back(source_);
   write_ledger(this->path(), ledger);
-}
-
-const Accountant& PrivacyLedger::step(const GaussianMechanism& mechanism) {
-  return steps_.try_emplace(mechanism, mechanism.sample_rate, mechanism.noise_multiplier, mechanism.replace_sensitivity)
-      .first->second;
 }
 
 bool PrivacyLedger::overlaps(const std::string& name) {
@@ -105,7 +106,7 @@ bool PrivacyLedger::overlaps(const std::string& name) {
   return overlaps_[name] = 100 * shared > std::min(other.size(), hashes_.size());
 }
 
-Accountant PrivacyLedger::spent() {
+Accountant PrivacyLedger::spent(bool alone) {
   const json own_paths = read_ledger(path())["paths"];
   Accountant total;
   for (const auto& file : std::filesystem::directory_iterator(folder_)) {
@@ -114,26 +115,26 @@ Accountant PrivacyLedger::spent() {
     if (std::ranges::find_first_of(ledger["paths"], own_paths) == ledger["paths"].end() &&
         !overlaps(file.path().stem().string()))
       continue;
-    for (const json& entry : ledger["releases"])
-      total.compose(step({entry["sample_rate"], entry["noise_multiplier"], entry.value("replace_sensitivity", 2.0)}),
-                    entry["steps"]);
+    for (const json& entry : ledger["releases"]) {
+      const double noise = entry["noise_multiplier"];
+      Accountant step(entry["sample_rate"], alone ? entry.value("own_noise_multiplier", noise) : noise,
+                      entry.value("replace_sensitivity", 2.0));
+      if (entry.value("unit", "image") != unit_)
+        step = unit_ == "group" ? step.for_group_of(largest_group_) : step.for_part();
+      total.compose(step, entry["steps"]);
+    }
   }
   return total;
 }
 
-double PrivacyLedger::epsilon(const Accountant& planned) {
+Accountant PrivacyLedger::total(bool alone) {
   const LedgerLock lock(folder_);
-  return spent().compose(planned).epsilon(budget_.delta);
-}
-
-double PrivacyLedger::epsilon_replace(const Accountant& planned) {
-  const LedgerLock lock(folder_);
-  return spent().compose(planned).epsilon_replace(budget_.delta);
+  return spent(alone);
 }
 
 int64_t PrivacyLedger::affordable_steps(const GaussianMechanism& mechanism, const Accountant& planned) {
   const LedgerLock lock(folder_);
-  return spent().compose(planned).affordable_steps(step(mechanism), budget_) +
+  return spent().compose(planned).affordable_steps(Accountant(mechanism), budget_) +
          (mechanism == mechanism_ ? reserved_ - taken_ : 0);
 }
 
@@ -142,13 +143,15 @@ Accountant PrivacyLedger::spent_in(const Run& run) {
   Accountant total;
   for (const json& entry : ledger["releases"])
     if (entry.value("run", json()) == run.id || entry.value("consent", json()) == run.consent)
-      total.compose(step({entry["sample_rate"], entry["noise_multiplier"]}), entry["steps"]);
+      total.compose(
+          Accountant(entry["sample_rate"], entry["noise_multiplier"], entry.value("replace_sensitivity", 2.0)),
+          entry["steps"]);
   return total;
 }
 
 int64_t PrivacyLedger::consented_steps(const GaussianMechanism& mechanism, const Run& run, const Accountant& planned) {
   const LedgerLock lock(folder_);
-  return spent_in(run).compose(planned).affordable_steps(step(mechanism), {run.max_epsilon, budget_.delta}) +
+  return spent_in(run).compose(planned).affordable_steps(Accountant(mechanism), {run.max_epsilon, budget_.delta}) +
          (mechanism == mechanism_ ? reserved_ - taken_ : 0);
 }
 
@@ -157,26 +160,27 @@ bool PrivacyLedger::spend(const GaussianMechanism& mechanism, const Run& run) {
   const bool reserves = taken_ == reserved_;
   if (reserves) {
     const LedgerLock lock(folder_);
-    const Accountant before = spent();
-    const int64_t affordable = before.affordable_steps(step(mechanism), budget_);
+    const Accountant before = spent(), step(mechanism);
+    const int64_t affordable = before.affordable_steps(step, budget_, 1 + taken_ / 32);
     if (affordable == 0)
       fail(ErrorCode::kRun,
            "the privacy budget of {} is used up: epsilon is {:.4g}, and another step would exceed --max-epsilon {:g}",
            source_, before.epsilon(budget_.delta), budget_.epsilon);
-    const int64_t consented = spent_in(run).affordable_steps(step(mechanism), {run.max_epsilon, budget_.delta});
-    if (consented == 0)
+    const int64_t block = spent_in(run).affordable_steps(step, {run.max_epsilon, budget_.delta}, affordable);
+    if (block == 0)
       fail(
           ErrorCode::kRun,
           "the run has repeated so many iterations that another step would exceed the epsilon of {:.4g} that this site "
           "agreed to; to allow more, join again with a larger --max-run-epsilon",
           run.max_epsilon);
-    const int64_t block = std::min({1 + taken_ / 32, affordable, consented});
     json ledger = read_ledger(path());
     json& releases = ledger["releases"];
     const int64_t entry = entry_ < 0 ? std::ssize(releases) : entry_;
     if (entry_ < 0) releases.push_back(ledger_entry(mechanism, run.purpose, 0));
     if (entry >= std::ssize(releases)) fail_damaged_ledger(path());
-    releases[entry].update({{"run", run.id}, {"steps", reserved_ + block}});
+    releases[entry].update({{"run", run.id}, {"unit", unit_}, {"steps", reserved_ + block}});
+    if (run.own_variance < 1)
+      releases[entry]["own_noise_multiplier"] = mechanism.noise_multiplier * std::sqrt(run.own_variance);
     if (!run.consent.empty()) releases[entry]["consent"] = run.consent;
     write_ledger(path(), ledger);
     mechanism_ = mechanism;

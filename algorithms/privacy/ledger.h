@@ -20,15 +20,22 @@ namespace agon {
 /// be written.
 class PrivacyLedger {
  public:
-  /// Opens the ledger of `data`, which was read from `path`.
-  PrivacyLedger(std::string folder, const Dataset& data, const std::string& path, PrivacyBudget budget);
+  /// Opens the ledger of `data`, which was read from `path`. With `per_group`, the budget and all new mechanisms are
+  /// per group, and otherwise per image. Entries in the other unit are converted.
+  PrivacyLedger(std::string folder, const Dataset& data, const std::string& path, PrivacyBudget budget,
+                bool per_group = false);
   PrivacyLedger(const PrivacyLedger&) = delete;
   PrivacyLedger& operator=(const PrivacyLedger&) = delete;
 
+  /// Returns all recorded steps, including reserved ones. With `alone`, counts only the noise that this site has added
+  /// itself: the cost if all that it has trusted in secure aggregation collude.
+  Accountant total(bool alone = false);
   /// Returns the epsilon spent so far, including reserved steps, plus that of `planned`.
-  double epsilon(const Accountant& planned = {});
+  double epsilon(const Accountant& planned = {}) { return total().compose(planned).epsilon(budget_.delta); }
   /// Works like epsilon(), for replacing a sample instead of adding or removing one.
-  double epsilon_replace(const Accountant& planned = {});
+  double epsilon_replace(const Accountant& planned = {}) {
+    return total().compose(planned).epsilon_replace(budget_.delta);
+  }
   /// Returns how many more steps of `mechanism` the budget allows after `planned`.
   int64_t affordable_steps(const GaussianMechanism& mechanism, const Accountant& planned = {});
 
@@ -39,6 +46,7 @@ class PrivacyLedger {
     double max_epsilon = 0;  ///< what the run alone may spend
     /// The hash that was passed to --consent, if any. Runs that share it count as one, because the server chooses IDs.
     std::string consent = {};
+    double own_variance = 1;  ///< the fraction of the noise's variance that this site adds, in secure aggregation
   };
   /// Returns how many more steps of `mechanism` the limit of `run` allows after `planned`.
   int64_t consented_steps(const GaussianMechanism& mechanism, const Run& run, const Accountant& planned = {});
@@ -54,12 +62,10 @@ class PrivacyLedger {
   std::string path() const { return folder_ + "/" + name_ + ".json"; }
 
  private:
-  /// Returns the composition of all recorded steps. The caller holds the folder's lock.
-  Accountant spent();
+  /// Implements total(). The caller holds the folder's lock.
+  Accountant spent(bool alone = false);
   /// Returns the composition of the recorded steps of a run on this version. The caller holds the lock.
   Accountant spent_in(const Run& run);
-  /// Returns the cost of one step.
-  const Accountant& step(const GaussianMechanism& mechanism);
   /// Returns whether the version `name` shares enough samples with this one.
   bool overlaps(const std::string& name);
 
@@ -67,9 +73,10 @@ class PrivacyLedger {
   const std::string name_;    // the dataset's checksum
   const std::string source_;  // its canonical path
   const PrivacyBudget budget_;
+  const std::string unit_;
+  const int64_t largest_group_;
   std::vector<uint64_t> hashes_;  // of the distinct samples, sorted
   std::map<std::string, bool> overlaps_;
-  std::map<GaussianMechanism, Accountant> steps_;
 
   // The entry of the file that spend() adds to.
   GaussianMechanism mechanism_;

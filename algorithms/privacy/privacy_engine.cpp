@@ -120,8 +120,19 @@ PrivacyEngine::PrivacyEngine(const PrivacyOptions& options, const Setup& setup, 
     step_limit_ = release_cost_.affordable_steps(step_cost_, {target, delta_});
 }
 
+void PrivacyEngine::set_groups(std::map<int64_t, Groups> groups, bool everywhere) {
+  groups_ = std::move(groups);
+  per_group_ = everywhere;
+}
+
+const PrivacyEngine::Groups* PrivacyEngine::groups(int64_t worker) const {
+  const auto found = groups_.find(worker);
+  return found == groups_.end() ? nullptr : &found->second;
+}
+
 void PrivacyEngine::set_positions(std::vector<int64_t> counts) {
   population_ = std::move(counts);
+  for (const auto& [worker, groups] : groups_) population_.at(worker) = std::ssize(groups);
   for (size_t n = 0; local_steps_ > 0 && n < population_.size(); ++n) {
     if (population_[n] <= std::max(max_rows_, shard_sizes_[n])) continue;
     const double rate = static_cast<double>(batch_) / static_cast<double>(shard_sizes_[n]);
@@ -160,6 +171,8 @@ PrivacyEngine::PoissonBatch PrivacyEngine::sample(const std::vector<int64_t>& wo
       if (at >= static_cast<double>(population_[worker])) break;
       positions.push_back(static_cast<int32_t>(at));
     }
+    if (const Groups* const members = groups(worker))
+      for (int32_t& position : positions) position = (*members)[position][random_.bits() % (*members)[position].size()];
     rows = std::max(rows, std::ssize(positions));
   }
   batches.positions = {positions_.data(), rows};
@@ -242,9 +255,10 @@ void PrivacyEngine::account(const std::vector<int64_t>& workers, int64_t iterati
 }
 
 std::string PrivacyEngine::fingerprint() const {
-  if (local_steps_ == 0) return fmt::format("privacy.noise_multiplier {} in one release", release_noise_);
-  return fmt::format("privacy.noise_multiplier {} in {} steps of {} from {} samples{}", step_.noise_multiplier,
-                     local_steps_, batch_, std::ranges::min(shard_sizes_),
+  if (local_steps_ == 0)
+    return fmt::format("privacy.noise_multiplier {} in one release{}", release_noise_, per_group_ ? " per group" : "");
+  return fmt::format("privacy.noise_multiplier {} in {} steps of {} from {} {}{}", step_.noise_multiplier, local_steps_,
+                     batch_, std::ranges::min(shard_sizes_), per_group_ ? "groups" : "samples",
                      release_noise_ > 0 ? fmt::format(" and {} in one release", release_noise_) : "");
 }
 
@@ -267,6 +281,7 @@ PrivacyEngine::Spent PrivacyEngine::spent() const {
   const int64_t steps = accounted_steps(lead_steps_);
   const Accountant total = Accountant(release_cost_).compose(step_cost_, steps);
   Spent spent{.epsilon = total.epsilon(delta_), .delta = delta_, .epsilon_replace = total.epsilon_replace(delta_)};
+  if (per_group_) spent.unit = "group";
   if (release_noise_ > 0) spent.mechanisms.push_back({"embedding", {1, release_noise_, replace_sensitivity_}, 1});
   if (local_steps_ > 0) spent.mechanisms.push_back({"dp-sgd", step_, steps});
   return spent;
@@ -280,7 +295,11 @@ nlohmann::json PrivacyEngine::Spent::to_json() const {
                     {"noise_multiplier", use.mechanism.noise_multiplier},
                     {"replace_sensitivity", use.mechanism.replace_sensitivity},
                     {"steps", use.steps}});
-  return {{"epsilon", epsilon}, {"epsilon_replace", epsilon_replace}, {"delta", delta}, {"mechanisms", list}};
+  return {{"epsilon", epsilon},
+          {"epsilon_replace", epsilon_replace},
+          {"delta", delta},
+          {"unit", unit},
+          {"mechanisms", list}};
 }
 
 }  // namespace agon

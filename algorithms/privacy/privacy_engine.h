@@ -31,6 +31,14 @@ struct PrivacyOptions {
       keys.number("privacy.delta", 0, {0, 0.5},
                   "Delta of the (epsilon, delta) guarantee, which must be less than 1 / samples. With privacy.epsilon, "
                   "0 means 1e-5, or 0.5 / samples from 100,000 samples on; without, it must be set.");
+  std::string unit = keys.choice(
+      "privacy.unit", "auto", {"auto", "image", "group"},
+      "What epsilon protects: an image, or a group, such as all images of a patient; auto means group wherever the "
+      "data name their groups. A site with a budget of its own chooses with --unit.");
+  std::string attribute_ranges = keys.text(
+      "privacy.attribute_ranges", "",
+      "Public ranges of the attributes that are numbers, as NAME=LOW:HIGH,...; values outside are clipped. In a "
+      "private run or a summary, all other attributes must be 0 or 1.");
   double noise_multiplier = keys.number(
       "privacy.noise_multiplier", 0, {0, 1e6},
       "Standard deviation of the Gaussian noise, as a multiple of privacy.max_grad_norm in DP-SGD, and of the "
@@ -39,8 +47,8 @@ struct PrivacyOptions {
       keys.number("privacy.max_grad_norm", 0, {0, 1e6},
                   "L2 norm to which DP-SGD clips the gradient of each sample; must be set unless privacy.epsilon is.");
   bool allow_hopeless = keys.flag("privacy.allow_hopeless", false,
-                                  "Whether agon serve starts a run whose sites have too few samples for "
-                                  "privacy.epsilon, so that they would spend their budgets on noise.");
+                                  "Whether agon serve and agon summarize go on although there are too few samples for "
+                                  "privacy.epsilon, so that sites would spend their budgets on noise.");
   bool clip_fakes = keys.flag("privacy.clip_fakes", false,
                               "Whether DP-SGD clips the gradients of generated samples like those of real ones, which "
                               "keeps the two in balance; privacy.epsilon turns it on by default.");
@@ -55,6 +63,7 @@ bool is_private(const Settings& settings);
 /// There are two mechanisms. In a step of DP-SGD (Abadi et al. 2016), each sample of a shard of m samples takes part
 /// with probability b/m (Poisson sampling), its gradient is clipped, and noise is added to the sum; see
 /// Discriminators::dp_sgd_step(). In a release, a worker adds noise to one statistic of its whole shard, once in a run.
+/// Where set_groups() says so, a group takes the place of a sample in both.
 /// Sampling and noise come from a SecureRandom, which no checkpoint holds, because run.seed is public.
 class PrivacyEngine {
  public:
@@ -75,6 +84,14 @@ class PrivacyEngine {
   /// Error(kUsage) if that is null.
   static std::unique_ptr<PrivacyEngine> make(const Settings& settings, const Setup& setup,
                                              std::shared_ptr<Device> device, std::shared_ptr<BudgetGuard> guard);
+
+  /// Lists the positions in a shard of the samples of each group.
+  using Groups = std::vector<std::vector<int32_t>>;
+  /// Makes the `groups` of some workers their records, and says whether all workers' records are groups. DP-SGD then
+  /// samples groups, and one random image of each. Call it before set_positions().
+  void set_groups(std::map<int64_t, Groups> groups, bool everywhere);
+  /// Returns the groups of `worker`, or null if its records are samples.
+  const Groups* groups(int64_t worker) const;
 
   // DP-SGD.
 
@@ -110,7 +127,7 @@ class PrivacyEngine {
 
   /// Returns the standard deviation of the noise of release(), or 0 if the run has no release.
   double release_noise() const { return release_noise_; }
-  /// Returns the `size` values of `statistic` with noise. Adding or removing a sample of the local `worker` must change
+  /// Returns the `size` values of `statistic` with noise. Adding or removing a record of the local `worker` must change
   /// them by at most 1 in the L2 norm. Only the first call for a worker evaluates `statistic`. Later calls return the
   /// same values, also after a crash, and so cost no privacy.
   /// Throws Error(kUsage) if the run has no release, or if the stored one was made with other settings or data.
@@ -157,8 +174,9 @@ class PrivacyEngine {
     double delta;
     std::vector<Use> mechanisms = {};  ///< their composition gives epsilon
     double epsilon_replace = 0;        ///< for replacing a sample; `epsilon` is for adding or removing one
+    std::string unit = "image";        ///< or "group"; see privacy.unit
 
-    /// Returns {epsilon, epsilon_replace, delta, mechanisms: [{name, sample_rate, noise_multiplier,
+    /// Returns {epsilon, epsilon_replace, delta, unit, mechanisms: [{name, sample_rate, noise_multiplier,
     /// replace_sensitivity, steps}]}.
     nlohmann::json to_json() const;
   };
@@ -184,6 +202,8 @@ class PrivacyEngine {
   const double release_noise_;
   double replace_sensitivity_ = 2;                  // of the release
   std::vector<int64_t> population_ = shard_sizes_;  // [N], see set_positions()
+  std::map<int64_t, Groups> groups_;                // by worker
+  bool per_group_ = false;                          // at every worker
   Accountant step_cost_;
   Accountant release_cost_;
   int64_t step_limit_ = INT64_MAX;  // follows from privacy.epsilon

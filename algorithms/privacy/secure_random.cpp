@@ -109,16 +109,15 @@ double SecureRandom::normal() {
   }
 }
 
-void SecureRandom::add_noise(std::span<double> values, double stddev) {
-  constexpr double kSteps = 1024;  // per standard deviation
-  const double step = stddev / kSteps, per_step = kSteps / stddev;
+void SecureRandom::add_noise(std::span<double> values, double stddev, double step) {
+  const double per_step = 1 / step, steps = stddev / step;
   const Ziggurat& ziggurat = the_ziggurat();
   if (forks_ != fork_count) refill();
   for (double& value : values) {
     const bool is_quick = next_ < words_.size() && ziggurat.is_inside(words_[next_]);  // the usual case of normal()
     const double noise = is_quick ? ziggurat.position(words_[next_++]) : normal();
     // Adding 0 turns -0 into +0, whose sign would tell from which side the sum was rounded.
-    value = (std::rint(value * per_step + kSteps * noise) + 0.0) * step;
+    value = (std::rint(value * per_step + steps * noise) + 0.0) * step;
   }
 }
 

@@ -15,7 +15,8 @@ class SecureRandom {
  public:
   /// Takes a key from the operating system. Throws Error(kRun) if libsodium cannot be initialized.
   SecureRandom();
-  /// Uses a given key, for known-answer tests. The n-th 4,096 bytes are the keystream for the big-endian nonce n.
+  /// Uses a given key, for masks that two sites share. The n-th 4,096 bytes are the keystream for the big-endian nonce
+  /// n.
   explicit SecureRandom(const std::array<uint8_t, 32>& key);
   SecureRandom(const SecureRandom&) = delete;
   SecureRandom& operator=(const SecureRandom&) = delete;
@@ -34,7 +35,11 @@ class SecureRandom {
   /// The low bits of an unrounded sum would reveal the value, because a sampler reaches only some floating-point
   /// numbers (Mironov 2012; Jin et al. 2022). Each multiple collects more than 2^38 of the sampler's outputs, so the
   /// result is distributed like the ideal Gaussian mechanism followed by rounding, which costs no privacy.
-  void add_noise(std::span<double> values, double stddev);
+  void add_noise(std::span<double> values, double stddev) { add_noise(values, stddev, stddev / kStepsPerStddev); }
+  /// Works like the above, but rounds to multiples of `step`, which must be close to `stddev` / 1024.
+  void add_noise(std::span<double> values, double stddev, double step);
+  /// Gives the resolution of add_noise().
+  static constexpr double kStepsPerStddev = 1024;
 
  private:
   void refill();

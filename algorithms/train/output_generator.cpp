@@ -15,7 +15,8 @@ OutputGenerator::OutputGenerator(TrainContext& context, const Algorithm& algorit
 GeneratorWeights OutputGenerator::fetch(int64_t index) {
   GeneratorWeights weights = algorithm_.generator(index);
   if (!context_.world().is_server()) return weights;
-  if (const GeneratorSpec& spec = context_.gan().generator; spec.label_weights != model_->spec().label_weights)
+  if (const GeneratorSpec& spec = context_.gan().generator;
+      spec.label_weights != model_->spec().label_weights || spec.annotations != model_->spec().annotations)
     model_.emplace(context_.device(), spec);
   return model_->recalibrate(std::move(weights));
 }

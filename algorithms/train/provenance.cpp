@@ -12,9 +12,12 @@
 
 namespace agon {
 
-Provenance::Part Provenance::Part::of(const Dataset& data) { return {data.count(), checksum_text(data.checksum())}; }
+Provenance::Part Provenance::Part::of(const Dataset& data) {
+  return {data.count(), checksum_text(data.checksum()), data.annotations().group_count()};
+}
 
 bool Provenance::Part::fits(const Part& other) const {
+  if (images == 0 || other.images == 0) return groups == other.groups;
   return images == other.images && (checksum.empty() || other.checksum.empty() || checksum == other.checksum);
 }
 
@@ -39,8 +42,11 @@ Provenance Provenance::of(const TrainContext& context, const DataSource& data) {
   }
   if (const PrivacyEngine* privacy = context.privacy()) {
     result.spent = privacy->spent().to_json();
-    result.spent.emplace("unit", "image");
-    for (Part& part : result.data) part.checksum.clear();  // It would tell two neighboring datasets apart.
+    const DataShape records = in_records(context.settings(), shape_of(data));
+    for (size_t n = 0; Part & part : result.data) {  // A checksum would tell two neighboring datasets apart.
+      const int64_t groups = data.sites ? records.worker_groups[n++] : records.groups;
+      part = {groups > 0 ? 0 : part.images, "", groups};
+    }
   }
   return result;
 }
@@ -48,7 +54,8 @@ Provenance Provenance::of(const TrainContext& context, const DataSource& data) {
 nlohmann::json Provenance::to_json() const {
   nlohmann::json parts = nlohmann::json::array();
   for (const Part& part : data) {
-    parts.push_back({{"images", part.images}});
+    parts.push_back(part.images > 0 ? nlohmann::json{{"images", part.images}}
+                                    : nlohmann::json{{"groups", part.groups}});
     if (!part.checksum.empty()) parts.back()["checksum"] = part.checksum;
   }
   nlohmann::json json = {{"privacy", pretrained ? nlohmann::json() : spent},
@@ -77,8 +84,9 @@ std::optional<Provenance> Provenance::parse(const std::string& text, const std::
     json.at("sites").get_to(result.sites);
     bool valid = !json.at("data").empty();
     for (const nlohmann::json& part : json.at("data")) {
-      result.data.push_back({part.at("images").get<int64_t>(), part.value("checksum", "")});
-      valid &= result.data.back().images >= 0 && result.data.back().images <= INT32_MAX;
+      const Part& one = result.data.emplace_back(
+          Part{part.value("images", int64_t{0}), part.value("checksum", ""), part.value("groups", int64_t{0})});
+      valid &= std::min(one.images, one.groups) >= 0 && std::max(one.images, one.groups) <= INT32_MAX;
     }
     if (const nlohmann::json& spent = result.spent; !spent.is_null())
       valid &= spent.at("epsilon").get<double>() >= 0 && spent.at("delta").get<double>() >= 0 &&

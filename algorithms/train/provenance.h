@@ -20,6 +20,7 @@ struct Provenance {
   struct Part {
     int64_t images = 0;
     std::string checksum;  ///< Dataset::checksum() as text; empty in a private run
+    int64_t groups = 0;    ///< if known. Where they are the unit of privacy, only they are public, and `images` is 0.
 
     /// Returns the description of `data`, with its checksum.
     static Part of(const Dataset& data);
@@ -27,7 +28,7 @@ struct Provenance {
     bool fits(const Part& other) const;
   };
 
-  nlohmann::json spent;     ///< PrivacyEngine::Spent::to_json() and the `unit`; null without differential privacy
+  nlohmann::json spent;     ///< PrivacyEngine::Spent::to_json(); null without differential privacy
   bool pretrained = false;  ///< training began with weights from a file, whose data `spent` does not cover
   std::vector<Part> data;   ///< the training split; with sites, that of each worker
   bool test_split = false;  ///< the data had a test split, their own or a held-out one; false with sites

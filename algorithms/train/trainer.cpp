@@ -55,6 +55,7 @@ struct Trainer::Impl {
   struct Inputs {
     std::shared_ptr<Communicator> processes;
     std::string checkpoint_folder = {};
+    std::string summary_folder = {};
     std::string resumed_from = {};  ///< Argument of resume_from().
     ExtractorCallback extractor_callback = {};
     std::atomic<int64_t>* progress_counter = nullptr;
@@ -341,6 +342,11 @@ void Trainer::set_checkpoint_folder(const std::string& folder) {
   impl_->evaluator.set_extractor_folder(folder);
 }
 
+void Trainer::set_summary_folder(const std::string& folder) {
+  impl_->inputs.summary_folder = folder;
+  impl_->context.set_summary_folder(folder);
+}
+
 void Trainer::set_extractor_callback(ExtractorCallback callback) {
   impl_->inputs.extractor_callback = callback;
   impl_->evaluator.set_extractor_callback(std::move(callback));
@@ -401,6 +407,7 @@ void Trainer::roll_back() {
       impl_ = std::make_unique<Impl>(settings, data, inputs.processes, /*rolls_back=*/true);
       impl_->observers = observers;
       set_checkpoint_folder(inputs.checkpoint_folder);
+      set_summary_folder(inputs.summary_folder);
       set_extractor_callback(inputs.extractor_callback);
       if (inputs.progress_counter) set_progress_counter(*inputs.progress_counter);
       if (inputs.processes->broadcast(int64_t{has_checkpoint}))

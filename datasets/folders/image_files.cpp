@@ -195,7 +195,7 @@ class ImageSet {
   }
 
   /// Sets the keys of the files that are in a group: that of the listing, or else the patient in the header. A patient
-  /// that all headers share is a placeholder.
+  /// that all headers share is a placeholder, except in a private run, where one record must not regroup the others.
   void group_by_patient() {
     std::map<uint64_t, size_t> patients;  // numbers of files
     size_t known = 0, most = 0;
@@ -204,8 +204,9 @@ class ImageSet {
       most = std::max(most, ++patients[file.header.patient]);
       ++known;
     }
+    const bool is_placeholder = patients.size() < 2 && !options_.per_record;
     for (File& file : files_)
-      file.key = file.entry->group != 0 || patients.size() < 2 ? file.entry->group : file.header.patient;
+      file.key = file.entry->group != 0 || is_placeholder ? file.entry->group : file.header.patient;
     if (files_.back().is_test || patients.size() < 2) return;
     if (patients.size() < known) notes_.push_back("The images of a patient stay on one side of the held-out split.");
     if (known - most == 1 && options_.holds_out())
@@ -340,7 +341,6 @@ class ImageSet {
     const std::span<File> files = is_test ? std::span(boundary, files_.end()) : std::span(files_.begin(), boundary);
     std::vector<ImageFiles::Entry> entries;
     std::vector<int64_t> frames;
-    int64_t max_frames = 0;
     for (File& file : files) {
       const ImageFiles::Entry& entry = *file.entry;
       file.first = split.count;
@@ -352,7 +352,6 @@ class ImageSet {
       };
       if (entry.label >= 0) append(split.labels, entry.label);
       if (entry.site >= 0) append(split.sites, entry.site);
-      max_frames = std::max(max_frames, file.header.frames);
       entries.push_back({.group = file.key, .attributes = entry.attributes});
       frames.push_back(file.header.frames);
     }
@@ -363,11 +362,6 @@ class ImageSet {
       notes_.push_back(fmt::format("Each frame or slice is one image: the {} {} {} {} images.", files.size(),
                                    is_test ? "test" : "image", files.size() == 1 ? "file holds" : "files hold",
                                    split.count));
-    if (max_frames > 1 && !is_test)
-      notes_.push_back(privacy_caveat_note(fmt::format(
-          "epsilon holds for one frame or slice. A file has up to k = {} of them, and for it the guarantee is only (k "
-          "epsilon, k exp((k - 1) epsilon) delta).",
-          max_frames)));
     split.keys = [self, files] {
       self->hash_files();
       std::vector<uint64_t> keys;

@@ -8,6 +8,7 @@
 #include <cmath>
 #include <future>
 #include <map>
+#include <set>
 
 #include "datasets/class_names.h"
 #include "datasets/formats/masks.h"
@@ -119,6 +120,24 @@ void log_report(const RawSource& source) {
   }
 }
 
+/// Returns true if the attributes were asked for by name, and adding or removing a record would leave them the same.
+bool has_fixed_attributes(const RawSplit& split, const ReadOptions& options) {
+  const std::vector<std::string> asked = split_list(options.attributes.substr(options.attributes.rfind(':') + 1));
+  const bool is_table = std::ranges::any_of(
+      split.notes, [](const std::string& note) { return note.starts_with("The attributes are from"); });
+  const Annotations& found = split.annotations;
+  const size_t count = found.attribute_names.size();
+  for (size_t a = 0; is_table && a < count; ++a) {
+    const std::string& name = found.attribute_names[a];
+    if (std::ranges::count(asked, name) > 0) continue;
+    std::set<int64_t> holders;  // groups, or else samples
+    for (int64_t i = 0; i < split.count; ++i)
+      if (found.attributes[i * count + a] != 0) holders.insert(found.groups.empty() ? i : found.groups[i]);
+    if (holders.size() < 2 || std::ranges::count(asked, name.substr(0, name.find('='))) == 0) return false;
+  }
+  return !asked.empty();
+}
+
 /// Applies options.masks and options.attributes as far as the reader has not.
 void select_annotations(RawSource& source, const ReadOptions& options) {
   if (options.masks == "last-channel") split_off_masks(source, options);
@@ -139,9 +158,14 @@ void select_annotations(RawSource& source, const ReadOptions& options) {
     fail(ErrorCode::kData, "--attributes applies to arrays, and to image files with a table, but not to {}; remove it",
          source.train.name);
   const std::string note =
-      dependence_note("The range and the frequencies of attributes are shared", "--attributes none");
-  std::erase(source.train.notes, note);
-  if (!found.attributes.empty()) source.train.notes.push_back(note);
+      dependence_note("Which attributes there are follows from their values",
+                      "--attributes with columns or arrays that are not lists of names and have no "
+                      "value that occurs once, or --attributes none");
+  const std::string waiver = "No single record decides which attributes there are.";
+  std::vector<std::string>& notes = source.train.notes;
+  std::erase(notes, note);
+  if (found.attributes.empty() || std::ranges::count(notes, waiver) > 0) return;
+  notes.push_back(has_fixed_attributes(source.train, options) ? waiver : note);
 }
 
 template <class Value>

@@ -52,8 +52,9 @@ class PerRecordPartition {
   /// Returns the class counts [workers][classes] that `count` samples in balanced classes are expected to give. Their
   /// sums are the public shard sizes, from which sample rates and weights must be computed.
   std::vector<std::vector<int64_t>> expected_counts(int64_t count) const;
-  /// Assigns the samples of `data`. Throws Error(kUsage) if a worker gets none.
-  Partition assign(const Dataset& data) const;
+  /// Assigns the samples of `data`. With `per_group`, each group that the data know stays together, and counts as a
+  /// member of its lowest class. Throws Error(kUsage) if a worker gets none.
+  Partition assign(const Dataset& data, bool per_group = false) const;
 
  private:
   int64_t classes_;  // at least 1

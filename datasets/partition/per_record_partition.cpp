@@ -1,5 +1,6 @@
 // The partition of private runs, which treats each sample alone.
 #include <algorithm>
+#include <numeric>
 #include <unordered_map>
 
 #include "datasets/partition/partition.h"
@@ -46,20 +47,30 @@ std::vector<std::vector<int64_t>> PerRecordPartition::expected_counts(int64_t co
   return counts;
 }
 
-Partition PerRecordPartition::assign(const Dataset& data) const {
+Partition PerRecordPartition::assign(const Dataset& data, bool per_group) const {
   const size_t bytes = data.values_per_item() * (data.is_float() ? sizeof(float) : 1);
   const uint8_t* samples = data.is_float() ? reinterpret_cast<const uint8_t*>(data.floats()) : data.images();
   Partition result;
   result.shards.resize(workers_);
-  // Equal samples are numbered, which spreads them. They are interchangeable, so one more of them moves no other.
+  std::vector<int32_t> all(data.count());
+  std::iota(all.begin(), all.end(), 0);
+  // Equal records are numbered, which spreads them. They are interchangeable, so one more of them moves no other.
   std::unordered_map<uint64_t, uint64_t> copies;
-  for (int32_t i = 0; i < data.count(); ++i) {
-    const uint64_t label = data.labels().empty() ? 0 : data.labels()[i];
-    uint64_t key[] = {checksum64(samples + i * bytes, bytes), label, seed_, 0};
+  const auto place = [&](std::span<const int32_t> record) {
+    uint64_t key[] = {0, UINT64_MAX, seed_, 0};
+    for (const int32_t i : record) {
+      key[0] += checksum64(samples + i * bytes, bytes);
+      key[1] = std::min<uint64_t>(key[1], data.labels().empty() ? 0 : data.labels()[i]);
+    }
     key[3] = copies[checksum64(key, sizeof(key))]++;
     const uint64_t member = checksum64(key, sizeof(key)) % (owners_.size() / classes_);
-    if (const int32_t worker = owners_.at(member * classes_ + label); worker >= 0) result.shards[worker].push_back(i);
-  }
+    if (const int32_t worker = owners_.at(member * classes_ + key[1]); worker >= 0)
+      std::ranges::copy(record, std::back_inserter(result.shards[worker]));
+  };
+  if (per_group && !data.annotations().groups.empty())
+    std::ranges::for_each(data.annotations().positions_by_group(all), place);
+  else
+    for (const int32_t& i : all) place({&i, 1});
   if (result.smallest() == 0)
     fail(ErrorCode::kUsage,
          "a private run assigns each sample by its hash, which leaves one of the {} workers without any of the {} "

@@ -46,8 +46,9 @@ struct Address {
   /// Gives the seconds that the server waits for a site that is connected but holds up the run, and that a site waits
   /// for the answer to its join request.
   double stall_timeout = 300;
-  AuditLog log = {};        ///< receives connections, refusals and traffic
-  double rejoin_delay = 1;  ///< seconds that a site waits after its second interruption; doubles with each further one
+  double start_timeout = 0;  ///< seconds for which open_server() waits for the sites; 0: without a limit
+  AuditLog log = {};         ///< receives connections, refusals and traffic
+  double rejoin_delay = 1;   ///< seconds that a site waits after its second interruption; doubles with each further one
   /// Holds the server's record of each site. Copies share it, so that a ban still holds when open_server() is called
   /// again.
   std::shared_ptr<std::map<std::string, SiteConduct>> conduct = std::make_shared<std::map<std::string, SiteConduct>>();
@@ -69,12 +70,18 @@ using OnJoin = std::function<std::string(const JoinRequest&)>;
 /// join late. Never runs concurrently with OnJoin.
 using OnLeave = std::function<bool(const std::string& name)>;
 
+/// Signals that Address::start_timeout has passed.
+class SitesAbsent : public Error {
+ public:
+  SitesAbsent() : Error(ErrorCode::kRun, "the sites have not connected in time") {}
+};
+
 /// Listens at `address`, blocks until `sites` sites have joined, and sets the default communicator(). The server is
 /// rank 0; the sites get ranks 1 .. sites in name order. A disconnected site may rejoin under its name.
 ///   late: how many sites may be absent at the start; they count as failed until they join. Each must have sent a check
 ///         request or be in `known`
 ///   known: names of the sites that took part before a resume
-/// Throws Error(kUsage) if the port cannot be opened.
+/// Throws Error(kUsage) if the port cannot be opened, and SitesAbsent.
 std::shared_ptr<Communicator> open_server(const Address& address, int sites, OnJoin on_join, OnLeave on_leave = nullptr,
                                           int late = 0, const std::vector<std::string>& known = {});
 

@@ -66,6 +66,26 @@ Annotations Annotations::subset(std::span<const int32_t> indices, int64_t count)
   return part;
 }
 
+int64_t Annotations::group_count() const { return std::ssize(std::set(groups.begin(), groups.end())); }
+
+int64_t Annotations::largest_group() const {
+  std::vector<int64_t> sizes(groups.size());
+  int64_t largest = 1;
+  for (const int32_t group : groups) largest = std::max(largest, ++sizes[group]);
+  return largest;
+}
+
+std::vector<std::vector<int32_t>> Annotations::positions_by_group(std::span<const int32_t> indices) const {
+  std::map<int32_t, size_t> numbers;
+  std::vector<std::vector<int32_t>> positions;
+  for (int32_t position = 0; position < std::ssize(indices); ++position) {
+    const auto [number, is_new] = numbers.try_emplace(groups.at(indices[position]), positions.size());
+    if (is_new) positions.emplace_back();
+    positions[number->second].push_back(position);
+  }
+  return positions;
+}
+
 float AnnotationInfo::Attribute::normalize(double value) const {
   return static_cast<float>(is_number ? (value - mean) / (deviation > 0 ? deviation : 1) : 2 * value - 1);
 }
@@ -116,8 +136,10 @@ std::string AnnotationInfo::to_json() const {
                          {"deviation", one.deviation},
                          {"low", one.low},
                          {"high", one.high}});
-  for (const Component& one : components)
+  for (const Component& one : components) {
     mixture.push_back({{"label", one.label}, {"count", one.count}, {"means", one.means}});
+    if (!one.deviations.empty()) mixture.back()["deviations"] = one.deviations;
+  }
   return json_text({{"mask_values", mask_values}, {"attributes", described}, {"components", mixture}});
 }
 
@@ -146,7 +168,31 @@ AnnotationInfo AnnotationInfo::from_json(const std::string& text, const std::str
         Component{static_cast<int32_t>(one.at("label").integer(0, INT32_MAX)), one.at("count").number(1e-12, 1e12)});
     for (const UntrustedJson& mean : one.at("means").list(A))
       component.means.push_back(mean.number(-2.0 * FLT_MAX, 2.0 * FLT_MAX));
+    if (!one.contains("deviations")) continue;
+    for (const UntrustedJson& deviation : one.at("deviations").list(A))
+      component.deviations.push_back(deviation.number(0, 2.0 * FLT_MAX));
   }
+  return info;
+}
+
+AnnotationInfo AnnotationInfo::without_statistics(const std::string& ranges) const {
+  AnnotationInfo info{.mask_values = mask_values};
+  for (const Attribute& attribute : attributes)
+    info.attributes.push_back({.name = attribute.name, .mean = 0.5, .deviation = 0.5, .high = 1});
+  for (const std::string& item : split_list(ranges)) {
+    const size_t equals = item.rfind('='), colon = item.rfind(':');
+    const auto found = std::ranges::find(info.attributes, item.substr(0, equals), &Attribute::name);
+    const bool is_complete = found != info.attributes.end() && equals < colon && colon != item.npos;
+    const double low = is_complete ? parse_double(item.substr(equals + 1, colon - equals - 1)) : NAN,
+                 high = is_complete ? parse_double(item.substr(colon + 1)) : NAN;
+    if (!(-1e30 < low && low < high && high < 1e30))
+      fail(ErrorCode::kUsage, "privacy.attribute_ranges has \"{:.100}\", expected NAME=LOW:HIGH for {:.300}",
+           printable(item),
+           attributes.empty() ? "an attribute, but there is none" : format_list(attribute_names(), "or"));
+    *found = {found->name, /*is_number=*/true, (low + high) / 2, (high - low) / 2, low, high};
+  }
+  if (!attributes.empty()) info.components.push_back({.count = 1});
+  for (const Attribute& attribute : info.attributes) info.components.front().means.push_back(attribute.mean);
   return info;
 }
 
@@ -187,6 +233,7 @@ std::vector<float> AnnotationInfo::draw(int32_t label, const std::map<int64_t, d
       double variance = std::pow(attribute.deviation, 2);  // within a component
       for (const Component& one : components)
         variance -= one.count / total * std::pow(one.means[a] - attribute.mean, 2);
+      if (a < std::ssize(chosen.deviations)) variance = std::pow(chosen.deviations[a], 2);
       value = std::clamp(chosen.means[a] + std::sqrt(std::max(0.0, variance)) * random.normal(), attribute.low,
                          attribute.high);
     } else {

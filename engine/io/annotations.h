@@ -29,6 +29,12 @@ struct Annotations {
 
   /// Returns the annotations of the samples at `indices`, out of `count`. Renumbers the groups.
   Annotations subset(std::span<const int32_t> indices, int64_t count) const;
+  /// Returns the number of groups; 0 if they are not known.
+  int64_t group_count() const;
+  /// Returns the number of samples in the largest group; 1 if the groups are not known.
+  int64_t largest_group() const;
+  /// Returns, for each group among the samples at `indices`, its positions in that list. The groups must be known.
+  std::vector<std::vector<int32_t>> positions_by_group(std::span<const int32_t> indices) const;
 };
 
 /// Returns Annotations::groups for samples that have these `keys`. A sample with the key 0 is a group of its own.
@@ -52,8 +58,9 @@ struct AnnotationInfo {
   /// Describes the samples of one class that agree in their binary attributes, or all of its rare combinations.
   struct Component {
     int32_t label = 0;
-    double count = 0;           ///< number of samples
-    std::vector<double> means;  ///< [A]
+    double count = 0;                     ///< number of samples
+    std::vector<double> means;            ///< [A]
+    std::vector<double> deviations = {};  ///< [A]; empty: those that all components have on average
 
     bool operator==(const Component&) const = default;
   };
@@ -70,6 +77,10 @@ struct AnnotationInfo {
   static AnnotationInfo from_json(const std::string& text, const std::string& source);
   /// Returns JSON, or "" if there are neither masks nor attributes.
   std::string to_json() const;
+
+  /// Returns the description without any statistic of the data, for differential privacy. Attributes are binary, except
+  /// for those in `ranges`, "NAME=LOW:HIGH,...". Throws Error(kUsage) if `ranges` is malformed or has other names.
+  AnnotationInfo without_statistics(const std::string& ranges) const;
 
   /// Returns the number of channels that stand for a mask in a network: one for each class but the background.
   int64_t mask_channels() const;

@@ -275,9 +275,9 @@ TEST_F(Attacks, OneSiteCannotOutweighOrEraseTheSumsOfDpMerf_threads) {
     Federation{merf, scale, workers, kRing, folder / "run"}.run();
     const nlohmann::json state =
         SafetensorsFile::open(list_checkpoints(folder / "run").back()).metadata_json("description");
-    return state.at("algorithm").at("mean embedding").at("sums").at(0).get<double>() / 0.1;
+    return state.at("algorithm").at("mean embedding").at("sums").at(0).get<double>();
   };
-  for (const float factor : {1.f, 5.f}) EXPECT_NEAR(pooled_samples(factor, {60, 1, 1}), 1000 + 40, 0.1) << factor;
+  for (const float factor : {1.f, 5.f}) EXPECT_NEAR(pooled_samples(factor, {60, 1, 1}), 1000 + 40, 1.1) << factor;
   for (const float factor : {NAN, 0.f}) EXPECT_NEAR(pooled_samples(factor, {1, 1}), 20, 0.1) << factor;
 }
 

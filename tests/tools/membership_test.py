@@ -99,7 +99,7 @@ class Membership(unittest.TestCase):
     def test_private_run_stays_within_its_bound(self):
         train("--iterations 200 --set privacy.noise_multiplier=12 --set privacy.max_grad_norm=1 --set privacy.delta=1e-5")
         for attack in audit()["membership"].values():
-            self.assertAlmostEqual(attack["bound"]["auc"], 0.73, delta=0.02)
+            self.assertAlmostEqual(attack["bound"]["auc"], 0.71, delta=0.02)
             self.assertFalse(attack["bound"]["exceeded"], attack)
         self.assertIn("within the bound", summary())
 

@@ -152,6 +152,30 @@ class Downloads(Case):
         self.assertIn("1 or 3 channels", self.score(code=2, samples="five.npz", data="five.npz"))
 
 
+class Summaries(Case):
+    def test_no_weights_break_the_bound_on_a_record(self):
+        np.savez("fewer.npz", x=self.real[1:60], y=self.labels[1:60])
+        np.savez("more.npz", x=self.real[:60], y=self.labels[:60])
+        Path("model").mkdir()
+        Path("model/config.json").write_text(json.dumps(CONFIG))
+
+        def sums(name):
+            self.agon(f"summarize --data {name}.npz --trust-server --out {name}.safetensors --set algorithm.backbone=model "
+                      "algorithm.frequencies=9")
+            data = Path(f"{name}.safetensors").read_bytes()
+            return np.frombuffer(data[8 + int.from_bytes(data[:8], "little"):], np.float32).astype(float)
+
+        for scale in 1e30, 1e4, 1e-30, 1:
+            weights = {name: values * np.float32(scale if values.ndim == 4 else 1) for name, values in tiny_resnet().items()}
+            Path("model/model.safetensors").write_bytes(safetensors(weights))
+            change = np.linalg.norm(sums("more") - sums("fewer"))
+            self.assertLess(change, 1 + 1e-5, scale)
+        self.assertGreater(change, 0.999)
+        train = "train --summaries more.safetensors --out run --iterations 2"
+        self.assertIn("algorithm.backbone", self.agon(train, 3))
+        self.agon(train + " --set algorithm.backbone=model")
+
+
 class Scores(Case):
     def test_tell_wrong_labels_apart(self):
         np.savez("wrong.npz", x=self.fake, y=(self.labels + 1) % 3)

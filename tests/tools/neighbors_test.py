@@ -119,11 +119,11 @@ class NeighborsTest(unittest.TestCase):
         metadata = read_tensor("run/generator.safetensors", None, None)[1]
         return np.concatenate(sums), {key: metadata.get(key) for key in ("class_names", "units", "layers")}
 
-    def check(self, write, records, new, hostile=(), flags="--workers 3 --hold-out yes"):
+    def check(self, write, records, new, hostile=(), flags="--workers 3 --hold-out yes", least=0.9):
         """Checks the neighbors of `records`. Only those with a `hostile` record may be refused."""
         sums, public = self.release(write, records, flags)
         neighbors = [("add", [new] + records, 1, (0,)), ("remove", records[1:], 1, (0,)),
-                     ("replace", [new] + records[:-1], 2 ** 0.5, (0,))]
+                     ("replace", [new] + records[:-1], 2, (0,))]
         neighbors += [(f"hostile {i}", records + [one], 1, (0, 3)) for i, one in enumerate(hostile)]
         distances = []
         for name, neighbor, bound, codes in neighbors:
@@ -132,7 +132,7 @@ class NeighborsTest(unittest.TestCase):
                     self.assertEqual(other[1], public)
                     distances.append(np.linalg.norm(other[0] - sums))
                     self.assertLess(distances[-1], bound + SLACK)
-        self.assertGreater(max(distances), 0.9)  # the sums do show a record
+        self.assertGreater(max(distances), least)  # the sums do show a record
 
     def test_masks(self):
         def pair(name, seed, top=255):
@@ -227,7 +227,8 @@ class NeighborsTest(unittest.TestCase):
 
     def test_dicom(self):
         records = [(f"{'ab'[i % 2]}/{i:03}.dcm", dicom(pixels(i), f"P{i}")) for i in range(24)]
-        self.check(write_files, records, ("a/!.dcm", dicom(pixels(1000), "P1")), flags="--hold-out yes --labels folders")
+        self.check(write_files, records, ("a/!.dcm", dicom(pixels(1000), "P1")), flags="--hold-out yes --labels folders",
+                   least=0.5)  # The new image joins a patient.
         self.assertIsNone(self.release(write_files, records, "", (3,)))
         self.assertIn("--labels folders", self.said)
 
@@ -273,7 +274,7 @@ class NeighborsTest(unittest.TestCase):
 
     def test_a_private_run_holds_out_only_if_asked(self):
         def trained(flags):
-            return round(self.release(write_files, class_folders(), flags)[0].reshape(3, -1)[:, 0].sum() / 0.1)
+            return round(self.release(write_files, class_folders(), flags)[0][:3].sum() / 0.03 ** 0.5)  # the counts
         self.assertEqual(trained(""), COUNT)
         self.assertLess(trained("--hold-out yes"), COUNT)
 
@@ -288,7 +289,7 @@ class NeighborsTest(unittest.TestCase):
         self.assertEqual(*found)
         self.assertGreater(found[0]["epsilon_replace"], 1.4 * found[0]["epsilon"])
 
-    def test_files_of_several_frames_get_a_warning(self):
+    def test_files_of_several_frames_are_groups(self):
         os.mkdir("data")
         for i in range(4):
             Image.fromarray(pixels(i)).save(f"data/{i}.tif", save_all=True, append_images=[Image.fromarray(pixels(9 + i))] * 2)
@@ -296,7 +297,7 @@ class NeighborsTest(unittest.TestCase):
         self.assertNotIn("epsilon", self.said)
         for source in "data", "packed.safetensors":
             self.agon(f"{PRIVATE} --data {source} --out run-{source[0]}")
-            self.assertIn("up to k = 3", self.said)
+            self.assertEqual(json.loads(pathlib.Path(f"run-{source[0]}/summary.json").read_text())["privacy"]["unit"], "group")
 
     def test_the_split_survives_new_images_other_options_and_formats(self):
         def split(source, flags=""):

@@ -194,6 +194,18 @@ class SitePolicyTest(unittest.TestCase):
         self.assertEqual(self.recorded_steps(), 1)
         server.wait()
 
+    def test_the_server_of_dp_merf_resumes_without_its_sites(self):
+        flags = f"--set privacy.epsilon=1 {HOPELESS} --set algorithm.name=dp-merf --set generator.schedule=constant --json"
+        server, site = self.serve(flags), self.join("--max-epsilon 1 --json")
+        kept = Path(site.result()["generator"]).parent / "summaries"
+        server.wait()
+        self.assertEqual([path.read_bytes() for path in kept.iterdir()], [path.read_bytes() for path in Path("run/summaries").iterdir()])
+        resumed = self.serve(f"{flags} --resume --iterations 80").result()
+        whole = Process(f"train small.toml --summaries {kept} --out whole --iterations 80 --set generator.schedule=constant --json").result()
+        self.assertEqual((resumed["iterations"], resumed["weights_hash"]), (80, whole["weights_hash"]))
+        self.assertEqual(Process("train --resume --out run --iterations 90 --json").result()["iterations"], 90)
+        self.assertEqual(self.recorded_steps(), 1)
+
     def test_a_killed_site_has_recorded_every_step(self):
         server = self.serve(f"{PRIVATE} --iterations 10000000")
         site = self.join("--max-epsilon 1000")
@@ -360,7 +372,7 @@ class SitePolicyTest(unittest.TestCase):
         for flags, epsilon in ("", 2), ("--trust-server", 2), ("--max-epsilon 9 --ledger mine --delta 1e-3", 2), ("--max-epsilon 1.5", 1.5):
             self.assertIn("/etc/agon/policy.toml sets", join(strict, flags).wait())
             event = events("a/audit.jsonl", "check")[-1]
-            self.assertEqual((event["policy"], event["limits"]["memory"]), ({"max_epsilon": epsilon, "delta": 1e-5}, 500 << 20))
+            self.assertEqual((event["policy"], event["limits"]["memory"]), ({"max_epsilon": epsilon, "delta": 1e-5, "unit": "image"}, 500 << 20))
         self.assertEqual((os.path.exists("shared-ledger"), os.path.exists("mine")), (True, False))
         for policy, message in [('servers = ["x:1"]', "expected a server that"), ("require_tls = true", "requires TLS"),
                                 ("max_epsilom = 1", 'got "max_epsilom"'), ("max_epsilon = 1", "both max_epsilon and ledger"),

@@ -142,13 +142,18 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend) {
   if (samples) result = audit_samples(device, *samples, real.data, options);
   result.notes.insert(result.notes.begin(), real.notes.begin(), real.notes.end());
   for (const std::string& doubt : doubts) result.add_reason(Verdict::kReview, doubt);
-  int64_t trained = 0;
-  for (const Provenance::Part& part : provenance ? provenance->data : real.parts) trained += part.images;
-  if (real.data.incomplete.empty() && trained > train.count())
+  int64_t trained = 0, groups = 0;  // A generator that protects groups does not tell how many images they have.
+  for (const Provenance::Part& part : provenance ? provenance->data : real.parts) {
+    trained += part.images;
+    if (part.images == 0) groups += part.groups;
+  }
+  const int64_t covered =
+      groups > 0 && train.annotations().group_count() > 0 ? train.annotations().group_count() : train.count();
+  if (real.data.incomplete.empty() && trained + groups > covered)
     result.add_reason(Verdict::kPass,
-                      fmt::format("This audit covers {} of the {} training images. Every other site must "
+                      fmt::format("This audit covers {} of the {} training {}. Every other site must "
                                   "run its own audit before a release.",
-                                  train.count(), trained));
+                                  covered, trained + groups, groups > 0 ? "records (groups or images)" : "images"));
 
   std::optional<AuditResult::Filtered> filtered;
   if (const std::string& path = arguments.without_copies; !path.empty())

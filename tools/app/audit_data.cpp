@@ -69,7 +69,8 @@ std::string only_dataset(const std::string& path) {
 std::vector<Provenance::Part> parts_of(const Sites& sites) {
   std::vector<Provenance::Part> parts;
   for (size_t n = 0; n < sites.all().checksums.size(); ++n)
-    parts.push_back({std::ssize(sites.partition().shards[n]), checksum_text(sites.all().checksums[n])});
+    parts.push_back(
+        {std::ssize(sites.partition().shards[n]), checksum_text(sites.all().checksums[n]), sites.all().groups[n]});
   return parts;
 }
 

@@ -27,6 +27,7 @@
 #include "tools/app/site_policy.h"
 #include "tools/app/sites.h"
 #include "tools/app/sources.h"
+#include "tools/app/summaries.h"
 
 namespace agon::app {
 namespace {
@@ -43,13 +44,6 @@ std::string default_site_name(const Address& address, const std::string& data) {
   return utf8_text(is_localhost(address.host) ? fmt::format("{}-{}", host, data) : host);
 }
 
-/// Returns the folder for what must outlive a cleaned cache. `flag` is the option that replaces it.
-std::string state_folder(const char* flag) {
-  if (const std::string state = env_var("XDG_STATE_HOME"); !state.empty()) return state + "/agon";
-  if (const std::string home = env_var("HOME"); !home.empty()) return home + "/.local/state/agon";
-  fail(ErrorCode::kUsage, "expected HOME or XDG_STATE_HOME in the environment, found neither; pass {} DIR", flag);
-}
-
 /// Replaces the arguments that are weaker than the administrator's policy, and says so. Throws Error(kUsage) for a
 /// connection that it forbids.
 void apply_admin_policy(const AdminPolicy& policy, JoinArguments& arguments, const Frontend& frontend) {
@@ -59,35 +53,24 @@ void apply_admin_policy(const AdminPolicy& policy, JoinArguments& arguments, con
          format_list(policy.servers), arguments.server);
   if (policy.require_tls && arguments.credentials.certificate.empty())
     fail(ErrorCode::kUsage, "{} requires TLS; pass --cert, --key and --ca", path);
-  std::vector<std::string> changes;
+  std::vector<std::string> changes = arguments.apply(policy);
   const auto cap = [&](const char* flag, auto& value, const auto& limit) {
     if (!limit || (std::optional(value).has_value() && value <= *limit)) return;
     value = *limit;
     changes.push_back(fmt::format("{} {}", flag, *limit));
   };
-  if (policy.max_epsilon && std::exchange(arguments.trust_server, false)) changes.push_back("no --trust-server");
-  cap("--max-epsilon", arguments.max_epsilon, policy.max_epsilon);
   cap("--max-memory", arguments.limits.memory, policy.max_memory);
   cap("--max-disk", arguments.limits.disk, policy.max_disk);
   cap("--threads", arguments.limits.threads, policy.threads);
-  if (arguments.delta && policy.max_epsilon) cap("--delta", arguments.delta, std::optional(default_delta(1)));
-  if (policy.ledger && std::exchange(arguments.ledger, *policy.ledger) != *policy.ledger)
-    changes.push_back("--ledger " + *policy.ledger);
   if (!changes.empty()) frontend.print("agon: {} sets {}\n", path, format_list(changes));
 }
 
 void check_join_arguments(const JoinArguments& arguments, const Address& address) {
-  if (arguments.max_epsilon.has_value() == arguments.trust_server)
-    fail(ErrorCode::kUsage,
-         "expected either --max-epsilon E, which limits what anybody can learn about an image by differential privacy, "
-         "or --trust-server, which lets the server's operator read this site's images; got {}",
-         arguments.trust_server ? "both" : "neither");
-  if (const double epsilon = arguments.max_epsilon.value_or(1); !(epsilon >= 0.01 && epsilon <= 1e6))
-    fail(ErrorCode::kUsage, "--max-epsilon is {}, expected 0.01 to 1e6; 1 is strict, and 10 is weak", epsilon);
+  arguments.check();
   if (const double epsilon = arguments.max_run_epsilon.value_or(1); !(epsilon >= 0.01 && epsilon <= 1e6))
     fail(ErrorCode::kUsage, "--max-run-epsilon is {}, expected 0.01 to 1e6", epsilon);
-  if (arguments.trust_server && (arguments.delta || arguments.max_run_epsilon || !arguments.ledger.empty()))
-    fail(ErrorCode::kUsage, "--max-run-epsilon, --delta and --ledger apply only with --max-epsilon; remove them");
+  if (arguments.trust_server && arguments.max_run_epsilon)
+    fail(ErrorCode::kUsage, "--max-run-epsilon applies only with --max-epsilon; remove it");
   if (arguments.credentials.certificate.empty() && !arguments.credentials.insecure && !is_localhost(address.host))
     fail(ErrorCode::kUsage,
          "{} is another machine, which requires TLS; pass --cert, --key and --ca, or --insecure to send everything "
@@ -95,33 +78,6 @@ void check_join_arguments(const JoinArguments& arguments, const Address& address
          address.host);
   if (arguments.name.find('/') != std::string::npos || arguments.name.size() > 100)
     fail(ErrorCode::kUsage, "--name is {}, expected at most 100 characters and no \"/\"", arguments.name);
-}
-
-PrivacyBudget privacy_budget(const JoinArguments& arguments, const DatasetMetadata& site) {
-  const int64_t samples = std::ranges::max(sizes_of(site.workers));
-  const double delta = arguments.delta.value_or(default_delta(samples));
-  if (!(delta > 0 && delta * static_cast<double>(samples) < 1))
-    fail(ErrorCode::kUsage,
-         "--delta is {}, expected more than 0 and less than 1 / {} (the number of samples); a larger delta allows a "
-         "whole sample to leak",
-         delta, samples);
-  return {*arguments.max_epsilon, delta};
-}
-
-/// Warns about class names that say something about a few images, as folders named after patients do.
-void warn_about_rare_classes(const DatasetMetadata& site, const Frontend& frontend) {
-  constexpr int64_t kMinImages = 10;
-  std::vector<std::string> rare;
-  for (size_t y = 0; y < site.classes.size(); ++y) {
-    int64_t count = 0;
-    for (const std::vector<int64_t>& worker : site.workers) count += worker[y];
-    if (count > 0 && count < kMinImages) rare.push_back(site.classes[y]);
-  }
-  if (rare.empty()) return;
-  frontend.print(
-      "agon: warning: class names are sent without noise, and {} of them, such as \"{}\", stand for fewer than {} "
-      "samples; merge or remove them if they identify people\n",
-      rare.size(), rare.front(), kMinImages);
 }
 
 /// Returns the size of the audit log in a site's `folder`, in bytes.
@@ -150,25 +106,24 @@ class SiteSession {
         terms_(ConsentTerms::parse(arguments_.consent)),
         consent_(terms_.hash) {
     if (arguments_.max_epsilon) {
-      const PrivacyBudget budget = privacy_budget(arguments_, own_.metadata);
-      warn_about_rare_classes(own_.metadata, frontend);
-      privacy_ = PrivacyPolicy::attach(
-          own_, budget, arguments_.max_run_epsilon,
-          arguments_.ledger.empty() ? state_folder("--ledger") + "/ledger" : arguments_.ledger, log());
+      own_.metadata = arguments_.public_metadata(own_.metadata, frontend);
+      privacy_ = PrivacyPolicy::attach(own_, arguments_.budget(own_.metadata), arguments_.max_run_epsilon,
+                                       arguments_.ledger_folder(), log());
     } else {
       frontend_.print(
           "agon: warning: with --trust-server, the server's operator can reconstruct this site's images unless the run "
           "uses differential privacy, and nothing limits its epsilon\n");
     }
     const SiteLimits& limits = arguments_.limits;
-    log().write(
-        only_checks ? "check" : "join",
-        {{"server", arguments_.server},
-         {"data", arguments_.data},
-         {"metadata", json::parse(own_.metadata.to_json())},
-         {"policy", privacy_ ? json{{"max_epsilon", privacy_->budget().epsilon}, {"delta", privacy_->budget().delta}}
-                             : json{{"trust_server", true}}},
-         {"limits", {{"memory", limits.memory}, {"disk", limits.disk}, {"threads", limits.threads}}}});
+    log().write(only_checks ? "check" : "join",
+                {{"server", arguments_.server},
+                 {"data", arguments_.data},
+                 {"metadata", json::parse(own_.metadata.to_json())},
+                 {"policy", privacy_ ? json{{"max_epsilon", privacy_->budget().epsilon},
+                                            {"delta", privacy_->budget().delta},
+                                            {"unit", privacy_->unit()}}
+                                     : json{{"trust_server", true}}},
+                 {"limits", {{"memory", limits.memory}, {"disk", limits.disk}, {"threads", limits.threads}}}});
     log().check();
     set_model_source([this](const std::string& hash, int64_t part) {
       return join_server(address_, {own_.metadata.site, ModelRequest{hash, part}.to_json(), /*participates=*/false})
@@ -253,6 +208,7 @@ class SiteSession {
                                            int64_t iteration) {
     const PrivacyPolicy::Forecast forecast = privacy_->check(settings, cost, offer.run_id, arguments_.server, terms_,
                                                              iteration, PrivacyEngine::has_releases(run_folder(offer)));
+    if (!forecast.warning.empty()) frontend_.print("agon: warning: {}\n", forecast.warning);
     if (!forecast.limit.empty())
       frontend_.print(
           "agon: warning: the whole run would need epsilon {:.3g}, so this site will stop by iteration {} of {} ({}); "
@@ -328,6 +284,7 @@ class SiteSession {
     write_site_note(folder, own_);
     Trainer trainer(run.settings, run.data, response.processes);
     trainer.set_checkpoint_folder(folder);
+    trainer.set_summary_folder(summary_folder(folder));
     if (response.iteration >= 0)
       trainer.rejoin_at(response.iteration);
     else if (run.resumes)
@@ -343,8 +300,9 @@ class SiteSession {
     }
     say("saving this site's checkpoints in {}; keep them until the run has finished", folder);
     if (!trainer.context().gan().discriminator)
-      say("this run needs one message from this site; once progress is shown, you may leave with Ctrl-C, or stay to "
-          "receive the generator");
+      say("this run needs one message from this site, which is kept in {}; once progress is shown, you may leave with "
+          "Ctrl-C, or stay to receive the generator",
+          summary_folder(folder));
     const auto saver = std::make_shared<GeneratorSaver>(folder + "/generator.safetensors");
     trainer.add_observer(saver);
     if (!arguments_.quiet) trainer.add_observer(std::make_shared<Progress>(frontend_));
@@ -366,7 +324,8 @@ class SiteSession {
                     const std::string& limit) {
     JoinResult result{own_.metadata.site, summary, traffic_by_site(summary.comm_stats, sites)[own_.metadata.site],
                       generator};
-    if (privacy_) result.privacy = {privacy_->settle(), privacy_->epsilon_replace(), privacy_->budget().delta};
+    if (privacy_)
+      result.privacy = {privacy_->settle(), privacy_->epsilon_replace(), privacy_->budget().delta, privacy_->unit()};
     log().write("finished", result.to_json());
     log().check();
     say("{} after {} iterations; the generator is {}",
@@ -375,8 +334,8 @@ class SiteSession {
                               : "the server finished the run",
         format_count(summary.iterations), generator);
     if (privacy_)
-      say("this site's data have spent epsilon {:.3g} of {:g} (replace-one {:.3g})", result.privacy->epsilon,
-          privacy_->budget().epsilon, result.privacy->epsilon_replace);
+      say("this site's data have spent epsilon {:.3g} of {:g} (replace-one {:.3g}) per {}", result.privacy->epsilon,
+          privacy_->budget().epsilon, result.privacy->epsilon_replace, privacy_->unit());
     return result;
   }
 
@@ -440,9 +399,11 @@ auto with_session(JoinArguments arguments, const Frontend& frontend, bool only_c
 
 std::string describe_forecast(const PrivacyPolicy::Forecast& forecast, const PrivacyBudget& budget) {
   return fmt::format(
-      "epsilon {:.3g} after the run, {:.3g} so far, at most {:g} (--max-epsilon), at delta {:g}; replace-one {:.3g} "
+      "epsilon {:.3g} after the run, {:.3g} so far, at most {:g} (--max-epsilon), at delta {:g} per {}; replace-one "
+      "{:.3g} "
       "after the run; with repeated iterations, this run alone may spend {:.3g} (--max-run-epsilon)",
-      forecast.final, forecast.spent, budget.epsilon, budget.delta, forecast.final_replace, forecast.run_limit);
+      forecast.final, forecast.spent, budget.epsilon, budget.delta, forecast.unit, forecast.final_replace,
+      forecast.run_limit);
 }
 
 std::string CheckResult::consent() const {
@@ -469,6 +430,7 @@ json CheckResult::to_json() const {
     result["privacy"] = {{"epsilon", forecast->final},
                          {"epsilon_replace", forecast->final_replace},
                          {"delta", terms.budget->delta},
+                         {"unit", forecast->unit},
                          {"spent", forecast->spent},
                          {"max_run_epsilon", forecast->run_limit},
                          {"affordable_iterations", forecast->iterations}};
@@ -483,8 +445,10 @@ json JoinResult::to_json() const {
                  {"traffic", traffic},
                  {"generator", generator}};
   if (privacy)
-    result["privacy"] = {
-        {"epsilon", privacy->epsilon}, {"epsilon_replace", privacy->epsilon_replace}, {"delta", privacy->delta}};
+    result["privacy"] = {{"epsilon", privacy->epsilon},
+                         {"epsilon_replace", privacy->epsilon_replace},
+                         {"delta", privacy->delta},
+                         {"unit", privacy->unit}};
   return result;
 }
 

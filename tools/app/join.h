@@ -9,28 +9,25 @@
 namespace agon::app {
 
 /// Holds the arguments of join() and check_site(). AdminPolicy overrides those that are weaker.
-struct JoinArguments {
+struct JoinArguments : BudgetArguments {
   std::string server;                ///< HOST:PORT
   std::string data;                  ///< Dataset file or folder.
   std::vector<std::string> reading;  ///< key=value, for read_keys()
   std::string name;                  ///< By default that of the certificate's file, or of the host.
   std::string device = "auto";
   std::string out;      ///< Folder for the audit log, the checkpoints and the generator.
-  std::string ledger;   ///< Folder that records the spent budget.
   std::string consent;  ///< The only settings_hash() to accept; empty: the first one offered.
   Credentials credentials;
   SiteLimits limits;
-  std::optional<double> max_epsilon;      ///< Over all runs. Either this or `trust_server` is required.
   std::optional<double> max_run_epsilon;  ///< For this run alone.
-  std::optional<double> delta;
-  bool trust_server = false;
-  bool quiet = false;  ///< Report only warnings.
+  bool quiet = false;                     ///< Report only warnings.
 };
 
 /// Holds the result of join().
 struct JoinResult {
   struct Spent {
     double epsilon, epsilon_replace, delta;
+    std::string unit;
   };
   std::string site;
   Summary summary;

@@ -78,9 +78,11 @@ void Progress::on_train_begin(const Trainer& trainer) {
                     format_count(iterations), format_flops(estimate_flops(settings, shape).total(iterations)));
   }
   if (const double epsilon = config_of(settings).privacy.epsilon; !is_site_ && epsilon > 0)
-    frontend_.print("privacy: epsilon at most {:g} (replace-one {:.3g}) at delta {:g}, with noise multiplier {:g}\n",
-                    epsilon, plan(settings, shape)["privacy"]["epsilon_replace"].get<double>(),
-                    config_of(settings).privacy.delta, config_of(settings).privacy.noise_multiplier);
+    frontend_.print(
+        "privacy: epsilon at most {:g} (replace-one {:.3g}) at delta {:g} per {}, with noise multiplier {:g}\n",
+        epsilon, plan(settings, shape)["privacy"]["epsilon_replace"].get<double>(), config_of(settings).privacy.delta,
+        is_per_group(in_records(settings, shape)) ? "group (patient)" : "image",
+        config_of(settings).privacy.noise_multiplier);
   if (!is_site_)
     for (const std::string& warning : auto_config_warnings(settings, shape)) frontend_.print("warning: {}\n", warning);
   if (trainer.iteration() > 0) frontend_.print("resuming from iteration {}\n", format_count(trainer.iteration()));

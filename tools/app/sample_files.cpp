@@ -42,14 +42,15 @@ std::string stored_provenance(const std::string& source) try {
 void write_site_note(const std::string& folder, const Site& site) {
   std::string text;
   for (const Dataset& data : site.data)
-    text += fmt::format("{} {}\n", data.count(), Provenance::Part::of(data).checksum);
+    text +=
+        fmt::format("{} {} {}\n", data.count(), Provenance::Part::of(data).checksum, data.annotations().group_count());
   write_atomically(folder + kSiteNote, text);
 }
 
 std::vector<Provenance::Part> read_site_note(const std::string& folder) {
   std::vector<Provenance::Part> parts;
   std::ifstream file(folder + kSiteNote);
-  for (Provenance::Part part; file >> part.images >> part.checksum;) parts.push_back(part);
+  for (Provenance::Part part; file >> part.images >> part.checksum >> part.groups;) parts.push_back(part);
   return parts;
 }
 

@@ -25,6 +25,7 @@
 #include "tools/app/registration.h"
 #include "tools/app/sites.h"
 #include "tools/app/sources.h"
+#include "tools/app/summaries.h"
 
 namespace agon::app {
 namespace {
@@ -95,6 +96,7 @@ class SiteRegistry {
            "has connected",
            format_list({part_holders_.begin(), part_holders_.end()}), request.name);
     if (request.participates) connected_.insert(request.name);
+    most_connected_ = std::max(most_connected_, static_cast<int>(connected_.size()));
     const bool joins_late =
         !request.participates && !request.run_started && late_ > 0 && !connected_.contains(request.name);
     if (const char* key = "algorithm.discriminators";
@@ -129,6 +131,11 @@ class SiteRegistry {
     if (may_join_late_.contains(name)) return true;
     known_.erase(name);
     return false;
+  }
+  /// Returns the largest number of sites that have been connected at once.
+  int most_connected() {
+    const std::lock_guard lock(mutex_);
+    return most_connected_;
   }
   /// Returns the run manifest. Call it only after the run has started.
   RunManifest manifest() {
@@ -198,6 +205,7 @@ class SiteRegistry {
   std::set<std::string> connected_;                  // excludes sites that only sent a check request
   std::set<std::string> may_join_late_;              // took part before a resume, or sent a check request
   std::optional<RunManifest> manifest_;
+  int most_connected_ = 0;
 };
 
 /// Writes the events of training to the audit log.
@@ -316,9 +324,6 @@ TrainResult serve(ServeArguments arguments, Frontend& frontend) {
                                 {"settings_hash", settings_hash(settings)},
                                 {"sites", arguments.sites},
                                 {"allow", arguments.allow}});
-    const auto registry =
-        std::make_shared<SiteRegistry>(arguments, settings, folder.run_id(), eval_data, resumes, previous,
-                                       std::move(part_holders), late, address.log, frontend);
     if (!arguments.quiet)
       frontend.print("agon: waiting for {} at {}\n",
                      arguments.sites == 1 ? "1 site" : fmt::format("{} sites", arguments.sites), arguments.listen);
@@ -326,9 +331,27 @@ TrainResult serve(ServeArguments arguments, Frontend& frontend) {
       frontend.print("agon: no certificates given, so only sites on this machine can join\n");
     if (!arguments.credentials.certificate.empty() && arguments.allow.empty())
       frontend.print("agon: any certificate of the CA can join; name the sites with --allow\n");
-    const auto processes = open_server(
-        address, arguments.sites, [registry](const JoinRequest& request) { return registry->on_join(request); },
-        [registry](const std::string& name) { return registry->on_leave(name); }, late, names);
+    // With all summaries at hand, sites are only given the chance to come back for the generator.
+    constexpr double kGraceSeconds = 10;
+    const bool has_summaries = resumes && has_all_summaries(folder.path());
+    address.start_timeout = has_summaries ? kGraceSeconds : 0;
+    std::shared_ptr<SiteRegistry> registry;
+    std::shared_ptr<Communicator> processes;
+    while (!processes) try {
+        registry = std::make_shared<SiteRegistry>(arguments, settings, folder.run_id(), eval_data, resumes, previous,
+                                                  part_holders, late, address.log, frontend);
+        processes = open_server(
+            address, arguments.sites, [registry](const JoinRequest& request) { return registry->on_join(request); },
+            [registry](const std::string& name) { return registry->on_leave(name); }, late, names);
+      } catch (const SitesAbsent&) {
+        if (const int absent = arguments.sites - registry->most_connected();
+            absent < arguments.sites && absent > late) {
+          late = absent;
+          continue;
+        }
+        if (!arguments.quiet) frontend.print("agon: going on without the sites, whose summaries are all here\n");
+        return kept_summaries(folder.path(), settings, eval_data, frontend);
+      }
     const RunManifest manifest = broadcast_manifest(*processes, [&] {
       RunManifest made = registry->manifest();
       check_not_hopeless(made);

@@ -19,6 +19,7 @@
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
+#include "kernels/runtime/cache_folder.h"
 #include "tools/app/format.h"
 
 namespace agon::app {
@@ -43,6 +44,22 @@ std::vector<std::string> changed_keys(const Settings& agreed, const Settings& no
        "the server has changed {} since this site agreed to the settings; review them with --check, and run agon join "
        "again to accept them",
        changes.empty() ? "which keys are set" : format_list(changes));
+}
+
+/// Warns about class names that say something about a few images, as folders named after patients do.
+void warn_about_rare_classes(const DatasetMetadata& site, const Frontend& frontend) {
+  constexpr int64_t kMinImages = 10;
+  std::vector<std::string> rare;
+  for (size_t y = 0; y < site.classes.size(); ++y) {
+    int64_t count = 0;
+    for (const std::vector<int64_t>& worker : site.workers) count += worker[y];
+    if (count > 0 && count < kMinImages) rare.push_back(site.classes[y]);
+  }
+  if (rare.empty()) return;
+  frontend.print(
+      "agon: warning: class names are sent without noise, and {} of them, such as \"{}\", stand for fewer than {} "
+      "samples; merge or remove them if they identify people\n",
+      rare.size(), rare.front(), kMinImages);
 }
 
 }  // namespace
@@ -157,7 +174,7 @@ int64_t resident_bytes() {
 int64_t folder_bytes(const std::string& folder) {
   int64_t total = 0;
   std::error_code error;  // files come and go
-  for (std::filesystem::directory_iterator file(folder, error), end; file != end; file.increment(error))
+  for (std::filesystem::recursive_directory_iterator file(folder, error), end; file != end; file.increment(error))
     if (const uintmax_t bytes = file->file_size(error); !error) total += static_cast<int64_t>(bytes);
   return total;
 }
@@ -184,23 +201,74 @@ void flush_denormals() {
 #endif
 }
 
+std::string state_folder(const char* flag) {
+  if (const std::string state = env_var("XDG_STATE_HOME"); !state.empty()) return state + "/agon";
+  if (const std::string home = env_var("HOME"); !home.empty()) return home + "/.local/state/agon";
+  fail(ErrorCode::kUsage, "expected HOME or XDG_STATE_HOME in the environment, found neither; pass {} DIR", flag);
+}
+
+std::vector<std::string> BudgetArguments::apply(const AdminPolicy& policy) {
+  std::vector<std::string> changes;
+  if (!policy.max_epsilon) return changes;
+  const auto replace = [&](const char* flag, auto& value, const auto& required) {
+    value = required;
+    changes.push_back(fmt::format("{} {}", flag, required));
+  };
+  if (std::exchange(trust_server, false)) changes.push_back("no --trust-server");
+  if (!(max_epsilon && *max_epsilon <= *policy.max_epsilon)) replace("--max-epsilon", max_epsilon, *policy.max_epsilon);
+  if (delta && !(*delta <= default_delta(1))) replace("--delta", delta, default_delta(1));
+  if (policy.unit == "group" && unit != "group") replace("--unit", unit, policy.unit);
+  if (ledger != *policy.ledger) replace("--ledger", ledger, *policy.ledger);
+  return changes;
+}
+
+void BudgetArguments::check() const {
+  if (max_epsilon.has_value() == trust_server)
+    fail(ErrorCode::kUsage,
+         "expected either --max-epsilon E, which limits what anybody can learn about an image by differential privacy, "
+         "or --trust-server, which lets the server's operator read this site's images; got {}",
+         trust_server ? "both" : "neither");
+  if (const double epsilon = max_epsilon.value_or(1); !(epsilon >= 0.01 && epsilon <= 1e6))
+    fail(ErrorCode::kUsage, "--max-epsilon is {}, expected 0.01 to 1e6; 1 is strict, and 10 is weak", epsilon);
+  if (unit != "auto" && unit != "image" && unit != "group")
+    fail(ErrorCode::kUsage, "--unit is {}, expected auto, image or group", unit);
+  if (trust_server && (delta || !ledger.empty() || unit != "auto"))
+    fail(ErrorCode::kUsage, "--delta, --unit and --ledger apply only with --max-epsilon; remove them");
+}
+
+DatasetMetadata BudgetArguments::public_metadata(const DatasetMetadata& site, const Frontend& frontend) const {
+  if (unit == "group" && std::ranges::count(site.groups, 0) > 0)
+    fail(ErrorCode::kUsage,
+         "the unit of privacy is the group, but the data do not say which images belong together; name the patients "
+         "with --group-column");
+  warn_about_rare_classes(site, frontend);
+  return site.without_statistics(unit != "image");
+}
+
+PrivacyBudget BudgetArguments::budget(const DatasetMetadata& site) const {
+  const int64_t records = std::ranges::max(sizes_of(site.workers));
+  const double chosen = delta.value_or(default_delta(records));
+  if (!(chosen > 0 && chosen * static_cast<double>(records) < 1))
+    fail(ErrorCode::kUsage,
+         "--delta is {}, expected more than 0 and less than 1 / {} (the number of samples); a larger delta allows a "
+         "whole sample to leak",
+         chosen, records);
+  return {*max_epsilon, chosen};
+}
+
 std::shared_ptr<PrivacyPolicy> PrivacyPolicy::attach(Site& site, PrivacyBudget budget,
                                                      std::optional<double> max_run_epsilon, const std::string& folder,
                                                      AuditLog log) {
   const std::shared_ptr<PrivacyPolicy> policy(new PrivacyPolicy(budget, max_run_epsilon, std::move(log)));
-  DatasetMetadata& metadata = site.metadata;
-  policy->sizes_ = sizes_of(metadata.workers);
+  const std::vector<int64_t>& groups = site.metadata.groups;
+  policy->sizes_ = sizes_of(site.metadata.workers);
+  policy->unit_ = std::ranges::count(groups, 0) == 0 ? "group" : "image";
   for (size_t n = 0; n < site.data.size(); ++n) {
-    policy->ledgers_.emplace_back(folder, site.data[n], site.paths.at(n), budget);
-    std::vector<int64_t>& counts = metadata.workers[n];
-    for (int64_t y = 0; y < std::ssize(counts); ++y) counts[y] = (policy->sizes_[n] + y) / std::ssize(counts);
+    policy->ledgers_.emplace_back(folder, site.data[n], site.paths.at(n), budget, groups.at(n) > 0);
+    if (groups[n] == 0)
+      policy->largest_unprotected_group_ =
+          std::max(policy->largest_unprotected_group_, site.data[n].annotations().largest_group());
   }
-  metadata.pixels = options_only(metadata.pixels);
-  if (!metadata.annotations.attributes.empty())
-    fail(ErrorCode::kData,
-         "the data have attributes, whose statistics would be sent without noise; pass --attributes none");
-  metadata.checksum = 0;
-  std::ranges::fill(metadata.checksums, 0);
   site.budget = policy;
   return policy;
 }
@@ -235,7 +303,7 @@ PrivacyPolicy::Forecast PrivacyPolicy::check(const Settings& settings, const Sit
       cost.release_noise > 0 ? Accountant(1, cost.release_noise, cost.replace_sensitivity) : Accountant();
   const bool releases = cost.release_noise > 0 && !has_released;  // Sending it again is free.
   const Accountant before_steps = releases ? release_cost : Accountant();
-  Forecast forecast{.iterations = cost.iterations};
+  Forecast forecast{.iterations = cost.iterations, .unit = unit_};
   runs_.clear();
   for (size_t n = 0; n < ledgers_.size(); ++n) {
     PrivacyLedger& ledger = ledgers_[n];
@@ -251,12 +319,15 @@ PrivacyPolicy::Forecast PrivacyPolicy::check(const Settings& settings, const Sit
     const Accountant rest = Accountant(before_steps).compose(step_cost, steps);
     forecast.final = std::max(forecast.final, ledger.epsilon(rest));
     forecast.final_replace = std::max(forecast.final_replace, ledger.epsilon_replace(rest));
+    if (largest_unprotected_group_ > 1 && n == 0)
+      forecast.warning = unused_groups_warning(ledger.total().compose(rest), budget_.delta, largest_unprotected_group_,
+                                               "--unit image");
     forecast.run_limit = std::max(forecast.run_limit, run.max_epsilon);
     const auto apply = [&](const char* flag, const auto& steps_left) {
       int64_t last = cost.iterations;
       if (releases && steps_left(release, Accountant()) == 0)
         last = 0;
-      else if (const int64_t left = steps_left(step, before_steps); left < steps)
+      else if (const int64_t left = steps > 0 ? steps_left(step, before_steps) : 0; left < steps)
         last = iteration + static_cast<int64_t>(static_cast<double>(left) / per_iteration);
       if (last >= forecast.iterations) return;
       forecast.iterations = last;
@@ -301,7 +372,8 @@ void PrivacyPolicy::spend(int64_t worker, const GaussianMechanism& mechanism) {
                          {"worker", worker},
                          {"epsilon", ledger.epsilon()},
                          {"epsilon_replace", ledger.epsilon_replace()},
-                         {"delta", budget_.delta}});
+                         {"delta", budget_.delta},
+                         {"unit", unit_}});
   log_.check();
 }
 
@@ -329,6 +401,10 @@ AdminPolicy AdminPolicy::load() try {
       policy.max_epsilon = value.number(0.01, 1e6);
     else if (key == "ledger")
       policy.ledger = value.text(4096);
+    else if (key == "unit")
+      policy.unit = value.text(10);
+    else if (key == "max_honest")
+      policy.max_honest = value.integer(0, 1024);
     else if (key == "max_memory_mb")
       policy.max_memory = value.integer(1, kMaxMebibytes) << 20;
     else if (key == "max_disk_mb")
@@ -340,12 +416,14 @@ AdminPolicy AdminPolicy::load() try {
     else if (key == "servers")
       for (const UntrustedJson& server : value.list(1, 1000)) policy.servers.push_back(server.text(300));
     else
-      fail(
-          ErrorCode::kUsage,
-          "expected max_epsilon, ledger, max_memory_mb, max_disk_mb, threads, require_tls or servers, got \"{}\" in {}",
-          key, kPath);
+      fail(ErrorCode::kUsage,
+           "expected max_epsilon, ledger, unit, max_honest, max_memory_mb, max_disk_mb, threads, require_tls or "
+           "servers, got \"{}\" in {}",
+           key, kPath);
   }
   if (policy.ledger && !policy.ledger->starts_with('/')) file.at("ledger").reject("an absolute path");
+  if (policy.unit != "auto" && (policy.unit != "group" || !policy.max_epsilon))
+    file.at("unit").reject("\"auto\", or \"group\" with max_epsilon");
   // With a ledger of their own choice, users could start every run from zero.
   if (policy.max_epsilon.has_value() != policy.ledger.has_value())
     fail(ErrorCode::kUsage, "expected both max_epsilon and ledger in {}, or neither", kPath);

@@ -103,14 +103,41 @@ class Watchdog {
 /// 2015).
 void flush_denormals();
 
+/// Returns the folder for what must outlive a cleaned cache. Throws Error(kUsage), which recommends `flag`, without
+/// one.
+std::string state_folder(const char* flag);
+
+struct AdminPolicy;
+
+/// Holds the arguments with which a site states its privacy budget.
+struct BudgetArguments {
+  std::optional<double> max_epsilon;  ///< Over all runs. Either this or `trust_server` is required.
+  std::optional<double> delta;
+  std::string unit = "auto";  ///< As privacy.unit.
+  std::string ledger;         ///< Folder that records the spent budget.
+  bool trust_server = false;
+
+  /// Replaces the arguments that are weaker than `policy`, and returns the changes as flags.
+  std::vector<std::string> apply(const AdminPolicy& policy);
+  /// Throws Error(kUsage) if the arguments are incomplete or contradict each other.
+  void check() const;
+  /// Returns what a site with `max_epsilon` tells about its data. Warns if it names rare classes. Throws Error(kUsage)
+  /// if the unit is "group" and the data have none.
+  DatasetMetadata public_metadata(const DatasetMetadata& site, const Frontend& frontend) const;
+  /// Returns the budget of the site with this public metadata. Throws Error(kUsage) if delta is too large.
+  PrivacyBudget budget(const DatasetMetadata& site) const;
+  /// Returns `ledger`, or its default.
+  std::string ledger_folder() const { return ledger.empty() ? state_folder("--ledger") + "/ledger" : ledger; }
+};
+
 /// Enforces --max-epsilon and --max-run-epsilon: lets only accounted Gaussian mechanisms read a site's data.
 class PrivacyPolicy final : public BudgetGuard {
  public:
   /// Bounds the DP-SGD steps that a run may repeat after crashes, as a fraction of those that it plans.
   static constexpr double kCrashAllowance = 0.1;
 
-  /// Opens a ledger in `folder` for each dataset of `site`, and becomes its Site::budget. Removes the checksums from
-  /// its metadata, and spreads each worker's samples evenly over the classes, because private runs use only the totals.
+  /// Opens a ledger in `folder` for each dataset of `site`, and becomes its Site::budget. The site's metadata must be
+  /// BudgetArguments::public_metadata().
   /// Without `max_run_epsilon`, a run may spend what it plans, plus kCrashAllowance, up to ConsentTerms::epsilon.
   /// Throws like PrivacyLedger.
   static std::shared_ptr<PrivacyPolicy> attach(Site& site, PrivacyBudget budget, std::optional<double> max_run_epsilon,
@@ -123,12 +150,14 @@ class PrivacyPolicy final : public BudgetGuard {
 
   /// Holds the effect of a run on the budget. All numbers are those of the worker that is worst off.
   struct Forecast {
-    double spent = 0;          ///< epsilon so far
-    double final = 0;          ///< epsilon after the whole run
-    double run_limit = 0;      ///< the most that this run alone may spend, with repeated iterations
-    int64_t iterations = 0;    ///< last iteration that the limits allow
-    std::string limit = {};    ///< the flag that ends the run early; empty if none does
-    double final_replace = 0;  ///< like `final`, for replacing a sample
+    double spent = 0;            ///< epsilon so far
+    double final = 0;            ///< epsilon after the whole run
+    double run_limit = 0;        ///< the most that this run alone may spend, with repeated iterations
+    int64_t iterations = 0;      ///< last iteration that the limits allow
+    std::string limit = {};      ///< the flag that ends the run early; empty if none does
+    double final_replace = 0;    ///< like `final`, for replacing a sample
+    std::string unit = "image";  ///< or "group"
+    std::string warning = {};    ///< about groups that are known and not protected
   };
   /// Sets the limits of the run `run_id`, and returns the forecast for when it has completed `iteration`. Throws
   /// Error(kUsage) if the run is not private, or if the limits do not allow a single iteration.
@@ -159,6 +188,8 @@ class PrivacyPolicy final : public BudgetGuard {
   /// Returns the epsilon spent so far for replacing a sample.
   double epsilon_replace();
 
+  /// Returns "group" if all of the site's records are groups, and else "image".
+  const std::string& unit() const { return unit_; }
   /// Returns the budget.
   const PrivacyBudget& budget() const { return budget_; }
 
@@ -169,13 +200,15 @@ class PrivacyPolicy final : public BudgetGuard {
   const PrivacyBudget budget_;
   const std::optional<double> max_run_epsilon_;
   const AuditLog log_;
+  std::string unit_;
+  int64_t largest_unprotected_group_ = 1;
   std::vector<int64_t> sizes_;            // [local workers]
   std::deque<PrivacyLedger> ledgers_;     // [local workers]
   std::vector<PrivacyLedger::Run> runs_;  // [local workers]
   const Permit* permit_ = nullptr;
 };
 
-/// Holds what a machine's administrator requires of every `agon join`. Flags can only be stricter.
+/// Holds what a machine's administrator requires of every `agon join` and `agon summarize`. Flags can only be stricter.
 struct AdminPolicy {
   /// Names the file. No flag or variable changes it.
   static constexpr const char* kPath = "/etc/agon/policy.toml";
@@ -184,6 +217,8 @@ struct AdminPolicy {
 
   std::optional<double> max_epsilon;  ///< also rules out --trust-server, and a --delta above the default
   std::optional<std::string> ledger;  ///< the only folder
+  std::string unit = "auto";          ///< "group" rules out data without groups, and --unit image
+  int64_t max_honest = 0;             ///< with `max_epsilon`, the largest --honest
   std::optional<int64_t> max_memory;  ///< bytes
   std::optional<int64_t> max_disk;    ///< bytes
   std::optional<int> threads;         ///< the most

@@ -259,9 +259,11 @@ void locate_data(Settings& settings) {
     if (const std::string file = settings.text(key);
         file.find('/') != std::string::npos || file.ends_with(".safetensors"))
       settings.set_text(key, absolute_data_path(file));
-  for (const char* key : {"discriminator.backbone", "eval.extractor"})
+  for (const char* key : {"discriminator.backbone", "eval.extractor", "algorithm.backbone"}) {
+    if (!settings.has(key)) continue;
     if (const std::string model = absolute_model_path(settings.text(key)); model != settings.text(key))
       settings.set_text(key, model);
+  }
   json layers = settings.raw("discriminator.layers");
   locate_models(layers);
   if (layers != settings.raw("discriminator.layers")) settings.set("discriminator.layers=" + to_toml(layers));
@@ -298,7 +300,9 @@ DataShape data_shape(const Settings& settings, const Frontend& frontend) {
           .value_bytes = split->is_float() ? 4 : 1,
           .class_names = split->class_names,
           .labels = split->labels,
-          .annotations = AnnotationInfo::of(split->annotations, split->labels)};
+          .annotations = AnnotationInfo::of(split->annotations, split->labels),
+          .groups = split->annotations.group_count(),
+          .largest_group = split->annotations.largest_group()};
 }
 
 namespace {

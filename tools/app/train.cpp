@@ -21,6 +21,7 @@
 #include "kernels/error.h"
 #include "tools/app/progress.h"
 #include "tools/app/sources.h"
+#include "tools/app/summaries.h"
 
 namespace agon::app {
 namespace {
@@ -150,6 +151,45 @@ void check_outside_dataset(const std::string& folder, const std::string& data) {
          data);
 }
 
+/// Opens the summaries of a run: those among its arguments, which it then keeps, or those that it has kept.
+class SummarySource final : public Observer {
+ public:
+  SummarySource(const TrainArguments& arguments, const Frontend& frontend)
+      : arguments_(arguments), frontend_(frontend) {}
+
+  /// Implements DataProvider.
+  DataSource open(Settings& settings) {
+    if (communicator()->size() > 1)
+      fail(ErrorCode::kUsage, "training on summaries takes one process; run agon train alone");
+    const std::optional<DataSource> eval_data =
+        arguments_.data.empty() ? evaluation_data(settings, frontend_) : open_data(settings, frontend_);
+    if (!has_all_summaries(arguments_.out)) {
+      opened_ = open_summaries(arguments_.summaries, arguments_.authority, settings, eval_data, frontend_);
+      return opened_->data;
+    }
+    const DataSource kept = kept_summaries(arguments_.out, settings, eval_data, frontend_);
+    if (arguments_.summaries.empty()) return kept;
+    Settings open = settings;
+    open.set("privacy.epsilon=0");
+    const DataSource given =
+        open_summaries(arguments_.summaries, arguments_.authority, open, eval_data, frontend_).data;
+    const auto values = [](const auto& summary) -> const auto& { return summary->values; };
+    if (std::ranges::is_permutation(given.summaries, kept.summaries, {}, values, values)) return kept;
+    fail(ErrorCode::kUsage,
+         "{} was started with other summaries; train on these with another --out and without --resume, which costs no "
+         "epsilon",
+         arguments_.out);
+  }
+  void on_train_begin(const Trainer&) override {
+    if (opened_) std::exchange(opened_, std::nullopt)->keep_in(arguments_.out);
+  }
+
+ private:
+  const TrainArguments& arguments_;
+  const Frontend& frontend_;
+  std::optional<OpenedSummaries> opened_;
+};
+
 }  // namespace
 
 PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend) {
@@ -169,12 +209,18 @@ TrainResult train(TrainArguments arguments, Frontend& frontend, const DataProvid
   const auto is_data = [](const std::string& key) {
     return key.starts_with("data.path") || key.starts_with("data.sites");
   };
-  const bool can_start =
-      !arguments.source.empty() || provide_data || std::ranges::any_of(overrides_of(arguments), is_data);
+  if (arguments.summaries.empty() && !arguments.authority.empty())
+    fail(ErrorCode::kUsage, "--ca applies only to --summaries; remove it");
+  if (!arguments.summaries.empty() && arguments.workers)
+    fail(ErrorCode::kUsage, "--workers does not apply with --summaries, where each site is one; remove it");
+  if (!arguments.summaries.empty())
+    arguments.assignments.insert(arguments.assignments.begin(), "algorithm.name=dp-merf");
+  const bool can_start = !arguments.source.empty() || !arguments.summaries.empty() || provide_data ||
+                         std::ranges::any_of(overrides_of(arguments), is_data);
   if (!can_start && !(arguments.resume && !arguments.out.empty()))
     fail(ErrorCode::kUsage,
-         "agon train expects --data PATH, a preset or a TOML file (agon presets lists them), or --resume with --out "
-         "RUN");
+         "agon train expects --data PATH, a preset or a TOML file (agon presets lists them), --summaries, or --resume "
+         "with --out RUN");
 
   const auto fresh = [&] {
     const SettingsSource source = settings_source(arguments.source.empty() ? "auto" : arguments.source);
@@ -220,6 +266,13 @@ TrainResult train(TrainArguments arguments, Frontend& frontend, const DataProvid
     if (!resumes) check_outside_dataset(arguments.out, config_of(settings).data.path);
     record = std::make_shared<RunFolder>(arguments.out, resumes);
     data = provide_data(settings, resumes, *record);
+  } else if (!arguments.summaries.empty() ||
+             (resumes && config_of(settings).data.sites.empty() && read_options(settings).site_column.empty() &&
+              has_all_summaries(arguments.out))) {
+    if (state != FolderState::kEmpty) record = std::make_shared<RunFolder>(arguments.out, resumes);  // may refuse it
+    const auto source = std::make_shared<SummarySource>(arguments, frontend);
+    data = source->open(settings);
+    observer = source;
   }
   frontend.on_stoppable(arguments.out);
   const Summary summary = [&] {
@@ -283,6 +336,7 @@ Summary train_into(const std::string& folder, const Settings& settings, const Da
   const bool is_root = communicator()->rank() == 0;  // Only rank 0 writes the run folder.
   if (is_root && !record) record = std::make_shared<RunFolder>(folder, resumes);
   trainer.set_checkpoint_folder(checkpoint_folder(folder));
+  if (is_root) trainer.set_summary_folder(summary_folder(folder));
   trainer.set_progress_counter(frontend.progress);
   if (resumes) resume(trainer, folder, is_root && !quiet, frontend);
   if (is_root && !quiet && communicator()->name() == "mpi" && std::getenv("OMPI_COMM_WORLD_SIZE") &&

@@ -38,9 +38,11 @@ PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend
 
 /// Holds the arguments of train().
 struct TrainArguments : SettingsArguments {
-  std::string out;      ///< Run folder; by default runs/PRESET-SEED.
-  bool resume = false;  ///< Continue the run in `out`, if there is one.
-  bool quiet = false;   ///< Report only warnings.
+  std::string out;                     ///< Run folder; by default runs/PRESET-SEED.
+  bool resume = false;                 ///< Continue the run in `out`, if there is one.
+  bool quiet = false;                  ///< Report only warnings.
+  std::vector<std::string> summaries;  ///< Files of summarize(), or folders of them, to train on in place of data.
+  std::string authority;               ///< Certificate of the CA whose sites must have signed them; may be empty.
 };
 
 /// Holds the result of train() and serve().

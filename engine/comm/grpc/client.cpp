@@ -184,6 +184,11 @@ std::string Client::wait_for_response() {
   return *payload_;
 }
 
+bool Client::starts_within(std::chrono::duration<double> limit) {
+  std::unique_lock lock(mutex_);
+  return changed_.wait_for(lock, limit, [&] { return size_ > 0 || close_reason_; });
+}
+
 int64_t Client::wait_for_start() {
   std::unique_lock lock(mutex_);
   changed_.wait(lock, [&] { return size_ > 0 || close_reason_; });

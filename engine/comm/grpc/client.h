@@ -40,6 +40,8 @@ class Client : public Communicator {
   std::string wait_for_response();
   /// Blocks until the run starts, and returns JoinResponse::iteration. Throws Error if the connection ends first.
   int64_t wait_for_start();
+  /// Returns whether wait_for_start() would return or throw within `limit`.
+  bool starts_within(std::chrono::duration<double> limit);
 
   /// Handles a frame from the coordinator. Thread-safe.
   void on_frame(ServerFrame frame);

@@ -378,6 +378,7 @@ std::shared_ptr<Communicator> open_server(const Address& address, int sites, OnJ
                                           const std::vector<std::string>& known) {
   auto root = std::make_shared<RootClient>(
       Coordinator::Options{address, sites, std::move(on_join), std::move(on_leave), late, known, report_exit_code});
+  if (address.start_timeout > 0 && !root->starts_within(Seconds(address.start_timeout))) throw SitesAbsent();
   root->wait_for_start();
   return root;
 }

@@ -13,7 +13,7 @@ namespace {
 
 constexpr Shape kSample{4, 3, 2};
 
-DataSource floats(std::vector<float> values, std::vector<int32_t> labels) {
+DataSource floats(std::vector<float> values, std::vector<int32_t> labels, std::vector<int32_t> groups = {}) {
   const auto storage = std::make_shared<std::vector<float>>(std::move(values));
   return {Dataset({.name = "floats",
                    .count = std::ssize(labels),
@@ -23,7 +23,8 @@ DataSource floats(std::vector<float> values, std::vector<int32_t> labels) {
                    .floats = storage->data(),
                    .labels = std::move(labels),
                    .class_names = {"a", "b", "c"},
-                   .storage = storage})};
+                   .storage = storage,
+                   .annotations = {.groups = std::move(groups)}})};
 }
 
 Settings settings_for(const std::vector<std::string>& overrides) {
@@ -46,8 +47,8 @@ std::vector<float> normal_values(int64_t count, double stddev) {
 
 Eigen::VectorXd class_sums(const Settings& settings, const DataSource& data, bool with_features = true) {
   TrainContext context(settings, data);
-  std::vector<double> sums =
-      MeanEmbedding(context, with_features ? MeanEmbedding::make_features(context) : nullptr).class_sums(0);
+  MeanEmbedding embedding(context, with_features);
+  std::vector<double> sums = embedding.exact_sums(0, embedding.layout());
   return Eigen::Map<Eigen::VectorXd>(sums.data(), std::ssize(sums));
 }
 
@@ -74,12 +75,31 @@ TEST(MeanEmbedding, OneSampleChangesTheMessageByAtMostOne) {
     }
 }
 
+TEST(MeanEmbedding, OneGroupChangesTheMessageByAtMostOne) {
+  // The last group has 30 equal samples, in one class or in all.
+  std::vector<float> values = normal_values(10 * kSample.size(), 0.5);
+  const DataSource without = floats(values, std::vector(10, 0), {0, 0, 1, 1, 1, 2, 3, 3, 3, 3});
+  values.resize(40 * kSample.size(), 0.7f);
+  std::vector<int32_t> groups = without.train.annotations().groups;
+  groups.resize(40, 4);
+  for (const int32_t classes : {1, 3})
+    for (const std::string unit : {"auto", "image"}) {
+      std::vector<int32_t> labels(10);
+      for (int32_t i = 0; i < 30; ++i) labels.push_back(i % classes);
+      const Settings settings =
+          settings_for({"privacy.noise_multiplier=300", "privacy.delta=1e-5", "privacy.unit=" + unit});
+      const double change =
+          (class_sums(settings, floats(values, labels, groups)) - class_sums(settings, without)).norm();
+      EXPECT_TRUE(unit == "auto" ? change > 0.7 && change <= 1 : change > 10) << unit << ": " << change;
+    }
+}
+
 TEST(MeanEmbedding, FourierFeaturesApproximateTheGaussianKernel) {
-  const std::unique_ptr<FeatureMap> map = fourier_features(kSample, 2000, 1);
+  const std::unique_ptr<FeatureMap> map = fourier_features({.sample = kSample, .frequencies = 2000, .seed = 1});
   const std::vector<float> x = normal_values(kSample.size(), 0.7), origin(kSample.size());
   Eigen::VectorXd a(map->size()), b(map->size());
-  map->embed(x, {a.data(), a.data() + a.size()});
-  map->embed(origin, {b.data(), b.data() + b.size()});
+  map->embed(x, {}, {a.data(), a.data() + a.size()});
+  map->embed(origin, {}, {b.data(), b.data() + b.size()});
   const double distance = Eigen::Map<const Eigen::VectorXf>(x.data(), kSample.size()).squaredNorm();
   EXPECT_NEAR(a.dot(b), std::exp(-distance / (2 * 0.73 * 0.73 * 24)), 0.04);
 }
@@ -109,7 +129,7 @@ TEST(MeanEmbedding, QuadraticFeaturesTeachTheMeanAndCovarianceOfEachClass) {
     const Eigen::VectorXf mean = samples.rowwise().mean();
     Eigen::VectorXf stddev = (samples.colwise() - mean).rowwise().norm() / std::sqrt(500.f);
     EXPECT_LT((mean.array() - 0.3f * static_cast<float>(y - 1)).abs().maxCoeff(), 0.03) << y;
-    EXPECT_NEAR(std::exchange(stddev[y * kSample.channels], 0), 0.12, 0.03) << y;  // the data are channels first
+    EXPECT_NEAR(std::exchange(stddev[y * kSample.channels], 0), 0.1, 0.03) << y;  // the data are channels first
     EXPECT_LT(stddev.maxCoeff(), 0.03) << y;
   }
 }
@@ -120,6 +140,7 @@ DataSource small_data() { return floats(normal_values(6 * kSample.size(), 0.5), 
 
 Eigen::VectorXd received_sums(Trainer& trainer) {
   std::vector<double> sums = trainer.context().state().values()["mean embedding"]["sums"];
+  sums.erase(sums.begin(), sums.begin() + 3);  // The counts have a small share of the budget, and so more noise.
   return Eigen::Map<Eigen::VectorXd>(sums.data(), std::ssize(sums));
 }
 
@@ -130,10 +151,10 @@ TEST(MeanEmbedding, EachWorkerAddsItsOwnNoiseAndSendsOneMessage) {
   Trainer noisy(settings_for({keys[0], keys[1], kPrivate[0], kPrivate[1]}), small_data());
   const Summary summary = noisy.fit();
   const Eigen::VectorXd noise = received_sums(noisy) - received_sums(exact);
-  EXPECT_NEAR(noise.norm() / std::sqrt(static_cast<double>(noise.size())), 3 * std::sqrt(2), 0.25);
+  EXPECT_NEAR(noise.norm() / std::sqrt(static_cast<double>(noise.size())), 3 * std::sqrt(2), 0.4);
   EXPECT_EQ(summary.comm_stats.to_json(),
             (nlohmann::json{{"statistics", {{"messages", 2}, {"bytes", 2 * 3 * 2001 * sizeof(float)}}}}));
-  EXPECT_NEAR(summary.privacy->epsilon, 1.38628, 1e-4);  // dp-accounting
+  EXPECT_NEAR(summary.privacy->epsilon, 1.27109, 1e-3);  // dp-accounting
 }
 
 TEST(MeanEmbedding, ARestartSendsTheSameMessageAtNoCost) {

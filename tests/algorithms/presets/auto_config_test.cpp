@@ -106,7 +106,8 @@ TEST(AutoConfig, DefaultsToTheSettingsThatTheBenchmarkChose) {
     if (const auto line = nlohmann::json::parse(text);
         line.value("seed", 0) == 3 && algorithm_kinds().contains(line["algorithm"]))
       chosen[line["algorithm"]] = line["settings"];
-  chosen.at("cyclic").erase("algorithm.local_steps");  // The length of a turn follows from the traffic.
+  chosen.at("cyclic").erase("algorithm.local_steps");     // The length of a turn follows from the traffic.
+  chosen.at("dp-merf").erase("generator.learning_rate");  // The benchmark has tuned a convolutional generator.
   EXPECT_FALSE(chosen.empty());
   for (const auto& [name, expected] : chosen) {
     const std::string workers = name == "standalone" ? "world.workers=1" : "world.workers=10";

@@ -10,12 +10,12 @@
 namespace agon {
 namespace {
 
-constexpr PrivacyBudget kBudget{2, 1e-5};
+constexpr PrivacyBudget kBudget{0.8, 1e-5};
 constexpr GaussianMechanism kStep{0.02, 1.5};
 const PrivacyLedger::Run kRun{"1f", "test", 1e6};
 
 /// Returns the points `first` to `first` + `count` - 1 of the number line.
-Dataset points(int first, int count) {
+Dataset points(int first, int count, std::vector<int32_t> groups = {}) {
   const auto values = std::make_shared<std::vector<float>>(count);
   std::iota(values->begin(), values->end(), static_cast<float>(first));
   return Dataset({.name = "points",
@@ -24,7 +24,8 @@ Dataset points(int first, int count) {
                   .height = 1,
                   .width = 1,
                   .floats = values->data(),
-                  .storage = values});
+                  .storage = values,
+                  .annotations = {.groups = std::move(groups)}});
 }
 
 double epsilon_of(int64_t steps) {
@@ -62,6 +63,17 @@ TEST(PrivacyLedger, RecordsBeforeEachStepAndStopsAtTheLimit) {
       ASSERT_NE(std::string(error.what()).find("is used up"), std::string::npos) << error.what();
     }
   EXPECT_EQ(steps, affordable);
+}
+
+TEST(PrivacyLedger, ConvertsBetweenImagesAndGroups) {
+  const Dataset data = points(0, 5, {0, 0, 0, 1, 2});
+  const GaussianMechanism release{1, 24, 1.5};
+  for (const bool first_per_group : {false, true}) {
+    const ScratchFolder folder;
+    PrivacyLedger(folder.path(), data, "a", kBudget, first_per_group).spend(release, kRun);
+    EXPECT_DOUBLE_EQ(PrivacyLedger(folder.path(), data, "a", kBudget, !first_per_group).epsilon(),
+                     Accountant(1, first_per_group ? 24 / 1.5 : 24 / 3).epsilon(kBudget.delta));
+  }
 }
 
 TEST(PrivacyLedger, RefusesDamagedFiles) {

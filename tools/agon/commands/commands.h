@@ -17,6 +17,8 @@ void add_train(CLI::App& program);
 void add_serve(CLI::App& program);
 /// Adds `agon join`, which runs one site of a multi-site run.
 void add_join(CLI::App& program);
+/// Adds `agon summarize`, which writes the summary of one site.
+void add_summarize(CLI::App& program);
 /// Adds `agon certificates`, which creates and revokes certificates for mutual TLS.
 void add_certificates(CLI::App& program);
 /// Adds `agon plan`, which estimates the cost of a run in a dry run.

@@ -15,6 +15,7 @@
 #include "tools/agon/commands/options.h"
 #include "tools/agon/report/record.h"
 #include "tools/agon/report/report_page.h"
+#include "tools/agon/report/summary_page.h"
 
 namespace agon::cli {
 namespace {
@@ -55,7 +56,8 @@ void add_report(CLI::App& program) {
   const auto arguments = std::make_shared<Arguments>();
   CLI::App* command =
       program.add_subcommand("report", "Write an HTML report with the curves, samples and traffic of runs");
-  command->add_option("RUN", arguments->runs, "Run folders; several runs share the same charts")->required();
+  command->add_option("RUN", arguments->runs, "Run folders, which share the same charts; or one file of agon summarize")
+      ->required();
   command->add_option("--out", arguments->out, "Output file, a self-contained HTML page")
       ->check(writable)
       ->type_name("FILE.html")
@@ -67,6 +69,11 @@ void add_report(CLI::App& program) {
   command->callback([arguments] {
     if (!arguments->out.ends_with(".html") && !arguments->out.ends_with(".htm"))
       fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .html", arguments->out);
+    if (const std::string& first = arguments->runs.front();
+        arguments->runs.size() == 1 && first.ends_with(".safetensors")) {
+      write_atomically(arguments->out, summary_page(DataSummary::load(first)));
+      return fmt::print("wrote {}\n", arguments->out);
+    }
     report(arguments->runs, arguments->out, arguments->follow);
   });
 }

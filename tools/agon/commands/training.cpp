@@ -1,4 +1,4 @@
-// agon train, agon serve and agon join.
+// agon train, agon serve, agon join and agon summarize.
 #include <cerrno>
 #include <cstring>
 #include <filesystem>
@@ -8,9 +8,11 @@
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/options.h"
+#include "tools/agon/report/summary_page.h"
 #include "tools/app/format.h"
 #include "tools/app/join.h"
 #include "tools/app/serve.h"
+#include "tools/app/summarize.h"
 
 namespace agon::cli {
 namespace {
@@ -37,6 +39,58 @@ void add_tls_options(CLI::App& command, Credentials& files) {
       ->type_name("FILE");
   command.add_flag("--insecure", files.insecure,
                    "Connect between machines without encryption or authentication; use only on a trusted network");
+}
+
+void add_budget_options(CLI::App& command, BudgetArguments& arguments) {
+  command
+      .add_option("--max-epsilon", arguments.max_epsilon,
+                  "Take part only with differential privacy, and stop before this dataset has spent epsilon E over "
+                  "all runs")
+      ->type_name("E");
+  command.add_flag("--trust-server", arguments.trust_server,
+                   "Take part without a privacy budget; the server's operator can then reconstruct the images");
+  command
+      .add_option("--delta", arguments.delta,
+                  "Delta for --max-epsilon (default: 1e-5, or 0.5 / samples from 100,000 samples on)")
+      ->type_name("D");
+  command
+      .add_option("--unit", arguments.unit,
+                  "What --max-epsilon protects: an image, or a group such as a patient (default: the group if the data "
+                  "name their groups)")
+      ->type_name("image|group");
+  command
+      .add_option("--ledger", arguments.ledger,
+                  "Folder that records the spent budget of all datasets (default: ~/.local/state/agon/ledger)")
+      ->type_name("DIR");
+}
+
+void print_summary(const SummarizeArguments& arguments, bool as_json) {
+  const auto [summary, ledger, is_repeated] = summarize(arguments, terminal());
+  const std::string page = std::filesystem::path(arguments.out).replace_extension(".html");
+  write_atomically(page, summary_page(summary, ledger));
+  const nlohmann::json privacy = guarantee_of(summary);
+  if (as_json)
+    fmt::print("{}\n", json_text({{"site", summary.site.site},
+                                  {"summary", arguments.out},
+                                  {"page", page},
+                                  {"records", summary.records()},
+                                  {"privacy", privacy},
+                                  {"ledger", ledger},
+                                  {"repeated", is_repeated}}));
+  if (arguments.quiet) return;
+  if (is_repeated)
+    print_stderr("agon: this site has answered this request before; this is the same summary, at no cost\n");
+  if (!privacy.is_null())
+    print_stderr(
+        "agon: epsilon {:.3g} per {} (replace-one {:.3g}) at delta {:g}{}; this site's data have spent {:.3g} of "
+        "{:g}\n",
+        privacy["epsilon"].get<double>(), summary.unit(), privacy["epsilon_replace"].get<double>(), summary.delta,
+        arguments.honest > 0
+            ? fmt::format(", or {:.3g} if all other sites collude", privacy["epsilon_if_all_collude"].get<double>())
+            : "",
+        ledger["epsilon"].get<double>(), ledger["max_epsilon"].get<double>());
+  print_stderr("agon: wrote {} ({}); {} shows all that is in it\n", arguments.out,
+               format_bytes(static_cast<double>(std::filesystem::file_size(arguments.out))), page);
 }
 
 /// Calls `run`, which is train() or serve(), with signals as requests to stop. With `as_json`, prints the summary.
@@ -97,6 +151,13 @@ void add_train(CLI::App& program) {
   CLI::App* command =
       program.add_subcommand("train", "Train a GAN on a dataset, with automatic settings, a preset or a file");
   const auto as_json = add_training_options(*command, *arguments);
+  command
+      ->add_option("--summaries", arguments->summaries,
+                   "Train on these files of agon summarize, or on folders of them; --data is then only for evaluation")
+      ->type_name("FILE");
+  command
+      ->add_option("--ca", arguments->authority, "Accept only summaries that are signed with a certificate of this CA")
+      ->type_name("FILE");
   command->footer(
       "Ctrl-C stops the run within seconds; --resume continues from its latest checkpoint.\n"
       "Examples:\n"
@@ -104,6 +165,7 @@ void add_train(CLI::App& program) {
       "  agon train --data my-images/ --minutes 10 --workers 3\n"
       "  agon train md-gan-mnist-mlp --data mnist/ --seed 1\n"
       "  agon train md-gan-mnist-mlp --data mnist/ --set algorithm.kappa=1 --set world.workers=25 --out runs/k1\n"
+      "  agon train --summaries site-1.safetensors site-2.safetensors --out runs/study\n"
       "  agon train mine.toml --data strokes --iterations 2000\n"
       "  agon train --resume --out runs/md-gan-mnist-mlp-1 --iterations 100000");
   command->callback([=] {
@@ -175,26 +237,12 @@ void add_join(CLI::App& program) {
                    "Dataset file or folder; a folder of .safetensors files gives one worker per file")
       ->required()
       ->type_name("PATH");
-  command
-      ->add_option("--max-epsilon", arguments->max_epsilon,
-                   "Take part only with differential privacy, and stop before this dataset has spent epsilon E over "
-                   "all runs")
-      ->type_name("E");
+  add_budget_options(*command, *arguments);
   command
       ->add_option("--max-run-epsilon", arguments->max_run_epsilon,
                    "Epsilon that this run alone may spend, over all restarts (default: what it plans, with 10% more "
                    "steps for iterations that are repeated after a crash)")
       ->type_name("E");
-  command->add_flag("--trust-server", arguments->trust_server,
-                    "Take part without a privacy budget; the server's operator can then reconstruct the images");
-  command
-      ->add_option("--delta", arguments->delta,
-                   "Delta for --max-epsilon (default: 1e-5, or 0.5 / samples from 100,000 samples on)")
-      ->type_name("D");
-  command
-      ->add_option("--ledger", arguments->ledger,
-                   "Folder that records the spent budget of all datasets (default: ~/.local/state/agon/ledger)")
-      ->type_name("DIR");
   const auto only_checks = std::make_shared<bool>();
   command->add_flag("--check", *only_checks,
                     "Print the run's settings, final epsilon, memory and traffic, and exit without training");
@@ -242,6 +290,62 @@ void add_join(CLI::App& program) {
     if (*only_checks) return print_check(*arguments, *as_json);
     const JoinResult result = join(*arguments, terminal());
     if (*as_json) fmt::print("{}\n", json_text(result.to_json()));
+  });
+}
+
+void add_summarize(CLI::App& program) {
+  const auto arguments = std::make_shared<SummarizeArguments>();
+  CLI::App* command = program.add_subcommand(
+      "summarize", "Write a site's private summary for agon train --summaries, without a network");
+  command->add_option("REQUEST.toml", arguments->request,
+                      "What the server asks for, such as privacy.epsilon (default: all that --max-epsilon leaves)");
+  command->add_option("--data", arguments->data, "Dataset file or folder")->required()->type_name("PATH");
+  command->add_option("--out", arguments->out, "The summary; a page with the same name shows what is in it")
+      ->required()
+      ->check(writable)
+      ->type_name("FILE.safetensors");
+  add_budget_options(*command, *arguments);
+  command->add_flag_callback(
+      "--allow-hopeless", [arguments] { arguments->assignments.push_back("privacy.allow_hopeless=true"); },
+      "Spend the budget although the sites have too few records for useful samples");
+  command
+      ->add_option_function<std::vector<std::string>>(
+          "--set",
+          [arguments](const std::vector<std::string>& more) {
+            std::ranges::copy(more, std::back_inserter(arguments->assignments));
+          },
+          "Override a key of the request (repeatable)")
+      ->allow_extra_args(false)
+      ->type_name("KEY=VALUE");
+  command->add_option("--name", arguments->name, "Site name (default: the name in --cert, or that of the dataset)")
+      ->type_name("NAME");
+  command
+      ->add_option("--cert", arguments->certificate, "Certificate of this site (PEM), with which the summary is signed")
+      ->type_name("FILE");
+  command->add_option("--key", arguments->key, "Private key for --cert (PEM)")->type_name("FILE");
+  command
+      ->add_option("--peers", arguments->peers,
+                   "Certificates of all other sites; the server can then read only the sum of all summaries (secure "
+                   "aggregation)")
+      ->type_name("FILE");
+  add_integer_option(*command, "--honest", arguments->honest, 0,
+                     "Number of --peers that are trusted not to collude with the server, which lets this site add less "
+                     "noise (default: 0)")
+      ->type_name("H");
+  add_device_option(*command, arguments->device);
+  const auto as_json = add_json_flag(*command, "Print the result as JSON on the last line of stdout");
+  command->add_flag("--quiet", arguments->quiet, "Do not print progress");
+  add_read_options(*command, arguments->reading);
+  command->footer(
+      "Either --max-epsilon or --trust-server is required. The process gives up its access to the network before it "
+      "opens the data.\nIf /etc/agon/policy.toml exists, it overrides weaker flags.\n\n"
+      "Examples:\n"
+      "  agon summarize request.toml --data scans/ --max-epsilon 3 --out site-1.safetensors\n"
+      "  agon summarize request.toml --data scans/ --max-epsilon 3 --out site-1.safetensors \\\n"
+      "    --cert site-1.crt --key site-1.key --peers site-2.crt site-3.crt --honest 2");
+  command->callback([=] {
+    if (arguments->quiet) hide_read_progress();
+    print_summary(*arguments, *as_json);
   });
 }
 

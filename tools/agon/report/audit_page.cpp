@@ -274,7 +274,8 @@ std::string guarantee_text(const std::optional<Provenance>& provenance) {
            "about a person.";
   const PrivacyBound bound{spent.at("epsilon").get<double>(), spent.at("delta").get<double>()};
   const std::string unit = printable(spent.at("unit").get<std::string>());
-  std::string numbers = fmt::format("epsilon {:.3g} and delta {:g} for each {}", bound.epsilon, bound.delta, unit);
+  std::string numbers = fmt::format("epsilon {:.3g} and delta {:g} for each {}", bound.epsilon, bound.delta,
+                                    unit == "group" ? "group (all images of a patient)" : unit);
   if (const nlohmann::json replace = spent.value("epsilon_replace", nlohmann::json()); replace.is_number())
     numbers += fmt::format(" (epsilon {:.3g} if it is replaced, not removed)", replace.get<double>());
   if (provenance->pretrained)
@@ -283,9 +284,9 @@ std::string guarantee_text(const std::optional<Provenance>& provenance) {
         "images on which its initial weights were trained.",
         numbers);
   return fmt::format(
-      "The model records that it was trained with differential privacy, with {}. A test for whether an {} was used, if "
+      "The model records that it was trained with differential privacy, with {}. A test for whether {} was used, if "
       "it wrongly says yes for 1% of the unused ones, then finds at most {} of the used ones.{}",
-      numbers, unit == "image" ? "image" : "individual record", percent(bound.tpr()),
+      numbers, unit == "image" ? "an image" : "a group", percent(bound.tpr()),
       unit == "image" ? " A person with several images is protected less." : "");
 }
 

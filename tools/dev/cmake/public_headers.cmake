@@ -84,6 +84,7 @@ set(AGON_PUBLIC_HEADERS
     algorithms/metrics/evaluation.h
     algorithms/metrics/extractor.h
     algorithms/metrics/metrics.h
+    algorithms/mean_embedding/data_summary.h
     algorithms/mean_embedding/features.h
     algorithms/mean_embedding/mean_embedding.h
     algorithms/multi_discriminator/feedback.h
