@@ -42,6 +42,7 @@ nav:
       - how-to/sites.md
       - how-to/certificates.md
       - how-to/differential-privacy.md
+      - how-to/summaries.md
       - how-to/own-algorithm.md
       - how-to/own-binary.md
       - how-to/microbenchmarks.md
@@ -78,6 +79,7 @@ nav:
       - reference/data-formats.md
       - reference/image-formats.md
       - reference/run-folder.md
+      - reference/summary-file.md
       - reference/audit-log.md
       - reference/protocol.md
   - Development:
