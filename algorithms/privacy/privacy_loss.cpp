@@ -176,6 +176,13 @@ std::shared_ptr<const DiscreteLoss> discretize(const GaussianPair& pair, double 
   return loss;
 }
 
+std::complex<double> integer_power(std::complex<double> base, int64_t exponent) {
+  std::complex<double> result = 1;
+  for (; exponent > 0; exponent /= 2, base *= base)
+    if (exponent % 2) result *= base;
+  return result;
+}
+
 /// Holds a sum of independent DiscreteLosses. An index stands for the loss `first` + index times the interval.
 struct ComposedLoss {
   ComposedLoss(const std::map<GaussianPair, int64_t>& pairs, double interval, double tail) {
@@ -206,7 +213,7 @@ struct ComposedLoss {
 
   /// Returns the masses [size] of the indices modulo `size`, by the convolution theorem.
   std::vector<double> masses(int64_t size) const {
-    Eigen::FFT<double> fft;
+    thread_local Eigen::FFT<double> fft;  // keeps its twiddle factors
     fft.SetFlag(Eigen::FFT<double>::HalfSpectrum);
     std::vector<std::complex<double>> product(size / 2 + 1, 1), spectrum(product.size());
     std::vector<double> values;
@@ -217,7 +224,7 @@ struct ComposedLoss {
       const auto times = static_cast<double>(count);
       const double negligible = std::exp(-120 / times);
       for (size_t i = 0; i < product.size(); ++i)
-        product[i] *= std::norm(spectrum[i]) < negligible ? 0 : std::pow(spectrum[i], times);
+        product[i] *= std::norm(spectrum[i]) < negligible ? 0 : integer_power(spectrum[i], count);
     }
     fft.inv(values.data(), product.data(), size);
     return values;
@@ -244,9 +251,8 @@ double choose_interval(const std::map<GaussianPair, int64_t>& pairs, double tail
   return interval;
 }
 
-}  // namespace
-
-double composed_epsilon(std::map<GaussianPair, int64_t> pairs, double shift, double delta) {
+/// Implements composed_epsilon().
+double compose_by_fft(std::map<GaussianPair, int64_t> pairs, double shift, double delta) {
   constexpr double kMaxSize = 1 << 19, kMaxShift = 1e6;
   if (shift > kMaxShift || std::ranges::any_of(pairs, [](const auto& one) { return one.first.stddev < 1 / kMaxShift; }))
     return INFINITY;
@@ -279,6 +285,16 @@ double composed_epsilon(std::map<GaussianPair, int64_t> pairs, double shift, dou
     }
     return std::min(chernoff, loss_at(low));
   }
+}
+
+}  // namespace
+
+double composed_epsilon(std::map<GaussianPair, int64_t> pairs, double shift, double delta) {
+  // A site asks for the same epsilon for its budget, its run and its log, and often for several workers.
+  thread_local std::map<std::tuple<std::map<GaussianPair, int64_t>, double, double>, double> recent;
+  if (recent.size() > 256) recent.clear();
+  const auto known = recent.find({pairs, shift, delta});
+  return known != recent.end() ? known->second : recent[{pairs, shift, delta}] = compose_by_fft(pairs, shift, delta);
 }
 
 }  // namespace agon

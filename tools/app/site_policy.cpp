@@ -317,13 +317,15 @@ PrivacyPolicy::Forecast PrivacyPolicy::check(const Settings& settings, const Sit
         runs_.emplace_back(PrivacyLedger::Run{run_id, fmt::format("run {} at {}", run_id, server), cap, consent.hash});
     forecast.spent = std::max(forecast.spent, ledger.epsilon());
     const Accountant rest = Accountant(before_steps).compose(step_cost, steps);
-    forecast.final = std::max(forecast.final, ledger.epsilon(rest));
+    const double total = ledger.epsilon(rest);
+    forecast.final = std::max(forecast.final, total);
     forecast.final_replace = std::max(forecast.final_replace, ledger.epsilon_replace(rest));
     if (largest_unprotected_group_ > 1 && n == 0)
       forecast.warning = unused_groups_warning(ledger.total().compose(rest), budget_.delta, largest_unprotected_group_,
                                                "--unit image");
     forecast.run_limit = std::max(forecast.run_limit, run.max_epsilon);
-    const auto apply = [&](const char* flag, const auto& steps_left) {
+    const auto apply = [&](const char* flag, double limit, const auto& steps_left) {
+      if (total <= limit) return;  // Searching for the last step within a distant limit would take seconds.
       int64_t last = cost.iterations;
       if (releases && steps_left(release, Accountant()) == 0)
         last = 0;
@@ -333,9 +335,9 @@ PrivacyPolicy::Forecast PrivacyPolicy::check(const Settings& settings, const Sit
       forecast.iterations = last;
       forecast.limit = flag;
     };
-    apply("--max-epsilon",
+    apply("--max-epsilon", budget_.epsilon,
           [&](const auto& mechanism, const auto& first) { return ledger.affordable_steps(mechanism, first); });
-    apply("--max-run-epsilon",
+    apply("--max-run-epsilon", run.max_epsilon,
           [&](const auto& mechanism, const auto& first) { return ledger.consented_steps(mechanism, run, first); });
   }
   if (remaining == 0 || forecast.iterations > iteration) return forecast;
