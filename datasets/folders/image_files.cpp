@@ -280,16 +280,29 @@ class ImageSet {
     }
   }
 
+  /// Returns true if `a` and `b` are one file, or in one group.
+  static bool is_same_record(const File& a, const File& b) { return &a == &b || (a.key != 0 && a.key == b.key); }
+
+  /// Returns true if the files for which `is_odd` holds are all of one record, and there are others.
+  bool is_one_record(const std::function<bool(const File&)>& is_odd) const {
+    const auto first = std::ranges::find_if(files_, is_odd);
+    if (first == files_.end()) return false;
+    const auto is_other = [&](const File& file) { return !is_same_record(file, *first); };
+    return std::ranges::any_of(files_, is_other) &&
+           std::ranges::none_of(files_, [&](const File& file) { return is_other(file) && is_odd(file); });
+  }
+
   /// Sets the channels and the size of the dataset's images.
   void choose_shape() {
-    const auto color = std::ranges::count_if(files_, [](const File& file) { return file.header.channels >= 3; });
+    const auto is_color = [](const File& file) { return file.header.channels >= 3; };
+    const auto color = std::ranges::count_if(files_, is_color);
     channels_ = options_.channels > 0 ? options_.channels : color > 0 ? 3 : 1;
     if (options_.channels == 0 && color > 0 && 2 * color < std::ssize(files_))
       notes_.push_back(
           fmt::format("All images are read as RGB, for {} in color among {} files; --channels 1 reads them as gray.",
                       color, files_.size()));
-    if (options_.channels == 0 && color == 1 && files_.size() > 1)
-      notes_.push_back(dependence_note("One file in color makes all images RGB", "--channels"));
+    if (options_.channels == 0 && is_one_record(is_color))
+      notes_.push_back(dependence_note("One file or group in color makes all images RGB", "--channels"));
     height_ = options_.size;
     width_ = options_.width > 0 ? options_.width : options_.size;
     if (options_.size > 0) {
@@ -324,8 +337,18 @@ class ImageSet {
     } else {
       hangs_on_one = 2 * same <= count + 2;
     }
-    if (hangs_on_one || (same + 1 == count && std::pair(height_, width_) != common->first))
-      notes_.push_back(dependence_note("One file can change the size of all images", "--size"));
+    // A group may have any number of files, and so swing any vote.
+    if (options_.default_height == 0 && options_.data_dependent)
+      hangs_on_one |= std::ranges::any_of(files_, [](const File& file) { return file.key != 0; });
+    // If one record has all odd sizes, then the size of the rest is that of the first record or of the second.
+    const auto size_of = [](const File& file) { return std::pair(file.header.height, file.header.width); };
+    const auto second =
+        std::ranges::find_if(files_, [&](const File& file) { return !is_same_record(file, files_[0]); });
+    for (const auto rest : {files_.begin(), second})
+      hangs_on_one |= rest != files_.end() && size_of(*rest) != std::pair(height_, width_) &&
+                      is_one_record([&](const File& file) { return size_of(file) != size_of(*rest); });
+    if (hangs_on_one)
+      notes_.push_back(dependence_note("One file or group can change the size of all images", "--size"));
     notes_.push_back(fmt::format(
         "The images have {} different sizes, and were {} to {} x {} pixels; --size and --resize change this.",
         sizes.size(),

@@ -168,6 +168,28 @@ void select_annotations(RawSource& source, const ReadOptions& options) {
   notes.push_back(has_fixed_attributes(source.train, options) ? waiver : note);
 }
 
+/// Notes the classes and the mask values that only one group has. The readers have only counted images.
+void note_group_dependences(RawSplit& split, const ReadOptions& options) {
+  const Annotations& found = split.annotations;
+  const bool finds_mask_values = found.masks && options.mask_classes.empty() && !options.mask_threshold;
+  std::map<int32_t, std::set<int32_t>> classes, mask_values;  // the groups that have each
+  for (int64_t i = 0, area = split.height * split.width; i < std::ssize(found.groups); ++i) {
+    if (!split.labels.empty()) classes[split.labels[i]].insert(found.groups[i]);
+    if (!finds_mask_values) continue;
+    const auto mask = std::span(*found.masks).subspan(i * area, area);
+    for (const uint8_t value : found.mask_values)
+      if (value > 0 && std::ranges::find(mask, value) != mask.end()) mask_values[value].insert(found.groups[i]);
+  }
+  const auto note_if_single = [&](const auto& holders, const std::string& note) {
+    if (std::ranges::any_of(holders, [](const auto& one) { return one.second.size() == 1; }) &&
+        std::ranges::count(split.notes, note) == 0)
+      split.notes.push_back(note);
+  };
+  note_if_single(classes, class_dependence_note());
+  note_if_single(mask_values,
+                 dependence_note("A value occurs in the masks of a single group", "--mask-classes VALUE,VALUE,..."));
+}
+
 template <class Value>
 uint64_t hash_planes(std::span<const Value> planes, int64_t channels) {
   const size_t area = planes.size() / channels;
@@ -288,6 +310,7 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
            split->name, options.channels);
   }
   label_by_foreground(source);
+  note_group_dependences(source.train, options);
   for (RawSplit* split : source.splits()) {
     const int64_t classes = classes_of(split->name, split->count, split->labels, split->class_names);
     if (split->class_names.empty() && std::ranges::count(split->labels, classes - 1) == 1)
