@@ -486,21 +486,26 @@ void TrainContext::init_shards(const Dataset& data, const Partition& partition,
   if (info.attributes.empty()) return;
   const size_t all = info.attributes.size(), own = data.annotations().attribute_names.size();  // The sites come last.
   std::vector<float> values(data.count() * all);
+  const AnnotationInfo::Attribute* unbounded = nullptr;
   for (size_t n = 0; n < partition.shards.size(); ++n)
     for (size_t a = 0; a < all; ++a) {
       const bool is_own_site = a >= own && info.attributes[a].name == site_attribute(worker_sites.at(n));
       const AnnotationInfo::Attribute& attribute = info.attributes[a];
       for (const int32_t i : partition.shards[n]) {
         const double value = a < own ? data.annotations().attributes[i * own + a] : is_own_site;
-        if (!attribute.is_number && value != 0 && value != 1)
-          fail(ErrorCode::kData,
-               "the attribute {0} has other values than 0 and 1, so it needs a range that does not come from the data; "
-               "set privacy.attribute_ranges to \"{0}=LOW:HIGH\", or pass --attributes none",
-               attribute.name);
+        if (!attribute.is_number && value != 0 && value != 1) unbounded = &attribute;
         values[i * all + a] = attribute.normalize(std::clamp(value, attribute.low, attribute.high));
       }
     }
   shards_->set_conditions(std::ssize(info.attributes), values);
+  if (!unbounded) return;
+  const std::string problem = fmt::format(
+      "the attribute {0} has other values than 0 and 1, so it needs a range that does not come from the data; set "
+      "privacy.attribute_ranges to \"{0}=LOW:HIGH\", or pass --attributes none",
+      unbounded->name);
+  // A site with a budget must go on, because the server would learn from a failure what values it has.
+  if (!sites_ || !sites_->budget()) fail(ErrorCode::kData, "{}", problem);
+  spdlog::warn("warning: {}. In this run, its values are clipped to [0, 1]", problem);
 }
 
 void check_allowed_at_sites(const Settings& settings) {

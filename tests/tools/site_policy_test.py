@@ -194,6 +194,15 @@ class SitePolicyTest(unittest.TestCase):
         self.assertEqual(self.recorded_steps(), 1)
         server.wait()
 
+    def test_a_missing_range_does_not_show_the_server_what_values_a_site_has(self):
+        for i in range(40):
+            Path("scans").mkdir(exist_ok=True)
+            Path(f"scans/{i}.pgm").write_bytes(b"P5 8 8 255\n" + bytes(range(i, i + 64)))
+        Path("table.csv").write_text("file,age\n" + "".join(f"{i}.pgm,{50 + i % 4}\n" for i in range(40)))
+        server = self.serve(f"--set privacy.epsilon=1 algorithm.frequencies=4 run.threads=1 {HOPELESS} --iterations 2", settings="auto")
+        self.assertIn("clipped to [0, 1]", self.join("--max-epsilon 1 --labels none --attributes table.csv:age", data="scans").wait())
+        self.assertNotIn("clipped to [0, 1]", server.wait())
+
     def test_the_server_of_dp_merf_resumes_without_its_sites(self):
         flags = f"--set privacy.epsilon=1 {HOPELESS} --set algorithm.name=dp-merf --set generator.schedule=constant --json"
         server, site = self.serve(flags), self.join("--max-epsilon 1 --json")
