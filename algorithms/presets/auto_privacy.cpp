@@ -30,7 +30,7 @@ PrivacyBudget privacy_target(const Settings& settings, const DataShape& data) {
     fail(ErrorCode::kUsage,
          "privacy.epsilon is {:g}, which cannot be reached; expected at least 0.01 (1 is strict, and 10 is weak)",
          epsilon);
-  if (delta * static_cast<double>(data.count) >= 1)
+  if (data.summaries == 0 && delta * static_cast<double>(data.count) >= 1)  // Summaries are checked one by one.
     fail(ErrorCode::kUsage,
          "privacy.delta is {}, expected less than 1 / {} (the number of samples); a larger delta allows a whole sample "
          "to leak",

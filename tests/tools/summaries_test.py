@@ -4,6 +4,7 @@
     summaries_test.py BUILD [TEST...]     a folder with bin/agon; exit code 77: no NumPy or SciPy
 """
 import fcntl
+import hashlib
 import json
 import os
 import random
@@ -49,8 +50,12 @@ def read(path):
             for name, entry in header.items()}, metadata
 
 
-def forge(source, path, change):
-    """Copies a summary after change(tensors, description), as an attacker would: without stale checksums."""
+def sha256(data):
+    return hashlib.sha256(data).hexdigest()
+
+
+def forge(source, path, change, key=None):
+    """Copies a summary after change(tensors, description), as an attacker would: without stale checksums, and signed with `key`."""
     tensors, metadata = read(source)
     description = json.loads(metadata["summary"])
     change(tensors, description)
@@ -60,6 +65,10 @@ def forge(source, path, change):
         dtype = next(key for key, value in DTYPES.items() if value == tensor.dtype)
         header[name] = {"dtype": dtype, "shape": tensor.shape, "data_offsets": [len(body), len(body) + tensor.nbytes]}
         body += tensor.tobytes()
+    if key:
+        plain, masked = (b"", body) if "aggregation" in description else (body, b"")
+        digest = sha256((json.dumps(description, separators=(",", ":"), sort_keys=True) + sha256(plain) + sha256(masked)).encode())
+        header["__metadata__"]["signature"] = subprocess.check_output(["openssl", "dgst", "-sha256", "-sign", key], input=digest.encode()).hex()
     text = json.dumps(header).encode()
     Path(path).write_bytes(struct.pack("<Q", len(text)) + text + body)
 
@@ -121,8 +130,7 @@ class FilesTest(Case):
 
         agon(f"train --summaries a.safetensors b.safetensors --out two {FAST} 20 --set generator.schedule=constant")
         agon("train --resume --out two --iterations 40")
-        agon(f"train request.toml --summaries b.safetensors a.safetensors --out whole {FAST} 40 --set generator.schedule=constant"
-             " --set generator.net=auto --set discriminator.net=auto")
+        agon(f"train request.toml --summaries b.safetensors a.safetensors --out whole {FAST} 40 --set generator.schedule=constant")
         self.assertEqual(result_of("two")["weights_hash"], result_of("whole")["weights_hash"])
         self.assertIn("costs no epsilon", agon("train --resume --out two --summaries a.safetensors c.safetensors", 2).stderr)
         agon(f"train --summaries two/summaries c.safetensors --out late {FAST} 200")
@@ -156,6 +164,32 @@ class FilesTest(Case):
         agon(f"train --summaries a.safetensors b.safetensors --out clean {FAST} 5")
         self.assertEqual(result_of("run")["weights_hash"], result_of("clean")["weights_hash"])
         self.assertIn("found none", agon("train --summaries nan.safetensors --out none", 3).stderr)
+
+    def test_one_file_cannot_displace_the_others(self):
+        for site in "abc":
+            summarize(site)
+        summarize("a", "--size 4 --ledger other", out="small")
+        forge("c.safetensors", "floats.safetensors", lambda _, about: about["site"].update(points=True))
+        forge("c.safetensors", "many.safetensors", lambda _, about: about["site"].update(workers=[[60000, 60000]]))
+        forge("c.safetensors", "delta.safetensors", lambda _, about: (about["site"].update(workers=[[10**6, 10**6]]),
+                                                                      about["privacy"].update(delta=1e-100)))
+        files = "floats small small small many delta a b".split()
+        log = agon(f"train --summaries {' '.join(name + '.safetensors' for name in files)} --out run {FAST} 1").stderr
+        self.assertEqual([line.split()[3] for line in log.splitlines() if "refused" in line],
+                         [name + ".safetensors:" for name in "many floats small small small".split()])
+        privacy = json.loads(read("run/generator.safetensors")[1]["provenance"])["privacy"]
+        self.assertTrue(2 < privacy["epsilon"] < 3 and 1e-9 < privacy["delta"] < 0.5e-6, privacy)
+
+    def test_whether_a_repeat_is_free_tells_nothing_about_the_data(self):
+        np.savez("deep.npz", images=np.full((400, 1, 8, 8), 1000, np.uint16), labels=np.arange(400) % 2)
+        results = [json.loads(summarize("deep", f"--set privacy.epsilon=1 --set data.window={window}").stdout)["repeated"]
+                   for window in ("5000:5001", "4000:4001", "5000:5001")]  # All make all images black.
+        self.assertEqual(results, [False, False, True])
+
+    def test_pays_for_no_file_that_a_server_would_refuse(self):
+        for assignment in "algorithm.request=" + "x" * 300, "privacy.delta=1e-200":
+            self.assertIn("nothing has been spent", summarize("a", f"--allow-hopeless --set {assignment}", code=2).stderr)
+        self.assertAlmostEqual(json.loads(summarize("a").stdout)["ledger"]["epsilon"], 2, delta=0.01)
 
     def test_survives_any_description(self):
         """Replaces one value of the metadata at a time. The file is then refused or used, but the run always ends well."""
@@ -241,6 +275,23 @@ class UnitTest(Case):
         self.assertIn("for each group", Path("audit.html").read_text())
         self.assertIn("--group-column", agon("train --data a.npz --set privacy.epsilon=1 privacy.unit=group --out none", 2).stderr)
 
+    def test_one_patient_cannot_change_what_is_sent_without_noise(self):
+        groups = np.arange(400) // 20
+        masks = np.zeros((400, 8, 8), np.uint8)
+        masks[:, 0, 0] = 1 + (groups == 0)
+        write_site("rare", 0, groups=groups, labels=np.where(groups == 0, 2, np.arange(400) % 2))
+        write_site("masks", 0, groups=groups, masks=masks)
+        for odd, header in ("color", "P6 8 8"), ("size", "P5 9 9"):
+            for i in range(8):
+                Path(odd, f"patient{i // 2}").mkdir(parents=True, exist_ok=True)
+                Path(odd, f"patient{i // 2}/{i}.pgm").write_bytes(f"{header if i < 2 else 'P5 8 8'} 255\n".encode() + bytes(range(i, i + 192)))
+        folders = " --labels none --group-column folder"
+        for data, remedy in ("rare.npz", "--classes 0,1,2"), ("masks.npz", "--mask-classes 0,1,2"), ("color" + folders, "--channels 1"), \
+                            ("size" + folders, "--size 8"):
+            command = f"summarize --data {data} --max-epsilon 1 --set algorithm.frequencies=4 --allow-hopeless --out p.safetensors --ledger l{remedy[2:5]}"
+            self.assertIn("a private run needs " + remedy.split()[0], agon(command, 3).stderr)
+            agon(f"{command} {remedy}")
+
     def test_canaries_stay_under_epsilon_unless_a_patient_is_not_bounded(self):
         """Audits one summary (Steinke et al. 2023). Each canary is a patient with 6 equal images and a class of its own.
 
@@ -299,6 +350,23 @@ class SecureAggregationTest(Case):
         agon(f"train --summaries a.safetensors b.safetensors c.safetensors --ca keys/ca.crt --out run {FAST} 200")
         self.assert_learned("run")
         agon("train --resume --out run --iterations 201")
+
+    def test_a_certified_site_cannot_displace_others(self):
+        for site in "abc":
+            self.masked(site)
+        train = f"train --ca keys/ca.crt {FAST} 1 --summaries forged.safetensors a.safetensors b.safetensors c.safetensors --out "
+        for source, reason in ("site-4", "not one of the participants"), ("site-2", "signature"):
+            forge("a.safetensors", "forged.safetensors", lambda _, about, source=source: (
+                about["site"].update(site="site-4"),
+                about.update(certificate=Path("keys/site-4.crt").read_text(), source=sha256(source.encode())[:32])), key="keys/site-4.key")
+            self.assertRegex(agon(train + source).stderr, f"refused forged.safetensors: .*{reason}.*\n.*training on 3 of 4")
+
+    def test_an_incomplete_aggregation_does_not_outvote_a_usable_file(self):
+        self.assertIn("data.classes", self.masked("a", request="", flags="--set privacy.epsilon=2", code=2).stderr)
+        for site in "ab":
+            self.masked(site)
+        summarize("c", "--set algorithm.request=alone")
+        self.assertIn("training on 1 of 3", agon(f"train --summaries a.safetensors b.safetensors c.safetensors --out run {FAST} 1").stderr)
 
     def test_a_server_that_drops_invents_or_replays_sites(self):
         for site in "abc":

@@ -1,5 +1,6 @@
 #include "tools/app/summaries.h"
 
+#include <fmt/ranges.h>
 #include <algorithm>
 #include <cmath>
 #include <filesystem>
@@ -11,6 +12,7 @@
 #include "algorithms/mean_embedding/mean_embedding.h"
 #include "algorithms/privacy/secure_aggregation.h"
 #include "algorithms/train/run_folder.h"
+#include "datasets/formats/masks.h"
 #include "datasets/read_options.h"
 #include "engine/config/toml.h"
 #include "engine/io/checksum.h"
@@ -40,7 +42,12 @@ std::string describe_features(const DataSummary& summary) {
   std::string text = fmt::format("{} {} features of {} samples of {}", spec.frequencies, spec.kind,
                                  summary.site.classes.empty() ? "unlabeled" : "labeled", spec.sample.text());
   if (spec.seed != 0) text += fmt::format(" (seed {})", spec.seed);
-  if (spec.mask_channels > 0) text += fmt::format(" with {} mask channels", spec.mask_channels);
+  if (summary.site.points) text += " as floats";
+  if (!summary.site.units.empty()) text += fmt::format(" with the units {}", summary.site.units.to_json());
+  if (const std::vector<uint8_t>& values = summary.site.annotations.mask_values; !values.empty())
+    text +=
+        fmt::format(" with masks of the values {}",
+                    values.size() == 1 || is_binary_mask(values) ? "0, 1" : fmt::to_string(fmt::join(values, ", ")));
   for (const AnnotationInfo::Attribute& one : summary.site.annotations.attributes)
     text += fmt::format(", attribute {} from {} to {} around {} by {}", one.name, one.low, one.high, one.mean,
                         one.deviation);
@@ -67,7 +74,8 @@ class SummaryScreen {
       if (summary.certificate.empty())
         return authority.empty() ? "" : "it is not signed; the site must pass --cert and --key";
       const Certificate certificate(summary.certificate, "its metadata");
-      if (!certificate.verifies(summary.digest(), summary.signature) || certificate.name() != summary.site.site)
+      if (!certificate.verifies(summary.digest(), summary.signature) || certificate.name() != summary.site.site ||
+          summary.source != summary_source(certificate.name()))
         return fmt::format("it does not have the signature of {}, so it was forged or changed", summary.site.site);
       const std::string problem = authority.empty() ? "" : certificate.problem_with(authority);
       return problem.empty() ? "" : fmt::format("{} does not vouch for its certificate: {}", authority, problem);
@@ -75,8 +83,14 @@ class SummaryScreen {
   }
 
   void check_values() {
-    refuse_if([](const DataSummary& summary) {
-      return summary.masked.empty() ? implausibility(summary, summary.records()) : "";
+    refuse_if([](const DataSummary& summary) -> std::string {
+      if (summary.delta * static_cast<double>(summary.records()) >= 1)
+        return fmt::format("expected a delta below 1 / {} (its number of records), got {}", summary.records(),
+                           summary.delta);
+      if (summary.masked.empty()) return implausibility(summary, summary.records());
+      return std::ranges::count(summary.aggregation.fingerprints, fingerprint_of(summary)) == 1
+                 ? ""
+                 : "its site is not one of the participants of its secure aggregation";
     });
   }
 
@@ -112,9 +126,8 @@ class SummaryScreen {
     refuse_if([&](const DataSummary& summary) -> std::string {
       const std::string values =
           sha256_of(std::as_bytes(std::span(summary.values))) + sha256_of(std::as_bytes(std::span(summary.masked)));
-      const std::vector<std::string> keys = {
-          "source " + summary.source, values,
-          summary.certificate.empty() ? values : Certificate(summary.certificate, "its metadata").fingerprint()};
+      const std::vector<std::string> keys = {"source " + summary.source, values,
+                                             summary.certificate.empty() ? values : fingerprint_of(summary)};
       for (const std::string& key : keys)
         if (seen.contains(key))
           return fmt::format(
@@ -163,25 +176,16 @@ class SummaryScreen {
   /// Refuses all summaries of each secure aggregation that is incomplete or whose masks do not cancel.
   void check_aggregations() {
     std::map<std::string, std::string> problems;  // by session
-    for (const File& file : files_)
-      if (!file.summary.masked.empty()) problems.emplace(file.summary.session(), "");
-    for (auto& [session, problem] : problems) {
-      const std::vector<const DataSummary*> parts = parts_of(session);
-      const DataSummary::Aggregation& all = parts.front()->aggregation;
-      std::set<std::string> present;
-      for (const DataSummary* part : parts)
-        present.insert(Certificate(part->certificate, "its metadata").fingerprint());
-      std::vector<std::string> missing;
-      for (size_t i = 0; i < all.sites.size(); ++i)
-        if (!present.erase(all.fingerprints[i])) missing.push_back(all.sites[i]);
-      if (!missing.empty())
+    for (const auto& [session, parts] : aggregations()) {
+      std::string& problem = problems[session];
+      if (const std::vector<std::string> missing = missing_sites(parts); !missing.empty())
         problem = fmt::format(
-            "its masks cancel only together with the summar{} of {}, for the same request and --peers; nothing has "
-            "been "
-            "revealed. A site that has lost its file gets it back at no cost by running agon summarize again. To go on "
-            "without a site, send the others a request with a new algorithm.request, which costs them epsilon again",
+            "its masks cancel only together with the summar{} of {}, for the same request, classes and --peers; "
+            "nothing has been revealed. A site that has lost its file gets it back at no cost by running agon "
+            "summarize again. To go on without a site, send the others a request with a new algorithm.request, which "
+            "costs them epsilon again",
             missing.size() == 1 ? "y" : "ies", format_list(missing));
-      else if (!present.empty() || !implausibility(sum_of(parts), records_of(parts)).empty())
+      else if (!implausibility(sum_of(parts), records_of(parts)).empty())
         problem =
             "the masks of its secure aggregation do not cancel, so one of the sites has sent wrong values; "
             "repeat it with a new algorithm.request";
@@ -215,12 +219,13 @@ class SummaryScreen {
     for (const File& file : files_) noises.push_back(file.summary.noise);
     std::ranges::sort(noises);
     std::set<std::string> sessions;
+    const auto parts_by_session = aggregations();
     for (size_t i = 0; const File& file : files_) {
       const int64_t worker = std::ranges::find(ordered, sites[i++].site, &DatasetMetadata::site) - ordered.begin();
       const bool is_masked = !file.summary.masked.empty();
       if (is_masked && !sessions.insert(file.summary.session()).second) continue;
       const std::vector<const DataSummary*> parts =
-          is_masked ? parts_of(file.summary.session()) : std::vector{&file.summary};
+          is_masked ? parts_by_session.at(file.summary.session()) : std::vector{&file.summary};
       const auto summary = std::make_shared<DataSummary>(is_masked ? sum_of(parts) : file.summary);
       summary->worker = worker;
       summary->weight = is_masked ? 1 : scales[worker];
@@ -277,21 +282,45 @@ class SummaryScreen {
     return sum;
   }
 
-  std::vector<const DataSummary*> parts_of(const std::string& session) const {
-    std::vector<const DataSummary*> parts;
+  static std::string fingerprint_of(const DataSummary& summary) {
+    return Certificate(summary.certificate, "its metadata").fingerprint();
+  }
+
+  /// Returns the masked summaries by session.
+  std::map<std::string, std::vector<const DataSummary*>> aggregations() const {
+    std::map<std::string, std::vector<const DataSummary*>> parts;
     for (const File& file : files_)
-      if (!file.summary.masked.empty() && file.summary.session() == session) parts.push_back(&file.summary);
+      if (!file.summary.masked.empty()) parts[file.summary.session()].push_back(&file.summary);
     return parts;
   }
 
-  /// Returns the value of `property` that most summaries have, the first among equals, and how many have it.
+  /// Returns the names of the participants of a secure aggregation that are not among its `parts`.
+  static std::vector<std::string> missing_sites(const std::vector<const DataSummary*>& parts) {
+    std::set<std::string> present;
+    for (const DataSummary* part : parts) present.insert(fingerprint_of(*part));
+    const DataSummary::Aggregation& all = parts.front()->aggregation;
+    std::vector<std::string> missing;
+    for (size_t i = 0; i < all.sites.size(); ++i)
+      if (!present.contains(all.fingerprints[i])) missing.push_back(all.sites[i]);
+    return missing;
+  }
+
+  /// Returns the value of `property` that most sites have, the first among equals, and how many have it. Summaries of
+  /// an incomplete secure aggregation count only if there are no others.
   template <class Property, class Value = std::invoke_result_t<Property, const DataSummary&>>
-  std::pair<Value, int> most_common(Property property) const {
-    std::map<Value, int> votes;
-    for (const File& file : files_) ++votes[property(file.summary)];
-    const File& winner =
-        *std::ranges::max_element(files_, {}, [&](const File& file) { return votes[property(file.summary)]; });
-    return {property(winner.summary), votes[property(winner.summary)]};
+  std::pair<Value, size_t> most_common(Property property) const {
+    std::vector<const DataSummary*> voters;
+    for (const File& file : files_) voters.push_back(&file.summary);
+    std::set<const DataSummary*> incomplete;
+    for (const auto& [session, parts] : aggregations())
+      if (!missing_sites(parts).empty()) incomplete.insert(parts.begin(), parts.end());
+    if (incomplete.size() < voters.size())
+      std::erase_if(voters, [&](const DataSummary* voter) { return incomplete.contains(voter); });
+    std::map<Value, std::set<std::string>> sources;
+    for (const DataSummary* voter : voters) sources[property(*voter)].insert(voter->source);
+    const auto votes = [&](const DataSummary* voter) { return sources[property(*voter)].size(); };
+    const DataSummary* const winner = std::ranges::max(voters, {}, votes);
+    return {property(*winner), votes(winner)};
   }
 
   void refuse(const std::string& path, const std::string& reason) {
@@ -334,7 +363,13 @@ void adopt_summaries(Settings& settings, const std::vector<DataSummary>& summari
   settings.set("world.ranks=[]");
 
   const DataSummary& weakest = *std::ranges::min_element(summaries, {}, &DataSummary::noise_multiplier);
-  const double delta = std::ranges::min_element(summaries, {}, &DataSummary::delta)->delta;
+  // Gaussian noise has an epsilon for every delta. The median is one that a single file cannot choose.
+  std::vector<double> deltas;
+  const int64_t records = std::ranges::max_element(summaries, {}, &DataSummary::records)->records();
+  for (const DataSummary& summary : summaries) deltas.push_back(summary.delta);
+  std::ranges::sort(deltas);
+  double delta = weakest.noise_multiplier > 0 ? deltas[(deltas.size() - 1) / 2] : 0;
+  if (delta * static_cast<double>(records) >= 1) delta = default_delta(records);
   const double epsilon = weakest.noise_multiplier > 0 ? std::max(0.01, SummaryScreen::epsilon_of(weakest, delta)) : 0;
   const double unit = epsilon > 0 ? std::pow(10, std::floor(std::log10(epsilon)) - 2) : 1;
   settings.set(fmt::format("privacy.epsilon={:.3g}", std::ceil(epsilon / unit) * unit));
@@ -376,8 +411,8 @@ OpenedSummaries open_summaries(const std::vector<std::string>& paths, const std:
   screen.check_signatures(authority);
   screen.check_values();
   screen.check_request(settings);
-  screen.check_duplicates();
   screen.check_agreement(read_options(settings).classes);
+  screen.check_duplicates();  // after the others, so that a site's unusable file does not displace its good one
   screen.check_sites(eval_data);
   screen.check_aggregations();
   OpenedSummaries opened = screen.finish(eval_data);

@@ -11,8 +11,8 @@
 #include <cmath>
 #include <deque>
 #include <filesystem>
+#include <map>
 #include <numeric>
-#include <set>
 
 #include "algorithms/core/options.h"
 #include "algorithms/mean_embedding/mean_embedding.h"
@@ -45,28 +45,30 @@ bool forbid_sockets() {
          syscall(SYS_seccomp, SECCOMP_SET_MODE_FILTER, SECCOMP_FILTER_FLAG_TSYNC, &program) == 0;
 }
 
-/// Returns the settings of the request, with the site's own on top. A request has only keys that name no file.
+/// The keys that a request may have. None names a file.
+const std::vector<std::string> kRequestKeys = {"algorithm.backbone",
+                                               "algorithm.expected_records",
+                                               "algorithm.expected_sites",
+                                               "algorithm.features",
+                                               "algorithm.frequencies",
+                                               "algorithm.request",
+                                               "data.channels",
+                                               "data.classes",
+                                               "data.mask_classes",
+                                               "data.mask_threshold",
+                                               "data.resize",
+                                               "data.size",
+                                               "data.slice_axis",
+                                               "data.window",
+                                               "gan.conditional",
+                                               "privacy.attribute_ranges",
+                                               "privacy.delta",
+                                               "privacy.epsilon",
+                                               "privacy.unit",
+                                               "run.seed"};
+
+/// Returns the settings of the request, with the site's own on top.
 Settings read_request(const SummarizeArguments& arguments) {
-  static const std::vector<std::string> allowed = {"algorithm.backbone",
-                                                   "algorithm.expected_records",
-                                                   "algorithm.expected_sites",
-                                                   "algorithm.features",
-                                                   "algorithm.frequencies",
-                                                   "algorithm.request",
-                                                   "data.channels",
-                                                   "data.classes",
-                                                   "data.mask_classes",
-                                                   "data.mask_threshold",
-                                                   "data.resize",
-                                                   "data.size",
-                                                   "data.slice_axis",
-                                                   "data.window",
-                                                   "gan.conditional",
-                                                   "privacy.attribute_ranges",
-                                                   "privacy.delta",
-                                                   "privacy.epsilon",
-                                                   "privacy.unit",
-                                                   "run.seed"};
   const std::string text = arguments.request.empty() ? "" : read_text(arguments.request);
   const json table = parse_toml(text, arguments.request);
   std::string toml = "extends = \"auto\"\nalgorithm.name = \"dp-merf\"\n";
@@ -74,9 +76,9 @@ Settings read_request(const SummarizeArguments& arguments) {
     for (const auto& [name, value] : keys.items()) {
       const std::string key = keys.is_object() ? section + "." + name : section;
       if (key == "algorithm.name" && value == "dp-merf") continue;
-      if (std::ranges::count(allowed, key) == 0)
+      if (std::ranges::count(kRequestKeys, key) == 0)
         fail(ErrorCode::kUsage, "expected only {} in the request {}, found {:.100}; ask its author to remove that key",
-             format_list(allowed), arguments.request, printable(key));
+             format_list(kRequestKeys), arguments.request, printable(key));
       toml += fmt::format("{} = {}\n", key, to_toml(value));
     }
   const Settings requested = resolve_settings(toml, arguments.request, {});
@@ -133,6 +135,31 @@ std::vector<Certificate> participants_of(const SummarizeArguments& arguments, co
 std::string short_hash(const json& value) {
   const std::string text = json_text(value);
   return sha256_of(std::as_bytes(std::span(text))).substr(0, 32);
+}
+
+/// Identifies the samples with the `checksum`, as read for `request`. Two requests that read them differently never
+/// share a copy, even if the samples come out equal: the server would learn that fact without noise, and for free.
+std::string samples_id(uint64_t checksum, const Settings& request) {
+  json parts = json::array({checksum});
+  for (const std::string& key : kRequestKeys)
+    if (key.starts_with("data.")) parts.push_back(request.raw(key));
+  return short_hash(parts);
+}
+
+/// Throws Error(kUsage) unless `summary`, once it has values, will load. Tries that with zeros, at `path`.
+void check_will_load(DataSummary summary, const std::string& path) {
+  summary.aggregation.sites.empty() ? summary.values.resize(summary.layout().size())
+                                    : summary.masked.resize(summary.layout().size());
+  summary.save(path);
+  std::string problem;
+  try {
+    DataSummary::load(path);
+  } catch (const Error& error) {
+    problem = error.what();
+  }
+  std::filesystem::remove(path);
+  if (!problem.empty())
+    fail(ErrorCode::kUsage, "the request asks for what no server could read, and nothing has been spent: {}", problem);
 }
 
 /// Computes the summaries of one site's data.
@@ -232,11 +259,11 @@ class Summarizer {
 /// Pays for the summaries of one site, and keeps a copy of each in the ledger's folder.
 class SummaryAccount {
  public:
-  /// Opens the ledgers of `site`, whose samples have the `checksum`. Waits for other summaries with the same folder.
-  SummaryAccount(const SummarizeArguments& arguments, const Site& site, uint64_t checksum)
+  /// Opens the ledgers of `site`, with the samples_id() `samples`. Waits for other summaries with the same folder.
+  SummaryAccount(const SummarizeArguments& arguments, const Site& site, std::string samples)
       : budget_(arguments.budget(site.metadata)),
         folder_(arguments.ledger_folder() + "/summaries"),
-        checksum_(checksum) {
+        samples_(std::move(samples)) {
     for (size_t n = 0; n < site.data.size(); ++n)
       ledgers_.emplace_back(arguments.ledger_folder(), site.data[n], site.paths.at(n), budget_,
                             site.metadata.groups.at(n) > 0);
@@ -250,13 +277,14 @@ class SummaryAccount {
   std::string copy_of(const DataSummary& summary, const std::string& fingerprint) const {
     const std::string session = short_hash({summary.session(), summary.aggregation.sites.empty() ? "" : fingerprint});
     const std::string name = fmt::format("{}-{}.safetensors", session,
-                                         short_hash({checksum_, summary.unit(), summary.aggregation.honest,
+                                         short_hash({samples_, summary.unit(), summary.aggregation.honest,
                                                      summary.noise_multiplier > 0 ? 0 : budget_.epsilon}));
     for (const auto& file : std::filesystem::directory_iterator(folder_))
       if (const std::string other = file.path().filename();
           !summary.aggregation.sites.empty() && other.starts_with(session) && other != name)
         fail(ErrorCode::kUsage,
-             "this site has answered this request with other data or another --honest, and using the masks twice would "
+             "this site has answered this request with other data, data.* keys or --honest, and using the masks twice "
+             "would "
              "reveal the difference; send the earlier summary, {}, or ask for a request with a new algorithm.request",
              file.path().string());
     return folder_ + "/" + name;
@@ -311,7 +339,7 @@ class SummaryAccount {
  private:
   const PrivacyBudget budget_;
   const std::string folder_;
-  const uint64_t checksum_;
+  const std::string samples_;
   std::deque<PrivacyLedger> ledgers_;
   std::optional<FileLock> lock_;
 };
@@ -328,7 +356,6 @@ void release_sums(DataSummary& summary, std::vector<double> sums, const std::opt
   random.add_noise(sums, summary.noise_multiplier * std::sqrt(summary.own_variance()), summary.step());
   for (const double value : sums) summary.masked.push_back(static_cast<uint64_t>(std::llround(value / summary.step())));
   key->add_masks(summary.masked, participants, summary.session());
-  summary.certificate = key->certificate().pem();
 }
 
 }  // namespace
@@ -378,12 +405,17 @@ SummarizeResult summarize(SummarizeArguments arguments, const Frontend& frontend
   Summarizer summarizer(arguments, request, site);
   SummarizeResult result{summarizer.describe(participants)};
   DataSummary& summary = result.summary;
+  if (key) summary.certificate = key->certificate().pem();
+  if (!participants.empty() && !summary.site.classes.empty() && reading.classes.empty())
+    fail(ErrorCode::kUsage,
+         "the masks of a secure aggregation cancel only if all sites have the same list of classes; ask for a request "
+         "that lists them in data.classes");
   if (arguments.trust_server) {
     frontend.print("agon: warning: with --trust-server the summary has no noise, and can reveal single images\n");
     summarizer.set_noise(summary, 0);
     std::ranges::copy(summarizer.exact_sums(summary), std::back_inserter(summary.values));
   } else {
-    SummaryAccount account(arguments, site, checksum);
+    SummaryAccount account(arguments, site, samples_id(checksum, request));
     const double epsilon = config_of(request).privacy.epsilon;
     if (epsilon > 0) summarizer.set_noise(summary, calibrate_noise(std::max(epsilon, 0.01), summary.delta));
     const std::string copy = account.copy_of(summary, key ? key->certificate().fingerprint() : "");
@@ -393,6 +425,7 @@ SummarizeResult summarize(SummarizeArguments arguments, const Frontend& frontend
       if (epsilon == 0) summarizer.set_noise(summary, account.noise_for_the_rest());
       account.check(summary);
       summarizer.check_not_hopeless(summary);
+      check_will_load(summary, arguments.out + ".draft");
       std::vector<double> sums = summarizer.exact_sums(summary);  // first, so that a kill forfeits no budget
       account.pay(summary);
       release_sums(summary, std::move(sums), key, participants);
@@ -413,10 +446,8 @@ SummarizeResult summarize(SummarizeArguments arguments, const Frontend& frontend
   summary.source = arguments.name.empty()
                        ? short_hash({utf8_text(host), utf8_text(std::filesystem::weakly_canonical(arguments.data))})
                        : summary_source(arguments.name);
-  if (key) {
-    summary.certificate = key->certificate().pem();
-    summary.signature = key->sign(summary.digest());
-  }
+  summary.certificate = key ? key->certificate().pem() : "";  // A copy may have been made with another key.
+  if (key) summary.signature = key->sign(summary.digest());
   summary.save(arguments.out);
   return result;
 }

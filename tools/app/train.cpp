@@ -223,7 +223,11 @@ TrainResult train(TrainArguments arguments, Frontend& frontend, const DataProvid
          "with --out RUN");
 
   const auto fresh = [&] {
-    const SettingsSource source = settings_source(arguments.source.empty() ? "auto" : arguments.source);
+    SettingsSource source = settings_source(arguments.source.empty() ? "auto" : arguments.source);
+    // A request names no networks, so it extends `auto`, as it does at the sites.
+    if (!arguments.summaries.empty() && source.origin == arguments.source &&
+        !parse_toml(source.text, source.origin).contains("extends"))
+      source.text.insert(0, "extends = \"auto\"\n");
     Settings settings = resolve_settings(source.text, source.origin, overrides_of(arguments));
     locate_data(settings);
     if (!arguments.out.empty()) return settings;
