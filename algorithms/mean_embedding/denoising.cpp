@@ -75,7 +75,7 @@ MatrixXd denoise_means(const MatrixXd& means, const VectorXd& errors, const std:
 }
 
 CovarianceDenoiser::CovarianceDenoiser(const MatrixXd& covariance, const MatrixXd& between, double error,
-                                       const std::vector<Wave>& waves) {
+                                       double class_error, const std::vector<Wave>& waves) {
   // Variances change slowly with the frequency.
   Bins bands;
   for (const Wave& wave : waves) bands.add({band_of(wave), wave.c});
@@ -112,8 +112,9 @@ CovarianceDenoiser::CovarianceDenoiser(const MatrixXd& covariance, const MatrixX
   common_ += shrink_eigenvalues(covariance - common_, 1.05 * semicircle_edge(K, error));
 
   constexpr int64_t kSubspace = 64;
+  is_precise_ = semicircle_edge(kSubspace, class_error) < 0.006 * variances.sum();
   const Eigen::SelfAdjointEigenSolver<MatrixXd> total(MatrixXd(common_ + between));
-  subspace_ = total.eigenvectors().rightCols(error > 0 ? std::min(K, kSubspace) : K);
+  subspace_ = total.eigenvectors().rightCols(error > 0 ? std::min(K, is_precise_ ? 2 * kSubspace : kSubspace) : K);
 }
 
 MatrixXd CovarianceDenoiser::denoise(const MatrixXd& covariance, double error) const {
@@ -122,7 +123,7 @@ MatrixXd CovarianceDenoiser::denoise(const MatrixXd& covariance, double error) c
   // kept.
   const double plausible = 0.3 * deviations_.squaredNorm(), edge = semicircle_edge(subspace_.cols(), error);
   const MatrixXd difference =
-      shrink_eigenvalues(subspace_.transpose() * (covariance - common_) * subspace_, 0.6 * edge);
+      shrink_eigenvalues(subspace_.transpose() * (covariance - common_) * subspace_, (is_precise_ ? 0.3 : 0.6) * edge);
   return common_ + subspace_ * difference * subspace_.transpose() / (1 + std::pow(edge / plausible, 2));
 }
 

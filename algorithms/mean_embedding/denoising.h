@@ -19,12 +19,15 @@ Eigen::MatrixXd denoise_means(const Eigen::MatrixXd& means, const Eigen::VectorX
 /// deviation of the noise in an off-diagonal entry.
 class CovarianceDenoiser {
  public:
-  /// Denoises the `covariance` within classes. `between` is that of their means.
+  /// Denoises the `covariance` within classes. `between` is that of their means, and `class_error` the error
+  /// of a class of average size.
   CovarianceDenoiser(const Eigen::MatrixXd& covariance, const Eigen::MatrixXd& between, double error,
-                     const std::vector<CosineBasis::Wave>& waves);
+                     double class_error, const std::vector<CosineBasis::Wave>& waves);
 
   /// Returns the covariance within classes.
   const Eigen::MatrixXd& common() const { return common_; }
+  /// Returns whether the noise is so small that the principal axes of each class are known.
+  bool is_precise() const { return is_precise_; }
   /// Returns the denoised `covariance` of one class.
   Eigen::MatrixXd denoise(const Eigen::MatrixXd& covariance, double error) const;
   /// Returns the denoised covariances [K] of the coefficients with another variable.
@@ -34,6 +37,7 @@ class CovarianceDenoiser {
   Eigen::VectorXd deviations_;  // [K]
   Eigen::MatrixXd common_;
   Eigen::MatrixXd subspace_;  // [K, rank], the principal axes of all classes together
+  bool is_precise_ = false;
 };
 
 /// Returns the `rank` principal axes [K, rank] of `covariance` times their standard deviations, largest first.

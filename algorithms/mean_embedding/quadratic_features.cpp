@@ -22,6 +22,14 @@ MatrixXd from_triangle(const double* values, int64_t size) {
   return matrix;
 }
 
+/// Zeros all of the principal `axes` after the first ones that together have the `variance`.
+void keep_variance(MatrixXd& axes, double variance) {
+  for (auto axis : axes.colwise()) {
+    if (variance <= 0) axis.setZero();
+    variance -= axis.squaredNorm();
+  }
+}
+
 class QuadraticFeatures final : public FeatureMap {
  public:
   QuadraticFeatures(const FeatureSpec& spec, int64_t latents, bool ends_in_tanh)
@@ -72,8 +80,12 @@ class QuadraticFeatures final : public FeatureMap {
     within -= means.transpose() * shares.asDiagonal() * means;
     const double error = std::sqrt(variance / 2);
     const MatrixXd centered = (means.rowwise() - shares.transpose() * means).middleCols(1, K_);
+    const double class_error =
+        by_class == statistics.end()
+            ? INFINITY
+            : shares.dot(VectorXd::Map(by_class->second.errors.data(), classes)) / std::numbers::sqrt2;
     const CovarianceDenoiser denoiser(within.block(1, 1, K_, K_), centered.transpose() * shares.asDiagonal() * centered,
-                                      error, basis().waves());
+                                      error, class_error, basis().waves());
 
     // The coefficients depend on the attributes by one linear regression for all classes.
     MatrixXd cross(K_, A_), among = within.bottomRightCorner(A_, A_);
@@ -98,11 +110,12 @@ class QuadraticFeatures final : public FeatureMap {
                              means.row(y).transpose() * means.row(y);
         const MatrixXd covariance =
             denoiser.denoise(own.block(1, 1, K_, K_), by_class->second.errors[y] / std::numbers::sqrt2);
-        // A latent variable that means the same in all classes is easier to learn.
+        axes = principal_axes(covariance - explained, rank_,
+                              std::max(1 - means.row(y).squaredNorm(), std::min(max_variance, 10 * errors[y])));
+        // The minor axes add only grain to an image. Under more noise, that hides the noise in the class means.
+        if (denoiser.is_precise() && is_image()) keep_variance(axes, 0.8 * (covariance - explained).trace());
         axes =
-            align_axes(principal_axes(covariance - explained, rank_,
-                                      std::max(1 - means.row(y).squaredNorm(), std::min(max_variance, 10 * errors[y]))),
-                       common_axes);
+            align_axes(axes, common_axes);  // A latent variable that means the same in all classes is easier to learn.
       }
       // The constant entry tells by how much the normalization has scaled the samples of the class.
       const double trust = 1 / (1 + std::pow(errors[y] / (0.1 * common_offset + 1e-9), 2));
@@ -161,6 +174,7 @@ class QuadraticFeatures final : public FeatureMap {
     std::vector<float> thresholds = {};  // [mask channels], above which a pixel is in the mask
   };
 
+  bool is_image() const { return std::min(spec_.sample.height, spec_.sample.width) >= 8; }
   int64_t triangle() const { return dimension_ * (dimension_ + 1) / 2; }
   double attribute_weight() const { return kOffset / std::sqrt(static_cast<double>(std::max<int64_t>(1, A_))); }
 

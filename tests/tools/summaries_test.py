@@ -233,6 +233,16 @@ class FilesTest(Case):
             self.assertRegex(Path(f"/proc/{child.pid}/status").read_text(), r"Seccomp:\s*2")
         child.communicate(timeout=300)
 
+    def test_precise_summaries_give_samples_without_grain(self):
+        generator = np.random.default_rng(0)
+        images = generator.normal(128, 25, (2000, 1, 1, 1)) + generator.normal(0, 2, (2000, 1, 8, 8))
+        np.savez("d.npz", images=images.clip(0, 255).astype(np.uint8), labels=np.arange(2000) % 2)
+        agon("summarize --data d.npz --max-epsilon 500 --out d.safetensors")
+        agon(f"train --summaries d.safetensors --out run {FAST} 500")
+        samples = sample("run")["images"].reshape(-1, 64)
+        self.assertAlmostEqual(samples.mean(1).std(), 25, delta=5)
+        self.assertLess(samples.std(1).mean(), 1.2)
+
     def test_masks_and_attributes(self):
         generator = np.random.default_rng(0)
         ages, bright = generator.normal(60, 8, 3000), generator.random(3000) < 0.25
