@@ -1,4 +1,4 @@
-"""Measures downstream accuracy on MNIST and Fashion-MNIST with the audit's classifier, implemented in PyTorch."""
+"""Measures downstream accuracy with the audit's classifier, implemented in PyTorch."""
 import gzip
 
 import numpy as np
@@ -14,13 +14,19 @@ def read_split(folder, split):
 
 
 def accuracy(train, test, steps=600):
-    """Returns the accuracy on `test`, in percent, of a CNN trained on `train`. Both are (uint8 images, labels)."""
-    (x, y), (x_test, y_test) = ((torch.tensor(images).view(-1, 1, 28, 28) / 127.5 - 1, torch.tensor(labels).long().flatten())
+    """Returns the accuracy on `test`, in percent, of a CNN trained on `train`.
+
+    Both are (uint8 images, labels). The test images are [N, H, W] or [N, C, H, W].
+    """
+    channels, height, width = (1, *test[0].shape[1:])[-3:]
+    (x, y), (x_test, y_test) = ((torch.tensor(images).view(-1, channels, height, width) / 127.5 - 1, torch.tensor(labels).long().flatten())
                                 for images, labels in (train, test))
     torch.manual_seed(0)
     torch.set_num_threads(1)
-    net = nn.Sequential(nn.Conv2d(1, 16, 4, 2, 1), nn.ReLU(), nn.Conv2d(16, 32, 4, 2, 1), nn.ReLU(), nn.Flatten(),
-                        nn.Dropout(0.3), nn.Linear(32 * 7 * 7, 128), nn.ReLU(), nn.Dropout(0.3), nn.Linear(128, 10))
+    torch.set_flush_denormal(True)
+    net = nn.Sequential(nn.Conv2d(channels, 16, 4, 2, 1), nn.ReLU(), nn.Conv2d(16, 32, 4, 2, 1), nn.ReLU(), nn.Flatten(),
+                        nn.Dropout(0.3), nn.Linear(32 * (height // 4) * (width // 4), 128), nn.ReLU(), nn.Dropout(0.3),
+                        nn.Linear(128, int(y_test.max()) + 1))
     optimizer = torch.optim.Adam(net.parameters())
     schedule = torch.optim.lr_scheduler.OneCycleLR(optimizer, 4e-3, total_steps=steps)
     for _ in range(schedule.total_steps):

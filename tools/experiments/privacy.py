@@ -1,118 +1,136 @@
-"""Measures what a classifier learns from differentially private samples, and draws docs/results/figures/privacy.png.
+"""Measures what a classifier learns from differentially private samples, and writes docs/results/privacy.md.
 
-Each run trains a generator with `agon train --set privacy.epsilon=...` on IID shards, one per site. A small CNN is then
-trained on 10,000 samples and tested on the real test set. Results are appended to docs/results/privacy.jsonl, and runs
-that are already there are skipped; delete it and --out to repeat them, which takes about an hour of CPU time. Prints the
-table of docs/results/privacy.md.
+Each of three sites has a random third of a dataset and runs `agon summarize`; `agon train --summaries` fits a generator.
+A small CNN is then trained on 10,000 samples and tested on the real test set. Results are appended to
+docs/results/privacy.jsonl, and runs that are already there are skipped; delete it to repeat them, which takes one or two
+hours of CPU time. The noise is not seeded, so a repeated run gives other numbers.
 
-    tools/reproduce privacy data/mnist data/fashion-mnist
+    tools/reproduce privacy blood-cells.zip cifar-10-binary.tar.gz mnist/ fashion-mnist/
 """
 import concurrent.futures
 import itertools
 import json
-import math
 import pathlib
 import shutil
 import statistics
 
-from common import AGON, PAGES, ROOT, charts, json_of, log, output_of, require, table
+from common import AGON, PAGES, ROOT, charts, json_of, log, output_of, require, table, write_generated
 
 RECORD, FIGURE = PAGES / "privacy.jsonl", PAGES / "figures/privacy.png"
-EPSILONS, SITES = [1, 3, 10, math.inf], [1, 3, 10]
-# Accuracy at epsilon 1 and 10 with one curator, from DPImageBench (Gong et al. 2025).
-PUBLISHED = {"MNIST": {"DP-MERF": (80, 81), "DP-GAN": (92, 93)}, "Fashion-MNIST": {"DP-MERF": (62, 62), "DP-GAN": (72, 70)}}
-DP_GAN = ["algorithm.name=dp-gan", "run.tflop=2"]
-LOW_WEIGHT = [*DP_GAN, "algorithm.embedding_weight=0.005"]
-VARIANTS = {
-    "dp-merf": ["algorithm.name=dp-merf"],
-    "dp-gan": DP_GAN,
-    "dp-gan, weight 0.005": LOW_WEIGHT,
-    "dp-gan, weight 0.005, 10 TFLOP": [*LOW_WEIGHT, "run.tflop=10"],
-    "dp-gan, weight 0.005, a discriminator per site": [*LOW_WEIGHT, "algorithm.shared_discriminator=false"],
-}
+DATASETS, SITES = ["Blood cells", "Part of CIFAR-10", "MNIST", "Fashion-MNIST"], 3
+CASES = [("Blood cells", 1), ("Blood cells", 8), ("Part of CIFAR-10", 10), ("MNIST", 1), ("Fashion-MNIST", 1)]
+PLAIN, SECURE = "summaries", "secure aggregation"
+DP_GAN = {"dp-gan": [], "dp-gan, weight 0.005": ["algorithm.embedding_weight=0.005"]}
+# The comparison with dp-gan, which also has a Fréchet distance.
+RIVALS = list(itertools.product(["MNIST", "Fashion-MNIST"], [10], [PLAIN, *DP_GAN], [1]))
+RUNS = [*RIVALS, *((*case, variant, seed) for seed in (1, 2, 3) for case in CASES for variant in (PLAIN, SECURE))]
 
 
-def all_runs():
-    """Yields (dataset, variant, epsilon, sites, seed). Without noise, dp-merf does not depend on the number of sites."""
-    for dataset in PUBLISHED:
-        yield from itertools.product([dataset], ["dp-merf"], EPSILONS[:-1], SITES, [1])
-        yield from itertools.product([dataset], ["dp-merf"], [1, 10], [3], [2, 3])
-        yield dataset, "dp-merf", math.inf, 3, 1
-        yield from itertools.product([dataset], ["dp-gan", "dp-gan, weight 0.005"], [1, 10], [3], [1])
-    yield from itertools.product(["MNIST"], list(VARIANTS)[3:], [10], [3], [1])
+def folder_of(options, *names):
+    return options.out / "_".join(map(str, names)).replace(",", "").replace(" ", "-").lower()
 
 
-def folder_of(run, options):
-    return options.out / "_".join(map(str, run)).replace(",", "").replace(" ", "-").lower()
-
-
-def read_samples(folder):
+def read_packed(path):
+    """Returns the images [N, C, H, W], the labels [N] and the class names in a dataset that agon has written."""
     import numpy as np
-    samples = np.load(folder / "samples.npz")
-    return samples["arr_0"][..., 0], samples["arr_1"]
+    data = path.read_bytes()
+    start = 8 + int.from_bytes(data[:8], "little")
+    header = json.loads(data[8:start])
+    images, labels = (np.frombuffer(data[start:][slice(*header[name]["data_offsets"])], dtype).reshape(header[name]["shape"])
+                      for name, dtype in [("images", np.uint8), ("labels", np.int32)])
+    return images, labels, json.loads(header["__metadata__"].get("class_names", "[]"))
+
+
+def prepare(options):
+    """Writes the sites' certificates, and for each dataset its two splits and the sites' parts."""
+    if not (options.out / "keys").exists():
+        output_of(options.agon, "certificates", options.out / "keys", "--sites", SITES)
+    for dataset, source in zip(DATASETS, options.data):
+        folder = folder_of(options, dataset)
+        if not (folder / "sites").exists():
+            folder.mkdir(exist_ok=True)
+            output_of(options.agon, "data", "convert", source, folder / "data.safetensors")
+            output_of(options.agon, "data", "split", folder / "data.safetensors", folder / "sites", "--workers", SITES)
+
+
+def summarize(options, data, folder, epsilon, is_secure):
+    """Returns the paths of the sites' summaries. Each run has new ledgers, as if it were the only one."""
+    keys, request = options.out / "keys", folder / "request.toml"
+    _, labels, classes = read_packed(data / "data-test.safetensors")
+    request.write_text(f"privacy.epsilon = {epsilon}\nprivacy.delta = 1e-5\nalgorithm.expected_sites = {SITES}\n"
+                       f"data.classes = '{','.join(classes or map(str, range(labels.max() + 1)))}'\n")
+    files = [folder / f"site-{n + 1}.safetensors" for n in range(SITES)]
+    for n, file in enumerate(files):
+        secure = ["--cert", keys / f"{file.stem}.crt", "--key", keys / f"{file.stem}.key", "--honest", SITES - 1,
+                  "--peers", *keys.glob("site-*.crt")]
+        output_of(options.agon, "summarize", request, "--data", data / f"sites/worker-{n}.safetensors", "--max-epsilon", epsilon,
+                  "--delta", 1e-5, "--ledger", folder / "ledger", "--out", file, *(secure if is_secure else []))
+    return files
 
 
 def measure(run, options):
-    from downstream import accuracy, read_split
-    dataset, variant, epsilon, sites, seed = run
-    data, folder = options.data[list(PUBLISHED).index(dataset)], folder_of(run, options)
-    privacy = [] if epsilon == math.inf else [f"privacy.epsilon={epsilon}", "privacy.delta=1e-5"]
-    if not (folder / "samples.npz").exists():
-        shutil.rmtree(folder, ignore_errors=True)
-        output_of(options.agon, "train", "--data", data, "--workers", sites, "--seed", seed, "--out", folder, "--set", "run.threads=1",
-                  "run.evaluate_every=0", *VARIANTS[variant], *privacy)
-        output_of(options.agon, "sample", folder, "--count", 10_000, "--labels", "cycle", "--out", folder / "samples.npz")
-    summary = json.loads((folder / "summary.json").read_text())
-    scores = json_of(options.agon, "eval", folder / "generator.safetensors", "--data", data, "--samples", 1000, "--extractor", "auto", "--json")
-    return {"run": list(map(str, run)), "accuracy": accuracy(read_samples(folder), read_split(data, "t10k")),
-            "fd": round(scores["fd"], 1), "epsilon_spent": summary.get("privacy", {}).get("epsilon"),
-            "iterations": summary["iterations"], "bytes": sum(kind["bytes"] for kind in summary["traffic"].values())}
+    from downstream import accuracy
+    dataset, epsilon, variant, seed = run
+    data, folder = folder_of(options, dataset), folder_of(options, *run)
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir()
+    train = [options.agon, "train", "--seed", seed, "--out", folder / "run", "--set", "run.threads=1"]
+    if variant in DP_GAN:
+        output_of(*train, "algorithm.name=dp-gan", "run.tflop=2", f"privacy.epsilon={epsilon}", "privacy.delta=1e-5",
+                  *DP_GAN[variant], "--data", data / "data.safetensors", "--workers", SITES)
+        sent = sum(kind["bytes"] for kind in json.loads((folder / "run/summary.json").read_text())["traffic"].values())
+    else:
+        files = summarize(options, data, folder, epsilon, variant == SECURE)
+        output_of(*train, "--summaries", *files)
+        sent = sum(file.stat().st_size for file in files)
+    output_of(options.agon, "sample", folder / "run", "--count", 10_000, "--out", folder / "samples.safetensors")
+    samples, test = read_packed(folder / "samples.safetensors"), read_packed(data / "data-test.safetensors")
+    result = {"run": run, "accuracy": round(accuracy(samples[:2], test[:2]), 2), "bytes": sent}
+    if run in RIVALS:
+        result["fd"] = round(json_of(options.agon, "eval", folder / "run", "--data", data / "data.safetensors", "--samples", 1000,
+                                     "--extractor", "auto", "--json")["fd"], 1)
+    return result
 
 
 def read_record():
-    """Returns the results of all seeds by (dataset, variant, epsilon, sites)."""
-    results = {}
-    for line in map(json.loads, RECORD.read_text().splitlines() if RECORD.exists() else []):
-        dataset, variant, epsilon, sites, seed = line["run"]
-        results.setdefault((dataset, variant, float(epsilon), int(sites)), {})[int(seed)] = line
-    return results
+    """Returns the results by (dataset, epsilon, variant, seed)."""
+    return {tuple(line["run"]): line for line in map(json.loads, RECORD.read_text().splitlines() if RECORD.exists() else [])}
 
 
-def mean(seeds, key="accuracy"):
-    return statistics.mean(result[key] for result in seeds.values())
+def seeds_of(results, *case, key="accuracy"):
+    return [result[key] for run, result in results.items() if run[:3] == case]
 
 
-def print_table(results):
-    rows = []
-    for (dataset, variant, epsilon, sites), seeds in sorted(results.items()):
-        spread = f" ± {statistics.stdev(r['accuracy'] for r in seeds.values()):.1f}" if len(seeds) > 1 else ""
-        rows.append([dataset, variant, f"{epsilon:g}".replace("inf", "∞"), sites, len(seeds), f"{mean(seeds):.1f}{spread}",
-                     f"{mean(seeds, 'fd'):.0f}", f"{mean(seeds, 'bytes') / 1e6:,.1f}"])
-    print(*table(["Dataset", "Algorithm", "Epsilon", "Sites", "Seeds", "Accuracy, %", "Fréchet distance", "MB sent"], rows), sep="\n")
+def tables(results):
+    def spread(values):
+        return f"{statistics.mean(values):.1f} ± {statistics.stdev(values):.1f}"
+
+    accuracies = [[*case, *(spread(seeds_of(results, *case, variant)) for variant in (PLAIN, SECURE)),
+                   " / ".join(f"{max(seeds_of(results, *case, variant, key='bytes')) / SITES / 1e6:.1f}" for variant in (PLAIN, SECURE))]
+                  for case in CASES]
+    rivals = [[run[0], run[2], f"{results[run]['accuracy']:.1f}", f"{results[run]['fd']:.0f}", f"{results[run]['bytes'] / 1e6:,.0f}"]
+              for run in RIVALS]
+    return "\n".join([*table(["Dataset", "Epsilon", "Accuracy, %", "With secure aggregation", "MB per site"], accuracies), "",
+                      *table(["Epsilon 10, one run", "Method", "Accuracy, %", "Fréchet distance", "MB sent"], rivals), ""])
 
 
 def draw(results, options):
     import numpy as np
-    with charts(FIGURE, 2, 2, (10, 6.4)) as axes:
-        for dataset, curves, images in zip(PUBLISHED, *axes):
-            for sites in SITES:
-                curves.plot([mean(results[dataset, "dp-merf", epsilon, 3 if epsilon == math.inf else sites]) for epsilon in EPSILONS],
-                            "o-", label=f"dp-merf, {sites} site{'s' * (sites > 1)}")
-            curves.plot([0, 2], [mean(results[dataset, "dp-gan", epsilon, 3]) for epsilon in (1, 10)], "D", label="dp-gan, 3 sites")
-            for (name, values), marker in zip(PUBLISHED[dataset].items(), "x+"):
-                curves.plot([0, 2], values, "k" + marker, markersize=8, label=f"{name}, published, one curator")
-            curves.set(title=dataset, xlabel="ε", ylabel="accuracy on real images, %")
-            curves.set_xticks(range(4), ["1", "3", "10", "∞"])
-            rows = [*(("dp-merf", epsilon) for epsilon in EPSILONS), ("dp-gan", 10)]
-            samples = np.stack([read_samples(folder_of((dataset, *row, 3, 1), options))[0][:10] for row in rows])
-            images.imshow(samples.reshape(-1, 10, 28, 28).transpose(0, 2, 1, 3).reshape(-1, 280), cmap="gray")
-            images.set_yticks(range(14, 28 * len(rows), 28), [f"{name}, ε = {epsilon}".replace("inf", "∞") for name, epsilon in rows])
-            images.set(xticks=[], xlabel="unselected samples, 3 sites")
-            images.grid(False)
+    with charts(FIGURE, len(CASES), 2, (10, 6), width_ratios=[1, 2]) as axes:
+        for (dataset, epsilon), (bars, images) in zip(CASES, axes):
+            for y, variant in enumerate((PLAIN, SECURE)):
+                bar = bars.barh(-y, statistics.mean(seeds_of(results, dataset, epsilon, variant)), label=variant)
+                bars.bar_label(bar, fmt="%.0f%%", label_type="center", color="white")
+            bars.set(title=f"{dataset}, ε = {epsilon}", xlim=(0, 100), xticks=[], yticks=[])
+            samples = read_packed(folder_of(options, dataset, epsilon, SECURE, 1) / "samples.safetensors")[0][:8]
+            images.imshow(np.hstack(samples.transpose(0, 2, 3, 1)).squeeze(), cmap="gray", vmin=0, vmax=255)
+            images.axis("off")
+        axes[-1, 0].set_xlabel("accuracy on real images")
+        axes[0, 1].set_title("unselected samples, with secure aggregation")
 
 
 def add_arguments(parser):
-    parser.add_argument("data", type=pathlib.Path, nargs=2, metavar="FOLDER", help="the .gz files of MNIST, and of Fashion-MNIST")
+    parser.add_argument("data", type=pathlib.Path, nargs=len(DATASETS), metavar="DATA", help=f"with a test split: {', '.join(DATASETS)}")
     parser.add_argument("--agon", default=AGON, help="the program")
     parser.add_argument("--out", type=pathlib.Path, default=ROOT / "runs/privacy", help="folder of the runs")
     parser.add_argument("--jobs", type=int, default=2, help="number of runs at a time")
@@ -121,15 +139,15 @@ def add_arguments(parser):
 def run(options):
     require("matplotlib", "torch")
     options.out.mkdir(parents=True, exist_ok=True)
+    prepare(options)
     done = read_record()
-    missing = [run for run in all_runs() if run[4] not in done.get(run[:4], {})]
     with concurrent.futures.ProcessPoolExecutor(options.jobs) as pool:
-        for result in pool.map(measure, missing, itertools.repeat(options)):
+        for result in pool.map(measure, [run for run in RUNS if run not in done], itertools.repeat(options)):
             log(result)
             with RECORD.open("a") as record:
                 print(json.dumps(result), file=record)
-    print_table(read_record())
-    if all((folder_of(run, options) / "samples.npz").exists() for run in all_runs()):
+    write_generated(PAGES / "privacy.md", tables(read_record()))
+    if all((folder_of(options, *case, SECURE, 1) / "samples.safetensors").exists() for case in CASES):
         draw(read_record(), options)
     else:
         log(f"{options.out} lacks the samples of some runs, so the figure is unchanged")
