@@ -114,8 +114,8 @@ class QuadraticFeatures final : public FeatureMap {
                               std::max(1 - means.row(y).squaredNorm(), std::min(max_variance, 10 * errors[y])));
         // The minor axes add only grain to an image. Under more noise, that hides the noise in the class means.
         if (denoiser.is_precise() && is_image()) keep_variance(axes, 0.8 * (covariance - explained).trace());
-        axes =
-            align_axes(axes, common_axes);  // A latent variable that means the same in all classes is easier to learn.
+        // A latent variable that means the same in all classes is easier to learn.
+        axes = align_axes(axes, common_axes);
       }
       // The constant entry tells by how much the normalization has scaled the samples of the class.
       const double trust = 1 / (1 + std::pow(errors[y] / (0.1 * common_offset + 1e-9), 2));

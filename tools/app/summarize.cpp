@@ -284,8 +284,8 @@ class SummaryAccount {
           !summary.aggregation.sites.empty() && other.starts_with(session) && other != name)
         fail(ErrorCode::kUsage,
              "this site has answered this request with other data, data.* keys or --honest, and using the masks twice "
-             "would "
-             "reveal the difference; send the earlier summary, {}, or ask for a request with a new algorithm.request",
+             "would reveal the difference; send the earlier summary, {}, or ask for a request with a new "
+             "algorithm.request",
              file.path().string());
     return folder_ + "/" + name;
   }
