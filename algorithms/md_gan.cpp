@@ -1,9 +1,11 @@
 // MD-GAN: one generator on the server, N discriminators that the workers swap (Hardy, Le Merrer & Sericola, IPDPS 2019,
 // Algorithm 1). Compression, Byzantine workers and fewer discriminators than workers follow its section VII.
-// Class-aware scatter, for non-IID data, is not in the paper.
+// Class-aware scatter, for non-IID data, and the data-parallel generator, for several GPUs, are not in the paper.
 #include <algorithm>
 #include <cmath>
+#include <numeric>
 
+#include "algorithms/core/options.h"
 #include "algorithms/multi_discriminator/class_aware.h"
 #include "algorithms/multi_discriminator/feedback.h"
 #include "algorithms/multi_discriminator/pipelined_scatter.h"
@@ -23,6 +25,10 @@ struct MdGanOptions {
   int64_t discriminators = keys.integer("algorithm.discriminators", 0, {0},
                                         "Number of discriminators, which move to random workers at each swap if there "
                                         "are fewer than workers; 0 means one per worker.");
+  bool data_parallel =
+      keys.flag("algorithm.data_parallel", false,
+                "Whether each worker holds a replica of the generator and makes its own batch, with an all-reduce of "
+                "the gradients, so that several GPUs share the generator's work; not across sites.");
   SwapOptions swaps{keys};
   FeedbackOptions feedback{keys};
 };
@@ -86,12 +92,73 @@ class MdGan final : public Algorithm {
   Feedback feedback_;
 };
 
+/// Trains MD-GAN with one batch per worker, and the generator as in PyTorch's DistributedDataParallel. Neither batches
+/// nor feedback are sent, and batch norm sees b samples.
+class DataParallelMdGan final : public Algorithm {
+ public:
+  explicit DataParallelMdGan(TrainContext& context)
+      : Algorithm(context),
+        options_(context.settings().get<MdGanOptions>()),
+        swaps_(context, 0),
+        class_aware_(options_.scatter.class_aware ? std::make_unique<ClassAwareScatter>(context) : nullptr),
+        G_(context, Place::kWorkers, {.batch = gan().batch, .follows_labels = class_aware_ != nullptr}),
+        D_(context) {
+    const FeedbackOptions& feedback = options_.feedback;
+    for (const auto& [key, conflicts] :
+         {std::pair{"gan.shared_init", !context.config().gan.shared_init},
+          {"algorithm.kappa", options_.scatter.kappa.value != 1 || !options_.scatter.kappa.word.empty()},
+          {"algorithm.overlap", options_.overlap.enabled},
+          {"algorithm.discriminators", options_.discriminators > 0},
+          {"algorithm.compress_batches", options_.compression != Compression::Kind::kNone},
+          {"algorithm.compress_feedback", feedback.compression.kind != Compression::Kind::kNone},
+          {"algorithm.byzantine_workers", feedback.byzantine_workers > 0},
+          {"algorithm.aggregation", feedback.aggregation.rule.value != Aggregation::Rule::kMean}})
+      if (conflicts)
+        fail(ErrorCode::kUsage,
+             "{} is {}, which needs the generator on the server; remove it, or algorithm.data_parallel", key,
+             context.settings().raw(key).dump());
+  }
+
+  void iterate() override {
+    const Batch X = G_.generate();  // workers: one batch each
+    copy(world().device(), X, D_.fake_batch());
+    for (int64_t l = 0; l + 1 < gan().local_steps; ++l) D_.step(l);
+    const Tensor F = D_.step_and_feedback(X, gan().local_steps - 1);
+    if (class_aware_) weight_by_shard_size(F);
+    G_.train_step(F, 1.0 / static_cast<double>(gan().batch), [&](BatchedModel& G) { world().all_reduce(G); });
+    if (swaps_.due()) swaps_.exchange(D_);
+  }
+  const BatchedModel& eval_generators() const override { return G_.model(); }
+  int64_t num_generators() const override { return 1; }  // all replicas are identical
+
+ private:
+  void weight_by_shard_size(const Tensor& F) {
+    const std::vector<double> weights = class_aware_->feedback_weights();
+    const double mean = std::accumulate(weights.begin(), weights.end(), 0.0) / static_cast<double>(weights.size());
+    for (int64_t r = 0; r < F.replicas; ++r) {
+      const auto weight = static_cast<float>(weights[workers().owner_index(workers().local_workers()[r])] / mean);
+      const StridedPtr<float> own{F.block().at(r), 0};
+      if (weight != 1) world().device().run(ops::Axpby{1, F.size_per_replica(), own, own, /*a=*/0.f, weight});
+    }
+  }
+
+  const MdGanOptions& options_;
+  Swaps swaps_;
+  const std::unique_ptr<ClassAwareScatter> class_aware_;
+  Generators G_;
+  Discriminators D_;
+};
+
+std::unique_ptr<Algorithm> make_md_gan(TrainContext& context) {
+  return context.settings().get<MdGanOptions>().data_parallel ? make<DataParallelMdGan>(context) : make<MdGan>(context);
+}
+
 const AlgorithmRegistration registration{
     {.name = "md-gan",
      .description =
          "MD-GAN: one generator on the server, one discriminator per worker, swapped periodically (Hardy et al. 2019)",
      .options = keys_of<MdGanOptions>(),
-     .make = make<MdGan>,
+     .make = make_md_gan,
      .swaps_discriminators = true,
      .scatters_by_class = true}};
 

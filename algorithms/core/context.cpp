@@ -526,6 +526,8 @@ void check_allowed_at_sites(const Settings& settings) {
       check_model_is_pinned(spec.texts.at("model"), spec.where);
   if (const char* key = "algorithm.backbone"; settings.has(key) && settings.text(key) != "none")
     check_model_is_pinned(settings.text(key), key);
+  if (const char* key = "algorithm.data_parallel"; settings.has(key) && settings.raw(key) == true)
+    fail(ErrorCode::kUsage, "{} is for the GPUs of a cluster; remove it, or use the algorithm all-reduce", key);
   if (const char* key = "algorithm.byzantine_workers"; settings.has(key) && settings.integer(key) > 0)
     fail(ErrorCode::kUsage,
          "{} is {}, which would make real sites attack the run; set it to 0, and use algorithm.byzantine_tolerance to "
