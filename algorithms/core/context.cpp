@@ -447,7 +447,7 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data, std
   world_ = std::make_unique<World>(device_, gan_.seed, processes,
                                    placement_of(settings, gan_.workers, processes->size()), gan_.links);
   processes->enable_fault_tolerance(config().world.timeout);
-  world_->set_transport(open_transport(config().world.transport, device_, processes),
+  world_->set_transport(open_transport(config().world.transport, device_, processes, config().world.stall_timeout),
                         config().world.all_reduce == "ordered" ? AllReduceOrder::kOrdered : AllReduceOrder::kAuto);
   std::map<int64_t, PrivacyEngine::Groups> groups;
   const Dataset& local = data.sites ? data.sites->local_dataset() : data.train;

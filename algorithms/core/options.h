@@ -88,7 +88,8 @@ struct RunConfig {
     double stall_timeout =
         keys.number("world.stall_timeout", 300, {0.1, 1e9},
                     "Seconds that agon serve waits for a site that is connected but holds up the run, before it "
-                    "removes the site. Allow for ten iterations at the slowest site.");
+                    "removes the site; allow for ten iterations at the slowest site. Also the time that NCCL may take "
+                    "to connect, or for one transfer.");
     std::string screening = keys.choice(
         "world.screening", "auto", {"auto", "on", "off"},
         "Whether the server distrusts the workers: it drops their non-finite feedback, gradients and models, clips "

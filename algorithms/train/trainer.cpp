@@ -167,6 +167,8 @@ struct Trainer::Impl {
     if (due(run.evaluate_every)) untimed([&] { evaluate(); });
     if (due(run.sample_every)) untimed([&] { write_samples(); });
     if (due(run.checkpoint_every)) untimed([&] { save_checkpoint(); });
+    // The other ranks wait for rank 0 here, and not in a queued transfer, which has a deadline.
+    if (transport().is_asynchronous()) untimed([&] { processes().barrier(); });
   }
 
   /// Saves, evaluates and samples unless the last iteration already has, and returns the result.

@@ -125,7 +125,7 @@ std::shared_ptr<Transport> host_transport(std::shared_ptr<Device> device, std::s
 }
 
 std::shared_ptr<Transport> open_transport(const std::string& kind, std::shared_ptr<Device> device,
-                                          std::shared_ptr<Communicator> processes) {
+                                          std::shared_ptr<Communicator> processes, double timeout) {
   if (kind == "host" || (kind == "auto" && processes->size() == 1)) return host_transport(device, processes);
   const std::optional<NativeQueue> queue = native_queue(*device);
   const TransportPlugin* plugin = nullptr;
@@ -143,7 +143,7 @@ std::shared_ptr<Transport> open_transport(const std::string& kind, std::shared_p
     }
   }
   const std::string obstacle = nccl_obstacle(all_gather_statuses(*processes, own));
-  if (obstacle.empty() && processes->size() > 1) return plugin->open(device, processes, *queue);
+  if (obstacle.empty() && processes->size() > 1) return plugin->open(device, processes, *queue, timeout);
   if (!obstacle.empty() && kind == "nccl")
     fail(ErrorCode::kUsage, "world.transport is \"nccl\", but {}; to do without NCCL, set it to \"host\"", obstacle);
   if (!obstacle.empty() && queue && processes->rank() == 0)

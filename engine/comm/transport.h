@@ -77,9 +77,9 @@ std::shared_ptr<Transport> host_transport(std::shared_ptr<Device> device, std::s
 
 /// Opens the transport named by `kind` (world.transport): "host", "nccl", or "auto", which selects NCCL if every rank
 /// has its own GPU, and warns if GPUs have to do without it. Collective. Throws Error(kUsage) if "nccl" is requested
-/// but unavailable.
+/// but unavailable. NCCL throws Error(kRun) if connecting, or a transfer, takes more than `timeout` seconds.
 std::shared_ptr<Transport> open_transport(const std::string& kind, std::shared_ptr<Device> device,
-                                          std::shared_ptr<Communicator> processes);
+                                          std::shared_ptr<Communicator> processes, double timeout = 300);
 
 /// Describes whether one rank can use NCCL.
 struct NcclStatus {
@@ -112,9 +112,9 @@ struct TransportPlugin {
   const char* abi;  ///< AGON_PLUGIN_ABI of the plugin's build
   /// Returns the ID of the local GPU `index` for NcclStatus::text. Throws Error if NCCL is too old.
   std::string (*gpu_id)(int index);
-  /// Opens the transport on the device's stream. Collective.
+  /// Opens the transport on the device's stream, with the `timeout` of open_transport(). Collective.
   std::shared_ptr<Transport> (*open)(std::shared_ptr<Device> device, std::shared_ptr<Communicator> processes,
-                                     const NativeQueue& queue);
+                                     const NativeQueue& queue, double timeout);
   /// Returns the names and versions of the libraries that the plugin uses.
   std::string (*libraries)();
 };

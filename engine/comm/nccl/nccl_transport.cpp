@@ -3,8 +3,10 @@
 #include <unistd.h>
 
 #include <algorithm>
+#include <atomic>
 #include <chrono>
 #include <cstdlib>
+#include <deque>
 #include <exception>
 #include <fstream>
 #include <mutex>
@@ -33,6 +35,10 @@ namespace {
 constexpr int kMinVersion = 21400;      // non-blocking communicators
 constexpr int kScatterVersion = 22800;  // ncclScatter and ncclGather
 
+constexpr const char* kAdvice =
+    "set NCCL_DEBUG=INFO for details, try NCCL_P2P_DISABLE=1 (on several machines, NCCL_IB_DISABLE=1 or "
+    "NCCL_SOCKET_IFNAME), or avoid NCCL with --set world.transport=host; then continue with --resume";
+
 using Seconds = std::chrono::duration<double>;
 using Time = std::chrono::steady_clock;
 
@@ -56,14 +62,17 @@ std::string libraries() {
 ///
 /// NCCL's kernels would wait forever for a failed peer, and the host behind them in any CUDA call. So, as in PyTorch's
 /// ProcessGroupNCCL, a watchdog thread aborts the communicator, which lets the stream run on with undelivered buffers.
+/// It does so too if a transfer does not complete in time although all ranks live, as with broken peer-to-peer access.
 /// An abort is safe only while no other thread is in NCCL, so all calls are non-blocking and hold a mutex.
 ///
 /// The calls stay outside CUDA graphs: a graph with NCCL kernels blocks the abort of its communicator, and swaps change
 /// peers.
 class NcclTransport final : public Transport {
  public:
-  NcclTransport(std::shared_ptr<Device> device, std::shared_ptr<Communicator> communicator, const NativeQueue& queue)
+  NcclTransport(std::shared_ptr<Device> device, std::shared_ptr<Communicator> communicator, const NativeQueue& queue,
+                double timeout)
       : Transport(std::move(device), std::move(communicator)),
+        timeout_(timeout),
         gpu_(queue.index),
         stream_(static_cast<cudaStream_t>(queue.stream)),
         ranks_(connected_ranks(processes())) {
@@ -79,6 +88,7 @@ class NcclTransport final : public Transport {
       }
     watchdog_ = {};
     abort();
+    for (const Pending& transfer : pending_) (void)cudaEventDestroy(transfer.done);
   }
 
   std::string name() const override { return "nccl"; }
@@ -119,8 +129,14 @@ class NcclTransport final : public Transport {
  private:
   /// Reports an error of NCCL itself, which may be the first sign of a failed rank.
   struct NcclError {
-    ncclResult_t result;
     std::string message;
+    bool suggests_failed_rank;
+  };
+
+  /// Describes a transfer that is on the stream.
+  struct Pending {
+    const char* what;
+    cudaEvent_t done = nullptr;
   };
 
   /// Returns true if ncclScatter and ncclGather exist and can move parts of these sizes.
@@ -135,7 +151,12 @@ class NcclTransport final : public Transport {
     device()->flush();  // may wait for earlier transfers, so the watchdog must be free to abort them
     guarded([&] {
       check_nccl(call(), what);
-      wait(what);
+      wait(what, timeout_);
+      cudaEvent_t done = nullptr;
+      check(cudaEventCreateWithFlags(&done, cudaEventDisableTiming), "creating an event");
+      if (pending_.empty()) progress_ = Time::now();
+      pending_.push_back({what, done});
+      check(cudaEventRecord(done, stream_), "recording an event");
     });
   }
 
@@ -159,15 +180,46 @@ class NcclTransport final : public Transport {
       if (const std::exception_ptr failure = try_run(work)) std::rethrow_exception(failure);
     } catch (const NcclError& error) {
       // NCCL often notices a broken connection before the coordinator reports the failed rank.
-      processes().check_failures(/*wait=*/error.result != ncclInvalidArgument && error.result != ncclInvalidUsage);
-      fail(ErrorCode::kRun, "{}; set NCCL_DEBUG=WARN for details, or avoid NCCL with --set world.transport=host",
-           error.message);
+      processes().check_failures(/*wait=*/error.suggests_failed_rank && !std::exchange(has_waited_, true));
+      fail(ErrorCode::kRun, "{}; {}", error.message, kAdvice);
     }
   }
 
   void watch(const std::stop_token& stop) {
-    while (!stop.stop_requested() && !try_run([&] { poll(); }))
+    std::atomic<bool> ticked = false;
+    const std::jthread monitor([&](const std::stop_token& done) { exit_if_stuck(done, ticked); });
+    (void)cudaSetDevice(gpu_);
+    const auto look = [&] {
+      poll();
+      check_progress();
+    };
+    for (; !stop.stop_requested() && !try_run(look); ticked = true)
       std::this_thread::sleep_for(std::chrono::milliseconds(10));
+  }
+
+  /// Ends the process if the watchdog itself hangs, as CUDA's calls can behind a kernel that does. It takes no lock and
+  /// calls no library, like the heartbeat monitor of PyTorch.
+  void exit_if_stuck(const std::stop_token& done, std::atomic<bool>& ticked) const {
+    constexpr Seconds kStep(0.02), kGrace(10);  // Steps are counted, because the process may have been suspended.
+    for (Seconds silent{}; !done.stop_requested(); std::this_thread::sleep_for(kStep)) {
+      silent = ticked.exchange(false) ? Seconds{} : silent + kStep;
+      if (silent < 2 * timeout_ + kGrace) continue;
+      fmt::print(stderr, "agon: a call of CUDA or NCCL has not returned for {:.0f} s; {}\n", silent.count(), kAdvice);
+      _exit(static_cast<int>(ErrorCode::kRun));
+    }
+  }
+
+  /// Forgets the transfers that have completed. Throws if the next one has not within the timeout.
+  void check_progress() {
+    for (; !pending_.empty() && cudaEventQuery(pending_.front().done) != cudaErrorNotReady; pending_.pop_front()) {
+      (void)cudaEventDestroy(pending_.front().done);  // the device reports its own errors
+      progress_ = Time::now();
+    }
+    if (!pending_.empty() && Time::now() - progress_ > timeout_) throw timed_out(pending_.front().what, timeout_);
+  }
+
+  static NcclError timed_out(const char* what, Seconds timeout) {
+    return {fmt::format("NCCL did not {} within {} s (world.stall_timeout)", what, timeout.count()), false};
   }
 
   void connect() {
@@ -191,7 +243,7 @@ class NcclTransport final : public Transport {
     check_nccl(
         ncclCommInitRankConfig(&comm_, static_cast<int>(ranks_.size()), id, static_cast<int>(nccl_rank), &config),
         kWhat);
-    wait(kWhat);
+    wait(kWhat, timeout_);
   }
 
   void disconnect() {
@@ -211,7 +263,8 @@ class NcclTransport final : public Transport {
   void check_nccl(ncclResult_t result, const char* what) const {
     if (!is_ok(result))
       throw NcclError{
-          result, fmt::format("NCCL could not {}: {} ({})", what, ncclGetErrorString(result), ncclGetLastError(comm_))};
+          fmt::format("NCCL could not {}: {} ({})", what, ncclGetErrorString(result), ncclGetLastError(comm_)),
+          result != ncclInvalidArgument && result != ncclInvalidUsage};
   }
 
   /// Throws if NCCL or a rank has failed. Returns true if NCCL's background threads have finished the last call.
@@ -224,21 +277,25 @@ class NcclTransport final : public Transport {
   }
 
   /// Polls until NCCL's background threads have finished the last call. A transfer is then on the stream.
-  void wait(const char* what, Seconds timeout = Seconds::max()) {
+  void wait(const char* what, Seconds timeout) {
     constexpr Seconds kSpin(200e-6);  // busy-wait this long before sleeping
     for (const auto start = Time::now(); !poll(what);) {
-      if (Time::now() - start > timeout) fail(ErrorCode::kRun, "NCCL did not {} within {} s", what, timeout.count());
+      if (Time::now() - start > timeout) throw timed_out(what, timeout);
       if (Time::now() - start > kSpin) std::this_thread::sleep_for(std::chrono::microseconds(20));
     }
   }
 
   const int version_ = library_version();
+  const Seconds timeout_;
   const int gpu_;
   const cudaStream_t stream_;
   const std::vector<int> ranks_;  ///< the ranks in comm_, indexed by NCCL rank
-  std::mutex mutex_;              ///< guards comm_ and failure_
+  bool has_waited_ = false;       ///< for news of a failed rank; only on the calling thread
+  std::mutex mutex_;              ///< guards the members below
   ncclComm_t comm_ = nullptr;
   std::exception_ptr failure_;
+  std::deque<Pending> pending_;
+  Time::time_point progress_;  ///< when the first of pending_ became the first
   std::jthread watchdog_;
 };
 
@@ -263,8 +320,8 @@ std::string gpu_id(int index) {
 }
 
 std::shared_ptr<Transport> open(std::shared_ptr<Device> device, std::shared_ptr<Communicator> processes,
-                                const NativeQueue& queue) {
-  return std::make_shared<NcclTransport>(std::move(device), std::move(processes), queue);
+                                const NativeQueue& queue, double timeout) {
+  return std::make_shared<NcclTransport>(std::move(device), std::move(processes), queue, timeout);
 }
 
 const TransportPlugin plugin{AGON_PLUGIN_ABI, gpu_id, open, libraries};

@@ -203,6 +203,37 @@ TEST_F(Nccl, AllReduceDiffersFromTheOrderedSumOnlyByRounding) {
   }
 }
 
+TEST_F(Nccl, ADataParallelGeneratorNeedsOnlyTheAllReduce) {
+  const std::vector<std::string> settings = {"algorithm.data_parallel=true", "algorithm.swap_epochs=0",
+                                             "generator.optimizer=sgd", "generator.learning_rate=0.1"};
+  const std::vector<float> one = train_on(1, kRing, settings).generator, three = train_on(3, kRing, settings).generator;
+  EXPECT_EQ(calls(), "all_reduce");
+  ASSERT_EQ(one.size(), three.size());
+  for (size_t i = 0; i < one.size(); ++i) ASSERT_NEAR(three[i], one[i], 1e-6) << i;
+}
+
+TEST_F(Nccl, AHangWithAllRanksAliveEndsWithAdvice) {
+  for (const auto& [works, what] :
+       {std::pair{&Control::nccl_connects, "connect the ranks"}, {&Control::nccl_delivers, "scatter"}}) {
+    control() = {.devices = 3};
+    control().*works = false;
+    const auto train = [] { train_on(2, kRing, {"world.stall_timeout=0.3", "world.timeout=100"}); };
+    expect_refused({{what, train,
+                     fmt::format("NCCL did not {} within 0.3 s (world.stall_timeout); set NCCL_DEBUG=INFO for details, "
+                                 "try NCCL_P2P_DISABLE=1",
+                                 what),
+                     ErrorCode::kRun}});
+  }
+}
+
+TEST_F(Nccl, AStuckWatchdogExits) {
+  GTEST_FLAG_SET(death_test_style, "threadsafe");
+  control().nccl_delivers = false;
+  control().event_queries_return = false;
+  EXPECT_EXIT(train_on(2, kRing, {"world.stall_timeout=0.1"}), testing::ExitedWithCode(4),
+              "has not returned for 10 s.*NCCL_P2P_DISABLE");
+}
+
 TEST_F(Nccl, ASteadyIterationOnlyLaunchesGraphs) {
   struct Row {
     std::vector<std::string> settings;

@@ -9,8 +9,11 @@ namespace cuda_emulation {
 
 /// Holds the settings and counters of the emulated GPU. Tests reach it through the symbol `cuda_emulation_control`.
 struct Control {
-  int devices = 1;                  ///< number of GPUs; initialized from $CUDA_EMULATION_DEVICES
-  size_t memory = size_t{1} << 33;  ///< bytes of memory of each GPU
+  int devices = 1;  ///< number of GPUs; initialized from $CUDA_EMULATION_DEVICES
+  /// Size and generation of each GPU. $CUDA_EMULATION_GPU initializes these three for a T4, a 4090 or an H100.
+  int multiprocessors = 132;
+  int compute_capability = 90;      ///< below 80, the libraries do not round to tf32
+  size_t memory = size_t{1} << 33;  ///< bytes
   /// Launches until the device is lost permanently; -1 means never and also repairs it. Initialized from
   /// $CUDA_EMULATION_LOSE_AFTER, for tests of whole programs.
   int64_t lose_after = -1;
@@ -23,22 +26,29 @@ struct Control {
   int cudnn_cuda_version = 13000;     ///< CUDA version that cuDNN was built for
   bool cudnn_accepts_tensors = true;  ///< false makes cuDNN reject every tensor descriptor
   bool captures_succeed = true;       ///< false invalidates every graph capture
-  /// If false, work is queued and counted but not run, downloads return zeros, and the GPU has the memory of an H200.
-  /// Initialized from $CUDA_EMULATION_COMPUTES (0 or 1).
+  bool event_queries_return = true;   ///< false: cudaEventQuery() hangs
+  bool nccl_connects = true;          ///< false: ncclCommInitRankConfig() never completes
+  bool nccl_delivers = true;          ///< false: transfers never complete; initialized from $CUDA_EMULATION_NCCL_HANGS
+  /// If false, kernels are queued and counted but not run, copies above 1 MiB give zeros, and the GPU has the memory of
+  /// an H200. Initialized from $CUDA_EMULATION_COMPUTES (0 or 1).
   bool computes = true;
 
-  int64_t launches = 0;          ///< kernel launches outside graphs
-  int64_t graph_launches = 0;    ///< graph replays
-  int64_t captures = 0;          ///< captures begun
-  int64_t allocations = 0;       ///< calls of cudaMalloc()
-  int64_t waits = 0;             ///< times the host waited for an idle GPU, or polled for it
-  int64_t host_copies = 0;       ///< copies between host and device
-  int64_t nodes = 0;             ///< queued work that can be a graph node: kernels, library calls, device copies
-  int64_t nccl_sends = 0;        ///< calls of ncclSend()
-  int64_t nccl_scatters = 0;     ///< calls of ncclScatter()
-  int64_t nccl_gathers = 0;      ///< calls of ncclGather()
-  int64_t nccl_broadcasts = 0;   ///< calls of ncclBroadcast()
-  int64_t nccl_all_reduces = 0;  ///< calls of ncclAllReduce()
+  int64_t launches = 0;               ///< kernel launches outside graphs
+  int64_t graph_launches = 0;         ///< graph replays
+  int64_t captures = 0;               ///< captures begun
+  int64_t allocations = 0;            ///< calls of cudaMalloc()
+  int64_t waits = 0;                  ///< times the host waited for an idle GPU, or polled for it
+  int64_t host_copies = 0;            ///< copies between host and device
+  int64_t nodes = 0;                  ///< queued work that can be a graph node: kernels, library calls, device copies
+  int64_t cudnn_calls = 0;            ///< convolutions
+  int64_t fewest_blocks = INT64_MAX;  ///< in one grid
+  int64_t most_blocks = 0;            ///< likewise
+  size_t peak_memory = 0;             ///< most bytes that one GPU had allocated
+  int64_t nccl_sends = 0;             ///< calls of ncclSend()
+  int64_t nccl_scatters = 0;          ///< calls of ncclScatter()
+  int64_t nccl_gathers = 0;           ///< calls of ncclGather()
+  int64_t nccl_broadcasts = 0;        ///< calls of ncclBroadcast()
+  int64_t nccl_all_reduces = 0;       ///< calls of ncclAllReduce()
 };
 
 /// Returns the process-wide Control.

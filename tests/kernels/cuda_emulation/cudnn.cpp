@@ -5,8 +5,6 @@
 #include "cudnn.h"
 #include "tf32.h"
 
-extern "C" cuda_emulation::Control* cuda_emulation_control();
-
 struct cudnnContext {
   cudaStream_t stream = nullptr;
 };
@@ -72,6 +70,7 @@ cudnnStatus_t enqueue(cudnnHandle_t handle, const cudnnConvolutionStruct& s, boo
                       size_t bytes, Work work) {
   if (!deterministic || s.math == CUDNN_TENSOR_OP_MATH_ALLOW_CONVERSION || !space || bytes < kSpace)
     return CUDNN_STATUS_BAD_PARAM;
+  ++cuda_emulation_control()->cudnn_calls;
   const cudaError_t error = cuda_emulation::enqueue(handle->stream, [=] {
     std::memset(space, 0xff, kSpace);
     work();

@@ -120,6 +120,7 @@ bool poll(Link& link, Group& group) {
     return true;
   }
   if (link.kill_after == 0) std::raise(SIGKILL);
+  if (!cuda_emulation_control()->nccl_delivers) return false;
   for (Transfer& transfer : group.transfers) transfer.done = transfer.done || poll(link, transfer);
   if (!std::ranges::all_of(group.transfers, &Transfer::done)) return false;
   for (const auto& epilogue : group.epilogues) epilogue();
@@ -213,7 +214,7 @@ ncclResult_t ncclCommInitRankConfig(ncclComm_t* comm, int ranks, ncclUniqueId id
   return ncclInProgress;
 }
 ncclResult_t ncclCommGetAsyncError(ncclComm_t comm, ncclResult_t* state) {
-  if (!comm->connected) comm->connected = comm->link->complete();
+  if (!comm->connected) comm->connected = cuda_emulation_control()->nccl_connects && comm->link->complete();
   const bool busy = !comm->connected || (comm->polls_left > 0 && comm->polls_left-- > 0);
   *state = comm->link->failed ? ncclInvalidUsage : busy ? ncclInProgress : ncclSuccess;
   if (busy || !comm->pending) return ncclSuccess;

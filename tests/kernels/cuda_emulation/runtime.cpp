@@ -13,7 +13,9 @@
 #include <memory>
 #include <mutex>
 #include <set>
+#include <string>
 #include <thread>
+#include <tuple>
 #include <vector>
 
 #include "control.h"
@@ -59,6 +61,11 @@ struct CUevent_st {
 
 namespace {
 
+[[noreturn]] void die(const char* what) {
+  std::fprintf(stderr, "cuda_emulation: %s\n", what);
+  std::abort();
+}
+
 Control& control() {
   static Control state = [] {
     Control fresh;
@@ -66,18 +73,23 @@ Control& control() {
     if (const char* launches = std::getenv("CUDA_EMULATION_LOSE_AFTER")) fresh.lose_after = std::atoll(launches);
     if (const char* computes = std::getenv("CUDA_EMULATION_COMPUTES"); computes && std::atoi(computes) == 0)
       fresh.computes = false, fresh.memory = size_t{141'000'000'000};
+    fresh.nccl_delivers = !std::getenv("CUDA_EMULATION_NCCL_HANGS");
+    if (const char* name = std::getenv("CUDA_EMULATION_GPU")) {
+      using Gpu = std::tuple<int, int, size_t>;
+      const std::map<std::string, Gpu> gpus = {{"T4", {40, 75, size_t{15} << 30}},
+                                               {"4090", {128, 89, size_t{24} << 30}},
+                                               {"H100", {132, 90, size_t{80} << 30}}};
+      if (!gpus.contains(name)) die("CUDA_EMULATION_GPU must be T4, 4090 or H100");
+      std::tie(fresh.multiprocessors, fresh.compute_capability, fresh.memory) = gpus.at(name);
+    }
     return fresh;
   }();
   return state;
 }
 
+constexpr size_t kMaxSmall = 1 << 20;  // bytes that are copied or cleared even if kernels do not compute
 constexpr size_t kGuard = 256;
 constexpr unsigned char kGuardByte = 0xA5;
-
-[[noreturn]] void die(const char* what) {
-  std::fprintf(stderr, "cuda_emulation: %s\n", what);
-  std::abort();
-}
 
 /// Emulates the memory of one device as a mapping that is accessible only while that device runs or copies. Uses memory
 /// protection keys where available, and mprotect() otherwise.
@@ -114,6 +126,7 @@ class Memory {
     std::memset(base_ + offset + bytes, kGuardByte, size - bytes);
     blocks_[offset] = {bytes, size};
     used_ += bytes;
+    control().peak_memory = std::max(control().peak_memory, used_);
     open(was);
     return base_ + offset;
   }
@@ -284,6 +297,8 @@ cudaError_t enqueue_grid(const cudaLaunchConfig_t& config, Work work) {
   if (!config.stream->capture) count_launch();
   if (lost) return cudaErrorLaunchFailure;
   if (!config.stream->capture) ++control().launches;
+  control().most_blocks = std::max(control().most_blocks, int64_t{grid.x} * grid.y * grid.z);
+  control().fewest_blocks = std::min(control().fewest_blocks, int64_t{grid.x} * grid.y * grid.z);
   return append_node(config.stream, std::move(work));
 }
 
@@ -329,7 +344,8 @@ cudaError_t cudaSetDevice(int device) {
   return cudaSuccess;
 }
 cudaError_t cudaGetDeviceProperties(cudaDeviceProp* properties, int) {
-  *properties = {"emulated GPU", control().memory, 9, 0, 132};
+  *properties = {"emulated GPU", control().memory, control().compute_capability / 10, control().compute_capability % 10,
+                 control().multiprocessors};
   return cudaSuccess;
 }
 cudaError_t cudaDeviceGetPCIBusId(char* text, int length, int device) {
@@ -381,7 +397,7 @@ cudaError_t cudaMemcpyAsync(void* to, const void* from, size_t bytes, cudaMemcpy
   if (reads && writes) return append_node(stream, [=] { std::memmove(to, from, bytes); });
   NOT_CAPTURING();  // pageable memory
   ++control().host_copies;
-  if (!control().computes) {
+  if (!control().computes && bytes > kMaxSmall) {
     if (writes) return cudaSuccess;
     return std::memset(to, 0, bytes), cudaSuccess;
   }
@@ -405,7 +421,9 @@ cudaError_t cudaDeviceSynchronize() {
 cudaError_t cudaMemsetAsync(void* to, int value, size_t bytes, cudaStream_t stream) {
   ENTER();
   if (!memory(stream->device).holds(to, bytes)) return cudaErrorInvalidValue;
-  return append_node(stream, [=] { std::memset(to, value, bytes); });
+  ++control().nodes;
+  return control().computes || bytes <= kMaxSmall ? append(stream, [=] { std::memset(to, value, bytes); })
+                                                  : cudaSuccess;
 }
 
 cudaError_t cudaStreamCreateWithFlags(cudaStream_t* stream, unsigned) {
@@ -506,6 +524,13 @@ cudaError_t cudaEventSynchronize(cudaEvent_t event) {
   control().waits += event->position == event->stream->added;  // counts only if the GPU goes idle
   drain(lock, event->stream, event->position);
   return cudaSuccess;
+}
+cudaError_t cudaEventQuery(cudaEvent_t event) {
+  while (!control().event_queries_return) sleep(1);
+  LOCK();
+  if (lost) return cudaErrorLaunchFailure;
+  NOT_CAPTURING();
+  return !event->stream || advance(event->stream, event->position) ? cudaSuccess : cudaErrorNotReady;
 }
 cudaError_t cudaEventElapsedTime(float* milliseconds, cudaEvent_t start, cudaEvent_t end) {
   ENTER();
