@@ -1,32 +1,59 @@
-// Differentiable augmentation (DiffAugment), one block per sample.
+// Differentiable augmentation (DiffAugment): the mean of each sample, then one thread per pixel.
 #include "kernels/common/augmentation.h"
-#include "kernels/cuda/block_sum.cuh"
+#include "kernels/cuda/rows.cuh"
 
 namespace agon::cuda {
 namespace {
 
-__global__ void __launch_bounds__(kThreads) augment(ops::Augment op) {
-  const int64_t pixels = op.height * op.width, size = pixels * op.channels;
-  for (int64_t r = blockIdx.y; r < op.replicas; r += gridDim.y)
-    for (int64_t b = blockIdx.x; b < op.batch; b += gridDim.x) {
-      const Augmentation params(op, RandomWords(op.key, r), b);
-      const AugmentedPixel pixel{op, params, op.x.at(r) + b * size};
-      const bool back = op.direction == ops::Augment::Direction::kBackward;
-      CompensatedSum sum;
-      for (int64_t p = threadIdx.x; p < pixels; p += blockDim.x)
-        if (const float* from = back ? pixel.source(p / op.width, p % op.width) : pixel.x + p * op.channels)
-          for (int64_t c = 0; c < op.channels; ++c) sum += from[c];
-      const float mean = block_sum(sum.value()) / static_cast<float>(size);
-      for (int64_t p = threadIdx.x; p < pixels; p += blockDim.x)
-        pixel.write(p / op.width, p % op.width, mean, op.y.at(r) + b * size + p * op.channels);
-    }
-}
+/// Computes means [R, B], with the samples as the replicas of sum_rows() and their pixels as its rows.
+struct SampleMeans {
+  static constexpr int kSums = 1;
+  ops::Augment op;
+  Divisor batch, width;
+  float* means;
+
+  __device__ void sum(const RowChunk& chunk, float* sums) const {
+    auto r = static_cast<uint32_t>(chunk.r);
+    const int64_t b = batch.divmod(r);
+    const Augmentation params(op, RandomWords(op.key, r), b);
+    const AugmentedPixel pixel{op, params, op.x.at(r) + b * op.height * op.width * op.channels};
+    const bool back = op.direction == ops::Augment::Direction::kBackward;
+    chunk.sum<kSums>(sums, [&](int64_t index) {
+      auto row = static_cast<uint32_t>(index);
+      const int64_t col = width.divmod(row);
+      if (const float* from = back ? pixel.source(row, col) : pixel.at(row, col))
+        for (int64_t c = 0; c < op.channels; ++c) sums[0] += from[c];
+    });
+  }
+  __device__ void finish(int64_t sample, int64_t, const RowTotals<kSums>& totals) const {
+    means[sample] = totals.of(0, 0) / static_cast<float>(op.height * op.width * op.channels);
+  }
+};
+
+struct Augment {
+  ops::Augment op;
+  Divisor height, width;
+  const float* means;
+
+  __device__ void operator()(int64_t r, uint32_t index) const {
+    uint32_t b = index;
+    const int64_t col = width.divmod(b), row = height.divmod(b);
+    const Augmentation params(op, RandomWords(op.key, r), b);
+    const AugmentedPixel pixel{op, params, op.x.at(r) + b * op.height * op.width * op.channels};
+    pixel.write(row, col, means[r * op.batch + b], op.y.at(r) + index * op.channels);
+  }
+};
 
 }  // namespace
 
 void launch(Context& context, const ops::Augment& op) {
-  if (op.replicas * op.batch > 0)
-    launch_kernel(context, augment, dim3(grid_rows(op.batch), grid_rows(op.replicas)), dim3(kThreads), op);
+  const RowShape shape{op.replicas * op.batch, 1, op.height * op.width, 1};
+  if (shape.replicas == 0) return;
+  const int64_t partial = partial_row_sums<SampleMeans>(shape);
+  float* means = context.scratch_of<float>(partial + shape.replicas) + partial;
+  sum_rows(context, shape, SampleMeans{op, Divisor(op.batch), Divisor(op.width), means});
+  launch_each_index(context, op.replicas, op.batch * shape.rows,
+                    Augment{op, Divisor(op.height), Divisor(op.width), means});
 }
 
 }  // namespace agon::cuda

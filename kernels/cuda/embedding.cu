@@ -1,6 +1,7 @@
 // Class conditioning: label embeddings and the projection discriminator's logit.
 #include "kernels/cuda/compensated_sum.cuh"
 #include "kernels/cuda/fusion.h"
+#include "kernels/cuda/rows.cuh"
 #include "kernels/cuda/stepper.cuh"
 
 namespace agon::cuda {
@@ -45,7 +46,7 @@ struct EmbeddingGrad {
       return;
     }
     const int64_t own = cols.quotient(e), col = cols.remainder(e);
-    CompensatedSum sum, shift;  // conditional_batch_norm sums millions of pixels
+    CompensatedSum sum, shift;
     for (int64_t sample = 0; sample < op.batch / op.pixels; ++sample) {
       if (label_of(op, r, sample, device_error) != own) continue;
       for (int64_t b = sample * op.pixels; b < (sample + 1) * op.pixels; ++b) {
@@ -57,6 +58,32 @@ struct EmbeddingGrad {
     op.dtable.at(r)[e] = sum.value();
     if (op.dshift) op.dshift.at(r)[e] = shift.value();
     if (update.o.w) update.at(r).step(e, Pack<1>{{sum.value()}});
+  }
+};
+
+/// Computes dtable and dshift for images: sum_rows() sums each sample's pixels, and then the samples of each class.
+struct TableGradOfImages {
+  static constexpr int kSums = 2;
+  ops::EmbeddingGrad op;
+  int64_t samples;
+  DeviceError* device_error;
+
+  __device__ void sum(const RowChunk& chunk, float* sums) const {
+    const int64_t first = chunk.g * op.pixels * op.cols + chunk.col;
+    const float *x = op.x.at(chunk.r) + first, *dy = op.dy.at(chunk.r) + first;
+    chunk.sum<kSums>(sums, [&](int64_t pixel) {
+      sums[0] = std::fma(dy[pixel * op.cols], x[pixel * op.cols], sums[0]);
+      sums[1] += dy[pixel * op.cols];
+    });
+  }
+  __device__ void finish(int64_t r, int64_t col, const RowTotals<kSums>& totals) const {
+    for (int64_t own = 0; own < op.classes; ++own) {
+      CompensatedSum sum, shift;
+      for (int64_t sample = 0; sample < samples; ++sample)
+        if (label_of(op, r, sample, device_error) == own) sum += totals.of(sample, 0), shift += totals.of(sample, 1);
+      op.dtable.at(r)[own * op.cols + col] = sum.value();
+      if (op.dshift) op.dshift.at(r)[own * op.cols + col] = shift.value();
+    }
   }
 };
 
@@ -86,6 +113,17 @@ void launch(Context& context, const ops::Embedding& op) {
 void launch(Context& context, const ops::EmbeddingGrad& op) { launch(context, op, ops::Step{}); }
 
 void launch(Context& context, const ops::EmbeddingGrad& op, const ops::Step& step) {
+  constexpr int64_t kMaxClasses = 32;  // With more, the table alone has enough threads.
+  if (const int64_t samples = op.batch / op.pixels;
+      op.dtable && op.pixels >= 16 && op.classes <= kMaxClasses && samples > 0) {
+    sum_rows(context, {op.replicas, samples, op.pixels, op.cols},
+             TableGradOfImages{op, samples, context.device_error()});
+    ops::EmbeddingGrad rest = op;
+    rest.dtable = rest.dshift = {};
+    launch(context, rest);
+    if (step.replicas > 0) launch(context, step);
+    return;
+  }
   const int64_t table = op.dtable ? op.classes * op.cols : 0, inputs = op.dx ? op.batch * op.cols : 0;
   launch_each_index(context, op.replicas, table + inputs,
                     EmbeddingGrad{op, Divisor(op.cols), Divisor(op.pixels), static_cast<uint32_t>(table),

@@ -1,9 +1,11 @@
-// Loads batches of real samples from the workers' shards, reshuffled every epoch; one block per sample.
+// Loads batches of real samples from the workers' shards, reshuffled every epoch.
 #include "kernels/common/shuffle.h"
 #include "kernels/cuda/launch.cuh"
 
 namespace agon::cuda {
 namespace {
+
+constexpr int64_t kBlockValues = 8 * kThreads;  // of one sample
 
 /// Returns the dataset index of sample i of replica r's batch. Reports a DeviceError and returns -1 for an empty shard.
 __device__ int64_t chosen(const ops::LoadBatch& op, int64_t r, int64_t i, DeviceError* device_error) {
@@ -23,19 +25,23 @@ __device__ int64_t chosen(const ops::LoadBatch& op, int64_t r, int64_t i, Device
   return op.indices[op.begin[worker] + order(static_cast<uint32_t>(position % count))];
 }
 
-__global__ void __launch_bounds__(kThreads) load_batch(ops::LoadBatch op, Divisor channels, DeviceError* device_error) {
+/// Loads a part of a sample per block. blockIdx.x selects both.
+__global__ void __launch_bounds__(kThreads)
+    load_batch(ops::LoadBatch op, Divisor channels, Divisor parts, DeviceError* device_error) {
   __shared__ int64_t sample;
-  const int64_t i = blockIdx.x, pixels = op.height * op.width, size = op.channels * pixels;
+  const int64_t i = parts.quotient(blockIdx.x), pixels = op.height * op.width, size = op.channels * pixels;
+  const int64_t begin = parts.remainder(blockIdx.x) * kBlockValues,
+                end = begin + kBlockValues < size ? begin + kBlockValues : size;
   for (int64_t r = blockIdx.y; r < op.replicas; r += gridDim.y) {
     __syncthreads();  // the previous replica's sample has been read
     if (threadIdx.x == 0) {
       sample = chosen(op, r, i, device_error);
-      if (op.y && sample >= 0) op.y.at(r)[i] = op.labels ? op.labels[sample] : 0;
+      if (op.y && sample >= 0 && begin == 0) op.y.at(r)[i] = op.labels ? op.labels[sample] : 0;
     }
     __syncthreads();
     if (sample < 0) continue;
     float* to = op.x.at(r) + i * size;
-    for (int64_t e = threadIdx.x; e < size; e += blockDim.x) {  // [C, pixels] -> [pixels, C]
+    for (int64_t e = begin + threadIdx.x; e < end; e += blockDim.x) {  // [C, pixels] -> [pixels, C]
       auto pixel = static_cast<uint32_t>(e);
       const int64_t from = sample * size + channels.divmod(pixel) * pixels + pixel;
       to[e] = op.points ? op.points[from] : std::fma(static_cast<float>(op.images[from]), op.scale, op.shift);
@@ -47,9 +53,11 @@ __global__ void __launch_bounds__(kThreads) load_batch(ops::LoadBatch op, Diviso
 
 void launch(Context& context, const ops::LoadBatch& op) {
   if (op.replicas == 0 || op.batch == 0) return;
-  check_count(op.channels * op.height * op.width);
-  launch_kernel(context, load_batch, dim3(static_cast<unsigned>(op.batch), grid_rows(op.replicas)), dim3(kThreads), op,
-                Divisor(op.channels), context.device_error());
+  const int64_t size = op.channels * op.height * op.width, parts = ceil_div(size, kBlockValues);
+  check_count(size);
+  check_count(op.batch * parts);
+  launch_kernel(context, load_batch, dim3(static_cast<unsigned>(op.batch * parts), grid_rows(op.replicas)),
+                dim3(kThreads), op, Divisor(op.channels), Divisor(parts), context.device_error());
 }
 
 }  // namespace agon::cuda

@@ -1,8 +1,9 @@
-// Losses and their gradients, one block per replica. Threads stride over the samples, and the block reduces their
-// losses in double.
+// Losses and their gradients. A loss on logits takes one block per replica: threads stride over the samples, and the
+// block reduces their losses in double.
 #include "kernels/common/formulas.h"
 #include "kernels/cuda/block_sum.cuh"
 #include "kernels/cuda/fusion.h"
+#include "kernels/cuda/rows.cuh"
 
 namespace agon::cuda {
 namespace {
@@ -45,26 +46,39 @@ __global__ void __launch_bounds__(kThreads)
   }
 }
 
-/// Processes the samples in turn, each with the whole block.
-__global__ void __launch_bounds__(kThreads) gradient_penalty(ops::GradientPenalty op) {
-  __shared__ float factor;
-  for (int64_t r = blockIdx.x; r < op.replicas; r += gridDim.x) {
-    double total = 0;
-    for (int64_t b = 0; b < op.batch; ++b) {
-      const float* g = op.g.at(r) + b * op.cols;
-      float* dg = op.dg.at(r) + b * op.cols;
-      const float squares = block_dot(g, g, op.cols);
-      if (threadIdx.x == 0) {
-        const formulas::ValueAndGrad penalty = formulas::gradient_penalty(op, std::sqrt(squares));
-        factor = penalty.grad;
-        total += penalty.value;
-      }
-      __syncthreads();
-      for (int64_t i = threadIdx.x; i < op.cols; i += blockDim.x) dg[i] = factor * g[i];
-    }
-    add_mean(op.value, r, total, op.batch);
+/// Computes penalties [R, B] from |g|^2, with the samples as the replicas of sum_rows().
+struct Penalties {
+  static constexpr int kSums = 1;
+  ops::GradientPenalty op;
+  Divisor batch;
+  formulas::ValueAndGrad* penalties;
+
+  __device__ void sum(const RowChunk& chunk, float* sums) const {
+    auto r = static_cast<uint32_t>(chunk.r);
+    const int64_t b = batch.divmod(r);
+    const float* g = op.g.at(r) + b * op.cols;
+    chunk.sum<kSums>(sums, [&](int64_t i) { sums[0] = std::fma(g[i], g[i], sums[0]); });
   }
-}
+  __device__ void finish(int64_t sample, int64_t, const RowTotals<kSums>& totals) const {
+    penalties[sample] = formulas::gradient_penalty(op, std::sqrt(totals.of(0, 0)));
+  }
+};
+
+/// Computes one element of dg per thread. The first thread of a replica also adds up the penalties.
+struct GradientPenalty {
+  ops::GradientPenalty op;
+  Divisor cols;
+  const formulas::ValueAndGrad* penalties;
+
+  __device__ void operator()(int64_t r, uint32_t i) const {
+    const formulas::ValueAndGrad* own = penalties + r * op.batch;
+    op.dg.at(r)[i] = own[cols.quotient(i)].grad * op.g.at(r)[i];
+    if (i > 0 || !op.value) return;
+    CompensatedSum total;
+    for (int64_t b = 0; b < op.batch; ++b) total += own[b].value;
+    *op.value.at(r) += total.value() / static_cast<float>(op.batch);
+  }
+};
 
 __global__ void __launch_bounds__(kThreads) softmax_loss(ops::SoftmaxLoss op, DeviceError* device_error) {
   for (int64_t r = blockIdx.x; r < op.replicas; r += gridDim.x) {
@@ -98,7 +112,13 @@ void launch(Context& context, const ops::GanLoss& real, const ops::GanLoss& fake
 void launch(Context& context, const ops::GanLoss& op) { launch(context, op, ops::GanLoss{}); }
 
 void launch(Context& context, const ops::GradientPenalty& op) {
-  if (op.replicas > 0) launch_kernel(context, gradient_penalty, dim3(grid_rows(op.replicas)), dim3(kThreads), op);
+  const RowShape shape{op.replicas * op.batch, 1, op.cols, 1};
+  if (shape.replicas == 0) return;
+  const int64_t partial = partial_row_sums<Penalties>(shape);
+  auto* penalties =
+      reinterpret_cast<formulas::ValueAndGrad*>(context.scratch_of<float>(partial + 2 * shape.replicas) + partial);
+  sum_rows(context, shape, Penalties{op, Divisor(op.batch), penalties});
+  launch_each_index(context, op.replicas, op.batch * op.cols, GradientPenalty{op, Divisor(op.cols), penalties});
 }
 
 void launch(Context& context, const ops::SoftmaxLoss& op) {

@@ -57,6 +57,16 @@ struct Resize {
 }  // namespace
 
 void launch(Context& context, const ops::Resize& op) {
+  // Global average pooling has too few outputs for one thread each.
+  if (const int64_t pixels = op.height * op.width, C = op.channels;
+      op.mode == ops::Resize::Mode::kArea && !op.backwards && op.out_height * op.out_width == 1 && op.batch > 0)
+    return launch(context, ops::MapReduce{.replicas = op.replicas,
+                                          .sizes = {1, 1, op.batch, pixels, C},
+                                          .a = op.x,
+                                          .a_strides = {0, 0, pixels * C, C, 1},
+                                          .y = op.y,
+                                          .y_strides = {0, 0, C, 0, 1},
+                                          .alpha = 1.f / static_cast<float>(pixels)});
   Band rows{ResizeAxis(op, op.height, op.out_height)}, cols{ResizeAxis(op, op.width, op.out_width)};
   float* const memory = context.scratch_of<float>(rows.size() + cols.size());
   rows.place(memory);

@@ -19,7 +19,7 @@ __device__ float warp_sum(int64_t count, Value value) {
   return sum;
 }
 
-/// Calls body(replica, row) with one warp per row; threadIdx.x is the lane.
+/// Calls body(replica, row) with blockDim.x threads per row; threadIdx.x is the lane.
 template <class Body>
 __global__ void __launch_bounds__(kThreads) each_row(int64_t replicas, int64_t rows, Body body) {
   const int64_t row = static_cast<int64_t>(blockIdx.x) * blockDim.y + threadIdx.y;
@@ -27,14 +27,14 @@ __global__ void __launch_bounds__(kThreads) each_row(int64_t replicas, int64_t r
   for (int64_t r = blockIdx.y; r < replicas; r += gridDim.y) body(r, row);
 }
 
-/// Launches each_row.
-template <class Body>
+/// Launches each_row, with a warp or a whole block for each row.
+template <int64_t kLanes = kWarp, class Body>
 void launch_each_row(Context& context, int64_t replicas, int64_t rows, const Body& body) {
-  constexpr int64_t kRowsPerBlock = kThreads / kWarp;
+  constexpr int64_t kRowsPerBlock = kThreads / kLanes;
   if (replicas * rows == 0) return;
   launch_kernel(context, each_row<Body>,
                 dim3(static_cast<unsigned>(ceil_div(rows, kRowsPerBlock)), grid_rows(replicas)),
-                dim3(kWarp, kRowsPerBlock), replicas, rows, body);
+                dim3(kLanes, kRowsPerBlock), replicas, rows, body);
 }
 
 }  // namespace agon::cuda

@@ -244,7 +244,8 @@ struct ResizeRow {
 };
 // The widest row has a scale that is exact in fp32, in which PyTorch and agon compute coordinates.
 const ResizeRow kResizeRows[] = {{2, 2, 5, 7, 3, 11, 13}, {2, 1, 13, 11, 17, 3, 4}, {1, 3, 4, 9, 1, 9, 4},
-                                 {1, 1, 1, 1, 2, 3, 2},   {1, 2, 6, 5, 9, 1, 5},    {1, 1, 2, 170, 2, 2, 340}};
+                                 {1, 1, 1, 1, 2, 3, 2},   {1, 2, 6, 5, 9, 1, 5},    {1, 1, 2, 170, 2, 2, 340},
+                                 {2, 3, 5, 7, 6, 1, 1}};
 const std::pair<Mode, bool> kFilters[] = {{Mode::kNearest, false}, {Mode::kArea, false},    {Mode::kBilinear, false},
                                           {Mode::kBilinear, true}, {Mode::kBicubic, false}, {Mode::kBicubic, true}};
 
